@@ -62,12 +62,12 @@ func (s *scanner) scanStatement() {
 	case s.kind == word && s.isTextUnknown():
 		s.effects.AddRisk(DynamicSQL)
 	case !s.isBody && s.isAt("set", "reset"):
-		s.readToken()
+		s.readToken() // Outside a body, the word is certainly a keyword, so it is not recorded.
 		s.scanSet(s.readParameterName())
 	case s.acceptToken("set", "reset"):
 		name := s.readParameterName()
-		if slices.Contains(blockKeywords, name) {
-			return // SET or RESET was a column, as in "THEN reset ELSE".
+		if name == "" || name == "end" || slices.Contains(blockKeywords, name) {
+			return // SET or RESET was a function or a column, as in "THEN reset(x)" or "THEN reset END".
 		}
 		s.scanSet(name)
 	case s.isAt("load"):
@@ -83,6 +83,8 @@ func (s *scanner) scanStatement() {
 		s.isCreateIndex = s.isAt("index")
 		if s.isAt("function", "procedure") { // The session may call the function, and drop it again.
 			s.scanRoutine()
+		} else if s.isTextUnknown() { // The computed word could be FUNCTION.
+			s.effects.AddRisk(DynamicSQL)
 		}
 	}
 	for !s.isAtStatementEnd() {
@@ -92,7 +94,9 @@ func (s *scanner) scanStatement() {
 			if !s.expectsField { // No statement begins within (x).loop.f.
 				return
 			}
-		case s.isBody && !isDDL && s.isAt("execute") && !s.followsDot: // GRANT and CREATE TRIGGER have an EXECUTE too.
+		case s.isBody && !isDDL && s.isAt("execute") && !s.followsDot:
+			// This EXECUTE is PL/pgSQL's, unlike those of GRANT and CREATE TRIGGER. It is not recorded, because the
+			// identifier would suggest that the session has executed a prepared statement.
 			s.readToken()
 			s.scanDynamicSQL()
 		default:
@@ -115,18 +119,21 @@ func (s *scanner) scanSet(name string) {
 	} else {
 		s.effects.AddParameter(name)
 	}
-	if name != "" && s.acceptToken("=", "to") || name == "role" || name == "authorization" || name == "constraints" {
+	if s.acceptToken("=", "to", "zone") || name == "role" || name == "authorization" || name == "constraints" {
 		s.scanSetValue()
 	}
 }
 
-// scanSetValue consumes a list of words in the value of a SET. A computed one does not count as a relation.
+// scanSetValue consumes the names and strings in the value of a SET. A computed name does not count as a relation.
 func (s *scanner) scanSetValue() {
-	for hasItem := true; hasItem && s.isAtIdentifier(); hasItem = s.acceptToken(",") {
+	for s.isAtIdentifier() || s.kind == stringConstant {
 		if !s.isTextUnknown() {
 			s.scanToken()
-		} else if s.readToken(); s.isAt("(") { // It is a call, as in UPDATE loop SET a = %I(0).
+		} else if s.readToken(); s.isAt("(") { // A table named loop leads here, in UPDATE loop SET a = %I(0).
 			s.effects.AddRisk(DynamicSQL)
+		}
+		if !s.acceptToken(",", ".") {
+			return
 		}
 	}
 }
@@ -302,6 +309,8 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 			s.scanFieldSelection()
 		case open == 1 && s.acceptToken(","):
 			position, tokens = position+1, 0
+		case !s.followsDot && s.acceptToken("into"): // The commas of PL/pgSQL's INTO clause separate no arguments.
+			s.effects.AddRisk(UnreadableSQL)
 		case !s.followsDot && s.acceptToken("cast"):
 		case !s.followsDot && s.acceptToken(":", "as"):
 			s.acceptToken("text", "varchar", "bool", "boolean")
@@ -333,26 +342,34 @@ func (s *scanner) scanDynamicSQL() {
 		text, isKnown = s.scanQuotingCall()
 		sql = append(sql, text...)
 	}
-	if !isKnown || hasEnclosedPlaceholder(sql) || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
+	if !isKnown || isAmbiguousTemplate(sql) || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
 		s.effects.AddRisk(DynamicSQL)
 	}
-	scanBody(s.effects, bytes.ReplaceAll(sql, []byte(unknownString), []byte("'"+unknownText+"'")), s.depth+1)
+	sql = bytes.ReplaceAll(sql, []byte(unknownString), []byte("'"+unknownText+"'"))
+	scanBody(s.effects, sql, s.depth+1)
 }
 
-// unknownString is the placeholder for a computed string constant, including its quotes. The lexer reads it as a word.
+// unknownString is the placeholder for a computed string constant. It has no quotes, so that isAmbiguousTemplate can
+// distinguish %L from '%I'. After that check, scanDynamicSQL replaces it by a string constant.
 const unknownString = unknownText + "\xfe"
 
-// hasEnclosedPlaceholder reports whether a computed part of sql is within quotes or a comment, as in '%I'. There, a
-// value can end the quotes or the comment, and continue with any statement.
-func hasEnclosedPlaceholder(sql []byte) bool {
-	enclosed := bytes.Count(sql, []byte(unknownText))
+// isAmbiguousTemplate reports whether dynamic SQL with placeholders may run as something other than it appears:
+//   - A placeholder is within quotes or a comment, as in '%I'. Its value can end them, and add any statement.
+//   - A placeholder directly precedes a string. The value "e" makes that an escape string.
+//   - A statement begins with a placeholder, or with EXECUTE, which here runs a prepared statement.
+func isAmbiguousTemplate(sql []byte) bool {
+	placeholder, unquoted, isFirst := []byte(unknownText), 0, true
 	l := lexer{input: sql, maxText: maxIdentifierLength}
 	for l.readToken(); l.kind != endOfInput; l.readToken() {
-		if l.kind == word {
-			enclosed -= bytes.Count(l.text, []byte(unknownText))
+		if isFirst && (l.isTextUnknown() || l.isAt("execute")) {
+			return true
 		}
+		if l.kind == word {
+			unquoted += bytes.Count(l.text, placeholder)
+		}
+		isFirst = l.isAt(";")
 	}
-	return enclosed > 0
+	return unquoted < bytes.Count(sql, placeholder) || bytes.Contains(sql, []byte(unknownText+"'"))
 }
 
 var formatSpecifier = regexp.MustCompile(`(?s)%[-\d$*]*.?`)

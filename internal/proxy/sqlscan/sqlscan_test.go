@@ -60,11 +60,14 @@ var scanCases = map[Risk][]string{
 		inBlock(`EXECUTE format('TABLE "%I"', x)`), inBlock("EXECUTE format('DO %I plperl ''1''', x)"),
 		inBlock("EXECUTE format('SELECT CASE WHEN x THEN reset = %I(0) END', f)"),
 		inBlock("EXECUTE format('SELECT current_setting((x).cast.%I)', f)"),
+		inBlock("PERFORM FROM execute quote_literal(a)"), inBlock("EXECUTE $$EXECUTE format('a.b')$$"),
+		inBlock("EXECUTE format($$CREATE %I f() AS 'x'$$, x)"), inBlock("EXECUTE format($$SELECT %I'x'$$, x)"),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
 	UnreadableSQL: {
 		"SELECT 'x", "SELECT $a$x", strings.Repeat("set_config(", 1000), inBlock(strings.Repeat(" ", maxBodyLength)),
+		inBlock("SELECT set_config(INTO x, y n, 'true', false), 1"),
 	},
 	loadsLibrary:    {"load 'auto_explain'", inBlock("LOAD $$x$$")},
 	setsSeed:        {"SET seed TO 0", "SELECT set_config('SEED', '0', true)"},
@@ -95,6 +98,7 @@ func TestKeywordsUsedAsNamesHideNoRisk(t *testing.T) {
 			{"some_view", "FOR r IN SELECT t.begin KEYWORD FROM t LOOP EXECUTE q; END LOOP"},
 			{"some_view", "FOR r IN SELECT t.begin KEYWORD LOOP SET seed = 0; END LOOP"},
 			{"some_view", "EXECUTE format('SELECT t.begin KEYWORD FROM %I t', x)"},
+			{"some_view", "EXECUTE format('SELECT FROM a JOIN b ON CASE WHEN x THEN KEYWORD END = y, %I', x)"},
 		} {
 			var c Catalog
 			c.AddObject(Object{Name: test.riskyName, Definition: "EXECUTE q", IsRelation: true})
@@ -118,6 +122,7 @@ func TestOrdinaryStatementsUseNoRiskyObject(t *testing.T) {
 		"RESET ALL", inBlock("EXECUTE format('SET LOCAL app.tenant = %I; SET CONSTRAINTS %I DEFERRED', x, y)"),
 		inBlock("EXECUTE format('SET search_path TO public, %I; SET ROLE %I', x, y)"),
 		inBlock("EXECUTE format('SELECT ''a'' || %L -- b', x)"),
+		inBlock("EXECUTE format('SET search_path TO %L, %I; SET TIME ZONE %I; SET CONSTRAINTS s.%I', w, x, y, z)"),
 	} {
 		var e Effects
 		if e.Scan([]byte(sql), nil); c.FindRisk(&e) != "" {
