@@ -95,8 +95,8 @@ func (s *scanner) scanStatement() {
 				return
 			}
 		case s.isBody && !isDDL && s.isAt("execute") && !s.followsDot:
-			// This EXECUTE is PL/pgSQL's, unlike those of GRANT and CREATE TRIGGER. It is not recorded, because the
-			// identifier would suggest that the session has executed a prepared statement.
+			// This EXECUTE is PL/pgSQL's, unlike those of GRANT and CREATE TRIGGER. It is not recorded, because callers
+			// use MayContain("execute") to learn whether the session has executed a prepared statement.
 			s.readToken()
 			s.scanDynamicSQL()
 		default:
@@ -119,20 +119,23 @@ func (s *scanner) scanSet(name string) {
 	} else {
 		s.effects.AddParameter(name)
 	}
-	if s.acceptToken("=", "to", "zone") || name == "role" || name == "authorization" || name == "constraints" {
-		s.scanSetValue()
+	switch {
+	case s.acceptToken("=", "to"), name == "role", name == "authorization", name == "time" && s.acceptToken("zone"):
+		s.scanSetValue(",")
+	case name == "constraints":
+		s.scanSetValue(",", ".")
 	}
 }
 
 // scanSetValue consumes the names and strings in the value of a SET. A computed name does not count as a relation.
-func (s *scanner) scanSetValue() {
+func (s *scanner) scanSetValue(separators ...string) {
 	for s.isAtIdentifier() || s.kind == stringConstant {
 		if !s.isTextUnknown() {
 			s.scanToken()
-		} else if s.readToken(); s.isAt("(") { // A table named loop leads here, in UPDATE loop SET a = %I(0).
+		} else if s.readToken(); s.isAt("(") { // In UPDATE loop SET a = %I(0), SET only seems to begin a statement.
 			s.effects.AddRisk(DynamicSQL)
 		}
-		if !s.acceptToken(",", ".") {
+		if !s.acceptToken(separators...) {
 			return
 		}
 	}
@@ -309,7 +312,7 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 			s.scanFieldSelection()
 		case open == 1 && s.acceptToken(","):
 			position, tokens = position+1, 0
-		case !s.followsDot && s.acceptToken("into"): // The commas of PL/pgSQL's INTO clause separate no arguments.
+		case s.acceptToken("into"): // The commas of PL/pgSQL's INTO clause separate no arguments.
 			s.effects.AddRisk(UnreadableSQL)
 		case !s.followsDot && s.acceptToken("cast"):
 		case !s.followsDot && s.acceptToken(":", "as"):
@@ -353,23 +356,28 @@ func (s *scanner) scanDynamicSQL() {
 // distinguish %L from '%I'. After that check, scanDynamicSQL replaces it by a string constant.
 const unknownString = unknownText + "\xfe"
 
-// isAmbiguousTemplate reports whether dynamic SQL with placeholders may run as something other than it appears:
+// isAmbiguousTemplate reports whether dynamic SQL may run as something other than it appears:
 //   - A placeholder is within quotes or a comment, as in '%I'. Its value can end them, and add any statement.
-//   - A placeholder directly precedes a string. The value "e" makes that an escape string.
-//   - A statement begins with a placeholder, or with EXECUTE, which here runs a prepared statement.
+//   - A placeholder could become the prefix of E'...' or U&"...", which have escape sequences.
+//   - A statement begins with a placeholder. It could be any statement, or none, as in FROM execute quote_literal(a).
+//   - A statement begins with EXECUTE, which here runs a prepared statement.
 func isAmbiguousTemplate(sql []byte) bool {
-	placeholder, unquoted, isFirst := []byte(unknownText), 0, true
+	placeholder := []byte(unknownText)
+	unquotedCount, beginsStatement := 0, true
 	l := lexer{input: sql, maxText: maxIdentifierLength}
 	for l.readToken(); l.kind != endOfInput; l.readToken() {
-		if isFirst && (l.isTextUnknown() || l.isAt("execute")) {
+		if beginsStatement && (l.isTextUnknown() || l.isAt("execute")) {
 			return true
 		}
 		if l.kind == word {
-			unquoted += bytes.Count(l.text, placeholder)
+			unquotedCount += bytes.Count(l.text, placeholder)
 		}
-		isFirst = l.isAt(";")
+		beginsStatement = l.isAt(";")
 	}
-	return unquoted < bytes.Count(sql, placeholder) || bytes.Contains(sql, []byte(unknownText+"'"))
+	return unquotedCount < bytes.Count(sql, placeholder) ||
+		slices.ContainsFunc([]string{`'`, `&'`, `&"`}, func(quote string) bool {
+			return bytes.Contains(sql, []byte(unknownText+quote))
+		})
 }
 
 var formatSpecifier = regexp.MustCompile(`(?s)%[-\d$*]*.?`)

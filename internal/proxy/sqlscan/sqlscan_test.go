@@ -62,12 +62,14 @@ var scanCases = map[Risk][]string{
 		inBlock("EXECUTE format('SELECT current_setting((x).cast.%I)', f)"),
 		inBlock("PERFORM FROM execute quote_literal(a)"), inBlock("EXECUTE $$EXECUTE format('a.b')$$"),
 		inBlock("EXECUTE format($$CREATE %I f() AS 'x'$$, x)"), inBlock("EXECUTE format($$SELECT %I'x'$$, x)"),
+		inBlock(`EXECUTE format('SELECT %I&"f"()', x)`),
 		inBlock("EXECUTE format('DO %L', x)"), inBlock("EXECUTE format('%I a.b = 1', x)"),
 	},
 	OtherLanguage: {"DO 'GD[1] = 2' LANGUAGE plpython3u", "CREATE FUNCTION f() RETURNS int LANGUAGE plperl AS '1'"},
 	UnreadableSQL: {
 		"SELECT 'x", "SELECT $a$x", strings.Repeat("set_config(", 1000), inBlock(strings.Repeat(" ", maxBodyLength)),
 		inBlock("SELECT set_config(INTO x, y n, 'true', false), 1"),
+		inBlock("SELECT set_config(t. INTO x, y n, 'true', false), 1 FROM t"),
 	},
 	loadsLibrary:    {"load 'auto_explain'", inBlock("LOAD $$x$$")},
 	setsSeed:        {"SET seed TO 0", "SELECT set_config('SEED', '0', true)"},
@@ -98,6 +100,8 @@ func TestKeywordsUsedAsNamesHideNoRisk(t *testing.T) {
 			{"some_view", "FOR r IN SELECT t.begin KEYWORD FROM t LOOP EXECUTE q; END LOOP"},
 			{"some_view", "FOR r IN SELECT t.begin KEYWORD LOOP SET seed = 0; END LOOP"},
 			{"some_view", "EXECUTE format('SELECT t.begin KEYWORD FROM %I t', x)"},
+			{"some_view", "FOR r IN SELECT zone.begin KEYWORD FROM zone LOOP SET seed = 0; END LOOP"},
+			{"some_view", "EXECUTE format('UPDATE KEYWORD SET a = KEYWORD.%I', x)"},
 			{"some_view", "EXECUTE format('SELECT FROM a JOIN b ON CASE WHEN x THEN KEYWORD END = y, %I', x)"},
 		} {
 			var c Catalog
