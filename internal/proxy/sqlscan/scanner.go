@@ -123,7 +123,7 @@ func (s *scanner) scanSet(name string) {
 	case s.acceptToken("=", "to"), name == "role", name == "authorization", name == "time" && s.acceptToken("zone"):
 		s.scanSetValue(",")
 	case name == "constraints":
-		s.scanSetValue(",", ".")
+		s.scanSetValue(",", ".") // Only these names can be qualified. Elsewhere, t.%I may be a call.
 	}
 }
 
@@ -132,7 +132,8 @@ func (s *scanner) scanSetValue(separators ...string) {
 	for s.isAtIdentifier() || s.kind == stringConstant {
 		if !s.isTextUnknown() {
 			s.scanToken()
-		} else if s.readToken(); s.isAt("(") { // In UPDATE loop SET a = %I(0), SET only seems to begin a statement.
+		} else if s.readToken(); s.isAt("(") {
+			// This is a computed call. In UPDATE loop SET a = %I(0), the table's name makes SET seem to be a statement.
 			s.effects.AddRisk(DynamicSQL)
 		}
 		if !s.acceptToken(separators...) {
@@ -206,7 +207,7 @@ func (s *scanner) scanToken() {
 	case !s.isAtIdentifier():
 		s.readToken()
 		s.scanFieldSelection()
-	case s.isAt("insert", "merge"):
+	case !s.followsDot && s.isAt("insert", "merge"):
 		s.recordIdentifier()
 		s.expectsRelation = s.acceptToken("into")
 	case s.isAt("create") || s.isAt("into") && !s.isBody: // EXPLAIN ANALYZE CREATE and SELECT INTO are DDL too.
@@ -312,7 +313,7 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 			s.scanFieldSelection()
 		case open == 1 && s.acceptToken(","):
 			position, tokens = position+1, 0
-		case s.acceptToken("into"): // The commas of PL/pgSQL's INTO clause separate no arguments.
+		case s.acceptToken("into"): // PL/pgSQL's INTO can even follow a dot, and its commas separate no arguments.
 			s.effects.AddRisk(UnreadableSQL)
 		case !s.followsDot && s.acceptToken("cast"):
 		case !s.followsDot && s.acceptToken(":", "as"):
@@ -359,7 +360,8 @@ const unknownString = unknownText + "\xfe"
 // isAmbiguousTemplate reports whether dynamic SQL may run as something other than it appears:
 //   - A placeholder is within quotes or a comment, as in '%I'. Its value can end them, and add any statement.
 //   - A placeholder could become the prefix of E'...' or U&"...", which have escape sequences.
-//   - A statement begins with a placeholder. It could be any statement, or none, as in FROM execute quote_literal(a).
+//   - A statement begins with a placeholder. It could be any statement. This rule also catches a table named execute,
+//     as in FROM execute quote_literal(a).
 //   - A statement begins with EXECUTE, which here runs a prepared statement.
 func isAmbiguousTemplate(sql []byte) bool {
 	placeholder := []byte(unknownText)
@@ -375,8 +377,8 @@ func isAmbiguousTemplate(sql []byte) bool {
 		beginsStatement = l.isAt(";")
 	}
 	return unquotedCount < bytes.Count(sql, placeholder) ||
-		slices.ContainsFunc([]string{`'`, `&'`, `&"`}, func(quote string) bool {
-			return bytes.Contains(sql, []byte(unknownText+quote))
+		slices.ContainsFunc([]string{`'`, `&'`, `&"`}, func(suffix string) bool {
+			return bytes.Contains(sql, []byte(unknownText+suffix))
 		})
 }
 

@@ -70,6 +70,7 @@ var scanCases = map[Risk][]string{
 		"SELECT 'x", "SELECT $a$x", strings.Repeat("set_config(", 1000), inBlock(strings.Repeat(" ", maxBodyLength)),
 		inBlock("SELECT set_config(INTO x, y n, 'true', false), 1"),
 		inBlock("SELECT set_config(t. INTO x, y n, 'true', false), 1 FROM t"),
+		inBlock("SELECT set_config(t.insert INTO x, y || '', 'true', false) FROM t"),
 	},
 	loadsLibrary:    {"load 'auto_explain'", inBlock("LOAD $$x$$")},
 	setsSeed:        {"SET seed TO 0", "SELECT set_config('SEED', '0', true)"},
