@@ -83,7 +83,7 @@ func (r *observedState) addNamePositions(statement []byte, numbers []int) {
 	}
 	numbers = slices.Compact(slices.Sorted(slices.Values(append(numbers, r.namePositions[string(statement)]...))))
 	if len(r.namePositions) >= maxStatements || len(statement) > maxStatementName ||
-		len(numbers) > sqlscan.MaxNamePositions {
+		len(numbers) > sqlscan.MaxNamePositions || slices.Contains(sqlscan.QuotingFunctions, string(statement)) {
 		r.effects.AddRisk(sqlscan.ComputedName)
 		return
 	}

@@ -75,8 +75,10 @@ func (c *Catalog) AddObject(o Object) {
 	}
 	if o.IsRelation {
 		c.AddRelation(o.Name)
+	} else if slices.Contains(QuotingFunctions, o.Name) {
+		e.AddRisk("may replace a built-in function that quotes dynamic SQL")
 	}
-	scanBody(&e, []byte(o.Definition), 0)
+	scanCode(&e, routineBody, []byte(o.Definition), 0)
 	for name := range e.Parameters {
 		c.Shared.AddParameter(name)
 	}

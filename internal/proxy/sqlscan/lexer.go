@@ -1,7 +1,6 @@
 package sqlscan
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -17,6 +16,19 @@ const (
 	bindParameter // The text is the number after the dollar sign.
 	symbol        // a run of digits, the operator ||, or any other single character
 )
+
+// token is a copy of a lexer's current token.
+type token struct {
+	kind tokenKind
+	text string
+}
+
+// isOneOf reports whether the token is one of the given keywords or symbols.
+func (t token) isOneOf(texts ...string) bool {
+	return (t.kind == word || t.kind == symbol) && slices.Contains(texts, t.text)
+}
+
+func (t token) isIdentifier() bool { return t.kind == word || t.kind == quotedIdentifier }
 
 // lexer splits SQL into tokens, by the rules of "Lexical Structure" in PostgreSQL's manual. It assumes that
 // standard_conforming_strings is on. It keeps only the current token, so the input can have any length.
@@ -225,10 +237,3 @@ func (l *lexer) isAt(texts ...string) bool {
 func (l *lexer) isAtIdentifier() bool   { return l.kind == word || l.kind == quotedIdentifier }
 func (l *lexer) isAtStatementEnd() bool { return l.kind == endOfInput || l.isAt(";") }
 
-// unknownText stands for the part of an identifier or a string that dynamic SQL computes. It is invalid in UTF-8.
-const unknownText = "\xff"
-
-// isTextUnknown reports whether the current token is truncated, not decoded, or computed.
-func (l *lexer) isTextUnknown() bool {
-	return l.isInexact || bytes.IndexByte(l.text, unknownText[0]) >= 0
-}

@@ -8,30 +8,31 @@ import (
 	"strings"
 )
 
+// textKind says where the text of a scanner comes from.
+type textKind int
+
+const (
+	clientSQL   textKind = iota // Only here is $1 a bind parameter.
+	routineBody                 // The body of a function or DO block is read as PL/pgSQL, which includes SQL.
+	template                    // Dynamic SQL is plain SQL, with placeholders for its computed parts.
+)
+
 // scanner adds the effects of one text to an Effects. Each scan method consumes the tokens that it examines.
 type scanner struct {
 	lexer
-	effects *Effects
-	// isBody means that the text is the body of a function or DO block. There, EXECUTE runs dynamic SQL, and $1 is no
-	// bind parameter.
-	isBody        bool
+	effects       *Effects
+	source        textKind
 	depth         int
 	namePositions []int // the numbers of the bind parameters that are names for set_config
-	// expectsRelation means that the next name is a relation's, so that a parenthesis after it begins no call.
-	expectsRelation bool
-	// expectsField means that the next name follows an expression and a dot. It may be a call, because (x).f means
-	// f(x).
-	expectsField  bool
-	isCreateIndex bool
 }
 
-// scanBody adds the effects of code in SQL or PL/pgSQL.
-func scanBody(e *Effects, body []byte, depth int) {
+// scanCode adds the effects of a routine's body or of a template.
+func scanCode(e *Effects, source textKind, code []byte, depth int) {
 	if depth > maxDepth {
 		e.AddRisk(UnreadableSQL)
 		return
 	}
-	s := scanner{lexer: lexer{input: body, maxText: maxBodyLength}, effects: e, isBody: true, depth: depth}
+	s := scanner{lexer: lexer{input: code, maxText: maxBodyLength}, effects: e, source: source, depth: depth}
 	s.scanAll()
 }
 
@@ -54,16 +55,17 @@ var blockKeywords = []string{"begin", "then", "else", "loop"}
 // really be a name.
 func (s *scanner) scanStatement() {
 	isDDL := s.isAt("create", "alter", "drop", "comment", "grant", "revoke", "import", "refresh", "reindex", "security")
-	s.expectsRelation, s.isCreateIndex = false, false
 	if isDDL {
 		s.recordDDL()
 	}
 	switch {
-	case s.kind == word && s.isTextUnknown():
-		s.effects.AddRisk(DynamicSQL)
-	case !s.isBody && s.isAt("set", "reset"):
-		s.readToken() // Outside a body, the word is certainly a keyword, so it is not recorded.
+	case s.source != routineBody && s.isAt("set", "reset"):
+		// Outside a body, the statement is certainly a SET or RESET. It runs no code, so its words are not recorded.
+		s.readToken()
 		s.scanSet(s.readParameterName())
+		for !s.isAtStatementEnd() {
+			s.readToken()
+		}
 	case s.acceptToken("set", "reset"):
 		name := s.readParameterName()
 		if name == "" || name == "end" || slices.Contains(blockKeywords, name) {
@@ -77,31 +79,35 @@ func (s *scanner) scanStatement() {
 	case s.isAt("do"):
 		s.scanRoutine()
 	case s.isAt("create"):
-		for s.isAt("create", "or", "replace", "unique") {
+		for s.isAt("create", "or", "replace") {
 			s.scanToken()
 		}
-		s.isCreateIndex = s.isAt("index")
 		if s.isAt("function", "procedure") { // The session may call the function, and drop it again.
 			s.scanRoutine()
-		} else if s.isTextUnknown() { // The computed word could be FUNCTION.
-			s.effects.AddRisk(DynamicSQL)
 		}
 	}
 	for !s.isAtStatementEnd() {
 		switch {
-		case s.isBody && s.isAt(blockKeywords...):
-			s.scanToken()        // The word may be a function's name, as in loop(x).
-			if !s.expectsField { // No statement begins within (x).loop.f.
-				return
-			}
-		case s.isBody && !isDDL && s.isAt("execute") && !s.followsDot:
+		case s.source == routineBody && s.acceptToken(blockKeywords...):
+			return
+		case s.source == clientSQL || !s.isAt("execute") || s.followsDot:
+			s.scanToken()
+		case s.source == routineBody && !isDDL:
 			// This EXECUTE is PL/pgSQL's, unlike those of GRANT and CREATE TRIGGER. It is not recorded, because callers
 			// use MayContain("execute") to learn whether the session has executed a prepared statement.
 			s.readToken()
 			s.scanDynamicSQL()
 		default:
-			s.scanToken()
+			s.scanExecute()
 		}
+	}
+}
+
+// scanExecute examines an EXECUTE that is not PL/pgSQL's. Unless it belongs to GRANT, REVOKE or CREATE TRIGGER, it may
+// run one of the client's prepared statements, with arguments that are names for set_config.
+func (s *scanner) scanExecute() {
+	if s.scanToken(); !s.isAt("on") && (!s.acceptToken("function", "procedure") || s.isAt("(")) {
+		s.effects.AddRisk(DynamicSQL)
 	}
 }
 
@@ -119,33 +125,12 @@ func (s *scanner) scanSet(name string) {
 	} else {
 		s.effects.AddParameter(name)
 	}
-	switch {
-	case s.acceptToken("=", "to"), name == "role", name == "authorization", name == "time" && s.acceptToken("zone"):
-		s.scanSetValue(",")
-	case name == "constraints":
-		s.scanSetValue(",", ".") // Only these names can be qualified. Elsewhere, t.%I may be a call.
-	}
-}
-
-// scanSetValue consumes the names and strings in the value of a SET. A computed name does not count as a relation.
-func (s *scanner) scanSetValue(separators ...string) {
-	for s.isAtIdentifier() || s.kind == stringConstant {
-		if !s.isTextUnknown() {
-			s.scanToken()
-		} else if s.readToken(); s.isAt("(") {
-			// This is a computed call. In UPDATE loop SET a = %I(0), the table's name makes SET seem to be a statement.
-			s.effects.AddRisk(DynamicSQL)
-		}
-		if !s.acceptToken(separators...) {
-			return
-		}
-	}
 }
 
 func (s *scanner) readParameterName() (name string) {
 	for s.isAtIdentifier() && len(name) <= maxNameLength {
 		if name += string(s.text[:min(len(s.text), maxIdentifierLength)]); s.isInexact {
-			name += unknownText
+			name += namePlaceholder
 		}
 		if s.readToken(); !s.acceptToken(".") {
 			break
@@ -161,7 +146,7 @@ func (s *scanner) scanRoutine() {
 	s.maxText = maxBodyLength
 	var body []byte
 	isDo, language := s.isAt("do"), "plpgsql"
-	if s.scanToken(); isDo && s.kind != stringConstant && !s.isAt("language") && !s.isTextUnknown() {
+	if s.scanToken(); isDo && s.kind != stringConstant && !s.isAt("language") {
 		return // DO was an alias, as in "SELECT t.begin do".
 	}
 	for !s.isAtStatementEnd() {
@@ -171,9 +156,6 @@ func (s *scanner) scanRoutine() {
 			if !s.isAtStatementEnd() {
 				s.scanToken()
 			}
-		case isDo && s.kind == word && s.isTextUnknown(): // The computed word could be LANGUAGE.
-			s.effects.AddRisk(DynamicSQL)
-			return
 		case isDo && s.kind == stringConstant || s.acceptToken("as"):
 			body = s.appendStrings(body)
 		default:
@@ -183,7 +165,7 @@ func (s *scanner) scanRoutine() {
 	if len(body) > 0 && language != "plpgsql" && language != "sql" {
 		s.effects.AddRisk(OtherLanguage)
 	}
-	scanBody(s.effects, body, s.depth+1)
+	scanCode(s.effects, routineBody, body, s.depth+1)
 }
 
 // appendStrings consumes adjacent string constants, which SQL joins, and appends them to sql.
@@ -200,23 +182,17 @@ func (s *scanner) appendStrings(sql []byte) []byte {
 
 // scanToken consumes at least one token. If that token begins a name, scanToken records the name, and examines a call.
 func (s *scanner) scanToken() {
-	isRelation, isField := s.expectsRelation, s.expectsField && s.followsDot
-	s.expectsField = false
-	s.expectsRelation = s.isAt("table", "exists", "view", "references") || s.isCreateIndex && s.isAt("on")
 	switch {
 	case !s.isAtIdentifier():
 		s.readToken()
-		s.scanFieldSelection()
-	case !s.followsDot && s.isAt("insert", "merge"):
-		s.recordIdentifier()
-		s.expectsRelation = s.acceptToken("into")
-	case s.isAt("create") || s.isAt("into") && !s.isBody: // EXPLAIN ANALYZE CREATE and SELECT INTO are DDL too.
+	case s.isInexact:
+		s.effects.AddRisk(UnreadableSQL)
+		s.readToken()
+	case s.isAt("create") || s.isAt("into") && s.source != routineBody: // as in EXPLAIN ANALYZE CREATE, or SELECT INTO
 		s.recordDDL()
 		s.recordIdentifier()
-	case s.isTextUnknown():
-		if s.recordIdentifier(); isField || s.isAt("(") && !isRelation {
-			s.effects.AddRisk(DynamicSQL)
-		}
+	case !s.followsDot && s.acceptToken("insert", "merge"):
+		s.acceptToken("into") // This INTO creates no table.
 	case string(s.text) == "set_config":
 		if s.recordIdentifier(); s.acceptToken("(") {
 			s.scanSetConfig()
@@ -236,9 +212,6 @@ func (s *scanner) scanToken() {
 		}
 		s.recordIdentifier()
 	}
-	if (isRelation || isField) && s.acceptToken(".") {
-		s.expectsRelation, s.expectsField = isRelation, isField
-	}
 }
 
 // acceptToken consumes the current token if it is one of the given keywords or symbols. It records an unreserved
@@ -255,9 +228,6 @@ func (s *scanner) acceptToken(texts ...string) bool {
 	return true
 }
 
-// scanFieldSelection consumes a dot after an expression, and records in expectsField whether there was one.
-func (s *scanner) scanFieldSelection() { s.expectsField = s.acceptToken(".") }
-
 func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
 
 // reservedWords lists frequent keywords that are a name only within quotes or after a dot.
@@ -266,7 +236,7 @@ var reservedWords = strings.Fields(`select from where and or not as on in order 
 
 // recordIdentifier records and consumes the current token.
 func (s *scanner) recordIdentifier() {
-	if s.isTextUnknown() {
+	if s.source == template && bytes.Contains(s.text, []byte(namePlaceholder)) {
 		s.effects.addIdentifier(anyRelation)
 	} else if s.followsDot || !s.isAt(reservedWords...) {
 		s.effects.addIdentifier(hashIdentifier(s.text))
@@ -279,9 +249,9 @@ func (s *scanner) scanSetConfig() {
 	switch name, isLocal := arguments[0], arguments[2]; {
 	case name.kind == stringConstant:
 		s.effects.AddParameter(name.text)
-	case isLocal == argument{word, "true"} || isLocal == argument{stringConstant, "true"}:
+	case isLocal == token{word, "true"} || isLocal == token{stringConstant, "true"}:
 		s.effects.SetsSearchPath = true
-	case name.kind == bindParameter && !s.isBody && len(s.namePositions) < MaxNamePositions:
+	case name.kind == bindParameter && s.source == clientSQL && len(s.namePositions) < MaxNamePositions:
 		position, _ := strconv.Atoi(name.text) // PostgreSQL rejects a number that is out of range.
 		s.namePositions = append(s.namePositions, max(1, position))
 	default:
@@ -289,15 +259,9 @@ func (s *scanner) scanSetConfig() {
 	}
 }
 
-// argument is an argument of a call that is a single token, apart from parentheses and casts that keep its value. Any
-// other expression is the zero value.
-type argument struct {
-	kind tokenKind
-	text string
-}
-
-// scanArguments consumes the rest of a call after its opening parenthesis, and returns the first arguments.
-func (s *scanner) scanArguments() (arguments [3]argument) {
+// scanArguments consumes the rest of a call after its opening parenthesis, and returns the first arguments. An argument
+// is the zero value unless it is a single token, apart from parentheses and casts that keep its value.
+func (s *scanner) scanArguments() (arguments [3]token) {
 	s.depth++
 	defer func() { s.depth-- }()
 	if s.depth > maxDepth {
@@ -310,7 +274,6 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 			open++
 		case s.acceptToken(")", "]"):
 			open--
-			s.scanFieldSelection()
 		case open == 1 && s.acceptToken(","):
 			position, tokens = position+1, 0
 		case s.acceptToken("into"): // PL/pgSQL's INTO can even follow a dot, and its commas separate no arguments.
@@ -319,9 +282,9 @@ func (s *scanner) scanArguments() (arguments [3]argument) {
 		case !s.followsDot && s.acceptToken(":", "as"):
 			s.acceptToken("text", "varchar", "bool", "boolean")
 		default:
-			var value argument
-			if tokens++; tokens == 1 && !s.isTextUnknown() {
-				value = argument{s.kind, string(s.text)}
+			var value token
+			if tokens++; tokens == 1 && !s.isInexact {
+				value = token{s.kind, string(s.text)}
 			}
 			if position < len(arguments) {
 				arguments[position] = value
@@ -346,41 +309,17 @@ func (s *scanner) scanDynamicSQL() {
 		text, isKnown = s.scanQuotingCall()
 		sql = append(sql, text...)
 	}
-	if !isKnown || isAmbiguousTemplate(sql) || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
+	if !isKnown || !isSafeTemplate(sql) || !s.isAtStatementEnd() && !s.isAt("into", "using", "loop") {
 		s.effects.AddRisk(DynamicSQL)
 	}
-	sql = bytes.ReplaceAll(sql, []byte(unknownString), []byte("'"+unknownText+"'"))
-	scanBody(s.effects, sql, s.depth+1)
+	// Even an unsafe template is scanned, because a function that is declared stateless may name parameters there.
+	sql = bytes.ReplaceAll(sql, []byte(stringPlaceholder), []byte("'"+namePlaceholder+"'"))
+	scanCode(s.effects, template, sql, s.depth+1)
 }
 
-// unknownString is the placeholder for a computed string constant. It has no quotes, so that isAmbiguousTemplate can
-// distinguish %L from '%I'. After that check, scanDynamicSQL replaces it by a string constant.
-const unknownString = unknownText + "\xfe"
-
-// isAmbiguousTemplate reports whether dynamic SQL may run as something other than it appears:
-//   - A placeholder is within quotes or a comment, as in '%I'. Its value can end them, and add any statement.
-//   - A placeholder could become the prefix of E'...' or U&"...", which have escape sequences.
-//   - A statement begins with a placeholder. It could be any statement. This rule also catches a table named execute,
-//     as in FROM execute quote_literal(a).
-//   - A statement begins with EXECUTE, which here runs a prepared statement.
-func isAmbiguousTemplate(sql []byte) bool {
-	placeholder := []byte(unknownText)
-	unquotedCount, beginsStatement := 0, true
-	l := lexer{input: sql, maxText: maxIdentifierLength}
-	for l.readToken(); l.kind != endOfInput; l.readToken() {
-		if beginsStatement && (l.isTextUnknown() || l.isAt("execute")) {
-			return true
-		}
-		if l.kind == word {
-			unquotedCount += bytes.Count(l.text, placeholder)
-		}
-		beginsStatement = l.isAt(";")
-	}
-	return unquotedCount < bytes.Count(sql, placeholder) ||
-		slices.ContainsFunc([]string{`'`, `&'`, `&"`}, func(suffix string) bool {
-			return bytes.Contains(sql, []byte(unknownText+suffix))
-		})
-}
+// QuotingFunctions lists the built-in functions that may build a template. After EXECUTE in a routine's body, these
+// names are assumed to mean those functions, so a function or prepared statement with such a name can hide a risk.
+var QuotingFunctions = []string{"format", "quote_ident", "quote_literal", "quote_nullable"}
 
 var formatSpecifier = regexp.MustCompile(`(?s)%[-\d$*]*.?`)
 
@@ -389,26 +328,26 @@ var formatSpecifier = regexp.MustCompile(`(?s)%[-\d$*]*.?`)
 func (s *scanner) scanQuotingCall() (text string, isKnown bool) {
 	_ = s.acceptToken("pg_catalog") && s.acceptToken(".")
 	function := string(s.text)
-	if !s.acceptToken("format", "quote_ident", "quote_literal", "quote_nullable") || !s.acceptToken("(") {
+	if !s.acceptToken(QuotingFunctions...) || !s.acceptToken("(") {
 		return "", false
 	}
-	template := s.appendStrings(nil)
+	format := s.appendStrings(nil)
 	isKnown = s.isAt(",", ")")
 	switch s.scanArguments(); function {
 	case "quote_ident":
-		return unknownText, true
+		return namePlaceholder, true
 	case "quote_literal", "quote_nullable":
-		return unknownString, true
+		return stringPlaceholder, true
 	}
-	text = formatSpecifier.ReplaceAllStringFunc(string(template), func(specifier string) string {
+	text = formatSpecifier.ReplaceAllStringFunc(string(format), func(specifier string) string {
 		switch specifier[len(specifier)-1] {
 		case '%':
 			return "%"
 		case 'L':
-			return unknownString
+			return stringPlaceholder
 		}
 		isKnown = isKnown && strings.HasSuffix(specifier, "I")
-		return unknownText
+		return namePlaceholder
 	})
 	return text, isKnown
 }
