@@ -15,6 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/limit"
+	"matriarch/internal/proxy/session"
 )
 
 const (
@@ -48,6 +49,7 @@ type listener struct {
 	moveSource MoveSource
 	holds      *holds
 	verifiers  verifierCache
+	databases  session.Databases
 }
 
 // run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if

@@ -420,10 +420,10 @@ func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
 func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 	l := startMoveLab(t, `CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN SET seed = 0; END';
 		CREATE EVENT TRIGGER t ON ddl_command_end EXECUTE FUNCTION on_ddl(); CREATE EXTENSION dblink`)
-	l.connect("", "SELECT 1 AS comment", "DO $$BEGIN EXECUTE format('TABLE %I', 'pg_am'); END$$")
-	l.connect("", "SELECT 1 AS n INTO numbers")
 	for _, step := range [][2]string{
-		{"SELECT", "1"},
+		{"CREATE TABLE numbers (n int)", "1"},
+		{"CREATE OPERATOR ! (FUNCTION = setseed, RIGHTARG = float8)", "2"},
+		{"DROP OPERATOR ! (NONE, float8)", "1"},
 		{"CREATE FUNCTION of_row(numbers) RETURNS text RETURN dblink_connect('')", "2"},
 		{
 			"DROP FUNCTION of_row; CREATE FUNCTION of_row(VARIADIC numbers[]) RETURNS text RETURN dblink_connect('')",
@@ -444,7 +444,14 @@ func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
 		{"CREATE DOMAIN d text CHECK (set_config(VALUE, '', false) = '')", "2"},
 	} {
 		l.runAsSuperuser(step[0] + "; SELECT 1")
-		l.expect("unmovable sessions after "+step[0], fmt.Sprint(len(l.hold(Inspect).Unmovable)), step[1])
+		l.hold(Inspect) // A login may skip the check for changed definitions, but a dry run does not.
+		pids := []uint32{
+			l.connect("", "SELECT 1 AS comment", "DO $$BEGIN EXECUTE format('TABLE %I', 'pg_am'); END$$").PID(),
+			l.connect("", "BEGIN; SELECT 1 AS n INTO other; ROLLBACK").PID(),
+		}
+		isOlder := func(s UnmovableSession) bool { return !slices.Contains(pids, s.PID) }
+		unmovable := slices.DeleteFunc(l.hold(Inspect).Unmovable, isOlder)
+		l.expect("unmovable sessions after "+step[0], fmt.Sprint(len(unmovable)), step[1])
 	}
 }
 
@@ -482,4 +489,43 @@ func TestRoleThatCannotReadTheCatalogEndsOnlyItsOwnSessions(t *testing.T) {
 	l.expect("unmovable sessions", fmt.Sprint(len(l.park().Unmovable)), "1")
 	l.switchOver()
 	l.expect("the superuser's session", l.query(superuser, "SELECT 1"), "1")
+}
+
+func TestChangedDefinitionsHideNoState(t *testing.T) {
+	l := startMoveLab(t, stateSchema+`CREATE FUNCTION set_once() RETURNS text RETURN set_config('my.once', '1', false)`)
+	cases := []struct{ before, change, after, want string }{
+		{"SELECT run('SET my.x = 1')", "ALTER FUNCTION run RENAME TO renamed", "", mayHaveUsed + `function "run"`},
+		{"SELECT wrapper()", "CREATE OR REPLACE FUNCTION wrapper() RETURNS int RETURN 1", "", mayHaveUsed},
+		{"SELECT dblink_get_connections()", "DROP EXTENSION dblink", "", mayHaveUsed},
+		{"INSERT INTO orders DEFAULT VALUES", "DROP TRIGGER t ON other_orders", "", mayHaveUsed + `function "audit"`},
+		{"TABLE seeded", "DROP VIEW seeded", "", mayHaveUsed + `relation "seeded"`},
+		{"SELECT set_once()", "DROP FUNCTION set_once", "SHOW my.once", "1"},
+		{"SELECT enter('a')", "ALTER FUNCTION enter RENAME TO enter2", "SHOW app.tenant", "a"},
+		{"SELECT isn_weak(false)", "COMMENT ON EXTENSION isn IS 'matriarch: no session state'", "SELECT 1", "1"},
+	}
+	var conns []*pgconn.PgConn
+	for _, c := range cases {
+		conns = append(conns, l.connect("", c.before))
+	}
+	for _, c := range cases {
+		l.runAsSuperuser(c.change)
+	}
+	l.expect("sessions in the dry run", fmt.Sprint(len(l.hold(Inspect).Unmovable)), "5")
+	newer := l.connect("", "SELECT wrapper()")
+	l.park()
+	l.switchOver()
+	l.expect("a newer session", l.query(newer, "SELECT 1"), "1")
+	for i, c := range cases {
+		l.expect(c.change, l.query(conns[i], c.after), c.want)
+	}
+}
+
+func TestCheckAtLoginDoesNotDisturbTheSession(t *testing.T) {
+	l := startMoveLab(t, "CREATE VIEW v AS SELECT current_setting('a.b')")
+	l.query(l.server.Session("postgres").PgConn(), "BEGIN ISOLATION LEVEL SERIALIZABLE; DROP VIEW v")
+	conn := l.connect("default_transaction_isolation=serializable default_transaction_read_only=on "+
+		"default_transaction_deferrable=on client_encoding=LATIN1", "BEGIN READ WRITE")
+	l.expect("the session", l.query(conn, `SELECT concat_ws(' ', current_setting('transaction_deferrable'),
+		current_setting('client_encoding'), current_setting('lock_timeout'), count(*)) FROM pg_prepared_statements`),
+		"on LATIN1 0 0")
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -37,7 +38,7 @@ SELECT * FROM declared WHERE classoid = 'pg_proc'::regclass UNION ALL SELECT cla
 // A function in another language has no body, and is omitted if its declaration rules out session state: see "Function
 // Volatility Categories" and "Parallel Safety" in PostgreSQL's manual. The exceptions are tablefunc and xpath_table,
 // which run dynamic SQL, and isn_weak. An aggregate's text calls its functions. An expression has the name of its
-// relation. Each text is cut off after $2 characters.
+// relation. A domain, an operator or a cast has the empty name. Each text is cut off after $2 characters.
 var definitionsSQL = `WITH call AS MATERIALIZED (SELECT ':funcid (' || string_agg(oid::text, '|') || ') '
 	FROM pg_proc WHERE proname = ANY ($1::name[]) AND oid <= 16383),
 stateless AS (` + statelessSQL + `)
@@ -50,8 +51,11 @@ WHERE p.oid > 16383 AND NOT ` + isTemporarySQL("pronamespace") + `
 	AND (lanname IN ('sql', 'plpgsql') OR provolatile <> 'i' AND (lanispl OR provolatile = 'v' AND proparallel <> 's')
 		OR probin = '$libdir/tablefunc' OR prosrc IN ('xpath_table', 'accept_weak_input'))
 UNION ALL SELECT 'function', (SELECT proname FROM pg_proc WHERE oid = aggfnoid),
-	format('%s(x), %s(x)', aggtransfn, aggfinalfn) FROM pg_aggregate WHERE aggfnoid > 16383
+	format('%s(x), %s(x), %s(x), %s(x), %s(x), %s(x)', aggtransfn, aggfinalfn, aggcombinefn, aggmtransfn,
+		aggminvtransfn, aggmfinalfn) FROM pg_aggregate WHERE aggfnoid > 16383
 	AND (SELECT NOT ` + isTemporarySQL("pronamespace") + ` FROM pg_proc WHERE oid = aggfnoid)
+UNION ALL SELECT 'function', '', proname || '(x)' FROM pg_proc
+	WHERE proname = ANY ($1::name[]) AND oid <= 16383 AND oid IN (` + operatorAndCastFunctionsSQL + `)
 UNION ALL SELECT 'expression', (SELECT relname FROM pg_class WHERE oid = relation), left(CASE catalog
 	WHEN 'pg_rewrite'::regclass THEN pg_get_ruledef(object) WHEN 'pg_trigger'::regclass THEN pg_get_triggerdef(object)
 	ELSE pg_get_expr(tree, relation) END, $2)
@@ -66,6 +70,13 @@ WHERE object > 16383
 	-- CASE keeps PostgreSQL from reading the expressions of temporary tables, which any role can make huge.
 	AND CASE WHEN relation NOT IN (SELECT oid FROM pg_class WHERE relpersistence = 't')
 		THEN tree::text ~ (TABLE call) END`
+
+// operatorAndCastFunctionsSQL returns the OIDs of the functions behind the user-defined operators and casts.
+var operatorAndCastFunctionsSQL = `SELECT oprcode::oid FROM pg_operator
+	WHERE oid > 16383 AND NOT ` + isTemporarySQL("oprnamespace") + `
+UNION ALL SELECT castfunc FROM pg_cast WHERE oid > 16383
+	AND NOT ARRAY[castsource, casttarget] && ARRAY(
+		SELECT oid FROM pg_type WHERE ` + isTemporarySQL("typnamespace") + `)`
 
 func isTemporarySQL(namespace string) string {
 	return fmt.Sprintf("(pg_is_other_temp_schema(%s) OR %[1]s = pg_my_temp_schema())", namespace)
@@ -102,15 +113,29 @@ UNION SELECT name, name, true FROM name JOIN pg_proc ON (tableoid, oid) = (catal
 		UNION ALL SELECT casttarget FROM pg_cast JOIN pg_type t ON t.oid = castsource
 			WHERE typcategory = 'C' AND castcontext = 'i' AND NOT ` + isTemporarySQL("typnamespace") + `)
 UNION SELECT keyword, name, false FROM (
-	SELECT '', oprcode::oid FROM pg_operator
-		WHERE NOT ` + isTemporarySQL("oprnamespace") + `
-	UNION ALL SELECT '', castfunc FROM pg_cast
-		WHERE NOT ARRAY[castsource, casttarget] && ARRAY(SELECT oid FROM pg_type WHERE ` +
-	isTemporarySQL("typnamespace") + `)
+	SELECT '', * FROM (` + operatorAndCastFunctionsSQL + `) function
 	UNION ALL SELECT 'cascade', tgfoid FROM pg_trigger WHERE tgtype & 32 <> 0 AND tgrelid IN (SELECT object FROM name)
 	UNION ALL SELECT CASE evtevent WHEN 'login' THEN '' ELSE '` + sqlscan.EveryDDL + `' END, evtfoid
 		FROM pg_event_trigger
 ) implicit (keyword, object) JOIN name USING (object) WHERE catalog = 'pg_proc'::regclass`
+
+// checksumSQL returns a number that changes with the results of definitionsSQL and dependenciesSQL, and is much cheaper
+// than those queries. It ignores the xmin of pg_class, which every TRUNCATE changes.
+const checksumSQL = `SELECT coalesce(sum(hashtextextended(version, oid::int8)), 0) FROM (
+	SELECT oid, xmin::text FROM pg_proc
+	UNION ALL SELECT oid, relname::text FROM pg_class WHERE relpersistence <> 't'
+	UNION ALL SELECT oid, xmin::text FROM pg_type WHERE typtype = 'd'
+	UNION ALL SELECT oid, xmin::text FROM pg_rewrite UNION ALL SELECT oid, xmin::text FROM pg_policy
+	UNION ALL SELECT oid, xmin::text FROM pg_attrdef UNION ALL SELECT oid, xmin::text FROM pg_constraint
+	UNION ALL SELECT oid, xmin::text FROM pg_trigger UNION ALL SELECT oid, xmin::text FROM pg_event_trigger
+	UNION ALL SELECT oid, xmin::text FROM pg_operator UNION ALL SELECT oid, xmin::text FROM pg_cast
+	UNION ALL SELECT inhrelid, xmin::text FROM pg_inherits UNION ALL SELECT objoid, xmin::text FROM pg_description
+) object (oid, version) WHERE oid > 16383`
+
+func readChecksum(b backend) (checksum string, _ error) {
+	err := queryCatalog(b, newQuery(checksumSQL), func(row []string) { checksum = row[0] })
+	return checksum, err
+}
 
 // catalogCache lets the sessions of a database share one call of readCatalog.
 type catalogCache struct {
@@ -119,6 +144,9 @@ type catalogCache struct {
 
 // catalogKey has an empty user for the read that all roles share.
 type catalogKey struct{ database, user string }
+
+// catalogLoader reads the catalog with the backend of one session.
+type catalogLoader func() (*sqlscan.Catalog, error)
 
 type catalogRead struct {
 	began   time.Time
@@ -132,17 +160,17 @@ const maxSharedReadWait = time.Second
 
 // get returns the catalog of a session's database. If the database's first session fails or is slow, each role reads
 // the catalog itself.
-func (c *catalogCache) get(b backend, database, user string) (*sqlscan.Catalog, error) {
-	read, isOwn := c.readOnce(b, catalogKey{database: database})
+func (c *catalogCache) get(database, user string, load catalogLoader) (*sqlscan.Catalog, error) {
+	read, isOwn := c.readOnce(catalogKey{database: database}, load)
 	if isOwn || read.awaitShared() && read.err == nil {
 		return read.catalog, read.err
 	}
-	read, isOwn = c.readOnce(b, catalogKey{database, user})
+	read, isOwn = c.readOnce(catalogKey{database, user}, load)
 	<-read.done
 	if _, isObstacle := errors.AsType[Obstacle](read.err); isOwn || isObstacle || read.err == nil {
 		return read.catalog, read.err
 	}
-	return readCatalog(b) // The other session has lost its connection.
+	return load() // The other session has lost its connection.
 }
 
 // awaitShared waits for a read until maxSharedReadWait after its beginning, and reports whether the read is done.
@@ -160,12 +188,12 @@ func (r *catalogRead) awaitShared() bool {
 }
 
 // readOnce reads the catalog, unless another session has begun to read it for this key.
-func (c *catalogCache) readOnce(b backend, key catalogKey) (read *catalogRead, isOwn bool) {
+func (c *catalogCache) readOnce(key catalogKey, load catalogLoader) (read *catalogRead, isOwn bool) {
 	entry, exists := c.reads.LoadOrStore(key, &catalogRead{began: time.Now(), done: make(chan struct{})})
 	if read = entry.(*catalogRead); !exists {
 		defer close(read.done)
-		read.err = SlowProbeObstacle // The other sessions get this error if readCatalog panics.
-		read.catalog, read.err = readCatalog(b)
+		read.err = SlowProbeObstacle // The other sessions get this error if load panics.
+		read.catalog, read.err = load()
 	}
 	return read, !exists
 }
@@ -190,7 +218,9 @@ func readCatalog(b backend) (*sqlscan.Catalog, error) {
 
 func queryCatalog(b backend, query request, onRow func([]string)) error {
 	b.onRow = onRow
-	_, err := b.query(withTimeouts(append(newQuery(catalogSettingsSQL), query...)))
+	// A deferrable transaction would wait for all serializable writers, before any timeout is set.
+	_, err := b.query(slices.Concat(newQuery("SET transaction_deferrable = off"),
+		withTimeouts(newQuery(catalogSettingsSQL)), query))
 	return err
 }
 
@@ -199,7 +229,7 @@ func decodeObject(row []string) sqlscan.Object {
 	kind, name := row[0], row[1]
 	description := fmt.Sprintf("function %q", name)
 	if name == sqlscan.EverySession {
-		description = "a domain"
+		description = "a domain, an operator or a cast"
 	} else if kind == "expression" {
 		description = fmt.Sprintf("relation %q", name)
 	}

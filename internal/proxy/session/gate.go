@@ -69,7 +69,7 @@ func (s *Session) admit(messageType byte) error {
 	if s.hasSentTerminate = messageType == 'X'; s.hasSentTerminate && s.phase != Running { // Terminate needs no move.
 		return io.EOF
 	}
-	for !s.hasEnded && (s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
+	for !s.hasEnded && (s.isFinishingLogin || s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
 		if s.isSending {
 			s.mu.Unlock()
 			err := s.finishSending()
@@ -80,7 +80,9 @@ func (s *Session) admit(messageType byte) error {
 			continue
 		}
 		s.hasDelayedMessage = true
-		s.clientIsWaiting.Notify()
+		if !s.isFinishingLogin {
+			s.clientIsWaiting.Notify()
+		}
 		s.changed.Wait()
 	}
 	if s.hasEnded {

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/internal/poll"
+	"matriarch/internal/proxy/sqlscan"
 	"matriarch/internal/proxy/wire"
 )
 
@@ -151,8 +152,12 @@ func mayBeShutdown(err error) bool {
 	return !isFromServer || failure.Code == stateAdminShutdown
 }
 
+func (s *Session) currentBackend() backend {
+	return backend{in: s.fromServer, out: s.server, onAsync: s.forwardAsync}
+}
+
 func (s *Session) probe(h *Hold) (saved state, err error) {
-	b := backend{in: s.fromServer, out: s.server, onAsync: s.forwardAsync}
+	b := s.currentBackend()
 	if err := s.toClient.Flush(); err != nil { // A client that does not read must not keep a slot.
 		return saved, err
 	}
@@ -165,9 +170,18 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
-	catalog, err := h.catalogs.get(b, s.database, s.user)
+	catalog, err := h.catalogs.get(s.database, s.user, func() (*sqlscan.Catalog, error) {
+		return s.definitions.recordCatalog(b, "", time.Now())
+	})
 	if err != nil {
 		return saved, err
+	}
+	risk := s.observed.findRisk(catalog, s.progress.maybeSkipped)
+	if risk == "" {
+		risk = s.definitions.history.FindRisk(&s.observed.effects, s.loginTime)
+	}
+	if risk != "" {
+		return saved, Obstacle("it " + risk)
 	}
 	return readState(b, &s.observed, catalog, s.progress.maybeSkipped)
 }

@@ -62,6 +62,8 @@ type Session struct {
 	fromServer     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
+	definitions        *Database
+	loginTime          time.Time
 	isAwaitingHeader   bool
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
@@ -78,6 +80,7 @@ type Session struct {
 	originalCancelKey, backendCancelKey []byte
 	progress                            progress
 	busySince                           time.Time
+	isFinishingLogin                    bool  // The client's messages wait for finishLogin.
 	isSending                           bool  // Part of what the client has sent may not have reached the server.
 	hasDelayedMessage                   bool  // A message of the client waits.
 	hasWaitingCancel                    bool  // A cancel request waits until that message is sent.
@@ -116,7 +119,8 @@ func (w clientWriter) Write(p []byte) (int, error) {
 }
 
 // Run relays the session until it ends, and closes the server's connection. The caller closes the client's.
-func (s *Session) Run(ctx context.Context, first Server, route Route) (err error) {
+func (s *Session) Run(ctx context.Context, first Server, route Route, definitions *Database) (err error) {
+	s.definitions, s.isFinishingLogin = definitions, true
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s.toClient = bufio.NewWriterSize(clientWriter{s}, bufferSize)
@@ -229,7 +233,10 @@ func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 		}
 		header, err := s.peekServerHeader()
 		if err == nil {
-			err = s.forwardResponse(header)
+			endsLogin := s.isFinishingLogin && header[0] == 'Z'
+			if err = s.forwardResponse(header); err == nil && endsLogin {
+				err = s.finishLogin()
+			}
 		}
 		if err != nil && !errors.Is(err, errWoken) {
 			return err

@@ -69,9 +69,6 @@ var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
 // readState reads the state of an idle session.
 func readState(b backend, r *observedState, catalog *sqlscan.Catalog, skipped statementChanges) (s state, _ error) {
-	if risk := r.findRisk(catalog, skipped); risk != "" {
-		return s, Obstacle("it " + risk)
-	}
 	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(catalog.Shared.Parameters))
 	names = slices.AppendSeq(names, maps.Keys(r.effects.Parameters))
 	slices.Sort(names)

@@ -39,15 +39,23 @@ type Catalog struct {
 	// Shared has the effects that count for every session, such as the names of all parameters.
 	Shared Effects
 
-	dependencies []dependency
+	// dependencies is sorted by PropagateRisks, which keeps only those that lead to a risk.
+	dependencies   []dependency
+	statelessNames map[nameHash]bool
 	// objectsWithComputedIdentifier could use every relation, so one risky relation makes all of them risky.
 	objectsWithComputedIdentifier []cause
 	causes                        []cause
-	causeIndex                    map[nameHash]int // for each risky name, the position of the cause in causes
+	// directCauseCount is the number of causes from AddObject, which precede those from PropagateRisks.
+	directCauseCount int
+	causeIndex       map[nameHash]int // for each risky name, the position of the cause in causes
 }
 
 // dependency means that a use of one name may run code of another.
 type dependency struct{ dependent, referenced nameHash }
+
+func compareDependencies(a, b dependency) int {
+	return cmp.Or(cmp.Compare(a.referenced, b.referenced), cmp.Compare(a.dependent, b.dependent))
+}
 
 // cause is an object whose own definition is a risk.
 type cause struct {
@@ -85,6 +93,12 @@ func (c *Catalog) AddObject(o Object) {
 	c.Shared.SetsSearchPath = c.Shared.SetsSearchPath || e.SetsSearchPath
 	switch name := hashIdentifier([]byte(o.Name)); {
 	case o.IsStateless:
+		if c.statelessNames == nil {
+			c.statelessNames = map[nameHash]bool{}
+		}
+		if len(c.statelessNames) < maxCauses {
+			c.statelessNames[name] = true
+		}
 	case e.Risk == "":
 		if e.identifiers[anyRelation] && len(c.objectsWithComputedIdentifier) < maxCauses {
 			c.objectsWithComputedIdentifier = append(c.objectsWithComputedIdentifier,
@@ -129,9 +143,9 @@ func (c *Catalog) PropagateRisks() {
 	if len(dependencies) == maxDependencies {
 		c.Shared.AddRisk(UnreadableSQL)
 	}
-	compare := func(a, b dependency) int { return cmp.Compare(a.referenced, b.referenced) }
-	slices.SortFunc(dependencies, compare)
-	c.causeIndex = map[nameHash]int{}
+	slices.SortFunc(dependencies, compareDependencies)
+	dependencies = slices.Compact(dependencies)
+	c.causeIndex, c.directCauseCount = map[nameHash]int{}, len(c.causes)
 	var queue []nameHash
 	markRisky := func(name nameHash, index int) {
 		if _, isMarked := c.causeIndex[name]; !isMarked {
@@ -155,11 +169,13 @@ func (c *Catalog) PropagateRisks() {
 				markRisky(object.name, len(c.causes)-1)
 			}
 		}
-		i, _ := slices.BinarySearchFunc(dependencies, dependency{referenced: queue[0]}, compare)
+		i, _ := slices.BinarySearchFunc(dependencies, dependency{referenced: queue[0]}, compareDependencies)
 		for ; i < len(dependencies) && dependencies[i].referenced == queue[0]; i++ {
 			markRisky(dependencies[i].dependent, c.causeIndex[queue[0]])
+			c.dependencies = append(c.dependencies, dependencies[i])
 		}
 	}
+	slices.SortFunc(c.dependencies, compareDependencies)
 }
 
 // FindRisk returns a risk of a session's SQL or of the objects that this SQL may use, or "" if there is none.

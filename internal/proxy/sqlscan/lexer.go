@@ -236,4 +236,3 @@ func (l *lexer) isAt(texts ...string) bool {
 
 func (l *lexer) isAtIdentifier() bool   { return l.kind == word || l.kind == quotedIdentifier }
 func (l *lexer) isAtStatementEnd() bool { return l.kind == endOfInput || l.isAt(";") }
-

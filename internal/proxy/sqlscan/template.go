@@ -9,8 +9,8 @@ import (
 // A template is the text of dynamic SQL, with these placeholders for its computed parts. Both are invalid in UTF-8, and
 // the lexer reads them as letters.
 const (
-	namePlaceholder   = "\xff"                // the result of %I or quote_ident: an identifier or an unreserved keyword
-	stringPlaceholder = namePlaceholder + "\xfe" // the result of %L, quote_literal or quote_nullable
+	namePlaceholder   = "\xff"                   // from %I or quote_ident: an identifier or an unreserved keyword
+	stringPlaceholder = namePlaceholder + "\xfe" // from %L, quote_literal or quote_nullable
 )
 
 // maxTemplateTokens bounds the memory for one statement of a template.
@@ -58,7 +58,8 @@ var nextToQuote = regexp.MustCompile(`(["'$]|[uU]&)\x00|\x00(["'$]|&["'\x00])`)
 // touchesQuote reports whether a placeholder could change how the text next to it is quoted.
 func touchesQuote(sql []byte) bool {
 	// A regular expression cannot contain invalid UTF-8.
-	return nextToQuote.MatchString(strings.NewReplacer(stringPlaceholder, "\x00", namePlaceholder, "\x00").Replace(string(sql)))
+	toZeroBytes := strings.NewReplacer(stringPlaceholder, "\x00", namePlaceholder, "\x00")
+	return nextToQuote.MatchString(toZeroBytes.Replace(string(sql)))
 }
 
 // templateStatement has the tokens of one statement of a template.
@@ -112,7 +113,8 @@ func (s templateStatement) isSafeName(i int, hasFunctionInFrom bool) bool {
 		first -= 2
 	}
 	switch text := s[i].text; {
-	case strings.Contains(text, stringPlaceholder), text != namePlaceholder && !strings.ContainsAny(text, "_0123456789"):
+	case strings.Contains(text, stringPlaceholder),
+		text != namePlaceholder && !strings.ContainsAny(text, "_0123456789"):
 		return false // Unlike log_%I, the word fr%I could become a reserved keyword.
 	case s.tokenAt(first - 1).isOneOf("."):
 		return false // The field selection (x).f can mean f(x).

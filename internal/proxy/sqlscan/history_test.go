@@ -1,0 +1,67 @@
+package sqlscan
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+// buildCatalog takes functions as "name: body", separated by "|". A body that ends with "--" is declared stateless.
+func buildCatalog(functions string) *Catalog {
+	c := new(Catalog)
+	for function := range strings.SplitSeq(functions, "|") {
+		name, body, _ := strings.Cut(function, ":")
+		c.AddObject(Object{Name: name, Description: name, Definition: body, IsStateless: strings.HasSuffix(body, "--")})
+	}
+	c.PropagateRisks()
+	return c
+}
+
+func TestFormerDefinitionsCountForOlderSessions(t *testing.T) {
+	for name, test := range map[string]struct {
+		versions []string
+		isRisky  bool
+	}{
+		"replaced":           {[]string{"f: EXECUTE q", "f: RETURN 1"}, true},
+		"renamed":            {[]string{"f: EXECUTE q", "g: EXECUTE q"}, true},
+		"created, dropped":   {[]string{"", "f: EXECUTE q", ""}, true},
+		"call removed":       {[]string{"f: g()|g: EXECUTE q", "f: RETURN 1|g: EXECUTE q"}, true},
+		"overload dropped":   {[]string{"f: EXECUTE q|f: --", "f: --"}, true},
+		"other declared":     {[]string{"f: EXECUTE q", "f: g()|g: EXECUTE q", "f: g()|g: --"}, true},
+		"one of two":         {[]string{"f: g(), h()|g: EXECUTE q|h: EXECUTE q", "f: g()|g: --"}, true},
+		"harmless replaced":  {[]string{"f: RETURN 1", "f: RETURN 2"}, false},
+		"unused dropped":     {[]string{"g: EXECUTE q", ""}, false},
+		"declared stateless": {[]string{"f: g()|g: EXECUTE q", "f: g()|g: EXECUTE q --"}, false},
+		"caller declared":    {[]string{"f: g()|g: EXECUTE q", "f: RETURN 1", "f: --"}, false},
+	} {
+		var h History
+		var session Effects
+		session.Scan([]byte("SELECT f()"), nil)
+		for i, functions := range test.versions {
+			h.Add(buildCatalog(functions), time.Unix(int64(i), 0))
+		}
+		if risk := h.FindRisk(&session, time.Unix(0, 0)); (risk != "") != test.isRisky {
+			t.Errorf("%s: got the risk %q", name, risk)
+		}
+		if risk := h.FindRisk(&session, h.latestAt); risk != "" {
+			t.Errorf("%s: a new session has the risk %q", name, risk)
+		}
+	}
+}
+
+func TestFullHistoryEndsOnlyTheOldestSessions(t *testing.T) {
+	var h History
+	for i := range int64(maxFormerCatalogs + 2) {
+		for range 2 { // An unchanged catalog takes no room.
+			h.Add(buildCatalog(fmt.Sprintf("f: SET a.b%d = 1|g: h()|h: EXECUTE q", i)), time.Unix(i, 0))
+		}
+	}
+	var session Effects
+	if risk := h.FindRisk(&session, time.Unix(0, 0)); risk != tooManyChanges || len(h.former) > maxFormerCatalogs {
+		t.Errorf("got the risk %q with %d catalogs", risk, len(h.former))
+	}
+	if risk := h.FindRisk(&session, time.Unix(1, 0)); risk != "" || !session.Parameters["a.b1"] {
+		t.Errorf("got the risk %q and the parameters %v", risk, session.Parameters)
+	}
+}
