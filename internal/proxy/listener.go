@@ -49,7 +49,7 @@ type listener struct {
 	moveSource MoveSource
 	holds      *holds
 	verifiers  verifierCache
-	databases  session.Databases
+	trackers   session.Trackers
 }
 
 // run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if

@@ -103,10 +103,10 @@ func (c *movableConn) run() (err error) {
 		c.assigned.passesThrough.Store(true)
 		return relayUnmovable(c.assigned.ctx, c.stream, server)
 	}
-	database, release := c.l.databases.Acquire(c.assigned.Group, c.startup.database)
+	tracker, release := c.l.trackers.Acquire(c.assigned.Group, c.startup.database)
 	defer release()
 	first := session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}
-	err = c.session.Run(c.ctx, first, c, database)
+	err = c.session.Run(c.ctx, first, c, tracker)
 	status := c.session.Status()
 	if status.HasFailedToMove {
 		c.l.holds.recordEnded(c.assigned.Group, c.describe(status.PID, status.Obstacle))

@@ -403,8 +403,9 @@ func TestMalformedMessageEndsOnlyItsSession(t *testing.T) {
 }
 
 func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
-	l := startMoveLab(t, "CREATE VIEW v AS SELECT current_setting('a.b')")
-	conn := l.connect("")
+	l := startMoveLab(t, "")
+	conn := l.connect("", "SELECT")
+	l.runAsSuperuser("CREATE VIEW v AS SELECT current_setting('a.b')")
 	l.query(l.server.Session("postgres").PgConn(), "BEGIN; DROP VIEW v")
 	_, err := io.WriteString(l.connect("").Conn(), "d\x00\x00\x10\x00")
 	l.must(err)
@@ -501,6 +502,7 @@ func TestChangedDefinitionsHideNoState(t *testing.T) {
 		{"TABLE seeded", "DROP VIEW seeded", "", mayHaveUsed + `relation "seeded"`},
 		{"SELECT set_once()", "DROP FUNCTION set_once", "SHOW my.once", "1"},
 		{"SELECT enter('a')", "ALTER FUNCTION enter RENAME TO enter2", "SHOW app.tenant", "a"},
+		{"SELECT with_default()", "COMMENT ON FUNCTION with_default IS 'matriarch: no session state'", "SELECT 1", "1"},
 		{"SELECT isn_weak(false)", "COMMENT ON EXTENSION isn IS 'matriarch: no session state'", "SELECT 1", "1"},
 	}
 	var conns []*pgconn.PgConn
@@ -510,6 +512,8 @@ func TestChangedDefinitionsHideNoState(t *testing.T) {
 	for _, c := range cases {
 		l.runAsSuperuser(c.change)
 	}
+	l.runAsSuperuser("CREATE FUNCTION run() RETURNS int RETURN 1;" + // This comment says nothing of the former run.
+		"COMMENT ON FUNCTION run IS 'matriarch: no session state'")
 	l.expect("sessions in the dry run", fmt.Sprint(len(l.hold(Inspect).Unmovable)), "5")
 	newer := l.connect("", "SELECT wrapper()")
 	l.park()
@@ -520,12 +524,44 @@ func TestChangedDefinitionsHideNoState(t *testing.T) {
 	}
 }
 
-func TestCheckAtLoginDoesNotDisturbTheSession(t *testing.T) {
+func TestFailedCheckAtLoginMattersOnlyAfterAChange(t *testing.T) {
 	l := startMoveLab(t, "CREATE VIEW v AS SELECT current_setting('a.b')")
-	l.query(l.server.Session("postgres").PgConn(), "BEGIN ISOLATION LEVEL SERIALIZABLE; DROP VIEW v")
+	migration := l.server.Session("postgres").PgConn()
+	l.query(migration, "BEGIN ISOLATION LEVEL SERIALIZABLE; DROP VIEW v")
 	conn := l.connect("default_transaction_isolation=serializable default_transaction_read_only=on "+
-		"default_transaction_deferrable=on client_encoding=LATIN1", "BEGIN READ WRITE")
+		"default_transaction_deferrable=on client_encoding=LATIN1 exit_on_error=on", "BEGIN READ WRITE")
 	l.expect("the session", l.query(conn, `SELECT concat_ws(' ', current_setting('transaction_deferrable'),
 		current_setting('client_encoding'), current_setting('lock_timeout'), count(*)) FROM pg_prepared_statements`),
 		"on LATIN1 0 0")
+	l.query(conn, "COMMIT")
+	l.query(migration, "ROLLBACK")
+	l.expect("unmovable sessions", fmt.Sprint(l.hold(Inspect).Unmovable), "[]")
+	l.query(migration, "DROP VIEW v")
+	l.park()
+	l.switchOver()
+	l.expect("the session", l.query(conn, "SELECT 1"), notMoved+"its database's definitions could not be read")
+}
+
+func TestDefinitionsThatExistOnlyAfterALoginAreRecorded(t *testing.T) {
+	l := startMoveLab(t, "")
+	for _, isDDLProxied := range []bool{true, false} {
+		conn, name := l.connect("", "SELECT"), fmt.Sprint("f_", isDDLProxied)
+		create := "CREATE FUNCTION " + name + "(x text) RETURNS text RETURN set_config(x, '1', false)"
+		checker := conn
+		if isDDLProxied {
+			checker = l.connect("user=postgres", create)
+		} else {
+			l.runAsSuperuser(create)
+		}
+		l.server.Eventually("the proxy has checked the definitions", func(context.Context) bool {
+			isChecked := l.runAsSuperuser(fmt.Sprintf("SELECT query ~ 'matriarch proxy' FROM pg_stat_activity "+
+				"WHERE pid = %d", checker.PID())) == "t"
+			return l.query(checker, "SELECT 1") == "1" && isChecked
+		})
+		l.expect("the call", l.query(conn, "SELECT "+name+"('my.x')"), "1")
+		l.runAsSuperuser("DROP FUNCTION " + name)
+		l.park()
+		l.switchOver()
+		l.expect(name, l.query(conn, "SHOW my.x"), mayHaveUsed+`function "`+name)
+	}
 }

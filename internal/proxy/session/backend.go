@@ -57,6 +57,9 @@ func newQuery(sql string, args ...string) request {
 	return request{closeOwnStatement, &pgproto3.Parse{Name: ownStatement, Query: sql}, bind, &pgproto3.Execute{}}
 }
 
+// notDeferrableSQL keeps the next queries from waiting for all serializable writers. It applies until the next Sync.
+const notDeferrableSQL = "SET transaction_deferrable = off"
+
 // setTimeoutsSQL returns no row. The timeouts apply until the next Sync.
 var setTimeoutsSQL = qualify(`SELECT WHERE @concat(@set_config('lock_timeout', '50ms', true),
 	@set_config('statement_timeout', '5s', true)) IS NULL`)
@@ -93,7 +96,7 @@ func (b backend) run(requests ...request) ([]response, error) {
 func (b backend) checkNoPendingResponse() error {
 	for attemptsLeft := 2; ; attemptsLeft-- {
 		nonce := rand.Text()
-		responses, err := b.run(newQuery("SELECT $1", nonce))
+		responses, err := b.run(append(newQuery(notDeferrableSQL), newQuery("SELECT $1", nonce)...))
 		if err != nil || len(responses[0].rows) == 1 && responses[0].rows[0][0] == nonce {
 			return err
 		}
@@ -178,7 +181,7 @@ func (b backend) readResponse(r *response, budget *int) error {
 }
 
 // rowWidth is the highest number of columns in the proxy's queries.
-const rowWidth = 3
+const rowWidth = 4
 
 // newObstacle describes a failed request only by its SQLSTATE, because operators see the obstacle and the server's
 // message may contain data.

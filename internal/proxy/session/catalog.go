@@ -12,6 +12,9 @@ import (
 	"matriarch/internal/proxy/sqlscan"
 )
 
+// senderComment identifies the proxy's queries in pg_stat_activity and in the server's log.
+const senderComment = "/* matriarch proxy */ "
+
 // catalogSettingsSQL overrides the parameters that affect the results of the catalog queries, and the main ones for
 // their plans, until the next Sync. It returns no row.
 // Nested loops would take minutes on a large catalog with outdated statistics.
@@ -20,7 +23,8 @@ var catalogSettingsSQL = qualify(`SELECT FROM @json_each_text('{"search_path": "
 	"jit": "off", "enable_nestloop": "off", "enable_hashjoin": "on", "work_mem": "16MB",
 	"enable_seqscan": "on", "enable_indexscan": "on", "enable_hashagg": "on", "max_parallel_workers_per_gather": 0,
 	"cpu_tuple_cost": 0.01, "cpu_index_tuple_cost": 0.005, "cpu_operator_cost": 0.0025,
-	"seq_page_cost": 1, "random_page_cost": 4}') WHERE @set_config(key, value, true) IS NULL`)
+	"seq_page_cost": 1, "random_page_cost": 4, "exit_on_error": "off"}')
+WHERE @set_config(key, value, true) IS NULL`)
 
 // statelessSQL returns the catalog and the OID of the functions that leave no unreadable state in a session, according
 // to their comment or their extension's. The extensions that it names keep nothing but caches and parameters.
@@ -31,34 +35,36 @@ const statelessSQL = `WITH declared AS (SELECT classoid, objoid FROM pg_descript
 SELECT * FROM declared WHERE classoid = 'pg_proc'::regclass UNION ALL SELECT classid, objid FROM pg_depend, declared
 	WHERE refclassid = classoid AND refobjid = objoid AND deptype = 'e' AND classid = 'pg_proc'::regclass`
 
-// definitionsSQL returns the kind, the name and the text of all functions, and of the expressions that call one of the
-// built-in functions in $1. It omits the objects of initdb, whose OIDs end at 16383. It also omits temporary objects,
-// which any role can create.
+// definitionsSQL returns the kind, name, text and version of all functions, and of the expressions that call
+// one of the built-in functions in $1. It omits the objects of initdb, whose OIDs end at 16383. It also omits temporary
+// objects, which any role can create.
 //
 // A function in another language has no body, and is omitted if its declaration rules out session state: see "Function
 // Volatility Categories" and "Parallel Safety" in PostgreSQL's manual. The exceptions are tablefunc and xpath_table,
 // which run dynamic SQL, and isn_weak. An aggregate's text calls its functions. An expression has the name of its
 // relation. A domain, an operator or a cast has the empty name. Each text is cut off after $2 characters.
-var definitionsSQL = `WITH call AS MATERIALIZED (SELECT ':funcid (' || string_agg(oid::text, '|') || ') '
+var definitionsSQL = senderComment + `WITH call AS MATERIALIZED (
+	SELECT ':funcid (' || string_agg(oid::text, '|') || ') '
 	FROM pg_proc WHERE proname = ANY ($1::name[]) AND oid <= 16383),
 stateless AS (` + statelessSQL + `)
 SELECT CASE WHEN (p.tableoid, p.oid) IN (TABLE stateless) THEN 'stateless'
 	WHEN lanname IN ('sql', 'plpgsql') THEN 'function' ELSE 'other language' END, proname,
 	left(concat(pg_get_expr(proargdefaults, 0), ';',
-		CASE WHEN lanname IN ('sql', 'plpgsql') THEN coalesce(pg_get_function_sqlbody(p.oid), prosrc) END), $2)
+		CASE WHEN lanname IN ('sql', 'plpgsql') THEN coalesce(pg_get_function_sqlbody(p.oid), prosrc) END), $2),
+	concat(p.oid, ' ', hashtextextended(concat(prosrc, prosqlbody, proargdefaults), 0))
 FROM pg_proc p JOIN pg_language l ON l.oid = prolang
 WHERE p.oid > 16383 AND NOT ` + isTemporarySQL("pronamespace") + `
 	AND (lanname IN ('sql', 'plpgsql') OR provolatile <> 'i' AND (lanispl OR provolatile = 'v' AND proparallel <> 's')
 		OR probin = '$libdir/tablefunc' OR prosrc IN ('xpath_table', 'accept_weak_input'))
 UNION ALL SELECT 'function', (SELECT proname FROM pg_proc WHERE oid = aggfnoid),
 	format('%s(x), %s(x), %s(x), %s(x), %s(x), %s(x)', aggtransfn, aggfinalfn, aggcombinefn, aggmtransfn,
-		aggminvtransfn, aggmfinalfn) FROM pg_aggregate WHERE aggfnoid > 16383
+		aggminvtransfn, aggmfinalfn), '' FROM pg_aggregate WHERE aggfnoid > 16383
 	AND (SELECT NOT ` + isTemporarySQL("pronamespace") + ` FROM pg_proc WHERE oid = aggfnoid)
-UNION ALL SELECT 'function', '', proname || '(x)' FROM pg_proc
+UNION ALL SELECT 'function', '', proname || '(x)', '' FROM pg_proc
 	WHERE proname = ANY ($1::name[]) AND oid <= 16383 AND oid IN (` + operatorAndCastFunctionsSQL + `)
 UNION ALL SELECT 'expression', (SELECT relname FROM pg_class WHERE oid = relation), left(CASE catalog
 	WHEN 'pg_rewrite'::regclass THEN pg_get_ruledef(object) WHEN 'pg_trigger'::regclass THEN pg_get_triggerdef(object)
-	ELSE pg_get_expr(tree, relation) END, $2)
+	ELSE pg_get_expr(tree, relation) END, $2), ''
 FROM (SELECT tableoid, oid, polrelid, polqual FROM pg_policy
 	UNION ALL SELECT tableoid, oid, polrelid, polwithcheck FROM pg_policy
 	UNION ALL SELECT tableoid, oid, ev_class, ev_action FROM pg_rewrite
@@ -86,7 +92,7 @@ func isTemporarySQL(namespace string) string {
 // second. A write to a table can reach its partitions, and through a cascade the tables that reference it. The keyword
 // CASCADE depends on all TRUNCATE triggers, whose tgtype has the bit 32. The empty name is sqlscan.EverySession.
 // A function that can be called with just a row is paired with itself, in order to mark it like a relation.
-var dependenciesSQL = `WITH name (catalog, object, name) AS (
+var dependenciesSQL = senderComment + `WITH name (catalog, object, name) AS (
 	SELECT catalog, object, name FROM (SELECT tableoid, oid, proname, pronamespace FROM pg_proc
 		UNION ALL SELECT tableoid, oid, relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
 		UNION ALL SELECT tableoid, oid, '', typnamespace FROM pg_type WHERE typtype = 'd'
@@ -96,7 +102,10 @@ part (catalog, object, owner_catalog, owner) AS (
 	SELECT classid, objid, refclassid, refobjid FROM pg_depend WHERE deptype IN ('a', 'i') AND objid > 16383
 		AND classid = ANY ('{pg_trigger,pg_policy,pg_rewrite,pg_attrdef,pg_constraint}'::regclass[])
 	UNION ALL SELECT catalog, object, catalog, object FROM name
-		WHERE (catalog, object) NOT IN (` + statelessSQL + `)),
+		WHERE (catalog, object) NOT IN (` + statelessSQL + `)
+		-- The definitions of these functions name their dependencies already.
+		AND NOT EXISTS (SELECT FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+			WHERE (p.tableoid, p.oid) = (catalog, object) AND lanname IN ('sql', 'plpgsql'))),
 pair (dependent_catalog, dependent, catalog, object) AS (
 	SELECT owner_catalog, owner, refclassid, refobjid FROM pg_depend JOIN part ON classid = catalog AND objid = object
 		WHERE deptype = 'n' AND (classid <> 'pg_constraint'::regclass OR refclassid <> 'pg_class'::regclass)
@@ -120,24 +129,33 @@ UNION SELECT keyword, name, false FROM (
 ) implicit (keyword, object) JOIN name USING (object) WHERE catalog = 'pg_proc'::regclass`
 
 // checksumSQL returns a number that changes with the results of definitionsSQL and dependenciesSQL, and is much cheaper
-// than those queries. It ignores the xmin of pg_class, which every TRUNCATE changes.
-const checksumSQL = `SELECT coalesce(sum(hashtextextended(version, oid::int8)), 0) FROM (
-	SELECT oid, xmin::text FROM pg_proc
-	UNION ALL SELECT oid, relname::text FROM pg_class WHERE relpersistence <> 't'
-	UNION ALL SELECT oid, xmin::text FROM pg_type WHERE typtype = 'd'
-	UNION ALL SELECT oid, xmin::text FROM pg_rewrite UNION ALL SELECT oid, xmin::text FROM pg_policy
-	UNION ALL SELECT oid, xmin::text FROM pg_attrdef UNION ALL SELECT oid, xmin::text FROM pg_constraint
-	UNION ALL SELECT oid, xmin::text FROM pg_trigger UNION ALL SELECT oid, xmin::text FROM pg_event_trigger
-	UNION ALL SELECT oid, xmin::text FROM pg_operator UNION ALL SELECT oid, xmin::text FROM pg_cast
-	UNION ALL SELECT inhrelid, xmin::text FROM pg_inherits UNION ALL SELECT objoid, xmin::text FROM pg_description
-) object (oid, version) WHERE oid > 16383`
+// than those queries. It ignores temporary objects, and the xmin of pg_class, which every TRUNCATE changes. The parent
+// of an object is its schema, or else its relation.
+const checksumSQL = senderComment + `SELECT coalesce(sum(hashtextextended(version, oid::int8)), 0) FROM (
+	SELECT oid, xmin::text, pronamespace FROM pg_proc
+	UNION ALL SELECT oid, relname::text, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
+	UNION ALL SELECT oid, xmin::text, typnamespace FROM pg_type WHERE typtype = 'd'
+	UNION ALL SELECT oid, xmin::text, ev_class FROM pg_rewrite
+	UNION ALL SELECT oid, xmin::text, polrelid FROM pg_policy
+	UNION ALL SELECT oid, xmin::text, adrelid FROM pg_attrdef
+	UNION ALL SELECT oid, xmin::text, connamespace FROM pg_constraint
+	UNION ALL SELECT oid, xmin::text, tgrelid FROM pg_trigger
+	UNION ALL SELECT oid, xmin::text, oprnamespace FROM pg_operator
+	UNION ALL SELECT oid, xmin::text, 0::oid FROM pg_event_trigger
+	UNION ALL SELECT oid, xmin::text, 0::oid FROM pg_cast
+	UNION ALL SELECT inhrelid, xmin::text, inhrelid FROM pg_inherits
+	UNION ALL SELECT objoid, xmin::text, 0::oid FROM pg_description
+		WHERE classoid = ANY ('{pg_proc,pg_extension}'::regclass[])
+) object (oid, version, parent) WHERE oid > 16383 AND NOT EXISTS (SELECT FROM (
+	SELECT oid FROM pg_class WHERE relpersistence = 't'
+	UNION ALL SELECT oid FROM pg_namespace WHERE starts_with(nspname, 'pg_temp_')) temporary WHERE oid = parent)`
 
 func readChecksum(b backend) (checksum string, _ error) {
 	err := queryCatalog(b, newQuery(checksumSQL), func(row []string) { checksum = row[0] })
 	return checksum, err
 }
 
-// catalogCache lets the sessions of a database share one call of readCatalog.
+// catalogCache lets the sessions of a database share one call of Tracker.refreshCatalog during a hold.
 type catalogCache struct {
 	reads sync.Map // maps a catalogKey to its *catalogRead
 }
@@ -218,9 +236,7 @@ func readCatalog(b backend) (*sqlscan.Catalog, error) {
 
 func queryCatalog(b backend, query request, onRow func([]string)) error {
 	b.onRow = onRow
-	// A deferrable transaction would wait for all serializable writers, before any timeout is set.
-	_, err := b.query(slices.Concat(newQuery("SET transaction_deferrable = off"),
-		withTimeouts(newQuery(catalogSettingsSQL)), query))
+	_, err := b.query(slices.Concat(newQuery(notDeferrableSQL), withTimeouts(newQuery(catalogSettingsSQL)), query))
 	return err
 }
 
@@ -234,7 +250,7 @@ func decodeObject(row []string) sqlscan.Object {
 		description = fmt.Sprintf("relation %q", name)
 	}
 	return sqlscan.Object{
-		Name: name, Description: description, Definition: row[2], IsRelation: kind == "expression",
+		Name: name, Description: description, Definition: row[2], Version: row[3], IsRelation: kind == "expression",
 		IsOtherLanguage: kind == "other language", IsStateless: kind == "stateless",
 	}
 }

@@ -55,7 +55,7 @@ func (s *Session) finishSending() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.isSending = false
-	if s.hold != nil || s.hasDelayedMessage {
+	if s.hold != nil || s.hasDelayedMessage || s.observed.effects.HasNewDDL {
 		s.hasDelayedMessage = false
 		s.wake()
 	}
@@ -69,7 +69,8 @@ func (s *Session) admit(messageType byte) error {
 	if s.hasSentTerminate = messageType == 'X'; s.hasSentTerminate && s.phase != Running { // Terminate needs no move.
 		return io.EOF
 	}
-	for !s.hasEnded && (s.isFinishingLogin || s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
+	for !s.hasEnded &&
+		(s.isReservedForCheck || s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
 		if s.isSending {
 			s.mu.Unlock()
 			err := s.finishSending()
@@ -80,7 +81,7 @@ func (s *Session) admit(messageType byte) error {
 			continue
 		}
 		s.hasDelayedMessage = true
-		if !s.isFinishingLogin {
+		if s.hold != nil || s.phase != Running {
 			s.clientIsWaiting.Notify()
 		}
 		s.changed.Wait()

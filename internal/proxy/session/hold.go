@@ -171,19 +171,20 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 		return saved, err
 	}
 	catalog, err := h.catalogs.get(s.database, s.user, func() (*sqlscan.Catalog, error) {
-		return s.definitions.recordCatalog(b, "", time.Now())
+		catalog, _, err := s.tracker.refreshCatalog(b)
+		return catalog, err
 	})
+	if err == nil {
+		err = s.verifyLoginCheck(h)
+	}
 	if err != nil {
 		return saved, err
 	}
-	risk := s.observed.findRisk(catalog, s.progress.maybeSkipped)
-	if risk == "" {
-		risk = s.definitions.history.FindRisk(&s.observed.effects, s.loginTime)
-	}
-	if risk != "" {
+	formerParameters, formerRisk := s.tracker.history.Examine(&s.observed.effects, s.loginTime)
+	if risk := cmp.Or(s.observed.findRisk(catalog, s.progress.maybeSkipped), formerRisk); risk != "" {
 		return saved, Obstacle("it " + risk)
 	}
-	return readState(b, &s.observed, catalog, s.progress.maybeSkipped)
+	return readState(b, &s.observed, catalog, formerParameters, s.progress.maybeSkipped)
 }
 
 // newSlotReleaser returns the function that frees a slot. After maxSlotTime the slot is freed anyway, so that a slow

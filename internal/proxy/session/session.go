@@ -62,7 +62,9 @@ type Session struct {
 	fromServer     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
-	definitions        *Database
+	tracker            *Tracker
+	loginCheck         *definitionCheck
+	nextCheckAt        time.Time
 	loginTime          time.Time
 	isAwaitingHeader   bool
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
@@ -80,7 +82,7 @@ type Session struct {
 	originalCancelKey, backendCancelKey []byte
 	progress                            progress
 	busySince                           time.Time
-	isFinishingLogin                    bool  // The client's messages wait for finishLogin.
+	isReservedForCheck                  bool  // The client's messages wait for a definitionCheck.
 	isSending                           bool  // Part of what the client has sent may not have reached the server.
 	hasDelayedMessage                   bool  // A message of the client waits.
 	hasWaitingCancel                    bool  // A cancel request waits until that message is sent.
@@ -119,8 +121,8 @@ func (w clientWriter) Write(p []byte) (int, error) {
 }
 
 // Run relays the session until it ends, and closes the server's connection. The caller closes the client's.
-func (s *Session) Run(ctx context.Context, first Server, route Route, definitions *Database) (err error) {
-	s.definitions, s.isFinishingLogin = definitions, true
+func (s *Session) Run(ctx context.Context, first Server, route Route, tracker *Tracker) (err error) {
+	s.tracker, s.isReservedForCheck = tracker, true
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s.toClient = bufio.NewWriterSize(clientWriter{s}, bufferSize)
@@ -204,7 +206,8 @@ func (s *Session) readServer(p []byte) (int, error) {
 		}
 		s.mu.Lock()
 		_ = s.server.SetReadDeadline(time.Time{})
-		hasEnded := s.hasEnded
+		isCheckingDefinitions := s.isReservedForCheck && s.progress.isIdle() // Other sessions may need the result.
+		hasEnded := s.hasEnded && !isCheckingDefinitions
 		s.mu.Unlock()
 		switch {
 		case hasEnded:
@@ -232,13 +235,16 @@ func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 			continue
 		}
 		header, err := s.peekServerHeader()
+		mayBeIdle := err != nil || header[0] == 'Z'
 		if err == nil {
-			endsLogin := s.isFinishingLogin && header[0] == 'Z'
-			if err = s.forwardResponse(header); err == nil && endsLogin {
-				err = s.finishLogin()
-			}
+			err = s.forwardResponse(header)
+		} else if errors.Is(err, errWoken) {
+			err = nil
 		}
-		if err != nil && !errors.Is(err, errWoken) {
+		if err == nil && mayBeIdle {
+			err = s.checkDefinitionsIfDue()
+		}
+		if err != nil {
 			return err
 		}
 	}

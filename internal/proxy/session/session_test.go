@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -27,6 +28,7 @@ func (c inputConn) Read(p []byte) (int, error) { return c.input.Read(p) }
 func forwardInput(t *testing.T, isFromClient bool, input io.Reader, output io.Writer) {
 	s, writer := New(inputConn{input: input}, "", ""), bufio.NewWriter(output)
 	s.toServer, s.toClient, s.fromServer = writer, writer, bufio.NewReaderSize(input, bufferSize)
+	s.loginCheck, s.nextCheckAt = &definitionCheck{}, time.Now().Add(time.Hour)
 	if isFromClient {
 		_ = s.forwardRequests()
 	} else {
@@ -92,6 +94,20 @@ func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
 		spare := nextBackend{reported: map[string]string{"in_hot_standby": c.inHotStandby, name: c.readOnly}}
 		if spare.hasSeenPromotion(state{settings: c.settings}) != c.want {
 			t.Errorf("wrong result for %+v", c)
+		}
+	}
+}
+
+func TestCheckIsDueAfterCommittedDDL(t *testing.T) {
+	s := &Session{loginCheck: &definitionCheck{}, nextCheckAt: time.Now().Add(time.Hour)}
+	for _, step := range []struct {
+		sql    string
+		status byte
+		want   bool
+	}{{"SELECT 1", 'I', false}, {"BEGIN; DROP VIEW v", 'T', false}, {"COMMIT", 'I', true}} {
+		s.observed.effects.Scan([]byte(step.sql), nil)
+		if s.progress.onReadyForQuery(step.status); s.tryReserveForCheck() != step.want {
+			t.Errorf("wrong result after %s", step.sql)
 		}
 	}
 }

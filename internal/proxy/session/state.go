@@ -67,10 +67,12 @@ type statement struct {
 // singlePrepare matches a query string that has nothing but one PREPARE. PostgreSQL records the whole string.
 var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
-// readState reads the state of an idle session.
-func readState(b backend, r *observedState, catalog *sqlscan.Catalog, skipped statementChanges) (s state, _ error) {
+// readState reads the state of an idle session. formerParameters has the names from replaced definitions.
+func readState(
+	b backend, r *observedState, catalog *sqlscan.Catalog, formerParameters []string, skipped statementChanges,
+) (s state, _ error) {
 	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(catalog.Shared.Parameters))
-	names = slices.AppendSeq(names, maps.Keys(r.effects.Parameters))
+	names = slices.AppendSeq(append(names, formerParameters...), maps.Keys(r.effects.Parameters))
 	slices.Sort(names)
 	s.hiddenNames = strings.Join(slices.Compact(names), " ")
 	s.mayResolveNamesDifferently = r.effects.SetsSearchPath || catalog.Shared.SetsSearchPath

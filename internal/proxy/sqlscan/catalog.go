@@ -3,6 +3,7 @@ package sqlscan
 import (
 	"cmp"
 	"fmt"
+	"hash/maphash"
 	"slices"
 )
 
@@ -23,6 +24,8 @@ const MaxDefinitionLength = 1 << 20
 
 // Object is a function, or a relation with an expression such as a policy or a default.
 type Object struct {
+	// Version identifies a function together with its body. It is empty for other objects.
+	Version     string
 	Name        string // unqualified
 	Description string // for messages, such as: function "audit"
 	// Definition is code in SQL or PL/pgSQL, unless IsOtherLanguage is set.
@@ -40,8 +43,8 @@ type Catalog struct {
 	Shared Effects
 
 	// dependencies is sorted by PropagateRisks, which keeps only those that lead to a risk.
-	dependencies   []dependency
-	statelessNames map[nameHash]bool
+	dependencies      []dependency
+	statelessVersions map[versionHash]bool
 	// objectsWithComputedIdentifier could use every relation, so one risky relation makes all of them risky.
 	objectsWithComputedIdentifier []cause
 	causes                        []cause
@@ -51,15 +54,23 @@ type Catalog struct {
 }
 
 // dependency means that a use of one name may run code of another.
-type dependency struct{ dependent, referenced nameHash }
+type dependency struct {
+	dependent, referenced nameHash
+	version               versionHash // of the object whose definition has the reference, or 0
+}
+
+// versionHash is the hash of an Object.Version.
+type versionHash uint64
 
 func compareDependencies(a, b dependency) int {
-	return cmp.Or(cmp.Compare(a.referenced, b.referenced), cmp.Compare(a.dependent, b.dependent))
+	return cmp.Or(cmp.Compare(a.referenced, b.referenced), cmp.Compare(a.dependent, b.dependent),
+		cmp.Compare(a.version, b.version))
 }
 
 // cause is an object whose own definition is a risk.
 type cause struct {
 	name        nameHash
+	version     versionHash
 	description string
 	risk        Risk
 	path        string // a value of indirectPaths, or empty
@@ -91,24 +102,25 @@ func (c *Catalog) AddObject(o Object) {
 		c.Shared.AddParameter(name)
 	}
 	c.Shared.SetsSearchPath = c.Shared.SetsSearchPath || e.SetsSearchPath
+	version := versionHash(maphash.String(hashSeed, o.Version))
 	switch name := hashIdentifier([]byte(o.Name)); {
 	case o.IsStateless:
-		if c.statelessNames == nil {
-			c.statelessNames = map[nameHash]bool{}
+		if c.statelessVersions == nil {
+			c.statelessVersions = map[versionHash]bool{}
 		}
-		if len(c.statelessNames) < maxCauses {
-			c.statelessNames[name] = true
+		if len(c.statelessVersions) < maxCauses {
+			c.statelessVersions[version] = true
 		}
 	case e.Risk == "":
 		if e.identifiers[anyRelation] && len(c.objectsWithComputedIdentifier) < maxCauses {
 			c.objectsWithComputedIdentifier = append(c.objectsWithComputedIdentifier,
-				cause{name: name, description: o.Description})
+				cause{name: name, version: version, description: o.Description})
 		}
 		for referenced := range e.identifiers {
-			c.appendDependency(dependency{name, referenced})
+			c.appendDependency(dependency{name, referenced, version})
 		}
 	case len(c.causes) < maxCauses:
-		c.causes = append(c.causes, cause{name: name, description: o.Description, risk: e.Risk})
+		c.causes = append(c.causes, cause{name: name, version: version, description: o.Description, risk: e.Risk})
 	default:
 		c.Shared.AddRisk(UnreadableSQL)
 	}
@@ -119,13 +131,13 @@ func (c *Catalog) HasRisks() bool { return len(c.causes) > 0 }
 
 // AddDependency records that a use of one name may run code of another, as a table runs its trigger's function.
 func (c *Catalog) AddDependency(dependent, referenced string) {
-	c.appendDependency(dependency{hashIdentifier([]byte(dependent)), hashIdentifier([]byte(referenced))})
+	c.appendDependency(dependency{hashIdentifier([]byte(dependent)), hashIdentifier([]byte(referenced)), 0})
 }
 
 // AddRelation records that a name is a relation's, so that a computed identifier may refer to it. The same goes
 // for a function that can be called with just a row, because t.f means f(t).
 func (c *Catalog) AddRelation(name string) {
-	c.appendDependency(dependency{anyRelation, hashIdentifier([]byte(name))})
+	c.appendDependency(dependency{anyRelation, hashIdentifier([]byte(name)), 0})
 }
 
 func (c *Catalog) appendDependency(d dependency) {
@@ -149,7 +161,7 @@ func (c *Catalog) PropagateRisks() {
 	var queue []nameHash
 	markRisky := func(name nameHash, index int) {
 		if _, isMarked := c.causeIndex[name]; !isMarked {
-			if path, isIndirect := indirectPaths[name]; isIndirect {
+			if path, isIndirect := indirectPaths[name]; isIndirect && c.causes[index].name != name {
 				indirect := c.causes[index]
 				indirect.path = path
 				c.causes, index = append(c.causes, indirect), len(c.causes)

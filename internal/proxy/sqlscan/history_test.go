@@ -11,8 +11,9 @@ import (
 func buildCatalog(functions string) *Catalog {
 	c := new(Catalog)
 	for function := range strings.SplitSeq(functions, "|") {
+		function, isStateless := strings.CutSuffix(function, " --")
 		name, body, _ := strings.Cut(function, ":")
-		c.AddObject(Object{Name: name, Description: name, Definition: body, IsStateless: strings.HasSuffix(body, "--")})
+		c.AddObject(Object{Name: name, Definition: body, Version: function, IsStateless: isStateless})
 	}
 	c.PropagateRisks()
 	return c
@@ -27,13 +28,13 @@ func TestFormerDefinitionsCountForOlderSessions(t *testing.T) {
 		"renamed":            {[]string{"f: EXECUTE q", "g: EXECUTE q"}, true},
 		"created, dropped":   {[]string{"", "f: EXECUTE q", ""}, true},
 		"call removed":       {[]string{"f: g()|g: EXECUTE q", "f: RETURN 1|g: EXECUTE q"}, true},
-		"overload dropped":   {[]string{"f: EXECUTE q|f: --", "f: --"}, true},
-		"other declared":     {[]string{"f: EXECUTE q", "f: g()|g: EXECUTE q", "f: g()|g: --"}, true},
-		"one of two":         {[]string{"f: g(), h()|g: EXECUTE q|h: EXECUTE q", "f: g()|g: --"}, true},
+		"rewritten":          {[]string{"f: EXECUTE q", "f: RETURN 1 --"}, true},
+		"other declared":     {[]string{"f: EXECUTE q", "f: g()|g: EXECUTE q", "f: g()|g: EXECUTE q --"}, true},
+		"one of two":         {[]string{"f: g(), h()|g: EXECUTE q|h: EXECUTE q", "f: g()|g: EXECUTE q --"}, true},
 		"harmless replaced":  {[]string{"f: RETURN 1", "f: RETURN 2"}, false},
 		"unused dropped":     {[]string{"g: EXECUTE q", ""}, false},
 		"declared stateless": {[]string{"f: g()|g: EXECUTE q", "f: g()|g: EXECUTE q --"}, false},
-		"caller declared":    {[]string{"f: g()|g: EXECUTE q", "f: RETURN 1", "f: --"}, false},
+		"caller declared":    {[]string{"f: g()|g: EXECUTE q", "f: g()", "f: g() --"}, false},
 	} {
 		var h History
 		var session Effects
@@ -41,10 +42,10 @@ func TestFormerDefinitionsCountForOlderSessions(t *testing.T) {
 		for i, functions := range test.versions {
 			h.Add(buildCatalog(functions), time.Unix(int64(i), 0))
 		}
-		if risk := h.FindRisk(&session, time.Unix(0, 0)); (risk != "") != test.isRisky {
+		if _, risk := h.Examine(&session, time.Unix(0, 0)); (risk != "") != test.isRisky {
 			t.Errorf("%s: got the risk %q", name, risk)
 		}
-		if risk := h.FindRisk(&session, h.latestAt); risk != "" {
+		if _, risk := h.Examine(&session, time.Unix(int64(len(test.versions)-1), 0)); risk != "" {
 			t.Errorf("%s: a new session has the risk %q", name, risk)
 		}
 	}
@@ -58,10 +59,10 @@ func TestFullHistoryEndsOnlyTheOldestSessions(t *testing.T) {
 		}
 	}
 	var session Effects
-	if risk := h.FindRisk(&session, time.Unix(0, 0)); risk != tooManyChanges || len(h.former) > maxFormerCatalogs {
+	if _, risk := h.Examine(&session, time.Unix(0, 0)); risk != tooManyChanges || len(h.former) > maxFormerCatalogs {
 		t.Errorf("got the risk %q with %d catalogs", risk, len(h.former))
 	}
-	if risk := h.FindRisk(&session, time.Unix(1, 0)); risk != "" || !session.Parameters["a.b1"] {
-		t.Errorf("got the risk %q and the parameters %v", risk, session.Parameters)
+	if names, risk := h.Examine(&session, time.Unix(1, 0)); risk != "" || len(names) != maxFormerCatalogs {
+		t.Errorf("got the risk %q and the parameters %v", risk, names)
 	}
 }

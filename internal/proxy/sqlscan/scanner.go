@@ -8,26 +8,26 @@ import (
 	"strings"
 )
 
-// textKind says where the text of a scanner comes from.
-type textKind int
+// sourceKind says where the text of a scanner comes from.
+type sourceKind int
 
 const (
-	clientSQL   textKind = iota // Only here is $1 a bind parameter.
-	routineBody                 // The body of a function or DO block is read as PL/pgSQL, which includes SQL.
-	template                    // Dynamic SQL is plain SQL, with placeholders for its computed parts.
+	clientSQL   sourceKind = iota // Only here is $1 a bind parameter.
+	routineBody                   // The body of a function or DO block is read as PL/pgSQL, which includes SQL.
+	template                      // Dynamic SQL is plain SQL, with placeholders for its computed parts.
 )
 
 // scanner adds the effects of one text to an Effects. Each scan method consumes the tokens that it examines.
 type scanner struct {
 	lexer
 	effects       *Effects
-	source        textKind
+	source        sourceKind
 	depth         int
 	namePositions []int // the numbers of the bind parameters that are names for set_config
 }
 
 // scanCode adds the effects of a routine's body or of a template.
-func scanCode(e *Effects, source textKind, code []byte, depth int) {
+func scanCode(e *Effects, source sourceKind, code []byte, depth int) {
 	if depth > maxDepth {
 		e.AddRisk(UnreadableSQL)
 		return
@@ -98,14 +98,14 @@ func (s *scanner) scanStatement() {
 			s.readToken()
 			s.scanDynamicSQL()
 		default:
-			s.scanExecute()
+			s.scanSQLExecute()
 		}
 	}
 }
 
-// scanExecute examines an EXECUTE that is not PL/pgSQL's. Unless it belongs to GRANT, REVOKE or CREATE TRIGGER, it may
-// run one of the client's prepared statements, with arguments that are names for set_config.
-func (s *scanner) scanExecute() {
+// scanSQLExecute examines an EXECUTE that is not PL/pgSQL's. Unless it belongs to GRANT, REVOKE or CREATE TRIGGER,
+// it may run one of the client's prepared statements, with arguments that are names for set_config.
+func (s *scanner) scanSQLExecute() {
 	if s.scanToken(); !s.isAt("on") && (!s.acceptToken("function", "procedure") || s.isAt("(")) {
 		s.effects.AddRisk(DynamicSQL)
 	}
@@ -228,7 +228,10 @@ func (s *scanner) acceptToken(texts ...string) bool {
 	return true
 }
 
-func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
+func (s *scanner) recordDDL() {
+	s.effects.HasNewDDL = true
+	s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL)))
+}
 
 // reservedWords lists frequent keywords that are a name only within quotes or after a dot.
 var reservedWords = strings.Fields(`select from where and or not as on in order group limit user case end default

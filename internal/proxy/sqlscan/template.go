@@ -3,6 +3,7 @@ package sqlscan
 import (
 	"bytes"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -20,8 +21,8 @@ var (
 	// safeCommands lists the commands that may have placeholders, apart from CREATE and ALTER.
 	safeCommands = strings.Fields(`( select with values table insert update delete merge call copy truncate lock set
 		reset show notify analyze cluster reindex refresh drop comment grant revoke reassign`)
-	// safeObjectTypes lists the words that may follow CREATE, CREATE OR REPLACE and ALTER in a template.
-	safeObjectTypes = strings.Fields(`table temp temporary unlogged foreign view materialized index unique sequence
+	// safeWordsInDDL lists the words that may follow CREATE, CREATE OR REPLACE and ALTER in a template.
+	safeWordsInDDL = strings.Fields(`table temp temporary unlogged recursive view materialized index unique sequence
 		trigger constraint policy statistics publication schema database role user default`)
 	// functionKeywords lists the keywords that call a function although no parenthesis follows them.
 	functionKeywords = strings.Fields(`collation current_catalog current_date current_role current_schema current_time
@@ -31,8 +32,8 @@ var (
 // isSafeTemplate reports whether the placeholders of a template can only become values, or names that anyRelation
 // covers. It accepts only the commands and positions that are known to be safe.
 func isSafeTemplate(sql []byte) bool {
-	unseenPlaceholders := bytes.Count(sql, []byte(namePlaceholder))
-	if unseenPlaceholders == 0 {
+	placeholders, unquotedPlaceholders := bytes.Count(sql, []byte(namePlaceholder)), 0
+	if placeholders == 0 {
 		return true
 	}
 	l := lexer{input: sql, maxText: maxIdentifierLength}
@@ -41,18 +42,19 @@ func isSafeTemplate(sql []byte) bool {
 		for ; !l.isAtStatementEnd() && len(s) < maxTemplateTokens; l.readToken() {
 			s = append(s, token{l.kind, string(l.text)})
 			if l.kind == word {
-				unseenPlaceholders -= bytes.Count(l.text, []byte(namePlaceholder))
+				unquotedPlaceholders += bytes.Count(l.text, []byte(namePlaceholder))
 			}
 		}
 		if !l.isAtStatementEnd() || len(s) > 0 && !s.isSafe() {
 			return false
 		}
 	}
-	// An unseen placeholder is within quotes or a comment, as in '%I'. Its value could end them, and add any statement.
-	return unseenPlaceholders == 0 && !touchesQuote(sql)
+	// The value of a placeholder within quotes or a comment, as in '%I', could end them and add any statement.
+	return unquotedPlaceholders == placeholders && !touchesQuote(sql)
 }
 
-// nextToQuote matches a zero byte that could merge with a quoted token, or become part of U&"..." or of a dollar quote.
+// nextToQuote matches a placeholder, written as a zero byte, that could merge with a quoted token, or become part of
+// U&"..." or of a dollar quote.
 var nextToQuote = regexp.MustCompile(`(["'$]|[uU]&)\x00|\x00(["'$]|&["'\x00])`)
 
 // touchesQuote reports whether a placeholder could change how the text next to it is quoted.
@@ -79,13 +81,18 @@ func (s templateStatement) hasKeywordAt(i int, keywords ...string) bool {
 }
 
 func (s templateStatement) isSafe() bool {
-	hasFunctionInFrom := s.mayHaveFunctionInFrom()
+	hasFunctionInFrom, openParentheses := s.mayHaveFunctionInFrom(), 0
 	for i, t := range s {
 		switch {
+		case t.isOneOf("("):
+			openParentheses++
+		case t.isOneOf(")"):
+			openParentheses--
 		case !strings.Contains(t.text, namePlaceholder):
-		case s.tokenAt(i+1).kind == stringConstant: // The string could continue an E'...', which has escape sequences.
-			return false
-		case t.text != stringPlaceholder && !s.isSafeName(i, hasFunctionInFrom):
+		case s.tokenAt(i+1).kind == stringConstant:
+			return false // %L can produce E'...'. PostgreSQL then reads an adjacent string with backslash escapes too.
+		case t.text == stringPlaceholder:
+		case !isAlwaysName(t.text) || !s.isSafeName(i, openParentheses, hasFunctionInFrom):
 			return false
 		}
 	}
@@ -96,10 +103,23 @@ func (s templateStatement) isSafeCommand() bool {
 	switch {
 	case !s.hasKeywordAt(0, "create", "alter"):
 		return s[0].isOneOf(safeCommands...)
+	case s.hasKeywordAt(1, "foreign"):
+		return s.hasKeywordAt(2, "table")
 	case s.hasKeywordAt(1, "or"):
-		return s.hasKeywordAt(3, safeObjectTypes...)
+		return s.hasKeywordAt(3, safeWordsInDDL...)
 	}
-	return s.hasKeywordAt(1, safeObjectTypes...)
+	return s.hasKeywordAt(1, safeWordsInDDL...)
+}
+
+// isAlwaysName reports whether a word with placeholders cannot produce a string, or a reserved keyword such as FROM.
+// That is true of %I and log_%I, but not of fr%I. Each constant part counts, because a quoted value splits the word.
+func isAlwaysName(word string) bool {
+	for part := range strings.SplitSeq(word, namePlaceholder) {
+		if part != "" && !strings.ContainsAny(part, "_0123456789") {
+			return false
+		}
+	}
+	return !strings.Contains(word, stringPlaceholder) && !strings.Contains(word, namePlaceholder+namePlaceholder)
 }
 
 // maxQualifiers is the most names that can precede another, as in database.schema.table.column.
@@ -107,31 +127,31 @@ const maxQualifiers = 3
 
 // isSafeName reports whether the computed name at an index can run no code, except for that of a relation or of a
 // function of a row.
-func (s templateStatement) isSafeName(i int, hasFunctionInFrom bool) bool {
+func (s templateStatement) isSafeName(i, openParentheses int, hasFunctionInFrom bool) bool {
 	first := i // the first part of the qualified name
 	for s.tokenAt(first-1).isOneOf(".") && s.tokenAt(first-2).isIdentifier() && i-first < 2*maxQualifiers {
 		first -= 2
 	}
-	switch text := s[i].text; {
-	case strings.Contains(text, stringPlaceholder),
-		text != namePlaceholder && !strings.ContainsAny(text, "_0123456789"):
-		return false // Unlike log_%I, the word fr%I could become a reserved keyword.
+	switch {
 	case s.tokenAt(first - 1).isOneOf("."):
 		return false // The field selection (x).f can mean f(x).
 	case s.beginsRelationName(first):
 		return true
 	case s.tokenAt(i + 1).isOneOf("("):
 		return false
+	case s.hasKeywordAt(first-1, "from", "join") && openParentheses == 0 && !s.tokenAt(first-2).isOneOf("distinct"):
+		return true // The name is in a FROM clause, and not in extract(a FROM b) or IS DISTINCT FROM b.
 	case first < i:
 		return !hasFunctionInFrom // The name t.f can mean f(t), and the alias of a function can have any type.
 	}
 	return !s.hasKeywordAt(0, "create") || !s.tokenAt(i-1).isOneOf("as") // It could be CREATE TABLE t AS EXECUTE.
 }
 
-// beginsRelationName reports whether the name at an index is certainly no expression. A parenthesis after such a name
-// begins a list of columns.
+// beginsRelationName reports whether an index is a position where a relation's name is valid, but no expression. A
+// parenthesis after such a name begins a list of columns.
 func (s templateStatement) beginsRelationName(i int) bool {
 	isCreateIndex := s.hasKeywordAt(0, "create") && s.hasKeywordAt(1, "index", "unique")
+	// The table is the fifth token of "CREATE POLICY name ON table".
 	isPolicyTable := s.hasKeywordAt(0, "create", "alter") && s.hasKeywordAt(1, "policy") && i == 4
 	return isPolicyTable || s.hasKeywordAt(i-1, "into", "update", "table", "exists", "view", "references", "copy") ||
 		isCreateIndex && s.hasKeywordAt(i-1, "on", "only")
@@ -140,24 +160,24 @@ func (s templateStatement) beginsRelationName(i int) bool {
 // mayHaveFunctionInFrom reports whether a FROM or USING clause may have an item that is a function call.
 func (s templateStatement) mayHaveFunctionInFrom() bool {
 	isInFrom := []bool{false} // for each level of parentheses
-	isInItemName := false     // Only parentheses and qualifiers have followed the beginning of an item.
+	isAtItemStart := false    // Only parentheses and qualifiers have followed the beginning of an item.
 	for i, t := range s {
 		level := len(isInFrom) - 1
 		switch {
-		case isInItemName && s.mayCallFunction(i):
+		case isAtItemStart && s.mayCallFunction(i):
 			return true
 		case t.isOneOf("from", "using", "join"):
-			isInFrom[level], isInItemName = true, true
+			isInFrom[level], isAtItemStart = true, true
 		case s.hasKeywordAt(i, "select", "where", "order", "returning"):
-			isInFrom[level], isInItemName = false, false
+			isInFrom[level], isAtItemStart = false, false
 		case t.isOneOf("("):
 			isInFrom = append(isInFrom, false)
 		case t.isOneOf(")"):
-			isInFrom, isInItemName = isInFrom[:max(1, level)], false
+			isInFrom, isAtItemStart = isInFrom[:max(1, level)], false
 		case t.isOneOf(","):
-			isInItemName = isInFrom[level]
+			isAtItemStart = isInFrom[level]
 		case !t.isOneOf("lateral", ".") && !s.tokenAt(i+1).isOneOf("."):
-			isInItemName = false
+			isAtItemStart = false
 		}
 	}
 	return false
@@ -168,7 +188,11 @@ func (s templateStatement) mayCallFunction(i int) bool {
 	if s[i].isIdentifier() && s.tokenAt(i+1).isOneOf("(") {
 		return !s.hasKeywordAt(i, "select", "values", "lateral")
 	}
-	isPartlyComputed := s[i].text != namePlaceholder && s[i].text != stringPlaceholder &&
-		strings.Contains(s[i].text, namePlaceholder) // An example is current_%I.
-	return !s.tokenAt(i-1).isOneOf(".") && (isPartlyComputed || s[i].isOneOf(functionKeywords...))
+	parts := strings.Split(s[i].text, namePlaceholder)
+	if len(parts) == 1 || s[i].text == namePlaceholder {
+		return s.hasKeywordAt(i, functionKeywords...)
+	}
+	return slices.ContainsFunc(functionKeywords, func(keyword string) bool { // An example is current_%I.
+		return strings.HasPrefix(keyword, parts[0]) && strings.HasSuffix(keyword, parts[len(parts)-1])
+	})
 }

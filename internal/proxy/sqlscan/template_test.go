@@ -8,6 +8,8 @@ import (
 const safeTemplates = `SELECT count(*), max(t.%I) AS %I FROM %I.%I t JOIN %I u USING (a, b) WHERE t.%I < now()
 SELECT t.%I FROM (SELECT a, f(b) FROM %I) t, LATERAL (VALUES (1)) v, s.log_%I ORDER BY a, lower(b)
 SELECT %I FROM unnest(%L::int[]) z WHERE tags&&%L
+SELECT t.%I FROM tenant_%I.%I, log_%I t
+SELECT extract(epoch FROM now()) FROM %I.%I, unnest($1) x
 INSERT INTO %I.%I(a) SELECT * FROM unnest($1)
 INSERT INTO %I SELECT ($1).* ON CONFLICT (%I) DO UPDATE SET %I = excluded.%I
 UPDATE %I.%I SET a = nextval(%L); DELETE FROM %I.%I WHERE a IN (1, abs(b));
@@ -35,6 +37,9 @@ DELETE FROM t USING f() z RETURNING z.%I
 SELECT (0.5).u&%I
 SELECT (0.5).a.b.c.d.e.%I
 SELECT %I%L
+SELECT z.%I, a_%Ifrom f() z
+SELECT trim(a FROM z.%I) FROM f() z
+CREATE FOREIGN DATA WRAPPER w VALIDATOR %I
 CREATE FUNCTION f() RETURNS int %I plperl AS '1'
 CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS %L
 CREATE OPERATOR ! (FUNCTION = %I, RIGHTARG = text)

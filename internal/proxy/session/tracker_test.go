@@ -39,7 +39,7 @@ func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
 		CREATE FUNCTION e() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'
 		CREATE EVENT TRIGGER e ON sql_drop EXECUTE FUNCTION e()
 		TRUNCATE t -- no change
-		CREATE TEMP TABLE scratch (n int) -- no change
+		CREATE TEMP TABLE scratch (n serial PRIMARY KEY) -- no change
 		DROP FUNCTION f CASCADE`) {
 		if _, err := b.query(newQuery(sql)); err != nil {
 			t.Fatal(sql, err)
@@ -52,32 +52,35 @@ func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
 	}
 }
 
-func TestChecksAtLoginKeepTheirBudget(t *testing.T) {
+func TestChecksKeepTheirBudget(t *testing.T) {
 	const duration, total = 10 * time.Millisecond, 1000 * time.Second
-	var d Database
+	var tracker Tracker
 	var spent time.Duration
 	for elapsed := time.Duration(0); elapsed < total; elapsed += duration {
 		now := time.Unix(0, 0).Add(elapsed)
-		if _, mayCheck := d.beginCheck(now); mayCheck {
-			if _, mayCheck = d.beginCheck(now); mayCheck {
+		if check, isNew := tracker.tryBeginCheck("app", now, 0); isNew {
+			if _, isNew = tracker.tryBeginCheck("app", now, 0); isNew {
 				t.Fatal("two checks run at once")
 			}
-			d.endCheck(duration)
+			check.finish(now.Add(duration))
 			spent += duration
 		}
 	}
-	if want := maxCheckBurst + total/checkCostFactor; (spent - want).Abs() > duration {
+	if _, isNew := tracker.tryBeginCheck("other", time.Unix(0, 0), 0); !isNew {
+		t.Error("one role has used the budget of another")
+	}
+	if want := maxCheckBurst + total/budgetRefillRatio; (spent - want).Abs() > duration {
 		t.Errorf("the checks took %v, want %v", spent, want)
 	}
 }
 
-func TestUnusedDatabasesAreDeleted(t *testing.T) {
+func TestUnusedTrackersAreDeleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var all Databases
+		var all Trackers
 		for _, name := range []string{"missing", "unused", "used"} {
-			d, release := all.Acquire(0, name)
+			tracker, release := all.Acquire(0, name)
 			if name != "missing" {
-				d.beginCheck(time.Now())
+				tracker.tryBeginCheck("app", time.Now(), 0)
 			}
 			release()
 		}
@@ -89,7 +92,7 @@ func TestUnusedDatabasesAreDeleted(t *testing.T) {
 				t.Errorf("got %v, want %d databases", all.entries, want)
 			}
 			all.mu.Unlock()
-			time.Sleep(databaseRetention)
+			time.Sleep(trackerRetention)
 		}
 	})
 }
