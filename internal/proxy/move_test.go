@@ -534,12 +534,28 @@ func TestFailedCheckAtLoginMattersOnlyAfterAChange(t *testing.T) {
 		current_setting('client_encoding'), current_setting('lock_timeout'), count(*)) FROM pg_prepared_statements`),
 		"on LATIN1 0 0")
 	l.query(conn, "COMMIT")
-	l.query(migration, "ROLLBACK")
-	l.expect("unmovable sessions", fmt.Sprint(l.hold(Inspect).Unmovable), "[]")
-	l.query(migration, "DROP VIEW v")
+	l.query(migration, "COMMIT; CREATE VIEW w AS SELECT current_setting('a.b')")
+	l.query(migration, "BEGIN; LOCK w")
+	recordedLater := l.connect("user=postgres", "SELECT")
+	l.query(migration, "COMMIT")
+	l.hold(Inspect)
+	l.query(migration, "DROP VIEW w")
 	l.park()
 	l.switchOver()
-	l.expect("the session", l.query(conn, "SELECT 1"), notMoved+"its database's definitions could not be read")
+	l.expect("the first session", l.query(conn, "SELECT 1"), notMoved+"its database's definitions could not be read")
+	l.expect("the second session", l.query(recordedLater, "SELECT 1"), "1")
+}
+
+func TestFunctionCreatedDuringAHoldCounts(t *testing.T) {
+	l := startMoveLab(t, "")
+	l.connect("")
+	conn := l.connect("", "BEGIN")
+	l.park()
+	l.runAsSuperuser("CREATE FUNCTION f(x text) RETURNS text RETURN set_config(x, '1', false)")
+	l.query(conn, "SELECT f('my.x'); COMMIT")
+	l.park()
+	l.switchOver()
+	l.expect("the session", l.query(conn, "SHOW my.x"), mayHaveUsed)
 }
 
 func TestDefinitionsThatExistOnlyAfterALoginAreRecorded(t *testing.T) {

@@ -60,9 +60,12 @@ func newQuery(sql string, args ...string) request {
 // notDeferrableSQL keeps the next queries from waiting for all serializable writers. It applies until the next Sync.
 const notDeferrableSQL = "SET transaction_deferrable = off"
 
-// setTimeoutsSQL returns no row. The timeouts apply until the next Sync.
+// setTimeoutsSQL returns no row. The timeouts apply until the next Sync. It disables transaction_timeout, which exists
+// since PostgreSQL 17 and would terminate the session.
 var setTimeoutsSQL = qualify(`SELECT WHERE @concat(@set_config('lock_timeout', '50ms', true),
-	@set_config('statement_timeout', '5s', true)) IS NULL`)
+	@set_config('statement_timeout', '5s', true),
+	CASE WHEN @current_setting('transaction_timeout', true) IS NOT NULL
+		THEN @set_config('transaction_timeout', '0', true) END) IS NULL`)
 
 // withTimeouts returns a request that cannot wait long for another session's lock.
 func withTimeouts(r request) request { return append(newQuery(setTimeoutsSQL), r...) }

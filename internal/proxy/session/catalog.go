@@ -51,7 +51,7 @@ SELECT CASE WHEN (p.tableoid, p.oid) IN (TABLE stateless) THEN 'stateless'
 	WHEN lanname IN ('sql', 'plpgsql') THEN 'function' ELSE 'other language' END, proname,
 	left(concat(pg_get_expr(proargdefaults, 0), ';',
 		CASE WHEN lanname IN ('sql', 'plpgsql') THEN coalesce(pg_get_function_sqlbody(p.oid), prosrc) END), $2),
-	concat(p.oid, ' ', hashtextextended(concat(prosrc, prosqlbody, proargdefaults), 0))
+	concat(p.oid, ' ', encode(sha256(textsend(concat(prosrc, prosqlbody, proargdefaults))), 'hex'))
 FROM pg_proc p JOIN pg_language l ON l.oid = prolang
 WHERE p.oid > 16383 AND NOT ` + isTemporarySQL("pronamespace") + `
 	AND (lanname IN ('sql', 'plpgsql') OR provolatile <> 'i' AND (lanispl OR provolatile = 'v' AND proparallel <> 's')
@@ -128,24 +128,22 @@ UNION SELECT keyword, name, false FROM (
 		FROM pg_event_trigger
 ) implicit (keyword, object) JOIN name USING (object) WHERE catalog = 'pg_proc'::regclass`
 
-// checksumSQL returns a number that changes with the results of definitionsSQL and dependenciesSQL, and is much cheaper
+// checksumSQL returns a hash that changes with the results of definitionsSQL and dependenciesSQL, and is much cheaper
 // than those queries. It ignores temporary objects, and the xmin of pg_class, which every TRUNCATE changes. The parent
-// of an object is its schema, or else its relation.
-const checksumSQL = senderComment + `SELECT coalesce(sum(hashtextextended(version, oid::int8)), 0) FROM (
-	SELECT oid, xmin::text, pronamespace FROM pg_proc
-	UNION ALL SELECT oid, relname::text, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
+// of an object is its schema, or else its relation. The rows for operators and casts have an arbitrary OID.
+var checksumSQL = senderComment + `SELECT encode(sha256(textsend(
+	coalesce(string_agg(concat(oid, ':', version), ',' ORDER BY oid, version), ''))), 'hex') FROM (
+	SELECT oid, concat(xmin, (tableoid, oid) IN (` + statelessSQL + `)), pronamespace FROM pg_proc
+	UNION ALL SELECT oid, quote_ident(relname), relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
 	UNION ALL SELECT oid, xmin::text, typnamespace FROM pg_type WHERE typtype = 'd'
 	UNION ALL SELECT oid, xmin::text, ev_class FROM pg_rewrite
 	UNION ALL SELECT oid, xmin::text, polrelid FROM pg_policy
 	UNION ALL SELECT oid, xmin::text, adrelid FROM pg_attrdef
 	UNION ALL SELECT oid, xmin::text, connamespace FROM pg_constraint
 	UNION ALL SELECT oid, xmin::text, tgrelid FROM pg_trigger
-	UNION ALL SELECT oid, xmin::text, oprnamespace FROM pg_operator
 	UNION ALL SELECT oid, xmin::text, 0::oid FROM pg_event_trigger
-	UNION ALL SELECT oid, xmin::text, 0::oid FROM pg_cast
+	UNION ALL SELECT 16384::oid, function::text, 0::oid FROM (` + operatorAndCastFunctionsSQL + `) f (function)
 	UNION ALL SELECT inhrelid, xmin::text, inhrelid FROM pg_inherits
-	UNION ALL SELECT objoid, xmin::text, 0::oid FROM pg_description
-		WHERE classoid = ANY ('{pg_proc,pg_extension}'::regclass[])
 ) object (oid, version, parent) WHERE oid > 16383 AND NOT EXISTS (SELECT FROM (
 	SELECT oid FROM pg_class WHERE relpersistence = 't'
 	UNION ALL SELECT oid FROM pg_namespace WHERE starts_with(nspname, 'pg_temp_')) temporary WHERE oid = parent)`
@@ -177,13 +175,13 @@ type catalogRead struct {
 const maxSharedReadWait = time.Second
 
 // get returns the catalog of a session's database. If the database's first session fails or is slow, each role reads
-// the catalog itself.
-func (c *catalogCache) get(database, user string, load catalogLoader) (*sqlscan.Catalog, error) {
-	read, isOwn := c.readOnce(catalogKey{database: database}, load)
+// the catalog itself. The read must have begun after idleSince, or it could lack code that the session has run.
+func (c *catalogCache) get(database, user string, idleSince time.Time, load catalogLoader) (*sqlscan.Catalog, error) {
+	read, isOwn := c.readOnce(catalogKey{database: database}, idleSince, load)
 	if isOwn || read.awaitShared() && read.err == nil {
 		return read.catalog, read.err
 	}
-	read, isOwn = c.readOnce(catalogKey{database, user}, load)
+	read, isOwn = c.readOnce(catalogKey{database, user}, idleSince, load)
 	<-read.done
 	if _, isObstacle := errors.AsType[Obstacle](read.err); isOwn || isObstacle || read.err == nil {
 		return read.catalog, read.err
@@ -205,10 +203,15 @@ func (r *catalogRead) awaitShared() bool {
 	}
 }
 
-// readOnce reads the catalog, unless another session has begun to read it for this key.
-func (c *catalogCache) readOnce(key catalogKey, load catalogLoader) (read *catalogRead, isOwn bool) {
+// readOnce reads the catalog, unless another session has begun to read it for this key after idleSince.
+func (c *catalogCache) readOnce(key catalogKey, idleSince time.Time, load catalogLoader) (_ *catalogRead, isOwn bool) {
+	if entry, exists := c.reads.Load(key); exists && entry.(*catalogRead).began.Before(idleSince) {
+		entry.(*catalogRead).awaitShared() // The sessions that become idle meanwhile share the next read.
+		c.reads.CompareAndDelete(key, entry)
+	}
 	entry, exists := c.reads.LoadOrStore(key, &catalogRead{began: time.Now(), done: make(chan struct{})})
-	if read = entry.(*catalogRead); !exists {
+	read := entry.(*catalogRead)
+	if !exists {
 		defer close(read.done)
 		read.err = SlowProbeObstacle // The other sessions get this error if load panics.
 		read.catalog, read.err = load()

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"errors"
 	"time"
 
@@ -10,12 +11,16 @@ import (
 )
 
 const (
-	// checkInterval is the time between two checks of a role whose sessions run neither logins nor DDL.
+	// checkInterval is the time between a role's periodic checks. Logins and DDL cause additional checks.
 	checkInterval = 10 * time.Second
+	// checkRetryInterval is how often a session that runs queries asks its tracker whether a check is due.
+	checkRetryInterval = time.Second
 	// A token bucket limits the checks of each role in each database to 1% of the elapsed time. The full bucket allows
 	// checks for maxCheckBurst, and refilling it takes budgetRefillRatio times as long.
 	budgetRefillRatio = 100
 	maxCheckBurst     = time.Second
+	// maxCheckTime is the most time that one check costs its role. After that time, another check may begin.
+	maxCheckTime = 5 * time.Second
 	// maxCheckWait is how long a new session waits for the check that another session of its role is running.
 	maxCheckWait = 250 * time.Millisecond
 )
@@ -24,7 +29,9 @@ const (
 // login, after DDL, or after checkInterval. The client gets its ReadyForQuery first, so only its next message waits.
 type definitionCheck struct {
 	began time.Time
-	done  chan struct{} // The following fields are valid when this channel is closed.
+	// isOutdated means that a later check was skipped. Tracker.mu guards this field.
+	isOutdated bool
+	done       chan struct{} // The following fields are valid when this channel is closed.
 
 	checksum     string
 	hasSucceeded bool
@@ -40,98 +47,109 @@ func (c *definitionCheck) isDone() bool {
 	}
 }
 
+// needsRepeating reports whether a finished check may have missed a change. A check that could not even read the
+// checksum is not repeated early, because its role probably lacks the privileges.
+func (c *definitionCheck) needsRepeating() bool {
+	return c.isOutdated || !c.hasSucceeded && c.checksum != ""
+}
+
 func (c *definitionCheck) finish(now time.Time) {
-	c.budgetFullAt = c.budgetFullAt.Add(budgetRefillRatio * now.Sub(c.began))
+	c.budgetFullAt = c.budgetFullAt.Add(budgetRefillRatio * min(now.Sub(c.began), maxCheckTime))
 	close(c.done)
 }
 
-// checkDefinitionsIfDue runs a check if the session is idle and one is due.
-func (s *Session) checkDefinitionsIfDue() (err error) {
-	switch {
-	case !s.tryReserveForCheck():
-		return nil
-	case s.loginCheck == nil:
-		err = s.checkDefinitionsAtLogin()
-	case s.observed.effects.HasNewDDL:
-		s.observed.effects.HasNewDDL = false
-		_, err = s.runCheck(0)
-	default:
-		_, err = s.runCheck(checkInterval)
+// checkState is what one session knows about its checks.
+type checkState struct {
+	// queriesAllowedAt is when the check at login ended, or zero before that.
+	queriesAllowedAt time.Time
+	// hasLoginCheckFailed means that the session can move only if the tracker records loginChecksum later.
+	hasLoginCheckFailed bool
+	loginChecksum       string // empty if even the checksum could not be read
+	nextCheckAt         time.Time
+	hasUncheckedDDL     bool
+}
+
+// onCommandComplete makes a check due if a command tag shows that the session may have added code.
+func (c *checkState) onCommandComplete(tag []byte) {
+	for _, prefix := range []string{"CREATE", "ALTER", "DO"} {
+		if bytes.HasPrefix(tag, []byte(prefix)) {
+			c.hasUncheckedDDL, c.nextCheckAt = true, time.Time{}
+		}
 	}
-	if err == nil {
+}
+
+// checkDefinitionsIfDue runs a check if the session is idle and one is due. It returns an error only if the session
+// cannot continue. An SQL error merely marks the check as failed.
+func (s *Session) checkDefinitionsIfDue() error {
+	if s.lastReadyAt.Before(s.checks.nextCheckAt) || !s.tryReserveForCheck() {
+		return nil
+	}
+	err := s.toClient.Flush()
+	switch {
+	case err != nil:
+	case s.checks.queriesAllowedAt.IsZero():
+		err = s.checkDefinitionsAtLogin()
+	case s.checks.hasUncheckedDDL:
+		s.checks.hasUncheckedDDL = false
+		_, err = s.runOrReuseCheck(0)
+	default:
+		_, err = s.runOrReuseCheck(checkInterval)
+	}
+	if _, isObstacle := errors.AsType[Obstacle](err); err == nil || isObstacle {
 		s.update(func() { s.isReservedForCheck = false })
+		return nil
+	}
+	if failure, isFromServer := errors.AsType[*pgconn.PgError](err); isFromServer {
+		_ = wire.Write(s.toClient, wire.NewFatal(failure.Code, failure.Message, failure.Detail))
+		s.mustOmitFinalError = true
 	}
 	return err
 }
 
-// tryReserveForCheck makes the client's messages wait if the session is idle and a check may be due.
+// tryReserveForCheck makes the client's messages wait if the session is certainly idle, and reports whether it is.
 func (s *Session) tryReserveForCheck() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.loginCheck == nil { // A session is reserved from its beginning.
+	if s.checks.queriesAllowedAt.IsZero() { // Run has already set isReservedForCheck for the check at login.
 		return s.progress.isIdle()
 	}
-	isAvailable := s.progress.isIdle() && !s.isSending && !s.hasDelayedMessage && s.cancels == 0 &&
-		s.assignedHold == nil
-	s.isReservedForCheck = isAvailable && (s.observed.effects.HasNewDDL || time.Until(s.nextCheckAt) <= 0)
+	s.isReservedForCheck = s.progress.isIdle() && !s.progress.hasFailedCopy && !s.isSending && !s.hasDelayedMessage &&
+		s.cancels == 0 && s.assignedHold == nil
 	return s.isReservedForCheck
 }
 
-func (s *Session) checkDefinitionsAtLogin() (err error) {
-	if s.loginCheck, err = s.runCheck(0); err != nil {
-		return err
-	}
-	select { // Without this wait, the definitions that the check finds outdated would count for the session.
-	case <-s.loginCheck.done:
+// checkDefinitionsAtLogin runs a check, or waits briefly for another session's. The wait keeps definitions that were
+// replaced before this login from counting against the session.
+func (s *Session) checkDefinitionsAtLogin() error {
+	check, err := s.runOrReuseCheck(0)
+	select {
+	case <-check.done:
+		s.checks.hasLoginCheckFailed, s.checks.loginChecksum = !check.hasSucceeded, check.checksum
 	case <-time.After(maxCheckWait):
+		s.checks.hasLoginCheckFailed = true
+		if err == nil {
+			s.checks.loginChecksum, err = readChecksum(s.currentBackend())
+		}
 	}
-	s.loginTime = time.Now()
-	return nil
+	s.checks.queriesAllowedAt = time.Now()
+	return err
 }
 
-// runCheck runs a check unless Tracker.tryBeginCheck refuses, and returns the role's last check. An error means that
-// the session cannot continue. A query that merely fails is no error.
-func (s *Session) runCheck(maxAge time.Duration) (*definitionCheck, error) {
-	if err := s.toClient.Flush(); err != nil { // A client that does not read must not delay its role's checks.
-		return nil, err
-	}
+// runOrReuseCheck runs a check unless Tracker.tryBeginCheck refuses. It returns the role's last check, even with an
+// error.
+func (s *Session) runOrReuseCheck(maxAge time.Duration) (_ *definitionCheck, err error) {
 	check, isNew := s.tracker.tryBeginCheck(s.user, time.Now(), maxAge)
-	s.nextCheckAt = time.Now().Add(max(time.Second, checkInterval-time.Since(check.began)))
-	if !isNew {
+	if s.checks.nextCheckAt = time.Now().Add(checkRetryInterval); !isNew {
 		return check, nil
 	}
 	defer func() { check.finish(time.Now()) }()
 	b := s.currentBackend()
-	var err error
-	if s.loginCheck != nil {
+	if !s.checks.queriesAllowedAt.IsZero() { // At login, no message of the client has reached the server.
 		err = b.checkNoPendingResponse()
 	}
 	if err == nil {
 		_, check.checksum, err = s.tracker.refreshCatalog(b)
 	}
 	check.hasSucceeded = err == nil
-	if _, isObstacle := errors.AsType[Obstacle](err); isObstacle {
-		return check, nil
-	}
-	if failure, isFromServer := errors.AsType[*pgconn.PgError](err); isFromServer {
-		_ = wire.Write(s.toClient, wire.NewFatal(failure.Code, failure.Message, failure.Detail))
-		s.mustOmitFinalError = true
-	}
 	return check, err
-}
-
-// verifyLoginCheck returns an obstacle if the definitions of the session's login are neither recorded nor current.
-func (s *Session) verifyLoginCheck(h *Hold) error {
-	select {
-	case <-s.loginCheck.done:
-	case <-h.Context.Done():
-		return SlowProbeObstacle
-	}
-	if s.loginCheck.hasSucceeded {
-		return nil
-	}
-	if checksum, err := readChecksum(s.currentBackend()); err != nil || checksum == s.loginCheck.checksum {
-		return err
-	}
-	return Obstacle("its database's definitions could not be read at its login, and may have changed")
 }

@@ -55,7 +55,7 @@ func (s *Session) finishSending() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.isSending = false
-	if s.hold != nil || s.hasDelayedMessage || s.observed.effects.HasNewDDL {
+	if s.hold != nil || s.hasDelayedMessage || s.progress.isIdle() { // An idle session may be due for a check.
 		s.hasDelayedMessage = false
 		s.wake()
 	}

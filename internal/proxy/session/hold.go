@@ -170,17 +170,17 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
-	catalog, err := h.catalogs.get(s.database, s.user, func() (*sqlscan.Catalog, error) {
+	catalog, err := h.catalogs.get(s.database, s.user, s.lastReadyAt, func() (*sqlscan.Catalog, error) {
 		catalog, _, err := s.tracker.refreshCatalog(b)
 		return catalog, err
 	})
-	if err == nil {
-		err = s.verifyLoginCheck(h)
-	}
 	if err != nil {
 		return saved, err
 	}
-	formerParameters, formerRisk := s.tracker.history.Examine(&s.observed.effects, s.loginTime)
+	if s.checks.hasLoginCheckFailed && !s.tracker.hasRecorded(s.checks.loginChecksum) {
+		return saved, Obstacle("its database's definitions could not be read at its login, and may have changed")
+	}
+	formerParameters, formerRisk := s.tracker.history.ExamineSession(&s.observed.effects, s.checks.queriesAllowedAt)
 	if risk := cmp.Or(s.observed.findRisk(catalog, s.progress.maybeSkipped), formerRisk); risk != "" {
 		return saved, Obstacle("it " + risk)
 	}
@@ -217,7 +217,7 @@ func (s *Session) awaitRelease(h *Hold) error {
 	return nil
 }
 
-// forwardAsync forwards a message that the server sends of its own accord while the session is parked.
+// forwardAsync forwards a message that the server sends of its own accord during a hold or a check.
 func (s *Session) forwardAsync(m wire.Message) error {
 	err := s.recordResponse(m)
 	if err == nil {

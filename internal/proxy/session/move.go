@@ -80,7 +80,8 @@ func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 		return
 	}
 	spare, err := openBackend(ctx, route, address)
-	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil {
+	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil &&
+		spare.runOrClose(ctx, s.tracker.checkWithSpare) == nil {
 		s.swapSpare(spare).close()
 	}
 }

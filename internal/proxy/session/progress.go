@@ -14,6 +14,10 @@ type progress struct {
 	// it.
 	lastWasExecute    bool
 	syncsAfterExecute int
+	hasBegunCopy      bool // The server has sent CopyInResponse since its last ReadyForQuery.
+	// hasFailedCopy means that the session may seem idle too early. If a COPY fails before it reads any data, the
+	// server answers that Sync after all.
+	hasFailedCopy bool
 
 	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
 	// unconfirmedChanges has the changes since the server last answered everything.
@@ -61,6 +65,7 @@ func (p *progress) onClientMessage(messageType byte) {
 
 func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
+	p.hasBegunCopy = false
 	if p.unanswered == 0 && !p.isInBatch {
 		if p.unconfirmedChanges.replacesUnnamed {
 			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0
@@ -81,6 +86,7 @@ func (p *progress) onStatementChanges(changes statementChanges) {
 }
 
 func (p *progress) onError(sqlState string) {
+	p.hasFailedCopy = p.hasFailedCopy || p.hasBegunCopy
 	switch sqlState {
 	case "08P01", "22021", "22P05": // The server could not decode a message, or its text.
 		p.mayHaveKeptStatement = true

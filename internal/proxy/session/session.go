@@ -63,9 +63,8 @@ type Session struct {
 
 	// Only the server's goroutine uses these fields.
 	tracker            *Tracker
-	loginCheck         *definitionCheck
-	nextCheckAt        time.Time
-	loginTime          time.Time
+	checks             checkState
+	lastReadyAt        time.Time // of the last ReadyForQuery that went to the client
 	isAwaitingHeader   bool
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
@@ -206,7 +205,8 @@ func (s *Session) readServer(p []byte) (int, error) {
 		}
 		s.mu.Lock()
 		_ = s.server.SetReadDeadline(time.Time{})
-		isCheckingDefinitions := s.isReservedForCheck && s.progress.isIdle() // Other sessions may need the result.
+		// A check continues even if the client has left, because other sessions of the role depend on its result.
+		isCheckingDefinitions := s.isReservedForCheck && s.progress.isIdle()
 		hasEnded := s.hasEnded && !isCheckingDefinitions
 		s.mu.Unlock()
 		switch {
@@ -235,13 +235,11 @@ func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 			continue
 		}
 		header, err := s.peekServerHeader()
-		mayBeIdle := err != nil || header[0] == 'Z'
+		isReadyForQuery := err == nil && header[0] == 'Z'
 		if err == nil {
 			err = s.forwardResponse(header)
-		} else if errors.Is(err, errWoken) {
-			err = nil
 		}
-		if err == nil && mayBeIdle {
+		if err == nil && isReadyForQuery || errors.Is(err, errWoken) {
 			err = s.checkDefinitionsIfDue()
 		}
 		if err != nil {
@@ -258,7 +256,7 @@ func (s *Session) forwardResponse(header []byte) error {
 		return err
 	}
 	switch messageType {
-	case 'Z', '1', '3', 'G', 'K', 'S', 'E':
+	case 'Z', 'C', '1', '3', 'G', 'K', 'S', 'E':
 		m, err := s.fromServer.Peek(min(size, bufferSize))
 		if err == nil {
 			err = s.recordResponse(m)
@@ -281,9 +279,10 @@ func (s *Session) recordResponse(m wire.Message) error {
 	switch m.Type() {
 	case 'Z':
 		s.progress.onReadyForQuery(m[len(m)-1])
+		s.lastReadyAt = time.Now()
 		s.changed.Broadcast()
 		if !s.progress.isInTransaction && !s.progress.isIdle() { // A pipeline makes progress.
-			s.busySince = time.Now()
+			s.busySince = s.lastReadyAt
 		}
 	case '1', '3': // ParseComplete, CloseComplete
 		s.progress.unconfirmed--
@@ -293,7 +292,9 @@ func (s *Session) recordResponse(m wire.Message) error {
 			s.observed.recordParameterStatus(p)
 		}
 	case 'G':
-		s.progress.isCopyingIn = true
+		s.progress.isCopyingIn, s.progress.hasBegunCopy = true, true
+	case 'C': // CommandComplete
+		s.checks.onCommandComplete(m.Body())
 	case 'K':
 		s.originalCancelKey, s.backendCancelKey = slices.Clone(m.Body()), slices.Clone(m.Body())
 	case 'E':

@@ -28,7 +28,7 @@ func (c inputConn) Read(p []byte) (int, error) { return c.input.Read(p) }
 func forwardInput(t *testing.T, isFromClient bool, input io.Reader, output io.Writer) {
 	s, writer := New(inputConn{input: input}, "", ""), bufio.NewWriter(output)
 	s.toServer, s.toClient, s.fromServer = writer, writer, bufio.NewReaderSize(input, bufferSize)
-	s.loginCheck, s.nextCheckAt = &definitionCheck{}, time.Now().Add(time.Hour)
+	s.checks.queriesAllowedAt, s.assignedHold = time.Now(), &Hold{} // A hold prevents the checks of definitions.
 	if isFromClient {
 		_ = s.forwardRequests()
 	} else {
@@ -98,16 +98,18 @@ func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
 	}
 }
 
-func TestCheckIsDueAfterCommittedDDL(t *testing.T) {
-	s := &Session{loginCheck: &definitionCheck{}, nextCheckAt: time.Now().Add(time.Hour)}
-	for _, step := range []struct {
-		sql    string
-		status byte
-		want   bool
-	}{{"SELECT 1", 'I', false}, {"BEGIN; DROP VIEW v", 'T', false}, {"COMMIT", 'I', true}} {
-		s.observed.effects.Scan([]byte(step.sql), nil)
-		if s.progress.onReadyForQuery(step.status); s.tryReserveForCheck() != step.want {
-			t.Errorf("wrong result after %s", step.sql)
+func TestCheckRunsOnlyWhenDueAndCertainlyIdle(t *testing.T) {
+	for responses, want := range map[string]bool{ // Each response is a message's type and body.
+		"CSELECT ZI": false, "CCREATE ZT": false, "CCREATE ZT CCOMMIT ZI": true,
+		"G CCOPY ZI E ZI CALTER ZI": true, "G E ZI CALTER ZI": false,
+	} {
+		s := New(nil, "", "")
+		s.checks = checkState{queriesAllowedAt: time.Now(), nextCheckAt: time.Now().Add(time.Hour)}
+		for response := range strings.FieldsSeq(responses) {
+			_ = s.recordResponse(wire.Message(response[:1] + "size" + response[1:]))
+		}
+		if got := s.checks.nextCheckAt.IsZero() && s.tryReserveForCheck(); got != want {
+			t.Errorf("%s: got %t", responses, got)
 		}
 	}
 }

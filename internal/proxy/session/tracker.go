@@ -1,6 +1,8 @@
 package session
 
 import (
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -70,8 +72,18 @@ type Tracker struct {
 	mu       sync.Mutex
 	catalog  *sqlscan.Catalog // the last one that was read
 	checksum string           // of that catalog, or "" if the definitions changed during the read
-	// lastChecks has an entry for each role, so that no role can use up the budget of another.
+	// recordedChecksums identifies the last maxRecordedChecksums catalogs that were added to the history.
+	recordedChecksums []string
+	// lastChecks has an entry for each role, so that the slow or failing checks of one role do not affect the others.
 	lastChecks map[string]*definitionCheck
+}
+
+const maxRecordedChecksums = 1000
+
+func (t *Tracker) hasRecorded(checksum string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return checksum != "" && slices.Contains(t.recordedChecksums, checksum)
 }
 
 func (t *Tracker) hasAttemptedCheck() bool {
@@ -81,14 +93,23 @@ func (t *Tracker) hasAttemptedCheck() bool {
 }
 
 // tryBeginCheck returns a new check, which the caller must run and finish. It returns the role's last check instead if
-// that check is still running or is younger than maxAge, or if the role's token bucket is empty.
+// that check is still running or is younger than maxAge, or if the role's token bucket is empty. A maxAge of
+// zero means that a change is likely, so a skipped check is made up at the next opportunity.
 func (t *Tracker) tryBeginCheck(role string, now time.Time, maxAge time.Duration) (check *definitionCheck, isNew bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	check = &definitionCheck{began: now, done: make(chan struct{}), budgetFullAt: now}
 	switch last := t.lastChecks[role]; {
-	case last == nil:
-	case !last.isDone(), now.Sub(last.began) < maxAge, last.budgetFullAt.Sub(now) > budgetRefillRatio*maxCheckBurst:
+	case last == nil: // The roles that have stopped running queries make room for the new one.
+		maps.DeleteFunc(t.lastChecks, func(_ string, c *definitionCheck) bool {
+			return now.Sub(c.began) > trackerRetention
+		})
+	case !last.isDone() && now.Sub(last.began) > maxCheckTime: // Its client may have stopped reading notifications.
+		check.budgetFullAt = now.Add(budgetRefillRatio * maxCheckBurst)
+	case last.isDone() && !last.needsRepeating() && now.Sub(last.began) < maxAge:
+		return last, false
+	case !last.isDone(), last.budgetFullAt.Sub(now) > budgetRefillRatio*maxCheckBurst:
+		last.isOutdated = last.isOutdated || maxAge == 0
 		return last, false
 	case last.budgetFullAt.After(now):
 		check.budgetFullAt = last.budgetFullAt
@@ -98,6 +119,18 @@ func (t *Tracker) tryBeginCheck(role string, now time.Time, maxAge time.Duration
 	}
 	t.lastChecks[role] = check
 	return check, true
+}
+
+// checkWithSpare reads changed definitions from a switchover's candidate, so that the pause needs only the checksum.
+// All spare backends share the budget of the empty role name.
+func (t *Tracker) checkWithSpare(b backend) error {
+	check, isNew := t.tryBeginCheck("", time.Now(), checkRetryInterval)
+	if !isNew {
+		return nil
+	}
+	defer func() { check.finish(time.Now()) }()
+	_, _, err := t.refreshCatalog(b)
+	return err
 }
 
 // refreshCatalog returns the current catalog. If the checksum has changed, it reads the catalog and adds it to the
@@ -125,6 +158,9 @@ func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksum string
 	t.catalog, t.checksum = catalog, checksum
 	if checksumAfter != checksum {
 		t.checksum = ""
+	}
+	if t.recordedChecksums = append(t.recordedChecksums, t.checksum); len(t.recordedChecksums) > maxRecordedChecksums {
+		t.recordedChecksums = t.recordedChecksums[1:]
 	}
 	return catalog, checksum, nil
 }

@@ -27,7 +27,7 @@ func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
 		ALTER TABLE child RENAME TO t
 		CREATE FUNCTION f(t) RETURNS int RETURN 1
 		CREATE OR REPLACE FUNCTION f(t) RETURNS int RETURN 2
-		COMMENT ON FUNCTION f IS 'x'
+		COMMENT ON FUNCTION f IS 'matriarch: no session state'
 		CREATE CAST (t AS int) WITH FUNCTION f
 		CREATE OPERATOR ! (FUNCTION = f, RIGHTARG = t)
 		CREATE RULE r AS ON DELETE TO t DO NOTHING
@@ -38,8 +38,13 @@ func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
 		CREATE DOMAIN d int
 		CREATE FUNCTION e() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'
 		CREATE EVENT TRIGGER e ON sql_drop EXECUTE FUNCTION e()
+		CREATE EXTENSION pg_trgm
+		ALTER EXTENSION pg_trgm DROP FUNCTION show_trgm
+		CREATE FUNCTION pg_temp.g() RETURNS int RETURN 1 -- no change
+		COMMENT ON FUNCTION pg_temp.g IS 'matriarch: no session state' -- no change
 		TRUNCATE t -- no change
 		CREATE TEMP TABLE scratch (n serial PRIMARY KEY) -- no change
+		CREATE CAST (scratch AS int) WITH INOUT -- no change
 		DROP FUNCTION f CASCADE`) {
 		if _, err := b.query(newQuery(sql)); err != nil {
 			t.Fatal(sql, err)
@@ -95,4 +100,27 @@ func TestUnusedTrackersAreDeleted(t *testing.T) {
 			time.Sleep(trackerRetention)
 		}
 	})
+}
+
+func TestOverdueCheckDoesNotBlockItsRole(t *testing.T) {
+	var tracker Tracker
+	stuck, _ := tracker.tryBeginCheck("app", time.Now(), 0)
+	if _, isNew := tracker.tryBeginCheck("app", stuck.began.Add(2*maxCheckTime), 0); !isNew {
+		t.Error("no check may begin")
+	}
+}
+
+func TestSkippedCheckIsMadeUp(t *testing.T) {
+	var tracker Tracker
+	now := time.Now()
+	check, _ := tracker.tryBeginCheck("app", now, 0)
+	tracker.tryBeginCheck("app", now, 0)
+	for _, want := range []bool{true, false} {
+		var isNew bool
+		check.hasSucceeded = true
+		check.finish(now)
+		if check, isNew = tracker.tryBeginCheck("app", now, checkInterval); isNew != want {
+			t.Fatalf("a periodic check begins: %t", isNew)
+		}
+	}
 }

@@ -50,8 +50,6 @@ type Effects struct {
 	// HasBackslashInString means that the result is only valid if standard_conforming_strings was on, and if the
 	// encoding never uses the byte of a backslash within another character.
 	HasBackslashInString bool
-	// HasNewDDL means that the SQL may have changed a definition since the caller last cleared this field.
-	HasNewDDL bool
 	// Risk is the first risk in the SQL itself. Catalog.FindRisk finds those of the objects that it uses.
 	Risk Risk
 

@@ -36,7 +36,7 @@ type formerCatalog struct {
 func (h *History) Add(c *Catalog, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.latest != nil && !c.covers(h.latest) {
+	if h.latest != nil && !c.includesAllOf(h.latest) {
 		h.former = append(h.former, formerCatalog{h.latest, now})
 	}
 	h.latest = c
@@ -50,9 +50,9 @@ func (h *History) Add(c *Catalog, now time.Time) {
 	}
 }
 
-// Examine checks a session against the catalogs that were replaced after its login. It returns either a risk, or the
-// custom parameters of those catalogs, which the session may have set.
-func (h *History) Examine(session *Effects, loginTime time.Time) (parameters []string, _ Risk) {
+// ExamineSession checks a session against the catalogs that were replaced after its login. It returns either a risk,
+// or the custom parameters of those catalogs, which the session may have set.
+func (h *History) ExamineSession(session *Effects, loginTime time.Time) (parameters []string, _ Risk) {
 	h.mu.Lock()
 	former, completeSince := slices.Clone(h.former), h.completeSince
 	h.mu.Unlock()
@@ -74,8 +74,8 @@ func (h *History) Examine(session *Effects, loginTime time.Time) (parameters []s
 	return slices.Collect(maps.Keys(names)), ""
 }
 
-// covers reports whether c has all the causes, dependencies and parameters of another catalog.
-func (c *Catalog) covers(other *Catalog) bool {
+// includesAllOf reports whether c has all the causes, dependencies and parameters of another catalog.
+func (c *Catalog) includesAllOf(other *Catalog) bool {
 	for name := range other.Shared.Parameters {
 		if !c.Shared.Parameters[name] {
 			return false

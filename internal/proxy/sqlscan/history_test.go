@@ -42,10 +42,10 @@ func TestFormerDefinitionsCountForOlderSessions(t *testing.T) {
 		for i, functions := range test.versions {
 			h.Add(buildCatalog(functions), time.Unix(int64(i), 0))
 		}
-		if _, risk := h.Examine(&session, time.Unix(0, 0)); (risk != "") != test.isRisky {
+		if _, risk := h.ExamineSession(&session, time.Unix(0, 0)); (risk != "") != test.isRisky {
 			t.Errorf("%s: got the risk %q", name, risk)
 		}
-		if _, risk := h.Examine(&session, time.Unix(int64(len(test.versions)-1), 0)); risk != "" {
+		if _, risk := h.ExamineSession(&session, time.Unix(int64(len(test.versions)-1), 0)); risk != "" {
 			t.Errorf("%s: a new session has the risk %q", name, risk)
 		}
 	}
@@ -59,10 +59,11 @@ func TestFullHistoryEndsOnlyTheOldestSessions(t *testing.T) {
 		}
 	}
 	var session Effects
-	if _, risk := h.Examine(&session, time.Unix(0, 0)); risk != tooManyChanges || len(h.former) > maxFormerCatalogs {
+	_, risk := h.ExamineSession(&session, time.Unix(0, 0))
+	if risk != tooManyChanges || len(h.former) > maxFormerCatalogs {
 		t.Errorf("got the risk %q with %d catalogs", risk, len(h.former))
 	}
-	if names, risk := h.Examine(&session, time.Unix(1, 0)); risk != "" || len(names) != maxFormerCatalogs {
+	if names, risk := h.ExamineSession(&session, time.Unix(1, 0)); risk != "" || len(names) != maxFormerCatalogs {
 		t.Errorf("got the risk %q and the parameters %v", risk, names)
 	}
 }

@@ -228,10 +228,7 @@ func (s *scanner) acceptToken(texts ...string) bool {
 	return true
 }
 
-func (s *scanner) recordDDL() {
-	s.effects.HasNewDDL = true
-	s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL)))
-}
+func (s *scanner) recordDDL() { s.effects.addIdentifier(hashIdentifier([]byte(EveryDDL))) }
 
 // reservedWords lists frequent keywords that are a name only within quotes or after a dot.
 var reservedWords = strings.Fields(`select from where and or not as on in order group limit user case end default
