@@ -81,8 +81,8 @@ WHERE object > 16383
 var operatorAndCastFunctionsSQL = `SELECT oprcode::oid FROM pg_operator
 	WHERE oid > 16383 AND NOT ` + isTemporarySQL("oprnamespace") + `
 UNION ALL SELECT castfunc FROM pg_cast WHERE oid > 16383
-	AND NOT ARRAY[castsource, casttarget] && ARRAY(
-		SELECT oid FROM pg_type WHERE ` + isTemporarySQL("typnamespace") + `)`
+	AND (SELECT NOT ` + isTemporarySQL("typnamespace") + ` FROM pg_type WHERE oid = castsource)
+	AND (SELECT NOT ` + isTemporarySQL("typnamespace") + ` FROM pg_type WHERE oid = casttarget)`
 
 func isTemporarySQL(namespace string) string {
 	return fmt.Sprintf("(pg_is_other_temp_schema(%s) OR %[1]s = pg_my_temp_schema())", namespace)
@@ -177,11 +177,11 @@ const maxSharedReadWait = time.Second
 // get returns the catalog of a session's database. If the database's first session fails or is slow, each role reads
 // the catalog itself. The read must have begun after idleSince, or it could lack code that the session has run.
 func (c *catalogCache) get(database, user string, idleSince time.Time, load catalogLoader) (*sqlscan.Catalog, error) {
-	read, isOwn := c.readOnce(catalogKey{database: database}, idleSince, load)
+	read, isOwn := c.shareRead(catalogKey{database: database}, idleSince, load)
 	if isOwn || read.awaitShared() && read.err == nil {
 		return read.catalog, read.err
 	}
-	read, isOwn = c.readOnce(catalogKey{database, user}, idleSince, load)
+	read, isOwn = c.shareRead(catalogKey{database, user}, idleSince, load)
 	<-read.done
 	if _, isObstacle := errors.AsType[Obstacle](read.err); isOwn || isObstacle || read.err == nil {
 		return read.catalog, read.err
@@ -203,8 +203,8 @@ func (r *catalogRead) awaitShared() bool {
 	}
 }
 
-// readOnce reads the catalog, unless another session has begun to read it for this key after idleSince.
-func (c *catalogCache) readOnce(key catalogKey, idleSince time.Time, load catalogLoader) (_ *catalogRead, isOwn bool) {
+// shareRead reads the catalog, unless another session has begun to read it for this key after idleSince.
+func (c *catalogCache) shareRead(key catalogKey, idleSince time.Time, load catalogLoader) (_ *catalogRead, isOwn bool) {
 	if entry, exists := c.reads.Load(key); exists && entry.(*catalogRead).began.Before(idleSince) {
 		entry.(*catalogRead).awaitShared() // The sessions that become idle meanwhile share the next read.
 		c.reads.CompareAndDelete(key, entry)

@@ -19,8 +19,8 @@ const (
 	// checks for maxCheckBurst, and refilling it takes budgetRefillRatio times as long.
 	budgetRefillRatio = 100
 	maxCheckBurst     = time.Second
-	// maxCheckTime is the most time that one check costs its role. After that time, another check may begin.
-	maxCheckTime = 5 * time.Second
+	// maxCheckCost is the most time that one check costs its role. After that time, another check may begin.
+	maxCheckCost = 5 * time.Second
 	// maxCheckWait is how long a new session waits for the check that another session of its role is running.
 	maxCheckWait = 250 * time.Millisecond
 )
@@ -29,9 +29,9 @@ const (
 // login, after DDL, or after checkInterval. The client gets its ReadyForQuery first, so only its next message waits.
 type definitionCheck struct {
 	began time.Time
-	// isOutdated means that a later check was skipped. Tracker.mu guards this field.
-	isOutdated bool
-	done       chan struct{} // The following fields are valid when this channel is closed.
+	// hasSkippedSuccessor means that a later check was skipped. Tracker.mu guards this field.
+	hasSkippedSuccessor bool
+	done                chan struct{} // The following fields are valid when this channel is closed.
 
 	checksum     string
 	hasSucceeded bool
@@ -50,11 +50,11 @@ func (c *definitionCheck) isDone() bool {
 // needsRepeating reports whether a finished check may have missed a change. A check that could not even read the
 // checksum is not repeated early, because its role probably lacks the privileges.
 func (c *definitionCheck) needsRepeating() bool {
-	return c.isOutdated || !c.hasSucceeded && c.checksum != ""
+	return c.hasSkippedSuccessor || !c.hasSucceeded && c.checksum != ""
 }
 
 func (c *definitionCheck) finish(now time.Time) {
-	c.budgetFullAt = c.budgetFullAt.Add(budgetRefillRatio * min(now.Sub(c.began), maxCheckTime))
+	c.budgetFullAt = c.budgetFullAt.Add(budgetRefillRatio * min(now.Sub(c.began), maxCheckCost))
 	close(c.done)
 }
 
@@ -62,11 +62,11 @@ func (c *definitionCheck) finish(now time.Time) {
 type checkState struct {
 	// queriesAllowedAt is when the check at login ended, or zero before that.
 	queriesAllowedAt time.Time
-	// hasLoginCheckFailed means that the session can move only if the tracker records loginChecksum later.
-	hasLoginCheckFailed bool
-	loginChecksum       string // empty if even the checksum could not be read
-	nextCheckAt         time.Time
-	hasUncheckedDDL     bool
+	loginCheck       *definitionCheck // the role's last check at the login, which another session may have run
+	// loginChecksum identifies the definitions at the login, in case loginCheck fails. It is empty if it is unknown.
+	loginChecksum   string
+	nextCheckAt     time.Time
+	hasUncheckedDDL bool
 }
 
 // onCommandComplete makes a check due if a command tag shows that the session may have added code.
@@ -124,15 +124,22 @@ func (s *Session) checkDefinitionsAtLogin() error {
 	check, err := s.runOrReuseCheck(0)
 	select {
 	case <-check.done:
-		s.checks.hasLoginCheckFailed, s.checks.loginChecksum = !check.hasSucceeded, check.checksum
 	case <-time.After(maxCheckWait):
-		s.checks.hasLoginCheckFailed = true
-		if err == nil {
-			s.checks.loginChecksum, err = readChecksum(s.currentBackend())
-		}
 	}
-	s.checks.queriesAllowedAt = time.Now()
+	switch {
+	case err != nil: // The session's own check has failed.
+		s.checks.loginChecksum = check.checksum
+	case !check.isDone() || !check.hasSucceeded:
+		s.checks.loginChecksum, err = readChecksum(s.currentBackend())
+	}
+	s.checks.loginCheck, s.checks.queriesAllowedAt = check, time.Now()
 	return err
+}
+
+// areLoginDefinitionsRecorded reports whether the history has the definitions with which the session began.
+func (s *Session) areLoginDefinitionsRecorded() bool {
+	check := s.checks.loginCheck
+	return check.isDone() && check.hasSucceeded || s.tracker.hasRecorded(s.checks.loginChecksum)
 }
 
 // runOrReuseCheck runs a check unless Tracker.tryBeginCheck refuses. It returns the role's last check, even with an

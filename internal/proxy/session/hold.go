@@ -177,7 +177,7 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err != nil {
 		return saved, err
 	}
-	if s.checks.hasLoginCheckFailed && !s.tracker.hasRecorded(s.checks.loginChecksum) {
+	if !s.areLoginDefinitionsRecorded() {
 		return saved, Obstacle("its database's definitions could not be read at its login, and may have changed")
 	}
 	formerParameters, formerRisk := s.tracker.history.ExamineSession(&s.observed.effects, s.checks.queriesAllowedAt)

@@ -81,7 +81,7 @@ func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 	}
 	spare, err := openBackend(ctx, route, address)
 	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil &&
-		spare.runOrClose(ctx, s.tracker.checkWithSpare) == nil {
+		spare.runOrClose(ctx, s.tracker.prefetchCatalog) == nil {
 		s.swapSpare(spare).close()
 	}
 }

@@ -14,9 +14,10 @@ type progress struct {
 	// it.
 	lastWasExecute    bool
 	syncsAfterExecute int
-	hasBegunCopy      bool // The server has sent CopyInResponse since its last ReadyForQuery.
-	// hasFailedCopy means that the session may seem idle too early. If a COPY fails before it reads any data, the
-	// server answers that Sync after all.
+	// hasDiscountedSync and hasSeenError refer to the time since the last ReadyForQuery.
+	hasDiscountedSync, hasSeenError bool
+	// hasFailedCopy means that the session may seem idle too early. If a COPY in the extended protocol fails before it
+	// reads any data, the server answers a Sync that was expected to be ignored.
 	hasFailedCopy bool
 
 	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
@@ -55,6 +56,7 @@ func (p *progress) onClientMessage(messageType byte) {
 	case 'c', 'f': // CopyDone, CopyFail
 		if p.isCopyingIn && p.lastWasExecute {
 			p.unanswered, p.isInBatch = max(0, p.unanswered-p.syncsAfterExecute), true
+			p.hasDiscountedSync = p.syncsAfterExecute > 0
 		}
 		p.isCopyingIn = false
 	case 'd', 'H': // CopyData, Flush
@@ -65,7 +67,8 @@ func (p *progress) onClientMessage(messageType byte) {
 
 func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
-	p.hasBegunCopy = false
+	p.hasFailedCopy = p.hasFailedCopy || p.hasDiscountedSync && p.hasSeenError
+	p.hasDiscountedSync, p.hasSeenError = false, false
 	if p.unanswered == 0 && !p.isInBatch {
 		if p.unconfirmedChanges.replacesUnnamed {
 			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0
@@ -86,7 +89,7 @@ func (p *progress) onStatementChanges(changes statementChanges) {
 }
 
 func (p *progress) onError(sqlState string) {
-	p.hasFailedCopy = p.hasFailedCopy || p.hasBegunCopy
+	p.hasSeenError = true
 	switch sqlState {
 	case "08P01", "22021", "22P05": // The server could not decode a message, or its text.
 		p.mayHaveKeptStatement = true

@@ -56,13 +56,13 @@ type Route interface {
 type Session struct {
 	client         net.Conn
 	user, database string
+	tracker        *Tracker
 	observed       observedState
 	toServer       *bufio.Writer
 	toClient       *bufio.Writer
 	fromServer     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
-	tracker            *Tracker
 	checks             checkState
 	lastReadyAt        time.Time // of the last ReadyForQuery that went to the client
 	isAwaitingHeader   bool
@@ -292,7 +292,7 @@ func (s *Session) recordResponse(m wire.Message) error {
 			s.observed.recordParameterStatus(p)
 		}
 	case 'G':
-		s.progress.isCopyingIn, s.progress.hasBegunCopy = true, true
+		s.progress.isCopyingIn = true
 	case 'C': // CommandComplete
 		s.checks.onCommandComplete(m.Body())
 	case 'K':

@@ -99,17 +99,24 @@ func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
 }
 
 func TestCheckRunsOnlyWhenDueAndCertainlyIdle(t *testing.T) {
-	for responses, want := range map[string]bool{ // Each response is a message's type and body.
+	// Each word is the type and body of a server's message, or ">" and the type of a client's message.
+	for messages, want := range map[string]bool{
 		"CSELECT ZI": false, "CCREATE ZT": false, "CCREATE ZT CCOMMIT ZI": true,
-		"G CCOPY ZI E ZI CALTER ZI": true, "G E ZI CALTER ZI": false,
+		">E >S G >c >S CCOPY ZI E ZI CALTER ZI": true, ">Q G >c E ZI CALTER ZI": true,
+		">E >S G >c >S E ZI CALTER ZI": false,
 	} {
 		s := New(nil, "", "")
+		s.progress.onReadyForQuery('I')
 		s.checks = checkState{queriesAllowedAt: time.Now(), nextCheckAt: time.Now().Add(time.Hour)}
-		for response := range strings.FieldsSeq(responses) {
-			_ = s.recordResponse(wire.Message(response[:1] + "size" + response[1:]))
+		for message := range strings.FieldsSeq(messages) {
+			if message[0] == '>' {
+				s.progress.onClientMessage(message[1])
+				continue
+			}
+			_ = s.recordResponse(wire.Message(message[:1] + "size" + message[1:]))
 		}
 		if got := s.checks.nextCheckAt.IsZero() && s.tryReserveForCheck(); got != want {
-			t.Errorf("%s: got %t", responses, got)
+			t.Errorf("%s: got %t", messages, got)
 		}
 	}
 }

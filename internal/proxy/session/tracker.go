@@ -69,16 +69,27 @@ func (all *Trackers) deleteIfUnused(key databaseKey) {
 type Tracker struct {
 	history sqlscan.History
 
-	mu       sync.Mutex
-	catalog  *sqlscan.Catalog // the last one that was read
-	checksum string           // of that catalog, or "" if the definitions changed during the read
+	mu     sync.Mutex
+	latest checksummedCatalog // the last one that was added to the history
+	// prefetched comes from a standby, which may lag. It enters the history only when the primary has its checksum.
+	prefetched     checksummedCatalog
+	nextPrefetchAt time.Time
 	// recordedChecksums identifies the last maxRecordedChecksums catalogs that were added to the history.
 	recordedChecksums []string
 	// lastChecks has an entry for each role, so that the slow or failing checks of one role do not affect the others.
 	lastChecks map[string]*definitionCheck
 }
 
-const maxRecordedChecksums = 1000
+const (
+	maxRecordedChecksums = 1000
+	// prefetchInterval keeps the many spare backends of one switchover from all reading the catalog.
+	prefetchInterval = 5 * time.Second
+)
+
+type checksummedCatalog struct {
+	*sqlscan.Catalog
+	checksum string // empty if the definitions changed during the read
+}
 
 func (t *Tracker) hasRecorded(checksum string) bool {
 	t.mu.Lock()
@@ -94,22 +105,22 @@ func (t *Tracker) hasAttemptedCheck() bool {
 
 // tryBeginCheck returns a new check, which the caller must run and finish. It returns the role's last check instead if
 // that check is still running or is younger than maxAge, or if the role's token bucket is empty. A maxAge of
-// zero means that a change is likely, so a skipped check is made up at the next opportunity.
+// zero means that a change is likely, so a skipped check runs at the next opportunity.
 func (t *Tracker) tryBeginCheck(role string, now time.Time, maxAge time.Duration) (check *definitionCheck, isNew bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	check = &definitionCheck{began: now, done: make(chan struct{}), budgetFullAt: now}
 	switch last := t.lastChecks[role]; {
-	case last == nil: // The roles that have stopped running queries make room for the new one.
+	case last == nil: // Deleting the inactive roles here keeps the map from growing forever.
 		maps.DeleteFunc(t.lastChecks, func(_ string, c *definitionCheck) bool {
 			return now.Sub(c.began) > trackerRetention
 		})
-	case !last.isDone() && now.Sub(last.began) > maxCheckTime: // Its client may have stopped reading notifications.
+	case !last.isDone() && now.Sub(last.began) > maxCheckCost: // Its client may have stopped reading notifications.
 		check.budgetFullAt = now.Add(budgetRefillRatio * maxCheckBurst)
 	case last.isDone() && !last.needsRepeating() && now.Sub(last.began) < maxAge:
 		return last, false
 	case !last.isDone(), last.budgetFullAt.Sub(now) > budgetRefillRatio*maxCheckBurst:
-		last.isOutdated = last.isOutdated || maxAge == 0
+		last.hasSkippedSuccessor = last.hasSkippedSuccessor || maxAge == 0
 		return last, false
 	case last.budgetFullAt.After(now):
 		check.budgetFullAt = last.budgetFullAt
@@ -121,46 +132,57 @@ func (t *Tracker) tryBeginCheck(role string, now time.Time, maxAge time.Duration
 	return check, true
 }
 
-// checkWithSpare reads changed definitions from a switchover's candidate, so that the pause needs only the checksum.
-// All spare backends share the budget of the empty role name.
-func (t *Tracker) checkWithSpare(b backend) error {
-	check, isNew := t.tryBeginCheck("", time.Now(), checkRetryInterval)
-	if !isNew {
+// prefetchCatalog reads changed definitions from a switchover's candidate, so that the pause needs only the checksum.
+func (t *Tracker) prefetchCatalog(spare backend) error {
+	t.mu.Lock()
+	isDue := time.Now().After(t.nextPrefetchAt)
+	if isDue {
+		t.nextPrefetchAt = time.Now().Add(prefetchInterval)
+	}
+	t.mu.Unlock()
+	if !isDue {
 		return nil
 	}
-	defer func() { check.finish(time.Now()) }()
-	_, _, err := t.refreshCatalog(b)
+	catalog, _, err := t.loadCatalog(spare)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.prefetched = catalog
 	return err
 }
 
-// refreshCatalog returns the current catalog. If the checksum has changed, it reads the catalog and adds it to the
-// history. The returned checksum is from before that read, and is valid even if the read fails.
-func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksum string, err error) {
-	if checksum, err = readChecksum(b); err != nil {
-		return nil, "", err
-	}
-	t.mu.Lock()
-	catalog, isCurrent := t.catalog, t.checksum == checksum
-	t.mu.Unlock()
-	if isCurrent {
-		return catalog, checksum, nil
-	}
-	var checksumAfter string
-	if catalog, err = readCatalog(b); err == nil {
-		checksumAfter, err = readChecksum(b)
-	}
-	if err != nil {
-		return nil, checksum, err
-	}
+// refreshCatalog returns the primary's catalog, and adds it to the history if it is new. The checksum is loadCatalog's.
+func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksum string, _ error) {
+	catalog, checksum, err := t.loadCatalog(b)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.history.Add(catalog, time.Now())
-	t.catalog, t.checksum = catalog, checksum
-	if checksumAfter != checksum {
-		t.checksum = ""
+	if err == nil && catalog != t.latest {
+		t.history.Add(catalog.Catalog, time.Now())
+		t.latest, t.recordedChecksums = catalog, append(t.recordedChecksums, catalog.checksum)
+		t.recordedChecksums = t.recordedChecksums[max(0, len(t.recordedChecksums)-maxRecordedChecksums):]
 	}
-	if t.recordedChecksums = append(t.recordedChecksums, t.checksum); len(t.recordedChecksums) > maxRecordedChecksums {
-		t.recordedChecksums = t.recordedChecksums[1:]
+	return catalog.Catalog, checksum, err
+}
+
+// loadCatalog reads the backend's catalog, unless the tracker has one with the same checksum. The second result is the
+// checksum from before that read, and is valid even if the read fails.
+func (t *Tracker) loadCatalog(b backend) (catalog checksummedCatalog, checksum string, err error) {
+	if checksum, err = readChecksum(b); err != nil {
+		return checksummedCatalog{}, "", err
+	}
+	t.mu.Lock()
+	cached := []checksummedCatalog{t.latest, t.prefetched}
+	t.mu.Unlock()
+	if i := slices.IndexFunc(cached, func(c checksummedCatalog) bool { return c.checksum == checksum }); i >= 0 {
+		return cached[i], checksum, nil
+	}
+	if catalog.Catalog, err = readCatalog(b); err == nil {
+		catalog.checksum, err = readChecksum(b)
+	}
+	if err != nil {
+		return checksummedCatalog{}, checksum, err
+	}
+	if catalog.checksum != checksum {
+		catalog.checksum = ""
 	}
 	return catalog, checksum, nil
 }

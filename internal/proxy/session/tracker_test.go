@@ -14,12 +14,38 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }
 
-func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
+func startBackend(t *testing.T) backend {
 	server := pgserver.New(t, pgserver.Login{User: "postgres", Password: "secret"})
 	server.Copy(func(*pgserver.Server) {})
 	server.Start()
 	conn := server.Session("postgres").PgConn().Conn()
-	b := backend{in: bufio.NewReader(conn), out: conn, onAsync: func(wire.Message) error { return nil }}
+	return backend{in: bufio.NewReader(conn), out: conn, onAsync: func(wire.Message) error { return nil }}
+}
+
+func TestPrefetchedCatalogCountsOnlyWhenThePrimaryHasIt(t *testing.T) {
+	b := startBackend(t)
+	var tracker Tracker
+	if err := tracker.prefetchCatalog(b); err != nil || tracker.hasRecorded(tracker.prefetched.checksum) {
+		t.Fatalf("got the error %v and the checksums %q", err, tracker.recordedChecksums)
+	}
+	catalog, checksum, err := tracker.refreshCatalog(b)
+	if err != nil || catalog != tracker.prefetched.Catalog || !tracker.hasRecorded(checksum) {
+		t.Errorf("the prefetched catalog was not used and recorded; the error is %v", err)
+	}
+}
+
+func TestSlowCheckCountsForALoginOnceItSucceeds(t *testing.T) {
+	s := &Session{tracker: new(Tracker)}
+	s.checks.loginCheck, _ = s.tracker.tryBeginCheck("app", time.Now(), 0)
+	wasRecorded := s.areLoginDefinitionsRecorded()
+	s.checks.loginCheck.hasSucceeded = true
+	if s.checks.loginCheck.finish(time.Now()); wasRecorded || !s.areLoginDefinitionsRecorded() {
+		t.Errorf("got %t during the check, and %t after it", wasRecorded, s.areLoginDefinitionsRecorded())
+	}
+}
+
+func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
+	b := startBackend(t)
 	var previous string
 	for sql := range strings.Lines(`CREATE TABLE parent (n int)
 		CREATE TABLE child (n int)
@@ -105,12 +131,12 @@ func TestUnusedTrackersAreDeleted(t *testing.T) {
 func TestOverdueCheckDoesNotBlockItsRole(t *testing.T) {
 	var tracker Tracker
 	stuck, _ := tracker.tryBeginCheck("app", time.Now(), 0)
-	if _, isNew := tracker.tryBeginCheck("app", stuck.began.Add(2*maxCheckTime), 0); !isNew {
+	if _, isNew := tracker.tryBeginCheck("app", stuck.began.Add(2*maxCheckCost), 0); !isNew {
 		t.Error("no check may begin")
 	}
 }
 
-func TestSkippedCheckIsMadeUp(t *testing.T) {
+func TestSkippedCheckRunsLater(t *testing.T) {
 	var tracker Tracker
 	now := time.Now()
 	check, _ := tracker.tryBeginCheck("app", now, 0)
