@@ -19,8 +19,8 @@ const (
 	// checks for maxCheckBurst, and refilling it takes budgetRefillRatio times as long.
 	budgetRefillRatio = 100
 	maxCheckBurst     = time.Second
-	// maxCheckCost is the most time that one check costs its role. After that time, another check may begin.
-	maxCheckCost = 5 * time.Second
+	// overdueAfter is the age at which a running check no longer prevents another, and no longer uses the budget.
+	overdueAfter = 5 * time.Second
 	// maxCheckWait is how long a new session waits for the check that another session of its role is running.
 	maxCheckWait = 250 * time.Millisecond
 )
@@ -29,7 +29,7 @@ const (
 // login, after DDL, or after checkInterval. The client gets its ReadyForQuery first, so only its next message waits.
 type definitionCheck struct {
 	began time.Time
-	// hasSkippedSuccessor means that a later check was skipped. Tracker.mu guards this field.
+	// hasSkippedSuccessor means that a check after a later login or DDL was skipped. Tracker.mu guards this field.
 	hasSkippedSuccessor bool
 	done                chan struct{} // The following fields are valid when this channel is closed.
 
@@ -54,7 +54,7 @@ func (c *definitionCheck) needsRepeating() bool {
 }
 
 func (c *definitionCheck) finish(now time.Time) {
-	c.budgetFullAt = c.budgetFullAt.Add(budgetRefillRatio * min(now.Sub(c.began), maxCheckCost))
+	c.budgetFullAt = c.budgetFullAt.Add(budgetRefillRatio * min(now.Sub(c.began), overdueAfter))
 	close(c.done)
 }
 
@@ -62,8 +62,10 @@ func (c *definitionCheck) finish(now time.Time) {
 type checkState struct {
 	// queriesAllowedAt is when the check at login ended, or zero before that.
 	queriesAllowedAt time.Time
-	loginCheck       *definitionCheck // the role's last check at the login, which another session may have run
-	// loginChecksum identifies the definitions at the login, in case loginCheck fails. It is empty if it is unknown.
+	// wasCheckedAtLogin means that the role's last check had succeeded by that time. A check that ends later does not
+	// count, because it can miss a definition that is dropped after the session has used it.
+	wasCheckedAtLogin bool
+	// loginChecksum identifies the definitions at a login without such a check. It is empty if it is unknown.
 	loginChecksum   string
 	nextCheckAt     time.Time
 	hasUncheckedDDL bool
@@ -113,8 +115,8 @@ func (s *Session) tryReserveForCheck() bool {
 	if s.checks.queriesAllowedAt.IsZero() { // Run has already set isReservedForCheck for the check at login.
 		return s.progress.isIdle()
 	}
-	s.isReservedForCheck = s.progress.isIdle() && !s.progress.hasFailedCopy && !s.isSending && !s.hasDelayedMessage &&
-		s.cancels == 0 && s.assignedHold == nil
+	s.isReservedForCheck = s.progress.isIdle() && !s.progress.maySeemIdleEarly && !s.isSending &&
+		!s.hasDelayedMessage && s.cancels == 0 && s.assignedHold == nil
 	return s.isReservedForCheck
 }
 
@@ -126,20 +128,20 @@ func (s *Session) checkDefinitionsAtLogin() error {
 	case <-check.done:
 	case <-time.After(maxCheckWait):
 	}
+	s.checks.wasCheckedAtLogin = check.isDone() && check.hasSucceeded
 	switch {
 	case err != nil: // The session's own check has failed.
 		s.checks.loginChecksum = check.checksum
-	case !check.isDone() || !check.hasSucceeded:
+	case !s.checks.wasCheckedAtLogin:
 		s.checks.loginChecksum, err = readChecksum(s.currentBackend())
 	}
-	s.checks.loginCheck, s.checks.queriesAllowedAt = check, time.Now()
+	s.checks.queriesAllowedAt = time.Now()
 	return err
 }
 
 // areLoginDefinitionsRecorded reports whether the history has the definitions with which the session began.
 func (s *Session) areLoginDefinitionsRecorded() bool {
-	check := s.checks.loginCheck
-	return check.isDone() && check.hasSucceeded || s.tracker.hasRecorded(s.checks.loginChecksum)
+	return s.checks.wasCheckedAtLogin || s.tracker.hasRecorded(s.checks.loginChecksum)
 }
 
 // runOrReuseCheck runs a check unless Tracker.tryBeginCheck refuses. It returns the role's last check, even with an

@@ -12,13 +12,13 @@ type progress struct {
 	isCopyingIn bool
 	// lastWasExecute and syncsAfterExecute find the Sync that libpq sends before it knows of a COPY. The server ignores
 	// it.
-	lastWasExecute    bool
-	syncsAfterExecute int
-	// hasDiscountedSync and hasSeenError refer to the time since the last ReadyForQuery.
-	hasDiscountedSync, hasSeenError bool
-	// hasFailedCopy means that the session may seem idle too early. If a COPY in the extended protocol fails before it
-	// reads any data, the server answers a Sync that was expected to be ignored.
-	hasFailedCopy bool
+	lastWasExecute     bool
+	syncsAfterExecute  int
+	expectsIgnoredSync bool // Such a Sync was subtracted from unanswered since the last ReadyForQuery.
+	hasSeenError       bool // The server has sent an error since the last ReadyForQuery.
+	// maySeemIdleEarly means that unanswered may be too low. If a COPY in the extended protocol fails before it reads
+	// any data, the server answers a Sync that was expected to be ignored.
+	maySeemIdleEarly bool
 
 	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
 	// unconfirmedChanges has the changes since the server last answered everything.
@@ -56,7 +56,7 @@ func (p *progress) onClientMessage(messageType byte) {
 	case 'c', 'f': // CopyDone, CopyFail
 		if p.isCopyingIn && p.lastWasExecute {
 			p.unanswered, p.isInBatch = max(0, p.unanswered-p.syncsAfterExecute), true
-			p.hasDiscountedSync = p.syncsAfterExecute > 0
+			p.expectsIgnoredSync = p.syncsAfterExecute > 0
 		}
 		p.isCopyingIn = false
 	case 'd', 'H': // CopyData, Flush
@@ -67,8 +67,8 @@ func (p *progress) onClientMessage(messageType byte) {
 
 func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
-	p.hasFailedCopy = p.hasFailedCopy || p.hasDiscountedSync && p.hasSeenError
-	p.hasDiscountedSync, p.hasSeenError = false, false
+	p.maySeemIdleEarly = p.maySeemIdleEarly || p.expectsIgnoredSync && p.hasSeenError
+	p.expectsIgnoredSync, p.hasSeenError = false, false
 	if p.unanswered == 0 && !p.isInBatch {
 		if p.unconfirmedChanges.replacesUnnamed {
 			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0

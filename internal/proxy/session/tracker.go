@@ -115,7 +115,7 @@ func (t *Tracker) tryBeginCheck(role string, now time.Time, maxAge time.Duration
 		maps.DeleteFunc(t.lastChecks, func(_ string, c *definitionCheck) bool {
 			return now.Sub(c.began) > trackerRetention
 		})
-	case !last.isDone() && now.Sub(last.began) > maxCheckCost: // Its client may have stopped reading notifications.
+	case !last.isDone() && now.Sub(last.began) > overdueAfter: // Its client may have stopped reading notifications.
 		check.budgetFullAt = now.Add(budgetRefillRatio * maxCheckBurst)
 	case last.isDone() && !last.needsRepeating() && now.Sub(last.began) < maxAge:
 		return last, false
@@ -146,13 +146,15 @@ func (t *Tracker) prefetchCatalog(spare backend) error {
 	catalog, _, err := t.loadCatalog(spare)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.prefetched = catalog
+	if err == nil {
+		t.prefetched = catalog
+	}
 	return err
 }
 
-// refreshCatalog returns the primary's catalog, and adds it to the history if it is new. The checksum is loadCatalog's.
-func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksum string, _ error) {
-	catalog, checksum, err := t.loadCatalog(b)
+// refreshCatalog returns the primary's catalog, and adds it to the history if it is new.
+func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksumBefore string, _ error) {
+	catalog, checksumBefore, err := t.loadCatalog(b)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err == nil && catalog != t.latest {
@@ -160,29 +162,29 @@ func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksum string
 		t.latest, t.recordedChecksums = catalog, append(t.recordedChecksums, catalog.checksum)
 		t.recordedChecksums = t.recordedChecksums[max(0, len(t.recordedChecksums)-maxRecordedChecksums):]
 	}
-	return catalog.Catalog, checksum, err
+	return catalog.Catalog, checksumBefore, err
 }
 
 // loadCatalog reads the backend's catalog, unless the tracker has one with the same checksum. The second result is the
 // checksum from before that read, and is valid even if the read fails.
-func (t *Tracker) loadCatalog(b backend) (catalog checksummedCatalog, checksum string, err error) {
-	if checksum, err = readChecksum(b); err != nil {
+func (t *Tracker) loadCatalog(b backend) (catalog checksummedCatalog, checksumBefore string, err error) {
+	if checksumBefore, err = readChecksum(b); err != nil {
 		return checksummedCatalog{}, "", err
 	}
 	t.mu.Lock()
 	cached := []checksummedCatalog{t.latest, t.prefetched}
 	t.mu.Unlock()
-	if i := slices.IndexFunc(cached, func(c checksummedCatalog) bool { return c.checksum == checksum }); i >= 0 {
-		return cached[i], checksum, nil
+	if i := slices.IndexFunc(cached, func(c checksummedCatalog) bool { return c.checksum == checksumBefore }); i >= 0 {
+		return cached[i], checksumBefore, nil
 	}
 	if catalog.Catalog, err = readCatalog(b); err == nil {
 		catalog.checksum, err = readChecksum(b)
 	}
 	if err != nil {
-		return checksummedCatalog{}, checksum, err
+		return checksummedCatalog{}, checksumBefore, err
 	}
-	if catalog.checksum != checksum {
+	if catalog.checksum != checksumBefore {
 		catalog.checksum = ""
 	}
-	return catalog, checksum, nil
+	return catalog, checksumBefore, nil
 }

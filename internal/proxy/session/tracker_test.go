@@ -2,6 +2,7 @@ package session
 
 import (
 	"bufio"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -34,13 +35,17 @@ func TestPrefetchedCatalogCountsOnlyWhenThePrimaryHasIt(t *testing.T) {
 	}
 }
 
-func TestSlowCheckCountsForALoginOnceItSucceeds(t *testing.T) {
-	s := &Session{tracker: new(Tracker)}
-	s.checks.loginCheck, _ = s.tracker.tryBeginCheck("app", time.Now(), 0)
-	wasRecorded := s.areLoginDefinitionsRecorded()
-	s.checks.loginCheck.hasSucceeded = true
-	if s.checks.loginCheck.finish(time.Now()); wasRecorded || !s.areLoginDefinitionsRecorded() {
-		t.Errorf("got %t during the check, and %t after it", wasRecorded, s.areLoginDefinitionsRecorded())
+func TestLoginDuringASlowCheckNeedsItsOwnChecksumRecorded(t *testing.T) {
+	b := startBackend(t)
+	s := &Session{tracker: new(Tracker), fromServer: b.in, server: Server{Conn: b.out.(net.Conn)}}
+	slow, _ := s.tracker.tryBeginCheck(s.user, time.Now(), 0)
+	err := s.checkDefinitionsAtLogin()
+	slow.hasSucceeded = true
+	if slow.finish(time.Now()); err != nil || s.areLoginDefinitionsRecorded() {
+		t.Fatalf("the slow check counts for the session; the error is %v", err)
+	}
+	if _, _, err = s.tracker.refreshCatalog(b); err != nil || !s.areLoginDefinitionsRecorded() {
+		t.Errorf("a read of the same definitions does not count; the error is %v", err)
 	}
 }
 
@@ -131,7 +136,7 @@ func TestUnusedTrackersAreDeleted(t *testing.T) {
 func TestOverdueCheckDoesNotBlockItsRole(t *testing.T) {
 	var tracker Tracker
 	stuck, _ := tracker.tryBeginCheck("app", time.Now(), 0)
-	if _, isNew := tracker.tryBeginCheck("app", stuck.began.Add(2*maxCheckCost), 0); !isNew {
+	if _, isNew := tracker.tryBeginCheck("app", stuck.began.Add(2*overdueAfter), 0); !isNew {
 		t.Error("no check may begin")
 	}
 }
