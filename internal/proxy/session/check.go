@@ -19,7 +19,8 @@ const (
 	// checks for maxCheckBurst, and refilling it takes budgetRefillRatio times as long.
 	budgetRefillRatio = 100
 	maxCheckBurst     = time.Second
-	// overdueAfter is the age at which a running check no longer prevents another, and no longer uses the budget.
+	// overdueAfter is the age at which a running check no longer prevents another. A check is charged to the
+	// budget for at most this long.
 	overdueAfter = 5 * time.Second
 	// maxCheckWait is how long a new session waits for the check that another session of its role is running.
 	maxCheckWait = 250 * time.Millisecond
@@ -29,7 +30,7 @@ const (
 // login, after DDL, or after checkInterval. The client gets its ReadyForQuery first, so only its next message waits.
 type definitionCheck struct {
 	began time.Time
-	// hasSkippedSuccessor means that a check after a later login or DDL was skipped. Tracker.mu guards this field.
+	// hasSkippedSuccessor means that a later login or DDL had to skip its own check. Tracker.mu guards this field.
 	hasSkippedSuccessor bool
 	done                chan struct{} // The following fields are valid when this channel is closed.
 
@@ -60,11 +61,12 @@ func (c *definitionCheck) finish(now time.Time) {
 
 // checkState is what one session knows about its checks.
 type checkState struct {
+	loginAt time.Time
 	// queriesAllowedAt is when the check at login ended, or zero before that.
 	queriesAllowedAt time.Time
-	// wasCheckedAtLogin means that the role's last check had succeeded by that time. A check that ends later does not
-	// count, because it can miss a definition that is dropped after the session has used it.
-	wasCheckedAtLogin bool
+	// hadSuccessfulCheck means that the role's last check had succeeded by queriesAllowedAt. A check that ends later
+	// does not count, because it can miss a definition that is dropped after the session has used it.
+	hadSuccessfulCheck bool
 	// loginChecksum identifies the definitions at a login without such a check. It is empty if it is unknown.
 	loginChecksum   string
 	nextCheckAt     time.Time
@@ -123,16 +125,17 @@ func (s *Session) tryReserveForCheck() bool {
 // checkDefinitionsAtLogin runs a check, or waits briefly for another session's. The wait keeps definitions that were
 // replaced before this login from counting against the session.
 func (s *Session) checkDefinitionsAtLogin() error {
+	s.checks.loginAt = time.Now()
 	check, err := s.runOrReuseCheck(0)
 	select {
 	case <-check.done:
 	case <-time.After(maxCheckWait):
 	}
-	s.checks.wasCheckedAtLogin = check.isDone() && check.hasSucceeded
+	s.checks.hadSuccessfulCheck = check.isDone() && check.hasSucceeded
 	switch {
 	case err != nil: // The session's own check has failed.
 		s.checks.loginChecksum = check.checksum
-	case !s.checks.wasCheckedAtLogin:
+	case !s.checks.hadSuccessfulCheck:
 		s.checks.loginChecksum, err = readChecksum(s.currentBackend())
 	}
 	s.checks.queriesAllowedAt = time.Now()
@@ -141,7 +144,7 @@ func (s *Session) checkDefinitionsAtLogin() error {
 
 // areLoginDefinitionsRecorded reports whether the history has the definitions with which the session began.
 func (s *Session) areLoginDefinitionsRecorded() bool {
-	return s.checks.wasCheckedAtLogin || s.tracker.hasRecorded(s.checks.loginChecksum)
+	return s.checks.hadSuccessfulCheck || s.tracker.hasRecordedSince(s.checks.loginChecksum, s.checks.loginAt)
 }
 
 // runOrReuseCheck runs a check unless Tracker.tryBeginCheck refuses. It returns the role's last check, even with an

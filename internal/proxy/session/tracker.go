@@ -74,8 +74,8 @@ type Tracker struct {
 	// prefetched comes from a standby, which may lag. It enters the history only when the primary has its checksum.
 	prefetched     checksummedCatalog
 	nextPrefetchAt time.Time
-	// recordedChecksums identifies the last maxRecordedChecksums catalogs that were added to the history.
-	recordedChecksums []string
+	// recordedAt says for the last maxRecordedChecksums checksums when the history last got their catalog.
+	recordedAt map[string]time.Time
 	// lastChecks has an entry for each role, so that the slow or failing checks of one role do not affect the others.
 	lastChecks map[string]*definitionCheck
 }
@@ -91,10 +91,10 @@ type checksummedCatalog struct {
 	checksum string // empty if the definitions changed during the read
 }
 
-func (t *Tracker) hasRecorded(checksum string) bool {
+func (t *Tracker) hasRecordedSince(checksum string, since time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return checksum != "" && slices.Contains(t.recordedChecksums, checksum)
+	return checksum != "" && t.recordedAt[checksum].After(since)
 }
 
 func (t *Tracker) hasAttemptedCheck() bool {
@@ -152,17 +152,25 @@ func (t *Tracker) prefetchCatalog(spare backend) error {
 	return err
 }
 
-// refreshCatalog returns the primary's catalog, and adds it to the history if it is new.
+// refreshCatalog calls loadCatalog for a backend of the primary, and adds the result to the history.
 func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksumBefore string, _ error) {
+	readStart := time.Now()
 	catalog, checksumBefore, err := t.loadCatalog(b)
+	if err != nil {
+		return nil, checksumBefore, err
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err == nil && catalog != t.latest {
-		t.history.Add(catalog.Catalog, time.Now())
-		t.latest, t.recordedChecksums = catalog, append(t.recordedChecksums, catalog.checksum)
-		t.recordedChecksums = t.recordedChecksums[max(0, len(t.recordedChecksums)-maxRecordedChecksums):]
+	if t.recordedAt == nil {
+		t.recordedAt = map[string]time.Time{}
 	}
-	return catalog.Catalog, checksumBefore, err
+	t.latest, t.recordedAt[catalog.checksum] = catalog, time.Now()
+	t.history.Add(catalog.Catalog, readStart, time.Now())
+	if len(t.recordedAt) > maxRecordedChecksums {
+		oldest := slices.MinFunc(slices.Collect(maps.Values(t.recordedAt)), time.Time.Compare)
+		maps.DeleteFunc(t.recordedAt, func(_ string, at time.Time) bool { return at.Equal(oldest) })
+	}
+	return catalog.Catalog, checksumBefore, nil
 }
 
 // loadCatalog reads the backend's catalog, unless the tracker has one with the same checksum. The second result is the

@@ -26,11 +26,11 @@ func startBackend(t *testing.T) backend {
 func TestPrefetchedCatalogCountsOnlyWhenThePrimaryHasIt(t *testing.T) {
 	b := startBackend(t)
 	var tracker Tracker
-	if err := tracker.prefetchCatalog(b); err != nil || tracker.hasRecorded(tracker.prefetched.checksum) {
-		t.Fatalf("got the error %v and the checksums %q", err, tracker.recordedChecksums)
+	if err := tracker.prefetchCatalog(b); err != nil || len(tracker.recordedAt) > 0 {
+		t.Fatalf("got the error %v and the checksums %v", err, tracker.recordedAt)
 	}
 	catalog, checksum, err := tracker.refreshCatalog(b)
-	if err != nil || catalog != tracker.prefetched.Catalog || !tracker.hasRecorded(checksum) {
+	if err != nil || catalog != tracker.prefetched.Catalog || !tracker.hasRecordedSince(checksum, time.Time{}) {
 		t.Errorf("the prefetched catalog was not used and recorded; the error is %v", err)
 	}
 }

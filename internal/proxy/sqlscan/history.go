@@ -1,6 +1,7 @@
 package sqlscan
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -20,33 +21,44 @@ const tooManyChanges Risk = "is in a database whose definitions have changed too
 // are safe for concurrent use.
 type History struct {
 	mu     sync.Mutex
-	latest *Catalog
+	latest datedCatalog
 	// former has the catalogs with a risk or a parameter that their successor lacks, from the oldest to the newest.
-	former []formerCatalog
-	// completeSince is the replacedAt of the last catalog that was discarded to save memory.
+	former []datedCatalog
+	// completeSince is when the last of the catalogs that were discarded to save memory was replaced.
 	completeSince time.Time
 }
 
-type formerCatalog struct {
+type datedCatalog struct {
 	*Catalog
-	replacedAt time.Time
+	addedAt    time.Time
+	replacedAt time.Time // zero while the catalog may still be current
 }
 
-// Add records a catalog whose risks have been propagated. The previous catalog counts as valid until now.
-func (h *History) Add(c *Catalog, now time.Time) {
+// Add records a catalog whose risks have been propagated, or confirms the latest one. It replaces only the catalogs
+// that were added before its read began, because concurrent reads can end in any order.
+func (h *History) Add(c *Catalog, readStart, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.latest != nil && !c.includesAllOf(h.latest) {
-		h.former = append(h.former, formerCatalog{h.latest, now})
+	isNew := c != h.latest.Catalog
+	if isNew && h.latest.Catalog != nil && !c.includesAllOf(h.latest.Catalog) {
+		h.former = append(h.former, h.latest)
 	}
-	h.latest = c
+	h.latest = datedCatalog{Catalog: c, addedAt: now}
 	entries := 0
-	for i, f := range slices.Backward(h.former) {
-		if entries += f.countEntries(); entries > maxFormerEntries || len(h.former)-i > maxFormerCatalogs {
-			h.completeSince, h.former = f.replacedAt, slices.Delete(h.former, 0, i+1)
-			break
+	for i := range h.former {
+		f := &h.former[i]
+		if f.replacedAt.IsZero() && f.addedAt.Before(readStart) {
+			f.replacedAt = now
 		}
-		h.former[i].Catalog = f.withoutStatelessFunctions(c)
+		if isNew {
+			f.Catalog = f.withoutStatelessFunctions(c)
+		}
+		entries += f.countEntries()
+	}
+	for entries > maxFormerEntries || len(h.former) > maxFormerCatalogs {
+		oldest := h.former[0]
+		entries, h.former = entries-oldest.countEntries(), slices.Delete(h.former, 0, 1)
+		h.completeSince = cmp.Or(oldest.replacedAt, now)
 	}
 }
 
@@ -61,7 +73,7 @@ func (h *History) ExamineSession(session *Effects, loginTime time.Time) (paramet
 	}
 	names := map[string]bool{}
 	for _, f := range former {
-		if !f.replacedAt.After(loginTime) {
+		if !f.replacedAt.IsZero() && !f.replacedAt.After(loginTime) {
 			continue
 		}
 		if risk := f.FindRisk(session); risk != "" {

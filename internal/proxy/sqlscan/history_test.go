@@ -40,7 +40,7 @@ func TestFormerDefinitionsCountForOlderSessions(t *testing.T) {
 		var session Effects
 		session.Scan([]byte("SELECT f()"), nil)
 		for i, functions := range test.versions {
-			h.Add(buildCatalog(functions), time.Unix(int64(i), 0))
+			h.Add(buildCatalog(functions), time.Unix(int64(i), 0), time.Unix(int64(i), 0))
 		}
 		if _, risk := h.ExamineSession(&session, time.Unix(0, 0)); (risk != "") != test.isRisky {
 			t.Errorf("%s: got the risk %q", name, risk)
@@ -55,7 +55,7 @@ func TestFullHistoryEndsOnlyTheOldestSessions(t *testing.T) {
 	var h History
 	for i := range int64(maxFormerCatalogs + 2) {
 		for range 2 { // An unchanged catalog takes no room.
-			h.Add(buildCatalog(fmt.Sprintf("f: SET a.b%d = 1|g: h()|h: EXECUTE q", i)), time.Unix(i, 0))
+			h.Add(buildCatalog(fmt.Sprintf("f: SET a.b%d = 1|g: h()|h: EXECUTE q", i)), time.Unix(i, 0), time.Unix(i, 0))
 		}
 	}
 	var session Effects
@@ -65,5 +65,20 @@ func TestFullHistoryEndsOnlyTheOldestSessions(t *testing.T) {
 	}
 	if names, risk := h.ExamineSession(&session, time.Unix(1, 0)); risk != "" || len(names) != maxFormerCatalogs {
 		t.Errorf("got the risk %q and the parameters %v", risk, names)
+	}
+}
+
+func TestSlowReadDoesNotReplaceANewerCatalog(t *testing.T) {
+	var h History
+	var session Effects
+	session.Scan([]byte("SELECT f()"), nil)
+	empty := buildCatalog("")
+	h.Add(buildCatalog("f: EXECUTE q"), time.Unix(2, 0), time.Unix(3, 0))
+	h.Add(empty, time.Unix(1, 0), time.Unix(4, 0))
+	h.Add(empty, time.Unix(6, 0), time.Unix(7, 0))
+	for login, isRisky := range map[int64]bool{5: true, 8: false} {
+		if _, risk := h.ExamineSession(&session, time.Unix(login, 0)); (risk != "") != isRisky {
+			t.Errorf("a login at %d has the risk %q", login, risk)
+		}
 	}
 }
