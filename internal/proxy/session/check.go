@@ -64,7 +64,7 @@ type checkState struct {
 	loginAt time.Time
 	// queriesAllowedAt is when the check at login ended, or zero before that.
 	queriesAllowedAt time.Time
-	// hadSuccessfulCheck means that the role's last check had succeeded by queriesAllowedAt. A check that ends later
+	// hadSuccessfulCheck means that a check had recorded the definitions by queriesAllowedAt. A check that ends later
 	// does not count, because it can miss a definition that is dropped after the session has used it.
 	hadSuccessfulCheck bool
 	// loginChecksum identifies the definitions at a login without such a check. It is empty if it is unknown.
@@ -131,13 +131,17 @@ func (s *Session) checkDefinitionsAtLogin() error {
 	case <-check.done:
 	case <-time.After(maxCheckWait):
 	}
-	s.checks.hadSuccessfulCheck = check.isDone() && check.hasSucceeded
 	switch {
 	case err != nil: // The session's own check has failed.
 		s.checks.loginChecksum = check.checksum
-	case !s.checks.hadSuccessfulCheck:
+	case !check.isDone() || !check.hasSucceeded:
 		s.checks.loginChecksum, err = readChecksum(s.currentBackend())
+	case s.checks.loginAt.Sub(check.began) > checkInterval: // The role's token bucket has been empty for long.
+		s.checks.loginChecksum, err = s.tracker.getRecentChecksum(s.currentBackend())
+	default:
+		s.checks.hadSuccessfulCheck = true
 	}
+	s.checks.hadSuccessfulCheck = s.checks.hadSuccessfulCheck || s.tracker.isLatest(s.checks.loginChecksum)
 	s.checks.queriesAllowedAt = time.Now()
 	return err
 }

@@ -72,8 +72,10 @@ type Tracker struct {
 	mu     sync.Mutex
 	latest checksummedCatalog // the last one that was added to the history
 	// prefetched comes from a standby, which may lag. It enters the history only when the primary has its checksum.
-	prefetched     checksummedCatalog
-	nextPrefetchAt time.Time
+	prefetched       checksummedCatalog
+	nextPrefetchAt   time.Time
+	recentChecksum   string // the last one that the primary has reported
+	recentChecksumAt time.Time
 	// recordedAt says for the last maxRecordedChecksums checksums when the history last got their catalog.
 	recordedAt map[string]time.Time
 	// lastChecks has an entry for each role, so that the slow or failing checks of one role do not affect the others.
@@ -95,6 +97,30 @@ func (t *Tracker) hasRecordedSince(checksum string, since time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return checksum != "" && t.recordedAt[checksum].After(since)
+}
+
+// isLatest reports whether a checksum is that of the history's latest catalog.
+func (t *Tracker) isLatest(checksum string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return checksum != "" && checksum == t.latest.checksum
+}
+
+// getRecentChecksum returns a checksum that is at most checkInterval old. It is for logins that must skip their check.
+func (t *Tracker) getRecentChecksum(b backend) (checksum string, err error) {
+	t.mu.Lock()
+	checksum, isRecent := t.recentChecksum, time.Since(t.recentChecksumAt) < checkInterval
+	t.mu.Unlock()
+	if isRecent {
+		return checksum, nil
+	}
+	readStart := time.Now()
+	if checksum, err = readChecksum(b); err == nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.recentChecksum, t.recentChecksumAt = checksum, readStart
+	}
+	return checksum, err
 }
 
 func (t *Tracker) hasAttemptedCheck() bool {
@@ -165,6 +191,7 @@ func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksumBefore 
 		t.recordedAt = map[string]time.Time{}
 	}
 	t.latest, t.recordedAt[catalog.checksum] = catalog, time.Now()
+	t.recentChecksum, t.recentChecksumAt = checksumBefore, readStart
 	t.history.Add(catalog.Catalog, readStart, time.Now())
 	if len(t.recordedAt) > maxRecordedChecksums {
 		oldest := slices.MinFunc(slices.Collect(maps.Values(t.recordedAt)), time.Time.Compare)

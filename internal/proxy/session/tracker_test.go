@@ -155,3 +155,21 @@ func TestSkippedCheckRunsLater(t *testing.T) {
 		}
 	}
 }
+
+func TestLoginWithoutBudgetStillNoticesAChange(t *testing.T) {
+	b, tracker := startBackend(t), new(Tracker)
+	slow, _ := tracker.tryBeginCheck("", time.Now().Add(-2*checkInterval), 0)
+	_, _, err := tracker.refreshCatalog(b)
+	slow.hasSucceeded = err == nil
+	slow.finish(time.Now())
+	for _, sql := range []string{"SELECT", "CREATE FUNCTION f() RETURNS int RETURN 1"} {
+		tracker.recentChecksumAt = slow.began
+		s := &Session{tracker: tracker, fromServer: b.in, server: Server{Conn: b.out.(net.Conn)}}
+		if _, err = b.query(newQuery(sql)); err == nil {
+			err = s.checkDefinitionsAtLogin()
+		}
+		if got := s.areLoginDefinitionsRecorded(); err != nil || got != (sql == "SELECT") {
+			t.Errorf("after %s: got %t, and the error %v", sql, got, err)
+		}
+	}
+}

@@ -55,7 +55,8 @@ func TestFullHistoryEndsOnlyTheOldestSessions(t *testing.T) {
 	var h History
 	for i := range int64(maxFormerCatalogs + 2) {
 		for range 2 { // An unchanged catalog takes no room.
-			h.Add(buildCatalog(fmt.Sprintf("f: SET a.b%d = 1|g: h()|h: EXECUTE q", i)), time.Unix(i, 0), time.Unix(i, 0))
+			c := buildCatalog(fmt.Sprintf("f: SET a.b%d = 1|g: h()|h: EXECUTE q", i))
+			h.Add(c, time.Unix(i, 0), time.Unix(i, 0))
 		}
 	}
 	var session Effects
