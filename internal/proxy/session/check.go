@@ -61,7 +61,7 @@ func (c *definitionCheck) finish(now time.Time) {
 
 // checkState is what one session knows about its checks.
 type checkState struct {
-	loginAt time.Time
+	loginAt time.Time // when the check at login began
 	// queriesAllowedAt is when the check at login ended, or zero before that.
 	queriesAllowedAt time.Time
 	// hadSuccessfulCheck means that a check had recorded the definitions by queriesAllowedAt. A check that ends later

@@ -180,7 +180,11 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if !s.areLoginDefinitionsRecorded() {
 		return saved, Obstacle("its database's definitions could not be read at its login, and may have changed")
 	}
-	formerParameters, formerRisk := s.tracker.history.ExamineSession(&s.observed.effects, s.checks.queriesAllowedAt)
+	since := s.checks.loginAt
+	if s.checks.hadSuccessfulCheck { // The session cannot have used the definitions that this check found replaced.
+		since = s.checks.queriesAllowedAt
+	}
+	formerParameters, formerRisk := s.tracker.history.ExamineSession(&s.observed.effects, since)
 	if risk := cmp.Or(s.observed.findRisk(catalog, s.progress.maybeSkipped), formerRisk); risk != "" {
 		return saved, Obstacle("it " + risk)
 	}

@@ -76,7 +76,7 @@ type Tracker struct {
 	nextPrefetchAt   time.Time
 	recentChecksum   string // the last one that the primary has reported
 	recentChecksumAt time.Time
-	// recordedAt says for the last maxRecordedChecksums checksums when the history last got their catalog.
+	// recordedAt maps a checksum to when its catalog was last added to the history, or confirmed.
 	recordedAt map[string]time.Time
 	// lastChecks has an entry for each role, so that the slow or failing checks of one role do not affect the others.
 	lastChecks map[string]*definitionCheck

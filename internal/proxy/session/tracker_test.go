@@ -33,6 +33,9 @@ func TestPrefetchedCatalogCountsOnlyWhenThePrimaryHasIt(t *testing.T) {
 	if err != nil || catalog != tracker.prefetched.Catalog || !tracker.hasRecordedSince(checksum, time.Time{}) {
 		t.Errorf("the prefetched catalog was not used and recorded; the error is %v", err)
 	}
+	if tracker.hasRecordedSince(checksum, time.Now()) {
+		t.Error("an earlier read counts for a later login")
+	}
 }
 
 func TestLoginDuringASlowCheckNeedsItsOwnChecksumRecorded(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// These limits bound the memory of a History, apart from its latest catalog.
+// These limits bound the memory of a History, apart from the catalogs that may still be current.
 const (
 	maxFormerCatalogs = 100
 	maxFormerEntries  = 200000 // see Catalog.countEntries
@@ -22,7 +22,7 @@ const tooManyChanges Risk = "is in a database whose definitions have changed too
 type History struct {
 	mu     sync.Mutex
 	latest datedCatalog
-	// former has the catalogs with a risk or a parameter that their successor lacks, from the oldest to the newest.
+	// former has the catalogs with a risk or a parameter that their successor lacks, in the order of their arrival.
 	former []datedCatalog
 	// completeSince is when the last of the catalogs that were discarded to save memory was replaced.
 	completeSince time.Time
@@ -30,7 +30,7 @@ type History struct {
 
 type datedCatalog struct {
 	*Catalog
-	addedAt    time.Time
+	lastSeenAt time.Time
 	replacedAt time.Time // zero while the catalog may still be current
 }
 
@@ -39,31 +39,31 @@ type datedCatalog struct {
 func (h *History) Add(c *Catalog, readStart, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	isNew := c != h.latest.Catalog
-	if isNew && h.latest.Catalog != nil && !c.includesAllOf(h.latest.Catalog) {
+	differsFromLatest := c != h.latest.Catalog
+	if differsFromLatest && h.latest.Catalog != nil && !c.includesAllOf(h.latest.Catalog) {
 		h.former = append(h.former, h.latest)
 	}
-	h.latest = datedCatalog{Catalog: c, addedAt: now}
+	h.latest = datedCatalog{Catalog: c, lastSeenAt: now}
 	entries := 0
 	for i := range h.former {
 		f := &h.former[i]
-		if f.replacedAt.IsZero() && f.addedAt.Before(readStart) {
-			f.replacedAt = now
-		}
-		if isNew {
-			f.Catalog = f.withoutStatelessFunctions(c)
+		if f.lastSeenAt.Before(readStart) && (differsFromLatest || f.replacedAt.IsZero()) {
+			f.Catalog, f.replacedAt = f.withoutStatelessFunctions(c), cmp.Or(f.replacedAt, now)
 		}
 		entries += f.countEntries()
 	}
 	for entries > maxFormerEntries || len(h.former) > maxFormerCatalogs {
 		oldest := h.former[0]
+		if oldest.replacedAt.IsZero() { // The next read will replace this catalog, and can then discard it.
+			break
+		}
 		entries, h.former = entries-oldest.countEntries(), slices.Delete(h.former, 0, 1)
-		h.completeSince = cmp.Or(oldest.replacedAt, now)
+		h.completeSince = oldest.replacedAt
 	}
 }
 
-// ExamineSession checks a session against the catalogs that were replaced after its login. It returns either a risk,
-// or the custom parameters of those catalogs, which the session may have set.
+// ExamineSession checks a session against the former catalogs, except for those that were replaced before its login. It
+// returns either a risk, or the custom parameters of those catalogs, which the session may have set.
 func (h *History) ExamineSession(session *Effects, loginTime time.Time) (parameters []string, _ Risk) {
 	h.mu.Lock()
 	former, completeSince := slices.Clone(h.former), h.completeSince

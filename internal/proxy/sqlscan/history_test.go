@@ -73,10 +73,9 @@ func TestSlowReadDoesNotReplaceANewerCatalog(t *testing.T) {
 	var h History
 	var session Effects
 	session.Scan([]byte("SELECT f()"), nil)
-	empty := buildCatalog("")
 	h.Add(buildCatalog("f: EXECUTE q"), time.Unix(2, 0), time.Unix(3, 0))
-	h.Add(empty, time.Unix(1, 0), time.Unix(4, 0))
-	h.Add(empty, time.Unix(6, 0), time.Unix(7, 0))
+	h.Add(buildCatalog("f: EXECUTE q --"), time.Unix(1, 0), time.Unix(4, 0))
+	h.Add(buildCatalog(""), time.Unix(6, 0), time.Unix(7, 0))
 	for login, isRisky := range map[int64]bool{5: true, 8: false} {
 		if _, risk := h.ExamineSession(&session, time.Unix(login, 0)); (risk != "") != isRisky {
 			t.Errorf("a login at %d has the risk %q", login, risk)
