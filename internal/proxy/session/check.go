@@ -64,10 +64,10 @@ type checkState struct {
 	loginAt time.Time // when the check at login began
 	// queriesAllowedAt is when the check at login ended, or zero before that.
 	queriesAllowedAt time.Time
-	// hadSuccessfulCheck means that a check had recorded the definitions by queriesAllowedAt. A check that ends later
+	// wasRecordedAtLogin means that a check had recorded the definitions by queriesAllowedAt. A check that ends later
 	// does not count, because it can miss a definition that is dropped after the session has used it.
-	hadSuccessfulCheck bool
-	// loginChecksum identifies the definitions at a login without such a check. It is empty if it is unknown.
+	wasRecordedAtLogin bool
+	// loginChecksum identifies the definitions at login if wasRecordedAtLogin is false. It is empty if unknown.
 	loginChecksum   string
 	nextCheckAt     time.Time
 	hasUncheckedDDL bool
@@ -136,19 +136,19 @@ func (s *Session) checkDefinitionsAtLogin() error {
 		s.checks.loginChecksum = check.checksum
 	case !check.isDone() || !check.hasSucceeded:
 		s.checks.loginChecksum, err = readChecksum(s.currentBackend())
-	case s.checks.loginAt.Sub(check.began) > checkInterval: // The role's token bucket has been empty for long.
+	case s.checks.loginAt.Sub(check.began) > checkInterval: // The role has no budget, and its last check is old.
 		s.checks.loginChecksum, err = s.tracker.getRecentChecksum(s.currentBackend())
 	default:
-		s.checks.hadSuccessfulCheck = true
+		s.checks.wasRecordedAtLogin = true
 	}
-	s.checks.hadSuccessfulCheck = s.checks.hadSuccessfulCheck || s.tracker.isLatest(s.checks.loginChecksum)
+	s.checks.wasRecordedAtLogin = s.checks.wasRecordedAtLogin || s.tracker.isLatest(s.checks.loginChecksum)
 	s.checks.queriesAllowedAt = time.Now()
 	return err
 }
 
 // areLoginDefinitionsRecorded reports whether the history has the definitions with which the session began.
 func (s *Session) areLoginDefinitionsRecorded() bool {
-	return s.checks.hadSuccessfulCheck || s.tracker.hasRecordedSince(s.checks.loginChecksum, s.checks.loginAt)
+	return s.checks.wasRecordedAtLogin || s.tracker.hasRecordedSince(s.checks.loginChecksum, s.checks.loginAt)
 }
 
 // runOrReuseCheck runs a check unless Tracker.tryBeginCheck refuses. It returns the role's last check, even with an

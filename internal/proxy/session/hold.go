@@ -181,7 +181,7 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 		return saved, Obstacle("its database's definitions could not be read at its login, and may have changed")
 	}
 	since := s.checks.loginAt
-	if s.checks.hadSuccessfulCheck { // The session cannot have used the definitions that this check found replaced.
+	if s.checks.wasRecordedAtLogin { // The session cannot have used what was replaced before its first query.
 		since = s.checks.queriesAllowedAt
 	}
 	formerParameters, formerRisk := s.tracker.history.ExamineSession(&s.observed.effects, since)

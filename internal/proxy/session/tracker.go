@@ -72,10 +72,10 @@ type Tracker struct {
 	mu     sync.Mutex
 	latest checksummedCatalog // the last one that was added to the history
 	// prefetched comes from a standby, which may lag. It enters the history only when the primary has its checksum.
-	prefetched       checksummedCatalog
-	nextPrefetchAt   time.Time
-	recentChecksum   string // the last one that the primary has reported
-	recentChecksumAt time.Time
+	prefetched     checksummedCatalog
+	nextPrefetchAt time.Time
+	// latestConfirmedAt is when the primary last reported the checksum of latest.
+	latestConfirmedAt time.Time
 	// recordedAt maps a checksum to when its catalog was last added to the history, or confirmed.
 	recordedAt map[string]time.Time
 	// lastChecks has an entry for each role, so that the slow or failing checks of one role do not affect the others.
@@ -106,19 +106,21 @@ func (t *Tracker) isLatest(checksum string) bool {
 	return checksum != "" && checksum == t.latest.checksum
 }
 
-// getRecentChecksum returns a checksum that is at most checkInterval old. It is for logins that must skip their check.
+// getRecentChecksum is for logins that must skip their check. It returns the checksum of the latest catalog if the
+// primary has confirmed that checksum within checkInterval, and otherwise reads the current one.
 func (t *Tracker) getRecentChecksum(b backend) (checksum string, err error) {
 	t.mu.Lock()
-	checksum, isRecent := t.recentChecksum, time.Since(t.recentChecksumAt) < checkInterval
+	checksum, isRecent := t.latest.checksum, time.Since(t.latestConfirmedAt) < checkInterval
 	t.mu.Unlock()
-	if isRecent {
+	if isRecent && checksum != "" {
 		return checksum, nil
 	}
 	readStart := time.Now()
-	if checksum, err = readChecksum(b); err == nil {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.recentChecksum, t.recentChecksumAt = checksum, readStart
+	checksum, err = readChecksum(b)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err == nil && checksum == t.latest.checksum {
+		t.latestConfirmedAt = readStart
 	}
 	return checksum, err
 }
@@ -191,7 +193,7 @@ func (t *Tracker) refreshCatalog(b backend) (_ *sqlscan.Catalog, checksumBefore 
 		t.recordedAt = map[string]time.Time{}
 	}
 	t.latest, t.recordedAt[catalog.checksum] = catalog, time.Now()
-	t.recentChecksum, t.recentChecksumAt = checksumBefore, readStart
+	t.latestConfirmedAt = readStart
 	t.history.Add(catalog.Catalog, readStart, time.Now())
 	if len(t.recordedAt) > maxRecordedChecksums {
 		oldest := slices.MinFunc(slices.Collect(maps.Values(t.recordedAt)), time.Time.Compare)

@@ -166,7 +166,7 @@ func TestLoginWithoutBudgetStillNoticesAChange(t *testing.T) {
 	slow.hasSucceeded = err == nil
 	slow.finish(time.Now())
 	for _, sql := range []string{"SELECT", "CREATE FUNCTION f() RETURNS int RETURN 1"} {
-		tracker.recentChecksumAt = slow.began
+		tracker.latestConfirmedAt = slow.began
 		s := &Session{tracker: tracker, fromServer: b.in, server: Server{Conn: b.out.(net.Conn)}}
 		if _, err = b.query(newQuery(sql)); err == nil {
 			err = s.checkDefinitionsAtLogin()
@@ -174,5 +174,10 @@ func TestLoginWithoutBudgetStillNoticesAChange(t *testing.T) {
 		if got := s.areLoginDefinitionsRecorded(); err != nil || got != (sql == "SELECT") {
 			t.Errorf("after %s: got %t, and the error %v", sql, got, err)
 		}
+	}
+	_, _ = b.query(newQuery("CREATE TABLE t ()"))
+	want, _ := readChecksum(b)
+	if got, err := tracker.getRecentChecksum(b); err != nil || got != want {
+		t.Errorf("a login after a second change got the checksum %q and the error %v, want %q", got, err, want)
 	}
 }

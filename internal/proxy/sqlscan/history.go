@@ -47,6 +47,7 @@ func (h *History) Add(c *Catalog, readStart, now time.Time) {
 	entries := 0
 	for i := range h.former {
 		f := &h.former[i]
+		// A catalog that was seen during the read may be newer than c, so the declarations of c do not apply to it.
 		if f.lastSeenAt.Before(readStart) && (differsFromLatest || f.replacedAt.IsZero()) {
 			f.Catalog, f.replacedAt = f.withoutStatelessFunctions(c), cmp.Or(f.replacedAt, now)
 		}
