@@ -247,7 +247,6 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 	}
 	ended := make(chan result, 1)
 	go func() {
-		defer h.runningPrograms.Add(-1)
 		out, err := h.Execute(ctx, path, t, programGrace, lines)
 		if errors.Is(err, exec.ErrWaitDelay) { // A child still holds the output, as a persistent ssh connection does.
 			err = nil
@@ -255,6 +254,8 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 		if len(lines.partial) > 0 {
 			_, _ = lines.Write([]byte{'\n'})
 		}
+		// The count drops before the result is sent, because the caller may start its next program at once.
+		h.runningPrograms.Add(-1)
 		ended <- result{out, err}
 	}()
 	var r result
