@@ -1,0 +1,52 @@
+package session
+
+import (
+	"reflect"
+	"testing"
+)
+
+func mustExecute(t *testing.T, b backend, sql string) {
+	t.Helper()
+	if _, err := b.query(newQuery(sql)); err != nil {
+		t.Fatalf("%s: %v", sql, err)
+	}
+}
+
+// Any role can create temporary objects, so they must not affect whether the sessions of other roles can move.
+func TestCatalogIgnoresTemporaryCastsAndOperators(t *testing.T) {
+	b := startBackend(t)
+	mustExecute(t, b, "CREATE FUNCTION set_parameter(name text) RETURNS text RETURN set_config(name, '1', false)")
+	want, err := readCatalog(b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, sql := range []string{
+		"CREATE TEMP TABLE scratch (n int)",
+		"CREATE CAST (scratch AS text) WITH INOUT AS IMPLICIT",
+		"CREATE DOMAIN pg_temp.label text",
+		"CREATE CAST (pg_temp.label AS text) WITH FUNCTION set_parameter",
+		"CREATE OPERATOR pg_temp.! (FUNCTION = set_parameter, RIGHTARG = text)",
+	} {
+		mustExecute(t, b, sql)
+		if got, err := readCatalog(b); err != nil || !reflect.DeepEqual(got, want) {
+			t.Fatalf("after %s: got %+v and the error %v, want %+v", sql, got, err, want)
+		}
+	}
+}
+
+// Before PostgreSQL 17, transaction_timeout does not exist, and the test covers only the other two timeouts.
+func TestCatalogQueryOverridesTimeoutsTemporarily(t *testing.T) {
+	b := startBackend(t)
+	const timeouts = "FROM pg_settings WHERE name IN ('lock_timeout', 'statement_timeout', 'transaction_timeout')"
+	mustExecute(t, b, "SELECT set_config(name, '1h', false) "+timeouts)
+	err := queryCatalog(b, newQuery("SELECT name "+timeouts+" AND current_setting(name) = '1h'"), func(row []string) {
+		t.Errorf("the client's %s applies to the proxy's query", row[0])
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	changed, err := b.query(newQuery("SELECT name " + timeouts + " AND current_setting(name) <> '1h'"))
+	if err != nil || len(changed) > 0 {
+		t.Errorf("the client's values of %v were not restored; the error is %v", changed, err)
+	}
+}
