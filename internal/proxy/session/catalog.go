@@ -175,7 +175,7 @@ type catalogRead struct {
 const maxSharedReadWait = time.Second
 
 // get returns the catalog of a session's database. If the database's first session fails or is slow, each role reads
-// the catalog itself. The read must have begun after idleSince, or it could lack code that the session has run.
+// the catalog itself. The read must have begun after idleSince, or it could miss code that the session has run.
 func (c *catalogCache) get(database, user string, idleSince time.Time, load catalogLoader) (*sqlscan.Catalog, error) {
 	read, isOwn := c.shareRead(catalogKey{database: database}, idleSince, load)
 	if isOwn || read.awaitShared() && read.err == nil {

@@ -49,7 +49,7 @@ func (c *definitionCheck) isDone() bool {
 }
 
 // needsRepeating reports whether a finished check may have missed a change. A check that could not even read the
-// checksum is not repeated early, because its role probably lacks the privileges.
+// checksum is not repeated early, because its role probably has insufficient privileges.
 func (c *definitionCheck) needsRepeating() bool {
 	return c.hasSkippedSuccessor || !c.hasSucceeded && c.checksum != ""
 }
