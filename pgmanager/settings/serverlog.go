@@ -71,9 +71,10 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 		return fsm.LogDiskHangs.With()
 	}
 	go func() {
-		defer l.diskCheck.Unlock()
 		var fs unix.Statfs_t
 		err := l.Host.Account.Do(func() error { return unix.Statfs(dir, &fs) })
+		// The lock is released before the result is sent, or the caller's next check could report a hanging disk.
+		l.diskCheck.Unlock()
 		if err == nil && int64(fs.Bavail)*fs.Frsize < logDiskLow {
 			found <- fsm.LogDiskFull.With()
 		}
