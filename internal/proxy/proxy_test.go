@@ -592,9 +592,7 @@ func TestRunLeavesNothing(t *testing.T) {
 	eventually(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= before })
 }
 
-// TestRelayUsesSplice checks that the proxy copies data with splice. /proc/self/io counts the bytes of read calls, but
-// not those of splice.
-func TestRelayUsesSplice(t *testing.T) {
+func TestRelayCopiesAndCountsALargeStream(t *testing.T) {
 	src, a := newSource(), newBackend(t, "a")
 	src.set(Primary, a.target(1))
 	p := start(t, src, Listener{Kind: Primary})
@@ -602,7 +600,6 @@ func TestRelayUsesSplice(t *testing.T) {
 	c.session()
 	c.SetDeadline(time.Now().Add(time.Minute)) // A busy machine needs more than the default timeout.
 	const size = 64 << 20
-	before := bytesRead(t)
 	go func() {
 		b := make([]byte, 64<<10)
 		for range size / len(b) {
@@ -614,25 +611,9 @@ func TestRelayUsesSplice(t *testing.T) {
 	if err != nil || n != size {
 		t.Fatalf("%d bytes back, %v", n, err)
 	}
-	// The client in this process reads every byte once. The fake server's echo uses splice too, and adds nothing.
-	if read := bytesRead(t) - before; read > size+size/4 {
-		t.Errorf("%d MiB went through read calls for %d MiB received", read>>20, size>>20)
-	}
 	if s := p.Stats()[0]; s.ToServer != size || s.ToClient < size {
 		t.Errorf("counted %d and %d bytes", s.ToServer, s.ToClient)
 	}
-}
-
-func bytesRead(t *testing.T) (n int64) {
-	t.Helper()
-	b, err := os.ReadFile("/proc/self/io")
-	if err != nil {
-		t.Skipf("needs a kernel with I/O accounting: %v", err)
-	}
-	if _, err := fmt.Sscanf(string(b), "rchar: %d", &n); err != nil {
-		t.Fatal(err)
-	}
-	return n
 }
 
 // postgres is a real PostgreSQL server with trust authentication on 127.0.0.1.

@@ -14,11 +14,13 @@ func mustExecute(t *testing.T, b backend, sql string) {
 
 // Any role can create temporary objects, so they must not affect whether the sessions of other roles can move.
 func TestCatalogIgnoresTemporaryCastsAndOperators(t *testing.T) {
-	b := startBackend(t)
-	mustExecute(t, b, "CREATE FUNCTION set_parameter(name text) RETURNS text RETURN set_config(name, '1', false)")
-	want, err := readCatalog(b)
-	if err != nil {
-		t.Fatal(err)
+	server := startServer(t)
+	owner, other := connectBackend(t, server), connectBackend(t, server)
+	// This function is a risk, because the name of the parameter is computed.
+	mustExecute(t, owner, "CREATE FUNCTION set_parameter(name text) RETURNS text RETURN set_config(name, '1', false)")
+	want, err := readCatalog(owner)
+	if err != nil || !want.HasRisks() {
+		t.Fatalf("got %+v and the error %v, want a catalog with a risk", want, err)
 	}
 	for _, sql := range []string{
 		"CREATE TEMP TABLE scratch (n int)",
@@ -27,14 +29,16 @@ func TestCatalogIgnoresTemporaryCastsAndOperators(t *testing.T) {
 		"CREATE CAST (pg_temp.label AS text) WITH FUNCTION set_parameter",
 		"CREATE OPERATOR pg_temp.! (FUNCTION = set_parameter, RIGHTARG = text)",
 	} {
-		mustExecute(t, b, sql)
-		if got, err := readCatalog(b); err != nil || !reflect.DeepEqual(got, want) {
-			t.Fatalf("after %s: got %+v and the error %v, want %+v", sql, got, err, want)
+		mustExecute(t, owner, sql)
+		for reader, b := range map[string]backend{"the owner": owner, "another session": other} {
+			if got, err := readCatalog(b); err != nil || !reflect.DeepEqual(got, want) {
+				t.Fatalf("after %s, %s got %+v and the error %v, want %+v", sql, reader, got, err, want)
+			}
 		}
 	}
 }
 
-// Before PostgreSQL 17, transaction_timeout does not exist, and the test covers only the other two timeouts.
+// This test covers transaction_timeout only on PostgreSQL 17 and later, where that parameter exists.
 func TestCatalogQueryOverridesTimeoutsTemporarily(t *testing.T) {
 	b := startBackend(t)
 	const timeouts = "FROM pg_settings WHERE name IN ('lock_timeout', 'statement_timeout', 'transaction_timeout')"

@@ -15,11 +15,25 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }
 
-func startBackend(t *testing.T) backend {
+func startServer(t *testing.T) *pgserver.Server {
 	server := pgserver.New(t, pgserver.Login{User: "postgres", Password: "secret"})
 	server.Copy(func(*pgserver.Server) {})
 	server.Start()
-	conn := server.Session("postgres").PgConn().Conn()
+	return server
+}
+
+func startBackend(t *testing.T) backend { return connectBackend(t, startServer(t)) }
+
+func connectBackend(t *testing.T, server *pgserver.Server) backend {
+	client := server.Session("postgres").PgConn()
+	// After a slow write, pgx reads in the background. Without SyncConn, that read could take the first response.
+	if err := client.SyncConn(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	conn := client.Conn()
+	if err := conn.SetDeadline(time.Now().Add(2 * time.Minute)); err != nil {
+		t.Fatal(err)
+	}
 	return backend{in: bufio.NewReader(conn), out: conn, onAsync: func(wire.Message) error { return nil }}
 }
 
@@ -79,6 +93,7 @@ func TestChecksumChangesWithEachKindOfDefinition(t *testing.T) {
 		TRUNCATE t -- no change
 		CREATE TEMP TABLE scratch (n serial PRIMARY KEY) -- no change
 		CREATE CAST (scratch AS int) WITH INOUT -- no change
+		CREATE CAST (int AS scratch) WITH INOUT -- no change
 		DROP FUNCTION f CASCADE`) {
 		if _, err := b.query(newQuery(sql)); err != nil {
 			t.Fatal(sql, err)

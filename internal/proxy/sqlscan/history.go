@@ -22,7 +22,7 @@ const tooManyChanges Risk = "is in a database whose definitions have changed too
 type History struct {
 	mu     sync.Mutex
 	latest datedCatalog
-	// former has the catalogs with a risk or a parameter that is missing from their successor, oldest first.
+	// former has the catalogs with a risk or a parameter that is missing from their successor, in order of arrival.
 	former []datedCatalog
 	// completeSince is when the last of the catalogs that were discarded to save memory was replaced.
 	completeSince time.Time
@@ -47,8 +47,7 @@ func (h *History) Add(c *Catalog, readStart, now time.Time) {
 	entries := 0
 	for i := range h.former {
 		f := &h.former[i]
-		// A catalog that was seen during the read may be newer than c, so it keeps the functions that c declares
-		// stateless.
+		// A catalog that was seen during the read is left unchanged, because it may be newer than c.
 		if f.lastSeenAt.Before(readStart) && (differsFromLatest || f.replacedAt.IsZero()) {
 			f.Catalog, f.replacedAt = f.withoutStatelessFunctions(c), cmp.Or(f.replacedAt, now)
 		}
