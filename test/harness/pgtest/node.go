@@ -59,7 +59,8 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	}
 	n := int(nodeCount.Add(1))
 	dir := OpenDir(t)
-	address := fmt.Sprintf("127.%d.%d.%d", 64+os.Getpid()%128, (os.Getpid()>>7)%256, n)
+	// Addresses repeat after 254 servers, which is harmless because each server also gets a free port.
+	address := fmt.Sprintf("127.%d.%d.%d", 64+os.Getpid()%128, (os.Getpid()>>7)%256, 1+(n-1)%254)
 	l, err := net.Listen("tcp", address+":0")
 	if err != nil {
 		t.Fatal(err)
