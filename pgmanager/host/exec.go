@@ -254,7 +254,7 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 		if len(lines.partial) > 0 {
 			_, _ = lines.Write([]byte{'\n'})
 		}
-		// The count drops before the result is sent, because the caller may start its next program at once.
+		// The count drops before the result is sent. Otherwise, the next program could be refused at the limit.
 		h.runningPrograms.Add(-1)
 		ended <- result{out, err}
 	}()

@@ -73,7 +73,7 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 	go func() {
 		var fs unix.Statfs_t
 		err := l.Host.Account.Do(func() error { return unix.Statfs(dir, &fs) })
-		// The lock is released before the result is sent, or the caller's next check could report a hanging disk.
+		// The lock is released before the result is sent. Otherwise, the next check could report a hanging disk.
 		l.diskCheck.Unlock()
 		if err == nil && int64(fs.Bavail)*fs.Frsize < logDiskLow {
 			found <- fsm.LogDiskFull.With()

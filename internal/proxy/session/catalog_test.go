@@ -12,13 +12,13 @@ func mustExecute(t *testing.T, b backend, sql string) {
 	}
 }
 
-// Any role can create temporary objects, so they must not affect whether the sessions of other roles can move.
+// Any role can create temporary objects, so they must not affect whether other sessions can move.
 func TestCatalogIgnoresTemporaryCastsAndOperators(t *testing.T) {
 	server := startServer(t)
-	owner, other := connectBackend(t, server), connectBackend(t, server)
+	creator, other := connectBackend(t, server), connectBackend(t, server)
 	// This function is a risk, because the name of the parameter is computed.
-	mustExecute(t, owner, "CREATE FUNCTION set_parameter(name text) RETURNS text RETURN set_config(name, '1', false)")
-	want, err := readCatalog(owner)
+	mustExecute(t, creator, "CREATE FUNCTION set_parameter(name text) RETURNS text RETURN set_config(name, '1', false)")
+	want, err := readCatalog(creator)
 	if err != nil || !want.HasRisks() {
 		t.Fatalf("got %+v and the error %v, want a catalog with a risk", want, err)
 	}
@@ -29,8 +29,8 @@ func TestCatalogIgnoresTemporaryCastsAndOperators(t *testing.T) {
 		"CREATE CAST (pg_temp.label AS text) WITH FUNCTION set_parameter",
 		"CREATE OPERATOR pg_temp.! (FUNCTION = set_parameter, RIGHTARG = text)",
 	} {
-		mustExecute(t, owner, sql)
-		for reader, b := range map[string]backend{"the owner": owner, "another session": other} {
+		mustExecute(t, creator, sql)
+		for reader, b := range map[string]backend{"the creator": creator, "another session": other} {
 			if got, err := readCatalog(b); err != nil || !reflect.DeepEqual(got, want) {
 				t.Fatalf("after %s, %s got %+v and the error %v, want %+v", sql, reader, got, err, want)
 			}
@@ -43,8 +43,11 @@ func TestCatalogQueryOverridesTimeoutsTemporarily(t *testing.T) {
 	b := startBackend(t)
 	const timeouts = "FROM pg_settings WHERE name IN ('lock_timeout', 'statement_timeout', 'transaction_timeout')"
 	mustExecute(t, b, "SELECT set_config(name, '1h', false) "+timeouts)
-	err := queryCatalog(b, newQuery("SELECT name "+timeouts+" AND current_setting(name) = '1h'"), func(row []string) {
-		t.Errorf("the client's %s applies to the proxy's query", row[0])
+	want := map[string]string{"lock_timeout": "50ms", "statement_timeout": "5s", "transaction_timeout": "0"}
+	err := queryCatalog(b, newQuery("SELECT name, current_setting(name) "+timeouts), func(row []string) {
+		if name, value := row[0], row[1]; value != want[name] {
+			t.Errorf("%s is %s during the proxy's query, want %s", name, value, want[name])
+		}
 	})
 	if err != nil {
 		t.Fatal(err)

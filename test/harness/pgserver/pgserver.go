@@ -131,7 +131,7 @@ func New(t testing.TB, login Login) *Server {
 	}
 	freeIP.Lock()
 	freeIP.n++
-	// Addresses repeat after 254 servers, which is harmless because each server also gets a free port.
+	// Addresses repeat after 254 servers. By then, the earlier server has almost always ended.
 	s.IP = fmt.Sprintf("127.%d.%d.%d", 32+os.Getpid()%64, os.Getpid()>>6%256, 1+(freeIP.n-1)%254)
 	freeIP.Unlock()
 	l, err := net.Listen("tcp", s.IP+":0") //nolint:noctx // listening does not block

@@ -59,7 +59,7 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	}
 	n := int(nodeCount.Add(1))
 	dir := OpenDir(t)
-	// Addresses repeat after 254 servers, which is harmless because each server also gets a free port.
+	// Addresses repeat after 254 servers. By then, the earlier server has almost always ended.
 	address := fmt.Sprintf("127.%d.%d.%d", 64+os.Getpid()%128, (os.Getpid()>>7)%256, 1+(n-1)%254)
 	l, err := net.Listen("tcp", address+":0")
 	if err != nil {
