@@ -43,7 +43,7 @@ GITLEAKS  := .cache/gitleaks
 TREE      := .cache/trees/bookworm
 
 .PHONY: help demo test check build deps fmt lint secrets vuln generate soak field sim chaos fuzz rollout \
-	compose-test kubernetes-test bench scale gobench packages packages-test release clean deps-demo deps-soak
+	compose-test kubernetes-test bench scale gobench packages packages-test release clean deps-demo deps-full
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -66,8 +66,8 @@ deps: ## install the missing programs that the tests need
 deps-demo:
 	@deploy/deps.sh demo
 
-deps-soak:
-	@deploy/deps.sh soak
+deps-full:
+	@deploy/deps.sh full
 
 fmt: $(LINT) ## format the sources
 	@$(LINT) fmt
@@ -88,11 +88,11 @@ generate: ## update the generated files and the golden files
 	@go test -short ./fsm/decide ./deploy/monitoring ./internal/ui ./internal/cli \
 		$(addprefix ./internal/cli/,access backup citus config inspect operate) -update
 
-soak: deps-soak $(GOTESTSUM) ## run all tests, then randomized tests, as root: make soak MINUTES=60 [ONLY_RANDOM=1]
+soak: deps-full $(GOTESTSUM) ## run all tests, then randomized tests, as root: make soak MINUTES=60 [ONLY_RANDOM=1]
 	@test/soak.sh $(SOAK_MINUTES)
 
-field: deps-soak $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
-	@MATRIARCH_SOAK=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
+field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
+	@MATRIARCH_FULL=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
 		--jsonfile .cache/test-field.json -- -count=1 -timeout 2h -p 1 \
 		-run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages) || true
 	@go run ./test/field .cache/test-field.json

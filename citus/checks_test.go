@@ -7,12 +7,12 @@ import (
 
 	"matriarch/citus"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRefusedMovesChangeNothing checks a drain and a rebalance that only the second database refuses.
 func TestRefusedMovesChangeNothing(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	coordinator, adm, ctx := f.Servers[0], &f.Pool.Admin, t.Context()

@@ -9,13 +9,13 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestDroppedDatabaseIsNotRecreated checks that a dropped database is not created again. An empty database would make a
 // restore fail that begins with CREATE DATABASE.
 func TestDroppedDatabaseIsNotRecreated(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	exists := func() (found bool) {
@@ -50,7 +50,7 @@ func TestDroppedDatabaseIsNotRecreated(t *testing.T) {
 // TestPreexistingDatabaseIsNotRecreated checks that a dropped database is not created again even if Matriarch did not
 // create it originally.
 func TestPreexistingDatabaseIsNotRecreated(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	f.Servers[0].Exec("postgres", "CREATE DATABASE web")
@@ -74,7 +74,7 @@ func TestPreexistingDatabaseIsNotRecreated(t *testing.T) {
 // TestStatusReportsOwnersWhoCannotConnect checks that the status names a table owner who cannot log in between nodes.
 // Citus creates and copies tables as their owner.
 func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.CreateItems(10)
@@ -102,7 +102,7 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 
 // TestCheckPoolers checks that a pooler port is accepted only if it leads to the PostgreSQL server of the same node.
 func TestCheckPoolers(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0, "cluster_name = 'shop'", "matriarch.node_name = 'c1'")
 	c1 := f.Servers[0]

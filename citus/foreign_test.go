@@ -10,7 +10,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func TestCheckNoForeignShards(t *testing.T) {
@@ -73,7 +73,7 @@ func TestShardHoldersAndReplicas(t *testing.T) {
 }
 
 func TestDrainNamesReplicasThatStay(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	if !f.Servers[0].Real {

@@ -15,11 +15,11 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func TestTwoDatabases(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.Servers[1].StartStandby()

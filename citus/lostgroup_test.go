@@ -8,13 +8,13 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRemoveLostGroups loses two of three workers, one of them the first worker, on which Citus serializes writes to
 // reference tables. It repeats each step, as an operator would after an interruption.
 func TestRemoveLostGroups(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 3)
 	coordinator, survivor, adm, ctx := f.Servers[0], f.Servers[2], &f.Pool.Admin, t.Context()

@@ -11,13 +11,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestPrewriteAddress checks that a prewritten address becomes visible when the new primary is ready, and never if that
 // primary does not become ready.
 func TestPrewriteAddress(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Pool.Close()
@@ -81,7 +81,7 @@ func TestPrewriteAddress(t *testing.T) {
 // TestPrewriteLocksShardsFirst checks that PrewriteAddress does not lock pg_dist_node while it waits for a shard. A
 // write to a reference table locks a shard and then pg_dist_node, so the two would deadlock.
 func TestPrewriteLocksShardsFirst(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	coordinator := f.Servers[0]
@@ -113,7 +113,7 @@ func TestPrewriteLocksShardsFirst(t *testing.T) {
 // TestStuckSessionDoesNotBlockAddressChange checks that a backend which cannot be terminated does not block an address
 // change. A backend that sends a cancel request to a frozen worker keeps its locks and ignores signals.
 func TestStuckSessionDoesNotBlockAddressChange(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)

@@ -22,11 +22,11 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func TestRegister(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2,
 		"shared_preload_libraries = 'citus, auto_explain'",
@@ -57,7 +57,7 @@ func TestRegister(t *testing.T) {
 }
 
 func TestWorkerFailover(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
@@ -104,7 +104,7 @@ func TestWorkerFailover(t *testing.T) {
 // TestIdleWriterDoesNotBlockFailover checks that the new address is written although an idle transaction, which has
 // written to the failed worker, still holds conflicting locks.
 func TestIdleWriterDoesNotBlockFailover(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.CreateItems(100)
@@ -130,7 +130,7 @@ func TestIdleWriterDoesNotBlockFailover(t *testing.T) {
 }
 
 func TestManualEditIsRepaired(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(20)
@@ -183,7 +183,7 @@ func TestManualEditIsRepaired(t *testing.T) {
 // coordinator still has the worker's old address, and its rows are marked for Citus' daemon to copy to the workers. The
 // test checks that the old address never reappears on a worker.
 func TestPromotedCoordinatorDoesNotSyncStaleRows(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(10)
@@ -228,7 +228,7 @@ func TestPromotedCoordinatorDoesNotSyncStaleRows(t *testing.T) {
 }
 
 func TestNewGroup(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.CreateItems(50)
@@ -278,7 +278,7 @@ func TestHostileDatabase(t *testing.T) {
 // TestFrozenWorkerDoesNotBlockReconciliation checks that a frozen worker does not prevent the correction of other
 // nodes' metadata.
 func TestFrozenWorkerDoesNotBlockReconciliation(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
 	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
@@ -314,7 +314,7 @@ func TestFrozenWorkerDoesNotBlockReconciliation(t *testing.T) {
 // TestNewAddressIsPublishedBeforeConnecting checks that the other nodes get a new primary's address before the leader
 // has connected to that primary. Their clients are waiting for the address.
 func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -357,7 +357,7 @@ func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
 // daemon keeps retrying that worker, and locks pg_dist_node meanwhile. The wrong address is an IP address, because
 // resolving a name would stall PostgreSQL on a machine without a name server.
 func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '5s'")
 	dead := f.Servers[2]
@@ -389,7 +389,7 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestFormerLeaderWritesNothing(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Term = 7
@@ -410,7 +410,7 @@ func TestFormerLeaderWritesNothing(t *testing.T) {
 }
 
 func TestNewLeaderTerminatesOlderSessions(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	next := citus.NewPool(citustest.Credentials)
@@ -431,7 +431,7 @@ func TestNewLeaderTerminatesOlderSessions(t *testing.T) {
 // TestAddressWithoutDaemon changes an address while Citus' maintenance daemon is not running, as happens after a
 // promotion or when all worker processes are in use. Waking the missing daemon would crash the server (Citus 13.2).
 func TestAddressWithoutDaemon(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	// The logical replication launcher occupies the only worker process.
 	f := citustest.NewCluster(t, 1, "max_worker_processes = 1")

@@ -12,8 +12,8 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgserver"
-	"matriarch/test/harness/soak"
 )
 
 func TestRecovery(t *testing.T) {
@@ -34,7 +34,7 @@ func TestRecovery(t *testing.T) {
 // prepared transactions. That group's row points to a standby, which lists no prepared transaction. Its commit record
 // must survive nevertheless.
 func TestRecoveryWithoutOneGroup(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.LeaveUnfinishedCommit(1)
@@ -70,7 +70,7 @@ func TestRecoveryWithoutOneGroup(t *testing.T) {
 // TestRecoveryWaitsWhileRowPointsToStandby checks that the commit record and the committed rows survive any number of
 // rounds while pg_dist_node points to a server in recovery.
 func TestRecoveryWaitsWhileRowPointsToStandby(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.LeaveUnfinishedCommit(1)
@@ -99,7 +99,7 @@ func TestRecoveryWaitsWhileRowPointsToStandby(t *testing.T) {
 // TestRecoveryRollsBackIfPrimaryIsDemoted restarts a primary as a standby between its verification and the recovery of
 // prepared transactions. It checks that the second verification rolls the recovery back.
 func TestRecoveryRollsBackIfPrimaryIsDemoted(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	// A broken cached connection would make the recovery fail earlier.
 	f := citustest.NewCluster(t, 1, "citus.max_cached_conns_per_worker = 0")
@@ -133,7 +133,7 @@ func TestRecoveryRollsBackIfPrimaryIsDemoted(t *testing.T) {
 // TestUnguardedRecoveryLosesAcknowledgedRows shows why Matriarch verifies the primaries first: a plain call of
 // recover_prepared_transactions loses acknowledged rows.
 func TestUnguardedRecoveryLosesAcknowledgedRows(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	b := f.LeaveUnfinishedCommit(1)

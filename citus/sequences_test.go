@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestSequenceTrigger alters sequences as Citus does when it activates a worker, so it also runs with the stand-in.
@@ -103,7 +103,7 @@ func TestSequenceTableIsCreatedAgain(t *testing.T) {
 }
 
 func TestSequenceValuesNeverRepeat(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	if !f.Servers[0].Real {

@@ -9,13 +9,13 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestReconcileErrorNamesBlocker checks that a round which has to wait for a lock names the blocking transaction,
 // whether the lock blocks a read or a write.
 func TestReconcileErrorNamesBlocker(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	for _, lock := range []string{"LOCK pg_dist_node IN SHARE MODE", "LOCK pg_dist_node", "LOCK matriarch.conductor"} {
@@ -44,7 +44,7 @@ func TestReconcileErrorNamesBlocker(t *testing.T) {
 // TestOldPreparedTransactionsAreReported checks that old prepared transactions are reported even in databases that
 // Matriarch does not manage, because Citus' own recovery is off for the whole server.
 func TestOldPreparedTransactionsAreReported(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 0)
 	f.Pool.Admin.RecoverEvery = time.Second

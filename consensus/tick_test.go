@@ -19,7 +19,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // grant initializes the group if necessary, and grants its lease to the node.
@@ -619,7 +619,7 @@ func grantFreeLeases(rng func(int) int) func(context.Context, Leadership) {
 // crashes and hung disks, and that every group has a holder after the faults end. CONSENSUS_SEED replays one seed, and
 // CONSENSUS_SEEDS sets the number of seeds.
 func TestNeverTwoHolders(t *testing.T) {
-	seeds := soak.Limit(t, 1, []uint64{1, 2, 3})
+	seeds := full.Limit(t, 1, []uint64{1, 2, 3})
 	if n, err := strconv.ParseUint(os.Getenv("CONSENSUS_SEEDS"), 10, 64); err == nil {
 		seeds = nil
 		for i := range n {

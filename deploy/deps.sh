@@ -3,7 +3,7 @@
 #
 #   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
-#   deps.sh soak    also PgBouncer, JDBC and psycopg, for `make soak` and `make field`
+#   deps.sh full    also PgBouncer, JDBC and psycopg, for `make test-full` and `make field`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
@@ -106,7 +106,7 @@ find_missing() {
   has mkfs.ext4 || need "mkfs.ext4, for the fault tests" e2fsprogs
   has unshare && has nsenter || need "unshare and nsenter, for the fault tests" util-linux
   has mount || need "mount, for the fault tests" mount
-  [ "$PURPOSE" = soak ] || return 0
+  [ "$PURPOSE" = full ] || return 0
 
   has javac || need "a JDK, for the driver tests" default-jdk-headless
   [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
@@ -268,7 +268,7 @@ fetch_axe() {
   rm -rf "$dir"
 }
 
-[[ $PURPOSE =~ ^(demo|test|soak)$ ]] || die "invalid argument '$PURPOSE': use demo, test or soak"
+[[ $PURPOSE =~ ^(demo|test|full)$ ]] || die "invalid argument '$PURPOSE': use demo, test or full"
 check_go
 find_missing
 if ((${#MISSING[@]} > 0)); then
@@ -284,4 +284,4 @@ if [ "$PURPOSE" != demo ]; then
   install_chromium
   fetch_axe
 fi
-[ "$PURPOSE" != soak ] || fetch_pgbouncer
+[ "$PURPOSE" != full ] || fetch_pgbouncer

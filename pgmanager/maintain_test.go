@@ -10,14 +10,14 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestWALSenderIsFreedForMember checks that a member can stream although third-party programs have used up all
 // walsenders.
 func TestWALSenderIsFreedForMember(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})

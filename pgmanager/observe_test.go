@@ -18,8 +18,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
@@ -86,7 +86,7 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 // TestTimelineOfAStandby checks that a standby reports the timeline of the WAL that it has, and not the timeline that
 // its walreceiver or its control file shows.
 func TestTimelineOfAStandby(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	c := pgtest.Clone(t, a, pgtest.Epoch(1))
@@ -147,7 +147,7 @@ func TestObservationIsPlannedOnce(t *testing.T) {
 // crashed in the middle of a record that continues in the next WAL segment. It requests that segment, which the new
 // primary has not started yet.
 func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	pid := pgtest.Value[int](p, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'")
@@ -191,7 +191,7 @@ func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 // TestServerLog checks that the server uses the configured logging parameters, that a clone retains the old log, and
 // that an unwritable log directory does not prevent a start.
 func TestServerLog(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	enableCollector := func(c *host.Config) {
 		c.Parameters["logging_collector"], c.Parameters["log_destination"] = "on", "csvlog"
 	}

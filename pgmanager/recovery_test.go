@@ -10,14 +10,14 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestRecoveryOfAStartingServer checks that replay progress is reported before the server accepts connections. The test
 // removes the last records before the consistent point, so the standby keeps starting as if it had much WAL to replay.
 func TestRecoveryOfAStartingServer(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")

@@ -17,8 +17,8 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 	"matriarch/test/harness/wraparound"
 )
 
@@ -150,7 +150,7 @@ func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 
 // TestUnblockReplay checks that UnblockReplay terminates the sessions that block WAL replay, and no other sessions.
 func TestUnblockReplay(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.t AS SELECT generate_series(1, 1000) AS a")
 	p.SQL("CREATE TABLE public.other AS SELECT 1 AS a")

@@ -12,8 +12,8 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestSlots(t *testing.T) {
@@ -66,7 +66,7 @@ func TestSlots(t *testing.T) {
 // TestAdvanceClearsXminOfInactiveSlot checks that Advance clears the xmin that hot_standby_feedback has left in an
 // inactive slot, as on a former primary.
 func TestAdvanceClearsXminOfInactiveSlot(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t, func(c *host.Config) { c.Parameters["hot_standby_feedback"] = "on" })
 	slot := pgconf.SlotName(s.Member())

@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestStartCommandRefusals(t *testing.T) {
@@ -66,7 +66,7 @@ func TestStartCommandRefusals(t *testing.T) {
 // TestStartWithStaleLockFiles checks that the server starts although another program has reused the PID in its lock
 // files.
 func TestStartWithStaleLockFiles(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	n := pgtest.Primary(t)
 	n.Stop(syscall.SIGKILL)
 	unrelated := exec.Command("sleep", "600")

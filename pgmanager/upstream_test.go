@@ -7,14 +7,14 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestKeepsWAL checks that KeepsWAL decides from the primary's WAL files which WAL the primary can still send. It does
 // not depend on any server log.
 func TestKeepsWAL(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["wal_keep_size"] = "0" })
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	up := p.Upstream(s, pgtest.Epoch(1))

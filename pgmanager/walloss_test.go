@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestOlderCopyIsDetected checks that an older copy of the data directory is flagged until it has caught up with the
@@ -117,7 +117,7 @@ func TestOlderCopyIsDetected(t *testing.T) {
 // TestCopyOfCrashedServerIsFlagged checks that a copy of a data directory is trusted only if its server was shut down
 // cleanly.
 func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	s := pgtest.Clone(t, pgtest.Primary(t), pgtest.Epoch(1))
 	for _, step := range []struct {
 		name    string

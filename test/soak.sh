@@ -27,7 +27,7 @@ run_part() {
 
 if [ -z "${ONLY_RANDOM:-}" ]; then
   echo "Running every test with all its cases, the package tests and the rollouts."
-  run_part tests env MATRIARCH_SOAK=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped \
+  run_part tests env MATRIARCH_FULL=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped \
     --jsonfile $out/tests.json -- -count=1 -timeout 4h -p 1 ./...
   go run ./test/field $out/tests.json || failed+=(field)
   run_part packages make packages-test
@@ -47,7 +47,7 @@ for ((round = 1; $(minutes_left) >= 1; round++)); do
   (($(minutes_left) >= 1)) &&
     run_part "simulation-$round" env MATRIARCH_SIM_FROM=$((seed + round * 100000)) make sim SEEDS=$((size * 200))
   (($(minutes_left) >= 3)) &&
-    run_part "backups-$round" env MATRIARCH_SOAK=1 MATRIARCH_SEED=$((seed + round)) \
+    run_part "backups-$round" env MATRIARCH_FULL=1 MATRIARCH_SEED=$((seed + round)) \
       MATRIARCH_BACKUP_STEPS=$((size < 5 ? 13 : 39)) go test -count=1 -timeout 1h -v -run TestRandomBackups ./test/e2e
   (($(minutes_left) >= 1)) && run_part "fuzz-$round" make fuzz FUZZTIME="$((size * 3))s"
 done

@@ -24,8 +24,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/poll"
 	"matriarch/test/harness/citustest"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgserver"
-	"matriarch/test/harness/soak"
 )
 
 func checkAllBlocked(t *testing.T, ws []citustest.Waiter) {
@@ -97,7 +97,7 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 // TestPauseOfCoordinatorSwitchover checks that the workers' clients continue while a coordinator without shards is
 // down. Only writes to reference tables wait.
 func TestPauseOfCoordinatorSwitchover(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE towns (id int PRIMARY KEY)",
@@ -152,7 +152,7 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 
 // TestPauseSwapsRows checks that the two rows swap addresses if the new primary was registered as a secondary.
 func TestPauseSwapsRows(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	old, b := f.Servers[1], f.Servers[1].StartStandby()
@@ -189,7 +189,7 @@ func TestPauseSwapsRows(t *testing.T) {
 }
 
 func TestPauseOfTwoDatabases(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := citustest.NewCluster(t, 1)
 	const second = "app2"
 	f.CreateItems(100)
@@ -230,7 +230,7 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 
 // TestPauseFailureScenarios runs the scenarios in which a pause is blocked or fails, all on one cluster.
 func TestPauseFailureScenarios(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	for _, c := range []struct {
@@ -511,7 +511,7 @@ func testCheckRefusals(t *testing.T, f *citustest.Cluster) {
 
 // TestPauseWithFrozenNode checks that Resume and Prepare fail within their own timeouts if a server is frozen.
 func TestPauseWithFrozenNode(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
 	f.CreateItems(10)
 	b := f.Servers[1].StartStandby()

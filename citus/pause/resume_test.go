@@ -7,13 +7,13 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestAbortedSwitchoverDiscardsStagedRows checks that the address written for a candidate is discarded if the
 // switchover does not promote that candidate, and that clients stay paused until the end.
 func TestAbortedSwitchoverDiscardsStagedRows(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)

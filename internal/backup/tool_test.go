@@ -20,8 +20,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgserver"
-	"matriarch/test/harness/soak"
 )
 
 // contract lists the checks that every backup tool has to pass. Each case builds on the earlier ones.
@@ -46,7 +46,7 @@ func TestContract(t *testing.T) {
 	for _, kind := range kinds {
 		t.Run(kind.name, func(t *testing.T) {
 			if kind.long {
-				soak.Only(t)
+				full.Only(t)
 			}
 			for _, program := range kind.needs {
 				if _, err := exec.LookPath(program); err != nil {

@@ -15,8 +15,8 @@ import (
 	"matriarch/internal/forecast"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 	"matriarch/test/harness/wraparound"
 )
 
@@ -73,7 +73,7 @@ func TestUnusedSlotIsReported(t *testing.T) {
 	check(t, fsm.SlotNearLimit.With("unused"))
 
 	t.Run("small disk", func(t *testing.T) {
-		soak.Only(t)
+		full.Only(t)
 		pgtest.SkipUnlessRoot(t)
 		disk, wal := p.MakeDir("disk"), filepath.Join(p.Host.DataDir, "pg_wal")
 		if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=192m"); err != nil {

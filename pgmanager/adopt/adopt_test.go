@@ -22,8 +22,8 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 const applicationSQL = "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE public.t AS SELECT 7 AS a; " +
@@ -99,7 +99,7 @@ func TestAdoptStopped(t *testing.T) {
 }
 
 func TestAdoptRunning(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	n := pgtest.NewForeignNode(t, "synchronous_standby_names = ''")
 	n.StartUnmanaged()
 	n.SQLAsOwner(applicationSQL)
@@ -173,7 +173,7 @@ func TestAdoptRunning(t *testing.T) {
 // TestAdoptRunningServerThatNeedsRestart checks that the adoption reports the parameters that prevent standbys from
 // streaming, and that a server with wal_level = minimal still starts after a crash.
 func TestAdoptRunningServerThatNeedsRestart(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	n := pgtest.NewForeignNode(t, "wal_level = minimal", "max_wal_senders = 0", "listen_addresses = 'localhost'")
 	n.StartUnmanaged()
 	n.SQLAsOwner(applicationSQL)
@@ -196,7 +196,7 @@ func TestAdoptRunningServerThatNeedsRestart(t *testing.T) {
 }
 
 func TestAdoptConfigurationElsewhere(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	n := pgtest.NewForeignNode(t)
 	etc := filepath.Join(n.Dir, "etc")
 	n.Must(n.Host.MakeConfiguredDir(etc, 0o755))
@@ -259,7 +259,7 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 }
 
 func TestAdoptRefusals(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	n := pgtest.NewForeignNode(t)
 	n.StartUnmanaged()
 	n.SQLAsOwner(applicationSQL)

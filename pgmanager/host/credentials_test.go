@@ -26,8 +26,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 	"matriarch/transport/pki"
 )
 
@@ -188,7 +188,7 @@ func TestReplicationWithCertificates(t *testing.T) {
 // TestSwitchBetweenPasswordsAndCertificates switches a primary and its standby from certificates to passwords and back.
 // It checks that the standby can log in while either node is one step ahead of the other.
 func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := startCertificatePair(t, ca)
 	// In each row the two nodes are at most one step apart.

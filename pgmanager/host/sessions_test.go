@@ -25,8 +25,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // execAsManager runs statements as Matriarch's second superuser role, in the fallback database.
@@ -147,7 +147,7 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 // TestAllRolesAreLocked checks that Repair restores the superuser roles of a crashed server in which no role can log in
 // to run SQL.
 func TestAllRolesAreLocked(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	if p.Host.Tools.Version.Major() > 15 {
 		t.Skip("this version does not let the first superuser lose its rights")
@@ -177,7 +177,7 @@ func TestAllRolesAreLocked(t *testing.T) {
 // TestMonitoringSessionIsLentWhenLoginsFail checks that a standby that refuses all logins can still take part in an
 // election, by using the open monitoring session.
 func TestMonitoringSessionIsLentWhenLoginsFail(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Observe()
@@ -194,7 +194,7 @@ func TestMonitoringSessionIsLentWhenLoginsFail(t *testing.T) {
 
 // TestReplicationRoleIsRepaired checks that a standby that cannot log in resumes streaming without an operator.
 func TestReplicationRoleIsRepaired(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	changes := []string{
@@ -213,7 +213,7 @@ func TestReplicationRoleIsRepaired(t *testing.T) {
 // TestAgentWorksWithoutFreeConnections checks that Matriarch keeps working, also after an agent restart, when
 // superusers have used up all connections including the reserved ones.
 func TestAgentWorksWithoutFreeConnections(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	for {
 		cfg, err := host.ConnConfig(p.Sessions, host.Upstream{Host: p.Host.SocketDir, Port: p.Host.Port})
@@ -256,7 +256,7 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 // TestPeerAuthentication checks that only the OS accounts that can read the data directory anyway log in as superuser
 // without a password.
 func TestPeerAuthentication(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("switching accounts needs root")
 	}
@@ -299,7 +299,7 @@ func TestPeerAuthentication(t *testing.T) {
 // TestCertificateAdmitsMemberFromAnyAddress checks that a member with a certificate can clone, rewind and stream from
 // an address that is not in the list of members.
 func TestCertificateAdmitsMemberFromAnyAddress(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	for _, lines := range [][]string{nil, {"host all app all scram-sha-256"}} {
 		t.Run(fmt.Sprintf("%d user-defined access rules", len(lines)), func(t *testing.T) {
 			ca := pgtest.NewCA(t, pgtest.ClusterID)
@@ -544,7 +544,7 @@ var verboseLogging = map[string]string{
 // TestNoStatementShowsASecret checks that no password or verifier appears in the server's log or in pg_stat_statements,
 // even with the most verbose logging and for failed statements.
 func TestNoStatementShowsASecret(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters = verboseLogging })
 	p.SQL("CREATE EXTENSION pg_stat_statements SCHEMA public")
 	p.Must(p.Roles.SetPasswords(p.Ctx(), "first secret", "second secret"))

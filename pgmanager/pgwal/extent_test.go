@@ -12,14 +12,14 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestWALEnd checks that the end of a standby's WAL is known long before it is replayed, even after a restart. Replay
 // later ends exactly there.
 func TestWALEnd(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Host.Parameters["recovery_min_apply_delay"] = "1h"

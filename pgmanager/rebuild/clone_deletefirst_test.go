@@ -14,14 +14,14 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestCloneMethods checks that data which may hold the only copy of a write survives every failure of a clone. It also
 // checks that the rate limit reaches the source.
 func TestCloneMethods(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_replication_commands"] = "on" })
 	s, other := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Stop(syscall.SIGINT)

@@ -21,8 +21,8 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestCloneKeepsTheOldDirectory(t *testing.T) {
@@ -141,7 +141,7 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 // share the tablespace's location. The test checks that each clone uses the same locations, that the renamed old
 // directories are complete, and that the primary's tablespace is not touched.
 func TestCloneKeepsTheLayout(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	ts := p.MakeDir("ts")
 	p.SQL("CREATE TABLESPACE ts LOCATION " + pgconf.QuoteLiteral(ts))

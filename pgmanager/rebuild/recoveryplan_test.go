@@ -21,8 +21,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // backedUp is a primary with a base backup. The complete segments in its pg_wal serve as the archive.
@@ -130,7 +130,7 @@ func sqlIn(n *pgtest.Node, database string, statements ...string) {
 // TestRecoverySettingsComeFromWAL raises every limit after the backup, uses it, and lowers it again. Neither the backup
 // nor the present configuration has the settings that the replay needs.
 func TestRecoverySettingsComeFromWAL(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	const createOrigins = `SELECT pg_replication_origin_advance('o' || i, '0/1')
 		FROM generate_series($1::int, $2::int) i WHERE pg_replication_origin_create('o' || i) > 0`
 	b := newBackedUp(t, func(p *pgtest.Node) { p.SQL(createOrigins, 1, 11) })
@@ -197,7 +197,7 @@ func TestRecoveryStopsAfterLastCommit(t *testing.T) {
 
 // TestRecoveryKeepsTablespace covers the other commands that remove files.
 func TestRecoveryKeepsTablespace(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	b := newBackedUp(t, nil)
 	sqlIn(b.Node, host.MaintenanceDB, "SET allow_in_place_tablespaces = on", "CREATE TABLESPACE space LOCATION ''",
 		"CREATE DATABASE shop TABLESPACE space")
@@ -286,7 +286,7 @@ Datum emit(PG_FUNCTION_ARGS) {
 }`
 
 func TestRecoveryLoadsResourceManager(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	b := newBackedUp(t, nil)
 	headers, err := exec.Command(b.Host.Tools.Path("pg_config"), "--includedir-server").Output()
 	if err != nil || b.Host.Tools.Version.Major() < 15 {

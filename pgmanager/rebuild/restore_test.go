@@ -14,8 +14,8 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 var errUnpacked = errors.New("the test ends here")
@@ -65,7 +65,7 @@ func TestRestoreOfOtherClusterAvoidsUsedTablespaces(t *testing.T) {
 // TestRestoreWithOldSettings checks that the backup's ALTER SYSTEM settings neither delay a restore nor run commands.
 // The backup's limits may also be lower than its WAL requires.
 func TestRestoreWithOldSettings(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) { c.WALClient = "false" })
 	old := p.Host.DataDir + ".old"
 	copyTo := func(from, to string) error { return exec.CommandContext(t.Context(), "cp", "-aT", from, to).Run() }

@@ -21,8 +21,8 @@ import (
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestRewind stops a primary that has unreplicated writes, promotes its standby, and rewinds the old primary.
@@ -96,7 +96,7 @@ func savedWALContains(t *testing.T, n *pgtest.Node, text string) bool {
 // TestRewindKeepsWAL makes the rewound server replay from the redo point of a long checkpoint. That WAL has to survive
 // both the crash recovery before the rewind and pg_rewind itself, although the new primary has recycled it.
 func TestRewindKeepsWAL(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	a := pgtest.Primary(t)
 	a.SQL("ALTER SYSTEM SET wal_keep_size = 0")
 	a.SQL("ALTER SYSTEM SET checkpoint_timeout = '1h'")
@@ -165,7 +165,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 
 // TestRewindFetchesWAL checks that pg_rewind fetches WAL from the archive if the server has already removed it.
 func TestRewindFetchesWAL(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	archive, err := os.MkdirTemp("/tmp", "mpgarchive")
 	if err != nil {
 		t.Fatal(err)
@@ -213,7 +213,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 }
 
 func TestFailedRewindStaysUnfinished(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
@@ -242,7 +242,7 @@ func TestFailedRewindStaysUnfinished(t *testing.T) {
 // TestTrimWAL checks that a delayed standby with more WAL than the new primary follows that primary without a rewind,
 // and never replays the extra WAL.
 func TestTrimWAL(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	next, late := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}

@@ -17,12 +17,12 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.Apply(withSyncStandby(pgconf.AppName(s.Member(), pgtest.Epoch(1))))
@@ -139,7 +139,7 @@ func TestRemovedSetting(t *testing.T) {
 }
 
 func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	through, s := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	through.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})

@@ -10,14 +10,14 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestLowerLimits checks that lower limits take effect when the primary restarts, and afterwards on its standbys. Until
 // then, a standby does not report a pending restart.
 func TestLowerLimits(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t, func(c *host.Config) {
 		c.Parameters["max_connections"], c.Parameters["max_locks_per_transaction"] = "90", "100"
 	})

@@ -13,8 +13,8 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestWarnings checks the warnings about settings and databases that an operator should see before a failover.
@@ -67,7 +67,7 @@ func TestWarnings(t *testing.T) {
 // TestProblemsOfNextStartAreReported checks that a running server reports settings that would prevent its next start,
 // wherever they are set. It also reports settings that make client logins fail.
 func TestProblemsOfNextStartAreReported(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	p := pgtest.Primary(t)
 	awaitBlocker := func(lib string) {
 		t.Helper()

@@ -15,7 +15,7 @@ import (
 
 	"matriarch/internal/demo/workload"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func TestSeedDeterminesFaultPlan(t *testing.T) {
@@ -123,7 +123,7 @@ func TestMain(m *testing.M) {
 // TestIncidents runs the shortest scenarios. `make chaos SCENARIO=all` runs all of them. A scenario also fails if
 // stalls of the test machine make every attempt inconclusive, because an unexpected failover then recurred each time.
 func TestIncidents(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	if testing.Short() {
 		t.Skip("runs a real cluster")
 	}

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func (f cluster) countPlacements(group int) (n int) {
@@ -31,7 +31,7 @@ func (f cluster) checkRowCounts(want int) {
 }
 
 func TestMove(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	c, one, two := f.Session("app"), f.nodeID(1), f.nodeID(2)
 	shard := get[int64](t, c, "SELECT get_shard_id_for_distribution_column('t', $1::int)", f.keyOnGroup(1))
@@ -77,7 +77,7 @@ func TestMove(t *testing.T) {
 
 // TestMoveUnderLoad moves a shard back and forth while clients write and read through two nodes.
 func TestMoveUnderLoad(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	c, one, two := f.Session("app"), f.nodeID(1), f.nodeID(2)
 	shard := get[int64](t, c, "SELECT get_shard_id_for_distribution_column('t', $1::int)", f.keyOnGroup(1))
@@ -147,7 +147,7 @@ func (f cluster) jobState(ctx context.Context) string {
 }
 
 func TestRebalance(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	c := f.Session("app")
 	checkRefused(t, c, "no ongoing rebalance that can be stopped", "SELECT citus_rebalance_stop()")
@@ -208,7 +208,7 @@ func TestRebalance(t *testing.T) {
 // TestRebalanceSurvivesCrashes checks that a rebalance finishes although a worker crashes and the coordinator fails
 // over.
 func TestRebalanceSurvivesCrashes(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	standby := f.startStandby()
 	_, release := f.startRebalance()

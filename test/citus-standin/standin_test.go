@@ -13,12 +13,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestPause takes each kind of pause lock on the coordinator, and checks which statements have to wait.
 func TestPause(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	id, here, there := f.nodeID(1), f.keyOnGroup(1), f.keyOnGroup(2)
 	const copyIn = "COPY"
@@ -99,7 +99,7 @@ func TestPause(t *testing.T) {
 
 // TestPauseForce checks that a forced pause terminates a blocking writer, but not a reader.
 func TestPauseForce(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	id, here := f.nodeID(1), f.keyOnGroup(1)
 	reader, writer, manager := f.Session("app"), f.Session("app"), f.Session("app")
@@ -254,7 +254,7 @@ func startForwarder(t *testing.T, to *server) (port int, count *atomic.Int64) {
 // TestPool checks that a change of pg_dist_poolinfo applies to new connections. An existing Citus session keeps its
 // cached connections.
 func TestPool(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	f := newCluster(t)
 	id := f.nodeID(1)
 	port, count := startForwarder(t, f.workers[0])

@@ -14,7 +14,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // awaitLogin waits until the server at addr admits the role app, or rejects it by a line of pg_hba.conf.
@@ -37,7 +37,7 @@ func awaitLogin(c *cluster.Cluster, addr string, admitted bool) {
 
 // TestAccessRules breaks a line of pg_hba.conf, and exposes another one through a proxy.
 func TestAccessRules(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags, c.Proxy = []string{"--no-citus"}, true

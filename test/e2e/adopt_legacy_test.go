@@ -11,7 +11,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func checkListOutput(t *testing.T, n *cluster.Node, word string, want bool) error {
@@ -103,7 +103,7 @@ func TestAdoptRunningServer(t *testing.T) {
 // TestAdoptedServerRestartsWithoutSentinel kills the sentinel of an adopted server. The server can then no longer be
 // fenced, so it must be restarted.
 func TestAdoptedServerRestartsWithoutSentinel(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1")
@@ -131,7 +131,7 @@ func TestAdoptedServerRestartsWithoutSentinel(t *testing.T) {
 // TestAdoptStoppedServer adopts a data directory after a clean shutdown and after a crash, and checks that the existing
 // clients can still connect.
 func TestAdoptStoppedServer(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	for name, sig := range map[string]syscall.Signal{"clean": syscall.SIGINT, "crashed": syscall.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -16,8 +16,8 @@ import (
 
 	"matriarch/internal/pgsql"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestAdoptionKeepsParameters adopts a plain server without --no-citus. The server's parameters are in a file outside
@@ -91,7 +91,7 @@ func TestAdoptionKeepsParameters(t *testing.T) {
 
 // TestAdoptedArchiveHasNoGap adopts a stopped server whose archive_command has no restore_command.
 func TestAdoptedArchiveHasNoGap(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1", "archive_mode = on",
@@ -117,7 +117,7 @@ func TestAdoptedArchiveHasNoGap(t *testing.T) {
 // TestAdoptionSurvivesSwitchover adopts a synchronous primary that has slots, a restore_command without archiving, and
 // a certificate that the nodes cannot verify.
 func TestAdoptionSurvivesSwitchover(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	l := newLegacy(t, c, "n1", "restore_command = 'touch ../../n1/sock/restored; false'")

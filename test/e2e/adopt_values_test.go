@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestAdoptionKeepsUsualValues checks that values from a typical Patroni configuration survive an adoption, a restart
 // and a switchover.
 func TestAdoptionKeepsUsualValues(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c := cluster.New(t)
 	extra := filepath.Join(c.Dir, "extra")
 	mkdirFor(t, extra, "postgres")

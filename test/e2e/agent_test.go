@@ -7,7 +7,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // wantNoWriteOverlap checks that the old primary accepted its last write before the new primary accepted its first.
@@ -29,7 +29,7 @@ func wantNoWriteOverlap(t *testing.T, w *cluster.Writer, s *cluster.LocalWriter,
 
 // TestAgentAndSentinelFailures kills and freezes the agent and the sentinel of a primary.
 func TestAgentAndSentinelFailures(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, _ := startThreeNodes(t)
 	// After an early failover, the old primary may still commit locally until its lease expires. TestEarlyFailover
 	// covers early failovers.

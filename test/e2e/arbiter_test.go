@@ -16,14 +16,14 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/transport"
 )
 
 // TestArbiter checks that a cluster of two database nodes and an arbiter survives the loss of any one node, and that
 // the arbiter stores none of the database nodes' secrets.
 func TestArbiter(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	n1 := c.Bootstrap("n1")

@@ -20,8 +20,8 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // threeWithBackup starts a group of three nodes and waits for its first backup.
@@ -82,7 +82,7 @@ func waitGauge(c *cluster.Cluster, metric string, want float64) {
 
 // TestMissingSegment follows the manual after a segment was deleted from the repository.
 func TestMissingSegment(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p := threeWithBackup(t)
 	const missing, example = "matriarch_group_archive_missing_segments", "000000020000000000000007"
 	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
@@ -130,7 +130,7 @@ func TestMissingSegment(t *testing.T) {
 // that the cluster state does not yet record as archived. It also checks that a restore that stops at a gap reports the
 // latest time that it can reach.
 func TestDamagedSegment(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p, _ := backedUpAlone(t)
 	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
@@ -180,7 +180,7 @@ func TestDamagedSegment(t *testing.T) {
 // TestArchiveAheadOfStandbys kills a primary that has archived WAL that no standby has received. Neither the new
 // primary nor a restore may replay that WAL.
 func TestArchiveAheadOfStandbys(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, old := threeWithBackup(t)
 	mustRun(t, old, "config", "set", "degrade_after=1h")
 	c.WaitHealthy()
@@ -211,7 +211,7 @@ func TestArchiveAheadOfStandbys(t *testing.T) {
 // TestForeignHistory promotes a restored copy that archives into the production repository. No restart, clone, failover
 // or restore may follow the copy's timeline.
 func TestForeignHistory(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p := threeWithBackup(t)
 	p.Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1 AS n")
 	_, own := archivedInState(c)
@@ -291,7 +291,7 @@ func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 // TestFrozenArchive freezes the file system of the WAL archive, so that archive_command cannot even be killed.
 // Primaries must still release their lease and be replaced, and afterwards no segment may be missing.
 func TestFrozenArchive(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	if _, err := exec.LookPath("fsfreeze"); err != nil || os.Geteuid() != 0 {
 		t.Skip("mounts and freezes a file system: needs root and fsfreeze")
 	}

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // archiveDir is a WAL archive as in PostgreSQL's manual: a directory, and an archive_command that refuses to overwrite
@@ -104,7 +104,7 @@ func waitStandbysCaughtUp(c *cluster.Cluster, primary *cluster.Node) {
 // TestArchive checks that failovers and switchovers leave no gap in the WAL archive, and that no segment fails to be
 // archived permanently.
 func TestArchive(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	const refuses = "cannot archive WAL"
 	arch := newArchiveDir(c)

@@ -8,14 +8,14 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestAttackerBeforeBootstrap checks that PostgreSQL's account cannot gain root's rights by preparing the files that
 // root is about to bootstrap a node from.
 func TestAttackerBeforeBootstrap(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // attackedGroup starts a group of three nodes that are all set up as attack targets.
@@ -44,7 +44,7 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*attackTarget) 
 // TestAttackerGroup attacks as PostgreSQL's account while nodes copy data from each other: during a clone, during a
 // rewind, and when a standby follows a new primary.
 func TestAttackerGroup(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, k, all := attackedGroup(t)
 	w := c.Write(0)
 	primary := func() (p *attackTarget, standbys []*attackTarget) {

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // stormEnvVar is the environment variable that turns a copy of the test binary into the attacker. Its value is a storm
@@ -196,7 +196,7 @@ func (x *stormProcess) waitSwaps(c *cluster.Cluster, n int64) {
 // TestAttackerSwapsFilesAtRandom lets the attacker replace files at random while the node goes through restarts, a
 // switchover, a certificate renewal and a clone.
 func TestAttackerSwapsFilesAtRandom(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, k, all := attackedGroup(t)
 	a, via := all[1], all[0]
 	seed := rand.Uint64()

@@ -14,7 +14,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // attackTarget is a node that is attacked by PostgreSQL's operating system account.
@@ -175,7 +175,7 @@ func (a *attackTarget) shutDown(t *testing.T) {
 // FIFOs and files for an agent that runs as root. None of root's files may be read or changed, and the node must either
 // keep working or report what is wrong.
 func TestAttacker(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	k := newCanaries(t, c.Dir)
@@ -255,7 +255,7 @@ func TestAttacker(t *testing.T) {
 		}
 	})
 	c.Run("postmaster.pid names a process of root's", func(t *testing.T) {
-		soak.Only(t) // PostgreSQL checks the file only once a minute.
+		full.Only(t) // PostgreSQL checks the file only once a minute.
 		bystander := exec.Command("sleep", "infinity")
 		bystander.Dir, bystander.SysProcAttr = a.DataDir(), &syscall.SysProcAttr{Setsid: true}
 		if err := bystander.Start(); err != nil {

@@ -14,7 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRandomBackups runs writes, failovers, changes of parameters and of the repository, backups, expiry and restores
@@ -24,13 +24,13 @@ import (
 // MATRIARCH_SEED repeats the steps and their choices, and MATRIARCH_BACKUP_STEPS sets their number.
 func TestRandomBackups(t *testing.T) {
 	needsPgBackRest(t)
-	soak.Only(t)
+	full.Only(t)
 	count := 20
 	if n, err := strconv.Atoi(os.Getenv("MATRIARCH_BACKUP_STEPS")); err == nil {
 		count = n
 	}
-	defer t.Logf("repeat with: MATRIARCH_SOAK=1 MATRIARCH_SEED=%d MATRIARCH_BACKUP_STEPS=%d "+
-		"go test -timeout 0 -run TestRandomBackups ./test/e2e", soak.Seed(), count)
+	defer t.Logf("repeat with: MATRIARCH_FULL=1 MATRIARCH_SEED=%d MATRIARCH_BACKUP_STEPS=%d "+
+		"go test -timeout 0 -run TestRandomBackups ./test/e2e", full.Seed(), count)
 	c, primary := threeWithBackup(t)
 	primary.Exec(cluster.Database, "CREATE TABLE ledger (id int PRIMARY KEY)")
 	r := &backupRun{t: t, c: c, ledger: startLedger(t, c.Nodes)}
@@ -39,7 +39,7 @@ func TestRandomBackups(t *testing.T) {
 	var deck []backupStep
 	for i := range count {
 		// Each step has its own generator, so that timing cannot change the choices of later steps.
-		r.rand, r.step = rand.New(rand.NewPCG(soak.Seed(), uint64(i))), i
+		r.rand, r.step = rand.New(rand.NewPCG(full.Seed(), uint64(i))), i
 		if len(deck) == 0 {
 			deck = slices.Clone(backupSteps)
 			r.rand.Shuffle(len(deck), func(i, j int) { deck[i], deck[j] = deck[j], deck[i] })

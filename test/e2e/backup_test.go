@@ -14,8 +14,8 @@ import (
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // createRepository creates the pgBackRest repository that all clusters of these tests share. It configures pgBackRest
@@ -69,7 +69,7 @@ func waitBackups(c *cluster.Cluster, n int) {
 // TestBackups checks that the backup setting alone enables archiving and creates a first backup, that backups continue
 // after a switchover, and that a standby fetches WAL from the archive when its primary has removed that WAL.
 func TestBackups(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsPgBackRest(t)
 	c, nodes := startThreeNodes(t)
 	r := nodes[0].CLI("config", "set", "backup=/no/such/program")

@@ -13,8 +13,8 @@ import (
 
 	"matriarch/internal/admin"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 	"matriarch/transport"
 )
 
@@ -47,7 +47,7 @@ func logInUser(t *testing.T, n *cluster.Node, role string) (func(...string) clus
 }
 
 func TestViewerIsBounded(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	c := cluster.New(t)
@@ -141,7 +141,7 @@ func TestViewerIsBounded(t *testing.T) {
 }
 
 func TestBadSlotChangesNothing(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("n1")

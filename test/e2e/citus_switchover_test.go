@@ -8,14 +8,14 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestCitusSwitchoverSurvivesNodeLoss powers off a node in each phase of a worker's switchover. Afterwards the metadata
 // must be in sync, and all acknowledged rows must exist. If a phase is too short to be observed, the node is powered
 // off slightly later.
 func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	a1 := c.Named("a1")
@@ -81,7 +81,7 @@ func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
 // TestCitusClientsOutlastFailedSwitchover checks that clients keep waiting, and see no error, if the candidate fails
 // after the primary was ordered to stop.
 func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	a1, coord, old := c.Named("a1"), c.WaitPrimary(0), c.WaitPrimary(2)

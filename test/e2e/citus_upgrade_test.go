@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // privateInstallation is one node's view of PostgreSQL's installation, in which a test can replace the files of Citus.
@@ -80,7 +80,7 @@ func (p privateInstallation) installNextCitus(t *testing.T) {
 // TestCitusUpgrade upgrades Citus to the next major version, in a cluster in which group 2 has no standby. It then
 // gives the extension its old version again, and checks that primaries can change before the command repairs that.
 func TestCitusUpgrade(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	c := cluster.New(t)

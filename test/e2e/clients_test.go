@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // client is a program that is configured with all hosts of a group, like an application, and inserts numbers into its
@@ -113,7 +113,7 @@ func (a *clientResults) count() int {
 // TestClients checks that a client that lists all hosts reaches the primary whenever there is one, with every library
 // and whatever the state of the other nodes.
 func TestClients(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	var all []*clientResults

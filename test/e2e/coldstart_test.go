@@ -10,12 +10,12 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestColdStart powers off all nodes and starts them in random order.
 func TestColdStart(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	for _, seed := range []uint64{0, 1, 2} {
@@ -59,7 +59,7 @@ func TestColdStart(t *testing.T) {
 // TestOneStandbyIsNotEnough checks that no primary is elected while the primary and one of two standbys are down. The
 // remaining standby may be missing a commit that the other standby acknowledged.
 func TestOneStandbyIsNotEnough(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	// Add Raft voters, so that a majority remains when two nodes of group 0 are down.
 	c.Join(1, "b1", "b2")
@@ -80,7 +80,7 @@ func TestOneStandbyIsNotEnough(t *testing.T) {
 // TestStaleDataDirectoryDoesNotCount restarts a synchronous standby with an older copy of its data directory. The
 // standby must not count in the election, which has to wait for the former primary.
 func TestStaleDataDirectoryDoesNotCount(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	c.WaitHealthy()
 	p := c.WaitPrimary(0)

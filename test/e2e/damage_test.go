@@ -8,12 +8,12 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestDamagedFiles damages a node's Raft store and its control file, and follows the advice that Matriarch gives.
 func TestDamagedFiles(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	p := c.WaitPrimary(0)

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestDisks checks that a WAL disk and tablespaces keep their locations through clones, a restore and a failover. Some
@@ -15,7 +15,7 @@ import (
 // data directory.
 func TestDisks(t *testing.T) {
 	needsPgBackRest(t)
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	dir := func(node, part string) string { return makePostgresDir(c, "disk-"+node+"-"+part) }

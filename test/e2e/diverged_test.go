@@ -13,13 +13,13 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestDivergedServerRejoins restarts former primaries that have WAL that no other node has.
 func TestDivergedServerRejoins(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 

@@ -10,13 +10,13 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestEarlyFailover checks that a failover starts before the lease expires if the primary's host is down, but not if
 // only its agent is down.
 func TestEarlyFailover(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	// This is long enough for the leader to consider the agent missing. The rest of the 3 s lets an agent start on a
 	// busy machine.
 	const missed = decide.RevokeAfter + 300*time.Millisecond

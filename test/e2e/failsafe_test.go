@@ -14,13 +14,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestFailsafe checks that a primary keeps running without a Raft majority while it can reach all members of its group,
 // and that it stops within its lease when a member is lost.
 func TestFailsafe(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("n1")

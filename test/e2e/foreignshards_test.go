@@ -6,15 +6,15 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestMemberWithForeignShardsIsKept writes the rows that citus_promote_clone_and_rebalance leaves behind for a standby,
 // so it also runs with the stand-in.
 func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	needsCitus(t)
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}

@@ -12,8 +12,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // fromBackup starts a new cluster's first node from a repository.
@@ -117,7 +117,7 @@ func TestFromBackup(t *testing.T) {
 // TestFromBackupTargets checks that a restored copy stops at the requested target, and that invalid or harmful requests
 // are refused.
 func TestFromBackupTargets(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	prod, p, name := backedUpAlone(t)
 	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // The test controls where the archive ends.
 	runWithRetry(prod, p, "backup", "point", "release")
@@ -171,7 +171,7 @@ func TestFromBackupTargets(t *testing.T) {
 // TestFromBackupBranches checks that a restored copy follows the timeline that the operator names, and replays no WAL
 // of the other branch.
 func TestFromBackupBranches(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	prod, p, name := backedUpAlone(t)
 	// No segment of the restored timeline is archived.
 	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0")

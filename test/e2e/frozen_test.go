@@ -5,13 +5,13 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestFrozenWorker freezes a worker's host, which then accepts connections but never answers. A session that waits for
 // the worker must get an error, and the group's shards must accept writes again.
 func TestFrozenWorker(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	coordinator, old := c.WaitPrimary(0), c.WaitPrimary(2)

@@ -10,12 +10,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestGroups adds a second group to a running cluster, and then kills, stops and removes nodes of both groups.
 func TestGroups(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("a1")

@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestHooks checks that the next candidate is tried when pre_promote fails, and that fence_command receives the former
@@ -121,7 +121,7 @@ func TestHooks(t *testing.T) {
 // TestCallbacks checks that Patroni's callbacks run in order, once each and with their arguments, even after a callback
 // hangs.
 func TestCallbacks(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "callbacks")
 	//nolint:gosec // PostgreSQL's account writes to the directory.

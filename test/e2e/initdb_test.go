@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestInvalidInitOptionsAreRefused(t *testing.T) {
@@ -32,7 +32,7 @@ func TestInvalidInitOptionsAreRefused(t *testing.T) {
 // TestInitOptionsReachEveryGroup checks the locale and the post-init script in a Citus cluster. The script fails at
 // first.
 func TestInitOptionsReachEveryGroup(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	c := cluster.New(t)
 	if pgtest.Tools(t).Version.Major() < 15 {
@@ -66,7 +66,7 @@ func TestInitOptionsReachEveryGroup(t *testing.T) {
 
 // TestLargeWALSegments runs a backup, a failover, a rewind and a restore with segments of 64 MB.
 func TestLargeWALSegments(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsPgBackRest(t)
 	c := cluster.New(t)
 	c.Bootstrap("db1", "--initdb", "wal-segsize=64")

@@ -17,7 +17,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // execOnSocket runs statements as an administrator on the host would: through the Unix socket, without a password.
@@ -97,7 +97,7 @@ func startCPULoad(t *testing.T, loops int) {
 // TestExternalInterference checks that common actions of administrators and other programs neither prevent a failover
 // nor cause one.
 func TestExternalInterference(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	withoutFailover := func(t *testing.T, what string, do func(p *cluster.Node)) {
@@ -255,7 +255,7 @@ func TestExternalInterference(t *testing.T) {
 		mustRun(t, nodes[0], "switchover", "--group", "0", "--yes")
 		c.WaitHealthy()
 		rounds := 3
-		if soak.Enabled() {
+		if full.Enabled() {
 			rounds = 10
 			startCPULoad(t, 18)
 		}

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // waitCommandPrints waits until a command succeeds and prints the wanted text.
@@ -24,7 +24,7 @@ func waitCommandPrints(c *cluster.Cluster, cli func(...string) cluster.Result, c
 }
 
 func TestNamesAndLogs(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	primary := c.Bootstrap("db1", "--cluster-name", "15-main")

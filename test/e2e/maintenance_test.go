@@ -11,13 +11,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestMaintenance checks that Matriarch does not stop, start or promote any server while an operator works on a group
 // in maintenance mode.
 func TestMaintenance(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	standbys := others(nodes, p)
@@ -150,7 +150,7 @@ func runPgCtl(t *testing.T, n *cluster.Node, what string) {
 // TestOnCrashStay checks that with on_crash=stay the same node becomes primary again after a backend crash, and that
 // another node takes over after repeated crashes.
 func TestOnCrashStay(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, _ := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	mustRun(t, p, "config", "set", "--group", "0", "on_crash=stay")

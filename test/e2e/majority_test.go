@@ -15,12 +15,12 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestMajorityLoss loses the Raft majority, first temporarily and then permanently.
 func TestMajorityLoss(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 

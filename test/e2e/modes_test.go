@@ -11,13 +11,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestModes changes the replication mode while clients write, and powers off the standbys of groups in strict mode.
 // Group 0 has two nodes, and group 1 has three.
 func TestModes(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Bootstrap("n1")

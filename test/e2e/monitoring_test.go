@@ -12,14 +12,14 @@ import (
 
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/monitoring"
-	"matriarch/test/harness/soak"
 )
 
 // TestMonitoring checks that real nodes export every metric that the alerts and the dashboard use. It also follows two
 // runbooks from the alert to its resolution.
 func TestMonitoring(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Proxy = true

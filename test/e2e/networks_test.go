@@ -8,7 +8,7 @@ import (
 
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // network describes how three hosts reach each other and the test. Each host is a network namespace that is connected
@@ -145,7 +145,7 @@ cp /etc/hosts /etc/netns/hosts.test; mount --bind /etc/netns/hosts.test /etc/hos
 // TestNetworks checks that the commands of the README create a cluster on hosts that are not on one flat subnet, and
 // that the cluster survives a failover and a switchover.
 func TestNetworks(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	for _, n := range networks {
 		t.Run(strings.ReplaceAll(n.name, " ", "_"), func(t *testing.T) {
 			if !cluster.InNamespaces(t) {

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/test/harness/browser"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func requestPageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
@@ -45,7 +45,7 @@ func waitTimedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last v
 // TestPage checks the web page of a node with the default configuration during a failover and after the loss of the
 // Raft majority.
 func TestPage(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	browser.RequireChromium(t)
 	c, nodes := startThreeNodes(t)
 	old := c.WaitPrimary(0)
@@ -89,7 +89,7 @@ func TestPage(t *testing.T) {
 // TestPageActions checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
 // host do not make it lose the lease. The screenshot in the README comes from this test.
 func TestPageActions(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	browser.RequireChromium(t)
 	c := cluster.New(t)
 	c.Flags = slices.DeleteFunc(c.Flags, func(f string) bool { return f == "--no-citus" })
@@ -169,7 +169,7 @@ func TestPageActions(t *testing.T) {
 // client measures by at most one keepalive interval. A busy machine delays only the client, so each case has several
 // attempts.
 func TestReportedOutageMatchesClient(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
 	w := c.Write(0)

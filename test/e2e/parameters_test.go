@@ -15,13 +15,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestParameters checks that one command sets PostgreSQL parameters on all servers, without editing a file or
 // restarting an agent.
 func TestParameters(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	set := func(n *cluster.Node, args ...string) string {
 		t.Helper()
@@ -114,7 +114,7 @@ func TestParameters(t *testing.T) {
 // revert the value, and no other server may be restarted. The value must not prevent any later start, even after all
 // hosts lose power.
 func TestBadParameterIsReverted(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	dir, err := os.MkdirTemp("/tmp", "broken")
 	if err == nil {
@@ -188,7 +188,7 @@ func TestBadParameterIsReverted(t *testing.T) {
 // TestParameterTrial tries a value that needs a restart on one standby. During the trial, a failover must prefer the
 // other standby. The value must be reverted when the trial is ended or expires.
 func TestParameterTrial(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	s, other := others(nodes, p)[0], others(nodes, p)[1]
@@ -226,7 +226,7 @@ func TestParameterTrial(t *testing.T) {
 // TestParameterImport checks that parameters move from the nodes' configuration files to the cluster state without any
 // change in PostgreSQL.
 func TestParameterImport(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	setParameters(c, nodes, func(p map[string]string) { p["work_mem"], p["max_files_per_process"] = "9MB", "900" })
 	mustRun(t, nodes[0], "restart", "--group", "0", "--yes")
@@ -274,7 +274,7 @@ func checkClientsNeedTLS(t *testing.T, c *cluster.Cluster, set func(*cluster.Nod
 // TestRaisedLimits raises max_connections, which must take effect on a standby before it does on the primary. The
 // servers restart one at a time, and the primary's postmaster is killed after each step.
 func TestRaisedLimits(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	mustRun(t, nodes[0], "config", "set", "-p", "max_connections=260")
@@ -297,7 +297,7 @@ func TestRaisedLimits(t *testing.T) {
 // TestLoweredLimits lowers max_connections, which a standby can apply only after the primary has. The primary loses
 // power at each step of its restart.
 func TestLoweredLimits(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	for i, lost := range []struct {
@@ -347,7 +347,7 @@ func TestLoweredLimits(t *testing.T) {
 // TestPrimaryRestartsAfterAStandby checks that the primary is never the first server to start with a new value, even if
 // all servers are asked to restart simultaneously, or if a lower limit makes the primary restart before the standbys.
 func TestPrimaryRestartsAfterAStandby(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	mustRun(t, p, "config", "set", "-p", "max_files_per_process=900")
@@ -385,7 +385,7 @@ func TestPrimaryRestartsAfterAStandby(t *testing.T) {
 // TestLoggingCollector runs PostgreSQL with logging_collector. The agent must still detect why a standby receives no
 // WAL, and neither a rewind nor a clone may replace the log files.
 func TestLoggingCollector(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	mustRun(t, nodes[0], "config", "set", "-p", "logging_collector=on", "-p", "log_destination=csvlog",

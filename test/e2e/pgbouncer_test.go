@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 const poolPort = 6499
@@ -20,14 +20,14 @@ const poolPort = 6499
 // TestPgBouncer routes the connections between Citus nodes through a PgBouncer on each host, configured as the manual
 // describes, and then runs a failover.
 func TestPgBouncer(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	bouncer, err := exec.LookPath("pgbouncer")
 	if err != nil {
 		bouncer, err = filepath.Abs("../../.cache/pgbouncer/pgbouncer")
 	}
 	if _, missing := os.Stat(bouncer); err != nil || missing != nil {
-		t.Skip("needs PgBouncer: `deploy/deps.sh soak` fetches it")
+		t.Skip("needs PgBouncer: `deploy/deps.sh full` fetches it")
 	}
 	t.Parallel()
 	c := cluster.New(t)

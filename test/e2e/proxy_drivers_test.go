@@ -14,18 +14,18 @@ import (
 
 	"matriarch/internal/poll"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 func TestDriversKeepSessions(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	checkDriversKeepSessions(startMovingCluster(cluster.New(t), "n2", "n3"))
 }
 
 func TestDriversKeepSessionsWithCitus(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	c := cluster.New(t)
@@ -91,7 +91,7 @@ func startDriver(t *testing.T, name, program string, args ...string) *driver {
 		err = cmd.Start()
 	}
 	if err != nil {
-		t.Fatalf("%v: `deploy/deps.sh soak` installs the drivers", err)
+		t.Fatalf("%v: `deploy/deps.sh full` installs the drivers", err)
 	}
 	d := &driver{name: name, ended: make(chan struct{}), stop: func() { _, _ = fmt.Fprintln(stdin) }}
 	if filepath.Base(program) == "pgbench" {

@@ -25,7 +25,7 @@ import (
 
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 const (
@@ -107,7 +107,7 @@ func TestProxyMovesSessions(t *testing.T) {
 }
 
 func TestProxyMovesSessionsDespiteFaults(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := startMovingCluster(cluster.New(t), "n2", "n3")
 	var all drivers

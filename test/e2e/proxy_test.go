@@ -17,13 +17,13 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestProxy checks that a client that knows only the proxy of a worker node continues to write through a switchover
 // and several kinds of failure in the coordinator group.
 func TestProxy(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Proxy = true

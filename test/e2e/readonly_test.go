@@ -5,13 +5,13 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestReadOnlyServers checks that status reports default_transaction_read_only, and that the suggested commands fix
 // it.
 func TestReadOnlyServers(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	p, standby := c.WaitPrimary(0), nodes[0]
 	if standby == p {

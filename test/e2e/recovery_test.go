@@ -9,13 +9,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestReplacedCluster recovers a Citus cluster from two standbys. The three lost hosts, which had the Raft majority and
 // every primary, return afterwards.
 func TestReplacedCluster(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	c := withWorkers(t)
 	lost := []*cluster.Node{c.WaitPrimary(0), c.WaitPrimary(1), c.WaitPrimary(2)}

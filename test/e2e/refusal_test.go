@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -47,7 +47,7 @@ func wantNoNodeFiles(t *testing.T, n *cluster.Node) {
 
 // TestJoinRefusals checks that a refused join or bootstrap reports the reason and changes nothing.
 func TestJoinRefusals(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	n1 := c.Bootstrap("n1", "--token-ttl", "3s")

@@ -7,13 +7,13 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestReinit checks that a standby is cloned again from the primary or from another standby, and that its old data
 // directory is retained.
 func TestReinit(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	p := c.WaitPrimary(0)

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // runAndCapture runs a command that must succeed, and returns its standard output and standard error.
@@ -127,7 +127,7 @@ func (s hookedBackupScript) holdClone(n *cluster.Node, subcommand string, flags 
 // since that backup. The old data is deleted first, and the host loses power during the clone. The standby must still
 // start streaming, without a further clone from the primary, and must be promotable.
 func TestStandbyFromBackup(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	repo := newHookedBackupScript(c)
 	w := c.Write(0)
@@ -174,7 +174,7 @@ func TestStandbyFromBackup(t *testing.T) {
 // TestCloneFallsBackToMember checks that a clone falls back to a member if the backup is unusable, and that the old
 // data counts in an election until the clone is complete.
 func TestCloneFallsBackToMember(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	repo := newHookedBackupScript(c)
 	w := c.Write(0)
@@ -214,7 +214,7 @@ func TestCloneFallsBackToMember(t *testing.T) {
 // TestCloneOnSmallDisk checks a standby that needs a new clone, on a disk that is too small for two data directories.
 // The standby must retain its old data until replica_one_copy allows it to delete the data first.
 func TestCloneOnSmallDisk(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	disk := makePostgresDir(c, "small")

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // hideStanza makes the first repository look as if it were not mounted, for one stanza.
@@ -77,7 +77,7 @@ func damagePage(t *testing.T, n *cluster.Node) (file string) {
 // TestMissingRepository checks that no backup creates a repository, that its backups return with it, and that a
 // repository which the operator creates in its place can be restored from.
 func TestMissingRepository(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p, name := backedUpAlone(t)
 	// The automatic restore test would fail while the repository is hidden, and mark the backup as unusable.
 	c.WaitState("the first restore test has ended", func(st view.Status) error {
@@ -104,7 +104,7 @@ func TestMissingRepository(t *testing.T) {
 // TestTimelineHistoryInRepository checks the timeline history files after backup_name changes, and after one of the
 // files is damaged or lost.
 func TestTimelineHistoryInRepository(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p, name := backedUpAlone(t)
 	mustRun(t, p, "config", "set", "backup_name="+name+"-new-%g")
 	waitBackups(c, 1)
@@ -130,7 +130,7 @@ func TestTimelineHistoryInRepository(t *testing.T) {
 
 // TestChecksumErrors checks that a bad page on the primary costs neither the good backup nor the standby's data.
 func TestChecksumErrors(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p := threeWithBackup(t)
 	standby := others(c.Nodes, p)[0]
 	mustRun(t, p, "config", "set", "backup_keep=1", "replica_sources=member")
@@ -173,7 +173,7 @@ func TestChecksumErrors(t *testing.T) {
 
 // TestChecksumErrorsWithScript checks the report and retention of a tool that stores no backup of damaged data.
 func TestChecksumErrorsWithScript(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	p := c.Bootstrap("n1")
@@ -206,7 +206,7 @@ func addSecondRepository(c *cluster.Cluster, p *cluster.Node, name string) {
 
 // TestSecondRepository adds a repository to a running cluster, and restores from it after the first one is lost.
 func TestSecondRepository(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	mustRun(t, p, "backup", "create", "--full")
@@ -230,7 +230,7 @@ func TestSecondRepository(t *testing.T) {
 
 // TestRestoreWhileRepositoryIsMissing restores an archived time from the second repository while archiving fails.
 func TestRestoreWhileRepositoryIsMissing(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, p, name := backedUpAlone(t)
 	addSecondRepository(c, p, name)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")

@@ -8,13 +8,13 @@ import (
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestSlotsAndUnloggedTables checks that restarts preserve replication slots and unlogged tables, and that a
 // switchover and a failover report what they cannot preserve.
 func TestSlotsAndUnloggedTables(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
 	primary.Exec(cluster.Database,
@@ -95,7 +95,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 // TestManualRestartDoesNotCloneStandbys runs pg_ctl restart on a primary. The agent is down until the lease has
 // expired, so it finds a running server to adopt. The same happens when pg_ctl starts the server before the agent does.
 func TestManualRestartDoesNotCloneStandbys(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
 	mustRun(t, primary, "config", "set", "--group", "0", "automatic_failover=false")

@@ -18,8 +18,8 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // startCitusWithBackups starts two groups of two nodes that use pgBackRest for the WAL archive and backups.
@@ -33,7 +33,7 @@ func startCitusWithBackups(t *testing.T) *cluster.Cluster {
 func startGroupsWithBackups(t *testing.T, workers ...[]string) *cluster.Cluster {
 	t.Helper()
 	needsPgBackRest(t)
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}

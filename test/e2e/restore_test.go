@@ -12,14 +12,14 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRestore checks that a restore undoes an accidental DELETE on every server, that the result survives a failover,
 // and that archiving continues.
 func TestRestore(t *testing.T) {
 	needsPgBackRest(t)
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	if r := nodes[0].CLI("config", "set", "backup=pgbackrest"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
@@ -120,7 +120,7 @@ func TestRestoreAndCloneFromBackup(t *testing.T) {
 // all data directories are lost. If a WAL segment is missing, the restore must name it and change nothing.
 func TestRestoreTargets(t *testing.T) {
 	needsPgBackRest(t)
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
@@ -255,7 +255,7 @@ func loseAllData(c *cluster.Cluster) {
 // first restore undid must not return with the next restore.
 func TestLossAfterRestore(t *testing.T) {
 	needsPgBackRest(t)
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	n := c.Bootstrap("n1")

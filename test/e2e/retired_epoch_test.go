@@ -9,13 +9,13 @@ import (
 	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRetiredEpochIsReleased simulates an agent that is killed after it made its sentinel refuse an epoch, but before
 // it released the lease. The restarted agent must release the lease.
 func TestRetiredEpochIsReleased(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w, old := c.Write(0), c.WaitPrimary(0)
 	// Killing the standbys' agents must cause neither a Raft election nor the loss of the lease.

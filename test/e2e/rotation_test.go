@@ -16,7 +16,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/transporttest"
@@ -116,7 +116,7 @@ func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 // then kills an agent, a host or the command itself. The cluster must stay healthy, and running the command again
 // must complete or abandon the rotation.
 func TestRotationInterrupted(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	n1, n2, n3 := nodes[0], nodes[1], nodes[2]
 	// A stall of the test machine must not cause a failover.

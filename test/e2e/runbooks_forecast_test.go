@@ -12,14 +12,14 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/wraparound"
 )
 
 // TestRunbooksForWraparound checks that primaries without transaction IDs open and serve reads, and then follows the
 // runbooks to the cure.
 func TestRunbooksForWraparound(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	first := c.Bootstrap("n1")
@@ -81,7 +81,7 @@ func TestRunbooksForWraparound(t *testing.T) {
 
 // TestRunbooksForNodeFailures follows the runbooks for an arbiter with a full Raft disk and for a failing job.
 func TestRunbooksForNodeFailures(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	p := c.Bootstrap("n1")

@@ -12,14 +12,14 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func firstStandby(c *cluster.Cluster) *cluster.Node { return others(c.Nodes, c.WaitPrimary(0))[0] }
 
 // TestRunbooksForWarnings follows the runbooks for problems that are not urgent.
 func TestRunbooksForWarnings(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	at := nodes[0]
 
@@ -124,7 +124,7 @@ func TestRunbooksForWarnings(t *testing.T) {
 
 // TestRunbooksForHosts follows the runbooks for a single faulty host while a client writes.
 func TestRunbooksForHosts(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system: needs root")
 	}
@@ -181,7 +181,7 @@ func TestRunbooksForHosts(t *testing.T) {
 
 // TestRunbooksForOutages follows the runbooks for groups that do not accept writes.
 func TestRunbooksForOutages(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	workers := c.Join(1, "w1", "w2")
 	c.WaitHealthy()

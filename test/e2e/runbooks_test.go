@@ -14,13 +14,13 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRunbooks causes the conditions that trigger alerts, reads each metric as Prometheus would, and follows the
 // runbook until the condition is resolved.
 func TestRunbooks(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 
 	followRunbook(c, "certificate-expires", func(t *testing.T, o *operator) {

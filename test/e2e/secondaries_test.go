@@ -5,14 +5,14 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // TestSecondaryReads checks that citus.use_secondary_nodes applies only to standbys and ends at a promotion, and that a
 // dead standby loses its row on an idle cluster.
 func TestSecondaryReads(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	needsCitus(t)
 	t.Parallel()
 	const name = "citus.use_secondary_nodes"

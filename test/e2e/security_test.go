@@ -15,7 +15,7 @@ import (
 
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/transporttest"
@@ -24,7 +24,7 @@ import (
 // TestSecurity rotates every secret of a cluster while a client writes, and then checks that unauthorized clients are
 // rejected.
 func TestSecurity(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags, c.Proxy = []string{"--no-citus"}, true

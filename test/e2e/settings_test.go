@@ -12,7 +12,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // setParameters changes postgresql.parameters of nodes and restarts their agents, one after the other.
@@ -65,7 +65,7 @@ func failOverAndWrite(c *cluster.Cluster) {
 // TestSettings checks that edits to PostgreSQL's configuration and misleading queries neither prevent a failover nor
 // cause a standby to be cloned.
 func TestSettings(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	c.Run("a query imitates a log message", func(t *testing.T) {
 		p := c.WaitPrimary(0)

@@ -14,13 +14,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestSlots checks that the consumer of a permanent replication slot receives its unacknowledged changes after a
 // failover or a switchover, and that unmanaged slots are not dropped.
 func TestSlots(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	p := c.WaitPrimary(0)
 	p.Exec(cluster.Database, "CREATE TABLE cdc (n int PRIMARY KEY)")

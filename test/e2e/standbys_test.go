@@ -13,14 +13,14 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestKindsOfStandbys runs a cascading, an archive-only and a delayed standby through the loss of the upstream
 // standby, a failover, a switchover and restarts. None of them may be cloned, and the delayed standby must not apply
 // changes early.
 func TestKindsOfStandbys(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	more := c.Join(0, "n4", "n5")
 	p, relay, leaf, archiveOnly, delayed := nodes[0], nodes[1], nodes[2], more[0], more[1]

@@ -23,7 +23,7 @@ import (
 	"matriarch/internal/admin"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -45,7 +45,7 @@ type intruder struct {
 // docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing during the
 // procedure.
 func TestStolenNode(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	primary := c.WaitPrimary(0)
 	x := &intruder{c: c, stolen: others(nodes, primary)[0], target: primary, backdoors: map[string]func() error{}}

@@ -10,13 +10,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestOrderlyStop stops the nodes of a two-node group as systemctl stop does. No commit may wait for a stopped node,
 // and all nodes must recover when they are started again.
 func TestOrderlyStop(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	a := c.Bootstrap("a1")

@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestSwitchover runs switchovers and a rolling restart while a client writes.
@@ -215,7 +215,7 @@ func TestSwitchover(t *testing.T) {
 // observed.
 // The simulation covers every phase.
 func TestSwitchoverInterrupted(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 	for _, phase := range []fsm.OperationPhase{fsm.Demote, fsm.Promote} {

@@ -14,7 +14,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // setSettings runs `config set` with the given arguments on the first node.
@@ -66,7 +66,7 @@ func countUnhealthyFailovers(c *cluster.Cluster) (n int) {
 // hang.
 // The primary must be replaced once, but not a second time during the cooldown.
 func TestUnhealthyPostmaster(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	c, _ := startThreeNodes(t)
 	w := c.Write(0)
 	var old, second *cluster.Node
@@ -272,7 +272,7 @@ func movePrimaryTo(c *cluster.Cluster, n *cluster.Node) {
 // TestUnhealthyDisk causes several faults on the primary's WAL disk. Each time, a standby must be promoted without
 // losing an acknowledged write, `list` must show the reason, and the node must recover after the repair.
 func TestUnhealthyDisk(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	if os.Geteuid() != 0 {
 		t.Skip("mounts file systems: needs root")
 	}

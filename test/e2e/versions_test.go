@@ -11,13 +11,13 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestMixedVersions runs the current binary together with a binary of the next protocol version, through a failover,
 // switchovers and a downgrade. After the upgrade is finished, the current binary must refuse to run.
 func TestMixedVersions(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	older, newer := cluster.Program(t), cluster.BuildNextProtocol(t, "v1.1.0-test")
 	c := cluster.New(t)

@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/api"
 	"matriarch/internal/ui"
 	"matriarch/test/harness/browser"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/uitest"
 )
 
@@ -51,9 +51,9 @@ func TestEveryPageInChromium(t *testing.T) {
 		colours string
 	}
 	looks := []look{{1280, "light"}, {1280, "dark"}, {1280, "forced"}, {320, "light"}, {320, "dark"}, {320, "forced"}}
-	for _, state := range soak.Limit(t, 1, slices.Sorted(maps.Keys(uitest.States))) {
+	for _, state := range full.Limit(t, 1, slices.Sorted(maps.Keys(uitest.States))) {
 		t.Run(state, func(t *testing.T) {
-			s, looks := openSite(t, state), soak.Limit(t, 1, looks)
+			s, looks := openSite(t, state), full.Limit(t, 1, looks)
 			check := func(who string, paths ...string) {
 				for _, path := range paths {
 					s.Navigate(path)
@@ -92,7 +92,7 @@ func TestSwitchoverByKeyboard(t *testing.T) {
 
 // TestPageWarnsAboutStaleData checks the warnings about stale data, with the browser's wall clock set an hour ahead.
 func TestPageWarnsAboutStaleData(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	s := openSite(t, "healthy")
 	s.AddInitScript(`{ const D = Date; Date = class extends D { static now() { return D.now() + 36e5 } ` +
 		`constructor(...a) { super(...a.length ? a : [Date.now()]) } } }`)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestArbiter runs two servers and an arbiter, with either server as Raft leader. It powers off each node and cuts each
@@ -83,7 +83,7 @@ func TestArbiter(t *testing.T) {
 // It checks that the primary retains its lease although the arbiter has high latency and a slow disk.
 func TestDistantArbiterKeepsPrimary(t *testing.T) {
 	outage := 3 * time.Minute
-	if soak.Enabled() {
+	if full.Enabled() {
 		outage = time.Hour
 	}
 	for seed, leader := range []string{"primary", "standby"} {

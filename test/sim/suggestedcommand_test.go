@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestSuggestedCommandRestoresPrimary powers off members of a group for a long time. It checks that the group gets a
 // primary again, either automatically or through the command that the leader suggests.
 func TestSuggestedCommandRestoresPrimary(t *testing.T) {
 	seeds := uint64(6)
-	if soak.Enabled() {
+	if full.Enabled() {
 		seeds = 60
 	}
 	for seed := range seeds {

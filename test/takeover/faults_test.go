@@ -22,7 +22,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // beginSteps lists the progress messages of 'takeover begin'.
@@ -60,7 +60,7 @@ func (l *lab) expectAtMostOnePrimary() {
 }
 
 func TestCommandAndAgentsKilledAtEachStep(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	l.prepare()
 	killAt := func(command string, messages ...string) {
@@ -86,7 +86,7 @@ func TestCommandAndAgentsKilledAtEachStep(t *testing.T) {
 }
 
 func TestUndoAtEachStep(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	for _, step := range beginSteps {
 		t.Run(step, func(t *testing.T) {
@@ -101,7 +101,7 @@ func TestUndoAtEachStep(t *testing.T) {
 }
 
 func TestPrimaryKilledAtEachStep(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	for _, step := range beginSteps[1:] {
 		t.Run(step, func(t *testing.T) {
@@ -146,7 +146,7 @@ func (l *lab) undoWithout(lost *cluster.Node, flags ...string) {
 }
 
 func TestUndoReplacesLostPrimary(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	for _, step := range []string{"adopted the primary", "started Patroni on db1", "started Patroni on db3"} {
 		t.Run(step, func(t *testing.T) {
@@ -167,7 +167,7 @@ func TestUndoReplacesLostPrimary(t *testing.T) {
 }
 
 func TestRepeatedUndoComparesTheStandbysAgain(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous + "synchronous_mode_strict: true"})
 	l.prepare()
 	l.begin()
@@ -182,7 +182,7 @@ func TestRepeatedUndoComparesTheStandbysAgain(t *testing.T) {
 }
 
 func TestUndoReplacesLostCitusPrimary(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	t.Parallel()
 	for name, index := range map[string]int{"coordinator": 0, "worker": 2} {
 		t.Run(name, func(t *testing.T) {
@@ -205,7 +205,7 @@ func TestUndoReplacesLostCitusPrimary(t *testing.T) {
 }
 
 func TestUndoAfterResumeByHand(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	l.prepare()
 	l.begin()
@@ -216,7 +216,7 @@ func TestUndoAfterResumeByHand(t *testing.T) {
 }
 
 func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous, local: func(_ *lab, n *cluster.Node) string {
 		return map[string]string{"db3": "tags: {nosync: true, nofailover: true}\npostgresql: {use_pg_rewind: " +
 			"false}"}[n.Name]
@@ -236,7 +236,7 @@ func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {
 }
 
 func TestMemberThatDoesNotSeeThePause(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	var hasHiddenPause atomic.Bool
 	l := startLab(t, labOptions{dynamic: synchronous, local: func(l *lab, n *cluster.Node) string {
 		if n.Name != "db3" {
@@ -266,7 +266,7 @@ func TestMemberThatDoesNotSeeThePause(t *testing.T) {
 }
 
 func TestPatroniStartedByAccident(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	l.prepare()
 	l.begin()

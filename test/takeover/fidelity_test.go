@@ -13,7 +13,7 @@ import (
 
 	"matriarch/internal/takeover"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 const archiving = `
@@ -60,7 +60,7 @@ func (l *lab) readParameters(n *cluster.Node) (values map[string]string) {
 }
 
 func TestOnlyListedParametersChange(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous + archiving, local: func(l *lab, n *cluster.Node) string {
 		dir := l.makeDir(filepath.Join(patroniDir(n), "etc"))
 		l.runAsPostgres("touch", dir+"/postgresql.conf", dir+"/pg_ident.conf")
@@ -100,7 +100,7 @@ func TestOnlyListedParametersChange(t *testing.T) {
 }
 
 func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous + "slots: {dr_site: {type: physical}}", local: issueCertificate})
 	first, walDir := l.members[0], l.makeDir(filepath.Join(l.Dir, "received"))
 	l.query(first, "CREATE ROLE legacy LOGIN PASSWORD 'super-secret'")
@@ -138,7 +138,7 @@ func TestCertificatesSlotsAndRulesSurviveSwitchovers(t *testing.T) {
 }
 
 func TestCitus(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{
 		groups: []int{0, 0, 1, 1}, dynamic: synchronous + archiving,
 		local: func(l *lab, n *cluster.Node) string {

@@ -7,12 +7,12 @@ import (
 	"testing"
 
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestManual runs the commands of docs/from-patroni.md. The table of commands runs before the way back.
 func TestManual(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	page, err := os.ReadFile("../../docs/from-patroni.md")
 	l.must(err)

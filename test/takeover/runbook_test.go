@@ -6,12 +6,12 @@ import (
 	"testing"
 
 	"matriarch/docs/runbooks"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // TestRunbook pauses a resumed store as the runbook says. It also runs each procedure with --dry-run.
 func TestRunbook(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l, n, _ := startSample(t, "percona")
 	text, _ := runbooks.Text("takeover")
 	runDry := func(args ...string) {

@@ -15,8 +15,8 @@ import (
 	"matriarch/internal/patroni"
 	"matriarch/internal/takeover"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
-	"matriarch/test/harness/soak"
 )
 
 // startSample starts one Patroni with a sample configuration. It returns the sample's keys.
@@ -76,7 +76,7 @@ func (l *lab) checkHTTPS(n *cluster.Node, path string, sendsCertificate bool) er
 }
 
 func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	for name, want := range map[string]string{
 		"pigsty": "", "autobase": "", "spilo": "", "canonical": "", "timescale": "", "gitlab": "", "percona": "",
 		"citus": "citus.node_conninfo",
@@ -110,7 +110,7 @@ func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
 }
 
 func TestAPIThatRequiresClientCertificates(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l, n, _ := startSample(t, "gitlab")
 	postmaster := n.PID(cluster.Postmaster)
 	l.prepare()

@@ -16,7 +16,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 func (l *lab) begin(flags ...string) {
@@ -74,7 +74,7 @@ func TestTakeoverAndUndo(t *testing.T) {
 }
 
 func TestBeginOnThirdTimeline(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	l.switchOverWithPatroni(0)
 	primary := l.switchOverWithPatroni(0)
@@ -94,7 +94,7 @@ func TestBeginOnThirdTimeline(t *testing.T) {
 }
 
 func TestStrictPairWithArbiter(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{groups: []int{0, 0}, dynamic: synchronous + "synchronous_mode_strict: true"})
 	l.prepare()
 	l.expectRefusal(l.members[0], "--no-majority", "takeover", "begin", "--yes")
@@ -108,7 +108,7 @@ func TestStrictPairWithArbiter(t *testing.T) {
 
 // TestQuorumOfTwo uses the mode quorum if Patroni has it, which is from version 4 on.
 func TestQuorumOfTwo(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	mode := "synchronous_mode: quorum\n"
 	if version, _ := exec.Command(patroniProgram(), "--version").Output(); bytes.Contains(version, []byte(" 3.")) {
 		mode = synchronous
@@ -125,7 +125,7 @@ func TestQuorumOfTwo(t *testing.T) {
 }
 
 func TestAsynchronousClusterStaysAsynchronous(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{})
 	l.prepare()
 	l.begin()
@@ -154,7 +154,7 @@ func (l *lab) describeServers() map[string]string {
 }
 
 func TestPreparedNodesStandBy(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	first, before := l.members[0], l.describeServers()
 	l.run(first, hostArgs(first, "check")...)
@@ -191,7 +191,7 @@ func TestPreparedNodesStandBy(t *testing.T) {
 }
 
 func TestFailoverBeforeFinish(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	l.prepare()
 	l.takeover("begin")
@@ -206,7 +206,7 @@ func TestFailoverBeforeFinish(t *testing.T) {
 }
 
 func TestUndoWithoutFormerPrimary(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
 	l.prepare()
 	l.takeover("begin")
@@ -234,7 +234,7 @@ func (l *lab) putInStore(config string) {
 }
 
 func TestUndoAfterFinishWithAnotherPrimary(t *testing.T) {
-	soak.Only(t)
+	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous + archiving, local: issueCertificate})
 	unnamed := l.awaitMember(0, "/async") // Patroni's store does not name it as synchronous.
 	l.prepare()

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/test/harness"
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // Host simulates a separate machine for a node. It is a network namespace for `ip netns exec`, and has its own
@@ -79,7 +79,7 @@ func InNamespaces(t *testing.T) bool {
 		t.Fatal(err)
 	}
 	cmd.Env = append(os.Environ(), insideVar+"=1", "MATRIARCH_BIN="+Program(t),
-		fmt.Sprintf("MATRIARCH_SEED=%d", soak.Seed()))
+		fmt.Sprintf("MATRIARCH_SEED=%d", full.Seed()))
 	var out strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = nil, &out, &out
 	err = cmd.Run()

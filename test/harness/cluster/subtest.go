@@ -3,7 +3,7 @@ package cluster
 import (
 	"testing"
 
-	"matriarch/test/harness/soak"
+	"matriarch/test/harness/full"
 )
 
 // Subtest is a subtest that does not depend on the others, because it starts and ends with a healthy cluster.
@@ -19,7 +19,7 @@ func (c *Cluster) RunAll(subtests ...Subtest) {
 	}
 }
 
-// RunLimited runs the first count subtests in order, or all of them if soak testing is enabled.
+// RunLimited runs the first count subtests in order, or all of them in `make test-full`.
 func (c *Cluster) RunLimited(count int, subtests ...Subtest) {
-	c.RunAll(soak.Limit(c.T, count, subtests)...)
+	c.RunAll(full.Limit(c.T, count, subtests)...)
 }

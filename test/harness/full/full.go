@@ -1,8 +1,8 @@
-// Package soak separates the tests of `make test` from those that only `make soak` runs.
+// Package full separates the tests of `make test` from those that only `make test-full` runs.
 //
 // `make test` runs the same tests on every commit. They cover every feature, and must finish within 15 minutes on two
-// cores. `make soak` sets MATRIARCH_SOAK, and then every test runs with all its cases.
-package soak
+// cores. `make test-full` sets MATRIARCH_FULL, and then every test runs with all its cases.
+package full
 
 import (
 	"math/rand/v2"
@@ -13,23 +13,23 @@ import (
 )
 
 // Enabled reports whether all tests and cases are to be run.
-func Enabled() bool { return os.Getenv("MATRIARCH_SOAK") != "" }
+func Enabled() bool { return os.Getenv("MATRIARCH_FULL") != "" }
 
-// Only skips the test unless soak testing is enabled.
+// Only skips the test unless all tests are to be run.
 func Only(t testing.TB) {
 	t.Helper()
 	if !Enabled() {
-		t.Skip("only `make soak` runs this test; set MATRIARCH_SOAK=1 to run it")
+		t.Skip("only `make test-full` runs this test; set MATRIARCH_FULL=1 to run it")
 	}
 }
 
-// Limit returns the first count cases, or all cases if soak testing is enabled.
+// Limit returns the first count cases, or all cases in `make test-full`.
 func Limit[T any](t testing.TB, count int, cases []T) []T {
 	t.Helper()
 	if Enabled() || count >= len(cases) {
 		return cases
 	}
-	t.Logf("running the first %d of %d cases; set MATRIARCH_SOAK=1 to run all", count, len(cases))
+	t.Logf("running the first %d of %d cases; set MATRIARCH_FULL=1 to run all", count, len(cases))
 	return cases[:count]
 }
 
