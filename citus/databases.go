@@ -2,6 +2,7 @@ package citus
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -16,8 +17,8 @@ import (
 // ensureDatabase prepares one database on one primary for Citus. It creates whichever of these is missing: the
 // database, the Citus extension, the schema matriarch, and the stored password for connections between nodes. A
 // database that a user has dropped is not created again. The error is ErrNewerTerm if a Raft leader of a higher term
-// has written to the database.
-func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string) error {
+// has written to the database. If changesOwner is true, the pool's role becomes the owner of the extension.
+func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string, changesOwner bool) error {
 	if err := p.createDatabase(ctx, addr, database); err != nil {
 		return fmt.Errorf("could not create database %s on %s: %w", database, addr, err)
 	}
@@ -26,7 +27,27 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 		return fmt.Errorf("could not prepare database %s for Citus: %w", database, err)
 	}
 	defer pgsql.Close(c)
-	return metadata.Wrap(p.prepareDatabase(ctx, c), "could not prepare database %s on %s for Citus", database, addr)
+	err = p.prepareDatabase(ctx, c, changesOwner)
+	return metadata.Wrap(err, "could not prepare database %s on %s for Citus", database, addr)
+}
+
+// CheckReservedNames returns an error if an ordinary role controls the schema matriarch in a database on one of the
+// primaries. It ignores a primary that does not answer, because every later use of the schema repeats the check.
+func (adm *Admin) CheckReservedNames(ctx context.Context, want plan.Wanted) error {
+	var all metadata.Parallel
+	for g, at := range want.PrimaryEndpoints() {
+		all.Go(func() error {
+			var obstacle *string
+			_ = adm.Dialer.Inspect(ctx, at.Addr, at.Database, func(ctx context.Context, c *pgx.Conn) error {
+				return c.QueryRow(ctx, "SELECT "+pgconf.SchemaObstacleSQL).Scan(&obstacle)
+			})
+			if obstacle == nil {
+				return nil
+			}
+			return fmt.Errorf("group %d: %s", g, *obstacle)
+		})
+	}
+	return errors.Join(all.Wait()...)
 }
 
 // CloseUnlistedDatabases closes the pool's sessions in all databases except the given ones, and returns the names of
@@ -72,7 +93,8 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 		return err
 	}
 	if !there {
-		_, err = c.Exec(ctx, "CREATE DATABASE "+pgx.Identifier{database}.Sanitize())
+		_, err = c.Exec(ctx,
+			"CREATE DATABASE "+pgconf.QuoteIdent(database)+" OWNER "+pgconf.QuoteIdent(p.Dialer.Superuser()))
 		const duplicate, alsoDuplicate = "42P04", "23505" // another session was quicker
 		if code := pgsql.State(err); err != nil && code != duplicate && code != alsoDuplicate {
 			return err
@@ -84,7 +106,18 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	return err
 }
 
-func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
+// changeOwnerSQL makes the current role the owner of the extension citus, for which PostgreSQL has no command. Citus
+// runs its maintenance daemon and parts of a shard move as that owner.
+const changeOwnerSQL = `WITH extension AS (
+		UPDATE pg_extension SET extowner = quote_ident(current_user)::regrole WHERE extname = 'citus'
+		RETURNING (SELECT oid FROM pg_database WHERE datname = current_database()) AS database, tableoid AS catalog,
+			oid, extowner
+	), former AS (
+		DELETE FROM pg_shdepend USING extension WHERE (dbid, classid, objid, deptype) = (database, catalog, oid, 'o')
+	) INSERT INTO pg_shdepend SELECT database, catalog, oid, 0, 'pg_authid'::regclass, extowner, 'o' FROM extension;
+	` + pgconf.ForgetCitusOwnerSQL
+
+func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bool) error {
 	if _, err := c.Exec(ctx, "CREATE EXTENSION IF NOT EXISTS citus"); err != nil {
 		return fmt.Errorf("CREATE EXTENSION citus failed (is Citus installed, and first in "+
 			"shared_preload_libraries?): %w", err)
@@ -94,7 +127,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 			"SET LOCAL citus.enable_ddl_propagation = off", // Each node has its own tables in the schema matriarch.
 			"SET LOCAL client_min_messages = warning",
 			"SET LOCAL log_error_verbosity = terse", // A more verbose error would show the password.
-			"CREATE SCHEMA IF NOT EXISTS matriarch",
+			pgconf.CreateSchemaSQL,
 			`CREATE TABLE IF NOT EXISTS matriarch.conductor (
 				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL,
 					at timestamptz NOT NULL DEFAULT now())`,
@@ -107,25 +140,33 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn) error {
 		if err := metadata.ClaimTerm(ctx, tx, p.term); err != nil {
 			return err
 		}
-		return p.writePassword(ctx, tx)
+		if changesOwner {
+			if _, err := tx.Exec(ctx, changeOwnerSQL); err != nil {
+				return fmt.Errorf("changing the owner of extension citus: %w", err)
+			}
+		}
+		if err := p.writePassword(ctx, tx, p.Dialer.Superuser()); err != nil {
+			return err
+		}
+		return p.writePassword(ctx, tx, c.Config().User)
 	})
 }
 
 // writePassword stores the password for connections between nodes, or deletes it if they use certificates. It sends the
 // password as COPY data, because statements and their parameters can appear in the server log and in the statistics of
 // extensions.
-func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx) error {
+func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx, role string) error {
 	info := p.Dialer.Authinfo()
 	var have string
 	const current = `SELECT coalesce(
-		(SELECT authinfo FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), '')`
-	err := tx.QueryRow(ctx, current).Scan(&have)
+		(SELECT authinfo FROM pg_dist_authinfo WHERE rolename = $1 AND nodeid = 0), '')`
+	err := tx.QueryRow(ctx, current, role).Scan(&have)
 	if err == nil && have != info {
-		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0")
+		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = $1 AND nodeid = 0", role)
 	}
 	if err == nil && have != info && info != "" {
 		table, columns := pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}
-		_, err = tx.CopyFrom(ctx, table, columns, pgx.CopyFromRows([][]any{{0, tx.Conn().Config().User, info}}))
+		_, err = tx.CopyFrom(ctx, table, columns, pgx.CopyFromRows([][]any{{0, role, info}}))
 	}
 	return metadata.Wrap(err, "storing the superuser password in pg_dist_authinfo")
 }

@@ -36,6 +36,9 @@ type RebalanceOptions struct {
 func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions, drainOnly bool) (int64, error) {
 	const sql = `SELECT citus_rebalance_start(rebalance_strategy := nullif($1, '')::name, drain_only := $2,
 		shard_transfer_mode := $3::citus.shard_transfer_mode)`
+	if err := checkTableFunctions(ctx, q); err != nil {
+		return 0, err
+	}
 	var job *int64
 	mode := cmp.Or(o.Mode, "auto")
 	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job)

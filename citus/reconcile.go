@@ -226,7 +226,7 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database)
+	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, s.ChangesOwner)
 }
 
 // write runs f in a transaction on a group's primary, with pg_dist_node locked. It fails if a leader of a higher Raft

@@ -75,8 +75,8 @@ const DetachedHostPrefix = "/detached/"
 
 // Detach isolates a restored database from the cluster that was backed up, so that Citus cannot connect to that
 // cluster's servers. It replaces the addresses in pg_dist_node with unreachable names, and deletes the stored
-// passwords. Roles that had such a password are allowed to use the new cluster's certificates instead. The Raft leader
-// writes real addresses later, as groups join the new cluster.
+// passwords. Roles that had such a password, and the role that created the extension, may use the new cluster's
+// certificates instead. The Raft leader writes real addresses later, as groups join the new cluster.
 //
 // Detach returns the groups that the metadata listed before the change, or nil if Citus is not installed.
 func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
@@ -91,15 +91,16 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 	DECLARE who name;
 	BEGIN
 		FOR who IN SELECT rolname FROM pg_roles
-			WHERE rolname <> ` + pgconf.QuoteLiteral(superuser) + `
+			WHERE rolname <> ` + pgconf.QuoteLiteral(superuser) + ` AND NOT ` + pgconf.IsOwnRoleSQL + `
 			AND to_regrole('` + pgconf.LinkRole + `') IS NOT NULL
+			AND ` + pgconf.Role{Name: pgconf.LinkRole}.ObstacleSQL() + ` IS NULL
 			AND (rolname IN (SELECT rolename FROM pg_dist_authinfo)
-				OR oid = (SELECT extowner FROM pg_extension WHERE extname = 'citus')) LOOP
+				OR oid = (SELECT relowner FROM pg_class WHERE oid = 'pg_dist_node'::regclass)) LOOP
 			EXECUTE format('GRANT ` + pgconf.LinkRole + ` TO %I', who);
 		END LOOP;
 		DELETE FROM pg_dist_authinfo;
 		DELETE FROM pg_dist_poolinfo;
-		IF to_regclass('matriarch.conductor') IS NOT NULL THEN
+		IF to_regclass('matriarch.conductor') IS NOT NULL AND ` + pgconf.SchemaObstacleSQL + ` IS NULL THEN
 			DELETE FROM matriarch.conductor; -- the new cluster counts its terms from 1
 		END IF;
 	END $$`

@@ -237,13 +237,15 @@ func queryWorkers(ctx context.Context, c *pgx.Conn) error {
 }
 
 // grantConnect lets the probe's role connect to a database that is closed to PUBLIC. It grants nothing unless another
-// ordinary role may connect, because the probe must fail if every application is locked out.
+// ordinary role may connect, because the probe must fail if every application is locked out. It also grants nothing
+// if someone else controls the probe's role.
 func (p *ClientProbe) grantConnect(ctx context.Context, database string) error {
 	return p.sessions.WithConn(ctx, "grant CONNECT on database "+database, func(c *pgx.Conn) error {
 		var isNeeded bool
 		err := c.QueryRow(ctx, `SELECT NOT has_database_privilege($1::name, $2::text, 'CONNECT') AND EXISTS (
 				SELECT FROM pg_roles
-				WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(oid, $2, 'CONNECT'))`,
+				WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(oid, $2, 'CONNECT'))
+				AND `+pgconf.Role{Name: pgconf.ProbeRole}.ObstacleSQL()+` IS NULL`,
 			pgconf.ProbeRole, database).Scan(&isNeeded)
 		if err == nil && isNeeded {
 			_, err = c.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgconf.QuoteIdent(database)+" TO "+pgconf.ProbeRole)

@@ -96,7 +96,7 @@ func Assemble(h *host.Host) *Instance {
 		host: h, state: pg.State, wal: pg.WAL, data: pg.Data, unlogged: pg.Unlogged, files: pg.Settings,
 		startup: pg.Startup, applier: pg.Applier, rewinder: pg.Rewinder, loss: pg.loss,
 	}
-	pg.Roles = &Roles{host: h, sessions: pg.Sessions, files: pg.Settings, applier: pg.Applier}
+	pg.Roles = &Roles{host: h, sessions: pg.Sessions, files: pg.Settings}
 	pg.Server = &Server{
 		host: h, state: pg.State, sessions: pg.Sessions, wal: pg.WAL, unlogged: pg.Unlogged, applier: pg.Applier,
 		monitor: pg.Monitor, roles: pg.Roles,

@@ -21,7 +21,6 @@ type Roles struct {
 	host     *host.Host
 	sessions *host.Sessions
 	files    *settings.Files
-	applier  *settings.Applier
 
 	verified sync.Map // by role name: the last verifiedPassword
 }
@@ -31,24 +30,25 @@ type verifiedPassword struct{ password, verifier string }
 
 // hasPassword reports whether a role's stored SCRAM verifier matches the wanted password. It remembers a match, because
 // the comparison is deliberately expensive.
-func (r *Roles) hasPassword(want role, verifier string) bool {
-	pair := verifiedPassword{want.password, verifier}
-	if last, _ := r.verified.Load(want.name); last != pair && !host.VerifierMatches(verifier, want.password) {
+func (r *Roles) hasPassword(want host.Role, verifier string) bool {
+	pair := verifiedPassword{want.Password, verifier}
+	if last, _ := r.verified.Load(want.Name); last != pair && !host.VerifierMatches(verifier, want.Password) {
 		return false
 	}
-	r.verified.Store(want.name, pair)
+	r.verified.Store(want.Name, pair)
 	return true
 }
 
 // Ensure creates or repairs Matriarch's roles with their attributes and passwords, and makes sure that the maintenance
 // database accepts connections. With Citus it also creates the role for connections between nodes. If no connection
-// between nodes needs the superuser's password, Ensure does not revert a user's change of that password.
+// between nodes needs the superuser's password, Ensure does not revert a user's change of that password. A role that
+// someone else controls is left unchanged and named in the error, and the other roles are still repaired.
 //
 // The configured passwords must be ASCII. PostgreSQL receives only their SCRAM verifiers. The verifiers are never part
 // of a statement's text, which the server might log.
 func (r *Roles) Ensure(ctx context.Context) error {
 	pw := r.sessions.Passwords()
-	return r.ensureRoles(ctx, pw, r.applier.IsPasswordless() || pw.IsStaged, pw.IsStaged)
+	return r.ensureRoles(ctx, pw, r.sessions.IsPasswordless.Load() || pw.IsStaged, pw.IsStaged)
 }
 
 // Repair restores the LOGIN and SUPERUSER attributes of Matriarch's superuser roles. It is the last resort when none of
@@ -63,13 +63,11 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 		return err
 	}
 	var sql strings.Builder
-	sql.WriteString("DO $matriarch$ BEGIN ")
-	for _, role := range []string{r.host.Superuser, pgconf.ManagerRole} {
-		fmt.Fprintf(&sql, "IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = %s) THEN CREATE ROLE %[2]s; END IF; "+
-			"ALTER ROLE %[2]s SUPERUSER LOGIN VALID UNTIL 'infinity'; ",
-			pgconf.QuoteLiteral(role), pgconf.QuoteIdent(role))
+	for _, name := range []string{r.host.Superuser, pgconf.ManagerRole} {
+		role := pgconf.Role{Name: name, Attributes: "SUPERUSER LOGIN VALID UNTIL 'infinity'"}
+		// One role suffices to log in. Ensure then reports the other.
+		sql.WriteString("DO $$ BEGIN " + role.EnsureSQL() + "; EXCEPTION WHEN reserved_name THEN END $$;\n")
 	}
-	sql.WriteString("END $matriarch$;\n")
 	r.host.Log.Warn("repairing Matriarch's database roles, because PostgreSQL refused every login",
 		"roles", r.host.Superuser+", "+pgconf.ManagerRole)
 	return r.files.RunSingleUserToEnd(ctx, sql.String())
@@ -84,41 +82,38 @@ func (r *Roles) SetPasswords(ctx context.Context, superuserPassword, replication
 
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
 	return r.sessions.WithConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
-		for _, want := range []role{
-			{r.host.Superuser, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepSuper},
-			{pgconf.ManagerRole, "SUPERUSER LOGIN CONNECTION LIMIT -1", pw.Superuser, keepOthers},
-			{r.host.ReplicationUser, "LOGIN REPLICATION CONNECTION LIMIT -1", pw.Replication, keepOthers},
-			{pgconf.ProbeRole, "LOGIN CONNECTION LIMIT -1", pw.Probe(), keepOthers},
-		} {
-			was, err := r.ensureRole(ctx, c, want)
-			if err != nil {
+		var errs []error
+		for _, want := range r.host.ListRoles(pw) {
+			keepsPassword := keepOthers || keepSuper && want.Name == r.host.Superuser
+			was, err := r.ensureRole(ctx, c, want, keepsPassword)
+			if err == nil && was != "" {
+				r.host.Log.Info("repaired a database role that Matriarch needs", "role", want.Name, "was", was)
+			}
+			if err == nil && want.Name == pgconf.ProbeRole {
+				err = r.resetProbeSettings(ctx, c, want.Settings())
+			}
+			if err != nil && pgsql.State(err) != pgconf.ReservedName {
 				return err
 			}
-			if was != "" {
-				r.host.Log.Info("repaired a database role that Matriarch needs", "role", want.name, "was", was)
-			}
+			errs = append(errs, err)
 		}
-		if err := r.resetProbeSettings(ctx, c); err != nil {
-			return err
-		}
-		if err := r.ensureMaintenanceDB(ctx, c); err != nil || !r.host.Citus {
-			return err
-		}
-		return ensureLinkRole(ctx, c)
+		return errors.Join(append(errs, r.ensureMaintenanceDB(ctx, c))...)
 	})
 }
 
-// resetProbeSettings removes the parameters that ALTER ROLE has set for pgconf.ProbeRole, in all databases. The client
-// probe must get the same settings as an application.
-func (r *Roles) resetProbeSettings(ctx context.Context, c *pgx.Conn) error {
-	const rows = "SELECT ctid FROM pg_db_role_setting WHERE setrole = '" + pgconf.ProbeRole + "'::regrole"
-	found, err := c.Exec(ctx, rows)
+// resetProbeSettings replaces the parameters that ALTER ROLE has set for pgconf.ProbeRole, in all databases, with the
+// wanted ones. The client probe must get the same settings as an application.
+func (r *Roles) resetProbeSettings(ctx context.Context, c *pgx.Conn, wanted []string) error {
+	const rows = "SELECT ctid FROM pg_db_role_setting WHERE setrole = '" + pgconf.ProbeRole + "'::regrole " +
+		"AND setconfig <> $1"
+	found, err := c.Exec(ctx, rows, wanted)
 	if err != nil || found.RowsAffected() == 0 {
 		return err
 	}
 	// ALTER ROLE RESET would need each database's name, and would wait for a user's open transaction.
-	deleted, err := c.Exec(ctx, "DELETE FROM pg_db_role_setting WHERE ctid IN ("+rows+" FOR UPDATE SKIP LOCKED)")
-	if deleted.RowsAffected() > 0 {
+	reset, err := c.Exec(ctx,
+		"UPDATE pg_db_role_setting SET setconfig = $1 WHERE ctid IN ("+rows+" FOR UPDATE SKIP LOCKED)", wanted)
+	if reset.RowsAffected() > 0 {
 		r.host.Log.Info("reset the parameters of a database role that Matriarch needs", "role", pgconf.ProbeRole)
 	}
 	return err
@@ -145,64 +140,39 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	return nil
 }
 
-// ensureLinkRole creates pgconf.LinkRole, a role without login or privileges, if it is missing. Citus does not
-// propagate the statement, so every group creates the role itself.
-func ensureLinkRole(ctx context.Context, c *pgx.Conn) error {
-	found, err := c.Exec(ctx, "SELECT FROM pg_roles WHERE rolname = $1", pgconf.LinkRole)
-	if err == nil && found.RowsAffected() == 0 {
-		_, err = c.Exec(ctx, "CREATE ROLE "+pgconf.LinkRole+" NOLOGIN")
-	}
-	return err
-}
-
-// role describes a PostgreSQL role that Matriarch needs.
-type role struct {
-	name, attributes, password string
-	keepsPassword              bool // do not change the password of an existing role
-}
-
 // ensureRole creates or repairs a role. It returns a description of what was wrong with the role, or "" if nothing was.
-func (r *Roles) ensureRole(ctx context.Context, c *pgx.Conn, want role) (defects string, err error) {
+// If keepsPassword is true, it does not change the password of an existing role.
+func (r *Roles) ensureRole(
+	ctx context.Context, c *pgx.Conn, want host.Role, keepsPassword bool,
+) (defects string, err error) {
 	var stored string
-	err = c.QueryRow(ctx, `SELECT coalesce(rolpassword, ''), concat_ws(', ',
-			CASE WHEN NOT rolcanlogin THEN 'NOLOGIN' END,
-			CASE WHEN $2 AND NOT rolsuper THEN 'NOSUPERUSER'
-				WHEN $4 AND NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
-			CASE WHEN NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
-			CASE WHEN NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END)
-		FROM pg_authid WHERE rolname = $1`,
-		want.name, strings.HasPrefix(want.attributes, "SUPERUSER"), want.keepsPassword,
-		strings.Contains(want.attributes, "REPLICATION")).Scan(&stored, &defects)
-	command := "ALTER"
+	err = c.QueryRow(ctx, `SELECT coalesce((SELECT rolpassword FROM pg_authid WHERE rolname = $1), ''), concat_ws(', ',
+			CASE WHEN 'LOGIN' = ANY ($2) AND NOT rolcanlogin THEN 'NOLOGIN' END,
+			CASE WHEN 'SUPERUSER' = ANY ($2) AND NOT rolsuper THEN 'NOSUPERUSER'
+				WHEN 'REPLICATION' = ANY ($2) AND NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
+			CASE WHEN rolcanlogin AND NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
+			CASE WHEN rolcanlogin AND NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END,
+			CASE WHEN oid <> 10 AND (rolconfig @> $4) IS NOT TRUE THEN 'wrong parameters' END,
+			CASE WHEN NOT rolsuper THEN `+want.ObstacleSQL()+` END)
+		FROM pg_roles WHERE rolname = $1`,
+		want.Name, strings.Fields(want.Attributes), keepsPassword, want.Settings()).Scan(&stored, &defects)
+	isMissing := errors.Is(err, pgx.ErrNoRows)
+	setsPassword := want.Password != "" && (isMissing || !keepsPassword)
 	switch {
-	case errors.Is(err, pgx.ErrNoRows):
-		command, defects = "CREATE", "missing"
+	case isMissing:
+		defects = "missing"
 	case err != nil:
 		return "", err
-	case !want.keepsPassword && !r.hasPassword(want, stored):
+	case setsPassword && !r.hasPassword(want, stored):
 		defects = strings.TrimPrefix(defects+", wrong password", ", ")
 	case defects == "":
 		return "", nil
 	}
-	alter := fmt.Sprintf("%s ROLE %s %s", command, pgconf.QuoteIdent(want.name), want.attributes)
-	if want.keepsPassword && command == "ALTER" {
-		_, err := c.Exec(ctx, alter)
-		return defects, err
-	}
-	verifier, err := host.NewVerifier(want.password)
-	if err != nil {
-		return "", err
-	}
 	return defects, pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, host.VerifierTableSQL); err != nil {
+		if _, err := tx.Exec(ctx, want.EnsureSQL()); err != nil || !setsPassword {
 			return err
 		}
-		row := strings.NewReader(host.CopyTextEscaper.Replace(want.name) + "\t" + verifier + "\n")
-		if _, err := tx.Conn().PgConn().CopyFrom(ctx, row, "COPY pg_temp.verifiers FROM STDIN"); err != nil {
-			return err
-		}
-		_, err := tx.Exec(ctx, alter+" VALID UNTIL 'infinity'; "+host.StoreVerifiersSQL)
-		return err
+		return host.StorePassword(ctx, tx, want.Name, want.Password)
 	})
 }
 
@@ -217,7 +187,10 @@ const (
 func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	return r.sessions.WithConn(ctx, "create or verify database "+name, func(c *pgx.Conn) error {
 		var made, there bool
-		err := c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, name).Scan(&made)
+		_, err := c.Exec(ctx, pgconf.GuardSchemaSQL)
+		if err == nil {
+			err = c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, name).Scan(&made)
+		}
 		if pgsql.State(err) == pgconf.UndefinedTable {
 			_, err = c.Exec(ctx, pgconf.CreateDatabasesTableSQL)
 		}

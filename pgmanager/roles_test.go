@@ -3,6 +3,7 @@ package pgmanager_test
 import (
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"matriarch/pgmanager/host"
@@ -50,5 +51,73 @@ func TestRolesAndDatabases(t *testing.T) {
 	p.Must(p.Roles.EnsureDatabase(p.Ctx(), `odd "name`))
 	if countDatabases() != 0 {
 		t.Fatal("a dropped database was created again")
+	}
+}
+
+// TestRepairAddsNoPrivilegeToForeignRole checks that neither the periodic repair nor the one in single-user mode makes a
+// role a superuser while an ordinary role controls it.
+func TestRepairAddsNoPrivilegeToForeignRole(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE hr CREATEROLE")
+	const isPromotedSQL = "SELECT rolsuper FROM pg_roles WHERE rolname = 'matriarch_manager'"
+	for _, tc := range []struct{ sql, obstacle string }{
+		{"ALTER ROLE matriarch_manager NOSUPERUSER; GRANT matriarch_manager TO hr", "is granted to role hr"},
+		{
+			`REVOKE matriarch_manager FROM hr; ALTER ROLE matriarch_manager NOLOGIN PASSWORD NULL;
+				CREATE SCHEMA planted AUTHORIZATION matriarch_manager`,
+			"is disabled and owns objects",
+		},
+		{
+			"ALTER ROLE matriarch_manager RENAME TO former; ALTER ROLE matriarch_probe RENAME TO matriarch_manager",
+			"exists and was not created by Matriarch",
+		},
+		{
+			"DROP ROLE matriarch_manager; SET LOCAL ROLE hr; CREATE ROLE matriarch_manager",
+			"exists and was not created by Matriarch",
+		},
+	} {
+		p.SQL("ALTER ROLE repl NOREPLICATION; " + tc.sql)
+		pgtest.Contains(t, p.Roles.Ensure(p.Ctx()), "role matriarch_manager "+tc.obstacle)
+		if pgtest.Value[bool](p, isPromotedSQL) {
+			t.Fatalf("the role became a superuser after %s", tc.sql)
+		}
+		if !pgtest.Value[bool](p, "SELECT rolreplication FROM pg_roles WHERE rolname = 'repl'") {
+			t.Error("the other roles were not repaired")
+		}
+	}
+	err := p.Sessions.Exec(p.Ctx(), "forge the mark",
+		"SET LOCAL ROLE hr; ALTER ROLE matriarch_manager SET matriarch.role = matriarch_manager")
+	pgtest.Contains(t, err, "permission denied")
+	p.Stop(syscall.SIGINT)
+	p.Must(p.Roles.Repair(p.Ctx()))
+	p.Start()
+	if pgtest.Value[bool](p, isPromotedSQL) {
+		t.Error("the role became a superuser in single-user mode")
+	}
+}
+
+func TestForeignSchemaIsRefused(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE low; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO low")
+	for sql, obstacle := range map[string]string{
+		"ALTER SCHEMA matriarch OWNER TO low":          "schema matriarch in database postgres belongs to role low",
+		"GRANT CREATE ON SCHEMA matriarch TO PUBLIC":   "grants CREATE to PUBLIC",
+		"ALTER TABLE matriarch.databases OWNER TO low": "table matriarch.databases in database postgres belongs",
+		"GRANT TRIGGER ON matriarch.databases TO low":  "grants TRIGGER to low",
+		"CREATE VIEW matriarch.conductor AS SELECT":    "table matriarch.conductor",
+
+		"CREATE TABLE public.child () INHERITS (matriarch.databases)": "child tables",
+		`CREATE TRIGGER t BEFORE UPDATE ON matriarch.databases
+			EXECUTE FUNCTION suppress_redundant_updates_trigger()`: "has triggers",
+	} {
+		p.SQL("DROP SCHEMA IF EXISTS matriarch CASCADE")
+		p.Must(p.Roles.EnsureDatabase(p.Ctx(), "postgres"))
+		p.SQL("GRANT USAGE ON SCHEMA matriarch TO low; GRANT SELECT ON matriarch.databases TO low")
+		p.Must(p.Roles.EnsureDatabase(p.Ctx(), "postgres"))
+		p.SQL(sql)
+		pgtest.Contains(t, p.Roles.EnsureDatabase(p.Ctx(), "shop"), obstacle)
+	}
+	if pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = 'shop')") {
+		t.Error("the database was created despite the refusal")
 	}
 }

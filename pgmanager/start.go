@@ -59,7 +59,7 @@ func (s *Starter) Prepare(ctx context.Context) (_ StartSpec, err error) {
 	s.startup.MarkStarting()
 	argv := append([]string{s.host.Tools.Path("postgres"), "-D", s.host.DataDir}, args...)
 	return StartSpec{
-		Argv: argv, Env: s.host.Environment(), Dir: s.host.DataDir,
+		Argv: argv, Env: append(s.host.ToolEnvironment(), host.ServerVariables()...), Dir: s.host.DataDir,
 		UID: s.host.Account.UID, GID: s.host.Account.GID, Groups: s.host.Account.Groups, LogFile: s.host.ServerLogFile,
 	}, nil
 }

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -35,11 +36,12 @@ const (
 
 // Config holds the credentials with which a Dialer opens sessions.
 type Config struct {
-	User     string
-	Password func() string            // returns the current password
-	TLS      pgconf.TLS               // used if the connections between nodes use certificates
-	Files    func(func() error) error // runs a function with the rights to read the certificates; may be nil
-	Security func() pgconf.Security   // returns the current authentication mode; nil: by password
+	User      string                   // the role that logs in, and that becomes the owner of the extension citus
+	Superuser string                   // the operator's role, which has the same credentials; empty means User
+	Password  func() string            // returns the current password
+	TLS       pgconf.TLS               // used if the connections between nodes use certificates
+	Files     func(func() error) error // runs a function with the rights to read the certificates; may be nil
+	Security  func() pgconf.Security   // returns the current authentication mode; nil: by password
 }
 
 // NewDialer returns a Dialer with the default timeouts.
@@ -90,7 +92,7 @@ func HashAuthinfo(authinfo string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// Dialer opens sessions as the superuser, with the credentials that Citus uses between nodes. It is safe for
+// Dialer opens sessions as a superuser, with the credentials that Citus uses between nodes. It is safe for
 // concurrent use.
 type Dialer struct {
 	cfg     Config
@@ -101,8 +103,8 @@ type Dialer struct {
 	LockWait time.Duration
 }
 
-// User returns the name of the superuser.
-func (d *Dialer) User() string { return d.cfg.User }
+// Superuser returns the name of the operator's superuser role, which is also the name in the client certificate.
+func (d *Dialer) Superuser() string { return cmp.Or(d.cfg.Superuser, d.cfg.User) }
 
 // WithSecurity returns a copy of the Dialer that uses the given authentication mode.
 func (d *Dialer) WithSecurity(how pgconf.Security) *Dialer {

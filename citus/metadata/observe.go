@@ -2,6 +2,7 @@ package metadata
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -36,6 +37,8 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	coalesce((SELECT extversion FROM pg_extension WHERE extname = 'citus'), ''),
 	coalesce(current_setting('citus.version', true), ''),
 	to_regclass('matriarch.conductor') IS NOT NULL AND to_regclass('matriarch.sequence_blocks') IS NOT NULL,
+	EXISTS (SELECT FROM pg_extension WHERE extname = 'citus' AND pg_get_userbyid(extowner) <> current_user),
+	coalesce(` + pgconf.SchemaObstacleSQL + `, ''),
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
 		FROM pg_prepared_xacts ORDER BY prepared LIMIT 20) x), '[]')`
@@ -46,7 +49,7 @@ const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, node
 		FROM pg_dist_node n ORDER BY nodeid`
 
 // Observe reads a server's recovery state and timeline, and the Citus metadata of the connected database. It changes
-// nothing.
+// nothing. It fails if an ordinary role controls the schema matriarch.
 func Observe(ctx context.Context, q Querier) (plan.Actual, error) {
 	return observe(ctx, q, &nodeCache{})
 }
@@ -61,9 +64,14 @@ type nodeCache struct {
 func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, error) {
 	var a plan.Actual
 	var tl int64
-	err := q.QueryRow(ctx, observeServer).Scan(&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.Prepared)
+	var obstacle string
+	err := q.QueryRow(ctx, observeServer).Scan(
+		&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.HasOtherOwner, &obstacle, &a.Prepared)
 	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading the server's recovery state and extensions: %w", err)
+	}
+	if obstacle != "" {
+		return plan.Actual{}, errors.New(obstacle)
 	}
 	a.Timeline = fsm.Timeline(tl)
 	if a.Extension == "" {
@@ -102,9 +110,11 @@ func nodeColumns(r *plan.Row) []any {
 }
 
 // WasDatabaseCreated reports whether Matriarch has recorded that a database existed on the server, even if it was
-// dropped since. The session q must be connected to the database postgres, which holds the record.
-func WasDatabaseCreated(ctx context.Context, q Querier, database string) (created bool, err error) {
-	err = q.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, database).Scan(&created)
+// dropped since. The session c must be connected to the database postgres, which holds the record.
+func WasDatabaseCreated(ctx context.Context, c *pgx.Conn, database string) (created bool, err error) {
+	if _, err = c.Exec(ctx, pgconf.GuardSchemaSQL); err == nil {
+		err = c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, database).Scan(&created)
+	}
 	if pgsql.State(err) == pgconf.UndefinedTable {
 		return false, nil
 	}
@@ -126,9 +136,13 @@ func (d *Dialer) ObserveAll(
 			const noDatabase = "3D000"
 			if pgsql.State(err) == noDatabase {
 				a = plan.Actual{Missing: true}
-				err = d.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) (err error) {
-					a.Dropped, err = WasDatabaseCreated(ctx, c, at.Database)
-					return err
+				err = d.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) error {
+					if wasCreated, err := WasDatabaseCreated(ctx, c, at.Database); !wasCreated {
+						return err
+					}
+					// The primary's agent may have created the database since the failed login.
+					const isMissingSQL = "SELECT NOT EXISTS (SELECT FROM pg_database WHERE datname = $1)"
+					return c.QueryRow(ctx, isMissingSQL, at.Database).Scan(&a.Dropped)
 				})
 			}
 			mu.Lock()

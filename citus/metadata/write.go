@@ -13,6 +13,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/internal/pgsql"
 	"matriarch/internal/view/citusview"
+	"matriarch/pgmanager/pgconf"
 )
 
 // appName begins the application_name of every session; the Raft term follows.
@@ -50,6 +51,7 @@ func ClaimTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 func queueTermClaim(b *pgx.Batch, term uint64) {
 	const upsert = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
 		ON CONFLICT (one) DO UPDATE SET term = excluded.term, at = now() WHERE c.term <= excluded.term`
+	queue(b, "checking schema matriarch", nil, pgconf.GuardSchemaSQL)
 	queue(b, fmt.Sprintf("recording Raft term %d in the database", term), func(n int64) error {
 		if n == 0 {
 			return ErrNewerTerm

@@ -14,9 +14,13 @@ import (
 // actual has an observation for each group whose primary answered. Other groups are left for a later call.
 func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	d := differ{want: want, actual: actual}
+	// Citus connects to other nodes as the extension's owner, and only managed servers admit Matriarch's role.
+	areAllManaged := len(want.Origin.Awaited) == 0 && len(actual) == len(want.Primaries)
 	for _, g := range want.Groups() {
-		if a, ok := actual[g]; ok && !a.InRecovery && !a.Dropped && (a.Missing || a.Extension == "" || !a.Ready) {
-			d.add(CreateExtension{Group: g})
+		a, ok := actual[g]
+		changesOwner := a.HasOtherOwner && areAllManaged
+		if ok && !a.InRecovery && !a.Dropped && (a.Missing || a.Extension == "" || !a.Ready || changesOwner) {
+			d.add(CreateExtension{Group: g, ChangesOwner: changesOwner})
 		}
 	}
 	d.diffCoordinator()

@@ -12,7 +12,10 @@ type Step interface {
 
 // CreateExtension is the step that creates the database, the Citus extension and the schema matriarch on a group's
 // primary.
-type CreateExtension struct{ Group fsm.GroupID }
+type CreateExtension struct {
+	Group        fsm.GroupID
+	ChangesOwner bool // the extension exists, and must belong to Matriarch's role
+}
 
 // SetCoordinatorHost is the step that creates the coordinator's own row in pg_dist_node.
 type SetCoordinatorHost struct{ Addr Addr }

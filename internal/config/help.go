@@ -77,7 +77,7 @@ var helpTexts = map[string]string{
 	"postgresql.user":      "Operating system user that PostgreSQL runs as.",
 	"postgresql.socket_dir": "Directory for PostgreSQL's Unix socket (at most 92 bytes). Debian's psql uses " +
 		"/run/postgresql, so bootstrap and join choose that directory if the host has only one node.",
-	"postgresql.superuser":        "Database superuser that Matriarch and Citus log in as.",
+	"postgresql.superuser":        "Database superuser that the agent and 'matriarch psql' log in as.",
 	"postgresql.replication_user": "Database user that standbys use for streaming replication.",
 	"postgresql.parameters": "PostgreSQL parameters for this node, as in postgresql.conf. Parameters that Matriarch " +
 		"manages are rejected.",

@@ -102,7 +102,7 @@ postgresql:
   # Directory for PostgreSQL's Unix socket (at most 92 bytes). Debian's psql uses /run/postgresql, so bootstrap
   # and join choose that directory if the host has only one node.
   socket_dir: /var/lib/matriarch/run
-  # Database superuser that Matriarch and Citus log in as.
+  # Database superuser that the agent and 'matriarch psql' log in as.
   superuser: postgres
   # Database user that standbys use for streaming replication.
   replication_user: matriarch_replication

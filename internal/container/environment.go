@@ -76,6 +76,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 	}
 	v.checkSettings(e)
 	e.StopWait, e.DNSCacheTime = v.readDuration("STOP_WAIT"), v.readDuration("DNS_CACHE_TIME")
+	v.read("PASS_ENVIRONMENT") // The agent uses this variable.
 	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())
 	v.require(file == ImageVolume.ConfigFile(), "CONFIG", "must be %s in a container", ImageVolume.ConfigFile())
 	for _, name := range slices.Sorted(maps.Keys(v.unread)) {

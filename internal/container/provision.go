@@ -192,12 +192,11 @@ func ensureAppUser(ctx context.Context, conn *pgx.Conn, e Environment) error {
 }
 
 func createAppUser(ctx context.Context, tx pgx.Tx, e Environment) error {
-	verifier, err := host.NewVerifier(e.AppPassword)
+	_, err := tx.Exec(ctx, fmt.Sprintf(`CREATE ROLE %[1]s LOGIN;
+		GRANT ALL ON DATABASE %[2]s TO %[1]s; GRANT ALL ON SCHEMA public TO %[1]s`,
+		pgconf.QuoteIdent(e.AppUser), pgconf.QuoteIdent(e.Database)))
 	if err != nil {
 		return err
 	}
-	_, err = tx.Exec(ctx, fmt.Sprintf(`CREATE ROLE %[1]s LOGIN PASSWORD %[2]s;
-		GRANT ALL ON DATABASE %[3]s TO %[1]s; GRANT ALL ON SCHEMA public TO %[1]s`,
-		pgconf.QuoteIdent(e.AppUser), pgconf.QuoteLiteral(verifier), pgconf.QuoteIdent(e.Database)))
-	return err
+	return host.StorePassword(ctx, tx, e.AppUser, e.AppPassword)
 }

@@ -329,7 +329,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	cfg := e.Config.Sentinel
 	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
 		Spawn: fence.SpawnConfig{
-			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket},
+			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket}, Env: n.pg.Host.ToolEnvironment(),
 			LogFile: filepath.Join(e.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
 		},
 		DataDir: n.pg.Host.DataDir, Account: n.pg.Host.Account,

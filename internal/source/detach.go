@@ -9,8 +9,8 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
 )
 
 // CopyResult describes a finished restore of another cluster's backup.
@@ -31,7 +31,7 @@ func (x *CopyResult) addNote(what string, names []string) {
 
 const (
 	superuserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10 ` +
-		`OR rolsuper AND shobj_description(oid, 'pg_authid') = $1 ORDER BY oid DESC LIMIT 1`
+		`OR rolsuper AND rolname <> $1 AND ` + pgconf.IsOwnRoleSQL + ` ORDER BY oid DESC LIMIT 1`
 
 	// pg_subscription is a shared catalog, so this also covers databases that allow no connections. The connection
 	// string is replaced too, because even DROP SUBSCRIPTION could use it to drop slots of the original cluster.
@@ -55,7 +55,7 @@ const (
 // Citus nodes, the publishers of subscriptions, and foreign servers.
 func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	db := c.Config().Database
-	if err := c.QueryRow(ctx, superuserSQL, adopt.RoleComment).Scan(&x.Superuser); err != nil {
+	if err := c.QueryRow(ctx, superuserSQL, pgconf.ManagerRole).Scan(&x.Superuser); err != nil {
 		return fmt.Errorf("could not find the superuser role: %w", err)
 	}
 	l, err := citus.Detach(ctx, c, x.Superuser)
@@ -98,7 +98,7 @@ func (x *CopyResult) readServerFacts(ctx context.Context, c *pgx.Conn) error {
 	var listed bool
 	var last []string
 	err := c.QueryRow(ctx,
-		"SELECT to_regclass('matriarch.databases') IS NOT NULL, "+
+		"SELECT to_regclass('matriarch.databases') IS NOT NULL AND "+pgconf.SchemaObstacleSQL+" IS NULL, "+
 			"array_remove(ARRAY[pg_last_xact_replay_timestamp()::text], NULL)").Scan(&listed, &last)
 	x.addNote("last restored transaction", last)
 	if err != nil || !listed {

@@ -26,7 +26,7 @@ type Source string
 const (
 	LocalFile     Source = "file"    // Patroni's configuration file or environment
 	DynamicConfig Source = "dynamic" // the configuration in Patroni's store
-	Parameter     Source = "server"  // a parameter or a replication slot of PostgreSQL
+	Parameter     Source = "server"  // a parameter, a replication slot or another object of PostgreSQL
 )
 
 // Finding is the verdict about one key or parameter. It never contains a password.

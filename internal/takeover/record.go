@@ -107,6 +107,7 @@ const (
 // These steps give a cluster back to Patroni.
 const (
 	PromoteServer     Step = "promote the server"
+	ReturnObjects     Step = "reassign the objects of Matriarch's roles"
 	StartPatroni      Step = "start Patroni"
 	ResetSyncKey      Step = "reset Patroni's /sync key"
 	UnpinSync         Step = "let Patroni choose the synchronous standbys"

@@ -158,9 +158,12 @@ func newAdopter(cfg config.Config) (*adopt.Adopter, error) {
 
 // RunSQL runs statements on the server as Patroni's superuser, and returns their output.
 func (h *Host) RunSQL(ctx context.Context, sql string) (string, error) {
-	server := h.Adopter.Host
-	at := adopt.Adoption{Running: true, SocketDir: h.Config.Complete().PostgreSQL.SocketDir, Port: server.Port}
-	return h.Adopter.Psql(ctx, at, server.SessionSettings("psql"), sql)
+	return h.Adopter.Psql(ctx, h.LocateServer(), h.Adopter.Host.SessionSettings("psql"), sql)
+}
+
+// LocateServer returns an Adoption that has only the address of the running server.
+func (h *Host) LocateServer() adopt.Adoption {
+	return adopt.Adoption{Running: true, SocketDir: h.Config.Complete().PostgreSQL.SocketDir, Port: h.Adopter.Host.Port}
 }
 
 // ReadServer queries the server's replication state.
@@ -224,17 +227,30 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	classifySlots(s, h.Adopter.Host.Tools.Version)
 	h.checkAccess(ctx, &s.Findings)
 	h.Config.PostgreSQL.WALDir = h.Effective[walKey]
+	if s.Server.IsPrimary {
+		err = h.inspectDatabases(ctx, a, s)
+	}
 	s.Findings.sort()
-	if !h.Config.Citus.Enabled || !s.Server.IsPrimary {
-		return nil
-	}
-	var topology citus.Topology
-	text, err := h.Adopter.QueryCitus(ctx, a, citus.LayoutSQL)
-	if err == nil {
-		err = json.Unmarshal(text, &topology)
-	}
-	s.Databases, s.WorkerGroups = topology.Databases(), topology.Workers()
 	return err
+}
+
+// inspectDatabases reads a primary's Citus metadata, and refuses roles and schemas that have Matriarch's names.
+func (h *Host) inspectDatabases(ctx context.Context, a adopt.Adoption, s *Survey) error {
+	if h.Config.Citus.Enabled {
+		var topology citus.Topology
+		text, err := h.Adopter.QueryCitus(ctx, a, citus.LayoutSQL)
+		if err == nil {
+			err = json.Unmarshal(text, &topology)
+		}
+		if err != nil {
+			return err
+		}
+		s.Databases, s.WorkerGroups = topology.Databases(), topology.Workers()
+	}
+	if err := h.Adopter.CheckReservedNames(ctx, a, s.Databases); err != nil {
+		s.Findings.add(Refused, Parameter, "reserved names", "%v", err)
+	}
+	return nil
 }
 
 const walKey = "postgresql.basebackup.waldir"

@@ -18,10 +18,10 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// Adopt prepares an existing PostgreSQL server to be managed by Matriarch. It creates the superuser and the replication
-// role, and adds pg_hba.conf lines for them if the server is running. It changes nothing else in the database. It fails
-// if a role with one of these names exists and was not created by Matriarch. After an error the server admits the same
-// clients as before. The call can be repeated.
+// Adopt prepares an existing PostgreSQL server to be managed by Matriarch. It creates Matriarch's roles, and adds
+// pg_hba.conf lines for them if the server is running. It changes nothing else in the database. It fails if a role with
+// one of these names exists and was not created by Matriarch. After an error the server admits the same clients as
+// before. The call can be repeated.
 func (ad *Adopter) Adopt(ctx context.Context, a Adoption) (err error) {
 	defer errutil.WrapResult(&err, "could not adopt data directory %s", ad.Host.DataDir)
 	if !a.Running {
@@ -34,7 +34,7 @@ func (ad *Adopter) Adopt(ctx context.Context, a Adoption) (err error) {
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
-	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
+	sql, err := ad.buildRoleSQL(ctx, a, func(rows [][2]string) string {
 		var values []string
 		for _, r := range rows {
 			values = append(values, fmt.Sprintf("(%s, %s)", pgconf.QuoteLiteral(r[0]), pgconf.QuoteLiteral(r[1])))
@@ -52,40 +52,35 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	return errors.Join(ad.saveRecord(a), ad.copyIdentFile(a))
 }
 
-// RoleComment is the COMMENT ON ROLE text that marks the roles which Matriarch created in an adopted server.
-const RoleComment = "created by Matriarch"
-
-// buildRoleSQL returns a transaction that creates the superuser and the replication role. Each statement is one line,
-// as single-user mode requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into the
-// temporary table pg_temp.verifiers.
-func (ad *Adopter) buildRoleSQL(loadVerifiers func(rows [][2]string) string) (string, error) {
-	var b strings.Builder
+// buildRoleSQL checks the reserved names, and returns a transaction that creates Matriarch's roles. Each statement is
+// one line, as single-user mode requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into
+// the temporary table pg_temp.verifiers.
+func (ad *Adopter) buildRoleSQL(
+	ctx context.Context, a Adoption, loadVerifiers func(rows [][2]string) string,
+) (string, error) {
+	if err := ad.CheckReservedNames(ctx, a, nil); err != nil {
+		return "", err
+	}
+	var roles strings.Builder
 	var verifiers [][2]string
-	b.WriteString("DO $matriarch$ BEGIN ")
-	for _, r := range []struct{ name, attributes, password string }{
-		{ad.Host.Superuser, "SUPERUSER LOGIN", ad.Host.SuperuserPassword},
-		{ad.Host.ReplicationUser, "REPLICATION LOGIN", ad.Host.ReplicationPassword},
-	} {
-		v, err := host.NewVerifier(r.password)
+	for _, role := range ad.Host.ListRoles(ad.Sessions.Passwords()) {
+		roles.WriteString(role.EnsureSQL() + ";\n")
+		if role.Password == "" {
+			continue
+		}
+		verifier, err := host.NewVerifier(role.Password)
 		if err != nil {
 			return "", err
 		}
-		verifiers = append(verifiers, [2]string{r.name, v})
-		name, ident, mark := pgconf.QuoteLiteral(r.name), pgconf.QuoteIdent(r.name), pgconf.QuoteLiteral(RoleComment)
-		here := "EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = " + name
-		fmt.Fprintf(&b, "IF %s AND pg_catalog.shobj_description(oid, 'pg_authid') IS DISTINCT FROM %s) THEN RAISE "+
-			"EXCEPTION 'role %% exists and was not created by Matriarch: rename it (ALTER ROLE ... RENAME TO ...)', "+
-			"%s; END IF; ", here, mark, name)
-		fmt.Fprintf(&b, "IF NOT %s) THEN CREATE ROLE %s; COMMENT ON ROLE %s IS %s; END IF; ", here, ident, ident, mark)
-		fmt.Fprintf(&b, "ALTER ROLE %s %s VALID UNTIL 'infinity'; ", ident, r.attributes)
+		verifiers = append(verifiers, [2]string{role.Name, verifier})
 	}
-	b.WriteString(host.StoreVerifiersSQL + "; END $matriarch$;\n")
-	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + loadVerifiers(verifiers) + b.String() + "COMMIT;\n", nil
+	return "BEGIN;\n" + host.VerifierTableSQL + ";\n" + loadVerifiers(verifiers) + roles.String() +
+		host.StoreVerifiersSQL + ";\nCOMMIT;\n", nil
 }
 
 // CreateRoles creates Matriarch's roles on a running primary, and changes no file. The call can be repeated.
 func (ad *Adopter) CreateRoles(ctx context.Context, a Adoption) error {
-	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
+	sql, err := ad.buildRoleSQL(ctx, a, func(rows [][2]string) string {
 		var lines strings.Builder
 		for _, r := range rows {
 			lines.WriteString(host.CopyTextEscaper.Replace(r[0]) + "\t" + r[1] + "\n")
@@ -144,7 +139,7 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 }
 
 func (ad *Adopter) saveRecord(a Adoption) error {
-	rec := host.AdoptionRecord{HBAFile: a.HBAFile, RulesDigest: settings.DigestRules(a.HBA)}
+	rec := host.AdoptionRecord{HBAFile: a.HBAFile, IdentFile: a.IdentFile, RulesDigest: settings.DigestRules(a.HBA)}
 	if a.ConfigFile != ad.Host.DataPath("postgresql.conf") {
 		rec.ConfigFile = a.ConfigFile
 	}

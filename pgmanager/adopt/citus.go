@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/settings"
 )
 
@@ -17,16 +18,12 @@ import (
 // result is a JSON object that maps each database name to that value. A stopped server is queried in single-user mode,
 // in which it contacts no other server.
 func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (json.RawMessage, error) {
-	var databases []string
-	if a.LoadsCitus() {
-		list, err := ad.queryValue(ctx, a, host.MaintenanceDB,
-			"SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
-		if err == nil {
-			err = json.Unmarshal(list, &databases)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("could not list the databases of the server to adopt: %w", err)
-		}
+	if !a.LoadsCitus() {
+		return json.RawMessage("{}"), nil
+	}
+	databases, err := ad.listDatabases(ctx, a)
+	if err != nil {
+		return nil, err
 	}
 	all := map[string]json.RawMessage{}
 	for _, db := range databases {
@@ -42,19 +39,32 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 	return json.Marshal(all)
 }
 
-var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]+)`)
+// listDatabases lists the databases that allow connections.
+func (ad *Adopter) listDatabases(ctx context.Context, a Adoption) (databases []string, err error) {
+	list, err := ad.queryValue(ctx, a, host.MaintenanceDB,
+		"SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
+	if err == nil {
+		err = json.Unmarshal(list, &databases)
+	}
+	return databases, errutil.Wrap(err, "could not list the databases")
+}
+
+// runStatement runs one SQL statement with psql or, if the server is stopped, in single-user mode.
+func (ad *Adopter) runStatement(ctx context.Context, a Adoption, database, sql string) (output string, err error) {
+	sql = strings.ReplaceAll(sql, "\n", " ") + ";\n"
+	if a.Running {
+		return ad.psqlIn(ctx, a, database, ad.Host.SessionSettings("psql"), sql)
+	}
+	return settings.RunSingleUserIn(ctx, ad.Host, a.ConfigFile, database, sql)
+}
+
+var hexAnswer = regexp.MustCompile(`answer:([0-9a-f]*)`)
 
 // queryValue runs a query that returns a single value. The value is transferred in hex, so that it can be extracted
 // from the formatted output of single-user mode.
 func (ad *Adopter) queryValue(ctx context.Context, a Adoption, database, query string) (value []byte, err error) {
-	sql := "SELECT 'answer:' || encode(convert_to((" + strings.ReplaceAll(query, "\n", " ") +
-		")::text, 'UTF8'), 'hex');\n"
-	var out string
-	if a.Running {
-		out, err = ad.psqlIn(ctx, a, database, ad.Host.SessionSettings("psql"), sql)
-	} else {
-		out, err = settings.RunSingleUserIn(ctx, ad.Host, a.ConfigFile, database, sql)
-	}
+	out, err := ad.runStatement(ctx, a, database,
+		"SELECT 'answer:' || encode(convert_to(("+query+")::text, 'UTF8'), 'hex')")
 	if err != nil {
 		return nil, err
 	}

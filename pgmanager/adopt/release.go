@@ -64,6 +64,11 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 			return p, fmt.Errorf("dropping the standbys' replication slots failed: %w", err)
 		}
 	}
+	if !p.Standby && ad.Host.Citus {
+		if err := ad.ReturnObjects(ctx, Adoption{ConfigFile: ad.Host.ConfigFile}); err != nil {
+			return p, err
+		}
+	}
 	more, err := ad.copyCertificate()
 	if err != nil {
 		return p, err

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"matriarch/internal/account"
 )
 
 const (
@@ -110,19 +112,9 @@ func (s *server) accept() {
 
 // checkPeer returns an error unless the client runs as root or as the sentinel's user.
 func checkPeer(nc *net.UnixConn) error {
-	raw, err := nc.SyscallConn()
+	cred, err := account.ReadPeer(nc)
 	if err != nil {
-		return fmt.Errorf("could not read the credentials of the connecting process: %w", err)
-	}
-	var cred *unix.Ucred
-	var cerr error
-	if err := raw.Control(func(fd uintptr) {
-		cred, cerr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-	}); err != nil {
-		return fmt.Errorf("could not read the credentials of the connecting process: %w", err)
-	}
-	if cerr != nil {
-		return fmt.Errorf("could not read the credentials of the connecting process: %w", cerr)
+		return err
 	}
 	if cred.Uid != 0 && int(cred.Uid) != os.Geteuid() {
 		return fmt.Errorf("connecting process %d has uid %d, but only uid %d and root are allowed",

@@ -23,7 +23,7 @@ type Config struct {
 	Port                int               // TCP port
 	ListenAddresses     string            // as in listen_addresses; empty means Address
 	User                string            // the OS user; empty selects a default, see AccountFor
-	Superuser           string            // the role that Matriarch and Citus log in as
+	Superuser           string            // the role that the agent logs in as
 	ReplicationUser     string            // the role that standbys log in as
 	SuperuserPassword   string            //nolint:gosec // a field, not a secret
 	ReplicationPassword string            //nolint:gosec // a field, not a secret

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -20,7 +19,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/limit"
-	"matriarch/pgmanager/pgconf"
 )
 
 // CancelGrace is how long a cancelled tool may take to clean up after SIGINT.
@@ -85,7 +83,7 @@ func (h *Host) Execute(
 ) ([]byte, error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	cmd := h.newProcess(ctx, path, t.Args, append(h.Environment(), t.Env...), grace)
+	cmd := h.newProcess(ctx, path, t.Args, append(h.ToolEnvironment(), t.Env...), grace)
 	// The whole process group is signalled, because pg_basebackup and initdb have children that keep writing.
 	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	var late *time.Timer
@@ -136,24 +134,6 @@ func (c *chunks) Write(p []byte) (int, error) {
 		*c = append(*c, bytes.Clone(p))
 	}
 	return len(p), nil
-}
-
-// withheldVariable matches the agent's environment variables that PostgreSQL must not inherit. The variables of libpq
-// are filtered separately.
-var withheldVariable = regexp.MustCompile(
-	`^(MATRIARCH|LISTEN_|LC_)|^(HOME|USER|LOGNAME|LANG|NOTIFY_SOCKET|WATCHDOG_USEC|WATCHDOG_PID|INVOCATION_ID)$`)
-
-// Environment returns the environment for PostgreSQL's programs. It is the agent's environment without the variables
-// that would change PostgreSQL's behaviour or make PostgreSQL notify systemd.
-func (h *Host) Environment() []string {
-	env := []string{"LC_ALL=C", "HOME=" + h.Account.Home, "USER=" + h.Account.Name, "LOGNAME=" + h.Account.Name}
-	for _, kv := range os.Environ() {
-		k, _, _ := strings.Cut(kv, "=")
-		if !pgconf.IsClientVariable(k) && !withheldVariable.MatchString(k) {
-			env = append(env, kv)
-		}
-	}
-	return env
 }
 
 // tailLines is the number of lines at the end of a failed program's standard error that the returned error includes.
@@ -240,6 +220,7 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 		}
 	}}
 	env = append([]string{"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH")}, env...)
+	env = append(ServerVariables(), env...)
 	t := Command{Args: argv[1:], Env: env, CancelSignal: syscall.SIGTERM, output: programOutput}
 	type result struct {
 		out []byte

@@ -22,10 +22,19 @@ func TestEnvironment(t *testing.T) {
 		"PGCONNECT_TIMEOUT":       false,
 		"MATRIARCH_TOKEN":         false,
 		"LC_MESSAGES":             false,
+		"ROOTSECRET":              false,
+		"SSH_AUTH_SOCK":           false,
+		"VAULT_ADDR":              true,
+		"VAULT_TOKEN":             false,
+		"BORG_REPO":               true,
 		"NOTIFY_SOCKET":           false,
 	} {
+		t.Setenv(passEnvironmentVariable, "VAULT_ADDR, BORG_*")
 		t.Setenv(name, "x")
-		if got := slices.Contains((&Host{}).Environment(), name+"=x"); got != kept {
+		if slices.Contains((&Host{}).ToolEnvironment(), name+"=x") {
+			t.Errorf("psql gets %s", name)
+		}
+		if got := slices.Contains(ServerVariables(), name+"=x"); got != kept {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

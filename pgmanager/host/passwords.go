@@ -1,6 +1,7 @@
 package host
 
 import (
+	"context"
 	"crypto/hmac"
 	"crypto/pbkdf2"
 	"crypto/rand"
@@ -11,6 +12,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"github.com/jackc/pgx/v5"
 
 	"matriarch/pgmanager/pgconf"
 )
@@ -26,6 +29,27 @@ type Passwords struct {
 // it and a password rotation replaces it.
 func (p Passwords) Probe() string {
 	return hex.EncodeToString(mac([]byte(p.Superuser), pgconf.ProbeRole))
+}
+
+// Role is one of Matriarch's database roles with its password, which is empty for a role that cannot log in.
+type Role struct {
+	pgconf.Role
+	Password string //nolint:gosec // a field, not a secret
+}
+
+// ListRoles returns all database roles that Matriarch needs on this server.
+func (c Config) ListRoles(pw Passwords) []Role {
+	const login = "LOGIN CONNECTION LIMIT -1"
+	roles := []Role{
+		{pgconf.Role{Name: c.Superuser, Attributes: "SUPERUSER " + login}, pw.Superuser},
+		{pgconf.Role{Name: pgconf.ManagerRole, Attributes: "SUPERUSER " + login}, pw.Superuser},
+		{pgconf.Role{Name: c.ReplicationUser, Attributes: "REPLICATION " + login}, pw.Replication},
+		{pgconf.Role{Name: pgconf.ProbeRole, Attributes: login}, pw.Probe()},
+	}
+	if c.Citus {
+		roles = append(roles, Role{Role: pgconf.Role{Name: pgconf.LinkRole, Attributes: "NOLOGIN"}})
+	}
+	return roles
 }
 
 // Passwords returns the current passwords of the superuser and the replication role.
@@ -53,12 +77,10 @@ func (s *Sessions) UsePasswords(superuserPassword, replicationPassword string) {
 	s.passwords.Store(&now)
 }
 
-// WritePassFile writes a temporary password file for a program that logs in to upstream as role. It returns the
-// PGPASSFILE environment entry and a function that removes the file. If the role logs in by certificate alone, no file
-// is written.
-func (s *Sessions) WritePassFile(upstream Upstream, role string) (env []string, remove func(), err error) {
-	if s.Host.UsesCertificates(upstream.Security) && !upstream.Security.AllowsPasswords() &&
-		role != pgconf.ManagerRole {
+// WritePassFile writes a temporary password file for a program that logs in to upstream. It returns the PGPASSFILE
+// environment entry and a function that removes the file. If nodes log in by certificate alone, no file is written.
+func (s *Sessions) WritePassFile(upstream Upstream) (env []string, remove func(), err error) {
+	if s.Host.UsesCertificates(upstream.Security) && !upstream.Security.AllowsPasswords() {
 		return nil, func() {}, nil
 	}
 	pw := s.Passwords()
@@ -73,9 +95,27 @@ func (s *Sessions) WritePassFile(upstream Upstream, role string) (env []string, 
 const (
 	VerifierTableSQL = "SET LOCAL session_replication_role = replica; SET LOCAL log_error_verbosity = terse; " +
 		"CREATE TEMP TABLE verifiers (role name, verifier text) ON COMMIT DROP"
-	StoreVerifiersSQL = "UPDATE pg_catalog.pg_authid SET rolpassword = verifier FROM pg_temp.verifiers " +
-		"WHERE rolname = role"
+	StoreVerifiersSQL = "UPDATE pg_catalog.pg_authid SET rolpassword = verifier, rolvaliduntil = NULL " +
+		"FROM pg_temp.verifiers WHERE rolname = role"
 )
+
+// StorePassword gives a role a password that does not expire. Neither the password nor its verifier is part of a
+// statement. A transaction can call StorePassword only once.
+func StorePassword(ctx context.Context, tx pgx.Tx, role, password string) error {
+	verifier, err := NewVerifier(password)
+	if err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, VerifierTableSQL); err != nil {
+		return err
+	}
+	row := strings.NewReader(CopyTextEscaper.Replace(role) + "\t" + verifier + "\n")
+	if _, err := tx.Conn().PgConn().CopyFrom(ctx, row, "COPY pg_temp.verifiers FROM STDIN"); err != nil {
+		return err
+	}
+	_, err = tx.Exec(ctx, StoreVerifiersSQL+"; SET LOCAL session_replication_role TO DEFAULT")
+	return err
+}
 
 // CopyTextEscaper escapes a value for COPY.
 var CopyTextEscaper = strings.NewReplacer(`\`, `\\`, "\t", `\t`, "\n", `\n`, "\r", `\r`)

@@ -164,6 +164,7 @@ func (h *Host) WriteSecretFile(text string) (path string, remove func(), err err
 type AdoptionRecord struct {
 	ConfigFile string `json:"config_file,omitempty"` // postgresql.conf, when it is not in the data directory
 	HBAFile    string `json:"hba_file,omitempty"`    // the pg_hba.conf that the server reads until its next start
+	IdentFile  string `json:"ident_file,omitempty"`  // the pg_ident.conf that it reads until then
 	// RulesDigest identifies the rules for clients that HBAFile had at the adoption.
 	RulesDigest string `json:"rules_digest,omitempty"`
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
+	"matriarch/internal/account"
 	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgconf"
@@ -29,6 +30,8 @@ type Sessions struct {
 
 	// Monitoring is the long-lived session in which the server's state is queried.
 	Monitoring MonitoringSession
+	// IsPasswordless is true if the applied configuration lets nodes log in over TCP only with certificates.
+	IsPasswordless atomic.Bool
 
 	passwords atomic.Pointer[Passwords]
 	spare     chan spareSession // holds at most one idle session
@@ -56,9 +59,16 @@ func (s *Sessions) Connect(ctx context.Context, edits ...func(*pgx.ConnConfig)) 
 	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.ECONNREFUSED) {
 		return c, err
 	}
+	if _, isRunning := s.Host.Postmaster.Running(); !isRunning { // Any local account could listen on the port.
+		return nil, err
+	}
+	server := Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}
+	if s.IsPasswordless.Load() {
+		server.Security = pgconf.Required
+	}
 	// The certificate is still checked against the node's address.
 	edits = append(slices.Clip(edits), func(cfg *pgx.ConnConfig) { cfg.Host = s.Host.loopbackAddress() })
-	c, second := s.ConnectTo(ctx, Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}, edits...)
+	c, second := s.ConnectTo(ctx, server, edits...)
 	if second != nil {
 		return nil, err
 	}
@@ -93,8 +103,8 @@ func (s *Sessions) ConnectAsClient(
 	ctx context.Context, database string, security pgconf.Security, onNotice pgconn.NoticeHandler,
 ) (*pgx.Conn, error) {
 	server, pw := Upstream{Host: s.Host.Address, Port: s.Host.Port}, s.Passwords()
-	if security.UsesCertificates() {
-		server.Security = pgconf.Both // pg_hba.conf asks for the certificate or the password, depending on the address.
+	if !s.Host.RunsWithoutTLS() {
+		server.Security = security
 	}
 	cfg, err := s.ConnConfigAs(server, pgconf.ProbeRole, pw.Probe(), s.Host.TLSFilePaths().Superuser)
 	if err != nil {
@@ -111,7 +121,7 @@ func (s *Sessions) ConnectAsClient(
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
 	KeepOnCancel(cfg)
 	c, err := pgx.ConnectConfig(ctx, cfg)
-	if pgsql.State(err) == invalidPassword && pw.alternate != "" {
+	if pgsql.State(err) == invalidPassword && pw.alternate != "" && cfg.Password != "" {
 		cfg.Password = Passwords{Superuser: pw.alternate}.Probe()
 		return pgx.ConnectConfig(ctx, cfg)
 	}
@@ -144,13 +154,12 @@ const ReplicationParam = "replication"
 func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
 	type attempt struct{ role, password string }
-	attempts := []attempt{{cfg.User, cfg.Password}}
-	if pw.alternate != "" && cfg.Password != "" {
-		attempts = append(attempts, attempt{cfg.User, pw.alternate})
-	}
-	attempts = append(attempts, attempt{pgconf.ManagerRole, pw.Superuser})
-	if pw.alternate != "" {
-		attempts = append(attempts, attempt{pgconf.ManagerRole, pw.alternate})
+	var attempts []attempt
+	for _, role := range []string{cfg.User, pgconf.ManagerRole} {
+		attempts = append(attempts, attempt{role, cfg.Password})
+		if pw.alternate != "" && cfg.Password != "" {
+			attempts = append(attempts, attempt{role, pw.alternate})
+		}
 	}
 	var refused error
 	for len(attempts) > 0 {
@@ -258,7 +267,13 @@ func (s *Sessions) ConnConfigAs(
 			c, err = dial(ctx, network, addr)
 			return err
 		})
-		return c, err
+		if err != nil {
+			return nil, err
+		}
+		if err := s.checkSocketPeer(c.(*net.UnixConn)); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+		return c, nil
 	}
 	cfg.RuntimeParams = s.Host.SessionSettings("matriarch")
 	cfg.OnNotice = func(c *pgconn.PgConn, n *pgconn.Notice) {
@@ -267,6 +282,17 @@ func (s *Sessions) ConnConfigAs(
 		}
 	}
 	return cfg, nil
+}
+
+// checkSocketPeer returns an error unless PostgreSQL's account listens on the Unix socket. In a directory such as /tmp,
+// any account can create the socket while the server is stopped.
+func (s *Sessions) checkSocketPeer(c *net.UnixConn) error {
+	peer, err := account.ReadPeer(c)
+	if err == nil && peer.Uid != s.Host.Account.UID {
+		return fmt.Errorf("%w: user ID %d listens on the socket, not %s",
+			fs.ErrPermission, peer.Uid, s.Host.Account.Name)
+	}
+	return err
 }
 
 // WarnedKey is the key in a connection's CustomData map that is set once PostgreSQL has sent the connection a WARNING.

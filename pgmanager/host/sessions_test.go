@@ -20,6 +20,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/account"
 	"matriarch/internal/pgsql"
+	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
@@ -628,6 +629,7 @@ func TestFakeServerGetsNoPassword(t *testing.T) {
 	}()
 	cfg, err := host.ConnConfig(s.Sessions, host.Upstream{Host: s.Host.SocketDir, Port: s.Host.Port})
 	s.Must(err)
+	s.Host.Account.UID = uint32(os.Geteuid()) //nolint:gosec // The fake server runs as PostgreSQL's account.
 	if c, err := pgx.ConnectConfig(s.Ctx(), cfg); err == nil {
 		pgsql.Close(c)
 		t.Error("connected")
@@ -636,6 +638,51 @@ func TestFakeServerGetsNoPassword(t *testing.T) {
 	}
 	if m := <-received; m != nil {
 		t.Errorf("the fake server received %T", m)
+	}
+}
+
+func TestSocketOfAnotherAccountIsRefused(t *testing.T) {
+	pgtest.SkipUnlessRoot(t)
+	s := pgtest.NewNode(t)
+	s.Must(s.Host.MakeRunDirs())
+	path := filepath.Join(s.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.Host.Port))
+	l, err := net.Listen("unix", path)
+	s.Must(err)
+	defer l.Close()
+	s.Must(os.Chmod(path, 0o777)) //nolint:gosec // as PostgreSQL's
+	_, err = s.Sessions.Connect(s.Ctx())
+	pgtest.Contains(t, err, "user ID 0 listens on the socket")
+}
+
+// TestCertificateLoginsOfferNoPassword lets a server with a valid certificate ask every role for its password, as a
+// program with a stolen server key would. The logins would succeed if they answered with the password.
+func TestCertificateLoginsOfferNoPassword(t *testing.T) {
+	p, s := startCertificatePair(t, pgtest.NewCA(t, pgtest.ClusterID))
+	up := secureUpstream(p, s, pgconf.Required)
+	p.Must(os.Remove(filepath.Join(p.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", p.Host.Port))))
+	logins := map[string]func() (*pgx.Conn, error){
+		"local":  func() (*pgx.Conn, error) { return p.Sessions.Connect(p.Ctx()) },
+		"remote": func() (*pgx.Conn, error) { return s.Sessions.ConnectTo(s.Ctx(), up) },
+		"probe": func() (*pgx.Conn, error) {
+			return p.Sessions.ConnectAsClient(p.Ctx(), "postgres", pgconf.Required, nil)
+		},
+	}
+	for name, login := range logins {
+		c, err := login()
+		if pgsql.Close(c); err != nil {
+			t.Fatalf("%s login by certificate: %v", name, err)
+		}
+	}
+	p.Must(p.Host.WriteRunFile(p.Host.HBAFile(), []byte("host all all all scram-sha-256\n"), host.PostgresReadable))
+	p.Must(p.Host.Postmaster.SignalReload())
+	p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) {
+		return p.Login(pgconf.ManagerRole, "wrong", "postgres") == "28P01", nil
+	}))
+	for name, login := range logins {
+		c, err := login()
+		if pgsql.Close(c); err == nil {
+			t.Errorf("the %s login has used its password", name)
+		}
 	}
 }
 

@@ -58,8 +58,8 @@ type HBA struct {
 }
 
 // ManagerRole is a second superuser role that only Matriarch's nodes use. It lets a node connect from any address even
-// if an operator has altered the main superuser. A login always needs the generated password, and over TCP also a
-// client certificate.
+// if an operator has altered the main superuser. It also owns the extension citus and calls its functions, so that the
+// connections which Citus opens get the role's parameters. It has the superuser's password and client certificate.
 const ManagerRole = "matriarch_manager"
 
 // ProbeRole is the role of the client probe. It has no privileges beyond those of PUBLIC, except to connect.
@@ -174,13 +174,9 @@ func RenderHBA(h HBA) []byte {
 		line("local", "all", QuoteIdent(h.Superuser), "scram-sha-256")
 	}
 	line("local", "all", manager, "scram-sha-256")
-	if certificates && h.Phase >= Members {
-		line("hostssl", "all", manager, "all", "scram-sha-256", "clientcert=verify-ca")
-	}
-	line("host", "all", manager, "all", "reject")
-	member := func(database, role string, anywhere bool, addresses []string) {
+	member := func(database, role string, anywhere bool, addresses []string, options ...string) {
 		if certificates && anywhere {
-			line("hostssl", database, role, "all", "cert")
+			line(append([]string{"hostssl", database, role, "all", "cert"}, options...)...)
 		}
 		for _, n := range addresses {
 			n = hbaAddress(n)
@@ -196,6 +192,10 @@ func RenderHBA(h HBA) []byte {
 			}
 		}
 	}
+	if h.Phase >= Members {
+		member("all", manager, true, h.Nodes, "map="+certificateMap)
+	}
+	line("host", "all", manager, "all", "reject")
 	if h.Phase >= Members {
 		member("replication", QuoteIdent(h.ReplicationUser), true, h.Standbys)
 		if h.SlotDatabase != "" {
@@ -241,26 +241,25 @@ func RenderAdoptedHBA(h HBA) []byte {
 	return out
 }
 
-// probeLines returns the pg_hba.conf lines for ProbeRole. The role logs in from this host with its password. With Citus
-// it also logs in from the other nodes, with the credentials that Citus uses. The user's lines never admit it.
+// probeLines returns the pg_hba.conf lines for ProbeRole. The role logs in from this host and, with Citus, from the
+// other nodes. It uses the superuser's certificate if the nodes use certificates. The user's lines never admit it.
 func (h HBA) probeLines() (lines []string) {
+	if len(h.Nodes) == 0 { // A server that was released from the cluster has no probe.
+		return nil
+	}
 	role := QuoteIdent(ProbeRole)
-	for _, n := range h.Nodes {
-		switch {
-		case !h.CitusLinks:
-		case h.Security.UsesCertificates() && h.UsesManagedIdent:
-			lines = append(lines, "hostssl all "+role+" "+hbaAddress(n)+" cert map="+probeMap)
-		case h.Security.UsesCertificates():
-			lines = append(lines, "hostssl all "+role+" "+hbaAddress(n)+" trust clientcert=verify-ca")
-		default:
-			lines = append(lines, "host all "+role+" "+hbaAddress(n)+" scram-sha-256")
+	format := "host all %s %s scram-sha-256"
+	if h.Security.UsesCertificates() {
+		format = "hostssl all %s %s cert map=" + certificateMap
+		lines = append(lines, fmt.Sprintf(format, role, "samehost"))
+	}
+	if h.CitusLinks {
+		for _, n := range h.Nodes {
+			lines = append(lines, fmt.Sprintf(format, role, hbaAddress(n)))
 		}
 	}
-	if len(h.Nodes) > 0 { // A server that was released from the cluster has no probe.
-		lines = append(lines, "host all "+role+" samehost scram-sha-256")
-		lines = append(lines, rejectRole("all", ProbeRole)...)
-	}
-	return lines
+	lines = append(lines, "host all "+role+" samehost scram-sha-256")
+	return append(lines, rejectRole("all", ProbeRole)...)
 }
 
 // replicationRejectLines returns pg_hba.conf lines that reject replication clients from outside the cluster until the

@@ -6,8 +6,15 @@ import "strings"
 // the Unix socket.
 const identMap = "matriarch"
 
-// probeMap is the name of the map that lets Citus log in as ProbeRole with the superuser's client certificate.
-const probeMap = "matriarch_probe"
+// certificateMap is the name of the map that admits ManagerRole and ProbeRole with the superuser's client certificate.
+// Citus has only that certificate for all its connections.
+const certificateMap = "matriarch_certificate"
+
+// RenderCertificateMap returns the lines of pg_ident.conf that define certificateMap.
+func RenderCertificateMap(superuser string) []byte {
+	prefix := certificateMap + " " + QuoteIdent(superuser) + " "
+	return []byte(prefix + QuoteIdent(ManagerRole) + "\n" + prefix + QuoteIdent(ProbeRole) + "\n")
+}
 
 // RenderIdent returns the content of the generated pg_ident.conf. The file maps the given operating system accounts to
 // the database superuser, followed by the operator's own lines. Callers pass only root and PostgreSQL's account. These
@@ -19,7 +26,7 @@ func RenderIdent(superuser string, accounts, lines []string) []byte {
 	for _, a := range accounts {
 		b.WriteString(identMap + " " + QuoteIdent(a) + " " + QuoteIdent(superuser) + "\n")
 	}
-	b.WriteString(probeMap + " " + QuoteIdent(superuser) + " " + QuoteIdent(ProbeRole) + "\n")
+	b.Write(RenderCertificateMap(superuser))
 	for _, l := range lines {
 		b.WriteString(l + "\n")
 	}

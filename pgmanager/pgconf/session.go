@@ -9,8 +9,8 @@ import (
 // These limits protect Matriarch's sessions from a fake server, which PostgreSQL's account could run on the Unix
 // socket.
 const (
-	NoCleartext    = "!password" // a value of libpq's require_auth: never send the password in clear text
-	MaxMessageSize = 16 << 20    // bytes
+	NoCleartext    = "!password,!md5" // a value of libpq's require_auth: use the password only with SCRAM
+	MaxMessageSize = 16 << 20         // bytes
 )
 
 // sessionDefaults pins the settings through which a database owner, a role or postgresql.conf could otherwise influence

@@ -166,7 +166,7 @@ func (c *Cloner) runBaseBackup(
 // baseBackupCommand returns the command that runs pg_basebackup against the source, and a function that removes its
 // password file. A cancelled run is killed at once, because an election may be waiting for the clone to stop.
 func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command, cleanup func(), err error) {
-	pass, cleanup, err := c.Sessions.WritePassFile(up.Upstream, c.Host.ReplicationUser)
+	pass, cleanup, err := c.Sessions.WritePassFile(up.Upstream)
 	args = append(args, "-c", "fast", "-w", "-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.Host.ReplicationUser)
 	if rate := up.Method.MaxRate; rate > 0 {
 		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))

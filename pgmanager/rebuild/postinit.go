@@ -42,7 +42,8 @@ func (i *Initializer) runPostInit(ctx context.Context, dir, script string, serve
 		defer close(exited)
 		defer stopServer()
 		// The control file shows whether the server has shut down cleanly.
-		_, _ = h.Execute(running, h.Tools.Path("postgres"), host.Command{Args: args}, postInitStopTimeout, serverLog)
+		server := host.Command{Args: args, Env: host.ServerVariables()}
+		_, _ = h.Execute(running, h.Tools.Path("postgres"), server, postInitStopTimeout, serverLog)
 	}()
 	err := i.runScriptWhenReady(running, dir, script)
 	hasExitedEarly := running.Err() != nil && ctx.Err() == nil

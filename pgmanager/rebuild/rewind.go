@@ -127,7 +127,7 @@ func (r *Rewinder) pgRewind(
 		return err
 	}
 	defer held.close()
-	pass, done, err := r.Sessions.WritePassFile(up, src.role)
+	pass, done, err := r.Sessions.WritePassFile(up)
 	if err != nil {
 		return err
 	}

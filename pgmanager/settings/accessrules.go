@@ -116,7 +116,7 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	lockout := hba.FindLockout(*cmp.Or(a.databases.Load(), new([]string)))
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
 		mapProblems = nil
-		changed, adoptedErr = a.files.writeAdoptedBlock(adopted.HBAFile, hba, keepsOriginal)
+		changed, adoptedErr = a.files.writeAdoptedBlock(adopted, hba, keepsOriginal)
 	}
 	var originalFile string
 	if keepsOriginal {

@@ -63,8 +63,16 @@ func (f *Files) usesOriginalRules(a host.AdoptionRecord) bool {
 }
 
 // writeAdoptedBlock updates Matriarch's block in the original pg_hba.conf of an adopted server. The block has the rules
-// for members and, unless keepsOriginal is true, the rules for clients.
-func (f *Files) writeAdoptedBlock(path string, hba pgconf.HBA, keepsOriginal bool) (changed bool, err error) {
+// for members and, unless keepsOriginal is true, the rules for clients. If the nodes use certificates, the original
+// pg_ident.conf also gets a block.
+func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgconf.HBA, keepsOriginal bool) (bool, error) {
+	if hba.Security.UsesCertificates() {
+		block := pgconf.RenderCertificateMap(hba.Superuser)
+		_, err := f.Host.EditFile(a.IdentFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
+		if err != nil {
+			return false, err
+		}
+	}
 	var lines []string
 	if !keepsOriginal {
 		for _, line := range hba.Lines {
@@ -72,7 +80,8 @@ func (f *Files) writeAdoptedBlock(path string, hba pgconf.HBA, keepsOriginal boo
 		}
 	}
 	hba.Lines = lines
-	return f.Host.EditFile(path, func(b []byte) []byte { return WithManagedBlock(b, pgconf.RenderAdoptedHBA(hba)) })
+	block := pgconf.RenderAdoptedHBA(hba)
+	return f.Host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }
 
 // rejectAll represents a pg_hba.conf that has no rules. An empty list cannot, because it selects Matriarch's default
@@ -130,18 +139,18 @@ func RemoveMemberRules(h *host.Host) error {
 	if err != nil {
 		return err
 	}
-	for _, path := range []string{a.HBAFile, h.DataPath("pg_hba.conf")} {
+	for _, path := range []string{a.HBAFile, a.IdentFile, h.DataPath("pg_hba.conf"), h.DataPath("pg_ident.conf")} {
 		if path == "" {
 			continue
 		}
 		_, err := h.EditFile(path, func(b []byte) []byte { return WithManagedBlock(b, nil) })
 		if errutil.IgnoreNotExist(err) != nil {
-			h.Log.Warn("could not remove Matriarch's lines from the former pg_hba.conf", "path", path, "error", err)
+			h.Log.Warn("could not remove Matriarch's lines from a file", "path", path, "error", err)
 		}
 	}
 	if a.HBAFile == "" {
 		return nil
 	}
-	a.HBAFile = ""
+	a.HBAFile, a.IdentFile = "", ""
 	return h.WriteAdoptionRecord(a)
 }

@@ -26,7 +26,6 @@ type Applier struct {
 
 	isOpen            atomic.Bool               // the last Apply had the phase Open
 	hadReaders        atomic.Bool               // see TerminateSecondaryReaders
-	passwordless      atomic.Bool               // see IsPasswordless
 	reloaded          atomic.Bool               // the server has read its files since the last audit
 	reloadSignalledAt atomic.Pointer[time.Time] // when Reload last sent SIGHUP
 	syncResets        atomic.Uint64             // counts the resets of synchronous_standby_names
@@ -68,7 +67,7 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 		err3 = ensureInclude(a.Host, a.Host.DataDir)
 	}
 	a.isOpen.Store(w.Phase == pgconf.Open)
-	a.passwordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.AllowsPasswords())
+	a.Sessions.IsPasswordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.AllowsPasswords())
 	return c1 || c2, errors.Join(err1, err2, err3)
 }
 
@@ -208,10 +207,6 @@ func (a *Applier) ClearUpstream(ctx context.Context, w Desired) error {
 	}
 	return errutil.Wrap(err, "could not stop streaming replication on this standby")
 }
-
-// IsPasswordless reports whether, under the last applied configuration, no connection between nodes uses the
-// superuser's password.
-func (a *Applier) IsPasswordless() bool { return a.passwordless.Load() }
 
 // ResetAlterSystem runs ALTER SYSTEM RESET for each setting in postgresql.auto.conf that would override Matriarch's,
 // and returns their names. It does not edit the file directly, because a concurrent ALTER SYSTEM may be rewriting it.

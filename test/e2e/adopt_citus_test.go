@@ -149,6 +149,15 @@ func TestAdoptCitus(t *testing.T) {
 	if d := waitMetadataInSync(c, coord.Node); len(d) != 2 {
 		t.Errorf("want the databases postgres and shop: %+v", d)
 	}
+	mustRun(t, coord.Node, "psql", "shop", "--", "-c", "CREATE TABLE by_operator ()", "-c", "TABLE public.by_operator")
+	// The coordinator still reads its own pg_ident.conf, and must admit the extension's new owner by certificate.
+	for _, mode := range []string{"both", "on"} {
+		runWithRetry(c, coord.Node, "config", "set", "postgresql_tls="+mode, "--yes")
+		waitMetadataInSync(c, coord.Node)
+	}
+	waitQueryResult(c, coord.Node, "shop",
+		"SELECT count(*) FROM pg_extension WHERE extname = 'citus' AND extowner = 'matriarch_manager'::regrole", 1)
+	c.WaitHealthy()
 	w3.PowerOff()
 	c.WaitPrimary(3, w3.Node)
 	waitQueryResult(c, coord.Node, "shop", "SELECT count(*) FROM items", items)

@@ -100,14 +100,20 @@ func inspectServer(
 		return a, nil, err
 	}
 	defer m.Close()
-	if a, err = m.Adopter.Inspect(ctx); err != nil || !cfg.Citus.Enabled {
+	if a, err = m.Adopter.Inspect(ctx); err != nil {
 		return a, nil, err
 	}
-	if !a.LoadsCitus() {
+	if cfg.Citus.Enabled && !a.LoadsCitus() {
 		cfg.Citus.Enabled = false
 		return inspectServer(ctx, f, cfg) // The minimums of some parameters depend on Citus.
 	}
-	if topology, err = readCitusMetadata(ctx, m, a); err != nil {
+	if cfg.Citus.Enabled {
+		topology, err = readCitusMetadata(ctx, m, a)
+	}
+	if err == nil {
+		err = m.Adopter.CheckReservedNames(ctx, a, slices.Collect(maps.Keys(topology)))
+	}
+	if err != nil {
 		return a, nil, fmt.Errorf("could not adopt %s: %w", pgcfg.DataDir, err)
 	}
 	return a, topology, nil

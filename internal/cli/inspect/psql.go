@@ -61,7 +61,11 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 
 func printDSN(c *cli.Context, f *cmdutil.Factory) error {
 	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == ""
-	conninfo, err := buildConninfo(c, f, c.Args().First(), usesProxies)
+	st, err := f.LeaderStatus(c.Context)
+	if err != nil {
+		return err
+	}
+	conninfo, err := buildConninfo(c, f, st, c.Args().First(), usesProxies)
 	if err != nil {
 		return err
 	}
@@ -70,11 +74,9 @@ func printDSN(c *cli.Context, f *cmdutil.Factory) error {
 
 // buildConninfo returns a libpq connection string that lists a group's servers, the primary first. It omits a former
 // primary that is not fenced, because that server may still accept writes.
-func buildConninfo(c *cli.Context, f *cmdutil.Factory, database string, usesProxies bool) (pgconf.Conninfo, error) {
-	st, err := f.LeaderStatus(c.Context)
-	if err != nil {
-		return nil, err
-	}
+func buildConninfo(
+	c *cli.Context, f *cmdutil.Factory, st view.Status, database string, usesProxies bool,
+) (pgconf.Conninfo, error) {
 	id := cmdutil.GroupOrFirst(c, st.State)
 	servers := slices.DeleteFunc(st.State.Members(id), st.IsUnfenced)
 	if name := c.String("node"); name != "" {
@@ -155,7 +157,11 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 				"name the database before --")
 		}
 	}
-	conninfo, err := buildConninfo(c, f, database, false) // The superuser's certificate cannot pass a proxy.
+	st, err := f.LeaderStatus(c.Context)
+	if err != nil {
+		return err
+	}
+	conninfo, err := buildConninfo(c, f, st, database, false) // The superuser's certificate cannot pass a proxy.
 	if err != nil {
 		return err
 	}
@@ -172,7 +178,9 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		maps.Copy(conninfo, pg.SuperuserTLSOptions())
 		conninfo["user"] = pg.Superuser
-		env = append(env, "PGPASSWORD="+pg.SuperuserPassword) // Some servers may still require the password.
+		if !pg.TLS || pgconf.Security(st.State.Cluster.Settings.PostgresTLS).AllowsPasswords() {
+			env = append(env, "PGPASSWORD="+pg.SuperuserPassword)
+		}
 	}
 	path, err := findPsql(cfg.PostgreSQL.BinDir)
 	if err != nil {

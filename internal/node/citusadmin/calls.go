@@ -33,7 +33,7 @@ type Admin struct {
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
 func NewPool(e *env.Env, pg *pgmanager.Instance) *citus.Pool {
 	return citus.NewPool(metadata.Config{
-		User: pg.Host.Superuser, Password: pg.Sessions.SuperuserPassword,
+		User: pgconf.ManagerRole, Superuser: pg.Host.Superuser, Password: pg.Sessions.SuperuserPassword,
 		TLS: *pg.Host.TLSFilePaths(), Files: pg.Host.Account.Do,
 		Security: func() pgconf.Security {
 			if !pg.Host.TLS {

@@ -82,7 +82,7 @@ func (adm *Admin) checkPoolerWithCA(ctx context.Context, r admin.PoolerRequest) 
 	}
 	tester := adm.Citus.Admin
 	certPEM, keyPEM, err := ca.IssuePostgres(
-		pki.PostgresCert{NodeID: string(self.ID), Role: tester.Dialer.User()}, time.Now())
+		pki.PostgresCert{NodeID: string(self.ID), Role: tester.Dialer.Superuser()}, time.Now())
 	if err != nil {
 		return none, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/pgsql"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/transport/rpc"
 )
 
@@ -85,6 +86,7 @@ func (m *Monitor) finishUpgrade(ctx context.Context, _ rpc.None) error {
 	const sql = `DO $$ BEGIN
 		IF to_regproc('pg_catalog.citus_finish_citus_upgrade') IS NOT NULL THEN
 			SET LOCAL citus.enable_ddl_propagation = on;
+			SET LOCAL ROLE ` + pgconf.ManagerRole + `; -- Citus connects to the workers as the current role.
 			CALL pg_catalog.citus_finish_citus_upgrade();
 		END IF; END $$`
 	var err error

@@ -15,7 +15,6 @@ import (
 	"matriarch/internal/patroni"
 	"matriarch/internal/poll"
 	"matriarch/internal/takeover"
-	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/settings"
@@ -318,22 +317,22 @@ func (r stepRunner) resumePatroni(ctx context.Context) error {
 	return r.host.Client.SetPauseState(ctx, patroni.Resumed)
 }
 
-// removeAccess drops Matriarch's slots, and disables its roles. The roles are not dropped, because they may own
-// objects in any database.
+// returnObjects gives the objects of Matriarch's roles to Patroni's superuser, before these roles lose their access.
+func (r stepRunner) returnObjects(ctx context.Context) error {
+	return r.host.Adopter.ReturnObjects(ctx, r.host.LocateServer())
+}
+
+// removeAccess drops Matriarch's slots, and disables its roles. The roles are not dropped, because they may have
+// privileges in any database.
 func (r stepRunner) removeAccess(ctx context.Context) error {
-	server := r.pg.Host
 	if r.host.Record.WasManaged {
 		if err := r.dropSlots(ctx, "starts_with(slot_name, "+pgconf.QuoteLiteral(pgconf.SlotPrefix)+")"); err != nil {
 			return err
 		}
 	}
-	_, err := r.host.RunSQL(ctx, fmt.Sprintf(`SET citus.enable_ddl_propagation = off;
-		SELECT format('ALTER ROLE %%I NOLOGIN NOSUPERUSER NOREPLICATION PASSWORD NULL', rolname) FROM pg_roles
-		WHERE NOT pg_is_in_recovery() AND (rolname IN (%s, %s) OR rolname IN (%s, %s) AND
-			shobj_description(oid, 'pg_authid') = %s) \gexec`+"\n",
-		pgconf.QuoteLiteral(pgconf.ManagerRole), pgconf.QuoteLiteral(pgconf.ProbeRole),
-		pgconf.QuoteLiteral(server.Superuser), pgconf.QuoteLiteral(server.ReplicationUser),
-		pgconf.QuoteLiteral(adopt.RoleComment)))
+	_, err := r.host.RunSQL(ctx,
+		`SELECT format('ALTER ROLE %I NOLOGIN NOSUPERUSER NOREPLICATION PASSWORD NULL', rolname)
+		FROM pg_roles WHERE NOT pg_is_in_recovery() AND `+pgconf.IsOwnRoleSQL+` \gexec`+"\n")
 	r.pg.Sessions.Close()
 	return err
 }

@@ -204,6 +204,10 @@ func (p *procedure) returnServers(ctx context.Context) error {
 			return err
 		}
 	}
+	primaries := p.hosts.Select(func(s takeover.Survey) bool { return s.Server.IsPrimary && !p.isDetached(s) })
+	if err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.ReturnObjects, primaries...) }); err != nil {
+		return err
+	}
 	p.awaitReconnectingStandbys(ctx)
 	workers := p.state.GroupIDs()[1:]
 	for _, groups := range [][]fsm.GroupID{workers, {0}} {

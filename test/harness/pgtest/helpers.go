@@ -87,7 +87,7 @@ func (n *Node) StartUnmanaged(args ...string) {
 	n.Must(err)
 	defer log.Close()
 	cmd := exec.Command(n.Host.Tools.Path("postgres"), append([]string{"-D", n.Host.DataDir}, args...)...)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = n.Host.Environment(), "/", log, log
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = n.Host.ToolEnvironment(), "/", log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Setsid: true, Pdeathsig: syscall.SIGKILL, Credential: n.Host.Account.Credential(),
 	}

@@ -1,0 +1,57 @@
+package adopt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
+)
+
+// CheckReservedNames returns an error that names the roles and schemas which have one of Matriarch's names, but which
+// someone else controls. It examines the maintenance database and the given databases, and changes nothing.
+func (ad *Adopter) CheckReservedNames(ctx context.Context, a Adoption, databases []string) error {
+	checks := map[string][]string{}
+	for _, database := range append([]string{host.MaintenanceDB}, databases...) {
+		checks[database] = []string{pgconf.SchemaObstacleSQL}
+	}
+	for _, role := range ad.Host.ListRoles(host.Passwords{}) {
+		checks[host.MaintenanceDB] = append(checks[host.MaintenanceDB], role.ObstacleSQL())
+	}
+	var errs []error
+	for _, database := range slices.Sorted(maps.Keys(checks)) {
+		obstacles, err := ad.queryValue(ctx, a, database, "concat_ws('; ', "+strings.Join(checks[database], ", ")+")")
+		if len(obstacles) > 0 {
+			err = errors.New(string(obstacles))
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// ReturnObjects gives everything that Matriarch's superusers own, including the extension citus, to the superuser that
+// the Adopter logs in as. Citus connects to other nodes as the extension's owner. ReturnObjects does nothing on a
+// standby. It fails rather than keep clients waiting for a lock, and can be repeated.
+func (ad *Adopter) ReturnObjects(ctx context.Context, a Adoption) error {
+	const sql = `DO $$ DECLARE owner name; BEGIN
+		SET LOCAL lock_timeout = '500ms';
+		FOR owner IN SELECT rolname FROM pg_roles
+			WHERE rolsuper AND NOT pg_is_in_recovery() AND ` + pgconf.IsOwnRoleSQL + ` LOOP
+			EXECUTE format('REASSIGN OWNED BY %I TO CURRENT_USER', owner);
+			` + pgconf.ForgetCitusOwnerSQL + `;
+		END LOOP; END $$`
+	databases, err := ad.listDatabases(ctx, a)
+	if err != nil {
+		return err
+	}
+	for _, database := range databases {
+		if _, err := ad.runStatement(ctx, a, database, sql); err != nil {
+			return fmt.Errorf("could not reassign the objects of Matriarch's roles in database %s: %w", database, err)
+		}
+	}
+	return nil
+}
