@@ -66,7 +66,8 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 	for _, name := range []string{r.host.Superuser, pgconf.ManagerRole} {
 		role := pgconf.Role{Name: name, Attributes: "SUPERUSER LOGIN VALID UNTIL 'infinity'"}
 		// One role suffices to log in. Ensure then reports the other.
-		sql.WriteString("DO $$ BEGIN " + role.EnsureSQL() + "; EXCEPTION WHEN reserved_name THEN END $$;\n")
+		statement := "DO $$ BEGIN IF " + role.ObstacleSQL() + " IS NULL THEN " + role.EnsureSQL() + "; END IF; END $$"
+		sql.WriteString(strings.ReplaceAll(statement, "\n", " ") + ";\n")
 	}
 	r.host.Log.Warn("repairing Matriarch's database roles, because PostgreSQL refused every login",
 		"roles", r.host.Superuser+", "+pgconf.ManagerRole)

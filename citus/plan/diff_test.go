@@ -162,13 +162,13 @@ func TestDiff(t *testing.T) {
 		{"new group without extension", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Missing: true}
-		}, []Step{CreateExtension{3}}},
+		}, []Step{CreateExtension{Group: 3}}},
 		{"extension dropped", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 2, func(x *Actual) { *x = Actual{Timeline: 1} })
-		}, []Step{CreateExtension{2}}},
+		}, []Step{CreateExtension{Group: 2}}},
 		{"password or term table missing", func(_ *Wanted, a map[fsm.GroupID]Actual) {
 			edit(a, 2, func(x *Actual) { x.Ready = false })
-		}, []Step{CreateExtension{2}}},
+		}, []Step{CreateExtension{Group: 2}}},
 		{"new group while a metadata node is unreachable", func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}

@@ -11,7 +11,8 @@ import (
 
 func TestRenderHBA(t *testing.T) {
 	const local = "local all \"boss\" scram-sha-256\nlocal all \"matriarch_manager\" scram-sha-256\n"
-	const closed = local + "host all \"matriarch_manager\" all reject\n"
+	const rejectManager = "host all \"matriarch_manager\" all reject\n"
+	const closed = local + rejectManager
 	const noReplication = "local replication all reject\nhost replication all all reject\n"
 	addresses := []string{"10.0.0.1/32", "fd00::1/128", "10.1.0.0/16", `"db1.example"`}
 	each := func(format string, args ...any) (out string) {
@@ -21,14 +22,16 @@ func TestRenderHBA(t *testing.T) {
 		return out
 	}
 	// Only the standby's address may replicate.
-	passwords := closed + "host replication \"repl\" 10.0.0.1/32 scram-sha-256\n" +
+	passwords := local + each(`host all "matriarch_manager" %s scram-sha-256`) + rejectManager +
+		"host replication \"repl\" 10.0.0.1/32 scram-sha-256\n" +
 		each(`host all "boss" %s scram-sha-256`)
 		// A client with a certificate may connect from any address.
-	const withCertificate = local + "hostssl all \"matriarch_manager\" all scram-sha-256 clientcert=verify-ca\n" +
-		"host all \"matriarch_manager\" all reject\n" +
-		"hostssl replication \"repl\" all cert\n"
+	const manager = local + "hostssl all \"matriarch_manager\" all cert map=matriarch_certificate\n"
+	const replication = rejectManager + "hostssl replication \"repl\" all cert\n"
+	const withCertificate = manager + replication
 	required := withCertificate + "hostssl all \"boss\" all cert\n"
-	both := withCertificate + "hostnossl replication \"repl\" 10.0.0.1/32 scram-sha-256\n" +
+	both := manager + each(`hostnossl all "matriarch_manager" %s scram-sha-256`) + replication +
+		"hostnossl replication \"repl\" 10.0.0.1/32 scram-sha-256\n" +
 		"hostssl all \"boss\" all cert\n" + each("hostnossl all \"boss\" %s scram-sha-256")
 	// The user's lines may admit the superuser from other addresses.
 	withUserLines := withCertificate + each(`hostssl all "boss" %s cert`)
@@ -101,21 +104,22 @@ func withoutProbeLines(hba string) string { return probeLine.ReplaceAllString(hb
 func TestProbeLogsInOnlyFromNodes(t *testing.T) {
 	const local = "host all \"matriarch_probe\" samehost scram-sha-256\n" +
 		"local all \"matriarch_probe\" reject\nhost all \"matriarch_probe\" all reject\n"
+	const certificate = "hostssl all \"matriarch_probe\" samehost cert map=matriarch_certificate\n"
 	for _, tc := range []struct {
 		hba  HBA
 		want string
 	}{
 		{HBA{Phase: Closed, CitusLinks: true}, ""},
 		{HBA{Phase: Members, OmitClientRules: true}, local},
-		{HBA{Phase: Open, Security: Required, Lines: []string{"host all all all reject"}}, local},
+		{HBA{Phase: Open, Security: Required, Lines: []string{"host all all all reject"}}, certificate + local},
 		{HBA{Phase: Open, CitusLinks: true}, "host all \"matriarch_probe\" 10.0.0.1/32 scram-sha-256\n" + local},
 		{
 			HBA{Phase: Open, CitusLinks: true, Security: Required, UsesManagedIdent: true},
-			"hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_probe\n" + local,
+			certificate + "hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_certificate\n" + local,
 		},
 		{
 			HBA{Phase: Open, CitusLinks: true, Security: Required},
-			"hostssl all \"matriarch_probe\" 10.0.0.1/32 trust clientcert=verify-ca\n" + local,
+			certificate + "hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_certificate\n" + local,
 		},
 	} {
 		tc.hba.Nodes = []string{"10.0.0.1"}
@@ -130,7 +134,7 @@ func TestProbeLogsInOnlyFromNodes(t *testing.T) {
 func TestClosedByDefault(t *testing.T) {
 	const (
 		socket = "local all \"boss\" scram-sha-256\nlocal all \"matriarch_manager\" scram-sha-256\n" +
-			"hostssl all \"matriarch_manager\" all scram-sha-256 clientcert=verify-ca\n" +
+			"hostssl all \"matriarch_manager\" all cert map=matriarch_certificate\n" +
 			"host all \"matriarch_manager\" all reject\nhostssl replication \"repl\" all cert\n"
 		everywhere      = socket + "hostssl all \"boss\" all cert\n"
 		nodes           = socket + "hostssl all \"boss\" 10.0.0.1/32 cert\n"

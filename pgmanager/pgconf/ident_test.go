@@ -10,7 +10,9 @@ import (
 func TestRenderIdent(t *testing.T) {
 	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`apps "an app" app`, `include "/etc/more"`}))
 	_, got, _ = strings.Cut(got, "\n")
-	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\nmatriarch_probe \"boss\" \"matriarch_probe\"\n" +
+	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\n" +
+		"matriarch_certificate \"boss\" \"matriarch_manager\"\n" +
+		"matriarch_certificate \"boss\" \"matriarch_probe\"\n" +
 		"apps \"an app\" app\ninclude \"/etc/more\"\n"
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

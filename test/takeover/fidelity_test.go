@@ -158,6 +158,9 @@ func TestCitus(t *testing.T) {
 	l.takeover("finish")
 	l.awaitHealthy()
 	l.undo(true)
+	for _, n := range l.members {
+		l.awaitValue(n, "t", "SELECT extowner = current_user::regrole FROM pg_extension WHERE extname = 'citus'")
+	}
 	worker = l.switchOverWithPatroni(1)
 	l.awaitValue(coordinator, worker.IP, "SELECT nodename FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'")
 	l.expectNoLoss()
