@@ -81,6 +81,9 @@ func (adm *Admin) CheckDrain(ctx context.Context, wants []plan.Wanted, g fsm.Gro
 		if err := checkRowsCanChange(ctx, s, want, g); err != nil {
 			return err
 		}
+		if err := adm.checkTableFunctions(ctx, want); err != nil {
+			return err
+		}
 		ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(drainTrialTimeout))
 		defer cancel()
 		tx, err := s.Begin(ctx)

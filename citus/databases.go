@@ -106,17 +106,6 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	return err
 }
 
-// changeOwnerSQL makes the current role the owner of the extension citus, for which PostgreSQL has no command. Citus
-// runs its maintenance daemon and parts of a shard move as that owner.
-const changeOwnerSQL = `WITH extension AS (
-		UPDATE pg_extension SET extowner = quote_ident(current_user)::regrole WHERE extname = 'citus'
-		RETURNING (SELECT oid FROM pg_database WHERE datname = current_database()) AS database, tableoid AS catalog,
-			oid, extowner
-	), former AS (
-		DELETE FROM pg_shdepend USING extension WHERE (dbid, classid, objid, deptype) = (database, catalog, oid, 'o')
-	) INSERT INTO pg_shdepend SELECT database, catalog, oid, 0, 'pg_authid'::regclass, extowner, 'o' FROM extension;
-	` + pgconf.ForgetCitusOwnerSQL
-
 func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bool) error {
 	if _, err := c.Exec(ctx, "CREATE EXTENSION IF NOT EXISTS citus"); err != nil {
 		return fmt.Errorf("CREATE EXTENSION citus failed (is Citus installed, and first in "+
@@ -141,7 +130,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 			return err
 		}
 		if changesOwner {
-			if _, err := tx.Exec(ctx, changeOwnerSQL); err != nil {
+			if _, err := tx.Exec(ctx, pgconf.OwnCitusSQL); err != nil {
 				return fmt.Errorf("changing the owner of extension citus: %w", err)
 			}
 		}

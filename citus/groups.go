@@ -36,9 +36,6 @@ type RebalanceOptions struct {
 func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions, drainOnly bool) (int64, error) {
 	const sql = `SELECT citus_rebalance_start(rebalance_strategy := nullif($1, '')::name, drain_only := $2,
 		shard_transfer_mode := $3::citus.shard_transfer_mode)`
-	if err := checkTableFunctions(ctx, q); err != nil {
-		return 0, err
-	}
 	var job *int64
 	mode := cmp.Or(o.Mode, "auto")
 	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job)
@@ -105,6 +102,9 @@ func (adm *Admin) Rebalance(
 		// Check the Raft term in a separate, empty transaction, so that pg_dist_node is not locked while Citus plans.
 		err := adm.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil })
 		if err == nil {
+			err = adm.checkTableFunctions(ctx, want)
+		}
+		if err == nil {
 			job, err = startRebalance(ctx, s, o, false)
 		}
 		return err
@@ -137,6 +137,9 @@ func (adm *Admin) Drain(
 ) (job int64, err error) {
 	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		before, err := metadata.Observe(ctx, s)
+		if err == nil {
+			err = adm.checkTableFunctions(ctx, want)
+		}
 		if err == nil {
 			err = adm.setShouldHaveShards(ctx, s, g, false)
 		}

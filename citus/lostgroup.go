@@ -233,6 +233,9 @@ func (adm *Admin) RecreateLostShards(ctx context.Context, term uint64, want plan
 		if err := adm.awaitSettled(ctx, s); err != nil {
 			return true, err
 		}
+		if err := adm.checkTableFunctions(ctx, want); err != nil {
+			return true, err
+		}
 		if err := movePlaceholder(ctx, s, left[0].shard); err != nil {
 			failures, failedColocations = append(failures, err), append(failedColocations, left[0].colocation)
 		}

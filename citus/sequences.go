@@ -133,9 +133,9 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 // Citus creates the worker's sequences and would restart them at values that the group may have used before.
 // activateWorker makes them start at unused values instead.
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
-	err := r.Dialer.Inspect(ctx, r.want.Primaries[0].Addr, r.want.Database,
-		func(ctx context.Context, c *pgx.Conn) error { return checkTableFunctions(ctx, c) })
-	if err != nil {
+	checkCtx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	if err := r.Admin.checkTableFunctions(checkCtx, r.want.RestrictTo([]fsm.GroupID{0})); err != nil {
 		return fmt.Errorf("cannot register group %d: %w", g, err)
 	}
 	recorded, reached, err := r.readUsedBlocks(ctx, g)

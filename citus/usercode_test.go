@@ -26,7 +26,10 @@ func TestRebalanceRefusesUntrustedFunctions(t *testing.T) {
 		{"ALTER TABLE items ADD x text CHECK (### x)", "public.own(text)"},
 		{"ALTER TABLE items ADD x bool GENERATED ALWAYS AS (own(v)) STORED", "public.own(text)"},
 		{"ALTER TABLE items ADD x text CHECK (query_to_xml(x, true, true, '') IS NULL)", "query_to_xml"},
-		{"CREATE DOMAIN d text CHECK (own(VALUE))", "type public.d calls public.own(text)"},
+		{"CREATE DOMAIN d text CHECK (own(VALUE))", "domain public.d calls public.own(text)"},
+		{"ALTER TABLE items ADD x text; CREATE INDEX ON items (own(x))", "public.own(text)"},
+		{"ALTER TABLE items ADD x text; CREATE INDEX ON items (x) WHERE own('')", "public.own(text)"},
+		{"ALTER TABLE items ADD x text; CREATE STATISTICS s ON (own(x)) FROM items", "public.own(text)"},
 		{"ALTER TABLE items ADD x text CHECK (reviewed(x) AND length(x) > 0 AND now() > '2020-01-01')", ""},
 		{"CREATE TABLE undistributed (x text CHECK (own(x)))", ""},
 	} {
@@ -36,5 +39,11 @@ func TestRebalanceRefusesUntrustedFunctions(t *testing.T) {
 			t.Errorf("%s: %v", tc.sql, err)
 		}
 		exec("ALTER TABLE items DROP IF EXISTS x; DROP DOMAIN IF EXISTS d")
+	}
+	f.Servers[1].Exec(citustest.AppDB,
+		"SET citus.enable_ddl_propagation = off; CREATE DOMAIN public.d text CHECK (pg_read_file(VALUE) <> '')")
+	_, err := f.Pool.Admin.Rebalance(t.Context(), f.Term, f.Want(), citus.RebalanceOptions{})
+	if err == nil || !strings.Contains(err.Error(), "on group 1, domain public.d") {
+		t.Errorf("a domain that exists only on a worker: %v", err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/pgsql"
 	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgconf"
@@ -177,7 +178,8 @@ func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 // EnsureRolesAndDatabases creates Matriarch's database roles, and the databases that the topology t lists. It skips the
 // roles and databases that already exist.
 func (p *Promoter) EnsureRolesAndDatabases(ctx context.Context, t agent.Topology) error {
-	if err := p.pg.Roles.Ensure(ctx); err != nil {
+	// The AccessKeeper reports a role that someone else controls.
+	if err := p.pg.Roles.Ensure(ctx); err != nil && pgsql.State(err) != pgconf.ReservedName {
 		return err
 	}
 	for _, name := range t.Databases {

@@ -107,7 +107,7 @@ const (
 // These steps give a cluster back to Patroni.
 const (
 	PromoteServer     Step = "promote the server"
-	ReturnObjects     Step = "reassign the objects of Matriarch's roles"
+	ReturnCitus       Step = "give the extension citus back"
 	StartPatroni      Step = "start Patroni"
 	ResetSyncKey      Step = "reset Patroni's /sync key"
 	UnpinSync         Step = "let Patroni choose the synchronous standbys"

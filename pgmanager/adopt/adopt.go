@@ -34,7 +34,10 @@ func (ad *Adopter) Adopt(ctx context.Context, a Adoption) (err error) {
 }
 
 func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
-	sql, err := ad.buildRoleSQL(ctx, a, func(rows [][2]string) string {
+	if err := ad.CheckReservedNames(ctx, a, nil); err != nil {
+		return err
+	}
+	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
 		var values []string
 		for _, r := range rows {
 			values = append(values, fmt.Sprintf("(%s, %s)", pgconf.QuoteLiteral(r[0]), pgconf.QuoteLiteral(r[1])))
@@ -52,15 +55,10 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	return errors.Join(ad.saveRecord(a), ad.copyIdentFile(a))
 }
 
-// buildRoleSQL checks the reserved names, and returns a transaction that creates Matriarch's roles. Each statement is
-// one line, as single-user mode requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into
-// the temporary table pg_temp.verifiers.
-func (ad *Adopter) buildRoleSQL(
-	ctx context.Context, a Adoption, loadVerifiers func(rows [][2]string) string,
-) (string, error) {
-	if err := ad.CheckReservedNames(ctx, a, nil); err != nil {
-		return "", err
-	}
+// buildRoleSQL returns a transaction that creates Matriarch's roles. Each statement is one line, as single-user mode
+// requires. loadVerifiers returns the SQL that inserts (role, SCRAM verifier) rows into the temporary table
+// pg_temp.verifiers.
+func (ad *Adopter) buildRoleSQL(loadVerifiers func(rows [][2]string) string) (string, error) {
 	var roles strings.Builder
 	var verifiers [][2]string
 	for _, role := range ad.Host.ListRoles(ad.Sessions.Passwords()) {
@@ -80,7 +78,10 @@ func (ad *Adopter) buildRoleSQL(
 
 // CreateRoles creates Matriarch's roles on a running primary, and changes no file. The call can be repeated.
 func (ad *Adopter) CreateRoles(ctx context.Context, a Adoption) error {
-	sql, err := ad.buildRoleSQL(ctx, a, func(rows [][2]string) string {
+	if err := ad.CheckReservedNames(ctx, a, nil); err != nil {
+		return err
+	}
+	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
 		var lines strings.Builder
 		for _, r := range rows {
 			lines.WriteString(host.CopyTextEscaper.Replace(r[0]) + "\t" + r[1] + "\n")

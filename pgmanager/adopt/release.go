@@ -65,7 +65,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 		}
 	}
 	if !p.Standby && ad.Host.Citus {
-		if err := ad.ReturnObjects(ctx, Adoption{ConfigFile: ad.Host.ConfigFile}); err != nil {
+		if err := ad.ReturnCitus(ctx, Adoption{ConfigFile: ad.Host.ConfigFile}); err != nil {
 			return p, err
 		}
 	}

@@ -33,17 +33,26 @@ func (ad *Adopter) CheckReservedNames(ctx context.Context, a Adoption, databases
 	return errors.Join(errs...)
 }
 
-// ReturnObjects gives everything that Matriarch's superusers own, including the extension citus, to the superuser that
-// the Adopter logs in as. Citus connects to other nodes as the extension's owner. ReturnObjects does nothing on a
-// standby. It fails rather than keep clients waiting for a lock, and can be repeated.
+// ReturnCitus gives the extension citus to the superuser that the Adopter logs in as, wherever Matriarch owns it. Citus
+// connects to other nodes as the extension's owner. The server must be a primary. The call can be repeated.
+func (ad *Adopter) ReturnCitus(ctx context.Context, a Adoption) error {
+	return ad.reassignInAllDatabases(ctx, a, `DO $$ BEGIN
+		PERFORM FROM pg_extension WHERE extname = 'citus' AND extowner = to_regrole('`+pgconf.ManagerRole+`');
+		IF FOUND THEN `+pgconf.OwnCitusSQL+`; END IF; END $$`)
+}
+
+// ReturnObjects gives everything that Matriarch's superusers own to the superuser that the Adopter logs in as. It does
+// nothing on a standby. It fails rather than keep clients waiting for a lock, and can be repeated.
 func (ad *Adopter) ReturnObjects(ctx context.Context, a Adoption) error {
-	const sql = `DO $$ DECLARE owner name; BEGIN
+	return ad.reassignInAllDatabases(ctx, a, `DO $$ DECLARE owner name; BEGIN
 		SET LOCAL lock_timeout = '500ms';
 		FOR owner IN SELECT rolname FROM pg_roles
-			WHERE rolsuper AND NOT pg_is_in_recovery() AND ` + pgconf.IsOwnRoleSQL + ` LOOP
+			WHERE rolsuper AND NOT pg_is_in_recovery() AND `+pgconf.IsOwnRoleSQL+` LOOP
 			EXECUTE format('REASSIGN OWNED BY %I TO CURRENT_USER', owner);
-			` + pgconf.ForgetCitusOwnerSQL + `;
-		END LOOP; END $$`
+		END LOOP; END $$`)
+}
+
+func (ad *Adopter) reassignInAllDatabases(ctx context.Context, a Adoption, sql string) error {
 	databases, err := ad.listDatabases(ctx, a)
 	if err != nil {
 		return err

@@ -10,8 +10,9 @@ import (
 // is a sentence that names such an object, and says why Matriarch does not use it. The checks are SQL, because they
 // also run through psql and in single-user mode.
 
-// Schema is the schema of Matriarch's own tables.
-const Schema = "matriarch"
+// AdoptedSuperuser is the superuser role that Matriarch creates in a server that it adopts, so that no existing role
+// is changed.
+const AdoptedSuperuser = "matriarch"
 
 // ReservedName is the SQLSTATE with which the statements in this file report an obstacle.
 const ReservedName = "42939"
@@ -24,6 +25,7 @@ const SchemaObstacleSQL = `(WITH tables AS (
 	), objects (name, owner, acl) AS (
 		SELECT 'schema matriarch', nspowner, nspacl FROM pg_namespace WHERE nspname = 'matriarch'
 		UNION ALL SELECT 'table matriarch.' || relname, relowner, relacl FROM tables
+		UNION ALL SELECT 'table matriarch.' || relname, relowner, attacl FROM tables JOIN pg_attribute ON attrelid = oid
 		UNION ALL SELECT 'function matriarch.' || proname, proowner, NULL FROM pg_proc
 			WHERE proname = 'skip_used_sequence_values' AND pronamespace = to_regnamespace('matriarch')
 	), obstacles (name, reason) AS (
@@ -77,7 +79,7 @@ type Role struct {
 func (r Role) Settings() []string {
 	settings := []string{roleMark + "=" + r.Name}
 	switch r.Name {
-	case Schema: // The default search_path begins with the schema that has the role's name.
+	case AdoptedSuperuser: // The default search_path begins with the schema of the same name, which is Matriarch's.
 		return append(settings, "search_path=public")
 	case ManagerRole:
 		// The connections that Citus opens send no parameters, so only the role's can override the database's. On
@@ -117,7 +119,15 @@ func (r Role) EnsureSQL() string {
 		QuoteLiteral(r.Name), QuoteIdent(r.Name), r.Attributes, settings.String())
 }
 
-// ForgetCitusOwnerSQL makes all sessions of a database look up the owner of the extension citus again. Citus caches the
-// owner until the catalog entry of pg_dist_partition changes.
-const ForgetCitusOwnerSQL = "UPDATE pg_class SET relname = relname " +
-	"WHERE oid = to_regclass('pg_catalog.pg_dist_partition')"
+// OwnCitusSQL makes the current role the owner of the extension citus, for which PostgreSQL has no command. Citus runs
+// its maintenance daemon and parts of a shard move as that owner. Its sessions cache the owner until the catalog entry
+// of pg_dist_partition changes. PostgreSQL records no dependencies on the role with OID 10.
+const OwnCitusSQL = `WITH extension AS (
+		UPDATE pg_extension SET extowner = quote_ident(current_user)::regrole WHERE extname = 'citus'
+		RETURNING (SELECT oid FROM pg_database WHERE datname = current_database()) AS database, tableoid AS catalog,
+			oid, extowner
+	), former AS (
+		DELETE FROM pg_shdepend USING extension WHERE (dbid, classid, objid, deptype) = (database, catalog, oid, 'o')
+	) INSERT INTO pg_shdepend
+		SELECT database, catalog, oid, 0, 'pg_authid'::regclass, extowner, 'o' FROM extension WHERE extowner <> 10;
+	UPDATE pg_class SET relname = relname WHERE oid = 'pg_dist_partition'::regclass`

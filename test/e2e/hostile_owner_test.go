@@ -94,7 +94,8 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 		"CREATE FUNCTION mark(bigint) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN "+markSQL+" RETURN true; END $$")
 	shadowCatalog := func(n *cluster.Node) {
 		execAsHostile(t, n, "shop", "SET citus.enable_ddl_propagation = off", shadowCatalogSQL,
-			"ALTER DATABASE shop SET search_path = public, pg_catalog", "ALTER DATABASE shop SET role = hostile")
+			"ALTER DATABASE shop SET search_path = public, pg_catalog", "ALTER DATABASE shop SET role = hostile",
+			"ALTER ROLE hostile SET search_path = pg_catalog") // Citus also creates shards as their owner.
 	}
 	execAsHostile(t, c1, "shop", "ALTER TABLE orders ADD CONSTRAINT marked CHECK (mark(id))")
 	if r := c1.CLI("citus", "rebalance", "--yes"); !strings.Contains(r.Err, "public.orders calls public.mark(bigint)") {
@@ -128,7 +129,8 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 	waitMetadataInSync(c, c1)
 	runAll(`status, list, topology, history, explain c1, dsn, config show, slots list, certificates show, logs c1,
 		switchover --group 1 --yes, switchover --group 0 --yes, restart --node b1 --yes, reload, transfer-leader,
-		maintenance begin --yes, maintenance end --yes, password rotate --yes, certificates renew --yes,
+		maintenance begin --group 1 --yes, maintenance end --group 1 --yes, password rotate --yes,
+		certificates renew --yes,
 		upgrade citus --yes, citus drain 2 --mode block_writes --watch --yes, citus remove-group 2 --yes,
 		citus add-group 2 --yes, backup create, backup list, backup point before, restore --to before --yes`)
 	mustRun(t, c1, "support-bundle", filepath.Join(t.TempDir(), "bundle.tar.gz"))

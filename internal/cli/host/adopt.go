@@ -29,10 +29,6 @@ import (
 	"matriarch/pgmanager/pgconf"
 )
 
-// adoptedSuperuser names the superuser role that Matriarch creates when it takes over an existing server. A separate
-// role is used so that no existing role is changed.
-const adoptedSuperuser = "matriarch"
-
 // initialData describes existing data with which the first node of a group starts: the data directory of a server that
 // Matriarch takes over (--adopt), or a restored backup of another cluster. The zero value means that there is none.
 type initialData struct {
@@ -125,7 +121,7 @@ func inspectServer(
 func inspectAdoptedData(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool,
 ) (data initialData, err error) {
-	cfg.PostgreSQL.Superuser = adoptedSuperuser
+	cfg.PostgreSQL.Superuser = pgconf.AdoptedSuperuser
 	a, topology, err := inspectServer(ctx, f, cfg)
 	if err != nil {
 		return data, err

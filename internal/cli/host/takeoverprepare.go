@@ -27,6 +27,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/tty"
 	pghost "matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/transport"
 )
 
@@ -92,7 +93,7 @@ func checkPatroniHost(
 	if err != nil {
 		return nil, nil, err
 	}
-	cfg.PostgreSQL.User, cfg.PostgreSQL.Superuser = as.Name, adoptedSuperuser
+	cfg.PostgreSQL.User, cfg.PostgreSQL.Superuser = as.Name, pgconf.AdoptedSuperuser
 	record.Phase, record.PGListen = takeover.StandingBy, cmp.Or(c.String("pg-listen"), record.PGListen)
 	if record.Service, err = patroni.FindService(c.Context, as, c.Args().First()); err != nil {
 		return nil, nil, err

@@ -187,7 +187,7 @@ var steps = map[takeover.Step]struct {
 	takeover.CloneServer:       {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},
 	takeover.DropPatroniSlots:  {stepRunner.dropPatroniSlots, stages{fsm.TakeoverAdopting}},
 	takeover.PromoteServer:     {stepRunner.promoteServer, stages{fsm.TakeoverUndoing}},
-	takeover.ReturnObjects:     {stepRunner.returnObjects, stages{fsm.TakeoverUndoing}},
+	takeover.ReturnCitus:       {stepRunner.returnCitus, stages{fsm.TakeoverUndoing}},
 	takeover.StartPatroni:      {stepRunner.startPatroni, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
 	takeover.ResetSyncKey:      {stepRunner.resetSyncKey, stages{fsm.TakeoverUndoing}},
 	takeover.UnpinSync:         {stepRunner.unpinSync, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},

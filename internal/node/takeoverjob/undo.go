@@ -317,18 +317,21 @@ func (r stepRunner) resumePatroni(ctx context.Context) error {
 	return r.host.Client.SetPauseState(ctx, patroni.Resumed)
 }
 
-// returnObjects gives the objects of Matriarch's roles to Patroni's superuser, before these roles lose their access.
-func (r stepRunner) returnObjects(ctx context.Context) error {
-	return r.host.Adopter.ReturnObjects(ctx, r.host.LocateServer())
+// returnCitus gives the extension citus to Patroni's superuser, before Matriarch's roles lose their access.
+func (r stepRunner) returnCitus(ctx context.Context) error {
+	return r.host.Adopter.ReturnCitus(ctx, r.host.LocateServer())
 }
 
-// removeAccess drops Matriarch's slots, and disables its roles. The roles are not dropped, because they may have
-// privileges in any database.
+// removeAccess drops Matriarch's slots, reassigns its objects and disables its roles. The roles are not dropped,
+// because they may have privileges in any database.
 func (r stepRunner) removeAccess(ctx context.Context) error {
 	if r.host.Record.WasManaged {
 		if err := r.dropSlots(ctx, "starts_with(slot_name, "+pgconf.QuoteLiteral(pgconf.SlotPrefix)+")"); err != nil {
 			return err
 		}
+	}
+	if err := r.host.Adopter.ReturnObjects(ctx, r.host.LocateServer()); err != nil {
+		return err
 	}
 	_, err := r.host.RunSQL(ctx,
 		`SELECT format('ALTER ROLE %I NOLOGIN NOSUPERUSER NOREPLICATION PASSWORD NULL', rolname)

@@ -205,7 +205,7 @@ func (p *procedure) returnServers(ctx context.Context) error {
 		}
 	}
 	primaries := p.hosts.Select(func(s takeover.Survey) bool { return s.Server.IsPrimary && !p.isDetached(s) })
-	if err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.ReturnObjects, primaries...) }); err != nil {
+	if err := p.runStep(ctx, takeover.ReturnCitus, primaries...); err != nil {
 		return err
 	}
 	p.awaitReconnectingStandbys(ctx)
@@ -252,7 +252,7 @@ func (p *procedure) unpinSyncAndRemoveAccess(ctx context.Context, hosts takeover
 	if err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.UnpinSync, pinned...) }); err != nil {
 		return err
 	}
-	return p.runStep(ctx, takeover.RemoveAccess, hosts...)
+	return p.retry(ctx, func() error { return p.runStep(ctx, takeover.RemoveAccess, hosts...) })
 }
 
 // returnGroup starts the paused Patroni processes of one group, the primary's first. That Patroni takes the leader lock
