@@ -29,7 +29,7 @@ const clusterID = "0c0c0c0c-0000-4000-8000-000000000001"
 
 // harness runs nodes over one network. In a synctest bubble, that network is a FakeNet.
 type harness struct {
-	t           *testing.T
+	t           testing.TB
 	fake        *transporttest.FakeNet // nil for real TCP
 	ca          *pki.CA
 	incarnation uint64
@@ -72,7 +72,7 @@ func runInBubble(t *testing.T, f func(t *testing.T, h *harness)) {
 	})
 }
 
-func newHarness(t *testing.T) *harness {
+func newHarness(t testing.TB) *harness {
 	ca, err := pki.NewCA(clusterID, time.Now())
 	if err != nil {
 		t.Fatal(err)

@@ -3,7 +3,6 @@ package consensus
 import (
 	"context"
 	"errors"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -265,12 +264,9 @@ func TestRealNetwork(t *testing.T) {
 	h.eventually(10*time.Second, "the old leader follows", func() bool { return old.hasToken("after") })
 }
 
-// TestIdleCost measures the CPU usage of seven idle nodes. It runs only with CONSENSUS_IDLE=1.
-func TestIdleCost(t *testing.T) {
-	if os.Getenv("CONSENSUS_IDLE") == "" {
-		t.Skip("a measurement: set CONSENSUS_IDLE=1")
-	}
-	h := newHarness(t)
+// BenchmarkIdleCost measures the CPU usage of seven idle nodes.
+func BenchmarkIdleCost(b *testing.B) {
+	h := newHarness(b)
 	defer h.close()
 	all := h.startCluster(0, 0, 0, 1, 1, 2, 2)
 	for g, p := range map[fsm.GroupID]*peer{0: all[0], 1: all[3], 2: all[5]} {
@@ -281,18 +277,18 @@ func TestIdleCost(t *testing.T) {
 		defer p.startKeepalives(p.State().Nodes[p.id].Group, "i", fsm.Epoch{})()
 	}
 	time.Sleep(3 * time.Second)
-	before, index, began := cpuTime(t), all[0].State().Index, time.Now()
+	before, index, began := cpuTime(b), all[0].State().Index, time.Now()
 	time.Sleep(20 * time.Second)
 	took := time.Since(began)
-	t.Logf("%.1f %% of a core for all seven, %.1f entries a second, slowest tick %s",
-		100*float64(cpuTime(t)-before)/float64(took), float64(all[0].State().Index-index)/took.Seconds(),
+	b.Logf("%.1f %% of a core for all seven, %.1f entries a second, slowest tick %s",
+		100*float64(cpuTime(b)-before)/float64(took), float64(all[0].State().Index-index)/took.Seconds(),
 		h.leader().Status().SlowestTick)
 }
 
-func cpuTime(t *testing.T) time.Duration {
+func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		t.Fatal(err)
+		b.Fatal(err)
 	}
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

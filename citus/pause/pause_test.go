@@ -57,6 +57,7 @@ func checkAllSucceed(t *testing.T, ws []citustest.Waiter) {
 }
 
 func TestPauseOfWorkerSwitchover(t *testing.T) {
+	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	send := f.OpenClients(citustest.AppDB, 0, 2)
@@ -98,6 +99,7 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 // down. Only writes to reference tables wait.
 func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE towns (id int PRIMARY KEY)",
@@ -153,6 +155,7 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 // TestPauseSwapsRows checks that the two rows swap addresses if the new primary was registered as a secondary.
 func TestPauseSwapsRows(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	old, b := f.Servers[1], f.Servers[1].StartStandby()
@@ -190,6 +193,7 @@ func TestPauseSwapsRows(t *testing.T) {
 
 func TestPauseOfTwoDatabases(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	const second = "app2"
 	f.CreateItems(100)
@@ -231,6 +235,7 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 // TestPauseFailureScenarios runs the scenarios in which a pause is blocked or fails, all on one cluster.
 func TestPauseFailureScenarios(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	for _, c := range []struct {
@@ -512,6 +517,7 @@ func testCheckRefusals(t *testing.T, f *citustest.Cluster) {
 // TestPauseWithFrozenNode checks that Resume and Prepare fail within their own timeouts if a server is frozen.
 func TestPauseWithFrozenNode(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '10s'")
 	f.CreateItems(10)
 	b := f.Servers[1].StartStandby()
@@ -642,6 +648,7 @@ func TestSwitchoverCausesNoClientErrors(t *testing.T) {
 	if err != nil || !h.Real {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in has no two-phase commit")
 	}
+	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE facts (id bigint)",
 		"SELECT create_distributed_table('facts', 'id', shard_count => 8)",
@@ -702,6 +709,7 @@ func TestSessionsKeepDeadConnections(t *testing.T) {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): " +
 			"the stand-in connects through postgres_fdw, which reopens a broken connection")
 	}
+	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Servers[0].Exec(citustest.AppDB, "CREATE TABLE facts (id bigint)",
 		"SELECT create_distributed_table('facts', 'id', shard_count => 8)")

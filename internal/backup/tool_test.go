@@ -173,7 +173,7 @@ func testKilledPush(s *site) {
 		s.wantStored(name, content)
 		return
 	}
-	s.t.Skip("every push finished before it could be killed")
+	s.t.Fatal("every push finished before it could be killed")
 }
 
 // pushWithRetries retries a push, as PostgreSQL would, while pgBackRest's repository host is busy with another file.

@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
-	"time"
 
+	"matriarch/internal/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
@@ -19,7 +19,7 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 	p.SQL("ALTER SYSTEM SET wal_sender_timeout = 0") // The walsender then waits indefinitely.
 	p.SQL("SELECT pg_reload_conf()")
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	rec := s.Eventually("streams", func(o pgmanager.Observation) bool { return o.Receiver != nil }).Receiver
+	rec := s.Eventually("streams", pgtest.IsStreaming).Receiver
 	s.Must(syscall.Kill(rec.PID, syscall.SIGSTOP))
 	defer syscall.Kill(rec.PID, syscall.SIGCONT)
 	p.SQL("SELECT pg_logical_emit_message(false, 'fills the socket', repeat('x', 1000000)) FROM generate_series(1, 40)")
@@ -28,9 +28,12 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 	}
 	p.Close()
 	p.Must(p.Cmd.Process.Signal(syscall.SIGINT))
-	<-time.After(300 * time.Millisecond)
+	p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) { // The walwriter exits before the last checkpoint.
+		left, err := p.Host.Postmaster.FindChildren("walwriter")
+		return len(left) == 0, err
+	}))
 	if _, ok := p.Host.Postmaster.Running(); !ok {
-		t.Skip("the shutdown did not wait for the frozen standby")
+		t.Fatal("the shutdown did not wait for the frozen standby")
 	}
 	p.Must(p.Host.Postmaster.TerminateWALSendersByPID(p.Ctx(), []int{rec.PID})) // This is not a walsender.
 	if left, err := p.Host.Postmaster.FindChildren("walsender"); err != nil || len(left) == 0 {

@@ -94,6 +94,7 @@ type cluster struct {
 // has no primary key. The table r is a reference table.
 func newCluster(t *testing.T) cluster {
 	t.Helper()
+	t.Parallel()
 	f := cluster{server: newServer(t).create()}
 	f.workers = [2]*server{newServer(t).create(), newServer(t).create()}
 	f.exec(fmt.Sprintf("SELECT citus_set_coordinator_host('%s', %d)", f.IP, f.Port))

@@ -39,7 +39,7 @@ func TestAdoptRunningServer(t *testing.T) {
 	w.waitOrder()
 
 	postmaster := l.PID(cluster.Postmaster)
-	if notes := l.adopt(c); !strings.Contains(notes, "fencing is weak") {
+	if notes := l.adopt(c, longLease); !strings.Contains(notes, "fencing is weak") {
 		t.Errorf("bootstrap does not say that fencing is weak: %s", notes)
 	}
 	w.waitOrder()
@@ -55,18 +55,13 @@ func TestAdoptRunningServer(t *testing.T) {
 	w.waitOrder()
 	w.wantNoFailures("adopted")
 
-	waitLeaseRenewed(c, l.Node)
 	away := time.Now()
 	l.Stop()
 	l.Start()
-	inTime := waitAgentBack(c, l.Node, epoch, away)
+	waitAgentBack(c, l.Node, epoch, away)
 	c.WaitPrimary(0)
 	w.waitOrder()
-	if inTime {
-		w.wantNoFailures("agent restarted")
-	} else {
-		t.Log("the agent was down for too long on this machine; skipping the check for failed writes")
-	}
+	w.wantNoFailures("agent restarted")
 
 	c.Eventually("n2 joins the cluster", func() error {
 		if r := n2.JoinOnly(c.Token, l.Peer()); r.Code != 0 {
@@ -77,10 +72,8 @@ func TestAdoptRunningServer(t *testing.T) {
 	n2.Start()
 	c.WaitHealthy()
 	w.waitOrder()
-	if inTime {
-		w.wantNoFailures("standby cloned and synchronous")
-	}
-	if got := l.PID(cluster.Postmaster); inTime && (got != postmaster || c.GroupState(0).Epoch != epoch) {
+	w.wantNoFailures("standby cloned and synchronous")
+	if got := l.PID(cluster.Postmaster); got != postmaster || c.GroupState(0).Epoch != epoch {
 		t.Errorf("postmaster %d, epoch %s: it should still be %d under %s", got, c.GroupState(0).Epoch, postmaster,
 			epoch)
 	}
@@ -132,6 +125,7 @@ func TestAdoptedServerRestartsWithoutSentinel(t *testing.T) {
 // clients can still connect.
 func TestAdoptStoppedServer(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	for name, sig := range map[string]syscall.Signal{"clean": syscall.SIGINT, "crashed": syscall.SIGKILL} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -12,6 +12,7 @@ import (
 // and a switchover.
 func TestAdoptionKeepsUsualValues(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	c := cluster.New(t)
 	extra := filepath.Join(c.Dir, "extra")
 	mkdirFor(t, extra, "postgres")

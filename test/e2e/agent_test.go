@@ -32,32 +32,9 @@ func TestAgentAndSentinelFailures(t *testing.T) {
 	full.Only(t)
 	c, _ := startThreeNodes(t)
 	// After an early failover, the old primary may still commit locally until its lease expires. TestEarlyFailover
-	// covers early failovers.
+	// covers early failovers, and an agent that returns within its lease.
 	mustRun(t, c.Nodes[0], "config", "set", "--group", "0", "early_failover=false")
 	w := c.Write(0)
-
-	c.Run("killed and back within the lease", func(t *testing.T) {
-		p := c.WaitPrimary(0)
-		postmaster, epoch := p.PID(cluster.Postmaster), c.GroupState(0).Epoch
-		waitLeaseRenewed(c, p)
-		at := p.Kill9(cluster.Agent)
-		p.Start()
-		inTime := waitAgentBack(c, p, epoch, at)
-		c.WaitHealthy()
-		w.WaitAck()
-		if !inTime {
-			t.Logf("the agent was down for too long on this machine; skipping the check for a restart")
-			return
-		}
-		if got := p.PID(cluster.Postmaster); got != postmaster {
-			t.Errorf("postmaster %d became %d", postmaster, got)
-		}
-		if got := c.GroupState(0).Epoch; got != epoch {
-			t.Errorf("epoch %s became %s", epoch, got)
-		}
-		gap, _ := w.Gap(at)
-		logDuration(t, "the longest pause of a client", gap)
-	})
 
 	// This must be the first subtest that moves the primary, because failovers are rate-limited while the primary's
 	// agent is alive.
@@ -130,20 +107,17 @@ func checkRecentKeepalive(st view.Status, n *cluster.Node) error {
 
 // TestUpgrade replaces the Matriarch binary on each node of a running cluster.
 func TestUpgrade(t *testing.T) {
-	c, nodes := startThreeNodes(t)
+	c, nodes := startThreeNodes(t, longLease)
 	const (
 		version = "v1.0.1-test"
-		absence = 1500 * time.Millisecond // downtime of the primary's agent; the sentinel waits for about 3.5 s
+		absence = 1500 * time.Millisecond // downtime of the primary's agent
 	)
 	bin := cluster.Build(t, version)
 	w := c.Write(0)
 	p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-	at, inTime := time.Now(), true
+	at := time.Now()
 	for _, n := range append(others(nodes, p), p) {
 		postmaster, sentinel := n.PID(cluster.Postmaster), n.PID(cluster.Sentinel)
-		if n == p {
-			waitLeaseRenewed(c, p)
-		}
 		away := time.Now()
 		n.Stop()
 		n.UseBinary(bin)
@@ -152,7 +126,7 @@ func TestUpgrade(t *testing.T) {
 		}
 		n.Start()
 		if n == p {
-			inTime = waitAgentBack(c, p, epoch, away)
+			waitAgentBack(c, p, epoch, away)
 		}
 		c.WaitState(n.Name+" is known with its new version", func(st view.Status) error {
 			if have := st.State.Nodes[n.ID()].Version; have != version {
@@ -161,7 +135,7 @@ func TestUpgrade(t *testing.T) {
 			return checkRecentKeepalive(st, n)
 		})
 		c.WaitHealthy()
-		if got := n.PID(cluster.Postmaster); inTime && got != postmaster {
+		if got := n.PID(cluster.Postmaster); got != postmaster {
 			t.Errorf("%s: postmaster %d became %d", n.Name, postmaster, got)
 		}
 		if got := n.PID(cluster.Sentinel); got != sentinel {
@@ -169,14 +143,10 @@ func TestUpgrade(t *testing.T) {
 		}
 	}
 	w.WaitAck()
-	if inTime && !revokedAfterStall(c.State(), epoch) {
-		if got := c.GroupState(0).Epoch; got != epoch {
-			t.Errorf("epoch %s became %s", epoch, got)
-		}
-		gap, _ := w.Gap(at)
-		logDuration(t, "the longest pause of a client", gap)
-	} else {
-		t.Logf("%s was down for too long on this machine; skipping the check for a failover", p.Name)
+	if got := c.GroupState(0).Epoch; got != epoch {
+		t.Errorf("epoch %s became %s", epoch, got)
 	}
+	gap, _ := w.Gap(at)
+	logDuration(t, "the longest pause of a client", gap)
 	w.Check()
 }

@@ -4,42 +4,18 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
 	"matriarch/test/harness/cluster"
 )
 
-// TestBackupManualIsCovered fails when a section of docs/backup.md has commands and no test opens it with manual.
-func TestBackupManualIsCovered(t *testing.T) {
-	files, err := filepath.Glob("*_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var tests strings.Builder
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		tests.Write(text)
-	}
-	for heading := range commandBlocks(t) {
-		if call := "manual(t, " + strconv.Quote(heading) + ")"; !strings.Contains(tests.String(), call) {
-			t.Errorf("no test runs the commands of %q in docs/backup.md: call %s, and its run once for each block",
-				heading, call)
-		}
-	}
-}
-
 // commandBlocks returns the command blocks of docs/backup.md by heading. It skips blocks that are marked ini, yaml or
 // text. In a block that starts with a prompt, lines without a prompt are output.
-func commandBlocks(t *testing.T) map[string][]string {
-	t.Helper()
+func commandBlocks() (map[string][]string, error) {
 	text, err := os.ReadFile("../../docs/backup.md")
 	if err != nil {
-		t.Fatal(err)
+		return nil, err
 	}
 	blocks, heading := map[string][]string{}, ""
 	for i, part := range strings.Split(string(text), "```") {
@@ -64,7 +40,7 @@ func commandBlocks(t *testing.T) map[string][]string {
 		}
 		blocks[heading] = append(blocks[heading], script.String())
 	}
-	return blocks
+	return blocks, nil
 }
 
 // section has the command blocks under one heading that have not run yet.
@@ -76,9 +52,15 @@ type section struct {
 // manual opens a section of docs/backup.md. The test fails unless it runs all of its blocks.
 func manual(t *testing.T, heading string) *section {
 	t.Helper()
-	s := &section{t, commandBlocks(t)[heading]}
+	blocks, err := commandBlocks()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &section{t, blocks[heading]}
 	t.Cleanup(func() {
-		if len(s.blocks) > 0 && !t.Failed() && !t.Skipped() {
+		if len(s.blocks) == 0 {
+			followedBackupSections.Store(heading, true)
+		} else if !t.Failed() && !t.Skipped() {
 			t.Errorf("docs/backup.md, %q: these commands were not run:\n%s", heading, strings.Join(s.blocks, "\n"))
 		}
 	})

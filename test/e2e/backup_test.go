@@ -36,6 +36,8 @@ func createRepository() (remove func(), err error) {
 	for name, v := range map[string]string{
 		"REPO1_PATH": dir, "START_FAST": "y", "CONFIG": os.DevNull, "CONFIG_INCLUDE_PATH": dir,
 		"SPOOL_PATH": filepath.Join(dir, "spool"),
+		// The default, gzip, needs several times as much CPU time.
+		"COMPRESS_TYPE": "lz4",
 	} {
 		if err := os.Setenv("PGBACKREST_"+name, v); err != nil {
 			return nil, err

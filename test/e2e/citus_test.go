@@ -166,6 +166,8 @@ func TestCitus(t *testing.T) {
 	c.WaitPrimary(0).Exec("app", "CREATE TABLE facts (id bigint PRIMARY KEY)",
 		"SELECT create_distributed_table('facts', 'id', shard_count => 8)",
 		fmt.Sprintf("INSERT INTO facts SELECT generate_series(1, %d)", factRows))
+	c.Run("a worker fails over", func(t *testing.T) { failOverWithMetadata(t, c, 2) })
+	c.Run("the coordinator fails over", func(t *testing.T) { failOverWithMetadata(t, c, 0) })
 	c.RunLimited(2, cluster.Subtest{Name: "a database is added and removed", Run: func(t *testing.T) {
 		if r := a1.CLI("config", "set", "databases=app,web"); r.Code != 0 {
 			t.Fatalf("exit %d %s", r.Code, r.Err)
@@ -237,6 +239,36 @@ func TestCitus(t *testing.T) {
 	}})
 }
 
+// failOverWithMetadata powers off a group's primary. While that host is down, pg_dist_node must follow the new primary,
+// and all rows of the table facts must be writable.
+func failOverWithMetadata(t *testing.T, c *cluster.Cluster, group int) {
+	old := c.WaitPrimary(group)
+	old.PowerOff()
+	next := c.WaitPrimary(group, old)
+	waitMetadataInSync(c, next)
+	wantPrimaryInMetadata(t, c, group)
+	const updateAll = "WITH updated AS (UPDATE facts SET id = id RETURNING id) SELECT count(*)::int FROM updated"
+	if n := query[int](t, c.WaitPrimary(0), updateAll); n != factRows {
+		t.Errorf("%d rows, want %d", n, factRows)
+	}
+	old.Start()
+	c.WaitHealthy()
+	waitMetadataInSync(c, next)
+}
+
+// wantPrimaryInMetadata checks that pg_dist_node on every primary has the address of a group's primary.
+func wantPrimaryInMetadata(t *testing.T, c *cluster.Cluster, group int) {
+	t.Helper()
+	const address = "SELECT nodename || ':' || nodeport FROM pg_dist_node WHERE noderole = 'primary' AND groupid = %d"
+	want := c.WaitPrimary(group).PG()
+	for _, id := range c.State().GroupIDs() {
+		p := c.WaitPrimary(int(id))
+		if got := query[string](t, p, fmt.Sprintf(address, group)); got != want {
+			t.Errorf("pg_dist_node on %s has %s for group %d, want %s", p.Name, got, group, want)
+		}
+	}
+}
+
 // copyAcrossSwitchovers copies rows into every group from one session, while one group switches over twice. The session
 // must drop its cached connections to the stopped server before that server becomes primary again.
 func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node) {
@@ -272,6 +304,7 @@ func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node)
 		})
 		c.WaitHealthy()
 		waitMetadataInSync(c, from) // Citus has updated the workers.
+		wantPrimaryInMetadata(t, c, 2)
 	}
 	coord.Exec("app", "DROP TABLE notes")
 }

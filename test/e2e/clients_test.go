@@ -119,7 +119,7 @@ func TestClients(t *testing.T) {
 	var all []*clientResults
 	for _, x := range clients {
 		if exec.Command("bash", "-c", x.probe).Run() != nil {
-			t.Logf("skipping %s: it needs %s", x.name, x.packages)
+			t.Run(x.name, func(t *testing.T) { t.Skipf("needs %s", x.packages) })
 			continue
 		}
 		c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE "+x.name+" (n bigint)",

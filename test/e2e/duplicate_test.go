@@ -11,6 +11,7 @@ import (
 
 // TestCopyOfRunningNodeExits starts a copy of a node's directory at another address, as a cloned machine would.
 func TestCopyOfRunningNodeExits(t *testing.T) {
+	t.Parallel()
 	c := cluster.New(t)
 	original := c.Bootstrap("n1", "--no-citus")
 	c.WaitPrimary(0)

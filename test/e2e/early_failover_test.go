@@ -17,25 +17,42 @@ import (
 // only its agent is down.
 func TestEarlyFailover(t *testing.T) {
 	full.Only(t)
-	// This is long enough for the leader to consider the agent missing. The rest of the 3 s lets an agent start on a
-	// busy machine.
+	// This is long enough for the leader to consider the agent missing.
 	const missed = decide.RevokeAfter + 300*time.Millisecond
-	c, nodes := startThreeNodes(t)
+	c, nodes := startThreeNodes(t, longLease)
 	w := c.Write(0)
+	postmaster := c.WaitPrimary(0).PID(cluster.Postmaster)
 	// kept checks that the lease was not revoked from an agent that was down for less than the lease's duration.
 	kept := func(t *testing.T, p *cluster.Node, epoch fsm.Epoch, away time.Time) {
 		t.Helper()
-		inTime := waitAgentBack(c, p, epoch, away)
+		waitAgentBack(c, p, epoch, away)
 		c.WaitHealthy()
-		switch got := c.GroupState(0).Epoch; {
-		case got == epoch:
-		case !inTime || revokedAfterStall(c.State(), epoch):
-			t.Logf("this machine stalled: epoch %s became %s", epoch, got)
-		default:
+		w.WaitAck()
+		if got := p.PID(cluster.Postmaster); got != postmaster {
+			t.Errorf("postmaster %d became %d", postmaster, got)
+		}
+		if got := c.GroupState(0).Epoch; got != epoch {
 			t.Errorf("epoch %s became %s although PostgreSQL answered all the time", epoch, got)
 		}
 	}
 
+	c.Run("agent gone for less than the lease", func(t *testing.T) {
+		p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
+		at := p.Kill9(cluster.Agent)
+		time.Sleep(missed)
+		p.Start()
+		kept(t, p, epoch, at)
+	})
+
+	c.Run("agent stopped for less than the lease", func(t *testing.T) {
+		p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
+		at := p.Freeze(cluster.Agent)
+		time.Sleep(missed)
+		p.Thaw(cluster.Agent)
+		kept(t, p, epoch, at)
+	})
+
+	setSettings(t, c, "ttl="+ttl.String()) // The last subtest waits for the next lease to expire.
 	c.Run("host gone", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		at := old.PowerOff()
@@ -55,24 +72,6 @@ func TestEarlyFailover(t *testing.T) {
 		}
 		old.Start()
 		c.WaitHealthy()
-	})
-
-	c.Run("agent gone for less than the lease", func(t *testing.T) {
-		p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		waitLeaseRenewed(c, p)
-		at := p.Kill9(cluster.Agent)
-		time.Sleep(missed)
-		p.Start()
-		kept(t, p, epoch, at)
-	})
-
-	c.Run("agent stopped for less than the lease", func(t *testing.T) {
-		p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		waitLeaseRenewed(c, p)
-		at := p.Freeze(cluster.Agent)
-		time.Sleep(missed)
-		p.Thaw(cluster.Agent)
-		kept(t, p, epoch, at)
 	})
 
 	c.Run("disabled", func(t *testing.T) {

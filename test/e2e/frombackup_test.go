@@ -195,6 +195,7 @@ func TestFromBackupBranches(t *testing.T) {
 // TestCopyBesideProduction restores a copy from a backup that was taken during a shard move. The copy must not change
 // production, or even try to connect to it.
 func TestCopyBesideProduction(t *testing.T) {
+	full.Only(t)
 	needsRealCitus(t)
 	prod := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)

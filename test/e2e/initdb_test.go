@@ -13,6 +13,7 @@ import (
 )
 
 func TestInvalidInitOptionsAreRefused(t *testing.T) {
+	t.Parallel()
 	n := cluster.New(t).NewNode("db1", 0)
 	for flags, want := range map[string]string{
 		"--initdb auth=trust":       "not supported",
@@ -33,6 +34,7 @@ func TestInvalidInitOptionsAreRefused(t *testing.T) {
 // first.
 func TestInitOptionsReachEveryGroup(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	needsCitus(t)
 	c := cluster.New(t)
 	if pgtest.Tools(t).Version.Major() < 15 {
@@ -67,6 +69,7 @@ func TestInitOptionsReachEveryGroup(t *testing.T) {
 // TestLargeWALSegments runs a backup, a failover, a rewind and a restore with segments of 64 MB.
 func TestLargeWALSegments(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	needsPgBackRest(t)
 	c := cluster.New(t)
 	c.Bootstrap("db1", "--initdb", "wal-segsize=64")

@@ -3,14 +3,12 @@ package e2e
 import (
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 )
 
@@ -25,18 +23,27 @@ func TestMain(m *testing.M) {
 	}
 	code := cluster.Main(m)
 	remove()
+	if code == 0 && hasRunAllTests() {
+		if err := checkManualWasFollowed(); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			code = 1
+		}
+	}
 	os.Exit(code)
 }
 
 // ttl is the lease duration in the test clusters.
 const ttl = 5 * time.Second
 
+// longLease is the flag of bootstrap for tests that restart a primary's agent, which must return within the lease.
+const longLease = "--ttl=20s"
+
 // startThreeNodes marks the test as parallel, starts a group of three nodes, and waits until the group is healthy.
-func startThreeNodes(t *testing.T) (c *cluster.Cluster, nodes []*cluster.Node) {
+func startThreeNodes(t *testing.T, bootstrapFlags ...string) (c *cluster.Cluster, nodes []*cluster.Node) {
 	t.Helper()
 	t.Parallel()
 	c = cluster.New(t)
-	c.Bootstrap("n1")
+	c.Bootstrap("n1", bootstrapFlags...)
 	c.Join(0, "n2", "n3")
 	c.WaitHealthy()
 	return c, c.Nodes
@@ -98,30 +105,32 @@ func waitLeaseRenewed(c *cluster.Cluster, p *cluster.Node) {
 	})
 }
 
-// waitAgentBack waits until an agent that was down has renewed its lease, or until the epoch has ended. It reports
-// whether the agent was back in time. The sentinel correctly stops PostgreSQL 3.5 s after the last keepalive, which may
-// have been sent half a second before the agent went down.
-func waitAgentBack(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Time) (inTime bool) {
+// waitAgentBack waits until an agent that was down has renewed its lease, and fails the test if the epoch has ended.
+// The cluster needs longLease.
+func waitAgentBack(c *cluster.Cluster, p *cluster.Node, epoch fsm.Epoch, away time.Time) {
 	c.T.Helper()
 	c.Eventually(p.Name+" renews its lease again", func() error {
-		// This is the most that can remain of the old lease.
-		former := max(ttl-500*time.Millisecond-time.Since(away), 0)
 		st, err := p.Status()
-		if err == nil && !epoch.Less(st.State.Groups[0].Epoch) && (st.Self == nil || st.Self.LeaseLeft <= former) {
-			err = fmt.Errorf("node status: %+v", st.Self)
+		if err != nil {
+			return err
 		}
-		return err
+		g := st.State.Groups[0]
+		if epoch.Less(g.Epoch) {
+			c.T.Fatalf("epoch %s became %s while the agent of %s was down", epoch, g.Epoch, p.Name)
+		}
+		// This is the most that can remain of the old lease.
+		former := max(g.Lease.TTL-500*time.Millisecond-time.Since(away), 0)
+		if st.Self == nil || st.Self.LeaseLeft <= former {
+			return fmt.Errorf("node status: %+v", st.Self)
+		}
+		return nil
 	})
-	return time.Since(away) < 2500*time.Millisecond
 }
 
-// revokedAfterStall reports whether the epoch was revoked because a port did not respond within half a second. Such a
-// revocation is correct if the machine stalled.
-func revokedAfterStall(s *fsm.State, e fsm.Epoch) bool {
-	return slices.ContainsFunc(s.History[0], func(h fsm.HistoryEntry) bool {
-		return h.Kind == "revoked" && h.Epoch == e &&
-			strings.Contains(wording.Describe(h.Reason), "did not respond within")
-	})
+// disableEarlyFailover keeps a brief stall of the test machine from causing a failover in group 0.
+func disableEarlyFailover(c *cluster.Cluster) {
+	c.T.Helper()
+	mustRun(c.T, c.Nodes[0], "config", "set", "--group", "0", "early_failover=false")
 }
 
 // killPostmasterUntilFailover kills the primary's postmaster, up to three times, until another member takes over. The

@@ -15,12 +15,10 @@ import (
 	"matriarch/internal/identity"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
-	"matriarch/test/harness/full"
 )
 
 // TestMajorityLoss loses the Raft majority, first temporarily and then permanently.
 func TestMajorityLoss(t *testing.T) {
-	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
 

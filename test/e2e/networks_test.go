@@ -146,8 +146,10 @@ cp /etc/hosts /etc/netns/hosts.test; mount --bind /etc/netns/hosts.test /etc/hos
 // that the cluster survives a failover and a switchover.
 func TestNetworks(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	for _, n := range networks {
 		t.Run(strings.ReplaceAll(n.name, " ", "_"), func(t *testing.T) {
+			t.Parallel()
 			if !cluster.InNamespaces(t) {
 				return
 			}

@@ -90,6 +90,7 @@ func TestPage(t *testing.T) {
 // host do not make it lose the lease. The screenshot in the README comes from this test.
 func TestPageActions(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	browser.RequireChromium(t)
 	c := cluster.New(t)
 	c.Flags = slices.DeleteFunc(c.Flags, func(f string) bool { return f == "--no-citus" })

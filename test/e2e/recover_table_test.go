@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/host"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -15,6 +16,7 @@ import (
 // cluster authenticate to each other by password, so the workers would accept connections from a restored
 // coordinator.
 func TestRecoverDistributedTable(t *testing.T) {
+	full.Only(t)
 	needsRealCitus(t)
 	c := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)

@@ -33,7 +33,6 @@ func startCitusWithBackups(t *testing.T) *cluster.Cluster {
 func startGroupsWithBackups(t *testing.T, workers ...[]string) *cluster.Cluster {
 	t.Helper()
 	needsPgBackRest(t)
-	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
@@ -102,6 +101,7 @@ func TestRestoreAllGroups(t *testing.T) {
 // TestRestoreInterrupted kills an agent or a host at each step of a restore. Afterwards, either all groups have the
 // old data, or all groups have the restored data.
 func TestRestoreInterrupted(t *testing.T) {
+	full.Only(t)
 	c := startCitusWithBackups(t)
 	execOnAll := func(sql string) {
 		for g := range 2 {
@@ -217,6 +217,7 @@ func runTransfers(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
 // fails over. The cluster is then restored to ten random restore points, and the first query must find the correct
 // total each time.
 func TestRestorePointsAreConsistent(t *testing.T) {
+	full.Only(t)
 	needsRealCitus(t)
 	c := startGroupsWithBackups(t, []string{"w1", "w2"}, []string{"x1", "x2"})
 	createBankTables(c)
@@ -265,6 +266,7 @@ func TestRestorePointsAreConsistent(t *testing.T) {
 // TestRestoreDuringMove restores to a point at which a shard move was in progress. Afterwards, the move must be
 // cancelled and cleaned up, and a new move must succeed.
 func TestRestoreDuringMove(t *testing.T) {
+	full.Only(t)
 	needsRealCitus(t)
 	c := startGroupsWithBackups(t, []string{"w1"}, []string{"x1"})
 	createBankTables(c)

@@ -117,12 +117,11 @@ func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 // must complete or abandon the rotation.
 func TestRotationInterrupted(t *testing.T) {
 	full.Only(t)
-	c, nodes := startThreeNodes(t)
+	c, nodes := startThreeNodes(t, longLease)
 	n1, n2, n3 := nodes[0], nodes[1], nodes[2]
-	// A stall of the test machine must not cause a failover.
-	mustRun(t, n1, "config", "set", "--group", "0", "early_failover=false")
+	disableEarlyFailover(c)
 	w := c.Write(0)
-	began, failed, inTime := time.Now(), len(w.Refused()), true
+	began, failed := time.Now(), len(w.Refused())
 	checkNoOutage := func(t *testing.T) {
 		t.Helper()
 		c.WaitHealthy()
@@ -141,15 +140,9 @@ func TestRotationInterrupted(t *testing.T) {
 			n.Start()
 			return
 		}
-		waitLeaseRenewed(c, p)
 		epoch, at := c.GroupState(0).Epoch, p.Kill9(cluster.Agent)
 		p.Start()
-		if !waitAgentBack(c, p, epoch, at) {
-			c.T.Log("the agent was down for too long on this machine, so the writer's errors are not checked")
-			c.WaitHealthy()
-			w.WaitAck()
-			inTime, failed, p = false, len(w.Refused()), c.WaitPrimary(0)
-		}
+		waitAgentBack(c, p, epoch, at)
 	}
 	type interruption struct {
 		step string
@@ -260,9 +253,8 @@ func TestRotationInterrupted(t *testing.T) {
 		checkNoOutage(t)
 	})
 
-	if gap, _ := w.Gap(began); inTime {
-		logDuration(t, "the longest pause of the writer", gap)
-	}
+	gap, _ := w.Gap(began)
+	logDuration(t, "the longest pause of the writer", gap)
 
 	c.Run("a node is down during the whole rotation", func(t *testing.T) {
 		p := c.WaitPrimary(0)

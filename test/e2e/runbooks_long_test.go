@@ -303,6 +303,7 @@ func recoverLostMajority(t *testing.T, c *cluster.Cluster, o *operator) {
 
 // TestRunbooksForBackups follows the runbooks for a Citus cluster with a WAL archive.
 func TestRunbooksForBackups(t *testing.T) {
+	full.Only(t)
 	c := startGroupsWithBackups(t, []string{"w1"})
 	at := c.Nodes[0]
 	chmodRepository := func(t *testing.T, part string, mode os.FileMode) {

@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,29 +14,6 @@ import (
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 )
-
-func TestEveryRunbookIsFollowed(t *testing.T) {
-	files, err := filepath.Glob("*_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var tests []byte
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		tests = append(tests, text...)
-	}
-	for _, name := range runbooks.Names() {
-		if name == "takeover" { // This runbook needs Patroni: see TestRunbook in test/takeover.
-			continue
-		}
-		if call := fmt.Sprintf("followRunbook(c, %q", name); !strings.Contains(string(tests), call) {
-			t.Errorf("no test follows the runbook %s: call %s, ...)", name, call)
-		}
-	}
-}
 
 // operator runs the command blocks of a runbook in order.
 type operator struct {
@@ -60,6 +35,7 @@ func followRunbook(c *cluster.Cluster, name string, steps func(*testing.T, *oper
 	}
 	c.Run(name, func(t *testing.T) {
 		steps(t, o)
+		followedRunbooks.Store(name, true)
 		if o.done == 0 || o.done < len(o.blocks) {
 			t.Errorf("these commands were not run:\n%s", strings.Join(o.blocks[o.done:], "\n"))
 		}

@@ -24,6 +24,8 @@ func TestOrderlyStop(t *testing.T) {
 	// The third node preserves the Raft majority while one of the other two is down.
 	c.Join(1, "b1")
 	c.WaitHealthy()
+	// A stopping primary gives up its switchover if Raft leadership moves during its request.
+	setSettings(t, c, "leader_avoid=false")
 	w := c.Write(0)
 	nodes := []*cluster.Node{a, b}
 
@@ -34,9 +36,7 @@ func TestOrderlyStop(t *testing.T) {
 		if p := c.WaitPrimary(0); p != to {
 			t.Fatalf("the primary is %s, not %s", p.Name, to.Name)
 		}
-		if log := old.Log(); strings.Contains(log, "could not switch over before shutdown") {
-			t.Log("no Raft leader answered in time on this machine, so the switchover is not checked")
-		} else if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() ||
+		if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() ||
 			op.By != (fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}) {
 			t.Errorf("the last operation is not a completed switchover requested by the shutdown: %+v", op)
 		}
@@ -54,6 +54,7 @@ func TestOrderlyStop(t *testing.T) {
 		})
 	})
 
+	setSettings(t, c, "leader_avoid=true")
 	c.Run("the standby leaves the synchronous set first", func(t *testing.T) {
 		p := c.WaitPrimary(0)
 		s, at := others(nodes, p)[0], time.Now()

@@ -15,20 +15,23 @@ import (
 
 // TestSwitchover runs switchovers and a rolling restart while a client writes.
 func TestSwitchover(t *testing.T) {
-	c, nodes := startThreeNodes(t)
+	c, nodes := startThreeNodes(t, longLease)
+	disableEarlyFailover(c)
 	w := c.Write(0)
 
 	c.Run("to a candidate", func(t *testing.T) {
+		// A Raft leader that is elected during the switchover does not know when the earlier steps started.
+		setSettings(t, c, "leader_avoid=false")
+		defer setSettings(t, c, "leader_avoid=true")
 		old := c.WaitPrimary(0)
 		to := others(nodes, old)[1]
 		identity := inode(t, old.DataDir())
 		var log string
 		var at time.Time
-		var term uint64
 		var op fsm.Operation
 		// A busy machine can cause a refusal, so the test retries.
 		c.Eventually("the candidate takes over", func() error {
-			log, at, term = old.Log(), time.Now(), c.Status().Raft.Term
+			log, at = old.Log(), time.Now()
 			r := others(nodes, old)[0].CLI("--output", "json", "switchover", "--group", "0", "--candidate", to.Name,
 				"--yes")
 			if err := json.Unmarshal([]byte(r.Out), &op); err != nil || r.Code != 0 {
@@ -43,9 +46,8 @@ func TestSwitchover(t *testing.T) {
 		if !op.Succeeded() || op.To != to.ID() {
 			t.Errorf("%+v", op)
 		}
-		// A Raft leader that is elected during the switchover does not know when the earlier steps started.
 		got := strings.Join(phases, " ")
-		if got != "check pause demote promote resume" && c.Status().Raft.Term == term {
+		if got != "check pause demote promote resume" {
 			t.Errorf("phases %q", got)
 		}
 		if p := c.WaitPrimary(0); p != to {
@@ -58,9 +60,7 @@ func TestSwitchover(t *testing.T) {
 		if inode(t, old.DataDir()) != identity {
 			t.Error("the old primary was cloned instead of following the new primary")
 		}
-		// The switchover does not wait for a WAL receiver that stalls for longer. In that case only the old primary
-		// has its last record, and a rewind is expected.
-		if gap < 1500*time.Millisecond && strings.Contains(strings.TrimPrefix(old.Log(), log), "rewind") {
+		if strings.Contains(strings.TrimPrefix(old.Log(), log), "rewind") {
 			t.Error("the old primary was rewound although it had not diverged")
 		}
 	})
@@ -86,7 +86,7 @@ func TestSwitchover(t *testing.T) {
 		to.Freeze(cluster.Agent)
 		r := others(standbys, to)[0].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force", "--yes")
 		to.Thaw(cluster.Agent)
-		if r.Code != 1 || c.GroupState(0).Epoch != epoch && !revokedAfterStall(c.State(), epoch) {
+		if r.Code != 1 || c.GroupState(0).Epoch != epoch {
 			t.Errorf("exit %d, epoch %s after %s\n%s%s", r.Code, c.GroupState(0).Epoch, epoch, r.Out, r.Err)
 		}
 		if strings.Contains(r.Err, "timed out after") || strings.Contains(r.Err, "took longer than") {
@@ -102,7 +102,7 @@ func TestSwitchover(t *testing.T) {
 		refused := func(why string, args ...string) {
 			t.Helper()
 			r := old.CLI(append([]string{"switchover", "--group", "0", "--candidate", to.Name, "--yes"}, args...)...)
-			if r.Code != 1 || c.GroupState(0).Epoch != epoch && !revokedAfterStall(c.State(), epoch) {
+			if r.Code != 1 || c.GroupState(0).Epoch != epoch {
 				t.Errorf("%s: exit %d, epoch %s after %s\n%s%s", why, r.Code, c.GroupState(0).Epoch, epoch, r.Out,
 					r.Err)
 			}
@@ -145,7 +145,7 @@ func TestSwitchover(t *testing.T) {
 			}
 			return nil
 		})
-		if got := c.GroupState(0); got.Epoch != epoch && !revokedAfterStall(c.State(), epoch) || got.Op != nil {
+		if got := c.GroupState(0); got.Epoch != epoch || got.Op != nil {
 			t.Errorf("epoch %s became %s, operation %+v", epoch, got.Epoch, got.Op)
 		}
 	})

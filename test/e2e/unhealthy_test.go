@@ -285,6 +285,7 @@ func TestUnhealthyDisk(t *testing.T) {
 	d := mountWALDisk(t, c, nodes[1])
 	faulty, other := nodes[1], nodes[0]
 	setSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
+	disableEarlyFailover(c)
 	w := c.Write(0)
 
 	// runFault makes the node the primary, breaks its disk, and expects a standby to be promoted.
@@ -305,7 +306,7 @@ func TestUnhealthyDisk(t *testing.T) {
 			waitUnhealthyReason(c, faulty, "")
 			c.WaitHealthy()
 			now := c.GroupState(0)
-			if (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !revokedAfterStall(c.State(), epoch) {
+			if now.Epoch != epoch || now.Lease.Holder != next.ID() {
 				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch,
 					c.State().Name(now.Lease.Holder))
 			}
