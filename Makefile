@@ -11,13 +11,13 @@ export GOFLAGS := $(shell PATH="$(PATH)" go env GOFLAGS 2>/dev/null) -buildvcs=f
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 
-# The number of simulation seeds in `make test` and `make sim`.
+# The number of simulation seeds in `make test`, `make test-full` and `make sim`.
 SEEDS ?= 20
 # The duration of `make chaos` and its seed. SCENARIO runs a published incident instead of random faults.
 MINUTES  ?= 2
 SEED     ?= 1
 SCENARIO ?=
-# The randomized part of `make soak` lasts an hour unless MINUTES is given.
+# `make soak` lasts an hour unless MINUTES is given.
 SOAK_MINUTES := $(if $(filter command line environment,$(origin MINUTES)),$(MINUTES),60)
 # The duration of each target in `make fuzz`.
 FUZZTIME ?= 20s
@@ -42,17 +42,30 @@ NFPM      := .cache/nfpm
 GITLEAKS  := .cache/gitleaks
 TREE      := .cache/trees/bookworm
 
-.PHONY: help demo test check build deps fmt lint secrets vuln generate soak field sim chaos fuzz rollout \
-	compose-test kubernetes-test bench scale gobench packages packages-test release clean deps-demo deps-full
+.PHONY: help demo test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
+	fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
+	deps-demo deps-full
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: deps-demo build ## start seven nodes on this machine, kill two primaries, switch over, and count the rows
 	@bin/matriarch demo
 
 test: deps $(GOTESTSUM) ## run the tests that every change must pass
-	@MATRIARCH_SIM_SEEDS=$(SEEDS) test/run.sh
+	@MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
+
+test-full: deps-full $(GOTESTSUM) ## run every Go test with all its cases, as root, before a feature or fix is finished
+	@MATRIARCH_FULL=1 MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
+
+test-deploy: ## test the packages, all rollouts, Compose and Kubernetes, as root
+	@$(MAKE) packages-test
+	@for form in reduced full arbiter takeover; do $(MAKE) rollout FORM=$$form; done
+	@$(MAKE) compose-test
+	@$(MAKE) kubernetes-test
+
+soak: deps ## repeat the randomized tests, as root: make soak MINUTES=60
+	@test/soak.sh $(SOAK_MINUTES)
 
 check: lint secrets ## run the linters and the search for committed secrets
 
@@ -87,9 +100,6 @@ generate: ## update the generated files and the golden files
 	@go generate ./...
 	@go test -short ./fsm/decide ./deploy/monitoring ./internal/ui ./internal/cli \
 		$(addprefix ./internal/cli/,access backup citus config inspect operate) -update
-
-soak: deps-full $(GOTESTSUM) ## run all tests, then randomized tests, as root: make soak MINUTES=60 [ONLY_RANDOM=1]
-	@test/soak.sh $(SOAK_MINUTES)
 
 field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
 	@MATRIARCH_FULL=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \

@@ -3,7 +3,7 @@
 #
 #   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
-#   deps.sh full    also PgBouncer, JDBC and psycopg, for `make test-full` and `make field`
+#   deps.sh full    also PgBouncer, JDBC, psycopg, zsh and fish, for `make test-full` and `make field`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
@@ -111,6 +111,7 @@ find_missing() {
   has javac || need "a JDK, for the driver tests" default-jdk-headless
   [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
   /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
+  has zsh && has fish || need "zsh and fish, for the completion tests" zsh fish
 }
 
 # resolve_postgres_package replaces @postgresql in PACKAGES by the distribution's version. It needs apt's package lists.

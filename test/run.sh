@@ -1,17 +1,21 @@
 #!/bin/bash
-# Runs the tests of `make test` in three stages, and lists the ten slowest tests. The stages run one after another,
-# because whole clusters are slow when they compete with other servers for two cores.
+# Runs the tests of `make test`, or with MATRIARCH_FULL=1 those of `make test-full`, and prints a summary. The stages
+# run one after another, because whole clusters are slow when they compete with other servers for two cores. Each stage
+# writes its results to .cache/test-STAGE.json as they arrive.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
-# These packages run without the race detector, which would make them several times slower. The first group has
-# little concurrency. The second runs real PostgreSQL, a browser or the simulation. Package account fails with cgo.
-plain=(./deploy/... ./docs/... ./fsm/... ./test/{bench,containers,field,rollout,scale})
+# These packages run without the race detector, which would make them several times slower. The first group runs real
+# PostgreSQL, a browser or the simulation, and starts first because it takes longest. The second has little concurrency.
+# Package account fails with cgo.
+plain=(./test/{sim,page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
+plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale,summary})
 plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
 plain+=(./cmd/... ./internal/cli/...)
-plain+=(./citus/... ./internal/backup ./pgmanager/... ./test/citus-standin ./test/page ./test/sim)
 plain+=(./internal/account)
-mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/e2e ./test/takeover)")
+# `make test-deploy` runs these tests, and those of test/containers.
+package_tests='^Test(DebInstalledAndRemoved|RPMMatchesDeb|NoSecretIsShipped)$'
+mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/{chaos,containers,e2e,takeover})")
 
 status=0
 
@@ -25,8 +29,14 @@ rm -f .cache/test-*.json
 CGO_ENABLED=1 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 jobs=$(($(nproc) + 1))
-run_stage plain -p $jobs "${plain[@]}"
-run_stage clusters -parallel $jobs -p 1 ./test/e2e ./test/takeover
-echo "The tests took $SECONDS s. The ten slowest:"
-cat .cache/test-*.json | .cache/gotestsum tool slowest --num 10
+run_stage plain -p $jobs -skip "$package_tests" "${plain[@]}"
+run_stage e2e -parallel $jobs ./test/e2e
+run_stage takeover -parallel $jobs ./test/takeover
+run_stage chaos ./test/chaos
+
+if [ -n "${MATRIARCH_FULL:-}" ]; then
+  go run ./test/field .cache/test-*.json | grep -v ' pass$' || status=1
+fi
+echo "The tests took $SECONDS s."
+cat .cache/test-*.json | go run ./test/summary || status=1
 exit $status

@@ -1,9 +1,7 @@
 #!/bin/bash
-# Runs the long tests of `make soak`: soak.sh MINUTES
+# Repeats the randomized tests of `make soak` for the given number of minutes: soak.sh MINUTES
 #
-# It first runs once every test with all its cases, the package tests and the rollouts, which takes about two hours on
-# two cores. Then it repeats the randomized tests for the given number of minutes. Set ONLY_RANDOM=1 to skip the first
-# part, and SEED to repeat the random choices of an earlier run.
+# Set SEED to repeat the random choices of an earlier run.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -24,19 +22,6 @@ run_part() {
     failed+=("$name")
   fi
 }
-
-if [ -z "${ONLY_RANDOM:-}" ]; then
-  echo "Running every test with all its cases, the package tests and the rollouts."
-  run_part tests env MATRIARCH_FULL=1 .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped \
-    --jsonfile $out/tests.json -- -count=1 -timeout 4h -p 1 ./...
-  go run ./test/field $out/tests.json || failed+=(field)
-  run_part packages make packages-test
-  run_part rollout make rollout FORM=full
-  run_part arbiter make rollout FORM=arbiter
-  run_part takeover make rollout FORM=takeover
-  run_part compose make compose-test
-  run_part kubernetes make kubernetes-test
-fi
 
 echo "Running chaos, the simulation, random backups and fuzzing for $minutes minutes. SEED=$seed repeats this run."
 end=$((SECONDS + minutes * 60))

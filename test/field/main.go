@@ -1,5 +1,6 @@
-// Command field reports test results for the situations that have broken real clusters. `make field` and `make test-full`
-// run it on the output of `go test -json`. With -tests or -packages, it prints which tests to run instead.
+// Command field reports test results for the situations that have broken real clusters. `make field` and
+// `make test-full` run it on the output of `go test -json`. With -tests or -packages, it prints which tests to run
+// instead.
 //
 // A case whose tests did not run is reported as failed, never omitted.
 package main
