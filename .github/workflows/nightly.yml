@@ -1,0 +1,60 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash # This turns on pipefail.
+
+jobs:
+  test-full:
+    name: PostgreSQL ${{ matrix.postgres }}, Citus ${{ matrix.citus }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        include: # These are the oldest and the newest supported PostgreSQL.
+          - { postgres: "14", citus: "12.1" }
+          - { postgres: "18", citus: "14.0" }
+    env:
+      MATRIARCH_PG_BIN: /usr/lib/postgresql/${{ matrix.postgres }}/bin
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - name: Install PostgreSQL and Citus from their makers' repositories
+        env:
+          POSTGRES: ${{ matrix.postgres }}
+          CITUS: ${{ matrix.citus }}
+          REPOSITORY: https://packagecloud.io/citusdata/community
+          KEY: /etc/apt/keyrings/citus.asc
+        run: |
+          sudo apt-get purge -y '~i~n^postgresql-[0-9]' # Some tests use the newest installed server.
+          sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
+          echo "create_main_cluster = false" | sudo tee -a /etc/postgresql-common/createcluster.conf
+          sudo curl -fsSL -o "$KEY" "$REPOSITORY/gpgkey"
+          echo "deb [signed-by=$KEY] $REPOSITORY/ubuntu/ noble main" | sudo tee /etc/apt/sources.list.d/citus.list
+          sudo apt-get update
+          sudo apt-get install -y "postgresql-$POSTGRES-citus-$CITUS" "postgresql-server-dev-$POSTGRES"
+      - name: Run every Go test
+        run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make test-full
+      - name: Run the randomized tests
+        run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make soak
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: results-postgresql-${{ matrix.postgres }}
+          include-hidden-files: true
+          path: |
+            .cache/test-*.json
+            soak-out
