@@ -114,8 +114,10 @@ func TestDistantArbiterKeepsPrimary(t *testing.T) {
 					return fmt.Sprintf("epoch %s became %s", before, now)
 				}
 				return ""
-				// An election with two rounds would outlast the short TTL.
-			}, func(w *World) { w.ttl = fsm.DefaultSettings().TTL })
+			}, func(w *World) {
+				w.ttl = fsm.DefaultSettings().TTL // An election with two rounds would outlast the short TTL.
+				w.readInterval = outage / 450     // Each read checks all earlier writes, so reads must be few.
+			})
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -167,7 +168,7 @@ func (w *World) startClients(ctx context.Context, groups int) []*client {
 		writer := &client{w: w, host: fmt.Sprint("c", g), group: fsm.GroupID(g), value: uint64(g+1) * 1_000_000}
 		reader := &client{w: w, host: fmt.Sprint("r", g), group: fsm.GroupID(g)}
 		w.background.Go(func() { writer.run(ctx, 40*time.Millisecond, true) })
-		w.background.Go(func() { reader.run(ctx, 400*time.Millisecond, false) })
+		w.background.Go(func() { reader.run(ctx, cmp.Or(w.readInterval, 400*time.Millisecond), false) })
 		all = append(all, writer, reader)
 	}
 	return all

@@ -59,6 +59,8 @@ type World struct {
 	lastID     uint64
 	states     map[uint64]string // serialized cluster states by Raft index, for comparison between nodes
 	background sync.WaitGroup
+
+	readInterval time.Duration // the time between a client's reads, or 0 for the default
 }
 
 // origin identifies the server and the epoch that answered a client.
