@@ -1,29 +1,23 @@
 package fence
 
 import (
-	"os"
-	"strconv"
-	"strings"
 	"testing"
+
+	"github.com/prometheus/procfs"
 )
 
-func readResidentFileKB(t *testing.T) int {
+// readResidentFileKB returns the resident size of mapped files. Linux counts the files of a tmpfs as shared memory.
+func readResidentFileKB(t *testing.T) uint64 {
 	t.Helper()
-	b, err := os.ReadFile("/proc/self/status")
+	self, err := procfs.Self()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(b)) {
-		if rest, ok := strings.CutPrefix(line, "RssFile:"); ok {
-			n, err := strconv.Atoi(strings.Fields(rest)[0])
-			if err != nil {
-				t.Fatal(err)
-			}
-			return n
-		}
+	status, err := self.NewStatus()
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Fatal("no RssFile in /proc/self/status")
-	return 0
+	return (status.RssFile + status.RssShmem) / 1024
 }
 
 func TestReleaseStartupPagesReducesResidentMemory(t *testing.T) {
