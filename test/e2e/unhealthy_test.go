@@ -334,7 +334,9 @@ func TestUnhealthyDisk(t *testing.T) {
 	}, func() {
 		faulty.PowerOff()
 		defer faulty.Start()
-		d.sh(fmt.Sprintf(`umount %[1]s; fsck.ext4 -fy %[2]s >/dev/null || [ $? -le 2 ]
+		// Another test's mount namespace may keep the broken file system mounted, so a copy of the image is repaired.
+		d.sh(fmt.Sprintf(`umount %[1]s; cp --sparse=always %[2]s %[2]s.new; mv %[2]s.new %[2]s
+			fsck.ext4 -fy %[2]s >/dev/null || [ $? -le 2 ]
 			mount -o loop,errors=remount-ro %[2]s %[1]s`, d.mountPoint, filepath.Join(c.Dir, faulty.Name+".img")))
 	})
 	w.Check()
