@@ -28,6 +28,8 @@ type Prober struct {
 
 const (
 	probeTimeout = 500 * time.Millisecond
+	// secondAttemptAfter is how long a probe waits for an answer before it opens another connection.
+	secondAttemptAfter = 350 * time.Millisecond
 	// maxReceiverSilence is how recent the walreceiver's last message must be to prove that the primary is alive. An
 	// idle primary sends messages less often, so then only the connection attempt counts.
 	maxReceiverSilence = 500 * time.Millisecond
@@ -44,7 +46,7 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 		return decide.Probe{}, errors.New("could not probe the primary: it is not a node of this cluster")
 	}
 	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Listen, p.Postgres) }
-	return checkPrimary(ctx, port, func(ctx context.Context) (ago time.Duration, streams bool) {
+	return checkPrimary(ctx, withSecondAttempt(port), func(ctx context.Context) (ago time.Duration, streams bool) {
 		rec := pr.PG.Monitor.Observe(ctx).Receiver
 		// An upstream standby sends messages even if the primary is dead.
 		if rec == nil || strings.HasPrefix(rec.SlotName, pgconf.RelayPrefix) {
@@ -94,6 +96,19 @@ func checkPrimary(
 	}
 	isClosed := errors.Is(err, syscall.ECONNREFUSED)
 	return decide.Probe{Dead: true, Closed: isClosed, Finding: explainNetError(err)}, nil
+}
+
+// withSecondAttempt returns a function that calls tryPort, calls it again if the first call is slow, and returns the
+// earlier result. TCP repeats a lost SYN only after a second, so one attempt would miss the end of a short outage.
+func withSecondAttempt(tryPort func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		results := make(chan error, 2)
+		attempt := func() { results <- tryPort(ctx) }
+		go attempt()
+		second := time.AfterFunc(secondAttemptAfter, attempt)
+		defer second.Stop()
+		return <-results
+	}
 }
 
 // sendSSLRequest sends an SSLRequest message, which a PostgreSQL backend answers with one byte.

@@ -85,3 +85,22 @@ func answerLate(receiverSilence func(context.Context) (time.Duration, bool)) fun
 		return receiverSilence(ctx)
 	}
 }
+
+// TestSecondAttemptOutlastsShortOutage checks that a primary is alive if the network recovers during the probe.
+func TestSecondAttemptOutlastsShortOutage(t *testing.T) {
+	for outage, wantDead := range map[time.Duration]bool{probeTimeout / 2: false, probeTimeout: true} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			port := withSecondAttempt(func(ctx context.Context) error {
+				if time.Since(began) < outage { // The SYN is lost.
+					<-ctx.Done()
+				}
+				return ctx.Err()
+			})
+			got, err := checkPrimary(t.Context(), port, func(context.Context) (time.Duration, bool) { return 0, false })
+			if err != nil || got.Dead != wantDead {
+				t.Errorf("an outage of %s: %+v, %v", outage, got, err)
+			}
+		})
+	}
+}
