@@ -30,8 +30,11 @@ CGO_ENABLED=1 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 jobs=$(($(nproc) + 1))
 run_stage plain -p $jobs -skip "$package_tests" "${plain[@]}"
-run_stage e2e -parallel $jobs ./test/e2e
-run_stage takeover -parallel $jobs ./test/takeover
+# A cluster uses about 0.4 cores on average. The rest is a reserve, because starved nodes miss their timeouts.
+clusters=$((2 * $(nproc)))
+[ -n "${MATRIARCH_FULL:-}" ] || clusters=$jobs # `make test` often runs on shared machines.
+run_stage e2e -parallel "$clusters" ./test/e2e
+run_stage takeover -parallel "$clusters" ./test/takeover
 run_stage chaos ./test/chaos
 
 if [ -n "${MATRIARCH_FULL:-}" ]; then
