@@ -285,6 +285,7 @@ func TestUnhealthyDisk(t *testing.T) {
 	d := mountWALDisk(t, c, nodes[1])
 	faulty, other := nodes[1], nodes[0]
 	setSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
+	disableEarlyFailover(c)
 	w := c.Write(0)
 
 	// runFault makes the node the primary, breaks its disk, and expects a standby to be promoted.
@@ -305,7 +306,7 @@ func TestUnhealthyDisk(t *testing.T) {
 			waitUnhealthyReason(c, faulty, "")
 			c.WaitHealthy()
 			now := c.GroupState(0)
-			if (now.Epoch != epoch || now.Lease.Holder != next.ID()) && !revokedAfterStall(c.State(), epoch) {
+			if now.Epoch != epoch || now.Lease.Holder != next.ID() {
 				t.Errorf("epoch %s of %s became %s of %s", epoch, next.Name, now.Epoch,
 					c.State().Name(now.Lease.Holder))
 			}
@@ -333,7 +334,9 @@ func TestUnhealthyDisk(t *testing.T) {
 	}, func() {
 		faulty.PowerOff()
 		defer faulty.Start()
-		d.sh(fmt.Sprintf(`umount %[1]s; fsck.ext4 -fy %[2]s >/dev/null || [ $? -le 2 ]
+		// Another test's mount namespace may keep the broken file system mounted, so a copy of the image is repaired.
+		d.sh(fmt.Sprintf(`umount %[1]s; cp --sparse=always %[2]s %[2]s.new; mv %[2]s.new %[2]s
+			fsck.ext4 -fy %[2]s >/dev/null || [ $? -le 2 ]
 			mount -o loop,errors=remount-ro %[2]s %[1]s`, d.mountPoint, filepath.Join(c.Dir, faulty.Name+".img")))
 	})
 	w.Check()
