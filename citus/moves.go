@@ -126,6 +126,9 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 			sourcename, sourceport, targetname, targetport, 'planned', ''
 		FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)`
 	err = adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
+		if err := adm.checkTableFunctions(ctx, want); err != nil {
+			return err
+		}
 		moves, err = metadata.Collect(ctx, s, moveColumns, sql, o.Strategy, false)
 		return err
 	})

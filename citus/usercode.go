@@ -12,8 +12,8 @@ import (
 )
 
 // untrustedFunctionsSQL lists the calls in the stored expressions of domains, distributed tables and shards that are
-// unsafe for a superuser. It reads the expression trees, because pg_depend omits built-in functions. Among the functions
-// of PostgreSQL and extensions, those that run queries or access files are volatile or not parallel safe.
+// unsafe for a superuser. It reads the expression trees, because pg_depend omits built-in functions. Among the
+// functions of PostgreSQL and extensions, those that run queries or access files are volatile or not parallel safe.
 const untrustedFunctionsSQL = `WITH of_tables (id, tree) AS (
 		SELECT conrelid, conbin FROM pg_constraint
 		UNION ALL SELECT indrelid, indexprs FROM pg_index

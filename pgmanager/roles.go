@@ -153,7 +153,7 @@ func (r *Roles) ensureRole(
 				WHEN 'REPLICATION' = ANY ($2) AND NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
 			CASE WHEN rolcanlogin AND NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN rolcanlogin AND NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END,
-			CASE WHEN oid <> 10 AND (rolconfig @> $4) IS NOT TRUE THEN 'wrong parameters' END,
+			CASE WHEN `+pgconf.GetsSettingsSQL+` AND (rolconfig @> $4) IS NOT TRUE THEN 'wrong parameters' END,
 			CASE WHEN NOT rolsuper THEN `+want.ObstacleSQL()+` END)
 		FROM pg_roles WHERE rolname = $1`,
 		want.Name, strings.Fields(want.Attributes), keepsPassword, want.Settings()).Scan(&stored, &defects)

@@ -6,7 +6,11 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/pgsql"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgconf"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/pgtest"
 )
@@ -54,8 +58,8 @@ func TestRolesAndDatabases(t *testing.T) {
 	}
 }
 
-// TestRepairAddsNoPrivilegeToForeignRole checks that neither the periodic repair nor the one in single-user mode makes a
-// role a superuser while an ordinary role controls it.
+// TestRepairAddsNoPrivilegeToForeignRole checks that neither the periodic repair nor the one in single-user mode makes
+// a role a superuser while an ordinary role controls it.
 func TestRepairAddsNoPrivilegeToForeignRole(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE hr CREATEROLE")
@@ -121,4 +125,20 @@ func TestForeignSchemaIsRefused(t *testing.T) {
 	if pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = 'shop')") {
 		t.Error("the database was created despite the refusal")
 	}
+}
+
+// A worker that joins an adopted cluster runs initdb with the superuser whose name is also that of Matriarch's schema.
+func TestAdoptedSuperuserCreatesTablesInPublic(t *testing.T) {
+	p := pgtest.NewNode(t, func(c *host.Config) { c.Superuser = pgconf.AdoptedSuperuser })
+	_, err := p.Initializer.InitDB(p.Ctx())
+	p.Must(err)
+	p.Start()
+	p.Promote()
+	p.Must(p.Roles.Ensure(p.Ctx()))
+	p.Must(p.Roles.EnsureDatabase(p.Ctx(), "postgres"))
+	c, err := p.Sessions.Connect(p.Ctx(), func(cfg *pgx.ConnConfig) { delete(cfg.RuntimeParams, "search_path") })
+	p.Must(err)
+	defer pgsql.Close(c)
+	_, err = c.Exec(p.Ctx(), "CREATE TABLE probe (); TABLE public.probe")
+	p.Must(err)
 }

@@ -29,15 +29,15 @@ const SchemaObstacleSQL = `(WITH tables AS (
 		UNION ALL SELECT 'function matriarch.' || proname, proowner, NULL FROM pg_proc
 			WHERE proname = 'skip_used_sequence_values' AND pronamespace = to_regnamespace('matriarch')
 	), obstacles (name, reason) AS (
-		SELECT name, 'belongs to role ' || owner::regrole FROM objects
+		SELECT name, format('belongs to role %s: rename it', owner::regrole) FROM objects
 			WHERE NOT (SELECT rolsuper FROM pg_authid WHERE oid = owner)
-		UNION ALL SELECT name, format('grants %s to %s', privilege_type, coalesce(rolname, 'PUBLIC'))
+		UNION ALL SELECT name, format('grants %s to %s: revoke that', privilege_type, coalesce(rolname, 'PUBLIC'))
 			FROM objects, aclexplode(acl) LEFT JOIN pg_authid ON oid = grantee
 			WHERE privilege_type NOT IN ('USAGE', 'SELECT') AND rolsuper IS NOT TRUE
-		UNION ALL SELECT 'table matriarch.' || relname, 'has triggers, rules or child tables' FROM tables
-			WHERE relhastriggers OR relhasrules OR relhassubclass
-	) SELECT format('%s in database %I %s, but the name is reserved for Matriarch: %s', name, current_database(),
-		reason, 'see "Reserved names" in docs/security.md') FROM obstacles LIMIT 1)`
+		UNION ALL SELECT 'table matriarch.' || relname, 'has triggers, rules or child tables: rename it'
+			FROM tables WHERE relhastriggers OR relhasrules OR relhassubclass
+	) SELECT format('%s in database %I %s (see "Reserved names" in docs/security.md)', name, current_database(), reason)
+	FROM obstacles LIMIT 1)`
 
 // GuardSchemaSQL is a statement that must precede the use of an object in the schema matriarch. It fails with
 // ReservedName if there is an obstacle. It fails with UndefinedTable if the schema is missing, because another role
@@ -61,13 +61,13 @@ const IsOwnRoleSQL = "('" + roleMark + "=' || rolname = ANY (rolconfig)) IS TRUE
 // roleObstacleSQL is an expression on the row r of pg_roles. Its value is NULL if no ordinary role controls r. OID 10
 // is the superuser that initdb has created. A role without LOGIN may have been unattended since a takeover was undone.
 const roleObstacleSQL = `'role ' || r.oid::regrole || CASE
-	WHEN r.oid <> 10 AND NOT ` + IsOwnRoleSQL + ` THEN ' exists and was not created by Matriarch'
+	WHEN r.oid <> 10 AND NOT ` + IsOwnRoleSQL + ` THEN ' exists and was not created by Matriarch: rename it'
 	WHEN rolsuper OR rolname = '` + LinkRole + `' THEN NULL
 	WHEN NOT rolcanlogin AND EXISTS (SELECT FROM pg_shdepend JOIN pg_authid a ON a.oid = refobjid
-		WHERE a.oid = r.oid AND deptype = 'o' AND a.rolpassword IS NULL) THEN ' is disabled and owns objects'
-	ELSE (SELECT ' is granted to role ' || min(m.oid::regrole::text)
+		WHERE a.oid = r.oid AND deptype = 'o' AND a.rolpassword IS NULL) THEN ' is disabled and owns objects: rename it'
+	ELSE (SELECT ' is granted to role ' || min(m.oid::regrole::text) || ': revoke it'
 		FROM pg_auth_members JOIN pg_authid m ON m.oid = member WHERE roleid = r.oid AND NOT m.rolsuper)
-	END || ': rename it, or see "Reserved names" in docs/security.md'`
+	END || ' (see "Reserved names" in docs/security.md)'`
 
 // Role is one of Matriarch's database roles.
 type Role struct {
@@ -92,6 +92,10 @@ func (r Role) Settings() []string {
 	return settings
 }
 
+// GetsSettingsSQL is a condition on the row of pg_roles for one of Matriarch's roles. It is false for the superuser of
+// a new cluster, which is also the DBA's and therefore gets no parameters.
+const GetsSettingsSQL = "(oid <> 10 OR rolname = '" + AdoptedSuperuser + "')"
+
 // ObstacleSQL returns an SQL expression whose value is NULL if the role is missing, or if it is Matriarch's and no
 // ordinary role controls it.
 func (r Role) ObstacleSQL() string {
@@ -100,7 +104,6 @@ func (r Role) ObstacleSQL() string {
 
 // EnsureSQL returns a statement of one line that creates the role if it is missing, and sets its attributes and
 // parameters. It fails with ReservedName if there is an obstacle, unless the role is a superuser and can gain nothing.
-// The superuser that initdb has created gets no parameters, because it is also the DBA's.
 func (r Role) EnsureSQL() string {
 	var settings strings.Builder
 	for _, setting := range r.Settings() {
@@ -113,7 +116,7 @@ func (r Role) EnsureSQL() string {
 		IF obstacle IS NOT NULL THEN RAISE reserved_name USING MESSAGE = obstacle; END IF;
 		IF id IS NULL THEN CREATE ROLE %[2]s; END IF;
 		ALTER ROLE %[2]s %[3]s;
-		IF id IS DISTINCT FROM 10 THEN %[4]s END IF;
+		IF EXISTS (SELECT FROM pg_roles WHERE rolname = %[1]s AND ` + GetsSettingsSQL + `) THEN %[4]s END IF;
 	END $role$`
 	return fmt.Sprintf(strings.ReplaceAll(sql, "\n", " "),
 		QuoteLiteral(r.Name), QuoteIdent(r.Name), r.Attributes, settings.String())

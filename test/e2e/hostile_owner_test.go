@@ -31,9 +31,9 @@ const takeSchemaSQL = `CREATE SCHEMA matriarch;
 	CREATE FUNCTION matriarch.name() RETURNS text LANGUAGE plpgsql AS $$ BEGIN ` + markSQL + ` RETURN ''; END $$;
 	CREATE VIEW matriarch.databases AS SELECT matriarch.name(), now() AS made`
 
-// shadowCatalogSQL creates a marker in the schema public for every function and operator of pg_catalog that PL/pgSQL can
-// express. The variants with text arguments match a string constant better than the originals, even if pg_catalog comes
-// first in the search_path.
+// shadowCatalogSQL creates a marker in the schema public for every function and operator of pg_catalog that PL/pgSQL
+// can express. The variants with text arguments match a string constant better than the originals, even if pg_catalog
+// comes first in the search_path.
 const shadowCatalogSQL = `SET search_path = pg_catalog; DO $do$ DECLARE command text; BEGIN
 	FOR command IN
 		SELECT DISTINCT format('CREATE FUNCTION public.%I(%s) RETURNS %s LANGUAGE plpgsql AS %L', proname, arguments,
@@ -91,7 +91,8 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 		"CREATE TABLE prices (id int PRIMARY KEY)", "SELECT create_reference_table('prices')",
 		"SELECT create_distributed_table('orders', 'id', shard_count => 2)",
 		"INSERT INTO orders SELECT generate_series(1, 100)", "INSERT INTO prices VALUES (1)",
-		"CREATE FUNCTION mark(bigint) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN "+markSQL+" RETURN true; END $$")
+		"CREATE FUNCTION mark(bigint) RETURNS bool IMMUTABLE LANGUAGE plpgsql "+
+			"AS $$ BEGIN "+markSQL+" RETURN true; END $$")
 	shadowCatalog := func(n *cluster.Node) {
 		execAsHostile(t, n, "shop", "SET citus.enable_ddl_propagation = off", shadowCatalogSQL,
 			"ALTER DATABASE shop SET search_path = public, pg_catalog", "ALTER DATABASE shop SET role = hostile",
