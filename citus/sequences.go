@@ -133,11 +133,6 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 // Citus creates the worker's sequences and would restart them at values that the group may have used before.
 // activateWorker makes them start at unused values instead.
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
-	checkCtx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
-	if err := r.Admin.checkTableFunctions(checkCtx, r.want.RestrictTo([]fsm.GroupID{0})); err != nil {
-		return fmt.Errorf("cannot register group %d: %w", g, err)
-	}
 	recorded, reached, err := r.readUsedBlocks(ctx, g)
 	if err == nil && recorded[allSequences] >= lastSequenceBlock {
 		err = errors.New("the group has used up its range of sequence values and would generate duplicates: join its " +

@@ -19,7 +19,7 @@ var (
 	// serverVariables configure the server, its extensions and the backup tools.
 	serverVariables = strings.Fields(`PG_OOM_ADJUST_* MALLOC_* KRB5_CONFIG KRB5_KTNAME LDAPCONF LDAPTLS_* POSTGIS_*
 		PROJ_DATA PROJ_LIB GDAL_DATA PGBACKREST_* WALG_* AWS_* AZURE_* GOOGLE_APPLICATION_CREDENTIALS
-		HTTP_PROXY HTTPS_PROXY NO_PROXY http_proxy https_proxy no_proxy`)
+		BARMAN_* BACKUP_DIR HTTP_PROXY HTTPS_PROXY NO_PROXY http_proxy https_proxy no_proxy`)
 )
 
 // ToolEnvironment returns the environment of programs that need no credentials, such as psql and pg_controldata.
