@@ -64,9 +64,9 @@ func (f *Files) usesOriginalRules(a host.AdoptionRecord) bool {
 
 // writeAdoptedBlock updates Matriarch's block in the original pg_hba.conf of an adopted server. The block has the rules
 // for members and, unless keepsOriginal is true, the rules for clients. If the nodes use certificates, the original
-// pg_ident.conf also gets a block.
+// pg_ident.conf also gets a block while the server reads it.
 func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgconf.HBA, keepsOriginal bool) (bool, error) {
-	if hba.Security.UsesCertificates() {
+	if hba.Security.UsesCertificates() && !hba.UsesManagedIdent && a.IdentFile != "" {
 		block := pgconf.RenderCertificateMap(hba.Superuser)
 		_, err := f.Host.EditFile(a.IdentFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 		if err != nil {
@@ -131,9 +131,9 @@ func hbaLines(content, dir string) []string {
 	return lines
 }
 
-// RemoveMemberRules removes Matriarch's lines from an adopted server's original pg_hba.conf. It also removes them from
-// the pg_hba.conf in the data directory, which a clone or rewind may have copied from another node. From its next start
-// on, the server reads the generated file.
+// RemoveMemberRules removes Matriarch's lines from an adopted server's original pg_hba.conf and pg_ident.conf. It also
+// removes them from the files in the data directory, which a clone or rewind may have copied from another node. From
+// its next start on, the server reads the generated files.
 func RemoveMemberRules(h *host.Host) error {
 	a, err := host.ReadAdoptionRecord(h.Config)
 	if err != nil {

@@ -345,14 +345,13 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 	}
 }
 
-// tryPasswords returns nil if a password that the intruder knows is that of the manager role. It borrows the target's
-// client certificate, so that only the password decides.
+// tryPasswords returns nil if a password that the intruder knows is that of the manager role. It uses the target's
+// Unix socket, where only the password decides.
 func (x *intruder) tryPasswords() (err error) {
-	pair := filepath.Join(x.target.Dir, "pg", "tls", "superuser")
 	for _, password := range x.passwords {
 		var conn *pgx.Conn
-		const format = "postgres://matriarch_manager:%s@%s/postgres?sslmode=require&sslcert=%s.crt&sslkey=%[3]s.key"
-		dsn := fmt.Sprintf(format, password, x.target.PG(), pair)
+		const format = "postgres://matriarch_manager:%s@/postgres?host=%s&port=6432"
+		dsn := fmt.Sprintf(format, password, filepath.Join(x.target.Dir, "run"))
 		if conn, err = pgx.Connect(x.c.T.Context(), dsn); err == nil {
 			return conn.Close(x.c.T.Context())
 		}
