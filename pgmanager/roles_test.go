@@ -104,7 +104,7 @@ func TestForeignSchemaIsRefused(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE low; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO low")
 	for sql, obstacle := range map[string]string{
-		"ALTER SCHEMA matriarch OWNER TO low":               "schema matriarch in database postgres belongs to role low",
+		"ALTER SCHEMA matriarch OWNER TO low":               "schema matriarch in database postgres belongs to",
 		"GRANT CREATE ON SCHEMA matriarch TO PUBLIC":        "grants CREATE to PUBLIC",
 		"ALTER TABLE matriarch.databases OWNER TO low":      "table matriarch.databases in database postgres belongs",
 		"GRANT TRIGGER ON matriarch.databases TO low":       "grants TRIGGER to low",

@@ -81,7 +81,8 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 
 	execAsHostile(t, primaries[1], "taken", takeSchemaSQL)
 	const obstacle = "schema matriarch in database taken belongs to role hostile"
-	if r := c1.CLI("config", "set", "databases=shop,taken", "--yes"); r.Code == 0 || !strings.Contains(r.Err, obstacle) {
+	r := c1.CLI("config", "set", "databases=shop,taken", "--yes")
+	if r.Code == 0 || !strings.Contains(r.Err, obstacle) {
 		t.Errorf("the database with a foreign schema was not refused: %+v", r)
 	}
 	mustRun(t, c1, "config", "set", "databases=app,shop", "backup=pgbackrest", "--yes")
