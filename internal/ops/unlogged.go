@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"matriarch/fsm"
@@ -20,6 +21,8 @@ const unloggedTimeout = 3 * time.Second
 // the primary. It returns "" if the group has no such table. If no member answers, the warning says that the tables
 // could not be listed.
 func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
+	var calls sync.WaitGroup
+	defer calls.Wait() // The remaining calls are cancelled first.
 	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
 	defer cancel()
 	var answers []chan []string
@@ -33,7 +36,7 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 			position = 0
 		}
 		answers = slices.Insert(answers, position, answer)
-		go func() {
+		calls.Go(func() {
 			defer close(answer)
 			if tables, err := admin.UnloggedTables.Send(ctx, r.Client, n, rpc.None{}); err == nil {
 				var names []string
@@ -42,7 +45,7 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 				}
 				answer <- names
 			}
-		}()
+		})
 	}
 	for _, answer := range answers {
 		switch names, ok := <-answer; {
