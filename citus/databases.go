@@ -129,6 +129,9 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 		if err := metadata.ClaimTerm(ctx, tx, p.term); err != nil {
 			return err
 		}
+		if err := distributeSuperuser(ctx, tx, p.Dialer.Superuser()); err != nil {
+			return err
+		}
 		if changesOwner {
 			if _, err := tx.Exec(ctx, pgconf.OwnCitusSQL); err != nil {
 				return fmt.Errorf("changing the owner of extension citus: %w", err)
@@ -139,6 +142,18 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 		}
 		return p.writePassword(ctx, tx, c.Config().User)
 	})
+}
+
+// distributeSuperuser lists the operator's superuser in pg_dist_object if the session's role has created the extension.
+// Citus itself lists only that role, and copies a membership to a new worker only if the grantor is listed.
+func distributeSuperuser(ctx context.Context, tx pgx.Tx, superuser string) error {
+	found, err := tx.Exec(ctx, `SELECT FROM pg_class
+		WHERE oid = to_regclass('pg_dist_object') AND pg_get_userbyid(relowner) = current_user`)
+	if err == nil && found.RowsAffected() > 0 {
+		_, err = tx.Exec(ctx, `INSERT INTO pg_dist_object (classid, objid, objsubid)
+			SELECT tableoid, oid, 0 FROM pg_authid WHERE rolname = $1 ON CONFLICT DO NOTHING`, superuser)
+	}
+	return metadata.Wrap(err, "adding role %s to pg_dist_object", superuser)
 }
 
 // writePassword stores the password for connections between nodes, or deletes it if they use certificates. It sends the
