@@ -223,9 +223,11 @@ func TestExternalInterference(t *testing.T) {
 		p := c.WaitPrimary(0)
 		rest := others(nodes, p)
 		copying := "pg_basebackup -D " + rest[0].DataDir()
+		setSettings(t, c, "replica_max_rate=32kB") // The clone must not finish before it is stopped.
 		mustRun(t, p, "reinit", rest[0].Name, "--yes")
 		c.Eventually("the clone has started",
 			func() error { return exec.Command("pkill", "-STOP", "-f", copying).Run() })
+		setSettings(t, c, "replica_max_rate=off")
 		p.PowerOff()
 		if now := c.WaitPrimary(0, p); now != rest[1] {
 			t.Errorf("%s was promoted although it was being cloned", now.Name)
