@@ -84,6 +84,7 @@ func waitGauge(c *cluster.Cluster, metric string, want float64) {
 func TestMissingSegment(t *testing.T) {
 	full.Only(t)
 	c, p := threeWithBackup(t)
+	waitRestoreTestsPassed(c, 1) // The automatic restore test must not meet the damage.
 	const missing, example = "matriarch_group_archive_missing_segments", "000000020000000000000007"
 	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	lose := func() string {
@@ -132,6 +133,7 @@ func TestMissingSegment(t *testing.T) {
 func TestDamagedSegment(t *testing.T) {
 	full.Only(t)
 	c, p, _ := backedUpAlone(t)
+	waitRestoreTestsPassed(c, 1) // The automatic restore test must not meet the damage.
 	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
 	// The test controls which segment contains which row.

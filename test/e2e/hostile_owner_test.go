@@ -60,7 +60,6 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 	full.Only(t)
 	needsCitus(t)
 	needsRealCitus(t)
-	needsPgBackRest(t)
 	t.Parallel()
 	t.Run("adoption", refuseTakenNames)
 
@@ -85,7 +84,8 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 	if r.Code == 0 || !strings.Contains(r.Err, obstacle) {
 		t.Errorf("the database with a foreign schema was not refused: %+v", r)
 	}
-	mustRun(t, c1, "config", "set", "databases=app,shop", "backup=pgbackrest", "--yes")
+	mustRun(t, c1, "config", "set", "databases=app,shop", "--yes")
+	newHookedBackupScript(c) // Unlike an old pgBackRest, the script supports every version of PostgreSQL.
 	waitMetadataInSync(c, c1)
 	execAsHostile(t, c1, "shop", "CREATE TYPE state AS ENUM ('new')",
 		"CREATE TABLE orders (id bigserial PRIMARY KEY CHECK (id > 0), state state)",
