@@ -37,9 +37,14 @@ run_stage e2e -parallel "$clusters" ./test/e2e
 run_stage takeover -parallel "$clusters" ./test/takeover
 run_stage chaos ./test/chaos
 
+field_status=0
 if [ -n "${MATRIARCH_FULL:-}" ]; then
-  go run ./test/field .cache/test-*.json | grep -v ' pass$' || status=1
+  go run ./test/field .cache/test-*.json | grep -v ' pass$' || field_status=1
 fi
 echo "The tests took $SECONDS s."
 cat .cache/test-*.json | go run ./test/summary || status=1
+if ((field_status != 0)); then
+  echo "Failed: a test in test/field/cases.tsv failed or did not run; see the table above."
+  status=1
+fi
 exit $status

@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
 	"matriarch/transport/pki"
@@ -120,7 +121,7 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 				from = net.ParseIP(x.from.IP)
 			}
 			if from == nil { // All loopback addresses count as addresses of nodes.
-				t.Logf("%s: not tried, this machine has no other address", x.name)
+				t.Run(x.name, func(t *testing.T) { t.Skip("this machine has only loopback addresses") })
 				continue
 			}
 			conn, err := tryLogin(t, a1, x.user, "", &tlsClient{from, x.show})
@@ -138,15 +139,24 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 // superuser.
 func needsRealCitus(t *testing.T) {
 	t.Helper()
-	tools := pgtest.Tools(t)
-	share, err := exec.Command(tools.Path("pg_config"), "--sharedir").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	control, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
-	if err != nil || strings.Contains(string(control), "stand-in") {
+	pgtest.Tools(t)
+	if !hasRealCitus() {
 		t.Skip("needs the real Citus extension (MATRIARCH_PG_BIN): the stand-in connects only as the superuser")
 	}
+}
+
+// hasRealCitus reports whether Citus itself is installed, and not the stand-in.
+func hasRealCitus() bool {
+	tools, err := host.FindTools(pgtest.Bin())
+	if err != nil {
+		return false
+	}
+	share, err := exec.Command(tools.Path("pg_config"), "--sharedir").Output()
+	if err != nil {
+		return false
+	}
+	control, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
+	return err == nil && !strings.Contains(string(control), "stand-in")
 }
 
 // nonLoopbackIP returns an address of this machine outside the loopback network, or nil if there is none.

@@ -15,15 +15,15 @@ import (
 // These are the sets of the runbooks, and of the headings in docs/backup.md, whose commands a test has run.
 var followedRunbooks, followedBackupSections sync.Map
 
-// hasRunAllTests reports whether no tests were excluded, by a flag or for lack of root. The harness's guardian process
-// parses no flags, and runs no tests.
+// hasRunAllTests reports whether no tests were excluded, by a flag or for lack of root or real Citus. The harness's
+// guardian process parses no flags, and runs no tests.
 func hasRunAllTests() bool {
 	for _, name := range []string{"test.run", "test.skip", "test.list"} {
 		if flag.Lookup(name).Value.String() != "" {
 			return false
 		}
 	}
-	return flag.Parsed() && !testing.Short() && full.Enabled() && os.Geteuid() == 0
+	return flag.Parsed() && !testing.Short() && full.Enabled() && os.Geteuid() == 0 && hasRealCitus()
 }
 
 // checkManualWasFollowed returns an error unless the tests have run the commands of every runbook, and of every section

@@ -2,11 +2,12 @@
 // `make test-full` run it on the output of `go test -json`. With -tests or -packages, it prints which tests to run
 // instead.
 //
-// A case whose tests did not run is reported as failed, never omitted.
+// A case whose tests did not run is reported as failed, never omitted. A skipped test is shown, but is no failure.
 package main
 
 import (
 	"bufio"
+	"cmp"
 	_ "embed"
 	"encoding/json"
 	"flag"
@@ -94,8 +95,8 @@ func uniqueNames(cases []situation, of func(test string) string) (out []string) 
 	return slices.Compact(out)
 }
 
-// report prints the result of each case, from files with the output of `go test -json`. It returns an error unless all
-// cases passed.
+// report prints the result of each case, from files with the output of `go test -json`. It returns an error if a test
+// failed or did not run.
 func report(cases []situation, files []string) error {
 	results := map[string]string{}
 	for _, file := range files {
@@ -104,31 +105,41 @@ func report(cases []situation, files []string) error {
 		}
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	bad := 0
+	bad, skipped := 0, 0
 	for _, c := range cases {
-		result := "pass"
+		var remarks []string
+		isBad := false
 		for _, t := range c.tests {
-			if r := results[t]; r != "pass" {
-				result = strings.TrimSpace(path.Base(t) + ": " + r)
+			if r := resultOf(t, results); r != "pass" {
+				remarks = append(remarks, path.Base(t)+": "+r)
+				isBad = isBad || r != "skip"
 			}
 		}
-		switch {
-		case strings.HasSuffix(result, ":"):
-			result += " not run"
+		if isBad {
 			bad++
-		case result != "pass":
-			bad++
+		} else if len(remarks) > 0 {
+			skipped++
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", c.id, c.description, result)
+		fmt.Fprintf(w, "%s\t%s\t%s\n", c.id, c.description, cmp.Or(strings.Join(remarks, ", "), "pass"))
 	}
 	if err := w.Flush(); err != nil {
 		return err
 	}
 	if bad > 0 {
-		return fmt.Errorf("%d of %d cases did not pass", bad, len(cases))
+		return fmt.Errorf("%d of %d cases have a test that failed or did not run", bad, len(cases))
 	}
-	fmt.Fprintf(os.Stdout, "all %d cases passed\n", len(cases))
+	fmt.Fprintf(os.Stdout, "%d cases passed, and %d have a skipped test\n", len(cases)-skipped, skipped)
 	return nil
+}
+
+// resultOf returns the final action of a test, or "not run". The subtests of a skipped test count as skipped.
+func resultOf(test string, results map[string]string) string {
+	for parent := path.Dir(test); parent != "."; parent = path.Dir(parent) {
+		if results[parent] == "skip" {
+			return cmp.Or(results[test], "skip")
+		}
+	}
+	return cmp.Or(results[test], "not run")
 }
 
 func readResults(file string, results map[string]string) error {
