@@ -69,10 +69,16 @@ func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) 
 func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
 	c.T.Helper()
 	c.Eventually(strings.Join(args, " "), func() error {
+		at := time.Now()
 		r = from.CLI(args...)
 		alreadyDone := strings.Contains(r.Err, "was not removed") || strings.Contains(r.Err, "there is no node")
 		if r.Code == 0 || alreadyDone {
 			return nil
+		}
+		if args[0] == "switchover" {
+			wantSwitchoverRefused(c, at, r)
+		} else {
+			c.T.Logf("%s failed, and is repeated: %s", strings.Join(args, " "), strings.TrimSpace(r.Err))
 		}
 		return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 	})
@@ -297,7 +303,7 @@ func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node)
 			break
 		}
 		c.Eventually("group 2 switches over", func() error { // A busy machine can cause a refusal.
-			if r := from.CLI("switchover", "--group", "2", "--force", "--yes"); r.Code != 0 {
+			if r, _ := trySwitchover(c, from, "--group", "2", "--force", "--yes"); r.Code != 0 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
 			return nil
@@ -428,7 +434,8 @@ func unlistDatabase(c *cluster.Cluster, n *cluster.Node, others, db string) {
 			c.T.Fatalf("exit %d %s", r.Code, r.Err)
 		}
 	}
-	for reported := false; !reported; {
+	for range 5 {
+		reported := false
 		set(others + "," + db)
 		var term uint64
 		c.WaitState("the leader manages "+db, func(st view.Status) error {
@@ -448,5 +455,9 @@ func unlistDatabase(c *cluster.Cluster, n *cluster.Node, others, db string) {
 			}
 			return nil
 		})
+		if reported {
+			return
+		}
 	}
+	c.T.Fatalf("the Raft leader changed five times before it reported %s as unlisted", db)
 }

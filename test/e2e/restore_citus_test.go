@@ -114,34 +114,44 @@ func TestRestoreInterrupted(t *testing.T) {
 		name    string
 		reached func(fsm.Group) bool
 	}{
-		{"copying", func(fsm.Group) bool { return true }},
-		{"final", func(g fsm.Group) bool { return g.Restore == nil || g.Restore.Final }},
+		{"copying", func(g fsm.Group) bool { return g.Restore != nil && !g.Restore.Final }},
+		{"final", func(g fsm.Group) bool { return g.Restore != nil && g.Restore.Final }},
 		{"in place", func(g fsm.Group) bool { return g.Restore == nil }},
 	}
 	for _, step := range steps {
 		for _, victim := range []string{"agent", "leader", "host"} {
 			c.Run(victim+" dies, "+step.name, func(t *testing.T) {
-				execOnAll("UPDATE age SET era = 'present'")
-				dropSetAside(c)
-				n, before := c.WaitPrimary(1), time.Now()
-				if victim == "leader" {
-					n = c.Leader()
-				}
+				var n *cluster.Node
 				var command sync.WaitGroup
-				command.Go(func() { c.Nodes[0].CLI("restore", "--to", "past", "--yes") })
-				c.WaitState(step.name, func(st view.Status) error {
-					g := st.State.Groups[1]
-					started := g.Restore != nil || g.LastRestore != nil && g.LastRestore.At.After(before)
-					if !started || !step.reached(g) {
-						return errors.New("not yet")
+				resume := func() {}
+				for attempt := 1; ; attempt++ {
+					execOnAll("UPDATE age SET era = 'present'")
+					dropSetAside(c)
+					n = c.WaitPrimary(1)
+					if victim == "leader" {
+						n = c.Leader()
 					}
-					return nil
-				})
+					if step.name == "final" { // No copy is installed until the primaries of all groups have stopped.
+						resume = suspendNewBackend(c, c.WaitPrimary(0))
+					}
+					before := time.Now()
+					command.Go(func() { c.Nodes[0].CLI("restore", "--to", "past", "--yes") })
+					if waitRestoreStep(c, before, step.reached) {
+						break
+					}
+					resume()
+					command.Wait()
+					if attempt == 3 {
+						t.Fatal("three restores ended before the test saw them at this step")
+					}
+					c.WaitHealthy()
+				}
 				if victim == "host" {
 					n.PowerOff()
 				} else {
 					n.Kill9(cluster.Agent)
 				}
+				resume()
 				if victim == "host" && step.name == "copying" {
 					// The command ends without waiting for that host.
 					command.Wait()
@@ -153,6 +163,22 @@ func TestRestoreInterrupted(t *testing.T) {
 			})
 		}
 	}
+}
+
+// waitRestoreStep waits until group 1 reaches a step of a restore that began after the given time. It returns false if
+// the restore has ended without being seen at that step.
+func waitRestoreStep(c *cluster.Cluster, after time.Time, reached func(fsm.Group) bool) (isReached bool) {
+	c.T.Helper()
+	c.WaitState("a step of the restore", func(st view.Status) error {
+		g := st.State.Groups[1]
+		hasEnded := g.LastRestore != nil && g.LastRestore.At.After(after)
+		isReached = (g.Restore != nil || hasEnded) && reached(g)
+		if !isReached && !hasEnded {
+			return errNotYet
+		}
+		return nil
+	})
+	return isReached
 }
 
 func waitSameRestoreOutcome(c *cluster.Cluster, final bool) {

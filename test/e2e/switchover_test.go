@@ -2,8 +2,12 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -31,8 +35,9 @@ func TestSwitchover(t *testing.T) {
 		var op fsm.Operation
 		// A busy machine can cause a refusal, so the test retries.
 		c.Eventually("the candidate takes over", func() error {
-			log, at = old.Log(), time.Now()
-			r := others(nodes, old)[0].CLI("--output", "json", "switchover", "--group", "0", "--candidate", to.Name,
+			var r cluster.Result
+			log = old.Log()
+			r, at = trySwitchover(c, others(nodes, old)[0], "--output", "json", "--group", "0", "--candidate", to.Name,
 				"--yes")
 			if err := json.Unmarshal([]byte(r.Out), &op); err != nil || r.Code != 0 {
 				return fmt.Errorf("exit %d: %w\n%s%s", r.Code, err, r.Out, r.Err)
@@ -211,9 +216,8 @@ func TestSwitchover(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// TestSwitchoverInterrupted kills a process or a host in the phases of a switchover that last long enough to be
-// observed.
-// The simulation covers every phase.
+// TestSwitchoverInterrupted kills a process or a host while a switchover is held in the Demote or Promote phase.
+// TestSwitchoverPhases in test/sim covers every phase.
 func TestSwitchoverInterrupted(t *testing.T) {
 	full.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -253,32 +257,11 @@ func TestSwitchoverInterrupted(t *testing.T) {
 			c.Run(string(phase)+", "+v.name, func(t *testing.T) {
 				old := c.WaitPrimary(0)
 				to := others(nodes, old)[0]
-				leader := c.Named(c.State().Name(c.Status().Node))
-				watch := leader
-				result := make(chan cluster.Result, 1)
-				go func() {
-					result <- others(nodes, old)[1].CLI("switchover", "--group", "0", "--candidate", to.Name, "--force",
-						"--yes", "--wait", "20s")
-				}()
-				seen := ""
-				for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
-					st, err := watch.Status()
-					if err != nil {
-						continue
-					}
-					g := st.State.Groups[0]
-					if g.Op != nil && (g.Op.Phase == phase || phase == fsm.Demote && g.Op.IsIrreversible()) {
-						seen = string(g.Op.Phase)
-						break
-					}
-					if g.LastOp != nil && g.Lease.Holder == to.ID() {
-						seen = "already finished"
-						break
-					}
-				}
-				v.kill(old, to, leader)
-				t.Logf("killed in phase %s", seen)
-				r := <-result
+				var leader *cluster.Node
+				r := interruptSwitchover(c, others(nodes, old)[1], 0, to, phase, func() {
+					leader = c.Leader()
+					v.kill(old, to, leader)
+				}, "--force", "--wait", "20s")
 				t.Logf("exit %d: %s%s", r.Code, r.Out, strings.TrimSpace(r.Err))
 				w.WaitAck()
 				v.restart(old, to, leader)
@@ -289,4 +272,99 @@ func TestSwitchoverInterrupted(t *testing.T) {
 	}
 	w.Check()
 	waitSameTimeline(t, c)
+}
+
+// interruptSwitchover starts a switchover of a group to a candidate, and calls fault while the switchover is held in
+// the Check, Demote or Promote phase. It returns the result of the command, which receives the additional flags.
+func interruptSwitchover(
+	c *cluster.Cluster, via *cluster.Node, group int, to *cluster.Node, phase fsm.OperationPhase, fault func(),
+	flags ...string,
+) cluster.Result {
+	c.T.Helper()
+	old := c.WaitPrimary(group)
+	// The Check phase waits for a checkpoint, the Demote phase for every backend to exit, and the Promote phase for the
+	// candidate's startup process.
+	startup := auxiliaryPID(c, to, "startup")
+	var resume func()
+	if phase == fsm.Check {
+		resume = suspendProcess(c, auxiliaryPID(c, old, "checkpointer"))
+	} else {
+		resume = suspendNewBackend(c, old)
+	}
+	first := phase
+	if phase == fsm.Promote {
+		first = fsm.Demote // The Check phase would refuse a candidate that replays nothing.
+	}
+	args := append([]string{"switchover", "--group", strconv.Itoa(group), "--candidate", to.Name, "--yes"}, flags...)
+	result := make(chan cluster.Result, 1)
+	isIn := func(phase fsm.OperationPhase) bool {
+		st, err := via.Status()
+		if err != nil || st.State == nil {
+			return false
+		}
+		op := st.State.Groups[fsm.GroupID(group)].Op
+		return op != nil && op.Phase == phase
+	}
+	// waitPhase returns false if the command has ended instead.
+	waitPhase := func(phase fsm.OperationPhase) (isReached bool) {
+		c.Eventually("the switchover is in phase "+string(phase), func() error {
+			isReached = isIn(phase)
+			if !isReached && len(result) == 0 {
+				return errNotYet
+			}
+			return nil
+		})
+		return isReached
+	}
+	c.Eventually("the switchover is not refused", func() error {
+		at := time.Now()
+		go func() { result <- via.CLI(args...) }()
+		if waitPhase(first) {
+			return nil
+		}
+		r := <-result
+		wantSwitchoverRefused(c, at, r)
+		return errors.New(r.Err)
+	})
+	if phase == fsm.Promote {
+		resumeBackend := resume
+		resume = suspendProcess(c, startup)
+		resumeBackend()
+		if !waitPhase(phase) {
+			c.T.Fatalf("the switchover was not held in phase %s: %+v", phase, <-result)
+		}
+	}
+	fault()
+	resume()
+	return <-result
+}
+
+// auxiliaryPID returns the PID of a server's only process with the given backend_type.
+func auxiliaryPID(c *cluster.Cluster, n *cluster.Node, backendType string) int {
+	c.T.Helper()
+	pid, err := cluster.Query[int](n, "postgres", "SELECT pid FROM pg_stat_activity WHERE backend_type = '"+
+		backendType+"'")
+	failOn(c.T, err)
+	return pid
+}
+
+// suspendNewBackend opens a session and suspends its backend, so that a fast shutdown of the server cannot finish.
+func suspendNewBackend(c *cluster.Cluster, n *cluster.Node) (resume func()) {
+	c.T.Helper()
+	ctx := c.T.Context()
+	conn, err := n.Connect(ctx, "postgres")
+	failOn(c.T, err)
+	c.T.Cleanup(func() { _ = conn.Close(ctx) })
+	var pid int
+	failOn(c.T, conn.QueryRow(ctx, "SELECT pg_backend_pid()").Scan(&pid))
+	return suspendProcess(c, pid)
+}
+
+// suspendProcess stops a process until resume is called or the test ends. The process may be killed meanwhile.
+func suspendProcess(c *cluster.Cluster, pid int) (resume func()) {
+	c.T.Helper()
+	failOn(c.T, syscall.Kill(pid, syscall.SIGSTOP))
+	resume = sync.OnceFunc(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
+	c.T.Cleanup(resume)
+	return resume
 }
