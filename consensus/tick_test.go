@@ -185,7 +185,7 @@ func TestNonVotersCannotConfirmLeadership(t *testing.T) {
 			}
 		}
 		if verified == 0 {
-			t.Log("VerifyLeader never succeeded: the library may now count only voters")
+			t.Error("VerifyLeader never succeeded, so this test proves nothing: the library may now count only voters")
 		}
 	})
 }

@@ -327,7 +327,10 @@ func testFrozenLeader(t *testing.T, f *citustest.Cluster) {
 	g.Pool = citus.NewPool(citustest.Credentials) // This pool has the production timeouts.
 	defer g.Pool.Close()
 	var h *pause.Pause
-	for held := false; !held; {
+	for attempt, held := 1, false; !held; attempt++ {
+		if attempt > 3 {
+			t.Fatal("the pause was lost three times although its sessions were pinged")
+		}
 		h = g.PauseClients(1, pause.Options{})
 		select {
 		case <-h.Lost(): // The test machine stalled.

@@ -180,6 +180,7 @@ func TestScenarioLimits(t *testing.T) {
 		"primary changed during a stall": {h2, time.Second, excusableStall, 0, true},
 		"write gap too long":             {h1, 6 * time.Second, time.Second - 1, 1, false},
 		"write gap explained by a stall": {h1, 6 * time.Second, time.Second, 0, false},
+		"write gap during a long stall":  {h1, 20 * time.Second, time.Minute, 0, true},
 	} {
 		began := time.Unix(1000, 0)
 		l := &load{numbers: workload.LedgerOf(workload.Ack{At: began}, workload.Ack{At: began.Add(tt.gap)})}

@@ -14,6 +14,8 @@ const (
 	// excusableStall is the shortest stall of the test machine that, added to a scenario's own stall, can legitimately
 	// cause a failover.
 	excusableStall = 300 * time.Millisecond
+	// maxCreditedStall is the most that a stall of the test machine adds to a scenario's limit for the write gap.
+	maxCreditedStall = 2 * time.Second
 	// maxAttempts is how many times a scenario is run if such stalls make its result inconclusive.
 	maxAttempts = 3
 	// exitStalled is the exit code with which the program, and its inner process, report an inconclusive run.
@@ -50,9 +52,10 @@ func runWithRetries(run func(args []string) (bool, error), args []string) (ran b
 }
 
 // checkLimits adds violations of the scenario's own requirements to the verdict. It returns errStalled if a stall of
-// the test machine may explain an unexpected change of primary.
+// the test machine may explain an unexpected change of primary, or if only a long stall explains the write gap.
 func (s scenario) checkLimits(v *verdict) error {
-	if gap := v.longestGap(); s.maxGap > 0 && gap > s.maxGap+v.stall {
+	gap := v.longestGap()
+	if s.maxGap > 0 && gap > s.maxGap+v.stall {
 		v.addViolation("no write was acknowledged for %s; the limit is %s plus a machine stall of %s", gap, s.maxGap,
 			v.stall)
 	}
@@ -66,6 +69,9 @@ func (s scenario) checkLimits(v *verdict) error {
 			return fmt.Errorf("%w: %s, after %s", errStalled, moved, v.stall)
 		}
 		v.addViolation("%s", moved)
+	}
+	if s.maxGap > 0 && gap > s.maxGap+maxCreditedStall && gap <= s.maxGap+v.stall {
+		return fmt.Errorf("%w: no write was acknowledged for %s, with a stall of %s", errStalled, gap, v.stall)
 	}
 	return nil
 }

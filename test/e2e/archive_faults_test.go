@@ -170,13 +170,21 @@ func TestDamagedSegment(t *testing.T) {
 	mustRun(t, p, "restore", "--to", last, "--yes")
 	wantNumber(t, p, "SELECT sum(n) FROM kept", 3)
 
-	for range 3 { // Repeat, because the cluster state does not always lag behind the archive.
+	// The newest segment must be missed even while the cluster state does not list it yet.
+	for range 10 {
 		name = archiveNow(c, p)
 		removeSegment(c, name)
 		if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name) {
 			t.Fatalf("backup verify without the newest segment, %s: %+v", name, r)
 		}
+		segment, err := pgconf.ParseWALFileName(name, 16<<20)
+		failOn(t, err)
+		if !c.GroupState(0).Archived.Has(segment.Timeline, segment.End) {
+			return
+		}
+		t.Logf("the cluster state lists %s already; repeating", name)
 	}
+	t.Error("the cluster state never lagged behind the archive")
 }
 
 // TestArchiveAheadOfStandbys kills a primary that has archived WAL that no standby has received. Neither the new

@@ -20,8 +20,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"matriarch/internal/config"
 	"matriarch/internal/identity"
 	"matriarch/test/harness/cluster"
@@ -82,14 +80,14 @@ func TestCertificates(t *testing.T) {
 	n2.Start()
 	c.WaitHealthy()
 	w := c.Write(0)
-	before, failed := describeProcesses(t, c, n1, n2), w.LastError()
+	before, failed := describeProcesses(t, c, n1, n2), len(w.Refused())
 	unmoved := func(t *testing.T) {
 		t.Helper()
 		if now := describeProcesses(t, c, n1, n2); now != before {
 			t.Errorf("a process was restarted, a connection was closed, or an election was held:\n%s\n%s", before, now)
 		}
-		if err := w.LastError(); err != failed && !pgconn.Timeout(err) { //nolint:errorlint // It compares identity.
-			t.Errorf("a write failed: %v", err)
+		if errs := w.Refused()[failed:]; len(errs) > 0 {
+			t.Errorf("writes failed: %v", errs)
 		}
 	}
 
@@ -141,7 +139,7 @@ func TestCertificates(t *testing.T) {
 		}
 		reconnect(t, c, n1) // The new connection uses the renewed certificates.
 		w.WaitAck()
-		before, failed = describeProcesses(t, c, n1, n2), w.LastError()
+		before, failed = describeProcesses(t, c, n1, n2), len(w.Refused())
 	})
 
 	c.Run("the operator's files are reloaded", func(t *testing.T) {
@@ -194,7 +192,7 @@ func TestCertificates(t *testing.T) {
 		unmoved(t)
 		reconnect(t, c, n1)
 		w.WaitAck()
-		failed = w.LastError()
+		failed = len(w.Refused())
 
 		put(foreign, foreignKey, append(ownCA.pem(), other.pem()...)) // n2 uses the same CA file.
 		shows(t, foreign)
@@ -207,7 +205,7 @@ func TestCertificates(t *testing.T) {
 		})
 		reconnect(t, c, n1)
 		w.WaitAck()
-		before, failed = describeProcesses(t, c, n1, n2), w.LastError()
+		before, failed = describeProcesses(t, c, n1, n2), len(w.Refused())
 		w.WaitAck()
 		unmoved(t)
 	})

@@ -45,15 +45,13 @@ func TestFailover(t *testing.T) {
 	})
 
 	w := c.Write(0)
-	var term uint64
-	var changed time.Time
+	// A new Raft leader may not know yet that the primary's agent is alive, and then ignores the cooldown.
+	setSettings(t, c, "leader_avoid=false")
 
 	c.Run("postmaster killed", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		sentinel, identity := old.PID(cluster.Sentinel), inode(t, old.DataDir())
-		term = c.Status().Raft.Term
 		p, at := killPostmasterUntilFailover(c, old)
-		changed = at
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		logDuration(t, fmt.Sprintf("the failover from %s to %s", old.Name, p.Name), gap)
@@ -74,16 +72,30 @@ func TestFailover(t *testing.T) {
 	})
 
 	c.Run("postmaster killed again immediately", func(t *testing.T) {
-		old, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
-		old.Kill9(cluster.Postmaster)
-		p := waitNextPrimary(c, epoch)
-		w.WaitAck()
-		// A new Raft leader does not know the time of the last failover.
-		if p != old && c.Status().Raft.Term == term && time.Since(changed) < decide.FailoverCooldown {
-			t.Errorf("%s took over, but only one failover in %s is allowed while the primary's agent is alive", p.Name,
-				decide.FailoverCooldown)
+		defer setSettings(t, c, "leader_avoid=true")
+		for range 3 {
+			old := c.WaitPrimary(0)
+			before := c.GroupState(0)
+			term := c.Status().Raft.Term
+			old.Kill9(cluster.Postmaster)
+			p := waitNextPrimary(c, before.Epoch)
+			wasInCooldown := time.Since(before.FailoverAt) < decide.FailoverCooldown && c.Status().Raft.Term == term
+			w.WaitAck()
+			c.WaitHealthy()
+			if wasInCooldown {
+				if p != old {
+					t.Errorf("%s took over, but only one failover in %s is allowed while the primary's agent is alive",
+						p.Name, decide.FailoverCooldown)
+				}
+				return
+			}
+			// Another failover starts a new cooldown.
+			if p == old && time.Since(before.FailoverAt) >= decide.FailoverCooldown {
+				killPostmasterUntilFailover(c, old)
+				c.WaitHealthy()
+			}
 		}
-		c.WaitHealthy()
+		t.Error("no election took place within the cooldown and under one Raft leader")
 	})
 
 	c.Run("node killed", func(t *testing.T) {

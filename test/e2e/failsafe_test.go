@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -50,14 +48,14 @@ func TestFailsafe(t *testing.T) {
 	})
 	w := c.Write(0)
 	var p, standby *cluster.Node
-	var before error
+	var refusedBefore int
 	var epoch fsm.Epoch
 
 	c.Run("all members reachable", func(t *testing.T) {
 		for try := 1; ; try++ {
 			p = c.WaitPrimary(0)
 			standby = others(c.Nodes, append(far, p)...)[0]
-			before, epoch = w.LastError(), c.GroupState(0).Epoch
+			refusedBefore, epoch = len(w.Refused()), c.GroupState(0).Epoch
 			cluster.PowerOff(t, far...)
 			if staysUp(p, 3*ttl) {
 				break
@@ -74,8 +72,8 @@ func TestFailsafe(t *testing.T) {
 			c.WaitHealthy()
 		}
 		w.WaitAck()
-		if err := w.LastError(); err != before && !pgconn.Timeout(err) { //nolint:errorlint // It compares identity.
-			t.Errorf("without a majority a write failed: %v", err)
+		if errs := w.Refused()[refusedBefore:]; len(errs) > 0 {
+			t.Errorf("without a majority writes failed: %v", errs)
 		}
 		c.Eventually("the primary reports failsafe mode", func() error {
 			st, err := p.Status()

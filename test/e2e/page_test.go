@@ -195,9 +195,7 @@ func TestReportedOutageMatchesClient(t *testing.T) {
 					return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
 				})
 				// A node that has just started does not measure outages.
-				for range 4 {
-					waitLeaseRenewed(c, p)
-				}
+				waitLeaseRenewals(c, p, 4)
 				epoch, at := c.GroupState(0).Epoch, time.Now()
 				w.WaitAck()
 				x.fault(p)
@@ -220,4 +218,24 @@ func TestReportedOutageMatchesClient(t *testing.T) {
 		})
 	}
 	w.Check()
+}
+
+// waitLeaseRenewals waits until it has seen the primary renew its lease the given number of times.
+func waitLeaseRenewals(c *cluster.Cluster, p *cluster.Node, count int) {
+	c.T.Helper()
+	left := ttl
+	c.Eventually(p.Name+" renews its lease repeatedly", func() error {
+		st, err := p.Status()
+		if err != nil || st.Self == nil {
+			return errors.Join(errNotYet, err)
+		}
+		if st.Self.LeaseLeft > left {
+			count--
+		}
+		left = st.Self.LeaseLeft
+		if count > 0 {
+			return errNotYet
+		}
+		return nil
+	})
 }

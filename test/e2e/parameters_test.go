@@ -371,6 +371,9 @@ func TestPrimaryRestartsAfterAStandby(t *testing.T) {
 			first, earliest = n, at
 		}
 	}
+	if first == nil {
+		t.Error("every restart failed")
+	}
 	if first == p {
 		t.Error("the primary restarted first")
 	}

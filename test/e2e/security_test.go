@@ -50,20 +50,17 @@ func TestSecurity(t *testing.T) {
 	})
 
 	c.Run("certificates renew", func(t *testing.T) {
-		// The test retries, because a replication connection that is silent for 3 s times out by itself.
-		c.Eventually("the certificates are renewed without interrupting replication", func() error {
-			before := walSenderPIDs(t, c)
-			if r := n1.CLI("certificates", "renew"); r.Code != 0 {
-				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-			}
+		before := walSenderPIDs(t, c)
+		runWithRetry(c, n1, "certificates", "renew")
+		c.Eventually("all nodes show their certificates", func() error {
 			if r := n1.CLI("certificates", "show"); r.Code != 0 || strings.Count(r.Out, "replication") != 3 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 			}
-			if after := walSenderPIDs(t, c); after != before {
-				return fmt.Errorf("the WAL senders changed: %s, then %s", before, after)
-			}
 			return nil
 		})
+		if after := walSenderPIDs(t, c); after != before {
+			t.Errorf("the WAL senders changed: %s, then %s", before, after)
+		}
 	})
 
 	c.Run("the CA is replaced", func(t *testing.T) {
