@@ -6,7 +6,7 @@
 set -euo pipefail
 
 readonly MIN_AVAILABLE_KB=$((10 * 1024 * 1024))
-readonly MOUNT='mount -t tmpfs none /tmp && mount -t tmpfs none /dev/shm && exec "$@"'
+readonly MOUNT='mount -t tmpfs -o nodev,nosuid none /tmp && mount -t tmpfs -o nodev,nosuid none /dev/shm && exec "$@"'
 
 # needs_ordinary_tmp succeeds if the checkout, Go or a variable refers to a directory that the mounts would hide.
 needs_ordinary_tmp() {

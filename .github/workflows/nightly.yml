@@ -49,6 +49,7 @@ jobs:
       - name: Run every Go test
         run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make test-full
       - name: Run the randomized tests
+        if: ${{ !cancelled() }}
         run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make soak
       - uses: actions/upload-artifact@v4
         if: failure()

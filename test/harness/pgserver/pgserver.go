@@ -62,19 +62,23 @@ func major(bin string) int {
 	return n
 }
 
-// install installs the stand-in unless the real Citus is present. It takes a file lock, because the tests of several
-// packages may call it concurrently.
+// install installs the stand-in unless the real Citus is present. It locks the extension directory, because the tests
+// of several packages or checkouts may call it concurrently.
 func (h *Host) install() error {
 	top, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output() //nolint:noctx // takes milliseconds
 	if err != nil {
 		return fmt.Errorf("find the sources: %w", err)
 	}
-	out, err := exec.Command("flock", "/tmp/matriarch-citus-standin.lock", //nolint:noctx // ends with the compiler
+	//nolint:noctx // takes milliseconds
+	share, err := exec.Command(filepath.Join(h.Bin, "pg_config"), "--sharedir").Output()
+	if err != nil {
+		return fmt.Errorf("find the extension directory of %s: %w", h.Bin, err)
+	}
+	extensions := filepath.Join(strings.TrimSpace(string(share)), "extension")
+	out, err := exec.Command("flock", extensions, //nolint:noctx // ends with the compiler
 		"make", "-s", "-C", filepath.Join(strings.TrimSpace(string(top)), "test/citus-standin"),
 		"install", "PG_CONFIG="+filepath.Join(h.Bin, "pg_config")).CombinedOutput()
-	//nolint:noctx // takes milliseconds
-	share, _ := exec.Command(filepath.Join(h.Bin, "pg_config"), "--sharedir").Output()
-	control, rerr := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
+	control, rerr := os.ReadFile(filepath.Join(extensions, "citus.control"))
 	if rerr != nil {
 		return fmt.Errorf("neither Citus nor the stand-in for %s: make: %w: %s", h.Bin, err, out)
 	}
