@@ -55,12 +55,15 @@ func TestContract(t *testing.T) {
 			}
 			t.Parallel()
 			s := newSite(t, kind)
+			isTooOld := false
 			for _, c := range contract {
-				if c.name == "backups" && kind.name == "pgBackRest over TLS" && tooOldForHost(s) {
-					return
+				if c.name == "backups" && kind.name == "pgBackRest over TLS" {
+					isTooOld = tooOldForHost(s)
 				}
 				if why := kind.skips[c.name]; why != "" {
 					t.Logf("%s: skipped: %s", c.name, why)
+				} else if isTooOld {
+					t.Run(c.name, func(t *testing.T) { t.Skip("a repository host needs pgBackRest 2.55 or later") })
 				} else if !t.Run(c.name, func(t *testing.T) { in := *s; in.t = t; c.test(&in) }) {
 					return
 				}
@@ -80,7 +83,6 @@ func tooOldForHost(s *site) bool {
 	if err := s.Create(s.ctx(), true, nil); err == nil || !strings.Contains(err.Error(), "2.55 or later") {
 		s.t.Errorf("a backup by %s: %v", version, err)
 	}
-	s.t.Logf("backups to a repository host are left out with %s", version)
 	return true
 }
 
@@ -235,7 +237,8 @@ func testUnusableRepository(s *site) {
 		},
 	} {
 		if os.Geteuid() != 0 && name == "not allowed" {
-			continue // Only root can change the directory's owner.
+			s.t.Run(name, func(t *testing.T) { t.Skip("only root can change a directory's owner") })
+			continue
 		}
 		s.must(f.breaks())
 		got := s.Get(s.ctx(), unusedSegment(1), s.makeFile("got", ""))

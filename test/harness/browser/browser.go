@@ -215,7 +215,7 @@ func (b *Tab) CheckAccessibility(name string) {
 	}
 	script, err := os.ReadFile(axe)
 	if err != nil {
-		b.t.Logf("%s is not checked by axe-core, which 'make deps' fetches: %v", name, err)
+		b.t.Run("axe-core", func(t *testing.T) { t.Skip("this check needs axe-core ('make deps'):", err) })
 		return
 	}
 	if b.Eval("typeof axe") == "undefined" {

@@ -86,6 +86,8 @@ func InNamespaces(t *testing.T) bool {
 	t.Log(out.String())
 	if err != nil {
 		t.Errorf("the test failed in its own namespaces: %v", err)
+	} else if strings.Contains(out.String(), "--- SKIP: ") {
+		t.Skip("the test or one of its subtests was skipped in its own namespaces")
 	}
 	return false
 }

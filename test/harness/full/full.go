@@ -23,13 +23,13 @@ func Only(t testing.TB) {
 	}
 }
 
-// Limit returns the first count cases, or all cases in `make test-full`.
-func Limit[T any](t testing.TB, count int, cases []T) []T {
+// Limit returns the first count cases, or all cases in `make test-full`. It reports the others as one skipped subtest.
+func Limit[T any](t *testing.T, count int, cases []T) []T {
 	t.Helper()
 	if Enabled() || count >= len(cases) {
 		return cases
 	}
-	t.Logf("running the first %d of %d cases; set MATRIARCH_FULL=1 to run all", count, len(cases))
+	t.Run(strconv.Itoa(len(cases)-count)+" more cases", func(t *testing.T) { Only(t) })
 	return cases[:count]
 }
 
