@@ -5,6 +5,7 @@ package takeoverops
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -153,14 +154,19 @@ func (p *procedure) runStep(ctx context.Context, step takeover.Step, hosts ...ta
 
 func runsPatroni(s takeover.Survey) bool { return s.Patroni != nil }
 
-// sendPauseState writes the state of each group through one of its running Patroni processes.
+// sendPauseState writes the state of each group through one of its running Patroni processes. The primary's comes
+// first, because a standby's may have an outdated configuration, and would then see nothing to change.
 func (p *procedure) sendPauseState(ctx context.Context, state patroni.PauseState) error {
 	step := map[patroni.PauseState]takeover.Step{
 		patroni.Resumed: takeover.ResumePatroni, patroni.PauseRequested: takeover.PausePatroni,
 		patroni.PauseConfirmed: takeover.ConfirmPause,
 	}[state]
 	return callEach(p.state.GroupIDs(), func(_ int, id fsm.GroupID) (err error) {
-		for _, host := range p.hosts.InGroup(id).Select(runsPatroni) {
+		hosts := p.hosts.InGroup(id).Select(runsPatroni)
+		if i := slices.IndexFunc(hosts, func(s takeover.Survey) bool { return s.Server.IsPrimary }); i > 0 {
+			hosts[0], hosts[i] = hosts[i], hosts[0]
+		}
+		for _, host := range hosts {
 			if err = p.runStep(ctx, step, host); err == nil {
 				break
 			}
