@@ -22,18 +22,30 @@ import (
 type site struct {
 	*uitest.Cluster
 	*browser.Tab
-	server *httptest.Server
-	hung   atomic.Bool
+	server       *httptest.Server
+	hung         atomic.Bool
+	delaysLogout atomic.Bool
+	refreshes    chan struct{}
 }
 
 func openSite(t *testing.T, state string) *site {
-	s := &site{Cluster: uitest.New(t, state, api.Access{Writes: true})}
+	s := &site{Cluster: uitest.New(t, state, api.Access{Writes: true}), refreshes: make(chan struct{})}
 	s.server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.hung.Load() {
 			<-r.Context().Done()
 			return
 		}
+		if r.URL.Path == "/ui/logout" && s.delaysLogout.Load() {
+			s.serveLogoutLate(w, r)
+			return
+		}
 		s.Handler.ServeHTTP(w, r)
+		if r.Header.Get("Sec-Fetch-Dest") == "empty" {
+			select {
+			case s.refreshes <- struct{}{}:
+			default:
+			}
+		}
 	}))
 	t.Cleanup(s.server.Close)
 	s.Tab = browser.Open(t, s.server.Listener.Addr().String())
@@ -127,4 +139,27 @@ func TestPageWarnsAboutStaleData(t *testing.T) {
 	s.WaitUntil(lost)
 	s.Eval("scrollTo(0, 0)")
 	s.CheckAccessibility("no-answer")
+}
+
+// TestRefreshDoesNotCancelLogout lets a refresh notice the ended session before the browser has the logout's response.
+func TestRefreshDoesNotCancelLogout(t *testing.T) {
+	s := openSite(t, "healthy")
+	s.WaitForText("Log out")
+	s.delaysLogout.Store(true)
+	s.Eval("void setTimeout(() => document.querySelector('form[action=\"/ui/logout\"]').requestSubmit())")
+	s.WaitForText("Log in with the code")
+}
+
+// serveLogoutLate ends the session at once, but responds only after the page has requested two refreshes.
+func (s *site) serveLogoutLate(w http.ResponseWriter, r *http.Request) {
+	response := httptest.NewRecorder()
+	s.Handler.ServeHTTP(response, r)
+	for range 2 {
+		select {
+		case <-s.refreshes:
+		case <-r.Context().Done():
+		}
+	}
+	maps.Copy(w.Header(), response.Header())
+	w.WriteHeader(response.Code)
 }

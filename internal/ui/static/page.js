@@ -59,6 +59,7 @@ function keepCurrent() {
   let asking = false;
   let failure = '';
   let frozen = false;
+  let leaving = false; // A reload would cancel the navigation of a form, such as the logout.
 
   async function ask() {
     asking = true;
@@ -70,7 +71,7 @@ function keepCurrent() {
       if (!next.getElementById('live')) {
         failure = `has refused the page (HTTP ${answer.status})`;
       } else if (!answer.ok || next.body.dataset.who !== document.body.dataset.who) {
-        location.reload(); // the session has ended, or the group is gone
+        if (!leaving) location.reload(); // the session has ended, or the group is gone
       } else {
         for (const id of ['live', 'others']) morph($(id), next.getElementById(id));
         [answered, title, failure] = [performance.now(), next.title, ''];
@@ -113,6 +114,7 @@ function keepCurrent() {
     $('freeze').setAttribute('aria-pressed', frozen);
     look();
   });
+  document.addEventListener('submit', () => { leaving = true; });
   document.addEventListener('visibilitychange', look);
   setInterval(look, 250);
 }
