@@ -3,6 +3,7 @@ package pause_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +18,9 @@ import (
 	"matriarch/test/harness/citustest"
 )
 
+// isMaintenanceDaemon identifies a blocker that no test controls: Citus' daemon locks pg_dist_node on its own schedule.
+func isMaintenanceDaemon(b metadata.Blocker) bool { return b.App == "Citus Maintenance Daemon" }
+
 // testBlockedByPrepared checks that a blocking prepared transaction is named although it has no session, together with
 // the statement that rolls it back.
 func testBlockedByPrepared(t *testing.T, f *citustest.Cluster) {
@@ -29,7 +33,8 @@ func testBlockedByPrepared(t *testing.T, f *citustest.Cluster) {
 		<-time.After(150 * time.Millisecond)
 		err := f.PreparePause(1, pause.Options{LockTimeout: 1500 * time.Millisecond}).Hold(t.Context())
 		var b *pause.Blocked
-		if !errors.As(err, &b) || len(b.Blockers) != 1 || !strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa''1'") {
+		if !errors.As(err, &b) || len(slices.DeleteFunc(slices.Clone(b.Blockers), isMaintenanceDaemon)) != 1 ||
+			!strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa''1'") {
 			t.Errorf("%s: %v, want the blocking transaction and the statement that rolls it back", sql, err)
 		}
 		err = pause.CheckBlockers(t.Context(), f.Pool, f.WantsWith(), 1, pause.ModeFull)

@@ -2,6 +2,7 @@ package takeover
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -150,7 +151,12 @@ func TestCitus(t *testing.T) {
 	l.expectRefusal(coordinator, "worker groups [1]", "takeover", "begin", "--yes")
 	l.prepare(l.members[2:]...)
 	l.begin()
-	l.run(coordinator, "citus", "status", "--check")
+	l.Eventually("the standbys are in pg_dist_node", func() error { // The Raft leader adds them after the takeover.
+		if r := coordinator.CLI("citus", "status", "--check"); r.Code != 0 {
+			return errors.New(r.Out + r.Err)
+		}
+		return nil
+	})
 	for _, n := range []*cluster.Node{worker, coordinator} {
 		l.switchOver(n)
 		l.expectArchiving(n)
