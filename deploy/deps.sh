@@ -3,7 +3,7 @@
 #
 #   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
-#   deps.sh full    also PgBouncer, JDBC, psycopg, Barman, zsh and fish, for `make test-full` and `make field`
+#   deps.sh full    also PgBouncer, database drivers, PostGIS, Barman, zsh and fish, for `make test-full` and `make field`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
@@ -112,6 +112,9 @@ find_missing() {
   [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
   /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
   /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || need "psycopg 2, for the driver tests" python3-psycopg2
+  /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || need "asyncpg, for the driver tests" python3-asyncpg
+  [[ $PG_BIN != /usr/lib/postgresql/* ]] || [ -f "$PG_BIN/../lib/postgis-3.so" ] ||
+    need "PostGIS, for the proxy tests" "postgresql-$(pg_major "$PG_BIN")-postgis-3"
   has barman && has barman-wal-archive || need "Barman, for the backup tests" barman barman-cli
   has jq && has rsync || need "jq and rsync, for the backup tests" jq rsync
   has zsh && has fish || need "zsh and fish, for the completion tests" zsh fish

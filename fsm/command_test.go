@@ -183,6 +183,7 @@ func everyCommand() []Command {
 		},
 		planTakeover(),
 		TakeoverSuccessorSet{Lost: "a", Successor: "b"},
+		RecordSessions{Group: 0, Epoch: ep(2), Reason: ReasonSessionsEnded.With(1)},
 	}
 }
 

@@ -65,6 +65,7 @@ const (
 	IdentLineInvalid    ConditionCode = "ident_line_invalid"     // from cluster, line
 	MoreAccessRulesFail ConditionCode = "more_access_rules_fail" // number of lines
 	ProxyExposesTrust   ConditionCode = "proxy_exposes_trust"    // line, node of the proxy
+	ProxyBypassesRule   ConditionCode = "proxy_bypasses_rule"    // line, node of the proxy
 	ClientsLockedOut    ConditionCode = "clients_locked_out"     // line, database, other lines reject too, IP family
 	LoginRefused        ConditionCode = "login_refused"          // message, superuser
 	SocketRemoved       ConditionCode = "socket_removed"         // path

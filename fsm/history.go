@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func init() { register(sanitizeText, RecordTiming{}) }
+func init() { register(sanitizeText, RecordTiming{}, RecordSessions{}) }
 
 // EventKind is the type of an event in a group's history. Package view has the message for each kind, which shows the
 // fields of Event that the kind uses.
@@ -208,6 +208,28 @@ func (c RecordTiming) apply(e transition) Result {
 	for i, h := range past {
 		if h.Kind == EventOpened && h.Epoch == c.Epoch && h.Timing == nil && len(c.Timing.Steps) > 0 {
 			past[i].Timing = &c.Timing
+			e.History[c.Group] = past
+		}
+	}
+	return done
+}
+
+// RecordSessions is the command that records what a switchover or restart has cost the proxies' sessions. That is known
+// only after the operation has ended, so the reason is attached to the history event of that end.
+type RecordSessions struct {
+	Group  GroupID `json:"group"`
+	Epoch  Epoch   `json:"epoch"` // the epoch that the operation has begun
+	Reason Reason  `json:"reason"`
+}
+
+// Kind implements Command.
+func (RecordSessions) Kind() string { return "record_sessions" }
+
+func (c RecordSessions) apply(e transition) Result {
+	past := slices.Clone(e.History[c.Group])
+	for i, h := range past {
+		if h.Kind == EventOperationEnded && h.Ending.Succeeded() && h.Epoch == c.Epoch {
+			past[i].Reason = c.Reason
 			e.History[c.Group] = past
 		}
 	}

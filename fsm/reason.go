@@ -103,6 +103,9 @@ const (
 	ReasonSwitchedOver     ReasonCode = "switched_over"  // group, former primary, new primary, pause
 	ReasonWritesPaused     ReasonCode = "writes_paused"  // milliseconds
 	ReasonBlockersEnded    ReasonCode = "blockers_ended" // transactions
+	ReasonSessionsHeld     ReasonCode = "sessions_held"  // milliseconds
+	ReasonSessionsEnded    ReasonCode = "sessions_ended" // number
+	ReasonSessionEnded     ReasonCode = "session_ended"  // PID, user, database, obstacle
 	ReasonShardMove        ReasonCode = "shard_move"
 	ReasonSlotsNotCopied   ReasonCode = "slots_not_copied" // node, condition
 	ReasonMetadataPending  ReasonCode = "metadata_pending" // error

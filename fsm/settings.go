@@ -261,7 +261,7 @@ func ClusterSettings(s *Settings) SettingTable {
 				"group's shards) or off",
 		},
 		{
-			"pause_lock_timeout", "5s", durationValue(&s.PauseLockTimeout, 500*time.Millisecond, time.Minute),
+			"pause_lock_timeout", "5s", durationValue(&s.PauseLockTimeout, 500*time.Millisecond, 30*time.Second),
 			"how long a switchover waits for transactions that block it",
 		},
 		{

@@ -616,6 +616,15 @@ groups:
           next: "remove or restrict the access rule: matriarch runbook access-rules"
           runbook: matriarch runbook access-rules
           page: *group_page
+      - alert: MatriarchProxyBypassesRule
+        expr: max by (scope, group, member) (matriarch_problem{code="proxy-bypasses-rule"}) == 1
+        labels: { severity: page, code: proxy-bypasses-rule, grade: risk }
+        annotations:
+          summary: "A proxy bypasses a pg_hba.conf rule of {{ $labels.member }} in {{ $labels.scope }}"
+          description: "The rule selects clients by address, but PostgreSQL sees only the proxy's address."
+          next: "close the proxies, or replace the rule with a firewall: matriarch runbook access-rules"
+          runbook: matriarch runbook access-rules
+          page: *group_page
       - alert: MatriarchAccessRuleInvalid
         expr: max by (scope, group, member) (matriarch_problem{code="access-rule-invalid"}) == 1
         labels: { severity: page, code: access-rule-invalid, grade: risk }

@@ -240,6 +240,7 @@ tests:
       - { series: 'matriarch_problem{scope="c",code="checksum-errors",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="superseded"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="proxy-exposes-trust",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="proxy-bypasses-rule",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="access-rule-invalid",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="sync-overridden",group="1",member="n1"}', values: '1x10 0x10' }
     alert_rule_test:
@@ -314,6 +315,17 @@ tests:
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchProxyExposesTrust, exp_alerts: [] }
+      - eval_time: 30s
+        alertname: MatriarchProxyBypassesRule
+        exp_alerts:
+          - exp_labels: { severity: page, code: proxy-bypasses-rule, grade: risk, scope: c, group: "1", member: n1 }
+            exp_annotations:
+              summary: "A proxy bypasses a pg_hba.conf rule of n1 in c"
+              description: "The rule selects clients by address, but PostgreSQL sees only the proxy's address."
+              next: "close the proxies, or replace the rule with a firewall: matriarch runbook access-rules"
+              runbook: matriarch runbook access-rules
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchProxyBypassesRule, exp_alerts: [] }
       - eval_time: 30s
         alertname: MatriarchAccessRuleInvalid
         exp_alerts:

@@ -12,7 +12,10 @@ esac
 
 if command -v systemd-sysusers >/dev/null; then
   systemd-sysusers matriarch.conf ||
-    echo "matriarch: could not create the user postgres; the PostgreSQL package will create it" >&2
+    echo "matriarch: could not create the users postgres and matriarch-proxy" >&2
+elif ! getent passwd matriarch-proxy >/dev/null; then # The PostgreSQL package will create its own user.
+  useradd --system --user-group --no-create-home --home-dir / --shell /usr/sbin/nologin matriarch-proxy ||
+    echo "matriarch: could not create the user matriarch-proxy" >&2
 fi
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload || :

@@ -37,8 +37,8 @@ const (
 	// RestartGrace is how long a restarting primary whose agent is alive may take before another member takes over. A
 	// server with much memory starts slowly.
 	RestartGrace = 15 * time.Second
-	// MaxPause limits how long a switchover or restart keeps clients waiting. An error is better for clients than an
-	// endless wait.
+	// MaxPause limits how long a switchover or restart keeps clients waiting once the open transactions have ended. An
+	// error is better for clients than an endless wait.
 	MaxPause = 20 * time.Second
 )
 

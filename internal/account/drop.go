@@ -18,26 +18,27 @@ var resolverPaths = AllowedDirs{
 	files: []string{"/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf"},
 }
 
-// ErrNotConfined means that a process without root can still use the files or the sockets of its account.
-var ErrNotConfined = errors.New("confinement requires root, or both Landlock and seccomp")
+// ErrNotConfined means that a process can still use the files or the sockets of its account.
+var ErrNotConfined = errors.New("confinement requires both Landlock and seccomp")
 
-// DropPrivileges permanently turns a root process into a process of the account, which cannot be traced and dumps no
-// core. A process without root cannot change its account. It instead loses access to Unix sockets, to other processes,
-// and to all files except the resolver's. If this confinement fails, the error wraps ErrNotConfined.
+// DropPrivileges permanently turns a root process into a process of the account. Any other process keeps its account.
+// Either kind can no longer be traced, dump a core, listen on a new port, or reach Unix sockets, other processes or any
+// files but the resolver's. If only this confinement fails, the error wraps ErrNotConfined.
 func (a Account) DropPrivileges() error {
 	// This fails with cgo, which the released executable does not use.
 	_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0)
-	var err, confineErr error
+	var err error
+	readable := resolverPaths
 	if os.Geteuid() == 0 {
 		err = errors.Join(syscall.Setgroups(nil), syscall.Setgid(int(a.GID)), syscall.Setuid(int(a.UID)))
-	} else {
-		confineErr = errors.Join(restrictAllThreads(resolverPaths), filterSystemCalls())
+		// The account cannot read the secrets in /etc. Allowing the directory keeps a replaced /etc/hosts readable.
+		readable.Read = append([]string{"/etc"}, readable.Read...)
 	}
 	if err := errors.Join(err, unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0)); err != nil {
 		return fmt.Errorf("could not drop privileges: %w", err)
 	}
-	if confineErr != nil {
-		return fmt.Errorf("%w: %w", ErrNotConfined, confineErr)
+	if err := errors.Join(restrictAllThreads(readable), filterSystemCalls()); err != nil {
+		return fmt.Errorf("%w: %w", ErrNotConfined, err)
 	}
 	return nil
 }
@@ -45,7 +46,7 @@ func (a Account) DropPrivileges() error {
 // allowedCalls lists the system calls that a network server in Go needs. None of them reaches another process.
 var allowedCalls = []uint32{
 	// Files and polling
-	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_SPLICE, unix.SYS_CLOSE,
+	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_WRITEV, unix.SYS_PREAD64, unix.SYS_CLOSE,
 	unix.SYS_FSTAT, unix.SYS_NEWFSTATAT, unix.SYS_LSEEK, unix.SYS_PIPE2, unix.SYS_EVENTFD2, unix.SYS_PPOLL,
 	unix.SYS_EPOLL_CREATE1, unix.SYS_EPOLL_CTL, unix.SYS_EPOLL_PWAIT, unix.SYS_EPOLL_PWAIT2,
 	// Sockets
@@ -73,7 +74,7 @@ var restrictedCalls = []restrictedCall{
 	{unix.SYS_OPENAT, 2, []uint32{unix.O_RDONLY | unix.O_CLOEXEC}}, // Landlock ignores O_TRUNC before Linux 6.2.
 	{unix.SYS_IOCTL, 1, []uint32{unix.TIOCINQ}},
 	// F_SETOWN would direct signals to another process.
-	{unix.SYS_FCNTL, 1, []uint32{unix.F_GETFL, unix.F_SETFL, unix.F_SETFD, unix.F_DUPFD_CLOEXEC, unix.F_SETPIPE_SZ}},
+	{unix.SYS_FCNTL, 1, []uint32{unix.F_GETFL, unix.F_SETFL, unix.F_SETFD, unix.F_DUPFD_CLOEXEC}},
 }
 
 // filterSystemCalls makes every system call fail with EPERM, except allowedCalls and restrictedCalls.

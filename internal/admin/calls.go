@@ -93,6 +93,11 @@ var ListUnmovable = rpc.Declare(rpc.Call[SessionQuery, proxy.HoldResult]{
 	Purpose: "list the sessions that a switchover ends", Allowed: rpc.OperatorLevel,
 })
 
+// ListSessions is the RPC that lists the sessions of a node's proxy, with the addresses of their clients.
+var ListSessions = rpc.Declare(rpc.Call[rpc.None, proxy.SessionList]{
+	Name: "list_sessions", Timeout: 7 * time.Second, Purpose: "list the proxy's sessions", Allowed: rpc.OperatorLevel,
+})
+
 // SwitchoverCheck describes the switchover for which a dry run is requested. If To is empty, the Raft leader chooses
 // the standby.
 type SwitchoverCheck struct {

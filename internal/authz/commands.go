@@ -82,6 +82,7 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.EligibleSet]("make members eligible in failsafe mode"),
 	allowNodes[fsm.OperationMove]("advance an operation"),
 	allowNodes[fsm.RecordTiming]("record how long a failover took"),
+	allowNodes[fsm.RecordSessions]("record the sessions that a switchover has ended"),
 	allowNodes[fsm.MaintenanceOver]("record that maintenance mode has ended"),
 	allowNodes[fsm.SlotCreated]("record that a replication slot exists"),
 	allowNodes[fsm.BackupOver]("record the result of a backup"),

@@ -120,15 +120,16 @@ type Citus struct {
 // Proxy configures the node's TCP proxy, which routes clients to a primary or to standbys. The connection limits apply
 // to each listener separately.
 type Proxy struct {
-	Primary        ProxyListener `yaml:"primary"`
-	Worker         ProxyListener `yaml:"worker"`
-	Standby        ProxyStandby  `yaml:"standby"`
-	Mode           string        `yaml:"mode" values:"pass move"`
-	MaxConnections int           `yaml:"max_connections"`
-	MaxPerClient   int           `yaml:"max_per_client"`
-	WaitLimit      time.Duration `yaml:"wait_limit"`
-	ConnectTimeout time.Duration `yaml:"connect_timeout"`
-	ProxyProtocol  bool          `yaml:"proxy_protocol"`
+	Primary          ProxyListener `yaml:"primary"`
+	Worker           ProxyListener `yaml:"worker"`
+	Standby          ProxyStandby  `yaml:"standby"`
+	Mode             string        `yaml:"mode" values:"pass move"`
+	MaxConnections   int           `yaml:"max_connections"`
+	MaxPerClient     int           `yaml:"max_per_client"`
+	WaitLimit        time.Duration `yaml:"wait_limit"`
+	ConnectTimeout   time.Duration `yaml:"connect_timeout"`
+	ProxyProtocol    bool          `yaml:"proxy_protocol"`
+	CustomParameters []string      `yaml:"custom_parameters,omitempty"`
 }
 
 // ProxyListener configures a proxy port that leads to a primary. The port is not opened if Listen is empty.

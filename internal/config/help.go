@@ -116,7 +116,9 @@ var helpTexts = map[string]string{
 	"proxy.max_connections": "Maximum number of concurrent connections on each proxy port, including those that " +
 		"wait for a server.",
 	"proxy.max_per_client": "Maximum number of concurrent connections from one client address on each proxy port. 0 " +
-		"means no separate limit.",
+		"means half of max_connections.",
+	"proxy.custom_parameters": "Custom parameters, such as app.tenant, that move with a session even if its SQL, the " +
+		"functions and the policies do not spell out their names.",
 	"proxy.wait_limit": "Maximum time that a new connection waits for a server, for example during a switchover. " +
 		"The connection is then refused with SQLSTATE 57P03.",
 	"proxy.connect_timeout": "Timeout for one attempt to connect to a server, and for the server's first response.",

@@ -156,8 +156,8 @@ proxy:
   mode: pass
   # Maximum number of concurrent connections on each proxy port, including those that wait for a server.
   max_connections: 1000
-  # Maximum number of concurrent connections from one client address on each proxy port. 0 means no separate
-  # limit.
+  # Maximum number of concurrent connections from one client address on each proxy port. 0 means half of
+  # max_connections.
   max_per_client: 0
   # Maximum time that a new connection waits for a server, for example during a switchover. The connection is
   # then refused with SQLSTATE 57P03.
@@ -167,6 +167,9 @@ proxy:
   # Require a PROXY protocol version 2 header, sent by a load balancer, on every connection. Any client that can
   # reach the port can then claim any source address.
   proxy_protocol: false
+  # Custom parameters, such as app.tenant, that move with a session even if its SQL, the functions and the
+  # policies do not spell out their names.
+  custom_parameters: []
 log:
   # Minimum severity of the messages that Matriarch logs.
   level: info

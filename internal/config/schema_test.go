@@ -167,7 +167,7 @@ func TestSampleIsTheDefault(t *testing.T) {
 	want.Hooks.PrePromote, want.Hooks.FenceCommand = []string{}, []string{}
 	want.Hooks.OnRoleChange, want.Hooks.BeforeStop = []string{}, []string{}
 	want.Hooks.Patroni = Callbacks{[]string{}, []string{}, []string{}, []string{}, []string{}}
-	want.SourceAddresses = []string{}
+	want.SourceAddresses, want.Proxy.CustomParameters = []string{}, []string{}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-default +sample):\n%s", diff)
 	}

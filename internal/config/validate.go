@@ -387,13 +387,20 @@ const (
 	maxProxyTimeout = 10 * time.Minute
 )
 
+var customParameterName = regexp.MustCompile(`^[a-z_][a-z_0-9$]*(\.[a-z_][a-z_0-9$]*)+$`)
+
 func (ps *validationErrors) checkProxy(p Proxy) {
 	if p.MaxConnections < 1 || p.MaxConnections > 100_000 {
 		ps.add("proxy.max_connections", "%d must be between 1 and 100000; to disable a proxy port, "+
 			"leave its listen setting empty", p.MaxConnections)
 	}
 	if p.MaxPerClient < 0 {
-		ps.add("proxy.max_per_client", "%d must be 0 (no limit) or greater", p.MaxPerClient)
+		ps.add("proxy.max_per_client", "%d must be 0 (half of max_connections) or greater", p.MaxPerClient)
+	}
+	for _, name := range p.CustomParameters {
+		if !customParameterName.MatchString(name) {
+			ps.add("proxy.custom_parameters", "%q must be a name such as app.tenant, in lower case", name)
+		}
 	}
 	if p.Standby.MaxLagBytes < 0 {
 		ps.add("proxy.standby.max_lag_bytes", "%d must be 0 (no limit) or greater", p.Standby.MaxLagBytes)

@@ -45,7 +45,9 @@ type Config struct {
 	// WaitOpen waits until a group's primary accepts clients. If WaitOpen is nil, the leader relies on the replicated
 	// state alone.
 	WaitOpen func(context.Context, *fsm.State, fsm.GroupID) error
-	Log      *slog.Logger
+	// DescribeSessions says what the group's last operation has cost the proxies' sessions. It may be nil.
+	DescribeSessions func(context.Context, *fsm.State, fsm.Group) fsm.Reason
+	Log              *slog.Logger
 	// OnDecision is called when a group's decision comes from a different rule than its previous decision.
 	OnDecision func(fsm.GroupID, decide.ClusterPlan)
 }
@@ -231,7 +233,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			delete(t.elections, id)
 		}
 		v := t.groupView(s, g, t.elections[id])
-		v.Work = t.trackOperation(g).progress()
+		v.Work = t.trackOperation(ctx, s, g).progress()
 		t.trackAbortedPause(ctx, s, g)
 		if pl := g.Scheduled; pl != nil && !time.Now().Before(pl.Due) {
 			v.Due, v.Overdue = true, time.Since(pl.Due)

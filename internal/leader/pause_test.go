@@ -42,7 +42,7 @@ func TestAbortedPauseWaitsForConfirmation(t *testing.T) {
 				},
 			}
 			g := fsm.Group{Epoch: epoch(2), Lease: fsm.Lease{Holder: "a"}, Sync: fsm.SyncState{Confirmed: epoch(2)}}
-			for leader.trackOperation(g); len(leader.abortedPauses) > 0; {
+			for leader.trackOperation(t.Context(), nil, g); len(leader.abortedPauses) > 0; {
 				leader.trackAbortedPause(t.Context(), nil, g)
 				leader.handleNextEvent(t.Context(), time.After(decideInterval))
 			}

@@ -63,10 +63,13 @@ func (w *operationState) finishStep() {
 // trackOperation returns the state of the group's switchover or restart, or nil if none is running. It resets the state
 // when the phase changes. It lets paused clients continue if the operation takes too long. If the operation is
 // aborted, its pause passes to trackAbortedPause.
-func (t *term) trackOperation(g fsm.Group) *operationState {
+func (t *term) trackOperation(ctx context.Context, s *fsm.State, g fsm.Group) *operationState {
 	w := t.operations[g.ID]
 	if w != nil && (!g.Op.BlocksClients() || g.Op.ID != w.op) {
 		t.keepAbortedPause(g.ID, w.pause)
+		if last := g.LastOp; last != nil && last.ID == w.op && last.Succeeded() && t.cfg.DescribeSessions != nil {
+			t.wg.Go(func() { t.recordSessions(ctx, s, g) })
+		}
 		delete(t.operations, g.ID)
 		w = nil
 	}
@@ -89,6 +92,13 @@ func (t *term) trackOperation(g fsm.Group) *operationState {
 		t.cancelPause(w)
 	}
 	return w
+}
+
+// recordSessions waits until the sessions of the group's last operation have moved, and records the outcome.
+func (t *term) recordSessions(ctx context.Context, s *fsm.State, g fsm.Group) {
+	if reason := t.cfg.DescribeSessions(ctx, s, g); !reason.IsZero() {
+		t.commit(ctx, fsm.RecordSessions{Group: g.ID, Epoch: g.LastOp.Epoch, Reason: reason})
+	}
 }
 
 // cancelPause lets the clients continue, if the operation has paused them.

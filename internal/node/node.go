@@ -188,7 +188,8 @@ func (n *node) wireServices() {
 	planner := switchover.Planner{Env: e, Citus: n.citus}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
-		OnDecision: n.onGroupDecision,
+		DescribeSessions: planner.DescribeSessions,
+		OnDecision:       n.onGroupDecision,
 	})
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader

@@ -109,7 +109,7 @@ func (r *Runner) validateParameters(
 	}
 	exposure, lockout := findNewAccessProblems(s, changed, nodes)
 	report.addAccessWarnings(exposure, lockout)
-	report.addAddressWarning(s, nodes, old.HBA, next.HBA)
+	report.addBypassWarning(s, nodes, old.HBA, next.HBA)
 	var forceableRefusals error
 	if !o.Force && !o.allowOverrides {
 		forceableRefusals = checkOverrides(s, put.Scope, next, report)
@@ -143,17 +143,17 @@ func (p *ParameterReport) addAccessWarnings(exposure string, lockout fsm.Conditi
 	}
 }
 
-// addAddressWarning warns of the first new pg_hba.conf line that selects clients by an address that a proxy hides.
-func (p *ParameterReport) addAddressWarning(s *fsm.State, nodes []fsm.Node, oldLines, newLines []string) {
-	for i, rule := range pgconf.ParseRules(newLines) {
-		if !rule.DependsOnAddress() || slices.Contains(oldLines, newLines[i]) {
-			continue
+// addBypassWarning warns if a change of pg_hba.conf brings a rule by address that a proxy bypasses.
+func (p *ParameterReport) addBypassWarning(s *fsm.State, nodes []fsm.Node, oldLines, newLines []string) {
+	for _, n := range nodes {
+		find := func(lines []string) fsm.Condition {
+			hba := pgconf.HBA{Lines: lines, ClosedByDefault: s.Cluster.Settings.ClosedByDefault}
+			return pgconf.FindBypass(pgconf.ParseRules(hba.ListClientLines()), n.ID, s.ProxiesTo(n.Group))
 		}
-		if slices.ContainsFunc(nodes, func(n fsm.Node) bool { return len(s.ProxiesTo(n.Group)) > 0 }) {
-			p.Warnings = append(p.Warnings, fmt.Sprintf("for clients of a proxy, the line %q is compared with the "+
-				"node's address, not the client's; restrict the proxy's ports with a firewall", rule.Label))
+		if found := find(newLines); found.Code != "" && found != find(oldLines) {
+			p.Warnings = append(p.Warnings, wording.Describe(found)+"; see 'matriarch runbook access-rules'")
+			return
 		}
-		return
 	}
 }
 

@@ -91,6 +91,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		SetAsidePaths: setAside, Conditions: o.Conditions, HasStarted: o.HasStarted,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgconf.FindExposure(o.Rules, t.Self, t.Proxies))
+	out.Conditions.Add(pgconf.FindBypass(o.ClientRules, t.Self, t.Proxies))
 	out.Conditions.Add(checkReplicationLimits(ob.pg.Host.Config, t)...)
 	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -41,7 +42,8 @@ type assignment struct {
 	cancel        context.CancelCauseFunc
 	listedAt      time.Time
 	balancer      *balancer
-	passesThrough atomic.Bool // The proxy only copies the session's bytes, so the session cannot move.
+	passesThrough atomic.Bool  // The proxy only copies the session's bytes, so the session cannot move.
+	describe      atomic.Value // a func() SessionInfo, once the session is attached
 }
 
 func newBalancer() *balancer {
@@ -135,6 +137,15 @@ func (r *balancer) listTargets() []Target {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.targets)
+}
+
+func (r *balancer) listAssignments() (all []*assignment) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, ofTarget := range r.assignments {
+		all = slices.AppendSeq(all, maps.Keys(ofTarget))
+	}
+	return all
 }
 
 // serverStats returns the name, address and session count of each target, for status output.

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net"
 	"sync"
 
@@ -85,6 +86,11 @@ func (c *verifierCache) find(
 		return v, nil
 	}
 	v, err := source.FetchVerifier(ctx, r)
+	if v.IsWithheld {
+		return v, login.Refusal{Message: errorResponse(stateInvalidAuthorization,
+			fmt.Sprintf("role %q cannot log in with a password through a proxy in the mode move", r.Role),
+			"Use another role, or connect to PostgreSQL's own port: 'matriarch dsn --direct' prints it.")}
+	}
 	if err == nil && matchesProof(v) {
 		c.mu.Lock()
 		defer c.mu.Unlock()

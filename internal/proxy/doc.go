@@ -35,7 +35,7 @@
 //   - A client is attached only to a server that is listed for the listener's kind at that moment.
 //   - The accept loop never waits for a client or a server. Every connection counts against MaxConns, even while it
 //     waits for a server.
-//   - When Run returns, every connection is closed and no goroutine is left.
+//   - When Run returns, every connection is closed. Only a DNS lookup can outlast it.
 //
 // The proxy must never decide which node is the primary, present a client certificate, or log a query or a key.
 package proxy

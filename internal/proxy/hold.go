@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// transactionWait is how long parked sessions wait for the transactions of the others.
+	// transactionWait is how long one Park request waits for open transactions.
 	transactionWait = 250 * time.Millisecond
 	// loginWait is how long a login may take before a hold ignores it. Its client is not authenticated yet.
 	loginWait = time.Second
@@ -49,6 +49,8 @@ type HoldRequest struct {
 	Group     fsm.GroupID   `json:"group"`
 	Operation string        `json:"operation,omitempty"` // the ID of the switchover or restart
 	Limit     time.Duration `json:"limit,omitempty"`     // the longest duration of the hold
+	// TransactionLimit is the age up to which an open transaction counts in HoldResult.Finishing.
+	TransactionLimit time.Duration `json:"transaction_limit,omitempty"`
 	// Candidate is the node that a switchover will promote. The proxy's own agent looks up CandidateAddr.
 	Candidate     fsm.NodeID `json:"candidate,omitempty"`
 	CandidateAddr string     `json:"candidate_addr,omitempty"`
@@ -56,32 +58,36 @@ type HoldRequest struct {
 
 // HoldResult is the answer to a HoldRequest.
 type HoldResult struct {
-	Busy      int                `json:"busy"`             // sessions that cannot be parked yet
-	Moving    int                `json:"moving,omitempty"` // sessions whose outcome ListEnded does not know yet
+	Busy      int                `json:"busy"`                // sessions that cannot be parked yet
+	Finishing int                `json:"finishing,omitempty"` // busy sessions within the TransactionLimit
+	Moving    int                `json:"moving,omitempty"`    // sessions whose outcome ListEnded does not know yet
 	Unmovable []UnmovableSession `json:"unmovable,omitempty"`
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
+	// HeldMS is how long new transactions have waited for the open ones, in milliseconds. It is 0 after a brief wait.
+	HeldMS int64 `json:"held_ms,omitempty"`
 }
 
 // Add merges another result into r.
 func (r *HoldResult) Add(other HoldResult) {
 	listed := min(len(other.Unmovable), maxListed-len(r.Unmovable))
-	r.Busy, r.Moving = r.Busy+other.Busy, r.Moving+other.Moving
+	r.Busy += other.Busy
+	r.Finishing += other.Finishing
+	r.Moving += other.Moving
+	r.HeldMS = max(r.HeldMS, other.HeldMS)
 	r.Unlisted += other.Unlisted + len(other.Unmovable) - listed
 	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
 }
 
 // UnmovableSession describes a session that a switchover would end, or has ended.
 type UnmovableSession struct {
-	Client   string `json:"client"`
-	User     string `json:"user"`
-	Database string `json:"database"`
-	PID      uint32 `json:"pid"`
-	Reason   string `json:"reason"`
+	SessionInfo
+	Reason string `json:"reason"`
 }
 
 // holds tracks the movable sessions of one listener, and the holds on their servers.
 type holds struct {
-	inspecting sync.Mutex
+	customParameters []string
+	inspecting       sync.Mutex
 
 	mu       sync.Mutex
 	sessions map[*movableConn]targetKey
@@ -99,11 +105,13 @@ type outcome struct {
 type hold struct {
 	*session.Hold
 	cancel context.CancelFunc
+	began  time.Time
 }
 
-func newHolds() *holds {
+func newHolds(customParameters []string) *holds {
 	return &holds{
-		sessions: map[*movableConn]targetKey{}, active: map[targetKey]hold{}, outcomes: map[fsm.GroupID]outcome{},
+		customParameters: customParameters, sessions: map[*movableConn]targetKey{},
+		active: map[targetKey]hold{}, outcomes: map[fsm.GroupID]outcome{},
 	}
 }
 
@@ -133,17 +141,24 @@ func (all *holds) list(keep func(*movableConn, targetKey) bool) (found []*movabl
 	return found
 }
 
-// begin holds the sessions of a server, unless a switchover or restart holds them already.
-func (all *holds) begin(ctx context.Context, key targetKey, operation string, limit time.Duration) {
+// begin holds the sessions of a server, and returns since when they are held. If a switchover or restart holds them
+// already, it gives those that have met a lock another try.
+func (all *holds) begin(ctx context.Context, key targetKey, operation string, limit time.Duration) time.Time {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if old := all.active[key]; old.Hold != nil && old.Operation != "" {
-		return
+		for c, at := range all.sessions {
+			if at == key && operation == old.Operation && c.session.Status().Obstacle == session.LockObstacle {
+				c.session.SetHold(old.Hold)
+			}
+		}
+		return old.began
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
-	h := hold{session.NewHold(ctx, operation), cancel}
+	h := hold{session.NewHold(ctx, operation, all.customParameters), cancel, time.Now()}
 	all.replace(key, h)
 	context.AfterFunc(ctx, func() { all.releaseIf(key, func(current hold) bool { return current.Hold == h.Hold }) })
+	return h.began
 }
 
 func (all *holds) releaseIf(key targetKey, isOver func(hold) bool) {
@@ -190,7 +205,7 @@ func (all *holds) countLongBusy(key targetKey) (count int) {
 }
 
 // listUnparked describes the held sessions that are not parked. The boolean is true if some will be parked soon.
-func listUnparked(sessions []*movableConn) (r HoldResult, isPending bool) {
+func listUnparked(sessions []*movableConn, transactionLimit time.Duration) (r HoldResult, isPending bool) {
 	for _, c := range sessions {
 		status := c.session.Status()
 		switch {
@@ -201,11 +216,14 @@ func listUnparked(sessions []*movableConn) (r HoldResult, isPending bool) {
 			isPending = isPending || status.BusyFor < loginWait
 		case status.BusyFor > 0:
 			r.Busy, status.Obstacle = r.Busy+1, session.BusyObstacle
+			if status.BusyFor < transactionLimit {
+				r.Finishing++
+			}
 		default:
 			isPending, status.Obstacle = true, session.SlowProbeObstacle
 		}
 		if status.Obstacle != "" {
-			r.Add(HoldResult{Unmovable: []UnmovableSession{c.describe(status.PID, status.Obstacle)}})
+			r.Add(HoldResult{Unmovable: []UnmovableSession{{c.describe(status), string(status.Obstacle)}}})
 		}
 	}
 	return r, isPending
@@ -251,20 +269,27 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		r.Limit = 2 * probeTimeout
 		defer l.holds.releaseIf(t.key(), isOwn)
 	case Park:
-		l.holds.resetOutcome(t, l.balancer.countPassThroughSessions(t.key()))
 	default:
 		return result, fmt.Errorf("unknown action %q", r.Action)
 	}
-	l.holds.begin(ctx, t.key(), r.Operation, r.Limit)
+	heldSince := l.holds.begin(ctx, t.key(), r.Operation, r.Limit)
 	l.holds.releaseRolledBack(l.balancer.listTargets())
 	for began := time.Now(); ; {
 		sessions := l.holds.listSessions(t.key())
-		result, isPending := listUnparked(sessions)
+		result, isPending := listUnparked(sessions, r.TransactionLimit)
 		isDone := !isPending && (result.Busy == 0 || time.Since(began) > transactionWait)
-		if isDone || !poll.Sleep(ctx, holdInterval*time.Duration(1+len(sessions)/20)) {
-			result.Unlisted += l.balancer.countPassThroughSessions(t.key())
-			return result, nil
+		if !isDone && poll.Sleep(ctx, holdInterval*time.Duration(1+len(sessions)/20)) {
+			continue
 		}
+		ended := HoldResult{Unlisted: l.balancer.countPassThroughSessions(t.key())}
+		if began.Sub(heldSince) > transactionWait { // The Raft leader has repeated its request.
+			ended.HeldMS = time.Since(heldSince).Milliseconds()
+		}
+		if r.Action == Park {
+			l.holds.resetOutcome(t, ended)
+		}
+		result.Add(ended)
+		return result, nil
 	}
 }
 
@@ -297,11 +322,11 @@ func (l *listener) openSpares(ctx context.Context, primary Target, candidateAddr
 	}()
 }
 
-// resetOutcome begins the record of a primary's operation with the number of sessions that pass through.
-func (all *holds) resetOutcome(t Target, passThroughCount int) {
+// resetOutcome begins the record of a primary's operation with what is known before the primary stops.
+func (all *holds) resetOutcome(t Target, ended HoldResult) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.outcomes[t.Group] = outcome{t.Operation, t.key(), HoldResult{Unlisted: passThroughCount}}
+	all.outcomes[t.Group] = outcome{t.Operation, t.key(), ended}
 }
 
 func (all *holds) recordEnded(group fsm.GroupID, s UnmovableSession) {
@@ -350,10 +375,8 @@ func (r *balancer) awaitTarget(ctx context.Context, matches func(Target) bool) (
 }
 
 func (r *balancer) countPassThroughSessions(key targetKey) (count int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for s := range r.assignments[key] {
-		if s.passesThrough.Load() {
+	for _, s := range r.listAssignments() {
+		if s.key() == key && s.passesThrough.Load() {
 			count++
 		}
 	}

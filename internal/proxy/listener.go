@@ -15,7 +15,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/limit"
-	"matriarch/internal/proxy/session"
 )
 
 const (
@@ -49,7 +48,6 @@ type listener struct {
 	moveSource MoveSource
 	holds      *holds
 	verifiers  verifierCache
-	trackers   session.Trackers
 }
 
 // run accepts clients until ctx ends, and returns when all their connections are closed. It returns an error only if
@@ -163,7 +161,8 @@ func (v *clientConn) run(overLimit bool) error {
 	}
 	excess := v.l.clients.add(v.clientAddr.Addr())
 	defer v.l.clients.remove(v.clientAddr.Addr())
-	if excess > maxExcessConns { // Otherwise one client's idle connections could use up MaxConns.
+	// One client's idle connections must not use up MaxConns.
+	if excess > min(maxExcessConns, max(1, (v.l.MaxConns-v.l.MaxPerClient)/2)) {
 		v.l.count.addRefusal(RefusedClientLimit)
 		return v.client.Close()
 	}
@@ -217,7 +216,7 @@ func (v *clientConn) passThrough() error {
 		return err
 	}
 	defer s.release()
-	s.passesThrough.Store(true)
+	s.markAsPassingThrough(v.clientAddr, server)
 	v.l.count.active.Add(1)
 	defer v.l.count.active.Add(-1)
 	err = relaySession(s.ctx, v.client, server, &v.l.count)

@@ -13,21 +13,24 @@ import (
 )
 
 func TestSilentClientCannotExceedItsLimit(t *testing.T) {
-	src, a := newSource(), newBackend(t, "a")
-	src.set(Primary, a.target(1))
-	const perClient, maxConns = 2, 2 * maxExcessConns
-	p := start(t, src, Listener{
-		Kind: Primary, MaxConns: maxConns, MaxPerClient: perClient, ProxyProtocol: true, StartupTimeout: time.Hour,
-	})
-	for range maxConns {
-		dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.1")))
-	}
-	eventually(t, "the surplus connections are closed", func() bool {
-		count := &p.listeners[0].count
-		return count.accepted.Load() == maxConns && count.open.Load() == perClient+maxExcessConns
-	})
-	if got := dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.2"))).session(); got != "a" {
-		t.Errorf("another address got %s", got)
+	type limits struct{ perClient, maxConns, wantOpen int }
+	for _, c := range []limits{{2, 4 * maxExcessConns, 2 + maxExcessConns}, {4, 8, 6}} {
+		src, a := newSource(), newBackend(t, "a")
+		src.set(Primary, a.target(1))
+		p := start(t, src, Listener{
+			Kind: Primary, MaxConns: c.maxConns, MaxPerClient: c.perClient, ProxyProtocol: true,
+			StartupTimeout: time.Hour,
+		})
+		for range c.maxConns {
+			dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.1")))
+		}
+		eventually(t, "the surplus connections are closed", func() bool {
+			count := &p.listeners[0].count
+			return int(count.accepted.Load()) == c.maxConns && int(count.open.Load()) == c.wantOpen
+		})
+		if got := dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.2"))).session(); got != "a" {
+			t.Errorf("another address got %s", got)
+		}
 	}
 }
 
@@ -50,7 +53,7 @@ func TestCancelRequestsAreBoundedPerServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer p.closeListeners()
-		p.refreshTargets()
+		p.refreshTargets(t.Context())
 		var wg sync.WaitGroup
 		for range 100 {
 			wg.Go(func() {

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/session"
 	"matriarch/internal/proxy/wire"
@@ -100,16 +102,18 @@ func (c *movableConn) run() (err error) {
 	defer c.l.count.active.Add(-1)
 	if err != nil || c.startup.isReplication {
 		c.l.holds.unregister(c)
-		c.assigned.passesThrough.Store(true)
-		return relayUnmovable(c.assigned.ctx, c.stream, server)
+		c.assigned.markAsPassingThrough(c.clientAddr, server)
+		return c.relayUnmovable(server, err == nil)
 	}
-	tracker, release := c.l.trackers.Acquire(c.assigned.Group, c.startup.database)
-	defer release()
+	c.assigned.describe.Store(func() SessionInfo { return c.describe(c.session.Status()) })
 	first := session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}
-	err = c.session.Run(c.ctx, first, c, tracker)
+	err = c.session.Run(c.ctx, first, c)
 	status := c.session.Status()
+	if status.LoginFailure != nil {
+		c.logRefusal(status.LoginFailure)
+	}
 	if status.HasFailedToMove {
-		c.l.holds.recordEnded(c.assigned.Group, c.describe(status.PID, status.Obstacle))
+		c.l.holds.recordEnded(c.assigned.Group, UnmovableSession{c.describe(status), string(status.Obstacle)})
 		c.l.log.Warn("a session could not move to the new primary", "client", c.clientAddr, "user", c.startup.user,
 			"reason", status.Obstacle)
 	}
@@ -120,7 +124,7 @@ func (c *movableConn) run() (err error) {
 }
 
 // tryServer sends the startup packet to a server. If the server's sessions are held, it first waits for the outcome.
-func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (*login.Server, error) {
+func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (server *login.Server, err error) {
 	ctx, cancel := context.WithDeadline(s.ctx, c.attemptDeadline(waitDeadline))
 	defer cancel()
 	if h := c.l.holds.register(c, s.key()); h != nil && h.Operation != "" {
@@ -134,7 +138,7 @@ func (c *movableConn) tryServer(s *assignment, waitDeadline time.Time) (*login.S
 	if c.l.source.Stopping(ctx, s.Target) {
 		return nil, errStopping
 	}
-	server, err := c.startLogin(ctx, s.Addr)
+	server, err = c.startLogin(ctx, s.Addr)
 	if refusal, isRefused := errors.AsType[login.Refusal](err); isRefused && !s.isTemporary(refusal.AsError().Code) {
 		err = fmt.Errorf("%w: %w", errClient, err)
 	}
@@ -187,6 +191,7 @@ func (c *movableConn) reportLoginFailure(err error) error {
 		c.l.count.addRefusal(RefusedNoServer)
 		_, _ = c.stream.Write(errorResponse(stateCannotConnectNow, err.Error(), noServerHint))
 	case isRefused:
+		c.logRefusal(refusal.AsError())
 		_, _ = c.stream.Write(refusal.Message)
 	default:
 		_ = wire.Write(c.stream, wire.NewFatal(stateConnectionFailure, "the proxy could not complete the login", ""))
@@ -194,8 +199,15 @@ func (c *movableConn) reportLoginFailure(err error) error {
 	return err
 }
 
-// relayUnmovable relays a session that cannot move, until either side or ctx ends.
-func relayUnmovable(ctx context.Context, client, server net.Conn) error {
+// logRefusal logs the error that has ended a login, because PostgreSQL's log lacks the client's address.
+func (c *movableConn) logRefusal(failure *pgconn.PgError) {
+	c.l.log.Warn("a login through the proxy was refused", "client", c.clientAddr, "user", c.startup.user,
+		"database", c.startup.database, "sqlstate", failure.Code, "reason", failure.Message)
+}
+
+// relayUnmovable relays a session that cannot move, until either side ends or the server loses its role.
+func (c *movableConn) relayUnmovable(server *login.Server, isLoggedIn bool) (err error) {
+	ctx, client := c.assigned.ctx, c.stream
 	stop := func() { _, _ = client.SetDeadline(expiredDeadline), server.Close() }
 	defer context.AfterFunc(ctx, stop)()
 	ended := make(chan struct{})
@@ -204,14 +216,23 @@ func relayUnmovable(ctx context.Context, client, server net.Conn) error {
 		_, _ = io.Copy(server, client)
 		_ = server.SetReadDeadline(time.Now().Add(lingerTime))
 	}()
-	_, err := io.Copy(client, server)
+	if !isLoggedIn {
+		err = server.RelayRequests(client)
+	}
+	if err == nil {
+		_, err = io.Copy(client, server)
+	} else if errors.As(err, new(login.Refusal)) {
+		err = c.reportLoginFailure(err)
+	}
 	stop()
 	<-ended
 	return err
 }
 
-func (c *movableConn) describe(pid uint32, reason session.Obstacle) UnmovableSession {
-	return UnmovableSession{c.clientAddr.String(), c.startup.user, c.startup.database, pid, string(reason)}
+func (c *movableConn) describe(status session.Status) SessionInfo {
+	return SessionInfo{
+		Client: c.clientAddr.String(), User: c.startup.user, Database: c.startup.database, PID: status.PID,
+	}
 }
 
 // IsStopping implements session.Route.
@@ -238,6 +259,7 @@ func (c *movableConn) AwaitSuccessor(ctx context.Context, operation string) (ses
 		return session.Server{}, errRoleLost
 	}
 	old.release()
+	next.describe.Store(old.describe.Load())
 	c.assigned = next
 	c.l.holds.register(c, next.key())
 	return session.Server{Address: next.Addr, Lifetime: next.ctx}, nil

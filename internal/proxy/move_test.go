@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"matriarch/internal/proxy/wire"
 )
 
 const stateSchema = `CREATE ROLE other ROLE app; CREATE ROLE trusted LOGIN;
@@ -23,28 +26,14 @@ CREATE POLICY own ON documents USING (tenant = current_setting('app.tenant', tru
 CREATE FUNCTION enter(t text) RETURNS text LANGUAGE sql AS $$SELECT set_config('app.tenant', t, false)$$;
 CREATE FUNCTION take_lock() RETURNS void LANGUAGE sql AS 'SELECT pg_advisory_lock(7)';
 CREATE TABLE log (id int GENERATED ALWAYS AS IDENTITY, note text); GRANT ALL ON log_id_seq TO app;
-CREATE EXTENSION dblink; CREATE EXTENSION pgcrypto; CREATE EXTENSION moddatetime;
+CREATE ROLE delegate LOGIN PASSWORD 'secret' IN ROLE postgres; ALTER ROLE delegate SET role = postgres;
+CREATE EXTENSION dblink;
 CREATE FUNCTION run(q text) RETURNS int LANGUAGE plpgsql AS 'BEGIN EXECUTE q; RETURN 1; END -- €';
-CREATE FUNCTION wrapper() RETURNS int LANGUAGE sql AS $$SELECT run('SELECT')$$;
-CREATE FUNCTION with_default(n int = wrapper()) RETURNS int RETURN n;
-CREATE FUNCTION reviewed() RETURNS int RETURN run('SELECT');
-COMMENT ON FUNCTION reviewed IS 'Returns 1. matriarch: no session state';
-CREATE VIEW inner_view AS SELECT wrapper(); CREATE VIEW outer_view AS TABLE inner_view;
-CREATE VIEW seeded AS SELECT setseed(0)::text;
-CREATE EXTENSION tablefunc; CREATE EXTENSION isn;
-CREATE AGGREGATE set_all(text, bool) (SFUNC = set_config, STYPE = text, INITCOND = 'my.x');
-DO $$BEGIN EXECUTE format('CREATE FUNCTION huge() RETURNS void LANGUAGE sql AS %L', repeat(' ', 9000000)); END$$;
-COMMENT ON FUNCTION huge IS 'matriarch: no session state';
-CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN EXECUTE TG_ARGV[0]; RETURN NULL; END';
-CREATE TABLE customers (id int PRIMARY KEY, at timestamp); CREATE TABLE products (LIKE customers INCLUDING ALL);
-CREATE TRIGGER t BEFORE UPDATE ON products FOR EACH ROW EXECUTE FUNCTION moddatetime(at);
-CREATE TABLE orders (c int REFERENCES customers ON DELETE CASCADE, p int REFERENCES products) PARTITION BY LIST (c);
-CREATE TABLE other_orders PARTITION OF orders DEFAULT;
-CREATE TRIGGER t AFTER INSERT OR DELETE ON other_orders FOR EACH ROW EXECUTE FUNCTION audit('SELECT');
-CREATE TABLE kinds (id int PRIMARY KEY); CREATE TABLE things (kind int REFERENCES kinds);
-CREATE TRIGGER t AFTER TRUNCATE ON things EXECUTE FUNCTION audit('SELECT');`
+CREATE FUNCTION set_region(r text) RETURNS void LANGUAGE plpgsql AS $$BEGIN EXECUTE 'SET app.region = ' || r; END$$;
+CREATE FUNCTION set_shift() RETURNS text RETURN set_config('app.shift', 'night', false);
+CREATE FUNCTION set_locally(n text) RETURNS text RETURN set_config(n, '1', true);`
 
-const mayHaveUsed = notMoved + "it may have used "
+const unknownName = notMoved + "it may have set a parameter whose name is unknown"
 
 // stateCases has the statements that give a session its state, separated by " | ", and a query for after the move.
 var stateCases = []struct{ options, before, after, want string }{
@@ -64,7 +53,7 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "SET app.tenant = b", "SELECT count(*) FROM documents", "2"},
 	{"", "SELECT enter('a')", "SELECT count(*) FROM documents", "1"},
 	{"", "SELECT '" + strings.Repeat("x", 600<<10) + "'; SET my.late = 1", "SHOW my.late", "1"},
-	{"", "SELECT set_config('my.' || 'x', '1', false)", "SHOW my.x", notMoved + "it may set a parameter"},
+	{"", "SELECT set_config('my.' || 'x', '1', false)", "SHOW my.x", unknownName},
 	{"", "PREPARE p(int) AS SELECT $1 + 1", "EXECUTE p(1)", "2"},
 	{"", "PREPARE p AS SELECT 1; INSERT INTO log (note) VALUES ('once')", "EXECUTE p", notMoved + "it sent a PREPARE"},
 	{"", "CREATE TEMP TABLE t ()", "TABLE t", notMoved + "it has temporary objects"},
@@ -77,36 +66,24 @@ var stateCases = []struct{ options, before, after, want string }{
 		"UNLISTEN n | DECLARE c CURSOR WITH HOLD FOR SELECT 1 | CLOSE c", "SELECT 1", "1"},
 	{"options=-cplpgsql.print_strict_params=true", "DO 'BEGIN END'", "SHOW plpgsql.print_strict_params", "on"},
 	{"", "SET search_path = information_schema | PREPARE p AS TABLE tables | RESET search_path", "", notMoved},
-	{"", "SELECT setseed(0)", "", notMoved + "it calls setseed"},
-	{"user=postgres", "LOAD 'auto_explain'", "", notMoved + "it uses LOAD"},
 	{
 		"user=postgres", "SELECT pg_create_physical_replication_slot('s', false, true)", "",
 		notMoved + "it has a temporary replication slot",
 	},
-	{"", "SELECT dblink_get_connections()", "", mayHaveUsed + `function "dblink_get_connections"`},
-	{"", "SELECT run('SE' || 'T my.x = 1')", "", mayHaveUsed + `function "run", which runs dynamic SQL`},
-	{"", "SELECT with_default()", "", mayHaveUsed + `function "run"`},
-	{"", "TABLE outer_view", "", mayHaveUsed + `function "run"`},
-	{"", "SELECT isn_weak(true)", "", mayHaveUsed + `function "isn_weak"`},
-	{"", "SELECT set_all('1', false)", "", mayHaveUsed + `function "set_all"`},
-	{"", "SELECT huge()", "", mayHaveUsed + `function "huge"`},
-	{"", "TRUNCATE kinds CASCADE", "", mayHaveUsed + `function "audit"`},
-	{"", "DO $$BEGIN EXECUTE format('TABLE %I', 'outer_view'); END$$", "", notMoved + "it may have used, through a"},
-	{"", "SELECT crosstab2($$SELECT '', '', set_config('my.x', '1', false)$$)", "", mayHaveUsed},
-	{"client_encoding=SJIS", "SELECT E'\x95\\'; SET my.x = 1 --'", "", notMoved + "it uses SQL"},
-	{"", "TABLE seeded", "", mayHaveUsed + `relation "seeded", which calls setseed`},
-	{"", "INSERT INTO orders DEFAULT VALUES", "", mayHaveUsed + `function "audit"`},
-	{"", "DELETE FROM customers", "", mayHaveUsed + `function "audit"`},
-	{"", "UPDATE products SET id = 1 | SELECT reviewed(), gen_salt('bf'), 'run(q)'", "SELECT 1", "1"},
+	{"", "SELECT set_region('west')", "SHOW app.region", "west"},
+	{"user=delegate", "SET my.x = 1", "SELECT current_user || current_setting('my.x')", "postgres1"},
+	{"", "SELECT set_shift()", "SHOW app.shift", "night"},
+	{"", "SELECT run('SE' || 'T app.ten' || 'ant = b')", "SELECT count(*) FROM documents", "2"}, // in a policy
+	{"", "SELECT run('SE' || 'T my.lis' || 'ted = 1')", "SHOW my.listed", "1"},
+	{"", "SELECT run('SE' || 'T my.unlis' || 'ted = 1')", "SHOW my.unlisted", "SQLSTATE 42704"},
 	{"", "DO $$BEGIN EXECUTE format('SET my.x = %L', 1); END$$", "SHOW my.x", "1"},
-	{"", `SET standard_conforming_strings = off | SELECT '\''; SET my.x = '\''`, "", notMoved + "it uses SQL"},
+	{"", "SELECT set_locally('my.y'), dblink_get_connections(), setseed(0)", "SELECT 1", "1"},
 	// The following sessions must not keep the others from moving.
 	{"", "CREATE FUNCTION pg_temp.f(x text) RETURNS text RETURN set_config(x, x, false)", "", notMoved},
-	{"", "CREATE DOMAIN pg_temp.d text CHECK (set_config(VALUE, '', false) = '')", "", notMoved},
-	{"", "CREATE DOMAIN pg_temp.d text | CREATE CAST (pg_temp.d AS int) WITH FUNCTION run", "", notMoved},
-	{"", "CREATE OPERATOR pg_temp.! (FUNCTION = run, RIGHTARG = text)", "", notMoved},
-	{"", "CREATE TEMP VIEW documents AS SELECT wrapper()", "", notMoved},
-	{"", "CREATE TEMP VIEW v AS SELECT current_setting('a.b') | BEGIN | DROP VIEW v", "", notMoved},
+	{
+		"", "CREATE TEMP TABLE t () | CREATE POLICY p ON t USING (set_config(user, '', false) = '') | BEGIN | LOCK t",
+		"", notMoved,
+	},
 	{"", "PREPARE p AS SELECT '" + strings.Repeat("x", 9<<20) + "'", "", notMoved + "its state exceeds"},
 	{"", "INSERT INTO log DEFAULT VALUES", "SELECT lastval()", "SQLSTATE 55000"},
 }
@@ -139,24 +116,32 @@ func TestSessionMovesWithItsStateOrEnds(t *testing.T) {
 	l.expect("rows beside a PREPARE", l.runAsSuperuser("SELECT count(note) FROM log"), "1")
 }
 
-func TestPreparedStatementsMove(t *testing.T) {
+// TestInvalidPreparedStatementEndsTheSession runs a migration between the PREPARE and the switchover. A session that
+// moved without its statement would get 26000 for ever, from which drivers do not recover.
+func TestInvalidPreparedStatementEndsTheSession(t *testing.T) {
 	l := startMoveLab(t, "CREATE TABLE changed AS SELECT 1 AS n; CREATE TABLE dropped (n int)")
-	conn := l.connect("")
-	statements := map[string][2]string{
-		"named": {"SELECT 1", "1"}, "": {"SELECT 2", "2"}, "changed": {"TABLE changed", "SQLSTATE"},
-		"dropped": {"TABLE dropped", "SQLSTATE"}, "insert": {"INSERT INTO dropped VALUES (1)", "SQLSTATE"},
+	const invalid = notMoved + "one of its prepared statements is no longer valid"
+	cases := []struct{ name, sql, want string }{
+		{"named", "SELECT n FROM changed", "1"},
+		{"", "SELECT 2", "2"},
+		{"", "TABLE dropped", "SQLSTATE 26000"}, // Drivers parse an unnamed statement for each use.
+		{"named", "TABLE changed", invalid},
+		{"named", "TABLE dropped", invalid},
+		{"named", "INSERT INTO dropped VALUES (1)", invalid},
 	}
-	for name, s := range statements {
-		_, err := conn.Prepare(t.Context(), name, s[0], nil)
+	var conns []*pgconn.PgConn
+	for i, c := range cases {
+		conns = append(conns, l.connect(""))
+		_, err := conns[i].Prepare(t.Context(), c.name, c.sql, nil)
 		l.must(err)
 	}
-	l.runAsSuperuser("ALTER TABLE changed ALTER n TYPE float4; DROP TABLE dropped")
+	l.runAsSuperuser("ALTER TABLE changed ADD b int; DROP TABLE dropped")
+	l.expect("sessions in the dry run", fmt.Sprint(len(l.hold(Inspect).Unmovable)), "3")
 	l.park()
 	l.switchOver()
-	for name, s := range statements {
-		l.expect(s[0], describeResult(conn.ExecPrepared(t.Context(), name, nil, nil, nil).Read()), s[1])
+	for i, c := range cases {
+		l.expect(c.sql, describeResult(conns[i].ExecPrepared(t.Context(), c.name, nil, nil, nil).Read()), c.want)
 	}
-	l.expect("the statements", l.query(conn, "SELECT string_agg(name, ',') FROM pg_prepared_statements"), "named")
 }
 
 // exchange sends messages, and reads the answers up to the first one of type T.
@@ -251,6 +236,7 @@ func TestPostgreSQLDecidesEveryLogin(t *testing.T) {
 		CREATE ROLE certified LOGIN PASSWORD 'secret'; CREATE ROLE legacy LOGIN PASSWORD 'secret'`)
 	l.connect("")
 	l.connect("user=legacy", "SELECT 1")
+	const refusal = `msg="a login through the proxy was refused" listener=primary client=127.0.0.1:`
 	for options, want := range map[string]string{
 		"password=wrong":                 `password authentication failed for user "app"`,
 		"user=unknown":                   `password authentication failed for user "unknown"`,
@@ -260,7 +246,11 @@ func TestPostgreSQLDecidesEveryLogin(t *testing.T) {
 		"user=encrypted sslmode=disable": "pg_hba.conf rejects connection",
 		"user=certified":                 "requires a valid client certificate",
 	} {
+		before := strings.Count(l.readProxyLog(), refusal)
 		_, err := l.tryConnect(options)
+		l.server.Eventually(options+": the proxy logs the client's address", func(context.Context) bool {
+			return strings.Count(l.readProxyLog(), refusal) > before
+		})
 		log, _ := os.ReadFile(filepath.Join(l.server.Dir, "log"))
 		if !strings.Contains(fmt.Sprint(err), want) || !strings.Contains(string(log), want) {
 			t.Errorf("%s: got %v, want %q there and in the server's log", options, err, want)
@@ -293,7 +283,7 @@ func TestStatementThatNeedsAFunctionsSearchPathEndsTheSession(t *testing.T) {
 	conn := l.connect("", "BEGIN", "SELECT enter('information_schema')", "PREPARE p AS TABLE tables", "COMMIT")
 	l.park()
 	l.switchOver()
-	l.expect("the session", l.query(conn, "SELECT 1"), notMoved+"describing a prepared statement failed")
+	l.expect("the session", l.query(conn, "SELECT 1"), notMoved+"one of its prepared statements is no longer valid")
 }
 
 func TestSessionMovesAfterALockIsReleased(t *testing.T) {
@@ -301,7 +291,6 @@ func TestSessionMovesAfterALockIsReleased(t *testing.T) {
 	conn, direct := l.connect("", "PREPARE p AS SELECT count(*) FROM numbers"), l.server.Session("postgres").PgConn()
 	l.query(direct, "BEGIN; TRUNCATE numbers")
 	l.expect("busy sessions", fmt.Sprint(l.park().Busy), "1")
-	l.hold(Release)
 	l.query(direct, "COMMIT")
 	l.park()
 	l.switchOver()
@@ -405,8 +394,8 @@ func TestMalformedMessageEndsOnlyItsSession(t *testing.T) {
 func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
 	l := startMoveLab(t, "")
 	conn := l.connect("", "SELECT")
-	l.runAsSuperuser("CREATE VIEW v AS SELECT current_setting('a.b')")
-	l.query(l.server.Session("postgres").PgConn(), "BEGIN; DROP VIEW v")
+	l.runAsSuperuser("CREATE TABLE t (); CREATE POLICY p ON t USING (current_setting('a.b') = '')")
+	l.query(l.server.Session("postgres").PgConn(), "BEGIN; DROP TABLE t")
 	_, err := io.WriteString(l.connect("").Conn(), "d\x00\x00\x10\x00")
 	l.must(err)
 	l.server.Eventually("half a message counts as busy", func(context.Context) bool {
@@ -418,41 +407,20 @@ func TestDryRunIsNotStalledByLocksOrSilentClients(t *testing.T) {
 	l.expect("the session", l.query(conn, "SELECT 1"), "1")
 }
 
-func TestObjectsThatSQLDoesNotNameEndSessions(t *testing.T) {
-	l := startMoveLab(t, `CREATE FUNCTION on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN SET seed = 0; END';
-		CREATE EVENT TRIGGER t ON ddl_command_end EXECUTE FUNCTION on_ddl(); CREATE EXTENSION dblink`)
+func TestDefinitionsThatEndAllSessionsOfADatabase(t *testing.T) {
+	l := startMoveLab(t, "CREATE EXTENSION dblink")
+	l.connect("")
 	for _, step := range [][2]string{
-		{"CREATE TABLE numbers (n int)", "1"},
-		{"CREATE OPERATOR ! (FUNCTION = setseed, RIGHTARG = float8)", "2"},
-		{"DROP OPERATOR ! (NONE, float8)", "1"},
-		{"CREATE FUNCTION of_row(numbers) RETURNS text RETURN dblink_connect('')", "2"},
-		{
-			"DROP FUNCTION of_row; CREATE FUNCTION of_row(VARIADIC numbers[]) RETURNS text RETURN dblink_connect('')",
-			"2",
-		},
-		{"DROP FUNCTION of_row; CREATE CAST (numbers AS text) WITH INOUT", "1"},
-		{"CREATE FUNCTION of_row(numbers, VARIADIC int[] = '{}') RETURNS text RETURN dblink_connect('')", "2"},
-		{"DROP FUNCTION of_row", "1"},
-		{"CREATE DOMAIN d text CHECK (dblink_connect(VALUE) = '')", "2"},
-		{"DROP DOMAIN d; CREATE DOMAIN d text DEFAULT setseed(0)::text", "2"},
-		{"DROP DOMAIN d; CREATE CAST (text AS int) WITH FUNCTION dblink_is_busy", "2"},
-		{"DROP CAST (text AS int)", "1"},
+		{"CREATE FUNCTION f(x text) RETURNS text RETURN set_config(x, '', true)", "[]"},
+		{"CREATE FUNCTION g(x text) RETURNS text RETURN set_config(x, '', false)", `function "g" may have set`},
+		{"DROP FUNCTION g", "[]"},
 		// PostgreSQL does not include set_user, so the test renames dblink to set_user.
-		{"UPDATE pg_extension SET extname = 'set_user' WHERE extname = 'dblink'", "2"},
-		{"UPDATE pg_extension SET extname = 'dblink' WHERE extname = 'set_user'", "1"},
-		{"CREATE OPERATOR ! (FUNCTION = dblink_connect, RIGHTARG = text)", "2"},
-		{"COMMENT ON EXTENSION dblink IS 'matriarch: no session state'", "1"},
-		{"CREATE DOMAIN d text CHECK (set_config(VALUE, '', false) = '')", "2"},
+		{"UPDATE pg_extension SET extname = 'set_user' WHERE extname = 'dblink'", "the extension set_user"},
 	} {
-		l.runAsSuperuser(step[0] + "; SELECT 1")
-		l.hold(Inspect) // A login may skip the check for changed definitions, but a dry run does not.
-		pids := []uint32{
-			l.connect("", "SELECT 1 AS comment", "DO $$BEGIN EXECUTE format('TABLE %I', 'pg_am'); END$$").PID(),
-			l.connect("", "BEGIN; SELECT 1 AS n INTO other; ROLLBACK").PID(),
+		l.runAsSuperuser(step[0])
+		if got := fmt.Sprint(l.hold(Inspect).Unmovable); !strings.Contains(got, step[1]) {
+			t.Errorf("after %s, the dry run lists %s", step[0], got)
 		}
-		isOlder := func(s UnmovableSession) bool { return !slices.Contains(pids, s.PID) }
-		unmovable := slices.DeleteFunc(l.hold(Inspect).Unmovable, isOlder)
-		l.expect("unmovable sessions after "+step[0], fmt.Sprint(len(unmovable)), step[1])
 	}
 }
 
@@ -462,23 +430,14 @@ func TestProtocolMessagesHideNoParameter(t *testing.T) {
 	exchange[*pgproto3.ReadyForQuery](l, conn, &pgproto3.Parse{Name: "s", Query: "SELECT set_config($1, '1', false)"},
 		&pgproto3.Execute{Portal: "missing"}, &pgproto3.Close{ObjectType: 'S', Name: "s"}, &pgproto3.Sync{})
 	l.must(conn.ExecPrepared(t.Context(), "s", [][]byte{[]byte("my.x")}, nil, nil).Read().Err)
-	executing, calling := l.connect(""), l.connect("")
-	exchange[*pgproto3.ReadyForQuery](l, executing,
-		&pgproto3.Parse{Name: "s", Query: "SELECT set_config($1, '1', false)"}, &pgproto3.Sync{})
-	l.expect("EXECUTE", l.query(executing, "EXECUTE s('my.x')"), "1")
 	rejected := l.connect("")
 	for _, sql := range []string{"SELECT set_config($1, '1', false)", "SELECT '\xff'"} {
 		exchange[*pgproto3.ReadyForQuery](l, rejected, &pgproto3.Parse{Query: sql}, &pgproto3.Sync{})
 	}
-	const setConfigOID = 2078
-	exchange[*pgproto3.ReadyForQuery](l, calling,
-		&pgproto3.FunctionCall{Function: setConfigOID, Arguments: [][]byte{[]byte("my.x"), []byte("1"), []byte("f")}})
 	l.park()
 	l.switchOver()
-	l.expect("after a skipped Close", l.query(conn, "SHOW my.x"), notMoved+"it may set a parameter")
-	l.expect("after a rejected Parse", l.query(rejected, "SELECT 1"), notMoved+"it may set a parameter")
-	l.expect("after EXECUTE", l.query(executing, "SHOW my.x"), notMoved+"it may set a parameter")
-	l.expect("after a FunctionCall", l.query(calling, "SHOW my.x"), notMoved+"it calls a function")
+	l.expect("after a skipped Close", l.query(conn, "SHOW my.x"), "1")
+	l.expect("after a rejected Parse", l.query(rejected, "SELECT 1"), notMoved+"its unnamed statement")
 }
 
 func TestRoleThatCannotReadTheCatalogEndsOnlyItsOwnSessions(t *testing.T) {
@@ -492,60 +451,6 @@ func TestRoleThatCannotReadTheCatalogEndsOnlyItsOwnSessions(t *testing.T) {
 	l.expect("the superuser's session", l.query(superuser, "SELECT 1"), "1")
 }
 
-func TestChangedDefinitionsHideNoState(t *testing.T) {
-	l := startMoveLab(t, stateSchema+`CREATE FUNCTION set_once() RETURNS text RETURN set_config('my.once', '1', false)`)
-	cases := []struct{ before, change, after, want string }{
-		{"SELECT run('SET my.x = 1')", "ALTER FUNCTION run RENAME TO renamed", "", mayHaveUsed + `function "run"`},
-		{"SELECT wrapper()", "CREATE OR REPLACE FUNCTION wrapper() RETURNS int RETURN 1", "", mayHaveUsed},
-		{"SELECT dblink_get_connections()", "DROP EXTENSION dblink", "", mayHaveUsed},
-		{"INSERT INTO orders DEFAULT VALUES", "DROP TRIGGER t ON other_orders", "", mayHaveUsed + `function "audit"`},
-		{"TABLE seeded", "DROP VIEW seeded", "", mayHaveUsed + `relation "seeded"`},
-		{"SELECT set_once()", "DROP FUNCTION set_once", "SHOW my.once", "1"},
-		{"SELECT enter('a')", "ALTER FUNCTION enter RENAME TO enter2", "SHOW app.tenant", "a"},
-		{"SELECT with_default()", "COMMENT ON FUNCTION with_default IS 'matriarch: no session state'", "SELECT 1", "1"},
-		{"SELECT isn_weak(false)", "COMMENT ON EXTENSION isn IS 'matriarch: no session state'", "SELECT 1", "1"},
-	}
-	var conns []*pgconn.PgConn
-	for _, c := range cases {
-		conns = append(conns, l.connect("", c.before))
-	}
-	for _, c := range cases {
-		l.runAsSuperuser(c.change)
-	}
-	l.runAsSuperuser("CREATE FUNCTION run() RETURNS int RETURN 1;" + // This comment says nothing of the former run.
-		"COMMENT ON FUNCTION run IS 'matriarch: no session state'")
-	l.expect("sessions in the dry run", fmt.Sprint(len(l.hold(Inspect).Unmovable)), "5")
-	newer := l.connect("", "SELECT wrapper()")
-	l.park()
-	l.switchOver()
-	l.expect("a newer session", l.query(newer, "SELECT 1"), "1")
-	for i, c := range cases {
-		l.expect(c.change, l.query(conns[i], c.after), c.want)
-	}
-}
-
-func TestFailedCheckAtLoginMattersOnlyAfterAChange(t *testing.T) {
-	l := startMoveLab(t, "CREATE VIEW v AS SELECT current_setting('a.b')")
-	migration := l.server.Session("postgres").PgConn()
-	l.query(migration, "BEGIN ISOLATION LEVEL SERIALIZABLE; DROP VIEW v")
-	conn := l.connect("default_transaction_isolation=serializable default_transaction_read_only=on "+
-		"default_transaction_deferrable=on client_encoding=LATIN1 exit_on_error=on", "BEGIN READ WRITE")
-	l.expect("the session", l.query(conn, `SELECT concat_ws(' ', current_setting('transaction_deferrable'),
-		current_setting('client_encoding'), current_setting('lock_timeout'), count(*)) FROM pg_prepared_statements`),
-		"on LATIN1 0 0")
-	l.query(conn, "COMMIT")
-	l.query(migration, "COMMIT; CREATE VIEW w AS SELECT current_setting('a.b')")
-	l.query(migration, "BEGIN; LOCK w")
-	recordedLater := l.connect("user=postgres", "SELECT")
-	l.query(migration, "COMMIT")
-	l.hold(Inspect)
-	l.query(migration, "DROP VIEW w")
-	l.park()
-	l.switchOver()
-	l.expect("the first session", l.query(conn, "SELECT 1"), notMoved+"its database's definitions could not be read")
-	l.expect("the second session", l.query(recordedLater, "SELECT 1"), "1")
-}
-
 func TestFunctionCreatedDuringAHoldCounts(t *testing.T) {
 	l := startMoveLab(t, "")
 	l.connect("")
@@ -555,29 +460,105 @@ func TestFunctionCreatedDuringAHoldCounts(t *testing.T) {
 	l.query(conn, "SELECT f('my.x'); COMMIT")
 	l.park()
 	l.switchOver()
-	l.expect("the session", l.query(conn, "SHOW my.x"), mayHaveUsed)
+	l.expect("the session", l.query(conn, "SHOW my.x"), notMoved+`function "f" may have set`)
 }
 
-func TestDefinitionsThatExistOnlyAfterALoginAreRecorded(t *testing.T) {
-	l := startMoveLab(t, "")
-	for _, isDDLProxied := range []bool{true, false} {
-		conn, name := l.connect("", "SELECT"), fmt.Sprint("f_", isDDLProxied)
-		create := "CREATE FUNCTION " + name + "(x text) RETURNS text RETURN set_config(x, '1', false)"
-		checker := conn
-		if isDDLProxied {
-			checker = l.connect("user=postgres", create)
-		} else {
-			l.runAsSuperuser(create)
-		}
-		l.server.Eventually("the proxy has checked the definitions", func(context.Context) bool {
-			isChecked := l.runAsSuperuser(fmt.Sprintf("SELECT query ~ 'matriarch proxy' FROM pg_stat_activity "+
-				"WHERE pid = %d", checker.PID())) == "t"
-			return l.query(checker, "SELECT 1") == "1" && isChecked
-		})
-		l.expect("the call", l.query(conn, "SELECT "+name+"('my.x')"), "1")
-		l.runAsSuperuser("DROP FUNCTION " + name)
-		l.park()
-		l.switchOver()
-		l.expect(name, l.query(conn, "SHOW my.x"), mayHaveUsed+`function "`+name)
+func TestProxySendsNoQueryOutsideAHold(t *testing.T) {
+	l := startMoveLab(t, "ALTER ROLE app SET log_statement = 'all'")
+	statements := []string{"SELECT 1", "CREATE TABLE t ()", "SET app.tenant = 1", "DO 'BEGIN END'", "SELECT 2"}
+	countLogged := func() int {
+		log, err := os.ReadFile(filepath.Join(l.server.Dir, "log"))
+		l.must(err)
+		return strings.Count(string(log), "LOG:  statement: ") + strings.Count(string(log), "LOG:  execute ")
 	}
+	l.connect("", statements...)
+	l.connect("", statements[0])
+	if got := countLogged(); got != len(statements)+1 {
+		t.Errorf("the server has logged %d statements, but the clients have sent %d", got, len(statements)+1)
+	}
+	if l.hold(Inspect); countLogged() == len(statements)+1 {
+		t.Error("the log does not show the queries of a dry run")
+	}
+}
+
+func TestRenamedRolesEndTheSession(t *testing.T) {
+	l := startMoveLab(t, `CREATE ROLE one ROLE app; CREATE ROLE two ROLE app;
+		CREATE ROLE first LOGIN PASSWORD 'secret'`)
+	conns := map[string]*pgconn.PgConn{"SET ROLE": l.connect("", "SET ROLE one"), "login": l.connect("user=first")}
+	l.runAsSuperuser(`ALTER ROLE one RENAME TO retired; ALTER ROLE two RENAME TO one;
+		ALTER ROLE first RENAME TO former; CREATE ROLE first LOGIN SUPERUSER;
+		UPDATE pg_authid SET rolpassword = (SELECT rolpassword FROM pg_authid WHERE rolname = 'former')
+		WHERE rolname = 'first'`)
+	l.park()
+	l.switchOver()
+	for name, conn := range conns {
+		l.expect(name, l.query(conn, "SELECT current_user"), notMoved)
+	}
+}
+
+// TestPlaceholderGainsNoPrivilege lets an ordinary role set a superuser's parameter of a library that is not loaded.
+// PostgreSQL must still reject the value when it loads the library after a move.
+func TestPlaceholderGainsNoPrivilege(t *testing.T) {
+	l := startMoveLab(t, "")
+	const name = "auto_explain.log_min_duration"
+	conn := l.connect("user=postgres", "SET SESSION AUTHORIZATION app", "SET "+name+" = 7")
+	l.park()
+	l.switchOver()
+	l.expect("the placeholder", l.query(conn, "SHOW "+name), "7")
+	l.expect("the parameter", l.query(conn, "RESET SESSION AUTHORIZATION; LOAD 'auto_explain'; SHOW "+name), "-1")
+}
+
+func TestGrantedPlaceholderEndsTheSession(t *testing.T) {
+	l := startMoveLab(t, "")
+	if l.runAsSuperuser("SELECT to_regclass('pg_parameter_acl') IS NULL") == "t" {
+		t.Skip("only PostgreSQL 15 and later have GRANT SET; select one with MATRIARCH_PG_BIN")
+	}
+	l.runAsSuperuser("GRANT SET ON PARAMETER my.granted TO app")
+	granted, other := l.connect("", "SET my.granted = 1"), l.connect("", "SET my.other = 1")
+	l.park()
+	l.switchOver()
+	l.expect("the granted parameter", l.query(granted, "SELECT 1"), notMoved+"its user has the privilege SET")
+	l.expect("another parameter", l.query(other, "SHOW my.other"), "1")
+}
+
+func TestHoldCountsTransactionsThatMayStillFinish(t *testing.T) {
+	l := startMoveLab(t, "")
+	conn := l.connect("", "BEGIN")
+	l.beginOperation()
+	park := func(limit time.Duration) HoldResult {
+		result, err := l.proxy.Hold(t.Context(),
+			HoldRequest{Action: Park, Operation: l.target.Operation, Limit: time.Minute, TransactionLimit: limit})
+		l.must(err)
+		return result
+	}
+	if r := park(time.Hour); r.Busy != 1 || r.Finishing != 1 {
+		t.Errorf("within the limit: %+v", r)
+	}
+	if r := park(time.Millisecond); r.Busy != 1 || r.Finishing != 0 || r.HeldMS == 0 {
+		t.Errorf("beyond the limit: %+v", r)
+	}
+	l.query(conn, "COMMIT")
+	l.expect("busy sessions", fmt.Sprint(park(time.Hour).Busy), "0")
+	l.switchOver()
+	l.expect("the session", l.query(conn, "SELECT 1"), "1")
+}
+
+func TestSessionListLeadsFromBackendToClient(t *testing.T) {
+	l := startMoveLab(t, "CREATE ROLE legacy LOGIN PASSWORD 'secret'")
+	expectListed := func(conn *pgconn.PgConn, portAndPID string) {
+		t.Helper()
+		want := l.query(conn, "SELECT "+portAndPID+" FROM pg_stat_activity WHERE pid = pg_backend_pid()")
+		all := l.proxy.ListSessions().Sessions
+		if !slices.ContainsFunc(all, func(s SessionInfo) bool {
+			return s.Client == conn.Conn().LocalAddr().String() && fmt.Sprint(s.Port, s.PID) == want
+		}) {
+			t.Errorf("no session has the port and PID %s: %+v", want, all)
+		}
+	}
+	movable := l.connect("")
+	expectListed(movable, "'0 ' || pid")
+	expectListed(l.connect("user=legacy"), "client_port || ' 0'")
+	l.park()
+	l.switchOver()
+	expectListed(movable, "'0 ' || pid")
 }

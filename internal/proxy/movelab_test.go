@@ -31,6 +31,7 @@ type moveLab struct {
 	t            *testing.T
 	server       *pgserver.Server
 	target       Target
+	proxyLog     *os.File
 	certificates atomic.Pointer[Certificates]
 	isStopping   atomic.Bool
 }
@@ -68,16 +69,18 @@ func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 	s.Start()
 	l.runAsSuperuser("CREATE ROLE app LOGIN PASSWORD 'secret'; GRANT ALL ON SCHEMA public TO PUBLIC;" +
 		"ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC;" + setup)
+	l.proxyLog, err = os.Create(filepath.Join(t.TempDir(), "proxy.log"))
+	l.must(err)
 	l.proxy, err = New(Config{
-		Source: l, MoveSource: l, Log: slog.New(slog.DiscardHandler), Listeners: []Listener{{
+		Source: l, MoveSource: l, Log: slog.New(slog.NewTextHandler(l.proxyLog, nil)), Listeners: []Listener{{
 			Kind: Primary, Addr: "127.0.0.1:0", MovesSessions: true, WaitLimit: time.Minute,
-			ConnectTimeout: time.Minute,
+			StartupTimeout: time.Minute, ConnectTimeout: time.Minute, CustomParameters: []string{"my.listed"},
 		}},
 	})
 	l.must(err)
 	ended := make(chan error)
 	go func() { ended <- l.proxy.Run(t.Context()) }()
-	t.Cleanup(func() { l.must(<-ended) })
+	t.Cleanup(func() { l.must(errors.Join(<-ended, l.proxyLog.Close())) })
 	l.target = Target{Node: "a", Addr: net.JoinHostPort(s.IP, strconv.Itoa(s.Port)), Epoch: fsm.Epoch{Inc: 1, N: 1}}
 	l.set(Primary, l.target)
 	return l
@@ -87,6 +90,12 @@ func (l *moveLab) must(err error) {
 	if l.t.Helper(); err != nil {
 		l.t.Fatal(err)
 	}
+}
+
+func (l *moveLab) readProxyLog() string {
+	text, err := os.ReadFile(l.proxyLog.Name())
+	l.must(err)
+	return string(text)
 }
 
 func (l *moveLab) Certificates(context.Context) *Certificates   { return l.certificates.Load() }

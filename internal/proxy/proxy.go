@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -81,6 +82,8 @@ type Listener struct {
 	StartupTimeout time.Duration // how long a client may take to send each startup packet; default 10 s
 	ProxyProtocol  bool          // every connection must begin with a PROXY protocol version 2 header
 	MovesSessions  bool          // see package session
+	// CustomParameters lists custom parameters that move with a session even if no SQL names them.
+	CustomParameters []string
 }
 
 // Config contains the listeners, dependencies and TCP options of a Proxy.
@@ -90,7 +93,7 @@ type Config struct {
 	Source     Source
 	MoveSource MoveSource
 	Log        *slog.Logger
-	// Dial connects to a server, and must return a *net.TCPConn. The default is net.Dialer.DialContext.
+	// Dial connects to a server, and must return a *net.TCPConn. The default remembers the addresses of names.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// UserTimeout sets TCP_USER_TIMEOUT on client and server connections: how long sent data may stay unacknowledged
 	// before the kernel drops the connection. Zero selects the system's default of about 15 minutes.
@@ -105,15 +108,17 @@ type Config struct {
 type Proxy struct {
 	cfg       Config
 	listeners []*listener
+	resolver  *resolver
 	isRetired atomic.Bool
 }
 
 // New validates the configuration and opens the listening ports. Clients are not served until Run is called.
 func New(cfg Config) (*Proxy, error) {
+	names := &resolver{lookUpHost: net.DefaultResolver.LookupHost}
 	if cfg.Dial == nil {
-		cfg.Dial = new(net.Dialer).DialContext
+		cfg.Dial = names.dial
 	}
-	p := &Proxy{cfg: cfg}
+	p := &Proxy{cfg: cfg, resolver: names}
 	for i, c := range cfg.Listeners {
 		listen := c.withDefaults().listen
 		if cfg.Ports != nil {
@@ -166,7 +171,7 @@ func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (
 	return &listener{
 		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
 		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
-		clients: newClientCounter(c.MaxPerClient), moveSource: cfg.MoveSource, holds: newHolds(),
+		clients: newClientCounter(c.MaxPerClient), moveSource: cfg.MoveSource, holds: newHolds(c.CustomParameters),
 	}, nil
 }
 
@@ -213,7 +218,7 @@ func (p *Proxy) closeListeners() {
 func (p *Proxy) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p.refreshTargets()
+	p.refreshTargets(ctx)
 	var wg sync.WaitGroup
 	errs := make([]error, len(p.listeners))
 	for i, l := range p.listeners {
@@ -235,7 +240,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 func (p *Proxy) watchSource(ctx context.Context) {
 	for {
 		changed := p.cfg.Source.Changed()
-		p.refreshTargets() // Read the targets after calling Changed, so that no change is missed.
+		p.refreshTargets(ctx) // Read the targets after calling Changed, so that no change is missed.
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -246,9 +251,15 @@ func (p *Proxy) watchSource(ctx context.Context) {
 
 // refreshTargets reads each listener's servers from the Source, and ends the sessions of servers that are no longer
 // listed.
-func (p *Proxy) refreshTargets() {
+func (p *Proxy) refreshTargets(ctx context.Context) {
+	// DNS may be down at the first connection to a server, such as a standby that has been promoted.
+	source := p.cfg.Source
+	for _, t := range slices.Concat(source.Targets(Primary), source.Targets(Worker), source.Targets(Standby)) {
+		host, _, _ := net.SplitHostPort(t.Addr)
+		p.resolver.refresh(ctx, host)
+	}
 	for _, l := range p.listeners {
-		for t, n := range l.balancer.setTargets(p.cfg.Source.Targets(l.Kind)) {
+		for t, n := range l.balancer.setTargets(source.Targets(l.Kind)) {
 			l.log.Info("a server's role has changed, so its proxy sessions move or end", "node", t.Name, "epoch",
 				t.Epoch.String(),
 				"sessions", n)

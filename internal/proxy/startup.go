@@ -8,6 +8,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+
+	"matriarch/internal/proxy/wire"
 )
 
 // packetKind is the type of request in a client's startup packet.
@@ -107,18 +109,10 @@ const (
 
 // errorResponse encodes a FATAL ErrorResponse message, such as PostgreSQL sends when it refuses a session.
 func errorResponse(sqlState, message, hint string) []byte {
-	var body []byte
-	for _, f := range []struct {
-		key  byte
-		text string
-	}{{'S', "FATAL"}, {'V', "FATAL"}, {'C', sqlState}, {'M', message}, {'H', hint}} {
-		if f.text != "" {
-			body = append(append(append(body, f.key), f.text...), 0)
-		}
-	}
-	body = append(body, 0)
-	out := binary.BigEndian.AppendUint32([]byte{'E'}, uint32(len(body)+4))
-	return append(out, body...)
+	response := wire.NewFatal(sqlState, message, "")
+	response.Hint = hint
+	encoded, _ := response.Encode(nil) // This fails only for a message of 1 GB.
+	return encoded
 }
 
 const (
@@ -147,24 +141,7 @@ func readResponse(r io.Reader) (serverResponse, error) {
 	if _, err := io.ReadFull(r, a.raw[responseHeaderLen:]); err != nil {
 		return serverResponse{}, fmt.Errorf("could not read the server's response: %w", err)
 	}
-	a.state, a.message = parseErrorFields(a.raw[responseHeaderLen:])
+	failure := wire.Message(a.raw).AsError()
+	a.state, a.message = failure.Code, failure.Message
 	return a, nil
-}
-
-// parseErrorFields returns the SQLSTATE and the message text from the body of an ErrorResponse.
-func parseErrorFields(body []byte) (state, message string) {
-	for len(body) > 1 && body[0] != 0 {
-		end := 1
-		for end < len(body) && body[end] != 0 {
-			end++
-		}
-		switch text := string(body[1:end]); body[0] {
-		case 'C':
-			state = text
-		case 'M':
-			message = text
-		}
-		body = body[min(end+1, len(body)):]
-	}
-	return state, message
 }

@@ -40,6 +40,8 @@ type Change struct {
 	GapMS    int64             `json:"gap_ms"`             // the write outage, which is the sum of the steps
 	Steps    []Step            `json:"steps"`
 	Index    uint64            `json:"index"` // the Raft log index of its first event
+	// Sessions says what a switchover or restart has cost the sessions of the proxies, if anything.
+	Sessions string `json:"sessions,omitempty"`
 }
 
 // Step is one event within a change of primary, such as the expiry of the lease or the promotion.
@@ -106,6 +108,9 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():
 			if len(out) == 1 && out[0].Kind == Unplanned { // The history has dropped the beginning of the operation.
 				out[0].Kind, out[0].Cause = h.Operation, ""
+			}
+			if len(out) > 0 {
+				out[len(out)-1].Sessions = wording.Describe(h.Reason)
 			}
 		case h.Kind == fsm.EventOperationEnded || h.Kind == fsm.EventOperationRefused:
 			kind, by = Unplanned, ""

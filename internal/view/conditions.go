@@ -47,11 +47,10 @@ func DescribeSlot(r fsm.Report, name string) string {
 	return describeProblem(r.Conditions.AboutSlot(name), "slots")
 }
 
-// AccessProblems returns messages for two kinds of faults that a node can report about its access rules. Either a
-// pg_hba.conf line lets clients of Matriarch's proxy in without a password, or PostgreSQL cannot load a line of
-// pg_hba.conf or pg_ident.conf.
+// AccessProblems returns messages for the faults that a node can report about its access rules. Either a proxy admits
+// more clients than a pg_hba.conf line intends, or PostgreSQL cannot load a line of pg_hba.conf or pg_ident.conf.
 func AccessProblems(conditions fsm.Conditions) (problems []string) {
-	for _, kind := range []ProblemCode{"proxy-exposes-trust", "access-rule-invalid"} {
+	for _, kind := range []ProblemCode{"proxy-exposes-trust", "proxy-bypasses-rule", "access-rule-invalid"} {
 		if text := describeProblem(conditions, kind); text != "" {
 			problems = append(problems, text)
 		}

@@ -65,7 +65,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventOperationUnplanned:      {"operation", "scheduled {operation} will not run: {ending}"},
 	fsm.EventOperationRefused:        {"operation", "aborted: the planned {operation} could not start: {ending}"},
 	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} requested by {by}{cause}"},
-	fsm.EventOperationEnded:          {"operation", "{ending}"},
+	fsm.EventOperationEnded:          {"operation", "{ending}{; reason}"},
 	fsm.EventTakeover:                {"takeover", "the takeover from Patroni entered the stage {subject}{, by}"},
 	fsm.EventUndoSuccessor:           {"takeover", "the undo promotes {node}, because the primary is lost{, by}"},
 	fsm.EventUndoLossAccepted:        {"takeover", "the undo promotes {node}, and data loss was accepted{, by}"},
@@ -196,7 +196,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return ""
 	}
 	node, repo, stamp := s.Name(e.Node), wording.RepositoryName(e.Repo), e.Time.Format(time.RFC3339)
-	by := wording.Author(e.By)
+	by, reason := wording.Author(e.By), wording.Describe(e.Reason)
 	if zone != nil {
 		stamp = Time(e.Time, zone)
 	}
@@ -212,7 +212,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
 		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
 		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", wording.Describe(e.Fault),
-		"{reason}", wording.Describe(e.Reason), "{rule}", ruleName(e.Rule),
+		"{reason}", reason, "{; reason}", when(reason != "", "; "+reason), "{rule}", ruleName(e.Rule),
 	)
 }
 

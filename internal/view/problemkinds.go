@@ -197,6 +197,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"remove or restrict the access rule", "{runbook}"},
 	},
 	{
+		"proxy-bypasses-rule", Risk, "access-rules", "does not change the access rule, and does not close the proxy",
+		NextStep{"close the proxies, or replace the rule with a firewall", "{runbook}"},
+	},
+	{
 		"access-rule-invalid", Risk, "access-rules", "rejects those clients until the line loads again",
 		NextStep{"correct the line or its file", "{runbook}"},
 	},

@@ -560,6 +560,12 @@ var problemCases = []struct {
 		statusWith(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} }),
 	},
 	{
+		"proxy-bypasses-rule",
+		"work1-1: the line \"x\" of pg_hba.conf selects clients by address, but every client of the proxy on p has " +
+			"that node's address", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyBypassesRule.With("x", "p")) })),
+	},
+	{
 		"proxy-exposes-trust",
 		"work1-1: the line \"x\" of pg_hba.conf lets every client of the proxy on p log in without a password", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ProxyExposesTrust.With("x", "p")) })),

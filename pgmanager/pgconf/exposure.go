@@ -67,6 +67,31 @@ func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condi
 	return fsm.Condition{}
 }
 
+// FindBypass looks for a rule by address that a client can evade through a proxy. Such a rule either admits the proxy's
+// address, and thus all its clients, or demands more than a password at some addresses. The arguments and the result
+// are like those of FindExposure, but the rules must not include Matriarch's own.
+func FindBypass(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
+	for _, rule := range rules {
+		if !rule.DependsOnAddress() || rule.TrustsAddress() { // FindExposure reports the latter.
+			continue
+		}
+		for _, proxy := range proxies {
+			admitsProxy := slices.ContainsFunc(proxy.Proxy.Sources, func(source string) bool {
+				_, isMatched := matchedSources(rule.Line, source, proxy.ID == server)
+				return isMatched
+			})
+			if admitsProxy || !rule.needsOnlyPassword() {
+				return fsm.ProxyBypassesRule.With(rule.Label, proxy.Name)
+			}
+		}
+	}
+	return fsm.Condition{}
+}
+
+func (r Rule) needsOnlyPassword() bool {
+	return slices.Contains([]string{"scram-sha-256", "md5", "password"}, r.Line.Word(r.Line.MethodColumn()))
+}
+
 // matchedSources intersects a proxy's source network, in CIDR notation, with the address column of a pg_hba.conf line.
 // It returns false if they cannot overlap. sameHost says whether the proxy runs on the server's host.
 func matchedSources(line fsm.AuthLine, source string, sameHost bool) (netip.Prefix, bool) {

@@ -61,9 +61,10 @@ func (a *AccessRules) SetDatabases(names []string) { a.databases.Store(&names) }
 
 // accessReport holds what the node reports about pg_hba.conf and pg_ident.conf.
 type accessReport struct {
-	Invalid fsm.Conditions // the lines that do not load
-	lockout fsm.Condition  // zero unless the rules reject every TCP client of some database
-	rules   []pgconf.Rule
+	Invalid     fsm.Conditions // the lines that do not load
+	lockout     fsm.Condition  // zero unless the rules reject every TCP client of some database
+	rules       []pgconf.Rule
+	clientRules []pgconf.Rule // the rules without those for the cluster's nodes
 }
 
 // maxReportedLines limits how many invalid lines a node reports, because the report is stored in the Raft state.
@@ -118,34 +119,41 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 		mapProblems = nil
 		changed, adoptedErr = a.files.writeAdoptedBlock(adopted, hba, keepsOriginal)
 	}
-	var originalFile string
-	if keepsOriginal {
-		problems, lockout, originalFile = nil, fsm.Condition{}, adopted.HBAFile
+	allLines, clientLines, dir := a.written, hba.ListClientLines(), a.host.RunDir
+	if keepsOriginal { // Matriarch has taken over a running server that still uses the lines of its own pg_hba.conf.
+		problems, lockout = nil, fsm.Condition{}
+		if own, err := ReadClientRules(a.host.Account, adopted.HBAFile); err == nil {
+			allLines, clientLines, dir = own, own, filepath.Dir(adopted.HBAFile)
+		}
 	}
 	problems.Add(mapProblems...)
 	problems.Add(a.adoptedError)
 	if extra := len(problems) - maxReportedLines; extra > 0 {
 		problems = append(problems[:maxReportedLines], fsm.MoreAccessRulesFail.With(extra))
 	}
-	rulesChanged := a.publishReport(problems, lockout, a.readRulesOnDisk(originalFile))
+	rulesChanged := a.publishReport(&accessReport{
+		Invalid: problems, lockout: lockout, rules: a.expandRules(allLines, dir),
+		clientRules: a.expandRules(clientLines, dir),
+	})
 	return changed || hbaChanged || identChanged || rulesChanged, errors.Join(hbaErr, identErr, adoptedErr)
 }
 
 // publishReport stores the invalid lines and the current pg_hba.conf rules for the node's status report. It returns
 // true if the rules have changed. The caller must then reload the server even if the generated file is unchanged,
 // because the change may come from an included file. The caller must hold a.mu.
-func (a *AccessRules) publishReport(
-	invalid fsm.Conditions, lockout fsm.Condition, rules []pgconf.Rule,
-) (rulesChanged bool) {
+func (a *AccessRules) publishReport(r *accessReport) (rulesChanged bool) {
+	if !slices.ContainsFunc(r.rules, pgconf.Rule.TrustsAddress) { // They serve only to find trust lines.
+		r.rules = nil
+	}
 	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
-		rules = a.loadedRules
+		r.rules = a.loadedRules
 	}
-	old := a.report.Swap(&accessReport{Invalid: invalid, lockout: lockout, rules: rules})
-	if len(invalid) > 0 && (old == nil || !slices.Equal(old.Invalid, invalid)) {
+	old := a.report.Swap(r)
+	if len(r.Invalid) > 0 && (old == nil || !slices.Equal(old.Invalid, r.Invalid)) {
 		a.host.Log.Error("PostgreSQL could not load some access rules (pg_hba.conf lines)",
-			"reason", fmt.Sprint(invalid))
+			"reason", fmt.Sprint(r.Invalid))
 	}
-	return old != nil && !reflect.DeepEqual(old.rules, rules)
+	return old != nil && !reflect.DeepEqual(old.rules, r.rules)
 }
 
 // replaceInvalidRules returns the user's pg_hba.conf lines, with reject rules in place of the invalid lines. files maps
@@ -172,17 +180,8 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 	return lines, files, problems
 }
 
-// readRulesOnDisk returns the rules of the server's pg_hba.conf, with @file references and includes expanded. The rules
-// are needed only to warn about unauthenticated access, so the result is nil unless some rule admits TCP clients
-// without a password or certificate. adoptedHBA is normally empty. If Matriarch has taken over a running server that
-// still uses the lines of its original pg_hba.conf, adoptedHBA is the path of that file.
-func (a *AccessRules) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
-	lines, dir := a.written, a.host.RunDir
-	if adoptedHBA != "" {
-		if own, err := ReadClientRules(a.host.Account, adoptedHBA); err == nil {
-			lines, dir = own, filepath.Dir(adoptedHBA)
-		}
-	}
+// expandRules returns the rules of a pg_hba.conf in dir, with @file references and includes expanded.
+func (a *AccessRules) expandRules(lines []string, dir string) []pgconf.Rule {
 	var rules []pgconf.Rule
 	reader := authReader{as: a.host.Account}
 	for _, rule := range pgconf.ParseRules(lines) {
@@ -190,9 +189,6 @@ func (a *AccessRules) readRulesOnDisk(adoptedHBA string) []pgconf.Rule {
 		for _, line := range expanded {
 			rules = append(rules, pgconf.Rule{Line: line, Label: rule.Label})
 		}
-	}
-	if !slices.ContainsFunc(rules, pgconf.Rule.TrustsAddress) {
-		return nil
 	}
 	return rules
 }

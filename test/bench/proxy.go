@@ -86,6 +86,10 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	if err := compareRoutes(ctx, o, routes, out, "MB/s of COPY", o.measureCopy); err != nil {
 		return err
 	}
+	routes = append([]route{{"direct", "127.0.77.11:6432"}}, routes...)
+	if err := compareRoutes(ctx, o, routes, out, "connections/s", o.measureConnections); err != nil {
+		return err
+	}
 	return measurePauses(ctx, o, m, out)
 }
 
@@ -110,7 +114,7 @@ func (m *matriarch) prepareProxies(ctx context.Context, o options, modes ...stri
 			"-c", "CREATE DATABASE bench OWNER bench", dsn)
 	}
 	if err == nil {
-		_, err = m.command(ctx, "config", "set", "--yes", "--add-hba", "hostssl bench bench 127.0.0.0/8 scram-sha-256")
+		_, err = m.command(ctx, "config", "set", "--yes", "--add-hba", "hostssl bench bench all scram-sha-256")
 	}
 	return err
 }
@@ -140,7 +144,17 @@ func startPeerProxies(ctx context.Context, dir string) error {
 var tpsLine = regexp.MustCompile(`(?m)^tps = ([\d.]+)`)
 
 func (o options) measureQueries(ctx context.Context, dsn string) (float64, error) {
-	text, err := o.runTool(ctx, "pgbench", "-n", "-S", "-M", "prepared", "-c", "8", "-T", "2", dsn)
+	return o.runPgbench(ctx, "-M", "prepared", dsn)
+}
+
+// measureConnections logs in anew for each query.
+func (o options) measureConnections(ctx context.Context, dsn string) (float64, error) {
+	return o.runPgbench(ctx, "--connect", "--jobs", "8", dsn)
+}
+
+// runPgbench returns the transactions per second of eight clients that only read.
+func (o options) runPgbench(ctx context.Context, args ...string) (float64, error) {
+	text, err := o.runTool(ctx, "pgbench", append([]string{"-n", "-S", "-c", "8", "-T", "2"}, args...)...)
 	match := tpsLine.FindStringSubmatch(text)
 	if err != nil || match == nil {
 		return 0, errors.Join(errors.New("pgbench gave no result"), err)

@@ -95,6 +95,8 @@ func TestProxyMovesSessions(t *testing.T) {
 		t.Errorf("the switchover must name exactly the listening session:\n%s", r.Out)
 	}
 	wantSQLState(t, listener, "SELECT 1", "57P01")
+	waitOutput(c, fmt.Sprintf(`process %d (user "shop"`, listener.PgConn().PID()),
+		func() cluster.Result { return entry.CLI("history") })
 	all.waitWrites(c)
 	entry.Stop()
 	entry.Start()
@@ -103,6 +105,7 @@ func TestProxyMovesSessions(t *testing.T) {
 	all.waitWrites(c)
 	all.stopAndCheck(c)
 	c.Run("roles that need a certificate", func(t *testing.T) { checkCertificateRolesRefused(t, c) })
+	c.Run("tracing a client", func(t *testing.T) { checkClientIsTraced(t, c) })
 	c.Run("privileges of the process", func(t *testing.T) { checkProxyPrivileges(t, entry) })
 }
 
@@ -203,6 +206,20 @@ func checkCertificateRolesRefused(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
+func checkClientIsTraced(t *testing.T, c *cluster.Cluster) {
+	via := c.Nodes[1]
+	conn := openShopSession(t, via, "SELECT 1").PgConn()
+	row := fmt.Sprintf(`%s +%s +%s +%d `, conn.Conn().LocalAddr(), via.Name, c.WaitPrimary(0).Name, conn.PID())
+	if r := c.Nodes[0].CLI("sessions"); r.Code != 0 || !regexp.MustCompile(row).MatchString(r.Out) {
+		t.Errorf("no row matches %s: %+v", row, r)
+	}
+	_, err := pgx.Connect(t.Context(), strings.Replace(buildProxyURL(via, "shop"), proxyPassword, "wrong", 1))
+	logged := regexp.MustCompile(`a login through the proxy was refused.*"client":"127\.[^"]+","user":"shop"`)
+	if !hasSQLState(err, "28P01") || !logged.MatchString(via.Log()) {
+		t.Errorf("the proxy's log lacks the refused login: %v", err)
+	}
+}
+
 func checkProxyPrivileges(t *testing.T, n *cluster.Node) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can inspect a process that is not dumpable")
@@ -210,7 +227,7 @@ func checkProxyPrivileges(t *testing.T, n *cluster.Node) {
 	dir := fmt.Sprint("/proc/", n.PID(cluster.Proxy))
 	status, _ := os.ReadFile(dir + "/status")
 	for _, line := range []string{
-		`Uid:(\t[1-9]\d*){4}`, `Gid:(\t[1-9]\d*){4}`, `Groups:\s*`, `CapPrm:\t0+`, `NoNewPrivs:\t1`,
+		`Uid:(\t[1-9]\d*){4}`, `Gid:(\t[1-9]\d*){4}`, `Groups:\s*`, `CapPrm:\t0+`, `NoNewPrivs:\t1`, `Seccomp:\t2`,
 	} {
 		if !regexp.MustCompile("(?m)^" + line + "$").Match(status) {
 			t.Errorf("no line matches %s in:\n%s", line, status)
@@ -294,7 +311,7 @@ func beginSwitchover(via *cluster.Node) <-chan cluster.Result {
 
 // checkTwoConnectionsMove commits a transaction only after a query on a second session, which the proxy holds.
 func checkTwoConnectionsMove(t *testing.T, c *cluster.Cluster) {
-	mustRun(t, c.Nodes[0], "config", "set", "pause_lock_timeout=1m")
+	mustRun(t, c.Nodes[0], "config", "set", "pause_lock_timeout=30s")
 	outer, inner := openShopSession(t, c.Nodes[0], "SELECT 1"), openShopSession(t, c.Nodes[1], markerQuery)
 	result := beginSwitchover(c.Nodes[0])
 	for unprobed := 1; unprobed == 1 && len(result) == 0; {

@@ -186,11 +186,19 @@ func renderChanges(w tty.Stream, changes []view.Change, cluster view.Cluster) {
 	if len(w.Columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
 		w.Linef(`"at least": does not include the time until Matriarch detected the failure.`)
 	}
-	caused := slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return c.Cause == "" })
-	if len(caused) > 0 && len(w.Columns) == 0 {
-		w.Linef("\nCauses of the last unplanned changes:")
-		for _, c := range caused[max(0, len(caused)-maxRecentLines):] {
-			w.PlainItem(render.Time(c.At)+"  ", c.Cause)
-		}
+	if len(w.Columns) == 0 {
+		renderRemarks(w, "Causes of the last unplanned changes", changes, func(c view.Change) string { return c.Cause })
+		renderRemarks(w, "Sessions of the proxies", changes, func(c view.Change) string { return c.Sessions })
+	}
+}
+
+// renderRemarks lists the last changes for which getRemark returns a text.
+func renderRemarks(w tty.Stream, heading string, changes []view.Change, getRemark func(view.Change) string) {
+	changes = slices.DeleteFunc(slices.Clone(changes), func(c view.Change) bool { return getRemark(c) == "" })
+	if len(changes) > 0 {
+		w.Linef("\n%s:", heading)
+	}
+	for _, c := range changes[max(0, len(changes)-maxRecentLines):] {
+		w.PlainItem(render.Time(c.At)+"  ", getRemark(c))
 	}
 }

@@ -69,7 +69,18 @@ func printDSN(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
+	conninfo["sslmode"] = chooseSSLMode(st.State.Cluster.Settings)
 	return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
+}
+
+// chooseSSLMode requires TLS if the servers are known to offer it. The mode in a connection string overrides PGSSLMODE,
+// which may be stricter, so that variable comes first.
+func chooseSSLMode(s fsm.Settings) string {
+	mode := "require"
+	if s.PostgresTLS == fsm.LinksOff { // An adopted server may have no certificate.
+		mode = "prefer"
+	}
+	return cmp.Or(os.Getenv("PGSSLMODE"), mode)
 }
 
 // buildConninfo returns a libpq connection string that lists a group's servers, the primary first. It omits a former

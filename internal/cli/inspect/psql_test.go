@@ -14,15 +14,20 @@ import (
 )
 
 func TestDSN(t *testing.T) {
+	t.Setenv("PGSSLMODE", "")
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "dsn", "--group", "1")
 	if want := "connect_timeout='3' dbname='app' host='10.0.0.5,10.0.0.4' port='5432,5432' " +
-		"target_session_attrs='read-write'\n"; got.Out != want {
+		"sslmode='require' target_session_attrs='read-write'\n"; got.Out != want {
 		t.Errorf("%+v\nwant %s", got, want)
 	}
 	if got := clitest.Invoke(t, f, "", "dsn", "--standby", "web"); !strings.Contains(got.Out, "dbname='web'") ||
 		!strings.Contains(got.Out, "prefer-standby") {
 		t.Errorf("%+v", got)
+	}
+	t.Setenv("PGSSLMODE", "verify-full")
+	if got := clitest.Invoke(t, f, "", "dsn"); !strings.Contains(got.Out, "sslmode='verify-full'") {
+		t.Errorf("the connection string overrides PGSSLMODE: %+v", got)
 	}
 	former := f.Leader.State.Nodes[viewtest.Work1]
 	former.Report.Role, former.Report.Conditions = "primary", fsm.Conditions{{Code: fsm.WeakFence}}

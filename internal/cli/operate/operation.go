@@ -61,10 +61,14 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 		}{op, wording.Describe(op.Reason), proxies}
 		_ = p.f.Print(worded, func(w tty.Stream) {
 			fmt.Fprintln(w, view.EndingText(op.Ending)+describeUnmovableSessions("Ended", proxies))
+			var heldMS int64
 			for _, r := range proxies {
-				if r.Moving > 0 {
+				if heldMS = max(heldMS, r.HeldMS); r.Moving > 0 {
 					fmt.Fprintf(w, "Still moving: %d through %s\n", r.Moving, r.Node)
 				}
+			}
+			if heldMS > 0 {
+				fmt.Fprintln(w, "Paused:", wording.Describe(fsm.ReasonSessionsHeld.With(heldMS)))
 			}
 		})
 		return
@@ -132,14 +136,15 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 		text = s.Label(g.ID).Sprintf("Writes paused for about %.2fs in the last %s{ of group}", float64(ms)/1000, kind)
 	}
 	sessions := ". Sessions"
-	if slices.ContainsFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
+	movesSessions := slices.ContainsFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return n.Proxy.MovesSessions })
+	if movesSessions {
 		sessions = ". Proxies in mode move keep their sessions where possible. Other sessions"
 	}
 	text += sessions + " on the primary are terminated and must reconnect; new connections wait if they use " +
 		"Matriarch's proxy, and fail otherwise."
 	if limit := s.Cluster.Settings.PauseLockTimeout; force {
 		text += " --force terminates blocking transactions."
-	} else if s.Cluster.Settings.Citus && limit > 0 {
+	} else if (s.Cluster.Settings.Citus || movesSessions) && limit > 0 {
 		text += " Open transactions can add up to " + view.Span(limit) + "."
 	}
 	if g.Backups.Run != nil {

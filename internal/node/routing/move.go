@@ -20,6 +20,8 @@ import (
 	"matriarch/internal/proxy/daemon"
 	"matriarch/internal/proxy/login"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/transport/rpc"
 )
 
 // proxyAgent answers the node's proxy processes. It implements daemon.Agent.
@@ -78,6 +80,9 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 		return p.Hold(ctx, r)
 	})
 	peer.CancelQuery.Handle(e.Router, p.Cancel)
+	admin.ListSessions.Handle(e.Router, func(ctx context.Context, _ rpc.None) (proxy.SessionList, error) {
+		return p.ListSessions(ctx)
+	})
 	admin.ListUnmovable.Handle(e.Router, func(ctx context.Context, q admin.SessionQuery) (proxy.HoldResult, error) {
 		if q.Operation != "" {
 			return p.Hold(ctx, proxy.HoldRequest{Action: proxy.ListEnded, Group: q.Group, Operation: q.Operation})
@@ -88,7 +93,12 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 
 // readVerifier returns a random verifier for an unknown role or salt. The login then fails like one with a wrong
 // password. A proxy learns a salt only if pg_hba.conf lets the role log in with a password and without a certificate.
+// The verifiers of Matriarch's roles are withheld, because a proxy that has one could pose as a server to the agents.
 func readVerifier(ctx context.Context, pg *pgmanager.Instance, r proxy.VerifierRequest) (login.Verifier, error) {
+	isRequested := func(role host.Role) bool { return role.Name == string(r.Role) }
+	if slices.ContainsFunc(pg.Host.ListRoles(pg.Sessions.Passwords()), isRequested) {
+		return login.Verifier{IsWithheld: true}, nil
+	}
 	var stored string
 	err := pg.Sessions.WithConn(ctx, "read a SCRAM verifier", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, `SELECT coalesce(min(rolpassword), '') FROM pg_authid

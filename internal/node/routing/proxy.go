@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -77,9 +78,10 @@ func proxyListeners(p config.Proxy) []proxy.Listener {
 		if addr := addrs[string(kind)]; addr != "" {
 			out = append(out, proxy.Listener{
 				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind),
-				MaxConns: p.MaxConnections, MaxPerClient: p.MaxPerClient,
+				MaxConns: p.MaxConnections, MaxPerClient: cmp.Or(p.MaxPerClient, (p.MaxConnections+1)/2),
 				MovesSessions: p.MovesSessions() && kind != proxy.Standby,
 				WaitLimit:     p.WaitLimit, ConnectTimeout: p.ConnectTimeout, ProxyProtocol: p.ProxyProtocol,
+				CustomParameters: p.CustomParameters,
 			})
 		}
 	}

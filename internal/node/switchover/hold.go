@@ -20,25 +20,77 @@ const (
 	holdRetryDelay = 500 * time.Millisecond
 )
 
-// holdSessions makes all proxies park the sessions of the group's primary. An attempt is brief, because an open
-// transaction may be waiting for a parked session. After pause_lock_timeout the busy sessions are left to end.
+// holdSessions makes all proxies park the sessions of the group's primary. For up to pause_lock_timeout it looks for a
+// moment without slow transactions. These attempts are brief, because a transaction may wait for a parked session.
 func (pl Planner) holdSessions(ctx context.Context, s *fsm.State, g fsm.Group) {
-	deadline := time.Now().Add(s.Cluster.Settings.PauseLockTimeout)
-	for ctx.Err() == nil {
-		isLast := g.Op.Force || g.Op.FromUnhealthy || time.Now().After(deadline)
+	limit := s.Cluster.Settings.PauseLockTimeout
+	if g.Op.Force || g.Op.FromUnhealthy {
+		limit = 0
+	}
+	for deadline := time.Now().Add(limit); ctx.Err() == nil; {
 		answered, result := pl.countBusySessions(ctx, s, g)
-		if result.Busy > 0 && !isLast {
-			// A former Raft leader may have parked the sessions.
-			pl.askProxies(ctx, answered, newHoldRequest(g, proxy.Release))
-			poll.Sleep(ctx, poll.Interval)
-			continue
-		}
-		if _, result = pl.askProxies(ctx, answered, newHoldRequest(g, proxy.Park)); result.Busy == 0 || isLast {
+		if !time.Now().Before(deadline) {
+			pl.drainSessions(ctx, answered, g, limit)
 			return
 		}
+		delay := poll.Interval
+		if result.Busy == 0 {
+			if _, result = pl.askProxies(ctx, answered, newHoldRequest(g, proxy.Park)); result.Busy == 0 {
+				return
+			}
+			delay = holdRetryDelay
+		}
+		// Even without an attempt, a former Raft leader may have parked the sessions.
 		pl.askProxies(ctx, answered, newHoldRequest(g, proxy.Release))
-		poll.Sleep(ctx, holdRetryDelay)
+		poll.Sleep(ctx, delay)
 	}
+}
+
+// drainSessions holds new transactions until each open one has ended or has lasted for limit. The sessions that are
+// still busy then are left to end.
+func (pl Planner) drainSessions(ctx context.Context, nodes []fsm.Node, g fsm.Group, limit time.Duration) {
+	request := newHoldRequest(g, proxy.Park)
+	request.TransactionLimit, request.Limit = limit, request.Limit+limit
+	var result proxy.HoldResult
+	for deadline := time.Now().Add(limit); ctx.Err() == nil; {
+		// A transaction that has ended during a request may have kept another session from being parked.
+		hadTransactions := result.Finishing > 0
+		nodes, result = pl.askProxies(ctx, nodes, request)
+		if result.Busy == 0 || result.Finishing == 0 && !hadTransactions || time.Now().After(deadline) {
+			return
+		}
+	}
+}
+
+// maxRecordedSessions is the number of ended sessions that fit into a stored reason.
+const maxRecordedSessions = 8
+
+// DescribeSessions says for the history what a completed switchover or restart has cost the proxies' sessions. The
+// result is zero if all of them have moved after a brief pause.
+func (pl Planner) DescribeSessions(ctx context.Context, s *fsm.State, g fsm.Group) fsm.Reason {
+	request := proxy.HoldRequest{Action: proxy.ListEnded, Group: g.ID, Operation: g.LastOp.ID}
+	nodes, sum := pl.askProxies(ctx, listMovingProxies(s, g), request)
+	for deadline := time.Now().Add(2 * decide.MaxPause); sum.Moving > 0 && time.Now().Before(deadline); {
+		nodes, sum = pl.askProxies(ctx, nodes, request) // A proxy answers after 5 s if sessions are still moving.
+	}
+	var parts []any
+	if sum.HeldMS > 0 {
+		parts = append(parts, fsm.ReasonSessionsHeld.With(sum.HeldMS))
+	}
+	if count := len(sum.Unmovable) + sum.Unlisted; count > 0 {
+		parts = append(parts, fsm.ReasonSessionsEnded.With(count))
+	}
+	for _, u := range sum.Unmovable[:min(len(sum.Unmovable), maxRecordedSessions)] {
+		parts = append(parts, fsm.ReasonSessionEnded.With(u.PID, u.User, u.Database, u.Reason))
+	}
+	if parts == nil {
+		return fsm.Reason{}
+	}
+	return fsm.ReasonList.With(parts...)
+}
+
+func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
+	return slices.DeleteFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return !n.Proxy.MovesSessions })
 }
 
 // openSpareBackends makes all proxies log their sessions in to the candidate, so that clients need not wait for that.
@@ -53,8 +105,7 @@ func (pl Planner) openSpareBackends(ctx context.Context, s *fsm.State, g fsm.Gro
 func (pl Planner) countBusySessions(ctx context.Context, s *fsm.State, g fsm.Group) ([]fsm.Node, proxy.HoldResult) {
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	nodes := slices.DeleteFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return !n.Proxy.MovesSessions })
-	return pl.askProxies(ctx, nodes, newHoldRequest(g, proxy.CountBusy))
+	return pl.askProxies(ctx, listMovingProxies(s, g), newHoldRequest(g, proxy.CountBusy))
 }
 
 func newHoldRequest(g fsm.Group, action proxy.HoldAction) proxy.HoldRequest {

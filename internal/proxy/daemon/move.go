@@ -123,3 +123,16 @@ func (s *Supervisor) Cancel(ctx context.Context, key []byte) (bool, error) {
 	}
 	return false, nil
 }
+
+// ListSessions returns the sessions of all proxy processes of the node.
+func (s *Supervisor) ListSessions(ctx context.Context) (all proxy.SessionList, _ error) {
+	for _, p := range s.listProcesses() {
+		list, err := listSessions.call(ctx, p.link, none{})
+		if err != nil && !errors.Is(err, errLinkClosed) {
+			return all, err
+		}
+		all.Add(list.Sessions...)
+		all.Unlisted += list.Unlisted
+	}
+	return all, nil
+}

@@ -20,6 +20,7 @@ const (
 	shutDown  method[none, none]   = "shut_down"
 
 	holdSessions method[proxy.HoldRequest, proxy.HoldResult] = "hold_sessions"
+	listSessions method[none, proxy.SessionList]             = "list_sessions"
 	cancelQuery  method[[]byte, bool]                        = "cancel_query"
 )
 

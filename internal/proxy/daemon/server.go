@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,6 +28,7 @@ import (
 const (
 	// accountName is the OS account of the process, if that account exists.
 	accountName   = "matriarch-proxy"
+	oomScoreFile  = "/proc/self/oom_score_adj"
 	statsInterval = 500 * time.Millisecond
 )
 
@@ -65,12 +67,16 @@ func Serve(ctx context.Context, stdin io.Reader, newLogger func(Config) (*slog.L
 	if os.Getenv("GOMAXPROCS") == "" { // Spare threads spin in search of work, and take that time from PostgreSQL.
 		runtime.GOMAXPROCS(max(1, runtime.GOMAXPROCS(0)/2))
 	}
+	if score, _ := os.ReadFile(oomScoreFile); bytes.HasPrefix(score, []byte("-")) {
+		// The agent's protection would make the kernel kill PostgreSQL first. Any process may raise its score.
+		_ = os.WriteFile(oomScoreFile, []byte("0"), 0)
+	}
 	as, err := account.LookupName(accountName)
 	if err != nil || as.UID == 0 {
 		as = account.Nobody()
 	}
 	if err := as.DropPrivileges(); errors.Is(err, account.ErrNotConfined) {
-		log.Warn("the proxy process has the rights of the agent's account", "reason", err)
+		log.Warn("the proxy process has all rights of its OS account", "reason", err)
 	} else if err != nil {
 		return err
 	}
@@ -116,6 +122,9 @@ func (s *server) buildHandlers(stop func()) handlers {
 		return none{}, nil
 	})
 	holdSessions.handle(all, s.proxy.Hold)
+	listSessions.handle(all, func(context.Context, none) (proxy.SessionList, error) {
+		return s.proxy.ListSessions(), nil
+	})
 	cancelQuery.handle(all, func(ctx context.Context, key []byte) (bool, error) {
 		// The cancel of a held query waits for the end of the hold, and must not occupy a handler for so long.
 		found := make(chan bool, 1)

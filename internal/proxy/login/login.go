@@ -15,6 +15,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 
@@ -30,7 +31,7 @@ const maxMessageSize = 16 << 10
 // caller must relay the rest of the session.
 var ErrOtherMethod = errors.New("the authentication method is neither SCRAM nor trust")
 
-// Refusal is an ErrorResponse of the server.
+// Refusal is an ErrorResponse that ends a login.
 type Refusal struct{ wire.Message }
 
 func (r Refusal) Error() string { return r.AsError().Error() }
@@ -78,6 +79,17 @@ func (s *Server) readRequest() error {
 			return wire.ErrMalformed
 		}
 	}
+}
+
+// RelayRequests continues a login after ErrOtherMethod. It passes the server's requests to the client, up to and
+// including AuthenticationOk. The caller forwards the client's answers.
+func (s *Server) RelayRequests(client io.Writer) (err error) {
+	for err == nil && !s.hasRequested(pgproto3.AuthTypeOk) {
+		if err = s.readRequest(); err == nil {
+			_, err = client.Write(s.request)
+		}
+	}
+	return err
 }
 
 func (s *Server) hasRequested(kind uint32) bool {

@@ -28,7 +28,10 @@ var errSCRAM = errors.New("the SCRAM exchange is malformed, or its nonce or chan
 type Key = [sha256.Size]byte
 
 // Verifier is what PostgreSQL stores about a password. It does not suffice to log in.
-type Verifier struct{ StoredKey, ServerKey Key }
+type Verifier struct {
+	StoredKey, ServerKey Key
+	IsWithheld           bool // The role is one of Matriarch's, so the keys are zero.
+}
 
 var (
 	verifierPattern = regexp.MustCompile(`^SCRAM-SHA-256\$(\d+):([^$]+)\$([^:]+):(.+)$`)

@@ -184,7 +184,7 @@ func (b backend) readResponse(r *response, budget *int) error {
 }
 
 // rowWidth is the highest number of columns in the proxy's queries.
-const rowWidth = 4
+const rowWidth = 3
 
 // newObstacle describes a failed request only by its SQLSTATE, because operators see the obstacle and the server's
 // message may contain data.

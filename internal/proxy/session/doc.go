@@ -6,10 +6,8 @@
 // then shuts down, the proxy logs in to the next primary, restores the state, and reads it again to compare. In a
 // switchover, that login usually takes place beforehand: see Session.OpenSpare.
 //
-// Whether a session can move also depends on the code that it may have run. A Tracker records that code for each
-// database, with occasional queries in idle sessions.
-//
 // Invariants:
+//   - The proxy sends queries of its own only during a Hold, and to a spare backend.
 //   - A client's message is sent to at most one server. Only the definitions of prepared statements are repeated.
 //   - A session whose state cannot be read or restored ends with SQLSTATE 57P01 and the reason.
 //   - The memory of a session is bounded, whatever the size of its messages.

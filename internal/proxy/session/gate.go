@@ -55,7 +55,7 @@ func (s *Session) finishSending() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.isSending = false
-	if s.hold != nil || s.hasDelayedMessage || s.progress.isIdle() { // An idle session may be due for a check.
+	if s.hold != nil || s.hasDelayedMessage {
 		s.hasDelayedMessage = false
 		s.wake()
 	}
@@ -69,8 +69,7 @@ func (s *Session) admit(messageType byte) error {
 	if s.hasSentTerminate = messageType == 'X'; s.hasSentTerminate && s.phase != Running { // Terminate needs no move.
 		return io.EOF
 	}
-	for !s.hasEnded &&
-		(s.isReservedForCheck || s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
+	for !s.hasEnded && (s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {
 		if s.isSending {
 			s.mu.Unlock()
 			err := s.finishSending()
@@ -81,9 +80,7 @@ func (s *Session) admit(messageType byte) error {
 			continue
 		}
 		s.hasDelayedMessage = true
-		if s.hold != nil || s.phase != Running {
-			s.clientIsWaiting.Notify()
-		}
+		s.clientIsWaiting.Notify()
 		s.changed.Wait()
 	}
 	if s.hasEnded {
@@ -134,9 +131,9 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 }
 
 func (s *Session) recordRequest(m wire.Message, readMore func() []byte) {
-	if changes := s.observed.record(m, readMore); changes != (statementChanges{}) {
+	if replacesUnnamed := s.observed.record(m, readMore); replacesUnnamed {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.progress.onStatementChanges(changes)
+		s.progress.isReplacingUnnamed = true
 	}
 }

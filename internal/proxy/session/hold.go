@@ -12,7 +12,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/internal/poll"
-	"matriarch/internal/proxy/sqlscan"
 	"matriarch/internal/proxy/wire"
 )
 
@@ -49,15 +48,16 @@ type Hold struct {
 	// Context ends when the sessions are released.
 	Context context.Context
 
-	catalogs                            catalogCache
+	names                               nameCache
 	probeSlots, idleSlots, waitingSlots chan struct{}
 }
 
-// NewHold returns a hold that lasts until ctx ends.
-func NewHold(ctx context.Context, operation string) *Hold {
+// NewHold returns a hold that lasts until ctx ends. The listed custom parameters move even if no SQL names them.
+func NewHold(ctx context.Context, operation string, customParameters []string) *Hold {
 	return &Hold{
-		Operation: operation, Context: ctx, probeSlots: make(chan struct{}, probeSlots),
-		idleSlots: make(chan struct{}, idleSlots), waitingSlots: make(chan struct{}, waitingSlots),
+		Operation: operation, Context: ctx, names: nameCache{configured: customParameters},
+		probeSlots: make(chan struct{}, probeSlots),
+		idleSlots:  make(chan struct{}, idleSlots), waitingSlots: make(chan struct{}, waitingSlots),
 	}
 }
 
@@ -72,13 +72,17 @@ type Status struct {
 	IsLoggingIn     bool
 	IsClientWaiting bool   // The hold delays a message of the client.
 	PID             uint32 // of the current backend
+	// LoginFailure is set if the server has refused the session after the authentication, for example with NOLOGIN.
+	LoginFailure *pgconn.PgError
 }
 
 // Status returns the session's status.
 func (s *Session) Status() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	status := Status{Phase: s.phase, IsHeld: s.hold != nil, IsClientWaiting: s.hasDelayedMessage}
+	status := Status{
+		Phase: s.phase, IsHeld: s.hold != nil, IsClientWaiting: s.hasDelayedMessage, LoginFailure: s.loginFailure,
+	}
 	if s.phase == Parked && s.parkedBy != s.hold { // The session is about to leave an earlier hold.
 		status.Phase = Probing
 	}
@@ -157,7 +161,7 @@ func (s *Session) currentBackend() backend {
 }
 
 func (s *Session) probe(h *Hold) (saved state, err error) {
-	b := s.currentBackend()
+	b, parkedAt := s.currentBackend(), time.Now()
 	if err := s.toClient.Flush(); err != nil { // A client that does not read must not keep a slot.
 		return saved, err
 	}
@@ -170,25 +174,21 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if err := b.checkNoPendingResponse(); err != nil {
 		return saved, err
 	}
-	catalog, err := h.catalogs.get(s.database, s.user, s.lastReadyAt, func() (*sqlscan.Catalog, error) {
-		catalog, _, err := s.tracker.refreshCatalog(b)
-		return catalog, err
-	})
+	if s.observed.parameters.IsIncomplete {
+		return saved, Obstacle("it " + unknownName)
+	}
+	names, err := h.names.get(b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
 	if err != nil {
 		return saved, err
 	}
-	if !s.areLoginDefinitionsRecorded() {
-		return saved, Obstacle("its database's definitions could not be read at its login, and may have changed")
+	saved, err = readState(b, &s.observed, names)
+	if err == nil {
+		err = saved.describeStatements(b, s.progress.isUnnamedUnknown || s.observed.isUnnamedTooLong)
 	}
-	since := s.checks.loginAt
-	if s.checks.wasRecordedAtLogin { // The session cannot have used what was replaced before its first query.
-		since = s.checks.queriesAllowedAt
+	if err == nil && h.Operation == "" {
+		err = saved.parseStatementsAgain(b)
 	}
-	formerParameters, formerRisk := s.tracker.history.ExamineSession(&s.observed.effects, since)
-	if risk := cmp.Or(s.observed.findRisk(catalog, s.progress.maybeSkipped), formerRisk); risk != "" {
-		return saved, Obstacle("it " + risk)
-	}
-	return readState(b, &s.observed, catalog, formerParameters, s.progress.maybeSkipped)
+	return saved, err
 }
 
 // newSlotReleaser returns the function that frees a slot. After maxSlotTime the slot is freed anyway, so that a slow
@@ -221,7 +221,7 @@ func (s *Session) awaitRelease(h *Hold) error {
 	return nil
 }
 
-// forwardAsync forwards a message that the server sends of its own accord during a hold or a check.
+// forwardAsync forwards a message that the server sends of its own accord during a hold.
 func (s *Session) forwardAsync(m wire.Message) error {
 	err := s.recordResponse(m)
 	if err == nil {

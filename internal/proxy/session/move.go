@@ -80,8 +80,7 @@ func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 		return
 	}
 	spare, err := openBackend(ctx, route, address)
-	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil &&
-		spare.runOrClose(ctx, s.tracker.prefetchCatalog) == nil {
+	if err == nil && spare.runOrClose(ctx, checkAndWarmSpare) == nil {
 		s.swapSpare(spare).close()
 	}
 }
@@ -170,9 +169,7 @@ func (s *Session) continueOn(server Server, next *nextBackend) error {
 	}
 	var messages []pgproto3.Message
 	for name, value := range next.reported {
-		p := pgproto3.ParameterStatus{Name: name, Value: value}
-		s.observed.recordParameterStatus(p)
-		messages = append(messages, &p)
+		messages = append(messages, &pgproto3.ParameterStatus{Name: name, Value: value})
 	}
 	return wire.Write(s.toClient, messages...)
 }

@@ -6,28 +6,18 @@ type progress struct {
 	unanswered      int  // requests that will get a ReadyForQuery
 	isInBatch       bool // Messages of the extended protocol have not been followed by a Sync.
 	isInTransaction bool
-	// isSkippable means that the last message was not the first of its batch, so an error can make the server skip it.
-	isSkippable bool
 
 	isCopyingIn bool
 	// lastWasExecute and syncsAfterExecute find the Sync that libpq sends before it knows of a COPY. The server ignores
 	// it.
-	lastWasExecute     bool
-	syncsAfterExecute  int
-	expectsIgnoredSync bool // Such a Sync was subtracted from unanswered since the last ReadyForQuery.
-	hasSeenError       bool // The server has sent an error since the last ReadyForQuery.
-	// maySeemIdleEarly means that unanswered may be too low. If a COPY in the extended protocol fails before it reads
-	// any data, the server answers a Sync that was expected to be ignored.
-	maySeemIdleEarly bool
+	lastWasExecute    bool
+	syncsAfterExecute int
 
 	unconfirmed int // Parse and Close messages without a ParseComplete or CloseComplete
-	// unconfirmedChanges has the changes since the server last answered everything.
-	unconfirmedChanges statementChanges
-	// mayHaveKeptStatement means that the server may not have reached an unconfirmed message that drops a statement. A
-	// Parse that merely fails drops the unnamed statement anyway.
-	mayHaveKeptStatement bool
-	// maybeSkipped has the changes that the server may have skipped after an error.
-	maybeSkipped statementChanges
+	// isReplacingUnnamed means that the client has parsed an unnamed statement since the session was last idle.
+	isReplacingUnnamed bool
+	// isUnnamedUnknown means that the server may have skipped the last such Parse after an error.
+	isUnnamedUnknown bool
 }
 
 func (p *progress) isIdle() bool { return p.unanswered == 0 && !p.isInBatch && !p.isInTransaction }
@@ -43,7 +33,6 @@ func (p *progress) mayDelay(messageType byte) bool {
 }
 
 func (p *progress) onClientMessage(messageType byte) {
-	p.isSkippable = p.isInBatch
 	switch messageType {
 	case 'Q', 'F': // Query, FunctionCall
 		p.unanswered, p.isInBatch, p.lastWasExecute = p.unanswered+1, false, false
@@ -56,7 +45,6 @@ func (p *progress) onClientMessage(messageType byte) {
 	case 'c', 'f': // CopyDone, CopyFail
 		if p.isCopyingIn && p.lastWasExecute {
 			p.unanswered, p.isInBatch = max(0, p.unanswered-p.syncsAfterExecute), true
-			p.expectsIgnoredSync = p.syncsAfterExecute > 0
 		}
 		p.isCopyingIn = false
 	case 'd', 'H': // CopyData, Flush
@@ -67,31 +55,10 @@ func (p *progress) onClientMessage(messageType byte) {
 
 func (p *progress) onReadyForQuery(status byte) {
 	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
-	p.maySeemIdleEarly = p.maySeemIdleEarly || p.expectsIgnoredSync && p.hasSeenError
-	p.expectsIgnoredSync, p.hasSeenError = false, false
 	if p.unanswered == 0 && !p.isInBatch {
-		if p.unconfirmedChanges.replacesUnnamed {
-			p.maybeSkipped.replacesUnnamed = p.unconfirmed != 0
+		if p.isReplacingUnnamed {
+			p.isUnnamedUnknown = p.unconfirmed != 0
 		}
-		if p.unconfirmedChanges.dropsNamePositions && p.mayHaveKeptStatement && p.unconfirmed != 0 {
-			p.maybeSkipped.dropsNamePositions = true
-		}
-		p.unconfirmed, p.unconfirmedChanges, p.mayHaveKeptStatement = 0, statementChanges{}, false
-	}
-}
-
-// onStatementChanges records what the client's last message changes, if the server carries that message out.
-func (p *progress) onStatementChanges(changes statementChanges) {
-	sum := &p.unconfirmedChanges
-	sum.replacesUnnamed = sum.replacesUnnamed || changes.replacesUnnamed
-	sum.dropsNamePositions = sum.dropsNamePositions || changes.dropsNamePositions
-	p.mayHaveKeptStatement = p.mayHaveKeptStatement || changes.dropsNamePositions && p.isSkippable
-}
-
-func (p *progress) onError(sqlState string) {
-	p.hasSeenError = true
-	switch sqlState {
-	case "08P01", "22021", "22P05": // The server could not decode a message, or its text.
-		p.mayHaveKeptStatement = true
+		p.unconfirmed, p.isReplacingUnnamed = 0, false
 	}
 }

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgproto3"
 
 	"matriarch/internal/poll"
 	"matriarch/internal/proxy/wire"
@@ -56,14 +55,12 @@ type Route interface {
 type Session struct {
 	client         net.Conn
 	user, database string
-	tracker        *Tracker
 	observed       observedState
 	toServer       *bufio.Writer
 	toClient       *bufio.Writer
 	fromServer     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
-	checks             checkState
 	lastReadyAt        time.Time // of the last ReadyForQuery that went to the client
 	isAwaitingHeader   bool
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
@@ -81,7 +78,6 @@ type Session struct {
 	originalCancelKey, backendCancelKey []byte
 	progress                            progress
 	busySince                           time.Time
-	isReservedForCheck                  bool  // The client's messages wait for a definitionCheck.
 	isSending                           bool  // Part of what the client has sent may not have reached the server.
 	hasDelayedMessage                   bool  // A message of the client waits.
 	hasWaitingCancel                    bool  // A cancel request waits until that message is sent.
@@ -92,6 +88,7 @@ type Session struct {
 	phase                               Phase
 	obstacle                            Obstacle // from the last hold
 	moveFailure                         Obstacle // why a switchover or restart has ended the session
+	loginFailure                        *pgconn.PgError
 	hasSentTerminate                    bool
 	hasEnded                            bool
 }
@@ -120,8 +117,7 @@ func (w clientWriter) Write(p []byte) (int, error) {
 }
 
 // Run relays the session until it ends, and closes the server's connection. The caller closes the client's.
-func (s *Session) Run(ctx context.Context, first Server, route Route, tracker *Tracker) (err error) {
-	s.tracker, s.isReservedForCheck = tracker, true
+func (s *Session) Run(ctx context.Context, first Server, route Route) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s.toClient = bufio.NewWriterSize(clientWriter{s}, bufferSize)
@@ -205,9 +201,7 @@ func (s *Session) readServer(p []byte) (int, error) {
 		}
 		s.mu.Lock()
 		_ = s.server.SetReadDeadline(time.Time{})
-		// A check continues even if the client has left, because other sessions of the role depend on its result.
-		isCheckingDefinitions := s.isReservedForCheck && s.progress.isIdle()
-		hasEnded := s.hasEnded && !isCheckingDefinitions
+		hasEnded := s.hasEnded
 		s.mu.Unlock()
 		switch {
 		case hasEnded:
@@ -235,14 +229,10 @@ func (s *Session) forwardResponses(ctx context.Context, route Route) error {
 			continue
 		}
 		header, err := s.peekServerHeader()
-		isReadyForQuery := err == nil && header[0] == 'Z'
 		if err == nil {
 			err = s.forwardResponse(header)
 		}
-		if err == nil && isReadyForQuery || errors.Is(err, errWoken) {
-			err = s.checkDefinitionsIfDue()
-		}
-		if err != nil {
+		if err != nil && !errors.Is(err, errWoken) {
 			return err
 		}
 	}
@@ -256,7 +246,7 @@ func (s *Session) forwardResponse(header []byte) error {
 		return err
 	}
 	switch messageType {
-	case 'Z', 'C', '1', '3', 'G', 'K', 'S', 'E':
+	case 'Z', '1', '3', 'G', 'K', 'E':
 		m, err := s.fromServer.Peek(min(size, bufferSize))
 		if err == nil {
 			err = s.recordResponse(m)
@@ -286,24 +276,19 @@ func (s *Session) recordResponse(m wire.Message) error {
 		}
 	case '1', '3': // ParseComplete, CloseComplete
 		s.progress.unconfirmed--
-	case 'S':
-		var p pgproto3.ParameterStatus
-		if p.Decode(m.Body()) == nil {
-			s.observed.recordParameterStatus(p)
-		}
 	case 'G':
 		s.progress.isCopyingIn = true
-	case 'C': // CommandComplete
-		s.checks.onCommandComplete(m.Body())
 	case 'K':
 		s.originalCancelKey, s.backendCancelKey = slices.Clone(m.Body()), slices.Clone(m.Body())
 	case 'E':
 		failure := m.AsError()
-		s.progress.onError(failure.Code)
 		if failure.Code == stateAdminShutdown && failure.SeverityUnlocalized == "FATAL" && s.isInSwitchover() {
 			return failure
 		}
 		s.mustOmitFinalError = failure.SeverityUnlocalized == "FATAL"
+		if s.lastReadyAt.IsZero() {
+			s.loginFailure = failure
+		}
 	}
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -28,7 +27,6 @@ func (c inputConn) Read(p []byte) (int, error) { return c.input.Read(p) }
 func forwardInput(t *testing.T, isFromClient bool, input io.Reader, output io.Writer) {
 	s, writer := New(inputConn{input: input}, "", ""), bufio.NewWriter(output)
 	s.toServer, s.toClient, s.fromServer = writer, writer, bufio.NewReaderSize(input, bufferSize)
-	s.checks.queriesAllowedAt, s.assignedHold = time.Now(), &Hold{} // A hold prevents the checks of definitions.
 	if isFromClient {
 		_ = s.forwardRequests()
 	} else {
@@ -94,29 +92,6 @@ func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
 		spare := nextBackend{reported: map[string]string{"in_hot_standby": c.inHotStandby, name: c.readOnly}}
 		if spare.hasSeenPromotion(state{settings: c.settings}) != c.want {
 			t.Errorf("wrong result for %+v", c)
-		}
-	}
-}
-
-func TestCheckRunsOnlyWhenDueAndCertainlyIdle(t *testing.T) {
-	// Each word is the type and body of a server's message, or ">" and the type of a client's message.
-	for messages, want := range map[string]bool{
-		"CSELECT ZI": false, "CCREATE ZT": false, "CCREATE ZT CCOMMIT ZI": true,
-		">E >S G >c >S CCOPY ZI E ZI CALTER ZI": true, ">Q G >c E ZI CALTER ZI": true,
-		">E >S G >c >S E ZI CALTER ZI": false,
-	} {
-		s := New(nil, "", "")
-		s.progress.onReadyForQuery('I')
-		s.checks = checkState{queriesAllowedAt: time.Now(), nextCheckAt: time.Now().Add(time.Hour)}
-		for message := range strings.FieldsSeq(messages) {
-			if message[0] == '>' {
-				s.progress.onClientMessage(message[1])
-				continue
-			}
-			_ = s.recordResponse(wire.Message(message[:1] + "size" + message[1:]))
-		}
-		if got := s.checks.nextCheckAt.IsZero() && s.tryReserveForCheck(); got != want {
-			t.Errorf("%s: got %t", messages, got)
 		}
 	}
 }

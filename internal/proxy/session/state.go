@@ -9,10 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
-
-	"matriarch/internal/proxy/sqlscan"
 )
 
 // qualify makes SQL independent of the session's search_path. It expands "@" to the schema pg_catalog, and "[=]" to
@@ -20,18 +17,22 @@ import (
 var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalog.=)",
 	"[>]", "OPERATOR(pg_catalog.>)").Replace
 
-// settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide.
+// settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide. The
+// last row has the OIDs of the session's roles, because another role may have taken a name.
 var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_show_all_settings())
 SELECT CASE WHEN source [=] 'session' THEN 'set' ELSE 'inherited' END, name, setting FROM listed
 	WHERE source [=] ANY ('{session,client,user,database,"database user",global}')
 	AND NOT name [=] ANY ('{transaction_isolation,transaction_read_only,transaction_deferrable}')
 UNION ALL SELECT 'hidden', n, @current_setting(n, true) FROM @unnest(@string_to_array($1, ' ')) n
-	WHERE @current_setting(n, true) IS NOT NULL AND NOT n [=] ANY (SELECT @lower(name) FROM listed)`)
+	WHERE @current_setting(n, true) IS NOT NULL AND NOT n [=] ANY (SELECT @lower(name) FROM listed)
+UNION ALL SELECT 'identity', 'identity', @concat_ws(' ', @quote_ident(session_user)::@regrole::@oid,
+	@quote_ident(current_user)::@regrole::@oid)`)
 
-// stateSQL adds the prepared statements and the obstacles. The check for set_user does not rely on sqlscan, because a
+// stateSQL adds the prepared statements and the obstacles. Every session counts as a caller of set_user, because a
 // missed call would give a session back the privileges that it has dropped.
 var stateSQL = settingsSQL + qualify(`
 UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement FROM @pg_prepared_statement()
+UNION ALL SELECT 'parameter grants', '', '' WHERE @pg_relation_size(@to_regclass('@pg_parameter_acl')) [>] 0
 UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
 UNION ALL SELECT 'obstacle', 'the extension set_user may have changed its privileges', ''
 	FROM @pg_extension WHERE extname [=] 'set_user'
@@ -46,14 +47,18 @@ UNION ALL SELECT 'obstacle', 'it uses LISTEN', '' FROM @pg_listening_channels()`
 var temporaryObjectSQL = qualify(`SELECT FROM @pg_depend
 	WHERE refclassid [=] '@pg_namespace'::@regclass AND refobjid [=] @pg_my_temp_schema() LIMIT 1`)
 
+// grantedPlaceholderSQL returns a listed placeholder on which the session's user has the privilege SET. Another role
+// may have set the value, for example in a SECURITY DEFINER function, and the restored value would have the user's
+// privilege. The query needs PostgreSQL 15.
+var grantedPlaceholderSQL = qualify(`SELECT parname FROM @pg_parameter_acl
+	WHERE parname [=] ANY (@string_to_array($1, ' ')) AND @has_parameter_privilege(session_user, parname, 'SET')
+	AND @current_setting(parname, true) IS NOT NULL AND NOT parname [=] ANY (SELECT @lower(name) FROM @pg_settings)`)
+
 // state is everything that moves with a session.
 type state struct {
 	hiddenNames string // the argument of settingsSQL
 	settings    []setting
 	statements  []statement
-	// mayResolveNamesDifferently means that a statement which fails now may work in the next transaction, with another
-	// search path or with a new temporary table.
-	mayResolveNamesDifferently bool
 }
 
 type setting struct{ kind, name, value string }
@@ -67,15 +72,11 @@ type statement struct {
 // singlePrepare matches a query string that has nothing but one PREPARE. PostgreSQL records the whole string.
 var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
-// readState reads the state of an idle session. formerParameters has the names from replaced definitions.
-func readState(
-	b backend, r *observedState, catalog *sqlscan.Catalog, formerParameters []string, skipped statementChanges,
-) (s state, _ error) {
-	names := slices.AppendSeq([]string{"session_authorization", "role"}, maps.Keys(catalog.Shared.Parameters))
-	names = slices.AppendSeq(append(names, formerParameters...), maps.Keys(r.effects.Parameters))
+// readState reads the state of an idle session, which may have the listed custom parameters without naming them.
+func readState(b backend, r *observedState, otherNames []string) (s state, _ error) {
+	names := slices.AppendSeq(append(otherNames, "session_authorization", "role"), maps.Keys(r.parameters.Names))
 	slices.Sort(names)
 	s.hiddenNames = strings.Join(slices.Compact(names), " ")
-	s.mayResolveNamesDifferently = r.effects.SetsSearchPath || catalog.Shared.SetsSearchPath
 	rows, err := b.query(newQuery(stateSQL, s.hiddenNames))
 	if err != nil {
 		return s, err
@@ -84,18 +85,21 @@ func readState(
 		switch kind, name, text := row[0], row[1], row[2]; {
 		case kind == "obstacle":
 			return s, Obstacle(name)
+		case kind == "parameter grants":
+			if granted, err := b.query(newQuery(grantedPlaceholderSQL, s.hiddenNames)); err != nil || len(granted) > 0 {
+				return s, cmp.Or[error](err, Obstacle("its user has the privilege SET on one of its custom parameters"))
+			}
 		case kind == "temporary schema":
 			if objects, err := b.query(newQuery(temporaryObjectSQL)); err != nil || len(objects) > 0 {
 				return s, cmp.Or[error](err, Obstacle("it has temporary objects"))
 			}
-			s.mayResolveNamesDifferently = true
 		case kind == "prepare" && !singlePrepare.MatchString(text):
 			return s, Obstacle("it sent a PREPARE together with other SQL")
 		case kind != "prepare" && kind != "parse":
 			s.settings = append(s.settings, setting{kind, name, text})
-			if kind != "hidden" && strings.Contains(name, ".") { // A new backend may not have loaded the extension.
-				s.hiddenNames += " " + name
-				r.effects.AddParameter(name) // The next move needs the name too.
+			if strings.Contains(name, ".") {
+				s.hiddenNames += " " + name // A new backend may not have loaded the extension.
+				r.parameters.Add(name)      // The next move needs the name too.
 			}
 		case name != ownStatement:
 			s.statements = append(s.statements, statement{name: name, sql: text, isFromSQL: kind == "prepare"})
@@ -104,54 +108,84 @@ func readState(
 	if r.hasUnnamed {
 		s.statements = append(s.statements, statement{sql: string(r.unnamed)})
 	}
-	err = s.describeStatements(b, skipped.replacesUnnamed || r.isUnnamedTooLong)
-	return s, err
+	return s, nil
 }
 
-// describeStatements records the types of each statement, and omits the statements that no longer work.
-func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
+// runForStatements sends one request for each statement, and passes each response to check.
+func runForStatements(
+	b backend, statements []statement, build func(statement) request, check func(*statement, response) error,
+) error {
 	const batchSize = 10 // Each statement of a batch may wait for a lock.
-	size := 0
-	for batch := range slices.Chunk(s.statements, batchSize) {
+	for batch := range slices.Chunk(statements, batchSize) {
 		var requests []request
 		for _, st := range batch {
-			requests = append(requests, withTimeouts(request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}}))
+			requests = append(requests, withTimeouts(build(st)))
 		}
 		responses, err := b.run(requests...)
+		for i := 0; i < len(responses) && err == nil; i++ {
+			err = check(&batch[i], responses[i])
+		}
 		if err != nil {
 			return err
 		}
-		for i, r := range responses {
-			batch[i].described = r
-			switch size += len(r.columns) + 4*len(r.parameterTypes); {
-			case r.err != nil && !s.mayOmit(batch[i], r.err):
-				return newObstacle("describing a prepared statement", r.err)
-			case r.err == nil && batch[i].name == "" && isUnnamedUnknown:
-				return Obstacle("its unnamed statement is too long, or followed an error")
-			case size > maxStateSize:
-				return errStateTooLarge
-			case r.err != nil: // The message can be as long as the statement.
-				batch[i].described.err = &pgconn.PgError{Code: r.err.Code}
-			}
-		}
 	}
-	s.statements = slices.DeleteFunc(s.statements, func(st statement) bool { return st.described.err != nil })
 	return nil
 }
 
-// mayOmit reports whether an error means that a statement does not exist, or no longer fits the schema. The client gets
-// an error for its next use, with or without a move.
-func (s state) mayOmit(st statement, err *pgconn.PgError) bool {
-	return (st.name == "" || !s.mayResolveNamesDifferently) &&
-		slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, err.Code)
+// checkValid returns an obstacle if the server has rejected the statement. Omitting a named statement would change the
+// error by which drivers learn that they must prepare it again. An invalid unnamed statement is no obstacle, because
+// drivers parse that statement for each use.
+func (st *statement) checkValid(r response) error {
+	isInvalid := r.err != nil &&
+		slices.Contains([]string{"26000", "0A000", "3F000", "42P01", "42703", "42704", "42804", "42883"}, r.err.Code)
+	switch {
+	case r.err == nil || isInvalid && st.name == "":
+		return nil
+	case isInvalid:
+		return Obstacle("one of its prepared statements is no longer valid (SQLSTATE " + r.err.Code + ")")
+	}
+	return newObstacle("checking a prepared statement", r.err)
+}
+
+// describeStatements records the types of each statement, and omits an unnamed statement that no longer works.
+func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
+	size := 0
+	describe := func(st statement) request { return request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}} }
+	err := runForStatements(b, s.statements, describe, func(st *statement, r response) error {
+		st.described = r
+		switch size += len(r.columns) + 4*len(r.parameterTypes); {
+		case r.err == nil && st.name == "" && isUnnamedUnknown:
+			return Obstacle("its unnamed statement is too long, or followed an error")
+		case size > maxStateSize:
+			return errStateTooLarge
+		}
+		return st.checkValid(r)
+	})
+	s.statements = slices.DeleteFunc(s.statements, func(st statement) bool { return st.described.err != nil })
+	return err
+}
+
+// parseStatementsAgain lets a dry run find the invalid statements that return no rows, which Describe accepts.
+func (s state) parseStatementsAgain(b backend) error {
+	parse := func(st statement) request {
+		return request{
+			closeOwnStatement,
+			&pgproto3.Parse{Name: ownStatement, Query: st.sql, ParameterOIDs: st.described.parameterTypes},
+		}
+	}
+	return runForStatements(b, s.statements, parse, (*statement).checkValid)
 }
 
 var (
 	setSQL = qualify("SELECT @set_config($1, $2, false)")
 	// setIfDifferentSQL needs no privilege for a value that the session has merely inherited.
 	setIfDifferentSQL = setSQL + qualify(" WHERE (@current_setting($1, true) [=] $2) IS NOT TRUE")
-	// setPlaceholderSQL is for an extension that is not loaded yet, whose inherited value may be spelled differently.
-	setPlaceholderSQL = setIfDifferentSQL + qualify(" AND NOT $1 [=] ANY (SELECT name FROM @pg_settings)")
+	// dropPrivilegesSQL selects the session's user, or for a superuser a role without privileges on parameters. It
+	// applies until the next Sync.
+	dropPrivilegesSQL = qualify(`SELECT @set_config('role', CASE WHEN EXISTS (SELECT FROM @pg_roles
+		WHERE rolname [=] session_user AND rolsuper) THEN 'pg_signal_backend' ELSE 'none' END, true)`)
+	// setInheritedSQL is for an extension that is not loaded yet, whose inherited value may be spelled differently.
+	setInheritedSQL = setIfDifferentSQL + qualify(" AND NOT $1 [=] ANY (SELECT name FROM @pg_settings)")
 )
 
 // restoreOrder sets client_encoding first, because the other values use it, and the role last, because it may drop
@@ -170,10 +204,15 @@ func (s state) restore(b backend) error {
 		switch {
 		case p.kind == "set":
 			requests = append(requests, newQuery(setSQL, p.name, p.value))
+		case p.kind == "hidden" && strings.Contains(p.name, "."):
+			// This placeholder may belong to a library that is not loaded. Any role can set it, and PostgreSQL checks
+			// that role's privileges only when it loads the library. The proxy does not know the role.
+			requests = append(requests,
+				append(newQuery(dropPrivilegesSQL), newQuery(setIfDifferentSQL, p.name, p.value)...))
 		case p.kind == "hidden":
 			requests = append(requests, newQuery(setIfDifferentSQL, p.name, p.value))
 		case strings.Contains(p.name, "."):
-			requests = append(requests, newQuery(setPlaceholderSQL, p.name, p.value))
+			requests = append(requests, newQuery(setInheritedSQL, p.name, p.value))
 		}
 	}
 	responses, err := b.run(append(requests, newQuery(settingsSQL, s.hiddenNames))...)
@@ -188,6 +227,9 @@ func (s state) restore(b backend) error {
 	restored := map[string]string{}
 	for _, row := range responses[len(requests)].rows {
 		restored[row[1]] = row[2]
+	}
+	if wanted["identity"] != restored["identity"] {
+		return Obstacle("another role has taken the name of its role")
 	}
 	if !maps.Equal(wanted, restored) {
 		return Obstacle("the parameters of its role or database have changed since its login")
@@ -207,10 +249,8 @@ func (s state) restoreStatements(b backend) error {
 	responses, err := b.run(requests...)
 	for i, r := range responses {
 		switch before := s.statements[i].described; {
-		// Describe validates only statements that return rows, so this statement may already have been invalid.
-		case r.err != nil && s.mayOmit(s.statements[i], r.err) && bytes.HasPrefix(before.columns, []byte("n")):
 		case r.err != nil:
-			return fmt.Errorf("a prepared statement could not be restored: %w", r.err)
+			err = cmp.Or(err, s.statements[i].checkValid(r))
 		case !bytes.Equal(r.columns, before.columns) || !slices.Equal(r.parameterTypes, before.parameterTypes):
 			return Obstacle("the types of a prepared statement have changed")
 		}

@@ -1,10 +1,6 @@
-// Package sqlscan finds out from SQL text which state a session may have that PostgreSQL cannot list.
+// Package sqlscan finds the names of custom parameters, such as app.tenant, in SQL text. PostgreSQL does not list these
+// parameters, but returns the value of one whose name is known.
 //
-// Such state is of two kinds. A custom parameter, such as app.tenant, can be read once its name is known. Other state,
-// such as a dblink connection or a variable of PL/Python, cannot be read at all, so code that may create it is a
-// [Risk].
-//
-// [Effects] summarizes the SQL of one session, and [Catalog] the definitions of one database. [History] remembers
-// the definitions that have changed. The package splits SQL into tokens, but neither parses it nor resolves names. It
-// errs toward a risk: every identifier is assumed to refer to all functions and relations of that name.
+// The package splits SQL into tokens, and neither parses it nor resolves names. A name that is no parameter is
+// harmless, because the server has no value for it.
 package sqlscan

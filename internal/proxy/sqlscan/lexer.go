@@ -14,7 +14,7 @@ const (
 	quotedIdentifier
 	stringConstant
 	bindParameter // The text is the number after the dollar sign.
-	symbol        // a run of digits, the operator ||, or any other single character
+	symbol        // any other single character
 )
 
 // token is a copy of a lexer's current token.
@@ -23,29 +23,16 @@ type token struct {
 	text string
 }
 
-// isOneOf reports whether the token is one of the given keywords or symbols.
-func (t token) isOneOf(texts ...string) bool {
-	return (t.kind == word || t.kind == symbol) && slices.Contains(texts, t.text)
-}
-
-func (t token) isIdentifier() bool { return t.kind == word || t.kind == quotedIdentifier }
-
 // lexer splits SQL into tokens, by the rules of "Lexical Structure" in PostgreSQL's manual. It assumes that
 // standard_conforming_strings is on. It keeps only the current token, so the input can have any length.
 type lexer struct {
 	input    []byte
 	readMore func() []byte // returns the next part of the input, or nothing at its end; may be nil
-	maxText  int
 
 	kind tokenKind
 	text []byte // without quotes
-	// isInexact means that the text was cut off at maxText, or has an escape sequence that the lexer does not decode.
-	isInexact      bool
-	isEscapeString bool
-	followsDot     bool
-
-	hasBackslashInString bool
-	isUnterminated       bool // The input has ended within quotes.
+	// isInexact means that the text was cut off, or has an escape sequence that the lexer does not decode.
+	isInexact bool
 }
 
 // peek returns the next byte, or 0 at the end. As in the wire protocol, a zero byte ends the SQL.
@@ -77,7 +64,7 @@ func (l *lexer) readByte() byte {
 func (l *lexer) skipByte(c byte) bool { return l.peek() == c && l.readByte() == c }
 
 func (l *lexer) appendText(text ...byte) {
-	if room := l.maxText - len(l.text); len(text) > room {
+	if room := maxStringLength - len(l.text); len(text) > room {
 		text, l.isInexact = text[:room], true
 	}
 	l.text = append(l.text, text...)
@@ -107,35 +94,25 @@ func isLetter(c byte) bool {
 
 // readToken replaces the current token by the next one.
 func (l *lexer) readToken() {
-	l.followsDot = l.isAt(".")
-	c, followsEscapeString := l.readAfterSpace(), l.isEscapeString
-	l.kind, l.text, l.isInexact, l.isEscapeString = symbol, l.text[:0], false, false
-	switch {
+	l.kind, l.text, l.isInexact = symbol, l.text[:0], false
+	switch c := l.readAfterSpace(); {
 	case c == 0:
 		l.kind = endOfInput
-	case (c == 'e' || c == 'E') && l.skipByte('\''), c == '\'' && followsEscapeString:
-		l.isEscapeString = true
-		l.readQuoted('\'')
+	case (c == 'e' || c == 'E') && l.skipByte('\''):
+		l.readQuoted('\'', true)
 	case c == '\'' || c == '"':
-		l.readQuoted(c)
-	case (c == 'u' || c == 'U') && l.skipByte('&'):
-		if l.kind, l.text = word, append(l.text, 'u'); l.peek() == '\'' || l.peek() == '"' {
-			l.readQuoted(l.readByte())
-			l.isInexact = true
-		}
+		l.readQuoted(c, false)
 	case isLetter(c):
 		l.readWord(c)
 	case c == '$' && isDigit(l.peek()):
 		l.kind = bindParameter
-		l.appendDigits()
-	case c == '|' && l.skipByte('|'):
-		l.appendText(c, c)
+		for isDigit(l.peek()) {
+			l.appendText(l.readByte())
+		}
 	case c == '$':
 		l.readDollarQuoted()
 	default:
-		if l.appendText(c); isDigit(c) {
-			l.appendDigits()
-		}
+		l.appendText(c)
 	}
 }
 
@@ -161,12 +138,6 @@ func (l *lexer) readAfterSpace() byte {
 	}
 }
 
-func (l *lexer) appendDigits() {
-	for isDigit(l.peek()) {
-		l.appendText(l.readByte())
-	}
-}
-
 func (l *lexer) readWord(c byte) {
 	for l.kind = word; ; l.input = l.input[1:] {
 		if 'A' <= c && c <= 'Z' {
@@ -182,18 +153,16 @@ func (l *lexer) readWord(c byte) {
 }
 
 // readQuoted reads a string constant or an identifier, whose opening quote has been consumed.
-func (l *lexer) readQuoted(quote byte) {
+func (l *lexer) readQuoted(quote byte, hasEscapes bool) {
 	if l.kind = stringConstant; quote == '"' {
 		l.kind = quotedIdentifier
 	}
 	for {
 		c := l.appendUntil(quote, '\\')
 		if c == 0 || c == quote && !l.skipByte(quote) {
-			l.isUnterminated = c == 0
 			return
 		}
-		l.hasBackslashInString = l.hasBackslashInString || c == '\\'
-		if c == '\\' && l.isEscapeString {
+		if c == '\\' && hasEscapes {
 			c = l.readByte()
 			l.isInexact = l.isInexact || isDigit(c) || c == 'x' || c == 'u' || c == 'U'
 			if i := strings.IndexByte("bfnrtv", c); i >= 0 {
@@ -225,7 +194,7 @@ func (l *lexer) readDollarQuoted() {
 		l.appendText('$')
 		l.appendText(tag[:matched]...)
 	}
-	l.isUnterminated, l.input, l.readMore = true, nil, nil
+	l.input, l.readMore = nil, nil
 }
 
 // isAt reports whether the current token is one of the given keywords or symbols.
@@ -234,5 +203,4 @@ func (l *lexer) isAt(texts ...string) bool {
 		slices.ContainsFunc(texts, func(text string) bool { return string(l.text) == text })
 }
 
-func (l *lexer) isAtIdentifier() bool   { return l.kind == word || l.kind == quotedIdentifier }
-func (l *lexer) isAtStatementEnd() bool { return l.kind == endOfInput || l.isAt(";") }
+func (l *lexer) isAtIdentifier() bool { return l.kind == word || l.kind == quotedIdentifier }

@@ -107,6 +107,10 @@ var conditionSentences = map[string]map[fsm.ConditionCode]string{
 		fsm.ProxyExposesTrust: `the line {{printf "%q" $1}} of pg_hba.conf lets every client of the proxy on {{$2}} ` +
 			"log in without a password",
 	},
+	"proxy-bypasses-rule": {
+		fsm.ProxyBypassesRule: `the line {{printf "%q" $1}} of pg_hba.conf selects clients by address, but every ` +
+			"client of the proxy on {{$2}} has that node's address",
+	},
 	"login": {
 		fsm.LoginRefused: "PostgreSQL rejects Matriarch's logins ({{$1}}); as another superuser, run ALTER ROLE " +
 			"{{$2}} SUPERUSER LOGIN on the primary. If no superuser can log in, stop PostgreSQL on the primary " +

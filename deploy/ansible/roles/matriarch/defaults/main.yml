@@ -62,7 +62,7 @@ matriarch_post_init: ""
 # Additional settings, merged into the configuration file that bootstrap or join wrote. For example:
 #   postgresql:
 #     parameters: { shared_buffers: 8GB }
-#     hba: [ "hostssl app app 10.0.0.0/8 scram-sha-256" ]
+#     hba: [ "hostssl app app all scram-sha-256" ]
 #   stop: { handover_timeout: 20s }
 # Use the same parameters on all members of a group.
 matriarch_config: {}

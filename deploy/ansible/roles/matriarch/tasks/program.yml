@@ -44,6 +44,15 @@
     - matriarch_package | length == 0
     - not matriarch_program.stat.exists or matriarch_replace | default(false)
 
+- name: Create the account of the proxy process
+  ansible.builtin.user:
+    name: matriarch-proxy
+    system: true
+    create_home: false
+    home: /
+    shell: /usr/sbin/nologin
+  when: matriarch_package | length == 0
+
 - name: Install the systemd unit
   ansible.builtin.copy:
     src: "{{ matriarch_unit }}"
