@@ -3,7 +3,7 @@
 #
 #   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
-#   deps.sh full    also PgBouncer, database drivers, PostGIS, Barman, zsh and fish, for `make test-full` and `make field`
+#   deps.sh full    also PgBouncer, drivers, PostGIS, Barman, zsh and fish, for `make test-full` and `make field`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
