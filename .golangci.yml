@@ -43,7 +43,7 @@ linters:
       rules:
         pure:
           list-mode: strict
-          files: ["**/fsm/*.go", "**/fsm/decide/*.go", "**/pgmanager/pgconf/*.go", "!**/fsm/machine.go", "!**/fsm/snapshot.go", "!$test"]
+          files: ["**/fsm/*.go", "**/fsm/decide/*.go", "**/pgmanager/pgformat/*.go", "!**/fsm/machine.go", "!**/fsm/snapshot.go", "!$test"]
           allow: [$gostd, matriarch/fsm$]
           deny: &impure
             - { pkg: os$, desc: "pure package: no I/O" }
@@ -64,7 +64,7 @@ linters:
           allow:
             - $gostd
             - matriarch/fsm$
-            - matriarch/pgmanager/pgconf$
+            - matriarch/pgmanager/pgformat$
           deny: # Package net is allowed, because it formats and splits addresses.
             - { pkg: os, desc: "pure package: no I/O" }
             - { pkg: syscall$, desc: "pure package: no system calls" }
@@ -93,14 +93,14 @@ linters:
             - go.etcd.io/bbolt
             - golang.org/x/sync
             - golang.org/x/sys
-            - matriarch/internal/view/wording$ # for its log
+            - matriarch/fsm/wording$ # for its log
             - matriarch/fsm
             - matriarch/transport
             - matriarch/consensus
-            - matriarch/internal/account$
-            - matriarch/internal/jobwatch$
-            - matriarch/internal/limit$
-            - matriarch/internal/poll$
+            - matriarch/internal/util/osuser$
+            - matriarch/internal/util/jobwatch$
+            - matriarch/internal/util/limit$
+            - matriarch/internal/util/poll$
         lease:
           list-mode: strict
           files: ["**/consensus/lease/*.go", "!$test"]
@@ -117,23 +117,23 @@ linters:
             - golang.org/x/sys
             - matriarch/fsm$
             - matriarch/pgmanager/
-            - matriarch/internal/poll$
-            - matriarch/internal/pgsql$
-            - matriarch/internal/durable$
-            - matriarch/internal/limit$
-            - matriarch/internal/account$
+            - matriarch/internal/util/poll$
+            - matriarch/internal/util/pgxutil$
+            - matriarch/internal/util/durable$
+            - matriarch/internal/util/limit$
+            - matriarch/internal/util/osuser$
         fence:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]
-          allow: [$gostd, golang.org/x/sys, matriarch/internal/account$]
+          allow: [$gostd, golang.org/x/sys, matriarch/internal/util/osuser$]
         account:
           list-mode: strict
-          files: ["**/internal/account/*.go", "!$test"]
+          files: ["**/internal/util/osuser/*.go", "!$test"]
           allow: [$gostd, golang.org/x/sys]
         backup:
           list-mode: strict
           files: ["**/internal/backup/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgconf$, matriarch/internal/redact$]
+          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$, matriarch/internal/util/redact$]
         citus:
           list-mode: strict
           files: ["**/citus/*.go", "**/citus/metadata/*.go", "**/citus/pause/*.go", "!**/internal/cli/**", "!$test"]
@@ -144,26 +144,26 @@ linters:
             - golang.org/x/sys
             - matriarch/fsm$
             - matriarch/citus
-            - matriarch/pgmanager/pgconf$
-            - matriarch/internal/poll$
-            - matriarch/internal/pgsql$
-            - matriarch/internal/view/citusview$
+            - matriarch/pgmanager/pgformat$
+            - matriarch/internal/util/poll$
+            - matriarch/internal/util/pgxutil$
+            - matriarch/citus/cituswording$
         wording:
           list-mode: strict
-          files: ["**/internal/view/wording/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgconf$]
-        citusview:
+          files: ["**/fsm/wording/*.go", "!$test"]
+          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$]
+        cituswording:
           list-mode: strict
-          files: ["**/internal/view/citusview/*.go", "!$test"]
-          allow: [$gostd, matriarch/citus/plan$, matriarch/fsm$, matriarch/pgmanager/pgconf$]
+          files: ["**/citus/cituswording/*.go", "!$test"]
+          allow: [$gostd, matriarch/citus/plan$, matriarch/fsm$, matriarch/pgmanager/pgformat$]
         transport:
           list-mode: strict
           files: ["**/transport/*.go", "**/transport/pki/*.go", "**/transport/transporttest/*.go", "!$test"]
           allow:
             - $gostd
             - matriarch/transport/pki$
-            - matriarch/internal/limit$
-            - matriarch/internal/poll$
+            - matriarch/internal/util/limit$
+            - matriarch/internal/util/poll$
         rpc:
           list-mode: strict
           files: ["**/transport/rpc/*.go", "!$test"]
@@ -174,18 +174,18 @@ linters:
         config:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/durable$]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/util/durable$]
         terminal:
           list-mode: strict
-          files: ["**/internal/tty/*.go", "**/internal/progress/*.go", "!$test"]
-          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/fsm$, matriarch/internal/progress$]
+          files: ["**/internal/util/tty/*.go", "**/internal/util/progress/*.go", "!$test"]
+          allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/fsm$, matriarch/internal/util/progress$]
         obs:
           list-mode: strict
-          files: ["**/internal/obs/*.go", "!$test"]
-          allow: [$gostd, github.com/prometheus/client_golang, github.com/prometheus/client_model, matriarch/internal/tty$, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
+          files: ["**/internal/api/metrics/*.go", "!$test"]
+          allow: [$gostd, github.com/prometheus/client_golang, github.com/prometheus/client_model, matriarch/internal/util/tty$, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
         ui:
           list-mode: strict
-          files: ["**/internal/ui/*.go", "!$test"]
+          files: ["**/internal/api/ui/*.go", "!$test"]
           allow:
             - $gostd
             - matriarch/fsm
@@ -193,13 +193,13 @@ linters:
             - matriarch/citus/plan$
             - matriarch/docs/runbooks$
             - matriarch/transport/rpc$
-            - matriarch/internal/admin$
-            - matriarch/internal/authz$
-            - matriarch/internal/limit$
+            - matriarch/internal/api/admin$
+            - matriarch/internal/security/authz$
+            - matriarch/internal/util/limit$
             - matriarch/internal/ops$
-            - matriarch/internal/ops/citusops$
-            - matriarch/internal/poll$
-            - matriarch/internal/progress$
+            - matriarch/internal/citusops$
+            - matriarch/internal/util/poll$
+            - matriarch/internal/util/progress$
             - matriarch/internal/view
         ops:
           list-mode: lax
@@ -207,7 +207,7 @@ linters:
           deny:
             - { pkg: github.com/urfave/cli, desc: "a procedure knows no front end" }
             - { pkg: net/http, desc: "a procedure knows no front end" }
-            - { pkg: matriarch/internal/tty, desc: "a procedure knows no front end" }
+            - { pkg: matriarch/internal/util/tty, desc: "a procedure knows no front end" }
         cli:
           list-mode: lax
           files: ["$all", "!**/internal/cli/**", "!**/cmd/**", "!**/test/**"]
@@ -237,7 +237,7 @@ linters:
             - { pkg: github.com/chromedp, desc: "only tests drive a browser" }
         internal:
           list-mode: lax
-          files: ["**/internal/agent/**", "**/internal/leader/**", "**/internal/api/**", "**/internal/proxy/**", "!$test"]
+          files: ["**/internal/agent/**", "**/internal/leader/**", "**/internal/api/rest/**", "**/internal/proxy/**", "!$test"]
           deny:
             - { pkg: matriarch/consensus$, desc: "declare the small interface you need; internal/node wires it" }
         node:
@@ -311,7 +311,7 @@ linters:
     generated: strict
     presets: [std-error-handling, common-false-positives]
     rules:
-      - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgconf|citus/plan|citus/upgrade)/ }
+      - { linters: [forbidigo], text: "pure package", path-except: ^(fsm|pgmanager/pgformat|citus/plan|citus/upgrade)/ }
       - { linters: [forbidigo], text: "pure package", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|exit:|context:|print:", path: _test\.go$ }
       - { linters: [forbidigo], text: "sleep:|exit:|context:", path: ^test/harness/pgtest/ }

@@ -70,7 +70,7 @@ soak: deps ## repeat the randomized tests, as root: make soak MINUTES=60
 check: lint secrets ## run the linters and the search for committed secrets
 
 build: ## build the static binary bin/matriarch
-	@go build -ldflags '-s -w -X matriarch/internal/version.Number=$(VERSION)' -o bin/matriarch ./cmd/matriarch
+	@go build -ldflags '-s -w -X matriarch/internal/util/version.Number=$(VERSION)' -o bin/matriarch ./cmd/matriarch
 	@echo "built bin/matriarch $(VERSION)"
 
 deps: ## install the missing programs that the tests need
@@ -98,7 +98,7 @@ vuln: ## check the dependencies against Go's vulnerability database
 
 generate: ## update the generated files and the golden files
 	@go generate ./...
-	@go test -short ./fsm/decide ./deploy/monitoring ./internal/ui ./internal/cli \
+	@go test -short ./fsm/decide ./deploy/monitoring ./internal/api/ui ./internal/cli \
 		$(addprefix ./internal/cli/,access backup citus config inspect operate) -update
 
 field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results

@@ -10,8 +10,8 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/pgformat"
 )
 
 // ensureDatabase prepares one database on one primary for Citus. It creates whichever of these is missing: the
@@ -26,7 +26,7 @@ func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database stri
 	if err != nil {
 		return fmt.Errorf("could not prepare database %s for Citus: %w", database, err)
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	err = p.prepareDatabase(ctx, c, changesOwner)
 	return metadata.Wrap(err, "could not prepare database %s on %s for Citus", database, addr)
 }
@@ -39,7 +39,7 @@ func (adm *Admin) CheckReservedNames(ctx context.Context, want plan.Wanted) erro
 		all.Go(func() error {
 			var obstacle *string
 			_ = adm.Dialer.Inspect(ctx, at.Addr, at.Database, func(ctx context.Context, c *pgx.Conn) error {
-				return c.QueryRow(ctx, "SELECT "+pgconf.SchemaObstacleSQL).Scan(&obstacle)
+				return c.QueryRow(ctx, "SELECT "+pgformat.SchemaObstacleSQL).Scan(&obstacle)
 			})
 			if obstacle == nil {
 				return nil
@@ -61,7 +61,7 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		if slices.Contains(databases, at.Database) {
 			continue
 		}
-		pgsql.Close(s.Conn)
+		pgxutil.Close(s.Conn)
 		delete(p.sessions, at)
 		delete(p.recovery, at.Database)
 		delete(p.published, at.Database)
@@ -79,7 +79,7 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	var there bool
 	err = c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)", database).Scan(&there)
 	if err != nil {
@@ -94,14 +94,14 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 	}
 	if !there {
 		_, err = c.Exec(ctx,
-			"CREATE DATABASE "+pgconf.QuoteIdent(database)+" OWNER "+pgconf.QuoteIdent(p.Dialer.Superuser()))
+			"CREATE DATABASE "+pgformat.QuoteIdent(database)+" OWNER "+pgformat.QuoteIdent(p.Dialer.Superuser()))
 		const duplicate, alsoDuplicate = "42P04", "23505" // another session was quicker
-		if code := pgsql.State(err); err != nil && code != duplicate && code != alsoDuplicate {
+		if code := pgxutil.State(err); err != nil && code != duplicate && code != alsoDuplicate {
 			return err
 		}
 	}
-	if _, err = c.Exec(ctx, pgconf.CreateDatabasesTableSQL); err == nil {
-		_, err = c.Exec(ctx, pgconf.RecordDatabaseSQL, database)
+	if _, err = c.Exec(ctx, pgformat.CreateDatabasesTableSQL); err == nil {
+		_, err = c.Exec(ctx, pgformat.RecordDatabaseSQL, database)
 	}
 	return err
 }
@@ -116,7 +116,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 			"SET LOCAL citus.enable_ddl_propagation = off", // Each node has its own tables in the schema matriarch.
 			"SET LOCAL client_min_messages = warning",
 			"SET LOCAL log_error_verbosity = terse", // A more verbose error would show the password.
-			pgconf.CreateSchemaSQL,
+			pgformat.CreateSchemaSQL,
 			`CREATE TABLE IF NOT EXISTS matriarch.conductor (
 				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL,
 					at timestamptz NOT NULL DEFAULT now())`,
@@ -133,7 +133,7 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 			return err
 		}
 		if changesOwner {
-			if _, err := tx.Exec(ctx, pgconf.OwnCitusSQL); err != nil {
+			if _, err := tx.Exec(ctx, pgformat.OwnCitusSQL); err != nil {
 				return fmt.Errorf("changing the owner of extension citus: %w", err)
 			}
 		}

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
-	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
 )
@@ -30,7 +30,7 @@ func TestDroppedDatabaseIsNotRecreated(t *testing.T) {
 			t.Fatal("the dropped database was created again")
 		}
 		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() ||
-			!strings.Contains(citusview.Join(d.Problems), "was dropped on group") || len(d.Differences) > 0 {
+			!strings.Contains(cituswording.Join(d.Problems), "was dropped on group") || len(d.Differences) > 0 {
 			t.Errorf("status %+v", d)
 		}
 		if len(rep.Differences) > 0 || rep.Synced {
@@ -78,7 +78,7 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.CreateItems(10)
-	status := func() string { return citusview.Join(f.Pool.Admin.Status(t.Context(), f.Wants())[0].Problems) }
+	status := func() string { return cituswording.Join(f.Pool.Admin.Status(t.Context(), f.Wants())[0].Problems) }
 	if got := status(); got != "" {
 		t.Fatal(got)
 	}

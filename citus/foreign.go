@@ -11,7 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // A foreign row is a row of pg_dist_node that Matriarch did not write. Citus' clone functions create such a row for a
@@ -110,7 +110,7 @@ func (adm *Admin) readShardHolders(
 		}, sql)
 		return err
 	})
-	if code := pgsql.State(err); code == undefinedDatabase || code == undefinedTable {
+	if code := pgxutil.State(err); code == undefinedDatabase || code == undefinedTable {
 		return nil, nil
 	}
 	return all, err

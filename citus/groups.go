@@ -14,7 +14,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // adminRequestTimeout bounds an operator's request. It is long because Citus queries all nodes for their shard sizes to
@@ -40,7 +40,7 @@ func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions,
 	mode := cmp.Or(o.Mode, "auto")
 	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job)
 	const featureNotSupported = "0A000" // A table has no replica identity.
-	if mode == "auto" && pgsql.State(err) == featureNotSupported {
+	if mode == "auto" && pgxutil.State(err) == featureNotSupported {
 		return 0, fmt.Errorf("%w; use --mode block_writes, or --mode force_logical, with which UPDATE and DELETE "+
 			"fail on that table during the move", err)
 	}
@@ -301,7 +301,7 @@ func (adm *Admin) onPrimary(
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	a, err := metadata.Observe(ctx, c)
 	if err != nil {
 		return err

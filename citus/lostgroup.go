@@ -12,7 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // Citus cannot remove a worker that has the only placement of a shard, and cannot move a shard from a worker that is

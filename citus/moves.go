@@ -12,7 +12,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // Move is a planned or running transfer of one shard to another node.
@@ -161,7 +161,7 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Finding, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background
-	if pgsql.State(err) == undefinedFunction {
+	if pgxutil.State(err) == undefinedFunction {
 		return nil, nil
 	}
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/pgformat"
 )
 
 // tableOwner is a PostgreSQL role that owns distributed tables, and that may be unable to connect between nodes because
@@ -34,7 +34,7 @@ func (o tableOwner) problem(addr plan.Addr, usesCertificates bool) plan.Finding 
 	case usesCertificates:
 		code = plan.OwnerWithoutLinkRole
 	}
-	return code.With(o.name, o.table, o.group, addr, pgconf.QuoteIdent(o.name))
+	return code.With(o.name, o.table, o.group, addr, pgformat.QuoteIdent(o.name))
 }
 
 // findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus
@@ -88,11 +88,11 @@ func (adm *Admin) listOwnersWithoutCredentials(
 	if err != nil {
 		return nil, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	return metadata.Collect(ctx, c, func(o *tableOwner) []any {
 		o.group = g
 		return []any{&o.name, &o.table, &o.canLogin}
-	}, sql, pgconf.LinkRole)
+	}, sql, pgformat.LinkRole)
 }
 
 // findFailedLogins makes Citus connect from the coordinator as each table owner, and returns the failures. The real
@@ -106,7 +106,7 @@ func (adm *Admin) findFailedLogins(
 		for _, o := range owners {
 			at, ok := want.Primaries[o.group].Addr, false
 			err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-				if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgconf.QuoteIdent(o.name)); err != nil {
+				if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(o.name)); err != nil {
 					return err
 				}
 				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)

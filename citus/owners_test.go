@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
-	"matriarch/internal/view/citusview"
 )
 
 func TestOwnerProblemText(t *testing.T) {
@@ -15,7 +15,7 @@ func TestOwnerProblemText(t *testing.T) {
 		`GRANT matriarch_links TO "a""b"`: o.problem(at, true),
 		"pg_dist_authinfo":                o.problem(at, false),
 	} {
-		got := citusview.Describe(problem)
+		got := cituswording.Describe(problem)
 		if !strings.Contains(got, want) || !strings.Contains(got, "group 1 at 10.0.0.5:5432") {
 			t.Errorf("%s: want %s", got, want)
 		}

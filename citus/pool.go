@@ -11,7 +11,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // Pool reconciles the Citus metadata on behalf of the Raft leader. It holds one PostgreSQL session for each server and
@@ -60,7 +60,7 @@ func (p *Pool) Close() {
 
 func (p *Pool) closeAll() {
 	for at, s := range p.sessions {
-		pgsql.Close(s.Conn)
+		pgxutil.Close(s.Conn)
 		delete(p.sessions, at)
 	}
 }
@@ -118,7 +118,7 @@ func (p *Pool) closeUnwantedSessions(want plan.Wanted) {
 	wanted := slices.Collect(maps.Values(want.PrimaryEndpoints()))
 	for at, s := range p.sessions {
 		if at.Database == want.Database && !slices.Contains(wanted, at) {
-			pgsql.Close(s.Conn)
+			pgxutil.Close(s.Conn)
 			delete(p.sessions, at)
 		}
 	}

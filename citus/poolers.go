@@ -13,8 +13,8 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/pgformat"
 )
 
 // CheckPoolers connects to each database through the connection pooler on each node, as Citus would, and checks that
@@ -52,9 +52,9 @@ func (adm *Admin) checkPooler(ctx context.Context, name string, at plan.Addr, da
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	var found string
-	const query = "SELECT coalesce(nullif(current_setting('" + pgconf.NodeNameSetting + "', true), ''), " +
+	const query = "SELECT coalesce(nullif(current_setting('" + pgformat.NodeNameSetting + "', true), ''), " +
 		"current_setting('cluster_name'))"
 	if err := c.QueryRow(ctx, query).Scan(&found); err != nil {
 		return fmt.Errorf("test query through the connection pool at %s failed in database %s: %w", at, database, err)

@@ -9,7 +9,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
 )
@@ -39,7 +39,7 @@ func TestPrewriteAddress(t *testing.T) {
 	}{{"primary never ready", false}, {"primary ready", true}} {
 		// A cancelled round may leave a closed session in the pool.
 		worker := plan.Endpoint{Addr: f.Servers[2].Addr, Database: citustest.AppDB}
-		pgsql.Close(citus.ExistingSession(f.Pool, worker).Conn)
+		pgxutil.Close(citus.ExistingSession(f.Pool, worker).Conn)
 		ctx, cancel := context.WithCancel(t.Context())
 		open, done := make(chan struct{}), make(chan error, 1)
 		go func() { done <- f.Pool.PrewriteAddress(ctx, f.Term, []plan.Wanted{want}, 1, open) }()

@@ -9,7 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // The functions in this file work on one database of a restored server that has not loaded Citus and connects to no
@@ -91,16 +91,16 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 	DECLARE who name;
 	BEGIN
 		FOR who IN SELECT rolname FROM pg_roles
-			WHERE rolname <> ` + pgconf.QuoteLiteral(superuser) + ` AND NOT ` + pgconf.IsOwnRoleSQL + `
-			AND to_regrole('` + pgconf.LinkRole + `') IS NOT NULL
-			AND ` + pgconf.Role{Name: pgconf.LinkRole}.ObstacleSQL() + ` IS NULL
+			WHERE rolname <> ` + pgformat.QuoteLiteral(superuser) + ` AND NOT ` + pgformat.IsOwnRoleSQL + `
+			AND to_regrole('` + pgformat.LinkRole + `') IS NOT NULL
+			AND ` + pgformat.Role{Name: pgformat.LinkRole}.ObstacleSQL() + ` IS NULL
 			AND (rolname IN (SELECT rolename FROM pg_dist_authinfo)
 				OR oid = (SELECT relowner FROM pg_class WHERE oid = 'pg_dist_node'::regclass)) LOOP
-			EXECUTE format('GRANT ` + pgconf.LinkRole + ` TO %I', who);
+			EXECUTE format('GRANT ` + pgformat.LinkRole + ` TO %I', who);
 		END LOOP;
 		DELETE FROM pg_dist_authinfo;
 		DELETE FROM pg_dist_poolinfo;
-		IF to_regclass('matriarch.conductor') IS NOT NULL AND ` + pgconf.SchemaObstacleSQL + ` IS NULL THEN
+		IF to_regclass('matriarch.conductor') IS NOT NULL AND ` + pgformat.SchemaObstacleSQL + ` IS NULL THEN
 			DELETE FROM matriarch.conductor; -- the new cluster counts its terms from 1
 		END IF;
 	END $$`

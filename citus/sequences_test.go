@@ -9,7 +9,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
 )
@@ -39,7 +39,7 @@ func TestSequenceTrigger(t *testing.T) {
 		}
 	}
 	session := worker.Session(citustest.AppDB)
-	if _, err := session.Exec(t.Context(), "SELECT nextval('spent')"); pgsql.State(err) != "2200H" {
+	if _, err := session.Exec(t.Context(), "SELECT nextval('spent')"); pgxutil.State(err) != "2200H" {
 		t.Errorf("a sequence without unused values: %v, want the error of its maximum value", err)
 	}
 

@@ -9,7 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // DatabaseStatus compares one database's Citus metadata on every primary with the desired metadata.
@@ -150,7 +150,7 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 func (adm *Admin) observeWithRetry(ctx context.Context, g fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
 	a, err := adm.Dialer.ObserveOnce(ctx, 0, at)
 	const ended = "57P01"
-	if pgsql.State(err) == ended {
+	if pgxutil.State(err) == ended {
 		return adm.Dialer.ObserveOnce(ctx, 0, at)
 	}
 	return a, err

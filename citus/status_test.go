@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
-	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
 )
@@ -71,7 +71,7 @@ func TestOldPreparedTransactionsAreReported(t *testing.T) {
 		t.Fatalf("report %+v, want 2 prepared transactions", rep)
 	}
 	for i, remedy := range []string{"config set databases", "ROLLBACK PREPARED 'manual'"} {
-		text := citusview.DescribePrepared(rep.Prepared[i])
+		text := cituswording.DescribePrepared(rep.Prepared[i])
 		if !strings.Contains(text, "in database other") || !strings.Contains(text, remedy) {
 			t.Errorf("%s, want %s", text, remedy)
 		}

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // supersededPrefix begins the host name in a pg_dist_node row whose address dates from before a recovery of the control
@@ -38,7 +38,7 @@ func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keepGroups []fsm.G
 		return err
 	})
 	const undefinedTable = "42P01"
-	if err != nil && pgsql.State(err) != undefinedTable {
+	if err != nil && pgxutil.State(err) != undefinedTable {
 		return fmt.Errorf("could not invalidate the addresses in pg_dist_node: %w", err)
 	}
 	return nil

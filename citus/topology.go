@@ -10,7 +10,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // Topology describes a Citus cluster as one server's metadata records it. It is keyed by database name, and has an
@@ -141,7 +141,7 @@ func (adm *Admin) Topology(ctx context.Context, wants []plan.Wanted) (Topology, 
 		}
 		var l Layout
 		err = c.QueryRow(ctx, LayoutSQL).Scan(&l)
-		pgsql.Close(c)
+		pgxutil.Close(c)
 		if err != nil {
 			return nil, fmt.Errorf("database %s: %w", w.Database, err)
 		}

@@ -18,7 +18,7 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 
 	"matriarch/consensus/boltfile"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // These names are defined by the Raft library and by raft-boltdb.
@@ -123,7 +123,7 @@ func moveInto(dir, to string, names []string) error {
 // withLockedStore calls f while it holds the lock that bbolt uses. The file is nil if the store does not exist.
 func withLockedStore(dir string, mode int, f func(*os.File) error) error {
 	var file *os.File
-	err := account.WithOwnRights(func() (err error) {
+	err := osuser.WithOwnRights(func() (err error) {
 		file, err = os.Open(filepath.Join(dir, storeFile))
 		return err
 	})
@@ -193,7 +193,7 @@ func checkDir(dir string, file *os.File) (c dirCheck, err error) {
 
 // checkSnapshots verifies the checksum of each snapshot, and returns the damage of the newest unreadable one.
 func (c *dirCheck) checkSnapshots(dir string) (damage *DamageError, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		_, err := os.Stat(filepath.Join(dir, snapshotDir))
 		return err
 	})

@@ -21,7 +21,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 )
 

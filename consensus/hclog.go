@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 )
 
 // libraryLogger is an hclog.Logger that writes to slog, for the Raft and memberlist libraries. A warning or error is

@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // heartbeatInterval returns the longest time between two messages to a voter. The rest of the leader lease allows for

@@ -15,7 +15,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/internal/jobwatch"
+	"matriarch/internal/util/jobwatch"
 	"matriarch/transport"
 )
 

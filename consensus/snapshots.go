@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
-	"matriarch/internal/jobwatch"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/osuser"
 )
 
 // snapshots wraps Raft's file snapshot store so that each operation runs with access to Matriarch's own files. Raft
@@ -16,7 +16,7 @@ import (
 type snapshots struct{ raft.SnapshotStore }
 
 func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		s.SnapshotStore, err = raft.NewFileSnapshotStoreWithLogger(dir, retainedSnapshots, log)
 		return err
 	})
@@ -27,7 +27,7 @@ func openSnapshots(dir string, log hclog.Logger) (s snapshots, err error) {
 func (s snapshots) Create(
 	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64, t raft.Transport,
 ) (out raft.SnapshotSink, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		out, err = s.SnapshotStore.Create(v, index, term, c, at, t)
 		return err
 	})
@@ -36,7 +36,7 @@ func (s snapshots) Create(
 
 // List implements raft.SnapshotStore.
 func (s snapshots) List() (out []*raft.SnapshotMeta, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		out, err = s.SnapshotStore.List()
 		return err
 	})
@@ -45,7 +45,7 @@ func (s snapshots) List() (out []*raft.SnapshotMeta, err error) {
 
 // Open implements raft.SnapshotStore.
 func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		meta, r, err = s.SnapshotStore.Open(id)
 		return err
 	})
@@ -56,10 +56,10 @@ func (s snapshots) Open(id string) (meta *raft.SnapshotMeta, r io.ReadCloser, er
 type sink struct{ raft.SnapshotSink }
 
 // Close implements io.Closer.
-func (s sink) Close() error { return account.WithOwnRights(s.SnapshotSink.Close) }
+func (s sink) Close() error { return osuser.WithOwnRights(s.SnapshotSink.Close) }
 
 // Cancel implements raft.SnapshotSink.
-func (s sink) Cancel() error { return account.WithOwnRights(s.SnapshotSink.Cancel) }
+func (s sink) Cancel() error { return osuser.WithOwnRights(s.SnapshotSink.Cancel) }
 
 // watchedSnapshots records whether snapshots can be written. The library only logs a failure, and the Raft log then
 // grows without limit.

@@ -17,7 +17,7 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 const (
@@ -55,7 +55,7 @@ type store struct {
 }
 
 func openStore(dir string) (*store, error) {
-	if err := account.WithOwnRights(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
+	if err := osuser.WithOwnRights(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
 		return nil, storeError(dir, err)
 	}
 	if err := Verify(dir); err != nil {
@@ -72,7 +72,7 @@ func newStore(b *raftboltdb.BoltStore) *store { return &store{BoltStore: b, writ
 
 // openBolt opens the store, which the caller must have verified: bbolt panics on a damaged file.
 func openBolt(dir string, readOnly bool) (b *raftboltdb.BoltStore, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		b, err = raftboltdb.New(raftboltdb.Options{
 			Path: filepath.Join(dir, storeFile),
 			BoltOptions: &bbolt.Options{

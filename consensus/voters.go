@@ -12,8 +12,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 const (

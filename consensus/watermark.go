@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 )
 
 // watermark is the highest log index that this node has applied, kept in a file outside the Raft directory. A log that
@@ -35,7 +35,7 @@ func loadWatermark(path string, incarnation uint64) (*watermark, error) {
 		return w, nil
 	}
 	var data []byte
-	err := account.WithOwnRights(func() (err error) {
+	err := osuser.WithOwnRights(func() (err error) {
 		data, err = os.ReadFile(path)
 		return err
 	})
@@ -55,7 +55,7 @@ func (n *Node) advanceWatermark(ctx context.Context) error {
 		return nil
 	}
 	var file *os.File
-	err := account.WithOwnRights(func() (err error) {
+	err := osuser.WithOwnRights(func() (err error) {
 		file, err = os.OpenFile(w.path, os.O_WRONLY|os.O_CREATE, 0o600)
 		return err
 	})

@@ -12,12 +12,12 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
-// ClientProbe uses the local primary as an application would, through the ordinary role pgconf.ProbeRole.
+// ClientProbe uses the local primary as an application would, through the ordinary role pgformat.ProbeRole.
 type ClientProbe struct {
 	host     *host.Host
 	sessions *host.Sessions
@@ -31,7 +31,7 @@ const statementLimit = 30 * time.Second
 // Run calls onStep before each step, and returns the zero value if all steps succeed. The argument security is how
 // nodes authenticate to each other. If the probe's own access is incomplete, Run repairs it for the next call.
 func (p *ClientProbe) Run(
-	ctx context.Context, database string, security pgconf.Security, onStep func(fsm.ProbeStep),
+	ctx context.Context, database string, security pgformat.Security, onStep func(fsm.ProbeStep),
 ) fsm.ProbeFailure {
 	failure := fsm.ProbeFailure{Database: database}
 	err := p.runSteps(ctx, database, security, func(step fsm.ProbeStep) {
@@ -50,7 +50,7 @@ func (p *ClientProbe) Run(
 	}
 	var repairErr error
 	switch {
-	case failure.Step == fsm.ProbeLogin && pgsql.State(err) == insufficientPrivilege:
+	case failure.Step == fsm.ProbeLogin && pgxutil.State(err) == insufficientPrivilege:
 		repairErr = p.grantConnect(ctx, database)
 	case failure.Worker != 0 && !p.host.UsesCertificates(security):
 		repairErr = p.storeWorkerPassword(ctx, database)
@@ -62,7 +62,7 @@ func (p *ClientProbe) Run(
 }
 
 func (p *ClientProbe) runSteps(
-	ctx context.Context, database string, security pgconf.Security, onStep func(fsm.ProbeStep),
+	ctx context.Context, database string, security pgformat.Security, onStep func(fsm.ProbeStep),
 ) error {
 	onStep(fsm.ProbeLogin)
 	var warning string
@@ -72,7 +72,7 @@ func (p *ClientProbe) runSteps(
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	ctx, cancel := context.WithTimeout(ctx, statementLimit)
 	defer cancel()
 	onStep(fsm.ProbeWrite)
@@ -114,7 +114,7 @@ func (p *ClientProbe) runSteps(
 // uses no table, because a table would appear in the user's dumps and publications. The message is rolled back, so that
 // the consumers of logical slots do not receive it.
 //
-// The message also distinguishes the commit from a client's (see pgconf.WALScanner.FindLastCommit). An adopted server
+// The message also distinguishes the commit from a client's (see pgformat.WALScanner.FindLastCommit). An adopted server
 // may run with wal_level=replica instead of logical. Its WAL then does not say to which transaction a savepoint
 // belongs. Such a server has no logical slots, so it gets a message outside the savepoint too.
 const writeSQL = `BEGIN; SELECT ` + emitMessage + ` WHERE current_setting('wal_level') <> 'logical';
@@ -245,10 +245,10 @@ func (p *ClientProbe) grantConnect(ctx context.Context, database string) error {
 		err := c.QueryRow(ctx, `SELECT NOT has_database_privilege($1::name, $2::text, 'CONNECT') AND EXISTS (
 				SELECT FROM pg_roles
 				WHERE rolcanlogin AND NOT rolsuper AND has_database_privilege(oid, $2, 'CONNECT'))
-				AND `+pgconf.Role{Name: pgconf.ProbeRole}.ObstacleSQL()+` IS NULL`,
-			pgconf.ProbeRole, database).Scan(&isNeeded)
+				AND `+pgformat.Role{Name: pgformat.ProbeRole}.ObstacleSQL()+` IS NULL`,
+			pgformat.ProbeRole, database).Scan(&isNeeded)
 		if err == nil && isNeeded {
-			_, err = c.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgconf.QuoteIdent(database)+" TO "+pgconf.ProbeRole)
+			_, err = c.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgformat.QuoteIdent(database)+" TO "+pgformat.ProbeRole)
 		}
 		return err
 	})
@@ -260,7 +260,7 @@ func (p *ClientProbe) storeWorkerPassword(ctx context.Context, database string) 
 	want := "password=" + p.sessions.Passwords().Probe()
 	return p.sessions.InDatabase(ctx, "update pg_dist_authinfo", database, func(c *pgx.Conn) error {
 		return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-			const ownRow = " FROM pg_dist_authinfo WHERE nodeid = 0 AND rolename = '" + pgconf.ProbeRole + "'"
+			const ownRow = " FROM pg_dist_authinfo WHERE nodeid = 0 AND rolename = '" + pgformat.ProbeRole + "'"
 			var stored string
 			err := tx.QueryRow(ctx, "SELECT coalesce(min(authinfo), '')"+ownRow).Scan(&stored)
 			if err != nil || stored == want {
@@ -269,7 +269,7 @@ func (p *ClientProbe) storeWorkerPassword(ctx context.Context, database string) 
 			if _, err := tx.Exec(ctx, "SET LOCAL log_error_verbosity = terse; DELETE"+ownRow); err != nil {
 				return err
 			}
-			row := strings.NewReader("0\t" + pgconf.ProbeRole + "\t" + want + "\n")
+			row := strings.NewReader("0\t" + pgformat.ProbeRole + "\t" + want + "\n")
 			const copyRow = "COPY pg_dist_authinfo (nodeid, rolename, authinfo) FROM STDIN"
 			_, err = tx.Conn().PgConn().CopyFrom(ctx, row, copyRow)
 			return err

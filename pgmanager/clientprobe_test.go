@@ -10,21 +10,21 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
 
 func probeAsClient(ctx context.Context, p *pgtest.Node) fsm.ProbeFailure {
-	return p.ClientProbe.Run(ctx, "app", pgconf.Passwords, func(fsm.ProbeStep) {})
+	return p.ClientProbe.Run(ctx, "app", pgformat.Passwords, func(fsm.ProbeStep) {})
 }
 
 func TestClientProbe(t *testing.T) {
 	p := pgtest.Primary(t)
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	p.SQL("CREATE DATABASE app")
 	expectSuccess := func(when string) {
 		t.Helper()
@@ -65,7 +65,7 @@ func TestClientProbe(t *testing.T) {
 
 	// A setting of the probe's own role says nothing about applications, and Ensure removes it.
 	for _, scope := range []string{"", " IN DATABASE app"} {
-		p.SQL("ALTER ROLE " + pgconf.ProbeRole + scope + " SET default_transaction_read_only = on")
+		p.SQL("ALTER ROLE " + pgformat.ProbeRole + scope + " SET default_transaction_read_only = on")
 		if got := probeAsClient(p.Ctx(), p); got.Step != fsm.ProbeWrite || got.IsDatabaseReadOnly {
 			t.Errorf("with a read-only role%s: %+v", scope, got)
 		}
@@ -115,7 +115,7 @@ func TestClientProbe(t *testing.T) {
 	go func() { done <- probeAsClient(ctx, p) }()
 	const waiting = "SELECT count(*) = 1 FROM pg_stat_activity WHERE usename = $1 AND wait_event = 'SyncRep'"
 	p.Eventually("the probe waits for a standby", func(pgmanager.Observation) bool {
-		return pgtest.Value[bool](p, waiting, pgconf.ProbeRole)
+		return pgtest.Value[bool](p, waiting, pgformat.ProbeRole)
 	})
 	cancel()
 	if got := <-done; got.Step != fsm.ProbeWrite {
@@ -138,7 +138,7 @@ func TestUnreadableFilesAreAFault(t *testing.T) {
 	}
 
 	// A missing SQL privilege has the same SQLSTATE.
-	p.SQL("ALTER ROLE " + pgconf.ManagerRole + " NOSUPERUSER NOREPLICATION")
+	p.SQL("ALTER ROLE " + pgformat.ManagerRole + " NOSUPERUSER NOREPLICATION")
 	p.SQL("UPDATE pg_authid SET rolsuper = false, rolreplication = false WHERE rolname = current_user")
 	for _, replication := range []string{"", "database"} {
 		_, err := p.Sessions.Connect(p.Ctx(), func(cfg *pgx.ConnConfig) {
@@ -146,7 +146,7 @@ func TestUnreadableFilesAreAFault(t *testing.T) {
 				cfg.RuntimeParams[host.ReplicationParam] = replication
 			}
 		})
-		if pgsql.State(err) != "42501" || host.IsFileAccessDenied(err) {
+		if pgxutil.State(err) != "42501" || host.IsFileAccessDenied(err) {
 			t.Errorf("with replication=%q: %v", replication, err)
 		}
 	}

@@ -3,7 +3,7 @@
 // below, into an Instance.
 //
 // The packages below are listed so that each imports only earlier ones:
-//   - pgconf: PostgreSQL's formats, without I/O;
+//   - pgformat: PostgreSQL's formats, without I/O;
 //   - host: the configuration, the OS account, programs, the run directory, the local state and SQL sessions;
 //   - pgwal: the files in pg_wal;
 //   - datadir: the locations of data directories, and how one replaces another;

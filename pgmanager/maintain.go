@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -33,7 +33,7 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 	return s.sessions.WithConn(ctx, "free a walsender for a standby", func(c *pgx.Conn) error {
 		var ended string
 		var done bool
-		err := c.QueryRow(ctx, endNewestSenderSQL, pgconf.SlotPrefix).Scan(&ended, &done)
+		err := c.QueryRow(ctx, endNewestSenderSQL, pgformat.SlotPrefix).Scan(&ended, &done)
 		if errors.Is(err, pgx.ErrNoRows) {
 			return nil
 		}

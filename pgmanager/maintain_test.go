@@ -9,7 +9,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
 )
@@ -20,14 +20,14 @@ func TestWALSenderIsFreedForMember(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.SlotName(s.Member())})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
 	if refusal := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); refusal != "" {
 		t.Fatalf("the replication connection was refused: %s", refusal)
 	}
 	openWALSender := func(name string) *pgconn.PgConn {
-		cfg, err := p.Sessions.ConnConfigAs(up, p.Host.ReplicationUser, p.Host.ReplicationPassword, pgconf.KeyPair{})
+		cfg, err := p.Sessions.ConnConfigAs(up, p.Host.ReplicationUser, p.Host.ReplicationPassword, pgformat.KeyPair{})
 		p.Must(err)
 		cfg.RuntimeParams = map[string]string{host.ReplicationParam: "true", "application_name": name}
 		c, err := pgconn.ConnectConfig(p.Ctx(), &cfg.Config)

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
@@ -69,7 +69,7 @@ type Observation struct {
 	OldestPrepared *time.Time
 
 	SystemID        string
-	Version         pgconf.Version
+	Version         pgformat.Version
 	PostmasterStart time.Time
 
 	settings.Findings

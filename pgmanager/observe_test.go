@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -99,7 +99,7 @@ func TestTimelineOfAStandby(t *testing.T) {
 		t.Fatalf("%+v", want)
 	}
 	c.SQL("SELECT pg_wal_replay_pause()")
-	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	b.Promote()
 	_, _, fork := b.PromotionPoint()
 	c.SQL("SELECT pg_wal_replay_resume()")
@@ -107,7 +107,7 @@ func TestTimelineOfAStandby(t *testing.T) {
 	c.Eventually("is on the new timeline", func(o pgmanager.Observation) bool {
 		return o.Timeline == 3 && o.Position > fork
 	})
-	c.Must(c.Applier.ClearUpstream(c.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	c.Must(c.Applier.ClearUpstream(c.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	o := c.Observe()
 	if o.Receiver != nil || o.Timeline != 3 {
 		t.Fatalf("without a receiver: %+v", o)
@@ -160,7 +160,7 @@ func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 	at, err := p.Server.MarkWAL(p.Ctx())
 	p.Must(err)
 	s.Eventually("has all WAL", func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayLSN >= at })
-	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	next := pgtest.Value[string](p, "SELECT pg_walfile_name(pg_current_wal_insert_lsn() + 1048576)")
 	p.SQL("SELECT pg_logical_emit_message(true, 'test', repeat('x', 1500000))")
 	p.Must(errors.Join(p.Cmd.Process.Signal(syscall.SIGQUIT), bgwriter.Signal(syscall.SIGCONT)))
@@ -172,7 +172,7 @@ func TestStandbyWithIncompleteLastRecordFollowsPrimary(t *testing.T) {
 	s.Must(s.State.SetLineage(nil))
 
 	p.Start()
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	p.Follow(s, pgtest.Epoch(2))
 	torn := p.Eventually("waits for the rest of the record", func(o pgmanager.Observation) bool { return o.Torn })
 	p.Must(pgmanager.SwitchRemoteWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(2)), torn.Receiver.StartLSN))
@@ -197,7 +197,7 @@ func TestServerLog(t *testing.T) {
 	}
 	p := pgtest.Primary(t, enableCollector)
 	s := pgtest.NewNode(t, enableCollector)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.SlotName(s.Member())})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))

@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
@@ -18,7 +18,7 @@ func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	history := filepath.Join(dir, "pg_wal", pgconf.HistoryName(3))
+	history := filepath.Join(dir, "pg_wal", pgformat.HistoryName(3))
 	if err := os.WriteFile(history, []byte("1\t0/2000000\tx\n2\t0/3000100\tx\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // recoveryWatch tracks the progress of WAL replay on a server that does not accept connections yet.
@@ -87,7 +87,7 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 		m.recovery.segmentSize, _ = m.staging.SegmentSize(ctx) // the next reading tries again
 	}
 	size := m.recovery.segmentSize
-	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
+	tl, at, ok := pgformat.ParseSegmentName(found[1], size)
 	if !ok {
 		return
 	}
@@ -96,7 +96,7 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 		end = max(end, before[1])
 	}
 	for ; ctx.Err() == nil; end += fsm.LSN(size) {
-		if path := m.host.WALPath(pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) ||
+		if path := m.host.WALPath(pgformat.SegmentName(tl, end, size)); !m.host.Exists(path) ||
 			!m.wal.IsSegmentUsed(path, end) {
 			break
 		}

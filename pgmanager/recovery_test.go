@@ -8,7 +8,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -26,9 +26,9 @@ func TestRecoveryOfAStartingServer(t *testing.T) {
 	p.SQL("INSERT INTO public.t VALUES (2)")
 	last := p.Observe().Position
 	o := s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.ReplayLSN >= last })
-	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	s.Stop(syscall.SIGINT)
-	segmentName := pgconf.SegmentName(o.Timeline, last, o.WALProgress().SegmentSize)
+	segmentName := pgformat.SegmentName(o.Timeline, last, o.WALProgress().SegmentSize)
 	segment := filepath.Join(s.Host.DataDir, host.WALDirName, segmentName)
 	whole, err := os.ReadFile(segment)
 	s.Must(err)

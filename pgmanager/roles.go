@@ -9,10 +9,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -63,14 +63,14 @@ func (r *Roles) Repair(ctx context.Context) (err error) {
 		return err
 	}
 	var sql strings.Builder
-	for _, name := range []string{r.host.Superuser, pgconf.ManagerRole} {
-		role := pgconf.Role{Name: name, Attributes: "SUPERUSER LOGIN VALID UNTIL 'infinity'"}
+	for _, name := range []string{r.host.Superuser, pgformat.ManagerRole} {
+		role := pgformat.Role{Name: name, Attributes: "SUPERUSER LOGIN VALID UNTIL 'infinity'"}
 		// One role suffices to log in. Ensure then reports the other.
 		statement := "DO $$ BEGIN IF " + role.ObstacleSQL() + " IS NULL THEN " + role.EnsureSQL() + "; END IF; END $$"
 		sql.WriteString(strings.ReplaceAll(statement, "\n", " ") + ";\n")
 	}
 	r.host.Log.Warn("repairing Matriarch's database roles, because PostgreSQL refused every login",
-		"roles", r.host.Superuser+", "+pgconf.ManagerRole)
+		"roles", r.host.Superuser+", "+pgformat.ManagerRole)
 	return r.files.RunSingleUserToEnd(ctx, sql.String())
 }
 
@@ -90,10 +90,10 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 			if err == nil && was != "" {
 				r.host.Log.Info("repaired a database role that Matriarch needs", "role", want.Name, "was", was)
 			}
-			if err == nil && want.Name == pgconf.ProbeRole {
+			if err == nil && want.Name == pgformat.ProbeRole {
 				err = r.resetProbeSettings(ctx, c, want.Settings())
 			}
-			if err != nil && pgsql.State(err) != pgconf.ReservedName {
+			if err != nil && pgxutil.State(err) != pgformat.ReservedName {
 				return err
 			}
 			errs = append(errs, err)
@@ -102,10 +102,10 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 	})
 }
 
-// resetProbeSettings replaces the parameters that ALTER ROLE has set for pgconf.ProbeRole, in all databases, with the
+// resetProbeSettings replaces the parameters that ALTER ROLE has set for pgformat.ProbeRole, in all databases, with the
 // wanted ones. The client probe must get the same settings as an application.
 func (r *Roles) resetProbeSettings(ctx context.Context, c *pgx.Conn, wanted []string) error {
-	const rows = "SELECT ctid FROM pg_db_role_setting WHERE setrole = '" + pgconf.ProbeRole + "'::regrole " +
+	const rows = "SELECT ctid FROM pg_db_role_setting WHERE setrole = '" + pgformat.ProbeRole + "'::regrole " +
 		"AND setconfig <> $1"
 	found, err := c.Exec(ctx, rows, wanted)
 	if err != nil || found.RowsAffected() == 0 {
@@ -115,7 +115,7 @@ func (r *Roles) resetProbeSettings(ctx context.Context, c *pgx.Conn, wanted []st
 	reset, err := c.Exec(ctx,
 		"UPDATE pg_db_role_setting SET setconfig = $1 WHERE ctid IN ("+rows+" FOR UPDATE SKIP LOCKED)", wanted)
 	if reset.RowsAffected() > 0 {
-		r.host.Log.Info("reset the parameters of a database role that Matriarch needs", "role", pgconf.ProbeRole)
+		r.host.Log.Info("reset the parameters of a database role that Matriarch needs", "role", pgformat.ProbeRole)
 	}
 	return err
 }
@@ -128,7 +128,7 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 	switch {
 	case errors.Is(err, pgx.ErrNoRows): // this session may be in template1
 		sql = "CREATE DATABASE " + host.MaintenanceDB + " TEMPLATE template0 OWNER " +
-			pgconf.QuoteIdent(r.host.Superuser)
+			pgformat.QuoteIdent(r.host.Superuser)
 	case err != nil || open:
 		return err
 	}
@@ -153,7 +153,7 @@ func (r *Roles) ensureRole(
 				WHEN 'REPLICATION' = ANY ($2) AND NOT (rolsuper OR rolreplication) THEN 'NOREPLICATION' END,
 			CASE WHEN rolcanlogin AND NOT rolsuper AND rolconnlimit >= 0 THEN 'CONNECTION LIMIT ' || rolconnlimit END,
 			CASE WHEN rolcanlogin AND NOT $3 AND rolvaliduntil < 'infinity' THEN 'VALID UNTIL ' || rolvaliduntil END,
-			CASE WHEN `+pgconf.GetsSettingsSQL+` AND (rolconfig @> $4) IS NOT TRUE THEN 'wrong parameters' END,
+			CASE WHEN `+pgformat.GetsSettingsSQL+` AND (rolconfig @> $4) IS NOT TRUE THEN 'wrong parameters' END,
 			CASE WHEN NOT rolsuper THEN `+want.ObstacleSQL()+` END)
 		FROM pg_roles WHERE rolname = $1`,
 		want.Name, strings.Fields(want.Attributes), keepsPassword, want.Settings()).Scan(&stored, &defects)
@@ -188,12 +188,12 @@ const (
 func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 	return r.sessions.WithConn(ctx, "create or verify database "+name, func(c *pgx.Conn) error {
 		var made, there bool
-		_, err := c.Exec(ctx, pgconf.GuardSchemaSQL)
+		_, err := c.Exec(ctx, pgformat.GuardSchemaSQL)
 		if err == nil {
-			err = c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, name).Scan(&made)
+			err = c.QueryRow(ctx, pgformat.IsDatabaseRecordedSQL, name).Scan(&made)
 		}
-		if pgsql.State(err) == pgconf.UndefinedTable {
-			_, err = c.Exec(ctx, pgconf.CreateDatabasesTableSQL)
+		if pgxutil.State(err) == pgformat.UndefinedTable {
+			_, err = c.Exec(ctx, pgformat.CreateDatabasesTableSQL)
 		}
 		if err != nil || made {
 			return err
@@ -203,12 +203,12 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 			return err
 		}
 		if !there {
-			_, err = c.Exec(ctx, "CREATE DATABASE "+pgconf.QuoteIdent(name))
-			if code := pgsql.State(err); err != nil && code != duplicateDatabase && code != uniqueViolation {
+			_, err = c.Exec(ctx, "CREATE DATABASE "+pgformat.QuoteIdent(name))
+			if code := pgxutil.State(err); err != nil && code != duplicateDatabase && code != uniqueViolation {
 				return err // The two ignored codes mean that another session has just created the database.
 			}
 		}
-		_, err = c.Exec(ctx, pgconf.RecordDatabaseSQL, name)
+		_, err = c.Exec(ctx, pgformat.RecordDatabaseSQL, name)
 		return err
 	})
 }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/pgtest"
 )
@@ -129,7 +129,7 @@ func TestForeignSchemaIsRefused(t *testing.T) {
 
 // A worker that joins an adopted cluster runs initdb with the superuser whose name is also that of Matriarch's schema.
 func TestAdoptedSuperuserCreatesTablesInPublic(t *testing.T) {
-	p := pgtest.NewNode(t, func(c *host.Config) { c.Superuser = pgconf.AdoptedSuperuser })
+	p := pgtest.NewNode(t, func(c *host.Config) { c.Superuser = pgformat.AdoptedSuperuser })
 	_, err := p.Initializer.InitDB(p.Ctx())
 	p.Must(err)
 	p.Start()
@@ -138,7 +138,7 @@ func TestAdoptedSuperuserCreatesTablesInPublic(t *testing.T) {
 	p.Must(p.Roles.EnsureDatabase(p.Ctx(), "postgres"))
 	c, err := p.Sessions.Connect(p.Ctx(), func(cfg *pgx.ConnConfig) { delete(cfg.RuntimeParams, "search_path") })
 	p.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	_, err = c.Exec(p.Ctx(), "CREATE TABLE probe (); TABLE public.probe")
 	p.Must(err)
 }

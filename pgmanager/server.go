@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
@@ -98,7 +98,7 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN,
 	const mark = `SELECT pg_logical_emit_message(true, 'matriarch', $1::text),
 		set_config('synchronous_commit', 'on', true), set_config('application_name', 'matriarch first commit', true)`
 	if _, err := tx.Exec(ctx, mark, epoch.String()); err != nil {
-		if pgsql.State(err) == programLimitExceeded {
+		if pgxutil.State(err) == programLimitExceeded {
 			err = fmt.Errorf("%w: %w", ErrNoTransactionIDs, err)
 		}
 		return 0, errors.Join(err, tx.Rollback(ctx))
@@ -130,7 +130,7 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	c, err := s.sessions.Connect(ctx)
 	if err == nil {
-		defer pgsql.Close(c)
+		defer pgxutil.Close(c)
 		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
 	return errutil.Wrap(err, "could not enable synchronous replication")
@@ -162,7 +162,7 @@ func writeMark(ctx context.Context, c *pgx.Conn, content string) error {
 	}
 	const emit = "SELECT pg_logical_emit_message($1, 'matriarch', $2::text)"
 	_, err := c.Exec(ctx, emit, true, content)
-	if pgsql.State(err) == programLimitExceeded {
+	if pgxutil.State(err) == programLimitExceeded {
 		_, err = c.Exec(ctx, emit, false, content)
 	}
 	return err

@@ -12,10 +12,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/forecast"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/agent/forecast"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -66,8 +66,8 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	p.Must(err)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Stop(3) // SIGQUIT
-	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.Member(), pgtest.Epoch(1))})
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
+	syncNames := pgformat.SyncNames(1, []string{pgformat.AppName(s.Member(), pgtest.Epoch(1))})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	if err := p.InterruptFirstCommit(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
 		t.Fatalf("without a standby: %v", err)
@@ -157,7 +157,7 @@ func TestUnblockReplay(t *testing.T) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Host.Parameters["max_standby_streaming_delay"] = "-1"
 	up := p.Upstream(s, pgtest.Epoch(1))
-	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Upstream: &up})
+	s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Upstream: &up})
 	awaitReplay := func() {
 		t.Helper()
 		at := p.Observe().Position
@@ -168,7 +168,7 @@ func TestUnblockReplay(t *testing.T) {
 		t.Helper()
 		c, err := s.Sessions.Connect(s.Ctx())
 		s.Must(err)
-		t.Cleanup(func() { pgsql.Close(c) })
+		t.Cleanup(func() { pgxutil.Close(c) })
 		for _, q := range []string{begin, "SELECT count(*) FROM public." + table} {
 			_, err = c.Exec(s.Ctx(), q)
 			s.Must(err)
@@ -217,7 +217,7 @@ func TestUnblockReplay(t *testing.T) {
 		if err := bystander.Ping(s.Ctx()); err != nil {
 			t.Errorf("%s: a session that did not block replay was terminated: %v", name, err)
 		}
-		pgsql.Close(bystander)
+		pgxutil.Close(bystander)
 	}
 }
 

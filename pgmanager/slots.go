@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Slots maintains the replication slots of the server.
@@ -34,20 +34,20 @@ func (s *Slots) EnsureMembers(ctx context.Context, wantedNames []string) (create
 		wantedNames = []string{}
 	}
 	for _, n := range wantedNames {
-		if !strings.HasPrefix(n, pgconf.SlotPrefix) || len(n) > pgconf.MaxName {
+		if !strings.HasPrefix(n, pgformat.SlotPrefix) || len(n) > pgformat.MaxName {
 			return nil, fmt.Errorf("%q is not a valid name for a replication slot that Matriarch manages", n)
 		}
 	}
 	err = s.sessions.WithConn(ctx, "update the standbys' replication slots", func(c *pgx.Conn) error {
 		_, err := c.Exec(ctx, `SELECT pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots
 			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND active AND wal_status = 'lost'`,
-			pgconf.SlotPrefix)
+			pgformat.SlotPrefix)
 		if err != nil {
 			return err
 		}
 		_, err = c.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
 			WHERE slot_type = 'physical' AND starts_with(slot_name, $1) AND NOT active AND NOT temporary
-			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgconf.SlotPrefix, wantedNames)
+			AND (slot_name <> ALL($2) OR wal_status = 'lost')`, pgformat.SlotPrefix, wantedNames)
 		if err != nil {
 			return err
 		}
@@ -71,8 +71,8 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
 	}
 	var names []string
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), pgconf.RelayPrefix) &&
-			!strings.HasPrefix(e.Name(), pgconf.FormatRelayPrefix(keptEpoch)) {
+		if strings.HasPrefix(e.Name(), pgformat.RelayPrefix) &&
+			!strings.HasPrefix(e.Name(), pgformat.FormatRelayPrefix(keptEpoch)) {
 			names = append(names, e.Name())
 		}
 	}
@@ -85,7 +85,7 @@ func (s *Slots) DropRelaySlots(ctx context.Context, keptEpoch fsm.Epoch) error {
 			left, err := c.Exec(ctx, `SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text
 				ELSE pg_drop_replication_slot(slot_name)::text END
 				FROM pg_replication_slots WHERE slot_name = ANY($1)`, names)
-			if pgsql.State(err) == inUse {
+			if pgxutil.State(err) == inUse {
 				return false, nil
 			}
 			return left.RowsAffected() == 0, err
@@ -148,7 +148,7 @@ func resetXmin(ctx context.Context, c *pgx.Conn, name string, consumerLSN fsm.LS
 	if err != nil || !hasXmin {
 		return err
 	}
-	const tempSlot = pgconf.SlotPrefix + "meanwhile"
+	const tempSlot = pgformat.SlotPrefix + "meanwhile"
 	var retainsEnough bool
 	if err := c.QueryRow(ctx, "SELECT lsn <= $2::pg_lsn FROM pg_create_physical_replication_slot($1, true, true)",
 		tempSlot, consumerLSN.String()).Scan(&retainsEnough); err != nil {
@@ -178,7 +178,7 @@ func (s *Slots) CopyLogical(ctx context.Context, primary host.Upstream, names []
 	if err != nil {
 		return fmt.Errorf("could not copy replication slots: %w", err)
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	// The state files are only as recent as the last checkpoint.
 	if _, err := c.Exec(ctx, "CHECKPOINT"); err != nil {
 		return fmt.Errorf("could not copy replication slots: CHECKPOINT on %s failed: %w", primary.Address(), err)
@@ -248,7 +248,7 @@ func parseSlotRestartLSN(state []byte, name string) (fsm.LSN, error) {
 	if len(state) < slotRestartOffset+8 {
 		return 0, fmt.Errorf("the slot's state file is truncated (size: %d)", len(state))
 	}
-	got, _, _ := bytes.Cut(state[slotNameOffset:slotNameOffset+pgconf.MaxName+1], []byte{0})
+	got, _, _ := bytes.Cut(state[slotNameOffset:slotNameOffset+pgformat.MaxName+1], []byte{0})
 	if string(got) != name {
 		return 0, fmt.Errorf("the state file belongs to another slot, %q", got)
 	}

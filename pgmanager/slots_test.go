@@ -10,7 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -21,7 +21,7 @@ func TestSlots(t *testing.T) {
 	p.SQL("SELECT pg_create_physical_replication_slot('users_own')")
 	p.SQL("SELECT pg_create_logical_replication_slot('m_logical', 'test_decoding')")
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	standbySlot := pgconf.SlotName(s.Member())
+	standbySlot := pgformat.SlotName(s.Member())
 	names := func() (out []string) {
 		for _, x := range p.Observe().Slots {
 			out = append(out, x.Name)
@@ -69,7 +69,7 @@ func TestAdvanceClearsXminOfInactiveSlot(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t, func(c *host.Config) { c.Parameters["hot_standby_feedback"] = "on" })
-	slot := pgconf.SlotName(s.Member())
+	slot := pgformat.SlotName(s.Member())
 	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot})
 	p.Must(err)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil))

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 )
@@ -24,7 +24,7 @@ func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, star
 	if err != nil {
 		return false, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	err = c.QueryRow(ctx, keepsWALSQL, startLSN.String()).Scan(&kept)
 	return kept, errutil.Wrap(err, "could not check whether %s still has the WAL starting at LSN %s",
 		primary.Address(), startLSN)
@@ -39,7 +39,7 @@ func SwitchRemoteWAL(ctx context.Context, s *host.Sessions, primary host.Upstrea
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	_, err = c.Exec(ctx, "SELECT pg_switch_wal() WHERE pg_current_wal_lsn() < $1::pg_lsn", lsn.String())
 	if err == nil {
 		err = writeMark(ctx, c, "switch") // The new segment begins only with the next record.
@@ -77,7 +77,7 @@ func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, nam
 	if err != nil {
 		return false, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	const query = `SELECT EXISTS (
 		SELECT FROM unnest(string_to_array(current_setting('dynamic_library_path'), ':')) AS directory,
 			pg_config() AS build,
@@ -93,7 +93,7 @@ func HasDatabase(ctx context.Context, s *host.Sessions, server host.Upstream, na
 	if err != nil {
 		return false, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	const query = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1 AND datallowconn)"
 	err = c.QueryRow(ctx, query, name).Scan(&found)
 	return found, errutil.Wrap(err, "could not check whether database %s exists on %s", name, server.Address())
@@ -105,7 +105,7 @@ func QueryWALLevel(ctx context.Context, s *host.Sessions, server host.Upstream) 
 	if err != nil {
 		return "", err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	err = c.QueryRow(ctx, "SHOW wal_level").Scan(&level)
 	return level, errutil.Wrap(err, "could not read wal_level on %s", server.Address())
 }
@@ -129,7 +129,7 @@ func QuerySlots(
 	if err != nil {
 		return out, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	err = c.QueryRow(ctx, `SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type,
 			'database', coalesce(l.database, ''), 'plugin', coalesce(l.plugin, ''), 'active', l.active,
 			'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),

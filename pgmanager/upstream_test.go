@@ -6,7 +6,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
 )
@@ -34,7 +34,7 @@ func TestKeepsWAL(t *testing.T) {
 	}
 	s.Stop(3)
 	p.Eventually("drops the slot", func(o pgmanager.Observation) bool {
-		p.Slots.Drop(p.Ctx(), pgconf.SlotName(s.Member()))
+		p.Slots.Drop(p.Ctx(), pgformat.SlotName(s.Member()))
 		return o.Reachable && len(o.Slots) == 0
 	})
 	for range 4 {

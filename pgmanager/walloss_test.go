@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -23,7 +23,7 @@ import (
 func TestOlderCopyIsDetected(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	withoutUpstream := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	withoutUpstream := settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}
 	withUpstream := withoutUpstream
 	up := p.Upstream(s, pgtest.Epoch(1))
 	withUpstream.Upstream = &up
@@ -125,7 +125,7 @@ func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
 		isOlder bool
 	}{{"shut down", syscall.SIGINT, false}, {"crashed", syscall.SIGQUIT, true}} {
 		s.Observe()
-		s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+		s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 		s.Stop(step.signal)
 		original := s.Host.DataDir + "-" + step.name
 		s.Must(os.Rename(s.Host.DataDir, original))

@@ -12,7 +12,7 @@ plain=(./test/{sim,page,citus-standin} ./citus/... ./internal/backup ./pgmanager
 plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale,summary})
 plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
 plain+=(./cmd/... ./internal/cli/...)
-plain+=(./internal/account)
+plain+=(./internal/util/osuser)
 # `make test-deploy` runs these tests, and those of test/containers.
 package_tests='^Test(DebInstalledAndRemoved|RPMMatchesDeb|NoSecretIsShipped)$'
 mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/{chaos,containers,e2e,takeover})")

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 	"matriarch/transport/pki"
 	"matriarch/transport/transporttest"
 )

@@ -7,7 +7,7 @@ import (
 	"net"
 	"net/http"
 
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 )
 
 // Quota limits the resources that one user, identified by a key, can occupy on a node.

@@ -17,7 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 	"matriarch/transport/pki"
 )
 

@@ -9,12 +9,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/citusview"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Blocker is a transaction that holds a lock which Matriarch needs. It has the details that are required to terminate
@@ -40,7 +40,7 @@ const heldLocks = `SELECT DISTINCT coalesce(a.datname, p.database, current_datab
 		coalesce(a.query ~* ('citus_(move|copy)_shard_placement|citus_split_shard|' ||
 			'isolate_tenant|rebalance_table_shards|citus_drain_node|citus_schema_move'), false),
 		coalesce(a.backend_type, ''),
-		coalesce(a.usename IN (current_user, '` + pgconf.ManagerRole + `', '` + pgconf.ProbeRole + `')
+		coalesce(a.usename IN (current_user, '` + pgformat.ManagerRole + `', '` + pgformat.ProbeRole + `')
 			AND a.application_name LIKE 'matriarch%', false),
 		coalesce(a.xact_start, p.prepared),
 		extract(epoch FROM statement_timestamp() - coalesce(a.xact_start, p.prepared))::float8
@@ -110,7 +110,7 @@ func FindMetadataLockers(
 func (b Blocker) IsBackground() bool {
 	return b.backend == "autovacuum worker" ||
 		b.backend != "client backend" && b.App == "Citus Metadata Sync Daemon" ||
-		b.isMatriarch && (b.App == appName+"0" || b.User == pgconf.ProbeRole)
+		b.isMatriarch && (b.App == appName+"0" || b.User == pgformat.ProbeRole)
 }
 
 // Terminate terminates the blocker's session unless it has moved on to another transaction, and reports whether it did.
@@ -162,7 +162,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	}
 	var list []string
 	for _, b := range UserBlockers(<-seen) {
-		list = append(list, citusview.DescribeTransaction(b.LockHolder)+": "+citusview.DescribeRemedy(b.LockHolder))
+		list = append(list, cituswording.DescribeTransaction(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
 	}
 	if len(list) == 0 {
 		return err
@@ -180,7 +180,7 @@ func (d *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
 	if err != nil {
 		return nil
 	}
-	defer pgsql.Close(o)
+	defer pgxutil.Close(o)
 	found, _ := ListLockHolders(ctx, o, locksOfWaiter, int64(c.PgConn().PID())) // It is nil after an error.
 	return found
 }

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/pgformat"
 )
 
 // These are the timeouts of Matriarch's PostgreSQL sessions that read and write Citus metadata.
@@ -39,9 +39,9 @@ type Config struct {
 	User      string                   // the role that logs in, and that becomes the owner of the extension citus
 	Superuser string                   // the operator's role, which has the same credentials; empty means User
 	Password  func() string            // returns the current password
-	TLS       pgconf.TLS               // used if the connections between nodes use certificates
+	TLS       pgformat.TLS             // used if the connections between nodes use certificates
 	Files     func(func() error) error // runs a function with the rights to read the certificates; may be nil
-	Security  func() pgconf.Security   // returns the current authentication mode; nil: by password
+	Security  func() pgformat.Security // returns the current authentication mode; nil: by password
 }
 
 // NewDialer returns a Dialer with the default timeouts.
@@ -50,7 +50,7 @@ func NewDialer(cfg Config) *Dialer {
 		cfg.Files = func(f func() error) error { return f() }
 	}
 	if cfg.Security == nil {
-		cfg.Security = func() pgconf.Security { return pgconf.Passwords }
+		cfg.Security = func() pgformat.Security { return pgformat.Passwords }
 	}
 	return &Dialer{cfg: cfg, TimeoutFactor: 1, LockWait: lockTimeout}
 }
@@ -67,7 +67,7 @@ type Session struct {
 // disableTransactionTimeout turns off transaction_timeout, which exists since PostgreSQL 17.
 func disableTransactionTimeout(ctx context.Context, c *pgconn.PgConn) error {
 	const since = 17
-	if v, err := pgconf.ParseVersion(c.ParameterStatus("server_version")); err != nil || v.Major() < since {
+	if v, err := pgformat.ParseVersion(c.ParameterStatus("server_version")); err != nil || v.Major() < since {
 		return nil //nolint:nilerr // a version that cannot be read has no such limit that we know of
 	}
 	return c.Exec(ctx, "SET transaction_timeout = 0").Close()
@@ -107,9 +107,9 @@ type Dialer struct {
 func (d *Dialer) Superuser() string { return cmp.Or(d.cfg.Superuser, d.cfg.User) }
 
 // WithSecurity returns a copy of the Dialer that uses the given authentication mode.
-func (d *Dialer) WithSecurity(how pgconf.Security) *Dialer {
+func (d *Dialer) WithSecurity(how pgformat.Security) *Dialer {
 	other := *d
-	other.cfg.Security = func() pgconf.Security { return how }
+	other.cfg.Security = func() pgformat.Security { return how }
 	return &other
 }
 
@@ -127,7 +127,7 @@ func (d *Dialer) DialOnce(ctx context.Context, at plan.Endpoint) (Querier, func(
 	if err != nil {
 		return nil, nil, err
 	}
-	return c, func() { pgsql.Close(c) }, nil
+	return c, func() { pgxutil.Close(c) }, nil
 }
 
 // Inspect opens a session for reading, calls f with it, and closes the session. One timeout covers both the connection
@@ -141,7 +141,7 @@ func (d *Dialer) Inspect(
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	return f(ctx, c)
 }
 
@@ -154,7 +154,7 @@ func (d *Dialer) Authinfo() string {
 }
 
 // Security returns the current authentication mode for connections between nodes, which the Dialer's sessions also use.
-func (d *Dialer) Security() pgconf.Security { return d.cfg.Security() }
+func (d *Dialer) Security() pgformat.Security { return d.cfg.Security() }
 
 // Scale returns timeout multiplied by d.TimeoutFactor, which tests raise on slow machines.
 func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d.TimeoutFactor }
@@ -169,7 +169,7 @@ func (d *Dialer) Dial(
 	if err != nil {
 		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
 	}
-	cfg.RuntimeParams = pgconf.Session(0, map[string]string{ // groups may have different versions of PostgreSQL
+	cfg.RuntimeParams = pgformat.Session(0, map[string]string{ // groups may have different versions of PostgreSQL
 		"application_name":                    fmt.Sprintf("%s%d", appName, term),
 		"lock_timeout":                        strconv.FormatInt(d.LockWait.Milliseconds(), 10),
 		"idle_in_transaction_session_timeout": "5s", // releases what a frozen leader has locked
@@ -193,7 +193,7 @@ func (d *Dialer) Dial(
 // ConnConfig returns the settings for connecting to a database as the superuser, with the same credentials that Citus
 // uses between nodes.
 func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, error) {
-	ci, how := pgconf.Conninfo{"sslmode": "prefer"}, d.Security()
+	ci, how := pgformat.Conninfo{"sslmode": "prefer"}, d.Security()
 	if how.UsesCertificates() {
 		ci = d.cfg.TLS.ClientConninfo(d.cfg.TLS.Superuser)
 	}
@@ -213,7 +213,7 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	if how.AllowsPasswords() {
 		cfg.Password = d.cfg.Password()
 	}
-	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MaxMessageSize
+	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgformat.NoCleartext, pgformat.MaxMessageSize
 	cfg.DialFunc = (&net.Dialer{Timeout: d.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec // ALTER EXTENSION changes tables under cached plans
 	return cfg, nil

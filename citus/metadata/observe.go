@@ -11,8 +11,8 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Querier runs SQL queries. Both a PostgreSQL connection and a transaction implement it.
@@ -38,7 +38,7 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	coalesce(current_setting('citus.version', true), ''),
 	to_regclass('matriarch.conductor') IS NOT NULL AND to_regclass('matriarch.sequence_blocks') IS NOT NULL,
 	EXISTS (SELECT FROM pg_extension WHERE extname = 'citus' AND pg_get_userbyid(extowner) <> current_user),
-	coalesce(` + pgconf.SchemaObstacleSQL + `, ''),
+	coalesce(` + pgformat.SchemaObstacleSQL + `, ''),
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
 		FROM pg_prepared_xacts ORDER BY prepared LIMIT 20) x), '[]')`
@@ -112,10 +112,10 @@ func nodeColumns(r *plan.Row) []any {
 // WasDatabaseCreated reports whether Matriarch has recorded that a database existed on the server, even if it was
 // dropped since. The session c must be connected to the database postgres, which holds the record.
 func WasDatabaseCreated(ctx context.Context, c *pgx.Conn, database string) (created bool, err error) {
-	if _, err = c.Exec(ctx, pgconf.GuardSchemaSQL); err == nil {
-		err = c.QueryRow(ctx, pgconf.IsDatabaseRecordedSQL, database).Scan(&created)
+	if _, err = c.Exec(ctx, pgformat.GuardSchemaSQL); err == nil {
+		err = c.QueryRow(ctx, pgformat.IsDatabaseRecordedSQL, database).Scan(&created)
 	}
-	if pgsql.State(err) == pgconf.UndefinedTable {
+	if pgxutil.State(err) == pgformat.UndefinedTable {
 		return false, nil
 	}
 	return created, err
@@ -134,7 +134,7 @@ func (d *Dialer) ObserveAll(
 		wg.Go(func() {
 			a, err := observeOne(ctx, g, at)
 			const noDatabase = "3D000"
-			if pgsql.State(err) == noDatabase {
+			if pgxutil.State(err) == noDatabase {
 				a = plan.Actual{Missing: true}
 				err = d.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) error {
 					if wasCreated, err := WasDatabaseCreated(ctx, c, at.Database); !wasCreated {
@@ -176,7 +176,7 @@ func (d *Dialer) ObserveOnce(ctx context.Context, term uint64, at plan.Endpoint)
 	if err != nil {
 		return plan.Actual{}, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	a, err := d.ObserveSession(ctx, &Session{Conn: c})
 	if err != nil {
 		return a, err

@@ -10,10 +10,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/view/citusview"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/pgformat"
 )
 
 // appName begins the application_name of every session; the Raft term follows.
@@ -51,7 +51,7 @@ func ClaimTerm(ctx context.Context, tx pgx.Tx, term uint64) error {
 func queueTermClaim(b *pgx.Batch, term uint64) {
 	const upsert = `INSERT INTO matriarch.conductor AS c (term) VALUES ($1)
 		ON CONFLICT (one) DO UPDATE SET term = excluded.term, at = now() WHERE c.term <= excluded.term`
-	queue(b, "checking schema matriarch", nil, pgconf.GuardSchemaSQL)
+	queue(b, "checking schema matriarch", nil, pgformat.GuardSchemaSQL)
 	queue(b, fmt.Sprintf("recording Raft term %d in the database", term), func(n int64) error {
 		if n == 0 {
 			return ErrNewerTerm
@@ -103,7 +103,7 @@ func lockNodes(ctx context.Context, tx pgx.Tx, mode lockMode) error {
 		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
 	err := tryLock(ctx, tx, mode)
-	if pgsql.State(err) != lockNotAvailable {
+	if pgxutil.State(err) != lockNotAvailable {
 		return err
 	}
 	if _, err := tx.Exec(ctx, endDaemon); err != nil {
@@ -157,7 +157,7 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 			return err
 		}
 	}
-	if err := tx.SendBatch(ctx, b).Close(); !force || pgsql.State(err) != lockNotAvailable {
+	if err := tx.SendBatch(ctx, b).Close(); !force || pgxutil.State(err) != lockNotAvailable {
 		return err
 	}
 	// A session could not be terminated, or is running DDL. The other sessions need the new address anyway, so update
@@ -218,7 +218,7 @@ const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE 
 		AND backend_type <> 'client backend' AND datname = current_database())`
 
 func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
-	what := citusview.Describe(step.Difference())
+	what := cituswording.Describe(step.Difference())
 	switch s := step.(type) {
 	case plan.UpdateNode:
 		const update = `SELECT citus_update_node(nodeid, $4, $5::int, $7, $6::int) FROM pg_dist_node
@@ -299,7 +299,7 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 	for i, name := range names {
 		blocks[i] = s.Blocks[name]
 	}
-	queue(b, citusview.Describe(s.Difference()), nil, upsert, int(s.Group), names, blocks)
+	queue(b, cituswording.Describe(s.Difference()), nil, upsert, int(s.Group), names, blocks)
 }
 
 // Write runs f in a transaction that has locked pg_dist_node. It returns ErrNewerTerm if a leader of a higher Raft term
@@ -382,7 +382,7 @@ func (d *Dialer) CorrectCoordinator(
 		return Apply(ctx, tx, true, done...)
 	})
 	const undefinedTable, invalidSchema, readOnly, inRecovery = "42P01", "3F000", "25006", "55000"
-	switch pgsql.State(err) {
+	switch pgxutil.State(err) {
 	case undefinedTable, invalidSchema, readOnly, inRecovery:
 		return nil, nil
 	}

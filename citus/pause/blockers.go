@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/view/citusview"
+	"matriarch/internal/util/pgxutil"
 )
 
 // These SQL conditions on the pg_locks row l select the locks that conflict with a pause of clients. ModeFull needs a
@@ -68,7 +68,7 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 			found, err := metadata.ListLockHolders(ctx, q, locks)
 			end()
 			const undefinedTable, invalidSchema = "42P01", "3F000" // there is no extension yet
-			if code := pgsql.State(err); err != nil && code != undefinedTable && code != invalidSchema {
+			if code := pgxutil.State(err); err != nil && code != undefinedTable && code != invalidSchema {
 				return fmt.Errorf("could not search for blocking sessions at %s: %w", at.Addr, err)
 			}
 			for _, b := range metadata.UserBlockers(found) {
@@ -140,7 +140,7 @@ func (e *Blocked) Error() string {
 	var list []string
 	remedy := "--force does not roll back prepared transactions"
 	for _, b := range e.Blockers {
-		list = append(list, citusview.DescribeHolder(b.LockHolder)+": "+citusview.DescribeRemedy(b.LockHolder))
+		list = append(list, cituswording.DescribeHolder(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
 		if b.Pid != 0 {
 			remedy = "wait for these transactions, terminate them, or use --force"
 		}

@@ -11,10 +11,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/pause"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/view/citusview"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/test/harness/citustest"
 )
 
@@ -55,7 +55,7 @@ func testBlockedByOwnSession(t *testing.T, f *citustest.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	queryDone := make(chan error, 1)
 	_, err = c.Exec(t.Context(), "BEGIN; SELECT count(*) FROM pg_dist_node", pgx.QueryExecModeSimpleProtocol)
 	if err != nil {
@@ -109,11 +109,11 @@ func testCheckNamesLockHolder(t *testing.T, f *citustest.Cluster) {
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid = 1")
 	refusals, err := pause.Check(t.Context(), f.Pool, f.Term, f.Wants(), 2)
 	if err != nil || len(refusals) != 1 ||
-		!strings.Contains(citusview.Join(refusals[0].Findings), "ROLLBACK PREPARED 'xa1'") {
+		!strings.Contains(cituswording.Join(refusals[0].Findings), "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%v, %v, want the transaction that has locked the rows", refusals, err)
 	}
 	rep, _ := f.Pool.Reconcile(t.Context(), f.Term, f.Want())
-	if got := citusview.Join(rep.Waits); rep.Synced || !strings.Contains(got, "ROLLBACK PREPARED 'xa1'") {
+	if got := cituswording.Join(rep.Waits); rep.Synced || !strings.Contains(got, "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%q, want the transaction that has locked the rows", got)
 	}
 	f.RollbackPrepared(c, "xa1")

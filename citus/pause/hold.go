@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/citus/metadata"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 )
 
 const (
@@ -136,7 +136,7 @@ func (p *Pause) lock(ctx context.Context, s *participant) error {
 // requests the locks again.
 func markRetryable(err error) error {
 	const lockNotAvailable, deadlock = "55P03", "40P01"
-	switch pgsql.State(err) {
+	switch pgxutil.State(err) {
 	case lockNotAvailable, deadlock:
 		return fmt.Errorf("%w: %w", errLockTimeout, err)
 	}

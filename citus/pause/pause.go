@@ -15,7 +15,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // Mode selects which statements wait while a group's primary changes.
@@ -178,7 +178,7 @@ func endOlderSessionsAt(ctx context.Context, d *metadata.Dialer, term uint64, ad
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	_, err = metadata.EndOlderSessions(ctx, c, term)
 	return err
 }
@@ -190,7 +190,7 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 	defer cancel()
 	c, err := p.dial(ctx, s.Endpoint)
 	const noDatabase = "3D000"
-	if pgsql.State(err) == noDatabase {
+	if pgxutil.State(err) == noDatabase {
 		return nil
 	}
 	if err != nil {
@@ -205,7 +205,7 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		return fmt.Errorf("checking for the citus extension: %w", err)
 	}
 	if !ready {
-		pgsql.Close(c.Conn)
+		pgxutil.Close(c.Conn)
 		s.Session = nil
 		return nil
 	}
@@ -248,7 +248,7 @@ func (p *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			if p.phase == over || p.warm[at] != nil {
-				pgsql.Close(s.Conn)
+				pgxutil.Close(s.Conn)
 			} else {
 				p.warm[at] = s
 			}
@@ -318,12 +318,12 @@ func (p *Pause) release() {
 	p.forEachParticipant(func(s *participant) error {
 		if s.Session != nil {
 			_ = s.rollback(p.lifetime, p.pool.Dialer.Scale(metadata.CancelGrace))
-			pgsql.Close(s.Conn)
+			pgxutil.Close(s.Conn)
 		}
 		return nil
 	})
 	for _, s := range p.warm {
-		pgsql.Close(s.Conn)
+		pgxutil.Close(s.Conn)
 	}
 	if p.holdsGate {
 		p.pool.Gate.EndPause()

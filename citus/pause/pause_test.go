@@ -22,7 +22,7 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgserver"

@@ -13,7 +13,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 const (
@@ -152,7 +152,7 @@ func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error)
 		if s, err = p.dial(ctx, at); err != nil {
 			return err
 		}
-		defer pgsql.Close(s.Conn)
+		defer pgxutil.Close(s.Conn)
 	}
 	if p.group == 0 {
 		if _, err := p.pool.Dialer.CorrectCoordinator(ctx, s, w, nil); err != nil {

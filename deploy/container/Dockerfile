@@ -8,7 +8,7 @@ ARG MATRIARCH_VERSION=dev
 WORKDIR /src
 COPY . .
 RUN CGO_ENABLED=0 /usr/local/go/bin/go build -buildvcs=false \
-    -ldflags "-s -w -X matriarch/internal/version.Number=${MATRIARCH_VERSION}" -o /matriarch ./cmd/matriarch
+    -ldflags "-s -w -X matriarch/internal/util/version.Number=${MATRIARCH_VERSION}" -o /matriarch ./cmd/matriarch
 
 FROM ${BASE_IMAGE}
 USER 0

@@ -16,9 +16,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
-	"matriarch/internal/api"
-	"matriarch/internal/obs"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/metrics"
+	"matriarch/internal/api/rest"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
 	"matriarch/test/harness/monitoring"
@@ -45,18 +45,18 @@ func (s fixedStatusNode) Status(context.Context) view.Status { return s.st }
 // leader, has a proxy and a certificate, and has counted each kind of occurrence once.
 func scrapeAllMetrics(t *testing.T) map[string][][]string {
 	t.Helper()
-	m := obs.NewMetrics("scope", "coord-1", "test")
+	m := metrics.NewMetrics("scope", "coord-1", "test")
 	m.RegisterCertificate("node", time.Now)
 	m.ObserveTick(time.Millisecond)
 	m.CountDecision("R110")
 	m.CountFailover(1)
-	obs.Events{Log: slog.New(slog.DiscardHandler), Metrics: m}.Emit(t.Context(), obs.Event{Kind: obs.Promoted})
+	metrics.Events{Log: slog.New(slog.DiscardHandler), Metrics: m}.Emit(t.Context(), metrics.Event{Kind: metrics.Promoted})
 	st := viewtest.Status(viewtest.Coord1)
 	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Primary, Refused: map[proxy.Reason]uint64{"full": 1}}}
 	st.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical}}
-	s := api.New(api.Config{
+	s := rest.New(rest.Config{
 		Source: fixedStatusNode{st: st}, Metrics: m, Log: slog.New(slog.DiscardHandler),
-		Access: api.Access{Names: []string{"example.com"}},
+		Access: rest.Access{Names: []string{"example.com"}},
 	})
 	w := httptest.NewRecorder()
 	s.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", nil))

@@ -7,6 +7,6 @@ cd "${3:-$(dirname "$0")/../..}"
 mkdir -p "$out"
 for arch in amd64 arm64; do
   GOOS=linux GOARCH=$arch CGO_ENABLED=0 GOFLAGS= go build -buildvcs=false -trimpath \
-    -ldflags "-s -w -buildid= -X matriarch/internal/version.Number=$version" \
+    -ldflags "-s -w -buildid= -X matriarch/internal/util/version.Number=$version" \
     -o "$out/matriarch_linux_$arch" ./cmd/matriarch
 done

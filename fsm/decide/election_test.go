@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // unpromoted makes n the last lease holder, which released the lease without a promotion.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // withFailsafe turns failsafe mode on, with all three members eligible to become primary.

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // withFault makes a node report a fault. Nodes that have reported no state yet are streaming.

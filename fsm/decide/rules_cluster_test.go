@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // election returns a group without a lease holder, in which all three members have answered with the same LSN.

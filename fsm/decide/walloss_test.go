@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // reportedFlush sets the highest flush position that a member has reported on timeline 2.

@@ -12,9 +12,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
-	"matriarch/internal/jobwatch"
-	"matriarch/internal/poll"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
 )
 
 // ErrRemoved is returned by Run when the node was removed from the cluster permanently.

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // Arbiter is the agent of a node without PostgreSQL. It sends keepalives so that the Raft leader knows that the node is

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 // applyTimeout limits the wait for a committed Raft command to be applied on this node.

@@ -11,7 +11,7 @@
 //   - health.Checker probes PostgreSQL and its disks;
 //   - slotKeeper reconciles the permanent replication slots.
 //
-// PostgreSQL, the sentinel and the control plane are interfaces (interfaces.go). internal/postgres implements the first
+// PostgreSQL, the sentinel and the control plane are interfaces (interfaces.go). internal/agent/pgadapter implements the first
 // two for a real server, and test/sim for a simulated one.
 //
 // Invariants:

@@ -7,7 +7,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // env holds the dependencies and the state that the parts of an agent share. Every field is safe for concurrent use.

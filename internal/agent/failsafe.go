@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // pledgeTimeout limits how long a primary in failsafe mode waits for the other members to promise that they will not

@@ -8,7 +8,7 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // finalRenewalTimeout limits how long a stopping agent tries to renew its lease.

@@ -9,7 +9,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // Pledge handles the request of a primary that cannot reach a Raft leader (failsafe mode). A nil result is this node's

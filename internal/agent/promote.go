@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // RebuildSource is the member that a clone or a rewind copies from.

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent/health"
-	"matriarch/internal/view/wording"
 )
 
 // Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no

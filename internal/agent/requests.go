@@ -9,8 +9,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 // busyRetryInterval is the time between two attempts of an operator's request while a job is running.

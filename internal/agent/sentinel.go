@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/jobwatch"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
 )
 
 // slotInterval is the time between two reconciliations of the permanent replication slots. After a failover, a slot's

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // These timeouts limit each stage of a primary's planned shutdown, because clients are waiting.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"sync"
 
-	"matriarch/internal/redact"
+	"matriarch/internal/util/redact"
 )
 
 // errorTailLines is the number of lines at the end of a failed program's standard error that the returned error

@@ -19,7 +19,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgserver"
 )
@@ -312,7 +312,7 @@ func testCreateBackups(s *site) {
 func testVerify(s *site) {
 	all, err := s.List(s.ctx())
 	s.must(err)
-	inside, last := pgconf.SegmentName(1, all[0].Start, segmentSize), pgconf.SegmentName(1, all[1].Stop-1, segmentSize)
+	inside, last := pgformat.SegmentName(1, all[0].Start, segmentSize), pgformat.SegmentName(1, all[1].Stop-1, segmentSize)
 	files := []string{s.findStored("/" + all[0].Label + "/"), s.findStored("/" + inside), s.findStored("/" + last)}
 	for _, f := range []struct {
 		what    string
@@ -421,7 +421,7 @@ func testRestore(s *site) {
 		}
 	}
 	for at := all[1].Start; ; at += segmentSize {
-		name := pgconf.SegmentName(all[1].Timeline, at, segmentSize)
+		name := pgformat.SegmentName(all[1].Timeline, at, segmentSize)
 		if err := s.Get(s.ctx(), name, filepath.Join(to.WAL, name)); errors.Is(err, ErrMissing) {
 			break
 		} else if err != nil {
@@ -458,7 +458,7 @@ func testExpire(s *site) {
 	names, err := s.Segments(s.ctx())
 	s.must(err)
 	for at := before[0].Start; at < all[3].Stop; at += segmentSize {
-		if name := pgconf.SegmentName(1, at, segmentSize); !slices.Contains(names, name) {
+		if name := pgformat.SegmentName(1, at, segmentSize); !slices.Contains(names, name) {
 			s.t.Errorf("%s has expired", name)
 		}
 	}
@@ -474,7 +474,7 @@ func testExpire(s *site) {
 		s.t.Fatalf("%+v are left", all)
 	}
 	for lsn, want := range map[fsm.LSN]error{before[0].Start: ErrMissing, all[0].Start: nil} {
-		err := s.Get(s.ctx(), pgconf.SegmentName(1, lsn, segmentSize), s.makeFile("got", ""))
+		err := s.Get(s.ctx(), pgformat.SegmentName(1, lsn, segmentSize), s.makeFile("got", ""))
 		if !errors.Is(err, want) {
 			s.t.Errorf("WAL at %s: %v, want %v", lsn, err, want)
 		}

@@ -19,8 +19,8 @@ import (
 	"matriarch/internal/cli/host"
 	"matriarch/internal/cli/inspect"
 	"matriarch/internal/cli/operate"
-	"matriarch/internal/objection"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 )
 
 const defaultConfigFile = "/etc/matriarch/matriarch.yml"
@@ -107,11 +107,11 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 		checkCommand := *hook
 		*hook = func(c *cli.Context) error {
 			err := checkCommand(c)
-			flagErr := objection.Join(append(flagErrs, checkFlagValues(c))...)
+			flagErr := errlist.Join(append(flagErrs, checkFlagValues(c))...)
 			if isAmbiguous {
 				return flagErr
 			}
-			return objection.Join(flagErr, err)
+			return errlist.Join(flagErr, err)
 		}
 		return app.RunContext(ctx, line.words())
 	})
@@ -181,7 +181,7 @@ func checkFlagValues(c *cli.Context) error {
 			errs = append(errs, checked.RunAction(c))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // prepareCommand adds the common flags and hooks to a command and its subcommands. The argument fullName includes the
@@ -214,7 +214,7 @@ func prepareCommand(f *cmdutil.Factory, app *cli.App, fullName string, command *
 		if len(command.Subcommands) == 0 {
 			errs = append(errs, checkArguments(command.ArgsUsage, c.Args()))
 		}
-		return objection.Join(errs...)
+		return errlist.Join(errs...)
 	}
 	if len(command.Subcommands) == 0 {
 		command.CustomHelpTemplate = cli.CommandHelpTemplate + globalHelp
@@ -246,7 +246,7 @@ func checkArguments(usage string, args cli.Args) error {
 			errs = append(errs, cmdutil.Usagef("%s is missing", names[i]))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // withDashes returns a flag's name as users type it.

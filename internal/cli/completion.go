@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 )
 
 // completionFlag is the flag that makes urfave/cli print completions instead of running the command. The shell scripts
@@ -108,7 +108,7 @@ func listValues(f *cmdutil.Factory, placeholder string) (values []string) {
 	if err != nil || f.ContextName != "" {
 		return nil
 	}
-	peers, _ := identity.Dir(cfg.StateDir).Peers()
+	peers, _ := statedir.Dir(cfg.StateDir).Peers()
 	for _, peer := range peers {
 		switch {
 		case placeholder == "NODE":

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/clitest"
 )
 
@@ -18,10 +18,10 @@ import (
 func configWithPeers(t *testing.T) string {
 	t.Helper()
 	file := clitest.NodeConfig(t)
-	cfg, err := identity.LoadConfig(file)
+	cfg, err := statedir.LoadConfig(file)
 	if err == nil {
-		peers := []identity.Peer{{Name: "w", Group: 2}, {Name: "b"}, {Name: "a"}, {Name: "third", Group: fsm.NoGroup}}
-		err = identity.Dir(cfg.StateDir).SavePeers(peers)
+		peers := []statedir.Peer{{Name: "w", Group: 2}, {Name: "b"}, {Name: "a"}, {Name: "third", Group: fsm.NoGroup}}
+		err = statedir.Dir(cfg.StateDir).SavePeers(peers)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -14,9 +14,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/demo"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/demo"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

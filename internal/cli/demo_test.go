@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"testing"
 
-	"matriarch/internal/demo"
-	"matriarch/internal/tty"
+	"matriarch/internal/cli/demo"
+	"matriarch/internal/util/tty"
 	"matriarch/test/harness/clitest"
 )
 

@@ -14,7 +14,7 @@ import (
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"

@@ -7,7 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 )
 
 const manDescription = `One binary runs on every host of a PostgreSQL cluster. It elects the primary, fails over and

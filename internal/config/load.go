@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 )
 
 // Load reads the configuration file, fills in defaults and derived values, and validates the result. The error has one

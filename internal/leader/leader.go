@@ -12,8 +12,8 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 // Leadership gives access to the cluster during one term as Raft leader.

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/view/citusview"
 )
 
 // MetadataReport is the result of one check of the Citus metadata.
@@ -194,12 +194,12 @@ func (l *Leader) closeUnlistedDatabases(databases []string) []string {
 
 func (l *Leader) publishMetadataReport(rep MetadataReport) {
 	old := l.metadataReport.Load()
-	failures := citusview.DescribeFailures(rep.Error, rep.Problems)
-	if failures != "" && (old == nil || citusview.DescribeFailures(old.Error, old.Problems) != failures) {
+	failures := cituswording.DescribeFailures(rep.Error, rep.Problems)
+	if failures != "" && (old == nil || cituswording.DescribeFailures(old.Error, old.Problems) != failures) {
 		l.cfg.Log.Warn("could not repair Citus metadata", "error", failures)
 	}
 	for _, d := range rep.Differences {
-		l.cfg.Log.Info("repaired Citus metadata", "difference", citusview.Describe(d))
+		l.cfg.Log.Info("repaired Citus metadata", "difference", cituswording.Describe(d))
 	}
 	l.metadataReport.Store(&rep)
 }

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // heldPause is a pause that keeps clients waiting. It outlasts its switchover or restart if that operation is aborted

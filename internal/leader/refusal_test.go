@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 )
 
 type codedError struct{ fsm.Reason }
@@ -15,7 +15,7 @@ func (e codedError) Error() string { return string(e.Code) }
 
 func TestListOfObjectionsRetainsReasonCodes(t *testing.T) {
 	coded := fsm.ReasonSlotsNotCopied.With("db2", "cdc")
-	got := errorAsReason(objection.Join(codedError{coded}, errors.New("no answer")))
+	got := errorAsReason(errlist.Join(codedError{coded}, errors.New("no answer")))
 	if want := fsm.ReasonList.With(coded, "no answer"); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -10,7 +10,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // maxClockSkew is how far the clocks of hosts may differ.

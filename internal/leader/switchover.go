@@ -12,7 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 )
 
 // Planner does the parts of a switchover or restart that involve PostgreSQL. The leader calls its methods in background
@@ -199,7 +199,7 @@ func errorAsReason(err error) fsm.Reason {
 		return typed.AsReason()
 	}
 	var reasons []any
-	for _, item := range objection.Split(err) {
+	for _, item := range errlist.Split(err) {
 		reasons = append(reasons, errorAsReason(item))
 	}
 	if reasons == nil {

@@ -8,10 +8,10 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/metrics"
 	"matriarch/internal/node/env"
-	"matriarch/internal/obs"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // onStateChange notifies the node's components after every applied Raft entry. It must not block. Raft already applies
@@ -78,13 +78,13 @@ func (n *node) onNodeDecision(p decide.Plan) {
 func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.CountDecision(p.Rule) }
 
 // historyEvents maps the kind of an entry in a group's history to the kind of event that the node logs and counts.
-var historyEvents = map[fsm.EventKind]obs.Kind{
-	fsm.EventGranted: obs.Granted, fsm.EventPromoted: obs.Promoted, fsm.EventOpened: obs.FailoverDone,
-	fsm.EventReleased: obs.Released, fsm.EventExpired: obs.Expired,
-	fsm.EventSyncProposed: obs.SyncChanged, fsm.EventSyncOverridden: obs.SyncChanged,
-	fsm.EventOperationPlanned: obs.OperatorAsked, fsm.EventOperationUnplanned: obs.OperatorAsked,
-	fsm.EventOperationRefused: obs.OperatorAsked, fsm.EventOperationBegun: obs.OperatorAsked,
-	fsm.EventOperationEnded: obs.OperatorAsked,
+var historyEvents = map[fsm.EventKind]metrics.Kind{
+	fsm.EventGranted: metrics.Granted, fsm.EventPromoted: metrics.Promoted, fsm.EventOpened: metrics.FailoverDone,
+	fsm.EventReleased: metrics.Released, fsm.EventExpired: metrics.Expired,
+	fsm.EventSyncProposed: metrics.SyncChanged, fsm.EventSyncOverridden: metrics.SyncChanged,
+	fsm.EventOperationPlanned: metrics.OperatorAsked, fsm.EventOperationUnplanned: metrics.OperatorAsked,
+	fsm.EventOperationRefused: metrics.OperatorAsked, fsm.EventOperationBegun: metrics.OperatorAsked,
+	fsm.EventOperationEnded: metrics.OperatorAsked,
 }
 
 // maxEventAge is the age above which a history entry is not emitted as an event.
@@ -99,11 +99,11 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 			if !ok || h.Index <= prev.Index || h.At.Before(n.startedAt) || time.Since(h.At) > maxEventAge {
 				continue
 			}
-			n.events.Emit(context.Background(), obs.Event{
+			n.events.Emit(context.Background(), metrics.Event{
 				Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch,
 				Message: view.EventText(next, id, h.Event, nil),
 			})
-			if kind == obs.FailoverDone {
+			if kind == metrics.FailoverDone {
 				n.metrics.CountFailover(id)
 			}
 		}

@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/obs"
+	"matriarch/internal/api/metrics"
 )
 
 func TestEventsFromBeforeTheStartAreNotLoggedAgain(t *testing.T) {
 	var log strings.Builder
-	n := &node{startedAt: time.Now(), metrics: obs.NewMetrics("scope", "n1", "1")}
-	n.events = obs.Events{Log: slog.New(slog.NewTextHandler(&log, nil)), Metrics: n.metrics}
+	n := &node{startedAt: time.Now(), metrics: metrics.NewMetrics("scope", "n1", "1")}
+	n.events = metrics.Events{Log: slog.New(slog.NewTextHandler(&log, nil)), Metrics: n.metrics}
 	next := &fsm.State{Index: 2, Groups: map[fsm.GroupID]fsm.Group{0: {}}, History: map[fsm.GroupID][]fsm.HistoryEntry{
 		0: {
 			{Index: 1, At: n.startedAt.Add(-time.Second), Event: fsm.Event{Kind: fsm.EventOpened}},

@@ -18,41 +18,41 @@ import (
 	"matriarch/citus"
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/agent"
-	"matriarch/internal/authz"
-	"matriarch/internal/certificates"
+	"matriarch/internal/agent/hooks"
+	"matriarch/internal/agent/pgadapter"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/handlers"
+	"matriarch/internal/api/httpport"
+	"matriarch/internal/api/metrics"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/backup/backupjob"
+	"matriarch/internal/citusops/citusjob"
+	"matriarch/internal/citusops/citusversion"
+	"matriarch/internal/citusops/shardguard"
 	"matriarch/internal/config"
-	"matriarch/internal/hooks"
-	"matriarch/internal/identity"
+	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/leader"
-	"matriarch/internal/node/access"
-	"matriarch/internal/node/admission"
-	"matriarch/internal/node/backupjob"
-	"matriarch/internal/node/citusadmin"
-	"matriarch/internal/node/citusversion"
-	"matriarch/internal/node/credentials"
+	"matriarch/internal/leader/probe"
 	"matriarch/internal/node/env"
-	"matriarch/internal/node/httpport"
-	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/node/probe"
 	"matriarch/internal/node/process"
-	"matriarch/internal/node/routing"
-	"matriarch/internal/node/shardguard"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/node/switchover"
-	"matriarch/internal/node/takeoverjob"
-	"matriarch/internal/obs"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
-	"matriarch/internal/postgres"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/proxy/routing"
+	"matriarch/internal/security/access"
+	"matriarch/internal/security/admission"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/security/certificates"
+	"matriarch/internal/security/credentialjob"
 	"matriarch/internal/takeover"
-	"matriarch/internal/version"
+	"matriarch/internal/takeover/takeoverjob"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -62,13 +62,13 @@ import (
 type node struct {
 	Env         *env.Env
 	systemd     process.Notifier
-	metrics     *obs.Metrics
-	events      obs.Events
+	metrics     *metrics.Metrics
+	events      metrics.Events
 	startedAt   time.Time   // History entries from before this time are not emitted as events.
 	activity    poll.Signal // signals that the cluster state has changed
 	leaderGate  takeoverjob.LeaderGate
 	member      *membership.Member
-	credentials *credentials.Manager
+	credentials *credentialjob.Manager
 	http        *httpport.Port
 	rpc         *transport.RPCServer
 	users       *transport.RPCServer // relays the calls of users
@@ -79,14 +79,14 @@ type node struct {
 	// These parts are nil on an arbiter.
 	takeover     *takeoverjob.Job
 	pg           *pgmanager.Instance
-	sentinel     *postgres.Sentinel
-	postgres     postgres.Adapters
+	sentinel     *pgadapter.Sentinel
+	postgres     pgadapter.Adapters
 	backups      *backupjob.Runner
 	shards       *shardguard.Guard
 	agent        *agent.Agent
 	leader       *leader.Leader
-	admin        *localadmin.DatabaseNode
-	disconnector *citusadmin.Disconnector
+	admin        *handlers.DatabaseNode
+	disconnector *citusjob.Disconnector
 	versions     *citusversion.Monitor
 	citus        *citus.Pool    // also nil without Citus
 	proxy        *routing.Proxy // also nil without a proxy
@@ -98,7 +98,7 @@ type node struct {
 func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
-	n = &node{Env: &env.Env{Config: cfg, Dir: identity.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
+	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
 	n.member, n.activity, n.leaderGate = membership.New(n.Env), poll.NewSignal(), takeoverjob.NewLeaderGate()
 	defer func() {
 		if err != nil {
@@ -124,16 +124,16 @@ func newNode(
 	if err := n.member.LoadSuperseded(); err != nil {
 		return n, err
 	}
-	n.metrics = obs.NewMetrics(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
-	n.events, n.startedAt = obs.Events{Log: log, Metrics: n.metrics}, time.Now()
-	base := localadmin.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
+	n.metrics = metrics.NewMetrics(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
+	n.events, n.startedAt = metrics.Events{Log: log, Metrics: n.metrics}, time.Now()
+	base := handlers.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
 		return n, n.wireArbiter(base)
 	}
 	return n, n.wireDatabaseNode(ctx, base, pendingRestart)
 }
 
-func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, pendingRestart []error) error {
+func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pendingRestart []error) error {
 	e := n.Env
 	pgcfg, err := serverconfig.Load(e.Config, e.Dir)
 	if err != nil {
@@ -153,13 +153,13 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 	if n.takeover, err = takeoverjob.Open(e, n.pg); err != nil {
 		return err
 	}
-	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
-	n.disconnector = citusadmin.NewDisconnector(e, n.pg)
+	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
+	n.disconnector = citusjob.NewDisconnector(e, n.pg)
 	n.versions = citusversion.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
-	n.credentials = credentials.New(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
+	n.credentials = credentialjob.New(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
 	n.registerExpiryMetrics(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
@@ -171,7 +171,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 		return err
 	}
 	if pgcfg.Citus {
-		n.citus = citusadmin.NewPool(e, n.pg)
+		n.citus = citusjob.NewPool(e, n.pg)
 	}
 	n.backups = backupjob.New(e, n.pg, n.citus)
 	if err := n.wireAgent(ctx); err != nil {
@@ -194,7 +194,7 @@ func (n *node) wireServices() {
 	a := n.admin
 	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
 	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
-	a.Citus = &citusadmin.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
+	a.Citus = &citusjob.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
 	n.join = (&admission.Admitter{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
 
 	a.HandleCalls()
@@ -216,20 +216,20 @@ func (n *node) wireServices() {
 
 // wireArbiter creates the components of a node that only votes in Raft. Such a node has no PostgreSQL, no proxy and
 // none of the cluster's secrets.
-func (n *node) wireArbiter(base localadmin.BaseNode) error {
+func (n *node) wireArbiter(base handlers.BaseNode) error {
 	e := n.Env
-	if err := credentials.CheckNoSecrets(e.Dir); err != nil {
+	if err := credentialjob.CheckNoSecrets(e.Dir); err != nil {
 		return err
 	}
 	n.arbiter = &agent.Arbiter{
 		Self: e.Self.NodeID, Report: agent.ArbiterReport, Log: e.Log, OnRound: n.systemd.ResetWatchdog,
 	}
-	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
-	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
+	local := &handlers.Arbiter{BaseNode: base, Agent: n.arbiter}
+	if err := n.openPorts(local, pgformat.KeyPair{}); err != nil {
 		return err
 	}
 	n.arbiter.Control = control{e.Consensus, e}
-	n.credentials = credentials.NewForArbiter(e)
+	n.credentials = credentialjob.NewForArbiter(e)
 	n.registerExpiryMetrics(certificates.Uses(false))
 	n.join = (&admission.Admitter{Env: e}).NewServer()
 	local.HandleCalls()
@@ -252,7 +252,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 	if n.pg, err = pgmanager.New(cfg, n.Env.Log); err != nil {
 		return err
 	}
-	staged, err := n.Env.Dir.StagedSecret(identity.Superuser)
+	staged, err := n.Env.Dir.StagedSecret(statedir.Superuser)
 	if err != nil {
 		return err
 	}
@@ -266,7 +266,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 }
 
 // openPorts opens the HTTP port and the peer port. It tries both, so that one error names every port that is in use.
-func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
+func (n *node) openPorts(local admin.Node, cert pgformat.KeyPair) (err error) {
 	var interimRole func() (takeover.Role, bool)
 	if n.takeover != nil {
 		interimRole = n.takeover.InterimRole
@@ -328,7 +328,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		return fmt.Errorf("could not find the matriarch executable: %w", err)
 	}
 	cfg := e.Config.Sentinel
-	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
+	n.sentinel, err = pgadapter.OpenSentinel(ctx, pgadapter.SentinelConfig{
 		Spawn: fence.SpawnConfig{
 			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket}, Env: n.pg.Host.ToolEnvironment(),
 			LogFile: filepath.Join(e.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
@@ -339,7 +339,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	n.postgres = postgres.New(postgres.Config{
+	n.postgres = pgadapter.New(pgadapter.Config{
 		Self: e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
 		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup, Jobs: &e.Jobs,
 	})
@@ -356,7 +356,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		ProbeAsClient: pg.Observer.ProbeAsClient,
 		Rebuilder:     shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
-		Promoter: &citusadmin.AddressInvalidator{
+		Promoter: &citusjob.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },

@@ -14,17 +14,17 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/authz"
-	"matriarch/internal/node/access"
-	"matriarch/internal/node/backupjob"
-	"matriarch/internal/node/citusversion"
-	"matriarch/internal/node/credentials"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/handlers"
+	"matriarch/internal/api/httpport"
+	"matriarch/internal/backup/backupjob"
+	"matriarch/internal/citusops/citusversion"
 	"matriarch/internal/node/env"
-	"matriarch/internal/node/httpport"
-	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/node/takeoverjob"
+	"matriarch/internal/security/access"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/security/credentialjob"
+	"matriarch/internal/takeover/takeoverjob"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/transport"
@@ -167,9 +167,9 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.rpc, server.Env.Client = transport.NewRPCServer(nil), transport.NewClient(server.Env.Dialer)
 	server.Env.Router = rpc.NewRouter(server.Env.Self.NodeID, server.rpc, server.Env.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
-	server.admin = &localadmin.DatabaseNode{BaseNode: localadmin.BaseNode{Env: server.Env}}
+	server.admin = &handlers.DatabaseNode{BaseNode: handlers.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
-	server.credentials = credentials.New(server.Env, pg, nil, func() bool { return true })
+	server.credentials = credentialjob.New(server.Env, pg, nil, func() bool { return true })
 	server.versions = citusversion.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
 	server.Env.Config.StateDir = t.TempDir()

@@ -11,15 +11,15 @@ import (
 	"time"
 
 	"matriarch/internal/agent"
+	"matriarch/internal/api/metrics"
 	"matriarch/internal/config"
-	"matriarch/internal/logs"
+	"matriarch/internal/config/preflight"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/node/preflight"
 	"matriarch/internal/node/process"
 	"matriarch/internal/node/switchover"
-	"matriarch/internal/obs"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/version"
+	"matriarch/internal/util/version"
 )
 
 // These timeouts apply when the node stops PostgreSQL, after any switchover. TimeoutStopSec in the systemd unit is
@@ -105,12 +105,12 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 // the agent's final error to that file, because the command line prints the error only to standard error.
 func copyLogToFile(cfg config.Config, log *slog.Logger) (both *slog.Logger, closeLog func(error)) {
 	file := logs.NewWriter(cfg.StateDir)
-	fileLog, err := obs.NewLogger(file, cfg.Log.Level, "text")
+	fileLog, err := metrics.NewLogger(file, cfg.Log.Level, "text")
 	if err != nil { // A validated configuration has a valid level.
 		return log, func(error) { file.Close() }
 	}
 	if !cfg.Citus.Enabled {
-		fileLog = obs.WithoutCitusTerms(fileLog)
+		fileLog = metrics.WithoutCitusTerms(fileLog)
 	}
 	return slog.New(slog.NewMultiHandler(fileLog.Handler(), log.Handler())), func(err error) {
 		if err != nil {

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/authz"
+	"matriarch/fsm/wording"
+	"matriarch/internal/security/authz"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // AccessKind is the kind of an AccessItem.

@@ -13,10 +13,10 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
-	"matriarch/internal/progress"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 

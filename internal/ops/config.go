@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -70,7 +70,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 	res := ConfigResult{Base: st.State, Index: st.State.Index}
 	change, err := o.Edit(st.State)
 	if sizeErr := change.CheckSize(); sizeErr != nil {
-		return res, objection.Join(err, &InvalidError{sizeErr})
+		return res, errlist.Join(err, &InvalidError{sizeErr})
 	}
 	commands := fsm.Parts(change)
 	if res.Parameters, err = r.checkChange(ctx, st, commands, err, o); err != nil || o.DryRun || len(commands) == 0 {
@@ -158,7 +158,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		return nil
 	}
 	check := func(nodes []fsm.Node) error {
-		return objection.Join(queryNodes(nodes, func(n fsm.Node) error {
+		return errlist.Join(queryNodes(nodes, func(n fsm.Node) error {
 			_, err := admin.CheckRepository.Send(ctx, r.Client, n, admin.RepositoryCheck{Backups: next, By: r.By})
 			return err
 		})...)

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport"
 )
 
@@ -64,7 +64,7 @@ func joinInvalid(objections []error) error {
 			objections[i] = invalid.Err
 		}
 	}
-	return &InvalidError{objection.Join(objections...)}
+	return &InvalidError{errlist.Join(objections...)}
 }
 
 // UnfinishedError reports that a procedure has stopped waiting, after a timeout or a cancellation. The requested work
@@ -151,7 +151,7 @@ func CheckPreconditions(s *fsm.State, c fsm.Command) error {
 	for _, res := range s.Refusals(c) {
 		errs = append(errs, AsError(res, nil))
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // WithRefusals completes the error of a refused request with the unmet preconditions of the command c, so that the
@@ -161,7 +161,7 @@ func WithRefusals(err error, s *fsm.State, c fsm.Command) error {
 	if err == nil {
 		return nil
 	}
-	return objection.Join(err, CheckPreconditions(s, c))
+	return errlist.Join(err, CheckPreconditions(s, c))
 }
 
 // refuseIn returns a RefusedError whose reason concerns a group. In addition to fmt's syntax, the format may

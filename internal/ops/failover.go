@@ -8,9 +8,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/objection"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // FailoverOptions describes a failover.
@@ -34,7 +34,7 @@ func (o FailoverOptions) Validate() error {
 	if o.AcceptLoss && (o.Candidate == "" || o.Trust) {
 		errs = append(errs, BadOptionf("--accept-data-loss requires --candidate, and cannot be combined with --trust"))
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // PlanFailover prepares a failover of a group. It refuses to stop a healthy primary if no standby can take over.
@@ -42,7 +42,7 @@ func (r *Runner) PlanFailover(
 	ctx context.Context, st view.Status, g fsm.Group, o FailoverOptions,
 ) (*OperationPlan, error) {
 	to, err := r.checkFailoverCandidate(ctx, st, g, o.Candidate)
-	err = objection.Join(o.Validate(), err)
+	err = errlist.Join(o.Validate(), err)
 	if err != nil {
 		return nil, WithRefusals(err, st.State, ImmediateOperation(g.ID, fsm.Failover, o.Candidate))
 	}

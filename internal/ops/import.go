@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/authz"
-	"matriarch/internal/poll"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"

@@ -11,10 +11,10 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/objection"
-	"matriarch/internal/peer"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // ServerState is the observed state of a member's PostgreSQL. In maintenance mode Matriarch does not manage PostgreSQL,
@@ -158,7 +158,7 @@ func (r *Runner) PlanMaintenanceBegin(
 				server.Node, server.job))
 		}
 	}
-	if err := objection.Join(errs...); err != nil {
+	if err := errlist.Join(errs...); err != nil {
 		return nil, err
 	}
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
@@ -179,7 +179,7 @@ func (r *Runner) PlanMaintenanceEnd(
 	if o.Primary.ID != "" && next.Group != g.ID {
 		errs = append(errs, fmt.Errorf("node %s belongs to group %d: nothing was changed", next.Name, next.Group))
 	}
-	if err := objection.Join(errs...); err != nil {
+	if err := errlist.Join(errs...); err != nil {
 		return nil, err
 	}
 	servers := r.InspectServers(ctx, s, g)
@@ -211,7 +211,7 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 				"on the command line, where you can choose whose data to keep", s.Node))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // checkNextPrimary returns an error if the server with the given name must not be the primary after a maintenance. The
@@ -236,7 +236,7 @@ func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 				"agent is unreachable. Stop it first, or it would accept writes at the same time as %s", s.Node, name))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // CheckDataLoss is for a dry run of the end of maintenance mode. It returns a refusal if commits might be lost, as the

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/errlist"
+	"matriarch/pgmanager/pgformat"
 )
 
 // checkOverrides returns an error if the next parameters of a scope would not take effect, or would let the default
@@ -15,7 +15,7 @@ import (
 func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *ParameterReport) error {
 	old, changed, nodes := s.Cluster.Parameters.Scopes[scope], s.WithParameters(scope, next), listScopeNodes(s, scope)
 	names := fsm.ChangedParameters(old, next)
-	return objection.Join(
+	return errlist.Join(
 		report.checkNotOverriddenByFiles(names),
 		checkValuesApply(changed, nodes, names, next),
 		checkRulesNotOverridden(changed, nodes, addedLines(old.HBA, next.HBA)),
@@ -25,14 +25,14 @@ func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *
 
 // suggestForce adds to each refusal in err that --force overrides it.
 func suggestForce(err error) error {
-	items := slices.Clone(objection.Split(err))
+	items := slices.Clone(errlist.Split(err))
 	if items == nil && err != nil {
 		items = []error{err}
 	}
 	for i, item := range items {
 		items[i] = fmt.Errorf("%w, or use --force", item)
 	}
-	return objection.Join(items...)
+	return errlist.Join(items...)
 }
 
 // checkNotOverriddenByFiles returns an error for each of the named parameters whose new value a node's configuration
@@ -42,17 +42,17 @@ func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
 	for _, c := range p.Changes {
 		switch {
 		case c.Default || !slices.Contains(names, c.Name):
-		case c.AlterSystemValue != "" && !pgconf.SameValue(c.AlterSystemValue, c.New):
+		case c.AlterSystemValue != "" && !pgformat.SameValue(c.AlterSystemValue, c.New):
 			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because ALTER SYSTEM "+
 				"overrides it: run ALTER SYSTEM RESET %[1]s there",
 				c.Name, strings.Join(c.Nodes, ", ")))
-		case c.NodeValue != "" && !pgconf.SameValue(c.NodeValue, c.New):
+		case c.NodeValue != "" && !pgformat.SameValue(c.NodeValue, c.New):
 			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because the node's "+
 				"configuration file overrides it: remove the value from that file and run 'matriarch reload'",
 				c.Name, strings.Join(c.Nodes, ", ")))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // checkRulesNotOverridden returns an error if new pg_hba.conf lines would not apply to all the given nodes, because a
@@ -88,7 +88,7 @@ func checkValuesApply(s *fsm.State, nodes []fsm.Node, names []string, next fsm.P
 				"specific value: change the scope that 'matriarch config show' names", name))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // checkRulesNotDropped returns an error if a change removes all access rules of a node in a cluster without

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
-	"matriarch/internal/restartorder"
+	"matriarch/fsm/wording"
+	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // applyTimeout is how long a change of parameters may take to reach every running server.
@@ -73,7 +73,7 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 	if slices.Equal(next.HBA, []string{fsm.DefaultLine}) {
 		next.HBA = nil
 	}
-	return next, objection.Join(missing...)
+	return next, errlist.Join(missing...)
 }
 
 // ChangeParameters applies a patch to the PostgreSQL parameters of a scope, such as the cluster or a group. Every
@@ -118,7 +118,7 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, o ParameterO
 					})
 				}
 			}
-			return change, objection.Join(errs...)
+			return change, errlist.Join(errs...)
 		},
 	})
 	if err != nil {
@@ -234,14 +234,14 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 	if len(next.Values) == 0 {
 		errs = append(errs, ErrEmptyTrial)
 	}
-	if err := objection.Join(errs...); err != nil {
-		return objection.Join(o.Validate(), err)
+	if err := errlist.Join(errs...); err != nil {
+		return errlist.Join(o.Validate(), err)
 	}
 	// The leader's clock ends the trial. The parameters are checked even if the duration is invalid.
 	next.Until = st.At.Add(max(o.For, time.Second)).UTC().Truncate(time.Second)
 	var report *ParameterReport
 	dryRun := ParameterOptions{DryRun: true, OnChange: func(p *ParameterReport) { report = p }}
-	err := objection.Join(o.Validate(), r.putParameters(ctx, st, dryRun, newReplacingEdit(scope, next)))
+	err := errlist.Join(o.Validate(), r.putParameters(ctx, st, dryRun, newReplacingEdit(scope, next)))
 	switch {
 	case err != nil:
 	case len(report.Unvalidated) > 0:

@@ -7,13 +7,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
-	"matriarch/internal/objection"
-	"matriarch/internal/poll"
-	"matriarch/internal/progress"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // ReinitPlan is a validated request to replace a standby's data with a new clone.
@@ -46,7 +46,7 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 			"or omit --from-backup", n.Name, rule.Name))
 	}
 	_, err = r.fetchStatus(ctx, n)
-	if err := objection.Join(append(errs, err)...); err != nil {
+	if err := errlist.Join(append(errs, err)...); err != nil {
 		return nil, err
 	}
 	return p, nil

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/poll"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )

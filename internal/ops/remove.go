@@ -11,8 +11,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -44,7 +44,7 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptio
 		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, o.Node) })
 	}
 	if !o.Node.IsArbiter() {
-		err = objection.Join(r.checkGroupWithout(ctx, st.State, o.Node), err)
+		err = errlist.Join(r.checkGroupWithout(ctx, st.State, o.Node), err)
 	}
 	if err != nil {
 		return nil, err

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
-	"matriarch/internal/restartorder"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
 )
 
@@ -25,9 +25,9 @@ type RestartOptions struct {
 	Node          fsm.NodeID // If not empty, only this member of Groups restarts.
 	SkipPrimaries bool
 	SkipStandbys  bool
-	OnlyPending   bool           // OnlyPending selects only servers that have a parameter change which needs a restart.
-	OnlyAdopted   bool           // OnlyAdopted selects only servers that Matriarch did not start.
-	OlderThan     pgconf.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
+	OnlyPending   bool             // OnlyPending selects only servers that have a parameter change which needs a restart.
+	OnlyAdopted   bool             // OnlyAdopted selects only servers that Matriarch did not start.
+	OlderThan     pgformat.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
 
 	At time.Time // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
 	// Force terminates blocking transactions. It also restarts a server even if another server has failed to start, and
@@ -104,7 +104,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		lowersLimits := o.Node == "" && slices.ContainsFunc(members, func(m fsm.Node) bool {
 			return m.Group == n.Group && p.isPrimary(m) && m.Report.LowersLimits
 		})
-		switch version := pgconf.Version(n.Report.PGVersion); {
+		switch version := pgformat.Version(n.Report.PGVersion); {
 		case o.Node != "" && n.ID != o.Node:
 		case n.Postgres == "" && o.RequireHealthy:
 			return nil, Refusef("node %s or its PostgreSQL is not responding", n.Name)
@@ -134,7 +134,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	for _, n := range p.Servers {
 		objections = append(objections, p.checkRestart(ctx, n, members))
 	}
-	if err := objection.Join(objections...); err != nil {
+	if err := errlist.Join(objections...); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -194,7 +194,7 @@ func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group
 // checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
 // group, including n.
 func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
-	return objection.Join(restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions), p.checkGroupOf(n, members))
+	return errlist.Join(restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions), p.checkGroupOf(n, members))
 }
 
 // checkGroupOf returns an error if the state of n's group, or of one of its members, forbids a restart of n.

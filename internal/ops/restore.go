@@ -9,11 +9,11 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
-	"matriarch/internal/progress"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // RestoreOptions describes a point-in-time restore.
@@ -52,7 +52,7 @@ func (r *Runner) PlanRestore(ctx context.Context, st view.Status, o RestoreOptio
 	for _, refusal := range st.State.RestoreRefusals(begin, now) {
 		errs = append(errs, AsError(refusal, nil))
 	}
-	return nil, objection.Join(errs...)
+	return nil, errlist.Join(errs...)
 }
 
 // Run begins the restore, and waits until all restored groups accept writes again. It returns the point in time to

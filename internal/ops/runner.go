@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
-	"matriarch/internal/poll"
-	"matriarch/internal/progress"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -76,7 +76,7 @@ func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 // command. Otherwise it returns the refusals of all commands that the state machine would refuse in the state of st.
 func (r *Runner) CheckCommands(ctx context.Context, st view.Status, commands ...fsm.Command) error {
 	_, refusals, err := r.simulateEach(ctx, st, commands)
-	return cmp.Or(err, objection.Join(refusals...))
+	return cmp.Or(err, errlist.Join(refusals...))
 }
 
 // maxRefusals bounds the work for a request with very many invalid parts.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // FormatCommand returns a shell-quoted matriarch command line that consists of args followed by operand. If operand
@@ -40,7 +40,7 @@ func quoteForShell(s string) string {
 	case plainShellWord.MatchString(s):
 		return s
 	case !HasUnprintable(s):
-		return pgconf.QuoteForShell(s)
+		return pgformat.QuoteForShell(s)
 	}
 	var b strings.Builder
 	for _, c := range []byte(s) {

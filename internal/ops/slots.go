@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/view"
 )
 

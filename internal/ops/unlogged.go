@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
-	"matriarch/internal/serverconfig"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -67,9 +67,9 @@ func (r *Runner) validateParameters(
 ) (*ParameterReport, error) {
 	s, old, next := st.State, st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters
 	newHBA := addedLines(old.HBA, next.HBA)
-	badLines := objection.Join(
-		pgconf.ValidateHBALines("", newHBA),
-		pgconf.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
+	badLines := errlist.Join(
+		pgformat.ValidateHBALines("", newHBA),
+		pgformat.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
 	)
 	if badLines != nil { // The servers still validate the values.
 		if next.HBA, next.Ident = old.HBA, old.Ident; next.Equal(old) {
@@ -79,7 +79,7 @@ func (r *Runner) validateParameters(
 	report := &ParameterReport{
 		Scope: wording.ScopeName(s, put.Scope), TrialEnd: next.Until, Changes: []ParameterChange{},
 		AccessRuleChanges: DiffAccessRules(old, next), Overridden: findOverrides(s, put.Scope, old, next),
-		Warnings: pgconf.WarnOfWeakHBALines(newHBA),
+		Warnings: pgformat.WarnOfWeakHBALines(newHBA),
 	}
 	changed, nodes := s.WithParameters(put.Scope, next), listScopeNodes(s, put.Scope)
 	if put.Scope.IsTrial() {
@@ -118,7 +118,7 @@ func (r *Runner) validateParameters(
 	if !o.HasNoForceFlag && !put.Scope.IsTrial() {
 		forceableRefusals, forceHint = suggestForce(forceableRefusals), " (--force skips them)"
 	}
-	switch refusals := objection.Join(badLines, report.collectRefusals(), forceableRefusals); {
+	switch refusals := errlist.Join(badLines, report.collectRefusals(), forceableRefusals); {
 	case refusals != nil:
 		return nil, &InvalidError{refusals}
 	case unvalidated != nil && !o.Force:
@@ -147,8 +147,8 @@ func (p *ParameterReport) addAccessWarnings(exposure string, lockout fsm.Conditi
 func (p *ParameterReport) addBypassWarning(s *fsm.State, nodes []fsm.Node, oldLines, newLines []string) {
 	for _, n := range nodes {
 		find := func(lines []string) fsm.Condition {
-			hba := pgconf.HBA{Lines: lines, ClosedByDefault: s.Cluster.Settings.ClosedByDefault}
-			return pgconf.FindBypass(pgconf.ParseRules(hba.ListClientLines()), n.ID, s.ProxiesTo(n.Group))
+			hba := pgformat.HBA{Lines: lines, ClosedByDefault: s.Cluster.Settings.ClosedByDefault}
+			return pgformat.FindBypass(pgformat.ParseRules(hba.ListClientLines()), n.ID, s.ProxiesTo(n.Group))
 		}
 		if found := find(newLines); found.Code != "" && found != find(oldLines) {
 			p.Warnings = append(p.Warnings, wording.Describe(found)+"; see 'matriarch runbook access-rules'")
@@ -212,7 +212,7 @@ func (p *ParameterReport) collectRefusals() error {
 				strings.Join(c.Nodes, ", ")))
 		}
 	}
-	return objection.Join(refusals...)
+	return errlist.Join(refusals...)
 }
 
 // listScopeNodes returns the database nodes that receive the parameters of a scope.

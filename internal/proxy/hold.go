@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/poll"
 	"matriarch/internal/proxy/session"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 )
 
 const (

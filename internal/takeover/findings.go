@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 )
 
 // Verdict says what the takeover does with a key or a parameter.
@@ -61,5 +61,5 @@ func (all Findings) Err() error {
 			refusals = append(refusals, fmt.Errorf("%s: %s", f.Key, f.Detail))
 		}
 	}
-	return objection.Join(refusals...)
+	return errlist.Join(refusals...)
 }

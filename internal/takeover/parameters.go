@@ -5,9 +5,9 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
 	"matriarch/pgmanager/adopt"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // classifyParameters adds a finding for each parameter that Patroni or the server's files set, and for each other
@@ -35,9 +35,9 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 		set(c.Name, Changed, c.Describe())
 	}
 	for _, name := range []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names"} {
-		set(name, Changed, "standbys stream under names that begin with "+pgconf.SlotPrefix+" and the node's name")
+		set(name, Changed, "standbys stream under names that begin with "+pgformat.SlotPrefix+" and the node's name")
 	}
-	for name := range pgconf.UndelayedReplay { // Every standby may become the primary.
+	for name := range pgformat.UndelayedReplay { // Every standby may become the primary.
 		if name != "recovery_min_apply_delay" {
 			set(name, Changed, "is 0 on the primary, so that nothing delays its promotion; a standby keeps its value")
 		}
@@ -62,7 +62,7 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 }
 
 // classifySlots refuses replication slots that would make the takeover restart a server or disturb Citus.
-func classifySlots(s *Survey, version pgconf.Version) {
+func classifySlots(s *Survey, version pgformat.Version) {
 	for _, slot := range s.Policy.Slots {
 		if slot.Type == fsm.Logical && version < fsm.FailoverSlotsVersion &&
 			!slices.Contains(s.Server.Slots, slot.Name) {
@@ -74,9 +74,9 @@ func classifySlots(s *Survey, version pgconf.Version) {
 		switch {
 		case strings.HasPrefix(name, "citus_shard_"):
 			s.Findings.add(Refused, Parameter, "slot "+name, "a shard is moving: wait until the move has ended")
-		case strings.HasPrefix(name, pgconf.SlotPrefix):
+		case strings.HasPrefix(name, pgformat.SlotPrefix):
 			s.Findings.add(Refused, Parameter, "slot "+name, "Matriarch drops unknown slots whose names begin with %s",
-				pgconf.SlotPrefix)
+				pgformat.SlotPrefix)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/errlist"
 )
 
 // Surveys holds the surveys of several hosts.
@@ -95,7 +95,7 @@ func (s Survey) CheckPatroni() error {
 			errs = append(errs, errors.New("a reinit is running: wait until it has ended"))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // BuildPlan combines the surveys of all database nodes of s, which must include the parameters. The standbys named in
@@ -132,7 +132,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 				"run 'matriarch takeover prepare' on every host", primary.WorkerGroups, joined))
 		}
 	}
-	return plan, objection.Join(errs...)
+	return plan, errlist.Join(errs...)
 }
 
 // checkClusterSettings returns an error if a worker has its own value of a setting that applies to the whole cluster.
@@ -149,7 +149,7 @@ func checkClusterSettings(coordinator fsm.SettingValues, worker Survey) error {
 				"for all groups: make the values equal", key, worker.Node.Name))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // findPrimary returns the member that accepts writes. Every running Patroni must name that member as its leader, except
@@ -171,7 +171,7 @@ func findPrimary(members Surveys) (Survey, error) {
 			errs = append(errs, fmt.Errorf("%s: %s", m.Node.Name, m.ServerError))
 		}
 	}
-	return Survey{}, objection.Join(errs...)
+	return Survey{}, errlist.Join(errs...)
 }
 
 func checkAllMembersJoined(members Surveys) error {
@@ -184,7 +184,7 @@ func checkAllMembersJoined(members Surveys) error {
 			}
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // checkStandbys returns an error unless each standby can follow the primary under Matriarch without a restart. The
@@ -207,7 +207,7 @@ func checkStandbys(members, kept Surveys, primary Survey) error {
 	if len(members) > 1 && primary.Server.FreeSenders < 1 {
 		errs = append(errs, fmt.Errorf("max_wal_senders on %s must be raised by 1", primary.Node.Name))
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 func haveSameRules(a, b []string) bool {

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
 )
 
 // newSurveys describes a strict group whose primary a has the standbys b and c.

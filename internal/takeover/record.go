@@ -10,9 +10,9 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"matriarch/internal/account"
-	"matriarch/internal/durable"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/durable"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
 
@@ -76,7 +76,7 @@ func (r Record) CameFromPatroni() bool { return r.Service.ConfigPath != "" }
 // Save durably writes the record.
 func (r Record) Save(stateDir string) error {
 	text, _ := json.Marshal(r)
-	err := account.WithOwnRights(func() error {
+	err := osuser.WithOwnRights(func() error {
 		return errors.Join(renameio.WriteFile(recordFile(stateDir), text, 0o600), durable.SyncDir(stateDir))
 	})
 	if err != nil {

@@ -12,15 +12,15 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/internal/account"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/patroni"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // StepRequest asks a node to carry out a step.
@@ -106,7 +106,7 @@ FROM (SELECT) one_row LEFT JOIN pg_stat_wal_receiver r ON r.status = 'streaming'
 type Host struct {
 	Translation
 	Record  Record
-	Account account.Account
+	Account osuser.Account
 	Client  patroni.Client
 	Status  *patroni.Status // nil if Patroni is stopped
 	Dynamic patroni.Config
@@ -116,7 +116,7 @@ type Host struct {
 // OpenHost reads Patroni's configuration and status, and translates them on top of base. The argument adopter belongs
 // to the running node, and is nil if there is none yet.
 func OpenHost(
-	ctx context.Context, as account.Account, record Record, base config.Config, adopter *adopt.Adopter,
+	ctx context.Context, as osuser.Account, record Record, base config.Config, adopter *adopt.Adopter,
 ) (*Host, error) {
 	local, err := record.Service.ReadConfig(as)
 	if err != nil {
@@ -145,7 +145,7 @@ func OpenHost(
 
 // newAdopter returns an Adopter that can only inspect, because its passwords are not the cluster's.
 func newAdopter(cfg config.Config) (*adopt.Adopter, error) {
-	server, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	server, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
 	if err != nil {
 		return nil, err
 	}
@@ -168,7 +168,7 @@ func (h *Host) LocateServer() adopt.Adoption {
 
 // ReadServer queries the server's replication state.
 func (h *Host) ReadServer(ctx context.Context) (s Server, err error) {
-	text, err := h.RunSQL(ctx, fmt.Sprintf(serverSQL, pgconf.QuoteLiteral(h.Adopter.Host.HBAFile())))
+	text, err := h.RunSQL(ctx, fmt.Sprintf(serverSQL, pgformat.QuoteLiteral(h.Adopter.Host.HBAFile())))
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &s)
 	}
@@ -272,7 +272,7 @@ func (h *Host) checkAccess(ctx context.Context, findings *Findings) {
 	}
 	dirs := map[string]string{"postgresql.config_dir": filepath.Dir(h.Record.ConfFile), walKey: h.Effective[walKey]}
 	for key, dir := range dirs {
-		if info, err := h.Account.Stat(dir); dir != "" && (err != nil || account.Owner(info) != h.Account.UID) {
+		if info, err := h.Account.Stat(dir); dir != "" && (err != nil || osuser.Owner(info) != h.Account.UID) {
 			findings.add(Refused, LocalFile, key, "%s must be a directory that user %s owns", dir, h.Account.Name)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
 )
 
 // Policy holds the settings and the permanent slots that follow from Patroni's configuration.

@@ -10,7 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/internal/config"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
 )
 
 // readSample combines the documents of a file in testdata.

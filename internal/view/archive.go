@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // Archive is the state of a group's WAL archive.

@@ -7,13 +7,13 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/api"
+	"matriarch/internal/api/rest"
 	"matriarch/internal/view"
 	"matriarch/test/harness/uitest"
 )
 
 func TestChanges(t *testing.T) {
-	c := uitest.New(t, "healthy", api.Access{})
+	c := uitest.New(t, "healthy", rest.Access{})
 	failover := fsm.Operation{ID: "a", Kind: fsm.Failover, To: "coord-2", By: fsm.UserAuthor("anna")}
 	c.Apply(fsm.OperationPut{Operation: failover})
 	c.Elect("coord-2")
@@ -33,7 +33,7 @@ func TestChanges(t *testing.T) {
 }
 
 func TestSwitchoverThatFailsHalfway(t *testing.T) {
-	c := uitest.New(t, "healthy", api.Access{})
+	c := uitest.New(t, "healthy", rest.Access{})
 	switchover := fsm.Operation{ID: "a", Kind: fsm.Switchover, To: "coord-2", By: fsm.UserAuthor("anna")}
 	c.Apply(
 		fsm.OperationPut{Operation: switchover},
@@ -49,7 +49,7 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 }
 
 func TestOldestSwitchoverStaysPlanned(t *testing.T) {
-	s := uitest.New(t, "healthy", api.Access{}).State
+	s := uitest.New(t, "healthy", rest.Access{}).State
 	for last, want := range map[*fsm.Event]fsm.OperationKind{
 		{Kind: fsm.EventOperationEnded, Operation: fsm.Switchover, Ending: fsm.EndingOf(fsm.Reason{})}: fsm.Switchover,
 		{Kind: fsm.EventOperationEnded, Operation: fsm.Restart, Ending: fsm.EndingOf(fsm.Reason{})}:    fsm.Restart,

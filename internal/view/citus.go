@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/internal/leader"
-	"matriarch/internal/view/citusview"
 )
 
 // Metadata is the displayable result of the Raft leader's last attempt to bring Citus's pg_dist_node in line with the
@@ -50,8 +50,8 @@ func newMetadata(r *leader.MetadataReport) *Metadata {
 		return nil
 	}
 	return &Metadata{
-		MetadataReport: *r, Error: citusview.DescribeFailures(r.Error, r.Problems),
-		Differences: citusview.DescribeEach(r.Differences), Waits: citusview.DescribeEach(r.Waits),
+		MetadataReport: *r, Error: cituswording.DescribeFailures(r.Error, r.Problems),
+		Differences: cituswording.DescribeEach(r.Differences), Waits: cituswording.DescribeEach(r.Waits),
 	}
 }
 
@@ -90,11 +90,11 @@ type CitusNode struct {
 // NewCitusStatus converts the typed differences, problems and errors of a database's status to English messages.
 func NewCitusStatus(d citus.DatabaseStatus) CitusStatus {
 	s := CitusStatus{
-		DatabaseStatus: d, Differences: citusview.DescribeEach(d.Differences),
-		Problems: citusview.DescribeEach(d.Problems), Waits: citusview.DescribeEach(d.Waits),
+		DatabaseStatus: d, Differences: cituswording.DescribeEach(d.Differences),
+		Problems: cituswording.DescribeEach(d.Problems), Waits: cituswording.DescribeEach(d.Waits),
 	}
 	for _, n := range d.Nodes {
-		s.Nodes = append(s.Nodes, CitusNode{n, citusview.Describe(n.Error)})
+		s.Nodes = append(s.Nodes, CitusNode{n, cituswording.Describe(n.Error)})
 	}
 	return s
 }

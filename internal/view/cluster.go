@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // Cluster describes the whole cluster, as 'matriarch list' and 'matriarch status' show it.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // problemPredicates holds, for some kinds of problems, the words that follow the node's name in the problem's text.

@@ -11,8 +11,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/test/harness/viewtest"
 )
 

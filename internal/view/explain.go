@@ -3,7 +3,7 @@ package view
 import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // RuleCheck says whether one of the Raft leader's decision rules matched a group, and why.

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // These labels mark routine events, which Summary.LastChange mostly skips.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/progress"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/progress"
 )
 
 // These are the values of Member.Role.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/citus/cituswording"
 	"matriarch/fsm"
-	"matriarch/internal/view/citusview"
 )
 
 // Grade is the severity of a problem. The empty grade means that there is no problem.
@@ -238,7 +238,7 @@ func (f *problemFinder) checkCitus() {
 		return
 	}
 	for _, x := range md.Prepared {
-		f.add("prepared-transaction", x.Group, "", "%s", citusview.DescribePrepared(x)).
+		f.add("prepared-transaction", x.Group, "", "%s", cituswording.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, database := range md.Rows {

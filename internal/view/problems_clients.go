@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // checkClients adds a problem for each group whose primary has not proved with a client probe that clients can work. It

@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 func (f *problemFinder) checkGroup(g Group) {

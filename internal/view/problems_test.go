@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/docs/runbooks"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
-	"matriarch/internal/view/citusview"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -551,7 +551,7 @@ var problemCases = []struct {
 	},
 	{
 		"prepared-transaction",
-		citusview.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second,
+		cituswording.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second,
 		statusWith(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} }),
 	},
 	{

@@ -6,14 +6,14 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // SlotKind classifies a replication slot by its name: "member" for a standby's slot, "permanent" for a slot that
 // Matriarch keeps across failovers, "citus" for a slot of Citus, and otherwise "other".
 func SlotKind(g fsm.Group, name string) string {
 	switch {
-	case strings.HasPrefix(name, pgconf.SlotPrefix):
+	case strings.HasPrefix(name, pgformat.SlotPrefix):
 		return "member"
 	case slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name && !s.Dropped }):
 		return "permanent"

@@ -9,11 +9,11 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
-	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/progress"
 )
 
 // Status is one node's answer to a status request. It holds the node's copy of the replicated state, the node's view of

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // Summary is the short text at the top of 'matriarch status' and the web page. It says whether clients can write, what

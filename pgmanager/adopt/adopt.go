@@ -10,11 +10,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -40,7 +40,7 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 	sql, err := ad.buildRoleSQL(func(rows [][2]string) string {
 		var values []string
 		for _, r := range rows {
-			values = append(values, fmt.Sprintf("(%s, %s)", pgconf.QuoteLiteral(r[0]), pgconf.QuoteLiteral(r[1])))
+			values = append(values, fmt.Sprintf("(%s, %s)", pgformat.QuoteLiteral(r[0]), pgformat.QuoteLiteral(r[1])))
 		}
 		return "INSERT INTO pg_temp.verifiers VALUES " + strings.Join(values, ", ") + ";\n"
 	})
@@ -132,7 +132,7 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	_ = poll.Until(ctx, 20*time.Millisecond, func() (bool, error) { // The last login's error says more than a timeout.
 		var c *pgx.Conn
 		c, err = ad.Sessions.ConnectTo(ctx, host.Upstream{Host: a.SocketDir, Port: a.Port})
-		pgsql.Close(c)
+		pgxutil.Close(c)
 		return err == nil, nil
 	})
 	return errutil.Wrap(err, "login as %s failed although an access rule for that role was added to %s",

@@ -20,7 +20,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -40,7 +40,7 @@ func startManaged(n *pgtest.Node, a adopt.Adoption) {
 	n.Must(os.RemoveAll(n.Host.ManagedFile()))
 	n.Start()
 	n.Promote()
-	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	n.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	if got := pgtest.Value[int](n, "SELECT a FROM public.t"); got != 7 {
 		n.T.Fatalf("the table holds %d", got)
 	}
@@ -120,10 +120,10 @@ func TestAdoptRunning(t *testing.T) {
 	pid, _ := n.Host.Postmaster.Running()
 	n.Host.HBA = a.HBA
 	for _, tc := range []struct {
-		phase pgconf.Phase
+		phase pgformat.Phase
 		boss  string // The SQLSTATE of the superuser's TCP login; 28000 means that no rule matches.
-	}{{pgconf.Closed, "28000"}, {pgconf.Members, ""}, {pgconf.Open, ""}} {
-		syncNames := pgconf.SyncNames(1, []string{tc.phase.String()})
+	}{{pgformat.Closed, "28000"}, {pgformat.Members, ""}, {pgformat.Open, ""}} {
+		syncNames := pgformat.SyncNames(1, []string{tc.phase.String()})
 		n.Apply(settings.Desired{Phase: tc.phase, Nodes: pgtest.Everyone, SyncNames: syncNames})
 		boss, app := n.Login("boss", n.Host.SuperuserPassword, "postgres"), n.Login("app", "app", "postgres")
 		if boss != tc.boss || app != "" {
@@ -146,7 +146,7 @@ func TestAdoptRunning(t *testing.T) {
 			t.Errorf("the server's log shows %q", secret)
 		}
 	}
-	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	n.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	if _, err := n.Server.FirstCommit(n.Ctx(), pgtest.Epoch(4)); err != nil {
 		t.Fatal(err)
 	}
@@ -164,7 +164,7 @@ func TestAdoptRunning(t *testing.T) {
 	})
 	n.Stop(syscall.SIGINT)
 	n.Start() // The file now looks as it would in a clone of another node.
-	n.Apply(settings.Desired{Phase: pgconf.Members})
+	n.Apply(settings.Desired{Phase: pgformat.Members})
 	if now, err := os.ReadFile(hba); err != nil || !bytes.Equal(now, before) {
 		t.Errorf("the original pg_hba.conf has changed: %v", err)
 	}
@@ -190,7 +190,7 @@ func TestAdoptRunningServerThatNeedsRestart(t *testing.T) {
 			t.Errorf("notes do not say %q: %s", want, notes)
 		}
 	}
-	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	n.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	n.Stop(syscall.SIGKILL)
 	startManaged(n, a)
 }
@@ -355,10 +355,10 @@ func TestAdoptedRules(t *testing.T) {
 	n.StartUnmanaged()
 	n.SQLAsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
 	n.Host.HBA = n.Adopt().HBA
-	conf := settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone}
+	conf := settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone}
 	n.Apply(conf)
 	proxies := []fsm.Node{{Proxy: fsm.Proxy{Sources: pgtest.Everyone}}}
-	if pgconf.FindExposure(n.Observe().Rules, "", proxies).Code == "" {
+	if pgformat.FindExposure(n.Observe().Rules, "", proxies).Code == "" {
 		t.Error("the trust line is not reported")
 	}
 	n.Must(os.Remove(banned))
@@ -377,7 +377,7 @@ func TestAdoptedRules(t *testing.T) {
 	o := n.Observe()
 	problems := strings.Join(view.AccessProblems(o.Conditions), "")
 	if !strings.Contains(problems, `"host all all all" are rejected`) ||
-		strings.Contains(problems, "previous access rules") || pgconf.FindExposure(o.Rules, "", proxies).Code != "" {
+		strings.Contains(problems, "previous access rules") || pgformat.FindExposure(o.Rules, "", proxies).Code != "" {
 		t.Errorf("after the restart: %q, %v", problems, o.Rules)
 	}
 }
@@ -390,10 +390,10 @@ func TestChangedRulesApplyBeforeRestart(t *testing.T) {
 	n.StartUnmanaged()
 	n.SQLAsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN; CREATE ROLE old LOGIN REPLICATION")
 	a := n.Adopt()
-	apply := func(phase pgconf.Phase, lines []string) {
+	apply := func(phase pgformat.Phase, lines []string) {
 		n.Apply(settings.Desired{Phase: phase, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines}})
 	}
-	for _, phase := range []pgconf.Phase{pgconf.Closed, pgconf.Members, pgconf.Open} {
+	for _, phase := range []pgformat.Phase{pgformat.Closed, pgformat.Members, pgformat.Open} {
 		apply(phase, append([]string{"host all app all reject"}, a.HBA...))
 		n.AwaitAdmitted("bob")
 		standby, err := pgconn.Connect(n.Ctx(),
@@ -401,7 +401,7 @@ func TestChangedRulesApplyBeforeRestart(t *testing.T) {
 		n.Must(err)
 		n.Must(standby.Close(n.Ctx()))
 	}
-	apply(pgconf.Open, a.HBA[:3])
+	apply(pgformat.Open, a.HBA[:3])
 	n.Must(n.Adopter.AdmitAgent(n.Ctx(), a))
 	n.AwaitAdmitted("app")
 

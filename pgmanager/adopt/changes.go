@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -29,7 +29,7 @@ func (c ParameterChange) Describe() string {
 		if value == hiddenValue || value == defaultValue || value == chosenValue {
 			return value
 		}
-		return pgconf.QuoteSetting(value)
+		return pgformat.QuoteSetting(value)
 	}
 	return fmt.Sprintf("%s becomes %s: %s", quote(c.Old), quote(c.New), c.Reason)
 }
@@ -86,16 +86,16 @@ var baseUnits = map[string]string{
 }
 
 // predictSettings returns the inputs from which the running node will generate the server's configuration.
-func (ad *Adopter) predictSettings(a Adoption) pgconf.Settings {
+func (ad *Adopter) predictSettings(a Adoption) pgformat.Settings {
 	cfg := ad.Host.Config
 	cfg.SocketDir = cmp.Or(a.SocketDir, cfg.SocketDir)
 	// The inspection runs without TLS, because the node has no certificates yet.
 	cfg.TLS = !slices.ContainsFunc(certificateSettings, func(name string) bool { return cfg.Parameters[name] != "" })
 	desired := settings.Desired{
-		Phase: pgconf.Open, StaysStandby: a.IsStandby, Cluster: settings.ClusterParameters{Parameters: a.Parameters},
+		Phase: pgformat.Open, StaysStandby: a.IsStandby, Cluster: settings.ClusterParameters{Parameters: a.Parameters},
 	}
 	if !a.IsStandby {
-		desired.Parameters = pgconf.UndelayedReplay
+		desired.Parameters = pgformat.UndelayedReplay
 	}
 	s := settings.FromConfig(cfg, desired)
 	s.Major = ad.Host.Tools.Version.Major()
@@ -127,11 +127,11 @@ func (ad *Adopter) compareParameters(a *Adoption) {
 			old = cmp.Or(a.configured[name], defaultValue)
 		}
 		kept, isKept := a.Parameters[name]
-		if isKept && kept == future[name] || pgconf.SameValue(old, future[name]) {
+		if isKept && kept == future[name] || pgformat.SameValue(old, future[name]) {
 			continue
 		}
 		change := ParameterChange{name, old, future[name], explainChange(s, name)}
-		if pgconf.WhyForbidden(name) != "" && !slices.Contains(harmlessOverrides, name) {
+		if pgformat.WhyForbidden(name) != "" && !slices.Contains(harmlessOverrides, name) {
 			a.Refusals[name] = change.Reason
 		}
 		if _, isOverridden := ad.Host.Parameters[name]; isOverridden && !s.IsReserved(name) {
@@ -153,14 +153,14 @@ func (ad *Adopter) compareParameters(a *Adoption) {
 // harmlessOverrides lists the forbidden parameters whose change takes nothing from the operator.
 var harmlessOverrides = []string{"config_file", "recovery_target_action", "recovery_target_inclusive"}
 
-func explainChange(s pgconf.Settings, name string) string {
+func explainChange(s pgformat.Settings, name string) string {
 	switch {
 	case s.Minimum(name) > 0:
 		return "Matriarch needs at least this value"
 	case strings.HasPrefix(name, "citus."):
 		return "Matriarch manages the connections and the metadata of Citus"
 	}
-	return cmp.Or(changeReasons[name], pgconf.WhyForbidden(name), "Matriarch manages this parameter")
+	return cmp.Or(changeReasons[name], pgformat.WhyForbidden(name), "Matriarch manages this parameter")
 }
 
 // inspectTLS sets a.TLS, and adds the parts of the server's TLS configuration that would be lost to a.Refusals.

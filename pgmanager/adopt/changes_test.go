@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"matriarch/pgmanager/adopt"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -53,7 +53,7 @@ func TestAdmitAgentOnStandbyWithPasswordLogin(t *testing.T) {
 	n := pgtest.NewForeignNode(t)
 	n.StartUnmanaged()
 	n.SQLAsOwner("CREATE ROLE app SUPERUSER LOGIN PASSWORD 'it''s'")
-	n.Adopter.Login = pgconf.Conninfo{"host": n.Host.Address, "user": "app", "password": "wrong"}
+	n.Adopter.Login = pgformat.Conninfo{"host": n.Host.Address, "user": "app", "password": "wrong"}
 	_, err := n.Adopter.Inspect(n.Ctx())
 	pgtest.Contains(t, err, "as app", "password authentication failed")
 	n.Adopter.Login["password"] = "it's"

@@ -1,6 +1,6 @@
 package adopt
 
-import "matriarch/pgmanager/pgconf"
+import "matriarch/pgmanager/pgformat"
 
 // adjustImplicitParameters corrects the kept parameters for values that the user has not chosen for the whole cluster.
 // The map values has the server's effective settings, and configured has those that the user has set.
@@ -15,7 +15,7 @@ func (ad *Adopter) adjustImplicitParameters(kept, values, configured map[string]
 		delete(kept, "cluster_name")
 	}
 	// A single directory becomes postgresql.socket_dir.
-	if dirs, _ := pgconf.ParseSocketDirs(kept["unix_socket_directories"]); len(dirs) < 2 {
+	if dirs, _ := pgformat.ParseSocketDirs(kept["unix_socket_directories"]); len(dirs) < 2 {
 		delete(kept, "unix_socket_directories")
 	}
 	if ad.Host.Citus {
@@ -30,9 +30,9 @@ func keepSSLMode(kept, values, configured map[string]string) {
 	if !isConfigured && values["ssl"] == "on" {
 		text = "sslmode=require" // This is the default of Citus.
 	}
-	all, _ := pgconf.ParseConninfo(text) // Citus refuses a value that cannot be parsed.
-	options := pgconf.Conninfo{"sslmode": all["sslmode"], "sslrootcert": all["sslrootcert"], "sslcrl": all["sslcrl"]}
-	s := pgconf.Settings{Citus: true, Parameters: map[string]string{name: options.String()}}
+	all, _ := pgformat.ParseConninfo(text) // Citus refuses a value that cannot be parsed.
+	options := pgformat.Conninfo{"sslmode": all["sslmode"], "sslrootcert": all["sslrootcert"], "sslcrl": all["sslcrl"]}
+	s := pgformat.Settings{Citus: true, Parameters: map[string]string{name: options.String()}}
 	if kept[name] == "" && options["sslmode"] != "" && s.Validate() == nil {
 		kept[name] = options.String()
 	}

@@ -16,7 +16,7 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -31,7 +31,7 @@ type Adopter struct {
 
 	// Login has the libpq options with which psql logs in to the running server as a superuser. The defaults are the
 	// server's Unix socket, and the name of PostgreSQL's OS user.
-	Login         pgconf.Conninfo
+	Login         pgformat.Conninfo
 	AllowsStandby bool // Inspect accepts a running standby
 }
 
@@ -138,7 +138,7 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 
 // checkAdoptable returns an error if the data directory is a standby, has a different system identifier than the group,
 // or is an unfinished clone or rewind.
-func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
+func (ad *Adopter) checkAdoptable(c pgformat.ControlData, running bool) error {
 	standby := ad.Host.HasStandbySignal() || ad.Host.Exists(ad.Host.DataPath("recovery.signal"))
 	if !running {
 		standby = standby || c.State == "shut down in recovery" || c.State == "in archive recovery"
@@ -171,12 +171,12 @@ var inspectedSettings = []string{
 
 // adjustableSettings returns the names of the settings for which Matriarch sets a default that the user may override.
 func (ad *Adopter) adjustableSettings() []string {
-	base := pgconf.Settings{Citus: ad.Host.Citus}
+	base := pgformat.Settings{Citus: ad.Host.Citus}
 	var out []string
 	for name, v := range base.Managed() {
 		base.Parameters = map[string]string{name: v}
 		// Citus settings are fixed, and unknown to a stopped server.
-		if base.Validate() == nil && pgconf.WhyForbidden(name) == "" && !strings.HasPrefix(name, "citus.") {
+		if base.Validate() == nil && pgformat.WhyForbidden(name) == "" && !strings.HasPrefix(name, "citus.") {
 			out = append(out, name)
 		}
 	}
@@ -304,11 +304,11 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	if super != "on" {
 		return nil, fmt.Errorf("role %s of the running server is not a superuser: "+
 			"run ALTER ROLE %s SUPERUSER as a superuser, or stop the server before adopting it",
-			ad.loginRole(), pgconf.QuoteIdent(ad.loginRole()))
+			ad.loginRole(), pgformat.QuoteIdent(ad.loginRole()))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
 	out, err := ad.Psql(ctx, *a, ad.Host.SessionSettings("psql"),
-		fmt.Sprintf(inspectSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
+		fmt.Sprintf(inspectSQL, pgformat.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &ans)
 	}
@@ -356,7 +356,7 @@ func (ad *Adopter) loginError(err error) error {
 	if ad.Login != nil {
 		return fmt.Errorf("could not log in to the running server as %s: %w; nothing was changed", ad.loginRole(), err)
 	}
-	role := pgconf.QuoteIdent(ad.Host.Account.Name)
+	role := pgformat.QuoteIdent(ad.Host.Account.Name)
 	return fmt.Errorf("could not log in to the running server as its OS user: %w; nothing was changed. Allow that "+
 		"user to log in (as a superuser, run CREATE ROLE %s SUPERUSER LOGIN; add 'local %s %s peer' at the top of "+
 		"pg_hba.conf; run SELECT pg_reload_conf()), or stop the server before adopting it",
@@ -376,11 +376,11 @@ func (ad *Adopter) psqlIn(
 		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
 			ad.Host.Tools.Path("psql"))
 	}
-	env := []string{"PGOPTIONS=" + pgconf.Options(settings)}
+	env := []string{"PGOPTIONS=" + pgformat.Options(settings)}
 	if ad.Login["sslpassword"] != "" { // libpq has no environment variable for this option.
 		return "", errors.New("sslpassword is not supported: store the client's key without a passphrase")
 	}
-	login := pgconf.Conninfo{}
+	login := pgformat.Conninfo{}
 	maps.Copy(login, ad.Login)
 	login["host"], login["port"] = cmp.Or(login["host"], a.SocketDir), cmp.Or(login["port"], strconv.Itoa(a.Port))
 	login["user"], login["dbname"] = ad.loginRole(), database

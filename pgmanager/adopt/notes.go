@@ -8,7 +8,7 @@ import (
 
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // A running server needs at least these values of max_wal_senders and max_replication_slots. Each standby needs one
@@ -34,7 +34,7 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 	}
 	if names := values["synchronous_standby_names"]; names != "" {
 		add("Matriarch will replace synchronous_standby_names = %s and choose the synchronous standbys itself; "+
-			"commits will not wait for any standby until a standby has joined this cluster", pgconf.QuoteSetting(names))
+			"commits will not wait for any standby until a standby has joined this cluster", pgformat.QuoteSetting(names))
 	} else {
 		add("replication will become synchronous: once a standby has joined, commits wait for it; " +
 			"to prevent that, run 'matriarch config set mode=off' first")
@@ -45,7 +45,7 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 		}
 	}
 	if auto, err := ad.Host.ReadConfFile(ad.Host.DataPath(host.AutoConfName)); err == nil {
-		if _, removed := pgconf.StripManaged(auto); len(removed) > 0 {
+		if _, removed := pgformat.StripManaged(auto); len(removed) > 0 {
 			add("Matriarch will remove the parameters that it manages from postgresql.auto.conf: %s",
 				strings.Join(removed, ", "))
 		}
@@ -71,7 +71,7 @@ func (ad *Adopter) findRestartReasons(values map[string]string) []string {
 	few("max_replication_slots", minReplicationSlots)
 	if !listensOn(values["listen_addresses"], ad.Host.Address) {
 		out = append(out, fmt.Sprintf("listen_addresses is %s, which does not include %s",
-			pgconf.QuoteSetting(values["listen_addresses"]),
+			pgformat.QuoteSetting(values["listen_addresses"]),
 			ad.Host.Address))
 	}
 	if ad.Host.Citus && !slices.ContainsFunc(strings.Split(values["shared_preload_libraries"], ","),
@@ -96,7 +96,7 @@ func listensOn(addresses, host string) bool {
 	return false
 }
 
-func (ad *Adopter) describeRewindLimits(c pgconf.ControlData) []string {
+func (ad *Adopter) describeRewindLimits(c pgformat.ControlData) []string {
 	if c.Checksums || c.WALLogHints {
 		return nil
 	}

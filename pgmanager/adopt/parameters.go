@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -65,7 +65,7 @@ func (ad *Adopter) readManagedValues(
 // selectKeptParameters chooses which parameters of an existing server Matriarch keeps when it takes the server over. If
 // they were not copied, Matriarch's defaults would override some of them, and new nodes would not get the others.
 func (ad *Adopter) selectKeptParameters(values, configured map[string]string) map[string]string {
-	managed := pgconf.Settings{Citus: ad.Host.Citus}.Managed()
+	managed := pgformat.Settings{Citus: ad.Host.Citus}.Managed()
 	out := map[string]string{}
 	for _, name := range slices.Sorted(slices.Values(ad.adjustableSettings())) {
 		v := values[name]
@@ -73,16 +73,16 @@ func (ad *Adopter) selectKeptParameters(values, configured map[string]string) ma
 			continue
 		}
 		out[name] = v
-		if (pgconf.Settings{Parameters: out, Citus: ad.Host.Citus}).Validate() != nil {
+		if (pgformat.Settings{Parameters: out, Citus: ad.Host.Citus}).Validate() != nil {
 			delete(out, name)
 		}
 	}
 	for name, v := range configured {
-		one := pgconf.Settings{
+		one := pgformat.Settings{
 			Parameters: map[string]string{name: v}, Citus: ad.Host.Citus,
 		}
 		if _, kept := out[name]; kept || slices.Contains(hostSpecificSettings, name) ||
-			strings.ContainsAny(v, "\r\n") || pgconf.WhyForbidden(name) != "" || one.Validate() != nil {
+			strings.ContainsAny(v, "\r\n") || pgformat.WhyForbidden(name) != "" || one.Validate() != nil {
 			continue
 		}
 		out[name] = v

@@ -5,7 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
 
@@ -30,7 +30,7 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 	if rel, err := filepath.Rel(dataDir, target); err == nil && filepath.IsLocal(rel) {
 		return "", fmt.Errorf("%s is inside the data directory, which a clone replaces", dir)
 	}
-	_, sure, err := account.ResolveRootOwnedLinks(dir)
+	_, sure, err := osuser.ResolveRootOwnedLinks(dir)
 	if err == nil && !sure {
 		dir = target
 	}
@@ -59,7 +59,7 @@ func (ad *Adopter) CheckFile(path string) error {
 	if _, err := ad.Host.ReadConfFile(path); err != nil {
 		return fmt.Errorf("OS user %s cannot read the file: %w", ad.Host.Account.Name, err)
 	}
-	uid, err := account.ControllingUID(path)
+	uid, err := osuser.ControllingUID(path)
 	if err == nil && uid != 0 && uid != ad.Host.Account.UID && os.Geteuid() == 0 {
 		err = fmt.Errorf("accounts other than root and %s can replace %s: to use the TLS files anyway, "+
 			"list them under certificates in the configuration file", ad.Host.Account.Name, path)

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -59,7 +59,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	if !p.Standby {
 		sql := fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = "+
 			"'physical' AND starts_with(slot_name, %s);\n",
-			pgconf.QuoteLiteral(pgconf.SlotPrefix))
+			pgformat.QuoteLiteral(pgformat.SlotPrefix))
 		if err := ad.Files.RunSingleUser(ctx, sql); err != nil {
 			return p, fmt.Errorf("dropping the standbys' replication slots failed: %w", err)
 		}
@@ -78,10 +78,10 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 		return p, err
 	}
 	more = append(more, ad.standaloneArchiveSettings()...)
-	more = append(more, pgconf.Setting{Name: "hba_file", Value: p.HBAFile},
-		pgconf.Setting{Name: "synchronous_standby_names"}) // An adopted server's own file may name standbys.
+	more = append(more, pgformat.Setting{Name: "hba_file", Value: p.HBAFile},
+		pgformat.Setting{Name: "synchronous_standby_names"}) // An adopted server's own file may name standbys.
 	_, err = ad.Host.EditFile(ad.Host.ConfigFile, func(b []byte) []byte {
-		text, _ := pgconf.WithoutManaged(b, ad.restoreReplayDelays(managed), more...)
+		text, _ := pgformat.WithoutManaged(b, ad.restoreReplayDelays(managed), more...)
 		return text
 	})
 	if err != nil {
@@ -95,56 +95,56 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	return p, ad.Host.WriteAdoptionRecord(a)
 }
 
-// restoreReplayDelays returns the managed file with the operator's values in place of pgconf.UndelayedReplay, which
+// restoreReplayDelays returns the managed file with the operator's values in place of pgformat.UndelayedReplay, which
 // would cancel queries if the server became a standby.
 func (ad *Adopter) restoreReplayDelays(managed []byte) (out []byte) {
 	own := ad.Files.Effective(settings.Desired{}).Parameters
-	for _, s := range pgconf.ParseFile(managed) {
-		if _, isOverridden := pgconf.UndelayedReplay[s.Name]; isOverridden {
+	for _, s := range pgformat.ParseFile(managed) {
+		if _, isOverridden := pgformat.UndelayedReplay[s.Name]; isOverridden {
 			if s.Value = own[s.Name]; s.Value == "" {
 				continue
 			}
 		}
-		out = fmt.Appendf(out, "%s = %s\n", s.Name, pgconf.QuoteSetting(s.Value))
+		out = fmt.Appendf(out, "%s = %s\n", s.Name, pgformat.QuoteSetting(s.Value))
 	}
 	return out
 }
 
 // standaloneArchiveSettings returns the settings that make PostgreSQL run the operator's archive_command and
 // restore_command directly. On a managed server the agent runs these commands.
-func (ad *Adopter) standaloneArchiveSettings() (out []pgconf.Setting) {
+func (ad *Adopter) standaloneArchiveSettings() (out []pgformat.Setting) {
 	push, get := ad.Files.UserArchiveCommands()
 	if push != "" {
-		out = append(out, pgconf.Setting{Name: "archive_mode", Value: "on"},
-			pgconf.Setting{Name: "archive_command", Value: push})
+		out = append(out, pgformat.Setting{Name: "archive_mode", Value: "on"},
+			pgformat.Setting{Name: "archive_command", Value: push})
 	}
 	if get != "" {
-		out = append(out, pgconf.Setting{Name: "restore_command", Value: get})
+		out = append(out, pgformat.Setting{Name: "restore_command", Value: get})
 	}
 	return out
 }
 
 // standaloneRules returns the pg_hba.conf content for a released server, without the lines for other cluster members.
 func (ad *Adopter) standaloneRules() []byte {
-	rules := pgconf.RenderHBA(pgconf.HBA{
-		Phase: pgconf.Open, Superuser: ad.Host.Superuser, ReplicationUser: ad.Host.ReplicationUser,
+	rules := pgformat.RenderHBA(pgformat.HBA{
+		Phase: pgformat.Open, Superuser: ad.Host.Superuser, ReplicationUser: ad.Host.ReplicationUser,
 		Lines:           ad.Files.ConfiguredRules(),
 		ClosedByDefault: ad.Files.ClusterParameters().ClosedByDefault, NoTLS: ad.Host.RunsWithoutTLS(),
 	})
 	_, rules, _ = bytes.Cut(rules, []byte("\n"))   // Drop the comment that names Matriarch.
 	if ad.Host.Account.Name == ad.Host.Superuser { // The owner of the data logs in without a password, as before.
-		rules = append([]byte("local all "+pgconf.QuoteIdent(ad.Host.Superuser)+" peer\n"), rules...)
+		rules = append([]byte("local all "+pgformat.QuoteIdent(ad.Host.Superuser)+" peer\n"), rules...)
 	}
 	return rules
 }
 
 // copyCertificate copies the server's certificate and key into the data directory, because clients may require TLS. It
 // returns the settings that refer to the copies.
-func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
+func (ad *Adopter) copyCertificate() ([]pgformat.Setting, error) {
 	if !ad.Host.TLS {
 		return nil, nil
 	}
-	out := []pgconf.Setting{{Name: "ssl", Value: "on"}}
+	out := []pgformat.Setting{{Name: "ssl", Value: "on"}}
 	pair := ad.Host.TLSFilePaths().Server
 	for _, f := range []struct{ setting, from, name string }{
 		{"ssl_cert_file", pair.Cert, "server.plain.crt"}, {"ssl_key_file", pair.Key, "server.plain.key"},
@@ -157,7 +157,7 @@ func (ad *Adopter) copyCertificate() ([]pgconf.Setting, error) {
 		if err := ad.Host.ReplaceFile(to, b); err != nil {
 			return nil, err
 		}
-		out = append(out, pgconf.Setting{Name: f.setting, Value: to})
+		out = append(out, pgformat.Setting{Name: f.setting, Value: to})
 	}
 	return out, nil
 }

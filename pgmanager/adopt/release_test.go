@@ -10,7 +10,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
@@ -25,7 +25,7 @@ func TestRelease(t *testing.T) {
 	n.Edit("postgresql.conf", func(old string) string { return "synchronous_standby_names = former\n" + old })
 	n.Host.Parameters["max_standby_archive_delay"] = "7s"
 	n.Apply(settings.Desired{
-		Phase: pgconf.Open, SyncNames: pgconf.SyncNames(1, []string{"gone"}), Parameters: pgconf.UndelayedReplay,
+		Phase: pgformat.Open, SyncNames: pgformat.SyncNames(1, []string{"gone"}), Parameters: pgformat.UndelayedReplay,
 	})
 	if _, err := n.Adopter.Release(n.Ctx()); !errors.Is(err, host.ErrRunning) {
 		t.Fatalf("releasing a running server: got %v, want ErrRunning", err)
@@ -76,9 +76,9 @@ func TestRelease(t *testing.T) {
 
 	// Matriarch manages the running server again, and a standby can connect.
 	s := pgtest.NewNode(t)
-	_, err = n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.Member())})
+	_, err = n.Slots.EnsureMembers(n.Ctx(), []string{pgformat.SlotName(s.Member())})
 	n.Must(err)
-	n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	n.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	if why := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, n.Upstream(s, pgtest.Epoch(1))); why != "" {
 		t.Errorf("a standby is refused: %s", why)
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // CheckReservedNames returns an error that names the roles and schemas which have one of Matriarch's names, but which
@@ -17,7 +17,7 @@ import (
 func (ad *Adopter) CheckReservedNames(ctx context.Context, a Adoption, databases []string) error {
 	checks := map[string][]string{}
 	for _, database := range append([]string{host.MaintenanceDB}, databases...) {
-		checks[database] = []string{pgconf.SchemaObstacleSQL}
+		checks[database] = []string{pgformat.SchemaObstacleSQL}
 	}
 	for _, role := range ad.Host.ListRoles(host.Passwords{}) {
 		checks[host.MaintenanceDB] = append(checks[host.MaintenanceDB], role.ObstacleSQL())
@@ -37,8 +37,8 @@ func (ad *Adopter) CheckReservedNames(ctx context.Context, a Adoption, databases
 // connects to other nodes as the extension's owner. The server must be a primary. The call can be repeated.
 func (ad *Adopter) ReturnCitus(ctx context.Context, a Adoption) error {
 	return ad.reassignInAllDatabases(ctx, a, `DO $$ BEGIN
-		PERFORM FROM pg_extension WHERE extname = 'citus' AND extowner = to_regrole('`+pgconf.ManagerRole+`');
-		IF FOUND THEN `+pgconf.OwnCitusSQL+`; END IF; END $$`)
+		PERFORM FROM pg_extension WHERE extname = 'citus' AND extowner = to_regrole('`+pgformat.ManagerRole+`');
+		IF FOUND THEN `+pgformat.OwnCitusSQL+`; END IF; END $$`)
 }
 
 // ReturnObjects gives everything that Matriarch's superusers own to the superuser that the Adopter logs in as. It does
@@ -47,7 +47,7 @@ func (ad *Adopter) ReturnObjects(ctx context.Context, a Adoption) error {
 	return ad.reassignInAllDatabases(ctx, a, `DO $$ DECLARE owner name; BEGIN
 		SET LOCAL lock_timeout = '500ms';
 		FOR owner IN SELECT rolname FROM pg_roles
-			WHERE rolsuper AND NOT pg_is_in_recovery() AND `+pgconf.IsOwnRoleSQL+` LOOP
+			WHERE rolsuper AND NOT pg_is_in_recovery() AND `+pgformat.IsOwnRoleSQL+` LOOP
 			EXECUTE format('REASSIGN OWNED BY %I TO CURRENT_USER', owner);
 		END LOOP; END $$`)
 }

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 )
 
 // Disks returns the free space and the health of the file systems that hold the data directory and pg_wal. It skips a

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 )

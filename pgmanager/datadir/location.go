@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
 
@@ -21,8 +21,8 @@ type RealLocation struct {
 // Locate resolves the symbolic links in the path of the data directory.
 func (d *Dir) Locate() (RealLocation, error) { return locate(d.Host.Account, d.Host.DataDir) }
 
-func locate(as account.Account, dataDir string) (RealLocation, error) {
-	dir, sure, err := account.ResolveRootOwnedLinks(dataDir)
+func locate(as osuser.Account, dataDir string) (RealLocation, error) {
+	dir, sure, err := osuser.ResolveRootOwnedLinks(dataDir)
 	if err == nil && !sure {
 		err = as.Do(func() error {
 			dir, err = resolveLinks(dataDir)

@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
@@ -215,7 +215,7 @@ func TestLocate(t *testing.T) {
 	}
 	base := pgtest.OpenDir(t)
 	userDir, rootDir := filepath.Join(base, "user"), filepath.Join(base, "roots")
-	as := account.Account{Name: "them", UID: 4711, GID: 4711}
+	as := osuser.Account{Name: "them", UID: 4711, GID: 4711}
 	data := filepath.Join(rootDir, "data")
 	for _, dir := range []string{userDir, rootDir, data} {
 		if err := os.Mkdir(dir, 0o755); err != nil { //nolint:gosec // all may enter

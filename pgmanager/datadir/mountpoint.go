@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
 
@@ -71,7 +71,7 @@ func isMountPoint(dir string) (bool, error) {
 
 // CheckNotOnlyLostAndFound returns an error if the data directory holds only lost+found. Such a directory is the root
 // of an empty file system, which initdb refuses too.
-func CheckNotOnlyLostAndFound(osAccount account.Account, dataDir string) error {
+func CheckNotOnlyLostAndFound(osAccount osuser.Account, dataDir string) error {
 	if entries, err := osAccount.ReadDir(dataDir); err == nil &&
 		len(entries) == 1 && entries[0].Name() == "lost+found" {
 		return fmt.Errorf("data directory %s contains only lost+found, so it is a mount point: use a subdirectory, "+

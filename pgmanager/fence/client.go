@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // ErrClosed is returned by every call on a connection that has ended.
@@ -68,7 +68,7 @@ func Peek(ctx context.Context, socket string) (Status, error) {
 func connect(ctx context.Context, socket string) (*Client, error) {
 	var d net.Dialer
 	var nc net.Conn
-	err := account.WithOwnRights(func() (err error) { // Only the socket's owner may connect.
+	err := osuser.WithOwnRights(func() (err error) { // Only the socket's owner may connect.
 		nc, err = d.DialContext(ctx, "unix", socket)
 		return err
 	})

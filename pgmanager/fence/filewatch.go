@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // fileWatch uses inotify to report that a file was deleted, renamed or replaced. A nil fileWatch reports nothing.
@@ -28,7 +28,7 @@ func newFileWatch() (*fileWatch, error) {
 
 // arm requests one notification of the next change of the file at path, and reports whether the file is now watched.
 // The path is resolved with the permissions of the given account.
-func (w *fileWatch) arm(as account.Account, path string) bool {
+func (w *fileWatch) arm(as osuser.Account, path string) bool {
 	// IN_ATTRIB reports an unlink even while the file is open, or has another link.
 	const events = unix.IN_ATTRIB | unix.IN_DELETE_SELF | unix.IN_MOVE_SELF | unix.IN_ONESHOT | unix.IN_DONT_FOLLOW
 	return w != nil && as.Do(func() error {

@@ -5,12 +5,12 @@ import (
 	"path/filepath"
 	"testing"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // TestFileWatch checks that each way of removing a file from its path is reported. A missed event hangs the test.
 func TestFileWatch(t *testing.T) {
-	var as account.Account
+	var as osuser.Account
 	for name, remove := range map[string]func(path string) error{
 		"deleted": os.Remove,
 		"renamed": func(path string) error { return os.Rename(path, path+".old") },

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // These values bound the exponential backoff of polling loops, such as the wait for killed processes to exit.
@@ -21,7 +21,7 @@ const (
 // Processes returns the PIDs of the OS account's processes whose working directory is dataDir. Every PostgreSQL process
 // has the data directory as its working directory. The caller must run as root or as that account. The agent normally
 // asks the sentinel, whose answer is more exact, and uses this scan only if the sentinel does not respond.
-func Processes(as account.Account, dataDir string) ([]int, error) {
+func Processes(as osuser.Account, dataDir string) ([]int, error) {
 	ps, err := listProcessesInDir(as, dataDir)
 	if err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func Processes(as account.Account, dataDir string) ([]int, error) {
 
 // KillAll kills all PostgreSQL processes of an account that work in dataDir, whatever their parent is. It returns nil
 // once none is left. If ctx ends first, the error has the number of remaining processes.
-func KillAll(ctx context.Context, as account.Account, dataDir string) error {
+func KillAll(ctx context.Context, as osuser.Account, dataDir string) error {
 	nap := minBackoff
 	for {
 		left, err := killInDir(as, dataDir)
@@ -55,7 +55,7 @@ func KillAll(ctx context.Context, as account.Account, dataDir string) error {
 // killInDir kills an account's processes that work in dir, and returns their number. It first suspends the postmaster
 // with SIGSTOP, so that the postmaster cannot fork between the scan and the kill. It kills the postmaster last, because
 // otherwise the children would react to its death before they are killed.
-func killInDir(as account.Account, dir string) (found int, err error) {
+func killInDir(as osuser.Account, dir string) (found int, err error) {
 	ps, err := listProcessesInDir(as, dir)
 	if ps = withoutOtherContainers(ps); err != nil || len(ps) == 0 {
 		return 0, err

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
 )
@@ -71,7 +71,7 @@ type rig struct {
 	base     string
 	data     string
 	socket   string
-	as       account.Account
+	as       osuser.Account
 	cmd      *exec.Cmd
 	c        *Client
 	sessions sync.WaitGroup // psql processes, which exit with the server

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // ioprioProcess is IOPRIO_WHO_PROCESS, with which ioprio_set(2) applies to one process. I/O priority 0 lets the
@@ -30,9 +30,9 @@ const startTimeTolerance = 10 * time.Second
 type postmaster struct {
 	proc
 	dir     string
-	as      account.Account // runs the server and owns the data directory
-	pidfd   int             // adopted only, else -1
-	gone    chan struct{}   // adopted only: closed when it has ended
+	as      osuser.Account // runs the server and owns the data directory
+	pidfd   int            // adopted only, else -1
+	gone    chan struct{}  // adopted only: closed when it has ended
 	started time.Time
 }
 
@@ -55,7 +55,7 @@ func (p *postmaster) signal(sig unix.Signal) error {
 
 // isStandby reports whether dir contains standby.signal. After any error it returns false, which is the safe answer:
 // the server is then treated as writable and is subject to fencing.
-func isStandby(as account.Account, dir string) bool {
+func isStandby(as osuser.Account, dir string) bool {
 	return as.Do(func() error {
 		_, err := os.Lstat(filepath.Join(dir, "standby.signal"))
 		return err
@@ -65,7 +65,7 @@ func isStandby(as account.Account, dir string) bool {
 // spawn starts a postmaster as a child process. The calling thread must live as long as the sentinel, because the
 // kernel sends the postmaster SIGQUIT when that thread exits (PR_SET_PDEATHSIG).
 func spawn(r StartRequest) (*postmaster, error) {
-	as := account.Account{UID: r.UID, GID: r.GID, Groups: r.Groups}
+	as := osuser.Account{UID: r.UID, GID: r.GID, Groups: r.Groups}
 	if err := checkStartRequest(as, r); err != nil {
 		return nil, err
 	}
@@ -100,7 +100,7 @@ func spawn(r StartRequest) (*postmaster, error) {
 	return p, nil
 }
 
-func checkStartRequest(as account.Account, r StartRequest) error {
+func checkStartRequest(as osuser.Account, r StartRequest) error {
 	if len(r.Argv) == 0 || !filepath.IsAbs(r.Argv[0]) || !filepath.IsAbs(r.Dir) || !filepath.IsAbs(r.LogFile) {
 		return refuse(ErrInvalid, "internal error: the start request needs absolute paths for the postgres "+
 			"executable, the data directory and the log file")
@@ -127,7 +127,7 @@ func checkStartRequest(as account.Account, r StartRequest) error {
 
 // openLog opens the server's log file for appending. A missing file is created and given to the server's OS account.
 // Root's permissions are used for that only if no other account can change the directory.
-func openLog(as account.Account, path string) (log *os.File, err error) {
+func openLog(as osuser.Account, path string) (log *os.File, err error) {
 	// O_NONBLOCK keeps a FIFO without a reader from blocking the sentinel.
 	const flags = os.O_WRONLY | os.O_APPEND | unix.O_NOFOLLOW | unix.O_NONBLOCK
 	err = as.WithDirRights(filepath.Dir(path), func() error {
@@ -147,7 +147,7 @@ func openLog(as account.Account, path string) (log *os.File, err error) {
 		return nil, err
 	}
 	if st, err := log.Stat(); err != nil || !st.Mode().IsRegular() {
-		return nil, errors.Join(fmt.Errorf("%s: %w", path, account.ErrNotRegular), err, log.Close())
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, osuser.ErrNotRegular), err, log.Close())
 	}
 	return log, nil
 }
@@ -196,7 +196,7 @@ type pidFile struct {
 	state string // starting, standby, ready, stopping; empty before recovery begins
 }
 
-func readPidFile(as account.Account, dir string) (pidFile, error) {
+func readPidFile(as osuser.Account, dir string) (pidFile, error) {
 	b, err := as.ReadFile(filepath.Join(dir, "postmaster.pid"), maxPidFileSize)
 	if err != nil {
 		return pidFile{}, err
@@ -260,7 +260,7 @@ func (p *postmaster) watchForExit() {
 // verifyPostmaster checks that process r.PID is the postmaster of the data directory r.Dir, and returns its
 // description.
 func verifyPostmaster(r AdoptRequest) (*postmaster, error) {
-	as, err := account.OfProcess(r.PID)
+	as, err := osuser.OfProcess(r.PID)
 	if err != nil {
 		return nil, refuse(ErrIdentity, "could not inspect process %d: %v", r.PID, err)
 	}

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // tick is the unit of times in /proc/PID/stat, the same on every Linux.
@@ -151,7 +151,7 @@ func listDescendants(root int) ([]proc, error) {
 // listProcessesInDir returns an OS account's processes whose working directory is dir. These are PostgreSQL's processes
 // and the programs that they started. The calling process and zombies are omitted. A program other than postgres is
 // also omitted in two cases: it has a terminal, like an operator's shell, or it hangs in the kernel after SIGKILL.
-func listProcessesInDir(as account.Account, dir string) ([]proc, error) {
+func listProcessesInDir(as osuser.Account, dir string) ([]proc, error) {
 	all, err := listPIDs()
 	if err != nil {
 		return nil, err
@@ -192,7 +192,7 @@ type directory struct {
 	info os.FileInfo // nil if stat failed
 }
 
-func newDirectory(as account.Account, path string) directory {
+func newDirectory(as osuser.Account, path string) directory {
 	d := directory{path: filepath.Clean(path)}
 	_ = as.Do(func() error { // If these calls fail, only the path is compared.
 		if real, err := filepath.EvalSymlinks(path); err == nil {

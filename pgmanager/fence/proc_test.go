@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 func TestParseStat(t *testing.T) {
@@ -203,4 +203,4 @@ func TestFindRoots(t *testing.T) {
 }
 
 // ownAccount is the account that runs the tests, and so owns the processes that they start.
-var ownAccount = account.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+var ownAccount = osuser.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 const (
@@ -112,7 +112,7 @@ func (s *server) accept() {
 
 // checkPeer returns an error unless the client runs as root or as the sentinel's user.
 func checkPeer(nc *net.UnixConn) error {
-	cred, err := account.ReadPeer(nc)
+	cred, err := osuser.ReadPeer(nc)
 	if err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // spawnTimeout bounds the wait for a new sentinel to answer.
@@ -37,7 +37,7 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 		return nil
 	}
 	var log *os.File
-	err := account.WithOwnRights(func() (err error) {
+	err := osuser.WithOwnRights(func() (err error) {
 		log, err = os.OpenFile(cfg.LogFile, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 		return err
 	})

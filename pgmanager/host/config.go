@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Config describes the PostgreSQL server of one node. All paths are absolute.
@@ -119,7 +119,9 @@ func (c Config) PassDir() string { return filepath.Join(c.RunDir, "pass") }
 func (c Config) SetAsideWALDir() string { return filepath.Join(c.RunDir, "set-aside") }
 
 // RunsWithoutTLS reports whether TLS is off, because neither Matriarch nor the user's ssl parameter enables it.
-func (c Config) RunsWithoutTLS() bool { return !c.TLS && !pgconf.SameValue(c.Parameters["ssl"], "on") }
+func (c Config) RunsWithoutTLS() bool {
+	return !c.TLS && !pgformat.SameValue(c.Parameters["ssl"], "on")
+}
 
 // ConfigFileArgs returns the command-line options that point postgres to the server's postgresql.conf. It returns nil
 // if that file is in the data directory.
@@ -146,7 +148,7 @@ func SettingArgs(settings map[string]string) (args []string) {
 type Upstream struct {
 	Host     string
 	Port     int
-	AppName  string    // application_name, see pgconf.AppName
+	AppName  string    // application_name, see pgformat.AppName
 	Slot     string    // physical slot on the upstream; empty for none
 	Database string    // the database for slot synchronization (PostgreSQL 17); may be empty
 	PassFile string    // the replication credential for the primary's epoch, see WriteCredential
@@ -154,7 +156,7 @@ type Upstream struct {
 	// Lineage maps each timeline in the upstream's history to the epoch that created it. Only Clone and Rewind use it.
 	Lineage  map[fsm.Timeline]fsm.Epoch
 	SystemID string // the expected identifier, for Clone and Rewind; empty means Config.SystemID
-	Security pgconf.Security
+	Security pgformat.Security
 	Relay    bool // the upstream is itself a standby
 }
 
@@ -166,12 +168,12 @@ func (u Upstream) Address() string { return net.JoinHostPort(u.Host, fmt.Sprint(
 // former primary whose WAL has diverged on a timeline with the same number, which the replication protocol would not
 // detect (ADR 5).
 func (c Config) PrimaryConninfo(u Upstream) string {
-	ci := pgconf.Conninfo{
+	ci := pgformat.Conninfo{
 		"host": u.Host, "port": fmt.Sprint(u.Port), "user": c.ReplicationUser, "application_name": u.AppName,
 		"sslmode": "prefer", "connect_timeout": "3", "target_session_attrs": "primary",
 		// Only this connection gets a short timeout. Subscribers and backups keep the server's wal_sender_timeout. The
 		// walreceiver sends a message every second, so TCP notices a dead peer.
-		"options": pgconf.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
+		"options": pgformat.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
 	}
 	if c.UsesCertificates(u.Security) {
 		maps.Copy(ci, c.TLSFilePaths().ClientConninfo(keyPairAt(u.PassFile)))

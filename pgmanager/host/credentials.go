@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Credentials writes PostgreSQL's TLS files and the credentials with which the local standby logs in to its upstream.
@@ -25,7 +25,7 @@ type Credentials struct {
 // WriteCredential writes the files with which the local standby logs in to the primary of an epoch: a password file, a
 // client certificate, or both. It returns the path of the password file. It returns ErrPromised if the node has already
 // agreed, like in a Raft vote, to follow only the primaries of higher epochs.
-func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security) (string, error) {
+func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgformat.Security) (string, error) {
 	c.State.writeMu.Lock() // A concurrent promise of a higher epoch must find this file and delete it.
 	defer c.State.writeMu.Unlock()
 	l, err := c.State.Read()
@@ -50,7 +50,7 @@ func (c *Credentials) WriteCredential(epoch fsm.Epoch, security pgconf.Security)
 		return path, RemoveRunFile(path)
 	}
 	_, err = c.Host.UpdateRunFile(path,
-		[]byte(pgconf.PassfileLine(c.Host.ReplicationUser, c.Sessions.Passwords().Replication)), PostgresOwned)
+		[]byte(pgformat.PassfileLine(c.Host.ReplicationUser, c.Sessions.Passwords().Replication)), PostgresOwned)
 	return path, err
 }
 
@@ -74,7 +74,7 @@ func (c *Credentials) DropCredentialsBelow(epoch fsm.Epoch) (err error) {
 			}
 		}
 	}
-	return account.WithOwnRights(func() error { return durable.SyncDir(dir) })
+	return osuser.WithOwnRights(func() error { return durable.SyncDir(dir) })
 }
 
 // parseEpochSuffix parses the epoch in a file name, such as "e1_7" for epoch 1.7.
@@ -96,9 +96,9 @@ const certSuffix, keySuffix = ".crt", ".key"
 func (c Config) tlsDir() string { return filepath.Join(c.RunDir, "tls") }
 
 // TLSFilePaths returns the paths of the installed certificates and keys. The files exist only if Config.TLS is set.
-func (c Config) TLSFilePaths() *pgconf.TLS {
+func (c Config) TLSFilePaths() *pgformat.TLS {
 	dir := c.tlsDir() + "/"
-	t := &pgconf.TLS{
+	t := &pgformat.TLS{
 		Server: keyPairAt(dir + "server"), Superuser: keyPairAt(dir + "superuser"),
 		Replication: keyPairAt(dir + "replication"), CAFile: dir + "ca.crt",
 	}
@@ -109,15 +109,15 @@ func (c Config) TLSFilePaths() *pgconf.TLS {
 }
 
 // SuperuserTLSOptions returns the libpq TLS options for the superuser's connections to other nodes.
-func (c Config) SuperuserTLSOptions() pgconf.Conninfo {
+func (c Config) SuperuserTLSOptions() pgformat.Conninfo {
 	if !c.TLS {
-		return pgconf.Conninfo{"sslmode": "prefer"}
+		return pgformat.Conninfo{"sslmode": "prefer"}
 	}
 	return c.TLSFilePaths().ClientConninfo(c.TLSFilePaths().Superuser)
 }
 
 // UsesCertificates reports whether this node logs in to other nodes with a client certificate in security mode s.
-func (c Config) UsesCertificates(s pgconf.Security) bool { return c.TLS && s.UsesCertificates() }
+func (c Config) UsesCertificates(s pgformat.Security) bool { return c.TLS && s.UsesCertificates() }
 
 // InstallTLS writes the certificates and keys, readable only by PostgreSQL's OS account, and reports whether any file
 // has changed. New outgoing connections use the files immediately, but a running server needs a reload. The standby
@@ -170,7 +170,7 @@ type tlsFile struct {
 
 // withPaths pairs each field with its path, in the order in which the files are written: the CA first, and each key
 // before its certificate. A concurrent reader may find a key and a certificate that do not match, and then retries.
-func (f *TLSFiles) withPaths(t *pgconf.TLS) []tlsFile {
+func (f *TLSFiles) withPaths(t *pgformat.TLS) []tlsFile {
 	return slices.DeleteFunc([]tlsFile{
 		{t.CAFile, &f.CA},
 		{t.CRLFile, &f.CRL},
@@ -184,8 +184,8 @@ func (f *TLSFiles) withPaths(t *pgconf.TLS) []tlsFile {
 }
 
 // keyPairAt returns the paths of a certificate and its key: base+".crt" and base+".key".
-func keyPairAt(base string) pgconf.KeyPair {
-	return pgconf.KeyPair{Cert: base + certSuffix, Key: base + keySuffix}
+func keyPairAt(base string) pgformat.KeyPair {
+	return pgformat.KeyPair{Cert: base + certSuffix, Key: base + keySuffix}
 }
 
 // copyReplicationKeyPair copies the replication certificate and its key next to the password file of an epoch.

@@ -19,11 +19,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -35,13 +35,13 @@ func TestCredentials(t *testing.T) {
 	n := pgtest.NewNode(t)
 	var paths []string
 	for _, e := range []fsm.Epoch{{Inc: 1, N: 9}, {Inc: 1, N: 10}, {Inc: 2, N: 1}} {
-		p, err := n.Credentials.WriteCredential(e, pgconf.Passwords)
+		p, err := n.Credentials.WriteCredential(e, pgformat.Passwords)
 		n.Must(err)
 		paths = append(paths, p)
 	}
 	st, err := os.Stat(paths[0])
 	n.Must(err)
-	if uid := account.Owner(st); st.Mode().Perm() != 0o600 || uid != n.Host.Account.UID {
+	if uid := osuser.Owner(st); st.Mode().Perm() != 0o600 || uid != n.Host.Account.UID {
 		t.Fatalf("mode %v, uid %d", st.Mode(), uid)
 	}
 	n.Must(n.Credentials.DropCredentialsBelow(fsm.Epoch{Inc: 1, N: 10}))
@@ -69,8 +69,8 @@ func installCertificates(n *pgtest.Node, ca *pki.CA, revoked ...string) {
 	}
 }
 
-func membersOnlyConfig(security pgconf.Security) settings.Desired {
-	return settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Security: security}
+func membersOnlyConfig(security pgformat.Security) settings.Desired {
+	return settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Security: security}
 }
 
 // startCertificatePair starts a primary and a standby that authenticate each other with certificates only.
@@ -82,31 +82,31 @@ func startCertificatePair(t *testing.T, ca *pki.CA) (p, s *pgtest.Node) {
 	_, err := p.Initializer.InitDB(p.Ctx())
 	p.Must(err)
 	p.Start()
-	p.Apply(membersOnlyConfig(pgconf.Required))
+	p.Apply(membersOnlyConfig(pgformat.Required))
 	p.Promote()
 	p.Must(p.State.SetLineage(map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}))
 	p.Must(p.Roles.Ensure(p.Ctx()))
 	s = pgtest.NewNode(t, withTLS)
 	installCertificates(s, ca)
-	_, err = p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
+	_, err = p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.SlotName(s.Member())})
 	p.Must(err)
-	up := secureUpstream(p, s, pgconf.Required)
+	up := secureUpstream(p, s, pgformat.Required)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
-	streamFrom(s, up, pgconf.Required)
+	streamFrom(s, up, pgformat.Required)
 	return p, s
 }
 
-func secureUpstream(n *pgtest.Node, s *pgtest.Node, security pgconf.Security) host.Upstream {
+func secureUpstream(n *pgtest.Node, s *pgtest.Node, security pgformat.Security) host.Upstream {
 	s.T.Helper()
 	pass, err := s.Credentials.WriteCredential(pgtest.Epoch(1), security)
 	s.Must(err)
 	return host.Upstream{
-		Host: n.Host.Address, Port: n.Host.Port, AppName: pgconf.AppName(s.Member(), pgtest.Epoch(1)),
-		Slot: pgconf.SlotName(s.Member()), PassFile: pass, Epoch: pgtest.Epoch(1), Security: security,
+		Host: n.Host.Address, Port: n.Host.Port, AppName: pgformat.AppName(s.Member(), pgtest.Epoch(1)),
+		Slot: pgformat.SlotName(s.Member()), PassFile: pass, Epoch: pgtest.Epoch(1), Security: security,
 	}
 }
 
-func streamFrom(n *pgtest.Node, up host.Upstream, security pgconf.Security) {
+func streamFrom(n *pgtest.Node, up host.Upstream, security pgformat.Security) {
 	n.T.Helper()
 	c := membersOnlyConfig(security)
 	c.Upstream = &up
@@ -144,18 +144,18 @@ func TestReplicationWithCertificates(t *testing.T) {
 			t.Errorf("%s has mode %v", f, st.Mode())
 		}
 	}
-	src, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, pgconf.Required))
+	src, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, pgformat.Required))
 	if err != nil || src.Timeline != 2 {
 		t.Errorf("inspecting the primary as superuser: %+v, %v", src, err)
 	}
 
 	t.Run("renewed while it streams", func(t *testing.T) {
 		serverCertificate := func() string {
-			c, err := p.Sessions.ConnectTo(p.Ctx(), secureUpstream(p, s, pgconf.Required))
+			c, err := p.Sessions.ConnectTo(p.Ctx(), secureUpstream(p, s, pgformat.Required))
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer pgsql.Close(c)
+			defer pgxutil.Close(c)
 			return string(c.PgConn().Conn().(*tls.Conn).ConnectionState().PeerCertificates[0].Raw)
 		}
 		before, pid := serverCertificate(), pgtest.Value[int](p, "SELECT pid FROM pg_stat_replication")
@@ -192,15 +192,15 @@ func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, s := startCertificatePair(t, ca)
 	// In each row the two nodes are at most one step apart.
-	for _, step := range []struct{ primary, standby pgconf.Security }{
-		{pgconf.Both, pgconf.Required},
-		{pgconf.Both, pgconf.Both},
-		{pgconf.Both, pgconf.Passwords},
-		{pgconf.Passwords, pgconf.Passwords},
-		{pgconf.Passwords, pgconf.Both},
-		{pgconf.Both, pgconf.Both},
-		{pgconf.Required, pgconf.Both},
-		{pgconf.Required, pgconf.Required},
+	for _, step := range []struct{ primary, standby pgformat.Security }{
+		{pgformat.Both, pgformat.Required},
+		{pgformat.Both, pgformat.Both},
+		{pgformat.Both, pgformat.Passwords},
+		{pgformat.Passwords, pgformat.Passwords},
+		{pgformat.Passwords, pgformat.Both},
+		{pgformat.Both, pgformat.Both},
+		{pgformat.Required, pgformat.Both},
+		{pgformat.Required, pgformat.Required},
 	} {
 		t.Run(string(step.primary)+" and "+string(step.standby), func(t *testing.T) {
 			p.T, s.T = t, t
@@ -212,7 +212,7 @@ func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 				t.Error(err)
 			}
 			want := "CN=repl"
-			if step.standby == pgconf.Passwords || step.primary == pgconf.Passwords && step.standby != pgconf.Both {
+			if step.standby == pgformat.Passwords || step.primary == pgformat.Passwords && step.standby != pgformat.Both {
 				want = ""
 			}
 			if got := walsenderIdentity(p); !strings.Contains(got, want) {
@@ -275,9 +275,9 @@ func TestPostgresRefusesUnauthenticatedClients(t *testing.T) {
 	t.Run("malformed packets and idle connections", func(t *testing.T) { checkSurvivesBadClients(t, p, s, ca) })
 
 	// A server that is open to all clients still admits Matriarch's two roles only from the members' addresses.
-	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgconf.QuoteLiteral(p.Host.SuperuserPassword))
-	open := membersOnlyConfig(pgconf.Required)
-	open.Phase, open.Nodes = pgconf.Open, []string{"10.255.255.1"} // The test's address is not a member's.
+	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgformat.QuoteLiteral(p.Host.SuperuserPassword))
+	open := membersOnlyConfig(pgformat.Required)
+	open.Phase, open.Nodes = pgformat.Open, []string{"10.255.255.1"} // The test's address is not a member's.
 	p.Apply(open)
 	for _, useTLS := range []bool{true, false} {
 		if err := tryLogin(p, "client", nil, nil, ca, useTLS); err != nil {
@@ -300,7 +300,7 @@ func TestPostgresRefusesUnauthenticatedClients(t *testing.T) {
 func TestClosedByDefault(t *testing.T) {
 	ca := pgtest.NewCA(t, pgtest.ClusterID)
 	p, _ := startCertificatePair(t, ca)
-	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgconf.QuoteLiteral(p.Host.SuperuserPassword))
+	p.SQL("CREATE ROLE client LOGIN PASSWORD " + pgformat.QuoteLiteral(p.Host.SuperuserPassword))
 	for _, tc := range []struct {
 		name          string
 		lines         []string
@@ -330,8 +330,8 @@ func TestClosedByDefault(t *testing.T) {
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			open := membersOnlyConfig(pgconf.Required)
-			open.Phase, open.Nodes = pgconf.Open, []string{"10.255.255.1"} // The test's address is not a member's.
+			open := membersOnlyConfig(pgformat.Required)
+			open.Phase, open.Nodes = pgformat.Open, []string{"10.255.255.1"} // The test's address is not a member's.
 			open.Cluster = settings.ClusterParameters{HBA: tc.lines, ClosedByDefault: true}
 			p.Apply(open)
 			for useTLS, why := range map[bool]string{false: tc.plain, true: tc.secure} {
@@ -412,7 +412,7 @@ func tryLogin(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useT
 	defer cancel()
 	c, err := pgx.ConnectConfig(ctx, cfg)
 	if err == nil {
-		pgsql.Close(c)
+		pgxutil.Close(c)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		n.T.Fatal("no answer")

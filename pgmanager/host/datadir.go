@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // HasData reports whether the data directory holds a database cluster.
@@ -50,7 +50,7 @@ func identifyData(versionPath, controlPath string, read func(string) ([]byte, er
 			return DataIdentity{}, fmt.Errorf("could not identify the data directory: %w", err)
 		}
 	}
-	if _, err := pgconf.ParseVersion(string(version)); err != nil && versionErr == nil {
+	if _, err := pgformat.ParseVersion(string(version)); err != nil && versionErr == nil {
 		versionErr = fmt.Errorf("%s contains no version number", versionPath)
 	}
 	return DataIdentity{SystemID: id, Damage: cmp.Or(controlErr, versionErr)}, nil
@@ -66,7 +66,7 @@ func readVerifiedSystemID(path string, read func(string) ([]byte, error)) (strin
 		if err != nil {
 			return "", err
 		}
-		if id, ok := pgconf.ParseSystemID(control); ok {
+		if id, ok := pgformat.ParseSystemID(control); ok {
 			return id, nil
 		}
 		if reads == maxReads || bytes.Equal(control, previous) {
@@ -96,7 +96,7 @@ func (h *Host) CheckOwnerAndMode() error {
 	if err != nil {
 		return fmt.Errorf("could not check the data directory: %w", err)
 	}
-	if uid := account.Owner(st); uid != h.Account.UID {
+	if uid := osuser.Owner(st); uid != h.Account.UID {
 		return fmt.Errorf("data directory %s is owned by uid %d, but PostgreSQL runs as %s (uid %d): "+
 			"run 'chown -R %s %s', or set postgresql.user to the owner",
 			h.DataDir, uid, h.Account.Name, h.Account.UID, h.Account.Name, h.DataDir)
@@ -139,7 +139,7 @@ func (h *Host) WriteStandbySignal(dir string) error {
 // ReadMajorVersion returns the major version in the PG_VERSION file of data directory dir, or 0 if it is unreadable.
 func (h *Host) ReadMajorVersion(dir string) int {
 	b, _ := h.ReadSmallFile(filepath.Join(dir, "PG_VERSION")) // An unreadable file fails to parse below.
-	v, err := pgconf.ParseVersion(string(b))
+	v, err := pgformat.ParseVersion(string(b))
 	if err != nil {
 		return 0
 	}
@@ -150,7 +150,7 @@ func (h *Host) ReadMajorVersion(dir string) int {
 func (h *Host) ReadSystemID() (string, error) { return SystemIDOf(h.Account, h.DataDir) }
 
 // SystemIDOf reads the system identifier from the control file of the data directory dir.
-func SystemIDOf(osAccount account.Account, dir string) (_ string, err error) {
+func SystemIDOf(osAccount osuser.Account, dir string) (_ string, err error) {
 	defer errutil.WrapResult(&err, "could not read the system identifier")
 	b, err := osAccount.ReadFile(filepath.Join(dir, "global", "pg_control"), MaxSmallFileSize)
 	if err != nil {
@@ -164,7 +164,7 @@ func SystemIDOf(osAccount account.Account, dir string) (_ string, err error) {
 }
 
 // ControlData runs pg_controldata on the data directory. The result is cached while the server is stopped.
-func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
+func (h *Host) ControlData(ctx context.Context) (pgformat.ControlData, error) {
 	_, running := h.Postmaster.Running()
 	st, err := h.Account.Stat(h.DataPath("global", "pg_control"))
 	if last := h.cachedControl.Load(); err == nil && !running && last != nil && os.SameFile(last.file, st) &&
@@ -182,16 +182,16 @@ func (h *Host) ControlData(ctx context.Context) (pgconf.ControlData, error) {
 // Nothing is cached for a running server, because the modification time is too coarse to show every change.
 type controlCache struct {
 	file fs.FileInfo
-	data pgconf.ControlData
+	data pgformat.ControlData
 }
 
 // ControlDataOf runs pg_controldata on the data directory dir.
-func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgconf.ControlData, error) {
+func (h *Host) ControlDataOf(ctx context.Context, dir string) (pgformat.ControlData, error) {
 	out, err := h.RunTool(ctx, "pg_controldata", "-D", dir)
 	if err != nil {
-		return pgconf.ControlData{}, err
+		return pgformat.ControlData{}, err
 	}
-	return pgconf.ParseControlData(out)
+	return pgformat.ParseControlData(out)
 }
 
 // ReadShutdownState returns the timeline and the position of the last checkpoint of a stopped server, and whether the
@@ -230,7 +230,7 @@ func (h *Host) ReadBackupLabel(dir, key string) (_ string, err error) {
 // unreadable file yields no origins, and PostgreSQL reports that error when it starts.
 func (h *Host) ReadReplicationOrigins(dir string) []uint16 {
 	file, _ := h.ReadConfFile(filepath.Join(dir, "pg_logical", "replorigin_checkpoint"))
-	return pgconf.ParseOriginCheckpoint(file)
+	return pgformat.ParseOriginCheckpoint(file)
 }
 
 // ErrForeignCluster means that the data directory holds a cluster that Matriarch did not create.

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/limit"
+	"matriarch/internal/util/limit"
 )
 
 // CancelGrace is how long a cancelled tool may take to clean up after SIGINT.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"matriarch/internal/account"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/internal/errutil"
 )
 
@@ -92,7 +92,7 @@ func (h *Host) MakeDirWith(runWithRights func(func() error) error, path string, 
 	}
 	parent := filepath.Dir(path)
 	return runWithRights(func() error {
-		if err := account.MkdirAllTraversable(parent); err != nil {
+		if err := osuser.MkdirAllTraversable(parent); err != nil {
 			return err
 		}
 		if err := os.Mkdir(path, mode); err != nil { // An existing entry, which may be a link, must not be changed.
@@ -117,7 +117,7 @@ func (h *Host) Exists(path string) bool {
 }
 
 // IsEmptyDir reports whether a directory is empty or missing.
-func IsEmptyDir(osAccount account.Account, dir string) (bool, error) {
+func IsEmptyDir(osAccount osuser.Account, dir string) (bool, error) {
 	entries, err := osAccount.ReadDir(dir)
 	if errutil.IgnoreNotExist(err) != nil {
 		return false, fmt.Errorf("could not list the data directory: %w", err)
@@ -146,7 +146,7 @@ func (h *Host) EditFile(path string, change func([]byte) []byte) (changed bool, 
 			return err
 		}
 		return writeAtomically(real, text, st.Mode().Perm(), func(f *os.File) error {
-			_ = f.Chown(-1, int(account.Group(st))) // This fails unless the account is in that group.
+			_ = f.Chown(-1, int(osuser.Group(st))) // This fails unless the account is in that group.
 			return nil
 		})
 	})

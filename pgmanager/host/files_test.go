@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -27,7 +27,7 @@ func TestMakeConfiguredDirRefusesUnreachableLink(t *testing.T) {
 	s.Must(os.Chmod(secret, 0o700)) //nolint:gosec // to look into it
 	st, err := os.Stat(key)
 	s.Must(err)
-	if st.Mode().Perm() != 0o700 || account.Owner(st) != uint32(os.Geteuid()) {
-		t.Errorf("the link's target has changed: mode %v, uid %d", st.Mode(), account.Owner(st))
+	if st.Mode().Perm() != 0o700 || osuser.Owner(st) != uint32(os.Geteuid()) {
+		t.Errorf("the link's target has changed: mode %v, uid %d", st.Mode(), osuser.Owner(st))
 	}
 }

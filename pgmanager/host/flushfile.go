@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // flushFile is flushed.json, which holds a newer WAL flush position than the main state file, local.json. The position
@@ -65,7 +65,7 @@ func (s *StateStore) SaveFlushUpdate(u FlushUpdate) error {
 	if err := s.Host.WriteRunFile(s.FlushFilePath(), text, AgentOnly); err != nil {
 		return err
 	}
-	return account.WithOwnRights(func() (err error) {
+	return osuser.WithOwnRights(func() (err error) {
 		s.flush.file, err = os.OpenFile(s.FlushFilePath(), os.O_WRONLY, 0)
 		return err
 	})

@@ -8,7 +8,7 @@ import (
 	"os"
 	"sync/atomic"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // Host describes the environment of the local PostgreSQL server: its configuration, programs, OS account and postmaster
@@ -16,7 +16,7 @@ import (
 type Host struct {
 	Config
 	Tools      Tools
-	Account    account.Account // the account that PostgreSQL runs as
+	Account    osuser.Account // the account that PostgreSQL runs as
 	Log        *slog.Logger
 	Postmaster *Postmaster
 
@@ -32,9 +32,9 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	if st, err := os.Lstat(cfg.RunDir); err == nil && os.Geteuid() == 0 && account.Owner(st) != 0 {
+	if st, err := os.Lstat(cfg.RunDir); err == nil && os.Geteuid() == 0 && osuser.Owner(st) != 0 {
 		return nil, fmt.Errorf("directory %s is owned by uid %d, so it is unsafe for root to trust its files: "+
-			"check them and run 'chown -R root %[1]s', or start matriarch as the owner", cfg.RunDir, account.Owner(st))
+			"check them and run 'chown -R root %[1]s', or start matriarch as the owner", cfg.RunDir, osuser.Owner(st))
 	}
 	record, err := ReadAdoptionRecord(cfg)
 	if err != nil {
@@ -53,18 +53,18 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 // AccountFor returns the OS account that PostgreSQL runs as, which is the named account if name is not empty. Otherwise
 // an unprivileged process gets its own account. A root process gets the non-root account that owns dataDir or one of
 // its parents, or else the account "postgres".
-func AccountFor(name, dataDir string) (a account.Account, err error) {
+func AccountFor(name, dataDir string) (a osuser.Account, err error) {
 	switch {
 	case name != "":
-		a, err = account.LookupName(name)
+		a, err = osuser.LookupName(name)
 	case os.Geteuid() != 0:
-		a, err = account.Current()
+		a, err = osuser.Current()
 	default:
-		if uid, failed := account.ControllingUID(dataDir); failed == nil &&
-			uid != 0 && uid != account.MultipleAccounts {
-			a, err = account.LookupUID(uid)
+		if uid, failed := osuser.ControllingUID(dataDir); failed == nil &&
+			uid != 0 && uid != osuser.MultipleAccounts {
+			a, err = osuser.LookupUID(uid)
 		} else {
-			a, err = account.LookupName("postgres")
+			a, err = osuser.LookupName("postgres")
 		}
 	}
 	if err != nil {

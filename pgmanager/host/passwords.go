@@ -15,7 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Passwords holds the current passwords of the superuser and the replication role. It also holds an alternate superuser
@@ -25,15 +25,15 @@ type Passwords struct {
 	IsStaged                          bool // a rotation is under way, so the roles may already have the next passwords
 }
 
-// Probe returns the password of pgconf.ProbeRole. It is derived from the superuser's password, so that every node knows
+// Probe returns the password of pgformat.ProbeRole. It is derived from the superuser's password, so that every node knows
 // it and a password rotation replaces it.
 func (p Passwords) Probe() string {
-	return hex.EncodeToString(mac([]byte(p.Superuser), pgconf.ProbeRole))
+	return hex.EncodeToString(mac([]byte(p.Superuser), pgformat.ProbeRole))
 }
 
 // Role is one of Matriarch's database roles with its password, which is empty for a role that cannot log in.
 type Role struct {
-	pgconf.Role
+	pgformat.Role
 	Password string //nolint:gosec // a field, not a secret
 }
 
@@ -41,13 +41,13 @@ type Role struct {
 func (c Config) ListRoles(pw Passwords) []Role {
 	const login = "LOGIN CONNECTION LIMIT -1"
 	roles := []Role{
-		{pgconf.Role{Name: c.Superuser, Attributes: "SUPERUSER " + login}, pw.Superuser},
-		{pgconf.Role{Name: pgconf.ManagerRole, Attributes: "SUPERUSER " + login}, pw.Superuser},
-		{pgconf.Role{Name: c.ReplicationUser, Attributes: "REPLICATION " + login}, pw.Replication},
-		{pgconf.Role{Name: pgconf.ProbeRole, Attributes: login}, pw.Probe()},
+		{pgformat.Role{Name: c.Superuser, Attributes: "SUPERUSER " + login}, pw.Superuser},
+		{pgformat.Role{Name: pgformat.ManagerRole, Attributes: "SUPERUSER " + login}, pw.Superuser},
+		{pgformat.Role{Name: c.ReplicationUser, Attributes: "REPLICATION " + login}, pw.Replication},
+		{pgformat.Role{Name: pgformat.ProbeRole, Attributes: login}, pw.Probe()},
 	}
 	if c.Citus {
-		roles = append(roles, Role{Role: pgconf.Role{Name: pgconf.LinkRole, Attributes: "NOLOGIN"}})
+		roles = append(roles, Role{Role: pgformat.Role{Name: pgformat.LinkRole, Attributes: "NOLOGIN"}})
 	}
 	return roles
 }
@@ -84,8 +84,8 @@ func (s *Sessions) WritePassFile(upstream Upstream) (env []string, remove func()
 		return nil, func() {}, nil
 	}
 	pw := s.Passwords()
-	path, remove, err := s.Host.WriteSecretFile(pgconf.PassfileLine(s.Host.ReplicationUser, pw.Replication) +
-		pgconf.PassfileLine(s.Host.Superuser, pw.Superuser) + pgconf.PassfileLine(pgconf.ManagerRole, pw.Superuser))
+	path, remove, err := s.Host.WriteSecretFile(pgformat.PassfileLine(s.Host.ReplicationUser, pw.Replication) +
+		pgformat.PassfileLine(s.Host.Superuser, pw.Superuser) + pgformat.PassfileLine(pgformat.ManagerRole, pw.Superuser))
 	return []string{"PGPASSFILE=" + path}, remove, err
 }
 

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // ErrRunning means that the server has to be stopped first.
@@ -43,7 +43,7 @@ func (pm *Postmaster) Running() (pid int, ok bool) {
 // Read returns the contents of postmaster.pid, and whether a postmaster is running on the data directory. If that file
 // is removed or overwritten, PostgreSQL takes up to a minute to notice and shut down. During that time Read still
 // reports a running server, but returns only the PID, which it remembers from an earlier call.
-func (pm *Postmaster) Read() (p pgconf.PidFile, ok bool) {
+func (pm *Postmaster) Read() (p pgformat.PidFile, ok bool) {
 	p, err := pm.ReadPidFile(pm.host.DataDir)
 	if err == nil && pm.servesDataDir(p.PID, pm.host.DataDir) {
 		pm.lastPID.Store(int64(p.PID))
@@ -51,7 +51,7 @@ func (pm *Postmaster) Read() (p pgconf.PidFile, ok bool) {
 	}
 	if pid := pm.lastPID.Load(); pid != 0 {
 		if pm.servesDataDir(int(pid), pm.host.DataDir) {
-			return pgconf.PidFile{PID: int(pid)}, true
+			return pgformat.PidFile{PID: int(pid)}, true
 		}
 		pm.lastPID.CompareAndSwap(pid, 0) // The PID may be reused.
 	}
@@ -92,7 +92,7 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 		return errutil.Wrap(errutil.IgnoreNotExist(err), "could not read the lock file left by the previous "+
 			"PostgreSQL server")
 	}
-	p, err := pgconf.ParsePidFile(b)
+	p, err := pgformat.ParsePidFile(b)
 	if err == nil && (!pm.host.Account.OwnsProcess(p.PID) || pm.servesDataDir(p.PID, cmp.Or(dataDir, p.DataDir))) {
 		return nil // PostgreSQL handles these cases correctly.
 	}
@@ -243,10 +243,10 @@ func (pm *Postmaster) SignalReload() error {
 }
 
 // ReadPidFile reads postmaster.pid in the data directory dir.
-func (pm *Postmaster) ReadPidFile(dir string) (pgconf.PidFile, error) {
+func (pm *Postmaster) ReadPidFile(dir string) (pgformat.PidFile, error) {
 	b, err := pm.host.ReadSmallFile(filepath.Join(dir, "postmaster.pid"))
 	if err != nil {
-		return pgconf.PidFile{}, err
+		return pgformat.PidFile{}, err
 	}
-	return pgconf.ParsePidFile(b)
+	return pgformat.ParsePidFile(b)
 }

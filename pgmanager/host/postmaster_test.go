@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"

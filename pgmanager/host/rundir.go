@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/internal/errutil"
 )
 
@@ -42,7 +42,7 @@ func chooseOwnerAndMode(h *Host, access FileAccess) (uid, gid uint32, mode fs.Fi
 // WriteRunFile durably writes a file in the run directory.
 func (h *Host) WriteRunFile(path string, content []byte, access FileAccess) error {
 	uid, gid, mode := chooseOwnerAndMode(h, access)
-	return account.WithOwnRights(func() error {
+	return osuser.WithOwnRights(func() error {
 		return writeAtomically(path, content, mode, func(f *os.File) error { return f.Chown(int(uid), int(gid)) })
 	})
 }
@@ -51,7 +51,7 @@ func (h *Host) WriteRunFile(path string, content []byte, access FileAccess) erro
 // mode. It reports whether it has written the file.
 func (h *Host) UpdateRunFile(path string, content []byte, access FileAccess) (changed bool, err error) {
 	uid, _, mode := chooseOwnerAndMode(h, access)
-	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && account.Owner(st) == uid {
+	if st, err := os.Lstat(path); err == nil && st.Mode() == mode && osuser.Owner(st) == uid {
 		old, err := h.ReadConfFile(path)
 		if err == nil && bytes.Equal(old, content) {
 			return false, nil
@@ -62,11 +62,11 @@ func (h *Host) UpdateRunFile(path string, content []byte, access FileAccess) (ch
 
 // ReadRunFile reads a file in the run directory with the agent's own permissions.
 func ReadRunFile(path string) (b []byte, err error) {
-	// Check first, because account.WithOwnRights starts a thread, which is slow on a busy host.
+	// Check first, because osuser.WithOwnRights starts a thread, which is slow on a busy host.
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		b, err = os.ReadFile(path)
 		return err
 	})
@@ -75,7 +75,7 @@ func ReadRunFile(path string) (b []byte, err error) {
 
 // RemoveRunFile removes a file from the run directory. A missing file is not an error.
 func RemoveRunFile(path string) error {
-	return errutil.IgnoreNotExist(account.WithOwnRights(func() error { return os.Remove(path) }))
+	return errutil.IgnoreNotExist(osuser.WithOwnRights(func() error { return os.Remove(path) }))
 }
 
 // ReadRunJSON decodes a file in the run directory. The error wraps fs.ErrNotExist if the file is missing.
@@ -119,8 +119,8 @@ func (h *Host) MakeRunDir(path string) error {
 	if st, err := os.Lstat(path); err == nil && st.IsDir() {
 		return nil
 	}
-	err := account.WithOwnRights(func() error {
-		if err := account.MkdirAllTraversable(filepath.Dir(path)); err != nil {
+	err := osuser.WithOwnRights(func() error {
+		if err := osuser.MkdirAllTraversable(filepath.Dir(path)); err != nil {
 			return err
 		}
 		if err := os.Mkdir(path, 0o700); err != nil {

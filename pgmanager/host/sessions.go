@@ -18,10 +18,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
-	"matriarch/internal/account"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Sessions opens superuser sessions on the local server and on other servers, and holds the current passwords.
@@ -62,9 +62,9 @@ func (s *Sessions) Connect(ctx context.Context, edits ...func(*pgx.ConnConfig)) 
 	if _, isRunning := s.Host.Postmaster.Running(); !isRunning { // Any local account could listen on the port.
 		return nil, err
 	}
-	server := Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgconf.Both}
+	server := Upstream{Host: s.Host.Address, Port: s.Host.Port, Security: pgformat.Both}
 	if s.IsPasswordless.Load() {
-		server.Security = pgconf.Required
+		server.Security = pgformat.Required
 	}
 	// The certificate is still checked against the node's address.
 	edits = append(slices.Clip(edits), func(cfg *pgx.ConnConfig) { cfg.Host = s.Host.loopbackAddress() })
@@ -96,17 +96,17 @@ func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx
 	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
 }
 
-// ConnectAsClient opens a session of pgconf.ProbeRole in a database of the local server, over TCP. The session gets the
+// ConnectAsClient opens a session of pgformat.ProbeRole in a database of the local server, over TCP. The session gets the
 // settings of the server and the database, as an application's does. Only search_path is fixed, so that the session
 // runs no code of the database's owner. Only ctx limits the login. The caller closes the session.
 func (s *Sessions) ConnectAsClient(
-	ctx context.Context, database string, security pgconf.Security, onNotice pgconn.NoticeHandler,
+	ctx context.Context, database string, security pgformat.Security, onNotice pgconn.NoticeHandler,
 ) (*pgx.Conn, error) {
 	server, pw := Upstream{Host: s.Host.Address, Port: s.Host.Port}, s.Passwords()
 	if !s.Host.RunsWithoutTLS() {
 		server.Security = security
 	}
-	cfg, err := s.ConnConfigAs(server, pgconf.ProbeRole, pw.Probe(), s.Host.TLSFilePaths().Superuser)
+	cfg, err := s.ConnConfigAs(server, pgformat.ProbeRole, pw.Probe(), s.Host.TLSFilePaths().Superuser)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +121,7 @@ func (s *Sessions) ConnectAsClient(
 	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec
 	KeepOnCancel(cfg)
 	c, err := pgx.ConnectConfig(ctx, cfg)
-	if pgsql.State(err) == invalidPassword && pw.alternate != "" && cfg.Password != "" {
+	if pgxutil.State(err) == invalidPassword && pw.alternate != "" && cfg.Password != "" {
 		cfg.Password = Passwords{Superuser: pw.alternate}.Probe()
 		return pgx.ConnectConfig(ctx, cfg)
 	}
@@ -155,7 +155,7 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
 	type attempt struct{ role, password string }
 	var attempts []attempt
-	for _, role := range []string{cfg.User, pgconf.ManagerRole} {
+	for _, role := range []string{cfg.User, pgformat.ManagerRole} {
 		attempts = append(attempts, attempt{role, cfg.Password})
 		if pw.alternate != "" && cfg.Password != "" {
 			attempts = append(attempts, attempt{role, pw.alternate})
@@ -168,7 +168,7 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 		if s.isBaseDirDenied(err) {
 			err = fmt.Errorf("%w: %w", errBaseDirDenied, err)
 		}
-		switch code := pgsql.State(err); {
+		switch code := pgxutil.State(err); {
 		case cfg.Database == MaintenanceDB && (code == noDatabase || code == closedDatabase):
 			cfg.Database = fallbackDB
 		case code == tooManyConnections && cfg.RuntimeParams[ReplicationParam] == "":
@@ -197,7 +197,7 @@ const (
 
 // IsLoginRefused reports whether a server has refused the role or its password.
 func IsLoginRefused(err error) bool {
-	code := pgsql.State(err)
+	code := pgxutil.State(err)
 	return code == refusedLogin || code == invalidPassword || code == noPrivilege && !IsFileAccessDenied(err)
 }
 
@@ -235,10 +235,10 @@ func (s *Sessions) connConfig(to Upstream) (*pgx.ConnConfig, error) {
 // ConnConfigAs returns the connection configuration for logging in to a server as role. Depending on server.Security,
 // the login uses the password, the client certificate in keyPair, or both.
 func (s *Sessions) ConnConfigAs(
-	server Upstream, role, password string, keyPair pgconf.KeyPair,
+	server Upstream, role, password string, keyPair pgformat.KeyPair,
 ) (*pgx.ConnConfig, error) {
 	certificates := s.Host.UsesCertificates(server.Security) && server.Host != s.Host.SocketDir
-	ci := pgconf.Conninfo{"sslmode": "prefer"}
+	ci := pgformat.Conninfo{"sslmode": "prefer"}
 	if certificates {
 		ci = s.Host.TLSFilePaths().ClientConninfo(keyPair)
 	}
@@ -257,7 +257,7 @@ func (s *Sessions) ConnConfigAs(
 		cfg.Password = password
 	}
 	cfg.ConnectTimeout = connectTimeout
-	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgconf.NoCleartext, pgconf.MaxMessageSize
+	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgformat.NoCleartext, pgformat.MaxMessageSize
 	dial := cfg.DialFunc
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (c net.Conn, err error) {
 		if network != "unix" {
@@ -287,7 +287,7 @@ func (s *Sessions) ConnConfigAs(
 // checkSocketPeer returns an error unless PostgreSQL's account listens on the Unix socket. In a directory such as /tmp,
 // any account can create the socket while the server is stopped.
 func (s *Sessions) checkSocketPeer(c *net.UnixConn) error {
-	peer, err := account.ReadPeer(c)
+	peer, err := osuser.ReadPeer(c)
 	if err == nil && peer.Uid != s.Host.Account.UID {
 		return fmt.Errorf("%w: user ID %d listens on the socket, not %s",
 			fs.ErrPermission, peer.Uid, s.Host.Account.Name)
@@ -333,7 +333,7 @@ func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
 		if idle.pid == pid && idle.Conn.Ping(ctx) == nil {
 			return idle.Conn, func(err error) { s.releaseSession(idle, err) }, nil
 		}
-		pgsql.Close(idle.Conn)
+		pgxutil.Close(idle.Conn)
 	default:
 	}
 	c, err := s.Connect(ctx)
@@ -367,14 +367,14 @@ func (s *Sessions) borrowMonitoring(ctx context.Context) (*pgx.Conn, func(error)
 // session.
 func (s *Sessions) releaseSession(idle spareSession, err error) {
 	if s.IsUsualLogin(idle.Conn) && !idle.Conn.IsClosed() && idle.Conn.PgConn().TxStatus() == 'I' &&
-		pgsql.State(err) != noPrivilege {
+		pgxutil.State(err) != noPrivilege {
 		select {
 		case s.spare <- idle:
 			return
 		default:
 		}
 	}
-	pgsql.Close(idle.Conn)
+	pgxutil.Close(idle.Conn)
 }
 
 // IsUsualLogin reports whether c is an ordinary session of the configured superuser in the maintenance database, rather
@@ -408,7 +408,7 @@ func (s *Sessions) Close() {
 func (s *Sessions) dropSpare() {
 	select {
 	case idle := <-s.spare:
-		pgsql.Close(idle.Conn)
+		pgxutil.Close(idle.Conn)
 	default:
 	}
 }
@@ -449,7 +449,7 @@ func (s *MonitoringSession) Unlock() { <-s.token }
 
 // Drop closes the connection. The caller holds the lock.
 func (s *MonitoringSession) Drop() {
-	pgsql.Close(s.Conn)
+	pgxutil.Close(s.Conn)
 	s.Conn = nil
 }
 
@@ -457,7 +457,7 @@ func (s *MonitoringSession) Drop() {
 func (s *Sessions) InDatabase(ctx context.Context, action, database string, f func(*pgx.Conn) error) error {
 	c, err := s.ConnectToDatabase(ctx, database)
 	if err == nil {
-		defer pgsql.Close(c)
+		defer pgxutil.Close(c)
 		err = f(c)
 	}
 	return errutil.Wrap(err, "could not %s", action)
@@ -465,7 +465,7 @@ func (s *Sessions) InDatabase(ctx context.Context, action, database string, f fu
 
 // SessionSettings returns the settings of Matriarch's sessions, which override those of the server and of its roles.
 func (h *Host) SessionSettings(app string) map[string]string {
-	return pgconf.Session(h.Tools.Version.Major(), map[string]string{
+	return pgformat.Session(h.Tools.Version.Major(), map[string]string{
 		"application_name": app, "synchronous_commit": "local",
 		// Citus may be installed in MaintenanceDB, and every group must create its own roles.
 		"citus.enable_ddl_propagation": "off",

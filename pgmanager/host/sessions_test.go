@@ -18,12 +18,12 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -34,10 +34,10 @@ import (
 func execAsManager(n *pgtest.Node, statements ...string) {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx(), func(cfg *pgx.ConnConfig) {
-		cfg.User, cfg.Password, cfg.Database = pgconf.ManagerRole, n.Host.SuperuserPassword, host.FallbackDB
+		cfg.User, cfg.Password, cfg.Database = pgformat.ManagerRole, n.Host.SuperuserPassword, host.FallbackDB
 	})
 	n.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	for _, s := range statements {
 		if _, err := c.Exec(n.Ctx(), s); err != nil {
 			n.T.Fatalf("%s: %v", s, err)
@@ -51,7 +51,7 @@ func tryUsualLogin(n *pgtest.Node) error {
 	n.Must(err)
 	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
 	if err == nil {
-		pgsql.Close(c)
+		pgxutil.Close(c)
 	}
 	return err
 }
@@ -220,11 +220,11 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 		cfg, err := host.ConnConfig(p.Sessions, host.Upstream{Host: p.Host.SocketDir, Port: p.Host.Port})
 		p.Must(err)
 		c, err := pgx.ConnectConfig(p.Ctx(), cfg)
-		if pgsql.State(err) == host.AllInUse {
+		if pgxutil.State(err) == host.AllInUse {
 			break
 		}
 		p.Must(err)
-		defer pgsql.Close(c)
+		defer pgxutil.Close(c)
 	}
 	p.Close()
 	if o := p.Observe(); o.InRecovery || len(o.Senders) > 0 || o.SystemID == "" {
@@ -242,10 +242,10 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 		})
 	}
 	all.Wait()
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	syncNames := pgconf.SyncNames(1, []string{pgconf.AppName(s.Member(), pgtest.Epoch(1))})
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
+	syncNames := pgformat.SyncNames(1, []string{pgformat.AppName(s.Member(), pgtest.Epoch(1))})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
 		t.Error(err)
 	}
@@ -268,21 +268,21 @@ func TestPeerAuthentication(t *testing.T) {
 	p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("broken\napps nobody app\n")))
 	_, err := p.Server.Maintain(p.Ctx(), true)
 	p.Must(err)
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
-	root, err := account.LookupUID(0)
+	p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
+	root, err := osuser.LookupUID(0)
 	p.Must(err)
-	other, err := account.LookupName("nobody")
+	other, err := osuser.LookupName("nobody")
 	p.Must(err)
 	for _, tc := range []struct {
-		as   account.Account
+		as   osuser.Account
 		role string
 		ok   bool
 	}{
 		{p.Host.Account, "boss", true},
 		{root, "boss", true},
 		{other, "boss", false},
-		{other, pgconf.ManagerRole, false},
-		{p.Host.Account, pgconf.ManagerRole, false}, // This role needs a password.
+		{other, pgformat.ManagerRole, false},
+		{p.Host.Account, pgformat.ManagerRole, false}, // This role needs a password.
 		{other, "nobody", true},
 		{other, "app", true},
 		{root, "app", false},
@@ -307,25 +307,25 @@ func TestCertificateAdmitsMemberFromAnyAddress(t *testing.T) {
 			p, s := startCertificatePair(t, ca)
 			p.Host.HBA = lines
 			elsewhere := settings.Desired{
-				Phase: pgconf.Open, Nodes: []string{"short-name", "10.255.255.1"}, Security: pgconf.Required,
+				Phase: pgformat.Open, Nodes: []string{"short-name", "10.255.255.1"}, Security: pgformat.Required,
 			}
 			p.Apply(elsewhere)
 			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx()))
 			s.Eventually("streams again", pgtest.IsStreaming)
-			up := secureUpstream(p, s, pgconf.Required)
+			up := secureUpstream(p, s, pgformat.Required)
 			l, err := p.State.Read()
 			p.Must(err)
 			up.Lineage = l.Lineage
-			s.Apply(membersOnlyConfig(pgconf.Required)) // The standby stops streaming, so that it diverges.
+			s.Apply(membersOnlyConfig(pgformat.Required)) // The standby stops streaming, so that it diverges.
 			s.Promote()
 			s.SQL("CREATE TABLE public.gone()")
 			_, _, fork := s.PromotionPoint()
 			s.Stop(syscall.SIGINT)
 			s.Must(s.Rewinder.Rewind(s.Ctx(), up, fork, nil, nil))
-			streamFrom(s, up, pgconf.Required)
+			streamFrom(s, up, pgformat.Required)
 			s.Stop(syscall.SIGINT)
 			s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
-			streamFrom(s, up, pgconf.Required)
+			streamFrom(s, up, pgformat.Required)
 		})
 	}
 }
@@ -423,7 +423,7 @@ func TestHostileDatabase(t *testing.T) {
 	p.SQL("ALTER DATABASE postgres OWNER TO mallory")
 	p.SQL("ALTER SCHEMA public OWNER TO mallory")
 	p.SQL("SET ROLE mallory; " + plantTrapsSQL)
-	sessionSettings := pgconf.Session(p.Host.Tools.Version.Major(), nil)
+	sessionSettings := pgformat.Session(p.Host.Tools.Version.Major(), nil)
 	for name := range sessionSettings {
 		if hostileSettings[name] == "" {
 			t.Errorf("hostileSettings has no value for %s", name)
@@ -434,7 +434,7 @@ func TestHostileDatabase(t *testing.T) {
 			continue // This PostgreSQL version does not have the parameter.
 		}
 		if name != "search_path" && name != "DateStyle" {
-			v = pgconf.QuoteLiteral(v)
+			v = pgformat.QuoteLiteral(v)
 		}
 		for _, of := range []string{"ROLE boss", "DATABASE postgres", "ROLE boss IN DATABASE postgres", "ROLE ALL"} {
 			p.SQL(fmt.Sprintf("ALTER %s SET %s = %s", of, name, v))
@@ -453,7 +453,7 @@ func TestHostileDatabase(t *testing.T) {
 	pgtest.Contains(t, err, "caught")
 	_, err = victim.Exec(p.Ctx(), "SELECT 1 = 1")
 	pgtest.Contains(t, err, "caught")
-	pgsql.Close(victim)
+	pgxutil.Close(victim)
 	p.SQL("ALTER SEQUENCE public.caught RESTART")
 
 	p.Close() // Close the sessions that were opened before the attack.
@@ -461,7 +461,7 @@ func TestHostileDatabase(t *testing.T) {
 	if o := p.Monitor.Observe(p.Ctx()); !o.Reachable || o.InRecovery {
 		t.Fatalf("%+v", o)
 	}
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: ""})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: ""})
 	slot := fsm.Slot{Name: "user_slot", Type: fsm.Logical, Database: "postgres", Plugin: "test_decoding"}
 	for what, f := range map[string]func(context.Context) error{
 		"passwords":  func(ctx context.Context) error { return p.Roles.SetPasswords(ctx, "another", "other") },
@@ -486,7 +486,7 @@ func TestHostileDatabase(t *testing.T) {
 	p.Must(p.Slots.Drop(p.Ctx(), slot.Name))
 	s := pgtest.Clone(t, p, pgtest.Epoch(1)) // This also tests the walreceiver and pg_basebackup.
 	up := p.Upstream(s, pgtest.Epoch(1))
-	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgconf.SlotName(s.Member())); err != nil {
+	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgformat.SlotName(s.Member())); err != nil {
 		t.Error(err)
 	}
 	if pgtest.Value[bool](p, "SELECT is_called FROM public.caught") {
@@ -500,7 +500,7 @@ func checkSessionSettings(n *pgtest.Node, want map[string]string) error {
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	for name, v := range want {
 		var got, user string
 		const query = "SELECT current_setting($1), current_user || ' ' || session_user"
@@ -554,7 +554,7 @@ func TestNoStatementShowsASecret(t *testing.T) {
 	// Another session blocks the statement, which is then cancelled.
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	tx, err := c.Begin(p.Ctx())
 	p.Must(err)
 	_, err = tx.Exec(p.Ctx(), "LOCK TABLE pg_authid IN EXCLUSIVE MODE")
@@ -631,7 +631,7 @@ func TestFakeServerGetsNoPassword(t *testing.T) {
 	s.Must(err)
 	s.Host.Account.UID = uint32(os.Geteuid()) //nolint:gosec // The fake server runs as PostgreSQL's account.
 	if c, err := pgx.ConnectConfig(s.Ctx(), cfg); err == nil {
-		pgsql.Close(c)
+		pgxutil.Close(c)
 		t.Error("connected")
 	} else {
 		pgtest.Contains(t, err, "require_auth")
@@ -658,29 +658,29 @@ func TestSocketOfAnotherAccountIsRefused(t *testing.T) {
 // program with a stolen server key would. The logins would succeed if they answered with the password.
 func TestCertificateLoginsOfferNoPassword(t *testing.T) {
 	p, s := startCertificatePair(t, pgtest.NewCA(t, pgtest.ClusterID))
-	up := secureUpstream(p, s, pgconf.Required)
+	up := secureUpstream(p, s, pgformat.Required)
 	p.Must(os.Remove(filepath.Join(p.Host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", p.Host.Port))))
 	logins := map[string]func() (*pgx.Conn, error){
 		"local":  func() (*pgx.Conn, error) { return p.Sessions.Connect(p.Ctx()) },
 		"remote": func() (*pgx.Conn, error) { return s.Sessions.ConnectTo(s.Ctx(), up) },
 		"probe": func() (*pgx.Conn, error) {
-			return p.Sessions.ConnectAsClient(p.Ctx(), "postgres", pgconf.Required, nil)
+			return p.Sessions.ConnectAsClient(p.Ctx(), "postgres", pgformat.Required, nil)
 		},
 	}
 	for name, login := range logins {
 		c, err := login()
-		if pgsql.Close(c); err != nil {
+		if pgxutil.Close(c); err != nil {
 			t.Fatalf("%s login by certificate: %v", name, err)
 		}
 	}
 	p.Must(p.Host.WriteRunFile(p.Host.HBAFile(), []byte("host all all all scram-sha-256\n"), host.PostgresReadable))
 	p.Must(p.Host.Postmaster.SignalReload())
 	p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) {
-		return p.Login(pgconf.ManagerRole, "wrong", "postgres") == "28P01", nil
+		return p.Login(pgformat.ManagerRole, "wrong", "postgres") == "28P01", nil
 	}))
 	for name, login := range logins {
 		c, err := login()
-		if pgsql.Close(c); err == nil {
+		if pgxutil.Close(c); err == nil {
 			t.Errorf("the %s login has used its password", name)
 		}
 	}

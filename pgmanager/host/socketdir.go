@@ -7,8 +7,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"matriarch/internal/account"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/osuser"
+	"matriarch/pgmanager/pgformat"
 )
 
 // PrepareSocketDir returns an error if the server could not create its socket in an additional socket directory. If the
@@ -28,7 +28,7 @@ func (pm *Postmaster) PrepareSocketDir(dir string) (err error) {
 	lock := socket + ".lock"
 	err = h.Account.Do(func() error {
 		for _, path := range []string{socket, lock} {
-			if st, err := os.Lstat(path); err == nil && account.Owner(st) != h.Account.UID {
+			if st, err := os.Lstat(path); err == nil && osuser.Owner(st) != h.Account.UID {
 				return errors.New("another OS user owns the socket or its lock file")
 			}
 		}
@@ -39,7 +39,7 @@ func (pm *Postmaster) PrepareSocketDir(dir string) (err error) {
 	}
 	content, _ := h.ReadSmallFile(lock) // A missing lock file is the usual case.
 	pid, isRunning := pm.Running()
-	if p, err := pgconf.ParsePidFile(content); err == nil && p.PID != pid && pm.servesDataDir(p.PID, p.DataDir) {
+	if p, err := pgformat.ParsePidFile(content); err == nil && p.PID != pid && pm.servesDataDir(p.PID, p.DataDir) {
 		return errors.New("another server with the same port has its socket there")
 	}
 	if isRunning {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // StateStore reads and writes the node's durable local state: facts about the data directory that must survive a
@@ -315,7 +315,7 @@ type FlushRecord struct {
 
 // LimitTo returns the LSN up to which the recorded WAL is part of the timeline history h. That is the recorded flush
 // LSN, or the LSN at which the history branched off the recorded timeline, whichever is lower.
-func (r FlushRecord) LimitTo(h pgconf.History) fsm.LSN {
+func (r FlushRecord) LimitTo(h pgformat.History) fsm.LSN {
 	for _, e := range h.Entries {
 		if e.Timeline >= r.Timeline {
 			return min(r.LSN, e.End)

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
@@ -59,7 +59,7 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 		n.Host.RunDir, n.Host.PassDir(), host.TlsDir(n.Host.Config), n.State.Path(), n.Host.ManagedFile(),
 		n.Host.HBAFile(),
 	} {
-		if uid, err := account.ControllingUID(path); uid != 0 || err != nil {
+		if uid, err := osuser.ControllingUID(path); uid != 0 || err != nil {
 			t.Errorf("%s can be changed by uid %d: %v", path, uid, err)
 		}
 	}

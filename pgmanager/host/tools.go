@@ -13,9 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/account"
-	"matriarch/internal/limit"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/limit"
+	"matriarch/internal/util/osuser"
+	"matriarch/pgmanager/pgformat"
 )
 
 // ErrNoPostgres means that no usable PostgreSQL is installed.
@@ -25,7 +25,7 @@ var ErrNoPostgres = errors.New("no usable PostgreSQL installation found")
 // the server's version.
 type Tools struct {
 	Dir     string
-	Version pgconf.Version
+	Version pgformat.Version
 }
 
 // Path returns the full path of one program.
@@ -79,13 +79,13 @@ func (t Tools) LibraryDir() string {
 func FindTools(binDir string) (Tools, error) {
 	as, err := AccountFor("", binDir)
 	if err != nil { // The account may not exist yet, and printing a version needs no rights.
-		as = account.Nobody()
+		as = osuser.Nobody()
 	}
 	return findToolsFor(as, binDir, 0)
 }
 
 // findToolsFor finds the programs of one major version, or the newest if major is 0.
-func findToolsFor(osAccount account.Account, binDir string, major int) (Tools, error) {
+func findToolsFor(osAccount osuser.Account, binDir string, major int) (Tools, error) {
 	if binDir != "" {
 		t, err := inspectTools(osAccount, binDir)
 		if err == nil && major != 0 && t.Version.Major() != major {
@@ -98,7 +98,7 @@ func findToolsFor(osAccount account.Account, binDir string, major int) (Tools, e
 	return searchTools(osAccount, searchPatterns, os.Getenv("PATH"), major)
 }
 
-func searchTools(as account.Account, places []string, path string, major int) (Tools, error) {
+func searchTools(as osuser.Account, places []string, path string, major int) (Tools, error) {
 	var dirs []string
 	for _, p := range places {
 		found, _ := filepath.Glob(p)
@@ -125,8 +125,8 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 	if best.Dir != "" {
 		return best, nil
 	}
-	want := fmt.Sprintf("%d to %d", pgconf.OldestMajor, pgconf.NewestMajor)
-	example := pgconf.NewestMajor - 1
+	want := fmt.Sprintf("%d to %d", pgformat.OldestMajor, pgformat.NewestMajor)
+	example := pgformat.NewestMajor - 1
 	if major != 0 {
 		want, example = fmt.Sprint(major), major
 	}
@@ -138,7 +138,7 @@ func searchTools(as account.Account, places []string, path string, major int) (T
 
 // inspectTools checks that a directory holds all required programs in a supported version. It runs "postgres --version"
 // as osAccount and not as root, because that account may control the program.
-func inspectTools(osAccount account.Account, dir string) (Tools, error) {
+func inspectTools(osAccount osuser.Account, dir string) (Tools, error) {
 	missing := slices.DeleteFunc(slices.Clone(RequiredPrograms), func(n string) bool {
 		st, err := osAccount.Stat(filepath.Join(dir, n))
 		return err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0
@@ -156,13 +156,13 @@ func inspectTools(osAccount account.Account, dir string) (Tools, error) {
 	if err != nil {
 		return Tools{}, fmt.Errorf("could not get the version of %s: %w", filepath.Join(dir, "postgres"), err)
 	}
-	v, err := pgconf.ParseVersion(strings.TrimSpace(string(out)))
+	v, err := pgformat.ParseVersion(strings.TrimSpace(string(out)))
 	if err != nil {
 		return Tools{}, err
 	}
 	if !v.Supported() {
 		return Tools{}, fmt.Errorf("%w: %s contains version %s, but only versions %d to %d are supported",
-			ErrNoPostgres, dir, v, pgconf.OldestMajor, pgconf.NewestMajor)
+			ErrNoPostgres, dir, v, pgformat.OldestMajor, pgformat.NewestMajor)
 	}
 	return Tools{Dir: dir, Version: v}, nil
 }

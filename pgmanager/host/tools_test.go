@@ -8,15 +8,15 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
 )
 
 func TestFindTools(t *testing.T) {
-	empty, as := pgtest.OpenDir(t), account.Nobody()
+	empty, as := pgtest.OpenDir(t), osuser.Nobody()
 	if os.Geteuid() != 0 { // Only root can run a program as another account.
-		as = account.Account{UID: uint32(os.Geteuid())}
+		as = osuser.Account{UID: uint32(os.Geteuid())}
 	}
 	_, err := host.SearchTools(as, []string{filepath.Join(empty, "*")}, empty, 0)
 	if !errors.Is(err, host.ErrNoPostgres) {

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // PostgreSQL keeps each WAL file until archive_status marks it as done. With archive_mode=always, standbys do so too.
@@ -40,7 +40,7 @@ func (d *Dir) Unarchived() (u Unarchived, err error) {
 		if !waits {
 			continue
 		}
-		if _, isHistory := pgconf.ParseHistoryName(name); isHistory {
+		if _, isHistory := pgformat.ParseHistoryName(name); isHistory {
 			histories = append(histories, name)
 		} else {
 			u.Names = append(u.Names, name)

@@ -12,7 +12,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/pgtest"
@@ -67,7 +67,7 @@ func TestWALWaitsForTheArchive(t *testing.T) {
 	}
 
 	s := pgtest.NewNode(t, edit)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgconf.SlotName(s.Member())})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.SlotName(s.Member())})
 	p.Must(err)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}, false, nil))
 	copied := listReady(s)

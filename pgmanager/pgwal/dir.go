@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Dir is the pg_wal directory of the server.
@@ -36,15 +36,15 @@ func (d *Dir) FilePath(name string) (path string, written time.Time) {
 }
 
 // ReadHistory returns the ancestry of a timeline. Without a history file the ancestry is empty.
-func (d *Dir) ReadHistory(tl fsm.Timeline) (pgconf.History, error) {
-	b, err := d.Host.ReadConfFile(d.Host.WALPath(pgconf.HistoryName(tl)))
+func (d *Dir) ReadHistory(tl fsm.Timeline) (pgformat.History, error) {
+	b, err := d.Host.ReadConfFile(d.Host.WALPath(pgformat.HistoryName(tl)))
 	if errors.Is(err, fs.ErrNotExist) {
-		return pgconf.History{Timeline: tl}, nil
+		return pgformat.History{Timeline: tl}, nil
 	}
 	if err != nil {
-		return pgconf.History{}, fmt.Errorf("could not read the timeline history file: %w", err)
+		return pgformat.History{}, fmt.Errorf("could not read the timeline history file: %w", err)
 	}
-	return pgconf.ParseHistory(tl, b)
+	return pgformat.ParseHistory(tl, b)
 }
 
 // NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos.
@@ -52,7 +52,7 @@ func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline
 	entries, _ := d.listFiles()
 	for _, e := range entries {
-		if tl, start, ok := pgconf.ParseSegmentName(e.Name(), segSize); ok && start <= pos {
+		if tl, start, ok := pgformat.ParseSegmentName(e.Name(), segSize); ok && start <= pos {
 			newest = max(newest, tl)
 		}
 	}
@@ -68,7 +68,7 @@ func (d *Dir) IsSegmentUsed(path string, start fsm.LSN) bool {
 	defer f.Close()
 	head := make([]byte, 16)
 	_, err = io.ReadFull(f, head)
-	return err == nil && pgconf.SegmentUsed(head, start)
+	return err == nil && pgformat.SegmentUsed(head, start)
 }
 
 // ListFrom returns the names of the WAL segments that hold WAL at or after an LSN, and of all timeline history files.
@@ -83,8 +83,8 @@ func (d *Dir) ListFrom(ctx context.Context, from fsm.LSN) (names []string, size 
 		return nil, 0, err
 	}
 	for _, e := range entries {
-		_, history := pgconf.ParseHistoryName(e.Name())
-		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
+		_, history := pgformat.ParseHistoryName(e.Name())
+		_, start, segment := pgformat.ParseSegmentName(e.Name(), c.SegmentSize)
 		if !history && (!segment || uint64(start)+c.SegmentSize <= uint64(from) ||
 			!d.IsSegmentUsed(d.Host.WALPath(e.Name()), start)) {
 			continue
@@ -133,7 +133,7 @@ func (d *Dir) FindOldest(p Progress) (fsm.LSN, error) {
 	}
 	exists := map[fsm.LSN]bool{}
 	for _, entry := range entries {
-		if _, start, ok := pgconf.ParseSegmentName(entry.Name(), p.SegmentSize); ok {
+		if _, start, ok := pgformat.ParseSegmentName(entry.Name(), p.SegmentSize); ok {
 			exists[start] = true
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // FindEnd returns the timeline and the position at which a standby's WAL ends, whether replayed or not. The walreceiver
@@ -29,7 +29,7 @@ func (d *Dir) FindEnd(p Progress) (_ fsm.Timeline, _ fsm.LSN, err error) {
 	if h.Timeline > 1 && len(h.Entries) == 0 && !f.Read(p.ReplayLSN, probe[:]) && !f.Read(p.ReplayLSN-1, probe[:]) {
 		return 0, 0, fmt.Errorf("the history file of timeline %d is missing from pg_wal", h.Timeline)
 	}
-	end := pgconf.WALEnd(p.ReplayLSN, p.SegmentSize, f.Read)
+	end := pgformat.WALEnd(p.ReplayLSN, p.SegmentSize, f.Read)
 	if f.Err != nil {
 		return 0, 0, f.Err
 	}
@@ -37,13 +37,13 @@ func (d *Dir) FindEnd(p Progress) (_ fsm.Timeline, _ fsm.LSN, err error) {
 }
 
 // CheckpointEnd returns the end of the shutdown checkpoint record that the control data names.
-func (d *Dir) CheckpointEnd(control pgconf.ControlData) (fsm.LSN, error) {
+func (d *Dir) CheckpointEnd(control pgformat.ControlData) (fsm.LSN, error) {
 	f, err := d.openTimeline(control.Timeline, control.SegmentSize)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
-	end, ok := pgconf.RecordEnd(control.Checkpoint, control.SegmentSize, f.Read)
+	end, ok := pgformat.RecordEnd(control.Checkpoint, control.SegmentSize, f.Read)
 	if !ok {
 		return 0, errors.Join(fmt.Errorf("no valid shutdown checkpoint record at %s", control.Checkpoint), f.Err)
 	}
@@ -63,7 +63,7 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 		return fsm.WALExtent{}, fmt.Errorf("could not check the end of the WAL: %w", err)
 	}
 	defer f.Close()
-	scanner := pgconf.NewWALScanner(end, p.SegmentSize, f.Read)
+	scanner := pgformat.NewWALScanner(end, p.SegmentSize, f.Read)
 	extent := scanner.FindExtent()
 	extent.Expected = max(p.ReceiveLSN, l.Flushed.LimitTo(f.history))
 	// A postmaster that has streamed up to the end knows its flush position exactly, so an ordinary failover needs no
@@ -85,7 +85,7 @@ func (d *Dir) FindExtent(p Progress, end fsm.LSN) (fsm.WALExtent, error) {
 // that was never flushed or acknowledged. The search is skipped if the standby has never caught up with its primary,
 // because pg_rewind can leave gaps when it copies a segment that the source is still writing.
 func (f *timelineReader) findRecordsAfterGap(
-	scanner pgconf.WALScanner, intact fsm.LSN, record host.FlushRecord,
+	scanner pgformat.WALScanner, intact fsm.LSN, record host.FlushRecord,
 ) fsm.LSN {
 	const searchLimit = 16 << 20 // bytes of each segment
 	if record.BootID == "" {
@@ -93,9 +93,9 @@ func (f *timelineReader) findRecordsAfterGap(
 	}
 	entries, _ := f.dir.listFiles() // Without a listing there is no evidence.
 	for _, entry := range slices.Backward(entries) {
-		_, start, ok := pgconf.ParseSegmentName(entry.Name(), uint64(f.Size))
+		_, start, ok := pgformat.ParseSegmentName(entry.Name(), uint64(f.Size))
 		var head [16]byte
-		if !ok || start <= intact || !f.Read(start, head[:]) || !pgconf.SegmentUsed(head[:], start) {
+		if !ok || start <= intact || !f.Read(start, head[:]) || !pgformat.SegmentUsed(head[:], start) {
 			continue
 		}
 		if found := scanner.FindRecordsBehindGap(f.history, start, start+min(f.Size, searchLimit)); found != 0 {
@@ -111,8 +111,8 @@ func (f *timelineReader) findRecordsAfterGap(
 // Summary describes the WAL in a data directory.
 type Summary struct {
 	SystemID string
-	History  pgconf.History // of the newest timeline that has a segment
-	End      fsm.LSN        // of the last complete record
+	History  pgformat.History // of the newest timeline that has a segment
+	End      fsm.LSN          // of the last complete record
 	Extent   fsm.WALExtent
 	// LastCommit is a position after which the WAL has no commit of a client.
 	LastCommit fsm.LSN
@@ -139,8 +139,8 @@ func (d *Dir) Summarize(ctx context.Context) (Summary, error) {
 		return Summary{}, fmt.Errorf("could not read the WAL: %w", err)
 	}
 	defer f.Close()
-	s := Summary{SystemID: c.SystemID, History: f.history, End: pgconf.WALEnd(c.Checkpoint, c.SegmentSize, f.Read)}
-	scanner := pgconf.NewWALScanner(s.End, c.SegmentSize, f.Read)
+	s := Summary{SystemID: c.SystemID, History: f.history, End: pgformat.WALEnd(c.Checkpoint, c.SegmentSize, f.Read)}
+	scanner := pgformat.NewWALScanner(s.End, c.SegmentSize, f.Read)
 	s.Extent, s.LastCommit = scanner.FindExtent(), scanner.FindLastCommit(commitSearchLimit)
 	s.Extent.Expected = max(l.Flushed.LimitTo(f.history), c.Checkpoint+1) // The checkpoint record must be complete.
 	if _, running := d.Host.Postmaster.Running(); !running {

@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -23,7 +23,7 @@ func TestWALEnd(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Host.Parameters["recovery_min_apply_delay"] = "1h"
-	follows := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	follows := settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}
 	up := p.Upstream(s, pgtest.Epoch(1))
 	follows.Upstream = &up
 	s.Apply(follows)
@@ -40,7 +40,7 @@ func TestWALEnd(t *testing.T) {
 	if o.ReplayDelay != "1h" || o.ReplayLSN+30<<20 > at || o.Settled {
 		t.Fatalf("a standby with a delay: %+v", o)
 	}
-	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	findEnd := func(when string) fsm.LSN {
 		t.Helper()
 		o := s.Observe()
@@ -62,7 +62,7 @@ func TestWALEnd(t *testing.T) {
 		t.Fatalf("the WAL ended at %s, and after a restart at %s", end, again)
 	}
 	s.Host.Parameters["recovery_min_apply_delay"] = "0"
-	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	s.Eventually("has replayed it", func(o pgmanager.Observation) bool { return o.Settled && o.ReplayLSN == end })
 }
 
@@ -71,7 +71,7 @@ func TestWALLoss(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Host.Parameters["recovery_min_apply_delay"] = "1h"
-	detached := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	detached := settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}
 	follows, up := detached, p.Upstream(s, pgtest.Epoch(1))
 	follows.Upstream = &up
 	s.Apply(follows)
@@ -92,7 +92,7 @@ func TestWALLoss(t *testing.T) {
 	o := s.Observe()
 	segment := func(at fsm.LSN) string {
 		return filepath.Join(s.Host.DataDir, host.WALDirName,
-			pgconf.SegmentName(o.Timeline, at, o.WALProgress().SegmentSize))
+			pgformat.SegmentName(o.Timeline, at, o.WALProgress().SegmentSize))
 	}
 	type damage struct {
 		at     fsm.LSN
@@ -149,7 +149,7 @@ func TestWALLoss(t *testing.T) {
 // TestSummarizeWALFindsLastCommit checks that Matriarch's own transactions do not count as commits of clients.
 func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	p := pgtest.Primary(t)
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("CREATE TABLE public.t (a int)")
 	p.SQL("CREATE ROLE postgres SUPERUSER LOGIN") // StartUnmanaged logs in as this role.
@@ -165,7 +165,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 		_, err := p.Server.MarkWAL(p.Ctx())
 		p.Must(err)
 		p.Monitor.Probe(p.Ctx(), true, func() {})
-		if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgconf.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
+		if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
 			t.Fatalf("the client probe failed: %+v", f)
 		}
 		s, err := p.WAL.Summarize(p.Ctx())
@@ -184,7 +184,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	p.StartUnmanaged("-c", "wal_level=replica", "-c", "hba_file="+hba)
 	p.SQL("INSERT INTO public.t VALUES (3)")
 	after := p.Observe().Position
-	if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgconf.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
+	if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
 		t.Fatalf("the client probe failed: %+v", f)
 	}
 	if s, err := p.WAL.Summarize(p.Ctx()); err != nil || s.LastCommit > after || s.End <= after {

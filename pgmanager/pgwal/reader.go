@@ -12,7 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // SegmentReader reads WAL from one segment file after the other.
@@ -32,7 +32,7 @@ type SegmentReader struct {
 }
 
 // Read fills the buffer with the WAL at an LSN, and reports whether all those bytes exist. It implements
-// pgconf.ReadWAL. A truncated segment counts as the end of the WAL, not as an error.
+// pgformat.ReadWAL. A truncated segment counts as the end of the WAL, not as an error.
 func (r *SegmentReader) Read(at fsm.LSN, b []byte) bool {
 	start := at - at%r.Size
 	if r.currentEnd != start+r.Size {
@@ -83,7 +83,7 @@ func (r *SegmentReader) Close() {
 type timelineReader struct {
 	SegmentReader
 	dir     *Dir
-	history pgconf.History
+	history pgformat.History
 }
 
 // openReader returns a WAL reader that follows the history of the newest timeline. The argument known is the newest
@@ -97,7 +97,7 @@ func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timeline
 	h, err := d.ReadHistory(timeline)
 	open := func(start fsm.LSN) (*os.File, error) {
 		for _, tl := range h.TimelinesBefore(start + fsm.LSN(segmentSize)) {
-			file, err := d.Host.Account.Open(d.Host.WALPath(pgconf.SegmentName(tl, start, segmentSize)))
+			file, err := d.Host.Account.Open(d.Host.WALPath(pgformat.SegmentName(tl, start, segmentSize)))
 			if !errors.Is(err, fs.ErrNotExist) {
 				return file, err
 			}
@@ -112,9 +112,9 @@ func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timeline
 func (d *Dir) LastTimestamp(segment fsm.WALFile) time.Time {
 	size := segment.End - segment.Start
 	r := SegmentReader{Size: size, Open: func(start fsm.LSN) (*os.File, error) {
-		name := pgconf.SegmentName(segment.Timeline, start, uint64(size))
+		name := pgformat.SegmentName(segment.Timeline, start, uint64(size))
 		return d.Host.Account.Open(d.Host.WALPath(name))
 	}}
 	defer r.Close()
-	return pgconf.LastTimestamp(segment.Start, uint64(size), r.ReadBuffered)
+	return pgformat.LastTimestamp(segment.Start, uint64(size), r.ReadBuffered)
 }

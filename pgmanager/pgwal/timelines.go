@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // placeholderHistory is the content of a history file that only reserves a timeline's number. It has no entries, so no
@@ -22,7 +22,7 @@ const placeholderHistory = "# not a timeline of this server: its number is in us
 // files.
 func (d *Dir) ReserveTimelines(timelines []fsm.Timeline) error {
 	for _, tl := range timelines {
-		path := d.Host.WALPath(pgconf.HistoryName(tl))
+		path := d.Host.WALPath(pgformat.HistoryName(tl))
 		if d.Host.Exists(path) {
 			continue
 		}
@@ -42,7 +42,7 @@ func (d *Dir) RemoveReservations() error {
 		return err
 	}
 	for _, e := range slices.Backward(entries) { // by name, so by number
-		if _, ok := pgconf.ParseHistoryName(e.Name()); !ok {
+		if _, ok := pgformat.ParseHistoryName(e.Name()); !ok {
 			continue
 		}
 		path := d.Host.WALPath(e.Name())
@@ -65,7 +65,7 @@ func (d *Dir) RemoveReservations() error {
 // restart it chooses the timeline with the newest history file. A restart therefore helps only if that file is the
 // primary's, and otherwise the result is 0.
 func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
-	ancestors := func(tl fsm.Timeline) []pgconf.HistoryEntry {
+	ancestors := func(tl fsm.Timeline) []pgformat.HistoryEntry {
 		h, _ := d.ReadHistory(tl) // An unreadable file is no reason for a restart.
 		return h.Entries
 	}
@@ -80,11 +80,11 @@ func (d *Dir) FindAbandonedTimeline(own, primary fsm.Timeline) fsm.Timeline {
 	// timeline and it may be huge.
 	files, _ := d.listFiles()
 	for _, file := range files {
-		tl, isHistory := pgconf.ParseHistoryName(file.Name())
+		tl, isHistory := pgformat.ParseHistoryName(file.Name())
 		if !isHistory || tl <= own || tl >= primary {
 			continue
 		}
-		isAncestor := slices.ContainsFunc(kept, func(e pgconf.HistoryEntry) bool { return e.Timeline == tl })
+		isAncestor := slices.ContainsFunc(kept, func(e pgformat.HistoryEntry) bool { return e.Timeline == tl })
 		if !isAncestor && len(ancestors(tl)) > 0 {
 			return tl
 		}
@@ -116,7 +116,7 @@ func (d *Dir) RecreateShortTimelineSegments(ctx context.Context) error {
 			continue
 		}
 		file := func(tl fsm.Timeline) string {
-			return d.Host.WALPath(pgconf.SegmentName(tl, start, size))
+			return d.Host.WALPath(pgformat.SegmentName(tl, start, size))
 		}
 		from, to := file(h.TimelineAt(start+fsm.LSN(size))), file(e.Timeline)
 		if d.Host.Exists(to) || !d.Host.Exists(from) {

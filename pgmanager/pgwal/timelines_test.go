@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
@@ -22,7 +22,7 @@ func TestReserveTimelines(t *testing.T) {
 	s.Stop(syscall.SIGINT) // The server is stopped without a promotion.
 	s.Follow(p, pgtest.Epoch(1))
 
-	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	alone := settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}
 	s.Apply(alone)
 	u.Apply(alone)
 	p.Stop(syscall.SIGINT)
@@ -76,7 +76,7 @@ func TestFindAbandonedTimeline(t *testing.T) {
 	} {
 		n := pgtest.NewFakeNode(t)
 		for tl, text := range tc.files {
-			n.Must(os.WriteFile(n.Host.WALPath(pgconf.HistoryName(tl)), []byte(text), 0o600))
+			n.Must(os.WriteFile(n.Host.WALPath(pgformat.HistoryName(tl)), []byte(text), 0o600))
 		}
 		if got := n.WAL.FindAbandonedTimeline(2, 4); got != tc.want {
 			t.Errorf("%s: timeline %d, want %d", tc.name, got, tc.want)
@@ -90,7 +90,7 @@ func TestFindAbandonedTimelineIgnoresTheDistance(t *testing.T) {
 	const primary = math.MaxUint32 - 1
 	n := pgtest.NewFakeNode(t)
 	for _, tl := range []fsm.Timeline{primary - 1, primary} {
-		n.Must(os.WriteFile(n.Host.WALPath(pgconf.HistoryName(tl)), []byte("1\t0/10\tx\n"), 0o600))
+		n.Must(os.WriteFile(n.Host.WALPath(pgformat.HistoryName(tl)), []byte("1\t0/10\tx\n"), 0o600))
 	}
 	if got := n.WAL.FindAbandonedTimeline(1, primary); got != primary-1 {
 		t.Errorf("timeline %d, want %d", got, primary-1)

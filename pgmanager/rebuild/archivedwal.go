@@ -14,7 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // archivedWAL reads the WAL of an unpacked backup from the same places as PostgreSQL's recovery will: first through the
@@ -25,7 +25,7 @@ type archivedWAL struct {
 	source walSource
 	size   uint64 // of a segment, in bytes
 
-	history  pgconf.History
+	history  pgformat.History
 	timeline fsm.Timeline // of the segment that was opened last
 }
 
@@ -34,7 +34,7 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 	if timeline == 1 {
 		return nil
 	}
-	name := pgconf.HistoryName(timeline)
+	name := pgformat.HistoryName(timeline)
 	file, err := w.openFile(ctx, name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("timeline history file %s is missing from the archive: run 'matriarch backup verify'", name)
@@ -48,7 +48,7 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 	} else if len(content) > host.MaxConfSize {
 		return fmt.Errorf("timeline history file %s is longer than %d bytes", name, host.MaxConfSize)
 	}
-	w.history, err = pgconf.ParseHistory(timeline, content)
+	w.history, err = pgformat.ParseHistory(timeline, content)
 	return err
 }
 
@@ -66,7 +66,7 @@ func (w *archivedWAL) openSegment(ctx context.Context, start fsm.LSN) (*os.File,
 		if timeline < w.timeline {
 			break
 		}
-		file, err := w.openFile(ctx, pgconf.SegmentName(timeline, start, w.size))
+		file, err := w.openFile(ctx, pgformat.SegmentName(timeline, start, w.size))
 		if !errors.Is(err, fs.ErrNotExist) {
 			w.timeline = timeline
 			return file, err

@@ -3,11 +3,11 @@ package rebuild
 import (
 	"testing"
 
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func TestTrimmedSegmentEndsAtFork(t *testing.T) {
-	history, err := pgconf.ParseHistory(2, []byte("1\t0/3000100\treason\n"))
+	history, err := pgformat.ParseHistory(2, []byte("1\t0/3000100\treason\n"))
 	if err != nil {
 		t.Fatal(err)
 	}

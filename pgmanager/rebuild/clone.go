@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -197,7 +197,7 @@ func (c *Cloner) copyUnarchivedWAL(ctx context.Context, source host.Upstream, di
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(conn)
+	defer pgxutil.Close(conn)
 	rows, _ := conn.Query(ctx, `SELECT left(name, -length($1)) FROM pg_ls_archive_statusdir()
 		WHERE right(name, length($1)) = $1 ORDER BY 1`, pgwal.ReadySuffix)
 	unarchived, err := pgx.CollectRows(rows, pgx.RowTo[string])

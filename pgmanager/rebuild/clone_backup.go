@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/durable"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -76,7 +76,7 @@ func (c *Cloner) writeRestorePoint(
 	if err != nil {
 		return 0, 0, err
 	}
-	defer pgsql.Close(conn)
+	defer pgxutil.Close(conn)
 	if _, err := conn.Exec(ctx, "CHECKPOINT"); err != nil {
 		return 0, 0, err
 	}
@@ -129,7 +129,7 @@ func (c *Cloner) copyConfiguration(ctx context.Context, server host.Upstream, di
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(conn)
+	defer pgxutil.Close(conn)
 	rows, _ := conn.Query(ctx, `SELECT name, pg_read_binary_file(name)
 		FROM (SELECT pg_ls_dir('.') UNION SELECT 'conf.d/' || pg_ls_dir('conf.d', true, false)) f (name)
 		WHERE name LIKE '%.conf' AND NOT (pg_stat_file(name, true)).isdir`)
@@ -191,7 +191,7 @@ func (c *Cloner) advanceOwnSlot(ctx context.Context, primary host.Upstream, to f
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(conn)
+	defer pgxutil.Close(conn)
 	_, err = conn.Exec(ctx, `SELECT pg_replication_slot_advance(slot_name, $2::pg_lsn) FROM pg_replication_slots
 		WHERE slot_name = $1 AND NOT active AND restart_lsn < $2::pg_lsn`,
 		primary.Slot, to.String())

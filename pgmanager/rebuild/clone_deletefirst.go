@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // otherStandbyTimeout is how long a clone that deletes the old data first waits for another standby to catch up.
@@ -26,7 +26,7 @@ func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) e
 	if err != nil {
 		return err
 	}
-	defer pgsql.Close(conn)
+	defer pgxutil.Close(conn)
 	var end string
 	// The query fails on a standby.
 	if err := conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&end); err != nil {
@@ -35,7 +35,7 @@ func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) e
 	return poll(ctx, func() (has bool, err error) {
 		err = conn.QueryRow(ctx, `SELECT coalesce(bool_or(coalesce(flush_lsn >= $1::pg_lsn, false)), true)
 			FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
-			WHERE starts_with(slot_name, $2) AND slot_name <> $3`, end, pgconf.SlotPrefix, primary.Slot).Scan(&has)
+			WHERE starts_with(slot_name, $2) AND slot_name <> $3`, end, pgformat.SlotPrefix, primary.Slot).Scan(&has)
 		return has, err
 	})
 }

@@ -19,7 +19,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -96,7 +96,7 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
-	slot := pgconf.SlotName(s.Member())
+	slot := pgformat.SlotName(s.Member())
 	if created, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot}); err != nil ||
 		!cmp.Equal(created, []string{slot}) {
 		t.Fatalf("created slots %v: %v", created, err)
@@ -124,7 +124,7 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 		return len(o.Senders) == 1 && o.Senders[0].FlushLSN >= at && !o.Senders[0].ReplyTime.IsZero()
 	})
 	snd := po.Senders[0]
-	if snd.AppName != pgconf.AppName(s.Member(), pgtest.Epoch(1)) || snd.SlotName != slot ||
+	if snd.AppName != pgformat.AppName(s.Member(), pgtest.Epoch(1)) || snd.SlotName != slot ||
 		snd.State != "streaming" || snd.PID == 0 || snd.BackendStart.IsZero() {
 		t.Fatalf("sender: %+v", snd)
 	}
@@ -144,7 +144,7 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	ts := p.MakeDir("ts")
-	p.SQL("CREATE TABLESPACE ts LOCATION " + pgconf.QuoteLiteral(ts))
+	p.SQL("CREATE TABLESPACE ts LOCATION " + pgformat.QuoteLiteral(ts))
 	p.SQL("CREATE TABLE public.t TABLESPACE ts AS SELECT 'on disk' AS a")
 	s := pgtest.NewNode(t, func(c *host.Config) { c.SetAsideLimit = 1 })
 	big := s.MakeDir("big")

@@ -11,10 +11,10 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // maxHeldSegments limits the WAL segments that are kept open during a rewind. They take 16 GB at the default size.
@@ -48,7 +48,7 @@ func (r *Rewinder) holdWAL(ctx context.Context, forkLSN fsm.LSN) (held heldWAL, 
 	}
 	for _, e := range slices.Backward(entries) {
 		path := filepath.Join(wal, e.Name())
-		_, start, segment := pgconf.ParseSegmentName(e.Name(), c.SegmentSize)
+		_, start, segment := pgformat.ParseSegmentName(e.Name(), c.SegmentSize)
 		if !segment || uint64(start)+c.SegmentSize > uint64(forkLSN) || !r.WAL.IsSegmentUsed(path, start) ||
 			len(held) == maxHeldSegments {
 			continue
@@ -81,7 +81,7 @@ func (r *Rewinder) restoreHeldWAL(ctx context.Context, held heldWAL) error {
 	}
 	back := 0
 	for _, f := range held {
-		_, start, _ := pgconf.ParseSegmentName(filepath.Base(f.Name()), c.SegmentSize)
+		_, start, _ := pgformat.ParseSegmentName(filepath.Base(f.Name()), c.SegmentSize)
 		if uint64(start)+c.SegmentSize <= uint64(from) {
 			continue
 		}

@@ -15,7 +15,7 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -154,7 +154,7 @@ func (i *Initializer) CreateCluster(ctx context.Context, dir string, o fsm.InitO
 		return err
 	}
 	var args []string
-	managed := pgconf.Settings{Parameters: i.Host.Parameters, Citus: i.Host.Citus}.Managed()
+	managed := pgformat.Settings{Parameters: i.Host.Parameters, Citus: i.Host.Citus}.Managed()
 	for _, l := range settings.Limits {
 		if v, ok := managed[l.Name]; ok {
 			args = append(args, "-c", l.Name+"="+v)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -45,7 +45,7 @@ func TestInitDB(t *testing.T) {
 	}
 	conf, err := os.ReadFile(filepath.Join(n.Host.DataDir, "postgresql.conf"))
 	n.Must(err)
-	_, changed := pgconf.EnsureInclude(conf, n.Host.ManagedFile())
+	_, changed := pgformat.EnsureInclude(conf, n.Host.ManagedFile())
 	if changed || !pgtest.Exists(filepath.Join(n.Host.DataDir, "standby.signal")) {
 		t.Fatal("the new data directory could start as a primary, or without Matriarch's settings")
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 const (
@@ -70,13 +70,13 @@ func (i *Initializer) runScriptWhenReady(ctx context.Context, dir, script string
 	h, port := i.Host, strconv.Itoa(copyPort)
 	err := poll(ctx, func() (bool, error) {
 		content, _ := h.ReadSmallFile(filepath.Join(dir, "postmaster.pid")) // The file appears during the start.
-		pidFile, _ := pgconf.ParsePidFile(content)
+		pidFile, _ := pgformat.ParsePidFile(content)
 		return pidFile.Status == "ready", nil
 	})
 	if err != nil {
 		return fmt.Errorf("could not start a server for the post-init script: %w", err)
 	}
-	conninfo := pgconf.Conninfo{"host": h.SocketDir, "port": port, "user": h.Superuser, "dbname": host.MaintenanceDB}
+	conninfo := pgformat.Conninfo{"host": h.SocketDir, "port": port, "user": h.Superuser, "dbname": host.MaintenanceDB}
 	return h.RunHook(ctx, "post_init", []string{script, conninfo.String()}, []string{
 		"PGHOST=" + h.SocketDir, "PGPORT=" + port, "PGUSER=" + h.Superuser, "PGDATABASE=" + host.MaintenanceDB,
 		"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH"),

@@ -18,7 +18,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 )
@@ -27,7 +27,7 @@ import (
 
 // recoveryPlan says where the recovery of an unpacked backup ends and which settings the recovery needs.
 type recoveryPlan struct {
-	pgconf.WALScan
+	pgformat.WALScan
 
 	settings map[string]string
 }
@@ -86,8 +86,8 @@ func (u *unpackedBackup) planRecovery(
 		Open: func(start fsm.LSN) (*os.File, error) { return wal.openSegment(ctx, start) },
 	}
 	defer r.Close()
-	plan.WALScan, err = pgconf.ScanWAL(backup,
-		pgconf.RecoveryTarget{Time: p.TargetTime, Name: p.RestorePoint}, r.ReadBuffered)
+	plan.WALScan, err = pgformat.ScanWAL(backup,
+		pgformat.RecoveryTarget{Time: p.TargetTime, Name: p.RestorePoint}, r.ReadBuffered)
 	if err = errors.Join(err, r.Err); err != nil {
 		return plan, fmt.Errorf("could not read the archived WAL: %w", err)
 	}
@@ -105,7 +105,7 @@ func (u *unpackedBackup) planRecovery(
 // because it treats both a missing segment and an invalid record as the end of the WAL. readEnd is the end of the last
 // segment that was read. nextIsMissing means that the scan stopped because the next segment was not found.
 func (w *archivedWAL) checkReachesTarget(
-	p RestoreSpec, scan pgconf.WALScan, readEnd fsm.LSN, nextIsMissing bool,
+	p RestoreSpec, scan pgformat.WALScan, readEnd fsm.LSN, nextIsMissing bool,
 ) error {
 	if scan.ReachedTarget {
 		if !scan.Consistent {
@@ -130,7 +130,7 @@ func (w *archivedWAL) checkReachesTarget(
 	return early
 }
 
-func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgconf.BackupState, err error) {
+func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgformat.BackupState, err error) {
 	if b.Control, err = s.Host.ControlDataOf(ctx, dir); err != nil {
 		return b, err
 	}
@@ -143,7 +143,7 @@ func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgconf.Bac
 }
 
 // recoverySettings returns the settings that a server needs to replay the scanned WAL.
-func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]string, error) {
+func (s *Staging) recoverySettings(dir string, scan pgformat.WALScan) (map[string]string, error) {
 	settings := s.dataSettings(dir, scan.Control, scan.Origins)
 	if len(scan.CustomResourceManagers) > 0 {
 		libraries := s.findResourceManagerLibraries(dir)
@@ -159,7 +159,7 @@ func (s *Staging) recoverySettings(dir string, scan pgconf.WALScan) (map[string]
 
 // dataSettings returns the settings that a server needs to run on a data directory without any configuration file, such
 // as max_connections from pg_control. The argument origins is the number of replication origins.
-func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins int) map[string]string {
+func (s *Staging) dataSettings(dir string, control pgformat.ControlData, origins int) map[string]string {
 	values := controlFileSettings(control)
 	slots, _ := s.Host.Account.ReadDir(filepath.Join(dir, "pg_replslot")) // Most backup tools leave the slots out.
 	for _, l := range settings.Limits {
@@ -177,7 +177,7 @@ func (s *Staging) dataSettings(dir string, control pgconf.ControlData, origins i
 
 // controlFileSettings returns the settings that pg_control requires to differ from PostgreSQL's defaults: the WAL size
 // settings for large segments, and track_commit_timestamp. Limits such as max_connections are not included.
-func controlFileSettings(control pgconf.ControlData) map[string]string {
+func controlFileSettings(control pgformat.ControlData) map[string]string {
 	const defaultMinWAL, defaultMaxWAL = 80, 1024 // MB
 	settings := map[string]string{}
 	twoSegments := int(2 * control.SegmentSize >> 20)
@@ -204,7 +204,7 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		// A backup need not have these files.
 		file, _ := s.Host.ReadConfFile(filepath.Join(dir, name))
-		for _, line := range pgconf.ParseFile(file) {
+		for _, line := range pgformat.ParseFile(file) {
 			if line.Name == setting {
 				names += "," + line.Value
 			}

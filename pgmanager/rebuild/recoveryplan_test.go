@@ -15,10 +15,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -42,8 +42,8 @@ func newBackedUp(t *testing.T, prepare func(*pgtest.Node)) backedUp {
 	}
 	b := backedUp{p, p.Host.DataDir + ".backup"}
 	p.Must(p.Data.CreateSibling(b.backup))
-	wal := pgconf.QuoteCommandArg(filepath.Join(p.Host.DataDir, host.WALDirName))
-	last := pgconf.QuoteCommandArg(b.lastArchivedFile())
+	wal := pgformat.QuoteCommandArg(filepath.Join(p.Host.DataDir, host.WALDirName))
+	last := pgformat.QuoteCommandArg(b.lastArchivedFile())
 	p.Host.WALClient = `fetch() { case $2 in 00000002*) test ! "$2" \> "$(cat ` + last + `)" &&` +
 		` cp ` + wal + `/"$2" "$3" 2>/dev/null;; *) false;; esac; }; fetch`
 	_, err := p.Host.Run(p.Ctx(), host.Command{
@@ -120,7 +120,7 @@ func sqlIn(n *pgtest.Node, database string, statements ...string) {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx(), func(cfg *pgx.ConnConfig) { cfg.Database = database })
 	n.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	for _, s := range statements {
 		_, err := c.Exec(n.Ctx(), s)
 		n.Must(err)
@@ -224,7 +224,7 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	defer syscall.Kill(checkpointer, syscall.SIGCONT)
 	c, err := b.Sessions.Connect(b.Ctx(), func(*pgx.ConnConfig) {})
 	b.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	dropped := make(chan error)
 	go func() { _, err := c.Exec(b.Ctx(), "DROP DATABASE shop"); dropped <- err }()
 	b.Must(rebuild.Poll(b.Ctx(), func() (bool, error) {
@@ -298,7 +298,7 @@ func TestRecoveryLoadsResourceManager(t *testing.T) {
 	if out, err := cc.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	b.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Parameters: map[string]string{
+	b.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Parameters: map[string]string{
 		"shared_preload_libraries": "pg_stat_statements, " + library,
 	}})
 	restartWith(b.Node)

@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -168,8 +168,8 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 
 // recordStopTime appends the time of the last replayed transaction to the new timeline's history file. PostgreSQL
 // writes only the LSN there, which does not help an operator who has to choose between timelines.
-func (r *Restorer) recordStopTime(dir string, timeline fsm.Timeline, scan pgconf.WALScan) error {
-	path := filepath.Join(dir, host.WALDirName, pgconf.HistoryName(timeline))
+func (r *Restorer) recordStopTime(dir string, timeline fsm.Timeline, scan pgformat.WALScan) error {
+	path := filepath.Join(dir, host.WALDirName, pgformat.HistoryName(timeline))
 	history, err := r.Host.ReadConfFile(path)
 	if err != nil || scan.LastTime.IsZero() {
 		return err
@@ -225,18 +225,18 @@ func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
 	return &fork, nil
 }
 
-func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgconf.ControlData, fork fsm.Fork, err error) {
+func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgformat.ControlData, fork fsm.Fork, err error) {
 	if dir, err = r.Data.RestoreDir(); err == nil {
 		now, err = r.Host.ControlDataOf(ctx, dir)
 	}
 	if err != nil {
 		return dir, now, fork, err
 	}
-	file, err := r.Host.ReadSmallFile(filepath.Join(dir, host.WALDirName, pgconf.HistoryName(now.Timeline)))
+	file, err := r.Host.ReadSmallFile(filepath.Join(dir, host.WALDirName, pgformat.HistoryName(now.Timeline)))
 	if err != nil {
 		return dir, now, fork, err
 	}
-	h, err := pgconf.ParseHistory(now.Timeline, file)
+	h, err := pgformat.ParseHistory(now.Timeline, file)
 	from, _ := h.Parent()
 	return dir, now, fsm.Fork{Timeline: now.Timeline, Parent: from.Timeline, At: from.End}, err
 }
@@ -352,7 +352,7 @@ func (r *Restorer) withCopyConn(ctx context.Context, database string, f func(con
 			cfg.Database, cfg.ConnectTimeout = database, 0
 			cfg.RuntimeParams["session_replication_role"] = "replica" // triggers of extensions need their libraries
 		})
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	if err != nil || f == nil {
 		return err
 	}
@@ -371,7 +371,7 @@ const halfDroppedSQL = `
 //
 // In two cases the function only logs a warning: if the DROP had failed earlier, and if the DROP was still running at
 // the end of the archive. In both cases the object was unusable on the original server too.
-func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan pgconf.WALScan) error {
+func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan pgformat.WALScan) error {
 	return r.withCopyConn(ctx, host.MaintenanceDB, func(ctx context.Context, c *pgx.Conn) error {
 		var kind, name string
 		var xmax int64

@@ -12,7 +12,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -29,7 +29,7 @@ func (r *Restorer) RemoveOriginSettings(dir string) (removed []string, err error
 		if errutil.IgnoreNotExist(err) != nil {
 			return nil, err
 		}
-		kept, gone := pgconf.FilterForRestoredCopy(old)
+		kept, gone := pgformat.FilterForRestoredCopy(old)
 		removed = append(removed, gone...)
 		// The file may be a link to the original's.
 		if err := errors.Join(r.Host.RemoveFile(path), r.Host.ReplaceFile(path, kept)); err != nil {
@@ -48,15 +48,15 @@ func (r *Restorer) InstallOtherClusterCopy(ctx context.Context) error {
 	}
 	var sql strings.Builder
 	for role, password := range map[string]string{
-		r.Host.Superuser: r.Host.SuperuserPassword, pgconf.ManagerRole: r.Host.SuperuserPassword,
+		r.Host.Superuser: r.Host.SuperuserPassword, pgformat.ManagerRole: r.Host.SuperuserPassword,
 		r.Host.ReplicationUser: r.Host.ReplicationPassword,
 	} {
 		v, err := host.NewVerifier(password)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(&sql, "UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgconf.QuoteLiteral(v),
-			pgconf.QuoteLiteral(role))
+		fmt.Fprintf(&sql, "UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgformat.QuoteLiteral(v),
+			pgformat.QuoteLiteral(role))
 	}
 	if err = r.Host.RemoveFile(filepath.Join(dir, "standby.signal")); err == nil {
 		err = r.runSingleInCopy(ctx, dir, sql.String())
@@ -103,7 +103,7 @@ func (r *Restorer) runSingleInCopy(ctx context.Context, dir, sql string) error {
 	}
 	var top []byte
 	for _, name := range slices.Sorted(maps.Keys(lasting)) {
-		top = append(top, name+" = "+pgconf.QuoteSetting(lasting[name])+"\n"...)
+		top = append(top, name+" = "+pgformat.QuoteSetting(lasting[name])+"\n"...)
 	}
 	return r.Host.ReplaceFile(path, append(top, content...))
 }

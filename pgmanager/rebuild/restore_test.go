@@ -12,7 +12,7 @@ import (
 
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -82,7 +82,7 @@ func TestRestoreWithOldSettings(t *testing.T) {
 	tl, end, err := p.Server.SwitchWAL(p.Ctx())
 	p.Must(err)
 	const size = 16 << 20
-	incomplete := pgconf.SegmentName(tl, (end+size-1)/size*size, size) // An archive never has this segment.
+	incomplete := pgformat.SegmentName(tl, (end+size-1)/size*size, size) // An archive never has this segment.
 	p.Must(p.Restorer.BuildCopy(p.Ctx(), rebuild.RestoreSpec{
 		ID: "r", Timeline: tl,
 		Unpack: func(_ context.Context, dir, _ string, _ map[string]string) error {

@@ -14,12 +14,12 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 )
@@ -132,9 +132,9 @@ func (r *Rewinder) pgRewind(
 		return err
 	}
 	defer done()
-	ci := pgconf.Conninfo{
+	ci := pgformat.Conninfo{
 		"host": up.Host, "port": strconv.Itoa(up.Port), "user": src.role, "dbname": src.database,
-		"application_name": "matriarch rewind", "options": pgconf.Options(r.Host.SessionSettings("")),
+		"application_name": "matriarch rewind", "options": pgformat.Options(r.Host.SessionSettings("")),
 	}
 	restore, err := r.restoreArgs(ctx)
 	if err != nil {
@@ -209,7 +209,7 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 	}
 	base := r.Host.SetAsideWALDir()
 	var free int64
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		free, err = datadir.FreeBytes(base)
 		return err
 	})
@@ -228,12 +228,12 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 	if err := r.copyWAL(ctx, names, dir); err != nil {
 		// A partial copy is useless, and the WAL is still in place.
 		return errors.Join(fmt.Errorf("could not save a copy of the diverged WAL: %w",
-			err), account.WithOwnRights(func() error {
+			err), osuser.WithOwnRights(func() error {
 			return os.RemoveAll(dir)
 		}))
 	}
 	r.Host.Log.Info("saved a copy of the diverged WAL before the rewind", "path", dir, "from", startLSN)
-	return account.WithOwnRights(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
+	return osuser.WithOwnRights(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
 }
 
 // copyWAL copies the named files of pg_wal into a directory in the run directory.
@@ -246,7 +246,7 @@ func (r *Rewinder) copyWAL(ctx context.Context, names []string, to string) error
 		if err != nil {
 			return err
 		}
-		err = account.WithOwnRights(func() error {
+		err = osuser.WithOwnRights(func() error {
 			return host.CreateFile(filepath.Join(to, name), io.LimitReader(src, pgwal.MaxSegmentSize))
 		})
 		if err := errors.Join(err, src.Close()); err != nil {
@@ -288,7 +288,7 @@ func (r *Rewinder) TrimWAL(ctx context.Context, timeline fsm.Timeline, forkLSN f
 		return err
 	}
 	for _, name := range slices.Backward(names) { // Newest first, so that a crash leaves no gap.
-		if segmentTimeline, start, ok := pgconf.ParseSegmentName(name, c.SegmentSize); ok &&
+		if segmentTimeline, start, ok := pgformat.ParseSegmentName(name, c.SegmentSize); ok &&
 			segmentTimeline == timeline {
 			if err := r.WAL.TrimSegment(r.Host.WALPath(name), forkLSN-min(start, forkLSN)); err != nil {
 				return err

@@ -14,11 +14,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
@@ -43,7 +43,7 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 	b.Must(b.State.Promise(pgtest.Epoch(2)))
 	b.Must(b.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
-	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	a.SQL("INSERT INTO public.w SELECT 'only on a' FROM generate_series(1, 10000)")
 	a.Stop(sig)
 	b.Promote()
@@ -117,7 +117,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			defer pgsql.Close(c)
+			defer pgxutil.Close(c)
 			_, err = c.Exec(a.Ctx(), begin)
 			return err
 		}()
@@ -135,13 +135,13 @@ func TestRewindKeepsWAL(t *testing.T) {
 	a.Must(<-backupStarted)
 	c, err := a.Host.ControlData(a.Ctx())
 	a.Must(err)
-	first := pgconf.SegmentName(2, c.Redo, c.SegmentSize)
-	if first == pgconf.SegmentName(2, c.Checkpoint, c.SegmentSize) {
+	first := pgformat.SegmentName(2, c.Redo, c.SegmentSize)
+	if first == pgformat.SegmentName(2, c.Checkpoint, c.SegmentSize) {
 		t.Fatal("the checkpoint was too quick")
 	}
 	at := a.Observe().Position
 	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
-	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	a.SQL("SELECT pg_switch_wal()")
 	a.SQL("INSERT INTO public.w VALUES ('only on a')")
 	a.Eventually("the standby is gone", func(o pgmanager.Observation) bool { return len(o.Senders) == 0 })
@@ -181,7 +181,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 	a.SQL("CREATE TABLE public.w (who text)")
 	at := a.Observe().Position
 	b.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
-	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	a.SQL("INSERT INTO public.w VALUES ('only on a')")
 	a.Stop(syscall.SIGINT)
 	b.Promote()
@@ -191,7 +191,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 	a.Must(err)
 	moved := 0
 	for _, e := range entries {
-		_, start, ok := pgconf.ParseSegmentName(e.Name(), 16<<20)
+		_, start, ok := pgformat.ParseSegmentName(e.Name(), 16<<20)
 		if !ok || start+16<<20 > fork {
 			continue
 		}
@@ -216,7 +216,7 @@ func TestFailedRewindStaysUnfinished(t *testing.T) {
 	full.Only(t)
 	a := pgtest.Primary(t)
 	b := pgtest.Clone(t, a, pgtest.Epoch(1))
-	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	b.Promote()
 	a.Stop(syscall.SIGINT)
 	_, _, fork := b.PromotionPoint()
@@ -245,7 +245,7 @@ func TestTrimWAL(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	next, late := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
-	alone := settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}
+	alone := settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}
 	late.Host.Parameters["recovery_min_apply_delay"] = "1h"
 	late.Follow(p, pgtest.Epoch(1))
 	detach := func(s *pgtest.Node) {

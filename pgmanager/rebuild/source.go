@@ -13,11 +13,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Source describes the server that a clone copies, and the method of copying it.
@@ -49,7 +49,7 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 	if err != nil {
 		return info, err
 	}
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	info.role, info.database = c.Config().User, c.Config().Database
 	err = c.QueryRow(ctx, `SELECT s.system_identifier::text, pg_is_in_recovery(), c.timeline_id,
 		`+host.CurrentTimelineSQL+`,
@@ -81,7 +81,7 @@ var ErrOtherSystem = errors.New("the source server has a different system identi
 
 // connectionEnv returns the libpq environment variables for pg_basebackup and pg_rewind. The programs then use the same
 // TLS options as the walreceiver, with keyPair as the client certificate.
-func connectionEnv(c host.Config, up host.Upstream, keyPair pgconf.KeyPair) []string {
+func connectionEnv(c host.Config, up host.Upstream, keyPair pgformat.KeyPair) []string {
 	env := []string{"PGCONNECT_TIMEOUT=5"}
 	if !c.UsesCertificates(up.Security) {
 		return append(env, "PGSSLMODE=prefer")

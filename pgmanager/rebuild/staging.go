@@ -15,11 +15,11 @@ import (
 	"sync/atomic"
 
 	"matriarch/fsm"
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 )
@@ -89,8 +89,8 @@ type unpackedBackup struct {
 	mu             sync.Mutex
 	tablespaceDirs map[string]string // by OID
 	size           uint64            // of a WAL segment; 0 if RestoreSpec.Tablespaces is nil
-	filter         pgconf.TablespaceFilter
-	created        []pgconf.CreatedTablespace
+	filter         pgformat.TablespaceFilter
+	created        []pgformat.CreatedTablespace
 	failed         error // why a segment was withheld from the copy
 }
 
@@ -237,7 +237,7 @@ func (u *unpackedBackup) redirectTablespaces(start fsm.LSN, path string) error {
 	return u.staging.Host.ReplaceFile(path, b)
 }
 
-func (u *unpackedBackup) tablespaceLink(t pgconf.CreatedTablespace) string {
+func (u *unpackedBackup) tablespaceLink(t pgformat.CreatedTablespace) string {
 	return filepath.Join(u.layout.Dir, "pg_tblspc", strconv.FormatUint(uint64(t.OID), 10))
 }
 
@@ -246,7 +246,7 @@ const catalogVersionOffset = 12
 
 // createTablespace creates a tablespace as replaying its CREATE TABLESPACE record would, but in a new directory that
 // belongs to the unpacked backup.
-func (u *unpackedBackup) createTablespace(t pgconf.CreatedTablespace) error {
+func (u *unpackedBackup) createTablespace(t pgformat.CreatedTablespace) error {
 	s, link := u.staging, u.tablespaceLink(t)
 	control, err := s.Host.ReadSmallFile(filepath.Join(u.layout.Dir, "global", "pg_control"))
 	if err != nil || len(control) < catalogVersionOffset+4 {
@@ -290,7 +290,7 @@ func (u *unpackedBackup) eachSegment(f func(start fsm.LSN, path string) error) e
 	}
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		if _, start, ok := pgconf.ParseSegmentName(strings.TrimSuffix(e.Name(), ".partial"), u.size); ok &&
+		if _, start, ok := pgformat.ParseSegmentName(strings.TrimSuffix(e.Name(), ".partial"), u.size); ok &&
 			u.staging.WAL.IsSegmentUsed(path, start) {
 			if err := f(start, path); err != nil {
 				return err

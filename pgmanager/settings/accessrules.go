@@ -17,7 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // AccessRules generates pg_hba.conf and pg_ident.conf. It replaces or omits the user's invalid lines, so that
@@ -29,14 +29,14 @@ type AccessRules struct {
 	startup  *Startup
 
 	mu           sync.Mutex          // guards the fields up to the blank line; never held during a query
-	template     *pgconf.HBA         // the rules of the last Applier.Apply, without the user's lines; initially nil
+	template     *pgformat.HBA       // the rules of the last Applier.Apply, without the user's lines; initially nil
 	refused      map[string]bool     // the user's lines of pg_hba.conf that PostgreSQL has refused
 	patterns     map[string]bool     // whether PostgreSQL compiles each regular expression of pg_ident.conf
 	newPatterns  []string            // regular expressions that are not in patterns yet
 	ruleFiles    map[string][]string // for each of the user's lines in the file, the files that the line reads
 	written      []string            // the lines of the generated pg_hba.conf
 	adoptedError fsm.Condition       // reports the invalid lines in the pg_hba.conf of an adopted server
-	loadedRules  []pgconf.Rule       // the reported rules at the last check that found no invalid line
+	loadedRules  []pgformat.Rule     // the reported rules at the last check that found no invalid line
 
 	databases       atomic.Pointer[[]string] // the managed databases; initially nil
 	report          atomic.Pointer[accessReport]
@@ -63,8 +63,8 @@ func (a *AccessRules) SetDatabases(names []string) { a.databases.Store(&names) }
 type accessReport struct {
 	Invalid     fsm.Conditions // the lines that do not load
 	lockout     fsm.Condition  // zero unless the rules reject every TCP client of some database
-	rules       []pgconf.Rule
-	clientRules []pgconf.Rule // the rules without those for the cluster's nodes
+	rules       []pgformat.Rule
+	clientRules []pgformat.Rule // the rules without those for the cluster's nodes
 }
 
 // maxReportedLines limits how many invalid lines a node reports, because the report is stored in the Raft state.
@@ -85,7 +85,7 @@ const (
 
 // write regenerates pg_hba.conf and pg_ident.conf, and reports whether the server must reload. Each call rereads the
 // files that the user's lines refer to. If template is nil, the previous template is used.
-func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed bool, err error) {
+func (a *AccessRules) write(template *pgformat.HBA, policy failurePolicy) (changed bool, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if template != nil {
@@ -106,12 +106,12 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 	hba.Lines, a.ruleFiles = lines, files
 	// If the last start failed, an unvalidated line of the user's may be the cause.
 	hba.OmitClientRules = hba.OmitClientRules && a.startup.startUnconfirmed.Load()
-	content := pgconf.RenderHBA(hba)
+	content := pgformat.RenderHBA(hba)
 	hbaChanged, hbaErr := a.host.UpdateRunFile(a.host.HBAFile(), content, host.PostgresReadable)
 	a.written = strings.Split(string(content), "\n")
 
 	identMaps, mapProblems := a.loadableMaps()
-	ident := pgconf.RenderIdent(a.host.Superuser, []string{"root", a.host.Account.Name}, identMaps)
+	ident := pgformat.RenderIdent(a.host.Superuser, []string{"root", a.host.Account.Name}, identMaps)
 	identChanged, identErr := a.host.UpdateRunFile(a.host.IdentFile(), ident, host.PostgresReadable)
 
 	lockout := hba.FindLockout(*cmp.Or(a.databases.Load(), new([]string)))
@@ -142,7 +142,7 @@ func (a *AccessRules) write(template *pgconf.HBA, policy failurePolicy) (changed
 // true if the rules have changed. The caller must then reload the server even if the generated file is unchanged,
 // because the change may come from an included file. The caller must hold a.mu.
 func (a *AccessRules) publishReport(r *accessReport) (rulesChanged bool) {
-	if !slices.ContainsFunc(r.rules, pgconf.Rule.TrustsAddress) { // They serve only to find trust lines.
+	if !slices.ContainsFunc(r.rules, pgformat.Rule.TrustsAddress) { // They serve only to find trust lines.
 		r.rules = nil
 	}
 	if a.adoptedError.Code != "" && a.loadedRules != nil { // PostgreSQL keeps its former rules.
@@ -173,7 +173,7 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 			lines, files[line] = append(lines, line), reader.read
 			continue
 		}
-		rules, selector := pgconf.RejectInstead(line)
+		rules, selector := pgformat.RejectInstead(line)
 		lines = append(lines, rules...)
 		problems.Add(fsm.HBALineInvalid.With(selector, fsm.ParseAuthLine(line).WithoutOptions(), err))
 	}
@@ -181,13 +181,13 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 }
 
 // expandRules returns the rules of a pg_hba.conf in dir, with @file references and includes expanded.
-func (a *AccessRules) expandRules(lines []string, dir string) []pgconf.Rule {
-	var rules []pgconf.Rule
+func (a *AccessRules) expandRules(lines []string, dir string) []pgformat.Rule {
+	var rules []pgformat.Rule
 	reader := authReader{as: a.host.Account}
-	for _, rule := range pgconf.ParseRules(lines) {
+	for _, rule := range pgformat.ParseRules(lines) {
 		expanded, _ := reader.expand(rule.Line, dir, 0) // A line that does not load admits no client.
 		for _, line := range expanded {
-			rules = append(rules, pgconf.Rule{Line: line, Label: rule.Label})
+			rules = append(rules, pgformat.Rule{Line: line, Label: rule.Label})
 		}
 	}
 	return rules

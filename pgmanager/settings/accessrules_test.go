@@ -14,11 +14,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
@@ -76,7 +76,7 @@ func TestRepairedRuleIsRestored(t *testing.T) {
 	p := primaryWithClients(t)
 	banned := p.WriteFile("banned", "bob\n")
 	options := p.WriteFile("options", "reject\n")
-	conf := settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{
+	conf := settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{
 		HBA: []string{"host all @" + banned + " all @" + options, admitAll},
 	}}
 	p.Apply(conf)
@@ -113,7 +113,7 @@ func TestInvalidMapKeepsNoOldMapping(t *testing.T) {
 	p := pgtest.Primary(t)
 	for _, line := range []string{"m /(SECRET app", "m a,SECRET app", "m @/no/such/file app", `m "SECRET app`} {
 		p.Must(p.Host.ReplaceFile(filepath.Join(p.Host.DataDir, "pg_ident.conf"), []byte("# maps\n"+line+"\nm a b\n")))
-		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+		p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 		effective, err := os.ReadFile(p.Host.IdentFile())
 		p.Must(err)
 		if strings.Contains(string(effective), line) || !strings.Contains(string(effective), "\nm a b\n") {
@@ -175,7 +175,7 @@ func TestReportsQuoteNoValues(t *testing.T) {
 		"shared_preload_libraries": "SECRET", "event_source": "SECRET", "max_files_per_process": "900",
 	}
 	p.Apply(settings.Desired{
-		Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{Parameters: parameters},
+		Phase: pgformat.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{Parameters: parameters},
 	})
 	check := func(name string) {
 		t.Helper()
@@ -238,7 +238,7 @@ func TestExposureEndsWithReload(t *testing.T) {
 	n.StartUnmanaged()
 	n.SQLAsOwner("CREATE ROLE app LOGIN; CREATE ROLE bob LOGIN")
 	n.Host.HBA = n.Adopt().HBA
-	n.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	n.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	n.Maintain()
 	n.Edit("pg_hba.conf", func(s string) string { return strings.Replace(s, "/8 trust", "/8 rejekt", 1) })
 	n.Maintain()
@@ -262,7 +262,7 @@ func TestInvalidOptionsAreNotQuoted(t *testing.T) {
 	var log strings.Builder
 	n.Host.Log = slog.New(slog.NewTextHandler(&log, nil))
 	const twoWords = "host all bob all ldap ldapbindpasswd=two SECRET"
-	_, err := n.Applier.Apply(settings.Desired{Phase: pgconf.Open, Cluster: settings.ClusterParameters{HBA: []string{
+	_, err := n.Applier.Apply(settings.Desired{Phase: pgformat.Open, Cluster: settings.ClusterParameters{HBA: []string{
 		twoWords, "host all bob all radius radiussecrets=a,@SECRET", "host all bob all ldap ldapbindpasswd=a @SECRET",
 		"host bob ldap ldapbindpasswd=a,@SECRET",
 	}}})
@@ -300,7 +300,7 @@ func TestClientsTryTheNextHost(t *testing.T) {
 	for _, n := range []*pgtest.Node{first, open} {
 		n.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
 	}
-	open.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	open.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	list := fmt.Sprintf("host=%s,%s port=%d,%d user=app password=app dbname=postgres "+
 		"connect_timeout=30 target_session_attrs=read-write",
 		first.Host.Address, open.Host.Address, first.Host.Port, open.Host.Port)
@@ -317,26 +317,26 @@ func TestClientsTryTheNextHost(t *testing.T) {
 			t.Errorf("pgx: %v", err)
 			return
 		}
-		defer pgsql.Close(c)
+		defer pgxutil.Close(c)
 		var port string
 		err = c.QueryRow(want.Ctx(), "SELECT current_setting('port')").Scan(&port)
 		if err != nil || port != strconv.Itoa(want.Host.Port) {
 			t.Errorf("pgx reaches %q, not %s (%v)", port, want.Host.Name, err)
 		}
 	}
-	for _, phase := range []pgconf.Phase{pgconf.Closed, pgconf.Members} {
+	for _, phase := range []pgformat.Phase{pgformat.Closed, pgformat.Members} {
 		first.Apply(settings.Desired{Phase: phase, Nodes: pgtest.Everyone})
 		wantConnectionTo(open)
 	}
 	// A client that accepts any server is admitted, and can write in the same session once the server is open.
 	reader, err := pgx.Connect(first.Ctx(), strings.Replace(list, "read-write", "any", 1))
 	first.Must(err)
-	defer pgsql.Close(reader)
+	defer pgxutil.Close(reader)
 	const write = "CREATE TEMP TABLE t()"
 	if _, err := reader.Exec(first.Ctx(), write); err == nil || !strings.Contains(err.Error(), "25006") {
 		t.Errorf("a write before the server is open returned %v, want SQLSTATE 25006", err)
 	}
-	first.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	first.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	if _, err := reader.Exec(first.Ctx(), write); err != nil {
 		t.Errorf("a write failed after the server was opened: %v", err)
 	}
@@ -404,8 +404,8 @@ func TestBadHBALine(t *testing.T) {
 	p.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
 	for _, bad := range []string{"host all all 10.0.0.0/33 md5", "hots all all all md5", "local all all peer map"} {
 		p.Host.HBA = []string{"host all app 127.0.0.0/8 scram-sha-256", bad}
-		p.Apply(settings.Desired{Phase: pgconf.Closed})
-		p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+		p.Apply(settings.Desired{Phase: pgformat.Closed})
+		p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 		p.Eventually("lets the client in",
 			func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "" })
 		if report := accessReportOf(p); !strings.Contains(report, strings.TrimSuffix(bad, " map")) {
@@ -413,7 +413,7 @@ func TestBadHBALine(t *testing.T) {
 		}
 	}
 	p.Host.HBA = []string{"host all all all open"}
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	p.Eventually("rejects the client",
 		func(pgmanager.Observation) bool { return p.Login("app", "app", "postgres") == "28000" })
 }
@@ -422,13 +422,13 @@ func TestHBAPhases(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE app LOGIN PASSWORD 'app'")
 	for _, tc := range []struct {
-		phase pgconf.Phase
+		phase pgformat.Phase
 		boss  string
 	}{
-		{pgconf.Open, ""},
-		{pgconf.Closed, "28000"},
-		{pgconf.Members, ""},
-		{pgconf.Open, ""},
+		{pgformat.Open, ""},
+		{pgformat.Closed, "28000"},
+		{pgformat.Members, ""},
+		{pgformat.Open, ""},
 	} {
 		p.Apply(settings.Desired{Phase: tc.phase, Nodes: pgtest.Everyone})
 		boss, app := p.Login("boss", p.Host.SuperuserPassword, "postgres"), p.Login("app", "app", "postgres")
@@ -449,5 +449,5 @@ func accessReportOf(n *pgtest.Node) string {
 
 // openWithRules returns the configuration of an open server with the given cluster-wide pg_hba.conf lines.
 func openWithRules(lines ...string) settings.Desired {
-	return settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines}}
+	return settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines}}
 }

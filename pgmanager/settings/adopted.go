@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // These lines enclose Matriarch's block in the user's pg_hba.conf.
@@ -39,7 +39,7 @@ func WithManagedBlock(content, block []byte) []byte {
 // server was already running when Matriarch took it over, and reads its original file until its first restart. A block
 // that already has these rules stays as it is, because a running agent may have extended it.
 func (f *Files) WriteAgentRules(path string) error {
-	block := pgconf.RenderAdoptedHBA(f.memberRules(Desired{}))
+	block := pgformat.RenderAdoptedHBA(f.memberRules(Desired{}))
 	agentRule := bytes.SplitAfter(block, []byte("\n"))[1] // The first line is a comment.
 	_, err := f.Host.EditFile(path, func(b []byte) []byte {
 		if bytes.HasPrefix(b, []byte(blockBegin)) && bytes.Contains(b, agentRule) {
@@ -65,9 +65,9 @@ func (f *Files) usesOriginalRules(a host.AdoptionRecord) bool {
 // writeAdoptedBlock updates Matriarch's block in the original pg_hba.conf of an adopted server. The block has the rules
 // for members and, unless keepsOriginal is true, the rules for clients. If the nodes use certificates, the original
 // pg_ident.conf also gets a block while the server reads it.
-func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgconf.HBA, keepsOriginal bool) (bool, error) {
+func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgformat.HBA, keepsOriginal bool) (bool, error) {
 	if hba.Security.UsesCertificates() && !hba.UsesManagedIdent && a.IdentFile != "" {
-		block := pgconf.RenderCertificateMap(hba.Superuser)
+		block := pgformat.RenderCertificateMap(hba.Superuser)
 		_, err := f.Host.EditFile(a.IdentFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 		if err != nil {
 			return false, err
@@ -76,11 +76,11 @@ func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgconf.HBA, keepsOr
 	var lines []string
 	if !keepsOriginal {
 		for _, line := range hba.Lines {
-			lines = append(lines, pgconf.RebaseAuthLine(line, f.Host.RunDir))
+			lines = append(lines, pgformat.RebaseAuthLine(line, f.Host.RunDir))
 		}
 	}
 	hba.Lines = lines
-	block := pgconf.RenderAdoptedHBA(hba)
+	block := pgformat.RenderAdoptedHBA(hba)
 	return f.Host.EditFile(a.HBAFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 }
 
@@ -89,7 +89,7 @@ func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgconf.HBA, keepsOr
 const rejectAll = "local all all reject"
 
 // ReadClientRules returns the user's lines of a pg_hba.conf, without comments and with absolute paths.
-func ReadClientRules(as account.Account, path string) ([]string, error) {
+func ReadClientRules(as osuser.Account, path string) ([]string, error) {
 	b, err := as.ReadFile(path, host.MaxConfSize)
 	if err != nil {
 		return nil, fmt.Errorf("could not read the server's pg_hba.conf: %w", err)
@@ -103,13 +103,13 @@ func ReadClientRules(as account.Account, path string) ([]string, error) {
 
 // ReadIdentMaps returns the mappings in a pg_ident.conf, which may be missing. It omits the lines that the cluster
 // state cannot store, such as include directives. These lines stay in effect on this host.
-func ReadIdentMaps(as account.Account, path string) (lines []string, err error) {
+func ReadIdentMaps(as osuser.Account, path string) (lines []string, err error) {
 	b, err := as.ReadFile(path, host.MaxConfSize)
 	if errutil.IgnoreNotExist(err) != nil {
 		return nil, fmt.Errorf("could not read the server's pg_ident.conf: %w", err)
 	}
 	for _, l := range splitAuthFile(string(b)) {
-		line := pgconf.RebaseAuthLine(l.text, filepath.Dir(path))
+		line := pgformat.RebaseAuthLine(l.text, filepath.Dir(path))
 		if (fsm.Parameters{Ident: []string{line}}).Validate() == nil {
 			lines = append(lines, line)
 		}
@@ -122,9 +122,9 @@ func ReadIdentMaps(as account.Account, path string) (lines []string, err error) 
 func hbaLines(content, dir string) []string {
 	var lines []string
 	for _, l := range splitAuthFile(content) {
-		line := pgconf.RebaseAuthLine(l.text, dir)
+		line := pgformat.RebaseAuthLine(l.text, dir)
 		if fsm.IsDefaultLine(line) { // The line is invalid, and must not turn into the default rules.
-			line = pgconf.QuoteIdent(line)
+			line = pgformat.QuoteIdent(line)
 		}
 		lines = append(lines, line)
 	}

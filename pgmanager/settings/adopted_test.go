@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 func TestHBALines(t *testing.T) {
@@ -41,7 +41,7 @@ func TestClientLinesOfAnEmptyFile(t *testing.T) {
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	got, err := ReadClientRules(account.Account{}, path)
+	got, err := ReadClientRules(osuser.Account{}, path)
 	if diff := cmp.Diff([]string{rejectAll}, got); err != nil || diff != "" {
 		t.Errorf("a file without rules should reject all clients: %s%v", diff, err)
 	}

@@ -13,7 +13,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Applier writes the desired configuration and makes the running server load it.
@@ -55,18 +55,18 @@ func (a *Applier) Apply(w Desired) (changed bool, err error) {
 	}
 	hba := a.Files.memberRules(w)
 	// An invalid line of the user's may have made the last start fail, so the next start omits these lines.
-	hba.OmitClientRules = w.Phase == pgconf.Closed && a.Startup.startUnconfirmed.Load() &&
+	hba.OmitClientRules = w.Phase == pgformat.Closed && a.Startup.startUnconfirmed.Load() &&
 		len(a.Files.ConfiguredRules()) > 0
 	if w.SlotSync {
 		hba.SlotDatabase = host.MaintenanceDB
 	}
 	c1, err1 := a.Access.write(&hba, replaceFailing)
-	c2, err2 := a.Host.UpdateRunFile(a.Host.ManagedFile(), pgconf.RenderManaged(s), host.PostgresReadable)
+	c2, err2 := a.Host.UpdateRunFile(a.Host.ManagedFile(), pgformat.RenderManaged(s), host.PostgresReadable)
 	var err3 error
 	if record.HBAFile != "" { // An adopted server reads the managed file only through its postgresql.conf.
 		err3 = ensureInclude(a.Host, a.Host.DataDir)
 	}
-	a.isOpen.Store(w.Phase == pgconf.Open)
+	a.isOpen.Store(w.Phase == pgformat.Open)
 	a.Sessions.IsPasswordless.Store(a.Host.UsesCertificates(w.Security) && !w.Security.AllowsPasswords())
 	return c1 || c2, errors.Join(err1, err2, err3)
 }
@@ -216,7 +216,7 @@ func (a *Applier) ResetAlterSystem(ctx context.Context, c *pgx.Conn) (removed []
 	if err != nil {
 		return nil, fmt.Errorf("could not read the parameters set with ALTER SYSTEM: %w", err)
 	}
-	_, removed = pgconf.StripManaged(b)
+	_, removed = pgformat.StripManaged(b)
 	a.countSyncReset(removed)
 	return removed, ResetParameters(ctx, a.Host, c, removed, "these parameters would override the values that "+
 		"Matriarch manages")

@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -25,7 +25,7 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
-	p.Apply(withSyncStandby(pgconf.AppName(s.Member(), pgtest.Epoch(1))))
+	p.Apply(withSyncStandby(pgformat.AppName(s.Member(), pgtest.Epoch(1))))
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	p.SQL("CREATE TABLE public.t (a int)")
 	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
@@ -36,7 +36,7 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 
 	s.Must(s.State.Promise(pgtest.Epoch(2)))
 	s.Must(s.Credentials.DropCredentialsBelow(pgtest.Epoch(2)))
-	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone}))
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	o := s.Eventually("has no upstream",
 		func(o pgmanager.Observation) bool { return o.Reachable && o.Conninfo == "" && o.SlotName == "" })
 	if o.Receiver != nil {
@@ -51,7 +51,7 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 	if o.Position != before || o.ReplayLSN > before || o.Receiver != nil {
 		t.Fatalf("the standby was at %s, and is now at %+v", before, o)
 	}
-	if _, err := s.Credentials.WriteCredential(pgtest.Epoch(1), pgconf.Passwords); !errors.Is(err, host.ErrPromised) {
+	if _, err := s.Credentials.WriteCredential(pgtest.Epoch(1), pgformat.Passwords); !errors.Is(err, host.ErrPromised) {
 		t.Fatalf("writing the credential of an older epoch returned %v, want ErrPromised", err)
 	}
 	waiting := func() int {
@@ -74,7 +74,7 @@ func TestManagedSettingsOverrideUserFiles(t *testing.T) {
 		func(o pgmanager.Observation) bool { return o.SyncNames == `ANY 1 ("a")` })
 	b, err := os.ReadFile(filepath.Join(p.Host.DataDir, "postgresql.auto.conf"))
 	p.Must(err)
-	if got := pgconf.ParseFile(b); !cmp.Equal(got, []pgconf.Setting{{Name: "work_mem", Value: "5MB"}}) {
+	if got := pgformat.ParseFile(b); !cmp.Equal(got, []pgformat.Setting{{Name: "work_mem", Value: "5MB"}}) {
 		t.Fatalf("auto.conf: %+v", got)
 	}
 
@@ -92,15 +92,15 @@ func TestManagedSettingsOverrideUserFiles(t *testing.T) {
 		{before: "fsync = off\nrecovery_target_time = '2020-01-01'\n"},
 	} {
 		p.Must(os.WriteFile(conf, []byte(tc.before+string(good)+tc.after), 0o600))
-		names := pgconf.SyncNames(1, []string{fmt.Sprintf("a%d", i)})
-		p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: names})
+		names := pgformat.SyncNames(1, []string{fmt.Sprintf("a%d", i)})
+		p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: names})
 		got := pgtest.Value[string](p, "SHOW synchronous_standby_names") + pgtest.Value[string](p, "SHOW fsync")
 		if got != names+"on" {
 			t.Errorf("%+v: the effective values are %s", tc, got)
 		}
 		now, err := os.ReadFile(conf)
 		p.Must(err)
-		lines := pgconf.CommentedOutLines(now)
+		lines := pgformat.CommentedOutLines(now)
 		if (len(lines) > 0) != (tc.out != "") || !strings.Contains(string(now), tc.out) {
 			t.Errorf("%+v: lines %v are commented out:\n%s", tc, lines, now)
 		}
@@ -142,12 +142,12 @@ func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	through, s := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
-	through.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
-	if _, err := through.Slots.EnsureMembers(through.Ctx(), []string{pgconf.SlotName(s.Member())}); err != nil {
+	through.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
+	if _, err := through.Slots.EnsureMembers(through.Ctx(), []string{pgformat.SlotName(s.Member())}); err != nil {
 		t.Fatal(err)
 	}
 	up := through.Upstream(s, pgtest.Epoch(1))
-	s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Upstream: &up})
+	s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Upstream: &up})
 	log := func() string {
 		text, _ := os.ReadFile(s.Host.ServerLogFile)
 		return string(text)
@@ -183,6 +183,6 @@ func TestArchiveTimeout(t *testing.T) {
 // withSyncStandby returns the configuration of a primary that requires the named synchronous standby.
 func withSyncStandby(name string) settings.Desired {
 	return settings.Desired{
-		Phase: pgconf.Members, Nodes: pgtest.Everyone, SyncNames: pgconf.SyncNames(1, []string{name}),
+		Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: pgformat.SyncNames(1, []string{name}),
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Auditor periodically checks the running server for settings that are wrong or need a restart. It is not safe for
@@ -88,8 +88,8 @@ type Findings struct {
 	ReadOnly   ReadOnly // valid only on a primary
 
 	Conditions  fsm.Conditions
-	Rules       []pgconf.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
-	ClientRules []pgconf.Rule // the rules of pg_hba.conf without those for the cluster's nodes
+	Rules       []pgformat.Rule // the rules of pg_hba.conf if one of them trusts an address, and nil otherwise
+	ClientRules []pgformat.Rule // the rules of pg_hba.conf without those for the cluster's nodes
 }
 
 // Audit returns the results of the latest check of the server's settings, and first repeats the check if one is due.
@@ -197,7 +197,7 @@ func (a *Auditor) RecheckDataDir() fsm.Condition {
 // generated pg_ident.conf yet. It also adds the parameters that have changed in the files but are overridden on the
 // running server's command line.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
-	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
+	safe := pgformat.SafeOverrides(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,
 		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
 	if !a.Files.usesManagedIdent() {

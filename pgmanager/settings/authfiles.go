@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
 
@@ -25,7 +25,7 @@ const (
 // It checks them before PostgreSQL does, because PostgreSQL would block forever on a FIFO and read a device without
 // end.
 type authReader struct {
-	as   account.Account
+	as   osuser.Account
 	used int64    // bytes read so far
 	read []string // paths opened so far
 }
@@ -163,7 +163,7 @@ func readFailure(err error) error {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return errno
 	}
-	if errors.Is(err, account.ErrTooLarge) {
+	if errors.Is(err, osuser.ErrTooLarge) {
 		return fmt.Errorf("the files that access rules refer to exceed the total limit of %d MB", maxAuthBytes>>20)
 	}
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {

@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 const (
@@ -44,7 +44,7 @@ func (a *AccessRules) loadableMaps() (lines []string, problems fsm.Conditions) {
 			problems.Add(invalid)
 			return
 		}
-		lines = append(lines, pgconf.RebaseAuthLine(text, dir))
+		lines = append(lines, pgformat.RebaseAuthLine(text, dir))
 	}
 	for _, l := range splitAuthFile(string(content)) {
 		add(l.text, filepath.Dir(path), fsm.IdentLineInvalid.With(false, l.number))
@@ -91,10 +91,10 @@ func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[s
 	compiles := map[string]bool{}
 	for _, pattern := range patterns {
 		_, err := c.Exec(ctx, "SELECT '' ~ $1", pattern)
-		if code := pgsql.State(err); err != nil && code != invalidExpression && code != invalidEncoding {
+		if code := pgxutil.State(err); err != nil && code != invalidExpression && code != invalidEncoding {
 			return nil, err
 		}
-		compiles[pattern] = pgsql.State(err) != invalidExpression
+		compiles[pattern] = pgxutil.State(err) != invalidExpression
 	}
 	return compiles, nil
 }

@@ -10,25 +10,25 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Limit describes a capacity setting, such as max_connections, that can keep a server from starting if it is too low.
 type Limit struct {
 	Name     string
-	Default  int                          // PostgreSQL's default
-	Required func(pgconf.ControlData) int // the value that the WAL was written with
+	Default  int                            // PostgreSQL's default
+	Required func(pgformat.ControlData) int // the value that the WAL was written with
 }
 
 // Limits lists max_connections and the similar capacity settings. For most of them, a standby needs at least the value
 // of the primary that wrote its WAL, which the control file records. With a lower value, recovery stops.
 var Limits = []Limit{
-	{"max_connections", 100, func(c pgconf.ControlData) int { return c.MaxConnections }},
-	{"max_worker_processes", 8, func(c pgconf.ControlData) int { return c.MaxWorkerProcesses }},
-	{"max_wal_senders", 10, func(c pgconf.ControlData) int { return c.MaxWALSenders }},
-	{"max_prepared_transactions", 0, func(c pgconf.ControlData) int { return c.MaxPreparedXacts }},
-	{"max_locks_per_transaction", 64, func(c pgconf.ControlData) int { return c.MaxLocksPerXact }},
-	{SlotLimit, 10, func(pgconf.ControlData) int { return 0 }},
+	{"max_connections", 100, func(c pgformat.ControlData) int { return c.MaxConnections }},
+	{"max_worker_processes", 8, func(c pgformat.ControlData) int { return c.MaxWorkerProcesses }},
+	{"max_wal_senders", 10, func(c pgformat.ControlData) int { return c.MaxWALSenders }},
+	{"max_prepared_transactions", 0, func(c pgformat.ControlData) int { return c.MaxPreparedXacts }},
+	{"max_locks_per_transaction", 64, func(c pgformat.ControlData) int { return c.MaxLocksPerXact }},
+	{SlotLimit, 10, func(pgformat.ControlData) int { return 0 }},
 }
 
 // These settings limit the number of replication origins: SlotLimit before PostgreSQL 18, and OriginLimit from then on.
@@ -42,7 +42,7 @@ const (
 // from the map fallback, which holds the last working values after a failed start, or else from the configuration
 // files. The value is then raised to Matriarch's minimum, and to the value that pg_control requires. The caller passes
 // the results on the command line, which overrides every file.
-func (f *Files) nextLimits(control pgconf.ControlData, fallback map[string]string) map[string]int {
+func (f *Files) nextLimits(control pgformat.ControlData, fallback map[string]string) map[string]int {
 	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
 	maps.Copy(file, fallback)
 	for _, l := range Limits {
@@ -103,7 +103,7 @@ func (f *Files) dropUnchangedLimits(
 	if !slices.ContainsFunc(Limits, func(l Limit) bool { return slices.Contains(pending, l.Name) }) {
 		return pending, false, nil
 	}
-	var control pgconf.ControlData // A primary is not bound by its WAL.
+	var control pgformat.ControlData // A primary is not bound by its WAL.
 	if standby {
 		if control, err = f.Host.ControlData(ctx); err != nil {
 			return nil, false, err
@@ -133,7 +133,7 @@ func (f *Files) LowerLimits(ctx context.Context) error {
 	if err != nil || control.State != "shut down" || f.Host.HasStandbySignal() {
 		return err
 	}
-	next, lower := f.nextLimits(pgconf.ControlData{}, nil), false
+	next, lower := f.nextLimits(pgformat.ControlData{}, nil), false
 	for _, l := range Limits {
 		lower = lower || next[l.Name] < l.Required(control)
 	}

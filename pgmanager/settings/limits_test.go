@@ -8,7 +8,7 @@ import (
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -41,7 +41,7 @@ func TestLowerLimits(t *testing.T) {
 	awaitPending(s, false)
 	p.Host.Parameters["max_connections"] = "40"
 	delete(p.Host.Parameters, "max_locks_per_transaction")
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	awaitPending(p, true)
 
 	p.Stop(syscall.SIGINT)

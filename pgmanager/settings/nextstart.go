@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 const (
@@ -21,7 +21,7 @@ const (
 
 // planNextStart returns the settings for the command line of the next start. It leaves out the values with which
 // PostgreSQL would not start on this host, and returns a condition for each.
-func (f *Files) planNextStart() (s pgconf.Settings, omitted fsm.Conditions) {
+func (f *Files) planNextStart() (s pgformat.Settings, omitted fsm.Conditions) {
 	s = f.Effective(Desired{})
 	if fsm.IsReplicaWALLevel(s.Parameters[walLevelSetting]) {
 		if _, logical := f.Host.ReadSlotNames(); len(logical) > 0 {
@@ -29,7 +29,7 @@ func (f *Files) planNextStart() (s pgconf.Settings, omitted fsm.Conditions) {
 			omitted.Add(fsm.WALLevelRaised.With(logical[0]))
 		}
 	}
-	dirs, _ := pgconf.ParseSocketDirs(s.Parameters[socketDirsSetting]) // An invalid value has no effect.
+	dirs, _ := pgformat.ParseSocketDirs(s.Parameters[socketDirsSetting]) // An invalid value has no effect.
 	usable := []string{s.SocketDir}
 	for i, dir := range dirs {
 		if slices.ContainsFunc(usable, func(other string) bool { return isSameDir(f.Host, dir, other) }) {
@@ -55,7 +55,7 @@ func isSameDir(h *host.Host, a, b string) bool {
 // compareCommandLine corrects the list of parameters that wait for a restart, by comparing the running server's command
 // line with the settings of the next start. PostgreSQL does not know which values planNextStart leaves out, and never
 // reports synchronous_commit as pending.
-func (f *Files) compareCommandLine(next pgconf.Settings, pending []string) []string {
+func (f *Files) compareCommandLine(next pgformat.Settings, pending []string) []string {
 	options, err := f.Host.ReadSmallFile(f.Host.DataPath("postmaster.opts"))
 	if err != nil {
 		return pending
@@ -86,7 +86,7 @@ func checkAgainstHost(h *host.Host, name, value string) string {
 			return fmt.Sprintf("the server already has %d replication slots", len(slots))
 		}
 	case socketDirsSetting:
-		dirs, _ := pgconf.ParseSocketDirs(value) // The caller reports an invalid value.
+		dirs, _ := pgformat.ParseSocketDirs(value) // The caller reports an invalid value.
 		for _, dir := range dirs {
 			if err := h.Postmaster.PrepareSocketDir(dir); err != nil {
 				return fmt.Sprintf("OS user %s cannot create a socket in %s: %v", h.Account.Name, dir, err)

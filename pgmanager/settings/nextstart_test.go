@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
@@ -36,7 +36,7 @@ func TestValuesThatPreventStart(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 	}
-	p.Apply(settings.Desired{Phase: pgconf.Open, Cluster: next})
+	p.Apply(settings.Desired{Phase: pgformat.Open, Cluster: next})
 	p.Eventually("a restart is pending", func(o pgmanager.Observation) bool {
 		return slices.Contains(o.PendingRestart, "synchronous_commit")
 	})

@@ -20,7 +20,7 @@ type ClusterParameters struct {
 	OnTrial    map[string]string `json:"on_trial,omitempty"`   // parameters on trial, which override the node's file
 	Revision   uint64            `json:"revision,omitempty"`   // the revision of these values
 
-	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgconf.HBA.ClosedByDefault
+	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgformat.HBA.ClosedByDefault
 
 	// These fields identify the replicated state that the values come from.
 	Node        fsm.NodeID `json:"node,omitempty"`

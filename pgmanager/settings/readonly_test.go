@@ -5,7 +5,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
@@ -29,9 +29,9 @@ func TestReadOnlyIsObserved(t *testing.T) {
 		}
 		return o
 	}
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	await(true)
-	p.Apply(settings.Desired{Phase: pgconf.Open, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	await(false)
 
 	checkAfter("ALTER SYSTEM SET"+name+" = on", false) // There was no reload.

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // One refused line keeps PostgreSQL from starting, and from reloading any setting, including synchronous_standby_names.
@@ -74,7 +74,7 @@ func (f *Files) commentOutLines(found []refusedConfLine) (done bool) {
 		lines[x.file] = append(lines[x.file], x.line)
 	}
 	for _, file := range slices.Sorted(maps.Keys(lines)) {
-		out := func(old []byte) []byte { return pgconf.CommentOutLines(old, lines[file]) }
+		out := func(old []byte) []byte { return pgformat.CommentOutLines(old, lines[file]) }
 		var changed bool
 		var err error
 		if file == f.Host.ManagedFile() {
@@ -134,7 +134,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 			}
 		} else if match := missingInclude.FindStringSubmatch(part); match != nil {
 			b, err := f.Host.ReadConfFile(f.Host.ConfigFile)
-			if n := pgconf.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile), match[1]); err == nil && n > 0 {
+			if n := pgformat.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile), match[1]); err == nil && n > 0 {
 				found = append(found, refusedConfLine{f.Host.ConfigFile, n, "", "includes a file that does not exist"})
 			}
 		}
@@ -145,7 +145,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 func (f *Files) findLastLine(name string) (refusedConfLine, bool) {
 	for _, file := range []string{f.Host.DataPath(host.AutoConfName), f.Host.ManagedFile(), f.Host.ConfigFile} {
 		b, err := f.Host.ReadConfFile(file)
-		if n := pgconf.LineOf(b, name); err == nil && n > 0 {
+		if n := pgformat.LineOf(b, name); err == nil && n > 0 {
 			return refusedConfLine{file, n, name, "has a value that PostgreSQL rejects"}, true
 		}
 	}

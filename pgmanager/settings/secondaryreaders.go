@@ -3,11 +3,11 @@ package settings
 import (
 	"context"
 
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // TerminateSecondaryReaders terminates the sessions of clients if they may have started with a parameter that makes
-// Citus read from standbys (see pgconf.IsStandbyOnly). Such a session could not write after a promotion. The caller
+// Citus read from standbys (see pgformat.IsStandbyOnly). Such a session could not write after a promotion. The caller
 // must first apply and reload the configuration of a primary.
 //
 // PostgreSQL does not show another session's parameters. The function therefore terminates all clients if such a
@@ -20,7 +20,7 @@ func (a *Applier) TerminateSecondaryReaders(ctx context.Context) error {
 		WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
 		AND NOT (usename IN ($1, $2) AND starts_with(application_name, 'matriarch'))`
 	err := a.Sessions.Exec(ctx, "terminate the sessions that read from Citus secondaries", terminate,
-		a.Host.Superuser, pgconf.ManagerRole)
+		a.Host.Superuser, pgformat.ManagerRole)
 	if err == nil {
 		a.hadReaders.Store(false)
 	}

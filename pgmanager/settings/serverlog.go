@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // LogCollector checks that the logging collector of the server can write.
@@ -33,12 +33,12 @@ func (l *LogCollector) prepareStart() []string {
 	var disabled *fsm.Condition
 	defer func() { l.disabled.Store(disabled) }()
 	s := l.Files.Effective(Desired{}).Managed()
-	if !pgconf.SameValue(s["logging_collector"], "on") {
+	if !pgformat.SameValue(s["logging_collector"], "on") {
 		return nil
 	}
 	dir := s["log_directory"]
 	// Only the default directory is created as root. Any other path comes from a parameter, which root must not trust.
-	if err := l.Host.MakeConfiguredDir(pgconf.DefaultLogDirectory(filepath.Dir(l.Host.ServerLogFile)),
+	if err := l.Host.MakeConfiguredDir(pgformat.DefaultLogDirectory(filepath.Dir(l.Host.ServerLogFile)),
 		0o750); err != nil {
 		l.Host.Log.Warn("could not create the default directory of the logging collector", "error", err)
 	}
@@ -63,7 +63,7 @@ const (
 // disk that hangs blocks every session that logs something.
 func (l *LogCollector) checkDisk() fsm.Condition {
 	s := l.Files.LastApplied()
-	if !pgconf.SameValue(s["logging_collector"], "on") {
+	if !pgformat.SameValue(s["logging_collector"], "on") {
 		return fsm.Condition{}
 	}
 	dir, found := s["log_directory"], make(chan fsm.Condition, 1)
@@ -91,7 +91,7 @@ func (l *LogCollector) checkDisk() fsm.Condition {
 // FindServerLog returns the file that a server logs to, and its format: stderr, csvlog or jsonlog. If no logging
 // collector is running, the server writes to logFile. The path is untrusted, because PostgreSQL's account can choose
 // it, so the caller must open the file as that account.
-func FindServerLog(as account.Account, dataDir, logFile string) (path, format string) {
+func FindServerLog(as osuser.Account, dataDir, logFile string) (path, format string) {
 	// PostgreSQL removes this file at a start without a collector.
 	b, err := as.ReadFile(filepath.Join(dataDir, "current_logfiles"), host.MaxSmallFileSize)
 	line, _, _ := strings.Cut(string(b), "\n")

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // singleUserTimeout bounds a run in single-user mode, including its crash recovery.
@@ -20,7 +20,7 @@ const singleUserTimeout = 5 * time.Minute
 func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	var args []string
 	if f.countUsedSlots() > f.Effective(Desired{}).Minimum(SlotLimit) {
-		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgconf.ControlData{}, nil)[SlotLimit])}
+		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgformat.ControlData{}, nil)[SlotLimit])}
 	}
 	_, err := RunSingleUserWith(ctx, f.Host, f.Host.DataDir, f.Host.ConfigFile, host.MaintenanceDB, sql, args...)
 	return err
@@ -68,7 +68,7 @@ func RunSingleUserWith(
 		return "", err
 	}
 	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), extraArgs)
-	settings := pgconf.Session(h.Tools.Version.Major(), map[string]string{
+	settings := pgformat.Session(h.Tools.Version.Major(), map[string]string{
 		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "",
 		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse",
 		"log_min_error_statement": "panic", "log_statement": "none", "log_min_duration_statement": "-1",

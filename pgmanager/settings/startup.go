@@ -17,7 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Startup chooses the settings of the next start. If a start has failed, the next start uses the settings of the last
@@ -58,7 +58,7 @@ func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	}
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(b.Rejected)) {
-		names = append(names, name+" = "+cfg.ReportableValue(name, pgconf.QuoteSetting(b.Rejected[name])))
+		names = append(names, name+" = "+cfg.ReportableValue(name, pgformat.QuoteSetting(b.Rejected[name])))
 	}
 	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, host.OmitQuoted(b.Error))
 }
@@ -172,7 +172,7 @@ func (s *Startup) BuildArguments(ctx context.Context) ([]string, error) {
 	fallback := s.fallbackValues(ctx)
 	args := append(host.ConfigArgs(s.Host.DataDir, mainConfFile(s.Host.Config)), host.SettingArgs(fallback)...)
 	planned, _ := s.Files.planNextStart() // The audit reports the omitted values.
-	for _, setting := range pgconf.CommandLine(planned) {
+	for _, setting := range pgformat.CommandLine(planned) {
 		args = append(args, "-c", setting.Name+"="+setting.Value)
 	}
 	control, err := s.Host.ControlData(ctx)
@@ -243,7 +243,7 @@ func heldByCommandLine(ctx context.Context, c *pgx.Conn) (map[string]string, err
 	out := map[string]string{}
 	var name, now, then, text string
 	_, err := pgx.ForEachRow(rows, []any{&name, &now, &then, &text}, func() error {
-		if !pgconf.SameValue(now, then) {
+		if !pgformat.SameValue(now, then) {
 			out[name] = text
 		}
 		return nil

@@ -9,10 +9,10 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 )
@@ -30,7 +30,7 @@ func TestFallbackToPreviousValues(t *testing.T) {
 			"shared_preload_libraries": libraries, "max_files_per_process": "900", "work_mem": "9MB",
 		}
 		p.Apply(settings.Desired{
-			Phase: pgconf.Members, Nodes: pgtest.Everyone,
+			Phase: pgformat.Members, Nodes: pgtest.Everyone,
 			Cluster: settings.ClusterParameters{Parameters: parameters, Revision: 5},
 		})
 	}
@@ -105,7 +105,7 @@ func TestRefusedLinesDoNotPreventStart(t *testing.T) {
 		p.Must(err)
 		p.Must(os.WriteFile(path, append([]byte(f.text), old...), 0o600))
 	}
-	_, err := p.Applier.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	_, err := p.Applier.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	p.Must(err)
 	p.Start()
 	if got := pgtest.Value[string](p, "SHOW max_wal_senders"); got != "10" {

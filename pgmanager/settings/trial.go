@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // reloadable matches the settings for which a bad value survives a reload but makes the next start fail. For instance,
@@ -102,7 +102,7 @@ func withTrialDirectory(h *host.Host, settings map[string]string, hba []string, 
 			value != "" && !filepath.IsAbs(value) {
 			value = h.DataPath(value)
 		}
-		fmt.Fprintf(&conf, "%s = %s\n", name, pgconf.QuoteSetting(value))
+		fmt.Fprintf(&conf, "%s = %s\n", name, pgformat.QuoteSetting(value))
 	}
 	rules := strings.Join(append(slices.Clone(hba), rejectAll), "\n") + "\n"
 	files := map[string][]byte{
@@ -144,7 +144,7 @@ func withTrialDirectory(h *host.Host, settings map[string]string, hba []string, 
 // otherwise.
 func tryParameter(ctx context.Context, h *host.Host, name, value string) (refused string, err error) {
 	file := filepath.Join(h.RunDir, "trial.conf")
-	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgconf.QuoteSetting(value)),
+	if err := h.WriteRunFile(file, fmt.Appendf(nil, "%s = %s\n", name, pgformat.QuoteSetting(value)),
 		host.PostgresReadable); err != nil {
 		return "", err
 	}

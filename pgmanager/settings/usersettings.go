@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // maxIncludeDepth is how deep PostgreSQL follows includes.
@@ -17,10 +17,10 @@ const maxIncludeDepth = 10
 // Reader collects the settings in configuration files, and in the files that they include. It skips a file that
 // cannot be read, which PostgreSQL reports itself.
 type Reader struct {
-	Account  account.Account
+	Account  osuser.Account
 	skip     string // a file that is not read
 	Budget   int64  // how many more bytes may be read; includes can repeat a file without end
-	Settings []pgconf.Setting
+	Settings []pgformat.Setting
 }
 
 // Read adds the settings of a file and its includes. depth is 0 for a top-level file.
@@ -30,11 +30,11 @@ func (r *Reader) Read(file string, depth int) {
 		return
 	}
 	content, err := r.Account.ReadFile(file, r.Budget)
-	if errors.Is(err, account.ErrTooLarge) {
+	if errors.Is(err, osuser.ErrTooLarge) {
 		r.Budget = 0
 	}
 	r.Budget -= int64(len(content))
-	for _, s := range pgconf.ParseFile(content) {
+	for _, s := range pgformat.ParseFile(content) {
 		path := host.ResolvePath(filepath.Dir(file), s.Value)
 		switch s.Name {
 		case "include", "include_if_exists":
@@ -59,7 +59,7 @@ func (r *Reader) readDir(dir string, depth int) {
 // ReadUserSettings returns the settings in postgresql.auto.conf, postgresql.conf and their included files, followed by
 // the node's saved cluster parameters. A name may occur more than once. hba has the saved pg_hba.conf lines of the
 // cluster. The function needs neither a running server nor PostgreSQL's programs, and skips files that it cannot read.
-func ReadUserSettings(cfg host.Config) (settings []pgconf.Setting, hba []string) {
+func ReadUserSettings(cfg host.Config) (settings []pgformat.Setting, hba []string) {
 	const budget = 2 << 20 // bytes
 	as, err := host.AccountFor(cfg.User, cfg.DataDir)
 	if err != nil {
@@ -74,7 +74,7 @@ func ReadUserSettings(cfg host.Config) (settings []pgconf.Setting, hba []string)
 		return r.Settings, nil
 	}
 	for name, value := range cluster.Parameters {
-		r.Settings = append(r.Settings, pgconf.Setting{Name: name, Value: value})
+		r.Settings = append(r.Settings, pgformat.Setting{Name: name, Value: value})
 	}
 	return r.Settings, cluster.HBA
 }

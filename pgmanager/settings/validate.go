@@ -16,9 +16,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Validator reports what new cluster parameters would change on the server, and whether PostgreSQL accepts them.
@@ -145,7 +145,7 @@ func (v *Validator) validateParameter(
 		return ch, err
 	}
 	ch.When = chooseEffectiveTime(name, context)
-	if slices.Contains(pgconf.AgentAppliedSettings, name) { // PostgreSQL itself shows the agent's command.
+	if slices.Contains(pgformat.AgentAppliedSettings, name) { // PostgreSQL itself shows the agent's command.
 		ch.Current, ch.AlterSystemValue, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
 	}
 	if !set {
@@ -213,13 +213,13 @@ func (v *Validator) findFallbackFile(ctx context.Context, c *pgx.Conn, name stri
 // map next holds all new parameters.
 func (v *Validator) whyForbidden(name string, next map[string]string) string {
 	value := next[name]
-	if value == "" && !slices.Contains(pgconf.AgentAppliedSettings, name) &&
+	if value == "" && !slices.Contains(pgformat.AgentAppliedSettings, name) &&
 		v.files.Effective(Desired{}).IsReserved(name) {
 		return "Matriarch manages this parameter"
 	}
 	switch name {
 	case "default_transaction_read_only":
-		if pgconf.SameValue(value, "on") {
+		if pgformat.SameValue(value, "on") {
 			return "clients would find no server that accepts writes; " +
 				"set it for individual roles or databases with ALTER ROLE or ALTER DATABASE"
 		}
@@ -370,7 +370,7 @@ func checkInputFile(h *host.Host, name, value string) string {
 		return ""
 	}
 	_, err := h.ReadConfFile(host.ResolvePath(h.DataDir, strings.TrimPrefix(value, "FILE:")))
-	if errors.Is(err, account.ErrNotRegular) || errors.Is(err, account.ErrTooLarge) {
+	if errors.Is(err, osuser.ErrNotRegular) || errors.Is(err, osuser.ErrTooLarge) {
 		return fmt.Sprintf("the value must name a regular file of at most %d MB", host.MaxConfSize>>20)
 	}
 	return ""

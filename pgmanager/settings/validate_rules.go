@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // lineExpander expands the @file references and includes in one line of pg_hba.conf or pg_ident.conf. Relative paths
@@ -90,7 +90,7 @@ var hbaNotLoaded = regexp.MustCompile(`^FATAL: +could not load .*pg_hba\.conf`)
 func tryRules(ctx context.Context, h *host.Host, lines []string) (reason string, err error) {
 	rebased := make([]string, len(lines))
 	for i, line := range lines {
-		rebased[i] = pgconf.RebaseAuthLine(line, h.RunDir)
+		rebased[i] = pgformat.RebaseAuthLine(line, h.RunDir)
 	}
 	message := "PostgreSQL rejects the line"
 	err = runTrialServer(ctx, h, nil, rebased, func(text string) {

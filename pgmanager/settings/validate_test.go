@@ -16,10 +16,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
 	"matriarch/transport/pki"
@@ -93,7 +93,7 @@ func TestClusterParameters(t *testing.T) {
 	})
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	if _, err := c.Exec(p.Ctx(), "LOAD 'plpgsql'"); err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func TestClusterParameters(t *testing.T) {
 	}
 	reload := func(g settings.ClusterParameters) {
 		t.Helper()
-		_, err := p.Applier.Apply(settings.Desired{Phase: pgconf.Open, Cluster: g})
+		_, err := p.Applier.Apply(settings.Desired{Phase: pgformat.Open, Cluster: g})
 		p.Must(err)
 		p.Must(p.Applier.Reload(p.Ctx()))
 	}
@@ -163,7 +163,7 @@ func TestValidationTriesAStart(t *testing.T) {
 	}
 	reload := func(g settings.ClusterParameters) {
 		t.Helper()
-		p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone, Cluster: g})
+		p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Cluster: g})
 	}
 	reload(with(nil))
 	for _, c := range []struct {
@@ -251,13 +251,13 @@ func TestAccessRulesAreValidated(t *testing.T) {
 	}
 	// An invalid line that is already set does not count as a change.
 	p.Apply(settings.Desired{
-		Phase: pgconf.Members, Nodes: pgtest.Everyone,
+		Phase: pgformat.Members, Nodes: pgtest.Everyone,
 		Cluster: settings.ClusterParameters{HBA: []string{"host all all 10.1.0.0 md5"}},
 	})
 	if report := accessReportOf(p); !strings.Contains(report, "host all all 10.1.0.0 md5") {
 		t.Errorf("the line is reported as %q", report)
 	}
-	lines := slices.Concat([]string{pgconf.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)
+	lines := slices.Concat([]string{pgformat.DefaultLine, "host all all 10.1.0.0 md5"}, good, bad)
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: lines})
 	p.Must(err)
 	var refused []string

@@ -13,7 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // checkSettings returns a condition for each problem in the running server's settings that an operator should correct.
@@ -42,7 +42,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 	}
 	for _, file := range []string{a.Host.ConfigFile, a.Host.DataPath(host.AutoConfName)} {
 		if b, err := a.Host.ReadConfFile(file); err == nil {
-			for _, n := range pgconf.CommentedOutLines(b) {
+			for _, n := range pgformat.CommentedOutLines(b) {
 				out.Add(fsm.LineDisabled.With(file, n))
 			}
 		}
@@ -62,7 +62,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 // checkOverridden returns a condition for each unsafe setting, such as fsync=off, that the user's files contain and
 // Matriarch overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	safe := pgconf.SafeOverrides(a.Host.Tools.Version.Major())
+	safe := pgformat.SafeOverrides(a.Host.Tools.Version.Major())
 	rows, _ := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '')
 		FROM pg_file_settings
 		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`,
@@ -70,8 +70,8 @@ func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Con
 	var file, name, value string
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&file, &line, &name, &value}, func() error {
-		if !pgconf.SameValue(value, safe[name]) {
-			shown := a.Host.ReportableValue(name, pgconf.QuoteSetting(value))
+		if !pgformat.SameValue(value, safe[name]) {
+			shown := a.Host.ReportableValue(name, pgformat.QuoteSetting(value))
 			out.Add(fsm.SettingOverridden.With(file, line, name, shown))
 		}
 		return nil
@@ -133,7 +133,7 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 		return nil
 	})
 	const name = "default_transaction_read_only"
-	if pgconf.SameValue(a.Files.Effective(Desired{}).Parameters[name], "on") {
+	if pgformat.SameValue(a.Files.Effective(Desired{}).Parameters[name], "on") {
 		out.Add(fsm.ReadOnlyByParameter.With(a.Files.isClusterParameter(name)))
 	}
 	return out, err
@@ -148,13 +148,13 @@ func (a *Auditor) checkStandbyOnly(ctx context.Context, c *pgx.Conn) (out fsm.Co
 	// On a standby, the generated file may hide a line that takes effect at the promotion.
 	rows, _ := c.Query(ctx, `SELECT DISTINCT ON (lower(name)) lower(name), coalesce(setting, ''), sourcefile, sourceline
 		FROM pg_file_settings WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY lower(name), seqno DESC`,
-		slices.Collect(maps.Keys(pgconf.StandbyOnlyDefaults)), a.Host.ManagedFile())
+		slices.Collect(maps.Keys(pgformat.StandbyOnlyDefaults)), a.Host.ManagedFile())
 	managed := a.Files.Effective(Desired{}).Managed()
 	var name, value, file string
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&name, &value, &file, &line}, func() error {
 		switch {
-		case !pgconf.IsStandbyOnly(name, value):
+		case !pgformat.IsStandbyOnly(name, value):
 		case filepath.Base(file) == host.AutoConfName:
 			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line, name))
 		case managed[name] == "":

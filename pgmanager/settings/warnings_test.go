@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -85,10 +85,10 @@ func TestProblemsOfNextStartAreReported(t *testing.T) {
 	p.Must(p.Applier.Reload(p.Ctx()))
 	awaitBlocker("no_such_library")
 	p.Host.Parameters = map[string]string{"shared_preload_libraries": "misspelled"}
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	awaitBlocker("misspelled")
 	p.Host.Parameters = map[string]string{"shared_preload_libraries": "plpgsql"}
-	p.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 	awaitBlocker("")
 
 	p.SQL("ALTER SYSTEM SET shared_buffers = '8000GB'")

@@ -16,9 +16,9 @@ import (
 	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/durable"
+	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // preservedName is the name of the shutdown record in the data directory, and of the directory with preserved forks in
@@ -217,13 +217,13 @@ func (d databaseDir) resetGiSTIndex(relation string, checksums bool) error {
 	}
 	defer initFork.Close()
 	firstPage, err := io.ReadAll(io.LimitReader(initFork, largestPage))
-	pageSize := pgconf.GiSTPageSize(firstPage)
+	pageSize := pgformat.GiSTPageSize(firstPage)
 	if err != nil || pageSize == 0 {
 		return err
 	}
 	page, block := make([]byte, pageSize), uint32(0)
 	reset := func() {
-		pgconf.ResetGiSTPage(page, block, checksums)
+		pgformat.ResetGiSTPage(page, block, checksums)
 		block++
 	}
 	for segment := 0; ; segment++ {

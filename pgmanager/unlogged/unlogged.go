@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 )
 
@@ -175,7 +175,7 @@ func (r *Relations) Preserve(ctx context.Context) error {
 	return nil
 }
 
-func (r *Relations) linkForks(control pgconf.ControlData) error {
+func (r *Relations) linkForks(control pgformat.ControlData) error {
 	end, err := r.wal.CheckpointEnd(control)
 	if err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/test/harness/pgtest"
@@ -54,7 +54,7 @@ func expectUnloggedRows(n *pgtest.Node, want int) {
 func TestUnloggedRelationsSurviveCleanRestarts(t *testing.T) {
 	p := pgtest.Primary(t)
 	createUnlogged(p)
-	p.SQL("CREATE TABLESPACE other LOCATION " + pgconf.QuoteLiteral(p.MakeDir("other")))
+	p.SQL("CREATE TABLESPACE other LOCATION " + pgformat.QuoteLiteral(p.MakeDir("other")))
 	p.SQL("CREATE UNLOGGED TABLE public.g (p point) TABLESPACE other")
 	p.SQL("CREATE INDEX ON public.g USING gist (p) TABLESPACE other")
 	const addPoints = "INSERT INTO public.g SELECT point(random(), random()) FROM generate_series(1, %d)"
@@ -104,7 +104,7 @@ func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
 				p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
 				p.Must(p.Unlogged.DiscardContents())
 			}
-			s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+			s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 			s.Promote()
 			s.SQL("CREATE TABLE public.later ()")
 			at := s.Observe().CurrentLSN

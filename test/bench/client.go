@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"matriarch/internal/demo/workload"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/util/poll"
 )
 
 const (

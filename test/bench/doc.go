@@ -1,7 +1,7 @@
 // Bench measures how switchovers and failures affect the clients of a seven-node cluster. For comparison, it can repeat
 // the measurements with another HA manager on the same machine, with the same servers and clients.
 //
-// It is run by `make bench`, and controls clusters only from the outside. For Matriarch it uses internal/demo (the
+// It is run by `make bench`, and controls clusters only from the outside. For Matriarch it uses internal/cli/demo (the
 // operations of `matriarch demo`) and the matriarch binary for operator commands.
 //
 // Every number comes from actual runs, never from a model. A failed run is reported, but is excluded from the medians.

@@ -12,9 +12,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"matriarch/internal/demo"
-	"matriarch/internal/demo/process"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo"
+	"matriarch/internal/cli/demo/process"
+	"matriarch/internal/util/poll"
 )
 
 const (

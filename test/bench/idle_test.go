@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/demo"
-	"matriarch/internal/demo/process"
+	"matriarch/internal/cli/demo"
+	"matriarch/internal/cli/demo/process"
 )
 
 func TestIdleTableSeparatesPostgresFromMatriarch(t *testing.T) {

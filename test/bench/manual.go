@@ -16,9 +16,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo"
-	"matriarch/internal/demo/process"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo"
+	"matriarch/internal/cli/demo/process"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
 

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/demo"
-	"matriarch/internal/demo/process"
+	"matriarch/internal/cli/demo"
+	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/view"
 )
 

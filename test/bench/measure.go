@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // clientResult is what one client measured in one run. Durations are in milliseconds.

@@ -21,7 +21,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo/process"
+	"matriarch/internal/cli/demo/process"
 	"matriarch/test/harness"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/demo/workload"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // measurePauses reports how long a switchover delays many sessions. Each has a parameter and ten prepared statements.

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/internal/demo/process"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo/process"
+	"matriarch/internal/util/poll"
 )
 
 // database is the database in which Citus is installed.

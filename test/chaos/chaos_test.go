@@ -13,7 +13,7 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/google/go-cmp/cmp"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/cli/demo/workload"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // Each fault of the scenario client-faults, and each pause after it, is long enough to exceed disagreementLimit.

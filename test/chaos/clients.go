@@ -11,8 +11,8 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo/workload"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/util/poll"
 )
 
 const (

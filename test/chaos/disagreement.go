@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/cli/demo/workload"
 )
 
 // disagreementLimit is how long 'status --check' may contradict the ordinary client without interruption.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo/workload"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/util/poll"
 )
 
 // injector injects a fault on host t and returns a function that repairs it. The function is nil if no repair is

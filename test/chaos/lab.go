@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/poll"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
 
@@ -161,7 +161,7 @@ func (f *lab) up(ctx context.Context) error {
 		n.setOff(false)
 		go f.supervise(ctx, n)
 	}
-	if f.password, err = identity.Dir(first.state()).Secret(identity.Superuser); err != nil {
+	if f.password, err = statedir.Dir(first.state()).Secret(statedir.Superuser); err != nil {
 		return err
 	}
 	_, err = f.converge(ctx, 2*time.Minute)

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // nemesis injects faults and repairs them.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
 

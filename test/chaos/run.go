@@ -12,7 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/cli/demo/workload"
 )
 
 const (

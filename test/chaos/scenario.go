@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/internal/demo/workload"
-	"matriarch/internal/poll"
+	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/util/poll"
 )
 
 // scenario reproduces an incident as a fixed sequence of faults. At the start, h1 is the primary of group 0 and h4 is

@@ -7,7 +7,7 @@ import (
 	"os/exec"
 	"time"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -56,7 +56,7 @@ func TestAdoptionKeepsParameters(t *testing.T) {
 		l.must(err)
 		cfg.Password = shopPassword
 		conn, err := pgx.ConnectConfig(t.Context(), cfg)
-		defer pgsql.Close(conn)
+		defer pgxutil.Close(conn)
 		for name, value := range want {
 			var got string
 			if err == nil {
@@ -83,7 +83,7 @@ func TestAdoptionKeepsParameters(t *testing.T) {
 
 	mustRun(t, l.Node, "config", "set", "--add-hba", "host shop shop all reject")
 	for _, n := range c.Nodes {
-		if err := checkAsClient(n); pgsql.State(err) != "28000" {
+		if err := checkAsClient(n); pgxutil.State(err) != "28000" {
 			t.Errorf("%s does not reject the role: %v", n.Name, err)
 		}
 	}

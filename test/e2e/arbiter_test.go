@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -128,7 +128,7 @@ func TestArbiter(t *testing.T) {
 // wantNoSecrets checks that the arbiter's files contain none of the keys and secrets of a database node.
 func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 	t.Helper()
-	dir := identity.Dir(server.Dir)
+	dir := statedir.Dir(server.Dir)
 	secrets, err := dir.Secrets()
 	if err != nil {
 		t.Fatal(err)
@@ -162,7 +162,7 @@ func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 // requestPasswords asks a database node for the passwords, using the arbiter's certificate.
 func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, error) {
 	t.Helper()
-	dir := identity.Dir(arbiter.Dir)
+	dir := statedir.Dir(arbiter.Dir)
 	self, err := dir.Load()
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -39,7 +39,7 @@ func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.T.Helper()
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
 	name = archiveCurrentSegment(c)
-	f, err := pgconf.ParseWALFileName(name, 16<<20)
+	f, err := pgformat.ParseWALFileName(name, 16<<20)
 	if err != nil {
 		c.T.Fatal(err)
 	}
@@ -177,7 +177,7 @@ func TestDamagedSegment(t *testing.T) {
 		if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name) {
 			t.Fatalf("backup verify without the newest segment, %s: %+v", name, r)
 		}
-		segment, err := pgconf.ParseWALFileName(name, 16<<20)
+		segment, err := pgformat.ParseWALFileName(name, 16<<20)
 		failOn(t, err)
 		if !c.GroupState(0).Archived.Has(segment.Timeline, segment.End) {
 			return

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -62,7 +62,7 @@ func (f archiveDir) checkComplete(from, to fsm.LSN) error {
 			return err
 		}
 		for _, e := range entries {
-			file, err := pgconf.ParseWALFileName(e.Name(), size)
+			file, err := pgformat.ParseWALFileName(e.Name(), size)
 			if _, all := g.InHistory(file); err == nil && file.Kind == fsm.Segment && file.Start == at && all {
 				found = true
 			}

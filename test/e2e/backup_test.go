@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm/wording"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"

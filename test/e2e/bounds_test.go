@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 )
 
@@ -91,7 +91,7 @@ func TestCertificates(t *testing.T) {
 		}
 	}
 
-	id, err := identity.Dir(n1.Dir).Load()
+	id, err := statedir.Dir(n1.Dir).Load()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )

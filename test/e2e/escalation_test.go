@@ -12,8 +12,8 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -121,7 +121,7 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 
 // attackWithArbiterKey makes raw calls on a database node that is the Raft leader.
 func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *cluster.Node) {
-	certificate, err := identity.Dir(arbiter.Dir).TLS()
+	certificate, err := statedir.Dir(arbiter.Dir).TLS()
 	if err != nil {
 		t.Fatal(err)
 	}

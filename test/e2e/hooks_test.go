@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm/wording"
 	"matriarch/internal/config"
-	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )

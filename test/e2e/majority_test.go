@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 )
@@ -125,7 +125,7 @@ func joinTogether(t *testing.T, survivor *cluster.Node, lost []*cluster.Node) {
 		if r := results[i]; r.Code != 0 {
 			t.Fatalf("%s joins again: exit %d %s", n.Name, r.Code, r.Err)
 		}
-		if id, err := identity.Dir(n.Dir).Load(); err != nil || id.Incarnation != 2 {
+		if id, err := statedir.Dir(n.Dir).Load(); err != nil || id.Incarnation != 2 {
 			t.Errorf("%s: incarnation %d (%v)", n.Name, id.Incarnation, err)
 		}
 		if aside, err := filepath.Glob(filepath.Join(n.Dir, "raft.incarnation-1-*")); err != nil || len(aside) != 1 {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -42,7 +42,7 @@ func TestModes(t *testing.T) {
 		c.Eventually(first.Name+" is the only synchronous standby", func() error {
 			text, err := cluster.Query[string](p, "postgres",
 				"SELECT string_agg(sync_state, ' ' ORDER BY application_name = $1 DESC) FROM pg_stat_replication",
-				pgconf.AppName(first.Member(), c.GroupState(1).Epoch))
+				pgformat.AppName(first.Member(), c.GroupState(1).Epoch))
 			if err == nil && text != "sync potential" {
 				err = fmt.Errorf("the standbys are %q", text)
 			}
@@ -142,23 +142,23 @@ func waitSyncNames(t *testing.T, c *cluster.Cluster, p *cluster.Node, mode fsm.M
 		slices.SortFunc(ids, func(a, b fsm.NodeID) int { return cmp.Compare(s.Name(a), s.Name(b)) })
 		var names []string
 		for _, id := range ids {
-			names = append(names, pgconf.AppName(s.Nodes[id], g.Epoch))
+			names = append(names, pgformat.AppName(s.Nodes[id], g.Epoch))
 		}
 		got, err := cluster.Query[string](p, "postgres", "SHOW synchronous_standby_names")
 		slicesEqual := func(render func(int, []string) string) bool { return len(names) > 0 && got == render(1, names) }
 		ok := false
 		switch mode {
 		case fsm.On:
-			ok = slicesEqual(pgconf.FirstSyncNames)
+			ok = slicesEqual(pgformat.FirstSyncNames)
 		case fsm.Off:
 			ok = g.Sync.Target().K == 0 && got == ""
 		case fsm.Quorum:
 			slices.Sort(ids)
 			names = names[:0]
 			for _, id := range ids {
-				names = append(names, pgconf.AppName(s.Nodes[id], g.Epoch))
+				names = append(names, pgformat.AppName(s.Nodes[id], g.Epoch))
 			}
-			ok = slicesEqual(pgconf.SyncNames)
+			ok = slicesEqual(pgformat.SyncNames)
 		}
 		if err != nil || g.Mode != mode || g.Sync.IsJoint() || !ok {
 			return fmt.Errorf("mode %s, synchronous sets %v: %q (%w)", g.Mode, g.Sync.Sets, got, err)

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/browser"

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"

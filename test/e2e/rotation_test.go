@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/transport"
@@ -32,7 +32,7 @@ type rotation struct {
 
 func newRotation(t *testing.T, n *cluster.Node) rotation {
 	t.Helper()
-	id, err := identity.Dir(n.Dir).Load()
+	id, err := statedir.Dir(n.Dir).Load()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func (r rotation) runStep(do string, nodes ...*cluster.Node) {
 }
 
 func (r rotation) sendStep(do string, n *cluster.Node) (admin.KeysAnswer, error) {
-	dir := identity.Dir(n.Dir)
+	dir := statedir.Dir(n.Dir)
 	self, err := dir.Load()
 	if err != nil {
 		return admin.KeysAnswer{}, err
@@ -81,7 +81,7 @@ func (r rotation) sendStep(do string, n *cluster.Node) (admin.KeysAnswer, error)
 // trustedCAs returns the fingerprints of the CAs in a node's trust bundle on disk.
 func trustedCAs(t *testing.T, n *cluster.Node) []string {
 	t.Helper()
-	bundle, err := identity.Dir(n.Dir).TrustedCAs()
+	bundle, err := statedir.Dir(n.Dir).TrustedCAs()
 	if err != nil {
 		t.Fatal(err)
 	}

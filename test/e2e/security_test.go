@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/transport"
@@ -65,13 +65,13 @@ func TestSecurity(t *testing.T) {
 
 	c.Run("the CA is replaced", func(t *testing.T) {
 		token := n1.NewToken()
-		old, err := identity.Dir(n1.Dir).CAFingerprint()
+		old, err := statedir.Dir(n1.Dir).CAFingerprint()
 		if err != nil {
 			t.Fatal(err)
 		}
 		wantExitZero(t, n1.CLI("ca", "rotate", "--yes"))
 		for _, n := range members {
-			bundle, err := identity.Dir(n.Dir).TrustedCAs()
+			bundle, err := statedir.Dir(n.Dir).TrustedCAs()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -98,15 +98,15 @@ func TestSecurity(t *testing.T) {
 	})
 
 	c.Run("passwords change", func(t *testing.T) {
-		before, err := identity.Dir(n1.Dir).Secrets()
+		before, err := statedir.Dir(n1.Dir).Secrets()
 		if err != nil {
 			t.Fatal(err)
 		}
 		wantExitZero(t, n1.CLI("password", "rotate", "--yes"))
 		for _, n := range members {
-			now, err := identity.Dir(n.Dir).Secrets()
-			superuserChanged := now[identity.Superuser] != before[identity.Superuser]
-			replicationChanged := now[identity.Replication] != before[identity.Replication]
+			now, err := statedir.Dir(n.Dir).Secrets()
+			superuserChanged := now[statedir.Superuser] != before[statedir.Superuser]
+			replicationChanged := now[statedir.Replication] != before[statedir.Replication]
 			if err != nil || len(now) != 2 || !superuserChanged || !replicationChanged {
 				t.Errorf("%s: %d secrets, changed %v: %v", n.Name, len(now), superuserChanged, err)
 			}
@@ -145,7 +145,7 @@ func TestSecurity(t *testing.T) {
 		}
 		// An attacker could have copied these files.
 		files := copyTLSFiles(t, n2)
-		oldIdentity, err := identity.Dir(n2.Dir).TLS()
+		oldIdentity, err := statedir.Dir(n2.Dir).TLS()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -183,7 +183,7 @@ func TestSecurity(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Eventually("PostgreSQL refuses its certificate", func() error {
-			cas, err := identity.Dir(p.Dir).CAs()
+			cas, err := statedir.Dir(p.Dir).CAs()
 			if err != nil {
 				return err
 			}
@@ -231,7 +231,7 @@ func logInThroughProxy(t *testing.T, n *cluster.Node, dir string) error {
 // logInAsSuperuser tries the superuser's password at an address.
 func logInAsSuperuser(t *testing.T, n *cluster.Node, addr, how string) error {
 	t.Helper()
-	pass, err := identity.Dir(n.Dir).Secret(identity.Superuser)
+	pass, err := statedir.Dir(n.Dir).Secret(statedir.Superuser)
 	if err != nil {
 		t.Fatal(err)
 	}

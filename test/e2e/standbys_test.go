@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -61,7 +61,7 @@ func TestKindsOfStandbys(t *testing.T) {
 		waitTrue(archiveOnly, "SELECT n = $1 AND NOT EXISTS (SELECT FROM pg_stat_wal_receiver) FROM public.t", round)
 		waitTrue(delayed, "SELECT n = 0 FROM public.t")
 		waitTrue(now, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name = $1",
-			pgconf.SlotName(archiveOnly.Member()))
+			pgformat.SlotName(archiveOnly.Member()))
 	}
 	p.Exec("postgres", "CREATE TABLE public.t AS SELECT 0 AS n")
 	waitTrue(delayed, "SELECT n = 0 FROM public.t")
@@ -74,7 +74,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	}
 	waitSettled(relay, relay)
 	waitTrue(p, "SELECT NOT active AND restart_lsn >= $2::pg_lsn FROM pg_replication_slots WHERE slot_name = $1",
-		pgconf.SlotName(leaf.Member()), currentLSN(t, p).String())
+		pgformat.SlotName(leaf.Member()), currentLSN(t, p).String())
 	for url, want := range map[string]int{
 		leaf.API() + "/replica":    200,
 		leaf.API() + "/quorum":     503,
@@ -103,7 +103,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	w := c.Write(0)
 	w.WaitAck()
 	sender, err := cluster.Query[int](p, "postgres", "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1",
-		pgconf.SlotName(relay.Member()))
+		pgformat.SlotName(relay.Member()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -124,7 +124,7 @@ func TestKindsOfStandbys(t *testing.T) {
 		}
 		return nil
 	})
-	waitTrue(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgconf.RelayPrefix)
+	waitTrue(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgformat.RelayPrefix)
 
 	t.Log("a switchover, and restarts")
 	mustRun(t, p, "switchover", "--group", "0", "--candidate", p.Name, "--yes")

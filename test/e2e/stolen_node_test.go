@@ -20,8 +20,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/transport"
@@ -180,13 +180,13 @@ func (x *intruder) run(args ...string) string {
 }
 
 func (x *intruder) readCAKey(n *cluster.Node) string {
-	key, err := os.ReadFile(identity.Dir(n.Dir).CAKeyFile())
+	key, err := os.ReadFile(statedir.Dir(n.Dir).CAKeyFile())
 	x.must(err)
 	return string(key)
 }
 
 func (x *intruder) readPasswords(n *cluster.Node) map[string]string {
-	passwords, err := identity.Dir(n.Dir).Secrets()
+	passwords, err := statedir.Dir(n.Dir).Secrets()
 	x.must(err)
 	return passwords
 }
@@ -194,7 +194,7 @@ func (x *intruder) readPasswords(n *cluster.Node) map[string]string {
 // publicCAs returns the CA certificates that the target trusts. An intruder does not verify the server, so its client
 // must not fail merely because the CA has changed.
 func (x *intruder) publicCAs() []byte {
-	cas, err := identity.Dir(x.target.Dir).TrustedCAs()
+	cas, err := statedir.Dir(x.target.Dir).TrustedCAs()
 	x.must(err)
 	return cas
 }
@@ -226,9 +226,9 @@ func (x *intruder) logIn(text string) (func() error, error) {
 // forge signs a certificate for the given node with the stolen node's current CA. It returns a function that creates
 // clients with that certificate.
 func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
-	ca, err := identity.Dir(x.stolen.Dir).CA()
+	ca, err := statedir.Dir(x.stolen.Dir).CA()
 	x.must(err)
-	self, err := identity.Dir(as.Dir).Load()
+	self, err := statedir.Dir(as.Dir).Load()
 	x.must(err)
 	key, csr, err := pki.NewKeyAndCSR()
 	x.must(err)
@@ -238,7 +238,7 @@ func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
 		id, err := transport.NewNodeTLS(cert, key, append(ca.CertPEM(), x.publicCAs()...), self.Incarnation)
 		x.must(err)
 		rpc := transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: id})
-		client := admin.NewClient(self, []identity.Peer{{ID: x.target.ID(), Addr: x.target.Peer()}}, rpc)
+		client := admin.NewClient(self, []statedir.Peer{{ID: x.target.ID(), Addr: x.target.Peer()}}, rpc)
 		x.c.T.Cleanup(client.Close)
 		return client
 	}
@@ -314,7 +314,7 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 	own := newRotation(x.c.T, x.stolen)
 	x.caKeys = []string{x.readCAKey(x.stolen), string(own.key)}
 	original := x.forge(x.target)
-	staged := map[string]string{identity.Superuser: "planted-superuser", identity.Replication: "planted-replication"}
+	staged := map[string]string{statedir.Superuser: "planted-superuser", statedir.Replication: "planted-replication"}
 	for _, request := range []admin.KeysRequest{
 		{Do: admin.KeysStage, Secrets: staged},
 		{Do: admin.KeysTrust, Cert: own.cert, Key: own.key},
@@ -326,7 +326,7 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 		}
 	}
 	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
-	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
+	blank := map[string]string{statedir.Superuser: " ", statedir.Replication: " "}
 	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
 	_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(x.target), stage)
 	if err == nil || !strings.Contains(err.Error(), "visible ASCII characters") {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )

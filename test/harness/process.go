@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"matriarch/internal/demo/process"
+	"matriarch/internal/cli/demo/process"
 )
 
 // Below returns a filter for the processes whose working directory or command line refers to dir or a path below it.

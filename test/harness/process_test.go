@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/demo/process"
+	"matriarch/internal/cli/demo/process"
 )
 
 func TestBelow(t *testing.T) {

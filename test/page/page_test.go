@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/api"
-	"matriarch/internal/ui"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/rest"
+	"matriarch/internal/api/ui"
 	"matriarch/test/harness/browser"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/uitest"
@@ -29,7 +29,7 @@ type site struct {
 }
 
 func openSite(t *testing.T, state string) *site {
-	s := &site{Cluster: uitest.New(t, state, api.Access{Writes: true}), refreshes: make(chan struct{})}
+	s := &site{Cluster: uitest.New(t, state, rest.Access{Writes: true}), refreshes: make(chan struct{})}
 	s.server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.hung.Load() {
 			<-r.Context().Done()

@@ -62,7 +62,7 @@ func runInSandbox(o options) error {
 	for name, version := range map[string]string{"matriarch": oldVersion, "matriarch-new": newVersion} {
 		//nolint:noctx // no context exists here
 		build := exec.Command("go", "build", "-buildvcs=false",
-			"-ldflags", "-s -w -X matriarch/internal/version.Number="+version,
+			"-ldflags", "-s -w -X matriarch/internal/util/version.Number="+version,
 			"-o", filepath.Join(dir, name), "./cmd/matriarch")
 		build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
 		if err := build.Run(); err != nil {

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 //go:embed patroni-host.sh

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/cli/demo/workload"
 )
 
 const (

@@ -11,7 +11,7 @@
 // At the end, all faults are repaired and the cluster must converge.
 //
 // A simulated standby receives a timeline's history together with its first WAL, so it never waits for an abandoned
-// timeline (rule R332). The tests of internal/postgres cover that case with real servers.
+// timeline (rule R332). The tests of internal/agent/pgadapter cover that case with real servers.
 //
 // A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //

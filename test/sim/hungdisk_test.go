@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // TestPrimaryWithHungDiskLosesLease checks that a primary that cannot flush WAL loses its lease while its processes

@@ -16,9 +16,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
-	"matriarch/internal/hooks"
+	"matriarch/internal/agent/hooks"
+	"matriarch/internal/api/peer"
 	"matriarch/internal/leader"
-	"matriarch/internal/peer"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )

@@ -9,8 +9,8 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
 	"matriarch/internal/leader"
-	"matriarch/internal/view/wording"
 )
 
 // planner implements leader.Planner on the model. It checks the candidates of a planned operation and pauses clients.

@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // The faults in this file destroy data that a member once had. Each leaves the last primary intact, so the group can

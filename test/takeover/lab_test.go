@@ -18,7 +18,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
-	"matriarch/internal/demo/workload"
+	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"

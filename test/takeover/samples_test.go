@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/patroni"
 	"matriarch/internal/takeover"
+	"matriarch/internal/takeover/patroni"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"

@@ -1,8 +1,8 @@
 // Package rpc declares the calls of the peer port. A call is one typed value that holds its name, its timeout and its
 // permission rules. Callers and handlers both use that value, so the compiler checks that they agree.
 //
-// Package consensus declares the calls of the control plane, internal/peer the other calls between nodes, and
-// internal/admin the calls of operators. Package internal/authz enforces the rules, and refuses a call that was not
+// Package consensus declares the calls of the control plane, internal/api/peer the other calls between nodes, and
+// internal/api/admin the calls of operators. Package internal/security/authz enforces the rules, and refuses a call that was not
 // declared here.
 package rpc
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
 )
 
 const (

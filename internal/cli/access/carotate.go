@@ -12,8 +12,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
-	"matriarch/internal/ops/credentials"
-	"matriarch/internal/tty"
+	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/tty"
 	"matriarch/transport"
 )
 

@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/certificates"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/rpctest"
@@ -31,7 +31,7 @@ import (
 
 const arbiterID fsm.NodeID = "third"
 
-var plantedPasswords = map[string]string{identity.Superuser: "planted", identity.Replication: "planted"}
+var plantedPasswords = map[string]string{statedir.Superuser: "planted", statedir.Replication: "planted"}
 
 // keyedCluster is a fake cluster with a real state machine. Its database nodes store CAs and passwords in real state
 // directories. Its arbiter is compromised: it answers requests for keys, which the real client never sends to an
@@ -39,7 +39,7 @@ var plantedPasswords = map[string]string{identity.Superuser: "planted", identity
 type keyedCluster struct {
 	*clitest.Fake
 	t       *testing.T
-	dirs    map[fsm.NodeID]identity.Dir
+	dirs    map[fsm.NodeID]statedir.Dir
 	firstCA string
 	planted admin.KeysRequest // a request to trust the attacker's CA
 
@@ -51,17 +51,17 @@ type keyedCluster struct {
 }
 
 func newKeyedCluster(t *testing.T) *keyedCluster {
-	k := &keyedCluster{Fake: clitest.NewFake(), t: t, dirs: map[fsm.NodeID]identity.Dir{}}
+	k := &keyedCluster{Fake: clitest.NewFake(), t: t, dirs: map[fsm.NodeID]statedir.Dir{}}
 	k.Leader.State.Nodes[arbiterID] = fsm.Node{ID: arbiterID, Name: "third", Group: fsm.NoGroup, Peer: "10.0.0.9:7400"}
 	k.planted = k.newCA()
 	first := k.newCA()
 	k.firstCA = first.CA
 	for _, n := range k.Leader.State.Servers() {
-		dir := identity.Dir(t.TempDir())
+		dir := statedir.Dir(t.TempDir())
 		k.dirs[n.ID] = dir
-		k.must(dir.SaveMaterial(identity.Material{CA: first.Cert}))
+		k.must(dir.SaveMaterial(statedir.Material{CA: first.Cert}))
 		k.must(os.WriteFile(dir.CAKeyFile(), first.Key, 0o600))
-		k.must(dir.SaveSecrets(map[string]string{identity.Superuser: "first", identity.Replication: "first"}))
+		k.must(dir.SaveSecrets(map[string]string{statedir.Superuser: "first", statedir.Replication: "first"}))
 	}
 	k.arbiterReport = func() (certificates.Report, error) { return k.report(viewtest.Coord1), nil }
 	k.OnSubmit = func(r fsm.Command) (fsm.Result, error) { return k.tryApply(r), nil }
@@ -164,19 +164,19 @@ func (k *keyedCluster) Keys(_ context.Context, n fsm.Node, r admin.KeysRequest) 
 	case admin.KeysStage:
 		err = dir.StageSecrets(r.Secrets)
 	case admin.KeysCommit:
-		err = dir.CommitSecrets(identity.Superuser, identity.Replication)
+		err = dir.CommitSecrets(statedir.Superuser, statedir.Replication)
 	case admin.KeysExport:
 		a = k.exportSecrets(dir, r.CA)
 	}
 	if err != nil {
 		return a, &transport.Error{Code: transport.CodeRefused, Message: err.Error()}
 	}
-	staged, err := dir.StagedSecret(identity.Superuser)
+	staged, err := dir.StagedSecret(statedir.Superuser)
 	a.Report, a.Staged = k.report(n.ID), staged != ""
 	return a, err
 }
 
-func (k *keyedCluster) exportSecrets(dir identity.Dir, fingerprint string) (a admin.KeysAnswer) {
+func (k *keyedCluster) exportSecrets(dir statedir.Dir, fingerprint string) (a admin.KeysAnswer) {
 	cas, err := dir.CAs()
 	k.must(err)
 	for _, ca := range cas {

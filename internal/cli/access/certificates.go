@@ -7,11 +7,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
-	"matriarch/internal/certificates"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops/credentials"
+	"matriarch/internal/security/certificates"
+	"matriarch/internal/security/credentials"
 	"matriarch/internal/view"
 )
 

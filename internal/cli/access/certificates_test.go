@@ -3,7 +3,7 @@ package access
 import (
 	"testing"
 
-	"matriarch/internal/certificates"
+	"matriarch/internal/security/certificates"
 	"matriarch/transport/pki"
 )
 

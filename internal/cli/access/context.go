@@ -10,7 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 	"matriarch/transport"
 )
 
@@ -33,7 +33,7 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	addr := cmp.Or(c.Args().First(), token.Server)
 	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
 	if !cmdutil.ValidContextName.MatchString(saved.Name) {
-		err = objection.Join(err, cmdutil.Usagef("invalid context name %q: use 1 to 63 letters, digits, dots, dashes "+
+		err = errlist.Join(err, cmdutil.Usagef("invalid context name %q: use 1 to 63 letters, digits, dots, dashes "+
 			"and underscores", saved.Name))
 	}
 	if err != nil {

@@ -4,7 +4,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/ops/credentials"
+	"matriarch/internal/security/credentials"
 )
 
 func passwordCommand(f *cmdutil.Factory) *cli.Command {

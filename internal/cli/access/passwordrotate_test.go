@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )

@@ -12,8 +12,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops/credentials"
-	"matriarch/internal/tty"
+	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/tty"
 )
 
 func tokenCommand(f *cmdutil.Factory) *cli.Command {

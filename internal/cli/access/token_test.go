@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport"

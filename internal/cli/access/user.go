@@ -12,9 +12,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
-	"matriarch/internal/ops/credentials"
-	"matriarch/internal/tty"
+	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -89,7 +89,7 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
 	o := credentials.UserOptions{User: u, KeepExpiry: lifetime == ""}
-	if err := objection.Join(lifetimeErr, o.Validate()); err != nil {
+	if err := errlist.Join(lifetimeErr, o.Validate()); err != nil {
 		return f.WrapOpsError(err)
 	}
 	st, err := f.NearestStatus(c.Context)

@@ -10,12 +10,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // groupBackups is the result of backup list for one group.

@@ -12,9 +12,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
 
@@ -63,10 +63,10 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		o.Point, o.Time = fsm.Latest, time.Time{} // This target finds the objections that apply to every target.
 	}
 	if groupErr != nil || !c.IsSet("to") {
-		return objection.Join(groupErr, timeErr)
+		return errlist.Join(groupErr, timeErr)
 	}
 	plan, err := f.Ops.PlanRestore(c.Context, st, o)
-	if err := objection.Join(timeErr, err); err != nil {
+	if err := errlist.Join(timeErr, err); err != nil {
 		return err
 	}
 	for _, part := range plan.Parts {
@@ -98,7 +98,7 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr er
 	if err == nil && !slices.ContainsFunc(groups, isRestoring) {
 		err = ops.ErrNoRestore
 	}
-	if err := objection.Join(flagErr, err); err != nil {
+	if err := errlist.Join(flagErr, err); err != nil {
 		return err
 	}
 	for _, g := range groups {

@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/progress"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )

@@ -10,10 +10,10 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/ops/citusops"
+	"matriarch/internal/util/errlist"
 )
 
 func citusCommand(f *cmdutil.Factory) *cli.Command {
@@ -145,7 +145,7 @@ func readMoveFlags(c *cli.Context) (moveOptions, error) {
 	}
 	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}
 	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, AttachToActive: c.Bool("watch")}
-	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, objection.Join(errs...)
+	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, errlist.Join(errs...)
 }
 
 func parseGroup(arg string) (fsm.GroupID, error) {
@@ -181,7 +181,7 @@ func parseGroups(c *cli.Context) (groups []fsm.GroupID, _ error) {
 		errs = append(errs,
 			cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1)))
 	}
-	return groups, objection.Join(errs...)
+	return groups, errlist.Join(errs...)
 }
 
 // removeGroups implements "citus remove-group". Lost groups must be removed together, because a removal updates the
@@ -212,7 +212,7 @@ func withGroupErrors(c *cli.Context, f *cmdutil.Factory, usageErr error, groups 
 		}
 		errs = append(errs, err)
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/ops/citusops"
 )
 
 // removeLostGroups implements "citus remove-group --accept-data-loss".

@@ -8,7 +8,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )

@@ -14,14 +14,14 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
-	"matriarch/internal/admin"
+	"matriarch/citus/cituswording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
-	"matriarch/internal/ops/citusops"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
-	"matriarch/internal/view/citusview"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 )
 
 // rebalance implements "citus rebalance", which spreads the shards over the groups. With --plan it only prints the
@@ -84,7 +84,7 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory) error {
 	group, groupErr := parseGroup(c.Args().First())
 	opts, err := readMoveFlags(c)
 	if groupErr != nil {
-		return objection.Join(groupErr, err)
+		return errlist.Join(groupErr, err)
 	}
 	if err != nil {
 		return withGroupErrors(c, f, err, group)
@@ -246,7 +246,7 @@ func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (
 		if j.Active() && !isRetrying {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
-		for _, e := range citusview.DescribeEach(j.Errors) {
+		for _, e := range cituswording.DescribeEach(j.Errors) {
 			out = append(out, render.Step("  error", strings.Join(strings.Fields(e), " ")))
 		}
 	}

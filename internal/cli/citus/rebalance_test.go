@@ -10,7 +10,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport"

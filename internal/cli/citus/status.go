@@ -10,13 +10,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/citusview"
 	"matriarch/transport/rpc"
 )
 
@@ -54,7 +54,7 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 			renderDifferences(w, d)
 		}
 		for _, x := range prepared {
-			w.PlainItem("- ", citusview.DescribePrepared(x))
+			w.PlainItem("- ", cituswording.DescribePrepared(x))
 		}
 		for _, d := range all {
 			renderDatabase(w, d)
@@ -126,7 +126,7 @@ func renderDifferences(w tty.Stream, d view.CitusStatus) {
 			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
 		}
 		for _, r := range n.Rows {
-			pending := citusview.Describe(plan.SyncPending.With(r.Group))
+			pending := cituswording.Describe(plan.SyncPending.With(r.Group))
 			if n.Group == 0 && r.HasMetadata && !r.Synced && !slices.Contains(d.Waits, pending) {
 				w.PlainItem("  - ", pending)
 			}

@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -18,7 +18,7 @@ import (
 
 // Client calls the nodes of a cluster. Tests replace it with a fake.
 type Client interface {
-	Self() identity.Identity
+	Self() statedir.Identity
 	Status(ctx context.Context) (view.Status, error)
 	StatusOf(ctx context.Context, n fsm.Node) (view.Status, error)
 	Cluster(ctx context.Context) (view.Status, error)
@@ -41,7 +41,7 @@ func (f *Factory) Target() (Target, error) {
 	if name == "" {
 		cfg, err := f.LoadConfig()
 		if err == nil {
-			if _, loadErr := identity.Dir(cfg.StateDir).Load(); errors.Is(loadErr, fs.ErrPermission) {
+			if _, loadErr := statedir.Dir(cfg.StateDir).Load(); errors.Is(loadErr, fs.ErrPermission) {
 				err = loadErr
 			}
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/transport"
 )
 

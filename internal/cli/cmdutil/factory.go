@@ -17,13 +17,13 @@ import (
 	"golang.org/x/term"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
-	"matriarch/internal/container"
-	"matriarch/internal/doctor"
-	"matriarch/internal/identity"
+	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/container"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/transport"
 )
 
@@ -137,7 +137,7 @@ func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(for
 
 // LoadConfig reads the node's configuration file.
 func (f *Factory) LoadConfig() (config.Config, error) {
-	cfg, err := identity.LoadConfig(f.ConfigFile)
+	cfg, err := statedir.LoadConfig(f.ConfigFile)
 	if errors.Is(err, os.ErrNotExist) && f.ConfigFile == container.ImageVolume.ConfigFile() {
 		// The usual advice, to bootstrap or join, could create a second cluster.
 		return cfg, fmt.Errorf("this container has not joined its cluster yet: see its log (%s: %w)",

@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
 
@@ -156,7 +156,7 @@ func ColumnsFlag(names []string) *cli.StringFlag {
 					errs = append(errs, Usagef("unknown column %q (valid columns: %s)", name, all))
 				}
 			}
-			return objection.Join(errs...)
+			return errlist.Join(errs...)
 		},
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

@@ -11,19 +11,19 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/node/preflight"
-	"matriarch/internal/objection"
+	"matriarch/internal/config/preflight"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func configCommand(f *cmdutil.Factory) *cli.Command {
@@ -85,7 +85,7 @@ func settingsHelp(table fsm.SettingTable) string {
 }
 
 func validateFile(c *cli.Context, f *cmdutil.Factory) error {
-	file, load := f.ConfigFile, identity.LoadConfig
+	file, load := f.ConfigFile, statedir.LoadConfig
 	// A named file may be in any directory, as Ansible's temporary copy is. It is therefore not trusted.
 	if c.Args().Present() {
 		file, load = c.Args().First(), config.Load
@@ -102,8 +102,8 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	if err := res.Err(); err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
-	f.Note(pgconf.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
-	f.Note(pgconf.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
+	f.Note(pgformat.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
+	f.Note(pgformat.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
 	f.Note(wording.Describe(serverconfig.FindOwnExposure(c.Context, cfg)))
 	return f.Done("%s is valid", file)
 }
@@ -224,8 +224,8 @@ func runSet(c *cli.Context, f *cmdutil.Factory) error {
 		errs = append(errs,
 			cmdutil.Usagef("--workers and --node apply only to PostgreSQL parameters (-p) and access rules"))
 	}
-	if err := objection.Join(errs...); err != nil {
-		return objection.Join(err, checkGroupExists(c, f))
+	if err := errlist.Join(errs...); err != nil {
+		return errlist.Join(err, checkGroupExists(c, f))
 	}
 	if c.IsSet("group") || isGroupSetting(args[0]) {
 		return setGroupSettings(c, f)
@@ -297,7 +297,7 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 			errs[i] = cmdutil.Usagef("%v", err)
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 func settingKey(assignment string) string {

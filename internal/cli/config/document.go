@@ -15,11 +15,11 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // parameterDocument is the YAML file of PostgreSQL parameters that "config edit" and "config apply" read.

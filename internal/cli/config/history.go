@@ -11,13 +11,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 var revisionHeader = []string{"Revision", "Time", "By", "Scope", "Change"}
@@ -57,7 +57,7 @@ func showDiff(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	t := st.State.Cluster.Parameters
 	from, fromErr := parseRevision(c, t, 0, 1)
 	to, toErr := parseRevision(c, t, 1, 0)
-	if err := objection.Join(fromErr, toErr); err != nil {
+	if err := errlist.Join(fromErr, toErr); err != nil {
 		return err
 	}
 	diff := diffRevisions(t, from, to)

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

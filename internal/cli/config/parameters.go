@@ -9,8 +9,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
 
@@ -155,7 +155,7 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 			set[name] = &value
 		}
 	}
-	return set, objection.Join(errs...)
+	return set, errlist.Join(errs...)
 }
 
 // readParameterOptions returns the options that all commands which change PostgreSQL parameters share: --dry-run,
@@ -192,13 +192,13 @@ func setParameters(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr e
 	if err == nil {
 		err = f.Ops.ChangeParameters(c.Context, st, scope, patch, o)
 	}
-	return objection.Join(flagErr, err)
+	return errlist.Join(flagErr, err)
 }
 
 func checkParameterFlags(c *cli.Context) error {
 	_, err := parseAssignments(c)
 	if c.NArg() > 0 {
-		return objection.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
+		return errlist.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
 			"access rules: use two commands", c.Args().First()), checkAssignments(c.Args().Slice(), false), err)
 	}
 	return err

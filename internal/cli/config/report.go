@@ -8,11 +8,11 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/tty"
 )
 
 // printReport prints the effect of a change of parameters.

@@ -7,8 +7,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
 
@@ -33,7 +33,7 @@ func tryCommand(f *cmdutil.Factory) *cli.Command {
 func checkTryFlags(c *cli.Context) error {
 	set, err := parseAssignments(c)
 	if c.Bool("end") == (len(set) > 0 || err != nil) {
-		return objection.Join(err, cmdutil.Usagef("specify either -p NAME=VALUE or --end"))
+		return errlist.Join(err, cmdutil.Usagef("specify either -p NAME=VALUE or --end"))
 	}
 	return err
 }
@@ -46,8 +46,8 @@ func runTry(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) e
 		DryRun: o.DryRun, OnChange: o.OnChange, OnRestart: f.PrintRestart,
 	}
 	n, err := cmdutil.FindServer(st.State, c.String("node"))
-	if err := objection.Join(flagErr, err); err != nil {
-		return objection.Join(err, trial.Validate())
+	if err := errlist.Join(flagErr, err); err != nil {
+		return errlist.Join(err, trial.Validate())
 	}
 	if c.Bool("end") {
 		return f.Ops.EndTrial(c.Context, st, n, o)

@@ -15,18 +15,18 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/objection"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/redact"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/redact"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	pghost "matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // initialData describes existing data with which the first node of a group starts: the data directory of a server that
@@ -47,7 +47,7 @@ func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secret
 	if data.install == nil {
 		return nil
 	}
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), secrets[identity.Superuser], secrets[identity.Replication])
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), secrets[statedir.Superuser], secrets[statedir.Replication])
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func openInstance(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, e
 func inspectServer(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config,
 ) (a adopt.Adoption, topology citus.Topology, err error) {
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
 	if err != nil {
 		return a, nil, err
 	}
@@ -121,7 +121,7 @@ func inspectServer(
 func inspectAdoptedData(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool,
 ) (data initialData, err error) {
-	cfg.PostgreSQL.Superuser = pgconf.AdoptedSuperuser
+	cfg.PostgreSQL.Superuser = pgformat.AdoptedSuperuser
 	a, topology, err := inspectServer(ctx, f, cfg)
 	if err != nil {
 		return data, err
@@ -130,7 +130,7 @@ func inspectAdoptedData(
 		topology: topology, origin: fsm.Origin{Awaited: topology.Workers()}, databases: topology.Databases(),
 		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA, Ident: a.Ident},
 	}
-	if err := objection.Join(adoptGroup(cfg, topology, wantGroup, isWorker), data.parameters.Validate()); err != nil {
+	if err := errlist.Join(adoptGroup(cfg, topology, wantGroup, isWorker), data.parameters.Validate()); err != nil {
 		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
 	cfg.PostgreSQL.SocketDir = a.SocketDir
@@ -224,7 +224,7 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 	if exposure := serverconfig.FindOwnExposure(ctx, withRules); exposure.Code != "" {
 		notes = append(notes, wording.Describe(exposure))
 	}
-	return append(notes, pgconf.WarnOfWeakHBALines(a.HBA)...)
+	return append(notes, pgformat.WarnOfWeakHBALines(a.HBA)...)
 }
 
 // describeSlots returns a note for each replication slot of an adopted server. No slot becomes permanent by itself,

@@ -19,16 +19,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/objection"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/ops/credentials"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/tty"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
@@ -57,7 +57,7 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			opts, err := readBootstrapFlags(c, f, cfg)
-			if err := objection.Join(err, checkBootstrap(c.Context, f.ConfigFile, opts)); err != nil {
+			if err := errlist.Join(err, checkBootstrap(c.Context, f.ConfigFile, opts)); err != nil {
 				return err
 			}
 			return bootstrap(c.Context, f, opts)
@@ -107,12 +107,12 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 	}
 	var initErr error
 	opts.init, initErr = readInitFlags(c)
-	return opts, objection.Join(append(errs, err, initErr)...)
+	return opts, errlist.Join(append(errs, err, initErr)...)
 }
 
 // checkBootstrap returns an error unless this host can become the first node. It changes nothing.
 func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOptions) error {
-	if err := checkNotMember(identity.Dir(opts.cfg.StateDir)); err != nil {
+	if err := checkNotMember(statedir.Dir(opts.cfg.StateDir)); err != nil {
 		return err
 	}
 	if err := checkWritable(opts.cfg.StateDir); err != nil { // Several other checks would fail for the same reason.
@@ -125,10 +125,10 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	}
 	tools, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
 	if opts.proxy.isPortTaken(opts.cfg) {
-		hostErr = objection.Join(hostErr, config.NewProxyPortError(opts.proxy.listen))
+		hostErr = errlist.Join(hostErr, config.NewProxyPortError(opts.proxy.listen))
 	}
 	pg := opts.cfg.Complete().PostgreSQL
-	return objection.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
+	return errlist.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
 		checkInitOptions(ctx, pg, tools, opts.init))
 }
 
@@ -141,7 +141,7 @@ func checkTTL(ttl time.Duration) error {
 }
 
 func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) error {
-	cfg, dir := opts.cfg, identity.Dir(opts.cfg.StateDir)
+	cfg, dir := opts.cfg, statedir.Dir(opts.cfg.StateDir)
 	cfg.Node.ID = uuid.NewString()
 	opts.proxy.applyTo(&cfg.Proxy)
 	m, err := newFirstNode(f, cfg.Complete(), opts)
@@ -157,7 +157,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	if err != nil {
 		return err
 	}
-	m.command.Settings.Citus, m.id.Fixed = cfg.Citus.Enabled, identity.FixedKeysOf(cfg)
+	m.command.Settings.Citus, m.id.Fixed = cfg.Citus.Enabled, statedir.FixedKeysOf(cfg)
 	m.command.Node.Proxy = serverconfig.DescribeProxy(ctx, cfg) // The defaults of the first join depend on it.
 	data.addToBootstrap(&m.command, opts.hasDatabases)
 	// The first run of the agent could not recover from a refusal of this command.
@@ -226,19 +226,19 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 // firstNode holds everything that bootstrap generates for the first node of a new cluster: its identity, certificates
 // and passwords, the first Raft command, and a join token.
 type firstNode struct {
-	id       identity.Identity
-	material identity.Material
+	id       statedir.Identity
+	material statedir.Material
 	secrets  map[string]string
 	command  fsm.Bootstrap
 	token    credentials.IssuedToken
 }
 
 func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) (firstNode, error) {
-	clusterID, node := uuid.NewString(), identity.Member(cfg, fsm.NodeID(cfg.Node.ID))
+	clusterID, node := uuid.NewString(), statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	m := firstNode{
-		id: identity.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: node.ID, Name: node.Name},
+		id: statedir.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: node.ID, Name: node.Name},
 		secrets: map[string]string{
-			identity.Superuser: identity.NewPassword(), identity.Replication: identity.NewPassword(),
+			statedir.Superuser: statedir.NewPassword(), statedir.Replication: statedir.NewPassword(),
 		},
 	}
 	ca, err := pki.NewCA(clusterID, f.Now())
@@ -262,7 +262,7 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 
 // issueNodeMaterial generates a key for the node n, and signs a certificate for it. The result also contains the CA's
 // certificate and key.
-func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Material, err error) {
+func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m statedir.Material, err error) {
 	key, csr, err := pki.NewKeyAndCSR()
 	if err != nil {
 		return m, fmt.Errorf("could not generate the node's key: %w", err)
@@ -275,12 +275,12 @@ func issueNodeMaterial(ca *pki.CA, n fsm.Node, now time.Time) (m identity.Materi
 	if err != nil {
 		return m, fmt.Errorf("could not encode the CA's key: %w", err)
 	}
-	return identity.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}, nil
+	return statedir.Material{Cert: cert, Key: key, CA: ca.CertPEM(), CAKey: caKey}, nil
 }
 
 // write saves the first node's files in the state directory. It writes identity.json last, because that file makes the
 // host a member.
-func (m firstNode) write(dir identity.Dir) error {
+func (m firstNode) write(dir statedir.Dir) error {
 	if err := dir.SaveMaterial(m.material); err != nil {
 		return err
 	}
@@ -298,10 +298,10 @@ func (m firstNode) write(dir identity.Dir) error {
 }
 
 // remove deletes the first node's files from the state directory, so that a failed bootstrap can be repeated.
-func (m firstNode) remove(dir identity.Dir) error {
+func (m firstNode) remove(dir statedir.Dir) error {
 	return errors.Join(
 		os.Remove(dir.File()), os.Remove(dir.BootstrapFile()),
-		os.RemoveAll(filepath.Dir(dir.CAFile())), os.RemoveAll(filepath.Dir(dir.SecretFile(identity.Superuser))),
+		os.RemoveAll(filepath.Dir(dir.CAFile())), os.RemoveAll(filepath.Dir(dir.SecretFile(statedir.Superuser))),
 	)
 }
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/certificates"
 	"matriarch/internal/config"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/transport"
 )

@@ -13,8 +13,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/container"
-	"matriarch/internal/container/discovery"
+	"matriarch/internal/node/container"
+	"matriarch/internal/node/container/discovery"
 	"matriarch/transport/pki"
 )
 

@@ -13,18 +13,18 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/internal/backup/newcluster"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/objection"
-	"matriarch/internal/progress"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/source"
-	"matriarch/internal/tty"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -55,7 +55,7 @@ func fromBackupFlags() []cli.Flag {
 // recovery target.
 type fromBackupOptions struct {
 	from      fsm.Source
-	to        source.Target
+	to        newcluster.Target
 	timelines map[fsm.GroupID]fsm.Timeline
 }
 
@@ -93,7 +93,7 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 	default:
 		opts.to.Time, err = cmdutil.ParsePastTime(to, time.Now())
 	}
-	return opts, objection.Join(append(errs, err)...)
+	return opts, errlist.Join(append(errs, err)...)
 }
 
 // restoreCoordinator restores the coordinator of another cluster from its backups, as the data of a new cluster's first
@@ -159,8 +159,8 @@ func restoreWorker(
 	return data, nil
 }
 
-func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.Copier, error) {
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*newcluster.Copier, error) {
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
 	if err != nil {
 		return nil, err
 	}
@@ -171,10 +171,10 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 			"or choose another directory with --data-dir",
 			pgcfg.DataDir)
 	}
-	if err := account.MkdirAllTraversable(cfg.StateDir); err != nil {
+	if err := osuser.MkdirAllTraversable(cfg.StateDir); err != nil {
 		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
-	pgcfg.Superuser = pgconf.ManagerRole
+	pgcfg.Superuser = pgformat.ManagerRole
 	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
 		return nil, err
 	}
@@ -192,7 +192,7 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*source.
 		defer mu.Unlock()
 		live.Show(progress.Task{Name: "copy", Stats: stats})
 	}
-	return &source.Copier{
+	return &newcluster.Copier{
 		PG: m, Socket: serverconfig.WALSocket(pgcfg), From: from, Printf: say, ShowProgress: show,
 	}, err
 }

@@ -17,9 +17,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/node/preflight"
-	"matriarch/internal/objection"
+	"matriarch/internal/config/preflight"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/errlist"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 )
@@ -84,7 +84,7 @@ type hostOptions struct {
 // that needed no parsing. readHostFlags adds the tags, the tablespace map and the advertised address, and makes the
 // paths absolute.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
-	err := objection.Join(identity.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
+	err := errlist.Join(statedir.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
 	proxy := readProxyDefaults(c, &cfg)
 	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt"), proxy}, err
 }
@@ -129,7 +129,7 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 	if st, err := os.Stat(systemSocketDir); err == nil && st.IsDir() && cfg.StateDir == config.Default().StateDir {
 		pg.SocketDir = systemSocketDir
 	}
-	return objection.Join(append(errs, applyTags(&cfg.Node.Tags, c.StringSlice("tag")), chooseAdvertise(cfg))...)
+	return errlist.Join(append(errs, applyTags(&cfg.Node.Tags, c.StringSlice("tag")), chooseAdvertise(cfg))...)
 }
 
 func applyTags(t *config.Tags, tags []string) error {
@@ -163,7 +163,7 @@ func applyTags(t *config.Tags, tags []string) error {
 			t.User[key] = value
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // chooseAdvertise sets cfg.Advertise to this host's first global unicast address, if the node listens on all interfaces
@@ -225,8 +225,8 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 		}
 		errs = append(errs, ln.Close())
 	}
-	errs = append(errs, cmp.Or(identity.CheckDirectories(full), checkWritable(full.StateDir)))
-	return res.Tools, objection.Join(errs...)
+	errs = append(errs, cmp.Or(statedir.CheckDirectories(full), checkWritable(full.StateDir)))
+	return res.Tools, errlist.Join(errs...)
 }
 
 func hasPatroniFile(dataDir string) bool {
@@ -265,7 +265,7 @@ func checkWritable(dir string) error {
 }
 
 // checkNotMember returns an error if the host already belongs to a cluster.
-func checkNotMember(dir identity.Dir) error {
+func checkNotMember(dir statedir.Dir) error {
 	if !dir.Exists() {
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/rebuild"
 )
@@ -63,5 +63,5 @@ func checkInitOptions(ctx context.Context, pg config.PostgreSQL, tools pghost.To
 	} else if o.PostInit != "" {
 		err = as.CheckControls(o.PostInit)
 	}
-	return objection.Join(err, rebuild.TryInitDB(ctx, h, o.InitDB))
+	return errlist.Join(err, rebuild.TryInitDB(ctx, h, o.InitDB))
 }

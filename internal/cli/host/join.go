@@ -20,13 +20,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/objection"
-	"matriarch/internal/tty"
-	"matriarch/internal/version"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/tty"
+	"matriarch/internal/util/version"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport"
@@ -115,13 +115,13 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts 
 			opts.cfg.StateDir = old.StateDir // A repeated join need not name the directory again.
 		}
 	}
-	return opts, objection.Join(append(errs, err)...)
+	return opts, errlist.Join(append(errs, err)...)
 }
 
 // join adds this host to the cluster. It returns flagErr, the error of readJoinFlags, together with the host's errors.
 func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr error) error {
 	cfg := opts.cfg
-	dir := identity.Dir(cfg.StateDir)
+	dir := statedir.Dir(cfg.StateDir)
 	knownID, previousErr := checkPreviousJoin(f, opts, &cfg)
 	var tools pghost.Tools
 	var err error
@@ -132,11 +132,11 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	}
 	pending, pendingErr := loadPendingJoin(dir)
 	cfg.Node.ID = cmp.Or(knownID, string(opts.nodeID), pending.NodeID)
-	if err := objection.Join(flagErr, previousErr, err, pendingErr); err != nil {
+	if err := errlist.Join(flagErr, previousErr, err, pendingErr); err != nil {
 		if previousErr != nil || pendingErr != nil { // The node's ID is unknown.
 			return err
 		}
-		return objection.Join(err, fetchClusterObjections(ctx, opts, cfg, pending, tools.Version.Major()))
+		return errlist.Join(err, fetchClusterObjections(ctx, opts, cfg, pending, tools.Version.Major()))
 	}
 	discard, err := pending.save(dir)
 	if err != nil {
@@ -188,7 +188,7 @@ func fetchClusterObjections(
 	ctx, cancel := context.WithTimeout(ctx, joinCheckTimeout)
 	defer cancel()
 	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
-	return objection.Join(err, transport.CheckJoin(ctx, network, opts.addr, opts.token, req))
+	return errlist.Join(err, transport.CheckJoin(ctx, network, opts.addr, opts.token, req))
 }
 
 // requestMembership asks the cluster to admit this node, and saves the certificate and secrets from the response. It
@@ -225,7 +225,7 @@ func requestMembership(
 		opts.proxy.applyTo(&cfg.Proxy)
 	}
 	localParameters, localHBA := maps.Clone(cfg.PostgreSQL.Parameters), cfg.PostgreSQL.HBA
-	if err := applyJoinResponse(identity.Dir(cfg.StateDir), cfg, pending, res); err != nil {
+	if err := applyJoinResponse(statedir.Dir(cfg.StateDir), cfg, pending, res); err != nil {
 		return res, true, err
 	}
 	if opts.adopt { // An adopted worker keeps its own parameters, and does not get the coordinator's.
@@ -269,7 +269,7 @@ func describeNode(n config.Node, hasCitus bool) string {
 // cluster, the function returns the node's ID and loads the existing configuration into cfg. If the host belongs to
 // another cluster, it returns an error, so that the state of that cluster is never overwritten.
 func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config) (nodeID string, err error) {
-	dir := identity.Dir(cfg.StateDir)
+	dir := statedir.Dir(cfg.StateDir)
 	if !dir.Exists() {
 		free, err := config.IsUnconfigured(f.ConfigFile)
 		if err == nil && !free {
@@ -311,7 +311,7 @@ type pendingJoin struct {
 }
 
 // loadPendingJoin returns the values of an earlier attempt, or generates new ones. It writes nothing.
-func loadPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
+func loadPendingJoin(dir statedir.Dir) (pending pendingJoin, err error) {
 	b, err := os.ReadFile(dir.PendingJoinFile())
 	switch {
 	case err == nil:
@@ -332,7 +332,7 @@ func loadPendingJoin(dir identity.Dir) (pending pendingJoin, err error) {
 
 // save writes new values to the state directory. The function discard removes the file, and the directories that were
 // created for it. It keeps the file of an earlier attempt, whose outcome is unknown.
-func (p pendingJoin) save(dir identity.Dir) (discard func(), err error) {
+func (p pendingJoin) save(dir statedir.Dir) (discard func(), err error) {
 	if !p.isNew {
 		return func() {}, nil
 	}
@@ -347,7 +347,7 @@ func (p pendingJoin) save(dir identity.Dir) (discard func(), err error) {
 		}
 		created = append(created, path)
 	}
-	if err := account.MkdirAllTraversable(string(dir)); err != nil {
+	if err := osuser.MkdirAllTraversable(string(dir)); err != nil {
 		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
 	if err := renameio.WriteFile(dir.PendingJoinFile(), b, 0o600); err != nil {
@@ -365,10 +365,10 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	if !cfg.Node.Arbiter {
 		systemID, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
 	}
-	n := identity.Member(cfg, fsm.NodeID(cfg.Node.ID))
+	n := statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	return transport.JoinRequest{
 		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone,
-		Tags: identity.TagsToWire(n.Tags), Version: version.Number, Commands: fsm.Protocol,
+		Tags: statedir.TagsToWire(n.Tags), Version: version.Number, Commands: fsm.Protocol,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
 	}, err
@@ -377,7 +377,7 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 // setOldRaftLogAside renames the Raft directory if it dates from before the last disaster recovery of the cluster
 // state. Each such recovery starts a new Raft log with a higher incarnation number. The old log names the former
 // voters, so two nodes that kept it could elect each other and overwrite the recovered state.
-func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) error {
+func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) error {
 	if !dir.Exists() {
 		return nil
 	}
@@ -395,24 +395,24 @@ func setOldRaftLogAside(dir identity.Dir, raftDir string, incarnation uint64) er
 
 // applyJoinResponse copies the cluster's access settings into cfg, and writes the certificates, secrets and peers to
 // the state directory. It writes identity.json last, because that file makes the host a member.
-func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin, res transport.JoinResponse) error {
+func applyJoinResponse(dir statedir.Dir, cfg *config.Config, pending pendingJoin, res transport.JoinResponse) error {
 	if cfg.Node.Arbiter && (len(res.CAKeyPEM) > 0 || len(res.Secrets) > 0) {
 		return errors.New("the cluster sent its secrets to this host, but an arbiter must not have them: " +
 			"nothing was written; upgrade matriarch on every node")
 	}
-	if err := identity.ApplyJoinSettings(cfg, res.Settings); err != nil {
+	if err := statedir.ApplyJoinSettings(cfg, res.Settings); err != nil {
 		return err
 	}
 	if err := setOldRaftLogAside(dir, cfg.Complete().RaftDir, res.Incarnation); err != nil {
 		return err
 	}
-	material := identity.Material{Cert: res.CertPEM, Key: pending.Key, CA: res.CAPEM, CAKey: res.CAKeyPEM}
+	material := statedir.Material{Cert: res.CertPEM, Key: pending.Key, CA: res.CAPEM, CAKey: res.CAKeyPEM}
 	if err := dir.SaveMaterial(material); err != nil {
 		return err
 	}
-	var rot identity.Rotation
+	var rot statedir.Rotation
 	if r := res.Rotation; r != nil {
-		rot = identity.Rotation{NextCert: r.NextCA, NextKey: r.NextCAKey, OldCert: r.OldCA, OldKey: r.OldCAKey}
+		rot = statedir.Rotation{NextCert: r.NextCA, NextKey: r.NextCAKey, OldCert: r.OldCA, OldKey: r.OldCAKey}
 	}
 	if err := dir.SaveRotation(rot); err != nil {
 		return err
@@ -420,16 +420,16 @@ func applyJoinResponse(dir identity.Dir, cfg *config.Config, pending pendingJoin
 	if err := dir.SaveSecrets(res.Secrets); err != nil {
 		return err
 	}
-	var peers []identity.Peer
+	var peers []statedir.Peer
 	for _, p := range res.Peers {
-		peers = append(peers, identity.Peer{ID: fsm.NodeID(p.NodeID), Name: p.Name, Addr: p.Addr})
+		peers = append(peers, statedir.Peer{ID: fsm.NodeID(p.NodeID), Name: p.Name, Addr: p.Addr})
 	}
 	if err := dir.SavePeers(peers); err != nil {
 		return err
 	}
-	id := identity.Identity{
+	id := statedir.Identity{
 		ClusterID: res.ClusterID, Incarnation: res.Incarnation, NodeID: fsm.NodeID(cfg.Node.ID), Name: cfg.Node.Name,
-		Fixed: identity.FixedKeysOf(*cfg),
+		Fixed: statedir.FixedKeysOf(*cfg),
 	}
 	if err := dir.Save(id); err != nil {
 		return err

@@ -7,14 +7,14 @@ import (
 	"testing"
 
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/clitest"
 )
 
 // TestOldRaftLogIsRenamed checks that a node does not rejoin a recovered cluster with its old Raft log. Such nodes
 // could elect each other and overwrite the recovered state.
 func TestOldRaftLogIsRenamed(t *testing.T) {
-	dir := identity.Dir(t.TempDir())
+	dir := statedir.Dir(t.TempDir())
 	raft := filepath.Join(string(dir), "raft")
 	write := func() {
 		if err := os.MkdirAll(raft, 0o700); err != nil {
@@ -35,7 +35,7 @@ func TestOldRaftLogIsRenamed(t *testing.T) {
 	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(listRenamed()) != 0 {
 		t.Fatalf("a host that belongs to no cluster: %v %v", err, listRenamed())
 	}
-	if err := dir.Save(identity.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "a"}); err != nil {
+	if err := dir.Save(statedir.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "a"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(listRenamed()) != 0 {
@@ -71,7 +71,7 @@ func TestDescribeNodeOmitsGroupWithoutCitus(t *testing.T) {
 
 func TestRefusedJoinDiscardsOnlyItsOwnPendingFile(t *testing.T) {
 	root := t.TempDir()
-	dir := identity.Dir(filepath.Join(root, "a", "state"))
+	dir := statedir.Dir(filepath.Join(root, "a", "state"))
 	attempt := func() (pendingJoin, func()) {
 		pending, err := loadPendingJoin(dir)
 		if err != nil {

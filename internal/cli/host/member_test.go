@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 )
 
 func TestBootstrapOnMemberSuggestsNextStep(t *testing.T) {
-	dir := identity.Dir(t.TempDir())
-	if err := dir.Save(identity.Identity{ClusterID: "c", NodeID: "n", Name: "db1", Incarnation: 1}); err != nil {
+	dir := statedir.Dir(t.TempDir())
+	if err := dir.Save(statedir.Identity{ClusterID: "c", NodeID: "n", Name: "db1", Incarnation: 1}); err != nil {
 		t.Fatal(err)
 	}
 	err := checkNotMember(dir)

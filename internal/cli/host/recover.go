@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/view"
 )
 
@@ -43,7 +43,7 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	dir := identity.Dir(cfg.StateDir)
+	dir := statedir.Dir(cfg.StateDir)
 	id, err := dir.Load()
 	if err != nil {
 		return err
@@ -102,7 +102,7 @@ func stopRecoveryIfDryRun(f *cmdutil.Factory, name string, incarnation uint64) e
 // findNewestIncarnation returns the highest incarnation number that this node knows of. The number increases with each
 // disaster recovery of the cluster state, and the caller must choose a higher one so that no number is used twice. The
 // function prints a warning if another node has already recovered the cluster.
-func findNewestIncarnation(f *cmdutil.Factory, dir identity.Dir, id identity.Identity, s *fsm.State) (uint64, error) {
+func findNewestIncarnation(f *cmdutil.Factory, dir statedir.Dir, id statedir.Identity, s *fsm.State) (uint64, error) {
 	by, err := dir.Superseded()
 	if err != nil {
 		return 0, err

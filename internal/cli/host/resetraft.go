@@ -8,7 +8,7 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 )
 
 func resetRaftCommand(f *cmdutil.Factory) *cli.Command {
@@ -29,7 +29,7 @@ func resetRaft(_ *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	dir := identity.Dir(cfg.StateDir)
+	dir := statedir.Dir(cfg.StateDir)
 	id, err := dir.Load()
 	if err != nil {
 		return err

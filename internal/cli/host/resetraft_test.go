@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -43,7 +43,7 @@ func TestResetRaft(t *testing.T) {
 	expect("recover --confirm coord-2", 1, "reset-raft")
 	expect("reset-raft --yes --dry-run", 0, store)
 	expect("reset-raft", 1, "not confirmed")
-	if err := identity.Dir(cfg.StateDir).SavePeers([]identity.Peer{{ID: fsm.NodeID(id)}}); err != nil {
+	if err := statedir.Dir(cfg.StateDir).SavePeers([]statedir.Peer{{ID: fsm.NodeID(id)}}); err != nil {
 		t.Fatal(err)
 	}
 	expect("reset-raft --yes", 0, "This is the only node")

@@ -3,10 +3,10 @@ package host
 import (
 	"github.com/urfave/cli/v2"
 
+	"matriarch/internal/api/metrics"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/config/preflight"
 	"matriarch/internal/node"
-	"matriarch/internal/node/preflight"
-	"matriarch/internal/obs"
 )
 
 func runCommand(f *cmdutil.Factory) *cli.Command {
@@ -30,12 +30,12 @@ func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return preflight.CheckRemainingKeys(c.Context, err, preflight.Options{}).Err()
 	}
-	log, err := obs.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
+	log, err := metrics.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
 	if err != nil {
 		return err
 	}
 	if !cfg.Citus.Enabled {
-		log = obs.WithoutCitusTerms(log)
+		log = metrics.WithoutCitusTerms(log)
 	}
 	return node.Run(c.Context, cfg, f.ConfigFile, log)
 }

@@ -4,7 +4,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/version"
+	"matriarch/internal/util/version"
 	"matriarch/pgmanager/fence"
 )
 

@@ -11,12 +11,12 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/tty"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/tty"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
 )
@@ -164,7 +164,7 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	newSnapshotView(file, snap, s).render(f.Stdout())
-	dir := identity.Dir(cfg.StateDir)
+	dir := statedir.Dir(cfg.StateDir)
 	newest, err := findNewestIncarnation(f, dir, id, s)
 	if err == nil {
 		err = stopRecoveryIfDryRun(f, id.Name, max(newest, snap.Incarnation)+1)
@@ -208,8 +208,8 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 // that the configuration file gives, and isSaved is false.
 func findRestoredIdentity(
 	cfg config.Config, snap snapshotFile, s *fsm.State,
-) (id identity.Identity, isSaved bool, err error) {
-	dir := identity.Dir(cfg.StateDir)
+) (id statedir.Identity, isSaved bool, err error) {
+	dir := statedir.Dir(cfg.StateDir)
 	if !dir.Exists() {
 		n, ok := s.NodeByName(cfg.Node.Name)
 		switch {
@@ -221,9 +221,9 @@ func findRestoredIdentity(
 				"node.id in the configuration file to the snapshot's value; nothing was changed",
 				n.Name, n.ID, cfg.Node.ID)
 		}
-		fixed := identity.FixedKeysOf(cfg)
+		fixed := statedir.FixedKeysOf(cfg)
 		fixed.Group, fixed.Citus = int(n.Group), s.Cluster.Settings.Citus
-		return identity.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name, Fixed: fixed}, false, nil
+		return statedir.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name, Fixed: fixed}, false, nil
 	}
 	if id, err = dir.Load(); err != nil {
 		return id, false, err
@@ -241,7 +241,7 @@ func findRestoredIdentity(
 
 // initStateDir fills an empty state directory with a new certificate for the node n, and with the snapshot's CA and
 // passwords. The caller saves the node's identity afterwards.
-func (snap snapshotFile) initStateDir(dir identity.Dir, n fsm.Node, now time.Time) error {
+func (snap snapshotFile) initStateDir(dir statedir.Dir, n fsm.Node, now time.Time) error {
 	ca, err := pki.LoadCA([]byte(snap.CA), []byte(snap.CAKey))
 	if err != nil {
 		return fmt.Errorf("could not read the snapshot's CA: %w", err)

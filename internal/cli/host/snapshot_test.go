@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
@@ -23,7 +23,7 @@ import (
 // node IDs, the first ID is replaced with the second.
 func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 	t.Helper()
-	dir := identity.Dir(filepath.Join(t.TempDir(), "state"))
+	dir := statedir.Dir(filepath.Join(t.TempDir(), "state"))
 	ca, err := pki.NewCA(clitest.NewFake().Leader.State.Cluster.ID, time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -32,12 +32,12 @@ func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := dir.SaveMaterial(identity.Material{CA: ca.CertPEM(), CAKey: key}); err != nil {
+	if err := dir.SaveMaterial(statedir.Material{CA: ca.CertPEM(), CAKey: key}); err != nil {
 		t.Fatal(err)
 	}
 	if err := dir.SaveSecrets(map[string]string{
-		identity.Superuser:   "s3cret",
-		identity.Replication: "r3plication",
+		statedir.Superuser:   "s3cret",
+		statedir.Replication: "r3plication",
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func TestSnapshotFile(t *testing.T) {
 		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
 	b, s, err := readSnapshotFile(file)
-	if err != nil || b.Secrets[identity.Superuser] != "s3cret" ||
+	if err != nil || b.Secrets[statedir.Superuser] != "s3cret" ||
 		len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
 		t.Fatalf("read back: %v, %d nodes", err, len(s.Nodes))
 	}
@@ -170,7 +170,7 @@ func TestSnapshotRestore(t *testing.T) {
 		if isRenamed := strings.Contains(got.Out, "before-restore"); isRenamed != (round == 1) {
 			t.Errorf("round %d: old state renamed: %v\n%s", round, isRenamed, got.Out)
 		}
-		id, err := identity.Dir(dir).Load()
+		id, err := statedir.Dir(dir).Load()
 		if err != nil || id.Incarnation != wantInc || string(id.NodeID) != uuids[1] {
 			t.Errorf("round %d: identity %+v, %v", round, id, err)
 		}
@@ -180,10 +180,10 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Errorf("round %d: index %d, %v", round, index, err)
 		}
 	}
-	if _, err := identity.Dir(dir).TLS(); err != nil {
+	if _, err := statedir.Dir(dir).TLS(); err != nil {
 		t.Errorf("certificate: %v", err)
 	}
-	if secret, err := identity.Dir(dir).Secret(identity.Replication); err != nil || secret != "r3plication" {
+	if secret, err := statedir.Dir(dir).Secret(statedir.Replication); err != nil || secret != "r3plication" {
 		t.Errorf("secret %q, %v", secret, err)
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/identity"
-	"matriarch/internal/version"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/version"
 )
 
 const snapshotFormat = 1
@@ -57,7 +57,7 @@ type clusterSecrets struct {
 // directory. For a remote user it fetches them from the first node that answers.
 func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v clusterSecrets, err error) {
 	if target.User == nil {
-		dir := identity.Dir(target.Node.StateDir)
+		dir := statedir.Dir(target.Node.StateDir)
 		ca, err := dir.CA()
 		if err != nil {
 			return v, err

@@ -12,9 +12,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
-	"matriarch/internal/ops/takeoverops"
 	"matriarch/internal/takeover"
-	"matriarch/internal/tty"
+	"matriarch/internal/takeover/takeoverops"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

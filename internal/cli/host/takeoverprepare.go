@@ -18,16 +18,16 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/doctor"
-	"matriarch/internal/identity"
-	"matriarch/internal/node/preflight"
-	"matriarch/internal/objection"
+	"matriarch/internal/config/preflight"
+	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/patroni"
 	"matriarch/internal/takeover"
-	"matriarch/internal/tty"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	pghost "matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 )
 
@@ -93,7 +93,7 @@ func checkPatroniHost(
 	if err != nil {
 		return nil, nil, err
 	}
-	cfg.PostgreSQL.User, cfg.PostgreSQL.Superuser = as.Name, pgconf.AdoptedSuperuser
+	cfg.PostgreSQL.User, cfg.PostgreSQL.Superuser = as.Name, pgformat.AdoptedSuperuser
 	record.Phase, record.PGListen = takeover.StandingBy, cmp.Or(c.String("pg-listen"), record.PGListen)
 	if record.Service, err = patroni.FindService(c.Context, as, c.Args().First()); err != nil {
 		return nil, nil, err
@@ -106,18 +106,18 @@ func checkPatroniHost(
 	if s.ServerError != "" {
 		err = errors.New(s.ServerError)
 	} else if err == nil {
-		err = objection.Join(s.Parameters.Validate(), checkTranslatedConfig(c.Context, h.Config))
+		err = errlist.Join(s.Parameters.Validate(), checkTranslatedConfig(c.Context, h.Config))
 		if c.IsSet("expect-digest") {
-			err = objection.Join(err, checkConfigDigest(c.String("expect-digest"), h.Record.ConfigDigest))
+			err = errlist.Join(err, checkConfigDigest(c.String("expect-digest"), h.Record.ConfigDigest))
 		}
 	}
 	if sentinel := h.Config.Sentinel; sentinel.Watchdog != "off" && record.Service.Unit != "" {
-		err = objection.Join(err, doctor.CheckWatchdogAccess(sentinel.WatchdogDevice))
+		err = errlist.Join(err, doctor.CheckWatchdogAccess(sentinel.WatchdogDevice))
 	}
 	for _, name := range listPossibleSecrets(s.Parameters) {
 		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
 	}
-	if err := objection.Join(s.Findings.Err(), err, s.CheckPatroni()); err != nil {
+	if err := errlist.Join(s.Findings.Err(), err, s.CheckPatroni()); err != nil {
 		return nil, s.Findings, fmt.Errorf("this host cannot be taken over: %w", err)
 	}
 	return h, s.Findings, nil
@@ -167,7 +167,7 @@ func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, r
 		err = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
 			f.ConfigFile)
 	default:
-		err = objection.Join(checkNotMember(identity.Dir(cfg.StateDir)), identity.CheckNewConfigFile(f.ConfigFile))
+		err = errlist.Join(checkNotMember(statedir.Dir(cfg.StateDir)), statedir.CheckNewConfigFile(f.ConfigFile))
 	}
 	return cfg, record, err
 }
@@ -182,16 +182,16 @@ func checkTranslatedConfig(ctx context.Context, cfg config.Config) error {
 	}
 	full.API.PasswordFile = "" // The file does not exist yet.
 	errs := []error{
-		preflight.Check(ctx, full, preflight.Options{IsNewNode: true}).Err(), identity.CheckDirectories(full),
+		preflight.Check(ctx, full, preflight.Options{IsNewNode: true}).Err(), statedir.CheckDirectories(full),
 	}
-	if !identity.Dir(cfg.StateDir).Exists() {
+	if !statedir.Dir(cfg.StateDir).Exists() {
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", full.Listen)
 		if err != nil {
-			return objection.Join(append(errs, config.ListenError(err, "--listen", full.Listen))...)
+			return errlist.Join(append(errs, config.ListenError(err, "--listen", full.Listen))...)
 		}
 		errs = append(errs, l.Close())
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 func takeoverPrepareCommand(f *cmdutil.Factory) *cli.Command {
@@ -217,7 +217,7 @@ func takeoverPrepareCommand(f *cmdutil.Factory) *cli.Command {
 // prepareHost writes the node's files. The record comes before the identity, so that a node never runs without it, and
 // the configuration file comes last.
 func prepareHost(c *cli.Context, f *cmdutil.Factory, h *takeover.Host) (err error) {
-	dir := identity.Dir(h.Config.StateDir)
+	dir := statedir.Dir(h.Config.StateDir)
 	result := preparedHost{Config: f.ConfigFile, isRepeated: dir.Exists()}
 	switch {
 	case result.isRepeated:
@@ -288,18 +288,18 @@ func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host
 	if err != nil {
 		return "", err
 	}
-	first.id.Fixed, first.command.PatroniScope = identity.FixedKeysOf(h.Config), scope
+	first.id.Fixed, first.command.PatroniScope = statedir.FixedKeysOf(h.Config), scope
 	if err := ops.AsError(fsm.NewState().Simulate(f.Now(), first.command)); err != nil {
 		return "", fmt.Errorf("cannot create the cluster: %w", err)
 	}
 	if err := saveTakeoverFiles(ctx, h); err != nil {
 		return "", err
 	}
-	return first.token.Text, first.write(identity.Dir(h.Config.StateDir))
+	return first.token.Text, first.write(statedir.Dir(h.Config.StateDir))
 }
 
 func joinTakeover(c *cli.Context, h *takeover.Host) error {
-	dir := identity.Dir(h.Config.StateDir)
+	dir := statedir.Dir(h.Config.StateDir)
 	token, err := cmdutil.ReadToken(c)
 	pending, pendingErr := loadPendingJoin(dir)
 	if err := cmp.Or(err, pendingErr); err != nil {

@@ -10,13 +10,13 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
 )
 
@@ -52,7 +52,7 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 			return err
 		}
 	}
-	pgcfg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
+	pgcfg, err := serverconfig.Load(cfg, statedir.Dir(cfg.StateDir))
 	if err != nil {
 		return err
 	}

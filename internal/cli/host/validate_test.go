@@ -11,9 +11,9 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
+	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/process"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/clitest"
 )
 
@@ -32,8 +32,8 @@ func newLocalNode(t *testing.T) config.Config {
 			t.Fatal(err)
 		}
 	}
-	id := identity.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "n1", Fixed: identity.FixedKeysOf(cfg)}
-	if err := identity.Dir(cfg.StateDir).Save(id); err != nil {
+	id := statedir.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "n1", Fixed: statedir.FixedKeysOf(cfg)}
+	if err := statedir.Dir(cfg.StateDir).Save(id); err != nil {
 		t.Fatal(err)
 	}
 	return cfg
@@ -94,7 +94,7 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 		{"log_file: cannot create", stopsAgent, func(c *config.Config) { c.PostgreSQL.LogFile = "/proc/x/y.log" }},
 		{"socket_dir: /etc/passwd is", stopsAgent, func(c *config.Config) { c.PostgreSQL.SocketDir = "/etc/passwd" }},
 		{"sentinel.socket: cannot create", stopsAgent, func(c *config.Config) { c.Sentinel.Socket = "/sys/x/s" }},
-		{"is not a socket", stopsAgent, func(c *config.Config) { c.Sentinel.Socket = identity.Dir(c.StateDir).File() }},
+		{"is not a socket", stopsAgent, func(c *config.Config) { c.Sentinel.Socket = statedir.Dir(c.StateDir).File() }},
 		{"/x does not exist", isLogged, func(c *config.Config) { c.Sentinel.Socket = c.StateDir + "/x/s" }},
 		{"/etc is not a regular file", isLogged, func(c *config.Config) { c.PostgreSQL.LogFile = "/etc" }},
 		{"data_dir: cannot create", isLogged, func(c *config.Config) { c.PostgreSQL.DataDir = "/proc/x" }},

@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/archive"
+	"matriarch/internal/backup/archive"
 	"matriarch/internal/cli/cmdutil"
 )
 

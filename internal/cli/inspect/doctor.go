@@ -11,16 +11,16 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/doctor"
-	"matriarch/internal/identity"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/takeover"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport"
 )
 
@@ -107,7 +107,7 @@ func isPatroniRunningAfterTakeover(cfg config.Config, record takeover.Record) bo
 	if !record.CameFromPatroni() || record.Phase != takeover.Managed {
 		return false
 	}
-	as, err := account.LookupName(cfg.PostgreSQL.User) // 'takeover prepare' always sets the user.
+	as, err := osuser.LookupName(cfg.PostgreSQL.User) // 'takeover prepare' always sets the user.
 	return err == nil && record.Service.IsRunning(as)
 }
 
@@ -196,7 +196,7 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 // listSavedPeers returns the cluster's nodes as this node last saved them in its state directory. It returns none if
 // the list cannot be read.
 func listSavedPeers(stateDir string) (nodes []fsm.Node) {
-	peers, _ := identity.Dir(stateDir).Peers()
+	peers, _ := statedir.Dir(stateDir).Peers()
 	for _, p := range peers {
 		nodes = append(nodes, fsm.Node{ID: p.ID, Name: p.Name, Peer: p.Addr})
 	}

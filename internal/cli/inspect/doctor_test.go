@@ -7,7 +7,7 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/doctor"
+	"matriarch/internal/diagnose/doctor"
 	"matriarch/test/harness/clitest"
 )
 

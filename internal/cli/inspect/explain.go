@@ -9,14 +9,14 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/leader"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 func explainCommand(f *cmdutil.Factory) *cli.Command {

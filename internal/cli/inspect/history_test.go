@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"

@@ -7,7 +7,7 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

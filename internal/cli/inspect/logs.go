@@ -8,10 +8,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/logs"
-	"matriarch/internal/tty"
+	"matriarch/internal/diagnose/logs"
+	"matriarch/internal/util/tty"
 )
 
 func logsCommand(f *cmdutil.Factory) *cli.Command {

@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"

@@ -15,13 +15,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/account"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/identity"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/tty"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func connectionFlags() []cli.Flag {
@@ -87,7 +87,7 @@ func chooseSSLMode(s fsm.Settings) string {
 // primary that is not fenced, because that server may still accept writes.
 func buildConninfo(
 	c *cli.Context, f *cmdutil.Factory, st view.Status, database string, usesProxies bool,
-) (pgconf.Conninfo, error) {
+) (pgformat.Conninfo, error) {
 	id := cmdutil.GroupOrFirst(c, st.State)
 	servers := slices.DeleteFunc(st.State.Members(id), st.IsUnfenced)
 	if name := c.String("node"); name != "" {
@@ -114,7 +114,7 @@ func buildConninfo(
 	if len(hosts) == 0 {
 		return nil, fmt.Errorf("%s: group %d has no server: %s", f.Command, id, view.GroupNames(view.NewCluster(st)))
 	}
-	conninfo := pgconf.Conninfo{
+	conninfo := pgformat.Conninfo{
 		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","),
 		"target_session_attrs": targetSessionAttrs(c, st.State, id), "connect_timeout": "3",
 	}
@@ -183,13 +183,13 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 		if err := f.RefuseArbiter(cfg); err != nil {
 			return fmt.Errorf("%w, or name a role with --user", err)
 		}
-		pg, err := serverconfig.Load(cfg, identity.Dir(cfg.StateDir))
+		pg, err := serverconfig.Load(cfg, statedir.Dir(cfg.StateDir))
 		if err != nil {
 			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
 		}
 		maps.Copy(conninfo, pg.SuperuserTLSOptions())
 		conninfo["user"] = pg.Superuser
-		if !pg.TLS || pgconf.Security(st.State.Cluster.Settings.PostgresTLS).AllowsPasswords() {
+		if !pg.TLS || pgformat.Security(st.State.Cluster.Settings.PostgresTLS).AllowsPasswords() {
 			env = append(env, "PGPASSWORD="+pg.SuperuserPassword)
 		}
 	}
@@ -211,7 +211,7 @@ func findPsql(binDir string) (string, error) {
 		if err != nil {
 			continue
 		}
-		if refusal = account.CheckOnlyRootCanChange(path); refusal == nil {
+		if refusal = osuser.CheckOnlyRootCanChange(path); refusal == nil {
 			return path, nil
 		}
 	}

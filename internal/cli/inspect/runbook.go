@@ -7,7 +7,7 @@ import (
 
 	"matriarch/docs/runbooks"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

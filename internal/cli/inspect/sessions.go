@@ -9,11 +9,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/proxy"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -68,5 +68,5 @@ func listSessions(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	slices.SortFunc(rows, func(a, b sessionRow) int { return cmp.Compare(a.Client, b.Client) })
 	errs = append(errs, f.Print(rows, func(w tty.Stream) { w.Table(sessionColumns.Table(rows...)) }))
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }

@@ -12,16 +12,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/poll"
-	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func statusCommand(f *cmdutil.Factory) *cli.Command {
@@ -267,7 +267,7 @@ func serverText(self *view.Self) string {
 	}
 	r, version := self.Report, "unknown"
 	if r.PGVersion != 0 {
-		version = pgconf.Version(r.PGVersion).String()
+		version = pgformat.Version(r.PGVersion).String()
 	}
 	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster,
 		version, kind, r.Timeline, r.Replay, pg.Phase)

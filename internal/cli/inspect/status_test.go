@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -23,7 +23,7 @@ func TestSize(t *testing.T) {
 			t.Errorf("%d: %s", n, got)
 		}
 	}
-	if got := pgconf.Version(150020).String(); got != "15.20" {
+	if got := pgformat.Version(150020).String(); got != "15.20" {
 		t.Error(got)
 	}
 }

@@ -16,12 +16,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/authz"
-	"matriarch/internal/bundle"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/tty"
+	"matriarch/internal/diagnose/bundle"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )

@@ -10,11 +10,11 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/version"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/version"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness"
 	"matriarch/test/harness/clitest"
@@ -40,15 +40,15 @@ func setUpHostWithSecrets(t *testing.T) (file string, cfg config.Config) {
 		"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB",
 	}
 	cfg.API.Listen, cfg.API.Advertise = "127.0.0.1:1", "" // Nothing listens on this port.
-	dir := identity.Dir(cfg.StateDir)
+	dir := statedir.Dir(cfg.StateDir)
 	createServerLog(t, cfg)
 	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\n" +
 		"FATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
 	if err := errors.Join(
 		cfg.Save(file), dir.SaveSecrets(map[string]string{
-			identity.Superuser: "hunter22-superuser", identity.Replication: "hunter22-replication",
+			statedir.Superuser: "hunter22-superuser", statedir.Replication: "hunter22-replication",
 		}),
-		dir.SaveMaterial(identity.Material{
+		dir.SaveMaterial(statedir.Material{
 			CA: []byte("ca"), Cert: []byte("cert"),
 			Key: []byte("-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIHunter22\n-----END EC PRIVATE KEY-----\n"),
 		}),

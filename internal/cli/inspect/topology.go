@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

@@ -6,10 +6,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/tty"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/tty"
 )
 
 func uiCommand(f *cmdutil.Factory) *cli.Command {

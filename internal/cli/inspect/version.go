@@ -8,8 +8,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/tty"
-	"matriarch/internal/version"
+	"matriarch/internal/util/tty"
+	"matriarch/internal/util/version"
 )
 
 func versionCommand(f *cmdutil.Factory) *cli.Command {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/version"
+	"matriarch/internal/util/version"
 	"matriarch/test/harness/clitest"
 )
 

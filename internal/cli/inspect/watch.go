@@ -13,8 +13,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/poll"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
-	"matriarch/internal/poll"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/test/harness"
 	"matriarch/test/harness/clitest"

@@ -8,9 +8,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -46,7 +46,7 @@ func readFailoverFlags(c *cli.Context, candidate fsm.NodeID) ops.FailoverOptions
 func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
 	g, groupErr := cmdutil.FindGroup(c, st)
 	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
-	if err := objection.Join(flagErr, groupErr, nodeErr); err != nil {
+	if err := errlist.Join(flagErr, groupErr, nodeErr); err != nil {
 		if groupErr == nil {
 			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, fsm.Failover, to.ID))
 		}

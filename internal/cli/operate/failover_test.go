@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )

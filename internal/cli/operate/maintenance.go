@@ -9,13 +9,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 func maintenanceCommand(f *cmdutil.Factory) *cli.Command {
@@ -68,7 +68,7 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error 
 	o := ops.MaintenanceOptions{For: c.Duration("for"), Timeout: c.Duration("wait")}
 	g, err := cmdutil.FindGroup(c, st)
 	if err != nil {
-		return objection.Join(err, o.ValidateBegin())
+		return errlist.Join(err, o.ValidateBegin())
 	}
 	plan, err := f.Ops.PlanMaintenanceBegin(c.Context, st.State, g, o)
 	if err != nil {
@@ -98,7 +98,7 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error 
 func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	g, groupErr := cmdutil.FindGroup(c, st)
 	primary, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("primary"))
-	if err := objection.Join(groupErr, nodeErr); err != nil {
+	if err := errlist.Join(groupErr, nodeErr); err != nil {
 		if groupErr == nil {
 			err = ops.WithRefusals(err, st.State, fsm.MaintenanceSet{Group: g.ID})
 		}

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/test/harness/clitest"
 )
 

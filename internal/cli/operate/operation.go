@@ -8,14 +8,14 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // cancelOperation implements "switchover --cancel" and "restart --cancel". It cancels the group's scheduled or running

@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
 
@@ -47,11 +47,11 @@ func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	n, nodeErr := cmdutil.FindServer(s, c.Args().First())
 	from, sourceErr := cmdutil.FindOptionalServer(s, c.String("from"))
 	if nodeErr != nil {
-		return objection.Join(nodeErr, sourceErr)
+		return errlist.Join(nodeErr, sourceErr)
 	}
 	o := agent.ReinitRequest{From: from.ID, FromBackup: c.Bool("from-backup"), OneCopy: c.Bool("one-copy")}
 	plan, err := f.Ops.PlanReinit(c.Context, s, n, o)
-	if err := objection.Join(sourceErr, err); err != nil {
+	if err := errlist.Join(sourceErr, err); err != nil {
 		return err
 	}
 	question := reinitQuestion(s, n, plan.Source, o.OneCopy)

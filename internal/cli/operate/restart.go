@@ -9,13 +9,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func restartCommand(f *cmdutil.Factory) *cli.Command {
@@ -68,7 +68,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		err = cmdutil.Usagef("--at applies only to primaries: restart the standbys now with --role standby, then "+
 			"use --role primary --at %s", c.String("at"))
 	}
-	if err := objection.Join(flagErr, parseErr, err); err != nil {
+	if err := errlist.Join(flagErr, parseErr, err); err != nil {
 		return err
 	}
 	if len(plan.Servers) == 0 {
@@ -133,10 +133,10 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 		}
 	}
 	if v := c.String("older-than"); v != "" {
-		if o.OlderThan, err = pgconf.ParseVersion(v); err != nil {
+		if o.OlderThan, err = pgformat.ParseVersion(v); err != nil {
 			errs = append(errs, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v))
 		}
 	}
 	o.At, err = cmdutil.ParseSchedule(c.String("at"), f.Now())
-	return o, objection.Join(append(errs, err)...)
+	return o, errlist.Join(append(errs, err)...)
 }

@@ -13,10 +13,10 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -74,7 +74,7 @@ func readNewSlot(c *cli.Context) fsm.Slot {
 }
 
 func checkNewSlot(c *cli.Context) error {
-	if err := objection.Join(readNewSlot(c).Check()); err != nil {
+	if err := errlist.Join(readNewSlot(c).Check()); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
 	return nil
@@ -84,7 +84,7 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	s, g := readNewSlot(c), cmdutil.GroupOrFirst(c, st.State)
 	if flagErr != nil {
 		_, groupErr := cmdutil.ViewGroup(st, &g)
-		return objection.Join(flagErr, groupErr)
+		return errlist.Join(flagErr, groupErr)
 	}
 	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
 		return err

@@ -9,13 +9,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 func switchoverCommand(f *cmdutil.Factory) *cli.Command {
@@ -60,7 +60,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		Candidate: to.ID, At: at, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"),
 		Timeout: c.Duration("wait"),
 	}
-	if err := objection.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
+	if err := errlist.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
 		if groupErr != nil {
 			return err
 		}

@@ -10,9 +10,9 @@ import (
 
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/ops/citusops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

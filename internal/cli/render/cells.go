@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
 

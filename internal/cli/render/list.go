@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // MemberColumns defines the columns of the member table that "matriarch list" prints. Some columns appear only at

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"matriarch/internal/proxy"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 )
 
 // Proxy prints the connection counters and the backend servers of each listener of a node's client proxy.

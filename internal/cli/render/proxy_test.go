@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/internal/proxy"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 )
 
 func TestRenderProxy(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 

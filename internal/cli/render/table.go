@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 )
 
 // Grid prints rows of strings as a table, with borders if they fit the terminal. A horizontal line separates rows that

@@ -13,9 +13,9 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/jobwatch"
-	"matriarch/internal/poll"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -24,8 +24,8 @@ import (
 // and does not change it afterwards, except for Jobs and the atomic fields.
 type Env struct {
 	Config config.Config
-	Dir    identity.Dir
-	Self   identity.Identity
+	Dir    statedir.Dir
+	Self   statedir.Identity
 	Log    *slog.Logger
 
 	TLS       *transport.NodeTLS
@@ -138,10 +138,10 @@ func (e *Env) ClusterSize() int {
 }
 
 // PeersOf returns the names and addresses of all nodes, sorted by id.
-func PeersOf(s *fsm.State) (peers []identity.Peer) {
+func PeersOf(s *fsm.State) (peers []statedir.Peer) {
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
-		peers = append(peers, identity.Peer{ID: id, Name: n.Name, Addr: n.Peer, Group: n.Group})
+		peers = append(peers, statedir.Peer{ID: id, Name: n.Name, Addr: n.Peer, Group: n.Group})
 	}
 	return peers
 }

@@ -7,8 +7,8 @@ import (
 	"fmt"
 
 	"matriarch/fsm"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )

@@ -9,11 +9,11 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/identity"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/env"
-	"matriarch/internal/peer"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/node/statedir"
 )
 
 // Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
@@ -88,16 +88,16 @@ func (m *Member) AnnounceStart(ctx context.Context) error {
 
 // describeSelf returns what the replicated state should record about this node.
 func (m *Member) describeSelf(ctx context.Context) fsm.Node {
-	self := identity.Member(m.Env.Config, m.Env.Self.NodeID)
+	self := statedir.Member(m.Env.Config, m.Env.Self.NodeID)
 	if self.IsArbiter() {
 		return self
 	}
 	self.Proxy = serverconfig.DescribeProxy(ctx, m.Env.Config)
-	if secret, err := m.Env.Dir.Secret(identity.Superuser); err != nil {
+	if secret, err := m.Env.Dir.Secret(statedir.Superuser); err != nil {
 		m.Env.Log.Warn("could not read the superuser password: differences between this node's settings and those of "+
 			"other nodes will not be reported", "error", err)
 	} else {
-		self.Settings, self.SettingsKey = identity.DigestSettings(m.Env.Config.PostgreSQL, secret)
+		self.Settings, self.SettingsKey = statedir.DigestSettings(m.Env.Config.PostgreSQL, secret)
 	}
 	return self
 }

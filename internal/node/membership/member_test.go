@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 )
 
 func TestTagsSurviveAJoin(t *testing.T) {
@@ -12,7 +12,7 @@ func TestTagsSurviveAJoin(t *testing.T) {
 		NoSync: true, CloneFrom: true, NoStream: true, ReplicateFrom: "n2", FailoverPriority: 7,
 		User: map[string]string{"rack": "b3"},
 	}
-	got := identity.TagsFromWire(identity.TagsToWire(want))
+	got := statedir.TagsFromWire(statedir.TagsToWire(want))
 	if !isSameNode(fsm.Node{Tags: got}, fsm.Node{Tags: want}) {
 		t.Errorf("%+v, want %+v", got, want)
 	}

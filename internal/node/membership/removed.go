@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )

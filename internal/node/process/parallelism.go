@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 func TestLoadOrActivityEndsIdleness(t *testing.T) {

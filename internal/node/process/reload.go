@@ -5,32 +5,32 @@ import (
 	"errors"
 	"fmt"
 
-	"matriarch/internal/account"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/node/preflight"
-	"matriarch/internal/objection"
+	"matriarch/internal/config/preflight"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/osuser"
 )
 
 // CheckReloadable returns an error if the configuration file is invalid, or if it changes a setting that cannot be
 // reloaded while PostgreSQL runs.
 func CheckReloadable(ctx context.Context, current config.Config, file string) error {
 	var next config.Config
-	err := account.WithOwnRights(func() (err error) {
-		next, err = identity.LoadConfig(file)
+	err := osuser.WithOwnRights(func() (err error) {
+		next, err = statedir.LoadConfig(file)
 		return err
 	})
 	current = current.Complete()
 	o := preflight.Options{Running: &current}
 	if invalid, ok := errors.AsType[*config.InvalidError](err); ok {
-		return objection.Join(preflight.CheckRemainingKeys(ctx, err, o).Err(),
-			objection.Join(PendingRestart(current, invalid.ResetInvalidKeys(current))...))
+		return errlist.Join(preflight.CheckRemainingKeys(ctx, err, o).Err(),
+			errlist.Join(PendingRestart(current, invalid.ResetInvalidKeys(current))...))
 	}
 	if err != nil {
 		return err
 	}
 	res := preflight.Check(ctx, next, o)
-	return objection.Join(append(PendingRestart(current, next), res.Err())...)
+	return errlist.Join(append(PendingRestart(current, next), res.Err())...)
 }
 
 // PendingRestart compares two configurations, and returns an error for each change that takes effect only after a

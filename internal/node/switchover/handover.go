@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/node/env"
 	"matriarch/internal/ops"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/pgmanager"
 )
 

@@ -8,9 +8,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
+	"matriarch/internal/api/peer"
 	"matriarch/internal/proxy"
+	"matriarch/internal/util/poll"
 )
 
 const (

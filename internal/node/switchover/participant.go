@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/transport/rpc"
 )

@@ -8,13 +8,13 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/citus/cituswording"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/leader"
 	"matriarch/internal/node/env"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/citusview"
+	"matriarch/internal/util/poll"
 )
 
 // metadataSyncTimeout is how long the check before a switchover waits for the Citus maintenance daemon. That daemon
@@ -49,7 +49,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	}
 	var texts []string
 	for _, r := range refusals {
-		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, citusview.Join(r.Findings)))
+		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, cituswording.Join(r.Findings)))
 	}
 	return errors.New(strings.Join(texts, "; "))
 }
@@ -101,7 +101,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	for _, b := range h.Ended() {
 		pl.Env.Log.Warn("terminated a transaction that blocked the switchover or restart", "blocker",
-			citusview.DescribeHolder(b.LockHolder))
+			cituswording.DescribeHolder(b.LockHolder))
 	}
 	go func() { // The goroutine ends with the pause.
 		if err := h.Stage(ws, next); err != nil {
@@ -160,7 +160,7 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 				fsm.FormatDuration(g.Op.ShardMoveWait), err)
 		}
 		return fmt.Errorf("shards are still moving after %s: %s",
-			fsm.FormatDuration(g.Op.ShardMoveWait), citusview.Join(moving))
+			fsm.FormatDuration(g.Op.ShardMoveWait), cituswording.Join(moving))
 	}
 }
 

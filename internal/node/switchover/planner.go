@@ -12,13 +12,13 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/peer"
 	"matriarch/internal/node/env"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )
 
@@ -49,7 +49,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	ctx, cancel := limitIfRefused(ctx, err)
 	defer cancel()
-	return to, objection.Join(err, pl.checkPause(ctx, term, s, g))
+	return to, errlist.Join(err, pl.checkPause(ctx, term, s, g))
 }
 
 // checkServers is the part of Check that concerns the group's own servers.
@@ -60,7 +60,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 			return "", err
 		}
 		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.FromUnhealthy {
-			return "", objection.Join(err, pl.checkReportedReplay(ctx, s, g, to))
+			return "", errlist.Join(err, pl.checkReportedReplay(ctx, s, g, to))
 		}
 	}
 	if g.Op.Kind == fsm.Restart {
@@ -290,8 +290,8 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	}
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
-	if err = objection.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
+	if err = errlist.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
 		return to, cmp.Or(err, ctx.Err())
 	}
-	return to, objection.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
+	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
 }

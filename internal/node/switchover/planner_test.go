@@ -8,7 +8,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
 	"matriarch/internal/node/env"
-	"matriarch/internal/objection"
+	"matriarch/internal/util/errlist"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
 )
@@ -31,7 +31,7 @@ func TestCheckListsFailuresOfServersAndOfCitus(t *testing.T) {
 	pl := Planner{Env: &env.Env{Router: rpc.NewRouter(g.Lease.Holder, nil, nil)}, Citus: pool}
 
 	_, err := pl.Check(t.Context(), 1, s, g)
-	got := objection.Split(err)
+	got := errlist.Split(err)
 	if len(got) != 2 || !strings.Contains(got[0].Error(), "checkpoint") ||
 		!strings.Contains(got[1].Error(), "database "+s.Cluster.Settings.Databases[0]) {
 		t.Errorf("got %v, want a failed checkpoint and a failed check of Citus", err)

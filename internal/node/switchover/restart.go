@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/poll"
-	"matriarch/internal/restartorder"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )
 

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/internal/poll"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/util/poll"
 )
 
 // maxClientRequests limits each kind of request that unauthenticated clients can cause. Together they stay below

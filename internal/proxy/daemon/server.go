@@ -19,10 +19,10 @@ import (
 	"syscall"
 	"time"
 
-	"matriarch/internal/account"
-	"matriarch/internal/limit"
-	"matriarch/internal/poll"
 	"matriarch/internal/proxy"
+	"matriarch/internal/util/limit"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 )
 
 const (
@@ -71,11 +71,11 @@ func Serve(ctx context.Context, stdin io.Reader, newLogger func(Config) (*slog.L
 		// The agent's protection would make the kernel kill PostgreSQL first. Any process may raise its score.
 		_ = os.WriteFile(oomScoreFile, []byte("0"), 0)
 	}
-	as, err := account.LookupName(accountName)
+	as, err := osuser.LookupName(accountName)
 	if err != nil || as.UID == 0 {
-		as = account.Nobody()
+		as = osuser.Nobody()
 	}
-	if err := as.DropPrivileges(); errors.Is(err, account.ErrNotConfined) {
+	if err := as.DropPrivileges(); errors.Is(err, osuser.ErrNotConfined) {
 		log.Warn("the proxy process has all rights of its OS account", "reason", err)
 	} else if err != nil {
 		return err

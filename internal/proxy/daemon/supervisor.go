@@ -24,10 +24,10 @@ import (
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
-	"matriarch/internal/poll"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 )
 
 const (
@@ -76,7 +76,7 @@ type process struct {
 func Open(ctx context.Context, dir string, config Config, agent Agent, log *slog.Logger) (*Supervisor, error) {
 	s := &Supervisor{dir: dir, config: config, agent: agent, log: log}
 	var sockets []string
-	err := account.WithOwnRights(func() error {
+	err := osuser.WithOwnRights(func() error {
 		var exe syscall.Stat_t
 		err := syscall.Stat("/proc/self/exe", &exe)
 		s.config.Program = fmt.Sprint(exe.Ino, exe.Size, exe.Mtim)
@@ -110,7 +110,7 @@ func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 	}
 	p, ports, err := s.connectOrKill(ctx, socket)
 	if errors.Is(err, syscall.ECONNREFUSED) { // The process has exited.
-		return account.WithOwnRights(func() error { return os.Remove(socket) })
+		return osuser.WithOwnRights(func() error { return os.Remove(socket) })
 	} else if err != nil {
 		return err
 	}
@@ -201,7 +201,7 @@ func killAndWait(ctx context.Context, pidfd int) error {
 // connect opens the link to a process, and begins to send it the routes. The caller closes the ports.
 func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, ports []*os.File, err error) {
 	var conn *net.UnixConn
-	if err := account.WithOwnRights(func() (err error) {
+	if err := osuser.WithOwnRights(func() (err error) {
 		conn, err = net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
 		return err
 	}); err != nil {
@@ -285,8 +285,8 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 		return fmt.Errorf("could not start the proxy process: %w", err)
 	}
 	socket := filepath.Join(s.dir, buildSocketName(cmd.Process.Pid))
-	renameErr := account.WithOwnRights(func() error { return os.Rename(temporary, socket) })
-	go func() { _ = cmd.Wait(); _ = account.WithOwnRights(func() error { return os.Remove(socket) }) }()
+	renameErr := osuser.WithOwnRights(func() error { return os.Rename(temporary, socket) })
+	go func() { _ = cmd.Wait(); _ = osuser.WithOwnRights(func() error { return os.Remove(socket) }) }()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	p, ports, err := s.connect(ctx, socket)
@@ -300,7 +300,7 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 
 // createSocket creates a listening Unix socket under a temporary name.
 func (s *Supervisor) createSocket() (path string, socket *os.File, err error) {
-	err = account.WithOwnRights(func() error {
+	err = osuser.WithOwnRights(func() error {
 		if err := os.MkdirAll(s.dir, 0o700); err != nil {
 			return err
 		}

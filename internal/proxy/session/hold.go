@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"matriarch/internal/poll"
 	"matriarch/internal/proxy/wire"
+	"matriarch/internal/util/poll"
 )
 
 const (

@@ -18,14 +18,14 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/citusview"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Cluster is a Citus cluster of real PostgreSQL servers. The test acts as its Raft leader.
@@ -129,7 +129,7 @@ func (f *Cluster) ReconcileUntilSynced() []string {
 	var err error
 	for deadline := time.Now().Add(Timeout); time.Now().Before(deadline); {
 		last, err = f.Reconcile()
-		found = append(found, citusview.DescribeEach(last.Differences)...)
+		found = append(found, cituswording.DescribeEach(last.Differences)...)
 		if last.Synced {
 			return found
 		}
@@ -387,7 +387,7 @@ func (f *Cluster) StartReads() (end func()) {
 		defer close(done)
 		for all, waited := 1, 0; ; all++ {
 			_, err := c.Exec(f.T.Context(), "SELECT v FROM items WHERE id = 7")
-			if code := pgsql.State(err); code == "55P03" || code == "40P01" { // lock timeout or deadlock
+			if code := pgxutil.State(err); code == "55P03" || code == "40P01" { // lock timeout or deadlock
 				waited++
 			} else if err != nil {
 				f.T.Error(err)
@@ -486,7 +486,7 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 // tables fail once that server is the primary again.
 func (f *Cluster) DropCachedConnections(i int) {
 	f.T.Helper()
-	links := pgconf.Settings{Citus: true, LinkGeneration: uint64(i)}.Managed()["citus.node_conninfo"]
+	links := pgformat.Settings{Citus: true, LinkGeneration: uint64(i)}.Managed()["citus.node_conninfo"]
 	for _, s := range f.Servers {
 		s.Exec("postgres", fmt.Sprintf("ALTER SYSTEM SET citus.node_conninfo = '%s'", links),
 			"SELECT pg_reload_conf()")

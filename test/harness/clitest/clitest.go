@@ -17,8 +17,8 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/doctor"
-	"matriarch/internal/identity"
+	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
@@ -38,7 +38,7 @@ func NodeConfig(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := identity.Dir(cfg.StateDir).SaveMaterial(identity.Material{CA: ca.CertPEM()}); err != nil {
+	if err := statedir.Dir(cfg.StateDir).SaveMaterial(statedir.Material{CA: ca.CertPEM()}); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(dir, "matriarch.yml")

@@ -7,7 +7,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/viewtest"
 )
 

@@ -11,10 +11,10 @@ import (
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
 	"matriarch/internal/agent"
-	"matriarch/internal/identity"
-	"matriarch/internal/peer"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -64,8 +64,8 @@ type Fake struct {
 // userFake is a Fake as a remote user sees it, without a node identity.
 type userFake struct{ *Fake }
 
-func (f userFake) Self() identity.Identity {
-	return identity.Identity{ClusterID: f.Leader.State.Cluster.ID}
+func (f userFake) Self() statedir.Identity {
+	return statedir.Identity{ClusterID: f.Leader.State.Cluster.ID}
 }
 
 // NewFake returns the healthy cluster of the package viewtest, as seen from the node coord-2.
@@ -79,8 +79,8 @@ func NewFake() *Fake {
 }
 
 // Self implements cmdutil.Client.
-func (f *Fake) Self() identity.Identity {
-	return identity.Identity{
+func (f *Fake) Self() statedir.Identity {
+	return statedir.Identity{
 		ClusterID: f.Leader.State.Cluster.ID, Incarnation: 1, NodeID: viewtest.Coord2, Name: "coord-2",
 	}
 }

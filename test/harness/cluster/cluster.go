@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/demo/process"
+	"matriarch/internal/cli/demo/process"
 	"matriarch/test/harness"
 	"matriarch/test/harness/pgtest"
 )

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/demo/process"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/cli/demo/process"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness"
@@ -61,7 +61,7 @@ func (n *Node) ToStandby() string     { return fmt.Sprintf("%s:%d", n.IP, standb
 
 // ID returns the node's UUID, or "" if the node does not belong to a cluster yet.
 func (n *Node) ID() fsm.NodeID {
-	id, err := identity.Dir(n.Dir).Load()
+	id, err := statedir.Dir(n.Dir).Load()
 	if err != nil {
 		return ""
 	}
@@ -345,7 +345,7 @@ func (n *Node) Status() (st view.Status, err error) {
 
 // newAdminClient creates a client that uses the node's own certificate.
 func (n *Node) newAdminClient() (*admin.Client, error) {
-	dir := identity.Dir(n.Dir)
+	dir := statedir.Dir(n.Dir)
 	self, err := dir.Load()
 	if err != nil {
 		return nil, err
@@ -354,9 +354,9 @@ func (n *Node) newAdminClient() (*admin.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	peer := identity.Peer{ID: self.NodeID, Name: self.Name, Addr: n.Peer()}
+	peer := statedir.Peer{ID: self.NodeID, Name: self.Name, Addr: n.Peer()}
 	client := transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls})
-	return admin.NewClient(self, []identity.Peer{peer}, client), nil
+	return admin.NewClient(self, []statedir.Peer{peer}, client), nil
 }
 
 // Log returns the agent's log so far.

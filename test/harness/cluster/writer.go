@@ -15,9 +15,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/config"
-	"matriarch/internal/demo/workload"
-	"matriarch/internal/identity"
+	"matriarch/internal/node/statedir"
 )
 
 // Database is the application database, which exists in every group.
@@ -54,7 +54,7 @@ func (n *Node) ConnectVia(ctx context.Context, addr, database string) (*pgx.Conn
 }
 
 func (n *Node) dsn(addr, database string) (string, error) {
-	pass, err := identity.Dir(n.Dir).Secret(identity.Superuser)
+	pass, err := statedir.Dir(n.Dir).Secret(statedir.Superuser)
 	if err != nil {
 		return "", err
 	}

@@ -12,11 +12,11 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/transport/pki"
 )
@@ -124,7 +124,7 @@ func (n *Node) Adopt() adopt.Adoption {
 }
 
 // Archiving is a server configuration with WAL archiving enabled.
-var Archiving = settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Archive: "a tool"}
+var Archiving = settings.Desired{Phase: pgformat.Members, Nodes: Everyone, Archive: "a tool"}
 
 // ToolsWith creates a directory of programs in which one program is replaced by a script.
 func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
@@ -173,7 +173,7 @@ func NewFakeNode(t *testing.T) *FakeNode {
 			DataDir: filepath.Join(base, "pgdata"), RunDir: filepath.Join(base, "run"),
 			SocketDir: filepath.Join(base, "sock"), Port: 5432,
 		},
-		Log: slog.New(slog.DiscardHandler), Account: account.Account{UID: uint32(os.Geteuid())},
+		Log: slog.New(slog.DiscardHandler), Account: osuser.Account{UID: uint32(os.Geteuid())},
 	})}
 	h.Host.Postmaster = host.NewPostmaster(h.Host)
 	h.link("big/data", "pgdata")

@@ -19,10 +19,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
 )
@@ -322,7 +322,7 @@ func (n *Node) SQL(q string, args ...any) {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx())
 	n.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	_, err = c.Exec(n.Ctx(), q, args...)
 	if err != nil {
 		n.T.Fatalf("%s: %v", q, err)
@@ -334,7 +334,7 @@ func Value[T any](n *Node, q string, args ...any) T {
 	n.T.Helper()
 	c, err := n.Sessions.Connect(n.Ctx())
 	n.Must(err)
-	defer pgsql.Close(c)
+	defer pgxutil.Close(c)
 	var v T
 	if err := c.QueryRow(n.Ctx(), q, args...).Scan(&v); err != nil {
 		n.T.Fatalf("%s: %v", q, err)
@@ -389,7 +389,7 @@ func Primary(t *testing.T, edit ...func(*host.Config)) *Node {
 		n.CopyDB()
 	}
 	n.Start()
-	n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone})
+	n.Apply(settings.Desired{Phase: pgformat.Members, Nodes: Everyone})
 	n.Promote()
 	n.Must(n.State.SetLineage(map[fsm.Timeline]fsm.Epoch{2: Epoch(1)}))
 	n.Must(n.Roles.Ensure(n.Ctx()))
@@ -400,28 +400,28 @@ func Primary(t *testing.T, edit ...func(*host.Config)) *Node {
 // details.
 func (n *Node) Upstream(s *Node, e fsm.Epoch) host.Upstream {
 	s.T.Helper()
-	pass, err := s.Credentials.WriteCredential(e, pgconf.Passwords)
+	pass, err := s.Credentials.WriteCredential(e, pgformat.Passwords)
 	s.Must(err)
 	l, err := n.State.Read()
 	s.Must(err)
 	return host.Upstream{
 		Lineage: l.Lineage, Host: n.Host.Address, Port: n.Host.Port,
-		AppName: pgconf.AppName(s.Member(), e), Slot: pgconf.SlotName(s.Member()), PassFile: pass, Epoch: e,
+		AppName: pgformat.AppName(s.Member(), e), Slot: pgformat.SlotName(s.Member()), PassFile: pass, Epoch: e,
 	}
 }
 
 // Follow starts n as a standby of primary and waits until it streams.
 func (n *Node) Follow(primary *Node, e fsm.Epoch) {
 	n.T.Helper()
-	_, err := primary.Slots.EnsureMembers(primary.Ctx(), []string{pgconf.SlotName(n.Member())})
+	_, err := primary.Slots.EnsureMembers(primary.Ctx(), []string{pgformat.SlotName(n.Member())})
 	primary.Must(err)
 	up := primary.Upstream(n, e)
 	if n.Cmd == nil {
-		_, err := n.Applier.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
+		_, err := n.Applier.Apply(settings.Desired{Phase: pgformat.Members, Nodes: Everyone, Upstream: &up})
 		n.Must(err)
 		n.Start()
 	} else {
-		n.Apply(settings.Desired{Phase: pgconf.Members, Nodes: Everyone, Upstream: &up})
+		n.Apply(settings.Desired{Phase: pgformat.Members, Nodes: Everyone, Upstream: &up})
 	}
 	n.Eventually("streams", IsStreaming)
 }
@@ -430,7 +430,7 @@ func (n *Node) Follow(primary *Node, e fsm.Epoch) {
 func Clone(t *testing.T, n *Node, e fsm.Epoch) *Node {
 	t.Helper()
 	s := NewNode(t)
-	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgconf.SlotName(s.Member())})
+	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgformat.SlotName(s.Member())})
 	n.Must(err)
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: n.Upstream(s, e)}, false, nil))
 	s.Follow(n, e)
@@ -446,7 +446,7 @@ func (n *Node) Login(user, password, db string) string {
 	cfg.User, cfg.Password = user, password
 	c, err := pgx.ConnectConfig(n.Ctx(), cfg)
 	if err == nil {
-		pgsql.Close(c)
+		pgxutil.Close(c)
 		return ""
 	}
 	var pg interface{ SQLState() string }

@@ -1,5 +1,5 @@
 // Package uitest provides an in-memory cluster behind the real HTTP handler and web page, for tests such as those in
-// internal/ui and test/page. Product code must not import it.
+// internal/api/ui and test/page. Product code must not import it.
 package uitest
 
 import (
@@ -16,12 +16,12 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
-	"matriarch/internal/api"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/rest"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/leader"
-	"matriarch/internal/ui"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -46,19 +46,19 @@ type Cluster struct {
 }
 
 // New creates a cluster in the named state, which must be a key of States.
-func New(t testing.TB, state string, access api.Access) *Cluster {
+func New(t testing.TB, state string, access rest.Access) *Cluster {
 	c := &Cluster{
 		t: t, State: fsm.NewState(), Now: time.Date(2030, 3, 1, 1, 0, 0, 0, time.UTC), Password: Secret,
 		Calls: map[string]int{},
 	}
 	c.build()
 	States[state](c)
-	access.Credentials = func() (cr api.Credentials, _ error) {
-		c.WithLock(func() { cr = api.Credentials{User: "admin", Password: c.Password} })
+	access.Credentials = func() (cr rest.Credentials, _ error) {
+		c.WithLock(func() { cr = rest.Credentials{User: "admin", Password: c.Password} })
 		return cr, nil
 	}
 	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	port := api.New(api.Config{Source: c, Log: log, Access: access})
+	port := rest.New(rest.Config{Source: c, Log: log, Access: access})
 	c.Page = ui.New(ui.Config{
 		Source: c, Auth: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true,
 		Passwords:  true,

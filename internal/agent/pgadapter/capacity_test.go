@@ -1,0 +1,19 @@
+package pgadapter
+
+import (
+	"slices"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager/host"
+)
+
+func TestLowLimitInNodeFileIsReported(t *testing.T) {
+	cfg := host.Config{Parameters: map[string]string{"max_wal_senders": "3", "max_replication_slots": "4"}}
+	topology := agent.Topology{Members: make([]fsm.Node, 3), Group: fsm.Group{Slots: []fsm.Slot{{}, {Dropped: true}}}}
+	want := fsm.Conditions{fsm.SenderLimitTooLow.With("max_wal_senders", 3, 4)}
+	if got := checkReplicationLimits(cfg, topology); !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -1,0 +1,115 @@
+package pgadapter
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"strconv"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent/forecast"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/rebuild"
+)
+
+// pollInterval is the time between two observations while a method waits for the server.
+const pollInterval = 10 * time.Millisecond
+
+// Config holds the dependencies of the types that implement the agent's interfaces.
+type Config struct {
+	Self     fsm.NodeID
+	Instance *pgmanager.Instance
+	Sentinel *Sentinel
+	Archive  Archive
+	Log      *slog.Logger
+	Jobs     *jobwatch.Tracker
+	// State returns this node's copy of the replicated state.
+	State func() *fsm.State
+	// LinkSecurity returns how connections to other servers authenticate now.
+	LinkSecurity func() fsm.LinkSecurity
+	// OpenBackup looks a backup up in the repository, and returns how to unpack it.
+	OpenBackup func(context.Context, fsm.Backup) (rebuild.RestoreSpec, error)
+}
+
+// Archive reports on the WAL archive.
+type Archive interface {
+	// Report returns how much of a primary's WAL is archived, and a condition if archiving fails.
+	Report() (at fsm.Archived, failing fsm.Condition)
+	// CanFetchWAL reports whether standbys can fetch WAL from the archive.
+	CanFetchWAL() bool
+	// IsMissingWAL reports whether this standby has tried and failed to fetch the WAL at the given position from the
+	// archive.
+	IsMissingWAL(at fsm.LSN) bool
+}
+
+// Adapters holds the implementations of the agent's interfaces for one server.
+type Adapters struct {
+	Observer     *Observer
+	Configurator *Configurator
+	Rebuilder    *Rebuilder
+	Replayer     *Replayer
+	Promoter     *Promoter
+	Slots        *SlotManager
+	Access       *AccessKeeper
+	Forecast     *forecast.Sampler
+}
+
+// New returns the implementations of the agent's interfaces for one PostgreSQL server.
+func New(cfg Config) Adapters {
+	s := server{cfg.Instance, cfg.Sentinel, cfg.LinkSecurity, cfg.Log}
+	slots := &SlotManager{server: s, creating: map[string]bool{}, createErrors: map[string]error{}}
+	conf := &Configurator{server: s, slots: slots}
+	slots.conf = conf
+	access := &AccessKeeper{server: s, conf: conf, superuser: s.pg.Host.Superuser, jobs: cfg.Jobs}
+	sampler := &forecast.Sampler{PG: s.pg, Jobs: cfg.Jobs}
+	return Adapters{
+		Configurator: conf, Slots: slots, Access: access, Replayer: &Replayer{s}, Promoter: &Promoter{s, slots},
+		Observer: &Observer{
+			server: s, archive: cfg.Archive, conf: conf, slots: slots, access: access,
+			stall: stallDetector{server: s}, forecast: sampler,
+		},
+		Forecast: sampler,
+		Rebuilder: &Rebuilder{
+			server: s, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup,
+		},
+	}
+}
+
+// server bundles the handles to the local PostgreSQL and its sentinel, which the types of this package share.
+type server struct {
+	pg           *pgmanager.Instance
+	sentinel     *Sentinel
+	linkSecurity func() fsm.LinkSecurity
+	log          *slog.Logger
+}
+
+// observeReachable observes the server, and returns an error if it does not answer.
+func (s server) observeReachable(ctx context.Context) (pgmanager.Observation, error) {
+	o := s.pg.Monitor.Observe(ctx)
+	if !o.Reachable {
+		return o, fmt.Errorf("PostgreSQL is not responding: %s", o.Reason)
+	}
+	return o, nil
+}
+
+// upstreamFor returns the connection parameters for another member's PostgreSQL server.
+func (s server) upstreamFor(n fsm.Node) (host.Upstream, error) {
+	name, port, err := splitAddress(n.Postgres)
+	return host.Upstream{Host: name, Port: port, Security: pgformat.Security(s.linkSecurity())}, err
+}
+
+func splitAddress(address string) (host string, port int, err error) {
+	host, portText, err := net.SplitHostPort(address)
+	if err == nil {
+		port, err = strconv.Atoi(portText)
+	}
+	if err != nil {
+		return "", 0, fmt.Errorf("invalid PostgreSQL address %q: %w", address, err)
+	}
+	return host, port, nil
+}

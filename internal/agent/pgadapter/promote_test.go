@@ -1,0 +1,68 @@
+package pgadapter
+
+import (
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager"
+)
+
+// TestHaveSendersReloaded checks that a walsender counts as reloaded only after two new replies. A walsender that
+// started after the reload already has the new setting.
+func TestHaveSendersReloaded(t *testing.T) {
+	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
+	old, replies := map[int]time.Time{1: at(0), 2: at(0)}, map[int]int{}
+	for i, step := range []struct {
+		now  []pgmanager.Sender
+		want bool
+	}{
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(0)}, {PID: 2, ReplyTime: at(0)}}, false},
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(1)}, {PID: 2, ReplyTime: at(1)}}, false},
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(1)}}, false},
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 3, ReplyTime: at(1)}}, true}, // 2 exited, 3 is new
+		{[]pgmanager.Sender{{PID: 1, ReplyTime: at(2)}, {PID: 2, ReplyTime: at(3)}}, true},
+	} {
+		if got := haveSendersReloaded(step.now, old, replies); got != step.want {
+			t.Errorf("step %d: %v", i, got)
+		}
+	}
+}
+
+// TestMayReleaseCommits checks which walsenders the barrier waits for: those of the members in a current synchronous
+// set, and those that PostgreSQL itself counts as synchronous.
+func TestMayReleaseCommits(t *testing.T) {
+	g := testTopology().Group
+	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, other), fsm.NewSyncSet(1, third)}
+	async := func(s pgmanager.Sender) pgmanager.Sender { s.SyncState = "async"; return s }
+	catching := async(sender(other, epoch(2)))
+	catching.State, catching.SlotName = "catchup", ""
+	for name, tc := range map[string]struct {
+		s    pgmanager.Sender
+		want bool
+	}{
+		"a member of the old set":              {async(sender(other, epoch(2))), true},
+		"a member of the new set":              {async(sender(third, epoch(2))), true},
+		"a member in catchup, without a slot":  {catching, true},
+		"a member under an older epoch's name": {async(sender(other, epoch(1))), false},
+		"a member in no set":                   {async(sender(self, epoch(2))), false},
+		"a backup": {
+			pgmanager.Sender{AppName: "pg_basebackup", State: "backup", SyncState: "async"}, false,
+		},
+		"pg_receivewal": {
+			pgmanager.Sender{AppName: "pg_receivewal", State: "streaming", SyncState: "async"}, false,
+		},
+		"a subscriber": {
+			pgmanager.Sender{AppName: "sub", State: "streaming", SyncState: "async"}, false,
+		},
+		"a standby of an adopted server": {
+			pgmanager.Sender{AppName: "walreceiver", State: "streaming", SyncState: "sync"}, true,
+		},
+	} {
+		topology := testTopology()
+		topology.Group = g
+		if got := mayReleaseCommits(topology, tc.s); got != tc.want {
+			t.Errorf("%s: %t", name, got)
+		}
+	}
+}

@@ -1,0 +1,387 @@
+package pgadapter
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+)
+
+const (
+	// slotRestartStagger is the time between the restarts of two standbys of a group that both must restart to copy a
+	// logical slot.
+	slotRestartStagger = 5 * time.Second
+	// slotCopyRetryDelay is the least time between two restarts of one standby to copy slots.
+	slotCopyRetryDelay = time.Minute
+	reconcileTimeout   = 10 * time.Second
+)
+
+// SlotManager maintains the replication slots of the local server. It implements agent.SlotManager.
+type SlotManager struct {
+	server
+	conf *Configurator
+
+	mu            sync.Mutex
+	boundsEpoch   fsm.Epoch         // the epoch in which bounds was collected
+	bounds        map[string]uint32 // each primary slot's catalog_xmin when this standby's feedback was first seen
+	missing       []string          // the logical slots to copy at the next start
+	missingSince  time.Time
+	lastCopy      time.Time
+	creating      map[string]bool  // the logical slots whose creation waits for open transactions
+	createErrors  map[string]error // the result of the last attempt to create each logical slot
+	databases     []string         // the databases last seen on this primary, or nil if they are unknown
+	lostOnPrimary []string         // the logical slots that the primary has lost
+}
+
+// ReconcileSlots creates, advances and drops the group's permanent slots, which are the replication slots that must
+// survive a failover. It runs on the primary and on standbys. It returns the Raft commands that record the results in
+// the cluster state.
+func (m *SlotManager) ReconcileSlots(
+	agentCtx context.Context, t agent.Topology, primary fsm.Node,
+) (commands []fsm.Command, err error) {
+	ctx, cancel := context.WithTimeout(agentCtx, reconcileTimeout)
+	defer cancel()
+	o := m.pg.Monitor.Observe(ctx)
+	if !o.Reachable || o.InRecovery == (primary.ID == t.Self) {
+		return nil, nil // The server is changing its role.
+	}
+	idleErr := m.advanceIdleSlots(ctx, t, o)
+	v := newSlotView(t, o)
+	switch {
+	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Failover }):
+	case v.Primary:
+		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
+	case m.conf.AppliedConf().NoStream: // An archive-only standby sends no feedback, so copies of slots are useless.
+		v.Wanted = slices.Clone(v.Wanted)
+		for i := range v.Wanted {
+			v.Wanted[i].Dropped = true
+		}
+	default:
+		if v.OldestWAL, err = m.pg.WAL.FindOldest(o.WALProgress()); err == nil {
+			err = m.addPrimarySlots(ctx, t, &v, primary)
+		}
+	}
+	m.mu.Lock()
+	m.databases, m.lostOnPrimary = v.Databases, v.LostOnPrimary
+	m.mu.Unlock()
+	if err != nil {
+		return nil, errors.Join(idleErr, err)
+	}
+	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, v)
+	return commands, errors.Join(idleErr, err)
+}
+
+func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
+	return decide.SlotView{
+		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
+		Replayed: o.ReplayLSN,
+		// Citus keeps the replication connection that created the slots open and idle while it copies.
+		CitusIsCopying: slices.ContainsFunc(o.Senders, func(s pgmanager.Sender) bool {
+			return s.State == "startup" && strings.HasPrefix(s.AppName, "citus_")
+		}),
+	}
+}
+
+// slotViewForReport returns the state of the local replication slots for the node's status report. It combines the
+// slots in the observation o with two values that the last ReconcileSlots call has cached: the databases, and the slots
+// that the primary has lost. The cached values may be stale, so the caller must not base decisions on the result.
+func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observation) decide.SlotView {
+	v := newSlotView(t, o)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	v.Databases, v.LostOnPrimary = m.databases, m.lostOnPrimary
+	return v
+}
+
+// checkSlotCopies returns a condition if a replication slot that must survive a failover has no usable copy on this
+// standby. Promoting this standby would lose that slot.
+func (m *SlotManager) checkSlotCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
+	if len(t.Group.Slots) == 0 {
+		return fsm.Condition{}
+	}
+	l, err := m.pg.State.Read()
+	if err != nil {
+		return fsm.Condition{} // The agent's loop reports this error.
+	}
+	v := m.slotViewForReport(t, o)
+	v.Ready = l.ReadySlots.NamesFor(t.Group.Epoch)
+	return decide.CheckSlotCopies(v)
+}
+
+// addPrimarySlots queries the replication slots on the primary, and adds them to the standby's view v.
+func (m *SlotManager) addPrimarySlots(
+	ctx context.Context, t agent.Topology, v *decide.SlotView, primary fsm.Node,
+) error {
+	up, err := m.upstreamFor(primary)
+	if err != nil {
+		return err
+	}
+	source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, pgformat.SlotName(t.ResolveNode(t.Self)))
+	if err != nil {
+		return err
+	}
+	l, err := m.pg.State.Read()
+	if err != nil {
+		return err
+	}
+	v.OnPrimary, v.Feedback = translateSlots(source.Slots), source.HasCatalogXmin
+	v.LostOnPrimary = decide.SlotsLostOnPrimary(*v)
+	if relay := m.conf.AppliedConf().Via; relay != "" {
+		if v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay); err != nil {
+			return err
+		}
+	}
+	existsHere := func(name string) bool {
+		return slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Name == name })
+	}
+	wasReady := l.ReadySlots.NamesFor(t.Group.Epoch)
+	v.Ready = slices.DeleteFunc(slices.Clone(wasReady), func(name string) bool { return !existsHere(name) })
+	if len(v.Ready) < len(wasReady) {
+		if err := m.pg.State.SetReadySlots(host.ReadySlots{Epoch: t.Group.Epoch, Names: v.Ready}); err != nil {
+			return err
+		}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.bounds == nil || m.boundsEpoch != t.Group.Epoch {
+		m.boundsEpoch, m.bounds = t.Group.Epoch, map[string]uint32{}
+	}
+	for _, s := range v.OnPrimary {
+		if _, isKnown := m.bounds[s.Name]; !isKnown && v.Feedback && existsHere(s.Name) {
+			m.bounds[s.Name] = s.CatalogXmin
+		}
+	}
+	v.CatalogXmins = maps.Clone(m.bounds)
+	return nil
+}
+
+// isFeedbackRelayed reports whether the hot_standby_feedback of this cascading standby reaches the primary. It walks up
+// the replication chain, beginning at the upstream standby that the argument relay names. On each server it checks that
+// the slot of the next standby downstream has a catalog_xmin.
+func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, relay fsm.NodeID) (bool, error) {
+	below := t.Self
+	for range t.Members {
+		id, slot := relay, pgformat.RelaySlotName(t.ResolveNode(below), t.Group.Epoch)
+		if relay == "" {
+			id, slot = t.Group.Lease.Holder, pgformat.SlotName(t.ResolveNode(below))
+		}
+		n, _ := t.Member(id)
+		up, err := m.upstreamFor(n)
+		if err != nil {
+			return false, err
+		}
+		source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, slot)
+		if err != nil || !source.HasCatalogXmin || relay == "" {
+			return source.HasCatalogXmin, err
+		}
+		below, relay = id, n.Report.Via
+	}
+	return false, nil
+}
+
+// executeSlotSteps plans the operations that bring the replication slots in v to their desired state, and runs them. It
+// returns the Raft commands that record the results. A failure on one slot does not stop the work on other slots.
+// Creating a logical slot can take long, so it runs in the background under agentCtx instead of ctx.
+func (m *SlotManager) executeSlotSteps(
+	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
+) (commands []fsm.Command, _ error) {
+	var errs []error
+	var missing []string
+	for _, s := range decide.PlanSlots(v) {
+		var err error
+		switch s.Do {
+		case decide.SlotCreate:
+			if s.Slot.Type == fsm.Logical {
+				errs = append(errs, m.createLogicalSlot(agentCtx, s))
+				continue
+			}
+			err = m.pg.Slots.Create(ctx, s.Slot)
+		case decide.SlotDrop:
+			err = m.pg.Slots.Drop(ctx, s.Slot.Name)
+		case decide.SlotAdvance:
+			err = m.pg.Slots.Advance(ctx, s.Slot, s.To)
+		case decide.SlotReady:
+			v.Ready = append(v.Ready, s.Slot.Name)
+			err = m.pg.State.SetReadySlots(host.ReadySlots{Epoch: g.Epoch, Names: v.Ready})
+		case decide.SlotCopy:
+			missing = append(missing, s.Slot.Name)
+		case decide.SlotCreated:
+			commands = append(commands, fsm.SlotCreated{Group: g.ID, Name: s.Slot.Name})
+		case decide.SlotClearUnsafe:
+			commands = append(commands, fsm.SlotClearUnsafe{Group: g.ID, Name: s.Slot.Name, Epoch: s.Slot.Unsafe.Epoch})
+		case decide.SlotReport:
+		}
+		if err == nil && (s.Do == decide.SlotCreate || s.Do == decide.SlotDrop || s.Do == decide.SlotReady) {
+			m.logStep(s)
+		}
+		errs = append(errs, err)
+	}
+	m.setMissing(missing)
+	return commands, errors.Join(errs...)
+}
+
+func (m *SlotManager) logStep(s decide.SlotStep) {
+	m.log.Info("changing replication slot", "action", string(s.Do), "slot", s.Slot.Name,
+		"rule", s.Rule, "reason", s.Reason)
+}
+
+// createLogicalSlot creates a logical slot in the background, without a timeout. The creation waits for all open
+// transactions, and would start over if it were interrupted. It returns the error of the previous attempt, if any.
+func (m *SlotManager) createLogicalSlot(ctx context.Context, s decide.SlotStep) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	previousErr := m.createErrors[s.Slot.Name]
+	if m.creating[s.Slot.Name] {
+		return previousErr
+	}
+	m.creating[s.Slot.Name] = true
+	go func() {
+		err := m.pg.Slots.Create(ctx, s.Slot)
+		if err == nil {
+			m.logStep(s)
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		delete(m.creating, s.Slot.Name)
+		m.createErrors[s.Slot.Name] = err
+	}()
+	return previousErr
+}
+
+// setMissing records the logical slots that have to be copied from the primary.
+func (m *SlotManager) setMissing(names []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(names) > 0 && len(m.missing) == 0 {
+		m.missingSince = time.Now()
+	}
+	m.missing = names
+	for _, name := range names {
+		delete(m.bounds, name)
+	}
+}
+
+// needsRestart reports whether this standby should restart now in order to copy missing logical slots from the primary.
+// PostgreSQL loads slot files only at startup. Each standby of a group waits for a different time, so that the standbys
+// do not all restart together.
+func (m *SlotManager) needsRestart(t agent.Topology) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(m.missing) == 0 || time.Since(m.lastCopy) < slotCopyRetryDelay {
+		return false
+	}
+	var delay time.Duration
+	for _, n := range t.Members {
+		if n.ID == t.Self {
+			break
+		}
+		if n.ID != t.Group.Lease.Holder {
+			delay += slotRestartStagger
+		}
+	}
+	return time.Since(m.missingSince) >= delay
+}
+
+// copyMissingSlots copies the missing slots from the primary while the server is stopped. A failure is only logged,
+// because the standby works without the slots.
+func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
+	m.mu.Lock()
+	names := m.missing
+	m.missing = nil
+	if len(names) > 0 {
+		m.lastCopy = time.Now()
+	}
+	m.mu.Unlock()
+	primary, ok := t.Member(t.Group.Lease.Holder)
+	if len(names) == 0 || !ok || primary.ID == t.Self {
+		return
+	}
+	up, err := m.upstreamFor(primary)
+	if err == nil {
+		err = m.pg.Slots.CopyLogical(ctx, up, names)
+	}
+	if err != nil {
+		m.log.Warn("could not copy logical replication slots from the primary; will retry", "error", err)
+	}
+}
+
+// dropIncompleteSlotCopies runs before a promotion, and drops the logical slots that were not completely synchronized
+// from the primary. The consumer of such a slot would silently miss changes. Nothing is dropped if this node was the
+// most recent primary, because its slots are the originals.
+func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topology) error {
+	if !t.Group.HasLogicalSlots() {
+		return nil
+	}
+	l, err := m.pg.State.Read()
+	if err != nil {
+		return err
+	}
+	served := decide.LastServedGrant(t.Group, l.Lineage)
+	if served.Holder == t.Self {
+		return nil
+	}
+	o, err := m.observeReachable(ctx)
+	if err != nil {
+		return err
+	}
+	v := newSlotView(t, o)
+	v.Ready = l.ReadySlots.NamesFor(served.Epoch)
+	for _, s := range decide.UnusableSlotCopies(v) {
+		m.log.Warn("dropping logical replication slot: this node's copy was incomplete at promotion, "+
+			"so its consumer would silently miss changes", "slot", s.Name)
+		if err := m.pg.Slots.Drop(ctx, s.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// HasLibrary reports whether a node's server has a shared library, such as a slot's output plugin.
+func (m *SlotManager) HasLibrary(ctx context.Context, n fsm.Node, name string) (bool, error) {
+	up, err := m.upstreamFor(n)
+	if err != nil {
+		return false, err
+	}
+	return pgmanager.HasLibrary(ctx, m.pg.Sessions, up, name)
+}
+
+// HasDatabase reports whether a node's server has a database that allows connections.
+func (m *SlotManager) HasDatabase(ctx context.Context, n fsm.Node, name string) (bool, error) {
+	up, err := m.upstreamFor(n)
+	if err != nil {
+		return false, err
+	}
+	return pgmanager.HasDatabase(ctx, m.pg.Sessions, up, name)
+}
+
+// QueryWALLevel returns the wal_level with which a node's server is running.
+func (m *SlotManager) QueryWALLevel(ctx context.Context, n fsm.Node) (string, error) {
+	up, err := m.upstreamFor(n)
+	if err != nil {
+		return "", err
+	}
+	return pgmanager.QueryWALLevel(ctx, m.pg.Sessions, up)
+}
+
+// translateSlots converts slots from pgmanager's type to the type of package decide.
+func translateSlots(slots []pgmanager.Slot) []decide.ObservedSlot {
+	out := make([]decide.ObservedSlot, 0, len(slots))
+	for _, s := range slots {
+		out = append(out, decide.ObservedSlot{
+			Name: s.Name, Type: fsm.SlotType(s.Type), Database: s.Database, Plugin: s.Plugin, Active: s.Active,
+			Temporary: s.Temporary, Failover: s.Failover, Synced: s.Synced, WALStatus: s.WALStatus,
+			Restart: s.RestartLSN, Confirmed: s.ConfirmedLSN, CatalogXmin: s.CatalogXmin, Retained: s.Retained,
+		})
+	}
+	return out
+}

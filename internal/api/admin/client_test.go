@@ -1,0 +1,415 @@
+package admin_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/config"
+	"matriarch/internal/leader"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/view"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport"
+	"matriarch/transport/pki"
+	"matriarch/transport/rpc"
+)
+
+// fakeNode implements admin.Node with a fixed status.
+type fakeNode struct {
+	rpc.Sender
+
+	st              view.Status
+	submitted       chan fsm.Command
+	refuseErr       error // if set, every call fails with this error
+	appliesCommands bool  // if set, commands are applied to the state instead of recorded
+}
+
+func (n *fakeNode) Status(context.Context) view.Status { return n.st }
+
+func (n *fakeNode) Snapshot(context.Context) (*fsm.State, error) { return n.st.State, nil }
+
+func (n *fakeNode) Submit(_ context.Context, c fsm.Command) (fsm.Result, error) {
+	if n.appliesCommands {
+		data, err := fsm.Encode(c, "", time.Now())
+		if err != nil {
+			return fsm.Result{}, err
+		}
+		s, res := fsm.Apply(n.st.State, n.st.State.Index+1, data)
+		n.st.State = s
+		return res, nil
+	}
+	n.submitted <- c
+	if _, ok := c.(fsm.TokenDrop); ok {
+		return fsm.Result{}, &transport.Error{Code: "no_leader", Message: "no Raft leader", Hint: "wait"}
+	}
+	return fsm.Result{OK: true}, nil
+}
+
+const clusterID = "0aaaaaaa-0000-4000-8000-000000000001"
+
+// newHostConfig creates a state directory for a node of the cluster, and returns a configuration that uses it.
+func newHostConfig(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
+	t.Helper()
+	key, csr, err := pki.NewKeyAndCSR()
+	if err != nil {
+		t.Fatal(err)
+	}
+	cert, err := ca.SignCSR(csr, string(id), string(id), time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := filepath.Join(t.TempDir(), "state")
+	d := statedir.Dir(dir)
+	err = errors.Join(
+		d.SaveMaterial(statedir.Material{Cert: cert, Key: key, CA: ca.CertPEM()}),
+		d.Save(statedir.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: id, Name: string(id)}),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return config.Config{StateDir: dir, Advertise: "127.0.0.1:1"} // No server listens there.
+}
+
+// serveNode starts an RPC server for n, and returns its address.
+func serveNode(t *testing.T, cfg config.Config, n *fakeNode) string {
+	t.Helper()
+	tls, err := statedir.Dir(cfg.StateDir).TLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{Identity: tls})
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := transport.NewRPCServer(slog.New(slog.DiscardHandler))
+	server.Guard(func(transport.Peer, string, []byte) error { return n.refuseErr })
+	router := rpc.NewRouter(n.st.Node, server, nil)
+	admin.Serve(router, n)
+	admin.CitusProgress.Handle(router, func(_ context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return []admin.CitusAnswer{{Database: r.Database, Error: n.st.Name}}, nil
+	})
+	admin.CitusRemove.Handle(router, func(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		return nil, errors.New("group 1 holds the only copy of shards")
+	})
+	admin.TransferLeader.Handle(router, func(context.Context, fsm.NodeID) (fsm.NodeID, error) {
+		return "", errors.New("no other voter answers")
+	})
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = server.Serve(mux.Listener(transport.KindRPC))
+	}()
+	t.Cleanup(func() {
+		server.Close()
+		mux.Close()
+		<-done
+	})
+	return mux.Addr().String()
+}
+
+func TestClient(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	local, leader := newHostConfig(t, ca, "n1"), &fakeNode{
+		st:        viewtest.Status(viewtest.Coord1),
+		submitted: make(chan fsm.Command, 1),
+	}
+	leaderHost := newHostConfig(t, ca, viewtest.Coord1)
+	leaderAddr := serveNode(t, leaderHost, leader)
+	other := &fakeNode{st: viewtest.Status(viewtest.Work1), submitted: make(chan fsm.Command, 1)}
+	n := other.st.State.Nodes[viewtest.Coord1]
+	n.Peer = leaderAddr
+	other.st.State.Nodes[n.ID] = n
+	otherAddr := serveNode(t, newHostConfig(t, ca, viewtest.Work1), other)
+
+	// A silent listener and a dead address come before the node that answers.
+	hung, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	err = statedir.Dir(local.StateDir).SavePeers([]statedir.Peer{
+		{ID: "hung", Name: "hung", Addr: hung.Addr().String()},
+		{ID: viewtest.Work1, Name: "work1-1", Addr: otherAddr},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, err := admin.Open(local)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+
+	st, err := c.Status(t.Context())
+	if err != nil || st.Name != "work1-1" {
+		t.Fatalf("%s, %v", st.Name, err)
+	}
+	if st.State.Tokens["a1b2c3d4"].Hash != "" || st.State.Tokens["a1b2c3d4"].Uses != 3 {
+		t.Errorf("the token must arrive without its hash and with 3 uses, got %+v", st.State.Tokens["a1b2c3d4"])
+	}
+	if st, err = c.Cluster(t.Context()); err != nil || !st.Raft.Leads {
+		t.Errorf("the cluster's status comes from %s, want the Raft leader; error: %v", st.Name, err)
+	}
+	checkSubmit(t, c, other)
+	ans, err := admin.CitusProgress.Send(t.Context(), c, rpc.Nearest, admin.CitusRequest{Database: "app"})
+	if err != nil || len(ans) != 1 || ans[0].Database != "app" || ans[0].Error != "work1-1" {
+		t.Errorf("reading the Citus progress: %+v, %v", ans, err)
+	}
+	_, err = admin.CitusRemove.Send(t.Context(), c, n, admin.CitusRequest{Group: 1})
+	if err == nil || err.Error() != "group 1 holds the only copy of shards" {
+		t.Errorf("a refused removal returned the wrong error: %v", err)
+	}
+	if _, err := admin.TransferLeader.Send(t.Context(), c, n, ""); err == nil ||
+		!strings.HasSuffix(err.Error(), "no other voter answers") {
+		t.Errorf("a refused transfer returned the wrong error: %v", err)
+	}
+}
+
+func TestClusterIgnoresARestartedLeader(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	follower := &fakeNode{st: viewtest.Status(viewtest.Work1)}
+	leader := follower.st.State.Nodes[viewtest.Coord1]
+	leader.Peer = serveNode(t, newHostConfig(t, ca, leader.ID), &fakeNode{st: view.Status{State: fsm.NewState()}})
+	follower.st.State.Nodes[leader.ID] = leader
+	local := newHostConfig(t, ca, "n1")
+	local.Peers = []string{serveNode(t, newHostConfig(t, ca, viewtest.Work1), follower)}
+	c, err := admin.Open(local)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if st, err := c.Cluster(t.Context()); err != nil || st.Name != "work1-1" {
+		t.Errorf("got the status of %q, %v; want the follower's", st.Name, err)
+	}
+}
+
+func checkSubmit(t *testing.T, c *admin.Client, n *fakeNode) {
+	t.Helper()
+	res, err := c.Submit(t.Context(), fsm.NodeRemove{Node: "x"})
+	if err != nil || !res.OK {
+		t.Errorf("%+v, %v", res, err)
+	}
+	if diff := cmp.Diff(fsm.Command(fsm.NodeRemove{Node: "x"}), <-n.submitted); diff != "" {
+		t.Error(diff)
+	}
+	_, err = c.Submit(t.Context(), fsm.TokenDrop{ID: "x"})
+	<-n.submitted
+	if e, ok := errors.AsType[*transport.Error](err); !ok || e.Code != "no_leader" {
+		t.Errorf("got error %v, want the code no_leader", err)
+	}
+	// Only the tags of a node can be changed this way.
+	put := fsm.NodePut{Node: fsm.Node{ID: viewtest.Coord2, Name: "evil", Tags: fsm.Tags{NoSync: true}}}
+	if _, err := c.Submit(t.Context(), put); err != nil {
+		t.Fatal(err)
+	}
+	got := (<-n.submitted).(fsm.NodePut).Node
+	if got.Name != "coord-2" || !got.Tags.NoSync || got.Peer == "" {
+		t.Errorf("%+v", got)
+	}
+	// Settings under which no commit could be acknowledged are refused.
+	for _, p := range []struct {
+		set fsm.GroupSet
+		ok  bool
+	}{
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}, true},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"synchronous_node_count": "2"}}, true},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true", "synchronous_node_count": "2"}}, false},
+		{
+			fsm.GroupSet{
+				Group: 1, Values: fsm.SettingValues{"mode": "off", "strict": "true", "synchronous_node_count": "2"},
+			},
+			true,
+		},
+		{fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"automatic_failover": "false"}}, true},
+	} {
+		_, err := c.Submit(t.Context(), p.set)
+		if (err == nil) != p.ok || err != nil &&
+			!strings.Contains(err.Error(), "can acknowledge a commit: it has 1, and each commit would wait for 2") {
+			t.Errorf("%+v: %v", p.set, err)
+		}
+		if err == nil {
+			<-n.submitted
+		}
+	}
+}
+
+// TestLocalNodeAnswersWithoutDNS checks that the client reaches this host's node even if the node's advertised name
+// does not resolve.
+func TestLocalNodeAnswersWithoutDNS(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := newHostConfig(t, ca, viewtest.Coord1)
+	addr := serveNode(t, cfg, &fakeNode{st: viewtest.Status(viewtest.Coord1)})
+	_, port, _ := net.SplitHostPort(addr)
+	for _, listen := range []string{addr, ":" + port, "0.0.0.0:" + port, "[::]:" + port} {
+		cfg.Listen, cfg.Advertise = listen, "db1.invalid:"+port
+		c, err := admin.Open(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if st, err := c.Status(t.Context()); err != nil || st.Name != "coord-1" {
+			t.Errorf("%s: %q, %v", listen, st.Name, err)
+		}
+		if _, err := c.StatusOf(t.Context(), fsm.Node{ID: viewtest.Coord1, Peer: cfg.Advertise}); err != nil {
+			t.Errorf("%s: %v", listen, err)
+		}
+		c.Close()
+	}
+}
+
+func TestStatusErrorNamesUnreachableNodes(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg := newHostConfig(t, ca, "n1")
+	c, err := admin.Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	_, err = c.Status(t.Context())
+	for _, want := range []string{"no node of the cluster answered", "n1 127.0.0.1:1", "systemctl status matriarch"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q not in %v", want, err)
+		}
+	}
+	addr := serveNode(t, newHostConfig(t, ca, viewtest.Work1),
+		&fakeNode{refuseErr: errors.New("this node was removed from the cluster permanently")})
+	peers := []statedir.Peer{{ID: viewtest.Work1, Name: "work1-1", Addr: addr}}
+	if err := statedir.Dir(cfg.StateDir).SavePeers(peers); err != nil {
+		t.Fatal(err)
+	}
+	removed, err := admin.Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer removed.Close()
+	if _, err := removed.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "was removed") ||
+		strings.Contains(err.Error(), "no node") {
+		t.Errorf("a removed node got the wrong error: %v", err)
+	}
+	if _, err := admin.Open(config.Config{StateDir: t.TempDir()}); !errors.Is(err, statedir.ErrNotMember) {
+		t.Error(err)
+	}
+}
+
+func TestStatusJSONRoundTrip(t *testing.T) {
+	want := viewtest.Status(viewtest.Coord1).WithoutSecrets()
+	b, err := json.Marshal(want)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got view.Status
+	if err := json.Unmarshal(b, &got); err != nil {
+		t.Fatal(err)
+	}
+	want.State.Requests = nil
+	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(fsm.State{}, leader.Decision{})); diff != "" {
+		t.Error(diff)
+	}
+}
+
+// TestUserCallsGoThroughOneRelay checks that a user's client sends all calls through the node that answered first,
+// whichever node they are for. The addresses of the other nodes are unreachable.
+func TestUserCallsGoThroughOneRelay(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	tls, err := statedir.Dir(newHostConfig(t, ca, viewtest.Coord2).StateDir).TLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0",
+		transport.ServerConfig{Identity: tls, Allow: func(transport.Kind, transport.Peer) error { return nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mux.Close()
+	var mu sync.Mutex
+	var got []string
+	relay := transport.NewRelayServer(nil,
+		func(_ context.Context, _ transport.Peer, node, call string, _ json.RawMessage) (json.RawMessage, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			got = append(got, call+" "+node)
+			switch {
+			case call != admin.Status.Name:
+				return json.Marshal(fsm.Result{OK: true})
+			case node == "":
+				return json.Marshal(viewtest.Status(viewtest.Coord2))
+			}
+			return json.Marshal(viewtest.Status(fsm.NodeID(node)))
+		})
+	defer relay.Close()
+	go func() { _ = relay.Serve(mux.Listener(transport.KindUser)) }()
+
+	hung, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	key, _, err := transport.NewUserKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: clusterID, Key: key, CAs: ca.CertPEM()}
+	c := admin.NewUserClient(dialer, []string{hung.Addr().String(), mux.Addr().String()})
+	defer c.Close()
+	st, err := c.Cluster(t.Context())
+	if err != nil || st.Name != "coord-1" {
+		t.Fatalf("the leader's status comes from %q: %v", st.Name, err)
+	}
+	standby := st.State.Nodes[viewtest.Work1]
+	if _, err := admin.RestartStandby.Send(t.Context(), c, standby, admin.RestartRequest{}); err != nil {
+		t.Error(err)
+	}
+	if res, err := c.Submit(t.Context(), fsm.TokenDrop{}); err != nil || !res.OK {
+		t.Error(res, err)
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	want := []string{"status ", "status id-coord-1", "restart_standby id-work1-1", "status ", "admin "}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q", got)
+	}
+}
+
+// refusingSender fails every call with its error.
+type refusingSender struct{ err error }
+
+func (s refusingSender) Send(context.Context, fsm.Node, *rpc.Method, any, any) error { return s.err }
+
+func TestCheckOperatorRoleReportsTheCauseOfARefusal(t *testing.T) {
+	refusal := &transport.Error{
+		Code: transport.CodeRefused, Message: "permission denied: an arbiter may not make this request",
+		Detail: "cancel an operation", Hint: "use another host",
+	}
+	const want = "permission denied: an arbiter may not make this request: use another host"
+	if err := admin.CheckOperatorRole(t.Context(), refusingSender{refusal}); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %q", err, want)
+	}
+}

@@ -1,0 +1,90 @@
+package admin_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
+	"matriarch/test/harness/viewtest"
+	"matriarch/transport/pki"
+)
+
+func TestDecodeCommand(t *testing.T) {
+	want := fsm.Command(fsm.GroupSet{Group: 1})
+	env, _ := fsm.Wrap(want)
+	if cmd, err := admin.Submit.Command(env); err != nil || !cmp.Equal(want, cmd) {
+		t.Errorf("got %+v and %v", cmd, err)
+	}
+	for name, bad := range map[string]fsm.Envelope{
+		"none":    {},
+		"unknown": {Type: "future", Body: env.Body},
+		"newer":   {V: fsm.Protocol + 1, Type: env.Type, Body: env.Body},
+	} {
+		if cmd, err := admin.Submit.Command(bad); err == nil {
+			t.Errorf("%s: %v", name, cmd)
+		}
+	}
+}
+
+// TestFailoverReplacesStuckOperation checks that an operator's failover replaces a running operation only if that
+// operation has left the group without a primary.
+func TestFailoverReplacesStuckOperation(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, tc := range map[string]struct {
+		kind        fsm.OperationKind
+		phase       fsm.OperationPhase
+		leaseIsFree bool
+		want        string // the ID of the group's operation afterwards
+	}{
+		"a restart whose host died":         {fsm.Restart, fsm.Promote, true, "new"},
+		"a switchover whose candidate died": {fsm.Switchover, fsm.Promote, true, "new"},
+		"a failover to an unreachable node": {fsm.Failover, "", true, "new"},
+		"a switchover in its check phase":   {fsm.Switchover, fsm.Check, false, "old"},
+		"a failover that is itself refused": {fsm.Switchover, fsm.Promote, true, "old"},
+		"a primary that is stopping":        {fsm.Restart, fsm.Demote, false, "old"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := &fakeNode{st: viewtest.Status(viewtest.Coord1), appliesCommands: true}
+			g := n.st.State.Groups[0]
+			g.Op = &fsm.Operation{
+				ID: "old", Kind: tc.kind, Phase: tc.phase, From: viewtest.Coord1, To: viewtest.Coord1,
+				Epoch: g.Epoch, By: fsm.UserAuthor("ann"),
+			}
+			if tc.leaseIsFree {
+				g.Lease = fsm.Lease{}
+			}
+			n.st.State.Groups[0] = g
+			local := newHostConfig(t, ca, "n1")
+			peers := []statedir.Peer{{
+				ID:   viewtest.Coord1,
+				Addr: serveNode(t, newHostConfig(t, ca, viewtest.Coord1), n),
+			}}
+			if err := statedir.Dir(local.StateDir).SavePeers(peers); err != nil {
+				t.Fatal(err)
+			}
+			cl, err := admin.Open(local)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer cl.Close()
+			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: fsm.UserAuthor("bob")}
+			if tc.leaseIsFree && tc.want == "old" {
+				failover.To = "unknown"
+			}
+			res, err := cl.Submit(t.Context(), fsm.OperationPut{Operation: failover})
+			if err != nil || res.OK != (tc.want == "new") {
+				t.Fatalf("%+v, %v", res, err)
+			}
+			if op := n.st.State.Groups[0].Op; op == nil || op.ID != tc.want {
+				t.Errorf("%+v", op)
+			}
+		})
+	}
+}

@@ -1,0 +1,50 @@
+package handlers
+
+import (
+	"context"
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/transport/rpc"
+)
+
+// checkLogicalSlot refuses a logical slot whose output plugin, wal_level or database the group's primary does not
+// have. A group without a primary is not checked: its slots are created later.
+func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) error {
+	put, ok := c.(fsm.SlotPut)
+	if !ok || put.Slot.Type != fsm.Logical || put.Slot.Check() != nil {
+		return nil //nolint:nilerr // The state machine refuses an invalid slot.
+	}
+	primary, open := n.Env.State().Primary(put.Group)
+	if !open {
+		return nil
+	}
+	switch installed, err := n.Postgres.Slots.HasLibrary(ctx, primary, put.Slot.Plugin); {
+	case err != nil:
+		return rpc.Refusef("nothing was changed: could not check whether output plugin %q is installed: %v",
+			put.Slot.Plugin, err)
+	case !installed:
+		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
+			"members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
+			n.Env.State().Label(put.Group).Expand("{group}"))
+	}
+	switch level, err := n.Postgres.Slots.QueryWALLevel(ctx, primary); {
+	case err != nil:
+		return rpc.Refusef("nothing was changed: %v", err)
+	case level != "logical":
+		return rpc.Refusef("nothing was changed: %s is running with wal_level = %s: set it to logical, and run "+
+			"'matriarch restart --all --pending'", primary.Name, level)
+	}
+	database := put.Slot.Database
+	if slices.Contains(n.Env.State().Cluster.Settings.Databases, database) { // The primary may be about to create it.
+		return nil
+	}
+	switch exists, err := n.Postgres.Slots.HasDatabase(ctx, primary, database); {
+	case err != nil:
+		return rpc.Refusef("nothing was changed: %v", err)
+	case !exists:
+		return rpc.Refusef("nothing was changed: database %q does not exist on %s, or does not allow connections: "+
+			"create the database first", database, primary.Name)
+	}
+	return nil
+}

@@ -1,0 +1,59 @@
+package httpport
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
+	"matriarch/transport"
+	"matriarch/transport/rpc"
+)
+
+// mountPage adds the web UI to the node's HTTP server.
+func (p *Port) mountPage(s admin.Node) {
+	a := p.Env.Config.API
+	p.page = ui.New(ui.Config{
+		Source: s, Auth: p.api, Log: p.Env.Log, Now: time.Now, Writes: a.Writes == "on",
+		ReadsClosed: a.Reads == "closed", HTTPS: a.HTTPS(), Passwords: a.Username != "",
+		TrustedCAs: func() []byte { return p.Env.TLS.CAs() },
+	})
+	p.api.Mount(p.page)
+}
+
+// loginOnlyTLSConfig returns the TLS configuration for an HTTP port that needs HTTPS only for logins to the web UI. TLS
+// handshakes succeed only during the 12 hours after a user has run 'matriarch ui'. At all other times they fail, so
+// that unauthenticated clients cannot read the node's certificate.
+func (p *Port) loginOnlyTLSConfig() *tls.Config {
+	getConfig := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if !p.page.MayHaveLogins() {
+			return nil, errors.New("no login to the web page is pending or active")
+		}
+		return p.https.GetConfigForClient(hello)
+	}
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: getConfig}
+}
+
+// issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.
+func (p *Port) issueLoginLink(
+	ctx context.Context, from transport.Peer, r admin.PageRequest,
+) (link admin.PageLink, err error) {
+	if p.page == nil {
+		return link, rpc.Refusef("the web page is disabled on this node: choose another node, or set api.ui to on")
+	}
+	cfg, err := p.https.GetConfigForClient(nil)
+	if err != nil {
+		return link, rpc.Refusef("logging in requires HTTPS, but this node has no certificate for HTTPS: "+
+			"choose another node, or set api.cert_file (%v)", err)
+	}
+	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
+	return admin.PageLink{
+		URL: "https://" + p.Env.Config.API.Advertise + "/ui/login", Code: code, Writes: p.Env.Config.API.Writes == "on",
+		Fingerprint: fmt.Sprintf("%x", sha256.Sum256(cfg.Certificates[0].Certificate[0])),
+	}, nil
+}

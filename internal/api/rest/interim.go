@@ -1,0 +1,25 @@
+package rest
+
+import (
+	"slices"
+	"strings"
+
+	"matriarch/internal/takeover"
+	"matriarch/internal/view"
+)
+
+// passesInInterim answers a health check while a server is handed over between Patroni and the agent. The agent has no
+// observation then, so query parameters such as lag are ignored.
+func passesInInterim(path string, role takeover.Role, st view.Status) bool {
+	passing := "/health /liveness /readiness"
+	switch node, _ := st.OwnNode(); {
+	case role.IsPrimary:
+		passing += " / /primary /master /read-write /leader /read-only /read-only-sync /read-only-quorum"
+	case node.Tags.NoLoadBalance:
+	case role.IsSynchronous:
+		passing += " /replica /read-only /sync /synchronous /quorum /read-only-sync /read-only-quorum"
+	default:
+		passing += " /replica /read-only /async /asynchronous"
+	}
+	return slices.Contains(strings.Fields(passing), path)
+}

@@ -1,0 +1,52 @@
+package rest
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+)
+
+// Mount serves the web page at /ui/. Its requests pass the same checks of client address, request rate and Host header
+// as all others. Call Mount before Serve.
+func (s *Server) Mount(page http.Handler) {
+	s.page = page
+	s.http.Handler = s.Handler()
+}
+
+// ClientCertificateName returns the common name in a request's TLS client certificate. It reports false if the request
+// has no valid certificate.
+func (s *Server) ClientCertificateName(r *http.Request) (string, bool) {
+	if !s.cfg.Access.hasCertificate(r) {
+		return "", false
+	}
+	return r.TLS.VerifiedChains[0][0].Subject.CommonName, true
+}
+
+// AttemptLogin calls isCorrect to check a credential, unless too many logins from the client's address have failed
+// recently. It returns an HTTP status: 200 for a correct credential, 403 for a wrong one, and 429 if the address is
+// over the limit.
+func (s *Server) AttemptLogin(r *http.Request, isCorrect func() bool) int {
+	switch allowed, correct := s.failedLogins.attempt(clientAddr(r), s.now(), isCorrect); {
+	case !allowed:
+		return http.StatusTooManyRequests
+	case correct:
+		return http.StatusOK
+	}
+	return http.StatusForbidden
+}
+
+// IsValidPassword reports whether user and password match the configured api.username and its password.
+func (s *Server) IsValidPassword(user, password string) bool {
+	c, err := s.cfg.Access.readCredentials()
+	return err == nil && c.matchesPassword(user, password)
+}
+
+// HashCredentials returns a hash of the API's token, user name and password, by which a caller can detect that they
+// have changed. Unreadable credentials are hashed as if they were empty.
+func (s *Server) HashCredentials() [sha256.Size]byte {
+	c, err := s.cfg.Access.readCredentials()
+	if err != nil {
+		c = Credentials{}
+	}
+	return sha256.Sum256(fmt.Appendf(nil, "%q", c))
+}

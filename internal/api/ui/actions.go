@@ -1,0 +1,218 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/wording"
+	"matriarch/internal/citusops"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
+)
+
+// actions maps the name of each action on the web page to the function that prepares it. The function fills in an
+// actionPlan and changes nothing in the cluster. No action can lose a commit, terminates a blocking transaction, or
+// needs more than the operator role.
+var actions = map[string]func(*actionPlan, context.Context) error{
+	"switchover":        (*actionPlan).switchover,
+	"cancel":            (*actionPlan).cancel,
+	"pause":             (*actionPlan).pause,
+	"resume":            (*actionPlan).resume,
+	"maintenance-begin": (*actionPlan).beginMaintenance,
+	"maintenance-end":   (*actionPlan).endMaintenance,
+	"restart":           (*actionPlan).restart,
+	"rebalance-stop":    (*actionPlan).stopRebalance,
+}
+
+// setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line. The
+// arguments title and command may contain placeholders, such as { --group}, that stand for the action's group.
+func (a *actionPlan) setTitle(title, button, command string) {
+	a.Title, a.Button, a.Command = a.label().Expand(title), button, a.label().Expand(command)
+}
+
+func (a *actionPlan) label() fsm.GroupLabel { return a.state.Label(a.g.ID) }
+
+func (a *actionPlan) addEffect(format string, args ...any) {
+	a.Effects = append(a.Effects, a.label().Sprintf(format, args...))
+}
+
+// chooseStandby adds a form field for selecting one of the group's standbys. It returns the standby that the visitor
+// has selected, or the zero Node if none is selected yet.
+func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
+	f := formField{Name: "node", Label: label, Value: a.options.Get("node")}
+	for _, n := range a.state.Members(a.g.ID) {
+		if n.ID != a.g.Lease.Holder {
+			f.Choices, chosen = append(f.Choices, n.Name), either(n.Name == f.Value, n, chosen)
+		}
+	}
+	if len(f.Choices) == 0 {
+		return chosen, a.label().Errorf("{group} has no standby")
+	}
+	if a.Fields = append(a.Fields, f); f.Value != chosen.Name {
+		return chosen, a.label().Errorf("the chosen node is not a standby{ of group}")
+	}
+	return chosen, nil
+}
+
+func (a *actionPlan) switchover(ctx context.Context) error {
+	a.setTitle("Switch {group} over?", "Switch over", "matriarch switchover{ --group}")
+	to, err := a.chooseStandby("New primary")
+	if err != nil {
+		return err
+	}
+	now, at := a.s.now(), a.options.Get("at")
+	a.Fields = append(a.Fields, formField{
+		Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)",
+		Type: "datetime-local", Value: at,
+	})
+	o := ops.SwitchoverOptions{Candidate: to.ID}
+	if at != "" {
+		due, err := time.ParseInLocation("2006-01-02T15:04", at, time.Local)
+		if err != nil || !due.After(now) {
+			return errors.New("enter a time in the future, such as 2030-03-01T03:00")
+		}
+		o.At = due.UTC()
+		a.Command += " --at " + o.At.Format(time.RFC3339)
+		a.addEffect("The switchover starts at %s, after the same checks.", formatTime(due))
+	}
+	op, err := a.runner.PlanSwitchover(a.g, o)
+	if err != nil {
+		return err
+	}
+	if op.Operation.To, err = op.FetchCandidate(ctx); err != nil {
+		return err
+	}
+	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.Operation.To]
+	a.options.Set("node", to.Name)
+	a.Fields[0].Value, a.Confirm, a.Command = to.Name, from.Name, a.Command+" --candidate "+to.Name
+	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
+		progress.Size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
+	wait := "usually for less than a second"
+	for _, c := range view.ChangesOf(a.state, a.g.ID) {
+		wait = either(c.Kind == fsm.Switchover && c.Timed, "last time for "+c.Gap(), wait)
+	}
+	a.addEffect("Writes are interrupted, %s. Sessions on %s are terminated, unless a proxy moves them.",
+		wait, from.Name)
+	if warning := a.runner.UnloggedWarning(ctx, a.st, a.g.ID); warning != "" {
+		a.addEffect("%s", warning)
+	}
+	if a.g.Backups.Run != nil {
+		a.addEffect("The running backup is aborted, and Matriarch retries it after a minute.")
+	}
+	a.cmd = op.OperationPut
+	return nil
+}
+
+func (a *actionPlan) cancel(context.Context) error {
+	op, drop, err := a.runner.PlanCancel(a.st.State, a.g, "")
+	if err != nil {
+		return err
+	}
+	a.setTitle("Cancel the "+string(op.Kind)+"{ of group}?", "Cancel the "+string(op.Kind),
+		"matriarch "+string(op.Kind)+"{ --group} --cancel")
+	a.addEffect("The %s that %s requested is cancelled. The primary is unchanged.", op.Kind, wording.Author(op.By))
+	a.subject, a.cmd = op.ID, drop
+	return nil
+}
+
+func (a *actionPlan) setAutomaticFailover(on bool) error {
+	set, err := ops.PlanAutomaticFailover(a.runner, a.g, on)
+	a.Reason, a.cmd = true, set
+	a.run = func(ctx context.Context) error { return a.runner.ChangeGroupSettings(ctx, a.st, set) }
+	return err
+}
+
+func (a *actionPlan) pause(context.Context) error {
+	a.setTitle("Pause automatic failover{ in group}?", "Pause failover",
+		"matriarch config set{ --group} automatic_failover=false")
+	a.addEffect("Clients are not affected now. If the primary fails, {group} accepts no writes until the primary " +
+		"is back or an operator fails over.")
+	return a.setAutomaticFailover(false)
+}
+
+func (a *actionPlan) resume(context.Context) error {
+	a.setTitle("Resume automatic failover{ in group}?", "Resume failover",
+		"matriarch config set{ --group} automatic_failover=true")
+	a.addEffect("%s", either(a.g.HasHolder(), "If the primary fails, a standby takes over.",
+		"There is no primary: an election starts immediately."))
+	return a.setAutomaticFailover(true)
+}
+
+func (a *actionPlan) beginMaintenance(ctx context.Context) error {
+	a.setTitle("Begin maintenance{ of group}?", "Begin maintenance", "matriarch maintenance begin{ --group}")
+	text := cmp.Or(a.options.Get("for"), "4h")
+	a.Fields = []formField{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
+	d, _ := fsm.ParseDuration(text) // Malformed text gives 0, which is refused below.
+	begin, err := a.runner.PlanMaintenanceBegin(ctx, a.state, a.g, ops.MaintenanceOptions{
+		For: d, Timeout: actionTimeout,
+	})
+	if ops.IsError[ops.OptionError](err) {
+		return errors.New("enter a duration, such as 2h")
+	}
+	primary := a.state.Nodes[a.g.Lease.Holder]
+	a.Command, a.Confirm = a.Command+" --for "+text, primary.Name
+	a.addEffect("Matriarch does not manage PostgreSQL on any member until you end the maintenance.")
+	a.addEffect("If %s fails meanwhile, no other member takes over.", primary.Name)
+	if err == nil {
+		a.cmd, a.run = begin.MaintenanceSet, begin.Run
+	}
+	return err
+}
+
+// endMaintenance prepares the action that ends a group's maintenance mode. It returns an error if any server has
+// changed its role (primary or standby) during the maintenance. In that case an operator may have to choose which
+// server's data to keep, and only the command line offers that choice.
+func (a *actionPlan) endMaintenance(ctx context.Context) error {
+	a.setTitle("End maintenance{ of group}?", "End maintenance", "matriarch maintenance end{ --group}")
+	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
+	end, err := a.runner.PlanMaintenanceEnd(ctx, a.state, a.g, ops.MaintenanceOptions{RequireUnchanged: true})
+	if err == nil {
+		a.cmd = end.MaintenanceSet
+	}
+	return err
+}
+
+func (a *actionPlan) restart(ctx context.Context) error {
+	a.setTitle("Restart a standby{ of group}?", "Restart", "matriarch restart{ --group} --role standby")
+	n, err := a.chooseStandby("Standby")
+	switch {
+	case err != nil:
+		return err
+	case n.ID == "":
+		return errors.New("choose a standby")
+	}
+	a.Command, a.Confirm = "matriarch restart --node "+n.Name, n.Name
+	a.addEffect("PostgreSQL on %s shuts down cleanly and starts again. Its sessions are terminated.", n.Name)
+	if set := a.g.Sync.Target(); set.Has(n.ID) && len(set.S) <= set.K {
+		a.addEffect("Commits need this standby, and wait %s.", either(a.g.Strict, "until it is back",
+			"for up to "+fsm.FormatDuration(a.state.Cluster.Settings.DegradeAfter)))
+	}
+	restart, err := a.runner.PlanRestart(ctx, a.state, ops.RestartOptions{
+		Groups: []fsm.GroupID{n.Group}, Node: n.ID, RequireHealthy: true, NoWait: true,
+	})
+	if err == nil {
+		a.run = restart.Run
+	}
+	return err
+}
+
+func (a *actionPlan) stopRebalance(ctx context.Context) error {
+	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
+	jobs, err := citusops.FetchActiveJobs(ctx, a.runner, citusops.MoveOptions{})
+	for _, database := range slices.Sorted(maps.Keys(jobs)) {
+		a.subject += fmt.Sprintf("%q %d ", database, jobs[database])
+		a.addEffect("Job %d in %s is cancelled. Shards that have moved stay where they are.", jobs[database], database)
+	}
+	a.run = func(ctx context.Context) error {
+		_, err := citusops.StopRebalance(ctx, a.runner, citusops.MoveOptions{})
+		return err
+	}
+	return cmp.Or(err, either(len(a.Effects) == 0, errors.New("no rebalance is running"), nil))
+}

@@ -1,0 +1,308 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
+)
+
+// pageData holds the request and the data for rendering one web page. Templates see only the exported fields. If the
+// client is unauthenticated, no method other than fillPublicOverview may add data about the cluster, so that nothing
+// confidential is shown.
+type pageData struct {
+	Page, Title string
+	Path        string
+	Node        string   // the node that serves the page
+	Who         *visitor // nil: an unauthenticated client
+	Live        bool     // The page refreshes itself.
+	Busy        bool     // An operation is in progress, so the page refreshes more often.
+	Summary     *view.Summary
+	Age, At     string      // the age and the time of the displayed status
+	DownGroup   fsm.GroupID // the first group that is down
+	Group       fsm.GroupID // the group that the path names
+	Others      []link      // links to other nodes, in case this node stops answering
+	Facts       []string
+	ReadOnly    string // why no action is offered
+	Body        any
+
+	s                         *Server
+	r                         *http.Request
+	st                        view.Status // the Raft leader's status, or else this node's
+	age                       time.Duration
+	cluster                   view.Cluster
+	nodeStates                map[fsm.NodeID]*view.Self
+	citusMetadata, citusMoves fetchResult[[]admin.CitusAnswer]
+}
+
+type link struct {
+	Text, To string
+	Current  bool
+}
+
+// table is the header and the text cells of an HTML table. In a narrow window each row is shown as a list.
+type table struct {
+	Head []string
+	Rows [][]string
+}
+
+func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
+
+func (s *Server) newPageData(r *http.Request) *pageData {
+	p := &pageData{Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup, s: s, r: r}
+	p.st = s.cfg.Source.Status(r.Context())
+	if p.Who = s.identifyVisitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
+		p.Node = p.st.Name
+	}
+	return p
+}
+
+// findGroup sets p.Group from the URL's path. It reports false if the path names a group that does not exist.
+func (p *pageData) findGroup() bool {
+	text := p.r.PathValue("group")
+	id, err := strconv.Atoi(text)
+	if _, ok := p.st.State.Groups[fsm.GroupID(id)]; ok && err == nil {
+		p.Group = fsm.GroupID(id)
+		return true
+	}
+	return text == ""
+}
+
+// Nav returns the main menu.
+func (p *pageData) Nav() []link {
+	out := []link{{"Overview", "/ui/", p.Page == "overview"}}
+	for _, name := range menuPages {
+		if p.Who != nil && (name != "citus" || p.ShowsGroups()) {
+			out = append(out, link{capitalize(name), "/ui/" + name, p.Page == name})
+		}
+	}
+	return append(out, link{"Runbooks", "/ui/runbook", p.Page == "runbook"})
+}
+
+// ShowsGroups reports whether the page mentions groups and Citus.
+func (p *pageData) ShowsGroups() bool { return p.st.State != nil && p.st.State.ShowsGroups() }
+
+// GroupName returns "group N", or "the cluster" in a cluster without Citus.
+func (p *pageData) GroupName(g fsm.GroupID) string { return g.Label(p.ShowsGroups()).Expand("{group}") }
+
+// GroupFlag returns " --group N" for the page's group, or "" in a cluster without Citus.
+func (p *pageData) GroupFlag() string { return p.Group.Label(p.ShowsGroups()).Expand("{ --group}") }
+
+// GroupTitle returns the heading "Group N", or the given heading in a cluster without Citus.
+func (p *pageData) GroupTitle(g fsm.GroupID, withoutCitus string) string {
+	return either(p.ShowsGroups(), fmt.Sprintf("Group %d", g), withoutCitus)
+}
+
+// buildCluster derives the description of the cluster from the status, and sets the time and the age that the page
+// shows.
+func (p *pageData) buildCluster() {
+	p.cluster = view.NewCluster(p.st)
+	p.At, p.Age = formatTime(p.st.At), fmt.Sprintf("%.1f s old", (p.age+max(p.cluster.Summary.Age, 0)).Seconds())
+	switch ago := p.st.Raft.LastContact; {
+	case ago < 0:
+		p.Age = "age unknown"
+	case ago > 10*time.Second:
+		p.Age = view.Span(ago) + " old"
+	}
+}
+
+func (p *pageData) isStale() bool { return !p.st.Raft.Leads }
+
+// fillSummary fills in the summary at the top of every self-refreshing page.
+func (p *pageData) fillSummary() {
+	p.buildCluster()
+	f := p.cluster
+	p.Summary, p.ReadOnly = &f.Summary, p.denyReason(p.st.State)
+	if p.ReadOnly == "" && p.isStale() {
+		p.ReadOnly = "Actions are disabled while no Raft leader responds."
+	}
+	automatic, voters := 0, 0
+	for _, g := range slices.Backward(f.Groups) {
+		p.Busy = p.Busy || g.Operation != nil
+		if p.grade(g.ID) == view.Down {
+			p.DownGroup = g.ID
+		}
+		if !g.Paused && g.Maintenance == nil && !g.HasNoSuccessor && !g.InTakeover {
+			automatic++
+		}
+	}
+	scheme := either(p.s.cfg.HTTPS, "https://", "http://")
+	for _, m := range f.Members {
+		if m.Suffrage == "voter" && !m.Silent {
+			voters++
+		}
+		if m.Name != p.Node && m.API != "" && (len(p.Others) < 4 || m.Suffrage == "voter") {
+			p.Others = append(p.Others, link{Text: m.Name, To: scheme + m.API + "/ui/"})
+		}
+	}
+	p.Facts = []string{fmt.Sprintf("Automatic failover on in %d of %d groups", automatic, len(f.Groups))}
+	if !f.ShowsGroups {
+		p.Facts = []string{"Automatic failover " + either(automatic > 0, "on", "unavailable")}
+	}
+	if p.isStale() {
+		p.Facts = append(p.Facts, "No Raft leader responds")
+		return
+	}
+	p.Facts = append(p.Facts,
+		fmt.Sprintf("Raft leader %s reaches %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
+	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus {
+		p.Facts = append(p.Facts, "Citus metadata "+md.Verdict())
+	}
+}
+
+// grade returns the severity of a group's worst problem. It returns "" if the group has no problem that is more severe
+// than a note.
+func (p *pageData) grade(g fsm.GroupID) view.Grade {
+	for _, t := range p.cluster.Problems {
+		if t.Group == g && t.Grade != view.Note {
+			return t.Grade
+		}
+	}
+	return ""
+}
+
+// groupCard is the box that summarizes one group on the overview page. It must hold only data that /cluster and
+// /metrics already show to an unauthenticated client.
+type groupCard struct {
+	ID                fsm.GroupID
+	Kind, State, Tone string
+	Marks             []string
+	Open              bool
+	Members           []memberRow
+}
+
+type memberRow struct {
+	Name, Role, State, Lag string
+	Primary, HasProblem    bool
+}
+
+func (p *pageData) newMemberRow(m view.Member) memberRow {
+	s := memberRow{
+		Name: m.Name, Role: strings.ToLower(m.Role), State: string(m.State), Primary: m.Role == view.RolePrimary,
+	}
+	if lag := lagOf(m); lag >= 0 {
+		s.Lag = progress.Size(lag)
+	}
+	if p.isStale() {
+		s.Role = "was " + s.Role
+		return s
+	}
+	isSevere := func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note }
+	s.HasProblem = m.Silent || slices.ContainsFunc(p.cluster.Problems, isSevere)
+	return s
+}
+
+const noWrites = "X no writes"
+
+func (p *pageData) newCard(g view.Group) groupCard {
+	c := groupCard{ID: g.ID, State: "accepts writes", Tone: "fine"}
+	if p.st.State.Cluster.Settings.Citus {
+		c.Kind = either(g.ID == 0, "coordinator", "worker")
+	}
+	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == view.ProblemReadOnly }
+	switch grade := p.grade(g.ID); {
+	case p.isStale(), g.IsUnmanaged:
+		c.State, c.Tone = "? unknown", "old"
+	case !g.Open || g.CommitsBlocked || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
+		c.State, c.Tone = noWrites, "down"
+	case grade == view.Down:
+		c.State, c.Tone = "X may not accept writes", "down"
+	case grade == view.Risk:
+		c.State, c.Tone = "! at risk", "risk"
+	}
+	if g.Paused {
+		c.Marks = append(c.Marks, "= automatic failover is off")
+	}
+	if g.Maintenance != nil {
+		c.Marks = append(c.Marks, "= in maintenance mode")
+	}
+	if op := g.Operation; op != nil {
+		c.Marks = append(c.Marks, string(op.Kind)+" in progress")
+	}
+	if op := g.Planned; op != nil {
+		c.Marks = append(c.Marks, string(op.Kind)+" planned for "+formatTime(op.Due))
+	}
+	for _, m := range p.cluster.Members {
+		if m.Group == g.ID {
+			c.Members = append(c.Members, p.newMemberRow(m))
+		}
+	}
+	c.Open = c.Tone != "fine" || len(c.Marks) > 0 || len(p.cluster.Groups) <= 6
+	return c
+}
+
+type overview struct {
+	Cards    []groupCard
+	Arbiters []memberRow
+	Problems []view.Problem
+	Last     []changeChart
+}
+
+// buildOverview returns the overview's summary boxes of all groups, with unhealthy groups first, and the list of
+// arbiters.
+func (p *pageData) buildOverview() (o overview) {
+	for _, g := range p.cluster.Groups {
+		o.Cards = append(o.Cards, p.newCard(g))
+	}
+	rank := map[string]int{"down": -2, "risk": -1}
+	slices.SortStableFunc(o.Cards, func(a, b groupCard) int { return cmp.Compare(rank[a.Tone], rank[b.Tone]) })
+	for _, m := range p.cluster.Members {
+		if m.Role == view.RoleArbiter {
+			o.Arbiters = append(o.Arbiters, p.newMemberRow(m))
+		}
+	}
+	return o
+}
+
+func (p *pageData) fillOverview() {
+	o := p.buildOverview()
+	o.Problems, o.Last = p.cluster.Problems, p.buildChangeCharts(view.Changes(p.st.State), 1)
+	p.Title, p.Body = "Overview", o
+}
+
+// fillPublicOverview fills in the overview for an unauthenticated client. It builds a separate headline, because the
+// normal headline quotes problems, whose texts may name users, addresses and files.
+func (p *pageData) fillPublicOverview() {
+	p.buildCluster()
+	o := p.buildOverview()
+	var down []string
+	for _, c := range o.Cards {
+		if c.Tone == "down" {
+			negation := either(c.State == noWrites, "is not", "may not be")
+			down = append(down, p.cluster.Label(c.ID).Sprintf("{Group} %s accepting writes", negation))
+		}
+	}
+	sum := view.Summary{Headline: p.cluster.HealthyHeadline(), Stale: p.isStale()}
+	switch {
+	// The headline for a lost Raft majority reveals only node names.
+	case sum.Stale && p.cluster.Summary.Grade == view.Down:
+		sum.Grade, sum.Headline = view.Down, p.cluster.Summary.Headline
+	case sum.Stale:
+		sum.Sign, sum.Headline = "?", "Stale status: this node cannot reach a Raft leader"
+	case len(down) > 0:
+		sum.Grade, sum.Headline = view.Down, strings.Join(down, ". ")
+	case p.cluster.DescribeMisrouting() != "":
+		sum.Grade, sum.Headline = view.Risk, p.cluster.DescribeMisrouting()
+	case !p.cluster.Healthy:
+		sum.Grade, sum.Headline = view.Risk, sum.Headline+", but there is a problem"
+	}
+	sum.Sign = cmp.Or(sum.Sign, sum.Grade.Sign())
+	p.Title, p.Summary, p.Body = "Overview", &sum, o
+}
+
+// ClusterName returns the cluster's name or short ID, which /patroni also shows to unauthenticated clients. It is empty
+// if the page is rendered without the cluster state.
+func (p *pageData) ClusterName() string {
+	if p.st.State == nil {
+		return ""
+	}
+	return p.st.State.Cluster.DisplayName()
+}

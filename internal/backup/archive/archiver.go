@@ -1,0 +1,450 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/backup"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/pgwal"
+)
+
+// Store is a WAL archive outside the cluster. Get returns backup.ErrMissing if the archive does not have the file. Push
+// returns backup.ErrDiffers if the archive has a file of the same name with different content.
+type Store interface {
+	Push(ctx context.Context, name, path string) error
+	Get(ctx context.Context, name, path string) error
+}
+
+// WALDir is the pg_wal directory of this node's server; *pgwal.Dir implements it.
+type WALDir interface {
+	Listen(path string) (net.Listener, error)
+	SocketExists(path string) bool
+	Unarchived() (pgwal.Unarchived, error)
+	MarkArchived(names []string) error
+	MarkReady(wanted func(name string) bool) error
+	FilePath(name string) (path string, written time.Time)
+	LastTimestamp(segment fsm.WALFile) time.Time
+	ResolvePath(path string) (string, error)
+	TrimSegment(path string, keep fsm.LSN) error
+}
+
+// Staging gives access to the temporary directory in which a point-in-time restore or a clone replays WAL on a backup.
+// *rebuild.Staging implements it.
+type Staging interface {
+	SegmentSize(ctx context.Context) (uint64, error)
+	ResolveInCopy(path string) (string, error)
+	RedirectTablespaces(start fsm.LSN, path string) error
+}
+
+// Config holds the dependencies of an Archiver.
+type Config struct {
+	Self    fsm.NodeID
+	Socket  string // the Unix socket on which PostgreSQL's commands reach the agent
+	State   func() *fsm.State
+	WAL     WALDir
+	Staging Staging
+	Local   func() (host.LocalState, error)
+	// AwaitCurrentState blocks until State has caught up with the Raft log after the agent's start.
+	AwaitCurrentState func(context.Context) error
+	// Store returns the configured archive, or nil if archiving is off. canFetch reports whether it supports Get.
+	Store func(*fsm.State) (store Store, canFetch bool, err error)
+	// RestoreStore returns the archive that standbys read while archiving is off, or nil. The function may be nil.
+	RestoreStore func() Store
+	Log          *slog.Logger
+	Jobs         *jobwatch.Tracker
+}
+
+// Archiver serves the archive_command and restore_command of this node's server.
+type Archiver struct {
+	cfg Config
+
+	mu                sync.Mutex
+	changed           chan struct{} // closed when the replicated state changes
+	currentFile       string        // the file of the latest archive_command, which PostgreSQL marks itself
+	requeued          requeueKey    // the epoch and repository for which requeueEarlierTimelines has run
+	uploadStart       time.Time     // when the running upload began; zero if none runs
+	listenError       string        // why the socket cannot be opened; empty if it is open
+	failure           string        // why the latest upload failed; empty if it succeeded
+	archived          fsm.Archived  // how far this primary has archived
+	backlog           pgwal.Unarchived
+	missing           missingSegment
+	missed            missingSegment // the archived segment that a restore did not find
+	fetched           fsm.LSN        // the start of the newest segment that a restore has fetched
+	fetchError        error          // why the fetch that is being retried has failed
+	cachedSegmentSize uint64         // the WAL segment size in bytes; 0 until it is known
+}
+
+// New returns an Archiver, which serves requests once Run is called.
+func New(cfg Config) *Archiver { return &Archiver{cfg: cfg, changed: make(chan struct{})} }
+
+// NotifyStateChanged wakes the requests that wait for a change of the replicated state. It never blocks.
+func (a *Archiver) NotifyStateChanged() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	close(a.changed)
+	a.changed = make(chan struct{})
+}
+
+func (a *Archiver) nextChange() <-chan struct{} {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.changed
+}
+
+// checkInterval is the interval for measuring the unarchived WAL, for checking the socket, and between retries.
+const checkInterval = 5 * time.Second
+
+// maintainBacklog runs until ctx ends. It marks local WAL files as archived once the group's primary has archived them,
+// so that PostgreSQL can recycle them. It also periodically measures the WAL that still waits for archiving.
+func (a *Archiver) maintainBacklog(ctx context.Context) {
+	t := time.NewTicker(checkInterval)
+	defer t.Stop()
+	var last fsm.Archived
+	for {
+		changed := a.nextChange()
+		s := a.cfg.State()
+		g := s.Groups[s.Nodes[a.cfg.Self].Group]
+		if g.Archived != last {
+			last = g.Archived
+			a.releaseArchived(ctx, g)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-t.C:
+			a.measureBacklog()
+		}
+	}
+}
+
+func (a *Archiver) measureBacklog() {
+	u, err := a.cfg.WAL.Unarchived()
+	a.cfg.Jobs.Record(fsm.JobArchiveBacklog, err)
+	if err != nil {
+		a.cfg.Log.Warn("could not measure the WAL that is waiting to be archived", "error", err)
+		return
+	}
+	a.withLock(func() { a.backlog = u })
+}
+
+// releaseArchived marks the local WAL files that the primary has archived as .done in archive_status. It skips the file
+// of the running archive_command, which PostgreSQL marks itself.
+func (a *Archiver) releaseArchived(ctx context.Context, g fsm.Group) {
+	size, err := a.segmentSize(ctx)
+	var u pgwal.Unarchived
+	if err == nil {
+		u, err = a.cfg.WAL.Unarchived()
+	}
+	if err == nil {
+		a.mu.Lock()
+		busy := a.currentFile
+		a.mu.Unlock()
+		err = a.cfg.WAL.MarkArchived(slices.DeleteFunc(u.Names, func(name string) bool {
+			f, err := pgformat.ParseWALFileName(name, size)
+			_, all := g.InHistory(f)
+			return err != nil || name == busy || !all || !g.Archived.Has(f.Timeline, f.End)
+		}))
+	}
+	a.cfg.Jobs.Record(fsm.JobArchiveStatus, err)
+	if err != nil && ctx.Err() == nil {
+		a.cfg.Log.Warn("could not mark archived WAL files as done in archive_status; they stay in pg_wal "+
+			"for now", "error", err)
+	}
+}
+
+// push handles a request from archive_command. The cluster state determines what happens: push uploads the file, or
+// reports success without an upload if this node need not archive the file, or waits until a change of the state
+// settles the question. After a success PostgreSQL may recycle the file.
+func (a *Archiver) push(ctx context.Context, r request) response {
+	f, err := a.parseFileName(ctx, r.Name)
+	if err != nil {
+		return response{exitFailure, err.Error()}
+	}
+	// In a stale state archiving may be off or the timeline unknown, and the file would be dropped.
+	if a.cfg.AwaitCurrentState(ctx) != nil {
+		return response{Code: exitAbort}
+	}
+	a.withLock(func() { a.currentFile = r.Name })
+	defer a.withLock(func() { a.uploadStart = time.Time{} })
+	for {
+		changed := a.nextChange()
+		s := a.cfg.State()
+		store, verdict, rule, err := a.decideFile(s, f)
+		if err != nil {
+			return a.failUpload(ctx, r.Name, err)
+		}
+		switch verdict {
+		case decide.Discard:
+			a.cfg.Log.Debug("WAL file does not need to be archived by this node", "file", r.Name, "rule", rule)
+			a.withLock(func() {
+				if a.failure = ""; store == nil { // The status must not show an archive that is turned off.
+					a.archived = fsm.Archived{Gap: a.archived.Gap}
+				}
+			})
+			return response{}
+		case decide.Upload:
+			wanted, cancel := a.contextWhile(ctx, func() bool {
+				_, now, _, err := a.decideFile(a.cfg.State(), f)
+				return err == nil && now == decide.Upload
+			})
+			out := a.upload(wanted, s, store, r.Name, f)
+			verdictChanged := wanted.Err() != nil && ctx.Err() == nil
+			cancel()
+			if out.Code != 0 && verdictChanged { // For instance, a backup tool that hung was turned off.
+				continue
+			}
+			return out
+		}
+		select {
+		case <-ctx.Done():
+			return response{Code: exitAbort}
+		case <-changed:
+		}
+	}
+}
+
+func (a *Archiver) decideFile(
+	s *fsm.State, f fsm.WALFile,
+) (store Store, verdict decide.Verdict, rule string, err error) {
+	store, canFetch, err := a.cfg.Store(s)
+	verdict, rule = decide.ArchiveVerdict(decide.ArchiveView{
+		State: s, Self: a.cfg.Self, File: f, Enabled: store != nil, CanCompare: canFetch,
+	})
+	return store, verdict, rule, err
+}
+
+// contextWhile returns a context that is cancelled once isWanted returns false. isWanted is called at the start and
+// after each change of the replicated state.
+func (a *Archiver) contextWhile(ctx context.Context, isWanted func() bool) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		for changed := a.nextChange(); ctx.Err() == nil && isWanted(); changed = a.nextChange() {
+			select {
+			case <-ctx.Done():
+			case <-changed:
+			}
+		}
+	}()
+	return ctx, cancel
+}
+
+func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name string, f fsm.WALFile) response {
+	a.withLock(func() { a.uploadStart = time.Now() })
+	if err := a.requeueEarlierTimelines(ctx, s, store); err != nil {
+		return a.failUpload(ctx, name, err)
+	}
+	path, _ := a.cfg.WAL.FilePath(name)
+	err := store.Push(ctx, name, path)
+	if errors.Is(err, backup.ErrDiffers) {
+		err = a.handleConflict(s, name, f, err)
+	}
+	if err != nil {
+		return a.failUpload(ctx, name, err)
+	}
+	a.recordUpload(ctx, f)
+	return response{}
+}
+
+// requeueEarlierTimelines marks the unarchived WAL segments of earlier timelines as .ready, so that PostgreSQL archives
+// them. The archiver derives the archived position from the .ready files, so it would overlook an unmarked segment.
+//
+// The method also uploads the history files of earlier timelines. A restore needs these files, and they may have been
+// created before archiving was turned on.
+func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, store Store) error {
+	g := s.Groups[s.Nodes[a.cfg.Self].Group]
+	a.mu.Lock()
+	done := a.requeued == requeueKeyOf(s, g)
+	a.mu.Unlock()
+	if done {
+		return nil
+	}
+	size, err := a.segmentSize(ctx)
+	if err != nil {
+		return err
+	}
+	last, _ := g.LastGrant()
+	err = a.cfg.WAL.MarkReady(func(name string) bool {
+		f, err := pgformat.ParseWALFileName(name, size)
+		_, all := g.InHistory(f)
+		return err == nil && f.Kind == fsm.Segment && f.Timeline < last.Timeline &&
+			all && !g.Archived.Has(f.Timeline, f.End)
+	})
+	if err != nil {
+		return err
+	}
+	if _, canFetch, _ := a.cfg.Store(s); canFetch { // Such a store accepts the same file twice.
+		for _, tl := range ownTimelines(g) {
+			name := pgformat.HistoryName(tl)
+			path, written := a.cfg.WAL.FilePath(name)
+			if written.IsZero() {
+				continue
+			}
+			if err := store.Push(ctx, name, path); err != nil && !errors.Is(err, backup.ErrDiffers) {
+				return err
+			}
+		}
+	}
+	a.withLock(func() { a.requeued = requeueKeyOf(s, g) })
+	return nil
+}
+
+// handleConflict handles an upload that failed because the archive has a different file of the same name. The archived
+// file is never replaced.
+//
+// If the file belongs to the current timeline, handleConflict returns an error. The operator can resolve it by
+// restarting the primary, which always starts a new timeline and so changes the file names. If the file belongs to an
+// earlier timeline, the conflict is only logged. It is also recorded as a gap in the archive if a restore would need
+// the file.
+func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err error) error {
+	g := s.Groups[s.Nodes[a.cfg.Self].Group]
+	last, _ := g.LastGrant()
+	_, all := g.InHistory(f)
+	switch {
+	case f.Timeline == last.Timeline:
+		return s.Label(g.ID).Errorf("%w: another server is also archiving timeline %d to this repository: "+
+			"give each server its own archive, then run 'matriarch restart{ --group}' to start a new timeline",
+			err, f.Timeline)
+	case f.Kind == fsm.Segment && all:
+		a.withLock(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
+		a.cfg.Log.Error("the archive has another server's WAL file of the same name: "+
+			"earlier backups cannot be restored past this file",
+			"file", name)
+	default: // The valid part of the file is also in the next timeline's first segment.
+		a.cfg.Log.Warn("WAL file of an abandoned timeline was not archived: "+
+			"the archive already has a different file of the same name", "file", name)
+	}
+	return nil
+}
+
+// failUpload records a failed upload, and returns the response for archive_command. It logs only the first of
+// consecutive failures. An upload does not count as failed if archive_command has disconnected, because that means that
+// PostgreSQL is shutting down.
+func (a *Archiver) failUpload(ctx context.Context, name string, err error) response {
+	if ctx.Err() != nil {
+		return response{Code: exitAbort}
+	}
+	a.mu.Lock()
+	isFirstFailure := a.failure == ""
+	a.failure = err.Error()
+	a.mu.Unlock()
+	if isFirstFailure {
+		a.cfg.Log.Error("WAL archiving failed: pg_wal grows until archiving succeeds", "file", name, "error", err)
+	}
+	return response{exitFailure, fmt.Sprintf("%s: %v", name, err)}
+}
+
+// recordUpload advances the archived position after a successful upload. PostgreSQL usually archives segments in order,
+// but may find an older one later. The position therefore never passes the oldest segment that still waits.
+func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
+	var last time.Time
+	if f.Kind == fsm.Segment {
+		last = a.cfg.WAL.LastTimestamp(f)
+	}
+	if last.After(time.Now().Add(a.cfg.State().Cluster.Settings.MaximumClockSkew)) {
+		// Drop a future timestamp. Status reports repeat it, so the replicated state would accept it later.
+		last = time.Time{}
+	}
+	u, err := a.cfg.WAL.Unarchived()
+	size, serr := a.segmentSize(ctx)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.failure = ""
+	if f.Kind != fsm.Segment || err != nil || serr != nil {
+		return
+	}
+	end := f.End
+	for _, name := range u.Names {
+		w, err := pgformat.ParseWALFileName(name, size)
+		if err != nil || w.Kind != fsm.Segment || name == a.currentFile || w.Timeline > f.Timeline {
+			continue
+		}
+		if w.Timeline < f.Timeline { // The position cannot advance until the earlier timeline is complete.
+			return
+		}
+		end = min(end, w.Start)
+	}
+	if f.Timeline > a.archived.Timeline || f.Timeline == a.archived.Timeline && end > a.archived.LSN {
+		a.archived.Timeline, a.archived.LSN = f.Timeline, end
+		if end == f.End && !last.IsZero() {
+			a.archived.To = last
+		}
+	}
+}
+
+// slowUploadThreshold is how long one upload may take before it is reported as hanging.
+const slowUploadThreshold = time.Minute
+
+var errToolHangs = errors.New(
+	"the backup tool has been archiving one WAL file for more than a minute: check that the repository is reachable")
+
+// Report returns how far this primary has archived its WAL, and a condition if archiving fails.
+func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {
+	off := false
+	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // Setting up a tool may touch the disk.
+		store, _, err := a.cfg.Store(s)
+		off = store == nil && err == nil
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if off { // No further upload will clear the failure.
+		a.failure, a.archived = "", fsm.Archived{Gap: a.archived.Gap}
+	}
+	switch {
+	case a.listenError != "":
+		failing = fsm.ArchiveFailing.With(a.listenError)
+	case a.failure != "":
+		failing = fsm.ArchiveFailing.With(a.failure)
+	case !a.uploadStart.IsZero() && time.Since(a.uploadStart) > slowUploadThreshold:
+		failing = fsm.ArchiveFailing.With(errToolHangs)
+	}
+	return a.archived, failing
+}
+
+// Backlog returns the latest measurement of the WAL files on this node that wait to be archived.
+func (a *Archiver) Backlog() pgwal.Unarchived {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.backlog
+}
+
+func (a *Archiver) parseFileName(ctx context.Context, name string) (fsm.WALFile, error) {
+	size, err := a.segmentSize(ctx)
+	if err != nil {
+		return fsm.WALFile{}, err
+	}
+	return pgformat.ParseWALFileName(name, size)
+}
+
+// segmentSize returns the size of a WAL segment in bytes, which never changes within a group.
+func (a *Archiver) segmentSize(ctx context.Context) (uint64, error) {
+	a.mu.Lock()
+	size := a.cachedSegmentSize
+	a.mu.Unlock()
+	if size != 0 {
+		return size, nil
+	}
+	size, err := a.cfg.Staging.SegmentSize(ctx)
+	if err == nil {
+		a.withLock(func() { a.cachedSegmentSize = size })
+	}
+	return size, err
+}
+
+func (a *Archiver) withLock(f func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	f()
+}

@@ -1,0 +1,29 @@
+package backupjob
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+)
+
+func TestCheckOfNamedToolIsAudited(t *testing.T) {
+	var got []fsm.Command
+	noLeader := errors.New("no leader")
+	submit := func(_ context.Context, c fsm.Command) (fsm.Result, error) {
+		got = append(got, c)
+		return fsm.Result{}, noLeader
+	}
+	check := admin.RepositoryCheck{By: fsm.UserAuthor("anna")}
+	if err := auditCheck(t.Context(), submit, check); err != nil || got != nil {
+		t.Errorf("the check of the configured tool: %v, recorded %v", err, got)
+	}
+	check.Tool = "/tmp/x"
+	want := []fsm.Command{fsm.RecordRequest{What: fsm.AuditRepositoryCheck, By: check.By}}
+	if err := auditCheck(t.Context(), submit, check); !errors.Is(err, noLeader) || !slices.Equal(got, want) {
+		t.Errorf("got %v and %v, want %v and the error of the history", got, err, want)
+	}
+}

@@ -1,0 +1,19 @@
+package newcluster
+
+import (
+	"context"
+	"math"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/backup"
+)
+
+// TestHistoriesOfTheHighestTimeline uses the largest possible timeline number, which a hostile repository could report
+// for a backup. Callers rely on getting at least one history.
+func TestHistoriesOfTheHighestTimeline(t *testing.T) {
+	g := &groupArchive{fetch: func(context.Context, string) ([]byte, error) { return nil, backup.ErrMissing }}
+	if all, err := g.listHistories(t.Context(), []fsm.Backup{{Timeline: math.MaxUint32}}); err != nil || len(all) != 1 {
+		t.Errorf("histories: %v, %v", all, err)
+	}
+}

@@ -1,0 +1,27 @@
+package citusjob
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/citus/plan"
+	"matriarch/internal/api/admin"
+)
+
+// TestAnswerExplainsLeaderChange checks that the answer for one database says so if a new Raft leader has terminated
+// the session.
+func TestAnswerExplainsLeaderChange(t *testing.T) {
+	out := inEachDatabase([]plan.Wanted{{Database: "app"}, {Database: "other"}},
+		func(w plan.Wanted, _ *admin.CitusAnswer) error {
+			if w.Database == "other" {
+				return nil
+			}
+			return fmt.Errorf("drain: %w", &pgconn.PgError{Code: adminShutdown, Message: "terminating connection"})
+		})
+	if len(out) != 2 || !strings.Contains(out[0].Error, "because the Raft leader changed") || out[1].Error != "" {
+		t.Errorf("%+v", out)
+	}
+}

@@ -1,0 +1,125 @@
+package doctor
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/internal/config"
+	"matriarch/internal/node/statedir"
+	"matriarch/transport/pki"
+)
+
+func TestGather(t *testing.T) {
+	cfg := config.Default()
+	cfg.StateDir = t.TempDir()
+	cfg.Listen, cfg.Advertise, cfg.Peers = "10.0.0.1:7400", "n1.example:7400", []string{"n2.example:7400"}
+	cfg = cfg.Complete()
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := statedir.Dir(cfg.StateDir)
+	if err := errors.Join(
+		dir.SaveMaterial(statedir.Material{CA: ca.CertPEM()}),
+		dir.SaveSecrets(map[string]string{"superuser": "x"}),
+		dir.Save(statedir.Identity{ClusterID: "c", NodeID: "n", Name: "n1"}),
+	); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chmod(dir.SecretFile("superuser"), 0o640); err != nil {
+		t.Fatal(err)
+	}
+	m := fakeMachine{
+		files: map[string]string{
+			cfg.PostgreSQL.DataDir + "/PG_VERSION": "15\n",
+			"/lib/citus.so":                        "",
+			"/share/extension/citus.control":       "comment = 'x'\ndefault_version = '13.2-1'\n",
+			"/proc/sys/vm/swappiness":              "60\n", "/proc/meminfo": "MemTotal:       1048576 kB\n",
+			"/proc/9/limits": "Limit                     Soft Limit           Hard Limit           Units     \n" +
+				"Max open files            1024                 524288               files     \n" +
+				"Max locked memory         unlimited            unlimited            bytes     \n",
+			"/sys/devices/system/clocksource/clocksource0/current_clocksource": "tsc\n",
+		},
+		outputs: map[string]string{
+			"postgres --version":    "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)",
+			"pg_config --pkglibdir": "/lib",
+			"pg_config --sharedir":  "/share",
+			"postgres -D " + cfg.PostgreSQL.DataDir + " -C shared_preload_libraries": "citus",
+			"systemctl is-enabled matriarch":                                         "enabled",
+		},
+		hosts: map[string][]string{"n1.example": {"10.0.0.1"}},
+		used:  []string{"10.0.0.1:7400"},
+		open:  []string{"10.0.0.2:7400", cfg.Sentinel.Socket},
+	}
+	f := Gather(t.Context(), m, Request{
+		Config: cfg, AgentPID: 9,
+		Endpoints:  []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
+		FindBinDir: func(string) (string, error) { return "/bin", nil },
+	})
+	if f.PostgreSQL.Versions["postgres"] != "15.18" || f.PostgreSQL.DataVersion != "15" ||
+		f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
+		t.Errorf("PostgreSQL: %+v", f.PostgreSQL)
+	}
+	wantCitus := Citus{Library: "/lib/citus.so", Control: "/share/extension/citus.control", Version: "13.2-1"}
+	if diff := cmp.Diff(wantCitus, f.Citus); diff != "" {
+		t.Error(diff)
+	}
+	if !f.IsMember || !f.SentinelUp || !f.Ports[0].InUse || f.Ports[1].InUse {
+		t.Errorf("member %v, sentinel %v, ports %+v", f.IsMember, f.SentinelUp, f.Ports)
+	}
+	if f.Endpoints[0].Err != "" || f.Endpoints[1].Err == "" {
+		t.Errorf("endpoints %+v", f.Endpoints)
+	}
+	if f.Kernel["vm/swappiness"] != "60" || f.MemoryBytes != 1<<30 ||
+		f.Limits["Max open files"] != (ResourceLimit{1024, 524288}) ||
+		f.Limits["Max locked memory"] != (ResourceLimit{-1, -1}) {
+		t.Errorf("kernel %v, memory %d, limits %v", f.Kernel, f.MemoryBytes, f.Limits)
+	}
+	if f.Units["matriarch"] != "enabled" || f.Units["postgresql"] != "not-found" || f.Clock.Source != "tsc" {
+		t.Errorf("units %v, clock %+v", f.Units, f.Clock)
+	}
+	seen := map[string]NameLookup{}
+	for _, n := range f.Lookups {
+		seen[n.Name] = n
+	}
+	if !seen["n1.example"].IsLocal || seen["n1.example"].Err != "" || seen["n2.example"].Err == "" {
+		t.Errorf("names %+v", f.Lookups)
+	}
+	for _, d := range f.Disks {
+		if d.Err != "" || d.Syncs == 0 || d.Total == 0 || d.FS == "" {
+			t.Errorf("disk %+v", d)
+		}
+	}
+	if left, _ := filepath.Glob(filepath.Join(cfg.StateDir, ".matriarch-doctor-*")); left != nil {
+		t.Errorf("temporary files were left behind: %v", left)
+	}
+	if len(f.Certs) != 2 || f.Certs[1].Err != "" || f.Certs[1].NotAfter.Before(f.Now) {
+		t.Errorf("certificates %+v", f.Certs)
+	}
+	if !slices.ContainsFunc(Examine(f), func(x Finding) bool {
+		return x.Check == "permissions" && strings.Contains(x.Message, "superuser has mode 0640")
+	}) {
+		t.Errorf("permissions %+v", f.Permissions)
+	}
+}
+
+func TestCompareClocks(t *testing.T) {
+	jump, ppm := compareClocks(
+		clockSample{wall: 100, monotonic: 10, raw: 10},
+		clockSample{wall: time.Hour + 100, monotonic: time.Second + 10, raw: time.Second + 10},
+	)
+	if jump != time.Hour-time.Second || ppm != 0 {
+		t.Errorf("%s, %f", jump, ppm)
+	}
+	drifted := clockSample{monotonic: time.Second + time.Millisecond, raw: time.Second}
+	if _, ppm := compareClocks(clockSample{}, drifted); ppm < 999 || ppm > 1001 {
+		t.Errorf("%f ppm", ppm)
+	}
+}

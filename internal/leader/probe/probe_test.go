@@ -1,0 +1,106 @@
+package probe
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm/wording"
+)
+
+// TestCheckPrimary checks that a primary is reported dead only if both tests fail, and never by a host that stalled
+// during the probe.
+func TestCheckPrimary(t *testing.T) {
+	refused := func(context.Context) error { return errors.New("connection refused") }
+	silent := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+	stuck := func(context.Context) error { time.Sleep(probeTimeout + 2*maxStall); return context.DeadlineExceeded }
+	ago := func(d time.Duration) func(context.Context) (time.Duration, bool) {
+		return func(context.Context) (time.Duration, bool) { return d, true }
+	}
+	noReceiver := func(context.Context) (time.Duration, bool) { return 0, false }
+	for _, c := range []struct {
+		name            string
+		port            func(context.Context) error
+		receiverSilence func(context.Context) (time.Duration, bool)
+		dead            bool
+		text            string // part of the result's description, or of the error
+		took            time.Duration
+	}{
+		{"answers", func(context.Context) error { return nil }, noReceiver, false, "the primary's port responds", 0},
+		{
+			"answers, own server slow",
+			func(context.Context) error { time.Sleep(probeTimeout - 1); return nil }, answerLate(noReceiver), false,
+			"the primary's port responds", probeTimeout - 1,
+		},
+		{
+			"refuses, but streams",
+			refused, ago(maxReceiverSilence - 1), false, "received a message from the primary 499 ms ago", 0,
+		},
+		{
+			"refuses, last message long ago",
+			refused, ago(maxReceiverSilence), true, "could not connect to the primary's port: connection refused", 0,
+		},
+		{
+			"refuses, no walreceiver",
+			refused, noReceiver, true, "could not connect to the primary's port: connection refused", 0,
+		},
+		{
+			"refuses, own server slow",
+			refused, answerLate(ago(0)), true, "could not connect to the primary's port: connection refused",
+			probeTimeout,
+		},
+		{"silent", silent, noReceiver, true, "the primary's port did not respond within 500 ms", probeTimeout},
+		{"silent, but streams", silent, ago(0), false, "received a message from the primary 0 ms ago", probeTimeout},
+		{
+			"silent, own server slow",
+			silent, answerLate(ago(0)), true, "the primary's port did not respond within 500 ms", probeTimeout,
+		},
+		{"this host stalled", stuck, noReceiver, false, "stalled for 200 ms", probeTimeout + 2*maxStall},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				p, err := checkPrimary(t.Context(), c.port, c.receiverSilence)
+				took, text := time.Since(began), wording.Describe(p.Finding)
+				time.Sleep(3 * probeTimeout) // Let the slow goroutines finish.
+				if err != nil {
+					text = err.Error()
+				}
+				if p.Dead != c.dead || !strings.Contains(text, c.text) || took != c.took {
+					t.Errorf("dead %t after %s: %q; want %t after %s: %q", p.Dead, took, text, c.dead, c.took, c.text)
+				}
+			})
+		})
+	}
+}
+
+// answerLate answers only after the caller has stopped waiting.
+func answerLate(receiverSilence func(context.Context) (time.Duration, bool)) func(context.Context) (time.Duration,
+	bool) {
+	return func(ctx context.Context) (time.Duration, bool) {
+		time.Sleep(3 * probeTimeout)
+		return receiverSilence(ctx)
+	}
+}
+
+// TestSecondAttemptOutlastsShortOutage checks that a primary is alive if the network recovers during the probe.
+func TestSecondAttemptOutlastsShortOutage(t *testing.T) {
+	for outage, wantDead := range map[time.Duration]bool{probeTimeout / 2: false, probeTimeout: true} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			port := withSecondAttempt(func(ctx context.Context) error {
+				if time.Since(began) < outage { // The SYN is lost.
+					<-ctx.Done()
+				}
+				return ctx.Err()
+			})
+			got, err := checkPrimary(t.Context(), port, func(context.Context) (time.Duration, bool) { return 0, false })
+			if err != nil || got.Dead != wantDead {
+				t.Errorf("an outage of %s: %+v, %v", outage, got, err)
+			}
+		})
+	}
+}

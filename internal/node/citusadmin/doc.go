@@ -1,3 +1,0 @@
-// Package citusadmin does a node's work on Citus, except for the leader's reconciliation of the metadata. It answers
-// the operators' RPCs, starts a rebalance after a join, and closes connections to former primaries.
-package citusadmin

@@ -1,0 +1,263 @@
+package container
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"net"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/node/container/discovery"
+	"matriarch/internal/util/errlist"
+)
+
+// Environment is a container's configuration. docs/containers.md lists the variables.
+type Environment struct {
+	Peers
+
+	Name         string
+	Host         string // the entry of Peers.Hosts that begins with Name
+	Group        fsm.GroupID
+	Zone         string
+	UsesCitus    bool
+	ClientNames  []string // further host names under which clients reach the node
+	Database     string
+	AppUser      string // empty if no role is created
+	AppPassword  string
+	Settings     []string // assignments of cluster settings, as KEY=VALUE
+	StopWait     time.Duration
+	DNSCacheTime time.Duration
+	LogLevel     string
+	LogFormat    string
+}
+
+// Peers is the part of the configuration with which containers find and authenticate each other.
+type Peers struct {
+	Hosts []string // the DNS names of all nodes; only the first one may bootstrap
+	Key   *discovery.Key
+}
+
+const variablePrefix = "MATRIARCH_"
+
+var (
+	nodeNamePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?$`)
+	hostPattern     = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$`)
+	sqlNamePattern  = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
+	reservedRoles   = regexp.MustCompile(`^(postgres|public|none|pg_.*|matriarch(_.*)?)$`)
+	passwordPattern = regexp.MustCompile(`^[ -~]+$`) // Other characters would need SASLprep.
+)
+
+// ParseEnvironment reads the variables in environ, which has the format of os.Environ, and the files that they name.
+// The error lists every variable that is missing, invalid or unknown.
+func ParseEnvironment(environ []string, hostname string) (Environment, error) {
+	v := newVariables(environ)
+	shortName, _, _ := strings.Cut(hostname, ".")
+	e := Environment{
+		Peers: v.readPeers(), Name: cmp.Or(v.read("NAME"), shortName), Zone: shortenZone(v.read("ZONE")),
+		UsesCitus: v.readChoice("CITUS", "true", "false") == "true", ClientNames: splitList(v.read("CLIENT_NAMES")),
+		Database: cmp.Or(v.read("DATABASE"), "app"), Settings: strings.Fields(v.read("SETTINGS")),
+		LogLevel:  v.readChoice("LOG_LEVEL", "info", "debug", "warn", "error"),
+		LogFormat: v.readChoice("LOG_FORMAT", "json", "text"),
+	}
+	e.Host = v.findOwnHost(e.Name, e.Hosts)
+	e.Group = v.readGroup(e)
+	e.AppUser, e.AppPassword = v.readAppUser()
+	for _, name := range e.ClientNames {
+		v.require(hostPattern.MatchString(name) || net.ParseIP(name) != nil, "CLIENT_NAMES",
+			"%q is neither a DNS name in lower case nor an IP address", name)
+	}
+	v.checkSettings(e)
+	e.StopWait, e.DNSCacheTime = v.readDuration("STOP_WAIT"), v.readDuration("DNS_CACHE_TIME")
+	v.read("PASS_ENVIRONMENT") // The agent uses this variable.
+	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())
+	v.require(file == ImageVolume.ConfigFile(), "CONFIG", "must be %s in a container", ImageVolume.ConfigFile())
+	for _, name := range slices.Sorted(maps.Keys(v.unread)) {
+		v.addError(name, errors.New("unknown variable: see docs/containers.md"))
+	}
+	return e, errlist.Join(v.errs...)
+}
+
+// ParsePeers is like ParseEnvironment, but reads only the list of peers and the cluster secret.
+func ParsePeers(environ []string) (Peers, error) {
+	v := newVariables(environ)
+	peers := v.readPeers()
+	return peers, errlist.Join(v.errs...)
+}
+
+// variables reads environment variables by their names without variablePrefix, and collects the errors.
+type variables struct {
+	unread map[string]string
+	errs   []error
+}
+
+func newVariables(environ []string) *variables {
+	v := &variables{unread: map[string]string{}}
+	for _, entry := range environ {
+		if entry, ok := strings.CutPrefix(entry, variablePrefix); ok {
+			name, value, _ := strings.Cut(entry, "=")
+			v.unread[name] = value
+		}
+	}
+	return v
+}
+
+func (v *variables) read(name string) string {
+	defer delete(v.unread, name)
+	return v.unread[name]
+}
+
+func (v *variables) addError(name string, err error) {
+	if err != nil {
+		v.errs = append(v.errs, fmt.Errorf("%s%s: %w", variablePrefix, name, err))
+	}
+}
+
+// require records an error about a variable unless isValid is true. It returns isValid.
+func (v *variables) require(isValid bool, name, format string, args ...any) bool {
+	if !isValid {
+		v.addError(name, fmt.Errorf(format, args...))
+	}
+	return isValid
+}
+
+// readChoice reads a variable that must have one of the given values. The first value is the default.
+func (v *variables) readChoice(name string, choices ...string) string {
+	value := cmp.Or(v.read(name), choices[0])
+	v.require(slices.Contains(choices, value), name, "%q must be one of %s", value, strings.Join(choices, ", "))
+	return value
+}
+
+// readDuration reads a duration whose default is zero.
+func (v *variables) readDuration(name string) time.Duration {
+	text := cmp.Or(v.read(name), "0s")
+	d, err := time.ParseDuration(text)
+	v.require(err == nil && d >= 0, name, "%q is not a duration such as 90s", text)
+	return d
+}
+
+// readFile returns the contents of the file that a required variable names, without a final line break. The result is
+// empty exactly if an error was recorded.
+func (v *variables) readFile(name, description string) string {
+	path := v.read(name)
+	if !v.require(path != "", name, "is not set: name a file that contains %s", description) {
+		return ""
+	}
+	if info, err := os.Stat(path); !v.require(err != nil || info.Mode().IsRegular(), name, "%s is not a file", path) {
+		return ""
+	}
+	data, err := os.ReadFile(path)
+	v.addError(name, err)
+	text := strings.TrimRight(string(data), "\r\n")
+	v.require(err != nil || text != "", name, "file %s is empty", path)
+	return text
+}
+
+// shortenZone replaces the end of a long zone by a checksum. The name of a Kubernetes node can exceed a zone's length.
+func shortenZone(zone string) string {
+	const maxLength = 63
+	if len(zone) <= maxLength {
+		return zone
+	}
+	return fmt.Sprintf("%.54s-%08x", zone, crc32.ChecksumIEEE([]byte(zone)))
+}
+
+func splitList(text string) []string { return strings.Fields(strings.ReplaceAll(text, ",", " ")) }
+
+func (v *variables) readPeers() Peers {
+	p := Peers{Hosts: v.readHosts()}
+	if secret := v.readFile("CLUSTER_SECRET_FILE", "the secret that all nodes share"); secret != "" {
+		var err error
+		p.Key, err = discovery.DeriveKey(secret)
+		v.addError("CLUSTER_SECRET_FILE", err)
+	}
+	return p
+}
+
+func (v *variables) readHosts() []string {
+	list := v.read("PEERS")
+	if _, hasFile := v.unread["PEERS_FILE"]; hasFile {
+		v.require(list == "", "PEERS", "cannot be set together with MATRIARCH_PEERS_FILE")
+		if list = v.readFile("PEERS_FILE", "the DNS names of all nodes"); list == "" {
+			return nil
+		}
+	}
+	hosts, seen := splitList(list), map[string]bool{}
+	v.require(len(hosts) > 0, "PEERS", "is not set: list the DNS names of all nodes, in the same order on each node")
+	for _, host := range hosts {
+		name, _, _ := strings.Cut(host, ".")
+		if v.require(hostPattern.MatchString(host) && net.ParseIP(host) == nil, "PEERS",
+			"%q is not a DNS name in lower case and without a port", host) {
+			v.require(!seen[name], "PEERS", "node %s is listed twice", name)
+		}
+		seen[name] = true
+	}
+	return hosts
+}
+
+// findOwnHost returns the host whose first label is the node's name, or "" after an error.
+func (v *variables) findOwnHost(name string, hosts []string) string {
+	if !v.require(nodeNamePattern.MatchString(name), "NAME", "%q must have 1 to 40 characters (a-z, 0-9, -)", name) {
+		return ""
+	}
+	for _, host := range hosts {
+		if strings.HasPrefix(host+".", name+".") {
+			return host
+		}
+	}
+	v.require(len(hosts) == 0, "PEERS", "does not list this node, %s: add it, or set MATRIARCH_NAME", name)
+	return ""
+}
+
+func (v *variables) readGroup(e Environment) fsm.GroupID {
+	text := cmp.Or(v.read("GROUP"), "0")
+	group, err := strconv.ParseUint(text, 10, 15)
+	if v.require(err == nil, "GROUP", "%q must be 0 for a coordinator, or a worker group's number", text) && group > 0 {
+		v.require(e.UsesCitus, "GROUP", "must be 0 without Citus")
+		v.require(!e.isFirstPeer(), "GROUP", "must be 0 for the first of the peers, which creates the cluster")
+	}
+	return fsm.GroupID(group)
+}
+
+func (v *variables) checkSettings(e Environment) {
+	settings := fsm.DefaultSettings()
+	err := fsm.ClusterSettings(&settings).Set("databases", e.Database)
+	v.addError("DATABASE", err)
+	v.addError("SETTINGS", e.assignSettings(&settings))
+	v.require(err != nil || slices.Contains(settings.Databases, e.Database), "DATABASE",
+		"%q must be one name, which MATRIARCH_SETTINGS includes if it sets databases", e.Database)
+}
+
+func (v *variables) readAppUser() (name, password string) {
+	if name = v.read("APP_USER"); name == "" {
+		v.require(v.read("APP_PASSWORD_FILE") == "", "APP_PASSWORD_FILE", "needs MATRIARCH_APP_USER")
+		return "", ""
+	}
+	v.require(sqlNamePattern.MatchString(name), "APP_USER", "%q must consist of a-z, 0-9 and _", name)
+	v.require(!reservedRoles.MatchString(name), "APP_USER", "role name %q is reserved", name)
+	password = v.readFile("APP_PASSWORD_FILE", "the password of MATRIARCH_APP_USER")
+	v.require(password == "" || passwordPattern.MatchString(password), "APP_PASSWORD_FILE",
+		"the password must be one line of printable ASCII characters")
+	return name, password
+}
+
+func (e Environment) isFirstPeer() bool { return len(e.Hosts) > 0 && e.Hosts[0] == e.Host }
+
+func (e Environment) listOtherHosts() []string {
+	return slices.DeleteFunc(slices.Clone(e.Hosts), func(host string) bool { return host == e.Host })
+}
+
+// assignSettings applies the assignments of MATRIARCH_SETTINGS to s.
+func (e Environment) assignSettings(s *fsm.Settings) (err error) {
+	for _, assignment := range e.Settings {
+		err = errors.Join(err, fsm.ClusterSettings(s).Assign(assignment))
+	}
+	return err
+}

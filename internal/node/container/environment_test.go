@@ -1,0 +1,77 @@
+package container
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"matriarch/internal/util/errlist"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func writeFile(t *testing.T, path, text string) {
+	t.Helper()
+	must(t, os.MkdirAll(filepath.Dir(path), 0o700))
+	must(t, os.WriteFile(path, []byte(text), 0o600))
+}
+
+func TestParseEnvironment(t *testing.T) {
+	t.Chdir(t.TempDir())
+	must(t, CreateSecrets("."))
+	writeFile(t, "blank", "\n")
+	writeFile(t, "peers", "a.svc\nb.svc\n")
+	parse := func(more string) (Environment, error) {
+		var environ []string
+		for entry := range strings.FieldsSeq("PEERS=a.svc,b.svc CLUSTER_SECRET_FILE=cluster-secret " + more) {
+			environ = append(environ, variablePrefix+entry)
+		}
+		return ParseEnvironment(environ, "b.local")
+	}
+	e, err := parse("PEERS= PEERS_FILE=peers GROUP=2 APP_USER=shop APP_PASSWORD_FILE=app-password ZONE=" +
+		strings.Repeat("z", 200))
+	if err != nil || e.Host != "b.svc" || e.Group != 2 || len(e.AppPassword) != 26 || len(e.Zone) != 63 {
+		t.Errorf("got %+v, %v", e, err)
+	}
+	for variables, want := range map[string]string{
+		"PEERS=":                           "PEERS: is not set",
+		"PEERS=a,bb":                       "does not list this node",
+		"PEERS=a:7400,b":                   "without a port",
+		"PEERS=10.0.0.1,b":                 "not a DNS name",
+		"PEERS=b.x,b.y":                    "listed twice",
+		"PEERS_FILE=peers":                 "together with",
+		"CLUSTER_SECRET_FILE=":             "is not set",
+		"CLUSTER_SECRET_FILE=blank":        "is empty",
+		"CLUSTER_SECRET_FILE=/dev/zero":    "not a file",
+		"CLUSTER_SECRET_FILE=app-password": "at least 32",
+		"NAME=B":                           "NAME",
+		"GROUP=-1":                         "GROUP",
+		"GROUP=1 NAME=a":                   "first of the peers",
+		"GROUP=1 CITUS=false":              "without Citus",
+		"CITUS=yes":                        "true, false",
+		"APP_USER=shop":                    "APP_PASSWORD_FILE",
+		"SETTINGS=ttl=soon":                "ttl",
+		"SETTINGS=databases=other":         "DATABASE",
+		"DATABASE=template0":               "reserved",
+		"STOP_WAIT=90":                     "not a duration",
+		"GRUOP=1":                          "unknown variable",
+
+		"APP_USER=postgres APP_PASSWORD_FILE=app-password": "reserved",
+		"APP_USER=shop APP_PASSWORD_FILE=peers":            "one line",
+	} {
+		if _, err := parse(variables); !strings.Contains(fmt.Sprint(err), want) || errlist.Split(err) != nil {
+			t.Errorf("%s: got %v, want one error with %q", variables, err, want)
+		}
+	}
+	must(t, CreateSecrets("."))
+	if again, _ := parse("APP_USER=shop APP_PASSWORD_FILE=app-password"); again.AppPassword != e.AppPassword {
+		t.Error("CreateSecrets has replaced an existing secret")
+	}
+}

@@ -1,0 +1,139 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/node/container/discovery"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/view"
+)
+
+const maxRaftElectionTime = 5 * time.Second
+
+// awaitTurnToStop waits up to Environment.StopWait until the cluster can do without this node. Kubernetes updates all
+// StatefulSets at the same time, and knows neither the Raft voters nor the primaries.
+//
+// The container announces its stop before it asks the others. Of two containers that try together, at least one
+// therefore sees the other. A container that must wait withdraws its announcement for a random time.
+func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
+	defer e.isStopping.Store(true)
+	ctx, cancel := context.WithTimeout(ctx, e.env.StopWait)
+	defer cancel()
+	waits := newWaitTracker(e.log) // Recording the waits in e.startup would fail the readiness probe.
+	var leaderlessSince time.Time
+	for ctx.Err() == nil && e.awaitAgent(ctx) {
+		e.isStopping.Store(true)
+		err := e.withCluster(ctx, func(_ *ops.Runner, status view.Status) error {
+			return e.surveyBeforeStop(ctx, status).checkMayStop()
+		})
+		switch {
+		case err == nil:
+			return
+		case !errors.Is(err, errNoLeader):
+			leaderlessSince = time.Time{}
+		case leaderlessSince.IsZero():
+			leaderlessSince = time.Now()
+		case time.Since(leaderlessSince) > maxRaftElectionTime: // Waiting cannot preserve a majority that is lost.
+			return
+		}
+		e.isStopping.Store(false)
+		waits.recordWait("stop the node", err)
+		poll.Sleep(ctx, retryInterval+rand.N(2*retryInterval))
+	}
+}
+
+// stopSurvey holds the facts that decide whether a node may stop.
+type stopSurvey struct {
+	status  view.Status // of the Raft leader
+	self    fsm.Node
+	answers map[string]discovery.Answer // of the Raft voters and the members of this node's group, by host
+}
+
+func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) stopSurvey {
+	s := stopSurvey{status: status, answers: map[string]discovery.Answer{}}
+	s.self, _ = status.State.NodeByName(e.env.Name)
+	var hosts []string
+	for id, n := range status.State.Nodes {
+		if id != s.self.ID && (s.isVoter(id) || n.Group == s.self.Group) {
+			hosts = append(hosts, hostOf(n.Peer))
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, quickQueryTimeout) // Other containers wait while isStopping is set.
+	defer cancel()
+	for _, answer := range e.discovery.FetchStatuses(ctx, hosts) {
+		s.answers[answer.Host] = answer
+	}
+	return s
+}
+
+func (s stopSurvey) isVoter(id fsm.NodeID) bool { return s.status.Raft.Suffrage[id] == "voter" }
+
+// remainsAfterStop reports whether n is another node that runs, and is not about to stop. An arbiter and a container
+// with another cluster secret cannot answer, so only their keepalives count.
+func (s stopSurvey) remainsAfterStop(n fsm.Node) bool {
+	_, isSilent := s.status.Silence(n.ID)
+	answer := s.answers[hostOf(n.Peer)]
+	cannotAnswer := n.IsArbiter() || errors.Is(answer.Err, discovery.ErrSecretMismatch)
+	return n.ID != s.self.ID && !isSilent && (cannotAnswer || answer.Err == nil && !answer.IsStopping)
+}
+
+func (s stopSurvey) checkMayStop() error {
+	return errlist.Join(s.checkMajority(), s.checkSwitchover())
+}
+
+// checkMajority returns an error if the node is a Raft voter without which too few voters would be running and
+// reachable. It returns nil for fewer than three voters, because no wait would help.
+func (s stopSurvey) checkMajority() error {
+	voters, remaining := 0, 0
+	for id, n := range s.status.State.Nodes {
+		if s.isVoter(id) {
+			voters++
+			if s.remainsAfterStop(n) && !s.answers[hostOf(n.Peer)].HasStartedRecently {
+				remaining++
+			}
+		}
+	}
+	if !s.isVoter(s.self.ID) || voters < 3 || remaining > voters/2 {
+		return nil
+	}
+	return fmt.Errorf("only %d of the %d Raft voters would remain", remaining, voters)
+}
+
+// checkSwitchover returns an error if the node is a primary that no standby can replace yet, or a standby that may
+// become the next primary.
+func (s stopSurvey) checkSwitchover() error {
+	state := s.status.State
+	g, members := state.Groups[s.self.Group], state.Members(s.self.Group)
+	if len(members) == 1 || g.Retired || g.Lost {
+		return nil
+	}
+	if primary := state.Nodes[g.Lease.Holder]; primary.ID != s.self.ID {
+		if s.answers[hostOf(primary.Peer)].IsStopping || g.Op.BlocksClients() || !g.HasHolder() {
+			return errors.New("a change of primary may need this standby")
+		}
+		return nil
+	}
+	hasCandidate := slices.ContainsFunc(members, func(n fsm.Node) bool {
+		return s.remainsAfterStop(n) && n.Report.State == fsm.StateStreaming &&
+			(g.Mode == fsm.Off || g.Sync.Has(n.ID))
+	})
+	if !hasCandidate {
+		return errors.New("no standby can take over")
+	}
+	for _, n := range members { // The switchover may choose any standby, and may ask any standby to confirm commits.
+		_, isSilent := s.status.Silence(n.ID)
+		isUnreachableOrStopping := n.ID != s.self.ID && !isSilent && !s.remainsAfterStop(n)
+		if isUnreachableOrStopping || s.answers[hostOf(n.Peer)].HasStartedRecently {
+			return fmt.Errorf("standby %s is stopping or unreachable, or DNS may return its former address", n.Name)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,46 @@
+package container
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/node/container/discovery"
+)
+
+func TestCheckMayStop(t *testing.T) {
+	var (
+		stopping    = discovery.Answer{Status: discovery.Status{IsStopping: true}}
+		justStarted = discovery.Answer{Status: discovery.Status{HasStartedRecently: true}}
+		unreachable = discovery.Answer{Err: errors.New("timeout")}
+		newSecret   = discovery.Answer{Err: discovery.ErrSecretMismatch}
+	)
+	status := newStatus() // Node a is the primary, and f is its synchronous standby.
+	g := fsm.Group{Mode: fsm.Quorum, Lease: fsm.Lease{Holder: "a"}}
+	g.Sync.Sets = []fsm.SyncSet{{K: 1, S: []fsm.NodeID{"f"}}}
+	status.State.Groups[0] = g
+	for _, tc := range []struct {
+		self   fsm.NodeID
+		other  string
+		answer discovery.Answer
+		want   string
+	}{
+		{"a", "b", discovery.Answer{}, "<nil>"},
+		{"b", "c", stopping, "only 2 of the 5"},
+		{"b", "c", unreachable, "only 2 of the 5"},
+		{"b", "c", newSecret, "<nil>"},
+		{"f", "c", stopping, "<nil>"},
+		{"f", "a", stopping, "change of primary"},
+		{"a", "b", unreachable, "standby b"},
+		{"b", "c", justStarted, "only 2 of the 5"},
+		{"a", "f", unreachable, "no standby"},
+		{"a", "f", justStarted, "former address"},
+	} {
+		s := stopSurvey{status, status.State.Nodes[tc.self], map[string]discovery.Answer{tc.other: tc.answer}}
+		if err := s.checkMayStop(); !strings.Contains(fmt.Sprint(err), tc.want) {
+			t.Errorf("%+v: got %v", tc, err)
+		}
+	}
+}

@@ -1,0 +1,163 @@
+package routing
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/peer"
+	"matriarch/internal/node/env"
+	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/daemon"
+	"matriarch/internal/proxy/login"
+	"matriarch/internal/util/limit"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/transport/rpc"
+)
+
+// proxyAgent answers the node's proxy processes. It implements daemon.Agent.
+type proxyAgent struct {
+	*targets
+	env *env.Env
+}
+
+func (a proxyAgent) FetchVerifier(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
+	s := a.env.State()
+	if n := s.Nodes[r.Node]; a.env.Config.Proxy.MovesSessions() && s.IsMember(r.Node, n.Group) {
+		return peer.ReadVerifier.Send(ctx, a.env.Router, n, r)
+	}
+	return login.Verifier{}, errors.New("this proxy moves no sessions of that node")
+}
+
+func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	nodes := slices.DeleteFunc(a.env.State().Servers(), func(n fsm.Node) bool { return !n.Proxy.MovesSessions })
+	answers := make(chan bool, len(nodes))
+	for _, n := range nodes {
+		go func() {
+			isFound, _ := peer.CancelQuery.Send(ctx, a.env.Router, n, key) // A node that is down has no sessions.
+			answers <- isFound
+		}()
+	}
+	for range nodes {
+		if <-answers {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// HandleCalls registers the RPCs for moving sessions. The proxy p is nil on a node that has none.
+func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
+	var sessions limit.Semaphores
+	peer.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
+		release, err := sessions.Acquire(ctx, "", 1) // Failed logins must not use up the superuser's connections.
+		if err != nil {
+			return login.Verifier{}, err
+		}
+		defer release()
+		return readVerifier(ctx, pg, r)
+	})
+	if p == nil {
+		p = &Proxy{Supervisor: &daemon.Supervisor{}}
+	}
+	peer.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
+		s := e.State()
+		if r.Action == proxy.OpenSpares && (r.Operation == "" || !s.IsMember(r.Candidate, r.Group)) {
+			return proxy.HoldResult{}, errors.New("the request must name a switchover and a member of its group")
+		}
+		r.CandidateAddr = s.Nodes[r.Candidate].Postgres
+		return p.Hold(ctx, r)
+	})
+	peer.CancelQuery.Handle(e.Router, p.Cancel)
+	admin.ListSessions.Handle(e.Router, func(ctx context.Context, _ rpc.None) (proxy.SessionList, error) {
+		return p.ListSessions(ctx)
+	})
+	admin.ListUnmovable.Handle(e.Router, func(ctx context.Context, q admin.SessionQuery) (proxy.HoldResult, error) {
+		if q.Operation != "" {
+			return p.Hold(ctx, proxy.HoldRequest{Action: proxy.ListEnded, Group: q.Group, Operation: q.Operation})
+		}
+		return p.Hold(ctx, proxy.HoldRequest{Action: proxy.Inspect, Group: q.Group})
+	})
+}
+
+// readVerifier returns a random verifier for an unknown role or salt. The login then fails like one with a wrong
+// password. A proxy learns a salt only if pg_hba.conf lets the role log in with a password and without a certificate.
+// The verifiers of Matriarch's roles are withheld, because a proxy that has one could pose as a server to the agents.
+func readVerifier(ctx context.Context, pg *pgmanager.Instance, r proxy.VerifierRequest) (login.Verifier, error) {
+	isRequested := func(role host.Role) bool { return role.Name == string(r.Role) }
+	if slices.ContainsFunc(pg.Host.ListRoles(pg.Sessions.Passwords()), isRequested) {
+		return login.Verifier{IsWithheld: true}, nil
+	}
+	var stored string
+	err := pg.Sessions.WithConn(ctx, "read a SCRAM verifier", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, `SELECT coalesce(min(rolpassword), '') FROM pg_authid
+			WHERE convert_to(rolname, 'SQL_ASCII') = decode($1, 'hex')`, hex.EncodeToString(r.Role)).Scan(&stored)
+	})
+	v, salt, isValid := login.ParseVerifier(stored)
+	if !isValid || salt != r.Salt {
+		_, _ = rand.Read(v.StoredKey[:])
+		_, _ = rand.Read(v.ServerKey[:])
+	}
+	return v, err
+}
+
+// certificateReader reads the certificates with which the proxy moves sessions.
+type certificateReader struct {
+	env        *env.Env
+	pg         *pgmanager.Instance
+	lastReason atomic.Value // a string
+}
+
+// read returns no files if sessions must pass through, and logs the reason.
+func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
+	if !r.env.Config.Proxy.MovesSessions() {
+		return files
+	}
+	reason, paths := r.findPassThroughReason(s), r.pg.Host.TLSFilePaths()
+	if reason == "" {
+		cert, certErr := r.pg.Host.ReadConfFile(paths.Server.Cert)
+		key, keyErr := r.pg.Host.ReadConfFile(paths.Server.Key)
+		cas, caErr := r.pg.Host.ReadConfFile(paths.CAFile)
+		files = proxy.CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(cas)}
+		if err := errors.Join(certErr, keyErr, caErr); err != nil {
+			reason = err.Error()
+		}
+	}
+	if r.lastReason.Swap(reason) != reason && reason != "" {
+		r.env.Log.Warn("proxy.mode is move, but new sessions pass through and end at a switchover", "reason", reason)
+	}
+	return files
+}
+
+func (r *certificateReader) findPassThroughReason(s *fsm.State) string {
+	cfg := r.env.Config
+	needsCertificate := slices.ContainsFunc(cfg.PostgreSQL.HBA, requiresClientCertificate)
+	for _, scope := range s.Cluster.Parameters.Scopes {
+		needsCertificate = needsCertificate || slices.ContainsFunc(scope.HBA, requiresClientCertificate)
+	}
+	switch {
+	case needsCertificate:
+		return "an access rule requires a client certificate"
+	case !r.pg.Host.TLS:
+		return "the node's file sets PostgreSQL's ssl parameters"
+	case cfg.Certificates.CertFile != "" && cfg.Certificates.CAFile == "":
+		return "the servers cannot be verified without certificates.ca_file"
+	}
+	return ""
+}
+
+func requiresClientCertificate(rule string) bool {
+	line := fsm.ParseAuthLine(rule)
+	return line.Word(line.MethodColumn()) == "cert" || strings.Contains(line.String(), "clientcert=")
+}

@@ -1,0 +1,94 @@
+package authz_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	_ "matriarch/internal/api/peer" // declares calls
+	"matriarch/internal/security/authz"
+	"matriarch/transport/rpc"
+)
+
+var update = flag.Bool("update", false, "rewrite the generated part of docs/security.md")
+
+// TestManualShowsPermissionTable checks that the manual shows the current permission table and allow-lists.
+func TestManualShowsPermissionTable(t *testing.T) {
+	const (
+		path  = "../../../docs/security.md"
+		begin = "<!-- begin: written by 'go generate ./internal/security/authz' -->\n"
+		end   = "<!-- end of the generated part -->\n"
+	)
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, rest, _ := strings.Cut(string(page), begin)
+	got, after, found := strings.Cut(rest, end)
+	if !found {
+		t.Fatalf("%s has no generated part", path)
+	}
+	want := renderTable("Calls", callRules()) + renderTable("Commands", authz.CommandRules()) + "\n### Allow-lists\n" +
+		renderList("An operator may set these parameters, and a viewer sees their values:", authz.OperatorParameters) +
+		renderList("A viewer also sees the values of these parameters:", authz.ViewerParameters) +
+		renderList("An operator may create logical slots with these plugins:", authz.OperatorPlugins) + "\n"
+	if *update {
+		if err := os.WriteFile(path, []byte(before+begin+want+end+after), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if diff := cmp.Diff(got, want); diff != "" {
+		t.Errorf("%s is out of date, run 'go generate ./internal/security/authz' (-file +code):\n%s", path, diff)
+	}
+}
+
+func renderTable(title string, rules []rpc.Rule) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "\n### %s\n\n| name | request | viewer | operator | admin | database node | arbiter |\n", title)
+	b.WriteString("|---|---|---|---|---|---|---|\n")
+	for _, rule := range rules {
+		fmt.Fprintf(&b, "| `%s` | %s |", rule.Name, rule.Purpose)
+		for _, caller := range []rpc.Caller{rpc.Viewer, rpc.Operator, rpc.Admin, rpc.DatabaseNode, rpc.Arbiter} {
+			switch {
+			case rule.Allowed&caller != 0:
+				b.WriteString(" yes |")
+			case caller == rpc.Arbiter && rule.Allowed&rpc.LocalArbiter != 0:
+				b.WriteString(" on itself |")
+			default:
+				b.WriteString(" |")
+			}
+		}
+		b.WriteString("\n")
+	}
+	return b.String()
+}
+
+func renderList(introduction string, names []string) string {
+	const maxColumns = 120
+	lines := []string{"", introduction}
+	for word := range strings.FieldsSeq("`" + strings.Join(names, "`, `") + "`.") {
+		if last := &lines[len(lines)-1]; len(*last)+1+len(word) <= maxColumns {
+			*last += " " + word
+		} else {
+			lines = append(lines, word)
+		}
+	}
+	return strings.Join(lines, "\n") + "\n"
+}
+
+// callRules returns the rules of all calls: first those that carry a command, then those for users, then the others.
+func callRules() (rules []rpc.Rule) {
+	for _, carriesCommand := range []bool{true, false} {
+		for _, isForUsers := range []bool{true, false} {
+			for _, m := range rpc.Methods() {
+				if (m.Command != nil) == carriesCommand && m.AllowsAdmin() == isForUsers {
+					rules = append(rules, m.Rules...)
+				}
+			}
+		}
+	}
+	return rules
+}

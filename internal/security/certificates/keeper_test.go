@@ -1,0 +1,476 @@
+package certificates
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"log/slog"
+	"math/big"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/node/statedir"
+	pghost "matriarch/pgmanager/host"
+	"matriarch/transport/pki"
+)
+
+const (
+	cluster = "0aaaaaaa-0000-4000-8000-000000000001"
+	self    = "0aaaaaaa-0000-4000-8000-00000000000a"
+	host    = "10.0.0.1"
+)
+
+// fakePostgres implements the interface Postgres in memory.
+type fakePostgres struct {
+	mu        sync.Mutex // needed when a Keeper runs concurrently with the test
+	files     pghost.TLSFiles
+	loaded    pghost.TLSFiles // the files at the time of the last reload
+	reloads   int
+	reloadErr error
+}
+
+func (s *fakePostgres) ReadTLS() (pghost.TLSFiles, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.files, nil
+}
+
+func (s *fakePostgres) InstallTLS(f pghost.TLSFiles) (bool, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	changed := !bytes.Equal(joinFiles(s.files), joinFiles(f))
+	s.files = f
+	return changed, nil
+}
+
+func (s *fakePostgres) Reload(context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reloadErr == nil {
+		s.reloads++
+		s.loaded = s.files
+	}
+	return s.reloadErr
+}
+
+// isUpToDate reports whether the server was reloaded after its files last changed.
+func (s *fakePostgres) isUpToDate() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return bytes.Equal(joinFiles(s.loaded), joinFiles(s.files))
+}
+
+func joinFiles(f pghost.TLSFiles) []byte {
+	return bytes.Join([][]byte{
+		f.CA, f.CRL, f.ServerCert, f.ServerKey, f.SuperuserCert, f.SuperuserKey,
+		f.ReplicationCert, f.ReplicationKey,
+	}, []byte{0})
+}
+
+// fixture is a Keeper together with its CA, its fake PostgreSQL and its log.
+type fixture struct {
+	*Keeper
+	t      *testing.T
+	ca     *pki.CA
+	server *fakePostgres
+	log    *bytes.Buffer
+}
+
+func newFixture(t *testing.T, lifetime time.Duration, own OperatorFiles) *fixture {
+	t.Helper()
+	b := &fixture{t: t, server: &fakePostgres{}, log: &bytes.Buffer{}}
+	var err error
+	if b.ca, err = pki.NewCA(cluster, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	caKey, err1 := b.ca.KeyPEM()
+	key, csr, err2 := pki.NewKeyAndCSR()
+	cert, err3 := b.ca.SignCSR(csr, self, "n1", time.Now())
+	dir := statedir.Dir(t.TempDir())
+	id := statedir.Identity{ClusterID: cluster, Incarnation: 1, NodeID: self, Name: "n1"}
+	err4 := dir.SaveMaterial(statedir.Material{Cert: cert, Key: key, CA: b.ca.CertPEM(), CAKey: caKey})
+	if err := errors.Join(err1, err2, err3, err4, dir.Save(id)); err != nil {
+		t.Fatal(err)
+	}
+	tls, err := dir.TLS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.Keeper = New(Config{
+		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
+		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own,
+		Lifetime: lifetime,
+		Removed:  func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
+	})
+	return b
+}
+
+func (b *fixture) mustEnsure() {
+	b.t.Helper()
+	if err := b.Ensure(b.t.Context()); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// checkIssuedByClusterCA fails the test unless the certificate is from the cluster's CA and is currently valid for
+// host. The host is empty for a client certificate. The check uses crypto/x509 directly, because the Keeper's own
+// validation is under test.
+func (b *fixture) checkIssuedByClusterCA(certPEM []byte, host string) {
+	b.t.Helper()
+	block, _ := pem.Decode(certPEM)
+	if block == nil {
+		b.t.Fatalf("no certificate: %q", certPEM)
+	}
+	c, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(b.ca.CertPEM())
+	opts := x509.VerifyOptions{
+		Roots: roots, DNSName: host, CurrentTime: time.Now(),
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	}
+	if _, err := c.Verify(opts); err != nil {
+		b.t.Errorf("the installed certificate of %s is invalid: %v", c.Subject, err)
+	}
+}
+
+// TestRenewal runs a Keeper for ten certificate lifetimes. It checks that no certificate comes close to its expiry, and
+// that PostgreSQL always has the newest certificates loaded.
+func TestRenewal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const lifetime = 3 * time.Minute
+		b := newFixture(t, lifetime, OperatorFiles{})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		ended := make(chan error, 1)
+		go func() { ended <- b.Run(ctx) }()
+		seen := map[string]bool{}
+		for range 40 {
+			time.Sleep(lifetime / 4)
+			synctest.Wait()
+			if left := time.Until(b.cfg.TLS.Expires()); left < lifetime/3-checkInterval || left > lifetime {
+				t.Fatalf("the peer port's certificate has %s left", left)
+			}
+			r, err := b.Show()
+			if err != nil || len(r.Certs) != 4 || !r.UsesSigningCA() {
+				t.Fatalf("%+v: %v", r, err)
+			}
+			for _, c := range r.Certs {
+				if left := time.Until(c.NotAfter); left < lifetime/3-checkInterval || left > lifetime {
+					t.Fatalf("the certificate for %s has %s left", c.Use, left)
+				}
+				seen[c.Fingerprint] = true
+				if metric := b.Expires(c.Use); !metric.Equal(c.NotAfter) {
+					t.Fatalf("the expiry metric of %s is %s, but the certificate expires at %s", c.Use, metric,
+						c.NotAfter)
+				}
+			}
+			if !b.server.isUpToDate() {
+				t.Fatal("PostgreSQL was not reloaded after its certificates changed")
+			}
+		}
+		cancel()
+		<-ended
+		if len(seen) < 4*14 || len(seen) > 4*16 { // Each is renewed after two thirds of its lifetime.
+			t.Errorf("%d certificates for four purposes in ten lifetimes", len(seen))
+		}
+		if b.log.Len() > 0 && strings.Contains(b.log.String(), "level=WARN") {
+			t.Error(b.log)
+		}
+	})
+}
+
+// TestExpiredCertificatesAreRenewedAtStartup checks that a node whose certificates expired while it was down issues new
+// ones at startup, without contacting another node.
+func TestExpiredCertificatesAreRenewedAtStartup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFixture(t, time.Hour, OperatorFiles{})
+		b.mustEnsure()
+		time.Sleep(1000 * time.Hour)
+		tls, err := b.cfg.Dir.TLS()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if time.Until(tls.Expires()) > 0 {
+			t.Fatal("the certificate has not expired")
+		}
+		b.cfg.TLS = tls
+		b.mustEnsure()
+		if left := time.Until(tls.Expires()); left < 59*time.Minute {
+			t.Errorf("the peer port's certificate has %s left", left)
+		}
+		if !bytes.Equal(joinFiles(b.server.loaded), joinFiles(b.server.files)) {
+			t.Error("PostgreSQL was not reloaded")
+		}
+		b.checkIssuedByClusterCA(b.server.loaded.ServerCert, host)
+		b.checkIssuedByClusterCA(b.server.loaded.SuperuserCert, "")
+		b.checkIssuedByClusterCA(b.server.loaded.ReplicationCert, "")
+	})
+}
+
+// TestMismatchedKeyIsReplaced checks that a key pair is reissued if the key does not match the certificate, as can
+// happen after a power cut.
+func TestMismatchedKeyIsReplaced(t *testing.T) {
+	b := newFixture(t, time.Hour, OperatorFiles{})
+	b.mustEnsure()
+	key, _, err := pki.NewKeyAndCSR()
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.server.files.ServerKey, b.server.files.ReplicationKey = key, key
+	if err := b.cfg.Dir.SaveMaterial(statedir.Material{Key: key}); err != nil {
+		t.Fatal(err)
+	}
+	b.mustEnsure()
+	m, err := b.cfg.Dir.Material()
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := b.server.loaded
+	for use, pair := range map[string][2][]byte{
+		"node": {m.Cert, m.Key}, "server": {f.ServerCert, f.ServerKey},
+		"superuser": {f.SuperuserCert, f.SuperuserKey}, "replication": {f.ReplicationCert, f.ReplicationKey},
+	} {
+		if err := pki.CheckKeyPair(pair[0], pair[1]); err != nil {
+			t.Errorf("%s: %v", use, err)
+		}
+	}
+}
+
+// TestFailedReloadIsRetried checks that a failed reload of PostgreSQL is retried until it has succeeded once.
+func TestFailedReloadIsRetried(t *testing.T) {
+	b := newFixture(t, time.Hour, OperatorFiles{})
+	b.server.reloadErr = errors.New("it does not listen")
+	if err := b.Ensure(t.Context()); err == nil {
+		t.Fatal("a failed reload returned no error")
+	}
+	b.server.reloadErr = nil
+	b.mustEnsure()
+	if b.server.reloads != 1 {
+		t.Fatalf("%d reloads", b.server.reloads)
+	}
+	b.mustEnsure()
+	if b.server.reloads != 1 {
+		t.Error("PostgreSQL was reloaded although no file has changed")
+	}
+}
+
+// operatorCA is an external CA that the operator runs.
+type operatorCA struct {
+	t    *testing.T
+	cert *x509.Certificate
+	key  *ecdsa.PrivateKey
+}
+
+func newOperatorCA(t *testing.T, name string) operatorCA {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := operatorCA{t: t, key: key, cert: &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour),
+		NotAfter: time.Now().Add(1000 * time.Hour),
+		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	}}
+	der, err := x509.CreateCertificate(rand.Reader, a.cert, a.cert, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if a.cert, err = x509.ParseCertificate(der); err != nil {
+		t.Fatal(err)
+	}
+	return a
+}
+
+func (a operatorCA) pem() []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
+}
+
+// issue creates a server certificate and its key.
+func (a operatorCA) issue(host string, from, to time.Time, more ...string) (certPEM, keyPEM []byte) {
+	a.t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	x := &x509.Certificate{
+		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"},
+		DNSNames: append(more, host), NotBefore: from, NotAfter: to,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, x, a.cert, key.Public(), a.key)
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	raw, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		a.t.Fatal(err)
+	}
+	certPEM = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	keyPEM = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
+	return certPEM, keyPEM
+}
+
+// TestOperatorFilesAreValidated gives one Keeper a sequence of valid and invalid certificate files. It checks that an
+// invalid file is refused with an explanation, and that the previous files then stay in use.
+func TestOperatorFilesAreValidated(t *testing.T) {
+	dir := t.TempDir()
+	own := OperatorFiles{
+		CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"),
+		CAFile: filepath.Join(dir, "ca.crt"),
+	}
+	b := newFixture(t, time.Hour, own)
+	opCA, other := newOperatorCA(t, "operator"), newOperatorCA(t, "other")
+	soon, past := time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
+	write := func(cert, key, ca []byte) {
+		t.Helper()
+		for path, data := range map[string][]byte{own.CertFile: cert, own.KeyFile: key, own.CAFile: ca} {
+			if err := os.WriteFile(path, data, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	good, goodKey := opCA.issue(host, past, soon)
+	next, nextKey := opCA.issue(host, past, soon)
+	expired, expiredKey := opCA.issue(host, past.Add(-time.Hour), past)
+	early, earlyKey := opCA.issue(host, soon, soon.Add(time.Hour))
+	foreign, foreignKey := other.issue(host, past, soon)
+	misnamed, misnamedKey := opCA.issue("10.0.0.2", past, soon)
+	both := append(opCA.pem(), other.pem()...)
+
+	type row struct {
+		name          string
+		cert, key, ca []byte
+		wantErr       string // part of the error; empty if the files are accepted
+		wantCert, cas []byte // installed afterwards; a nil certificate means one from the cluster's CA
+	}
+	for _, r := range []row{
+		{"invalid at startup", expired, expiredKey, opCA.pem(), "certificate expired at", nil, opCA.pem()},
+		{"corrected", good, goodKey, opCA.pem(), "", good, opCA.pem()},
+		{"mismatched key", next, goodKey, opCA.pem(), "key and certificate do not match", good, opCA.pem()},
+		{"replaced", next, nextKey, opCA.pem(), "", next, opCA.pem()},
+		{"expired", expired, expiredKey, opCA.pem(), "certificate expired at", next, opCA.pem()},
+		{"not valid yet", early, earlyKey, opCA.pem(), "not valid before", next, opCA.pem()},
+		{
+			"signed by an untrusted CA",
+			foreign, foreignKey, opCA.pem(), "not signed by a CA that the nodes trust", next, opCA.pem(),
+		},
+		{"wrong host name", misnamed, misnamedKey, opCA.pem(), "is not valid for 10.0.0.1", next, opCA.pem()},
+		{
+			"no certificate at all",
+			[]byte("rubbish"), goodKey, opCA.pem(), "key and certificate do not match", next, opCA.pem(),
+		},
+		{
+			"CA replaced by one that is not the issuer",
+			next, nextKey, other.pem(), "not signed by a CA that the nodes trust", next, opCA.pem(),
+		},
+		{"a CA file without a CA", good, goodKey, []byte("rubbish"), "certificates.ca_file", good, opCA.pem()},
+		{"a certificate where the CA belongs", good, goodKey, good, "is not a CA certificate", good, opCA.pem()},
+		{"a second CA", good, goodKey, both, "", good, both},
+		{"signed by the second CA", foreign, foreignKey, both, "", foreign, both},
+		{"the second CA only", foreign, foreignKey, other.pem(), "", foreign, other.pem()},
+		{
+			"a key and comments in all files",
+			append(foreignKey, foreign...), foreignKey, append([]byte("other's CA\n"), other.pem()...), "", foreign,
+			other.pem(),
+		},
+	} {
+		t.Run(r.name, func(t *testing.T) {
+			write(r.cert, r.key, r.ca)
+			b.t = t
+			b.mustEnsure()
+			report, err := b.Show()
+			if err != nil {
+				t.Fatal(err)
+			}
+			if (report.Refused != "") != (r.wantErr != "") || !strings.Contains(report.Refused, r.wantErr) {
+				t.Errorf("refused %q, want %q", report.Refused, r.wantErr)
+			}
+			if r.wantErr != "" && !strings.Contains(b.log.String(), r.wantErr) {
+				t.Errorf("the log does not say %q:\n%s", r.wantErr, b.log)
+			}
+			f := b.server.loaded
+			if r.wantCert == nil {
+				b.checkIssuedByClusterCA(f.ServerCert, host)
+			} else if !bytes.Equal(f.ServerCert, r.wantCert) {
+				t.Errorf("the wrong server certificate is installed")
+			}
+			if err := pki.CheckKeyPair(f.ServerCert, f.ServerKey); err != nil {
+				t.Error(err)
+			}
+			if want := append(b.ca.CertPEM(), r.cas...); !bytes.Equal(f.CA, want) {
+				t.Error("the wrong CAs are trusted")
+			}
+			b.checkIssuedByClusterCA(f.SuperuserCert, "")
+			b.log.Reset()
+			b.logged = map[string]bool{}
+		})
+	}
+}
+
+// TestRemovingOperatorFilesRestoresClusterCertificate checks that PostgreSQL gets a certificate from the cluster's CA
+// again once the operator's files are no longer configured.
+func TestRemovingOperatorFilesRestoresClusterCertificate(t *testing.T) {
+	dir := t.TempDir()
+	own := OperatorFiles{
+		CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"),
+		CAFile: filepath.Join(dir, "ca.crt"),
+	}
+	b := newFixture(t, time.Hour, own)
+	opCA := newOperatorCA(t, "operator")
+	// This certificate differs from one of the cluster's CA only in its issuer.
+	cert, key := opCA.issue(host, time.Now().Add(-time.Minute), time.Now().Add(time.Hour), "n1")
+	for path, data := range map[string][]byte{own.CertFile: cert, own.KeyFile: key, own.CAFile: opCA.pem()} {
+		if err := os.WriteFile(path, data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b.mustEnsure()
+	if !bytes.Equal(b.server.loaded.ServerCert, cert) {
+		t.Fatal("the operator's certificate was not installed")
+	}
+	b.cfg.OperatorFiles = OperatorFiles{}
+	b.mustEnsure()
+	b.checkIssuedByClusterCA(b.server.loaded.ServerCert, host)
+	if err := pki.CheckKeyPair(b.server.loaded.ServerCert, b.server.loaded.ServerKey); err != nil {
+		t.Error(err)
+	}
+	if !bytes.Equal(b.server.loaded.CA, b.ca.CertPEM()) {
+		t.Error("the operator's CA is still trusted")
+	}
+}
+
+func TestUnverifiableCertificateIsKeptWhileLinksUsePasswords(t *testing.T) {
+	own := OperatorFiles{CertFile: filepath.Join(t.TempDir(), "db.crt"), KeyFile: filepath.Join(t.TempDir(), "db.key")}
+	cert, key := newOperatorCA(t, "unknown").issue("10.9.9.9", time.Now().Add(-time.Hour), time.Now().Add(time.Hour))
+	if err := errors.Join(os.WriteFile(own.CertFile, cert, 0o600), os.WriteFile(own.KeyFile, key, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	b := newFixture(t, time.Hour, own)
+	for i, step := range []struct {
+		security fsm.LinkSecurity
+		isKept   bool
+	}{{"", true}, {fsm.LinksOff, true}, {fsm.LinksOn, false}, {"", false}, {fsm.LinksOff, true}} {
+		b.cfg.LinkSecurity = func() fsm.LinkSecurity { return step.security }
+		b.mustEnsure()
+		if bytes.Equal(b.server.loaded.ServerCert, cert) != step.isKept || (b.refused == nil) != step.isKept ||
+			(b.DescribeOrigin() == fsm.OperatorCertificate.With(true)) != step.isKept ||
+			(own.Check(b.ca.CertPEM(), host, b.cfg.Dir.RequiresVerification(), time.Now()) == nil) != step.isKept {
+			t.Errorf("step %d: origin %v, refusal %v", i, b.DescribeOrigin(), b.refused)
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package credentials
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/ops"
+)
+
+// RotatePasswords replaces the generated passwords of PostgreSQL's superuser and replication user in all groups.
+// Arbiters take no part. An unfinished earlier rotation is completed first, and its passwords are then replaced too,
+// because an attacker may have chosen them (decision 10).
+func RotatePasswords(ctx context.Context, r *ops.Runner) error {
+	s, err := ReadNewestState(ctx, r.Client)
+	if err != nil {
+		return err
+	}
+	answers, missing := sendKeysRequest(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	if missing != nil {
+		return ops.Refusef("all database nodes must be reachable: %v", missing)
+	}
+	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
+		return ops.Refusef("postgresql_tls is off, so connections between nodes use the passwords and would fail " +
+			"during the rotation: first run 'matriarch config set postgresql_tls=both'")
+	}
+	nodes := s.Servers()
+	staged := slices.IndexFunc(nodes, func(n fsm.Node) bool { return answers[n.ID].Staged })
+	if staged >= 0 {
+		r.Notifyf("An unfinished password rotation was found on %s. It is finished first, and its passwords are "+
+			"then replaced too. If no operator started it, an attacker did: see "+
+			"docs/security.md#when-a-secret-leaks.",
+			ops.EscapeUnprintable(nodes[staged].Name))
+	}
+	question := "The passwords of the superuser and of the replication user are replaced on every server."
+	if s.Cluster.Settings.CitusPoolPort != 0 {
+		question += " A connection pool that logs in with the superuser's password, instead of the node's " +
+			"certificate, stops working."
+	}
+	err = r.Confirmf("%s", question)
+	if err != nil {
+		return err
+	}
+	if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
+		var a admin.KeysAnswer
+		if a, err = admin.Keys.Send(ctx, r.Client, nodes[staged], admin.KeysRequest{Do: admin.KeysExport}); err == nil {
+			err = installPasswords(ctx, r.Client, a.Secrets)
+		}
+	}
+	if err == nil {
+		err = installPasswords(ctx, r.Client, map[string]string{
+			statedir.Superuser: statedir.NewPassword(), statedir.Replication: statedir.NewPassword(),
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("the rotation was interrupted: %w: run it again", err)
+	}
+	return nil
+}
+
+// installPasswords replaces PostgreSQL's passwords in four steps. All database nodes store the new passwords beside the
+// old ones. The primaries set them on the roles. All nodes switch to them. Finally, installPasswords verifies that no
+// concurrent rotation has replaced them.
+func installPasswords(ctx context.Context, c ops.Client, passwords map[string]string) error {
+	var s *fsm.State
+	var answers keysAnswers
+	ask := func(req admin.KeysRequest) (err error) {
+		if s, err = ReadNewestState(ctx, c); err != nil { // A node may have joined since the last step.
+			return err
+		}
+		var failed ops.NodeErrors
+		if answers, failed = sendKeysRequest(ctx, c, s, req); failed != nil {
+			return failed
+		}
+		return nil
+	}
+	if err := ask(admin.KeysRequest{Do: admin.KeysStage, Secrets: passwords}); err != nil {
+		return fmt.Errorf("the old passwords are still in effect: %w", err)
+	}
+	err := setPasswordsOnPrimaries(ctx, c, s)
+	if err == nil {
+		err = ask(admin.KeysRequest{Do: admin.KeysCommit})
+	}
+	if err != nil {
+		return fmt.Errorf("the change of passwords is incomplete, so the nodes now have both the old and the new "+
+			"passwords: %w", err)
+	}
+	if err := ask(admin.KeysRequest{Do: admin.KeysExport}); err != nil {
+		return fmt.Errorf("could not verify the new passwords: %w", err)
+	}
+	for _, n := range s.Servers() {
+		if a := answers[n.ID]; a.Staged || !maps.Equal(a.Secrets, passwords) {
+			return fmt.Errorf("node %s has different passwords, from a concurrent rotation",
+				ops.EscapeUnprintable(n.Name))
+		}
+	}
+	return nil
+}
+
+func setPasswordsOnPrimaries(ctx context.Context, c ops.Client, s *fsm.State) error {
+	for _, id := range s.GroupIDs() {
+		n, ok := s.Primary(id)
+		if !ok {
+			return s.Label(id).Errorf("{group} has no primary")
+		}
+		if _, err := admin.Keys.Send(ctx, c, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

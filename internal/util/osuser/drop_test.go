@@ -1,0 +1,48 @@
+package osuser
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestConfinedProcessReachesOnlyTheNetwork(t *testing.T) {
+	if os.Getenv("MATRIARCH_TEST_FILTER") == "" { // The filter is permanent, so it needs a process of its own.
+		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		child.Env = append(os.Environ(), "MATRIARCH_TEST_FILTER=1")
+		if out, err := child.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		return
+	}
+	parent := os.Getppid()
+	_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0)
+	hasLandlock := !errors.Is(restrictAllThreads(resolverPaths), errors.ErrUnsupported)
+	if err := filterSystemCalls(); err != nil {
+		t.Fatal(err)
+	}
+	tcp, tcpErr := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
+	_, hostsErr := os.ReadFile("/etc/hosts")
+	if tcpErr != nil || errors.Is(hostsErr, os.ErrPermission) {
+		t.Errorf("TCP socket: %v, /etc/hosts: %v", tcpErr, hostsErr)
+	}
+	denied := map[string]error{
+		"kill": unix.Kill(parent, 0), "tgkill": unix.Tgkill(parent, parent, 0),
+		"prlimit":  unix.Prlimit(parent, unix.RLIMIT_CPU, nil, new(unix.Rlimit)),
+		"truncate": unix.Truncate("/nonexistent", 0), "chmod": unix.Chmod("/nonexistent", 0),
+	}
+	_, denied["Unix socket"] = unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	_, denied["F_SETOWN"] = unix.FcntlInt(uintptr(tcp), unix.F_SETOWN, parent)
+	if hasLandlock {
+		_, denied["another file in /etc"] = os.ReadFile("/etc/passwd")
+	}
+	for name, err := range denied {
+		if !errors.Is(err, os.ErrPermission) {
+			t.Errorf("%s: got %v, want a permission error", name, err)
+		}
+	}
+}
