@@ -93,7 +93,6 @@ linters:
             - go.etcd.io/bbolt
             - golang.org/x/sync
             - golang.org/x/sys
-            - matriarch/fsm/wording$ # for its log
             - matriarch/fsm
             - matriarch/transport
             - matriarch/consensus
@@ -126,14 +125,14 @@ linters:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]
           allow: [$gostd, golang.org/x/sys, matriarch/internal/util/osuser$]
-        account:
+        osuser:
           list-mode: strict
           files: ["**/internal/util/osuser/*.go", "!$test"]
           allow: [$gostd, golang.org/x/sys]
         backup:
           list-mode: strict
           files: ["**/internal/backup/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$, matriarch/internal/util/redact$]
+          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$, matriarch/transport/rpc$, matriarch/internal/util/redact$]
         citus:
           list-mode: strict
           files: ["**/citus/*.go", "**/citus/metadata/*.go", "**/citus/pause/*.go", "!**/internal/cli/**", "!$test"]
@@ -147,7 +146,6 @@ linters:
             - matriarch/pgmanager/pgformat$
             - matriarch/internal/util/poll$
             - matriarch/internal/util/pgxutil$
-            - matriarch/citus/cituswording$
         wording:
           list-mode: strict
           files: ["**/fsm/wording/*.go", "!$test"]
@@ -179,10 +177,10 @@ linters:
           list-mode: strict
           files: ["**/internal/util/tty/*.go", "**/internal/util/progress/*.go", "!$test"]
           allow: [$gostd, golang.org/x/term, github.com/jedib0t/go-pretty/v6, matriarch/fsm$, matriarch/internal/util/progress$]
-        obs:
+        metrics:
           list-mode: strict
           files: ["**/internal/api/metrics/*.go", "!$test"]
-          allow: [$gostd, github.com/prometheus/client_golang, github.com/prometheus/client_model, matriarch/internal/util/tty$, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
+          allow: [$gostd, github.com/prometheus/client_golang, github.com/prometheus/client_model, matriarch/fsm, matriarch/internal/view$, matriarch/internal/proxy$]
         ui:
           list-mode: strict
           files: ["**/internal/api/ui/*.go", "!$test"]
@@ -203,7 +201,7 @@ linters:
             - matriarch/internal/view
         ops:
           list-mode: lax
-          files: ["**/internal/ops/*.go", "**/internal/ops/*/*.go", "!$test"]
+          files: ["**/internal/**ops/*.go", "**/internal/security/credentials/*.go", "!$test"]
           deny:
             - { pkg: github.com/urfave/cli, desc: "a procedure knows no front end" }
             - { pkg: net/http, desc: "a procedure knows no front end" }
@@ -237,9 +235,16 @@ linters:
             - { pkg: github.com/chromedp, desc: "only tests drive a browser" }
         internal:
           list-mode: lax
-          files: ["**/internal/agent/**", "**/internal/leader/**", "**/internal/api/rest/**", "**/internal/proxy/**", "!$test"]
+          files: ["**/internal/agent/**", "**/internal/leader/**", "**/internal/api/rest/**", "**/internal/proxy/**", "!**/proxy/routing/**", "!$test"]
           deny:
             - { pkg: matriarch/consensus$, desc: "declare the small interface you need; internal/node wires it" }
+        core: # The other core packages have strict lists.
+          list-mode: lax
+          files: ["**/internal/agent/**", "**/internal/leader/**", "!$test"]
+          deny:
+            - { pkg: matriarch/internal/view, desc: "the core knows no front end; use fsm/wording" }
+            - { pkg: matriarch/internal/api, desc: "the core knows no front end" }
+            - { pkg: matriarch/internal/ops, desc: "the core knows no front end" }
         node:
           list-mode: lax
           files: ["$all", "!**/internal/cli/host/run.go"]

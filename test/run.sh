@@ -7,10 +7,10 @@ cd "$(dirname "$0")/.." || exit
 
 # These packages run without the race detector, which would make them several times slower. The first group runs real
 # PostgreSQL, a browser or the simulation, and starts first because it takes longest. The second has little concurrency.
-# Package account fails with cgo.
+# Package osuser fails with cgo.
 plain=(./test/{sim,page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
 plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale,summary})
-plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
+plain+=(./internal/{config,config/serverconfig,diagnose/bundle,diagnose/doctor,node/statedir,util/redact,view})
 plain+=(./cmd/... ./internal/cli/...)
 plain+=(./internal/util/osuser)
 # `make test-deploy` runs these tests, and those of test/containers.

@@ -162,7 +162,8 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	}
 	var list []string
 	for _, b := range UserBlockers(<-seen) {
-		list = append(list, cituswording.DescribeTransaction(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
+		list = append(list,
+			cituswording.DescribeTransaction(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
 	}
 	if len(list) == 0 {
 		return err

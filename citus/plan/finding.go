@@ -8,8 +8,8 @@ import (
 )
 
 // Finding is one diagnostic about the Citus metadata: a difference from the wanted state, a problem, or a reason to
-// wait. It consists of a code and arguments, which package cituswording turns into a sentence. Users with the viewer role
-// may read findings, so the arguments must not contain secrets.
+// wait. It consists of a code and arguments, which package cituswording turns into a sentence. Users with the viewer
+// role may read findings, so the arguments must not contain secrets.
 type Finding struct {
 	Code     FindingCode `json:"code"`
 	Args     []string    `json:"args,omitempty"`

@@ -45,12 +45,13 @@ func (s fixedStatusNode) Status(context.Context) view.Status { return s.st }
 // leader, has a proxy and a certificate, and has counted each kind of occurrence once.
 func scrapeAllMetrics(t *testing.T) map[string][][]string {
 	t.Helper()
-	m := metrics.NewMetrics("scope", "coord-1", "test")
+	m := metrics.New("scope", "coord-1", "test")
 	m.RegisterCertificate("node", time.Now)
 	m.ObserveTick(time.Millisecond)
 	m.CountDecision("R110")
 	m.CountFailover(1)
-	metrics.Events{Log: slog.New(slog.DiscardHandler), Metrics: m}.Emit(t.Context(), metrics.Event{Kind: metrics.Promoted})
+	events := metrics.Events{Log: slog.New(slog.DiscardHandler), Metrics: m}
+	events.Emit(t.Context(), metrics.Event{Kind: metrics.Promoted})
 	st := viewtest.Status(viewtest.Coord1)
 	st.Proxy = []proxy.ListenerStats{{Kind: proxy.Primary, Refused: map[proxy.Reason]uint64{"full": 1}}}
 	st.Self.Slots = []decide.ObservedSlot{{Name: "cdc", Type: fsm.Logical}}

@@ -11,8 +11,8 @@
 //   - health.Checker probes PostgreSQL and its disks;
 //   - slotKeeper reconciles the permanent replication slots.
 //
-// PostgreSQL, the sentinel and the control plane are interfaces (interfaces.go). internal/agent/pgadapter implements the first
-// two for a real server, and test/sim for a simulated one.
+// PostgreSQL, the sentinel and the control plane are interfaces (interfaces.go). internal/agent/pgadapter implements
+// the first two for a real server, and test/sim for a simulated one.
 //
 // Invariants:
 //   - PostgreSQL becomes writable only by Promote, under a lease whose keepalive was answered for the same epoch;

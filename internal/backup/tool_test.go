@@ -312,7 +312,8 @@ func testCreateBackups(s *site) {
 func testVerify(s *site) {
 	all, err := s.List(s.ctx())
 	s.must(err)
-	inside, last := pgformat.SegmentName(1, all[0].Start, segmentSize), pgformat.SegmentName(1, all[1].Stop-1, segmentSize)
+	inside := pgformat.SegmentName(1, all[0].Start, segmentSize)
+	last := pgformat.SegmentName(1, all[1].Stop-1, segmentSize)
 	files := []string{s.findStored("/" + all[0].Label + "/"), s.findStored("/" + inside), s.findStored("/" + last)}
 	for _, f := range []struct {
 		what    string

@@ -9,7 +9,6 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
@@ -38,15 +37,15 @@ func PlanRemoveGroup(ctx context.Context, r *ops.Runner, s *fsm.State, o RemoveO
 // Run removes the worker group from the Citus metadata. The Raft leader refuses while the group has the only placement
 // of a shard.
 func (p RemovePlan) Run(ctx context.Context) error {
-	request := admin.CitusRequest{Group: p.o.Group, DropCopies: p.o.DropCopies}
-	_, err := callLeader(ctx, p.r, admin.CitusRemove, request)
+	request := Request{Group: p.o.Group, DropCopies: p.o.DropCopies}
+	_, err := callLeader(ctx, p.r, RemoveGroup, request)
 	return err
 }
 
 // Check returns the error with which the Raft leader would refuse Run. It changes nothing.
 func (p RemovePlan) Check(ctx context.Context) error {
-	request := admin.CitusRequest{Group: p.o.Group, DropCopies: p.o.DropCopies, DryRunOf: admin.CitusRemove.Name}
-	_, err := callLeader(ctx, p.r, admin.CitusPlan, request)
+	request := Request{Group: p.o.Group, DropCopies: p.o.DropCopies, DryRunOf: RemoveGroup.Name}
+	_, err := callLeader(ctx, p.r, PlanMoves, request)
 	return err
 }
 
@@ -58,16 +57,16 @@ type LostGroupsPlan struct {
 	UnmanagedDatabases []string
 
 	r       *ops.Runner
-	request admin.CitusRequest
+	request Request
 }
 
 // PlanRemoveLostGroups asks the Raft leader what would be lost with the given groups, of which there must be at least
 // one. The leader refuses while a member of these groups responds and has data.
 func PlanRemoveLostGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupID) (LostGroupsPlan, error) {
-	request := admin.CitusRequest{Group: groups[0], LostGroups: groups}
+	request := Request{Group: groups[0], LostGroups: groups}
 	dryRun := request
-	dryRun.DryRunOf = admin.CitusRemove.Name
-	losses, err := callLeader(ctx, r, admin.CitusPlan, dryRun)
+	dryRun.DryRunOf = RemoveGroup.Name
+	losses, err := callLeader(ctx, r, PlanMoves, dryRun)
 	if err != nil {
 		return LostGroupsPlan{}, err
 	}
@@ -82,7 +81,7 @@ func listUnmanagedDatabases(ctx context.Context, r *ops.Runner) (names []string)
 		return nil
 	}
 	coordinator, _ := st.State.Primary(0)
-	installation, err := admin.CitusVersions.Send(ctx, r.Client, coordinator, rpc.None{})
+	installation, err := ReadVersions.Send(ctx, r.Client, coordinator, rpc.None{})
 	if err != nil {
 		return nil
 	}
@@ -96,7 +95,7 @@ func listUnmanagedDatabases(ctx context.Context, r *ops.Runner) (names []string)
 
 // Run removes the groups from the Citus metadata and recreates their shards empty. It returns what was lost.
 func (p LostGroupsPlan) Run(ctx context.Context) (Answers, error) {
-	return callLeader(ctx, p.r, admin.CitusRemove, p.request)
+	return callLeader(ctx, p.r, RemoveGroup, p.request)
 }
 
 // ReturnOptions are the options of PlanReturnGroup.
@@ -142,7 +141,7 @@ func (p ReturnPlan) Run(ctx context.Context) error {
 		return err
 	}
 	err := poll.Within(ctx, p.o.Timeout, func(ctx context.Context) (bool, error) {
-		answers, err := admin.CitusStatus.Send(ctx, r.Client, rpc.Nearest, admin.CitusRequest{})
+		answers, err := ReadStatus.Send(ctx, r.Client, rpc.Nearest, Request{})
 		return err == nil && isRegistered(answers, id), nil
 	})
 	if err != nil {
@@ -155,7 +154,7 @@ func (p ReturnPlan) Run(ctx context.Context) error {
 
 // isRegistered reports whether, in every database, the coordinator has an active pg_dist_node row for the primary of
 // group g.
-func isRegistered(answers []admin.CitusAnswer, g fsm.GroupID) bool {
+func isRegistered(answers []Answer, g fsm.GroupID) bool {
 	isPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Active }
 	for _, a := range answers {
 		has := false

@@ -13,7 +13,6 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/cituswording"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
@@ -21,7 +20,7 @@ import (
 )
 
 // Answers holds the results of one Citus request, with one entry for each database.
-type Answers []admin.CitusAnswer
+type Answers []Answer
 
 // Jobs maps the name of a database to the ID of the Citus background job that moves its shards.
 type Jobs map[string]int64
@@ -61,7 +60,7 @@ func (answers Answers) Jobs() Jobs {
 
 // callLeader sends a Citus request to the Raft leader. If the request fails in some databases, callLeader returns
 // DatabaseErrors together with all answers.
-func callLeader(ctx context.Context, r *ops.Runner, call *admin.CitusCall, req admin.CitusRequest) (Answers, error) {
+func callLeader(ctx context.Context, r *ops.Runner, call *Call, req Request) (Answers, error) {
 	answers, err := ops.CallLeader(ctx, r.Client, call, req)
 	if err != nil {
 		return nil, err
@@ -89,21 +88,21 @@ type MovePlan struct {
 	MissingSlots []string
 
 	r       *ops.Runner
-	call    *admin.CitusCall
-	request admin.CitusRequest
+	call    *Call
+	request Request
 }
 
 // PlanRebalance asks Citus which moves would spread the shards over the groups.
 func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePlan, err error) {
-	request := admin.CitusRequest{Database: o.Database, Options: o.Transfer}
+	request := Request{Database: o.Database, Options: o.Transfer}
 	if o.AttachToActive {
-		answers, _ := admin.CitusProgress.Send(ctx, r.Client, rpc.Nearest, request) // The next call reports an error.
+		answers, _ := ReadProgress.Send(ctx, r.Client, rpc.Nearest, request) // The next call reports an error.
 		if jobs := Answers(answers).Jobs(); len(jobs) > 0 {
 			return MovePlan{Active: jobs}, nil
 		}
 	}
-	p = MovePlan{r: r, call: admin.CitusRebalance, request: request}
-	p.Moves, err = admin.CitusPlan.Send(ctx, r.Client, rpc.Nearest, request)
+	p = MovePlan{r: r, call: StartRebalance, request: request}
+	p.Moves, err = PlanMoves.Send(ctx, r.Client, rpc.Nearest, request)
 	if err := cmp.Or(err, p.Moves.err()); err != nil {
 		return p, err
 	}
@@ -118,7 +117,7 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID, o MoveOptions) MovePlan {
 	return MovePlan{
 		UnreadSlots: r.FetchUnreadSlots(ctx, s, id), MissingSlots: listMissingSlots(s, id),
-		r: r, call: admin.CitusDrain, request: admin.CitusRequest{Database: o.Database, Group: id, Options: o.Transfer},
+		r: r, call: DrainGroup, request: Request{Database: o.Database, Group: id, Options: o.Transfer},
 	}
 }
 
@@ -142,30 +141,30 @@ func (p MovePlan) Run(ctx context.Context) (Answers, error) {
 // CheckDrain is the dry run of draining a worker group's shards, or of undoing a drain if undo is set. It returns an
 // error if the request would be refused, and changes nothing.
 func CheckDrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions, undo bool) error {
-	request := admin.CitusRequest{Database: o.Database, Group: id, Options: o.Transfer, DryRunOf: admin.CitusDrain.Name}
+	request := Request{Database: o.Database, Group: id, Options: o.Transfer, DryRunOf: DrainGroup.Name}
 	if undo {
-		request.DryRunOf = admin.CitusUndrain.Name
+		request.DryRunOf = UndrainGroup.Name
 	}
-	_, err := callLeader(ctx, r, admin.CitusPlan, request)
+	_, err := callLeader(ctx, r, PlanMoves, request)
 	return err
 }
 
 // Undrain allows Citus to place shards on a drained worker group again.
 func Undrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
-	_, err := callLeader(ctx, r, admin.CitusUndrain, admin.CitusRequest{Database: o.Database, Group: id})
+	_, err := callLeader(ctx, r, UndrainGroup, Request{Database: o.Database, Group: id})
 	return err
 }
 
 // FetchActiveJobs returns the Citus background jobs that are moving shards now.
 func FetchActiveJobs(ctx context.Context, r *ops.Runner, o MoveOptions) (Jobs, error) {
-	answers, err := callLeader(ctx, r, admin.CitusProgress, admin.CitusRequest{Database: o.Database})
+	answers, err := callLeader(ctx, r, ReadProgress, Request{Database: o.Database})
 	return answers.Jobs(), err
 }
 
 // StopRebalance cancels the Citus background jobs that are moving shards. Shards that were moved stay where they are.
 // It returns the cancelled jobs; it is not an error if there are none.
 func StopRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (Jobs, error) {
-	answers, err := callLeader(ctx, r, admin.CitusStop, admin.CitusRequest{Database: o.Database})
+	answers, err := callLeader(ctx, r, StopMoves, Request{Database: o.Database})
 	return answers.Jobs(), err
 }
 
@@ -182,14 +181,14 @@ type WatchOptions struct {
 // ends first, it returns an ops.UnfinishedError and no answers.
 func WatchJobs(ctx context.Context, r *ops.Runner, jobs Jobs, o WatchOptions) (Answers, error) {
 	for {
-		all, err := admin.CitusProgress.Send(ctx, r.Client, rpc.Nearest, admin.CitusRequest{Database: o.Database})
+		all, err := ReadProgress.Send(ctx, r.Client, rpc.Nearest, Request{Database: o.Database})
 		if ctx.Err() != nil {
 			return nil, &ops.UnfinishedError{
 				Detail: "the shard moves are not finished and continue in the background: follow them with " +
 					"'matriarch citus rebalance --watch'",
 			}
 		}
-		answers := slices.DeleteFunc(Answers(all), func(a admin.CitusAnswer) bool { return jobs[a.Database] == 0 })
+		answers := slices.DeleteFunc(Answers(all), func(a Answer) bool { return jobs[a.Database] == 0 })
 		err = cmp.Or(err, answers.err())
 		o.OnProgress(answers, err)
 		if err == nil && haveJobsEnded(answers, jobs) {
@@ -214,7 +213,8 @@ func checkJobsFinished(answers Answers) error {
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != citus.JobFinished {
 			state := fmt.Sprintf("database %s: rebalance job %d ended in state %s", a.Database, j.ID, j.State)
-			failures = append(failures, strings.Join(slices.Insert(cituswording.DescribeEach(j.Errors), 0, state), ": "))
+			parts := slices.Insert(cituswording.DescribeEach(j.Errors), 0, state)
+			failures = append(failures, strings.Join(parts, ": "))
 		}
 	}
 	if failures == nil {

@@ -7,12 +7,11 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
-	"matriarch/internal/api/admin"
 )
 
-func progressOf(database string, id int64, state string, errs ...plan.Finding) admin.CitusAnswer {
+func progressOf(database string, id int64, state string, errs ...plan.Finding) Answer {
 	job := &citus.Job{ID: id, State: state, Errors: errs}
-	return admin.CitusAnswer{Database: database, Progress: &citus.Progress{Job: job}}
+	return Answer{Database: database, Progress: &citus.Progress{Job: job}}
 }
 
 func TestJobsAreStartedOrActive(t *testing.T) {

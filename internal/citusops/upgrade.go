@@ -13,7 +13,6 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
@@ -79,7 +78,7 @@ func takeSurvey(ctx context.Context, r *ops.Runner, s *fsm.State) survey {
 		all.Go(func() {
 			server := &v.Servers[i]
 			var in upgrade.Installation
-			if in, errs[i] = admin.CitusVersions.Send(ctx, r.Client, s.Nodes[server.ID], rpc.None{}); errs[i] == nil {
+			if in, errs[i] = ReadVersions.Send(ctx, r.Client, s.Nodes[server.ID], rpc.None{}); errs[i] == nil {
 				server.Installation = in
 			}
 		})
@@ -98,7 +97,7 @@ func mayTakeOver(g fsm.Group, n fsm.Node) bool {
 }
 
 func checkNoMoves(ctx context.Context, r *ops.Runner) error {
-	answers, err := admin.CitusProgress.Send(ctx, r.Client, rpc.Nearest, admin.CitusRequest{})
+	answers, err := ReadProgress.Send(ctx, r.Client, rpc.Nearest, Request{})
 	if err = cmp.Or(err, Answers(answers).err()); err != nil {
 		return ops.Refusef("could not determine whether shards are moving: %v", err)
 	}
@@ -248,7 +247,7 @@ func (p *UpgradePlan) perform(ctx context.Context, s *fsm.State, step upgrade.St
 		server.ID, err = p.switchOver(ctx, s, step)
 	}
 	if err == nil && step.Kind != upgrade.RestartStandby {
-		_, err = admin.CitusUpdate.Send(ctx, p.r.Client, s.Nodes[server.ID], p.Target)
+		_, err = UpdateExtensions.Send(ctx, p.r.Client, s.Nodes[server.ID], p.Target)
 	}
 	if err == nil && p.o.OnStep != nil {
 		p.o.OnStep(step)
@@ -274,7 +273,7 @@ func (p *UpgradePlan) switchOver(ctx context.Context, s *fsm.State, step upgrade
 
 func (p *UpgradePlan) finish(ctx context.Context, s *fsm.State) error {
 	coordinator, _ := s.Primary(0)
-	if _, err := admin.CitusFinishUpgrade.Send(ctx, p.r.Client, coordinator, rpc.None{}); err != nil {
+	if _, err := FinishUpgrade.Send(ctx, p.r.Client, coordinator, rpc.None{}); err != nil {
 		return fmt.Errorf("%w; correct the cause, and run 'matriarch upgrade citus' again", err)
 	}
 	return nil

@@ -14,7 +14,7 @@ import (
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -88,8 +88,8 @@ func TestHelpListsEveryPublicCommandOnce(t *testing.T) {
 // newDryRunFake returns a cluster in which every command of TestDryRunChangesNothing has something to change.
 func newDryRunFake() *clitest.Fake {
 	f := clitest.BackedUp()
-	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
-		return []admin.CitusAnswer{{Database: "app"}}, nil
+	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
+		return []citusops.Answer{{Database: "app"}}, nil
 	}
 	f.EditGroup(1, func(g *fsm.Group) { g.Slots = []fsm.Slot{clitest.CDCSlot} })
 	s := f.Leader.State
@@ -186,7 +186,7 @@ func TestDryRunReportsRefusals(t *testing.T) {
 		"user remove bob":           "user remove refused",
 	} {
 		f := newDryRunFake()
-		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.OnCitus = func(_ fsm.NodeID, _ string, r citusops.Request) ([]citusops.Answer, error) {
 			if r.DryRunOf == "" {
 				t.Errorf("%s: the request is not a dry run: %+v", line, r)
 			}

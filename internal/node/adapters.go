@@ -9,7 +9,8 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/peer"
+	"matriarch/internal/agent"
+	"matriarch/internal/leader"
 	"matriarch/internal/node/env"
 	"matriarch/pgmanager/fence"
 	"matriarch/transport"
@@ -45,7 +46,7 @@ type peers struct{ rpc.Sender }
 // promises let the primary keep accepting writes without a Raft majority. It returns an error if the member refuses or
 // does not answer.
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
-	_, err := peer.Pledge.Send(ctx, p, to, r)
+	_, err := agent.Pledge.Send(ctx, p, to, r)
 	if e, ok := errors.AsType[*transport.Error](err); ok {
 		return e // The member's reason needs neither the call's name nor the address.
 	}
@@ -67,12 +68,12 @@ func (n *node) answerPledge(ctx context.Context, from transport.Peer, r decide.P
 // Recruit asks a member to take part in the election of the primary for epoch e. The member stops replicating from the
 // old primary, and reports its WAL position.
 func (p peers) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (decide.Recruit, error) {
-	return peer.Recruit.Send(ctx, p, to, e)
+	return leader.Recruit.Send(ctx, p, to, e)
 }
 
 // Probe asks a standby whether it can reach the given primary.
 func (p peers) Probe(ctx context.Context, to, primary fsm.Node) (decide.Probe, error) {
-	return peer.Probe.Send(ctx, p, to, primary.ID)
+	return leader.Probe.Send(ctx, p, to, primary.ID)
 }
 
 // answerRecruit reports every failure to take part in an election as a refusal, which the RPC server does not log. The

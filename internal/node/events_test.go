@@ -12,7 +12,7 @@ import (
 
 func TestEventsFromBeforeTheStartAreNotLoggedAgain(t *testing.T) {
 	var log strings.Builder
-	n := &node{startedAt: time.Now(), metrics: metrics.NewMetrics("scope", "n1", "1")}
+	n := &node{startedAt: time.Now(), metrics: metrics.New("scope", "n1", "1")}
 	n.events = metrics.Events{Log: slog.New(slog.NewTextHandler(&log, nil)), Metrics: n.metrics}
 	next := &fsm.State{Index: 2, Groups: map[fsm.GroupID]fsm.Group{0: {}}, History: map[fsm.GroupID][]fsm.HistoryEntry{
 		0: {

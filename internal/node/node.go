@@ -25,10 +25,8 @@ import (
 	"matriarch/internal/api/handlers"
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/api/metrics"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/citusops/citusjob"
-	"matriarch/internal/citusops/citusversion"
 	"matriarch/internal/citusops/shardguard"
 	"matriarch/internal/config"
 	"matriarch/internal/config/serverconfig"
@@ -40,13 +38,10 @@ import (
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/node/switchover"
 	"matriarch/internal/proxy/routing"
-	"matriarch/internal/security/access"
 	"matriarch/internal/security/admission"
 	"matriarch/internal/security/authz"
 	"matriarch/internal/security/certificates"
-	"matriarch/internal/security/credentialjob"
 	"matriarch/internal/takeover"
-	"matriarch/internal/takeover/takeoverjob"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager"
@@ -66,9 +61,9 @@ type node struct {
 	events      metrics.Events
 	startedAt   time.Time   // History entries from before this time are not emitted as events.
 	activity    poll.Signal // signals that the cluster state has changed
-	leaderGate  takeoverjob.LeaderGate
+	leaderGate  takeover.LeaderGate
 	member      *membership.Member
-	credentials *credentialjob.Manager
+	credentials *certificates.Manager
 	http        *httpport.Port
 	rpc         *transport.RPCServer
 	users       *transport.RPCServer // relays the calls of users
@@ -77,7 +72,7 @@ type node struct {
 	arbiter *agent.Arbiter // nil on a database node
 
 	// These parts are nil on an arbiter.
-	takeover     *takeoverjob.Job
+	takeover     *takeover.Job
 	pg           *pgmanager.Instance
 	sentinel     *pgadapter.Sentinel
 	postgres     pgadapter.Adapters
@@ -87,7 +82,7 @@ type node struct {
 	leader       *leader.Leader
 	admin        *handlers.DatabaseNode
 	disconnector *citusjob.Disconnector
-	versions     *citusversion.Monitor
+	versions     *citusjob.Monitor
 	citus        *citus.Pool    // also nil without Citus
 	proxy        *routing.Proxy // also nil without a proxy
 }
@@ -99,7 +94,7 @@ func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
-	n.member, n.activity, n.leaderGate = membership.New(n.Env), poll.NewSignal(), takeoverjob.NewLeaderGate()
+	n.member, n.activity, n.leaderGate = membership.New(n.Env), poll.NewSignal(), takeover.NewLeaderGate()
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
@@ -124,7 +119,7 @@ func newNode(
 	if err := n.member.LoadSuperseded(); err != nil {
 		return n, err
 	}
-	n.metrics = metrics.NewMetrics(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
+	n.metrics = metrics.New(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
 	n.events, n.startedAt = metrics.Events{Log: log, Metrics: n.metrics}, time.Now()
 	base := handlers.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
@@ -150,16 +145,16 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	if err := n.openManager(pgcfg); err != nil {
 		return err
 	}
-	if n.takeover, err = takeoverjob.Open(e, n.pg); err != nil {
+	if n.takeover, err = takeover.OpenJob(e, n.pg); err != nil {
 		return err
 	}
 	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
 	n.disconnector = citusjob.NewDisconnector(e, n.pg)
-	n.versions = citusversion.NewMonitor(e, n.pg)
+	n.versions = citusjob.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
-	n.credentials = credentialjob.New(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
+	n.credentials = certificates.NewManager(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
 	n.registerExpiryMetrics(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
@@ -206,19 +201,19 @@ func (n *node) wireServices() {
 	n.http.HandleCalls()
 	routing.HandleCalls(e, n.pg, n.proxy)
 	switchover.HandleCalls(e.Router, n.pg)
-	admin.WouldSwitch.Handle(e.Router, planner.DryRun)
-	peer.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
-	peer.Recruit.Handle(e.Router, n.answerRecruit)
-	peer.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
-	peer.Pledge.HandleFrom(e.Router, n.answerPledge)
-	peer.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
+	leader.WouldSwitch.Handle(e.Router, planner.DryRun)
+	leader.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
+	leader.Recruit.Handle(e.Router, n.answerRecruit)
+	switchover.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
+	agent.Pledge.HandleFrom(e.Router, n.answerPledge)
+	agent.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
 // wireArbiter creates the components of a node that only votes in Raft. Such a node has no PostgreSQL, no proxy and
 // none of the cluster's secrets.
 func (n *node) wireArbiter(base handlers.BaseNode) error {
 	e := n.Env
-	if err := credentialjob.CheckNoSecrets(e.Dir); err != nil {
+	if err := certificates.CheckNoSecrets(e.Dir); err != nil {
 		return err
 	}
 	n.arbiter = &agent.Arbiter{
@@ -229,7 +224,7 @@ func (n *node) wireArbiter(base handlers.BaseNode) error {
 		return err
 	}
 	n.arbiter.Control = control{e.Consensus, e}
-	n.credentials = credentialjob.NewForArbiter(e)
+	n.credentials = certificates.NewArbiterManager(e)
 	n.registerExpiryMetrics(certificates.Uses(false))
 	n.join = (&admission.Admitter{Env: e}).NewServer()
 	local.HandleCalls()
@@ -281,7 +276,7 @@ func (n *node) openPorts(local admin.Node, cert pgformat.KeyPair) (err error) {
 // openPeerPort opens the port for connections between nodes, and starts this node's Raft instance.
 func (n *node) openPeerPort() (err error) {
 	e := n.Env
-	guard := &access.Guard{Env: e}
+	guard := &authz.Guard{Env: e}
 	e.Mux, err = transport.Listen(e.Dialer.Network, e.Config.Listen, transport.ServerConfig{
 		Identity: e.TLS, Log: e.Log, Allow: guard.AuthorizeConnection,
 		Tokens:             func() []string { return admission.TokenHashes(e) },
@@ -388,7 +383,7 @@ func (n *node) run(ctx context.Context) error {
 	markRemoved := func() { n.agent.MarkRemoved(); idleAgent.MarkRemoved() }
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, markRemoved) })
 	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.WhileNotManaging(idleAgent.Run))
-	for _, loop := range []takeoverjob.Loop{
+	for _, loop := range []takeover.Loop{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run,
 	} {

@@ -18,13 +18,12 @@ import (
 	"matriarch/internal/api/handlers"
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/backup/backupjob"
-	"matriarch/internal/citusops/citusversion"
+	"matriarch/internal/citusops/citusjob"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/security/access"
 	"matriarch/internal/security/authz"
-	"matriarch/internal/security/credentialjob"
-	"matriarch/internal/takeover/takeoverjob"
+	"matriarch/internal/security/certificates"
+	"matriarch/internal/takeover"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/transport"
@@ -169,11 +168,11 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &handlers.DatabaseNode{BaseNode: handlers.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
-	server.credentials = credentialjob.New(server.Env, pg, nil, func() bool { return true })
-	server.versions = citusversion.NewMonitor(server.Env, pg)
+	server.credentials = certificates.NewManager(server.Env, pg, nil, func() bool { return true })
+	server.versions = citusjob.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
 	server.Env.Config.StateDir = t.TempDir()
-	server.takeover, err = takeoverjob.Open(server.Env, pg)
+	server.takeover, err = takeover.OpenJob(server.Env, pg)
 	b.must(err)
 	server.wireServices()
 	b.startConsensus(server)
@@ -182,7 +181,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	arbiter.Env.Consensus = server.Env.Consensus
 	b.serveCountingHandlers(server)
 	b.serveCountingHandlers(arbiter)
-	relay := (&access.Guard{Env: server.Env}).NewUserServer()
+	relay := (&authz.Guard{Env: server.Env}).NewUserServer()
 	t.Cleanup(func() { relay.Close() })
 	go relay.Serve(server.Env.Mux.Listener(transport.KindUser))
 
@@ -237,7 +236,7 @@ func (b *permissionFixture) listen(id string, sign signFunc) *node {
 	n := &node{Env: &env.Env{Log: slog.New(slog.DiscardHandler), Dialer: b.newDialer(id, sign)}}
 	var err error
 	n.Env.Mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
-		Identity: n.Env.Dialer.Identity, Allow: (&access.Guard{Env: n.Env}).AuthorizeConnection,
+		Identity: n.Env.Dialer.Identity, Allow: (&authz.Guard{Env: n.Env}).AuthorizeConnection,
 	})
 	b.must(err)
 	b.t.Cleanup(func() { n.Env.Mux.Close() })
@@ -269,7 +268,7 @@ func (b *permissionFixture) startConsensus(n *node) {
 
 func (b *permissionFixture) serveCountingHandlers(n *node) {
 	server := transport.NewRPCServer(nil)
-	server.Guard((&access.Guard{Env: n.Env}).AuthorizeCall)
+	server.Guard((&authz.Guard{Env: n.Env}).AuthorizeCall)
 	for _, call := range b.calls {
 		transport.Register(server, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
 			b.handled.Add(1)

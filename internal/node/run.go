@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"matriarch/internal/agent"
-	"matriarch/internal/api/metrics"
 	"matriarch/internal/config"
 	"matriarch/internal/config/preflight"
 	"matriarch/internal/config/serverconfig"
@@ -105,12 +104,12 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 // the agent's final error to that file, because the command line prints the error only to standard error.
 func copyLogToFile(cfg config.Config, log *slog.Logger) (both *slog.Logger, closeLog func(error)) {
 	file := logs.NewWriter(cfg.StateDir)
-	fileLog, err := metrics.NewLogger(file, cfg.Log.Level, "text")
+	fileLog, err := logs.NewLogger(file, cfg.Log.Level, "text")
 	if err != nil { // A validated configuration has a valid level.
 		return log, func(error) { file.Close() }
 	}
 	if !cfg.Citus.Enabled {
-		fileLog = metrics.WithoutCitusTerms(fileLog)
+		fileLog = logs.WithoutCitusTerms(fileLog)
 	}
 	return slog.New(slog.NewMultiHandler(fileLog.Handler(), log.Handler())), func(err error) {
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/backup"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -56,7 +57,7 @@ func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions)
 		if !isRefusal || !refusal.Conflict || !o.Merge || retries == maxConflictRetries {
 			return res, err
 		}
-		if st, err = readCluster(ctx, r); err != nil {
+		if st, err = ReadCluster(ctx, r); err != nil {
 			return res, err
 		}
 	}
@@ -159,7 +160,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	}
 	check := func(nodes []fsm.Node) error {
 		return errlist.Join(queryNodes(nodes, func(n fsm.Node) error {
-			_, err := admin.CheckRepository.Send(ctx, r.Client, n, admin.RepositoryCheck{Backups: next, By: r.By})
+			_, err := backup.CheckRepository.Send(ctx, r.Client, n, backup.RepositoryCheck{Backups: next, By: r.By})
 			return err
 		})...)
 	}
@@ -180,7 +181,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	}
 	if o.CreateRepository {
 		err = cmp.Or(queryNodes(listPrimaries(s), func(n fsm.Node) error {
-			_, err := admin.CreateRepository.Send(ctx, r.Client, n, next)
+			_, err := backup.CreateRepository.Send(ctx, r.Client, n, next)
 			return err
 		})...)
 	}
@@ -231,7 +232,7 @@ func (r *Runner) awaitDatabases(ctx context.Context, oldState *fsm.State, databa
 		if err := r.awaitNode(ctx, n, databasesTimeout, func(self *view.Self) (bool, error) {
 			return slices.Equal(self.Databases, databases), nil
 		}); err != nil {
-			return orUnfinished(err,
+			return OrUnfinished(err,
 				"the setting databases was changed, but node %s has not created the databases yet: see 'matriarch "+
 					"explain %[1]s'", n.Name)
 		}

@@ -75,9 +75,9 @@ type UnfinishedError struct {
 
 func (e *UnfinishedError) Error() string { return e.Detail }
 
-// orUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
+// OrUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
 // Otherwise it returns err unchanged.
-func orUnfinished(err error, format string, args ...any) error {
+func OrUnfinished(err error, format string, args ...any) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return &UnfinishedError{fmt.Sprintf(format, args...)}
 	}

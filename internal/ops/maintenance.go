@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/peer"
+	"matriarch/internal/agent"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
@@ -73,7 +73,7 @@ func (all Servers) String() string {
 func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) Servers {
 	return queryNodes(s.Members(g.ID), func(n fsm.Node) Server {
 		server := Server{Node: n.Name, Primary: n.ID == g.Lease.Holder, State: ServerUnreachable}
-		st, err := r.fetchStatus(ctx, n)
+		st, err := r.FetchStatus(ctx, n)
 		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may be accepting writes without an agent.
 			server.State = ServerUnmanaged
 		}
@@ -246,7 +246,7 @@ func (p *MaintenancePlan) CheckDataLoss(ctx context.Context, caller fsm.NodeID) 
 	if n, ok := p.state.Nodes[caller]; !ok || n.IsArbiter() {
 		return false, nil
 	}
-	summaries := peer.CollectWALSummaries(ctx, p.r.Client, p.state, p.MaintenanceSet, func(fsm.Node, error) {})
+	summaries := agent.CollectWALSummaries(ctx, p.r.Client, p.state, p.MaintenanceSet, func(fsm.Node, error) {})
 	if _, ok := summaries[p.Holder.ID]; !ok {
 		return false, nil
 	}
@@ -274,7 +274,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		err := p.r.awaitNode(ctx, p.Holder, p.o.Timeout, func(self *view.Self) (bool, error) {
 			return self.Report.InMaintenance, nil
 		})
-		return orUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
+		return OrUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
 			"stop PostgreSQL if its lease expired: see 'matriarch explain %[1]s', or undo with '%s'",
 			p.Holder.Name, group.Expand("matriarch maintenance end{ --group}"))
 	}
@@ -284,7 +284,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		if n, ok := st.State.Primary(p.Group); ok {
 			p.Holder = n
 		}
-		own, err := p.r.fetchStatus(ctx, p.Holder)
+		own, err := p.r.FetchStatus(ctx, p.Holder)
 		if err != nil || own.Self == nil {
 			return false
 		}
@@ -292,6 +292,6 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		isOpen, _ = own.IsOpenPrimary()
 		return isOpen && own.State.Groups[p.Group].Maintenance == nil
 	})
-	return orUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
+	return OrUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
 		"yet: %s: %s", group.Expand("{group}"), p.Holder.Name, state)
 }

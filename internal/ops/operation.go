@@ -50,7 +50,7 @@ func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time
 func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
 		if IsError[*RefusedError](err) {
-			st, _ := readCluster(ctx, p.r) // Without a state, the refusal is reported alone.
+			st, _ := ReadCluster(ctx, p.r) // Without a state, the refusal is reported alone.
 			err = WithRefusals(err, st.State, p.OperationPut)
 		}
 		return OperationResult{Operation: p.Operation}, err
@@ -58,7 +58,7 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
 	read := func() (view.Status, error) {
-		st, _ := readCluster(ctx, p.r) // Nodes may be unreachable for a moment.
+		st, _ := ReadCluster(ctx, p.r) // Nodes may be unreachable for a moment.
 		return st, nil
 	}
 	res, err := AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
@@ -70,7 +70,7 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	if isAborted && p.awaitsElection {
 		err = nil
 		if p.before.Epoch.Less(res.Group.Epoch) {
-			read = func() (view.Status, error) { return readCluster(ctx, p.r) }
+			read = func() (view.Status, error) { return ReadCluster(ctx, p.r) }
 			res, err = AwaitOperation(ctx, read, p.before, fsm.Operation{Kind: fsm.Failover}, nil)
 		}
 		res.Abort = abort
@@ -172,10 +172,10 @@ func AwaitOperation(
 		return hasEnded, nil
 	})
 	if op.Kind == fsm.Failover {
-		return res, orUnfinished(err,
+		return res, OrUnfinished(err,
 			"stopped waiting, but the failover is still pending: %s: watch it with 'matriarch list --watch'", reason)
 	}
-	return res, orUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+
+	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+
 		"shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",
 		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check), group.Expand("{ --group}"))
 }

@@ -160,7 +160,7 @@ func (r *Runner) awaitParameters(
 	if report.Revision != 0 {
 		return nil
 	}
-	return orUnfinished(err, "the change was saved, but no node has reported applying it yet: see 'matriarch config "+
+	return OrUnfinished(err, "the change was saved, but no node has reported applying it yet: see 'matriarch config "+
 		"history'")
 }
 
@@ -265,7 +265,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		o.OnRestart(restart)
 		return nil
 	}
-	if st, err = readCluster(ctx, r); err == nil {
+	if st, err = ReadCluster(ctx, r); err == nil {
 		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {

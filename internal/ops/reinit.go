@@ -9,7 +9,6 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
@@ -45,7 +44,7 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 		errs = append(errs, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
 			"or omit --from-backup", n.Name, rule.Name))
 	}
-	_, err = r.fetchStatus(ctx, n)
+	_, err = r.FetchStatus(ctx, n)
 	if err := errlist.Join(append(errs, err)...); err != nil {
 		return nil, err
 	}
@@ -54,12 +53,12 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 
 // Run starts the clone, and does not wait for it.
 func (p *ReinitPlan) Run(ctx context.Context) error {
-	st, err := p.r.fetchStatus(ctx, p.node)
+	st, err := p.r.FetchStatus(ctx, p.node)
 	if err != nil {
 		return err
 	}
 	p.before = st.Self
-	_, err = admin.Reinit.Send(ctx, p.r.Client, p.node, p.request)
+	_, err = agent.Reinit.Send(ctx, p.r.Client, p.node, p.request)
 	return err
 }
 
@@ -71,7 +70,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		self := p.r.fetchSelf(ctx, p.node)
 		if self == nil {
-			if st, err := readCluster(ctx, p.r); err == nil && st.State.Removed[p.node.ID] != "" {
+			if st, err := ReadCluster(ctx, p.r); err == nil && st.State.Removed[p.node.ID] != "" {
 				return false, fmt.Errorf("node %s was removed from the cluster during the clone", name)
 			}
 			return false, nil
@@ -86,7 +85,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		if self.LastFailure != "" && self.Job == "" {
 			task.Stats = progress.Stats{Activity: self.LastFailure}
 		}
-		p.r.showProgress(task)
+		p.r.ShowProgress(task)
 		switch c := self.Cloned; {
 		case !self.Report.IsFollowing():
 			return false, nil
@@ -99,6 +98,6 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		}
 		return true, nil
 	})
-	return cloned, orUnfinished(err, "stopped waiting; the clone of %s continues in the background (last status: %s)",
+	return cloned, OrUnfinished(err, "stopped waiting; the clone of %s continues in the background (last status: %s)",
 		name, state)
 }

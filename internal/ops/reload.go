@@ -46,7 +46,7 @@ func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (rel
 // reloadNode asks a node to restart its agent with the current configuration file, and waits until the restarted agent
 // can serve requests.
 func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
-	before, err := r.fetchStatus(ctx, n)
+	before, err := r.FetchStatus(ctx, n)
 	if err != nil {
 		return fmt.Errorf("could not reload the configuration: %w", err)
 	}
@@ -54,10 +54,10 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 		return err
 	}
 	err = poll.Within(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
-		st, err := r.fetchStatus(ctx, n)
+		st, err := r.FetchStatus(ctx, n)
 		return err == nil && hasReloaded(before, st), nil
 	})
-	return orUnfinished(err, "the agent on %s has not restarted and caught up with the cluster: see 'journalctl -u "+
+	return OrUnfinished(err, "the agent on %s has not restarted and caught up with the cluster: see 'journalctl -u "+
 		"matriarch' there", n.Name)
 }
 

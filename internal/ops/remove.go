@@ -230,7 +230,7 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 // recheckMajority reads the cluster's status again, and returns an error if the live Raft voters would not be a
 // majority without the node that is being removed.
 func (p *RemovalPlan) recheckMajority(ctx context.Context) (view.Status, error) {
-	st, err := readCluster(ctx, p.r)
+	st, err := ReadCluster(ctx, p.r)
 	if err != nil {
 		return st, err
 	}

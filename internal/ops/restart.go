@@ -25,7 +25,7 @@ type RestartOptions struct {
 	Node          fsm.NodeID // If not empty, only this member of Groups restarts.
 	SkipPrimaries bool
 	SkipStandbys  bool
-	OnlyPending   bool             // OnlyPending selects only servers that have a parameter change which needs a restart.
+	OnlyPending   bool             // OnlyPending selects only servers with a parameter change that needs a restart.
 	OnlyAdopted   bool             // OnlyAdopted selects only servers that Matriarch did not start.
 	OlderThan     pgformat.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
 
@@ -163,7 +163,7 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 	}
 	// The Raft leader restarts a primary, but a standby's agent must answer this client.
 	if !p.isPrimary(n) {
-		if _, err := p.r.fetchStatus(ctx, n); err != nil {
+		if _, err := p.r.FetchStatus(ctx, n); err != nil {
 			return fmt.Errorf("nothing was restarted, because node %s did not report its state (%w); if the "+
 				"node is down, start it, or name only the other servers with --node", n.Name, err)
 		}
@@ -285,7 +285,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	case res.PrimaryAfter != SamePrimary:
 		return errors.New("another node became primary during the restart")
 	}
-	st, err := p.r.fetchStatus(ctx, n)
+	st, err := p.r.FetchStatus(ctx, n)
 	if err != nil || st.Self == nil {
 		return err
 	}
@@ -306,7 +306,7 @@ func checkParametersApplied(n fsm.Node, self *view.Self) error {
 // waits until the standby has replayed the WAL record of that change, because the standby would otherwise start with
 // the old value again.
 func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) error {
-	st, err := readCluster(ctx, p.r)
+	st, err := ReadCluster(ctx, p.r)
 	if err != nil {
 		return err
 	}
@@ -365,7 +365,7 @@ func (r *Runner) restartStandby(
 	ctx context.Context, n fsm.Node, force bool, timeout time.Duration,
 ) (StandbyRestart, error) {
 	began := time.Now()
-	before, err := r.fetchStatus(ctx, n)
+	before, err := r.FetchStatus(ctx, n)
 	if err == nil {
 		err = r.beginStandbyRestart(ctx, n, force)
 	}
@@ -388,5 +388,5 @@ func (r *Runner) restartStandby(
 		return false, nil
 	})
 	return StandbyRestart{Node: n, Duration: time.Since(began)},
-		orUnfinished(err, "stopped waiting for the restart of %s: %s: see 'matriarch explain %[1]s'", n.Name, state)
+		OrUnfinished(err, "stopped waiting for the restart of %s: %s: see 'matriarch explain %[1]s'", n.Name, state)
 }

@@ -56,10 +56,10 @@ func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
 // catchUpTimeout is how long a node may take to apply a committed command.
 const catchUpTimeout = 10 * time.Second
 
-// readCluster returns a cluster status that reflects every Raft command that r has submitted. It retries if a lagging
+// ReadCluster returns a cluster status that reflects every Raft command that r has submitted. It retries if a lagging
 // Raft follower answers with an older state, because the caller could otherwise take the outcome of an earlier
 // operation for the outcome of its own.
-func readCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
+func ReadCluster(ctx context.Context, r *Runner) (st view.Status, err error) {
 	err = poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) {
 		st, err = r.Client.Cluster(ctx)
 		return err == nil && (r.minStateIndex == 0 || st.State != nil && st.State.Index >= r.minStateIndex), err
@@ -116,7 +116,8 @@ func (r *Runner) Notifyf(format string, args ...any) {
 	}
 }
 
-func (r *Runner) showProgress(tasks ...progress.Task) {
+// ShowProgress calls Progress, if it is set.
+func (r *Runner) ShowProgress(tasks ...progress.Task) {
 	if r.Progress != nil {
 		r.Progress(tasks...)
 	}
@@ -126,17 +127,17 @@ func (r *Runner) showProgress(tasks ...progress.Task) {
 // because nodes may be unreachable for a moment.
 func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone func(view.Status) bool) error {
 	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
-		st, err := readCluster(ctx, r)
+		st, err := ReadCluster(ctx, r)
 		return err == nil && isDone(st), nil
 	})
 }
 
-// watchCluster reads the cluster's status once a second until isDone returns true or an error, or until ctx ends. It
+// WatchCluster reads the cluster's status once a second until isDone returns true or an error, or until ctx ends. It
 // ignores failed reads, and clears the progress display when it returns.
-func (r *Runner) watchCluster(ctx context.Context, isDone func(view.Status) (bool, error)) error {
-	defer r.showProgress()
+func (r *Runner) WatchCluster(ctx context.Context, isDone func(view.Status) (bool, error)) error {
+	defer r.ShowProgress()
 	return poll.Until(ctx, time.Second, func() (bool, error) {
-		if st, err := readCluster(ctx, r); err == nil {
+		if st, err := ReadCluster(ctx, r); err == nil {
 			return isDone(st)
 		}
 		return false, nil
@@ -156,14 +157,15 @@ func (r *Runner) awaitNode(
 	})
 }
 
-func (r *Runner) fetchStatus(ctx context.Context, n fsm.Node) (view.Status, error) {
+// FetchStatus returns the status of one node.
+func (r *Runner) FetchStatus(ctx context.Context, n fsm.Node) (view.Status, error) {
 	return admin.Status.Send(ctx, r.Client, n, rpc.None{})
 }
 
 // fetchSelf returns what a database node reports about its own agent and PostgreSQL, or nil if the node does not
 // answer.
 func (r *Runner) fetchSelf(ctx context.Context, n fsm.Node) *view.Self {
-	if st, err := r.fetchStatus(ctx, n); err == nil {
+	if st, err := r.FetchStatus(ctx, n); err == nil {
 		return st.Self
 	}
 	return nil

@@ -55,19 +55,19 @@ func TestNoReadReturnsAStateOlderThanASubmission(t *testing.T) {
 		if err := r.Submit(t.Context(), fsm.SlotDrop{}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := readCluster(t.Context(), r); err == nil {
-			t.Error("readCluster accepts the older state")
+		if _, err := ReadCluster(t.Context(), r); err == nil {
+			t.Error("ReadCluster accepts the older state")
 		}
 		if r.awaitCluster(t.Context(), time.Minute, func(view.Status) bool { return true }) == nil {
 			t.Error("awaitCluster accepts the older state")
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if r.watchCluster(ctx, func(view.Status) (bool, error) { return true, nil }) == nil {
-			t.Error("watchCluster accepts the older state")
+		if r.WatchCluster(ctx, func(view.Status) (bool, error) { return true, nil }) == nil {
+			t.Error("WatchCluster accepts the older state")
 		}
 		st.State.Index++
-		if _, err := readCluster(t.Context(), r); err != nil {
+		if _, err := ReadCluster(t.Context(), r); err != nil {
 			t.Errorf("after the node has caught up: %v", err)
 		}
 	})

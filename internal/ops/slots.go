@@ -18,7 +18,7 @@ import (
 // AddSlot adds a permanent replication slot, which survives failovers, to a group. It waits until the primary has
 // created the slot.
 func (r *Runner) AddSlot(ctx context.Context, g fsm.GroupID, slot fsm.Slot, timeout time.Duration) error {
-	st, err := readCluster(ctx, r)
+	st, err := ReadCluster(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (r *Runner) awaitSlot(ctx context.Context, put fsm.SlotPut, timeout time.Du
 			return s.Name == put.Slot.Name && s.Created && !s.IsUnsafe()
 		})
 	})
-	return orUnfinished(err, "%s: %s", timeoutText, cause)
+	return OrUnfinished(err, "%s: %s", timeoutText, cause)
 }
 
 // UnreadSlot is a permanent replication slot whose consumer has not confirmed all WAL that the slot's group has

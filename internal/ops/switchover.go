@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
 )
 
@@ -60,8 +60,8 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 // FetchCandidate asks the Raft leader which node the planned switchover would promote now. If the leader would refuse
 // the switchover, the error gives the reason.
 func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) {
-	question := admin.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
-	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
+	question := leader.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
+	return CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
 }
 
 // ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.
@@ -73,7 +73,7 @@ type ProxyReport struct {
 }
 
 // FetchProxyReports asks all proxies of a group concurrently. It returns nil if none of them is in mode move.
-func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q admin.SessionQuery) []ProxyReport {
+func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q proxy.SessionQuery) []ProxyReport {
 	nodes := s.ProxiesTo(q.Group)
 	if !slices.ContainsFunc(nodes, func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
 		return nil
@@ -86,7 +86,7 @@ func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q admin.Se
 		}
 		calls.Go(func() {
 			var err error
-			if reports[i].HoldResult, err = admin.ListUnmovable.Send(ctx, r.Client, n, q); err != nil {
+			if reports[i].HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q); err != nil {
 				reports[i].Error = err.Error()
 			}
 		})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,8 +14,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
-
-	"matriarch/internal/proxy/wire"
 )
 
 const stateSchema = `CREATE ROLE other ROLE app; CREATE ROLE trusted LOGIN;

@@ -34,7 +34,8 @@ func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []stri
 	}
 	if names := values["synchronous_standby_names"]; names != "" {
 		add("Matriarch will replace synchronous_standby_names = %s and choose the synchronous standbys itself; "+
-			"commits will not wait for any standby until a standby has joined this cluster", pgformat.QuoteSetting(names))
+			"commits will not wait for any standby until a standby has joined this cluster",
+			pgformat.QuoteSetting(names))
 	} else {
 		add("replication will become synchronous: once a standby has joined, commits wait for it; " +
 			"to prevent that, run 'matriarch config set mode=off' first")

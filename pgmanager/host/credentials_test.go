@@ -212,7 +212,8 @@ func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 				t.Error(err)
 			}
 			want := "CN=repl"
-			if step.standby == pgformat.Passwords || step.primary == pgformat.Passwords && step.standby != pgformat.Both {
+			if step.standby == pgformat.Passwords ||
+				step.primary == pgformat.Passwords && step.standby != pgformat.Both {
 				want = ""
 			}
 			if got := walsenderIdentity(p); !strings.Contains(got, want) {

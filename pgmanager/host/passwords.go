@@ -25,8 +25,8 @@ type Passwords struct {
 	IsStaged                          bool // a rotation is under way, so the roles may already have the next passwords
 }
 
-// Probe returns the password of pgformat.ProbeRole. It is derived from the superuser's password, so that every node knows
-// it and a password rotation replaces it.
+// Probe returns the password of pgformat.ProbeRole. It is derived from the superuser's password, so that every node
+// knows it and a password rotation replaces it.
 func (p Passwords) Probe() string {
 	return hex.EncodeToString(mac([]byte(p.Superuser), pgformat.ProbeRole))
 }
@@ -85,7 +85,8 @@ func (s *Sessions) WritePassFile(upstream Upstream) (env []string, remove func()
 	}
 	pw := s.Passwords()
 	path, remove, err := s.Host.WriteSecretFile(pgformat.PassfileLine(s.Host.ReplicationUser, pw.Replication) +
-		pgformat.PassfileLine(s.Host.Superuser, pw.Superuser) + pgformat.PassfileLine(pgformat.ManagerRole, pw.Superuser))
+		pgformat.PassfileLine(s.Host.Superuser, pw.Superuser) +
+		pgformat.PassfileLine(pgformat.ManagerRole, pw.Superuser))
 	return []string{"PGPASSFILE=" + path}, remove, err
 }
 

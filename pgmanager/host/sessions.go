@@ -96,8 +96,8 @@ func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx
 	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
 }
 
-// ConnectAsClient opens a session of pgformat.ProbeRole in a database of the local server, over TCP. The session gets the
-// settings of the server and the database, as an application's does. Only search_path is fixed, so that the session
+// ConnectAsClient opens a session of pgformat.ProbeRole in a database of the local server, over TCP. The session gets
+// the settings of the server and the database, as an application's does. Only search_path is fixed, so that the session
 // runs no code of the database's owner. Only ctx limits the login. The caller closes the session.
 func (s *Sessions) ConnectAsClient(
 	ctx context.Context, database string, security pgformat.Security, onNotice pgconn.NoticeHandler,

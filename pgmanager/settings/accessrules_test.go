@@ -449,5 +449,7 @@ func accessReportOf(n *pgtest.Node) string {
 
 // openWithRules returns the configuration of an open server with the given cluster-wide pg_hba.conf lines.
 func openWithRules(lines ...string) settings.Desired {
-	return settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines}}
+	return settings.Desired{
+		Phase: pgformat.Open, Nodes: pgtest.Everyone, Cluster: settings.ClusterParameters{HBA: lines},
+	}
 }

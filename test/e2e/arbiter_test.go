@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -160,7 +161,7 @@ func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 }
 
 // requestPasswords asks a database node for the passwords, using the arbiter's certificate.
-func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, error) {
+func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (certificates.KeysAnswer, error) {
 	t.Helper()
 	dir := statedir.Dir(arbiter.Dir)
 	self, err := dir.Load()
@@ -176,5 +177,5 @@ func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAn
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	peer := fsm.Node{ID: server.ID(), Name: server.Name, Peer: server.Peer()}
-	return admin.Keys.Send(ctx, cl, peer, admin.KeysRequest{Do: admin.KeysExport})
+	return certificates.Keys.Send(ctx, cl, peer, certificates.KeysRequest{Do: certificates.KeysExport})
 }

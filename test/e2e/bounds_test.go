@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -101,11 +102,11 @@ func TestViewerIsBounded(t *testing.T) {
 		for i := range 60 {
 			via := c.Nodes[i%2]
 			addr, id := via.Peer(), string(via.ID())
-			call := []string{admin.CitusStatus.Name, admin.CitusProgress.Name}[i/2%2]
+			call := []string{citusops.ReadStatus.Name, citusops.ReadProgress.Name}[i/2%2]
 			wg.Go(func() {
 				for flood.Err() == nil {
-					err := viewer.Call(flood, addr, id, call, admin.CitusRequest{}, nil)
-					if err == nil && call == admin.CitusStatus.Name {
+					err := viewer.Call(flood, addr, id, call, citusops.Request{}, nil)
+					if err == nil && call == citusops.ReadStatus.Name {
 						statusAnswers.Add(1)
 					}
 				}

@@ -13,6 +13,7 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport"
@@ -146,7 +147,7 @@ func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *clu
 		{consensus.Propose.Name, propose(fsm.UserLogin{Token: token.ID, Key: "sha256:00"})},
 		{admin.Submit.Name, json.RawMessage(propose(fsm.TokenPut{Token: token}).Data)},
 		{consensus.Propose.Name, propose(fsm.NodePut{Node: moved})},
-		{admin.Page.Name, admin.PageRequest{By: "root@n1"}},
+		{ui.GetLoginCode.Name, ui.PageRequest{By: "root@n1"}},
 		{admin.LocalParameters.Name, struct{}{}},
 		{admin.Snapshot.Name, struct{}{}},
 	} {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/browser"
@@ -22,7 +22,7 @@ import (
 	"matriarch/test/harness/full"
 )
 
-func requestPageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
+func requestPageLink(t *testing.T, n *cluster.Node) (link ui.PageLink) {
 	t.Helper()
 	if r := n.CLI("-o", "json", "ui", n.Name); json.Unmarshal([]byte(r.Out), &link) != nil {
 		t.Fatalf("%s%s", r.Out, r.Err)

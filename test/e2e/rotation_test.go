@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/transport"
@@ -57,25 +58,25 @@ func (r rotation) runStep(do string, nodes ...*cluster.Node) {
 	}
 }
 
-func (r rotation) sendStep(do string, n *cluster.Node) (admin.KeysAnswer, error) {
+func (r rotation) sendStep(do string, n *cluster.Node) (certificates.KeysAnswer, error) {
 	dir := statedir.Dir(n.Dir)
 	self, err := dir.Load()
 	if err != nil {
-		return admin.KeysAnswer{}, err
+		return certificates.KeysAnswer{}, err
 	}
 	tls, err := dir.TLS()
 	if err != nil {
-		return admin.KeysAnswer{}, err
+		return certificates.KeysAnswer{}, err
 	}
 	cl := admin.NewClient(self, nil, transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls}))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(r.t.Context(), 10*time.Second)
 	defer cancel()
-	req := admin.KeysRequest{Do: do, CA: r.ca}
-	if do == admin.KeysTrust {
+	req := certificates.KeysRequest{Do: do, CA: r.ca}
+	if do == certificates.KeysTrust {
 		req.Cert, req.Key = r.cert, r.key
 	}
-	return admin.Keys.Send(ctx, cl, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: n.Peer()}, req)
+	return certificates.Keys.Send(ctx, cl, fsm.Node{ID: self.NodeID, Name: self.Name, Peer: n.Peer()}, req)
 }
 
 // trustedCAs returns the fingerprints of the CAs in a node's trust bundle on disk.
@@ -152,9 +153,12 @@ func TestRotationInterrupted(t *testing.T) {
 		fault func()
 	}
 	for _, x := range []interruption{
-		{admin.KeysTrust, nil, n1, func() { restartAgent(c.Leader()) }},
-		{admin.KeysSign, []string{admin.KeysTrust}, n2, func() { restartAgent(p) }},
-		{admin.KeysDrop, []string{admin.KeysTrust, admin.KeysSign}, n3, func() { restartAgent(c.Leader()) }},
+		{certificates.KeysTrust, nil, n1, func() { restartAgent(c.Leader()) }},
+		{certificates.KeysSign, []string{certificates.KeysTrust}, n2, func() { restartAgent(p) }},
+		{
+			certificates.KeysDrop, []string{certificates.KeysTrust, certificates.KeysSign}, n3,
+			func() { restartAgent(c.Leader()) },
+		},
 	} {
 		c.Run(x.step+", then an agent dies, "+x.first.Name, func(t *testing.T) {
 			r := newRotation(t, n1)
@@ -171,9 +175,9 @@ func TestRotationInterrupted(t *testing.T) {
 	}
 
 	for _, x := range []interruption{
-		{step: admin.KeysTrust},
-		{step: admin.KeysSign, done: []string{admin.KeysTrust}},
-		{step: admin.KeysDrop, done: []string{admin.KeysTrust, admin.KeysSign}},
+		{step: certificates.KeysTrust},
+		{step: certificates.KeysSign, done: []string{certificates.KeysTrust}},
+		{step: certificates.KeysDrop, done: []string{certificates.KeysTrust, certificates.KeysSign}},
 	} {
 		c.Run(x.step+", and a host is down", func(t *testing.T) {
 			r := newRotation(t, n1)
@@ -225,8 +229,8 @@ func TestRotationInterrupted(t *testing.T) {
 
 	c.Run("two concurrent rotations are abandoned", func(t *testing.T) {
 		before := trustedCAs(t, n1)[0]
-		newRotation(t, n1).runStep(admin.KeysTrust, n1)
-		newRotation(t, n2).runStep(admin.KeysTrust, n2)
+		newRotation(t, n1).runStep(certificates.KeysTrust, n1)
+		newRotation(t, n2).runStep(certificates.KeysTrust, n2)
 		if res := n3.CLI("ca", "rotate", "--yes"); res.Code != 1 || !strings.Contains(res.Err, "--abandon") {
 			t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
 		}
@@ -234,7 +238,7 @@ func TestRotationInterrupted(t *testing.T) {
 		wantOnlyCA(t, before, nodes...)
 		checkNoOutage(t)
 		r := newRotation(t, n1)
-		r.runStep(admin.KeysTrust, nodes...)
+		r.runStep(certificates.KeysTrust, nodes...)
 		// A node that joins now starts at the same step of the rotation as the node that admits it.
 		c.Token = n1.NewToken()
 		n4 := c.Join(0, "n4")[0]
@@ -242,7 +246,7 @@ func TestRotationInterrupted(t *testing.T) {
 		if all := trustedCAs(t, n4); len(all) != 2 {
 			t.Errorf("the newcomer trusts %v", all)
 		}
-		r.runStep(admin.KeysSign, n1)
+		r.runStep(certificates.KeysSign, n1)
 		res := n3.CLI("ca", "rotate", "--abandon", "--yes")
 		if res.Code != 1 || !strings.Contains(res.Err, "cannot be abandoned") {
 			t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)

@@ -124,7 +124,8 @@ func TestKindsOfStandbys(t *testing.T) {
 		}
 		return nil
 	})
-	waitTrue(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)", pgformat.RelayPrefix)
+	waitTrue(next, "SELECT count(*) = 0 FROM pg_replication_slots WHERE starts_with(slot_name, $1)",
+		pgformat.RelayPrefix)
 
 	t.Log("a switchover, and restarts")
 	mustRun(t, p, "switchover", "--group", "0", "--candidate", p.Name, "--yes")

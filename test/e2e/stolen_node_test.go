@@ -21,7 +21,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/transport"
@@ -315,20 +317,20 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 	x.caKeys = []string{x.readCAKey(x.stolen), string(own.key)}
 	original := x.forge(x.target)
 	staged := map[string]string{statedir.Superuser: "planted-superuser", statedir.Replication: "planted-replication"}
-	for _, request := range []admin.KeysRequest{
-		{Do: admin.KeysStage, Secrets: staged},
-		{Do: admin.KeysTrust, Cert: own.cert, Key: own.key},
-		{Do: admin.KeysSign, CA: own.ca},
+	for _, request := range []certificates.KeysRequest{
+		{Do: certificates.KeysStage, Secrets: staged},
+		{Do: certificates.KeysTrust, Cert: own.cert, Key: own.key},
+		{Do: certificates.KeysSign, CA: own.ca},
 	} {
 		for _, n := range nodes {
-			_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(n), request)
+			_, err := certificates.Keys.Send(x.c.T.Context(), original(), rpcTarget(n), request)
 			x.must(err)
 		}
 	}
 	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
 	blank := map[string]string{statedir.Superuser: " ", statedir.Replication: " "}
-	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
-	_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(x.target), stage)
+	stage := certificates.KeysRequest{Do: certificates.KeysStage, Secrets: blank}
+	_, err := certificates.Keys.Send(x.c.T.Context(), original(), rpcTarget(x.target), stage)
 	if err == nil || !strings.Contains(err.Error(), "visible ASCII characters") {
 		x.c.T.Errorf("a blank password is not refused: %v", err)
 	}
@@ -361,7 +363,8 @@ func (x *intruder) tryPasswords() (err error) {
 
 // plantWebSession logs in to the target's page with a forged certificate of the node as.
 func (x *intruder) plantWebSession(name string, as *cluster.Node) {
-	link, err := admin.Page.Send(x.c.T.Context(), x.forge(as)(), rpcTarget(x.target), admin.PageRequest{By: "root@n1"})
+	link, err := ui.GetLoginCode.Send(x.c.T.Context(), x.forge(as)(), rpcTarget(x.target),
+		ui.PageRequest{By: "root@n1"})
 	x.must(err)
 	jar, err := cookiejar.New(nil)
 	x.must(err)

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
 	"matriarch/test/harness/browser"
@@ -49,7 +48,7 @@ func openSite(t *testing.T, state string) *site {
 	}))
 	t.Cleanup(s.server.Close)
 	s.Tab = browser.Open(t, s.server.Listener.Addr().String())
-	s.LogIn(s.Page.IssueLoginCode(t.Context(), ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "root@h1"}))
+	s.LogIn(s.Page.IssueLoginCode(t.Context(), ui.Requester{Node: "coord-1"}, ui.PageRequest{By: "root@h1"}))
 	return s
 }
 

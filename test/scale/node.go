@@ -19,7 +19,6 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/agent/hooks"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/leader"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -170,7 +169,7 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		return n.server.w.probe(primary), nil
 	}
 	transport.Register(rpc, "recruit", onRecruit)
-	transport.Register(rpc, peer.Pledge.Name, onPledge)
+	transport.Register(rpc, agent.Pledge.Name, onPledge)
 	transport.Register(rpc, "probe", onProbe)
 	ctx, stop := context.WithCancel(h.ctx)
 	n.stop = stop
@@ -275,7 +274,7 @@ func isGroupReady(s *fsm.State, id fsm.GroupID) bool {
 type peers struct{ client *transport.Client }
 
 func (p peers) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
-	return p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})
+	return p.client.Call(ctx, to.Peer, string(to.ID), agent.Pledge.Name, r, &struct{}{})
 }
 
 type leadership struct{ consensus.Leadership }

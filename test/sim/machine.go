@@ -17,7 +17,6 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/agent/hooks"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/leader"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -227,7 +226,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		return p.probe(ctx, req)
 	}
 	transport.Register(rpc, "recruit", onRecruit)
-	transport.Register(rpc, peer.Pledge.Name, onPledge)
+	transport.Register(rpc, agent.Pledge.Name, onPledge)
 	transport.Register(rpc, "probe", onProbe)
 	p.run(mux, rpc, p.agent.Run)
 	return nil
@@ -337,7 +336,7 @@ func (c control) SinceLeaderContact() time.Duration {
 func (c control) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
-	return c.p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})
+	return c.p.client.Call(ctx, to.Peer, string(to.ID), agent.Pledge.Name, r, &struct{}{})
 }
 
 type leadership struct {

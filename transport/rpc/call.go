@@ -1,9 +1,8 @@
 // Package rpc declares the calls of the peer port. A call is one typed value that holds its name, its timeout and its
 // permission rules. Callers and handlers both use that value, so the compiler checks that they agree.
 //
-// Package consensus declares the calls of the control plane, internal/api/peer the other calls between nodes, and
-// internal/api/admin the calls of operators. Package internal/security/authz enforces the rules, and refuses a call that was not
-// declared here.
+// Each feature declares its own calls, in a file calls.go. Package authz enforces the rules, and refuses a call that
+// was not declared.
 package rpc
 
 import (
@@ -42,6 +41,9 @@ type Call[Req, Resp any] struct {
 	// ProceedIfAuditFails lets a call from the node's own REST API or web page proceed if it cannot be recorded in the
 	// history, which needs a Raft leader. Set it only if the call cannot change the cluster's state.
 	ProceedIfAuditFails bool
+	// ViewersAskLeader sends a viewer's call to the Raft leader, whichever node it names. It is for a call that queries
+	// all primaries, which viewers could otherwise overload through many nodes at once.
+	ViewersAskLeader bool
 	// SkipAudit keeps the call out of the history. It is for a call that checks its command without submitting it.
 	SkipAudit bool
 	// SetAuthor writes the authenticated user's name into a request, replacing any author that the client has sent. It
@@ -74,6 +76,7 @@ type Method struct {
 	Name                      string
 	ToArbiter, SkipAudit      bool
 	ProceedIfAuditFails       bool
+	ViewersAskLeader          bool
 	ErrorFormat, NoAnswerHint string
 	Rules                     []Rule // in the order in which they apply
 	Unredacted                Caller
@@ -96,6 +99,7 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 	m := &Method{
 		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit, Unredacted: c.Unredacted,
 		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint, ProceedIfAuditFails: c.ProceedIfAuditFails,
+		ViewersAskLeader: c.ViewersAskLeader,
 	}
 	for _, e := range c.Exceptions {
 		covers := func(r Request, content any) bool {

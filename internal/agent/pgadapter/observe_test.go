@@ -34,7 +34,8 @@ func member(id fsm.NodeID) fsm.Node { return testTopology().ResolveNode(id) }
 
 func sender(id fsm.NodeID, e fsm.Epoch) pgmanager.Sender {
 	return pgmanager.Sender{
-		AppName: pgformat.AppName(member(id), e), SlotName: pgformat.SlotName(member(id)), State: "streaming", FlushLSN: 90,
+		AppName: pgformat.AppName(member(id), e), SlotName: pgformat.SlotName(member(id)),
+		State: "streaming", FlushLSN: 90,
 	}
 }
 

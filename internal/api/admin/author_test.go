@@ -94,21 +94,6 @@ func TestNoCommandKeepsForgedAuthor(t *testing.T) {
 	}
 }
 
-func TestRepositoryCheckIsAttributedToUser(t *testing.T) {
-	body := []byte(`{"tool":"/tmp/x","by":{"kind":"account","name":"root","host":"h1"}}`)
-	got, err := rpc.Lookup(CheckRepository.Name).SetAuthor("anna", body)
-	if err != nil || string(got) != `{"tool":"/tmp/x","by":{"kind":"user","name":"anna"}}` {
-		t.Errorf("%s, %v", got, err)
-	}
-}
-
-func TestLoginLinkIsAttributedToUser(t *testing.T) {
-	got, err := rpc.Lookup(Page.Name).SetAuthor("anna", []byte(`{"by":"root@h1","user":false}`))
-	if err != nil || string(got) != `{"by":"anna","user":true}` {
-		t.Errorf("%s, %v", got, err)
-	}
-}
-
 // TestSetAuthorRebuildsEnvelope checks that a user controls only the type and the body of a command, and no other field
 // of its envelope. The executing node must receive the same command that the permission check has seen, without
 // ambiguous JSON keys.

@@ -18,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/config"
 	"matriarch/internal/leader"
 	"matriarch/internal/node/statedir"
@@ -99,10 +100,10 @@ func serveNode(t *testing.T, cfg config.Config, n *fakeNode) string {
 	server.Guard(func(transport.Peer, string, []byte) error { return n.refuseErr })
 	router := rpc.NewRouter(n.st.Node, server, nil)
 	admin.Serve(router, n)
-	admin.CitusProgress.Handle(router, func(_ context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-		return []admin.CitusAnswer{{Database: r.Database, Error: n.st.Name}}, nil
+	citusops.ReadProgress.Handle(router, func(_ context.Context, r citusops.Request) ([]citusops.Answer, error) {
+		return []citusops.Answer{{Database: r.Database, Error: n.st.Name}}, nil
 	})
-	admin.CitusRemove.Handle(router, func(context.Context, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	citusops.RemoveGroup.Handle(router, func(context.Context, citusops.Request) ([]citusops.Answer, error) {
 		return nil, errors.New("group 1 holds the only copy of shards")
 	})
 	admin.TransferLeader.Handle(router, func(context.Context, fsm.NodeID) (fsm.NodeID, error) {
@@ -168,11 +169,11 @@ func TestClient(t *testing.T) {
 		t.Errorf("the cluster's status comes from %s, want the Raft leader; error: %v", st.Name, err)
 	}
 	checkSubmit(t, c, other)
-	ans, err := admin.CitusProgress.Send(t.Context(), c, rpc.Nearest, admin.CitusRequest{Database: "app"})
+	ans, err := citusops.ReadProgress.Send(t.Context(), c, rpc.Nearest, citusops.Request{Database: "app"})
 	if err != nil || len(ans) != 1 || ans[0].Database != "app" || ans[0].Error != "work1-1" {
 		t.Errorf("reading the Citus progress: %+v, %v", ans, err)
 	}
-	_, err = admin.CitusRemove.Send(t.Context(), c, n, admin.CitusRequest{Group: 1})
+	_, err = citusops.RemoveGroup.Send(t.Context(), c, n, citusops.Request{Group: 1})
 	if err == nil || err.Error() != "group 1 holds the only copy of shards" {
 		t.Errorf("a refused removal returned the wrong error: %v", err)
 	}

@@ -30,8 +30,8 @@ type BaseNode struct {
 
 func (n *BaseNode) handleCommonCalls(node admin.Node) {
 	admin.Serve(n.Env.Router, node)
-	admin.Support.Handle(n.Env.Router, rpc.NoRequest(n.collectSupportFiles))
-	admin.Logs.Handle(n.Env.Router, func(_ context.Context, r logs.Request) (logs.Excerpt, error) {
+	bundle.CollectFiles.Handle(n.Env.Router, rpc.NoRequest(n.collectSupportFiles))
+	logs.Fetch.Handle(n.Env.Router, func(_ context.Context, r logs.Request) (logs.Excerpt, error) {
 		return logs.ReadExcerpt(n.Env.Config, r)
 	})
 	admin.Reload.Handle(n.Env.Router, rpc.NoAnswer(n.reload))

@@ -57,7 +57,7 @@ func (n *DatabaseNode) HandleCalls() {
 	n.handleCommonCalls(n)
 	admin.ServeCheckCommand(r, n, n.checkAgainstServers)
 	admin.RestartStandby.Handle(r, rpc.NoAnswer(n.restartStandby))
-	admin.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
+	agent.Reinit.Handle(r, rpc.NoAnswer(n.reinit))
 	admin.CheckDataDir.Handle(r, func(context.Context, rpc.None) (fsm.Condition, error) {
 		return n.PG.Auditor.RecheckDataDir(), nil
 	})

@@ -7,7 +7,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/peer"
+	"matriarch/internal/agent"
 )
 
 // endMaintenance takes a group out of maintenance mode. It first asks the group's members where their WAL ends, and
@@ -22,7 +22,7 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	if g.Maintenance == nil {
 		return fsm.Result{Reason: s.Label(end.Group).Expand("{group} is not in maintenance mode")}, nil
 	}
-	summaries := peer.CollectWALSummaries(ctx, n.Env.Router, s, end, func(member fsm.Node, err error) {
+	summaries := agent.CollectWALSummaries(ctx, n.Env.Router, s, end, func(member fsm.Node, err error) {
 		n.Env.Log.Warn("could not get a member's WAL position, which is needed to check that ending maintenance "+
 			"mode loses no commits", "member", member.Name, "error", err)
 	})

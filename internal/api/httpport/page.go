@@ -41,8 +41,8 @@ func (p *Port) loginOnlyTLSConfig() *tls.Config {
 
 // issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.
 func (p *Port) issueLoginLink(
-	ctx context.Context, from transport.Peer, r admin.PageRequest,
-) (link admin.PageLink, err error) {
+	ctx context.Context, from transport.Peer, r ui.PageRequest,
+) (link ui.PageLink, err error) {
 	if p.page == nil {
 		return link, rpc.Refusef("the web page is disabled on this node: choose another node, or set api.ui to on")
 	}
@@ -52,7 +52,7 @@ func (p *Port) issueLoginLink(
 			"choose another node, or set api.cert_file (%v)", err)
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
-	return admin.PageLink{
+	return ui.PageLink{
 		URL: "https://" + p.Env.Config.API.Advertise + "/ui/login", Code: code, Writes: p.Env.Config.API.Writes == "on",
 		Fingerprint: fmt.Sprintf("%x", sha256.Sum256(cfg.Certificates[0].Certificate[0])),
 	}, nil

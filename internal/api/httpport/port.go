@@ -22,7 +22,7 @@ import (
 	"matriarch/internal/api/ui"
 	"matriarch/internal/config"
 	"matriarch/internal/node/env"
-	"matriarch/internal/security/credentialjob"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/pgformat"
@@ -45,7 +45,7 @@ type Port struct {
 // New returns a port that is not bound yet. HTTPS uses nodeCert unless the configuration names another certificate.
 // The argument interimRole may be nil; see rest.Config.
 func New(
-	e *env.Env, s admin.Node, metrics *metrics.Metrics, nodeCert pgformat.KeyPair, interimRole func() (takeover.Role, bool),
+	e *env.Env, s admin.Node, m *metrics.Metrics, nodeCert pgformat.KeyPair, interimRole func() (takeover.Role, bool),
 ) (*Port, error) {
 	p := &Port{Env: e}
 	access, err := apiAccess(e.Config)
@@ -53,7 +53,7 @@ func New(
 		return nil, err
 	}
 	access.Revoked = p.isRevoked
-	cfg := rest.Config{Source: s, Metrics: metrics, Log: e.Log, Access: access, InterimRole: interimRole}
+	cfg := rest.Config{Source: s, Metrics: m, Log: e.Log, Access: access, InterimRole: interimRole}
 	p.https = newTLSConfig(e.Config.API, nodeCert, e.Log)
 	page := e.Config.API.UI != "off"
 	switch {
@@ -70,7 +70,7 @@ func New(
 }
 
 // HandleCalls registers the handler of the RPC that issues login links for the web UI.
-func (p *Port) HandleCalls() { admin.Page.HandleFrom(p.Env.Router, p.issueLoginLink) }
+func (p *Port) HandleCalls() { ui.GetLoginCode.HandleFrom(p.Env.Router, p.issueLoginLink) }
 
 // Start serves the port in goroutines that it adds to g. To make all of them return, the caller must both call Close
 // and cancel ctx.
@@ -146,7 +146,7 @@ func apiAccess(cfg config.Config) (rest.Access, error) {
 // short and fully qualified name. The fully qualified name is looked up only in /etc/hosts, because DNS may be
 // unavailable when a node starts.
 func apiNames(cfg config.Config) []string {
-	names := append(credentialjob.ServerNames(cfg), cfg.API.Names...)
+	names := append(certificates.ServerNames(cfg), cfg.API.Names...)
 	if host, _, err := net.SplitHostPort(cfg.API.Advertise); err == nil {
 		names = append(names, host)
 	}

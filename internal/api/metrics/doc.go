@@ -1,6 +1,6 @@
-// Package metrics provides a node's log, events and Prometheus metrics.
+// Package metrics provides a node's events and Prometheus metrics.
 //
-// Package node builds one logger, one [Metrics] and one [Events] for a node; nothing is global. An event is a rare
+// Package node builds one [Metrics] and one [Events] for a node; nothing is global. An event is a rare
 // occurrence, such as a promotion, that is both logged and counted. A metric that Patroni also exports has Patroni's
 // name, so that Patroni's dashboards work. All other metrics begin with matriarch_.
 //

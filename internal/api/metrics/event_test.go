@@ -14,7 +14,7 @@ import (
 )
 
 func newEvents(w io.Writer) Events {
-	return Events{slog.New(slog.NewJSONHandler(w, nil)), NewMetrics("c", "n1", "test")}
+	return Events{slog.New(slog.NewJSONHandler(w, nil)), New("c", "n1", "test")}
 }
 
 func TestEmitLogs(t *testing.T) {

@@ -33,9 +33,9 @@ type Metrics struct {
 // They range from a commit on a fast disk to a stall in which leases expire.
 var tickBuckets = []float64{.002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5}
 
-// NewMetrics returns the metrics of one node. The argument scope identifies the cluster while it has no name, name is
+// New returns the metrics of one node. The argument scope identifies the cluster while it has no name, name is
 // the node's name, and version is Matriarch's version.
-func NewMetrics(scope, name, version string) *Metrics {
+func New(scope, name, version string) *Metrics {
 	m := &Metrics{registry: prometheus.NewRegistry()}
 	labelled := prometheus.WrapRegistererWith(prometheus.Labels{"scope": scope, "name": name}, m.registry)
 	m.patroni.collect, m.status.collect = collectPatroni, collectStatus

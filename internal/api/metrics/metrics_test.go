@@ -36,7 +36,7 @@ func seriesValue(t *testing.T, m *Metrics, series string) string {
 }
 
 func TestMatriarchSeries(t *testing.T) {
-	m := NewMetrics("c", "n1", "1.2.3")
+	m := New("c", "n1", "1.2.3")
 	m.SetStatus(view.Status{
 		Raft: view.Raft{Leads: true, Term: 7, Applied: 1234},
 		Self: &view.Self{Epoch: fsm.Epoch{Inc: 2, N: 17}, LeaseLeft: 3500 * time.Millisecond},
@@ -96,7 +96,7 @@ func TestBackupSeries(t *testing.T) {
 		s := fsm.NewState()
 		s.Cluster.ID, s.Cluster.Settings.Backups.Tool = "c", tc.tool
 		s.Groups[0] = fsm.Group{Backups: tc.have}
-		m := NewMetrics("c", "n1", "v")
+		m := New("c", "n1", "v")
 		m.SetStatus(view.Status{At: now, State: s, Raft: view.Raft{Leads: true}, Backlog: tc.log})
 		const group = `{group="0",name="n1",scope="c"}`
 		var got []string
@@ -120,7 +120,7 @@ func TestLeaseMetricsAreZeroWithoutLease(t *testing.T) {
 		"expired": {&view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}}},
 		"none":    {nil},
 	} {
-		m := NewMetrics("c", "n1", "v")
+		m := New("c", "n1", "v")
 		m.SetStatus(view.Status{Self: &view.Self{Epoch: fsm.Epoch{Inc: 1, N: 1}, LeaseLeft: time.Second}})
 		m.SetStatus(view.Status{Self: tc.self})
 		for _, series := range []string{"remaining_seconds", "incarnation", "epoch"} {
@@ -159,7 +159,7 @@ var patroniTypes = map[string]string{
 }
 
 func TestPatroniSeries(t *testing.T) {
-	m := NewMetrics("c", "n1", "v")
+	m := New("c", "n1", "v")
 	if strings.Contains(scrape(t, m), "patroni_") {
 		t.Error("patroni_* series were exported before SetPatroni was called")
 	}
@@ -229,7 +229,7 @@ func TestPatroniFlags(t *testing.T) {
 		"patroni_pending_restart":              {PendingRestart: true},
 		"patroni_is_paused":                    {Paused: true},
 	} {
-		m := NewMetrics("c", "n1", "v")
+		m := New("c", "n1", "v")
 		m.SetPatroni(p)
 		var on []string
 		setLine := regexp.MustCompile(`(?m)^(patroni_\w+)\{.*\} 1$`)
@@ -258,7 +258,7 @@ func TestPostgresStateNumbers(t *testing.T) {
 }
 
 func TestScopeFollowsClusterName(t *testing.T) {
-	m := NewMetrics("c", "n1", "v")
+	m := New("c", "n1", "v")
 	for _, step := range []struct{ name, scope string }{{"shop", "shop"}, {"15-main", "15-main"}, {"", "c"}} {
 		s := fsm.NewState()
 		s.Cluster.Settings.Name = step.name

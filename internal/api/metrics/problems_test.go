@@ -9,7 +9,7 @@ import (
 )
 
 func TestProblemSeries(t *testing.T) {
-	m := NewMetrics("c", "n1", "1")
+	m := New("c", "n1", "1")
 	st := viewtest.Degraded()
 	viewtest.ChangeNode(&st, viewtest.Coord2, func(n *fsm.Node) {
 		n.Report.Conditions.Add(fsm.LogDiskFull.With(), fsm.PIDFileChanged.With())

@@ -8,7 +8,7 @@ import (
 )
 
 func TestProxySeries(t *testing.T) {
-	m := NewMetrics("c", "n1", "1.2.3")
+	m := New("c", "n1", "1.2.3")
 	const primary = `{listener="primary",name="n1",scope="c"}`
 	if got := seriesValue(t, m, "matriarch_proxy_active"+primary); got != "" {
 		t.Errorf("a node without a proxy exports the value %q", got)

@@ -19,7 +19,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/agent"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/backup"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -114,8 +116,8 @@ func (w *fakeNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, re
 			st = w.st
 		}
 		*resp.(*view.Status) = st
-	case admin.CheckRepository.Name:
-		w.checkedBy.Store(new(req.(admin.RepositoryCheck).By))
+	case backup.CheckRepository.Name:
+		w.checkedBy.Store(new(req.(backup.RepositoryCheck).By))
 		err = w.repositoryErr
 	case admin.UnloggedTables.Name:
 		*resp.(*[]unlogged.Table) = w.unlogged
@@ -130,7 +132,7 @@ func (w *fakeNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, re
 		restarted.Postmaster++
 		w.st.Self = &restarted
 		w.localActions++
-	case admin.Reinit.Name, admin.Reload.Name:
+	case agent.Reinit.Name, admin.Reload.Name:
 		w.localActions++
 	default:
 		panic("unexpected call " + m.Name)

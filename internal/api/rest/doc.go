@@ -1,6 +1,6 @@
-// Package rest is a node's HTTP interface: health checks for load balancers, the cluster as JSON, metrics, and Patroni's
-// write requests. Paths, status codes and JSON keys are the same as Patroni's, so that tools for Patroni work.
-// Matriarch adds some keys.
+// Package rest is a node's HTTP interface: health checks for load balancers, the cluster as JSON, metrics, and
+// Patroni's write requests. Paths, status codes and JSON keys are the same as Patroni's, so that tools for Patroni
+// work. Matriarch adds some keys.
 //
 // A read is answered from one view.Status, without I/O. It never contacts another node or PostgreSQL, and never shows a
 // secret. A write is parsed here and carried out by package ops.

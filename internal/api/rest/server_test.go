@@ -36,7 +36,7 @@ var testHostNames = []string{"example.com", "x"}
 func newServerWithMetrics(st view.Status) *Server {
 	return New(Config{
 		Source: statusSource{st: st}, Access: Access{Names: testHostNames, Credentials: testCredentials},
-		Metrics: metrics.NewMetrics("scope", st.Name, "test"), Log: slog.New(slog.DiscardHandler),
+		Metrics: metrics.New("scope", st.Name, "test"), Log: slog.New(slog.DiscardHandler),
 	})
 }
 

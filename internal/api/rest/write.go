@@ -17,7 +17,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/agent"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/backup"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/transport"
@@ -252,9 +254,9 @@ func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
 func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, _ any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
-		admin.CheckRepository.Name, admin.CheckCommand.Name, admin.CheckDataDir.Name:
+		backup.CheckRepository.Name, admin.CheckCommand.Name, admin.CheckDataDir.Name:
 		return nil
-	case admin.RestartStandby.Name, admin.Reinit.Name, admin.Reload.Name:
+	case admin.RestartStandby.Name, agent.Reinit.Name, admin.Reload.Name:
 		if to.ID == rpc.Nearest.ID || to.ID == s.cfg.Source.Status(ctx).Node {
 			return nil
 		}

@@ -13,7 +13,7 @@ import (
 	citusplan "matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/security/authz"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -93,7 +93,7 @@ func metadataSection(d view.CitusStatus, age time.Duration) section {
 	return s
 }
 
-func (p *pageData) shardMovesSection(a admin.CitusAnswer) section {
+func (p *pageData) shardMovesSection(a citusops.Answer) section {
 	s := section{
 		Title: "Shard moves in " + a.Database,
 		Hint:  "No rebalance is running. `matriarch citus rebalance --plan` shows what one would move.",

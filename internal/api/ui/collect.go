@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -146,8 +147,8 @@ func (s *Server) fetchRemoteStatuses(p *pageData, withCitus bool) {
 		})
 	}
 	if withCitus && own.State.Cluster.Settings.Citus {
-		wg.Go(func() { p.citusMetadata = s.fetchCitus(ctx, own, admin.CitusStatus) })
-		wg.Go(func() { p.citusMoves = s.fetchCitus(ctx, own, admin.CitusProgress) })
+		wg.Go(func() { p.citusMetadata = s.fetchCitus(ctx, own, citusops.ReadStatus) })
+		wg.Go(func() { p.citusMoves = s.fetchCitus(ctx, own, citusops.ReadProgress) })
 	}
 	wg.Wait()
 }
@@ -156,14 +157,14 @@ func (s *Server) fetchRemoteStatuses(p *pageData, withCitus bool) {
 // that the web pages of all nodes share one set of database connections. It runs on this node if there is no leader, or
 // if the leader is an arbiter.
 func (s *Server) fetchCitus(
-	ctx context.Context, own view.Status, call *admin.CitusCall,
-) fetchResult[[]admin.CitusAnswer] {
-	return s.citus.get(ctx, s.now(), call.Name, func(ctx context.Context) ([]admin.CitusAnswer, error) {
+	ctx context.Context, own view.Status, call *citusops.Call,
+) fetchResult[[]citusops.Answer] {
+	return s.citus.get(ctx, s.now(), call.Name, func(ctx context.Context) ([]citusops.Answer, error) {
 		reader, ok := own.State.Nodes[own.Raft.Leader]
 		if !ok || reader.IsArbiter() {
 			reader = rpc.Nearest
 		}
-		return call.Send(ctx, s.cfg.Source, reader, admin.CitusRequest{})
+		return call.Send(ctx, s.cfg.Source, reader, citusops.Request{})
 	})
 }
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
@@ -40,7 +40,7 @@ type pageData struct {
 	age                       time.Duration
 	cluster                   view.Cluster
 	nodeStates                map[fsm.NodeID]*view.Self
-	citusMetadata, citusMoves fetchResult[[]admin.CitusAnswer]
+	citusMetadata, citusMoves fetchResult[[]citusops.Answer]
 }
 
 type link struct {

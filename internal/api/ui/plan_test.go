@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/api/admin"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/uitest"
 )
 
@@ -55,7 +56,7 @@ func TestActions(t *testing.T) {
 		},
 		{
 			"rebalance-stop",
-			"citus rebalance --stop", "", "", func(fsm.Group) bool { return v.Calls[admin.CitusStop.Name] == 1 },
+			"citus rebalance --stop", "", "", func(fsm.Group) bool { return v.Calls[citusops.StopMoves.Name] == 1 },
 		},
 		{
 			"switchover?node=work1-3&at=2030-03-02T03:00",
@@ -110,7 +111,7 @@ func TestRefusalsChangeNothing(t *testing.T) {
 		"Patroni's path": {func(*pageClient, url.Values) {}, "/switchover", 401},
 		"another group":  {func(*pageClient, url.Values) {}, "/ui/group/0/switchover", 409},
 		"another user": {
-			func(v *pageClient, _ url.Values) { v.logInAs(admin.PageRequest{By: "bob@h1"}) }, switchover, 409,
+			func(v *pageClient, _ url.Values) { v.logInAs(ui.PageRequest{By: "bob@h1"}) }, switchover, 409,
 		},
 		"no dry run":     {func(_ *pageClient, f url.Values) { f.Del("form") }, switchover, 409},
 		"old dry run":    {func(v *pageClient, _ url.Values) { v.advanceClock(11 * time.Minute) }, switchover, 409},
@@ -130,13 +131,13 @@ func TestRefusalsChangeNothing(t *testing.T) {
 			v.Apply(fsm.OperationDrop{Group: 1, ID: v.State.Groups[1].Op.ID})
 		}, switchover, 409},
 		"writes off": {func(v *pageClient, _ url.Values) {
-			*v = *newAnonymousClient(v.t, "healthy", rest.Access{}).logInAs(admin.PageRequest{By: "root@h1"})
+			*v = *newAnonymousClient(v.t, "healthy", rest.Access{}).logInAs(ui.PageRequest{By: "root@h1"})
 			v.wantResponse(v.get(switchover), 403, "api.writes is off")
 		}, switchover, 403},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := newAnonymousClient(t, "healthy", rest.Access{Writes: true})
-			v.logInAs(admin.PageRequest{By: "operator", User: true})
+			v.logInAs(ui.PageRequest{By: "operator", User: true})
 			form := v.dryRun(switchover, "switchover", "work1-2", "")
 			x.modify(v, form)
 			before := v.State
@@ -150,7 +151,7 @@ func TestRefusalsChangeNothing(t *testing.T) {
 func TestLoginWithoutLeader(t *testing.T) {
 	v := newAnonymousClient(t, "cut-off", rest.Access{ReadsClosed: true})
 	code := func() url.Values {
-		form := v.loginForm(ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "viewer", User: true})
+		form := v.loginForm(ui.Requester{Node: "coord-1"}, ui.PageRequest{By: "viewer", User: true})
 		form.Set("next", "//evil.example")
 		return form
 	}
@@ -188,7 +189,7 @@ func TestSessionsEnd(t *testing.T) {
 		"logout": func(v *pageClient) { v.post("/ui/logout", nil) },
 		"another login": func(v *pageClient) {
 			first := v.header.Get("Cookie")
-			v.logInAs(admin.PageRequest{By: "bob@h1"})
+			v.logInAs(ui.PageRequest{By: "bob@h1"})
 			v.header.Set("Cookie", first)
 		},
 		"idle":         func(v *pageClient) { v.advanceClock(31 * time.Minute) },
@@ -243,7 +244,7 @@ func TestViewerEndsNoOtherSession(t *testing.T) {
 	v.advanceClock(time.Second)
 	for range 1001 {
 		v.header.Del("Cookie")
-		v.logInAs(admin.PageRequest{By: "viewer", User: true})
+		v.logInAs(ui.PageRequest{By: "viewer", User: true})
 	}
 	v.header.Set("Cookie", own)
 	v.wantResponse(v.get("/ui/history"), 200, "as root@h1")

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/view"
 )
@@ -86,7 +87,7 @@ type Server struct {
 	sessions   secretStore[visitor]
 	forms      secretStore[confirmationForm]
 	statuses   fetchCache[view.Status]
-	citus      fetchCache[[]admin.CitusAnswer]
+	citus      fetchCache[[]citusops.Answer]
 	lags       lagHistory
 }
 

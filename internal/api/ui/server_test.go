@@ -16,7 +16,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/docs/runbooks"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
 	"matriarch/test/harness/uitest"
@@ -43,16 +42,16 @@ func newAnonymousClient(t *testing.T, state string, a rest.Access) *pageClient {
 }
 
 func newOperatorClient(t *testing.T, state string) *pageClient {
-	return newAnonymousClient(t, state, rest.Access{Writes: true}).logInAs(admin.PageRequest{By: "root@h1"})
+	return newAnonymousClient(t, state, rest.Access{Writes: true}).logInAs(ui.PageRequest{By: "root@h1"})
 }
 
-func (v *pageClient) logInAs(who admin.PageRequest) *pageClient {
+func (v *pageClient) logInAs(who ui.PageRequest) *pageClient {
 	v.wantResponse(v.post("/ui/login", v.loginForm(ui.Requester{Node: "coord-1"}, who)), 303, "")
 	return v
 }
 
 // loginForm returns a login form with a new code, which the node in the argument from has requested.
-func (v *pageClient) loginForm(from ui.Requester, who admin.PageRequest) url.Values {
+func (v *pageClient) loginForm(from ui.Requester, who ui.PageRequest) url.Values {
 	return url.Values{"code": {v.Page.IssueLoginCode(v.t.Context(), from, who)}}
 }
 
@@ -183,7 +182,8 @@ func checkPublicPages(t *testing.T) {
 }
 
 func TestRunbooksRender(t *testing.T) {
-	v, code := newAnonymousClient(t, "healthy", rest.Access{}), regexp.MustCompile(`(?s)<pre>.*?</pre>|<code>.*?</code>`)
+	v := newAnonymousClient(t, "healthy", rest.Access{})
+	code := regexp.MustCompile(`(?s)<pre>.*?</pre>|<code>.*?</code>`)
 	for _, name := range runbooks.Names() {
 		v.wantResponse(v.get("/ui/runbook"), 200, `href="/ui/runbook/`+name+`"`)
 		w := v.get("/ui/runbook/" + name)

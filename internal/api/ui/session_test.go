@@ -4,13 +4,12 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
 )
 
 // claims lists the kinds of identity for which a node can request a login code.
-var claims = map[string]admin.PageRequest{"account": {By: "root@h1"}, "user": {By: "operator", User: true}}
+var claims = map[string]ui.PageRequest{"account": {By: "root@h1"}, "user": {By: "operator", User: true}}
 
 func TestCodesAndSessionsEndWithTheirNodeOrCA(t *testing.T) {
 	for event, happen := range map[string]func(*pageClient){

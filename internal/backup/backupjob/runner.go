@@ -9,7 +9,6 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/backup"
 	"matriarch/internal/backup/archive"
 	"matriarch/internal/config/serverconfig"
@@ -48,7 +47,7 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 func (jobs *Runner) Progress() *progress.Stats { return jobs.progress.Load() }
 
 func (jobs *Runner) handleCalls(r *rpc.Router) {
-	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, c admin.RepositoryCheck) error {
+	backup.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, c backup.RepositoryCheck) error {
 		if err := auditCheck(ctx, jobs.Env.Consensus.Submit, c); err != nil {
 			return err
 		}
@@ -58,16 +57,16 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 		}
 		return err
 	}))
-	admin.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
-	admin.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))
-	admin.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
+	backup.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
+	backup.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))
+	backup.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
 }
 
 // auditCheck adds an audit record to the cluster's history when a user tests proposed backup settings. The test runs a
 // program that the user has named in those settings, so it is recorded even if the settings are never applied. Every
 // node that runs the test submits a record, and the state machine merges them into one history entry.
 func auditCheck(
-	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c admin.RepositoryCheck,
+	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c backup.RepositoryCheck,
 ) error {
 	if c.Backups != (fsm.Backups{}) {
 		if _, err := submit(ctx, fsm.RecordRequest{What: fsm.AuditRepositoryCheck, By: c.By}); err != nil {

@@ -11,7 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/node/env"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/limit"
@@ -27,7 +27,7 @@ type Admin struct {
 	Citus  *citus.Pool // nil without Citus
 	Keeper *certificates.Keeper
 
-	reads limit.Coalescer[admin.CitusAnswer]
+	reads limit.Coalescer[citusops.Answer]
 }
 
 // NewPool returns a pool of superuser sessions with the servers of the cluster.
@@ -46,12 +46,12 @@ func NewPool(e *env.Env, pg *pgmanager.Instance) *citus.Pool {
 
 // HandleCalls registers the handlers of the operators' Citus RPCs, such as status, rebalance and drain.
 func (adm *Admin) HandleCalls() {
-	admin.CitusCheckPooler.Handle(adm.Env.Router, adm.checkPoolerWithCA)
-	for _, call := range []*admin.CitusCall{
-		admin.CitusStatus, admin.CitusProgress, admin.CitusPlan,
-		admin.CitusRebalance, admin.CitusStop, admin.CitusDrain, admin.CitusUndrain, admin.CitusRemove,
+	certificates.CheckPooler.Handle(adm.Env.Router, adm.checkPoolerWithCA)
+	for _, call := range []*citusops.Call{
+		citusops.ReadStatus, citusops.ReadProgress, citusops.PlanMoves,
+		citusops.StartRebalance, citusops.StopMoves, citusops.DrainGroup, citusops.UndrainGroup, citusops.RemoveGroup,
 	} {
-		call.Handle(adm.Env.Router, func(ctx context.Context, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		call.Handle(adm.Env.Router, func(ctx context.Context, r citusops.Request) ([]citusops.Answer, error) {
 			return adm.handleCall(ctx, call, r)
 		})
 	}
@@ -60,8 +60,8 @@ func (adm *Admin) HandleCalls() {
 // handleCall executes one of the operators' Citus RPCs. Any node may read the Citus metadata, but only the Raft leader
 // changes it.
 func (adm *Admin) handleCall(
-	ctx context.Context, call *admin.CitusCall, r admin.CitusRequest,
-) ([]admin.CitusAnswer, error) {
+	ctx context.Context, call *citusops.Call, r citusops.Request,
+) ([]citusops.Answer, error) {
 	state := adm.Env.State()
 	if adm.Citus == nil || !state.Cluster.Settings.Citus {
 		return nil, errors.New("this cluster does not use Citus: see the settings citus and citus.enabled in " +
@@ -72,15 +72,15 @@ func (adm *Admin) handleCall(
 		return nil, err
 	}
 	switch call {
-	case admin.CitusStatus:
+	case citusops.ReadStatus:
 		return adm.readShared(ctx, ws, call.Name, adm.readStatus)
-	case admin.CitusProgress:
+	case citusops.ReadProgress:
 		return adm.readShared(ctx, ws, call.Name, adm.readProgress)
-	case admin.CitusPlan:
+	case citusops.PlanMoves:
 		if r.DryRunOf != "" {
 			break
 		}
-		return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+		return inEachDatabase(ws, func(w plan.Wanted, a *citusops.Answer) (err error) {
 			a.Moves, err = adm.Citus.Admin.Plan(ctx, w, r.Options)
 			return err
 		}), nil
@@ -94,28 +94,28 @@ func (adm *Admin) handleCall(
 		return nil, fmt.Errorf("there is no group %d", r.Group)
 	}
 	switch {
-	case call == admin.CitusPlan && len(r.LostGroups) > 0:
+	case call == citusops.PlanMoves && len(r.LostGroups) > 0:
 		_, answers, err := adm.findLoss(ctx, l, r.LostGroups)
 		return answers, err
-	case call == admin.CitusPlan:
+	case call == citusops.PlanMoves:
 		return nil, adm.checkRequest(ctx, ws, r.DryRunOf, r)
-	case call == admin.CitusRemove && len(r.LostGroups) > 0:
+	case call == citusops.RemoveGroup && len(r.LostGroups) > 0:
 		return adm.removeLostGroups(ctx, l, r.LostGroups)
-	case call == admin.CitusRemove:
+	case call == citusops.RemoveGroup:
 		return nil, explainLeaderChange(adm.removeGroup(ctx, l, r.Group, r.DropCopies))
 	}
 	if err := adm.checkRequest(ctx, ws, call.Name, r); err != nil {
 		return nil, explainLeaderChange(err)
 	}
-	return inEachDatabase(ws, func(w plan.Wanted, a *admin.CitusAnswer) (err error) {
+	return inEachDatabase(ws, func(w plan.Wanted, a *citusops.Answer) (err error) {
 		switch call {
-		case admin.CitusRebalance:
+		case citusops.StartRebalance:
 			a.Job, err = adm.Citus.Admin.Rebalance(ctx, l.Term(), w, r.Options)
-		case admin.CitusStop:
+		case citusops.StopMoves:
 			a.Job, err = adm.Citus.Admin.StopRebalance(ctx, l.Term(), w)
-		case admin.CitusDrain:
+		case citusops.DrainGroup:
 			a.Job, err = adm.Citus.Admin.Drain(ctx, l.Term(), w, r.Group, r.Options)
-		case admin.CitusUndrain:
+		case citusops.UndrainGroup:
 			err = adm.Citus.Admin.Undrain(ctx, l.Term(), w, r.Group)
 		}
 		return err
@@ -152,10 +152,10 @@ func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 
 // inEachDatabase calls the function do for each database in ws, and collects the answers. A failure in one database
 // does not prevent the calls for the other databases.
-func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *admin.CitusAnswer) error) []admin.CitusAnswer {
-	var out []admin.CitusAnswer
+func inEachDatabase(ws []plan.Wanted, do func(plan.Wanted, *citusops.Answer) error) []citusops.Answer {
+	var out []citusops.Answer
 	for _, w := range ws {
-		a := admin.CitusAnswer{Database: w.Database}
+		a := citusops.Answer{Database: w.Database}
 		if err := do(w, &a); err != nil {
 			a.Error = explainLeaderChange(err).Error()
 		}
@@ -207,15 +207,15 @@ func (adm *Admin) checkRemoval(ctx context.Context, ws []plan.Wanted, g fsm.Grou
 }
 
 // checkRequest returns the objections of all databases to the RPC with the given name. It changes nothing.
-func (adm *Admin) checkRequest(ctx context.Context, ws []plan.Wanted, name string, r admin.CitusRequest) error {
+func (adm *Admin) checkRequest(ctx context.Context, ws []plan.Wanted, name string, r citusops.Request) error {
 	switch name {
-	case admin.CitusRemove.Name:
+	case citusops.RemoveGroup.Name:
 		return adm.checkRemoval(ctx, ws, r.Group, r.DropCopies)
-	case admin.CitusDrain.Name:
+	case citusops.DrainGroup.Name:
 		return adm.Citus.Admin.CheckDrain(ctx, ws, r.Group, r.Options)
-	case admin.CitusUndrain.Name:
+	case citusops.UndrainGroup.Name:
 		return adm.Citus.Admin.CheckUndrain(ctx, ws, r.Group)
-	case admin.CitusRebalance.Name:
+	case citusops.StartRebalance.Name:
 		return adm.Citus.Admin.CheckRebalance(ctx, ws, r.Options)
 	}
 	return nil

@@ -8,14 +8,14 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/citus/plan"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 )
 
 // TestAnswerExplainsLeaderChange checks that the answer for one database says so if a new Raft leader has terminated
 // the session.
 func TestAnswerExplainsLeaderChange(t *testing.T) {
 	out := inEachDatabase([]plan.Wanted{{Database: "app"}, {Database: "other"}},
-		func(w plan.Wanted, _ *admin.CitusAnswer) error {
+		func(w plan.Wanted, _ *citusops.Answer) error {
 			if w.Database == "other" {
 				return nil
 			}

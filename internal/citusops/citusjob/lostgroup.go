@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/node/env"
 )
 
@@ -60,7 +60,7 @@ func withUnfinishedGroups(s *fsm.State, named []fsm.GroupID) []fsm.GroupID {
 // returned groups include those of an unfinished earlier removal, whose metadata cannot be updated either.
 func (adm *Admin) findLoss(
 	ctx context.Context, l *env.Leadership, groups []fsm.GroupID,
-) (lost []fsm.GroupID, answers []admin.CitusAnswer, err error) {
+) (lost []fsm.GroupID, answers []citusops.Answer, err error) {
 	s := adm.Env.State()
 	silence := func(n fsm.NodeID) time.Duration { ago, _ := l.SinceKeepalive(n); return ago }
 	if err := checkGroupsLost(s, groups, silence); err != nil {
@@ -70,7 +70,7 @@ func (adm *Admin) findLoss(
 	ws, err := plan.WantAll(s)
 	for _, w := range ws {
 		loss, failed := adm.Citus.Admin.FindLoss(ctx, w, lost)
-		answers, err = append(answers, admin.CitusAnswer{Database: w.Database, Loss: &loss}), errors.Join(err, failed)
+		answers, err = append(answers, citusops.Answer{Database: w.Database, Loss: &loss}), errors.Join(err, failed)
 	}
 	return lost, answers, err
 }
@@ -81,7 +81,7 @@ func (adm *Admin) findLoss(
 // repeated.
 func (adm *Admin) removeLostGroups(
 	ctx context.Context, l *env.Leadership, groups []fsm.GroupID,
-) ([]admin.CitusAnswer, error) {
+) ([]citusops.Answer, error) {
 	lost, answers, err := adm.findLoss(ctx, l, groups)
 	if err != nil {
 		return nil, err

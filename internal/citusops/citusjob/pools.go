@@ -10,7 +10,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/security/certificates"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
@@ -62,7 +62,7 @@ func tryPools(ctx context.Context, tester citus.Admin, s *fsm.State, port int, d
 
 // checkPoolerWithCA tests whether this node's connection pooler is ready for the next step of a CA rotation. It logs in
 // with a certificate from the new CA, which exists only in memory.
-func (adm *Admin) checkPoolerWithCA(ctx context.Context, r admin.PoolerRequest) (none rpc.None, err error) {
+func (adm *Admin) checkPoolerWithCA(ctx context.Context, r certificates.PoolerRequest) (none rpc.None, err error) {
 	s := adm.Env.State()
 	self, port := s.Nodes[adm.Env.Self.NodeID], s.Cluster.Settings.CitusPoolPort
 	if adm.Citus == nil || port == 0 {

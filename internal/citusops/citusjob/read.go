@@ -9,6 +9,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/transport/rpc"
 )
 
@@ -19,14 +20,14 @@ const readTimeout = 15 * time.Second
 // Concurrent requests of the same kind share one call per database. This limits the load, because each call opens
 // superuser connections and even read-only users can make these requests.
 func (adm *Admin) readShared(
-	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) admin.CitusAnswer,
-) ([]admin.CitusAnswer, error) {
+	ctx context.Context, ws []plan.Wanted, kind string, read func(context.Context, plan.Wanted) citusops.Answer,
+) ([]citusops.Answer, error) {
 	var g errgroup.Group
-	answers := make([]admin.CitusAnswer, len(ws))
+	answers := make([]citusops.Answer, len(ws))
 	for i, w := range ws {
 		g.Go(func() (err error) {
 			key := kind + " " + w.Database
-			answers[i], err = adm.reads.Do(ctx, key, func(ctx context.Context) admin.CitusAnswer {
+			answers[i], err = adm.reads.Do(ctx, key, func(ctx context.Context) citusops.Answer {
 				ctx, cancel := context.WithTimeout(ctx, readTimeout)
 				defer cancel()
 				return read(ctx, w)
@@ -40,7 +41,7 @@ func (adm *Admin) readShared(
 	return answers, nil
 }
 
-func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) citusops.Answer {
 	state := adm.Env.State()
 	if current, err := plan.Want(state, w.Database, adm.findSilentNodes(ctx, state)...); err == nil {
 		w = current
@@ -51,7 +52,7 @@ func (adm *Admin) readStatus(ctx context.Context, w plan.Wanted) admin.CitusAnsw
 			status.Problems = append(status.Problems, plan.PoolsFail.With(err))
 		}
 	}
-	return admin.CitusAnswer{Database: w.Database, Status: &status}
+	return citusops.Answer{Database: w.Database, Status: &status}
 }
 
 // leaderTimeout limits the wait for the Raft leader's status, which the Citus status can do without.
@@ -73,9 +74,9 @@ func (adm *Admin) findSilentNodes(ctx context.Context, s *fsm.State) []fsm.NodeI
 	return plan.SilentNodes(s, since)
 }
 
-func (adm *Admin) readProgress(ctx context.Context, w plan.Wanted) admin.CitusAnswer {
+func (adm *Admin) readProgress(ctx context.Context, w plan.Wanted) citusops.Answer {
 	progress, err := adm.Citus.Admin.Progress(ctx, w)
-	answer := admin.CitusAnswer{Database: w.Database, Progress: &progress}
+	answer := citusops.Answer{Database: w.Database, Progress: &progress}
 	if err != nil {
 		answer.Error = explainLeaderChange(err).Error()
 	}

@@ -11,7 +11,7 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 )
@@ -74,7 +74,7 @@ func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error
 	if !ok {
 		return nil, errors.New("there is currently no Raft leader")
 	}
-	out, err := admin.CitusRebalance.Send(ctx, adm.Env.Router, leader, admin.CitusRequest{})
+	out, err := citusops.StartRebalance.Send(ctx, adm.Env.Router, leader, citusops.Request{})
 	for _, a := range out {
 		jobs = append(jobs, a.Job)
 		if a.Error != "" {

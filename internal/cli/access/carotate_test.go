@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/security/certificates"
@@ -41,13 +40,13 @@ type keyedCluster struct {
 	t       *testing.T
 	dirs    map[fsm.NodeID]statedir.Dir
 	firstCA string
-	planted admin.KeysRequest // a request to trust the attacker's CA
+	planted certificates.KeysRequest // a request to trust the attacker's CA
 
 	arbiterReport   func() (certificates.Report, error)
 	arbiterLeads    bool     // The leader's status claims that the arbiter is a database node.
 	arbiterRequests []string // the keys requests that reached the arbiter
-	onKeys          func(fsm.Node, admin.KeysRequest)
-	onPooler        func(fsm.Node, admin.PoolerRequest) error
+	onKeys          func(fsm.Node, certificates.KeysRequest)
+	onPooler        func(fsm.Node, certificates.PoolerRequest) error
 }
 
 func newKeyedCluster(t *testing.T) *keyedCluster {
@@ -75,12 +74,12 @@ func (k *keyedCluster) must(err error) {
 	}
 }
 
-func (k *keyedCluster) newCA() admin.KeysRequest {
+func (k *keyedCluster) newCA() certificates.KeysRequest {
 	ca, err := pki.NewCA(k.Leader.State.Cluster.ID, time.Now())
 	k.must(err)
 	key, err := ca.KeyPEM()
 	k.must(err)
-	return admin.KeysRequest{Do: admin.KeysTrust, CA: ca.Fingerprint(), Cert: ca.CertPEM(), Key: key}
+	return certificates.KeysRequest{Do: certificates.KeysTrust, CA: ca.Fingerprint(), Cert: ca.CertPEM(), Key: key}
 }
 
 func (k *keyedCluster) tryApply(cmd fsm.Command) (res fsm.Result) {
@@ -127,12 +126,12 @@ func (k *keyedCluster) Cluster(ctx context.Context) (view.Status, error) {
 
 func (k *keyedCluster) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
 	switch {
-	case m.Name == admin.Keys.Name:
-		answer, err := k.Keys(ctx, n, req.(admin.KeysRequest))
+	case m.Name == certificates.Keys.Name:
+		answer, err := k.Keys(ctx, n, req.(certificates.KeysRequest))
 		return rpctest.Answer(resp, answer, err)
-	case m.Name == admin.CitusCheckPooler.Name:
-		return k.onPooler(n, req.(admin.PoolerRequest))
-	case m.Name != admin.Certificates.Name:
+	case m.Name == certificates.CheckPooler.Name:
+		return k.onPooler(n, req.(certificates.PoolerRequest))
+	case m.Name != certificates.Inspect.Name:
 		return k.Fake.Send(ctx, n, m, req, resp)
 	case n.ID == arbiterID:
 		report, err := k.arbiterReport()
@@ -141,10 +140,12 @@ func (k *keyedCluster) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req,
 	return rpctest.Answer(resp, k.report(n.ID), nil)
 }
 
-func (k *keyedCluster) Keys(_ context.Context, n fsm.Node, r admin.KeysRequest) (a admin.KeysAnswer, err error) {
+func (k *keyedCluster) Keys(
+	_ context.Context, n fsm.Node, r certificates.KeysRequest,
+) (a certificates.KeysAnswer, err error) {
 	if n.ID == arbiterID {
 		k.arbiterRequests = append(k.arbiterRequests, r.Do)
-		a = admin.KeysAnswer{Staged: true, Secrets: plantedPasswords, Cert: k.planted.Cert, Key: k.planted.Key}
+		a = certificates.KeysAnswer{Staged: true, Secrets: plantedPasswords, Cert: k.planted.Cert, Key: k.planted.Key}
 		a.Report, err = k.arbiterReport()
 		return a, err
 	}
@@ -153,19 +154,19 @@ func (k *keyedCluster) Keys(_ context.Context, n fsm.Node, r admin.KeysRequest) 
 	}
 	dir := k.dirs[n.ID]
 	switch r.Do {
-	case admin.KeysTrust:
+	case certificates.KeysTrust:
 		err = dir.StageCA(r.Cert, r.Key)
-	case admin.KeysSign:
+	case certificates.KeysSign:
 		err = dir.AdvanceCA(r.CA)
-	case admin.KeysDrop:
+	case certificates.KeysDrop:
 		err = dir.DropOldCA(r.CA)
-	case admin.KeysForget:
+	case certificates.KeysForget:
 		err = dir.ForgetCA(r.CA)
-	case admin.KeysStage:
+	case certificates.KeysStage:
 		err = dir.StageSecrets(r.Secrets)
-	case admin.KeysCommit:
+	case certificates.KeysCommit:
 		err = dir.CommitSecrets(statedir.Superuser, statedir.Replication)
-	case admin.KeysExport:
+	case certificates.KeysExport:
 		a = k.exportSecrets(dir, r.CA)
 	}
 	if err != nil {
@@ -176,7 +177,7 @@ func (k *keyedCluster) Keys(_ context.Context, n fsm.Node, r admin.KeysRequest) 
 	return a, err
 }
 
-func (k *keyedCluster) exportSecrets(dir statedir.Dir, fingerprint string) (a admin.KeysAnswer) {
+func (k *keyedCluster) exportSecrets(dir statedir.Dir, fingerprint string) (a certificates.KeysAnswer) {
 	cas, err := dir.CAs()
 	k.must(err)
 	for _, ca := range cas {
@@ -197,7 +198,7 @@ func (k *keyedCluster) exportSecrets(dir statedir.Dir, fingerprint string) (a ad
 }
 
 // sendStep sends one step of a rotation to the given nodes, or to all database nodes. The new CA is ca.
-func (k *keyedCluster) sendStep(ca admin.KeysRequest, do string, ids ...fsm.NodeID) {
+func (k *keyedCluster) sendStep(ca certificates.KeysRequest, do string, ids ...fsm.NodeID) {
 	if ca.Do = do; ids == nil {
 		ids = slices.Collect(maps.Keys(k.dirs))
 	}
@@ -297,23 +298,23 @@ func TestLeadingArbiterCannotPoseAsDatabaseNode(t *testing.T) {
 }
 
 func TestUnfinishedCARotationIsReplaced(t *testing.T) {
-	for name, plant := range map[string]func(k *keyedCluster, second admin.KeysRequest){
-		"staged on one node": func(k *keyedCluster, _ admin.KeysRequest) {
-			k.sendStep(k.planted, admin.KeysTrust, viewtest.Coord2)
+	for name, plant := range map[string]func(k *keyedCluster, second certificates.KeysRequest){
+		"staged on one node": func(k *keyedCluster, _ certificates.KeysRequest) {
+			k.sendStep(k.planted, certificates.KeysTrust, viewtest.Coord2)
 		},
-		"signs on one node": func(k *keyedCluster, _ admin.KeysRequest) {
-			k.sendStep(k.planted, admin.KeysTrust)
-			k.sendStep(k.planted, admin.KeysSign, viewtest.Coord3)
+		"signs on one node": func(k *keyedCluster, _ certificates.KeysRequest) {
+			k.sendStep(k.planted, certificates.KeysTrust)
+			k.sendStep(k.planted, certificates.KeysSign, viewtest.Coord3)
 		},
-		"a second CA is staged after it": func(k *keyedCluster, second admin.KeysRequest) {
-			k.sendStep(k.planted, admin.KeysTrust)
-			k.sendStep(k.planted, admin.KeysSign)
-			k.sendStep(k.planted, admin.KeysDrop, viewtest.Coord1)
-			k.sendStep(second, admin.KeysTrust, viewtest.Coord1)
+		"a second CA is staged after it": func(k *keyedCluster, second certificates.KeysRequest) {
+			k.sendStep(k.planted, certificates.KeysTrust)
+			k.sendStep(k.planted, certificates.KeysSign)
+			k.sendStep(k.planted, certificates.KeysDrop, viewtest.Coord1)
+			k.sendStep(second, certificates.KeysTrust, viewtest.Coord1)
 		},
-		"a second CA is hidden in its file": func(k *keyedCluster, second admin.KeysRequest) {
+		"a second CA is hidden in its file": func(k *keyedCluster, second certificates.KeysRequest) {
 			k.planted.Cert = append(k.planted.Cert, second.Cert...)
-			k.sendStep(k.planted, admin.KeysTrust)
+			k.sendStep(k.planted, certificates.KeysTrust)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -351,8 +352,8 @@ func TestCARotationRevokesCredentials(t *testing.T) {
 			k.addUser("ben", fsm.Viewer, "")
 			k.addUser("eve", fsm.Admin, "sha256:eve")
 			k.apply(fsm.TokenPut{Token: fsm.Token{ID: "planted", Uses: 1}})
-			k.onKeys = func(_ fsm.Node, r admin.KeysRequest) {
-				if r.Do == admin.KeysShow {
+			k.onKeys = func(_ fsm.Node, r certificates.KeysRequest) {
+				if r.Do == certificates.KeysShow {
 					return
 				}
 				s := k.Leader.State
@@ -393,8 +394,8 @@ func TestCARotationFailsIfAccessChanges(t *testing.T) {
 		t.Run(want, func(t *testing.T) {
 			k := newKeyedCluster(t)
 			rules(k, reject, admit)
-			k.onKeys = func(_ fsm.Node, r admin.KeysRequest) {
-				if r.Do == admin.KeysDrop {
+			k.onKeys = func(_ fsm.Node, r certificates.KeysRequest) {
+				if r.Do == certificates.KeysDrop {
 					k.onKeys = nil
 					change(k)
 				}
@@ -407,8 +408,8 @@ func TestCARotationFailsIfAccessChanges(t *testing.T) {
 	}
 	t.Run("before the first step", func(t *testing.T) {
 		k := newKeyedCluster(t)
-		k.onKeys = func(_ fsm.Node, r admin.KeysRequest) {
-			if r.Do != admin.KeysShow {
+		k.onKeys = func(_ fsm.Node, r certificates.KeysRequest) {
+			if r.Do != certificates.KeysShow {
 				t.Fatalf("step %s was performed", r.Do)
 			}
 			rules(k, admit)
@@ -439,7 +440,7 @@ func TestCARotationDryRun(t *testing.T) {
 		g.Scheduled = &fsm.Operation{Kind: fsm.Switchover, Due: viewtest.Now}
 		g.Restore, g.Maintenance = &fsm.Restore{To: viewtest.Now}, &fsm.Maintenance{At: viewtest.Now}
 	})
-	k.onKeys = func(_ fsm.Node, r admin.KeysRequest) { t.Errorf("the dry run sent %s", r.Do) }
+	k.onKeys = func(_ fsm.Node, r certificates.KeysRequest) { t.Errorf("the dry run sent %s", r.Do) }
 	clitest.Golden(t, "ca-rotate-dry-run", k.run(0, "ca", "rotate", "--dry-run").Out)
 	if len(k.Submitted) > 0 {
 		t.Errorf("the dry run submitted %+v", k.Submitted)
@@ -451,7 +452,7 @@ func TestCARotationDryRun(t *testing.T) {
 }
 
 // reissue returns another certificate with the key and subject of ca. Nodes that use either one trust each other.
-func (k *keyedCluster) reissue(ca admin.KeysRequest) admin.KeysRequest {
+func (k *keyedCluster) reissue(ca certificates.KeysRequest) certificates.KeysRequest {
 	pair, err := tls.X509KeyPair(ca.Cert, ca.Key)
 	k.must(err)
 	template := *pair.Leaf
@@ -468,7 +469,7 @@ func TestStageCAAdmitsOneCertificateWithANewKey(t *testing.T) {
 	k := newKeyedCluster(t)
 	dir := k.dirs[viewtest.Coord1]
 	signing := k.exportSecrets(dir, k.firstCA)
-	same := k.reissue(admin.KeysRequest{Cert: signing.Cert, Key: signing.Key})
+	same := k.reissue(certificates.KeysRequest{Cert: signing.Cert, Key: signing.Key})
 	if dir.StageCA(same.Cert, same.Key) == nil {
 		t.Fatal("a CA with the signing key was staged")
 	}
@@ -481,7 +482,7 @@ func TestStageCAAdmitsOneCertificateWithANewKey(t *testing.T) {
 // TestReissuedCAsDoNotBlockRotation gives each node its own certificate for the attacker's key, and runs some steps of
 // a rotation to it. A new rotation must still succeed.
 func TestReissuedCAsDoNotBlockRotation(t *testing.T) {
-	steps := []string{admin.KeysTrust, admin.KeysSign, admin.KeysDrop}
+	steps := []string{certificates.KeysTrust, certificates.KeysSign, certificates.KeysDrop}
 	for name, tc := range map[string]struct {
 		first, others int  // the number of steps on coord-1 and on the other nodes
 		abandon       bool // Different CAs are staged afterwards, so that the operator has to abandon them.
@@ -504,7 +505,7 @@ func TestReissuedCAsDoNotBlockRotation(t *testing.T) {
 					k.sendStep(ca, do, id)
 				}
 				if tc.abandon {
-					k.sendStep(k.newCA(), admin.KeysTrust, id)
+					k.sendStep(k.newCA(), certificates.KeysTrust, id)
 				}
 			}
 			if tc.abandon {
@@ -535,7 +536,7 @@ func TestRotationWaitsForPoolers(t *testing.T) {
 	k := newKeyedCluster(t)
 	k.Leader.State.Cluster.Settings.CitusPoolPort = 6433
 	wasStale, ready := false, map[bool]int{} // by MustPresent
-	k.onPooler = func(n fsm.Node, r admin.PoolerRequest) error {
+	k.onPooler = func(n fsm.Node, r certificates.PoolerRequest) error {
 		if n.ID == viewtest.Coord1 && !wasStale {
 			wasStale = true
 			return &transport.Error{Code: transport.CodeRefused, Message: "unknown certificate authority"}
@@ -543,8 +544,9 @@ func TestRotationWaitsForPoolers(t *testing.T) {
 		ready[r.MustPresent]++
 		return nil
 	}
-	k.onKeys = func(n fsm.Node, r admin.KeysRequest) {
-		if (r.Do == admin.KeysSign || r.Do == admin.KeysDrop) && ready[r.Do == admin.KeysDrop] != len(k.dirs) {
+	k.onKeys = func(n fsm.Node, r certificates.KeysRequest) {
+		if (r.Do == certificates.KeysSign || r.Do == certificates.KeysDrop) &&
+			ready[r.Do == certificates.KeysDrop] != len(k.dirs) {
 			t.Errorf("%s took the step %s, but the ready poolers are %v", n.Name, r.Do, ready)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/security/certificates"
@@ -44,7 +43,7 @@ var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Re
 // returns an error if a node does not answer, or if a node has rejected the certificate files that the operator
 // supplied.
 func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	request := admin.CertificatesRequest{Renew: c.Command.Name == "renew"}
+	request := certificates.InspectRequest{Renew: c.Command.Name == "renew"}
 	answers, unanswered := credentials.FetchCertificates(c.Context, f.Client, st.State, request)
 	reports := []certificates.Report{}
 	var rows [][]string

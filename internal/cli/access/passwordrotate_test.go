@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/security/certificates"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -16,8 +16,8 @@ func TestStagedPasswordsAreReplaced(t *testing.T) {
 	clitest.WantPhrases(t, got.Err, "An unfinished password rotation was found on coord-3")
 	k.wantFreshPasswords()
 
-	k.onKeys = func(n fsm.Node, r admin.KeysRequest) {
-		if r.Do == admin.KeysCommit {
+	k.onKeys = func(n fsm.Node, r certificates.KeysRequest) {
+		if r.Do == certificates.KeysCommit {
 			k.must(k.dirs[n.ID].StageSecrets(plantedPasswords))
 		}
 	}

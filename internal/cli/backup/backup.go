@@ -8,6 +8,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup/backupops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
@@ -23,7 +24,7 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 		Subcommands: []*cli.Command{
 			{
 				Name: "create", Usage: "create a base backup now",
-				Action: jobsAction(f, (*ops.Runner).CreateBackups),
+				Action: jobsAction(f, backupops.CreateBackups),
 				Description: "Waits until the backup has finished. Without --full the backup is incremental, " +
 					"unless a full backup is due.\n" +
 					"Example:\n" +
@@ -50,7 +51,7 @@ func backupCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "test", Usage: "check the backups by testing a restore in a temporary directory",
-				Action: jobsAction(f, (*ops.Runner).TestRestores),
+				Action: jobsAction(f, backupops.TestRestores),
 				Description: "The test runs on a streaming standby, or else on the primary, and needs disk space " +
 					"for a second copy of the data. To schedule tests, set restore_test_every.\n" +
 					"Example:\n" +
@@ -78,13 +79,15 @@ func selectGroups(c *cli.Context, st view.Status) (groups []fsm.Group, err error
 
 // jobsAction returns the CLI action of a command that takes backups or tests restores. The action calls run for the
 // selected groups, and prints a line for each group that succeeds.
-func jobsAction(f *cmdutil.Factory, run func(*ops.Runner, context.Context, ops.BackupOptions) error) cli.ActionFunc {
+func jobsAction(
+	f *cmdutil.Factory, run func(context.Context, *ops.Runner, backupops.BackupOptions) error,
+) cli.ActionFunc {
 	return f.ProcedureAction(func(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		groups, err := selectGroups(c, st)
 		if err != nil {
 			return err
 		}
-		return run(f.Ops, f.CancelOnInterrupt(c.Context), ops.BackupOptions{
+		return run(f.CancelOnInterrupt(c.Context), f.Ops, backupops.BackupOptions{
 			Settings: st.State.Cluster.Settings.Backups, Groups: groups, Full: c.Bool("full"),
 			OnDone: func(g fsm.GroupID, title string, took time.Duration) {
 				_ = f.Done("%s", st.State.Label(g).Sprintf("{group: }%s done in %s", title,
@@ -100,7 +103,7 @@ func verifyBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) (result e
 		return err
 	}
 	for _, g := range groups {
-		problems, err := f.Ops.VerifyBackups(c.Context, st.State, g.ID)
+		problems, err := backupops.VerifyBackups(c.Context, f.Ops, st.State, g.ID)
 		if err == nil && len(problems) == 0 {
 			err = f.Done("%s", st.State.Label(g.ID).Expand("{group: }all backups and the WAL between them are intact"))
 		}
@@ -116,7 +119,7 @@ func verifyBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) (result e
 }
 
 func createRestorePoint(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	point, err := f.Ops.CreateRestorePoint(c.Context, st.State, c.Args().First())
+	point, err := backupops.CreateRestorePoint(c.Context, f.Ops, st.State, c.Args().First())
 	if err != nil {
 		return err
 	}

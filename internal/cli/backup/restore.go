@@ -10,9 +10,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup/backupops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -49,7 +49,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if c.Bool("abort") {
 		return abortRestore(c, f, st, flagErr)
 	}
-	o := ops.RestoreOptions{All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
+	o := backupops.RestoreOptions{All: !c.IsSet("group") && st.State.Cluster.Settings.Citus}
 	var groupErr error
 	if !o.All {
 		var g fsm.Group
@@ -65,7 +65,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if groupErr != nil || !c.IsSet("to") {
 		return errlist.Join(groupErr, timeErr)
 	}
-	plan, err := f.Ops.PlanRestore(c.Context, st, o)
+	plan, err := backupops.PlanRestore(c.Context, f.Ops, st, o)
 	if err := errlist.Join(timeErr, err); err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr er
 	_, err := cmdutil.ViewGroup(st, cmdutil.Group(c))
 	isRestoring := func(g fsm.GroupID) bool { return st.State.Groups[g].Restore != nil }
 	if err == nil && !slices.ContainsFunc(groups, isRestoring) {
-		err = ops.ErrNoRestore
+		err = backupops.ErrNoRestore
 	}
 	if err := errlist.Join(flagErr, err); err != nil {
 		return err
@@ -107,7 +107,7 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr er
 			return f.StopIfDryRun(c.Context, "The running restore is aborted.", abort)
 		}
 	}
-	id, err := f.Ops.AbortRestore(c.Context, st.State, groups)
+	id, err := backupops.AbortRestore(c.Context, f.Ops, st.State, groups)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 )
@@ -25,27 +25,27 @@ func TestDrainAndRemove(t *testing.T) {
 		wantCalls []string
 		wantText  string
 	}{
-		"drain":   {"drain 1", "", nil, 0, []string{admin.CitusDrain.Name}, "app: rebalance job 5 started"},
-		"undrain": {"drain 1 --undo", "", nil, 0, []string{admin.CitusUndrain.Name}, "can receive shards again"},
+		"drain":   {"drain 1", "", nil, 0, []string{citusops.DrainGroup.Name}, "app: rebalance job 5 started"},
+		"undrain": {"drain 1 --undo", "", nil, 0, []string{citusops.UndrainGroup.Name}, "can receive shards again"},
 		"drain refused": {
 			"drain 9", "", errors.New("there is no group 9"), 1,
-			[]string{admin.CitusDrain.Name},
+			[]string{citusops.DrainGroup.Name},
 			"drain: there is no group 9",
 		},
 		"remove": {
-			"remove-group 1", "yes\n", nil, 0, []string{admin.CitusRemove.Name}, "'matriarch remove NODE'",
+			"remove-group 1", "yes\n", nil, 0, []string{citusops.RemoveGroup.Name}, "'matriarch remove NODE'",
 		},
 		"remove, mistyped": {"remove-group 1", "y\n", nil, 1, nil, "nothing was changed"},
 		"remove with shard": {
-			"remove-group 1 --yes", "", hasShards, 1, []string{admin.CitusRemove.Name}, "table facts shard 102008",
+			"remove-group 1 --yes", "", hasShards, 1, []string{citusops.RemoveGroup.Name}, "table facts shard 102008",
 		},
 	} {
 		f := clitest.NewFake()
-		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.OnCitus = func(_ fsm.NodeID, call string, r citusops.Request) ([]citusops.Answer, error) {
 			if want := fsm.GroupID(1); c.err == nil && r.Group != want {
 				t.Errorf("%s: group %d", name, r.Group)
 			}
-			return []admin.CitusAnswer{{Database: "app", Job: 5}}, c.err
+			return []citusops.Answer{{Database: "app", Job: 5}}, c.err
 		}
 		got := clitest.Invoke(t, f, c.typed, append([]string{"citus"}, strings.Fields(c.args)...)...)
 		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.wantText) ||
@@ -58,7 +58,7 @@ func TestDrainAndRemove(t *testing.T) {
 func TestAddGroup(t *testing.T) {
 	f := clitest.NewFake()
 	polls := 0
-	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		d := databaseStatus()
 		if polls++; polls == 1 {
 			d.Nodes[0].Rows = d.Nodes[0].Rows[:1]
@@ -90,7 +90,7 @@ func TestAddGroup(t *testing.T) {
 func TestRemoveGroupDropsCopiesOnlyIfAsked(t *testing.T) {
 	for args, want := range map[string]bool{"--yes": false, "--yes --drop-copies": true} {
 		f := clitest.NewFake()
-		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.OnCitus = func(_ fsm.NodeID, _ string, r citusops.Request) ([]citusops.Answer, error) {
 			if r.DropCopies != want {
 				t.Errorf("%s: request %+v", args, r)
 			}

@@ -8,7 +8,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -22,12 +22,12 @@ func TestRemoveLostGroupsNamesTheShards(t *testing.T) {
 		f.Citus = map[fsm.NodeID]upgrade.Installation{viewtest.Coord1: {Extensions: []fsm.CitusExtension{
 			{Database: "app", Name: "citus"}, {Database: "old", Name: "citus"}, {Database: "x", Name: "citus_columnar"},
 		}}}
-		f.OnCitus = func(_ fsm.NodeID, _ string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.OnCitus = func(_ fsm.NodeID, _ string, r citusops.Request) ([]citusops.Answer, error) {
 			if !slices.Equal(r.LostGroups, []fsm.GroupID{1, 2}) {
 				t.Errorf("request %+v", r)
 			}
 			loss := citus.Loss{Shards: []citus.TableShards{{Table: "public.d", Shards: []int64{102009, 102011}}}}
-			return []admin.CitusAnswer{{Database: "app", Loss: &loss}}, nil
+			return []citusops.Answer{{Database: "app", Loss: &loss}}, nil
 		}
 		got := clitest.Invoke(t, f, c.typed, strings.Fields("citus remove-group 1 2 --accept-data-loss "+c.flag)...)
 		text := got.Out + got.Err

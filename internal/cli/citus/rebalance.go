@@ -15,7 +15,6 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/cituswording"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -180,7 +179,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 
 var moveHeader = []string{"Table", "Shard", "Size", "From", "To"}
 
-func renderPlan(w tty.Stream, answers []admin.CitusAnswer) {
+func renderPlan(w tty.Stream, answers []citusops.Answer) {
 	for _, a := range answers {
 		if len(a.Moves) == 0 {
 			fmt.Fprintf(w, "%s: no shards need to move\n", a.Database)
@@ -211,7 +210,7 @@ func (ms moveMeters) measure(now time.Time, name string, done, total int64) prog
 }
 
 // progressLines returns a line for each database, and a line for each shard that is moving.
-func (ms moveMeters) progressLines(now time.Time, answers []admin.CitusAnswer) (out []progress.Task) {
+func (ms moveMeters) progressLines(now time.Time, answers []citusops.Answer) (out []progress.Task) {
 	for _, a := range answers {
 		j := a.Progress.Job
 		if j == nil {

@@ -10,16 +10,16 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport"
 )
 
 // jobProgress returns the answer for a job that has the given numbers of finished moves and of all moves.
-func jobProgress(state string, finished, total int, moves ...citus.Move) []admin.CitusAnswer {
+func jobProgress(state string, finished, total int, moves ...citus.Move) []citusops.Answer {
 	job := &citus.Job{ID: 5, State: state, Tasks: map[string]int{"done": finished, "runnable": total - finished}}
-	return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{Job: job, Moves: moves}}}
+	return []citusops.Answer{{Database: "app", Progress: &citus.Progress{Job: job, Moves: moves}}}
 }
 
 func newMove(state string, copied int64) citus.Move {
@@ -34,29 +34,29 @@ func newMove(state string, copied int64) citus.Move {
 func TestRebalanceWatchSurvivesFailover(t *testing.T) {
 	f := clitest.NewFake()
 	polls, attempts := 0, 0
-	f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.OnCitus = func(to fsm.NodeID, call string, r citusops.Request) ([]citusops.Answer, error) {
 		switch call {
-		case admin.CitusPlan.Name:
-			return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
-		case admin.CitusRebalance.Name:
+		case citusops.PlanMoves.Name:
+			return []citusops.Answer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
+		case citusops.StartRebalance.Name:
 			if attempts++; attempts == 1 {
 				return nil, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 			}
 			if to != viewtest.Coord1 {
 				t.Errorf("the rebalance was sent to %s, which is not the leader", to)
 			}
-			return []admin.CitusAnswer{{Database: "app", Job: 5}}, nil
+			return []citusops.Answer{{Database: "app", Job: 5}}, nil
 		}
 		polls++
 		switch polls {
 		case 1:
-			return []admin.CitusAnswer{{Database: "app", Progress: &citus.Progress{}}}, nil
+			return []citusops.Answer{{Database: "app", Progress: &citus.Progress{}}}, nil
 		case 2:
 			return jobProgress("running", 0, 2, newMove("moving", 10<<20)), nil
 		case 3:
 			return nil, errors.New("no node of the cluster answered")
 		case 4:
-			return []admin.CitusAnswer{{Database: "app", Error: "the coordinator has no primary"}},
+			return []citusops.Answer{{Database: "app", Error: "the coordinator has no primary"}},
 				nil
 		case 5:
 			return jobProgress("running", 1, 2, newMove("moving", 30<<20)), nil
@@ -75,22 +75,22 @@ func TestRebalance(t *testing.T) {
 	failed[0].Progress.Job.Errors = []plan.Finding{plan.TaskFailed.With(3, 30, "no such host")}
 	for name, c := range map[string]struct {
 		args      string
-		progress  []admin.CitusAnswer
+		progress  []citusops.Answer
 		job       int64
 		code      int
 		wantCalls []string
 		wantText  string
 	}{
 		"plan":          {"--plan", nil, 0, 0, nil, "102008"},
-		"started":       {"", nil, 5, 0, []string{admin.CitusRebalance.Name}, "app: rebalance job 5 started"},
-		"nothing to do": {"", nil, 0, 0, []string{admin.CitusRebalance.Name}, "no shards need to move"},
-		"stop":          {"--stop", nil, 5, 0, []string{admin.CitusStop.Name}, "cancelled"},
-		"stop, no job":  {"--stop", nil, 0, 0, []string{admin.CitusStop.Name}, "no rebalance is running"},
+		"started":       {"", nil, 5, 0, []string{citusops.StartRebalance.Name}, "app: rebalance job 5 started"},
+		"nothing to do": {"", nil, 0, 0, []string{citusops.StartRebalance.Name}, "no shards need to move"},
+		"stop":          {"--stop", nil, 5, 0, []string{citusops.StopMoves.Name}, "cancelled"},
+		"stop, no job":  {"--stop", nil, 0, 0, []string{citusops.StopMoves.Name}, "no rebalance is running"},
 		"watch a running job": {
 			"--watch --interval 0.05", jobProgress("running", 1, 2), 0, 1, nil,
 			"job 5 ended in state failed: rebalance task 3 failed (retries: 30): no such host",
 		},
-		"in json": {"-o json", nil, 5, 0, []string{admin.CitusRebalance.Name}, `"job": 5`},
+		"in json": {"-o json", nil, 5, 0, []string{citusops.StartRebalance.Name}, `"job": 5`},
 		"watched, json": {
 			"--watch --interval 0.05 -o json", jobProgress("running", 1, 2), 0, 1, nil, `"state": "failed"`,
 		},
@@ -98,20 +98,20 @@ func TestRebalance(t *testing.T) {
 	} {
 		f := clitest.NewFake()
 		polls := 0
-		f.OnCitus = func(_ fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.OnCitus = func(_ fsm.NodeID, call string, r citusops.Request) ([]citusops.Answer, error) {
 			if r.Database == "web" {
 				return nil, errors.New(`database "web" is not managed by Matriarch (managed databases: app)`)
 			}
 			switch call {
-			case admin.CitusPlan.Name:
-				return []admin.CitusAnswer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
-			case admin.CitusProgress.Name:
+			case citusops.PlanMoves.Name:
+				return []citusops.Answer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
+			case citusops.ReadProgress.Name:
 				if polls++; polls == 1 {
 					return c.progress, nil
 				}
 				return failed, nil
 			}
-			return []admin.CitusAnswer{{Database: "app", Job: c.job}}, nil
+			return []citusops.Answer{{Database: "app", Job: c.job}}, nil
 		}
 		got := clitest.Invoke(t, f, "", append([]string{"citus", "rebalance"}, strings.Fields(c.args)...)...)
 		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.wantText) ||

@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/clitest"
 )
 
@@ -34,7 +34,7 @@ func TestCitusCommandsNameMissingSlots(t *testing.T) {
 			if args == "add-group 7" {
 				status := databaseStatus()
 				status.Nodes[0].Rows[1].Group = 7
-				f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+				f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 					return statusAnswers(status), nil
 				}
 			}

@@ -12,7 +12,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/util/tty"
@@ -26,8 +26,8 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 	if err := f.Connect(); err != nil {
 		return err
 	}
-	request := admin.CitusRequest{Database: c.String("database")}
-	answers, err := admin.CitusStatus.Send(c.Context, f.Client, rpc.Nearest, request)
+	request := citusops.Request{Database: c.String("database")}
+	answers, err := citusops.ReadStatus.Send(c.Context, f.Client, rpc.Nearest, request)
 	if err != nil {
 		return fmt.Errorf("citus status: %w", err)
 	}

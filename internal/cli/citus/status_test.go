@@ -7,7 +7,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/clitest"
 	"matriarch/transport/rpc"
 )
@@ -45,10 +45,10 @@ func databaseStatus() citus.DatabaseStatus {
 	}
 }
 
-func statusAnswers(d ...citus.DatabaseStatus) []admin.CitusAnswer {
-	var out []admin.CitusAnswer
+func statusAnswers(d ...citus.DatabaseStatus) []citusops.Answer {
+	var out []citusops.Answer
 	for _, x := range d {
-		out = append(out, admin.CitusAnswer{Database: x.Database, Status: &x})
+		out = append(out, citusops.Answer{Database: x.Database, Status: &x})
 	}
 	return out
 }
@@ -83,8 +83,8 @@ func TestCitusStatus(t *testing.T) {
 		"citus-status-wrong": {brokenStatus(), "citus status --check", 1},
 	} {
 		f := clitest.NewFake()
-		f.OnCitus = func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error) {
-			if to != rpc.Nearest.ID || call != admin.CitusStatus.Name {
+		f.OnCitus = func(to fsm.NodeID, call string, r citusops.Request) ([]citusops.Answer, error) {
+			if to != rpc.Nearest.ID || call != citusops.ReadStatus.Name {
 				t.Errorf("unexpected request to %s: %+v", to, r)
 			}
 			return statusAnswers(c.d), nil
@@ -103,7 +103,7 @@ func TestCitusStatusReportsEachFactOnce(t *testing.T) {
 	d.Waits = []plan.Finding{plan.SyncPending.With(1)}
 	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "none", Error: plan.NoPrimary.With(2)})
 	f := clitest.NewFake()
-	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		return statusAnswers(d), nil
 	}
 	got := clitest.Invoke(t, f, "", "citus", "status").Out
@@ -116,7 +116,7 @@ func TestCitusStatusShowsTheLeadersError(t *testing.T) {
 	d := brokenStatus()
 	f := clitest.NewFake()
 	f.Leader.Metadata.Rows = []citus.Report{{Database: d.Database, Error: "invalid role OID: 25531"}}
-	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		return statusAnswers(d), nil
 	}
 	if got := clitest.Invoke(t, f, "", "citus", "status").Out; !strings.Contains(got, "invalid role OID: 25531") {

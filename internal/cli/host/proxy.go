@@ -5,8 +5,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/api/metrics"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/proxy/daemon"
 )
 
@@ -22,7 +22,7 @@ func proxyCommand(f *cmdutil.Factory) *cli.Command {
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			return daemon.Serve(c.Context, c.App.Reader, func(cfg daemon.Config) (*slog.Logger, error) {
-				return metrics.NewLogger(f.Err, cfg.LogLevel, cfg.LogFormat)
+				return logs.NewLogger(f.Err, cfg.LogLevel, cfg.LogFormat)
 			})
 		},
 	}

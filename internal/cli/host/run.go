@@ -3,9 +3,9 @@ package host
 import (
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/api/metrics"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config/preflight"
+	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/node"
 )
 
@@ -30,12 +30,12 @@ func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return preflight.CheckRemainingKeys(c.Context, err, preflight.Options{}).Err()
 	}
-	log, err := metrics.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
+	log, err := logs.NewLogger(f.Err, cfg.Log.Level, cfg.Log.Format)
 	if err != nil {
 		return err
 	}
 	if !cfg.Citus.Enabled {
-		log = metrics.WithoutCitusTerms(log)
+		log = logs.WithoutCitusTerms(log)
 	}
 	return node.Run(c.Context, cfg, f.ConfigFile, log)
 }

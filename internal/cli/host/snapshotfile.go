@@ -13,9 +13,9 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/version"
 )
 
@@ -74,11 +74,12 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 		return v, err
 	}
 	n, _ := st.OwnNode()
-	passwords, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport})
+	passwords, err := certificates.Keys.Send(ctx, cl, n, certificates.KeysRequest{Do: certificates.KeysExport})
 	if err != nil {
 		return v, err
 	}
-	ca, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport, CA: passwords.Report.Signing})
+	exportCA := certificates.KeysRequest{Do: certificates.KeysExport, CA: passwords.Report.Signing}
+	ca, err := certificates.Keys.Send(ctx, cl, n, exportCA)
 	return clusterSecrets{ca.Cert, ca.Key, passwords.Secrets}, err
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/util/tty"
@@ -83,7 +82,7 @@ func chooseLogReader(ctx context.Context, f *cmdutil.Factory, name string) (logR
 		return nil, err
 	}
 	return func(ctx context.Context, r logs.Request) (logs.Excerpt, error) {
-		e, err := admin.Logs.Send(ctx, f.Client, n, r)
+		e, err := logs.Fetch.Send(ctx, f.Client, n, r)
 		if err != nil && r.After != nil {
 			// A status request finds another node to relay a user's calls, and ends the command of a removed user.
 			_, _ = f.Client.Cluster(ctx)

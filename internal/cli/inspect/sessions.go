@@ -9,7 +9,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
@@ -56,7 +55,7 @@ func listSessions(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	rows := []sessionRow{}
 	var errs []error
 	for _, n := range st.State.Servers() {
-		list, err := admin.ListSessions.Send(c.Context, f.Client, n, rpc.None{})
+		list, err := proxy.ListSessions.Send(c.Context, f.Client, n, rpc.None{})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("could not list the sessions through %s: %w", n.Name, err))
 		} else if list.Unlisted > 0 {

@@ -16,7 +16,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/diagnose/bundle"
@@ -149,7 +148,7 @@ func addClusterFiles(st view.Status, files map[string]string) {
 func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[string]string, errs []error) {
 	files = map[string]string{}
 	if n.ID != cl.Self().NodeID {
-		got, err := admin.Support.Send(ctx, cl, n, rpc.None{})
+		got, err := bundle.CollectFiles.Send(ctx, cl, n, rpc.None{})
 		if invalid := bundle.CheckNodeFiles(got); invalid != nil {
 			got, err = nil, fmt.Errorf("skipped the files of node %s: %w", n.Name, invalid)
 		}

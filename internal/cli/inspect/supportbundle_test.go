@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
+	"matriarch/internal/diagnose/bundle"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager/host"
@@ -155,7 +155,7 @@ type hostileNode struct {
 }
 
 func (h hostileNode) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp any) error {
-	if m.Name == admin.Support.Name && n.Name == "coord-1" {
+	if m.Name == bundle.CollectFiles.Name && n.Name == "coord-1" {
 		return rpctest.Answer(resp, h.files, nil)
 	}
 	return h.Fake.Send(ctx, n, m, req, resp)

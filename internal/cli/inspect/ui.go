@@ -7,7 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/util/tty"
 )
@@ -30,7 +30,7 @@ func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: wording.Author(cmdutil.Operator())})
+	link, err := ui.GetLoginCode.Send(c.Context, f.Client, n, ui.PageRequest{By: wording.Author(cmdutil.Operator())})
 	if err != nil {
 		return err
 	}

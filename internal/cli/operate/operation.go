@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/proxy"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -53,7 +54,7 @@ func (p operationPrinter) printStep(step fsm.Step) {
 // printOperation prints an operation that has ended or is scheduled.
 func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op fsm.Operation) {
 	if op.Due.IsZero() {
-		proxies := p.f.Ops.FetchProxyReports(ctx, p.state, admin.SessionQuery{Group: g, Operation: op.ID})
+		proxies := p.f.Ops.FetchProxyReports(ctx, p.state, proxy.SessionQuery{Group: g, Operation: op.ID})
 		worded := struct {
 			fsm.Operation
 			Detail  string            `json:"detail,omitempty"`

@@ -9,10 +9,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -89,7 +89,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
 			if f.DryRun && o.At.IsZero() {
-				query := admin.SessionQuery{Group: g.ID}
+				query := proxy.SessionQuery{Group: g.ID}
 				unmovable = append(unmovable, f.Ops.FetchProxyReports(c.Context, st.State, query)...)
 			}
 		}

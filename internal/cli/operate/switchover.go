@@ -10,10 +10,10 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
@@ -90,7 +90,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err != nil {
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
-		proxies := f.Ops.FetchProxyReports(c.Context, st.State, admin.SessionQuery{Group: g.ID})
+		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
 			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))

@@ -7,7 +7,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -31,12 +31,12 @@ func TestUpgradeCitus(t *testing.T) {
 	} {
 		f := clitest.BackedUp()
 		f.Citus = map[fsm.NodeID]upgrade.Installation{viewtest.Work1: c.standby}
-		f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+		f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 			progress := &citus.Progress{}
 			if c.isMoving {
 				progress.Moves = []citus.Move{{State: "moving"}}
 			}
-			return []admin.CitusAnswer{{Database: "app", Progress: progress}}, nil
+			return []citusops.Answer{{Database: "app", Progress: progress}}, nil
 		}
 		got := clitest.Invoke(t, f, "no\n", "upgrade", "citus")
 		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.want) {
@@ -56,7 +56,7 @@ func TestUpgradeCitusFinishesWithoutActions(t *testing.T) {
 		text        string
 	}{"--yes": {0, 1, "Every server runs"}, "--dry-run": {0, 0, call}, "--wait=1m": {1, 0, call}} {
 		f := clitest.BackedUp()
-		f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) { return nil, nil }
+		f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) { return nil, nil }
 		got := clitest.Invoke(t, f, "no\n", "upgrade", "citus", flag)
 		if got.Code != want.code || len(f.CitusWrites) != want.calls || !strings.Contains(got.Out+got.Err, want.text) {
 			t.Errorf("%s: calls %v, %+v", flag, f.CitusWrites, got)

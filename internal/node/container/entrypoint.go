@@ -16,9 +16,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
-	"matriarch/internal/api/metrics"
 	"matriarch/internal/config"
 	"matriarch/internal/config/preflight"
+	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
@@ -73,7 +73,7 @@ func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 	if err := ImageVolume.checkContents(env); err != nil {
 		return err
 	}
-	log, err := metrics.NewLogger(out, env.LogLevel, env.LogFormat)
+	log, err := logs.NewLogger(out, env.LogLevel, env.LogFormat)
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/config"
 	"matriarch/internal/node/container/discovery"
+	"matriarch/internal/node/membership"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/credentials"
 	"matriarch/internal/util/poll"
@@ -174,7 +174,8 @@ func (e *entryPoint) checkNotRemoved(ctx context.Context) error {
 	defer client.Close()
 	peers, err := e.volume.stateDir().Peers()
 	for _, p := range peers {
-		if isRemoved, _ := peer.WasRemoved.Send(ctx, client, fsm.Node{ID: p.ID, Peer: p.Addr}, rpc.None{}); isRemoved {
+		peer := fsm.Node{ID: p.ID, Peer: p.Addr}
+		if isRemoved, _ := membership.WasRemoved.Send(ctx, client, peer, rpc.None{}); isRemoved {
 			return fmt.Errorf("node %s was removed from the cluster, and its data remains on the volume: delete the "+
 				"container, or give it an empty volume to join as a new node", e.env.Name)
 		}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -20,14 +19,14 @@ var ErrDuplicate = errors.New("this host is a copy of a running node")
 // processID distinguishes this process from other processes that have the same node certificate.
 var processID = rand.Text()
 
-func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (peer.Identity, error) {
-	return peer.Identity{Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
+func (m *Member) identify(_ context.Context, from transport.Peer, _ rpc.None) (Identity, error) {
+	return Identity{Process: processID, CallerAddress: m.Env.State().Nodes[fsm.NodeID(from.NodeID)].Peer}, nil
 }
 
 // askIdentity asks the node at addr which process it is. It always connects to addr. The node's RPC router cannot be
 // used, because it would answer a call for this node's own ID locally.
-func (m *Member) askIdentity(ctx context.Context, id fsm.NodeID, addr string) (peer.Identity, error) {
-	return peer.Identify.Send(ctx, rpc.Client{Client: m.Env.Client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+func (m *Member) askIdentity(ctx context.Context, id fsm.NodeID, addr string) (Identity, error) {
+	return Identify.Send(ctx, rpc.Client{Client: m.Env.Client}, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 }
 
 // CheckNotDuplicate returns ErrDuplicate if another process with this node's identity answers at addr, as happens when

@@ -10,7 +10,6 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/statedir"
@@ -35,8 +34,8 @@ func New(e *env.Env) *Member {
 
 // HandleCalls registers the handlers of the calls about membership.
 func (m *Member) HandleCalls() {
-	peer.WasRemoved.HandleFrom(m.Env.Router, m.answerWasRemoved)
-	peer.Identify.HandleFrom(m.Env.Router, m.identify)
+	WasRemoved.HandleFrom(m.Env.Router, m.answerWasRemoved)
+	Identify.HandleFrom(m.Env.Router, m.identify)
 }
 
 // AnnounceLeaving gives this node the tag nosync until its next start, so that the primary removes it from the

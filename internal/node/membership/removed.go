@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -36,7 +35,7 @@ func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 			if id == m.Env.Self.NodeID {
 				continue
 			}
-			isRemoved, err := peer.WasRemoved.Send(ctx, m.Env.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+			isRemoved, err := WasRemoved.Send(ctx, m.Env.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 			if err == nil && isRemoved {
 				onRemoved()
 				return nil

@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/poll"
 )
@@ -120,7 +119,7 @@ func (pl Planner) askProxies(
 	var calls sync.WaitGroup
 	for _, n := range nodes {
 		calls.Go(func() {
-			result, err := peer.HoldSessions.Send(ctx, pl.Env.Router, n, request)
+			result, err := proxy.HoldSessions.Send(ctx, pl.Env.Router, n, request)
 			if err != nil {
 				pl.Env.Log.Warn("a proxy does not answer, so its sessions may end", "node", n.Name, "error", err)
 				return

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/transport/rpc"
@@ -20,12 +19,12 @@ type participant struct{ pg *pgmanager.Instance }
 // HandleCalls registers the handlers of the RPCs with which the Raft leader prepares the old and the new primary for a
 // switchover.
 func HandleCalls(r *rpc.Router, pg *pgmanager.Instance) {
-	peer.Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
-	peer.WaitReplay.Handle(r, participant{pg}.awaitPosition)
+	Checkpoint.Handle(r, rpc.NoRequest(participant{pg}.checkpoint))
+	WaitReplay.Handle(r, participant{pg}.awaitPosition)
 }
 
 // checkpoint runs a checkpoint, or a restartpoint on a standby, and returns the server's WAL position.
-func (p participant) checkpoint(ctx context.Context) (at peer.Position, err error) {
+func (p participant) checkpoint(ctx context.Context) (at Position, err error) {
 	p.pg.Startup.CheckFiles(ctx) // The former primary restarts while clients wait.
 	if err := p.pg.Server.Checkpoint(ctx); err != nil {
 		return at, err
@@ -35,11 +34,11 @@ func (p participant) checkpoint(ctx context.Context) (at peer.Position, err erro
 	case !o.Reachable:
 		return at, errors.New("PostgreSQL is not responding: " + o.Reason)
 	case o.InRecovery:
-		at = peer.Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
+		at = Position{LSN: o.ReceiveLSN, Standby: true, Streaming: o.Receiver != nil}
 		at.Replay, err = p.awaitReplay(ctx, o.ReceiveLSN)
 		return at, err
 	}
-	return peer.Position{LSN: o.CurrentLSN}, nil
+	return Position{LSN: o.CurrentLSN}, nil
 }
 
 // receiveTimeout is how long a switchover candidate may take to receive the WAL by which it lags, which is at most

@@ -13,8 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/api/peer"
+	"matriarch/internal/leader"
 	"matriarch/internal/node/env"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
@@ -163,13 +162,13 @@ func (pl Planner) chooseCandidate(
 // checkpointBoth runs a checkpoint on the primary and on the switchover candidate, so that the shutdown and the
 // promotion have little left to write. It returns an error if the candidate does not stream or is too far behind.
 func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to fsm.NodeID) error {
-	var from, cand peer.Position
+	var from, cand Position
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go pl.cancelOnSilence(ctx, cancel, s, holder, to)
 	g, gctx := errgroup.WithContext(ctx)
-	request := func(id fsm.NodeID, at *peer.Position) (err error) {
-		if *at, err = peer.Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{}); err != nil {
+	request := func(id fsm.NodeID, at *Position) (err error) {
+		if *at, err = Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{}); err != nil {
 			return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
 				"few seconds", s.Nodes[id].Name, err)
 		}
@@ -202,7 +201,7 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 // checkCandidateReplay returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The
 // candidate's status alone is not enough, because a hung walreceiver still appears to be streaming.
 func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
-	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
+	switch why, err := WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
 	case err != nil:
 		return fmt.Errorf("node %s is not responding: %w", n.Name, err)
 	case why != "":
@@ -257,7 +256,7 @@ func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) err
 	if !ok {
 		return s.Label(g).Errorf("{group} has no primary that accepts connections")
 	}
-	_, err := peer.WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
+	_, err := WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
 	return err
 }
 
@@ -265,7 +264,7 @@ func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) err
 const dryRunTimeout = time.Minute
 
 // DryRun returns the node that a switchover would make primary. It changes nothing.
-func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.NodeID, error) {
+func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.NodeID, error) {
 	l := pl.Env.Leading.Load()
 	if l == nil {
 		return "", env.ErrNotLeader

@@ -12,8 +12,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/api/peer"
 	"matriarch/internal/node/env"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
@@ -33,7 +31,7 @@ type proxyAgent struct {
 func (a proxyAgent) FetchVerifier(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
 	s := a.env.State()
 	if n := s.Nodes[r.Node]; a.env.Config.Proxy.MovesSessions() && s.IsMember(r.Node, n.Group) {
-		return peer.ReadVerifier.Send(ctx, a.env.Router, n, r)
+		return proxy.ReadVerifier.Send(ctx, a.env.Router, n, r)
 	}
 	return login.Verifier{}, errors.New("this proxy moves no sessions of that node")
 }
@@ -45,7 +43,7 @@ func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, erro
 	answers := make(chan bool, len(nodes))
 	for _, n := range nodes {
 		go func() {
-			isFound, _ := peer.CancelQuery.Send(ctx, a.env.Router, n, key) // A node that is down has no sessions.
+			isFound, _ := proxy.CancelQuery.Send(ctx, a.env.Router, n, key) // A node that is down has no sessions.
 			answers <- isFound
 		}()
 	}
@@ -60,7 +58,7 @@ func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, erro
 // HandleCalls registers the RPCs for moving sessions. The proxy p is nil on a node that has none.
 func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 	var sessions limit.Semaphores
-	peer.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
+	proxy.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
 		release, err := sessions.Acquire(ctx, "", 1) // Failed logins must not use up the superuser's connections.
 		if err != nil {
 			return login.Verifier{}, err
@@ -71,7 +69,7 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 	if p == nil {
 		p = &Proxy{Supervisor: &daemon.Supervisor{}}
 	}
-	peer.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
+	proxy.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 		s := e.State()
 		if r.Action == proxy.OpenSpares && (r.Operation == "" || !s.IsMember(r.Candidate, r.Group)) {
 			return proxy.HoldResult{}, errors.New("the request must name a switchover and a member of its group")
@@ -79,11 +77,11 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
 		r.CandidateAddr = s.Nodes[r.Candidate].Postgres
 		return p.Hold(ctx, r)
 	})
-	peer.CancelQuery.Handle(e.Router, p.Cancel)
-	admin.ListSessions.Handle(e.Router, func(ctx context.Context, _ rpc.None) (proxy.SessionList, error) {
+	proxy.CancelQuery.Handle(e.Router, p.Cancel)
+	proxy.ListSessions.Handle(e.Router, func(ctx context.Context, _ rpc.None) (proxy.SessionList, error) {
 		return p.ListSessions(ctx)
 	})
-	admin.ListUnmovable.Handle(e.Router, func(ctx context.Context, q admin.SessionQuery) (proxy.HoldResult, error) {
+	proxy.ListUnmovable.Handle(e.Router, func(ctx context.Context, q proxy.SessionQuery) (proxy.HoldResult, error) {
 		if q.Operation != "" {
 			return p.Hold(ctx, proxy.HoldRequest{Action: proxy.ListEnded, Group: q.Group, Operation: q.Operation})
 		}

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/statedir"
-	"matriarch/internal/security/credentialjob"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/version"
 	"matriarch/internal/view"
@@ -32,7 +32,7 @@ import (
 // authenticate with a token. An arbiter admits no client, so its Admitter needs only the field Env.
 type Admitter struct {
 	Env         *env.Env
-	Credentials *credentialjob.Manager
+	Credentials *certificates.Manager
 	Shards      *shardguard.Guard
 	Citus       *citus.Pool // nil without Citus
 

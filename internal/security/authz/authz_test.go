@@ -12,6 +12,9 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
+	"matriarch/internal/backup"
+	"matriarch/internal/citusops"
+	"matriarch/internal/leader"
 	"matriarch/internal/security/authz"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
@@ -127,20 +130,26 @@ func TestRolesForRequests(t *testing.T) {
 		{"two allowed parts", admin.Submit.Name, twoParts("work_mem"), fsm.Operator},
 		{"a privileged part", admin.Submit.Name, twoParts("archive_command"), fsm.Admin},
 		{"a slot as a part", admin.Submit.Name, fsm.ConfigChange{SlotDrops: []fsm.SlotDrop{{}}}, fsm.Admin},
-		{"dry run of a switchover", admin.WouldSwitch.Name, admin.SwitchoverCheck{}, fsm.Operator},
-		{"dry run of a rebalance", admin.CitusPlan.Name, admin.CitusRequest{}, fsm.Operator},
-		{"dry run of a drain", admin.CitusPlan.Name, admin.CitusRequest{DryRunOf: admin.CitusDrain.Name}, fsm.Operator},
+		{"dry run of a switchover", leader.WouldSwitch.Name, leader.SwitchoverCheck{}, fsm.Operator},
+		{"dry run of a rebalance", citusops.PlanMoves.Name, citusops.Request{}, fsm.Operator},
 		{
-			"dry run of an undrain", admin.CitusPlan.Name,
-			admin.CitusRequest{DryRunOf: admin.CitusUndrain.Name},
+			"dry run of a drain", citusops.PlanMoves.Name, citusops.Request{DryRunOf: citusops.DrainGroup.Name},
 			fsm.Operator,
 		},
 		{
-			"lost groups in the dry run of a drain", admin.CitusPlan.Name,
-			admin.CitusRequest{DryRunOf: admin.CitusDrain.Name, LostGroups: []fsm.GroupID{1}},
+			"dry run of an undrain", citusops.PlanMoves.Name,
+			citusops.Request{DryRunOf: citusops.UndrainGroup.Name},
+			fsm.Operator,
+		},
+		{
+			"lost groups in the dry run of a drain", citusops.PlanMoves.Name,
+			citusops.Request{DryRunOf: citusops.DrainGroup.Name, LostGroups: []fsm.GroupID{1}},
 			fsm.Admin,
 		},
-		{"dry run of a removal", admin.CitusPlan.Name, admin.CitusRequest{DryRunOf: admin.CitusRemove.Name}, fsm.Admin},
+		{
+			"dry run of a removal", citusops.PlanMoves.Name, citusops.Request{DryRunOf: citusops.RemoveGroup.Name},
+			fsm.Admin,
+		},
 		{"node's checks of a restore", admin.CheckCommand.Name, restore, fsm.Admin},
 		{"dry run of a restore", admin.CheckPermission.Name, restore, fsm.Admin},
 		{"switchover", admin.Submit.Name, operation(fsm.Operation{Kind: fsm.Switchover}), fsm.Operator},
@@ -171,8 +180,8 @@ func TestRolesForRequests(t *testing.T) {
 		{"validation of an unconfirmed privileged parameter", admin.ValidateParameters.Name, onTrial, fsm.Admin},
 		{"known plugin", admin.Submit.Name, slot("pgoutput"), fsm.Operator},
 		{"other plugin", admin.Submit.Name, slot("/tmp/canary.so"), fsm.Admin},
-		{"backup program", admin.CheckRepository.Name, program, fsm.Admin},
-		{"unknown action", "citus_future", admin.CitusRequest{}, ""},
+		{"backup program", backup.CheckRepository.Name, program, fsm.Admin},
+		{"unknown action", "citus_future", citusops.Request{}, ""},
 		{"unknown call", "future", struct{}{}, ""},
 		{"no command", admin.Submit.Name, fsm.Envelope{}, ""},
 		{"proposal", consensus.Propose.Name, newProposal(t, fsm.BackupBegin{}), ""},
@@ -295,7 +304,7 @@ func TestOnlyRealRequestsAreAudited(t *testing.T) {
 			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
 		}
 	}
-	rule, err := authz.CheckCall(r, admin.CreateRepository.Name, marshal(t, fsm.Backups{}))
+	rule, err := authz.CheckCall(r, backup.CreateRepository.Name, marshal(t, fsm.Backups{}))
 	if err != nil || rule.Audit == "" {
 		t.Errorf("the creation of a repository is not audited: %v", err)
 	}

@@ -4,7 +4,8 @@
 // commands. A request that no rule covers is refused. The tables in docs/security.md are generated from these rules and
 // from the allow-lists in parameters.go.
 //
-// The package does no I/O. A node calls CheckCall before it runs the handler of an RPC.
+// The Guard enforces the rules on a node's peer port. It also relays each user's RPC to the addressed node, within the
+// connection and request limits of the user's role.
 package authz
 
 //go:generate go test -run ^TestManualShowsPermissionTable -update .

@@ -4,12 +4,13 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
-	_ "matriarch/internal/api/peer" // declares calls
+	_ "matriarch/internal/cli" // It imports every package that declares a call.
 	"matriarch/internal/security/authz"
 	"matriarch/transport/rpc"
 )
@@ -81,9 +82,11 @@ func renderList(introduction string, names []string) string {
 
 // callRules returns the rules of all calls: first those that carry a command, then those for users, then the others.
 func callRules() (rules []rpc.Rule) {
+	methods := rpc.Methods()
+	slices.SortFunc(methods, func(a, b *rpc.Method) int { return strings.Compare(a.Name, b.Name) })
 	for _, carriesCommand := range []bool{true, false} {
 		for _, isForUsers := range []bool{true, false} {
-			for _, m := range rpc.Methods() {
+			for _, m := range methods {
 				if (m.Command != nil) == carriesCommand && m.AllowsAdmin() == isForUsers {
 					rules = append(rules, m.Rules...)
 				}

@@ -3,8 +3,8 @@
 // and maintains the revocation list for removed nodes. An arbiter has no CA key, so another node issues its
 // certificate.
 //
-// internal/node creates one Keeper, calls Ensure before the first handshake, and then calls Run. The commands
-// `matriarch certificates` and `matriarch ca rotate` reach the same Keeper, which does one thing at a time.
+// A running node has one Manager, which answers the RPCs in calls.go and also rotates PostgreSQL's passwords. It calls
+// Keeper.Ensure before the first handshake, and then Keeper.Run. The Keeper does one thing at a time.
 //
 // A file is written before its reader is notified. A CA that is only staged never issues a certificate. A replaced
 // certificate stays valid until it expires, so that no connection is cut. A CA rotation has three steps (TrustNextCA,

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
 	"matriarch/transport/pki"
@@ -58,11 +57,11 @@ func (ca caKeyPair) forNode(id fsm.NodeID) caKeyPair {
 }
 
 // buildRequest returns the request that makes a node perform one step of a rotation, with ca as the new CA.
-func (ca caKeyPair) buildRequest(step string) admin.KeysRequest {
-	if step == admin.KeysTrust {
-		return admin.KeysRequest{Do: step, Cert: ca.cert, Key: ca.key}
+func (ca caKeyPair) buildRequest(step string) certificates.KeysRequest {
+	if step == certificates.KeysTrust {
+		return certificates.KeysRequest{Do: step, Cert: ca.cert, Key: ca.key}
 	}
-	return admin.KeysRequest{Do: step, CA: ca.fingerprint}
+	return certificates.KeysRequest{Do: step, CA: ca.fingerprint}
 }
 
 // PlanCARotation prepares the replacement of the cluster's CA, and queries every node for the CAs that it trusts. It
@@ -72,7 +71,7 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 	if err != nil {
 		return nil, err
 	}
-	answers, missing := sendKeysRequest(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, missing := sendKeysRequest(ctx, r.Client, s, certificates.KeysRequest{Do: certificates.KeysShow})
 	for _, n := range s.Members(fsm.NoGroup) {
 		if _, err := fetchArbiterCertificates(ctx, r, n, false); err != nil {
 			missing = append(missing, err)
@@ -88,13 +87,13 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 // CheckCARotation checks whether the cluster's CA could be replaced, for a dry run. It reads only the nodes'
 // certificates and not their keys, because a request for keys would leave an audit entry in the cluster's history.
 func CheckCARotation(ctx context.Context, r *ops.Runner, s *fsm.State, o CARotationOptions) (*CARotation, error) {
-	reports, missing := FetchCertificates(ctx, r.Client, s, admin.CertificatesRequest{})
+	reports, missing := FetchCertificates(ctx, r.Client, s, certificates.InspectRequest{})
 	if missing != nil && !o.Force {
 		return nil, ops.Refusef("all nodes must be reachable: %q", missing.Error())
 	}
 	c := &CARotation{s, missing, r, o, keysAnswers{}}
 	for _, n := range s.Servers() {
-		c.answers[n.ID] = admin.KeysAnswer{Report: reports[n.ID]}
+		c.answers[n.ID] = certificates.KeysAnswer{Report: reports[n.ID]}
 	}
 	_, _, err := c.FindUnfinished()
 	return c, err
@@ -103,7 +102,7 @@ func CheckCARotation(ctx context.Context, r *ops.Runner, s *fsm.State, o CARotat
 // fetchArbiterCertificates returns an arbiter's certificates. If renew is true, the arbiter first renews them. The text
 // of an error is quoted, because a compromised arbiter may have chosen it.
 func fetchArbiterCertificates(ctx context.Context, r *ops.Runner, n fsm.Node, renew bool) (certificates.Report, error) {
-	report, err := admin.Certificates.Send(ctx, r.Client, n, admin.CertificatesRequest{Renew: renew})
+	report, err := certificates.Inspect.Send(ctx, r.Client, n, certificates.InspectRequest{Renew: renew})
 	if err != nil {
 		err = fmt.Errorf("could not get the certificates of arbiter %s: %q", ops.EscapeUnprintable(n.Name), err.Error())
 	}
@@ -256,8 +255,8 @@ func (c *CARotation) finishEarlierRotation(
 		// A node that has staged an unrelated CA would refuse every step, and --abandon is no longer possible at this
 		// point. The node must therefore discard that CA.
 		if next := a.Report.Next; next != "" && next != ca.forNode(id).fingerprint {
-			forget := admin.KeysRequest{Do: admin.KeysForget, CA: next}
-			if _, err := admin.Keys.Send(ctx, c.r.Client, s.Nodes[id], forget); err != nil {
+			forget := certificates.KeysRequest{Do: certificates.KeysForget, CA: next}
+			if _, err := certificates.Keys.Send(ctx, c.r.Client, s.Nodes[id], forget); err != nil {
 				return fmt.Errorf("could not discard the CA %s: %w", next, err)
 			}
 		}
@@ -266,7 +265,8 @@ func (c *CARotation) finishEarlierRotation(
 }
 
 func (c *CARotation) fetchCA(ctx context.Context, holder fsm.Node, fingerprint string) (caKeyPair, error) {
-	a, err := admin.Keys.Send(ctx, c.r.Client, holder, admin.KeysRequest{Do: admin.KeysExport, CA: fingerprint})
+	export := certificates.KeysRequest{Do: certificates.KeysExport, CA: fingerprint}
+	a, err := certificates.Keys.Send(ctx, c.r.Client, holder, export)
 	if err != nil {
 		return caKeyPair{}, fmt.Errorf("could not fetch the CA %s of the unfinished rotation: %w", fingerprint, err)
 	}
@@ -287,9 +287,9 @@ func generateCA(clusterID string) (caKeyPair, error) {
 // poolers.
 func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) error {
 	for _, step := range []struct{ result, do string }{
-		{"trusts " + label + " too", admin.KeysTrust},
-		{"uses certificates of " + label, admin.KeysSign},
-		{"trusts " + label + " only", admin.KeysDrop},
+		{"trusts " + label + " too", certificates.KeysTrust},
+		{"uses certificates of " + label, certificates.KeysSign},
+		{"trusts " + label + " only", certificates.KeysDrop},
 	} {
 		if err := c.runStep(ctx, ca, step.do, step.result); err != nil {
 			return fmt.Errorf("the CA rotation was interrupted, and the cluster keeps working: %w: run it again "+
@@ -298,10 +298,10 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 		if err := c.o.Reconnect(); err != nil {
 			return err
 		}
-		if step.do == admin.KeysDrop {
+		if step.do == certificates.KeysDrop {
 			break
 		}
-		if err := c.awaitPoolers(ctx, ca, step.do == admin.KeysSign); err != nil {
+		if err := c.awaitPoolers(ctx, ca, step.do == certificates.KeysSign); err != nil {
 			return err
 		}
 	}
@@ -321,7 +321,7 @@ func (c *CARotation) runStep(ctx context.Context, ca caKeyPair, step, successTex
 	}
 	var failed ops.NodeErrors
 	for _, n := range s.Servers() {
-		if _, err := admin.Keys.Send(ctx, c.r.Client, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
+		if _, err := certificates.Keys.Send(ctx, c.r.Client, n, ca.forNode(n.ID).buildRequest(step)); err != nil {
 			failed = append(failed, err)
 		} else {
 			c.r.Notifyf("%s %s", ops.EscapeUnprintable(n.Name), successText)
@@ -345,7 +345,7 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 		return report.Signing == fingerprint && report.Next == "" && report.Old == "" && report.UsesSigningCA()
 	}
 	var errs []error
-	answers, failed := sendKeysRequest(ctx, c.r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, failed := sendKeysRequest(ctx, c.r.Client, s, certificates.KeysRequest{Do: certificates.KeysShow})
 	if failed != nil && !c.o.Force {
 		errs = append(errs, fmt.Errorf("not all nodes answered: %w: run it again", failed))
 	}
@@ -390,7 +390,7 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	}
 	for fingerprint := range staged {
 		result := "does not trust the CA " + ShortFingerprint(fingerprint)
-		if err := c.runStep(ctx, caKeyPair{fingerprint: fingerprint}, admin.KeysForget, result); err != nil {
+		if err := c.runStep(ctx, caKeyPair{fingerprint: fingerprint}, certificates.KeysForget, result); err != nil {
 			return false, fmt.Errorf("the CA rotation is not fully abandoned yet, and the cluster keeps working: "+
 				"%w: run it again", err)
 		}

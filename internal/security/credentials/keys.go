@@ -7,11 +7,12 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/security/certificates"
 	"matriarch/transport/rpc"
 )
 
 // keysAnswers holds each database node's answer to one request about its CA keys or passwords.
-type keysAnswers = map[fsm.NodeID]admin.KeysAnswer
+type keysAnswers = map[fsm.NodeID]certificates.KeysAnswer
 
 // ReadNewestState returns the cluster state from a database node, including every committed Raft entry. The caller
 // needs the admin role, and a Raft leader must exist. The state is not simply read from the leader, because the leader
@@ -27,11 +28,11 @@ func ReadNewestState(ctx context.Context, s rpc.Sender) (*fsm.State, error) {
 // sendKeysRequest sends req to every database node of s, and returns the answers. The second result lists the failed
 // calls, and is nil if all nodes answered.
 func sendKeysRequest(
-	ctx context.Context, c ops.Client, s *fsm.State, req admin.KeysRequest,
+	ctx context.Context, c ops.Client, s *fsm.State, req certificates.KeysRequest,
 ) (keysAnswers, ops.NodeErrors) {
 	answers, failed := keysAnswers{}, ops.NodeErrors(nil)
 	for _, n := range s.Servers() {
-		if a, err := admin.Keys.Send(ctx, c, n, req); err != nil {
+		if a, err := certificates.Keys.Send(ctx, c, n, req); err != nil {
 			failed = append(failed, err)
 		} else {
 			answers[n.ID] = a

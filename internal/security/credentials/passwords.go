@@ -7,9 +7,9 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
+	"matriarch/internal/security/certificates"
 )
 
 // RotatePasswords replaces the generated passwords of PostgreSQL's superuser and replication user in all groups.
@@ -20,7 +20,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	if err != nil {
 		return err
 	}
-	answers, missing := sendKeysRequest(ctx, r.Client, s, admin.KeysRequest{Do: admin.KeysShow})
+	answers, missing := sendKeysRequest(ctx, r.Client, s, certificates.KeysRequest{Do: certificates.KeysShow})
 	if missing != nil {
 		return ops.Refusef("all database nodes must be reachable: %v", missing)
 	}
@@ -46,8 +46,9 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 		return err
 	}
 	if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
-		var a admin.KeysAnswer
-		if a, err = admin.Keys.Send(ctx, r.Client, nodes[staged], admin.KeysRequest{Do: admin.KeysExport}); err == nil {
+		var a certificates.KeysAnswer
+		export := certificates.KeysRequest{Do: certificates.KeysExport}
+		if a, err = certificates.Keys.Send(ctx, r.Client, nodes[staged], export); err == nil {
 			err = installPasswords(ctx, r.Client, a.Secrets)
 		}
 	}
@@ -68,7 +69,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 func installPasswords(ctx context.Context, c ops.Client, passwords map[string]string) error {
 	var s *fsm.State
 	var answers keysAnswers
-	ask := func(req admin.KeysRequest) (err error) {
+	ask := func(req certificates.KeysRequest) (err error) {
 		if s, err = ReadNewestState(ctx, c); err != nil { // A node may have joined since the last step.
 			return err
 		}
@@ -78,18 +79,18 @@ func installPasswords(ctx context.Context, c ops.Client, passwords map[string]st
 		}
 		return nil
 	}
-	if err := ask(admin.KeysRequest{Do: admin.KeysStage, Secrets: passwords}); err != nil {
+	if err := ask(certificates.KeysRequest{Do: certificates.KeysStage, Secrets: passwords}); err != nil {
 		return fmt.Errorf("the old passwords are still in effect: %w", err)
 	}
 	err := setPasswordsOnPrimaries(ctx, c, s)
 	if err == nil {
-		err = ask(admin.KeysRequest{Do: admin.KeysCommit})
+		err = ask(certificates.KeysRequest{Do: certificates.KeysCommit})
 	}
 	if err != nil {
 		return fmt.Errorf("the change of passwords is incomplete, so the nodes now have both the old and the new "+
 			"passwords: %w", err)
 	}
-	if err := ask(admin.KeysRequest{Do: admin.KeysExport}); err != nil {
+	if err := ask(certificates.KeysRequest{Do: certificates.KeysExport}); err != nil {
 		return fmt.Errorf("could not verify the new passwords: %w", err)
 	}
 	for _, n := range s.Servers() {
@@ -107,7 +108,7 @@ func setPasswordsOnPrimaries(ctx context.Context, c ops.Client, s *fsm.State) er
 		if !ok {
 			return s.Label(id).Errorf("{group} has no primary")
 		}
-		if _, err := admin.Keys.Send(ctx, c, n, admin.KeysRequest{Do: admin.KeysSet}); err != nil {
+		if _, err := certificates.Keys.Send(ctx, c, n, certificates.KeysRequest{Do: certificates.KeysSet}); err != nil {
 			return err
 		}
 	}

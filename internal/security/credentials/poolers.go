@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/poll"
 )
 
@@ -35,8 +35,8 @@ func (c *CARotation) awaitPoolers(ctx context.Context, ca caKeyPair, mustPresent
 	var lastFailure error
 	err = poll.Until(ctx, poolerInterval, func() (bool, error) {
 		waiting = slices.DeleteFunc(waiting, func(n fsm.Node) bool {
-			request := admin.PoolerRequest{CA: ca.forNode(n.ID).fingerprint, MustPresent: mustPresent}
-			_, err := admin.CitusCheckPooler.Send(ctx, c.r.Client, n, request)
+			request := certificates.PoolerRequest{CA: ca.forNode(n.ID).fingerprint, MustPresent: mustPresent}
+			_, err := certificates.CheckPooler.Send(ctx, c.r.Client, n, request)
 			if ctx.Err() != nil {
 				return false
 			}

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/transport"
@@ -59,7 +60,7 @@ func issueToken(
 	ctx context.Context, r *ops.Runner, st view.Status, o TokenOptions, put fsm.Command,
 ) (IssuedToken, error) {
 	n, _ := st.OwnNode()
-	keys, err := admin.Keys.Send(ctx, r.Client, n, admin.KeysRequest{Do: admin.KeysShow})
+	keys, err := certificates.Keys.Send(ctx, r.Client, n, certificates.KeysRequest{Do: certificates.KeysShow})
 	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeRefused {
 		// If the caller's role is the cause, report the denial of the token, and not that of reading the CA.
 		if denial := admin.CheckMaySubmit(ctx, r.Client, put); denial != nil {

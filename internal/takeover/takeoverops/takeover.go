@@ -106,7 +106,7 @@ func callEach[T any](items []T, f func(int, T) error) error {
 func (p *procedure) survey(ctx context.Context, r takeover.SurveyRequest, nodes ...fsm.Node) (takeover.Surveys, error) {
 	all := make(takeover.Surveys, len(nodes))
 	err := callEach(nodes, func(i int, n fsm.Node) (err error) {
-		if all[i], err = admin.TakeoverSurvey.Send(ctx, p.Client, n, r); err == nil {
+		if all[i], err = takeover.SurveyHost.Send(ctx, p.Client, n, r); err == nil {
 			all[i].Node = n
 		}
 		return err
@@ -147,7 +147,7 @@ func (p *procedure) awaitHosts(ctx context.Context, check func(takeover.Survey) 
 func (p *procedure) runStep(ctx context.Context, step takeover.Step, hosts ...takeover.Survey) error {
 	return callEach(hosts, func(_ int, host takeover.Survey) error {
 		request := takeover.StepRequest{Step: step, Members: p.hosts.InGroup(host.Node.Group).MemberNames()}
-		_, err := admin.TakeoverStep.Send(ctx, p.Client, host.Node, request)
+		_, err := takeover.RunStep.Send(ctx, p.Client, host.Node, request)
 		return err
 	})
 }

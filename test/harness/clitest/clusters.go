@@ -7,7 +7,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/citusops"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -59,9 +59,9 @@ func Eventful() *Fake {
 			Kind: fsm.EventOperationPlanned, Operation: fsm.Switchover, By: fsm.UserAuthor("anna"),
 			Time: time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC),
 		}})
-	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
+	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		row := citus.NodeRow{NodeID: 2, Group: 1, Role: "primary", Addr: "10.0.0.4:5432", Active: true}
-		return []admin.CitusAnswer{{Status: &citus.DatabaseStatus{
+		return []citusops.Answer{{Status: &citus.DatabaseStatus{
 			Database: "app", Wanted: []citus.WantedRow{{Group: 1, Role: "primary", Addr: "10.0.0.5:5432"}},
 			Nodes: []citus.NodeStatus{
 				{Rows: []citus.NodeRow{row}},
@@ -112,8 +112,8 @@ func FakeWithSlot(slot fsm.Slot, reported ...decide.ObservedSlot) *Fake {
 	f := NewFake()
 	f.EditGroup(1, func(g *fsm.Group) { g.Slots = []fsm.Slot{slot} })
 	f.Nodes[f.Leader.State.Groups[1].Lease.Holder].Self.Slots = reported
-	f.OnCitus = func(fsm.NodeID, string, admin.CitusRequest) ([]admin.CitusAnswer, error) {
-		return []admin.CitusAnswer{{Database: "app"}}, nil
+	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
+		return []citusops.Answer{{Database: "app"}}, nil
 	}
 	return f
 }

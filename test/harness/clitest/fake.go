@@ -13,8 +13,13 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/api/admin"
-	"matriarch/internal/api/peer"
+	"matriarch/internal/api/ui"
+	"matriarch/internal/backup"
+	"matriarch/internal/citusops"
+	"matriarch/internal/diagnose/bundle"
+	"matriarch/internal/leader"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -47,11 +52,11 @@ type Fake struct {
 	OnReinit    func()            // runs after a request to clone
 	Journals    map[string]string // the log of each node, by name
 	ActionErr   error
-	KeysAnswer  admin.KeysAnswer
+	KeysAnswer  certificates.KeysAnswer
 
 	FileParameters map[fsm.NodeID]fsm.Parameters // the parameters in each node's own file
 	OnValidate     func(fsm.Node, fsm.Parameters) ([]settings.Change, error)
-	OnCitus        func(to fsm.NodeID, call string, r admin.CitusRequest) ([]admin.CitusAnswer, error)
+	OnCitus        func(to fsm.NodeID, call string, r citusops.Request) ([]citusops.Answer, error)
 	Citus          map[fsm.NodeID]upgrade.Installation // Other nodes have Citus 13.2.
 	CitusWrites    []string                            // the names of the calls that change Citus metadata
 
@@ -124,7 +129,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		return f.PermissionErr
 	case admin.CheckCommand.Name:
 		return f.CheckErr
-	case peer.SummarizeWAL.Name:
+	case agent.SummarizeWAL.Name:
 		if f.WALSummary == nil {
 			return errors.New("no answer")
 		}
@@ -143,7 +148,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 			f.OnRestart(n)
 		}
 		return nil
-	case admin.Reinit.Name:
+	case agent.Reinit.Name:
 		r := req.(agent.ReinitRequest)
 		from := r.From
 		if r.FromBackup {
@@ -168,36 +173,36 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		var b bytes.Buffer
 		err := fsm.WriteSnapshot(&b, f.Leader.State)
 		return rpctest.Answer(resp, b.Bytes(), errors.Join(err, f.ClusterErr))
-	case admin.WouldSwitch.Name:
-		return rpctest.Answer(resp, req.(admin.SwitchoverCheck).To, f.ActionErr)
-	case admin.CheckRepository.Name, admin.CreateRepository.Name, admin.VerifyBackups.Name,
-		admin.CreateRestorePoint.Name:
+	case leader.WouldSwitch.Name:
+		return rpctest.Answer(resp, req.(leader.SwitchoverCheck).To, f.ActionErr)
+	case backup.CheckRepository.Name, backup.CreateRepository.Name, backup.VerifyBackups.Name,
+		backup.CreateRestorePoint.Name:
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.BackupCalls = append(f.BackupCalls, n.Name+" "+strings.TrimPrefix(m.Name, "backup_"))
-		if m.Name == admin.VerifyBackups.Name {
+		if m.Name == backup.VerifyBackups.Name {
 			return rpctest.Answer(resp, f.BackupProblems, f.BackupErr)
 		}
 		return f.BackupErr
-	case admin.Certificates.Name:
+	case certificates.Inspect.Name:
 		return rpctest.Answer(resp, f.KeysAnswer.Report, nil)
-	case admin.Keys.Name:
+	case certificates.Keys.Name:
 		return rpctest.Answer(resp, f.KeysAnswer, nil)
-	case admin.CitusRebalance.Name, admin.CitusStop.Name, admin.CitusDrain.Name, admin.CitusUndrain.Name,
-		admin.CitusRemove.Name:
+	case citusops.StartRebalance.Name, citusops.StopMoves.Name, citusops.DrainGroup.Name, citusops.UndrainGroup.Name,
+		citusops.RemoveGroup.Name:
 		f.CitusWrites = append(f.CitusWrites, m.Name)
 		fallthrough
-	case admin.CitusStatus.Name, admin.CitusProgress.Name, admin.CitusPlan.Name:
-		answers, err := f.OnCitus(n.ID, m.Name, req.(admin.CitusRequest))
+	case citusops.ReadStatus.Name, citusops.ReadProgress.Name, citusops.PlanMoves.Name:
+		answers, err := f.OnCitus(n.ID, m.Name, req.(citusops.Request))
 		return rpctest.Answer(resp, answers, err)
-	case admin.CitusVersions.Name:
+	case citusops.ReadVersions.Name:
 		in, ok := f.Citus[n.ID]
 		if !ok {
 			in.Library, in.Package = "13.2.2", "13.2-1"
 		}
 		return rpctest.Answer(resp, in, nil)
-	case admin.CitusFinishUpgrade.Name:
-		f.CitusWrites = append(f.CitusWrites, admin.CitusFinishUpgrade.Name)
+	case citusops.FinishUpgrade.Name:
+		f.CitusWrites = append(f.CitusWrites, citusops.FinishUpgrade.Name)
 		return nil
 	case admin.Reload.Name:
 		st := f.Nodes[n.ID]
@@ -223,9 +228,9 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 			return rpctest.Answer(resp, tables, nil)
 		}
 		return errors.New("no answer")
-	case admin.Page.Name:
-		return rpctest.Answer(resp, admin.PageLink{URL: "https://" + n.API + "/ui/login", Code: "CODE"}, nil)
-	case admin.Support.Name:
+	case ui.GetLoginCode.Name:
+		return rpctest.Answer(resp, ui.PageLink{URL: "https://" + n.API + "/ui/login", Code: "CODE"}, nil)
+	case bundle.CollectFiles.Name:
 		if text, ok := f.Journals[n.Name]; ok {
 			return rpctest.Answer(resp, map[string]string{"logs/journal.txt": text}, nil)
 		}

@@ -110,7 +110,8 @@ func Build(t testing.TB, version string, flags ...string) string {
 		return path
 	}
 	path := filepath.Join(root, "matriarch-"+version)
-	flags = append(flags, "-buildvcs=false", "-o", path, "-ldflags=-s -w -X matriarch/internal/util/version.Number="+version)
+	flags = append(flags, "-buildvcs=false", "-o", path,
+		"-ldflags=-s -w -X matriarch/internal/util/version.Number="+version)
 	cmd := exec.Command("go", slices.Concat([]string{"build"}, flags, []string{"matriarch/cmd/matriarch"})...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

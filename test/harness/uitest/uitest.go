@@ -17,9 +17,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
+	"matriarch/internal/citusops"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -169,10 +169,10 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 	case *view.Status:
 		*out = c.status(to.ID)
 	case *fsm.NodeID:
-		q := req.(admin.SwitchoverCheck)
+		q := req.(leader.SwitchoverCheck)
 		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To,
 			c.status(to.ID).SinceKeepalive, wording.Describe)
-	case *[]admin.CitusAnswer:
+	case *[]citusops.Answer:
 		c.Calls[m.Name]++
 		*out = citusAnswers()
 	}
@@ -180,7 +180,7 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 }
 
 // citusAnswers describes a rebalance that is half done.
-func citusAnswers() []admin.CitusAnswer {
+func citusAnswers() []citusops.Answer {
 	rows := []citus.NodeRow{
 		{Role: "primary", Addr: "10.0.0.1:5432"}, {Group: 1, Role: "primary", Addr: "10.0.1.2:5432", TakesShards: true},
 	}
@@ -189,7 +189,7 @@ func citusAnswers() []admin.CitusAnswer {
 		d.Wanted = append(d.Wanted, citus.WantedRow{Group: r.Group, Role: r.Role, Addr: r.Addr})
 		d.Nodes = append(d.Nodes, citus.NodeStatus{Group: r.Group, Addr: r.Addr, Rows: rows})
 	}
-	return []admin.CitusAnswer{{Database: "app", Status: &d, Progress: &citus.Progress{
+	return []citusops.Answer{{Database: "app", Status: &d, Progress: &citus.Progress{
 		Job: &citus.Job{ID: 5, State: "running", Tasks: map[string]int{"done": 1, "running": 1}},
 		Moves: []citus.Move{
 			{

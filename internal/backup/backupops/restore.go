@@ -1,0 +1,130 @@
+package backupops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/google/uuid"
+
+	"matriarch/fsm"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
+)
+
+// RestoreOptions describes a point-in-time restore.
+type RestoreOptions struct {
+	All   bool // Restores all groups of a Citus cluster together, instead of Group.
+	Group fsm.GroupID
+	Point string    // the name of a restore point, or "latest"
+	Time  time.Time // the target if Point is empty
+}
+
+// RestorePlan is a point-in-time restore that has been validated but has not begun.
+type RestorePlan struct {
+	Parts []fsm.RestorePart // the backup and the node that each group uses
+
+	r     *ops.Runner
+	begin fsm.RestoreBegin
+}
+
+// PlanRestore checks the caller's permission, and chooses the backup and the node for each group.
+func PlanRestore(ctx context.Context, r *ops.Runner, st view.Status, o RestoreOptions) (*RestorePlan, error) {
+	begin := fsm.RestoreBegin{ID: uuid.NewString(), By: r.By, All: o.All, Group: o.Group, Name: o.Point, To: o.Time}
+	for _, m := range view.NewCluster(st).Members {
+		if m.Silent {
+			begin.Silent = append(begin.Silent, m.ID)
+		}
+	}
+	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
+		return nil, err
+	}
+	now := r.Now()
+	parts, res := st.State.PlanRestore(begin, now)
+	if res.OK {
+		return &RestorePlan{parts, r, begin}, nil
+	}
+	var errs []error
+	for _, refusal := range st.State.RestoreRefusals(begin, now) {
+		errs = append(errs, ops.AsError(refusal, nil))
+	}
+	return nil, errlist.Join(errs...)
+}
+
+// Run begins the restore, and waits until all restored groups accept writes again. It returns the point in time to
+// which the data was restored.
+func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error) {
+	if err := p.r.Submit(ctx, p.begin); err != nil {
+		return restoredTo, err
+	}
+	err = p.r.WatchCluster(ctx, func(st view.Status) (bool, error) {
+		var unfinished []progress.Task
+		for _, part := range p.Parts {
+			var stats progress.Stats
+			g := st.State.Groups[part.Group]
+			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
+			case hasEnded && !g.LastRestore.Succeeded():
+				return false, errors.New(wording.Describe(g.LastRestore.Reason))
+			case hasEnded && g.IsOpen():
+				restoredTo = g.LastRestore.To
+				continue
+			case hasEnded:
+				stats.Activity = "the restored data is in place; waiting for a primary"
+			case g.Restore == nil || g.Restore.ID != part.ID:
+				return false, errJobGone
+			case g.Restore.Ready:
+				stats.Activity = "the restored copy is ready"
+			default:
+				own, err := p.r.FetchStatus(ctx, st.State.Nodes[g.Restore.Node])
+				if stats = cmp.Or(own.Progress, progress.Stats{Activity: own.Backup}); err != nil {
+					stats.Activity = st.State.Name(g.Restore.Node) + ", which runs the restore, is not responding"
+				}
+			}
+			unfinished = append(unfinished, newGroupTask(st.State.Label(g.ID), stats))
+		}
+		p.r.ShowProgress(unfinished...)
+		if len(unfinished) == 0 {
+			p.warnOfPreparedTransactions(st.State)
+		}
+		return len(unfinished) == 0, nil
+	})
+	return restoredTo, ops.OrUnfinished(err, "stopped waiting; the restore continues in the background: "+
+		"'matriarch list' shows its progress, and 'matriarch restore --abort' cancels it")
+}
+
+// warnOfPreparedTransactions warns of the prepared transactions that a point-in-time restore has brought back. Their
+// clients have usually committed them or rolled them back after the restore's target time, and will not do so again.
+func (p *RestorePlan) warnOfPreparedTransactions(s *fsm.State) {
+	for _, part := range p.Parts {
+		fork := s.Groups[part.Group].LastRestore.Fork
+		if fork == nil || fork.Prepared == 0 || p.r.Notify == nil {
+			continue
+		}
+		text := s.Label(part.Group).Sprintf("warning: the restored data{ of group} contains prepared transactions "+
+			"(%d), which hold their locks until COMMIT PREPARED or ROLLBACK PREPARED: see pg_prepared_xacts",
+			fork.Prepared)
+		if s.Cluster.Settings.Citus {
+			text += "; Citus resolves the transactions named citus_* automatically"
+		}
+		p.r.Notify(text)
+	}
+}
+
+// ErrNoRestore is returned if there is no restore to abort.
+var ErrNoRestore = errors.New("no restore is in progress")
+
+// AbortRestore cancels the first running restore among the groups, and returns its ID.
+func AbortRestore(ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID) (string, error) {
+	for _, id := range groups {
+		if restore := s.Groups[id].Restore; restore != nil {
+			abort := fsm.RestoreMove{Group: id, ID: restore.ID, Failed: fsm.ReasonRestoreAborted.With(r.By)}
+			return restore.ID, r.Submit(ctx, abort)
+		}
+	}
+	return "", ErrNoRestore
+}

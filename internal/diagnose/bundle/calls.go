@@ -1,0 +1,15 @@
+package bundle
+
+import (
+	"time"
+
+	"matriarch/transport/rpc"
+)
+
+// CollectFiles is the RPC that collects a node's logs and diagnostics for a support bundle. It returns the contents by
+// file name, without secrets.
+var CollectFiles = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
+	Name: "support", Timeout: 40 * time.Second, ToArbiter: true,
+	ErrorFormat: "could not collect files from %s: %w; run 'matriarch support-bundle --local' on that node",
+	Purpose:     "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+})

@@ -1,0 +1,31 @@
+package leader
+
+import (
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/transport/rpc"
+)
+
+// WouldSwitch is the RPC for the dry run of a switchover. The Raft leader returns the node that would become primary.
+var WouldSwitch = rpc.Declare(rpc.Call[SwitchoverCheck, fsm.NodeID]{
+	Name: "would_switch", Purpose: "dry run of a switchover", Allowed: rpc.OperatorLevel,
+})
+
+// SwitchoverCheck describes the switchover for which a dry run is requested. If To is empty, the Raft leader chooses
+// the standby.
+type SwitchoverCheck struct {
+	Group fsm.GroupID `json:"group"`
+	To    fsm.NodeID  `json:"to"`
+	Force bool        `json:"force,omitempty"` // The switchover would end blocking transactions.
+}
+
+// Recruit asks a member to stop streaming from the old primary and to report its WAL position. The Raft leader calls it
+// to elect the primary of the given epoch.
+var Recruit = rpc.Declare(rpc.Call[fsm.Epoch, decide.Recruit]{
+	Name: "recruit", Purpose: "stop streaming for an election", Allowed: rpc.DatabaseNode,
+})
+
+// Probe asks a member whether it can reach the given primary.
+var Probe = rpc.Declare(rpc.Call[fsm.NodeID, decide.Probe]{
+	Name: "probe", Purpose: "check whether the primary is reachable", Allowed: rpc.DatabaseNode,
+})

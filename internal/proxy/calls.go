@@ -1,0 +1,45 @@
+package proxy
+
+import (
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/proxy/login"
+	"matriarch/transport/rpc"
+)
+
+// SessionQuery selects the sessions that a completed switchover or restart has ended. Without an operation's ID, it
+// selects the sessions that a switchover would end now.
+type SessionQuery struct {
+	Group     fsm.GroupID `json:"group"`
+	Operation string      `json:"operation,omitempty"`
+}
+
+// ListUnmovable is the RPC that lists the sessions of a node's proxy which cannot move to the next primary.
+var ListUnmovable = rpc.Declare(rpc.Call[SessionQuery, HoldResult]{
+	Name: "list_unmovable", Timeout: 7 * time.Second,
+	Purpose: "list the sessions that a switchover ends", Allowed: rpc.OperatorLevel,
+})
+
+// ListSessions is the RPC that lists the sessions of a node's proxy, with the addresses of their clients.
+var ListSessions = rpc.Declare(rpc.Call[rpc.None, SessionList]{
+	Name: "list_sessions", Timeout: 7 * time.Second, Purpose: "list the proxy's sessions", Allowed: rpc.OperatorLevel,
+})
+
+// HoldSessions makes a node's proxy count, park or release the sessions of a primary.
+var HoldSessions = rpc.Declare(rpc.Call[HoldRequest, HoldResult]{
+	Name: "hold_sessions", Timeout: 7 * time.Second,
+	Purpose: "hold the proxy's sessions for a switchover", Allowed: rpc.DatabaseNode,
+})
+
+// ReadVerifier asks a server's node for the SCRAM verifier of a client's role.
+var ReadVerifier = rpc.Declare(rpc.Call[VerifierRequest, login.Verifier]{
+	Name: "read_verifier", Timeout: 3 * time.Second,
+	Purpose: "read a role's SCRAM verifier for a proxy", Allowed: rpc.DatabaseNode,
+})
+
+// CancelQuery passes a client's cancel key to a node's proxy. The answer says whether that proxy has the session.
+var CancelQuery = rpc.Declare(rpc.Call[[]byte, bool]{
+	Name: "cancel_query", Timeout: 2 * time.Second,
+	Purpose: "cancel a query of another proxy's client", Allowed: rpc.DatabaseNode,
+})

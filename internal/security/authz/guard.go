@@ -1,0 +1,56 @@
+package authz
+
+import (
+	"errors"
+
+	"matriarch/fsm"
+	"matriarch/internal/node/env"
+	"matriarch/transport"
+	"matriarch/transport/rpc"
+)
+
+// Guard authorizes the connections and RPCs that reach a node's peer port.
+type Guard struct{ Env *env.Env }
+
+// AuthorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
+func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) error {
+	r := rpc.Request{
+		Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Env.Self.NodeID, State: g.Env.State(),
+	}
+	_, err := CheckCall(r, call, body)
+	return err
+}
+
+// classifyCaller reports whether the caller is a database node, an arbiter or a removed node. An arbiter is also
+// recognized by its certificate, because this node's copy of the state may not list it yet.
+func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
+	state, id := g.Env.State(), fsm.NodeID(p.NodeID)
+	_, isRemoved := state.Removed[id]
+	switch {
+	case isRemoved:
+		return rpc.RemovedNode
+	case !p.IsArbiter && !state.Nodes[id].IsArbiter():
+		return rpc.DatabaseNode
+	case id == g.Env.Self.NodeID:
+		return rpc.LocalArbiter
+	}
+	return rpc.Arbiter
+}
+
+// AuthorizeConnection decides whether to accept an incoming connection of kind k. It refuses a user whose key is
+// unknown, and it refuses Raft and gossip connections from nodes that were removed from the cluster. A removed node may
+// still connect for RPCs, because an RPC is how it learns of its removal.
+func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
+	switch {
+	case k == transport.KindUser && g.Env.Config.Node.Arbiter:
+		return errors.New("an arbiter does not accept user connections: connect to a database node")
+	case k == transport.KindUser && !g.Env.IsRaftOpen.Load():
+		return errors.New("the node is starting: try again in a moment")
+	case k == transport.KindUser:
+		_, err := findUser(g.Env.State(), p.Key)
+		return err
+	case k != transport.KindRPC && g.Env.IsRaftOpen.Load() && g.classifyCaller(p) == rpc.RemovedNode:
+		return errors.New("this node was removed from the cluster permanently")
+	}
+	return nil
+}

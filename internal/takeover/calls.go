@@ -1,0 +1,20 @@
+package takeover
+
+import (
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/transport/rpc"
+)
+
+// SurveyHost is the RPC that describes a node's Patroni and its server.
+var SurveyHost = rpc.Declare(rpc.Call[SurveyRequest, Survey]{
+	Name: "takeover_survey", Timeout: time.Minute, ErrorFormat: "%s: %w",
+	Purpose: "read Patroni's configuration and status", Allowed: rpc.AdminLevel,
+})
+
+// RunStep is the RPC that carries out one step of a takeover from Patroni, or of its undo.
+var RunStep = rpc.Declare(rpc.Call[StepRequest, rpc.None]{
+	Name: "takeover_step", Timeout: 2 * time.Minute, ErrorFormat: "%s: %w",
+	Purpose: "stop or start Patroni, and hand its server over", Allowed: rpc.AdminLevel, Audit: fsm.AuditTakeoverStep,
+})

@@ -1,0 +1,228 @@
+package takeover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent/pgadapter"
+	"matriarch/internal/node/env"
+	"matriarch/pgmanager"
+	"matriarch/transport/rpc"
+)
+
+// Port is the HTTP port that the node and Patroni use in turn.
+type Port interface {
+	Bind() error
+	Unbind()
+}
+
+// Job is a database node's part in a takeover. On a node that never ran Patroni it restricts nothing.
+type Job struct {
+	// Port and Sentinel must be set before HandleCalls.
+	Port     Port
+	Sentinel *pgadapter.Sentinel
+
+	env        *env.Env
+	pg         *pgmanager.Instance
+	record     atomic.Pointer[Record]
+	stepMu     sync.Mutex  // Steps run one at a time.
+	wasAdopted atomic.Bool // see isAdopting
+
+	// These contexts end when the node begins and ceases to manage its server.
+	managingStarted, managingEnded context.Context
+	beginManaging, endManaging     context.CancelFunc
+	managingLoops                  sync.RWMutex // Each loop that manages the server holds a read lock.
+}
+
+// OpenJob reads the node's record of the takeover.
+func OpenJob(e *env.Env, pg *pgmanager.Instance) (*Job, error) {
+	record, err := ReadRecord(e.Config.StateDir)
+	j := &Job{env: e, pg: pg}
+	j.managingStarted, j.beginManaging = context.WithCancel(context.Background())
+	j.managingEnded, j.endManaging = context.WithCancel(context.Background())
+	if j.record.Store(&record); j.IsManaging() {
+		j.beginManaging()
+	}
+	return j, err
+}
+
+// IsManaging reports whether the node manages its server.
+func (j *Job) IsManaging() bool { return j.record.Load().Phase == Managed }
+
+// OwnsPort reports whether a starting node binds the HTTP port, instead of leaving it to Patroni.
+func (j *Job) OwnsPort() bool {
+	r := j.record.Load()
+	isBetweenManagers := r.Phase == PatroniStopped || r.Phase == Released
+	return j.IsManaging() || isBetweenManagers && !r.Service.IsRunning(j.pg.Host.Account)
+}
+
+// InterimRole returns the role that health checks report while Patroni is stopped and the agent cannot answer them yet.
+// The boolean is false at other times, and if the server has stopped or changed its role.
+func (j *Job) InterimRole() (Role, bool) {
+	r := j.record.Load()
+	if r.Role.Postmaster == 0 || j.IsManaging() && !j.isAdopting() {
+		return r.Role, false
+	}
+	pid, _ := j.pg.Host.Postmaster.Running()
+	return r.Role, pid == r.Role.Postmaster && j.pg.Host.HasStandbySignal() != r.Role.IsPrimary
+}
+
+// isAdopting reports whether the agent has yet to report its server as an open primary or a streaming standby.
+func (j *Job) isAdopting() bool {
+	s := j.env.State()
+	n := s.Nodes[j.env.Self.NodeID]
+	if n.Report.Open && (n.Report.Role == fsm.RolePrimary || n.Report.StreamsIn(s.Groups[n.Group].Epoch)) {
+		j.wasAdopted.Store(true)
+	}
+	return s.Cluster.Takeover.Stage == fsm.TakeoverAdopting && !j.wasAdopted.Load()
+}
+
+// Loop is a job of the node that runs until its context ends.
+type Loop = func(context.Context) error
+
+// WhileManaging returns a Loop that runs loop only while the node manages its server.
+func (j *Job) WhileManaging(loop Loop) Loop {
+	return func(ctx context.Context) error {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-j.managingStarted.Done():
+		}
+		j.managingLoops.RLock()
+		err := runUntil(ctx, j.managingEnded, loop)
+		j.managingLoops.RUnlock()
+		if j.managingEnded.Err() != nil {
+			<-ctx.Done() // The node stays in Raft.
+			return nil   //nolint:nilerr // The loop was cancelled on purpose.
+		}
+		return err
+	}
+}
+
+// WhileNotManaging returns a Loop that runs loop before the node manages its server, and again afterwards. The loop
+// must return nil when its context ends.
+func (j *Job) WhileNotManaging(loop Loop) Loop {
+	return func(ctx context.Context) error {
+		if err := runUntil(ctx, j.managingStarted, loop); err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-j.managingEnded.Done():
+			return loop(ctx)
+		}
+	}
+}
+
+// runUntil runs loop until one of two contexts ends.
+func runUntil(ctx, stop context.Context, loop Loop) error {
+	if stop.Err() != nil {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(stop, cancel)()
+	return loop(ctx)
+}
+
+// HandleCalls registers the handlers of the takeover's RPCs.
+func (j *Job) HandleCalls() {
+	SurveyHost.Handle(j.env.Router, j.survey)
+	RunStep.Handle(j.env.Router, rpc.NoAnswer(j.runStep))
+}
+
+func (j *Job) openHost(ctx context.Context) (*Host, error) {
+	if !j.record.Load().CameFromPatroni() {
+		return nil, errors.New("this node did not come from Patroni: remove it with 'matriarch remove'")
+	}
+	return OpenHost(ctx, j.pg.Host.Account, *j.record.Load(), j.env.Config, j.pg.Adopter)
+}
+
+func (j *Job) survey(ctx context.Context, r SurveyRequest) (Survey, error) {
+	j.stepMu.Lock() // The step of an interrupted command may still be stopping or starting Patroni.
+	defer j.stepMu.Unlock()
+	h, err := j.openHost(ctx)
+	if err != nil {
+		return Survey{}, rpc.Refusef("%v", err)
+	}
+	s, err := h.Survey(ctx, r)
+	if err == nil && s.Phase == StandingBy && h.Status != nil &&
+		h.Record.ConfigDigest != j.record.Load().ConfigDigest {
+		err = rpc.Refusef("Patroni's configuration has changed: run 'matriarch takeover prepare %s' on this host "+
+			"again, and restart matriarch", h.Record.Service.ConfigPath)
+	}
+	return s, err
+}
+
+// stepRunner holds the inputs of one step.
+type stepRunner struct {
+	*Job
+	host    *Host
+	state   *fsm.State
+	members map[fsm.NodeID]string // Patroni's names of the group's members
+}
+
+type stages = []fsm.TakeoverStage
+
+// steps has each step's implementation, and the stages in which the step is safe.
+var steps = map[Step]struct {
+	run    func(stepRunner, context.Context) error
+	stages stages
+}{
+	CreateRoles:       {stepRunner.createRoles, stages{fsm.TakeoverPrepared, fsm.TakeoverStopping}},
+	PausePatroni:      {stepRunner.pausePatroni, stages{fsm.TakeoverStopping}},
+	ConfirmPause:      {stepRunner.confirmPause, stages{fsm.TakeoverStopping}},
+	StopPatroni:       {stepRunner.stopPatroni, stages{fsm.TakeoverStopping, fsm.TakeoverUndoing}},
+	AdoptServer:       {stepRunner.adoptServer, stages{fsm.TakeoverAdopting}},
+	CloneServer:       {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},
+	DropPatroniSlots:  {stepRunner.dropPatroniSlots, stages{fsm.TakeoverAdopting}},
+	PromoteServer:     {stepRunner.promoteServer, stages{fsm.TakeoverUndoing}},
+	ReturnCitus:       {stepRunner.returnCitus, stages{fsm.TakeoverUndoing}},
+	StartPatroni:      {stepRunner.startPatroni, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
+	ResetSyncKey:      {stepRunner.resetSyncKey, stages{fsm.TakeoverUndoing}},
+	UnpinSync:         {stepRunner.unpinSync, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
+	RemoveSecondaries: {stepRunner.removeSecondaries, stages{fsm.TakeoverUndoing}},
+	ResumePatroni:     {stepRunner.resumePatroni, stages{fsm.TakeoverStopping, fsm.TakeoverUndoing}},
+	RemoveAccess:      {stepRunner.removeAccess, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},
+}
+
+// runStep completes a step even if the caller disconnects, so that the HTTP port is not left unbound.
+func (j *Job) runStep(ctx context.Context, r StepRequest) error {
+	j.stepMu.Lock()
+	defer j.stepMu.Unlock()
+	state, err := j.env.Consensus.Read(ctx)
+	if err != nil {
+		return fmt.Errorf("could not read the stage of the takeover: %w", err)
+	}
+	if stage := state.Cluster.Takeover.Stage; !slices.Contains(steps[r.Step].stages, stage) {
+		return rpc.Refusef("cannot %s, because the takeover is in stage %q", r.Step, stage)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), RunStep.Timeout*9/10)
+	defer cancel()
+	h, err := j.openHost(ctx)
+	if err == nil {
+		err = steps[r.Step].run(stepRunner{j, h, state, r.Members}, ctx)
+	}
+	if err != nil {
+		return rpc.Refusef("could not %s: %v", r.Step, err)
+	}
+	j.env.Log.Info("completed a step of the takeover", "step", r.Step)
+	return nil
+}
+
+// enterPhase durably records a phase, together with the step's other changes of the record.
+func (r stepRunner) enterPhase(phase Phase) error {
+	record := r.host.Record
+	record.Phase = phase
+	if err := record.Save(r.env.Config.StateDir); err != nil {
+		return err
+	}
+	r.record.Store(&record)
+	return nil
+}
