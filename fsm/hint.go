@@ -14,7 +14,6 @@ type HintCode string
 
 // These are the remedies. The comment on a code says what Hint.Arg contains.
 const (
-	HintAbortOtherRestore  HintCode = "abort_other_restore"
 	HintAbortRestore       HintCode = "abort_restore"
 	HintAskForLogin        HintCode = "ask_for_login"
 	HintBackUpForRestore   HintCode = "back_up_for_restore"
@@ -39,6 +38,7 @@ const (
 	HintRemoveLostGroup    HintCode = "remove_lost_group" // group
 	HintRetireGroup        HintCode = "retire_group"      // group
 	HintRevokeTokens       HintCode = "revoke_tokens"
+	HintUpgradeCitus       HintCode = "upgrade_citus"
 )
 
 // withHint returns the refusal with a remedy. It sanitizes arg, which may come from the refused command.

@@ -238,7 +238,7 @@ func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	if !g.HasHolder() || g.Lease.Epoch != epoch {
 		return e.refuseIn(id, "{group} has no lease of epoch %s", epoch)
 	}
-	return g.checkNotInMaintenance(e.State)
+	return e.checkNotRunning(ActivityMaintenance, g)
 }
 
 // checkLeaseHolder returns a refusal unless the group's lease has the given epoch and is not revoked.

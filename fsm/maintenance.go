@@ -102,11 +102,10 @@ func (c MaintenanceSet) listRefusals(s *State, g Group) (all []Result) {
 		all = append(all, s.refuseIn(c.Group, "cannot start maintenance mode: {group} has no primary that accepts "+
 			"writes").withHint(HintDisableFailover, s.Label(c.Group)))
 	}
-	if g.Op != nil {
-		all = append(all, s.refuseIn(c.Group, "{group} has a %s in progress, requested by {by}: wait until it finishes",
-			g.Op.Kind).withAuthor(g.Op.By))
+	if g.Maintenance != nil { // A maintenance that is ending has excluded the other activities until now.
+		return all
 	}
-	return all
+	return append(all, s.CheckStart(ActivityMaintenance, g.ID)...)
 }
 
 // NextPrimary returns the member that will be the group's primary after the maintenance: the member that the command
@@ -139,15 +138,6 @@ func (c MaintenanceOver) apply(e transition) Result {
 		g.Lease.Instance = c.Instance
 	}
 	return e.store(g, Event{Kind: EventMaintenanceEnded, Node: g.LastHolder})
-}
-
-// checkNotInMaintenance refuses a command while the group is under maintenance.
-func (g Group) checkNotInMaintenance(s *State) Result {
-	if m := g.Maintenance; m != nil {
-		return s.refuseIn(g.ID, "{group} is in maintenance mode, started by {by}: end it first").
-			withAuthor(m.By).withHint(HintEndMaintenance, s.Label(g.ID))
-	}
-	return done
 }
 
 // endMaintenance handles an operator's request to end a maintenance. If the lease holder stays primary, it marks the

@@ -152,24 +152,15 @@ func (o *Operation) ReplacesFailingPrimary() bool {
 func (o *Operation) isScheduled() bool { return o.BlocksClients() && !o.Due.IsZero() }
 
 // listRefusals returns a refusal for each precondition of the command that the group does not meet.
-func (c OperationPut) listRefusals(s *State, g Group) (all []Result) {
-	op := c.Operation
-	if op.isScheduled() {
-		if g.Scheduled != nil {
-			all = append(all, s.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first",
-				g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339)))
-		}
-		if res := checkCandidate(s, g, op); !res.OK {
-			all = append(all, res)
-		}
-		return all
+func (c OperationPut) listRefusals(s *State, g Group) []Result {
+	if !c.Operation.isScheduled() {
+		return s.operationRefusals(g, c.Operation)
 	}
-	if g.Restore != nil && op.BlocksClients() {
-		all = append(all, s.refuseIn(g.ID, "{group} has a restore in progress, requested by {by}, which this "+
-			"operation would abort: wait, or cancel the restore").
-			withAuthor(g.Restore.By).withHint(HintAbortRestore, ""))
-	}
-	return append(all, s.operationRefusals(g, op)...)
+	return onlyRefusals(append(s.CheckStart(ActivitySchedule, g.ID), checkCandidate(s, g, c.Operation)))
+}
+
+func onlyRefusals(all []Result) []Result {
+	return slices.DeleteFunc(all, func(res Result) bool { return res.OK })
 }
 
 // checkCandidate returns a refusal if the operation's candidate is not a member of the group, or if the tags of a
@@ -210,8 +201,7 @@ func beginOperation(e transition, g Group, op Operation) Result {
 
 // operationRefusals returns all independent reasons for which an operation cannot begin in the group now.
 func (s *State) operationRefusals(g Group, op Operation) []Result {
-	e := transition{State: s}
-	all := []Result{g.checkNotInMaintenance(s), checkCandidate(s, g, op)}
+	all := append(s.CheckStart(Activity(op.Kind), g.ID), checkCandidate(s, g, op))
 	if op.Trust && (!g.Sync.Unknown || op.To == "") {
 		all = append(all, s.refuseIn(g.ID, "--trust requires a candidate, and applies only if 'matriarch recover' has "+
 			"left the synchronous standbys{ of group} unknown"))
@@ -219,39 +209,26 @@ func (s *State) operationRefusals(g Group, op Operation) []Result {
 	if op.AcceptLoss && (op.Kind != Failover || op.To == "") {
 		all = append(all, refuse("data loss can be accepted only for a failover to a named candidate"))
 	}
-	// A failover replaces an operation that has left the group without a primary, because the operator's request shows
-	// that the operation is stuck.
-	if g.Op != nil && (op.Kind != Failover || g.HasHolder()) {
-		all = append(all, s.refuseIn(g.ID, "{group} already has a %s in progress, requested by {by}", g.Op.Kind).
-			withAuthor(g.Op.By))
-	}
 	if g.HasHolder() && g.Lease.Holder == op.To && op.Kind != Restart {
 		all = append(all, s.refuseIn(g.ID, "node %s is already the primary{ of group}", s.Name(op.To)))
 	}
 	if op.BlocksClients() && g.Op == nil { // A running operation may be the reason why the primary is not open.
-		all = append(all, checkMayPauseClients(e, g, op))
+		all = append(all, checkMayPauseClients(s, g, op))
 	}
-	return slices.DeleteFunc(all, func(res Result) bool { return res.OK })
+	return onlyRefusals(all)
 }
 
-// checkMayPauseClients returns a refusal if a switchover or restart cannot begin now. It checks that the group's
-// primary accepts writes and that its lease is not revoked. It also checks that no other switchover or restart is
-// running in the cluster, and that the setting automatic_failover is on or is overridden by the operation.
-func checkMayPauseClients(e transition, g Group, op Operation) Result {
+// checkMayPauseClients returns a refusal unless the group's primary accepts writes, its lease is not revoked, and the
+// setting automatic_failover is on or is overridden by the operation.
+func checkMayPauseClients(s *State, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
-		return e.refuseIn(g.ID, "automatic_failover is off{ in group}").withHint(HintEnableFailover, e.Label(g.ID))
+		return s.refuseIn(g.ID, "automatic_failover is off{ in group}").withHint(HintEnableFailover, s.Label(g.ID))
 	case !g.IsOpen():
-		return e.refuseIn(g.ID, "{group} has no primary that accepts writes").withHint(HintFailOver, e.Label(g.ID))
+		return s.refuseIn(g.ID, "{group} has no primary that accepts writes").withHint(HintFailOver, s.Label(g.ID))
 	case g.Lease.Revoked:
-		return e.refuseIn(g.ID, "{group} has a failover in progress: the lease of node %s is revoked",
-			e.Name(g.Lease.Holder))
-	}
-	for _, id := range e.GroupIDs() {
-		if o := e.Groups[id].Op; o.BlocksClients() {
-			return e.refuseIn(id, "a %s{ of group} is in progress, and only one switchover or restart can run in the "+
-				"cluster at a time", o.Kind)
-		}
+		return s.refuseIn(g.ID, "{group} has a failover in progress: the lease of node %s is revoked",
+			s.Name(g.Lease.Holder))
 	}
 	return done
 }

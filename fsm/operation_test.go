@@ -196,7 +196,7 @@ func TestOnlyOneGroupPausesClients(t *testing.T) {
 		requestOp(Switchover, "b"))...)
 	put := requestOp(Restart, "")
 	put.Group, put.Operation.ID = 1, "second"
-	if _, res := applyAll(t, s, put); res.OK || !strings.Contains(res.Reason, "only one switchover or restart") {
+	if _, res := applyAll(t, s, put); res.OK || !strings.Contains(res.Reason, "is in progress") {
 		t.Errorf("%+v", res)
 	}
 	fail := put

@@ -194,12 +194,8 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 			return done
 		case x.Epoch != x.Restore.Epoch:
 			return e.refuseIn(id, "{group} switched to a new timeline during the restore: run it again")
-		case x.Op != nil:
-			return e.refuseIn(id, "cannot finish the restore{ of group}: a %s requested by {by} is in progress",
-				x.Op.Kind).
-				withAuthor(x.Op.By)
-		case x.Maintenance != nil:
-			return x.checkNotInMaintenance(e.State)
+		case x.Op != nil && x.HasHolder(): // Only a failover can start during a restore.
+			return e.checkNotRunning(Activity(x.Op.Kind), x)
 		}
 	}
 	for _, id := range all {

@@ -122,13 +122,10 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 
 // checkMayRestore returns a refusal if the group cannot be restored now, whatever the target.
 func (s restorePlanner) checkMayRestore(g Group, r Restore) Result {
-	switch {
-	case g.Restore != nil:
-		return s.refuseIn(g.ID, "a restore{ of group}, requested by {by}, is already in progress").
-			withAuthor(g.Restore.By).withHint(HintAbortOtherRestore, "")
-	case g.Maintenance != nil:
-		return g.checkNotInMaintenance(s.State)
-	case r.Node == "":
+	if refusals := s.CheckStart(ActivityRestore, g.ID); len(refusals) > 0 {
+		return refusals[0]
+	}
+	if r.Node == "" {
 		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")
 	}
 	return done

@@ -152,16 +152,17 @@ func (p TakeoverGroup) apply(e transition) Result {
 // freezeLeases puts every group that has ever had a lease into maintenance mode. The primaries then keep running while
 // their agents hand them back to Patroni.
 func (c TakeoverMove) freezeLeases(e transition) Result {
+	if refusals := e.CheckStart(ActivityUndo, NoGroup); len(refusals) > 0 {
+		return refusals[0]
+	}
 	for _, id := range e.GroupIDs() {
 		g := e.Groups[id]
 		hasPrimary := g.IsOpen() && !g.Lease.Revoked
 		switch {
 		case !g.HasHadLease():
 			continue
-		case g.Maintenance != nil: // An operator may have promoted a standby.
-			return g.checkNotInMaintenance(e.State)
-		case !hasPrimary && !slices.Contains(c.Lost, g.LastHolder) || g.Op != nil || g.Restore != nil:
-			return e.refuseIn(id, "{group} has no primary, or a change of primary or a restore is in progress")
+		case !hasPrimary && !slices.Contains(c.Lost, g.LastHolder):
+			return e.refuseIn(id, "{group} has no primary, or a change of primary is in progress")
 		}
 		g.Maintenance = &Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at}
 		e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.LastHolder, By: c.By})
@@ -205,14 +206,10 @@ func (c TakeoverSuccessorSet) apply(e transition) Result {
 
 // checkTakeoverAllows refuses the commands that would act on servers which Patroni manages or is about to manage.
 func (s *State) checkTakeoverAllows(c Command) Result {
-	stage := s.Cluster.Takeover.Stage
 	switch c.(type) {
 	case Claim, Initialised, GrantLease, OperationPut, MaintenanceSet, MaintenanceOver, RestoreBegin, BackupBegin,
 		ConfigChange, SettingsPut, GroupSet, ParametersPut, SlotPut:
-		if !stage.AllowsLeases() {
-			return refuse("Matriarch does not manage the servers, because the takeover from Patroni is in stage %q",
-				stage)
-		}
+		return s.checkNotRunning(ActivityTakeover, Group{})
 	}
 	return done
 }

@@ -321,7 +321,7 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 // is no wait while either is running.
 func ShouldReconnect(s *fsm.State, stableFor time.Duration) bool {
 	const delay = 5 * time.Second
-	return anyGroupPausesClients(s) || stableFor >= delay
+	return s.PausesClients() || stableFor >= delay
 }
 
 // WantedRevision returns the revision of the cluster's PostgreSQL parameters that the given node should apply. The

@@ -187,7 +187,7 @@ func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 			return false
 		}
 	}
-	return !anyGroupPausesClients(s)
+	return !s.PausesClients()
 }
 
 func (f GroupFacts) canRollBack() bool {

@@ -33,7 +33,7 @@ var unhealthyRules = []ClusterRule{
 		func(f GroupFacts) bool {
 			return f.holderIsUnhealthy() && StillAcceptsWrites(f.holderFault()) &&
 				f.unhealthyFailoverObstacle().IsZero() && f.Group.IsOpen() && !f.triedSwitchover() &&
-				!anyGroupPausesClients(f.State)
+				!f.State.PausesClients()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			to := bestCandidate(f.State, f.Group, f.healthyCandidates()).ID
@@ -115,7 +115,7 @@ func (f GroupFacts) explainStay() fsm.Reason {
 	switch why := f.unhealthyFailoverObstacle(); {
 	case !why.IsZero():
 		return why
-	case anyGroupPausesClients(f.State):
+	case f.State.PausesClients():
 		return because("other_switchover")
 	case f.Group.LastOp != nil && f.Group.LastOp.FromUnhealthy && !f.Group.LastOp.Succeeded():
 		return because("switchover_refused", f.Group.LastOp.Reason.Or(fsm.Quote(string(f.Group.LastOp.Cause))))
@@ -174,15 +174,6 @@ func (f GroupFacts) listIneligible() fsm.Reason {
 // unhealthy_cooldown.
 func (f GroupFacts) triedSwitchover() bool {
 	return f.SinceUnhealthySwitchover > 0 && f.SinceUnhealthySwitchover < f.State.Cluster.Settings.UnhealthyCooldown
-}
-
-func anyGroupPausesClients(s *fsm.State) bool {
-	for _, g := range s.Groups {
-		if g.Op.BlocksClients() {
-			return true
-		}
-	}
-	return false
 }
 
 // lastPrimaryIsUnhealthy reports whether the last lease holder reports a fault. An election need not wait for such a

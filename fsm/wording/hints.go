@@ -10,11 +10,10 @@ import (
 // hintTexts holds the advice that is appended to the error message of a refused command. {} is the placeholder for the
 // hint's argument. { --group} takes the argument as an fsm.GroupLabel.
 var hintTexts = map[fsm.HintCode]string{
-	fsm.HintAbortOtherRestore: "; to cancel it, run 'matriarch restore --abort'",
-	fsm.HintAbortRestore:      " with 'matriarch restore --abort'",
-	fsm.HintAskForLogin:       "; ask an admin to create a new token with 'matriarch user add'",
-	fsm.HintBackUpForRestore:  "; create one with 'matriarch backup create'",
-	fsm.HintBackUpForTest:     "; create one with 'matriarch backup create'",
+	fsm.HintAbortRestore:     " with 'matriarch restore --abort'",
+	fsm.HintAskForLogin:      "; ask an admin to create a new token with 'matriarch user add'",
+	fsm.HintBackUpForRestore: "; create one with 'matriarch backup create'",
+	fsm.HintBackUpForTest:    "; create one with 'matriarch backup create'",
 	fsm.HintChangeTLSInSteps: "; first set it to both, wait until 'matriarch list' shows all standbys streaming, " +
 		"and then set it to {}",
 	fsm.HintChooseBackupTool:   " (matriarch config set backup=pgbackrest)",
@@ -40,6 +39,7 @@ var hintTexts = map[fsm.HintCode]string{
 		"--accept-data-loss'",
 	fsm.HintRetireGroup:  " (matriarch citus remove-group {})",
 	fsm.HintRevokeTokens: "; revoke unused ones with 'matriarch token revoke'",
+	fsm.HintUpgradeCitus: "; finish it with 'matriarch upgrade citus'",
 }
 
 // Hint returns the advice to append to the error message of a refused command, including the leading punctuation. It

@@ -52,6 +52,9 @@ func PlanUpgrade(ctx context.Context, r *ops.Runner, s *fsm.State, o UpgradeOpti
 	if !s.Cluster.Settings.Citus {
 		return nil, ops.Refusef("this cluster does not use Citus")
 	}
+	if err := ops.JoinRefusals(s.CheckStart(fsm.ActivityCitusUpgrade, fsm.NoGroup)); err != nil {
+		return nil, err
+	}
 	v := takeSurvey(ctx, r, s)
 	p := &UpgradePlan{Target: v.Target(), r: r, o: o}
 	p.Actions, p.Last = upgrade.Preview(v.Cluster)

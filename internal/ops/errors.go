@@ -147,8 +147,13 @@ func CheckPreconditions(s *fsm.State, c fsm.Command) error {
 	if s == nil {
 		return nil
 	}
+	return JoinRefusals(s.Refusals(c))
+}
+
+// JoinRefusals returns the state machine's refusals as one error, or nil if there are none.
+func JoinRefusals(refusals []fsm.Result) error {
 	var errs []error
-	for _, res := range s.Refusals(c) {
+	for _, res := range refusals {
 		errs = append(errs, AsError(res, nil))
 	}
 	return errlist.Join(errs...)

@@ -151,7 +151,7 @@ func TestPatroniWriteRequests(t *testing.T) {
 				w.st.State.Groups[0] = g
 			},
 			412, "2 errors:\n  - leader name does not match\n" +
-				"  - group 0 already has a restart in progress, requested by ann",
+				"  - a restart of group 0 is in progress, requested by ann: wait until it finishes",
 		},
 		{
 			"POST /switchover", `{"leader":"coord-2","candidate":"x","scheduled_at":"y","foo":1,"force":1}`, nil, 400,

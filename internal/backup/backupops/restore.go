@@ -12,7 +12,6 @@ import (
 	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
-	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
@@ -49,11 +48,7 @@ func PlanRestore(ctx context.Context, r *ops.Runner, st view.Status, o RestoreOp
 	if res.OK {
 		return &RestorePlan{parts, r, begin}, nil
 	}
-	var errs []error
-	for _, refusal := range st.State.RestoreRefusals(begin, now) {
-		errs = append(errs, ops.AsError(refusal, nil))
-	}
-	return nil, errlist.Join(errs...)
+	return nil, ops.JoinRefusals(st.State.RestoreRefusals(begin, now))
 }
 
 // Run begins the restore, and waits until all restored groups accept writes again. It returns the point in time to

@@ -13,7 +13,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
 	"matriarch/internal/node/env"
+	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
@@ -79,6 +81,9 @@ func (adm *Admin) handleCall(
 	case citusops.PlanMoves:
 		if r.DryRunOf != "" {
 			break
+		}
+		if err := adm.checkMayMoveShards(); err != nil {
+			return nil, err
 		}
 		return inEachDatabase(ws, func(w plan.Wanted, a *citusops.Answer) (err error) {
 			a.Moves, err = adm.Citus.Admin.Plan(ctx, w, r.Options)
@@ -212,13 +217,17 @@ func (adm *Admin) checkRequest(ctx context.Context, ws []plan.Wanted, name strin
 	case citusops.RemoveGroup.Name:
 		return adm.checkRemoval(ctx, ws, r.Group, r.DropCopies)
 	case citusops.DrainGroup.Name:
-		return adm.Citus.Admin.CheckDrain(ctx, ws, r.Group, r.Options)
+		return errlist.Join(adm.checkMayMoveShards(), adm.Citus.Admin.CheckDrain(ctx, ws, r.Group, r.Options))
 	case citusops.UndrainGroup.Name:
 		return adm.Citus.Admin.CheckUndrain(ctx, ws, r.Group)
 	case citusops.StartRebalance.Name:
-		return adm.Citus.Admin.CheckRebalance(ctx, ws, r.Options)
+		return errlist.Join(adm.checkMayMoveShards(), adm.Citus.Admin.CheckRebalance(ctx, ws, r.Options))
 	}
 	return nil
+}
+
+func (adm *Admin) checkMayMoveShards() error {
+	return ops.JoinRefusals(adm.Env.State().CheckStart(fsm.ActivityShardMove, fsm.NoGroup))
 }
 
 func (adm *Admin) setRetired(ctx context.Context, g fsm.GroupID, retired bool) error {

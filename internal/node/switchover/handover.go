@@ -77,7 +77,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		switch {
 		case !e.IsPrimary(s):
 			return true, nil
-		case isPausing(s):
+		case s.PausesClients():
 			return false, checkLeader()
 		}
 		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: e.Self.Name}, time.Now())
@@ -87,7 +87,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		switch {
 		case err != nil:
 			return false, fmt.Errorf("could not request a switchover: %w", err)
-		case !res.OK && isPausing(e.State()):
+		case !res.OK && e.State().PausesClients():
 			return false, nil
 		case !res.OK:
 			return false, fmt.Errorf("switchover refused: %s", wording.Refusal(res))
@@ -112,16 +112,6 @@ func (h *Handover) newLeaderCheck() func() error {
 		}
 		return nil
 	}
-}
-
-// isPausing reports whether any group is in a switchover or restart that pauses clients.
-func isPausing(s *fsm.State) bool {
-	for _, g := range s.Groups {
-		if g.Op.BlocksClients() {
-			return true
-		}
-	}
-	return false
 }
 
 // leaveSyncStandbys waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the

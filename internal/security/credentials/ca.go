@@ -71,6 +71,9 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 	if err != nil {
 		return nil, err
 	}
+	if err := ops.JoinRefusals(s.CheckStart(fsm.ActivityCARotation, fsm.NoGroup)); err != nil {
+		return nil, err
+	}
 	answers, missing := sendKeysRequest(ctx, r.Client, s, certificates.KeysRequest{Do: certificates.KeysShow})
 	for _, n := range s.Members(fsm.NoGroup) {
 		if _, err := fetchArbiterCertificates(ctx, r, n, false); err != nil {

@@ -20,6 +20,9 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	if err != nil {
 		return err
 	}
+	if err := ops.JoinRefusals(s.CheckStart(fsm.ActivityPasswordRotation, fsm.NoGroup)); err != nil {
+		return err
+	}
 	answers, missing := sendKeysRequest(ctx, r.Client, s, certificates.KeysRequest{Do: certificates.KeysShow})
 	if missing != nil {
 		return ops.Refusef("all database nodes must be reachable: %v", missing)

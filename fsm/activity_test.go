@@ -1,0 +1,139 @@
+package fsm
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// activityCase says how a test starts an activity in a group.
+type activityCase struct {
+	letter string
+	// begin returns the Raft command that starts the activity. It is nil if the activity has no such command.
+	begin func(id string, g GroupID) Command
+	// run makes the state show an activity that no command starts in this cluster.
+	run func(s *State, g GroupID)
+}
+
+func beginOperationCase(kind OperationKind, due time.Time) func(string, GroupID) Command {
+	return func(id string, g GroupID) Command {
+		return OperationPut{Group: g, Operation: Operation{ID: id, Kind: kind, Due: due}}
+	}
+}
+
+var activityCases = map[Activity]activityCase{
+	ActivitySwitchover: {letter: "s", begin: beginOperationCase(Switchover, time.Time{})},
+	ActivityRestart:    {letter: "r", begin: beginOperationCase(Restart, time.Time{})},
+	ActivityFailover:   {letter: "f", begin: beginOperationCase(Failover, time.Time{})},
+	ActivitySchedule:   {letter: "l", begin: beginOperationCase(Restart, testTime.Add(time.Hour))},
+	ActivityRestore: {letter: "b", begin: func(id string, g GroupID) Command {
+		return RestoreBegin{Group: g, All: true, ID: id, To: testTime}
+	}},
+	ActivityMaintenance: {letter: "m", begin: func(_ string, g GroupID) Command {
+		return MaintenanceSet{Group: g, On: true, For: time.Hour}
+	}},
+	ActivityTakeover: {letter: "t", run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverPrepared }},
+	ActivityUndo: {letter: "u", begin: func(string, GroupID) Command {
+		return TakeoverMove{From: TakeoverFinished, To: TakeoverUndoing}
+	}},
+	ActivityCitusUpgrade: {letter: "c", run: func(s *State, g GroupID) {
+		for id, n := range s.Nodes {
+			n.Report.Citus.Library = "13.2.2"
+			if n.Group == g {
+				n.Report.Citus.Library = "14.0.1"
+			}
+			s.Nodes[id] = n
+		}
+	}},
+	ActivityCARotation:       {letter: "a"},
+	ActivityPasswordRotation: {letter: "p"},
+	ActivityShardMove:        {letter: "v"},
+}
+
+// TestAllPairsOfActivities starts each activity while each other one runs, in the same group and in another one.
+func TestAllPairsOfActivities(t *testing.T) {
+	// These are the letters of the running activities that refuse a start, in the same group and in another group. A
+	// restore concerns all groups. Maintenance mode extends itself. Only Citus knows of shard moves.
+	refusedBy := map[Activity][2]string{
+		ActivitySwitchover:       {"srfbmtu", "srbtu"},
+		ActivityRestart:          {"srfbmtu", "srbtu"},
+		ActivityFailover:         {"srfmtu", "tu"},
+		ActivitySchedule:         {"ltu", "tu"},
+		ActivityRestore:          {"srfbmtu", "srfbmtu"},
+		ActivityMaintenance:      {"srfbtu", "btu"},
+		ActivityTakeover:         {"", ""},
+		ActivityUndo:             {"srfbmtu", "srfbmtu"},
+		ActivityCitusUpgrade:     {"bmtu", "bmtu"},
+		ActivityCARotation:       {"", ""},
+		ActivityPasswordRotation: {"tu", "tu"},
+		ActivityShardMove:        {"srbtuc", "srbtuc"},
+	}
+	if len(activityCases) != len(Exclusions) {
+		t.Fatalf("%d activities have a case, and %d have a row", len(activityCases), len(Exclusions))
+	}
+	for second := range Exclusions {
+		for first, running := range activityCases {
+			for i, group := range []GroupID{0, 1} {
+				s, _ := applyAll(t, NewState(), citusBackedUp...)
+				s.Cluster.Takeover.Stage = TakeoverFinished
+				if running.run != nil {
+					running.run(s, 0)
+				} else if running.begin != nil {
+					var res Result
+					if s, res = applyAll(t, s, running.begin("first", 0)); !res.OK {
+						t.Fatalf("%s: %s", first, res.Reason)
+					}
+				}
+				refusals := s.CheckStart(second, NoGroup)
+				isRefused := len(refusals) > 0
+				if begin := activityCases[second].begin; begin != nil {
+					_, res := applyAll(t, s, begin("second", group))
+					isRefused = !res.OK
+				}
+				if want := strings.Contains(refusedBy[second][i], running.letter); isRefused != want {
+					t.Errorf("%s in group %d during %s in group 0: refused is %v, want %v",
+						second, group, first, isRefused, want)
+				}
+			}
+		}
+	}
+}
+
+func TestScheduledOperationDoesNotAbortARestore(t *testing.T) {
+	for _, kind := range []OperationKind{Switchover, Restart} {
+		s, _ := applyAll(t, NewState(), seq(backedUp, scheduleLater(requestOp(kind, "")),
+			RestoreBegin{ID: "r", To: testTime}, OperationMove{ID: "op", To: Check})...)
+		if g := s.Groups[0]; g.Op != nil || g.Scheduled != nil || g.LastOp.Outcome != Failed {
+			t.Errorf("%s: running %+v, scheduled %+v, last %+v", kind, g.Op, g.Scheduled, g.LastOp)
+		}
+		if _, res := applyAll(t, s, RestoreMove{ID: "r"}); !res.OK {
+			t.Errorf("%s: the finished copy was refused: %s", kind, res.Reason)
+		}
+	}
+}
+
+// TestOnlyTheseWaitForShardMoves keeps the table in line with the callers that ask Citus for shard moves:
+// pause.Check and upgrade.Next.
+func TestOnlyTheseWaitForShardMoves(t *testing.T) {
+	got := slices.DeleteFunc(slices.Sorted(maps.Keys(Exclusions)), func(a Activity) bool {
+		return !slices.Contains(Exclusions[a].Anywhere, ActivityShardMove)
+	})
+	if want := []Activity{ActivityRestart, ActivitySwitchover, ActivityCitusUpgrade}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// TestRestoreReplacesStuckFailover restores again after the node with the restored data was lost before its promotion.
+func TestRestoreReplacesStuckFailover(t *testing.T) {
+	target := testTime.Add(-time.Hour)
+	ready := RestoreMove{ID: "second", Fork: &Fork{Timeline: 4, Parent: 3, At: 600}}
+	s, res := applyAll(t, NewState(), seq(backedUp,
+		RestoreBegin{ID: "first", To: target}, RestoreMove{ID: "first", Fork: &Fork{Timeline: 3, Parent: 2, At: 500}},
+		Expire{0, ep(1)}, RestoreMove{ID: "first", Done: true},
+		RestoreBegin{ID: "second", To: target}, ready, RestoreMove{ID: "second", Done: true})...)
+	if op := s.Groups[0].Op; !res.OK || op == nil || op.ID != "restore-second" {
+		t.Errorf("result %+v, operation %+v", res, op)
+	}
+}
