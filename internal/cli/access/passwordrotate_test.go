@@ -24,3 +24,10 @@ func TestStagedPasswordsAreReplaced(t *testing.T) {
 	got = k.run(1, "password", "rotate", "--yes")
 	clitest.WantPhrases(t, got.Err, "has different passwords, from a concurrent rotation")
 }
+
+func TestPasswordsDoNotChangeUnderPatroni(t *testing.T) {
+	k := newKeyedCluster(t)
+	k.Leader.State.Cluster.Takeover.Stage = fsm.TakeoverPrepared
+	k.onKeys = func(_ fsm.Node, r certificates.KeysRequest) { t.Errorf("a node received %v", r) }
+	clitest.WantPhrases(t, k.run(1, "password", "rotate", "--yes").Err, "does not manage the servers")
+}

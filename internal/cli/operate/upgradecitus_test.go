@@ -63,3 +63,12 @@ func TestUpgradeCitusFinishesWithoutActions(t *testing.T) {
 		}
 	}
 }
+
+func TestUpgradeCitusIsRefusedInMaintenanceMode(t *testing.T) {
+	f := clitest.NewFake()
+	f.Leader = viewtest.Maintenance()
+	got := clitest.Invoke(t, f, "", "upgrade", "citus", "--yes")
+	if got.Code != 1 || !strings.Contains(got.Err, "group 1 is in maintenance mode") || len(f.CitusWrites) > 0 {
+		t.Errorf("calls %v, %+v", f.CitusWrites, got)
+	}
+}
