@@ -270,6 +270,7 @@ func TestPatroniConfiguration(t *testing.T) {
 		dir: o.dir, pgBin: o.pgBin, uid: os.Getuid(), gid: os.Getgid(), etcdEndpoint: []string{"127.0.78.1:2379"},
 		nodes: []patroniNode{{"work1-2", 1, "127.0.78.22", filepath.Join(o.dir, "work1-2")}},
 	}
+	p.timeouts = patroniPeers["patroni-fast"]
 	if err := p.prepare(); err != nil {
 		t.Fatal(err)
 	}
@@ -283,6 +284,7 @@ func TestPatroniConfiguration(t *testing.T) {
 		"  bin_dir: /opt/pg/bin\n  pgpass:",
 		"  hosts:\n  - 127.0.78.1:2379\ncitus:",
 		"synchronous_mode: true",
+		"ttl: 20\n    loop_wait: 1\n    retry_timeout: 3\n",
 	} {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("%q is missing in\n%s", want, b)

@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -71,7 +70,8 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.proxyMode, "proxy-mode", "move", "with -load, the mode of the proxies: move or pass")
 	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
 	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
-	peers := f.String("peer", "", "HA manager to compare with; only patroni is supported")
+	peers := f.String("peer", "",
+		"comma-separated systems to compare with: patroni, and patroni-fast with its shortest timeouts")
 	floor := f.Bool("floor", false, "compare switchovers with the same steps performed manually")
 	coord := f.String("coordinator", "", "comma-separated host:port addresses of a proxy through which "+
 		"Matriarch's clients reach the coordinator's primary (default: connect directly)")
@@ -87,8 +87,10 @@ func parse(args []string) (options, error) {
 	}
 	comma := func(r rune) bool { return r == ',' || r == ' ' }
 	o.peers, o.coord = strings.FieldsFunc(*peers, comma), strings.FieldsFunc(*coord, comma)
-	if i := slices.IndexFunc(o.peers, func(p string) bool { return p != "patroni" }); i >= 0 {
-		return o, fmt.Errorf("unknown peer %q: only patroni is supported", o.peers[i])
+	for _, peer := range o.peers {
+		if _, isKnown := patroniPeers[peer]; !isKnown {
+			return o, fmt.Errorf("unknown peer %q: use patroni or patroni-fast", peer)
+		}
 	}
 	if o.members < 2 || o.members > 9 || o.members > 2 && len(o.peers) > 0 {
 		return o, fmt.Errorf("invalid -members %d: must be 2 to 9, and exactly 2 with -peer", o.members)
@@ -152,10 +154,10 @@ func bench(ctx context.Context, o options) error {
 }
 
 func newSystem(name string, o options) (system, error) {
-	switch name {
-	case "patroni":
-		return newPatroni(o)
-	case manualName:
+	if timeouts, isPatroni := patroniPeers[name]; isPatroni {
+		return newPatroni(o, timeouts)
+	}
+	if name == manualName {
 		return newManualSwitchover(o), nil
 	}
 	return newMatriarch(o), nil

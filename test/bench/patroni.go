@@ -30,10 +30,17 @@ const (
 	etcdMembers     = 3
 )
 
-// patroni is a cluster that runs Debian's Patroni with three etcd members. It has the same PostgreSQL version and
-// topology as the Matriarch cluster.
+// patroniTimeouts are Patroni's ttl, loop_wait and retry_timeout, in seconds.
+type patroniTimeouts struct{ TTL, LoopWait, Retry int }
+
+// patroniPeers has Patroni's default timeouts, and the shortest ones that it accepts.
+var patroniPeers = map[string]patroniTimeouts{"patroni": {30, 10, 10}, "patroni-fast": {20, 1, 3}}
+
+// patroni is a cluster that runs the Patroni on the PATH with three etcd members. It has the same PostgreSQL version
+// and topology as the Matriarch cluster.
 type patroni struct {
 	dir, pgBin   string
+	timeouts     patroniTimeouts
 	isLoaded     bool // The cluster is the one of benchLoad.
 	uid, gid     int
 	nodes        []patroniNode
@@ -52,7 +59,7 @@ func (n patroniNode) config() string { return filepath.Join(n.dir, "patroni.yml"
 func (n patroniNode) data() string   { return filepath.Join(n.dir, "pgdata") }
 func (n patroniNode) log() string    { return filepath.Join(n.dir, "patroni.log") }
 
-func newPatroni(o options) (*patroni, error) {
+func newPatroni(o options, timeouts patroniTimeouts) (*patroni, error) {
 	for _, program := range []string{"patroni", "etcd"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return nil, fmt.Errorf("%s is missing: run 'test/bench/peer.sh' (apt: patroni etcd-server etcd-client)",
@@ -67,6 +74,7 @@ func newPatroni(o options) (*patroni, error) {
 		return nil, fmt.Errorf("patroni: %w", err)
 	}
 	p := &patroni{dir: filepath.Join(o.dir, "patroni"), pgBin: o.pgBin, http: &http.Client{Timeout: 2 * time.Minute}}
+	p.timeouts = timeouts
 	p.uid, _ = strconv.Atoi(pg.Uid)
 	p.gid, _ = strconv.Atoi(pg.Gid)
 	for group, g := range []struct {
@@ -98,9 +106,10 @@ func (p *patroni) describe(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("etcd --version: %w", err)
 	}
 	first, _, _ := strings.Cut(string(etcd), "\n")
-	return fmt.Sprintf("%s, %s (%d members); default ttl 30, loop_wait 10, retry_timeout 10; "+
+	return fmt.Sprintf("%s, %s (%d members); ttl %d, loop_wait %d, retry_timeout %d; "+
 		"synchronous_mode on (a standby acknowledges every commit)",
-		strings.TrimSpace(string(version)), strings.ToLower(first), etcdMembers), nil
+		strings.TrimSpace(string(version)), strings.ToLower(first), etcdMembers,
+		p.timeouts.TTL, p.timeouts.LoopWait, p.timeouts.Retry), nil
 }
 
 // spawn starts a program as the postgres user. The program does not outlive the sandbox.
@@ -188,7 +197,7 @@ func (p *patroni) prepare() error {
 		err := patroniYAML.Execute(&b, map[string]any{
 			"Node": n, "Data": n.data(), "Dir": n.dir, "Bin": p.pgBin,
 			"Etcd": p.etcdEndpoint, "Database": database, "Password": patroniPassword,
-			"IsLoaded": p.isLoaded, "LoadParameters": loadParameters,
+			"IsLoaded": p.isLoaded, "LoadParameters": loadParameters, "Timeouts": p.timeouts,
 		})
 		if err != nil {
 			return fmt.Errorf("patroni: %w", err)

@@ -22,9 +22,9 @@ citus:
 {{- end}}
 bootstrap:
   dcs:
-    ttl: 30
-    loop_wait: 10
-    retry_timeout: 10
+    ttl: {{.Timeouts.TTL}}
+    loop_wait: {{.Timeouts.LoopWait}}
+    retry_timeout: {{.Timeouts.Retry}}
     maximum_lag_on_failover: 1048576
     synchronous_mode: true
     postgresql:
