@@ -10,16 +10,16 @@ import (
 
 // Status describes this node's part in Raft, for display.
 type Status struct {
-	Leader      fsm.NodeID            `json:"leader"` // empty: none known
-	LeaderAddr  string                `json:"leader_addr"`
-	Leading     bool                  `json:"leading"` // this node leads and is ready
-	Term        uint64                `json:"term"`
-	Applied     uint64                `json:"applied"` // index of the newest entry in the state
-	Commit      uint64                `json:"commit"`
-	Suffrage    map[fsm.NodeID]string `json:"suffrage"`     // voter or nonvoter
-	LastContact time.Duration         `json:"last_contact"` // since the leader's message; leader: 0; never: < 0
-	SlowestTick time.Duration         `json:"slowest_tick"` // the leader's highest commit latency in a minute
-	Peers       map[fsm.NodeID]string `json:"peers"`        // the most likely address of each other node
+	Leader      fsm.NodeID                  `json:"leader"` // empty: none known
+	LeaderAddr  string                      `json:"leader_addr"`
+	Leading     bool                        `json:"leading"` // this node leads and is ready
+	Term        uint64                      `json:"term"`
+	Applied     uint64                      `json:"applied"` // index of the newest entry in the state
+	Commit      uint64                      `json:"commit"`
+	Suffrage    map[fsm.NodeID]fsm.Suffrage `json:"suffrage"`
+	LastContact time.Duration               `json:"last_contact"` // since the leader's message; leader: 0; never: < 0
+	SlowestTick time.Duration               `json:"slowest_tick"` // the leader's highest commit latency in a minute
+	Peers       map[fsm.NodeID]string       `json:"peers"`        // the most likely address of each other node
 
 	LogLoss LogLoss `json:"log_loss,omitempty"` // why this node does not vote; empty: its log is complete
 }
@@ -27,7 +27,8 @@ type Status struct {
 // Status returns the current status. It never blocks for long.
 func (n *Node) Status() Status {
 	s := Status{
-		Suffrage: map[fsm.NodeID]string{}, Peers: map[fsm.NodeID]string{}, Applied: n.State().Index, LastContact: -1,
+		Suffrage: map[fsm.NodeID]fsm.Suffrage{}, Peers: map[fsm.NodeID]string{}, Applied: n.State().Index,
+		LastContact: -1,
 	}
 	for _, id := range n.book.peers() {
 		s.Peers[id] = n.book.addr(id)
@@ -44,7 +45,7 @@ func (n *Node) Status() Status {
 	}
 	if f := rf.GetConfiguration(); f.Error() == nil {
 		for _, v := range f.Configuration().Servers {
-			s.Suffrage[fsm.NodeID(v.ID)] = strings.ToLower(v.Suffrage.String())
+			s.Suffrage[fsm.NodeID(v.ID)] = fsm.Suffrage(strings.ToLower(v.Suffrage.String()))
 		}
 	}
 	if t := n.term.Load(); t != nil {

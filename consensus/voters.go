@@ -202,8 +202,9 @@ func (n *Node) describePeers(t *term, s *fsm.State, servers []raft.Server) []dec
 		id := fsm.NodeID(v.ID)
 		node, member := s.Nodes[id]
 		e := decide.RaftPeer{
-			ID: id, Name: s.Name(id), Group: node.Group, Zone: node.Zone, NeverVoter: node.Tags.NeverVoter || !member,
-			Voter: v.Suffrage == raft.Voter, Leader: id == n.cfg.ID, CaughtUp: id == n.cfg.ID,
+			ID: id, Name: s.Name(id), Group: node.Group, Zone: node.Zone,
+			NeverVoter: s.EffectiveTags(node).NeverVoter || !member,
+			Voter:      v.Suffrage == raft.Voter, Leader: id == n.cfg.ID, CaughtUp: id == n.cfg.ID,
 		}
 		if !e.Leader {
 			answeredAt, match := n.net.contacts.lastAnswer(id, t.number)

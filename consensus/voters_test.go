@@ -60,7 +60,7 @@ func TestDeadVoterIsReplacedAddFirst(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2, 2)
 		l := h.leader()
-		suffrage := func(p *peer) string { return l.Status().Suffrage[p.id] }
+		suffrage := func(p *peer) fsm.Suffrage { return l.Status().Suffrage[p.id] }
 		var dead, spare *peer
 		for _, p := range others(all, l) {
 			if suffrage(p) == "voter" {

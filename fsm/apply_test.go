@@ -170,6 +170,7 @@ func TestApplyRefusals(t *testing.T) {
 			"permanently removed",
 		},
 		{"update a non-member", members, NodePut{node("x", 0)}, "not a member"},
+		{"tag a non-member", members, NodeTagsSet{Node: "x"}, "not a member"},
 		{"move a node to another group", members, NodePut{node("b", 1)}, "cannot move to group 1"},
 		{"remove a non-member", members, NodeRemove{Node: "x"}, "not a member"},
 		{

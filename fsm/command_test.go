@@ -184,6 +184,7 @@ func everyCommand() []Command {
 		planTakeover(),
 		TakeoverSuccessorSet{Lost: "a", Successor: "b"},
 		RecordSessions{Group: 0, Epoch: ep(2), Reason: ReasonSessionsEnded.With(1)},
+		NodeTagsSet{Node: "a", NoSync: new(true), NeverVoter: new(false)},
 	}
 }
 

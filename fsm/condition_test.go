@@ -12,9 +12,9 @@ func TestConditionsAreBounded(t *testing.T) {
 	long := strings.Repeat("<", 1000) // JSON encodes each in six bytes.
 	for name, condition := range map[string]func(i int) Condition{
 		"many repetitions": func(i int) Condition { return LineDisabled.With("postgresql.conf", i) },
-		"long repetitions": func(int) Condition { return LineRefused.With(long, long, long, long) },
+		"long repetitions": func(int) Condition { return LineRefused.With(long, 1, long, long) },
 		"long warnings": func(i int) Condition {
-			return ConditionCode(fmt.Sprint(i%60)).With(long, long, long, long)
+			return newCondition(ConditionCode(fmt.Sprint(i%60)), long, long, long, long)
 		},
 		"many codes": func(i int) Condition { return ConditionCode(fmt.Sprint(i, long)).With() },
 	} {
@@ -22,7 +22,7 @@ func TestConditionsAreBounded(t *testing.T) {
 		for i := range 300 {
 			sent.Conditions.Add(condition(i))
 		}
-		sent.Conditions.Add(FaultWALHangs.With(), ReadOnlyByFile.With("postgresql.conf", 1))
+		sent.Conditions.Add(FaultWALHangs.With(), ReadOnlyByFile.With("postgresql.conf", 1, ""))
 		original := slices.Clone(sent.Conditions)
 
 		s, _ := applyAll(t, NewState(), withSyncSet...)

@@ -5,15 +5,15 @@ import "slices"
 // This file has the typed facts that conditions carry. No other package depends on the position of an argument.
 
 // slotConditions lists the conditions that concern one replication slot.
-var slotConditions = []ConditionCode{
+var slotConditions = []AnyCode{
 	SlotNameTaken, SlotResetBlocked, SlotDatabaseMissing, SlotMissing, SlotLost, SlotCreationWaits, SlotWithoutFailover,
 	SlotUnreserved, UnmanagedSlotLost, MoveSlotUnused, UnmanagedSlotIdle, SlotCopiesMissing, SlotFillsDisk,
 	SlotNearLimit, SlotBlocksVacuum,
 }
 
 // subjectOf returns the name of the object that the condition concerns, or "" unless it has one of the codes.
-func (c Condition) subjectOf(codes ...ConditionCode) string {
-	if !slices.Contains(codes, c.Code) {
+func (c Condition) subjectOf(codes ...AnyCode) string {
+	if !c.Is(codes...) {
 		return ""
 	}
 	return c.Args[0]
@@ -37,7 +37,7 @@ func (cs Conditions) AboutSlot(name string) Conditions {
 // WithDataDirCheck returns a copy of the list with a newer result of checking the data directory's owner and mode. The
 // result is the zero Condition if the check has passed.
 func (cs Conditions) WithDataDirCheck(result Condition) Conditions {
-	cs = slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Code == DataDirPermissions })
+	cs = slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Is(DataDirPermissions) })
 	cs.Add(result)
 	return cs
 }
@@ -58,7 +58,7 @@ type PendingChange struct {
 // PendingChanges returns the changes that the conditions RestartPending describe.
 func (cs Conditions) PendingChanges() (changes []PendingChange) {
 	for _, c := range cs {
-		if c.Code == RestartPending {
+		if c.Is(RestartPending) {
 			changes = append(changes, PendingChange{c.Args[0], c.Args[3] != "", c.Args[1], c.Args[2]})
 		}
 	}

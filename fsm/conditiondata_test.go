@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"slices"
 	"testing"
 )
@@ -9,7 +10,9 @@ import (
 func TestConditionDataDependsOnCode(t *testing.T) {
 	const name = string(JobSlots)
 	slot, database := SlotLost.With(name), ReadOnlyByDatabase.With(name)
-	cs := Conditions{slot, database, RestartPending.With(name), RestartPending.With("port", 1, 2, true)}
+	cs := Conditions{
+		slot, database, RestartPending.With(name, "", "", false), RestartPending.With("port", "1", "2", true),
+	}
 	if got := cs.AboutSlot(name); !slices.Equal(got, Conditions{slot}) {
 		t.Errorf("about the slot: %v", got)
 	}
@@ -20,7 +23,7 @@ func TestConditionDataDependsOnCode(t *testing.T) {
 	if got := cs.PendingChanges(); !slices.Equal(got, want) {
 		t.Errorf("pending changes: %+v", got)
 	}
-	if cs.HasFailingJob(JobSlots) || !append(cs, JobFails.With(name, "why")).HasFailingJob(JobSlots) {
+	if cs.HasFailingJob(JobSlots) || !append(cs, JobFails.With(Job(name), errors.New("why"))).HasFailingJob(JobSlots) {
 		t.Error("HasFailingJob ignores the code")
 	}
 }

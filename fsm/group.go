@@ -101,8 +101,8 @@ func (g Group) IsSyncEstablished() bool { return g.IsOpen() && g.Shutdown == nil
 
 // IsArchiveOnly reports whether a standby gets its WAL only from the archive, because it has the tag nostream. The tag
 // has no effect while the node is still a synchronous standby, because commits may be waiting for that node.
-func (g Group) IsArchiveOnly(n Node) bool {
-	return n.Tags.NoStream && g.Lease.Holder != n.ID && !g.Sync.Has(n.ID)
+func (g Group) IsArchiveOnly(id NodeID, effective Tags) bool {
+	return effective.NoStream && g.Lease.Holder != id && !g.Sync.Has(id)
 }
 
 // GroupIDs returns the ids of all groups in ascending order.

@@ -14,7 +14,7 @@ import (
 
 func init() {
 	register(refuseBadText, Join{}, NodePut{})
-	register(keepText, NodeRemove{})
+	register(keepText, NodeTagsSet{}, NodeRemove{})
 }
 
 // Node is a member of the cluster: a host with a PostgreSQL server, or an arbiter.
@@ -26,7 +26,7 @@ type Node struct {
 	Postgres string  `json:"postgres"` // host:port of PostgreSQL
 	API      string  `json:"api"`      // host:port of the HTTP API
 	Zone     string  `json:"zone,omitempty"`
-	Tags     Tags    `json:"tags"`
+	Tags     Tags    `json:"tags"` // Decisions use State.EffectiveTags instead.
 	Version  string  `json:"version"`
 	Protocol int     `json:"protocol"` // Protocol is the highest protocol version that the node's binary knows.
 	Joined   uint64  `json:"joined"`   // Joined is the index of the Raft log entry that added the node.
@@ -62,6 +62,15 @@ func (n Node) SourceAddresses() (addresses []string) {
 // secrets.
 func (n Node) IsArbiter() bool { return n.Group == NoGroup }
 
+// Suffrage says whether a node votes in Raft. It is empty for a node that is not in the Raft configuration.
+type Suffrage string
+
+// These are the values of Suffrage.
+const (
+	Voter    Suffrage = "voter"
+	Nonvoter Suffrage = "nonvoter"
+)
+
 // Tags limit the roles that a node may take, and rank the node among the failover candidates. Most tags have the same
 // names as in Patroni.
 type Tags struct {
@@ -78,8 +87,21 @@ type Tags struct {
 	NoStream      bool   `json:"nostream,omitempty"`      // NoStream makes the node read only the archive.
 }
 
-// ForbidPromotion reports whether the tags keep the node from becoming primary.
-func (t Tags) ForbidPromotion() bool { return t.NoFailover || t.FailoverPriority < 0 }
+// EffectiveTags returns the tags that apply to a node. Every decision must use them. Node.Tags has the configured tags,
+// and is only for displaying and changing those.
+func (*State) EffectiveTags(n Node) Tags {
+	tags := n.Tags
+	tags.NoFailover = tags.NoFailover || tags.FailoverPriority < 0
+	return tags
+}
+
+// SyncCandidates lists the members of a group that may be synchronous standbys of the given primary, oldest first. It
+// includes members that are down, and cascading standbys, which stream from the primary if a strict group needs them.
+func (s *State) SyncCandidates(g GroupID, primary NodeID) []NodeID {
+	return slices.DeleteFunc(s.MemberIDs(g), func(id NodeID) bool {
+		return id == primary || s.EffectiveTags(s.Nodes[id]).NoSync || s.Nodes[id].Postgres == ""
+	})
+}
 
 // Proxy describes a node's proxy for clients. The zero value means that the node has none.
 type Proxy struct {
@@ -180,7 +202,7 @@ func checkNotLost(e transition, id GroupID) Result {
 	return done
 }
 
-// NodePut is the command that updates a member's record, such as its addresses, tags and version.
+// NodePut is the command with which a member updates its own record, such as its addresses, tags and version.
 type NodePut struct {
 	Node Node `json:"node"`
 }
@@ -198,6 +220,27 @@ func (c NodePut) apply(e transition) Result {
 			old.Name, old.Group, c.Node.Group)
 	}
 	return putNode(e, c.Node)
+}
+
+// NodeTagsSet is the command that changes the tags which prepare a node for its removal. A nil field leaves its tag
+// unchanged. The node's next NodePut replaces the tags with those in its configuration file.
+type NodeTagsSet struct {
+	Node       NodeID `json:"node"`
+	NoSync     *bool  `json:"nosync,omitempty"`
+	NeverVoter *bool  `json:"never_voter,omitempty"`
+}
+
+// Kind implements Command.
+func (NodeTagsSet) Kind() string { return "node_tags_set" }
+
+func (c NodeTagsSet) apply(e transition) Result {
+	n, ok := e.Nodes[c.Node]
+	if !ok {
+		return refuse("node %s is not a member of this cluster", c.Node)
+	}
+	n.Tags.NoSync = *cmp.Or(c.NoSync, &n.Tags.NoSync)
+	n.Tags.NeverVoter = *cmp.Or(c.NeverVoter, &n.Tags.NeverVoter)
+	return putNode(e, n)
 }
 
 // putNode adds or updates a node. It refuses a name or an address that another node has, and creates the node's group

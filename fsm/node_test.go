@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -125,5 +126,18 @@ func TestProxyAddressIsValidated(t *testing.T) {
 		if got := (Proxy{Address: address}).hasValidAddress(); got != want {
 			t.Errorf("%q: got %t", address, got)
 		}
+	}
+}
+
+// TestNodeTagsSetKeepsAnnouncedValues checks that a removal and its undoing keep what the node announced in between.
+func TestNodeTagsSetKeepsAnnouncedValues(t *testing.T) {
+	moved := with(node("b", 0), func(n *Node) { n.Peer, n.Tags.NoFailover = "moved:7400", true })
+	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{moved})
+	want := s.Nodes["b"]
+	want.Tags.NeverVoter = true
+	s, _ = applyAll(t, s, NodeTagsSet{Node: "b", NoSync: new(true), NeverVoter: new(true)},
+		NodeTagsSet{Node: "b", NoSync: new(false)})
+	if got := s.Nodes["b"]; !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -113,7 +113,8 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 		return g.Lease.Holder
 	}
 	for _, n := range s.Members(g.ID) {
-		if !slices.Contains(unreachable, n.ID) && !n.Tags.NoFailover && (best == "" || n.ID == g.LastHolder) {
+		if !slices.Contains(unreachable, n.ID) && !s.EffectiveTags(n).NoFailover &&
+			(best == "" || n.ID == g.LastHolder) {
 			best = n.ID
 		}
 	}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -163,7 +164,7 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 		Values: map[string]string{"search_path": strings.Repeat("s,", 5000) + "s"},
 		HBA:    []string{"host\tall\tall\t10.0.0.0/8\tscram-sha-256"},
 	}
-	warnings := Conditions{ConfigOutdated.With("one"), ConfigOutdated.With("two")}
+	warnings := Conditions{ConfigOutdated.With(errors.New("one")), ConfigOutdated.With(errors.New("two"))}
 	s, res := applyAll(t, s,
 		SlotPut{Slot: Slot{Name: "x", Type: Logical, Database: "Größe 数据", Plugin: "wal2json"}},
 		ParametersPut{Scope: GroupScope(0), Parameters: config},

@@ -23,7 +23,7 @@ func TestHealthChangesAreRecorded(t *testing.T) {
 		}
 		return out
 	}
-	for _, tick := range []Tick{at(), at(FaultDiskFull.With("/d")), at(FaultDiskFull.With("/d")), at(), at()} {
+	for _, tick := range []Tick{at(), at(FaultDiskFull.With("/d", 0)), at(FaultDiskFull.With("/d", 0)), at(), at()} {
 		s, _ = applyAll(t, s, tick)
 	}
 	if got := strings.Join(kinds(), " "); got != "unhealthy healthy" {

@@ -132,7 +132,7 @@ func TestUnreadableFilesAreAFault(t *testing.T) {
 		check := p.Monitor.Probe(p.Ctx(), true, func() {})
 		p.Must(os.Chmod(path, 0o700))
 		fault := decide.Diagnose(decide.HealthSigns{Running: true, Primary: true, Check: check}, "")
-		if fault.Code != fsm.FaultUnreadable || !strings.Contains(fault.Args[0], "Permission denied") {
+		if !fault.Is(fsm.FaultUnreadable) || !strings.Contains(fault.Args[0], "Permission denied") {
 			t.Errorf("%s: the check %+v gives the fault %q", name, check, fault)
 		}
 	}

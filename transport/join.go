@@ -40,17 +40,17 @@ type Addresses struct {
 
 // JoinRequest asks the cluster to admit a host as a node. Join fills in TokenID, Secret and Protocol.
 type JoinRequest struct {
-	TokenID   string            `json:"token_id"`
-	Secret    string            `json:"secret"`
-	NodeID    string            `json:"node_id"`
-	Name      string            `json:"name"`
-	CSR       []byte            `json:"csr"` // PEM
-	Group     int               `json:"group"`
-	Addresses Addresses         `json:"addresses"`
-	Zone      string            `json:"zone,omitempty"`
-	Tags      map[string]string `json:"tags,omitempty"`
-	Version   string            `json:"version"`
-	Protocol  int               `json:"protocol"`
+	TokenID   string          `json:"token_id"`
+	Secret    string          `json:"secret"`
+	NodeID    string          `json:"node_id"`
+	Name      string          `json:"name"`
+	CSR       []byte          `json:"csr"` // PEM
+	Group     int             `json:"group"`
+	Addresses Addresses       `json:"addresses"`
+	Zone      string          `json:"zone,omitempty"`
+	Tags      json.RawMessage `json:"tags,omitempty"` // an fsm.Tags
+	Version   string          `json:"version"`
+	Protocol  int             `json:"protocol"`
 	// Commands is the newest version of Raft log commands that the host understands. 0 means 1.
 	Commands      int             `json:"commands,omitempty"`
 	Now           time.Time       `json:"now"`                      // the host's clock

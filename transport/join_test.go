@@ -97,7 +97,7 @@ func TestJoinGivesAWorkingIdentity(t *testing.T) {
 		req := JoinRequest{
 			NodeID: nodeC, Name: "pg2", CSR: csr, Group: 1,
 			Addresses: Addresses{Peer: "new:7400", PG: "new:5432", API: "new:8008"},
-			Tags:      map[string]string{"a": "b"}, Version: "1.0", Now: time.Now(), PGVersion: 15, SystemID: "7",
+			Tags:      []byte(`{"nosync":true}`), Version: "1.0", Now: time.Now(), PGVersion: 15, SystemID: "7",
 		}
 		res, err := b.join(t, "n1:7400", b.token, req)
 		if err != nil {

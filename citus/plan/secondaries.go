@@ -57,14 +57,14 @@ func listSecondaries(s *fsm.State, g fsm.Group, primary fsm.Node, silent []fsm.N
 	var lagging []int
 	serving := false
 	for _, n := range s.Members(g.ID) {
-		if n.ID == primary.ID || n.Tags.NoLoadBalance || n.Report.Delay != "" {
+		if n.ID == primary.ID || s.EffectiveTags(n).NoLoadBalance || n.Report.Delay != "" {
 			continue
 		}
 		addr, err := ParseAddr(n.Postgres)
 		if err != nil {
 			return nil, fmt.Errorf("address of node %s: %w", n.Name, err)
 		}
-		nodeCluster := cmp.Or(n.Tags.User[clusterTag], DefaultCluster)
+		nodeCluster := cmp.Or(s.EffectiveTags(n).User[clusterTag], DefaultCluster)
 		x := Secondary{Addr: addr, NodeCluster: nodeCluster, Availability: Unavailable}
 		if n.Report.StreamsIn(g.Epoch) && !slices.Contains(silent, n.ID) && !s.HasCitusMismatch(g.ID, n.Report) {
 			x.Availability = availabilityByLag(primary.Report, n.Report, s.Cluster.Settings.CitusSecondaryLag)

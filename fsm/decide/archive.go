@@ -25,65 +25,41 @@ const (
 	Keep    Verdict = "keep" // PostgreSQL keeps the file and retries later.
 )
 
-// ArchiveRule is one rule for archive_command. If When is true for a WAL file, the file gets the verdict Then.
-type ArchiveRule struct {
-	ID, Name, Why string
-	When          func(ArchiveView) bool
-	Then          Verdict
-}
-
 // ArchiveRules decide whether archive_command uploads, discards or keeps a WAL file. The first matching rule applies.
-var ArchiveRules = []ArchiveRule{
-	{
-		"A10", "WAL archiving is off", "",
-		func(v ArchiveView) bool { return !v.Enabled }, Discard,
-	},
-	{
-		"A20", "the WAL file is already archived",
+var ArchiveRules = []Rule[ArchiveView, Verdict]{
+	fixedRule("A10", "WAL archiving is off", "",
+		func(v ArchiveView) bool { return !v.Enabled }, Discard),
+	fixedRule("A20", "the WAL file is already archived",
 		"every member retains its WAL until it is archived, because any member may become primary",
 		func(v ArchiveView) bool {
 			return v.isInCurrentHistory() && v.group().Archived.Has(v.File.Timeline, v.File.End)
-		}, Discard,
-	},
-	{
-		"A30", "the primary archives its WAL",
+		}, Discard),
+	fixedRule("A30", "the primary archives its WAL",
 		"only one node archives, and only recorded timelines, so two histories never share a file name",
 		func(v ArchiveView) bool {
 			begins, all := v.group().InHistory(v.File)
 			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
-		}, Upload,
-	},
-	{
-		"A40", "the WAL file is on an abandoned timeline",
+		}, Upload),
+	fixedRule("A40", "the WAL file is on an abandoned timeline",
 		"the primary's WAL has every acknowledged commit of that timeline",
 		func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
 			return v.isRecordedPrimary() ||
 				v.File.Timeline < last.Timeline && v.group().IsOpen() && !v.isInCurrentHistory()
-		}, Discard,
-	},
-	{
-		"A50", "a standby cannot compare the WAL file with the archive",
-		"most archive commands fail on an existing file, so a standby does not repeat the primary's work; " +
+		}, Discard),
+	fixedRule("A50", "a standby cannot compare the WAL file with the archive",
+		"most archive commands fail on an existing file, so a standby does not repeat the primary's work; "+
 			"after a failover the archive may have a gap",
-		func(v ArchiveView) bool { return !v.CanCompare && !v.mustArchiveOwnFile() }, Discard,
-	},
-	{
-		"A60", "waiting for the primary to archive the WAL file",
-		"this node archives the file if it becomes primary before the file is archived",
-		always[ArchiveView], Keep,
-	},
+		func(v ArchiveView) bool { return !v.CanCompare && !v.mustArchiveOwnFile() }, Discard),
+	fixedRule("A60", "waiting for the primary to archive the WAL file",
+		"this node archives the file if it becomes primary before the file is archived", always[ArchiveView], Keep),
 }
 
 // ArchiveVerdict decides whether archive_command uploads, discards or keeps a WAL file. It also returns the id of the
 // matching rule.
 func ArchiveVerdict(v ArchiveView) (verdict Verdict, rule string) {
-	for _, r := range ArchiveRules {
-		if r.When(v) {
-			return r.Then, r.ID
-		}
-	}
-	return Keep, ""
+	decision := evaluate(ArchiveRules, v)
+	return decision.Action, decision.Rule
 }
 
 func (v ArchiveView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.Self].Group] }
@@ -132,7 +108,7 @@ func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promisedEpoch fsm.Epoch,
 func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) bool {
 	n := s.Nodes[self]
 	epoch, known := s.Groups[n.Group].TimelineEpochs()[f.Timeline]
-	return n.Tags.NoStream && known && lineage[f.Timeline] != epoch
+	return s.EffectiveTags(n).NoStream && known && lineage[f.Timeline] != epoch
 }
 
 // ReservedTimelines returns, in ascending order, the timeline numbers that the next promotion must skip. They are

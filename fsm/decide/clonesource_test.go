@@ -55,11 +55,11 @@ func TestChooseCloneSource(t *testing.T) {
 			State: s, Group: primary.Group, Requested: tc.requested,
 			FailedBackup: tc.failed,
 		})
-		if r.Then == SourceMember {
+		if r.Action == SourceMember {
 			b.Label = ""
 		}
-		if won[r.ID] = true; r.ID != tc.rule || b.Label != tc.label {
-			t.Errorf("%s: rule %s, backup %q", name, r.ID, b.Label)
+		if won[r.Rule] = true; r.Rule != tc.rule || b.Label != tc.label {
+			t.Errorf("%s: rule %s, backup %q", name, r.Rule, b.Label)
 		}
 	}
 	if len(won) != len(SourceRules) {

@@ -171,16 +171,6 @@ func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 	return nil
 }
 
-// syncCandidates returns the members that may be synchronous standbys of the election's winner.
-func syncCandidates(members []fsm.Node, winner fsm.NodeID) (out []fsm.NodeID) {
-	for _, n := range members {
-		if n.ID != winner && !n.Tags.NoSync && n.Postgres != "" {
-			out = append(out, n.ID)
-		}
-	}
-	return out
-}
-
 // lastPrimaryCanReturn reports whether the last lease holder may be expected to become primary again: it was promoted,
 // its agent is alive, and its PostgreSQL is not failing to start. The result is false while an operation is running.
 func (f GroupFacts) lastPrimaryCanReturn() bool {

@@ -14,21 +14,20 @@ const MaxPlannedLag = 16 << 20
 // this package does not depend on the message texts.
 type Describer func(fsm.Describable) string
 
-// TakeoverObstacle says why a member cannot be the candidate of a switchover. The result is zero if nothing prevents
+// SwitchoverObstacle says why a member cannot be the candidate of a switchover. The result is zero if nothing prevents
 // it. The map sinceKeepalive has the time since each node's last keepalive.
-func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[fsm.NodeID]time.Duration) fsm.Reason {
+func SwitchoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[fsm.NodeID]time.Duration) fsm.Reason {
 	ago, known := sinceKeepalive[n.ID]
-	switch {
+	switch configured := ConfiguredObstacle(s, g, n); {
 	case n.ID == g.Lease.Holder:
 		return because("already_primary")
-	case n.Postgres == "":
-		return because("no_postgres")
-	case n.Tags.ForbidPromotion():
-		return because("tagged_nofailover")
+	case !configured.IsZero():
+		return configured
 	case !g.MayHoldLease(n.ID):
 		return because("not_made_eligible")
 	case n.Report.Conditions.Has(fsm.CannotPromote):
-		if obstacle := n.Report.Conditions.Find(fsm.CannotPromote); obstacle != fsm.CannotPromote.With() {
+		obstacle := n.Report.Conditions.Find(fsm.CannotPromote)
+		if obstacle != fsm.CannotPromote.With("", false, false) {
 			return obstacle.AsReason()
 		}
 		return because("not_promotable")
@@ -38,12 +37,6 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[
 		return because("agent_silent")
 	case ago >= AliveWithin:
 		return because("agent_silent_for", round(ago))
-	case n.Report.Delay != "":
-		return because("candidate_delayed", n.Report.Delay)
-	case n.Tags.NoStream:
-		return because("tagged_nostream")
-	case n.Report.Cascades || n.Report.Via != "":
-		return because("tagged_replicatefrom")
 	case !n.Report.StreamsIn(g.Epoch):
 		if n.Report.Conditions.Has(fsm.DataDamaged) || n.Report.RuleClass == ClassDamagedData {
 			return because("candidate_damaged", n.Name)
@@ -61,6 +54,26 @@ func TakeoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[
 	return fsm.Reason{}
 }
 
+// ConfiguredObstacle is the part of SwitchoverObstacle that follows from a member's configuration, and that no waiting
+// removes. It suits a plan that restarts the standbys before it switches over.
+func ConfiguredObstacle(s *fsm.State, g fsm.Group, n fsm.Node) fsm.Reason {
+	switch tags := s.EffectiveTags(n); {
+	case n.Postgres == "":
+		return because("no_postgres")
+	case tags.NoFailover:
+		return because("tagged_nofailover")
+	case n.Report.Delay != "":
+		return because("candidate_delayed", n.Report.Delay)
+	case tags.NoStream:
+		return because("tagged_nostream")
+	case n.Report.Cascades || n.Report.Via != "":
+		return because("tagged_replicatefrom")
+	case tags.NoSync && g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
+		return because("not_synchronous")
+	}
+	return fsm.Reason{}
+}
+
 // MissesSlotCopies reports whether a standby is missing a usable copy of a permanent logical slot. Promoting the
 // standby now would lose that slot.
 func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.SlotCopiesMissing) }
@@ -71,7 +84,7 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
 	sinceKeepalive map[fsm.NodeID]time.Duration,
 ) (count int) {
 	for _, n := range s.Members(g.ID) {
-		if n.ID == candidate || n.Tags.NoSync {
+		if n.ID == candidate || s.EffectiveTags(n).NoSync {
 			continue
 		}
 		ago, known := sinceKeepalive[n.ID]
@@ -88,7 +101,7 @@ func ChooseCandidate(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
 	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
-		return TakeoverObstacle(s, g, n, sinceKeepalive)
+		return SwitchoverObstacle(s, g, n, sinceKeepalive)
 	})
 }
 
@@ -100,7 +113,7 @@ func ChooseSwitchoverCandidate(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
 ) (fsm.NodeID, error) {
 	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
-		switch why := TakeoverObstacle(s, g, n, sinceKeepalive); {
+		switch why := SwitchoverObstacle(s, g, n, sinceKeepalive); {
 		case !why.IsZero():
 			return why
 		case n.Report.IsReadOnlyLocally():

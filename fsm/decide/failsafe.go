@@ -23,54 +23,30 @@ type FailsafeView struct {
 	Confirmed bool
 }
 
-// FailsafeRule is one rule for a primary in failsafe mode. If When is true, RequestsPledges says whether the primary
-// requests each member's promise not to become primary.
-type FailsafeRule struct {
-	ID              string
-	Name            string
-	Why             string
-	When            func(FailsafeView, fsm.Group) bool
-	RequestsPledges bool
-}
-
 // FailsafeRules decide whether a primary requests each member's promise not to become primary. The first matching rule
 // applies, and the last rule always matches.
-var FailsafeRules = []FailsafeRule{
-	{"F10", "failsafe is off", "", func(_ FailsafeView, g fsm.Group) bool { return !g.Failsafe }, false},
-	{
-		"F15", "in maintenance mode", "the lease does not expire",
-		func(_ FailsafeView, g fsm.Group) bool { return g.Maintenance != nil }, false,
-	},
-	{
-		"F20", "not a primary that accepts clients", "only a primary with a valid lease can use failsafe mode",
-		FailsafeView.isNotOpenPrimary, false,
-	},
-	{
-		"F30", "the sentinel is not responding",
+var FailsafeRules = []Rule[FailsafeView, bool]{
+	fixedRule("F10", "failsafe is off", "",
+		func(v FailsafeView) bool { return !v.group().Failsafe }, false),
+	fixedRule("F15", "in maintenance mode", "the lease does not expire",
+		func(v FailsafeView) bool { return v.group().Maintenance != nil }, false),
+	fixedRule("F20", "not a primary that accepts clients", "only a primary with a valid lease can use failsafe mode",
+		FailsafeView.isNotOpenPrimary, false),
+	fixedRule("F30", "the sentinel is not responding",
 		"a primary may outlive its lease only if the sentinel can still stop it",
-		func(v FailsafeView, _ fsm.Group) bool {
+		func(v FailsafeView) bool {
 			return !v.Sentinel.Connected || v.Sentinel.SinceAnswer >= SentinelSilence
-		}, false,
-	},
-	{
-		"F40", "the lease has not been renewed since the agent started",
+		}, false),
+	fixedRule("F40", "the lease has not been renewed since the agent started",
 		"the local cluster state may be outdated, and may not list every member",
-		func(v FailsafeView, _ fsm.Group) bool { return !v.Confirmed }, false,
-	},
-	{
-		"F50", "a new member could be elected",
+		func(v FailsafeView) bool { return !v.Confirmed }, false),
+	fixedRule("F50", "a new member could be elected",
 		"until the list of eligible members is recorded, a member that this node does not know could receive the lease",
-		func(v FailsafeView, g fsm.Group) bool { return g.Eligible == nil || !g.MayHoldLease(v.Self) }, false,
-	},
-	{
-		"F60", "the lease is not about to expire", "electing a new Raft leader takes only a second or two",
-		func(v FailsafeView, g fsm.Group) bool { return v.LeaseLeft > pledgeThreshold(g.Lease.TTL) }, false,
-	},
-	{
-		"F90", "ask every member to promise to remain a standby",
-		"a member does not become primary until its promise expires",
-		func(FailsafeView, fsm.Group) bool { return true }, true,
-	},
+		func(v FailsafeView) bool { return v.group().Eligible == nil || !v.group().MayHoldLease(v.Self) }, false),
+	fixedRule("F60", "the lease is not about to expire", "electing a new Raft leader takes only a second or two",
+		func(v FailsafeView) bool { return v.LeaseLeft > pledgeThreshold(v.group().Lease.TTL) }, false),
+	fixedRule("F90", "ask every member to promise to remain a standby",
+		"a member does not become primary until its promise expires", always[FailsafeView], true),
 }
 
 // pledgeThreshold returns the remaining lease time at which a primary that cannot renew its lease turns to failsafe
@@ -78,25 +54,19 @@ var FailsafeRules = []FailsafeRule{
 // before the sentinel shuts PostgreSQL down, one second before the lease ends.
 func pledgeThreshold(ttl time.Duration) time.Duration { return ttl * 6 / 10 }
 
+func (v FailsafeView) group() fsm.Group { return v.State.Groups[v.State.Nodes[v.Self].Group] }
+
 // isNotOpenPrimary returns false only if this node runs a primary that accepts clients and holds a valid lease.
-func (v FailsafeView) isNotOpenPrimary(g fsm.Group) bool {
+func (v FailsafeView) isNotOpenPrimary() bool {
+	g := v.group()
 	l := g.Lease
 	return l.Holder != v.Self || l.Instance != v.Instance || l.Revoked || !g.IsOpen() || v.Sentinel.Postmaster == 0 ||
-		!v.Sentinel.Primary ||
-		v.Sentinel.Epoch != l.Epoch || v.LeaseLeft <= 0
+		!v.Sentinel.Primary || v.Sentinel.Epoch != l.Epoch || v.LeaseLeft <= 0
 }
 
 // ShouldRequestPledges decides whether a primary in failsafe mode requests each member's promise not to become primary.
-// It returns the first matching rule, whose field RequestsPledges is the decision.
-func ShouldRequestPledges(v FailsafeView) FailsafeRule {
-	g := v.State.Groups[v.State.Nodes[v.Self].Group]
-	for _, r := range FailsafeRules {
-		if r.When(v, g) {
-			return r
-		}
-	}
-	return FailsafeRule{ID: "F99", Name: "no rule matched"}
-}
+// The action is true if it does.
+func ShouldRequestPledges(v FailsafeView) Decision[bool] { return evaluate(FailsafeRules, v) }
 
 // PledgeView holds the inputs from which a member decides whether to give a failsafe pledge: the promise to its primary
 // not to become primary for a limited time.
@@ -120,17 +90,6 @@ type PledgeRequest struct {
 	Length time.Duration `json:"length"` // Length is the duration of the promise, counted from the request's arrival.
 }
 
-// PledgeRule is one rule for answering a PledgeRequest. If When is true, GivesPledge says whether the member promises
-// not to become primary.
-type PledgeRule struct {
-	ID          string
-	Name        string
-	Why         string
-	When        func(PledgeView) bool
-	Reason      func(PledgeView) fsm.Reason
-	GivesPledge bool
-}
-
 const (
 	// MaxPledge is the longest time for which a member promises not to become primary. Every lease is shorter.
 	MaxPledge = 10 * time.Minute
@@ -142,72 +101,48 @@ const (
 
 // PledgeRules decide whether a member promises its primary not to become primary. The first matching rule applies, and
 // the last rule always matches.
-var PledgeRules = []PledgeRule{
-	{
-		"W10", "the request is not from this node's primary", "",
+var PledgeRules = []Rule[PledgeView, bool]{
+	rule("W10", "the request is not from this node's primary", "",
 		func(v PledgeView) bool {
 			return !v.State.IsMember(v.Self, v.Request.Group) || v.Request.Holder == v.Self
 		},
-		func(v PledgeView) fsm.Reason {
-			return because("pledge_other_group", v.Request.Group)
-		}, false,
-	},
-	{
-		"W20", "invalid duration of the promise", "",
+		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_other_group", v.Request.Group) }),
+	rule("W20", "invalid duration of the promise", "",
 		func(v PledgeView) bool { return v.Request.Length <= 0 || v.Request.Length > MaxPledge },
-		func(v PledgeView) fsm.Reason {
-			return because("pledge_invalid", v.Request.Length)
-		}, false,
-	},
-	{
-		"W30", "a promotion is in progress", "",
+		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_invalid", v.Request.Length) }),
+	rule("W30", "a promotion is in progress", "",
 		func(v PledgeView) bool { return v.Promoting },
-		func(PledgeView) fsm.Reason { return because("pledge_promoting") }, false,
-	},
-	{
-		"W40", "this node may be a primary", "its PostgreSQL is writable, is being promoted, or is unmanaged",
+		func(PledgeView) (bool, fsm.Reason) { return false, because("pledge_promoting") }),
+	rule("W40", "this node may be a primary", "its PostgreSQL is writable, is being promoted, or is unmanaged",
 		func(v PledgeView) bool {
 			return v.Sentinel.Primary || !v.Sentinel.Epoch.IsZero() || v.Local.Unmanaged
 		},
-		func(v PledgeView) fsm.Reason {
-			return because("pledge_writable", v.Sentinel.Epoch)
-		}, false,
-	},
-	{
-		"W50", "this node has seen a newer epoch",
+		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_writable", v.Sentinel.Epoch) }),
+	rule("W50", "this node has seen a newer epoch",
 		"its records on disk show that it has taken part in a later election, or has followed or been a later primary",
 		func(v PledgeView) bool { return v.Request.Epoch.Less(v.newestKnownEpoch()) },
-		func(v PledgeView) fsm.Reason { return because("pledge_newer_epoch", v.newestKnownEpoch()) }, false,
-	},
-	{
-		"W60", "the primary's lease has ended", "the Raft majority has ended the lease",
+		func(v PledgeView) (bool, fsm.Reason) {
+			return false, because("pledge_newer_epoch", v.newestKnownEpoch())
+		}),
+	rule("W60", "the primary's lease has ended", "the Raft majority has ended the lease",
 		func(v PledgeView) bool {
 			g := v.State.Groups[v.Request.Group]
 			return g.Epoch == v.Request.Epoch && (g.Lease.Holder != v.Request.Holder || g.Lease.Revoked)
 		},
-		func(v PledgeView) fsm.Reason { return because("pledge_epoch_over", v.Request.Epoch) }, false,
-	},
-	{
-		"W70", "this node has contact with a Raft leader",
+		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_epoch_over", v.Request.Epoch) }),
+	rule("W70", "this node has contact with a Raft leader",
 		"a Raft majority exists without the primary, and may elect another primary",
 		func(v PledgeView) bool {
 			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < min(recentLeaderContact, v.Request.Length/4)
 		},
-		func(v PledgeView) fsm.Reason {
-			return because("pledge_leader_alive", round(v.SinceLeaderContact))
-		}, false,
-	},
-	{
-		"W80", "the sentinel is not responding", "the sentinel could still carry out an earlier request to promote",
+		func(v PledgeView) (bool, fsm.Reason) {
+			return false, because("pledge_leader_alive", round(v.SinceLeaderContact))
+		}),
+	rule("W80", "the sentinel is not responding", "the sentinel could still carry out an earlier request to promote",
 		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.SinceAnswer > 0 },
-		func(PledgeView) fsm.Reason { return because("pledge_sentinel_silent") }, false,
-	},
-	{
-		"W90", "promise to remain a standby", "", always[PledgeView],
-		func(v PledgeView) fsm.Reason {
-			return because("pledge_given", v.Request.Length)
-		}, true,
-	},
+		func(PledgeView) (bool, fsm.Reason) { return false, because("pledge_sentinel_silent") }),
+	rule("W90", "promise to remain a standby", "", always[PledgeView],
+		func(v PledgeView) (bool, fsm.Reason) { return true, because("pledge_given", v.Request.Length) }),
 }
 
 // newestKnownEpoch returns the newest epoch of the group that the member knows from its durable records or from the
@@ -216,13 +151,6 @@ func (v PledgeView) newestKnownEpoch() fsm.Epoch {
 	return v.Local.newestEpoch(v.Local.Promise, v.State.Groups[v.Request.Group].Epoch)
 }
 
-// MayPledge decides whether a member promises its primary not to become primary for the requested time. It returns the
-// first matching rule, whose field GivesPledge is the decision, and the reason.
-func MayPledge(v PledgeView) (PledgeRule, fsm.Reason) {
-	for _, r := range PledgeRules {
-		if r.When(v) {
-			return r, r.Reason(v)
-		}
-	}
-	return PledgeRule{ID: "W99", Name: "no rule matched"}, because("no_rule")
-}
+// MayPledge decides whether a member promises its primary not to become primary for the requested time. The action is
+// true if it does.
+func MayPledge(v PledgeView) Decision[bool] { return evaluate(PledgeRules, v) }

@@ -53,9 +53,9 @@ func TestShouldRequestPledges(t *testing.T) {
 		{"the lease was just renewed", "F60", func(v *FailsafeView, _ *fsm.Group) { v.LeaseLeft = 4 * time.Second }},
 	} {
 		r := ShouldRequestPledges(view(tc.edit))
-		won[r.ID] = true
-		if r.ID != tc.rule || r.RequestsPledges != (tc.rule == "F90") {
-			t.Errorf("%s: rule %s (%s) requests pledges: %v; want %s", tc.name, r.ID, r.Name, r.RequestsPledges,
+		won[r.Rule] = true
+		if r.Rule != tc.rule || r.Action != (tc.rule == "F90") {
+			t.Errorf("%s: rule %s (%s) requests pledges: %v; want %s", tc.name, r.Rule, r.Name, r.Action,
 				tc.rule)
 		}
 	}
@@ -127,11 +127,11 @@ func TestMayPledge(t *testing.T) {
 	} {
 		v := base()
 		tc.edit(&v)
-		r, why := MayPledge(v)
-		text := wording.Describe(why)
-		won[r.ID] = true
-		if r.ID != tc.rule || r.GivesPledge != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
-			t.Errorf("%s: rule %s gives a pledge: %v (%q); want %s", tc.name, r.ID, r.GivesPledge, text, tc.rule)
+		r := MayPledge(v)
+		text := wording.Describe(r.Reason)
+		won[r.Rule] = true
+		if r.Rule != tc.rule || r.Action != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
+			t.Errorf("%s: rule %s gives a pledge: %v (%q); want %s", tc.name, r.Rule, r.Action, text, tc.rule)
 		}
 	}
 	for _, r := range PledgeRules {
@@ -158,7 +158,7 @@ func TestIneligibleNewMemberIsNotElected(t *testing.T) {
 	s := newState()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	why := wording.Describe(TakeoverObstacle(s, g, s.Nodes["c"], nil))
+	why := wording.Describe(SwitchoverObstacle(s, g, s.Nodes["c"], nil))
 	if !strings.Contains(why, "recorded it as eligible") {
 		t.Errorf("unexpected obstacle to a switchover: %q", why)
 	}

@@ -21,7 +21,7 @@ type HealthSigns struct {
 
 // StillAcceptsWrites reports whether a primary with this fault still accepts writes, so that a switchover can replace
 // it instead of a failover.
-func StillAcceptsWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull }
+func StillAcceptsWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull.Code() }
 
 const (
 	// DiskLow is the free space, in bytes, below which a disk counts as full. It is the size of two WAL segments,
@@ -70,7 +70,7 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		s.Check, s.Hangs = fsm.HealthCheck{}, false // Other rules handle a server that is not running.
 	}
 	low := int64(DiskLow)
-	if previous == fsm.FaultDiskFull || previous == fsm.FaultNoSpace {
+	if previous == fsm.FaultDiskFull.Code() || previous == fsm.FaultNoSpace {
 		low = diskRecovered
 	}
 	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
@@ -90,9 +90,9 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	case s.checkFailedWith("53100", "ENOSPC", "No space left on device"):
 		return fsm.FaultNoSpace.With()
 	case s.checkFailedWith("", "EROFS", "Read-only file system"):
-		return fsm.FaultReadOnly.With()
+		return fsm.FaultReadOnly.With("")
 	case s.checkFailedWith("58030", "EIO", "Input/output error"):
-		return fsm.FaultIOError.With()
+		return fsm.FaultIOError.With("")
 	case s.cannotReadFiles():
 		return fsm.FaultUnreadable.With(s.Check.Text)
 	case s.checkFailedWith("53200", "ENOMEM", "could not fork"):

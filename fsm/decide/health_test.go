@@ -31,7 +31,7 @@ func withFault(id fsm.NodeID, fault fsm.ConditionCode) func(*GroupView) {
 // unhealthyRecruit returns the election answer of an unhealthy member.
 func unhealthyRecruit(id fsm.NodeID, lsn fsm.LSN) Recruit {
 	r := rec(id, lsn)
-	r.Fault = fsm.FaultDiskFull
+	r.Fault = fsm.FaultDiskFull.Code()
 	return r
 }
 
@@ -66,10 +66,13 @@ func TestDiagnose(t *testing.T) {
 		{"healthy standby", up(standby), "", ""},
 		{"not running", up(down), "", ""},
 		{"not running, with a stale check result", up(down, hangs, checked(failedWith("53100", "", ""))), "", ""},
-		{"no answer from the disk", up(func(s *HealthSigns) { s.DisksHang = true }, hangs), "", fsm.FaultDiskHangs},
+		{
+			"no answer from the disk", up(func(s *HealthSigns) { s.DisksHang = true }, hangs), "",
+			fsm.FaultDiskHangs.Code(),
+		},
 		{
 			"processes remain after a kill",
-			up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs,
+			up(func(s *HealthSigns) { s.ChildrenRemain = true }, hangs), fsm.FaultWALHangs, fsm.FaultDiskHangs.Code(),
 		},
 		{"suspended", up(hangs, func(s *HealthSigns) { s.Stopped = true }), "", fsm.FaultStopped},
 		{"suspended, but sessions succeed", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},
@@ -89,22 +92,27 @@ func TestDiagnose(t *testing.T) {
 		},
 		{
 			"read-only, by the mount",
-			up(disks(fsm.Disk{Path: "/d", Free: ampleSpace, Inodes: 9, ReadOnly: true})), "", fsm.FaultReadOnly,
+			up(disks(fsm.Disk{Path: "/d", Free: ampleSpace, Inodes: 9, ReadOnly: true})), "", fsm.FaultReadOnly.Code(),
 		},
 		{
 			"read-only, after an error",
-			up(down, disks(fsm.Disk{Path: "/d", Free: ampleSpace, Inodes: 9, Errno: "EROFS"})), "", fsm.FaultReadOnly,
+			up(down, disks(fsm.Disk{Path: "/d", Free: ampleSpace, Inodes: 9, Errno: "EROFS"})), "",
+			fsm.FaultReadOnly.Code(),
 		},
 		{
 			"read-only, by PostgreSQL's message",
-			up(checked(failedWith("42501", "", "could not open file: Read-only file system"))), "", fsm.FaultReadOnly,
+			up(checked(failedWith("42501", "", "could not open file: Read-only file system"))), "",
+			fsm.FaultReadOnly.Code(),
 		},
 		{"permission denied is not a disk fault", up(checked(failedWith("42501", "", "permission denied"))), "", ""},
-		{"I/O error, by errno", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError},
-		{"I/O error, by SQLSTATE", up(checked(failedWith("58030", "", "could not read block"))), "", fsm.FaultIOError},
-		{"a file is not readable", up(checked(failedWith("42501", "EACCES", ""))), "", fsm.FaultUnreadable},
-		{"a file is missing", up(checked(failedWith("58P01", "", ""))), "", fsm.FaultUnreadable},
-		{"a file is corrupt", up(checked(failedWith("XX001", "", ""))), "", fsm.FaultUnreadable},
+		{"I/O error, by errno", up(disks(fsm.Disk{Path: "/d", Errno: "EIO"})), "", fsm.FaultIOError.Code()},
+		{
+			"I/O error, by SQLSTATE", up(checked(failedWith("58030", "", "could not read block"))), "",
+			fsm.FaultIOError.Code(),
+		},
+		{"a file is not readable", up(checked(failedWith("42501", "EACCES", ""))), "", fsm.FaultUnreadable.Code()},
+		{"a file is missing", up(checked(failedWith("58P01", "", ""))), "", fsm.FaultUnreadable.Code()},
+		{"a file is corrupt", up(checked(failedWith("XX001", "", ""))), "", fsm.FaultUnreadable.Code()},
 		{"the socket is not accessible", up(checked(failedWith("", "EACCES", ""))), "", ""},
 		{"out of memory", up(checked(failedWith("53200", "", "out of memory"))), "", fsm.FaultOutOfMemory},
 		{
@@ -123,13 +131,16 @@ func TestDiagnose(t *testing.T) {
 		},
 		{"all connections in use", up(checked(failedWith("53300", "", "sorry, too many clients already"))), "", ""},
 		{"a wrong password", up(checked(failedWith("28P01", "", "password authentication failed"))), "", ""},
-		{"low disk space", up(disks(disk(DiskLow-1, -1))), "", fsm.FaultDiskFull},
+		{"low disk space", up(disks(disk(DiskLow-1, -1))), "", fsm.FaultDiskFull.Code()},
 		{"just enough space", up(disks(disk(DiskLow, -1))), "", ""},
-		{"just enough space after a full disk", up(disks(disk(DiskLow, -1))), fsm.FaultDiskFull, fsm.FaultDiskFull},
-		{"enough space after a full disk", up(disks(disk(2*DiskLow, -1))), fsm.FaultDiskFull, ""},
-		{"no free inodes", up(disks(disk(ampleSpace, 0))), "", fsm.FaultDiskFull},
-		{"low space for WAL", up(disks(disk(ampleSpace, -1), disk(1, -1))), "", fsm.FaultDiskFull},
-		{"low space, not running", up(down, disks(disk(1, -1))), "", fsm.FaultDiskFull},
+		{
+			"just enough space after a full disk", up(disks(disk(DiskLow, -1))),
+			fsm.FaultDiskFull.Code(), fsm.FaultDiskFull.Code(),
+		},
+		{"enough space after a full disk", up(disks(disk(2*DiskLow, -1))), fsm.FaultDiskFull.Code(), ""},
+		{"no free inodes", up(disks(disk(ampleSpace, 0))), "", fsm.FaultDiskFull.Code()},
+		{"low space for WAL", up(disks(disk(ampleSpace, -1), disk(1, -1))), "", fsm.FaultDiskFull.Code()},
+		{"low space, not running", up(down, disks(disk(1, -1))), "", fsm.FaultDiskFull.Code()},
 		{
 			"low space, and writes fail",
 			up(disks(disk(1, -1)), checked(failedWith("53100", "", ""))), "", fsm.FaultNoSpace,
@@ -140,7 +151,7 @@ func TestDiagnose(t *testing.T) {
 			if got.Code != tc.want {
 				t.Errorf("%q, want %q", got, tc.want)
 			}
-			if tc.want != "" && !slices.Contains(fsm.Faults, tc.want) {
+			if tc.want != "" && !got.Is(fsm.Faults...) {
 				t.Errorf("%s is not in fsm.Faults", tc.want)
 			}
 		})
@@ -150,8 +161,8 @@ func TestDiagnose(t *testing.T) {
 // TestHealthTracker checks that a single observation neither reports nor clears a fault.
 func TestHealthTracker(t *testing.T) {
 	const delay = 5 * time.Second
-	const fault = fsm.FaultDiskFull
-	full, healthy := fsm.FaultDiskFull.With(), fsm.Condition{}
+	const fault = fsm.ConditionCode(fsm.FaultDiskFull)
+	full, healthy := fsm.FaultDiskFull.With("", 0), fsm.Condition{}
 	at := func(s float64) time.Time { return time.Unix(1000, int64(s*1e9)) }
 	type check struct {
 		at, began float64
@@ -162,8 +173,8 @@ func TestHealthTracker(t *testing.T) {
 		"brief faults": {
 			{0, 0, full, ""}, {4, 4, full, ""}, {4.5, 4.5, healthy, ""}, {5.5, 5.5, full, ""}, {10, 10, full, ""},
 		},
-		"lasting fault":  {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull}},
-		"one slow check": {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull}},
+		"lasting fault":  {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull.Code()}},
+		"one slow check": {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull.Code()}},
 		"slow recovery": {
 			{0, 0, full, ""},
 			{5, 5, full, fault},
@@ -328,13 +339,13 @@ func (w *healthModel) grantTo(to fsm.NodeID) {
 func readOnlyNode(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
-		n.Report.Conditions.Add(fsm.ReadOnlyByParameter.With())
+		n.Report.Conditions.Add(fsm.ReadOnlyByParameter.With(false))
 		v.State.Nodes[id] = n
 	}
 }
 
 func TestSwitchoverPrefersWritableStandby(t *testing.T) {
-	readOnly := fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile}}}
+	readOnly := fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile.Code()}}}
 	eligible := []fsm.Node{{Name: "a", Report: readOnly}, {Name: "b"}}
 	if got := bestCandidate(fsm.NewState(), fsm.Group{}, eligible); got.Name != "b" {
 		t.Errorf("chose %s, want b", got.Name)

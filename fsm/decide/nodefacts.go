@@ -116,7 +116,7 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 // then cannot have diverged.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
-	if !f.CanFollow || end.LSN == 0 || f.Group.IsArchiveOnly(f.Node) {
+	if !f.CanFollow || end.LSN == 0 || f.isArchiveOnly() {
 		return false
 	}
 	relation, _ := CompareHistory(f.Group, end.Timeline, end.LSN+1, f.Local.LineageOf(end.Timeline))
@@ -210,7 +210,8 @@ func (f Facts) explainMissingData() fsm.Reason {
 // load on the primary.
 func (f Facts) cloneSource() fsm.NodeID {
 	for _, n := range f.State.Members(f.Group.ID) {
-		if n.Tags.CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder && n.Report.StreamsIn(f.Epoch) {
+		if f.State.EffectiveTags(n).CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder &&
+			n.Report.StreamsIn(f.Epoch) {
 			return n.ID
 		}
 	}
@@ -251,7 +252,7 @@ func (f Facts) wantStandbyConf() Conf {
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
 		FetchFromArchive: f.needsArchiveWAL(),
 	})
-	if f.Group.IsArchiveOnly(f.Node) {
+	if f.isArchiveOnly() {
 		c.NoStream, c.FetchFromArchive, c.FetchHistory = true, true, f.skipsTimeline()
 	} else {
 		c.Via = f.activeRelay()

@@ -22,7 +22,7 @@ func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	var out []Recruit
 	for _, r := range recruits {
 		n, ok := s.Nodes[r.Node]
-		if !ok || r.PromotionObstacle.Code != "" || !g.MayHoldLease(r.Node) || n.Tags.ForbidPromotion() {
+		if !ok || r.PromotionObstacle.Code != "" || !g.MayHoldLease(r.Node) || s.EffectiveTags(n).NoFailover {
 			continue
 		}
 		if !r.countsForQuorum(s, g) || isOnOldTimeline(s, g, r) {
@@ -106,7 +106,8 @@ func bestCandidate(s *fsm.State, g fsm.Group, eligible []fsm.Node) fsm.Node {
 // compareFailoverPreference orders two candidates by the tag failover_priority, highest first, and then by the setting
 // failover_zone_preference. The result is negative if a is preferred.
 func compareFailoverPreference(s *fsm.State, g fsm.Group, a, b fsm.Node) int {
-	return cmp.Or(cmp.Compare(b.Tags.FailoverPriority, a.Tags.FailoverPriority), compareZone(s, g, a, b))
+	return cmp.Or(cmp.Compare(s.EffectiveTags(b).FailoverPriority, s.EffectiveTags(a).FailoverPriority),
+		compareZone(s, g, a, b))
 }
 
 // compareZone orders two candidates by the setting failover_zone_preference, which prefers either the last lease
@@ -137,7 +138,7 @@ func SyncOrder(s *fsm.State, g fsm.Group, ids []fsm.NodeID) []fsm.NodeID {
 	}
 	out := slices.Clone(ids)
 	slices.SortFunc(out, func(a, b fsm.NodeID) int {
-		return cmp.Or(cmp.Compare(s.Nodes[b].Tags.SyncPriority, s.Nodes[a].Tags.SyncPriority),
+		return cmp.Or(cmp.Compare(s.EffectiveTags(s.Nodes[b]).SyncPriority, s.EffectiveTags(s.Nodes[a]).SyncPriority),
 			cmp.Compare(s.Name(a), s.Name(b)), cmp.Compare(a, b))
 	})
 	return out

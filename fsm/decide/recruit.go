@@ -57,7 +57,7 @@ func (f GroupFacts) listFollowers(winner Recruit) []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, r := range f.Recruits {
 		if r.Node != winner.Node && r.Lineage == winner.Lineage && r.Timeline == winner.Timeline &&
-			r.LSN <= winner.LSN && !r.ReplayBlocked && !f.State.Nodes[r.Node].Tags.NoSync {
+			r.LSN <= winner.LSN && !r.ReplayBlocked && !f.State.EffectiveTags(f.State.Nodes[r.Node]).NoSync {
 			out = append(out, r.Node)
 		}
 	}

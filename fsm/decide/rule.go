@@ -54,6 +54,11 @@ func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, fs
 	return Rule[F, A]{ID: id, Name: name, Why: why, When: when, Then: then}
 }
 
+// fixedRule returns a rule whose action does not depend on the facts, and whose name is its whole explanation.
+func fixedRule[F, A any](id, name, why string, when func(F) bool, action A) Rule[F, A] {
+	return rule(id, name, why, when, func(F) (A, fsm.Reason) { return action, fsm.Reason{} })
+}
+
 // because returns the explanation of a decision, for the log and for display. Such a Reason is never stored in the
 // replicated state. The code selects a message in package wording. Callers must pass the code as a string literal, so
 // that a test can check that the message exists and takes these arguments.
@@ -85,7 +90,7 @@ type Decision[A any] struct {
 	Class    fsm.RuleClass
 	Interval time.Duration
 	Reason   fsm.Reason // Reason is only displayed.
-	Action   A          // Action is nil if there is nothing to do.
+	Action   A          // Action is zero if there is nothing to do.
 }
 
 type (
@@ -95,8 +100,7 @@ type (
 	ClusterPlan = Decision[ClusterAction]
 )
 
-// evaluate returns the decision of the first rule that matches the facts. The last rule of each rule table always
-// matches.
+// evaluate returns the decision of the first rule that matches the facts. If none matches, the action is zero.
 func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
 	for i, r := range rules {
 		if r.When(facts) {

@@ -139,13 +139,20 @@ func rulesMarkdown() string {
 	b.WriteString("\n## A WAL file that PostgreSQL wants to archive\n\n| id | rule | why | answer " +
 		"|\n|---|---|---|---|\n")
 	for _, r := range ArchiveRules {
-		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, fixedAction(r))
 	}
 	b.WriteString("\n## The source of a clone\n\n| id | rule | why | source |\n|---|---|---|---|\n")
 	for _, r := range SourceRules {
-		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, fixedAction(r))
 	}
 	return b.String()
+}
+
+// fixedAction returns the action of a rule that fixedRule has created.
+func fixedAction[F, A any](r Rule[F, A]) A {
+	var facts F
+	action, _ := r.Then(facts)
+	return action
 }
 
 // isWorded reports whether a reason and all nested reasons have messages that use exactly their arguments.

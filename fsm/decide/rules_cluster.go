@@ -253,7 +253,7 @@ var electionRules = []ClusterRule{
 		always,
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w := *f.chooseWinner()
-			p := InitialSyncSet(f.Group, f.listFollowers(w), syncCandidates(f.Members, w.Node))
+			p := InitialSyncSet(f.Group, f.listFollowers(w), f.State.SyncCandidates(f.Group.ID, w.Node))
 			if f.Group.Op.BlocksClients() {
 				p = f.syncSetAfterSwitchover(w.Node)
 			}

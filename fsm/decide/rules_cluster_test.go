@@ -288,7 +288,7 @@ var clusterExamples = []struct {
 		"C136", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }),
 		"RevokeLease",
 	},
-	{"unhealthy, and so is a standby", "C138", election(held, walHangs, withFault("b", fsm.FaultDiskFull)), ""},
+	{"unhealthy, and so is a standby", "C138", election(held, walHangs, withFault("b", fsm.FaultDiskFull.Code())), ""},
 	{"unhealthy, and a synchronous standby recently was", "C138", election(held, walHangs, recentlyUnhealthy("b")), ""},
 	{
 		"unhealthy, and an asynchronous standby recently was",
@@ -305,24 +305,24 @@ var clusterExamples = []struct {
 	{"unhealthy, and a standby is not streaming", "C138", election(held, walHangs, starting("b")), ""},
 	{
 		"disk full",
-		"C137", election(held, withFault("a", fsm.FaultDiskFull)),
+		"C137", election(held, withFault("a", fsm.FaultDiskFull.Code())),
 		"BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:b",
 	},
 	{
 		"disk full, and the best candidate was recently unhealthy",
-		"C137", election(held, withFault("a", fsm.FaultDiskFull), syncSet(2, "b", "c"), recentlyUnhealthy("b")),
+		"C137", election(held, withFault("a", fsm.FaultDiskFull.Code()), syncSet(2, "b", "c"), recentlyUnhealthy("b")),
 		"BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c",
 	},
 	{
 		"disk full, and a switchover was already tried",
 		"C138",
-		election(held, withFault("a", fsm.FaultDiskFull),
+		election(held, withFault("a", fsm.FaultDiskFull.Code()),
 			func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }),
 		"",
 	},
 	{
 		"disk full, and another group is in a switchover", "C138",
-		election(held, withFault("a", fsm.FaultDiskFull), func(v *GroupView) {
+		election(held, withFault("a", fsm.FaultDiskFull.Code()), func(v *GroupView) {
 			v.State.Groups[1] = fsm.Group{ID: 1, Op: &fsm.Operation{Kind: fsm.Switchover}}
 		}), "",
 	},
@@ -374,14 +374,15 @@ var clusterExamples = []struct {
 	},
 	{
 		"cooldown, the last primary is alive but unhealthy",
-		"C400", election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly), equalStandbys),
+		"C400", election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly.Code()), equalStandbys),
 		"GrantLease{To:b",
 	},
 	{
 		"cooldown, the last primary is alive and all members are unhealthy",
 		"C325",
-		election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly), recruits(unhealthyRecruit("b", 200),
-			unhealthyRecruit("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }),
+		election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly.Code()),
+			recruits(unhealthyRecruit("b", 200),
+				unhealthyRecruit("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }),
 		"RecruitAll",
 	},
 	{
@@ -460,8 +461,8 @@ var clusterExamples = []struct {
 	{
 		"shutting down, the standbys are unhealthy",
 		"C138",
-		election(held, withFault("a", fsm.FaultShuttingDown), withFault("b", fsm.FaultIOError),
-			withFault("c", fsm.FaultIOError)),
+		election(held, withFault("a", fsm.FaultShuttingDown), withFault("b", fsm.FaultIOError.Code()),
+			withFault("c", fsm.FaultIOError.Code())),
 		"",
 	},
 	{"scheduled and due", "C150", election(held, switchoverDue), "MoveOperation{ID:p From: To:check"},
@@ -641,7 +642,7 @@ var clusterExamples = []struct {
 	{"crashed with its host", "C400", election(stayOnCrash, equalStandbys, silent(time.Minute)), "GrantLease{To:b"},
 	{
 		"crashed because its disk is full",
-		"C400", election(stayOnCrash, withFault("a", fsm.FaultDiskFull), equalStandbys), "GrantLease{To:b",
+		"C400", election(stayOnCrash, withFault("a", fsm.FaultDiskFull.Code()), equalStandbys), "GrantLease{To:b",
 	},
 	{
 		"cooldown, the last primary is alive",

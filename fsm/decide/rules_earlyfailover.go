@@ -143,7 +143,9 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 		return because("recent_early_failover", round(f.SinceFailover))
 	}
 	alive := slices.DeleteFunc(f.liveStandbys(),
-		func(id fsm.NodeID) bool { return f.State.Nodes[id].Tags.NoFailover && len(f.liveStandbys()) == 1 })
+		func(id fsm.NodeID) bool {
+			return f.State.EffectiveTags(f.State.Nodes[id]).NoFailover && len(f.liveStandbys()) == 1
+		})
 	pairs, _ := activeSyncSets(g)
 	for _, p := range pairs {
 		if !intersectsEveryQuorum(p, alive) {

@@ -104,7 +104,7 @@ var standbyRules = []NodeRule{
 			"has",
 		func(f Facts) bool {
 			return f.CanClone && f.PG.WALRemoved && !f.PG.Streaming && !f.needsArchiveWAL() && f.activeRelay() == "" &&
-				!f.Group.IsArchiveOnly(f.Node)
+				!f.isArchiveOnly()
 		},
 		func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()

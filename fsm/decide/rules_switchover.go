@@ -277,9 +277,9 @@ func (f GroupFacts) syncSetAfterSwitchover(winner fsm.NodeID) fsm.SyncSet {
 	for _, n := range f.Members {
 		was := n.ID == f.Group.Op.From || (f.Group.Shutdown != nil && len(f.Group.Shutdown.SyncSets) > 0 &&
 			f.Group.Shutdown.SyncSets[len(f.Group.Shutdown.SyncSets)-1].Has(n.ID))
-		if was && n.ID != winner && !n.Tags.NoSync {
+		if was && n.ID != winner && !f.State.EffectiveTags(n).NoSync {
 			out = append(out, n.ID)
 		}
 	}
-	return InitialSyncSet(f.Group, out, syncCandidates(f.Members, winner))
+	return InitialSyncSet(f.Group, out, f.State.SyncCandidates(f.Group.ID, winner))
 }

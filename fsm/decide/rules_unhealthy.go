@@ -103,7 +103,7 @@ func (f GroupFacts) unhealthyFailoverObstacle() fsm.Reason {
 func (f GroupFacts) healthyStandbys() (out []fsm.NodeID) {
 	for _, n := range f.Members {
 		n.Tags.NoFailover, n.Tags.FailoverPriority = false, 0
-		if f.healthyTakeoverObstacle(n).IsZero() {
+		if f.healthySwitchoverObstacle(n).IsZero() {
 			out = append(out, n.ID)
 		}
 	}
@@ -126,7 +126,7 @@ func (f GroupFacts) explainStay() fsm.Reason {
 // healthyCandidates returns the standbys that could take over now and were not unhealthy recently.
 func (f GroupFacts) healthyCandidates() (out []fsm.Node) {
 	for _, n := range f.Members {
-		if f.healthyTakeoverObstacle(n).IsZero() {
+		if f.healthySwitchoverObstacle(n).IsZero() {
 			out = append(out, n)
 		}
 	}
@@ -146,10 +146,10 @@ func (f GroupFacts) wasRecentlyUnhealthy(id fsm.NodeID) bool {
 	return known && ago < f.State.Cluster.Settings.UnhealthyCooldown && !f.holderIsShuttingDown()
 }
 
-// healthyTakeoverObstacle says why a member cannot replace an unhealthy primary: it cannot be a switchover candidate,
+// healthySwitchoverObstacle says why a member cannot replace an unhealthy primary: it cannot be a switchover candidate,
 // or it was recently unhealthy itself. The result is zero if nothing prevents it.
-func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) fsm.Reason {
-	why := TakeoverObstacle(f.State, f.Group, n, f.SinceKeepalive)
+func (f GroupFacts) healthySwitchoverObstacle(n fsm.Node) fsm.Reason {
+	why := SwitchoverObstacle(f.State, f.Group, n, f.SinceKeepalive)
 	if why.IsZero() && f.wasRecentlyUnhealthy(n.ID) {
 		return because("recently_unhealthy", f.SinceUnhealthy[n.ID].Round(time.Second))
 	}
@@ -160,7 +160,7 @@ func (f GroupFacts) healthyTakeoverObstacle(n fsm.Node) fsm.Reason {
 func (f GroupFacts) listIneligible() fsm.Reason {
 	var parts []any
 	for _, n := range f.Members {
-		if why := f.healthyTakeoverObstacle(n); !why.IsZero() && n.ID != f.Group.Lease.Holder {
+		if why := f.healthySwitchoverObstacle(n); !why.IsZero() && n.ID != f.Group.Lease.Holder {
 			parts = append(parts, fsm.ReasonAbout.With(n.Name, why))
 		}
 	}

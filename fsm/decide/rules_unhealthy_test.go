@@ -22,7 +22,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 			id := rapid.SampledFrom(w.ids).Draw(t, "node")
 			switch rapid.IntRange(0, 3).Draw(t, "what") {
 			case 0:
-				faults[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull}).Draw(t,
+				faults[id] = rapid.SampledFrom([]fsm.ConditionCode{fsm.FaultWALHangs, fsm.FaultDiskFull.Code()}).Draw(t,
 					"reason")
 			case 1:
 				delete(faults, id)
@@ -52,7 +52,7 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					break
 				}
 				w.checkFailover(t, cooldown, faults, p)
-				why := TakeoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive)
+				why := SwitchoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive)
 				if !why.IsZero() || w.wasUnhealthyWithin(a.Operation.To, cooldown) {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}

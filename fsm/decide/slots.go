@@ -72,7 +72,7 @@ type SlotStep struct {
 	Slot      fsm.Slot
 	To        fsm.LSN
 	Reason    string
-	Condition fsm.ConditionCode // SlotReport reports this condition.
+	Condition fsm.Code1[string] // SlotReport reports this condition.
 }
 
 // slotCase is the input of the slot rules for one permanent slot. Local and OnPrimary are the slot's
@@ -84,113 +84,75 @@ type slotCase struct {
 	OnPrimary *ObservedSlot
 }
 
-// slotRule is one rule for a permanent replication slot. If When is true, the server takes the action Do. An empty Do
-// means that there is nothing to do.
-type slotRule struct {
-	ID        string
-	When      func(c slotCase) bool
-	Do        SlotAction
-	Why       string
-	Condition fsm.ConditionCode // SlotReport reports this condition.
+// slotRule returns a rule under which a server takes an action on a permanent slot. An empty action means that there is
+// nothing to do.
+func slotRule(id string, when func(slotCase) bool, do SlotAction, why string) Rule[slotCase, SlotStep] {
+	return fixedRule(id, "", why, when, SlotStep{Do: do, Reason: why})
+}
+
+// slotReportRule returns a rule under which a server only reports a condition of a permanent slot.
+func slotReportRule(id string, when func(slotCase) bool, code fsm.Code1[string]) Rule[slotCase, SlotStep] {
+	return fixedRule(id, "", "", when, SlotStep{Do: SlotReport, Condition: code})
 }
 
 // slotRules decide what a server does about one permanent slot. The first matching rule applies. In order, the rules
 // cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
-var slotRules = []slotRule{
-	{
-		"S100", func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
-		SlotDrop, "the slot was removed from the permanent slots", "",
-	},
-	{"S110", func(c slotCase) bool { return c.Slot.Dropped }, "", "", ""},
-	{
-		"S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
-		SlotReport, "", fsm.SlotNameTaken,
-	},
+var slotRules = []Rule[slotCase, SlotStep]{
+	slotRule("S100",
+		func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
+		SlotDrop, "the slot was removed from the permanent slots"),
+	slotRule("S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""),
+	slotReportRule("S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
+		fsm.SlotNameTaken),
 
-	{
-		"S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
-		SlotClearUnsafe, "the unsafe slot has been dropped", "",
-	},
-	{
-		"S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
-		SlotReport, "", fsm.SlotResetBlocked,
-	},
-	{"S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it", ""},
-	{
-		"S210", func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
-		SlotReport, "", fsm.SlotDatabaseMissing,
-	},
-	{
-		"S200", func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
-		SlotReport, "", fsm.SlotMissing,
-	},
-	{
-		"S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate, "a permanent slot is missing",
-		"",
-	},
-	{
-		"S230", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && c.isLogical() && c.Slot.Created },
-		SlotReport, "", fsm.SlotLost,
-	},
-	{
-		"S240", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
-		"the WAL that the slot needs has been removed, so the slot will be recreated", "",
-	},
-	{
-		"S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
-		SlotReport, "", fsm.SlotCreationWaits,
-	},
-	{
-		"S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
-		"the slot exists on the primary", "",
-	},
-	{
-		"S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover },
-		SlotReport, "", fsm.SlotWithoutFailover,
-	},
-	{"S290", func(c slotCase) bool { return c.Primary }, "", "", ""},
+	slotRule("S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil }, SlotClearUnsafe,
+		"the unsafe slot has been dropped"),
+	slotReportRule("S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
+		fsm.SlotResetBlocked),
+	slotRule("S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it"),
+	slotReportRule("S210",
+		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
+		fsm.SlotDatabaseMissing),
+	slotReportRule("S200",
+		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
+		fsm.SlotMissing),
+	slotRule("S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate,
+		"a permanent slot is missing"),
+	slotReportRule("S230",
+		func(c slotCase) bool { return c.Primary && c.Local.IsLost() && c.isLogical() && c.Slot.Created },
+		fsm.SlotLost),
+	slotRule("S240", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
+		"the WAL that the slot needs has been removed, so the slot will be recreated"),
+	slotReportRule("S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
+		fsm.SlotCreationWaits),
+	slotRule("S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
+		"the slot exists on the primary"),
+	slotReportRule("S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover },
+		fsm.SlotWithoutFailover),
+	slotRule("S290", func(c slotCase) bool { return c.Primary }, "", ""),
 
-	{
-		"S300", func(c slotCase) bool {
-			return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot)
-		},
-		"", "", "",
-	},
-	{
-		"S310", func(c slotCase) bool {
-			return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
-		}, SlotDrop,
-		"the slot is left from this node's time as primary, and blocks copying the new primary's slot", "",
-	},
-	{"S320", slotCase.isSyncedByPostgres, "", "", ""},
-	{
-		"S330", func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
-		"this standby has removed the WAL that the slot needs, so the slot will be copied again", "",
-	},
-	{
-		"S335", slotCase.copyIsAhead,
-		SlotDrop, "the standby's slot is ahead of the primary's slot and would skip changes, so it will be copied " +
-			"again", "",
-	},
-	{
-		"S337", func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
-		SlotDrop, "this standby does not have the WAL that the slot needs, so the slot will be copied again", "",
-	},
+	slotRule("S300", func(c slotCase) bool {
+		return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot)
+	}, "", ""),
+	slotRule("S310", func(c slotCase) bool {
+		return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
+	}, SlotDrop, "the slot is left from this node's time as primary, and blocks copying the new primary's slot"),
+	slotRule("S320", slotCase.isSyncedByPostgres, "", ""),
+	slotRule("S330", func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
+		"this standby has removed the WAL that the slot needs, so the slot will be copied again"),
+	slotRule("S335", slotCase.copyIsAhead, SlotDrop,
+		"the standby's slot is ahead of the primary's slot and would skip changes, so it will be copied again"),
+	slotRule("S337", func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
+		SlotDrop, "this standby does not have the WAL that the slot needs, so the slot will be copied again"),
 	// A copy of the slot is useless until its consumer has advanced to WAL that this standby has.
-	{"S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", "", ""},
-	{
-		"S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate,
-		"the slot exists on the primary but not on this standby", "",
-	},
-	{
-		"S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy,
-		"the slot exists on the primary but not on this standby", "",
-	},
-	{"S360", slotCase.copyBecameUsable, SlotReady, "the primary retains the catalog rows that the slot needs", ""},
-	{
-		"S370", func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() }, SlotAdvance,
-		"the primary's slot has advanced", "",
-	},
+	slotRule("S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", ""),
+	slotRule("S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate,
+		"the slot exists on the primary but not on this standby"),
+	slotRule("S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy,
+		"the slot exists on the primary but not on this standby"),
+	slotRule("S360", slotCase.copyBecameUsable, SlotReady, "the primary retains the catalog rows that the slot needs"),
+	slotRule("S370", func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() },
+		SlotAdvance, "the primary's slot has advanced"),
 }
 
 // PlanSlots returns the steps that reconcile a server's replication slots with the group's permanent slots. It returns
@@ -199,17 +161,11 @@ func PlanSlots(v SlotView) []SlotStep {
 	var out []SlotStep
 	for _, w := range v.Wanted {
 		c := slotCase{v, w, slotNamed(v.Local, w.Name), slotNamed(v.OnPrimary, w.Name)}
-		for _, r := range slotRules {
-			if !r.When(c) {
-				continue
-			}
-			if r.Do != "" {
-				out = append(out, SlotStep{
-					Do: r.Do, Rule: r.ID, Slot: w, To: c.advanceTarget(), Reason: r.Why,
-					Condition: r.Condition,
-				})
-			}
-			break
+		decision := evaluate(slotRules, c)
+		if step := decision.Action; step.Do != "" {
+			step.Rule = decision.Rule
+			step.Slot, step.To = w, c.advanceTarget()
+			out = append(out, step)
 		}
 	}
 	return append(out, v.orphanedSlots()...)
@@ -396,7 +352,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 // CheckStandbySlots returns a condition for each unused slot of another program on a standby.
 func CheckStandbySlots(v SlotView, memberPrefix string) fsm.Conditions {
 	return slices.DeleteFunc(CheckPrimarySlots(v, memberPrefix), func(c fsm.Condition) bool {
-		return c.Code != fsm.UnmanagedSlotIdle && c.Code != fsm.UnmanagedSlotLost
+		return !c.Is(fsm.UnmanagedSlotIdle) && !c.Is(fsm.UnmanagedSlotLost)
 	})
 }
 

@@ -168,10 +168,10 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 // delay.
 func (f Facts) exclusionReason(n fsm.Node) fsm.Reason {
 	switch {
-	case n.Tags.NoSync:
+	case f.State.EffectiveTags(n).NoSync:
 		return fsm.ReasonNoSyncTag.With()
 	case n.Report.Cascades:
-		return fsm.ReasonCascades.With(n.Tags.ReplicateFrom)
+		return fsm.ReasonCascades.With(f.State.EffectiveTags(n).ReplicateFrom)
 	case !f.hasEnoughBetterRankedStandbys(n):
 		return fsm.Reason{}
 	case n.Report.Delay != "":

@@ -46,7 +46,7 @@ func RouteOf(v View) Route {
 // standby is unusable, the second result says why the node streams from the primary instead. Both results are empty if
 // the tag is not set or names the primary.
 func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
-	name := f.Node.Tags.ReplicateFrom
+	name := f.State.EffectiveTags(f.Node).ReplicateFrom
 	if name == "" {
 		return "", fsm.Condition{}
 	}
@@ -101,7 +101,7 @@ func (f Facts) memberNamed(name string) (fsm.Node, bool) {
 func (f Facts) isInRelayCycle() bool {
 	n := f.Node
 	for range f.memberIDs() {
-		next, known := f.memberNamed(n.Tags.ReplicateFrom)
+		next, known := f.memberNamed(f.State.EffectiveTags(n).ReplicateFrom)
 		if !known || next.ID == f.Group.Lease.Holder {
 			return false
 		}
@@ -120,7 +120,8 @@ func (f Facts) isStreaming(n fsm.Node) bool {
 // countOtherSyncStandbys counts the other members of the synchronous set that stream and may stay in it.
 func (f Facts) countOtherSyncStandbys() (count int) {
 	for _, id := range f.Group.Sync.Target().S {
-		if n := f.State.Nodes[id]; id != f.Self && f.isStreaming(n) && !n.Tags.NoSync && !n.Report.Cascades {
+		n := f.State.Nodes[id]
+		if id != f.Self && f.isStreaming(n) && !f.State.EffectiveTags(n).NoSync && !n.Report.Cascades {
 			count++
 		}
 	}
@@ -130,7 +131,7 @@ func (f Facts) countOtherSyncStandbys() (count int) {
 // followedPromotedRelay reports whether an operator has manually promoted the upstream of this cascading standby, and
 // this standby has followed it onto a timeline that the group does not know.
 func (f Facts) followedPromotedRelay() bool {
-	return f.CanFollow && f.Conf.Upstream != "" && f.Node.Tags.ReplicateFrom != "" &&
+	return f.CanFollow && f.Conf.Upstream != "" && f.State.EffectiveTags(f.Node).ReplicateFrom != "" &&
 		f.PG.Timeline > f.LastGrant.Timeline && f.Relation == Foreign
 }
 
@@ -196,4 +197,8 @@ func (f Facts) unreplayedFork() fsm.LSN {
 // upstreamName returns the name of the node that this standby is configured to stream from.
 func (f Facts) upstreamName() string {
 	return f.State.Name(cmp.Or(f.Conf.Via, f.Group.Lease.Holder))
+}
+
+func (f Facts) isArchiveOnly() bool {
+	return f.Group.IsArchiveOnly(f.Node.ID, f.State.EffectiveTags(f.Node))
 }

@@ -196,7 +196,7 @@ func TestStateWithoutStream(t *testing.T) {
 		{"an ordinary standby", standby(detached), "", ""},
 		{"archive only", standby(archiveOnly), fsm.StateArchiveRecovery, ""},
 		{"no archive", standby(archiveOnly, func(v *View) { v.PG.HasArchive = false }), "", fsm.NoArchiveToRead},
-		{"a gap in the archive", standby(archiveOnly, stalled), "", fsm.ArchiveMissesWAL},
+		{"a gap in the archive", standby(archiveOnly, stalled), "", fsm.ArchiveMissesWAL.Code()},
 		{
 			"a replay delay is not a gap",
 			standby(archiveOnly, stalled, func(v *View) { v.PG.ReplayObstacle = "a delay" }), fsm.StateArchiveRecovery,
@@ -207,7 +207,7 @@ func TestStateWithoutStream(t *testing.T) {
 		{
 			"delayed, after a restore",
 			standby(delayedAt(150, 180), group(func(g *fsm.Group) { g.Grants[2].Timeline, g.Grants[2].Parent = 4, 3 })),
-			"", fsm.TimelineAbandoned,
+			"", fsm.TimelineAbandoned.Code(),
 		},
 	} {
 		if r := RouteOf(tc.view); r.State != tc.state || r.Failure.Code != tc.why {

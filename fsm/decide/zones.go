@@ -71,7 +71,7 @@ func primaryZoneRisk(s *fsm.State, g fsm.Group) (ZoneRisk, bool) {
 	for _, n := range s.Members(g.ID) {
 		if n.Zone != primary.Zone {
 			survivors = append(survivors, n.ID)
-			eligible = eligible || !n.Tags.ForbidPromotion()
+			eligible = eligible || !s.EffectiveTags(n).NoFailover
 		}
 	}
 	risk := ZoneRisk{Zone: primary.Zone, Group: g.ID, Cause: ZoneHasAllEligible}

@@ -35,7 +35,7 @@ const (
 // under which 'matriarch status' lists the condition. Conditions under the empty key are not listed as problems.
 //
 // Messages and hints are templates of text/template, in which $1 to $4 are the condition's arguments.
-var conditionSentences = map[string]map[fsm.ConditionCode]string{
+var conditionSentences = map[string]map[fsm.AnyCode]string{
 	"bad-setting": {
 		fsm.ConfigOutdated:   "{{$1}}",
 		fsm.ParameterRefused: "PostgreSQL rejects the parameter {{$2}} ({{$3}}): " + parameterHint,
@@ -252,7 +252,7 @@ var jobPhrases = map[fsm.Job]string{
 
 // conditionHints holds specific advice for some conditions. It replaces the default advice for the condition's kind of
 // problem.
-var conditionHints = map[fsm.ConditionCode]string{
+var conditionHints = map[fsm.AnyCode]string{
 	fsm.ReadOnlyByDatabase: psqlCommand + ` -c 'BEGIN READ WRITE; ALTER DATABASE "{{escape $1}}" RESET ` +
 		"default_transaction_read_only; COMMIT'",
 	fsm.ReadOnlyByRole: psqlCommand + " -c 'BEGIN READ WRITE; ALTER ROLE ALL RESET default_transaction_read_only; " +
@@ -294,7 +294,7 @@ var parsedConditions = sync.OnceValue(func() map[fsm.ConditionCode]conditionTemp
 	rows := map[fsm.ConditionCode]conditionTemplates{}
 	for problem, sentences := range conditionSentences {
 		for code, sentence := range sentences {
-			rows[code] = conditionTemplates{problem, parse(sentence), parse(conditionHints[code])}
+			rows[code.Code()] = conditionTemplates{problem, parse(sentence), parse(conditionHints[code])}
 		}
 	}
 	return rows
@@ -321,5 +321,5 @@ func Condition(c fsm.Condition) ConditionText {
 // BelongsTo reports whether a fault that a node reports (a condition code) is shown by 'matriarch status' as the given
 // kind of problem. The argument problem is a problem code, such as "action-fails".
 func BelongsTo(code fsm.ConditionCode, problem string) bool {
-	return conditionSentences[problem][code] != ""
+	return parsedConditions()[code].problem == problem
 }

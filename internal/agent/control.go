@@ -31,6 +31,9 @@ func (c *controlPlane) group(s *fsm.State) fsm.Group { return s.Groups[s.Nodes[c
 func (c *controlPlane) topology(s *fsm.State) Topology {
 	group, settings := s.Nodes[c.self].Group, s.Cluster.Settings
 	members := s.Members(group)
+	for i, n := range members {
+		members[i].Tags = s.EffectiveTags(n)
+	}
 	return Topology{
 		Self: c.self, Group: s.Groups[group], Members: members, Proxies: s.ProxiesTo(group), Addresses: s.Addresses(),
 		Absent: c.presence.absent(members, settings.MemberSlotsTTL), Databases: settings.Databases,
@@ -101,7 +104,7 @@ func (c *controlPlane) keepaliveInterval() time.Duration {
 type Topology struct {
 	Self       fsm.NodeID
 	Group      fsm.Group
-	Members    []fsm.Node   // the members of Group
+	Members    []fsm.Node   // the members of Group, with their effective tags
 	Absent     []fsm.NodeID // the members that have been unreachable for so long that their slots are dropped
 	Proxies    []fsm.Node   // the nodes whose proxy leads to Group
 	Addresses  string       // the space-separated addresses from which agents and Citus nodes may connect

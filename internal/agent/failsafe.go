@@ -82,12 +82,13 @@ func (k *failsafeKeeper) extendLease(ctx context.Context) {
 	g := k.control.group(s)
 	instance, e, asked := k.sentinel.Instance(), g.Lease.Epoch, k.clock()
 	f := k.status()
-	rule := decide.ShouldRequestPledges(decide.FailsafeView{
+	decision := decide.ShouldRequestPledges(decide.FailsafeView{
 		Self: k.self, State: s, Instance: instance, Sentinel: k.sentinel.status(),
 		LeaseLeft: k.lease.timeLeft(instance, e, asked), Confirmed: k.lease.isConfirmed(instance, e, s.Index),
 	})
-	f.On, f.Rule, f.Name = g.Failsafe, rule.ID, rule.Name
-	if rule.RequestsPledges {
+	f.On = g.Failsafe
+	f.Rule, f.Name = decision.Rule, decision.Name
+	if decision.Action {
 		var pledged []fsm.NodeID
 		request := decide.PledgeRequest{Group: g.ID, Holder: k.self, Epoch: e, Length: g.Lease.TTL}
 		if pledged, f.Refusals = k.requestPledges(ctx, s.Members(g.ID), request); len(f.Refusals) == 0 {

@@ -537,7 +537,7 @@ func (m *protocol) requestPledges(i int, n *member) {
 		Sentinel:  decide.Sentinel{Connected: true, Postmaster: 1, Primary: m.mayWrite(n), Epoch: n.bound},
 		Confirmed: m.askUnconfirmed || n.lease.isConfirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
 	})
-	if !rule.RequestsPledges || n.asking != nil && m.now < n.asking.timeout {
+	if !rule.Action || n.asking != nil && m.now < n.asking.timeout {
 		return
 	}
 	q := &pledgeRound{
@@ -596,7 +596,7 @@ func (m *protocol) answerPledge(o *member, r decide.PledgeRequest) bool {
 	if _, member := v.State.Nodes[o.id]; !member {
 		v.State = m.state() // A member's state always includes the member.
 	}
-	if rule, _ := decide.MayPledge(v); !rule.GivesPledge {
+	if !decide.MayPledge(v).Action {
 		return false
 	}
 	return o.pledge.give(m.read(o), r.Length, o) == nil

@@ -37,12 +37,12 @@ func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) erro
 	if err != nil {
 		status = decide.Sentinel{}
 	}
-	rule, reason := decide.MayPledge(decide.PledgeView{
+	decision := decide.MayPledge(decide.PledgeView{
 		Self: a.self, State: a.control.State(), SinceLeaderContact: a.control.SinceLeaderContact(), Local: local,
 		Sentinel: status, Promoting: a.pledge.isPromoting(), Request: r,
 	})
-	if !rule.GivesPledge {
-		return errors.New(wording.Describe(reason))
+	if !decision.Action {
+		return errors.New(wording.Describe(decision.Reason))
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ type refusedPromotion struct {
 func (r *releaser) promotionObstacle() fsm.Condition {
 	reason := r.sentinel.status().PromotionObstacle
 	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleDuration {
-		return fsm.CannotPromote.With(last.reason)
+		return fsm.CannotPromote.With(last.reason, false, false)
 	}
 	return reason
 }

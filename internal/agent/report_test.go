@@ -109,7 +109,7 @@ func TestFaultIsReportedWhileLoopHangs(t *testing.T) {
 		b.update(func() { b.diskBlocked = block })
 		time.Sleep(time.Second)
 		b.update(func() { b.disks = []fsm.Disk{{Path: "/d", Errno: "EIO", Inodes: -1}} })
-		b.awaitFault(fsm.FaultIOError)
+		b.awaitFault(fsm.FaultIOError.Code())
 		if b.agent.Snapshot().Report.IsUnhealthy() {
 			t.Error("the main loop was not blocked, so nothing was tested")
 		}

@@ -72,10 +72,10 @@ func (t *routeTracker) stalledFor(replayed, archived fsm.LSN, now time.Time) tim
 // standby or from the archive.
 func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	n, now := v.State.Nodes[v.Self], time.Now()
-	if n.Tags.ReplicateFrom != "" {
+	if v.State.EffectiveTags(n).ReplicateFrom != "" {
 		v.Unreachable, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
 	}
-	if n.Tags.NoStream {
+	if v.State.EffectiveTags(n).NoStream {
 		v.ReplayStalledFor = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
 	}
 	return v

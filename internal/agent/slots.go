@@ -49,7 +49,9 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
 	mayHaveOrphans := slices.ContainsFunc(snap.Observed.Slots, decide.ObservedSlot.MayBeOrphaned)
-	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool { return n.Tags.ReplicateFrom != "" })
+	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
+		return s.EffectiveTags(n).ReplicateFrom != ""
+	})
 	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!mayHaveOrphans || primary.ID == k.self) {
 		return nil
 	}

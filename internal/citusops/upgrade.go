@@ -13,6 +13,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
@@ -71,7 +72,7 @@ func takeSurvey(ctx context.Context, r *ops.Runner, s *fsm.State) survey {
 			primary, _ := s.Primary(n.Group)
 			v.Servers = append(v.Servers, upgrade.Server{
 				ID: id, Name: n.Name, Group: n.Group, IsPrimary: primary.ID == id,
-				IsCandidate: primary.ID != id && mayTakeOver(s.Groups[n.Group], n),
+				IsCandidate: primary.ID != id && decide.ConfiguredObstacle(s, s.Groups[n.Group], n).IsZero(),
 			})
 		}
 	}
@@ -91,12 +92,6 @@ func takeSurvey(ctx context.Context, r *ops.Runner, s *fsm.State) survey {
 	v.readErrors = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	v.MayMoveShards = v.movesError != nil
 	return v
-}
-
-// mayTakeOver reports whether a standby's configuration lets it be the candidate of a switchover.
-func mayTakeOver(g fsm.Group, n fsm.Node) bool {
-	return !n.Tags.ForbidPromotion() && !n.Tags.NoStream && (g.Mode == fsm.Off || !n.Tags.NoSync) &&
-		n.Report.Delay == "" && !n.Report.Cascades && n.Report.Via == ""
 }
 
 func checkNoMoves(ctx context.Context, r *ops.Runner) error {

@@ -50,7 +50,7 @@ func (b *fakeCluster) Recruit(_ context.Context, n fsm.Node, e fsm.Epoch) (decid
 		b.asked++
 		r.LSN = 20
 		if time.Now().Before(b.eligibleAt) {
-			r.PromotionObstacle = fsm.CannotPromote.With("its watchdog is missing")
+			r.PromotionObstacle = fsm.CannotPromote.With("its watchdog is missing", false, false)
 		}
 	}
 	return r, nil

@@ -37,12 +37,14 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 		errs = append(errs, fmt.Errorf("%s: %w", n.Name, err))
 	}
 	p := &ReinitPlan{Source: source.Name, r: r, node: n, request: o}
-	rule, backup := decide.ChooseCloneSource(decide.SourceView{State: s, Group: n.Group, Requested: o.Options().Source})
-	if rule.Then == decide.SourceBackup {
+	choice, backup := decide.ChooseCloneSource(decide.SourceView{
+		State: s, Group: n.Group, Requested: o.Options().Source,
+	})
+	if choice.Action == decide.SourceBackup {
 		p.Source = "backup " + backup.Label
 	} else if o.FromBackup && o.From == "" {
 		errs = append(errs, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
-			"or omit --from-backup", n.Name, rule.Name))
+			"or omit --from-backup", n.Name, choice.Name))
 	}
 	_, err = r.FetchStatus(ctx, n)
 	if err := errlist.Join(append(errs, err)...); err != nil {

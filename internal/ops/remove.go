@@ -56,16 +56,14 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptio
 // longer change its set of voters.
 func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) error {
 	return r.checkWithRetries(ctx, st, func(st view.Status) error {
-		if st.Raft.Suffrage[n.ID] != "voter" {
+		if st.Raft.Suffrage[n.ID] != fsm.Voter {
 			return nil
 		}
 		var nodes []fsm.Node
-		for id, suffrage := range st.Raft.Suffrage {
-			if suffrage == "voter" {
-				voter := st.State.Nodes[id]
-				voter.ID = id // A removed node remains a voter for a moment.
-				nodes = append(nodes, voter)
-			}
+		for _, id := range st.Raft.Voters() {
+			voter := st.State.Nodes[id]
+			voter.ID = id // A removed node remains a voter for a moment.
+			nodes = append(nodes, voter)
 		}
 		voters := queryNodes(nodes, func(voter fsm.Node) decide.RaftPeer {
 			peer := decide.RaftPeer{ID: voter.ID, Voter: true}
@@ -96,18 +94,14 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 // must hand over its vote before it is removed, because a removal disconnects the node before it changes the Raft
 // configuration.
 func isEssentialVoter(st view.Status, id fsm.NodeID) bool {
-	voters, runningOthers := 0, 0
-	for voter, suffrage := range st.Raft.Suffrage {
-		if suffrage != "voter" {
-			continue
-		}
-		voters++
+	voters, runningOthers := st.Raft.Voters(), 0
+	for _, voter := range voters {
 		_, isMember := st.State.Nodes[voter]
 		if _, isSilent := st.Silence(voter); voter != id && isMember && !isSilent {
 			runningOthers++
 		}
 	}
-	return st.Raft.Suffrage[id] == "voter" && runningOthers <= voters/2
+	return st.Raft.Suffrage[id] == fsm.Voter && runningOthers <= len(voters)/2
 }
 
 // checkSuccessorVoter refuses to remove the node n if Raft needs its vote for a majority, and no running database node
@@ -117,7 +111,8 @@ func checkSuccessorVoter(st view.Status, n fsm.Node) error {
 		return nil
 	}
 	for id, other := range st.State.Nodes {
-		if _, isSilent := st.Silence(id); id != n.ID && !isSilent && !other.IsArbiter() && !other.Tags.NeverVoter {
+		_, isSilent := st.Silence(id)
+		if id != n.ID && !isSilent && !other.IsArbiter() && !st.State.EffectiveTags(other).NeverVoter {
 			return nil
 		}
 	}
@@ -159,11 +154,12 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	case g.Lease.Holder == n.ID:
 		return refuseIn(group, "node %s is the primary{ of group}: first run 'matriarch switchover{ --group}'", n.Name)
 	}
-	switch left := countSyncCandidates(s, g, n.ID); {
+	candidates := s.SyncCandidates(g.ID, g.Lease.Holder)
+	switch left := len(candidates) - 1; {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
 		return refuseIn(group, "node %s is a synchronous standby, and cannot be removed in maintenance mode: first "+
 			"run 'matriarch maintenance end{ --group}'", n.Name)
-	case g.IsStrict() && left < g.RequiredStandbys() && left < countSyncCandidates(s, g, ""):
+	case g.IsStrict() && slices.Contains(candidates, n.ID) && left < g.RequiredStandbys():
 		return refuseIn(group, "{group} is in strict mode with synchronous_node_count %d: removing node %s would "+
 			"leave %d, so commits would wait forever; first add a standby, lower synchronous_node_count, or run "+
 			"'matriarch config set{ --group} strict=false'", g.RequiredStandbys(), n.Name, left)
@@ -171,20 +167,9 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	return nil
 }
 
-// countSyncCandidates counts the standbys of a group that can be synchronous, without the node excludedID. A cascading
-// standby counts, because it streams from the primary when a group in strict synchronous mode needs it.
-func countSyncCandidates(s *fsm.State, g fsm.Group, excludedID fsm.NodeID) (n int) {
-	for _, m := range s.Members(g.ID) {
-		if m.ID != g.Lease.Holder && m.ID != excludedID && !m.Tags.NoSync && m.Postgres != "" {
-			n++
-		}
-	}
-	return n
-}
-
 // Run removes the node from the cluster. It first sets tags on the node, and waits until they take effect. The tag
 // nosync removes the node from the synchronous set. The tag never_voter moves the node's Raft vote to another node, if
-// the majority depends on that vote. After an error Run restores the previous tags, even if ctx is cancelled.
+// the majority depends on that vote. After an error Run clears the tags that it has set, even if ctx is cancelled.
 func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	r, n := p.r, p.node
 	st, err := p.recheckMajority(ctx) // A voter may have failed while the operator was reading the question.
@@ -195,16 +180,21 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	// gives the reason.
 	g := st.State.Groups[n.Group]
 	mustLeaveSyncSet, mustGiveUpVote := g.Sync.Has(n.ID) && g.HasHolder(), isEssentialVoter(st, n.ID)
-	tagged := n
-	tagged.Tags.NoSync = n.Tags.NoSync || mustLeaveSyncSet
-	tagged.Tags.NeverVoter = n.Tags.NeverVoter || mustGiveUpVote
-	if tagged.Tags.NoSync != n.Tags.NoSync || tagged.Tags.NeverVoter != n.Tags.NeverVoter {
-		if err := r.Submit(ctx, fsm.NodePut{Node: tagged}); err != nil {
+	tag, untag := fsm.NodeTagsSet{Node: n.ID}, fsm.NodeTagsSet{Node: n.ID}
+	tags := st.State.Nodes[n.ID].Tags
+	if mustLeaveSyncSet && !tags.NoSync {
+		tag.NoSync, untag.NoSync = new(true), new(false)
+	}
+	if mustGiveUpVote && !tags.NeverVoter {
+		tag.NeverVoter, untag.NeverVoter = new(true), new(false)
+	}
+	if tag.NoSync != nil || tag.NeverVoter != nil {
+		if err := r.Submit(ctx, tag); err != nil {
 			return err
 		}
 		defer func() {
 			if err != nil {
-				err = errors.Join(err, r.Submit(context.WithoutCancel(ctx), fsm.NodePut{Node: n}))
+				err = errors.Join(err, r.Submit(context.WithoutCancel(ctx), untag))
 			}
 		}()
 	}

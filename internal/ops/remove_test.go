@@ -66,7 +66,7 @@ func TestRemovalKeepsMajority(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			st := viewtest.Status(viewtest.Coord1)
-			st.Raft.Suffrage = map[fsm.NodeID]string{viewtest.Coord1: "voter", removed: "voter", other: "voter"}
+			st.Raft.Suffrage = map[fsm.NodeID]fsm.Suffrage{viewtest.Coord1: "voter", removed: "voter", other: "voter"}
 			coordinator := st.State.Groups[0]
 			coordinator.Sync.Sets = nil
 			st.State.Groups[0] = coordinator
@@ -91,7 +91,7 @@ func TestOnlyVoterIsNotRemovedWithItsVote(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			st := viewtest.Status(viewtest.Coord1)
-			st.Raft.Suffrage = map[fsm.NodeID]string{voter: "voter"}
+			st.Raft.Suffrage = map[fsm.NodeID]fsm.Suffrage{voter: "voter"}
 			coordinator := st.State.Groups[0]
 			coordinator.Sync.Sets = nil
 			st.State.Groups[0] = coordinator
@@ -106,11 +106,11 @@ func TestOnlyVoterIsNotRemovedWithItsVote(t *testing.T) {
 			}
 			var tags []bool
 			for _, command := range client.submitted {
-				put, isTagChange := command.(fsm.NodePut)
-				if !isTagChange {
+				set, isTagChange := command.(fsm.NodeTagsSet)
+				if !isTagChange || set.NeverVoter == nil || set.NoSync != nil {
 					t.Fatalf("%s: submitted %#v", name, command)
 				}
-				tags = append(tags, put.Node.Tags.NeverVoter)
+				tags = append(tags, *set.NeverVoter)
 			}
 			if err == nil || !slices.Equal(tags, tc.wantTags) {
 				t.Errorf("%s: never_voter was set to %v, error %v", name, tags, err)
@@ -133,7 +133,7 @@ func TestIsEssentialVoter(t *testing.T) {
 		{3, 1, 0, false},
 	} {
 		st := view.Status{State: fsm.NewState(), SinceKeepalive: map[fsm.NodeID]time.Duration{"n": 0}}
-		st.Raft.Leads, st.Raft.Suffrage = true, map[fsm.NodeID]string{"n": "voter"}
+		st.Raft.Leads, st.Raft.Suffrage = true, map[fsm.NodeID]fsm.Suffrage{"n": "voter"}
 		st.State.Nodes = map[fsm.NodeID]fsm.Node{"n": {}}
 		for i := range tc.running + tc.dead + tc.removed {
 			id := fsm.NodeID(fmt.Sprint(i))
@@ -156,7 +156,7 @@ func TestIsEssentialVoter(t *testing.T) {
 func TestRemovalFromFourVotersWithOneJustDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := viewtest.Status(viewtest.Coord1)
-		st.Raft.Suffrage = map[fsm.NodeID]string{
+		st.Raft.Suffrage = map[fsm.NodeID]fsm.Suffrage{
 			viewtest.Coord1: "voter", viewtest.Coord2: "voter", viewtest.Coord3: "voter",
 			st.State.Members(1)[0].ID: "voter",
 		}

@@ -30,7 +30,7 @@ func ListLeaderCandidates(st view.Status, target fsm.NodeID) (names []string, er
 	for _, n := range st.State.Servers() {
 		_, isDown := st.Silence(n.ID)
 		isWanted := n.ID == target || target == "" && n.ID != st.Raft.Leader
-		if isWanted && st.Raft.Suffrage[n.ID] == "voter" && !isDown {
+		if isWanted && st.Raft.Suffrage[n.ID] == fsm.Voter && !isDown {
 			names = append(names, n.Name)
 		}
 	}

@@ -134,7 +134,7 @@ func NewCluster(st Status) Cluster {
 		ClusterName: s.Cluster.Settings.Name,
 		Members:     Members(st), Metadata: newMetadata(st.Metadata), ShowsGroups: s.ShowsGroups(),
 		Raft: RaftView{
-			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
+			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.Voters()),
 			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
 		},
 	}
@@ -203,7 +203,7 @@ func newGroup(st Status, g fsm.Group) Group {
 // the tag nosync are not counted.
 func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
-		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
+		if m.ID != g.Lease.Holder && !s.EffectiveTags(m).NoSync && !m.Report.Cascades {
 			n++
 		}
 	}

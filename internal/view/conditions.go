@@ -103,18 +103,18 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			continue // The report is outdated, and must not mark the group as down.
 		case problem == problemWraparound && hasOnlyMultixactsExhausted(r):
 			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"
-		case c.Code == fsm.UnmanagedSlotIdle && isEndangering(r, c.Slot()):
+		case c.Is(fsm.UnmanagedSlotIdle) && isEndangering(r, c.Slot()):
 			continue
-		case problem == ProblemReadOnly && c.Code != fsm.ReadOnlyByDatabase && f.hasProvedWrites(m, r):
+		case problem == ProblemReadOnly && !c.Is(fsm.ReadOnlyByDatabase) && f.hasProvedWrites(m, r):
 			problem, predicate = "bad-setting", " is read-only by default, but its managed databases accept writes"
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
 			// A database that Matriarch does not manage may be read-only on purpose.
 			databases := f.st.State.Cluster.Settings.Databases
-			if m.Silent || c.Code == fsm.ReadOnlyByDatabase && !slices.Contains(databases, c.ReadOnlyDatabase()) {
+			if m.Silent || c.Is(fsm.ReadOnlyByDatabase) && !slices.Contains(databases, c.ReadOnlyDatabase()) {
 				problem = "bad-setting"
 			}
-		case c.Code == fsm.ReadOnlyByDatabase || c.Code == fsm.ReadOnlyByRole:
+		case c.Is(fsm.ReadOnlyByDatabase) || c.Code == fsm.ReadOnlyByRole:
 			continue // The catalog is the same on every member, and the primary reports it.
 		case problem == ProblemReadOnly:
 			problem, predicate = "bad-setting", " would be read-only as primary"

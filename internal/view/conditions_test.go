@@ -16,7 +16,7 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-// declaredCodes returns the value of each constant of type fsm.ConditionCode.
+// declaredCodes returns the value of each constant that declares a condition.
 func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), "../../fsm/condition.go", nil, 0)
@@ -28,7 +28,11 @@ func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 		if !ok || len(spec.Values) != 1 {
 			continue
 		}
-		if literal, ok := spec.Values[0].(*ast.BasicLit); ok && literal.Kind == token.STRING {
+		conversion, ok := spec.Values[0].(*ast.CallExpr)
+		if !ok {
+			continue
+		}
+		if literal, ok := conversion.Args[0].(*ast.BasicLit); ok && literal.Kind == token.STRING {
 			code, _ := strconv.Unquote(literal.Value)
 			codes = append(codes, fsm.ConditionCode(code))
 		}
@@ -40,9 +44,9 @@ func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 }
 
 func TestEveryConditionHasAMessage(t *testing.T) {
-	unlisted := []fsm.ConditionCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate}
+	unlisted := []fsm.AnyCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate}
 	for _, code := range declaredCodes(t) {
-		for _, c := range []fsm.Condition{code.With("a", "b", "c", "d"), code.With()} {
+		for _, c := range []fsm.Condition{{Code: code, Args: [4]string{"a", "b", "c", "d"}}, {Code: code}} {
 			// An unknown code and a template that fails both show the code.
 			text := wording.Describe(c)
 			if text == c.String() || strings.Contains(text, "unknown to this version") {
@@ -53,7 +57,7 @@ func TestEveryConditionHasAMessage(t *testing.T) {
 			isListed := slices.ContainsFunc(problems, func(p view.Problem) bool {
 				return strings.Contains(p.Text, text) && p.Next != c.String()
 			})
-			if text != "" && isListed == slices.Contains(unlisted, code) {
+			if text != "" && isListed == c.Is(unlisted...) {
 				t.Errorf("%s: listed is %t in %+v", c, isListed, problems)
 			}
 		}
@@ -69,12 +73,12 @@ func TestUnknownConditionIsAWarning(t *testing.T) {
 
 func TestArgumentsAreNotExpanded(t *testing.T) {
 	const message = "{{$2}} %s"
-	if got := wording.Describe(fsm.ActionFailed.With(message, "x")); got != message {
+	if got := wording.Describe(fsm.ActionFailed.With(message)); got != message {
 		t.Errorf("got %q, want %q", got, message)
 	}
 }
 
-var alterSystem = fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3)
+var alterSystem = fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3, "")
 
 func TestReadOnly(t *testing.T) {
 	for _, c := range []struct {
@@ -83,7 +87,7 @@ func TestReadOnly(t *testing.T) {
 		refused   bool
 	}{
 		{alterSystem, "read-only", "psql --node work1-2 -- -c 'ALTER SYSTEM RESET", true},
-		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3), "read-only", "remove /etc/my.conf line 3", true},
+		{fsm.ReadOnlyByFile.With("/etc/my.conf", 3, ""), "read-only", "remove /etc/my.conf line 3", true},
 		{
 			fsm.ReadOnlyByAlterSystem.With("/data/postgresql.auto.conf", 3, "citus.cluster_name"), "read-only",
 			`RESET "citus.cluster_name"'`, true,
@@ -126,7 +130,7 @@ func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 	for want, c := range map[string]fsm.Condition{
 		"f line 3: fsync = 'off' has no effect: with fsync off": fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
 		"(set in f line 3); install":                            fsm.SessionLibraryMissing.With("x", "f", 3),
-		"by ALTER ROLE ALL); ":                                  fsm.RoleLibraryMissing.With("x"),
+		"by ALTER ROLE ALL); ":                                  fsm.RoleLibraryMissing.With("x", "", ""),
 		"by ALTER DATABASE d); ":                                fsm.RoleLibraryMissing.With("x", "", "d"),
 		"by ALTER ROLE r DATABASE d); ":                         fsm.RoleLibraryMissing.With("x", "r", "d"),
 		"the required watchdog has failed: the sentinel has":    fsm.CannotPromote.With("", true, true),
@@ -140,7 +144,9 @@ func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 }
 
 func TestReadOnlyDefaultIsAWarningIfDatabasesAcceptWrites(t *testing.T) {
-	for _, source := range []fsm.Condition{alterSystem, fsm.ReadOnlyByRole.With(), fsm.ReadOnlyByParameter.With()} {
+	for _, source := range []fsm.Condition{
+		alterSystem, fsm.ReadOnlyByRole.With(), fsm.ReadOnlyByParameter.With(false),
+	} {
 		set := editPrimary(func(r *fsm.Report) { r.Conditions.Add(source) })
 		st := statusWith(set)
 		text := problemOf(st, "bad-setting").Text
@@ -161,7 +167,8 @@ func TestReadOnlyDefaultIsAWarningIfDatabasesAcceptWrites(t *testing.T) {
 
 func TestRefusedRestartIsNotSuggested(t *testing.T) {
 	st := statusWith(editStandby(func(r *fsm.Report) {
-		r.Conditions.Add(fsm.RestartPending.With("shared_preload_libraries"), fsm.PreloadLibraryMissing.With("x"))
+		r.Conditions.Add(fsm.RestartPending.With("shared_preload_libraries", "", "", false),
+			fsm.PreloadLibraryMissing.With("x"))
 	}))
 	if got := problemOf(st, "restart-pending").Next; !strings.Contains(got, "keep work1-1 from restarting") {
 		t.Errorf("got %q", got)

@@ -48,19 +48,19 @@ type Member struct {
 	SetAside        int    `json:"set_aside,omitempty"`
 	Delay           string `json:"delay,omitempty"` // recovery_min_apply_delay of a standby
 	// Upstream is the standby from which this member streams. It is empty if the member streams from the primary.
-	Upstream        string   `json:"upstream,omitempty"`
-	Fallback        string   `json:"fallback,omitempty"`   // why the tag replicatefrom is not followed
-	Slots           string   `json:"slots,omitempty"`      // the problems of its replication slots
-	Login           string   `json:"login,omitempty"`      // the problems that prevent logins
-	Copied          int64    `json:"copied,omitempty"`     // the bytes that a running clone has copied
-	ToCopy          int64    `json:"to_copy,omitempty"`    // the total bytes of that clone
-	WhyIneligible   string   `json:"ineligible,omitempty"` // why it cannot be promoted now
-	Failure         string   `json:"failure,omitempty"`    // why its agent's actions keep failing
-	SettingWarnings []string `json:"warnings,omitempty"`   // the problems of its PostgreSQL settings
-	Fault           string   `json:"fault,omitempty"`      // why it is unhealthy, with a hint
-	Watchdog        string   `json:"watchdog,omitempty"`   // mode and state
-	Silent          bool     `json:"silent,omitempty"`     // Its keepalives are overdue.
-	Suffrage        string   `json:"suffrage,omitempty"`
+	Upstream        string       `json:"upstream,omitempty"`
+	Fallback        string       `json:"fallback,omitempty"`   // why the tag replicatefrom is not followed
+	Slots           string       `json:"slots,omitempty"`      // the problems of its replication slots
+	Login           string       `json:"login,omitempty"`      // the problems that prevent logins
+	Copied          int64        `json:"copied,omitempty"`     // the bytes that a running clone has copied
+	ToCopy          int64        `json:"to_copy,omitempty"`    // the total bytes of that clone
+	WhyIneligible   string       `json:"ineligible,omitempty"` // why it cannot be promoted now
+	Failure         string       `json:"failure,omitempty"`    // why its agent's actions keep failing
+	SettingWarnings []string     `json:"warnings,omitempty"`   // the problems of its PostgreSQL settings
+	Fault           string       `json:"fault,omitempty"`      // why it is unhealthy, with a hint
+	Watchdog        string       `json:"watchdog,omitempty"`   // mode and state
+	Silent          bool         `json:"silent,omitempty"`     // Its keepalives are overdue.
+	Suffrage        fsm.Suffrage `json:"suffrage,omitempty"`
 
 	Progress progress.Stats `json:"progress,omitzero"` // of a clone, a rewind or a long replay
 }

@@ -145,12 +145,12 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	case n.Report.Cascades || m.Delay != "": // The standby is not meant to be synchronous.
 	// The standby is synchronous only if other zones have too few standbys.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n):
-	case m.Role == RoleStandby && !n.Tags.NoSync && g.Mode != fsm.Off:
+	case m.Role == RoleStandby && !f.st.State.EffectiveTags(n).NoSync && g.Mode != fsm.Off:
 		f.addForMember(m, "not-synchronous", "standby %s is streaming but is not synchronous yet", m.Name)
 	}
 	if m.Fallback != "" {
 		f.addForMember(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name,
-			n.Tags.ReplicateFrom, m.Fallback)
+			f.st.State.EffectiveTags(n).ReplicateFrom, m.Fallback)
 	}
 	if m.State == fsm.StateStreaming && m.ReceiveLag != nil && *m.ReceiveLag > lagLimit {
 		f.addForMember(m, "standby-lags", "%s is %d MB behind its primary", m.Name, *m.ReceiveLag>>20)

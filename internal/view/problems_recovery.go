@@ -25,7 +25,7 @@ type ZoneWarning struct {
 
 // ZoneWarnings returns a warning and a remedy for each failure zone whose loss would leave a group without a primary.
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
-	for _, risk := range decide.ZoneRisks(st.State, st.Raft.voters()) {
+	for _, risk := range decide.ZoneRisks(st.State, st.Raft.Voters()) {
 		label := st.State.Label(risk.Group)
 		who, why, hint := label.Expand("{group}"), "", NextStep{}
 		switch risk.Cause {

@@ -1,6 +1,7 @@
 package view_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -22,7 +23,9 @@ func TestSettingsDiffer(t *testing.T) {
 	set(viewtest.Coord1, nil, map[string]string{
 		"archive_mode": "a", "archive_command": "b", "shared_buffers": "c", "postgresql.hba": "d",
 	})
-	outdated := fsm.Conditions{fsm.ConfigOutdated.With("one thing"), fsm.ConfigOutdated.With("and another")}
+	outdated := fsm.Conditions{
+		fsm.ConfigOutdated.With(errors.New("one thing")), fsm.ConfigOutdated.With(errors.New("and another")),
+	}
 	set(viewtest.Coord2, outdated, map[string]string{
 		"archive_command": "x", "shared_buffers": "y", "postgresql.hba": "d", "wal_compression": "e",
 	})

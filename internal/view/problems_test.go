@@ -1,6 +1,7 @@
 package view_test
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -172,7 +173,7 @@ var problemCases = []struct {
 		"clients-fail", `work1-2: the line "host all all all reject" of pg_hba.conf rejects every TCP client that a ` +
 			"later line would admit", 0,
 		statusWith(editPrimary(func(r *fsm.Report) {
-			r.Conditions.Add(fsm.ClientsLockedOut.With("host all all all reject"))
+			r.Conditions.Add(fsm.ClientsLockedOut.With("host all all all reject", "", false, ""))
 		})),
 	},
 	{
@@ -473,13 +474,13 @@ var problemCases = []struct {
 	{
 		"cannot-promote",
 		"work1-1 cannot become primary: why", 0,
-		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why")) })),
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.CannotPromote.With("why", false, false)) })),
 	},
 	{
 		"watchdog-failed",
 		"work1-1 cannot use its watchdog: automatic, failed", 0,
 		statusWith(editStandby(func(r *fsm.Report) {
-			r.Conditions.Add(fsm.WatchdogFailed.With("automatic", "failed"))
+			r.Conditions.Add(fsm.WatchdogFailed.With("automatic", "failed", "", false))
 		})),
 	},
 	{
@@ -496,12 +497,12 @@ var problemCases = []struct {
 		"slot-retains-wal",
 		"work1-1: slot x is not in use on this server, and retains at least half as much WAL as there is free disk " +
 			"space",
-		0, statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.SlotFillsDisk.With("x")) })),
+		0, statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.SlotFillsDisk.With("x", false)) })),
 	},
 	{
 		"old-transaction-ids",
 		"work1-2 is falling behind in freezing old rows: database app has the oldest multixact IDs and needs a VACUUM",
-		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.IDsOld.With("app", true)) })),
+		0, statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.IDsOld.With("app", true, "", "")) })),
 	},
 	{
 		"wraparound-near",
@@ -529,13 +530,15 @@ var problemCases = []struct {
 		"raft-log",
 		"work1-1 cannot keep its Raft log up to date: could not write to /raft: no space", 0,
 		statusWith(editStandby(func(r *fsm.Report) {
-			r.Conditions.Add(fsm.RaftLogUnwritable.With("/raft", "no space"))
+			r.Conditions.Add(fsm.RaftLogUnwritable.With("/raft", errors.New("no space")))
 		})),
 	},
 	{
 		"job-fails",
 		"work1-1: updating the certificates keeps failing: why", 0,
-		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.JobFails.With("certificates", "why")) })),
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.JobFails.With("certificates", errors.New("why")))
+		})),
 	},
 	{
 		"login",
@@ -578,12 +581,12 @@ var problemCases = []struct {
 	{
 		"bad-setting",
 		"work1-1: why", 0,
-		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With("why")) })),
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With(errors.New("why"))) })),
 	},
 	{
 		"certificates-differ",
 		"work1-1 has no certificate of your own, unlike work1-2: clients that verify the server will reject it", 0,
-		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.OperatorCertificate.With()) })),
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.OperatorCertificate.With(false)) })),
 	},
 	{
 		"settings-differ", "a failover from work1-2 to work1-1 would change these settings: jit", 0,
@@ -613,7 +616,9 @@ var problemCases = []struct {
 	{
 		"restart-pending",
 		"work1-1 needs a restart of PostgreSQL: port 1 -> 2", 0,
-		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.RestartPending.With("port", 1, 2, true)) })),
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.RestartPending.With("port", "1", "2", true))
+		})),
 	},
 	{
 		"weak-fence",

@@ -65,13 +65,13 @@ type ArchiveBacklog struct {
 
 // Raft is the state of the Raft cluster as the node sees it.
 type Raft struct {
-	Leader   fsm.NodeID            `json:"leader"` // empty: none is known
-	Leads    bool                  `json:"leads"`  // This node is the leader.
-	State    string                `json:"state"`  // leader, follower, candidate
-	Term     uint64                `json:"term"`
-	Applied  uint64                `json:"applied"` // the index of the last Raft log entry that the node has applied
-	Commit   uint64                `json:"commit"`
-	Suffrage map[fsm.NodeID]string `json:"suffrage"` // voter or nonvoter
+	Leader   fsm.NodeID                  `json:"leader"` // empty: none is known
+	Leads    bool                        `json:"leads"`  // This node is the leader.
+	State    string                      `json:"state"`  // leader, follower, candidate
+	Term     uint64                      `json:"term"`
+	Applied  uint64                      `json:"applied"` // the index of the last applied Raft log entry
+	Commit   uint64                      `json:"commit"`
+	Suffrage map[fsm.NodeID]fsm.Suffrage `json:"suffrage"`
 	// LastContact is the time since the last contact with the Raft leader. It is 0 on the leader, and negative before
 	// the first contact.
 	LastContact time.Duration `json:"last_contact_ns"`
@@ -82,9 +82,10 @@ type Raft struct {
 	LeadingFor time.Duration `json:"leading_for_ns,omitzero"`
 }
 
-func (r Raft) voters() (ids []fsm.NodeID) {
+// Voters returns the IDs of the Raft voters, in no particular order.
+func (r Raft) Voters() (ids []fsm.NodeID) {
 	for id, suffrage := range r.Suffrage {
-		if suffrage == "voter" {
+		if suffrage == fsm.Voter {
 			ids = append(ids, id)
 		}
 	}

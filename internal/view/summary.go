@@ -62,7 +62,7 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline = strings.ToUpper(p.Headline[:1]) + p.Headline[1:]
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
 		s.Headline = "No Raft leader: " + st.DescribeLogLoss()
-	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
+	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == fsm.Voter:
 		s.Headline = noMajorityHeadline(st)
 	case s.Stale:
 		p = newProblem(ProblemStaleState)

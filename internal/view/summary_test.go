@@ -50,7 +50,7 @@ func TestProblemsDoNotContradictEachOther(t *testing.T) {
 }
 
 func TestWraparoundSaysWhatFails(t *testing.T) {
-	xids, multixacts := fsm.IDsExhausted.With("app"), fsm.MultixactsExhausted.With("app", true)
+	xids, multixacts := fsm.IDsExhausted.With("app", false, "", ""), fsm.MultixactsExhausted.With("app", true, "", "")
 	for want, found := range map[string]fsm.Conditions{"writes": {xids, multixacts}, "shared row locks": {multixacts}} {
 		st := statusWith(editPrimary(func(r *fsm.Report) { r.Conditions = found }))
 		headline, text := view.NewCluster(st).Summary.Headline, problemOf(st, "wraparound").Text

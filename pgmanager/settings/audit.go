@@ -221,7 +221,7 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 		// The agent's session has its own value of synchronous_commit.
 		if name == identSetting || name == syncCommitSetting ||
 			a.Host.ReportableValue(strings.ToLower(name), current) != current {
-			found.Add(fsm.RestartPending.With(name))
+			found.Add(fsm.RestartPending.With(name, "", "", false))
 		} else {
 			const valuesAreVisible = true
 			found.Add(fsm.RestartPending.With(name, current, pending, valuesAreVisible))
@@ -231,7 +231,7 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 	if err != nil {
 		found = nil
 		for _, name := range names {
-			found.Add(fsm.RestartPending.With(name))
+			found.Add(fsm.RestartPending.With(name, "", "", false))
 		}
 	}
 	return found

@@ -126,9 +126,9 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 		case file == "":
 			out.Add(fsm.ReadOnlyByRole.With())
 		case filepath.Base(file) == host.AutoConfName:
-			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line))
+			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line, ""))
 		default:
-			out.Add(fsm.ReadOnlyByFile.With(file, line))
+			out.Add(fsm.ReadOnlyByFile.With(file, line, ""))
 		}
 		return nil
 	})

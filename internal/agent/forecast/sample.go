@@ -43,7 +43,7 @@ const stopAge = 1<<31 - 1 - 3_000_000 - 3
 // classify returns the condition code for an age, or "" if the age is normal. The thresholds divide the range between
 // the forced autovacuum and the limit, so that they suit any autovacuum_freeze_max_age. With PostgreSQL's default, they
 // are 686 million and 1.5 billion. The argument exhausted is the code for an age at the limit.
-func (a IDAge) classify(exhausted fsm.ConditionCode) fsm.ConditionCode {
+func (a IDAge) classify(exhausted fsm.WraparoundCode) fsm.WraparoundCode {
 	used, reserve := a.Age-a.FreezeMaxAge, stopAge-a.FreezeMaxAge
 	switch {
 	case a.Age >= stopAge:
@@ -60,7 +60,7 @@ func (a IDAge) classify(exhausted fsm.ConditionCode) fsm.ConditionCode {
 func (s Sample) CheckWraparound() (found fsm.Conditions) {
 	xids, multixacts := s.Transactions, s.Multixacts
 	found.Add(xids.classify(fsm.IDsExhausted).With(xids.Database, false, s.Blocker.Kind, s.Blocker.Name),
-		multixacts.classify(fsm.MultixactsExhausted).With(multixacts.Database, true))
+		multixacts.classify(fsm.MultixactsExhausted).With(multixacts.Database, true, "", ""))
 	return found
 }
 

@@ -13,7 +13,7 @@ func TestWraparoundThresholds(t *testing.T) {
 	const million = 1_000_000
 	for _, tc := range []struct {
 		age, freezeMaxAge int64
-		want              fsm.ConditionCode
+		want              fsm.WraparoundCode
 	}{
 		{1000, 100_000, ""},
 		{600 * million, 200 * million, ""}, // A long autovacuum is in progress on a busy server.
@@ -31,7 +31,7 @@ func TestWraparoundThresholds(t *testing.T) {
 		if tc.want == fsm.IDsExhausted {
 			multixacts = fsm.MultixactsExhausted
 		}
-		want.Add(tc.want.With("app", false, "slot", "cdc"), multixacts.With("app", true))
+		want.Add(tc.want.With("app", false, "slot", "cdc"), multixacts.With("app", true, "", ""))
 		got := Sample{Transactions: age, Multixacts: age, Blocker: Blocker{"slot", "cdc"}}.CheckWraparound()
 		if !slices.Equal(got, want) {
 			t.Errorf("%+v: got %q, want %q", age, got, want)
@@ -50,14 +50,14 @@ func TestSlotThresholds(t *testing.T) {
 		want   fsm.Condition
 	}{
 		{roomy, slot{Name: "cdc", Retained: 40 * gb}, fsm.Condition{}},
-		{roomy, slot{Name: "cdc", Retained: 50 * gb}, fsm.SlotFillsDisk.With("cdc")},
+		{roomy, slot{Name: "cdc", Retained: 50 * gb}, fsm.SlotFillsDisk.With("cdc", false)},
 		{roomy, slot{Name: "m_a", Retained: 50 * gb}, fsm.SlotFillsDisk.With("m_a", true)},
 		{roomy, slot{Name: "cdc", Retained: 50 * gb, Active: true}, fsm.Condition{}},
 		{roomy, slot{Name: "cdc", Retained: 50 * gb, WALStatus: "lost"}, fsm.Condition{}},
 		{roomy, slot{Name: "citus_shard_move_slot_1", Retained: 50 * gb}, fsm.Condition{}},
-		{roomy, slot{Name: "old"}, fsm.SlotBlocksVacuum.With("old")},
+		{roomy, slot{Name: "old"}, fsm.SlotBlocksVacuum.With("old", false)},
 		{limited, slot{Name: "cdc", Retained: 4 * gb}, fsm.Condition{}},
-		{limited, slot{Name: "cdc", Retained: 5 * gb}, fsm.SlotNearLimit.With("cdc")},
+		{limited, slot{Name: "cdc", Retained: 5 * gb}, fsm.SlotNearLimit.With("cdc", false)},
 		{Sample{}, slot{Name: "cdc", Retained: 16 << 20}, fsm.Condition{}}, // Other files have filled the disk.
 		{Sample{FreeBytes: -1, SlotWALLimit: -1}, slot{Name: "cdc", Retained: 50 * gb}, fsm.Condition{}},
 	} {

@@ -156,7 +156,8 @@ func formerPrimaryEnv(t agent.Topology) []string {
 		if g.Epoch == t.Group.Epoch || g.Timeline == 0 && i > 0 {
 			continue // Skip a lease grant whose holder is being promoted now or was never promoted.
 		}
-		if g.Holder == t.Self || t.Group.Shutdown != nil {
+		// Group.Shutdown may still describe an earlier primary, until a successor confirms its synchronous standbys.
+		if g.Holder == t.Self || t.Group.Shutdown != nil && t.Group.Shutdown.Epoch == g.Epoch {
 			break
 		}
 		epoch := "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()

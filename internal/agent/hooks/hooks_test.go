@@ -38,10 +38,11 @@ func (r *fakeExecutor) RunHook(_ context.Context, name string, argv, env []strin
 
 func epochOf(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 
+// topologyWithGrants returns the topology of node b. With cleanShutdown, the first holder has released its lease.
 func topologyWithGrants(grants []fsm.Grant, cleanShutdown bool) agent.Topology {
 	r := agent.Topology{Self: "b", Group: fsm.Group{ID: 3, Epoch: grants[len(grants)-1].Epoch, Grants: grants}}
 	if cleanShutdown {
-		r.Group.Shutdown = &fsm.CleanShutdown{}
+		r.Group.Shutdown = &fsm.CleanShutdown{Epoch: grants[0].Epoch}
 	}
 	for _, id := range []fsm.NodeID{"a", "b", "c"} {
 		r.Members = append(r.Members, fsm.Node{ID: id, Name: "host-" + string(id), Postgres: string(id) + ":5432"})
@@ -83,6 +84,22 @@ func TestPrePromote(t *testing.T) {
 			false, "",
 			[]string{"fence_command", "pre_promote"},
 			"host-a", false,
+		},
+		{
+			"the primary failed soon after a switchover", all,
+			[]fsm.Grant{
+				{Epoch: epochOf(7), Holder: "a", Timeline: 4}, {Epoch: epochOf(8), Holder: "c", Timeline: 5}, current,
+			},
+			true, "",
+			[]string{"fence_command", "pre_promote"},
+			"host-c", false,
+		},
+		{
+			"the candidate of a switchover was never promoted", all,
+			[]fsm.Grant{{Epoch: epochOf(7), Holder: "a", Timeline: 4}, {Epoch: epochOf(8), Holder: "c"}, current},
+			true, "",
+			[]string{"pre_promote"},
+			"", false,
 		},
 		{"fence_command fails", all, crashed, false, "fence_command", []string{"fence_command"}, "host-a", true},
 		{

@@ -44,7 +44,7 @@ func TestExhaustedMultixactsAreReported(t *testing.T) {
 		t.Errorf("PostgreSQL does not refuse a multixact: %v", err)
 	}
 	s, err := forecast.Measure(p.Ctx(), p.Instance)
-	want := fsm.Conditions{fsm.MultixactsExhausted.With(s.Multixacts.Database, true)}
+	want := fsm.Conditions{fsm.MultixactsExhausted.With(s.Multixacts.Database, true, "", "")}
 	if got := s.CheckWraparound(); err != nil || s.Multixacts.Database == "" || !slices.Equal(got, want) {
 		t.Errorf("got %q from %+v, want %q; error %v", got, s, want, err)
 	}
@@ -70,7 +70,7 @@ func TestUnusedSlotIsReported(t *testing.T) {
 	for range 5 { // The slot then retains between 64 MB and 80 MB.
 		p.SQL("SELECT pg_logical_emit_message(false, 'test', ''), pg_switch_wal()")
 	}
-	check(t, fsm.SlotNearLimit.With("unused"))
+	check(t, fsm.SlotNearLimit.With("unused", false))
 
 	t.Run("small disk", func(t *testing.T) {
 		full.Only(t)
@@ -85,6 +85,6 @@ func TestUnusedSlotIsReported(t *testing.T) {
 		p.Must(os.Symlink(filepath.Join(disk, "pg_wal"), wal))
 		p.Start()
 		p.Promote()
-		check(t, fsm.SlotFillsDisk.With("unused"))
+		check(t, fsm.SlotFillsDisk.With("unused", false))
 	})
 }

@@ -27,7 +27,7 @@ func (m *SlotManager) EnsureMemberSlots(ctx context.Context, t agent.Topology) e
 // memberSlots returns the names of the slots that a primary keeps for the members that stream, or may soon stream.
 func memberSlots(t agent.Topology) (names []string) {
 	for _, n := range t.Members {
-		if n.ID != t.Self && !slices.Contains(t.Absent, n.ID) && !t.Group.IsArchiveOnly(n) {
+		if n.ID != t.Self && !slices.Contains(t.Absent, n.ID) && !t.Group.IsArchiveOnly(n.ID, n.Tags) {
 			names = append(names, pgformat.SlotName(n))
 		}
 	}

@@ -88,12 +88,13 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 	}
 	defer r.progress.Store(nil)
 	result := agent.CloneResult{From: from.Node.Name}
-	rule, backup := decide.ChooseCloneSource(decide.SourceView{
+	choice, backup := decide.ChooseCloneSource(decide.SourceView{
 		State: r.state(), Group: from.Node.Group, Requested: source.Method.RequestedSource,
 		FailedBackup: r.failedBackup,
 	})
-	r.log.Info("selected the source for cloning this node", "from", rule.Then, "rule", rule.ID, "reason", rule.Name)
-	if rule.Then == decide.SourceBackup {
+	r.log.Info("selected the source for cloning this node", "from", choice.Action, "rule", choice.Rule,
+		"reason", choice.Name)
+	if choice.Action == decide.SourceBackup {
 		err := r.cloneFromBackup(ctx, source, backup, opts.IsOldDataRedundant)
 		if err == nil {
 			r.lastClone.Store(&agent.CloneResult{At: time.Now(), From: "backup " + backup.Label})

@@ -268,12 +268,12 @@ func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obs
 		w = &fence.WatchdogStatus{State: fence.WatchdogFailed}
 	}
 	if w.State != fence.WatchdogFailed {
-		return fsm.WatchdogEnabled.With(mode, w.State, w.Problem, w.Unstoppable), obstacle
+		return fsm.WatchdogEnabled.With(string(mode), string(w.State), w.Problem, w.Unstoppable), obstacle
 	}
 	if mode == fence.WatchdogRequired {
 		obstacle = fsm.CannotPromote.With(w.Problem, true, isUnreported)
 	}
-	return fsm.WatchdogFailed.With(mode, w.State, w.Problem, isUnreported), obstacle
+	return fsm.WatchdogFailed.With(string(mode), string(w.State), w.Problem, isUnreported), obstacle
 }
 
 // Start makes the sentinel start PostgreSQL as a standby.

@@ -218,15 +218,6 @@ func checkSubmit(t *testing.T, c *admin.Client, n *fakeNode) {
 	if e, ok := errors.AsType[*transport.Error](err); !ok || e.Code != "no_leader" {
 		t.Errorf("got error %v, want the code no_leader", err)
 	}
-	// Only the tags of a node can be changed this way.
-	put := fsm.NodePut{Node: fsm.Node{ID: viewtest.Coord2, Name: "evil", Tags: fsm.Tags{NoSync: true}}}
-	if _, err := c.Submit(t.Context(), put); err != nil {
-		t.Fatal(err)
-	}
-	got := (<-n.submitted).(fsm.NodePut).Node
-	if got.Name != "coord-2" || !got.Tags.NoSync || got.Peer == "" {
-		t.Errorf("%+v", got)
-	}
 	// Settings under which no commit could be acknowledged are refused.
 	for _, p := range []struct {
 		set fsm.GroupSet

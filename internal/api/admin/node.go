@@ -59,7 +59,7 @@ func ServeCheckCommand(r *rpc.Router, n Node, checkServers func(context.Context,
 	CheckCommand.Handle(r, func(ctx context.Context, req fsm.Envelope) (rpc.None, error) {
 		cmd, err := decodeCommand(req)
 		if err == nil {
-			cmd, err = validateCommand(ctx, n, cmd)
+			err = validateCommand(ctx, n, cmd)
 		}
 		if err == nil {
 			err = checkServers(ctx, cmd)
@@ -68,36 +68,34 @@ func ServeCheckCommand(r *rpc.Router, n Node, checkServers func(context.Context,
 	})
 }
 
-// validateCommand checks an operator's Raft command against the node's state, and returns the command to submit.
-func validateCommand(ctx context.Context, src Node, cmd fsm.Command) (_ fsm.Command, err error) {
+// validateCommand checks an operator's Raft command against the node's state.
+func validateCommand(ctx context.Context, src Node, cmd fsm.Command) error {
 	switch c := cmd.(type) {
 	case fsm.ConfigChange:
 		for _, part := range fsm.Parts(c) {
-			if _, err := validateCommand(ctx, src, part); err != nil {
-				return nil, err
+			if err := validateCommand(ctx, src, part); err != nil {
+				return err
 			}
 		}
-	case fsm.NodePut:
-		cmd, err = restrictToTagChange(src.Status(ctx).State, c)
 	case fsm.SettingsPut:
 		if c.Base == nil {
-			err = rpc.Refusef("the request to change settings does not specify the revision that it is based on, " +
+			return rpc.Refusef("the request to change settings does not specify the revision that it is based on, " +
 				"which is needed to detect concurrent changes")
 		}
 	case fsm.GroupSet:
-		err = CheckEnoughStandbys(src.Status(ctx).State, c)
+		return CheckEnoughStandbys(src.Status(ctx).State, c)
 	case fsm.RestoreMove:
 		if c.Done || c.Failed.IsZero() {
-			err = rpc.Refusef("a user can abort a restore, but cannot advance or complete it")
+			return rpc.Refusef("a user can abort a restore, but cannot advance or complete it")
 		}
 	}
-	return cmd, err
+	return nil
 }
 
 // CheckAndSubmit validates an operator's Raft command and then submits it. A command that fails the validation gives an
 // error. A command that the state machine refuses gives a Result that is not OK.
 func CheckAndSubmit(ctx context.Context, src Node, cmd fsm.Command) (res fsm.Result, err error) {
-	if cmd, err = validateCommand(ctx, src, cmd); err != nil {
+	if err = validateCommand(ctx, src, cmd); err != nil {
 		return res, err
 	}
 	return src.Submit(ctx, cmd)
@@ -113,12 +111,7 @@ func CheckEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 	if isValid := c.SetValues(&g) == nil; !known || !isValid || !g.IsStrict() {
 		return nil
 	}
-	standbys := 0
-	for _, n := range s.Members(g.ID) {
-		if n.ID != g.Lease.Holder && !n.Tags.NoSync {
-			standbys++
-		}
-	}
+	standbys := len(s.SyncCandidates(g.ID, g.Lease.Holder))
 	if standbys >= g.RequiredStandbys() {
 		return nil
 	}
@@ -127,16 +120,4 @@ func CheckEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 			"{group} has too few standbys that can acknowledge a commit: it has %d, and each commit would wait for %d",
 			standbys, g.RequiredStandbys()),
 		"add standbys first, or choose a smaller synchronous_node_count")
-}
-
-// restrictToTagChange returns a copy of the command put that changes only the node's tags. All other fields of the node
-// get their current values from the cluster state s.
-func restrictToTagChange(s *fsm.State, put fsm.NodePut) (fsm.Command, error) {
-	if s != nil {
-		if n, ok := s.Nodes[put.Node.ID]; ok {
-			n.Tags = put.Node.Tags
-			return fsm.NodePut{Node: n}, nil
-		}
-	}
-	return nil, rpc.Refusef("node %s is not a member of this cluster", put.Node.ID)
 }

@@ -9,7 +9,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
-	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/diagnose/bundle"
 	"matriarch/internal/diagnose/doctor"
 	"matriarch/internal/diagnose/logs"
@@ -90,7 +89,8 @@ func (n *BaseNode) collectSupportFiles(ctx context.Context) (map[string]string, 
 		return nil, err
 	}
 	q := doctor.Request{
-		Config: n.Env.Config, Configured: true, AgentPID: os.Getpid(), FindBinDir: serverconfig.FindBinDir,
+		Config: n.Env.Config, ConfigFile: n.ConfigFile, Configured: true, IsInAgent: true, AgentPID: os.Getpid(),
+		RaftStore: doctor.RaftStore{InUse: true},
 	}
 	files := bundle.CollectHostFiles(ctx, q, doctor.GatherLocal)
 	redactor := bundle.NewRedactor(secrets, n.Env.State())

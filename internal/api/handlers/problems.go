@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
@@ -18,7 +19,7 @@ func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
 	var tracker view.ProblemTracker
 	for poll.Tick(ctx, trackInterval) {
 		var began map[string]time.Time
-		if st := n.Status(ctx); st.Raft.Suffrage[st.Node] == "voter" {
+		if st := n.Status(ctx); st.Raft.Suffrage[st.Node] == fsm.Voter {
 			began = tracker.Observe(st)
 		}
 		n.problemStarts.Store(&began)

@@ -53,7 +53,7 @@ func collectSelf(e emitter, self view.Self) {
 	e.boolGauge("matriarch_fence_weak", self.Report.Conditions.Has(fsm.WeakFence),
 		"1 if an adopted server has not yet been restarted by Matriarch, which makes fencing less reliable, else 0.")
 	for _, fault := range fsm.Faults {
-		e.withLabel("reason", string(fault)).boolGauge("matriarch_postgres_unhealthy",
+		e.withLabel("reason", string(fault.Code())).boolGauge("matriarch_postgres_unhealthy",
 			self.Report.Conditions.Has(fault),
 			"1 if this node's PostgreSQL or disks are unhealthy for the given reason, else 0.")
 	}

@@ -95,7 +95,8 @@ func isRunning(st view.Status) bool { return st.Self != nil && st.Self.Postgres.
 func checkStandby(st view.Status, q url.Values) (bool, error) {
 	n, ok := st.OwnNode()
 	switch wantedState := q.Get("replication_state"); {
-	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, n.Tags.NoLoadBalance, st.Self.Report.HasForeignData(),
+	case !ok, !isRunning(st), !st.Self.Postgres.InRecovery, st.State.EffectiveTags(n).NoLoadBalance,
+		st.Self.Report.HasForeignData(),
 		!ownGroup(st).IsCurrentTimeline(st.Self.Report.Timeline), // A restore has discarded the standby's timeline.
 		st.State.HasCitusMismatch(n.Group, st.Self.Report),
 		wantedState != "" && wantedState != replicationState(st.Self),

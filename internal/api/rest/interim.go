@@ -15,7 +15,7 @@ func passesInInterim(path string, role takeover.Role, st view.Status) bool {
 	switch node, _ := st.OwnNode(); {
 	case role.IsPrimary:
 		passing += " / /primary /master /read-write /leader /read-only /read-only-sync /read-only-quorum"
-	case node.Tags.NoLoadBalance:
+	case st.State.EffectiveTags(node).NoLoadBalance:
 	case role.IsSynchronous:
 		passing += " /replica /read-only /sync /synchronous /quorum /read-only-sync /read-only-quorum"
 	default:

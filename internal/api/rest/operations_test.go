@@ -298,7 +298,7 @@ func TestScheduledOperationsAreReported(t *testing.T) {
 		w.st.Self.Postgres.Replay.Paused = true
 		n := w.st.State.Nodes[viewtest.Coord1]
 		n.Report.PendingRestart = true
-		n.Report.Conditions.Add(fsm.RestartPending.With("max_connections", 100, 200, true),
+		n.Report.Conditions.Add(fsm.RestartPending.With("max_connections", "100", "200", true),
 			fsm.RestartPending.With("shared_preload_libraries", "a, b", "", true))
 		w.st.State.Nodes[n.ID], w.st.Self.Report = n, n.Report
 		return w.st

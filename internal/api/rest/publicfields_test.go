@@ -93,7 +93,7 @@ func TestSecurityPageListsPublicFields(t *testing.T) {
 // statusWithSecrets returns a status in which the free-text fields contain the word "secret".
 func statusWithSecrets() view.Status {
 	return statusWith(viewtest.Coord1, func(st *view.Status) {
-		st.Self.Report.Conditions.Add(fsm.FaultDiskFull.With("/secret"), fsm.WeakFence.With())
+		st.Self.Report.Conditions.Add(fsm.FaultDiskFull.With("/secret", 0), fsm.WeakFence.With())
 		st.Self.Reason = "secret reason"
 		st.Self.Failsafe = &agent.Failsafe{
 			On: true, Active: true, Since: viewtest.Now,

@@ -160,7 +160,7 @@ func (p *pageData) fillExplanation() {
 		self := cmp.Or(p.nodeStates[n.ID], &view.Self{Reason: "the node is not responding"})
 		ready := either(p.isStale(), "unknown", "no: there is no primary")
 		if g.HasHolder() && !p.isStale() {
-			obstacle := decide.TakeoverObstacle(s, g, n, p.st.SinceKeepalive)
+			obstacle := decide.SwitchoverObstacle(s, g, n, p.st.SinceKeepalive)
 			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)

@@ -136,10 +136,10 @@ func (p *pageData) fillSummary() {
 	}
 	scheme := either(p.s.cfg.HTTPS, "https://", "http://")
 	for _, m := range f.Members {
-		if m.Suffrage == "voter" && !m.Silent {
+		if m.Suffrage == fsm.Voter && !m.Silent {
 			voters++
 		}
-		if m.Name != p.Node && m.API != "" && (len(p.Others) < 4 || m.Suffrage == "voter") {
+		if m.Name != p.Node && m.API != "" && (len(p.Others) < 4 || m.Suffrage == fsm.Voter) {
 			p.Others = append(p.Others, link{Text: m.Name, To: scheme + m.API + "/ui/"})
 		}
 	}

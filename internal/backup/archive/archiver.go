@@ -408,7 +408,7 @@ func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {
 	case a.failure != "":
 		failing = fsm.ArchiveFailing.With(a.failure)
 	case !a.uploadStart.IsZero() && time.Since(a.uploadStart) > slowUploadThreshold:
-		failing = fsm.ArchiveFailing.With(errToolHangs)
+		failing = fsm.ArchiveFailing.With(errToolHangs.Error())
 	}
 	return a.archived, failing
 }

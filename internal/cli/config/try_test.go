@@ -56,7 +56,9 @@ func TestTryParameters(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	f.OnRestart = func(n fsm.Node) {
-		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("max_connections")) })
+		f.EditNode(n.ID, func(n *fsm.Node) {
+			n.Report.Conditions.Add(fsm.SettingsReverted.With("max_connections", 0, ""))
+		})
 	}
 	got = clitest.Invoke(t, f, "", append(args, "--yes")...)
 	if got.Code == 0 || !strings.Contains(got.Err, "the trial has ended") || f.Leader.State.HasTrial(viewtest.Coord2) {

@@ -366,9 +366,10 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 		systemID, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
 	}
 	n := statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
+	tags, _ := json.Marshal(n.Tags) // Tags always encode.
 	return transport.JoinRequest{
 		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone,
-		Tags: statedir.TagsToWire(n.Tags), Version: version.Number, Commands: fsm.Protocol,
+		Tags: tags, Version: version.Number, Commands: fsm.Protocol,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
 	}, err

@@ -1,26 +1,29 @@
 package host_test
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/internal/config"
-	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/diagnose/doctor"
 	"matriarch/internal/node/process"
 	"matriarch/internal/node/statedir"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/test/harness/clitest"
 )
 
 // newLocalNode returns the configuration of a node whose state directory is on this host.
 func newLocalNode(t *testing.T) config.Config {
 	t.Helper()
-	if _, err := serverconfig.FindBinDir(""); err != nil {
+	if _, err := pghost.FindTools(""); err != nil {
 		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	cfg := config.Default()
@@ -138,6 +141,11 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 		if err := process.CheckReloadable(t.Context(), good, file); !strings.Contains(fmt.Sprint(err), tc.want) {
 			t.Errorf("reload: %v, want %q", err, tc.want)
 		}
+		inAgent := doctor.Request{Config: good.Complete(), ConfigFile: file, Configured: true, IsInAgent: true}
+		if err := (doctor.Local{}).ValidateConfig(t.Context(), inAgent).Err(); err == nil ||
+			!strings.Contains(err.Error(), tc.want) {
+			t.Errorf("doctor in the agent: %v, want %q", err, tc.want)
+		}
 		if tc.isFatal {
 			if code, out := runReal(t, "--config", file, "run"); code != 1 || !strings.Contains(out, tc.want) {
 				t.Errorf("run: exit %d, want %q: %s", code, tc.want, out)
@@ -154,6 +162,43 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 	}
 	if entries, _ := os.ReadDir(good.StateDir); len(entries) != 1 {
 		t.Errorf("the checks have changed the state directory: %v", entries)
+	}
+}
+
+func TestDoctorReportsWhatValidateRefuses(t *testing.T) {
+	cfg := newLocalNode(t)
+	cfg.Hooks.PrePromote = []string{"/nonexistent/hook"}
+	cfg.PostgreSQL.Parameters = map[string]string{"shared_buffers": "abc"}
+	code, out := runReal(t, "--config", writeUnchecked(t, cfg), "doctor")
+	for _, key := range []string{"hooks.pre_promote", "postgresql.parameters.shared_buffers"} {
+		if code != 1 || !regexp.MustCompile(`fail +configuration +`+key).MatchString(out) {
+			t.Errorf("exit %d, want a failure for %s:\n%s", code, key, out)
+		}
+	}
+}
+
+func TestDoctorChecksTheDataDirectory(t *testing.T) {
+	for file, want := range map[string]string{"PG_VERSION": "version 13", "other": "data directory"} {
+		cfg := newLocalNode(t).Complete()
+		dir := cfg.PostgreSQL.DataDir
+		//nolint:gosec // PostgreSQL refuses this mode.
+		err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, file), []byte("13\n"), 0o644))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = doctor.Local{}.ValidateConfig(t.Context(), doctor.Request{Config: cfg}).Err()
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("with the file %s: got %v, want %q", file, err, want)
+		}
+	}
+}
+
+func TestDoctorAcceptsTheDefaultsOfANewHost(t *testing.T) {
+	cfg := config.Default()
+	cfg.StateDir = filepath.Join(newLocalNode(t).StateDir, "new")
+	res := doctor.Local{}.ValidateConfig(t.Context(), doctor.Request{Config: cfg.Complete()})
+	if res.Err() != nil || res.Tools.Dir == "" {
+		t.Errorf("error %v, programs in %q", res.Err(), res.Tools.Dir)
 	}
 }
 

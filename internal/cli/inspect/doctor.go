@@ -65,14 +65,12 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 // buildDoctorRequest collects the inputs for the checks of "matriarch doctor". A host that is not a node yet is checked
 // with the default configuration.
 func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
-	q := doctor.Request{
-		ConfigFile: f.ConfigFile, Config: config.Default().Complete(), FindBinDir: serverconfig.FindBinDir,
-	}
+	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete()}
 	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
 		q.Configured = true
 		cfg, err := f.LoadConfig()
 		if err != nil {
-			q.ConfigErr = err.Error()
+			q.ConfigErr = err
 		} else {
 			q.Config = cfg
 		}
@@ -87,13 +85,13 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	for _, addr := range opts.peers {
 		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the --peer port", Addr: addr})
 	}
-	if q.ConfigErr == "" {
+	if q.ConfigErr == nil {
 		q.RaftStore = verifyRaftStore(q.Config.RaftDir)
 		record, _ := takeover.ReadRecord(q.Config.StateDir) // The agent reports an unreadable record.
 		q.CameFromPatroni = record.CameFromPatroni()
 		q.IsPatroniRunning = isPatroniRunningAfterTakeover(q.Config, record)
 	}
-	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
+	if !opts.localOnly && q.Configured && q.ConfigErr == nil {
 		addClusterFacts(ctx, f, &q)
 		exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config))
 		if exposure != "" && q.AgentPID == 0 {

@@ -3,10 +3,12 @@ package inspect
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"testing"
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
+	"matriarch/internal/config/preflight"
 	"matriarch/internal/diagnose/doctor"
 	"matriarch/test/harness/clitest"
 )
@@ -25,7 +27,7 @@ func TestDoctor(t *testing.T) {
 	facts := doctor.Facts{
 		Request:    doctor.Request{ConfigFile: "/etc/matriarch/matriarch.yml", Config: config.Default().Complete()},
 		User:       "postgres",
-		PostgreSQL: doctor.PostgreSQL{Err: "no PostgreSQL found"},
+		Validation: preflight.Result{Fatal: []error{errors.New("no PostgreSQL found")}},
 	}
 	got, request := invokeDoctor(t, facts, "--peer", "10.9.9.9:7400", "--pg-bin", "/opt/bin")
 	if got.Code != 1 || got.Err != "" {
@@ -37,7 +39,7 @@ func TestDoctor(t *testing.T) {
 		!request.Configured {
 		t.Errorf("unexpected request %+v", request)
 	}
-	facts.PostgreSQL.Err = ""
+	facts.Validation.Fatal = nil
 	facts.Config.Citus.Enabled = false
 	got, _ = invokeDoctor(t, facts, "-o", "json")
 	var v struct {

@@ -59,7 +59,8 @@ func TestPendingParametersAreListedOnce(t *testing.T) {
 	st := viewtest.Healthy()
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
 		viewtest.ChangeNode(&st, id, func(n *fsm.Node) {
-			n.Report.Conditions.Add(fsm.RestartPending.With("wal_level"), fsm.RestartPending.With("huge_pages"))
+			n.Report.Conditions.Add(fsm.RestartPending.With("wal_level", "", "", false),
+				fsm.RestartPending.With("huge_pages", "", "", false))
 		})
 	}
 	got := renderText(func(w tty.Stream) { render.Problems(w, view.NewCluster(st), false) })

@@ -175,7 +175,7 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", group,
 		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags),
-		"raft", m.Suffrage, "fence", m.Fence, "watchdog", m.Watchdog, "ineligible", m.WhyIneligible,
+		"raft", string(m.Suffrage), "fence", m.Fence, "watchdog", m.Watchdog, "ineligible", m.WhyIneligible,
 		"unhealthy", m.Fault,
 	)
 	if v.Self == nil {

@@ -19,7 +19,7 @@ func TestRemoveConfirmsAndLeavesSynchronousSet(t *testing.T) {
 	}
 	// The primary removes coord-2 from the synchronous set once coord-2 is tagged.
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
-		if clitest.Is[fsm.NodePut](r) && r.(fsm.NodePut).Node.Tags.NoSync {
+		if clitest.Is[fsm.NodeTagsSet](r) && *r.(fsm.NodeTagsSet).NoSync {
 			f.EditGroup(0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 		}
 		return fsm.Result{OK: true}, nil
@@ -28,7 +28,7 @@ func TestRemoveConfirmsAndLeavesSynchronousSet(t *testing.T) {
 	if got.Code != 0 || !strings.Contains(got.Out, "removed node coord-2") {
 		t.Fatal(got)
 	}
-	if len(f.Submitted) != 2 || !clitest.Is[fsm.NodePut](f.Submitted[0]) ||
+	if len(f.Submitted) != 2 || !clitest.Is[fsm.NodeTagsSet](f.Submitted[0]) ||
 		!clitest.Is[fsm.NodeRemove](f.Submitted[1]) || f.Submitted[1].(fsm.NodeRemove).Node != viewtest.Coord2 {
 		t.Errorf("%+v", f.Submitted)
 	}
@@ -66,8 +66,8 @@ func TestRefusedRemovalRestoresTags(t *testing.T) {
 	if got.Code != 1 || !strings.Contains(got.Err, "leave refused: not today") {
 		t.Fatal(got)
 	}
-	if len(f.Submitted) != 3 || !clitest.Is[fsm.NodePut](f.Submitted[2]) ||
-		f.Submitted[2].(fsm.NodePut).Node.Tags.NoSync {
+	if len(f.Submitted) != 3 || !clitest.Is[fsm.NodeTagsSet](f.Submitted[2]) ||
+		*f.Submitted[2].(fsm.NodeTagsSet).NoSync {
 		t.Errorf("%+v", f.Submitted)
 	}
 }
@@ -84,7 +84,7 @@ func TestRemoveAsynchronousStandby(t *testing.T) {
 // TestRemoveLeavesAMajority checks that a voter cannot be removed while another of three voters is down.
 func TestRemoveLeavesAMajority(t *testing.T) {
 	f := clitest.NewFake()
-	f.Leader.Raft.Suffrage = map[fsm.NodeID]string{
+	f.Leader.Raft.Suffrage = map[fsm.NodeID]fsm.Suffrage{
 		viewtest.Coord1: "voter", viewtest.Coord2: "voter",
 		viewtest.Work1: "voter",
 	}

@@ -1,6 +1,7 @@
 package operate
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -143,7 +144,7 @@ func TestRollingRestartStopsAtFailedStart(t *testing.T) {
 func TestRollingRestartStopsAtRevertedParameters(t *testing.T) {
 	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	f.OnRestart = func(n fsm.Node) {
-		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages")) })
+		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages", 0, "")) })
 	}
 	got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0")
 	if got.Code != 1 ||
@@ -241,7 +242,7 @@ func TestOneStandbyTriesParametersBeforeLimitsAreLowered(t *testing.T) {
 	for _, n := range f.Leader.State.Members(0) {
 		f.EditNode(n.ID, func(n *fsm.Node) {
 			n.Report.PendingRestart, n.Report.LowersLimits = true, n.ID == viewtest.Coord1
-			n.Report.Conditions = fsm.Conditions{fsm.RestartPending.With("shared_buffers")}
+			n.Report.Conditions = fsm.Conditions{fsm.RestartPending.With("shared_buffers", "", "", false)}
 		})
 	}
 	got := clitest.Invoke(t, f, "", "restart", "--group", "0", "--dry-run")
@@ -249,7 +250,7 @@ func TestOneStandbyTriesParametersBeforeLimitsAreLowered(t *testing.T) {
 }
 
 func TestRestartRechecksDataDirectory(t *testing.T) {
-	fault := fsm.DataDirPermissions.With("mode 0777")
+	fault := fsm.DataDirPermissions.With(errors.New("mode 0777"))
 	f := clitest.NewFake()
 	f.DataDirFaults = map[fsm.NodeID]fsm.Condition{viewtest.Coord1: fault}
 	got := clitest.Invoke(t, f, "", "restart", "--node", "coord-1", "--force", "--dry-run")

@@ -1,6 +1,6 @@
-// Package preflight decides whether a node can run with a configuration. The commands config validate, bootstrap, join,
-// reload and run all call Check, so they reach the same verdict. Check changes nothing, and calls the code with which
-// the agent's components read the configuration.
+// Package preflight decides whether a node can run with a configuration. The commands config validate, doctor,
+// bootstrap, join, reload and run all call Check, so they reach the same verdict. Check changes nothing, and calls the
+// code with which the agent's components read the configuration.
 package preflight
 
 import (
@@ -44,7 +44,9 @@ type Options struct {
 	// IsAgentStart skips wal_dir and tablespace_map, so that a hung mount there cannot delay the lease's renewal.
 	// IsAgentStart and IsNewNode both skip the trial start that checks postgresql.hba.
 	IsAgentStart bool
-	// Running is the configuration of the agent that calls Check before a reload.
+	// CallerChecksPorts means that the caller finds out itself whether the ports are free.
+	CallerChecksPorts bool
+	// Running is the configuration of the agent that calls Check, as it does before a reload.
 	Running *config.Config
 }
 
@@ -63,6 +65,9 @@ type Result struct {
 
 // Err returns all errors and defects as one error, or nil.
 func (r Result) Err() error { return errlist.Join(slices.Concat(r.Fatal, r.Defects)...) }
+
+// Errors returns the items of Err.
+func (r Result) Errors() []error { return errlist.Flatten(slices.Concat(r.Fatal, r.Defects)...) }
 
 // CheckRemainingKeys completes err, an error of config.Load or Config.Validate, with the objections to the valid
 // settings. Invalid keys take their defaults, and the checks that depend on them are skipped. The result includes err.
@@ -220,7 +225,7 @@ func (c *checker) checkAddresses() {
 		}
 		c.addFatal(ln.Close())
 	}
-	if c.o.Running == nil {
+	if c.o.Running == nil && !c.o.CallerChecksPorts {
 		c.skip("whether the ports are free, because the node itself may be using them")
 	}
 }

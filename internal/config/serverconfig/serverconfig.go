@@ -91,9 +91,3 @@ func PortableParameters(p config.PostgreSQL) fsm.Parameters {
 	}
 	return own
 }
-
-// FindBinDir returns the directory of PostgreSQL's programs. If binDir is empty, the usual places are searched.
-func FindBinDir(binDir string) (string, error) {
-	t, err := pghost.FindTools(binDir)
-	return t.Dir, err
-}

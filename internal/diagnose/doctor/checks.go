@@ -12,15 +12,21 @@ import (
 )
 
 func checkConfiguration(f Facts, r *report) {
+	remedy := "correct the configuration or this host, and check the result with 'matriarch config validate'"
+	if f.ConfigErr != nil {
+		remedy = "correct the file, or run as root if only root can read it; all other checks were skipped"
+	}
+	for _, err := range f.Validation.Errors() {
+		r.fail(remedy, "%s", err)
+	}
 	switch {
-	case f.ConfigErr != "":
-		r.fail("correct the file, or run as root if only root can read it; all other checks were skipped", "%s",
-			f.ConfigErr)
+	case f.ConfigErr != nil:
 	case !f.Configured:
 		r.ok("%s does not exist yet: checking the default configuration", f.ConfigFile)
 	case !f.IsMember:
 		r.fail("move the file away, then run 'matriarch join' or 'matriarch bootstrap', which writes a new one",
 			"%s exists, but state directory %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
+	case len(r.findings) > 0:
 	case f.Config.Node.Arbiter:
 		r.ok("%s is valid: node %s, an arbiter", f.ConfigFile, f.Config.Node.Name)
 	case !f.Config.Citus.Enabled && f.Config.Node.Group == 0:
@@ -28,13 +34,21 @@ func checkConfiguration(f Facts, r *report) {
 	default:
 		r.ok("%s is valid: node %s, group %d", f.ConfigFile, f.Config.Node.Name, f.Config.Node.Group)
 	}
+	for _, what := range f.Validation.Unchecked {
+		r.ok("not checked: %s", what)
+	}
 }
+
+// These are the message and the remedy of a check that needs PostgreSQL's programs.
+const (
+	programsUnknown  = "skipped: PostgreSQL's programs were not found"
+	seeConfiguration = "see the result of the configuration check"
+)
 
 func checkPostgreSQL(f Facts, r *report) {
 	p := f.PostgreSQL
-	if p.Err != "" {
-		r.fail("install the PostgreSQL server (version 14 to 18), or set postgresql.bin_dir to its program directory",
-			"%s", p.Err)
+	if p.Dir == "" {
+		r.warn(seeConfiguration, programsUnknown)
 		return
 	}
 	server := p.Versions["postgres"]
@@ -43,10 +57,6 @@ func checkPostgreSQL(f Facts, r *report) {
 			r.fail("install the programs of one version, from one package source",
 				"%s has version %q, but postgres has version %q", name, v, server)
 		}
-	}
-	if major, _, _ := strings.Cut(server, "."); p.DataVersion != "" && p.DataVersion != major {
-		r.fail("set postgresql.bin_dir to the programs of PostgreSQL "+p.DataVersion+" in postgresql.bin_dir",
-			"the data directory is from PostgreSQL %s, but the programs have version %s", p.DataVersion, server)
 	}
 	for _, problem := range f.AccessProblems {
 		r.warn("correct the line: see 'matriarch runbook access-rules'", "%s", problem)
@@ -76,8 +86,8 @@ func checkCitus(f Facts, r *report) {
 		r.ok("citus.enabled is false")
 		return
 	}
-	if f.PostgreSQL.Err != "" {
-		r.warn("install PostgreSQL first", "skipped: PostgreSQL was not found")
+	if f.PostgreSQL.Dir == "" {
+		r.warn(seeConfiguration, programsUnknown)
 		return
 	}
 	install := "install the Citus package for the server's major version, or set citus.enabled: false"
@@ -91,7 +101,7 @@ func checkCitus(f Facts, r *report) {
 			"Citus %s is the stand-in for tests, not the real extension", c.Version)
 	}
 	first, _, _ := strings.Cut(strings.TrimSpace(f.PostgreSQL.Preload), ",")
-	if f.PostgreSQL.DataVersion != "" && f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
+	if f.PostgreSQL.Preload != "" && strings.Trim(first, `" `) != "citus" {
 		r.fail("Matriarch puts citus first in its own file; check that the last line of postgresql.conf includes "+
 			"that file, and that ALTER SYSTEM does not override shared_preload_libraries",
 			"shared_preload_libraries is %q: citus must be first", f.PostgreSQL.Preload)
@@ -505,10 +515,6 @@ func checkWatchdog(f Facts, r *report) {
 }
 
 func checkPermissions(f Facts, r *report) {
-	if f.UserErr != "" {
-		r.fail("install the PostgreSQL package, which creates the user, or set postgresql.user to another user",
-			"PostgreSQL's user %s: %s", f.User, f.UserErr)
-	}
 	if f.UID != 0 {
 		r.warn("run the node as root: it still starts PostgreSQL as its own user",
 			"not running as root: the node gets no real-time priority, locked memory or protection from the OOM "+
@@ -522,9 +528,6 @@ func checkPermissions(f Facts, r *report) {
 			r.fail(fmt.Sprintf("chmod %04o %s; if other users had access to this host, treat the secret as leaked",
 				x.Mode&x.AllowedMode, x.Path),
 				"%s has mode %04o: other users may be able to read it", x.Path, x.Mode)
-		case x.RequiredUID >= 0 && x.UID != x.RequiredUID:
-			r.fail(fmt.Sprintf("chown %d %s", x.RequiredUID, x.Path),
-				"%s belongs to user %d, not %d", x.Path, x.UID, x.RequiredUID)
 		}
 	}
 	if f.Config.Node.Arbiter {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"matriarch/internal/config"
+	"matriarch/internal/config/preflight"
+	"matriarch/pgmanager/host"
 )
 
 var now = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
@@ -38,7 +40,7 @@ func healthyFacts() Facts {
 		Now: now, IsMember: true, SentinelUp: true, User: "postgres",
 		PostgreSQL: PostgreSQL{
 			Dir: "/usr/lib/postgresql/15/bin", Versions: map[string]string{"postgres": "15.18", "pg_rewind": "15.18"},
-			DataVersion: "15", Preload: "citus,pg_stat_statements",
+			Preload: "citus,pg_stat_statements",
 		},
 		Citus: Citus{Library: "/usr/lib/postgresql/15/lib/citus.so", Control: "/c", Version: "13.2-1"},
 		Clock: Clock{Source: "tsc", Available: []string{"tsc", "hpet"}, Synced: true, Drift: 3},
@@ -60,8 +62,7 @@ func healthyFacts() Facts {
 		Lookups:  []NameLookup{{Name: "n1", IsLocal: true, Took: time.Millisecond}},
 		Watchdog: Watchdog{Exists: true, Identity: "Software Watchdog"},
 		Permissions: []FilePermissions{
-			{Path: "/s/superuser", Mode: 0o600, AllowedMode: 0o600, RequiredUID: -1},
-			{Path: "/data", Mode: 0o700, AllowedMode: 0o750, UID: 26, RequiredUID: 26},
+			{Path: "/s/superuser", Mode: 0o600, AllowedMode: 0o600},
 		},
 		Certs: []Cert{{File: "node.crt", NotAfter: now.AddDate(1, 0, 0), Use: CertNode}},
 		Units: map[string]string{"matriarch": "enabled", "postgresql": "disabled"},
@@ -72,7 +73,7 @@ func healthyFacts() Facts {
 func TestArbiterNeedsNoPostgreSQL(t *testing.T) {
 	f := healthyFacts()
 	f.Config.Node.Arbiter = true
-	f.PostgreSQL, f.Citus, f.User, f.Kernel, f.Watchdog = PostgreSQL{Err: "none"}, Citus{}, "", nil, Watchdog{}
+	f.PostgreSQL, f.Citus, f.User, f.Kernel, f.Watchdog = PostgreSQL{}, Citus{}, "", nil, Watchdog{}
 	for _, x := range Examine(f) {
 		if x.Level != OK {
 			t.Errorf("%+v", x)
@@ -93,6 +94,14 @@ func locationsInZones(zones ...string) []NodeLocation {
 	return []NodeLocation{{"a", zones[0], "a", false}, {"b", zones[1], "b", false}, {"c", zones[2], "c", true}}
 }
 
+// failLoading returns a fault in which the configuration file cannot be loaded.
+func failLoading(message string) func(*Facts) {
+	return func(f *Facts) {
+		f.ConfigErr = errors.New(message)
+		f.Validation.Fatal = []error{f.ConfigErr}
+	}
+}
+
 // faults lists changes to a healthy node's facts, each with the result that a check must then report.
 var faults = []struct {
 	check   string
@@ -100,10 +109,12 @@ var faults = []struct {
 	message string
 	inject  func(*Facts)
 }{
-	{"configuration", Fail, "line 3: unknown key", func(f *Facts) { f.ConfigErr = "line 3: unknown key" }},
+	{"configuration", Fail, "line 3: unknown key", failLoading("line 3: unknown key")},
 	{"configuration", Fail, "belongs to no cluster", func(f *Facts) { f.IsMember = false }},
-	{"configuration", Fail, "permission denied", func(f *Facts) { f.ConfigErr = "permission denied" }},
+	{"configuration", Fail, "permission denied", failLoading("permission denied")},
 	{"configuration", OK, "does not exist yet", func(f *Facts) { f.Configured, f.IsMember = false, false }},
+	{"configuration", Fail, "no hook", func(f *Facts) { f.Validation.Defects = []error{errors.New("no hook")} }},
+	{"configuration", OK, "not checked: x", func(f *Facts) { f.Validation.Unchecked = []string{"x"} }},
 	{"raft-store", Fail, "raft.db: page 7", func(f *Facts) { f.RaftStore.Damage = "/raft/raft.db: page 7" }},
 	{"raft-store", Warn, "permission denied", func(f *Facts) { f.RaftStore.Err = "permission denied" }},
 	{"raft-store", OK, "when it started", func(f *Facts) { f.RaftStore.InUse = true }},
@@ -125,11 +136,10 @@ var faults = []struct {
 	{"certificates", Fail, "node.crt expired on", func(f *Facts) {
 		f.Certs[0].NotAfter, f.Config.Node.Arbiter = now, true
 	}},
-	{"postgresql", Fail, "no PostgreSQL", func(f *Facts) { f.PostgreSQL.Err = "no PostgreSQL" }},
+	{"postgresql", Warn, "skipped", func(f *Facts) { f.PostgreSQL = PostgreSQL{} }},
 	{"postgresql", Fail, `pg_rewind has version "14.2"`, func(f *Facts) {
 		f.PostgreSQL.Versions["pg_rewind"] = "14.2"
 	}},
-	{"postgresql", Fail, "data directory is from PostgreSQL 14", func(f *Facts) { f.PostgreSQL.DataVersion = "14" }},
 	{"citus", Fail, "citus.so is not installed", func(f *Facts) { f.Citus = Citus{} }},
 	{"citus", Fail, "citus.control is missing", func(f *Facts) { f.Citus.Control = "" }},
 	{"citus", Warn, "stand-in", func(f *Facts) { f.Citus.IsStandIn = true }},
@@ -206,9 +216,7 @@ var faults = []struct {
 		f.Config.Sentinel.Watchdog, f.Watchdog.NoWayOut = "required", true
 	}},
 	{"permissions", Fail, "may be able to read it", func(f *Facts) { f.Permissions[0].Mode = 0o644 }},
-	{"permissions", Fail, "belongs to user 0, not 26", func(f *Facts) { f.Permissions[1].UID = 0 }},
 	{"permissions", Fail, "no such file", func(f *Facts) { f.Permissions[0].Err = "no such file" }},
-	{"permissions", Fail, "user postgres", func(f *Facts) { f.UserErr = "unknown user" }},
 	{"permissions", Warn, "not running as root", func(f *Facts) { f.UID = 26 }},
 	{"certificates", Fail, "expired on", func(f *Facts) { f.Certs[0].NotAfter = now.Add(-time.Hour) }},
 	{"certificates", Fail, "a different CA", func(f *Facts) { f.OtherCANodes = []string{"n2"} }},
@@ -234,7 +242,7 @@ func TestEachFaultIsDetected(t *testing.T) {
 			}) {
 				t.Errorf("the expected result is missing from %+v", found)
 			}
-			if f.ConfigErr != "" && len(found) != 1 {
+			if f.ConfigErr != nil && len(found) != 1 {
 				t.Errorf("other checks ran although the configuration could not be read: %+v", found)
 			}
 			for _, x := range found {
@@ -277,6 +285,10 @@ type fakeMachine struct {
 	hosts   map[string][]string
 	used    []string // addresses in use
 	open    []string // addresses that accept connections
+}
+
+func (fakeMachine) ValidateConfig(context.Context, Request) preflight.Result {
+	return preflight.Result{Tools: host.Tools{Dir: "/bin"}}
 }
 
 func (f fakeMachine) ReadFile(path string) ([]byte, error) {

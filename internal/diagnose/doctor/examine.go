@@ -35,11 +35,8 @@ type Check struct {
 // Checks returns all checks, in the order in which their results are printed.
 func Checks() []Check {
 	return []Check{
-		{"configuration", "the file can be read and is valid", checkConfiguration, false},
-		{
-			"postgresql", "all programs and the data directory have the same version",
-			checkPostgreSQL, true,
-		},
+		{"configuration", "the file passes the checks of 'matriarch config validate'", checkConfiguration, false},
+		{"postgresql", "all programs have the same version", checkPostgreSQL, true},
 		{"citus", "Citus is installed for this PostgreSQL version, and is preloaded first", checkCitus, true},
 		{"units", "no other service starts PostgreSQL", checkUnits, false},
 		{"clock", "the clock is synchronized, stable and close to the other nodes' clocks", checkClock, false},
@@ -71,7 +68,7 @@ func Examine(f Facts) []Finding {
 		r := report{check: c.Name}
 		c.run(f, &r)
 		out = append(out, r.findings...)
-		if f.ConfigErr != "" {
+		if f.ConfigErr != nil {
 			break
 		}
 	}

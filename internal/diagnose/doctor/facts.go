@@ -1,6 +1,11 @@
 package doctor
 
-import "time"
+import (
+	"io/fs"
+	"time"
+
+	"matriarch/internal/config/preflight"
+)
 
 // Facts contains everything that was observed about a host, as input for the checks. Each Err field, here and in the
 // nested types, is the error text of a failed probe, and is empty after success.
@@ -8,11 +13,11 @@ type Facts struct {
 	Request
 
 	Now         time.Time
+	Validation  preflight.Result
 	IsMember    bool // the state directory contains the identity of a cluster member
 	SentinelUp  bool
 	UID         int
 	User        string // the operating system user that PostgreSQL runs as
-	UserErr     string
 	PostgreSQL  PostgreSQL
 	Citus       Citus
 	Clock       Clock
@@ -32,11 +37,9 @@ type Facts struct {
 
 // PostgreSQL describes the installed PostgreSQL programs and the data directory.
 type PostgreSQL struct {
-	Dir         string
-	Err         string
-	Versions    map[string]string // version by program name, such as "15.18"
-	DataVersion string            // major version of the data directory; empty if there is none yet
-	Preload     string            // shared_preload_libraries in effect for the data directory
+	Dir      string            // empty if the validation has not found the programs
+	Versions map[string]string // version by program name, such as "15.18"
+	Preload  string            // shared_preload_libraries in effect; empty without a data directory
 }
 
 // Citus describes the files of the Citus extension in the PostgreSQL installation.
@@ -53,7 +56,6 @@ type Clock struct {
 	Available []string
 	Synced    bool
 	SyncErr   string
-	MaxError  time.Duration // the kernel's estimate of the maximum clock error
 	Jump      time.Duration // how far CLOCK_REALTIME moved against CLOCK_MONOTONIC during the check
 	Drift     float64       // rate of CLOCK_MONOTONIC against CLOCK_MONOTONIC_RAW, in parts per million
 }
@@ -133,13 +135,11 @@ type Watchdog struct {
 	IsDeniedToUnit bool // see CheckWatchdogAccess
 }
 
-// FilePermissions contains the actual and the required owner and mode of a file or directory that must be private.
+// FilePermissions contains the actual and the allowed mode of a file or directory that must be private.
 type FilePermissions struct {
 	Path        string
-	Mode        uint32 // permission bits
-	AllowedMode uint32 // the permission bits that may be set
-	UID         int
-	RequiredUID int // the required owner, or -1 for any
+	Mode        fs.FileMode
+	AllowedMode fs.FileMode // the permission bits that may be set
 	Err         string
 }
 

@@ -3,15 +3,12 @@ package doctor
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"net"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -26,6 +23,8 @@ import (
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
+	pghost "matriarch/pgmanager/host"
+	"matriarch/transport/pki"
 )
 
 // Request is the input of Gather: the node's configuration, and the information that the caller has already collected
@@ -33,8 +32,9 @@ import (
 type Request struct {
 	Config          config.Config // with all defaults filled in
 	ConfigFile      string
-	ConfigErr       string
+	ConfigErr       error // why ConfigFile could not be loaded
 	Configured      bool
+	IsInAgent       bool           // The caller is the agent, and Config is the configuration with which it runs.
 	AgentPID        int            // 0 if the local agent did not respond
 	Locations       []NodeLocation // the zone and host of each node of the cluster
 	Endpoints       []Endpoint     // addresses to connect to; Gather fills in Took and Err
@@ -49,9 +49,6 @@ type Request struct {
 
 	RaftStore    RaftStore
 	ZoneWarnings []ZoneWarning
-	// FindBinDir returns the directory of PostgreSQL's programs. The argument binDir is the configured directory, and
-	// may be empty. The caller supplies the function so that this package need not import pgmanager.
-	FindBinDir func(binDir string) (dir string, err error)
 }
 
 const (
@@ -67,72 +64,41 @@ func Gather(ctx context.Context, m Machine, q Request) Facts {
 	var wg sync.WaitGroup
 	started := readClocks()
 	wg.Go(func() { gatherNetwork(ctx, m, &f) })
-	if !q.Config.Node.Arbiter {
-		f.User, f.UserErr = findServerUser(q.Config)
-		gatherPrograms(ctx, m, q, &f)
-	}
-	server, err := osuser.LookupName(f.User)
-	if err != nil { // The checks report a missing account.
+	f.Validation = m.ValidateConfig(ctx, q)
+	server, err := pghost.AccountFor(q.Config.PostgreSQL.User, q.Config.PostgreSQL.DataDir)
+	if err != nil || q.Config.Node.Arbiter { // The validation reports the error.
 		server = osuser.Nobody()
+	}
+	f.User = server.Name
+	if dir := f.Validation.Tools.Dir; dir != "" {
+		gatherPrograms(ctx, m, dir, &f)
 	}
 	f.Disks = gatherDisks(q.Config, server)
 	f.Ports = gatherPorts(m, q.Config)
 	gatherKernel(m, &f)
 	f.Watchdog = gatherWatchdog(m, q.Config.Sentinel.WatchdogDevice)
-	_ = osuser.WithOwnRights(func() error { // Each result records its own error.
-		f.Permissions, f.Certs = gatherFiles(q.Config, f.IsMember, server)
-		return nil
-	})
+	if f.IsMember {
+		_ = osuser.WithOwnRights(func() error { // Each result records its own error.
+			f.Permissions, f.Certs = gatherPermissions(q.Config), listCertificates(q.Config)
+			return nil
+		})
+	}
 	f.Units = gatherUnits(ctx, m)
 	wg.Wait()
 	gatherClock(ctx, m, started, &f.Clock)
 	return f
 }
 
-// findServerUser returns the operating system user that PostgreSQL would run as, and the error text if the lookup of
-// that user fails.
-func findServerUser(cfg config.Config) (name, problem string) {
-	name = cfg.PostgreSQL.User
-	if name == "" && os.Getuid() == 0 {
-		name = "postgres"
-		// The agent runs PostgreSQL as the account that controls the data directory; see host.AccountFor.
-		uid, err := osuser.ControllingUID(cfg.PostgreSQL.DataDir)
-		if err == nil && uid != 0 && uid != osuser.MultipleAccounts {
-			owner, err := osuser.LookupUID(uid)
-			if err != nil {
-				return name, err.Error()
-			}
-			name = owner.Name
-		}
-	}
-	if name != "" {
-		_, err := user.Lookup(name)
-		return name, errorText(err)
-	}
-	u, err := user.Current()
-	if err != nil {
-		return "", err.Error()
-	}
-	return u.Username, ""
-}
-
-// gatherPrograms examines PostgreSQL's programs and the Citus extension.
-func gatherPrograms(ctx context.Context, m Machine, q Request, f *Facts) {
-	dir, err := q.FindBinDir(q.Config.PostgreSQL.BinDir)
-	if err != nil {
-		f.PostgreSQL.Err = err.Error()
-		return
-	}
+// gatherPrograms examines PostgreSQL's programs in dir, and the Citus extension.
+func gatherPrograms(ctx context.Context, m Machine, dir string, f *Facts) {
 	f.PostgreSQL.Dir, f.PostgreSQL.Versions = dir, map[string]string{}
-	for _, name := range []string{"postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"} {
+	for _, name := range pghost.RequiredPrograms {
 		out, err := m.Output(ctx, f.User, filepath.Join(dir, name), "--version")
 		f.PostgreSQL.Versions[name] = cmp.Or(errorText(err), parseVersion(out))
 	}
-	if b, err := m.ReadFileAs(f.User, filepath.Join(q.Config.PostgreSQL.DataDir, "PG_VERSION")); err == nil {
-		f.PostgreSQL.DataVersion = strings.TrimSpace(string(b))
-		f.PostgreSQL.Preload, _ = m.Output(ctx, f.User, filepath.Join(dir, "postgres"), "-D",
-			q.Config.PostgreSQL.DataDir, "-C", "shared_preload_libraries")
-	}
+	// The command fails and prints nothing if there is no data directory yet.
+	f.PostgreSQL.Preload, _ = m.Output(ctx, f.User, filepath.Join(dir, "postgres"), "-D",
+		f.Config.PostgreSQL.DataDir, "-C", "shared_preload_libraries")
 	f.Citus = findCitusFiles(ctx, m, f.User, dir, f.PostgreSQL.Versions["postgres"])
 }
 
@@ -286,35 +252,24 @@ func gatherUnits(ctx context.Context, m Machine) map[string]string {
 	return out
 }
 
-// gatherFiles returns the owners and modes of the node's secrets and data directory, and the node's certificates. It
-// returns nothing for a host that is not a cluster member.
-func gatherFiles(cfg config.Config, isMember bool, server osuser.Account) ([]FilePermissions, []Cert) {
-	if !isMember {
-		return nil, nil
+// gatherPermissions returns the modes of the node's secrets.
+func gatherPermissions(cfg config.Config) []FilePermissions {
+	out := []FilePermissions{
+		readPermissions(cfg.SecretsDir(), 0o700), readPermissions(statedir.Dir(cfg.StateDir).KeyFile(), 0o600),
 	}
-	dir := statedir.Dir(cfg.StateDir)
-	var out []FilePermissions
-	addFile := func(stat func(string) (os.FileInfo, error), path string, limit uint32, want int) {
-		st, err := stat(path)
-		r := FilePermissions{Path: path, AllowedMode: limit, RequiredUID: want, Err: errorText(err)}
-		if err == nil {
-			r.Mode = uint32(st.Mode().Perm())
-			if sys, ok := st.Sys().(*syscall.Stat_t); ok {
-				r.UID = int(sys.Uid)
-			}
-		}
-		out = append(out, r)
-	}
-	addFile(os.Stat, cfg.SecretsDir(), 0o700, -1)
-	addFile(os.Stat, dir.KeyFile(), 0o600, -1)
 	secrets, _ := filepath.Glob(filepath.Join(cfg.SecretsDir(), "*"))
-	for _, s := range secrets {
-		addFile(os.Stat, s, 0o600, -1)
+	for _, file := range secrets {
+		out = append(out, readPermissions(file, 0o600))
 	}
-	if _, err := server.Stat(cfg.PostgreSQL.DataDir); err == nil {
-		addFile(server.Stat, cfg.PostgreSQL.DataDir, 0o750, lookupUID(server.Name))
+	return out
+}
+
+func readPermissions(path string, allowed fs.FileMode) FilePermissions {
+	st, err := os.Stat(path)
+	if err != nil {
+		return FilePermissions{Path: path, Err: err.Error()}
 	}
-	return out, listCertificates(cfg)
+	return FilePermissions{Path: path, Mode: st.Mode().Perm(), AllowedMode: allowed}
 }
 
 // listCertificates reads the certificates that the node presents or trusts. It includes PostgreSQL's certificates only
@@ -341,19 +296,6 @@ func listCertificates(cfg config.Config) []Cert {
 		}
 	}
 	return out
-}
-
-// lookupUID returns the ID of the named user, or -1 if the lookup fails.
-func lookupUID(name string) int {
-	u, err := user.Lookup(name)
-	if err != nil {
-		return -1
-	}
-	n, err := strconv.Atoi(u.Uid)
-	if err != nil {
-		return -1
-	}
-	return n
 }
 
 const (
@@ -561,7 +503,6 @@ func gatherClock(ctx context.Context, m Machine, start clockSample, c *Clock) {
 	state, err := unix.Adjtimex(&tx)
 	c.SyncErr = errorText(err)
 	c.Synced = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0
-	c.MaxError = time.Duration(tx.Maxerror) * time.Microsecond
 	poll.Sleep(ctx, clockSampleTime-(readClocks().monotonic-start.monotonic))
 	c.Jump, c.Drift = compareClocks(start, readClocks())
 }
@@ -583,17 +524,12 @@ func readCertificate(use CertUse, file string) Cert {
 		c.Err = err.Error()
 		return c
 	}
-	block, _ := pem.Decode(data)
-	if block == nil {
-		c.Err = "the file contains no certificate"
-		return c
-	}
-	x, err := x509.ParseCertificate(block.Bytes)
+	certs, err := pki.ParseCertificates(pki.ExtractCertificates(data))
 	if err != nil {
 		c.Err = err.Error()
 		return c
 	}
-	c.NotAfter, c.Lifetime = x.NotAfter, x.NotAfter.Sub(x.NotBefore)
+	c.NotAfter, c.Lifetime = certs[0].NotAfter, certs[0].NotAfter.Sub(certs[0].NotBefore)
 	return c
 }
 

@@ -38,10 +38,9 @@ func TestGather(t *testing.T) {
 	}
 	m := fakeMachine{
 		files: map[string]string{
-			cfg.PostgreSQL.DataDir + "/PG_VERSION": "15\n",
-			"/lib/citus.so":                        "",
-			"/share/extension/citus.control":       "comment = 'x'\ndefault_version = '13.2-1'\n",
-			"/proc/sys/vm/swappiness":              "60\n", "/proc/meminfo": "MemTotal:       1048576 kB\n",
+			"/lib/citus.so":                  "",
+			"/share/extension/citus.control": "comment = 'x'\ndefault_version = '13.2-1'\n",
+			"/proc/sys/vm/swappiness":        "60\n", "/proc/meminfo": "MemTotal:       1048576 kB\n",
 			"/proc/9/limits": "Limit                     Soft Limit           Hard Limit           Units     \n" +
 				"Max open files            1024                 524288               files     \n" +
 				"Max locked memory         unlimited            unlimited            bytes     \n",
@@ -60,10 +59,9 @@ func TestGather(t *testing.T) {
 	}
 	f := Gather(t.Context(), m, Request{
 		Config: cfg, AgentPID: 9,
-		Endpoints:  []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
-		FindBinDir: func(string) (string, error) { return "/bin", nil },
+		Endpoints: []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
 	})
-	if f.PostgreSQL.Versions["postgres"] != "15.18" || f.PostgreSQL.DataVersion != "15" ||
+	if f.PostgreSQL.Versions["postgres"] != "15.18" ||
 		f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
 		t.Errorf("PostgreSQL: %+v", f.PostgreSQL)
 	}

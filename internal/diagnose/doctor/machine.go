@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"os"
@@ -8,12 +9,16 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/internal/config/preflight"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/osuser"
 )
 
 // Machine provides the operating system calls with which Gather probes a host. Tests replace it with a fake.
 type Machine interface {
+	// ValidateConfig checks the configuration as 'matriarch config validate' does.
+	ValidateConfig(ctx context.Context, q Request) preflight.Result
 	// ReadFile reads a file in /proc or /sys.
 	ReadFile(path string) ([]byte, error)
 	// ReadFileAs reads a file with the permissions of the named user.
@@ -35,6 +40,28 @@ type Local struct{}
 const commandTimeout = 5 * time.Second
 
 const maxFileSize = 64 << 20 // bytes
+
+// ValidateConfig checks the configuration as 'matriarch config validate' does. On a host that is not a node yet, it
+// makes the checks of bootstrap and join.
+func (Local) ValidateConfig(ctx context.Context, q Request) preflight.Result {
+	cfg, err := q.Config, q.ConfigErr
+	isNewNode := err == nil && !statedir.Dir(cfg.StateDir).Exists()
+	o := preflight.Options{IsNewNode: isNewNode, MayBeElsewhere: !isNewNode, CallerChecksPorts: true}
+	if q.IsInAgent { // The file may have changed since the agent read it.
+		o.Running = &q.Config
+		err = osuser.WithOwnRights(func() (err error) {
+			cfg, err = statedir.LoadConfig(q.ConfigFile)
+			return err
+		})
+	}
+	if err != nil {
+		return preflight.CheckRemainingKeys(ctx, err, o)
+	}
+	// The default configuration lacks these two values, which bootstrap and join choose.
+	cfg.Node.Name = cmp.Or(cfg.Node.Name, "unused")
+	cfg.PostgreSQL.Advertise = cmp.Or(cfg.PostgreSQL.Advertise, "localhost:5432")
+	return preflight.Check(ctx, cfg, o)
+}
 
 // ReadFile reads a file in /proc or /sys.
 func (Local) ReadFile(path string) ([]byte, error) { return os.ReadFile(path) }

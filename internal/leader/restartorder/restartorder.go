@@ -46,7 +46,7 @@ func CheckStartable(s *fsm.State, m Server) error {
 func CheckBlockers(s *fsm.State, id fsm.NodeID, conditions fsm.Conditions) error {
 	var errs []error
 	for _, c := range conditions {
-		if slices.Contains(fsm.StartBlockers, c.Code) {
+		if c.Is(fsm.StartBlockers...) {
 			errs = append(errs, newBlockerError(s, id, c))
 		}
 	}
@@ -57,7 +57,7 @@ func newBlockerError(s *fsm.State, id fsm.NodeID, blocker fsm.Condition) error {
 	name, g := s.Name(id), s.Groups[s.Nodes[id].Group]
 	var hint string
 	switch {
-	case blocker.Code != fsm.DataDamaged: // The other messages include their remedy.
+	case !blocker.Is(fsm.DataDamaged): // The other messages include their remedy.
 	case !g.HasHolder() || len(s.Members(g.ID)) == 1: // The directory may have the only copy of some commits.
 		hint = "; repair the file first"
 	case g.Lease.Holder == id:

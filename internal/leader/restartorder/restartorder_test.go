@@ -15,7 +15,7 @@ func TestCheckPrimary(t *testing.T) {
 		report := fsm.Report{State: state, Conditions: conditions, Parameters: s.Cluster.Parameters.Revision}
 		return Server{Node: viewtest.Coord2, Report: report}
 	}
-	pending := fsm.RestartPending.With("max_connections")
+	pending := fsm.RestartPending.With("max_connections", "", "", false)
 	unchanged, changed := server(fsm.StateRunning), server(fsm.StateRunning, pending)
 	streaming, waiting := server(fsm.StateStreaming), server(fsm.StateStreaming, pending)
 	starting, down := server(fsm.StateStarting), Server{Node: viewtest.Coord3}
@@ -48,7 +48,7 @@ func TestCheckPrimary(t *testing.T) {
 			"PG_VERSION is empty; nothing was restarted",
 		},
 		"standby has fallen back": {
-			changed, []Server{server(fsm.StateStreaming, fsm.Condition{Code: fsm.SettingsReverted})}, untried,
+			changed, []Server{server(fsm.StateStreaming, fsm.Condition{Code: fsm.SettingsReverted.Code()})}, untried,
 		},
 	} {
 		tc.primary.Node = viewtest.Coord1

@@ -12,10 +12,11 @@ import (
 // newStatus returns the Raft leader's status of the voters a to e and the non-voter f. Node e is down.
 func newStatus() view.Status {
 	status := view.Status{State: fsm.NewState(), SinceKeepalive: map[fsm.NodeID]time.Duration{}}
-	status.Raft.Leads, status.Raft.Suffrage = true, map[fsm.NodeID]string{}
+	status.Raft.Leads, status.Raft.Suffrage = true, map[fsm.NodeID]fsm.Suffrage{}
 	for _, id := range []fsm.NodeID{"a", "b", "c", "d", "e", "f"} {
 		status.State.Nodes[id] = fsm.Node{
-			ID: id, Name: string(id), Peer: string(id) + ":7400", Report: fsm.Report{State: fsm.StateStreaming},
+			ID: id, Name: string(id), Peer: string(id) + ":7400", Postgres: string(id) + ":5432",
+			Report: fsm.Report{State: fsm.StateStreaming},
 		}
 		status.Raft.Suffrage[id], status.SinceKeepalive[id] = "voter", 0
 	}

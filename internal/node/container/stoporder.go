@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
@@ -74,7 +75,7 @@ func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) s
 	return s
 }
 
-func (s stopSurvey) isVoter(id fsm.NodeID) bool { return s.status.Raft.Suffrage[id] == "voter" }
+func (s stopSurvey) isVoter(id fsm.NodeID) bool { return s.status.Raft.Suffrage[id] == fsm.Voter }
 
 // remainsAfterStop reports whether n is another node that runs, and is not about to stop. An arbiter and a container
 // with another cluster secret cannot answer, so only their keepalives count.
@@ -121,11 +122,12 @@ func (s stopSurvey) checkSwitchover() error {
 		}
 		return nil
 	}
-	hasCandidate := slices.ContainsFunc(members, func(n fsm.Node) bool {
-		return s.remainsAfterStop(n) && n.Report.State == fsm.StateStreaming &&
-			(g.Mode == fsm.Off || g.Sync.Has(n.ID))
-	})
-	if !hasCandidate {
+	mayBePromoted := func(n fsm.Node) bool { return n.ID != s.self.ID && !state.EffectiveTags(n).NoFailover }
+	isCandidate := func(n fsm.Node) bool {
+		return s.remainsAfterStop(n) && decide.SwitchoverObstacle(state, g, n, s.status.SinceKeepalive).IsZero()
+	}
+	// Waiting cannot help if every standby has the tag nofailover.
+	if slices.ContainsFunc(members, mayBePromoted) && !slices.ContainsFunc(members, isCandidate) {
 		return errors.New("no standby can take over")
 	}
 	for _, n := range members { // The switchover may choose any standby, and may ask any standby to confirm commits.

@@ -44,3 +44,20 @@ func TestCheckMayStop(t *testing.T) {
 		}
 	}
 }
+
+func TestPrimaryWaitsOnlyForAStandbyThatMayBePromoted(t *testing.T) {
+	for tagged, want := range map[string]string{"": "<nil>", "f": "no standby", "bcdef": "<nil>"} {
+		status := newStatus()
+		g := fsm.Group{Mode: fsm.Quorum, Lease: fsm.Lease{Holder: "a"}}
+		g.Sync.Sets = []fsm.SyncSet{{K: 1, S: []fsm.NodeID{"f"}}}
+		status.State.Groups[0] = g
+		for id, n := range status.State.Nodes {
+			n.Tags.NoFailover = strings.Contains(tagged, n.Name)
+			status.State.Nodes[id] = n
+		}
+		s := stopSurvey{status: status, self: status.State.Nodes["a"]}
+		if err := s.checkSwitchover(); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("with nofailover on %q: got %v, want %s", tagged, err, want)
+		}
+	}
+}

@@ -75,7 +75,7 @@ func (e *Env) IsPrimary(s *fsm.State) bool {
 // bypass the agent's main loop, which an arbiter does not have, and which may hang on the same disk as the Raft log.
 func (e *Env) AddNodeConditions(r fsm.Report) fsm.Report {
 	r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), func(c fsm.Condition) bool {
-		return c.Code == fsm.JobFails || slices.Contains(fsm.RaftLogFaults, c.Code)
+		return c.Is(fsm.JobFails) || c.Is(fsm.RaftLogFaults...)
 	})
 	r.Conditions.Add(e.Consensus.LogCondition())
 	r.Conditions.Add(e.Jobs.Conditions()...)

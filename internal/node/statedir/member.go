@@ -4,7 +4,6 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
-	"strconv"
 	"strings"
 
 	"matriarch/fsm"
@@ -54,46 +53,4 @@ func DigestSettings(p config.PostgreSQL, secret string) (digests map[string]stri
 	// This entry is always present, so an empty map means that the node has not reported its settings.
 	add(HBASetting, strings.Join(p.HBA, "\n"))
 	return out, digest("")
-}
-
-// TagsToWire encodes a node's tags as the map of strings that a join request carries.
-func TagsToWire(t fsm.Tags) map[string]string {
-	out := map[string]string{
-		"failover_priority": strconv.Itoa(t.FailoverPriority), "sync_priority": strconv.Itoa(t.SyncPriority),
-	}
-	for name, set := range map[string]bool{
-		"nofailover": t.NoFailover, "nosync": t.NoSync, "noloadbalance": t.NoLoadBalance,
-		"clonefrom": t.CloneFrom, "nostream": t.NoStream,
-	} {
-		if set {
-			out[name] = "true"
-		}
-	}
-	if t.ReplicateFrom != "" {
-		out["replicatefrom"] = t.ReplicateFrom
-	}
-	for k, v := range t.User {
-		out["user."+k] = v
-	}
-	return out
-}
-
-// TagsFromWire decodes a node's tags from the map of strings in a join request.
-func TagsFromWire(m map[string]string) fsm.Tags {
-	t := fsm.Tags{
-		NoFailover: m["nofailover"] == "true", NoSync: m["nosync"] == "true",
-		NoLoadBalance: m["noloadbalance"] == "true", CloneFrom: m["clonefrom"] == "true",
-	}
-	t.ReplicateFrom, t.NoStream = m["replicatefrom"], m["nostream"] == "true"
-	t.FailoverPriority, _ = strconv.Atoi(m["failover_priority"])
-	t.SyncPriority, _ = strconv.Atoi(m["sync_priority"])
-	for k, v := range m {
-		if name, ok := strings.CutPrefix(k, "user."); ok && name != "" {
-			if t.User == nil {
-				t.User = map[string]string{}
-			}
-			t.User[name] = v
-		}
-	}
-	return t
 }

@@ -231,7 +231,8 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 		}
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
 		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open &&
-			!n.Tags.NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] && !s.HasCitusMismatch(g.ID, n.Report)
+			!s.EffectiveTags(n).NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] &&
+			!s.HasCitusMismatch(g.ID, n.Report)
 		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
 	}
 	return out

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -96,11 +97,13 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 }
 
 func newJoinCommand(r transport.JoinRequest) fsm.Join {
+	var tags fsm.Tags
+	_ = json.Unmarshal(r.Tags, &tags) // Tags are optional, and the node announces them again when it starts.
 	adopted := fsm.Parameters{Values: r.Parameters, HBA: r.HBA, Ident: r.Ident}
 	return fsm.Join{Token: r.TokenID, Adopted: adopted, Node: fsm.Node{
 		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group),
 		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API, SourceIPs: r.Addresses.SourceIPs,
-		Zone: r.Zone, Tags: statedir.TagsFromWire(r.Tags), Version: r.Version, Protocol: r.Commands,
+		Zone: r.Zone, Tags: tags, Version: r.Version, Protocol: r.Commands,
 	}}
 }
 

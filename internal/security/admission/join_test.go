@@ -1,7 +1,9 @@
 package admission
 
 import (
+	"encoding/json"
 	"errors"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -128,5 +130,16 @@ func TestSimulatedJoinListsDuplicateName(t *testing.T) {
 	r.Secret = "x"
 	if err := simulateJoin(s, raft, r, now, false); err == nil || strings.Contains(err.Error(), "n1") {
 		t.Errorf("without the secret: %v", err)
+	}
+}
+
+func TestTagsSurviveAJoin(t *testing.T) {
+	want := fsm.Tags{
+		NoSync: true, CloneFrom: true, NoStream: true, ReplicateFrom: "n2", FailoverPriority: 7,
+		User: map[string]string{"rack": "b3"},
+	}
+	encoded, err := json.Marshal(want)
+	if got := newJoinCommand(transport.JoinRequest{Tags: encoded}).Node.Tags; !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %v, want %+v", got, err, want)
 	}
 }

@@ -60,8 +60,8 @@ func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 				_, err = CheckCommand(r, part)
 			}
 		}
-	case fsm.NodePut:
-		rule.AuditSubject = r.State.Nodes[c.Node.ID].Name
+	case fsm.NodeTagsSet:
+		rule.AuditSubject = r.State.Nodes[c.Node].Name
 	case fsm.NodeRemove:
 		rule.AuditSubject = r.State.Nodes[c.Node].Name
 	}

@@ -232,6 +232,8 @@ func TestArbiterProposesOnlyAboutItself(t *testing.T) {
 		{newProposal(t, fsm.NodePut{Node: other}), false},
 		{newProposal(t, fsm.NodePut{Node: renamed}), false},
 		{newProposal(t, fsm.NodeRemove{Node: other.ID}), false},
+		{newProposal(t, fsm.NodeTagsSet{Node: self.ID}), true},
+		{newProposal(t, fsm.NodeTagsSet{Node: other.ID}), false},
 		{newProposal(t, fsm.UserLogin{}), false},
 		// An unknown command in the Raft log would stop every node.
 		{consensus.ProposeRequest{Data: []byte(`{"v":1,"type":"future","body":{}}`)}, false},
@@ -279,9 +281,10 @@ func TestEveryCommandHasARule(t *testing.T) {
 }
 
 func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
-	want := strings.Fields(`backup_begin config_change group_set maintenance_set node_put node_remove operation_drop
-		operation_put parameters_put protocol_set restore_begin restore_move restore_test_begin settings_put slot_drop
-		slot_put slot_safe takeover_move takeover_successor_set token_drop token_put user_drop user_put`)
+	want := strings.Fields(`backup_begin config_change group_set maintenance_set node_remove node_tags_set
+		operation_drop operation_put parameters_put protocol_set restore_begin restore_move restore_test_begin
+		settings_put slot_drop slot_put slot_safe takeover_move takeover_successor_set token_drop token_put user_drop
+		user_put`)
 	var got []string
 	for _, kind := range fsm.CommandKinds() {
 		body := marshal(t, fsm.Envelope{Type: kind, Body: []byte("{}")})

@@ -55,18 +55,16 @@ var commandRules = []rpc.Rule{
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),
 	allow[fsm.UserDrop](rpc.AdminLevel, "remove a user"),
 	allow[fsm.ProtocolSet](rpc.AdminLevel, "finish an upgrade").AuditedAs(fsm.AuditUpgradeFinish),
-	allowIf(rpc.AdminLevel|rpc.Arbiters, "update an arbiter's node record (an arbiter: only its own)",
-		func(r rpc.Request, c fsm.NodePut) bool {
-			_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would confuse the name with that ID.
-			return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == "" &&
-				!c.Node.Proxy.RoutesToCoordinator && !c.Node.Proxy.RoutesToWorkers
-		}).AuditedAs(fsm.AuditNodeTags),
-	allow[fsm.NodePut](rpc.AdminLevel, "update any other node record").AuditedAs(fsm.AuditNodeTags),
+	allowIf(rpc.AdminLevel|rpc.Arbiters, "tag a node for its removal (an arbiter: only itself)",
+		func(r rpc.Request, c fsm.NodeTagsSet) bool { return c.Node == r.From }).AuditedAs(fsm.AuditNodeTags),
+	allow[fsm.NodeTagsSet](rpc.AdminLevel, "tag any other node for its removal").AuditedAs(fsm.AuditNodeTags),
 	allowIf(rpc.AdminLevel|rpc.Arbiters, "remove a node (an arbiter: only itself)",
 		func(r rpc.Request, c fsm.NodeRemove) bool { return c.Node == r.From }).
 		AuditedAs(fsm.AuditNodeRemoval),
 	allow[fsm.NodeRemove](rpc.AdminLevel, "remove any other node").AuditedAs(fsm.AuditNodeRemoval),
 
+	allowIf(rpc.Members, "update an arbiter's node record (an arbiter: only its own)", describesCallingArbiter),
+	allowNodes[fsm.NodePut]("update any other node record"),
 	allowNodes[fsm.Join]("add a host that has presented a join token"),
 	allowNodes[fsm.UserLogin]("record the key of a user who has presented a login token"),
 	allowNodes[fsm.RecordRequest]("record a user's request in the history"),
@@ -124,6 +122,14 @@ func isCommandForUsers(kind string) bool {
 	return slices.ContainsFunc(commandRules, func(r rpc.Rule) bool {
 		return r.Name == kind && r.Allowed&rpc.Admin != 0
 	})
+}
+
+// describesCallingArbiter reports whether the command updates the caller's own record, and claims neither a server nor
+// a proxy.
+func describesCallingArbiter(r rpc.Request, c fsm.NodePut) bool {
+	_, isNameAnID := r.State.Nodes[fsm.NodeID(c.Node.Name)] // Commands would confuse the name with that ID.
+	return c.Node.ID == r.From && !isNameAnID && c.Node.IsArbiter() && c.Node.Postgres == "" &&
+		!c.Node.Proxy.RoutesToCoordinator && !c.Node.Proxy.RoutesToWorkers
 }
 
 func setsOnlyOperatorFields(_ rpc.Request, c fsm.OperationPut) bool {

@@ -110,12 +110,7 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 
 // checkVoters returns an error while nodes that have just joined are not Raft voters yet.
 func checkVoters(st view.Status) error {
-	voters := 0
-	for _, suffrage := range st.Raft.Suffrage {
-		if suffrage == "voter" {
-			voters++
-		}
-	}
+	voters := len(st.Raft.Voters())
 	return errorUnless(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'",
 		voters)
 }

@@ -44,7 +44,7 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 	err = p.awaitState(ctx, func(view.Status) error {
 		return errorUnless(!slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool {
 			g := p.state.Groups[n.Group]
-			mustStream := g.Lease.Holder != n.ID && !g.IsArchiveOnly(n)
+			mustStream := g.Lease.Holder != n.ID && !g.IsArchiveOnly(n.ID, p.state.EffectiveTags(n))
 			return n.Report.Conditions.Has(fsm.WeakFence) || mustStream && !n.Report.StreamsIn(g.Epoch)
 		}), "a server has not been restarted, or is not streaming yet: see 'matriarch status'")
 	})

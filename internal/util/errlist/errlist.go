@@ -12,14 +12,20 @@ import (
 // item for each. Nested lists, including those of errors.Join, are flattened, and repeated messages are dropped.
 // errors.Is and errors.As see every item.
 func Join(errs ...error) error {
-	var all list
-	all.add(errs, map[string]bool{})
+	all := list(Flatten(errs...))
 	switch len(all) {
 	case 0:
 		return nil
 	case 1:
 		return all[0]
 	}
+	return all
+}
+
+// Flatten returns the items that Join would list.
+func Flatten(errs ...error) []error {
+	var all list
+	all.add(errs, map[string]bool{})
 	return all
 }
 

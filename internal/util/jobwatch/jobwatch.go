@@ -45,7 +45,7 @@ func (t *Tracker) Record(job fsm.Job, err error) {
 		}
 		t.failing[job] = failureSeries{began: time.Now()}
 	case series.condition.Code == "" && time.Since(series.began) >= reportAfter:
-		series.condition = fsm.JobFails.With(string(job), err)
+		series.condition = fsm.JobFails.With(job, err)
 		t.failing[job] = series
 	}
 }

@@ -13,7 +13,7 @@ import (
 func TestOnlyLastingFailuresAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var jobs Tracker
-		reported := fsm.Conditions{fsm.JobFails.With("slots", "third")}
+		reported := fsm.Conditions{fsm.JobFails.With("slots", errors.New("third"))}
 		for i, step := range []struct {
 			after time.Duration
 			job   fsm.Job

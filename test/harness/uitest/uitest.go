@@ -120,7 +120,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		Node: id, Name: string(id), At: c.Now, State: s,
 		Raft: view.Raft{
 			Leader: "coord-2", Leads: id == "coord-2", LastContact: c.LeaderlessFor,
-			Suffrage: map[fsm.NodeID]string{"coord-2": "voter", "work1-3": "voter"},
+			Suffrage: map[fsm.NodeID]fsm.Suffrage{"coord-2": "voter", "work1-3": "voter"},
 		},
 		Self: &view.Self{
 			Rule: r.Rule, Reason: string(r.State), Report: r, LeaseLeft: 19200 * time.Millisecond, Epoch: g.Epoch,

@@ -106,7 +106,7 @@ func Status(id fsm.NodeID) view.Status {
 		Node: id, Name: n.Name, Version: "0.1.0", At: Now, State: s,
 		Raft: view.Raft{
 			Leader: Coord1, State: "follower", Term: 3, Applied: 42, Commit: 42, LastContact: 120 * time.Millisecond,
-			Suffrage: map[fsm.NodeID]string{
+			Suffrage: map[fsm.NodeID]fsm.Suffrage{
 				Coord1: "voter", Coord2: "voter", Coord3: "nonvoter", Work1: "nonvoter", Work2: "voter",
 			},
 		},
