@@ -1,4 +1,4 @@
-# The import rules below enforce the architecture that docs/design.md describes under "Packages".
+# The import rules below enforce the architecture that docs/internals/design.md describes under "Packages".
 version: "2"
 
 run:

@@ -21,7 +21,7 @@ SCENARIO ?=
 SOAK_MINUTES := $(if $(filter command line environment,$(origin MINUTES)),$(MINUTES),60)
 # The duration of each target in `make fuzz`.
 FUZZTIME ?= 20s
-# The options of `make bench`; see docs/benchmarks.md. An empty SCENARIOS means all scenarios.
+# The options of `make bench`; see docs/internals/benchmarks.md. An empty SCENARIOS means all scenarios.
 RUNS        ?= 5
 SCENARIOS   ?=
 PEER        ?=

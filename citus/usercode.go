@@ -52,7 +52,7 @@ func (adm *Admin) checkTableFunctions(ctx context.Context, want plan.Wanted) err
 		}
 		if len(calls) > 0 {
 			return fmt.Errorf("copying the tables would run untrusted functions as a superuser: on group %d, %s; "+
-				`see "Functions in distributed tables" in docs/security.md`, g, strings.Join(calls, ", "))
+				`see "Functions in distributed tables" in docs/internals/security.md`, g, strings.Join(calls, ", "))
 		}
 	}
 	return nil

@@ -20,5 +20,5 @@ if [ -z "${MATRIARCH_KEEP:-}" ] && ((available_kb >= MIN_AVAILABLE_KB)) && ! nee
   unshare --mount --ipc sh -c "$MOUNT" - true 2>/dev/null; then
   exec unshare --mount --ipc sh -c "$MOUNT" - "$@"
 fi
-echo "Using the ordinary /tmp, which may be slower; see docs/testing.md." >&2
+echo "Using the ordinary /tmp, which may be slower; see docs/internals/testing.md." >&2
 exec "$@"

@@ -29,8 +29,8 @@ const Margin = 500 * time.Millisecond
 const Drift = 1
 
 // UsableDuration returns how long a node may use a renewed lease, counted from the moment it sent the keepalive. The
-// result is ttl minus allowances for clock drift and for the time needed to kill PostgreSQL. The proofs in docs/adr
-// write this value as Valid(ttl).
+// result is ttl minus allowances for clock drift and for the time needed to kill PostgreSQL. The proofs in
+// docs/internals/adr write this value as Valid(ttl).
 func UsableDuration(ttl time.Duration) time.Duration {
 	return ttl*(1000-Drift)/(1000+Drift) - Margin
 }

@@ -1,5 +1,6 @@
 # Build from the repository's root:  docker build -f deploy/container/Dockerfile -t matriarch .
-# The base image needs PostgreSQL 14 to 18, and a user postgres with the user and group ID 999. See docs/containers.md.
+# The base image needs PostgreSQL 14 to 18, and a user postgres with the user and group ID 999.
+# See docs/guide/containers.md.
 ARG BASE_IMAGE=docker.io/citusdata/citus:13.2.0
 ARG GO_IMAGE=docker.io/library/golang:1.26
 

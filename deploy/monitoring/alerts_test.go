@@ -18,7 +18,7 @@ import (
 	"matriarch/test/harness/viewtest"
 )
 
-var update = flag.Bool("update", false, "write the table of docs/problems.md")
+var update = flag.Bool("update", false, "write the table of docs/reference/problems.md")
 
 // pagedBy maps each problem code that has no alert of its own to the alert that fires for it.
 var pagedBy = map[string]string{
@@ -112,7 +112,7 @@ func TestRunbooksNameTheirAlerts(t *testing.T) {
 }
 
 func TestProblemKindsAreDocumented(t *testing.T) {
-	const file = "../../docs/problems.md"
+	const file = "../../docs/reference/problems.md"
 	const header = "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
 	page, err := os.ReadFile(file)
 	if err != nil {
@@ -122,7 +122,7 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	alerts := mustAlerts(t)
 	for _, k := range view.ProblemKinds {
 		words := strings.NewReplacer("{node}", "NODE", "{runbook}", "matriarch runbook "+k.Runbook)
-		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade,
+		fmt.Fprintf(&want, "| `%s` | %s | %s | %s | [%s](../runbooks/%[5]s.md) | %s |\n", k.Code, k.Grade,
 			words.Replace(k.Reaction), words.Replace(nextStep(k)), k.Runbook,
 			strings.Join(alertsFor(alerts, string(k.Code)), ", "))
 	}

@@ -66,10 +66,10 @@ func scrapeAllMetrics(t *testing.T) map[string][][]string {
 	return out
 }
 
-// TestLabelsAreListed checks that docs/security.md lists every metric label, because unauthenticated clients can read
-// the labels.
+// TestLabelsAreListed checks that docs/internals/security.md lists every metric label, because unauthenticated clients
+// can read the labels.
 func TestLabelsAreListed(t *testing.T) {
-	page, err := os.ReadFile("../../docs/security.md")
+	page, err := os.ReadFile("../../docs/internals/security.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,8 +19,8 @@ func TestReadableInATerminal(t *testing.T) {
 
 func TestReferencesExist(t *testing.T) {
 	for pattern, file := range map[string]string{
-		`\b[CR]\d{3}\b`: "../rules.md",
-		"`(?:postgresql|certificates|sentinel|node)\\.[a-z_]+`": "../configuration.md",
+		`\b[CR]\d{3}\b`: "../internals/rules.md",
+		"`(?:postgresql|certificates|sentinel|node)\\.[a-z_]+`": "../reference/configuration.md",
 	} {
 		known, err := os.ReadFile(file)
 		if err != nil {

@@ -100,7 +100,7 @@ func TestEventRulesExist(t *testing.T) {
 }
 
 func TestRulesAreDocumented(t *testing.T) {
-	path := filepath.Join("..", "..", "docs", "rules.md")
+	path := filepath.Join("..", "..", "docs", "internals", "rules.md")
 	if *update {
 		if err := os.WriteFile(path, []byte(rulesMarkdown()), 0o644); err != nil {
 			t.Fatal(err)
@@ -115,7 +115,7 @@ func TestRulesAreDocumented(t *testing.T) {
 	}
 }
 
-// rulesMarkdown renders the rule tables in their order of evaluation. Its output is docs/rules.md.
+// rulesMarkdown renders the rule tables in their order of evaluation. Its output is docs/internals/rules.md.
 func rulesMarkdown() string {
 	var b strings.Builder
 	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. In each table, the first " +

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm/wording"
 )
 
-var update = flag.Bool("update", false, "regenerate docs/rules.md")
+var update = flag.Bool("update", false, "regenerate docs/internals/rules.md")
 
 func ep(n uint64) fsm.Epoch { return fsm.Epoch{Inc: 1, N: n} }
 

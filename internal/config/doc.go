@@ -5,8 +5,8 @@
 // commands bootstrap and join write the file, and the other commands read it.
 //
 // An unknown key is an error. The struct [Config] is the only schema: `go generate` derives the reference
-// (docs/configuration.md) and the sample (sample.yaml) from it and from the help texts in help.go. A test checks that
-// both files are up to date.
+// (docs/reference/configuration.md) and the sample (sample.yaml) from it and from the help texts in help.go. A test
+// checks that both files are up to date.
 //
 // The package reads nothing on the host but the file. Its callers check whether a directory exists, a port is free or
 // PostgreSQL is installed.

@@ -1,7 +1,7 @@
 package config
 
 // helpTexts describes each key of the configuration file, by its dotted path. `go generate` copies the texts into
-// docs/configuration.md and sample.yaml.
+// docs/reference/configuration.md and sample.yaml.
 var helpTexts = map[string]string{
 	"listen": "Address and port on which this node listens for other nodes. Raft, RPC, gossip and join requests " +
 		"share this port, and all use mutual TLS.",
@@ -42,10 +42,10 @@ var helpTexts = map[string]string{
 	"api.listen":    "Address and port of the REST API and the health checks.",
 	"api.advertise": "Address and port that clients and other nodes use to connect to the REST API.",
 	"api.reads": "What the REST API shows to unauthenticated clients. open: the data that health checks and " +
-		"monitoring need (docs/security.md); closed: only the status of health checks.",
+		"monitoring need (docs/internals/security.md); closed: only the status of health checks.",
 	"api.writes": "If on, authenticated clients can make changes over HTTPS, through the Patroni-compatible REST " +
-		"API and the web page (docs/clients.md).",
-	"api.ui": "Whether this node serves the web page at /ui/ (docs/page.md): on or off.",
+		"API and the web page (docs/guide/clients.md).",
+	"api.ui": "Whether this node serves the web page at /ui/ (docs/reference/page.md): on or off.",
 	"api.names": "Additional host names and addresses that clients use to reach the REST API, such as a load " +
 		"balancer's. The node's own names are always accepted; requests for any other name are refused.",
 	"api.allow": "IP addresses and networks of the clients that may use the REST API. If empty, all clients are " +

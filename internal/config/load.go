@@ -72,7 +72,8 @@ func (c Config) Save(path string) error {
 		return fmt.Errorf("could not save configuration file %s: %w", path, err)
 	}
 	var b bytes.Buffer
-	b.WriteString("# Matriarch configuration file for this node. See docs/configuration.md for all settings.\n")
+	b.WriteString("# Matriarch configuration file for this node. " +
+		"See docs/reference/configuration.md for all settings.\n")
 	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
 	if err := errors.Join(enc.Encode(c), enc.Close()); err != nil {

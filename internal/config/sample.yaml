@@ -44,12 +44,12 @@ api:
   # Address and port that clients and other nodes use to connect to the REST API.
   advertise: ""
   # What the REST API shows to unauthenticated clients. open: the data that health checks and monitoring need
-  # (docs/security.md); closed: only the status of health checks.
+  # (docs/internals/security.md); closed: only the status of health checks.
   reads: open
   # If on, authenticated clients can make changes over HTTPS, through the Patroni-compatible REST API and the web
-  # page (docs/clients.md).
+  # page (docs/guide/clients.md).
   writes: "off"
-  # Whether this node serves the web page at /ui/ (docs/page.md): on or off.
+  # Whether this node serves the web page at /ui/ (docs/reference/page.md): on or off.
   ui: ""
   # Additional host names and addresses that clients use to reach the REST API, such as a load balancer's. The
   # node's own names are always accepted; requests for any other name are refused.

@@ -137,7 +137,7 @@ var update = flag.Bool("update", false, "rewrite the generated files")
 // TestGeneratedFilesAreCurrent checks that the reference page and the sample file match the struct Config.
 func TestGeneratedFilesAreCurrent(t *testing.T) {
 	for path, want := range map[string]string{
-		filepath.Join("..", "..", "docs", "configuration.md"): Reference(),
+		filepath.Join("..", "..", "docs", "reference", "configuration.md"): Reference(),
 		"sample.yaml": Sample(),
 	} {
 		if *update {

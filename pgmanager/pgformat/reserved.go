@@ -36,7 +36,8 @@ const SchemaObstacleSQL = `(WITH tables AS (
 			WHERE privilege_type NOT IN ('USAGE', 'SELECT') AND rolsuper IS NOT TRUE
 		UNION ALL SELECT 'table matriarch.' || relname, 'has triggers, rules or child tables: rename it'
 			FROM tables WHERE relhastriggers OR relhasrules OR relhassubclass
-	) SELECT format('%s in database %I %s (see "Reserved names" in docs/security.md)', name, current_database(), reason)
+	) SELECT format('%s in database %I %s (see "Reserved names" in docs/internals/security.md)',
+		name, current_database(), reason)
 	FROM obstacles LIMIT 1)`
 
 // GuardSchemaSQL is a statement that must precede the use of an object in the schema matriarch. It fails with
@@ -67,7 +68,7 @@ const roleObstacleSQL = `'role ' || r.oid::regrole || CASE
 		WHERE a.oid = r.oid AND deptype = 'o' AND a.rolpassword IS NULL) THEN ' is disabled and owns objects: rename it'
 	ELSE (SELECT ' is granted to role ' || min(m.oid::regrole::text) || ': revoke it'
 		FROM pg_auth_members JOIN pg_authid m ON m.oid = member WHERE roleid = r.oid AND NOT m.rolsuper)
-	END || ' (see "Reserved names" in docs/security.md)'`
+	END || ' (see "Reserved names" in docs/internals/security.md)'`
 
 // Role is one of Matriarch's database roles.
 type Role struct {

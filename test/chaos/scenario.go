@@ -50,7 +50,7 @@ const (
 	failoverGap = 12 * time.Second
 )
 
-// scenarios are printed by `-scenario list`. docs/testing.md lists the incidents that are tested elsewhere.
+// scenarios are printed by `-scenario list`. docs/internals/testing.md lists the incidents that are tested elsewhere.
 var scenarios = []scenario{
 	{
 		name: "standby-crashes-too", early: true, maxGap: failoverGap,

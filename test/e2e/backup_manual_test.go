@@ -10,10 +10,10 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// commandBlocks returns the command blocks of docs/backup.md by heading. It skips blocks that are marked ini, yaml or
-// text. In a block that starts with a prompt, lines without a prompt are output.
+// commandBlocks returns the command blocks of docs/guide/backup.md by heading. It skips blocks that are marked ini,
+// yaml or text. In a block that starts with a prompt, lines without a prompt are output.
 func commandBlocks() (map[string][]string, error) {
-	text, err := os.ReadFile("../../docs/backup.md")
+	text, err := os.ReadFile("../../docs/guide/backup.md")
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ type section struct {
 	blocks []string
 }
 
-// manual opens a section of docs/backup.md. The test fails unless it runs all of its blocks.
+// manual opens a section of docs/guide/backup.md. The test fails unless it runs all of its blocks.
 func manual(t *testing.T, heading string) *section {
 	t.Helper()
 	blocks, err := commandBlocks()
@@ -61,7 +61,8 @@ func manual(t *testing.T, heading string) *section {
 		if len(s.blocks) == 0 {
 			followedBackupSections.Store(heading, true)
 		} else if !t.Failed() && !t.Skipped() {
-			t.Errorf("docs/backup.md, %q: these commands were not run:\n%s", heading, strings.Join(s.blocks, "\n"))
+			t.Errorf("docs/guide/backup.md, %q: these commands were not run:\n%s", heading,
+				strings.Join(s.blocks, "\n"))
 		}
 	})
 	return s
@@ -72,7 +73,7 @@ func (s *section) run(n *cluster.Node, replace ...string) string {
 	s.t.Helper()
 	out, err := s.try(n, replace...)
 	if err != nil {
-		s.t.Fatalf("commands of docs/backup.md: %v\n%s", err, out)
+		s.t.Fatalf("commands of docs/guide/backup.md: %v\n%s", err, out)
 	}
 	return out
 }
@@ -82,7 +83,7 @@ func (s *section) run(n *cluster.Node, replace ...string) string {
 func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
 	s.t.Helper()
 	if len(s.blocks) == 0 {
-		s.t.Fatal("docs/backup.md has no further commands in this section")
+		s.t.Fatal("docs/guide/backup.md has no further commands in this section")
 	}
 	as := ""
 	if os.Getuid() == 0 {

@@ -19,11 +19,11 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestFirstDay runs the commands of docs/first-day.md, and compares their output with the document. With
+// TestFirstDay runs the commands of docs/guide/first-day.md, and compares their output with the document. With
 // MATRIARCH_WRITE_DOC=1, it writes the output into the document instead.
 func TestFirstDay(t *testing.T) {
 	t.Parallel()
-	const doc = "../../docs/first-day.md"
+	const doc = "../../docs/guide/first-day.md"
 	text, err := os.ReadFile(doc)
 	if err != nil {
 		t.Fatal(err)

@@ -44,8 +44,8 @@ type intruder struct {
 }
 
 // TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
-// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing during the
-// procedure.
+// docs/internals/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing
+// during the procedure.
 func TestStolenNode(t *testing.T) {
 	full.Only(t)
 	c, nodes := startThreeNodes(t)

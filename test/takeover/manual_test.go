@@ -10,11 +10,11 @@ import (
 	"matriarch/test/harness/full"
 )
 
-// TestManual runs the commands of docs/from-patroni.md. The table of commands runs before the way back.
+// TestManual runs the commands of docs/guide/from-patroni.md. The table of commands runs before the way back.
 func TestManual(t *testing.T) {
 	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous})
-	page, err := os.ReadFile("../../docs/from-patroni.md")
+	page, err := os.ReadFile("../../docs/guide/from-patroni.md")
 	l.must(err)
 	procedure := regexp.MustCompile(`(?m)^    (?:MATRIARCH_TOKEN=\S+ )?matriarch (.*)$`).
 		FindAllStringSubmatch(string(page), -1)

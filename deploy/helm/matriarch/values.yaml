@@ -1,4 +1,5 @@
-# See docs/containers.md. After the installation, citus, database, clusterDomain and the storage values cannot change.
+# See docs/guide/containers.md.
+# After the installation, citus, database, clusterDomain and the storage values cannot change.
 
 image:
   repository: localhost/matriarch # No image is published yet. Build deploy/container/Dockerfile, and push it.

@@ -108,8 +108,8 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 	case r.TLS == nil: // After a 401, the client would send its secret in clear text.
 		writeError(w, http.StatusForbidden, "plain_http",
 			"this request requires authentication, which is accepted only over HTTPS",
-			"configure a credential (see api in docs/configuration.md) and use https://; replace any secret that was "+
-				"sent unencrypted")
+			"configure a credential (see api in docs/reference/configuration.md) and use https://; replace any "+
+				"secret that was sent unencrypted")
 		return false
 	case s.cfg.Access.hasCertificate(r):
 		return true
@@ -128,7 +128,7 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 	w.Header().Set("WWW-Authenticate", `Basic realm="matriarch"`)
 	writeError(w, http.StatusUnauthorized, "unauthorized",
 		"this request requires a client certificate, a bearer token, or a user name and password",
-		"see api in docs/configuration.md; on a node, the command line shows the same without a credential")
+		"see api in docs/reference/configuration.md; on a node, the command line shows the same without a credential")
 	return false
 }
 

@@ -66,9 +66,10 @@ func TestEveryFieldIsPublicOrPrivate(t *testing.T) {
 	}
 }
 
-// TestSecurityPageListsPublicFields checks that docs/security.md lists exactly the public fields of each resource.
+// TestSecurityPageListsPublicFields checks that docs/internals/security.md lists exactly the public fields of each
+// resource.
 func TestSecurityPageListsPublicFields(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/security.md")
+	page, err := os.ReadFile("../../../docs/internals/security.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,7 +22,7 @@ func containerCommand(f *cmdutil.Factory) *cli.Command {
 	subcommand := func(name, args, usage, example string, run func(context.Context, []string) error) *cli.Command {
 		return &cli.Command{
 			Name: name, ArgsUsage: args, Usage: usage, Before: cmdutil.RefuseContext,
-			Description: "See docs/containers.md.\nExample: matriarch container " + name + example,
+			Description: "See docs/guide/containers.md.\nExample: matriarch container " + name + example,
 			Action: func(c *cli.Context) error {
 				ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT)
 				defer stop()

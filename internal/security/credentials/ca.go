@@ -30,7 +30,7 @@ type CARotationOptions struct {
 }
 
 // CARotation is a replacement of the cluster's CA that has been prepared but not started. Every node was reachable
-// during the preparation, unless the option Force is set. docs/adr/0010 explains the steps of a rotation.
+// during the preparation, unless the option Force is set. docs/internals/adr/0010 explains the steps of a rotation.
 type CARotation struct {
 	State   *fsm.State     // State is the state whose users, tokens and access rules the operator reviews before Run.
 	Missing ops.NodeErrors // the nodes that do not answer; nil without Force
@@ -199,7 +199,7 @@ func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 	}
 	return fmt.Errorf("the following items changed after they were listed for your review, and they can grant "+
 		"access or run code:%s\nIf no operator changed them, an attacker still has access, and could steal "+
-		"a new CA's key too: see docs/security.md#when-a-secret-leaks. Then run the command again", changes)
+		"a new CA's key too: see docs/internals/security.md#when-a-secret-leaks. Then run the command again", changes)
 }
 
 // FindUnfinished looks for an earlier CA rotation that was not completed. It returns the fingerprint of that rotation's
