@@ -44,7 +44,7 @@ var helpTexts = map[string]string{
 	"api.reads": "What the REST API shows to unauthenticated clients. open: the data that health checks and " +
 		"monitoring need (docs/internals/security.md); closed: only the status of health checks.",
 	"api.writes": "If on, authenticated clients can make changes over HTTPS, through the Patroni-compatible REST " +
-		"API and the web page (docs/guide/clients.md).",
+		"API and the web page (docs/reference/rest-api.md).",
 	"api.ui": "Whether this node serves the web page at /ui/ (docs/reference/page.md): on or off.",
 	"api.names": "Additional host names and addresses that clients use to reach the REST API, such as a load " +
 		"balancer's. The node's own names are always accepted; requests for any other name are refused.",

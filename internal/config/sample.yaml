@@ -47,7 +47,7 @@ api:
   # (docs/internals/security.md); closed: only the status of health checks.
   reads: open
   # If on, authenticated clients can make changes over HTTPS, through the Patroni-compatible REST API and the web
-  # page (docs/guide/clients.md).
+  # page (docs/reference/rest-api.md).
   writes: "off"
   # Whether this node serves the web page at /ui/ (docs/reference/page.md): on or off.
   ui: ""

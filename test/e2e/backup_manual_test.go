@@ -10,12 +10,16 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// commandBlocks returns the command blocks of docs/guide/backup.md by heading. It skips blocks that are marked ini,
-// yaml or text. In a block that starts with a prompt, lines without a prompt are output.
+// commandBlocks returns the command blocks of the manual's two pages on backups, by heading. It skips blocks that are
+// marked ini, yaml or text. In a block that starts with a prompt, lines without a prompt are output.
 func commandBlocks() (map[string][]string, error) {
-	text, err := os.ReadFile("../../docs/guide/backup.md")
-	if err != nil {
-		return nil, err
+	var text []byte
+	for _, file := range []string{"../../docs/guide/backup.md", "../../docs/reference/backup.md"} {
+		page, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		text = append(text, page...)
 	}
 	blocks, heading := map[string][]string{}, ""
 	for i, part := range strings.Split(string(text), "```") {
@@ -49,7 +53,7 @@ type section struct {
 	blocks []string
 }
 
-// manual opens a section of docs/guide/backup.md. The test fails unless it runs all of its blocks.
+// manual opens a section of the pages on backups. The test fails unless it runs all of its blocks.
 func manual(t *testing.T, heading string) *section {
 	t.Helper()
 	blocks, err := commandBlocks()
@@ -61,8 +65,7 @@ func manual(t *testing.T, heading string) *section {
 		if len(s.blocks) == 0 {
 			followedBackupSections.Store(heading, true)
 		} else if !t.Failed() && !t.Skipped() {
-			t.Errorf("docs/guide/backup.md, %q: these commands were not run:\n%s", heading,
-				strings.Join(s.blocks, "\n"))
+			t.Errorf("backup.md, %q: these commands were not run:\n%s", heading, strings.Join(s.blocks, "\n"))
 		}
 	})
 	return s
@@ -73,7 +76,7 @@ func (s *section) run(n *cluster.Node, replace ...string) string {
 	s.t.Helper()
 	out, err := s.try(n, replace...)
 	if err != nil {
-		s.t.Fatalf("commands of docs/guide/backup.md: %v\n%s", err, out)
+		s.t.Fatalf("commands of backup.md: %v\n%s", err, out)
 	}
 	return out
 }
@@ -83,7 +86,7 @@ func (s *section) run(n *cluster.Node, replace ...string) string {
 func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
 	s.t.Helper()
 	if len(s.blocks) == 0 {
-		s.t.Fatal("docs/guide/backup.md has no further commands in this section")
+		s.t.Fatal("backup.md has no further commands in this section")
 	}
 	as := ""
 	if os.Getuid() == 0 {

@@ -50,7 +50,7 @@ func TestNamesAndLogs(t *testing.T) {
 		}
 	})
 	c.Run("the manual's query returns the member's name", func(t *testing.T) {
-		manual, err := os.ReadFile("../../docs/guide/replication.md")
+		manual, err := os.ReadFile("../../docs/reference/replication.md")
 		failOn(t, err)
 		query := regexp.MustCompile("SELECT translate[^`]+").FindString(string(manual))
 		got, err := cluster.Query[string](primary, "postgres", "SELECT member || ' ' || sync_state FROM ("+query+") q")

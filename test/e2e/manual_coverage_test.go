@@ -12,7 +12,7 @@ import (
 	"matriarch/test/harness/full"
 )
 
-// These are the sets of the runbooks, and of the headings in docs/guide/backup.md, whose commands a test has run.
+// These are the sets of the runbooks, and of the headings in the pages on backups, whose commands a test has run.
 var followedRunbooks, followedBackupSections sync.Map
 
 // hasRunAllTests reports whether no tests were excluded, by a flag or for lack of root or real Citus. The harness's
@@ -27,13 +27,13 @@ func hasRunAllTests() bool {
 }
 
 // checkManualWasFollowed returns an error unless the tests have run the commands of every runbook, and of every section
-// of docs/guide/backup.md.
+// of the pages on backups.
 func checkManualWasFollowed() error {
 	sections, err := commandBlocks()
 	errs := []error{err}
 	for heading := range sections {
 		if _, ok := followedBackupSections.Load(heading); !ok {
-			errs = append(errs, fmt.Errorf("no test has run the commands of %q in docs/guide/backup.md", heading))
+			errs = append(errs, fmt.Errorf("no test has run the commands of %q in backup.md", heading))
 		}
 	}
 	for _, name := range runbooks.Names() {

@@ -44,7 +44,7 @@ type intruder struct {
 }
 
 // TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
-// docs/internals/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing
+// docs/reference/secrets.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing
 // during the procedure.
 func TestStolenNode(t *testing.T) {
 	full.Only(t)

@@ -99,7 +99,7 @@ func (s *Server) Handler() http.Handler {
 	}
 	mux.HandleFunc("/", s.guardRead(func(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusNotFound, "not_found", fmt.Sprintf("path %s does not exist", r.URL.Path),
-			"see docs/guide/clients.md for the supported paths; /cluster lists the members")
+			"see docs/reference/rest-api.md for the supported paths; /cluster lists the members")
 	}))
 	return withTLSState(s.checkClient(withCleanPath(http.MaxBytesHandler(mux, maxBody))))
 }

@@ -147,7 +147,7 @@ func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 		"use the command line (matriarch --help), or set api.writes in the node's configuration"
 	if s.cfg.Access.Writes {
 		code, why, hint = "method_not_allowed", " for "+r.URL.Path,
-			"see docs/guide/clients.md for the supported requests"
+			"see docs/reference/rest-api.md for the supported requests"
 		for pattern := range s.writeHandlers() {
 			if method, path, _ := strings.Cut(pattern, " "); path == r.URL.Path {
 				allow = append(allow, method)

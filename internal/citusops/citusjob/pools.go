@@ -28,7 +28,7 @@ func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 	present, next, tester := s.Cluster.Settings, put.Settings, adm.Citus.Admin
 	changed := "on the new citus_pool_port"
 	hint := "every node needs a connection pool on this port that uses the node's TLS certificates and connects to " +
-		"the local PostgreSQL server: see 'Connection pools' in docs/guide/citus.md"
+		"the local PostgreSQL server: see 'Connection pools' in docs/reference/citus.md"
 	switch {
 	case next.CitusPoolPort == 0:
 		return nil

@@ -21,7 +21,7 @@ func caCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "ca", Usage: "replace the cluster's certificate authority (CA)",
 		Description: "Every database node has the CA's private key. If the key may have leaked, follow " +
-			"docs/internals/security.md#when-a-secret-leaks.\n" +
+			"docs/reference/secrets.md#when-a-secret-leaks.\n" +
 			"Example:\n   matriarch ca rotate --keep-users",
 		Subcommands: []*cli.Command{{
 			Name: "rotate", Usage: "replace the CA without downtime, and revoke users and tokens",
@@ -144,7 +144,7 @@ func rotateCA(ctx context.Context, f *cmdutil.Factory, r *ops.Runner, rotation *
 	if unfinished != "" {
 		r.Notify("An unfinished rotation to the CA " + unfinished + " was found. It is finished first, and that CA " +
 			"is then replaced too. If no operator started it, an attacker did: see " +
-			"docs/internals/security.md#when-a-secret-leaks.")
+			"docs/reference/secrets.md#when-a-secret-leaks.")
 	}
 	question := describeRotation(rotation)
 	if err := r.Confirm(question + " The other listed items stay: do not continue if you do not recognize " +

@@ -19,7 +19,7 @@ import (
 	"matriarch/internal/util/errlist"
 )
 
-// Environment is a container's configuration. docs/guide/containers.md lists the variables.
+// Environment is a container's configuration. docs/reference/containers.md lists the variables.
 type Environment struct {
 	Peers
 
@@ -80,7 +80,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())
 	v.require(file == ImageVolume.ConfigFile(), "CONFIG", "must be %s in a container", ImageVolume.ConfigFile())
 	for _, name := range slices.Sorted(maps.Keys(v.unread)) {
-		v.addError(name, errors.New("unknown variable: see docs/guide/containers.md"))
+		v.addError(name, errors.New("unknown variable: see docs/reference/containers.md"))
 	}
 	return e, errlist.Join(v.errs...)
 }

@@ -15,12 +15,12 @@ import (
 	"matriarch/transport/rpc"
 )
 
-var update = flag.Bool("update", false, "rewrite the generated part of docs/internals/security.md")
+var update = flag.Bool("update", false, "rewrite the generated part of docs/reference/permissions.md")
 
 // TestManualShowsPermissionTable checks that the manual shows the current permission table and allow-lists.
 func TestManualShowsPermissionTable(t *testing.T) {
 	const (
-		path  = "../../../docs/internals/security.md"
+		path  = "../../../docs/reference/permissions.md"
 		begin = "<!-- begin: written by 'go generate ./internal/security/authz' -->\n"
 		end   = "<!-- end of the generated part -->\n"
 	)

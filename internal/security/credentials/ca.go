@@ -199,7 +199,7 @@ func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 	}
 	return fmt.Errorf("the following items changed after they were listed for your review, and they can grant "+
 		"access or run code:%s\nIf no operator changed them, an attacker still has access, and could steal "+
-		"a new CA's key too: see docs/internals/security.md#when-a-secret-leaks. Then run the command again", changes)
+		"a new CA's key too: see docs/reference/secrets.md#when-a-secret-leaks. Then run the command again", changes)
 }
 
 // FindUnfinished looks for an earlier CA rotation that was not completed. It returns the fingerprint of that rotation's

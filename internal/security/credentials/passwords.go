@@ -33,7 +33,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	if staged >= 0 {
 		r.Notifyf("An unfinished password rotation was found on %s. It is finished first, and its passwords are "+
 			"then replaced too. If no operator started it, an attacker did: see "+
-			"docs/internals/security.md#when-a-secret-leaks.",
+			"docs/reference/secrets.md#when-a-secret-leaks.",
 			ops.EscapeUnprintable(nodes[staged].Name))
 	}
 	question := "The passwords of the superuser and of the replication user are replaced on every server."
