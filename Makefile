@@ -44,7 +44,7 @@ TREE      := .cache/trees/bookworm
 
 .PHONY: help demo test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
 	fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
-	deps-demo deps-full
+	docs screenshot deps-demo deps-full
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -100,6 +100,18 @@ generate: ## update the generated files and the golden files
 	@go generate ./...
 	@go test -short ./fsm/decide ./deploy/monitoring ./internal/api/ui ./internal/cli \
 		$(addprefix ./internal/cli/,access backup citus config inspect operate) -update
+
+docs: ## build the manual as a searchable site in site/, and check all links
+	@deploy/deps.sh docs
+	@tools/docs/build.sh
+
+screenshot: deps ## replace docs/page.png with the web page of a real cluster after a failover
+	@command -v chromium >/dev/null || { echo "the screenshot needs Chromium" >&2; exit 1; }
+	@rm -rf .cache/shots && mkdir -p .cache/shots
+	@MATRIARCH_FULL=1 MATRIARCH_SHOTS=$(abspath .cache/shots) test/tmpfs.sh \
+		go test -count=1 -run '^TestPageActions$$' ./test/e2e
+	@cp .cache/shots/readme.png docs/page.png
+	@echo "replaced docs/page.png"
 
 field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
 	@MATRIARCH_FULL=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
@@ -157,7 +169,7 @@ release: ## build the binaries, checksums and software bills of materials into D
 	@VERIFY=$(VERIFY) deploy/release/release.sh "$(VERSION)" $(DIST)/release
 
 clean: ## remove the build output and the downloaded tools
-	@rm -rf bin dist .cache
+	@rm -rf bin dist site .cache
 	@$(MAKE) -s -C test/citus-standin clean >/dev/null 2>&1 || true
 
 # The tools are pinned in their own go.mod files and built from source, so they need only the Go module proxy.

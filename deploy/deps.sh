@@ -1,9 +1,10 @@
 #!/bin/bash
-# Installs the missing programs that the demo or the tests need, and prints their names first.
+# Installs the missing programs that the demo, the tests or the manual need, and prints their names first.
 #
 #   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
 #   deps.sh full    also PgBouncer, drivers, PostGIS, Barman, zsh and fish, for `make test-full` and `make field`
+#   deps.sh docs    only MkDocs, for `make docs`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
@@ -249,6 +250,32 @@ fetch_pgbouncer() {
   chmod 755 "$dir/pgbouncer"
 }
 
+# fetch_mkdocs unpacks MkDocs with a Python and libraries of its own, so that it does not depend on what is installed.
+# The release of the distribution fixes the versions. Only the C library must be that of the system.
+fetch_mkdocs() {
+  local dir=$PWD/.cache/mkdocs output packages
+  [ ! -x "$dir/mkdocs" ] || return 0
+  is_debian_or_ubuntu || die "MkDocs comes from the packages of Debian or Ubuntu, and this system is neither"
+  say "downloading MkDocs into .cache, to build the manual"
+  if can_be_root; then
+    as_root apt-get update -qq || die "apt-get update failed: check the network and /etc/apt/sources.list.d"
+  fi
+  mapfile -t packages < <(apt-get install --simulate --no-install-recommends -o Dir::State::status=/dev/null \
+    mkdocs python3-pymdownx | awk '$1 == "Inst" && $2 != "libc6" && $2 !~ /perl/ {print $2}')
+  ((${#packages[@]} > 0)) || die "apt offers no MkDocs: run 'sudo apt-get update'"
+  rm -rf "$dir" && mkdir -p "$dir"
+  output=$(unpack "$dir" "${packages[@]}" 2>&1) || die "could not get MkDocs: $(first_error "$output")"
+  rm "$dir"/*.deb
+  cat >"$dir/mkdocs" <<'END'
+#!/bin/sh
+root=$(cd "$(dirname "$0")" && pwd) arch=$(uname -m)-linux-gnu
+export LD_LIBRARY_PATH="$root/usr/lib/$arch:$root/lib/$arch"
+export PYTHONHOME="$root/usr" PYTHONPATH="$root/usr/lib/python3/dist-packages"
+exec "$root/usr/bin/python3" -s -m mkdocs "$@"
+END
+  chmod 755 "$dir/mkdocs"
+}
+
 # Chromium is optional, because Ubuntu offers it only as a snap.
 install_chromium() {
   if ! has chromium && grep -qsx ID=debian /etc/os-release; then
@@ -275,7 +302,11 @@ fetch_axe() {
   rm -rf "$dir"
 }
 
-[[ $PURPOSE =~ ^(demo|test|full)$ ]] || die "invalid argument '$PURPOSE': use demo, test or full"
+[[ $PURPOSE =~ ^(demo|test|full|docs)$ ]] || die "invalid argument '$PURPOSE': use demo, test, full or docs"
+if [ "$PURPOSE" = docs ]; then
+  fetch_mkdocs
+  exit
+fi
 check_go
 find_missing
 if ((${#MISSING[@]} > 0)); then

@@ -87,7 +87,7 @@ func TestPage(t *testing.T) {
 }
 
 // TestPageActions checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
-// host do not make it lose the lease. The screenshot in the README comes from this test.
+// host do not make it lose the lease. `make screenshot` takes the README's picture from this test.
 func TestPageActions(t *testing.T) {
 	full.Only(t)
 	t.Parallel()

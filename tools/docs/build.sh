@@ -1,0 +1,24 @@
+#!/bin/bash
+# Builds the manual as a site in site/, and fails if a link or an anchor is broken.
+#
+# The site has all Markdown files of the repository under their usual paths, so a link that leaves docs/ works in the
+# site as it does on GitHub.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+# Pages may link to these files, which are not Markdown.
+readonly ATTACHMENTS=(
+  LICENSE
+  deploy/ansible/roles/matriarch/defaults/main.yml
+  deploy/helm/matriarch/values.yaml
+  docs/page.png
+  pgmanager/pgformat/session.go
+)
+
+rm -rf .cache/pages
+mkdir -p .cache/pages
+find . \( -path './.*' -o -path ./bin -o -path ./dist -o -path ./site -o -path './*-out' \) -prune -o \
+  -name '*.md' -exec cp --parents -t .cache/pages "${ATTACHMENTS[@]}" {} +
+
+.cache/mkdocs/mkdocs build --config-file tools/docs/mkdocs.yml
+echo "built site/; to read and search it, run: python3 -m http.server --bind 127.0.0.1 --directory site"

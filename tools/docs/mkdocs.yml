@@ -1,0 +1,50 @@
+# The site that `make docs` builds. build.sh copies its pages into docs_dir, with the paths of the repository.
+site_name: Matriarch
+docs_dir: ../../.cache/pages
+site_dir: ../../site
+strict: true
+use_directory_urls: false
+hooks: [hooks.py]
+plugins: [search]
+
+theme:
+  name: mkdocs # In Debian 12, the theme readthedocs is missing some of its scripts.
+  highlightjs: false # It would be loaded from another site.
+  navigation_depth: 3
+
+markdown_extensions:
+  - pymdownx.superfences # It allows code blocks in lists.
+  - pymdownx.highlight: { use_pygments: false }
+  - pymdownx.escapeall
+  - sane_lists
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } } # These are GitHub's anchors.
+
+# hooks.py replaces a pattern with the pages that match it and are not listed before it.
+nav:
+  - Introduction: README.md
+  - Contents: docs/README.md
+  - Guide:
+      - docs/guide/overview.md
+      - docs/guide/install.md
+      - docs/guide/first-day.md
+      - docs/guide/clients.md
+      - docs/guide/operations.md
+      - docs/guide/settings.md
+      - docs/guide/replication.md
+      - docs/guide/backup.md
+      - docs/guide/citus.md
+      - docs/guide/access.md
+      - docs/guide/monitoring.md
+      - docs/guide/containers.md
+      - docs/guide/from-patroni.md
+      - docs/guide/*.md
+  - Runbooks: [docs/runbooks/*.md]
+  - Reference: [docs/reference/*.md, CHANGELOG.md]
+  - Deployment: [deploy/README.md, deploy/*/README.md]
+  - Internals:
+      - docs/internals/design.md
+      - docs/internals/*.md
+      - docs/internals/adr/README.md
+      - CONTRIBUTING.md
