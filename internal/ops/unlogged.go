@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/unlogged"
 	"matriarch/transport/rpc"
 )
 
@@ -21,16 +22,50 @@ const unloggedTimeout = 3 * time.Second
 // the primary. It returns "" if the group has no such table. If no member answers, the warning says that the tables
 // could not be listed.
 func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
+	tables, ok := r.fetchUnloggedTables(ctx, st, id)
+	if !ok {
+		return st.State.Label(id).Expand(
+			"If {group} has unlogged tables, they will be emptied: they could not be listed.")
+	}
+	return describeEmptiedTables(st.State.Label(id), "", tables)
+}
+
+// UnloggedRestartWarning is like UnloggedWarning, for the tables that even a clean restart of the primary empties.
+func (r *Runner) UnloggedRestartWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
+	tables, ok := r.fetchUnloggedTables(ctx, st, id)
+	if !ok {
+		return st.State.Label(id).Expand(
+			"If {group} has unlogged tables with a GiST index, they will be emptied: they could not be listed.")
+	}
+	tables = slices.DeleteFunc(tables, func(t unlogged.Table) bool { return !t.IsEmptiedByRestart })
+	return describeEmptiedTables(st.State.Label(id), ", because they have a GiST index or refer to a table with one",
+		tables)
+}
+
+func describeEmptiedTables(group fsm.GroupLabel, reason string, tables []unlogged.Table) string {
+	if len(tables) == 0 {
+		return ""
+	}
+	var names []string
+	for _, t := range tables {
+		names = append(names, t.String())
+	}
+	return group.Sprintf("These unlogged tables will be emptied{ in group}%s: %s. To keep a table's rows, first run "+
+		"ALTER TABLE ... SET LOGGED.", reason, strings.Join(names, ", "))
+}
+
+// fetchUnloggedTables asks the members of a group for its unlogged tables. It reports false if no member answers.
+func (r *Runner) fetchUnloggedTables(ctx context.Context, st view.Status, id fsm.GroupID) ([]unlogged.Table, bool) {
 	var calls sync.WaitGroup
 	defer calls.Wait() // The remaining calls are cancelled first.
 	ctx, cancel := context.WithTimeout(ctx, unloggedTimeout)
 	defer cancel()
-	var answers []chan []string
+	var answers []chan []unlogged.Table
 	for _, n := range st.State.Members(id) {
 		if _, isSilent := st.Silence(n.ID); isSilent {
 			continue
 		}
-		answer, position := make(chan []string, 1), len(answers)
+		answer, position := make(chan []unlogged.Table, 1), len(answers)
 		// The primary's answer is read first, because a standby may not have replayed the newest table yet.
 		if n.ID == st.State.Groups[id].Lease.Holder {
 			position = 0
@@ -39,22 +74,14 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 		calls.Go(func() {
 			defer close(answer)
 			if tables, err := admin.UnloggedTables.Send(ctx, r.Client, n, rpc.None{}); err == nil {
-				var names []string
-				for _, t := range tables {
-					names = append(names, t.String())
-				}
-				answer <- names
+				answer <- tables
 			}
 		})
 	}
 	for _, answer := range answers {
-		switch names, ok := <-answer; {
-		case len(names) > 0:
-			return st.State.Label(id).Sprintf("These unlogged tables will be emptied{ in group}: %s. To keep a "+
-				"table's rows, first run ALTER TABLE ... SET LOGGED.", strings.Join(names, ", "))
-		case ok:
-			return ""
+		if tables, ok := <-answer; ok {
+			return tables, true
 		}
 	}
-	return st.State.Label(id).Expand("If {group} has unlogged tables, they will be emptied: they could not be listed.")
+	return nil, false
 }

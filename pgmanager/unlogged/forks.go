@@ -1,24 +1,19 @@
 package unlogged
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
-	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgformat"
 )
 
 // preservedName is the name of the shutdown record in the data directory, and of the directory with preserved forks in
@@ -145,16 +140,13 @@ func (d databaseDir) preserveForks(forks []string) error {
 
 // reinstateForks links the preserved data forks back into the database directory. It first moves each relation's init
 // fork away, because a promotion fails if it finds both an init fork and data forks.
-func (d databaseDir) reinstateForks(checksums bool) error {
+func (d databaseDir) reinstateForks() error {
 	forks, reinstated, err := d.listPreserved()
 	if err != nil {
 		return err
 	}
 	for _, name := range forks {
 		if relation := relationOf(name); !reinstated[relation] {
-			if err := d.resetGiSTIndex(relation, checksums); err != nil {
-				return err
-			}
 			if err := os.Rename(d.path(relation+initForkSuffix), d.preservedPath(relation+initForkSuffix)); err != nil {
 				return err
 			}
@@ -204,67 +196,4 @@ func (d databaseDir) removePreserved() error {
 		return err
 	}
 	return durable.SyncDir(string(d))
-}
-
-// resetGiSTIndex resets the page LSNs in the saved main fork of an unlogged relation, if the relation is a GiST index.
-// An unlogged GiST index orders its page splits by a fake LSN counter, and recovery restarts that counter. If the pages
-// kept the higher values from before, scans would return rows twice and inserts would loop forever.
-func (d databaseDir) resetGiSTIndex(relation string, checksums bool) error {
-	const largestPage = 32 << 10
-	initFork, err := os.Open(d.path(relation + initForkSuffix))
-	if err != nil {
-		return err
-	}
-	defer initFork.Close()
-	firstPage, err := io.ReadAll(io.LimitReader(initFork, largestPage))
-	pageSize := pgformat.GiSTPageSize(firstPage)
-	if err != nil || pageSize == 0 {
-		return err
-	}
-	page, block := make([]byte, pageSize), uint32(0)
-	reset := func() {
-		pgformat.ResetGiSTPage(page, block, checksums)
-		block++
-	}
-	for segment := 0; ; segment++ {
-		name := relation
-		if segment > 0 {
-			name += "." + strconv.Itoa(segment)
-		}
-		if err := rewritePages(d.preservedPath(name), page, reset); err != nil {
-			return errutil.IgnoreNotExist(err) // The first missing segment is the end of the fork.
-		}
-	}
-}
-
-// rewritePages replaces a file atomically. It reads each page into the buffer, calls edit, and writes the buffer.
-func rewritePages(path string, page []byte, edit func()) error {
-	const bufferSize = 1 << 20
-	old, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer old.Close()
-	next, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)),
-		renameio.WithExistingPermissions())
-	if err != nil {
-		return err
-	}
-	defer func() { _ = next.Cleanup() }()
-	in, out := bufio.NewReaderSize(old, bufferSize), bufio.NewWriterSize(next, bufferSize)
-	for {
-		if _, err := io.ReadFull(in, page); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return fmt.Errorf("could not read %s: %w", path, err)
-		}
-		edit()
-		if _, err := out.Write(page); err != nil {
-			return err
-		}
-	}
-	if err := out.Flush(); err != nil {
-		return err
-	}
-	return next.CloseAtomicallyReplace()
 }

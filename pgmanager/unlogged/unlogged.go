@@ -33,7 +33,7 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 // Reinstate puts the saved contents of unlogged relations back, just before a former primary that was restarted as a
 // standby is promoted again. It also moves the init forks away, so that the promotion does not empty the relations. If
 // the standby has replayed any WAL since its clean shutdown as a primary, the saved contents are stale and are
-// discarded instead.
+// discarded instead. The contents of a table with a GiST index are always discarded.
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
 func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
@@ -68,12 +68,11 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 			"missing_files", record.Files-files)
 		return r.DiscardContents()
 	}
-	control, err := r.host.ControlData(ctx)
-	if err != nil {
+	if err := r.discardGiSTTables(ctx, &record); err != nil {
 		return err
 	}
-	r.host.Log.Info("restored the contents of unlogged tables after a clean restart", "files", files)
-	return r.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
+	r.host.Log.Info("restored the contents of unlogged tables after a clean restart", "files", record.Files)
+	return r.eachPreservedDatabase(databaseDir.reinstateForks)
 }
 
 // DiscardContents deletes the contents of unlogged relations that were saved when this server stopped as a primary,
@@ -147,6 +146,14 @@ type shutdownRecord struct {
 
 func (r *Relations) shutdownRecordPath() string { return r.host.DataPath(preservedName) }
 
+func (r *Relations) writeShutdownRecord(record shutdownRecord) error {
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	return r.host.ReplaceFile(r.shutdownRecordPath(), text)
+}
+
 // StoppedAsPrimary reports whether the server was shut down cleanly as a primary, and has since neither followed
 // another server nor been promoted. Such a server still has the contents of its unlogged relations, which no standby
 // has.
@@ -191,11 +198,7 @@ func (r *Relations) linkForks(control pgformat.ControlData) error {
 		return err
 	}
 	// The record comes first, so that no link exists without it. Its count exposes an incomplete set of links.
-	text, err := json.Marshal(record)
-	if err != nil {
-		return err
-	}
-	if err := r.host.ReplaceFile(r.shutdownRecordPath(), text); err != nil {
+	if err := r.writeShutdownRecord(record); err != nil {
 		return err
 	}
 	return r.eachDatabase(func(d databaseDir) error { return d.preserveForks(forks[d]) })
