@@ -1,8 +1,6 @@
 package consensus
 
 import (
-	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,11 +11,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/raft"
 	berrors "go.etcd.io/bbolt/errors"
 
-	"matriarch/consensus/boltfile"
 	"matriarch/internal/util/osuser"
 )
 
@@ -164,13 +160,18 @@ func checkDir(dir string, file *os.File) (c dirCheck, err error) {
 	if err != nil {
 		return c, storeError(dir, err)
 	}
-	var indexes []uint64
+	var store storeCheck
 	if file != nil {
-		if indexes, c.isInitialized, err = checkStoreFile(file); err != nil {
-			c.damage = &DamageError{file.Name(), err}
-			return c, nil //nolint:nilerr // Damage is a result, and not a failure of the check.
+		if store, err = checkStoreFile(file); err != nil {
+			return c, fmt.Errorf("could not verify the Raft store in %s: %w", dir, err)
 		}
 	}
+	if store.Defect != "" {
+		c.damage = &DamageError{file.Name(), errors.New(store.Defect)}
+		return c, nil
+	}
+	c.isInitialized = store.IsInitialized
+	indexes := store.Indexes
 	next := uint64(1)
 	if c.snapshot != nil {
 		next = c.snapshot.Index + 1
@@ -219,55 +220,4 @@ func (c *dirCheck) checkSnapshots(dir string) (damage *DamageError, err error) {
 		c.snapshot = meta
 	}
 	return damage, err
-}
-
-// checkStoreFile verifies the pages and values of the store, and returns the indexes of its entries in ascending order.
-// A store is not initialized if a crash interrupted its creation.
-func checkStoreFile(file *os.File) (indexes []uint64, isInitialized bool, err error) {
-	info, err := file.Stat()
-	if err != nil || info.Size() == 0 {
-		return nil, false, err
-	}
-	buckets, err := boltfile.Walk(file, info.Size(), func(bucket string, key, value []byte) error {
-		if bucket != logBucket {
-			return checkStableValue(key, value)
-		}
-		if len(key) != 8 {
-			return fmt.Errorf("a log entry has the invalid key %x", key)
-		}
-		index := binary.BigEndian.Uint64(key)
-		if indexes = append(indexes, index); !isWellFormedEntry(index, value) {
-			return fmt.Errorf("log entry %d cannot be decoded", index)
-		}
-		return nil
-	})
-	if err == nil && len(buckets) > 0 && !slices.Equal(buckets, []string{stableBucket, logBucket}) {
-		err = fmt.Errorf("it has the unexpected buckets %q", buckets)
-	}
-	return indexes, len(buckets) > 0, err
-}
-
-// checkStableValue checks the size of one value of the stable store. A newer version may have added other keys.
-func checkStableValue(key, value []byte) error {
-	if k, size := string(key), len(value); k == string(keyCurrentTerm) && size != 8 ||
-		k == string(keyVote) && size < 8 || k == string(keyRequired) && size != 16 {
-		return fmt.Errorf("the value of %s has the invalid size %d", key, size)
-	}
-	return nil
-}
-
-// isWellFormedEntry reports whether a value of the log bucket is the entry with the given index, and can be decoded.
-func isWellFormedEntry(index uint64, value []byte) bool {
-	var l raft.Log
-	if codec.NewDecoderBytes(value, new(codec.MsgpackHandle)).Decode(&l) != nil || l.Index != index {
-		return false
-	}
-	switch l.Type {
-	case raft.LogCommand:
-		return json.Valid(l.Data)
-	case raft.LogConfiguration:
-		return codec.NewDecoderBytes(l.Data, new(codec.MsgpackHandle)).Decode(new(raft.Configuration)) == nil
-	default:
-		return l.Type == raft.LogNoop || l.Type == raft.LogBarrier
-	}
 }

@@ -2,7 +2,9 @@ package consensus
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -69,6 +71,11 @@ func TestDamageIsReportedAndSetAside(t *testing.T) {
 		"first meta page":      {editStore(func(b []byte) []byte { clear(b[:page]); return b }), true},
 		"second meta page":     {editStore(func(b []byte) []byte { clear(b[page : 2*page]); return b }), true},
 		"data pages":           {editStore(func(b []byte) []byte { clear(b[2*page:]); return b }), true},
+		"endless page": {editStore(func(b []byte) []byte { // bbolt allocates memory for each overflow page.
+			lastPage := bytes.LastIndex(b, []byte(damageMarker)) / page * page
+			binary.NativeEndian.PutUint32(b[lastPage+12:], math.MaxUint32)
+			return b
+		}), true},
 		"entry": {editStore(func(b []byte) []byte {
 			return bytes.ReplaceAll(b, []byte(damageMarker), make([]byte, len(damageMarker)))
 		}), true},
@@ -164,10 +171,10 @@ func TestIntactStoreIsNeverRefused(t *testing.T) {
 		must(t, s.Close())
 		file, err := os.Open(filepath.Join(dir, storeFile))
 		must(t, err)
-		indexes, _, err := checkStoreFile(file)
+		result, err := checkStoreFile(file)
 		must(t, errors.Join(err, file.Close()))
-		if uint64(len(indexes)) != next-first {
-			t.Fatalf("%d entries, want those from %d to %d", len(indexes), first, next-1)
+		if result.Defect != "" || uint64(len(result.Indexes)) != next-first {
+			t.Fatalf("%d entries, want those from %d to %d; %s", len(result.Indexes), first, next-1, result.Defect)
 		}
 	}
 }
