@@ -62,7 +62,8 @@ func (cs Columns[T]) Row(v T) (r Row) {
 // Table returns a table with a row for each value.
 func (cs Columns[T]) Table(values ...T) (t Table) {
 	for _, c := range cs {
-		if t.Header = append(t.Header, c.Header); c.Right {
+		t.Header = append(t.Header, c.Header)
+		if c.Right {
 			t.Right = append(t.Right, c.Header)
 		}
 	}

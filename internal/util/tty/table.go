@@ -2,6 +2,7 @@ package tty
 
 import (
 	"slices"
+	"sort"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -29,92 +30,78 @@ const columnGap = "  "
 // Table prints a table without borders, and never truncates a cell. On a narrow terminal it wraps the widest cells. If
 // the table still does not fit, it prints one line for each cell, as psql's expanded display does.
 func (s Stream) Table(t Table) {
-	widths, fits := t.fitColumns(s.Width)
-	if fits {
-		s.printRow(t, Row{Cells: t.Header}, widths)
+	rows, fits := t.layOut(0, s.Width)
+	if !fits { // The search finds the greatest width of a cell with which the table fits, or else 0.
+		cellWidth := sort.Search(s.Width, func(i int) bool {
+			_, fits := t.layOut(i+1, s.Width)
+			return !fits
+		})
+		rows, fits = t.layOut(cellWidth, s.Width)
 	}
-	for _, r := range t.Rows {
+	for i, r := range t.rowsWithHeader() {
 		switch {
 		case r.Cells == nil:
 			s.Item(r.Style, r.Sign, r.Text)
 		case fits:
-			s.printRow(t, r, widths)
-		default:
+			for _, line := range rows[i] {
+				s.println(r.Style, text.Pad(r.Sign, t.Indent, ' ')+line)
+				r.Sign = ""
+			}
+		case i > 0:
 			s.printExpandedRow(t, r)
 		}
 	}
 }
 
-// fitColumns returns the widths of the columns for a terminal of the given width. It reports false if the table does
-// not fit even with wrapped cells.
-func (t Table) fitColumns(width int) (widths []int, ok bool) {
-	widths, least := make([]int, len(t.Header)), make([]int, len(t.Header))
-	for _, r := range append([]Row{{Cells: t.Header}}, t.Rows...) {
-		for i, cell := range r.Cells {
-			for _, line := range wrap(cell, 0) {
-				widths[i] = max(widths[i], displayWidth(line))
-				for _, p := range phrasePattern.FindAllString(line, -1) {
-					// Breaking a quoted command is better than falling back to one line for each cell.
-					if p = strings.TrimSpace(p); strings.Contains(p, "'") || strings.HasPrefix(p, "matriarch ") {
-						p = slices.MaxFunc(strings.Fields(p), func(a, b string) int {
-							return displayWidth(a) - displayWidth(b)
-						})
-					}
-					least[i] = max(least[i], displayWidth(p))
-				}
-			}
+func (t Table) rowsWithHeader() []Row { return append([]Row{{Cells: t.Header}}, t.Rows...) }
+
+// layOut returns the lines of the header and of each row, with the cells wrapped at cellWidth. It reports whether they
+// fit a terminal of the given width. A width of 0 means unlimited.
+func (t Table) layOut(cellWidth, width int) (rows [][]string, fits bool) {
+	w := t.newWriter(table.Style{Box: table.BoxStyle{PaddingRight: columnGap}})
+	for _, r := range t.rowsWithHeader() {
+		row, height := wrapCells(r.Cells, cellWidth)
+		if height > 0 {
+			w.AppendRow(row)
 		}
+		rows = append(rows, make([]string, height))
 	}
-	total := t.Indent - len(columnGap)
-	for _, w := range widths {
-		total += w + len(columnGap)
+	out := w.Render()
+	lines := strings.Split(out, "\n")
+	for _, row := range rows {
+		lines = lines[copy(row, lines):]
 	}
-	for ; width > 0 && total > width; total-- {
-		widest := -1
-		for i, w := range widths {
-			if w > least[i] && (widest < 0 || w > widths[widest]) {
-				widest = i
-			}
-		}
-		if widest < 0 {
-			return nil, false
-		}
-		widths[widest]--
-	}
-	return widths, true
+	return rows, width == 0 || t.Indent+text.LongestLineLen(out)-len(columnGap) <= width
 }
 
-func pad(s string, width int) string { return s + spaces(width-displayWidth(s)) }
-
-func (s Stream) printRow(t Table, r Row, widths []int) {
-	cells, height := make([][]string, len(r.Cells)), 0
-	for i, cell := range r.Cells {
-		cells[i] = wrap(cell, widths[i])
-		height = max(height, len(cells[i]))
-	}
-	for y := range height {
-		parts := make([]string, len(cells))
-		for i, lines := range cells {
-			if y < len(lines) {
-				parts[i] = lines[y]
-			}
-			if slices.Contains(t.Right, t.Header[i]) {
-				parts[i] = spaces(widths[i]-displayWidth(parts[i])) + parts[i]
-			}
-			parts[i] = pad(parts[i], widths[i])
+func (t Table) newWriter(style table.Style) table.Writer {
+	var columns []table.ColumnConfig
+	for i, h := range t.Header {
+		if slices.Contains(t.Right, h) {
+			columns = append(columns,
+				table.ColumnConfig{Number: i + 1, Align: text.AlignRight, AlignHeader: text.AlignRight})
 		}
-		s.println(r.Style, pad(r.Sign, t.Indent)+strings.Join(parts, columnGap))
-		r.Sign = ""
 	}
+	w := table.NewWriter()
+	w.SetStyle(style)
+	w.SetColumnConfigs(columns)
+	return w
+}
+
+// wrapCells returns the cells wrapped at the given width, and the number of lines of the highest one.
+func wrapCells(cells []string, width int) (row table.Row, height int) {
+	for _, cell := range cells {
+		lines := wrap(cell, width)
+		row = append(row, strings.Join(lines, "\n"))
+		height = max(height, len(lines))
+	}
+	return row, height
 }
 
 func (s Stream) printExpandedRow(t Table, r Row) {
-	width := 0
-	for _, h := range t.Header {
-		width = max(width, displayWidth(h))
-	}
+	width := text.LongestLineLen(strings.Join(t.Header, "\n"))
 	for i, cell := range r.Cells {
-		s.Item(r.Style, pad(r.Sign, t.Indent)+pad(t.Header[i], width)+columnGap, cell)
+		s.Item(r.Style, text.Pad(r.Sign, t.Indent, ' ')+text.Pad(t.Header[i], width, ' ')+columnGap, cell)
 		r.Sign = ""
 	}
 	s.println(Plain, "")
@@ -123,34 +110,24 @@ func (s Stream) printExpandedRow(t Table, r Row) {
 // Grid prints a table with a title and borders. The borders are omitted if the terminal is too narrow for them. If
 // separateBy is the header of a column, a horizontal line is drawn wherever that column's value changes.
 func (s Stream) Grid(title string, t Table, separateBy string) {
-	g, style := table.NewWriter(), table.StyleDefault
+	style := table.StyleDefault
 	style.Format.Header, style.Title.Format = text.FormatDefault, text.FormatDefault
-	g.SetStyle(style)
+	g := t.newWriter(style)
 	g.SetTitle("%s", replaceControls(title))
-	g.AppendHeader(gridRow(t.Header))
+	header, _ := wrapCells(t.Header, 0)
+	g.AppendHeader(header)
 	key := slices.Index(t.Header, separateBy)
 	for i, r := range t.Rows {
 		if key >= 0 && i > 0 && t.Rows[i-1].Cells[key] != r.Cells[key] {
 			g.AppendSeparator()
 		}
-		g.AppendRow(gridRow(r.Cells))
+		row, _ := wrapCells(r.Cells, 0)
+		g.AppendRow(row)
 	}
-	var columns []table.ColumnConfig
-	for _, h := range t.Right {
-		columns = append(columns, table.ColumnConfig{Name: h, Align: text.AlignRight, AlignHeader: text.AlignRight})
-	}
-	g.SetColumnConfigs(columns)
 	if out := g.Render(); s.Width == 0 || text.LongestLineLen(out) <= s.Width {
 		s.println(Plain, out)
 		return
 	}
 	s.Item(Plain, "", title)
 	s.Table(t)
-}
-
-func gridRow(cells []string) (row table.Row) {
-	for _, c := range cells {
-		row = append(row, replaceControls(c))
-	}
-	return row
 }
