@@ -83,12 +83,7 @@ func ViewGroup(st view.Status, group *fsm.GroupID) (view.Cluster, error) {
 	if group == nil {
 		return cluster, nil
 	}
-	return KeepGroup(cluster, *group)
-}
-
-// KeepGroup filters cluster, so that it contains only the group id and no members of other groups. It modifies the
-// slices of its argument. An unknown group is an error.
-func KeepGroup(cluster view.Cluster, id fsm.GroupID) (view.Cluster, error) {
+	id := *group
 	if !slices.ContainsFunc(cluster.Groups, func(g view.Group) bool { return g.ID == id }) {
 		return cluster, fmt.Errorf("there is no group %d: %s", id, view.GroupNames(cluster))
 	}

@@ -21,7 +21,7 @@ func listCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.GroupFlag("with Citus, show only group `G`"), cmdutil.ColumnsFlag(render.MemberColumns.Names()),
 			&cli.BoolFlag{
 				Name: "watch", Aliases: []string{"W"},
-				Usage: "refresh full-screen until q is pressed; if piped, print a line for each change",
+				Usage: "redraw the list until Ctrl-C is pressed; if piped, print a line for each change",
 			},
 			&cli.Float64Flag{
 				Name: "interval", Aliases: []string{"w"}, Usage: "like --watch, refreshing every `SECONDS`", Value: 2,

@@ -35,15 +35,13 @@ func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
 				t.Errorf("%s: matriarch %s: %q", name, command, found)
 			}
 		}
-		for _, page := range []string{"", "?", "h", "\r"} {
-			screen := renderText(func(out tty.Stream) {
-				out.Width = 200
-				w := &watch{now: st.At.UTC, status: st, answeredAt: st.At, group: fsm.NoGroup, page: page}
-				out.Linef("%s", w.Draw(out, out))
-			})
-			if found := viewtest.GroupWords.FindAllString(screen, -1); found != nil {
-				t.Errorf("%s: page %q of list --watch: %q", name, page, found)
-			}
+		screen := renderText(func(out tty.Stream) {
+			out.Width = 200
+			w := &watch{now: st.At.UTC, status: st, answeredAt: st.At}
+			w.draw(out)
+		})
+		if found := viewtest.GroupWords.FindAllString(screen, -1); found != nil {
+			t.Errorf("%s: list --watch: %q", name, found)
 		}
 	}
 }

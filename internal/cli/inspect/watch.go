@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -22,188 +21,101 @@ import (
 type watch struct {
 	now      func() time.Time
 	interval time.Duration
-	columns  []string
+	group    *fsm.GroupID // nil shows all groups
 
 	status     view.Status // the last answer; its State is nil before the first
 	answeredAt time.Time
-	err        error       // the error of the last request, if it failed
-	group      fsm.GroupID // fsm.NoGroup shows all groups.
-	page       string      // the key that opened the current page; empty for the list
-	isFrozen   bool
+	err        error // the error of the last request, if it failed
 }
 
 // answerGracePeriod is how long a status request may be overdue before the display is marked as stale. The display does
 // not wait for the request's error, because a request to a hung node takes longer than this to fail.
 const answerGracePeriod = 3 * time.Second
 
-const groupKeys = `0-9      show only this group
-Tab      show the next group
-a        show all groups
-`
-
-// watchKeys is the help for the keys that work in every cluster.
-const watchKeys = `Enter    explain: what happens if the primary fails, and the rule in force
-h        history: the changes of primary, newest first
-Esc      back to the list
-j k      scroll; also the arrows, PgUp and PgDn
-Space    freeze or unfreeze the display
-q        quit, and print the last status
-
-No key changes anything in the cluster.`
-
 func watchCluster(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID, interval time.Duration) error {
 	if err := f.Connect(); err != nil {
 		return err
 	}
 	ctx = f.CancelOnInterrupt(ctx)
-	w := &watch{now: f.Now, interval: interval, columns: f.Columns, group: fsm.NoGroup}
-	if group != nil {
-		w.group = *group
+	w := &watch{now: f.Now, interval: interval, group: group}
+	if f.Stdout().Cursor && f.IsTable() {
+		w.redrawUntilDone(ctx, f)
+		return nil
 	}
-	screen := tty.NewScreen(f.In, f.Stdout())
-	if screen == nil || !f.IsTable() {
-		return w.printChanges(ctx, f, group)
+	return w.printChanges(ctx, f)
+}
+
+// redrawUntilDone implements "list --watch" on a terminal. It redraws the list after each answer, and every second
+// while no answer comes, so that the age of the status stays true.
+func (w *watch) redrawUntilDone(ctx context.Context, f *cmdutil.Factory) {
+	type answer struct {
+		status view.Status
+		err    error
 	}
-	updates := make(chan func())
-	send := func(update func()) {
+	answers := make(chan answer)
+	go func() {
+		_ = poll.Until(ctx, w.interval, func() (bool, error) {
+			st, err := f.Client.Cluster(ctx)
+			select {
+			case answers <- answer{st, err}:
+			case <-ctx.Done():
+			}
+			return false, nil
+		})
+	}()
+	for ctx.Err() == nil {
+		out := f.Stdout() // The window may have been resized.
+		out.Columns = f.Columns
+		out.Redraw(w.draw)
 		select {
-		case updates <- update:
+		case a := <-answers:
+			w.err = a.err
+			if a.err == nil {
+				w.status, w.answeredAt = a.status, w.now()
+			}
+		case <-time.After(time.Second):
 		case <-ctx.Done():
 		}
 	}
-	go repeatUntilDone(ctx, time.Second, func() { send(func() {}) }) // This redraws the age while no answer comes.
-	go func() {
-		defer screen.Restore()
-		repeatUntilDone(ctx, interval, func() {
-			if st, err := f.Client.Cluster(ctx); ctx.Err() == nil {
-				send(func() { w.onAnswer(st, err) })
-			}
-		})
-	}()
-	if err := screen.Run(ctx, w, updates); err != nil {
-		return err
-	}
-	if w.page == "?" {
-		w.page = ""
-	}
-	w.Draw(f.Stdout(), f.Stdout())
-	return nil
 }
 
-// repeatUntilDone calls do immediately and then at each interval, until ctx is done.
-func repeatUntilDone(ctx context.Context, every time.Duration, do func()) {
-	_ = poll.Until(ctx, every, func() (bool, error) { do(); return false, nil })
-}
-
-func (w *watch) onAnswer(st view.Status, err error) {
-	if w.isFrozen {
+// draw prints the last status. If that is out of date, its age takes the place of the summary.
+func (w *watch) draw(out tty.Stream) {
+	if w.status.State == nil {
+		out.Item(tty.Yellow, "? ", "No node has answered yet")
+		w.drawError(out)
 		return
 	}
-	if w.err = err; err == nil {
-		w.status, w.answeredAt = st, w.now()
-	}
-}
-
-// Key implements tty.Page.
-func (w *watch) Key(key string) bool {
-	switch key {
-	case " ":
-		w.isFrozen = !w.isFrozen && w.status.State != nil
-		return false
-	case w.page, "\x1b":
-		w.page = ""
-	case "\r", "h", "?":
-		w.page = key
-	case "a":
-		w.group = fsm.NoGroup
-	case "\t":
-		if w.status.State != nil {
-			ids := append(w.status.State.GroupIDs(), fsm.NoGroup)
-			w.group = ids[(slices.Index(ids, w.group)+1)%len(ids)]
-		}
-	default:
-		n, err := strconv.Atoi(key)
-		if err != nil || w.status.State != nil && !w.status.State.ShowsGroups() {
-			return false
-		}
-		w.group = fsm.GroupID(n)
-	}
-	return true
-}
-
-// Draw implements tty.Page.
-func (w *watch) Draw(head, body tty.Stream) string {
-	if w.status.State == nil {
-		head.Item(tty.Yellow, "? ", "No node has answered yet")
-		w.drawError(head)
-		return "q quit"
-	}
-	cluster := view.NewCluster(w.status)
-	switch age := w.now().Sub(w.answeredAt); {
-	case w.isFrozen:
-		head.Item(tty.Yellow, "? ", "Frozen: this status is "+view.Span(age)+" old")
-		render.Summary(head, cluster)
-	case w.err != nil || age > w.interval+answerGracePeriod:
+	cluster, groupErr := cmdutil.ViewGroup(w.status, w.group)
+	if age := w.now().Sub(w.answeredAt); w.err != nil || age > w.interval+answerGracePeriod {
 		why := "No node answers"
 		if w.err == nil {
 			why = "Waiting for an answer"
 		}
-		head.Item(tty.Yellow, "? ", why+": this status is "+view.Span(age)+" old")
-		head.PlainItem("  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
-		head.PlainItem("  Then  ", cluster.Summary.Headline)
-		w.drawError(head)
+		out.Item(tty.Yellow, "? ", why+": this status is "+view.Span(age)+" old")
+		out.PlainItem("  Seen  ", render.Time(cluster.At)+" by "+cluster.AnsweredBy)
+		out.PlainItem("  Then  ", cluster.Summary.Headline)
+		w.drawError(out)
 		cluster.Summary = view.Summary{Stale: true}
-	default:
-		render.Summary(head, cluster)
+	} else {
+		render.Summary(out, cluster)
 	}
-	w.drawPage(body, cluster)
-	if !cluster.ShowsGroups {
-		return "q quit  ? keys  Enter explain  h history  Space freeze"
+	if groupErr != nil {
+		out.Linef("\n%v", groupErr)
+		return
 	}
-	return "q quit  ? keys  0-9/a group  Enter explain  h history  Space freeze"
+	render.Members(out, cluster)
 }
 
-func (w *watch) drawError(head tty.Stream) {
+func (w *watch) drawError(out tty.Stream) {
 	if w.err != nil {
-		head.PlainItem("  Why   ", w.err.Error())
-	}
-}
-
-func (w *watch) drawPage(body tty.Stream, cluster view.Cluster) {
-	if w.group != fsm.NoGroup && w.page != "?" {
-		var err error
-		if cluster, err = cmdutil.KeepGroup(cluster, w.group); err != nil {
-			body.Linef("\n%v", err)
-			return
-		}
-	}
-	switch w.page {
-	case "?":
-		keys := watchKeys
-		if cluster.ShowsGroups {
-			keys = groupKeys + keys
-		}
-		body.Linef("\n%s", keys)
-	case "h":
-		changes := listChanges(w.status.State, cluster.Groups)
-		slices.Reverse(changes)
-		fmt.Fprintln(body)
-		body.Columns = nil
-		body.Table(render.ColumnsFor(body, changeColumns, cluster.ShowsGroups).Table(changes...))
-	case "\r":
-		for _, g := range cluster.Groups {
-			fmt.Fprintln(body)
-			buildGroupExplanation(w.status, cluster, g).render(body)
-		}
-	default:
-		body.Columns = w.columns
-		render.Members(body, cluster)
+		out.PlainItem("  Why   ", w.err.Error())
 	}
 }
 
 // printChanges implements "list --watch" when the output is not a terminal. It prints the member list once, and then a
 // line for each change. If the format is JSON or YAML, it prints the whole list after every poll.
-func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, group *fsm.GroupID) error {
+func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory) error {
 	var before []fact
 	err := poll.Until(ctx, w.interval, func() (bool, error) {
 		st, err := f.Client.Cluster(ctx)
@@ -220,10 +132,11 @@ func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory, group *fsm
 		} else if err == nil && w.err != nil {
 			printLine(st.Name + " answers")
 		}
-		if w.err = err; err != nil {
+		w.err = err
+		if err != nil {
 			return false, nil //nolint:nilerr // The watch has to outlast an outage.
 		}
-		cluster, err := cmdutil.ViewGroup(st, group)
+		cluster, err := cmdutil.ViewGroup(st, w.group)
 		if err != nil {
 			return false, err
 		}

@@ -34,7 +34,8 @@ func (l *Live) Show(tasks ...progress.Task) {
 			step = -bits.Len64(uint64(max(t.Done, 0)))
 		}
 		key := fmt.Sprint(t.Name, t.Activity, step)
-		if printed[key] = true; s.Cursor || !l.printed[key] {
+		printed[key] = true
+		if s.Cursor || !l.printed[key] {
 			s.WithWriter(&b).Item(Plain, t.Name+": ", t.Line(s.Width-displayWidth(t.Name)-2))
 		}
 	}
@@ -44,10 +45,8 @@ func (l *Live) Show(tasks ...progress.Task) {
 		fmt.Fprint(s, next)
 		return
 	}
-	if s.Height > 0 { // The cursor cannot return to lines that have scrolled away.
-		if lines, room := strings.SplitAfter(next, "\n"), max(s.Height-2, 1); len(lines)-1 > room+1 {
-			next = fmt.Sprintf("%sand %d more lines\n", strings.Join(lines[:room], ""), len(lines)-1-room)
-		}
+	if rows := s.fitToScreen(next); len(rows) > 0 {
+		next = strings.Join(rows, "\n") + "\n"
 	}
 	if next == l.drawn {
 		return
@@ -57,6 +56,29 @@ func (l *Live) Show(tasks ...progress.Task) {
 	}
 	fmt.Fprint(s, next)
 	l.drawn = next
+}
+
+// Redraw replaces the contents of the terminal with the output of draw, as watch(1) does. The stream must be able to
+// move the cursor.
+func (s Stream) Redraw(draw func(Stream)) {
+	const home, eraseLine, eraseBelow = "\x1b[H", "\x1b[K", "\x1b[J"
+	var b strings.Builder
+	draw(s.WithWriter(&b))
+	fmt.Fprint(s.Writer, home)
+	for _, row := range s.fitToScreen(b.String()) { // Erasing the whole screen first would flicker.
+		fmt.Fprintln(s.Writer, eraseLine+row)
+	}
+	fmt.Fprint(s.Writer, eraseBelow)
+}
+
+// fitToScreen splits text into the terminal's rows. It omits those that do not fit, because the cursor cannot return to
+// rows that have scrolled away.
+func (s Stream) fitToScreen(lines string) []string {
+	rows, room := splitScreenRows(lines, s.Width), max(s.Height-2, 1)
+	if s.Height > 0 && len(rows) > room+1 {
+		rows = append(rows[:room], fmt.Sprintf("and %d more lines", len(rows)-room))
+	}
+	return rows
 }
 
 // splitScreenRows splits text into the rows that it occupies on a terminal of the given width.

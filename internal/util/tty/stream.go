@@ -1,4 +1,4 @@
-// Package tty fits text to a terminal: it provides wrapping, colour, tables, progress lines and a full-screen view, and
+// Package tty fits text to a terminal: it provides wrapping, colour, tables, progress lines and redrawing, and
 // knows nothing about clusters. Output to a pipe is never wrapped or cut, and has no escape sequences unless the user
 // asks for colour.
 package tty
@@ -37,17 +37,12 @@ func Of(w io.Writer) Stream {
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return Stream{Writer: w}
 	}
-	width, height := terminalSize(f)
-	able := os.Getenv("TERM") != "dumb" && os.Getenv("TERM") != ""
-	return Stream{Writer: w, Width: width, Height: height, Cursor: able, Color: able && os.Getenv("NO_COLOR") == ""}
-}
-
-func terminalSize(f *os.File) (width, height int) {
 	width, height, err := term.GetSize(int(f.Fd()))
 	if err != nil || width <= 0 || height <= 0 { // A serial console reports no size.
-		return 80, 24
+		width, height = 80, 24
 	}
-	return width, height
+	able := os.Getenv("TERM") != "dumb" && os.Getenv("TERM") != ""
+	return Stream{Writer: w, Width: width, Height: height, Cursor: able, Color: able && os.Getenv("NO_COLOR") == ""}
 }
 
 // Colored returns a copy of the stream with colour forced on for "always", or off for "never". Any other value keeps
