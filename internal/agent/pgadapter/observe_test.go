@@ -9,6 +9,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
+	"matriarch/test/harness/pgtest"
 )
 
 const (
@@ -96,5 +97,17 @@ func TestListConsumerPIDs(t *testing.T) {
 	}}
 	if got := listConsumerPIDs(testTopology(), o); !slices.Equal(got, []int{2, 3}) {
 		t.Errorf("got %v", got)
+	}
+}
+
+// TestLocalReportsAFailedRewind checks the fact on which the setting rewind_failure=stop depends.
+func TestLocalReportsAFailedRewind(t *testing.T) {
+	for kind, want := range map[string]bool{"rewind": true, "clone": false} {
+		n := pgtest.NewFakeNode(t)
+		n.Must(n.State.MarkUnfinished(kind))
+		observer := Observer{server: server{pg: n.Instance}}
+		if local, err := observer.Local(); err != nil || local.RewindFailed != want {
+			t.Errorf("after an unfinished %s: %+v, error %v", kind, local, err)
+		}
 	}
 }
