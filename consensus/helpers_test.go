@@ -55,7 +55,6 @@ type peer struct {
 	done   chan error
 	skew   atomic.Int64                  // nanoseconds added to the lease clock
 	hang   atomic.Pointer[chan struct{}] // If set, log writes block until the channel is closed.
-	fatal  error
 }
 
 // runInBubble runs f in a synctest bubble, with a harness on a simulated network.
@@ -142,7 +141,7 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 			return lease.Stamp{Raw: e, Boot: e}
 		},
 		Log: h.log.With("on", string(id)), Timing: h.timing, Lead: h.lead,
-		WatermarkFile: p.dir + ".applied", OnFatal: func(err error) { p.fatal = err },
+		WatermarkFile: p.dir + ".applied",
 	})
 	if err != nil {
 		h.t.Fatal(err)
@@ -210,7 +209,7 @@ func (h *harness) stop(p *peer) {
 	}
 	p.cancel()
 	p.cancel = nil
-	if err := <-p.done; err != nil && p.fatal == nil && !errors.Is(err, net.ErrClosed) {
+	if err := <-p.done; err != nil && p.Node.failure.Load() == nil && !errors.Is(err, net.ErrClosed) {
 		h.t.Errorf("stop %s: %v", p.id, err)
 	}
 }

@@ -46,8 +46,6 @@ type Config struct {
 	Apply func(*fsm.State, uint64, []byte) (*fsm.State, fsm.Result)
 	// Volatile keeps log entries in memory only. It is for simulated nodes that never vote and never start again.
 	Volatile bool
-	// OnFatal is called with the error that ends Run.
-	OnFatal func(error)
 	// OnChange is called after every applied entry, by one goroutine. It must not block.
 	OnChange func(prev, next *fsm.State)
 	// OnTick is called on the leader with the commit latency of each log entry. It must not block.
@@ -321,9 +319,6 @@ func (n *Node) fatal(err error) {
 		return
 	}
 	n.cfg.Log.Error("this node must stop because of a fatal Raft error", "error", err)
-	if n.cfg.OnFatal != nil {
-		n.cfg.OnFatal(err)
-	}
 	n.cancel()
 }
 

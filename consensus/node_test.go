@@ -170,8 +170,8 @@ func TestUnknownCommandStopsNode(t *testing.T) {
 		}
 		err = <-l.done // The other nodes may never learn that the entry is committed.
 		l.cancel = nil
-		if err == nil || !strings.Contains(err.Error(), "install a newer version") || l.fatal == nil {
-			t.Errorf("%s stopped with %v, and OnFatal received %v", l.id, err, l.fatal)
+		if err == nil || !strings.Contains(err.Error(), "install a newer version") {
+			t.Errorf("%s stopped with %v", l.id, err)
 		}
 	})
 }

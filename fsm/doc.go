@@ -16,7 +16,7 @@
 // it. settings.go defines the settings of the cluster and of its groups. protocol.go explains how to add a command or a
 // field after the first release.
 //
-// These invariants hold after every entry. The tests and the simulation call CheckInvariants to verify them:
+// These invariants hold after every entry. The tests and the simulation verify them with fsmtest.CheckInvariants:
 //   - The epochs of a group only rise, and each lease grant has its own epoch.
 //   - While a node holds the lease of a group, no other node is granted the lease, except in an early failover.
 //   - While a group has a list of eligible members (failsafe mode), only listed members are granted the lease, and the

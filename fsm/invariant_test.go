@@ -12,6 +12,9 @@ import (
 	"pgregory.net/rapid"
 )
 
+// CheckInvariants is fsmtest.CheckInvariants. That package imports this one, so an external test file sets the value.
+var CheckInvariants func(prev, next *State) error
+
 // possibleNodes lists the nodes that may join. Node w belongs to group 1, and node z is an arbiter.
 var possibleNodes = []NodeID{"a", "b", "c", "d", "w", "z"}
 

@@ -70,8 +70,7 @@ const (
 // These codes are sent by the sentinel, and say how a server has ended.
 const (
 	ReasonExited          ReasonCode = "exited"
-	ReasonShutDown        ReasonCode = "shut_down" // mode
-	ReasonKilled          ReasonCode = "killed"
+	ReasonShutDown        ReasonCode = "shut_down"   // mode
 	ReasonLeaseEnds       ReasonCode = "lease_ends"  // epoch, time left
 	ReasonLeaseEnded      ReasonCode = "lease_ended" // epoch, time since
 	ReasonNoDeadline      ReasonCode = "no_deadline"

@@ -87,7 +87,6 @@ type Receiver struct {
 	LatestLSN  fsm.LSN       `json:"latest"` // the upstream's end of WAL in its last message, or 0
 	StartLSN   fsm.LSN       `json:"start"`  // the position from which the walreceiver asked to stream
 	LastMsgAge time.Duration `json:"age_ns"` // the time since the upstream's last message
-	SenderHost string        `json:"host"`
 	SenderPort int           `json:"port"`
 	SlotName   string        `json:"slot"`
 }
@@ -96,13 +95,9 @@ type Receiver struct {
 type Sender struct {
 	PID          int       `json:"pid"`
 	AppName      string    `json:"app"`
-	ClientAddr   string    `json:"addr"`
 	State        string    `json:"state"`
 	SyncState    string    `json:"sync"`
-	SentLSN      fsm.LSN   `json:"sent"`
-	WriteLSN     fsm.LSN   `json:"write"`
 	FlushLSN     fsm.LSN   `json:"flush"`
-	ReplayLSN    fsm.LSN   `json:"replay"`
 	ReplyTime    time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
 	BackendStart time.Time `json:"start"`
 	SlotName     string    `json:"slot"`

@@ -23,12 +23,11 @@ SELECT
      'flushed', coalesce((w.flushed_lsn - '0/0'::pg_lsn)::int8, 0), 'latest', coalesce((w.latest_end_lsn - '0/0'::pg_lsn)::int8, 0),
      'start', coalesce((w.receive_start_lsn - '0/0'::pg_lsn)::int8, 0),
      'age_ns', coalesce((extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000000)::int8 * 1000, 0),
-     'host', coalesce(w.sender_host, ''), 'port', coalesce(w.sender_port, 0), 'slot', coalesce(w.slot_name, ''))
+     'port', coalesce(w.sender_port, 0), 'slot', coalesce(w.slot_name, ''))
    FROM pg_stat_wal_receiver w WHERE w.pid IS NOT NULL),
-  (SELECT json_agg(json_build_object('pid', p.pid, 'app', p.application_name, 'addr', coalesce(host(p.client_addr), ''),
+  (SELECT json_agg(json_build_object('pid', p.pid, 'app', p.application_name,
      'state', p.state, 'sync', p.sync_state,
-     'sent', coalesce((p.sent_lsn - '0/0'::pg_lsn)::int8, 0), 'write', coalesce((p.write_lsn - '0/0'::pg_lsn)::int8, 0),
-     'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0), 'replay', coalesce((p.replay_lsn - '0/0'::pg_lsn)::int8, 0),
+     'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0),
      'reply', p.reply_time, 'start', p.backend_start,
      'slot', coalesce((SELECT l.slot_name FROM pg_replication_slots l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
+	"matriarch/test/harness/fsmtest"
 )
 
 // withFault makes a node report a fault. Nodes that have reported no state yet are streaming.
@@ -227,7 +228,7 @@ func (w *healthModel) applyNow(c fsm.Command) {
 		w.t.Fatal(err)
 	}
 	next, res := fsm.Apply(w.s, w.s.Index+1, b)
-	if err := fsm.CheckInvariants(w.s, next); err != nil || !res.OK {
+	if err := fsmtest.CheckInvariants(w.s, next); err != nil || !res.OK {
 		w.t.Fatalf("%v, %s after %s", err, res.Reason, b)
 	}
 	w.s = next

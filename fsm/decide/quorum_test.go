@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
+	"matriarch/test/harness/fsmtest"
 )
 
 // groupModel models a group of up to six nodes, in which each PostgreSQL server is a list of commits. It uses the real
@@ -61,7 +62,7 @@ func (l *groupModel) apply(c fsm.Command) fsm.Result {
 		l.t.Fatal(err)
 	}
 	next, res := fsm.Apply(l.s, l.s.Index+1, b)
-	if err := fsm.CheckInvariants(l.s, next); err != nil {
+	if err := fsmtest.CheckInvariants(l.s, next); err != nil {
 		l.t.Fatalf("%v after %s", err, b)
 	}
 	l.s = next

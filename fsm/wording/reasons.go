@@ -64,7 +64,6 @@ var reasonFormats = map[fsm.ReasonCode]string{
 
 	fsm.ReasonExited:          "the postmaster exited without a stop request from Matriarch",
 	fsm.ReasonShutDown:        "Matriarch stopped PostgreSQL (%s shutdown)",
-	fsm.ReasonKilled:          "Matriarch killed PostgreSQL",
 	fsm.ReasonLeaseEnds:       "the lease of epoch %s expires in %s",
 	fsm.ReasonLeaseEnded:      "the lease of epoch %s expired %s ago",
 	fsm.ReasonNoDeadline:      "the adopted primary did not receive a lease within the grace period",

@@ -35,15 +35,14 @@ const (
 type listener struct {
 	Listener
 
-	tcp         *net.TCPListener
-	source      Source
-	dialer      func(ctx context.Context, network, addr string) (net.Conn, error)
-	userTimeout time.Duration
-	log         *slog.Logger
-	balancer    *balancer
-	clients     *clientCounter
-	cancels     limit.Semaphores // limits concurrent cancel requests, by server address
-	count       counters
+	tcp      *net.TCPListener
+	source   Source
+	dialer   func(ctx context.Context, network, addr string) (net.Conn, error)
+	log      *slog.Logger
+	balancer *balancer
+	clients  *clientCounter
+	cancels  limit.Semaphores // limits concurrent cancel requests, by server address
+	count    counters
 
 	moveSource MoveSource
 	holds      *holds
@@ -110,14 +109,11 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 	}
 }
 
-// setTCPOptions enables TCP keepalives and the configured TCP_USER_TIMEOUT, so that the kernel detects a dead peer.
+// setTCPOptions enables TCP keepalives, so that the kernel detects a dead peer.
 func (l *listener) setTCPOptions(conn *net.TCPConn) error {
 	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{
 		Enable: true, Idle: keepAliveIdle, Interval: keepAliveInterval, Count: keepAliveCount,
 	})
-	if err == nil && l.userTimeout > 0 {
-		err = setUserTimeout(conn, l.userTimeout)
-	}
 	if err != nil {
 		return fmt.Errorf("could not set TCP options: %w", err)
 	}

@@ -95,12 +95,6 @@ type Config struct {
 	Log        *slog.Logger
 	// Dial connects to a server, and must return a *net.TCPConn. The default remembers the addresses of names.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// UserTimeout sets TCP_USER_TIMEOUT on client and server connections: how long sent data may stay unacknowledged
-	// before the kernel drops the connection. Zero selects the system's default of about 15 minutes.
-	//
-	// The kernel also applies the timeout to a live peer that does not read, such as a COPY that waits for a lock or a
-	// client that pages through a result. UserTimeout must therefore exceed the longest such pause.
-	UserTimeout time.Duration
 }
 
 // Proxy is a TCP proxy that forwards PostgreSQL clients to a server of the role that each listening port is configured
@@ -159,8 +153,7 @@ func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (
 		return nil, fmt.Errorf("cannot open a proxy port: unknown kind %q; use %s, %s or %s",
 			c.Kind, Primary, Worker,
 			Standby)
-	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0 ||
-		cfg.UserTimeout < 0:
+	case c.MaxConns < 0 || c.MaxPerClient < 0 || c.WaitLimit < 0 || c.ConnectTimeout < 0 || c.StartupTimeout < 0:
 		return nil, fmt.Errorf("cannot open the %s proxy port (%s): a connection limit or timeout is negative",
 			c.Kind, c.Setting)
 	}
@@ -169,7 +162,7 @@ func openListener(c Listener, cfg Config, listen func() (net.Listener, error)) (
 		return nil, err
 	}
 	return &listener{
-		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial, userTimeout: cfg.UserTimeout,
+		Listener: c, tcp: l.(*net.TCPListener), source: cfg.Source, dialer: cfg.Dial,
 		log: cfg.Log.With("listener", string(c.Kind)), balancer: newBalancer(),
 		clients: newClientCounter(c.MaxPerClient), moveSource: cfg.MoveSource, holds: newHolds(c.CustomParameters),
 	}, nil

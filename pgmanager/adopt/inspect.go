@@ -39,7 +39,6 @@ type Adopter struct {
 type Adoption struct {
 	Running    bool
 	IsStandby  bool // see Adopter.AllowsStandby; Timeline may then be out of date
-	SystemID   string
 	Timeline   fsm.Timeline
 	ConfigFile string            // the path of postgresql.conf
 	HBAFile    string            // the path of pg_hba.conf
@@ -105,7 +104,7 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	if err != nil {
 		return Adoption{}, err
 	}
-	a := Adoption{SystemID: c.SystemID, Timeline: c.LastTimeline(), timelineIsCurrent: true}
+	a := Adoption{Timeline: c.LastTimeline(), timelineIsCurrent: true}
 	_, a.Running = ad.Host.Postmaster.Running()
 	if err := ad.checkAdoptable(c, a.Running); err != nil {
 		return a, err

@@ -136,11 +136,6 @@ func (c *Client) Stop(ctx context.Context, r StopRequest) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpStop, Stop: &r})
 }
 
-// Kill kills PostgreSQL and returns when no process is left. If ctx ends earlier, the kill goes on.
-func (c *Client) Kill(ctx context.Context) (Status, error) {
-	return c.callForStatus(ctx, Request{Op: OpKill})
-}
-
 // Adopt makes the sentinel supervise a running postmaster that it did not start.
 func (c *Client) Adopt(ctx context.Context, r AdoptRequest) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpAdopt, Adopt: &r})

@@ -60,12 +60,6 @@ type Deadline struct {
 	Boot     time.Duration `json:"boot_ns"`
 }
 
-// NewDeadline returns the deadline of the lease of epoch e, which expires at the time s. The argument instance is the
-// random ID of the sentinel process to which the lease was granted.
-func NewDeadline(instance string, e Epoch, s Stamp) Deadline {
-	return Deadline{Instance: instance, Epoch: e, Raw: s.Raw, Boot: s.Boot}
-}
-
 // Stamp returns the instant of the deadline.
 func (d Deadline) Stamp() Stamp { return Stamp{Raw: d.Raw, Boot: d.Boot} }
 

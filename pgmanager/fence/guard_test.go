@@ -301,3 +301,9 @@ func TestGuardProperties(t *testing.T) {
 		}
 	})
 }
+
+// NewDeadline returns the deadline of the lease of epoch e, which expires at the time s. The argument instance is the
+// random ID of the sentinel process to which the lease was granted.
+func NewDeadline(instance string, e Epoch, s Stamp) Deadline {
+	return Deadline{Instance: instance, Epoch: e, Raw: s.Raw, Boot: s.Boot}
+}

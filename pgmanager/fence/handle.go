@@ -45,8 +45,6 @@ func (s *sentinel) handleRequest(in incoming) {
 		s.replyStatus(in, s.adopt(r.Adopt))
 	case OpStop:
 		s.replyAfterExit(in, s.requestStop(r.Stop))
-	case OpKill:
-		s.replyAfterExit(in, s.requestKill())
 	case OpWatchdog:
 		s.replyStatus(in, s.setWatchdog(r.Watchdog))
 	case OpRetireEpoch:
@@ -306,17 +304,6 @@ func (s *sentinel) requestStop(r *StopRequest) error {
 	}
 	s.log.Info("stopping PostgreSQL", "postmaster", s.pm.pid, "mode", string(r.Mode), "timeout_ms", r.TimeoutMS)
 	s.stop(sig, killAt)
-	return nil
-}
-
-func (s *sentinel) requestKill() error {
-	if s.phase != idle {
-		s.log.Info("killing PostgreSQL", "postmaster", s.pm.pid)
-		if !s.fenced {
-			s.setReason("killed", "Matriarch killed PostgreSQL")
-		}
-		s.startKill(s.reason)
-	}
 	return nil
 }
 

@@ -18,21 +18,6 @@ const (
 	maxBackoff = 50 * time.Millisecond
 )
 
-// Processes returns the PIDs of the OS account's processes whose working directory is dataDir. Every PostgreSQL process
-// has the data directory as its working directory. The caller must run as root or as that account. The agent normally
-// asks the sentinel, whose answer is more exact, and uses this scan only if the sentinel does not respond.
-func Processes(as osuser.Account, dataDir string) ([]int, error) {
-	ps, err := listProcessesInDir(as, dataDir)
-	if err != nil {
-		return nil, err
-	}
-	out := make([]int, 0, len(ps))
-	for _, p := range withoutOtherContainers(ps) {
-		out = append(out, p.pid)
-	}
-	return out, nil
-}
-
 // KillAll kills all PostgreSQL processes of an account that work in dataDir, whatever their parent is. It returns nil
 // once none is left. If ctx ends first, the error has the number of remaining processes.
 func KillAll(ctx context.Context, as osuser.Account, dataDir string) error {

@@ -204,3 +204,16 @@ func TestFindRoots(t *testing.T) {
 
 // ownAccount is the account that runs the tests, and so owns the processes that they start.
 var ownAccount = osuser.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+
+// Processes returns the PIDs of the account's processes whose working directory is dataDir.
+func Processes(as osuser.Account, dataDir string) ([]int, error) {
+	ps, err := listProcessesInDir(as, dataDir)
+	if err != nil {
+		return nil, err
+	}
+	out := make([]int, 0, len(ps))
+	for _, p := range withoutOtherContainers(ps) {
+		out = append(out, p.pid)
+	}
+	return out, nil
+}

@@ -21,7 +21,6 @@ const (
 	OpDeadline       Op = "deadline"
 	OpPromote        Op = "promote"
 	OpStop           Op = "stop"
-	OpKill           Op = "kill"
 	OpAdopt          Op = "adopt"
 	OpStatus         Op = "status"
 	OpShutdown       Op = "shutdown"

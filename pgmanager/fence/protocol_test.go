@@ -56,7 +56,6 @@ var golden = []struct {
 		Request{ID: 7, Op: OpStop, Stop: &StopRequest{Mode: Immediate}},
 		`{"id":7,"op":"stop","stop":{"mode":"immediate","timeout_ms":0}}`,
 	},
-	{"kill", Request{ID: 8, Op: OpKill}, `{"id":8,"op":"kill"}`},
 	{
 		"adopt",
 		Request{ID: 9, Op: OpAdopt, Adopt: &AdoptRequest{PID: 42, Dir: "/d", GraceMS: 9000}},
@@ -180,7 +179,7 @@ func TestEveryOperationIsGolden(t *testing.T) {
 		}
 	}
 	for _, op := range []Op{
-		OpHello, OpPing, OpStart, OpDeadline, OpPromote, OpStop, OpKill, OpAdopt, OpStatus, OpShutdown, OpWatchdog,
+		OpHello, OpPing, OpStart, OpDeadline, OpPromote, OpStop, OpAdopt, OpStatus, OpShutdown, OpWatchdog,
 		OpRetireEpoch,
 	} {
 		if !seen[op] {

@@ -144,7 +144,7 @@ func TestEpochPromotesOnce(t *testing.T) {
 	r := newRig(t)
 	r.initData()
 	r.startPrimary(e1, time.Minute)
-	_, err := r.c.Kill(t.Context())
+	_, err := r.c.Stop(t.Context(), StopRequest{Mode: Immediate})
 	must(t, err)
 	r.expectNoProcesses()
 	r.write("standby.signal", "")

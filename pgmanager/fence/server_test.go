@@ -50,7 +50,7 @@ func TestPeekDoesNotDisconnectAgent(t *testing.T) {
 	unregistered, err := connect(t.Context(), r.socket)
 	must(t, err)
 	defer unregistered.Close()
-	_, err = unregistered.Kill(t.Context())
+	_, err = unregistered.Stop(t.Context(), StopRequest{Mode: Immediate})
 	wantCode(t, err, ErrHello)
 	wantCode(t, unregistered.Shutdown(t.Context()), ErrHello)
 	must(t, r.c.Ping(t.Context()))

@@ -18,7 +18,6 @@ type ControlData struct {
 	Checkpoint          fsm.LSN
 	Redo                fsm.LSN
 	Timeline            fsm.Timeline // of the last checkpoint; outdated just after a promotion
-	PrevTimeline        fsm.Timeline
 	MinRecoveryEnd      fsm.LSN
 	MinRecoveryTimeline fsm.Timeline
 	SegmentSize         uint64 // bytes
@@ -57,7 +56,6 @@ func ParseControlData(out []byte) (ControlData, error) {
 		Checkpoint:          r.lsn("Latest checkpoint location"),
 		Redo:                r.lsn("Latest checkpoint's REDO location"),
 		Timeline:            fsm.Timeline(r.number("Latest checkpoint's TimeLineID")),
-		PrevTimeline:        fsm.Timeline(r.number("Latest checkpoint's PrevTimeLineID")),
 		MinRecoveryEnd:      r.lsn("Minimum recovery ending location"),
 		MinRecoveryTimeline: fsm.Timeline(r.number("Min recovery ending loc's timeline")),
 		SegmentSize:         r.number("Bytes per WAL segment"),

@@ -11,7 +11,7 @@ func TestParseControlData(t *testing.T) {
 	got, err := ParseControlData([]byte(controlSample))
 	want := ControlData{
 		SystemID: "7575757575757575757", State: "shut down in recovery", Checkpoint: 0x5000028, Redo: 0x5000000,
-		Timeline: 2, PrevTimeline: 1,
+		Timeline:       2,
 		MinRecoveryEnd: 0x50000D8, MinRecoveryTimeline: 3, SegmentSize: 16 << 20, WALLevel: "logical",
 		WALLogHints: true, Checksums: true,
 		MaxConnections: 200, MaxWorkerProcesses: 24, MaxWALSenders: 10, MaxPreparedXacts: 400, MaxLocksPerXact: 64,

@@ -9,13 +9,12 @@ import (
 
 // PidFile is the content of postmaster.pid. While PostgreSQL starts, the later lines are missing.
 type PidFile struct {
-	PID        int
-	DataDir    string
-	Started    time.Time // whole seconds
-	Port       int       // 0 until known
-	SocketDir  string
-	ListenAddr string
-	Status     string // starting, stopping, ready, standby
+	PID       int
+	DataDir   string
+	Started   time.Time // whole seconds
+	Port      int       // 0 until known
+	SocketDir string
+	Status    string // starting, stopping, ready, standby
 }
 
 // ParsePidFile reads postmaster.pid.
@@ -35,7 +34,10 @@ func ParsePidFile(content []byte) (PidFile, error) {
 	if pid < 0 { // A single-user server writes its PID negated.
 		pid = -pid
 	}
-	p.PID, p.DataDir, p.SocketDir, p.ListenAddr, p.Status = int(pid), at(1), at(4), at(5), at(7)
+	p.PID = int(pid)
+	p.DataDir = at(1)
+	p.SocketDir = at(4)
+	p.Status = at(7)
 	if s := at(2); s != "" {
 		sec, err := strconv.ParseInt(s, 10, 64)
 		if err != nil {

@@ -11,7 +11,7 @@ func TestParsePidFile(t *testing.T) {
 	full := "4711\n/data\n1763843000\n5432\n/run/pg\n127.0.0.1\n 131085 7\nready   \n"
 	want := PidFile{
 		PID: 4711, DataDir: "/data", Started: time.Unix(1763843000, 0).UTC(), Port: 5432,
-		SocketDir: "/run/pg", ListenAddr: "127.0.0.1", Status: "ready",
+		SocketDir: "/run/pg", Status: "ready",
 	}
 	if got, err := ParsePidFile([]byte(full)); err != nil || !cmp.Equal(got, want) {
 		t.Errorf("%+v %v", got, err)

@@ -6,7 +6,7 @@
 //   - A server that opens for clients, and the final primary, has every acknowledged write and every value that a
 //     client has read.
 //   - No standby streams from a server with a different timeline history.
-//   - fsm.CheckInvariants passes on every node after every Raft log entry.
+//   - fsmtest.CheckInvariants passes on every node after every Raft log entry.
 //
 // At the end, all faults are repaired and the cluster must converge.
 //

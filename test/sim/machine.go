@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/agent/hooks"
 	"matriarch/internal/leader"
+	"matriarch/test/harness/fsmtest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -280,7 +281,7 @@ func (p *process) onStateChange(prev, next *fsm.State) {
 	p.awaitApplyGate(next)
 	w := p.m.w
 	w.mu.Lock()
-	if err := fsm.CheckInvariants(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
+	if err := fsmtest.CheckInvariants(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
 		w.violate("%s: entry %d: %v", p.m.name, next.Index, err)
 	}
 	if next.Index%compareEvery == 0 {

@@ -168,7 +168,7 @@ func TestPatroniSeries(t *testing.T) {
 		Version: 40104, PostgresRunning: true, PostmasterStart: time.Unix(1000, 500_000_000),
 		Primary: true, SyncStandby: true, Location: 11, ReceivedLocation: 12, ReplayedLocation: 13,
 		ReplayedTime: time.Unix(2000, 0), Streaming: true, ServerVersion: 150020, ClusterUnlocked: true,
-		Timeline: 4, ConsensusSeen: time.Unix(3000, 0), PendingRestart: true, State: StateCrashed,
+		Timeline: 4, ConsensusSeen: time.Unix(3000, 0), PendingRestart: true, State: StateStopped,
 	})
 	want := map[string]string{
 		"patroni_version":                      "40104",
@@ -193,7 +193,7 @@ func TestPatroniSeries(t *testing.T) {
 		"patroni_dcs_last_seen":                "3000",
 		"patroni_pending_restart":              "1",
 		"patroni_is_paused":                    "0",
-		"patroni_postgres_state":               "14",
+		"patroni_postgres_state":               "12",
 	}
 	got, types := map[string]string{}, map[string]string{}
 	valueLine := regexp.MustCompile(`(?m)^(patroni_\w+)\{name="n1",scope="c"\} (\S+)$`)
@@ -244,15 +244,14 @@ func TestPatroniFlags(t *testing.T) {
 
 func TestPostgresStateNumbers(t *testing.T) {
 	for state, want := range map[PostgresState]string{
-		0: "initializing new cluster", 4: "creating replica", 5: "running", 6: "starting", 8: "start failed",
-		11: "stopping", 12: "stopped",
-		14: "crashed", 15: "unknown", -1: "unknown",
+		0: "initializing new cluster", 4: "creating replica", 5: "running", 6: "starting", 12: "stopped",
+		15: "unknown", -1: "unknown",
 	} {
 		if got := state.String(); got != want {
 			t.Errorf("state %d is %q, want %q", int(state), got, want)
 		}
 	}
-	if StateRunning != 5 || StateStarting != 6 || StateStopped != 12 || StateCrashed != 14 {
+	if StateRunning != 5 || StateStarting != 6 || StateStopped != 12 {
 		t.Error("the numbers of the states differ from Patroni's")
 	}
 }

@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"cmp"
 	"time"
 
 	"matriarch/fsm"
@@ -37,40 +38,24 @@ type Patroni struct {
 // PostgresState is the state of a PostgreSQL server, numbered as in the metric patroni_postgres_state.
 type PostgresState int
 
-// These are the states of a PostgreSQL server, in Patroni's order.
+// These are the states that Matriarch reports, with Patroni's numbers.
 const (
-	StateInitDB PostgresState = iota
-	StateInitDBFailed
-	StateCustomBootstrap
-	StateCustomBootstrapFailed
-	StateCreatingReplica
-	StateRunning
-	StateStarting
-	StateBootstrapStarting
-	StateStartFailed
-	StateRestarting
-	StateRestartFailed
-	StateStopping
-	StateStopped
-	StateStopFailed
-	StateCrashed
+	StateInitDB          PostgresState = 0
+	StateCreatingReplica PostgresState = 4
+	StateRunning         PostgresState = 5
+	StateStarting        PostgresState = 6
+	StateStopped         PostgresState = 12
 )
 
 // stateNames holds the text that Patroni's API shows in the key "state" for each PostgresState.
-var stateNames = [...]string{
-	"initializing new cluster", "initdb failed", "running custom bootstrap script", "custom bootstrap failed",
-	"creating replica",
-	"running", "starting", "starting after custom bootstrap", "start failed", "restarting", "restart failed",
-	"stopping", "stopped",
-	"stop failed", "crashed",
+var stateNames = map[PostgresState]string{
+	StateInitDB: "initializing new cluster", StateCreatingReplica: "creating replica", StateRunning: "running",
+	StateStarting: "starting", StateStopped: "stopped",
 }
 
 // String returns the text that Patroni's API has for the state.
 func (s PostgresState) String() string {
-	if s < 0 || int(s) >= len(stateNames) {
-		return "unknown"
-	}
-	return stateNames[s]
+	return cmp.Or(stateNames[s], "unknown")
 }
 
 // collectPatroni exports the patroni_* metrics. For compatibility it uses the same metric types as Patroni, so WAL
@@ -108,5 +93,5 @@ func collectPatroni(e emitter, p Patroni) {
 	e.boolGauge("patroni_pending_restart", p.PendingRestart, "1 if a changed parameter requires a restart, else 0.")
 	e.boolGauge("patroni_is_paused", p.Paused, "1 if automatic actions are suspended, else 0.")
 	e.gauge("patroni_postgres_state", float64(p.State),
-		"State of PostgreSQL: 5 is running, 6 starting, 12 stopped, 14 crashed.")
+		"State of PostgreSQL: 0 is initializing, 4 cloning, 5 running, 6 starting, 12 stopped.")
 }

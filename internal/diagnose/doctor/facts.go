@@ -53,7 +53,6 @@ type Clock struct {
 	Available []string
 	Synced    bool
 	SyncErr   string
-	MaxError  time.Duration // the kernel's estimate of the maximum clock error
 	Jump      time.Duration // how far CLOCK_REALTIME moved against CLOCK_MONOTONIC during the check
 	Drift     float64       // rate of CLOCK_MONOTONIC against CLOCK_MONOTONIC_RAW, in parts per million
 }

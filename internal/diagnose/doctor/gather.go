@@ -561,7 +561,6 @@ func gatherClock(ctx context.Context, m Machine, start clockSample, c *Clock) {
 	state, err := unix.Adjtimex(&tx)
 	c.SyncErr = errorText(err)
 	c.Synced = state != unix.TIME_ERROR && tx.Status&unix.STA_UNSYNC == 0
-	c.MaxError = time.Duration(tx.Maxerror) * time.Microsecond
 	poll.Sleep(ctx, clockSampleTime-(readClocks().monotonic-start.monotonic))
 	c.Jump, c.Drift = compareClocks(start, readClocks())
 }

@@ -1,10 +1,15 @@
-package fsm
+// Package fsmtest checks the invariants of the replicated state.
+package fsmtest
 
-import "fmt"
+import (
+	"fmt"
+
+	"matriarch/fsm"
+)
 
 // CheckInvariants returns an error if the state next violates an invariant, either by itself or as the successor of the
-// state prev. The package documentation lists the main invariants.
-func CheckInvariants(prev, next *State) error {
+// state prev. The documentation of package fsm lists the main invariants.
+func CheckInvariants(prev, next *fsm.State) error {
 	pausing := 0
 	for id, g := range next.Groups {
 		if err := checkGroupInvariants(next, g); err != nil {
@@ -39,7 +44,7 @@ func CheckInvariants(prev, next *State) error {
 	return nil
 }
 
-func checkGroupInvariants(s *State, g Group) error {
+func checkGroupInvariants(s *fsm.State, g fsm.Group) error {
 	if g.HasHolder() {
 		if n, ok := s.Nodes[g.Lease.Holder]; !ok || n.Group != g.ID {
 			return fmt.Errorf("lease holder %s is not a member of the group", g.Lease.Holder)
