@@ -60,7 +60,6 @@ Database cluster state:               shut down in recovery
 Latest checkpoint location:           0/5000028
 Latest checkpoint's REDO location:    0/5000000
 Latest checkpoint's TimeLineID:       2
-Latest checkpoint's PrevTimeLineID:   1
 Minimum recovery ending location:     0/50000D8
 Min recovery ending loc's timeline:   3
 wal_level setting:                    logical
