@@ -239,7 +239,7 @@ func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, endLSN fsm.LSN
 // ReinstateUnlogged puts the saved contents of unlogged relations back before a promotion, if the contents are still
 // valid. They were saved before the server was started as a standby, because recovery empties unlogged relations.
 func (s *Server) ReinstateUnlogged(ctx context.Context) error {
-	return s.unlogged.Reinstate(ctx, func() (bool, fsm.LSN, error) {
+	return s.unlogged.Reinstate(func() (bool, fsm.LSN, error) {
 		o := s.monitor.Observe(ctx)
 		if !o.Reachable {
 			return false, 0, fmt.Errorf("PostgreSQL is not responding: %s", o.Reason)

@@ -38,8 +38,7 @@ func (r *Runner) UnloggedRestartWarning(ctx context.Context, st view.Status, id 
 			"If {group} has unlogged tables with a GiST index, they will be emptied: they could not be listed.")
 	}
 	tables = slices.DeleteFunc(tables, func(t unlogged.Table) bool { return !t.IsEmptiedByRestart })
-	return describeEmptiedTables(st.State.Label(id), ", because they have a GiST index or refer to a table with one",
-		tables)
+	return describeEmptiedTables(st.State.Label(id), ", because their database has an unlogged GiST index", tables)
 }
 
 func describeEmptiedTables(group fsm.GroupLabel, reason string, tables []unlogged.Table) string {

@@ -15,15 +15,14 @@ type Table struct {
 	Database string `json:"database"`
 	// Name is quoted and qualified with its schema. A shard of Citus has the name of its distributed table.
 	Name string `json:"name"`
-	// IsEmptiedByRestart is true if the table has a GiST index, or refers to such a table through foreign keys.
+	// IsEmptiedByRestart is true if the table's database has an unlogged GiST index.
 	IsEmptiedByRestart bool `json:"emptied_by_restart,omitempty"`
 }
 
 // String returns the name and the database, for display.
 func (t Table) String() string { return fmt.Sprintf("%s (database %s)", t.Name, t.Database) }
 
-const unloggedTablesSQL = emptiedRelationsSQL + `
-	SELECT format('%I.%I', n.nspname, c.relname), c.oid IN (TABLE emptied)
+const unloggedTablesSQL = `SELECT format('%I.%I', n.nspname, c.relname), ` + hasGiSTIndexSQL + `
 	FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 	WHERE c.relpersistence = 'u' AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
 		SELECT FROM pg_depend d

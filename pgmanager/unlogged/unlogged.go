@@ -33,10 +33,10 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 // Reinstate puts the saved contents of unlogged relations back, just before a former primary that was restarted as a
 // standby is promoted again. It also moves the init forks away, so that the promotion does not empty the relations. If
 // the standby has replayed any WAL since its clean shutdown as a primary, the saved contents are stale and are
-// discarded instead. The contents of a table with a GiST index are always discarded.
+// discarded instead.
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
-func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
+func (r *Relations) Reinstate(observe ObserveFunc) (err error) {
 	defer errutil.WrapResult(&err, "could not restore the contents of unlogged tables")
 	text, err := r.host.ReadSmallFile(r.shutdownRecordPath())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -68,10 +68,7 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 			"missing_files", record.Files-files)
 		return r.DiscardContents()
 	}
-	if err := r.discardGiSTTables(ctx, &record); err != nil {
-		return err
-	}
-	r.host.Log.Info("restored the contents of unlogged tables after a clean restart", "files", record.Files)
+	r.host.Log.Info("restored the contents of unlogged tables after a clean restart", "files", files)
 	return r.eachPreservedDatabase(databaseDir.reinstateForks)
 }
 
@@ -146,14 +143,6 @@ type shutdownRecord struct {
 
 func (r *Relations) shutdownRecordPath() string { return r.host.DataPath(preservedName) }
 
-func (r *Relations) writeShutdownRecord(record shutdownRecord) error {
-	text, err := json.Marshal(record)
-	if err != nil {
-		return err
-	}
-	return r.host.ReplaceFile(r.shutdownRecordPath(), text)
-}
-
 // StoppedAsPrimary reports whether the server was shut down cleanly as a primary, and has since neither followed
 // another server nor been promoted. Such a server still has the contents of its unlogged relations, which no standby
 // has.
@@ -187,18 +176,27 @@ func (r *Relations) linkForks(control pgformat.ControlData) error {
 	if err != nil {
 		return err
 	}
-	record := shutdownRecord{End: end}
 	forks := map[databaseDir][]string{}
 	err = r.eachDatabase(func(d databaseDir) (err error) {
 		forks[d], err = d.listUnloggedForks()
-		record.Files += len(forks[d])
 		return err
 	})
+	if err == nil {
+		err = r.omitGiSTDatabases(forks)
+	}
 	if err != nil {
 		return err
 	}
+	record := shutdownRecord{End: end}
+	for _, names := range forks {
+		record.Files += len(names)
+	}
 	// The record comes first, so that no link exists without it. Its count exposes an incomplete set of links.
-	if err := r.writeShutdownRecord(record); err != nil {
+	text, err := json.Marshal(record)
+	if err != nil {
+		return err
+	}
+	if err := r.host.ReplaceFile(r.shutdownRecordPath(), text); err != nil {
 		return err
 	}
 	return r.eachDatabase(func(d databaseDir) error { return d.preserveForks(forks[d]) })

@@ -85,83 +85,6 @@ func TestUnloggedRelationsSurviveCleanRestarts(t *testing.T) {
 		ASSERT (SELECT count(*) FROM public.u WHERE id > 500) = 501, 'wrong B-tree index'; END $$`)
 }
 
-// TestTablesWithGiSTIndexAreEmptiedAsAWhole checks that a restart empties exactly the tables that the listing names,
-// together with their other indexes and their TOAST tables, in any tablespace.
-func TestTablesWithGiSTIndexAreEmptiedAsAWhole(t *testing.T) {
-	p := pgtest.Primary(t)
-	createUnlogged(p)
-	p.SQL("CREATE TABLESPACE other LOCATION " + pgformat.QuoteLiteral(p.MakeDir("other")))
-	p.SQL(`CREATE UNLOGGED TABLE public.g (id int PRIMARY KEY, u int REFERENCES public.u, p point, v text);
-		ALTER TABLE public.g ALTER v SET STORAGE EXTERNAL;
-		CREATE INDEX ON public.g USING gist (p) TABLESPACE other;
-		CREATE TABLE public.logged (p point);
-		CREATE INDEX ON public.logged USING gist (p);
-		CREATE UNLOGGED TABLE public.orders (g int REFERENCES public.g)`)
-	const fill = `SET statement_timeout = '60s';
-		INSERT INTO public.g SELECT n, 1, point(random(), random()), repeat('x', 3000 / n)
-			FROM generate_series(1, 20000) n;
-		INSERT INTO public.orders VALUES (1)`
-	p.SQL(fill)
-	tables, err := p.Unlogged.ListTables(p.Ctx())
-	p.Must(err)
-	got := map[string]bool{}
-	for _, table := range tables {
-		got[table.Name] = table.IsEmptiedByRestart
-	}
-	if want := map[string]bool{"public.g": true, "public.orders": true, "public.u": false}; !maps.Equal(got, want) {
-		t.Errorf("emptied by a restart: %v, want %v", got, want)
-	}
-
-	restart(p, syscall.SIGINT)
-	p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
-	restart(p, syscall.SIGQUIT)
-	p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
-	promoteWithUnlogged(p)
-	expectUnloggedRows(p, 1000)
-	p.SQL(`DO $$ BEGIN
-		ASSERT NOT EXISTS (TABLE public.g) AND NOT EXISTS (TABLE public.orders), 'rows are left';
-		ASSERT (SELECT pg_relation_size(reltoastrelid) FROM pg_class WHERE relname = 'g') = 0, 'TOAST data is left';
-		END $$`)
-	p.SQL(fill) // An old entry in the primary key would point beyond the end of the table.
-	p.SQL(`SET enable_seqscan = off; SET enable_bitmapscan = off; DO $$ BEGIN
-		ASSERT (SELECT count(*) FROM public.g WHERE p <@ box '(0,0),(1,1)') = 20000, 'wrong GiST index';
-		ASSERT (SELECT count(*) FROM public.g WHERE id > 0) = 20000, 'wrong B-tree index'; END $$`)
-}
-
-// TestUnexplainedGiSTIndexEmptiesItsDatabase covers the cases in which the catalog cannot say to which table an index
-// belongs. Other databases keep their unlogged tables.
-func TestUnexplainedGiSTIndexEmptiesItsDatabase(t *testing.T) {
-	p := pgtest.Primary(t)
-	createUnlogged(p)
-	run := func(database, sql string) {
-		t.Helper()
-		p.Must(p.Sessions.InDatabase(p.Ctx(), "run "+sql, database, func(c *pgx.Conn) error {
-			_, err := c.Exec(p.Ctx(), sql)
-			return err
-		}))
-	}
-	p.SQL("ALTER SYSTEM SET max_prepared_transactions = 10")
-	restart(p, syscall.SIGINT)
-	promoteWithUnlogged(p)
-	for _, database := range []string{"closed", "prepared"} {
-		p.SQL("CREATE DATABASE " + database)
-		run(database, "CREATE UNLOGGED TABLE public.g AS SELECT point(1, 1) p")
-	}
-	const createIndex = "CREATE INDEX ON public.g USING gist (p)"
-	run("closed", createIndex)
-	p.SQL("ALTER DATABASE closed ALLOW_CONNECTIONS false")
-	run("prepared", "BEGIN; "+createIndex+"; PREPARE TRANSACTION 'index'")
-
-	restart(p, syscall.SIGINT)
-	promoteWithUnlogged(p)
-	expectUnloggedRows(p, 1000)
-	p.SQL("ALTER DATABASE closed ALLOW_CONNECTIONS true")
-	run("prepared", "COMMIT PREPARED 'index'")
-	for _, database := range []string{"closed", "prepared"} {
-		run(database, "DO $$ BEGIN ASSERT NOT EXISTS (TABLE public.g), 'rows are left'; END $$")
-	}
-}
-
 func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
 	t.Run("crash just after the promotion", func(t *testing.T) {
 		p := pgtest.Primary(t)
@@ -212,4 +135,45 @@ func TestListingOfUnloggedTablesDelaysNoPromotion(t *testing.T) {
 	if tables, err := p.Unlogged.ListTables(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a second listing gave %v, error %v; want it to wait until its context ends", tables, err)
 	}
+}
+
+func TestGiSTIndexEmptiesTheUnloggedTablesOfItsDatabase(t *testing.T) {
+	p := pgtest.Primary(t)
+	createUnlogged(p)
+	p.SQL("CREATE INDEX ON public.u USING hash (id)")
+	p.SQL("CREATE TABLE public.logged (p point); CREATE INDEX ON public.logged USING gist (p)")
+	p.SQL("CREATE TABLESPACE other LOCATION " + pgformat.QuoteLiteral(p.MakeDir("other")))
+	p.SQL("CREATE DATABASE maps")
+	inMaps := func(sql string) {
+		t.Helper()
+		p.Must(p.Sessions.InDatabase(p.Ctx(), "run "+sql, "maps", func(c *pgx.Conn) error {
+			_, err := c.Exec(p.Ctx(), sql)
+			return err
+		}))
+	}
+	const fill = `SET statement_timeout = '60s';
+		INSERT INTO public.places SELECT n, point(random(), random()) FROM generate_series(1, 20000) n;
+		INSERT INTO public.visits VALUES (1)`
+	inMaps(`CREATE UNLOGGED TABLE public.places (id int PRIMARY KEY, p point);
+		CREATE INDEX ON public.places USING gist (p) TABLESPACE other;
+		CREATE UNLOGGED TABLE public.visits (place int REFERENCES public.places);` + fill)
+	tables, err := p.Unlogged.ListTables(p.Ctx())
+	p.Must(err)
+	got := map[string]bool{}
+	for _, table := range tables {
+		got[table.Name] = table.IsEmptiedByRestart
+	}
+	want := map[string]bool{"public.places": true, "public.visits": true, "public.u": false}
+	if !maps.Equal(got, want) {
+		t.Errorf("emptied by a restart: %v, want %v", got, want)
+	}
+
+	restart(p, syscall.SIGINT)
+	promoteWithUnlogged(p)
+	expectUnloggedRows(p, 1000)
+	inMaps(`DO $$ BEGIN
+		ASSERT NOT EXISTS (TABLE public.places) AND NOT EXISTS (TABLE public.visits), 'rows are left'; END $$`)
+	inMaps(fill)
+	inMaps(`SET enable_seqscan = off; SET enable_bitmapscan = off; DO $$ BEGIN
+		ASSERT (SELECT count(*) FROM public.places WHERE p <@ box '(0,0),(1,1)') = 20000, 'wrong GiST index'; END $$`)
 }

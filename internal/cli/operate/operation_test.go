@@ -34,7 +34,7 @@ func TestCommandsNameUnloggedTables(t *testing.T) {
 func TestRestartNamesTheUnloggedTablesThatItEmpties(t *testing.T) {
 	cache := unlogged.Table{Database: "app", Name: "public.cache"}
 	places := unlogged.Table{Database: "app", Name: "public.places", IsEmptiedByRestart: true}
-	const warning = "or refer to a table with one: public.places (database app). To keep"
+	const warning = "has an unlogged GiST index: public.places (database app). To keep"
 	for _, tc := range []struct {
 		args   string
 		tables []unlogged.Table
