@@ -72,10 +72,12 @@ func (adm *Admin) FindLoss(ctx context.Context, want plan.Wanted, lost []fsm.Gro
 	}
 	err = adm.onSurvivors(ctx, 0, want, lost, func(ctx context.Context, g fsm.GroupID, s *metadata.Session) error {
 		gids, err := listLostPrepared(ctx, s, lost)
-		if loss.Prepared += len(gids); err != nil || g != 0 {
+		loss.Prepared += len(gids)
+		if err != nil || g != 0 {
 			return err
 		}
-		if loss.Shards, err = list(ctx, s, isLostShardSQL+" OR "+isPlaceholderSQL); err != nil {
+		loss.Shards, err = list(ctx, s, isLostShardSQL+" OR "+isPlaceholderSQL)
+		if err != nil {
 			return err
 		}
 		loss.Replicas, err = list(ctx, s, "p.groupid = ANY ($1::int[]) AND partmethod <> 'n' AND "+

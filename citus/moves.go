@@ -139,7 +139,8 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error) {
 	var out Progress
 	err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
-		if out.Job, err = newestJob(ctx, s); err != nil {
+		out.Job, err = newestJob(ctx, s)
+		if err != nil {
 			return err
 		}
 		out.Moves, err = metadata.Collect(ctx, s, moveColumns, currentMovesSQL)

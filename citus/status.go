@@ -165,7 +165,9 @@ func (adm *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Ac
 			if time.Duration(x.Seconds)*time.Second < 2*adm.RecoverEvery {
 				continue
 			}
-			x.Group, x.Node, x.Listed = g, want.Primaries[g].Addr, slices.Contains(want.Databases, x.Database)
+			x.Group = g
+			x.Node = want.Primaries[g].Addr
+			x.Listed = slices.Contains(want.Databases, x.Database)
 			out = append(out, x)
 		}
 	}

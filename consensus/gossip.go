@@ -71,17 +71,24 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	ln := newStreams(ctx, n.cfg.Mux.Listener(transport.KindGossip), transport.KindGossip, n.cfg.ID, n.book)
 	g := &gossip{n: n, net: newGossipNet(ctx, ln)}
 	c := memberlist.DefaultLANConfig()
-	c.Name, c.Transport, c.Label = string(n.cfg.ID), g.net, n.cfg.Dialer.Identity.Self().ClusterID
+	c.Name = string(n.cfg.ID)
+	c.Transport = g.net
+	c.Label = n.cfg.Dialer.Identity.Self().ClusterID
 	c.BindPort, c.AdvertisePort = gossipPort, gossipPort
-	c.TCPTimeout, c.ProbeInterval, c.ProbeTimeout = gossipTimeout, probeEvery, probeTimeout
+	c.TCPTimeout = gossipTimeout
+	c.ProbeInterval = probeEvery
+	c.ProbeTimeout = probeTimeout
 	c.AwarenessMaxMultiplier = 1 // no probe takes longer than probeEvery
 	c.GossipInterval, c.PushPullInterval = time.Second, time.Minute
-	c.DisableTcpPings, c.RequireNodeNames, c.EnableCompression = true, true, false
+	c.DisableTcpPings = true
+	c.RequireNodeNames = true
+	c.EnableCompression = false
 	c.DNSConfigPath = ""
 	c.Delegate, c.Events = g, g
 	c.Logger = log.New(memberlistLog{newLibraryLogger(n.cfg.Log, "memberlist")}, "", 0)
 	var err error
-	if g.list, err = memberlist.Create(c); err != nil {
+	g.list, err = memberlist.Create(c)
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("could not start gossip: %w", err), g.net.Shutdown())
 	}
 	return g, nil

@@ -44,7 +44,9 @@ func (h *logHealth) recordAnswer(applied, leaderIndex uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if applied >= h.awaitedIndex {
-		h.awaitedIndex, h.awaitedSince, h.lateAnswers = leaderIndex, time.Now(), 0
+		h.awaitedIndex = leaderIndex
+		h.awaitedSince = time.Now()
+		h.lateAnswers = 0
 	} else {
 		h.lateAnswers++
 	}

@@ -171,7 +171,9 @@ func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 		return storeError(n.cfg.Dir, err)
 	}
 	first := newEntry(data, 1)
-	first.Index, first.Term, first.Type = 2, 1, raft.LogCommand
+	first.Index = 2
+	first.Term = 1
+	first.Type = raft.LogCommand
 	err = n.store.StoreLogs([]*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(soleVoter(n.cfg.ID))},
 		&first,
@@ -265,8 +267,12 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	if n.logCheck.currentLoss() != "" {
 		c.HeartbeatTimeout, c.ElectionTimeout = noElectionTimeout, noElectionTimeout
 	}
-	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEvery, t.SnapshotThreshold, t.TrailingLogs
-	c.ShutdownOnRemove, c.NoLegacyTelemetry, c.Logger = false, true, log
+	c.SnapshotInterval = t.SnapshotEvery
+	c.SnapshotThreshold = t.SnapshotThreshold
+	c.TrailingLogs = t.TrailingLogs
+	c.ShutdownOnRemove = false
+	c.NoLegacyTelemetry = true
+	c.Logger = log
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("could not start Raft in %s: %v", n.cfg.Dir, p)

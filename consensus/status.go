@@ -38,7 +38,9 @@ func (n *Node) Status() Status {
 	if rf == nil || s.LogLoss != "" { // An incomplete log names neither the current voters nor a leader to rely on.
 		return s
 	}
-	s.Leader, s.Term, s.Commit = n.leader(), rf.CurrentTerm(), rf.CommitIndex()
+	s.Leader = n.leader()
+	s.Term = rf.CurrentTerm()
+	s.Commit = rf.CommitIndex()
 	s.LeaderAddr = n.book.addr(s.Leader)
 	if s.Leader == n.cfg.ID {
 		s.LeaderAddr = n.cfg.Advertise
@@ -49,7 +51,9 @@ func (n *Node) Status() Status {
 		}
 	}
 	if t := n.term.Load(); t != nil {
-		s.Leading, s.SlowestTick, s.LastContact = true, t.commitTimes.get(), 0
+		s.Leading = true
+		s.SlowestTick = t.commitTimes.get()
+		s.LastContact = 0
 	} else if at := rf.LastContact(); !at.IsZero() {
 		s.LastContact = time.Since(at)
 	}

@@ -99,7 +99,9 @@ func (c Superseded) Validate(current uint64) error {
 // on the lease.
 func withLeaseRevoked(g Group) Group {
 	g.Lease.Revoked = g.HasHolder()
-	g.Maintenance, g.Op, g.Scheduled = nil, nil, nil
+	g.Maintenance = nil
+	g.Op = nil
+	g.Scheduled = nil
 	return g
 }
 

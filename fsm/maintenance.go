@@ -155,7 +155,10 @@ func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 		return e.refuseIn(g.ID, "node %s is not a member of {group}", e.Name(c.Primary))
 	}
 	was := g.Lease.Holder
-	g.Maintenance, g.Lease, g.Eligible, g.Sync.Unknown = nil, Lease{}, nil, true
+	g.Maintenance = nil
+	g.Lease = Lease{}
+	g.Eligible = nil
+	g.Sync.Unknown = true
 	e.store(g, Event{Kind: EventMaintenanceFailover, Node: was, Subject: e.Name(c.Primary), By: c.By})
 	return beginOperation(e, g, Operation{
 		ID: fmt.Sprintf("maintenance-%d", e.index), Kind: Failover, To: c.Primary, By: c.By, At: e.at,

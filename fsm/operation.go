@@ -138,7 +138,9 @@ func (c OperationPut) apply(e transition) Result {
 	if !op.isScheduled() {
 		return beginOperation(e, g, op)
 	}
-	op.Phase, op.Steps, op.Ending = "", nil, Ending{}
+	op.Phase = ""
+	op.Steps = nil
+	op.Ending = Ending{}
 	g.Scheduled = &op
 	return e.store(g, Event{Kind: EventOperationPlanned, Operation: op.Kind, Node: op.To, By: op.By, Time: op.Due})
 }
@@ -185,7 +187,9 @@ func beginOperation(e transition, g Group, op Operation) Result {
 		endOperation(e, &g, Ending{Outcome: Failed, Reason: ReasonReplaced.With(op.By)})
 	}
 	if op.BlocksClients() {
-		op.From, op.Epoch, op.Phase = g.Lease.Holder, g.Epoch, Check
+		op.From = g.Lease.Holder
+		op.Epoch = g.Epoch
+		op.Phase = Check
 		if op.Kind == Restart {
 			op.To = op.From
 		}

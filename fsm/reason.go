@@ -196,7 +196,9 @@ func (r *Reason) sanitize() {
 }
 
 func (r *Reason) sanitizeStrings(rule textRule) {
-	r.Code, r.Value, r.Args = ReasonCode(rule.sanitize(string(r.Code))), rule.sanitize(r.Value), slices.Clone(r.Args)
+	r.Code = ReasonCode(rule.sanitize(string(r.Code)))
+	r.Value = rule.sanitize(r.Value)
+	r.Args = slices.Clone(r.Args)
 	for i := range r.Args {
 		r.Args[i].sanitizeStrings(rule)
 	}

@@ -136,10 +136,21 @@ func (r Report) EqualIgnoringProgress(o Report) bool {
 	if !slices.Equal(r.Conditions, o.Conditions) {
 		return false
 	}
-	r.At, r.Receive, r.Replay, r.Copied, r.ToCopy = o.At, o.Receive, o.Replay, o.Copied, o.ToCopy
-	r.Archived.Timeline, r.Archived.LSN, r.Archived.To = o.Archived.Timeline, o.Archived.LSN, o.Archived.To
-	r.Replayed, r.ToReplay, r.Rate, r.TimeLeft = o.Replayed, o.ToReplay, o.Rate, o.TimeLeft
-	r.Flushed, r.UnhealthyAt, r.Conditions = o.Flushed, o.UnhealthyAt, o.Conditions // An empty list equals nil.
+	r.At = o.At
+	r.Receive = o.Receive
+	r.Replay = o.Replay
+	r.Copied = o.Copied
+	r.ToCopy = o.ToCopy
+	r.Archived.Timeline = o.Archived.Timeline
+	r.Archived.LSN = o.Archived.LSN
+	r.Archived.To = o.Archived.To
+	r.Replayed = o.Replayed
+	r.ToReplay = o.ToReplay
+	r.Rate = o.Rate
+	r.TimeLeft = o.TimeLeft
+	r.Flushed = o.Flushed
+	r.UnhealthyAt = o.UnhealthyAt
+	r.Conditions = o.Conditions // An empty list equals nil.
 	return reflect.DeepEqual(r, o)
 }
 

@@ -79,7 +79,9 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 			g.Archived.Gap = max(g.Archived.Gap, inv.Backups[i].Start)
 		}
 	}
-	backups, gaps, repos := slices.Clone(inv.Backups), slices.Clone(inv.Gaps), slices.Clone(inv.Repositories)
+	backups := slices.Clone(inv.Backups)
+	gaps := slices.Clone(inv.Gaps)
+	repos := slices.Clone(inv.Repositories)
 	for i, found := range repos {
 		old, oldBackups := known.Repository(found.ID), BackupsIn(known.Catalog, found.ID)
 		if found.Unavailable != "" {
@@ -96,13 +98,18 @@ func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 			return hasLabel(inv.Backups, b.Label) || slices.Contains(inv.Expired, b.Label)
 		})
 		stillEmpty := len(oldBackups) == 0 && old.Unavailable == ""
-		if repos[i].Since = now; !old.Since.IsZero() && (hasKnownBackup || stillEmpty) {
-			old.Unavailable, old.MissingHistory, old.Damaged = "", found.MissingHistory, found.Damaged
+		repos[i].Since = now
+		if !old.Since.IsZero() && (hasKnownBackup || stillEmpty) {
+			old.Unavailable = ""
+			old.MissingHistory = found.MissingHistory
+			old.Damaged = found.Damaged
 			repos[i] = old
 		}
 	}
 	slices.SortStableFunc(backups, func(a, b Backup) int { return a.Ended.Compare(b.Ended) })
-	g.Backups.Catalog, g.Backups.Gaps, g.Backups.Repositories = backups, gaps, repos
+	g.Backups.Catalog = backups
+	g.Backups.Gaps = gaps
+	g.Backups.Repositories = repos
 	return g
 }
 
@@ -117,7 +124,8 @@ const maxBackups = 100
 func newestBackups(all []Backup) (newest []Backup) {
 	count := map[int]int{}
 	for _, b := range slices.Backward(all) {
-		if count[b.Repo]++; count[b.Repo] <= maxBackups {
+		count[b.Repo]++
+		if count[b.Repo] <= maxBackups {
 			newest = append(newest, b)
 		}
 	}

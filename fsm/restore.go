@@ -111,7 +111,9 @@ func (c RestoreMove) apply(e transition) Result {
 		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
 		// No other member has the restored history, so the synchronous set proves nothing.
 		g = e.Groups[c.Group]
-		g.Sync.Unknown, g.Shutdown, g.Eligible = true, nil, nil
+		g.Sync.Unknown = true
+		g.Shutdown = nil
+		g.Eligible = nil
 		if r.Fork != nil { // Archived WAL beyond the fork belongs to the abandoned history.
 			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
 			// bootstrap --from-backup reads only the archive, so the range ends at the last replayed transaction.
@@ -185,7 +187,9 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		return done
 	}
 	r := *g.Restore
-	r.Ready, r.Fork, g.Restore = true, f, &r
+	r.Ready = true
+	r.Fork = f
+	g.Restore = &r
 	e.Groups[g.ID] = g
 	all := e.groupsInRestore(r.ID)
 	for _, id := range all {

@@ -62,10 +62,14 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 	}
 	r, res := s.resolveRestoreTarget(c, groups, now)
 	hasTarget := !c.To.After(now) && check(res)
-	r.ID, r.By, r.At = c.ID, c.By, now
+	r.ID = c.ID
+	r.By = c.By
+	r.At = now
 	for _, id := range groups {
 		g := s.Groups[id]
-		r.Epoch, r.Node, r.GroupIsDown = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.IsOpen()
+		r.Epoch = g.Epoch
+		r.Node = s.chooseRestoreNode(g, c.Silent)
+		r.GroupIsDown = !g.IsOpen()
 		check(s.checkMayRestore(g, r))
 		if hasTarget && check(s.checkTargetInArchive(g, r, c.To)) {
 			b, res := s.chooseRestoreBackup(g, r)

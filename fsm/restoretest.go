@@ -111,7 +111,9 @@ func (c RestoreTestOver) apply(e transition) Result {
 		}
 		switch {
 		case c.Failed.IsZero():
-			r.TestPassedAt, r.Unrestorable, r.FailedBackups = e.at, false, g.failedBackupsAfterPass(*run)
+			r.TestPassedAt = e.at
+			r.Unrestorable = false
+			r.FailedBackups = g.failedBackupsAfterPass(*run)
 		case interrupted:
 			r.NextTest = e.at.Add(retestAfterInterruption)
 		case c.NoRoom:

@@ -59,7 +59,9 @@ func (c SlotPut) apply(e transition) Result {
 	if err := c.Slot.Check(); err != nil {
 		return refuse("%s", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
-	c.Slot.Created, c.Slot.Dropped, c.Slot.Unsafe = false, false, nil
+	c.Slot.Created = false
+	c.Slot.Dropped = false
+	c.Slot.Unsafe = nil
 	slots := slices.Clone(g.Slots)
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
@@ -102,7 +104,8 @@ func (SlotDrop) Kind() string { return "slot_drop" }
 func (c SlotDrop) apply(e transition) Result {
 	if e.HasUnusedSlot(c.Group, c.Name) {
 		g, slot := e.Groups[c.Group], Slot{Name: c.Name, Dropped: true}
-		if g.Slots = append(makeRoomForSlot(slices.Clone(g.Slots)), slot); len(g.Slots) > MaxSlots {
+		g.Slots = append(makeRoomForSlot(slices.Clone(g.Slots)), slot)
+		if len(g.Slots) > MaxSlots {
 			return e.refuseIn(c.Group, "{group} has the maximum of %d permanent slots: drop slot %s with SQL",
 				MaxSlots, c.Name)
 		}

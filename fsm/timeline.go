@@ -133,7 +133,9 @@ func (c Promoted) apply(e transition) Result {
 			c.Epoch, last.Timeline, c.Timeline)
 	}
 	g.Grants = slices.Clone(g.Grants)
-	last.Timeline, last.Parent, last.Fork = c.Timeline, c.Parent, c.Fork
+	last.Timeline = c.Timeline
+	last.Parent = c.Parent
+	last.Fork = c.Fork
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
 	markUnsafeSlots(e, &g)

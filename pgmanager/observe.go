@@ -176,7 +176,10 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	}()
 	select {
 	case s := <-seen:
-		s.Running, s.PID, s.HasStarted, s.Reachable = o.Running, o.PID, true, true
+		s.Running = o.Running
+		s.PID = o.PID
+		s.HasStarted = true
+		s.Reachable = true
 		if p.DataDir == "" {
 			s.Conditions.Add(fsm.PIDFileChanged.With())
 		}
@@ -237,7 +240,8 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return o, err
 	}
-	if o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.sources, o.InRecovery, o.Conninfo != ""); err != nil {
+	o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.sources, o.InRecovery, o.Conninfo != "")
+	if err != nil {
 		return o, err
 	}
 	if err := m.fillPosition(&o, r); err != nil {

@@ -52,7 +52,9 @@ func (m *Monitor) followRecovery(ctx context.Context, postmasterPID int) {
 		return
 	}
 	if w.pid != postmasterPID {
-		w.pid, w.segmentSize, w.nextReadAt = postmasterPID, 0, now.Add(recoveryPollInterval)
+		w.pid = postmasterPID
+		w.segmentSize = 0
+		w.nextReadAt = now.Add(recoveryPollInterval)
 		w.position.Store(nil)
 	}
 	if now.Before(w.nextReadAt) {

@@ -60,7 +60,9 @@ func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error 
 			err := d.state.Update(func(now *host.LocalState) error {
 				// Skip the update if the directory has been replaced in the meantime.
 				if now.Checkpoint == l.Checkpoint && now.IsOlderCopy == l.IsOlderCopy {
-					now.Checkpoint, now.IsOlderCopy, now.OlderCopyID = checkpoint, false, ""
+					now.Checkpoint = checkpoint
+					now.IsOlderCopy = false
+					now.OlderCopyID = ""
 					now.DirectoryID = d.directoryIdentity()
 				}
 				return nil
@@ -140,7 +142,9 @@ func (d *lossDetector) detectShortenedPrimary(o Observation) error {
 		"missing on this node",
 		"flushed", o.Flushed.LSN.String(), "before", l.Flushed.LSN.String())
 	return d.state.Update(func(l *host.LocalState) error {
-		l.IsOlderCopy, l.ShortenedEpoch, l.Flushed.LSN = true, l.Lineage[o.Flushed.Timeline], o.Flushed.LSN
+		l.IsOlderCopy = true
+		l.ShortenedEpoch = l.Lineage[o.Flushed.Timeline]
+		l.Flushed.LSN = o.Flushed.LSN
 		return nil
 	})
 }

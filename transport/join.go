@@ -190,7 +190,9 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 	if err := checkNotExpired(token, "token create"); err != nil {
 		return JoinResponse{}, unsentError{fmt.Errorf("could not join: %w", err)}
 	}
-	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
+	req.TokenID = token.ID
+	req.Secret = token.Secret
+	req.Protocol = JoinProtocol
 	var res JoinResponse
 	addr, err := sendWithToken(ctx, network, addr, token, "/join", req, &res)
 	if err == nil {
@@ -229,7 +231,9 @@ func CheckJoin(ctx context.Context, network Network, addr string, token pki.Toke
 	if err := checkNotExpired(token, "token create"); err != nil {
 		return fmt.Errorf("could not join: %w", err)
 	}
-	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
+	req.TokenID = token.ID
+	req.Secret = token.Secret
+	req.Protocol = JoinProtocol
 	addr, err := sendWithToken(ctx, network, addr, token, "/check-join", req, nil)
 	e, isAnswer := errors.AsType[*Error](err)
 	if isAnswer && e.Code == CodeRefused || errors.Is(err, ErrRefused) || errors.Is(err, ErrFingerprint) {

@@ -209,7 +209,10 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	if how.UsesCertificates() && d.editTLS != nil {
 		d.editTLS(cfg.TLSConfig)
 	}
-	cfg.User, cfg.Password, cfg.Database, cfg.ConnectTimeout = d.cfg.User, "", database, d.Scale(ConnectTimeout)
+	cfg.User = d.cfg.User
+	cfg.Password = ""
+	cfg.Database = database
+	cfg.ConnectTimeout = d.Scale(ConnectTimeout)
 	if how.AllowsPasswords() {
 		cfg.Password = d.cfg.Password()
 	}

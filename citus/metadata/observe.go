@@ -89,7 +89,8 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
 	if digest != before.digest {
-		if before.rows, err = Collect(ctx, q, nodeColumns, observeNodes); err != nil {
+		before.rows, err = Collect(ctx, q, nodeColumns, observeNodes)
+		if err != nil {
 			return plan.Actual{}, fmt.Errorf("reading pg_dist_node: %w", err)
 		}
 		before.digest = digest // The digest is older than the rows, so no change is missed.

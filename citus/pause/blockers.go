@@ -72,7 +72,8 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 				return fmt.Errorf("could not search for blocking sessions at %s: %w", at.Addr, err)
 			}
 			for _, b := range metadata.UserBlockers(found) {
-				if b.Group, b.Node = g, at.Addr; b.Age >= time.Second {
+				b.Group, b.Node = g, at.Addr
+				if b.Age >= time.Second {
 					blocked.Blockers = append(blocked.Blockers, b)
 					blocked.Waited = max(blocked.Waited, b.Age.Round(time.Millisecond))
 				}
@@ -116,7 +117,9 @@ func (p *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.
 	}
 	for i := range found {
 		b := &found[i]
-		b.Group, b.Node, b.Session = s.group, s.Addr, s
+		b.Group = s.group
+		b.Node = s.Addr
+		b.Session = s
 		if b.IsBackground() {
 			if _, err := b.Terminate(ctx); err != nil {
 				return nil, err

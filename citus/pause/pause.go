@@ -213,7 +213,8 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		return errors.New("citus_pause=group requires Citus 12.1 or later: use citus_pause=full")
 	}
 	if canGroup {
-		if s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, p.group); err != nil {
+		s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, p.group)
+		if err != nil {
 			return err
 		}
 	}

@@ -69,7 +69,9 @@ func (d *differ) restoreRow(r Row) bool {
 		if _, known := d.want.Primaries[was.Group]; known {
 			return false
 		}
-		r.Addr, r.Rack, r.TakesShards = was.Addr, was.Rack, was.TakesShards
+		r.Addr = was.Addr
+		r.Rack = was.Rack
+		r.TakesShards = was.TakesShards
 		d.coordinatorRows[i], d.changed = r, true
 		d.add(FixRow{Was: was, Row: r})
 		return true
@@ -97,7 +99,10 @@ func (d *differ) repairRoles() {
 		case r.NodeID != first.NodeID:
 			r.Role, r.Active = RoleSecondary, true
 		case r.Group == 0:
-			r.Role, r.Cluster, r.Active, r.HasMetadata = RolePrimary, DefaultCluster, true, true
+			r.Role = RolePrimary
+			r.Cluster = DefaultCluster
+			r.Active = true
+			r.HasMetadata = true
 			r.Synced = true // Citus never synchronizes the coordinator, so it would never set the flag.
 		default:
 			r.Role, r.Cluster = RolePrimary, DefaultCluster

@@ -114,7 +114,8 @@ func Want(s *fsm.State, database string, silent ...fsm.NodeID) (Wanted, error) {
 		if w.Secondaries == nil {
 			continue
 		}
-		if w.Secondaries[id], err = listSecondaries(s, g, n, silent); err != nil {
+		w.Secondaries[id], err = listSecondaries(s, g, n, silent)
+		if err != nil {
 			return Wanted{}, err
 		}
 	}

@@ -237,7 +237,10 @@ func (c Cluster) after(action Step) Cluster {
 	s.Installation = Installation{CitusVersions: fsm.CitusVersions{Library: s.Package, Package: s.Package}}
 	if action.Kind == Switchover {
 		i := slices.IndexFunc(c.Servers, func(o Server) bool { return o.Group == s.Group && o.IsCandidate })
-		c.Servers[i].IsPrimary, c.Servers[i].IsCandidate, s.IsPrimary, s.IsCandidate = true, false, false, true
+		c.Servers[i].IsPrimary = true
+		c.Servers[i].IsCandidate = false
+		s.IsPrimary = false
+		s.IsCandidate = true
 	}
 	return c
 }

@@ -58,7 +58,10 @@ func (h *Holder) Renew(sentAt Stamp, instance string, epoch fsm.Epoch, ttl time.
 	}
 	until := sentAt.Add(UsableDuration(ttl))
 	if epoch != h.epoch || !h.valid {
-		h.epoch, h.until, h.leased, h.valid = epoch, until, until, true
+		h.epoch = epoch
+		h.until = until
+		h.leased = until
+		h.valid = true
 		return true
 	}
 	h.leased = h.leased.later(until)
@@ -90,7 +93,10 @@ func (h *Holder) ConfirmedByLeader(epoch fsm.Epoch) bool {
 // Restore sets the lease deadline after a restart of the agent. The epoch and the deadline come from the sentinel,
 // which kept running.
 func (h *Holder) Restore(epoch fsm.Epoch, until Stamp) {
-	h.epoch, h.until, h.leased, h.valid = epoch, until, Stamp{}, true
+	h.epoch = epoch
+	h.until = until
+	h.leased = Stamp{}
+	h.valid = true
 }
 
 // Left returns how long the lease of the epoch remains valid, by whichever clock reaches the deadline first. A result

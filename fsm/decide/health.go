@@ -125,8 +125,10 @@ func (c HealthTracker) Observe(observed fsm.Condition, began, now time.Time, del
 		}
 		return c
 	}
-	if c.observations++; c.since.IsZero() {
-		if c.since = began; observed.Code == "" {
+	c.observations++
+	if c.since.IsZero() {
+		c.since = began
+		if observed.Code == "" {
 			c.since = now // A slow success does not show that the server was healthy earlier.
 		}
 	}

@@ -253,7 +253,9 @@ func (f Facts) wantStandbyConf() Conf {
 		FetchFromArchive: f.needsArchiveWAL(),
 	})
 	if f.isArchiveOnly() {
-		c.NoStream, c.FetchFromArchive, c.FetchHistory = true, true, f.skipsTimeline()
+		c.NoStream = true
+		c.FetchFromArchive = true
+		c.FetchHistory = f.skipsTimeline()
 	} else {
 		c.Via = f.activeRelay()
 	}
@@ -272,9 +274,14 @@ func (f Facts) needsArchiveWAL() bool {
 
 // withClusterSettings returns c with the fields filled in that are the same for a primary and a standby.
 func (f Facts) withClusterSettings(c Conf) Conf {
-	c.Access, c.ReconnectGeneration, c.DatabaseCount, c.HasLogicalSlots, c.Security = f.State.Addresses(),
-		f.ReconnectGeneration, len(f.Settings.Databases), f.Group.HasLogicalSlots(), LinkSecurity(f.State)
-	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
+	c.Access = f.State.Addresses()
+	c.ReconnectGeneration = f.ReconnectGeneration
+	c.DatabaseCount = len(f.Settings.Databases)
+	c.HasLogicalSlots = f.Group.HasLogicalSlots()
+	c.Security = LinkSecurity(f.State)
+	c.Revision = f.Revision
+	c.ClosedByDefault = f.Settings.ClosedByDefault
+	c.Archive = f.Settings.Backups.Tool
 	return c
 }
 

@@ -223,7 +223,14 @@ func (c Conf) Equal(o Conf) bool {
 // Detached returns the configuration with the replication settings cleared, for a standby that stops following its
 // primary. The other fields stay the same, because changing them would make Citus sessions reconnect.
 func (c Conf) Detached() Conf {
-	c.Upstream, c.Epoch, c.Sync, c.Order, c.FetchFromArchive = "", fsm.Epoch{}, fsm.SyncSet{}, nil, false
-	c.Via, c.NoStream, c.FetchHistory, c.InheritedSync = "", false, false, nil
+	c.Upstream = ""
+	c.Epoch = fsm.Epoch{}
+	c.Sync = fsm.SyncSet{}
+	c.Order = nil
+	c.FetchFromArchive = false
+	c.Via = ""
+	c.NoStream = false
+	c.FetchHistory = false
+	c.InheritedSync = nil
 	return c
 }

@@ -31,7 +31,8 @@ func RouteOf(v View) Route {
 	switch {
 	case f.PG.Streaming:
 	case f.Conf.NoStream && f.Conf.Epoch == f.Epoch:
-		if r.Failure = f.archiveFailure(); r.Failure.Code == "" {
+		r.Failure = f.archiveFailure()
+		if r.Failure.Code == "" {
 			r.State = fsm.StateArchiveRecovery
 		}
 	case f.isDelayedAndReplaying() && f.Relation == Foreign:

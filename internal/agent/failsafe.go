@@ -80,7 +80,9 @@ func (k *failsafeKeeper) run(ctx context.Context) {
 func (k *failsafeKeeper) extendLease(ctx context.Context) {
 	s := k.control.State()
 	g := k.control.group(s)
-	instance, e, asked := k.sentinel.Instance(), g.Lease.Epoch, k.clock()
+	instance := k.sentinel.Instance()
+	e := g.Lease.Epoch
+	asked := k.clock()
 	f := k.status()
 	decision := decide.ShouldRequestPledges(decide.FailsafeView{
 		Self: k.self, State: s, Instance: instance, Sentinel: k.sentinel.status(),
@@ -91,7 +93,8 @@ func (k *failsafeKeeper) extendLease(ctx context.Context) {
 	if decision.Action {
 		var pledged []fsm.NodeID
 		request := decide.PledgeRequest{Group: g.ID, Holder: k.self, Epoch: e, Length: g.Lease.TTL}
-		if pledged, f.Refusals = k.requestPledges(ctx, s.Members(g.ID), request); len(f.Refusals) == 0 {
+		pledged, f.Refusals = k.requestPledges(ctx, s.Members(g.ID), request)
+		if len(f.Refusals) == 0 {
 			if until, moved := k.lease.extend(asked, k.clock(), instance, e, g.Lease.TTL, pledged); moved {
 				k.onLeaseExtended(ctx, e, until)
 			}

@@ -83,7 +83,10 @@ func (r *jobRunner) finish(err error) {
 	r.current = nil
 	switch {
 	case err == nil:
-		r.failures, r.lastError, r.failedJob, r.retryAt = 0, "", "", time.Time{}
+		r.failures = 0
+		r.lastError = ""
+		r.failedJob = ""
+		r.retryAt = time.Time{}
 	case errors.Is(err, errRetry) || errors.Is(err, context.Canceled):
 	default:
 		r.failures++

@@ -41,12 +41,16 @@ func (l *leaseTracker) renew(sentAt lease.Stamp, instance string, answer lease.K
 	defer l.mu.Unlock()
 	granted := answer.Lease
 	if l.instance != instance {
-		l.holder, l.instance, l.confirmedEpoch = lease.NewHolder(instance), instance, fsm.Epoch{}
+		l.holder = lease.NewHolder(instance)
+		l.instance = instance
+		l.confirmedEpoch = fsm.Epoch{}
 	}
 	moved := l.holder.Renew(sentAt, granted.Instance, granted.Epoch, granted.TTL)
 	e, until, _ := l.holder.Until()
 	if granted.Instance == instance && e == granted.Epoch && l.confirmedEpoch != e {
-		l.confirmedEpoch, l.confirmedIndex, l.requiredPledgers = e, answer.Index, nil
+		l.confirmedEpoch = e
+		l.confirmedIndex = answer.Index
+		l.requiredPledgers = nil
 	}
 	return until, moved
 }

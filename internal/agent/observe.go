@@ -106,7 +106,8 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
 	}
 	var err error
-	if v.Local, err = a.store.Local(); err != nil {
+	v.Local, err = a.store.Local()
+	if err != nil {
 		a.log.Error("could not read this node's local state, will try again", "error", err)
 		v.Backoff, v.LastFailure = max(v.Backoff, idleInterval), err.Error()
 	}
@@ -152,7 +153,8 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s))
-	if a.observed.At = time.Now(); a.observed.PG.Reachable {
+	a.observed.At = time.Now()
+	if a.observed.PG.Reachable {
 		a.starter.onServerReachable()
 	}
 }

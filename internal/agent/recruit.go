@@ -161,7 +161,10 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	if local, err = r.store.Local(); err != nil { // IsOlderCopy is known only after the server was first observed.
 		return rec, err
 	}
-	rec.Timeline, rec.LSN, rec.Extent, rec.ReplayBlocked = end.Timeline, end.LSN, end.Extent, end.ReplayBlocker != ""
+	rec.Timeline = end.Timeline
+	rec.LSN = end.LSN
+	rec.Extent = end.Extent
+	rec.ReplayBlocked = end.ReplayBlocker != ""
 	rec.Lineage = local.LineageOf(end.Timeline)
 	rec.IsOlderCopy, rec.StoppedAsPrimary = local.IsOlderCopy, local.StoppedAsPrimary
 	if last, ok := t.Group.LastGrant(); ok && last.Holder == r.self && last.Timeline == 0 && rec.Lineage == last.Epoch {
@@ -186,7 +189,9 @@ func (r *recruiter) describeUnmanagedPrimary(
 	if err != nil {
 		return rec, err
 	}
-	rec.Primary, rec.Timeline, rec.LSN = true, pg.Timeline, pg.LSN
+	rec.Primary = true
+	rec.Timeline = pg.Timeline
+	rec.LSN = pg.LSN
 	rec.Lineage, rec.IsOlderCopy = local.LineageOf(pg.Timeline), local.IsOlderCopy
 	return r.recordInterruptedAdoption(t, rec)
 }

@@ -43,11 +43,15 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 	case !v.PG.Reachable:
 		r.State = fsm.StateStarting
 	case v.Sentinel.Primary:
-		r.State, r.Role, r.Epoch = fsm.StateRunning, fsm.RolePrimary, v.Sentinel.Epoch
+		r.State = fsm.StateRunning
+		r.Role = fsm.RolePrimary
+		r.Epoch = v.Sentinel.Epoch
 	case v.Sentinel.InMaintenance && !v.PG.InRecovery: // An operator has promoted the server during maintenance.
 		r.State, r.Role = fsm.StateRunning, fsm.RolePrimary
 	case v.PG.Streaming:
-		r.State, r.Role, r.Epoch = fsm.StateStreaming, fsm.RoleStandby, v.Conf.Epoch
+		r.State = fsm.StateStreaming
+		r.Role = fsm.RoleStandby
+		r.Epoch = v.Conf.Epoch
 	default:
 		r.State, r.Role = fsm.StateRunning, fsm.RoleStandby
 	}

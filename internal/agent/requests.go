@@ -132,7 +132,10 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	}
 	// The standby's WAL is a prefix of the primary's WAL in two cases: the standby streams on the current epoch's
 	// timeline, or it follows the current primary and that primary has removed the next WAL that it needs.
-	g, pg, conf, opts := a.control.group(s), a.observed.PG, a.observed.Conf, req.Options()
+	g := a.control.group(s)
+	pg := a.observed.PG
+	conf := a.observed.Conf
+	opts := req.Options()
 	opts.IsOldDataRedundant = conf.Epoch == g.Epoch &&
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
 	if opts.OneCopy && !opts.IsOldDataRedundant && local.HasData {

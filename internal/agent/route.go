@@ -89,7 +89,9 @@ func addRouteToReport(r fsm.Report, v decide.View, failure fsm.Condition) fsm.Re
 		return r
 	}
 	route := decide.RouteOf(v)
-	r.Via, r.Cascades, failure = v.Conf.Via, route.Cascades, cmp.Or(failure, route.Failure)
+	r.Via = v.Conf.Via
+	r.Cascades = route.Cascades
+	failure = cmp.Or(failure, route.Failure)
 	r.Conditions.Add(failure, route.Fallback)
 	if v.Conf.NoStream {
 		r.Receive = r.Replay // PostgreSQL still shows the end of its last stream.

@@ -59,7 +59,8 @@ func PlanUpgrade(ctx context.Context, r *ops.Runner, s *fsm.State, o UpgradeOpti
 	v := takeSurvey(ctx, r, s)
 	p := &UpgradePlan{Target: v.Target(), r: r, o: o}
 	p.Actions, p.Last = upgrade.Preview(v.Cluster)
-	if p.CallsFinish = v.UpgradesAllPrimaries(p.Actions); len(p.Actions) == 0 {
+	p.CallsFinish = v.UpgradesAllPrimaries(p.Actions)
+	if len(p.Actions) == 0 {
 		return p, v.refusal(p.Last)
 	}
 	return p, nil
@@ -82,7 +83,8 @@ func takeSurvey(ctx context.Context, r *ops.Runner, s *fsm.State) survey {
 		all.Go(func() {
 			server := &v.Servers[i]
 			var in upgrade.Installation
-			if in, errs[i] = ReadVersions.Send(ctx, r.Client, s.Nodes[server.ID], rpc.None{}); errs[i] == nil {
+			in, errs[i] = ReadVersions.Send(ctx, r.Client, s.Nodes[server.ID], rpc.None{})
+			if errs[i] == nil {
 				server.Installation = in
 			}
 		})

@@ -68,7 +68,9 @@ func closestMatch(key string, candidates []string) string {
 // editDistance returns the number of insertions, deletions, substitutions and swaps of adjacent bytes that turn one
 // string into the other.
 func editDistance(a, b string) int {
-	before, previous, current := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
+	before := make([]int, len(b)+1)
+	previous := make([]int, len(b)+1)
+	current := make([]int, len(b)+1)
 	for j := range previous {
 		previous[j] = j
 	}

@@ -299,7 +299,9 @@ func (t *term) isIdle(g fsm.Group, last Decision) bool {
 // idleTimeLeft returns for how long no group needs a decision, unless the state changes. If all groups are idle, that
 // is the time until a primary could have been silent for long enough to be probed. Otherwise the result is 0 or less.
 func (t *term) idleTimeLeft() time.Duration {
-	s, decisions, left := t.leadership.State(), t.rawDecisions(), decide.ProbeAfter
+	s := t.leadership.State()
+	decisions := t.rawDecisions()
+	left := decide.ProbeAfter
 	isUnhealthy := func(n fsm.Node) bool { return !n.Report.UnhealthyAt.IsZero() }
 	for id, g := range s.Groups {
 		if !t.isIdle(g, decisions[id]) || g.Scheduled != nil || slices.ContainsFunc(s.Members(id), isUnhealthy) {

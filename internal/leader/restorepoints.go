@@ -84,7 +84,9 @@ func WriteRestorePoint(
 	made := fsm.RestorePointCreated{At: p.At, Epochs: epochs}
 	if p.Name != "" {
 		p.At = time.Now()
-		made.Name, made.From, made.At = p.Name, p.From, p.At
+		made.Name = p.Name
+		made.From = p.From
+		made.At = p.At
 	}
 	res, err := lead.Submit(ctx, made)
 	if err == nil && !res.OK {

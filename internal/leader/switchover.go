@@ -84,7 +84,11 @@ func (t *term) trackOperation(ctx context.Context, s *fsm.State, g fsm.Group) *o
 		if w.proposedPhase != w.Phase {
 			w.finishStep()
 		}
-		w.Phase, w.phaseBegan, w.Busy, w.Ready, w.Refusal = g.Op.Phase, time.Now(), false, false, fsm.Reason{}
+		w.Phase = g.Op.Phase
+		w.phaseBegan = time.Now()
+		w.Busy = false
+		w.Ready = false
+		w.Refusal = fsm.Reason{}
 	}
 	if w.pause != nil && (w.pause.isLost() || w.pause.age() > decide.MaxPause) {
 		t.cfg.Log.Warn("paused clients were resumed before the switchover or restart finished, and may see errors",
@@ -129,7 +133,9 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 	if w == nil || w.Busy {
 		return
 	}
-	planner, term, held := t.cfg.Planner, t.leadership.Term(), w.pause
+	planner := t.cfg.Planner
+	term := t.leadership.Term()
+	held := w.pause
 	if planner == nil {
 		t.onWorkDone(g, phase, g.Op.To, nil, nil)
 		return
@@ -165,7 +171,9 @@ func (t *term) onWorkDone(g fsm.Group, phase fsm.OperationPhase, candidate fsm.N
 		}
 		return
 	}
-	w.Busy, w.Ready, w.NotOpen = false, err == nil, fsm.Reason{}
+	w.Busy = false
+	w.Ready = err == nil
+	w.NotOpen = fsm.Reason{}
 	t.wake.Notify()
 	if errors.Is(err, errNotOpen) { // The clients keep waiting, and the rules repeat the phase's work.
 		w.NotOpen = quoteError(err)

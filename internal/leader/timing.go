@@ -176,7 +176,9 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 func (w *stopwatch) onTermBegin(now, lastMessageAt time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leadingSince, w.previousLeaderContact, w.signsOfLife = now, time.Time{}, map[fsm.GroupID]signsOfLife{}
+	w.leadingSince = now
+	w.previousLeaderContact = time.Time{}
+	w.signsOfLife = map[fsm.GroupID]signsOfLife{}
 	end, longest := now, time.Duration(0)
 	for _, at := range slices.Backward(w.applied) {
 		if end.Sub(at) > longest {

@@ -94,16 +94,20 @@ func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
-	n.member, n.activity, n.leaderGate = membership.New(n.Env), poll.NewSignal(), takeover.NewLeaderGate()
+	n.member = membership.New(n.Env)
+	n.activity = poll.NewSignal()
+	n.leaderGate = takeover.NewLeaderGate()
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
 		}
 	}()
-	if n.Env.Self, err = n.Env.Dir.Load(); err != nil {
+	n.Env.Self, err = n.Env.Dir.Load()
+	if err != nil {
 		return n, err
 	}
-	if n.Env.TLS, err = n.Env.Dir.TLS(); err != nil {
+	n.Env.TLS, err = n.Env.Dir.TLS()
+	if err != nil {
 		return n, err
 	}
 	n.Env.Dialer = &transport.Dialer{
@@ -139,13 +143,15 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
-	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
+	pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg)
+	if err != nil {
 		return err
 	}
 	if err := n.openManager(pgcfg); err != nil {
 		return err
 	}
-	if n.takeover, err = takeover.OpenJob(e, n.pg); err != nil {
+	n.takeover, err = takeover.OpenJob(e, n.pg)
+	if err != nil {
 		return err
 	}
 	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
@@ -159,7 +165,8 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
-	if n.proxy, err = routing.Open(ctx, e, n.pg, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
+	n.proxy, err = routing.Open(ctx, e, n.pg, func() agent.Failsafe { return n.agent.Failsafe() })
+	if err != nil {
 		return err
 	}
 	if err := n.bootstrapIfPending(); err != nil {
@@ -187,8 +194,13 @@ func (n *node) wireServices() {
 		OnDecision:       n.onGroupDecision,
 	})
 	a := n.admin
-	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
-	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
+	a.Postgres = n.postgres
+	a.Sentinel = n.sentinel
+	a.Agent = n.agent
+	a.Leader = n.leader
+	a.Backups = n.backups
+	a.Shards = n.shards
+	a.Proxy = n.proxy
 	a.Citus = &citusjob.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
 	n.join = (&admission.Admitter{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
 
@@ -244,7 +256,8 @@ func (n *node) registerExpiryMetrics(uses []string) {
 
 // openManager creates the manager of this node's PostgreSQL, resumes interrupted work, and checks the data directory.
 func (n *node) openManager(cfg host.Config) (err error) {
-	if n.pg, err = pgmanager.New(cfg, n.Env.Log); err != nil {
+	n.pg, err = pgmanager.New(cfg, n.Env.Log)
+	if err != nil {
 		return err
 	}
 	staged, err := n.Env.Dir.StagedSecret(statedir.Superuser)

@@ -74,7 +74,8 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 		return res, errlist.Join(err, &InvalidError{sizeErr})
 	}
 	commands := fsm.Parts(change)
-	if res.Parameters, err = r.checkChange(ctx, st, commands, err, o); err != nil || o.DryRun || len(commands) == 0 {
+	res.Parameters, err = r.checkChange(ctx, st, commands, err, o)
+	if err != nil || o.DryRun || len(commands) == 0 {
 		return res, err
 	}
 	var command fsm.Command = change

@@ -47,7 +47,9 @@ func (r *Runner) PlanFailover(
 		return nil, WithRefusals(err, st.State, ImmediateOperation(g.ID, fsm.Failover, o.Candidate))
 	}
 	p := r.planOperation(g, fsm.Failover, o.Timeout)
-	p.Operation.To, p.Operation.Trust, p.Operation.AcceptLoss = to, o.Trust, o.AcceptLoss
+	p.Operation.To = to
+	p.Operation.Trust = o.Trust
+	p.Operation.AcceptLoss = o.AcceptLoss
 	p.awaitsElection = o.AwaitElection
 	return p, nil
 }

@@ -81,7 +81,9 @@ func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) 
 			if self.Job.IsRebuilding() {
 				server.job = self.Job
 			}
-			server.State, server.Timeline, server.LSN = ServerWritable, self.Report.Timeline, self.Report.Replay
+			server.State = ServerWritable
+			server.Timeline = self.Report.Timeline
+			server.LSN = self.Report.Replay
 			server.HasForeignData = self.Report.HasForeignData()
 			if !self.Postgres.Reachable {
 				server.State = ServerStopped

@@ -138,7 +138,9 @@ type OperationResult struct {
 func AwaitOperation(
 	ctx context.Context, read func() (view.Status, error), before fsm.Group, op fsm.Operation, onStep func(fsm.Step),
 ) (OperationResult, error) {
-	res, reason, reported := OperationResult{Operation: op}, "no node is reachable", 0
+	res := OperationResult{Operation: op}
+	reason := "no node is reachable"
+	reported := 0
 	group := before.ID.Label(true)
 	err := poll.Until(ctx, poll.Interval, func() (bool, error) {
 		st, err := read()
@@ -149,7 +151,9 @@ func AwaitOperation(
 		if !ok {
 			return false, fmt.Errorf("group %d no longer exists", before.ID)
 		}
-		res.Group, res.State, reason = g, st.State, cmp.Or(st.LeaderDecisions[g.ID].Reason, reason)
+		res.Group = g
+		res.State = st.State
+		reason = cmp.Or(st.LeaderDecisions[g.ID].Reason, reason)
 		group = st.State.Label(g.ID)
 		hasEnded := g.LastOp != nil && g.LastOp.ID == op.ID
 		isRunning := g.Op != nil && g.Op.ID == op.ID

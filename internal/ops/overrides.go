@@ -13,7 +13,9 @@ import (
 // checkOverrides returns an error if the next parameters of a scope would not take effect, or would let the default
 // access rules take effect. report holds each server's validation result.
 func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *ParameterReport) error {
-	old, changed, nodes := s.Cluster.Parameters.Scopes[scope], s.WithParameters(scope, next), listScopeNodes(s, scope)
+	old := s.Cluster.Parameters.Scopes[scope]
+	changed := s.WithParameters(scope, next)
+	nodes := listScopeNodes(s, scope)
 	names := fsm.ChangedParameters(old, next)
 	return errlist.Join(
 		report.checkNotOverriddenByFiles(names),

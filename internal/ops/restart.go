@@ -267,7 +267,9 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 
 func (p *RestartPlan) planPrimaryRestart(n fsm.Node) *OperationPlan {
 	op := p.r.planOperation(p.state.Groups[n.Group], fsm.Restart, p.o.Timeout)
-	op.Operation.Force, op.Operation.Due, op.OnStep = p.o.Force, p.o.At, p.o.OnStep
+	op.Operation.Force = p.o.Force
+	op.Operation.Due = p.o.At
+	op.OnStep = p.o.OnStep
 	return op
 }
 

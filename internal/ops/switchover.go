@@ -52,7 +52,10 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 	}
 	p := r.planOperation(g, fsm.Switchover, o.Timeout+o.WaitMoves)
 	op := &p.Operation
-	op.To, op.Due, op.Force, op.ShardMoveWait = o.Candidate, o.At, o.Force, o.WaitMoves
+	op.To = o.Candidate
+	op.Due = o.At
+	op.Force = o.Force
+	op.ShardMoveWait = o.WaitMoves
 	op.OverridesFailoverOff, p.awaitsElection = g.AutoFailoverOff, o.AwaitElection
 	return p, nil
 }
@@ -81,12 +84,14 @@ func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q proxy.Se
 	reports := make([]ProxyReport, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
-		if reports[i] = (ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}); !n.Proxy.MovesSessions {
+		reports[i] = (ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions})
+		if !n.Proxy.MovesSessions {
 			continue
 		}
 		calls.Go(func() {
 			var err error
-			if reports[i].HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q); err != nil {
+			reports[i].HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
+			if err != nil {
 				reports[i].Error = err.Error()
 			}
 		})

@@ -65,14 +65,17 @@ func (p *ParameterReport) NeedsRestart() bool {
 func (r *Runner) validateParameters(
 	ctx context.Context, st view.Status, put fsm.ParametersPut, o ConfigOptions,
 ) (*ParameterReport, error) {
-	s, old, next := st.State, st.State.Cluster.Parameters.Scopes[put.Scope], put.Parameters
+	s := st.State
+	old := st.State.Cluster.Parameters.Scopes[put.Scope]
+	next := put.Parameters
 	newHBA := addedLines(old.HBA, next.HBA)
 	badLines := errlist.Join(
 		pgformat.ValidateHBALines("", newHBA),
 		pgformat.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
 	)
 	if badLines != nil { // The servers still validate the values.
-		if next.HBA, next.Ident = old.HBA, old.Ident; next.Equal(old) {
+		next.HBA, next.Ident = old.HBA, old.Ident
+		if next.Equal(old) {
 			return nil, &InvalidError{badLines}
 		}
 	}

@@ -34,7 +34,9 @@ func (v *clientConn) attach(try func(s *assignment, waitDeadline time.Time) erro
 	waitDeadline := time.Now().Add(v.l.WaitLimit)
 	waitTimer := time.NewTimer(v.l.WaitLimit)
 	defer waitTimer.Stop()
-	tried, pause, waiting := map[targetKey]bool{}, firstRetryDelay, false
+	tried := map[targetKey]bool{}
+	pause := firstRetryDelay
+	waiting := false
 	var last error
 	for {
 		s, changed := v.l.balancer.assign(v.ctx, tried)

@@ -29,7 +29,9 @@ func readHeader(r io.Reader) (netip.AddrPort, error) {
 	if string(head[:len(headerSignature)]) != headerSignature {
 		return none, fmt.Errorf("%w: missing the signature of PROXY protocol version 2", errHeader)
 	}
-	command, family, n := head[12], head[13], int(binary.BigEndian.Uint16(head[14:]))
+	command := head[12]
+	family := head[13]
+	n := int(binary.BigEndian.Uint16(head[14:]))
 	if command != 0x20 && command != 0x21 {
 		return none, fmt.Errorf("%w: unsupported version and command byte %#02x", errHeader, command)
 	}

@@ -337,7 +337,8 @@ func (c *clientCounter) add(a netip.Addr) (excess int) {
 func (c *clientCounter) remove(a netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.n[a]--; c.n[a] == 0 {
+	c.n[a]--
+	if c.n[a] == 0 {
 		delete(c.n, a)
 	}
 }

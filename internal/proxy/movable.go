@@ -54,7 +54,8 @@ func (c countingConn) Write(p []byte) (int, error) {
 func (c *movableConn) acceptTLS() (err error) {
 	raw, isDirect := newRawConn(c.client), c.packet.packetKind == wantTLS
 	counted := countingConn{raw, raw, &c.l.count.toServer, &c.l.count.toClient}
-	if c.stream = counted; c.packet.packetKind == wantSession {
+	c.stream = counted
+	if c.packet.packetKind == wantSession {
 		return nil
 	}
 	if isDirect {
@@ -64,7 +65,8 @@ func (c *movableConn) acceptTLS() (err error) {
 	}
 	conn := tls.Server(counted, c.certificates.buildConfigForClients())
 	c.stream, c.usesTLS = conn, true
-	if c.packet, err = readPacket(conn); err != nil {
+	c.packet, err = readPacket(conn)
+	if err != nil {
 		return err
 	}
 	if kind := c.packet.packetKind; kind != wantSession && kind != wantCancel ||
@@ -76,7 +78,8 @@ func (c *movableConn) acceptTLS() (err error) {
 
 // run logs the client in, and relays its session.
 func (c *movableConn) run() (err error) {
-	if c.startup, err = parseStartup(c.packet.raw); err != nil {
+	c.startup, err = parseStartup(c.packet.raw)
+	if err != nil {
 		return c.countStartupFailure(err)
 	}
 	c.session = session.New(c.stream, c.startup.user, c.startup.database)

@@ -58,7 +58,9 @@ func readPacket(r io.Reader) (packet, error) {
 	case codeSSL, codeGSS:
 		p.packetKind, most = wantEncryption, packetHeaderLen
 	case codeCancel:
-		p.packetKind, least, most = wantCancel, minCancelLen, maxCancelLen
+		p.packetKind = wantCancel
+		least = minCancelLen
+		most = maxCancelLen
 	}
 	if n < least || n > most {
 		return packet{}, fmt.Errorf("%w: code %d with a length of %d bytes", errMalformed, code, n)

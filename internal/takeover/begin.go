@@ -47,7 +47,8 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 			}),
 		}
 		h.Record.Role.Postmaster = postmaster
-		if h.Record.Conf, err = server.ReadConfFile(h.Record.ConfFile); err != nil {
+		h.Record.Conf, err = server.ReadConfFile(h.Record.ConfFile)
+		if err != nil {
 			return err
 		}
 		if err := r.enterPhase(PatroniStopped); err != nil {

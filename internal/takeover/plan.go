@@ -51,7 +51,9 @@ func MayBeSynchronous(n fsm.Node) bool { return !n.Tags.NoSync && n.Tags.Replica
 // proven standby.
 func (all Surveys) ProveHistory(standby, primary Survey) error {
 	for range all { // This loop follows the upstreams. More hops than members means a cycle.
-		own, wanted, name := standby.Server, primary.Server, standby.Node.Name
+		own := standby.Server
+		wanted := primary.Server
+		name := standby.Node.Name
 		address := net.JoinHostPort(own.UpstreamHost, own.UpstreamPort)
 		i := all.indexOfUpstream(own)
 		switch {

@@ -19,7 +19,9 @@ func (all Surveys) ChooseSuccessor() (Survey, error) {
 		return Survey{}, errors.New("no standby is left")
 	}
 	for _, s := range all {
-		own, first, name := s.Server, all[0].Server, s.Node.Name
+		own := s.Server
+		first := all[0].Server
+		name := s.Node.Name
 		switch {
 		case s.ServerError != "":
 			return s, fmt.Errorf("%s: %s", name, s.ServerError)

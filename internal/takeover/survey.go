@@ -128,7 +128,8 @@ func OpenHost(
 		if err == nil {
 			h.Dynamic, err = h.Client.FetchDynamicConfig(ctx)
 		}
-		if h.Status = &status; err != nil {
+		h.Status = &status
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -185,7 +186,8 @@ func (h *Host) Survey(ctx context.Context, r SurveyRequest) (s Survey, err error
 	s.WasPrimaryAtHandover, s.IsSyncPinned = h.Record.Role.IsPrimary, h.Record.IsSyncPinned
 	s.SavedPause, s.WasManaged = h.Client.ReadSavedPauseState(), h.Record.WasManaged
 	if r.WithStore {
-		if s.Store, err = h.Record.Service.ReadStore(ctx, h.Account, h.Config.Node.Group); err != nil {
+		s.Store, err = h.Record.Service.ReadStore(ctx, h.Account, h.Config.Node.Group)
+		if err != nil {
 			return s, err
 		}
 	}
@@ -211,12 +213,15 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 		return err
 	}
 	certs := &h.Config.Certificates
-	certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
+	certs.CertFile = a.TLS.CertFile
+	certs.KeyFile = a.TLS.KeyFile
+	certs.CAFile = a.TLS.CAFile
 	h.Config.PostgreSQL.SocketDir, h.Record.ConfFile = a.SocketDir, a.ConfigFile
 	h.Record.ConfigDigest = digest([]any{
 		Translate(config.Default(), h.Client.Config, h.Dynamic, "").Config, a.TLS, a.SocketDir, a.ConfigFile,
 	})
-	if s.Server, err = h.ReadServer(ctx); err != nil {
+	s.Server, err = h.ReadServer(ctx)
+	if err != nil {
 		return err
 	}
 	s.Parameters = fsm.Parameters{Values: maps.Clone(a.Parameters), HBA: a.HBA, Ident: a.Ident}

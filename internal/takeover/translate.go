@@ -141,10 +141,12 @@ func toNodeName(member string) string {
 
 func (t *translator) translateIdentity() {
 	c, node := t.Effective, &t.Config.Node
-	if node.Name = toNodeName(c["name"]); node.Name != c["name"] {
+	node.Name = toNodeName(c["name"])
+	if node.Name != c["name"] {
 		t.setVerdict("name", Changed, "node.name is %s, because it can contain only a-z, 0-9 and hyphens", node.Name)
 	}
-	if t.Config.Citus.Enabled = c["citus.group"] != ""; t.Config.Citus.Enabled {
+	t.Config.Citus.Enabled = c["citus.group"] != ""
+	if t.Config.Citus.Enabled {
 		node.Group = t.parseInt("citus.group", 0)
 	}
 	levels := map[string]string{"DEBUG": "debug", "WARNING": "warn", "ERROR": "error", "CRITICAL": "error"}
@@ -189,7 +191,9 @@ func (t *translator) translateAPI() {
 	c, api := t.Effective.Section("restapi"), &t.Config.API
 	api.Listen, api.Advertise = t.Effective.APIListenAddress(), c["connect_address"]
 	if c["certfile"] != "" {
-		api.TLS, api.CertFile, api.KeyFile = "on", c["certfile"], cmp.Or(c["keyfile"], c["certfile"])
+		api.TLS = "on"
+		api.CertFile = c["certfile"]
+		api.KeyFile = cmp.Or(c["keyfile"], c["certfile"])
 		if verify := c["verify_client"]; verify == "optional" || verify == "required" {
 			api.ClientCAFile = c["cafile"]
 		}
@@ -217,7 +221,8 @@ func (t *translator) translateTags() {
 	if len(c) > 0 {
 		tags.User = c
 	}
-	if t.Config.Node.Tags = tags; tags.NoStream {
+	t.Config.Node.Tags = tags
+	if tags.NoStream {
 		t.setVerdict("tags.nostream", Refused, "a standby must stream during the takeover: remove the tag until then")
 	}
 }
@@ -232,7 +237,8 @@ func (t *translator) translateHooks() {
 	} {
 		key := "postgresql." + name
 		words, err := shlex.Split(t.Effective[key])
-		if *command = nil; err != nil || len(words) > 0 && !filepath.IsAbs(words[0]) {
+		*command = nil
+		if err != nil || len(words) > 0 && !filepath.IsAbs(words[0]) {
 			t.setVerdict(key, Refused, "the command must begin with an absolute path, and have balanced quotes")
 		} else if len(words) > 0 {
 			*command = words
@@ -333,7 +339,9 @@ func (t *translator) translateSlots() {
 		c := t.dynamic.Section("slots." + name)
 		slot := fsm.Slot{Name: name, Type: fsm.Physical}
 		if c["type"] != "physical" && c["database"] != "" {
-			slot.Type, slot.Database, slot.Plugin = fsm.Logical, c["database"], c["plugin"]
+			slot.Type = fsm.Logical
+			slot.Database = c["database"]
+			slot.Plugin = c["plugin"]
 		}
 		if err := slot.Check(); err != nil {
 			t.setVerdict("slots."+name, Refused, "%v", err)

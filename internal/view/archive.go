@@ -34,7 +34,8 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	if primary.Replay != 0 {
 		a.Behind = lagBehind(primary.Replay, g.Archived.LSN)
 	}
-	if a.From, a.To = s.RecoverableRange(g); a.To.Before(a.From) {
+	a.From, a.To = s.RecoverableRange(g)
+	if a.To.Before(a.From) {
 		a.To = time.Time{}
 	}
 	for _, r := range g.Backups.Repositories {

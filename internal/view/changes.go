@@ -127,8 +127,12 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 		c := &out[len(out)-1]
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))
-		if c.To = ""; !h.Kind.EndsLease() {
-			c.To, c.Epoch, c.Timeline, c.Done = s.Name(h.Node), h.Epoch.String(), h.Timeline, h.Kind == fsm.EventOpened
+		c.To = ""
+		if !h.Kind.EndsLease() {
+			c.To = s.Name(h.Node)
+			c.Epoch = h.Epoch.String()
+			c.Timeline = h.Timeline
+			c.Done = h.Kind == fsm.EventOpened
 		}
 		if c.Done {
 			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored) {
@@ -163,7 +167,8 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 	c := Change{Group: g, At: h.At, Kind: kind, By: by, Index: h.Index}
 	switch {
 	case h.Kind.EndsLease():
-		if c.From = s.Name(h.Node); kind == Unplanned {
+		c.From = s.Name(h.Node)
+		if kind == Unplanned {
 			c.Cause = EventText(s, g, h.Event, nil)
 		}
 	case h.Epoch.N <= 1:
@@ -189,10 +194,13 @@ func (c *Change) applyTiming(s *fsm.State, t *fsm.Timing) {
 	if t == nil {
 		return
 	}
-	c.Timed, c.AtLeast, c.Steps = true, t.AtLeast, nil
+	c.Timed = true
+	c.AtLeast = t.AtLeast
+	c.Steps = nil
 	for i, m := range t.Steps {
 		step := newStep(s, c.Group, m.Event)
-		if step.MS = m.MS; i+1 < len(t.Steps) {
+		step.MS = m.MS
+		if i+1 < len(t.Steps) {
 			step.TookMS = t.Steps[i+1].MS - m.MS
 		}
 		c.Steps, c.GapMS = append(c.Steps, step), c.GapMS+step.TookMS

@@ -189,7 +189,8 @@ func newGroup(st Status, g fsm.Group) Group {
 		v.EarlyFailoverObstacle = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
 			State: s, Group: g, SinceKeepalive: st.SinceKeepalive,
 		}))
-		if v.EarlyFailover = "yes"; v.EarlyFailoverObstacle != "" {
+		v.EarlyFailover = "yes"
+		if v.EarlyFailoverObstacle != "" {
 			v.EarlyFailover = "no: " + v.EarlyFailoverObstacle
 		}
 	}

@@ -195,7 +195,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		}
 		return ""
 	}
-	node, repo, stamp := s.Name(e.Node), wording.RepositoryName(e.Repo), e.Time.Format(time.RFC3339)
+	node := s.Name(e.Node)
+	repo := wording.RepositoryName(e.Repo)
+	stamp := e.Time.Format(time.RFC3339)
 	by, reason := wording.Author(e.By), wording.Describe(e.Reason)
 	if zone != nil {
 		stamp = Time(e.Time, zone)

@@ -69,7 +69,9 @@ func newProblem(code ProblemCode) Problem {
 // Besides fmt verbs, the format may contain placeholders such as {group}, which stand for the group's name.
 func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
-	p.Group, p.Node, p.Text = group, node, f.st.State.Label(group).Sprintf(format, args...)
+	p.Group = group
+	p.Node = node
+	p.Text = f.st.State.Label(group).Sprintf(format, args...)
 	p.Headline, f.found = p.Text, append(f.found, &p)
 	return &p
 }

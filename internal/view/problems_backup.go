@@ -69,7 +69,8 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 		p.Node, p.Since = f.st.State.Name(b.Node), b.Ended
 	case !b.Interrupted():
 		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(wording.Describe(b.Reason))
-		if p.Since = b.Ended; b.Stored {
+		p.Since = b.Ended
+		if b.Stored {
 			p.Reaction = "starts the next backup at the time set in backup_at"
 		}
 	case g.Backups.Run == nil:

@@ -285,7 +285,8 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if r := g.Restore; r != nil {
 		p := f.addForGroup("restoring", g.ID, "a restore to %s is in progress, requested by %s",
 			Time(r.To, cmp.Or(f.st.Zone, time.UTC)), wording.Author(r.By))
-		if p.Since = r.At; r.Final {
+		p.Since = r.At
+		if r.Final {
 			p.Step = NextStep{Advice: "wait: the restore can no longer be cancelled"}
 		}
 	}

@@ -27,7 +27,9 @@ type ZoneWarning struct {
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 	for _, risk := range decide.ZoneRisks(st.State, st.Raft.Voters()) {
 		label := st.State.Label(risk.Group)
-		who, why, hint := label.Expand("{group}"), "", NextStep{}
+		who := label.Expand("{group}")
+		why := ""
+		hint := NextStep{}
 		switch risk.Cause {
 		case decide.ZoneHasRaftQuorum:
 			if why = "the Raft voters in other zones are not a majority"; st.State.ShowsGroups() {

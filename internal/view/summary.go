@@ -82,7 +82,9 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(c, p), p.Key()
 	case p.Code == problemPaused || p.Code == problemMaintenance || p.Code == problemMaintenanceOverdue:
 		text, age := failoverOffHeadline(st, c)
-		s.Sign, s.Headline, s.Key = "=", healthyHeadline+". "+text+age, text
+		s.Sign = "="
+		s.Headline = healthyHeadline + ". " + text + age
+		s.Key = text
 	case unsaved >= 0: // The problem remains a note, so that playbooks do not wait for the first backup.
 		p = c.Problems[unsaved]
 		p.Grade = Risk
@@ -92,7 +94,11 @@ func newSummary(st Status, c Cluster) Summary {
 		p = Problem{}
 	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
-	s.Grade, s.Reaction, s.Next, s.Runbook, s.Help = p.Grade, p.Reaction, p.Step.String(), p.Runbook, p.Help
+	s.Grade = p.Grade
+	s.Reaction = p.Reaction
+	s.Next = p.Step.String()
+	s.Runbook = p.Runbook
+	s.Help = p.Help
 	s.Step = p.Step
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Reaction == "" {

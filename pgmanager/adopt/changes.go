@@ -135,7 +135,9 @@ func (ad *Adopter) compareParameters(a *Adoption) {
 			a.Refusals[name] = change.Reason
 		}
 		if _, isOverridden := ad.Host.Parameters[name]; isOverridden && !s.IsReserved(name) {
-			change.Old, change.New, change.Reason = hiddenValue, hiddenValue, reasonAddress
+			change.Old = hiddenValue
+			change.New = hiddenValue
+			change.Reason = reasonAddress
 		}
 		if old != "" && slices.Contains(secretSettings, name) || linkCredential.MatchString(old) {
 			change.Old = hiddenValue
@@ -184,7 +186,8 @@ func (ad *Adopter) inspectTLS(a *Adoption, values map[string]string) {
 		a.Refusals["ssl_ca_file"] = "the file must contain only CA certificates, and one that has not expired; " +
 			"otherwise client certificates would be rejected"
 	}
-	if a.TLS = files; ad.checkKeyPair(files) == nil {
+	a.TLS = files
+	if ad.checkKeyPair(files) == nil {
 		return
 	}
 	a.TLS.CertFile, a.TLS.KeyFile = "", ""

@@ -118,11 +118,13 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	if err != nil {
 		return a, err
 	}
-	if a.HBA, err = settings.ReadClientRules(ad.Host.Account, a.HBAFile); err != nil {
+	a.HBA, err = settings.ReadClientRules(ad.Host.Account, a.HBAFile)
+	if err != nil {
 		return a, err
 	}
 	a.Parameters, a.IdentFile = ad.selectKeptParameters(s, a.configured), s["ident_file"]
-	if a.Ident, err = settings.ReadIdentMaps(ad.Host.Account, a.IdentFile); err != nil {
+	a.Ident, err = settings.ReadIdentMaps(ad.Host.Account, a.IdentFile)
+	if err != nil {
 		return a, err
 	}
 	a.Refusals = map[string]string{}
@@ -184,7 +186,8 @@ func (ad *Adopter) adjustableSettings() []string {
 
 // inspectStopped reads the settings that a stopped server would have at its next start, and fills in the Adoption.
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
-	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
+	a.ConfigFile = ad.findConfigFile()
+	if a.ConfigFile == "" {
 		return nil, fmt.Errorf("postgresql.conf was not found: start PostgreSQL once, "+
 			"or create a symbolic link to the file at %s", ad.Host.DataPath("postgresql.conf"))
 	}
@@ -192,10 +195,12 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	if err != nil {
 		return nil, err
 	}
-	if a.configured, err = ad.readConfiguredSettings(ctx, a.ConfigFile, s); err != nil {
+	a.configured, err = ad.readConfiguredSettings(ctx, a.ConfigFile, s)
+	if err != nil {
 		return nil, err
 	}
-	if a.effective, err = ad.readManagedValues(ctx, *a, s); err != nil {
+	a.effective, err = ad.readManagedValues(ctx, *a, s)
+	if err != nil {
 		return nil, err
 	}
 	slots, err := ad.Host.Account.ReadDir(ad.Host.DataPath("pg_replslot"))
@@ -209,7 +214,8 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
 	if first = strings.Trim(strings.TrimSpace(first), `"`); first != "" {
-		if a.SocketDir, err = ad.adoptSocketDir(first); err != nil {
+		a.SocketDir, err = ad.adoptSocketDir(first)
+		if err != nil {
 			a.Notes = append(a.Notes, fmt.Sprintf("the server's socket directory %s cannot be reused: %v; "+
 				"Matriarch uses its default unless you set postgresql.socket_dir", first, err))
 		}
@@ -314,7 +320,10 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	if err != nil {
 		return nil, fmt.Errorf("could not query the running server: %w", err)
 	}
-	a.configured, a.effective, a.Slots, a.IsStandby = ans.Own, ans.Effective, ans.Slots, ans.InRecovery
+	a.configured = ans.Own
+	a.effective = ans.Effective
+	a.Slots = ans.Slots
+	a.IsStandby = ans.InRecovery
 	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.Host, ans.Settings["config_file"]), ans.Settings["hba_file"]
 	if a.IsStandby && !ad.AllowsStandby {
 		return nil, errStandby
@@ -342,7 +351,8 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 			"server, or stop the server before adopting it")
 	}
 	a.Port = p.Port
-	if a.SocketDir, err = ad.adoptSocketDir(p.SocketDir); err != nil {
+	a.SocketDir, err = ad.adoptSocketDir(p.SocketDir)
+	if err != nil {
 		return fmt.Errorf("the first directory in unix_socket_directories is unusable: %w; change the parameter and "+
 			"restart the server, or stop the server before adopting it", err)
 	}

@@ -101,7 +101,8 @@ func (ad *Adopter) restoreReplayDelays(managed []byte) (out []byte) {
 	own := ad.Files.Effective(settings.Desired{}).Parameters
 	for _, s := range pgformat.ParseFile(managed) {
 		if _, isOverridden := pgformat.UndelayedReplay[s.Name]; isOverridden {
-			if s.Value = own[s.Name]; s.Value == "" {
+			s.Value = own[s.Name]
+			if s.Value == "" {
 				continue
 			}
 		}

@@ -39,7 +39,9 @@ func (g *guard) acceptDeadline(d Deadline, now Stamp) error {
 	case g.bound.Epoch == d.Epoch:
 		g.bound = d
 	case g.graceEnd != nil && g.graceEnd.Until(now) > 0 && !d.Passed(now) && g.promoted.Less(d.Epoch):
-		g.bound, g.graceEnd, g.promoted = d, nil, d.Epoch
+		g.bound = d
+		g.graceEnd = nil
+		g.promoted = d.Epoch
 	}
 	return nil
 }
@@ -137,7 +139,11 @@ func (g *guard) resumeFencing(d *Deadline, now Stamp) error {
 
 // forgetServer clears the state of a server that has exited. The guard still remembers the last epoch that was used for
 // a promotion, so that no epoch is used twice.
-func (g *guard) forgetServer() { g.bound, g.primary, g.graceEnd = Deadline{}, false, nil }
+func (g *guard) forgetServer() {
+	g.bound = Deadline{}
+	g.primary = false
+	g.graceEnd = nil
+}
 
 // stopDeadline returns the time by which the server must have exited. armed is false if there is no such time: the
 // server is a plain standby, or fencing is suspended.

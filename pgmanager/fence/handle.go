@@ -67,7 +67,9 @@ func (s *sentinel) handleRequest(in incoming) {
 func (s *sentinel) reply(in incoming, st *Status, err error) {
 	resp := Response{ID: in.req.ID, Status: st}
 	if err != nil {
-		resp.Status, resp.Code, resp.Error = nil, ErrFailed, err.Error()
+		resp.Status = nil
+		resp.Code = ErrFailed
+		resp.Error = err.Error()
 		if e, ok := errors.AsType[*Error](err); ok {
 			resp.Code = e.Code
 		}
@@ -124,7 +126,9 @@ func (s *sentinel) status() Status {
 	if s.guard.primary {
 		st.Role = RolePrimary
 	}
-	st.StartedAt, st.Adopted, st.ProcessCount = s.pm.started.UTC(), s.pm.adopted(), 1
+	st.StartedAt = s.pm.started.UTC()
+	st.Adopted = s.pm.adopted()
+	st.ProcessCount = 1
 	if s.exit == nil {
 		st.Postmaster = s.pm.pid
 		st.ProcessCount += countChildren(s.pm.pid)
@@ -167,7 +171,10 @@ func (s *sentinel) start(r *StartRequest) error {
 
 // beginSupervising resets the sentinel's state for a postmaster that was just started or adopted.
 func (s *sentinel) beginSupervising(pm *postmaster) {
-	s.pm, s.phase, s.childless, s.promotionSignalled = pm, running, false, false
+	s.pm = pm
+	s.phase = running
+	s.childless = false
+	s.promotionSignalled = false
 	s.nextRoleCheck = Clock().Add(rolePoll)
 }
 

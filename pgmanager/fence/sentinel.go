@@ -237,7 +237,9 @@ func (s *sentinel) onPostmasterExit(e Exit) {
 		s.setReason("exited", "the postmaster exited without a stop request from Matriarch")
 		e.Reason = s.reason
 	}
-	e.At, e.Fenced, e.Cause = time.Now().UTC(), s.fenced, s.cause
+	e.At = time.Now().UTC()
+	e.Fenced = s.fenced
+	e.Cause = s.cause
 	s.exit = &e
 	s.startKill(e.Reason)
 }
@@ -351,7 +353,11 @@ func (s *sentinel) startKill(reason string) {
 	if s.phase == killing {
 		return
 	}
-	s.phase, s.reason, s.killBackoff, s.killSince, s.slowKillLogged = killing, reason, minBackoff, Clock(), false
+	s.phase = killing
+	s.reason = reason
+	s.killBackoff = minBackoff
+	s.killSince = Clock()
+	s.slowKillLogged = false
 	if !s.pm.adopted() && s.exit == nil {
 		if err := s.pm.signal(unix.SIGKILL); err != nil {
 			s.log.Error("could not kill the postmaster", "error", err)
@@ -384,8 +390,14 @@ func (s *sentinel) onAllProcessesGone() {
 	if s.pm.adopted() {
 		_ = unix.Close(s.pm.pidfd)
 	}
-	s.lastExit, s.exit, s.pm = s.exit, nil, nil
-	s.phase, s.killAt, s.reason, s.fenced, s.promotionSignalled = idle, nil, "", false, false
+	s.lastExit = s.exit
+	s.exit = nil
+	s.pm = nil
+	s.phase = idle
+	s.killAt = nil
+	s.reason = ""
+	s.fenced = false
+	s.promotionSignalled = false
 	s.guard.forgetServer()
 	s.watchdog.disarm(Clock())
 	s.sendEvent(Exited, s.lastExit.Reason)

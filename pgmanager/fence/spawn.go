@@ -46,7 +46,10 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	}
 	defer log.Close()
 	cmd := exec.Command(cfg.Executable, cfg.Args...)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = cfg.Env, "/", log, log
+	cmd.Env = cfg.Env
+	cmd.Dir = "/"
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if os.Geteuid() == 0 { // The sentinel gets root's file permissions, which the caller may have dropped.
 		cmd.SysProcAttr.Credential = &syscall.Credential{}

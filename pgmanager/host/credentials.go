@@ -155,7 +155,8 @@ func (c *Credentials) refreshCredentials() error {
 // ReadTLS returns the installed certificates and keys. Missing files are not an error.
 func (c *Credentials) ReadTLS() (f TLSFiles, err error) {
 	for _, x := range f.withPaths(c.Host.TLSFilePaths()) {
-		if *x.pem, err = c.Host.ReadConfFile(x.path); errutil.IgnoreNotExist(err) != nil {
+		*x.pem, err = c.Host.ReadConfFile(x.path)
+		if errutil.IgnoreNotExist(err) != nil {
 			return f, fmt.Errorf("could not read the installed certificates: %w", err)
 		}
 	}

@@ -117,7 +117,10 @@ func (h *Host) Execute(
 // exits.
 func (h *Host) newProcess(ctx context.Context, path string, args, env []string, grace time.Duration) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Dir, cmd.Env, cmd.WaitDelay, cmd.SysProcAttr = "/", env, grace, h.Account.ProcessAttributes()
+	cmd.Dir = "/"
+	cmd.Env = env
+	cmd.WaitDelay = grace
+	cmd.SysProcAttr = h.Account.ProcessAttributes()
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	return cmd
 }

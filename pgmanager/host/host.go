@@ -44,7 +44,8 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	cfg.ConfigFile = cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf"))
 	h := &Host{Config: cfg, Account: as, Log: log}
 	h.Postmaster = NewPostmaster(h)
-	if h.Tools, err = findToolsFor(as, cfg.BinDir, h.ReadMajorVersion(h.DataDir)); err != nil {
+	h.Tools, err = findToolsFor(as, cfg.BinDir, h.ReadMajorVersion(h.DataDir))
+	if err != nil {
 		return nil, err
 	}
 	return h, nil

@@ -73,7 +73,9 @@ func (s *Sessions) UsePasswords(superuserPassword, replicationPassword string) {
 	if now.Superuser != superuserPassword {
 		now.alternate = now.Superuser
 	}
-	now.Superuser, now.Replication, now.IsStaged = superuserPassword, replicationPassword, false
+	now.Superuser = superuserPassword
+	now.Replication = replicationPassword
+	now.IsStaged = false
 	s.passwords.Store(&now)
 }
 

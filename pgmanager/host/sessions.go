@@ -110,9 +110,13 @@ func (s *Sessions) ConnectAsClient(
 	if err != nil {
 		return nil, err
 	}
-	cfg.Host, cfg.Database, cfg.ConnectTimeout, cfg.OnNotice = s.Host.loopbackAddress(), database, 0, onNotice
+	cfg.Host = s.Host.loopbackAddress()
+	cfg.Database = database
+	cfg.ConnectTimeout = 0
+	cfg.OnNotice = onNotice
 	// The only fallback is a connection without TLS, which would hide a failure of TLS.
-	if cfg.Fallbacks = nil; s.Host.RunsWithoutTLS() {
+	cfg.Fallbacks = nil
+	if s.Host.RunsWithoutTLS() {
 		cfg.TLSConfig = nil
 	}
 	cfg.RuntimeParams = map[string]string{
@@ -242,7 +246,9 @@ func (s *Sessions) ConnConfigAs(
 	if certificates {
 		ci = s.Host.TLSFilePaths().ClientConninfo(keyPair)
 	}
-	ci["host"], ci["port"], ci["dbname"] = server.Host, strconv.Itoa(server.Port), MaintenanceDB
+	ci["host"] = server.Host
+	ci["port"] = strconv.Itoa(server.Port)
+	ci["dbname"] = MaintenanceDB
 	var cfg *pgx.ConnConfig
 	err := s.Host.Account.Do(func() (err error) { // ParseConfig reads the certificates.
 		cfg, err = pgx.ParseConfig(ci.String())

@@ -173,7 +173,9 @@ func (l LocalState) clone() LocalState {
 		l.Unfinished, u.ExternalLocations = &u, maps.Clone(u.ExternalLocations)
 		if u.Swap != nil {
 			swap := *u.Swap
-			u.Swap, swap.Lineage, swap.Note.Lineage = &swap, maps.Clone(swap.Lineage), maps.Clone(swap.Note.Lineage)
+			u.Swap = &swap
+			swap.Lineage = maps.Clone(swap.Lineage)
+			swap.Note.Lineage = maps.Clone(swap.Note.Lineage)
 		}
 	}
 	return l
@@ -264,8 +266,12 @@ func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.
 			l.RestoredCopy, l.InstalledRestore = "", u.Swap.Restore
 		}
 		l.Lineage = lineage
-		l.SystemID, l.Unfinished, l.ReadySlots = systemID, nil, nil
-		l.Checkpoint, l.IsOlderCopy, l.OlderCopyID = 0, false, ""
+		l.SystemID = systemID
+		l.Unfinished = nil
+		l.ReadySlots = nil
+		l.Checkpoint = 0
+		l.IsOlderCopy = false
+		l.OlderCopyID = ""
 		l.DirectoryID, l.Flushed = "", FlushRecord{}
 		return nil
 	})

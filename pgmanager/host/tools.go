@@ -151,7 +151,9 @@ func inspectTools(osAccount osuser.Account, dir string) (Tools, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version")
-	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", osAccount.Environment(), osAccount.ProcessAttributes()
+	cmd.Dir = "/"
+	cmd.Env = osAccount.Environment()
+	cmd.SysProcAttr = osAccount.ProcessAttributes()
 	out, err := limit.CommandOutput(cmd, 1)
 	if err != nil {
 		return Tools{}, fmt.Errorf("could not get the version of %s: %w", filepath.Join(dir, "postgres"), err)

@@ -46,7 +46,8 @@ func ParsePidFile(content []byte) (PidFile, error) {
 		p.Started = time.Unix(sec, 0).UTC()
 	}
 	if s := at(3); s != "" {
-		if p.Port, err = strconv.Atoi(s); err != nil {
+		p.Port, err = strconv.Atoi(s)
+		if err != nil {
 			return PidFile{}, fmt.Errorf("could not parse postmaster.pid: port %q is not a number", s)
 		}
 	}

@@ -146,7 +146,9 @@ func (s Settings) fixed() map[string]string {
 		m["wal_retrieve_retry_interval"] = "5s"
 	}
 	if s.TLS != nil {
-		m["ssl"], m["ssl_cert_file"], m["ssl_key_file"] = "on", s.TLS.Server.Cert, s.TLS.Server.Key
+		m["ssl"] = "on"
+		m["ssl_cert_file"] = s.TLS.Server.Cert
+		m["ssl_key_file"] = s.TLS.Server.Key
 		m["ssl_ca_file"], m["ssl_crl_file"] = s.TLS.CAFile, s.TLS.CRLFile
 	}
 	if s.Citus {

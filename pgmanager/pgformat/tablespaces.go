@@ -47,7 +47,8 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 	}
 	end := start + fsm.LSN(len(segment))
 	w := wal{read: func(at fsm.LSN, b []byte) bool { return at < end && copy(b, segment[at-start:]) == len(b) }}
-	if w.page = w.pageSize(start); w.page == 0 || fsm.LSN(len(segment))%w.page != 0 {
+	w.page = w.pageSize(start)
+	if w.page == 0 || fsm.LSN(len(segment))%w.page != 0 {
 		return nil, false, fmt.Errorf("the WAL segment at %s has an invalid header or size", start)
 	}
 	// the bytes read so far; empty for a record that is too long to matter
@@ -80,7 +81,8 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 			}
 			if left -= n; left == 0 && createsTablespace(record) {
 				t, ok := parseTablespace(record[recordHeader:])
-				if t.At = at; !ok {
+				t.At = at
+				if !ok {
 					return nil, changed, fmt.Errorf("the CREATE TABLESPACE record at %s has an unknown format", at)
 				}
 				found = append(found, t)

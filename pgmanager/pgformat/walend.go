@@ -20,8 +20,10 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 	for w.isSegmentUsed(last + w.segment) {
 		last += w.segment
 	}
-	if w.page = w.pageSize(last); w.page == 0 {
-		if w.page = w.pageSize(last - w.segment); w.page == 0 {
+	w.page = w.pageSize(last)
+	if w.page == 0 {
+		w.page = w.pageSize(last - w.segment)
+		if w.page == 0 {
 			return replayed
 		}
 	}
@@ -43,7 +45,8 @@ func WALEnd(replayed fsm.LSN, segSize uint64, read ReadWAL) fsm.LSN {
 // RecordEnd returns the end of the WAL record that begins at start. ok is false if no valid record begins there.
 func RecordEnd(start fsm.LSN, segSize uint64, read ReadWAL) (end fsm.LSN, ok bool) {
 	w := wal{segment: fsm.LSN(segSize), read: read}
-	if w.page = w.pageSize(start - start%w.segment); w.page == 0 {
+	w.page = w.pageSize(start - start%w.segment)
+	if w.page == 0 {
 		return 0, false
 	}
 	_, end, ok = w.record(start, 0)

@@ -19,7 +19,8 @@ type WALScanner struct {
 func NewWALScanner(end fsm.LSN, segSize uint64, read ReadWAL) WALScanner {
 	const defaultPageSize = 8192
 	w := wal{segment: fsm.LSN(segSize), read: read}
-	if w.page = w.pageSize((end - 1) / w.segment * w.segment); w.page == 0 {
+	w.page = w.pageSize((end - 1) / w.segment * w.segment)
+	if w.page == 0 {
 		w.page = defaultPageSize
 	}
 	return WALScanner{w, end}

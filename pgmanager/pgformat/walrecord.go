@@ -137,7 +137,8 @@ func (r walRecord) changesSharedCatalog() bool {
 func LastTimestamp(start fsm.LSN, segmentSize uint64, read ReadWAL) (last time.Time) {
 	end := start + fsm.LSN(segmentSize)
 	w := wal{segment: fsm.LSN(segmentSize), read: func(at fsm.LSN, b []byte) bool { return at < end && read(at, b) }}
-	if w.page = w.pageSize(start); w.page == 0 {
+	w.page = w.pageSize(start)
+	if w.page == 0 {
 		return last
 	}
 	first, ok := w.firstRecord(start)

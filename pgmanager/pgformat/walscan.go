@@ -84,7 +84,8 @@ func ScanWAL(backup BackupState, target RecoveryTarget, read ReadWAL) (WALScan, 
 		return WALScan{}, err
 	}
 	w := wal{segment: fsm.LSN(backup.Control.SegmentSize), read: read}
-	if w.page = w.pageSize(start - start%w.segment); w.page == 0 {
+	w.page = w.pageSize(start - start%w.segment)
+	if w.page == 0 {
 		return s.WALScan, nil
 	}
 	for r := range w.records(start) {
@@ -144,7 +145,9 @@ func (s *walScanner) addRecord(r walRecord, target RecoveryTarget) bool {
 	}
 	endsBackup := !s.Consistent && s.endsBackup(r)
 	if !byTime || hasTime || endsBackup {
-		s.LastRecord, s.End, s.Consistent = r.start, r.end, s.Consistent || endsBackup
+		s.LastRecord = r.start
+		s.End = r.end
+		s.Consistent = s.Consistent || endsBackup
 		s.Control.TrackCommitTimestamp = s.commitTimestamps
 	}
 	if target.Name != "" && r.restorePointName() == target.Name {

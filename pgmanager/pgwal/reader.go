@@ -62,7 +62,8 @@ func (r *SegmentReader) ReadBuffered(at fsm.LSN, b []byte) bool {
 	if start := at - at%chunkSize; r.chunk == nil || start != r.chunkStart {
 		r.chunk, r.chunkStart = slices.Grow(r.chunk[:0], chunkSize)[:chunkSize], start
 		if !r.Read(start, r.chunk) {
-			if r.chunk = nil; r.file != nil && r.Err == nil {
+			r.chunk = nil
+			if r.file != nil && r.Err == nil {
 				r.Err = fmt.Errorf("the WAL segment at %s is shorter than %d bytes", at-at%r.Size, uint64(r.Size))
 			}
 			return false

@@ -169,7 +169,9 @@ func (c *Cloner) watchBackup(
 			return err
 		}
 		if size, n := c.Data.SizeOf(ctx, rec.IncompleteDirs...), u.segments.Load(); size != bytes || n != segments {
-			bytes, segments, moved = size, n, time.Now()
+			bytes = size
+			segments = n
+			moved = time.Now()
 		}
 		if progress != nil {
 			progress(min(bytes, b.Spec.Size), b.Spec.Size)

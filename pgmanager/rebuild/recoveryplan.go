@@ -95,7 +95,8 @@ func (u *unpackedBackup) planRecovery(
 	if err := wal.checkReachesTarget(p, plan.WALScan, r.FileEnd, r.Missing); err != nil {
 		return plan, err
 	}
-	if plan.settings, err = s.recoverySettings(dir, plan.WALScan); err == nil && p.BeforeReplay != nil {
+	plan.settings, err = s.recoverySettings(dir, plan.WALScan)
+	if err == nil && p.BeforeReplay != nil {
 		p.BeforeReplay()
 	}
 	return plan, err
@@ -131,7 +132,8 @@ func (w *archivedWAL) checkReachesTarget(
 }
 
 func (s *Staging) readBackupState(ctx context.Context, dir string) (b pgformat.BackupState, err error) {
-	if b.Control, err = s.Host.ControlDataOf(ctx, dir); err != nil {
+	b.Control, err = s.Host.ControlDataOf(ctx, dir)
+	if err != nil {
 		return b, err
 	}
 	b.Origins = s.Host.ReadReplicationOrigins(dir)

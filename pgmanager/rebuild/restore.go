@@ -106,7 +106,9 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 		return errors.Join(err, r.Data.RemoveIncompleteDirs(true))
 	}
 	return r.State.Update(func(rec *host.LocalState) error {
-		rec.RestoredCopy, rec.RestoredLastCommitTime, rec.IncompleteDirs = p.ID, plan.LastTime, nil
+		rec.RestoredCopy = p.ID
+		rec.RestoredLastCommitTime = plan.LastTime
+		rec.IncompleteDirs = nil
 		return nil
 	})
 }

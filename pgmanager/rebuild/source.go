@@ -67,7 +67,8 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 	}
 	rows, _ := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0)
 		FROM pg_tablespace WHERE starts_with(pg_tablespace_location(oid), '/')`)
-	if info.Tablespaces, err = pgx.CollectRows(rows, pgx.RowToStructByPos[datadir.Tablespace]); err != nil {
+	info.Tablespaces, err = pgx.CollectRows(rows, pgx.RowToStructByPos[datadir.Tablespace])
+	if err != nil {
 		return info, fmt.Errorf("could not list the tablespaces of the source server: %w", err)
 	}
 	if info.Timeline != 0 && info.Timeline != info.checkpointTimeline {

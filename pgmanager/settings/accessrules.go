@@ -119,11 +119,15 @@ func (a *AccessRules) write(template *pgformat.HBA, policy failurePolicy) (chang
 		mapProblems = nil
 		changed, adoptedErr = a.files.writeAdoptedBlock(adopted, hba, keepsOriginal)
 	}
-	allLines, clientLines, dir := a.written, hba.ListClientLines(), a.host.RunDir
+	allLines := a.written
+	clientLines := hba.ListClientLines()
+	dir := a.host.RunDir
 	if keepsOriginal { // Matriarch has taken over a running server that still uses the lines of its own pg_hba.conf.
 		problems, lockout = nil, fsm.Condition{}
 		if own, err := ReadClientRules(a.host.Account, adopted.HBAFile); err == nil {
-			allLines, clientLines, dir = own, own, filepath.Dir(adopted.HBAFile)
+			allLines = own
+			clientLines = own
+			dir = filepath.Dir(adopted.HBAFile)
 		}
 	}
 	problems.Add(mapProblems...)

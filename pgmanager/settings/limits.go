@@ -43,7 +43,9 @@ const (
 // files. The value is then raised to Matriarch's minimum, and to the value that pg_control requires. The caller passes
 // the results on the command line, which overrides every file.
 func (f *Files) nextLimits(control pgformat.ControlData, fallback map[string]string) map[string]int {
-	file, least, next := f.ReadNextStartValues(), f.Effective(Desired{}), map[string]int{}
+	file := f.ReadNextStartValues()
+	least := f.Effective(Desired{})
+	next := map[string]int{}
 	maps.Copy(file, fallback)
 	for _, l := range Limits {
 		v, err := strconv.Atoi(file[l.Name])

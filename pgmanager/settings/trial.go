@@ -109,7 +109,8 @@ func withTrialDirectory(h *host.Host, settings map[string]string, hba []string, 
 		"postgresql.conf": []byte(conf.String()), "pg_hba.conf": []byte(rules), "pg_ident.conf": nil,
 	}
 	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
-		if files[name], err = h.ReadSmallFile(h.DataPath(name)); err != nil {
+		files[name], err = h.ReadSmallFile(h.DataPath(name))
+		if err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,8 @@ type Reader struct {
 // Read adds the settings of a file and its includes. depth is 0 for a top-level file.
 func (r *Reader) Read(file string, depth int) {
 	const costOfOpen = 1 << 10 // bytes; so empty files use up the budget too
-	if r.Budget -= costOfOpen; r.Budget < 0 || depth > maxIncludeDepth || file == r.skip {
+	r.Budget -= costOfOpen
+	if r.Budget < 0 || depth > maxIncludeDepth || file == r.skip {
 		return
 	}
 	content, err := r.Account.ReadFile(file, r.Budget)

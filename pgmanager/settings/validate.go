@@ -146,14 +146,17 @@ func (v *Validator) validateParameter(
 	}
 	ch.When = chooseEffectiveTime(name, context)
 	if slices.Contains(pgformat.AgentAppliedSettings, name) { // PostgreSQL itself shows the agent's command.
-		ch.Current, ch.AlterSystemValue, ch.When = v.files.Effective(Desired{}).Parameters[name], "", AtOnce
+		ch.Current = v.files.Effective(Desired{}).Parameters[name]
+		ch.AlterSystemValue = ""
+		ch.When = AtOnce
 	}
 	if !set {
 		ch.FallbackFile, err = v.findFallbackFile(ctx, c, name)
 		return ch, err
 	}
-	if ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters),
-		checkInputFile(v.host, name, value)); ch.Refused != "" {
+	ch.Refused = cmp.Or(v.whyForbidden(name, next.Parameters),
+		checkInputFile(v.host, name, value))
+	if ch.Refused != "" {
 		return ch, nil
 	}
 	if name == "shared_buffers" {

@@ -24,11 +24,11 @@ func (r *Relations) omitGiSTDatabases(forks map[databaseDir][]string) error {
 	hasGiST := map[string]bool{} // The keys are the OIDs of databases.
 	for d, names := range forks {
 		for _, name := range names {
-			initFork, err := r.host.ReadSmallFile(d.path(relationOf(name) + initForkSuffix))
+			end, err := r.host.Account.Tail(d.path(relationOf(name)+initForkSuffix), 0, 2)
 			if err != nil {
 				return err
 			}
-			if bytes.HasSuffix(initFork, binary.NativeEndian.AppendUint16(nil, gistPageID)) {
+			if bytes.Equal(end, binary.NativeEndian.AppendUint16(nil, gistPageID)) {
 				hasGiST[filepath.Base(string(d))] = true
 			}
 		}

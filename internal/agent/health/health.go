@@ -113,7 +113,9 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	status := c.ServerStatus()
 	if target := (probeTarget{status.Postmaster, status.Primary, status.ChildrenRemain}); target != c.target {
 		c.cancelProbes()
-		c.target, c.lastResult, c.nextCheck = target, fsm.HealthCheck{}, time.Time{}
+		c.target = target
+		c.lastResult = fsm.HealthCheck{}
+		c.nextCheck = time.Time{}
 	}
 	now := time.Now()
 	if now.Before(c.nextCheck) {
@@ -168,7 +170,8 @@ func (c *Checker) onProbeEnded(p *probe) {
 	}
 	p.cancel()
 	c.probes = slices.Delete(c.probes, i, i+1)
-	if c.lastResult = p.result; !p.result.Failed {
+	c.lastResult = p.result
+	if !p.result.Failed {
 		c.cancelProbes() // After a success, a probe that still hangs proves nothing.
 	}
 	c.evaluate(p.began)
@@ -195,7 +198,8 @@ func (c *Checker) evaluate(began time.Time) {
 		c.publish(before, c.tracker.Fault)
 	}
 	if reason := wording.InconclusiveReason(c.lastResult); reason != c.lastWarning {
-		if c.lastWarning = reason; reason != "" && c.tracker.Fault.Code == "" && !c.tracker.IsChanging() {
+		c.lastWarning = reason
+		if reason != "" && c.tracker.Fault.Code == "" && !c.tracker.IsChanging() {
 			c.Log.Warn("could not check PostgreSQL's health", "reason", reason)
 		}
 	}

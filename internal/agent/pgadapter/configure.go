@@ -213,7 +213,8 @@ func (cf *Configurator) ActivateSyncCommit(ctx context.Context) error {
 func (cf *Configurator) runActivation(ctx context.Context, a *syncActivation) {
 	ctx, cancel := context.WithTimeout(ctx, activationTimeout)
 	defer cancel()
-	if a.err = cf.pg.Server.ArmSynchronousCommit(ctx); a.err != nil {
+	a.err = cf.pg.Server.ArmSynchronousCommit(ctx)
+	if a.err != nil {
 		cf.mu.Lock()
 		if cf.activation == a {
 			cf.activation = nil

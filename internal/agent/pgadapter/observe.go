@@ -72,7 +72,9 @@ func (ob *Observer) Local() (decide.Local, error) {
 		local.Damage = "the data directory is damaged: " + data.Damage.Error()
 	}
 	if pid, ok := ob.pg.Host.Postmaster.Running(); ok && pid != ob.sentinel.Status().Postmaster {
-		local.Unmanaged, local.Frozen, local.Writable = true, isFrozen(pid), !ob.pg.Host.HasStandbySignal()
+		local.Unmanaged = true
+		local.Frozen = isFrozen(pid)
+		local.Writable = !ob.pg.Host.HasStandbySignal()
 	}
 	return local, nil
 }
@@ -100,7 +102,9 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	if !o.Reachable {
 		return out
 	}
-	out.Slots, out.Flushed, out.SyncResets = translateSlots(o.Slots), o.Flushed, o.SyncResets
+	out.Slots = translateSlots(o.Slots)
+	out.Flushed = o.Flushed
+	out.SyncResets = o.SyncResets
 	ob.forecast.Refresh(ctx)
 	if sample := ob.forecast.Latest(); sample != nil {
 		out.Conditions.Add(sample.CheckSlots(out.Slots)...)
@@ -131,8 +135,12 @@ func (ob *Observer) addStandbyFacts(
 	ctx context.Context, t agent.Topology, o pgmanager.Observation, out *agent.Observation,
 ) {
 	pg := &out.PG
-	pg.LSN, pg.ReplayComplete, pg.Streaming = o.ReplayLSN, o.Settled && o.Receiver == nil, isStreaming(o)
-	pg.ReplayObstacle, pg.Delayed, out.ApplyDelay = o.ReplayWaits, o.ReplayDelay != "", o.ReplayDelay
+	pg.LSN = o.ReplayLSN
+	pg.ReplayComplete = o.Settled && o.Receiver == nil
+	pg.Streaming = isStreaming(o)
+	pg.ReplayObstacle = o.ReplayWaits
+	pg.Delayed = o.ReplayDelay != ""
+	out.ApplyDelay = o.ReplayDelay
 	out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
 	pg.SlotsOutdated = memberSlotsDiffer(relaySlots(t), o)
 	if pg.Delayed && out.Conf.Upstream == "" && o.Receiver == nil {
@@ -143,7 +151,8 @@ func (ob *Observer) addStandbyFacts(
 	out.Conditions.Add(decide.CheckStandbySlots(newSlotView(t, o), pgformat.SlotPrefix)...)
 	if o.ReplayPaused { // PostgreSQL pauses replay if a limit such as max_connections is lower than on the primary.
 		var err error
-		if pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx); err != nil {
+		pg.LimitsTooLow, err = ob.pg.Settings.LimitsTooLow(ctx)
+		if err != nil {
 			ob.log.Warn("could not determine why WAL replay is paused", "error", err)
 		}
 	}

@@ -192,7 +192,8 @@ func (r *Rebuilder) catchUpAfterRewind(
 	ctx context.Context, t agent.Topology, from fsm.NodeID, up host.Upstream,
 ) (err error) {
 	up.AppName = "matriarch_rewound"
-	if up.PassFile, err = r.pg.Credentials.WriteCredential(up.Epoch, up.Security); err != nil {
+	up.PassFile, err = r.pg.Credentials.WriteCredential(up.Epoch, up.Security)
+	if err != nil {
 		return err
 	}
 	desired, err := r.conf.prepareSettings(t, decide.Conf{Phase: decide.Closed}) // as for an ordinary start

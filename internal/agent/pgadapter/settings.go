@@ -42,7 +42,9 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID),
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
-	s.Cluster.Node, s.Cluster.Incarnation, s.Cluster.Index = t.Self, t.Incarnation, t.Index
+	s.Cluster.Node = t.Self
+	s.Cluster.Incarnation = t.Incarnation
+	s.Cluster.Index = t.Index
 	if cf.pg.Host.Citus {
 		s.Nodes = hbaHosts(strings.Fields(t.Addresses))
 	}
@@ -58,7 +60,8 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		return s, nil
 	}
 	err := cf.pg.Unlogged.DiscardContents() // The upstream's WAL makes the preserved unlogged tables stale.
-	if s.NoStream = c.NoStream; err == nil && streamSource(c) != "" {
+	s.NoStream = c.NoStream
+	if err == nil && streamSource(c) != "" {
 		s.Upstream, err = cf.prepareUpstream(t, c, s.SlotSync)
 	}
 	return s, err
@@ -90,7 +93,8 @@ func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSl
 		up.Database = host.MaintenanceDB
 	}
 	var err error
-	if up.Host, up.Port, err = splitAddress(n.Postgres); err != nil {
+	up.Host, up.Port, err = splitAddress(n.Postgres)
+	if err != nil {
 		return nil, err
 	}
 	up.PassFile, err = cf.pg.Credentials.WriteCredential(c.Epoch, up.Security)

@@ -67,7 +67,8 @@ func (m *SlotManager) ReconcileSlots(
 			v.Wanted[i].Dropped = true
 		}
 	default:
-		if v.OldestWAL, err = m.pg.WAL.FindOldest(o.WALProgress()); err == nil {
+		v.OldestWAL, err = m.pg.WAL.FindOldest(o.WALProgress())
+		if err == nil {
 			err = m.addPrimarySlots(ctx, t, &v, primary)
 		}
 	}
@@ -137,7 +138,8 @@ func (m *SlotManager) addPrimarySlots(
 	v.OnPrimary, v.Feedback = translateSlots(source.Slots), source.HasCatalogXmin
 	v.LostOnPrimary = decide.SlotsLostOnPrimary(*v)
 	if relay := m.conf.AppliedConf().Via; relay != "" {
-		if v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay); err != nil {
+		v.Feedback, err = m.isFeedbackRelayed(ctx, t, relay)
+		if err != nil {
 			return err
 		}
 	}

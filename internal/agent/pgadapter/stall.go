@@ -51,7 +51,9 @@ func (s *stall) recordAnswer(upstream fsm.NodeID, lsn fsm.LSN, isWALRemoved bool
 	if s.upstream != upstream || s.lsn != lsn {
 		return
 	}
-	s.isWALRemoved, s.refusal, s.nextQuery = isWALRemoved, refusal, now.Add(sourceQueryInterval)
+	s.isWALRemoved = isWALRemoved
+	s.refusal = refusal
+	s.nextQuery = now.Add(sourceQueryInterval)
 	s.readyAnswers++
 	if isWALRemoved || refusal != "" {
 		s.readyAnswers = 0

@@ -189,7 +189,8 @@ const minTokenLength = 20
 
 func apiCredentials(a config.API) (c rest.Credentials, err error) {
 	if a.TokenFile != "" {
-		if c.Token, err = readSecret(a.TokenFile); err != nil {
+		c.Token, err = readSecret(a.TokenFile)
+		if err != nil {
 			return c, fmt.Errorf("api.token_file: %w", err)
 		}
 		if len(c.Token) < minTokenLength {
@@ -200,7 +201,8 @@ func apiCredentials(a config.API) (c rest.Credentials, err error) {
 	}
 	if a.PasswordFile != "" {
 		c.User = a.Username
-		if c.Password, err = readSecret(a.PasswordFile); err != nil {
+		c.Password, err = readSecret(a.PasswordFile)
+		if err != nil {
 			return c, fmt.Errorf("api.password_file: %w", err)
 		}
 	}

@@ -87,7 +87,8 @@ func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	if f.ca == "" {
 		return cfg, expired, nil
 	}
-	if cfg.ClientCAs, err = loadClientCAs(f.ca); err != nil {
+	cfg.ClientCAs, err = loadClientCAs(f.ca)
+	if err != nil {
 		return nil, nil, err
 	}
 	cfg.ClientAuth = tls.VerifyClientCertIfGiven

@@ -93,7 +93,9 @@ func memberView(st view.Status, m view.Member) member {
 		v.Role = "arbiter"
 		return v
 	case view.RolePrimary:
-		v.Role, v.LSN, v.Epoch = "leader", m.ReplayLSN, g.Epoch.String()
+		v.Role = "leader"
+		v.LSN = m.ReplayLSN
+		v.Epoch = g.Epoch.String()
 		return v
 	case view.RoleQuorumStandby:
 		v.Role = "quorum_standby"

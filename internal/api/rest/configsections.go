@@ -162,7 +162,8 @@ func buildSlotCommands(g fsm.Group, v any) (puts []fsm.SlotPut, drops []fsm.Slot
 			errs = append(errs, fmt.Errorf("slots.%s: %w", name, err))
 			continue
 		}
-		switch want.Type = cmp.Or(want.Type, fsm.Physical); {
+		want.Type = cmp.Or(want.Type, fsm.Physical)
+		switch {
 		case section[name] != nil && present[name] != want:
 			slot := fsm.Slot{Name: name, Type: want.Type, Database: want.Database, Plugin: want.Plugin}
 			puts = append(puts, fsm.SlotPut{Group: g.ID, Slot: slot})

@@ -31,7 +31,9 @@ func failsafeView(st view.Status) any {
 	if f == nil {
 		return out
 	}
-	out.On, out.Active, out.Reason = f.On, f.Active, f.Rule+" "+f.Name
+	out.On = f.On
+	out.Active = f.Active
+	out.Reason = f.Rule + " " + f.Name
 	out.PledgeRemaining = f.PledgeLeft.Milliseconds()
 	if f.Active {
 		out.Since = &f.Since

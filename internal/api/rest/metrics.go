@@ -29,7 +29,9 @@ func patroniMetrics(st view.Status) metrics.Patroni {
 		p.Location = r.Replay
 		return p
 	}
-	p.Replica, p.Streaming, p.InArchiveRecovery = true, pg.Streaming, !pg.Streaming && r.IsFollowing()
+	p.Replica = true
+	p.Streaming = pg.Streaming
+	p.InArchiveRecovery = !pg.Streaming && r.IsFollowing()
 	p.ReceivedLocation, p.ReplayedLocation = r.Receive, r.Replay
 	p.ReplayPaused, p.ReplayedTime = pg.Replay.Paused, pg.Replay.At
 	p.QuorumStandby, p.SyncStandby = isInQuorum(st), hasEveryCommit(st)

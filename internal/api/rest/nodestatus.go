@@ -138,7 +138,9 @@ func buildNodeStatus(st view.Status) nodeStatus {
 		out.Raft.Leader = st.State.Name(st.Raft.Leader)
 	}
 	if isMember {
-		out.Group, out.Tags, out.SystemID = n.Group, view.TagMap(n.Tags), g.SystemID
+		out.Group = n.Group
+		out.Tags = view.TagMap(n.Tags)
+		out.SystemID = g.SystemID
 		out.Pause, out.ClusterUnlocked = g.IsPaused(), !g.HasHolder() && !n.IsArbiter()
 		out.ScheduledRestart = scheduledRestartOf(g, n.ID)
 	}
@@ -158,7 +160,9 @@ func buildNodeStatus(st view.Status) nodeStatus {
 // lease time. st.Self must not be nil.
 func (out *nodeStatus) addObservations(st view.Status) {
 	self, r := st.Self, st.Self.Report
-	out.LeaseRemaining, out.Fence, out.Failsafe = self.LeaseLeft.Milliseconds(), view.FenceOf(r), isFailsafeActive(self)
+	out.LeaseRemaining = self.LeaseLeft.Milliseconds()
+	out.Fence = view.FenceOf(r)
+	out.Failsafe = isFailsafeActive(self)
 	out.FaultCode, out.FaultText = string(r.Fault().Code), wording.Describe(r.Fault())
 	out.Rule, out.Reason = self.Rule+" "+self.Name, self.Reason
 	out.PendingRestart, out.PendingReason = r.PendingRestart, listPendingChanges(r)
@@ -177,7 +181,9 @@ func (out *nodeStatus) addObservations(st view.Status) {
 		out.ReplicationState = replicationState(self)
 		out.QuorumStandby, out.SyncStandby = isInQuorum(st), hasEveryCommit(st)
 	default:
-		out.Role, out.Xlog, out.Replication = "primary", &xlog{Location: &r.Replay}, listSenders(st)
+		out.Role = "primary"
+		out.Xlog = &xlog{Location: &r.Replay}
+		out.Replication = listSenders(st)
 	}
 }
 

@@ -258,7 +258,8 @@ func parseRestart(r request) (o ops.RestartOptions, err error) {
 	for _, key := range slices.Sorted(maps.Keys(body)) {
 		switch text := fmt.Sprint(body[key]); key {
 		case "schedule":
-			if o.At, err = parseSchedule(text, "restart"); err != nil {
+			o.At, err = parseSchedule(text, "restart")
+			if err != nil {
 				errs = append(errs, err)
 			}
 		case "role":
@@ -268,11 +269,13 @@ func parseRestart(r request) (o ops.RestartOptions, err error) {
 					badRequestf("PostgreSQL role should be either primary, standby_leader, or replica"))
 			}
 		case "postgres_version":
-			if o.OlderThan, err = pgformat.ParseVersion(text); err != nil {
+			o.OlderThan, err = pgformat.ParseVersion(text)
+			if err != nil {
 				errs = append(errs, badRequestf("%w", err))
 			}
 		case "timeout":
-			if o.Timeout, err = time.ParseDuration(strings.TrimSuffix(text, "s") + "s"); err != nil || o.Timeout <= 0 {
+			o.Timeout, err = time.ParseDuration(strings.TrimSuffix(text, "s") + "s")
+			if err != nil || o.Timeout <= 0 {
 				errs = append(errs, badRequestf("Timeout should be a positive number of seconds"))
 			}
 		case "restart_pending": // Patroni ignores the value.

@@ -192,6 +192,8 @@ type apiError struct {
 
 func writeError(w http.ResponseWriter, status int, code, message, hint string) {
 	var e apiError
-	e.Error.Code, e.Error.Message, e.Error.Hint = code, message, hint
+	e.Error.Code = code
+	e.Error.Message = message
+	e.Error.Hint = hint
 	writeJSON(w, status, e)
 }

@@ -143,11 +143,13 @@ func mayBeJSON(contentType string) bool {
 // refuseMethod answers 405 with the methods that the path supports.
 func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
 	allow := []string{"GET", "HEAD", "OPTIONS"}
-	code, why, hint := "read_only", ": the REST API of this node is read-only",
-		"use the command line (matriarch --help), or set api.writes in the node's configuration"
+	code := "read_only"
+	why := ": the REST API of this node is read-only"
+	hint := "use the command line (matriarch --help), or set api.writes in the node's configuration"
 	if s.cfg.Access.Writes {
-		code, why, hint = "method_not_allowed", " for "+r.URL.Path,
-			"see docs/reference/rest-api.md for the supported requests"
+		code = "method_not_allowed"
+		why = " for " + r.URL.Path
+		hint = "see docs/reference/rest-api.md for the supported requests"
 		for pattern := range s.writeHandlers() {
 			if method, path, _ := strings.Cut(pattern, " "); path == r.URL.Path {
 				allow = append(allow, method)

@@ -34,7 +34,9 @@ var actions = map[string]func(*actionPlan, context.Context) error{
 // setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line. The
 // arguments title and command may contain placeholders, such as { --group}, that stand for the action's group.
 func (a *actionPlan) setTitle(title, button, command string) {
-	a.Title, a.Button, a.Command = a.label().Expand(title), button, a.label().Expand(command)
+	a.Title = a.label().Expand(title)
+	a.Button = button
+	a.Command = a.label().Expand(command)
 }
 
 func (a *actionPlan) label() fsm.GroupLabel { return a.state.Label(a.g.ID) }
@@ -55,7 +57,8 @@ func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
 	if len(f.Choices) == 0 {
 		return chosen, a.label().Errorf("{group} has no standby")
 	}
-	if a.Fields = append(a.Fields, f); f.Value != chosen.Name {
+	a.Fields = append(a.Fields, f)
+	if f.Value != chosen.Name {
 		return chosen, a.label().Errorf("the chosen node is not a standby{ of group}")
 	}
 	return chosen, nil
@@ -86,12 +89,15 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if op.Operation.To, err = op.FetchCandidate(ctx); err != nil {
+	op.Operation.To, err = op.FetchCandidate(ctx)
+	if err != nil {
 		return err
 	}
 	from, to := a.state.Nodes[a.g.Lease.Holder], a.state.Nodes[op.Operation.To]
 	a.options.Set("node", to.Name)
-	a.Fields[0].Value, a.Confirm, a.Command = to.Name, from.Name, a.Command+" --candidate "+to.Name
+	a.Fields[0].Value = to.Name
+	a.Confirm = from.Name
+	a.Command = a.Command + " --candidate " + to.Name
 	a.addEffect("%s (%s behind) becomes the primary, and %s its standby. No commit is lost.", to.Name,
 		progress.Size(max(0, int64(from.Report.Replay)-int64(to.Report.Replay))), from.Name)
 	wait := "usually for less than a second"
@@ -204,7 +210,9 @@ func (a *actionPlan) restart(ctx context.Context) error {
 }
 
 func (a *actionPlan) stopRebalance(ctx context.Context) error {
-	a.Title, a.Button, a.Command = "Stop the rebalance?", "Stop the rebalance", "matriarch citus rebalance --stop"
+	a.Title = "Stop the rebalance?"
+	a.Button = "Stop the rebalance"
+	a.Command = "matriarch citus rebalance --stop"
 	jobs, err := citusops.FetchActiveJobs(ctx, a.runner, citusops.MoveOptions{})
 	for _, database := range slices.Sorted(maps.Keys(jobs)) {
 		a.subject += fmt.Sprintf("%q %d ", database, jobs[database])

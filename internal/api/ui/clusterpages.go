@@ -104,7 +104,8 @@ func (p *pageData) shardMovesSection(a citusops.Answer) section {
 	if j := a.Progress.Job; j != nil {
 		done, all := j.Done()
 		s.addFact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
-		if s.Faults = cituswording.DescribeEach(j.Errors); j.Active() {
+		s.Faults = cituswording.DescribeEach(j.Errors)
+		if j.Active() {
 			s.Done, s.Whole = done, all
 			s.Hint = "A switchover is refused while a shard moves. `matriarch citus rebalance --stop` stops the job."
 			if j.Started != nil && done > 0 {

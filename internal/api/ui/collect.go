@@ -63,7 +63,9 @@ func (c *fetchCache[V]) get(
 		c.fetches[key] = q
 	}
 	if !q.busy && now.Sub(q.at) >= c.interval {
-		q.at, q.busy, q.done = now, true, make(chan struct{})
+		q.at = now
+		q.busy = true
+		q.done = make(chan struct{})
 		go c.runFetch(context.WithoutCancel(ctx), q, ask)
 	}
 	done := q.done
@@ -141,7 +143,8 @@ func (s *Server) fetchRemoteStatuses(p *pageData, withCitus bool) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if p.nodeStates[id] = a.value.Self; id == own.Raft.Leader && a.value.Raft.Leads {
+			p.nodeStates[id] = a.value.Self
+			if id == own.Raft.Leader && a.value.Raft.Leads {
 				p.st, p.age = a.value, max(now.Sub(a.at), 0)
 			}
 		})

@@ -212,7 +212,9 @@ func (p *pageData) fillFailovers() {
 const maxHistoryLines = 200
 
 func (p *pageData) fillHistory() {
-	s, group, show := p.st.State, p.r.FormValue("group"), p.r.FormValue("show")
+	s := p.st.State
+	group := p.r.FormValue("group")
+	show := p.r.FormValue("show")
 	filter := func(text, g, sh string) link {
 		return link{text, "/ui/history?" + url.Values{"group": {g}, "show": {sh}}.Encode(), g == group && sh == show}
 	}
@@ -235,7 +237,8 @@ func (p *pageData) fillHistory() {
 	var lines []line
 	for _, id := range s.GroupIDs() {
 		name := fmt.Sprint(id)
-		if b.Groups = append(b.Groups, filter("Group "+name, name, show)); group != "" && group != name {
+		b.Groups = append(b.Groups, filter("Group "+name, name, show))
+		if group != "" && group != name {
 			continue
 		}
 		for _, h := range view.History(s, id, nil) {

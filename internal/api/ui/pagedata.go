@@ -59,7 +59,8 @@ func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
 func (s *Server) newPageData(r *http.Request) *pageData {
 	p := &pageData{Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup, s: s, r: r}
 	p.st = s.cfg.Source.Status(r.Context())
-	if p.Who = s.identifyVisitor(r, p.st.State); p.Who != nil || !s.cfg.ReadsClosed {
+	p.Who = s.identifyVisitor(r, p.st.State)
+	if p.Who != nil || !s.cfg.ReadsClosed {
 		p.Node = p.st.Name
 	}
 	return p
@@ -295,7 +296,9 @@ func (p *pageData) fillPublicOverview() {
 		sum.Grade, sum.Headline = view.Risk, sum.Headline+", but there is a problem"
 	}
 	sum.Sign = cmp.Or(sum.Sign, sum.Grade.Sign())
-	p.Title, p.Summary, p.Body = "Overview", &sum, o
+	p.Title = "Overview"
+	p.Summary = &sum
+	p.Body = o
 }
 
 // ClusterName returns the cluster's name or short ID, which /patroni also shows to unauthenticated clients. It is empty

@@ -106,7 +106,8 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 		return a, errors.New(why)
 	}
 	var known bool
-	if a.g, known = state.Groups[p.Group]; !known {
+	a.g, known = state.Groups[p.Group]
+	if !known {
 		return a, errors.New("the group was removed")
 	}
 	a.st = p.s.cfg.Source.Status(ctx)
@@ -153,7 +154,9 @@ func (s *Server) serveDryRun(w http.ResponseWriter, r *http.Request) {
 			a.g.Epoch, a.options,
 		})
 	}
-	p.Title, p.At, p.Body = a.Title, formatTime(s.now()), a
+	p.Title = a.Title
+	p.At = formatTime(s.now())
+	p.Body = a
 	s.render(w, p, http.StatusOK, "action")
 }
 

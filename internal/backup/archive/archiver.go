@@ -189,7 +189,8 @@ func (a *Archiver) push(ctx context.Context, r request) response {
 		case decide.Discard:
 			a.cfg.Log.Debug("WAL file does not need to be archived by this node", "file", r.Name, "rule", rule)
 			a.withLock(func() {
-				if a.failure = ""; store == nil { // The status must not show an archive that is turned off.
+				a.failure = ""
+				if store == nil { // The status must not show an archive that is turned off.
 					a.archived = fsm.Archived{Gap: a.archived.Gap}
 				}
 			})

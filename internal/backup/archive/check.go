@@ -47,7 +47,10 @@ func FindGaps(
 			gaps = append(gaps, fsm.WALGap{First: name, Repo: repo.ID})
 		}
 		h := &gaps[len(gaps)-1]
-		h.Last, h.End, h.Segments, h.Damaged = name, at+step, h.Segments+1, h.Damaged || listed
+		h.Last = name
+		h.End = at + step
+		h.Segments = h.Segments + 1
+		h.Damaged = h.Damaged || listed
 	}
 	return gaps
 }

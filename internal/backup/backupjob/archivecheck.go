@@ -37,7 +37,9 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 			if g.Epoch != epoch { // A backup lists the repositories itself.
 				listed = time.Time{}
 			}
-			made, epoch, checked = last.ID, g.Epoch, time.Time{}
+			made = last.ID
+			epoch = g.Epoch
+			checked = time.Time{}
 		}
 		if !jobs.Env.IsPrimary(s) || g.Maintenance != nil || g.Restore != nil {
 			jobs.Env.Jobs.Record(fsm.JobArchiveCheck, nil)
@@ -101,7 +103,8 @@ func (jobs *Runner) checkArchive(ctx context.Context, mustList bool, damaged map
 	var inv fsm.Inventory
 	var foreignErr error
 	err = jobs.runWhile(ctx, isPrimaryWithSameSettings, func(ctx context.Context) (err error) {
-		if c.Foreign, foreignErr = jobs.tools.findForeignTimelines(ctx, s, g); foreignErr != nil {
+		c.Foreign, foreignErr = jobs.tools.findForeignTimelines(ctx, s, g)
+		if foreignErr != nil {
 			c.Foreign = g.Backups.Foreign
 		}
 		_, failing := jobs.Archiver.Report()
@@ -121,7 +124,9 @@ func (jobs *Runner) checkArchive(ctx context.Context, mustList bool, damaged map
 	case len(inv.Repositories) == 0 && isForeignKnown:
 		return foreignErr
 	}
-	c.Repositories, c.Catalog, c.Gaps = inv.Repositories, inv.Backups, inv.Gaps
+	c.Repositories = inv.Repositories
+	c.Catalog = inv.Backups
+	c.Gaps = inv.Gaps
 	if isForeignKnown && reflect.DeepEqual(known.WithInventory(inv, time.Now()).Backups, known.Backups) {
 		return nil
 	}

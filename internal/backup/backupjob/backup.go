@@ -73,7 +73,8 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 // archiving stops while any repository is unavailable, and a backup is unusable without its WAL.
 func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	s := j.runner.Env.State()
-	if j.tool, err = j.runner.tools.requireTool(s); err != nil {
+	j.tool, err = j.runner.tools.requireTool(s)
+	if err != nil {
 		return err
 	}
 	repos, err := requireRepositories(ctx, j.tool)
@@ -89,7 +90,8 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	var failures []error
 	for _, r := range repos {
 		err := j.createBackup(ctx, r.ID)
-		if j.hasChecksumErrors = j.hasChecksumErrors || errors.Is(err, backup.ErrChecksums); j.hasChecksumErrors {
+		j.hasChecksumErrors = j.hasChecksumErrors || errors.Is(err, backup.ErrChecksums)
+		if j.hasChecksumErrors {
 			return fmt.Errorf("%w; %s", err, adviseOnChecksumErrors(s, j.run.Node))
 		}
 		if err != nil && len(repos) > 1 {
@@ -129,7 +131,8 @@ func (j *backupJob) createBackup(ctx context.Context, repo int) error {
 		return errors.New("the backup tool reported success, but the repository lists no new backup")
 	}
 	made := after[len(after)-1]
-	if j.newLabels = append(j.newLabels, made.Label); made.Failed != "" {
+	j.newLabels = append(j.newLabels, made.Label)
+	if made.Failed != "" {
 		j.hasChecksumErrors = true // The tool has stored the backup despite the errors.
 		return fmt.Errorf("backup %s cannot be used: %s", made.Label, made.Failed)
 	}

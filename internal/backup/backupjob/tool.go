@@ -34,7 +34,8 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	// The tools read pg_control. The data directory may have lost it, so they use the directory being restored.
 	if r := s.Groups[group].Restore; r != nil && r.GroupIsDown && r.Node == c.self || c.pg.Staging.IsCloneReplaying() {
 		var err error
-		if server.DataDir, err = c.pg.Staging.ResolveInCopy("."); err != nil {
+		server.DataDir, err = c.pg.Staging.ResolveInCopy(".")
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -47,7 +48,9 @@ func (c *toolCache) Tool(s *fsm.State) (backup.Tool, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.settings, c.server, c.tool = b, server, t
+	c.settings = b
+	c.server = server
+	c.tool = t
 	return t, nil
 }
 

@@ -46,7 +46,8 @@ func (c *Copier) CopyCoordinator(
 	ctx context.Context, target Target, timelines map[fsm.GroupID]fsm.Timeline,
 ) (result CopyResult, err error) {
 	var remove func() error
-	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
+	c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx)
+	if err != nil {
 		return result, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
@@ -93,7 +94,8 @@ func (c *Copier) planRestore(ctx context.Context, groups map[fsm.GroupID]*groupA
 		} else {
 			c.Printf("looking for the restore point in the WAL")
 		}
-		if c.From.Point, err = findCommonPoint(ctx, slices.Collect(maps.Values(groups)), target); err != nil {
+		c.From.Point, err = findCommonPoint(ctx, slices.Collect(maps.Values(groups)), target)
+		if err != nil {
 			return err
 		}
 	}
@@ -115,7 +117,8 @@ func (c *Copier) CopyWorker(ctx context.Context, id fsm.GroupID) (result CopyRes
 		return result, nil
 	}
 	var remove func() error
-	if c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx); err != nil {
+	c.scratch, c.control, remove, err = c.PG.Initializer.CreateScratchCluster(ctx)
+	if err != nil {
 		return result, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
@@ -164,7 +167,8 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 		ID: c.copyID(g.id), IsFromOtherCluster: true, TargetTime: targetTime, RestorePoint: c.From.Point,
 		Timeline: part.Timeline, Size: part.Size, FixDatabase: result.detach,
 	}
-	if p.Tablespaces, err = g.Tablespaces(ctx, part.Backup); err != nil {
+	p.Tablespaces, err = g.Tablespaces(ctx, part.Backup)
+	if err != nil {
 		return result, err
 	}
 	result.group = g.id

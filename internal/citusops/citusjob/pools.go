@@ -25,7 +25,9 @@ func (adm *Admin) CheckPoolPort(ctx context.Context, c fsm.Command) error {
 		return nil
 	}
 	s := adm.Env.State()
-	present, next, tester := s.Cluster.Settings, put.Settings, adm.Citus.Admin
+	present := s.Cluster.Settings
+	next := put.Settings
+	tester := adm.Citus.Admin
 	changed := "on the new citus_pool_port"
 	hint := "every node needs a connection pool on this port that uses the node's TLS certificates and connects to " +
 		"the local PostgreSQL server: see 'Connection pools' in docs/reference/citus.md"

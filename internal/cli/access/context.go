@@ -56,7 +56,9 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	saved.User, saved.Key, saved.CAs = res.User, string(keyPEM), string(res.CAs)
+	saved.User = res.User
+	saved.Key = string(keyPEM)
+	saved.CAs = string(res.CAs)
 	saved.Nodes = append([]string{addr}, slices.DeleteFunc(res.Nodes, func(n string) bool { return n == addr })...)
 	if err := saved.Commit(pending); err != nil {
 		return err

@@ -59,7 +59,10 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	var timeErr error
 	if to := c.String("to"); to != "" && unicode.IsLetter(rune(to[0])) {
 		o.Point = to
-	} else if o.Time, timeErr = cmdutil.ParsePastTime(to, f.Now()); timeErr != nil {
+	} else {
+		o.Time, timeErr = cmdutil.ParsePastTime(to, f.Now())
+	}
+	if timeErr != nil {
 		o.Point, o.Time = fsm.Latest, time.Time{} // This target finds the objections that apply to every target.
 	}
 	if groupErr != nil || !c.IsSet("to") {

@@ -74,8 +74,13 @@ func NewFactory(in io.Reader, out, errOut io.Writer) *Factory {
 // Bind stores the name of the running command and the values of the common flags, such as --config and --output, in f.
 func (f *Factory) Bind(c *cli.Context) {
 	f.Command, f.CommandPath = commandName(c), c.Command.HelpName
-	f.ConfigFile, f.hasConfig, f.ContextName = c.String("config"), c.IsSet("config"), c.String("context")
-	f.format, f.Color, f.Columns, f.AssumeYes = c.String("output"), c.String("color"), parseColumns(c), c.Bool("yes")
+	f.ConfigFile = c.String("config")
+	f.hasConfig = c.IsSet("config")
+	f.ContextName = c.String("context")
+	f.format = c.String("output")
+	f.Color = c.String("color")
+	f.Columns = parseColumns(c)
+	f.AssumeYes = c.Bool("yes")
 	f.DryRun = c.Bool("dry-run")
 }
 

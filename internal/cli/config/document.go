@@ -116,7 +116,9 @@ func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (edited []b
 	}
 	with := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", with+` "$1"`, "sh", temp.Name())
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = f.In, tty.Of(f.Out).Writer, tty.Of(f.Err).Writer
+	cmd.Stdin = f.In
+	cmd.Stdout = tty.Of(f.Out).Writer
+	cmd.Stderr = tty.Of(f.Err).Writer
 	if err := cmd.Run(); err != nil {
 		if edited, _ := os.ReadFile(temp.Name()); bytes.Equal(edited, text) {
 			_ = os.Remove(temp.Name())

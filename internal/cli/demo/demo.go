@@ -165,7 +165,9 @@ func (d *Demo) startAgent(n Node) error {
 	}
 	defer log.Close()
 	cmd := exec.Command(d.cfg.Exe, "run", "--config", n.configFile()) //nolint:noctx // it outlives the caller
-	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
+	cmd.Dir = "/"
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("could not start node %s: %w", n.Name, err)

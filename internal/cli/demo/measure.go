@@ -87,7 +87,8 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 			err = derr
 		}
 	}()
-	if r.StartupTime, err = d.Up(ctx, false); err != nil {
+	r.StartupTime, err = d.Up(ctx, false)
+	if err != nil {
 		return r, err
 	}
 	if err = d.measureIdle(ctx, &r); err != nil {
@@ -107,7 +108,8 @@ func (d *Demo) measureOnce(ctx context.Context) (r Run, err error) {
 		if err != nil {
 			return r, err
 		}
-		if *failure.gap, err = d.causeOutage(ctx, w, n, failure.only); err != nil {
+		*failure.gap, err = d.causeOutage(ctx, w, n, failure.only)
+		if err != nil {
 			return r, fmt.Errorf("%s %s: %w", n.Name, failure.only, err)
 		}
 		if err := d.restart(ctx, n); err != nil {
@@ -137,7 +139,9 @@ func (d *Demo) measureIdle(ctx context.Context, r *Run) error {
 		return err
 	}
 	took := time.Since(from)
-	r.CPU, r.CPUAll, r.RSSKB = percent(agents2-agents, took), percent(all2-all, took), rss
+	r.CPU = percent(agents2-agents, took)
+	r.CPUAll = percent(all2-all, took)
+	r.RSSKB = rss
 	return nil
 }
 

@@ -143,7 +143,9 @@ func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration,
 // formatProgress returns one line that counts the responding nodes, the groups that accept writes, and the synchronous
 // standbys.
 func formatProgress(f view.Cluster, nodes int, healthy bool) string {
-	open, streaming, silent := 0, 0, 0
+	open := 0
+	streaming := 0
+	silent := 0
 	for _, g := range f.Groups {
 		if g.Open {
 			open++

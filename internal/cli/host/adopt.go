@@ -135,7 +135,8 @@ func inspectAdoptedData(
 	}
 	cfg.PostgreSQL.SocketDir = a.SocketDir
 	certs := &cfg.Certificates
-	if certs.CAFile = cmp.Or(certs.CAFile, a.TLS.CAFile); certs.CertFile == "" {
+	certs.CAFile = cmp.Or(certs.CAFile, a.TLS.CAFile)
+	if certs.CertFile == "" {
 		certs.CertFile, certs.KeyFile = a.TLS.CertFile, a.TLS.KeyFile
 	}
 	if err := cfg.Validate(); err != nil {
@@ -144,7 +145,8 @@ func inspectAdoptedData(
 	}
 	data.notes = listAdoptionNotes(ctx, *cfg, a, !isWorker && len(data.origin.Awaited) > 0)
 	if warnings := listAdoptionWarnings(a, data.parameters); len(warnings) > 0 {
-		if data.notes = append(data.notes, warnings...); !f.DryRun {
+		data.notes = append(data.notes, warnings...)
+		if !f.DryRun {
 			if err := f.Confirm("yes", "After the adoption, "+strings.Join(warnings, ";\n")+"."); err != nil {
 				return data, fmt.Errorf("%w: %s", err, strings.Join(warnings, "; "))
 			}

@@ -245,11 +245,13 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 	if err != nil {
 		return m, fmt.Errorf("could not generate the CA: %w", err)
 	}
-	if m.material, err = issueNodeMaterial(ca, node, f.Now()); err != nil {
+	m.material, err = issueNodeMaterial(ca, node, f.Now())
+	if err != nil {
 		return m, err
 	}
-	if m.token, err = credentials.NewToken(clusterID, ca.Fingerprint(), cfg.Advertise, f.Now(),
-		credentials.TokenOptions{TTL: opts.tokenTTL, Uses: opts.tokenUses}); err != nil {
+	m.token, err = credentials.NewToken(clusterID, ca.Fingerprint(), cfg.Advertise, f.Now(),
+		credentials.TokenOptions{TTL: opts.tokenTTL, Uses: opts.tokenUses})
+	if err != nil {
 		return m, fmt.Errorf("could not generate the join token: %w", err)
 	}
 	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node}

@@ -66,7 +66,9 @@ type enroller struct{ f *cmdutil.Factory }
 // newEnroller returns an enroller that prints only warnings, because the commands' instructions are meant for hosts.
 func newEnroller(f *cmdutil.Factory) enroller {
 	quiet := *f
-	quiet.Out, quiet.Err, quiet.ConfigFile = io.Discard, f.Out, container.ImageVolume.ConfigFile()
+	quiet.Out = io.Discard
+	quiet.Err = f.Out
+	quiet.ConfigFile = container.ImageVolume.ConfigFile()
 	return enroller{&quiet}
 }
 

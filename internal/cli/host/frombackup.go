@@ -175,7 +175,8 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*newclus
 		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
 	pgcfg.Superuser = pgformat.ManagerRole
-	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
+	pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg)
+	if err != nil {
 		return nil, err
 	}
 	m, err := openInstance(f, pgcfg)

@@ -147,7 +147,8 @@ func applyTags(t *config.Tags, tags []string) error {
 		}
 		switch field := known[key].(type) {
 		case *bool:
-			if *field = value == "true"; !*field && value != "false" {
+			*field = value == "true"
+			if !*field && value != "false" {
 				errs = append(errs, fmt.Errorf("tag %s must be true or false, not %q", key, value))
 			}
 		case *string:

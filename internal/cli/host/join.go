@@ -104,7 +104,8 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts 
 			"existing data, and --from-backup needs an empty data directory"))
 	}
 	opts.token, err = cmdutil.ReadToken(c)
-	if opts.addr = cmp.Or(c.Args().First(), opts.token.Server); err == nil && opts.addr == "" {
+	opts.addr = cmp.Or(c.Args().First(), opts.token.Server)
+	if err == nil && opts.addr == "" {
 		err = cmdutil.Usagef("join needs the address of a node of the cluster")
 	}
 	errs = append(errs, err)
@@ -205,7 +206,9 @@ func requestMembership(
 	if opts.proxy.isPortTaken(*cfg) {
 		req.TakenProxyAddress = opts.proxy.listen
 	}
-	req.Parameters, req.HBA, req.Ident = data.parameters.Values, data.parameters.HBA, data.parameters.Ident
+	req.Parameters = data.parameters.Values
+	req.HBA = data.parameters.HBA
+	req.Ident = data.parameters.Ident
 	if from := data.origin.Source; from != nil {
 		req.Point = from.Point
 	}
@@ -324,7 +327,8 @@ func loadPendingJoin(dir statedir.Dir) (pending pendingJoin, err error) {
 		return pending, fmt.Errorf("could not read the state of the previous join attempt: %w", err)
 	}
 	pending.NodeID, pending.isNew = uuid.NewString(), true
-	if pending.Key, pending.CSR, err = pki.NewKeyAndCSR(); err != nil {
+	pending.Key, pending.CSR, err = pki.NewKeyAndCSR()
+	if err != nil {
 		return pending, fmt.Errorf("could not generate the node's key: %w", err)
 	}
 	return pending, nil

@@ -63,7 +63,8 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 			return v, err
 		}
 		v.ca = ca.CertPEM()
-		if v.caKey, err = ca.KeyPEM(); err != nil {
+		v.caKey, err = ca.KeyPEM()
+		if err != nil {
 			return v, fmt.Errorf("could not read the CA key: %w", err)
 		}
 		v.passwords, err = dir.Secrets()

@@ -95,7 +95,8 @@ func checkPatroniHost(
 	}
 	cfg.PostgreSQL.User, cfg.PostgreSQL.Superuser = as.Name, pgformat.AdoptedSuperuser
 	record.Phase, record.PGListen = takeover.StandingBy, cmp.Or(c.String("pg-listen"), record.PGListen)
-	if record.Service, err = patroni.FindService(c.Context, as, c.Args().First()); err != nil {
+	record.Service, err = patroni.FindService(c.Context, as, c.Args().First())
+	if err != nil {
 		return nil, nil, err
 	}
 	h, err := takeover.OpenHost(c.Context, as, record, cfg, nil)
@@ -281,7 +282,9 @@ func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host
 	const tokenUses = 1000
 	opts := bootstrapOptions{settings: fsm.DefaultSettings(), tokenTTL: 24 * time.Hour, tokenUses: tokenUses}
 	s, scope := &opts.settings, h.Effective["scope"]
-	s.Name, s.Citus, s.Databases = scope, h.Config.Citus.Enabled, nil
+	s.Name = scope
+	s.Citus = h.Config.Citus.Enabled
+	s.Databases = nil
 	s.PostgresTLS, s.ClosedByDefault = fsm.LinksOff, false // The present clients keep their access.
 	h.Config.Node.ID = uuid.NewString()
 	first, err := newFirstNode(f, h.Config.Complete(), opts)

@@ -70,7 +70,10 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if own, err := f.Client.StatusOf(c.Context, n); err != nil {
 		v.Error = err.Error()
 	} else {
-		v.Version, v.Self, v.Raft, v.Proxy = own.Version, own.Self, &own.Raft, own.Proxy
+		v.Version = own.Version
+		v.Self = own.Self
+		v.Raft = &own.Raft
+		v.Proxy = own.Proxy
 	}
 	err = f.Print(v, func(w tty.Stream) { renderNode(w, v, view.NewCluster(st), st.State) })
 	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))

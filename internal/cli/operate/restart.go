@@ -136,7 +136,8 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 		}
 	}
 	if v := c.String("older-than"); v != "" {
-		if o.OlderThan, err = pgformat.ParseVersion(v); err != nil {
+		o.OlderThan, err = pgformat.ParseVersion(v)
+		if err != nil {
 			errs = append(errs, cmdutil.Usagef("--older-than %q is not a PostgreSQL version, such as 15.18", v))
 		}
 	}

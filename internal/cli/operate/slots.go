@@ -123,7 +123,9 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 // Without --group, it is an error if several groups have a slot of that name. If acceptsUnused is true, the slot
 // may also be an unused slot of another program.
 func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, slot fsm.Slot, err error) {
-	name, group, found := c.Args().First(), cmdutil.Group(c), 0
+	name := c.Args().First()
+	group := cmdutil.Group(c)
+	found := 0
 	for _, id := range s.GroupIDs() {
 		if acceptsUnused && (group == nil || id == *group) && s.HasUnusedSlot(id, name) {
 			g, slot = id, fsm.Slot{Name: name}

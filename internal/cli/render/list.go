@@ -155,7 +155,8 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 				m.Role = wasPrimary
 			}
 			r, grade := columns.Row(m), worstGrade(cluster, func(t view.Problem) bool { return t.Node == m.Name })
-			if r.Sign, r.Style = "  "+grade.Sign(), GradeStyle(grade); grade == "" && m.Role == view.RolePrimary {
+			r.Sign, r.Style = "  "+grade.Sign(), GradeStyle(grade)
+			if grade == "" && m.Role == view.RolePrimary {
 				r.Style = tty.Bold
 			}
 			if grade == "" && m.Silent {

@@ -74,7 +74,8 @@ func (r Result) Errors() []error { return errlist.Flatten(slices.Concat(r.Fatal,
 func CheckRemainingKeys(ctx context.Context, err error, o Options) Result {
 	c := checker{Result: Result{Fatal: []error{err}}, o: o}
 	var ok bool
-	if c.invalid, ok = errors.AsType[*config.InvalidError](err); !ok {
+	c.invalid, ok = errors.AsType[*config.InvalidError](err)
+	if !ok {
 		return c.Result
 	}
 	fallback := config.Default()
@@ -309,7 +310,8 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 		c.addDefect(h.CheckDataDirIfPresent())
 	}
 	refusals, err := settings.ValidateNodeParameters(ctx, h)
-	if c.Defects = append(c.Defects, refusals...); err != nil {
+	c.Defects = append(c.Defects, refusals...)
+	if err != nil {
 		c.skip("PostgreSQL's verdict on the parameters (%v)", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(pg.Parameters)) {
@@ -330,7 +332,8 @@ func (c *checker) checkAccessRules(ctx context.Context, h *host.Host) {
 		return
 	}
 	refusals, err := settings.ValidateNodeRules(ctx, h)
-	if c.Defects = append(c.Defects, refusals...); err != nil {
+	c.Defects = append(c.Defects, refusals...)
+	if err != nil {
 		c.skip("PostgreSQL's verdict on postgresql.hba (%v)", err)
 	}
 }

@@ -56,7 +56,9 @@ func redactServerLog(text, format string, isTail bool) string {
 // splitEntries splits a PostgreSQL log into its entries, each with its final newline. In the stderr format, an entry
 // continues on lines that begin with a tab. In csvlog, an entry continues until its quotes are balanced.
 func splitEntries(text, format string, isTail bool) (entries []string) {
-	start, end, quotes := 0, 0, 0
+	start := 0
+	end := 0
+	quotes := 0
 	for line := range strings.Lines(text) {
 		continues := strings.HasPrefix(line, "\t")
 		if format == "csvlog" {
@@ -64,7 +66,9 @@ func splitEntries(text, format string, isTail bool) (entries []string) {
 			continues = quotesKnown && quotes%2 == 1 || !csvEntryStart.MatchString(line)
 		}
 		if !continues && end > 0 {
-			entries, start, quotes = append(entries, text[start:end]), end, 0
+			entries = append(entries, text[start:end])
+			start = end
+			quotes = 0
 		}
 		end, quotes = end+len(line), quotes+strings.Count(line, `"`)
 	}

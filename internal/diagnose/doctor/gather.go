@@ -335,10 +335,14 @@ func gatherDisks(cfg config.Config, server osuser.Account) []Disk {
 			continue
 		}
 		d.Device, d.FS = st.Dev, fsName(int64(sf.Type))
-		d.Free, d.Total, d.Inodes = sf.Bavail*uint64(sf.Bsize), sf.Blocks*uint64(sf.Bsize), sf.Ffree
+		d.Free = sf.Bavail * uint64(sf.Bsize)
+		d.Total = sf.Blocks * uint64(sf.Bsize)
+		d.Inodes = sf.Ffree
 		d.ReadOnly = sf.Flags&unix.ST_RDONLY != 0
 		if before, ok := timed[d.Device]; ok {
-			d.Syncs, d.Median, d.Worst = before.Syncs, before.Median, before.Worst
+			d.Syncs = before.Syncs
+			d.Median = before.Median
+			d.Worst = before.Worst
 		} else if !d.ReadOnly {
 			timeSyncs(as, &d)
 			timed[d.Device] = d
@@ -404,7 +408,9 @@ func (d *Disk) timeSyncs(dir string) {
 		}
 	}
 	slices.Sort(took)
-	d.Syncs, d.Median, d.Worst = len(took), took[len(took)/2], took[len(took)-1]
+	d.Syncs = len(took)
+	d.Median = took[len(took)/2]
+	d.Worst = took[len(took)-1]
 }
 
 // gatherKernel reads the kernel's memory settings, the size of the memory and the resource limits.

@@ -53,7 +53,8 @@ func (l logFile) readTail(path string) (chunk, error) {
 	defer f.Close()
 	start := max(0, info.Size()-maxChunkBytes)
 	c, err := readChunk(f, info, start)
-	if c.omitsStart = start > 0; c.omitsStart { // The first line may be incomplete.
+	c.omitsStart = start > 0
+	if c.omitsStart { // The first line may be incomplete.
 		_, c.text, _ = bytes.Cut(c.text, []byte("\n"))
 	}
 	return c, err

@@ -29,7 +29,9 @@ func (f Follower) FollowLog(ctx context.Context, source Source, after Cursor) er
 			hasMore, isFailing = false, true
 			continue
 		}
-		after, hasMore, isFailing = e.Next, e.HasMore, false
+		after = e.Next
+		hasMore = e.HasMore
+		isFailing = false
 		if len(e.Text) == 0 {
 			continue
 		}

@@ -114,7 +114,9 @@ func readNewLines(files []logFile, after Cursor) (Excerpt, error) {
 		} else if err != nil {
 			return Excerpt{}, err
 		}
-		out.Text, out.Next[i], out.HasMore = append(out.Text, c.text...), c.end, out.HasMore || c.hasMore
+		out.Text = append(out.Text, c.text...)
+		out.Next[i] = c.end
+		out.HasMore = out.HasMore || c.hasMore
 	}
 	return out, nil
 }

@@ -47,7 +47,10 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	} else if !errors.Is(err, statedir.ErrNotMember) {
 		return cfg, err
 	}
-	cfg.Node.Name, cfg.Node.Group, cfg.Node.Zone, cfg.Citus.Enabled = e.Name, int(e.Group), e.Zone, e.UsesCitus
+	cfg.Node.Name = e.Name
+	cfg.Node.Group = int(e.Group)
+	cfg.Node.Zone = e.Zone
+	cfg.Citus.Enabled = e.UsesCitus
 	cfg.StateDir, cfg.Log = string(v.stateDir()), config.Log{Level: e.LogLevel, Format: e.LogFormat}
 	cfg.Advertise, cfg.API.Advertise = e.Host+":"+peerPort, e.Host+":"+apiPort
 	cfg.PostgreSQL.Advertise, cfg.Certificates.Names = e.Host+":"+postgresPort, e.ClientNames
@@ -55,7 +58,8 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	if e.UsesCitus {
 		cfg.Proxy.Worker.Listen = "0.0.0.0:" + workerProxyPort
 	}
-	if cfg.SourceAddresses, err = listOwnAddresses(); err != nil {
+	cfg.SourceAddresses, err = listOwnAddresses()
+	if err != nil {
 		return cfg, err
 	}
 	return cfg, cfg.Validate()

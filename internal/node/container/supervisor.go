@@ -107,7 +107,9 @@ func (s *supervisor) run(o supervisorOptions) error {
 	defer signal.Stop(childExits)
 	defer signal.Stop(reloads)
 	var startedAt time.Time
-	nextStart, delay, isStopping := time.After(0), minRestartDelay, false
+	nextStart := time.After(0)
+	delay := minRestartDelay
+	isStopping := false
 	for {
 		select {
 		case <-nextStart:

@@ -109,7 +109,9 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 		return true
 	}
 	want := fsm.WithoutNewerFields(m.describeSelf(ctx), s.Cluster.ActiveProtocol)
-	want.Joined, want.Report, want.OriginalName = have.Joined, have.Report, have.OriginalName
+	want.Joined = have.Joined
+	want.Report = have.Report
+	want.OriginalName = have.OriginalName
 	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
 	if isSameNode(have, want) {
 		return true

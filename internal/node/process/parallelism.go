@@ -40,7 +40,9 @@ func watchIdleness(
 	ctx context.Context, activity poll.Signal, isRaftLeader func() bool, cpuTime func() time.Duration,
 	onChange func(bool),
 ) {
-	used, busyAt, wasIdle := cpuTime(), time.Now(), false
+	used := cpuTime()
+	busyAt := time.Now()
+	wasIdle := false
 	for {
 		select {
 		case <-ctx.Done():

@@ -124,7 +124,8 @@ func (d Dir) TLS() (*transport.NodeTLS, error) {
 // Material reads the node's certificate, its private key and all trusted CA certificates. It does not read the CA's
 // key.
 func (d Dir) Material() (m Material, err error) {
-	if m.Cert, m.Key, err = readPair(d.CertFile(), d.KeyFile()); err != nil {
+	m.Cert, m.Key, err = readPair(d.CertFile(), d.KeyFile())
+	if err != nil {
 		return m, fmt.Errorf("could not load certificates: %w", err)
 	}
 	m.CA, err = d.TrustedCAs()

@@ -78,7 +78,8 @@ func (d Dir) Secrets() (map[string]string, error) {
 		if !e.Type().IsRegular() || strings.HasPrefix(e.Name(), ".") {
 			continue
 		}
-		if out[e.Name()], err = d.Secret(e.Name()); err != nil {
+		out[e.Name()], err = d.Secret(e.Name())
+		if err != nil {
 			return nil, err
 		}
 	}

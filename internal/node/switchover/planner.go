@@ -168,7 +168,8 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 	go pl.cancelOnSilence(ctx, cancel, s, holder, to)
 	g, gctx := errgroup.WithContext(ctx)
 	request := func(id fsm.NodeID, at *Position) (err error) {
-		if *at, err = Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{}); err != nil {
+		*at, err = Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{})
+		if err != nil {
 			return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
 				"few seconds", s.Nodes[id].Name, err)
 		}

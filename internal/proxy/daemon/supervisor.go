@@ -213,7 +213,8 @@ func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, po
 	}
 	p = &process{link: newLink(conn), socket: socket}
 	go p.serve(context.WithoutCancel(ctx), s.buildHandlers(p))
-	if p.config, err = describe.call(ctx, p.link, none{}); err != nil {
+	p.config, err = describe.call(ctx, p.link, none{})
+	if err != nil {
 		closeFiles(ports)
 		return nil, nil, errors.Join(err, conn.Close())
 	}
@@ -264,7 +265,8 @@ func (s *Supervisor) sendRoutes(ctx context.Context, p *process) {
 func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	for i, l := range s.config.Listeners {
 		if s.ports[i] == nil {
-			if s.ports[i], err = l.OpenPort(); err != nil {
+			s.ports[i], err = l.OpenPort()
+			if err != nil {
 				return err
 			}
 		}
@@ -275,8 +277,12 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	}
 	config, _ := json.Marshal(s.config)
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), "/proc/self/exe", "proxy", "--socket-dir", s.dir)
-	cmd.Args[0], cmd.Dir, cmd.Env = os.Args[0], "/", []string{"GOMAXPROCS=" + os.Getenv("GOMAXPROCS")}
-	cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = bytes.NewReader(config), os.Stderr, append([]*os.File{control}, s.ports...)
+	cmd.Args[0] = os.Args[0]
+	cmd.Dir = "/"
+	cmd.Env = []string{"GOMAXPROCS=" + os.Getenv("GOMAXPROCS")}
+	cmd.Stdin = bytes.NewReader(config)
+	cmd.Stderr = os.Stderr
+	cmd.ExtraFiles = append([]*os.File{control}, s.ports...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if os.Geteuid() == 0 { // The process drops root itself, so its account never has a chance to trace it.
 		cmd.SysProcAttr.Credential = &syscall.Credential{}

@@ -119,7 +119,8 @@ func (s *Server) offers(name string) bool {
 func (s *Server) beginSCRAM() (exchange, error) {
 	e, chosen := exchange{header: headerNoBinding, nonce: rand.Text()}, mechanism
 	if conn, usesTLS := s.Conn.(*tls.Conn); usesTLS && s.offers(mechanismWithBinding) {
-		if e.binding = hashCertificate(conn.ConnectionState().PeerCertificates[0]); e.binding != nil {
+		e.binding = hashCertificate(conn.ConnectionState().PeerCertificates[0])
+		if e.binding != nil {
 			e.header, chosen = headerWithBinding, mechanismWithBinding
 		}
 	}

@@ -147,7 +147,8 @@ func (ts *targets) run(ctx context.Context) error {
 func (ts *targets) publish(routes daemon.Routes) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if ts.routes.Index = routes.Index; reflect.DeepEqual(ts.routes, routes) {
+	ts.routes.Index = routes.Index
+	if reflect.DeepEqual(ts.routes, routes) {
 		return
 	}
 	ts.routes = routes

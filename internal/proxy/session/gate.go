@@ -66,7 +66,8 @@ func (s *Session) finishSending() error {
 func (s *Session) admit(messageType byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasSentTerminate = messageType == 'X'; s.hasSentTerminate && s.phase != Running { // Terminate needs no move.
+	s.hasSentTerminate = messageType == 'X'
+	if s.hasSentTerminate && s.phase != Running { // Terminate needs no move.
 		return io.EOF
 	}
 	for !s.hasEnded && (s.phase != Running || s.hold != nil && s.progress.mayDelay(messageType)) {

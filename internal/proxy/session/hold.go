@@ -103,7 +103,9 @@ func (s *Session) Status() Status {
 // SetHold parks the session as soon as it is idle. A nil hold releases it.
 func (s *Session) SetHold(h *Hold) {
 	s.update(func() {
-		s.hold, s.assignedHold, s.obstacle = h, h, ""
+		s.hold = h
+		s.assignedHold = h
+		s.obstacle = ""
 		s.isHeld.Store(h != nil)
 	})
 }
@@ -251,7 +253,9 @@ func (s *Session) Cancel(ctx context.Context, send func(address string, key []by
 	}
 	wasDelayed := s.hasWaitingCancel
 	s.hasWaitingCancel = false
-	address, key, isBusy := s.server.Address, s.backendCancelKey, !s.hasEnded && !s.progress.isIdle()
+	address := s.server.Address
+	key := s.backendCancelKey
+	isBusy := !s.hasEnded && !s.progress.isIdle()
 	began := s.busySince
 	s.cancels++
 	s.mu.Unlock()

@@ -39,7 +39,9 @@ func (r *observedState) record(m wire.Message, readMore func() []byte) (replaces
 	case 'P':
 		if replacesUnnamed = len(first) == 0; replacesUnnamed {
 			sql, _ := cutString(rest)
-			r.unnamed, r.hasUnnamed, r.isUnnamedTooLong = append(r.unnamed[:0], sql...), true, readMore != nil
+			r.unnamed = append(r.unnamed[:0], sql...)
+			r.hasUnnamed = true
+			r.isUnnamedTooLong = readMore != nil
 		}
 		r.setNamePositions(string(first), r.parameters.Scan(rest, readMore))
 	case 'B':

@@ -35,11 +35,17 @@ func (p *progress) mayDelay(messageType byte) bool {
 func (p *progress) onClientMessage(messageType byte) {
 	switch messageType {
 	case 'Q', 'F': // Query, FunctionCall
-		p.unanswered, p.isInBatch, p.lastWasExecute = p.unanswered+1, false, false
+		p.unanswered = p.unanswered + 1
+		p.isInBatch = false
+		p.lastWasExecute = false
 	case 'S': // Sync
-		p.unanswered, p.isInBatch, p.syncsAfterExecute = p.unanswered+1, false, p.syncsAfterExecute+1
+		p.unanswered = p.unanswered + 1
+		p.isInBatch = false
+		p.syncsAfterExecute = p.syncsAfterExecute + 1
 	case 'E': // Execute
-		p.isInBatch, p.lastWasExecute, p.syncsAfterExecute = true, true, 0
+		p.isInBatch = true
+		p.lastWasExecute = true
+		p.syncsAfterExecute = 0
 	case 'P', 'C': // Parse, Close
 		p.isInBatch, p.unconfirmed = true, p.unconfirmed+1
 	case 'c', 'f': // CopyDone, CopyFail
@@ -54,7 +60,9 @@ func (p *progress) onClientMessage(messageType byte) {
 }
 
 func (p *progress) onReadyForQuery(status byte) {
-	p.unanswered, p.isInTransaction, p.isCopyingIn = max(0, p.unanswered-1), status != 'I', false
+	p.unanswered = max(0, p.unanswered-1)
+	p.isInTransaction = status != 'I'
+	p.isCopyingIn = false
 	if p.unanswered == 0 && !p.isInBatch {
 		if p.isReplacingUnnamed {
 			p.isUnnamedUnknown = p.unconfirmed != 0

@@ -45,7 +45,8 @@ func (l *lexer) peek() byte {
 
 func (l *lexer) refill() byte {
 	if l.readMore != nil {
-		if l.input = l.readMore(); len(l.input) > 0 {
+		l.input = l.readMore()
+		if len(l.input) > 0 {
 			return l.input[0]
 		}
 	}
@@ -94,7 +95,9 @@ func isLetter(c byte) bool {
 
 // readToken replaces the current token by the next one.
 func (l *lexer) readToken() {
-	l.kind, l.text, l.isInexact = symbol, l.text[:0], false
+	l.kind = symbol
+	l.text = l.text[:0]
+	l.isInexact = false
 	switch c := l.readAfterSpace(); {
 	case c == 0:
 		l.kind = endOfInput
@@ -154,7 +157,8 @@ func (l *lexer) readWord(c byte) {
 
 // readQuoted reads a string constant or an identifier, whose opening quote has been consumed.
 func (l *lexer) readQuoted(quote byte, hasEscapes bool) {
-	if l.kind = stringConstant; quote == '"' {
+	l.kind = stringConstant
+	if quote == '"' {
 		l.kind = quotedIdentifier
 	}
 	for {

@@ -171,7 +171,8 @@ func (s *scanner) scanSetConfig() {
 func (s *scanner) scanArguments() (arguments [3]token) {
 	s.depth++
 	defer func() { s.depth-- }()
-	for position, tokens, open := 0, 0, 1; open > 0 && s.depth <= maxDepth && s.kind != endOfInput && !s.isAt(";"); {
+	var position, tokens int
+	for open := 1; open > 0 && s.depth <= maxDepth && s.kind != endOfInput && !s.isAt(";"); {
 		switch {
 		case s.acceptToken("(", "["):
 			open++

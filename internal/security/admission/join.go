@@ -311,17 +311,21 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	if err != nil {
 		return out, err
 	}
-	if out.CertPEM, err = ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now()); err != nil {
+	out.CertPEM, err = ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now())
+	if err != nil {
 		return out, signingError(fmt.Errorf("could not sign the certificate request: %w", err))
 	}
 	out.CAPEM = ca.CertPEM()
-	if out.CAKeyPEM, err = ca.KeyPEM(); err != nil {
+	out.CAKeyPEM, err = ca.KeyPEM()
+	if err != nil {
 		return out, err
 	}
-	if out.Secrets, err = adm.Env.Dir.Secrets(); err != nil {
+	out.Secrets, err = adm.Env.Dir.Secrets()
+	if err != nil {
 		return out, err
 	}
-	if out.Settings, err = statedir.EncodeJoinSettings(adm.Env.Config); err != nil {
+	out.Settings, err = statedir.EncodeJoinSettings(adm.Env.Config)
+	if err != nil {
 		return out, err
 	}
 	if rot.NextCert != nil || rot.OldCert != nil {

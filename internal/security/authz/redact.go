@@ -44,7 +44,9 @@ func RedactStatus(st view.Status) view.Status {
 // RedactParameters returns a copy of p without the values that a viewer may not see, and without the options of its
 // pg_hba.conf lines.
 func RedactParameters(p fsm.Parameters) fsm.Parameters {
-	p.Values, p.OnTrial, p.HBA = redactValues(p.Values), redactValues(p.OnTrial), slices.Clone(p.HBA)
+	p.Values = redactValues(p.Values)
+	p.OnTrial = redactValues(p.OnTrial)
+	p.HBA = slices.Clone(p.HBA)
 	for i, line := range p.HBA {
 		p.HBA[i] = RedactHBALine(line)
 	}

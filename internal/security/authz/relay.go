@@ -95,7 +95,8 @@ func (g *Guard) authorizeUser(
 	if _, err := CheckCall(r, call, body); err != nil && !g.isViewerOrUnknown(key) {
 		ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
 		defer cancel()
-		if r.State, err = g.Env.Consensus.Read(ctx); err != nil {
+		r.State, err = g.Env.Consensus.Read(ctx)
+		if err != nil {
 			return u, rule, rpc.Refusef("nothing was done: node %s cannot reach a Raft leader, "+
 				"so it refuses changes by remote users (%v); connect to another node, or run the command on a node",
 				g.Env.Self.Name, err)

@@ -219,7 +219,8 @@ func (k *Keeper) ensureNodeCertificate(ca *pki.CA, now time.Time, force bool) er
 	if err != nil {
 		return err
 	}
-	if m.Cert, err = ca.SignCSR(csr, string(k.cfg.Self.NodeID), k.cfg.Self.Name, now); err != nil {
+	m.Cert, err = ca.SignCSR(csr, string(k.cfg.Self.NodeID), k.cfg.Self.Name, now)
+	if err != nil {
 		return fmt.Errorf("could not renew this node's certificate: %w", err)
 	}
 	m.Key = key
@@ -291,12 +292,14 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 			*x.cert, *x.key = external.cert, external.key
 		case !force && isCurrent(*x.cert, *x.key, ca, x.want.Hosts, now):
 		default:
-			if *x.cert, *x.key, err = ca.IssuePostgres(x.want, now); err != nil {
+			*x.cert, *x.key, err = ca.IssuePostgres(x.want, now)
+			if err != nil {
 				return false, err
 			}
 		}
 	}
-	if f.CRL, err = k.revocationLists(f.CRL, now); err != nil {
+	f.CRL, err = k.revocationLists(f.CRL, now)
+	if err != nil {
 		return false, err
 	}
 	return k.cfg.Postgres.InstallTLS(f)

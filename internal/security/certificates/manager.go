@@ -146,7 +146,8 @@ func (m *Manager) SignForArbiter(csr []byte, id, name string) (out IssuedCertifi
 			return err
 		}
 		ca.NodeLifetime = m.Env.Config.Certificates.Lifetime
-		if out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now()); err != nil {
+		out.Cert, err = ca.SignArbiterCSR(csr, id, name, time.Now())
+		if err != nil {
 			return rpc.Refusef("could not sign the certificate request: %v", err)
 		}
 		out.CAs, err = m.Env.Dir.TrustedCAs()

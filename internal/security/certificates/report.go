@@ -57,10 +57,12 @@ func (k *Keeper) show() (Report, error) {
 		return out, err
 	}
 	out.Signing, out.Expires = ca.Fingerprint, ca.NotAfter
-	if out.Next, err = k.cfg.Dir.NextCA(); err != nil {
+	out.Next, err = k.cfg.Dir.NextCA()
+	if err != nil {
 		return out, err
 	}
-	if out.Old, err = k.cfg.Dir.OldCA(); err != nil {
+	out.Old, err = k.cfg.Dir.OldCA()
+	if err != nil {
 		return out, err
 	}
 	m, err := k.cfg.Dir.Material()
@@ -73,7 +75,9 @@ func (k *Keeper) show() (Report, error) {
 		if err != nil {
 			return out, err
 		}
-		pems[useServer], pems[useSuperuser], pems[useReplication] = f.ServerCert, f.SuperuserCert, f.ReplicationCert
+		pems[useServer] = f.ServerCert
+		pems[useSuperuser] = f.SuperuserCert
+		pems[useReplication] = f.ReplicationCert
 	}
 	for _, use := range Uses(k.cfg.Postgres != nil)[1:] { // The first use is the CA.
 		c, err := pki.Describe(pems[use], bundle)

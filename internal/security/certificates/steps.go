@@ -56,7 +56,8 @@ func (m *Manager) runRotationStep(ctx context.Context, r KeysRequest) (a KeysAns
 		return KeysAnswer{}, err
 	}
 	m.Env.Log.Info("carried out a request about certificates or passwords", "request", r.Do)
-	if a.Report, err = m.Keeper.Show(); err != nil {
+	a.Report, err = m.Keeper.Show()
+	if err != nil {
 		return KeysAnswer{}, err
 	}
 	staged, err := m.Env.Dir.StagedSecret(statedir.Superuser)
@@ -113,7 +114,8 @@ func (m *Manager) commitPasswords() error {
 // rotation has already finished on this node, it returns the current passwords.
 func (m *Manager) stagedPasswords() (super, repl string, err error) {
 	for name, into := range map[string]*string{statedir.Superuser: &super, statedir.Replication: &repl} {
-		if *into, err = m.Env.Dir.StagedSecret(name); err == nil && *into == "" {
+		*into, err = m.Env.Dir.StagedSecret(name)
+		if err == nil && *into == "" {
 			*into, err = m.Env.Dir.Secret(name)
 		}
 		if err != nil {

@@ -142,7 +142,8 @@ func AddUser(ctx context.Context, r *ops.Runner, nodeStatus view.Status, o UserO
 		if err != nil {
 			return IssuedToken{}, err
 		}
-		if u.Expires = st.State.Users[u.Name].Expires; !u.Expires.IsZero() && !r.Now().Before(u.Expires) {
+		u.Expires = st.State.Users[u.Name].Expires
+		if !u.Expires.IsZero() && !r.Now().Before(u.Expires) {
 			return IssuedToken{}, AccessEndedError{u.Expires}
 		}
 	}

@@ -43,7 +43,8 @@ const nodeCost = 100
 
 // addNode adds the scalars below n. It stops when the budget, in bytes, is used up, because aliases can form a cycle.
 func (c Config) addNode(key string, n *yaml.Node, budget *int) {
-	if *budget -= nodeCost + len(key) + len(n.Value) + len(n.Content); *budget < 0 {
+	*budget -= nodeCost + len(key) + len(n.Value) + len(n.Content)
+	if *budget < 0 {
 		return
 	}
 	switch {
@@ -72,7 +73,8 @@ func (c Config) addNode(key string, n *yaml.Node, budget *int) {
 // repeated key has its last value, and a merge (<<) replaces no key.
 func (c Config) addMapping(key string, n *yaml.Node, seen map[string]bool, budget *int) {
 	n = cmp.Or(n.Alias, n)
-	if *budget -= nodeCost + len(n.Content); *budget < 0 {
+	*budget -= nodeCost + len(n.Content)
+	if *budget < 0 {
 		return
 	}
 	merged := n.Content

@@ -36,7 +36,8 @@ var otherSupervisors = []string{"runsv", "supervisord", "s6-supervise", "pebble"
 // FindService describes the running Patroni that uses the given configuration file or directory. It returns an error
 // if that process cannot be stopped without stopping PostgreSQL.
 func FindService(ctx context.Context, as osuser.Account, configPath string) (s Service, err error) {
-	if s.ConfigPath, err = filepath.Abs(configPath); err != nil {
+	s.ConfigPath, err = filepath.Abs(configPath)
+	if err != nil {
 		return s, err
 	}
 	if _, err := as.Stat(s.ConfigPath); err != nil {
@@ -224,7 +225,9 @@ func (s Service) runPatronictl(ctx context.Context, as osuser.Account, args ...s
 
 func (s Service) buildCommand(ctx context.Context, as osuser.Account, args []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/usr/bin/env", append([]string{"--"}, args...)...) // env uses Patroni's PATH.
-	cmd.Env, cmd.Dir, cmd.SysProcAttr = append([]string{}, s.Env...), "/", as.ProcessAttributes()
+	cmd.Env = append([]string{}, s.Env...)
+	cmd.Dir = "/"
+	cmd.SysProcAttr = as.ProcessAttributes()
 	if _, err := as.ReadDir(s.Dir); err == nil { // A Patroni that was started with sudo may be in root's home.
 		cmd.Dir = s.Dir
 	}

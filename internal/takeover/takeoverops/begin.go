@@ -46,7 +46,8 @@ func Begin(ctx context.Context, r *ops.Runner, st view.Status, o Options) error 
 
 // buildPlan surveys all hosts, and returns the plan if the state machine would accept it.
 func (p *procedure) buildPlan(ctx context.Context) (plan fsm.TakeoverPlan, err error) {
-	if p.hosts, err = p.survey(ctx, takeover.SurveyRequest{WithParameters: true}, p.state.Servers()...); err != nil {
+	p.hosts, err = p.survey(ctx, takeover.SurveyRequest{WithParameters: true}, p.state.Servers()...)
+	if err != nil {
 		return plan, err
 	}
 	if plan, err = takeover.BuildPlan(p.state, p.hosts, p.Clones); err != nil {
@@ -206,7 +207,8 @@ func (p *procedure) pausePatroni(ctx context.Context) error {
 
 // adoptServers adopts all primaries, and then the standbys. It returns once the cluster can fail over.
 func (p *procedure) adoptServers(ctx context.Context) (err error) {
-	if p.hosts, err = p.survey(ctx, takeover.SurveyRequest{}, p.state.Servers()...); err != nil {
+	p.hosts, err = p.survey(ctx, takeover.SurveyRequest{}, p.state.Servers()...)
+	if err != nil {
 		return err
 	}
 	primaries := p.hosts.Select(func(s takeover.Survey) bool {

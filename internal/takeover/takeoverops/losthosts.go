@@ -165,7 +165,8 @@ func (p *procedure) recordBestSuccessor(ctx context.Context, id fsm.GroupID) err
 		return err
 	}
 	c := fsm.TakeoverSuccessorSet{Lost: p.state.Groups[id].PrimaryForPatroni(), Successor: best.Node.ID, By: p.By}
-	if c.MayLoseCommits, err = p.checkDataLoss(id); err != nil {
+	c.MayLoseCommits, err = p.checkDataLoss(id)
+	if err != nil {
 		return err
 	}
 	recorded := p.hosts.Find(p.state.Groups[id].UndoSuccessor)

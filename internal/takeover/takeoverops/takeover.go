@@ -106,7 +106,8 @@ func callEach[T any](items []T, f func(int, T) error) error {
 func (p *procedure) survey(ctx context.Context, r takeover.SurveyRequest, nodes ...fsm.Node) (takeover.Surveys, error) {
 	all := make(takeover.Surveys, len(nodes))
 	err := callEach(nodes, func(i int, n fsm.Node) (err error) {
-		if all[i], err = takeover.SurveyHost.Send(ctx, p.Client, n, r); err == nil {
+		all[i], err = takeover.SurveyHost.Send(ctx, p.Client, n, r)
+		if err == nil {
 			all[i].Node = n
 		}
 		return err

@@ -139,7 +139,8 @@ func (s *Conns) closeAt(i int) {
 
 func (s *Conns) removeAt(i int) {
 	m := s.open[i]
-	if *m.count--; *m.count == 0 {
+	*m.count--
+	if *m.count == 0 {
 		delete(s.counts, m.key)
 	}
 	s.open = slices.Delete(s.open, i, i+1)

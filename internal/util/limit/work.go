@@ -34,7 +34,8 @@ func (s *Semaphores) Acquire(ctx context.Context, key string, size int) (release
 	leave := func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if sem.users--; sem.users == 0 {
+		sem.users--
+		if sem.users == 0 {
 			delete(s.byKey, key)
 		}
 	}

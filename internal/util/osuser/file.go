@@ -293,7 +293,9 @@ func resolvePath(path string) (w pathWalk, err error) {
 func walkPath(path string, trustedUID uint32) (pathWalk, error) {
 	// The resolved prefix contains no symbolic link, so its parent is the directory that the kernel would use for "..".
 	// Cleaning the path beforehand would resolve ".." wrongly.
-	at, rest, links := "/", path, 0
+	at := "/"
+	rest := path
+	links := 0
 	for {
 		var st unix.Stat_t
 		if err := unix.Lstat(at, &st); err != nil {

@@ -57,7 +57,9 @@ func OfReport(r fsm.Report) Stats {
 	f := Stats{Activity: "cloning", Done: r.Copied, Total: r.ToCopy, Rate: r.Rate, Left: r.TimeLeft}
 	switch {
 	case r.ToReplay > 0:
-		f.Activity, f.Done, f.Total = "replaying WAL", r.Replayed, r.ToReplay
+		f.Activity = "replaying WAL"
+		f.Done = r.Replayed
+		f.Total = r.ToReplay
 	case r.ToCopy <= 0:
 		return Stats{}
 	case r.State == fsm.StateRewinding:

@@ -45,7 +45,9 @@ func wrap(s string, width int) (lines []string) {
 			}
 			for _, part := range parts {
 				if line != "" && displayWidth(line+part) > width {
-					lines, line, part = append(lines, line), "", strings.TrimLeft(part, " ")
+					lines = append(lines, line)
+					line = ""
+					part = strings.TrimLeft(part, " ")
 				}
 				line += part
 			}

@@ -27,7 +27,8 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.Timeout)
 	defer cancel()
 	if s.conn == nil {
-		if s.conn, err = connect(ctx, s.DSN); err != nil {
+		s.conn, err = connect(ctx, s.DSN)
+		if err != nil {
 			return false, err
 		}
 	}
