@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs the tests of `make test`, or with MATRIARCH_FULL=1 those of `make test-full`, and prints a summary. The stages
 # run one after another, because whole clusters are slow when they compete with other servers for two cores. Each stage
-# writes its results to .cache/test-STAGE.json as they arrive.
+# writes its results to .cache/test-STAGE.json as they arrive, and the logs of failed tests to .cache/_artifacts.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
@@ -22,10 +22,10 @@ status=0
 # run_stage NAME ARGUMENT... passes the arguments to `go test`. It omits go vet, which `make check` runs.
 run_stage() {
   .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile ".cache/test-$1.json" -- \
-    -vet=off -ldflags='-s -w' -count=1 -timeout 60m "${@:2}" || status=1
+    -vet=off -ldflags='-s -w' -count=1 -timeout 60m -artifacts -outputdir "$PWD/.cache" "${@:2}" || status=1
 }
 
-rm -f .cache/test-*.json
+rm -rf .cache/test-*.json .cache/_artifacts
 CGO_ENABLED=1 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 jobs=$(($(nproc) + 1))
