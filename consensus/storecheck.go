@@ -82,7 +82,7 @@ func runChecker() error {
 	for memory.HeapInuse+memory.StackInuse < memoryLimit {
 		select {
 		case err := <-done:
-			if errors.Is(err, syscall.ENOMEM) {
+			if errno, ok := errors.AsType[syscall.Errno](err); ok && errno != syscall.EIO {
 				return err
 			} else if err != nil {
 				result.Defect = err.Error()

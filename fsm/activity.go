@@ -19,7 +19,8 @@ const (
 	ActivityMaintenance Activity = "maintenance mode"
 	// ActivityTakeover runs while Patroni manages the servers, or is handing them over.
 	ActivityTakeover Activity = "takeover"
-	ActivityUndo     Activity = "undo of a takeover" // Once it has started, it counts as ActivityTakeover.
+	ActivityAdoption Activity = "adoption from Patroni" // In this stage of a takeover, some servers are managed.
+	ActivityUndo     Activity = "undo of a takeover"    // Once it has started, it counts as ActivityTakeover.
 	// ActivityCitusUpgrade runs while the primaries have different releases of Citus, or one rejects its extension.
 	ActivityCitusUpgrade     Activity = "upgrade of Citus"
 	ActivityCARotation       Activity = "rotation of the CA"
@@ -42,25 +43,31 @@ type Exclusion struct {
 var Exclusions = map[Activity]Exclusion{
 	ActivitySwitchover: excludesPause,
 	ActivityRestart:    excludesPause,
-	// A failover does not wait for a restore, because clients need a primary. It aborts the restore.
+	// A failover does not wait for a restore, because clients need a primary. The next primary aborts the restore.
 	ActivityFailover: {
 		InGroup:  []Activity{ActivitySwitchover, ActivityRestart, ActivityFailover, ActivityMaintenance},
 		Anywhere: []Activity{ActivityTakeover}, ReplacesStuck: true,
 	},
-	ActivitySchedule:    {InGroup: []Activity{ActivitySchedule}, Anywhere: []Activity{ActivityTakeover}},
-	ActivityRestore:     {InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover}, ReplacesStuck: true},
+	ActivitySchedule: {InGroup: []Activity{ActivitySchedule}, Anywhere: []Activity{ActivityTakeover}},
+	ActivityRestore: {
+		InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover, ActivityAdoption}, ReplacesStuck: true,
+	},
 	ActivityMaintenance: {InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover}},
 	ActivityTakeover:    {}, // A takeover starts with its cluster.
+	ActivityAdoption:    {},
 	ActivityUndo:        {Anywhere: leaseActivities},
 	// The switchovers and restarts of an upgrade have their own rows.
 	ActivityCitusUpgrade: {
-		Anywhere: []Activity{ActivityRestore, ActivityMaintenance, ActivityTakeover, ActivityShardMove},
+		Anywhere: []Activity{
+			ActivityRestore, ActivityMaintenance, ActivityTakeover, ActivityAdoption, ActivityShardMove,
+		},
 	},
 	ActivityCARotation:       {}, // An attacker must not be able to delay the response to a leaked key.
-	ActivityPasswordRotation: {Anywhere: []Activity{ActivityTakeover}},
+	ActivityPasswordRotation: {Anywhere: []Activity{ActivityTakeover, ActivityAdoption}},
 	ActivityShardMove: {
 		Anywhere: []Activity{
-			ActivitySwitchover, ActivityRestart, ActivityRestore, ActivityTakeover, ActivityCitusUpgrade,
+			ActivitySwitchover, ActivityRestart, ActivityRestore, ActivityTakeover, ActivityAdoption,
+			ActivityCitusUpgrade,
 		},
 	},
 }
@@ -116,6 +123,8 @@ func (s *State) checkNotRunning(a Activity, g Group) Result {
 	case a == ActivityTakeover && !s.Cluster.Takeover.Stage.AllowsLeases():
 		return refuse("Matriarch does not manage the servers, because the takeover from Patroni is in stage %q",
 			s.Cluster.Takeover.Stage)
+	case a == ActivityAdoption && s.Cluster.Takeover.Stage == TakeoverAdopting:
+		return refuse("the takeover from Patroni has not adopted all servers yet")
 	case a == ActivityCitusUpgrade && s.isUpgradingCitus(g):
 		return refuse("an upgrade of Citus is unfinished").withHint(HintUpgradeCitus, "")
 	}

@@ -35,6 +35,7 @@ var activityCases = map[Activity]activityCase{
 		return MaintenanceSet{Group: g, On: true, For: time.Hour}
 	}},
 	ActivityTakeover: {letter: "t", run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverPrepared }},
+	ActivityAdoption: {letter: "o", run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverAdopting }},
 	ActivityUndo: {letter: "u", begin: func(string, GroupID) Command {
 		return TakeoverMove{From: TakeoverFinished, To: TakeoverUndoing}
 	}},
@@ -61,14 +62,15 @@ func TestAllPairsOfActivities(t *testing.T) {
 		ActivityRestart:          {"srfbmtu", "srbtu"},
 		ActivityFailover:         {"srfmtu", "tu"},
 		ActivitySchedule:         {"ltu", "tu"},
-		ActivityRestore:          {"srfbmtu", "srfbmtu"},
+		ActivityRestore:          {"srfbmtuo", "srfbmtuo"},
 		ActivityMaintenance:      {"srfbtu", "btu"},
 		ActivityTakeover:         {"", ""},
 		ActivityUndo:             {"srfbmtu", "srfbmtu"},
-		ActivityCitusUpgrade:     {"bmtu", "bmtu"},
+		ActivityAdoption:         {"", ""},
+		ActivityCitusUpgrade:     {"bmtuo", "bmtuo"},
 		ActivityCARotation:       {"", ""},
-		ActivityPasswordRotation: {"tu", "tu"},
-		ActivityShardMove:        {"srbtuc", "srbtuc"},
+		ActivityPasswordRotation: {"tuo", "tuo"},
+		ActivityShardMove:        {"srbtuco", "srbtuco"},
 	}
 	if len(activityCases) != len(Exclusions) {
 		t.Fatalf("%d activities have a case, and %d have a row", len(activityCases), len(Exclusions))
@@ -89,7 +91,12 @@ func TestAllPairsOfActivities(t *testing.T) {
 				refusals := s.CheckStart(second, NoGroup)
 				isRefused := len(refusals) > 0
 				if begin := activityCases[second].begin; begin != nil {
-					_, res := applyAll(t, s, begin("second", group))
+					command := begin("second", group)
+					if undo, ok := command.(TakeoverMove); ok && first == ActivityAdoption {
+						undo.From = TakeoverAdopting
+						command = undo
+					}
+					_, res := applyAll(t, s, command)
 					isRefused = !res.OK
 				}
 				if want := strings.Contains(refusedBy[second][i], running.letter); isRefused != want {

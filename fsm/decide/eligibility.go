@@ -18,7 +18,7 @@ type Describer func(fsm.Describable) string
 // it. The map sinceKeepalive has the time since each node's last keepalive.
 func SwitchoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[fsm.NodeID]time.Duration) fsm.Reason {
 	ago, known := sinceKeepalive[n.ID]
-	switch configured := ConfiguredObstacle(s, g, n); {
+	switch configured := findPromotionObstacle(s, n); {
 	case n.ID == g.Lease.Holder:
 		return because("already_primary")
 	case !configured.IsZero():
@@ -54,9 +54,15 @@ func SwitchoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive ma
 	return fsm.Reason{}
 }
 
-// ConfiguredObstacle is the part of SwitchoverObstacle that follows from a member's configuration, and that no waiting
-// removes. It suits a plan that restarts the standbys before it switches over.
-func ConfiguredObstacle(s *fsm.State, g fsm.Group, n fsm.Node) fsm.Reason {
+// CanBecomeCandidate reports whether a member's configuration lets SwitchoverObstacle accept it, once the member has
+// caught up. It suits a plan that restarts the standbys before it switches over.
+func CanBecomeCandidate(s *fsm.State, g fsm.Group, n fsm.Node) bool {
+	return findPromotionObstacle(s, n).IsZero() && (g.Mode == fsm.Off || !s.EffectiveTags(n).NoSync)
+}
+
+// findPromotionObstacle is the part of SwitchoverObstacle that follows from a member's configuration. It omits the tag
+// nosync, which a standby also has while it is stopped.
+func findPromotionObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 	switch tags := s.EffectiveTags(n); {
 	case n.Postgres == "":
 		return because("no_postgres")
@@ -68,8 +74,6 @@ func ConfiguredObstacle(s *fsm.State, g fsm.Group, n fsm.Node) fsm.Reason {
 		return because("tagged_nostream")
 	case n.Report.Cascades || n.Report.Via != "":
 		return because("tagged_replicatefrom")
-	case tags.NoSync && g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
-		return because("not_synchronous")
 	}
 	return fsm.Reason{}
 }

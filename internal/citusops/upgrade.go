@@ -73,7 +73,7 @@ func takeSurvey(ctx context.Context, r *ops.Runner, s *fsm.State) survey {
 			primary, _ := s.Primary(n.Group)
 			v.Servers = append(v.Servers, upgrade.Server{
 				ID: id, Name: n.Name, Group: n.Group, IsPrimary: primary.ID == id,
-				IsCandidate: primary.ID != id && decide.ConfiguredObstacle(s, s.Groups[n.Group], n).IsZero(),
+				IsCandidate: primary.ID != id && decide.CanBecomeCandidate(s, s.Groups[n.Group], n),
 			})
 		}
 	}

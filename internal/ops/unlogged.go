@@ -30,15 +30,18 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 	return describeEmptiedTables(st.State.Label(id), "", tables)
 }
 
-// UnloggedRestartWarning is like UnloggedWarning, for the tables that even a clean restart of the primary empties.
-func (r *Runner) UnloggedRestartWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
+// WarnOfUnloggedRestart notifies the operator of the unlogged tables that a restart of the group's primary empties.
+func (r *Runner) WarnOfUnloggedRestart(ctx context.Context, st view.Status, id fsm.GroupID) {
+	group := st.State.Label(id)
 	tables, ok := r.fetchUnloggedTables(ctx, st, id)
-	if !ok {
-		return st.State.Label(id).Expand(
-			"If {group} has unlogged tables with a GiST index, they will be emptied: they could not be listed.")
-	}
 	tables = slices.DeleteFunc(tables, func(t unlogged.Table) bool { return !t.IsEmptiedByRestart })
-	return describeEmptiedTables(st.State.Label(id), ", because their database has an unlogged GiST index", tables)
+	if !ok {
+		r.Notifyf("Warning: If %s has unlogged tables with a GiST index, they will be emptied: they could not be "+
+			"listed.", group.Expand("{group}"))
+	} else if len(tables) > 0 {
+		r.Notifyf("Warning: %s",
+			describeEmptiedTables(group, ", because their database has an unlogged GiST index", tables))
+	}
 }
 
 func describeEmptiedTables(group fsm.GroupLabel, reason string, tables []unlogged.Table) string {

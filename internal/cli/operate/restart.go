@@ -88,9 +88,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	for _, n := range plan.Servers {
 		if g := st.State.Groups[n.Group]; g.Lease.Holder == n.ID {
 			effect = describeClientPause(st.State, g, fsm.Restart, o.Force)
-			if warning := f.Ops.UnloggedRestartWarning(c.Context, st, g.ID); warning != "" {
-				f.Ops.Notify("Warning: " + warning)
-			}
+			f.Ops.WarnOfUnloggedRestart(c.Context, st, g.ID)
 			if f.DryRun && o.At.IsZero() {
 				query := proxy.SessionQuery{Group: g.ID}
 				unmovable = append(unmovable, f.Ops.FetchProxyReports(c.Context, st.State, query)...)

@@ -52,8 +52,11 @@ func upgradeCitus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	last := plan.Last
 	if len(plan.Actions) > 0 || plan.CallsFinish {
 		for _, a := range plan.Actions {
-			if a.Kind == upgrade.Switchover {
+			switch a.Kind {
+			case upgrade.Switchover:
 				f.WarnOfUnloggedTables(c.Context, st, a.Servers[0].Group)
+			case upgrade.RestartPrimary:
+				f.Ops.WarnOfUnloggedRestart(c.Context, st, a.Servers[0].Group)
 			}
 		}
 		if err := f.Ops.Confirm(citusUpgradeQuestion(plan)); err != nil {

@@ -41,7 +41,7 @@ func checkConfiguration(f Facts, r *report) {
 
 // These are the message and the remedy of a check that needs PostgreSQL's programs.
 const (
-	programsUnknown  = "skipped: PostgreSQL's programs were not found"
+	programsUnknown  = "skipped: PostgreSQL's programs are unknown"
 	seeConfiguration = "see the result of the configuration check"
 )
 
