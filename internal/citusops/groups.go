@@ -156,12 +156,9 @@ func (p ReturnPlan) Run(ctx context.Context) error {
 // group g.
 func isRegistered(answers []Answer, g fsm.GroupID) bool {
 	isPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Active }
+	hasRow := func(n citus.NodeStatus) bool { return n.Group == 0 && slices.ContainsFunc(n.Rows, isPrimary) }
 	for _, a := range answers {
-		has := false
-		for _, n := range a.Status.Nodes {
-			has = has || n.Group == 0 && slices.ContainsFunc(n.Rows, isPrimary)
-		}
-		if !has {
+		if !slices.ContainsFunc(a.Status.Nodes, hasRow) {
 			return false
 		}
 	}

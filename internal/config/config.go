@@ -1,6 +1,7 @@
 package config
 
 import (
+	"maps"
 	"net"
 	"path/filepath"
 	"time"
@@ -150,14 +151,8 @@ func (p Proxy) MovesSessions() bool { return p.Mode == "move" }
 // Listeners returns the listen addresses of the enabled proxy ports, under the keys "primary", "worker" and
 // "standby".
 func (p Proxy) Listeners() map[string]string {
-	out := map[string]string{}
-	for kind, addr := range map[string]string{
-		"primary": p.Primary.Listen, "worker": p.Worker.Listen, "standby": p.Standby.Listen,
-	} {
-		if addr != "" {
-			out[kind] = addr
-		}
-	}
+	out := map[string]string{"primary": p.Primary.Listen, "worker": p.Worker.Listen, "standby": p.Standby.Listen}
+	maps.DeleteFunc(out, func(_, addr string) bool { return addr == "" })
 	return out
 }
 

@@ -405,14 +405,13 @@ func (ps *validationErrors) checkProxy(p Proxy) {
 	if p.Standby.MaxLagBytes < 0 {
 		ps.add("proxy.standby.max_lag_bytes", "%d must be 0 (no limit) or greater", p.Standby.MaxLagBytes)
 	}
-	for _, d := range []struct {
-		path  string
-		value time.Duration
-	}{{"proxy.wait_limit", p.WaitLimit}, {"proxy.connect_timeout", p.ConnectTimeout}} {
-		if d.value < minProxyTimeout || d.value > maxProxyTimeout {
-			ps.add(d.path, "%s must be between %s and %s",
-				fsm.FormatDuration(d.value), minProxyTimeout, fsm.FormatDuration(maxProxyTimeout))
-		}
+	ps.checkDuration("proxy.wait_limit", p.WaitLimit, minProxyTimeout, maxProxyTimeout)
+	ps.checkDuration("proxy.connect_timeout", p.ConnectTimeout, minProxyTimeout, maxProxyTimeout)
+}
+
+func (ps *validationErrors) checkDuration(path string, d, shortest, longest time.Duration) {
+	if d < shortest || d > longest {
+		ps.add(path, "%s must be between %s and %s", fsm.FormatDuration(d), shortest, fsm.FormatDuration(longest))
 	}
 }
 
@@ -475,9 +474,7 @@ func (ps *validationErrors) checkHooksAndLimits(c Config) {
 			ps.add(h.Key, "%q must start with the absolute path of a program", strings.Join(h.Command, " "))
 		}
 	}
-	if d := c.Hooks.Timeout; d < minHookTimeout || d > maxHookTimeout {
-		ps.add("hooks.timeout", "%s must be between %s and %s", fsm.FormatDuration(d), minHookTimeout, maxHookTimeout)
-	}
+	ps.checkDuration("hooks.timeout", c.Hooks.Timeout, minHookTimeout, maxHookTimeout)
 	if !isCleanAbsolutePath(c.Sentinel.WatchdogDevice) {
 		ps.add("sentinel.watchdog_device", "%q must be an absolute path, for example /dev/watchdog",
 			c.Sentinel.WatchdogDevice)

@@ -37,19 +37,14 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 	if n.disconnector != nil && fsm.StateChanged(prev, next) {
 		n.disconnector.OnPrimaryChange()
 	}
-	if len(prev.Users) != len(next.Users) {
-		n.Env.Mux.Recheck() // This closes the connections of a removed user.
+	wasNodeRemoved := len(prev.Removed) != len(next.Removed)
+	if wasNodeRemoved || len(prev.Users) != len(next.Users) {
+		n.Env.Mux.Recheck() // This closes the connections of a removed node or user.
 	}
-	if was, is := prev.Cluster, next.Cluster; was.ID != is.ID || was.Settings.PostgresTLS != is.Settings.PostgresTLS {
-		if n.credentials != nil {
-			n.credentials.Keeper.Wake()
-		}
-	}
-	if len(prev.Removed) != len(next.Removed) {
-		n.Env.Mux.Recheck()
-		if n.credentials != nil {
-			n.credentials.Keeper.Wake()
-		}
+	was, is := prev.Cluster, next.Cluster
+	affectsCertificates := wasNodeRemoved || was.ID != is.ID || was.Settings.PostgresTLS != is.Settings.PostgresTLS
+	if affectsCertificates && n.credentials != nil {
+		n.credentials.Keeper.Wake()
 	}
 	if len(prev.Nodes) != len(next.Nodes) || !slices.Equal(env.PeersOf(prev), env.PeersOf(next)) {
 		n.member.Refresh()

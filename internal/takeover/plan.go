@@ -43,6 +43,11 @@ func (all Surveys) MemberNames() map[fsm.NodeID]string {
 	return names
 }
 
+// HasMemberWithSlot reports whether name is Patroni's name for the replication slot of one of the members.
+func (all Surveys) HasMemberWithSlot(name string) bool {
+	return slices.ContainsFunc(all, func(s Survey) bool { return patroni.SlotName(s.Member) == name })
+}
+
 // MayBeSynchronous reports whether every version of Patroni may choose a node as a synchronous standby.
 func MayBeSynchronous(n fsm.Node) bool { return !n.Tags.NoSync && n.Tags.ReplicateFrom == "" }
 
@@ -225,7 +230,7 @@ func planGroup(members, kept Surveys, primary Survey) (fsm.TakeoverGroup, error)
 	}}
 	g.Parameters, g.NodeParameters = splitParameters(members, primary)
 	g.Slots = slices.DeleteFunc(slices.Clone(primary.Policy.Slots), func(slot fsm.Slot) bool {
-		return slices.ContainsFunc(members, func(m Survey) bool { return patroni.SlotName(m.Member) == slot.Name })
+		return members.HasMemberWithSlot(slot.Name)
 	})
 	names := kept.Select(func(m Survey) bool {
 		return !m.Node.Tags.NoSync && slices.Contains(primary.Server.Senders, m.Member)

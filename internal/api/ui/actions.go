@@ -70,7 +70,7 @@ func (a *actionPlan) switchover(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	now, at := a.s.now(), a.options.Get("at")
+	now, at := a.runner.Now(), a.options.Get("at")
 	a.Fields = append(a.Fields, formField{
 		Name: "at", Label: "When (" + now.Local().Format("MST") + "; empty: now)",
 		Type: "datetime-local", Value: at,

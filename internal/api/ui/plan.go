@@ -34,7 +34,6 @@ type actionPlan struct {
 	Refusal       string
 	Form          string // the single-use token of the confirmation form, once the dry run has passed
 
-	s       *Server
 	runner  *ops.Runner // acts with the visitor's permissions
 	st      view.Status
 	state   *fsm.State // read through the Raft log
@@ -97,7 +96,7 @@ func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 // (through the Raft log), because the local copy on a partitioned node may not show a new primary or the removal of a
 // user.
 func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason string) (*actionPlan, error) {
-	a := &actionPlan{Title: "Not possible", s: p.s, options: options}
+	a := &actionPlan{Title: "Not possible", options: options}
 	state, err := p.s.cfg.Source.Snapshot(ctx)
 	if err != nil {
 		return a, fmt.Errorf("could not reach the Raft leader: %w", err)
@@ -199,8 +198,8 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 	err = a.execute(ctx)
 	s.statuses.invalidate()
 	s.citus.invalidate()
-	switch _, isRefusal := errors.AsType[*ops.RefusedError](err); {
-	case isRefusal:
+	switch {
+	case ops.IsError[*ops.RefusedError](err):
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 	case err != nil:
 		s.renderMessage(w, p, http.StatusServiceUnavailable, "Not confirmed",

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/node/env"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 )
 
@@ -18,21 +19,16 @@ import (
 type Disconnector struct {
 	Env  *env.Env
 	pg   *pgmanager.Instance
-	wake chan struct{} // signals that a group's primary may have changed
+	wake poll.Signal // signals that a group's primary may have changed
 }
 
 // NewDisconnector returns the Disconnector for a server.
 func NewDisconnector(e *env.Env, pg *pgmanager.Instance) *Disconnector {
-	return &Disconnector{e, pg, make(chan struct{}, 1)}
+	return &Disconnector{e, pg, poll.NewSignal()}
 }
 
 // OnPrimaryChange notifies the Disconnector that a group's primary may have changed. It does not block.
-func (dc *Disconnector) OnPrimaryChange() {
-	select {
-	case dc.wake <- struct{}{}:
-	default:
-	}
-}
+func (dc *Disconnector) OnPrimaryChange() { dc.wake.Notify() }
 
 const (
 	disconnectInterval = 250 * time.Millisecond

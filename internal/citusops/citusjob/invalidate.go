@@ -57,8 +57,7 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 			continue
 		}
 		conn, err := p.PG.Sessions.ConnectToDatabase(ctx, database)
-		const invalidCatalogName = "3D000"
-		if pgxutil.State(err) == invalidCatalogName {
+		if pgxutil.State(err) == noDatabase {
 			continue
 		}
 		if err == nil {

@@ -98,11 +98,6 @@ func CheckRemainingKeys(ctx context.Context, err error, o Options) Result {
 	return c.run(ctx)
 }
 
-// toServerConfig uses placeholders for the passwords, which are not part of the configuration file.
-func toServerConfig(cfg config.Config) (host.Config, error) {
-	return serverconfig.WithPasswords(cfg, "unused", "unused")
-}
-
 // Check checks a configuration that config.Validate accepts, and whose derived values are filled in.
 func Check(ctx context.Context, cfg config.Config, o Options) Result {
 	return (&checker{cfg: cfg, o: o}).run(ctx)
@@ -110,7 +105,7 @@ func Check(ctx context.Context, cfg config.Config, o Options) Result {
 
 func (c *checker) run(ctx context.Context) Result {
 	cfg := c.cfg
-	pg, err := toServerConfig(cfg)
+	pg, err := serverconfig.WithPasswords(cfg, "unused", "unused") // The configuration file has no passwords.
 	hasServer := !cfg.Node.Arbiter && !c.invalid.Concerns("node.arbiter")
 	if hasServer {
 		switch {

@@ -295,13 +295,14 @@ func checkNameResolution(f Facts, r *report) {
 const joinAgain = "run 'matriarch token create --uses 1' on another node, run the printed join command here, then " +
 	"restart the agent; the data, configuration and identity are kept"
 
+const renewThroughAgent = "start the agent, which renews it; if it is running, run 'matriarch certificates renew', " +
+	"and see its log for why the renewal failed"
+
 // renewalRemedies explains, for each purpose of a certificate, how to replace an expiring certificate.
 var renewalRemedies = map[CertUse]string{
-	CertNode: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', " +
-		"and see its log for why the renewal failed",
-	CertCA: "matriarch ca rotate --keep-users",
-	CertPostgres: "start the agent, which renews it; if it is running, run 'matriarch certificates renew', " +
-		"and see its log for why the renewal failed",
+	CertNode:     renewThroughAgent,
+	CertCA:       "matriarch ca rotate --keep-users",
+	CertPostgres: renewThroughAgent,
 	CertExternal: "replace the certificate files named in the configuration; they are reloaded within ten seconds, " +
 		"and 'matriarch certificates show' reports any error",
 }

@@ -55,9 +55,8 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 
 // isRefusal reports whether the cluster has refused a join, as opposed to being unable to answer.
 func isRefusal(err error) bool {
-	_, isInvitationRefused := errors.AsType[*discovery.RefusedError](err)
 	answer, hasAnswer := errors.AsType[*transport.Error](err)
-	return isInvitationRefused || hasAnswer && answer.Code == transport.CodeRefused
+	return ops.IsError[*discovery.RefusedError](err) || hasAnswer && answer.Code == transport.CodeRefused
 }
 
 func (e *entryPoint) joinThrough(ctx context.Context, member string, enroller Enroller, cfg config.Config) error {

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/poll"
 )
 
 // Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
@@ -20,8 +21,8 @@ import (
 type Member struct {
 	Env *env.Env
 
-	changed chan struct{} // wakes MaintainRecords
-	leaving atomic.Bool   // The node is about to stop, so no commit should wait for it.
+	changed poll.Signal // wakes MaintainRecords
+	leaving atomic.Bool // The node is about to stop, so no commit should wait for it.
 
 	superseded    atomic.Pointer[fsm.Superseded]
 	supersededSet chan struct{} // closed when superseded is set
@@ -29,7 +30,7 @@ type Member struct {
 
 // New returns the Member of a node.
 func New(e *env.Env) *Member {
-	return &Member{Env: e, changed: make(chan struct{}, 1), supersededSet: make(chan struct{})}
+	return &Member{Env: e, changed: poll.NewSignal(), supersededSet: make(chan struct{})}
 }
 
 // HandleCalls registers the handlers of the calls about membership.
@@ -47,12 +48,7 @@ func (m *Member) AnnounceLeaving() {
 
 // Refresh wakes the background loop that saves the other nodes' addresses to disk and updates this node's entry in the
 // cluster state. It does not block.
-func (m *Member) Refresh() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
-}
+func (m *Member) Refresh() { m.changed.Notify() }
 
 // MaintainRecords saves the peers' addresses to disk and updates this node's entry in the replicated state. It does so
 // after each call of Refresh, until ctx ends.

@@ -202,10 +202,4 @@ func readPair(certFile, keyFile string) (cert, key []byte, err error) {
 }
 
 // CAFingerprint returns the fingerprint of the signing CA's certificate, which join tokens contain.
-func (d Dir) CAFingerprint() (string, error) {
-	cert, err := readFile(d.CAFile())
-	if err != nil {
-		return "", fmt.Errorf("could not read CA certificate: %w", err)
-	}
-	return pki.Fingerprint(cert)
-}
+func (d Dir) CAFingerprint() (string, error) { return readFingerprint(d.CAFile()) }

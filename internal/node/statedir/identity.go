@@ -85,10 +85,10 @@ func (d Dir) Load() (Identity, error) {
 // identity file marks the state directory as complete.
 func (d Dir) Save(id Identity) error {
 	err := osuser.WithOwnRights(func() error { return osuser.MkdirAllTraversable(string(d)) })
-	if err != nil {
-		return fmt.Errorf("could not save the file with this node's name and cluster ID: %w", err)
+	if err == nil {
+		err = writeJSON(d.File(), id)
 	}
-	return wrap("could not save the file with this node's name and cluster ID", writeJSON(d.File(), id))
+	return wrap("could not save the file with this node's name and cluster ID", err)
 }
 
 // Peers reads the last known addresses of the other nodes. A missing file gives an empty list.

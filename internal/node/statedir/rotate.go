@@ -3,21 +3,23 @@ package statedir
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 
 	"matriarch/transport/pki"
 )
 
 // NextCA returns the fingerprint of the CA that a rotation in progress will make the signing CA, or "" if there is
 // none.
-func (d Dir) NextCA() (string, error) { return fingerprintOf(d.NextCAFile()) }
+func (d Dir) NextCA() (string, error) {
+	next, err := readFingerprint(d.NextCAFile())
+	return next, ignoreMissing(err)
+}
 
 // OldCA returns the fingerprint of the CA that a rotation has replaced but that is still trusted, or "" if there is
 // none.
 func (d Dir) OldCA() (string, error) {
-	old, err := fingerprintOf(d.OldCAFile())
-	if err != nil || old == "" {
-		return "", err
+	old, err := readFingerprint(d.OldCAFile())
+	if err != nil {
+		return "", ignoreMissing(err)
 	}
 	signing, err := d.CAFingerprint()
 	if err != nil || signing == old { // AdvanceCA was interrupted before it changed the signing CA.
@@ -26,11 +28,8 @@ func (d Dir) OldCA() (string, error) {
 	return old, nil
 }
 
-func fingerprintOf(path string) (string, error) {
+func readFingerprint(path string) (string, error) {
 	b, err := readFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return "", nil
-	}
 	if err != nil {
 		return "", fmt.Errorf("could not read CA certificate: %w", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
 	"matriarch/transport"
@@ -55,7 +56,7 @@ type Config struct {
 // Keeper issues and renews a node's certificates. It is safe for concurrent use.
 type Keeper struct {
 	cfg           Config
-	wake          chan struct{}
+	wake          poll.Signal
 	mu            sync.Mutex
 	logged        map[string]bool // the errors that have been logged
 	refused       error           // why the certificate files from the operator are not in use
@@ -68,7 +69,7 @@ type Keeper struct {
 
 // New returns a Keeper for the node that cfg describes. It reads and writes no file.
 func New(cfg Config) *Keeper {
-	k := &Keeper{cfg: cfg, wake: make(chan struct{}, 1), logged: map[string]bool{}}
+	k := &Keeper{cfg: cfg, wake: poll.NewSignal(), logged: map[string]bool{}}
 	k.expiries.Store(&map[string]time.Time{})
 	k.origin.Store(&fsm.Condition{})
 	return k
@@ -122,12 +123,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 }
 
 // Wake makes Run check the certificates at once, for instance after a node was removed. It never blocks.
-func (k *Keeper) Wake() {
-	select {
-	case k.wake <- struct{}{}:
-	default:
-	}
-}
+func (k *Keeper) Wake() { k.wake.Notify() }
 
 // logOnce logs err unless an error with the same text has been logged before. A nil error clears the record of logged
 // errors.
@@ -268,9 +264,8 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	if err != nil {
 		return false, err
 	}
-	var external externalFiles
 	isVerified, markErr := k.recordVerification()
-	external, err = k.loadExternal(f, cluster, isVerified, now)
+	external, err := k.loadExternal(f, cluster, isVerified, now)
 	k.refused = errors.Join(err, markErr)
 	f.CA = bytes.Join([][]byte{cluster, external.cas}, nil)
 	var origin fsm.Condition

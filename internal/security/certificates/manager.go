@@ -78,24 +78,19 @@ func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isM
 // uses the same threshold.
 const expiryWarningPeriod = 14 * 24 * time.Hour
 
-// CheckExpiry returns a condition (a problem to report) if any of the node's certificates expire within 14 days. The
-// condition lists those certificates. Otherwise CheckExpiry returns the zero Condition.
-func (m *Manager) CheckExpiry() fsm.Condition {
+// ListConditions returns what the node reports about its certificates: those that expire within 14 days, and the origin
+// of the server certificate.
+func (m *Manager) ListConditions() (found fsm.Conditions) {
 	var soon []string
 	for _, use := range Uses(true) {
 		if end := m.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiryWarningPeriod {
 			soon = append(soon, use)
 		}
 	}
-	if len(soon) == 0 {
-		return fsm.Condition{}
+	if len(soon) > 0 {
+		found.Add(fsm.CertificatesExpire.With(strings.Join(soon, ", ")))
 	}
-	return fsm.CertificatesExpire.With(strings.Join(soon, ", "))
-}
-
-// ListConditions returns what the node reports about its certificates.
-func (m *Manager) ListConditions() (found fsm.Conditions) {
-	found.Add(m.CheckExpiry(), m.Keeper.DescribeOrigin())
+	found.Add(m.Keeper.DescribeOrigin())
 	return found
 }
 

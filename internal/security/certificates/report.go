@@ -2,6 +2,7 @@ package certificates
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"matriarch/transport/pki"
@@ -21,12 +22,8 @@ type Report struct {
 // UsesSigningCA reports whether the current signing CA issued all of the node's certificates. Certificates from an
 // unknown CA, such as the operator's own, are ignored.
 func (r Report) UsesSigningCA() bool {
-	for _, c := range r.Certs {
-		if c.Issuer != r.Signing && c.Issuer != "" {
-			return false
-		}
-	}
-	return true
+	isFromOtherCA := func(c InstalledCertificate) bool { return c.Issuer != r.Signing && c.Issuer != "" }
+	return !slices.ContainsFunc(r.Certs, isFromOtherCA)
 }
 
 // InstalledCertificate describes one certificate that a node uses, with its purpose and the time of its next renewal.

@@ -122,10 +122,8 @@ func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
 	for _, g := range plan.Groups {
 		primary := p.hosts.Find(g.Primary.Node)
 		for _, name := range primary.Server.Slots {
-			if !slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name }) &&
-				!slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool {
-					return patroni.SlotName(s.Member) == name
-				}) {
+			isPermanent := slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name })
+			if !isPermanent && !p.hosts.HasMemberWithSlot(name) {
 				p.Notifyf("Warning: slot %s on %s will not survive a switchover. If it belongs to a member that is "+
 					"down, start and prepare that member first.", name, primary.Node.Name)
 			}

@@ -58,10 +58,7 @@ func (p *procedure) enterStage(ctx context.Context, move fsm.TakeoverMove) error
 		return err
 	}
 	return p.awaitState(ctx, func(view.Status) error {
-		if p.stage() != move.To {
-			return fmt.Errorf("the takeover is in stage %q, not %q", p.stage(), move.To)
-		}
-		return nil
+		return errorUnless(p.stage() == move.To, "the takeover is in stage %q, not %q", p.stage(), move.To)
 	})
 }
 
