@@ -3,6 +3,7 @@ package pgmanager
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -19,15 +20,23 @@ const keepsWALSQL = `SELECT $1::pg_lsn >= pg_current_wal_lsn() OR EXISTS
 	(SELECT FROM pg_ls_waldir() WHERE substr(name, 9) = substr(pg_walfile_name($1::pg_lsn + 1), 9))`
 
 // KeepsWAL reports whether a remote primary still has its WAL from startLSN on. It fails if the server is a standby.
-func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, startLSN fsm.LSN) (kept bool, err error) {
-	c, err := s.ConnectTo(ctx, primary)
+func KeepsWAL(ctx context.Context, s *host.Sessions, primary host.Upstream, startLSN fsm.LSN) (bool, error) {
+	action := fmt.Sprintf("check whether %s still has the WAL starting at LSN %s", primary.Address(), startLSN)
+	return queryValue[bool](ctx, s, primary, action, keepsWALSQL, startLSN.String())
+}
+
+// queryValue connects to a remote server and runs a query that returns one value. If the query fails, the error says
+// "could not", followed by action.
+func queryValue[T any](
+	ctx context.Context, s *host.Sessions, server host.Upstream, action, sql string, args ...any,
+) (value T, err error) {
+	c, err := s.ConnectTo(ctx, server)
 	if err != nil {
-		return false, err
+		return value, err
 	}
 	defer pgxutil.Close(c)
-	err = c.QueryRow(ctx, keepsWALSQL, startLSN.String()).Scan(&kept)
-	return kept, errutil.Wrap(err, "could not check whether %s still has the WAL starting at LSN %s",
-		primary.Address(), startLSN)
+	err = c.QueryRow(ctx, sql, args...).Scan(&value)
+	return value, errutil.Wrap(err, "could not %s", action)
 }
 
 // SwitchRemoteWAL advances the WAL of a remote primary with pg_switch_wal, unless that WAL has already reached lsn.
@@ -72,42 +81,26 @@ func ProbeReplication(ctx context.Context, s *host.Sessions, upstream host.Upstr
 
 // HasLibrary reports whether a shared library is installed in a directory of a server's dynamic_library_path. The
 // argument name is the library's file name without ".so". The library is not loaded.
-func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (found bool, err error) {
-	c, err := s.ConnectTo(ctx, server)
-	if err != nil {
-		return false, err
-	}
-	defer pgxutil.Close(c)
+func HasLibrary(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (bool, error) {
 	const query = `SELECT EXISTS (
 		SELECT FROM unnest(string_to_array(current_setting('dynamic_library_path'), ':')) AS directory,
 			pg_config() AS build,
 			pg_stat_file(replace(directory, '$libdir', build.setting) || '/' || $1 || '.so', true) AS file
 		WHERE build.name = 'PKGLIBDIR' AND NOT file.isdir)`
-	err = c.QueryRow(ctx, query, name).Scan(&found)
-	return found, errutil.Wrap(err, "could not check whether library %s is installed on %s", name, server.Address())
+	action := fmt.Sprintf("check whether library %s is installed on %s", name, server.Address())
+	return queryValue[bool](ctx, s, server, action, query, name)
 }
 
 // HasDatabase reports whether a server has a database of the given name that allows connections.
-func HasDatabase(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (found bool, err error) {
-	c, err := s.ConnectTo(ctx, server)
-	if err != nil {
-		return false, err
-	}
-	defer pgxutil.Close(c)
+func HasDatabase(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (bool, error) {
 	const query = "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1 AND datallowconn)"
-	err = c.QueryRow(ctx, query, name).Scan(&found)
-	return found, errutil.Wrap(err, "could not check whether database %s exists on %s", name, server.Address())
+	action := fmt.Sprintf("check whether database %s exists on %s", name, server.Address())
+	return queryValue[bool](ctx, s, server, action, query, name)
 }
 
 // QueryWALLevel returns the wal_level with which a server is running.
-func QueryWALLevel(ctx context.Context, s *host.Sessions, server host.Upstream) (level string, err error) {
-	c, err := s.ConnectTo(ctx, server)
-	if err != nil {
-		return "", err
-	}
-	defer pgxutil.Close(c)
-	err = c.QueryRow(ctx, "SHOW wal_level").Scan(&level)
-	return level, errutil.Wrap(err, "could not read wal_level on %s", server.Address())
+func QueryWALLevel(ctx context.Context, s *host.Sessions, server host.Upstream) (string, error) {
+	return queryValue[string](ctx, s, server, "read wal_level on "+server.Address(), "SHOW wal_level")
 }
 
 // UpstreamSlots describes the replication slots of a primary. A standby uses this information to keep its own copies of
