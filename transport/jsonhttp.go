@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -60,21 +61,16 @@ func wireError(err error) *Error {
 	return &Error{Code: CodeInternal, Message: err.Error()}
 }
 
-func (e *Error) status() int {
-	switch e.Code {
-	case CodeBadRequest:
-		return http.StatusBadRequest
-	case CodeNotFound:
-		return http.StatusNotFound
-	case CodeTooLarge:
-		return http.StatusRequestEntityTooLarge
-	case CodeInternal:
-		return http.StatusInternalServerError
-	case CodeTimeout:
-		return http.StatusGatewayTimeout
-	}
-	return http.StatusConflict
+// statusByCode has the HTTP status for each error code whose status is not 409 Conflict.
+var statusByCode = map[string]int{
+	CodeBadRequest: http.StatusBadRequest,
+	CodeNotFound:   http.StatusNotFound,
+	CodeTooLarge:   http.StatusRequestEntityTooLarge,
+	CodeInternal:   http.StatusInternalServerError,
+	CodeTimeout:    http.StatusGatewayTimeout,
 }
+
+func (e *Error) status() int { return cmp.Or(statusByCode[e.Code], http.StatusConflict) }
 
 const (
 	headerTimeout = 5 * time.Second
