@@ -12,7 +12,6 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -84,12 +83,12 @@ func (adm *Admin) listOwnersWithoutCredentials(
 		GROUP BY r.rolname, r.rolcanlogin`
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
-	c, err := adm.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
+	q, closeSession, err := adm.Dialer.DialOnce(ctx, at)
 	if err != nil {
 		return nil, err
 	}
-	defer pgxutil.Close(c)
-	return metadata.Collect(ctx, c, func(o *tableOwner) []any {
+	defer closeSession()
+	return metadata.Collect(ctx, q, func(o *tableOwner) []any {
 		o.group = g
 		return []any{&o.name, &o.table, &o.canLogin}
 	}, sql, pgformat.LinkRole)

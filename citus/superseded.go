@@ -25,16 +25,12 @@ const supersededPrefix = "/superseded/"
 func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keepGroups []fsm.GroupID) error {
 	const update = `UPDATE pg_catalog.pg_dist_node SET nodename = $1::text || nodeid || '/' || nodename
 		WHERE NOT starts_with(nodename, $1) AND groupid <> ALL($2::int[])`
-	groups := make([]int, len(keepGroups))
-	for i, g := range keepGroups {
-		groups[i] = int(g)
-	}
 	err := pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
 		// The lock keeps Citus' daemon from copying the old rows to workers.
 		if err := metadata.LockRows(ctx, tx); err != nil {
 			return err
 		}
-		_, err := tx.Exec(ctx, update, supersededPrefix, groups)
+		_, err := tx.Exec(ctx, update, supersededPrefix, groupNumbers(keepGroups))
 		return err
 	})
 	const undefinedTable = "42P01"

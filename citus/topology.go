@@ -7,10 +7,8 @@ import (
 	"maps"
 	"slices"
 
-	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/util/pgxutil"
 )
 
 // Topology describes a Citus cluster as one server's metadata records it. It is keyed by database name, and has an
@@ -135,13 +133,13 @@ func (adm *Admin) Topology(ctx context.Context, wants []plan.Wanted) (Topology, 
 		if !ok {
 			return nil, errors.New("the coordinator has no primary")
 		}
-		c, err := adm.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
+		q, closeSession, err := adm.Dialer.DialOnce(ctx, at)
 		if err != nil {
 			return nil, err
 		}
 		var l Layout
-		err = c.QueryRow(ctx, LayoutSQL).Scan(&l)
-		pgxutil.Close(c)
+		err = q.QueryRow(ctx, LayoutSQL).Scan(&l)
+		closeSession()
 		if err != nil {
 			return nil, fmt.Errorf("database %s: %w", w.Database, err)
 		}

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"time"
 
+	"matriarch/internal/util/poll"
 	"matriarch/transport/pki"
 )
 
@@ -355,10 +356,7 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 				"check the address (the peer port, usually 7400), or create another token on a node ('matriarch "+
 				"token create' for a host, 'matriarch user add' for a user)", ErrRefused, token.ClusterID)
 		}
-		select {
-		case <-time.After(tokenRetry):
-		case <-ctx.Done():
-		}
+		poll.Sleep(ctx, tokenRetry)
 	}
 }
 

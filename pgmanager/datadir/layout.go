@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
 
@@ -310,10 +311,7 @@ func PollUntilStopped(ctx context.Context, check func(context.Context)) (stop fu
 		for ctx.Err() == nil {
 			began := time.Now()
 			check(ctx)
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Second + 10*time.Since(began)):
-			}
+			poll.Sleep(ctx, time.Second+10*time.Since(began))
 		}
 	})
 	return func() {

@@ -2,7 +2,6 @@ package host
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -150,11 +149,7 @@ func (s *StateStore) readFile() (l LocalState, err error) {
 	}
 	if was := s.cachedInfo; was == nil || !os.SameFile(st, was) || !st.ModTime().Equal(was.ModTime()) ||
 		st.Size() != was.Size() {
-		b, err := ReadRunFile(s.Path())
-		if err == nil {
-			err = json.Unmarshal(b, &l)
-		}
-		if err != nil {
+		if err := ReadRunJSON(s.Path(), &l); err != nil {
 			return LocalState{}, err
 		}
 		s.cachedInfo, s.cached = st, l

@@ -3,9 +3,7 @@ package unlogged
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"sync"
 
 	"matriarch/fsm"
@@ -39,11 +37,8 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 func (r *Relations) Reinstate(observe ObserveFunc) (err error) {
 	defer errutil.WrapResult(&err, "could not restore the contents of unlogged tables")
 	text, err := r.host.ReadSmallFile(r.shutdownRecordPath())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return errutil.IgnoreNotExist(err)
 	}
 	var record shutdownRecord
 	if json.Unmarshal(text, &record) != nil || record.Files == 0 {

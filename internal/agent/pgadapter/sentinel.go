@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 )
@@ -32,7 +33,7 @@ type SentinelConfig struct {
 type Sentinel struct {
 	cfg             SentinelConfig
 	pg              *pgmanager.Instance
-	events          chan struct{}
+	events          poll.Signal
 	superseded      chan struct{}
 	closeSuperseded sync.Once
 
@@ -59,7 +60,7 @@ const exitReasonTimeout = 100 * time.Millisecond
 
 // OpenSentinel connects to the running sentinel, or starts one.
 func OpenSentinel(ctx context.Context, cfg SentinelConfig, pg *pgmanager.Instance) (*Sentinel, error) {
-	s := &Sentinel{cfg: cfg, pg: pg, events: make(chan struct{}, 1), superseded: make(chan struct{})}
+	s := &Sentinel{cfg: cfg, pg: pg, events: poll.NewSignal(), superseded: make(chan struct{})}
 	if st, err := fence.Peek(ctx, cfg.Spawn.Socket); err == nil {
 		go reapSentinel(st.SentinelPID)
 	} else {
@@ -107,10 +108,7 @@ func (s *Sentinel) forwardEvents(c *fence.Client) {
 		if e.Kind == fence.Superseded {
 			s.closeSuperseded.Do(func() { close(s.superseded) })
 		}
-		select {
-		case s.events <- struct{}{}:
-		default:
-		}
+		s.events.Notify()
 	}
 }
 

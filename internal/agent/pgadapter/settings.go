@@ -181,7 +181,6 @@ func matchesSyncSet(value string, t agent.Topology) bool {
 // hbaHosts returns the distinct hosts of the addresses, in the form that pg_hba.conf needs.
 func hbaHosts(addresses []string) []string {
 	var hosts []string
-	seen := map[string]bool{}
 	for _, address := range addresses {
 		host, _, err := net.SplitHostPort(address)
 		if err != nil {
@@ -190,8 +189,7 @@ func hbaHosts(addresses []string) []string {
 		if ip := net.ParseIP(host); ip.To4() != nil && ip.IsLoopback() {
 			host = "127.0.0.0/8" // Nodes that share a machine may connect from any loopback address.
 		}
-		if !seen[host] {
-			seen[host] = true
+		if !slices.Contains(hosts, host) {
 			hosts = append(hosts, host)
 		}
 	}
