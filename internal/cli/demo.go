@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -30,7 +29,7 @@ func demoCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch demo\n   matriarch demo up && matriarch demo kill work1-1",
 		Flags:  demoFlags(cmdutil.BoolFlag("keep", "leave the nodes running at the end")),
 		Before: cmdutil.RefuseContext,
-		Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+		Action: withDemo(f, func(c *cli.Context, _ *cmdutil.Factory, d *demo.Demo) error {
 			if c.Args().First() != "" {
 				return unknownCommandError(c)
 			}
@@ -46,17 +45,15 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 			Name: "up", Usage: "start all nodes and wait until they are healthy",
 			Description: "Creates the nodes with the same commands that you would use on real hosts.\n" +
 				"Example:\n   matriarch demo up --dir /var/tmp/demo",
-			Flags: demoFlags(cmdutil.BoolFlag("keep", "start the existing nodes of the demo directory")),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
-				return startDemo(c.Context, f, d, c.Bool("keep"))
-			}),
+			Flags:  demoFlags(cmdutil.BoolFlag("keep", "start the existing nodes of the demo directory")),
+			Action: withDemo(f, startDemo),
 		},
 		{
 			Name: "down", Usage: "kill all nodes and delete the demo directory",
 			Description: "Kills all processes of the demo. With --keep, stops them cleanly and keeps the files.\n" +
 				"Example:\n   matriarch demo down",
 			Flags: demoFlags(cmdutil.BoolFlag("keep", "stop cleanly and keep the files, for 'up --keep'")),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+			Action: withDemo(f, func(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
 				if f.DryRun {
 					effect := "All nodes of the demo are killed, and its directory is deleted."
 					if c.Bool("keep") {
@@ -73,7 +70,7 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 				"agent, sentinel and postmaster (0 or - if not running).\n" +
 				"Example:\n   matriarch demo status --output json",
 			Flags:  demoFlags(cmdutil.GridFlag(demoHeader)),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return showDemo(c.Context, f, d) }),
+			Action: withDemo(f, showDemo),
 		},
 		{
 			Name: "measure", Usage: "run the demo repeatedly, and print the median outage times",
@@ -81,10 +78,8 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 				"it kills the postmaster of a worker's primary, a whole worker node, and the coordinator's primary " +
 				"node. A run takes about a minute.\n" +
 				"Example:\n   matriarch demo measure --runs 5 --output json",
-			Flags: demoFlags(&cli.IntFlag{Name: "runs", Usage: "number of runs", Value: 5}),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
-				return measureDemo(c.Context, f, d, c.Int("runs"))
-			}),
+			Flags:  demoFlags(&cli.IntFlag{Name: "runs", Usage: "number of runs", Value: 5}),
+			Action: withDemo(f, measureDemo),
 		},
 	}
 }
@@ -95,12 +90,14 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 			Name: "start", Usage: "start a node", ArgsUsage: "NODE", Flags: demoFlags(),
 			Description: "Starts the node's agent, which starts the sentinel and PostgreSQL.\n" +
 				"Example:\n   matriarch demo start work1-1",
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error { return d.Start(c.Args().First()) }),
+			Action: withDemo(f, func(c *cli.Context, _ *cmdutil.Factory, d *demo.Demo) error {
+				return d.Start(c.Args().First())
+			}),
 		},
 		{
 			Name: "stop", Usage: "stop a node cleanly", ArgsUsage: "NODE", Flags: demoFlags(),
 			Description: "Stops PostgreSQL, then agent and sentinel.\nExample:\n   matriarch demo stop work1-1",
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+			Action: withDemo(f, func(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
 				if f.DryRun {
 					return dryRunDemo(c, f, d, "Node "+c.Args().First()+" is stopped cleanly.")
 				}
@@ -112,7 +109,7 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 			Description: "Kills all processes of the node at the same time: agent, sentinel and PostgreSQL.\n" +
 				"Example:\n   matriarch demo kill work1-1\n   matriarch demo kill work1-1 --only postmaster",
 			Flags: demoFlags(cmdutil.StringFlag("only", "kill one process: `agent`, sentinel or postmaster")),
-			Action: withDemo(f, func(c *cli.Context, d *demo.Demo) error {
+			Action: withDemo(f, func(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
 				if f.DryRun {
 					victim := cmp.Or(c.String("only"), "agent, sentinel and PostgreSQL")
 					return dryRunDemo(c, f, d, "SIGKILL is sent to the "+victim+" of node "+c.Args().First()+".")
@@ -125,7 +122,7 @@ func demoNodeCommands(f *cmdutil.Factory) []*cli.Command {
 
 // withDemo returns a CLI action that calls action with the demo cluster in the directory --dir. Ctrl-C cancels
 // c.Context instead of ending the process, so that the demo can clean up.
-func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) cli.ActionFunc {
+func withDemo(f *cmdutil.Factory, action func(*cli.Context, *cmdutil.Factory, *demo.Demo) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		exe, err := os.Executable()
 		dir, dirErr := filepath.Abs(c.String("dir"))
@@ -137,7 +134,7 @@ func withDemo(f *cmdutil.Factory, action func(*cli.Context, *demo.Demo) error) c
 			out = f.Err // Standard output takes only the result.
 		}
 		c.Context = f.CancelOnInterrupt(c.Context)
-		return action(c, demo.New(demo.Config{
+		return action(c, f, demo.New(demo.Config{
 			Dir: dir, Exe: exe, PGBin: c.String("pg-bin"), Out: tty.Of(out).Writer,
 			PrintCluster: func(w io.Writer, cluster view.Cluster) { render.List(tty.Of(w).Colored(f.Color), cluster) },
 		}))
@@ -158,8 +155,8 @@ func dryRunDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo, effect string)
 	return f.StopIfDryRun(c.Context, effect)
 }
 
-func startDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, keep bool) error {
-	took, err := d.Up(ctx, keep)
+func startDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
+	took, err := d.Up(c.Context, c.Bool("keep"))
 	switch {
 	case errors.Is(err, demo.ErrExists):
 		return err
@@ -170,8 +167,8 @@ func startDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, keep bool)
 	return nil
 }
 
-func showDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo) error {
-	nodes, err := d.Status(ctx)
+func showDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
+	nodes, err := d.Status(c.Context)
 	if err != nil {
 		return err
 	}
@@ -215,18 +212,14 @@ func renderDemo(w tty.Stream, nodes []demo.NodeStatus) {
 		"6435 for the coordinator's standbys.")
 }
 
-func formatPID(pid int) string {
-	if pid == 0 {
-		return "-"
-	}
-	return strconv.Itoa(pid)
-}
+func formatPID(pid int) string { return cmp.Or(render.UnlessZero(pid), "-") }
 
-func measureDemo(ctx context.Context, f *cmdutil.Factory, d *demo.Demo, runs int) error {
+func measureDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
+	runs := c.Int("runs")
 	if runs < 1 || runs > 1000 {
 		return cmdutil.Usagef("--runs %d must be between 1 and 1000", runs)
 	}
-	m, err := d.Measure(ctx, runs)
+	m, err := d.Measure(c.Context, runs)
 	if err != nil {
 		return err
 	}

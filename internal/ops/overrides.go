@@ -27,10 +27,7 @@ func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *
 
 // suggestForce adds to each refusal in err that --force overrides it.
 func suggestForce(err error) error {
-	items := slices.Clone(errlist.Split(err))
-	if items == nil && err != nil {
-		items = []error{err}
-	}
+	items := errlist.Flatten(err)
 	for i, item := range items {
 		items[i] = fmt.Errorf("%w, or use --force", item)
 	}

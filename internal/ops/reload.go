@@ -24,14 +24,9 @@ func (r *Runner) BeginReload(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// Reload makes the given nodes read their configuration files again, one node after the other. An empty list means all
-// nodes of s. Reload continues after an error, and returns the sorted names of the reloaded nodes.
-func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (reloaded []string, errs error) {
-	if len(nodes) == 0 {
-		for _, id := range s.NodeIDs() {
-			nodes = append(nodes, s.Nodes[id])
-		}
-	}
+// Reload makes the given nodes read their configuration files again, one node after the other. Reload continues
+// after an error, and returns the sorted names of the reloaded nodes.
+func Reload(ctx context.Context, r *Runner, nodes []fsm.Node) (reloaded []string, errs error) {
 	for _, n := range nodes {
 		if err := reloadNode(ctx, r, n); err != nil {
 			errs = errors.Join(errs, err)

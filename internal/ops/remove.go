@@ -25,11 +25,6 @@ const (
 	voteTimeout = 75 * time.Second
 )
 
-// RemovalOptions describes the removal of a node.
-type RemovalOptions struct {
-	Node fsm.Node
-}
-
 // RemovalPlan is the removal of a node from the cluster. It has been validated but has not begun.
 type RemovalPlan struct {
 	r    *Runner
@@ -38,18 +33,18 @@ type RemovalPlan struct {
 
 // PlanRemoval validates the removal of a node from the cluster. It refuses a removal that would lose data, block
 // commits, or leave Raft without a majority.
-func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, o RemovalOptions) (*RemovalPlan, error) {
-	err := checkMajority(ctx, r, st, o.Node)
+func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*RemovalPlan, error) {
+	err := checkMajority(ctx, r, st, n)
 	if err == nil {
-		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, o.Node) })
+		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, n) })
 	}
-	if !o.Node.IsArbiter() {
-		err = errlist.Join(r.checkGroupWithout(ctx, st.State, o.Node), err)
+	if !n.IsArbiter() {
+		err = errlist.Join(r.checkGroupWithout(ctx, st.State, n), err)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &RemovalPlan{r, o.Node}, nil
+	return &RemovalPlan{r, n}, nil
 }
 
 // checkMajority refuses to remove the Raft voter n if the other live voters are not a majority. Raft could then no

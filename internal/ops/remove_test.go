@@ -100,7 +100,7 @@ func TestOnlyVoterIsNotRemovedWithItsVote(t *testing.T) {
 				st.State.Nodes[id] = n
 			}
 			client := &votersClient{status: st}
-			plan, err := (&Runner{Client: client}).PlanRemoval(t.Context(), st, RemovalOptions{st.State.Nodes[voter]})
+			plan, err := (&Runner{Client: client}).PlanRemoval(t.Context(), st, st.State.Nodes[voter])
 			if err == nil {
 				err = plan.Run(t.Context())
 			}

@@ -158,7 +158,8 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 		}
 	}
 	group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
-	if err := p.checkServer(p.r.recheckDataDir(ctx, n), group); err != nil {
+	blockers := restartorder.CheckBlockers(p.state, n.ID, p.r.recheckDataDir(ctx, n))
+	if err := errlist.Join(blockers, p.checkGroupOf(n, group)); err != nil {
 		return err
 	}
 	// The Raft leader restarts a primary, but a standby's agent must answer this client.
@@ -175,15 +176,15 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 	return nil
 }
 
-// recheckDataDir returns n with a current result of the check of its data directory, because the result in a report is
-// as old as the last audit. It returns n unchanged if the node does not answer.
-func (r *Runner) recheckDataDir(ctx context.Context, n fsm.Node) fsm.Node {
+// recheckDataDir returns the conditions of n with a current result of the check of its data directory, because the
+// result in a report is as old as the last audit. It returns the reported conditions if the node does not answer.
+func (r *Runner) recheckDataDir(ctx context.Context, n fsm.Node) fsm.Conditions {
 	ctx, cancel := context.WithTimeout(ctx, dataDirCheckTimeout)
 	defer cancel()
 	if found, err := admin.CheckDataDir.Send(ctx, r.Client, n, rpc.None{}); err == nil {
-		n.Report.Conditions = n.Report.Conditions.WithDataDirCheck(found)
+		return n.Report.Conditions.WithDataDirCheck(found)
 	}
-	return n
+	return n.Report.Conditions
 }
 
 // dataDirCheckTimeout keeps a hung disk from blocking the checks of a restart.
@@ -191,13 +192,8 @@ const dataDirCheckTimeout = 2 * time.Second
 
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group].Lease.Holder == n.ID }
 
-// checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
-// group, including n.
-func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
-	return errlist.Join(restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions), p.checkGroupOf(n, members))
-}
-
-// checkGroupOf returns an error if the state of n's group, or of one of its members, forbids a restart of n.
+// checkGroupOf returns an error if the state of n's group, or of one of its members, forbids a restart of n. The
+// argument members lists all nodes of that group, including n.
 func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	g := p.state.Groups[n.Group]
 	switch {

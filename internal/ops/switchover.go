@@ -3,7 +3,6 @@ package ops
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"matriarch/fsm"
@@ -81,21 +80,16 @@ func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q proxy.Se
 	if !slices.ContainsFunc(nodes, func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
 		return nil
 	}
-	reports := make([]ProxyReport, len(nodes))
-	var calls sync.WaitGroup
-	for i, n := range nodes {
-		reports[i] = (ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions})
-		if !n.Proxy.MovesSessions {
-			continue
+	return queryNodes(nodes, func(n fsm.Node) ProxyReport {
+		report := ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}
+		if !report.MovesSessions {
+			return report
 		}
-		calls.Go(func() {
-			var err error
-			reports[i].HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
-			if err != nil {
-				reports[i].Error = err.Error()
-			}
-		})
-	}
-	calls.Wait()
-	return reports
+		var err error
+		report.HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
+		if err != nil {
+			report.Error = err.Error()
+		}
+		return report
+	})
 }

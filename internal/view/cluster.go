@@ -245,20 +245,17 @@ func describeSyncSet(s *fsm.State, g fsm.Group, p fsm.SyncSet) string {
 	case p.K == 0:
 		return "no standby"
 	case order != nil:
-		return fmt.Sprintf("the first %d of (%s)", p.K, strings.Join(namesOf(s, order), ", "))
+		return fmt.Sprintf("the first %d of (%s)", p.K, s.JoinNames(order))
 	}
 	return fmt.Sprintf("any %d of (%s)", p.K, strings.Join(sortedNames(s, p.S), ", "))
 }
 
-func namesOf(s *fsm.State, ids []fsm.NodeID) (names []string) {
+func sortedNames(s *fsm.State, ids []fsm.NodeID) (names []string) {
 	for _, id := range ids {
 		names = append(names, s.Name(id))
 	}
+	slices.Sort(names)
 	return names
-}
-
-func sortedNames(s *fsm.State, ids []fsm.NodeID) []string {
-	return slices.Sorted(slices.Values(namesOf(s, ids)))
 }
 
 // GroupNames returns a text such as "groups are 0, 1, 2", for the error message about an unknown group.

@@ -225,7 +225,7 @@ func (st Status) failsafeActive() bool {
 }
 
 func (f *problemFinder) checkCitus() {
-	md := newMetadata(f.st.Metadata)
+	md := f.cluster.Metadata
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:

@@ -86,7 +86,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
 			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit",
-			g.Primary, pluralize(k, "standby has", "standbys have"))
+			g.Primary, Pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
 	case g.CommitsBlocked:
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and waiting for a standby: commits on %s need %s",
@@ -228,7 +228,7 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 		f.addForGroup(problemSyncOverridden, g.ID, "synchronous_standby_names on %s was changed outside "+
 			"Matriarch, so its standbys may be missing commits", g.Primary).Node = g.Primary
 	case g.Degraded && k > 0:
-		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"),
+		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", Pluralize(k, "standby", "standbys"),
 			g.SyncCount)
 		p.Step = f.degradedHint(g.ID)
 	case g.Degraded:
@@ -369,7 +369,8 @@ func (st Status) lastEvent(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) f
 	return fsm.HistoryEntry{}
 }
 
-func pluralize(n int, one, many string) string {
+// Pluralize returns a number with the matching form of a noun, such as "1 host" or "2 hosts".
+func Pluralize(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}

@@ -197,7 +197,7 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 	}
 	if r.SetAsideCount > 0 {
 		f.addForMember(m, "set-aside", "%s has set aside (renamed, not deleted) %s of its former data", m.Name,
-			pluralize(r.SetAsideCount, "copy", "copies"))
+			Pluralize(r.SetAsideCount, "copy", "copies"))
 	}
 }
 

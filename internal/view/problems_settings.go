@@ -33,7 +33,7 @@ func (f *problemFinder) checkSettings(g fsm.Group) {
 	}
 	if have := countDirectStandbys(s, g); g.Mode != fsm.Off && g.SyncCount > max(have, 1) {
 		f.addForGroup("too-few-standbys", g.ID, "synchronous_node_count is %d, but %s can acknowledge commits",
-			g.SyncCount, pluralize(have, "standby", "standbys"))
+			g.SyncCount, Pluralize(have, "standby", "standbys"))
 	}
 	withOwn := ListOperatorCertificates(s, g.ID)
 	for _, n := range s.Members(g.ID) {

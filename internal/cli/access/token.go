@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/security/credentials"
 	"matriarch/internal/util/tty"
+	"matriarch/internal/view"
 )
 
 func tokenCommand(f *cmdutil.Factory) *cli.Command {
@@ -127,6 +128,6 @@ func createToken(c *cli.Context, f *cmdutil.Factory) error {
 			"Run this on the new host, with %s. The token is valid until %s for %s; revoke it "+
 			"with: matriarch token revoke %s\n",
 			made.Join, cmdutil.JoinFlags(st.State.ShowsGroups()),
-			render.Time(made.Expires), cmdutil.Count(uses, "host"), made.ID)
+			render.Time(made.Expires), view.Pluralize(uses, "host", "hosts"), made.ID)
 	})
 }

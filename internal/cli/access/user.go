@@ -82,9 +82,10 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	u, lifetime := fsm.User{Name: c.Args().First(), Role: fsm.Role(c.String("role"))}, c.String("for")
 	var lifetimeErr error
 	if lifetime != "" && lifetime != noExpiry {
-		d, err := parseLifetime(lifetime)
-		if err != nil {
-			lifetimeErr = cmdutil.Usagef("--for: %v", err)
+		d, err := fsm.ParseDuration(lifetime)
+		if err != nil || d < time.Minute {
+			lifetimeErr = cmdutil.Usagef("--for: %q is not a duration of at least 1m: use, for example, 90d or 12h",
+				lifetime)
 		}
 		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
@@ -109,15 +110,6 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 			"Run this on the machine of user %s to log in with role %s. The command works once, until %s.\n",
 			made.Login, u.Name, u.Role, render.Time(made.Expires))
 	})
-}
-
-// parseLifetime parses a number of days, such as 90d, or a Go duration.
-func parseLifetime(text string) (time.Duration, error) {
-	d, err := fsm.ParseDuration(text)
-	if err != nil || d < time.Minute {
-		return 0, fmt.Errorf("%q is not a duration of at least 1m: use, for example, 90d or 12h", text)
-	}
-	return d, nil
 }
 
 type userView struct {

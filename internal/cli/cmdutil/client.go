@@ -83,7 +83,7 @@ func (f *Factory) Connect() error {
 	}
 	cl, err := f.Open(target)
 	if err == nil {
-		f.Client = accessWatcher{localZoneClient{cl, f}, f.onAccessLost}
+		f.Client = sharedClient{cl, f}
 		f.Ops = f.NewRunner(f.Client)
 	}
 	return err
@@ -106,48 +106,36 @@ func (f *Factory) NearestStatus(ctx context.Context) (view.Status, error) {
 	return f.Client.Status(ctx)
 }
 
-// localZoneClient is a Client that sets the local time zone in each cluster status, so that text output shows local
-// times. It does not change a status for JSON or YAML output.
-type localZoneClient struct {
+// sharedClient is the Client in Factory.Client. It sets the local time zone in each cluster status for text output,
+// and cancels the command's context when a status request fails because the user's access was revoked.
+type sharedClient struct {
 	Client
 
 	f *Factory
 }
 
-func (l localZoneClient) Cluster(ctx context.Context) (view.Status, error) {
-	return l.setZone(l.Client.Cluster(ctx))
+func (w sharedClient) Status(ctx context.Context) (view.Status, error) {
+	return w.setZone(w.Client.Status(ctx))
 }
 
-func (l localZoneClient) Status(ctx context.Context) (view.Status, error) {
-	return l.setZone(l.Client.Status(ctx))
-}
-
-func (l localZoneClient) setZone(st view.Status, err error) (view.Status, error) {
-	if l.f.IsTable() {
-		st.Zone = l.f.Now().Location()
+func (w sharedClient) setZone(st view.Status, err error) (view.Status, error) {
+	if w.f.IsTable() {
+		st.Zone = w.f.Now().Location()
 	}
 	return st, err
 }
 
-// accessWatcher is a Client that cancels the command's context when a status request fails because the user's access
-// was revoked.
-type accessWatcher struct {
-	Client
-
-	cancel context.CancelCauseFunc
-}
-
-func (w accessWatcher) Cluster(ctx context.Context) (view.Status, error) {
+func (w sharedClient) Cluster(ctx context.Context) (view.Status, error) {
 	st, err := w.Client.Cluster(ctx)
-	return st, w.checkAccess(err)
+	return w.setZone(st, w.checkAccess(err))
 }
 
-func (w accessWatcher) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
+func (w sharedClient) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) {
 	st, err := w.Client.StatusOf(ctx, n)
 	return st, w.checkAccess(err)
 }
 
-func (w accessWatcher) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+func (w sharedClient) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
 	err := w.Client.Send(ctx, to, m, req, resp)
 	if m.Name == admin.Status.Name {
 		return w.checkAccess(err)
@@ -155,9 +143,9 @@ func (w accessWatcher) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req
 	return err
 }
 
-func (w accessWatcher) checkAccess(err error) error {
+func (w sharedClient) checkAccess(err error) error {
 	if refusal, ok := errors.AsType[*transport.Error](err); ok && refusal.Code == transport.CodeNoAccess {
-		w.cancel(refusal)
+		w.f.onAccessLost(refusal)
 	}
 	return err
 }

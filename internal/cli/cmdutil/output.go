@@ -136,11 +136,3 @@ func JoinFlags(hasGroups bool) string {
 	}
 	return "--name"
 }
-
-// Count returns a number with a noun whose plural is regular, such as "1 host" or "2 hosts".
-func Count(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
-}

@@ -61,15 +61,10 @@ func configCommand(f *cmdutil.Factory) *cli.Command {
 					"With Citus:\n   matriarch config set --group 2 mode=off",
 				Flags: append(scopeFlags(),
 					parameterFlag(),
-					&cli.GenericFlag{
-						Name: "add-hba",
-						Usage: "add this `LINE` at the top of pg_hba.conf; repeatable, and the lines keep their " +
-							"order", Value: &repeatedFlag{},
-					},
-					&cli.GenericFlag{
-						Name: "drop-hba", Usage: "remove this `LINE` from pg_hba.conf; repeatable",
-						Value: &repeatedFlag{},
-					}, dryRunFlag(), forceFlag()),
+					newRepeatedFlag("add-hba",
+						"add this `LINE` at the top of pg_hba.conf; repeatable, and the lines keep their order"),
+					newRepeatedFlag("drop-hba", "remove this `LINE` from pg_hba.conf; repeatable"),
+					dryRunFlag(), forceFlag()),
 				Action: f.Action(runSet),
 			},
 		}...),
@@ -323,9 +318,7 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 		if !c.IsSet("group") && len(st.State.Groups) > 1 {
 			return cmdutil.Usagef("%s is a per-group setting: select the group with --group", c.Args().First())
 		}
-		if !c.IsSet("group") {
-			set.Group = cmdutil.GroupOrFirst(c, st.State)
-		}
+		set.Group = cmdutil.GroupOrFirst(c, st.State)
 		if f.DryRun { // Otherwise the node that receives the change makes this check.
 			if err := admin.CheckEnoughStandbys(st.State, set); err != nil {
 				return err

@@ -149,5 +149,11 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 	if err != nil {
 		return f.WrapOpsError(err)
 	}
-	return patchScope(c, f, d.patch(c.Bool("replace")))
+	return f.RunProcedure(c.Context, func(st view.Status) error {
+		scope, err := parseScope(c, st.State)
+		if err != nil {
+			return err
+		}
+		return f.Ops.ChangeParameters(c.Context, st, scope, d.patch(c.Bool("replace")), readParameterOptions(c, f))
+	})
 }

@@ -69,10 +69,7 @@ func forceFlag() cli.Flag {
 }
 
 func parameterFlag() cli.Flag {
-	return &cli.GenericFlag{
-		Name: "p", Usage: "set a PostgreSQL parameter as `NAME=VALUE`, or remove it with NAME=null; repeatable",
-		Value: &repeatedFlag{},
-	}
+	return newRepeatedFlag("p", "set a PostgreSQL parameter as `NAME=VALUE`, or remove it with NAME=null; repeatable")
 }
 
 // scopeFlags returns the flags that select the servers for which parameters are set.
@@ -86,6 +83,10 @@ func scopeFlags() []cli.Flag {
 
 // repeatedFlag collects the values of a flag that may be repeated. It does not split values at commas.
 type repeatedFlag []string
+
+func newRepeatedFlag(name, usage string) cli.Flag {
+	return &cli.GenericFlag{Name: name, Usage: usage, Value: &repeatedFlag{}}
+}
 
 // Set implements cli.Generic.
 func (t *repeatedFlag) Set(v string) error { *t = append(*t, v); return nil }
@@ -164,18 +165,6 @@ func readParameterOptions(c *cli.Context, f *cmdutil.Factory) ops.ParameterOptio
 	o := ops.ParameterOptions{DryRun: c.Bool("dry-run"), Force: c.Bool("force")}
 	o.OnChange = func(p *ops.ParameterReport) { _ = printReport(f, p, o.DryRun) }
 	return o
-}
-
-// patchScope applies a patch to the PostgreSQL parameters of the servers that --group, --workers or --node selects, or
-// else of the whole cluster.
-func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) error {
-	return f.RunProcedure(c.Context, func(st view.Status) error {
-		scope, err := parseScope(c, st.State)
-		if err != nil {
-			return err
-		}
-		return f.Ops.ChangeParameters(c.Context, st, scope, patch, readParameterOptions(c, f))
-	})
 }
 
 // setParameters implements config set with -p, --add-hba or --drop-hba.

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/util/poll"
+	"matriarch/internal/view"
 )
 
 // ErrLost means that rows whose inserts were acknowledged are missing from the table.
@@ -165,14 +167,9 @@ func (d *Demo) waitRecovered(ctx context.Context) error {
 		if err != nil {
 			return false, nil //nolint:nilerr // the next poll retries
 		}
-		silent := 0
-		for _, m := range f.Members {
-			if m.Silent {
-				silent++
-			}
-		}
+		hasSilentMember := slices.ContainsFunc(f.Members, func(m view.Member) bool { return m.Silent })
 		for _, g := range f.Groups {
-			if !g.Open || (len(g.Joint) > 0) || (g.Degraded && silent == 0) {
+			if !g.Open || (len(g.Joint) > 0) || (g.Degraded && !hasSilentMember) {
 				last = fmt.Sprintf("group %d: %s", g.ID, g.Reason)
 				return false, nil
 			}

@@ -29,6 +29,7 @@ import (
 	"matriarch/internal/security/credentials"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/tty"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
@@ -324,7 +325,7 @@ func (m firstNode) print(f *cmdutil.Factory, cfg config.Config) error {
 		fmt.Fprintf(w, "configuration  %s\n%sstart it with  %s\n\n", f.ConfigFile, describeProxyPort(cfg.Proxy),
 			chooseStartCommand(f.ConfigFile))
 		fmt.Fprintf(w, "on every other host (%s, until %s; add %s):\n  %s\n",
-			cmdutil.Count(m.token.Record.Uses, "use"), render.Time(m.token.Record.Expires),
+			view.Pluralize(m.token.Record.Uses, "use", "uses"), render.Time(m.token.Record.Expires),
 			cmdutil.JoinFlags(m.command.Settings.Citus), result.Join)
 	})
 }

@@ -235,14 +235,6 @@ func hasPatroniFile(dataDir string) bool {
 	return err == nil
 }
 
-// findTools returns PostgreSQL's programs, or none for an arbiter.
-func findTools(cfg config.Config) (pghost.Tools, error) {
-	if cfg.Node.Arbiter {
-		return pghost.Tools{}, nil
-	}
-	return pghost.FindTools(cfg.PostgreSQL.BinDir)
-}
-
 // checkWritable returns an error unless dir, or its nearest existing parent, can be written.
 func checkWritable(dir string) error {
 	for p := dir; ; p = filepath.Dir(p) {

@@ -126,10 +126,10 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	knownID, previousErr := checkPreviousJoin(f, opts, &cfg)
 	var tools pghost.Tools
 	var err error
-	if dir.Exists() { // The node may be running, and then its own ports are in use.
-		tools, err = findTools(cfg)
-	} else {
+	if !dir.Exists() { // Otherwise the node may be running, and then its own ports are in use.
 		tools, err = checkHost(ctx, cfg, opts.adopt)
+	} else if !cfg.Node.Arbiter {
+		tools, err = pghost.FindTools(cfg.PostgreSQL.BinDir)
 	}
 	pending, pendingErr := loadPendingJoin(dir)
 	cfg.Node.ID = cmp.Or(knownID, string(opts.nodeID), pending.NodeID)

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/util/tty"
+	"matriarch/internal/view"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
 )
@@ -96,7 +97,8 @@ func newSnapshotView(file string, snap snapshotFile, s *fsm.State) snapshotView 
 
 func (v snapshotView) render(w tty.Stream) {
 	fmt.Fprintf(w, "%s, created %s by matriarch %s\ncluster %s: incarnation %d, Raft index %d, %s\n", v.File,
-		render.Time(v.Created), v.Version, v.ClusterID, v.Incarnation, v.Index, cmdutil.Count(len(v.Nodes), "node"))
+		render.Time(v.Created), v.Version, v.ClusterID, v.Incarnation, v.Index,
+		view.Pluralize(len(v.Nodes), "node", "nodes"))
 	printGroups(w, v.Groups)
 }
 

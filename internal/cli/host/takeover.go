@@ -55,9 +55,8 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 					&cli.StringSliceFlag{
 						Name: "fenced", Usage: "confirm that the host of the lost `NODE` is powered off",
 					},
-					&cli.BoolFlag{
-						Name: "accept-data-loss", Usage: "replace a lost primary even if its standbys may miss commits",
-					},
+					cmdutil.BoolFlag("accept-data-loss",
+						"replace a lost primary even if its standbys may miss commits"),
 					timeout,
 				},
 				Action: f.ProcedureAction(undoTakeover),

@@ -108,9 +108,7 @@ func listEvents(st view.Status, groups []view.Group) []historyLine {
 		for _, h := range view.History(st.State, g.ID, st.Zone) {
 			l := newHistoryLine(h)
 			l.Group = g.ID
-			if h.Node != "" {
-				l.Node = st.State.Name(h.Node)
-			}
+			l.Node = st.State.Name(h.Node)
 			out = append(out, l)
 		}
 	}
@@ -125,7 +123,7 @@ var eventColumns = tty.Columns[historyLine]{
 	{Header: "Node", MinWidth: 200, Cell: func(l historyLine) string { return l.Node }},
 	{Header: "Epoch", MinWidth: 120, Cell: func(l historyLine) string { return l.Epoch }},
 	{Header: "TL", MinWidth: 120, Right: true, Cell: func(l historyLine) string {
-		return render.TimelineText(l.Timeline)
+		return render.UnlessZero(l.Timeline)
 	}},
 	{Header: "LSN", MinWidth: 200, Right: true, Cell: func(l historyLine) string { return l.LSN }},
 	{Header: "What", Cell: func(l historyLine) string { return l.Text }},
@@ -141,7 +139,7 @@ var changeColumns = tty.Columns[view.Change]{
 	{Header: "No writes", Right: true, Cell: gapText},
 	{Header: "By", MinWidth: 120, Cell: func(c view.Change) string { return c.By }},
 	{Header: "TL", MinWidth: 120, Right: true, Cell: func(c view.Change) string {
-		return render.TimelineText(c.Timeline)
+		return render.UnlessZero(c.Timeline)
 	}},
 	{Header: "Epoch", MinWidth: 120, Cell: func(c view.Change) string { return c.Epoch }},
 	{Header: "Steps", MinWidth: 200, Cell: stepsText},

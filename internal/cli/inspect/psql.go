@@ -41,7 +41,7 @@ func dsnCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn app) user=anna\"",
 		Flags: append(connectionFlags(),
 			cmdutil.BoolFlag("direct", "bypass the proxies, for client certificates or access rules by address")),
-		Action: f.Action(printDSN),
+		Action: f.ClusterAction(printDSN),
 	}
 }
 
@@ -59,12 +59,8 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 	}
 }
 
-func printDSN(c *cli.Context, f *cmdutil.Factory) error {
+func printDSN(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == ""
-	st, err := f.LeaderStatus(c.Context)
-	if err != nil {
-		return err
-	}
 	conninfo, err := buildConninfo(c, f, st, c.Args().First(), usesProxies)
 	if err != nil {
 		return err

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/cli/render"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/tty"
@@ -37,17 +37,10 @@ var sessionColumns = tty.Columns[sessionRow]{
 	{Header: "Client", Cell: func(s sessionRow) string { return s.Client }},
 	{Header: "Proxy", Cell: func(s sessionRow) string { return s.Proxy }},
 	{Header: "Server", Cell: func(s sessionRow) string { return s.Server }},
-	{Header: "PID", Right: true, Cell: func(s sessionRow) string { return formatUnlessZero(int(s.PID)) }},
-	{Header: "Port", Right: true, Cell: func(s sessionRow) string { return formatUnlessZero(s.Port) }},
+	{Header: "PID", Right: true, Cell: func(s sessionRow) string { return render.UnlessZero(s.PID) }},
+	{Header: "Port", Right: true, Cell: func(s sessionRow) string { return render.UnlessZero(s.Port) }},
 	{Header: "User", Cell: func(s sessionRow) string { return strings.ReplaceAll(s.User, "\n", `\n`) }},
 	{Header: "Database", Cell: func(s sessionRow) string { return strings.ReplaceAll(s.Database, "\n", `\n`) }},
-}
-
-func formatUnlessZero(number int) string {
-	if number == 0 {
-		return ""
-	}
-	return strconv.Itoa(number)
 }
 
 // listSessions prints the sessions of the proxies that answer, and fails if the list is incomplete.

@@ -130,10 +130,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		Epoch    string       `json:"epoch"`
 		Timeline fsm.Timeline `json:"timeline"`
 		TookMS   int64        `json:"took_ms"`
-	}{g.ID, "", s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
-	if before.HasHolder() {
-		v.From = s.Name(before.Lease.Holder)
-	}
+	}{g.ID, s.Name(before.Lease.Holder), s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
 	err := f.Print(v, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s%s is now the primary (epoch %s, timeline %d); the failover took %d ms",
 			s.Label(g.ID).Expand("{group: }"), v.Primary, v.Epoch, v.Timeline, v.TookMS)

@@ -1,6 +1,7 @@
 package operate
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -108,7 +109,7 @@ func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
 // with the standby's replication lag.
 func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
 	text := st.State.Label(g.ID).Sprintf("Primary{ of group}: %s -> %s",
-		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, candidateID, "the best standby"))
+		cmp.Or(st.State.Name(g.Lease.Holder), "no primary"), cmp.Or(st.State.Name(candidateID), "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := render.GreaterLag(m); m.ID == candidateID && lag != nil {
 			return text + " (" + progress.Size(*lag) + " behind)."
@@ -152,13 +153,6 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 		text += " The running backup is aborted, and Matriarch repeats it after a minute."
 	}
 	return text
-}
-
-func nameOr(s *fsm.State, id fsm.NodeID, fallback string) string {
-	if id == "" {
-		return fallback
-	}
-	return s.Name(id)
 }
 
 // checkMayOperate returns an error if the caller's role does not permit operator requests to the target nodes. It is

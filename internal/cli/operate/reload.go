@@ -32,24 +32,23 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		nodes = append(nodes, n)
 	}
-	if f.DryRun {
-		return dryRunReload(c, f, st.State, nodes)
+	if len(nodes) == 0 {
+		for _, id := range st.State.NodeIDs() {
+			nodes = append(nodes, st.State.Nodes[id])
+		}
 	}
-	reloaded, err := ops.Reload(c.Context, f.Ops, st.State, nodes)
+	if f.DryRun {
+		return dryRunReload(c, f, nodes)
+	}
+	reloaded, err := ops.Reload(c.Context, f.Ops, nodes)
 	if err != nil {
 		return fmt.Errorf("%w\nconfiguration reloaded on %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
 	}
 	return f.Done("configuration reloaded on %s", strings.Join(reloaded, ", "))
 }
 
-// dryRunReload implements "reload --dry-run", which only checks the caller's role and that the given nodes answer. An
-// empty list means all nodes.
-func dryRunReload(c *cli.Context, f *cmdutil.Factory, s *fsm.State, nodes []fsm.Node) error {
-	if len(nodes) == 0 {
-		for _, id := range s.NodeIDs() {
-			nodes = append(nodes, s.Nodes[id])
-		}
-	}
+// dryRunReload implements "reload --dry-run", which only checks the caller's role and that the given nodes answer.
+func dryRunReload(c *cli.Context, f *cmdutil.Factory, nodes []fsm.Node) error {
 	if err := checkMayOperate(c.Context, f, nodes...); err != nil {
 		return f.WrapOpsError(err)
 	}

@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/ops"
 	"matriarch/internal/view"
 )
 
@@ -49,7 +48,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 		if err != nil {
 			return err
 		}
-		plan, err := f.Ops.PlanRemoval(ctx, st, ops.RemovalOptions{Node: n})
+		plan, err := f.Ops.PlanRemoval(ctx, st, n)
 		if err == nil {
 			err = f.Confirm(n.Name, removalQuestion(st.State, n))
 		}

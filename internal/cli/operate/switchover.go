@@ -92,7 +92,8 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
-			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
+			st.State.Label(g.ID).Expand("{group}"), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
+			st.State.Name(to),
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {

@@ -11,7 +11,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -61,22 +60,23 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	})
 }
 
+// finishUpgrade ends a rolling upgrade of Matriarch. It raises the version of the Raft commands that the cluster uses
+// to the newest version that all nodes support.
 func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	if u := view.NewUpgrade(st.State); u.IsUnfinished() {
-		effect := fmt.Sprintf("The cluster switches from version %d to %d of Matriarch's node-to-node protocol. "+
-			"Nodes cannot be downgraded afterwards.", u.ClusterVersion, u.CommonVersion)
-		if err := f.StopIfDryRun(c.Context, effect, fsm.ProtocolSet{Version: u.CommonVersion}); err != nil {
-			return err
-		}
-	}
-	version, isRaised, err := ops.FinishUpgrade(c.Context, f.Ops, st.State)
-	switch {
-	case err != nil:
-		return err
-	case !isRaised:
+	u := view.NewUpgrade(st.State)
+	if !u.IsUnfinished() {
 		return f.Done("nothing to finish: the cluster uses protocol version %d, the newest that all nodes support",
-			version)
+			u.ClusterVersion)
+	}
+	set := fsm.ProtocolSet{Version: u.CommonVersion}
+	effect := fmt.Sprintf("The cluster switches from version %d to %d of Matriarch's node-to-node protocol. "+
+		"Nodes cannot be downgraded afterwards.", u.ClusterVersion, u.CommonVersion)
+	if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
+		return err
+	}
+	if err := f.Ops.Submit(c.Context, set); err != nil {
+		return err
 	}
 	return f.Done("the cluster now uses protocol version %d; binaries that do not support it can no longer run in "+
-		"the cluster", version)
+		"the cluster", u.CommonVersion)
 }

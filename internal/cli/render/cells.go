@@ -73,12 +73,12 @@ func GroupNumber(m view.Member) string {
 	return strconv.Itoa(int(m.Group))
 }
 
-// TimelineText formats a timeline, or returns "" if it is not known.
-func TimelineText(tl fsm.Timeline) string {
-	if tl == 0 {
+// UnlessZero formats a number, such as a timeline or a process ID, or returns "" if it is zero and therefore unknown.
+func UnlessZero[N ~int | ~uint32](number N) string {
+	if number == 0 {
 		return ""
 	}
-	return strconv.Itoa(int(tl))
+	return strconv.Itoa(int(number))
 }
 
 // lagText formats a standby's lag. It returns "" for a primary and for an arbiter.

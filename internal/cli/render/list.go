@@ -23,7 +23,7 @@ var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Lag", WidthLimit: 120, Right: true, Cell: func(m view.Member) string {
 		return lagText(m, GreaterLag(m))
 	}},
-	{Header: "TL", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return TimelineText(m.Timeline) }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return UnlessZero(m.Timeline) }},
 	{Header: "Receive LSN", MinWidth: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
 	{
 		Header: "Receive lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string {
