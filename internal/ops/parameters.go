@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
-	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
@@ -250,7 +250,7 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		o.OnChange(report)
 		return nil
 	case report.NeedsRestart():
-		if err = restartorder.CheckStandby(st.State, n.Group); err == nil {
+		if err = restartguard.CheckStandby(st.State, n.Group); err == nil {
 			err = r.Confirmf("PostgreSQL will restart on %s now, and again when the trial ends.", n.Name)
 		}
 	}

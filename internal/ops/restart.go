@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
-	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -31,7 +31,7 @@ type RestartOptions struct {
 
 	At time.Time // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
 	// Force terminates blocking transactions. It also restarts a server even if another server has failed to start, and
-	// overrides the rules of package restartorder.
+	// overrides the rules of package restartguard.
 	Force   bool
 	Timeout time.Duration // for each server
 	// NoWait makes Run return without waiting until the standby streams again. It is meant for the restart of a single
@@ -146,7 +146,7 @@ func (p *RestartPlan) mustTryParameters(n fsm.Node, members []fsm.Node) bool {
 	primary := members[slices.IndexFunc(members, func(m fsm.Node) bool { return m.Group == n.Group && p.isPrimary(m) })]
 	return !p.o.SkipPrimaries && n.Report.IsFollowing() &&
 		!slices.ContainsFunc(p.Servers, func(m fsm.Node) bool { return m.Group == n.Group }) &&
-		len(restartorder.FindUntried(primary.Report, []fsm.Report{n.Report})) > 0
+		len(restartguard.FindUntried(primary.Report, []fsm.Report{n.Report})) > 0
 }
 
 // checkRestart returns an error if the restart of n would be refused or unsafe. The argument members lists the nodes of
@@ -158,7 +158,7 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 		}
 	}
 	group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
-	blockers := restartorder.CheckBlockers(p.state, n.ID, p.r.recheckDataDir(ctx, n))
+	blockers := restartguard.CheckBlockers(p.state, n.ID, p.r.recheckDataDir(ctx, n))
 	if err := errlist.Join(blockers, p.checkGroupOf(n, group)); err != nil {
 		return err
 	}
@@ -206,7 +206,7 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n):
-		if err := restartorder.CheckStandby(p.state, g.ID); err != nil {
+		if err := restartguard.CheckStandby(p.state, g.ID); err != nil {
 			return err
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"matriarch/internal/api/admin"
-	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/leader/restartguard"
 )
 
 // restartMark records that this standby has accepted a request to restart. The agent's report shows the restart only
@@ -44,7 +44,7 @@ func (n *DatabaseNode) restartStandby(ctx context.Context, r admin.RestartReques
 	defer n.restart.requests.Unlock()
 	state, self := n.Env.State(), n.Env.Self.NodeID
 	conditions := state.Nodes[self].Report.Conditions.WithDataDirCheck(n.PG.Auditor.RecheckDataDir())
-	if err := restartorder.CheckBlockers(state, self, conditions); err != nil {
+	if err := restartguard.CheckBlockers(state, self, conditions); err != nil {
 		return err
 	}
 	mark := markedPostmaster{n.Sentinel.Status().Postmaster, time.Now().Add(restartMarkTTL)}
@@ -61,7 +61,7 @@ func (n *DatabaseNode) restartStandby(ctx context.Context, r admin.RestartReques
 		if readErr != nil {
 			s = n.Env.State()
 		}
-		if err := restartorder.CheckStandby(s, s.Nodes[n.Env.Self.NodeID].Group); err != nil {
+		if err := restartguard.CheckStandby(s, s.Nodes[n.Env.Self.NodeID].Group); err != nil {
 			return err
 		}
 	}

@@ -44,7 +44,7 @@ func snapshotCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "restore", Usage: "rebuild the cluster state on this host from a snapshot file",
-				ArgsUsage: "FILE",
+				ArgsUsage: "FILE", Before: cmdutil.RefuseContext,
 				Description: "Use this command only if all nodes have lost their Raft state. If a node still has " +
 					"it, run 'matriarch recover' there instead, because its state is newer. Stop matriarch on " +
 					"every host first.\n" +

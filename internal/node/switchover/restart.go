@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
-	"matriarch/internal/leader/restartorder"
+	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )
@@ -38,10 +38,10 @@ func (pl Planner) checkStartable(ctx context.Context, s *fsm.State, n fsm.Node) 
 	if found, err := admin.CheckDataDir.Send(ctx, pl.Env.Router, n, rpc.None{}); err == nil {
 		conditions = conditions.WithDataDirCheck(found)
 	}
-	return restartorder.CheckBlockers(s, n.ID, conditions)
+	return restartguard.CheckBlockers(s, n.ID, conditions)
 }
 
-// awaitRestartOrder waits until restartorder.CheckPrimary permits the restart of the group's primary. After a timeout
+// awaitRestartOrder waits until restartguard.CheckPrimary permits the restart of the group's primary. After a timeout
 // it returns the last objection.
 func (pl Planner) awaitRestartOrder(ctx context.Context, g fsm.Group) error {
 	for end := time.Now().Add(restartOrderTimeout); ; {
@@ -50,7 +50,7 @@ func (pl Planner) awaitRestartOrder(ctx context.Context, g fsm.Group) error {
 			return n.ID == g.Lease.Holder
 		})
 		servers := pl.fetchServers(ctx, append([]fsm.Node{s.Nodes[g.Lease.Holder]}, standbys...))
-		err := restartorder.CheckPrimary(s, servers[0], servers[1:])
+		err := restartguard.CheckPrimary(s, servers[0], servers[1:])
 		if err == nil || time.Now().After(end) || !poll.Sleep(ctx, 5*poll.Interval) {
 			return err
 		}
@@ -58,10 +58,10 @@ func (pl Planner) awaitRestartOrder(ctx context.Context, g fsm.Group) error {
 }
 
 // fetchServers asks the nodes for their reports, because the reports in the cluster state may predate a restart.
-func (pl Planner) fetchServers(ctx context.Context, nodes []fsm.Node) []restartorder.Server {
+func (pl Planner) fetchServers(ctx context.Context, nodes []fsm.Node) []restartguard.Server {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	servers := make([]restartorder.Server, len(nodes))
+	servers := make([]restartguard.Server, len(nodes))
 	var all sync.WaitGroup
 	for i, n := range nodes {
 		all.Go(func() {

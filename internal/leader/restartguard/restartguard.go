@@ -1,7 +1,7 @@
-// Package restartorder has the rules that keep requested restarts from stopping a whole group. A primary does not
+// Package restartguard has the rules that keep requested restarts from stopping a whole group. A primary does not
 // restart together with all its standbys, and is not the first server to start with a new parameter value. The rules
 // are pure. The Raft leader and the standbys enforce them, so they apply to every front end.
-package restartorder
+package restartguard
 
 import (
 	"fmt"

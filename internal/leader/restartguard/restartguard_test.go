@@ -1,4 +1,4 @@
-package restartorder
+package restartguard
 
 import (
 	"fmt"
