@@ -266,3 +266,12 @@ func TestDemoDryRunKeepsTheDemo(t *testing.T) {
 		}
 	}
 }
+
+func TestCommandsThatReplaceLocalStateRefuseAContext(t *testing.T) {
+	for _, command := range []string{"recover", "reset-raft", "snapshot restore FILE", "uninstall"} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields("--context prod "+command)...)
+		if got.Code != 2 || !strings.Contains(got.Err, "--context cannot be used") {
+			t.Errorf("%s: %+v", command, got)
+		}
+	}
+}
