@@ -51,7 +51,7 @@ func checkStoreFile(file *os.File) (result storeCheck, err error) {
 	}
 	var stderr bytes.Buffer
 	cmd := exec.Cmd{Path: "/proc/self/exe", Args: []string{checkerName}, Stdin: file, Stderr: &stderr}
-	if os.Geteuid() == 0 { // A confined process may lack the permission to execute its own program.
+	if os.Geteuid() == 0 { // A confined process may not be allowed to execute its own program.
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{NoSetGroups: true}}
 	}
 	out, err := cmd.Output()
@@ -68,7 +68,7 @@ func checkStoreFile(file *os.File) (result storeCheck, err error) {
 }
 
 // runChecker checks the store, and writes a storeCheck to the standard output. An endless loop in bbolt allocates
-// memory, so runChecker limits the memory and not the time, which would mistake a slow disk for damage.
+// memory, so runChecker limits the memory and not the time, which would report a slow disk as damage.
 func runChecker() error {
 	info, err := os.Stdin.Stat()
 	if err != nil {
@@ -123,7 +123,7 @@ func (c *storeCheck) readStore(file *os.File, size int64) error {
 	c.IsInitialized = true
 	stable, logs := tx.Bucket([]byte(stableBucket)), tx.Bucket([]byte(logBucket))
 	if stable == nil || logs == nil {
-		return fmt.Errorf("it lacks the bucket %q or %q", stableBucket, logBucket)
+		return fmt.Errorf("the bucket %q or %q is missing", stableBucket, logBucket)
 	}
 	if err := stable.ForEach(checkStableValue); err != nil {
 		return err

@@ -202,7 +202,7 @@ func (c *movableConn) reportLoginFailure(err error) error {
 	return err
 }
 
-// logRefusal logs the error that has ended a login, because PostgreSQL's log lacks the client's address.
+// logRefusal logs the error that has ended a login, because PostgreSQL's log omits the client's address.
 func (c *movableConn) logRefusal(failure *pgconn.PgError) {
 	c.l.log.Warn("a login through the proxy was refused", "client", c.clientAddr, "user", c.startup.user,
 		"database", c.startup.database, "sqlstate", failure.Code, "reason", failure.Message)

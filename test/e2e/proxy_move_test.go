@@ -216,7 +216,7 @@ func checkClientIsTraced(t *testing.T, c *cluster.Cluster) {
 	_, err := pgx.Connect(t.Context(), strings.Replace(buildProxyURL(via, "shop"), proxyPassword, "wrong", 1))
 	logged := regexp.MustCompile(`a login through the proxy was refused.*"client":"127\.[^"]+","user":"shop"`)
 	if !hasSQLState(err, "28P01") || !logged.MatchString(via.Log()) {
-		t.Errorf("the proxy's log lacks the refused login: %v", err)
+		t.Errorf("the proxy's log is missing the refused login: %v", err)
 	}
 }
 

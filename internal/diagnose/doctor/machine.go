@@ -58,7 +58,7 @@ func (Local) ValidateConfig(ctx context.Context, q Request) preflight.Result {
 		return preflight.CheckRemainingKeys(ctx, err, o)
 	}
 	o.IsDefault = cfg.Node.Name == ""
-	// The default configuration lacks these two values, which bootstrap and join choose.
+	// The default configuration omits these two values, which bootstrap and join choose.
 	cfg.Node.Name = cmp.Or(cfg.Node.Name, "unused")
 	cfg.PostgreSQL.Advertise = cmp.Or(cfg.PostgreSQL.Advertise, "localhost:5432")
 	return preflight.Check(ctx, cfg, o)
