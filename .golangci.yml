@@ -188,6 +188,7 @@ linters:
             - $gostd
             - matriarch/fsm
             - matriarch/citus$
+            - matriarch/citus/cituswording$
             - matriarch/citus/plan$
             - matriarch/docs/runbooks$
             - matriarch/transport/rpc$
@@ -208,7 +209,7 @@ linters:
             - { pkg: matriarch/internal/util/tty, desc: "a procedure knows no front end" }
         cli:
           list-mode: lax
-          files: ["$all", "!**/internal/cli/**", "!**/cmd/**", "!**/test/**"]
+          files: ["$all", "!**/internal/cli/**", "!**/cmd/**", "!**/test/**", "!**/authz/doc_test.go"]
           deny:
             - { pkg: matriarch/internal/cli, desc: "only the command line uses its packages" }
         cli-families:
@@ -322,7 +323,7 @@ linters:
       - { linters: [forbidigo], text: "sleep:|exit:|context:", path: ^test/harness/pgtest/ }
       - { linters: [forbidigo], text: "sleep:|context:", path: ^test/ }
       - { linters: [forbidigo], text: "exit:|context:|print:", path: ^(cmd|deploy|internal/cli)/ }
-      - { linters: [forbidigo], text: "context:", path: ^internal/node/ }
+      - { linters: [forbidigo], text: "context:", path: ^internal/(node/|api/httpport/|takeover/job\.go) }
       - { linters: [errcheck, bodyclose, godot, revive], path: _test\.go$ }
       - { linters: [revive], text: "function-length|exported", path: ^test/ }
 

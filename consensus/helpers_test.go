@@ -209,7 +209,7 @@ func (h *harness) stop(p *peer) {
 	}
 	p.cancel()
 	p.cancel = nil
-	if err := <-p.done; err != nil && p.Node.failure.Load() == nil && !errors.Is(err, net.ErrClosed) {
+	if err := <-p.done; err != nil && p.failure.Load() == nil && !errors.Is(err, net.ErrClosed) {
 		h.t.Errorf("stop %s: %v", p.id, err)
 	}
 }

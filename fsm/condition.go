@@ -23,13 +23,17 @@ type Condition struct {
 // others are declared with Code1 to Code4, and the comment of each says what its arguments mean.
 type ConditionCode string
 
-// These types declare the code of a condition together with the types of its arguments.
-type (
-	Code1[A any]          ConditionCode
-	Code2[A, B any]       ConditionCode
-	Code3[A, B, C any]    ConditionCode
-	Code4[A, B, C, D any] ConditionCode
-)
+// Code1 is the code of a condition that has one argument, of the type A.
+type Code1[A any] ConditionCode
+
+// Code2 is like Code1, for two arguments.
+type Code2[A, B any] ConditionCode
+
+// Code3 is like Code1, for three arguments.
+type Code3[A, B, C any] ConditionCode
+
+// Code4 is like Code1, for four arguments.
+type Code4[A, B, C, D any] ConditionCode
 
 // AnyCode is the code of a condition with any number of arguments. Compare it with Condition.Is, because it never
 // equals a ConditionCode if it has arguments.

@@ -64,6 +64,8 @@ var examples = map[string]string{
 
 	"update an arbiter's node record (an arbiter: only its own)": `{"node":{"id":"SELF","group":-1}}`,
 	"update any other node record":                               `{"node":{"id":"server"}}`,
+	"tag a node for its removal (an arbiter: only itself)":       `{"node":"SELF"}`,
+	"tag any other node for its removal":                         `{"node":"server"}`,
 	"remove a node (an arbiter: only itself)":                    `{"node":"SELF"}`,
 	"remove any other node":                                      `{"node":"server"}`,
 }

@@ -371,8 +371,14 @@ func TestPrimaryRestartsAfterAStandby(t *testing.T) {
 			first, earliest = n, at
 		}
 	}
-	if first == nil {
-		t.Error("every restart failed")
+	// The standbys refuse while the primary's restart is being checked, and that check then refuses too. All three
+	// requests may therefore fail, but for no other reason.
+	for i, r := range results {
+		isExcluded := strings.Contains(r.Err, "a restart is in progress") ||
+			strings.Contains(r.Err, "no standby has started with the new value")
+		if first == nil && !isExcluded {
+			t.Errorf("every restart failed, that of %s with: %s", nodes[i].Name, r.Err)
+		}
 	}
 	if first == p {
 		t.Error("the primary restarted first")

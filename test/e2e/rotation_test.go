@@ -156,7 +156,9 @@ func TestRotationInterrupted(t *testing.T) {
 		{certificates.KeysTrust, nil, n1, func() { restartAgent(c.Leader()) }},
 		{certificates.KeysSign, []string{certificates.KeysTrust}, n2, func() { restartAgent(p) }},
 		{
-			certificates.KeysDrop, []string{certificates.KeysTrust, certificates.KeysSign}, n3,
+			certificates.KeysDrop,
+			[]string{certificates.KeysTrust, certificates.KeysSign},
+			n3,
 			func() { restartAgent(c.Leader()) },
 		},
 	} {

@@ -133,7 +133,8 @@ func TestRolesForRequests(t *testing.T) {
 		{"dry run of a switchover", leader.WouldSwitch.Name, leader.SwitchoverCheck{}, fsm.Operator},
 		{"dry run of a rebalance", citusops.PlanMoves.Name, citusops.Request{}, fsm.Operator},
 		{
-			"dry run of a drain", citusops.PlanMoves.Name, citusops.Request{DryRunOf: citusops.DrainGroup.Name},
+			"dry run of a drain", citusops.PlanMoves.Name,
+			citusops.Request{DryRunOf: citusops.DrainGroup.Name},
 			fsm.Operator,
 		},
 		{
@@ -147,7 +148,8 @@ func TestRolesForRequests(t *testing.T) {
 			fsm.Admin,
 		},
 		{
-			"dry run of a removal", citusops.PlanMoves.Name, citusops.Request{DryRunOf: citusops.RemoveGroup.Name},
+			"dry run of a removal", citusops.PlanMoves.Name,
+			citusops.Request{DryRunOf: citusops.RemoveGroup.Name},
 			fsm.Admin,
 		},
 		{"node's checks of a restore", admin.CheckCommand.Name, restore, fsm.Admin},
