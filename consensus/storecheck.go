@@ -58,7 +58,7 @@ func checkStoreFile(file *os.File) (result storeCheck, err error) {
 	message, _, _ := strings.Cut(stderr.String(), "\n")
 	switch {
 	case strings.HasPrefix(message, "panic: "), strings.HasPrefix(message, "unexpected fault address"):
-		return storeCheck{Defect: "a page is invalid (" + message + ")"}, nil
+		return storeCheck{Defect: "a page is invalid (" + strings.TrimPrefix(message, "panic: ") + ")"}, nil
 	case err != nil && message != "":
 		return result, fmt.Errorf("%w: %s", err, message)
 	case err != nil:

@@ -15,6 +15,7 @@ const (
 	ActivityFailover   Activity = "failover"
 	// ActivitySchedule is a switchover or restart that waits for its time. It then starts like an immediate one.
 	ActivitySchedule    Activity = "scheduled switchover or restart"
+	ActivityReinit      Activity = "reinit of a standby"
 	ActivityRestore     Activity = "restore"
 	ActivityMaintenance Activity = "maintenance mode"
 	// ActivityTakeover runs while Patroni manages the servers, or is handing them over.
@@ -49,6 +50,7 @@ var Exclusions = map[Activity]Exclusion{
 		Anywhere: []Activity{ActivityTakeover}, ReplacesStuck: true,
 	},
 	ActivitySchedule: {InGroup: []Activity{ActivitySchedule}, Anywhere: []Activity{ActivityTakeover}},
+	ActivityReinit:   {InGroup: []Activity{ActivityMaintenance}},
 	ActivityRestore: {
 		InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover, ActivityAdoption}, ReplacesStuck: true,
 	},
@@ -112,7 +114,8 @@ func (s *State) checkNotRunning(a Activity, g Group) Result {
 		return s.refuseIn(g.ID, "a %s{ of group} is in progress, requested by {by}: wait until it finishes", a).
 			withAuthor(g.Op.By)
 	case a == ActivitySchedule && g.Scheduled != nil:
-		return s.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first",
+		return s.refuseIn(g.ID, "{group} already has a %s scheduled for %s: cancel it first with "+
+			"'matriarch %[1]s --cancel{ --group}'",
 			g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339))
 	case a == ActivityRestore && g.Restore != nil:
 		return s.refuseIn(g.ID, "a restore{ of group} is in progress, requested by {by}: wait, or cancel it").

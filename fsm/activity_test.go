@@ -48,6 +48,7 @@ var activityCases = map[Activity]activityCase{
 			s.Nodes[id] = n
 		}
 	}},
+	ActivityReinit:           {letter: "i"},
 	ActivityCARotation:       {letter: "a"},
 	ActivityPasswordRotation: {letter: "p"},
 	ActivityShardMove:        {letter: "v"},
@@ -62,6 +63,7 @@ func TestAllPairsOfActivities(t *testing.T) {
 		ActivityRestart:          {"srfbmtu", "srbtu"},
 		ActivityFailover:         {"srfmtu", "tu"},
 		ActivitySchedule:         {"ltu", "tu"},
+		ActivityReinit:           {"mu", "u"},
 		ActivityRestore:          {"srfbmtuo", "srfbmtuo"},
 		ActivityMaintenance:      {"srfbtu", "btu"},
 		ActivityTakeover:         {"", ""},
@@ -88,7 +90,7 @@ func TestAllPairsOfActivities(t *testing.T) {
 						t.Fatalf("%s: %s", first, res.Reason)
 					}
 				}
-				refusals := s.CheckStart(second, NoGroup)
+				refusals := s.CheckStart(second, group)
 				isRefused := len(refusals) > 0
 				if begin := activityCases[second].begin; begin != nil {
 					command := begin("second", group)

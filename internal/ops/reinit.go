@@ -28,7 +28,7 @@ type ReinitPlan struct {
 // PlanReinit validates a request to clone the standby n again, and determines the node or backup that the data will
 // come from. It returns an error if n does not respond.
 func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
-	var errs []error
+	errs := []error{JoinRefusals(s.CheckStart(fsm.ActivityReinit, n.Group))}
 	if o.From != "" && o.FromBackup {
 		errs = append(errs, BadOptionf("use either --from or --from-backup, not both"))
 	}

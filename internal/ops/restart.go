@@ -197,7 +197,7 @@ func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group
 func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	g := p.state.Groups[n.Group]
 	switch {
-	case g.Maintenance != nil:
+	case g.Maintenance != nil && p.o.At.IsZero():
 		return p.state.Label(g.ID).Errorf("{group} is in maintenance mode: nothing was restarted; restart PostgreSQL "+
 			"on %s manually, or first run 'matriarch maintenance end{ --group}'", n.Name)
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():

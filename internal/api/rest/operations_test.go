@@ -124,7 +124,8 @@ func TestPatroniWriteRequests(t *testing.T) {
 		{
 			"POST /switchover",
 			`{"leader":"coord-1","scheduled_at":"2030-01-01T03:00:00Z"}`, scheduleOperation(fsm.Restart), 412,
-			"group 0 already has a restart scheduled for 2026-03-01T12:00:00Z: cancel it first",
+			"group 0 already has a restart scheduled for 2026-03-01T12:00:00Z: cancel it first with " +
+				"'matriarch restart --cancel --group 0'",
 		},
 		{
 			"POST /switchover",

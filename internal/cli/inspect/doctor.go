@@ -34,7 +34,7 @@ func doctorCommand(f *cmdutil.Factory) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reachable; may be repeated"},
 			cmdutil.StringFlag("pg-bin", "`DIR` of PostgreSQL's programs; overrides the configuration file"),
-			cmdutil.StringFlag("state-dir", "`DIR` for Matriarch's own files; overrides the configuration file"),
+			cmdutil.StringFlag("state-dir", "`DIR` for Matriarch's own files; checks the defaults with it"),
 			cmdutil.StringFlag("data-dir", "PostgreSQL's data `DIR`; overrides the configuration file"),
 		},
 		Before: cmdutil.RefuseContext,
@@ -75,7 +75,7 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 			q.Config = cfg
 		}
 	}
-	if opts.stateDir != "" {
+	if opts.stateDir != "" && opts.stateDir != q.Config.StateDir {
 		q.Config = config.Default()
 		q.Config.StateDir = opts.stateDir
 		q.Config = q.Config.Complete()
