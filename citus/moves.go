@@ -12,7 +12,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // Move is a planned or running transfer of one shard to another node.
@@ -139,7 +139,8 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, error) {
 	var out Progress
 	err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
-		if out.Job, err = newestJob(ctx, s); err != nil {
+		out.Job, err = newestJob(ctx, s)
+		if err != nil {
 			return err
 		}
 		out.Moves, err = metadata.Collect(ctx, s, moveColumns, currentMovesSQL)
@@ -161,7 +162,7 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Finding, error) {
 	g, err := adm.Progress(ctx, want)
 	const undefinedFunction = "42883" // a Citus that cannot rebalance in the background
-	if pgsql.State(err) == undefinedFunction {
+	if pgxutil.State(err) == undefinedFunction {
 		return nil, nil
 	}
 	if err != nil {

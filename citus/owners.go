@@ -12,8 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // tableOwner is a PostgreSQL role that owns distributed tables, and that may be unable to connect between nodes because
@@ -34,7 +33,7 @@ func (o tableOwner) problem(addr plan.Addr, usesCertificates bool) plan.Finding 
 	case usesCertificates:
 		code = plan.OwnerWithoutLinkRole
 	}
-	return code.With(o.name, o.table, o.group, addr, pgconf.QuoteIdent(o.name))
+	return code.With(o.name, o.table, o.group, addr, pgformat.QuoteIdent(o.name))
 }
 
 // findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus
@@ -84,15 +83,15 @@ func (adm *Admin) listOwnersWithoutCredentials(
 		GROUP BY r.rolname, r.rolcanlogin`
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
-	c, err := adm.Dialer.Dial(ctx, 0, at.Addr, at.Database, metadata.CloseTimeout)
+	q, closeSession, err := adm.Dialer.DialOnce(ctx, at)
 	if err != nil {
 		return nil, err
 	}
-	defer pgsql.Close(c)
-	return metadata.Collect(ctx, c, func(o *tableOwner) []any {
+	defer closeSession()
+	return metadata.Collect(ctx, q, func(o *tableOwner) []any {
 		o.group = g
 		return []any{&o.name, &o.table, &o.canLogin}
-	}, sql, pgconf.LinkRole)
+	}, sql, pgformat.LinkRole)
 }
 
 // findFailedLogins makes Citus connect from the coordinator as each table owner, and returns the failures. The real
@@ -106,7 +105,7 @@ func (adm *Admin) findFailedLogins(
 		for _, o := range owners {
 			at, ok := want.Primaries[o.group].Addr, false
 			err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-				if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgconf.QuoteIdent(o.name)); err != nil {
+				if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(o.name)); err != nil {
 					return err
 				}
 				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
+	"matriarch/internal/util/pgxutil"
 )
 
 // supersededPrefix begins the host name in a pg_dist_node row whose address dates from before a recovery of the control
@@ -25,20 +25,16 @@ const supersededPrefix = "/superseded/"
 func InvalidateAddresses(ctx context.Context, conn *pgx.Conn, keepGroups []fsm.GroupID) error {
 	const update = `UPDATE pg_catalog.pg_dist_node SET nodename = $1::text || nodeid || '/' || nodename
 		WHERE NOT starts_with(nodename, $1) AND groupid <> ALL($2::int[])`
-	groups := make([]int, len(keepGroups))
-	for i, g := range keepGroups {
-		groups[i] = int(g)
-	}
 	err := pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
 		// The lock keeps Citus' daemon from copying the old rows to workers.
 		if err := metadata.LockRows(ctx, tx); err != nil {
 			return err
 		}
-		_, err := tx.Exec(ctx, update, supersededPrefix, groups)
+		_, err := tx.Exec(ctx, update, supersededPrefix, groupNumbers(keepGroups))
 		return err
 	})
 	const undefinedTable = "42P01"
-	if err != nil && pgsql.State(err) != undefinedTable {
+	if err != nil && pgxutil.State(err) != undefinedTable {
 		return fmt.Errorf("could not invalidate the addresses in pg_dist_node: %w", err)
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/internal/jobwatch"
+	"matriarch/internal/util/jobwatch"
 	"matriarch/transport"
 )
 
@@ -46,8 +46,6 @@ type Config struct {
 	Apply func(*fsm.State, uint64, []byte) (*fsm.State, fsm.Result)
 	// Volatile keeps log entries in memory only. It is for simulated nodes that never vote and never start again.
 	Volatile bool
-	// OnFatal is called with the error that ends Run.
-	OnFatal func(error)
 	// OnChange is called after every applied entry, by one goroutine. It must not block.
 	OnChange func(prev, next *fsm.State)
 	// OnTick is called on the leader with the commit latency of each log entry. It must not block.
@@ -173,7 +171,9 @@ func (n *Node) Bootstrap(c fsm.Bootstrap) error {
 		return storeError(n.cfg.Dir, err)
 	}
 	first := newEntry(data, 1)
-	first.Index, first.Term, first.Type = 2, 1, raft.LogCommand
+	first.Index = 2
+	first.Term = 1
+	first.Type = raft.LogCommand
 	err = n.store.StoreLogs([]*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(soleVoter(n.cfg.ID))},
 		&first,
@@ -267,8 +267,12 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	if n.logCheck.currentLoss() != "" {
 		c.HeartbeatTimeout, c.ElectionTimeout = noElectionTimeout, noElectionTimeout
 	}
-	c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = t.SnapshotEvery, t.SnapshotThreshold, t.TrailingLogs
-	c.ShutdownOnRemove, c.NoLegacyTelemetry, c.Logger = false, true, log
+	c.SnapshotInterval = t.SnapshotEvery
+	c.SnapshotThreshold = t.SnapshotThreshold
+	c.TrailingLogs = t.TrailingLogs
+	c.ShutdownOnRemove = false
+	c.NoLegacyTelemetry = true
+	c.Logger = log
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("could not start Raft in %s: %v", n.cfg.Dir, p)
@@ -321,9 +325,6 @@ func (n *Node) fatal(err error) {
 		return
 	}
 	n.cfg.Log.Error("this node must stop because of a fatal Raft error", "error", err)
-	if n.cfg.OnFatal != nil {
-		n.cfg.OnFatal(err)
-	}
 	n.cancel()
 }
 

@@ -70,8 +70,7 @@ const (
 // These codes are sent by the sentinel, and say how a server has ended.
 const (
 	ReasonExited          ReasonCode = "exited"
-	ReasonShutDown        ReasonCode = "shut_down" // mode
-	ReasonKilled          ReasonCode = "killed"
+	ReasonShutDown        ReasonCode = "shut_down"   // mode
 	ReasonLeaseEnds       ReasonCode = "lease_ends"  // epoch, time left
 	ReasonLeaseEnded      ReasonCode = "lease_ended" // epoch, time since
 	ReasonNoDeadline      ReasonCode = "no_deadline"
@@ -197,7 +196,9 @@ func (r *Reason) sanitize() {
 }
 
 func (r *Reason) sanitizeStrings(rule textRule) {
-	r.Code, r.Value, r.Args = ReasonCode(rule.sanitize(string(r.Code))), rule.sanitize(r.Value), slices.Clone(r.Args)
+	r.Code = ReasonCode(rule.sanitize(string(r.Code)))
+	r.Value = rule.sanitize(r.Value)
+	r.Args = slices.Clone(r.Args)
 	for i := range r.Args {
 		r.Args[i].sanitizeStrings(rule)
 	}

@@ -111,7 +111,9 @@ func (c RestoreMove) apply(e transition) Result {
 		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
 		// No other member has the restored history, so the synchronous set proves nothing.
 		g = e.Groups[c.Group]
-		g.Sync.Unknown, g.Shutdown, g.Eligible = true, nil, nil
+		g.Sync.Unknown = true
+		g.Shutdown = nil
+		g.Eligible = nil
 		if r.Fork != nil { // Archived WAL beyond the fork belongs to the abandoned history.
 			g.Archived = Archived{Timeline: r.Fork.Timeline, LSN: r.Fork.At, To: r.To, Gap: g.Archived.Gap}
 			// bootstrap --from-backup reads only the archive, so the range ends at the last replayed transaction.
@@ -185,7 +187,9 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		return done
 	}
 	r := *g.Restore
-	r.Ready, r.Fork, g.Restore = true, f, &r
+	r.Ready = true
+	r.Fork = f
+	g.Restore = &r
 	e.Groups[g.ID] = g
 	all := e.groupsInRestore(r.ID)
 	for _, id := range all {
@@ -194,12 +198,8 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 			return done
 		case x.Epoch != x.Restore.Epoch:
 			return e.refuseIn(id, "{group} switched to a new timeline during the restore: run it again")
-		case x.Op != nil:
-			return e.refuseIn(id, "cannot finish the restore{ of group}: a %s requested by {by} is in progress",
-				x.Op.Kind).
-				withAuthor(x.Op.By)
-		case x.Maintenance != nil:
-			return x.checkNotInMaintenance(e.State)
+		case x.Op != nil && x.HasHolder(): // Only a failover can start during a restore.
+			return e.checkNotRunning(Activity(x.Op.Kind), x)
 		}
 	}
 	for _, id := range all {

@@ -62,10 +62,14 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 	}
 	r, res := s.resolveRestoreTarget(c, groups, now)
 	hasTarget := !c.To.After(now) && check(res)
-	r.ID, r.By, r.At = c.ID, c.By, now
+	r.ID = c.ID
+	r.By = c.By
+	r.At = now
 	for _, id := range groups {
 		g := s.Groups[id]
-		r.Epoch, r.Node, r.GroupIsDown = g.Epoch, s.chooseRestoreNode(g, c.Silent), !g.IsOpen()
+		r.Epoch = g.Epoch
+		r.Node = s.chooseRestoreNode(g, c.Silent)
+		r.GroupIsDown = !g.IsOpen()
 		check(s.checkMayRestore(g, r))
 		if hasTarget && check(s.checkTargetInArchive(g, r, c.To)) {
 			b, res := s.chooseRestoreBackup(g, r)
@@ -113,7 +117,8 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 		return g.Lease.Holder
 	}
 	for _, n := range s.Members(g.ID) {
-		if !slices.Contains(unreachable, n.ID) && !n.Tags.NoFailover && (best == "" || n.ID == g.LastHolder) {
+		if !slices.Contains(unreachable, n.ID) && !s.EffectiveTags(n).NoFailover &&
+			(best == "" || n.ID == g.LastHolder) {
 			best = n.ID
 		}
 	}
@@ -122,13 +127,10 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 
 // checkMayRestore returns a refusal if the group cannot be restored now, whatever the target.
 func (s restorePlanner) checkMayRestore(g Group, r Restore) Result {
-	switch {
-	case g.Restore != nil:
-		return s.refuseIn(g.ID, "a restore{ of group}, requested by {by}, is already in progress").
-			withAuthor(g.Restore.By).withHint(HintAbortOtherRestore, "")
-	case g.Maintenance != nil:
-		return g.checkNotInMaintenance(s.State)
-	case r.Node == "":
+	if refusals := s.CheckStart(ActivityRestore, g.ID); len(refusals) > 0 {
+		return refusals[0]
+	}
+	if r.Node == "" {
 		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")
 	}
 	return done

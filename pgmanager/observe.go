@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
@@ -69,7 +69,7 @@ type Observation struct {
 	OldestPrepared *time.Time
 
 	SystemID        string
-	Version         pgconf.Version
+	Version         pgformat.Version
 	PostmasterStart time.Time
 
 	settings.Findings
@@ -87,7 +87,6 @@ type Receiver struct {
 	LatestLSN  fsm.LSN       `json:"latest"` // the upstream's end of WAL in its last message, or 0
 	StartLSN   fsm.LSN       `json:"start"`  // the position from which the walreceiver asked to stream
 	LastMsgAge time.Duration `json:"age_ns"` // the time since the upstream's last message
-	SenderHost string        `json:"host"`
 	SenderPort int           `json:"port"`
 	SlotName   string        `json:"slot"`
 }
@@ -96,13 +95,9 @@ type Receiver struct {
 type Sender struct {
 	PID          int       `json:"pid"`
 	AppName      string    `json:"app"`
-	ClientAddr   string    `json:"addr"`
 	State        string    `json:"state"`
 	SyncState    string    `json:"sync"`
-	SentLSN      fsm.LSN   `json:"sent"`
-	WriteLSN     fsm.LSN   `json:"write"`
 	FlushLSN     fsm.LSN   `json:"flush"`
-	ReplayLSN    fsm.LSN   `json:"replay"`
 	ReplyTime    time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
 	BackendStart time.Time `json:"start"`
 	SlotName     string    `json:"slot"`
@@ -181,7 +176,10 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	}()
 	select {
 	case s := <-seen:
-		s.Running, s.PID, s.HasStarted, s.Reachable = o.Running, o.PID, true, true
+		s.Running = o.Running
+		s.PID = o.PID
+		s.HasStarted = true
+		s.Reachable = true
 		if p.DataDir == "" {
 			s.Conditions.Add(fsm.PIDFileChanged.With())
 		}
@@ -242,7 +240,8 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return o, err
 	}
-	if o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.sources, o.InRecovery, o.Conninfo != ""); err != nil {
+	o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.sources, o.InRecovery, o.Conninfo != "")
+	if err != nil {
 		return o, err
 	}
 	if err := m.fillPosition(&o, r); err != nil {

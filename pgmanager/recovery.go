@@ -9,7 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // recoveryWatch tracks the progress of WAL replay on a server that does not accept connections yet.
@@ -52,7 +52,9 @@ func (m *Monitor) followRecovery(ctx context.Context, postmasterPID int) {
 		return
 	}
 	if w.pid != postmasterPID {
-		w.pid, w.segmentSize, w.nextReadAt = postmasterPID, 0, now.Add(recoveryPollInterval)
+		w.pid = postmasterPID
+		w.segmentSize = 0
+		w.nextReadAt = now.Add(recoveryPollInterval)
 		w.position.Store(nil)
 	}
 	if now.Before(w.nextReadAt) {
@@ -87,7 +89,7 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 		m.recovery.segmentSize, _ = m.staging.SegmentSize(ctx) // the next reading tries again
 	}
 	size := m.recovery.segmentSize
-	tl, at, ok := pgconf.ParseSegmentName(found[1], size)
+	tl, at, ok := pgformat.ParseSegmentName(found[1], size)
 	if !ok {
 		return
 	}
@@ -96,7 +98,7 @@ func (m *Monitor) readRecovery(ctx context.Context) {
 		end = max(end, before[1])
 	}
 	for ; ctx.Err() == nil; end += fsm.LSN(size) {
-		if path := m.host.WALPath(pgconf.SegmentName(tl, end, size)); !m.host.Exists(path) ||
+		if path := m.host.WALPath(pgformat.SegmentName(tl, end, size)); !m.host.Exists(path) ||
 			!m.wal.IsSegmentUsed(path, end) {
 			break
 		}

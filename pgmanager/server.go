@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgwal"
@@ -98,7 +98,7 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN,
 	const mark = `SELECT pg_logical_emit_message(true, 'matriarch', $1::text),
 		set_config('synchronous_commit', 'on', true), set_config('application_name', 'matriarch first commit', true)`
 	if _, err := tx.Exec(ctx, mark, epoch.String()); err != nil {
-		if pgsql.State(err) == programLimitExceeded {
+		if pgxutil.State(err) == programLimitExceeded {
 			err = fmt.Errorf("%w: %w", ErrNoTransactionIDs, err)
 		}
 		return 0, errors.Join(err, tx.Rollback(ctx))
@@ -130,7 +130,7 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 func (s *Server) ArmSynchronousCommit(ctx context.Context) error {
 	c, err := s.sessions.Connect(ctx)
 	if err == nil {
-		defer pgsql.Close(c)
+		defer pgxutil.Close(c)
 		_, err = c.Exec(ctx, "CHECKPOINT")
 	}
 	return errutil.Wrap(err, "could not enable synchronous replication")
@@ -162,7 +162,7 @@ func writeMark(ctx context.Context, c *pgx.Conn, content string) error {
 	}
 	const emit = "SELECT pg_logical_emit_message($1, 'matriarch', $2::text)"
 	_, err := c.Exec(ctx, emit, true, content)
-	if pgsql.State(err) == programLimitExceeded {
+	if pgxutil.State(err) == programLimitExceeded {
 		_, err = c.Exec(ctx, emit, false, content)
 	}
 	return err
@@ -239,7 +239,7 @@ func (s *Server) SwitchWAL(ctx context.Context) (tl fsm.Timeline, endLSN fsm.LSN
 // ReinstateUnlogged puts the saved contents of unlogged relations back before a promotion, if the contents are still
 // valid. They were saved before the server was started as a standby, because recovery empties unlogged relations.
 func (s *Server) ReinstateUnlogged(ctx context.Context) error {
-	return s.unlogged.Reinstate(ctx, func() (bool, fsm.LSN, error) {
+	return s.unlogged.Reinstate(func() (bool, fsm.LSN, error) {
 		o := s.monitor.Observe(ctx)
 		if !o.Reachable {
 			return false, 0, fmt.Errorf("PostgreSQL is not responding: %s", o.Reason)

@@ -1,18 +1,18 @@
 #!/bin/bash
 # Runs the tests of `make test`, or with MATRIARCH_FULL=1 those of `make test-full`, and prints a summary. The stages
 # run one after another, because whole clusters are slow when they compete with other servers for two cores. Each stage
-# writes its results to .cache/test-STAGE.json as they arrive.
+# writes its results to .cache/test-STAGE.json as they arrive, and the logs of failed tests to .cache/_artifacts.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
 # These packages run without the race detector, which would make them several times slower. The first group runs real
 # PostgreSQL, a browser or the simulation, and starts first because it takes longest. The second has little concurrency.
-# Package account fails with cgo.
+# Package osuser fails with cgo.
 plain=(./test/{sim,page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
 plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale,summary})
-plain+=(./internal/{authz,bundle,config,doctor,identity,redact,serverconfig,view}/...)
+plain+=(./internal/{config,config/serverconfig,diagnose/bundle,diagnose/doctor,node/statedir,util/redact,view})
 plain+=(./cmd/... ./internal/cli/...)
-plain+=(./internal/account)
+plain+=(./internal/util/osuser)
 # `make test-deploy` runs these tests, and those of test/containers.
 package_tests='^Test(DebInstalledAndRemoved|RPMMatchesDeb|NoSecretIsShipped)$'
 mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/{chaos,containers,e2e,takeover})")
@@ -22,10 +22,10 @@ status=0
 # run_stage NAME ARGUMENT... passes the arguments to `go test`. It omits go vet, which `make check` runs.
 run_stage() {
   .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile ".cache/test-$1.json" -- \
-    -vet=off -ldflags='-s -w' -count=1 -timeout 60m "${@:2}" || status=1
+    -vet=off -ldflags='-s -w' -count=1 -timeout 60m -artifacts -outputdir "$PWD/.cache" "${@:2}" || status=1
 }
 
-rm -f .cache/test-*.json
+rm -rf .cache/test-*.json .cache/_artifacts
 CGO_ENABLED=1 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 jobs=$(($(nproc) + 1))

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"time"
 
+	"matriarch/internal/util/poll"
 	"matriarch/transport/pki"
 )
 
@@ -40,17 +41,17 @@ type Addresses struct {
 
 // JoinRequest asks the cluster to admit a host as a node. Join fills in TokenID, Secret and Protocol.
 type JoinRequest struct {
-	TokenID   string            `json:"token_id"`
-	Secret    string            `json:"secret"`
-	NodeID    string            `json:"node_id"`
-	Name      string            `json:"name"`
-	CSR       []byte            `json:"csr"` // PEM
-	Group     int               `json:"group"`
-	Addresses Addresses         `json:"addresses"`
-	Zone      string            `json:"zone,omitempty"`
-	Tags      map[string]string `json:"tags,omitempty"`
-	Version   string            `json:"version"`
-	Protocol  int               `json:"protocol"`
+	TokenID   string          `json:"token_id"`
+	Secret    string          `json:"secret"`
+	NodeID    string          `json:"node_id"`
+	Name      string          `json:"name"`
+	CSR       []byte          `json:"csr"` // PEM
+	Group     int             `json:"group"`
+	Addresses Addresses       `json:"addresses"`
+	Zone      string          `json:"zone,omitempty"`
+	Tags      json.RawMessage `json:"tags,omitempty"` // an fsm.Tags
+	Version   string          `json:"version"`
+	Protocol  int             `json:"protocol"`
 	// Commands is the newest version of Raft log commands that the host understands. 0 means 1.
 	Commands      int             `json:"commands,omitempty"`
 	Now           time.Time       `json:"now"`                      // the host's clock
@@ -190,7 +191,9 @@ func Join(ctx context.Context, network Network, addr string, token pki.Token, re
 	if err := checkNotExpired(token, "token create"); err != nil {
 		return JoinResponse{}, unsentError{fmt.Errorf("could not join: %w", err)}
 	}
-	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
+	req.TokenID = token.ID
+	req.Secret = token.Secret
+	req.Protocol = JoinProtocol
 	var res JoinResponse
 	addr, err := sendWithToken(ctx, network, addr, token, "/join", req, &res)
 	if err == nil {
@@ -229,7 +232,9 @@ func CheckJoin(ctx context.Context, network Network, addr string, token pki.Toke
 	if err := checkNotExpired(token, "token create"); err != nil {
 		return fmt.Errorf("could not join: %w", err)
 	}
-	req.TokenID, req.Secret, req.Protocol = token.ID, token.Secret, JoinProtocol
+	req.TokenID = token.ID
+	req.Secret = token.Secret
+	req.Protocol = JoinProtocol
 	addr, err := sendWithToken(ctx, network, addr, token, "/check-join", req, nil)
 	e, isAnswer := errors.AsType[*Error](err)
 	if isAnswer && e.Code == CodeRefused || errors.Is(err, ErrRefused) || errors.Is(err, ErrFingerprint) {
@@ -351,10 +356,7 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 				"check the address (the peer port, usually 7400), or create another token on a node ('matriarch "+
 				"token create' for a host, 'matriarch user add' for a user)", ErrRefused, token.ClusterID)
 		}
-		select {
-		case <-time.After(tokenRetry):
-		case <-ctx.Done():
-		}
+		poll.Sleep(ctx, tokenRetry)
 	}
 }
 

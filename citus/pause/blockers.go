@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/pgsql"
-	"matriarch/internal/view/citusview"
+	"matriarch/internal/util/pgxutil"
 )
 
 // These SQL conditions on the pg_locks row l select the locks that conflict with a pause of clients. ModeFull needs a
@@ -68,11 +68,12 @@ func CheckBlockers(ctx context.Context, pool *citus.Pool, wants []plan.Wanted, g
 			found, err := metadata.ListLockHolders(ctx, q, locks)
 			end()
 			const undefinedTable, invalidSchema = "42P01", "3F000" // there is no extension yet
-			if code := pgsql.State(err); err != nil && code != undefinedTable && code != invalidSchema {
+			if code := pgxutil.State(err); err != nil && code != undefinedTable && code != invalidSchema {
 				return fmt.Errorf("could not search for blocking sessions at %s: %w", at.Addr, err)
 			}
 			for _, b := range metadata.UserBlockers(found) {
-				if b.Group, b.Node = g, at.Addr; b.Age >= time.Second {
+				b.Group, b.Node = g, at.Addr
+				if b.Age >= time.Second {
 					blocked.Blockers = append(blocked.Blockers, b)
 					blocked.Waited = max(blocked.Waited, b.Age.Round(time.Millisecond))
 				}
@@ -116,7 +117,9 @@ func (p *Pause) findBlockersOn(ctx context.Context, s *participant) ([]metadata.
 	}
 	for i := range found {
 		b := &found[i]
-		b.Group, b.Node, b.Session = s.group, s.Addr, s
+		b.Group = s.group
+		b.Node = s.Addr
+		b.Session = s
 		if b.IsBackground() {
 			if _, err := b.Terminate(ctx); err != nil {
 				return nil, err
@@ -140,7 +143,7 @@ func (e *Blocked) Error() string {
 	var list []string
 	remedy := "--force does not roll back prepared transactions"
 	for _, b := range e.Blockers {
-		list = append(list, citusview.DescribeHolder(b.LockHolder)+": "+citusview.DescribeRemedy(b.LockHolder))
+		list = append(list, cituswording.DescribeHolder(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
 		if b.Pid != 0 {
 			remedy = "wait for these transactions, terminate them, or use --force"
 		}

@@ -1,5 +1,6 @@
 # Build from the repository's root:  docker build -f deploy/container/Dockerfile -t matriarch .
-# The base image needs PostgreSQL 14 to 18, and a user postgres with the user and group ID 999. See docs/containers.md.
+# The base image needs PostgreSQL 14 to 18, and a user postgres with the user and group ID 999.
+# See docs/guide/containers.md.
 ARG BASE_IMAGE=docker.io/citusdata/citus:13.2.0
 ARG GO_IMAGE=docker.io/library/golang:1.26
 
@@ -8,7 +9,7 @@ ARG MATRIARCH_VERSION=dev
 WORKDIR /src
 COPY . .
 RUN CGO_ENABLED=0 /usr/local/go/bin/go build -buildvcs=false \
-    -ldflags "-s -w -X matriarch/internal/version.Number=${MATRIARCH_VERSION}" -o /matriarch ./cmd/matriarch
+    -ldflags "-s -w -X matriarch/internal/util/version.Number=${MATRIARCH_VERSION}" -o /matriarch ./cmd/matriarch
 
 FROM ${BASE_IMAGE}
 USER 0

@@ -116,7 +116,7 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 // then cannot have diverged.
 func (f Facts) canFollowWhileStarting() bool {
 	end := f.Shutdown
-	if !f.CanFollow || end.LSN == 0 || f.Group.IsArchiveOnly(f.Node) {
+	if !f.CanFollow || end.LSN == 0 || f.isArchiveOnly() {
 		return false
 	}
 	relation, _ := CompareHistory(f.Group, end.Timeline, end.LSN+1, f.Local.LineageOf(end.Timeline))
@@ -210,7 +210,8 @@ func (f Facts) explainMissingData() fsm.Reason {
 // load on the primary.
 func (f Facts) cloneSource() fsm.NodeID {
 	for _, n := range f.State.Members(f.Group.ID) {
-		if n.Tags.CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder && n.Report.StreamsIn(f.Epoch) {
+		if f.State.EffectiveTags(n).CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder &&
+			n.Report.StreamsIn(f.Epoch) {
 			return n.ID
 		}
 	}
@@ -251,8 +252,10 @@ func (f Facts) wantStandbyConf() Conf {
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
 		FetchFromArchive: f.needsArchiveWAL(),
 	})
-	if f.Group.IsArchiveOnly(f.Node) {
-		c.NoStream, c.FetchFromArchive, c.FetchHistory = true, true, f.skipsTimeline()
+	if f.isArchiveOnly() {
+		c.NoStream = true
+		c.FetchFromArchive = true
+		c.FetchHistory = f.skipsTimeline()
 	} else {
 		c.Via = f.activeRelay()
 	}
@@ -271,9 +274,14 @@ func (f Facts) needsArchiveWAL() bool {
 
 // withClusterSettings returns c with the fields filled in that are the same for a primary and a standby.
 func (f Facts) withClusterSettings(c Conf) Conf {
-	c.Access, c.ReconnectGeneration, c.DatabaseCount, c.HasLogicalSlots, c.Security = f.State.Addresses(),
-		f.ReconnectGeneration, len(f.Settings.Databases), f.Group.HasLogicalSlots(), LinkSecurity(f.State)
-	c.Revision, c.ClosedByDefault, c.Archive = f.Revision, f.Settings.ClosedByDefault, f.Settings.Backups.Tool
+	c.Access = f.State.Addresses()
+	c.ReconnectGeneration = f.ReconnectGeneration
+	c.DatabaseCount = len(f.Settings.Databases)
+	c.HasLogicalSlots = f.Group.HasLogicalSlots()
+	c.Security = LinkSecurity(f.State)
+	c.Revision = f.Revision
+	c.ClosedByDefault = f.Settings.ClosedByDefault
+	c.Archive = f.Settings.Backups.Tool
 	return c
 }
 
@@ -321,7 +329,7 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 // is no wait while either is running.
 func ShouldReconnect(s *fsm.State, stableFor time.Duration) bool {
 	const delay = 5 * time.Second
-	return anyGroupPausesClients(s) || stableFor >= delay
+	return s.PausesClients() || stableFor >= delay
 }
 
 // WantedRevision returns the revision of the cluster's PostgreSQL parameters that the given node should apply. The

@@ -15,7 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // TestOnlyRuleTablesNameRuleIDs keeps code from depending on a rule's id. Such code should use the rule's class.
@@ -100,7 +100,7 @@ func TestEventRulesExist(t *testing.T) {
 }
 
 func TestRulesAreDocumented(t *testing.T) {
-	path := filepath.Join("..", "..", "docs", "rules.md")
+	path := filepath.Join("..", "..", "docs", "internals", "rules.md")
 	if *update {
 		if err := os.WriteFile(path, []byte(rulesMarkdown()), 0o644); err != nil {
 			t.Fatal(err)
@@ -115,7 +115,7 @@ func TestRulesAreDocumented(t *testing.T) {
 	}
 }
 
-// rulesMarkdown renders the rule tables in their order of evaluation. Its output is docs/rules.md.
+// rulesMarkdown renders the rule tables in their order of evaluation. Its output is docs/internals/rules.md.
 func rulesMarkdown() string {
 	var b strings.Builder
 	b.WriteString("# Rules\n\nGenerated from fsm/decide by `go test ./fsm/decide -update`. In each table, the first " +
@@ -139,13 +139,20 @@ func rulesMarkdown() string {
 	b.WriteString("\n## A WAL file that PostgreSQL wants to archive\n\n| id | rule | why | answer " +
 		"|\n|---|---|---|---|\n")
 	for _, r := range ArchiveRules {
-		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, fixedAction(r))
 	}
 	b.WriteString("\n## The source of a clone\n\n| id | rule | why | source |\n|---|---|---|---|\n")
 	for _, r := range SourceRules {
-		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, r.Then)
+		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", r.ID, r.Name, r.Why, fixedAction(r))
 	}
 	return b.String()
+}
+
+// fixedAction returns the action of a rule that fixedRule has created.
+func fixedAction[F, A any](r Rule[F, A]) A {
+	var facts F
+	action, _ := r.Then(facts)
+	return action
 }
 
 // isWorded reports whether a reason and all nested reasons have messages that use exactly their arguments.

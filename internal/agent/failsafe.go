@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 )
 
 // pledgeTimeout limits how long a primary in failsafe mode waits for the other members to promise that they will not
@@ -80,17 +80,21 @@ func (k *failsafeKeeper) run(ctx context.Context) {
 func (k *failsafeKeeper) extendLease(ctx context.Context) {
 	s := k.control.State()
 	g := k.control.group(s)
-	instance, e, asked := k.sentinel.Instance(), g.Lease.Epoch, k.clock()
+	instance := k.sentinel.Instance()
+	e := g.Lease.Epoch
+	asked := k.clock()
 	f := k.status()
-	rule := decide.ShouldRequestPledges(decide.FailsafeView{
+	decision := decide.ShouldRequestPledges(decide.FailsafeView{
 		Self: k.self, State: s, Instance: instance, Sentinel: k.sentinel.status(),
 		LeaseLeft: k.lease.timeLeft(instance, e, asked), Confirmed: k.lease.isConfirmed(instance, e, s.Index),
 	})
-	f.On, f.Rule, f.Name = g.Failsafe, rule.ID, rule.Name
-	if rule.RequestsPledges {
+	f.On = g.Failsafe
+	f.Rule, f.Name = decision.Rule, decision.Name
+	if decision.Action {
 		var pledged []fsm.NodeID
 		request := decide.PledgeRequest{Group: g.ID, Holder: k.self, Epoch: e, Length: g.Lease.TTL}
-		if pledged, f.Refusals = k.requestPledges(ctx, s.Members(g.ID), request); len(f.Refusals) == 0 {
+		pledged, f.Refusals = k.requestPledges(ctx, s.Members(g.ID), request)
+		if len(f.Refusals) == 0 {
 			if until, moved := k.lease.extend(asked, k.clock(), instance, e, g.Lease.TTL, pledged); moved {
 				k.onLeaseExtended(ctx, e, until)
 			}

@@ -130,10 +130,10 @@ func TestMembersBecomeEligibleOnlyUnderLeaderRenewedLease(t *testing.T) {
 }
 
 // TestFailsafeModel checks that two servers never accept writes at the same time, in a model of the protocol in
-// docs/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins, an intermittent Raft leader,
-// drifting clocks, lost and late messages, and agents that restart with an older state. The leader grants a free lease
-// to a random node, without an election. The model uses the real fsm.Apply, lease.Lessor, leaseTracker, pledgeGuard,
-// decide.ShouldRequestPledges and decide.MayPledge.
+// docs/internals/adr/0027-failsafe.md. The model has a group of three, a fourth node that joins, an intermittent Raft
+// leader, drifting clocks, lost and late messages, and agents that restart with an older state. The leader grants a
+// free lease to a random node, without an election. The model uses the real fsm.Apply, lease.Lessor, leaseTracker,
+// pledgeGuard, decide.ShouldRequestPledges and decide.MayPledge.
 func TestFailsafeModel(t *testing.T) {
 	runs, extensions, promotions := 0, 0, 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -537,7 +537,7 @@ func (m *protocol) requestPledges(i int, n *member) {
 		Sentinel:  decide.Sentinel{Connected: true, Postmaster: 1, Primary: m.mayWrite(n), Epoch: n.bound},
 		Confirmed: m.askUnconfirmed || n.lease.isConfirmed("i-"+string(n.id), g.Lease.Epoch, s.Index),
 	})
-	if !rule.RequestsPledges || n.asking != nil && m.now < n.asking.timeout {
+	if !rule.Action || n.asking != nil && m.now < n.asking.timeout {
 		return
 	}
 	q := &pledgeRound{
@@ -596,7 +596,7 @@ func (m *protocol) answerPledge(o *member, r decide.PledgeRequest) bool {
 	if _, member := v.State.Nodes[o.id]; !member {
 		v.State = m.state() // A member's state always includes the member.
 	}
-	if rule, _ := decide.MayPledge(v); !rule.GivesPledge {
+	if !decide.MayPledge(v).Action {
 		return false
 	}
 	return o.pledge.give(m.read(o), r.Length, o) == nil

@@ -72,10 +72,10 @@ func (t *routeTracker) stalledFor(replayed, archived fsm.LSN, now time.Time) tim
 // standby or from the archive.
 func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	n, now := v.State.Nodes[v.Self], time.Now()
-	if n.Tags.ReplicateFrom != "" {
+	if v.State.EffectiveTags(n).ReplicateFrom != "" {
 		v.Unreachable, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
 	}
-	if n.Tags.NoStream {
+	if v.State.EffectiveTags(n).NoStream {
 		v.ReplayStalledFor = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
 	}
 	return v
@@ -89,7 +89,9 @@ func addRouteToReport(r fsm.Report, v decide.View, failure fsm.Condition) fsm.Re
 		return r
 	}
 	route := decide.RouteOf(v)
-	r.Via, r.Cascades, failure = v.Conf.Via, route.Cascades, cmp.Or(failure, route.Failure)
+	r.Via = v.Conf.Via
+	r.Cascades = route.Cascades
+	failure = cmp.Or(failure, route.Failure)
 	r.Conditions.Add(failure, route.Fallback)
 	if v.Conf.NoStream {
 		r.Receive = r.Replay // PostgreSQL still shows the end of its last stream.

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/jobwatch"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/poll"
 )
 
 // slotInterval is the time between two reconciliations of the permanent replication slots. After a failover, a slot's
@@ -49,7 +49,9 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
 	mayHaveOrphans := slices.ContainsFunc(snap.Observed.Slots, decide.ObservedSlot.MayBeOrphaned)
-	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool { return n.Tags.ReplicateFrom != "" })
+	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
+		return s.EffectiveTags(n).ReplicateFrom != ""
+	})
 	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!mayHaveOrphans || primary.ID == k.self) {
 		return nil
 	}

@@ -18,41 +18,36 @@ import (
 	"matriarch/citus"
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/agent"
-	"matriarch/internal/authz"
-	"matriarch/internal/certificates"
+	"matriarch/internal/agent/hooks"
+	"matriarch/internal/agent/pgadapter"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/handlers"
+	"matriarch/internal/api/httpport"
+	"matriarch/internal/api/metrics"
+	"matriarch/internal/backup/backupjob"
+	"matriarch/internal/citusops/citusjob"
+	"matriarch/internal/citusops/shardguard"
 	"matriarch/internal/config"
-	"matriarch/internal/hooks"
-	"matriarch/internal/identity"
+	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/leader"
-	"matriarch/internal/node/access"
-	"matriarch/internal/node/admission"
-	"matriarch/internal/node/backupjob"
-	"matriarch/internal/node/citusadmin"
-	"matriarch/internal/node/citusversion"
-	"matriarch/internal/node/credentials"
+	"matriarch/internal/leader/probe"
 	"matriarch/internal/node/env"
-	"matriarch/internal/node/httpport"
-	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/node/probe"
 	"matriarch/internal/node/process"
-	"matriarch/internal/node/routing"
-	"matriarch/internal/node/shardguard"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/node/switchover"
-	"matriarch/internal/node/takeoverjob"
-	"matriarch/internal/obs"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
-	"matriarch/internal/postgres"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/proxy/routing"
+	"matriarch/internal/security/admission"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/takeover"
-	"matriarch/internal/version"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/version"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -62,13 +57,13 @@ import (
 type node struct {
 	Env         *env.Env
 	systemd     process.Notifier
-	metrics     *obs.Metrics
-	events      obs.Events
+	metrics     *metrics.Metrics
+	events      metrics.Events
 	startedAt   time.Time   // History entries from before this time are not emitted as events.
 	activity    poll.Signal // signals that the cluster state has changed
-	leaderGate  takeoverjob.LeaderGate
+	leaderGate  takeover.LeaderGate
 	member      *membership.Member
-	credentials *credentials.Manager
+	credentials *certificates.Manager
 	http        *httpport.Port
 	rpc         *transport.RPCServer
 	users       *transport.RPCServer // relays the calls of users
@@ -77,17 +72,17 @@ type node struct {
 	arbiter *agent.Arbiter // nil on a database node
 
 	// These parts are nil on an arbiter.
-	takeover     *takeoverjob.Job
+	takeover     *takeover.Job
 	pg           *pgmanager.Instance
-	sentinel     *postgres.Sentinel
-	postgres     postgres.Adapters
+	sentinel     *pgadapter.Sentinel
+	postgres     pgadapter.Adapters
 	backups      *backupjob.Runner
 	shards       *shardguard.Guard
 	agent        *agent.Agent
 	leader       *leader.Leader
-	admin        *localadmin.DatabaseNode
-	disconnector *citusadmin.Disconnector
-	versions     *citusversion.Monitor
+	admin        *handlers.DatabaseNode
+	disconnector *citusjob.Disconnector
+	versions     *citusjob.Monitor
 	citus        *citus.Pool    // also nil without Citus
 	proxy        *routing.Proxy // also nil without a proxy
 }
@@ -98,17 +93,21 @@ type node struct {
 func newNode(
 	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
 ) (n *node, err error) {
-	n = &node{Env: &env.Env{Config: cfg, Dir: identity.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
-	n.member, n.activity, n.leaderGate = membership.New(n.Env), poll.NewSignal(), takeoverjob.NewLeaderGate()
+	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
+	n.member = membership.New(n.Env)
+	n.activity = poll.NewSignal()
+	n.leaderGate = takeover.NewLeaderGate()
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, n.close())
 		}
 	}()
-	if n.Env.Self, err = n.Env.Dir.Load(); err != nil {
+	n.Env.Self, err = n.Env.Dir.Load()
+	if err != nil {
 		return n, err
 	}
-	if n.Env.TLS, err = n.Env.Dir.TLS(); err != nil {
+	n.Env.TLS, err = n.Env.Dir.TLS()
+	if err != nil {
 		return n, err
 	}
 	n.Env.Dialer = &transport.Dialer{
@@ -124,16 +123,16 @@ func newNode(
 	if err := n.member.LoadSuperseded(); err != nil {
 		return n, err
 	}
-	n.metrics = obs.NewMetrics(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
-	n.events, n.startedAt = obs.Events{Log: log, Metrics: n.metrics}, time.Now()
-	base := localadmin.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
+	n.metrics = metrics.New(fsm.ShortenClusterID(n.Env.Self.ClusterID), n.Env.Self.Name, version.Number)
+	n.events, n.startedAt = metrics.Events{Log: log, Metrics: n.metrics}, time.Now()
+	base := handlers.BaseNode{Env: n.Env, Member: n.member, ConfigFile: file}
 	if cfg.Node.Arbiter {
 		return n, n.wireArbiter(base)
 	}
 	return n, n.wireDatabaseNode(ctx, base, pendingRestart)
 }
 
-func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, pendingRestart []error) error {
+func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pendingRestart []error) error {
 	e := n.Env
 	pgcfg, err := serverconfig.Load(e.Config, e.Dir)
 	if err != nil {
@@ -144,34 +143,37 @@ func (n *node) wireDatabaseNode(ctx context.Context, base localadmin.BaseNode, p
 		pgcfg.Conditions.Add(fsm.ConfigOutdated.With(w))
 	}
 	pgcfg.IsValueVisible = authz.IsParameterVisible
-	if pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg); err != nil {
+	pgcfg.WALClient, err = serverconfig.WALClientCommand(pgcfg)
+	if err != nil {
 		return err
 	}
 	if err := n.openManager(pgcfg); err != nil {
 		return err
 	}
-	if n.takeover, err = takeoverjob.Open(e, n.pg); err != nil {
+	n.takeover, err = takeover.OpenJob(e, n.pg)
+	if err != nil {
 		return err
 	}
-	n.admin = &localadmin.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
-	n.disconnector = citusadmin.NewDisconnector(e, n.pg)
-	n.versions = citusversion.NewMonitor(e, n.pg)
+	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
+	n.disconnector = citusjob.NewDisconnector(e, n.pg)
+	n.versions = citusjob.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
-	n.credentials = credentials.New(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
+	n.credentials = certificates.NewManager(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
 	n.registerExpiryMetrics(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
-	if n.proxy, err = routing.Open(ctx, e, n.pg, func() agent.Failsafe { return n.agent.Failsafe() }); err != nil {
+	n.proxy, err = routing.Open(ctx, e, n.pg, func() agent.Failsafe { return n.agent.Failsafe() })
+	if err != nil {
 		return err
 	}
 	if err := n.bootstrapIfPending(); err != nil {
 		return err
 	}
 	if pgcfg.Citus {
-		n.citus = citusadmin.NewPool(e, n.pg)
+		n.citus = citusjob.NewPool(e, n.pg)
 	}
 	n.backups = backupjob.New(e, n.pg, n.citus)
 	if err := n.wireAgent(ctx); err != nil {
@@ -192,9 +194,14 @@ func (n *node) wireServices() {
 		OnDecision:       n.onGroupDecision,
 	})
 	a := n.admin
-	a.Postgres, a.Sentinel, a.Agent, a.Leader = n.postgres, n.sentinel, n.agent, n.leader
-	a.Backups, a.Shards, a.Proxy = n.backups, n.shards, n.proxy
-	a.Citus = &citusadmin.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
+	a.Postgres = n.postgres
+	a.Sentinel = n.sentinel
+	a.Agent = n.agent
+	a.Leader = n.leader
+	a.Backups = n.backups
+	a.Shards = n.shards
+	a.Proxy = n.proxy
+	a.Citus = &citusjob.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
 	n.join = (&admission.Admitter{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
 
 	a.HandleCalls()
@@ -206,30 +213,30 @@ func (n *node) wireServices() {
 	n.http.HandleCalls()
 	routing.HandleCalls(e, n.pg, n.proxy)
 	switchover.HandleCalls(e.Router, n.pg)
-	admin.WouldSwitch.Handle(e.Router, planner.DryRun)
-	peer.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
-	peer.Recruit.Handle(e.Router, n.answerRecruit)
-	peer.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
-	peer.Pledge.HandleFrom(e.Router, n.answerPledge)
-	peer.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
+	leader.WouldSwitch.Handle(e.Router, planner.DryRun)
+	leader.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
+	leader.Recruit.Handle(e.Router, n.answerRecruit)
+	switchover.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
+	agent.Pledge.HandleFrom(e.Router, n.answerPledge)
+	agent.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
 // wireArbiter creates the components of a node that only votes in Raft. Such a node has no PostgreSQL, no proxy and
 // none of the cluster's secrets.
-func (n *node) wireArbiter(base localadmin.BaseNode) error {
+func (n *node) wireArbiter(base handlers.BaseNode) error {
 	e := n.Env
-	if err := credentials.CheckNoSecrets(e.Dir); err != nil {
+	if err := certificates.CheckNoSecrets(e.Dir); err != nil {
 		return err
 	}
 	n.arbiter = &agent.Arbiter{
 		Self: e.Self.NodeID, Report: agent.ArbiterReport, Log: e.Log, OnRound: n.systemd.ResetWatchdog,
 	}
-	local := &localadmin.Arbiter{BaseNode: base, Agent: n.arbiter}
-	if err := n.openPorts(local, pgconf.KeyPair{}); err != nil {
+	local := &handlers.Arbiter{BaseNode: base, Agent: n.arbiter}
+	if err := n.openPorts(local, pgformat.KeyPair{}); err != nil {
 		return err
 	}
 	n.arbiter.Control = control{e.Consensus, e}
-	n.credentials = credentials.NewForArbiter(e)
+	n.credentials = certificates.NewArbiterManager(e)
 	n.registerExpiryMetrics(certificates.Uses(false))
 	n.join = (&admission.Admitter{Env: e}).NewServer()
 	local.HandleCalls()
@@ -249,10 +256,11 @@ func (n *node) registerExpiryMetrics(uses []string) {
 
 // openManager creates the manager of this node's PostgreSQL, resumes interrupted work, and checks the data directory.
 func (n *node) openManager(cfg host.Config) (err error) {
-	if n.pg, err = pgmanager.New(cfg, n.Env.Log); err != nil {
+	n.pg, err = pgmanager.New(cfg, n.Env.Log)
+	if err != nil {
 		return err
 	}
-	staged, err := n.Env.Dir.StagedSecret(identity.Superuser)
+	staged, err := n.Env.Dir.StagedSecret(statedir.Superuser)
 	if err != nil {
 		return err
 	}
@@ -266,7 +274,7 @@ func (n *node) openManager(cfg host.Config) (err error) {
 }
 
 // openPorts opens the HTTP port and the peer port. It tries both, so that one error names every port that is in use.
-func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
+func (n *node) openPorts(local admin.Node, cert pgformat.KeyPair) (err error) {
 	var interimRole func() (takeover.Role, bool)
 	if n.takeover != nil {
 		interimRole = n.takeover.InterimRole
@@ -281,7 +289,7 @@ func (n *node) openPorts(local admin.Node, cert pgconf.KeyPair) (err error) {
 // openPeerPort opens the port for connections between nodes, and starts this node's Raft instance.
 func (n *node) openPeerPort() (err error) {
 	e := n.Env
-	guard := &access.Guard{Env: e}
+	guard := &authz.Guard{Env: e}
 	e.Mux, err = transport.Listen(e.Dialer.Network, e.Config.Listen, transport.ServerConfig{
 		Identity: e.TLS, Log: e.Log, Allow: guard.AuthorizeConnection,
 		Tokens:             func() []string { return admission.TokenHashes(e) },
@@ -328,7 +336,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		return fmt.Errorf("could not find the matriarch executable: %w", err)
 	}
 	cfg := e.Config.Sentinel
-	n.sentinel, err = postgres.OpenSentinel(ctx, postgres.SentinelConfig{
+	n.sentinel, err = pgadapter.OpenSentinel(ctx, pgadapter.SentinelConfig{
 		Spawn: fence.SpawnConfig{
 			Executable: exe, Args: []string{"sentinel", "--socket", cfg.Socket}, Env: n.pg.Host.ToolEnvironment(),
 			LogFile: filepath.Join(e.Config.StateDir, "sentinel.log"), Socket: cfg.Socket,
@@ -339,7 +347,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	n.postgres = postgres.New(postgres.Config{
+	n.postgres = pgadapter.New(pgadapter.Config{
 		Self: e.Self.NodeID, Instance: n.pg, Sentinel: n.sentinel, Archive: n.backups.Archiver, Log: e.Log,
 		State: e.Consensus.State, LinkSecurity: e.LinkSecurity, OpenBackup: n.backups.OpenBackup, Jobs: &e.Jobs,
 	})
@@ -356,7 +364,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
 		ProbeAsClient: pg.Observer.ProbeAsClient,
 		Rebuilder:     shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
-		Promoter: &citusadmin.AddressInvalidator{
+		Promoter: &citusjob.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
@@ -388,7 +396,7 @@ func (n *node) run(ctx context.Context) error {
 	markRemoved := func() { n.agent.MarkRemoved(); idleAgent.MarkRemoved() }
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, markRemoved) })
 	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.WhileNotManaging(idleAgent.Run))
-	for _, loop := range []takeoverjob.Loop{
+	for _, loop := range []takeover.Loop{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run,
 	} {

@@ -14,17 +14,16 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/authz"
-	"matriarch/internal/node/access"
-	"matriarch/internal/node/backupjob"
-	"matriarch/internal/node/citusversion"
-	"matriarch/internal/node/credentials"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/handlers"
+	"matriarch/internal/api/httpport"
+	"matriarch/internal/backup/backupjob"
+	"matriarch/internal/citusops/citusjob"
 	"matriarch/internal/node/env"
-	"matriarch/internal/node/httpport"
-	"matriarch/internal/node/localadmin"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/node/takeoverjob"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/security/certificates"
+	"matriarch/internal/takeover"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/transport"
@@ -65,6 +64,8 @@ var examples = map[string]string{
 
 	"update an arbiter's node record (an arbiter: only its own)": `{"node":{"id":"SELF","group":-1}}`,
 	"update any other node record":                               `{"node":{"id":"server"}}`,
+	"tag a node for its removal (an arbiter: only itself)":       `{"node":"SELF"}`,
+	"tag any other node for its removal":                         `{"node":"server"}`,
 	"remove a node (an arbiter: only itself)":                    `{"node":"SELF"}`,
 	"remove any other node":                                      `{"node":"server"}`,
 }
@@ -167,13 +168,13 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.rpc, server.Env.Client = transport.NewRPCServer(nil), transport.NewClient(server.Env.Dialer)
 	server.Env.Router = rpc.NewRouter(server.Env.Self.NodeID, server.rpc, server.Env.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
-	server.admin = &localadmin.DatabaseNode{BaseNode: localadmin.BaseNode{Env: server.Env}}
+	server.admin = &handlers.DatabaseNode{BaseNode: handlers.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
-	server.credentials = credentials.New(server.Env, pg, nil, func() bool { return true })
-	server.versions = citusversion.NewMonitor(server.Env, pg)
+	server.credentials = certificates.NewManager(server.Env, pg, nil, func() bool { return true })
+	server.versions = citusjob.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
 	server.Env.Config.StateDir = t.TempDir()
-	server.takeover, err = takeoverjob.Open(server.Env, pg)
+	server.takeover, err = takeover.OpenJob(server.Env, pg)
 	b.must(err)
 	server.wireServices()
 	b.startConsensus(server)
@@ -182,7 +183,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	arbiter.Env.Consensus = server.Env.Consensus
 	b.serveCountingHandlers(server)
 	b.serveCountingHandlers(arbiter)
-	relay := (&access.Guard{Env: server.Env}).NewUserServer()
+	relay := (&authz.Guard{Env: server.Env}).NewUserServer()
 	t.Cleanup(func() { relay.Close() })
 	go relay.Serve(server.Env.Mux.Listener(transport.KindUser))
 
@@ -237,7 +238,7 @@ func (b *permissionFixture) listen(id string, sign signFunc) *node {
 	n := &node{Env: &env.Env{Log: slog.New(slog.DiscardHandler), Dialer: b.newDialer(id, sign)}}
 	var err error
 	n.Env.Mux, err = transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{
-		Identity: n.Env.Dialer.Identity, Allow: (&access.Guard{Env: n.Env}).AuthorizeConnection,
+		Identity: n.Env.Dialer.Identity, Allow: (&authz.Guard{Env: n.Env}).AuthorizeConnection,
 	})
 	b.must(err)
 	b.t.Cleanup(func() { n.Env.Mux.Close() })
@@ -269,7 +270,7 @@ func (b *permissionFixture) startConsensus(n *node) {
 
 func (b *permissionFixture) serveCountingHandlers(n *node) {
 	server := transport.NewRPCServer(nil)
-	server.Guard((&access.Guard{Env: n.Env}).AuthorizeCall)
+	server.Guard((&authz.Guard{Env: n.Env}).AuthorizeCall)
 	for _, call := range b.calls {
 		transport.Register(server, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
 			b.handled.Add(1)

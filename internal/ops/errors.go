@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport"
 )
 
@@ -64,7 +64,7 @@ func joinInvalid(objections []error) error {
 			objections[i] = invalid.Err
 		}
 	}
-	return &InvalidError{objection.Join(objections...)}
+	return &InvalidError{errlist.Join(objections...)}
 }
 
 // UnfinishedError reports that a procedure has stopped waiting, after a timeout or a cancellation. The requested work
@@ -75,9 +75,9 @@ type UnfinishedError struct {
 
 func (e *UnfinishedError) Error() string { return e.Detail }
 
-// orUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
+// OrUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
 // Otherwise it returns err unchanged.
-func orUnfinished(err error, format string, args ...any) error {
+func OrUnfinished(err error, format string, args ...any) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return &UnfinishedError{fmt.Sprintf(format, args...)}
 	}
@@ -147,11 +147,16 @@ func CheckPreconditions(s *fsm.State, c fsm.Command) error {
 	if s == nil {
 		return nil
 	}
+	return JoinRefusals(s.Refusals(c))
+}
+
+// JoinRefusals returns the state machine's refusals as one error, or nil if there are none.
+func JoinRefusals(refusals []fsm.Result) error {
 	var errs []error
-	for _, res := range s.Refusals(c) {
+	for _, res := range refusals {
 		errs = append(errs, AsError(res, nil))
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // WithRefusals completes the error of a refused request with the unmet preconditions of the command c, so that the
@@ -161,7 +166,7 @@ func WithRefusals(err error, s *fsm.State, c fsm.Command) error {
 	if err == nil {
 		return nil
 	}
-	return objection.Join(err, CheckPreconditions(s, c))
+	return errlist.Join(err, CheckPreconditions(s, c))
 }
 
 // refuseIn returns a RefusedError whose reason concerns a group. In addition to fmt's syntax, the format may

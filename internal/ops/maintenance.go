@@ -11,10 +11,10 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/objection"
-	"matriarch/internal/peer"
+	"matriarch/fsm/wording"
+	"matriarch/internal/agent"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // ServerState is the observed state of a member's PostgreSQL. In maintenance mode Matriarch does not manage PostgreSQL,
@@ -73,7 +73,7 @@ func (all Servers) String() string {
 func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) Servers {
 	return queryNodes(s.Members(g.ID), func(n fsm.Node) Server {
 		server := Server{Node: n.Name, Primary: n.ID == g.Lease.Holder, State: ServerUnreachable}
-		st, err := r.fetchStatus(ctx, n)
+		st, err := r.FetchStatus(ctx, n)
 		if err != nil && isPortOpen(ctx, n.Postgres) { // The server may be accepting writes without an agent.
 			server.State = ServerUnmanaged
 		}
@@ -81,7 +81,9 @@ func (r *Runner) InspectServers(ctx context.Context, s *fsm.State, g fsm.Group) 
 			if self.Job.IsRebuilding() {
 				server.job = self.Job
 			}
-			server.State, server.Timeline, server.LSN = ServerWritable, self.Report.Timeline, self.Report.Replay
+			server.State = ServerWritable
+			server.Timeline = self.Report.Timeline
+			server.LSN = self.Report.Replay
 			server.HasForeignData = self.Report.HasForeignData()
 			if !self.Postgres.Reachable {
 				server.State = ServerStopped
@@ -158,7 +160,7 @@ func (r *Runner) PlanMaintenanceBegin(
 				server.Node, server.job))
 		}
 	}
-	if err := objection.Join(errs...); err != nil {
+	if err := errlist.Join(errs...); err != nil {
 		return nil, err
 	}
 	return &MaintenancePlan{begin, s.Nodes[g.Lease.Holder], servers, r, s, o}, nil
@@ -179,7 +181,7 @@ func (r *Runner) PlanMaintenanceEnd(
 	if o.Primary.ID != "" && next.Group != g.ID {
 		errs = append(errs, fmt.Errorf("node %s belongs to group %d: nothing was changed", next.Name, next.Group))
 	}
-	if err := objection.Join(errs...); err != nil {
+	if err := errlist.Join(errs...); err != nil {
 		return nil, err
 	}
 	servers := r.InspectServers(ctx, s, g)
@@ -211,7 +213,7 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 				"on the command line, where you can choose whose data to keep", s.Node))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // checkNextPrimary returns an error if the server with the given name must not be the primary after a maintenance. The
@@ -236,7 +238,7 @@ func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 				"agent is unreachable. Stop it first, or it would accept writes at the same time as %s", s.Node, name))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // CheckDataLoss is for a dry run of the end of maintenance mode. It returns a refusal if commits might be lost, as the
@@ -246,7 +248,7 @@ func (p *MaintenancePlan) CheckDataLoss(ctx context.Context, caller fsm.NodeID) 
 	if n, ok := p.state.Nodes[caller]; !ok || n.IsArbiter() {
 		return false, nil
 	}
-	summaries := peer.CollectWALSummaries(ctx, p.r.Client, p.state, p.MaintenanceSet, func(fsm.Node, error) {})
+	summaries := agent.CollectWALSummaries(ctx, p.r.Client, p.state, p.MaintenanceSet, func(fsm.Node, error) {})
 	if _, ok := summaries[p.Holder.ID]; !ok {
 		return false, nil
 	}
@@ -274,7 +276,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		err := p.r.awaitNode(ctx, p.Holder, p.o.Timeout, func(self *view.Self) (bool, error) {
 			return self.Report.InMaintenance, nil
 		})
-		return orUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
+		return OrUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
 			"stop PostgreSQL if its lease expired: see 'matriarch explain %[1]s', or undo with '%s'",
 			p.Holder.Name, group.Expand("matriarch maintenance end{ --group}"))
 	}
@@ -284,7 +286,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		if n, ok := st.State.Primary(p.Group); ok {
 			p.Holder = n
 		}
-		own, err := p.r.fetchStatus(ctx, p.Holder)
+		own, err := p.r.FetchStatus(ctx, p.Holder)
 		if err != nil || own.Self == nil {
 			return false
 		}
@@ -292,6 +294,6 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		isOpen, _ = own.IsOpenPrimary()
 		return isOpen && own.State.Groups[p.Group].Maintenance == nil
 	})
-	return orUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
+	return OrUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
 		"yet: %s: %s", group.Expand("{group}"), p.Holder.Name, state)
 }

@@ -7,13 +7,12 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
-	"matriarch/internal/objection"
-	"matriarch/internal/poll"
-	"matriarch/internal/progress"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // ReinitPlan is a validated request to replace a standby's data with a new clone.
@@ -29,7 +28,7 @@ type ReinitPlan struct {
 // PlanReinit validates a request to clone the standby n again, and determines the node or backup that the data will
 // come from. It returns an error if n does not respond.
 func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o agent.ReinitRequest) (*ReinitPlan, error) {
-	var errs []error
+	errs := []error{JoinRefusals(s.CheckStart(fsm.ActivityReinit, n.Group))}
 	if o.From != "" && o.FromBackup {
 		errs = append(errs, BadOptionf("use either --from or --from-backup, not both"))
 	}
@@ -38,15 +37,17 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 		errs = append(errs, fmt.Errorf("%s: %w", n.Name, err))
 	}
 	p := &ReinitPlan{Source: source.Name, r: r, node: n, request: o}
-	rule, backup := decide.ChooseCloneSource(decide.SourceView{State: s, Group: n.Group, Requested: o.Options().Source})
-	if rule.Then == decide.SourceBackup {
+	choice, backup := decide.ChooseCloneSource(decide.SourceView{
+		State: s, Group: n.Group, Requested: o.Options().Source,
+	})
+	if choice.Action == decide.SourceBackup {
 		p.Source = "backup " + backup.Label
 	} else if o.FromBackup && o.From == "" {
 		errs = append(errs, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
-			"or omit --from-backup", n.Name, rule.Name))
+			"or omit --from-backup", n.Name, choice.Name))
 	}
-	_, err = r.fetchStatus(ctx, n)
-	if err := objection.Join(append(errs, err)...); err != nil {
+	_, err = r.FetchStatus(ctx, n)
+	if err := errlist.Join(append(errs, err)...); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -54,12 +55,12 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 
 // Run starts the clone, and does not wait for it.
 func (p *ReinitPlan) Run(ctx context.Context) error {
-	st, err := p.r.fetchStatus(ctx, p.node)
+	st, err := p.r.FetchStatus(ctx, p.node)
 	if err != nil {
 		return err
 	}
 	p.before = st.Self
-	_, err = admin.Reinit.Send(ctx, p.r.Client, p.node, p.request)
+	_, err = agent.Reinit.Send(ctx, p.r.Client, p.node, p.request)
 	return err
 }
 
@@ -71,7 +72,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		self := p.r.fetchSelf(ctx, p.node)
 		if self == nil {
-			if st, err := readCluster(ctx, p.r); err == nil && st.State.Removed[p.node.ID] != "" {
+			if st, err := ReadCluster(ctx, p.r); err == nil && st.State.Removed[p.node.ID] != "" {
 				return false, fmt.Errorf("node %s was removed from the cluster during the clone", name)
 			}
 			return false, nil
@@ -86,7 +87,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		if self.LastFailure != "" && self.Job == "" {
 			task.Stats = progress.Stats{Activity: self.LastFailure}
 		}
-		p.r.showProgress(task)
+		p.r.ShowProgress(task)
 		switch c := self.Cloned; {
 		case !self.Report.IsFollowing():
 			return false, nil
@@ -99,6 +100,6 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		}
 		return true, nil
 	})
-	return cloned, orUnfinished(err, "stopped waiting; the clone of %s continues in the background (last status: %s)",
+	return cloned, OrUnfinished(err, "stopped waiting; the clone of %s continues in the background (last status: %s)",
 		name, state)
 }

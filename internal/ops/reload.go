@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/poll"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -24,14 +24,9 @@ func (r *Runner) BeginReload(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// Reload makes the given nodes read their configuration files again, one node after the other. An empty list means all
-// nodes of s. Reload continues after an error, and returns the sorted names of the reloaded nodes.
-func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (reloaded []string, errs error) {
-	if len(nodes) == 0 {
-		for _, id := range s.NodeIDs() {
-			nodes = append(nodes, s.Nodes[id])
-		}
-	}
+// Reload makes the given nodes read their configuration files again, one node after the other. Reload continues
+// after an error, and returns the sorted names of the reloaded nodes.
+func Reload(ctx context.Context, r *Runner, nodes []fsm.Node) (reloaded []string, errs error) {
 	for _, n := range nodes {
 		if err := reloadNode(ctx, r, n); err != nil {
 			errs = errors.Join(errs, err)
@@ -46,7 +41,7 @@ func Reload(ctx context.Context, r *Runner, s *fsm.State, nodes []fsm.Node) (rel
 // reloadNode asks a node to restart its agent with the current configuration file, and waits until the restarted agent
 // can serve requests.
 func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
-	before, err := r.fetchStatus(ctx, n)
+	before, err := r.FetchStatus(ctx, n)
 	if err != nil {
 		return fmt.Errorf("could not reload the configuration: %w", err)
 	}
@@ -54,10 +49,10 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 		return err
 	}
 	err = poll.Within(ctx, reloadTimeout, func(ctx context.Context) (bool, error) {
-		st, err := r.fetchStatus(ctx, n)
+		st, err := r.FetchStatus(ctx, n)
 		return err == nil && hasReloaded(before, st), nil
 	})
-	return orUnfinished(err, "the agent on %s has not restarted and caught up with the cluster: see 'journalctl -u "+
+	return OrUnfinished(err, "the agent on %s has not restarted and caught up with the cluster: see 'journalctl -u "+
 		"matriarch' there", n.Name)
 }
 

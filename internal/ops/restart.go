@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/objection"
-	"matriarch/internal/restartorder"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/leader/restartguard"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
 )
 
@@ -25,13 +25,13 @@ type RestartOptions struct {
 	Node          fsm.NodeID // If not empty, only this member of Groups restarts.
 	SkipPrimaries bool
 	SkipStandbys  bool
-	OnlyPending   bool           // OnlyPending selects only servers that have a parameter change which needs a restart.
-	OnlyAdopted   bool           // OnlyAdopted selects only servers that Matriarch did not start.
-	OlderThan     pgconf.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
+	OnlyPending   bool             // OnlyPending selects only servers with a parameter change that needs a restart.
+	OnlyAdopted   bool             // OnlyAdopted selects only servers that Matriarch did not start.
+	OlderThan     pgformat.Version // OlderThan, if not zero, selects only servers that run an older PostgreSQL version.
 
 	At time.Time // If not zero, the restart is scheduled. Only a primary's restart can be scheduled.
 	// Force terminates blocking transactions. It also restarts a server even if another server has failed to start, and
-	// overrides the rules of package restartorder.
+	// overrides the rules of package restartguard.
 	Force   bool
 	Timeout time.Duration // for each server
 	// NoWait makes Run return without waiting until the standby streams again. It is meant for the restart of a single
@@ -104,7 +104,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 		lowersLimits := o.Node == "" && slices.ContainsFunc(members, func(m fsm.Node) bool {
 			return m.Group == n.Group && p.isPrimary(m) && m.Report.LowersLimits
 		})
-		switch version := pgconf.Version(n.Report.PGVersion); {
+		switch version := pgformat.Version(n.Report.PGVersion); {
 		case o.Node != "" && n.ID != o.Node:
 		case n.Postgres == "" && o.RequireHealthy:
 			return nil, Refusef("node %s or its PostgreSQL is not responding", n.Name)
@@ -134,7 +134,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	for _, n := range p.Servers {
 		objections = append(objections, p.checkRestart(ctx, n, members))
 	}
-	if err := objection.Join(objections...); err != nil {
+	if err := errlist.Join(objections...); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -146,7 +146,7 @@ func (p *RestartPlan) mustTryParameters(n fsm.Node, members []fsm.Node) bool {
 	primary := members[slices.IndexFunc(members, func(m fsm.Node) bool { return m.Group == n.Group && p.isPrimary(m) })]
 	return !p.o.SkipPrimaries && n.Report.IsFollowing() &&
 		!slices.ContainsFunc(p.Servers, func(m fsm.Node) bool { return m.Group == n.Group }) &&
-		len(restartorder.FindUntried(primary.Report, []fsm.Report{n.Report})) > 0
+		len(restartguard.FindUntried(primary.Report, []fsm.Report{n.Report})) > 0
 }
 
 // checkRestart returns an error if the restart of n would be refused or unsafe. The argument members lists the nodes of
@@ -158,12 +158,13 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 		}
 	}
 	group := slices.DeleteFunc(slices.Clone(members), func(m fsm.Node) bool { return m.Group != n.Group })
-	if err := p.checkServer(p.r.recheckDataDir(ctx, n), group); err != nil {
+	blockers := restartguard.CheckBlockers(p.state, n.ID, p.r.recheckDataDir(ctx, n))
+	if err := errlist.Join(blockers, p.checkGroupOf(n, group)); err != nil {
 		return err
 	}
 	// The Raft leader restarts a primary, but a standby's agent must answer this client.
 	if !p.isPrimary(n) {
-		if _, err := p.r.fetchStatus(ctx, n); err != nil {
+		if _, err := p.r.FetchStatus(ctx, n); err != nil {
 			return fmt.Errorf("nothing was restarted, because node %s did not report its state (%w); if the "+
 				"node is down, start it, or name only the other servers with --node", n.Name, err)
 		}
@@ -175,15 +176,15 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 	return nil
 }
 
-// recheckDataDir returns n with a current result of the check of its data directory, because the result in a report is
-// as old as the last audit. It returns n unchanged if the node does not answer.
-func (r *Runner) recheckDataDir(ctx context.Context, n fsm.Node) fsm.Node {
+// recheckDataDir returns the conditions of n with a current result of the check of its data directory, because the
+// result in a report is as old as the last audit. It returns the reported conditions if the node does not answer.
+func (r *Runner) recheckDataDir(ctx context.Context, n fsm.Node) fsm.Conditions {
 	ctx, cancel := context.WithTimeout(ctx, dataDirCheckTimeout)
 	defer cancel()
 	if found, err := admin.CheckDataDir.Send(ctx, r.Client, n, rpc.None{}); err == nil {
-		n.Report.Conditions = n.Report.Conditions.WithDataDirCheck(found)
+		return n.Report.Conditions.WithDataDirCheck(found)
 	}
-	return n
+	return n.Report.Conditions
 }
 
 // dataDirCheckTimeout keeps a hung disk from blocking the checks of a restart.
@@ -191,17 +192,12 @@ const dataDirCheckTimeout = 2 * time.Second
 
 func (p *RestartPlan) isPrimary(n fsm.Node) bool { return p.state.Groups[n.Group].Lease.Holder == n.ID }
 
-// checkServer returns an error if the server n must not be restarted now. The argument members lists all nodes of n's
-// group, including n.
-func (p *RestartPlan) checkServer(n fsm.Node, members []fsm.Node) error {
-	return objection.Join(restartorder.CheckBlockers(p.state, n.ID, n.Report.Conditions), p.checkGroupOf(n, members))
-}
-
-// checkGroupOf returns an error if the state of n's group, or of one of its members, forbids a restart of n.
+// checkGroupOf returns an error if the state of n's group, or of one of its members, forbids a restart of n. The
+// argument members lists all nodes of that group, including n.
 func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	g := p.state.Groups[n.Group]
 	switch {
-	case g.Maintenance != nil:
+	case g.Maintenance != nil && p.o.At.IsZero():
 		return p.state.Label(g.ID).Errorf("{group} is in maintenance mode: nothing was restarted; restart PostgreSQL "+
 			"on %s manually, or first run 'matriarch maintenance end{ --group}'", n.Name)
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
@@ -210,7 +206,7 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n):
-		if err := restartorder.CheckStandby(p.state, g.ID); err != nil {
+		if err := restartguard.CheckStandby(p.state, g.ID); err != nil {
 			return err
 		}
 	}
@@ -267,7 +263,9 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 
 func (p *RestartPlan) planPrimaryRestart(n fsm.Node) *OperationPlan {
 	op := p.r.planOperation(p.state.Groups[n.Group], fsm.Restart, p.o.Timeout)
-	op.Operation.Force, op.Operation.Due, op.OnStep = p.o.Force, p.o.At, p.o.OnStep
+	op.Operation.Force = p.o.Force
+	op.Operation.Due = p.o.At
+	op.OnStep = p.o.OnStep
 	return op
 }
 
@@ -285,7 +283,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 	case res.PrimaryAfter != SamePrimary:
 		return errors.New("another node became primary during the restart")
 	}
-	st, err := p.r.fetchStatus(ctx, n)
+	st, err := p.r.FetchStatus(ctx, n)
 	if err != nil || st.Self == nil {
 		return err
 	}
@@ -306,7 +304,7 @@ func checkParametersApplied(n fsm.Node, self *view.Self) error {
 // waits until the standby has replayed the WAL record of that change, because the standby would otherwise start with
 // the old value again.
 func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) error {
-	st, err := readCluster(ctx, p.r)
+	st, err := ReadCluster(ctx, p.r)
 	if err != nil {
 		return err
 	}
@@ -365,7 +363,7 @@ func (r *Runner) restartStandby(
 	ctx context.Context, n fsm.Node, force bool, timeout time.Duration,
 ) (StandbyRestart, error) {
 	began := time.Now()
-	before, err := r.fetchStatus(ctx, n)
+	before, err := r.FetchStatus(ctx, n)
 	if err == nil {
 		err = r.beginStandbyRestart(ctx, n, force)
 	}
@@ -388,5 +386,5 @@ func (r *Runner) restartStandby(
 		return false, nil
 	})
 	return StandbyRestart{Node: n, Duration: time.Since(began)},
-		orUnfinished(err, "stopped waiting for the restart of %s: %s: see 'matriarch explain %[1]s'", n.Name, state)
+		OrUnfinished(err, "stopped waiting for the restart of %s: %s: see 'matriarch explain %[1]s'", n.Name, state)
 }

@@ -3,11 +3,10 @@ package ops
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
 )
 
@@ -52,7 +51,10 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 	}
 	p := r.planOperation(g, fsm.Switchover, o.Timeout+o.WaitMoves)
 	op := &p.Operation
-	op.To, op.Due, op.Force, op.ShardMoveWait = o.Candidate, o.At, o.Force, o.WaitMoves
+	op.To = o.Candidate
+	op.Due = o.At
+	op.Force = o.Force
+	op.ShardMoveWait = o.WaitMoves
 	op.OverridesFailoverOff, p.awaitsElection = g.AutoFailoverOff, o.AwaitElection
 	return p, nil
 }
@@ -60,8 +62,8 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 // FetchCandidate asks the Raft leader which node the planned switchover would promote now. If the leader would refuse
 // the switchover, the error gives the reason.
 func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) {
-	question := admin.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
-	return CallLeader(ctx, p.r.Client, admin.WouldSwitch, question)
+	question := leader.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
+	return CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
 }
 
 // ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.
@@ -73,24 +75,21 @@ type ProxyReport struct {
 }
 
 // FetchProxyReports asks all proxies of a group concurrently. It returns nil if none of them is in mode move.
-func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q admin.SessionQuery) []ProxyReport {
+func (r *Runner) FetchProxyReports(ctx context.Context, s *fsm.State, q proxy.SessionQuery) []ProxyReport {
 	nodes := s.ProxiesTo(q.Group)
 	if !slices.ContainsFunc(nodes, func(n fsm.Node) bool { return n.Proxy.MovesSessions }) {
 		return nil
 	}
-	reports := make([]ProxyReport, len(nodes))
-	var calls sync.WaitGroup
-	for i, n := range nodes {
-		if reports[i] = (ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}); !n.Proxy.MovesSessions {
-			continue
+	return queryNodes(nodes, func(n fsm.Node) ProxyReport {
+		report := ProxyReport{Node: n.Name, MovesSessions: n.Proxy.MovesSessions}
+		if !report.MovesSessions {
+			return report
 		}
-		calls.Go(func() {
-			var err error
-			if reports[i].HoldResult, err = admin.ListUnmovable.Send(ctx, r.Client, n, q); err != nil {
-				reports[i].Error = err.Error()
-			}
-		})
-	}
-	calls.Wait()
-	return reports
+		var err error
+		report.HoldResult, err = proxy.ListUnmovable.Send(ctx, r.Client, n, q)
+		if err != nil {
+			report.Error = err.Error()
+		}
+		return report
+	})
 }

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/objection"
-	"matriarch/internal/patroni"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/errlist"
 )
 
 // Surveys holds the surveys of several hosts.
@@ -43,6 +43,11 @@ func (all Surveys) MemberNames() map[fsm.NodeID]string {
 	return names
 }
 
+// HasMemberWithSlot reports whether name is Patroni's name for the replication slot of one of the members.
+func (all Surveys) HasMemberWithSlot(name string) bool {
+	return slices.ContainsFunc(all, func(s Survey) bool { return patroni.SlotName(s.Member) == name })
+}
+
 // MayBeSynchronous reports whether every version of Patroni may choose a node as a synchronous standby.
 func MayBeSynchronous(n fsm.Node) bool { return !n.Tags.NoSync && n.Tags.ReplicateFrom == "" }
 
@@ -51,7 +56,9 @@ func MayBeSynchronous(n fsm.Node) bool { return !n.Tags.NoSync && n.Tags.Replica
 // proven standby.
 func (all Surveys) ProveHistory(standby, primary Survey) error {
 	for range all { // This loop follows the upstreams. More hops than members means a cycle.
-		own, wanted, name := standby.Server, primary.Server, standby.Node.Name
+		own := standby.Server
+		wanted := primary.Server
+		name := standby.Node.Name
 		address := net.JoinHostPort(own.UpstreamHost, own.UpstreamPort)
 		i := all.indexOfUpstream(own)
 		switch {
@@ -95,7 +102,7 @@ func (s Survey) CheckPatroni() error {
 			errs = append(errs, errors.New("a reinit is running: wait until it has ended"))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // BuildPlan combines the surveys of all database nodes of s, which must include the parameters. The standbys named in
@@ -132,7 +139,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 				"run 'matriarch takeover prepare' on every host", primary.WorkerGroups, joined))
 		}
 	}
-	return plan, objection.Join(errs...)
+	return plan, errlist.Join(errs...)
 }
 
 // checkClusterSettings returns an error if a worker has its own value of a setting that applies to the whole cluster.
@@ -149,7 +156,7 @@ func checkClusterSettings(coordinator fsm.SettingValues, worker Survey) error {
 				"for all groups: make the values equal", key, worker.Node.Name))
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // findPrimary returns the member that accepts writes. Every running Patroni must name that member as its leader, except
@@ -171,7 +178,7 @@ func findPrimary(members Surveys) (Survey, error) {
 			errs = append(errs, fmt.Errorf("%s: %s", m.Node.Name, m.ServerError))
 		}
 	}
-	return Survey{}, objection.Join(errs...)
+	return Survey{}, errlist.Join(errs...)
 }
 
 func checkAllMembersJoined(members Surveys) error {
@@ -184,7 +191,7 @@ func checkAllMembersJoined(members Surveys) error {
 			}
 		}
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 // checkStandbys returns an error unless each standby can follow the primary under Matriarch without a restart. The
@@ -207,7 +214,7 @@ func checkStandbys(members, kept Surveys, primary Survey) error {
 	if len(members) > 1 && primary.Server.FreeSenders < 1 {
 		errs = append(errs, fmt.Errorf("max_wal_senders on %s must be raised by 1", primary.Node.Name))
 	}
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }
 
 func haveSameRules(a, b []string) bool {
@@ -223,7 +230,7 @@ func planGroup(members, kept Surveys, primary Survey) (fsm.TakeoverGroup, error)
 	}}
 	g.Parameters, g.NodeParameters = splitParameters(members, primary)
 	g.Slots = slices.DeleteFunc(slices.Clone(primary.Policy.Slots), func(slot fsm.Slot) bool {
-		return slices.ContainsFunc(members, func(m Survey) bool { return patroni.SlotName(m.Member) == slot.Name })
+		return members.HasMemberWithSlot(slot.Name)
 	})
 	names := kept.Select(func(m Survey) bool {
 		return !m.Node.Tags.NoSync && slices.Contains(primary.Server.Senders, m.Member)

@@ -12,15 +12,15 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/internal/account"
 	"matriarch/internal/config"
-	"matriarch/internal/identity"
-	"matriarch/internal/patroni"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // StepRequest asks a node to carry out a step.
@@ -106,7 +106,7 @@ FROM (SELECT) one_row LEFT JOIN pg_stat_wal_receiver r ON r.status = 'streaming'
 type Host struct {
 	Translation
 	Record  Record
-	Account account.Account
+	Account osuser.Account
 	Client  patroni.Client
 	Status  *patroni.Status // nil if Patroni is stopped
 	Dynamic patroni.Config
@@ -116,7 +116,7 @@ type Host struct {
 // OpenHost reads Patroni's configuration and status, and translates them on top of base. The argument adopter belongs
 // to the running node, and is nil if there is none yet.
 func OpenHost(
-	ctx context.Context, as account.Account, record Record, base config.Config, adopter *adopt.Adopter,
+	ctx context.Context, as osuser.Account, record Record, base config.Config, adopter *adopt.Adopter,
 ) (*Host, error) {
 	local, err := record.Service.ReadConfig(as)
 	if err != nil {
@@ -128,7 +128,8 @@ func OpenHost(
 		if err == nil {
 			h.Dynamic, err = h.Client.FetchDynamicConfig(ctx)
 		}
-		if h.Status = &status; err != nil {
+		h.Status = &status
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -145,7 +146,7 @@ func OpenHost(
 
 // newAdopter returns an Adopter that can only inspect, because its passwords are not the cluster's.
 func newAdopter(cfg config.Config) (*adopt.Adopter, error) {
-	server, err := serverconfig.WithPasswords(cfg.Complete(), identity.NewPassword(), identity.NewPassword())
+	server, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
 	if err != nil {
 		return nil, err
 	}
@@ -168,7 +169,7 @@ func (h *Host) LocateServer() adopt.Adoption {
 
 // ReadServer queries the server's replication state.
 func (h *Host) ReadServer(ctx context.Context) (s Server, err error) {
-	text, err := h.RunSQL(ctx, fmt.Sprintf(serverSQL, pgconf.QuoteLiteral(h.Adopter.Host.HBAFile())))
+	text, err := h.RunSQL(ctx, fmt.Sprintf(serverSQL, pgformat.QuoteLiteral(h.Adopter.Host.HBAFile())))
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &s)
 	}
@@ -185,7 +186,8 @@ func (h *Host) Survey(ctx context.Context, r SurveyRequest) (s Survey, err error
 	s.WasPrimaryAtHandover, s.IsSyncPinned = h.Record.Role.IsPrimary, h.Record.IsSyncPinned
 	s.SavedPause, s.WasManaged = h.Client.ReadSavedPauseState(), h.Record.WasManaged
 	if r.WithStore {
-		if s.Store, err = h.Record.Service.ReadStore(ctx, h.Account, h.Config.Node.Group); err != nil {
+		s.Store, err = h.Record.Service.ReadStore(ctx, h.Account, h.Config.Node.Group)
+		if err != nil {
 			return s, err
 		}
 	}
@@ -211,12 +213,15 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 		return err
 	}
 	certs := &h.Config.Certificates
-	certs.CertFile, certs.KeyFile, certs.CAFile = a.TLS.CertFile, a.TLS.KeyFile, a.TLS.CAFile
+	certs.CertFile = a.TLS.CertFile
+	certs.KeyFile = a.TLS.KeyFile
+	certs.CAFile = a.TLS.CAFile
 	h.Config.PostgreSQL.SocketDir, h.Record.ConfFile = a.SocketDir, a.ConfigFile
 	h.Record.ConfigDigest = digest([]any{
 		Translate(config.Default(), h.Client.Config, h.Dynamic, "").Config, a.TLS, a.SocketDir, a.ConfigFile,
 	})
-	if s.Server, err = h.ReadServer(ctx); err != nil {
+	s.Server, err = h.ReadServer(ctx)
+	if err != nil {
 		return err
 	}
 	s.Parameters = fsm.Parameters{Values: maps.Clone(a.Parameters), HBA: a.HBA, Ident: a.Ident}
@@ -272,7 +277,7 @@ func (h *Host) checkAccess(ctx context.Context, findings *Findings) {
 	}
 	dirs := map[string]string{"postgresql.config_dir": filepath.Dir(h.Record.ConfFile), walKey: h.Effective[walKey]}
 	for key, dir := range dirs {
-		if info, err := h.Account.Stat(dir); dir != "" && (err != nil || account.Owner(info) != h.Account.UID) {
+		if info, err := h.Account.Stat(dir); dir != "" && (err != nil || osuser.Owner(info) != h.Account.UID) {
 			findings.add(Refused, LocalFile, key, "%s must be a directory that user %s owns", dir, h.Account.Name)
 		}
 	}

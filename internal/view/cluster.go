@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // Cluster describes the whole cluster, as 'matriarch list' and 'matriarch status' show it.
@@ -134,7 +134,7 @@ func NewCluster(st Status) Cluster {
 		ClusterName: s.Cluster.Settings.Name,
 		Members:     Members(st), Metadata: newMetadata(st.Metadata), ShowsGroups: s.ShowsGroups(),
 		Raft: RaftView{
-			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.voters()),
+			Leader: s.Name(st.Raft.Leader), Term: st.Raft.Term, Voters: sortedNames(s, st.Raft.Voters()),
 			SlowestTickMS: st.Raft.SlowestTick.Milliseconds(), LastContactMS: st.Raft.LastContact.Milliseconds(),
 		},
 	}
@@ -189,7 +189,8 @@ func newGroup(st Status, g fsm.Group) Group {
 		v.EarlyFailoverObstacle = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
 			State: s, Group: g, SinceKeepalive: st.SinceKeepalive,
 		}))
-		if v.EarlyFailover = "yes"; v.EarlyFailoverObstacle != "" {
+		v.EarlyFailover = "yes"
+		if v.EarlyFailoverObstacle != "" {
 			v.EarlyFailover = "no: " + v.EarlyFailoverObstacle
 		}
 	}
@@ -203,7 +204,7 @@ func newGroup(st Status, g fsm.Group) Group {
 // the tag nosync are not counted.
 func countDirectStandbys(s *fsm.State, g fsm.Group) (n int) {
 	for _, m := range s.Members(g.ID) {
-		if m.ID != g.Lease.Holder && !m.Tags.NoSync && !m.Report.Cascades {
+		if m.ID != g.Lease.Holder && !s.EffectiveTags(m).NoSync && !m.Report.Cascades {
 			n++
 		}
 	}
@@ -244,20 +245,17 @@ func describeSyncSet(s *fsm.State, g fsm.Group, p fsm.SyncSet) string {
 	case p.K == 0:
 		return "no standby"
 	case order != nil:
-		return fmt.Sprintf("the first %d of (%s)", p.K, strings.Join(namesOf(s, order), ", "))
+		return fmt.Sprintf("the first %d of (%s)", p.K, s.JoinNames(order))
 	}
 	return fmt.Sprintf("any %d of (%s)", p.K, strings.Join(sortedNames(s, p.S), ", "))
 }
 
-func namesOf(s *fsm.State, ids []fsm.NodeID) (names []string) {
+func sortedNames(s *fsm.State, ids []fsm.NodeID) (names []string) {
 	for _, id := range ids {
 		names = append(names, s.Name(id))
 	}
+	slices.Sort(names)
 	return names
-}
-
-func sortedNames(s *fsm.State, ids []fsm.NodeID) []string {
-	return slices.Sorted(slices.Values(namesOf(s, ids)))
 }
 
 // GroupNames returns a text such as "groups are 0, 1, 2", for the error message about an unknown group.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/citus/cituswording"
 	"matriarch/fsm"
-	"matriarch/internal/view/citusview"
 )
 
 // Grade is the severity of a problem. The empty grade means that there is no problem.
@@ -69,7 +69,9 @@ func newProblem(code ProblemCode) Problem {
 // Besides fmt verbs, the format may contain placeholders such as {group}, which stand for the group's name.
 func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
 	p := newProblem(code)
-	p.Group, p.Node, p.Text = group, node, f.st.State.Label(group).Sprintf(format, args...)
+	p.Group = group
+	p.Node = node
+	p.Text = f.st.State.Label(group).Sprintf(format, args...)
 	p.Headline, f.found = p.Text, append(f.found, &p)
 	return &p
 }
@@ -223,7 +225,7 @@ func (st Status) failsafeActive() bool {
 }
 
 func (f *problemFinder) checkCitus() {
-	md := newMetadata(f.st.Metadata)
+	md := f.cluster.Metadata
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:
@@ -238,7 +240,7 @@ func (f *problemFinder) checkCitus() {
 		return
 	}
 	for _, x := range md.Prepared {
-		f.add("prepared-transaction", x.Group, "", "%s", citusview.DescribePrepared(x)).
+		f.add("prepared-transaction", x.Group, "", "%s", cituswording.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, database := range md.Rows {

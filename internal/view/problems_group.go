@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 func (f *problemFinder) checkGroup(g Group) {
@@ -86,7 +86,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	case g.CommitsBlocked && !g.Open:
 		p := f.addAboutGroup("commits-wait", g.ID,
 			"is in strict mode and waiting for a standby: %s accepts clients once %s acknowledged its first commit",
-			g.Primary, pluralize(k, "standby has", "standbys have"))
+			g.Primary, Pluralize(k, "standby has", "standbys have"))
 		p.Since = lost
 	case g.CommitsBlocked:
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and waiting for a standby: commits on %s need %s",
@@ -228,7 +228,7 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 		f.addForGroup(problemSyncOverridden, g.ID, "synchronous_standby_names on %s was changed outside "+
 			"Matriarch, so its standbys may be missing commits", g.Primary).Node = g.Primary
 	case g.Degraded && k > 0:
-		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", pluralize(k, "standby", "standbys"),
+		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", Pluralize(k, "standby", "standbys"),
 			g.SyncCount)
 		p.Step = f.degradedHint(g.ID)
 	case g.Degraded:
@@ -250,7 +250,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 		case m.Group != g || f.st.hasNoRaftLeader():
 		case m.Role == RolePrimary && m.Silent:
 			return NextStep{Advice: "start " + m.Name}
-		case m.Role != RoleStandby || m.Delay != "" || n.Tags.NoSync || n.Report.Cascades:
+		case m.Role != RoleStandby || m.Delay != "" || f.st.State.EffectiveTags(n).NoSync || n.Report.Cascades:
 		case m.Silent:
 			down = NextStep{"on " + m.Name, "systemctl status matriarch"}
 		case m.isRebuilding():
@@ -285,7 +285,8 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	if r := g.Restore; r != nil {
 		p := f.addForGroup("restoring", g.ID, "a restore to %s is in progress, requested by %s",
 			Time(r.To, cmp.Or(f.st.Zone, time.UTC)), wording.Author(r.By))
-		if p.Since = r.At; r.Final {
+		p.Since = r.At
+		if r.Final {
 			p.Step = NextStep{Advice: "wait: the restore can no longer be cancelled"}
 		}
 	}
@@ -368,7 +369,8 @@ func (st Status) lastEvent(g fsm.GroupID, kind fsm.EventKind, node fsm.NodeID) f
 	return fsm.HistoryEntry{}
 }
 
-func pluralize(n int, one, many string) string {
+// Pluralize returns a number with the matching form of a noun, such as "1 host" or "2 hosts".
+func Pluralize(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}

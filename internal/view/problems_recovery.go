@@ -25,9 +25,11 @@ type ZoneWarning struct {
 
 // ZoneWarnings returns a warning and a remedy for each failure zone whose loss would leave a group without a primary.
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
-	for _, risk := range decide.ZoneRisks(st.State, st.Raft.voters()) {
+	for _, risk := range decide.ZoneRisks(st.State, st.Raft.Voters()) {
 		label := st.State.Label(risk.Group)
-		who, why, hint := label.Expand("{group}"), "", NextStep{}
+		who := label.Expand("{group}")
+		why := ""
+		hint := NextStep{}
 		switch risk.Cause {
 		case decide.ZoneHasRaftQuorum:
 			if why = "the Raft voters in other zones are not a majority"; st.State.ShowsGroups() {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/view/wording"
+	"matriarch/fsm/wording"
 )
 
 // Summary is the short text at the top of 'matriarch status' and the web page. It says whether clients can write, what
@@ -62,7 +62,7 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline = strings.ToUpper(p.Headline[:1]) + p.Headline[1:]
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
 		s.Headline = "No Raft leader: " + st.DescribeLogLoss()
-	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == "voter":
+	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == fsm.Voter:
 		s.Headline = noMajorityHeadline(st)
 	case s.Stale:
 		p = newProblem(ProblemStaleState)
@@ -82,7 +82,9 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(c, p), p.Key()
 	case p.Code == problemPaused || p.Code == problemMaintenance || p.Code == problemMaintenanceOverdue:
 		text, age := failoverOffHeadline(st, c)
-		s.Sign, s.Headline, s.Key = "=", healthyHeadline+". "+text+age, text
+		s.Sign = "="
+		s.Headline = healthyHeadline + ". " + text + age
+		s.Key = text
 	case unsaved >= 0: // The problem remains a note, so that playbooks do not wait for the first backup.
 		p = c.Problems[unsaved]
 		p.Grade = Risk
@@ -92,7 +94,11 @@ func newSummary(st Status, c Cluster) Summary {
 		p = Problem{}
 	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
-	s.Grade, s.Reaction, s.Next, s.Runbook, s.Help = p.Grade, p.Reaction, p.Step.String(), p.Runbook, p.Help
+	s.Grade = p.Grade
+	s.Reaction = p.Reaction
+	s.Next = p.Step.String()
+	s.Runbook = p.Runbook
+	s.Help = p.Help
 	s.Step = p.Step
 	for _, g := range c.Groups {
 		if g.Operation != nil && s.Reaction == "" {

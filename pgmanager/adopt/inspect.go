@@ -16,7 +16,7 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -31,7 +31,7 @@ type Adopter struct {
 
 	// Login has the libpq options with which psql logs in to the running server as a superuser. The defaults are the
 	// server's Unix socket, and the name of PostgreSQL's OS user.
-	Login         pgconf.Conninfo
+	Login         pgformat.Conninfo
 	AllowsStandby bool // Inspect accepts a running standby
 }
 
@@ -39,7 +39,6 @@ type Adopter struct {
 type Adoption struct {
 	Running    bool
 	IsStandby  bool // see Adopter.AllowsStandby; Timeline may then be out of date
-	SystemID   string
 	Timeline   fsm.Timeline
 	ConfigFile string            // the path of postgresql.conf
 	HBAFile    string            // the path of pg_hba.conf
@@ -105,7 +104,7 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	if err != nil {
 		return Adoption{}, err
 	}
-	a := Adoption{SystemID: c.SystemID, Timeline: c.LastTimeline(), timelineIsCurrent: true}
+	a := Adoption{Timeline: c.LastTimeline(), timelineIsCurrent: true}
 	_, a.Running = ad.Host.Postmaster.Running()
 	if err := ad.checkAdoptable(c, a.Running); err != nil {
 		return a, err
@@ -119,11 +118,13 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	if err != nil {
 		return a, err
 	}
-	if a.HBA, err = settings.ReadClientRules(ad.Host.Account, a.HBAFile); err != nil {
+	a.HBA, err = settings.ReadClientRules(ad.Host.Account, a.HBAFile)
+	if err != nil {
 		return a, err
 	}
 	a.Parameters, a.IdentFile = ad.selectKeptParameters(s, a.configured), s["ident_file"]
-	if a.Ident, err = settings.ReadIdentMaps(ad.Host.Account, a.IdentFile); err != nil {
+	a.Ident, err = settings.ReadIdentMaps(ad.Host.Account, a.IdentFile)
+	if err != nil {
 		return a, err
 	}
 	a.Refusals = map[string]string{}
@@ -138,7 +139,7 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 
 // checkAdoptable returns an error if the data directory is a standby, has a different system identifier than the group,
 // or is an unfinished clone or rewind.
-func (ad *Adopter) checkAdoptable(c pgconf.ControlData, running bool) error {
+func (ad *Adopter) checkAdoptable(c pgformat.ControlData, running bool) error {
 	standby := ad.Host.HasStandbySignal() || ad.Host.Exists(ad.Host.DataPath("recovery.signal"))
 	if !running {
 		standby = standby || c.State == "shut down in recovery" || c.State == "in archive recovery"
@@ -171,12 +172,12 @@ var inspectedSettings = []string{
 
 // adjustableSettings returns the names of the settings for which Matriarch sets a default that the user may override.
 func (ad *Adopter) adjustableSettings() []string {
-	base := pgconf.Settings{Citus: ad.Host.Citus}
+	base := pgformat.Settings{Citus: ad.Host.Citus}
 	var out []string
 	for name, v := range base.Managed() {
 		base.Parameters = map[string]string{name: v}
 		// Citus settings are fixed, and unknown to a stopped server.
-		if base.Validate() == nil && pgconf.WhyForbidden(name) == "" && !strings.HasPrefix(name, "citus.") {
+		if base.Validate() == nil && pgformat.WhyForbidden(name) == "" && !strings.HasPrefix(name, "citus.") {
 			out = append(out, name)
 		}
 	}
@@ -185,7 +186,8 @@ func (ad *Adopter) adjustableSettings() []string {
 
 // inspectStopped reads the settings that a stopped server would have at its next start, and fills in the Adoption.
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
-	if a.ConfigFile = ad.findConfigFile(); a.ConfigFile == "" {
+	a.ConfigFile = ad.findConfigFile()
+	if a.ConfigFile == "" {
 		return nil, fmt.Errorf("postgresql.conf was not found: start PostgreSQL once, "+
 			"or create a symbolic link to the file at %s", ad.Host.DataPath("postgresql.conf"))
 	}
@@ -193,10 +195,12 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	if err != nil {
 		return nil, err
 	}
-	if a.configured, err = ad.readConfiguredSettings(ctx, a.ConfigFile, s); err != nil {
+	a.configured, err = ad.readConfiguredSettings(ctx, a.ConfigFile, s)
+	if err != nil {
 		return nil, err
 	}
-	if a.effective, err = ad.readManagedValues(ctx, *a, s); err != nil {
+	a.effective, err = ad.readManagedValues(ctx, *a, s)
+	if err != nil {
 		return nil, err
 	}
 	slots, err := ad.Host.Account.ReadDir(ad.Host.DataPath("pg_replslot"))
@@ -210,7 +214,8 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
 	if first = strings.Trim(strings.TrimSpace(first), `"`); first != "" {
-		if a.SocketDir, err = ad.adoptSocketDir(first); err != nil {
+		a.SocketDir, err = ad.adoptSocketDir(first)
+		if err != nil {
 			a.Notes = append(a.Notes, fmt.Sprintf("the server's socket directory %s cannot be reused: %v; "+
 				"Matriarch uses its default unless you set postgresql.socket_dir", first, err))
 		}
@@ -304,18 +309,21 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 	if super != "on" {
 		return nil, fmt.Errorf("role %s of the running server is not a superuser: "+
 			"run ALTER ROLE %s SUPERUSER as a superuser, or stop the server before adopting it",
-			ad.loginRole(), pgconf.QuoteIdent(ad.loginRole()))
+			ad.loginRole(), pgformat.QuoteIdent(ad.loginRole()))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
 	out, err := ad.Psql(ctx, *a, ad.Host.SessionSettings("psql"),
-		fmt.Sprintf(inspectSQL, pgconf.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
+		fmt.Sprintf(inspectSQL, pgformat.QuoteLiteral("{"+strings.Join(names, ",")+"}")))
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &ans)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not query the running server: %w", err)
 	}
-	a.configured, a.effective, a.Slots, a.IsStandby = ans.Own, ans.Effective, ans.Slots, ans.InRecovery
+	a.configured = ans.Own
+	a.effective = ans.Effective
+	a.Slots = ans.Slots
+	a.IsStandby = ans.InRecovery
 	a.ConfigFile, a.HBAFile = settings.ResolveUserConf(ad.Host, ans.Settings["config_file"]), ans.Settings["hba_file"]
 	if a.IsStandby && !ad.AllowsStandby {
 		return nil, errStandby
@@ -343,7 +351,8 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 			"server, or stop the server before adopting it")
 	}
 	a.Port = p.Port
-	if a.SocketDir, err = ad.adoptSocketDir(p.SocketDir); err != nil {
+	a.SocketDir, err = ad.adoptSocketDir(p.SocketDir)
+	if err != nil {
 		return fmt.Errorf("the first directory in unix_socket_directories is unusable: %w; change the parameter and "+
 			"restart the server, or stop the server before adopting it", err)
 	}
@@ -356,7 +365,7 @@ func (ad *Adopter) loginError(err error) error {
 	if ad.Login != nil {
 		return fmt.Errorf("could not log in to the running server as %s: %w; nothing was changed", ad.loginRole(), err)
 	}
-	role := pgconf.QuoteIdent(ad.Host.Account.Name)
+	role := pgformat.QuoteIdent(ad.Host.Account.Name)
 	return fmt.Errorf("could not log in to the running server as its OS user: %w; nothing was changed. Allow that "+
 		"user to log in (as a superuser, run CREATE ROLE %s SUPERUSER LOGIN; add 'local %s %s peer' at the top of "+
 		"pg_hba.conf; run SELECT pg_reload_conf()), or stop the server before adopting it",
@@ -376,11 +385,11 @@ func (ad *Adopter) psqlIn(
 		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
 			ad.Host.Tools.Path("psql"))
 	}
-	env := []string{"PGOPTIONS=" + pgconf.Options(settings)}
+	env := []string{"PGOPTIONS=" + pgformat.Options(settings)}
 	if ad.Login["sslpassword"] != "" { // libpq has no environment variable for this option.
 		return "", errors.New("sslpassword is not supported: store the client's key without a passphrase")
 	}
-	login := pgconf.Conninfo{}
+	login := pgformat.Conninfo{}
 	maps.Copy(login, ad.Login)
 	login["host"], login["port"] = cmp.Or(login["host"], a.SocketDir), cmp.Or(login["port"], strconv.Itoa(a.Port))
 	login["user"], login["dbname"] = ad.loginRole(), database

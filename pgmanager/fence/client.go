@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // ErrClosed is returned by every call on a connection that has ended.
@@ -68,7 +68,7 @@ func Peek(ctx context.Context, socket string) (Status, error) {
 func connect(ctx context.Context, socket string) (*Client, error) {
 	var d net.Dialer
 	var nc net.Conn
-	err := account.WithOwnRights(func() (err error) { // Only the socket's owner may connect.
+	err := osuser.WithOwnRights(func() (err error) { // Only the socket's owner may connect.
 		nc, err = d.DialContext(ctx, "unix", socket)
 		return err
 	})
@@ -134,11 +134,6 @@ func (c *Client) Promote(ctx context.Context, e Epoch) (Status, error) {
 // Stop stops PostgreSQL and returns when no process is left. If ctx ends earlier, the stop goes on.
 func (c *Client) Stop(ctx context.Context, r StopRequest) (Status, error) {
 	return c.callForStatus(ctx, Request{Op: OpStop, Stop: &r})
-}
-
-// Kill kills PostgreSQL and returns when no process is left. If ctx ends earlier, the kill goes on.
-func (c *Client) Kill(ctx context.Context) (Status, error) {
-	return c.callForStatus(ctx, Request{Op: OpKill})
 }
 
 // Adopt makes the sentinel supervise a running postmaster that it did not start.

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 func TestParseStat(t *testing.T) {
@@ -203,4 +203,17 @@ func TestFindRoots(t *testing.T) {
 }
 
 // ownAccount is the account that runs the tests, and so owns the processes that they start.
-var ownAccount = account.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+var ownAccount = osuser.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+
+// Processes returns the PIDs of the account's processes whose working directory is dataDir.
+func Processes(as osuser.Account, dataDir string) ([]int, error) {
+	ps, err := listProcessesInDir(as, dataDir)
+	if err != nil {
+		return nil, err
+	}
+	out := make([]int, 0, len(ps))
+	for _, p := range withoutOtherContainers(ps) {
+		out = append(out, p.pid)
+	}
+	return out, nil
+}

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/account"
+	"matriarch/internal/util/osuser"
 )
 
 // spawnTimeout bounds the wait for a new sentinel to answer.
@@ -37,7 +37,7 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 		return nil
 	}
 	var log *os.File
-	err := account.WithOwnRights(func() (err error) {
+	err := osuser.WithOwnRights(func() (err error) {
 		log, err = os.OpenFile(cfg.LogFile, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 		return err
 	})
@@ -46,7 +46,10 @@ func Spawn(ctx context.Context, cfg SpawnConfig) error {
 	}
 	defer log.Close()
 	cmd := exec.Command(cfg.Executable, cfg.Args...)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = cfg.Env, "/", log, log
+	cmd.Env = cfg.Env
+	cmd.Dir = "/"
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if os.Geteuid() == 0 { // The sentinel gets root's file permissions, which the caller may have dropped.
 		cmd.SysProcAttr.Credential = &syscall.Credential{}

@@ -2,7 +2,6 @@ package host
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,7 +13,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 // StateStore reads and writes the node's durable local state: facts about the data directory that must survive a
@@ -150,11 +149,7 @@ func (s *StateStore) readFile() (l LocalState, err error) {
 	}
 	if was := s.cachedInfo; was == nil || !os.SameFile(st, was) || !st.ModTime().Equal(was.ModTime()) ||
 		st.Size() != was.Size() {
-		b, err := ReadRunFile(s.Path())
-		if err == nil {
-			err = json.Unmarshal(b, &l)
-		}
-		if err != nil {
+		if err := ReadRunJSON(s.Path(), &l); err != nil {
 			return LocalState{}, err
 		}
 		s.cachedInfo, s.cached = st, l
@@ -173,7 +168,9 @@ func (l LocalState) clone() LocalState {
 		l.Unfinished, u.ExternalLocations = &u, maps.Clone(u.ExternalLocations)
 		if u.Swap != nil {
 			swap := *u.Swap
-			u.Swap, swap.Lineage, swap.Note.Lineage = &swap, maps.Clone(swap.Lineage), maps.Clone(swap.Note.Lineage)
+			u.Swap = &swap
+			swap.Lineage = maps.Clone(swap.Lineage)
+			swap.Note.Lineage = maps.Clone(swap.Note.Lineage)
 		}
 	}
 	return l
@@ -264,8 +261,12 @@ func (s *StateStore) MarkFinished(systemID string, lineage map[fsm.Timeline]fsm.
 			l.RestoredCopy, l.InstalledRestore = "", u.Swap.Restore
 		}
 		l.Lineage = lineage
-		l.SystemID, l.Unfinished, l.ReadySlots = systemID, nil, nil
-		l.Checkpoint, l.IsOlderCopy, l.OlderCopyID = 0, false, ""
+		l.SystemID = systemID
+		l.Unfinished = nil
+		l.ReadySlots = nil
+		l.Checkpoint = 0
+		l.IsOlderCopy = false
+		l.OlderCopyID = ""
 		l.DirectoryID, l.Flushed = "", FlushRecord{}
 		return nil
 	})
@@ -315,7 +316,7 @@ type FlushRecord struct {
 
 // LimitTo returns the LSN up to which the recorded WAL is part of the timeline history h. That is the recorded flush
 // LSN, or the LSN at which the history branched off the recorded timeline, whichever is lower.
-func (r FlushRecord) LimitTo(h pgconf.History) fsm.LSN {
+func (r FlushRecord) LimitTo(h pgformat.History) fsm.LSN {
 	for _, e := range h.Entries {
 		if e.Timeline >= r.Timeline {
 			return min(r.LSN, e.End)

@@ -3,15 +3,13 @@ package unlogged
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"sync"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 )
 
@@ -36,14 +34,11 @@ func New(h *host.Host, sessions *host.Sessions, wal *pgwal.Dir) *Relations {
 // discarded instead.
 //
 // The call may be repeated. The caller must call RemovePreservedLinks after the promotion.
-func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err error) {
+func (r *Relations) Reinstate(observe ObserveFunc) (err error) {
 	defer errutil.WrapResult(&err, "could not restore the contents of unlogged tables")
 	text, err := r.host.ReadSmallFile(r.shutdownRecordPath())
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
 	if err != nil {
-		return err
+		return errutil.IgnoreNotExist(err)
 	}
 	var record shutdownRecord
 	if json.Unmarshal(text, &record) != nil || record.Files == 0 {
@@ -68,12 +63,8 @@ func (r *Relations) Reinstate(ctx context.Context, observe ObserveFunc) (err err
 			"missing_files", record.Files-files)
 		return r.DiscardContents()
 	}
-	control, err := r.host.ControlData(ctx)
-	if err != nil {
-		return err
-	}
 	r.host.Log.Info("restored the contents of unlogged tables after a clean restart", "files", files)
-	return r.eachPreservedDatabase(func(d databaseDir) error { return d.reinstateForks(control.Checksums) })
+	return r.eachPreservedDatabase(databaseDir.reinstateForks)
 }
 
 // DiscardContents deletes the contents of unlogged relations that were saved when this server stopped as a primary,
@@ -175,20 +166,25 @@ func (r *Relations) Preserve(ctx context.Context) error {
 	return nil
 }
 
-func (r *Relations) linkForks(control pgconf.ControlData) error {
+func (r *Relations) linkForks(control pgformat.ControlData) error {
 	end, err := r.wal.CheckpointEnd(control)
 	if err != nil {
 		return err
 	}
-	record := shutdownRecord{End: end}
 	forks := map[databaseDir][]string{}
 	err = r.eachDatabase(func(d databaseDir) (err error) {
 		forks[d], err = d.listUnloggedForks()
-		record.Files += len(forks[d])
 		return err
 	})
+	if err == nil {
+		err = r.omitGiSTDatabases(forks)
+	}
 	if err != nil {
 		return err
+	}
+	record := shutdownRecord{End: end}
+	for _, names := range forks {
+		record.Files += len(names)
 	}
 	// The record comes first, so that no link exists without it. Its count exposes an incomplete set of links.
 	text, err := json.Marshal(record)

@@ -4,13 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/test/harness/pgtest"
@@ -54,10 +57,10 @@ func expectUnloggedRows(n *pgtest.Node, want int) {
 func TestUnloggedRelationsSurviveCleanRestarts(t *testing.T) {
 	p := pgtest.Primary(t)
 	createUnlogged(p)
-	p.SQL("CREATE TABLESPACE other LOCATION " + pgconf.QuoteLiteral(p.MakeDir("other")))
-	p.SQL("CREATE UNLOGGED TABLE public.g (p point) TABLESPACE other")
-	p.SQL("CREATE INDEX ON public.g USING gist (p) TABLESPACE other")
-	const addPoints = "INSERT INTO public.g SELECT point(random(), random()) FROM generate_series(1, %d)"
+	p.SQL("CREATE TABLESPACE other LOCATION " + pgformat.QuoteLiteral(p.MakeDir("other")))
+	p.SQL("CREATE UNLOGGED TABLE public.s (p point) TABLESPACE other")
+	p.SQL("CREATE INDEX ON public.s USING spgist (p) TABLESPACE other")
+	const addPoints = "INSERT INTO public.s SELECT point(random(), random()) FROM generate_series(1, %d)"
 	p.SQL(fmt.Sprintf(addPoints, 50000))
 
 	restart(p, syscall.SIGINT)
@@ -78,7 +81,7 @@ func TestUnloggedRelationsSurviveCleanRestarts(t *testing.T) {
 	}
 	p.SQL("SET statement_timeout = '60s'; " + fmt.Sprintf(addPoints, 5000))
 	p.SQL(`SET enable_seqscan = off; SET enable_bitmapscan = off; DO $$ BEGIN
-		ASSERT (SELECT count(*) FROM public.g WHERE p <@ box '(0,0),(1,1)') = 55000, 'wrong GiST index';
+		ASSERT (SELECT count(*) FROM public.s WHERE p <@ box '(0,0),(1,1)') = 55000, 'wrong SP-GiST index';
 		ASSERT (SELECT count(*) FROM public.u WHERE id > 500) = 501, 'wrong B-tree index'; END $$`)
 }
 
@@ -104,7 +107,7 @@ func TestStaleUnloggedContentsNeverReturn(t *testing.T) {
 				p.Must(p.Server.ReinstateUnlogged(p.Ctx()))
 				p.Must(p.Unlogged.DiscardContents())
 			}
-			s.Apply(settings.Desired{Phase: pgconf.Members, Nodes: pgtest.Everyone})
+			s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
 			s.Promote()
 			s.SQL("CREATE TABLE public.later ()")
 			at := s.Observe().CurrentLSN
@@ -132,4 +135,45 @@ func TestListingOfUnloggedTablesDelaysNoPromotion(t *testing.T) {
 	if tables, err := p.Unlogged.ListTables(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a second listing gave %v, error %v; want it to wait until its context ends", tables, err)
 	}
+}
+
+func TestGiSTIndexEmptiesTheUnloggedTablesOfItsDatabase(t *testing.T) {
+	p := pgtest.Primary(t)
+	createUnlogged(p)
+	p.SQL("CREATE INDEX ON public.u USING hash (id)")
+	p.SQL("CREATE TABLE public.logged (p point); CREATE INDEX ON public.logged USING gist (p)")
+	p.SQL("CREATE TABLESPACE other LOCATION " + pgformat.QuoteLiteral(p.MakeDir("other")))
+	p.SQL("CREATE DATABASE maps")
+	inMaps := func(sql string) {
+		t.Helper()
+		p.Must(p.Sessions.InDatabase(p.Ctx(), "run "+sql, "maps", func(c *pgx.Conn) error {
+			_, err := c.Exec(p.Ctx(), sql)
+			return err
+		}))
+	}
+	const fill = `SET statement_timeout = '60s';
+		INSERT INTO public.places SELECT n, point(random(), random()) FROM generate_series(1, 20000) n;
+		INSERT INTO public.visits VALUES (1)`
+	inMaps(`CREATE UNLOGGED TABLE public.places (id int PRIMARY KEY, p point);
+		CREATE INDEX ON public.places USING gist (p) TABLESPACE other;
+		CREATE UNLOGGED TABLE public.visits (place int REFERENCES public.places);` + fill)
+	tables, err := p.Unlogged.ListTables(p.Ctx())
+	p.Must(err)
+	got := map[string]bool{}
+	for _, table := range tables {
+		got[table.Name] = table.IsEmptiedByRestart
+	}
+	want := map[string]bool{"public.places": true, "public.visits": true, "public.u": false}
+	if !maps.Equal(got, want) {
+		t.Errorf("emptied by a restart: %v, want %v", got, want)
+	}
+
+	restart(p, syscall.SIGINT)
+	promoteWithUnlogged(p)
+	expectUnloggedRows(p, 1000)
+	inMaps(`DO $$ BEGIN
+		ASSERT NOT EXISTS (TABLE public.places) AND NOT EXISTS (TABLE public.visits), 'rows are left'; END $$`)
+	inMaps(fill)
+	inMaps(`SET enable_seqscan = off; SET enable_bitmapscan = off; DO $$ BEGIN
+		ASSERT (SELECT count(*) FROM public.places WHERE p <@ box '(0,0),(1,1)') = 20000, 'wrong GiST index'; END $$`)
 }

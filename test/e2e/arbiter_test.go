@@ -12,8 +12,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -128,7 +129,7 @@ func TestArbiter(t *testing.T) {
 // wantNoSecrets checks that the arbiter's files contain none of the keys and secrets of a database node.
 func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 	t.Helper()
-	dir := identity.Dir(server.Dir)
+	dir := statedir.Dir(server.Dir)
 	secrets, err := dir.Secrets()
 	if err != nil {
 		t.Fatal(err)
@@ -160,9 +161,9 @@ func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 }
 
 // requestPasswords asks a database node for the passwords, using the arbiter's certificate.
-func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAnswer, error) {
+func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (certificates.KeysAnswer, error) {
 	t.Helper()
-	dir := identity.Dir(arbiter.Dir)
+	dir := statedir.Dir(arbiter.Dir)
 	self, err := dir.Load()
 	if err != nil {
 		t.Fatal(err)
@@ -176,5 +177,5 @@ func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (admin.KeysAn
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	peer := fsm.Node{ID: server.ID(), Name: server.Name, Peer: server.Peer()}
-	return admin.Keys.Send(ctx, cl, peer, admin.KeysRequest{Do: admin.KeysExport})
+	return certificates.Keys.Send(ctx, cl, peer, certificates.KeysRequest{Do: certificates.KeysExport})
 }

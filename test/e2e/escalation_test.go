@@ -12,8 +12,9 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
+	"matriarch/internal/node/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -121,7 +122,7 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 
 // attackWithArbiterKey makes raw calls on a database node that is the Raft leader.
 func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *cluster.Node) {
-	certificate, err := identity.Dir(arbiter.Dir).TLS()
+	certificate, err := statedir.Dir(arbiter.Dir).TLS()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +147,7 @@ func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *clu
 		{consensus.Propose.Name, propose(fsm.UserLogin{Token: token.ID, Key: "sha256:00"})},
 		{admin.Submit.Name, json.RawMessage(propose(fsm.TokenPut{Token: token}).Data)},
 		{consensus.Propose.Name, propose(fsm.NodePut{Node: moved})},
-		{admin.Page.Name, admin.PageRequest{By: "root@n1"}},
+		{ui.GetLoginCode.Name, ui.PageRequest{By: "root@n1"}},
 		{admin.LocalParameters.Name, struct{}{}},
 		{admin.Snapshot.Name, struct{}{}},
 	} {

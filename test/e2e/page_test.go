@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/browser"
@@ -22,7 +22,7 @@ import (
 	"matriarch/test/harness/full"
 )
 
-func requestPageLink(t *testing.T, n *cluster.Node) (link admin.PageLink) {
+func requestPageLink(t *testing.T, n *cluster.Node) (link ui.PageLink) {
 	t.Helper()
 	if r := n.CLI("-o", "json", "ui", n.Name); json.Unmarshal([]byte(r.Out), &link) != nil {
 		t.Fatalf("%s%s", r.Out, r.Err)
@@ -87,7 +87,7 @@ func TestPage(t *testing.T) {
 }
 
 // TestPageActions checks that actions on the web page change a real cluster, and that ten open tabs on the primary's
-// host do not make it lose the lease. The screenshot in the README comes from this test.
+// host do not make it lose the lease. `make screenshot` takes the README's picture from this test.
 func TestPageActions(t *testing.T) {
 	full.Only(t)
 	t.Parallel()

@@ -20,8 +20,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/identity"
+	"matriarch/internal/api/admin"
+	"matriarch/internal/api/ui"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/transport"
@@ -42,8 +44,8 @@ type intruder struct {
 }
 
 // TestStolenNode plants every kind of access with a stolen node's keys, and then follows the procedure in
-// docs/security.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing during the
-// procedure.
+// docs/reference/secrets.md#a-stolen-node-arbiter-or-admin-key. In place of the firewall, the intruder does nothing
+// during the procedure.
 func TestStolenNode(t *testing.T) {
 	full.Only(t)
 	c, nodes := startThreeNodes(t)
@@ -180,13 +182,13 @@ func (x *intruder) run(args ...string) string {
 }
 
 func (x *intruder) readCAKey(n *cluster.Node) string {
-	key, err := os.ReadFile(identity.Dir(n.Dir).CAKeyFile())
+	key, err := os.ReadFile(statedir.Dir(n.Dir).CAKeyFile())
 	x.must(err)
 	return string(key)
 }
 
 func (x *intruder) readPasswords(n *cluster.Node) map[string]string {
-	passwords, err := identity.Dir(n.Dir).Secrets()
+	passwords, err := statedir.Dir(n.Dir).Secrets()
 	x.must(err)
 	return passwords
 }
@@ -194,7 +196,7 @@ func (x *intruder) readPasswords(n *cluster.Node) map[string]string {
 // publicCAs returns the CA certificates that the target trusts. An intruder does not verify the server, so its client
 // must not fail merely because the CA has changed.
 func (x *intruder) publicCAs() []byte {
-	cas, err := identity.Dir(x.target.Dir).TrustedCAs()
+	cas, err := statedir.Dir(x.target.Dir).TrustedCAs()
 	x.must(err)
 	return cas
 }
@@ -226,9 +228,9 @@ func (x *intruder) logIn(text string) (func() error, error) {
 // forge signs a certificate for the given node with the stolen node's current CA. It returns a function that creates
 // clients with that certificate.
 func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
-	ca, err := identity.Dir(x.stolen.Dir).CA()
+	ca, err := statedir.Dir(x.stolen.Dir).CA()
 	x.must(err)
-	self, err := identity.Dir(as.Dir).Load()
+	self, err := statedir.Dir(as.Dir).Load()
 	x.must(err)
 	key, csr, err := pki.NewKeyAndCSR()
 	x.must(err)
@@ -238,7 +240,7 @@ func (x *intruder) forge(as *cluster.Node) func() *admin.Client {
 		id, err := transport.NewNodeTLS(cert, key, append(ca.CertPEM(), x.publicCAs()...), self.Incarnation)
 		x.must(err)
 		rpc := transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: id})
-		client := admin.NewClient(self, []identity.Peer{{ID: x.target.ID(), Addr: x.target.Peer()}}, rpc)
+		client := admin.NewClient(self, []statedir.Peer{{ID: x.target.ID(), Addr: x.target.Peer()}}, rpc)
 		x.c.T.Cleanup(client.Close)
 		return client
 	}
@@ -314,21 +316,21 @@ func (x *intruder) plantSecrets(nodes []*cluster.Node) {
 	own := newRotation(x.c.T, x.stolen)
 	x.caKeys = []string{x.readCAKey(x.stolen), string(own.key)}
 	original := x.forge(x.target)
-	staged := map[string]string{identity.Superuser: "planted-superuser", identity.Replication: "planted-replication"}
-	for _, request := range []admin.KeysRequest{
-		{Do: admin.KeysStage, Secrets: staged},
-		{Do: admin.KeysTrust, Cert: own.cert, Key: own.key},
-		{Do: admin.KeysSign, CA: own.ca},
+	staged := map[string]string{statedir.Superuser: "planted-superuser", statedir.Replication: "planted-replication"}
+	for _, request := range []certificates.KeysRequest{
+		{Do: certificates.KeysStage, Secrets: staged},
+		{Do: certificates.KeysTrust, Cert: own.cert, Key: own.key},
+		{Do: certificates.KeysSign, CA: own.ca},
 	} {
 		for _, n := range nodes {
-			_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(n), request)
+			_, err := certificates.Keys.Send(x.c.T.Context(), original(), rpcTarget(n), request)
 			x.must(err)
 		}
 	}
 	// A blank password, once staged, would make every later rotation fail and keep the agent from starting.
-	blank := map[string]string{identity.Superuser: " ", identity.Replication: " "}
-	stage := admin.KeysRequest{Do: admin.KeysStage, Secrets: blank}
-	_, err := admin.Keys.Send(x.c.T.Context(), original(), rpcTarget(x.target), stage)
+	blank := map[string]string{statedir.Superuser: " ", statedir.Replication: " "}
+	stage := certificates.KeysRequest{Do: certificates.KeysStage, Secrets: blank}
+	_, err := certificates.Keys.Send(x.c.T.Context(), original(), rpcTarget(x.target), stage)
 	if err == nil || !strings.Contains(err.Error(), "visible ASCII characters") {
 		x.c.T.Errorf("a blank password is not refused: %v", err)
 	}
@@ -361,7 +363,8 @@ func (x *intruder) tryPasswords() (err error) {
 
 // plantWebSession logs in to the target's page with a forged certificate of the node as.
 func (x *intruder) plantWebSession(name string, as *cluster.Node) {
-	link, err := admin.Page.Send(x.c.T.Context(), x.forge(as)(), rpcTarget(x.target), admin.PageRequest{By: "root@n1"})
+	link, err := ui.GetLoginCode.Send(x.c.T.Context(), x.forge(as)(), rpcTarget(x.target),
+		ui.PageRequest{By: "root@n1"})
 	x.must(err)
 	jar, err := cookiejar.New(nil)
 	x.must(err)

@@ -11,9 +11,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/api"
-	"matriarch/internal/ui"
+	"matriarch/internal/api/rest"
+	"matriarch/internal/api/ui"
 	"matriarch/test/harness/browser"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/uitest"
@@ -29,7 +28,7 @@ type site struct {
 }
 
 func openSite(t *testing.T, state string) *site {
-	s := &site{Cluster: uitest.New(t, state, api.Access{Writes: true}), refreshes: make(chan struct{})}
+	s := &site{Cluster: uitest.New(t, state, rest.Access{Writes: true}), refreshes: make(chan struct{})}
 	s.server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.hung.Load() {
 			<-r.Context().Done()
@@ -49,7 +48,7 @@ func openSite(t *testing.T, state string) *site {
 	}))
 	t.Cleanup(s.server.Close)
 	s.Tab = browser.Open(t, s.server.Listener.Addr().String())
-	s.LogIn(s.Page.IssueLoginCode(t.Context(), ui.Requester{Node: "coord-1"}, admin.PageRequest{By: "root@h1"}))
+	s.LogIn(s.Page.IssueLoginCode(t.Context(), ui.Requester{Node: "coord-1"}, ui.PageRequest{By: "root@h1"}))
 	return s
 }
 

@@ -6,12 +6,12 @@
 //   - A server that opens for clients, and the final primary, has every acknowledged write and every value that a
 //     client has read.
 //   - No standby streams from a server with a different timeline history.
-//   - fsm.CheckInvariants passes on every node after every Raft log entry.
+//   - fsmtest.CheckInvariants passes on every node after every Raft log entry.
 //
 // At the end, all faults are repaired and the cluster must converge.
 //
 // A simulated standby receives a timeline's history together with its first WAL, so it never waits for an abandoned
-// timeline (rule R332). The tests of internal/postgres cover that case with real servers.
+// timeline (rule R332). The tests of internal/agent/pgadapter cover that case with real servers.
 //
 // A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //

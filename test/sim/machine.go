@@ -16,9 +16,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
-	"matriarch/internal/hooks"
+	"matriarch/internal/agent/hooks"
 	"matriarch/internal/leader"
-	"matriarch/internal/peer"
+	"matriarch/test/harness/fsmtest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -227,7 +227,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 		return p.probe(ctx, req)
 	}
 	transport.Register(rpc, "recruit", onRecruit)
-	transport.Register(rpc, peer.Pledge.Name, onPledge)
+	transport.Register(rpc, agent.Pledge.Name, onPledge)
 	transport.Register(rpc, "probe", onProbe)
 	p.run(mux, rpc, p.agent.Run)
 	return nil
@@ -281,7 +281,7 @@ func (p *process) onStateChange(prev, next *fsm.State) {
 	p.awaitApplyGate(next)
 	w := p.m.w
 	w.mu.Lock()
-	if err := fsm.CheckInvariants(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
+	if err := fsmtest.CheckInvariants(prev, next); err != nil && prev.Index > 0 && next.Index-prev.Index < 5 {
 		w.violate("%s: entry %d: %v", p.m.name, next.Index, err)
 	}
 	if next.Index%compareEvery == 0 {
@@ -337,7 +337,7 @@ func (c control) SinceLeaderContact() time.Duration {
 func (c control) RequestPledge(ctx context.Context, to fsm.Node, r decide.PledgeRequest) error {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
-	return c.p.client.Call(ctx, to.Peer, string(to.ID), peer.Pledge.Name, r, &struct{}{})
+	return c.p.client.Call(ctx, to.Peer, string(to.ID), agent.Pledge.Name, r, &struct{}{})
 }
 
 type leadership struct {

@@ -7,11 +7,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
-	"matriarch/internal/certificates"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/ops/credentials"
+	"matriarch/internal/security/certificates"
+	"matriarch/internal/security/credentials"
 	"matriarch/internal/view"
 )
 
@@ -44,7 +43,7 @@ var certificateHeader = []string{"Node", "Certificate", "CA", "Valid until", "Re
 // returns an error if a node does not answer, or if a node has rejected the certificate files that the operator
 // supplied.
 func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
-	request := admin.CertificatesRequest{Renew: c.Command.Name == "renew"}
+	request := certificates.InspectRequest{Renew: c.Command.Name == "renew"}
 	answers, unanswered := credentials.FetchCertificates(c.Context, f.Client, st.State, request)
 	reports := []certificates.Report{}
 	var rows [][]string

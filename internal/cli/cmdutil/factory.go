@@ -17,13 +17,13 @@ import (
 	"golang.org/x/term"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
-	"matriarch/internal/container"
-	"matriarch/internal/doctor"
-	"matriarch/internal/identity"
+	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/container"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/transport"
 )
 
@@ -74,8 +74,13 @@ func NewFactory(in io.Reader, out, errOut io.Writer) *Factory {
 // Bind stores the name of the running command and the values of the common flags, such as --config and --output, in f.
 func (f *Factory) Bind(c *cli.Context) {
 	f.Command, f.CommandPath = commandName(c), c.Command.HelpName
-	f.ConfigFile, f.hasConfig, f.ContextName = c.String("config"), c.IsSet("config"), c.String("context")
-	f.format, f.Color, f.Columns, f.AssumeYes = c.String("output"), c.String("color"), parseColumns(c), c.Bool("yes")
+	f.ConfigFile = c.String("config")
+	f.hasConfig = c.IsSet("config")
+	f.ContextName = c.String("context")
+	f.format = c.String("output")
+	f.Color = c.String("color")
+	f.Columns = parseColumns(c)
+	f.AssumeYes = c.Bool("yes")
 	f.DryRun = c.Bool("dry-run")
 }
 
@@ -137,7 +142,7 @@ func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(for
 
 // LoadConfig reads the node's configuration file.
 func (f *Factory) LoadConfig() (config.Config, error) {
-	cfg, err := identity.LoadConfig(f.ConfigFile)
+	cfg, err := statedir.LoadConfig(f.ConfigFile)
 	if errors.Is(err, os.ErrNotExist) && f.ConfigFile == container.ImageVolume.ConfigFile() {
 		// The usual advice, to bootstrap or join, could create a second cluster.
 		return cfg, fmt.Errorf("this container has not joined its cluster yet: see its log (%s: %w)",

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -135,12 +135,4 @@ func JoinFlags(hasGroups bool) string {
 		return "--name and --group"
 	}
 	return "--name"
-}
-
-// Count returns a number with a noun whose plural is regular, such as "1 host" or "2 hosts".
-func Count(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprintf("%d %s", n, noun)
 }

@@ -15,11 +15,11 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // parameterDocument is the YAML file of PostgreSQL parameters that "config edit" and "config apply" read.
@@ -116,7 +116,9 @@ func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (edited []b
 	}
 	with := cmp.Or(os.Getenv("VISUAL"), os.Getenv("EDITOR"), "vi")
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", with+` "$1"`, "sh", temp.Name())
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = f.In, tty.Of(f.Out).Writer, tty.Of(f.Err).Writer
+	cmd.Stdin = f.In
+	cmd.Stdout = tty.Of(f.Out).Writer
+	cmd.Stderr = tty.Of(f.Err).Writer
 	if err := cmd.Run(); err != nil {
 		if edited, _ := os.ReadFile(temp.Name()); bytes.Equal(edited, text) {
 			_ = os.Remove(temp.Name())
@@ -147,5 +149,11 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 	if err != nil {
 		return f.WrapOpsError(err)
 	}
-	return patchScope(c, f, d.patch(c.Bool("replace")))
+	return f.RunProcedure(c.Context, func(st view.Status) error {
+		scope, err := parseScope(c, st.State)
+		if err != nil {
+			return err
+		}
+		return f.Ops.ChangeParameters(c.Context, st, scope, d.patch(c.Bool("replace")), readParameterOptions(c, f))
+	})
 }

@@ -9,8 +9,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
 
@@ -69,10 +69,7 @@ func forceFlag() cli.Flag {
 }
 
 func parameterFlag() cli.Flag {
-	return &cli.GenericFlag{
-		Name: "p", Usage: "set a PostgreSQL parameter as `NAME=VALUE`, or remove it with NAME=null; repeatable",
-		Value: &repeatedFlag{},
-	}
+	return newRepeatedFlag("p", "set a PostgreSQL parameter as `NAME=VALUE`, or remove it with NAME=null; repeatable")
 }
 
 // scopeFlags returns the flags that select the servers for which parameters are set.
@@ -86,6 +83,10 @@ func scopeFlags() []cli.Flag {
 
 // repeatedFlag collects the values of a flag that may be repeated. It does not split values at commas.
 type repeatedFlag []string
+
+func newRepeatedFlag(name, usage string) cli.Flag {
+	return &cli.GenericFlag{Name: name, Usage: usage, Value: &repeatedFlag{}}
+}
 
 // Set implements cli.Generic.
 func (t *repeatedFlag) Set(v string) error { *t = append(*t, v); return nil }
@@ -155,7 +156,7 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 			set[name] = &value
 		}
 	}
-	return set, objection.Join(errs...)
+	return set, errlist.Join(errs...)
 }
 
 // readParameterOptions returns the options that all commands which change PostgreSQL parameters share: --dry-run,
@@ -164,18 +165,6 @@ func readParameterOptions(c *cli.Context, f *cmdutil.Factory) ops.ParameterOptio
 	o := ops.ParameterOptions{DryRun: c.Bool("dry-run"), Force: c.Bool("force")}
 	o.OnChange = func(p *ops.ParameterReport) { _ = printReport(f, p, o.DryRun) }
 	return o
-}
-
-// patchScope applies a patch to the PostgreSQL parameters of the servers that --group, --workers or --node selects, or
-// else of the whole cluster.
-func patchScope(c *cli.Context, f *cmdutil.Factory, patch ops.ParameterPatch) error {
-	return f.RunProcedure(c.Context, func(st view.Status) error {
-		scope, err := parseScope(c, st.State)
-		if err != nil {
-			return err
-		}
-		return f.Ops.ChangeParameters(c.Context, st, scope, patch, readParameterOptions(c, f))
-	})
 }
 
 // setParameters implements config set with -p, --add-hba or --drop-hba.
@@ -192,13 +181,13 @@ func setParameters(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr e
 	if err == nil {
 		err = f.Ops.ChangeParameters(c.Context, st, scope, patch, o)
 	}
-	return objection.Join(flagErr, err)
+	return errlist.Join(flagErr, err)
 }
 
 func checkParameterFlags(c *cli.Context) error {
 	_, err := parseAssignments(c)
 	if c.NArg() > 0 {
-		return objection.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
+		return errlist.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
 			"access rules: use two commands", c.Args().First()), checkAssignments(c.Args().Slice(), false), err)
 	}
 	return err

@@ -13,8 +13,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/container"
-	"matriarch/internal/container/discovery"
+	"matriarch/internal/node/container"
+	"matriarch/internal/node/container/discovery"
 	"matriarch/transport/pki"
 )
 
@@ -22,7 +22,7 @@ func containerCommand(f *cmdutil.Factory) *cli.Command {
 	subcommand := func(name, args, usage, example string, run func(context.Context, []string) error) *cli.Command {
 		return &cli.Command{
 			Name: name, ArgsUsage: args, Usage: usage, Before: cmdutil.RefuseContext,
-			Description: "See docs/containers.md.\nExample: matriarch container " + name + example,
+			Description: "See docs/guide/containers.md.\nExample: matriarch container " + name + example,
 			Action: func(c *cli.Context) error {
 				ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT)
 				defer stop()
@@ -66,7 +66,9 @@ type enroller struct{ f *cmdutil.Factory }
 // newEnroller returns an enroller that prints only warnings, because the commands' instructions are meant for hosts.
 func newEnroller(f *cmdutil.Factory) enroller {
 	quiet := *f
-	quiet.Out, quiet.Err, quiet.ConfigFile = io.Discard, f.Out, container.ImageVolume.ConfigFile()
+	quiet.Out = io.Discard
+	quiet.Err = f.Out
+	quiet.ConfigFile = container.ImageVolume.ConfigFile()
 	return enroller{&quiet}
 }
 

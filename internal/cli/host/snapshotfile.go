@@ -13,10 +13,10 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/identity"
-	"matriarch/internal/version"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/security/certificates"
+	"matriarch/internal/util/version"
 )
 
 const snapshotFormat = 1
@@ -57,13 +57,14 @@ type clusterSecrets struct {
 // directory. For a remote user it fetches them from the first node that answers.
 func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.Target) (v clusterSecrets, err error) {
 	if target.User == nil {
-		dir := identity.Dir(target.Node.StateDir)
+		dir := statedir.Dir(target.Node.StateDir)
 		ca, err := dir.CA()
 		if err != nil {
 			return v, err
 		}
 		v.ca = ca.CertPEM()
-		if v.caKey, err = ca.KeyPEM(); err != nil {
+		v.caKey, err = ca.KeyPEM()
+		if err != nil {
 			return v, fmt.Errorf("could not read the CA key: %w", err)
 		}
 		v.passwords, err = dir.Secrets()
@@ -74,11 +75,12 @@ func readClusterSecrets(ctx context.Context, cl cmdutil.Client, target cmdutil.T
 		return v, err
 	}
 	n, _ := st.OwnNode()
-	passwords, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport})
+	passwords, err := certificates.Keys.Send(ctx, cl, n, certificates.KeysRequest{Do: certificates.KeysExport})
 	if err != nil {
 		return v, err
 	}
-	ca, err := admin.Keys.Send(ctx, cl, n, admin.KeysRequest{Do: admin.KeysExport, CA: passwords.Report.Signing})
+	exportCA := certificates.KeysRequest{Do: certificates.KeysExport, CA: passwords.Report.Signing}
+	ca, err := certificates.Keys.Send(ctx, cl, n, exportCA)
 	return clusterSecrets{ca.Cert, ca.Key, passwords.Secrets}, err
 }
 

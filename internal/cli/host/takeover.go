@@ -12,9 +12,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
-	"matriarch/internal/ops/takeoverops"
 	"matriarch/internal/takeover"
-	"matriarch/internal/tty"
+	"matriarch/internal/takeover/takeoverops"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -55,9 +55,8 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 					&cli.StringSliceFlag{
 						Name: "fenced", Usage: "confirm that the host of the lost `NODE` is powered off",
 					},
-					&cli.BoolFlag{
-						Name: "accept-data-loss", Usage: "replace a lost primary even if its standbys may miss commits",
-					},
+					cmdutil.BoolFlag("accept-data-loss",
+						"replace a lost primary even if its standbys may miss commits"),
 					timeout,
 				},
 				Action: f.ProcedureAction(undoTakeover),

@@ -11,16 +11,16 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/account"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/doctor"
-	"matriarch/internal/identity"
-	"matriarch/internal/serverconfig"
+	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/takeover"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport"
 )
 
@@ -34,7 +34,7 @@ func doctorCommand(f *cmdutil.Factory) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "peer", Usage: "`HOST:PORT` that must be reachable; may be repeated"},
 			cmdutil.StringFlag("pg-bin", "`DIR` of PostgreSQL's programs; overrides the configuration file"),
-			cmdutil.StringFlag("state-dir", "`DIR` for Matriarch's own files; overrides the configuration file"),
+			cmdutil.StringFlag("state-dir", "`DIR` for Matriarch's own files; checks the defaults with it"),
 			cmdutil.StringFlag("data-dir", "PostgreSQL's data `DIR`; overrides the configuration file"),
 		},
 		Before: cmdutil.RefuseContext,
@@ -65,19 +65,17 @@ func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
 // buildDoctorRequest collects the inputs for the checks of "matriarch doctor". A host that is not a node yet is checked
 // with the default configuration.
 func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOptions) doctor.Request {
-	q := doctor.Request{
-		ConfigFile: f.ConfigFile, Config: config.Default().Complete(), FindBinDir: serverconfig.FindBinDir,
-	}
+	q := doctor.Request{ConfigFile: f.ConfigFile, Config: config.Default().Complete()}
 	if free, err := config.IsUnconfigured(q.ConfigFile); err != nil || !free {
 		q.Configured = true
 		cfg, err := f.LoadConfig()
 		if err != nil {
-			q.ConfigErr = err.Error()
+			q.ConfigErr = err
 		} else {
 			q.Config = cfg
 		}
 	}
-	if opts.stateDir != "" {
+	if opts.stateDir != "" && opts.stateDir != q.Config.StateDir {
 		q.Config = config.Default()
 		q.Config.StateDir = opts.stateDir
 		q.Config = q.Config.Complete()
@@ -87,13 +85,13 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	for _, addr := range opts.peers {
 		q.Endpoints = append(q.Endpoints, doctor.Endpoint{Node: addr, Service: "the --peer port", Addr: addr})
 	}
-	if q.ConfigErr == "" {
+	if q.ConfigErr == nil {
 		q.RaftStore = verifyRaftStore(q.Config.RaftDir)
 		record, _ := takeover.ReadRecord(q.Config.StateDir) // The agent reports an unreadable record.
 		q.CameFromPatroni = record.CameFromPatroni()
 		q.IsPatroniRunning = isPatroniRunningAfterTakeover(q.Config, record)
 	}
-	if !opts.localOnly && q.Configured && q.ConfigErr == "" {
+	if !opts.localOnly && q.Configured && q.ConfigErr == nil {
 		addClusterFacts(ctx, f, &q)
 		exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config))
 		if exposure != "" && q.AgentPID == 0 {
@@ -107,7 +105,7 @@ func isPatroniRunningAfterTakeover(cfg config.Config, record takeover.Record) bo
 	if !record.CameFromPatroni() || record.Phase != takeover.Managed {
 		return false
 	}
-	as, err := account.LookupName(cfg.PostgreSQL.User) // 'takeover prepare' always sets the user.
+	as, err := osuser.LookupName(cfg.PostgreSQL.User) // 'takeover prepare' always sets the user.
 	return err == nil && record.Service.IsRunning(as)
 }
 
@@ -196,7 +194,7 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 // listSavedPeers returns the cluster's nodes as this node last saved them in its state directory. It returns none if
 // the list cannot be read.
 func listSavedPeers(stateDir string) (nodes []fsm.Node) {
-	peers, _ := identity.Dir(stateDir).Peers()
+	peers, _ := statedir.Dir(stateDir).Peers()
 	for _, p := range peers {
 		nodes = append(nodes, fsm.Node{ID: p.ID, Name: p.Name, Peer: p.Addr})
 	}

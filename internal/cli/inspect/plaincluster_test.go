@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -35,15 +35,13 @@ func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
 				t.Errorf("%s: matriarch %s: %q", name, command, found)
 			}
 		}
-		for _, page := range []string{"", "?", "h", "\r"} {
-			screen := renderText(func(out tty.Stream) {
-				out.Width = 200
-				w := &watch{now: st.At.UTC, status: st, answeredAt: st.At, group: fsm.NoGroup, page: page}
-				out.Linef("%s", w.Draw(out, out))
-			})
-			if found := viewtest.GroupWords.FindAllString(screen, -1); found != nil {
-				t.Errorf("%s: page %q of list --watch: %q", name, page, found)
-			}
+		screen := renderText(func(out tty.Stream) {
+			out.Width = 200
+			w := &watch{now: st.At.UTC, status: st, answeredAt: st.At}
+			w.draw(out)
+		})
+		if found := viewtest.GroupWords.FindAllString(screen, -1); found != nil {
+			t.Errorf("%s: list --watch: %q", name, found)
 		}
 	}
 }
@@ -59,7 +57,8 @@ func TestPendingParametersAreListedOnce(t *testing.T) {
 	st := viewtest.Healthy()
 	for _, id := range []fsm.NodeID{viewtest.Work1, viewtest.Work2} {
 		viewtest.ChangeNode(&st, id, func(n *fsm.Node) {
-			n.Report.Conditions.Add(fsm.RestartPending.With("wal_level"), fsm.RestartPending.With("huge_pages"))
+			n.Report.Conditions.Add(fsm.RestartPending.With("wal_level", "", "", false),
+				fsm.RestartPending.With("huge_pages", "", "", false))
 		})
 	}
 	got := renderText(func(w tty.Stream) { render.Problems(w, view.NewCluster(st), false) })

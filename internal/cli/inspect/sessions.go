@@ -4,16 +4,15 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
+	"matriarch/internal/cli/render"
 	"matriarch/internal/proxy"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -38,17 +37,10 @@ var sessionColumns = tty.Columns[sessionRow]{
 	{Header: "Client", Cell: func(s sessionRow) string { return s.Client }},
 	{Header: "Proxy", Cell: func(s sessionRow) string { return s.Proxy }},
 	{Header: "Server", Cell: func(s sessionRow) string { return s.Server }},
-	{Header: "PID", Right: true, Cell: func(s sessionRow) string { return formatUnlessZero(int(s.PID)) }},
-	{Header: "Port", Right: true, Cell: func(s sessionRow) string { return formatUnlessZero(s.Port) }},
+	{Header: "PID", Right: true, Cell: func(s sessionRow) string { return render.UnlessZero(s.PID) }},
+	{Header: "Port", Right: true, Cell: func(s sessionRow) string { return render.UnlessZero(s.Port) }},
 	{Header: "User", Cell: func(s sessionRow) string { return strings.ReplaceAll(s.User, "\n", `\n`) }},
 	{Header: "Database", Cell: func(s sessionRow) string { return strings.ReplaceAll(s.Database, "\n", `\n`) }},
-}
-
-func formatUnlessZero(number int) string {
-	if number == 0 {
-		return ""
-	}
-	return strconv.Itoa(number)
 }
 
 // listSessions prints the sessions of the proxies that answer, and fails if the list is incomplete.
@@ -56,7 +48,7 @@ func listSessions(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	rows := []sessionRow{}
 	var errs []error
 	for _, n := range st.State.Servers() {
-		list, err := admin.ListSessions.Send(c.Context, f.Client, n, rpc.None{})
+		list, err := proxy.ListSessions.Send(c.Context, f.Client, n, rpc.None{})
 		if err != nil {
 			errs = append(errs, fmt.Errorf("could not list the sessions through %s: %w", n.Name, err))
 		} else if list.Unlisted > 0 {
@@ -68,5 +60,5 @@ func listSessions(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	slices.SortFunc(rows, func(a, b sessionRow) int { return cmp.Compare(a.Client, b.Client) })
 	errs = append(errs, f.Print(rows, func(w tty.Stream) { w.Table(sessionColumns.Table(rows...)) }))
-	return objection.Join(errs...)
+	return errlist.Join(errs...)
 }

@@ -12,16 +12,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/poll"
-	"matriarch/internal/progress"
 	"matriarch/internal/proxy"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
-	"matriarch/pgmanager/pgconf"
+	"matriarch/pgmanager/pgformat"
 )
 
 func statusCommand(f *cmdutil.Factory) *cli.Command {
@@ -70,7 +70,10 @@ func showNodeStatus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if own, err := f.Client.StatusOf(c.Context, n); err != nil {
 		v.Error = err.Error()
 	} else {
-		v.Version, v.Self, v.Raft, v.Proxy = own.Version, own.Self, &own.Raft, own.Proxy
+		v.Version = own.Version
+		v.Self = own.Self
+		v.Raft = &own.Raft
+		v.Proxy = own.Proxy
 	}
 	err = f.Print(v, func(w tty.Stream) { renderNode(w, v, view.NewCluster(st), st.State) })
 	return cmp.Or(err, cmdutil.FailIf(v.Error != ""))
@@ -175,7 +178,7 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 		"node", fmt.Sprintf("%s (%s), version %s", m.Name, m.ID, v.Version),
 		"group", group,
 		"postgresql", m.Host, "peers", m.Peer, "api", m.API, "zone", m.Zone, "tags", render.TagText(m.Tags),
-		"raft", m.Suffrage, "fence", m.Fence, "watchdog", m.Watchdog, "ineligible", m.WhyIneligible,
+		"raft", string(m.Suffrage), "fence", m.Fence, "watchdog", m.Watchdog, "ineligible", m.WhyIneligible,
 		"unhealthy", m.Fault,
 	)
 	if v.Self == nil {
@@ -267,7 +270,7 @@ func serverText(self *view.Self) string {
 	}
 	r, version := self.Report, "unknown"
 	if r.PGVersion != 0 {
-		version = pgconf.Version(r.PGVersion).String()
+		version = pgformat.Version(r.PGVersion).String()
 	}
 	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster,
 		version, kind, r.Timeline, r.Replay, pg.Phase)

@@ -16,12 +16,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
-	"matriarch/internal/authz"
-	"matriarch/internal/bundle"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/tty"
+	"matriarch/internal/diagnose/bundle"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -149,7 +148,7 @@ func addClusterFiles(st view.Status, files map[string]string) {
 func collectNodeFiles(ctx context.Context, cl cmdutil.Client, n fsm.Node) (files map[string]string, errs []error) {
 	files = map[string]string{}
 	if n.ID != cl.Self().NodeID {
-		got, err := admin.Support.Send(ctx, cl, n, rpc.None{})
+		got, err := bundle.CollectFiles.Send(ctx, cl, n, rpc.None{})
 		if invalid := bundle.CheckNodeFiles(got); invalid != nil {
 			got, err = nil, fmt.Errorf("skipped the files of node %s: %w", n.Name, invalid)
 		}

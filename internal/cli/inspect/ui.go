@@ -6,10 +6,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/ui"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/tty"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/tty"
 )
 
 func uiCommand(f *cmdutil.Factory) *cli.Command {
@@ -30,7 +30,7 @@ func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	link, err := admin.Page.Send(c.Context, f.Client, n, admin.PageRequest{By: wording.Author(cmdutil.Operator())})
+	link, err := ui.GetLoginCode.Send(c.Context, f.Client, n, ui.PageRequest{By: wording.Author(cmdutil.Operator())})
 	if err != nil {
 		return err
 	}

@@ -8,9 +8,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -46,7 +46,7 @@ func readFailoverFlags(c *cli.Context, candidate fsm.NodeID) ops.FailoverOptions
 func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
 	g, groupErr := cmdutil.FindGroup(c, st)
 	to, nodeErr := cmdutil.FindOptionalServer(st.State, c.String("candidate"))
-	if err := objection.Join(flagErr, groupErr, nodeErr); err != nil {
+	if err := errlist.Join(flagErr, groupErr, nodeErr); err != nil {
 		if groupErr == nil {
 			err = ops.WithRefusals(err, st.State, ops.ImmediateOperation(g.ID, fsm.Failover, to.ID))
 		}
@@ -130,10 +130,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		Epoch    string       `json:"epoch"`
 		Timeline fsm.Timeline `json:"timeline"`
 		TookMS   int64        `json:"took_ms"`
-	}{g.ID, "", s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
-	if before.HasHolder() {
-		v.From = s.Name(before.Lease.Holder)
-	}
+	}{g.ID, s.Name(before.Lease.Holder), s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
 	err := f.Print(v, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s%s is now the primary (epoch %s, timeline %d); the failover took %d ms",
 			s.Label(g.ID).Expand("{group: }"), v.Primary, v.Epoch, v.Timeline, v.TookMS)

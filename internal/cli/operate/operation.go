@@ -1,6 +1,7 @@
 package operate
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -8,14 +9,15 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/proxy"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // cancelOperation implements "switchover --cancel" and "restart --cancel". It cancels the group's scheduled or running
@@ -53,7 +55,7 @@ func (p operationPrinter) printStep(step fsm.Step) {
 // printOperation prints an operation that has ended or is scheduled.
 func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op fsm.Operation) {
 	if op.Due.IsZero() {
-		proxies := p.f.Ops.FetchProxyReports(ctx, p.state, admin.SessionQuery{Group: g, Operation: op.ID})
+		proxies := p.f.Ops.FetchProxyReports(ctx, p.state, proxy.SessionQuery{Group: g, Operation: op.ID})
 		worded := struct {
 			fsm.Operation
 			Detail  string            `json:"detail,omitempty"`
@@ -107,7 +109,7 @@ func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
 // with the standby's replication lag.
 func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
 	text := st.State.Label(g.ID).Sprintf("Primary{ of group}: %s -> %s",
-		nameOr(st.State, g.Lease.Holder, "no primary"), nameOr(st.State, candidateID, "the best standby"))
+		cmp.Or(st.State.Name(g.Lease.Holder), "no primary"), cmp.Or(st.State.Name(candidateID), "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := render.GreaterLag(m); m.ID == candidateID && lag != nil {
 			return text + " (" + progress.Size(*lag) + " behind)."
@@ -151,13 +153,6 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 		text += " The running backup is aborted, and Matriarch repeats it after a minute."
 	}
 	return text
-}
-
-func nameOr(s *fsm.State, id fsm.NodeID, fallback string) string {
-	if id == "" {
-		return fallback
-	}
-	return s.Name(id)
 }
 
 // checkMayOperate returns an error if the caller's role does not permit operator requests to the target nodes. It is

@@ -13,10 +13,10 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
 
@@ -74,7 +74,7 @@ func readNewSlot(c *cli.Context) fsm.Slot {
 }
 
 func checkNewSlot(c *cli.Context) error {
-	if err := objection.Join(readNewSlot(c).Check()); err != nil {
+	if err := errlist.Join(readNewSlot(c).Check()); err != nil {
 		return cmdutil.Usagef("%v", err)
 	}
 	return nil
@@ -84,7 +84,7 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	s, g := readNewSlot(c), cmdutil.GroupOrFirst(c, st.State)
 	if flagErr != nil {
 		_, groupErr := cmdutil.ViewGroup(st, &g)
-		return objection.Join(flagErr, groupErr)
+		return errlist.Join(flagErr, groupErr)
 	}
 	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
 		return err
@@ -123,7 +123,9 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 // Without --group, it is an error if several groups have a slot of that name. If acceptsUnused is true, the slot
 // may also be an unused slot of another program.
 func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, slot fsm.Slot, err error) {
-	name, group, found := c.Args().First(), cmdutil.Group(c), 0
+	name := c.Args().First()
+	group := cmdutil.Group(c)
+	found := 0
 	for _, id := range s.GroupIDs() {
 		if acceptsUnused && (group == nil || id == *group) && s.HasUnusedSlot(id, name) {
 			g, slot = id, fsm.Slot{Name: name}

@@ -9,13 +9,13 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
+	"matriarch/internal/proxy"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 func switchoverCommand(f *cmdutil.Factory) *cli.Command {
@@ -60,7 +60,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		Candidate: to.ID, At: at, Force: c.Bool("force"), WaitMoves: c.Duration("wait-moves"),
 		Timeout: c.Duration("wait"),
 	}
-	if err := objection.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
+	if err := errlist.Join(groupErr, nodeErr, timeErr, o.Validate()); err != nil {
 		if groupErr != nil {
 			return err
 		}
@@ -90,9 +90,10 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err != nil {
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
-		proxies := f.Ops.FetchProxyReports(c.Context, st.State, admin.SessionQuery{Group: g.ID})
+		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
-			st.State.Label(g.ID).Expand("{group}"), nameOr(st.State, g.Lease.Holder, "no primary"), st.State.Name(to),
+			st.State.Label(g.ID).Expand("{group}"), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
+			st.State.Name(to),
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {

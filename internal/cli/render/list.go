@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/internal/progress"
-	"matriarch/internal/tty"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 )
 
 // MemberColumns defines the columns of the member table that "matriarch list" prints. Some columns appear only at
@@ -23,7 +23,7 @@ var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Lag", WidthLimit: 120, Right: true, Cell: func(m view.Member) string {
 		return lagText(m, GreaterLag(m))
 	}},
-	{Header: "TL", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return TimelineText(m.Timeline) }},
+	{Header: "TL", MinWidth: 120, Right: true, Cell: func(m view.Member) string { return UnlessZero(m.Timeline) }},
 	{Header: "Receive LSN", MinWidth: 200, Right: true, Cell: func(m view.Member) string { return m.ReceiveLSN }},
 	{
 		Header: "Receive lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string {
@@ -155,7 +155,8 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 				m.Role = wasPrimary
 			}
 			r, grade := columns.Row(m), worstGrade(cluster, func(t view.Problem) bool { return t.Node == m.Name })
-			if r.Sign, r.Style = "  "+grade.Sign(), GradeStyle(grade); grade == "" && m.Role == view.RolePrimary {
+			r.Sign, r.Style = "  "+grade.Sign(), GradeStyle(grade)
+			if grade == "" && m.Role == view.RolePrimary {
 				r.Style = tty.Bold
 			}
 			if grade == "" && m.Silent {

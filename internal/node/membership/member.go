@@ -9,11 +9,11 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/identity"
+	"matriarch/fsm/wording"
+	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/env"
-	"matriarch/internal/peer"
-	"matriarch/internal/serverconfig"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/poll"
 )
 
 // Member keeps the cluster's record of this node up to date, and notices when the node no longer belongs to the
@@ -21,8 +21,8 @@ import (
 type Member struct {
 	Env *env.Env
 
-	changed chan struct{} // wakes MaintainRecords
-	leaving atomic.Bool   // The node is about to stop, so no commit should wait for it.
+	changed poll.Signal // wakes MaintainRecords
+	leaving atomic.Bool // The node is about to stop, so no commit should wait for it.
 
 	superseded    atomic.Pointer[fsm.Superseded]
 	supersededSet chan struct{} // closed when superseded is set
@@ -30,13 +30,13 @@ type Member struct {
 
 // New returns the Member of a node.
 func New(e *env.Env) *Member {
-	return &Member{Env: e, changed: make(chan struct{}, 1), supersededSet: make(chan struct{})}
+	return &Member{Env: e, changed: poll.NewSignal(), supersededSet: make(chan struct{})}
 }
 
 // HandleCalls registers the handlers of the calls about membership.
 func (m *Member) HandleCalls() {
-	peer.WasRemoved.HandleFrom(m.Env.Router, m.answerWasRemoved)
-	peer.Identify.HandleFrom(m.Env.Router, m.identify)
+	WasRemoved.HandleFrom(m.Env.Router, m.answerWasRemoved)
+	Identify.HandleFrom(m.Env.Router, m.identify)
 }
 
 // AnnounceLeaving gives this node the tag nosync until its next start, so that the primary removes it from the
@@ -48,12 +48,7 @@ func (m *Member) AnnounceLeaving() {
 
 // Refresh wakes the background loop that saves the other nodes' addresses to disk and updates this node's entry in the
 // cluster state. It does not block.
-func (m *Member) Refresh() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
-}
+func (m *Member) Refresh() { m.changed.Notify() }
 
 // MaintainRecords saves the peers' addresses to disk and updates this node's entry in the replicated state. It does so
 // after each call of Refresh, until ctx ends.
@@ -88,16 +83,16 @@ func (m *Member) AnnounceStart(ctx context.Context) error {
 
 // describeSelf returns what the replicated state should record about this node.
 func (m *Member) describeSelf(ctx context.Context) fsm.Node {
-	self := identity.Member(m.Env.Config, m.Env.Self.NodeID)
+	self := statedir.Member(m.Env.Config, m.Env.Self.NodeID)
 	if self.IsArbiter() {
 		return self
 	}
 	self.Proxy = serverconfig.DescribeProxy(ctx, m.Env.Config)
-	if secret, err := m.Env.Dir.Secret(identity.Superuser); err != nil {
+	if secret, err := m.Env.Dir.Secret(statedir.Superuser); err != nil {
 		m.Env.Log.Warn("could not read the superuser password: differences between this node's settings and those of "+
 			"other nodes will not be reported", "error", err)
 	} else {
-		self.Settings, self.SettingsKey = identity.DigestSettings(m.Env.Config.PostgreSQL, secret)
+		self.Settings, self.SettingsKey = statedir.DigestSettings(m.Env.Config.PostgreSQL, secret)
 	}
 	return self
 }
@@ -110,7 +105,9 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 		return true
 	}
 	want := fsm.WithoutNewerFields(m.describeSelf(ctx), s.Cluster.ActiveProtocol)
-	want.Joined, want.Report, want.OriginalName = have.Joined, have.Report, have.OriginalName
+	want.Joined = have.Joined
+	want.Report = have.Report
+	want.OriginalName = have.OriginalName
 	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
 	if isSameNode(have, want) {
 		return true

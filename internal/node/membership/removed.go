@@ -5,8 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -36,7 +35,7 @@ func (m *Member) WatchForRemoval(ctx context.Context, onRemoved func()) error {
 			if id == m.Env.Self.NodeID {
 				continue
 			}
-			isRemoved, err := peer.WasRemoved.Send(ctx, m.Env.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
+			isRemoved, err := WasRemoved.Send(ctx, m.Env.Router, fsm.Node{ID: id, Peer: addr}, rpc.None{})
 			if err == nil && isRemoved {
 				onRemoved()
 				return nil

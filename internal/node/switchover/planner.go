@@ -12,13 +12,12 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
+	"matriarch/fsm/wording"
+	"matriarch/internal/leader"
 	"matriarch/internal/node/env"
-	"matriarch/internal/objection"
 	"matriarch/internal/ops"
-	"matriarch/internal/peer"
-	"matriarch/internal/poll"
-	"matriarch/internal/view/wording"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )
 
@@ -49,7 +48,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	ctx, cancel := limitIfRefused(ctx, err)
 	defer cancel()
-	return to, objection.Join(err, pl.checkPause(ctx, term, s, g))
+	return to, errlist.Join(err, pl.checkPause(ctx, term, s, g))
 }
 
 // checkServers is the part of Check that concerns the group's own servers.
@@ -60,7 +59,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 			return "", err
 		}
 		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.FromUnhealthy {
-			return "", objection.Join(err, pl.checkReportedReplay(ctx, s, g, to))
+			return "", errlist.Join(err, pl.checkReportedReplay(ctx, s, g, to))
 		}
 	}
 	if g.Op.Kind == fsm.Restart {
@@ -163,13 +162,14 @@ func (pl Planner) chooseCandidate(
 // checkpointBoth runs a checkpoint on the primary and on the switchover candidate, so that the shutdown and the
 // promotion have little left to write. It returns an error if the candidate does not stream or is too far behind.
 func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to fsm.NodeID) error {
-	var from, cand peer.Position
+	var from, cand Position
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	go pl.cancelOnSilence(ctx, cancel, s, holder, to)
 	g, gctx := errgroup.WithContext(ctx)
-	request := func(id fsm.NodeID, at *peer.Position) (err error) {
-		if *at, err = peer.Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{}); err != nil {
+	request := func(id fsm.NodeID, at *Position) (err error) {
+		*at, err = Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{})
+		if err != nil {
 			return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
 				"few seconds", s.Nodes[id].Name, err)
 		}
@@ -202,7 +202,7 @@ func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to f
 // checkCandidateReplay returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The
 // candidate's status alone is not enough, because a hung walreceiver still appears to be streaming.
 func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
-	switch why, err := peer.WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
+	switch why, err := WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
 	case err != nil:
 		return fmt.Errorf("node %s is not responding: %w", n.Name, err)
 	case why != "":
@@ -257,7 +257,7 @@ func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) err
 	if !ok {
 		return s.Label(g).Errorf("{group} has no primary that accepts connections")
 	}
-	_, err := peer.WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
+	_, err := WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
 	return err
 }
 
@@ -265,7 +265,7 @@ func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) err
 const dryRunTimeout = time.Minute
 
 // DryRun returns the node that a switchover would make primary. It changes nothing.
-func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.NodeID, error) {
+func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.NodeID, error) {
 	l := pl.Env.Leading.Load()
 	if l == nil {
 		return "", env.ErrNotLeader
@@ -290,8 +290,8 @@ func (pl Planner) DryRun(ctx context.Context, q admin.SwitchoverCheck) (fsm.Node
 	}
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
-	if err = objection.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
+	if err = errlist.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
 		return to, cmp.Or(err, ctx.Err())
 	}
-	return to, objection.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
+	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
 }

@@ -1,5 +1,5 @@
 // Package uitest provides an in-memory cluster behind the real HTTP handler and web page, for tests such as those in
-// internal/ui and test/page. Product code must not import it.
+// internal/api/ui and test/page. Product code must not import it.
 package uitest
 
 import (
@@ -16,12 +16,12 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/admin"
-	"matriarch/internal/api"
+	"matriarch/fsm/wording"
+	"matriarch/internal/api/rest"
+	"matriarch/internal/api/ui"
+	"matriarch/internal/citusops"
 	"matriarch/internal/leader"
-	"matriarch/internal/ui"
 	"matriarch/internal/view"
-	"matriarch/internal/view/wording"
 	"matriarch/transport/rpc"
 )
 
@@ -46,19 +46,19 @@ type Cluster struct {
 }
 
 // New creates a cluster in the named state, which must be a key of States.
-func New(t testing.TB, state string, access api.Access) *Cluster {
+func New(t testing.TB, state string, access rest.Access) *Cluster {
 	c := &Cluster{
 		t: t, State: fsm.NewState(), Now: time.Date(2030, 3, 1, 1, 0, 0, 0, time.UTC), Password: Secret,
 		Calls: map[string]int{},
 	}
 	c.build()
 	States[state](c)
-	access.Credentials = func() (cr api.Credentials, _ error) {
-		c.WithLock(func() { cr = api.Credentials{User: "admin", Password: c.Password} })
+	access.Credentials = func() (cr rest.Credentials, _ error) {
+		c.WithLock(func() { cr = rest.Credentials{User: "admin", Password: c.Password} })
 		return cr, nil
 	}
 	log := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	port := api.New(api.Config{Source: c, Log: log, Access: access})
+	port := rest.New(rest.Config{Source: c, Log: log, Access: access})
 	c.Page = ui.New(ui.Config{
 		Source: c, Auth: port, Log: log, Writes: access.Writes, ReadsClosed: access.ReadsClosed, HTTPS: true,
 		Passwords:  true,
@@ -120,7 +120,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		Node: id, Name: string(id), At: c.Now, State: s,
 		Raft: view.Raft{
 			Leader: "coord-2", Leads: id == "coord-2", LastContact: c.LeaderlessFor,
-			Suffrage: map[fsm.NodeID]string{"coord-2": "voter", "work1-3": "voter"},
+			Suffrage: map[fsm.NodeID]fsm.Suffrage{"coord-2": "voter", "work1-3": "voter"},
 		},
 		Self: &view.Self{
 			Rule: r.Rule, Reason: string(r.State), Report: r, LeaseLeft: 19200 * time.Millisecond, Epoch: g.Epoch,
@@ -169,10 +169,10 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 	case *view.Status:
 		*out = c.status(to.ID)
 	case *fsm.NodeID:
-		q := req.(admin.SwitchoverCheck)
+		q := req.(leader.SwitchoverCheck)
 		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To,
 			c.status(to.ID).SinceKeepalive, wording.Describe)
-	case *[]admin.CitusAnswer:
+	case *[]citusops.Answer:
 		c.Calls[m.Name]++
 		*out = citusAnswers()
 	}
@@ -180,7 +180,7 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 }
 
 // citusAnswers describes a rebalance that is half done.
-func citusAnswers() []admin.CitusAnswer {
+func citusAnswers() []citusops.Answer {
 	rows := []citus.NodeRow{
 		{Role: "primary", Addr: "10.0.0.1:5432"}, {Group: 1, Role: "primary", Addr: "10.0.1.2:5432", TakesShards: true},
 	}
@@ -189,7 +189,7 @@ func citusAnswers() []admin.CitusAnswer {
 		d.Wanted = append(d.Wanted, citus.WantedRow{Group: r.Group, Role: r.Role, Addr: r.Addr})
 		d.Nodes = append(d.Nodes, citus.NodeStatus{Group: r.Group, Addr: r.Addr, Rows: rows})
 	}
-	return []admin.CitusAnswer{{Database: "app", Status: &d, Progress: &citus.Progress{
+	return []citusops.Answer{{Database: "app", Status: &d, Progress: &citus.Progress{
 		Job: &citus.Job{ID: 5, State: "running", Tasks: map[string]int{"done": 1, "running": 1}},
 		Moves: []citus.Move{
 			{

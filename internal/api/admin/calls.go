@@ -1,0 +1,119 @@
+package admin
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/security/authz"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/settings"
+	"matriarch/pgmanager/unlogged"
+	"matriarch/transport/rpc"
+)
+
+const (
+	shortTimeout = 5 * time.Second
+	longTimeout  = 20 * time.Second
+)
+
+// Submit is the RPC that makes a node validate a command and propose it to the Raft leader.
+var Submit = rpc.Declare(rpc.Call[fsm.Envelope, fsm.Result]{
+	Name: "admin", Timeout: longTimeout, NoAnswerHint: "'matriarch list'",
+	Purpose: "submit a command, if the next table allows it", Allowed: rpc.ViewerLevel,
+	Command: decodeCommand, SetAuthor: setCommandAuthor,
+})
+
+// CheckPermission is the RPC that succeeds if the caller may submit the given Raft command. It changes nothing.
+var CheckPermission = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
+	Name: "check_permission", Command: decodeCommand, SkipAudit: true,
+	Purpose: "check whether a command is allowed", Allowed: rpc.ViewerLevel,
+})
+
+// CheckCommand is the RPC that runs the checks which the receiving node makes before it submits the given Raft command.
+// It changes nothing.
+var CheckCommand = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
+	Name: "check_command", Timeout: Submit.Timeout, Command: decodeCommand, SkipAudit: true,
+	Purpose: "dry run of a command that the caller may submit", Allowed: rpc.ViewerLevel,
+})
+
+// Status is the RPC that returns a node's status, including its copy of the replicated state.
+var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
+	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not query node %s: %w; " +
+		"check that matriarch is running on that node",
+	Purpose: "read the cluster state and the node's status", Allowed: rpc.ViewerLevel,
+	Redact: authz.RedactStatus, Unredacted: rpc.OperatorLevel,
+})
+
+// CheckDataDir is the RPC that checks the owner and the mode of a node's data directory. It returns the condition
+// fsm.DataDirPermissions, or the zero Condition.
+var CheckDataDir = rpc.Declare(rpc.Call[rpc.None, fsm.Condition]{
+	Name: "check_data_dir", Purpose: "check the data directory's owner and mode", Allowed: rpc.OperatorLevel,
+})
+
+// UnloggedTables is the RPC that lists the unlogged tables of a node's PostgreSQL.
+var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
+	Name: "unlogged_tables", Purpose: "list the unlogged tables", Allowed: rpc.OperatorLevel,
+})
+
+// RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.
+var RestartStandby = rpc.Declare(rpc.Call[RestartRequest, rpc.None]{
+	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "%s: %w",
+	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: fsm.AuditRestart, AuditNamesNode: true,
+})
+
+// RestartRequest asks a standby to restart PostgreSQL.
+type RestartRequest struct {
+	Force bool `json:"force,omitempty"` // Force restarts even during a switchover or a restart of the primary.
+}
+
+// Reload is the RPC that makes a node start to reload its configuration file, if the file is valid.
+var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
+	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not reload %s: %w",
+	Purpose: "reload the node's configuration file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+	Audit: fsm.AuditReload, AuditNamesNode: true,
+	// The reload proceeds even if it cannot be recorded in the history, because it only reads the node's own file. It
+	// must work without a Raft leader, and on an arbiter, which may not write the history.
+	ProceedIfAuditFails: true,
+})
+
+// TransferLeader is the RPC that makes the Raft leader transfer its leadership to the given node. If the ID is empty,
+// the leader chooses a voter. The answer is the new leader.
+var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
+	Name: "transfer_leader", Timeout: shortTimeout, ToArbiter: true,
+	Purpose: "transfer Raft leadership", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+	Audit: fsm.AuditLeaderTransfer, AuditNamesNode: true,
+})
+
+// ValidateParameters is the RPC that validates PostgreSQL parameters on a node without applying them. The answer lists
+// the settings that would change.
+var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]{
+	Name: "validate_parameters", Timeout: longTimeout, ErrorFormat: "could not validate parameters on %s: %w",
+	Purpose: "validate other parameters or access rules", Allowed: rpc.AdminLevel,
+	Exceptions: []rpc.Exception[fsm.Parameters]{{
+		Purpose: "validate a change of allow-listed parameters", Allowed: rpc.OperatorLevel,
+		If: authz.DiffersOnlyInAllowedParameters,
+	}},
+	// If the node has not yet applied an admin's earlier change, the answer includes that change too. It may then show
+	// values from the node's configuration file, which an operator must not see.
+	Redact: func(changes []settings.Change) []settings.Change {
+		return slices.DeleteFunc(changes, func(c settings.Change) bool { return !authz.MayOperatorSet(c.Name) })
+	},
+	Unredacted: rpc.AdminLevel,
+})
+
+// LocalParameters is the RPC that returns the PostgreSQL parameters in a node's configuration file, except the
+// parameters whose values are file names.
+var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
+	Name: "local_parameters", Timeout: shortTimeout, ErrorFormat: "could not read parameters from %s: %w",
+	Purpose: "read the parameters in the node's configuration file", Allowed: rpc.AdminLevel,
+})
+
+// Snapshot is the RPC that returns the newest committed replicated state, including the hashes of secrets, in the
+// format of fsm.WriteSnapshot.
+var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
+	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "could not read the cluster state from %s: %w",
+	Purpose: "save a snapshot of the cluster state", Allowed: rpc.AdminLevel,
+	Audit: fsm.AuditSnapshot, AuditNamesNode: true,
+})

@@ -1,0 +1,254 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+	"sync"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/config"
+	"matriarch/internal/proxy"
+	"matriarch/internal/proxy/daemon"
+)
+
+const (
+	// openGrace is how long the proxy holds back clients until a new primary reports that it accepts them. Before that
+	// report, the primary's transactions are read-only.
+	openGrace = 5 * time.Second
+
+	// stateReadTimeout is how long a new client connection waits for the latest committed state during a switchover or
+	// restart.
+	stateReadTimeout = 500 * time.Millisecond
+
+	// staleCheckInterval is how often a node without a Raft leader checks whether it has one again.
+	staleCheckInterval = 500 * time.Millisecond
+
+	// maxReportSkew is how much older a standby's status report can be than its primary's, because WAL positions are
+	// reported rarely. If the reports are at most this far apart, a difference in their positions does not prove lag.
+	maxReportSkew = 15 * time.Second
+)
+
+// targets computes from the cluster state which servers the proxy routes to.
+//
+// A node that has had no contact with a Raft leader for a lease TTL may have missed a change of primary. The proxy
+// still keeps its existing sessions, which is safe because a replaced primary has been fenced by then. New sessions to
+// the primary wait until the node has a leader again. New sessions to standbys are still accepted, because their
+// clients do not expect current data.
+//
+// In failsafe mode, a primary stays up without a Raft majority because the other members promise not to take over. The
+// primary's own node and those members know that the primary is up, so they keep routing clients to it.
+type targets struct {
+	state            func() *fsm.State
+	read             func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
+	status           func() consensus.Status
+	isFailsafeActive func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
+	readCertificates func(*fsm.State) proxy.CertificateFiles
+	standby          config.ProxyStandby
+	wake             chan struct{}
+
+	mu      sync.Mutex
+	routes  daemon.Routes
+	changed chan struct{} // closed when the routes change
+
+	reading sync.Mutex // lets concurrent connections share one read
+	readAt  time.Time  // when the last read began
+
+	// Only run uses the following fields.
+	isCaughtUp bool                    // The node has applied all entries from before its start.
+	openSince  map[primaryID]time.Time // when the state first showed each primary as accepting clients
+	lagging    map[fsm.NodeID]bool
+}
+
+// primaryID identifies a primary by its node and its epoch.
+type primaryID struct {
+	node  fsm.NodeID
+	epoch fsm.Epoch
+}
+
+func newTargets(
+	state func() *fsm.State, read func(context.Context) (*fsm.State, error), status func() consensus.Status,
+	isUpheld func(fsm.GroupID) bool, standby config.ProxyStandby,
+) *targets {
+	return &targets{
+		state: state, read: read, status: status, isFailsafeActive: isUpheld, standby: standby,
+		readCertificates: func(*fsm.State) (none proxy.CertificateFiles) { return none },
+		wake:             make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
+	}
+}
+
+// onStateChange triggers a recomputation of the target servers. It does not block.
+func (ts *targets) onStateChange() {
+	select {
+	case ts.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Routes returns the current routes, and a channel that is closed at their next change.
+func (ts *targets) Routes() (daemon.Routes, <-chan struct{}) {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	return ts.routes, ts.changed
+}
+
+// Stopping reports whether the primary t is being stopped or has lost its lease. During a switchover or restart, it
+// first waits for the latest committed cluster state. The reason is that the primary may stop, and its clients may
+// reconnect, before this node has applied the Raft entry that orders the stop.
+func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
+	if t.Epoch.IsZero() { // The target serves readers.
+		return false
+	}
+	group := ts.state().Nodes[t.Node].Group
+	if ts.state().Groups[group].Op.BlocksClients() {
+		ts.catchUp(ctx)
+	}
+	g := ts.state().Groups[group]
+	return g.Op.IsDemoting(t.Epoch) || !g.HasHolder() || g.Epoch != t.Epoch
+}
+
+// catchUp waits until this node has every entry that was committed before the call, if the leader answers in time.
+func (ts *targets) catchUp(ctx context.Context) {
+	asked := time.Now()
+	ts.reading.Lock()
+	defer ts.reading.Unlock()
+	if ts.readAt.After(asked) {
+		return
+	}
+	ts.readAt = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
+	defer cancel()
+	_, _ = ts.read(ctx) // If the read fails, the current lists apply.
+}
+
+// run keeps the lists of targets up to date until ctx ends.
+func (ts *targets) run(ctx context.Context) error {
+	for {
+		s := ts.state()
+		stale, next := ts.isStale(s, ts.status())
+		lists, soon := ts.computeTargets(s, stale, time.Now())
+		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
+			ts.publish(daemon.Routes{
+				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
+				Certificates: ts.readCertificates(s),
+			})
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ts.wake:
+		case <-time.After(min(next, soon)):
+		}
+	}
+}
+
+func (ts *targets) publish(routes daemon.Routes) {
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	ts.routes.Index = routes.Index
+	if reflect.DeepEqual(ts.routes, routes) {
+		return
+	}
+	ts.routes = routes
+	close(ts.changed)
+	ts.changed = make(chan struct{})
+}
+
+// isStale reports whether this node's copy of the cluster state may be out of date, because the node has not caught up
+// with the Raft leader or has had no contact with it for a lease TTL. It also returns the delay before the next check.
+func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Duration) {
+	ttl := s.Cluster.Settings.TTL
+	if ttl == 0 { // The state is empty until the Raft log has been read.
+		ttl = fsm.DefaultSettings().TTL
+	}
+	ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
+	if !ts.isCaughtUp || st.LastContact < 0 || st.LastContact >= ttl {
+		return true, staleCheckInterval
+	}
+	return false, ttl - st.LastContact
+}
+
+// computeTargets returns the servers to which each kind of proxy listener routes its clients. It also returns how long
+// the result stays valid if the cluster state does not change.
+func (ts *targets) computeTargets(
+	s *fsm.State, stale bool, now time.Time,
+) (map[proxy.Kind][]proxy.Target, time.Duration) {
+	lists := map[proxy.Kind][]proxy.Target{proxy.Primary: nil, proxy.Worker: nil, proxy.Standby: nil}
+	open, next := map[primaryID]time.Time{}, time.Hour
+	for _, id := range s.GroupIDs() {
+		g := s.Groups[id]
+		if n, ok := s.Primary(id); ok && !g.Lease.Revoked {
+			p := primaryID{n.ID, g.Epoch}
+			open[p] = cmp.Or(ts.openSince[p], now)
+			wait := openGrace - now.Sub(open[p])
+			isOpening := !n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch
+			if isOpening && wait > 0 {
+				next = min(next, wait)
+			}
+			kind := proxy.Worker
+			if id == 0 {
+				kind = proxy.Primary
+			}
+			running, promotedBy := findOperations(g)
+			lists[kind] = append(lists[kind], proxy.Target{
+				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
+				Group: id, Operation: running, PromotedBy: promotedBy, IsOpening: isOpening,
+				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening && wait > 0 ||
+					g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
+			})
+		}
+		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {
+			lists[proxy.Standby] = append(lists[proxy.Standby], ts.readerTargets(s, g)...)
+		}
+	}
+	ts.openSince = open
+	return lists, next
+}
+
+// findOperations returns the IDs for Target.Operation and Target.PromotedBy. Only its own clean shutdown and promotion
+// carry an operation into the next epoch (decision 22).
+func findOperations(g fsm.Group) (running, promotedBy string) {
+	if last := g.LastOp; last.BlocksClients() && last.Succeeded() && last.Epoch == g.Epoch {
+		promotedBy = last.ID
+	}
+	if g.Op.BlocksClients() {
+		if running = g.Op.ID; g.Op.Epoch == g.Epoch && g.Op.IsIrreversible() && g.Op.Phase != fsm.Demote {
+			promotedBy = running
+		}
+	}
+	return running, promotedBy
+}
+
+// readerTargets lists a group's running servers for the read-only listener. Only standbys that stream and do not lag
+// get new sessions. Every other running server keeps its existing sessions, even a standby that has been promoted.
+func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
+	var out []proxy.Target
+	primary := s.Nodes[g.Lease.Holder].Report
+	for _, n := range s.Members(g.ID) {
+		if n.Report.State == "" || n.Report.State == fsm.StateStopped {
+			continue
+		}
+		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
+		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open &&
+			!s.EffectiveTags(n).NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] &&
+			!s.HasCitusMismatch(g.ID, n.Report)
+		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
+	}
+	return out
+}
+
+// isLagging reports whether a standby is more than maxLagBytes behind its primary. A limit of 0 disables the check. If
+// the standby's report is slightly older than the primary's, the standby may only appear to be behind. In that case
+// isLagging returns the previous result, wasLagging.
+func isLagging(primary, standby fsm.Report, maxLagBytes int, wasLagging bool) bool {
+	early := primary.At.Sub(standby.At)
+	switch {
+	case maxLagBytes == 0 || int64(primary.Replay)-int64(standby.Replay) <= int64(maxLagBytes):
+		return false
+	case early > 0 && early <= maxReportSkew:
+		return wasLagging
+	}
+	return true
+}
