@@ -187,3 +187,13 @@ func TestAdoptChecksIdentity(t *testing.T) {
 	_, err = r.adopt(pid, 0) // The real postmaster is accepted.
 	must(t, err)
 }
+
+func TestPromoteFileIsNotCreatedThroughALink(t *testing.T) {
+	dir := t.TempDir()
+	link, target := filepath.Join(dir, "promote"), filepath.Join(dir, "target")
+	must(t, os.Symlink(target, link))
+	must(t, new(postmaster).createEmptyFile(link))
+	if _, err := os.Lstat(target); err == nil {
+		t.Error("the link's target was created")
+	}
+}

@@ -1,8 +1,11 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"matriarch/test/harness/cluster"
@@ -88,7 +91,16 @@ func TestAttackerGroup(t *testing.T) {
 		a := standbys[0]
 		planted(t, a, func(t *testing.T) {
 			a.swap(t, a.data("promote"), asLink, k.path(canaryPlain))
-			switchOver(c, p.Node, "--candidate", a.Name, "--yes")
+			// PostgreSQL takes the link for a request to promote as soon as its postmaster gets any SIGUSR1. If that
+			// comes before Matriarch's request, the sentinel stops the server, and the switchover fails.
+			c.Eventually("the server is promoted", func() error {
+				r := p.CLI("switchover", "--candidate", a.Name, "--yes")
+				log, err := os.ReadFile(filepath.Join(a.Dir, "sentinel.log"))
+				if r.Code != 0 && !strings.Contains(string(log), "was promoted outside Matriarch") {
+					return errors.Join(errors.New(r.Err), err)
+				}
+				return nil
+			})
 		})
 	}}, cluster.Subtest{Name: "a link in pg_wal before a rewind", Run: func(t *testing.T) {
 		a, _ := primary()
