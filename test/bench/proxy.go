@@ -147,7 +147,7 @@ func (o options) measureQueries(ctx context.Context, dsn string) (float64, error
 	return o.runPgbench(ctx, "-M", "prepared", dsn)
 }
 
-// measureConnections logs in anew for each query.
+// measureConnections opens a new connection for each query.
 func (o options) measureConnections(ctx context.Context, dsn string) (float64, error) {
 	return o.runPgbench(ctx, "--connect", "--jobs", "8", dsn)
 }
