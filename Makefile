@@ -116,8 +116,8 @@ screenshot: deps ## replace docs/page.png with the web page of a real cluster af
 field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
 	@MATRIARCH_FULL=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
 		--jsonfile .cache/test-field.json -- -count=1 -timeout 2h -p 1 \
-		-run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages) || true
-	@go run ./test/field .cache/test-field.json
+		-run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages) || status=1; \
+	go run ./test/field .cache/test-field.json; exit $${status:-0}
 
 sim: ## simulate whole clusters with seeded faults: make sim SEEDS=n
 	@MATRIARCH_SIM_SEEDS=$(SEEDS) go test -count=1 -timeout 0 -run TestSeeds ./test/sim

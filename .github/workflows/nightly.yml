@@ -16,7 +16,7 @@ jobs:
   test-full:
     name: PostgreSQL ${{ matrix.postgres }}, Citus ${{ matrix.citus }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:
@@ -51,6 +51,12 @@ jobs:
       - name: Run the randomized tests
         if: ${{ !cancelled() }}
         run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make soak
+      - name: Reproduce the published incidents
+        if: ${{ !cancelled() }}
+        run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make chaos SCENARIO=all
+      - name: Make the logs readable
+        if: failure()
+        run: sudo chown -R "$USER" .
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
@@ -58,4 +64,6 @@ jobs:
           include-hidden-files: true
           path: |
             .cache/test-*.json
+            .cache/_artifacts
+            chaos-out
             soak-out

@@ -61,7 +61,7 @@ func TestContract(t *testing.T) {
 					isTooOld = tooOldForHost(s)
 				}
 				if why := kind.skips[c.name]; why != "" {
-					t.Logf("%s: skipped: %s", c.name, why)
+					t.Logf("%s: does not apply: %s", c.name, why)
 				} else if isTooOld {
 					t.Run(c.name, func(t *testing.T) { t.Skip("a repository host needs pgBackRest 2.55 or later") })
 				} else if !t.Run(c.name, func(t *testing.T) { in := *s; in.t = t; c.test(&in) }) {

@@ -323,6 +323,16 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 		old.Exec("app", "ALTER SYSTEM SET citus_standin.task_delay = 2000", "SELECT pg_reload_conf()")
 	}
 	runWithRetry(c, from, "citus", "drain", "2", "--undo")
+	if !standin { // A move waits for this transaction, which ends with the coordinator.
+		conn, err := old.Connect(t.Context(), "app")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close(t.Context())
+		if _, err := conn.Exec(t.Context(), "BEGIN; DELETE FROM facts"); err != nil {
+			t.Fatal(err)
+		}
+	}
 	if r := runWithRetry(c, from, "citus", "rebalance", "--plan"); !strings.Contains(r.Out, "facts") {
 		t.Errorf("%s%s", r.Out, r.Err)
 	}
@@ -344,12 +354,12 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 	}()
 	c.Eventually("shards move", func() error {
 		const moving = "SELECT count(*)::int FROM get_rebalance_progress() WHERE progress = 1"
-		if query[int](t, old, jobs) > before && (!standin || query[int](t, old, moving) > 0) {
+		if query[int](t, old, jobs) > before && query[int](t, old, moving) > 0 {
 			return nil
 		}
 		return errNotYet
 	})
-	if r := from.CLI("switchover", "--group", "1", "--dry-run"); standin && r.Code != 1 {
+	if r := from.CLI("switchover", "--group", "1", "--dry-run"); r.Code != 1 {
 		t.Errorf("a switchover while shards move: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 	old.PowerOff()

@@ -52,24 +52,12 @@ func TestFailsafe(t *testing.T) {
 	var epoch fsm.Epoch
 
 	c.Run("all members reachable", func(t *testing.T) {
-		for try := 1; ; try++ {
-			p = c.WaitPrimary(0)
-			standby = others(c.Nodes, append(far, p)...)[0]
-			refusedBefore, epoch = len(w.Refused()), c.GroupState(0).Epoch
-			cluster.PowerOff(t, far...)
-			if staysUp(p, 3*ttl) {
-				break
-			}
-			// The primary polls the members in the last three seconds of its lease. If the machine stalls for that
-			// long, PostgreSQL is correctly stopped.
-			if try == 5 {
-				t.Fatalf("%s stopped without a majority, five times", p.Name)
-			}
-			t.Logf("%s stopped without a majority; retrying", p.Name)
-			for _, n := range far {
-				n.Start()
-			}
-			c.WaitHealthy()
+		p = c.WaitPrimary(0)
+		standby = others(c.Nodes, append(far, p)...)[0]
+		refusedBefore, epoch = len(w.Refused()), c.GroupState(0).Epoch
+		cluster.PowerOff(t, far...)
+		if !staysUp(p, 3*ttl) {
+			t.Fatalf("%s stopped without a majority", p.Name)
 		}
 		w.WaitAck()
 		if errs := w.Refused()[refusedBefore:]; len(errs) > 0 {

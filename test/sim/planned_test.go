@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
+	"matriarch/test/harness/full"
 )
 
 // scenario is a healthy cluster with clients, on which a test runs a schedule of faults or operations.
@@ -279,8 +280,8 @@ var phaseFaults = []struct {
 }
 
 // TestSwitchoverPhases injects a fault when an operation enters a phase, or shortly afterwards. By default, each pair
-// of fault and phase runs once, with one kind of operation and one cluster layout. With MATRIARCH_SIM_PHASE_SEEDS, all
-// combinations run with that many seeds.
+// of fault and phase runs once, with one kind of operation and one cluster layout. In `make test-full`, all
+// combinations run with two seeds. MATRIARCH_SIM_PHASE_SEEDS does the same with more seeds.
 func TestSwitchoverPhases(t *testing.T) {
 	type variant struct {
 		kind  fsm.OperationKind
@@ -299,7 +300,7 @@ func TestSwitchoverPhases(t *testing.T) {
 	for _, phase := range []fsm.OperationPhase{fsm.Check, fsm.Pause, fsm.Demote, fsm.Promote, fsm.Resume} {
 		for _, fault := range phaseFaults {
 			selected := variants
-			if os.Getenv("MATRIARCH_SIM_PHASE_SEEDS") == "" {
+			if os.Getenv("MATRIARCH_SIM_PHASE_SEEDS") == "" && !full.Enabled() {
 				selected, next = []variant{variants[next%len(variants)]}, next+1
 			}
 			for _, p := range selected {

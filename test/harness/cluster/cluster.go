@@ -82,6 +82,7 @@ func (c *Cluster) Run(name string, f func(t *testing.T)) {
 			t.Skip("an earlier subtest was aborted")
 		}
 		c.T, c.broken = t, true
+		defer func() { c.broken = c.broken && !t.Skipped() }()
 		f(t)
 		c.broken = false
 	})
