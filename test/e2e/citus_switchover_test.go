@@ -84,6 +84,8 @@ func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
 	c := withWorkers(t)
 	a1, coord, old := c.Named("a1"), c.WaitPrimary(0), c.WaitPrimary(2)
 	to := others([]*cluster.Node{c.Named("b1"), c.Named("b2")}, old)[0]
+	mustRun(t, a1, "config", "set", "leader_avoid=false") // Otherwise the leadership may move to the candidate.
+
 	if c.Status().Raft.Leader == to.ID() { // The pause would end with the Raft leader.
 		mustRun(t, a1, "transfer-leader", "--yes")
 	}

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -62,9 +63,16 @@ func TestDivergedServerRejoins(t *testing.T) {
 	// find nothing to do.
 	c.Run("promoted manually to the same timeline", func(t *testing.T) {
 		old := c.WaitPrimary(0)
+		postmaster := old.PID(cluster.Postmaster)
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
 		w.WaitAck()
+		c.Eventually("init has reaped the postmaster", func() error { // A zombie keeps PostgreSQL's lock files valid.
+			if syscall.Kill(postmaster, 0) == nil {
+				return errNotYet
+			}
+			return nil
+		})
 		promoteManually(t, old, "INSERT INTO local_numbers VALUES (-2)")
 		before := inode(t, old.DataDir())
 		old.Start()

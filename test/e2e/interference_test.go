@@ -94,6 +94,39 @@ func startCPULoad(t *testing.T, loops int) {
 	}
 }
 
+// TestAllAgentsRestartOnBusyHost runs alone, because its CPU load would starve the clusters of other tests.
+func TestAllAgentsRestartOnBusyHost(t *testing.T) {
+	full.Only(t)
+	c, nodes := startThreeNodesAlone(t)
+	mustRun(t, nodes[0], "config", "set", "ttl=20s") // This is the default. The tests normally use a shorter lease.
+	switchOver(c, nodes[0], "--yes")
+	c.WaitHealthy()
+	p, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
+	w := c.Write(0)
+	startCPULoad(t, 18)
+	for range 10 {
+		for _, n := range nodes {
+			n.Signal(cluster.Agent, syscall.SIGTERM)
+		}
+		for _, n := range nodes {
+			n.WaitExit()
+			n.Start()
+		}
+		c.Eventually("the primary has renewed its lease", func() error { // Otherwise all rounds would share one lease.
+			st, err := p.Status()
+			if err == nil && (st.Self == nil || st.Self.Rule != "R250") {
+				err = errNotYet
+			}
+			return err
+		})
+		w.WaitAck()
+	}
+	if now := c.GroupState(0).Epoch; now != epoch || len(w.Refused()) > 0 {
+		t.Errorf("epoch %s became %s; failed writes: %v", epoch, now, w.Refused())
+	}
+	w.Check()
+}
+
 // TestExternalInterference checks that common actions of administrators and other programs neither prevent a failover
 // nor cause one.
 func TestExternalInterference(t *testing.T) {
@@ -252,32 +285,6 @@ func TestExternalInterference(t *testing.T) {
 		if now := c.WaitPrimary(0); now != p {
 			t.Errorf("the primary of a paused group moved from %s to %s", p.Name, now.Name)
 		}
-	}}, cluster.Subtest{Name: "all agents are restarted together", Run: func(t *testing.T) {
-		mustRun(t, nodes[0], "config", "set", "ttl=20s") // This is the default. The tests normally use a shorter lease.
-		mustRun(t, nodes[0], "switchover", "--group", "0", "--yes")
-		c.WaitHealthy()
-		rounds := 3
-		if full.Enabled() {
-			rounds = 10
-			startCPULoad(t, 18)
-		}
-		refused := len(w.Refused())
-		withoutFailover(t, "restarts", func(*cluster.Node) {
-			for range rounds {
-				for _, n := range nodes {
-					n.Signal(cluster.Agent, syscall.SIGTERM)
-				}
-				for _, n := range nodes {
-					n.WaitExit()
-					n.Start()
-				}
-				w.WaitAck()
-			}
-		})
-		if now := w.Refused()[refused:]; len(now) > 0 {
-			t.Errorf("%d writes failed during %d rounds of restarts; the first: %v", len(now), rounds, now[0])
-		}
-		mustRun(t, nodes[0], "config", "set", "ttl=5s")
 	}}, cluster.Subtest{Name: "the configuration file is reloaded", Run: func(t *testing.T) {
 		withoutFailover(t, "a reload", func(p *cluster.Node) {
 			agent, zone := p.PID(cluster.Agent), func() string { return c.State().Nodes[p.ID()].Zone }

@@ -42,6 +42,12 @@ const longLease = "--ttl=20s"
 func startThreeNodes(t *testing.T, bootstrapFlags ...string) (c *cluster.Cluster, nodes []*cluster.Node) {
 	t.Helper()
 	t.Parallel()
+	return startThreeNodesAlone(t, bootstrapFlags...)
+}
+
+// startThreeNodesAlone is startThreeNodes for a test that must not share the CPU with other tests.
+func startThreeNodesAlone(t *testing.T, bootstrapFlags ...string) (c *cluster.Cluster, nodes []*cluster.Node) {
+	t.Helper()
 	c = cluster.New(t)
 	c.Bootstrap("n1", bootstrapFlags...)
 	c.Join(0, "n2", "n3")

@@ -167,11 +167,11 @@ func TestPageActions(t *testing.T) {
 }
 
 // TestReportedOutageMatchesClient checks that the outage that the web page reports differs from the outage that a
-// client measures by at most one keepalive interval. A busy machine delays only the client, so each case has several
-// attempts.
+// client measures by at most one keepalive interval. A busy machine delays only the client, so the test runs alone,
+// and each case has several attempts.
 func TestReportedOutageMatchesClient(t *testing.T) {
 	full.Only(t)
-	c, nodes := startThreeNodes(t)
+	c, nodes := startThreeNodesAlone(t)
 	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
 	w := c.Write(0)
 	for _, x := range []struct {
