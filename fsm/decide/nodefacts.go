@@ -43,7 +43,9 @@ func nodeFacts(v View) Facts {
 	f.Node, f.IsMember = v.State.Nodes[v.Self]
 	_, gone := v.State.Removed[v.Self]
 	f.Removed = gone || v.Removed
-	f.Group = v.State.Groups[f.Node.Group]
+	if f.IsMember || f.Removed { // Until the Raft log is replayed up to its join, the node does not know its group.
+		f.Group = v.State.Groups[f.Node.Group]
+	}
 	f.Settings = v.State.Cluster.Settings
 	f.Running = v.Sentinel.Postmaster != 0
 	f.Primary = f.Running && v.Sentinel.Primary

@@ -340,6 +340,10 @@ var nodeExamples = []nodeExample{
 			g.Op, g.Sync.Sets = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: ep(1)}, []fsm.SyncSet{{}}
 		})), nil,
 	},
+	{
+		"a restarted agent has not replayed its own join, and ignores the lease of group 0", "R113",
+		primary(group(openB), func(v *View) { v.Self, v.StateIsFresh = "worker", false }), nil,
+	},
 	{"a restarted agent knows an old state", "R113", primary(func(v *View) { v.Sentinel.Epoch = ep(5) }), nil},
 	{"the last primary of a removed group stops", "R122", primary(func(v *View) {
 		s := *v.State
