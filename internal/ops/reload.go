@@ -24,14 +24,21 @@ func (r *Runner) BeginReload(ctx context.Context, n fsm.Node) error {
 	return err
 }
 
-// Reload makes the given nodes read their configuration files again, one node after the other. Reload continues
-// after an error, and returns the sorted names of the reloaded nodes.
+// Reload makes the given nodes read their configuration files again, one node after the other, and returns the sorted
+// names of the reloaded nodes. It continues after a node has refused. It stops if an agent does not return in time,
+// because restarting another one could cost the Raft majority.
 func Reload(ctx context.Context, r *Runner, nodes []fsm.Node) (reloaded []string, errs error) {
-	for _, n := range nodes {
-		if err := reloadNode(ctx, r, n); err != nil {
-			errs = errors.Join(errs, err)
-		} else {
+	for i, n := range nodes {
+		err := reloadNode(ctx, r, n)
+		if err == nil {
 			reloaded = append(reloaded, n.Name)
+		}
+		errs = errors.Join(errs, err)
+		if _, isRestarting := errors.AsType[*UnfinishedError](err); isRestarting {
+			for _, skipped := range nodes[i+1:] {
+				errs = errors.Join(errs, fmt.Errorf("%s was not reloaded", skipped.Name))
+			}
+			break
 		}
 	}
 	slices.Sort(reloaded)

@@ -1,11 +1,16 @@
 package ops
 
 import (
+	"context"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/api/admin"
 	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 func TestReloadWaitsForTheClusterState(t *testing.T) {
@@ -20,4 +25,27 @@ func TestReloadWaitsForTheClusterState(t *testing.T) {
 	if !hasReloaded(before, restarted) || !hasReloaded(isolatedBefore, withoutState) {
 		t.Error("a completed reload is not recognized")
 	}
+}
+
+// stuckAgents is a Client whose nodes accept a reload, but never restart.
+type stuckAgents struct {
+	Client
+	reloads int
+}
+
+func (c *stuckAgents) Send(_ context.Context, _ fsm.Node, m *rpc.Method, _, _ any) error {
+	if m.Name == admin.Reload.Name {
+		c.reloads++
+	}
+	return nil
+}
+
+func TestReloadStopsAtAnAgentThatDoesNotReturn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := &stuckAgents{}
+		_, err := Reload(t.Context(), &Runner{Client: client}, []fsm.Node{{Name: "db1"}, {Name: "db2"}})
+		if client.reloads != 1 || err == nil || !strings.Contains(err.Error(), "db2 was not reloaded") {
+			t.Errorf("%d reloads: %v", client.reloads, err)
+		}
+	})
 }
