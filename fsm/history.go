@@ -142,7 +142,7 @@ type Event struct {
 	After    Replication   `json:"after,omitzero"`
 
 	// Rule is the id of the decision rule that caused the event, and Detail is an error message of the backup tool.
-	// These three fields are only for display.
+	// Both are only for display. The code of a Reason may delay an election, but no safety rule reads it.
 	Rule   string `json:"rule,omitempty"`
 	Reason Reason `json:"reason,omitzero"`
 	Detail string `json:"detail,omitempty"`

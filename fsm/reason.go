@@ -35,6 +35,7 @@ const (
 	ReasonRecruiting           ReasonCode = "recruiting" // group, epoch, number of members
 	ReasonElected              ReasonCode = "elected"    // node, LSN, timeline, choice, number of answers, K, size of S
 	ReasonBestRecruit          ReasonCode = "best_recruit"
+	ReasonLastPrimary          ReasonCode = "last_primary"
 	ReasonLossAccepted         ReasonCode = "loss_accepted" // author, remark
 	ReasonBytesLost            ReasonCode = "bytes_lost"    // bytes, last holder
 	ReasonSyncSetUnknown       ReasonCode = "sync_set_unknown"
@@ -174,6 +175,12 @@ func (code ReasonCode) With(args ...any) Reason {
 
 // IsZero reports whether the reason is empty.
 func (r Reason) IsZero() bool { return r.Code == "" && r.Value == "" }
+
+// Has reports whether the reason, or any reason within its arguments, has one of the codes.
+func (r Reason) Has(codes ...ReasonCode) bool {
+	return slices.Contains(codes, r.Code) ||
+		slices.ContainsFunc(r.Args, func(arg Reason) bool { return arg.Has(codes...) })
+}
 
 // Or returns r, or the fallback if r is empty.
 func (r Reason) Or(fallback Reason) Reason {

@@ -53,7 +53,7 @@ func (f GroupFacts) chooseWinner() *Recruit {
 		}
 		return nil
 	}
-	if f.inFailoverCooldown() || f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting() {
+	if f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting() {
 		for _, r := range f.Ranked {
 			if r.Node == f.Group.LastHolder && f.hasAllCommits(r) && !f.isLastResort(r) {
 				return &r
@@ -138,10 +138,13 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	return hint.With(f.groupLabel(), name, name)
 }
 
-// explainWinner says why a member won the election: it was the best candidate, or an operator accepted data loss.
+// explainWinner says why a member won the election: it was the primary until its clean shutdown, it was the best
+// candidate, or an operator accepted data loss.
 func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 	op := f.Group.Op
 	switch hasQuorum, _ := f.recruitsHaveAllCommits(); {
+	case op == nil && w.Node == f.Group.LastHolder && w.StoppedAsPrimary && !w.Lineage.IsZero():
+		return fsm.ReasonLastPrimary.With()
 	case op == nil || op.To != w.Node || !op.AcceptLoss || hasQuorum && f.hasAllCommits(w):
 		return fsm.ReasonBestRecruit.With()
 	case f.LastReportedLSN > w.LSN:
@@ -178,13 +181,6 @@ func (f GroupFacts) lastPrimaryCanReturn() bool {
 	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
 }
 
-// inFailoverCooldown reports whether the election should prefer the most recent lease holder over another change of
-// primary, to prevent flapping. That is so if the group has failed over within FailoverCooldown, and that node can
-// become primary again.
-func (f GroupFacts) inFailoverCooldown() bool {
-	return f.changedPrimaryRecently() && f.lastPrimaryCanReturn()
-}
-
 // awaitsCrashedPrimary reports whether the election waits for a crashed primary to restart, as the setting
 // on_crash=stay requests.
 func (f GroupFacts) awaitsCrashedPrimary() bool {
@@ -206,7 +202,15 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	if r := f.recruitOf(last); r != nil && r.StoppedAsPrimary {
 		return true
 	}
-	released := g.Shutdown != nil && g.Shutdown.Epoch == g.Epoch
+	// A holder that stopped without a Raft majority releases its lease at its next start. That release can precede its
+	// first keepalive, and has no shutdown checkpoint if the server has already run as a standby.
+	releasedAtStart := slices.ContainsFunc(f.State.History[g.ID], func(h fsm.HistoryEntry) bool {
+		return h.Kind == fsm.EventReleased && h.Epoch == g.Epoch && h.Reason.Code == fsm.ReasonStoppedCleanly
+	})
+	if releasedAtStart && f.RecruitingFor < AliveWithin {
+		return true
+	}
+	released := releasedAtStart || g.Shutdown != nil && g.Shutdown.Epoch == g.Epoch
 	return released && f.RecruitingFor < RestartGrace && f.lastPrimaryCanReturn()
 }
 
@@ -226,10 +230,6 @@ func (f GroupFacts) outageLimit() time.Duration {
 		return checkLimit
 	}
 	return RestartGrace
-}
-
-func (f GroupFacts) changedPrimaryRecently() bool {
-	return f.SinceFailover > 0 && f.SinceFailover < FailoverCooldown
 }
 
 // isRecruited reports whether a member has answered in the current election.

@@ -39,7 +39,6 @@ func TestElectionWinner(t *testing.T) {
 	late := func(v *GroupView) { v.RecruitingFor = AliveWithin }
 	// Commits waited for both standbys, so any one member has all of them.
 	bothSync := syncSet(2, "b", "c")
-	changed := func(v *GroupView) { v.SinceFailover = time.Second }
 	newest := func(v *GroupView) { v.State.Cluster.Settings.CheckTimeline = true }
 	behind := Recruit{Node: "b", Timeline: 1, LSN: 90} // b never followed the last primary.
 	async := func(v *GroupView) {
@@ -84,10 +83,6 @@ func TestElectionWinner(t *testing.T) {
 			"1 [c]", "",
 		},
 		{"another member wins after a failed promotion", election(equalStandbys, notPromotedB), "c", "1 [b]", ""},
-		{
-			"another member wins after a failed promotion during the cooldown",
-			election(equalStandbys, notPromotedB, changed), "c", "1 [b]", "",
-		},
 		{
 			"a member with less WAL wins if it has every commit",
 			election(recruits(rec("a", 200), rec("b", 201), rec("c", 200)), bothSync,

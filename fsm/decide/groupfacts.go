@@ -20,12 +20,16 @@ type GroupView struct {
 	// LeadingFor is how long this node has been the Raft leader. The nodes that SinceKeepalive omits have been silent
 	// for at least this long.
 	LeadingFor time.Duration
+	// IsColdStart means that this node has known no other Raft leader since it started, as after a stop of all nodes.
+	IsColdStart bool
 	// HolderSilence is how long the lease holder has been silent, if SinceKeepalive omits it. It exceeds LeadingFor if
 	// the holder was the previous Raft leader.
 	HolderSilence   time.Duration
 	LastReportedLSN fsm.LSN // LastReportedLSN is the last position that the last holder reported.
 	// RecentLeaseEnds counts how often the last holder has lost its lease within CrashRestartWindow.
 	RecentLeaseEnds int
+	// RecentCrashes counts how often the group's primaries have exited by themselves within CrashLoopWindow.
+	RecentCrashes int
 	// SinceFailover is the time since the last unplanned change of primary, or 0 if there was none.
 	SinceFailover time.Duration
 	Due           bool          // The scheduled operation is due.

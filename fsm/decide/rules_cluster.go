@@ -19,9 +19,13 @@ const (
 	// firstHostWait is how long a new Raft leader waits for a group's oldest member before it lets another member run
 	// initdb.
 	firstHostWait = 10 * time.Second
-	// FailoverCooldown prevents flapping. Within this time, a group fails over at most once from a lease holder that is
-	// alive, and at most once before a lease has expired.
+	// FailoverCooldown prevents flapping. For this long after an early failover, only a closed port causes another.
 	FailoverCooldown = 30 * time.Second
+	// CrashLoopWindow is the period in which maxCrashes primaries of a group are replaced at once. After further
+	// crashes, each election waits for crashLoopDelay.
+	CrashLoopWindow = time.Minute
+	maxCrashes      = 3
+	crashLoopDelay  = 10 * time.Second
 	// CrashRestartWait is how long a group with the setting on_crash=stay waits for its crashed primary to restart.
 	CrashRestartWait = 10 * time.Second
 	// CrashRestartWindow is the period in which a group waits for a crashed primary at most maxCrashReturns times.
@@ -183,15 +187,13 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C325", "waiting for a recently elected primary to return",
-		"to prevent flapping, a primary whose agent is running is replaced by at most one failover in 30s",
+		"C325", "waiting after repeated crashes",
+		"a failover does not cure a cause that all members share, such as full disks",
 		func(f GroupFacts) bool {
-			return f.inFailoverCooldown() && !f.isRecruited(f.Group.LastHolder) &&
-				(!f.lastPrimaryIsUnhealthy() || f.chooseWinner() == nil || f.isLastResort(*f.chooseWinner()))
+			return f.RecentCrashes > maxCrashes && f.Group.Op == nil && f.RecruitingFor < crashLoopDelay
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_recent_primary", f.lastHolderName(), round(f.SinceFailover),
-				round(FailoverCooldown-f.SinceFailover), f.listRefusals())
+			return RecruitAll{}, because("crash_loop", f.RecentCrashes, CrashLoopWindow, crashLoopDelay)
 		},
 	).withClass(ClassElectionDelayed),
 	rule(

@@ -127,6 +127,17 @@ func sinceFailover(ago time.Duration) func(*GroupView) {
 	return func(v *GroupView) { v.SinceFailover = ago }
 }
 
+func failedOverEarly(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }
+
+func releasedAtStart(v *GroupView) {
+	released := fsm.Event{Kind: fsm.EventReleased, Reason: fsm.ReasonStoppedCleanly.With()}
+	v.State.History[0] = []fsm.HistoryEntry{{Epoch: v.Group.Epoch, Event: released}}
+}
+
+func coldStart(v *GroupView) { v.IsColdStart = true }
+
+func crashes(count int) func(*GroupView) { return func(v *GroupView) { v.RecentCrashes = count } }
+
 func noAnswers(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
 
 // stayOnCrash sets on_crash=stay.
@@ -224,11 +235,32 @@ var clusterExamples = []struct {
 		"",
 	},
 	{
-		"dead, but the group has just failed over early",
-		"C220",
-		election(held, silent(3*time.Second), probes(true, true),
-			func(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }),
-		"",
+		"unreachable, but the group has just failed over early",
+		"C135", election(held, silent(3*time.Second), probes(true, true), failedOverEarly), "ProbeHolder",
+	},
+	{
+		"port closed, and the group has just failed over early",
+		"C130", election(held, silent(ProbeAfter), probes(true, true), closedPort, failedOverEarly), "RevokeLease",
+	},
+	{
+		"a timeout, but the other standby may acknowledge commits",
+		"C135", election(held, silent(3*time.Second), probes(true)), "ProbeHolder",
+	},
+	{
+		"a timeout on a standby that every commit needs",
+		"C130", election(held, silent(3*time.Second), probes(true), syncSet(2, "b", "c")), "RevokeLease",
+	},
+	{
+		"all nodes start, and the primary's host is late",
+		"C135", election(held, coldStart, unseenInTerm(10*time.Second), probes(true, true), closedPort), "ProbeHolder",
+	},
+	{
+		"all nodes start, except the primary",
+		"C130", election(held, coldStart, unseenInTerm(RestartGrace), probes(true, true)), "RevokeLease",
+	},
+	{
+		"all nodes start, and then the primary dies",
+		"C130", election(held, coldStart, silent(time.Second), probes(true, true)), "RevokeLease",
 	},
 	{
 		"dead, after a recent ordinary failover",
@@ -370,25 +402,6 @@ var clusterExamples = []struct {
 	{
 		"all members are unhealthy",
 		"C400", election(recruits(unhealthyRecruit("a", 300), unhealthyRecruit("b", 300), unhealthyRecruit("c", 300))),
-		"GrantLease{To:b",
-	},
-	{
-		"cooldown, the last primary is alive but unhealthy",
-		"C400", election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly.Code()), equalStandbys),
-		"GrantLease{To:b",
-	},
-	{
-		"cooldown, the last primary is alive and all members are unhealthy",
-		"C325",
-		election(sinceFailover(5*time.Second), withFault("a", fsm.FaultReadOnly.Code()),
-			recruits(unhealthyRecruit("b", 200),
-				unhealthyRecruit("c", 200)), func(v *GroupView) { v.QuorumFor = time.Minute }),
-		"RecruitAll",
-	},
-	{
-		"cooldown, the last primary has returned unhealthy",
-		"C400",
-		election(sinceFailover(5*time.Second), recruits(unhealthyRecruit("a", 300), rec("b", 200), rec("c", 200))),
 		"GrantLease{To:b",
 	},
 	{"revoked early", "C300", election(held, edit(revokedEarly), noAnswers), "RecruitAll"},
@@ -606,6 +619,14 @@ var clusterExamples = []struct {
 		"MoveOperation{ID:o From:resume To:",
 	},
 	{"no lease holder", "C300", election(noAnswers), "RecruitAll"},
+	{
+		"shut down cleanly, and ran as a standby before it released the lease", "C327",
+		election(equalStandbys, releasedAtStart, recruitingFor(AliveWithin)), "RecruitAll",
+	},
+	{
+		"shut down cleanly, and released the lease before its first keepalive", "C327",
+		election(equalStandbys, releasedAtStart, unseenInTerm(time.Minute)), "RecruitAll",
+	},
 	{"shut down cleanly", "C327", election(shutDownAt(199), equalStandbys), "RecruitAll"},
 	{
 		"shut down cleanly, and is back", "C400",
@@ -644,28 +665,16 @@ var clusterExamples = []struct {
 		"crashed because its disk is full",
 		"C400", election(stayOnCrash, withFault("a", fsm.FaultDiskFull.Code()), equalStandbys), "GrantLease{To:b",
 	},
+	{"the third crash in a minute", "C400", election(failedOverEarly, crashes(3), equalStandbys), "GrantLease{To:b"},
+	{"the fourth crash in a minute", "C325", election(crashes(4)), "RecruitAll"},
 	{
-		"cooldown, the last primary is alive",
-		"C325", election(sinceFailover(5*time.Second), equalStandbys), "RecruitAll",
+		"the fourth crash, after the delay",
+		"C400", election(crashes(4), equalStandbys, recruitingFor(crashLoopDelay)), "GrantLease{To:b",
 	},
 	{
-		"cooldown, the last primary does not start",
-		"C400", election(sinceFailover(5*time.Second), equalStandbys, failingStart("a")), "GrantLease{To:b",
+		"the fourth crash, and a failover is requested",
+		"C400", election(crashes(4), manualFailover("c", false), equalStandbys), "GrantLease{To:c",
 	},
-	{
-		"cooldown, the last primary is back with less WAL",
-		"C400", election(sinceFailover(5*time.Second), recruits(rec("a", 200), rec("b", 300), rec("c", 300))),
-		"GrantLease{To:a",
-	},
-	{
-		"cooldown, the last primary is dead",
-		"C400", election(sinceFailover(5*time.Second), equalStandbys, silent(time.Minute)), "GrantLease{To:b",
-	},
-	{
-		"cooldown, but a failover is requested",
-		"C400", election(sinceFailover(5*time.Second), manualFailover("c", false), equalStandbys), "GrantLease{To:c",
-	},
-	{"the cooldown has ended", "C400", election(sinceFailover(time.Minute), equalStandbys), "GrantLease{To:b"},
 	{"one of two standbys has answered", "C310", election(recruits(rec("b", 200))), "RecruitAll"},
 	{"no member has answered", "C310", election(recruits()), "RecruitAll"},
 	{

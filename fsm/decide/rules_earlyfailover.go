@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -34,7 +35,7 @@ var earlyRules = []ClusterRule{
 		"it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election starts early",
 		func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= f.requiredSilence() &&
-				allProbesFoundDead(f.Probes)
+				f.probesJustifyFailover() && !f.awaitsBootingHolder()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderSilent.With(f.holderName(), round(f.knownHolderSilence()), f.listProbes())
@@ -70,15 +71,48 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 // for the lease to expire. The time is shorter if every standby finds the primary's port closed, because the server is
 // then down and not merely slow. The shorter time does not apply if the primary is expected to restart.
 func (f GroupFacts) requiredSilence() time.Duration {
-	for _, p := range f.Probes {
-		if !p.Closed {
-			return RevokeAfter
-		}
-	}
-	if f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.liveStandbys()) {
+	if !f.isPortClosed() || f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.liveStandbys()) {
 		return RevokeAfter
 	}
 	return ProbeAfter
+}
+
+// isPortClosed reports whether the lease holder's host has refused the connection of every probe.
+func (f GroupFacts) isPortClosed() bool {
+	for _, p := range f.Probes {
+		if !p.Closed {
+			return false
+		}
+	}
+	return len(f.Probes) > 0
+}
+
+// probesJustifyFailover reports whether the standbys' probes allow revoking the lease. A closed port proves that the
+// server is down, but a timeout is only a suspicion. It must come from so many standbys that the others cannot
+// acknowledge a commit, and it counts only once within FailoverCooldown.
+func (f GroupFacts) probesJustifyFailover() bool {
+	if f.isPortClosed() {
+		return true
+	}
+	witnesses := slices.Collect(maps.Keys(f.Probes))
+	sets, _ := activeSyncSets(f.Group)
+	mayAcknowledge := func(set fsm.SyncSet) bool { return !intersectsEveryQuorum(set, witnesses) }
+	return allProbesFoundDead(f.Probes) && !slices.ContainsFunc(sets, mayAcknowledge) && f.explainCooldown().IsZero()
+}
+
+// explainCooldown says why timeouts do not end the lease early at present. The result is zero if they do.
+func (f GroupFacts) explainCooldown() fsm.Reason {
+	if f.Group.FailedOverEarly && f.SinceFailover > 0 && f.SinceFailover < FailoverCooldown {
+		return because("recent_early_failover", round(f.SinceFailover))
+	}
+	return fsm.Reason{}
+}
+
+// awaitsBootingHolder reports whether the cluster has just started, and the lease holder's host may still be booting. A
+// primary that stops together with the Raft majority cannot release its lease.
+func (f GroupFacts) awaitsBootingHolder() bool {
+	_, isSeen := f.SinceKeepalive[f.Group.Lease.Holder]
+	return f.IsColdStart && !isSeen && f.LeadingFor < RestartGrace
 }
 
 // liveStandbys returns the members other than the lease holder whose agents are alive.
@@ -139,8 +173,6 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 		return because("single_member")
 	case g.Sync.Unknown:
 		return because("sync_unknown")
-	case g.FailedOverEarly && f.changedPrimaryRecently():
-		return because("recent_early_failover", round(f.SinceFailover))
 	}
 	alive := slices.DeleteFunc(f.liveStandbys(),
 		func(id fsm.NodeID) bool {
@@ -158,6 +190,9 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	return fsm.Reason{}
 }
 
-// EarlyFailoverObstacle says why a group cannot safely fail over before its lease expires. The result is zero if an
-// early failover is possible.
-func EarlyFailoverObstacle(v GroupView) fsm.Reason { return groupFacts(v).earlyFailoverObstacle() }
+// EarlyFailoverObstacle says why a group would not fail over before its lease expires, if the primary's host stopped
+// responding. The result is zero if an early failover is possible.
+func EarlyFailoverObstacle(v GroupView) fsm.Reason {
+	f := groupFacts(v)
+	return f.earlyFailoverObstacle().Or(f.explainCooldown())
+}

@@ -125,8 +125,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"awaiting_more_recruits": "enough members have answered (%s); waiting up to %s for %s more",
 	"awaiting_healthy_recruit": "%s could be elected, but is or recently was unhealthy: waiting up to %s for %s " +
 		"more member{s}",
-	"awaiting_recent_primary": "%s became primary only %s ago and its agent is running: waiting up to %s for its " +
-		"PostgreSQL to return%s",
+	"crash_loop":                  "the primary has crashed %s times within %s: delaying the election by %s",
 	"awaiting_crashed_primary":    "on_crash is set to stay: waiting up to %s for %s to restart%s",
 	"awaiting_restarting_primary": "%s was shut down cleanly: waiting up to %s for it to start again%s",
 	"awaiting_candidate":          "waiting up to %s for the requested candidate %s%s",

@@ -22,6 +22,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"member{s}",
 	fsm.ReasonElected: "%s was elected at LSN %s on timeline %s: %s; %s member{s} " +
 		"answered; " + electedSyncSet,
+	fsm.ReasonLastPrimary:  "it was the primary until its clean shutdown",
 	fsm.ReasonBestRecruit:  "it is the best candidate",
 	fsm.ReasonLossAccepted: "%s chose it and accepts the loss of any commits that it is missing%s",
 	fsm.ReasonBytesLost:    "%s bytes of WAL that %s had reported",

@@ -356,7 +356,7 @@ func timeSince(at time.Time) time.Duration {
 func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	v := decide.GroupView{
 		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Since(t.began),
-		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay,
+		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, IsColdStart: t.leadership.FormerLeaderContact().IsZero(),
 	}
 	for _, n := range s.Members(g.ID) {
 		if ago, ok := t.leadership.SinceKeepalive(n.ID); ok {
@@ -372,6 +372,9 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		if g.StayOnCrash && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) &&
 			h.Node == g.LastHolder && time.Since(h.At) < decide.CrashRestartWindow {
 			v.RecentLeaseEnds++
+		}
+		if h.Kind == fsm.EventReleased && h.Reason.Has(fsm.ReasonExited) && time.Since(h.At) < decide.CrashLoopWindow {
+			v.RecentCrashes++
 		}
 	}
 	v.RecruitingFor, v.Refusals = max(time.Since(e.began), 1), e.refusals

@@ -94,8 +94,10 @@ func Changes(s *fsm.State) []Change {
 
 // ChangesOf lists the changes of primary of one group, oldest first.
 func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
-	kind, by := Unplanned, "" // These two variables describe the next change of primary.
-	wasStopped := false       // Matriarch itself stopped the former primary.
+	kind, by := Unplanned, ""  // These two variables describe the next change of primary.
+	wasStopped := false        // Matriarch itself stopped the former primary.
+	hasRebooted := false       // The former primary stopped cleanly, and was elected again.
+	var previous fsm.EventKind // the kind of the last step
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
@@ -126,6 +128,10 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			wasStopped = h.Kind == fsm.EventReleased && isOrderlyStop(h.Reason)
 		}
 		c := &out[len(out)-1]
+		if h.Kind == fsm.EventGranted {
+			hasRebooted = h.Reason.Has(fsm.ReasonLastPrimary) && (wasStopped || previous == fsm.EventExpired)
+		}
+		previous = h.Kind
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))
 		c.To = ""
 		if !h.Kind.EndsLease() {
@@ -137,7 +143,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		if c.Done {
 			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored) {
 				c.Then, c.By = kind, by
-			} else if c.Kind == Unplanned && wasStopped && h.Cause == fsm.CauseHasAllWAL {
+			} else if c.Kind == Unplanned && (hasRebooted || wasStopped && h.Cause == fsm.CauseHasAllWAL) {
 				c.Kind, c.Cause = CleanShutdown, ""
 			}
 			c.applyTiming(s, h.Timing)
@@ -150,8 +156,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 // isOrderlyStop reports whether a primary released its lease because Matriarch was asked to stop the server,
 // or found it shut down cleanly. The argument r is the recorded reason for the release. A crash is not orderly.
 func isOrderlyStop(r fsm.Reason) bool {
-	return r.Code == fsm.ReasonNodeStopping || r.Code == fsm.ReasonShutDown || r.Code == fsm.ReasonStoppedCleanly ||
-		slices.ContainsFunc(r.Args, isOrderlyStop)
+	return r.Has(fsm.ReasonNodeStopping, fsm.ReasonShutDown, fsm.ReasonStoppedCleanly)
 }
 
 // markAborted reclassifies an unfinished switchover or restart as an unplanned change of primary, because the operation

@@ -3,6 +3,7 @@ package view_test
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -10,6 +11,7 @@ import (
 	"matriarch/internal/api/rest"
 	"matriarch/internal/view"
 	"matriarch/test/harness/uitest"
+	"matriarch/test/harness/viewtest"
 )
 
 func TestChanges(t *testing.T) {
@@ -62,6 +64,22 @@ func TestOldestSwitchoverStaysPlanned(t *testing.T) {
 		}
 		if got := view.ChangesOf(s, 0)[0]; got.Kind != want || (got.Cause != "") != (want == view.Unplanned) {
 			t.Errorf("before %+v: %+v", last, got)
+		}
+	}
+}
+
+func TestRebootOfAllHostsIsAShutdown(t *testing.T) {
+	for choice, want := range map[fsm.ReasonCode]fsm.OperationKind{
+		fsm.ReasonLastPrimary: view.CleanShutdown, fsm.ReasonBestRecruit: view.Unplanned,
+	} {
+		st := viewtest.Healthy()
+		why := fsm.ReasonElected.With("work1-1", "0/3000000", 2, choice.With(), 2, 1, 1)
+		viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{Kind: fsm.EventExpired, Node: viewtest.Work1})
+		viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work1, Reason: why})
+		viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work1})
+		changes := view.ChangesOf(st.State, 1)
+		if got := changes[len(changes)-1].Kind; got != want {
+			t.Errorf("%s: the change is %s, want %s", choice, got, want)
 		}
 	}
 }

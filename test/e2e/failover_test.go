@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 )
@@ -45,8 +44,6 @@ func TestFailover(t *testing.T) {
 	})
 
 	w := c.Write(0)
-	// A new Raft leader may not know yet that the primary's agent is alive, and then ignores the cooldown.
-	setSettings(t, c, "leader_avoid=false")
 
 	c.Run("postmaster killed", func(t *testing.T) {
 		old := c.WaitPrimary(0)
@@ -72,30 +69,9 @@ func TestFailover(t *testing.T) {
 	})
 
 	c.Run("postmaster killed again immediately", func(t *testing.T) {
-		defer setSettings(t, c, "leader_avoid=true")
-		for range 3 {
-			old := c.WaitPrimary(0)
-			before := c.GroupState(0)
-			term := c.Status().Raft.Term
-			old.Kill9(cluster.Postmaster)
-			p := waitNextPrimary(c, before.Epoch)
-			wasInCooldown := time.Since(before.FailoverAt) < decide.FailoverCooldown && c.Status().Raft.Term == term
-			w.WaitAck()
-			c.WaitHealthy()
-			if wasInCooldown {
-				if p != old {
-					t.Errorf("%s took over, but only one failover in %s is allowed while the primary's agent is alive",
-						p.Name, decide.FailoverCooldown)
-				}
-				return
-			}
-			// Another failover starts a new cooldown.
-			if p == old && time.Since(before.FailoverAt) >= decide.FailoverCooldown {
-				killPostmasterUntilFailover(c, old)
-				c.WaitHealthy()
-			}
-		}
-		t.Error("no election took place within the cooldown and under one Raft leader")
+		killPostmasterUntilFailover(c, c.WaitPrimary(0))
+		w.WaitAck()
+		c.WaitHealthy()
 	})
 
 	c.Run("node killed", func(t *testing.T) {
@@ -127,7 +103,7 @@ func TestFailover(t *testing.T) {
 			}
 			return nil
 		})
-		p := waitNextPrimary(c, epoch) // Which node is elected depends on the time since the last failover.
+		p := waitNextPrimary(c, epoch) // The old primary may be back in time for the election.
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		logDuration(t, fmt.Sprintf("failing over from %s to %s", old.Name, p.Name), gap)

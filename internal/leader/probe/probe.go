@@ -4,7 +4,6 @@ package probe
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
@@ -30,9 +29,11 @@ const (
 	probeTimeout = 500 * time.Millisecond
 	// secondAttemptAfter is how long a probe waits for an answer before it opens another connection.
 	secondAttemptAfter = 350 * time.Millisecond
-	// maxReceiverSilence is how recent the walreceiver's last message must be to prove that the primary is alive. An
-	// idle primary sends messages less often, so then only the connection attempt counts.
+	// maxReceiverSilence is how long before a probe the walreceiver's last message may have arrived to prove that the
+	// primary is alive. An idle primary sends messages less often, so then only the connection attempt counts.
 	maxReceiverSilence = 500 * time.Millisecond
+	// receiverTimeout is how long the local standby may take to report on its walreceiver.
+	receiverTimeout = 200 * time.Millisecond
 	// maxStall is by how much a probe may exceed its timeout and still report the primary as dead. A longer delay means
 	// that this host itself stalled, and cannot know whether the primary was slow.
 	maxStall = 100 * time.Millisecond
@@ -56,45 +57,30 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 	})
 }
 
-// checkPrimary combines two tests of whether a primary is alive. The function tryPort connects to the primary. The
-// function receiverSilence asks the local standby for the age of its walreceiver's last message. The tests run
-// concurrently, so that a slow local standby cannot use up the timeout of the connection attempt.
+// checkPrimary combines two tests of whether a primary is alive. The function tryPort connects to the primary. If that
+// fails, receiverSilence asks the local standby for the age of its walreceiver's last message. Both must return when
+// their context ends. Unless the port is closed, checkPrimary returns an error if this host is too slow to judge.
 func checkPrimary(
 	ctx context.Context, tryPort func(context.Context) error,
 	receiverSilence func(context.Context) (time.Duration, bool),
 ) (decide.Probe, error) {
 	began := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	alive := make(chan fsm.Reason, 1) // closed without a value if the WAL receiver proves nothing
-	go func() {
-		if ago, streams := receiverSilence(ctx); streams && ago < maxReceiverSilence {
-			alive <- fsm.ReasonReceiverActive.With(ago.Milliseconds())
-		}
-		close(alive)
-	}()
-	err := tryPort(ctx)
+	portCtx, cancelPort := context.WithTimeout(ctx, probeTimeout)
+	defer cancelPort()
+	err := tryPort(portCtx)
 	if err == nil {
 		return decide.Probe{Finding: fsm.ReasonPortAnswers.With()}, nil
 	}
-	var finding fsm.Reason
-	select {
-	case finding = <-alive:
-	case <-ctx.Done():
-		select { // The WAL receiver's evidence counts even if the port used up the time.
-		case finding = <-alive:
-		default:
-		}
-	}
-	if !finding.IsZero() {
-		return decide.Probe{Finding: finding}, nil
-	}
-	if late := time.Since(began) - probeTimeout; late > maxStall {
-		return decide.Probe{}, fmt.Errorf(
-			"could not probe the primary: this host stalled for %d ms, so the result is unreliable",
-			late.Milliseconds())
+	waited := time.Since(began)
+	ctx, cancel := context.WithTimeout(ctx, receiverTimeout)
+	defer cancel()
+	if ago, streams := receiverSilence(ctx); streams && ago < waited+maxReceiverSilence {
+		return decide.Probe{Finding: fsm.ReasonReceiverActive.With(ago.Milliseconds())}, nil
 	}
 	isClosed := errors.Is(err, syscall.ECONNREFUSED)
+	if !isClosed && (waited > probeTimeout+maxStall || ctx.Err() != nil) {
+		return decide.Probe{}, errors.New("could not probe the primary: this host is too slow for a reliable result")
+	}
 	return decide.Probe{Dead: true, Closed: isClosed, Finding: explainNetError(err)}, nil
 }
 

@@ -2,8 +2,8 @@ package probe
 
 import (
 	"context"
-	"errors"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,13 +14,14 @@ import (
 // TestCheckPrimary checks that a primary is reported dead only if both tests fail, and never by a host that stalled
 // during the probe.
 func TestCheckPrimary(t *testing.T) {
-	refused := func(context.Context) error { return errors.New("connection refused") }
+	refused := func(context.Context) error { return syscall.ECONNREFUSED }
 	silent := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 	stuck := func(context.Context) error { time.Sleep(probeTimeout + 2*maxStall); return context.DeadlineExceeded }
 	ago := func(d time.Duration) func(context.Context) (time.Duration, bool) {
 		return func(context.Context) (time.Duration, bool) { return d, true }
 	}
 	noReceiver := func(context.Context) (time.Duration, bool) { return 0, false }
+	slowServer := func(ctx context.Context) (time.Duration, bool) { <-ctx.Done(); return 0, false }
 	for _, c := range []struct {
 		name            string
 		port            func(context.Context) error
@@ -32,7 +33,7 @@ func TestCheckPrimary(t *testing.T) {
 		{"answers", func(context.Context) error { return nil }, noReceiver, false, "the primary's port responds", 0},
 		{
 			"answers, own server slow",
-			func(context.Context) error { time.Sleep(probeTimeout - 1); return nil }, answerLate(noReceiver), false,
+			func(context.Context) error { time.Sleep(probeTimeout - 1); return nil }, slowServer, false,
 			"the primary's port responds", probeTimeout - 1,
 		},
 		{
@@ -49,23 +50,26 @@ func TestCheckPrimary(t *testing.T) {
 		},
 		{
 			"refuses, own server slow",
-			refused, answerLate(ago(0)), true, "could not connect to the primary's port: connection refused",
-			probeTimeout,
+			refused, slowServer, true, "could not connect to the primary's port: connection refused", receiverTimeout,
 		},
 		{"silent", silent, noReceiver, true, "the primary's port did not respond within 500 ms", probeTimeout},
 		{"silent, but streams", silent, ago(0), false, "received a message from the primary 0 ms ago", probeTimeout},
 		{
-			"silent, own server slow",
-			silent, answerLate(ago(0)), true, "the primary's port did not respond within 500 ms", probeTimeout,
+			"silent, last message just before the probe",
+			silent, ago(probeTimeout + maxReceiverSilence - 1), false, "999 ms ago", probeTimeout,
 		},
-		{"this host stalled", stuck, noReceiver, false, "stalled for 200 ms", probeTimeout + 2*maxStall},
+		{
+			"silent, last message long ago",
+			silent, ago(probeTimeout + maxReceiverSilence), true, "did not respond", probeTimeout,
+		},
+		{"silent, own server slow", silent, slowServer, false, "too slow", probeTimeout + receiverTimeout},
+		{"this host stalled", stuck, noReceiver, false, "too slow", probeTimeout + 2*maxStall},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				p, err := checkPrimary(t.Context(), c.port, c.receiverSilence)
 				took, text := time.Since(began), wording.Describe(p.Finding)
-				time.Sleep(3 * probeTimeout) // Let the slow goroutines finish.
 				if err != nil {
 					text = err.Error()
 				}
@@ -74,15 +78,6 @@ func TestCheckPrimary(t *testing.T) {
 				}
 			})
 		})
-	}
-}
-
-// answerLate answers only after the caller has stopped waiting.
-func answerLate(receiverSilence func(context.Context) (time.Duration, bool)) func(context.Context) (time.Duration,
-	bool) {
-	return func(ctx context.Context) (time.Duration, bool) {
-		time.Sleep(3 * probeTimeout)
-		return receiverSilence(ctx)
 	}
 }
 
