@@ -13,9 +13,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -96,6 +99,9 @@ func (r *Rewinder) rewind(
 	if err := r.Data.CheckExternalDirsNotShared(); err != nil {
 		return err
 	}
+	if err := r.fetchRemovedWAL(ctx, up, from); err != nil {
+		return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
+	}
 	if err := r.recoverSingleUser(ctx); err != nil {
 		return err
 	}
@@ -153,6 +159,56 @@ func (r *Rewinder) pgRewind(
 	return r.restoreHeldWAL(ctx, held)
 }
 
+// fetchRemovedWAL copies the segments from before forkLSN that only the primary still has. pg_rewind reads the local
+// WAL back to the last common checkpoint, and a checkpoint after the divergence may have removed that WAL. The primary
+// retains it through this node's slot. The newest segments are copied first, into at most half of the free space.
+func (r *Rewinder) fetchRemovedWAL(ctx context.Context, primary host.Upstream, forkLSN fsm.LSN) error {
+	c, err := r.Host.ControlData(ctx)
+	if err != nil || c.Checkpoint < forkLSN {
+		return err
+	}
+	var free int64
+	err = r.Host.Account.Do(func() error {
+		free, err = datadir.FreeBytes(r.Host.WALPath())
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	room := uint64(free) / 2
+	conn, err := r.Sessions.ConnectTo(ctx, primary)
+	if err != nil {
+		return err
+	}
+	defer pgxutil.Close(conn)
+	var names []string
+	const listSQL = `SELECT array_agg(name ORDER BY name COLLATE "C" DESC) FROM pg_ls_waldir()`
+	if err := conn.QueryRow(ctx, listSQL).Scan(&names); err != nil {
+		return err
+	}
+	for _, name := range names {
+		_, start, isSegment := pgformat.ParseSegmentName(name, c.SegmentSize)
+		if !isSegment || start+fsm.LSN(c.SegmentSize) > forkLSN || r.Host.Exists(r.Host.WALPath(name)) {
+			continue
+		}
+		if room < c.SegmentSize {
+			break
+		}
+		room -= c.SegmentSize
+		// A whole segment would exceed the session's limit for one message.
+		rows, _ := conn.Query(ctx, `SELECT pg_read_binary_file($1, start, 1 << 20)
+			FROM generate_series(0, $2::int8 - 1, 1 << 20) AS start`, "pg_wal/"+name, c.SegmentSize)
+		chunks, err := pgx.CollectRows(rows, pgx.RowTo[[]byte])
+		if err != nil {
+			return err
+		}
+		if err := r.Host.ReplaceFile(r.Host.WALPath(name), slices.Concat(chunks...)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // restoreArgs returns the options that make pg_rewind fetch missing WAL with the restore_command, if one is configured.
 func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 	if r.Host.WALClient != "" {
@@ -178,9 +234,12 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 // recoverSingleUser completes crash recovery in single-user mode, because pg_rewind needs a cleanly stopped server.
 // pg_rewind can run this step itself, but its attempt fails if standby.signal exists. recoverSingleUser sets
 // wal_keep_size to its maximum, so that the shutdown checkpoint does not remove WAL that pg_rewind has to read.
+//
+// A cleanly stopped standby also needs this step if it has no checkpoint on its newest timeline. Before PostgreSQL 16,
+// pg_rewind takes the server's timeline from its last checkpoint. On later versions, the step is harmless.
 func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	c, err := r.Host.ControlData(ctx)
-	if err != nil || c.Clean() {
+	if err != nil || c.Clean() && c.Timeline == c.LastTimeline() {
 		return err
 	}
 	if err := errors.Join(r.Data.CancelExclusiveBackup(), r.Host.Postmaster.ReleaseStaleLocks()); err != nil {

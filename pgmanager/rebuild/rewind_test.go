@@ -85,6 +85,70 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	}
 }
 
+// detachStandby waits until the standby has replayed the primary's WAL, and then disconnects it.
+func detachStandby(standby, primary *pgtest.Node) {
+	at := primary.Observe().Position
+	standby.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	detached := settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}
+	standby.Must(standby.Applier.ClearUpstream(standby.Ctx(), detached))
+}
+
+// rewindToStandby promotes the standby, rewinds the stopped primary, and checks that its table "lost" is gone.
+func rewindToStandby(t *testing.T, primary, standby *pgtest.Node) {
+	t.Helper()
+	_, err := standby.Slots.EnsureMembers(standby.Ctx(), []string{pgformat.SlotName(primary.Member())})
+	standby.Must(err)
+	standby.Promote()
+	timeline, _, fork := standby.PromotionPoint()
+	primary.Must(primary.Rewinder.Rewind(primary.Ctx(), standby.Upstream(primary, pgtest.Epoch(3)), fork, nil, nil))
+	primary.Follow(standby, pgtest.Epoch(3))
+	primary.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == timeline })
+	if pgtest.Value[bool](primary, "SELECT to_regclass('public.lost') IS NOT NULL") {
+		t.Error("the diverged table still exists")
+	}
+}
+
+func TestRewindAfterCheckpointHasRemovedWAL(t *testing.T) {
+	a := pgtest.Primary(t, func(c *host.Config) { c.Parameters["wal_keep_size"] = "0" })
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	a.SQL("CHECKPOINT")
+	common := pgtest.Value[string](a, "SELECT redo_wal_file FROM pg_control_checkpoint()")
+	a.SQL("SELECT pg_switch_wal()")
+	a.SQL("CREATE TABLE public.kept ()")
+	detachStandby(b, a)
+	a.SQL("CREATE TABLE public.lost ()")
+	a.SQL("CHECKPOINT")
+	if pgtest.Exists(a.Host.WALPath(common)) {
+		t.Fatal("the last common checkpoint was not removed")
+	}
+	a.Stop(syscall.SIGKILL)
+	rewindToStandby(t, a, b)
+}
+
+func TestRewindBeforeFirstCheckpoint(t *testing.T) {
+	slowCheckpoints := func(c *host.Config) { c.Parameters["checkpoint_timeout"] = "1h" }
+	a := pgtest.Primary(t, slowCheckpoints)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	a.SQL("CREATE TABLE public.kept AS SELECT generate_series(1, 60000)")
+	detachStandby(b, a)
+	a.Stop(syscall.SIGKILL)
+	a.Start() // Recovery leaves dirty buffers, so the checkpoint after the promotion is spread over the hour.
+	a.Promote()
+	b.Follow(a, pgtest.Epoch(2))
+	a.SQL("INSERT INTO public.kept VALUES (0)")
+	detachStandby(b, a)
+	a.SQL("CREATE TABLE public.lost ()")
+	a.Stop(syscall.SIGKILL)
+	a.Start() // The agent starts the server as a standby before it finds the divergence.
+	a.Stop(syscall.SIGINT)
+	c, err := a.Host.ControlData(a.Ctx())
+	a.Must(err)
+	if c.Timeline == c.LastTimeline() {
+		t.Fatalf("the server has a checkpoint on its timeline: %+v", c)
+	}
+	rewindToStandby(t, a, b)
+}
+
 func savedWALContains(t *testing.T, n *pgtest.Node, text string) bool {
 	files, _ := filepath.Glob(filepath.Join(n.Host.RunDir, "set-aside", "*", "*"))
 	return slices.ContainsFunc(files, func(f string) bool {
@@ -163,7 +227,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 	}
 }
 
-// TestRewindFetchesWAL checks that pg_rewind fetches WAL from the archive if the server has already removed it.
+// TestRewindFetchesWAL checks that pg_rewind fetches WAL from the archive if both servers have removed it.
 func TestRewindFetchesWAL(t *testing.T) {
 	full.Only(t)
 	archive, err := os.MkdirTemp("/tmp", "mpgarchive")
@@ -199,6 +263,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 		a.Must(err)
 		a.Must(os.WriteFile(filepath.Join(archive, e.Name()), text, 0o644)) //nolint:gosec // PostgreSQL reads it.
 		a.Must(os.Remove(filepath.Join(wal, e.Name())))
+		a.Must(os.RemoveAll(b.Host.WALPath(e.Name())))
 		moved++
 	}
 	if moved == 0 {
