@@ -11,14 +11,23 @@ func IsReplicaWALLevel(value string) bool {
 	return slices.Contains([]string{"replica", "hot_standby", "archive"}, strings.ToLower(value))
 }
 
-// CountRequiredSenders returns the lowest max_wal_senders and max_replication_slots that suffice for a group. Each
-// standby and each permanent slot needs one of both. One more is reserved for a clone, and two for a shard move.
-func CountRequiredSenders(members, permanentSlots int, usesCitus bool) int {
-	if usesCitus {
-		return members + permanentSlots + 2
+// ComputeReplicationLimit returns the lowest value of a parameter, max_wal_senders or max_replication_slots, that
+// suffices for a group. Each standby and each permanent slot needs one of both. One more is reserved for a clone, and
+// two for a shard move. The retention slot needs no sender.
+func ComputeReplicationLimit(parameter string, members, permanentSlots int, usesCitus bool) int {
+	required := members + permanentSlots
+	if parameter == "max_replication_slots" && NeedsRetentionSlot(members) {
+		required++
 	}
-	return members + permanentSlots
+	if usesCitus {
+		required += 2
+	}
+	return required
 }
+
+// NeedsRetentionSlot reports whether each server of a group has a slot that retains WAL for absent or lagging members.
+// Only a third member can fall behind while the primary changes from one member to another.
+func NeedsRetentionSlot(members int) bool { return members > 2 }
 
 // shortage describes a parameter whose value on one node is too low for the node's group.
 type shortage struct {
@@ -49,7 +58,7 @@ func (s *State) listShortages(n Node) (found []shortage) {
 		if err != nil {
 			continue
 		}
-		required := CountRequiredSenders(len(s.Members(n.Group)), permanent, s.Cluster.Settings.Citus)
+		required := ComputeReplicationLimit(name, len(s.Members(n.Group)), permanent, s.Cluster.Settings.Citus)
 		if value < required {
 			found = append(found, shortage{name, strconv.Itoa(value), strconv.Itoa(required), required - value})
 		}

@@ -13,15 +13,15 @@ func TestShortagesAreRefused(t *testing.T) {
 	}
 	join := Join{Node: node("c", 0), Token: "t"}
 	slot := SlotPut{Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}}
-	replica, slots := set("wal_level", "hot_standby"), set("max_replication_slots", "3")
+	replica, slots := set("wal_level", "hot_standby"), set("max_replication_slots", "4")
 	for name, tc := range map[string]struct {
 		commands []Command
 		refusal  string
 	}{
 		"join that fits":  {[]Command{slots, join}, ""},
-		"join":            {[]Command{slots, slot, join}, "max_replication_slots = 3"},
+		"join":            {[]Command{slots, slot, join}, "max_replication_slots = 4"},
 		"slot":            {[]Command{set("max_wal_senders", "3"), join, slot}, "max_wal_senders = 3"},
-		"lower value":     {[]Command{join, slot, slots}, "at least 4"},
+		"lower value":     {[]Command{join, slot, slots}, "at least 5"},
 		"logical slot":    {[]Command{replica, slot}, "wal_level"},
 		"lower wal_level": {[]Command{slot, replica}, "wal_level"},
 		"with a drop": {

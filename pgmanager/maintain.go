@@ -25,7 +25,8 @@ const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) F
 		ORDER BY backend_start DESC LIMIT 1) newest
 	WHERE (SELECT count(*) FROM pg_stat_replication WHERE application_name <> '` + replicationProbeName + `')
 			>= current_setting('max_wal_senders')::int
-		AND EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name, $1) AND NOT active)`
+		AND EXISTS (SELECT FROM pg_replication_slots
+			WHERE starts_with(slot_name, $1) AND slot_name <> $2 AND NOT active)`
 
 // reserveWALSender terminates one third-party walsender if max_wal_senders is reached and a cluster member is not
 // streaming, so that the member can connect.
@@ -33,7 +34,7 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 	return s.sessions.WithConn(ctx, "free a walsender for a standby", func(c *pgx.Conn) error {
 		var ended string
 		var done bool
-		err := c.QueryRow(ctx, endNewestSenderSQL, pgformat.SlotPrefix).Scan(&ended, &done)
+		err := c.QueryRow(ctx, endNewestSenderSQL, pgformat.SlotPrefix, pgformat.RetentionSlot).Scan(&ended, &done)
 		if errors.Is(err, pgx.ErrNoRows) {
 			return nil
 		}

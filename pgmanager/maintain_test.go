@@ -20,7 +20,7 @@ func TestWALSenderIsFreedForMember(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
-	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.SlotName(s.Member())})
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.RetentionSlot})
 	p.Must(err)
 	up := p.Upstream(s, pgtest.Epoch(1))
 	if refusal := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); refusal != "" {
@@ -37,6 +37,9 @@ func TestWALSenderIsFreedForMember(t *testing.T) {
 	for range pgtest.Value[int](p, "SELECT current_setting('max_wal_senders')::int") {
 		defer openWALSender("copy").Close(p.Ctx())
 	}
+	p.Must(pgmanager.ReserveWALSender(p.Server, p.Ctx())) // The retention slot needs no walsender.
+	_, err = p.Slots.EnsureMembers(p.Ctx(), []string{pgformat.SlotName(s.Member())})
+	p.Must(err)
 	if refusal := pgmanager.ProbeReplication(s.Ctx(), s.Sessions, up); !strings.Contains(refusal, "max_wal_senders") {
 		t.Errorf("the refusal is %q, want it to mention max_wal_senders", refusal)
 	}

@@ -133,7 +133,7 @@ var standbyRules = []NodeRule{
 	),
 	rule(
 		"R335", "update replication slots on a standby",
-		"cascading standbys need a slot; slots left from the node's time as primary would retain WAL indefinitely",
+		"a standby retains WAL for others; slots left from the node's time as primary would retain WAL indefinitely",
 		func(f Facts) bool {
 			return f.CanFollow && f.PG.SlotsOutdated && (f.PG.Streaming || f.Conf.FetchFromArchive)
 		},

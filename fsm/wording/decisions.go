@@ -96,7 +96,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"cloning_for_removed_wal":    "%s has removed the WAL this node needs: cloning from %s",
 	"following":                  "following %s, epoch %s: %s",
 	"leaving_abandoned_timeline": "timeline %s was abandoned: restarting to follow timeline %s of %s",
-	"keeping_cascade_slots":      "updating replication slots: a standby needs slots only for its cascading standbys",
+	"keeping_cascade_slots":      "updating the replication slots that this standby keeps for other standbys",
 	"copying_slots":              "restarting to load the logical slots copied from %s",
 	"ending_trial": "the trial of new parameters ('matriarch config try') has ended: restarting " +
 		"with the previous values",

@@ -39,7 +39,7 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 		Absent: c.presence.absent(members, settings.MemberSlotsTTL), Databases: settings.Databases,
 		Security: settings.PostgresTLS, Parameters: s.ParametersOf(c.self, c.revision.target.Load()),
 		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
-		Incarnation: s.Cluster.Incarnation, Index: s.Index,
+		Incarnation: s.Cluster.Incarnation, Index: s.Index, SlotsTTL: settings.MemberSlotsTTL,
 	}
 }
 
@@ -104,10 +104,11 @@ func (c *controlPlane) keepaliveInterval() time.Duration {
 type Topology struct {
 	Self       fsm.NodeID
 	Group      fsm.Group
-	Members    []fsm.Node   // the members of Group, with their effective tags
-	Absent     []fsm.NodeID // the members that have been unreachable for so long that their slots are dropped
-	Proxies    []fsm.Node   // the nodes whose proxy leads to Group
-	Addresses  string       // the space-separated addresses from which agents and Citus nodes may connect
+	Members    []fsm.Node    // the members of Group, with their effective tags
+	SlotsTTL   time.Duration // the setting member_slots_ttl
+	Absent     []fsm.NodeID  // the members that have been unreachable for so long that their slots are dropped
+	Proxies    []fsm.Node    // the nodes whose proxy leads to Group
+	Addresses  string        // the space-separated addresses from which agents and Citus nodes may connect
 	Databases  []string
 	Security   fsm.LinkSecurity // how connections between servers authenticate
 	Parameters fsm.Parameters   // what operators have set for this node's server

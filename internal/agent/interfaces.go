@@ -129,7 +129,7 @@ type Promoter interface {
 // SlotManager maintains replication slots.
 type SlotManager interface {
 	// EnsureMemberSlots ensures that the lease holder has a physical slot for each other member. On a standby without
-	// the lease, it keeps slots only for the cascading standbys below that standby.
+	// the lease, it keeps slots only for the cascading standbys below that standby. Both keep the retention slot.
 	EnsureMemberSlots(ctx context.Context, t Topology) error
 	// ReconcileSlots creates, advances and drops the group's permanent slots, on the primary or on a standby. It
 	// returns the Raft commands that record the results.

@@ -10,14 +10,18 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/pgformat"
 )
 
 // slotInterval is the time between two reconciliations of the permanent replication slots. After a failover, a slot's
 // consumer may again receive the changes that it confirmed within the last interval.
 const slotInterval = 2 * time.Second
 
-// slotKeeper maintains the group's permanent replication slots, and advances the unused slots of cascading standbys. It
-// runs in the background, so it delays no decision. It sends no query if there are no such slots.
+// retentionStep is how many bytes of WAL the retention slot must retain before it is worth advancing.
+const retentionStep = 1 << 20
+
+// slotKeeper maintains the group's permanent replication slots, and advances the retention slot and the unused slots of
+// cascading standbys. It runs in the background, so it delays no decision. It sends no query if there is nothing to do.
 type slotKeeper struct {
 	*env
 	pg   SlotManager
@@ -52,7 +56,10 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
 		return s.EffectiveTags(n).ReplicateFrom != ""
 	})
-	if !isOpen || len(g.Slots) == 0 && !hasCascade && (!mayHaveOrphans || primary.ID == k.self) {
+	retainsWAL := slices.ContainsFunc(snap.Observed.Slots, func(slot decide.ObservedSlot) bool {
+		return slot.Name == pgformat.RetentionSlot && slot.Retained >= retentionStep
+	})
+	if !isOpen || len(g.Slots) == 0 && !hasCascade && !retainsWAL && (!mayHaveOrphans || primary.ID == k.self) {
 		return nil
 	}
 	isCurrent := (v.PG.Streaming || v.Conf.NoStream) && v.Conf.Epoch == g.Epoch

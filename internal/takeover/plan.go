@@ -207,9 +207,13 @@ func checkStandbys(members, kept Surveys, primary Survey) error {
 				"rules: make the files equal", m.Node.Name, primary.Node.Name))
 		}
 	}
-	if needed := len(members) - 1; primary.Server.FreeSlots < needed {
-		errs = append(errs, fmt.Errorf("max_replication_slots on %s must be raised by %d, because each standby "+
-			"briefly has two slots", primary.Node.Name, needed-primary.Server.FreeSlots))
+	needed := len(members) - 1
+	if fsm.NeedsRetentionSlot(len(members)) {
+		needed++
+	}
+	if primary.Server.FreeSlots < needed {
+		errs = append(errs, fmt.Errorf("max_replication_slots on %s must be raised by %d, because Patroni's "+
+			"and Matriarch's slots briefly coexist", primary.Node.Name, needed-primary.Server.FreeSlots))
 	}
 	if len(members) > 1 && primary.Server.FreeSenders < 1 {
 		errs = append(errs, fmt.Errorf("max_wal_senders on %s must be raised by 1", primary.Node.Name))

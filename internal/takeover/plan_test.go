@@ -24,7 +24,7 @@ func newSurveys() (all Surveys) {
 		})
 	}
 	all[0].Server = Server{
-		SystemID: "7", Timeline: 2, History: "h", IsPrimary: true, Senders: []string{"b", "c"}, FreeSlots: 2,
+		SystemID: "7", Timeline: 2, History: "h", IsPrimary: true, Senders: []string{"b", "c"}, FreeSlots: 3,
 		FreeSenders: 1,
 	}
 	return all
@@ -55,7 +55,7 @@ func TestBuildPlanRefusals(t *testing.T) {
 		"a: down":               func(s Surveys) { s[0].ServerError = "down" },
 		"--clone c":             func(s Surveys) { s[2].Server.History = "other" },
 		"pg_hba.conf differs":   func(s Surveys) { s[2].Parameters.HBA = []string{"host all all all trust"} },
-		"max_replication_slots": func(s Surveys) { s[0].Server.FreeSlots = 1 },
+		"max_replication_slots": func(s Surveys) { s[0].Server.FreeSlots = 2 },
 		"max_wal_senders":       func(s Surveys) { s[0].Server.FreeSenders = 0 },
 		"strict needs 1":        func(s Surveys) { s[1].Node.Tags.NoSync, s[0].Server.Senders = true, []string{"b"} },
 		"worker groups [1]":     func(s Surveys) { s[0].WorkerGroups = []fsm.GroupID{1} },

@@ -185,8 +185,8 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"remove what holds back VACUUM, then run VACUUM", "{runbook}"},
 	},
 	{
-		"slot-retains-wal", Risk, "slot-retains-wal", "never drops a slot of another program",
-		NextStep{"start the slot's consumer, or drop the slot", "{runbook}"},
+		"slot-retains-wal", Risk, "slot-retains-wal", "drops only the slots of long-unreachable standbys",
+		NextStep{"start the standby or the program that needs the slot", "{runbook}"},
 	},
 	{
 		"not-streaming", Risk, "node-does-not-stream", "starts, rewinds or clones {node} as needed",

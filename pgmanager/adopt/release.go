@@ -56,6 +56,10 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	if err != nil {
 		return p, err
 	}
+	// A standby has this slot too, and cannot run in single-user mode.
+	if err := ad.Host.RemoveAll(ad.Host.DataPath("pg_replslot", pgformat.RetentionSlot)); err != nil {
+		return p, err
+	}
 	if !p.Standby {
 		sql := fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_type = "+
 			"'physical' AND starts_with(slot_name, %s);\n",

@@ -83,3 +83,15 @@ func TestRelease(t *testing.T) {
 		t.Errorf("a standby is refused: %s", why)
 	}
 }
+
+func TestReleasedStandbyRetainsNoWAL(t *testing.T) {
+	n := pgtest.Clone(t, pgtest.Primary(t), pgtest.Epoch(1))
+	_, err := n.Slots.EnsureMembers(n.Ctx(), []string{pgformat.RetentionSlot})
+	n.Must(err)
+	n.Stop(syscall.SIGINT)
+	_, err = n.Adopter.Release(n.Ctx())
+	n.Must(err)
+	if slots, _ := n.Host.ReadSlotNames(); len(slots) > 0 {
+		t.Errorf("slots remain: %v", slots)
+	}
+}

@@ -53,6 +53,10 @@ func AppName(n fsm.Node, e fsm.Epoch) string { return formatMemberName(SlotPrefi
 // SlotName returns the name of the physical replication slot that a standby uses on the primary.
 func SlotName(n fsm.Node) string { return formatMemberName(SlotPrefix, n, "") }
 
+// RetentionSlot is the name of the slot with which each server retains the WAL that another member still needs. No
+// standby streams through it.
+const RetentionSlot = SlotPrefix + "_retained"
+
 // RelayPrefix begins the names of the replication slots that a standby holds for cascading standbys. Its second
 // underscore distinguishes these slots from the slot of a member that is named "via".
 const RelayPrefix = SlotPrefix + "_via_"

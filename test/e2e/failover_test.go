@@ -137,6 +137,34 @@ func TestFailover(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
+// TestAbsentStandbyCatchesUp checks that the WAL of a stopped standby survives two switchovers, and is then released.
+func TestAbsentStandbyCatchesUp(t *testing.T) {
+	c, nodes := startThreeNodes(t)
+	mustRun(t, nodes[0], "config", "set", "-p", "wal_keep_size=0")
+	absent, identity := nodes[2], inode(t, nodes[2].DataDir())
+	absent.Interrupt()
+	for range 2 {
+		p := c.WaitPrimary(0)
+		standby := others(nodes, p, absent)[0]
+		writeSegments(p, 2)
+		p.Exec("postgres", "CHECKPOINT")
+		waitNumber(c, standby, fmt.Sprintf("SELECT (pg_last_wal_replay_lsn() >= '%s')::int", currentLSN(t, p)), 1)
+		standby.Exec("postgres", "CHECKPOINT")
+		switchOver(c, p, "--candidate", standby.Name, "--yes")
+	}
+	absent.Start()
+	c.WaitHealthy()
+	if inode(t, absent.DataDir()) != identity {
+		t.Error("the standby was cloned")
+	}
+	p := c.WaitPrimary(0)
+	released := fmt.Sprintf("SELECT count(*) FROM pg_replication_slots WHERE restart_lsn < '%s'", currentLSN(t, p))
+	writeSegments(p, 2)
+	for _, n := range nodes {
+		waitNumber(c, n, released, 0)
+	}
+}
+
 // waitNextPrimary waits until group 0 has a primary that accepts writes in a later epoch.
 func waitNextPrimary(c *cluster.Cluster, after fsm.Epoch) *cluster.Node {
 	c.T.Helper()

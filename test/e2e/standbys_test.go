@@ -140,7 +140,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	c.WaitHealthy()
 	w.Check()
 	waitTrue(delayed, "SELECT n = $1 AND to_regclass('public.lost') IS NULL FROM public.t", round)
-	waitTrue(relay, "SELECT count(*) = 0 FROM pg_replication_slots")
+	waitTrue(relay, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name <> $1", pgformat.RetentionSlot)
 	for _, n := range []*cluster.Node{leaf, archiveOnly, delayed} {
 		log := n.Log()
 		if strings.Contains(log, "R310") || strings.Contains(log, "R312") || strings.Contains(log, "R320") {

@@ -231,7 +231,7 @@ func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {
 	l.expectRefusal(diverged, "--clone db3", "takeover", "begin", "--yes")
 	l.takeover("begin", "--clone", "db3")
 	l.awaitHealthy()
-	l.awaitValue(diverged, "0", "SELECT count(*) FROM pg_replication_slots")
+	l.awaitValue(diverged, "m__retained", "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
 	l.expectNoLoss(diverged)
 }
 

@@ -18,8 +18,8 @@ func checkReplicationLimits(cfg host.Config, t agent.Topology) (found fsm.Condit
 			slots++
 		}
 	}
-	required := fsm.CountRequiredSenders(len(t.Members), slots, cfg.Citus)
 	for _, limit := range []string{"max_wal_senders", "max_replication_slots"} {
+		required := fsm.ComputeReplicationLimit(limit, len(t.Members), slots, cfg.Citus)
 		for name, value := range cfg.Parameters {
 			if !strings.EqualFold(strings.TrimSpace(name), limit) {
 				continue

@@ -3,6 +3,7 @@ package pgadapter
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
@@ -52,5 +53,34 @@ func TestAbsentMembersHaveNoSlot(t *testing.T) {
 	r.Absent = []fsm.NodeID{third}
 	if got := memberSlots(r); !slices.Equal(got, []string{pgformat.SlotName(member(other))}) {
 		t.Errorf("unexpected slots with an absent member: %v", got)
+	}
+}
+
+func TestFindOldestNeededLSN(t *testing.T) {
+	epoch := testTopology().Group.Epoch
+	for name, tc := range map[string]struct {
+		report fsm.Report
+		absent []fsm.NodeID
+		want   fsm.LSN
+	}{
+		"lagging":             {report: fsm.Report{State: fsm.StateStreaming, Epoch: epoch, Receive: 40}, want: 40},
+		"ahead":               {report: fsm.Report{State: fsm.StateStreaming, Epoch: epoch, Receive: 200}, want: 100},
+		"in an old epoch":     {report: fsm.Report{State: fsm.StateStreaming, Receive: 40}},
+		"stopped":             {report: fsm.Report{State: fsm.StateStopped}},
+		"absent for too long": {absent: []fsm.NodeID{third}, want: 100},
+		"cloning":             {report: fsm.Report{State: fsm.StateCloning}, want: 100},
+	} {
+		topology := testTopology()
+		topology.Group.Lease.Holder = other
+		topology.Members = []fsm.Node{member(self), member(other), {ID: third, Report: tc.report}}
+		topology.Absent = tc.absent
+		topology.SlotsTTL = time.Hour
+		var tracker retentionTracker
+		if got := tracker.findOldestNeededLSN(topology, 100, time.Now()); got != tc.want {
+			t.Errorf("a standby that is %s needs WAL from %d, want %d", name, got, tc.want)
+		}
+		if tracker.findOldestNeededLSN(topology, 100, time.Now().Add(time.Hour)) == 0 {
+			t.Errorf("a standby that is %s holds the slot back beyond member_slots_ttl", name)
+		}
 	}
 }

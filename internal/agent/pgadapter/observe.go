@@ -120,7 +120,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
-	out.PG.SlotsOutdated = memberSlotsDiffer(memberSlots(t), o)
+	out.PG.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, memberSlots(t)), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), checkRestoredPrepared(t.Group, o), failing)
 	return out
@@ -142,7 +142,7 @@ func (ob *Observer) addStandbyFacts(
 	pg.Delayed = o.ReplayDelay != ""
 	out.ApplyDelay = o.ReplayDelay
 	out.Replay = agent.Replay{Paused: o.ReplayPaused, At: o.Replayed}
-	pg.SlotsOutdated = memberSlotsDiffer(relaySlots(t), o)
+	pg.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, relaySlots(t)), o)
 	if pg.Delayed && out.Conf.Upstream == "" && o.Receiver == nil {
 		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
 	}

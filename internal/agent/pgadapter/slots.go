@@ -29,7 +29,8 @@ const (
 // SlotManager maintains the replication slots of the local server. It implements agent.SlotManager.
 type SlotManager struct {
 	server
-	conf *Configurator
+	conf      *Configurator
+	retention retentionTracker // Only ReconcileSlots uses this field.
 
 	mu            sync.Mutex
 	boundsEpoch   fsm.Epoch         // the epoch in which bounds was collected

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/pgformat"
 )
 
 // Begin stops Patroni on all hosts, and makes Matriarch manage the running servers. It restarts no server.
@@ -266,7 +267,9 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 		return primary, err
 	}
 	return primary, p.awaitHosts(ctx, func(s takeover.Survey) error {
-		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool { return !isMatriarchSlot(name) })
+		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool {
+			return !isMatriarchSlot(name) || name == pgformat.RetentionSlot
+		})
 		return errorUnless(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots: see "+
 			"'matriarch explain %[1]s'", primary.Name)
 	}, p.hosts.Find(primary.ID))
