@@ -185,6 +185,7 @@ func everyCommand() []Command {
 		TakeoverSuccessorSet{Lost: "a", Successor: "b"},
 		RecordSessions{Group: 0, Epoch: ep(2), Reason: ReasonSessionsEnded.With(1)},
 		NodeTagsSet{Node: "a", NoSync: new(true), NeverVoter: new(false)},
+		RecordClone{Node: "a", Reason: Quote("unfinished rewind")},
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func init() { register(sanitizeText, RecordTiming{}, RecordSessions{}) }
+func init() { register(sanitizeText, RecordTiming{}, RecordSessions{}, RecordClone{}) }
 
 // EventKind is the type of an event in a group's history. Package view has the message for each kind, which shows the
 // fields of Event that the kind uses.
@@ -31,6 +31,7 @@ const (
 const (
 	EventSyncProposed   EventKind = "sync_proposed"
 	EventSyncOverridden EventKind = "sync_overridden"
+	EventCloning        EventKind = "cloning"
 	EventReplication    EventKind = "replication"
 	EventParameters     EventKind = "parameters"
 	EventFailsafeOn     EventKind = "failsafe_on"
@@ -232,6 +233,22 @@ func (c RecordSessions) apply(e transition) Result {
 			past[i].Reason = c.Reason
 			e.History[c.Group] = past
 		}
+	}
+	return done
+}
+
+// RecordClone is the command that records why a node replaces its data directory with a clone.
+type RecordClone struct {
+	Node   NodeID `json:"node"`
+	Reason Reason `json:"reason"`
+}
+
+// Kind implements Command.
+func (RecordClone) Kind() string { return "record_clone" }
+
+func (c RecordClone) apply(e transition) Result {
+	if n, isMember := e.Nodes[c.Node]; isMember && !n.IsArbiter() {
+		e.record(e.Groups[n.Group], Event{Kind: EventCloning, Node: c.Node, Reason: c.Reason})
 	}
 	return done
 }

@@ -10,11 +10,11 @@ import (
 
 // act starts an action in the background. It does nothing if the action is backing off after a failure, or if a job of
 // at least the same priority is running.
-func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
-	if action == nil {
+func (a *Agent) act(ctx context.Context, v decide.View, plan decide.Plan) {
+	if plan.Action == nil {
 		return
 	}
-	j := a.jobFor(v, action)
+	j := a.jobFor(v, plan)
 	if v.Backoff > 0 && j.name == a.jobs.failedJob {
 		return // Safety rules match before the rule that waits out the backoff, so their jobs are delayed here.
 	}
@@ -34,9 +34,9 @@ func (a *Agent) act(ctx context.Context, v decide.View, action decide.Action) {
 // which the action was chosen is still current.
 //
 //nolint:revive // The function is one switch over all actions.
-func (a *Agent) jobFor(v decide.View, action decide.Action) job {
+func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 	t := a.control.topology(v.State)
-	switch x := action.(type) {
+	switch x := plan.Action.(type) {
 	case decide.Fence:
 		run := a.stopper.stopImmediately
 		if x.Late {
@@ -74,7 +74,9 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 	case decide.RecordSystemID:
 		return newShortJob(fsm.StateRecordingSystemID, bind1(a.rebuilder.announceSystemID, t))
 	case decide.Clone:
-		return job{fsm.StateCloning, priorityRoutine, copyTimeout, bind(a.rebuilder.clone, v, x)}
+		return job{fsm.StateCloning, priorityRoutine, copyTimeout, func(ctx context.Context) error {
+			return a.rebuilder.clone(ctx, v, x, plan.Reason)
+		}}
 	case decide.Rewind:
 		return job{fsm.StateRewinding, priorityRoutine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
 	case decide.TrimWAL:
@@ -115,7 +117,7 @@ func (a *Agent) jobFor(v decide.View, action decide.Action) job {
 		return newShortJob(fsm.StateReplacingSentinel, a.maintenance.replaceSentinel)
 	}
 	return newShortJob(fsm.StateUnknownAction, func(context.Context) error {
-		return fmt.Errorf("action %T has no executor", action)
+		return fmt.Errorf("action %T has no executor", plan.Action)
 	})
 }
 

@@ -65,7 +65,7 @@ func (a *Agent) loop(ctx context.Context) error {
 			cancel()
 			return ErrRemoved
 		}
-		a.act(ctx, view, plan.Action)
+		a.act(ctx, view, plan)
 		wait := nextRoundIn(view, plan, lastLSN)
 		lastLSN = view.PG.LSN
 		select {

@@ -36,6 +36,8 @@ type rebuilder struct {
 	*env
 	pg      Rebuilder
 	stopper *stopper
+
+	recordedEpoch fsm.Epoch // the epoch in which the history got the reason for a clone that has not succeeded yet
 }
 
 func (r *rebuilder) initDB(ctx context.Context, t Topology) error {
@@ -93,7 +95,7 @@ func (r *rebuilder) confirmAndStop(ctx context.Context, group fsm.GroupID, e fsm
 	return r.stopper.stopAfterHook(ctx)
 }
 
-func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone) error {
+func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, reason fsm.Reason) error {
 	g, from := r.control.group(v.State), v.State.Nodes[x.From]
 	if err := r.confirmPrimary(ctx, g.ID, x.Epoch); err != nil {
 		return err
@@ -110,7 +112,17 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone) er
 			return err
 		}
 	}
-	return r.pg.Clone(ctx, RebuildSource{from, x.Epoch, g.TimelineEpochs()}, opts)
+	if v.Local.HasData && !v.Local.CloneInterrupted && r.recordedEpoch != x.Epoch {
+		r.recordedEpoch = x.Epoch
+		if err := r.control.submit(ctx, fsm.RecordClone{Node: r.self, Reason: reason}); err != nil {
+			r.log.Warn("could not record the reason for the clone in the history", "error", err)
+		}
+	}
+	if err := r.pg.Clone(ctx, RebuildSource{from, x.Epoch, g.TimelineEpochs()}, opts); err != nil {
+		return err
+	}
+	r.recordedEpoch = fsm.Epoch{}
+	return nil
 }
 
 func (r *rebuilder) rewind(ctx context.Context, v decide.View, x decide.Rewind) error {

@@ -74,3 +74,17 @@ func TestAStandbyIsNotStoppedForACloneThatDoesNotFit(t *testing.T) {
 		b.assertOrder("check-space a", "stop", "clone a") // The free space is checked again.
 	})
 }
+
+func TestCloneIsRecordedOnce(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.local.Unfinished = "unfinished rewind"
+		b.hooks["clone"] = func(context.Context) error { return errors.New("connection lost") }
+	}, func(b *fixture) {
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		if b.count("clone") < 2 || b.count("submit-record_clone") != 1 {
+			t.Errorf("want one history entry for several attempts: %v", b.calls)
+		}
+	})
+}

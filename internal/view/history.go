@@ -27,6 +27,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventRevoked:     {"revoked", "{reason}"},
 	fsm.EventReleased:    {"released", "{node} is no longer primary: {reason}"},
 	fsm.EventExpired:     {"expired", "{node} is no longer primary: its lease expired without a keepalive"},
+	fsm.EventCloning:     {"clone", "{node} can neither catch up nor be rewound: {reason}"},
 	fsm.EventUnhealthy:   {"unhealthy", "{node} is unhealthy: {fault}"},
 	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {fault}"},
 	fsm.EventRecovered: {

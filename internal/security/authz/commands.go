@@ -81,6 +81,7 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.OperationMove]("advance an operation"),
 	allowNodes[fsm.RecordTiming]("record how long a failover took"),
 	allowNodes[fsm.RecordSessions]("record the sessions that a switchover has ended"),
+	allowNodes[fsm.RecordClone]("record why a node is cloned"),
 	allowNodes[fsm.MaintenanceOver]("record that maintenance mode has ended"),
 	allowNodes[fsm.SlotCreated]("record that a replication slot exists"),
 	allowNodes[fsm.BackupOver]("record the result of a backup"),
