@@ -44,10 +44,13 @@ func (r *releaser) promotionObstacle() fsm.Condition {
 // standby, and then stop that standby with an immediate shutdown in order to release the lease. The new sentinel's last
 // exit then describes the standby, and not the primary.
 func explainPrimaryExit(v decide.View, l fsm.Lease) fsm.Reason {
-	if l.Instance != v.Instance && v.Local.StoppedAsPrimary {
+	switch {
+	case l.Instance == v.Instance:
+		return v.Sentinel.Exit
+	case v.Local.StoppedAsPrimary:
 		return fsm.ReasonStoppedCleanly.With()
 	}
-	return v.Sentinel.Exit
+	return fsm.Reason{}
 }
 
 // release releases the lease, and reports the position of the shutdown checkpoint if PostgreSQL has stopped cleanly. It

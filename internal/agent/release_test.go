@@ -103,7 +103,7 @@ func TestReleaseAfterRestartDescribesThePrimary(t *testing.T) {
 		want             fsm.ReasonCode
 	}{
 		{"previous", true, fsm.ReasonStoppedCleanly},
-		{"previous", false, fsm.ReasonShutDown},
+		{"previous", false, ""},
 		{"current", true, fsm.ReasonShutDown},
 	} {
 		var v decide.View

@@ -93,6 +93,11 @@ func newSummary(st Status, c Cluster) Summary {
 	default:
 		p = Problem{}
 	}
+	if name := findFullDisk(st, p.Group); name != "" && (p.Grade == Down || s.Stale) && st.Superseded == nil {
+		s.Headline = "The disk is full on " + name + ". " + s.Headline
+		p.Step = NextStep{Advice: "free disk space on " + name}
+		p.Runbook, p.Help = "disk-full", "matriarch runbook disk-full"
+	}
 	s.Sign, s.Key = cmp.Or(s.Sign, p.Grade.Sign()), cmp.Or(s.Key, s.Headline)
 	s.Grade = p.Grade
 	s.Reaction = p.Reaction
@@ -106,6 +111,24 @@ func newSummary(st Status, c Cluster) Summary {
 		}
 	}
 	return s
+}
+
+// findFullDisk returns the name of the group's last primary if its disk is full, and otherwise "". Without the Raft
+// leader's status, it checks the answering node instead, because full disks also stop the Raft log.
+func findFullDisk(st Status, group fsm.GroupID) string {
+	n := st.State.Nodes[st.State.Groups[group].LastHolder]
+	if !st.Raft.Leads {
+		n = st.State.Nodes[st.Node]
+	}
+	if n.ID == st.Node && st.Self != nil {
+		n.Report = st.Self.Report
+	} else if _, isSilent := st.Silence(n.ID); isSilent {
+		return ""
+	}
+	if n.Report.Conditions.Has(fsm.FaultDiskFull, fsm.FaultNoSpace) {
+		return n.Name
+	}
+	return ""
 }
 
 // DescribeMisrouting returns a headline if pg_dist_node has a wrong address for some group and the Raft leader has

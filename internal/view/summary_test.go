@@ -156,3 +156,15 @@ func TestRestoreIsSuggestedOnlyForStuckElection(t *testing.T) {
 		}
 	}
 }
+
+func TestFullDiskIsNamedWithoutRaftLeader(t *testing.T) {
+	for _, leader := range []fsm.NodeID{"", viewtest.Coord1} {
+		st := viewtest.Status(viewtest.Coord2)
+		st.Raft.Leads, st.Raft.Leader = false, leader
+		st.Self.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32))
+		got := view.NewCluster(st).Summary
+		if !strings.HasPrefix(got.Headline, "The disk is full on coord-2. ") || got.Runbook != "disk-full" {
+			t.Errorf("leader %q: %+v", leader, got)
+		}
+	}
+}

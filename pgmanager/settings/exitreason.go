@@ -11,11 +11,13 @@ import (
 const tailSize = 16 << 10 // bytes at the end of the server log that are searched
 
 // ExitReason searches the server log for the reason of an unexpected exit, and returns it for display. It recognizes a
-// killed process and a PANIC. If exitedWithError is true, it falls back to the last FATAL message. It finds nothing if
-// the log is not in English or goes to syslog.
+// killed process and a PANIC. If the server exited with an error before it answered a query, ExitReason falls back to
+// the last FATAL message. Later, such a message may be any client's. It finds nothing if the log is not in English or
+// goes to syslog.
 func (s *Startup) ExitReason(exitedWithError bool) string {
+	hasFailedToStart := exitedWithError && s.startUnconfirmed.Load()
 	crash, fatal := s.readExitReason()
-	if crash == "" && exitedWithError {
+	if crash == "" && hasFailedToStart {
 		return host.OmitQuoted(fatal) + s.describeNewSettings()
 	}
 	return crash
@@ -40,7 +42,7 @@ func (s *Startup) describeNewSettings() string {
 	return "; this was the first start with new values for " + strings.Join(*waited, ", ")
 }
 
-// parseExitReason returns the last crash message and the last FATAL message since the most recent "starting PostgreSQL"
+// parseExitReason returns the message of a crash and the last FATAL message since the most recent "starting PostgreSQL"
 // line. A server that fails very early does not log that line.
 func parseExitReason(log []byte) (crash, fatal string) {
 	for b := range bytes.Lines(log) {
@@ -50,7 +52,7 @@ func parseExitReason(log []byte) (crash, fatal string) {
 		switch {
 		case strings.Contains(line, "LOG:  starting PostgreSQL"):
 			crash, fatal = "", ""
-		case logged && strings.Contains(message, " was terminated by signal "):
+		case logged && crash == "" && killedProcess.MatchString(message): // A PANIC is followed by such a message.
 			crash = message
 			if strings.Contains(message, "signal 9") {
 				crash += " (perhaps by the OOM killer: see 'dmesg' or 'journalctl -k')"
@@ -63,6 +65,9 @@ func parseExitReason(log []byte) (crash, fatal string) {
 	}
 	return crash, fatal
 }
+
+// killedProcess matches the postmaster's message about a child, but not the message about an archive command.
+var killedProcess = regexp.MustCompile(`^[^:]+ \(PID \d+\) was terminated by signal `)
 
 // sessionFatal matches the FATAL messages that end only a session, not the server.
 var sessionFatal = regexp.MustCompile(`^(the database system is |terminating |no pg_hba\.conf entry|` +

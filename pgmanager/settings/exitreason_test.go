@@ -40,6 +40,8 @@ func TestExitReason(t *testing.T) {
 			"text from a client",
 			begin + "x [1] ERROR:  relation \" was terminated by signal \" does not exist\n", "", false,
 		},
+		{"the end of a panic", begin + "x [1] PANIC:  No space left\n" + killed, "No space left", false},
+		{"the archive command", begin + "x [1] LOG:  archive command was terminated by signal 3: Quit\n", "", false},
 		{"a long log", begin + strings.Repeat("x [1] LOG:  checkpoint complete\n", 2000) + killed, killedReason, false},
 		{
 			"a library is missing", begin + "x [1] LOG:  database system is shut down\n" + missing,
@@ -67,6 +69,10 @@ func TestExitReason(t *testing.T) {
 			t.Fatal(err)
 		}
 		m := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: file}})
+		if got := m.Startup.ExitReason(true); tt.exitedWithError && got != "" {
+			t.Errorf("%s: a FATAL message explains the exit of a server that had started: %q", tt.name, got)
+		}
+		m.Startup.MarkStarting()
 		if got := m.Startup.ExitReason(tt.exitedWithError); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
