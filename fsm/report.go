@@ -106,6 +106,8 @@ type Report struct {
 	// LowersLimits means that the pending restart lowers a limit such as max_connections. The primary must then restart
 	// before its standbys.
 	LowersLimits bool `json:"lowers_limits,omitempty"`
+	// RaisesLimits means that the pending restart raises such a limit. The standbys must then restart first.
+	RaisesLimits bool `json:"raises_limits,omitempty"`
 	// SetAsideCount is the number of former data directories that the node has renamed and still keeps.
 	SetAsideCount int `json:"set_aside,omitempty"`
 

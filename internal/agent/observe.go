@@ -36,6 +36,7 @@ type Observation struct {
 	PendingRestart []string // the parameters whose change takes effect only after a restart
 	IsPendingStale bool     // PendingRestart was computed before the last reload.
 	LowersLimits   bool     // A restart would lower a limit such as max_connections.
+	RaisesLimits   bool     // A restart would raise such a limit.
 	SyncResets     uint64   // how often an ALTER SYSTEM SET synchronous_standby_names was undone; 0 if unknown
 
 	SetAsidePaths []string // the old data directories and WAL that were kept instead of being deleted

@@ -23,7 +23,7 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 		PGVersion: o.Version, Rule: p.Rule, RuleClass: p.Class, Conditions: a.conditions(v),
 		Parameters: v.Conf.Revision, PendingRestart: len(o.PendingRestart) > 0, LowersLimits: o.LowersLimits,
 		SetAsideCount: len(o.SetAsidePaths), Delay: o.ApplyDelay, InMaintenance: v.Sentinel.InMaintenance,
-		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting,
+		Open: v.PG.Reachable && v.Conf.Phase == decide.Open && !isPromoting, RaisesLimits: o.RaisesLimits,
 	}
 	if r.Flushed.LSN != 0 {
 		r.Flushed.Epoch = v.Local.LineageOf(r.Flushed.Timeline)

@@ -101,7 +101,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	members = r.refreshReports(ctx, members)
 	for _, n := range members {
 		isPrimary := p.isPrimary(n)
-		lowersLimits := o.Node == "" && slices.ContainsFunc(members, func(m fsm.Node) bool {
+		lowersLimits := o.Node == "" && !o.SkipPrimaries && slices.ContainsFunc(members, func(m fsm.Node) bool {
 			return m.Group == n.Group && p.isPrimary(m) && m.Report.LowersLimits
 		})
 		switch version := pgformat.Version(n.Report.PGVersion); {
@@ -119,7 +119,7 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 			return nil, ErrStandbyScheduled
 		case lowersLimits:
 			p.lateStandbys = append(p.lateStandbys, n)
-			if p.mustTryParameters(n, members) {
+			if p.mustRestartTwice(n, members) {
 				p.Servers = append(p.Servers, n)
 			}
 		default:
@@ -140,11 +140,15 @@ func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions
 	return p, nil
 }
 
-// mustTryParameters reports whether the standby n must also restart before its primary, although that primary lowers
-// limits and therefore restarts before its standbys. One standby must first start with the other new values.
-func (p *RestartPlan) mustTryParameters(n fsm.Node, members []fsm.Node) bool {
+// mustRestartTwice reports whether the standby n must also restart before its primary, although that primary lowers
+// limits and therefore restarts before its standbys. All standbys must do so if another limit is raised. Otherwise one
+// standby must first start with the other new values.
+func (p *RestartPlan) mustRestartTwice(n fsm.Node, members []fsm.Node) bool {
 	primary := members[slices.IndexFunc(members, func(m fsm.Node) bool { return m.Group == n.Group && p.isPrimary(m) })]
-	return !p.o.SkipPrimaries && n.Report.IsFollowing() &&
+	if primary.Report.RaisesLimits {
+		return n.Report.PendingRestart
+	}
+	return n.Report.IsFollowing() &&
 		!slices.ContainsFunc(p.Servers, func(m fsm.Node) bool { return m.Group == n.Group }) &&
 		len(restartguard.FindUntried(primary.Report, []fsm.Report{n.Report})) > 0
 }

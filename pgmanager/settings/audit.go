@@ -79,7 +79,8 @@ func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
 // may be some seconds old.
 type Findings struct {
 	PendingRestart     []string // the settings that take effect only after a restart
-	LowersLimits       bool     // a restart of this primary would lower limits such as max_connections, and raise none
+	LowersLimits       bool     // a restart of this primary would lower limits such as max_connections
+	RaisesLimits       bool     // a restart of this primary would raise such limits
 	AsyncSubscriptions []string // the subscriptions that acknowledge rows before a standby has them
 	Stale              bool     // the last audit is older than the last reload
 	// SyncResets counts how often an ALTER SYSTEM SET synchronous_standby_names has been undone. Such a value may have
@@ -157,7 +158,7 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	}
 	next, omitted := a.Files.planNextStart()
 	pending = a.Files.compareCommandLine(next, pending)
-	pending, lowers, err := a.Files.dropUnchangedLimits(ctx, conn, standby, pending)
+	pending, change, err := a.Files.dropUnchangedLimits(ctx, conn, standby, pending)
 	if err != nil {
 		return err
 	}
@@ -170,7 +171,8 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	if err != nil {
 		return err
 	}
-	a.last = Findings{PendingRestart: pending, LowersLimits: lowers, AsyncSubscriptions: unconfirmed}
+	a.last = Findings{PendingRestart: pending, AsyncSubscriptions: unconfirmed}
+	a.last.LowersLimits, a.last.RaisesLimits = change.lowers, change.raises
 	a.last.ReadOnly.ByDatabase = readOnly
 	a.last.Conditions = a.checkSettings(ctx, conn)
 	a.last.Conditions.Add(a.checkNextStart(ctx, conn))

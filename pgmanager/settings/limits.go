@@ -97,35 +97,40 @@ func (f *Files) LimitsTooLow(ctx context.Context) (low bool, err error) {
 
 // dropUnchangedLimits takes the names of the parameters that wait for a restart, and removes each capacity parameter,
 // such as max_connections, that a restart would not change. A lowered value has no effect if it is below Matriarch's
-// minimum or, on a standby, below the primary's value. The result lowers is true if the server is a primary, and a
-// restart would lower some capacity parameters and raise none.
+// minimum or, on a standby, below the primary's value. The result change is set only on a primary.
 func (f *Files) dropUnchangedLimits(
 	ctx context.Context, c *pgx.Conn, standby bool, pending []string,
-) (names []string, lowers bool, err error) {
+) (names []string, change limitChange, err error) {
 	if !slices.ContainsFunc(Limits, func(l Limit) bool { return slices.Contains(pending, l.Name) }) {
-		return pending, false, nil
+		return pending, change, nil
 	}
 	var control pgformat.ControlData // A primary is not bound by its WAL.
 	if standby {
 		if control, err = f.Host.ControlData(ctx); err != nil {
-			return nil, false, err
+			return nil, change, err
 		}
 	}
 	have, err := queryLimits(ctx, c)
 	if err != nil {
-		return nil, false, err
+		return nil, change, err
 	}
-	next, raises := f.nextLimits(control, nil), false
+	next := f.nextLimits(control, nil)
 	for _, name := range pending {
 		to, limit := next[name]
 		if limit && to == have[name] {
 			continue
 		}
 		names = append(names, name)
-		lowers, raises = lowers || limit && to < have[name], raises || limit && to > have[name]
+		if limit && !standby {
+			change.lowers = change.lowers || to < have[name]
+			change.raises = change.raises || to > have[name]
+		}
 	}
-	return names, lowers && !raises && !standby, nil
+	return names, change, nil
 }
+
+// limitChange says in which directions a restart would change capacity parameters such as max_connections.
+type limitChange struct{ lowers, raises bool }
 
 // LowerLimits prepares a cleanly stopped primary for a restart with lower values of capacity parameters, such as
 // max_connections. Matriarch starts every server as a standby, and a standby refuses values below those that its WAL

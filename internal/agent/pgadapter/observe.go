@@ -91,7 +91,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		},
 		Conf: ob.conf.effectiveConf(t, o), ReceiveLSN: o.ReceiveLSN, Version: int(o.Version),
 		PendingRestart: o.PendingRestart, IsPendingStale: o.Stale, LowersLimits: o.LowersLimits,
-		SetAsidePaths: setAside, Conditions: o.Conditions, HasStarted: o.HasStarted,
+		RaisesLimits: o.RaisesLimits, SetAsidePaths: setAside, Conditions: o.Conditions, HasStarted: o.HasStarted,
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgformat.FindExposure(o.Rules, t.Self, t.Proxies))
 	out.Conditions.Add(pgformat.FindBypass(o.ClientRules, t.Self, t.Proxies))

@@ -249,6 +249,16 @@ func TestOneStandbyTriesParametersBeforeLimitsAreLowered(t *testing.T) {
 	clitest.WantPhrases(t, got.Out+got.Err, "coord-2, then coord-1, then coord-2, then coord-3")
 }
 
+func TestStandbysRestartTwiceIfLimitsAreRaisedAndLowered(t *testing.T) {
+	f := clitest.NewFake()
+	for _, n := range f.Leader.State.Members(0) {
+		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.PendingRestart = true })
+	}
+	f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.LowersLimits, n.Report.RaisesLimits = true, true })
+	got := clitest.Invoke(t, f, "", "restart", "--group", "0", "--pending", "--dry-run")
+	clitest.WantPhrases(t, got.Out+got.Err, "coord-2, then coord-3, then coord-1, then coord-2, then coord-3")
+}
+
 func TestRestartRechecksDataDirectory(t *testing.T) {
 	fault := fsm.DataDirPermissions.With(errors.New("mode 0777"))
 	f := clitest.NewFake()
