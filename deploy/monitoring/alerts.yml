@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: "An unused replication slot on {{ $labels.member }} retains too much"
           description: "The slot may fill the disk, be lost, or hold back VACUUM. 'matriarch status' names it."
-          next: "start the slot's consumer, or drop the slot: matriarch runbook slot-retains-wal"
+          next: "start the standby or the program that needs the slot: matriarch runbook slot-retains-wal"
           runbook: matriarch runbook slot-retains-wal
           page: *group_page
       - alert: MatriarchOldTransactionIDs
