@@ -148,7 +148,8 @@ bench: deps build ## measure the outages that clients see: make bench RUNS=n SCE
 	@go build -o bin/bench ./test/bench
 	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -coordinator '$(COORDINATOR)' -out $(OUT) \
 		$(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) \
-		$(if $(IDLE),-idle) $(if $(LOAD),-load) $(if $(PROXY),-proxy) $(if $(PROXY_MODE),-proxy-mode $(PROXY_MODE))
+		$(if $(IDLE),-idle) $(if $(LOAD),-load) $(if $(STARVED),-starved $(STARVED)) \
+		$(if $(PROXY),-proxy) $(if $(PROXY_MODE),-proxy-mode $(PROXY_MODE))
 
 scale: ## measure the Raft leader's load in large simulated clusters: make scale NODES=100,300,1000
 	@go build -o bin/scale ./test/scale

@@ -18,9 +18,6 @@ import (
 // entries while the node is starting, so onStateChange skips the components that do not exist yet.
 func (n *node) onStateChange(prev, next *fsm.State) {
 	n.member.Supersede(next.Cluster.Superseded)
-	if fsm.StateChanged(prev, next) {
-		n.activity.Notify()
-	}
 	n.leaderGate.OnStateChange(prev, next)
 	if n.agent != nil {
 		n.agent.StateChanged(prev, next)
@@ -54,7 +51,6 @@ func (n *node) onStateChange(prev, next *fsm.State) {
 
 // lead performs the Raft leader's duties. It is called when this node becomes the leader, and ctx ends with the term.
 func (n *node) lead(ctx context.Context, l consensus.Leadership) {
-	n.activity.Notify()
 	n.metrics.CountElection()
 	if n.arbiter != nil {
 		return // An arbiter elects no primary, and transfers its leadership at once.

@@ -59,8 +59,7 @@ type node struct {
 	systemd     process.Notifier
 	metrics     *metrics.Metrics
 	events      metrics.Events
-	startedAt   time.Time   // History entries from before this time are not emitted as events.
-	activity    poll.Signal // signals that the cluster state has changed
+	startedAt   time.Time // History entries from before this time are not emitted as events.
 	leaderGate  takeover.LeaderGate
 	member      *membership.Member
 	credentials *certificates.Manager
@@ -95,7 +94,6 @@ func newNode(
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
 	n.member = membership.New(n.Env)
-	n.activity = poll.NewSignal()
 	n.leaderGate = takeover.NewLeaderGate()
 	defer func() {
 		if err != nil {
@@ -448,7 +446,6 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
-	g.Go(func() error { process.AdaptParallelism(ctx, n.activity, n.Env.Consensus.IsLeader); return nil })
 }
 
 // releaseStartupMemory waits until startup is over, and then returns unused memory to the operating system.

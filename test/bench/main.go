@@ -20,6 +20,7 @@ type options struct {
 	exe, dir, out, pgBin string
 	members              int // the number of nodes in the target worker group
 	runs, backupGB       int
+	busyLoops            int // per core
 	idle, load, proxy    bool
 	proxyMode            string
 	scenarios            []scenario
@@ -67,6 +68,8 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.idle, "idle", false, "instead of the scenarios, measure the CPU time of idle nodes")
 	f.BoolVar(&o.load, "load", false, "instead of the scenarios, measure a cluster without Citus under pgbench")
 	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy with HAProxy and PgBouncer")
+	f.IntVar(&o.busyLoops, "starved", 0,
+		"instead of the scenarios, count the failovers beside this many busy loops per core")
 	f.StringVar(&o.proxyMode, "proxy-mode", "move", "with -load, the mode of the proxies: move or pass")
 	f.IntVar(&o.members, "members", 2, "number of nodes in worker group 1")
 	names := f.String("scenarios", "", "comma-separated scenarios to run (default: all)")
@@ -97,6 +100,9 @@ func parse(args []string) (options, error) {
 	}
 	if *floor {
 		o.peers = append(o.peers, manualName)
+	}
+	if o.busyLoops > 0 && (*floor || len(o.peers) > 1) {
+		return o, errors.New("-starved accepts at most one peer, and not -floor")
 	}
 	if o.pgBin == "" {
 		found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
@@ -132,6 +138,9 @@ func bench(ctx context.Context, o options) error {
 	}
 	if o.proxy {
 		return benchProxy(ctx, o)
+	}
+	if o.busyLoops > 0 {
+		return benchStarved(ctx, o)
 	}
 	if o.backupGB > 0 {
 		return benchBackups(ctx, o)

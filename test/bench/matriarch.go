@@ -142,6 +142,22 @@ func (m *matriarch) freeze(ctx context.Context, node string, hold time.Duration)
 	return fmt.Errorf("node %s has no agent", node)
 }
 
+func (m *matriarch) suspend(ctx context.Context, node string) error {
+	all, err := m.Status(ctx)
+	if err != nil {
+		return err
+	}
+	n := all[slices.IndexFunc(all, func(n demo.NodeStatus) bool { return n.Name == node })]
+	return suspendAll(func(p process.Process) bool {
+		return p.PID == n.Pids.Agent || p.PID == n.Pids.Sentinel || p.Cwd == n.DataDir
+	})
+}
+
+func (m *matriarch) reload(ctx context.Context) error {
+	_, err := m.command(ctx, "reload", "--yes")
+	return err
+}
+
 func (m *matriarch) isVoter(ctx context.Context, node string) (bool, error) {
 	f, err := m.list(ctx)
 	return slices.Contains(f.Raft.Voters, node), err

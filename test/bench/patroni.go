@@ -336,6 +336,30 @@ func (p *patroni) freeze(ctx context.Context, name string, hold time.Duration) e
 	return freezeAll(ctx, hold, func(pr process.Process) bool { return slices.Contains(pr.Args, n.config()) })
 }
 
+func (p *patroni) suspend(_ context.Context, name string) error {
+	n := p.node(name)
+	return suspendAll(func(pr process.Process) bool { return slices.Contains(pr.Args, n.config()) || pr.Cwd == n.data() })
+}
+
+// reload sends the same requests as patronictl.
+func (p *patroni) reload(ctx context.Context) error {
+	for _, n := range p.nodes {
+		req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+n.IP+":8008/reload", nil)
+		if err != nil {
+			return err
+		}
+		res, err := p.http.Do(req)
+		if err != nil {
+			return fmt.Errorf("reload %s: %w", n.Name, err)
+		}
+		_ = res.Body.Close()
+		if res.StatusCode != http.StatusAccepted {
+			return fmt.Errorf("reload %s: %s", n.Name, res.Status)
+		}
+	}
+	return nil
+}
+
 // isVoter and transferLeadership have nothing to do, because etcd does not run on the database nodes.
 func (p *patroni) isVoter(context.Context, string) (bool, error)    { return true, nil }
 func (p *patroni) transferLeadership(context.Context, string) error { return nil }

@@ -32,6 +32,7 @@ type scenario struct {
 	hasOneWriter bool // only the first of the usual clients runs
 	dirty        int  // megabytes of buffers to dirty before the event
 	kill         string
+	freezesFirst bool          // suspend the node's processes, and kill them only when the clients have recovered
 	isRaftLeader bool          // make the target node the Raft leader first
 	hold         time.Duration // suspend the agent with SIGSTOP for this long instead of killing it
 	watch        time.Duration // minimum time to observe after the event
@@ -75,6 +76,10 @@ func scenarios() []scenario {
 			kill: everything,
 		},
 		{Name: "worker-node-kill", Title: "node of a worker primary killed", group: targetWorker, kill: everything},
+		{
+			Name: "worker-node-freeze", Title: "node of a worker primary frozen", group: targetWorker,
+			kill: everything, freezesFirst: true,
+		},
 		{
 			Name: "coordinator-leader-kill", Title: "node of the coordinator primary killed, also the Raft leader",
 			group: coordinator, kill: everything, isRaftLeader: true,
@@ -312,6 +317,9 @@ func (st *testCluster) triggerEvent(ctx context.Context, sc scenario, r *run) (e
 		}
 		return st.start(ctx, r.Victim)
 	case everything:
+		if sc.freezesFirst {
+			return st.suspend(ctx, r.Victim)
+		}
 		return st.kill(ctx, r.Victim, "")
 	}
 	if err := st.kill(ctx, r.Victim, sc.kill); err != nil {
@@ -340,6 +348,11 @@ func (st *testCluster) watchRecovery(ctx context.Context, from time.Time) <-chan
 func (st *testCluster) finishRun(ctx context.Context, sc scenario, r *run, clients []*client, first int64) error {
 	if sc.causesFailover() {
 		st.lastFailure[sc.group] = r.At
+	}
+	if sc.freezesFirst {
+		if err := st.kill(ctx, r.Victim, ""); err != nil {
+			return err
+		}
 	}
 	if sc.kill == everything {
 		st.redundant = st.watchRecovery(ctx, time.Now())

@@ -36,6 +36,10 @@ type system interface {
 	start(ctx context.Context, node string) error
 	// freeze suspends a node's agent with SIGSTOP and resumes it after hold.
 	freeze(ctx context.Context, node string, hold time.Duration) error
+	// suspend suspends all processes of a node with SIGSTOP, until they are killed.
+	suspend(ctx context.Context, node string) error
+	// reload makes every node read its configuration file again.
+	reload(ctx context.Context) error
 	// isVoter reports whether a node can become the Raft leader, and transferLeadership makes it the leader. For a
 	// manager with an external consensus store, isVoter returns true and transferLeadership does nothing.
 	isVoter(ctx context.Context, node string) (bool, error)
@@ -99,6 +103,15 @@ func retryUntil(ctx context.Context, what string, limit time.Duration, ok func(c
 
 func killAll(match func(process.Process) bool) error {
 	return process.KillAll(func() ([]process.Process, error) { return process.List(match) })
+}
+
+// suspendAll sends SIGSTOP to the matching processes.
+func suspendAll(match func(process.Process) bool) error {
+	all, err := process.List(match)
+	for _, p := range all {
+		_ = process.Signal(p.PID, syscall.SIGSTOP) // A backend may have exited.
+	}
+	return err
 }
 
 // freezeAll suspends the matching processes and resumes them after hold.
