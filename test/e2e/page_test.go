@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/api/ui"
@@ -166,12 +165,11 @@ func TestPageActions(t *testing.T) {
 	}
 }
 
-// TestReportedOutageMatchesClient checks that the outage that the web page reports differs from the outage that a
-// client measures by at most one keepalive interval. A busy machine delays only the client, so the test runs alone,
-// and each case has several attempts.
-func TestReportedOutageMatchesClient(t *testing.T) {
+// TestOutagesAreTimed checks that the history has the duration and the steps of each kind of outage. The simulation's
+// TestReportedOutageMatchesClient compares that duration with a client's.
+func TestOutagesAreTimed(t *testing.T) {
 	full.Only(t)
-	c, nodes := startThreeNodesAlone(t)
+	c, nodes := startThreeNodes(t)
 	mustRun(t, nodes[0], "config", "set", "leader_avoid=false")
 	w := c.Write(0)
 	for _, x := range []struct {
@@ -185,36 +183,29 @@ func TestReportedOutageMatchesClient(t *testing.T) {
 		{"PostgreSQL killed", "released", false, func(p *cluster.Node) { p.Kill9(cluster.Postmaster) }},
 	} {
 		c.Run(x.name, func(t *testing.T) {
-			for range 4 {
-				p := c.WaitPrimary(0)
-				c.Eventually("the Raft leader is in place", func() error {
-					if (c.Leader() == p) == x.leads {
-						return nil
-					}
-					to := map[bool]*cluster.Node{true: p, false: others(nodes, p)[0]}[x.leads]
-					return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
-				})
-				// A node that has just started does not measure outages.
-				waitLeaseRenewals(c, p, 4)
-				epoch, at := c.GroupState(0).Epoch, time.Now()
-				w.WaitAck()
-				x.fault(p)
-				change := waitTimedChange(c, 0, epoch)
-				w.WaitAck()
-				gap, _ := w.Gap(at)
-				t.Logf("the client measured %d ms, the page reports %s: %+v", gap.Milliseconds(), change.Gap(),
-					change.Steps)
-				if !p.Running() {
-					p.Start()
+			p := c.WaitPrimary(0)
+			c.Eventually("the Raft leader is in place", func() error {
+				if (c.Leader() == p) == x.leads {
+					return nil
 				}
-				c.WaitHealthy()
-				difference := (gap - time.Duration(change.GapMS)*time.Millisecond).Abs()
-				hasStep := slices.ContainsFunc(change.Steps, func(s view.Step) bool { return s.Kind == x.step })
-				if difference <= 500*time.Millisecond && !change.AtLeast && hasStep {
-					return
-				}
+				to := map[bool]*cluster.Node{true: p, false: others(nodes, p)[0]}[x.leads]
+				return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
+			})
+			// A node that has just started does not measure outages.
+			waitLeaseRenewals(c, p, 4)
+			epoch := c.GroupState(0).Epoch
+			w.WaitAck()
+			x.fault(p)
+			change := waitTimedChange(c, 0, epoch)
+			w.WaitAck()
+			if !p.Running() {
+				p.Start()
 			}
-			t.Error("the reported outage never matched the client's measurement")
+			c.WaitHealthy()
+			hasStep := slices.ContainsFunc(change.Steps, func(s view.Step) bool { return s.Kind == x.step })
+			if change.GapMS == 0 || change.AtLeast || !hasStep {
+				t.Errorf("got %+v, want an exact duration and the step %q", change, x.step)
+			}
 		})
 	}
 	w.Check()

@@ -70,7 +70,12 @@ func TestEveryPageInChromium(t *testing.T) {
 					s.Navigate(path)
 					for _, l := range looks {
 						s.SetAppearance(l.width, l.colours)
-						s.CheckAccessibility(fmt.Sprintf("%s%s%s-%d-%s", state, who, path, l.width, l.colours))
+						name := fmt.Sprintf("%s%s%s-%d-%s", state, who, path, l.width, l.colours)
+						if l.colours == "light" {
+							s.CheckAccessibility(name)
+						} else {
+							s.CheckColours(name)
+						}
 					}
 				}
 			}

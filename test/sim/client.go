@@ -97,7 +97,7 @@ func (c *client) executeOnce(ctx context.Context, target *machine, q any) (resul
 	err := c.w.send(c.conn, q)
 	var v any
 	if err == nil {
-		v, err = c.w.receive(c.conn, clientTimeout)
+		v, err = c.w.receive(c.conn, cmp.Or(c.w.clientTimeout, clientTimeout))
 	}
 	res, ok := v.(result)
 	if r, is := v.(refusal); is {
@@ -126,7 +126,7 @@ func (c *client) connect(ctx context.Context, to *machine) error {
 		c.next++
 		to = members[c.next%len(members)]
 	}
-	dctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	dctx, cancel := context.WithTimeout(ctx, cmp.Or(c.w.clientTimeout, 500*time.Millisecond))
 	defer cancel()
 	conn, err := c.w.net.Host(c.host).Dial(dctx, to.pgHost+":5432")
 	if err != nil {

@@ -60,7 +60,8 @@ type World struct {
 	states     map[uint64]string // serialized cluster states by Raft index, for comparison between nodes
 	background sync.WaitGroup
 
-	readInterval time.Duration // the time between a client's reads, or 0 for the default
+	readInterval  time.Duration // the time between a client's reads, or 0 for the default
+	clientTimeout time.Duration // replaces the timeouts of clients, unless it is zero
 }
 
 // origin identifies the server and the epoch that answered a client.

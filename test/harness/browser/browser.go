@@ -196,14 +196,6 @@ func (b *Tab) SetAppearance(width int64, colours string) {
 // if axe-core finds a violation. If MATRIARCH_SHOTS names a directory, it saves a screenshot there.
 func (b *Tab) CheckAccessibility(name string) {
 	b.t.Helper()
-	if dir := os.Getenv("MATRIARCH_SHOTS"); dir != "" {
-		png, err := run(b, chromedp.FullScreenshot(100))
-		b.must(nil, err)
-		b.must(nil, os.WriteFile(filepath.Join(dir, strings.ReplaceAll(name, "/", "_")+".png"), png, 0o644))
-	}
-	if b.Eval("document.documentElement.scrollWidth > innerWidth") == "true" {
-		b.t.Errorf("%s scrolls sideways", name)
-	}
 	tree, err := chromedp.Call(b.ctx, accessibility.GetFullAXTree, accessibility.GetFullAXTreeParams{})
 	b.must(nil, err)
 	named := []string{`"link"`, `"button"`, `"textbox"`, `"combobox"`, `"image"`, `"progressbar"`, `"heading"`}
@@ -213,6 +205,26 @@ func (b *Tab) CheckAccessibility(name string) {
 			b.t.Errorf("%s: a %s has no name", name, n.Role.Value)
 		}
 	}
+	b.checkAppearance(name, "rules: {'target-size': {enabled: true}}")
+}
+
+// CheckColours repeats the checks of CheckAccessibility that another colour scheme can affect.
+func (b *Tab) CheckColours(name string) {
+	b.t.Helper()
+	b.checkAppearance(name, "runOnly: ['color-contrast', 'link-in-text-block']")
+}
+
+// checkAppearance saves the screenshot, checks the page's width, and runs the rules of axe-core that axeOptions select.
+func (b *Tab) checkAppearance(name, axeOptions string) {
+	b.t.Helper()
+	if dir := os.Getenv("MATRIARCH_SHOTS"); dir != "" {
+		png, err := run(b, chromedp.FullScreenshot(100))
+		b.must(nil, err)
+		b.must(nil, os.WriteFile(filepath.Join(dir, strings.ReplaceAll(name, "/", "_")+".png"), png, 0o644))
+	}
+	if b.Eval("document.documentElement.scrollWidth > innerWidth") == "true" {
+		b.t.Errorf("%s scrolls sideways", name)
+	}
 	script, err := os.ReadFile(axe)
 	if err != nil {
 		b.t.Run("axe-core", func(t *testing.T) { t.Skip("this check needs axe-core ('make deps'):", err) })
@@ -221,9 +233,9 @@ func (b *Tab) CheckAccessibility(name string) {
 	if b.Eval("typeof axe") == "undefined" {
 		b.must(run(b, chromedp.Evaluate[bool](string(script)+";true")))
 	}
-	const runAxe = `axe.run({preload: false, resultTypes: ['violations'], rules: {'target-size': {enabled: true}}})
+	const runAxe = `axe.run({preload: false, resultTypes: ['violations'], %s})
 		.then(r => r.violations.map(v => v.id + ': ' + v.nodes[0].html + '\n' + v.nodes[0].failureSummary).join('\n'))`
-	if found := b.Eval(runAxe); found != "" {
+	if found := b.Eval(fmt.Sprintf(runAxe, axeOptions)); found != "" {
 		b.t.Errorf("%s: %s", name, found)
 	}
 }
