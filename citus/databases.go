@@ -66,6 +66,7 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		delete(p.recovery, at.Database)
 		delete(p.published, at.Database)
 		delete(p.jobChecks, at.Database)
+		delete(p.ownerChecks, at.Database)
 		delete(p.absences, at.Database)
 		left = append(left, at.Database)
 	}

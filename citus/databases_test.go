@@ -1,13 +1,18 @@
 package citus_test
 
 import (
+	"fmt"
 	"io"
 	"net"
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 
+	"matriarch/citus"
 	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
 )
@@ -71,14 +76,86 @@ func TestPreexistingDatabaseIsNotRecreated(t *testing.T) {
 	}
 }
 
+// describeProblems returns the problems of one database, and checks that the Raft leader and the status agree on them.
+func describeProblems(f *citustest.Cluster, want plan.Wanted) string {
+	f.T.Helper()
+	rep, err := f.Pool.Reconcile(f.T.Context(), f.Term, want)
+	problems := cituswording.Join(f.Pool.Admin.Status(f.T.Context(), []plan.Wanted{want})[0].Problems)
+	if found := cituswording.Join(rep.Problems); found != problems || problems != "" && rep.Synced {
+		f.T.Errorf("the status has the problems %q, but the leader has %q: %+v, %v", problems, found, rep, err)
+	}
+	return problems
+}
+
+// TestDroppedExtensionIsNotRecreated checks that a dropped extension is reported with its orphaned shards, also by a
+// new Raft leader and on a new primary, and that the runbook's remedy works.
+func TestDroppedExtensionIsNotRecreated(t *testing.T) {
+	t.Parallel()
+	const db = citustest.AppDB
+	f := citustest.NewCluster(t, 1)
+	f.ExtraDatabases = []string{"web"}
+	f.ReconcileUntilSynced()
+	f.CreateItems(10)
+	worker := f.Servers[1]
+	var shards []string
+	worker.Get(db, &shards, `SELECT array(SELECT logicalrelid::text || '_' || shardid FROM pg_dist_shard
+		JOIN pg_dist_placement USING (shardid) JOIN pg_dist_local_group USING (groupid) ORDER BY shardid)`)
+	expectDropped := func(g fsm.GroupID) {
+		t.Helper()
+		f.TryReconcile()
+		got := describeProblems(f, f.Want())
+		if !strings.Contains(got, fmt.Sprint("extension citus was dropped on group ", g)) ||
+			!strings.Contains(got, "on group 1 still contain their data: 8 in all, from public."+shards[0]) {
+			t.Errorf("problems %q, want the extension of group %d and the shards of group 1", got, g)
+		}
+		var exists bool
+		if f.Servers[g].Get(db, &exists, "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')"); exists {
+			t.Fatalf("the extension was created again on group %d", g)
+		}
+		if got := describeProblems(f, f.Wants()[1]); got != "" {
+			t.Errorf("the other database has the problems %q", got)
+		}
+	}
+
+	worker.Exec(db, "DROP EXTENSION citus CASCADE")
+	expectDropped(1)
+	worker.Exec(db, "CREATE EXTENSION citus")
+	f.Servers[0].Exec(db, "UPDATE pg_dist_node SET isactive = false WHERE groupid = 1 AND noderole = 'primary'")
+	f.ReconcileUntilSynced()
+	f.CheckItemCount(f.Servers[0], 10)
+	f.CheckItemCount(worker, 10)
+
+	f.Servers[0].Exec(db, "DROP EXTENSION citus CASCADE")
+	expectDropped(0)
+	f.ChangePrimary(0, f.Servers[0].StartStandby())
+	f.Pool.Close()
+	f.Pool = citus.NewPool(citustest.Credentials)
+	f.Pool.Dialer.TimeoutFactor = citustest.TimeoutFactor
+	f.Term++
+	expectDropped(0)
+	f.Servers[0].Exec(db, "CREATE EXTENSION citus")
+	f.ReconcileUntilSynced()
+	var ids []int
+	worker.Get(db, &ids, "SELECT array(SELECT id FROM "+strings.Join(shards, " UNION ALL SELECT id FROM ")+")")
+	if len(ids) != 10 {
+		t.Errorf("the orphaned shards have the rows %v, want 10", ids)
+	}
+	worker.Exec(db, "DROP TABLE "+strings.Join(shards, ", "))
+	if !worker.Real { // The stand-in's distributed tables outlive the extension.
+		return
+	}
+	f.CreateItems(10)
+	f.CheckItemCount(worker, 10)
+}
+
 // TestStatusReportsOwnersWhoCannotConnect checks that the status names a table owner who cannot log in between nodes.
 // Citus creates and copies tables as their owner.
 func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
-	full.Only(t)
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.CreateItems(10)
-	status := func() string { return cituswording.Join(f.Pool.Admin.Status(t.Context(), f.Wants())[0].Problems) }
+	f.Pool.OwnerCheckInterval = 0
+	status := func() string { return describeProblems(f, f.Want()) }
 	if got := status(); got != "" {
 		t.Fatal(got)
 	}
@@ -97,6 +174,23 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 	c.Exec(citustest.AppDB, `ALTER ROLE "The Shop" NOLOGIN`)
 	if got := status(); !strings.Contains(got, `ALTER ROLE "The Shop" LOGIN`) {
 		t.Error(got)
+	}
+	if !c.Real { // The stand-in checks connections only for superusers.
+		return
+	}
+	// Only the coordinator lacks the password, and it needs none to connect to itself.
+	c.Exec(citustest.AppDB, `ALTER ROLE "The Shop" LOGIN`, `REVOKE team FROM "The Shop"`)
+	f.Servers[1].Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (0, 'The Shop', 'password=secret')")
+	var hbaFile string
+	c.Get(citustest.AppDB, &hbaFile, "SHOW hba_file")
+	c.Stop(syscall.SIGINT)
+	if err := os.WriteFile(hbaFile, []byte("host all all 127.0.0.0/8 trust\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.Start()
+	f.Pool.Close()
+	if got := status(); !strings.Contains(got, "as that role to group 1") {
+		t.Errorf("problems %q, want the worker that refuses the role", got)
 	}
 }
 

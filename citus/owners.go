@@ -2,10 +2,10 @@ package citus
 
 import (
 	"context"
-	"fmt"
+	"maps"
 	"slices"
-	"strings"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -18,14 +18,13 @@ import (
 // tableOwner is a PostgreSQL role that owns distributed tables, and that may be unable to connect between nodes because
 // Matriarch's rules in pg_hba.conf do not admit the role.
 type tableOwner struct {
-	group    fsm.GroupID // the group whose primary was queried
 	name     string
 	table    string // one of its tables
 	canLogin bool
 }
 
-// problem returns the diagnostic that explains why the server at addr has refused the table owner's login.
-func (o tableOwner) problem(addr plan.Addr, usesCertificates bool) plan.Finding {
+// problem returns the diagnostic that explains why the primary of group g has refused the table owner's login.
+func (o tableOwner) problem(g fsm.GroupID, addr plan.Addr, usesCertificates bool) plan.Finding {
 	code := plan.OwnerWithoutPassword
 	switch {
 	case !o.canLogin:
@@ -33,85 +32,121 @@ func (o tableOwner) problem(addr plan.Addr, usesCertificates bool) plan.Finding 
 	case usesCertificates:
 		code = plan.OwnerWithoutLinkRole
 	}
-	return code.With(o.name, o.table, o.group, addr, pgformat.QuoteIdent(o.name))
+	return code.With(o.name, o.table, g, addr, pgformat.QuoteIdent(o.name))
+}
+
+// ownerCheck is the result of the Raft leader's last search for refused table owners in one database.
+type ownerCheck struct {
+	at      time.Time
+	refused []plan.Finding
+}
+
+// checkOwners returns the refused table owners of the round's database. It searches again if the last result is older
+// than the pool's OwnerCheckInterval. A switchover that begins to pause clients cancels the search.
+//
+// A new primary may lack a password file that the old one had, so a change of primary makes the search due. It is left
+// to the next round, because clients may be waiting for the addresses in other databases.
+func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []plan.Finding {
+	last := r.ownerChecks[r.want.Database]
+	if havePrimariesChanged {
+		r.ownerChecks[r.want.Database] = ownerCheck{refused: last.refused}
+		return last.refused
+	}
+	if r.seen[0].Extension == "" {
+		return nil
+	}
+	if time.Since(last.at) < r.OwnerCheckInterval {
+		return last.refused
+	}
+	ctx, done := r.Gate.yieldToPause(ctx)
+	defer done()
+	refused := r.Admin.findRefusedOwners(ctx, r.want, r.seen, r.borrowSession)
+	if ctx.Err() != nil {
+		return last.refused
+	}
+	r.ownerChecks[r.want.Database] = ownerCheck{at: time.Now(), refused: refused}
+	return refused
 }
 
 // findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus
 // creates, copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail
 // for all roles.
 func (adm *Admin) findRefusedOwners(
-	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual,
+	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open sessionOpener,
 ) []plan.Finding {
 	if seen[0].Extension == "" {
 		return nil
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	var found []tableOwner
-	for g, at := range want.PrimaryEndpoints() {
-		if a := seen[g]; a.Extension == "" || a.LocalGroup != g {
-			continue
-		}
+	found := map[string]tableOwner{}
+	groups, primaries := listGroupsWithMetadata(want, seen), want.PrimaryEndpoints()
+	for _, g := range groups {
 		wg.Go(func() {
-			owners, _ := adm.listOwnersWithoutCredentials(ctx, g, at) // The status already reports a failed server.
+			owners, _ := adm.listOwnersWithoutCredentials(ctx, primaries[g], open) // A failed server is reported anyway.
 			mu.Lock()
 			defer mu.Unlock()
-			found = append(found, owners...)
+			for _, o := range owners {
+				if _, isKnown := found[o.name]; !isKnown || !o.canLogin {
+					found[o.name] = o
+				}
+			}
 		})
 	}
 	wg.Wait()
 	if len(found) == 0 {
 		return nil
 	}
-	slices.SortFunc(found, func(a, b tableOwner) int {
-		return strings.Compare(fmt.Sprint(a.group, a.name), fmt.Sprint(b.group, b.name))
-	})
-	return adm.findFailedLogins(ctx, want, found)
+	return adm.findFailedLogins(ctx, want, groups, found)
 }
 
 // listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have neither the
-// right to use the cluster's certificates nor a password in pg_dist_authinfo.
+// right to use the cluster's certificates nor a password in pg_dist_authinfo. Matriarch itself maintains the
+// credentials of the operator's superuser.
 func (adm *Admin) listOwnersWithoutCredentials(
-	ctx context.Context, g fsm.GroupID, at plan.Endpoint,
+	ctx context.Context, at plan.Endpoint, open sessionOpener,
 ) ([]tableOwner, error) {
 	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
 			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
 		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
 		FROM pg_dist_partition t JOIN pg_class c ON c.oid = t.logicalrelid JOIN pg_roles r ON r.oid = c.relowner
-		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (EXISTS (SELECT FROM linked l WHERE l.oid = r.oid)
+		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (r.rolname = $2
+			OR EXISTS (SELECT FROM linked l WHERE l.oid = r.oid)
 			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname)))
 		GROUP BY r.rolname, r.rolcanlogin`
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
-	q, closeSession, err := adm.Dialer.DialOnce(ctx, at)
+	q, closeSession, err := open(ctx, at)
 	if err != nil {
 		return nil, err
 	}
 	defer closeSession()
 	return metadata.Collect(ctx, q, func(o *tableOwner) []any {
-		o.group = g
 		return []any{&o.name, &o.table, &o.canLogin}
-	}, sql, pgformat.LinkRole)
+	}, sql, pgformat.LinkRole, adm.Dialer.Superuser())
 }
 
-// findFailedLogins makes Citus connect from the coordinator as each table owner, and returns the failures. The real
-// attempt is needed because the user's own rules in pg_hba.conf may admit the owner.
+// findFailedLogins makes Citus connect from the coordinator to the given groups as each table owner, and returns each
+// owner's first failure. The real attempt is needed because the user's own rules in pg_hba.conf may admit the owner.
 func (adm *Admin) findFailedLogins(
-	ctx context.Context, want plan.Wanted, owners []tableOwner,
+	ctx context.Context, want plan.Wanted, groups []fsm.GroupID, owners map[string]tableOwner,
 ) (problems []plan.Finding) {
 	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	// The status already reports a coordinator that does not answer.
 	_ = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
-		for _, o := range owners {
-			at, ok := want.Primaries[o.group].Addr, false
-			err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-				if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(o.name)); err != nil {
-					return err
+		for _, name := range slices.Sorted(maps.Keys(owners)) {
+			for _, g := range groups {
+				at, ok := want.Primaries[g].Addr, false
+				err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+					if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(name)); err != nil {
+						return err
+					}
+					return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
+				})
+				if err == nil && !ok {
+					problems = append(problems, owners[name].problem(g, at, adm.Dialer.Security().UsesCertificates()))
+					break
 				}
-				return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
-			})
-			if err == nil && !ok {
-				problems = append(problems, o.problem(at, adm.Dialer.Security().UsesCertificates()))
 			}
 		}
 		return nil

@@ -19,15 +19,19 @@ import (
 type Pool struct {
 	Dialer *metadata.Dialer
 	Admin  Admin
-	Gate   Gate // Its lock guards the fields below.
+	// OwnerCheckInterval is the time between two searches for table owners that cannot log in between nodes.
+	OwnerCheckInterval time.Duration
 
-	term       uint64
-	recovery   map[string]lastRecovery // by database
-	published  map[string]string       // by database: the primaries whose addresses were last written
-	jobChecks  map[string]jobCheck     // by database
-	absences   plan.Absences
-	sessionsMu sync.Mutex // guards sessions among the goroutines of one reconciliation round
-	sessions   map[plan.Endpoint]*metadata.Session
+	Gate Gate // Its lock guards the fields below.
+
+	term        uint64
+	recovery    map[string]lastRecovery // by database
+	published   map[string]string       // by database: the primaries whose addresses were last written
+	jobChecks   map[string]jobCheck     // by database
+	ownerChecks map[string]ownerCheck   // by database
+	absences    plan.Absences
+	sessionsMu  sync.Mutex // guards sessions among the goroutines of one reconciliation round
+	sessions    map[plan.Endpoint]*metadata.Session
 
 	// BeforeRecovery is a hook for tests. It runs after the primaries are verified and before prepared transactions are
 	// recovered.
@@ -48,6 +52,7 @@ func NewPool(cfg metadata.Config) *Pool {
 		Dialer: dialer, Admin: Admin{Dialer: dialer, RecoverEvery: time.Minute},
 		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]lastRecovery{},
 		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
+		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: 10 * time.Second,
 	}
 }
 
@@ -101,6 +106,12 @@ func (p *Pool) session(ctx context.Context, at plan.Endpoint) (*metadata.Session
 	p.sessions[at] = s
 	p.sessionsMu.Unlock()
 	return s, nil
+}
+
+// borrowSession is a sessionOpener for the pool's own sessions, which stay open.
+func (p *Pool) borrowSession(ctx context.Context, at plan.Endpoint) (metadata.Querier, func(), error) {
+	s, err := p.session(ctx, at)
+	return s, func() {}, err
 }
 
 // existingSession returns the open session with an endpoint, or nil.

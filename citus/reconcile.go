@@ -30,6 +30,8 @@ type Report struct {
 	Rows        []RowStatus     `json:"rows"`
 	FailingJobs []FailingJob    `json:"failing_jobs,omitempty"`
 	Error       string          `json:"error,omitempty"` // the text of the error that Reconcile returned
+	// Misroutes means that a primary's row in pg_dist_node was wrong in a round that failed, and may still be wrong.
+	Misroutes bool `json:"misroutes,omitempty"`
 }
 
 // RowStatus compares the wanted address of one server with its row in the coordinator's pg_dist_node.
@@ -44,12 +46,6 @@ type RowStatus struct {
 	Extension string      `json:"extension,omitempty"`
 }
 
-// HasWrongAddress reports whether the coordinator's pg_dist_node had a wrong address for a worker group's primary,
-// although that primary answered.
-func (r RowStatus) HasWrongAddress() bool {
-	return r.Group != 0 && r.Role == plan.RolePrimary && r.NodeID != 0 && r.Answered && r.Actual != r.Wanted
-}
-
 // Reconcile reads the Citus metadata of one database on every primary, and corrects the differences from want. The Raft
 // leader calls it repeatedly, with its current term.
 //
@@ -61,8 +57,10 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	}
 	defer p.Gate.mu.Unlock()
 	r := round{Pool: p, want: want, report: Report{Database: want.Database}, timedOut: map[fsm.GroupID]error{}}
-	if now := fingerprint(want); p.published[want.Database] != now {
-		p.published[want.Database] = now
+	primaries := fingerprint(want)
+	havePrimariesChanged := p.published[want.Database] != primaries
+	if havePrimariesChanged {
+		p.published[want.Database] = primaries
 		r.publishAddresses(ctx)
 	}
 	r.observeAll(ctx)
@@ -75,11 +73,16 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if !r.apply(ctx, steps) {
 		return r.report, ErrPaused
 	}
+	orphans := r.Admin.findOrphanedShards(ctx, r.want, r.seen, r.borrowSession)
+	r.report.Problems = slices.Concat(r.report.Problems, orphans, r.checkOwners(ctx, havePrimariesChanged))
 	r.fillReport(ctx, steps)
 	r.report.FailingJobs = r.findFailingJobs(ctx)
 	err := errors.Join(r.errs...)
 	if err != nil {
 		r.report.Error = err.Error()
+		r.report.Misroutes = slices.ContainsFunc(steps, func(s plan.Step) bool {
+			return plan.CorrectsRouting(s, r.seen)
+		})
 	}
 	return r.report, err
 }
@@ -262,11 +265,8 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 		r.report.Waits = plan.Waits(r.want, r.seen)
 	}
 	if len(r.report.Waits) > 0 {
-		borrow := func(ctx context.Context, at plan.Endpoint) (metadata.Querier, func(), error) {
-			s, err := r.session(ctx, at)
-			return s, func() {}, err
-		}
-		r.report.Waits = append(r.report.Waits, metadata.FindMetadataLockers(ctx, r.want, r.seen, borrow)...)
+		lockers := metadata.FindMetadataLockers(ctx, r.want, r.seen, r.borrowSession)
+		r.report.Waits = append(r.report.Waits, lockers...)
 	}
 	r.report.Synced = errors.Join(r.errs...) == nil &&
 		len(r.report.Differences)+len(r.report.Problems)+len(r.report.Waits) == 0

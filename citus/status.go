@@ -110,7 +110,9 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
 	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
 	d.Prepared = adm.listOldPrepared(want, seen)
-	d.Problems = append(plan.Problems(want, seen), adm.findRefusedOwners(ctx, want, seen)...)
+	d.Problems = slices.Concat(plan.Problems(want, seen),
+		adm.findOrphanedShards(ctx, want, seen, adm.Dialer.DialOnce),
+		adm.findRefusedOwners(ctx, want, seen, adm.Dialer.DialOnce))
 	if len(d.Waits) > 0 {
 		d.Waits = append(d.Waits, metadata.FindMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)
 	}
@@ -172,4 +174,14 @@ func (adm *Admin) listOldPrepared(want plan.Wanted, seen map[fsm.GroupID]plan.Ac
 		}
 	}
 	return out
+}
+
+// sessionOpener returns a session with an endpoint, and a function that the caller must call when it is done.
+type sessionOpener func(context.Context, plan.Endpoint) (metadata.Querier, func(), error)
+
+// listGroupsWithMetadata lists the groups whose primary has answered, and has the Citus metadata of that group.
+func listGroupsWithMetadata(want plan.Wanted, seen map[fsm.GroupID]plan.Actual) []fsm.GroupID {
+	return slices.DeleteFunc(want.Groups(), func(g fsm.GroupID) bool {
+		return seen[g].Extension == "" || seen[g].LocalGroup != g
+	})
 }

@@ -25,15 +25,19 @@ func TestReconcileErrorNamesBlocker(t *testing.T) {
 		g.Pool = citus.NewPool(citustest.Credentials)
 		g.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
 		g.Pool.Dialer.LockWait = 5 * time.Second // A busy machine needs time to find the blocker.
+		var rep citus.Report
 		var err error
 		for end := time.Now().Add(citustest.Timeout); time.Now().Before(end); {
-			_, err = g.Pool.Reconcile(t.Context(), f.Term, f.Want())
+			rep, err = g.Pool.Reconcile(t.Context(), f.Term, f.Want())
 			if err != nil && strings.Contains(err.Error(), "ROLLBACK PREPARED 'xa1'") {
 				break
 			}
 		}
 		if err == nil || !strings.Contains(err.Error(), "prepared transaction 'xa1'") {
 			t.Errorf("%s: %v, want it to name the transaction", lock, err)
+		}
+		if isRowVisible := len(rep.Differences) > 0; rep.Misroutes != isRowVisible {
+			t.Errorf("%s: report %+v, want it to say that the wrong row remains", lock, rep)
 		}
 		g.Pool.Close()
 		f.RollbackPrepared(c, "xa1")

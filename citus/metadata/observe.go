@@ -75,6 +75,8 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	}
 	a.Timeline = fsm.Timeline(tl)
 	if a.Extension == "" {
+		// Matriarch creates its tables after the extension, and DROP EXTENSION leaves them.
+		a.ExtensionDropped = a.Ready
 		a.Ready = false
 		return a, nil
 	}

@@ -19,7 +19,8 @@ func Diff(want Wanted, actual map[fsm.GroupID]Actual) []Step {
 	for _, g := range want.Groups() {
 		a, ok := actual[g]
 		changesOwner := a.HasOtherOwner && areAllManaged
-		if ok && !a.InRecovery && !a.Dropped && (a.Missing || a.Extension == "" || !a.Ready || changesOwner) {
+		wasDropped := a.Dropped || a.ExtensionDropped
+		if ok && !a.InRecovery && !wasDropped && (a.Missing || a.Extension == "" || !a.Ready || changesOwner) {
 			d.add(CreateExtension{Group: g, ChangesOwner: changesOwner})
 		}
 	}
@@ -54,6 +55,9 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 			out = append(out, DatabaseDropped.With(g, want.Primaries[g].Addr, want.Database))
 			continue
 		}
+		if a.ExtensionDropped {
+			out = append(out, ExtensionDropped.With(g, want.Primaries[g].Addr))
+		}
 		if ok && a.LocalGroup != 0 && a.LocalGroup != g {
 			out = append(out, WrongLocalGroup.With(g, a.LocalGroup))
 		}
@@ -68,6 +72,29 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 		}
 	}
 	return out
+}
+
+// CorrectsRouting reports whether the step corrects a primary's row in pg_dist_node. Until the step succeeds, queries
+// through the server on which it runs cannot reach that primary.
+func CorrectsRouting(step Step, actual map[fsm.GroupID]Actual) bool {
+	isPrimary := func(nodeID int) bool {
+		return slices.ContainsFunc(actual[step.RunsOn()].Rows, func(r Row) bool {
+			return r.NodeID == nodeID && r.IsPrimary()
+		})
+	}
+	switch s := step.(type) {
+	case UpdateNode:
+		return isPrimary(s.NodeID)
+	case UpdateRow:
+		return isPrimary(s.NodeID)
+	case CopyRow:
+		return s.Row.IsPrimary()
+	case FixRow:
+		return s.Row.IsPrimary() != s.Was.IsPrimary()
+	case ActivateNode:
+		return true
+	}
+	return false
 }
 
 // Waits returns what the reconciliation of the metadata is waiting for, such as a missing primary or Citus' metadata

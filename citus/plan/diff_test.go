@@ -791,3 +791,19 @@ func (m *model) checkNodeIDs(known map[fsm.GroupID]int) {
 		known[r.Group] = r.NodeID
 	}
 }
+
+func TestOnlyTheRowsOfPrimariesAffectRouting(t *testing.T) {
+	primary, standby := Row{NodeID: 2, Role: RolePrimary}, Row{NodeID: 3, Role: RoleSecondary}
+	actual := map[fsm.GroupID]Actual{0: {Rows: []Row{primary, standby}}, 1: {Rows: []Row{primary, standby}}}
+	for step, want := range map[Step]bool{
+		UpdateNode{NodeID: 2}: true, UpdateNode{NodeID: 3}: false,
+		UpdateRow{Node: 1, NodeID: 2}: true, UpdateRow{Node: 1, NodeID: 3}: false,
+		CopyRow{Row: primary}: true, CopyRow{Row: standby}: false,
+		FixRow{Was: standby, Row: primary}: true, FixRow{Was: standby, Row: standby}: false,
+		ActivateNode{Row: primary}: true, AddNode{Group: 2}: false,
+	} {
+		if got := CorrectsRouting(step, actual); got != want {
+			t.Errorf("%T%+[1]v: got %v, want %v", step, got, want)
+		}
+	}
+}

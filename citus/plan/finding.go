@@ -47,6 +47,8 @@ const (
 const (
 	WrongServer          FindingCode = "wrong_server"        // group, address, in recovery, timeline, wanted timeline
 	DatabaseDropped      FindingCode = "database_dropped"    // group, address, database
+	ExtensionDropped     FindingCode = "extension_dropped"   // group, address
+	ShardsOrphaned       FindingCode = "shards_orphaned"     // group, number of shards, first shard, last shard
 	WrongLocalGroup      FindingCode = "wrong_local_group"   // group, the server's own group number
 	MetadataLost         FindingCode = "metadata_lost"       // group, nodeid
 	VersionMismatch      FindingCode = "version_mismatch"    // group, library, package, extension
@@ -98,6 +100,15 @@ func (code FindingCode) With(args ...any) Finding {
 		f.Args = append(f.Args, fmt.Sprint(arg))
 	}
 	return f
+}
+
+// FailsQueries reports whether the finding is a problem that makes the distributed queries of clients fail.
+func (f Finding) FailsQueries() bool {
+	switch f.Code {
+	case DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutLinkRole, OwnerWithoutPassword:
+		return true
+	}
+	return false
 }
 
 // InDatabase returns a copy of findings with the Database field of each element set to database.

@@ -31,21 +31,22 @@ const (
 
 // Actual is the observed state of one group's primary, with the Citus metadata that it has in one database.
 type Actual struct {
-	Missing       bool             // the database does not exist
-	Dropped       bool             // the database is missing, but existed before
-	Extension     string           // version; empty: not created
-	Library       fsm.CitusVersion // of the loaded library
-	Package       fsm.CitusVersion // in citus.control; read only in short-lived sessions, because that is slow
-	Ready         bool             // schema matriarch is complete and pg_dist_authinfo is current
-	HasOtherOwner bool             // the extension does not belong to the role of Matriarch's sessions
-	InRecovery    bool
-	Timeline      fsm.Timeline // 0 in recovery
-	LocalGroup    fsm.GroupID
-	NextGroup     fsm.GroupID    // the next value of pg_dist_groupid_seq; 0: not known
-	Rows          []Row          // by nodeid
-	Pool          map[int]string // pg_dist_poolinfo, by nodeid
-	Prepared      []Prepared     // the oldest prepared transactions of the whole server
-	AuthinfoHash  string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
+	Missing          bool             // the database does not exist
+	Dropped          bool             // the database is missing, but existed before
+	Extension        string           // version; empty: not created
+	ExtensionDropped bool             // the extension is missing, but existed before
+	Library          fsm.CitusVersion // of the loaded library
+	Package          fsm.CitusVersion // in citus.control; read only in short-lived sessions, because that is slow
+	Ready            bool             // schema matriarch is complete and pg_dist_authinfo is current
+	HasOtherOwner    bool             // the extension does not belong to the role of Matriarch's sessions
+	InRecovery       bool
+	Timeline         fsm.Timeline // 0 in recovery
+	LocalGroup       fsm.GroupID
+	NextGroup        fsm.GroupID    // the next value of pg_dist_groupid_seq; 0: not known
+	Rows             []Row          // by nodeid
+	Pool             map[int]string // pg_dist_poolinfo, by nodeid
+	Prepared         []Prepared     // the oldest prepared transactions of the whole server
+	AuthinfoHash     string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
 }
 
 // HasVersionMismatch reports whether Citus refuses to work in the database, because the library rejects the version of

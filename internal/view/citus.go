@@ -43,6 +43,20 @@ func (m Metadata) Verdict() string {
 	return "in sync"
 }
 
+// failsQueries reports whether the Raft leader has found a defect that makes the distributed queries of clients fail.
+func (m Metadata) failsQueries() bool {
+	return slices.ContainsFunc(m.Problems, plan.Finding.FailsQueries) ||
+		slices.ContainsFunc(m.Rows, func(r citus.Report) bool { return r.Misroutes })
+}
+
+// ContradictsMetadata reports whether queries fail although the Raft leader has found the Citus metadata in sync. The
+// cause may be one that 'matriarch citus status' also tests, such as a connection pooler, so the verdict is not shown.
+func (c Cluster) ContradictsMetadata() bool {
+	return c.Metadata != nil && c.Metadata.Synced && slices.ContainsFunc(c.Problems, func(p Problem) bool {
+		return p.Code == problemClientsFail || p.Code == problemCitusVersion
+	})
+}
+
 // newMetadata converts the Raft leader's report on the Citus metadata to its displayable form. It returns nil if r is
 // nil.
 func newMetadata(r *leader.MetadataReport) *Metadata {

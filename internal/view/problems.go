@@ -226,10 +226,16 @@ func (st Status) failsafeActive() bool {
 
 func (f *problemFinder) checkCitus() {
 	md := f.cluster.Metadata
+	coordinator, hasCoordinator := f.st.State.Primary(0)
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:
 		f.addForCluster("citus-metadata", "Citus metadata has not been checked yet")
+	case md.failsQueries() && hasCoordinator:
+		p := f.add(problemClientsFail, 0, coordinator.Name, "distributed queries fail").
+			withDetail(strings.Join(append(slices.Clone(md.Differences), md.Error), "; "))
+		p.Reaction = "keeps checking the Citus metadata, and does not fail over"
+		p.Step = NextStep{Command: "matriarch citus status"}
 	case md.Error != "":
 		f.addForCluster("citus-metadata", "could not update the Citus metadata").withDetail(md.Error)
 	case !md.Synced:

@@ -2,8 +2,10 @@ package view_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -55,5 +57,30 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 		if !slices.Equal(got, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, got, tc.want)
 		}
+	}
+}
+
+func TestCitusProblemsThatClientsFeelFailTheCheck(t *testing.T) {
+	for code, isFelt := range map[plan.FindingCode]bool{
+		plan.OwnerWithoutPassword: true, plan.OwnerWithoutLinkRole: true, plan.ExtensionDropped: true,
+		plan.DatabaseDropped: true, plan.MetadataLost: true, plan.OwnerCannotLogIn: false, plan.ForeignClone: false,
+	} {
+		c := view.NewCluster(statusWith(func(st *view.Status) {
+			st.Metadata.Synced = false
+			st.Metadata.Problems = []plan.Finding{{Code: code}}
+		}))
+		if slices.ContainsFunc(c.Problems, view.Problem.FailsCheck) != isFelt ||
+			strings.HasPrefix(c.Summary.Headline, c.HealthyHeadline()) == isFelt {
+			t.Errorf("%s: headline %q, problems %+v", code, c.Summary.Headline, c.Problems)
+		}
+	}
+}
+
+func TestFailingClientsContradictMetadataInSync(t *testing.T) {
+	if view.NewCluster(viewtest.Healthy()).ContradictsMetadata() {
+		t.Error("a healthy cluster hides the verdict on its metadata")
+	}
+	if !view.NewCluster(statusWith(failProbe(viewtest.Coord1, fsm.ProbeWorkers, "refused"))).ContradictsMetadata() {
+		t.Error("the metadata is called in sync although the coordinator cannot query a worker")
 	}
 }

@@ -769,18 +769,12 @@ func TestHeadlines(t *testing.T) {
 	states["a new leader"] = statusWith(startFrom(viewtest.NoPrimary),
 		func(st *view.Status) { delete(st.SinceKeepalive, viewtest.Work2) })
 	states["a note"] = statusWith(editStandby(func(r *fsm.Report) { r.SetAsideCount = 1 }))
-	wrongRow := func(err string) edit {
-		return func(st *view.Status) {
-			st.Metadata = &leader.MetadataReport{Error: err, Rows: []citus.Report{{Rows: []citus.RowStatus{
-				{Group: 1, Role: "primary", NodeID: 2, Answered: true, Wanted: "b:5432", Actual: "a:5432"},
-				{Group: 2, Role: "primary", Answered: true, Wanted: "c:5432", Actual: "none"},
-			}}}}
-		}
-	}
-	states["a stuck row"] = statusWith(startFrom(viewtest.Degraded), wrongRow("lock timeout"))
-	states["a repaired row"] = statusWith(wrongRow(""))
+	states["a stuck row"] = statusWith(startFrom(viewtest.Degraded), func(st *view.Status) {
+		st.Metadata = &leader.MetadataReport{Error: "lock timeout", Rows: []citus.Report{{Misroutes: true}}}
+	})
+	states["a repaired row"] = statusWith(func(st *view.Status) { st.Metadata.Synced = false })
 	want := map[string]string{
-		"a stuck row":    "! Queries may not reach group 1: pg_dist_node has a wrong address",
+		"a stuck row":    "X Group 0 is not serving clients on coord-1",
 		"a repaired row": "! All groups accept writes. At risk: Citus metadata is not in sync",
 		"healthy":        " All groups accept writes",
 		"a note":         " All groups accept writes",

@@ -75,9 +75,6 @@ func newSummary(st Status, c Cluster) Summary {
 		}
 	case p.Grade == Down:
 		s.Headline, s.Key = noWritesHeadline(st, c.Problems, p.Since), noWritesHeadline(st, c.Problems, time.Time{})
-	case c.DescribeMisrouting() != "":
-		p = newProblem("citus-metadata")
-		s.Headline = c.DescribeMisrouting()
 	case p.Grade == Risk:
 		s.Headline, s.Key = healthyHeadline+". "+riskHeadline(c, p), p.Key()
 	case p.Code == problemPaused || p.Code == problemMaintenance || p.Code == problemMaintenanceOverdue:
@@ -129,26 +126,6 @@ func findFullDisk(st Status, group fsm.GroupID) string {
 		return n.Name
 	}
 	return ""
-}
-
-// DescribeMisrouting returns a headline if pg_dist_node has a wrong address for some group and the Raft leader has
-// failed to correct it. Otherwise it returns "".
-func (c Cluster) DescribeMisrouting() string {
-	if c.Metadata == nil || c.Metadata.Error == "" { // A successful reconciliation has repaired all rows.
-		return ""
-	}
-	var ids []fsm.GroupID
-	for _, db := range c.Metadata.Rows {
-		for _, row := range db.Rows {
-			if row.HasWrongAddress() {
-				ids = append(ids, row.Group)
-			}
-		}
-	}
-	if len(ids) == 0 {
-		return ""
-	}
-	return "Queries may not reach " + groupList(ids) + ": pg_dist_node has a wrong address"
 }
 
 // noMajorityHeadline returns the headline for a Raft voter that has no leader. The wording is cautious, because the

@@ -90,6 +90,13 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 		}
 	})
 
+	c.Run("status --check fails while a table's owner cannot reach the workers", func(*testing.T) {
+		c1.Exec("app", "ALTER TABLE notes OWNER TO plain")
+		waitStatusCheck(c, a1, 1, "role plain owns table public.notes")
+		c1.Exec("app", "ALTER TABLE notes OWNER TO linked")
+		waitStatusCheck(c, a1, 0, "All groups accept writes")
+	})
+
 	c.Run("no other login is possible", func(t *testing.T) {
 		pair := func(name string) *tls.Certificate {
 			file := filepath.Join(c1.Dir, "pg", "tls", name)

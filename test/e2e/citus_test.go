@@ -50,6 +50,17 @@ func withWorkers(t *testing.T) *cluster.Cluster {
 	return c
 }
 
+// waitStatusCheck waits until `status --check` exits with the given code, and prints the given text.
+func waitStatusCheck(c *cluster.Cluster, from *cluster.Node, code int, text string) {
+	c.T.Helper()
+	c.Eventually("status --check says "+text, func() error {
+		if r := from.CLI("status", "--check"); r.Code != code || !strings.Contains(r.Out, text) {
+			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
+		}
+		return nil
+	})
+}
+
 // waitMetadataInSync waits until `citus status --check` succeeds, and returns its result.
 func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) []citus.DatabaseStatus {
 	c.T.Helper()
@@ -121,25 +132,17 @@ func TestCitus(t *testing.T) {
 	})
 
 	c.Run("status --check needs a client that reaches every worker", func(*testing.T) {
-		expectCheck := func(code int, text string) {
-			c.Eventually("status --check says "+text, func() error {
-				if r := a1.CLI("status", "--check"); r.Code != code || !strings.Contains(r.Out, text) {
-					return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-				}
-				return nil
-			})
-		}
-		expectCheck(0, "All groups accept writes")
+		waitStatusCheck(c, a1, 0, "All groups accept writes")
 		// Only the coordinator's connections to the workers fail, and only for the probe's role.
 		coord := c.WaitPrimary(0)
 		coord.Exec("app", "INSERT INTO pg_dist_authinfo VALUES (0, 'matriarch_probe', 'sslcert=/nonexistent')")
-		expectCheck(1, "could not query group 1 in database app")
+		waitStatusCheck(c, a1, 1, "could not query group 1 in database app")
 		coord.Exec("app", "DELETE FROM pg_dist_authinfo WHERE rolename = 'matriarch_probe'")
 		// Every distributed query needs the catalog of shard placements.
 		coord.Exec("app", "REVOKE SELECT ON pg_dist_placement FROM PUBLIC")
-		expectCheck(1, "pg_dist_placement")
+		waitStatusCheck(c, a1, 1, "pg_dist_placement")
 		coord.Exec("app", "GRANT SELECT ON pg_dist_placement TO PUBLIC")
-		expectCheck(0, "All groups accept writes")
+		waitStatusCheck(c, a1, 0, "All groups accept writes")
 	})
 
 	c.Run("a manually changed row is repaired", func(t *testing.T) {

@@ -154,7 +154,7 @@ func (p *pageData) fillSummary() {
 	}
 	p.Facts = append(p.Facts,
 		fmt.Sprintf("Raft leader %s reaches %d of %d voters", f.Raft.Leader, voters, len(f.Raft.Voters)))
-	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus {
+	if md := f.Metadata; md != nil && p.st.State.Cluster.Settings.Citus && !f.ContradictsMetadata() {
 		p.Facts = append(p.Facts, "Citus metadata "+md.Verdict())
 	}
 }
@@ -290,8 +290,6 @@ func (p *pageData) fillPublicOverview() {
 		sum.Sign, sum.Headline = "?", "Stale status: this node cannot reach a Raft leader"
 	case len(down) > 0:
 		sum.Grade, sum.Headline = view.Down, strings.Join(down, ". ")
-	case p.cluster.DescribeMisrouting() != "":
-		sum.Grade, sum.Headline = view.Risk, p.cluster.DescribeMisrouting()
 	case !p.cluster.Healthy:
 		sum.Grade, sum.Headline = view.Risk, sum.Headline+", but there is a problem"
 	}
