@@ -59,7 +59,8 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 
 // checkPrimary combines two tests of whether a primary is alive. The function tryPort connects to the primary. If that
 // fails, receiverSilence asks the local standby for the age of its walreceiver's last message. Both must return when
-// their context ends. Unless the port is closed, checkPrimary returns an error if this host is too slow to judge.
+// their context ends. Unless the port is closed, checkPrimary returns an error if this host itself was so slow that a
+// timeout says nothing about the primary.
 func checkPrimary(
 	ctx context.Context, tryPort func(context.Context) error,
 	receiverSilence func(context.Context) (time.Duration, bool),
