@@ -58,6 +58,7 @@ type entryPoint struct {
 
 	config         atomic.Pointer[config.Config] // nil until the node is a member
 	hasSeenCluster atomic.Bool
+	isTerminating  atomic.Bool
 	isStopping     atomic.Bool
 }
 

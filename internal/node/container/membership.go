@@ -98,6 +98,7 @@ func (e *entryPoint) Status() discovery.Status {
 	id, _ := dir.Load() // If the file is unreadable, HasSeenCluster still prevents a bootstrap.
 	status := discovery.Status{
 		Host: e.env.Host, FirstPeer: e.env.Hosts[0], ClusterID: id.ClusterID, IsStopping: e.isStopping.Load(),
+		IsTerminating:      e.isTerminating.Load(),
 		HasSeenCluster:     e.hasSeenCluster.Load() || exists(dir.File()) || exists(dir.PendingJoinFile()),
 		HasStartedRecently: time.Since(e.startedAt) < e.env.DNSCacheTime,
 	}

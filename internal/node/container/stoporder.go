@@ -25,6 +25,7 @@ const maxRaftElectionTime = 5 * time.Second
 // The container announces its stop before it asks the others. Of two containers that try together, at least one
 // therefore sees the other. A container that must wait withdraws its announcement for a random time.
 func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
+	e.isTerminating.Store(true)
 	defer e.isStopping.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, e.env.StopWait)
 	defer cancel()
@@ -55,7 +56,7 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 type stopSurvey struct {
 	status  view.Status // of the Raft leader
 	self    fsm.Node
-	answers map[string]discovery.Answer // of the Raft voters and the members of this node's group, by host
+	answers map[string]discovery.Answer // of the other nodes, by host
 }
 
 func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) stopSurvey {
@@ -63,7 +64,7 @@ func (e *entryPoint) surveyBeforeStop(ctx context.Context, status view.Status) s
 	s.self, _ = status.State.NodeByName(e.env.Name)
 	var hosts []string
 	for id, n := range status.State.Nodes {
-		if id != s.self.ID && (s.isVoter(id) || n.Group == s.self.Group) {
+		if id != s.self.ID && !n.IsArbiter() {
 			hosts = append(hosts, hostOf(n.Peer))
 		}
 	}
@@ -86,7 +87,24 @@ func (s stopSurvey) remainsAfterStop(n fsm.Node) bool {
 	return n.ID != s.self.ID && !isSilent && (cannotAnswer || answer.Err == nil && !answer.IsStopping)
 }
 
+// isClusterStopping reports whether every other database node has been told to stop, or is down. The Raft voters alone
+// do not show that, because a rolling update stops one container of each group, and these may be all the voters.
+func (s stopSurvey) isClusterStopping() bool {
+	for id, n := range s.status.State.Nodes {
+		_, isSilent := s.status.Silence(id)
+		answer := s.answers[hostOf(n.Peer)]
+		isDown := isSilent && answer.Err != nil
+		if id != s.self.ID && !n.IsArbiter() && !answer.IsTerminating && !isDown {
+			return false
+		}
+	}
+	return true
+}
+
 func (s stopSurvey) checkMayStop() error {
+	if s.isClusterStopping() {
+		return nil
+	}
 	return errlist.Join(s.checkMajority(), s.checkSwitchover())
 }
 

@@ -45,6 +45,30 @@ func TestCheckMayStop(t *testing.T) {
 	}
 }
 
+func TestNobodyWaitsIfAllNodesStop(t *testing.T) {
+	terminating := discovery.Answer{Status: discovery.Status{IsTerminating: true}}
+	unreachable := discovery.Answer{Err: errors.New("timeout")}
+	status := newStatus() // Node e sends no keepalives, and f is the only node that is not a voter.
+	status.State.Groups[0] = fsm.Group{Mode: fsm.Quorum, Lease: fsm.Lease{Holder: "a"}}
+	for name, tc := range map[string]struct {
+		e, f    discovery.Answer
+		mayStop bool
+	}{
+		"all nodes are told to stop":       {terminating, terminating, true},
+		"one node has already stopped":     {unreachable, terminating, true},
+		"only the voters are told to stop": {terminating, discovery.Answer{}, false},
+		"a replaced container is starting": {discovery.Answer{}, terminating, false},
+		"a running node does not answer":   {terminating, unreachable, false},
+	} {
+		answers := map[string]discovery.Answer{
+			"b": terminating, "c": terminating, "d": terminating, "e": tc.e, "f": tc.f,
+		}
+		if err := (stopSurvey{status, status.State.Nodes["a"], answers}).checkMayStop(); (err == nil) != tc.mayStop {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
 func TestPrimaryWaitsOnlyForAStandbyThatMayBePromoted(t *testing.T) {
 	for tagged, want := range map[string]string{"": "<nil>", "f": "no standby", "bcdef": "<nil>"} {
 		status := newStatus()
