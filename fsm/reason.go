@@ -107,6 +107,7 @@ const (
 	ReasonSessionsEnded    ReasonCode = "sessions_ended" // number
 	ReasonSessionEnded     ReasonCode = "session_ended"  // PID, user, database, obstacle
 	ReasonShardMove        ReasonCode = "shard_move"
+	ReasonNoSuccessor      ReasonCode = "no_successor"     // error
 	ReasonSlotsNotCopied   ReasonCode = "slots_not_copied" // node, condition
 	ReasonMetadataPending  ReasonCode = "metadata_pending" // error
 	ReasonOverdue          ReasonCode = "overdue"          // duration

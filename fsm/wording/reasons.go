@@ -98,6 +98,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonAndMore:        "%s, and %s more",
 	fsm.ReasonSession:        "database %s of group %s at %s: %spid %s, user %s, application %s, %s for %s%s",
 	fsm.ReasonShardMove:      "shard move, ",
+	fsm.ReasonNoSuccessor:    "no standby can take over: %s",
 	fsm.ReasonSlotsNotCopied: "%s: %s; retry later, or use --force to switch over without the slot",
 	fsm.ReasonMetadataPending: "could not update all rows of pg_dist_node while clients were paused (Matriarch will " +
 		"retry): %s",

@@ -30,6 +30,9 @@ const (
 	drainTimeout = 3 * time.Second
 	// requestTimeout limits one request of a stopping node. Without a Raft majority, waiting longer is useless.
 	requestTimeout = 3 * time.Second
+	// retryDelay is the time between two switchovers of a stopping primary. Clients and the switchovers of other groups
+	// proceed meanwhile.
+	retryDelay = 2 * time.Second
 )
 
 // Run hands over this node's role before the node stops. On a primary, it requests a switchover. On a standby, it has
@@ -40,7 +43,7 @@ func (h *Handover) Run(ctx context.Context) {
 	if s := e.State(); e.IsPrimary(s) && len(s.Members(e.Group())) > 1 {
 		h.warnOfUnloggedTables(ctx)
 		began := time.Now()
-		if err := h.switchOver(ctx); err != nil {
+		if err := h.retryWhileAborted(ctx, h.switchOver); err != nil {
 			e.Log.Warn("could not switch over before shutdown: a failover follows once PostgreSQL has stopped",
 				"group", e.Config.Node.Group, "error", err)
 		} else {
@@ -64,6 +67,23 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 			"error", err)
 	} else if len(tables) > 0 {
 		h.Env.Log.Warn("unlogged tables are emptied by a switchover or failover", "tables", fmt.Sprint(tables))
+	}
+}
+
+// retryWhileAborted calls switchOver until it succeeds, another attempt is useless, or ctx ends. Most causes of an
+// abort pass, such as a lock or a failover in another group. It returns the error of the last attempt.
+func (h *Handover) retryWhileAborted(ctx context.Context, switchOver func(context.Context) error) error {
+	for {
+		err := switchOver(ctx)
+		aborted, isAborted := errors.AsType[*ops.AbortedError](err)
+		if !isAborted || aborted.Primary != h.Env.Self.Name || aborted.Operation.Outcome == fsm.Cancelled ||
+			aborted.Operation.Reason.Has(fsm.ReasonNoSuccessor) {
+			return err
+		}
+		h.Env.Log.Info("could not switch over before shutdown, will try again", "error", err)
+		if !poll.Sleep(ctx, retryDelay) {
+			return err
+		}
 	}
 }
 

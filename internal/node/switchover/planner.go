@@ -55,7 +55,11 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (to fsm.NodeID, err error) {
 	to = g.Lease.Holder
 	if g.Op.Kind == fsm.Switchover {
-		if to, err = pl.chooseCandidate(ctx, s, g, g.Op.To); err != nil {
+		to, err = pl.chooseCandidate(ctx, s, g, g.Op.To)
+		if err != nil && g.Op.By.Kind == fsm.AuthorNodeStop { // This reason tells the stopping node not to try again.
+			return "", refusal{fsm.ReasonNoSuccessor.With(err)}
+		}
+		if err != nil {
 			return "", err
 		}
 		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.FromUnhealthy {

@@ -1,6 +1,7 @@
 package switchover
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -12,6 +13,15 @@ import (
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
 )
+
+func TestCheckTellsStoppingPrimaryThatNoStandbyRemains(t *testing.T) {
+	s := fsm.NewState()
+	g := fsm.Group{Op: &fsm.Operation{Kind: fsm.Switchover, By: fsm.Author{Kind: fsm.AuthorNodeStop}}}
+	_, err := Planner{Env: &env.Env{}}.Check(t.Context(), 1, s, g)
+	if r, _ := errors.AsType[refusal](err); r.Code != fsm.ReasonNoSuccessor {
+		t.Errorf("got %v", err)
+	}
+}
 
 // The test uses a restart, which has the checks of a switchover except the choice of a candidate. That choice would
 // need a Raft leader.

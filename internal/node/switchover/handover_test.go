@@ -1,0 +1,54 @@
+package switchover
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+
+	"matriarch/consensus"
+	"matriarch/fsm"
+	"matriarch/internal/node/env"
+	"matriarch/internal/node/statedir"
+	"matriarch/internal/ops"
+)
+
+func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
+	abort := func(primary string, outcome fsm.Outcome, reason fsm.Reason) error {
+		op := fsm.Operation{Kind: fsm.Switchover, Ending: fsm.Ending{Outcome: outcome, Reason: reason}}
+		return &ops.AbortedError{Operation: op, Primary: primary}
+	}
+	locked := abort("a", fsm.Failed, fsm.Quote("a lock is held"))
+	for name, tc := range map[string]struct {
+		results    []error // of the attempts that must be made
+		isTimeOver bool
+	}{
+		"the cause passes":          {results: []error{locked, locked, nil}},
+		"the time is over":          {results: []error{locked}, isTimeOver: true},
+		"no standby remains":        {results: []error{locked, abort("a", fsm.Failed, fsm.ReasonNoSuccessor.With(""))}},
+		"an operator cancels":       {results: []error{abort("a", fsm.Cancelled, fsm.Reason{})}},
+		"the lease is lost":         {results: []error{abort("", fsm.Failed, fsm.Reason{})}},
+		"the Raft majority is lost": {results: []error{locked, consensus.ErrNoLeader}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			if tc.isTimeOver {
+				cancel()
+			}
+			h := Handover{Env: &env.Env{Self: statedir.Identity{Name: "a"}, Log: slog.New(slog.DiscardHandler)}}
+			attempts := 0
+			err := h.retryWhileAborted(ctx, func(context.Context) error {
+				if attempts == len(tc.results) {
+					t.Fatalf("%s: too many attempts", name)
+				}
+				attempts++
+				return tc.results[attempts-1]
+			})
+			if attempts != len(tc.results) || !errors.Is(err, tc.results[attempts-1]) {
+				t.Errorf("%s: got %v after %d attempts", name, err, attempts)
+			}
+		})
+	}
+}
