@@ -100,6 +100,7 @@ func (n *Node) observeLeader(o *raft.Observation) bool {
 	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
 		if id := fsm.NodeID(l.LeaderID); id != n.cfg.ID {
 			n.formerLeader.Store(&id)
+			n.hasKnownLeader.Store(true)
 		}
 		n.elected.fire()
 	}
@@ -193,6 +194,13 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 		n.cfg.Log.Warn("cluster state was rebuilt by 'matriarch recover': nodes from before the recovery must join "+
 			"again with 'matriarch join'",
 			"incarnation", inc)
+	}
+	if !n.hasKnownLeader.Load() {
+		if o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.ColdStart{}), termNumber), barrierTimeout)); o.err != nil {
+			n.cfg.Log.Debug("could not record that the cluster has just started", "term", termNumber, "error", o.err)
+			return nil
+		}
+		n.hasKnownLeader.Store(true)
 	}
 	if !stillLeads() {
 		return nil

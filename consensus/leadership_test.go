@@ -33,6 +33,28 @@ func TestSinceKeepaliveOfFormerLeader(t *testing.T) {
 	})
 }
 
+func TestOnlyFirstLeaderRecordsColdStart(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		h.grant(all[0], 0, "i")
+		for _, p := range all {
+			h.kill(p)
+		}
+		for _, p := range all {
+			h.restart(p)
+		}
+		first := h.leader()
+		recorded := first.State().Groups[0].ColdStartAt
+		if recorded.IsZero() {
+			t.Fatal("the first leader has not recorded the cold start")
+		}
+		h.kill(first)
+		if got := h.leader().State().Groups[0].ColdStartAt; !got.Equal(recorded) {
+			t.Errorf("the second leader has the cold start at %s, want %s", got, recorded)
+		}
+	})
+}
+
 func TestElectionAbortsPendingKeepalive(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)

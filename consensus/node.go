@@ -106,6 +106,8 @@ type Node struct {
 	elected      signal                     // fires when a leader becomes known
 	formerLeader atomic.Pointer[fsm.NodeID] // the leader that this node followed last
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
+
+	hasKnownLeader atomic.Bool // This node has followed a leader, or has led, since it started.
 }
 
 // Open opens the Raft log and snapshots in cfg.Dir and returns a Node that is not running yet. Its errors name the

@@ -42,7 +42,9 @@ func TestSubmitRefusals(t *testing.T) {
 			if err != nil || r.OK || r.Reason == "" {
 				t.Errorf("%s: %+v, %v", p.id, r, err)
 			}
-			for _, c := range []fsm.Command{fsm.Expire{}, fsm.Tick{}, fsm.Recovered{Incarnation: 9}, fsm.Bootstrap{}} {
+			for _, c := range []fsm.Command{
+				fsm.Expire{}, fsm.Tick{}, fsm.Recovered{Incarnation: 9}, fsm.Bootstrap{}, fsm.ColdStart{},
+			} {
 				if r, err := p.Submit(t.Context(), c); err == nil {
 					t.Errorf("%s: %s was accepted: %+v", p.id, c.Kind(), r)
 				}

@@ -123,7 +123,8 @@ func checkProposal(data []byte, clusterProtocol int) error {
 			"command: " + err.Error()}
 	}
 	switch env.Type {
-	case fsm.Expire{}.Kind(), fsm.Tick{}.Kind(), fsm.Recovered{}.Kind(), fsm.Bootstrap{}.Kind():
+	case fsm.Expire{}.Kind(), fsm.Tick{}.Kind(), fsm.Recovered{}.Kind(), fsm.Bootstrap{}.Kind(),
+		fsm.ColdStart{}.Kind():
 		return &transport.Error{
 			Code: transport.CodeRefused, Message: env.Type + " can be proposed only by the Raft leader itself",
 		}

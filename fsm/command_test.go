@@ -71,7 +71,7 @@ func everyCommand() []Command {
 		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Early: true},
 		Expire{0, ep(1)},
 		Release{Group: 0, Epoch: ep(1), Reason: Quote("why")},
-		Release{Group: 0, Epoch: ep(1), Reason: Quote("why"), Timeline: 1, LSN: 90},
+		Release{Group: 0, Epoch: ep(1), Reason: Quote("why"), Timeline: 1, LSN: 90, StoppedCleanly: true},
 		ProtocolSet{1},
 		Recovered{2},
 		NodeRemove{Node: "b"},
@@ -186,6 +186,7 @@ func everyCommand() []Command {
 		RecordSessions{Group: 0, Epoch: ep(2), Reason: ReasonSessionsEnded.With(1)},
 		NodeTagsSet{Node: "a", NoSync: new(true), NeverVoter: new(false)},
 		RecordClone{Node: "a", Reason: Quote("unfinished rewind")},
+		ColdStart{},
 	}
 }
 

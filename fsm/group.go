@@ -37,6 +37,10 @@ type Group struct {
 	FailoverAt time.Time `json:"failover_at,omitzero"`
 	// FailedOverEarly means that the failover at FailoverAt did not wait for the lease to expire.
 	FailedOverEarly bool `json:"failed_over_early,omitempty"`
+	// StoppedCleanly means that LastHolder has released the lease after a clean shutdown. The next grant clears it.
+	StoppedCleanly bool `json:"stopped_cleanly,omitempty"`
+	// ColdStartAt is the time of the last ColdStart. The next grant clears it.
+	ColdStartAt time.Time `json:"cold_start_at,omitzero"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
 	// Lost means that an operator has abandoned the group's data, so the group never gets a primary again. The group

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func init() { register(sanitizeText, GrantLease{}, Release{}, Expire{}, Revoke{}) }
+func init() { register(sanitizeText, GrantLease{}, Release{}, Expire{}, Revoke{}, ColdStart{}) }
 
 // Lease is the right of one node to run the writable primary of the group.
 type Lease struct {
@@ -82,6 +82,8 @@ func (c GrantLease) apply(e transition) Result {
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
 	g.LastHolder = c.Holder
+	g.StoppedCleanly = false
+	g.ColdStartAt = time.Time{}
 	if c.SyncSet.K > 0 { // Elections may rely on the set, so commits must wait for exactly its standbys.
 		g.InheritedSync = nil
 	}
@@ -126,6 +128,9 @@ type Release struct {
 	// Timeline and LSN locate the start of the last WAL record after a clean shutdown.
 	Timeline Timeline `json:"timeline,omitempty"`
 	LSN      LSN      `json:"lsn,omitempty"`
+	// StoppedCleanly means that the primary was shut down cleanly. LSN is zero nevertheless if the server has since run
+	// as a standby, as after a stop without a Raft majority.
+	StoppedCleanly bool `json:"stopped_cleanly,omitempty"`
 }
 
 // Kind implements Command.
@@ -142,7 +147,27 @@ func (c Release) apply(e transition) Result {
 			end.VisibleSince = g.Shutdown.VisibleSince
 		}
 	}
-	return endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end)
+	if res := endLease(e, c.Group, c.Epoch, EventReleased, c.Reason, end); !res.OK {
+		return res
+	}
+	g = e.Groups[c.Group]
+	g.StoppedCleanly = c.StoppedCleanly
+	return e.store(g)
+}
+
+// ColdStart is the command with which a Raft leader records that it has known no other leader since it started, as
+// after a stop of all nodes. The hosts of the last primaries may then still be booting.
+type ColdStart struct{}
+
+// Kind implements Command.
+func (ColdStart) Kind() string { return "cold_start" }
+
+func (ColdStart) apply(e transition) Result {
+	for id, g := range e.Groups {
+		g.ColdStartAt = e.at
+		e.Groups[id] = g
+	}
+	return done
 }
 
 // Expire is the command that frees a lease whose deadline has passed by the Raft leader's clock.

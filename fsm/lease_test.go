@@ -28,6 +28,17 @@ func TestAutomaticFailoverIsRecorded(t *testing.T) {
 	}
 }
 
+func TestCleanStopAndColdStartLastUntilNextGrant(t *testing.T) {
+	s, res := applyAll(t, openGroup(t), ColdStart{}, Release{Epoch: ep(1), StoppedCleanly: true})
+	if g := s.Groups[0]; !res.OK || !g.StoppedCleanly || !g.ColdStartAt.Equal(testTime) {
+		t.Errorf("after the release: %+v, %+v", res, g)
+	}
+	s, res = applyAll(t, s, grantTo("a", 1))
+	if g := s.Groups[0]; !res.OK || g.StoppedCleanly || !g.ColdStartAt.IsZero() {
+		t.Errorf("after the grant: %+v, %+v", res, g)
+	}
+}
+
 func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 	adopt := func(id NodeID, tl Timeline, from Epoch) GrantLease {
 		c := grantTo(id, 1)

@@ -202,16 +202,7 @@ func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	if r := f.recruitOf(last); r != nil && r.StoppedAsPrimary {
 		return true
 	}
-	// A holder that stopped without a Raft majority releases its lease at its next start. That release can precede its
-	// first keepalive, and has no shutdown checkpoint if the server has already run as a standby.
-	releasedAtStart := slices.ContainsFunc(f.State.History[g.ID], func(h fsm.HistoryEntry) bool {
-		return h.Kind == fsm.EventReleased && h.Epoch == g.Epoch && h.Reason.Code == fsm.ReasonStoppedCleanly
-	})
-	if releasedAtStart && f.RecruitingFor < AliveWithin {
-		return true
-	}
-	released := releasedAtStart || g.Shutdown != nil && g.Shutdown.Epoch == g.Epoch
-	return released && f.RecruitingFor < RestartGrace && f.lastPrimaryCanReturn()
+	return g.StoppedCleanly && f.RecruitingFor < RestartGrace && (f.lastPrimaryCanReturn() || f.awaitsBootingHolder())
 }
 
 // isFailoverOff reports whether only the last primary may be elected, because automatic_failover is off.

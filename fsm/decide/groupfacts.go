@@ -20,8 +20,8 @@ type GroupView struct {
 	// LeadingFor is how long this node has been the Raft leader. The nodes that SinceKeepalive omits have been silent
 	// for at least this long.
 	LeadingFor time.Duration
-	// IsColdStart means that this node has known no other Raft leader since it started, as after a stop of all nodes.
-	IsColdStart bool
+	// SinceColdStart is the time since Group.ColdStartAt, or 0 if that is not set.
+	SinceColdStart time.Duration
 	// HolderSilence is how long the lease holder has been silent, if SinceKeepalive omits it. It exceeds LeadingFor if
 	// the holder was the previous Raft leader.
 	HolderSilence   time.Duration

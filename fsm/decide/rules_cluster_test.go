@@ -85,6 +85,7 @@ func shutDownAt(at fsm.LSN) func(*GroupView) {
 			Epoch: ep(1), Timeline: 2, LSN: at, SyncSets: []fsm.SyncSet{fsm.NewSyncSet(1, "b", "c")},
 		}
 		g.Sync.Sets = g.Shutdown.SyncSets
+		g.StoppedCleanly = true
 	})
 }
 
@@ -129,12 +130,11 @@ func sinceFailover(ago time.Duration) func(*GroupView) {
 
 func failedOverEarly(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }
 
-func releasedAtStart(v *GroupView) {
-	released := fsm.Event{Kind: fsm.EventReleased, Reason: fsm.ReasonStoppedCleanly.With()}
-	v.State.History[0] = []fsm.HistoryEntry{{Epoch: v.Group.Epoch, Event: released}}
-}
+func stoppedCleanly(v *GroupView) { v.Group.StoppedCleanly = true }
 
-func coldStart(v *GroupView) { v.IsColdStart = true }
+func coldStart(ago time.Duration) func(*GroupView) {
+	return func(v *GroupView) { v.SinceColdStart = ago }
+}
 
 func crashes(count int) func(*GroupView) { return func(v *GroupView) { v.RecentCrashes = count } }
 
@@ -252,15 +252,16 @@ var clusterExamples = []struct {
 	},
 	{
 		"all nodes start, and the primary's host is late",
-		"C135", election(held, coldStart, unseenInTerm(10*time.Second), probes(true, true), closedPort), "ProbeHolder",
+		"C135", election(held, coldStart(10*time.Second), unseenInTerm(2*time.Second), probes(true, true), closedPort),
+		"ProbeHolder",
 	},
 	{
 		"all nodes start, except the primary",
-		"C130", election(held, coldStart, unseenInTerm(RestartGrace), probes(true, true)), "RevokeLease",
+		"C130", election(held, coldStart(RestartGrace), unseenInTerm(2*time.Second), probes(true, true)), "RevokeLease",
 	},
 	{
 		"all nodes start, and then the primary dies",
-		"C130", election(held, coldStart, silent(time.Second), probes(true, true)), "RevokeLease",
+		"C130", election(held, coldStart(5*time.Second), silent(time.Second), probes(true, true)), "RevokeLease",
 	},
 	{
 		"dead, after a recent ordinary failover",
@@ -621,11 +622,15 @@ var clusterExamples = []struct {
 	{"no lease holder", "C300", election(noAnswers), "RecruitAll"},
 	{
 		"shut down cleanly, and ran as a standby before it released the lease", "C327",
-		election(equalStandbys, releasedAtStart, recruitingFor(AliveWithin)), "RecruitAll",
+		election(equalStandbys, stoppedCleanly, recruitingFor(AliveWithin)), "RecruitAll",
 	},
 	{
-		"shut down cleanly, and released the lease before its first keepalive", "C327",
-		election(equalStandbys, releasedAtStart, unseenInTerm(time.Minute)), "RecruitAll",
+		"shut down cleanly with all nodes, and has sent no keepalive yet", "C327",
+		election(equalStandbys, stoppedCleanly, coldStart(10*time.Second), unseenInTerm(time.Second)), "RecruitAll",
+	},
+	{
+		"shut down cleanly with all nodes, and does not return", "C400",
+		election(equalStandbys, stoppedCleanly, coldStart(RestartGrace), unseenInTerm(time.Second)), "GrantLease{To:b",
 	},
 	{"shut down cleanly", "C327", election(shutDownAt(199), equalStandbys), "RecruitAll"},
 	{

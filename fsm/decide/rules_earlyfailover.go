@@ -108,11 +108,11 @@ func (f GroupFacts) explainCooldown() fsm.Reason {
 	return fsm.Reason{}
 }
 
-// awaitsBootingHolder reports whether the cluster has just started, and the lease holder's host may still be booting. A
-// primary that stops together with the Raft majority cannot release its lease.
+// awaitsBootingHolder reports whether the cluster has just started, and the host of the last lease holder may still be
+// booting. That node may still have its lease, because it cannot release the lease without a Raft majority.
 func (f GroupFacts) awaitsBootingHolder() bool {
-	_, isSeen := f.SinceKeepalive[f.Group.Lease.Holder]
-	return f.IsColdStart && !isSeen && f.LeadingFor < RestartGrace
+	_, isSeen := f.SinceKeepalive[f.Group.LastHolder]
+	return !isSeen && f.SinceColdStart > 0 && f.SinceColdStart < RestartGrace
 }
 
 // liveStandbys returns the members other than the lease holder whose agents are alive.

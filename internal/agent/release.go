@@ -72,16 +72,18 @@ func (r *releaser) release(ctx context.Context, group fsm.GroupID, e fsm.Epoch, 
 	return wrapError("could not release the lease", err)
 }
 
-// addCleanShutdown adds the position of PostgreSQL's shutdown checkpoint to the command that releases the lease. It
-// does so only if the server wrote that checkpoint as primary under this lease.
+// addCleanShutdown records a clean shutdown of the primary in the command that releases the lease. It adds the position
+// of the shutdown checkpoint only if the server wrote that checkpoint under this lease, and has not run since.
 func (r *releaser) addCleanShutdown(ctx context.Context, cmd *fsm.Release) error {
 	local, err := r.store.Local()
 	if err != nil || !local.HasUsableData() || local.Unmanaged {
 		return err
 	}
+	cmd.StoppedCleanly = local.StoppedAsPrimary
 	tl, last, ok, err := r.pg.ReadShutdownState(ctx)
 	if err == nil && ok && local.LineageOf(tl) == cmd.Epoch {
 		cmd.Timeline, cmd.LSN = tl, last
+		cmd.StoppedCleanly = true
 	}
 	return err
 }

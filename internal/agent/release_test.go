@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"matriarch/fsm"
@@ -112,4 +113,19 @@ func TestReleaseAfterRestartDescribesThePrimary(t *testing.T) {
 			t.Errorf("%+v: got %v", tc, got)
 		}
 	}
+}
+
+func TestReleaseAfterRestartRecordsCleanShutdown(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.sentinel, b.obs = decide.Sentinel{}, Observation{}
+		b.local.StoppedAsPrimary = true
+	}, func(b *fixture) {
+		synctest.Wait()
+		if err := b.agent.releaser.release(b.t.Context(), 0, epochN(1), fsm.Quote("why")); err != nil {
+			b.t.Fatal(err)
+		}
+		b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code: Args:[] Value:why} Timeline:0 LSN:0/0 " +
+			"StoppedCleanly:true}")
+	})
 }

@@ -356,7 +356,7 @@ func timeSince(at time.Time) time.Duration {
 func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	v := decide.GroupView{
 		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Since(t.began),
-		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, IsColdStart: t.leadership.FormerLeaderContact().IsZero(),
+		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, SinceColdStart: timeSince(g.ColdStartAt),
 	}
 	for _, n := range s.Members(g.ID) {
 		if ago, ok := t.leadership.SinceKeepalive(n.ID); ok {
