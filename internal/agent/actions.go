@@ -50,7 +50,7 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 	case decide.RepairRoles:
 		return job{fsm.StateRepairingRoles, priorityFence, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		run := bind1(a.stopper.stepDown, a.observed.ConsumerPIDs)
+		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, t.Group.Op.Kind == fsm.Restart)
 		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, run}
 	case decide.StartPG:
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))

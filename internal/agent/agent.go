@@ -199,7 +199,7 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	}
 	if a.sentinel.status().Postmaster != 0 {
 		fastCtx, cancel := context.WithTimeout(ctx, fastTimeout)
-		err := a.stopper.stopAfterHook(fastCtx)
+		err := a.shutDown(fastCtx)
 		cancel()
 		if err != nil {
 			err = a.stopper.stopImmediately(ctx)
@@ -218,6 +218,17 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	releaseCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	return a.releaser.release(releaseCtx, g.ID, g.Lease.Epoch, fsm.ReasonNodeStopping.With())
+}
+
+// shutDown shuts PostgreSQL down because the node stops. A primary that a synchronous standby can replace gets only the
+// time of a planned restart, because the failover waits for its last process. A walsender or the Citus maintenance
+// daemon that waits for an unreachable host would otherwise delay the failover until the lease expires.
+func (a *Agent) shutDown(ctx context.Context) error {
+	g := a.control.group(a.control.State())
+	if a.sentinel.status().Primary && g.Sync.Target().K > 0 && !g.IsPaused() {
+		return a.stopper.stepDown(ctx, a.observed.ConsumerPIDs, true)
+	}
+	return a.stopper.stopAfterHook(ctx)
 }
 
 // StateChanged must be called for every applied Raft entry. It never blocks. It wakes the agent's main loop only if the

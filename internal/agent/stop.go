@@ -101,8 +101,9 @@ func (s *stopper) killAll(ctx context.Context) error {
 }
 
 // stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint. The
-// argument consumers lists the walsenders that serve no member.
-func (s *stopper) stepDown(ctx context.Context, consumers []int) error {
+// argument consumers lists the walsenders that serve no member. If mayReturn is true, the same server may be the next
+// primary, so its shutdown checkpoint gets more time.
+func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool) error {
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
 	s.runBeforeStopHook(hookCtx)
 	cancelHook()
@@ -115,17 +116,16 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int) error {
 	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
 		return err
 	}
-	if s.awaitRestartCheckpoint(ctx) {
+	if mayReturn && s.awaitShutdownCheckpoint(ctx) {
 		return nil
 	}
 	return s.stopImmediately(ctx)
 }
 
-// awaitRestartCheckpoint gives a primary more time for its shutdown checkpoint during a planned restart. An immediate
-// shutdown would empty the unlogged tables. It reports whether PostgreSQL has stopped.
-func (s *stopper) awaitRestartCheckpoint(ctx context.Context) bool {
-	op := s.control.group(s.control.State()).Op
-	if op == nil || op.Kind != fsm.Restart || !s.pg.WritesShutdownCheckpoint(ctx) {
+// awaitShutdownCheckpoint gives a primary more time if it is writing its shutdown checkpoint. An immediate shutdown
+// would empty the unlogged tables. It reports whether PostgreSQL has stopped.
+func (s *stopper) awaitShutdownCheckpoint(ctx context.Context) bool {
+	if !s.pg.WritesShutdownCheckpoint(ctx) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)

@@ -10,6 +10,7 @@ import (
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/poll"
 )
 
 // TestSentinelFreezesAtEndOfLease checks that PostgreSQL is killed within the lease's margin even if the sentinel
@@ -85,7 +86,8 @@ func TestStepDown(t *testing.T) {
 				b.t.Errorf("calls %v", b.calls)
 			}
 			b.assertOrder("stop immediate=false", "ended",
-				"submit-release {Group:0 Epoch:1.1 Reason:{Code:stopped_cleanly Args:[] Value:} Timeline:2 LSN:0/63}")
+				"submit-release {Group:0 Epoch:1.1 Reason:{Code:stopped_cleanly Args:[] Value:} Timeline:2 LSN:0/63 "+
+					"StoppedCleanly:true}")
 		})
 	})
 	t.Run("on a timeline of another epoch", func(t *testing.T) {
@@ -99,7 +101,7 @@ func TestStepDown(t *testing.T) {
 			b.mu.Unlock()
 			time.Sleep(200 * time.Millisecond)
 			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} " +
-				"Timeline:0 LSN:0/0}")
+				"Timeline:0 LSN:0/0 StoppedCleanly:false}")
 		})
 	})
 	t.Run("delayed by a standby that does not acknowledge the last record", func(t *testing.T) {
@@ -153,7 +155,8 @@ func TestStepDown(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			b.assertOrder("stop immediate=false", "end senders", "stop immediate=true",
-				"submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:0 LSN:0/0}")
+				"submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:0 LSN:0/0 "+
+					"StoppedCleanly:false}")
 		})
 	})
 }
@@ -189,6 +192,46 @@ func TestSlowShutdownBecomesImmediate(t *testing.T) {
 			if b.count("stop") != 2 {
 				t.Errorf("%+v: %d requests to stop", tc, b.count("stop"))
 			}
+		})
+	}
+}
+
+// TestStoppingPrimaryDoesNotDelayFailover stops a node whose fast shutdown hangs. The shutdown must become immediate
+// without waiting for the node's own timeout, but only if a standby has every commit and may take over.
+func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
+	withStandby := func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }
+	for name, tc := range map[string]struct {
+		edit          func(*fsm.Group)
+		checkpointing bool
+		wantSecond    string // the second request to stop, or empty if the first one gets all the time
+	}{
+		"synchronous standby":    {withStandby, false, "stop immediate=true"},
+		"slow checkpoint":        {withStandby, true, "stop immediate=false"},
+		"no synchronous standby": {func(*fsm.Group) {}, false, ""},
+		"no automatic failover":  {func(g *fsm.Group) { withStandby(g); g.AutoFailoverOff = true }, false, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withAgent(t, "a", asPrimary, func(b *fixture) {
+				synctest.Wait()
+				b.stop()
+				b.done <- <-b.done
+				b.updateGroup(tc.edit)
+				b.checkpointing = tc.checkpointing
+				b.hooks["stop"] = func(ctx context.Context) error {
+					if b.count("stop") > 1 || poll.Sleep(ctx, time.Minute) {
+						return nil
+					}
+					return ctx.Err()
+				}
+				if err := b.agent.Stop(b.t.Context(), time.Hour); err != nil {
+					b.t.Fatal(err)
+				}
+				if tc.wantSecond != "" {
+					b.assertOrder("stop immediate=false", "end senders", tc.wantSecond, "submit-release")
+				} else if b.count("stop") != 1 || b.count("end") != 0 {
+					b.t.Errorf("the shutdown was cut short: %v", b.calls)
+				}
+			})
 		})
 	}
 }
