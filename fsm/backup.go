@@ -98,8 +98,11 @@ func (g Group) RecoverableRange() (from, to time.Time) {
 // such time. The groups of a Citus cluster can only be restored together, to a restore point that exists in all of
 // them. Their range therefore begins at the first such point at which every group has a completed backup.
 func (s *State) RecoverableRange(g Group) (from, to time.Time) {
-	if from, to = g.RecoverableRange(); !s.NeedsCommonRestorePoint() || g.Retired || from.IsZero() {
-		return from, to
+	switch from, to = g.RecoverableRange(); {
+	case g.Retired || from.IsZero():
+		return time.Time{}, time.Time{}
+	case !s.NeedsCommonRestorePoint():
+		return later(from, roundUpToSecond(s.LastRetirement())), to
 	}
 	from = s.firstUsablePoint(func(g Group) time.Time { ended, _ := g.RecoverableRange(); return ended })
 	if from.IsZero() || to.Before(from) {

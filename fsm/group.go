@@ -39,6 +39,8 @@ type Group struct {
 	FailedOverEarly bool `json:"failed_over_early,omitempty"`
 	// Retired means that the group has left the Citus metadata, so that even its last member may be removed.
 	Retired bool `json:"retired,omitempty"`
+	// RetiredAt is when the group left the Citus metadata. It is zero unless the group is retired.
+	RetiredAt time.Time `json:"retired_at,omitzero"`
 	// Lost means that an operator has abandoned the group's data, so the group never gets a primary again. The group
 	// becomes Retired once it has left the Citus metadata.
 	Lost bool `json:"lost,omitempty"`

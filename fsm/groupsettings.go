@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 )
 
 func init() { register(refuseBadText, GroupSet{}) }
@@ -15,7 +16,8 @@ type GroupSet struct {
 	Group  GroupID       `json:"group"`
 	Values SettingValues `json:"values,omitempty"` // The keys are those of GroupSettings.
 	// Retired, if true, removes a worker group from the Citus metadata. If false, it adds the group again. Before
-	// retiring a group, the proposer must have checked that the group has no shards.
+	// retiring a group, the proposer must have checked that the group has no shards. Retiring a retired group only
+	// updates Group.RetiredAt.
 	Retired *bool `json:"retired,omitempty"`
 	// Lost, if true, abandons the data of a worker group that has no primary. This cannot be undone.
 	Lost bool   `json:"lost,omitempty"`
@@ -86,6 +88,12 @@ func (c GroupSet) apply(e transition) Result {
 	}
 	if g.Failsafe != before.Failsafe {
 		e.recordSwitch(g, g.Failsafe, EventFailsafeOn, EventFailsafeOff, c.By)
+	}
+	if c.Retired != nil && *c.Retired {
+		g.RetiredAt = e.at
+	} else if c.Retired != nil && g.Retired { // The group's WAL lacks the restore points since its retirement.
+		dropAbandonedPoints(e, Restore{To: g.RetiredAt, Since: g.RetiredAt})
+		g.RetiredAt = time.Time{}
 	}
 	if c.Retired != nil && g.Retired != *c.Retired {
 		g.Retired = *c.Retired

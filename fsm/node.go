@@ -366,6 +366,7 @@ func (c NodeRemove) apply(e transition) Result {
 	}
 	e.Groups[g.ID] = g
 	if len(e.Members(n.Group)) == 0 {
+		e.DeletedGroupRetiredAt = later(e.DeletedGroupRetiredAt, g.RetiredAt)
 		delete(e.Groups, n.Group)
 		e.Authors = maps.Clone(e.Authors) // A new group with this number starts with default settings.
 		maps.DeleteFunc(e.Authors, func(key string, _ SettingChange) bool {

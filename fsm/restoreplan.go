@@ -61,7 +61,7 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 		}
 	}
 	r, res := s.resolveRestoreTarget(c, groups, now)
-	hasTarget := !c.To.After(now) && check(res)
+	hasTarget := !c.To.After(now) && check(res) && check(s.checkAfterRetirement(r))
 	r.ID = c.ID
 	r.By = c.By
 	r.At = now
@@ -110,6 +110,16 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	return Restore{To: p.At, Since: p.From, Point: p.WALName()}, done
 }
 
+// checkAfterRetirement refuses a restore target from before the removal of a worker group.
+func (s restorePlanner) checkAfterRetirement(r Restore) Result {
+	if last := s.LastRetirement(); r.Since.Before(last) {
+		return refuse("cannot restore to %s, because a worker group was removed later, at %s: choose a target that "+
+			"'matriarch backup list' offers, or create a new cluster with 'matriarch bootstrap --from-backup'",
+			s.formatTime(r.To), s.formatTime(roundUpToSecond(last)))
+	}
+	return done
+}
+
 // chooseRestoreNode returns the node that builds the restored copy and then becomes primary. It chooses the lease
 // holder, or else a reachable member, preferably the last holder. The result is empty if no member qualifies.
 func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
@@ -129,6 +139,9 @@ func (s *State) chooseRestoreNode(g Group, unreachable []NodeID) (best NodeID) {
 func (s restorePlanner) checkMayRestore(g Group, r Restore) Result {
 	if refusals := s.CheckStart(ActivityRestore, g.ID); len(refusals) > 0 {
 		return refusals[0]
+	}
+	if g.Retired {
+		return refuse("cannot restore group %d, because it is retired", g.ID)
 	}
 	if r.Node == "" {
 		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")

@@ -90,10 +90,10 @@ func (s *State) PointBefore(to time.Time) (last RestorePoint, ok bool) {
 }
 
 // firstUsablePoint returns the time of the earliest restore point at which every active group has a completed base
-// backup. It returns the zero time if there is none. The callback firstBackupEnd returns the time at which a group's
-// first backup ended.
+// backup, and every other group has left. It returns the zero time if there is none. The callback firstBackupEnd
+// returns the time at which a group's first backup ended.
 func (s *State) firstUsablePoint(firstBackupEnd func(Group) time.Time) (first time.Time) {
-	var from time.Time
+	from := s.LastRetirement()
 	for _, id := range s.ActiveGroups() {
 		switch at := firstBackupEnd(s.Groups[id]); {
 		case at.IsZero():
@@ -107,7 +107,7 @@ func (s *State) firstUsablePoint(firstBackupEnd func(Group) time.Time) (first ti
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(from) && (first.IsZero() || p.At.Before(first)) {
-			first = p.At.Add(time.Second - 1).Truncate(time.Second) // Operators give targets in whole seconds.
+			first = roundUpToSecond(p.At)
 		}
 	}
 	return first
@@ -199,6 +199,26 @@ func (s *State) ActiveGroups() []GroupID {
 		return s.Groups[id].Retired || s.Groups[id].SystemID == ""
 	})
 }
+
+// LastRetirement returns when a worker group last left the Citus metadata, or the zero time. The cluster cannot be
+// restored to an earlier time, because the restored metadata would refer to that group.
+func (s *State) LastRetirement() time.Time {
+	last := s.DeletedGroupRetiredAt
+	for _, g := range s.Groups {
+		last = later(last, g.RetiredAt)
+	}
+	return last
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+// roundUpToSecond returns the first whole second from t on. Operators give restore targets in whole seconds.
+func roundUpToSecond(t time.Time) time.Time { return t.Add(time.Second - 1).Truncate(time.Second) }
 
 // NeedsCommonRestorePoint reports whether this is a Citus cluster with several active groups. Such groups share
 // distributed transactions, so they can only be restored together, to a common restore point.

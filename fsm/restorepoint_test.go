@@ -57,3 +57,46 @@ func TestFirstUsablePoint(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoreAfterGroupRemoval(t *testing.T) {
+	retire := GroupSet{Group: 1, Retired: new(true)}
+	now := testTime.Add(time.Hour)
+	for name, tc := range map[string]struct {
+		commands      []Command
+		hasOtherGroup bool
+	}{
+		"retired":                 {[]Command{retire}, false},
+		"deleted":                 {[]Command{retire, NodeRemove{Node: "w"}}, false},
+		"another worker is there": {[]Command{retire}, true},
+	} {
+		s, _ := applyAll(t, NewState(), seq(citusBackedUp, tc.commands...)...)
+		s.ScheduledPoints = []RestorePointRun{{testTime.Add(-time.Hour), now, time.Minute}}
+		if tc.hasOtherGroup {
+			other := s.Groups[0]
+			other.ID = 2
+			s.Groups[2] = other
+		}
+		first, _ := s.RecoverableRange(s.Groups[0])
+		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first}, now); !res.OK || first.Before(testTime) {
+			t.Errorf("%s: the range begins at %s: %v", name, first, res)
+		}
+		if _, res := s.PlanRestore(RestoreBegin{All: true, To: first.Add(-time.Second)}, now); res.OK ||
+			!strings.Contains(res.Reason, "a worker group was removed later") {
+			t.Errorf("%s: before the range: %v", name, res)
+		}
+		from, _ := s.RecoverableRange(s.Groups[1])
+		if _, res := s.PlanRestore(RestoreBegin{Group: 1, Name: Latest}, now); res.OK || !from.IsZero() {
+			t.Errorf("%s: the removed group can be restored from %s: %v", name, from, res)
+		}
+	}
+}
+
+func TestReinstatedGroupLacksRestorePoints(t *testing.T) {
+	s, _ := applyAll(t, NewState(), seq(citusBackedUp, GroupSet{Group: 1, Retired: new(true)},
+		RestorePointCreated{At: testTime.Add(time.Minute), Epochs: map[GroupID]Epoch{0: ep(1)}},
+		GroupSet{Group: 1, Retired: new(false)})...)
+	plan, res := s.PlanRestore(RestoreBegin{All: true, Name: Latest}, testTime.Add(time.Hour))
+	if !res.OK || !plan[0].To.Equal(testTime) {
+		t.Errorf("the restore does not use the point from before the retirement: %+v, %v", plan, res)
+	}
+}

@@ -1,5 +1,7 @@
 package fsm
 
+import "time"
+
 // State is the cluster's replicated state after the Raft log entry at Index. It is immutable.
 type State struct {
 	Index    uint64                     `json:"index"`
@@ -17,6 +19,8 @@ type State struct {
 
 	ScheduledPoints []RestorePointRun `json:"points,omitempty"`       // oldest first
 	NamedPoints     []RestorePoint    `json:"named_points,omitempty"` // oldest first
+	// DeletedGroupRetiredAt is the latest Group.RetiredAt of the groups whose last member has been removed.
+	DeletedGroupRetiredAt time.Time `json:"deleted_group_retired_at,omitzero"`
 
 	// lastChange is the index of the last entry that was more than a progress update. See StateChanged.
 	lastChange uint64

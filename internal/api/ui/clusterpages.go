@@ -174,6 +174,7 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 	}
 	s.addFact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.RecoverableRange(g); {
+	case g.Retired:
 	case len(g.UsableBackups()) == 0:
 		s.Faults = append(s.Faults, p.st.State.Label(g.ID).Expand("{group} has no usable backup to restore"))
 	case from.IsZero():

@@ -176,7 +176,8 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	if err == nil {
 		err = adm.checkRemoval(ctx, ws, g, dropCopies)
 	}
-	if err == nil {
+	wasRetired := adm.Env.State().Groups[g].Retired
+	if err == nil && !wasRetired {
 		err = adm.setRetired(ctx, g, true)
 	}
 	if err != nil {
@@ -186,8 +187,10 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 		err = adm.Citus.Admin.RemoveGroup(ctx, l.Term(), ws, g)
 	}
 	switch {
-	case err == nil:
+	case err == nil && wasRetired:
 		return nil
+	case err == nil: // The repetition records when the rows were gone, which is the earliest target of a restore.
+		return adm.setRetired(ctx, g, true)
 	case errors.Is(err, citus.ErrHasShards): // The group has received shards meanwhile.
 		return errors.Join(err, adm.setRetired(ctx, g, false))
 	}

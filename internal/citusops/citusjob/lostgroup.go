@@ -109,6 +109,9 @@ func (adm *Admin) removeLostGroups(
 			"cause (add a worker group if none is left) or drop these tables, and then repeat the command", err)
 	}
 	for _, g := range lost {
+		if adm.Env.State().Groups[g].Retired { // A repeated command must not move the time of the retirement.
+			continue
+		}
 		if err := adm.setRetired(ctx, g, true); err != nil {
 			return nil, unfinished(err)
 		}

@@ -159,3 +159,21 @@ func TestBackupListBeginsAtARestorePoint(t *testing.T) {
 	got := clitest.Invoke(t, f, "", "backup", "list", "--group", "0")
 	clitest.WantPhrases(t, got.Out, "restore points from 2026-03-01 12:00:30", "every 30s from 2026-03-01 12:00:30")
 }
+
+func TestBackupListOmitsUnusablePoints(t *testing.T) {
+	f, hourAgo := clitest.BackedUp(), viewtest.Now.Add(-time.Hour)
+	at := hourAgo.Add(time.Minute)
+	f.Leader.State.NamedPoints = []fsm.RestorePoint{{Name: "release", From: at, At: at}}
+	check := func(when string, isListed bool) {
+		t.Helper()
+		if out := clitest.Invoke(t, f, "", "backup", "list").Out; strings.Contains(out, "release") != isListed {
+			t.Errorf("%s:\n%s", when, out)
+		}
+	}
+	check("a group has no backup", false)
+	f.EditGroup(1, func(g *fsm.Group) { g.Backups.Catalog = []fsm.Backup{{Ended: hourAgo}} })
+	check("every group has a backup", true)
+	f.EditGroup(1, func(g *fsm.Group) { g.Retired, g.RetiredAt = true, at.Add(time.Minute) })
+	check("a group was removed later", false)
+	clitest.WantPhrases(t, clitest.Invoke(t, f, "", "backup", "list").Out, "Group 1 cannot be restored: it is retired")
+}

@@ -70,23 +70,37 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			b.Backups = append(b.Backups, listedBackup{k, g.CheckBackup(k)})
 		}
 		b.From, b.To = st.State.RecoverableRange(g)
-		b.needsPoint = st.State.NeedsCommonRestorePoint() && !g.Retired && len(g.UsableBackups()) > 0
+		b.needsPoint = st.State.NeedsCommonRestorePoint() && len(g.UsableBackups()) > 0
 		out = append(out, b)
 	}
 	return f.Print(out, func(w tty.Stream) {
 		for _, b := range out {
 			b.render(w)
 		}
-		var from time.Time
-		for _, g := range st.State.Groups {
-			isListed := slices.ContainsFunc(out, func(b groupBackups) bool { return b.Group == g.ID })
-			counts := st.State.NeedsCommonRestorePoint() && !g.Retired || isListed
-			if ended, _ := g.RecoverableRange(); counts && ended.After(from) {
-				from = ended
-			}
+		if earliest, ok := findEarliestPointTime(st.State, out); ok {
+			renderPoints(w, st.State, earliest)
 		}
-		renderPoints(w, st, from)
+		if st.RestorePointError != "" {
+			w.Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
+		}
 	})
+}
+
+// findEarliestPointTime returns the time from which restore points are usable for the listed groups. It returns false
+// if no point is usable, because a group has no backup.
+func findEarliestPointTime(s *fsm.State, listed []groupBackups) (earliest time.Time, ok bool) {
+	earliest = s.LastRetirement()
+	for _, id := range s.ActiveGroups() {
+		isListed := slices.ContainsFunc(listed, func(b groupBackups) bool { return b.Group == id })
+		switch ended, _ := s.Groups[id].RecoverableRange(); {
+		case !isListed && !s.NeedsCommonRestorePoint():
+		case ended.IsZero():
+			return earliest, false
+		case ended.After(earliest):
+			earliest = ended
+		}
+	}
+	return earliest, true
 }
 
 var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
@@ -94,6 +108,8 @@ var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 func (b groupBackups) render(w tty.Stream) {
 	line := func(format string, args ...any) { w.Linef("%s", b.label.Sprintf(format, args...)) }
 	switch {
+	case b.group.Retired:
+		w.Linef("Group %d cannot be restored: it is retired.", b.Group)
 	case b.needsPoint && b.From.IsZero():
 		w.Linef("Group %d cannot be restored yet: no restore point follows a backup of every group.", b.Group)
 	case b.needsPoint:
@@ -182,8 +198,7 @@ func (b groupBackups) renderTable(w tty.Stream) {
 
 // renderPoints prints the restore points that were created on schedule or by an operator. The argument earliest is the
 // oldest time to which the backups can be restored, and older points are omitted.
-func renderPoints(w tty.Stream, st view.Status, earliest time.Time) {
-	s := st.State
+func renderPoints(w tty.Stream, s *fsm.State, earliest time.Time) {
 	if s.NeedsCommonRestorePoint() {
 		fmt.Fprintln(w, "All groups are restored together, and only to a restore point:")
 		runs := s.PointsAfter(earliest)
@@ -197,9 +212,6 @@ func renderPoints(w tty.Stream, st view.Status, earliest time.Time) {
 		for _, r := range runs {
 			w.Linef("  every %s from %s to %s", fsm.FormatDuration(r.Every), render.Time(r.From), render.Time(r.To))
 		}
-	}
-	if st.RestorePointError != "" {
-		w.Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
 	}
 	for _, p := range s.NamedPoints {
 		if !p.From.Before(earliest) {
