@@ -186,9 +186,7 @@ func newGroup(st Status, g fsm.Group) Group {
 		}
 	}
 	if st.Raft.Leads && g.HasHolder() {
-		v.EarlyFailoverObstacle = wording.Describe(decide.EarlyFailoverObstacle(decide.GroupView{
-			State: s, Group: g, SinceKeepalive: st.SinceKeepalive,
-		}))
+		v.EarlyFailoverObstacle = earlyFailoverObstacle(st, g)
 		v.EarlyFailover = "yes"
 		if v.EarlyFailoverObstacle != "" {
 			v.EarlyFailover = "no: " + v.EarlyFailoverObstacle

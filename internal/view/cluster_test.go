@@ -1,7 +1,9 @@
 package view_test
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -18,5 +20,19 @@ func TestNotesDoNotAffectHealth(t *testing.T) {
 	f := view.NewCluster(st)
 	if !f.Healthy || len(f.Notes) != 6 {
 		t.Errorf("problems %q, notes %q", f.HealthProblems, f.Notes)
+	}
+}
+
+func TestStatusAgreesWithExplainAfterEarlyFailover(t *testing.T) {
+	for ago, isEarly := range map[time.Duration]bool{5 * time.Second: false, time.Hour: true} {
+		st := viewtest.Status(viewtest.Coord1)
+		g := st.State.Groups[0]
+		g.FailoverAt, g.FailedOverEarly = st.At.Add(-ago), true
+		st.State.Groups[0] = g
+		cluster, explained := view.NewCluster(st), view.DescribeTakeover(st, g)
+		if got := cluster.Groups[0].EarlyFailover; (got == "yes") != isEarly || !cluster.Healthy ||
+			strings.Contains(explained, "when the lease expires") == isEarly {
+			t.Errorf("after %s: early failover is %q, and explain says %q", ago, got, explained)
+		}
 	}
 }
