@@ -47,8 +47,8 @@ type Rewinder struct {
 // primary's WAL up to the end of the rewind. The function catchUp must therefore start the server as a standby and
 // return once it accepts connections. catchUp may be nil if the primary accepts no writes.
 //
-// After a failure the data directory stays marked as unfinished, and must be cloned. progress may be nil, and counts
-// bytes.
+// If a failure has changed the data directory or is permanent, the directory stays marked as unfinished, and must be
+// cloned. After any other failure, the server can be started and rewound again. progress may be nil, and counts bytes.
 func (r *Rewinder) Rewind(
 	ctx context.Context, primary host.Upstream, forkLSN fsm.LSN,
 	catchUp func(context.Context) error, progress ProgressFunc,
@@ -93,19 +93,13 @@ func (r *Rewinder) rewind(
 	if err := r.setWALAside(ctx, from); err != nil {
 		return err
 	}
-	if err := r.State.MarkUnfinished("rewind"); err != nil {
-		return err
-	}
 	if err := r.Data.CheckExternalDirsNotShared(); err != nil {
+		return errors.Join(err, r.State.MarkUnfinished("rewind"))
+	}
+	if err := r.prepareWithRetries(ctx, up, src, from); err != nil {
 		return err
 	}
-	if err := r.fetchRemovedWAL(ctx, up, from); err != nil {
-		return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
-	}
-	if err := r.recoverSingleUser(ctx); err != nil {
-		return err
-	}
-	if err := r.pgRewind(ctx, up, src, from, progress); err != nil {
+	if err := r.rewindFiles(ctx, up, src, from, progress); err != nil {
 		return err
 	}
 	if err := settings.MakeStandby(r.Host, r.Host.DataDir); err != nil {
@@ -125,14 +119,72 @@ func (r *Rewinder) rewind(
 	return nil
 }
 
-func (r *Rewinder) pgRewind(
+// retryDelays are the pauses between the attempts to prepare a rewind.
+var retryDelays = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second, 15 * time.Second}
+
+// prepareWithRetries repeats the preparation of a rewind until it succeeds. pg_rewind does not say whether a failure is
+// permanent, so the rewind is marked as failed once all attempts have failed although the source was available.
+func (r *Rewinder) prepareWithRetries(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN) error {
+	for attempt := 0; ; attempt++ {
+		err := r.prepare(ctx, up, src, fork)
+		if err == nil {
+			return nil
+		}
+		if _, sourceErr := InspectSource(ctx, r.Sessions, up); sourceErr != nil {
+			return errors.Join(err, sourceErr)
+		}
+		if attempt == len(retryDelays) {
+			return errors.Join(err, r.State.MarkUnfinished("rewind"))
+		}
+		r.Host.Log.Warn("could not prepare the rewind; retrying", "error", err)
+		select {
+		case <-ctx.Done():
+			return errors.Join(err, context.Cause(ctx))
+		case <-time.After(retryDelays[attempt]):
+		}
+	}
+}
+
+// prepare provides the WAL and the clean shutdown that pg_rewind needs, and checks the result with a dry run.
+func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN) error {
+	if err := r.fetchRemovedWAL(ctx, up, fork); err != nil {
+		return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
+	}
+	if err := r.recoverSingleUser(ctx); err != nil {
+		return err
+	}
+	// A dry run also transfers all changed data. It is stopped when the transfer begins, because it has passed by then.
+	errPassed := errors.New("the dry run has passed")
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	err := r.runPGRewind(ctx, up, src, func(int64, int64) { cancel(errPassed) }, "--dry-run")
+	if errors.Is(err, errPassed) {
+		return nil
+	}
+	return err
+}
+
+// rewindFiles marks the data directory as unfinished, and lets pg_rewind change it.
+func (r *Rewinder) rewindFiles(
 	ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, progress ProgressFunc,
 ) error {
+	if err := r.State.MarkUnfinished("rewind"); err != nil {
+		return err
+	}
 	held, err := r.holdWAL(ctx, fork)
 	if err != nil {
 		return err
 	}
 	defer held.close()
+	if err := r.runPGRewind(ctx, up, src, progress); err != nil {
+		return err
+	}
+	return r.restoreHeldWAL(ctx, held)
+}
+
+func (r *Rewinder) runPGRewind(
+	ctx context.Context, up host.Upstream, src SourceInfo, progress ProgressFunc, options ...string,
+) error {
 	pass, done, err := r.Sessions.WritePassFile(up)
 	if err != nil {
 		return err
@@ -150,13 +202,10 @@ func (r *Rewinder) pgRewind(
 		"--target-pgdata=" + r.Host.DataDir, "--source-server=" + ci.String(), "--no-ensure-shutdown", "--progress",
 	}
 	_, err = r.Host.Run(ctx, host.Command{
-		Name: "pg_rewind", Args: append(args, restore...), OnLine: newProgressParser(progress),
+		Name: "pg_rewind", Args: slices.Concat(args, restore, options), OnLine: newProgressParser(progress),
 		Env: append(connectionEnv(r.Host.Config, up, r.Host.TLSFilePaths().Superuser), pass...),
 	})
-	if err != nil {
-		return err
-	}
-	return r.restoreHeldWAL(ctx, held)
+	return err
 }
 
 // fetchRemovedWAL copies the segments from before forkLSN that only the primary still has. pg_rewind reads the local
@@ -237,9 +286,14 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 //
 // A cleanly stopped standby also needs this step if it has no checkpoint on its newest timeline. Before PostgreSQL 16,
 // pg_rewind takes the server's timeline from its last checkpoint. On later versions, the step is harmless.
+//
+// The step writes WAL that the timeline's primary may never have had, so it marks the data directory as unfinished.
 func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 	c, err := r.Host.ControlData(ctx)
 	if err != nil || c.Clean() && c.Timeline == c.LastTimeline() {
+		return err
+	}
+	if err := r.State.MarkUnfinished("rewind"); err != nil {
 		return err
 	}
 	if err := errors.Join(r.Data.CancelExclusiveBackup(), r.Host.Postmaster.ReleaseStaleLocks()); err != nil {

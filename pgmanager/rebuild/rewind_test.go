@@ -277,6 +277,54 @@ func TestRewindFetchesWAL(t *testing.T) {
 	}
 }
 
+// TestRewindIsRetried makes pg_rewind fail before it changes anything.
+func TestRewindIsRetried(t *testing.T) {
+	delays := slices.Clone(rebuild.RetryDelays)
+	clear(rebuild.RetryDelays)
+	t.Cleanup(func() { copy(rebuild.RetryDelays, delays) })
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	detachStandby(b, a)
+	a.SQL("CREATE TABLE public.lost ()")
+	a.Stop(syscall.SIGINT)
+	b.Promote()
+	_, _, fork := b.PromotionPoint()
+	tools := a.Host.Tools
+	rewindAfterScript := func(script string) (*host.Unfinished, error) {
+		a.Host.Tools.Dir = pgtest.ToolsWith(t, tools, "pg_rewind",
+			"#!/bin/sh\n"+script+"\nexec "+tools.Path("pg_rewind")+` "$@"`)
+		rewindErr := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil)
+		a.Host.Tools = tools
+		l, err := a.State.Read()
+		a.Must(err)
+		return l.Unfinished, rewindErr
+	}
+
+	control := b.Host.DataPath("global", "pg_control") // The source cannot be inspected without this file.
+	unfinished, err := rewindAfterScript("mv " + control + " " + control + ".away; exit 1")
+	b.Must(os.Rename(control+".away", control))
+	if err == nil || unfinished != nil {
+		t.Fatalf("the source fails: %v; the directory is marked as %+v", err, unfinished)
+	}
+	a.Start()
+	a.Stop(syscall.SIGINT)
+
+	unfinished, err = rewindAfterScript("echo no common checkpoint >&2; exit 1")
+	if err == nil || unfinished == nil || !strings.Contains(unfinished.Error, "no common checkpoint") {
+		t.Fatalf("every attempt fails: %v; the directory is marked as %+v", err, unfinished)
+	}
+	a.Must(a.State.Update(func(l *host.LocalState) error { l.Unfinished = nil; return nil }))
+
+	unfinished, err = rewindAfterScript("mkdir " + a.Host.DataPath("failed_once") + " && exit 1")
+	if err != nil || unfinished != nil {
+		t.Fatalf("one attempt fails: %v; the directory is marked as %+v", err, unfinished)
+	}
+	a.Follow(b, pgtest.Epoch(2))
+	if pgtest.Value[bool](a, "SELECT to_regclass('public.lost') IS NOT NULL") {
+		t.Error("the diverged table still exists")
+	}
+}
+
 func TestFailedRewindStaysUnfinished(t *testing.T) {
 	full.Only(t)
 	a := pgtest.Primary(t)
@@ -286,8 +334,12 @@ func TestFailedRewindStaysUnfinished(t *testing.T) {
 	a.Stop(syscall.SIGINT)
 	_, _, fork := b.PromotionPoint()
 	n := a.Host.Tools
-	const failingScript = "#!/bin/sh\nrm -f \"${1#--target-pgdata=}/standby.signal\"\n" +
-		"echo broke in the middle >&2\nexit 1\n"
+	const failingScript = `#!/bin/sh
+case "$*" in *--dry-run*) exit 0 ;; esac
+rm -f "${1#--target-pgdata=}/standby.signal"
+echo broke in the middle >&2
+exit 1
+`
 	a.Host.Tools.Dir = pgtest.ToolsWith(t, n, "pg_rewind", failingScript)
 	err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil)
 	pgtest.Contains(t, err, "pg_rewind", "broke in the middle")
