@@ -54,6 +54,7 @@ func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Co
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host),
 		s.sessions.WithConn(ctx, "check PostgreSQL's parameters", func(c *pgx.Conn) error {
+			condition = s.checkSocket(ctx, c)
 			removed, err := s.applier.ResetAlterSystem(ctx, c)
 			changed = len(removed) > 0
 			return err
@@ -69,9 +70,15 @@ func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Co
 	if !s.host.HasStandbySignal() {
 		err = errors.Join(err, s.wal.RecreateShortTimelineSegments(ctx))
 	}
-	socket := filepath.Join(s.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.host.Port))
-	if _, serr := s.host.Account.Stat(socket); errors.Is(serr, fs.ErrNotExist) {
-		condition = fsm.SocketRemoved.With(socket)
-	}
 	return condition, err
+}
+
+// checkSocket returns a condition if the server's Unix socket is missing. PostgreSQL removes the socket itself after
+// its last session has ended, so the session c must outlive the check.
+func (s *Server) checkSocket(ctx context.Context, c *pgx.Conn) fsm.Condition {
+	socket := filepath.Join(s.host.SocketDir, fmt.Sprintf(".s.PGSQL.%d", s.host.Port))
+	if _, err := s.host.Account.Stat(socket); errors.Is(err, fs.ErrNotExist) && c.Ping(ctx) == nil {
+		return fsm.SocketRemoved.With(socket)
+	}
+	return fsm.Condition{}
 }

@@ -17,9 +17,6 @@ func InconclusiveReason(t fsm.HealthCheck) string {
 		return "all connections are in use, including those reserved for superusers; the server still counts as " +
 			"healthy, but you should raise max_connections or superuser_reserved_connections, or terminate some " +
 			"sessions"
-	case t.Errno == "ENOENT":
-		return "PostgreSQL's Unix socket was removed; the server still counts as healthy, and recreates the socket " +
-			"at its next start"
 	}
 	return t.Text
 }

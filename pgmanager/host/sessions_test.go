@@ -142,6 +142,13 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 			t.Errorf("the reported problem is %q", problem)
 		}
 	})
+	t.Run("a shutdown removes the socket", func(t *testing.T) {
+		p.T = t
+		p.Stop(syscall.SIGINT)
+		if problem, _ := p.Server.Maintain(p.Ctx(), false); problem.Code != "" {
+			t.Errorf("the reported problem is %q", problem)
+		}
+	})
 	p.T = t
 }
 
