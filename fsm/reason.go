@@ -48,8 +48,9 @@ const (
 	ReasonOldTimeline          ReasonCode = "old_timeline"   // timeline
 	ReasonNotEligible          ReasonCode = "not_eligible"
 	ReasonOlderCopy            ReasonCode = "older_copy"
-	ReasonWALDamaged           ReasonCode = "wal_damaged"       // readable LSN, expected LSN
-	ReasonWALBehindReport      ReasonCode = "wal_behind_report" // LSN, timeline, reported LSN, reported timeline
+	ReasonReplayStalled        ReasonCode = "replay_stands_still" // replayed LSN, readable LSN
+	ReasonWALDamaged           ReasonCode = "wal_damaged"         // readable LSN, expected LSN
+	ReasonWALBehindReport      ReasonCode = "wal_behind_report"   // LSN, timeline, reported LSN, reported timeline
 )
 
 // These codes explain the end of a lease.

@@ -34,6 +34,8 @@ type WALExtent struct {
 	// Expected is the position that the member's WAL must reach: the highest flush position that the member has seen,
 	// or the end of the valid records after a gap. It is 0 if the member knows no such position.
 	Expected LSN `json:"expected,omitempty"`
+	// Unreplayed is the end of the readable WAL, if the member's replay stands still before it. Otherwise it is 0.
+	Unreplayed LSN `json:"unreplayed,omitempty"`
 }
 
 // Reaches reports whether a member still has all WAL up to flushLSN, a position that it once reported as flushed. The

@@ -15,12 +15,16 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 	}
 	isBehindReport := r.Lineage.Less(reported.Epoch) ||
 		r.Lineage == reported.Epoch && !r.Extent.Reaches(r.LSN, reported.LSN)
+	isBehindReport = isBehindReport && isRecordedLineage(g, r.Timeline, r.Lineage)
+	isBehindEvidence := !r.Extent.Reaches(r.LSN, r.Extent.Expected)
 	switch {
 	case r.IsOlderCopy:
 		return fsm.ReasonOlderCopy.With()
-	case !r.Extent.Reaches(r.LSN, r.Extent.Expected):
+	case (isBehindEvidence || isBehindReport) && r.Extent.Unreplayed != 0: // The cause is unknown.
+		return fsm.ReasonReplayStalled.With(r.LSN, r.Extent.Unreplayed)
+	case isBehindEvidence:
 		return fsm.ReasonWALDamaged.With(r.LSN, r.Extent.Expected)
-	case isRecordedLineage(g, r.Timeline, r.Lineage) && isBehindReport:
+	case isBehindReport:
 		return fsm.ReasonWALBehindReport.With(r.LSN, r.Timeline, reported.LSN, reported.Timeline)
 	}
 	return fsm.Reason{}

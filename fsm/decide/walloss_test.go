@@ -26,6 +26,8 @@ func TestMemberThatLostWALDoesNotCountForQuorum(t *testing.T) {
 	type edits = []func(*GroupView)
 	damaged, partial := withExtent(rec("b", 200), 0, 300), withExtent(rec("b", 200), 256, 256)
 	a, b, c := rec("a", 300), rec("b", 200), rec("c", 150)
+	stalled := damaged
+	stalled.Extent.Unreplayed = 300
 	releasedAlone := unpromoted("b", fsm.SyncSet{})
 	forked := edit(func(g *fsm.Group) {
 		g.Epoch = ep(2)
@@ -44,6 +46,7 @@ func TestMemberThatLostWALDoesNotCountForQuorum(t *testing.T) {
 		reason string
 	}{
 		{"damaged WAL", edits{recruits(damaged, c)}, "", "n-b: its WAL is damaged or missing"},
+		{"a suspended startup process", edits{recruits(stalled, c)}, "", "n-b: its replay stands still at 0/C8"},
 		{
 			"the hint names the member with the most WAL",
 			edits{recruits(damaged, c)},

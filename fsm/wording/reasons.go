@@ -46,7 +46,8 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"accepting writes in failsafe mode",
 	fsm.ReasonOlderCopy: "its data directory was replaced by an older copy, and may be missing commits " +
 		"that it acknowledged; restore the newer directory if it still exists",
-	fsm.ReasonWALDamaged: "its WAL is damaged or missing: it is readable up to %s, but previously reached %s",
+	fsm.ReasonReplayStalled: "its replay stands still at %s, although its WAL continues to %s",
+	fsm.ReasonWALDamaged:    "its WAL is damaged or missing: it is readable up to %s, but previously reached %s",
 	fsm.ReasonWALBehindReport: "its WAL ends at %s on timeline %s, but it previously reported %s on timeline " +
 		"%s: its data directory is an older copy, or its WAL is damaged or missing",
 

@@ -123,6 +123,5 @@ func (r *releaser) declineIfReplayIncomplete(ctx context.Context, t Topology, x 
 		return errRetry
 	}
 	return r.decline(ctx, t.Group.ID, x.Epoch, fmt.Errorf("replay should have reached %s, but ended at %s on "+
-		"timeline %d: the WAL is damaged, or the WAL archive contains a different history",
-		x.ElectedLSN, end.LSN, end.Timeline))
+		"timeline %d: see PostgreSQL's log", x.ElectedLSN, end.LSN, end.Timeline))
 }

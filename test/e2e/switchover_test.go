@@ -263,6 +263,9 @@ func TestSwitchoverInterrupted(t *testing.T) {
 					v.kill(old, to, leader)
 				}, "--force", "--wait", "20s")
 				t.Logf("exit %d: %s%s", r.Code, r.Out, strings.TrimSpace(r.Err))
+				if strings.Contains(r.Err, "damaged") {
+					t.Error("the switchover blames damage")
+				}
 				w.WaitAck()
 				v.restart(old, to, leader)
 				c.WaitHealthy()

@@ -21,7 +21,8 @@ type Replayer struct{ server }
 
 // FindWALEnd waits until the walreceiver has exited, and returns the end of the WAL on the standby's disk. It does not
 // wait for replay to reach that position, because a promotion replays all WAL on disk anyway. The exception is WAL that
-// the startup process has found invalid and will never replay. In that case FindWALEnd returns the replay position.
+// an idle startup process does not replay, because the WAL is invalid or the process is suspended. In that case
+// FindWALEnd returns the replay position.
 func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	var replayed fsm.LSN
 	var replayedSince time.Time
@@ -43,7 +44,9 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 			if o.ReplayLSN != replayed {
 				replayed, replayedSince = o.ReplayLSN, time.Now()
 			} else if time.Since(replayedSince) >= replayStableAfter {
-				return r.addExtent(o, agent.WALEnd{Timeline: o.Timeline, LSN: o.ReplayLSN})
+				stalled, err := r.addExtent(o, agent.WALEnd{Timeline: o.Timeline, LSN: o.ReplayLSN})
+				stalled.Extent.Unreplayed = end
+				return stalled, err
 			}
 		}
 		if !poll.Sleep(ctx, pollInterval) {
