@@ -12,6 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/internal/cli/demo/workload"
 )
 
@@ -38,6 +39,7 @@ type verdict struct {
 	loads      []*load
 	converged  time.Duration
 	injected   []injectedFault
+	history    history
 	stall      time.Duration // the longest stall of the test machine
 	violations []string
 }
@@ -73,6 +75,7 @@ func (v *verdict) summary(o options, faults int) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s, early failover %t, %d faults, converged after %s", o.runName(), o.total, o.early, faults,
 		v.converged.Round(100*time.Millisecond))
+	fmt.Fprintf(&b, "; %d elections, %d clones", v.countEvents(fsm.EventGranted), v.countEvents(fsm.EventCloning))
 	for _, l := range v.loads {
 		gap := l.numbers.LongestGap(v.began)
 		fmt.Fprintf(&b, "; %s: %d numbers acknowledged of %d, longest gap %s from %s",
@@ -89,7 +92,7 @@ func (v *verdict) summary(o options, faults int) string {
 }
 
 func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) (*verdict, error) {
-	v := &verdict{}
+	v := &verdict{history: history{}}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	if err := f.up(ctx); err != nil {
@@ -122,6 +125,7 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 		f.startClients(lctx, l, o, &clients)
 	}
 	health.start(lctx, &clients)
+	clients.Go(func() { v.history.follow(lctx, f) })
 	f.trace.logf("the cluster is up; injecting %d faults", len(faults))
 	primary := func(g int) int { return v.loads[g].sampler.lastNode(members(g)[0]) }
 	n := &nemesis{f: f, net: net, trace: f.trace, primary: primary}
@@ -142,6 +146,10 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	clients.Wait()
 	health.checkAgreement(v, ended)
 	v.stall = <-stall
+	if err := retryUntil(ctx, readLimit, func() error { return v.history.update(ctx, f) }); err != nil {
+		v.addViolation("%v", err)
+	}
+	v.checkClones()
 	for _, l := range v.loads {
 		f.check(ctx, l, v)
 	}

@@ -21,6 +21,7 @@ type scenario struct {
 	early          bool
 	faults         []fault
 	maxGap         time.Duration // the longest allowed write gap, or 0 for no limit
+	maxElections   int           // the most elections allowed in all groups together, or 0 for no limit
 	keepsPrimary   bool          // no other node may become primary
 	measured       bool          // report the outage that each kind of fault caused
 }
@@ -84,13 +85,17 @@ var scenarios = []scenario{
 		faults:   []fault{at(1*time.Second, 10*time.Second, "stop all agents", h1)},
 	},
 	{
-		name: "full-disks", early: true,
+		name: "full-disks", early: true, maxElections: 15,
 		incident: "GitLab staging (patroni#1732): the disk is full, and the primary restarts in a loop",
 		faults: []fault{
 			at(1*time.Second, 10*time.Second, "full disk", h1),
 			at(1*time.Second, 10*time.Second, "full Raft disk", h4),
 			at(16*time.Second, 8*time.Second, "full disk", h4),
 			at(16*time.Second, 8*time.Second, "full Raft disk", h1),
+			// Equal disks fill up together, and no failover can cure that.
+			at(30*time.Second, 48*time.Second, "full disk", h1),
+			at(30*time.Second, 48*time.Second, "full disk", h2),
+			at(30*time.Second, 48*time.Second, "full disk", h3),
 		},
 	},
 	{

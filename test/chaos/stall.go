@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/poll"
 )
 
@@ -54,6 +55,9 @@ func runWithRetries(run func(args []string) (bool, error), args []string) (ran b
 // checkLimits adds violations of the scenario's own requirements to the verdict. It returns errStalled if a stall of
 // the test machine may explain an unexpected change of primary, or if only a long stall explains the write gap.
 func (s scenario) checkLimits(v *verdict) error {
+	if n := v.countEvents(fsm.EventGranted); s.maxElections > 0 && n > s.maxElections {
+		v.addViolation("there were %d elections; the limit is %d", n, s.maxElections)
+	}
 	gap := v.longestGap()
 	if s.maxGap > 0 && gap > s.maxGap+v.stall {
 		v.addViolation("no write was acknowledged for %s; the limit is %s plus a machine stall of %s", gap, s.maxGap,

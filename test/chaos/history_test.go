@@ -1,0 +1,40 @@
+package main
+
+import (
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+)
+
+func TestCheckClones(t *testing.T) {
+	began := time.Now()
+	event := func(second time.Duration, kind fsm.EventKind, code fsm.ReasonCode) fsm.HistoryEntry {
+		return fsm.HistoryEntry{
+			At: began.Add(second * time.Second), Event: fsm.Event{Kind: kind, Subject: host(h1), Reason: code.With()},
+		}
+	}
+	kill := func(second time.Duration, node int) injectedFault {
+		return injectedFault{at(0, time.Second, "kill host", node), began.Add(second * time.Second), node}
+	}
+	for name, tc := range map[string]struct {
+		code       fsm.ReasonCode
+		step       fsm.EventKind
+		fault      injectedFault
+		violations int
+	}{
+		"undisturbed rewind":     {"cloning", fsm.EventPromoted, kill(1, h1), 1},
+		"interrupted rewind":     {"cloning", fsm.EventPromoted, kill(5, h2), 0},
+		"fault in another group": {"cloning", fsm.EventPromoted, kill(5, h4), 1},
+		"removed WAL":            {"cloning_for_removed_wal", fsm.EventPromoted, kill(5, h1), 1},
+		"recorded promotion":     {"cloning_foreign_timeline", fsm.EventPromoted, kill(5, h1), 1},
+		"interrupted promotion":  {"cloning_foreign_timeline", fsm.EventExpired, kill(2, h1), 0},
+	} {
+		v := verdict{began: began, injected: []injectedFault{tc.fault}, history: history{
+			0: {event(2, fsm.EventGranted, ""), event(3, tc.step, ""), event(9, fsm.EventCloning, tc.code)},
+		}}
+		if v.checkClones(); len(v.violations) != tc.violations || v.countEvents(fsm.EventCloning) != 1 {
+			t.Errorf("%s: %q", name, v.violations)
+		}
+	}
+}
