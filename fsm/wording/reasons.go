@@ -105,7 +105,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonOverdue:          "it was scheduled for %s ago, but there was no Raft leader to start it",
 	fsm.ReasonPhaseTimeout:     "phase %s timed out after %s",
 	fsm.ReasonCandidateLeft:    "candidate %s is no longer a synchronous standby",
-	fsm.ReasonCandidateBehind:  "%s is missing WAL that %s has%s",
+	fsm.ReasonCandidateBehind:  "%s is behind %s%s",
 	fsm.ReasonCandidateSilent:  "%s did not take part in the election%s",
 	fsm.ReasonOutage:           "%s: there has been no primary for %s: %s%s; the election continues as a failover",
 	fsm.ReasonCancelled:        "cancelled by %s",
