@@ -903,3 +903,12 @@ func TestOldReportDoesNotUnblockCommits(t *testing.T) {
 		}
 	}
 }
+
+func TestMemberSlotIsNotCalledForeign(t *testing.T) {
+	st := statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.SlotFillsDisk.With("m", true)) }))
+	p := problemOf(st, "slot-retains-wal")
+	if !strings.Contains(p.Text, "belongs to a standby") || strings.Contains(p.Reaction, "another program") ||
+		strings.Contains(p.Step.Advice, "drop") {
+		t.Errorf("%+v", p)
+	}
+}
