@@ -95,6 +95,8 @@ type (
 		Epoch fsm.Epoch
 		Conf  Conf
 	}
+	// RecordLineage stores on this node which epoch created each of the primary's timelines.
+	RecordLineage struct{}
 	// ReconcileSlots creates missing replication slots for members, and drops the slots of former members.
 	ReconcileSlots struct{}
 	// EnsureRolesAndDatabases creates the roles and databases that every group has.
@@ -147,6 +149,7 @@ func (Promote) action()                 {}
 func (RecordTimeline) action()          {}
 func (ConfirmSync) action()             {}
 func (RestoreSync) action()             {}
+func (RecordLineage) action()           {}
 func (ReconcileSlots) action()          {}
 func (EnsureRolesAndDatabases) action() {}
 func (MakeEligible) action()            {}

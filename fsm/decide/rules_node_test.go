@@ -124,6 +124,15 @@ func electedAt(at fsm.LSN) func(*fsm.Group) {
 	}
 }
 
+// restartedA makes a the primary again in epoch n, on timeline 3.
+func restartedA(n uint64) func(*fsm.Group) {
+	return func(g *fsm.Group) {
+		g.Epoch, g.Lease.Epoch = ep(n), ep(n)
+		restart := fsm.Grant{Epoch: ep(n), Holder: "a", Timeline: 3, Parent: 2, Fork: 195}
+		g.Grants = append(slices.Clone(g.Grants), restart)
+	}
+}
+
 // promotedB makes b the primary on timeline 3, which forks from timeline 2 at LSN 180.
 func promotedB(g *fsm.Group) {
 	grantedB(g)
@@ -844,6 +853,18 @@ var nodeExamples = []nodeExample{
 	{"does not stream", "R350", standby(func(v *View) { v.PG.Streaming = false }), nil},
 	{"lease free", "R900", standby(group(freeLease), detached), nil},
 	{"lease free, still attached", "R300", standby(group(freeLease)), Configure{Conf{Phase: Open}}},
+	{"missed a restart of the primary", "R296", standby(group(restartedA(2))), RecordLineage{}},
+	{
+		"has recorded the restart of the primary", "R300",
+		standby(group(restartedA(2)), func(v *View) { v.Local.Lineage[3] = ep(2) }),
+		Configure{Conf{Phase: Open}},
+	},
+	{"missed another primary before the restart", "R300", standby(group(restartedA(3))), Configure{Conf{Phase: Open}}},
+	{
+		"missed the restart behind a relay", "R300",
+		standby(group(restartedA(2)), func(v *View) { v.Conf.Via = "c" }),
+		Configure{Conf{Phase: Open}},
+	},
 	{"granted, not recorded, still attached", "R300", standby(group(func(g *fsm.Group) {
 		g.Epoch, g.Lease.Epoch = ep(2), ep(2)
 		g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a"})

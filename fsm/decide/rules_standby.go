@@ -27,6 +27,14 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
+		"R296", "upstream has restarted on a new timeline",
+		"PostgreSQL follows it by itself, and without a record of that timeline the standby would be cloned",
+		Facts.missedRestartOfUpstream,
+		func(f Facts) (Action, fsm.Reason) {
+			return RecordLineage{}, because("recording_lineage", f.holderName(), f.LastGrant.Timeline)
+		},
+	),
+	rule(
 		"R297", "standby has WAL that its primary does not have",
 		"a server that was killed during startup can have WAL after its shutdown record; PostgreSQL would retry "+
 			"streaming indefinitely",

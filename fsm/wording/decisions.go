@@ -79,6 +79,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"leaving_promoted_relay": "timeline %s is not in the primary's history: disconnecting from %s",
 	"leaving_to_rewind": "this node is on timeline %s at LSN %s, but the primary left that timeline at %s: " +
 		"disconnecting from %s to rewind",
+	"recording_lineage":   "%s has restarted as primary: recording its timeline %s",
 	"leaving_ended_epoch": "the primary's lease (epoch %s) has ended: disconnecting from the former primary %s",
 	"configuring_delayed": "applying the configuration while replay is delayed",
 	"replaying_delayed": "replaying local WAL with recovery_min_apply_delay (at %s of %s) before following " +

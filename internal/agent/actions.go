@@ -64,6 +64,10 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 		return newShortJob(fsm.StateConfiguring, a.newConfigureStep(t, x.Conf, a.cfg.Configurator.Configure))
 	case decide.ConfigureStarting:
 		return newShortJob(fsm.StateConfiguring, a.newConfigureStep(t, x.Conf, a.cfg.Configurator.PrepareStart))
+	case decide.RecordLineage:
+		return newShortJob(fsm.StateConfiguring, func(context.Context) error {
+			return a.store.SetLineage(t.Group.TimelineEpochs())
+		})
 	case decide.UnblockReplay:
 		return newShortJob(fsm.StateUnblockingReplay, a.cfg.Replayer.UnblockReplay)
 	case decide.ReconcileSlots:
