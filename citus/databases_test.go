@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -76,15 +77,19 @@ func TestPreexistingDatabaseIsNotRecreated(t *testing.T) {
 	}
 }
 
-// describeProblems returns the problems of one database, and checks that the Raft leader and the status agree on them.
+// describeProblems returns the problems of one database, and checks that the Raft leader and the status agree on those
+// that make queries fail.
 func describeProblems(f *citustest.Cluster, want plan.Wanted) string {
 	f.T.Helper()
 	rep, err := f.Pool.Reconcile(f.T.Context(), f.Term, want)
-	problems := cituswording.Join(f.Pool.Admin.Status(f.T.Context(), []plan.Wanted{want})[0].Problems)
+	all := f.Pool.Admin.Status(f.T.Context(), []plan.Wanted{want})[0].Problems
+	problems := cituswording.Join(slices.DeleteFunc(slices.Clone(all), func(p plan.Finding) bool {
+		return p.Code == plan.OwnerCannotLogIn
+	}))
 	if found := cituswording.Join(rep.Problems); found != problems || problems != "" && rep.Synced {
 		f.T.Errorf("the status has the problems %q, but the leader has %q: %+v, %v", problems, found, rep, err)
 	}
-	return problems
+	return cituswording.Join(all)
 }
 
 // TestDroppedExtensionIsNotRecreated checks that a dropped extension is reported with its orphaned shards, also by a
@@ -105,7 +110,7 @@ func TestDroppedExtensionIsNotRecreated(t *testing.T) {
 		f.TryReconcile()
 		got := describeProblems(f, f.Want())
 		if !strings.Contains(got, fmt.Sprint("extension citus was dropped on group ", g)) ||
-			!strings.Contains(got, "on group 1 still contain their data: 8 in all, from public."+shards[0]) {
+			!strings.Contains(got, "on group 1 still contain their data: 8 in all, such as public."+shards[0]) {
 			t.Errorf("problems %q, want the extension of group %d and the shards of group 1", got, g)
 		}
 		var exists bool
@@ -181,6 +186,7 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 	// Only the coordinator lacks the password, and it needs none to connect to itself.
 	c.Exec(citustest.AppDB, `ALTER ROLE "The Shop" LOGIN`, `REVOKE team FROM "The Shop"`)
 	f.Servers[1].Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (0, 'The Shop', 'password=secret')")
+	c.Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (999, 'The Shop', 'password=of_another_node')")
 	var hbaFile string
 	c.Get(citustest.AppDB, &hbaFile, "SHOW hba_file")
 	c.Stop(syscall.SIGINT)

@@ -11,13 +11,12 @@ import (
 
 // groupShards summarizes the shards that one group stores.
 type groupShards struct {
-	group       fsm.GroupID
-	count       int
-	first, last string // the names of the shards with the lowest and the highest ID
+	group fsm.GroupID
+	count int
+	first string // the name of the shard with the lowest ID
 }
 
-const groupShardsSQL = `SELECT groupid, count(*),
-		(array_agg(name ORDER BY shardid))[1], (array_agg(name ORDER BY shardid DESC))[1]
+const groupShardsSQL = `SELECT groupid, count(*), (array_agg(name ORDER BY shardid))[1]
 	FROM pg_dist_placement
 		JOIN (SELECT shardid, logicalrelid::text || '_' || shardid AS name FROM pg_dist_shard) s USING (shardid)
 	GROUP BY groupid ORDER BY groupid`
@@ -32,7 +31,7 @@ func (adm *Admin) findOrphanedShards(
 	if len(intact) == 0 || !slices.ContainsFunc(want.Groups(), isOrphaned) {
 		return nil
 	}
-	columns := func(s *groupShards) []any { return []any{&s.group, &s.count, &s.first, &s.last} }
+	columns := func(s *groupShards) []any { return []any{&s.group, &s.count, &s.first} }
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
 	q, closeSession, err := open(ctx, want.PrimaryEndpoints()[intact[0]])
@@ -43,7 +42,7 @@ func (adm *Admin) findOrphanedShards(
 	all, _ := metadata.Collect(ctx, q, columns, groupShardsSQL)
 	for _, s := range all {
 		if isOrphaned(s.group) {
-			out = append(out, plan.ShardsOrphaned.With(s.group, s.count, s.first, s.last))
+			out = append(out, plan.ShardsOrphaned.With(s.group, s.count, s.first))
 		}
 	}
 	return out

@@ -2,6 +2,8 @@ package citus
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -41,8 +43,9 @@ type ownerCheck struct {
 	refused []plan.Finding
 }
 
-// checkOwners returns the refused table owners of the round's database. It searches again if the last result is older
-// than the pool's OwnerCheckInterval. A switchover that begins to pause clients cancels the search.
+// checkOwners returns the refused table owners of the round's database that clients can log in as. It searches again if
+// the last result is older than the pool's OwnerCheckInterval, and keeps that result if the search fails. A switchover
+// that begins to pause clients cancels the search.
 //
 // A new primary may lack a password file that the old one had, so a change of primary makes the search due. It is left
 // to the next round, because clients may be waiting for the addresses in other databases.
@@ -60,9 +63,10 @@ func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []pl
 	}
 	ctx, done := r.Gate.yieldToPause(ctx)
 	defer done()
-	refused := r.Admin.findRefusedOwners(ctx, r.want, r.seen, r.borrowSession)
-	if ctx.Err() != nil {
-		return last.refused
+	refused, err := r.Admin.findRefusedOwners(ctx, r.want, r.seen, r.borrowSession)
+	refused = slices.DeleteFunc(refused, func(f plan.Finding) bool { return !f.FailsQueries() })
+	if err != nil && len(refused) == 0 {
+		refused = last.refused
 	}
 	r.ownerChecks[r.want.Database] = ownerCheck{at: time.Now(), refused: refused}
 	return refused
@@ -70,20 +74,20 @@ func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []pl
 
 // findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus
 // creates, copies and moves a table as its owner, so one such role makes create_distributed_table and rebalancing fail
-// for all roles.
+// for all roles. After an error, the list may be incomplete.
 func (adm *Admin) findRefusedOwners(
 	ctx context.Context, want plan.Wanted, seen map[fsm.GroupID]plan.Actual, open sessionOpener,
-) []plan.Finding {
+) ([]plan.Finding, error) {
 	if seen[0].Extension == "" {
-		return nil
+		return nil, nil
 	}
 	var mu sync.Mutex
-	var wg sync.WaitGroup
+	var all metadata.Parallel
 	found := map[string]tableOwner{}
 	groups, primaries := listGroupsWithMetadata(want, seen), want.PrimaryEndpoints()
 	for _, g := range groups {
-		wg.Go(func() {
-			owners, _ := adm.listOwnersWithoutCredentials(ctx, primaries[g], open) // A failed server is reported anyway.
+		all.Go(func() error {
+			owners, err := adm.listOwnersWithoutCredentials(ctx, primaries[g], open)
 			mu.Lock()
 			defer mu.Unlock()
 			for _, o := range owners {
@@ -91,18 +95,20 @@ func (adm *Admin) findRefusedOwners(
 					found[o.name] = o
 				}
 			}
+			return err
 		})
 	}
-	wg.Wait()
+	listErr := errors.Join(all.Wait()...)
 	if len(found) == 0 {
-		return nil
+		return nil, listErr
 	}
-	return adm.findFailedLogins(ctx, want, groups, found)
+	problems, err := adm.findFailedLogins(ctx, want, groups, found)
+	return problems, errors.Join(listErr, err)
 }
 
 // listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have neither the
-// right to use the cluster's certificates nor a password in pg_dist_authinfo. Matriarch itself maintains the
-// credentials of the operator's superuser.
+// right to use the cluster's certificates nor a password for all nodes in pg_dist_authinfo. Matriarch itself
+// maintains the credentials of the operator's superuser.
 func (adm *Admin) listOwnersWithoutCredentials(
 	ctx context.Context, at plan.Endpoint, open sessionOpener,
 ) ([]tableOwner, error) {
@@ -112,7 +118,7 @@ func (adm *Admin) listOwnersWithoutCredentials(
 		FROM pg_dist_partition t JOIN pg_class c ON c.oid = t.logicalrelid JOIN pg_roles r ON r.oid = c.relowner
 		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (r.rolname = $2
 			OR EXISTS (SELECT FROM linked l WHERE l.oid = r.oid)
-			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname)))
+			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname AND i.nodeid = 0)))
 		GROUP BY r.rolname, r.rolcanlogin`
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
@@ -130,20 +136,16 @@ func (adm *Admin) listOwnersWithoutCredentials(
 // owner's first failure. The real attempt is needed because the user's own rules in pg_hba.conf may admit the owner.
 func (adm *Admin) findFailedLogins(
 	ctx context.Context, want plan.Wanted, groups []fsm.GroupID, owners map[string]tableOwner,
-) (problems []plan.Finding) {
-	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
-	// The status already reports a coordinator that does not answer.
-	_ = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
+) (problems []plan.Finding, err error) {
+	err = adm.Dialer.Inspect(ctx, want.Primaries[0].Addr, want.Database, func(ctx context.Context, c *pgx.Conn) error {
 		for _, name := range slices.Sorted(maps.Keys(owners)) {
 			for _, g := range groups {
-				at, ok := want.Primaries[g].Addr, false
-				err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
-					if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(name)); err != nil {
-						return err
-					}
-					return tx.QueryRow(ctx, check, at.Host, at.Port).Scan(&ok)
-				})
-				if err == nil && !ok {
+				at := want.Primaries[g].Addr
+				isRefused, err := isLoginRefused(ctx, c, name, at)
+				if err != nil {
+					return err
+				}
+				if isRefused {
 					problems = append(problems, owners[name].problem(g, at, adm.Dialer.Security().UsesCertificates()))
 					break
 				}
@@ -151,5 +153,25 @@ func (adm *Admin) findFailedLogins(
 		}
 		return nil
 	})
-	return problems
+	return problems, err
+}
+
+// isLoginRefused reports whether Citus cannot connect from the server of c to addr as the role. It returns an error if
+// Citus cannot connect as the session's own role either, because the cause is then not that role's credentials.
+func isLoginRefused(ctx context.Context, c *pgx.Conn, role string, addr plan.Addr) (bool, error) {
+	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
+	var connects bool
+	err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(role)); err != nil {
+			return err
+		}
+		return tx.QueryRow(ctx, check, addr.Host, addr.Port).Scan(&connects)
+	})
+	if err != nil || connects {
+		return false, err
+	}
+	if err := c.QueryRow(ctx, check, addr.Host, addr.Port).Scan(&connects); err != nil || connects {
+		return connects, err
+	}
+	return false, fmt.Errorf("the coordinator cannot connect to %s", addr)
 }

@@ -30,7 +30,7 @@ type Report struct {
 	Rows        []RowStatus     `json:"rows"`
 	FailingJobs []FailingJob    `json:"failing_jobs,omitempty"`
 	Error       string          `json:"error,omitempty"` // the text of the error that Reconcile returned
-	// Misroutes means that a primary's row in pg_dist_node was wrong in a round that failed, and may still be wrong.
+	// Misroutes means that a primary's row in pg_dist_node is wrong, and could not be corrected.
 	Misroutes bool `json:"misroutes,omitempty"`
 }
 
@@ -80,9 +80,6 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	err := errors.Join(r.errs...)
 	if err != nil {
 		r.report.Error = err.Error()
-		r.report.Misroutes = slices.ContainsFunc(steps, func(s plan.Step) bool {
-			return plan.CorrectsRouting(s, r.seen)
-		})
 	}
 	return r.report, err
 }
@@ -95,7 +92,7 @@ type round struct {
 	timedOut   map[fsm.GroupID]error // groups on which publishAddresses timed out
 	earlySteps []plan.Step           // applied before the observation
 	report     Report
-	mu         sync.Mutex // guards timedOut and earlySteps
+	mu         sync.Mutex // guards timedOut, earlySteps and report.Misroutes
 	errs       []error    // may contain nil
 }
 
@@ -205,11 +202,11 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		}
 	}
 	for g, steps := range rows {
-		all.Go(func() error { return r.applyInTransaction(ctx, g, false, steps...) })
+		all.Go(func() error { return r.noteMisrouting(r.applyInTransaction(ctx, g, false, steps...), steps...) })
 	}
 	r.errs = append(r.errs, all.Wait()...)
 	for _, s := range members {
-		r.errs = append(r.errs, r.applyMemberStep(slowCtx, s))
+		r.errs = append(r.errs, r.noteMisrouting(r.applyMemberStep(slowCtx, s), s))
 	}
 	succeeded := 0
 	for _, s := range recoveries {
@@ -224,6 +221,16 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
 	}
 	return slowCtx.Err() == nil || ctx.Err() != nil
+}
+
+// noteMisrouting records in the report if steps that queries depend on have failed with err. It returns err.
+func (r *round) noteMisrouting(err error, steps ...plan.Step) error {
+	if err != nil && slices.ContainsFunc(steps, func(s plan.Step) bool { return plan.CorrectsRouting(s, r.seen) }) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.report.Misroutes = true
+	}
+	return err
 }
 
 func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {

@@ -110,9 +110,9 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 	seen, failed := adm.Dialer.ObserveAll(ctx, want, adm.observeWithRetry)
 	d := DatabaseStatus{Database: want.Database, Waits: plan.Waits(want, seen)}
 	d.Prepared = adm.listOldPrepared(want, seen)
-	d.Problems = slices.Concat(plan.Problems(want, seen),
-		adm.findOrphanedShards(ctx, want, seen, adm.Dialer.DialOnce),
-		adm.findRefusedOwners(ctx, want, seen, adm.Dialer.DialOnce))
+	refused, _ := adm.findRefusedOwners(ctx, want, seen, adm.Dialer.DialOnce) // A failed server is reported anyway.
+	orphans := adm.findOrphanedShards(ctx, want, seen, adm.Dialer.DialOnce)
+	d.Problems = slices.Concat(plan.Problems(want, seen), orphans, refused)
 	if len(d.Waits) > 0 {
 		d.Waits = append(d.Waits, metadata.FindMetadataLockers(ctx, want, seen, adm.Dialer.DialOnce)...)
 	}

@@ -48,7 +48,7 @@ var sentences = map[plan.FindingCode]string{
 		"databases: create it there manually, or stop managing it with 'matriarch config set databases=...'",
 	plan.ExtensionDropped: "extension citus was dropped on group $1 at $2, and Matriarch does not recreate it: see " +
 		"'matriarch runbook citus-metadata' before you do",
-	plan.ShardsOrphaned: "the orphaned shards on group $1 still contain their data: $2 in all, from $3 to $4",
+	plan.ShardsOrphaned: "the orphaned shards on group $1 still contain their data: $2 in all, such as $3",
 	plan.WrongLocalGroup: "the primary of group $1 has group number $2 in pg_dist_local_group: it was previously " +
 		"registered as another group",
 	// Activating the node manually would reset the worker's sequences to values that it has already used.

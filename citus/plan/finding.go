@@ -48,7 +48,7 @@ const (
 	WrongServer          FindingCode = "wrong_server"        // group, address, in recovery, timeline, wanted timeline
 	DatabaseDropped      FindingCode = "database_dropped"    // group, address, database
 	ExtensionDropped     FindingCode = "extension_dropped"   // group, address
-	ShardsOrphaned       FindingCode = "shards_orphaned"     // group, number of shards, first shard, last shard
+	ShardsOrphaned       FindingCode = "shards_orphaned"     // group, number of shards, one of them
 	WrongLocalGroup      FindingCode = "wrong_local_group"   // group, the server's own group number
 	MetadataLost         FindingCode = "metadata_lost"       // group, nodeid
 	VersionMismatch      FindingCode = "version_mismatch"    // group, library, package, extension
