@@ -123,15 +123,21 @@ func (r *Rewinder) rewind(
 var retryDelays = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second, 15 * time.Second}
 
 // prepareWithRetries repeats the preparation of a rewind until it succeeds. pg_rewind does not say whether a failure is
-// permanent, so the rewind is marked as failed once all attempts have failed although the source was available.
+// permanent, so the rewind is marked as failed once all attempts have failed. If the source is unavailable and the data
+// directory is unchanged, the function returns at once, and the caller can rewind later.
 func (r *Rewinder) prepareWithRetries(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN) error {
+	free, err := r.freeWALBytes()
+	if err != nil {
+		return err
+	}
 	for attempt := 0; ; attempt++ {
-		err := r.prepare(ctx, up, src, fork)
+		err := r.prepare(ctx, up, src, fork, free/2)
 		if err == nil {
 			return nil
 		}
-		if _, sourceErr := InspectSource(ctx, r.Sessions, up); sourceErr != nil {
-			return errors.Join(err, sourceErr)
+		local, stateErr := r.State.Read()
+		if _, sourceErr := InspectSource(ctx, r.Sessions, up); sourceErr != nil && local.Unfinished == nil {
+			return errors.Join(err, stateErr, sourceErr)
 		}
 		if attempt == len(retryDelays) {
 			return errors.Join(err, r.State.MarkUnfinished("rewind"))
@@ -145,9 +151,10 @@ func (r *Rewinder) prepareWithRetries(ctx context.Context, up host.Upstream, src
 	}
 }
 
-// prepare provides the WAL and the clean shutdown that pg_rewind needs, and checks the result with a dry run.
-func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN) error {
-	if err := r.fetchRemovedWAL(ctx, up, fork); err != nil {
+// prepare provides the WAL and the clean shutdown that pg_rewind needs, and checks the result with a dry run. It
+// leaves reserve bytes free on the WAL's disk.
+func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, reserve int64) error {
+	if err := r.fetchRemovedWAL(ctx, up, fork, reserve); err != nil {
 		return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
 	}
 	if err := r.recoverSingleUser(ctx); err != nil {
@@ -210,21 +217,17 @@ func (r *Rewinder) runPGRewind(
 
 // fetchRemovedWAL copies the segments from before forkLSN that only the primary still has. pg_rewind reads the local
 // WAL back to the last common checkpoint, and a checkpoint after the divergence may have removed that WAL. The primary
-// retains it through this node's slot. The newest segments are copied first, into at most half of the free space.
-func (r *Rewinder) fetchRemovedWAL(ctx context.Context, primary host.Upstream, forkLSN fsm.LSN) error {
+// retains it through this node's slot. The newest segments are copied first, and reserve bytes stay free.
+func (r *Rewinder) fetchRemovedWAL(ctx context.Context, primary host.Upstream, forkLSN fsm.LSN, reserve int64) error {
 	c, err := r.Host.ControlData(ctx)
 	if err != nil || c.Checkpoint < forkLSN {
 		return err
 	}
-	var free int64
-	err = r.Host.Account.Do(func() error {
-		free, err = datadir.FreeBytes(r.Host.WALPath())
-		return err
-	})
+	free, err := r.freeWALBytes()
 	if err != nil {
 		return err
 	}
-	room := uint64(free) / 2
+	room := uint64(max(0, free-reserve))
 	conn, err := r.Sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return err
@@ -256,6 +259,15 @@ func (r *Rewinder) fetchRemovedWAL(ctx context.Context, primary host.Upstream, f
 		}
 	}
 	return nil
+}
+
+// freeWALBytes returns the free space on the disk of pg_wal.
+func (r *Rewinder) freeWALBytes() (free int64, err error) {
+	err = r.Host.Account.Do(func() error {
+		free, err = datadir.FreeBytes(r.Host.WALPath())
+		return err
+	})
+	return free, err
 }
 
 // restoreArgs returns the options that make pg_rewind fetch missing WAL with the restore_command, if one is configured.
