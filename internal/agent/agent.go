@@ -191,6 +191,9 @@ func (a *Agent) awaitSentinel(ctx context.Context) {
 	}
 }
 
+// releaseTimeout is how long after its last contact with a Raft leader a stopping node tries to release its lease.
+const releaseTimeout = 5 * time.Second
+
 // Stop shuts PostgreSQL down and releases the lease. The shutdown becomes immediate if the fast shutdown fails, or
 // takes longer than fastTimeout. Run must have returned.
 func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
@@ -215,7 +218,7 @@ func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
 	if !g.HasHolder() || g.Lease.Holder != a.self {
 		return nil
 	}
-	releaseCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	releaseCtx, cancel := context.WithTimeout(ctx, releaseTimeout-max(0, a.control.SinceLeaderContact()))
 	defer cancel()
 	return a.releaser.release(releaseCtx, g.ID, g.Lease.Epoch, fsm.ReasonNodeStopping.With())
 }

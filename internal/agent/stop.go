@@ -116,16 +116,19 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool)
 	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
 		return err
 	}
-	if mayReturn && s.awaitShutdownCheckpoint(ctx) {
+	if mayReturn && s.awaitCleanShutdown(ctx) {
 		return nil
 	}
 	return s.stopImmediately(ctx)
 }
 
-// awaitShutdownCheckpoint gives a primary more time if it is writing its shutdown checkpoint. An immediate shutdown
-// would empty the unlogged tables. It reports whether PostgreSQL has stopped.
-func (s *stopper) awaitShutdownCheckpoint(ctx context.Context) bool {
-	if !s.pg.WritesShutdownCheckpoint(ctx) {
+// awaitCleanShutdown gives a primary more time if it is writing its shutdown checkpoint, or if there is no Raft leader
+// to elect another primary. An immediate shutdown would empty the unlogged tables. It reports whether PostgreSQL has
+// stopped.
+func (s *stopper) awaitCleanShutdown(ctx context.Context) bool {
+	silence := s.control.SinceLeaderContact()
+	hasLeader := silence >= 0 && silence < decide.AliveWithin
+	if hasLeader && !s.pg.WritesShutdownCheckpoint(ctx) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)

@@ -203,12 +203,14 @@ func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
 	for name, tc := range map[string]struct {
 		edit          func(*fsm.Group)
 		checkpointing bool
+		leaderSilence time.Duration
 		wantSecond    string // the second request to stop, or empty if the first one gets all the time
 	}{
-		"synchronous standby":    {withStandby, false, "stop immediate=true"},
-		"slow checkpoint":        {withStandby, true, "stop immediate=false"},
-		"no synchronous standby": {func(*fsm.Group) {}, false, ""},
-		"no automatic failover":  {func(g *fsm.Group) { withStandby(g); g.AutoFailoverOff = true }, false, ""},
+		"synchronous standby":    {withStandby, false, 0, "stop immediate=true"},
+		"no Raft leader":         {withStandby, false, 3 * time.Second, "stop immediate=false"},
+		"slow checkpoint":        {withStandby, true, 0, "stop immediate=false"},
+		"no synchronous standby": {func(*fsm.Group) {}, false, 0, ""},
+		"no automatic failover":  {func(g *fsm.Group) { withStandby(g); g.AutoFailoverOff = true }, false, 0, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withAgent(t, "a", asPrimary, func(b *fixture) {
@@ -216,7 +218,7 @@ func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
 				b.stop()
 				b.done <- <-b.done
 				b.updateGroup(tc.edit)
-				b.checkpointing = tc.checkpointing
+				b.checkpointing, b.sinceLeaderContact = tc.checkpointing, tc.leaderSilence
 				b.hooks["stop"] = func(ctx context.Context) error {
 					if b.count("stop") > 1 || poll.Sleep(ctx, time.Minute) {
 						return nil
@@ -234,4 +236,24 @@ func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestStopDoesNotWaitLongForMissingLeader checks that the time without a Raft leader before the release counts as
+// waiting, so that the last nodes of a cluster stop promptly.
+func TestStopDoesNotWaitLongForMissingLeader(t *testing.T) {
+	withAgent(t, "a", asPrimary, func(b *fixture) {
+		synctest.Wait()
+		b.stop()
+		b.done <- <-b.done
+		b.sinceLeaderContact = releaseTimeout - time.Second
+		var patience time.Duration
+		b.hooks["submit-release"] = func(ctx context.Context) error {
+			deadline, _ := ctx.Deadline()
+			patience = time.Until(deadline)
+			return nil
+		}
+		if err := b.agent.Stop(b.t.Context(), time.Hour); err != nil || patience != time.Second {
+			b.t.Errorf("the release may take %s, want 1s: %v", patience, err)
+		}
+	})
 }

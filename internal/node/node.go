@@ -469,7 +469,7 @@ func (n *node) stopPostgres() error {
 		return n.sentinel.Dismiss(ctx)
 	}
 	if err := n.agent.Stop(ctx, cleanShutdownTimeout); err != nil {
-		n.Env.Log.Warn("could not shut down cleanly", "error", err)
+		n.Env.Log.Warn("could not complete every step of the shutdown", "error", err)
 	}
 	return n.sentinel.Shutdown(ctx)
 }

@@ -338,7 +338,9 @@ func (p *patroni) freeze(ctx context.Context, name string, hold time.Duration) e
 
 func (p *patroni) suspend(_ context.Context, name string) error {
 	n := p.node(name)
-	return suspendAll(func(pr process.Process) bool { return slices.Contains(pr.Args, n.config()) || pr.Cwd == n.data() })
+	return suspendAll(func(pr process.Process) bool {
+		return slices.Contains(pr.Args, n.config()) || pr.Cwd == n.data()
+	})
 }
 
 // reload sends the same requests as patronictl.

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"matriarch/internal/view"
 )
 
 var (
@@ -110,7 +112,9 @@ func TestKubernetes(t *testing.T) {
 	})
 
 	c.runStep(t, "roll a new image, and enable backups", func(t *testing.T) {
-		countFailovers := func() int { return strings.Count(c.matriarch(t, "history"), " unplanned ") }
+		countFailovers := func() int {
+			return strings.Count(c.matriarch(t, "history"), " "+string(view.Unplanned)+" ")
+		}
 		before := countFailovers()
 		runCommand(t, upgrade("image.tag=next,"+prepareBackups(t))...)
 		if countFailovers() != before {

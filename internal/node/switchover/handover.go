@@ -44,7 +44,7 @@ func (h *Handover) Run(ctx context.Context) {
 		h.warnOfUnloggedTables(ctx)
 		began := time.Now()
 		if err := h.retryWhileAborted(ctx, h.switchOver); err != nil {
-			e.Log.Warn("could not switch over before shutdown: a failover follows once PostgreSQL has stopped",
+			e.Log.Warn("could not switch over before shutdown: stopping PostgreSQL without a switchover",
 				"group", e.Config.Node.Group, "error", err)
 		} else {
 			e.Log.Info("switched over to another node before shutdown",
