@@ -17,7 +17,9 @@ const capIPCLock = 14
 // harden protects the process from memory and CPU starvation. It skips the steps that are not permitted: fencing stays
 // correct, but may be less punctual under load.
 func harden(log *slog.Logger) {
-	runtime.GOMAXPROCS(2)
+	// With several processors, Go's garbage collector spins while it waits for another thread. At real-time priority,
+	// the spinning thread can keep that thread, and everything else on the host, from running.
+	runtime.GOMAXPROCS(1)
 	debug.SetGCPercent(25)
 	steps := []struct {
 		name string
@@ -58,9 +60,10 @@ func hasCapability(c uint) bool {
 	return unix.Capget(&hdr, &data[0]) == nil && data[c/32].Effective&(1<<(c%32)) != 0
 }
 
-// setRealTimePriority switches every thread to SCHED_FIFO, because the Go runtime may handle a timer on any thread.
-// Threads that are created later inherit the policy. The calling thread later forks the postmaster, which must run at
-// normal priority, so that thread also gets SCHED_FLAG_RESET_ON_FORK.
+// setRealTimePriority switches every thread to SCHED_RR, because the Go runtime may handle a timer on any thread.
+// Unlike SCHED_FIFO, that policy lets no busy thread starve the others. Threads that are created later inherit it. The
+// calling thread later forks the postmaster, which must run at normal priority, so that thread also gets
+// SCHED_FLAG_RESET_ON_FORK.
 func setRealTimePriority() error {
 	self := unix.Gettid()
 	for range 2 { // The second pass finds the threads that were created during the first.
@@ -73,12 +76,12 @@ func setRealTimePriority() error {
 			if err != nil {
 				continue
 			}
-			attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Priority: 10}
+			attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 10}
 			if tid == self {
 				attr.Flags = unix.SCHED_FLAG_RESET_ON_FORK
 			}
 			if err := unix.SchedSetAttr(tid, &attr, 0); err != nil && err != unix.ESRCH {
-				return fmt.Errorf("could not set SCHED_FIFO: %w", err)
+				return fmt.Errorf("could not set SCHED_RR: %w", err)
 			}
 		}
 	}
