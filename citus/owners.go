@@ -44,8 +44,8 @@ type ownerCheck struct {
 }
 
 // checkOwners returns the refused table owners of the round's database that clients can log in as. It searches again if
-// the last result is older than the pool's OwnerCheckInterval, and keeps that result if the search fails. A switchover
-// that begins to pause clients cancels the search.
+// the last result is older than the pool's OwnerCheckInterval. Only a complete search of all primaries replaces that
+// result. A switchover that begins to pause clients cancels the search.
 //
 // A new primary may lack a password file that the old one had, so a change of primary makes the search due. It is left
 // to the next round, because clients may be waiting for the addresses in other databases.
@@ -58,18 +58,18 @@ func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []pl
 	if r.seen[0].Extension == "" {
 		return nil
 	}
-	if time.Since(last.at) < r.OwnerCheckInterval {
+	if time.Since(last.at) < r.OwnerCheckInterval || len(r.seen) < len(r.want.PrimaryEndpoints()) {
 		return last.refused
 	}
 	ctx, done := r.Gate.yieldToPause(ctx)
 	defer done()
 	refused, err := r.Admin.findRefusedOwners(ctx, r.want, r.seen, r.borrowSession)
-	refused = slices.DeleteFunc(refused, func(f plan.Finding) bool { return !f.FailsQueries() })
-	if err != nil && len(refused) == 0 {
-		refused = last.refused
+	if err == nil {
+		last.refused = slices.DeleteFunc(refused, func(f plan.Finding) bool { return !f.FailsQueries() })
 	}
-	r.ownerChecks[r.want.Database] = ownerCheck{at: time.Now(), refused: refused}
-	return refused
+	last.at = time.Now()
+	r.ownerChecks[r.want.Database] = last
+	return last.refused
 }
 
 // findRefusedOwners reports the roles that own distributed tables but cannot connect from one node to another. Citus

@@ -45,6 +45,7 @@ bootstrap:
   - locale: C.UTF-8
   - data-checksums
 postgresql:
+  basebackup: {checkpoint: fast}
   listen: {{.Node.IP}}:6432
   connect_address: {{.Node.IP}}:6432
   data_dir: {{.Data}}
