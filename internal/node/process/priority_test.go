@@ -1,0 +1,30 @@
+package process
+
+import (
+	"errors"
+	"io/fs"
+	"os/exec"
+	"runtime"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestChildrenDoNotInheritThePriority(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	err := raiseThreadPriority()
+	if errors.Is(err, fs.ErrPermission) {
+		t.Skipf("needs the right to raise the priority: %v", err)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if attr, err := unix.SchedGetAttr(0, 0); err != nil || attr.Nice != niceValue {
+		t.Errorf("this thread has the attributes %+v: %v", attr, err)
+	}
+	if out, err := exec.Command("nice").Output(); err != nil || strings.TrimSpace(string(out)) != "0" {
+		t.Errorf("a child has the nice value %q: %v", out, err)
+	}
+}
