@@ -81,7 +81,6 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil {
 		return nil, err
 	}
-	pl.holdSessions(ctx, s, g) // The lock on pg_dist_node would keep open transactions from finishing.
 	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{
 		Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force,
 	})
@@ -95,6 +94,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil {
 		pl.Env.Log.Debug("could not connect to the switchover candidate before pausing queries", "error", err)
 	}
+	pl.holdSessions(ctx, s, g) // The lock on pg_dist_node would keep open transactions from finishing.
 	if err := h.Hold(ctx); err != nil {
 		h.Cancel()
 		return nil, err
