@@ -9,6 +9,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"matriarch/citus"
 	"matriarch/fsm"
@@ -17,6 +18,7 @@ import (
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
@@ -124,12 +126,7 @@ func OpenHost(
 	}
 	h := &Host{Record: record, Account: as, Client: patroni.Client{Config: local, Account: as}, Dynamic: record.Dynamic}
 	if record.Phase != Managed && record.Service.IsRunning(as) {
-		status, err := h.Client.FetchStatus(ctx)
-		if err == nil {
-			h.Dynamic, err = h.Client.FetchDynamicConfig(ctx)
-		}
-		h.Status = &status
-		if err != nil {
+		if err := h.askPatroni(ctx); err != nil && !h.awaitOrderedExit(ctx) {
 			return nil, err
 		}
 	}
@@ -142,6 +139,28 @@ func OpenHost(
 	h.Adopter = new(*adopter)
 	h.Adopter.Login, h.Adopter.AllowsStandby = h.Effective.BuildSuperuserLogin(as.Name), true
 	return h, nil
+}
+
+// askPatroni reads the status and the dynamic configuration from the running Patroni. After an error, h is unchanged.
+func (h *Host) askPatroni(ctx context.Context) error {
+	status, err := h.Client.FetchStatus(ctx)
+	if err != nil {
+		return err
+	}
+	dynamic, err := h.Client.FetchDynamicConfig(ctx)
+	if err == nil {
+		h.Status, h.Dynamic = &status, dynamic
+	}
+	return err
+}
+
+// exitTimeout is how long Patroni's process may outlive its REST API.
+const exitTimeout = 5 * time.Second
+
+// awaitOrderedExit reports whether a Patroni that an interrupted takeover has told to stop exits within exitTimeout.
+func (h *Host) awaitOrderedExit(ctx context.Context) bool {
+	hasExited := func(context.Context) (bool, error) { return !h.Record.Service.IsRunning(h.Account), nil }
+	return h.Record.Phase == PatroniStopped && poll.Within(ctx, exitTimeout, hasExited) == nil
 }
 
 // newAdopter returns an Adopter that can only inspect, because its passwords are not the cluster's.
