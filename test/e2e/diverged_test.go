@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -63,16 +62,9 @@ func TestDivergedServerRejoins(t *testing.T) {
 	// find nothing to do.
 	c.Run("promoted manually to the same timeline", func(t *testing.T) {
 		old := c.WaitPrimary(0)
-		postmaster := old.PID(cluster.Postmaster)
 		old.PowerOff()
 		next := c.WaitPrimary(0, old)
 		w.WaitAck()
-		c.Eventually("init has reaped the postmaster", func() error { // A zombie keeps PostgreSQL's lock files valid.
-			if syscall.Kill(postmaster, 0) == nil {
-				return errNotYet
-			}
-			return nil
-		})
 		promoteManually(t, old, "INSERT INTO local_numbers VALUES (-2)")
 		before := inode(t, old.DataDir())
 		old.Start()
@@ -151,9 +143,18 @@ func runPGTool(t *testing.T, stdin, name string, args ...string) string {
 	return string(out)
 }
 
+// removeLockFiles removes the lock files of a killed server. They stay valid until init has reaped the postmaster.
+func removeLockFiles(n *cluster.Node) {
+	sockets, _ := filepath.Glob(filepath.Join(n.Dir, "run", ".s.PGSQL.*.lock"))
+	for _, file := range append(sockets, filepath.Join(n.DataDir(), "postmaster.pid")) {
+		_ = os.Remove(file)
+	}
+}
+
 // execSingleUser runs a statement in single-user mode, which bypasses Matriarch and replication.
 func execSingleUser(t *testing.T, n *cluster.Node, sql string) {
 	t.Helper()
+	removeLockFiles(n)
 	_ = os.Remove(filepath.Join(n.DataDir(), "standby.signal"))
 	out := runPGTool(t, sql+"\n", "postgres", "--single", "-D", n.DataDir(), "-c", "synchronous_standby_names=",
 		cluster.Database)
@@ -165,6 +166,7 @@ func execSingleUser(t *testing.T, n *cluster.Node, sql string) {
 // promoteManually starts the server of a stopped node without Matriarch, promotes it, runs a statement, and stops it.
 func promoteManually(t *testing.T, n *cluster.Node, sql string) {
 	t.Helper()
+	removeLockFiles(n)
 	hba := filepath.Join(n.Dir, "run", "hand.conf")
 	//nolint:gosec // PostgreSQL's account must read the file.
 	if err := os.WriteFile(hba, []byte("local all all trust\n"), 0o644); err != nil {
