@@ -43,9 +43,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.SetTimerSlack(); err != nil {
 		log.Debug("could not set the timer slack", "error", err)
 	}
-	if err := process.RaiseSessionPriority(); err != nil {
-		log.Debug("could not raise the priority of the agent's session", "error", err)
-	}
+	process.RaisePriority(ctx, log)
 	checked := preflight.Check(ctx, cfg, preflight.Options{IsAgentStart: true})
 	if len(checked.Fatal) > 0 {
 		return fmt.Errorf("%s: %w", file, checked.Err())
@@ -61,11 +59,6 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
-	go func() {
-		if err := process.KeepThreadPriority(ctx); err != nil {
-			log.Info("the agent runs at normal priority, so an overloaded host can cause a failover", "error", err)
-		}
-	}()
 	n, err := newNode(ctx, cfg, file, pendingRestart, log)
 	if err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"strconv"
 	"time"
@@ -18,9 +19,26 @@ import (
 // its Raft heartbeats and keepalives must be on time even if PostgreSQL's backends saturate the host.
 const niceValue = -10
 
-// RaiseSessionPriority raises the priority of this process's session, if the process leads one. Linux may divide the
+// RaisePriority raises the CPU priority of this process until ctx ends. Child processes get the normal priority. So do
+// new threads, which is why a goroutine repeats the work. Without CAP_SYS_NICE, RaisePriority only logs a message.
+func RaisePriority(ctx context.Context, log *slog.Logger) {
+	if err := raiseSessionPriority(); err != nil {
+		log.Debug("could not raise the priority of the agent's session", "error", err)
+	}
+	if err := raiseThreadPriority(); err != nil {
+		log.Info("the agent runs at normal priority, so an overloaded host can cause a failover", "error", err)
+		return
+	}
+	go func() {
+		for poll.Tick(ctx, time.Second) {
+			_ = raiseThreadPriority() // The first call has shown that it is permitted.
+		}
+	}()
+}
+
+// raiseSessionPriority raises the priority of this process's session, if the process leads one. Linux may divide the
 // CPU time among sessions first (see "The autogroup feature" in sched(7)). Child processes have sessions of their own.
-func RaiseSessionPriority() error {
+func raiseSessionPriority() error {
 	if session, err := unix.Getsid(0); err != nil || session != os.Getpid() {
 		return err
 	}
@@ -29,19 +47,6 @@ func RaiseSessionPriority() error {
 		return nil
 	}
 	return err
-}
-
-// KeepThreadPriority raises the priority of every thread until ctx ends. It returns an error at once without
-// CAP_SYS_NICE. Child processes get the normal priority. So do new threads, which is why the function repeats its work.
-func KeepThreadPriority(ctx context.Context) error {
-	for {
-		if err := raiseThreadPriority(); err != nil {
-			return err
-		}
-		if !poll.Tick(ctx, time.Second) {
-			return nil
-		}
-	}
 }
 
 func raiseThreadPriority() error {
