@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"hash/fnv"
 	"math"
 	"math/rand/v2"
 	"os"
@@ -46,6 +47,23 @@ func writeRaftDir(t *testing.T) (dir string, content []byte) {
 	return dir, content
 }
 
+// addHugeFreeList turns the last page of a store into a list of free pages that cannot be allocated. bbolt then ends
+// with a fatal error, and not with a panic.
+func addHugeFreeList(store []byte) []byte {
+	page, order := os.Getpagesize(), binary.NativeEndian
+	list := store[len(store)-page:]
+	order.PutUint16(list[8:], 0x10)            // This is the type of the page.
+	order.PutUint16(list[10:], math.MaxUint16) // The real length follows the header.
+	order.PutUint64(list[16:], 1<<42)
+	for _, meta := range [][]byte{store[16:], store[page+16:]} {
+		order.PutUint64(meta[32:], uint64(len(store)/page-1))
+		sum := fnv.New64a()
+		_, _ = sum.Write(meta[:56])
+		order.PutUint64(meta[56:], sum.Sum64())
+	}
+	return store
+}
+
 // TestDamageIsReportedAndSetAside checks that every reader of a damaged directory names the file and the remedy, and
 // that the remedy works without deleting anything.
 func TestDamageIsReportedAndSetAside(t *testing.T) {
@@ -76,6 +94,7 @@ func TestDamageIsReportedAndSetAside(t *testing.T) {
 			binary.NativeEndian.PutUint32(b[lastPage+12:], math.MaxUint32)
 			return b
 		}), true},
+		"huge free list": {editStore(addHugeFreeList), true},
 		"entry": {editStore(func(b []byte) []byte {
 			return bytes.ReplaceAll(b, []byte(damageMarker), make([]byte, len(damageMarker)))
 		}), true},

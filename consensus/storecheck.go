@@ -25,6 +25,10 @@ import (
 // checkerName is the name under which this program runs as that child. The store is its standard input.
 const checkerName = "matriarch-check-raft-store"
 
+// crashExitCode is the exit code of a Go program after a panic or a fatal error. A damaged page makes bbolt read from
+// arbitrary addresses and allocate arbitrary amounts, so the message of the crash is unpredictable.
+const crashExitCode = 2
+
 // This function turns the child into the checker before main runs, so that every program that opens a store has one.
 func init() {
 	if len(os.Args) == 1 && os.Args[0] == checkerName {
@@ -57,8 +61,8 @@ func checkStoreFile(file *os.File) (result storeCheck, err error) {
 	out, err := cmd.Output()
 	message, _, _ := strings.Cut(stderr.String(), "\n")
 	switch {
-	case strings.HasPrefix(message, "panic: "), strings.HasPrefix(message, "unexpected fault address"):
-		return storeCheck{Defect: "a page is invalid (" + strings.TrimPrefix(message, "panic: ") + ")"}, nil
+	case cmd.ProcessState.ExitCode() == crashExitCode:
+		return storeCheck{Defect: "reading it causes a crash (" + message + ")"}, nil
 	case err != nil && message != "":
 		return result, fmt.Errorf("%w: %s", err, message)
 	case err != nil:

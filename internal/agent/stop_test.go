@@ -246,14 +246,14 @@ func TestStopDoesNotWaitLongForMissingLeader(t *testing.T) {
 		b.stop()
 		b.done <- <-b.done
 		b.sinceLeaderContact = releaseTimeout - time.Second
-		var patience time.Duration
+		var timeout time.Duration
 		b.hooks["submit-release"] = func(ctx context.Context) error {
 			deadline, _ := ctx.Deadline()
-			patience = time.Until(deadline)
+			timeout = time.Until(deadline)
 			return nil
 		}
-		if err := b.agent.Stop(b.t.Context(), time.Hour); err != nil || patience != time.Second {
-			b.t.Errorf("the release may take %s, want 1s: %v", patience, err)
+		if err := b.agent.Stop(b.t.Context(), time.Hour); err != nil || timeout != time.Second {
+			b.t.Errorf("the release may take %s, want 1s: %v", timeout, err)
 		}
 	})
 }
