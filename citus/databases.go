@@ -116,7 +116,6 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 		for _, sql := range []string{
 			"SET LOCAL citus.enable_ddl_propagation = off", // Each node has its own tables in the schema matriarch.
 			"SET LOCAL client_min_messages = warning",
-			"SET LOCAL log_error_verbosity = terse", // A more verbose error would show the password.
 			pgformat.CreateSchemaSQL,
 			`CREATE TABLE IF NOT EXISTS matriarch.conductor (
 				one bool PRIMARY KEY DEFAULT true CHECK (one), term bigint NOT NULL,
@@ -138,10 +137,10 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 				return fmt.Errorf("changing the owner of extension citus: %w", err)
 			}
 		}
-		if err := p.writePassword(ctx, tx, p.Dialer.Superuser()); err != nil {
+		if err := writeAuthinfo(ctx, tx, p.Dialer.Superuser(), p.Dialer.Authinfo()); err != nil {
 			return err
 		}
-		return p.writePassword(ctx, tx, c.Config().User)
+		return writeAuthinfo(ctx, tx, c.Config().User, p.Dialer.Authinfo())
 	})
 }
 
@@ -155,23 +154,4 @@ func distributeSuperuser(ctx context.Context, tx pgx.Tx, superuser string) error
 			SELECT tableoid, oid, 0 FROM pg_authid WHERE rolname = $1 ON CONFLICT DO NOTHING`, superuser)
 	}
 	return metadata.Wrap(err, "adding role %s to pg_dist_object", superuser)
-}
-
-// writePassword stores the password for connections between nodes, or deletes it if they use certificates. It sends the
-// password as COPY data, because statements and their parameters can appear in the server log and in the statistics of
-// extensions.
-func (p *Pool) writePassword(ctx context.Context, tx pgx.Tx, role string) error {
-	info := p.Dialer.Authinfo()
-	var have string
-	const current = `SELECT coalesce(
-		(SELECT authinfo FROM pg_dist_authinfo WHERE rolename = $1 AND nodeid = 0), '')`
-	err := tx.QueryRow(ctx, current, role).Scan(&have)
-	if err == nil && have != info {
-		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = $1 AND nodeid = 0", role)
-	}
-	if err == nil && have != info && info != "" {
-		table, columns := pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}
-		_, err = tx.CopyFrom(ctx, table, columns, pgx.CopyFromRows([][]any{{0, role, info}}))
-	}
-	return metadata.Wrap(err, "storing the superuser password in pg_dist_authinfo")
 }

@@ -156,21 +156,22 @@ func (adm *Admin) findFailedLogins(
 	return problems, err
 }
 
+const checkConnectionSQL = "SELECT citus_check_connection_to_node($1, $2::int)"
+
 // isLoginRefused reports whether Citus cannot connect from the server of c to addr as the role. It returns an error if
 // Citus cannot connect as the session's own role either, because the cause is then not that role's credentials.
 func isLoginRefused(ctx context.Context, c *pgx.Conn, role string, addr plan.Addr) (bool, error) {
-	const check = "SELECT citus_check_connection_to_node($1, $2::int)"
 	var connects bool
 	err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(role)); err != nil {
 			return err
 		}
-		return tx.QueryRow(ctx, check, addr.Host, addr.Port).Scan(&connects)
+		return tx.QueryRow(ctx, checkConnectionSQL, addr.Host, addr.Port).Scan(&connects)
 	})
 	if err != nil || connects {
 		return false, err
 	}
-	if err := c.QueryRow(ctx, check, addr.Host, addr.Port).Scan(&connects); err != nil || connects {
+	if err := c.QueryRow(ctx, checkConnectionSQL, addr.Host, addr.Port).Scan(&connects); err != nil || connects {
 		return connects, err
 	}
 	return false, fmt.Errorf("the coordinator cannot connect to %s", addr)

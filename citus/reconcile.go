@@ -73,6 +73,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if !r.apply(ctx, steps) {
 		return r.report, ErrPaused
 	}
+	r.copyPasswordsToWorkers(ctx)
 	orphans := r.Admin.findOrphanedShards(ctx, r.want, r.seen, r.borrowSession)
 	r.report.Problems = slices.Concat(r.report.Problems, orphans, r.checkOwners(ctx, havePrimariesChanged))
 	r.fillReport(ctx, steps)
@@ -236,7 +237,11 @@ func (r *round) noteMisrouting(err error, steps ...plan.Step) error {
 func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	return r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, s.ChangesOwner)
+	err := r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, s.ChangesOwner)
+	if err == nil && s.Group == 0 && r.seen[0].Extension == "" {
+		return r.copyPasswordsFromOtherDatabases(ctx)
+	}
+	return err
 }
 
 // write runs f in a transaction on a group's primary, with pg_dist_node locked. It fails if a leader of a higher Raft

@@ -24,6 +24,7 @@ const (
 	AuditCitusRebalance     AuditKind = "citus_rebalance"
 	AuditCitusStop          AuditKind = "citus_stop"
 	AuditCitusDrain         AuditKind = "citus_drain"
+	AuditCitusPassword      AuditKind = "citus_set_password"
 	AuditCitusUndrain       AuditKind = "citus_undrain"
 	AuditCitusRemove        AuditKind = "citus_remove"
 	AuditCitusUpdate        AuditKind = "citus_update"

@@ -19,7 +19,46 @@ func (s *State) RepositoryName(g GroupID) string {
 		id, _, _ := strings.Cut(s.Cluster.ID, "-")
 		name = "matriarch-" + id + "-%g"
 	}
+	return expandBackupName(name, g)
+}
+
+// expandBackupName returns a group's name according to a value of the setting backup_name. That value lists the names
+// of the groups in order, separated by commas, and %g stands for a group's number. A group beyond the list uses the
+// last name, with its number appended if that name has no %g.
+func expandBackupName(list string, g GroupID) string {
+	names := strings.Split(list, ",")
+	name := names[min(int(g), len(names)-1)]
+	if int(g) >= len(names) && !strings.Contains(name, "%g") {
+		name += "-%g"
+	}
 	return strings.ReplaceAll(name, "%g", strconv.Itoa(int(g)))
+}
+
+// isBackupName reports whether list is a valid value of the setting backup_name, in which no name is repeated.
+func isBackupName(list string) bool {
+	isUsed := map[string]bool{}
+	for g := range strings.Count(list, ",") + 1 {
+		name := expandBackupName(list, GroupID(g))
+		if isUsed[name] || !repositoryName.MatchString(name) {
+			return list == ""
+		}
+		isUsed[name] = true
+	}
+	return true
+}
+
+// ListOwnStanzas returns, for each group whose archive_command calls pgBackRest, the stanza that the command names.
+// The stanza is empty if the command names none. Matriarch does not run these commands while it has a backup tool.
+func (s *State) ListOwnStanzas() map[GroupID]string {
+	stanzas := map[GroupID]string{}
+	for _, n := range s.Servers() {
+		for _, c := range n.Report.Conditions {
+			if c.Is(OwnPgBackRest) && s.Cluster.Settings.Backups.Tool == "" {
+				stanzas[n.Group] = c.Args[0]
+			}
+		}
+	}
+	return stanzas
 }
 
 // GroupBackups is the state of a group's base backups and restore tests.

@@ -92,10 +92,24 @@ func reportArchived(to time.Time) Command {
 func TestRepositoryName(t *testing.T) {
 	s := NewState()
 	s.Cluster.ID = "67bcb861-9583-4ea9-8261-2af034c39cf6"
-	for name, want := range map[string]string{"": "matriarch-67bcb861-3", "shop-%g": "shop-3"} {
+	for name, want := range map[string]string{
+		"": "matriarch-67bcb861-0 matriarch-67bcb861-1 matriarch-67bcb861-2", "shop-%g": "shop-0 shop-1 shop-2",
+		"main": "main main-1 main-2", "pg1,pg2": "pg1 pg2 pg2-2", "main,w%g": "main w1 w2", "a,b,c,d": "a b c",
+	} {
 		s.Cluster.Settings.Backups.Name = name
-		if got := s.RepositoryName(3); got != want {
+		if got := s.RepositoryName(0) + " " + s.RepositoryName(1) + " " + s.RepositoryName(2); got != want {
 			t.Errorf("%q: %s, want %s", name, got, want)
+		}
+	}
+}
+
+func TestCopyCannotUseAnyNameOfItsSource(t *testing.T) {
+	origin := Origin{Source: &Source{Name: "shop-%g", Parts: map[GroupID]SourcePart{0: {}, 1: {}}}}
+	for name, isRefused := range map[string]bool{
+		"shop-%g": true, "shop-0": true, "copy,shop-1": true, "shop": true, "copy-%g": false, "": false,
+	} {
+		if err := origin.CheckBackupName(Backups{Name: name}); (err != nil) != isRefused {
+			t.Errorf("%q: %v", name, err)
 		}
 	}
 }

@@ -67,6 +67,12 @@ func TestUsableBackups(t *testing.T) {
 		}
 		return []Command{BackupBegin{Group: 0, ID: "k"}, over}
 	}
+	runWithGap := func(end LSN, catalog ...Backup) []Command {
+		return []Command{BackupBegin{Group: 0, ID: "k"}, BackupOver{
+			Group: 0, ID: "k", Catalog: catalog, Made: []string{catalog[len(catalog)-1].Label},
+			Gaps: []WALGap{{End: end}},
+		}}
+	}
 	tool := func(name string) Command {
 		return SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = name })}
 	}
@@ -88,10 +94,12 @@ func TestUsableBackups(t *testing.T) {
 				BackupOver{Group: 0, ID: "k", Failed: Quote("why"), Catalog: []Backup{}}),
 			"", "",
 		},
-		{"a backup that predates the choice of the tool", run("", a, b), "a b", "b"},
+		{"a backup that predates the choice of the tool", run("", a, b), "a b", "a b"},
+		{"older backups on both sides of a gap", runWithGap(15, a, b, c), "a b c", "b c"},
+		{"a gap after the first backup", runWithGap(25, a, b), "a b", ""},
 		{
 			"archiving was off for a while",
-			seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, run("", a, b)...)...), "a b", "b",
+			seq(run("", a), seq([]Command{tool(""), tool(PgBackRest)}, runWithGap(15, a, b)...)...), "a b", "b",
 		},
 		{
 			"no backup since archiving was off",

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 )
 
 func init() {
@@ -163,7 +161,7 @@ type Origin struct {
 // Source names the backups of another cluster from which this cluster was created.
 type Source struct {
 	Tool string `json:"tool"`
-	Name string `json:"name"` // Name is a group's name in the repository; %g stands for its number.
+	Name string `json:"name"` // Name has the format of the setting backup_name.
 	// Point is the name, as written in the WAL, of the restore point at which every group's recovery stops.
 	Point string                 `json:"point,omitempty"`
 	Parts map[GroupID]SourcePart `json:"parts,omitempty"`
@@ -178,9 +176,7 @@ type SourcePart struct {
 }
 
 // NameOf returns a group's name in the repository.
-func (s Source) NameOf(g GroupID) string {
-	return strings.ReplaceAll(s.Name, "%g", strconv.Itoa(int(g)))
-}
+func (s Source) NameOf(g GroupID) string { return expandBackupName(s.Name, g) }
 
 // AwaitsGroup reports whether a worker group belongs to the adopted or restored cluster, but has not brought its data
 // yet. The first node that joins such a group has to bring the existing data instead of running initdb.
@@ -191,9 +187,14 @@ func (o Origin) AwaitsGroup(g GroupID) bool { return slices.Contains(o.Awaited, 
 // because they have the same system identifiers. It would accept this cluster's WAL and expire the other cluster's
 // backups.
 func (o Origin) CheckBackupName(settings Backups) error {
-	if o.Source != nil && settings.Name == o.Source.Name {
-		return fmt.Errorf("backup_name %s is used by the cluster that this one was restored from: choose another "+
-			"name, or leave it empty", settings.Name)
+	if o.Source == nil {
+		return nil
+	}
+	for _, g := range append(slices.Sorted(maps.Keys(o.Source.Parts)), 0) {
+		if name := o.Source.NameOf(g); expandBackupName(settings.Name, g) == name {
+			return fmt.Errorf("backup_name %s is used by the cluster that this one was restored from: choose another "+
+				"name, or leave it empty", name)
+		}
 	}
 	return nil
 }

@@ -74,6 +74,8 @@ const (
 	ReadOnlyByFile        = Code3[string, int, string]("read_only_by_file")         // file, line, parameter
 	ReadOnlyByAlterSystem = Code3[string, int, string]("read_only_by_alter_system") // file, line, parameter
 	ReadOnlyByParameter   = Code1[bool]("read_only_by_parameter")                   // from cluster
+
+	OwnPgBackRest = Code1[string]("own_pgbackrest") // the stanza in the operator's archive_command; empty if unknown
 )
 
 // These conditions concern client authentication and connections to PostgreSQL.

@@ -102,6 +102,28 @@ func (c GroupSet) apply(e transition) Result {
 	return e.store(g)
 }
 
+// newGroupLikeWorkers returns a new group with the settings that all worker groups share. The group keeps the default
+// of a setting that would let it lose commits, stop it from failing over, or block it until it has a standby.
+func (s *State) newGroupLikeWorkers(id GroupID) Group {
+	g := s.Cluster.Settings.NewGroup(id)
+	var shared SettingValues
+	for _, worker := range s.Groups {
+		if worker.ID == 0 || worker.Retired {
+			continue
+		}
+		own := SettingValues(GroupSettings(&worker).Values())
+		if shared == nil {
+			shared = own
+		}
+		maps.DeleteFunc(shared, func(key, value string) bool {
+			keepsDefault := key == "mode" && worker.Mode == Off || key == AutomaticFailover || key == "strict"
+			return keepsDefault || value != own[key]
+		})
+	}
+	_ = GroupSet{Values: shared}.SetValues(&g) // The values of other groups are valid.
+	return g
+}
+
 // CheckCanBeLost returns an error if the group's state does not allow an operator to abandon its data.
 func (g Group) CheckCanBeLost() error {
 	var reason string

@@ -281,7 +281,7 @@ func putNode(e transition, n Node) Result {
 	}
 	e.Nodes, e.nodeIndex = cloneWith(e.Nodes, n.ID, n), &nodeIndex{}
 	if _, ok := e.Groups[n.Group]; !ok && !n.IsArbiter() {
-		e.Groups[n.Group] = e.Cluster.Settings.NewGroup(n.Group)
+		e.Groups[n.Group] = e.newGroupLikeWorkers(n.Group)
 	}
 	return done
 }

@@ -74,13 +74,18 @@ func (inv Inventory) WithoutBackups(labels []string) Inventory {
 // need not be empty.
 func (g Group) WithInventory(inv Inventory, now time.Time) Group {
 	known := g.Backups
-	if !known.HasInventory() && len(inv.Created) > 0 { // The WAL since older backups may not have been archived.
-		if i := slices.IndexFunc(inv.Backups, func(b Backup) bool { return b.Label == inv.Created[0] }); i >= 0 {
-			g.Archived.Gap = max(g.Archived.Gap, inv.Backups[i].Start)
-		}
-	}
 	backups := slices.Clone(inv.Backups)
 	gaps := slices.Clone(inv.Gaps)
+	first := slices.IndexFunc(backups, func(b Backup) bool { return slices.Contains(inv.Created, b.Label) })
+	if !known.HasInventory() && first >= 0 { // A gap before the first backup is not a fault: archiving was off.
+		gaps = slices.DeleteFunc(gaps, func(h WALGap) bool {
+			if h.End > backups[first].Start {
+				return false
+			}
+			g.Archived.Gap = max(g.Archived.Gap, h.End)
+			return true
+		})
+	}
 	repos := slices.Clone(inv.Repositories)
 	for i, found := range repos {
 		old, oldBackups := known.Repository(found.ID), BackupsIn(known.Catalog, found.ID)

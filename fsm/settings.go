@@ -154,7 +154,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"default_mode", "quorum", choiceValue(&s.DefaultMode, Quorum, On, Off),
-			"initial value of the setting mode: quorum, on or off",
+			"initial value of the setting mode: quorum, on or off (with Citus, unless all workers share quorum or on)",
 		},
 		{
 			"failover_zone_preference", "none", choiceValue(&s.FailoverZone, "same", "other", "none"),
@@ -207,10 +207,10 @@ func ClusterSettings(s *Settings) SettingTable {
 			"tool for WAL archiving and backups: pgbackrest, the path of a program of your own, or off",
 		},
 		{
-			"backup_name", "", textValue(&s.Backups.Name, repositoryName.MatchString,
-				"letters, digits, hyphens, underscores and dots, with %g once (0, or with Citus the group's number)"),
-			"name in the backup repository, where %g is 0 (with Citus, the group's number); empty: a name unique to " +
-				"this cluster",
+			"backup_name", "", textValue(&s.Backups.Name, isBackupName,
+				"a name of letters, digits, hyphens, underscores, dots and %g, or different names separated by commas"),
+			"name in the backup repository (the stanza); empty: a name unique to this cluster. With Citus, %g is the " +
+				"group's number, and commas separate the names of groups 0, 1, ...",
 		},
 		{
 			"backup_at", "01:00", textValue(&s.Backups.At, isBackupTime, "a time of day such as 01:30, or off"),

@@ -246,7 +246,7 @@ func restoreTestValue(b *Backups) settingValue {
 }
 
 var (
-	repositoryName = regexp.MustCompile(`^([A-Za-z0-9_.-]*%g[A-Za-z0-9_.-]*)?$`)
+	repositoryName = regexp.MustCompile(`^[\w-][\w.-]*$`)
 	databaseName   = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 )
 

@@ -45,7 +45,6 @@ type Takeover struct {
 	Stage      TakeoverStage `json:"stage"`
 	Scope      string        `json:"scope"`                 // Patroni's name of the cluster
 	UndoneFrom TakeoverStage `json:"undone_from,omitempty"` // the stage in which the undo began
-	Revision   uint64        `json:"revision,omitempty"`    // the revision of the parameters that came from Patroni
 }
 
 // InheritedSync keeps commits synchronous while standbys still stream under Patroni's names. It applies while the
@@ -59,17 +58,16 @@ type InheritedSync struct {
 type TakeoverPlan struct {
 	Settings SettingValues   `json:"settings"`
 	Groups   []TakeoverGroup `json:"groups"`
+	// Parameters has each parameter and access rule in the widest scope that it applies to.
+	Parameters map[Scope]Parameters `json:"parameters,omitempty"`
 }
 
 // TakeoverGroup describes one group of a Patroni cluster.
 type TakeoverGroup struct {
-	Primary    Initialised   `json:"primary"`
-	Settings   SettingValues `json:"settings"`
-	Parameters Parameters    `json:"parameters"`
-	// NodeParameters has the parameters whose values differ between the members.
-	NodeParameters map[NodeID]Parameters `json:"node_parameters,omitempty"`
-	Slots          []Slot                `json:"slots,omitempty"`
-	Sync           *InheritedSync        `json:"sync,omitempty"` // nil if commits wait for no standby
+	Primary  Initialised    `json:"primary"`
+	Settings SettingValues  `json:"settings"`
+	Slots    []Slot         `json:"slots,omitempty"`
+	Sync     *InheritedSync `json:"sync,omitempty"` // nil if commits wait for no standby
 }
 
 // TakeoverMove is the command that advances a takeover from one stage to the next.
@@ -120,7 +118,11 @@ func (p TakeoverPlan) apply(e transition) Result {
 			return refuse("the takeover names no primary for group %d", id)
 		}
 	}
-	e.Cluster.Takeover.Revision = e.Cluster.Parameters.Revision
+	for _, scope := range slices.Sorted(maps.Keys(p.Parameters)) {
+		if res := putBaseline(e, scope, p.Parameters[scope]); !res.OK {
+			return res
+		}
+	}
 	return done
 }
 
@@ -140,13 +142,7 @@ func (p TakeoverGroup) apply(e transition) Result {
 		return refuse("%v", err)
 	}
 	g.InheritedSync = p.Sync
-	e.store(g)
-	for _, node := range slices.Sorted(maps.Keys(p.NodeParameters)) {
-		if res := putBaseline(e, NodeScope(node), p.NodeParameters[node]); !res.OK {
-			return res
-		}
-	}
-	return putAdoptedParameters(e, id, p.Parameters)
+	return e.store(g)
 }
 
 // freezeLeases puts every group that has ever had a lease into maintenance mode. The primaries then keep running while

@@ -10,7 +10,6 @@ import (
 func planTakeover(edits ...func(*TakeoverGroup)) TakeoverMove {
 	g := TakeoverGroup{
 		Primary: Initialised{0, "a", "sys", 1}, Settings: SettingValues{"mode": "on", "strict": "true"},
-		Parameters: values("work_mem", "1MB"), NodeParameters: map[NodeID]Parameters{"b": values("work_mem", "2MB")},
 		Slots: []Slot{{Name: "offsite", Type: Physical}},
 		Sync:  &InheritedSync{K: 1, Names: map[NodeID]string{"b": "db2"}},
 	}
@@ -19,7 +18,12 @@ func planTakeover(edits ...func(*TakeoverGroup)) TakeoverMove {
 	}
 	return TakeoverMove{
 		From: TakeoverStopping, To: TakeoverAdopting, By: UserAuthor("me"),
-		Plan: TakeoverPlan{Settings: SettingValues{"name": "shop"}, Groups: []TakeoverGroup{g}},
+		Plan: TakeoverPlan{
+			Settings: SettingValues{"name": "shop"}, Groups: []TakeoverGroup{g},
+			Parameters: map[Scope]Parameters{
+				ClusterScope: values("work_mem", "1MB"), NodeScope("b"): values("work_mem", "2MB"),
+			},
+		},
 	}
 }
 

@@ -66,6 +66,9 @@ type JoinRequest struct {
 	// the host needs a proxy.
 	TakenProxyAddress string `json:"taken_proxy_address,omitempty"`
 
+	// ServerCertificate is the operator's certificate that the host's PostgreSQL will present, in PEM, if any.
+	ServerCertificate []byte `json:"server_certificate,omitempty"`
+
 	// These are the PostgreSQL parameters and the pg_hba.conf lines of a worker to adopt.
 	Parameters map[string]string `json:"parameters,omitempty"`
 	HBA        []string          `json:"hba,omitempty"`

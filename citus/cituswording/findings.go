@@ -69,10 +69,11 @@ var sentences = map[plan.FindingCode]string{
 	plan.ForeignSecondary: foreignRow + "remove it with citus_remove_node('$4', $5)",
 	plan.OwnerCannotLogIn: ownerRefused + "run ALTER ROLE $5 LOGIN on every group",
 	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgformat.LinkRole + " TO $5 on that group, or, if the " +
-		"role logs in through the proxy, add its password to pg_dist_authinfo",
-	plan.OwnerWithoutPassword: ownerRefused + "add the role's password to pg_dist_authinfo on every node",
-	plan.PoolsFail:            "Citus cannot connect through the connection pool of $pools",
-	plan.TaskFailed:           "rebalance task $1 failed (retries: $2): $3",
+		"role logs in through the proxy, run 'matriarch citus set-password $5'",
+	plan.OwnerWithoutPassword: ownerRefused + "store its password in pg_dist_authinfo with 'matriarch citus " +
+		"set-password $5'",
+	plan.PoolsFail:  "Citus cannot connect through the connection pool of $pools",
+	plan.TaskFailed: "rebalance task $1 failed (retries: $2): $3",
 
 	plan.NoCoordinator: "the coordinator has no primary, so pg_dist_node cannot be checked",
 	plan.RowAwaitsPrimaries: "group $1 is not in pg_dist_node yet: Citus can add a group only while every registered " +

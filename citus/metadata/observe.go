@@ -85,9 +85,12 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), ''),
 		(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''), 'UTF8')), 'hex')
 			FROM pg_dist_node n),
-		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq)`
+		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq),
+		(SELECT json_agg(rolename) FROM pg_dist_authinfo JOIN pg_roles ON rolname = rolename
+			WHERE nodeid = 0 AND NOT ` + pgformat.IsOwnRoleSQL + `)`
 	var digest string
-	if err := q.QueryRow(ctx, local).Scan(&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup); err != nil {
+	err = q.QueryRow(ctx, local).Scan(&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup, &a.RolesWithPassword)
+	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
 	if digest != before.digest {

@@ -47,6 +47,9 @@ type Actual struct {
 	Pool             map[int]string // pg_dist_poolinfo, by nodeid
 	Prepared         []Prepared     // the oldest prepared transactions of the whole server
 	AuthinfoHash     string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
+
+	// RolesWithPassword lists the roles that have a row for all nodes in pg_dist_authinfo, except Matriarch's.
+	RolesWithPassword []string
 }
 
 // HasVersionMismatch reports whether Citus refuses to work in the database, because the library rejects the version of

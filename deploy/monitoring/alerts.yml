@@ -360,6 +360,17 @@ groups:
             (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook no-backup
           page: *group_page
+      - alert: MatriarchOwnBackupsFail
+        expr: max by (scope, group) (matriarch_problem{code="own-backups-fail"}) == 1
+        for: 1h
+        labels: { severity: page, code: own-backups-fail, grade: risk }
+        annotations:
+          summary: "Your own pgBackRest jobs cannot back up {{ $labels.scope }}"
+          description: "pgBackRest refuses a server whose archiving Matriarch manages.
+            'matriarch status' prints the command that continues your stanzas."
+          next: "let Matriarch continue your backups, and keep the newest N full ones"
+          runbook: matriarch runbook no-backup
+          page: *group_page
       - alert: MatriarchNoBackup
         expr: matriarch_group_backup_age_seconds == +Inf
         for: 1h

@@ -204,6 +204,7 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 		fsm.WatchdogEnabled: "{{$1}}, {{$2}}{{if $3}}: {{$3}}{{else if $4}}: the watchdog cannot be disarmed " +
 			"(nowayout), so the host reboots when the sentinel (fencing process) exits; load the driver with " +
 			"nowayout=0{{end}}",
+		fsm.OwnPgBackRest: "the parameter archive_command calls pgBackRest{{with $1}} with stanza {{.}}{{end}}",
 		fsm.OperatorCertificate: "PostgreSQL presents certificates.cert_file{{if $1}}, which the nodes cannot " +
 			"verify{{end}}",
 		fsm.StartFails: "PostgreSQL fails to start",

@@ -18,7 +18,8 @@ var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
 		If: func(_ rpc.Request, c RepositoryCheck) bool { return c.Backups == fsm.Backups{} },
 	}},
 	SetAuthor: func(user string, c RepositoryCheck) (RepositoryCheck, error) {
-		return RepositoryCheck{c.Backups, fsm.UserAuthor(user)}, nil
+		c.By = fsm.UserAuthor(user)
+		return c, nil
 	},
 })
 
@@ -27,6 +28,8 @@ type RepositoryCheck struct {
 	fsm.Backups // The zero value stands for the current settings.
 
 	By fsm.Author `json:"by"`
+	// MayBeMissing accepts a repository that can be read, but has not been initialized for the group.
+	MayBeMissing bool `json:"may_be_missing,omitempty"`
 }
 
 // CreateRepository is the RPC that makes a primary initialize each backup repository that is not yet set up for its

@@ -208,11 +208,15 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 	if progress != nil {
 		level, progress = "detail", convertProgressLines(progress)
 	}
+	var env []string
+	if p.Password != "" && slices.Contains(args, "backup") { // No other command logs in.
+		env = []string{"PGPASSWORD=" + p.Password}
+	}
 	out, code, err = runProgram(ctx, p.run,
 		append([]string{
 			"pgbackrest", "--stanza=" + p.Name, "--log-level-console=off", "--log-level-stderr=" + level,
 		}, args...),
-		nil, progress)
+		env, progress)
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host "+
 			"(Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
@@ -224,18 +228,11 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 // withHint appends advice for the operator to an error of pgBackRest, if there is advice for the exit code.
 func withHint(err error, exitCode int) error {
 	hint := exitCodeHints[exitCode]
-	if exitCode == codeNoConnection && loginRefused.MatchString(err.Error()) {
-		hint = "pgBackRest could not log in on the Unix socket: " +
-			"if this server was adopted and has not been restarted since, restart it with 'matriarch restart'"
-	}
 	if hint == "" {
 		return err
 	}
 	return fmt.Errorf("%w; %s", err, hint)
 }
-
-// loginRefused matches libpq's messages for a login that pg_hba.conf does not allow.
-var loginRefused = regexp.MustCompile(`no password supplied|authentication failed|no pg_hba\.conf entry`)
 
 // fileDonePattern matches the end of pgBackRest's log line for one copied file: the file's size, and the percentage of
 // the backup that is complete.

@@ -51,6 +51,9 @@ type database struct {
 // These status codes of a repository mean that pgBackRest has read the stanza; see its src/command/info/info.c.
 const statusOK, statusNoBackup = 0, 2
 
+// statusNoStanza is the status code of a repository that has no directory for the stanza.
+const statusNoStanza = 1
+
 // runInfo runs "pgbackrest info" and parses its output. It succeeds even if no repository has the stanza.
 func (p pgBackRest) runInfo(ctx context.Context, options ...string) (i stanzaInfo, err error) {
 	out, _, err := p.call(ctx, nil, append(options, "--output=json", "info")...)
@@ -83,7 +86,9 @@ func (p pgBackRest) Repositories(ctx context.Context) ([]Repository, error) {
 func (i stanzaInfo) repositories() (all []Repository) {
 	for _, r := range i.Repo {
 		found := Repository{ID: r.Key}
-		if i.archivePath(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
+		if r.Status.Code == statusNoStanza {
+			found.Err = fmt.Errorf("stanza %s was not found: %w", i.Name, ErrNoStanza)
+		} else if i.archivePath(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
 			found.Err = fmt.Errorf("stanza %s was not found: %s", i.Name, shortenMessage(r.Status.Message))
 		}
 		all = append(all, found)

@@ -18,6 +18,8 @@ var (
 	ErrDiffers = errors.New("the repository already has a different file of this name")
 	// ErrChecksums means that the tool stored no backup, because pages of the server have wrong checksums.
 	ErrChecksums = errors.New("pages have wrong checksums")
+	// ErrNoStanza means that a repository of pgBackRest has no directory for the group.
+	ErrNoStanza = errors.New("missing stanza path")
 )
 
 // Server describes the PostgreSQL server that a backup tool backs up.
@@ -27,6 +29,8 @@ type Server struct {
 	SocketDir string
 	Port      int
 	User      string // the database role, which logs in on the Unix socket by peer authentication
+	// Password is set only for an adopted server that has not been restarted, and so has no peer authentication.
+	Password string
 }
 
 // Backup is one base backup in the repository.

@@ -54,6 +54,8 @@ var (
 		fsm.AuditCitusUndrain)
 	RemoveGroup = declareCitusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
 		fsm.AuditCitusRemove)
+	StorePassword = declareCitusChange("citus_set_password", "store a role's password for Citus", rpc.AdminLevel,
+		fsm.AuditCitusPassword)
 )
 
 func declareCitusChange(name, purpose string, allowed rpc.Caller, audit fsm.AuditKind) *Call {
@@ -76,6 +78,9 @@ type Request struct {
 	// DryRunOf makes PlanMoves run the checks of DrainGroup, UndrainGroup or RemoveGroup, instead of planning a
 	// rebalance. It holds the name of that RPC.
 	DryRunOf string `json:"dry_run_of,omitempty"`
+
+	Role     string `json:"role,omitempty"` // only for StorePassword
+	Password string `json:"password,omitempty"`
 }
 
 // Answer is the result of an RPC for Citus in one database. Each RPC sets only the fields that apply to it.

@@ -98,7 +98,7 @@ func TestUsageErrors(t *testing.T) {
 		"config set nope=1":             `unknown setting "nope"`,
 		"join":                          "--token is missing",
 		"sentinel":                      "--socket is missing",
-		"citus":                         "a subcommand is required: status, rebalance, drain, remove-group, add-group",
+		"citus":                         "a subcommand is required: status, rebalance, drain, set-password",
 		"citus drain":                   "GROUP is missing",
 		"citus drain two":               `GROUP "two" must be a number`,
 		"citus rebalance --mode x":      `mode "x" must be auto`,

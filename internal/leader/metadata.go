@@ -199,7 +199,11 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 		l.cfg.Log.Warn("could not repair Citus metadata", "error", failures)
 	}
 	for _, d := range rep.Differences {
-		l.cfg.Log.Info("repaired Citus metadata", "difference", cituswording.Describe(d))
+		if rep.Error == "" {
+			l.cfg.Log.Info("repaired Citus metadata", "difference", cituswording.Describe(d))
+		} else {
+			l.cfg.Log.Info("tried to repair Citus metadata", "difference", cituswording.Describe(d))
+		}
 	}
 	l.metadataReport.Store(&rep)
 }

@@ -200,7 +200,9 @@ func (n *node) wireServices() {
 	a.Shards = n.shards
 	a.Proxy = n.proxy
 	a.Citus = &citusjob.Admin{Env: e, Citus: n.citus, Keeper: n.credentials.Keeper}
-	n.join = (&admission.Admitter{Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus}).NewServer()
+	n.join = (&admission.Admitter{
+		Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus, Postgres: n.pg.Host.Account,
+	}).NewServer()
 
 	a.HandleCalls()
 	a.Citus.HandleCalls()

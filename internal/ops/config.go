@@ -153,23 +153,25 @@ func (r *Runner) checkChange(
 
 // checkRepository verifies that every server can access a newly configured backup repository, before the new settings
 // are committed. If o.CreateRepository is set, the primaries first create the repository if it is missing, even if its
-// configuration has not changed. A dry run creates nothing, and therefore fails if the repository is missing.
+// configuration has not changed. A dry run creates nothing.
 func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Backups, o ConfigOptions) (err error) {
 	isNew := next.Tool != s.Cluster.Settings.Backups.Tool || next.Name != s.Cluster.Settings.Backups.Name
 	if next.Tool == "" || !isNew && !o.CreateRepository {
 		return nil
 	}
+	request := backup.RepositoryCheck{Backups: next, By: r.By, MayBeMissing: o.DryRun && o.CreateRepository}
 	check := func(nodes []fsm.Node) error {
 		return errlist.Join(queryNodes(nodes, func(n fsm.Node) error {
-			_, err := backup.CheckRepository.Send(ctx, r.Client, n, backup.RepositoryCheck{Backups: next, By: r.By})
+			_, err := backup.CheckRepository.Send(ctx, r.Client, n, request)
 			return err
 		})...)
 	}
-	if o.DryRun && o.CreateRepository {
+	r.warnOfAbandonedStanzas(s, next)
+	if request.MayBeMissing {
 		if err := check(s.Servers()); err != nil {
-			return &InvalidError{fmt.Errorf("%w; a dry run does not create a missing repository, so it cannot check "+
-				"whether the creation would succeed", err)}
+			return &InvalidError{err}
 		}
+		r.Notifyf("A dry run creates no repository, so it has not tested that a new one can be written.")
 		return nil
 	}
 	if !isNew {
@@ -193,6 +195,18 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		return &InvalidError{err}
 	}
 	return nil
+}
+
+// warnOfAbandonedStanzas names the stanzas of the operator's archive_command that the next settings do not continue.
+func (r *Runner) warnOfAbandonedStanzas(s *fsm.State, next fsm.Backups) {
+	stanzas, after := s.ListOwnStanzas(), *s
+	after.Cluster.Settings.Backups = next
+	for _, g := range s.GroupIDs() {
+		if stanzas[g] != "" && stanzas[g] != after.RepositoryName(g) {
+			r.Notifyf("Warning: stanza %s receives no more WAL after this change. To continue it, set backup_name as "+
+				"in 'matriarch runbook no-backup'.", stanzas[g])
+		}
+	}
 }
 
 // listPrimaries returns the primaries that are open to clients.

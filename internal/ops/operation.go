@@ -177,7 +177,8 @@ func AwaitOperation(
 	})
 	if op.Kind == fsm.Failover {
 		return res, OrUnfinished(err,
-			"stopped waiting, but the failover is still pending: %s: watch it with 'matriarch list --watch'", reason)
+			"no node has been promoted so far, and the failover is still pending: %s; 'matriarch status' says what "+
+				"the election needs", reason)
 	}
 	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+
 		"shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",

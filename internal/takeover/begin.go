@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sync/errgroup"
+
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/poll"
@@ -19,7 +21,10 @@ func (r stepRunner) createRoles(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.host.Adopter.CreateRoles(ctx, a)
+	if err := r.host.Adopter.CreateRoles(ctx, a); err != nil {
+		return err
+	}
+	return r.host.Adopter.ForgetFormerCluster(ctx, a)
 }
 
 func (r stepRunner) pausePatroni(ctx context.Context) error {
@@ -60,14 +65,17 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 	if err := server.WriteRunFile(MarkerFile(r.env.Config.StateDir), nil, host.AgentOnly); err != nil {
 		return err
 	}
-	if err := h.Record.Service.Stop(ctx, h.Account); err != nil {
+	// Patroni closes its port long before a busy host reports its exit, and health checks fail until the port is bound.
+	stopping, ctx := errgroup.WithContext(ctx)
+	stopping.Go(func() error { return h.Record.Service.Stop(ctx, h.Account) })
+	stopping.Go(func() (err error) {
+		_ = poll.Until(ctx, poll.Interval/4, func() (bool, error) {
+			err = r.Port.Bind()
+			return err == nil, nil
+		})
 		return err
-	}
-	_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // An exiting process closes its sockets last.
-		err = r.Port.Bind()
-		return err == nil, nil
 	})
-	return err
+	return stopping.Wait()
 }
 
 // adoptServer lets the agent manage the server. A standby gets the primary's lineage, so that it follows without a
@@ -130,6 +138,7 @@ func (r stepRunner) startAgent(lineage map[fsm.Timeline]fsm.Epoch) error {
 		return errors.New("the Patroni process was started again: stop it")
 	}
 	r.host.Record.WasManaged = true
+	r.host.Record.Adopted = Baseline{r.host.Dynamic, r.readParameters(), r.state.Groups[r.env.Group()].Slots}
 	if err := errors.Join(r.Port.Bind(), r.pg.State.SetLineage(lineage)); err != nil {
 		return err
 	}

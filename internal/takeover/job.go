@@ -152,6 +152,9 @@ func (j *Job) survey(ctx context.Context, r SurveyRequest) (Survey, error) {
 		return Survey{}, rpc.Refusef("%v", err)
 	}
 	s, err := h.Survey(ctx, r)
+	if j.IsManaging() {
+		s.LostChanges = stepRunner{Job: j, host: h, state: j.env.State()}.planTransfer().lost
+	}
 	if err == nil && s.Phase == StandingBy && h.Status != nil &&
 		h.Record.ConfigDigest != j.record.Load().ConfigDigest {
 		err = rpc.Refusef("Patroni's configuration has changed: run 'matriarch takeover prepare %s' on this host "+
@@ -182,6 +185,7 @@ var steps = map[Step]struct {
 	AdoptServer:       {stepRunner.adoptServer, stages{fsm.TakeoverAdopting}},
 	CloneServer:       {stepRunner.cloneServer, stages{fsm.TakeoverAdopting}},
 	DropPatroniSlots:  {stepRunner.dropPatroniSlots, stages{fsm.TakeoverAdopting}},
+	TransferChanges:   {stepRunner.transferChanges, stages{fsm.TakeoverUndoing}},
 	PromoteServer:     {stepRunner.promoteServer, stages{fsm.TakeoverUndoing}},
 	ReturnCitus:       {stepRunner.returnCitus, stages{fsm.TakeoverUndoing}},
 	StartPatroni:      {stepRunner.startPatroni, stages{fsm.TakeoverUndoing, fsm.TakeoverUndone}},

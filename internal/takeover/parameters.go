@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -13,8 +14,10 @@ import (
 // classifyParameters adds a finding for each parameter that Patroni or the server's files set, and for each other
 // parameter whose value will change. A later verdict replaces an earlier one.
 func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
-	verdicts := map[string]keyRule{}
-	set := func(name string, verdict Verdict, detail string) { verdicts[name] = keyRule{name, verdict, detail} }
+	verdicts := map[string]Finding{}
+	set := func(name string, verdict Verdict, detail string) {
+		verdicts[name] = Finding{Verdict: verdict, Source: Parameter, Key: name, Detail: detail}
+	}
 	for key := range keys {
 		if name, isParameter := cutParameterName(key); isParameter && name == "wal_keep_segments" {
 			set(name, Dropped, "Patroni has converted it to wal_keep_size, unless that parameter is set too")
@@ -32,7 +35,7 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 		set(name, Kept, "")
 	}
 	for _, c := range a.Changes {
-		set(c.Name, Changed, c.Describe())
+		verdicts[c.Name] = Finding{Changed, Parameter, c.Name, c.Reason, c.DescribeValues()}
 	}
 	for _, name := range []string{"primary_conninfo", "primary_slot_name", "synchronous_standby_names"} {
 		set(name, Changed, "standbys stream under names that begin with "+pgformat.SlotPrefix+" and the node's name")
@@ -56,9 +59,7 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 		set("recovery_min_apply_delay", Refused, "a standby must replay Matriarch's new roles: remove the delay "+
 			"until the takeover has begun")
 	}
-	for name, rule := range verdicts {
-		s.Findings.add(rule.verdict, Parameter, name, "%s", rule.detail)
-	}
+	s.Findings = slices.AppendSeq(s.Findings, maps.Values(verdicts))
 }
 
 // classifySlots refuses replication slots that would make the takeover restart a server or disturb Citus.

@@ -109,6 +109,7 @@ func (s Survey) CheckPatroni() error {
 // clones need no proof of their history. The error lists every reason why the takeover cannot begin.
 func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPlan, _ error) {
 	var errs []error
+	plan.Parameters = scopes{}
 	for _, host := range all {
 		for _, err := range []error{host.Findings.Err(), host.CheckPatroni()} {
 			if err != nil {
@@ -124,6 +125,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 			errs = append(errs, fmt.Errorf("%s%w", s.Label(id).Expand("{group: }"), err))
 			continue
 		}
+		shareInGroup(plan.Parameters, members, primary)
 		g, err := planGroup(members, kept, primary)
 		plan.Groups, errs = append(plan.Groups, g), append(errs, err, checkStandbys(members, kept, primary))
 		if id != 0 {
@@ -139,6 +141,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 				"run 'matriarch takeover prepare' on every host", primary.WorkerGroups, joined))
 		}
 	}
+	shareBetweenGroups(plan.Parameters, s.GroupIDs(), s.Cluster.Settings.Citus)
 	return plan, errlist.Join(errs...)
 }
 
@@ -232,7 +235,6 @@ func planGroup(members, kept Surveys, primary Survey) (fsm.TakeoverGroup, error)
 		Group: primary.Node.Group, Node: primary.Node.ID, SystemID: primary.Server.SystemID,
 		Timeline: primary.Server.Timeline,
 	}}
-	g.Parameters, g.NodeParameters = splitParameters(members, primary)
 	g.Slots = slices.DeleteFunc(slices.Clone(primary.Policy.Slots), func(slot fsm.Slot) bool {
 		return members.HasMemberWithSlot(slot.Name)
 	})
@@ -248,35 +250,4 @@ func planGroup(members, kept Surveys, primary Survey) (fsm.TakeoverGroup, error)
 		g.Sync = &fsm.InheritedSync{K: min(policy.RequiredStandbys(), len(names)), Names: names}
 	}
 	return g, nil
-}
-
-// splitParameters gives every member its present parameters. The group gets the primary's value of each parameter that
-// all members set, and a member gets its own values where they differ from the group's.
-func splitParameters(members Surveys, primary Survey) (group fsm.Parameters, nodes map[fsm.NodeID]fsm.Parameters) {
-	members = members.Select(func(m Survey) bool { return m.ServerError == "" })
-	group, nodes = primary.Parameters, map[fsm.NodeID]fsm.Parameters{}
-	group.Values = maps.Clone(group.Values)
-	for _, m := range members {
-		maps.DeleteFunc(group.Values, func(name, _ string) bool {
-			_, isSet := m.Parameters.Values[name]
-			return !isSet
-		})
-		if !haveSameRules(m.Parameters.Ident, primary.Parameters.Ident) {
-			group.Ident = nil
-		}
-	}
-	for _, m := range members {
-		own := fsm.Parameters{Values: maps.Clone(m.Parameters.Values)}
-		maps.DeleteFunc(own.Values, func(name, value string) bool {
-			common, isCommon := group.Values[name]
-			return isCommon && value == common
-		})
-		if group.Ident == nil {
-			own.Ident = m.Parameters.Ident
-		}
-		if !own.Equal(fsm.Parameters{}) {
-			nodes[m.Node.ID] = own
-		}
-	}
-	return group, nodes
 }

@@ -75,8 +75,8 @@ func TestPlanOmitsClonesAndMemberSlots(t *testing.T) {
 	plan, err := planOneGroup(all, "c")
 	if diff := cmp.Diff([]fsm.TakeoverGroup{{
 		Primary: fsm.Initialised{Node: "a", SystemID: "7", Timeline: 2}, Settings: all[0].Policy.Group,
-		NodeParameters: map[fsm.NodeID]fsm.Parameters{}, Slots: []fsm.Slot{{Name: "cdc"}},
-		Sync: &fsm.InheritedSync{K: 1, Names: map[fsm.NodeID]string{"b": "b"}},
+		Slots: []fsm.Slot{{Name: "cdc"}},
+		Sync:  &fsm.InheritedSync{K: 1, Names: map[fsm.NodeID]string{"b": "b"}},
 	}}, plan.Groups); err != nil || diff != "" {
 		t.Error(err, diff)
 	}
@@ -98,23 +98,6 @@ func TestProveHistoryOfCascadingStandby(t *testing.T) {
 		all[2].Server.UpstreamHost = "b"
 		edit(&all[1])
 		expectError(t, all.ProveHistory(all[2], all[0]), want)
-	}
-}
-
-func TestSplitParameters(t *testing.T) {
-	type values = map[string]string
-	all, ident := newSurveys(), []string{"staff alice postgres"}
-	all[0].Parameters = fsm.Parameters{Values: values{"same": "1", "differs": "1", "only_a": "1"}, Ident: ident}
-	all[1].Parameters = fsm.Parameters{Values: values{"same": "1", "differs": "2", "only_b": ""}}
-	all[2].ServerError = "down"
-	group, got := splitParameters(all, all[0])
-	got["group"] = group
-	if diff := cmp.Diff(map[fsm.NodeID]fsm.Parameters{
-		"group": {Values: values{"same": "1", "differs": "1"}},
-		"a":     {Values: values{"only_a": "1"}, Ident: ident},
-		"b":     {Values: values{"differs": "2", "only_b": ""}},
-	}, got); diff != "" {
-		t.Error(diff)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
+	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/osuser"
@@ -36,10 +37,14 @@ type Record struct {
 	ConfigDigest string `json:"config_digest"`
 	PGListen     string `json:"pg_listen,omitempty"` // see Translate
 	ConfFile     string `json:"conf_file"`           // the path of postgresql.conf
+	HBAFile      string `json:"hba_file"`
+	IdentFile    string `json:"ident_file"`
 
 	// The following fields are saved just before Patroni is stopped.
 	Dynamic patroni.Config `json:"dynamic,omitempty"`
 	Conf    []byte         `json:"conf,omitempty"` // the content of postgresql.conf
+
+	Adopted Baseline `json:"adopted,omitzero"`
 
 	// Role is the role that health checks report while neither Patroni nor the agent manages the server.
 	Role Role `json:"role,omitzero"`
@@ -47,6 +52,13 @@ type Record struct {
 	WasManaged bool `json:"was_managed,omitempty"`
 	// IsSyncPinned means that an undo may have set synchronous_standby_names with ALTER SYSTEM.
 	IsSyncPinned bool `json:"is_sync_pinned,omitempty"`
+}
+
+// Baseline is the configuration with which the agent began. An undo compares it with the present one.
+type Baseline struct {
+	Dynamic    patroni.Config `json:"dynamic"`
+	Parameters fsm.Parameters `json:"parameters"`
+	Slots      []fsm.Slot     `json:"slots"`
 }
 
 // Role is the role of one postmaster, as a load balancer needs to know it.
@@ -106,6 +118,7 @@ const (
 
 // These steps give a cluster back to Patroni.
 const (
+	TransferChanges   Step = "write the changes to Patroni's store"
 	PromoteServer     Step = "promote the server"
 	ReturnCitus       Step = "give the extension citus back"
 	StartPatroni      Step = "start Patroni"

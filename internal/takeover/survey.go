@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -55,6 +56,9 @@ type Survey struct {
 	Server          Server `json:"server"`
 	ServerError     string `json:"server_error,omitempty"` // why Server is empty
 	IsServerStopped bool   `json:"is_server_stopped"`
+
+	// LostChanges names what operators have changed under Matriarch, and an undo cannot give to this host's Patroni.
+	LostChanges []string `json:"lost_changes,omitempty"`
 
 	Findings     Findings       `json:"findings,omitempty"`
 	Parameters   fsm.Parameters `json:"parameters"`
@@ -236,6 +240,7 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	certs.KeyFile = a.TLS.KeyFile
 	certs.CAFile = a.TLS.CAFile
 	h.Config.PostgreSQL.SocketDir, h.Record.ConfFile = a.SocketDir, a.ConfigFile
+	h.Record.HBAFile, h.Record.IdentFile = a.HBAFile, a.IdentFile
 	h.Record.ConfigDigest = digest([]any{
 		Translate(config.Default(), h.Client.Config, h.Dynamic, "").Config, a.TLS, a.SocketDir, a.ConfigFile,
 	})
@@ -251,8 +256,15 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	classifySlots(s, h.Adopter.Host.Tools.Version)
 	h.checkAccess(ctx, &s.Findings)
 	h.Config.PostgreSQL.WALDir = h.Effective[walKey]
+	var roles []string
 	if s.Server.IsPrimary {
-		err = h.inspectDatabases(ctx, a, s)
+		roles, err = h.listRolesWithoutPassword(ctx, a)
+		err = errors.Join(err, h.inspectDatabases(ctx, a, s))
+	}
+	classifySurroundings(s, h.Dynamic, roles)
+	if s.Server.UsesStateDir {
+		s.Findings.add(Refused, Parameter, "hba_file", "the server still reads the files of a takeover that was "+
+			"undone: restart it with 'patronictl restart'")
 	}
 	s.Findings.sort()
 	return err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"path/filepath"
 	"slices"
@@ -128,20 +129,22 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 	if err := r.Sentinel.SuspendFencing(ctx); err != nil { // A group without a lease is not in maintenance mode.
 		return err
 	}
-	var upstream []pgformat.Setting
+	changes := r.planTransfer()
 	if _, isRunning := server.Postmaster.Running(); isRunning && server.HasStandbySignal() {
 		for _, name := range []string{"primary_conninfo", "primary_slot_name"} {
 			value, err := r.host.RunSQL(ctx, "SHOW "+name+";\n")
 			if err != nil {
 				return err
 			}
-			upstream = append(upstream, pgformat.Setting{Name: name, Value: value})
+			changes.parameters[name] = &value
 		}
 	} else if !server.Exists(server.ManagedFile()) {
 		return nil // The agent was still waiting for its first lease, and has configured nothing.
 	}
-	_, err := server.EditFile(record.ConfFile, func([]byte) []byte { return restoreConf(record.Conf, upstream) })
-	if err != nil {
+	_, err := server.EditFile(record.ConfFile, func([]byte) []byte {
+		return restoreConf(record.Conf, changes.parameters)
+	})
+	if err = errors.Join(err, r.writeRules(changes)); err != nil {
 		return err
 	}
 	archiveCommand, _ := r.pg.Settings.UserArchiveCommands()
@@ -188,15 +191,21 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 	return sql.String()
 }
 
-// restoreConf returns Patroni's saved postgresql.conf, with upstream in the place of the settings that belonged to the
-// server's role at that time.
-func restoreConf(saved []byte, upstream []pgformat.Setting) (conf []byte) {
+// restoreConf returns Patroni's saved postgresql.conf with the given changes, in which nil stands for a removal. It
+// omits the saved settings that belonged to the server's role at that time.
+func restoreConf(saved []byte, changes map[string]*string) (conf []byte) {
 	roleSettings := []string{"synchronous_standby_names", "primary_conninfo", "primary_slot_name"}
 	kept := slices.DeleteFunc(pgformat.ParseFile(saved), func(s pgformat.Setting) bool {
-		return slices.Contains(roleSettings, s.Name)
+		_, hasChanged := changes[s.Name]
+		return hasChanged || slices.Contains(roleSettings, s.Name)
 	})
+	for _, name := range slices.Sorted(maps.Keys(changes)) {
+		if value := changes[name]; value != nil {
+			kept = append(kept, pgformat.Setting{Name: name, Value: *value})
+		}
+	}
 	conf = []byte("# Restored by 'matriarch takeover undo'. Patroni will overwrite this file.\n")
-	for _, s := range append(kept, upstream...) {
+	for _, s := range kept {
 		conf = fmt.Appendf(conf, "%s = %s\n", s.Name, pgformat.QuoteSetting(s.Value))
 	}
 	return conf

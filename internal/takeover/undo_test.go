@@ -13,10 +13,11 @@ func TestRestoreConfReplacesSettingsOfFormerRole(t *testing.T) {
 	const saved = "include 'postgresql.base.conf'\ncluster_name = 'Ann''s'\nsynchronous_standby_names = 'db2'\n" +
 		"primary_conninfo = 'host=old'\nprimary_slot_name = 'db1'\n"
 	const kept = "include = 'postgresql.base.conf'\ncluster_name = 'Ann''s'\n"
-	for want, upstream := range map[string][]pgformat.Setting{
-		kept: nil, kept + "primary_conninfo = 'host=new'\n": {{Name: "primary_conninfo", Value: "host=new"}},
+	for want, changes := range map[string]map[string]*string{
+		kept: nil, kept + "primary_conninfo = 'host=new'\n": {"primary_conninfo": new("host=new")},
+		"include = 'postgresql.base.conf'\njit = 'off'\n": {"cluster_name": nil, "jit": new("off")},
 	} {
-		if _, got, _ := strings.Cut(string(restoreConf([]byte(saved), upstream)), "\n"); got != want {
+		if _, got, _ := strings.Cut(string(restoreConf([]byte(saved), changes)), "\n"); got != want {
 			t.Errorf("got\n%swant\n%s", got, want)
 		}
 	}

@@ -44,7 +44,9 @@ func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 }
 
 func TestEveryConditionHasAMessage(t *testing.T) {
-	unlisted := []fsm.AnyCode{fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate}
+	unlisted := []fsm.AnyCode{
+		fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate, fsm.OwnPgBackRest,
+	}
 	for _, code := range declaredCodes(t) {
 		for _, c := range []fsm.Condition{{Code: code, Args: [4]string{"a", "b", "c", "d"}}, {Code: code}} {
 			// An unknown code and a template that fails both show the code.

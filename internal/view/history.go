@@ -124,6 +124,7 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditCitusRebalance:     "citus rebalance",
 	fsm.AuditCitusStop:          "citus stop",
 	fsm.AuditCitusDrain:         "citus drain",
+	fsm.AuditCitusPassword:      "citus set-password",
 	fsm.AuditCitusUndrain:       "citus undrain",
 	fsm.AuditCitusRemove:        "removal of a worker group",
 	fsm.AuditCitusUpdate:        "update of the Citus extension",

@@ -222,6 +222,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"copy the missing WAL into the archive, or", "matriarch backup create{ --group} --full"},
 	},
 	{
+		"own-backups-fail", Risk, "no-backup", "still archives WAL with your archive_command",
+		NextStep{Advice: "let Matriarch continue your backups, and keep the newest N full ones"},
+	},
+	{
 		problemSlotUnsafe, Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
 		NextStep{"resynchronize the consumer", "{runbook}"},
 	},

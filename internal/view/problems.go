@@ -121,6 +121,7 @@ func findProblems(st Status, c Cluster) []Problem {
 	f.checkZones()
 	f.checkCitus()
 	f.checkRestorePoints()
+	f.checkOwnPgBackRest()
 	f.checkUpgrade()
 	f.checkCitusVersions()
 	for _, g := range c.Groups {

@@ -1,7 +1,11 @@
 package view
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -37,6 +41,21 @@ func (f *problemFinder) checkArchive(g fsm.Group) {
 		f.addForGroup("foreign-timeline", g.ID, "a server outside this cluster has written timeline %d to the "+
 			"WAL archive", tl)
 	}
+}
+
+// checkOwnPgBackRest reports the operator's pgBackRest jobs, which refuse a server whose archiving Matriarch manages.
+// The next step gives the stanzas to Matriarch.
+func (f *problemFinder) checkOwnPgBackRest() {
+	stanzas := f.st.State.ListOwnStanzas()
+	if len(stanzas) == 0 {
+		return
+	}
+	var names []string
+	for g := range slices.Max(slices.Collect(maps.Keys(stanzas))) + 1 {
+		names = append(names, cmp.Or(stanzas[g], fmt.Sprint("STANZA", g)))
+	}
+	p := f.addForCluster("own-backups-fail", "your own pgBackRest jobs cannot take backups under Matriarch")
+	p.Step.Command = "matriarch config set backup=pgbackrest backup_name=" + strings.Join(names, ",") + " backup_keep=N"
 }
 
 func (f *problemFinder) checkBackups(g fsm.Group) {

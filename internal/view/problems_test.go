@@ -391,6 +391,10 @@ var problemCases = []struct {
 		"primary-changed",
 		"group 1 has recovered from the loss of its primary", time.Minute, statusWith(changedPrimary(4, false)),
 	},
+	{
+		"own-backups-fail", "your own pgBackRest jobs cannot take backups under Matriarch", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.OwnPgBackRest.With("pg-citus2")) })),
+	},
 	{"no-backup", "group 0: the newest backup is 40 h old", 4 * time.Hour, statusWith(backedUp(40 * time.Hour))},
 	{
 		"no-backup",

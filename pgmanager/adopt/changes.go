@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -21,17 +20,19 @@ import (
 type ParameterChange struct{ Name, Old, New, Reason string }
 
 // String returns the change as a sentence for the operator.
-func (c ParameterChange) String() string { return c.Name + " = " + c.Describe() }
+func (c ParameterChange) String() string {
+	return c.Name + " = " + c.DescribeValues() + ": " + c.Reason
+}
 
-// Describe returns both values and the reason, without the parameter's name.
-func (c ParameterChange) Describe() string {
+// DescribeValues returns both values, as in "'on' becomes 'always'".
+func (c ParameterChange) DescribeValues() string {
 	quote := func(value string) string {
 		if value == hiddenValue || value == defaultValue || value == chosenValue {
 			return value
 		}
 		return pgformat.QuoteSetting(value)
 	}
-	return fmt.Sprintf("%s becomes %s: %s", quote(c.Old), quote(c.New), c.Reason)
+	return quote(c.Old) + " becomes " + quote(c.New)
 }
 
 // These texts stand for values in a ParameterChange.

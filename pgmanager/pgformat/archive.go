@@ -39,3 +39,14 @@ var backupHistorySuffix = regexp.MustCompile(`^[0-9A-F]{8}\.backup$`)
 func ExpandCommand(template, name, path, restart string) string {
 	return strings.NewReplacer("%%", "%", "%f", name, "%p", path, "%r", restart).Replace(template)
 }
+
+var stanzaOption = regexp.MustCompile(`--stanza[= ]+["']?([\w.-]{1,100})(["'\s]|$)`)
+
+// FindStanza reports whether an archive_command calls pgBackRest, by the test that pgBackRest itself uses. The stanza
+// is empty unless the command names it literally.
+func FindStanza(archiveCommand string) (stanza string, callsPgBackRest bool) {
+	if found := stanzaOption.FindStringSubmatch(archiveCommand); found != nil {
+		stanza = found[1]
+	}
+	return stanza, strings.Contains(archiveCommand, "pgbackrest")
+}

@@ -1,6 +1,7 @@
 package pgformat
 
 import (
+	"fmt"
 	"os/exec"
 	"testing"
 
@@ -65,6 +66,20 @@ func TestQuoteCommandArg(t *testing.T) {
 		out, err := exec.CommandContext(t.Context(), "/bin/sh", "-c", command).Output()
 		if err != nil || string(out) != word {
 			t.Errorf("%s: %s, %v", word, out, err)
+		}
+	}
+}
+
+func TestFindStanza(t *testing.T) {
+	for command, want := range map[string]string{
+		"pgbackrest --stanza=pg-citus1 archive-push %p":         "pg-citus1 true",
+		"/usr/bin/pgbackrest archive-push %p --stanza 'main.1'": "main.1 true",
+		"pgbackrest --stanza=db$N archive-push %p":              " true",
+		"pgbackrest archive-push %p":                            " true",
+		"wal-g wal-push %p":                                     " false",
+	} {
+		if stanza, calls := FindStanza(command); fmt.Sprint(stanza, " ", calls) != want {
+			t.Errorf("%s: got %q and %t, want %q", command, stanza, calls, want)
 		}
 	}
 }

@@ -142,7 +142,10 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		return fmt.Errorf("replay of the archived WAL failed: %w; run 'matriarch backup verify', "+
 			"or restore to an earlier target", err)
 	}
-	err = r.checkDroppedObjects(ctx, p, plan.WALScan)
+	err = r.admitAgent(ctx)
+	if err == nil {
+		err = r.checkDroppedObjects(ctx, p, plan.WALScan)
+	}
 	if err == nil {
 		err = r.visitDatabases(ctx, p.FixDatabase)
 	}
@@ -359,6 +362,22 @@ func (r *Restorer) withCopyConn(ctx context.Context, database string, f func(con
 		return err
 	}
 	return f(ctx, c)
+}
+
+// admitAgent creates the agent's role in a copy that was restored to a time before Matriarch managed the server. It
+// logs in as the superuser that initdb has named after PostgreSQL's account.
+func (r *Restorer) admitAgent(ctx context.Context) error {
+	const invalidAuthorization = "28000" // The role is missing, or cannot log in.
+	if err := r.withCopyConn(ctx, host.MaintenanceDB, nil); pgxutil.State(err) != invalidAuthorization {
+		return err
+	}
+	c, err := r.Sessions.ConnectTo(ctx, host.Upstream{Host: r.Host.SocketDir, Port: copyPort},
+		func(cfg *pgx.ConnConfig) { cfg.User = r.Host.Account.Name })
+	defer pgxutil.Close(c)
+	if err == nil {
+		_, err = c.Exec(ctx, pgformat.Role{Name: r.Host.Superuser, Attributes: "SUPERUSER LOGIN"}.EnsureSQL())
+	}
+	return errutil.Wrap(err, "could not create role %s, which the restored data does not have", r.Host.Superuser)
 }
 
 // halfDroppedSQL finds the databases and tablespaces that a DROP has made unusable without having committed.

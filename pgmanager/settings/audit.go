@@ -202,7 +202,7 @@ func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []stri
 	safe := pgformat.SafeOverrides(a.Host.Tools.Version.Major())
 	pending = slices.DeleteFunc(pending,
 		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
-	if !a.Files.usesManagedIdent() {
+	if !a.Files.UsesManagedIdent() {
 		pending = append(pending, identSetting)
 	}
 	later, err := heldByCommandLine(ctx, c)

@@ -114,7 +114,7 @@ func userArchiveCommands(own map[string]string) (archive, fetch string) {
 // cluster parameters, and omits the parameters that PostgreSQL has refused.
 func (f *Files) Effective(w Desired) pgformat.Settings {
 	s := f.withAcceptedParameters(w)
-	s.Major, s.UsesManagedIdent = f.Host.Tools.Version.Major(), f.usesManagedIdent()
+	s.Major, s.UsesManagedIdent = f.Host.Tools.Version.Major(), f.UsesManagedIdent()
 	return s
 }
 
@@ -172,7 +172,7 @@ func (f *Files) ReadNextStartValues() map[string]string {
 func (f *Files) memberRules(w Desired) pgformat.HBA {
 	h := pgformat.HBA{
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
-		UsesManagedIdent: f.usesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
+		UsesManagedIdent: f.UsesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.RunsWithoutTLS(),
 		ExpectsClients: w.ExpectsClients, Address: f.Host.Address,
 	}
@@ -185,9 +185,9 @@ func (f *Files) memberRules(w Desired) pgformat.HBA {
 	return h
 }
 
-// usesManagedIdent reports whether the server reads the generated pg_ident.conf. A server that Matriarch did not start
+// UsesManagedIdent reports whether the server reads the generated pg_ident.conf. A server that Matriarch did not start
 // does not read it before its next start.
-func (f *Files) usesManagedIdent() bool {
+func (f *Files) UsesManagedIdent() bool {
 	if _, running := f.Host.Postmaster.Running(); !running {
 		return true
 	}

@@ -35,6 +35,10 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		out.Add(fsm.ParameterOmitted.With(a.Files.isClusterParameter(name), name, a.Files.refused[name]))
 	}
 	a.Files.refusedMu.Unlock()
+	archiveCommand, _ := a.Files.UserArchiveCommands()
+	if stanza, callsPgBackRest := pgformat.FindStanza(archiveCommand); callsPgBackRest {
+		out.Add(fsm.OwnPgBackRest.With(stanza))
+	}
 	if disabled := a.Collector.disabled.Load(); disabled != nil {
 		out.Add(*disabled)
 	} else {

@@ -75,21 +75,21 @@ func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) 
 	return out
 }
 
-// runWithRetry repeats an idempotent command until it succeeds. A command can fail because Raft leadership moves away
-// from the hosts of primaries at any time, or because a lock or a connection times out on a busy machine.
+// runWithRetry runs a command that must succeed. It repeats the command only if the command asks for that, as it does
+// when Raft leadership has moved away from the host of a primary, or if a switchover was refused before it began.
 func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
 	c.T.Helper()
 	c.Eventually(strings.Join(args, " "), func() error {
 		at := time.Now()
-		r = from.CLI(args...)
-		alreadyDone := strings.Contains(r.Err, "was not removed") || strings.Contains(r.Err, "there is no node")
-		if r.Code == 0 || alreadyDone {
+		switch r = from.CLI(args...); {
+		case r.Code == 0:
 			return nil
-		}
-		if args[0] == "switchover" {
+		case args[0] == "switchover":
 			wantSwitchoverRefused(c, at, r)
-		} else {
-			c.T.Logf("%s failed, and is repeated: %s", strings.Join(args, " "), strings.TrimSpace(r.Err))
+		case strings.Contains(r.Err, "try again") || strings.Contains(r.Err, "run the command again"):
+			c.T.Logf("%s is repeated: %s", strings.Join(args, " "), strings.TrimSpace(r.Err))
+		default:
+			c.T.Fatalf("%s: exit %d\n%s%s", strings.Join(args, " "), r.Code, r.Out, r.Err)
 		}
 		return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 	})

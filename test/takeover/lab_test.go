@@ -3,6 +3,7 @@ package takeover
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -25,7 +26,21 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-func TestMain(m *testing.M) { os.Exit(cluster.Main(m)) }
+// pgBackRestDir has a configuration file for each stanza of the tests. The agents find it through their environment.
+var pgBackRestDir string
+
+func TestMain(m *testing.M) {
+	var err error
+	pgBackRestDir, err = os.MkdirTemp("/tmp", "matriarch-pgbackrest-")
+	err = errors.Join(err, os.Chmod(pgBackRestDir, 0o755), os.Setenv("PGBACKREST_CONFIG", os.DevNull),
+		os.Setenv("PGBACKREST_CONFIG_INCLUDE_PATH", pgBackRestDir))
+	if err != nil {
+		panic(err)
+	}
+	code := cluster.Main(m)
+	_ = os.RemoveAll(pgBackRestDir)
+	os.Exit(code)
+}
 
 // lab is a Patroni cluster behind HAProxy, with a client that writes all the time.
 type lab struct {
@@ -40,6 +55,7 @@ type lab struct {
 type labOptions struct {
 	groups  []int // the Citus group of each member; the default is three members without Citus
 	dynamic string
+	checks  string // HAProxy's intervals; the default is that of Patroni's manual
 	// local returns more keys for a member's file. It runs after the member's directory has been created.
 	local func(l *lab, n *cluster.Node) string
 }
@@ -114,7 +130,7 @@ func startLab(t *testing.T, o labOptions) *lab {
 		}
 	}
 	l.awaitPatroni(strings.Contains(o.dynamic, "synchronous_mode"))
-	l.startClient(slices.Max(o.groups) > 0)
+	l.startClient(slices.Max(o.groups) > 0, cmp.Or(o.checks, "inter 3s fall 3 rise 2"))
 	return l
 }
 
@@ -144,7 +160,10 @@ func (l *lab) spawn(logFile string, cmd *exec.Cmd) <-chan struct{} {
 func (l *lab) asPostgres(args ...string) *exec.Cmd {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.SysProcAttr, cmd.Dir = cluster.AsPostgres(l.T), l.Dir
-	cmd.Env = []string{"PATH=/usr/bin:/bin", "LC_ALL=C.UTF-8", "HOME=" + l.Dir}
+	cmd.Env = []string{
+		"PATH=/usr/bin:/bin", "LC_ALL=C.UTF-8", "HOME=" + l.Dir, "PYTHONPATH=" + l.Dir,
+		"PGBACKREST_CONFIG=" + os.DevNull, "PGBACKREST_CONFIG_INCLUDE_PATH=" + pgBackRestDir,
+	}
 	return cmd
 }
 
@@ -178,7 +197,7 @@ func (l *lab) makeDir(path string) string {
 func (l *lab) writePatroniFile(n *cluster.Node, o labOptions) {
 	values := strings.NewReplacer("{name}", n.Name, "{etcd}", l.etcd, "{api}", n.API(), "{pg}", n.PG(),
 		"{dir}", l.makeDir(patroniDir(n)), "{bin}", l.tools.Dir, "{group}", fmt.Sprint(n.Group),
-		"{archive}", l.makeDir(l.archiveDir(n.Group)))
+		"{ca}", patroniDir(l.members[0])+"/ca.crt", "{archive}", l.makeDir(l.archiveDir(n.Group)))
 	parse := func(text string) map[string]any {
 		document := map[string]any{}
 		l.must(yaml.Unmarshal([]byte(values.Replace(text)), &document))
@@ -263,10 +282,14 @@ func (l *lab) awaitPatroni(isSynchronous bool) {
 }
 
 // query returns one value as text. It logs in to the database postgres as Patroni's superuser.
-func query(n *cluster.Node, sql string, args ...any) (value string, err error) {
+func query(n *cluster.Node, sql string, args ...any) (string, error) {
+	return queryIn(n, "postgres", sql, args...)
+}
+
+func queryIn(n *cluster.Node, database, sql string, args ...any) (value string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	conn, err := pgx.Connect(ctx, "postgres://postgres:super-secret@"+n.PG()+"/postgres")
+	conn, err := pgx.Connect(ctx, "postgres://postgres:super-secret@"+n.PG()+"/"+database)
 	if err != nil {
 		return "", err
 	}
@@ -297,10 +320,10 @@ func (l *lab) awaitValue(n *cluster.Node, want, sql string, args ...any) {
 
 // startClient starts HAProxy with the configuration of Patroni's manual, and a writer behind it. Each row records
 // whether its commit was configured to wait for a standby.
-func (l *lab) startClient(usesCitus bool) {
+func (l *lab) startClient(usesCitus bool, checks string) {
 	config := "defaults\n mode tcp\n retries 2\n timeout client 30m\n timeout server 30m\n timeout connect 4s\n" +
 		" timeout check 5s\nlisten primary\n bind " + l.haproxy + "\n maxconn 100\n option httpchk OPTIONS /primary\n" +
-		" http-check expect status 200\n default-server inter 3s fall 3 rise 2 on-marked-down shutdown-sessions\n"
+		" http-check expect status 200\n default-server " + checks + " on-marked-down shutdown-sessions\n"
 	for _, n := range l.members {
 		if _, port, _ := strings.Cut(n.API(), ":"); n.Group == 0 {
 			config += fmt.Sprintf(" server %s %s check port %s\n", n.Name, n.PG(), port)

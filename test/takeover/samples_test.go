@@ -83,7 +83,7 @@ func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, n, keys := startSample(t, name)
-			r := n.CLI(hostArgs(n, "check")...)
+			r := n.CLI(hostArgs(n, "check", "--verbose")...)
 			var findings takeover.Findings
 			if err := json.NewDecoder(strings.NewReader(r.Out)).Decode(&findings); err != nil {
 				t.Fatalf("%v\n%s%s", err, r.Out, r.Err)
@@ -101,6 +101,10 @@ func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
 				if _, parameter, ok := strings.Cut(key, ".parameters."); ok && !slices.Contains(listed, parameter) {
 					t.Errorf("%s has no verdict", parameter)
 				}
+			}
+			short := n.CLI(hostArgs(n, "check")[2:]...).Out
+			if strings.Count(short, "\n") > 40 || !strings.Contains(short, "1. Patroni's keys disappear") {
+				t.Errorf("the default output is long, or does not begin with the things to do:\n%s", short)
 			}
 			if strings.Contains(r.Out+r.Err, "-secret") {
 				t.Errorf("check prints a password:\n%s%s", r.Out, r.Err)

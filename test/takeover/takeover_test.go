@@ -242,8 +242,10 @@ func TestUndoAfterFinishWithAnotherPrimary(t *testing.T) {
 	l.takeover("finish")
 	l.switchOver(unnamed)
 	l.run(unnamed, "config", "set", "-p", "work_mem=9MB")
-	if r := unnamed.CLI("takeover", "undo", "--dry-run"); r.Code != 0 || !strings.Contains(r.Err, "work_mem") {
-		t.Errorf("the dry run does not name the lost change: %+v", r)
+	l.run(unnamed, "config", "set", "--node", unnamed.Name, "-p", "temp_buffers=9MB")
+	r := unnamed.CLI("takeover", "undo", "--dry-run")
+	if r.Code != 0 || strings.Contains(r.Err, "work_mem") || !strings.Contains(r.Err, "temp_buffers") {
+		t.Errorf("the dry run does not name exactly the lost change: %+v", r)
 	}
 	saved, err := os.ReadFile(filepath.Join(unnamed.DataDir(), "patroni.dynamic.json"))
 	l.must(err)
@@ -265,6 +267,7 @@ func TestUndoAfterFinishWithAnotherPrimary(t *testing.T) {
 	l.awaitPatroni(true)
 	for _, n := range l.members {
 		l.awaitValue(n, "0", "SELECT count(*) FROM pg_settings WHERE strpos(setting, $1) > 0", n.Dir+"/pg/")
+		l.awaitValue(n, "9MB", "SHOW work_mem")
 	}
 	unnamed.PowerOff()
 	l.expectNoLoss()

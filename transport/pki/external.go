@@ -10,6 +10,9 @@ import (
 	"time"
 )
 
+// ErrOtherHost means that a certificate is trusted, but does not name the host.
+var ErrOtherHost = errors.New("the certificate is not valid")
+
 // VerifyServerCertificate checks a server's certificate as libpq does with sslmode=verify-full. certPEM contains the
 // server's certificate, followed by any intermediate certificates.
 func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) error {
@@ -39,8 +42,7 @@ func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) 
 			"add its CA to certificates.ca_file on all nodes", err)
 	}
 	if !matchesHost(leaf, host) {
-		return fmt.Errorf("the certificate is not valid for %s, the address at which the other nodes reach this server",
-			host)
+		return fmt.Errorf("%w for %s, the address at which the other nodes reach this server", ErrOtherHost, host)
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 		}
 		inv.Repositories, inv.Backups = append(inv.Repositories, repo), append(inv.Backups, backups...)
 	}
-	g = g.WithInventory(inv, g.Archived.To) // The first backup determines the LSN from which WAL is expected.
+	g = g.WithInventory(inv, g.Archived.To) // FindGaps needs the defects of the backups.
 	for _, repo := range inv.Repositories {
 		gaps := FindGaps(g, repo, fsm.BackupsIn(inv.Backups, repo.ID), segments[repo.ID], in.SegmentSize)
 		inv.Gaps = append(inv.Gaps, gaps[max(0, len(gaps)-maxGaps):]...)

@@ -55,6 +55,9 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 		if err == nil {
 			_, err = requireRepositories(ctx, tool)
 		}
+		if c.MayBeMissing && errors.Is(err, backup.ErrNoStanza) {
+			return nil
+		}
 		return err
 	}))
 	backup.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))

@@ -67,7 +67,11 @@ func (c *toolCache) requireTool(s *fsm.State) (backup.Tool, error) {
 // name in the repository.
 func (c *toolCache) describeServer(name string) backup.Server {
 	h := c.pg.Host
-	return backup.Server{Name: name, DataDir: h.DataDir, SocketDir: h.SocketDir, Port: h.Port, User: h.Superuser}
+	server := backup.Server{Name: name, DataDir: h.DataDir, SocketDir: h.SocketDir, Port: h.Port, User: h.Superuser}
+	if !c.pg.Settings.UsesManagedIdent() {
+		server.Password = c.pg.Sessions.SuperuserPassword()
+	}
+	return server
 }
 
 // Store returns the WAL archive. The archive is accessed through the cluster's backup tool or, if there is no such

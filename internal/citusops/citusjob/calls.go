@@ -52,6 +52,7 @@ func (adm *Admin) HandleCalls() {
 	for _, call := range []*citusops.Call{
 		citusops.ReadStatus, citusops.ReadProgress, citusops.PlanMoves,
 		citusops.StartRebalance, citusops.StopMoves, citusops.DrainGroup, citusops.UndrainGroup, citusops.RemoveGroup,
+		citusops.StorePassword,
 	} {
 		call.Handle(adm.Env.Router, func(ctx context.Context, r citusops.Request) ([]citusops.Answer, error) {
 			return adm.handleCall(ctx, call, r)
@@ -122,6 +123,8 @@ func (adm *Admin) handleCall(
 			a.Job, err = adm.Citus.Admin.Drain(ctx, l.Term(), w, r.Group, r.Options)
 		case citusops.UndrainGroup:
 			err = adm.Citus.Admin.Undrain(ctx, l.Term(), w, r.Group)
+		case citusops.StorePassword:
+			err = adm.Citus.Admin.SetPassword(ctx, w, r.Role, r.Password)
 		}
 		return err
 	}), nil

@@ -60,6 +60,7 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 					"allow shards on the group again; no shards move until the next rebalance")),
 				Action: f.Action(drainGroup),
 			},
+			setPasswordCommand(f),
 			removeGroupCommand(f),
 			{
 				Name: "add-group", Usage: "add a removed worker group back to the Citus metadata", ArgsUsage: "GROUP",

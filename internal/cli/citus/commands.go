@@ -13,6 +13,7 @@ var Effects = cmdutil.Effects{
 	"citus drain":        cmdutil.Disruptive,
 	"citus rebalance":    cmdutil.Disruptive,
 	"citus remove-group": cmdutil.Dangerous,
+	"citus set-password": cmdutil.Changing,
 	"citus status":       cmdutil.ReadOnly,
 }
 

@@ -33,7 +33,7 @@ func fromBackupFlags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.StringFlag("from-backup",
 			"create the cluster from another cluster's backups: its `NAME` (stanza) in the repository (with Citus, "+
-				"that of group 0), or its backup_name with %g"),
+				"that of group 0, if it ends in 0), or its backup_name"),
 		&cli.StringFlag{
 			Name: "to", Usage: "with --from-backup: restore to this `TIME`, restore point name, or latest",
 			Value: fsm.Latest,
@@ -69,12 +69,12 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 		errs = append(errs, cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: "+
 			"it creates the first node (with Citus, of group 0) in an empty data directory"))
 	}
-	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.Contains(stem, "%g") {
+	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.ContainsAny(stem, "%,") {
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
-		errs = append(errs, cmdutil.Usagef("invalid --from-backup %q: give a name that ends in 0, "+
-			"such as matriarch-67bcb861-0, or a name with %%g in place of the 0; 'pgbackrest info' lists the names",
+		errs = append(errs, cmdutil.Usagef("invalid --from-backup %q: give a name such as "+
+			"matriarch-67bcb861-0, or the original cluster's backup_name; 'pgbackrest info' lists the names",
 			c.String("from-backup")))
 	}
 	for _, pair := range c.StringSlice("timeline") {

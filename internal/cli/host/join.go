@@ -364,11 +364,14 @@ func (p pendingJoin) save(dir statedir.Dir) (discard func(), err error) {
 	}, nil
 }
 
+const maxCertificateSize = 32 << 10
+
 func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ transport.JoinRequest, err error) {
 	var systemID string
 	if !cfg.Node.Arbiter {
 		systemID, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
 	}
+	certificate, _ := osuser.ReadConfigured(cfg.Certificates.CertFile, maxCertificateSize) // A warning names the error.
 	n := statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	tags, _ := json.Marshal(n.Tags) // Tags always encode.
 	return transport.JoinRequest{
@@ -376,6 +379,7 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 		Tags: tags, Version: version.Number, Commands: fsm.Protocol,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
+		ServerCertificate: pki.ExtractCertificates(certificate),
 	}, err
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -135,9 +134,11 @@ func undoTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	return f.Print(map[string][]string{"restart_with_patroni": append([]string{}, toRestart...)}, func(w tty.Stream) {
 		w.Linef("Patroni manages cluster %s.", scope)
 		if len(toRestart) > 0 {
-			w.Linef("The servers that Matriarch started need its state directory until their next restart. Run:")
-			fmt.Fprintf(w, "  patronictl -c %s restart %s %s\n", findPatroniConfig(f), scope,
-				strings.Join(toRestart, " "))
+			w.Linef("The servers that Matriarch started need its state directory until their next restart. Run " +
+				"each command on the host of its member, the standbys first:")
+		}
+		for _, member := range toRestart { // Patroni's allowlist may refuse requests from other hosts.
+			fmt.Fprintf(w, "  patronictl -c %s restart %s %s\n", findPatroniConfig(f), scope, member)
 		}
 		w.Linef("To remove Matriarch from the hosts, see 'matriarch runbook takeover'.")
 	})

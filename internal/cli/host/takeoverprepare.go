@@ -51,8 +51,9 @@ func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "check", ArgsUsage: "PATRONI_CONFIG", Before: cmdutil.RefuseContext,
 		Flags: append(takeoverFlags(&cfg),
+			cmdutil.BoolFlag("verbose", "list every key and parameter, also those that are kept"),
 			cmdutil.StringFlag("save-digest", "write a digest of the accepted configuration to `FILE`")),
-		Usage: "list what a takeover would keep, change, drop or refuse on this host",
+		Usage: "list what a takeover would change on this host, and what to do first",
 		Description: "Changes nothing. PATRONI_CONFIG is the file or directory on the command line of the running " +
 			"Patroni. The exit code is 1 if anything is refused.\n" +
 			"Example: matriarch takeover check /etc/patroni/config.yml",
@@ -61,16 +62,17 @@ func takeoverCheckCommand(f *cmdutil.Factory) *cli.Command {
 			if err == nil && c.IsSet("save-digest") {
 				err = saveConfigDigest(c.String("save-digest"), h.Record.ConfigDigest)
 			}
-			table := tty.Table{Header: []string{"VERDICT", "SOURCE", "KEY", "DETAIL"}}
-			for _, x := range findings {
-				cells := []string{string(x.Verdict), string(x.Source), x.Key, x.Detail}
-				table.Rows = append(table.Rows, tty.Row{Cells: cells})
+			show := renderAllFindings
+			if !c.Bool("verbose") {
+				show = renderMainFindings
+				isKept := func(x takeover.Finding) bool { return x.Verdict == takeover.Kept }
+				findings = slices.DeleteFunc(findings, isKept)
 			}
 			if len(findings) > 0 {
-				err = errors.Join(err, f.Print(findings, func(w tty.Stream) { w.Table(table) }))
+				err = errors.Join(err, f.Print(findings, func(w tty.Stream) { show(w, findings) }))
 			}
 			if err == nil && f.IsTable() {
-				return f.Done("This host can be taken over.")
+				return f.Done("Nothing on this host is refused. --verbose lists every key and parameter.")
 			}
 			return err
 		},

@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/version"
 	"matriarch/internal/view"
 	"matriarch/transport"
@@ -36,6 +37,7 @@ type Admitter struct {
 	Credentials *certificates.Manager
 	Shards      *shardguard.Guard
 	Citus       *citus.Pool // nil without Citus
+	Postgres    osuser.Account
 
 	admitted admittedRequests
 }
@@ -78,6 +80,9 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	isAdmitted := adm.admitted.contains(r)
 	if err := checkJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
 		return none, cmp.Or(adm.listRefusals(r), err)
+	}
+	if err := checkCertificate(adm.Env.State(), r, adm.Postgres.ReadFile, time.Now()); err != nil {
+		return none, err
 	}
 	if err := adm.checkAdoptedWorker(ctx, adm.Env.State(), r); err != nil {
 		return none, err
@@ -294,6 +299,10 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	}
 	if g != 0 && len(s.Members(g)) == 1 {
 		out.Warnings = view.MissingSlotWarnings(s, g)
+		if s.Groups[0].Strict && !s.Groups[g].Strict {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("unlike the coordinator, group %d is not strict: once it "+
+				"has a standby, run 'matriarch config set --group %[1]d strict=true'", g))
+		}
 	}
 	id := fsm.NodeID(r.NodeID)
 	out.MovesSessions = hasProxyInMoveMode(s)

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/prometheus/procfs"
+	"go.yaml.in/yaml/v3"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/limit"
@@ -183,7 +184,7 @@ type Store struct {
 
 // ReadStore queries the store with patronictl, which needs no running Patroni. Without Citus, group is 0.
 func (s Service) ReadStore(ctx context.Context, as osuser.Account, group int) (Store, error) {
-	text, err := s.runPatronictl(ctx, as, "show-config")
+	text, err := s.runPatronictl(ctx, as, nil, "show-config")
 	if err != nil {
 		return Store{}, err
 	}
@@ -193,15 +194,43 @@ func (s Service) ReadStore(ctx context.Context, as osuser.Account, group int) (S
 	}
 	type member struct{ Group int }
 	var members []member
-	if text, err = s.runPatronictl(ctx, as, "list", "--format", "json"); err == nil {
+	if text, err = s.runPatronictl(ctx, as, nil, "list", "--format", "json"); err == nil {
 		err = json.NewDecoder(bytes.NewReader(text)).Decode(&members)
 	}
 	members = slices.DeleteFunc(members, func(m member) bool { return m.Group != group })
 	return Store{IsPaused: true, MemberCount: len(members)}, err
 }
 
+// Patch is a partial dynamic configuration. A nil value removes its key.
+type Patch map[string]any
+
+// Set stores a value under a path of keys.
+func (p Patch) Set(value any, path ...string) {
+	if len(path) == 1 {
+		p[path[0]] = value
+		return
+	}
+	if p[path[0]] == nil {
+		p[path[0]] = Patch{}
+	}
+	p[path[0]].(Patch).Set(value, path[1:]...) //nolint:forcetypeassert // No path is the beginning of another.
+}
+
+// EditStore applies a patch to the group's dynamic configuration with patronictl, and returns the result.
+func (s Service) EditStore(ctx context.Context, as osuser.Account, patch Patch) (Config, error) {
+	text, _ := yaml.Marshal(patch) // A patch contains only strings, numbers and booleans.
+	if _, err := s.runPatronictl(ctx, as, text, "edit-config", "--quiet", "--force", "--apply", "-"); err != nil {
+		return nil, err
+	}
+	text, err := s.runPatronictl(ctx, as, nil, "show-config")
+	if err != nil {
+		return nil, err
+	}
+	return ParseConfig(text)
+}
+
 // runPatronictl runs the patronictl that is installed beside Patroni's script.
-func (s Service) runPatronictl(ctx context.Context, as osuser.Account, args ...string) ([]byte, error) {
+func (s Service) runPatronictl(ctx context.Context, as osuser.Account, input []byte, args ...string) ([]byte, error) {
 	i := findProgram(s.Args)
 	dir, script := filepath.Split(s.Args[i])
 	program := append(slices.Clone(s.Args[:i]), dir+strings.Replace(script, "patroni", "patronictl", 1))
@@ -210,6 +239,7 @@ func (s Service) runPatronictl(ctx context.Context, as osuser.Account, args ...s
 	}
 	var stderr strings.Builder
 	cmd := s.buildCommand(ctx, as, slices.Concat(program, []string{"-c", s.ConfigPath}, args))
+	cmd.Stdin = bytes.NewReader(input)
 	cmd.Stderr = &limit.OutputWriter{To: &stderr, Name: "standard error", MaxMB: 1, Stop: func() {}}
 	out, err := limit.CommandOutput(cmd, maxDocumentSize>>20)
 	if err != nil && stderr.Len() > 0 {
@@ -217,7 +247,7 @@ func (s Service) runPatronictl(ctx context.Context, as osuser.Account, args ...s
 		err = fmt.Errorf("%w: %s", err, lines[len(lines)-1])
 	}
 	if err != nil {
-		return nil, fmt.Errorf("could not read Patroni's store with 'patronictl -c %s %s': %w", s.ConfigPath, args[0],
+		return nil, fmt.Errorf("could not reach Patroni's store with 'patronictl -c %s %s': %w", s.ConfigPath, args[0],
 			err)
 	}
 	return out, nil

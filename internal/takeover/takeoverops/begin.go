@@ -81,6 +81,7 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 	if err := refuseIfError(errlist.Join(err, p.checkFirstAttempt())); err != nil {
 		return err
 	}
+	p.warnOfSurroundings()
 	p.warnOfUnknownSlots(plan)
 	if err := p.Confirmf("%s", p.describePlan(plan)); err != nil {
 		return err
@@ -132,23 +133,26 @@ func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
 	}
 }
 
+// warnOfSurroundings repeats what 'takeover check' has asked the operator to do on any host.
+func (p *procedure) warnOfSurroundings() {
+	isShown := map[string]bool{}
+	for _, host := range p.hosts {
+		for _, f := range host.Findings.Select(takeover.ToDo) {
+			if !isShown[f.Detail] {
+				p.Notifyf("Warning: %s", f.Detail)
+			}
+			isShown[f.Detail] = true
+		}
+	}
+}
+
 func (p *procedure) describePlan(plan fsm.TakeoverPlan) string {
-	var primaries, changed []string
+	var primaries []string
 	for _, g := range plan.Groups {
 		primaries = append(primaries, p.state.Name(g.Primary.Node))
 	}
-	for _, host := range p.hosts {
-		for _, f := range host.Findings {
-			if f.Verdict == takeover.Changed {
-				changed = append(changed, f.Key)
-			}
-		}
-	}
-	slices.Sort(changed)
 	return fmt.Sprintf("Patroni will be stopped on all hosts of cluster %s, and Matriarch will manage the running "+
-		"servers (primary: %s).%s These keys change, as 'matriarch takeover check' explains: %s.",
-		p.state.Cluster.Takeover.Scope, strings.Join(primaries, ", "), p.describeClones(),
-		strings.Join(slices.Compact(changed), ", "))
+		"servers (primary: %s).%s", p.state.Cluster.Takeover.Scope, strings.Join(primaries, ", "), p.describeClones())
 }
 
 func (p *procedure) describeClones() string {

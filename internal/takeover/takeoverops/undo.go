@@ -65,9 +65,7 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 	if err := refuseIfError(errlist.Join(err, successorErr)); err != nil {
 		return err
 	}
-	if changes := p.listChangesSinceTakeover(); len(changes) > 0 {
-		p.Notifyf("Warning: Patroni does not get these changes: %s.", strings.Join(changes, ", "))
-	}
+	p.warnOfLostChanges()
 	err = p.Confirmf("Patroni will manage cluster %s, and Matriarch will no longer do so. No server restarts.%s",
 		p.state.Cluster.Takeover.Scope, successors)
 	if err != nil || p.stage() == fsm.TakeoverUndoing {
@@ -170,32 +168,32 @@ func (p *procedure) checkServers() error {
 	return errlist.Join(errs...)
 }
 
-// listChangesSinceTakeover names the settings, parameters and slots that operators have changed under Matriarch.
-func (p *procedure) listChangesSinceTakeover() []string {
-	changes := slices.Collect(maps.Keys(p.state.Authors))
-	parameters := p.state.Cluster.Parameters
-	before, isKnown := parameters.ScopesAt(p.state.Cluster.Takeover.Revision)
-	if !isKnown {
-		before, changes = parameters.Scopes, append(changes, "all changes of parameters and access rules")
-	}
-	for _, scope := range slices.AppendSeq(slices.Collect(maps.Keys(before)), maps.Keys(parameters.Scopes)) {
-		changes = append(changes, fsm.ChangedParameters(before[scope], parameters.Scopes[scope])...)
-	}
+// warnOfLostChanges names what operators have changed under Matriarch, and Patroni does not get.
+func (p *procedure) warnOfLostChanges() {
+	hostsOf := map[string][]string{}
 	for _, host := range p.hosts {
-		for _, slot := range p.state.Groups[host.Node.Group].Slots {
-			isInPatroni := slices.ContainsFunc(host.Policy.Slots, func(s fsm.Slot) bool { return s.Name == slot.Name })
-			if !isInPatroni && !slot.Dropped {
-				changes = append(changes, "slot "+slot.Name+" (Patroni will drop it)")
-			}
+		for _, change := range host.LostChanges {
+			hostsOf[change] = append(hostsOf[change], host.Node.Name)
 		}
 	}
-	slices.Sort(changes)
-	return slices.Compact(changes)
+	for _, change := range slices.Sorted(maps.Keys(hostsOf)) {
+		p.Notifyf("Warning: Patroni does not get your change of %s (on %s).", change,
+			strings.Join(hostsOf[change], ", "))
+	}
+	if databases := p.state.Cluster.Settings.Databases; p.state.Cluster.Settings.Citus && len(databases) > 1 {
+		p.Notifyf("Warning: after a change of primary, Patroni updates pg_dist_node only in its citus.database, but "+
+			"these databases have Citus: %s.", strings.Join(databases, ", "))
+	}
 }
 
 // returnServers starts every Patroni, and then resumes all groups. The coordinator comes last, because its Patroni
 // writes pg_dist_node according to the workers' entries in the store.
 func (p *procedure) returnServers(ctx context.Context) error {
+	for _, host := range p.hosts { // Concurrent edits of Patroni's store would fail.
+		if err := p.runStep(ctx, takeover.TransferChanges, host); err != nil {
+			return err
+		}
+	}
 	if err := p.refreshSurveys(ctx); err != nil { // A failover may have come before the undo.
 		return err
 	}

@@ -1,0 +1,143 @@
+package citus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/pgmanager/pgformat"
+)
+
+// Citus logs in to other nodes as the session's role, with that role's row in pg_dist_authinfo. It never copies these
+// rows, so each database of each group needs its own.
+
+// writeAuthinfo stores a role's row for all nodes, or deletes it if info is empty. It sends the row as COPY data,
+// because statements and their parameters can appear in the server log and in the statistics of extensions.
+func writeAuthinfo(ctx context.Context, tx pgx.Tx, role, info string) error {
+	var have string
+	const current = `SELECT coalesce((SELECT authinfo FROM pg_dist_authinfo WHERE rolename = $1 AND nodeid = 0), '')
+		FROM set_config('log_error_verbosity', 'terse', true)` // A more verbose error would show the password.
+	err := tx.QueryRow(ctx, current, role).Scan(&have)
+	if err == nil && have != info {
+		_, err = tx.Exec(ctx, "DELETE FROM pg_dist_authinfo WHERE rolename = $1 AND nodeid = 0", role)
+	}
+	if err == nil && have != info && info != "" {
+		table, columns := pgx.Identifier{"pg_catalog", "pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"}
+		_, err = tx.CopyFrom(ctx, table, columns, pgx.CopyFromRows([][]any{{0, role, info}}))
+	}
+	return metadata.Wrap(err, "could not store the password of role %s in pg_dist_authinfo", role)
+}
+
+// copyPasswords copies the rows of pg_dist_authinfo that one primary's database lacks from another. It changes no row,
+// and omits the roles that the target does not have.
+func (r *round) copyPasswords(ctx context.Context, from, to plan.Endpoint) error {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	source, sourceErr := r.session(ctx, from)
+	target, err := r.session(ctx, to)
+	if err = errors.Join(sourceErr, err); err != nil {
+		return err
+	}
+	var infos map[string]string
+	err = source.QueryRow(ctx, "SELECT json_object_agg(rolename, authinfo) FROM pg_dist_authinfo WHERE nodeid = 0").
+		Scan(&infos)
+	if err != nil {
+		return fmt.Errorf("could not read pg_dist_authinfo in database %s: %w", from.Database, err)
+	}
+	return pgx.BeginFunc(ctx, target, func(tx pgx.Tx) error {
+		roles, err := metadata.Collect(ctx, tx, func(name *string) []any { return []any{name} },
+			`SELECT rolname::text FROM pg_roles WHERE rolname = ANY ($1::text[]) AND NOT `+pgformat.IsOwnRoleSQL+`
+			AND rolname NOT IN (SELECT rolename FROM pg_dist_authinfo)`, slices.Collect(maps.Keys(infos)))
+		for i := 0; i < len(roles) && err == nil; i++ {
+			err = writeAuthinfo(ctx, tx, roles[i], infos[roles[i]])
+		}
+		return err
+	})
+}
+
+// copyPasswordsToWorkers gives each registered worker the coordinator's passwords that it lacks.
+func (r *round) copyPasswordsToWorkers(ctx context.Context) {
+	primaries := r.want.PrimaryEndpoints()
+	for _, g := range r.recoverable() {
+		isMissing := func(role string) bool { return !slices.Contains(r.seen[g].RolesWithPassword, role) }
+		if slices.ContainsFunc(r.seen[0].RolesWithPassword, isMissing) {
+			r.errs = append(r.errs, r.copyPasswords(ctx, primaries[0], primaries[g]))
+		}
+	}
+}
+
+// copyPasswordsFromOtherDatabases gives the coordinator's new database the passwords of its other databases, in the
+// order of their names.
+func (r *round) copyPasswordsFromOtherDatabases(ctx context.Context) (err error) {
+	to := r.want.PrimaryEndpoints()[0]
+	for _, database := range slices.Sorted(maps.Keys(r.published)) {
+		if database != to.Database {
+			err = errors.Join(err, r.copyPasswords(ctx, plan.Endpoint{Addr: to.Addr, Database: database}, to))
+		}
+	}
+	return err
+}
+
+// SetPassword stores the password with which a role connects between nodes, on the primary of every group of one
+// database. It changes nothing unless all groups have a primary, and the coordinator can log in to them with the
+// password. The role's own password does not change.
+func (adm *Admin) SetPassword(ctx context.Context, want plan.Wanted, role, password string) error {
+	groups := slices.DeleteFunc(want.Groups(), want.IsRetired)
+	if i := slices.IndexFunc(groups, func(g fsm.GroupID) bool { return want.Primaries[g].Addr.IsZero() }); i >= 0 {
+		return fmt.Errorf("group %d has no primary", groups[i])
+	}
+	info := pgformat.Conninfo{"password": password}.String()
+	for _, g := range groups { // The coordinator is the first.
+		at := want.Primaries[g].Addr
+		err := adm.Dialer.Inspect(ctx, at, want.Database, func(ctx context.Context, c *pgx.Conn) error {
+			return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
+				if err := checkOperatorRole(ctx, tx, role); err != nil {
+					return err
+				}
+				if err := writeAuthinfo(ctx, tx, role, info); err != nil || g != 0 {
+					return err
+				}
+				return checkLogins(ctx, tx, want, groups, role)
+			})
+		})
+		if err != nil {
+			return fmt.Errorf("group %d: %w", g, err)
+		}
+	}
+	return nil
+}
+
+// checkOperatorRole returns an error unless the role exists, and Matriarch does not maintain its password.
+func checkOperatorRole(ctx context.Context, tx pgx.Tx, role string) error {
+	var isOwn bool
+	err := tx.QueryRow(ctx, "SELECT "+pgformat.IsOwnRoleSQL+" FROM pg_roles WHERE rolname = $1", role).Scan(&isOwn)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows):
+		return fmt.Errorf("role %s does not exist", role)
+	case isOwn:
+		return fmt.Errorf("role %s is Matriarch's: change its password with 'matriarch password rotate'", role)
+	}
+	return err
+}
+
+// checkLogins returns an error unless Citus can connect to the primaries of the groups as the role.
+func checkLogins(ctx context.Context, tx pgx.Tx, want plan.Wanted, groups []fsm.GroupID, role string) error {
+	_, err := tx.Exec(ctx, "SET LOCAL ROLE "+pgformat.QuoteIdent(role))
+	for i := 0; i < len(groups) && err == nil; i++ {
+		var connects bool
+		at := want.Primaries[groups[i]].Addr
+		err = tx.QueryRow(ctx, checkConnectionSQL, at.Host, at.Port).Scan(&connects)
+		if err == nil && !connects {
+			err = fmt.Errorf("role %s cannot log in to %s with this password, so it was not stored: see that server's "+
+				"log; ALTER ROLE changes the password itself", role, at)
+		}
+	}
+	return err
+}

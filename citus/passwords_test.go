@@ -1,0 +1,49 @@
+package citus_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"matriarch/test/harness/citustest"
+)
+
+func TestPasswordsReachAllGroupsAndDatabases(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	const password = `it's a\\secret`
+	f.Servers[0].Exec(citustest.AppDB, "SET log_statement = none", "CREATE ROLE shop LOGIN PASSWORD $$"+password+"$$")
+	if !f.Servers[0].Real { // The stand-in copies no roles.
+		f.Servers[1].Exec(citustest.AppDB, "CREATE ROLE shop LOGIN PASSWORD $$"+password+"$$")
+	}
+	expectStored := func(want bool) {
+		t.Helper()
+		for _, w := range f.Wants() {
+			for g, s := range f.Servers {
+				var isStored bool
+				s.Get(w.Database, &isStored, "SELECT EXISTS (SELECT FROM pg_dist_authinfo WHERE rolename = 'shop')")
+				if isStored != want {
+					t.Errorf("group %d, database %s: the password is stored: %t", g, w.Database, isStored)
+				}
+			}
+		}
+	}
+	for role, want := range map[string]string{"shop": "cannot log in", "nobody": "does not exist"} {
+		err := f.Pool.Admin.SetPassword(t.Context(), f.Want(), role, "wrong")
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("role %s: got %v, want %q", role, err, want)
+		}
+	}
+	expectStored(false)
+	if err := f.Pool.Admin.SetPassword(t.Context(), f.Want(), "shop", password); err != nil {
+		t.Fatal(err)
+	}
+	expectStored(true)
+
+	f.Servers[2], f.ExtraDatabases = citustest.NewServer(t).Create(), []string{"second"}
+	if !f.Servers[0].Real {
+		f.Servers[2].Exec("postgres", "CREATE ROLE shop")
+	}
+	f.ReconcileUntilSynced()
+	expectStored(true)
+}

@@ -1,0 +1,183 @@
+package takeover
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/pgmanager/settings"
+)
+
+// transfer describes how one host's Patroni gets what operators have changed under Matriarch.
+type transfer struct {
+	local, dynamic patroni.Config
+
+	patch      patroni.Patch       // for the dynamic configuration
+	parameters map[string]*string  // the changed parameters in patch; nil stands for a removal
+	rules      map[string][]string // the new lines of the changed files pg_hba and pg_ident
+	lost       []string            // names the changes that Patroni does not get
+}
+
+func (r stepRunner) readParameters() fsm.Parameters {
+	return r.state.ParametersOf(r.env.Self.NodeID, r.state.RevisionOf(r.env.Self.NodeID))
+}
+
+func newTransfer(local, dynamic patroni.Config) transfer {
+	return transfer{
+		local: local, dynamic: dynamic,
+		patch: patroni.Patch{}, parameters: map[string]*string{}, rules: map[string][]string{},
+	}
+}
+
+// planTransfer compares the present configuration with the one that the agent began with. It does not depend on how
+// much of the result has been applied.
+func (r stepRunner) planTransfer() transfer {
+	t := newTransfer(r.host.Client.Config, r.host.Record.Adopted.Dynamic)
+	before, now := r.host.Record.Adopted.Parameters, r.readParameters()
+	own := r.state.Cluster.Parameters.Scopes[fsm.NodeScope(r.env.Self.NodeID)]
+	changed := fsm.ChangedParameters(fsm.Parameters{Values: before.Values}, fsm.Parameters{Values: now.Values})
+	for _, name := range changed {
+		_, isOwn := own.Values[name]
+		_, isOnTrial := now.OnTrial[name]
+		t.addParameter(name, now.Values, isOwn || isOnTrial)
+	}
+	t.addRules("pg_hba", before.HBA, now.HBA, len(own.HBA) > 0)
+	t.addRules("pg_ident", before.Ident, now.Ident, len(own.Ident) > 0)
+	t.addSettings(r.state, r.state.Groups[r.env.Group()])
+	t.addSlots(r.host.Record.Adopted.Slots, r.state.Groups[r.env.Group()].Slots)
+	return t
+}
+
+// findParameter returns the key of Patroni's configuration that sets a parameter, or "".
+func findParameter(c patroni.Config, name string) string {
+	for key, value := range c {
+		if found, isParameter := cutParameterName(key); isParameter && found == name && value != "" {
+			return key
+		}
+	}
+	return ""
+}
+
+// addParameter transfers one changed parameter. The dynamic configuration applies to the whole group, so it cannot hold
+// a value that only this node has. Patroni's file overrides it.
+func (t *transfer) addParameter(name string, values map[string]string, isOwn bool) {
+	var value *string
+	if text, isSet := values[name]; isSet {
+		value = &text
+	}
+	key, localKey := findParameter(t.dynamic, name), findParameter(t.local, name)
+	switch {
+	case localKey != "" && t.local[localKey] == values[name]:
+	case localKey != "" || isOwn || value == nil && key == "":
+		t.lost = append(t.lost, "parameter "+name)
+	case name == "restore_command":
+		t.patch.Set(value, "postgresql", "recovery_conf", name)
+	default:
+		t.patch.Set(value, strings.SplitN(cmp.Or(key, "postgresql.parameters."+name), ".", 3)...)
+		t.parameters[name] = value
+	}
+}
+
+// addRules transfers the lines of pg_hba.conf or pg_ident.conf, if they have changed. Patroni overwrites the file if
+// its configuration has the key.
+func (t *transfer) addRules(key string, before, now []string, isOwn bool) {
+	local, isInStore := t.local["postgresql."+key], t.dynamic["postgresql."+key] != ""
+	usesDefaults := key == "pg_hba" && (len(now) == 0 || slices.ContainsFunc(now, fsm.IsDefaultLine))
+	switch {
+	case slices.Equal(before, now) || local != "" && haveSameRules(strings.Split(local, "\n"), now):
+	case local != "" || usesDefaults || isOwn && isInStore:
+		t.lost = append(t.lost, key+".conf")
+	default:
+		t.rules[key] = now
+		if isInStore {
+			t.patch.Set(now, "postgresql", key)
+		}
+	}
+}
+
+// addSettings transfers the settings that operators have changed, as far as Patroni has them.
+func (t *transfer) addSettings(s *fsm.State, g fsm.Group) {
+	cluster := s.Cluster.Settings
+	var mode any = g.Mode != fsm.Off
+	if g.Mode == fsm.Quorum && strings.EqualFold(t.dynamic["synchronous_mode"], "quorum") {
+		mode = "quorum" // Only a Patroni that had this value gets it, because Patroni 3 reads it as false.
+	}
+	equivalents := map[string]struct {
+		key   string
+		value any
+	}{
+		fsm.GroupKey(g.ID, "mode"):                    {"synchronous_mode", mode},
+		fsm.GroupKey(g.ID, "strict"):                  {"synchronous_mode_strict", g.Strict},
+		fsm.GroupKey(g.ID, "synchronous_node_count"):  {"synchronous_node_count", g.SyncCount},
+		fsm.GroupKey(g.ID, "maximum_lag_on_syncnode"): {"maximum_lag_on_syncnode", cmp.Or(g.SyncLag, -1)},
+		fsm.GroupKey(g.ID, "failsafe"):                {"failsafe_mode", g.Failsafe},
+		"maximum_lag":                                 {"maximum_lag_on_failover", cluster.MaximumLag},
+		"restart_wait":                                {"primary_start_timeout", int(cluster.RestartWait.Seconds())},
+	}
+	for _, key := range slices.Sorted(maps.Keys(s.Authors)) {
+		name := strings.TrimPrefix(key, fsm.GroupKey(g.ID, ""))
+		if e, exists := equivalents[key]; exists {
+			t.patch.Set(e.value, e.key)
+		} else if !strings.Contains(name, "/") && name != "databases" {
+			t.lost = append(t.lost, "setting "+name)
+		}
+	}
+}
+
+// addSlots transfers the permanent slots that operators have added or dropped. Patroni drops a slot that it does not
+// know.
+func (t *transfer) addSlots(before, now []fsm.Slot) {
+	for _, slot := range before {
+		if !slices.ContainsFunc(now, func(s fsm.Slot) bool { return s.Name == slot.Name && !s.Dropped }) {
+			t.patch.Set(nil, "slots", slot.Name)
+		}
+	}
+	for _, slot := range now {
+		keys := patroni.Patch{"type": slot.Type}
+		if slot.Type == fsm.Logical {
+			keys["database"], keys["plugin"] = slot.Database, slot.Plugin
+		}
+		if !slot.Dropped && !slices.ContainsFunc(before, func(s fsm.Slot) bool { return s.Name == slot.Name }) {
+			t.patch.Set(keys, "slots", slot.Name)
+		}
+	}
+}
+
+// transferChanges edits the store before any Patroni of the group starts, so that no former value applies meanwhile.
+// The later steps follow the new dynamic configuration.
+func (r stepRunner) transferChanges(ctx context.Context) (err error) {
+	patch := r.planTransfer().patch
+	if !r.IsManaging() || len(patch) == 0 {
+		return nil
+	}
+	r.host.Record.Dynamic, err = r.host.Record.Service.EditStore(ctx, r.host.Account, patch)
+	if err != nil {
+		return err
+	}
+	return r.enterPhase(Managed)
+}
+
+// writeRules writes the changed access rules to the files that the server reads under Patroni. The former lines remain
+// as comments.
+func (r stepRunner) writeRules(t transfer) error {
+	for key, path := range map[string]string{"pg_hba": r.host.Record.HBAFile, "pg_ident": r.host.Record.IdentFile} {
+		lines, hasChanged := t.rules[key]
+		if !hasChanged {
+			continue
+		}
+		_, err := r.pg.Host.EditFile(path, func(old []byte) []byte {
+			former := strings.ReplaceAll(string(settings.WithManagedBlock(old, nil)), "\n", "\n# ")
+			return fmt.Appendf(nil, "# Written by 'matriarch takeover undo'.\n%s\n\n# The former content was:\n# %s\n",
+				strings.Join(lines, "\n"), former)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,88 @@
+package takeover
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"matriarch/fsm"
+	"matriarch/internal/takeover/patroni"
+)
+
+func TestTransferToPatroni(t *testing.T) {
+	old, rules := []string{"host all all all md5"}, []string{"host all bob all reject", "host all all all md5"}
+	setParameter := func(name string, v values, isOwn bool) func(*transfer) {
+		return func(t *transfer) { t.addParameter(name, v, isOwn) }
+	}
+	setRules := func(now []string) func(*transfer) {
+		return func(t *transfer) { t.addRules("pg_hba", old, now, false) }
+	}
+	setSettings := func(g fsm.Group, keys ...string) func(*transfer) {
+		s := &fsm.State{Authors: map[string]fsm.SettingChange{}}
+		for _, key := range keys {
+			s.Authors[key] = fsm.SettingChange{}
+		}
+		return func(t *transfer) { t.addSettings(s, g) }
+	}
+	for name, c := range map[string]struct {
+		local, dynamic patroni.Config
+		add            func(*transfer)
+		patch, lost    string
+	}{
+		"a new parameter": {
+			add:   setParameter("cron.host", values{"cron.host": "a"}, false),
+			patch: `{"postgresql":{"parameters":{"cron.host":"a"}}}`,
+		},
+		"a removal in Patroni's spelling": {
+			dynamic: patroni.Config{"postgresql.parameters.TimeZone": "UTC"}, add: setParameter("timezone", nil, false),
+			patch: `{"postgresql":{"parameters":{"TimeZone":null}}}`,
+		},
+		"a removal of what Patroni does not set": {add: setParameter("jit", nil, false), lost: "parameter jit"},
+		"restore_command": {
+			add:   setParameter("restore_command", values{"restore_command": "cp"}, false),
+			patch: `{"postgresql":{"recovery_conf":{"restore_command":"cp"}}}`,
+		},
+		"a value of one node": {add: setParameter("jit", values{"jit": "on"}, true), lost: "parameter jit"},
+		"the file overrides the store": {
+			local: patroni.Config{"postgresql.parameters.jit": "off"},
+			add:   setParameter("jit", values{"jit": "on"}, false), lost: "parameter jit",
+		},
+		"the operator has edited the file": {
+			local: patroni.Config{"postgresql.parameters.jit": "on"},
+			add:   setParameter("jit", values{"jit": "on"}, false),
+		},
+		"rules in the store": {
+			dynamic: patroni.Config{"postgresql.pg_hba": old[0]}, add: setRules(rules),
+			patch: `{"postgresql":{"pg_hba":["host all bob all reject","host all all all md5"]}}`,
+		},
+		"rules that Patroni does not manage": {add: setRules(rules)},
+		"rules in Patroni's file": {
+			local: patroni.Config{"postgresql.pg_hba": old[0]}, add: setRules(rules), lost: "pg_hba.conf",
+		},
+		"Matriarch's default rules": {add: setRules([]string{"default"}), lost: "pg_hba.conf"},
+		"settings": {
+			add:   setSettings(fsm.Group{Mode: fsm.Quorum}, "0/mode", "1/strict", "0/on_crash", "ttl", "databases"),
+			patch: `{"synchronous_mode":true}`, lost: "setting on_crash, setting ttl",
+		},
+		"a Patroni with the mode quorum": {
+			dynamic: patroni.Config{"synchronous_mode": "quorum"},
+			add:     setSettings(fsm.Group{Mode: fsm.Quorum}, "0/mode"),
+			patch:   `{"synchronous_mode":"quorum"}`,
+		},
+		"slots": {
+			add: func(t *transfer) {
+				t.addSlots([]fsm.Slot{{Name: "kept"}, {Name: "gone"}, {Name: "forgotten"}}, []fsm.Slot{
+					{Name: "kept"}, {Name: "gone", Dropped: true}, {Name: "new", Type: fsm.Physical},
+				})
+			},
+			patch: `{"slots":{"forgotten":null,"gone":null,"new":{"type":"physical"}}}`,
+		},
+	} {
+		got := newTransfer(c.local, c.dynamic)
+		c.add(&got)
+		patch, _ := json.Marshal(got.patch)
+		if strings.TrimSuffix(string(patch), "{}") != c.patch || strings.Join(got.lost, ", ") != c.lost {
+			t.Errorf("%s: the patch is %s, and %q is lost", name, patch, got.lost)
+		}
+	}
+}

@@ -1,0 +1,271 @@
+package takeover
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
+)
+
+// slowExit makes Patroni's process outlive its port by four seconds, as it does on a busy host.
+const slowExit = `import atexit, os, sys, time
+atexit.register(lambda: sys.argv[0].endswith("/patroni") and (os.closerange(3, 1024), time.sleep(4)))
+`
+
+const stanzaConfig = `[global]
+repo1-path=%s
+lock-path=%[1]s
+spool-path=%[1]s/spool
+log-level-file=off
+start-fast=y
+compress-type=lz4
+archive-push-queue-max=4GB
+[main]
+pg1-path=%s
+pg1-port=%s
+pg1-socket-path=%[1]s/../db1/patroni
+`
+
+// TestStanzaAndFastHealthChecks takes over a cluster that has pgBackRest's backups, and HAProxy with Pigsty's checks.
+func TestStanzaAndFastHealthChecks(t *testing.T) {
+	full.Only(t)
+	l := startLab(t, labOptions{
+		checks: "inter 2s fastinter 1s downinter 2s rise 3 fall 3",
+		dynamic: synchronous + `postgresql: {parameters: {archive_mode: "on",
+			archive_command: "pgbackrest --stanza=main archive-push %p"}}`,
+		local: func(l *lab, _ *cluster.Node) string {
+			l.must(os.WriteFile(l.Dir+"/sitecustomize.py", []byte(slowExit), 0o644))
+			first := l.members[0]
+			repository := l.makeDir(l.Dir + "/repository")
+			config := fmt.Sprintf(stanzaConfig, repository, first.DataDir(), first.PG()[len(first.IP)+1:])
+			l.must(os.WriteFile(pgBackRestDir+"/main.conf", []byte(config), 0o644))
+			return "postgresql: {pg_hba: [local all all peer, host all all all md5, host replication all all md5]}"
+		},
+	})
+	first := l.members[0]
+	l.runAsPostgres("pgbackrest", "--stanza=main", "stanza-create")
+	l.query(first, "CREATE TABLE era AS SELECT 'Patroni'")
+	l.runAsPostgres("pgbackrest", "--stanza=main", "backup")
+	l.query(first, "SELECT pg_sleep_until(date_trunc('second', now()) + '2s')") // A backup's end has whole seconds.
+	beforeTakeover := l.query(first, "SELECT now()")
+	l.query(first, "DROP TABLE era")
+	if out := l.run(first, hostArgs(first, "check")[2:]...); !strings.Contains(out, "the stanza main") {
+		t.Errorf("check does not mention the backups:\n%s", out)
+	}
+	l.prepare()
+	l.expectUnnoticed("begin", func() { l.takeover("begin") })
+
+	var command []string
+	l.Eventually("status reports the backups", func() error {
+		r := first.CLI("status")
+		command = strings.Fields(regexp.MustCompile(`config set backup=.* backup_keep=`).FindString(r.Out) + "2")
+		if len(command) == 1 {
+			return errors.New(r.Out)
+		}
+		return nil
+	})
+	if r := first.CLI("config", "set", "backup=pgbackrest", "--dry-run"); r.Code != 0 ||
+		!strings.Contains(r.Err, "stanza main receives no more WAL") {
+		t.Errorf("a dry run with a new stanza: %+v", r)
+	}
+	l.run(first, command...)
+	l.WaitState("the first backup has ended", func(st view.Status) error {
+		if st.State.Groups[0].Backups.Last == nil {
+			return os.ErrNotExist
+		}
+		return nil
+	})
+	if g := l.GroupState(0); len(g.UsableBackups()) != 2 {
+		t.Fatalf("the old and the new backup are not both usable: %+v, last: %+v", g.Backups, g.Backups.Last)
+	}
+	l.awaitHealthy()
+	l.expectNoLoss()
+	l.run(first, "restore", "--to", beforeTakeover, "--yes")
+	for _, n := range l.members {
+		l.awaitValue(n, "Patroni", "TABLE era")
+	}
+	l.awaitHealthy()
+}
+
+// describeConfiguration returns the settings with their sources, the access rules, the roles that can log in, and the
+// owners of the extensions, for every member.
+func (l *lab) describeConfiguration() map[string]string {
+	const sql = `SELECT json_object_agg(key, value) FROM (
+		SELECT name, concat_ws(' ', setting, source, sourcefile) FROM pg_settings
+		UNION ALL SELECT 'pg_hba.conf', string_agg(concat(type, database, user_name, address, auth_method, options), ' '
+			ORDER BY line_number) FROM pg_hba_file_rules
+		UNION ALL SELECT 'role ' || rolname, a::text FROM pg_authid a WHERE rolcanlogin OR rolsuper OR rolreplication
+		UNION ALL SELECT 'extension ' || extname, extowner::regrole::text FROM pg_extension
+		UNION ALL SELECT 'slot ' || slot_name, slot_type FROM pg_replication_slots WHERE NOT pg_is_in_recovery()
+		UNION ALL SELECT 'password of ' || rolename, authinfo FROM pg_dist_authinfo) facts (key, value)`
+	all := map[string]string{}
+	for _, n := range l.members {
+		var facts map[string]string
+		l.must(json.Unmarshal([]byte(l.query(n, sql)), &facts))
+		for key, value := range facts {
+			all[n.Name+" "+key] = value
+		}
+	}
+	return all
+}
+
+// describeTakeover returns the settings and parameters that the cluster has received from Patroni.
+func (l *lab) describeTakeover() map[string]any {
+	s := l.State()
+	all := map[string]any{"settings": s.Cluster.Settings}
+	for scope, p := range s.Cluster.Parameters.Scopes {
+		p.Revision = 0
+		all[strings.Replace(string(scope), string(scope.Node()), s.Name(scope.Node()), 1)] = p
+	}
+	for id, g := range s.Groups {
+		all[fmt.Sprint("settings of group ", id)] = fsm.GroupSettings(&g).Values()
+	}
+	return all
+}
+
+// removeMatriarch does what the runbook says after an undo. The tests keep Patroni's directory in the state directory.
+func (l *lab) removeMatriarch() {
+	for _, n := range l.members {
+		files, _ := filepath.Glob(n.Dir + "/*")
+		for _, file := range append(files, n.Config()) {
+			if file != patroniDir(n) {
+				l.must(os.RemoveAll(file))
+			}
+		}
+	}
+	l.Token = ""
+}
+
+func startCitusLab(t *testing.T, dynamic string) *lab {
+	return startLab(t, labOptions{
+		groups: []int{0, 0, 1, 1}, dynamic: dynamic,
+		local: func(l *lab, n *cluster.Node) string {
+			return issueCertificate(l, n) + "citus: {database: postgres, group: {group}}"
+		},
+	})
+}
+
+// addWorkerGroup joins group 2, which must work like group 1 without any repair.
+func (l *lab) addWorkerGroup() {
+	first, n := l.members[0], l.NewNode("db5", 2)
+	token := first.NewToken()
+	if r := n.JoinOnly(token, first.Peer()); r.Code == 0 || !strings.Contains(r.Err, "--cert-file") {
+		l.T.Fatalf("a join without a certificate: %+v", r)
+	}
+	dir := l.makeDir(patroniDir(n))
+	issueCertificate(l, n)
+	r := n.JoinOnly(token, first.Peer(), "--cert-file", dir+"/server.crt", "--key-file", dir+"/server.key",
+		"--ca-file", patroniDir(first)+"/ca.crt")
+	if r.Code != 0 {
+		l.T.Fatalf("a join with a certificate: %+v", r)
+	}
+	l.startNode(n)
+	l.awaitValue(n, "7MB postgres", `SELECT current_setting('work_mem') || ' ' || rolename FROM pg_dist_authinfo
+		WHERE rolename NOT LIKE 'matriarch%'`)
+}
+
+// TestRehearsal compares the servers before a takeover and after its undo, and the results of two takeovers.
+func TestRehearsal(t *testing.T) {
+	full.Only(t)
+	l := startCitusLab(t, synchronous+strings.Replace(archiving, "parameters: {", `parameters: {work_mem: 7MB,
+		citus.node_conninfo: "sslmode=verify-full sslrootcert={ca}", `, 1))
+	coordinator, worker := l.members[0], l.members[2]
+	before := l.describeConfiguration()
+	l.prepare()
+	l.begin()
+	first := l.describeTakeover()
+	for range 3 { // Each new leader has a higher Raft term, which the second cluster does not reach.
+		l.run(coordinator, "transfer-leader", "--yes")
+	}
+	l.awaitValue(worker, "t", "SELECT term > 3 FROM matriarch.conductor")
+	l.takeover("finish")
+	l.awaitHealthy()
+	l.undo(true)
+	l.patronictl(coordinator, "restart", scope, "--force")
+	l.awaitPatroni(true)
+	if diff := cmp.Diff(before, l.describeConfiguration()); diff != "" {
+		t.Errorf("the undo has not restored the configuration:\n%s", diff)
+	}
+
+	l.removeMatriarch()
+	l.prepare()
+	l.begin()
+	if diff := cmp.Diff(first, l.describeTakeover()); diff != "" {
+		t.Errorf("the second takeover has another result:\n%s", diff)
+	}
+	l.addWorkerGroup()
+	worker.PowerOff()
+	l.awaitValue(coordinator, l.members[3].IP,
+		"SELECT nodename FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'")
+	l.expectNoLoss()
+}
+
+// TestUndoKeepsChanges changes an asynchronous Citus cluster under Matriarch, and gives it back.
+func TestUndoKeepsChanges(t *testing.T) {
+	full.Only(t)
+	l := startCitusLab(t, "slots: {old_consumer: {type: physical}}")
+	coordinator := l.members[0]
+	l.query(coordinator, "CREATE ROLE app LOGIN PASSWORD 'app-secret' IN ROLE pg_read_all_data")
+	if out := l.run(coordinator, hostArgs(coordinator, "check")[2:]...); !strings.Contains(out, "authinfo: app.") {
+		t.Errorf("check does not name the role without a stored password:\n%s", out)
+	}
+	want := l.describeConfiguration()
+	l.prepare()
+	l.begin()
+	for _, command := range [][]string{
+		{"config", "set", "-p", "work_mem=9MB", "--add-hba", "host all bob all reject"},
+		{"config", "set", "--group", "1", "mode=quorum"},
+		{"config", "set", "databases=postgres,web"},
+		{"slots", "drop", "old_consumer", "--group", "0"},
+		{"slots", "add", "new_consumer", "--group", "0"},
+	} {
+		l.run(coordinator, append(command, "--yes")...)
+	}
+	l.Eventually("the new database is in sync", func() error {
+		if r := coordinator.CLI("citus", "status", "--check"); r.Code != 0 {
+			return errors.New(r.Out + r.Err)
+		}
+		return nil
+	})
+	if r := coordinator.CLIWithInput("app-secret\n", "citus", "set-password", "app"); r.Code != 0 {
+		t.Fatalf("set-password: %+v", r)
+	}
+	l.awaitHealthy()
+	l.undo(false)
+
+	got := l.describeConfiguration()
+	var changed []string
+	for key := range maps.Keys(got) {
+		if got[key] != want[key] {
+			changed = append(changed, key)
+		}
+		delete(want, key)
+	}
+	expected := []string{"db1 slot new_consumer", "db1 slot old_consumer", "db3 synchronous_standby_names"}
+	for _, n := range l.members {
+		expected = append(expected, n.Name+" password of app", n.Name+" pg_hba.conf", n.Name+" work_mem")
+	}
+	changed = slices.AppendSeq(changed, maps.Keys(want))
+	if diff := cmp.Diff(slices.Sorted(slices.Values(expected)), slices.Sorted(slices.Values(changed))); diff != "" {
+		t.Errorf("other things than the operator's changes differ:\n%s", diff)
+	}
+	for _, sql := range []string{"CREATE TABLE t (id int)", "SELECT create_distributed_table('t', 'id')", "TABLE t"} {
+		_, err := queryIn(coordinator, "web", sql)
+		l.must(err)
+	}
+	l.awaitMember(1, "/sync")
+	l.expectNoLoss()
+}
