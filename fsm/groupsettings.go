@@ -102,8 +102,8 @@ func (c GroupSet) apply(e transition) Result {
 	return e.store(g)
 }
 
-// newGroupLikeWorkers returns a new group with the settings that all worker groups share. The group keeps the default
-// of a setting that would let it lose commits, stop it from failing over, or block it until it has a standby.
+// newGroupLikeWorkers returns a new group with the settings that all worker groups share. It does not inherit mode=off,
+// a pause of automatic failover, or strict, which would block the group until it has a standby.
 func (s *State) newGroupLikeWorkers(id GroupID) Group {
 	g := s.Cluster.Settings.NewGroup(id)
 	var shared SettingValues

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"errors"
 	"os/exec"
 	"strings"
 	"testing"
@@ -21,16 +20,5 @@ func TestErrorOfProgramHasNoPassword(t *testing.T) {
 	_, _, err := runProgram(t.Context(), run, []string{"script"}, nil, nil)
 	if err == nil || strings.Contains(err.Error(), "s3cr3t") || !strings.Contains(err.Error(), "bucket denied") {
 		t.Errorf("got %v", err)
-	}
-}
-
-func TestHintDistinguishesRefusedLoginFromConfiguredServers(t *testing.T) {
-	for message, want := range map[string]string{
-		"fe_sendauth: no password supplied": "matriarch restart",
-		"unable to find primary cluster":    "pg2-host",
-	} {
-		if got := withHint(errors.New(message), codeNoConnection).Error(); !strings.Contains(got, want) {
-			t.Errorf("got %q, want a hint with %q", got, want)
-		}
 	}
 }

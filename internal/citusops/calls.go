@@ -42,8 +42,8 @@ var (
 	})
 )
 
-// These RPCs change the Citus metadata. Only the Raft leader answers them, because each change is fenced by the
-// leader's Raft term.
+// These RPCs change the Citus metadata. Only the Raft leader answers them, because each change of nodes or shards is
+// fenced by the leader's Raft term.
 var (
 	StartRebalance = declareCitusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel,
 		fsm.AuditCitusRebalance)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -166,7 +167,13 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 			return err
 		})...)
 	}
-	r.warnOfAbandonedStanzas(s, next)
+	if effect := describeFateOfStanzas(s, next); effect != "" && o.DryRun {
+		r.Notifyf("%s", effect)
+	} else if effect != "" {
+		if err := r.Confirmf("%s", effect); err != nil {
+			return err
+		}
+	}
 	if request.MayBeMissing {
 		if err := check(s.Servers()); err != nil {
 			return &InvalidError{err}
@@ -197,16 +204,21 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	return nil
 }
 
-// warnOfAbandonedStanzas names the stanzas of the operator's archive_command that the next settings do not continue.
-func (r *Runner) warnOfAbandonedStanzas(s *fsm.State, next fsm.Backups) {
+// describeFateOfStanzas says what the next settings do to the stanzas of the operator's archive_command, if any.
+func describeFateOfStanzas(s *fsm.State, next fsm.Backups) string {
 	stanzas, after := s.ListOwnStanzas(), *s
 	after.Cluster.Settings.Backups = next
+	var effects []string
 	for _, g := range s.GroupIDs() {
-		if stanzas[g] != "" && stanzas[g] != after.RepositoryName(g) {
-			r.Notifyf("Warning: stanza %s receives no more WAL after this change. To continue it, set backup_name as "+
-				"in 'matriarch runbook no-backup'.", stanzas[g])
+		switch name := stanzas[g]; {
+		case name == after.RepositoryName(g):
+			effects = append(effects, fmt.Sprintf("Stanza %s gets a new backup, and then all but its newest %d full "+
+				"backups expire (backup_keep).", name, next.Keep))
+		case name != "":
+			effects = append(effects, fmt.Sprintf("Stanza %s receives no more WAL, unless backup_name names it.", name))
 		}
 	}
+	return strings.Join(effects, " ")
 }
 
 // listPrimaries returns the primaries that are open to clients.

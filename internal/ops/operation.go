@@ -177,7 +177,7 @@ func AwaitOperation(
 	})
 	if op.Kind == fsm.Failover {
 		return res, OrUnfinished(err,
-			"no node has been promoted so far, and the failover is still pending: %s; 'matriarch status' says what "+
+			"no primary has opened so far, and the failover is still pending: %s; 'matriarch status' says what "+
 				"the election needs", reason)
 	}
 	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+

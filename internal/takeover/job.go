@@ -139,7 +139,8 @@ func (j *Job) HandleCalls() {
 
 func (j *Job) openHost(ctx context.Context) (*Host, error) {
 	if !j.record.Load().CameFromPatroni() {
-		return nil, errors.New("this node did not come from Patroni: remove it with 'matriarch remove'")
+		return nil, errors.New("this node did not come from Patroni: remove it with 'matriarch remove'; for a " +
+			"new Citus group, run 'matriarch citus drain' and 'matriarch citus remove-group' first")
 	}
 	return OpenHost(ctx, j.pg.Host.Account, *j.record.Load(), j.env.Config, j.pg.Adopter)
 }

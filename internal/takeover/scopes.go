@@ -30,8 +30,8 @@ func shareInGroup(all scopes, members Surveys, primary Survey) {
 	moveShared(all, fsm.GroupScope(primary.Node.Group), narrow, nil)
 }
 
-// shareBetweenGroups moves what the workers share into their scope, and what all groups share into the cluster's. The
-// first group is the coordinator.
+// shareBetweenGroups moves the parameters that all workers set into their scope, and those that all groups set into the
+// cluster's. The first group is the coordinator.
 func shareBetweenGroups(all scopes, groups []fsm.GroupID, usesCitus bool) {
 	var except []string
 	if usesCitus {

@@ -30,8 +30,8 @@ func classifySurroundings(s *Survey, dynamic patroni.Config, roles []string) {
 			"'begin', run 'matriarch citus set-password ROLE' for each role that needs one.", strings.Join(roles, ", "))
 	}
 	s.Findings.add(ToDo, DynamicConfig, "failover", "Patroni waits %s s for a silent primary. Matriarch replaces one "+
-		"that is down or cut off after about a second. To wait for its lease instead, set early_failover=false after "+
-		"'begin'.", cmp.Or(dynamic["ttl"], "30"))
+		"that is down or cut off after about a second. To wait for its lease instead, set early_failover=false for "+
+		"each group after 'begin'.", cmp.Or(dynamic["ttl"], "30"))
 }
 
 // rolesWithoutPasswordSQL lists the login roles that may use a distributed table, but have no password for all nodes.

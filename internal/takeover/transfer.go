@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -46,7 +48,15 @@ func (r stepRunner) planTransfer() transfer {
 		_, isOnTrial := now.OnTrial[name]
 		t.addParameter(name, now.Values, isOwn || isOnTrial)
 	}
-	t.addRules("pg_hba", before.HBA, now.HBA, len(own.HBA) > 0)
+	if slices.Contains(changed, "archive_command") && now.Values["archive_command"] != "" &&
+		now.Values["archive_mode"] == "" { // Matriarch implies the mode.
+		t.addParameter("archive_mode", map[string]string{"archive_mode": "on"}, false)
+	}
+	if len(now.HBA) == 0 {
+		now.HBA = []string{fsm.DefaultLine}
+	}
+	role := r.host.Effective["postgresql.authentication.replication.username"]
+	t.addRules("pg_hba", before.HBA, keepReplicationRules(before.HBA, now.HBA, role), len(own.HBA) > 0)
 	t.addRules("pg_ident", before.Ident, now.Ident, len(own.Ident) > 0)
 	t.addSettings(r.state, r.state.Groups[r.env.Group()])
 	t.addSlots(r.host.Record.Adopted.Slots, r.state.Groups[r.env.Group()].Slots)
@@ -63,31 +73,62 @@ func findParameter(c patroni.Config, name string) string {
 	return ""
 }
 
+// dynamicOnlyParameters are the parameters that Patroni ignores in its file.
+var dynamicOnlyParameters = strings.Fields(`max_connections max_locks_per_transaction max_prepared_transactions
+	max_replication_slots max_wal_senders max_worker_processes track_commit_timestamp wal_keep_size wal_level`)
+
 // addParameter transfers one changed parameter. The dynamic configuration applies to the whole group, so it cannot hold
 // a value that only this node has. Patroni's file overrides it.
 func (t *transfer) addParameter(name string, values map[string]string, isOwn bool) {
-	var value *string
-	if text, isSet := values[name]; isSet {
-		value = &text
-	}
+	text, isSet := values[name]
 	key, localKey := findParameter(t.dynamic, name), findParameter(t.local, name)
-	switch {
-	case localKey != "" && t.local[localKey] == values[name]:
-	case localKey != "" || isOwn || value == nil && key == "":
-		t.lost = append(t.lost, "parameter "+name)
-	case name == "restore_command":
-		t.patch.Set(value, "postgresql", "recovery_conf", name)
-	default:
-		t.patch.Set(value, strings.SplitN(cmp.Or(key, "postgresql.parameters."+name), ".", 3)...)
-		t.parameters[name] = value
+	if slices.Contains(dynamicOnlyParameters, name) {
+		localKey = ""
 	}
+	section, isHidden := "postgresql.parameters.", localKey != ""
+	if name == "restore_command" { // This section of the file replaces the whole dynamic one.
+		section, isHidden = "postgresql.recovery_conf.", len(t.local.Section("postgresql.recovery_conf")) > 0
+	}
+	path := strings.SplitN(cmp.Or(key, section+name), ".", 3)
+	number, _ := strconv.Atoi(text)
+	switch {
+	case localKey != "" && t.local[localKey] == text:
+	case isHidden || isOwn || !isSet && key == "":
+		t.lost = append(t.lost, "parameter "+name)
+	case !isSet:
+		t.patch.Set(nil, path...)
+		t.parameters[name] = nil
+	case strconv.Itoa(number) == text: // Patroni 3 computes with the value of max_connections.
+		t.patch.Set(number, path...)
+		t.parameters[name] = &text
+	default:
+		t.patch.Set(text, path...)
+		t.parameters[name] = &text
+	}
+}
+
+// keepReplicationRules returns the present lines of pg_hba.conf, after the former lines for Patroni's replication role
+// that an operator has removed. Matriarch does not need these lines, but Patroni's standbys do.
+func keepReplicationRules(before, now []string, role string) (lines []string) {
+	for _, text := range before {
+		line := fsm.ParseAuthLine(text)
+		has := func(column int, words ...string) bool {
+			return len(line) > column &&
+				slices.ContainsFunc(line[column], func(t fsm.AuthToken) bool { return slices.Contains(words, t.Text) })
+		}
+		if has(1, "replication") && has(2, role, "all") && !slices.Contains(now, text) {
+			line[1], line[2] = fsm.AuthField{{Raw: "replication"}}, fsm.AuthField{{Raw: pgformat.QuoteIdent(role)}}
+			lines = append(lines, line.String())
+		}
+	}
+	return append(lines, now...)
 }
 
 // addRules transfers the lines of pg_hba.conf or pg_ident.conf, if they have changed. Patroni overwrites the file if
 // its configuration has the key.
 func (t *transfer) addRules(key string, before, now []string, isOwn bool) {
 	local, isInStore := t.local["postgresql."+key], t.dynamic["postgresql."+key] != ""
-	usesDefaults := key == "pg_hba" && (len(now) == 0 || slices.ContainsFunc(now, fsm.IsDefaultLine))
+	usesDefaults := key == "pg_hba" && slices.ContainsFunc(now, fsm.IsDefaultLine)
 	switch {
 	case slices.Equal(before, now) || local != "" && haveSameRules(strings.Split(local, "\n"), now):
 	case local != "" || usesDefaults || isOwn && isInStore:
@@ -121,9 +162,10 @@ func (t *transfer) addSettings(s *fsm.State, g fsm.Group) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.Authors)) {
 		name := strings.TrimPrefix(key, fsm.GroupKey(g.ID, ""))
+		hasOwnWarning := name == "databases" || strings.HasPrefix(name, "backup")
 		if e, exists := equivalents[key]; exists {
 			t.patch.Set(e.value, e.key)
-		} else if !strings.Contains(name, "/") && name != "databases" {
+		} else if !strings.Contains(name, "/") && !hasOwnWarning {
 			t.lost = append(t.lost, "setting "+name)
 		}
 	}
@@ -138,11 +180,13 @@ func (t *transfer) addSlots(before, now []fsm.Slot) {
 		}
 	}
 	for _, slot := range now {
-		keys := patroni.Patch{"type": slot.Type}
+		keys := patroni.Patch{"type": slot.Type} // Patroni ignores the database of a physical slot.
 		if slot.Type == fsm.Logical {
 			keys["database"], keys["plugin"] = slot.Database, slot.Plugin
 		}
-		if !slot.Dropped && !slices.ContainsFunc(before, func(s fsm.Slot) bool { return s.Name == slot.Name }) {
+		if !slot.Dropped && !slices.ContainsFunc(before, func(s fsm.Slot) bool {
+			return s.Name == slot.Name && s.Database == slot.Database && s.Plugin == slot.Plugin
+		}) {
 			t.patch.Set(keys, "slots", slot.Name)
 		}
 	}

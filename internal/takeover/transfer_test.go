@@ -2,6 +2,7 @@ package takeover
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
@@ -38,6 +39,27 @@ func TestTransferToPatroni(t *testing.T) {
 			patch: `{"postgresql":{"parameters":{"TimeZone":null}}}`,
 		},
 		"a removal of what Patroni does not set": {add: setParameter("jit", nil, false), lost: "parameter jit"},
+		"a number that Patroni ignores in its file": {
+			local: patroni.Config{"postgresql.parameters.max_connections": "300"},
+			add:   setParameter("max_connections", values{"max_connections": "300"}, false),
+			patch: `{"postgresql":{"parameters":{"max_connections":300}}}`,
+		},
+		"an octal number": {
+			add:   setParameter("log_file_mode", values{"log_file_mode": "0640"}, false),
+			patch: `{"postgresql":{"parameters":{"log_file_mode":"0640"}}}`,
+		},
+		"the file hides the section recovery_conf": {
+			local: patroni.Config{"postgresql.recovery_conf.archive_cleanup_command": "true"},
+			add:   setParameter("restore_command", values{"restore_command": "cp"}, false),
+			lost:  "parameter restore_command",
+		},
+		"a slot with another plugin": {
+			add: func(t *transfer) {
+				t.addSlots([]fsm.Slot{{Name: "s", Type: fsm.Logical, Database: "d", Plugin: "old"}},
+					[]fsm.Slot{{Name: "s", Type: fsm.Logical, Database: "d", Plugin: "new"}})
+			},
+			patch: `{"slots":{"s":{"database":"d","plugin":"new","type":"logical"}}}`,
+		},
 		"restore_command": {
 			add:   setParameter("restore_command", values{"restore_command": "cp"}, false),
 			patch: `{"postgresql":{"recovery_conf":{"restore_command":"cp"}}}`,
@@ -84,5 +106,18 @@ func TestTransferToPatroni(t *testing.T) {
 		if strings.TrimSuffix(string(patch), "{}") != c.patch || strings.Join(got.lost, ", ") != c.lost {
 			t.Errorf("%s: the patch is %s, and %q is lost", name, patch, got.lost)
 		}
+	}
+}
+
+func TestUndoKeepsRulesOfPatronisStandbys(t *testing.T) {
+	before := []string{
+		"host replication repl 10.0.0.0/8 md5", "host app,replication all 10.1.0.0/16 md5",
+		"host replication backup all md5", "local replication repl peer", "host all all all md5",
+	}
+	got := keepReplicationRules(before, before[3:], "repl")
+	want := append([]string{`host replication "repl" 10.0.0.0/8 md5`, `host replication "repl" 10.1.0.0/16 md5`},
+		before[3:]...)
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q", got)
 	}
 }

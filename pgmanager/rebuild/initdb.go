@@ -27,15 +27,22 @@ type Initializer struct {
 	Data     *datadir.Dir
 }
 
+// InitSpec describes a new data directory.
+type InitSpec struct {
+	fsm.InitOptions
+
+	Cluster settings.ClusterParameters // the parameters with which the server will first start
+}
+
 // InitDB is InitDBWith with the default options.
 func (i *Initializer) InitDB(ctx context.Context) (systemID string, err error) {
-	return i.InitDBWith(ctx, fsm.InitOptions{})
+	return i.InitDBWith(ctx, InitSpec{})
 }
 
 // InitDBWith runs initdb and the post-init script, and returns the new cluster's system identifier. It builds the
 // cluster next to the data directory and then renames it, so a failed run leaves nothing that looks finished. If an
 // earlier call has already created the cluster, InitDBWith only returns its identifier.
-func (i *Initializer) InitDBWith(ctx context.Context, o fsm.InitOptions) (systemID string, err error) {
+func (i *Initializer) InitDBWith(ctx context.Context, o InitSpec) (systemID string, err error) {
 	if id, done, err := i.checkExisting(); done || err != nil {
 		return id, err
 	}
@@ -149,14 +156,15 @@ func TryInitDB(ctx context.Context, h *host.Host, options map[string]string) err
 // that pg_control records this node's values of max_connections and similar parameters instead of initdb's. This
 // matters because Matriarch always starts PostgreSQL as a standby, and a standby refuses to start with lower values
 // than those in pg_control. If there is a post-init script, the server for that script records the values instead.
-func (i *Initializer) CreateCluster(ctx context.Context, dir string, o fsm.InitOptions) error {
+func (i *Initializer) CreateCluster(ctx context.Context, dir string, o InitSpec) error {
 	if err := i.initdb(ctx, dir, o.InitDB); err != nil {
 		return err
 	}
 	var args []string
 	managed := pgformat.Settings{Parameters: i.Host.Parameters, Citus: i.Host.Citus}.Managed()
+	effective := settings.FromConfig(i.Host.Config, settings.Desired{Cluster: o.Cluster}).Managed()
 	for _, l := range settings.Limits {
-		if v, ok := managed[l.Name]; ok {
+		if v, ok := effective[l.Name]; ok {
 			args = append(args, "-c", l.Name+"="+v)
 		}
 	}

@@ -21,7 +21,7 @@ func TestInitOptions(t *testing.T) {
 			psql "$1" -c "CREATE TABLE runs AS SELECT '$(id -un)' AS account"
 			`+lastLine)
 		n.Must(os.Chmod(o.PostInit, 0o755)) //nolint:gosec // The script must be executable.
-		_, err := n.Initializer.InitDBWith(n.Ctx(), o)
+		_, err := n.Initializer.InitDBWith(n.Ctx(), rebuild.InitSpec{InitOptions: o})
 		return err
 	}
 	pgtest.Contains(t, initialize("echo broken; exit 3"), "post_init", "broken")

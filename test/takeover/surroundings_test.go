@@ -20,9 +20,9 @@ import (
 	"matriarch/test/harness/full"
 )
 
-// slowExit makes Patroni's process outlive its port by four seconds, as it does on a busy host.
+// slowExit makes Patroni's process outlive its port by six seconds, as it does on a busy host.
 const slowExit = `import atexit, os, sys, time
-atexit.register(lambda: sys.argv[0].endswith("/patroni") and (os.closerange(3, 1024), time.sleep(4)))
+atexit.register(lambda: sys.argv[0].endswith("/patroni") and (os.closerange(3, 1024), time.sleep(6)))
 `
 
 const stanzaConfig = `[global]
@@ -78,10 +78,11 @@ func TestStanzaAndFastHealthChecks(t *testing.T) {
 		return nil
 	})
 	if r := first.CLI("config", "set", "backup=pgbackrest", "--dry-run"); r.Code != 0 ||
-		!strings.Contains(r.Err, "stanza main receives no more WAL") {
+		!strings.Contains(r.Err, "Stanza main receives no more WAL") {
 		t.Errorf("a dry run with a new stanza: %+v", r)
 	}
-	l.run(first, command...)
+	l.expectRefusal(first, "use --yes", command...)
+	l.run(first, append(command, "--yes")...)
 	l.WaitState("the first backup has ended", func(st view.Status) error {
 		if st.State.Groups[0].Backups.Last == nil {
 			return os.ErrNotExist
@@ -107,6 +108,7 @@ func (l *lab) describeConfiguration() map[string]string {
 		SELECT name, concat_ws(' ', setting, source, sourcefile) FROM pg_settings
 		UNION ALL SELECT 'pg_hba.conf', string_agg(concat(type, database, user_name, address, auth_method, options), ' '
 			ORDER BY line_number) FROM pg_hba_file_rules
+		UNION ALL SELECT 'pg_ident.conf', regexp_replace(pg_read_file(current_setting('ident_file')), '#.*?\n', '', 'g')
 		UNION ALL SELECT 'role ' || rolname, a::text FROM pg_authid a WHERE rolcanlogin OR rolsuper OR rolreplication
 		UNION ALL SELECT 'extension ' || extname, extowner::regrole::text FROM pg_extension
 		UNION ALL SELECT 'slot ' || slot_name, slot_type FROM pg_replication_slots WHERE NOT pg_is_in_recovery()
@@ -173,8 +175,11 @@ func (l *lab) addWorkerGroup() {
 		l.T.Fatalf("a join with a certificate: %+v", r)
 	}
 	l.startNode(n)
-	l.awaitValue(n, "7MB postgres", `SELECT current_setting('work_mem') || ' ' || rolename FROM pg_dist_authinfo
-		WHERE rolename NOT LIKE 'matriarch%'`)
+	l.awaitValue(first, "t", "SELECT metadatasynced FROM pg_dist_node WHERE groupid = 2")
+	l.awaitValue(n, "postgres", "SELECT rolename FROM pg_dist_authinfo WHERE rolename NOT LIKE 'matriarch%'")
+	if got := l.query(n, "SELECT current_setting('work_mem') || current_setting('max_connections')"); got != "7MB100" {
+		l.T.Errorf("work_mem and max_connections of the new worker: %s", got)
+	}
 }
 
 // TestRehearsal compares the servers before a takeover and after its undo, and the results of two takeovers.
@@ -213,6 +218,8 @@ func TestRehearsal(t *testing.T) {
 	l.expectNoLoss()
 }
 
+var derivedFromMaxConnections = regexp.MustCompile(`shared_memory_size|shared_pool_size`)
+
 // TestUndoKeepsChanges changes an asynchronous Citus cluster under Matriarch, and gives it back.
 func TestUndoKeepsChanges(t *testing.T) {
 	full.Only(t)
@@ -226,7 +233,7 @@ func TestUndoKeepsChanges(t *testing.T) {
 	l.prepare()
 	l.begin()
 	for _, command := range [][]string{
-		{"config", "set", "-p", "work_mem=9MB", "--add-hba", "host all bob all reject"},
+		{"config", "set", "-p", "work_mem=9MB", "-p", "max_connections=120", "--add-hba", "host all bob all reject"},
 		{"config", "set", "--group", "1", "mode=quorum"},
 		{"config", "set", "databases=postgres,web"},
 		{"slots", "drop", "old_consumer", "--group", "0"},
@@ -245,18 +252,21 @@ func TestUndoKeepsChanges(t *testing.T) {
 	}
 	l.awaitHealthy()
 	l.undo(false)
+	l.patronictl(coordinator, "restart", scope, "--force")
+	l.awaitPatroni(false)
 
 	got := l.describeConfiguration()
 	var changed []string
 	for key := range maps.Keys(got) {
-		if got[key] != want[key] {
+		if got[key] != want[key] && !derivedFromMaxConnections.MatchString(key) {
 			changed = append(changed, key)
 		}
 		delete(want, key)
 	}
 	expected := []string{"db1 slot new_consumer", "db1 slot old_consumer", "db3 synchronous_standby_names"}
 	for _, n := range l.members {
-		expected = append(expected, n.Name+" password of app", n.Name+" pg_hba.conf", n.Name+" work_mem")
+		expected = append(expected, n.Name+" password of app", n.Name+" pg_hba.conf", n.Name+" work_mem",
+			n.Name+" max_connections", n.Name+" max_prepared_transactions") // Patroni derives one from the other.
 	}
 	changed = slices.AppendSeq(changed, maps.Keys(want))
 	if diff := cmp.Diff(slices.Sorted(slices.Values(expected)), slices.Sorted(slices.Values(changed))); diff != "" {

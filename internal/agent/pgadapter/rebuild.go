@@ -16,6 +16,7 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/pgmanager/settings"
 )
 
 // repositoryTimeout is how long a clone waits for a backup repository that hangs.
@@ -39,7 +40,9 @@ type Rebuilder struct {
 
 // InitDB creates a new data directory with initdb.
 func (r *Rebuilder) InitDB(ctx context.Context) error {
-	_, err := r.pg.Initializer.InitDBWith(ctx, r.state().Cluster.Init)
+	s := r.state()
+	cluster := settings.ClusterParameters{Parameters: s.ParametersOf(r.self, s.RevisionOf(r.self)).Values}
+	_, err := r.pg.Initializer.InitDBWith(ctx, rebuild.InitSpec{InitOptions: s.Cluster.Init, Cluster: cluster})
 	return err
 }
 

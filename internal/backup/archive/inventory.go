@@ -19,6 +19,8 @@ const maxGaps = 10
 type Inspector struct {
 	Tool        backup.Tool
 	SegmentSize uint64 // in bytes
+	// History is the ancestry of the group's newest timeline. It is the zero value if the file could not be read.
+	History pgformat.History
 	// LocalFile returns the path of a file in pg_wal, and whether the file exists.
 	LocalFile func(name string) (path string, exists bool)
 	// Fetch reads a small file from a store, and returns backup.ErrMissing if the store does not have it. The result
@@ -44,6 +46,7 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 			backups, err = tool.List(ctx) // The backups come second: retention removes a backup before its WAL.
 		}
 		if err == nil {
+			backups, segments[r.ID] = in.omitAbandoned(g, backups, segments[r.ID])
 			repo.MissingHistory, err = in.ensureHistory(ctx, tool, g, backups)
 		}
 		if err != nil {
@@ -57,6 +60,19 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 		inv.Gaps = append(inv.Gaps, gaps[max(0, len(gaps)-maxGaps):]...)
 	}
 	return inv
+}
+
+// omitAbandoned removes the backups and WAL segments that were abandoned before the group's first recorded timeline, as
+// by a failover or a restore under another manager. The cluster state cannot tell them from the group's ancestors.
+func (in Inspector) omitAbandoned(g fsm.Group, backups []fsm.Backup, segments []string) ([]fsm.Backup, []string) {
+	isAbandoned := func(tl fsm.Timeline, end fsm.LSN) bool {
+		return in.History.Timeline != 0 && tl < g.Grants[0].Timeline && in.History.TimelineAt(end) != tl
+	}
+	backups = slices.DeleteFunc(backups, func(b fsm.Backup) bool { return isAbandoned(b.Timeline, b.Stop) })
+	return backups, slices.DeleteFunc(segments, func(name string) bool {
+		tl, start, _ := pgformat.ParseSegmentName(name, in.SegmentSize)
+		return isAbandoned(tl, start+fsm.LSN(in.SegmentSize))
+	})
 }
 
 // listRepositories returns the backup tool's repositories. If the tool fails, it returns the previously known

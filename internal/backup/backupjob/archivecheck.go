@@ -201,6 +201,9 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, newL
 		return fsm.Inventory{}, fmt.Errorf("could not check the WAL archive: %w", err)
 	}
 	inspector := archive.Inspector{Tool: t, SegmentSize: size, Fetch: c.fetchHistory}
+	if history, err := c.pg.WAL.ReadHistory(g.LastPromotion().Timeline); err == nil {
+		inspector.History = history
+	}
 	inspector.LocalFile = func(name string) (string, bool) {
 		path, written := c.pg.WAL.FilePath(name)
 		return path, !written.IsZero()

@@ -1,6 +1,7 @@
 package backupjob
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -231,12 +232,16 @@ func withoutBackups(backups, excluded []fsm.Backup) []fsm.Backup {
 // and has been set up for this group.
 func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repository, error) {
 	repos, err := t.Repositories(ctx)
+	return repos, cmp.Or(err, checkReadable(repos))
+}
+
+func checkReadable(repos []backup.Repository) error {
 	for _, r := range repos {
-		if err == nil && r.Err != nil {
-			err = fmt.Errorf("%s cannot be read: %w", wording.RepositoryName(r.ID), r.Err)
+		if r.Err != nil {
+			return fmt.Errorf("%s cannot be read: %w", wording.RepositoryName(r.ID), r.Err)
 		}
 	}
-	return repos, err
+	return nil
 }
 
 // mayCreateStanza reports whether the first backup of this node's group may create the group's stanza (its directory)

@@ -1,9 +1,11 @@
 package backupjob
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -52,13 +54,13 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 			return err
 		}
 		_, tool, err := jobs.openTool(c.Backups)
-		if err == nil {
-			_, err = requireRepositories(ctx, tool)
+		if err != nil {
+			return err
 		}
-		if c.MayBeMissing && errors.Is(err, backup.ErrNoStanza) {
-			return nil
-		}
-		return err
+		repos, err := tool.Repositories(ctx)
+		return cmp.Or(err, checkReadable(slices.DeleteFunc(repos, func(r backup.Repository) bool {
+			return c.MayBeMissing && errors.Is(r.Err, backup.ErrNoStanza)
+		})))
 	}))
 	backup.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
 	backup.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))

@@ -12,7 +12,9 @@ import (
 // no tool once backups are off.
 func TestToolCacheFollowsSettings(t *testing.T) {
 	s := fsm.NewState()
-	k := &toolCache{pg: pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: "/data"}}), self: "a"}
+	h := &host.Host{Config: host.Config{DataDir: "/data"}}
+	h.Postmaster = host.NewPostmaster(h)
+	k := &toolCache{pg: pgmanager.Assemble(h), self: "a"}
 	use := func(tool string) bool {
 		t.Helper()
 		s.Cluster.Settings.Backups.Tool = tool

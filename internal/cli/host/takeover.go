@@ -135,7 +135,7 @@ func undoTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		w.Linef("Patroni manages cluster %s.", scope)
 		if len(toRestart) > 0 {
 			w.Linef("The servers that Matriarch started need its state directory until their next restart. Run " +
-				"each command on the host of its member, the standbys first:")
+				"these commands in this order, each on its member's host and with the file there:")
 		}
 		for _, member := range toRestart { // Patroni's allowlist may refuse requests from other hosts.
 			fmt.Fprintf(w, "  patronictl -c %s restart %s %s\n", findPatroniConfig(f), scope, member)

@@ -14,7 +14,6 @@ import (
 	"strings"
 
 	"github.com/prometheus/procfs"
-	"go.yaml.in/yaml/v3"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/limit"
@@ -218,7 +217,7 @@ func (p Patch) Set(value any, path ...string) {
 
 // EditStore applies a patch to the group's dynamic configuration with patronictl, and returns the result.
 func (s Service) EditStore(ctx context.Context, as osuser.Account, patch Patch) (Config, error) {
-	text, _ := yaml.Marshal(patch) // A patch contains only strings, numbers and booleans.
+	text, _ := json.Marshal(patch) // JSON is YAML, and no YAML parser takes its strings for other types.
 	if _, err := s.runPatronictl(ctx, as, text, "edit-config", "--quiet", "--force", "--apply", "-"); err != nil {
 		return nil, err
 	}

@@ -20,6 +20,12 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 	if p.stage() != fsm.TakeoverBegun {
 		return ops.Refusef("the takeover is in stage %q: 'matriarch status' shows the next command", p.stage())
 	}
+	for _, id := range p.state.GroupIDs() {
+		if p.state.Groups[id].Backups.Run != nil {
+			return ops.Refusef("a restart would interrupt the running backup: wait until 'matriarch backup list' " +
+				"shows its end")
+		}
+	}
 	plan, err := p.PlanRestart(ctx, p.state, ops.RestartOptions{
 		Groups: p.state.GroupIDs(), OnlyAdopted: true, RequireHealthy: true, Timeout: o.Timeout,
 		OnStandby: func(res ops.StandbyRestart) { p.Notifyf("restarted the standby %s", res.Node.Name) },

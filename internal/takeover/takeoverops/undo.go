@@ -16,8 +16,8 @@ import (
 	"matriarch/internal/view"
 )
 
-// Undo gives the running servers back to Patroni. It returns Patroni's names of the members that Matriarch started.
-// These servers depend on the sentinel and the state directory until Patroni restarts them.
+// Undo gives the running servers back to Patroni. It returns Patroni's names of the members that Matriarch started,
+// the standbys first. These servers depend on the sentinel and the state directory until Patroni restarts them.
 func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRestart []string, err error) {
 	p, err := newProcedure(ctx, r, st, o)
 	if err != nil {
@@ -47,8 +47,10 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 		p.Notifyf("Warning: %s did not answer. If its host comes back, repeat this command.", p.state.Name(id))
 	}
 	for _, host := range p.hosts {
-		if host.Server.UsesStateDir {
+		if host.Server.UsesStateDir && host.Server.IsPrimary {
 			toRestart = append(toRestart, host.Member)
+		} else if host.Server.UsesStateDir {
+			toRestart = slices.Insert(toRestart, 0, host.Member)
 		}
 	}
 	return toRestart, nil
@@ -179,6 +181,9 @@ func (p *procedure) warnOfLostChanges() {
 	for _, change := range slices.Sorted(maps.Keys(hostsOf)) {
 		p.Notifyf("Warning: Patroni does not get your change of %s (on %s).", change,
 			strings.Join(hostsOf[change], ", "))
+	}
+	if p.state.Cluster.Settings.Backups.Tool != "" {
+		p.Notifyf("Warning: Matriarch's backups end. Enable your own backup jobs again after the undo.")
 	}
 	if databases := p.state.Cluster.Settings.Databases; p.state.Cluster.Settings.Citus && len(databases) > 1 {
 		p.Notifyf("Warning: after a change of primary, Patroni updates pg_dist_node only in its citus.database, but "+

@@ -366,7 +366,8 @@ func (n *Node) CopyDB() {
 		n.Must(os.Chmod(dir, 0o755)) //nolint:gosec // PostgreSQL's account passes through it
 		template.dir = dir
 		made := n.Host.DataDir + ".template"
-		n.Must(errors.Join(n.Data.CreateSibling(made), n.Initializer.CreateCluster(n.Ctx(), made, fsm.InitOptions{})))
+		n.Must(n.Data.CreateSibling(made))
+		n.Must(n.Initializer.CreateCluster(n.Ctx(), made, rebuild.InitSpec{}))
 		n.Must(exec.Command("cp", "-a", made, filepath.Join(dir, "data")).Run())
 	})
 	tmp := n.Host.DataDir + ".initdb"
