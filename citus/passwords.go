@@ -35,8 +35,8 @@ func writeAuthinfo(ctx context.Context, tx pgx.Tx, role, info string) error {
 	return metadata.Wrap(err, "could not store the password of role %s in pg_dist_authinfo", role)
 }
 
-// copyPasswords copies the rows of pg_dist_authinfo that one primary's database lacks from another. It changes no row,
-// and omits the roles that the target does not have.
+// copyPasswords copies the rows of pg_dist_authinfo from one primary's database to another. It changes no existing
+// row, and omits the roles that the target does not have.
 func (r *round) copyPasswords(ctx context.Context, from, to plan.Endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -62,7 +62,7 @@ func (r *round) copyPasswords(ctx context.Context, from, to plan.Endpoint) error
 	})
 }
 
-// copyPasswordsToWorkers gives each registered worker the coordinator's passwords that it lacks.
+// copyPasswordsToWorkers gives each registered worker the coordinator's passwords that are missing there.
 func (r *round) copyPasswordsToWorkers(ctx context.Context) {
 	primaries := r.want.PrimaryEndpoints()
 	for _, g := range r.recoverable() {

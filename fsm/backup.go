@@ -53,7 +53,7 @@ func (s *State) ListOwnStanzas() map[GroupID]string {
 	stanzas := map[GroupID]string{}
 	for _, n := range s.Servers() {
 		for _, c := range n.Report.Conditions {
-			if c.Is(OwnPgBackRest) && s.Cluster.Settings.Backups.Tool == "" {
+			if c.Is(OwnPgBackRest) {
 				stanzas[n.Group] = c.Args[0]
 			}
 		}

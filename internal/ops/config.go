@@ -167,9 +167,11 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 			return err
 		})...)
 	}
-	if effect := describeFateOfStanzas(s, next); effect != "" && o.DryRun {
+	switch effect := describeFateOfStanzas(s, next); {
+	case effect == "" || !isNew:
+	case o.DryRun:
 		r.Notifyf("%s", effect)
-	} else if effect != "" {
+	default:
 		if err := r.Confirmf("%s", effect); err != nil {
 			return err
 		}
@@ -210,10 +212,10 @@ func describeFateOfStanzas(s *fsm.State, next fsm.Backups) string {
 	after.Cluster.Settings.Backups = next
 	var effects []string
 	for _, g := range s.GroupIDs() {
-		switch name := stanzas[g]; {
-		case name == after.RepositoryName(g):
+		switch name, isOwn := stanzas[g]; {
+		case name == after.RepositoryName(g) || isOwn && name == "" && next.Name != "":
 			effects = append(effects, fmt.Sprintf("Stanza %s gets a new backup, and then all but its newest %d full "+
-				"backups expire (backup_keep).", name, next.Keep))
+				"backups expire (backup_keep).", after.RepositoryName(g), next.Keep))
 		case name != "":
 			effects = append(effects, fmt.Sprintf("Stanza %s receives no more WAL, unless backup_name names it.", name))
 		}

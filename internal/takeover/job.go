@@ -154,7 +154,8 @@ func (j *Job) survey(ctx context.Context, r SurveyRequest) (Survey, error) {
 	}
 	s, err := h.Survey(ctx, r)
 	if j.IsManaging() {
-		s.LostChanges = stepRunner{Job: j, host: h, state: j.env.State()}.planTransfer().lost
+		t := stepRunner{Job: j, host: h, state: j.env.State()}.planTransfer()
+		s.LostChanges, s.LocksOutStandbys = t.lost, t.locksOutStandbys
 	}
 	if err == nil && s.Phase == StandingBy && h.Status != nil &&
 		h.Record.ConfigDigest != j.record.Load().ConfigDigest {

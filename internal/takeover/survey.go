@@ -59,6 +59,8 @@ type Survey struct {
 
 	// LostChanges names what operators have changed under Matriarch, and an undo cannot give to this host's Patroni.
 	LostChanges []string `json:"lost_changes,omitempty"`
+	// LocksOutStandbys means that the access rules which an undo would write do not admit Patroni's replication role.
+	LocksOutStandbys bool `json:"locks_out_standbys,omitempty"`
 
 	Findings     Findings       `json:"findings,omitempty"`
 	Parameters   fsm.Parameters `json:"parameters"`

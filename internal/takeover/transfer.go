@@ -11,7 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
-	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -23,6 +22,8 @@ type transfer struct {
 	parameters map[string]*string  // the changed parameters in patch; nil stands for a removal
 	rules      map[string][]string // the new lines of the changed files pg_hba and pg_ident
 	lost       []string            // names the changes that Patroni does not get
+	// locksOutStandbys means that the rules no longer admit Patroni's replication role, which Matriarch does not use.
+	locksOutStandbys bool
 }
 
 func (r stepRunner) readParameters() fsm.Parameters {
@@ -48,15 +49,16 @@ func (r stepRunner) planTransfer() transfer {
 		_, isOnTrial := now.OnTrial[name]
 		t.addParameter(name, now.Values, isOwn || isOnTrial)
 	}
-	if slices.Contains(changed, "archive_command") && now.Values["archive_command"] != "" &&
-		now.Values["archive_mode"] == "" { // Matriarch implies the mode.
+	if t.parameters["archive_command"] != nil && now.Values["archive_mode"] == "" { // Matriarch implies the mode.
 		t.addParameter("archive_mode", map[string]string{"archive_mode": "on"}, false)
 	}
 	if len(now.HBA) == 0 {
 		now.HBA = []string{fsm.DefaultLine}
 	}
+	t.addRules("pg_hba", before.HBA, now.HBA, len(own.HBA) > 0)
 	role := r.host.Effective["postgresql.authentication.replication.username"]
-	t.addRules("pg_hba", before.HBA, keepReplicationRules(before.HBA, now.HBA, role), len(own.HBA) > 0)
+	t.locksOutStandbys = t.rules["pg_hba"] != nil && admitsReplication(before.HBA, role) &&
+		!admitsReplication(now.HBA, role)
 	t.addRules("pg_ident", before.Ident, now.Ident, len(own.Ident) > 0)
 	t.addSettings(r.state, r.state.Groups[r.env.Group()])
 	t.addSlots(r.host.Record.Adopted.Slots, r.state.Groups[r.env.Group()].Slots)
@@ -107,21 +109,16 @@ func (t *transfer) addParameter(name string, values map[string]string, isOwn boo
 	}
 }
 
-// keepReplicationRules returns the present lines of pg_hba.conf, after the former lines for Patroni's replication role
-// that an operator has removed. Matriarch does not need these lines, but Patroni's standbys do.
-func keepReplicationRules(before, now []string, role string) (lines []string) {
-	for _, text := range before {
+// admitsReplication reports whether one of the lines of pg_hba.conf lets a role replicate over TCP.
+func admitsReplication(lines []string, role string) bool {
+	return slices.ContainsFunc(lines, func(text string) bool {
 		line := fsm.ParseAuthLine(text)
 		has := func(column int, words ...string) bool {
 			return len(line) > column &&
 				slices.ContainsFunc(line[column], func(t fsm.AuthToken) bool { return slices.Contains(words, t.Text) })
 		}
-		if has(1, "replication") && has(2, role, "all") && !slices.Contains(now, text) {
-			line[1], line[2] = fsm.AuthField{{Raw: "replication"}}, fsm.AuthField{{Raw: pgformat.QuoteIdent(role)}}
-			lines = append(lines, line.String())
-		}
-	}
-	return append(lines, now...)
+		return !has(0, "local") && has(1, "replication") && has(2, role, "all") && !has(line.MethodColumn(), "reject")
+	})
 }
 
 // addRules transfers the lines of pg_hba.conf or pg_ident.conf, if they have changed. Patroni overwrites the file if

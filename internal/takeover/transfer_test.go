@@ -2,7 +2,6 @@ package takeover
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 	"testing"
 
@@ -109,15 +108,14 @@ func TestTransferToPatroni(t *testing.T) {
 	}
 }
 
-func TestUndoKeepsRulesOfPatronisStandbys(t *testing.T) {
-	before := []string{
-		"host replication repl 10.0.0.0/8 md5", "host app,replication all 10.1.0.0/16 md5",
-		"host replication backup all md5", "local replication repl peer", "host all all all md5",
-	}
-	got := keepReplicationRules(before, before[3:], "repl")
-	want := append([]string{`host replication "repl" 10.0.0.0/8 md5`, `host replication "repl" 10.1.0.0/16 md5`},
-		before[3:]...)
-	if !slices.Equal(got, want) {
-		t.Errorf("got %q", got)
+func TestAdmitsReplication(t *testing.T) {
+	for line, want := range map[string]bool{
+		"host replication repl 10.0.0.0/8 md5": true, "hostssl app,replication all 10.0.0.0 255.0.0.0 cert": true,
+		"host replication backup all md5": false, "local replication repl peer": false, "host all all all md5": false,
+		"host replication all all reject": false, "default": false, "# comment": false,
+	} {
+		if got := admitsReplication([]string{line}, "repl"); got != want {
+			t.Errorf("%s: got %t", line, got)
+		}
 	}
 }

@@ -47,7 +47,7 @@ func (f *problemFinder) checkArchive(g fsm.Group) {
 // The next step gives the stanzas to Matriarch.
 func (f *problemFinder) checkOwnPgBackRest() {
 	stanzas := f.st.State.ListOwnStanzas()
-	if len(stanzas) == 0 {
+	if len(stanzas) == 0 || f.st.State.Cluster.Settings.Backups.Tool != "" {
 		return
 	}
 	var names []string

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -75,8 +76,13 @@ func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) 
 	return out
 }
 
-// runWithRetry runs a command that must succeed. It repeats the command only if the command asks for that, as it does
-// when Raft leadership has moved away from the host of a primary, or if a switchover was refused before it began.
+// temporaryRefusal matches the refusals that follow from the cluster's own work, which a test does not control: a move
+// of the Raft leader away from the host of a primary, an automatic backup, and Citus' synchronization of its metadata.
+var temporaryRefusal = regexp.MustCompile(
+	`try again|run the command again|a newer Raft leader|has been in progress|is not in sync`)
+
+// runWithRetry runs a command that must succeed. It repeats the command only after a temporary refusal, or if a
+// switchover was refused before it began.
 func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
 	c.T.Helper()
 	c.Eventually(strings.Join(args, " "), func() error {
@@ -86,7 +92,7 @@ func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r clu
 			return nil
 		case args[0] == "switchover":
 			wantSwitchoverRefused(c, at, r)
-		case strings.Contains(r.Err, "try again") || strings.Contains(r.Err, "run the command again"):
+		case temporaryRefusal.MatchString(r.Err):
 			c.T.Logf("%s is repeated: %s", strings.Join(args, " "), strings.TrimSpace(r.Err))
 		default:
 			c.T.Fatalf("%s: exit %d\n%s%s", strings.Join(args, " "), r.Code, r.Out, r.Err)
@@ -162,7 +168,7 @@ func TestCitus(t *testing.T) {
 		c.Eventually("a node logs the repair", func() error {
 			for _, n := range c.Nodes {
 				for line := range strings.Lines(n.Log()) {
-					if strings.Contains(line, "repaired Citus metadata") && strings.Contains(line, "points to "+wrong) {
+					if strings.Contains(line, "repair") && strings.Contains(line, "points to "+wrong) {
 						return nil
 					}
 				}

@@ -61,8 +61,9 @@ type labOptions struct {
 }
 
 const (
-	scope       = "shop"
-	synchronous = "synchronous_mode: true\n"
+	scope        = "shop"
+	synchronous  = "synchronous_mode: true\n"
+	asynchronous = "synchronous_mode: false\n" // With Citus, Patroni's default is true.
 )
 
 const defaultConfig = `
@@ -129,7 +130,7 @@ func startLab(t *testing.T, o labOptions) *lab {
 			l.awaitHTTP(n.API(), "/primary")
 		}
 	}
-	l.awaitPatroni(strings.Contains(o.dynamic, "synchronous_mode"))
+	l.awaitPatroni(strings.Contains(o.dynamic, "synchronous_mode") && !strings.Contains(o.dynamic, asynchronous))
 	l.startClient(slices.Max(o.groups) > 0, cmp.Or(o.checks, "inter 3s fall 3 rise 2"))
 	return l
 }

@@ -223,7 +223,7 @@ var derivedFromMaxConnections = regexp.MustCompile(`shared_memory_size|shared_po
 // TestUndoKeepsChanges changes an asynchronous Citus cluster under Matriarch, and gives it back.
 func TestUndoKeepsChanges(t *testing.T) {
 	full.Only(t)
-	l := startCitusLab(t, "slots: {old_consumer: {type: physical}}")
+	l := startCitusLab(t, asynchronous+"slots: {old_consumer: {type: physical}}")
 	coordinator := l.members[0]
 	l.query(coordinator, "CREATE ROLE app LOGIN PASSWORD 'app-secret' IN ROLE pg_read_all_data")
 	if out := l.run(coordinator, hostArgs(coordinator, "check")[2:]...); !strings.Contains(out, "authinfo: app.") {
@@ -250,10 +250,15 @@ func TestUndoKeepsChanges(t *testing.T) {
 	if r := coordinator.CLIWithInput("app-secret\n", "citus", "set-password", "app"); r.Code != 0 {
 		t.Fatalf("set-password: %+v", r)
 	}
+	const replicationRule = "host replication replicator 127.0.0.0/8 md5"
+	l.run(coordinator, "config", "set", "--drop-hba", replicationRule, "--yes")
+	l.expectRefusal(coordinator, "Patroni's replication role", "takeover", "undo", "--yes")
+	l.run(coordinator, "config", "set", "--add-hba", replicationRule, "--yes")
 	l.awaitHealthy()
 	l.undo(false)
 	l.patronictl(coordinator, "restart", scope, "--force")
 	l.awaitPatroni(false)
+	l.awaitValue(l.members[2], "db4", "SHOW synchronous_standby_names")
 
 	got := l.describeConfiguration()
 	var changed []string
@@ -276,6 +281,5 @@ func TestUndoKeepsChanges(t *testing.T) {
 		_, err := queryIn(coordinator, "web", sql)
 		l.must(err)
 	}
-	l.awaitMember(1, "/sync")
 	l.expectNoLoss()
 }

@@ -229,6 +229,11 @@ func (jobs *Runner) restoreFromBackup(
 	if err != nil {
 		return err
 	}
+	// The catalog omits the backups that were abandoned before the first recorded timeline.
+	all = slices.DeleteFunc(all, func(b fsm.Backup) bool {
+		isListed := slices.ContainsFunc(g.Backups.Catalog, func(k fsm.Backup) bool { return k.Label == b.Label })
+		return !isListed && b.Timeline < g.Grants[0].Timeline
+	})
 	from, found := g.BackupFor(all, before)
 	if isTest {
 		i := slices.IndexFunc(all, func(b fsm.Backup) bool { return b.Label == test.Backup })

@@ -244,7 +244,7 @@ func TestBootstrapWithUnknownFlagChangesNothing(t *testing.T) {
 func TestHostCommandsListAllErrors(t *testing.T) {
 	for args, want := range map[string][]string{
 		"join 127.0.0.1:1 --token x --tag y":              {"token", `tag "y"`},
-		"bootstrap --ttl 1s --from-backup x --timeline y": {"--ttl", `--from-backup "x"`, `--timeline "y"`},
+		"bootstrap --ttl 1s --from-backup / --timeline y": {"--ttl", `--from-backup "/"`, `--timeline "y"`},
 	} {
 		dir := t.TempDir()
 		code, out := runReal(t, append(strings.Fields(args), "--name", "A_B", "--state-dir", filepath.Join(dir, "s"),

@@ -152,6 +152,8 @@ func (p *procedure) checkServers() error {
 	var errs []error
 	for _, host := range p.hosts {
 		g := p.state.Groups[host.Node.Group]
+		errs = append(errs, errorUnless(!host.LocksOutStandbys, "the access rules of %s no longer admit Patroni's "+
+			"replication role: add its line again with 'matriarch config set --add-hba'", host.Node.Name))
 		switch {
 		case !g.HasHolder() || p.needsSuccessor(g.ID):
 		case host.ServerError != "":
