@@ -170,6 +170,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}
 	server.admin = &handlers.DatabaseNode{BaseNode: handlers.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
+	server.pg = pg
 	server.credentials = certificates.NewManager(server.Env, pg, nil, func() bool { return true })
 	server.versions = citusjob.NewMonitor(server.Env, pg)
 	backupjob.New(server.Env, pg, nil)
