@@ -13,7 +13,8 @@ func TestPasswordsReachAllGroupsAndDatabases(t *testing.T) {
 	f := citustest.NewCluster(t, 1)
 	const password = `it's a\\secret`
 	f.Servers[0].Exec(citustest.AppDB, "SET log_statement = none", "CREATE ROLE shop LOGIN PASSWORD $$"+password+"$$")
-	if !f.Servers[0].Real { // The stand-in copies no roles.
+	if !f.Servers[0].Real { // The stand-in copies no roles, and checks connections only for superusers.
+		f.Servers[0].Exec(citustest.AppDB, "ALTER ROLE shop SUPERUSER")
 		f.Servers[1].Exec(citustest.AppDB, "CREATE ROLE shop LOGIN PASSWORD $$"+password+"$$")
 	}
 	expectStored := func(want bool) {

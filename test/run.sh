@@ -33,8 +33,8 @@ run_stage plain -p $jobs -skip "$package_tests" "${plain[@]}"
 # A cluster uses about 0.4 cores on average. The rest is a reserve, because starved nodes miss their timeouts.
 clusters=$((2 * $(nproc)))
 [ -n "${MATRIARCH_FULL:-}" ] || clusters=$jobs # `make test` often runs on shared machines.
-run_stage takeover -parallel "$clusters" ./test/takeover
 run_stage e2e -parallel "$clusters" ./test/e2e
+run_stage takeover -parallel "$clusters" ./test/takeover
 run_stage chaos ./test/chaos
 
 field_status=0

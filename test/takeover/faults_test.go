@@ -215,6 +215,18 @@ func TestUndoAfterResumeByHand(t *testing.T) {
 	l.expectNoLoss()
 }
 
+func TestUndoStartsPatroniOnHostThatWasLostAfterItsReturn(t *testing.T) {
+	full.Only(t)
+	l, n, _ := startSample(t, "percona")
+	l.prepare()
+	l.takeover("begin", "--no-majority")
+	l.takeover("undo")
+	n.PowerOff()
+	l.startNode(n)
+	l.takeover("undo")
+	l.awaitHTTP(n.API(), "/primary")
+}
+
 func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {
 	full.Only(t)
 	l := startLab(t, labOptions{dynamic: synchronous, local: func(_ *lab, n *cluster.Node) string {

@@ -253,7 +253,8 @@ func (p *procedure) returnSkippedHosts(ctx context.Context) error {
 		return err
 	}
 	skipped := p.hosts.Select(func(s takeover.Survey) bool {
-		return s.Phase != takeover.Returned || s.IsSyncPinned ||
+		// A host may have been lost just after its return. Without systemd, nothing else starts its Patroni again.
+		return s.Phase != takeover.Returned || s.IsSyncPinned || s.IsServerStopped && !runsPatroni(s) ||
 			s.WasManaged && slices.ContainsFunc(s.Server.Slots, isMatriarchSlot)
 	})
 	if err := p.runStep(ctx, takeover.StartPatroni, skipped...); err != nil {
