@@ -234,9 +234,7 @@ func waitNumber(c *cluster.Cluster, n *cluster.Node, sql string, want int) {
 
 func loseAllData(c *cluster.Cluster) {
 	c.T.Helper()
-	for _, n := range c.Nodes {
-		n.PowerOff()
-	}
+	cluster.PowerOff(c.T, c.Nodes...) // The remaining nodes would otherwise have time for a failover.
 	for _, n := range c.Nodes {
 		if err := os.RemoveAll(n.DataDir()); err != nil {
 			c.T.Fatal(err)

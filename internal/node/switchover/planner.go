@@ -223,10 +223,8 @@ func (pl Planner) checkReportedReplay(ctx context.Context, s *fsm.State, g fsm.G
 	if l == nil {
 		return env.ErrNotLeader
 	}
-	last, isSeen := l.LastKeepalive(g.Lease.Holder)
-	if !isSeen {
-		return nil
-	}
+	// A new Raft leader may have no keepalive yet. The candidate then checks the WAL that it has received.
+	last, _ := l.LastKeepalive(g.Lease.Holder)
 	ctx, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
 	defer cancel()
 	return pl.checkCandidateReplay(ctx, s.Nodes[to], last.Report.Replay)
