@@ -35,6 +35,17 @@ func writeAuthinfo(ctx context.Context, tx pgx.Tx, role, info string) error {
 	return metadata.Wrap(err, "could not store the password of role %s in pg_dist_authinfo", role)
 }
 
+// StoreLocalPassword stores the password with which a role connects to other nodes, only in the session's database. It
+// does nothing if Citus is not installed there, or the password is already stored.
+func StoreLocalPassword(ctx context.Context, c *pgx.Conn, role, password string) error {
+	var installed bool
+	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {
+		return err
+	}
+	info := pgformat.Conninfo{"password": password}.String()
+	return pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error { return writeAuthinfo(ctx, tx, role, info) })
+}
+
 // copyPasswords copies the rows of pg_dist_authinfo from one primary's database to another. It changes no existing
 // row, and omits the roles that the target does not have.
 func (r *round) copyPasswords(ctx context.Context, from, to plan.Endpoint) error {

@@ -187,6 +187,10 @@ func everyCommand() []Command {
 		NodeTagsSet{Node: "a", NoSync: new(true), NeverVoter: new(false)},
 		RecordClone{Node: "a", Reason: Quote("unfinished rewind")},
 		ColdStart{},
+		DeclarationPut{DeclarationRecord{
+			Digest: "d", Settings: []string{"ttl"}, Parameters: []string{"work_mem"}, WorkerParameters: []string{"jit"},
+			HasHBA: true, IsComplete: true, IsInitialized: true,
+		}},
 	}
 }
 

@@ -39,6 +39,7 @@ type Cluster struct {
 	Origin         Origin            `json:"origin,omitzero"`
 	Init           InitOptions       `json:"init,omitzero"`
 	Takeover       Takeover          `json:"takeover,omitzero"`
+	Declaration    DeclarationRecord `json:"declaration,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 

@@ -3,6 +3,7 @@ name: matriarch
 
 x-container: &container
   image: localhost/matriarch:local
+  platform: ${PLATFORM:-linux/amd64} # Citus' image exists only for this platform.
   pull_policy: never
   read_only: true
   cap_drop: [ALL]
@@ -29,8 +30,12 @@ x-environment: &environment
   MATRIARCH_APP_PASSWORD_FILE: /etc/matriarch/secrets/app-password
   MATRIARCH_CLIENT_NAMES: gateway localhost 127.0.0.1
   MATRIARCH_LOG_FORMAT: text
+  MATRIARCH_DECLARATION_FILE: /etc/matriarch/config/declaration.yaml
+  PGBACKREST_CONFIG: /etc/matriarch/config/pgbackrest.conf
 
 x-secrets-volume: &secrets secrets:/etc/matriarch/secrets:ro
+x-config-volume: &config ${CONFIG_DIR:-./config}:/etc/matriarch/config:ro,z
+x-backup-volume: &backup backup:/backup
 
 services:
   # This service builds the image, generates the secrets at the first start, and exits.
@@ -56,46 +61,47 @@ services:
     <<: *node
     hostname: coord-1
     environment: {<<: *environment, MATRIARCH_GROUP: "0"}
-    volumes: ["coord-1:/var/lib/matriarch", *secrets]
+    volumes: ["coord-1:/var/lib/matriarch", *secrets, *config, *backup]
 
   coord-2:
     <<: *node
     hostname: coord-2
     environment: {<<: *environment, MATRIARCH_GROUP: "0"}
-    volumes: ["coord-2:/var/lib/matriarch", *secrets]
+    volumes: ["coord-2:/var/lib/matriarch", *secrets, *config, *backup]
 
   coord-3:
     <<: *node
     hostname: coord-3
     environment: {<<: *environment, MATRIARCH_GROUP: "0"}
-    volumes: ["coord-3:/var/lib/matriarch", *secrets]
+    volumes: ["coord-3:/var/lib/matriarch", *secrets, *config, *backup]
 
   work1-1:
     <<: *node
     hostname: work1-1
     environment: {<<: *environment, MATRIARCH_GROUP: "1"}
-    volumes: ["work1-1:/var/lib/matriarch", *secrets]
+    volumes: ["work1-1:/var/lib/matriarch", *secrets, *config, *backup]
 
   work1-2:
     <<: *node
     hostname: work1-2
     environment: {<<: *environment, MATRIARCH_GROUP: "1"}
-    volumes: ["work1-2:/var/lib/matriarch", *secrets]
+    volumes: ["work1-2:/var/lib/matriarch", *secrets, *config, *backup]
 
   work2-1:
     <<: *node
     hostname: work2-1
     environment: {<<: *environment, MATRIARCH_GROUP: "2"}
-    volumes: ["work2-1:/var/lib/matriarch", *secrets]
+    volumes: ["work2-1:/var/lib/matriarch", *secrets, *config, *backup]
 
   work2-2:
     <<: *node
     hostname: work2-2
     environment: {<<: *environment, MATRIARCH_GROUP: "2"}
-    volumes: ["work2-2:/var/lib/matriarch", *secrets]
+    volumes: ["work2-2:/var/lib/matriarch", *secrets, *config, *backup]
 
 volumes:
   secrets:
+  backup:
   coord-1:
   coord-2:
   coord-3:

@@ -1,26 +1,37 @@
 # Build from the repository's root:  docker build -f deploy/container/Dockerfile -t matriarch .
-# The base image needs PostgreSQL 14 to 18, and a user postgres with the user and group ID 999.
+# The base image needs APT, PostgreSQL 14 to 18, and a user postgres with the user and group ID 999.
 # See docs/guide/containers.md.
-ARG BASE_IMAGE=docker.io/citusdata/citus:13.2.0
+ARG BASE_IMAGE=docker.io/citusdata/citus:14.0.0-pg17
 ARG GO_IMAGE=docker.io/library/golang:1.26
 
 FROM ${GO_IMAGE} AS build
-ARG MATRIARCH_VERSION=dev
+ARG MATRIARCH_VERSION=0.1.0
 WORKDIR /src
 COPY . .
 RUN CGO_ENABLED=0 /usr/local/go/bin/go build -buildvcs=false \
     -ldflags "-s -w -X matriarch/internal/util/version.Number=${MATRIARCH_VERSION}" -o /matriarch ./cmd/matriarch
 
-FROM ${BASE_IMAGE}
+FROM ${BASE_IMAGE} AS base
 USER 0
-RUN command -v pgbackrest || \
-    { apt-get update && apt-get install -y --no-install-recommends pgbackrest && rm -rf /var/lib/apt/lists/*; }
-# A new named volume inherits the owner of its mount point. There is no VOLUME instruction, because an anonymous volume
-# would hide that the real one was forgotten.
-RUN install -d -o 999 -g 999 -m 700 /var/lib/matriarch /etc/matriarch/secrets
+# Citus' images are not rebuilt for PostgreSQL's minor releases, so the build installs all updates. Without its package
+# source, Citus keeps its version.
+RUN rm -f /etc/apt/sources.list.d/citusdata* && export DEBIAN_FRONTEND=noninteractive && apt-get update && \
+    apt-get upgrade -y --with-new-pkgs --no-install-recommends -o Dpkg::Options::=--force-confold && \
+    apt-get install -y --no-install-recommends ca-certificates pgbackrest && rm -rf /var/lib/apt/lists/*
+# Matriarch preloads Citus itself if the cluster uses it.
+RUN find /usr/share/postgresql -type f -name postgresql.conf.sample -exec sed -i /^shared_preload_libraries/d {} +
+# A new named volume inherits the owner of its mount point.
+RUN install -d -o 999 -g 999 -m 700 /var/lib/matriarch /var/lib/matriarch-wal /etc/matriarch/secrets /backup
+
+# Only a copy drops the base's VOLUME instruction. An anonymous volume outlives its container, and would hide that the
+# real volume was forgotten.
+FROM scratch
+COPY --from=base / /
 COPY --from=build /matriarch /usr/bin/matriarch
 
-ENV MATRIARCH_CONFIG=/var/lib/matriarch/node/matriarch.yml \
+ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin \
+    LANG=C.UTF-8 \
+    MATRIARCH_CONFIG=/var/lib/matriarch/node/matriarch.yml \
     PGBACKREST_LOG_PATH=/tmp \
     PGBACKREST_LOG_LEVEL_FILE=off \
     PGBACKREST_SPOOL_PATH=/tmp/pgbackrest-spool \

@@ -10,16 +10,20 @@ const chart = "deploy/helm/matriarch"
 // TestChart needs Helm but no Kubernetes, so it runs together with the Compose test.
 func TestChart(t *testing.T) {
 	requirePlatform(t, "compose")
-	render := withPrefix("helm", "template", "shop", chart, "--set")
+	render := withPrefix("helm", "template", "shop", chart, "--set", "existingSecret=s", "--set")
 	for values, want := range map[string]string{
 		"workers.groups=3":                          "shop-work3-1.shop-nodes.default.svc.cluster.local",
 		"citus=false,workers.groups=0":              "name: shop-db",
 		"serviceMonitor.enabled=true":               "kind: ServiceMonitor",
 		"antiAffinity.required=true":                "requiredDuringScheduling",
-		"backup.enabled=true,backup.configSecret=s": "backup=pgbackrest",
+		"backup.enabled=true,backup.configSecret=s": "enabled: true",
+		"coordinator.replicas=1,workers.groups=0":   "replicas: 1",
+		"parameters.work_mem=null":                  "parameters: {}",
+		"workers.walStorage.size=2Gi":               "storage: 2Gi",
+		"serviceAccount.name=mine":                  `serviceAccountName: "mine"`,
 		"existingSecret=mine":                       `secretName: "mine"`,
 	} {
-		runCommand(t, "helm", "lint", "--strict", chart, "--set", values)
+		runCommand(t, "helm", "lint", "--strict", chart, "--set", "existingSecret=s,"+values)
 		if !strings.Contains(runCommand(t, render(values)...), want) {
 			t.Errorf("%s: the manifests do not contain %q", values, want)
 		}
@@ -30,6 +34,14 @@ func TestChart(t *testing.T) {
 		"citus=false":                             "workers.groups must be 0",
 		"backup.enabled=true":                     "backup.configSecret",
 		"coordinator.replicas=2,workers.groups=0": "at least three pods",
+		"existingSecret=":                         "set existingSecret",
+		"restore.from=old":                        "backup.configSecret",
+		"restore.to=latest":                       "need restore.from",
+		"databases={Shop}":                        "databases",
+		"hba={all all trust}":                     "hba",
+		"coordinator.storage.size=":               "size",
+
+		"backup.enabled=true,backup.configSecret=s,restore.from=shop": "set backup.name to a new name",
 	} {
 		expectRefusal(t, want, render(values)...)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
@@ -181,9 +182,27 @@ func (c *cluster) grantAccessWithStandIn(t *testing.T, groups ...int) bool {
 	return true
 }
 
-// runStep runs a subtest while a client writes. Afterwards the cluster must become healthy, and have every row that was
-// ever acknowledged. runStep returns the client's errors, and ends the whole test if the step fails.
-func (c *cluster) runStep(t *testing.T, name string, step func(*testing.T)) (failures []workload.Failure) {
+// runStep is like runFaultStep, but also fails if the step causes an unplanned failover.
+func (c *cluster) runStep(t *testing.T, name string, step func(*testing.T)) []workload.Failure {
+	listFailovers := func() (lines []string) {
+		for line := range strings.Lines(c.matriarch(t, "history", "--columns", "group,kind,epoch")) {
+			if fields := strings.Fields(line); slices.Contains(fields, string(view.Unplanned)) {
+				lines = append(lines, strings.Join(fields, " "))
+			}
+		}
+		return lines
+	}
+	before := listFailovers()
+	failures := c.runFaultStep(t, name, step)
+	if len(ops.Subtract(listFailovers(), before)) > 0 {
+		t.Fatalf("step %q caused an unplanned failover:\n%s", name, c.matriarch(t, "history"))
+	}
+	return failures
+}
+
+// runFaultStep runs a subtest while a client writes. Afterwards the cluster must become healthy, and have every row
+// that was ever acknowledged. runFaultStep returns the client's errors, and ends the whole test if the step fails.
+func (c *cluster) runFaultStep(t *testing.T, name string, step func(*testing.T)) (failures []workload.Failure) {
 	hasPassed := t.Run(name, func(t *testing.T) {
 		writer := workload.StartWriter(t.Context(), &c.ledger, workload.Options{
 			DSN: c.dsn(c.primary) + "&connect_timeout=2", Interval: 10 * time.Millisecond, Timeout: 15 * time.Second,
@@ -268,5 +287,39 @@ func (c *cluster) checkSwitchoversKeepSessions(t *testing.T) {
 		if len(failures) > 0 {
 			t.Errorf("the client noticed the switchover of %s: %v", role, failures)
 		}
+	}
+}
+
+// psql runs SQL as a superuser on the primary of a group.
+func (c *cluster) psql(t *testing.T, group int, database, sql string) string {
+	t.Helper()
+	return c.matriarch(t, "psql", "--group", fmt.Sprint(group), database, "--", "-Atc", sql)
+}
+
+func expectEqual(t *testing.T, what, got, want string) {
+	t.Helper()
+	if got != want {
+		t.Errorf("%s: got %q, want %q", what, got, want)
+	}
+}
+
+// awaitBackups waits until each of the first groups has a backup.
+func (c *cluster) awaitBackups(t *testing.T, name string, groups int) {
+	t.Helper()
+	for g := range groups {
+		stanza := fmt.Sprintf("--stanza=%s-%d", name, g)
+		awaitOutput(t, "full backup", c.command(c.nodes[0], "pgbackrest", stanza, "info")...)
+	}
+}
+
+// archiveAllRows waits until the backups of that name can restore everything that the groups have committed.
+func (c *cluster) archiveAllRows(t *testing.T, name string, groups int) {
+	t.Helper()
+	c.awaitBackups(t, name, groups)
+	c.matriarch(t, "backup", "point", "all-rows")
+	for g := range groups {
+		segment := c.psql(t, g, "app", "SELECT pg_walfile_name(pg_switch_wal() - 1)")
+		awaitOutput(t, segment, c.command(c.nodes[0], "find", fmt.Sprintf("/backup/archive/%s-%d", name, g),
+			"-name", segment+"-*.lz4")...)
 	}
 }

@@ -29,6 +29,9 @@ func TestCompose(t *testing.T) {
 		logsCommand: func(node string) []string { return compose("logs", "--no-log-prefix", node) },
 		primary:     "127.0.0.1:6432",
 	}
+	configDir := filepath.Join(os.Getenv("SANDBOX_DIR"), "config")
+	runCommand(t, "cp", "-r", "deploy/compose/config", configDir)
+	t.Setenv("CONFIG_DIR", configDir)
 	defer tryCommand(compose("down", "--volumes", "--timeout", "0")...)
 	defer c.saveLogs()
 	began := time.Now()
@@ -52,6 +55,8 @@ func TestCompose(t *testing.T) {
 			t.Errorf("process 1 has privileges:\n%s", status)
 		}
 		expectRefusal(t, "Read-only file system", c.command("coord-1", "touch", "/var/lib/postgresql/file")...)
+		expectEqual(t, "the image's volumes",
+			runCommand(t, "podman", "image", "inspect", "--format", "{{len .Config.Volumes}}", image), "0")
 		if tokens := c.matriarch(t, "token", "list"); strings.Contains(tokens, "container-") {
 			t.Errorf("join tokens remain:\n%s", tokens)
 		}
@@ -82,7 +87,7 @@ func TestCompose(t *testing.T) {
 	})
 
 	for group, role := range []string{"the coordinator", "a worker"} {
-		c.runStep(t, "killed primary of "+role, func(t *testing.T) {
+		c.runFaultStep(t, "killed primary of "+role, func(t *testing.T) {
 			node := c.findPrimary(t, group)
 			runCommand(t, compose("kill", node)...)
 			eventually(t, func() error {
@@ -96,7 +101,7 @@ func TestCompose(t *testing.T) {
 		})
 	}
 
-	c.runStep(t, "down and up with new addresses", func(t *testing.T) {
+	c.runFaultStep(t, "down and up with new addresses", func(t *testing.T) {
 		const address = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
 		before := inspect(t, "coord-1", address)
 		runCommand(t, compose("down")...)
@@ -107,7 +112,7 @@ func TestCompose(t *testing.T) {
 		}
 	})
 
-	c.runStep(t, "deleted volume of a primary", func(t *testing.T) {
+	c.runFaultStep(t, "deleted volume of a primary", func(t *testing.T) {
 		node := c.findPrimary(t, 1)
 		runCommand(t, compose("kill", node)...)
 		runCommand(t, compose("rm", "--force", node)...)
@@ -115,7 +120,7 @@ func TestCompose(t *testing.T) {
 		runCommand(t, compose("up", "-d", "--no-recreate")...)
 	})
 
-	c.runStep(t, "deleted volume of the first node, which starts alone", func(t *testing.T) {
+	c.runFaultStep(t, "deleted volume of the first node, which starts alone", func(t *testing.T) {
 		runCommand(t, compose("stop", "coord-1")...) // The other coordinators then have every commit.
 		runCommand(t, compose("down")...)
 		runCommand(t, "podman", "volume", "rm", "matriarch_coord-1")
@@ -125,6 +130,32 @@ func TestCompose(t *testing.T) {
 	})
 
 	c.runStep(t, "wrong configurations", func(t *testing.T) { testWrongConfigurations(t, c) })
+
+	c.runStep(t, "change the declaration", func(t *testing.T) {
+		declare(t, "settings: {postgresql_tls: off}")
+		expectRefusal(t, "cannot change postgresql_tls", c.command("coord-1", "matriarch", "container", "wait")...)
+		declare(t, "{parameters: {work_mem: 5MB}, backup: {enabled: true, name: shop}}")
+		c.matriarch(t, "container", "wait")
+		expectEqual(t, "work_mem", c.psql(t, 2, "app", "SHOW work_mem"), "5MB")
+	})
+
+	c.archiveAllRows(t, "shop", 3)
+	runCommand(t, compose("down", "--timeout", "0")...)
+	for _, node := range c.nodes {
+		runCommand(t, "podman", "volume", "rm", "matriarch_"+node)
+	}
+	declare(t, "{restore: {from: shop}, backup: {enabled: true, name: shop2}}")
+	runCommand(t, compose("up", "-d")...)
+	c.id = ""
+	c.awaitHealthy(t)
+	c.runStep(t, "use the restored cluster", func(t *testing.T) { c.awaitBackups(t, "shop2", 3) })
+}
+
+// declare replaces the declaration of the Compose cluster.
+func declare(t *testing.T, text string) {
+	if err := os.WriteFile(filepath.Join(os.Getenv("CONFIG_DIR"), "declaration.yaml"), []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // testWrongConfigurations starts containers in the place of a stopped node. Each must fail, and none may change the
@@ -160,10 +191,4 @@ func testWrongConfigurations(t *testing.T, c *cluster) {
 		t.Error("a refused container has changed the volume")
 	}
 	runCommand(t, compose("start", "work2-2")...)
-	c.awaitHealthy(t)
-	runCommand(t, compose("stop", "coord-1")...)
-	expectRefusal(t, "the cluster refuses MATRIARCH_SETTINGS", append(run, strings.Fields("--network-alias coord-1 "+
-		"-v matriarch_coord-1:/var/lib/matriarch -e MATRIARCH_NAME=coord-1 -e MATRIARCH_GROUP=0 "+
-		"-e MATRIARCH_SETTINGS=postgresql_tls=off "+image)...)...)
-	runCommand(t, compose("start", "coord-1")...)
 }

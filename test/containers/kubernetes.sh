@@ -80,6 +80,7 @@ cgroupsPerQOS: false
 enforceNodeAllocatable: []
 evictionHard: {memory.available: 1Mi}
 imageGCHighThresholdPercent: 100
+syncFrequency: 5s # Changed Secrets and ConfigMaps would otherwise take a minute to reach the pods.
 failSwapOn: false
 oomScoreAdj: 0
 volumePluginDir: $dir/plugins
@@ -105,7 +106,14 @@ EOF
 # create_volumes creates local volumes, because Kubernetes applies fsGroup to them and not to hostPath volumes.
 create_volumes() {
   local i
-  for i in $(seq 24); do
+  kubectl create -f - >/dev/null <<EOF
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: kubernetes.io/no-provisioner
+allowVolumeExpansion: true
+EOF
+  for i in $(seq 64); do
     mkdir -p "$dir/volumes/volume-$i"
     cat <<EOF
 ---
@@ -113,7 +121,8 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: {name: volume-$i}
 spec:
-  capacity: {storage: 10Gi}
+  storageClassName: local
+  capacity: {storage: 20Gi}
   accessModes: [ReadWriteOnce]
   local: {path: $dir/volumes/volume-$i}
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}

@@ -1,13 +1,12 @@
 package containers
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-
-	"matriarch/internal/view"
 )
 
 var (
@@ -53,14 +52,46 @@ func installChart(t *testing.T, release, values string, pods ...string) *cluster
 		tryCommand("helm", "uninstall", release)
 		tryCommand(kubectl("delete", "pods", "--all", "--grace-period", "1", "--wait=false")...)
 	})
-	began := time.Now()
+	helmInstall(t, release, values)
+	c.awaitNewRelease(t, release)
+	return c
+}
+
+func helmInstall(t *testing.T, release, values string) {
 	runCommand(t, "helm", "install", release, chart, "--set", testValues, "--set", values)
+}
+
+// awaitNewRelease waits until the pods form a new cluster, and reads its address and password.
+func (c *cluster) awaitNewRelease(t *testing.T, release string) {
+	began := time.Now()
+	c.id = ""
 	c.awaitHealthy(t)
-	t.Logf("healthy %.1f s after 'helm install'", time.Since(began).Seconds())
+	t.Logf("release %s is healthy after %.1f s", release, time.Since(began).Seconds())
 	c.awaitReadyPods(t)
 	c.primary = findService(t, release+"-primary")
+	c.password = readSecret(t, release+"-secrets", "app-password")
 	awaitOutput(t, "accepting connections", "pg_isready", "-d", "postgres://"+c.primary)
-	return c
+}
+
+func readSecret(t *testing.T, name, key string) string {
+	template := fmt.Sprintf("go-template={{index .data %q | base64decode}}", key)
+	return runCommand(t, kubectl("get", "secret", name, "-o", template)...)
+}
+
+// loseRelease deletes a release with its volumes and its Secret.
+func loseRelease(t *testing.T, release string) {
+	runCommand(t, "helm", "uninstall", release)
+	runCommand(t, kubectl("delete", "pods,pvc,secrets", "--grace-period", "1", "-l",
+		"app.kubernetes.io/instance="+release)...)
+}
+
+// expectSamePods runs change, which must not replace a pod or restart a container.
+func (c *cluster) expectSamePods(t *testing.T, change func()) {
+	const path = "jsonpath={.items[*].status.containerStatuses[*].containerID}"
+	list := append(kubectl("get", "pods", "-o", path), c.nodes...)
+	before := runCommand(t, list...)
+	change()
+	expectEqual(t, "the containers", runCommand(t, list...), before)
 }
 
 func (c *cluster) awaitReadyPods(t *testing.T) {
@@ -72,7 +103,9 @@ func (c *cluster) awaitReadyPods(t *testing.T) {
 
 func TestKubernetes(t *testing.T) {
 	requirePlatform(t, "kubernetes")
-	c := installChart(t, "shop", "citus=true", "shop-coord-0", "shop-coord-1", "shop-coord-2", "shop-work1-0",
+	const values = "workers.walStorage.size=1Gi,initSQL=CREATE TABLE starts (n int); " +
+		`SELECT create_distributed_table('starts'\, 'n'\, shard_count => 2); INSERT INTO starts VALUES (1)`
+	c := installChart(t, "shop", values, "shop-coord-0", "shop-coord-1", "shop-coord-2", "shop-work1-0",
 		"shop-work1-1", "shop-work2-0", "shop-work2-1")
 	c.createTable(t)
 
@@ -85,6 +118,11 @@ func TestKubernetes(t *testing.T) {
 		}
 		runCommand(t, c.command(c.nodes[3], "psql", "-c", "SELECT", "host=shop-primary user=app sslmode=verify-full "+
 			"sslrootcert=/var/lib/matriarch/node/pg/tls/ca.crt password="+c.password)...)
+		uri := readSecret(t, "shop-connection", "uri") + "&password=" + c.password
+		const unanswered = "10.200.255.254" // A Service that leads to a lost node does not answer either.
+		for _, uri := range []string{uri, strings.Replace(uri, "shop-primary.default", unanswered, 1)} {
+			runCommand(t, c.command(c.nodes[3], "psql", "-c", "SELECT count(*) FROM numbers", uri)...)
+		}
 		expectRefusal(t, "No such file", c.command(c.nodes[0], "ls", "/var/run/secrets/kubernetes.io")...)
 	})
 
@@ -94,13 +132,13 @@ func TestKubernetes(t *testing.T) {
 		runCommand(t, kubectl("delete", "pod", c.findPrimary(t, 0))...)
 	})
 
-	c.runStep(t, "delete the primary's pod without grace", func(t *testing.T) {
+	c.runFaultStep(t, "delete the primary's pod without grace", func(t *testing.T) {
 		runCommand(t, kubectl("delete", "pod", c.findPrimary(t, 0), "--grace-period", "0", "--force")...)
 	})
 
 	c.runStep(t, "delete all pods", func(t *testing.T) { runCommand(t, kubectl("delete", "pods", "--all")...) })
 
-	c.runStep(t, "delete all pods without grace, and apply fsGroup again", func(t *testing.T) {
+	c.runFaultStep(t, "delete all pods without grace, and apply fsGroup again", func(t *testing.T) {
 		volumes, _ := filepath.Glob(filepath.Join(os.Getenv("SANDBOX_DIR"), "kubernetes/volumes/*"))
 		runCommand(t, append([]string{"chmod", "g-s"}, volumes...)...) // The kubelet then changes all modes.
 		runCommand(t, kubectl("delete", "pods", "--all", "--grace-period", "0", "--force")...)
@@ -112,33 +150,25 @@ func TestKubernetes(t *testing.T) {
 	})
 
 	c.runStep(t, "roll a new image, and enable backups", func(t *testing.T) {
-		countFailovers := func() int {
-			return strings.Count(c.matriarch(t, "history"), " "+string(view.Unplanned)+" ")
-		}
-		before := countFailovers()
 		runCommand(t, upgrade("image.tag=next,"+prepareBackups(t))...)
-		if countFailovers() != before {
-			t.Errorf("want failovers only from the earlier steps:\n%s", c.matriarch(t, "history"))
-		}
 		images := runCommand(t, kubectl("get", "pods", "-o", "jsonpath={.items[*].spec.containers[0].image}")...)
 		if strings.Contains(images, ":local") {
 			t.Errorf("some pods have the old image: %s", images)
 		}
 	})
 
+	c.checkDeclaredValues(t)
+	c.checkPasswordChange(t)
+
 	c.runStep(t, "add a worker group and a coordinator", func(t *testing.T) {
-		listUIDs := append(kubectl("get", "pods", "-o", "jsonpath={.items[*].metadata.uid}"), c.nodes...)
-		before := runCommand(t, listUIDs...)
-		runCommand(t, upgrade("workers.groups=3,coordinator.replicas=4")...)
-		if runCommand(t, listUIDs...) != before {
-			t.Error("existing pods were replaced")
-		}
+		c.expectSamePods(t, func() { runCommand(t, upgrade("workers.groups=3,coordinator.replicas=4")...) })
 		c.nodes = append(c.nodes, "shop-coord-3", "shop-work3-0", "shop-work3-1")
 		c.grantAccessWithStandIn(t, 3)
 		c.matriarch(t, "citus", "rebalance", "--watch", "--yes")
 		if c.query(t, c.primary, "SELECT count(*) FROM pg_dist_placement WHERE groupid = 3") == "0" {
 			t.Error("the new group has no shards")
 		}
+		c.queryThroughGroup(t, 3)
 		awaitOutput(t, "Group 3 can be restored", c.command(c.nodes[0], "matriarch", "backup", "list")...)
 	})
 
@@ -157,15 +187,107 @@ func TestKubernetes(t *testing.T) {
 		runCommand(t, upgrade("workers.groups=2")...)
 		c.nodes = c.nodes[:len(c.nodes)-2]
 	})
+
+	c.runStep(t, "enlarge the volumes", func(t *testing.T) {
+		const selector = "app.kubernetes.io/instance=shop,app.kubernetes.io/component=coordinator"
+		expectRefusal(t, "Enlarge a volume", upgrade("coordinator.storage.size=20Gi")...)
+		c.expectSamePods(t, func() {
+			for i := range 4 {
+				runCommand(t, kubectl("patch", "pvc", fmt.Sprint("data-shop-coord-", i), "-p",
+					`{"spec":{"resources":{"requests":{"storage":"20Gi"}}}}`)...)
+			}
+			runCommand(t, kubectl("delete", "statefulset", "shop-coord", "--cascade=orphan")...)
+			runCommand(t, upgrade("coordinator.storage.size=20Gi")...)
+		})
+		sizes := runCommand(t, kubectl("get", "pvc", "-l", selector, "-o", "jsonpath={..requests.storage}")...)
+		expectEqual(t, "the claims", sizes, "20Gi 20Gi 20Gi 20Gi")
+	})
+
+	c.archiveAllRows(t, "shop", 3)
+	loseRelease(t, "shop")
+	c.nodes = c.nodes[:7]
+	helmInstall(t, "shop", values+","+prepareBackups(t))
+	awaitOutput(t, "the repository has backups named shop", c.logsCommand(c.nodes[0])...)
+	runCommand(t, upgrade("restore.from=shop,backup.name=shop2")...)
+	c.awaitNewRelease(t, "shop")
+	c.runStep(t, "use the restored cluster", func(t *testing.T) {
+		expectEqual(t, "runs of initSQL", c.psql(t, 0, "app", "SELECT count(*) FROM starts"), "1")
+		c.queryThroughGroup(t, 2)
+		for _, pod := range c.nodes[3:] {
+			wal := runCommand(t, c.command(pod, "realpath", "/var/lib/matriarch/node/pgdata/pg_wal")...)
+			if !strings.HasPrefix(wal, "/var/lib/matriarch-wal/") {
+				t.Errorf("%s has its WAL in %s", pod, wal)
+			}
+		}
+		c.awaitBackups(t, "shop2", 3)
+	})
+}
+
+// queryThroughGroup runs a distributed query as the application, on the primary of a group.
+func (c *cluster) queryThroughGroup(t *testing.T, group int) {
+	address := runCommand(t, kubectl("get", "pod", c.findPrimary(t, group), "-o", "jsonpath={.status.podIP}")...)
+	c.query(t, address, "SELECT count(*) FROM numbers")
+}
+
+func (c *cluster) checkDeclaredValues(t *testing.T) {
+	const show = "SELECT current_setting('max_connections'), current_setting('work_mem')"
+	c.runStep(t, "declare parameters, rules, a database and an extension", func(t *testing.T) {
+		c.expectSamePods(t, func() {
+			runCommand(t, upgrade("parameters.max_connections=120,workerParameters.work_mem=6MB,"+
+				"parameters.shared_preload_libraries=pg_stat_statements,extensions={pg_stat_statements},"+
+				"databases={reports},hba={host postgres app all reject,default}")...)
+		})
+		for group, want := range []string{"120|4MB", "120|6MB", "120|6MB"} {
+			expectEqual(t, "parameters", c.psql(t, group, "app", show), want)
+		}
+		connect := withPrefix("psql", "-c", "CREATE TABLE calls AS SELECT calls FROM pg_stat_statements")
+		server := fmt.Sprintf("postgres://app:%s@%s/", c.password, c.primary)
+		runCommand(t, connect(server+"reports")...)
+		expectRefusal(t, "pg_hba.conf rejects", connect(server+"postgres")...)
+	})
+	c.runStep(t, "declare bad values, and remove a value", func(t *testing.T) {
+		for value, want := range map[string]string{
+			"parameters.work_mem=much": "cannot set work_mem", "settings.ttl=soon": "invalid value for ttl",
+			"extensions={missing}": "does not have the extensions",
+		} {
+			expectRefusal(t, want, upgrade("workerParameters.work_mem=7MB,"+value)...)
+		}
+		runCommand(t, kubectl("delete", "pod", "shop-coord-1")...) // A pod must start despite the bad value.
+		c.awaitHealthy(t)
+		expectEqual(t, "parameters", c.psql(t, 1, "app", show), "120|6MB")
+		runCommand(t, upgrade("workerParameters.work_mem=null")...)
+		expectEqual(t, "parameters", c.psql(t, 1, "app", show), "120|4MB")
+	})
+}
+
+func (c *cluster) checkPasswordChange(t *testing.T) {
+	const isStored = "SELECT authinfo ~ 'second' FROM pg_dist_authinfo WHERE rolename = 'app'"
+	c.runStep(t, "change the password", func(t *testing.T) {
+		former := fmt.Sprintf("postgres://app:%s@%s/app", c.password, c.primary)
+		c.password = "second"
+		runCommand(t, kubectl("patch", "secret", "shop-secrets", "-p", `{"stringData":{"app-password":"second"}}`)...)
+		awaitOutput(t, c.password, c.command(c.nodes[0], "cat", "/etc/matriarch/secrets/app-password")...)
+		c.matriarch(t, "container", "wait")
+		expectRefusal(t, "password authentication failed", "psql", former, "-c", "SELECT")
+		for group := range 3 {
+			c.queryThroughGroup(t, group)
+			expectEqual(t, "the other database has the password", c.psql(t, group, "reports", isStored), "t")
+		}
+	})
+	c.runStep(t, "repair a stored password", func(t *testing.T) {
+		c.psql(t, 1, "app", "UPDATE pg_dist_authinfo SET authinfo = 'password=wrong' WHERE rolename = 'app'")
+		awaitOutput(t, "t", c.command(c.nodes[0], "matriarch", "psql", "--group", "1", "--", "-Atc", isStored)...)
+	})
 }
 
 func TestKubernetesWithoutCitus(t *testing.T) {
 	requirePlatform(t, "kubernetes")
 	values := "citus=false,workers.groups=0," + prepareBackups(t)
 	c := installChart(t, "plain", values, "plain-db-0", "plain-db-1", "plain-db-2")
-	c.password = runCommand(t, c.command(c.nodes[0], "cat", "/etc/matriarch/secrets/app-password")...)
+	expectEqual(t, "preloaded libraries", c.psql(t, 0, "app", "SHOW shared_preload_libraries"), "")
+	c.awaitBackups(t, "plain", 1)
 	c.query(t, c.primary, "CREATE TABLE numbers (n bigint PRIMARY KEY)")
-	c.runStep(t, "kill the primary's container", func(t *testing.T) {
+	c.runFaultStep(t, "kill the primary's container", func(t *testing.T) {
 		const path = "jsonpath={.status.containerStatuses[0].containerID}"
 		_, id, _ := strings.Cut(runCommand(t, kubectl("get", "pod", c.findPrimary(t, 0), "-o", path)...), "://")
 		runCommand(t, "ctr", "-n", "k8s.io", "tasks", "kill", "--signal", "SIGKILL", id)
@@ -180,5 +302,22 @@ func TestKubernetesWithoutCitus(t *testing.T) {
 			"appUser=second,settings.backup_at=04:56")
 		awaitOutput(t, "second", c.command(c.nodes[0], "matriarch", "psql", "--", "-c", `\du`)...)
 		awaitOutput(t, "04:56", c.command(c.nodes[0], "matriarch", "config", "show")...)
+	})
+
+	target := c.query(t, c.primary, "SELECT now()")
+	c.query(t, c.primary, "DELETE FROM numbers")
+	c.archiveAllRows(t, "plain", 1)
+	loseRelease(t, "plain")
+	c.nodes = c.nodes[:1]
+	helmInstall(t, "plain", values+",coordinator.replicas=1,backup.enabled=false,restore.from=plain,restore.to="+target+
+		",parameters.shared_buffers=20MB,serviceAccount.create=true,podLabels.team=shop,"+
+		"extraEnv[0].name=EXTRA,extraEnv[0].value=/extra,extraVolumes[0].name=extra,"+
+		"extraVolumeMounts[0].name=extra,extraVolumeMounts[0].mountPath=/extra")
+	c.awaitNewRelease(t, "plain")
+	c.runStep(t, "use a single instance that was restored to a time", func(t *testing.T) {
+		expectEqual(t, "shared_buffers", c.query(t, c.primary, "SHOW shared_buffers"), "20MB")
+		runCommand(t, c.command(c.nodes[0], "sh", "-c", "touch $EXTRA/file")...)
+		account := runCommand(t, kubectl("get", "pods", "-l", "team=shop", "-o", "jsonpath={..serviceAccountName}")...)
+		expectEqual(t, "the service account", account, "plain")
 	})
 }

@@ -10,9 +10,7 @@ platform=$1
 
 if [ -z "${SANDBOX_DIR:-}" ]; then
   [ "$(id -u)" = 0 ] || { echo "the container tests require root" >&2; exit 1; }
-  control=$(printf '%s\n' /usr/share/postgresql/*/extension/citus.control | sort -V | tail -1)
-  [ -f "$control" ] || { echo "neither Citus nor its stand-in is installed: run 'make deps'" >&2; exit 1; }
-  PG_MAJOR=$(cut -d/ -f5 <<<"$control")
+  PG_MAJOR=$(sed -n 's/^ARG BASE_IMAGE=.*-pg//p' deploy/container/Dockerfile)
   TREE=$(test/containers/tree.sh "$PG_MAJOR")
   SANDBOX_DIR=$(mktemp -d /var/tmp/matriarch-containers-XXXX)
   trap 'rm -rf --one-file-system "$SANDBOX_DIR"' EXIT
@@ -76,12 +74,26 @@ runroot = "/run/containers/storage"
 EOF
 }
 
-# build_image runs the real Dockerfile. Its base is the tree with this machine's Citus, which may be the stand-in. The
-# same base serves as the Go image, with this machine's toolchain and caches mounted.
+# add_citus ARCHIVE appends real Citus to a tar archive, if it is installed for the image's PostgreSQL below the
+# directory MATRIARCH_CITUS_ROOT. Otherwise it appends the stand-in.
+add_citus() {
+  local root=${MATRIARCH_CITUS_ROOT:-/} extensions=usr/share/postgresql/$PG_MAJOR/extension
+  if [ -z "${MATRIARCH_CITUS_ROOT:-}" ] && [ ! -f "/$extensions/citus.control" ]; then
+    cp -r test/citus-standin "$SANDBOX_DIR"
+    make -s -C "$SANDBOX_DIR/citus-standin" install DESTDIR="$SANDBOX_DIR/citus" SHLIB_LINK=-l:libpq.so.5 \
+      PG_CONFIG="$TREE/dev/usr/lib/postgresql/$PG_MAJOR/bin/pg_config"
+    root=$SANDBOX_DIR/citus$TREE/dev
+  fi
+  (cd "$root" && tar -rf "$1" usr/lib/postgresql/"$PG_MAJOR"/lib/citus* "$extensions"/citus*)
+}
+
+# build_image runs the real Dockerfile. Its base is the tree with Citus. The same base serves as the Go image, with this
+# machine's toolchain and caches mounted.
 build_image() {
-  (cd / && tar -c -C "$TREE" . -C / usr/lib/postgresql/"$PG_MAJOR"/lib/citus* \
-    usr/share/postgresql/"$PG_MAJOR"/extension/citus*) >"$SANDBOX_DIR/base.tar"
+  tar -cf "$SANDBOX_DIR/base.tar" -C "$TREE/root" .
+  add_citus "$SANDBOX_DIR/base.tar"
   podman import --quiet --change "ENV GOMODCACHE=$(go env GOMODCACHE)" --change "ENV PATH=/usr/bin:/usr/sbin" \
+    --change 'VOLUME /var/lib/postgresql/data' \
     --change 'CMD ["sleep", "infinity"]' "$SANDBOX_DIR/base.tar" localhost/base
   podman build --network host --format docker --layers=false --ulimit nofile=4096:4096 --ulimit nproc=4096:4096 \
     --build-arg BASE_IMAGE=localhost/base --build-arg GO_IMAGE=localhost/base \

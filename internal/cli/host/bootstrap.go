@@ -70,7 +70,8 @@ type bootstrapOptions struct {
 	hostOptions
 
 	settings     fsm.Settings
-	hasDatabases bool // --database was given.
+	hasDatabases bool     // --database was given.
+	hba          []string // the cluster's first access rules; empty for the defaults
 	tokenTTL     time.Duration
 	tokenUses    int
 	init         fsm.InitOptions
@@ -257,6 +258,7 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 	}
 	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node}
 	m.command.Init = opts.init
+	m.command.Declared.HBA = opts.hba
 	if opts.tokenUses > 0 {
 		m.command.Token = &m.token.Record
 	}

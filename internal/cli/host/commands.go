@@ -14,6 +14,7 @@ var Effects = cmdutil.Effects{
 	"container check-ready":    cmdutil.ReadOnly,
 	"container create-secrets": cmdutil.Changing,
 	"container gateway":        cmdutil.ReadOnly,
+	"container wait":           cmdutil.ReadOnly,
 	"container run":            cmdutil.Changing,
 	"join":                     cmdutil.Changing,
 	"proxy":                    cmdutil.Internal,

@@ -1,11 +1,13 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
@@ -14,6 +16,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/node/container"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/transport/pki"
 )
@@ -41,6 +44,14 @@ func containerCommand(f *cmdutil.Factory) *cli.Command {
 				func(ctx context.Context, _ []string) error { return container.CheckReady(ctx) }),
 			subcommand("check-peers", "", "fail if MATRIARCH_PEERS omits a member of the running cluster", "",
 				checkContainerPeers),
+			subcommand("wait", "", "wait until the declaration and the application's password are in effect", "",
+				func(ctx context.Context, _ []string) error {
+					onWait := func(reason string) { f.Note(strings.Split(reason, "\n")...) }
+					if err := container.AwaitFilesApplied(ctx, os.Environ(), onWait); err != nil {
+						return err
+					}
+					return f.Done("the declaration and the password are in effect")
+				}),
 			subcommand("create-secrets", "DIR", "generate the secret files that are missing in a directory",
 				" /etc/matriarch/secrets",
 				func(_ context.Context, args []string) error { return container.CreateSecrets(args[0]) }),
@@ -72,8 +83,18 @@ func newEnroller(f *cmdutil.Factory) enroller {
 	return enroller{&quiet}
 }
 
-func (e enroller) Bootstrap(ctx context.Context, cfg config.Config, settings fsm.Settings) error {
-	opts := bootstrapOptions{hostOptions: hostOptions{cfg: cfg}, settings: settings, hasDatabases: true}
+func (e enroller) Bootstrap(
+	ctx context.Context, cfg config.Config, settings fsm.Settings, d declaration.Declaration,
+) (err error) {
+	opts := bootstrapOptions{hostOptions: hostOptions{cfg: cfg}, settings: settings, hasDatabases: true, hba: d.HBA}
+	if r := d.Restore; r.From != "" {
+		from := fsm.Source{Tool: fsm.PgBackRest, Name: r.From + declaration.StanzaSuffix}
+		opts.fromBackup, err = parseFromBackupOptions(from, cmp.Or(r.To, fsm.Latest), r.Timelines)
+		if err != nil {
+			return err
+		}
+		opts.fromBackup.isCitusFixed = true
+	}
 	if err := checkBootstrap(ctx, e.f.ConfigFile, opts); err != nil {
 		return err
 	}
@@ -86,5 +107,6 @@ func (e enroller) Join(ctx context.Context, cfg config.Config, invitation discov
 		return err
 	}
 	opts := joinOptions{hostOptions: hostOptions{cfg: cfg}, addr: token.Server, token: token, nodeID: invitation.NodeID}
+	opts.fromBackup = invitation.MustRestore
 	return join(ctx, e.f, opts, nil)
 }

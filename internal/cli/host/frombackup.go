@@ -57,27 +57,32 @@ type fromBackupOptions struct {
 	from      fsm.Source
 	to        newcluster.Target
 	timelines map[fsm.GroupID]fsm.Timeline
+	// isCitusFixed means that the node is a container, whose variables must agree with the backup about Citus.
+	isCitusFixed bool
 }
 
-func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
-	opts = &fromBackupOptions{
-		from:      fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")},
-		timelines: map[fsm.GroupID]fsm.Timeline{},
-	}
-	var errs []error
+func readFromBackupFlags(c *cli.Context) (*fromBackupOptions, error) {
+	from := fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")}
+	opts, err := parseFromBackupOptions(from, c.String("to"), c.StringSlice("timeline"))
 	if c.Bool("adopt") || c.Int("group") != 0 {
-		errs = append(errs, cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: "+
-			"it creates the first node (with Citus, of group 0) in an empty data directory"))
+		err = errlist.Join(cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: "+
+			"it creates the first node (with Citus, of group 0) in an empty data directory"), err)
 	}
+	return opts, err
+}
+
+func parseFromBackupOptions(from fsm.Source, to string, timelines []string) (opts *fromBackupOptions, err error) {
+	opts = &fromBackupOptions{from: from, timelines: map[fsm.GroupID]fsm.Timeline{}}
+	var errs []error
 	if stem, ok := strings.CutSuffix(opts.from.Name, "0"); ok && !strings.ContainsAny(stem, "%,") {
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
 		errs = append(errs, cmdutil.Usagef("invalid --from-backup %q: give a name such as "+
 			"matriarch-67bcb861-0, or the original cluster's backup_name; 'pgbackrest info' lists the names",
-			c.String("from-backup")))
+			from.Name))
 	}
-	for _, pair := range c.StringSlice("timeline") {
+	for _, pair := range timelines {
 		var g fsm.GroupID
 		var tl fsm.Timeline
 		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
@@ -86,7 +91,7 @@ func readFromBackupFlags(c *cli.Context) (opts *fromBackupOptions, err error) {
 		}
 		opts.timelines[g] = tl
 	}
-	switch to := c.String("to"); {
+	switch {
 	case to == fsm.Latest:
 	case to != "" && unicode.IsLetter(rune(to[0])):
 		opts.to.Name = to
@@ -107,6 +112,9 @@ func restoreCoordinator(
 	}
 	defer copier.PG.Close()
 	made, err := copier.CopyCoordinator(ctx, opts.to, opts.timelines)
+	if hasCitus := made.Topology != nil; err == nil && opts.isCitusFixed && hasCitus != cfg.Citus.Enabled {
+		err = fmt.Errorf("the backup needs MATRIARCH_CITUS=%t", hasCitus)
+	}
 	if err == nil && made.Topology != nil && !cfg.Citus.Enabled {
 		err = errors.New("the backup uses Citus: omit --no-citus")
 	}

@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/config/preflight"
 	"matriarch/internal/diagnose/logs"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
@@ -29,7 +30,7 @@ import (
 
 // Enroller makes an empty state directory a member, as the commands bootstrap and join do.
 type Enroller interface {
-	Bootstrap(ctx context.Context, cfg config.Config, settings fsm.Settings) error
+	Bootstrap(ctx context.Context, cfg config.Config, settings fsm.Settings, d declaration.Declaration) error
 	Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation) error
 }
 
@@ -56,15 +57,15 @@ type entryPoint struct {
 	agent     supervisor
 	startup   *waitTracker
 
-	config         atomic.Pointer[config.Config] // nil until the node is a member
+	config         atomic.Pointer[config.Config]   // nil until the node is a member
+	files          atomic.Pointer[discovery.Files] // never nil
 	hasSeenCluster atomic.Bool
 	isTerminating  atomic.Bool
 	isStopping     atomic.Bool
 }
 
 // Run runs a node until ctx ends, and then stops the node. All logs go to out, except that the agent inherits this
-// process's standard output. If the environment or the volume is wrong, Run returns before it changes any data. Refused
-// settings may be detected only after the agent has started. Run then stops the node, and returns the refusal.
+// process's standard output. If the environment or the volume is wrong, Run returns before it changes any data.
 func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 	hostname, hostnameErr := os.Hostname()
 	env, err := ParseEnvironment(os.Environ(), hostname)
@@ -82,6 +83,7 @@ func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 		env: env, volume: ImageVolume, log: log, discovery: discovery.NewClient(env.Key, discoveryPort),
 		startedAt: time.Now(), startup: newWaitTracker(log),
 	}
+	e.reportFiles(env, errNotApplied)
 	if err = e.run(ctx, enroller, out); ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -136,21 +138,11 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		}
 		jobs.Go(func() { file.forward(background, out) })
 	}
-	nodeCtx, stopNode := context.WithCancelCause(ctx)
-	defer stopNode(nil)
-	jobs.Go(func() {
-		if err := e.provision(background, pgMajor); err != nil {
-			stopNode(err)
-		}
-	})
-	err = e.superviseAgent(nodeCtx)
-	if cause := context.Cause(nodeCtx); ops.IsError[refusedSettingsError](cause) {
-		if errors.Is(err, context.Canceled) { // The agent had not started yet.
-			return cause
-		}
-		return errors.Join(cause, err)
-	}
-	return err
+	provisionCtx, endProvisioning := context.WithCancel(ctx)
+	defer endProvisioning()
+	e.startup.recordWait(provisionStep, errNotApplied)
+	jobs.Go(func() { e.provision(provisionCtx, pgMajor) })
+	return e.superviseAgent(ctx)
 }
 
 // startServer opens a port, and serves it in the background until ctx ends.
@@ -184,7 +176,7 @@ func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, pgMajo
 	if err := e.volume.restorePermissions(); err != nil { // The checks below refuse a group-writable key.
 		return cfg, 0, err
 	}
-	if err := e.checkVariablesOfMember(ctx, full); err != nil {
+	if err := e.env.WALVolume.prepareForWAL(); err != nil {
 		return cfg, 0, err
 	}
 	result := preflight.Check(ctx, full, preflight.Options{IsAgentStart: true})

@@ -2,6 +2,8 @@ package container
 
 import (
 	"cmp"
+	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -15,8 +17,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
 )
 
 // Environment is a container's configuration. docs/reference/containers.md lists the variables.
@@ -32,11 +36,14 @@ type Environment struct {
 	Database     string
 	AppUser      string // empty if no role is created
 	AppPassword  string
-	Settings     []string // assignments of cluster settings, as KEY=VALUE
+	Declaration  string // the text of the file, which may be invalid
+	WALVolume    Volume // empty if the WAL is on the main volume
 	StopWait     time.Duration
 	DNSCacheTime time.Duration
 	LogLevel     string
 	LogFormat    string
+
+	environ []string
 }
 
 // Peers is the part of the configuration with which containers find and authenticate each other.
@@ -63,7 +70,8 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 	e := Environment{
 		Peers: v.readPeers(), Name: cmp.Or(v.read("NAME"), shortName), Zone: shortenZone(v.read("ZONE")),
 		UsesCitus: v.readChoice("CITUS", "true", "false") == "true", ClientNames: splitList(v.read("CLIENT_NAMES")),
-		Database: cmp.Or(v.read("DATABASE"), "app"), Settings: strings.Fields(v.read("SETTINGS")),
+		Database: cmp.Or(v.read("DATABASE"), "app"), Declaration: v.readDeclaration(),
+		WALVolume: Volume(v.read("WAL_VOLUME")), environ: environ,
 		LogLevel:  v.readChoice("LOG_LEVEL", "info", "debug", "warn", "error"),
 		LogFormat: v.readChoice("LOG_FORMAT", "json", "text"),
 	}
@@ -74,7 +82,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 		v.require(hostPattern.MatchString(name) || net.ParseIP(name) != nil, "CLIENT_NAMES",
 			"%q is neither a DNS name in lower case nor an IP address", name)
 	}
-	v.checkSettings(e)
+	v.checkDatabase(e.Database)
 	e.StopWait, e.DNSCacheTime = v.readDuration("STOP_WAIT"), v.readDuration("DNS_CACHE_TIME")
 	v.read("PASS_ENVIRONMENT") // The agent uses this variable.
 	file := cmp.Or(v.read("CONFIG"), ImageVolume.ConfigFile())
@@ -226,13 +234,17 @@ func (v *variables) readGroup(e Environment) fsm.GroupID {
 	return fsm.GroupID(group)
 }
 
-func (v *variables) checkSettings(e Environment) {
-	settings := fsm.DefaultSettings()
-	err := fsm.ClusterSettings(&settings).Set("databases", e.Database)
-	v.addError("DATABASE", err)
-	v.addError("SETTINGS", e.assignSettings(&settings))
-	v.require(err != nil || slices.Contains(settings.Databases, e.Database), "DATABASE",
-		"%q must be one name, which MATRIARCH_SETTINGS includes if it sets databases", e.Database)
+func (v *variables) checkDatabase(name string) {
+	if v.require(sqlNamePattern.MatchString(name), "DATABASE", "%q must consist of a-z, 0-9 and _", name) {
+		v.addError("DATABASE", fsm.ClusterSettings(&fsm.Settings{}).Set("databases", name))
+	}
+}
+
+func (v *variables) readDeclaration() string {
+	if _, hasFile := v.unread["DECLARATION_FILE"]; !hasFile {
+		return ""
+	}
+	return v.readFile("DECLARATION_FILE", "the declaration")
 }
 
 func (v *variables) readAppUser() (name, password string) {
@@ -254,10 +266,33 @@ func (e Environment) listOtherHosts() []string {
 	return slices.DeleteFunc(slices.Clone(e.Hosts), func(host string) bool { return host == e.Host })
 }
 
-// assignSettings applies the assignments of MATRIARCH_SETTINGS to s.
-func (e Environment) assignSettings(s *fsm.Settings) (err error) {
-	for _, assignment := range e.Settings {
-		err = errors.Join(err, fsm.ClusterSettings(s).Assign(assignment))
+// reload returns a copy of e with the current list of peers, password and declaration.
+func (e Environment) reload() (Environment, error) {
+	v := newVariables(e.environ)
+	e.Hosts = v.readHosts()
+	e.AppUser, e.AppPassword = v.readAppUser()
+	e.Declaration = v.readDeclaration()
+	return e, errlist.Join(v.errs...)
+}
+
+// digestFiles returns a hash of the declaration, and of the application's role and password.
+func (e Environment) digestFiles() string {
+	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q%q%q", e.Declaration, e.AppUser, e.AppPassword)))
+}
+
+// awaitChange waits until the declaration or the password differs from that of e, but no longer than limit.
+func (e Environment) awaitChange(ctx context.Context, limit time.Duration) {
+	for end := time.Now().Add(limit); poll.Sleep(ctx, retryInterval) && time.Now().Before(end); {
+		if current, _ := e.reload(); current.digestFiles() != e.digestFiles() {
+			return
+		}
 	}
-	return err
+}
+
+func (e Environment) parseDeclaration() (declaration.Declaration, error) {
+	d, err := declaration.Parse(e.Declaration, e.Database, e.AppUser)
+	if err != nil {
+		return d, fmt.Errorf("invalid declaration: %w", err)
+	}
+	return d, nil
 }

@@ -6,51 +6,68 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/credentials"
-	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
-// ensureMember bootstraps or joins if the volume is empty. It waits for the other containers until ctx ends.
+// ensureMember bootstraps or joins if the volume is empty. Until ctx ends, it waits for the other containers, and for
+// the operator to correct a declaration from which no cluster can be created.
 func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg config.Config) error {
 	for !e.volume.stateDir().Exists() {
-		decision := discovery.DecideFirstStart(e.Status(), e.discovery.FetchStatuses(ctx, e.env.listOtherHosts()))
-		err := decision.Reason
+		env, err := e.env.reload()
+		if err != nil {
+			return err
+		}
+		others := e.discovery.FetchStatuses(ctx, env.listOtherHosts())
+		decision := discovery.DecideFirstStart(e.Status(), others)
+		err = decision.Reason
+		delay := retryInterval
 		switch decision.Action {
 		case discovery.Fail:
 			return err
 		case discovery.Bootstrap:
-			e.log.Info("creating a new cluster, because the volumes of all peers are empty")
-			settings := fsm.DefaultSettings()
-			settings.Databases = []string{e.env.Database}
-			if err := e.env.assignSettings(&settings); err != nil {
-				return err
+			e.reportFiles(env, errors.New("the cluster is being created"))
+			if err = e.bootstrap(ctx, enroller, cfg, env); err != nil {
+				e.log.Error("could not create the cluster", "error", err)
+				err, delay = declaration.FailedError{Err: err}, failureBackoff
 			}
-			settings.Backups = fsm.DefaultSettings().Backups // Creating a repository needs a running server.
-			return enroller.Bootstrap(ctx, cfg, settings)
 		case discovery.Join:
 			e.hasSeenCluster.Store(true)
-			err = e.joinThrough(ctx, decision.Members[rand.N(len(decision.Members))], enroller, cfg)
-			if err == nil || isRefusal(err) {
-				return err
-			}
+			member := decision.Members[rand.N(len(decision.Members))]
+			err = e.joinThrough(ctx, member, newInvitationRequest(env, others), enroller, cfg)
 		}
+		if err == nil || isRefusal(err) || e.volume.stateDir().Exists() {
+			return err
+		}
+		e.reportFiles(env, err)
 		e.startup.recordWait("join or create the cluster", err)
-		if !poll.Sleep(ctx, retryInterval) {
+		if env.awaitChange(ctx, delay); ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
 	return nil
+}
+
+// newInvitationRequest describes this container. The answers of the other peers are in the order of env.Hosts.
+func newInvitationRequest(env Environment, others []discovery.Answer) discovery.InvitationRequest {
+	earlier := others[:max(0, slices.Index(env.Hosts, env.Host))]
+	mayShareGroup := func(a discovery.Answer) bool { return a.Err != nil || a.Group == env.Group }
+	return discovery.InvitationRequest{
+		Member: discovery.Member{Name: env.Name, Host: env.Host, Group: env.Group}, UsesCitus: env.UsesCitus,
+		Database: env.Database, IsFirstOfGroup: !slices.ContainsFunc(earlier, mayShareGroup),
+	}
 }
 
 // isRefusal reports whether the cluster has refused a join, as opposed to being unable to answer.
@@ -59,11 +76,10 @@ func isRefusal(err error) bool {
 	return ops.IsError[*discovery.RefusedError](err) || hasAnswer && answer.Code == transport.CodeRefused
 }
 
-func (e *entryPoint) joinThrough(ctx context.Context, member string, enroller Enroller, cfg config.Config) error {
-	invitation, err := e.discovery.RequestInvitation(ctx, member, discovery.InvitationRequest{
-		Member: discovery.Member{Name: e.env.Name, Host: e.env.Host, Group: e.env.Group}, UsesCitus: e.env.UsesCitus,
-		Database: e.env.Database,
-	})
+func (e *entryPoint) joinThrough(
+	ctx context.Context, member string, request discovery.InvitationRequest, enroller Enroller, cfg config.Config,
+) error {
+	invitation, err := e.discovery.RequestInvitation(ctx, member, request)
 	if err != nil {
 		return err
 	}
@@ -98,7 +114,7 @@ func (e *entryPoint) Status() discovery.Status {
 	id, _ := dir.Load() // If the file is unreadable, HasSeenCluster still prevents a bootstrap.
 	status := discovery.Status{
 		Host: e.env.Host, FirstPeer: e.env.Hosts[0], ClusterID: id.ClusterID, IsStopping: e.isStopping.Load(),
-		IsTerminating:      e.isTerminating.Load(),
+		IsTerminating: e.isTerminating.Load(), Group: e.env.Group, Files: *e.files.Load(),
 		HasSeenCluster:     e.hasSeenCluster.Load() || exists(dir.File()) || exists(dir.PendingJoinFile()),
 		HasStartedRecently: time.Since(e.startedAt) < e.env.DNSCacheTime,
 	}
@@ -114,7 +130,11 @@ func hostOf(address string) string {
 	return host
 }
 
-const invitationTTL = 2 * time.Minute
+const (
+	invitationTTL = 2 * time.Minute
+	// restoreInvitationTTL applies to a container that uses its token only after it has restored a backup.
+	restoreInvitationTTL = 24 * time.Hour
+)
 
 // formatTokenID returns the ID of a node's join token. Each invitation replaces the previous token with that ID, so a
 // container that keeps failing does not fill the cluster state with tokens.
@@ -129,8 +149,15 @@ func (e *entryPoint) Invite(ctx context.Context, r discovery.InvitationRequest) 
 			return err
 		}
 		options := credentials.TokenOptions{ID: formatTokenID(r.Name), TTL: invitationTTL, Uses: 1}
+		mustRestore := status.State.Cluster.Origin.AwaitsGroup(r.Group)
+		if mustRestore {
+			if !r.IsFirstOfGroup {
+				return fmt.Errorf("the first container of group %d has not restored its backup yet", r.Group)
+			}
+			options.TTL = restoreInvitationTTL
+		}
 		token, err := credentials.CreateJoinToken(ctx, runner, status, options)
-		invitation = discovery.Invitation{Token: token.Text, NodeID: id}
+		invitation = discovery.Invitation{Token: token.Text, NodeID: id, MustRestore: mustRestore}
 		return err
 	})
 	return invitation, err

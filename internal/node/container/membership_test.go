@@ -49,3 +49,16 @@ func TestFindFormerNodeID(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheFirstContainerOfAGroupRestores(t *testing.T) {
+	env := Environment{Peers: Peers{Hosts: []string{"a", "b", "c"}}, Host: "b", Group: 1}
+	sameGroup := discovery.Answer{Status: discovery.Status{Group: 1}}
+	for _, tc := range []struct {
+		earlier discovery.Answer
+		want    bool
+	}{{discovery.Answer{}, true}, {sameGroup, false}, {discovery.Answer{Err: errNoLeader}, false}} {
+		if got := newInvitationRequest(env, []discovery.Answer{tc.earlier, sameGroup}).IsFirstOfGroup; got != tc.want {
+			t.Errorf("after %+v: got %t", tc.earlier, got)
+		}
+	}
+}

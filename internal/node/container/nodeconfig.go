@@ -55,6 +55,9 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	cfg.Advertise, cfg.API.Advertise = e.Host+":"+peerPort, e.Host+":"+apiPort
 	cfg.PostgreSQL.Advertise, cfg.Certificates.Names = e.Host+":"+postgresPort, e.ClientNames
 	cfg.Proxy.Primary.Listen, cfg.Proxy.Standby.Listen = "0.0.0.0:"+primaryProxyPort, "0.0.0.0:"+standbyProxyPort
+	if e.WALVolume != "" {
+		cfg.PostgreSQL.WALDir = e.WALVolume.path(stateDirName)
+	}
 	if e.UsesCitus {
 		cfg.Proxy.Worker.Listen = "0.0.0.0:" + workerProxyPort
 	}

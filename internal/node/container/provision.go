@@ -1,87 +1,98 @@
 package container
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/node/container/declaration"
+	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
 
 const (
-	// provisionTimeout bounds one attempt at a step, which may have to create a backup repository.
-	provisionTimeout = 2 * time.Minute
-	// maxProvisionInterval is the longest time between two attempts at a step.
-	maxProvisionInterval = 3 * time.Second
+	prepareTimeout = 30 * time.Second // for one attempt to prepare the application's role
+	applyTimeout   = 30 * time.Minute // for one attempt to apply the declaration, including a rolling restart
+	// recheckInterval is the longest time between two comparisons of the cluster with the container's files.
+	recheckInterval = 10 * time.Second
+	// failureBackoff is the time before a failed declaration is tried again, because an attempt may pause clients.
+	failureBackoff = time.Minute
 )
 
-var errRoleNotReplicated = errors.New("this standby has not received the role or its row in pg_dist_authinfo")
+// provisioner keeps the cluster in agreement with the container's declaration and password, which can change while the
+// container runs.
+type provisioner struct {
+	*entryPoint
 
-// provision runs the steps that remain after the agent has started, and then lets the container become ready. It
-// returns a refusedSettingsError, or nil.
-//
-// A standby becomes ready without the application's role. If a rolling update names a new role, the standby can create
-// it only after its promotion, and Kubernetes stops the old primary only after the standby is ready.
-func (e *entryPoint) provision(ctx context.Context, pgMajor int) error {
-	prepare := func(ctx context.Context, _ *ops.Runner, status view.Status) error {
-		return e.prepareDatabase(ctx, status.State, pgMajor)
-	}
-	for _, next := range []step{
-		{"reach the cluster", e.revokeInvitation},
-		{"apply MATRIARCH_SETTINGS", e.applySettings},
-		{"prepare the database", func(ctx context.Context, r *ops.Runner, s view.Status) error {
-			g := s.State.Groups[e.env.Group]
-			err := prepare(ctx, r, s)
-			if errors.Is(err, errRoleNotReplicated) && g.IsOpen() && s.State.Name(g.Lease.Holder) != e.env.Name {
-				return nil
-			}
-			return err
-		}},
-	} {
-		if err := e.repeatStep(ctx, e.startup, next); err != nil {
-			return err
-		}
-	}
-	if ctx.Err() == nil {
-		if err := e.volume.saveAcceptedVariables(e.env); err != nil {
-			e.log.Warn("could not record the container's variables on its volume", "error", err)
-		}
-	}
-	e.startup.finish()
-	return e.repeatStep(ctx, newWaitTracker(e.log), step{"receive or create the application's role", prepare})
+	pgMajor int
+	applier declaration.Applier
+	failure error // why the current declaration has failed, or nil
+	retryAt time.Time
 }
 
-// step is a part of provisioning that may be repeated.
-type step struct {
-	name string
-	run  func(context.Context, *ops.Runner, view.Status) error
+// provision runs a provisioner until ctx ends.
+func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
+	p := &provisioner{entryPoint: e, pgMajor: pgMajor}
+	p.applier.InDatabase = p.inDatabase
+	waits := newWaitTracker(e.log)
+	for ctx.Err() == nil {
+		env, err := e.env.reload()
+		if env.digestFiles() != e.files.Load().Digest {
+			p.failure = nil
+			e.reportFiles(env, errNotApplied)
+		}
+		if err == nil {
+			err = e.withCluster(ctx, func(r *ops.Runner, s view.Status) error { return p.reconcile(ctx, r, s, env) })
+		}
+		e.reportFiles(env, err)
+		if err == nil {
+			waits.finish()
+			env.awaitChange(ctx, recheckInterval)
+		} else {
+			waits.recordWait(provisionStep, err)
+			poll.Sleep(ctx, retryInterval)
+		}
+	}
 }
 
-// repeatStep runs a step until it succeeds or ctx ends, and records each failure in waits. It gives up only for a
-// refusedSettingsError, which it returns, and not while an operator is repairing the node.
-func (e *entryPoint) repeatStep(ctx context.Context, waits *waitTracker, s step) error {
-	for began := time.Now(); ctx.Err() == nil; {
-		attemptCtx, cancel := context.WithTimeout(ctx, provisionTimeout)
-		err := e.withCluster(attemptCtx, func(r *ops.Runner, st view.Status) error { return s.run(attemptCtx, r, st) })
-		cancel()
-		if err == nil || ops.IsError[refusedSettingsError](err) && !exists(e.volume.path(noAgentFileName)) {
-			return err
-		}
-		waits.recordWait(s.name, err)
-		poll.Sleep(ctx, min(retryInterval+time.Since(began)/20, maxProvisionInterval))
+const provisionStep = "apply the declaration and the password"
+
+var errNotApplied = errors.New("the declaration is not applied yet: see the log of the coordinator's primary")
+
+// reportFiles publishes which files this container has. The argument obstacle says why they are not in effect.
+func (e *entryPoint) reportFiles(env Environment, obstacle error) {
+	files := discovery.Files{Digest: env.digestFiles(), HasFailed: ops.IsError[declaration.FailedError](obstacle)}
+	if obstacle != nil {
+		files.Obstacle = obstacle.Error()
 	}
-	return nil
+	e.files.Store(&files)
+}
+
+// reconcile does this node's share of the work, and returns nil if the files of env are in effect. Once the cluster
+// has applied its first declaration, readiness no longer depends on the declaration, so a bad one stops no node.
+func (p *provisioner) reconcile(ctx context.Context, r *ops.Runner, status view.Status, env Environment) error {
+	if err := p.revokeInvitation(ctx, r, status); err != nil {
+		return err
+	}
+	err := p.prepareServer(ctx, status.State, env)
+	isPrepared := err == nil || errors.Is(err, discovery.ErrFilesDiffer)
+	if isPrepared && status.State.Cluster.Declaration.IsInitialized && p.startup.checkFinished() != nil {
+		if err := p.volume.saveDatabaseName(env.Database); err != nil {
+			p.log.Warn("could not record the database's name on the volume", "error", err)
+		}
+		p.startup.finish()
+	}
+	return errors.Join(err, p.applyDeclaration(ctx, r, status, env))
 }
 
 // revokeInvitation revokes the token with which this node has joined. A rejoin does not use that token up.
@@ -93,26 +104,51 @@ func (e *entryPoint) revokeInvitation(ctx context.Context, r *ops.Runner, status
 	return r.Submit(ctx, fsm.TokenDrop{ID: id})
 }
 
-// applySettings makes the cluster's settings agree with the environment. Only the first peer does so, because the
-// containers have different environments during a rolling update.
-func (e *entryPoint) applySettings(ctx context.Context, r *ops.Runner, status view.Status) error {
-	if !e.env.isFirstPeer() {
-		return nil
-	}
-	if err := e.env.checkSettingsChange(e.volume.readAcceptedVariables(), status.State); err != nil {
+// applyDeclaration returns nil if the declaration is in effect. Only the coordinator's primary applies it.
+func (p *provisioner) applyDeclaration(ctx context.Context, r *ops.Runner, status view.Status, env Environment) error {
+	d, err := env.parseDeclaration()
+	if err != nil || d.IsApplied(status.State) {
 		return err
 	}
-	current, wanted := status.State.Cluster.Settings, status.State.Cluster.Settings
-	err := e.env.assignSettings(&wanted)
-	if err != nil || maps.Equal(fsm.ClusterSettings(&current).Values(), fsm.ClusterSettings(&wanted).Values()) {
+	if primary, _ := status.State.Primary(0); primary.Name != env.Name {
+		return errNotApplied
+	}
+	answers := p.discovery.FetchStatuses(ctx, env.Hosts)
+	obstacle := discovery.CheckNoRollingUpdate(answers)
+	if !status.State.Cluster.Declaration.IsInitialized {
+		obstacle = checkClusterFormed(status.State, env.Hosts)
+	}
+	if err := cmp.Or(obstacle, discovery.CheckSameFiles(env.digestFiles(), answers)); err != nil {
+		p.failure = nil // The new containers may have what was missing.
 		return err
 	}
-	isNewRepository := wanted.Backups.Tool != current.Backups.Tool || wanted.Backups.Name != current.Backups.Name
-	options := ops.ConfigOptions{CreateRepository: isNewRepository, HasNoForceFlag: true}
-	if err := r.ChangeSettings(ctx, status, e.env.assignSettings, options); err != nil {
-		return err
+	if p.failure != nil && time.Now().Before(p.retryAt) {
+		return p.failure
 	}
-	e.log.Info("changed the cluster's settings to agree with MATRIARCH_SETTINGS", "settings", e.env.Settings)
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	err = p.applier.Apply(ctx, r, status, d)
+	if err == nil {
+		p.log.Info("applied the declaration")
+	} else if ops.IsError[declaration.FailedError](err) {
+		p.failure, p.retryAt = err, time.Now().Add(failureBackoff)
+	}
+	return err
+}
+
+// checkClusterFormed returns an error unless all hosts run PostgreSQL, and all groups of a backup are restored.
+func checkClusterFormed(s *fsm.State, hosts []string) error {
+	for _, host := range hosts {
+		if !slices.ContainsFunc(s.Servers(), func(n fsm.Node) bool {
+			primary, _ := s.Primary(n.Group)
+			return hostOf(n.Peer) == host && (n.ID == primary.ID || n.Report.IsFollowing())
+		}) {
+			return fmt.Errorf("%s does not run PostgreSQL yet", host)
+		}
+	}
+	if awaited := s.Cluster.Origin.Awaited; len(awaited) > 0 {
+		return fmt.Errorf("the backup also has the worker groups %v: add containers for them", awaited)
+	}
 	return nil
 }
 
@@ -125,78 +161,73 @@ func checkDatabaseIsManaged(s *fsm.State, database string) error {
 	return nil
 }
 
-// prepareDatabase returns nil once the local server has the application's role and, on a Citus worker, is registered
-// with the coordinator. A table that is distributed earlier would get no shards on this worker.
-func (e *entryPoint) prepareDatabase(ctx context.Context, s *fsm.State, pgMajor int) error {
-	if g := s.Groups[e.env.Group]; g.Retired || g.Lost {
+// prepareServer returns nil once the local server is registered with Citus and, if it is a primary, has the
+// application's role.
+func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Environment) error {
+	if g := s.Groups[env.Group]; g.Retired || g.Lost {
 		return nil
 	}
-	if err := checkDatabaseIsManaged(s, e.env.Database); err != nil {
+	if err := checkDatabaseIsManaged(s, env.Database); err != nil {
 		return err
 	}
-	pg := e.config.Load().PostgreSQL
-	session := pgformat.Session(pgMajor, map[string]string{
-		"citus.enable_ddl_propagation": "off",   // Each group creates the role itself.
+	primary, hasPrimary := s.Primary(env.Group)
+	if !hasPrimary {
+		return s.Label(env.Group).Errorf("{group} has no primary")
+	}
+	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
+	defer cancel()
+	return p.inDatabase(ctx, env.Database, func(conn *pgx.Conn) error {
+		err := declaration.CheckRegistered(ctx, conn, s, []fsm.GroupID{env.Group})
+		if err != nil || env.AppUser == "" || primary.Name != env.Name {
+			return err
+		}
+		if err := p.ensureAppUser(ctx, conn, s, env); err != nil {
+			return fmt.Errorf("could not prepare role %s: %w", env.AppUser, err)
+		}
+		return nil
+	})
+}
+
+// inDatabase calls use with a superuser's session in a database of the local server.
+func (p *provisioner) inDatabase(ctx context.Context, database string, use func(*pgx.Conn) error) error {
+	pg := p.config.Load().PostgreSQL
+	session := pgformat.Session(p.pgMajor, map[string]string{
+		"citus.enable_ddl_propagation": "off",   // Each group maintains the application's role itself.
 		"log_error_verbosity":          "terse", // The context of an error could quote the password.
 	})
 	conn, err := pgx.Connect(ctx, pgformat.Conninfo{
-		"host": pg.SocketDir, "port": postgresPort, "user": pg.Superuser, "dbname": e.env.Database,
+		"host": pg.SocketDir, "port": postgresPort, "user": pg.Superuser, "dbname": database,
 		"application_name": "matriarch entry point", "options": pgformat.Options(session),
 	}.String())
 	if err != nil {
 		return err
 	}
 	defer pgxutil.Close(conn)
-	if e.env.AppUser != "" {
-		if err := ensureAppUser(ctx, conn, e.env); err != nil {
-			return fmt.Errorf("could not prepare role %s: %w", e.env.AppUser, err)
-		}
-	}
-	if !e.env.UsesCitus {
-		return nil
-	}
-	found, err := conn.Exec(ctx, "SELECT FROM pg_dist_node WHERE groupid = $1 AND isactive", int(e.env.Group))
-	if err == nil && found.RowsAffected() == 0 {
-		return fmt.Errorf("group %d is not registered with Citus yet: see 'matriarch citus status'", e.env.Group)
-	}
-	return err
+	return use(conn)
 }
 
-// ensureAppUser creates the application's role if it is missing. With Citus it also stores the password with which the
-// role connects to other nodes. It never changes an existing password. On a standby it only checks.
-func ensureAppUser(ctx context.Context, conn *pgx.Conn, e Environment) error {
-	var isStandby, hasRole, needsAuthinfo bool
-	err := conn.QueryRow(ctx, "SELECT pg_is_in_recovery(), EXISTS (SELECT FROM pg_roles WHERE rolname = $1)",
-		e.AppUser).Scan(&isStandby, &hasRole)
-	if err == nil && e.UsesCitus {
-		err = conn.QueryRow(ctx, "SELECT NOT EXISTS (SELECT FROM pg_dist_authinfo WHERE rolename = $1)",
-			e.AppUser).Scan(&needsAuthinfo)
-	}
-	switch {
-	case err != nil || hasRole && !needsAuthinfo:
-		return err
-	case isStandby:
-		return errRoleNotReplicated
-	}
-	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) (err error) {
-		if !hasRole {
-			err = createAppUser(ctx, tx, e)
-		}
-		if err == nil && needsAuthinfo { // COPY keeps the password out of the statement, which may be logged.
-			row := []any{0, e.AppUser, pgformat.Conninfo{"password": e.AppPassword}.String()}
-			_, err = tx.CopyFrom(ctx, pgx.Identifier{"pg_dist_authinfo"}, []string{"nodeid", "rolename", "authinfo"},
-				pgx.CopyFromRows([][]any{row}))
-		}
-		return err
-	})
-}
-
-func createAppUser(ctx context.Context, tx pgx.Tx, e Environment) error {
-	_, err := tx.Exec(ctx, fmt.Sprintf(`CREATE ROLE %[1]s LOGIN;
-		GRANT ALL ON DATABASE %[2]s TO %[1]s; GRANT ALL ON SCHEMA public TO %[1]s`,
-		pgformat.QuoteIdent(e.AppUser), pgformat.QuoteIdent(e.Database)))
+// AwaitFilesApplied waits until all containers have this container's declaration and password, and both are in effect.
+// It returns an error if a container reports a failure. It calls onWait with each new reason for waiting.
+func AwaitFilesApplied(ctx context.Context, environ []string, onWait func(reason string)) error {
+	peers, err := ParsePeers(environ)
 	if err != nil {
 		return err
 	}
-	return host.StorePassword(ctx, tx, e.AppUser, e.AppPassword)
+	client := discovery.NewClient(peers.Key, discoveryPort)
+	var lastReason string
+	return poll.Until(ctx, time.Second, func() (bool, error) {
+		env, err := Environment{environ: environ}.reload()
+		if err != nil {
+			return false, err
+		}
+		isFinal, err := discovery.CheckFilesApplied(env.digestFiles(), client.FetchStatuses(ctx, env.Hosts))
+		if isFinal {
+			return true, err
+		}
+		if err.Error() != lastReason {
+			lastReason = err.Error()
+			onWait(lastReason)
+		}
+		return false, nil
+	})
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/durable"
 	"matriarch/internal/util/poll"
 )
 
@@ -30,8 +31,8 @@ const ImageVolume Volume = "/var/lib/matriarch"
 const (
 	stateDirName = "node"
 	lockFileName = "lock"
-	// This file in the state directory holds acceptedVariables.
-	variablesFileName = "variables.json"
+	// This file in the state directory has the value of MATRIARCH_DATABASE with which the node last became ready.
+	databaseFileName = "database"
 	// While this file exists, the entry point does not start the agent, so that an operator can run 'matriarch
 	// recover'.
 	noAgentFileName = "no-agent"
@@ -83,7 +84,32 @@ func (v Volume) checkContents(e Environment) error {
 		return fmt.Errorf("the volume at %s was created with MATRIARCH_GROUP=%d and MATRIARCH_CITUS=%t, which "+
 			"cannot change: restore these values", v, id.Fixed.Group, id.Fixed.Citus)
 	}
+	d, _ := e.parseDeclaration() // An invalid declaration must not stop a member.
+	// Bootstrap and join write the configuration file after they have moved the restored data into place.
+	if d.Restore.From != "" && !exists(v.ConfigFile()) {
+		return fmt.Errorf("the restore onto the volume at %s was interrupted: start again with empty volumes", v)
+	}
+	former, err := os.ReadFile(v.path(stateDirName, databaseFileName))
+	if err == nil && string(former) != e.Database && !slices.Contains(d.Databases, e.Database) {
+		return fmt.Errorf("MATRIARCH_DATABASE has changed from %s to %s: restore the former value, or first add the "+
+			"new one to the declaration's databases", former, e.Database)
+	}
 	return nil
+}
+
+func (v Volume) saveDatabaseName(name string) error {
+	return durable.WritePrivateFile(v.path(stateDirName, databaseFileName), []byte(name))
+}
+
+// prepareForWAL creates the node's directory on a separate volume for WAL. It does nothing if v is empty.
+func (v Volume) prepareForWAL() error {
+	if v == "" {
+		return nil
+	}
+	if err := v.checkMounted(); err != nil {
+		return err
+	}
+	return errors.Join(os.MkdirAll(v.path(stateDirName), 0o700), v.restorePermissions())
 }
 
 // checkEmpty returns an error if a volume without a node's identity has data. It permits the files that an interrupted

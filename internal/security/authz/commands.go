@@ -48,6 +48,7 @@ var commandRules = []rpc.Rule{
 		func(_ rpc.Request, c fsm.ConfigChange) bool { return len(fsm.Parts(c)) == len(c.Parameters) }),
 	allow[fsm.ConfigChange](rpc.AdminLevel, "change settings, parameters and replication slots together").
 		AuditedAs(fsm.AuditConfigChange),
+	allow[fsm.DeclarationPut](rpc.AdminLevel, "record which declaration the containers have applied"),
 	allow[fsm.TakeoverSuccessorSet](rpc.AdminLevel, "replace a lost primary while a takeover is undone"),
 	allow[fsm.TakeoverMove](rpc.AdminLevel, "advance or undo the takeover of a Patroni cluster"),
 	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs(fsm.AuditTokenPut),

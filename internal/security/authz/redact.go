@@ -29,6 +29,7 @@ func RedactStatus(st view.Status) view.Status {
 		return st
 	}
 	state := *st.State
+	state.Cluster.Declaration.Digest = "" // The digest would confirm a guess of a hidden value.
 	params := &state.Cluster.Parameters
 	params.Scopes, params.Changes = maps.Clone(params.Scopes), slices.Clone(params.Changes)
 	for scope, p := range params.Scopes {

@@ -38,9 +38,47 @@ localhost
 {{- range .Values.service.clientNames }} {{ . }}{{ end }}
 {{- end }}
 
-{{- define "matriarch.settings" -}}
-{{- if .Values.backup.enabled }}backup=pgbackrest{{ end }}
-{{- range $key, $value := .Values.settings }} {{ $key }}={{ $value }}{{ end }}
+{{- define "matriarch.backupName" -}}
+{{ .Values.backup.name | default .Release.Name }}
+{{- end }}
+
+{{/* The contents of MATRIARCH_DECLARATION_FILE. Helm may keep a key that was set to null, which is omitted here. */}}
+{{- define "matriarch.declaration" -}}
+{{- $declaration := pick .Values "hba" "databases" "extensions" "initSQL" "restore" }}
+{{- $_ := set $declaration "backup" (dict "enabled" .Values.backup.enabled "name" (include "matriarch.backupName" .)) }}
+{{- range $section := list "settings" "parameters" "workerParameters" }}
+{{- $values := dict }}
+{{- range $key, $value := get $.Values $section | default dict }}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $values $key $value }}{{ end }}
+{{- end }}
+{{- $_ := set $declaration $section $values }}
+{{- end }}
+{{- toYaml $declaration }}
+{{- end }}
+
+{{/*
+The application's connection URI. It names the coordinators' pods after the Service, because the Service leads to the
+pods of a lost node for up to a minute. It has no password, so that it cannot disagree with app-password.
+*/}}
+{{- define "matriarch.uri" -}}
+postgresql://{{ .Values.appUser }}@{{ .Release.Name }}-primary.{{ .Release.Namespace }}:5432
+{{- range slice (include "matriarch.peers" . | trim | splitList "\n") 0 (int .Values.coordinator.replicas) -}}
+,{{ . }}:6432
+{{- end -}}
+/{{ .Values.database }}?sslmode=require&connect_timeout=2
+{{- end }}
+
+{{- define "matriarch.serviceAccountName" -}}
+{{ .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary .Release.Name "default") }}
+{{- end }}
+
+{{/* The variables that name the files in the volumes config and secrets. */}}
+{{- define "matriarch.fileVariables" -}}
+- {name: MATRIARCH_PEERS_FILE, value: /etc/matriarch/config/peers}
+- {name: MATRIARCH_DECLARATION_FILE, value: /etc/matriarch/config/declaration.yaml}
+- {name: MATRIARCH_CLUSTER_SECRET_FILE, value: /etc/matriarch/secrets/cluster-secret}
+- {name: MATRIARCH_APP_USER, value: {{ .Values.appUser | quote }}}
+- {name: MATRIARCH_APP_PASSWORD_FILE, value: /etc/matriarch/secrets/app-password}
 {{- end }}
 
 {{- define "matriarch.secretName" -}}

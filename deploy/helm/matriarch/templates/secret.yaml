@@ -13,3 +13,11 @@ data:
   {{ . }}: {{ get $current . | default (randAlphaNum 43 | b64enc) | quote }}
   {{- end }}
 {{- end }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}-connection
+  labels: {{- include "matriarch.labels" . | nindent 4 }}
+data:
+  uri: {{ include "matriarch.uri" . | b64enc | quote }}

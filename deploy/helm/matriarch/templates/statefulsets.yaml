@@ -4,12 +4,21 @@
 {{- $_ := set $selector "app.kubernetes.io/component" $group.component }}
 {{- $_ := set $selector "matriarch/group" (toString $group.number) }}
 {{- $sameGroup := dict "labelSelector" (dict "matchLabels" $selector) "topologyKey" $.Values.antiAffinity.topologyKey }}
+{{- /* Kubernetes would refuse other sizes too, but with an obscure error, and after Helm has changed other objects. */}}
+{{- $sizes := printf "%s %s" $values.storage.size $values.walStorage.size | trim }}
+{{- $existing := lookup "apps/v1" "StatefulSet" $.Release.Namespace $group.name }}
+{{- $formerSizes := dig "metadata" "annotations" "matriarch/volume-sizes" $sizes $existing }}
+{{- if ne $sizes $formerSizes }}
+{{- $format := "cannot change the volumes of StatefulSet %s from %q to %q: see 'Enlarge a volume' in %s" }}
+{{- fail (printf $format $group.name $formerSizes $sizes "docs/guide/containers.md") }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $group.name }}
   labels: {{- include "matriarch.labels" $ | nindent 4 }}
+  annotations: {matriarch/volume-sizes: {{ quote $sizes }}}
 spec:
   serviceName: {{ $.Release.Name }}-nodes
   replicas: {{ $values.replicas }}
@@ -18,10 +27,11 @@ spec:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- toYaml $selector | nindent 8 }}
+      labels: {{- merge (dict) $selector ($.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations: {{ toJson $.Values.podAnnotations }}
     spec:
       {{- include "matriarch.pod" $ | nindent 6 }}
+      serviceAccountName: {{ include "matriarch.serviceAccountName" $ | quote }}
       terminationGracePeriodSeconds: {{ add $.Values.stopWaitSeconds 180 }}
       priorityClassName: {{ $.Values.priorityClassName | quote }}
       nodeSelector: {{ toJson $values.nodeSelector }}
@@ -41,20 +51,20 @@ spec:
             - {name: MATRIARCH_CITUS, value: "{{ $.Values.citus }}"}
             # The Kubernetes node is the failure zone, so that the Raft votes are spread over the nodes.
             - {name: MATRIARCH_ZONE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: MATRIARCH_PEERS_FILE, value: /etc/matriarch/peers/peers}
-            - {name: MATRIARCH_CLUSTER_SECRET_FILE, value: /etc/matriarch/secrets/cluster-secret}
+            {{- include "matriarch.fileVariables" $ | nindent 12 }}
             - {name: MATRIARCH_DATABASE, value: {{ $.Values.database | quote }}}
-            - {name: MATRIARCH_APP_USER, value: {{ $.Values.appUser | quote }}}
-            - {name: MATRIARCH_APP_PASSWORD_FILE, value: /etc/matriarch/secrets/app-password}
             - {name: MATRIARCH_CLIENT_NAMES, value: {{ include "matriarch.clientNames" $ | quote }}}
             - {name: MATRIARCH_STOP_WAIT, value: {{ $.Values.stopWaitSeconds }}s}
             - {name: MATRIARCH_DNS_CACHE_TIME, value: {{ $.Values.dnsCacheSeconds }}s}
             - {name: MATRIARCH_LOG_LEVEL, value: {{ $.Values.logLevel }}}
-            {{- if eq $group.component "coordinator" }}
-            - {name: MATRIARCH_SETTINGS, value: {{ include "matriarch.settings" $ | quote }}}
+            {{- if $values.walStorage.size }}
+            - {name: MATRIARCH_WAL_VOLUME, value: /var/lib/matriarch-wal}
             {{- end }}
-            {{- if $.Values.backup.enabled }}
+            {{- if $.Values.backup.configSecret }}
             - {name: PGBACKREST_CONFIG, value: /etc/pgbackrest/pgbackrest.conf}
+            {{- end }}
+            {{- range $.Values.extraEnv }}
+            - {{ toJson . }}
             {{- end }}
           ports:
             - {name: postgresql, containerPort: 5432}
@@ -78,37 +88,50 @@ spec:
           resources: {{ toJson $values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/matriarch}
-            - {name: peers, mountPath: /etc/matriarch/peers, readOnly: true}
+            - {name: config, mountPath: /etc/matriarch/config, readOnly: true}
             - {name: secrets, mountPath: /etc/matriarch/secrets, readOnly: true}
             - {name: shared-memory, mountPath: /dev/shm}
             - {name: tmp, mountPath: /tmp}
-            {{- if $.Values.backup.enabled }}
+            {{- if $.Values.backup.configSecret }}
             - {name: backup-config, mountPath: /etc/pgbackrest, readOnly: true}
             {{- if $.Values.backup.existingClaim }}
             - {name: backup, mountPath: /backup}
             {{- end }}
             {{- end }}
+            {{- if $values.walStorage.size }}
+            - {name: wal, mountPath: /var/lib/matriarch-wal}
+            {{- end }}
+            {{- range $.Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
-        - {name: peers, configMap: {name: {{ $.Release.Name }}-peers}}
+        - {name: config, configMap: {name: {{ $.Release.Name }}-config}}
         - {name: secrets, secret: {secretName: {{ include "matriarch.secretName" $ | quote }}, defaultMode: 0440}}
         - {name: shared-memory, emptyDir: {medium: Memory, sizeLimit: {{ $.Values.sharedMemory }}}}
         - {name: tmp, emptyDir: {}}
-        {{- if $.Values.backup.enabled }}
+        {{- if $.Values.backup.configSecret }}
         - {name: backup-config, secret: {secretName: {{ $.Values.backup.configSecret | quote }}, defaultMode: 0440}}
         {{- with $.Values.backup.existingClaim }}
         - {name: backup, persistentVolumeClaim: {claimName: {{ quote . }}}}
         {{- end }}
         {{- end }}
+        {{- range $.Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
+    {{- range $name, $storage := dict "data" $values.storage "wal" $values.walStorage }}
+    {{- if $storage.size }}
     - apiVersion: v1
       kind: PersistentVolumeClaim
-      metadata: {name: data}
+      metadata: {name: {{ $name }}}
       spec:
         accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: {{ $values.storage.size }}}}
-        {{- with $values.storage.className }}
+        resources: {requests: {storage: {{ $storage.size }}}}
+        {{- with $storage.className }}
         storageClassName: {{ quote . }}
         {{- end }}
+    {{- end }}
+    {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -5,12 +5,27 @@
 {{- if and (not .Values.citus) .Values.workers.groups }}
 {{- fail "workers.groups must be 0 if citus is false" }}
 {{- end }}
-{{- if lt (add .Values.coordinator.replicas (mul .Values.workers.groups .Values.workers.replicas)) 3 }}
-{{- fail "the cluster needs at least three pods, or Raft cannot survive the loss of one" }}
+{{- if eq (add .Values.coordinator.replicas (mul .Values.workers.groups .Values.workers.replicas)) 2 }}
+{{- fail "the cluster needs at least three pods, or Raft cannot survive the loss of one; for development, use one" }}
 {{- end }}
 {{- if and .Values.backup.enabled (not .Values.backup.configSecret) }}
 {{- fail "backup.enabled needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
 {{- end }}
 {{- if regexMatch "^(postgres|public|none|pg_.*|matriarch(_.*)?)$" .Values.appUser }}
 {{- fail (printf "appUser: the role name %s is reserved" .Values.appUser) }}
+{{- end }}
+{{- if and .Values.restore.from (not .Values.backup.configSecret) }}
+{{- fail "restore.from needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
+{{- end }}
+{{- if and (or .Values.restore.to .Values.restore.timelines) (not .Values.restore.from) }}
+{{- fail "restore.to and restore.timelines need restore.from, the backup.name of the original cluster" }}
+{{- end }}
+{{- if and .Values.backup.enabled (eq (toString .Values.restore.from) (include "matriarch.backupName" .)) }}
+{{- $format := "a restored cluster cannot add to the backups of %s: set backup.name to a new name, such as %[1]s2" }}
+{{- fail (printf $format .Values.restore.from) }}
+{{- end }}
+{{- /* Without access to Kubernetes, lookup returns nothing, not even an empty list. */}}
+{{- if and (not .Values.existingSecret) (not (lookup "v1" "ConfigMap" .Release.Namespace "")) }}
+{{- $problem := "cannot generate secrets without access to Kubernetes, because they would replace a running release's" }}
+{{- fail (printf "%s: set existingSecret to a Secret with the keys cluster-secret and app-password" $problem) }}
 {{- end }}

@@ -23,6 +23,9 @@ type Status struct {
 	FirstPeer string `json:"first_peer"` // the host that may bootstrap, according to this container's list of peers
 	ClusterID string `json:"cluster_id"` // empty unless the volume belongs to a cluster
 
+	Group fsm.GroupID `json:"group"`
+	Files Files       `json:"files"`
+
 	// HasSeenCluster means that the container has found a member, and may be in the middle of joining.
 	HasSeenCluster bool `json:"has_seen_cluster"`
 	// HasStartedRecently means that the container has started so recently that DNS caches may have its former address.
@@ -48,12 +51,16 @@ type InvitationRequest struct {
 
 	UsesCitus bool   `json:"uses_citus"`
 	Database  string `json:"database"`
+	// IsFirstOfGroup means that no container of the same group precedes this one in the list of peers.
+	IsFirstOfGroup bool `json:"is_first_of_group"`
 }
 
 // Invitation lets one container join the cluster.
 type Invitation struct {
 	Token  string     `json:"token"`   // an encoded join token, including its secret
 	NodeID fsm.NodeID `json:"node_id"` // the ID of the member that has lost its volume, or empty for a new node
+	// MustRestore means that the container must first restore its worker group from the backups.
+	MustRestore bool `json:"must_restore"`
 }
 
 // RefusedError means that an InvitationRequest contradicts the cluster, so that repeating it is useless.

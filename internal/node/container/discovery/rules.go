@@ -103,7 +103,8 @@ func CheckSameCluster(clusterID string, others []Answer) error {
 }
 
 // CheckNoMemberOmitted returns an error if the cluster has a database node that a new list of peers omits. The
-// argument answers has one entry for each host of the new list. It is also an error if the members are unknown.
+// argument answers has one entry for each host of the new list. It is also an error if a cluster may exist
+// whose members are unknown.
 func CheckNoMemberOmitted(answers []Answer) error {
 	hosts := listHosts(answers, func(Answer) bool { return true })
 	var members []Member
@@ -114,7 +115,8 @@ func CheckNoMemberOmitted(answers []Answer) error {
 			failures = append(failures, fmt.Errorf("%s: %w", a.Host, a.Err))
 		}
 	}
-	if len(members) == 0 {
+	mayHaveCluster := slices.ContainsFunc(answers, func(a Answer) bool { return a.Err != nil || a.HasSeenCluster })
+	if len(members) == 0 && mayHaveCluster {
 		return errlist.Join(append(failures, errors.New("could not list the cluster's members, because none of "+
 			"them answers: if the change removes no node, skip this check (helm upgrade --no-hooks)"))...)
 	}

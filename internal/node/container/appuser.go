@@ -1,0 +1,67 @@
+package container
+
+import (
+	"context"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus"
+	"matriarch/fsm"
+	"matriarch/internal/node/container/declaration"
+	"matriarch/internal/node/container/discovery"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+)
+
+// ensureAppUser creates the application's role on the local primary if it is missing, and gives it the password of env.
+// The session conn is in the application's database.
+//
+// The role gets no password before the first-start SQL has run, so it cannot create objects that this SQL would run as
+// a superuser. A password is replaced only when all containers have the new one, so that all groups change together.
+func (p *provisioner) ensureAppUser(ctx context.Context, conn *pgx.Conn, s *fsm.State, env Environment) error {
+	var verifier string
+	err := conn.QueryRow(ctx, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = $1", env.AppUser).
+		Scan(&verifier)
+	if errors.Is(err, pgx.ErrNoRows) {
+		_, err = conn.Exec(ctx, "CREATE ROLE "+pgformat.QuoteIdent(env.AppUser)+" LOGIN;"+
+			declaration.FormatGrants(env.AppUser, env.Database))
+	}
+	if err != nil || !s.Cluster.Declaration.IsInitialized {
+		return err
+	}
+	if !host.VerifierMatches(verifier, env.AppPassword) {
+		err := discovery.CheckSameFiles(env.digestFiles(), p.discovery.FetchStatuses(ctx, env.listOtherHosts()))
+		if err != nil && verifier != "" {
+			return err
+		}
+		store := func(tx pgx.Tx) error { return host.StorePassword(ctx, tx, env.AppUser, env.AppPassword) }
+		if err := pgx.BeginFunc(ctx, conn, store); err != nil {
+			return err
+		}
+		p.log.Info("set the role's password to that of MATRIARCH_APP_PASSWORD_FILE", "role", env.AppUser)
+	}
+	if !env.UsesCitus {
+		return nil
+	}
+	return p.storeCitusPassword(ctx, conn, s, env)
+}
+
+// storeCitusPassword makes the application's role log in to other nodes with its password, in every managed database.
+func (p *provisioner) storeCitusPassword(ctx context.Context, conn *pgx.Conn, s *fsm.State, env Environment) error {
+	var databases []string
+	var usesCertificates bool
+	err := conn.QueryRow(ctx, `SELECT ARRAY(SELECT datname::text FROM pg_database
+			WHERE datname = ANY ($1::text[]) AND datallowconn),
+		EXISTS (SELECT FROM pg_auth_members WHERE roleid = to_regrole($2) AND member = to_regrole($3))`,
+		s.Cluster.Settings.Databases, pgformat.LinkRole, env.AppUser).Scan(&databases, &usesCertificates)
+	if err == nil && usesCertificates { // A restore grants this role, whose members cannot log in through a proxy.
+		_, err = conn.Exec(ctx, "REVOKE "+pgformat.LinkRole+" FROM "+pgformat.QuoteIdent(env.AppUser))
+	}
+	for _, database := range databases {
+		err = errors.Join(err, p.inDatabase(ctx, database, func(c *pgx.Conn) error {
+			return citus.StoreLocalPassword(ctx, c, env.AppUser, env.AppPassword)
+		}))
+	}
+	return err
+}

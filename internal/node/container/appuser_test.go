@@ -1,0 +1,48 @@
+package container
+
+import (
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/test/harness/pgtest"
+)
+
+func TestMain(m *testing.M) { pgtest.Main(m) }
+
+func TestAppUserPasswordIsNotLogged(t *testing.T) {
+	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_statement"] = "all" })
+	env, state := Environment{AppUser: "app", AppPassword: "first", Database: "postgres"}, fsm.NewState()
+	provisioner := provisioner{entryPoint: &entryPoint{log: slog.New(slog.DiscardHandler)}}
+	ensure := func() (verifier string) {
+		p.Must(p.Sessions.WithConn(p.Ctx(), "create the role", func(c *pgx.Conn) error {
+			return provisioner.ensureAppUser(p.Ctx(), c, state, env)
+		}))
+		return pgtest.Value[string](p, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = 'app'")
+	}
+	if ensure() != "" {
+		t.Error("the role can log in before the first-start SQL has run")
+	}
+	state.Cluster.Declaration.IsInitialized = true
+	var verifier string
+	for _, env.AppPassword = range []string{"first", "very secret"} {
+		if verifier = ensure(); !host.VerifierMatches(verifier, env.AppPassword) {
+			t.Errorf("the role does not have the password %q", env.AppPassword)
+		}
+	}
+	if ensure() != verifier {
+		t.Error("an unchanged password got a new verifier")
+	}
+	log, err := os.ReadFile(p.Host.ServerLogFile)
+	p.Must(err)
+	for text, want := range map[string]bool{`CREATE ROLE "app"`: true, verifier: false, env.AppPassword: false} {
+		if got := strings.Contains(string(log), text); got != want {
+			t.Errorf("the log contains %q: %t", text, got)
+		}
+	}
+}

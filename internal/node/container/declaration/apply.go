@@ -1,0 +1,191 @@
+package declaration
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"matriarch/fsm"
+	"matriarch/fsm/wording"
+	"matriarch/internal/ops"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+)
+
+// restartTimeout bounds the restart of one server.
+const restartTimeout = 5 * time.Minute
+
+// FailedError reports a failure that probably needs the operator. Any other error of this package means that the
+// cluster is not ready for the next step yet.
+type FailedError struct{ Err error }
+
+func (e FailedError) Error() string { return e.Err.Error() }
+
+// Applier applies declarations. It must run beside the coordinator's primary.
+type Applier struct {
+	// InDatabase calls use with a superuser's session in a database of the local server.
+	InDatabase func(ctx context.Context, database string, use func(*pgx.Conn) error) error
+
+	hasRunInitSQL bool // The first-start SQL has committed, although the cluster state may not say so yet.
+}
+
+// Apply changes the configuration, restarts the servers that need it, and runs the declaration's SQL. After an error,
+// the next call continues the work.
+func (a *Applier) Apply(ctx context.Context, r *ops.Runner, status view.Status, d Declaration) error {
+	record := d.newRecord(status.State)
+	if record.Digest != status.State.Cluster.Declaration.Digest {
+		if err := a.checkExtensionsAvailable(ctx, d.Extensions); err != nil {
+			return err
+		}
+		if err := configure(ctx, r, status, d); err != nil {
+			return err
+		}
+		if err := r.Submit(ctx, fsm.DeclarationPut{Record: record}); err != nil {
+			return err
+		}
+	}
+	status, err := ops.ReadCluster(ctx, r)
+	if err != nil {
+		return err
+	}
+	s := status.State
+	for _, database := range d.ListDatabases() {
+		err := a.InDatabase(ctx, database, func(c *pgx.Conn) error { return CheckRegistered(ctx, c, s, s.GroupIDs()) })
+		if err != nil {
+			return err
+		}
+	}
+	if err := restartPendingServers(ctx, r, status); err != nil {
+		return err
+	}
+	if err := a.runAllSQL(ctx, s, d); err != nil {
+		return err
+	}
+	record.IsComplete, record.IsInitialized = true, true
+	return r.Submit(ctx, fsm.DeclarationPut{Record: record})
+}
+
+func (a *Applier) checkExtensionsAvailable(ctx context.Context, names []string) error {
+	return a.InDatabase(ctx, host.MaintenanceDB, func(c *pgx.Conn) error {
+		rows, _ := c.Query(ctx, "SELECT name::text FROM pg_available_extensions")
+		available, err := pgx.CollectRows(rows, pgx.RowTo[string])
+		if missing := ops.Subtract(names, available); err == nil && len(missing) > 0 {
+			return FailedError{fmt.Errorf("nothing was changed: the image does not have the extensions %q", missing)}
+		}
+		return err
+	})
+}
+
+// configure lets every server validate the declared settings, parameters and access rules, and then commits them.
+func configure(ctx context.Context, r *ops.Runner, status view.Status, d Declaration) error {
+	current := status.State.Cluster.Settings
+	next, groupValues, err := d.PlanSettings(current, status.State.Cluster.Declaration.Settings)
+	if err != nil {
+		return err
+	}
+	_, err = r.Configure(ctx, status, ops.ConfigOptions{
+		Edit:             func(s *fsm.State) (fsm.ConfigChange, error) { return d.planChange(s, r.By) },
+		CreateRepository: next.Backups.Tool != current.Backups.Tool || next.Backups.Name != current.Backups.Name,
+		HasNoForceFlag:   true, NoWait: true,
+	})
+	if ops.IsError[*ops.InvalidError](err) {
+		return FailedError{err}
+	}
+	if err != nil || len(groupValues) == 0 {
+		return err
+	}
+	for _, id := range status.State.GroupIDs() {
+		if err := r.Submit(ctx, fsm.GroupSet{Group: id, Values: groupValues, By: r.By}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckRegistered returns an error unless the groups are active in pg_dist_node of the session's database. A table
+// that is distributed earlier would get no shards on them. Without Citus, the function returns nil.
+func CheckRegistered(ctx context.Context, c *pgx.Conn, s *fsm.State, groups []fsm.GroupID) error {
+	for _, id := range groups {
+		if g := s.Groups[id]; g.Retired || g.Lost || !s.Cluster.Settings.Citus {
+			continue
+		}
+		found, err := c.Exec(ctx, "SELECT FROM pg_dist_node WHERE groupid = $1 AND isactive", int(id))
+		if err != nil {
+			return err
+		}
+		if found.RowsAffected() == 0 {
+			return fmt.Errorf("group %d is not registered with Citus yet: see 'matriarch citus status'", id)
+		}
+	}
+	return nil
+}
+
+// restartPendingServers restarts, one by one, the servers whose parameters need that.
+func restartPendingServers(ctx context.Context, r *ops.Runner, status view.Status) error {
+	s := status.State
+	for _, n := range s.Servers() {
+		switch _, isDown := status.Silence(n.ID); {
+		case isDown:
+		case n.Report.Parameters < s.RevisionOf(n.ID):
+			return fmt.Errorf("node %s has not read the new parameters yet", n.Name)
+		case n.Report.Conditions.Has(fsm.SettingsReverted):
+			reverted := wording.Describe(n.Report.Conditions.Find(fsm.SettingsReverted))
+			return FailedError{fmt.Errorf("node %s: %s", n.Name, reverted)}
+		}
+	}
+	options := ops.RestartOptions{Groups: s.GroupIDs(), OnlyPending: true, Timeout: restartTimeout}
+	plan, err := r.PlanRestart(ctx, s, options)
+	if err != nil {
+		return err
+	}
+	if err := plan.Run(ctx); err != nil {
+		return FailedError{err}
+	}
+	return nil
+}
+
+// runAllSQL creates the extensions, and lets the application use the additional databases. In a new cluster that was
+// not restored, it then runs the first-start SQL.
+func (a *Applier) runAllSQL(ctx context.Context, s *fsm.State, d Declaration) error {
+	for _, database := range d.ListDatabases() {
+		var sql string
+		if d.AppUser != "" && database != d.MainDatabase {
+			sql = FormatGrants(d.AppUser, database)
+		}
+		for _, name := range d.Extensions {
+			sql += "CREATE EXTENSION IF NOT EXISTS " + pgformat.QuoteIdent(name) + ";"
+		}
+		if err := a.runSQL(ctx, database, sql); err != nil {
+			return fmt.Errorf("could not prepare database %s: %w", database, err)
+		}
+	}
+	if s.Cluster.Declaration.IsInitialized || s.Cluster.Origin.Source != nil || a.hasRunInitSQL {
+		return nil
+	}
+	if err := a.runSQL(ctx, d.MainDatabase, d.InitSQL); err != nil {
+		return fmt.Errorf("could not run initSQL: %w", err)
+	}
+	a.hasRunInitSQL = true
+	return nil
+}
+
+// runSQL runs statements in one transaction, with public as the default schema. Citus propagates them to the workers.
+func (a *Applier) runSQL(ctx context.Context, database, sql string) error {
+	return a.InDatabase(ctx, database, func(c *pgx.Conn) error {
+		_, err := c.Exec(ctx, "BEGIN; SET search_path = public; SET citus.enable_ddl_propagation = on;"+sql+"\n;COMMIT")
+		if ops.IsError[*pgconn.PgError](err) {
+			return FailedError{err}
+		}
+		return err
+	})
+}
+
+// FormatGrants returns the statements that let a role create schemas and tables. They must run in the named database.
+func FormatGrants(role, database string) string {
+	return fmt.Sprintf("GRANT ALL ON DATABASE %s TO %s; GRANT ALL ON SCHEMA public TO %[2]s;",
+		pgformat.QuoteIdent(database), pgformat.QuoteIdent(role))
+}

@@ -1,0 +1,186 @@
+// Package declaration parses the file in which the operator of containers declares a cluster's settings, parameters,
+// access rules and databases, and applies that file to the cluster. See decision record 118.
+package declaration
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"matriarch/fsm"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
+	"matriarch/pgmanager/pgformat"
+)
+
+// Declaration is the content of the file. docs/reference/containers.md describes the keys. The fields without a JSON
+// name concern only a new cluster, so they are not part of the digest.
+type Declaration struct {
+	Settings         map[string]string `yaml:"settings"` // of the cluster, or of all groups
+	Parameters       map[string]string `yaml:"parameters"`
+	WorkerParameters map[string]string `yaml:"workerParameters"`
+	HBA              []string          `yaml:"hba"`
+	Databases        []string          `yaml:"databases"` // in addition to MainDatabase
+	Extensions       []string          `yaml:"extensions"`
+	Backup           Backup            `yaml:"backup"`
+	InitSQL          string            `json:"-" yaml:"initSQL"`
+	Restore          Restore           `json:"-" yaml:"restore"`
+
+	// These fields come from the container's variables. AppUser may be empty.
+	MainDatabase, AppUser string `yaml:"-"`
+}
+
+// Backup turns on backups with pgBackRest.
+type Backup struct {
+	Enabled bool   `yaml:"enabled"`
+	Name    string `yaml:"name"`
+}
+
+// Restore names the backups from which a new cluster gets its data.
+type Restore struct {
+	From      string   `yaml:"from"`      // the original cluster's Backup.Name, or empty for no restore
+	To        string   `yaml:"to"`        // as for "bootstrap --to"; empty means the latest point
+	Timelines []string `yaml:"timelines"` // as for "bootstrap --timeline"
+}
+
+// StanzaSuffix turns Backup.Name or Restore.From into a value of the setting backup_name.
+const StanzaSuffix = "-%g"
+
+var backupNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
+
+// Parse parses and validates a declaration in YAML, which may be empty. It translates the key backup into settings.
+// Only a running server can validate the parameters.
+func Parse(text, mainDatabase, appUser string) (Declaration, error) {
+	d := Declaration{MainDatabase: mainDatabase, AppUser: appUser}
+	decoder := yaml.NewDecoder(strings.NewReader(text))
+	decoder.KnownFields(true)
+	if err := decoder.Decode(&d); err != nil && !errors.Is(err, io.EOF) {
+		return d, FailedError{err}
+	}
+	d.Settings = lowerKeys(d.Settings)
+	d.Parameters = lowerKeys(d.Parameters)
+	d.WorkerParameters = lowerKeys(d.WorkerParameters)
+	if err := d.validate(); err != nil {
+		return d, FailedError{err}
+	}
+	if d.Backup.Enabled {
+		d.Settings["backup"] = fsm.PgBackRest
+		d.Settings["backup_name"] = d.Backup.Name + StanzaSuffix
+	}
+	return d, nil
+}
+
+// lowerKeys returns a copy of values with the keys in lower case. The result is never nil.
+func lowerKeys(values map[string]string) map[string]string {
+	lowered := map[string]string{}
+	for _, key := range listKeys(values) {
+		lowered[strings.ToLower(key)] = values[key]
+	}
+	return lowered
+}
+
+func listKeys(values map[string]string) []string { return slices.Sorted(maps.Keys(values)) }
+
+func (d Declaration) validate() error {
+	_, _, err := d.PlanSettings(fsm.Settings{}, nil)
+	errs := []error{err, pgformat.ValidateHBALines("", ops.Subtract(d.HBA, []string{fsm.DefaultLine}))}
+	for _, key := range listKeys(d.Settings) {
+		if key == "citus" || key == "databases" || d.Backup.Enabled && (key == "backup" || key == "backup_name") {
+			errs = append(errs, fmt.Errorf("settings cannot contain %s, because another key determines it", key))
+		}
+	}
+	switch {
+	case d.Restore.From == "" && (d.Restore.To != "" || len(d.Restore.Timelines) > 0):
+		errs = append(errs, errors.New("restore.to and restore.timelines need restore.from"))
+	case d.Backup.Enabled && !backupNamePattern.MatchString(d.Backup.Name):
+		errs = append(errs, fmt.Errorf("backup.name %q must consist of letters, digits, _, . and -", d.Backup.Name))
+	case d.Backup.Enabled && d.Backup.Name == d.Restore.From:
+		errs = append(errs, fmt.Errorf("a restored cluster cannot add to the backups of %s: set backup.name to a "+
+			"new name, such as %[1]s2", d.Restore.From))
+	}
+	return errlist.Join(errs...)
+}
+
+// ListDatabases returns all declared databases, beginning with the main one.
+func (d Declaration) ListDatabases() []string {
+	main := []string{d.MainDatabase}
+	return append(main, ops.Subtract(d.Databases, main)...)
+}
+
+// PlanSettings returns the cluster's next settings, and the values for every group. Each of formerKeys that is no
+// longer declared gets its default. Databases are only added.
+func (d Declaration) PlanSettings(s fsm.Settings, formerKeys []string) (fsm.Settings, fsm.SettingValues, error) {
+	clusterTable, groupTable := fsm.ClusterSettings(&s), fsm.GroupSettings(&fsm.Group{})
+	all := slices.Concat(clusterTable, groupTable)
+	values := fsm.SettingValues{}
+	for _, setting := range all {
+		if slices.Contains(formerKeys, setting.Key) {
+			values[setting.Key] = setting.Default
+		}
+	}
+	maps.Copy(values, d.Settings)
+	values["databases"] = strings.Join(slices.Concat(s.Databases, ops.Subtract(d.ListDatabases(), s.Databases)), ",")
+	var errs []error
+	for _, key := range listKeys(values) {
+		errs = append(errs, all.Set(key, values[key]))
+	}
+	maps.DeleteFunc(values, func(key, _ string) bool { return !groupTable.Has(key) })
+	return s, values, errlist.Join(errs...)
+}
+
+// planChange returns the change of the cluster's settings, parameters and access rules. It keeps what neither this
+// declaration nor the previous one names.
+func (d Declaration) planChange(s *fsm.State, by fsm.Author) (change fsm.ConfigChange, err error) {
+	former, current := s.Cluster.Declaration, s.Cluster.Settings
+	next, _, err := d.PlanSettings(current, former.Settings)
+	if !maps.Equal(fsm.ClusterSettings(&current).Values(), fsm.ClusterSettings(&next).Values()) {
+		change.Settings = new(s.Cluster.ReplaceSettings(next, by))
+	}
+	stored := s.Cluster.Parameters
+	forAll := replaceValues(stored.Scopes[fsm.ClusterScope], former.Parameters, d.Parameters)
+	if len(d.HBA) > 0 || former.HasHBA || former.Digest == "" { // The bootstrap stores rules without a record.
+		forAll.HBA = d.HBA
+	}
+	forWorkers := replaceValues(stored.Scopes[fsm.WorkersScope], former.WorkerParameters, d.WorkerParameters)
+	for _, put := range []fsm.ParametersPut{
+		{Scope: fsm.ClusterScope, Parameters: forAll, Base: stored.Revision, By: by},
+		{Scope: fsm.WorkersScope, Parameters: forWorkers, Base: stored.Revision, By: by},
+	} {
+		if !put.Parameters.Equal(stored.Scopes[put.Scope]) {
+			change.Parameters = append(change.Parameters, put)
+		}
+	}
+	return change, err
+}
+
+// replaceValues returns a copy of p that has the given values instead of those with the former names.
+func replaceValues(p fsm.Parameters, formerNames []string, values map[string]string) fsm.Parameters {
+	next := map[string]string{}
+	maps.Copy(next, p.Values)
+	maps.DeleteFunc(next, func(name, _ string) bool { return slices.Contains(formerNames, name) })
+	maps.Copy(next, values)
+	return fsm.Parameters{Values: next, HBA: p.HBA, Ident: p.Ident}
+}
+
+// newRecord returns the record of this declaration. Its digest includes the groups, so that a new group gets the
+// declared settings too.
+func (d Declaration) newRecord(s *fsm.State) fsm.DeclarationRecord {
+	text, _ := json.Marshal([]any{d, s.GroupIDs()}) // These types always encode.
+	return fsm.DeclarationRecord{
+		Digest: fmt.Sprintf("%x", sha256.Sum256(text)), Settings: listKeys(d.Settings), HasHBA: len(d.HBA) > 0,
+		Parameters: listKeys(d.Parameters), WorkerParameters: listKeys(d.WorkerParameters),
+	}
+}
+
+// IsApplied reports whether the cluster has completely applied this declaration.
+func (d Declaration) IsApplied(s *fsm.State) bool {
+	return s.Cluster.Declaration.IsComplete && s.Cluster.Declaration.Digest == d.newRecord(s).Digest
+}

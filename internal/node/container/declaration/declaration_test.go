@@ -1,0 +1,91 @@
+package declaration
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/ops"
+)
+
+func TestParseRefusals(t *testing.T) {
+	for text, want := range map[string]string{
+		"paramters: {}":             "paramters",
+		"appuser: postgres":         "appuser",
+		"settings: {ttl: soon}":     "ttl",
+		"settings: {strict: maybe}": "strict",
+		"settings: {tll: 30s}":      "unknown setting",
+		"settings: {citus: false}":  "cannot contain citus",
+		"databases: [template0]":    "reserved",
+		"hba: [host all]":           "host all",
+		"restore: {to: latest}":     "need restore.from",
+		"backup: {enabled: true}":   "backup.name",
+
+		"{backup: {enabled: true, name: a}, restore: {from: a}}":      "new name",
+		"{backup: {enabled: true, name: a}, settings: {backup: off}}": "cannot contain backup",
+	} {
+		if _, err := Parse(text, "app", "app"); !ops.IsError[FailedError](err) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", text, err, want)
+		}
+	}
+}
+
+func mustParse(t *testing.T, text string) Declaration {
+	t.Helper()
+	d, err := Parse(text, "app", "app")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func TestChangeResetsOnlyWhatWasDeclared(t *testing.T) {
+	s := fsm.NewState().WithParameters(fsm.ClusterScope, fsm.Parameters{
+		Values: map[string]string{"jit": "off", "work_mem": "1MB"}, HBA: []string{"manual"},
+	})
+	s.Cluster.Declaration.Digest = "earlier"
+	s.Cluster.Settings = fsm.DefaultSettings()
+	s.Cluster.Settings.DegradeAfter = 9 * time.Second
+	for _, step := range []struct{ text, want string }{
+		{
+			"{settings: {ttl: 30s, strict: true}, parameters: {Work_Mem: 2MB}, databases: [b]}",
+			"30s 9s [app b] map[strict:true] map[jit:off work_mem:2MB] [manual]",
+		},
+		{"hba: [local all all reject]", "20s 9s [app b] map[strict:false] map[jit:off] [local all all reject]"},
+		{"", "20s 9s [app b] map[] map[jit:off] []"},
+	} {
+		d := mustParse(t, step.text)
+		_, groupValues, _ := d.PlanSettings(s.Cluster.Settings, s.Cluster.Declaration.Settings)
+		change, err := d.planChange(s, fsm.Author{})
+		if change.Settings != nil {
+			s.Cluster.Settings = change.Settings.Settings
+		}
+		for _, put := range change.Parameters {
+			s = s.WithParameters(put.Scope, put.Parameters)
+		}
+		s.Cluster.Declaration = d.newRecord(s)
+		set, p := s.Cluster.Settings, s.Cluster.Parameters.Scopes[fsm.ClusterScope]
+		got := fmt.Sprint(set.TTL, set.DegradeAfter, set.Databases, groupValues, p.Values, p.HBA)
+		if err != nil || got != step.want {
+			t.Errorf("%s:\n got %s, %v\nwant %s", step.text, got, err, step.want)
+		}
+	}
+}
+
+func TestIsApplied(t *testing.T) {
+	s, d := fsm.NewState(), mustParse(t, "settings: {strict: true}")
+	s.Cluster.Declaration = d.newRecord(s)
+	if d.IsApplied(s) {
+		t.Error("an incomplete declaration counts as applied")
+	}
+	s.Cluster.Declaration.IsComplete = true
+	if !mustParse(t, "{settings: {strict: true}, initSQL: SELECT, restore: {from: a}} # comment").IsApplied(s) {
+		t.Error("the keys for a new cluster count as a change")
+	}
+	s.Groups[1] = fsm.Group{ID: 1}
+	if d.IsApplied(s) {
+		t.Error("a new group would not get the declared settings")
+	}
+}
