@@ -23,7 +23,7 @@ type Bootstrap struct {
 	Init        InitOptions `json:"init,omitzero"`
 	// Adopted has the parameters and access rules of the server that the first node takes over.
 	Adopted Parameters `json:"adopted,omitzero"`
-	// Declared has the access rules that apply to all servers from their first start.
+	// Declared has the access rules that apply to all servers from their first start. It excludes Adopted.
 	Declared Parameters `json:"declared,omitzero"`
 	// PatroniScope names the Patroni cluster that this cluster will take over, if any.
 	PatroniScope string `json:"patroni_scope,omitempty"`
@@ -55,6 +55,7 @@ func (c Bootstrap) apply(e transition) Result {
 		return res
 	}
 	if len(c.Declared.HBA) > 0 {
+		e.Cluster.Declaration.HasHBA = true
 		return putBaseline(e, ClusterScope, c.Declared)
 	}
 	return putAdoptedParameters(e, c.Node.Group, c.Adopted)

@@ -12,6 +12,8 @@ type ConfigChange struct {
 	Parameters []ParametersPut `json:"parameters,omitempty"`
 	SlotDrops  []SlotDrop      `json:"slot_drops,omitempty"`
 	SlotPuts   []SlotPut       `json:"slot_puts,omitempty"`
+
+	Declaration *DeclarationPut `json:"declaration,omitempty"`
 }
 
 // Kind implements Command.
@@ -73,6 +75,9 @@ func Parts(c Command) (parts []Command) {
 	}
 	for _, put := range change.SlotPuts {
 		parts = append(parts, put)
+	}
+	if change.Declaration != nil {
+		parts = append(parts, *change.Declaration)
 	}
 	return parts
 }

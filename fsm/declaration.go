@@ -5,7 +5,8 @@ func init() { register(refuseBadText, DeclarationPut{}) }
 // DeclarationRecord describes the declaration that the cluster's containers applied last. A declaration is a file with
 // settings, parameters and databases; see decision record 118. A cluster without containers has the zero value.
 type DeclarationRecord struct {
-	Digest string `json:"digest"` // Digest identifies the declaration, and the groups to which it was applied.
+	// Digest identifies the declaration and the groups. It is empty until all groups have the declared settings.
+	Digest string `json:"digest"`
 
 	// These fields name what the declaration has set, so that the next declaration can reset what it omits.
 	Settings         []string `json:"settings,omitempty"`

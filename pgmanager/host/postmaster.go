@@ -64,11 +64,18 @@ func (pm *Postmaster) servesDataDir(pid int, dataDir string) bool {
 		return false
 	}
 	cwd, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", pid))
-	if err != nil { // If a live process cannot be inspected, it is safer to assume that it is the server.
-		return errors.Is(err, fs.ErrPermission)
+	if err != nil {
+		return errors.Is(err, fs.ErrPermission) && mayBePostgres(pid)
 	}
 	dir, err := pm.host.Account.Stat(dataDir)
 	return err == nil && os.SameFile(cwd, dir)
+}
+
+// mayBePostgres reports whether a process that cannot be inspected has PostgreSQL's name, or an unknown name. The proxy
+// forbids inspection, and in a new container one of its threads can get the PID of the previous postmaster.
+func mayBePostgres(pid int) bool {
+	name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
+	return err != nil || bytes.Contains(name, []byte("postgres")) || bytes.Contains(name, []byte("postmaster"))
 }
 
 // noProcess is a PID that Linux never assigns.

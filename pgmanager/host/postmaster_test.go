@@ -4,9 +4,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
@@ -105,6 +108,33 @@ func TestReleaseStaleLocks(t *testing.T) {
 		h.Must(h.Host.Postmaster.ReleaseStaleLocks())
 		if got := h.Read(pid); got != freed+"\n" {
 			t.Errorf("%q: %q", text, got)
+		}
+	}
+}
+
+// TestProcessThatCannotBeInspected checks that only PostgreSQL counts as the server if the process in postmaster.pid
+// hides its working directory.
+func TestProcessThatCannotBeInspected(t *testing.T) {
+	h := pgtest.NewFakeNode(t)
+	sleep, err := exec.LookPath("sleep")
+	h.Must(err)
+	wantByPID := map[int]bool{}
+	for _, name := range []string{"postgres", "matriarch"} {
+		// An ordinary user cannot inspect a process whose program is unreadable.
+		h.Must(exec.Command("install", "-m", "111", sleep, h.Path(name)).Run())
+		cmd := exec.CommandContext(t.Context(), h.Path(name), "600")
+		h.Must(cmd.Start())
+		t.Cleanup(func() { _ = cmd.Wait() })
+		wantByPID[cmd.Process.Pid] = name == "postgres"
+	}
+	// Root cannot inspect a process that has more capabilities. The locked thread ends with the test.
+	runtime.LockOSThread()
+	var none [2]unix.CapUserData
+	h.Must(unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0]))
+	for pid, want := range wantByPID {
+		h.Must(os.WriteFile(h.Host.DataPath("postmaster.pid"), []byte(strconv.Itoa(pid)+"\n"), 0o600))
+		if _, got := host.NewPostmaster(h.Host).Running(); got != want {
+			t.Errorf("%s counts as the server: %t", host.ReadProcessTitle(pid), got)
 		}
 	}
 }

@@ -14,9 +14,10 @@ var (
 	upgrade = withPrefix("helm", "upgrade", "shop", chart, "--reuse-values", "--wait", "--timeout", "9m", "--set")
 )
 
-// testValues fit the chart to a small machine, whose DNS caches answers for 5 s.
-const testValues = "image.tag=local,dnsCacheSeconds=5,coordinator.resources.requests.memory=64Mi," +
-	"workers.resources.requests.memory=64Mi"
+// testValues fit the chart to a small machine, whose DNS caches answers for 5 s. A pod that would wait for all of
+// stopWaitSeconds fails the test.
+const testValues = "image.tag=local,dnsCacheSeconds=5,stopWaitSeconds=3600," +
+	"coordinator.resources.requests.memory=64Mi,workers.resources.requests.memory=64Mi"
 
 const backupObjects = `
 apiVersion: v1
@@ -50,7 +51,6 @@ func installChart(t *testing.T, release, values string, pods ...string) *cluster
 	t.Cleanup(func() {
 		c.saveLogs()
 		tryCommand("helm", "uninstall", release)
-		tryCommand(kubectl("delete", "pods", "--all", "--grace-period", "1", "--wait=false")...)
 	})
 	helmInstall(t, release, values)
 	c.awaitNewRelease(t, release)
@@ -80,9 +80,10 @@ func readSecret(t *testing.T, name, key string) string {
 
 // loseRelease deletes a release with its volumes and its Secret.
 func loseRelease(t *testing.T, release string) {
+	began := time.Now()
 	runCommand(t, "helm", "uninstall", release)
-	runCommand(t, kubectl("delete", "pods,pvc,secrets", "--grace-period", "1", "-l",
-		"app.kubernetes.io/instance="+release)...)
+	runCommand(t, kubectl("delete", "pods,pvc,secrets", "-l", "app.kubernetes.io/instance="+release)...)
+	t.Logf("release %s is gone after %.1f s", release, time.Since(began).Seconds())
 }
 
 // expectSamePods runs change, which must not replace a pod or restart a container.

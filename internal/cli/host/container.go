@@ -3,16 +3,19 @@ package host
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup/newcluster"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/node/container"
@@ -93,12 +96,23 @@ func (e enroller) Bootstrap(
 		if err != nil {
 			return err
 		}
-		opts.fromBackup.isCitusFixed = true
+		opts.fromBackup.check = func(c newcluster.CopyResult) error { return checkCopyFits(c, cfg, d.MainDatabase) }
 	}
 	if err := checkBootstrap(ctx, e.f.ConfigFile, opts); err != nil {
 		return err
 	}
 	return bootstrap(ctx, e.f, opts)
+}
+
+// checkCopyFits returns an error if a container's variables do not describe the cluster that was restored.
+func checkCopyFits(c newcluster.CopyResult, cfg config.Config, database string) error {
+	if hasCitus := c.Topology != nil; hasCitus != cfg.Citus.Enabled {
+		return fmt.Errorf("the backup needs MATRIARCH_CITUS=%t", hasCitus)
+	}
+	if !slices.Contains(c.Databases, database) {
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the backup has the managed databases %v", database, c.Databases)
+	}
+	return nil
 }
 
 func (e enroller) Join(ctx context.Context, cfg config.Config, invitation discovery.Invitation) error {

@@ -57,8 +57,8 @@ type fromBackupOptions struct {
 	from      fsm.Source
 	to        newcluster.Target
 	timelines map[fsm.GroupID]fsm.Timeline
-	// isCitusFixed means that the node is a container, whose variables must agree with the backup about Citus.
-	isCitusFixed bool
+	// check, if not nil, can refuse the restored copy before it is installed.
+	check func(newcluster.CopyResult) error
 }
 
 func readFromBackupFlags(c *cli.Context) (*fromBackupOptions, error) {
@@ -112,8 +112,8 @@ func restoreCoordinator(
 	}
 	defer copier.PG.Close()
 	made, err := copier.CopyCoordinator(ctx, opts.to, opts.timelines)
-	if hasCitus := made.Topology != nil; err == nil && opts.isCitusFixed && hasCitus != cfg.Citus.Enabled {
-		err = fmt.Errorf("the backup needs MATRIARCH_CITUS=%t", hasCitus)
+	if err == nil && opts.check != nil {
+		err = opts.check(made)
 	}
 	if err == nil && made.Topology != nil && !cfg.Citus.Enabled {
 		err = errors.New("the backup uses Citus: omit --no-citus")

@@ -37,7 +37,7 @@ func (p *provisioner) ensureAppUser(ctx context.Context, conn *pgx.Conn, s *fsm.
 		}
 		store := func(tx pgx.Tx) error { return host.StorePassword(ctx, tx, env.AppUser, env.AppPassword) }
 		if err := pgx.BeginFunc(ctx, conn, store); err != nil {
-			return err
+			return declaration.FailedError{Err: err}
 		}
 		p.log.Info("set the role's password to that of MATRIARCH_APP_PASSWORD_FILE", "role", env.AppUser)
 	}

@@ -22,7 +22,7 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 	settings := fsm.DefaultSettings()
 	settings.Databases = nil
 	settings, _, _ = d.PlanSettings(settings, nil) // The declaration is valid.
-	if d.Backup.Enabled {
+	if d.Backup.Name != "" && d.Backup.Name != d.Restore.From {
 		if err := e.checkBackupNameUnused(ctx, cfg, d.Backup.Name); err != nil {
 			return err
 		}

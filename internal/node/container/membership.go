@@ -33,15 +33,13 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 		others := e.discovery.FetchStatuses(ctx, env.listOtherHosts())
 		decision := discovery.DecideFirstStart(e.Status(), others)
 		err = decision.Reason
-		delay := retryInterval
 		switch decision.Action {
 		case discovery.Fail:
 			return err
 		case discovery.Bootstrap:
 			e.reportFiles(env, errors.New("the cluster is being created"))
 			if err = e.bootstrap(ctx, enroller, cfg, env); err != nil {
-				e.log.Error("could not create the cluster", "error", err)
-				err, delay = declaration.FailedError{Err: err}, failureBackoff
+				err = declaration.FailedError{Err: err}
 			}
 		case discovery.Join:
 			e.hasSeenCluster.Store(true)
@@ -53,6 +51,11 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 		}
 		e.reportFiles(env, err)
 		e.startup.recordWait("join or create the cluster", err)
+		delay := retryInterval
+		if ops.IsError[declaration.FailedError](err) {
+			e.log.Error("could not create or restore the cluster", "error", err)
+			delay = failureBackoff
+		}
 		if env.awaitChange(ctx, delay); ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -84,6 +87,9 @@ func (e *entryPoint) joinThrough(
 		return err
 	}
 	if err := enroller.Join(ctx, cfg, invitation); err != nil {
+		if invitation.MustRestore {
+			return declaration.FailedError{Err: err}
+		}
 		return err
 	}
 	e.log.Info("joined the cluster", "through", member, "was_member_before", invitation.NodeID != "")

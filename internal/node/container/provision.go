@@ -194,6 +194,7 @@ func (p *provisioner) inDatabase(ctx context.Context, database string, use func(
 	session := pgformat.Session(p.pgMajor, map[string]string{
 		"citus.enable_ddl_propagation": "off",   // Each group maintains the application's role itself.
 		"log_error_verbosity":          "terse", // The context of an error could quote the password.
+		"lock_timeout":                 "10s",   // A client's open transaction must not hold up all later changes.
 	})
 	conn, err := pgx.Connect(ctx, pgformat.Conninfo{
 		"host": pg.SocketDir, "port": postgresPort, "user": pg.Superuser, "dbname": database,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"time"
 
@@ -47,9 +48,21 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 			return
 		}
 		e.isStopping.Store(false)
+		if areAllNamesDeleted(e.discovery.FetchStatuses(ctx, e.env.listOtherHosts())) {
+			return
+		}
 		waits.recordWait("stop the node", err)
 		poll.Sleep(ctx, retryInterval+rand.N(2*retryInterval))
 	}
+}
+
+// areAllNamesDeleted reports whether DNS denies the names of all these peers. That happens in "helm uninstall", which
+// deletes the Service while the pods still run, so that they cannot ask each other whether all are stopping.
+func areAllNamesDeleted(answers []discovery.Answer) bool {
+	return len(answers) > 0 && !slices.ContainsFunc(answers, func(a discovery.Answer) bool {
+		failure, isDNS := errors.AsType[*net.DNSError](a.Err)
+		return !isDNS || !failure.IsNotFound
+	})
 }
 
 // stopSurvey holds the facts that decide whether a node may stop.

@@ -3,6 +3,7 @@ package container
 import (
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 
@@ -82,6 +83,15 @@ func TestPrimaryWaitsOnlyForAStandbyThatMayBePromoted(t *testing.T) {
 		s := stopSurvey{status: status, self: status.State.Nodes["a"]}
 		if err := s.checkSwitchover(); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("with nofailover on %q: got %v, want %s", tagged, err, want)
+		}
+	}
+}
+
+func TestAreAllNamesDeleted(t *testing.T) {
+	deleted := &net.OpError{Err: &net.DNSError{IsNotFound: true}}
+	for other, want := range map[error]bool{deleted: true, nil: false, &net.DNSError{IsTimeout: true}: false} {
+		if got := areAllNamesDeleted([]discovery.Answer{{Err: deleted}, {Err: other}}); got != want {
+			t.Errorf("%#v: got %t", other, got)
 		}
 	}
 }

@@ -86,8 +86,9 @@ func (v Volume) checkContents(e Environment) error {
 	}
 	d, _ := e.parseDeclaration() // An invalid declaration must not stop a member.
 	// Bootstrap and join write the configuration file after they have moved the restored data into place.
-	if d.Restore.From != "" && !exists(v.ConfigFile()) {
-		return fmt.Errorf("the restore onto the volume at %s was interrupted: start again with empty volumes", v)
+	if d.Restore.From != "" && !exists(v.ConfigFile()) && !exists(v.path(stateDirName, "raft")) {
+		return fmt.Errorf("the first start of node %s was interrupted, perhaps before it had its restored data: "+
+			"replace only this node's volume with an empty one", e.Name)
 	}
 	former, err := os.ReadFile(v.path(stateDirName, databaseFileName))
 	if err == nil && string(former) != e.Database && !slices.Contains(d.Databases, e.Database) {

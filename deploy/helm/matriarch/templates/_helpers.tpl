@@ -39,7 +39,7 @@ localhost
 {{- end }}
 
 {{- define "matriarch.backupName" -}}
-{{ .Values.backup.name | default .Release.Name }}
+{{ if .Values.backup.configSecret }}{{ .Values.backup.name | default .Release.Name }}{{ end }}
 {{- end }}
 
 {{/* The contents of MATRIARCH_DECLARATION_FILE. Helm may keep a key that was set to null, which is omitted here. */}}

@@ -1,9 +1,9 @@
-# These are files and not variables, so that a change replaces no pod.
+# These are files and not variables, so that a change replaces no pod. initSQL and hba may contain passwords.
 apiVersion: v1
-kind: ConfigMap
+kind: Secret
 metadata:
   name: {{ .Release.Name }}-config
   labels: {{- include "matriarch.labels" . | nindent 4 }}
-data:
+stringData:
   peers: | {{- include "matriarch.peers" . | trim | nindent 4 }}
   declaration.yaml: | {{- include "matriarch.declaration" . | nindent 4 }}

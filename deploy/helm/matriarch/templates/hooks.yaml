@@ -16,7 +16,7 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
-  activeDeadlineSeconds: 3600
+  activeDeadlineSeconds: 86400
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -46,7 +46,7 @@ spec:
             - {name: config, mountPath: /etc/matriarch/config, readOnly: true}
             - {name: secrets, mountPath: /etc/matriarch/secrets, readOnly: true}
       volumes:
-        - {name: config, configMap: {name: {{ $.Release.Name }}-config}}
+        - {name: config, secret: {secretName: {{ $.Release.Name }}-config, defaultMode: 0440}}
         - {name: secrets, secret: {secretName: {{ include "matriarch.secretName" $ | quote }}, defaultMode: 0440}}
 {{- end }}
 {{- end }}

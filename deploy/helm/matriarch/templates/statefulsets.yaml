@@ -105,7 +105,7 @@ spec:
             - {{ toJson . }}
             {{- end }}
       volumes:
-        - {name: config, configMap: {name: {{ $.Release.Name }}-config}}
+        - {name: config, secret: {secretName: {{ $.Release.Name }}-config, defaultMode: 0440}}
         - {name: secrets, secret: {secretName: {{ include "matriarch.secretName" $ | quote }}, defaultMode: 0440}}
         - {name: shared-memory, emptyDir: {medium: Memory, sizeLimit: {{ $.Values.sharedMemory }}}}
         - {name: tmp, emptyDir: {}}

@@ -25,7 +25,7 @@
 {{- fail (printf $format .Values.restore.from) }}
 {{- end }}
 {{- /* Without access to Kubernetes, lookup returns nothing, not even an empty list. */}}
-{{- if and (not .Values.existingSecret) (not (lookup "v1" "ConfigMap" .Release.Namespace "")) }}
+{{- if and (not .Values.existingSecret) (not (lookup "v1" "Secret" .Release.Namespace "")) }}
 {{- $problem := "cannot generate secrets without access to Kubernetes, because they would replace a running release's" }}
 {{- fail (printf "%s: set existingSecret to a Secret with the keys cluster-secret and app-password" $problem) }}
 {{- end }}

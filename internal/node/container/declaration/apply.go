@@ -2,6 +2,7 @@ package declaration
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"time"
 
@@ -151,37 +152,63 @@ func restartPendingServers(ctx context.Context, r *ops.Runner, status view.Statu
 // runAllSQL creates the extensions, and lets the application use the additional databases. In a new cluster that was
 // not restored, it then runs the first-start SQL.
 func (a *Applier) runAllSQL(ctx context.Context, s *fsm.State, d Declaration) error {
+	isEmpty := !s.Cluster.Declaration.IsInitialized && s.Cluster.Origin.Source == nil
 	for _, database := range d.ListDatabases() {
-		var sql string
-		if d.AppUser != "" && database != d.MainDatabase {
-			sql = FormatGrants(d.AppUser, database)
-		}
-		for _, name := range d.Extensions {
-			sql += "CREATE EXTENSION IF NOT EXISTS " + pgformat.QuoteIdent(name) + ";"
-		}
-		if err := a.runSQL(ctx, database, sql); err != nil {
+		err := a.InDatabase(ctx, database, func(c *pgx.Conn) error {
+			for _, name := range d.Extensions {
+				if err := createExtension(ctx, c, name, isEmpty); err != nil {
+					return err
+				}
+			}
+			if d.AppUser == "" || database == d.MainDatabase {
+				return nil
+			}
+			return runSQL(ctx, c, FormatGrants(d.AppUser, database))
+		})
+		if err != nil {
 			return fmt.Errorf("could not prepare database %s: %w", database, err)
 		}
 	}
-	if s.Cluster.Declaration.IsInitialized || s.Cluster.Origin.Source != nil || a.hasRunInitSQL {
+	if !isEmpty || a.hasRunInitSQL {
 		return nil
 	}
-	if err := a.runSQL(ctx, d.MainDatabase, d.InitSQL); err != nil {
+	err := a.InDatabase(ctx, d.MainDatabase, func(c *pgx.Conn) error { return runSQL(ctx, c, d.InitSQL) })
+	if err != nil {
 		return fmt.Errorf("could not run initSQL: %w", err)
 	}
 	a.hasRunInitSQL = true
 	return nil
 }
 
-// runSQL runs statements in one transaction, with public as the default schema. Citus propagates them to the workers.
-func (a *Applier) runSQL(ctx context.Context, database, sql string) error {
-	return a.InDatabase(ctx, database, func(c *pgx.Conn) error {
-		_, err := c.Exec(ctx, "BEGIN; SET search_path = public; SET citus.enable_ddl_propagation = on;"+sql+"\n;COMMIT")
-		if ops.IsError[*pgconn.PgError](err) {
-			return FailedError{err}
-		}
+// createExtension creates an extension in the schema public, unless it exists. The argument isEmpty means that no
+// ordinary role has ever logged in. Otherwise the extension's script could call such a role's functions as a superuser,
+// so it runs in a new schema. See "Security Considerations for Extensions" in PostgreSQL's manual.
+func createExtension(ctx context.Context, c *pgx.Conn, name string, isEmpty bool) error {
+	var exists, isTrusted, canMove bool
+	err := c.QueryRow(ctx, `SELECT installed_version IS NOT NULL, trusted, relocatable AND requires IS NULL
+		FROM pg_available_extensions JOIN pg_available_extension_versions USING (name)
+		WHERE name = $1 AND version = default_version`, name).Scan(&exists, &isTrusted, &canMove)
+	switch {
+	case err != nil || exists:
 		return err
-	})
+	case isEmpty || isTrusted:
+		return runSQL(ctx, c, "CREATE EXTENSION "+pgformat.QuoteIdent(name))
+	case canMove:
+		return runSQL(ctx, c, fmt.Sprintf(`CREATE SCHEMA %[2]s; CREATE EXTENSION %[1]s SCHEMA %[2]s;
+			ALTER EXTENSION %[1]s SET SCHEMA public; DROP SCHEMA %[2]s`, pgformat.QuoteIdent(name), "new_"+rand.Text()))
+	}
+	return FailedError{fmt.Errorf("cannot add extension %s, because its script could run the application's functions "+
+		"as a superuser: review them, and run CREATE EXTENSION with 'matriarch psql'", name)}
+}
+
+// runSQL runs statements in one transaction, with public as the default schema. Citus propagates them to the workers.
+func runSQL(ctx context.Context, c *pgx.Conn, sql string) error {
+	const begin = "BEGIN; SET LOCAL search_path = public; SET LOCAL citus.enable_ddl_propagation = on;"
+	_, err := c.Exec(ctx, begin+sql+"\n;COMMIT")
+	if ops.IsError[*pgconn.PgError](err) {
+		return FailedError{err}
+	}
+	return err
 }
 
 // FormatGrants returns the statements that let a role create schemas and tables. They must run in the named database.

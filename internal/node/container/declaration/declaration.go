@@ -98,6 +98,8 @@ func (d Declaration) validate() error {
 		}
 	}
 	switch {
+	case d.Settings["backup"] == fsm.PgBackRest:
+		errs = append(errs, errors.New("settings cannot turn on pgBackRest: use backup.enabled"))
 	case d.Restore.From == "" && (d.Restore.To != "" || len(d.Restore.Timelines) > 0):
 		errs = append(errs, errors.New("restore.to and restore.timelines need restore.from"))
 	case d.Backup.Enabled && !backupNamePattern.MatchString(d.Backup.Name):
@@ -146,7 +148,7 @@ func (d Declaration) planChange(s *fsm.State, by fsm.Author) (change fsm.ConfigC
 	}
 	stored := s.Cluster.Parameters
 	forAll := replaceValues(stored.Scopes[fsm.ClusterScope], former.Parameters, d.Parameters)
-	if len(d.HBA) > 0 || former.HasHBA || former.Digest == "" { // The bootstrap stores rules without a record.
+	if len(d.HBA) > 0 || former.HasHBA {
 		forAll.HBA = d.HBA
 	}
 	forWorkers := replaceValues(stored.Scopes[fsm.WorkersScope], former.WorkerParameters, d.WorkerParameters)
@@ -158,6 +160,11 @@ func (d Declaration) planChange(s *fsm.State, by fsm.Author) (change fsm.ConfigC
 			change.Parameters = append(change.Parameters, put)
 		}
 	}
+	// The groups' settings follow in other commands. Until then, the record must cover both declarations.
+	record := d.newRecord(s)
+	record.Digest = ""
+	record.Settings = append(record.Settings, ops.Subtract(former.Settings, record.Settings)...)
+	change.Declaration = &fsm.DeclarationPut{Record: record}
 	return change, err
 }
 

@@ -45,7 +45,6 @@ func TestChangeResetsOnlyWhatWasDeclared(t *testing.T) {
 	s := fsm.NewState().WithParameters(fsm.ClusterScope, fsm.Parameters{
 		Values: map[string]string{"jit": "off", "work_mem": "1MB"}, HBA: []string{"manual"},
 	})
-	s.Cluster.Declaration.Digest = "earlier"
 	s.Cluster.Settings = fsm.DefaultSettings()
 	s.Cluster.Settings.DegradeAfter = 9 * time.Second
 	for _, step := range []struct{ text, want string }{
@@ -64,6 +63,10 @@ func TestChangeResetsOnlyWhatWasDeclared(t *testing.T) {
 		}
 		for _, put := range change.Parameters {
 			s = s.WithParameters(put.Scope, put.Parameters)
+		}
+		if record := change.Declaration.Record; record.Digest != "" ||
+			len(ops.Subtract(s.Cluster.Declaration.Settings, record.Settings)) > 0 {
+			t.Errorf("%s: an interruption would leave the record %+v", step.text, record)
 		}
 		s.Cluster.Declaration = d.newRecord(s)
 		set, p := s.Cluster.Settings, s.Cluster.Parameters.Scopes[fsm.ClusterScope]

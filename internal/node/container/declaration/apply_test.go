@@ -1,0 +1,32 @@
+package declaration
+
+import (
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/internal/ops"
+	"matriarch/test/harness/pgtest"
+)
+
+func TestMain(m *testing.M) { pgtest.Main(m) }
+
+func TestExtensionScriptsAvoidTheApplicationsSchema(t *testing.T) {
+	p := pgtest.Primary(t)
+	create := func(name string, isEmpty bool) error {
+		return p.Sessions.WithConn(p.Ctx(), "create an extension", func(c *pgx.Conn) error {
+			return createExtension(p.Ctx(), c, name, isEmpty)
+		})
+	}
+	p.SQL(`CREATE FUNCTION public.check_path() RETURNS event_trigger LANGUAGE plpgsql AS
+		$$ BEGIN ASSERT NOT 'public' = ANY (current_schemas(false)); END $$`)
+	p.SQL("CREATE EVENT TRIGGER path ON ddl_command_end WHEN tag IN ('CREATE VIEW') EXECUTE FUNCTION public.check_path()")
+	for _, name := range []string{"pg_buffercache", "pg_buffercache", "cube"} {
+		p.Must(create(name, false))
+	}
+	p.SQL("SELECT FROM public.pg_buffercache")
+	if err := create("earthdistance", false); !ops.IsError[FailedError](err) {
+		t.Errorf("an extension that needs the schema public: got %v", err)
+	}
+	p.Must(create("earthdistance", true))
+}
