@@ -88,6 +88,10 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 		return fmt.Errorf("%w; check that the repository is mounted and configured; to create a new, "+
 			"empty repository instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
 	}
+	// pgBackRest refuses a backup while pg_control still has the timeline from before a promotion.
+	if err := j.runner.pg.Server.Checkpoint(ctx); err != nil {
+		return err
+	}
 	var failures []error
 	for _, r := range repos {
 		err := j.createBackup(ctx, r.ID)

@@ -19,16 +19,18 @@ var ErrFilesDiffer = errors.New("some containers have another declaration or pas
 
 // CheckSameFiles returns an error that wraps ErrFilesDiffer if a container answers with another digest.
 func CheckSameFiles(digest string, answers []Answer) error {
-	if hosts := listHosts(answers, func(a Answer) bool { return a.Err == nil && a.Files.Digest != digest }); hosts != nil {
+	differs := func(a Answer) bool { return a.Err == nil && a.Files.Digest != digest }
+	if hosts := listHosts(answers, differs); hosts != nil {
 		return fmt.Errorf("%w: %s", ErrFilesDiffer, strings.Join(hosts, ", "))
 	}
 	return nil
 }
 
-// CheckNoRollingUpdate returns an error if a container is about to stop, or has just replaced another one.
+// CheckNoRollingUpdate returns an error if a container is about to stop, is missing, or has just replaced another one.
 func CheckNoRollingUpdate(answers []Answer) error {
-	if hosts := listHosts(answers, func(a Answer) bool { return a.IsTerminating || a.HasStartedRecently }); hosts != nil {
-		return fmt.Errorf("some containers are starting or stopping: %s", strings.Join(hosts, ", "))
+	mayBeReplaced := func(a Answer) bool { return a.IsTerminating || a.Err != nil || a.HasStartedRecently }
+	if hosts := listHosts(answers, mayBeReplaced); hosts != nil {
+		return fmt.Errorf("some containers are down, starting or stopping: %s", strings.Join(hosts, ", "))
 	}
 	return nil
 }

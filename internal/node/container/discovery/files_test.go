@@ -28,3 +28,15 @@ func TestCheckFilesApplied(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckNoRollingUpdate(t *testing.T) {
+	answers := []Answer{
+		{Status: Status{Host: "a"}},
+		{Status: Status{Host: "b", IsTerminating: true}},
+		{Status: Status{Host: "c"}, Err: io.EOF},
+		{Status: Status{Host: "d", HasStartedRecently: true}},
+	}
+	if err := CheckNoRollingUpdate(answers); !strings.HasSuffix(fmt.Sprint(err), ": b, c, d") {
+		t.Error(err)
+	}
+}
