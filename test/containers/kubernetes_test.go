@@ -256,7 +256,8 @@ func (c *cluster) checkDeclaredValues(t *testing.T) {
 		runCommand(t, kubectl("delete", "pod", "shop-coord-1")...) // A pod must start despite the bad value.
 		c.awaitHealthy(t)
 		expectEqual(t, "parameters", c.psql(t, 1, "app", show), "120|6MB")
-		runCommand(t, upgrade("workerParameters.work_mem=null")...)
+		runCommand(t, "helm", "upgrade", "shop", chart, "--reset-then-reuse-values", "--wait", "--set",
+			"workerParameters.work_mem=null") // With --reuse-values, Helm ignores a null.
 		expectEqual(t, "parameters", c.psql(t, 1, "app", show), "120|4MB")
 	})
 }

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/urfave/cli/v2"
@@ -49,8 +48,8 @@ func containerCommand(f *cmdutil.Factory) *cli.Command {
 				checkContainerPeers),
 			subcommand("wait", "", "wait until the declaration and the application's password are in effect", "",
 				func(ctx context.Context, _ []string) error {
-					onWait := func(reason string) { f.Note(strings.Split(reason, "\n")...) }
-					if err := container.AwaitFilesApplied(ctx, os.Environ(), onWait); err != nil {
+					log := slog.New(slog.NewTextHandler(f.Err, nil))
+					if err := container.AwaitFilesApplied(ctx, os.Environ(), log); err != nil {
 						return err
 					}
 					return f.Done("the declaration and the password are in effect")

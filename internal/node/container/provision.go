@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -25,6 +26,8 @@ const (
 	applyTimeout   = 30 * time.Minute // for one attempt to apply the declaration, including a rolling restart
 	// recheckInterval is the longest time between two comparisons of the cluster with the container's files.
 	recheckInterval = 10 * time.Second
+	// pendingInterval replaces recheckInterval while the files are not in effect.
+	pendingInterval = 2 * time.Second
 	// failureBackoff is the time before a failed declaration is tried again, because an attempt may pause clients.
 	failureBackoff = time.Minute
 )
@@ -55,12 +58,16 @@ func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
 			err = e.withCluster(ctx, func(r *ops.Runner, s view.Status) error { return p.reconcile(ctx, r, s, env) })
 		}
 		e.reportFiles(env, err)
-		if err == nil {
+		switch {
+		case err == nil:
 			waits.finish()
 			env.awaitChange(ctx, recheckInterval)
-		} else {
+		case e.startup.checkFinished() != nil || errors.Is(err, discovery.ErrFilesDiffer): // A delay affects clients.
 			waits.recordWait(provisionStep, err)
 			poll.Sleep(ctx, retryInterval)
+		default:
+			waits.recordWait(provisionStep, err)
+			env.awaitChange(ctx, pendingInterval)
 		}
 	}
 }
@@ -110,7 +117,7 @@ func (p *provisioner) applyDeclaration(ctx context.Context, r *ops.Runner, statu
 	if err != nil || d.IsApplied(status.State) {
 		return err
 	}
-	if primary, _ := status.State.Primary(0); primary.Name != env.Name {
+	if primary, isOpen := status.State.Primary(0); !isOpen || primary.Name != env.Name {
 		return errNotApplied
 	}
 	answers := p.discovery.FetchStatuses(ctx, env.Hosts)
@@ -140,10 +147,10 @@ func (p *provisioner) applyDeclaration(ctx context.Context, r *ops.Runner, statu
 func checkClusterFormed(s *fsm.State, hosts []string) error {
 	for _, host := range hosts {
 		if !slices.ContainsFunc(s.Servers(), func(n fsm.Node) bool {
-			primary, _ := s.Primary(n.Group)
-			return hostOf(n.Peer) == host && (n.ID == primary.ID || n.Report.IsFollowing())
+			primary, isOpen := s.Primary(n.Group)
+			return hostOf(n.Peer) == host && isOpen && (n.ID == primary.ID || n.Report.IsFollowing())
 		}) {
-			return fmt.Errorf("%s does not run PostgreSQL yet", host)
+			return fmt.Errorf("%s is not yet a primary or a standby", host)
 		}
 	}
 	if awaited := s.Cluster.Origin.Awaited; len(awaited) > 0 {
@@ -208,14 +215,14 @@ func (p *provisioner) inDatabase(ctx context.Context, database string, use func(
 }
 
 // AwaitFilesApplied waits until all containers have this container's declaration and password, and both are in effect.
-// It returns an error if a container reports a failure. It calls onWait with each new reason for waiting.
-func AwaitFilesApplied(ctx context.Context, environ []string, onWait func(reason string)) error {
+// It returns an error if a container reports a failure. It logs the reasons for a longer wait.
+func AwaitFilesApplied(ctx context.Context, environ []string, log *slog.Logger) error {
 	peers, err := ParsePeers(environ)
 	if err != nil {
 		return err
 	}
 	client := discovery.NewClient(peers.Key, discoveryPort)
-	var lastReason string
+	waits := newWaitTracker(log)
 	return poll.Until(ctx, time.Second, func() (bool, error) {
 		env, err := Environment{environ: environ}.reload()
 		if err != nil {
@@ -225,10 +232,7 @@ func AwaitFilesApplied(ctx context.Context, environ []string, onWait func(reason
 		if isFinal {
 			return true, err
 		}
-		if err.Error() != lastReason {
-			lastReason = err.Error()
-			onWait(lastReason)
-		}
+		waits.recordWait(provisionStep, err)
 		return false, nil
 	})
 }

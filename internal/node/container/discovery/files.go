@@ -15,7 +15,7 @@ type Files struct {
 }
 
 // ErrFilesDiffer means that the containers do not all have the same files.
-var ErrFilesDiffer = errors.New("some containers have another declaration or password")
+var ErrFilesDiffer = errors.New("some containers still have another declaration or password")
 
 // CheckSameFiles returns an error that wraps ErrFilesDiffer if a container answers with another digest.
 func CheckSameFiles(digest string, answers []Answer) error {
@@ -41,13 +41,15 @@ func CheckFilesApplied(digest string, answers []Answer) (isFinal bool, err error
 	if err := CheckSameFiles(digest, answers); err != nil {
 		return false, err
 	}
+	isNamed := map[string]bool{} // Most containers wait for the same thing.
 	for _, a := range answers {
 		switch {
 		case a.Files.HasFailed:
 			return true, errors.New(a.Files.Obstacle)
 		case a.Err != nil:
 			err = errors.Join(err, fmt.Errorf("%s does not answer", a.Host))
-		case a.Files.Obstacle != "":
+		case a.Files.Obstacle != "" && !isNamed[a.Files.Obstacle]:
+			isNamed[a.Files.Obstacle] = true
 			err = errors.Join(err, fmt.Errorf("%s: %s", a.Host, a.Files.Obstacle))
 		}
 	}
