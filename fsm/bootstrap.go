@@ -25,6 +25,8 @@ type Bootstrap struct {
 	Adopted Parameters `json:"adopted,omitzero"`
 	// Declared has the access rules that apply to all servers from their first start. It excludes Adopted.
 	Declared Parameters `json:"declared,omitzero"`
+	// DeclaredSettings has the keys of the settings that come from a declaration; see DeclarationRecord.
+	DeclaredSettings []string `json:"declared_settings,omitempty"`
 	// PatroniScope names the Patroni cluster that this cluster will take over, if any.
 	PatroniScope string `json:"patroni_scope,omitempty"`
 }
@@ -42,6 +44,7 @@ func (c Bootstrap) apply(e transition) Result {
 	e.Cluster = Cluster{
 		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
 		Settings: c.Settings, Origin: c.Origin, Init: c.Init,
+		Declaration: DeclarationRecord{Settings: c.DeclaredSettings, HasHBA: len(c.Declared.HBA) > 0},
 	}
 	if c.PatroniScope != "" {
 		e.Cluster.Takeover = Takeover{Stage: TakeoverPrepared, Scope: c.PatroniScope}
@@ -55,7 +58,6 @@ func (c Bootstrap) apply(e transition) Result {
 		return res
 	}
 	if len(c.Declared.HBA) > 0 {
-		e.Cluster.Declaration.HasHBA = true
 		return putBaseline(e, ClusterScope, c.Declared)
 	}
 	return putAdoptedParameters(e, c.Node.Group, c.Adopted)

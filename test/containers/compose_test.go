@@ -153,7 +153,8 @@ func TestCompose(t *testing.T) {
 
 // declare replaces the declaration of the Compose cluster.
 func declare(t *testing.T, text string) {
-	if err := os.WriteFile(filepath.Join(os.Getenv("CONFIG_DIR"), "declaration.yaml"), []byte(text), 0o644); err != nil {
+	path := filepath.Join(os.Getenv("CONFIG_DIR"), "declaration.yaml")
+	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
 	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/credentials"
@@ -70,8 +71,8 @@ type bootstrapOptions struct {
 	hostOptions
 
 	settings     fsm.Settings
-	hasDatabases bool     // --database was given.
-	hba          []string // the cluster's first access rules; empty for the defaults
+	hasDatabases bool                    // --database was given.
+	declared     declaration.Declaration // empty except in a container
 	tokenTTL     time.Duration
 	tokenUses    int
 	init         fsm.InitOptions
@@ -258,7 +259,8 @@ func newFirstNode(f *cmdutil.Factory, cfg config.Config, opts bootstrapOptions) 
 	}
 	m.command = fsm.Bootstrap{ClusterID: clusterID, Incarnation: 1, Settings: opts.settings, Node: node}
 	m.command.Init = opts.init
-	m.command.Declared.HBA = opts.hba
+	m.command.Declared.HBA = opts.declared.HBA
+	m.command.DeclaredSettings = slices.Sorted(maps.Keys(opts.declared.Settings))
 	if opts.tokenUses > 0 {
 		m.command.Token = &m.token.Record
 	}

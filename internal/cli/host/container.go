@@ -88,7 +88,7 @@ func newEnroller(f *cmdutil.Factory) enroller {
 func (e enroller) Bootstrap(
 	ctx context.Context, cfg config.Config, settings fsm.Settings, d declaration.Declaration,
 ) (err error) {
-	opts := bootstrapOptions{hostOptions: hostOptions{cfg: cfg}, settings: settings, hasDatabases: true, hba: d.HBA}
+	opts := bootstrapOptions{hostOptions: hostOptions{cfg: cfg}, settings: settings, hasDatabases: true, declared: d}
 	if r := d.Restore; r.From != "" {
 		from := fsm.Source{Tool: fsm.PgBackRest, Name: r.From + declaration.StanzaSuffix}
 		opts.fromBackup, err = parseFromBackupOptions(from, cmp.Or(r.To, fsm.Latest), r.Timelines)
@@ -109,7 +109,7 @@ func checkCopyFits(c newcluster.CopyResult, cfg config.Config, database string) 
 		return fmt.Errorf("the backup needs MATRIARCH_CITUS=%t", hasCitus)
 	}
 	if !slices.Contains(c.Databases, database) {
-		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the backup has the managed databases %v", database, c.Databases)
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the backup has the databases %v", database, c.Databases)
 	}
 	return nil
 }

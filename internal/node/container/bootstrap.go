@@ -47,7 +47,8 @@ func (e *entryPoint) checkBackupNameUnused(ctx context.Context, cfg config.Confi
 	for _, r := range repositories {
 		if r.Err == nil {
 			return fmt.Errorf("all volumes are empty, but the repository has backups named %s: to restore them, set "+
-				"restore.from to %[1]s and backup.name to a new name; for an empty cluster, change only backup.name", name)
+				"restore.from to %[1]s and backup.name to a new name; for an empty cluster, change only backup.name",
+				name)
 		}
 		if !errors.Is(r.Err, backup.ErrNoStanza) {
 			err = r.Err

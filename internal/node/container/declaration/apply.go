@@ -203,7 +203,10 @@ func createExtension(ctx context.Context, c *pgx.Conn, name string, isEmpty bool
 
 // runSQL runs statements in one transaction, with public as the default schema. Citus propagates them to the workers.
 func runSQL(ctx context.Context, c *pgx.Conn, sql string) error {
-	const begin = "BEGIN; SET LOCAL search_path = public; SET LOCAL citus.enable_ddl_propagation = on;"
+	// Matriarch's sessions disable event triggers from PostgreSQL 17 on. Citus needs its trigger to forget a dropped
+	// object, and otherwise crashes when it adds the next worker.
+	const begin = `BEGIN; SELECT set_config(name, 'on', true) FROM pg_settings WHERE name = 'event_triggers';
+		SET LOCAL search_path = public; SET LOCAL citus.enable_ddl_propagation = on;`
 	_, err := c.Exec(ctx, begin+sql+"\n;COMMIT")
 	if ops.IsError[*pgconn.PgError](err) {
 		return FailedError{err}

@@ -20,7 +20,8 @@ func TestExtensionScriptsAvoidTheApplicationsSchema(t *testing.T) {
 	}
 	p.SQL(`CREATE FUNCTION public.check_path() RETURNS event_trigger LANGUAGE plpgsql AS
 		$$ BEGIN ASSERT NOT 'public' = ANY (current_schemas(false)); END $$`)
-	p.SQL("CREATE EVENT TRIGGER path ON ddl_command_end WHEN tag IN ('CREATE VIEW') EXECUTE FUNCTION public.check_path()")
+	p.SQL("CREATE EVENT TRIGGER path ON ddl_command_end WHEN tag IN ('CREATE VIEW') " +
+		"EXECUTE FUNCTION public.check_path()")
 	for _, name := range []string{"pg_buffercache", "pg_buffercache", "cube"} {
 		p.Must(create(name, false))
 	}

@@ -12,7 +12,7 @@ import (
 
 func TestParseRefusals(t *testing.T) {
 	for text, want := range map[string]string{
-		"paramters: {}":             "paramters",
+		"variables: {}":             "variables",
 		"appuser: postgres":         "appuser",
 		"settings: {ttl: soon}":     "ttl",
 		"settings: {strict: maybe}": "strict",
