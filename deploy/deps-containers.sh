@@ -12,6 +12,7 @@ need_conda() { command -v "$1" >/dev/null || conda+=("${2:-$1}"); }
 need_apt podman
 need_apt runc
 need_apt mmdebstrap
+[ -f /usr/share/keyrings/debian-archive-keyring.gpg ] || apt+=(debian-archive-keyring)
 need_apt /usr/lib/podman/netavark netavark
 need_apt /usr/lib/podman/aardvark-dns aardvark-dns
 need_conda docker-compose docker-compose=5

@@ -20,7 +20,7 @@ func TestChart(t *testing.T) {
 		"coordinator.replicas=1,workers.groups=0":   "replicas: 1",
 		"parameters.work_mem=null":                  "parameters: {}",
 		"workers.walStorage.size=2Gi":               "storage: 2Gi",
-		"serviceAccount.name=mine":                  `serviceAccountName: "mine"`,
+		"serviceAccount.name=team":                  `serviceAccountName: "team"`,
 		"existingSecret=mine":                       `secretName: "mine"`,
 	} {
 		runCommand(t, "helm", "lint", "--strict", chart, "--set", "existingSecret=s,"+values)
