@@ -10,6 +10,7 @@ cd "$(dirname "$0")/../.."
 readonly ATTACHMENTS=(
   LICENSE
   deploy/ansible/roles/matriarch/defaults/main.yml
+  deploy/compose/config/declaration.yaml
   deploy/helm/matriarch/values.yaml
   docs/page.png
   pgmanager/pgformat/session.go
