@@ -395,7 +395,8 @@ func (n *node) run(ctx context.Context) error {
 	}
 	markRemoved := func() { n.agent.MarkRemoved(); idleAgent.MarkRemoved() }
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, markRemoved) })
-	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.WhileNotManaging(idleAgent.Run))
+	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.WhileNotManaging(idleAgent.Run),
+		n.takeover.BindPortAfterPatroni)
 	for _, loop := range []takeover.Loop{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run,

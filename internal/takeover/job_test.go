@@ -4,12 +4,19 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	"matriarch/internal/config"
 	"matriarch/internal/node/env"
+	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/osuser"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 )
 
 func openInPhase(t *testing.T, phase Phase) *Job {
@@ -68,5 +75,52 @@ func TestWhileManagingReturnsErrorOfLoop(t *testing.T) {
 	loop := openInPhase(t, Managed).WhileManaging(func(context.Context) error { return io.EOF })
 	if err := loop(t.Context()); !errors.Is(err, io.EOF) {
 		t.Errorf("got %v", err)
+	}
+}
+
+type portProbe struct{ isBound atomic.Bool }
+
+func (p *portProbe) Unbind() { p.isBound.Store(false) }
+
+func (p *portProbe) Bind() error {
+	p.isBound.Store(true)
+	return nil
+}
+
+// startFakePatroni starts a process with Patroni's command line, and returns a function that ends it.
+func startFakePatroni(t *testing.T) (service patroni.Service, stop func()) {
+	t.Helper()
+	service.ConfigPath = filepath.Join(t.TempDir(), "patroni.yml")
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", "echo; read line", "patroni", service.ConfigPath)
+	cmd.Args[0] = "python3"
+	stdin, inErr := cmd.StdinPipe()
+	stdout, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := stdout.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	return service, func() { _, _ = stdin.Close(), cmd.Wait() }
+}
+
+func TestRestartedNodeBindsPortWhenPatroniExits(t *testing.T) {
+	for phase, want := range map[Phase]bool{StandingBy: false, PatroniStopped: true, Released: true, Returned: false} {
+		service, stopPatroni := startFakePatroni(t)
+		synctest.Test(t, func(t *testing.T) {
+			port, ended := &portProbe{}, make(chan error, 1)
+			self := osuser.Account{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+			j := &Job{Port: port, pg: &pgmanager.Instance{Host: &host.Host{Account: self}}}
+			j.record.Store(&Record{Phase: phase, Service: service})
+			go func() { ended <- j.BindPortAfterPatroni(t.Context()) }()
+			synctest.Wait()
+			if port.isBound.Load() {
+				t.Errorf("%s: the node bound the port of a running Patroni", phase)
+			}
+			stopPatroni()
+			if err := <-ended; err != nil || port.isBound.Load() != want {
+				t.Errorf("%s: the port is bound: %t, error %v", phase, !want, err)
+			}
+		})
 	}
 }
