@@ -129,7 +129,8 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		}
 		c := &out[len(out)-1]
 		if h.Kind == fsm.EventGranted {
-			hasRebooted = h.Reason.Has(fsm.ReasonLastPrimary) && (wasStopped || previous == fsm.EventExpired)
+			hasRebooted = wasStopped && s.Name(h.Node) == c.From ||
+				h.Reason.Has(fsm.ReasonLastPrimary) && previous == fsm.EventExpired
 		}
 		previous = h.Kind
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))

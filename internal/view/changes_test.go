@@ -83,3 +83,22 @@ func TestRebootOfAllHostsIsAShutdown(t *testing.T) {
 		}
 	}
 }
+
+func TestStoppedPrimaryThatReturnsIsAShutdown(t *testing.T) {
+	for next, want := range map[fsm.NodeID]fsm.OperationKind{
+		viewtest.Work1: view.CleanShutdown, "another node": view.Unplanned,
+	} {
+		st := viewtest.Healthy()
+		for _, e := range []fsm.Event{
+			{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: fsm.ReasonNodeStopping.With()},
+			{Kind: fsm.EventGranted, Node: next},
+			{Kind: fsm.EventOpened, Node: next},
+		} {
+			viewtest.AppendEvent(&st, 1, time.Minute, e)
+		}
+		changes := view.ChangesOf(st.State, 1)
+		if got := changes[len(changes)-1].Kind; got != want {
+			t.Errorf("%s: the change is %s, want %s", next, got, want)
+		}
+	}
+}
