@@ -305,6 +305,14 @@ func TestKubernetesWithoutCitus(t *testing.T) {
 		awaitOutput(t, "second", c.command(c.nodes[0], "matriarch", "psql", "--", "-c", `\du`)...)
 		awaitOutput(t, "04:56", c.command(c.nodes[0], "matriarch", "config", "show")...)
 	})
+	c.runStep(t, "scale to zero and back", func(t *testing.T) {
+		began := time.Now()
+		runCommand(t, kubectl("scale", "statefulset", "plain-db", "--replicas", "0")...)
+		awaitOutput(t, "0 pods", kubectl("get", "pods", "-l", "app.kubernetes.io/instance=plain", "-o",
+			"go-template={{len .items}} pods")...)
+		t.Logf("all pods are gone after %.1f s", time.Since(began).Seconds())
+		runCommand(t, kubectl("scale", "statefulset", "plain-db", "--replicas", "3")...)
+	})
 
 	target := c.query(t, c.primary, "SELECT now()")
 	c.query(t, c.primary, "DELETE FROM numbers")

@@ -18,7 +18,12 @@ import (
 	"matriarch/internal/view"
 )
 
-const maxRaftElectionTime = 5 * time.Second
+const (
+	maxRaftElectionTime = 5 * time.Second
+	// replacementTime is how long containers that are all terminating wait for the first one to be replaced. Only a
+	// replacement distinguishes the deletion of all pods, which needs no outage, from a stop of the whole cluster.
+	replacementTime = 15 * time.Second
+)
 
 // awaitTurnToStop waits up to Environment.StopWait until the cluster can do without this node. Kubernetes updates all
 // StatefulSets at the same time, and knows neither the Raft voters nor the primaries.
@@ -31,11 +36,12 @@ func (e *entryPoint) awaitTurnToStop(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, e.env.StopWait)
 	defer cancel()
 	waits := newWaitTracker(e.log) // Recording the waits in e.startup would fail the readiness probe.
+	began := time.Now()
 	var leaderlessSince time.Time
 	for ctx.Err() == nil && e.awaitAgent(ctx) {
 		e.isStopping.Store(true)
 		err := e.withCluster(ctx, func(_ *ops.Runner, status view.Status) error {
-			return e.surveyBeforeStop(ctx, status).checkMayStop()
+			return e.surveyBeforeStop(ctx, status).checkMayStop(time.Since(began))
 		})
 		switch {
 		case err == nil:
@@ -114,8 +120,8 @@ func (s stopSurvey) isClusterStopping() bool {
 	return true
 }
 
-func (s stopSurvey) checkMayStop() error {
-	if s.isClusterStopping() {
+func (s stopSurvey) checkMayStop(waited time.Duration) error {
+	if waited >= replacementTime && s.isClusterStopping() {
 		return nil
 	}
 	return errlist.Join(s.checkMajority(), s.checkSwitchover())

@@ -40,13 +40,13 @@ func TestCheckMayStop(t *testing.T) {
 		{"a", "f", justStarted, "former address"},
 	} {
 		s := stopSurvey{status, status.State.Nodes[tc.self], map[string]discovery.Answer{tc.other: tc.answer}}
-		if err := s.checkMayStop(); !strings.Contains(fmt.Sprint(err), tc.want) {
+		if err := s.checkMayStop(0); !strings.Contains(fmt.Sprint(err), tc.want) {
 			t.Errorf("%+v: got %v", tc, err)
 		}
 	}
 }
 
-func TestNobodyWaitsIfAllNodesStop(t *testing.T) {
+func TestWaitEndsIfAllNodesStop(t *testing.T) {
 	terminating := discovery.Answer{Status: discovery.Status{IsTerminating: true}}
 	unreachable := discovery.Answer{Err: errors.New("timeout")}
 	status := newStatus() // Node e sends no keepalives, and f is the only node that is not a voter.
@@ -64,7 +64,11 @@ func TestNobodyWaitsIfAllNodesStop(t *testing.T) {
 		answers := map[string]discovery.Answer{
 			"b": terminating, "c": terminating, "d": terminating, "e": tc.e, "f": tc.f,
 		}
-		if err := (stopSurvey{status, status.State.Nodes["a"], answers}).checkMayStop(); (err == nil) != tc.mayStop {
+		survey := stopSurvey{status, status.State.Nodes["a"], answers}
+		if survey.checkMayStop(0) == nil {
+			t.Errorf("%s: the primary did not wait for a replacement", name)
+		}
+		if err := survey.checkMayStop(replacementTime); (err == nil) != tc.mayStop {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}
