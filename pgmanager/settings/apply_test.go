@@ -186,3 +186,24 @@ func withSyncStandby(name string) settings.Desired {
 		Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: pgformat.SyncNames(1, []string{name}),
 	}
 }
+
+// TestOlderStateKeepsArchiving checks that a restarted agent does not make PostgreSQL discard its WAL while it replays
+// the Raft log from before backups were turned on.
+func TestOlderStateKeepsArchiving(t *testing.T) {
+	n := pgtest.NewNode(t)
+	n.Host.WALClient = "agent"
+	for _, step := range []struct {
+		index          uint64
+		tool           string
+		expectsArchive bool
+	}{{1, "", false}, {5, "a tool", true}, {1, "", true}, {0, "", true}, {6, "", false}} {
+		n.Must(n.Settings.LoadClusterParameters())
+		cluster := settings.ClusterParameters{Node: "a", Incarnation: 1, Index: step.index, BackupTool: step.tool}
+		_, err := n.Applier.Apply(settings.Desired{Cluster: cluster})
+		n.Must(err)
+		command := n.Settings.LastApplied()["archive_command"]
+		if strings.HasPrefix(command, "agent push") != step.expectsArchive {
+			t.Errorf("%+v: archive_command is %q", step, command)
+		}
+	}
+}

@@ -43,7 +43,6 @@ type Desired struct {
 	Parameters     map[string]string // settings that override the node's configuration
 	SlotSync       bool              // standbys may synchronize slots (PostgreSQL 17)
 	Cluster        ClusterParameters // the cluster's parameters; ignored if a newer state has been applied
-	Archive        string            // the backup tool that archives the WAL; empty if there is none
 	Fetch          bool              // a standby fetches from the archive the WAL that its upstream has removed
 	ForRewind      bool              // the restore_command is for pg_rewind, which does not support %r
 	NoStream       bool              // a standby fetches all WAL from the archive
@@ -62,7 +61,7 @@ func FromConfig(c host.Config, w Desired) pgformat.Settings {
 	if c.TLS {
 		s.TLS = c.TLSFilePaths()
 	}
-	if w.Archive != "" { // Otherwise an idle server would archive commits only with a full segment.
+	if w.Cluster.BackupTool != "" { // Otherwise an idle server would archive commits only with a full segment.
 		s.Parameters["archive_timeout"] = "60s"
 	}
 	maps.Copy(s.Parameters, w.Cluster.Parameters)
@@ -86,11 +85,11 @@ func archiveAndRestoreCommands(c host.Config, own map[string]string, w Desired) 
 	if c.WALClient == "" {
 		return archive, fetch
 	}
-	if archive != "" || w.Archive != "" {
+	if archive != "" || w.Cluster.BackupTool != "" {
 		archive = c.WALClient + " push %f"
 	}
-	if w.Archive != "" { // pgBackRest requires its name in archive_command.
-		archive += " # for " + strings.ReplaceAll(w.Archive, "%", "%%")
+	if w.Cluster.BackupTool != "" { // pgBackRest requires its name in archive_command.
+		archive += " # for " + strings.ReplaceAll(w.Cluster.BackupTool, "%", "%%")
 	}
 	fetch = ""
 	if w.ForRewind {

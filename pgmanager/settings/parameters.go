@@ -21,6 +21,9 @@ type ClusterParameters struct {
 	Revision   uint64            `json:"revision,omitempty"`   // the revision of these values
 
 	ClosedByDefault bool `json:"closed_by_default,omitempty"` // see pgformat.HBA.ClosedByDefault
+	// BackupTool is the tool that archives the WAL, if any. It is saved because a server that started with an outdated,
+	// empty value would discard the segments that wait to be archived.
+	BackupTool string `json:"backup_tool,omitempty"`
 
 	// These fields identify the replicated state that the values come from.
 	Node        fsm.NodeID `json:"node,omitempty"`
@@ -52,8 +55,7 @@ func (g ClusterParameters) olderThan(o ClusterParameters) bool {
 
 func (g ClusterParameters) equal(o ClusterParameters) bool {
 	return maps.Equal(g.Parameters, o.Parameters) && maps.Equal(g.OnTrial, o.OnTrial) && slices.Equal(g.HBA, o.HBA) &&
-		slices.Equal(g.Ident, o.Ident) &&
-		g.ClosedByDefault == o.ClosedByDefault
+		slices.Equal(g.Ident, o.Ident) && g.ClosedByDefault == o.ClosedByDefault && g.BackupTool == o.BackupTool
 }
 
 func clusterParametersFile(c host.Config) string {

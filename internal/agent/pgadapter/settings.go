@@ -36,12 +36,13 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	s := settings.Desired{
 		Phase: accessPhases[c.Phase], SyncNames: syncNames(t, c), Databases: len(t.Databases),
 		Security: pgformat.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),
-		Cluster: serverconfig.ClusterParameters(t.Parameters), Archive: t.Backups.Tool, Fetch: c.FetchFromArchive,
+		Cluster: serverconfig.ClusterParameters(t.Parameters), Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(t, c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
 		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
 		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID),
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
+	s.Cluster.BackupTool = t.Backups.Tool
 	s.Cluster.Node = t.Self
 	s.Cluster.Incarnation = t.Incarnation
 	s.Cluster.Index = t.Index

@@ -124,7 +124,9 @@ func (n *Node) Adopt() adopt.Adoption {
 }
 
 // Archiving is a server configuration with WAL archiving enabled.
-var Archiving = settings.Desired{Phase: pgformat.Members, Nodes: Everyone, Archive: "a tool"}
+var Archiving = settings.Desired{
+	Phase: pgformat.Members, Nodes: Everyone, Cluster: settings.ClusterParameters{BackupTool: "a tool"},
+}
 
 // ToolsWith creates a directory of programs in which one program is replaced by a script.
 func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
