@@ -58,16 +58,17 @@ func (j *Job) IsManaging() bool { return j.record.Load().Phase == Managed }
 // OwnsPort reports whether a starting node binds the HTTP port, instead of leaving it to Patroni.
 func (j *Job) OwnsPort() bool {
 	r := j.record.Load()
-	return j.IsManaging() || r.Phase.isBetweenManagers() && !r.Service.IsRunning(j.pg.Host.Account)
+	isBetweenManagers := r.Phase == PatroniStopped || r.Phase == Released
+	return j.IsManaging() || isBetweenManagers && !r.Service.IsRunning(j.pg.Host.Account)
 }
 
 // BindPortAfterPatroni binds the HTTP port once Patroni has exited. It serves a node that restarted while a step was
-// stopping or starting Patroni, and returns at once in any other phase.
+// stopping Patroni, and returns at once in any other phase.
 func (j *Job) BindPortAfterPatroni(ctx context.Context) error {
 	return poll.Until(ctx, poll.Interval, func() (bool, error) {
 		j.stepMu.Lock()
 		defer j.stepMu.Unlock()
-		return !j.record.Load().Phase.isBetweenManagers() || j.OwnsPort() && j.Port.Bind() == nil, nil
+		return j.record.Load().Phase != PatroniStopped || j.OwnsPort() && j.Port.Bind() == nil, nil
 	})
 }
 

@@ -105,7 +105,7 @@ func startFakePatroni(t *testing.T) (service patroni.Service, stop func()) {
 }
 
 func TestRestartedNodeBindsPortWhenPatroniExits(t *testing.T) {
-	for phase, want := range map[Phase]bool{StandingBy: false, PatroniStopped: true, Released: true, Returned: false} {
+	for phase, want := range map[Phase]bool{StandingBy: false, PatroniStopped: true, Released: false, Returned: false} {
 		service, stopPatroni := startFakePatroni(t)
 		synctest.Test(t, func(t *testing.T) {
 			port, ended := &portProbe{}, make(chan error, 1)

@@ -29,8 +29,6 @@ const (
 	Returned       Phase = "returned"        // Patroni manages the server again.
 )
 
-func (p Phase) isBetweenManagers() bool { return p == PatroniStopped || p == Released }
-
 // Record is a host's durable state of a takeover. Only root can read it, because it may contain passwords.
 type Record struct {
 	Phase   Phase           `json:"phase"`

@@ -97,6 +97,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	kind, by := Unplanned, ""  // These two variables describe the next change of primary.
 	wasStopped := false        // Matriarch itself stopped the former primary.
 	hasRebooted := false       // The former primary stopped cleanly, and was elected again.
+	var stoppedNode fsm.NodeID // the former primary, if its whole node was stopped
 	var previous fsm.EventKind // the kind of the last step
 	for _, h := range s.History[g] {
 		switch {
@@ -126,11 +127,15 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		if len(out) == 0 || out[len(out)-1].Done {
 			out = append(out, newChange(s, g, h, kind, by))
 			wasStopped = h.Kind == fsm.EventReleased && isOrderlyStop(h.Reason)
+			stoppedNode = ""
+			if h.Reason.Has(fsm.ReasonNodeStopping) {
+				stoppedNode = h.Node
+			}
 		}
 		c := &out[len(out)-1]
 		if h.Kind == fsm.EventGranted {
-			hasRebooted = wasStopped && s.Name(h.Node) == c.From ||
-				h.Reason.Has(fsm.ReasonLastPrimary) && previous == fsm.EventExpired
+			isLastPrimary := h.Reason.Has(fsm.ReasonLastPrimary) || h.Node == stoppedNode
+			hasRebooted = isLastPrimary && (wasStopped || previous == fsm.EventExpired)
 		}
 		previous = h.Kind
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))

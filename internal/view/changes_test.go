@@ -85,20 +85,26 @@ func TestRebootOfAllHostsIsAShutdown(t *testing.T) {
 }
 
 func TestStoppedPrimaryThatReturnsIsAShutdown(t *testing.T) {
-	for next, want := range map[fsm.NodeID]fsm.OperationKind{
-		viewtest.Work1: view.CleanShutdown, "another node": view.Unplanned,
+	for _, tc := range []struct {
+		release fsm.Reason
+		next    fsm.NodeID
+		want    fsm.OperationKind
+	}{
+		{fsm.ReasonNodeStopping.With(), viewtest.Work1, view.CleanShutdown},
+		{fsm.ReasonNodeStopping.With(), "another node", view.Unplanned},
+		{fsm.ReasonShutDown.With("immediate"), viewtest.Work1, view.Unplanned},
 	} {
 		st := viewtest.Healthy()
 		for _, e := range []fsm.Event{
-			{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: fsm.ReasonNodeStopping.With()},
-			{Kind: fsm.EventGranted, Node: next},
-			{Kind: fsm.EventOpened, Node: next},
+			{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: tc.release},
+			{Kind: fsm.EventGranted, Node: tc.next},
+			{Kind: fsm.EventOpened, Node: tc.next},
 		} {
 			viewtest.AppendEvent(&st, 1, time.Minute, e)
 		}
 		changes := view.ChangesOf(st.State, 1)
-		if got := changes[len(changes)-1].Kind; got != want {
-			t.Errorf("%s: the change is %s, want %s", next, got, want)
+		if got := changes[len(changes)-1].Kind; got != tc.want {
+			t.Errorf("%+v: the change is %s", tc, got)
 		}
 	}
 }
