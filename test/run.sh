@@ -47,4 +47,5 @@ if ((field_status != 0)); then
   echo "Failed: a test in test/field/cases.tsv failed or did not run; see the table above."
   status=1
 fi
+((status == 0)) || echo "The tests' output is in .cache/test-*.json, and the nodes' logs are in .cache/_artifacts."
 exit $status

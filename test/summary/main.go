@@ -1,5 +1,6 @@
 // Command summary reads the output of `go test -json` from standard input. It prints the slowest tests, the skipped
-// tests by reason, the failed tests, and the totals. A subtest counts as a test.
+// tests by reason, the failed tests, and the totals. A subtest counts as a test. The exit code is 1 if a test has
+// failed, or none has passed.
 package main
 
 import (
@@ -50,6 +51,9 @@ func main() {
 		os.Exit(1) //nolint:forbidigo // a program's main
 	}
 	fmt.Fprint(os.Stdout, s.format())
+	if len(s.failed) > 0 || s.passed == 0 {
+		os.Exit(1) //nolint:forbidigo // a program's main
+	}
 }
 
 func readEvents(r io.Reader) (*summary, error) {
