@@ -51,9 +51,9 @@ StartWorker(const char *name, const char *entry, int restart, const ForcedLock *
 	worker.bgw_start_time = BgWorkerStart_RecoveryFinished;
 	worker.bgw_restart_time = restart;
 	worker.bgw_main_arg = ObjectIdGetDatum(MyDatabaseId);
-	strlcpy(worker.bgw_library_name, "citus", BGW_MAXLEN);
-	strlcpy(worker.bgw_function_name, entry, BGW_MAXLEN);
-	strlcpy(worker.bgw_type, name, BGW_MAXLEN);
+	snprintf(worker.bgw_library_name, BGW_MAXLEN, "%s", "citus");
+	snprintf(worker.bgw_function_name, BGW_MAXLEN, "%s", entry);
+	snprintf(worker.bgw_type, BGW_MAXLEN, "%s", name);
 	snprintf(worker.bgw_name, BGW_MAXLEN, "%s: %u", name, MyDatabaseId);
 	if (lock)
 		memcpy(worker.bgw_extra, lock, sizeof(ForcedLock));
