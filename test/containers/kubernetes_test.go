@@ -102,6 +102,16 @@ func (c *cluster) awaitReadyPods(t *testing.T) {
 	})
 }
 
+// checkStandbysHaveNoCitusDaemon must run before a client uses a standby. The first session in a database starts Citus'
+// maintenance daemon, which can block replay while it waits for a pod that has vanished.
+func (c *cluster) checkStandbysHaveNoCitusDaemon(t *testing.T) {
+	const sql = `SELECT count(*) FROM pg_stat_activity WHERE pg_is_in_recovery() AND datname = 'app'`
+	for _, node := range c.nodes {
+		expectEqual(t, "processes in database app on standby "+node,
+			c.matriarch(t, "psql", "--node", node, "postgres", "--", "-Atc", sql), "0")
+	}
+}
+
 func TestKubernetes(t *testing.T) {
 	requirePlatform(t, "kubernetes")
 	const values = "workers.walStorage.size=1Gi,initSQL=CREATE TABLE starts (n int); " +
@@ -109,6 +119,7 @@ func TestKubernetes(t *testing.T) {
 	c := installChart(t, "shop", values, "shop-coord-0", "shop-coord-1", "shop-coord-2", "shop-work1-0",
 		"shop-work1-1", "shop-work2-0", "shop-work2-1")
 	c.createTable(t)
+	c.checkStandbysHaveNoCitusDaemon(t)
 
 	c.runStep(t, "services", func(t *testing.T) {
 		for service, want := range map[string]string{"primary": "f|f", "workers": "t|f", "standbys": "f|t"} {

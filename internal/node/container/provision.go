@@ -168,8 +168,8 @@ func checkDatabaseIsManaged(s *fsm.State, database string) error {
 	return nil
 }
 
-// prepareServer returns nil once the local server is registered with Citus and, if it is a primary, has the
-// application's role.
+// prepareServer returns nil once a local primary is registered with Citus and has the application's role. It opens no
+// session on a standby, where that would start Citus' maintenance daemon, which can block replay (decision 105).
 func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Environment) error {
 	if g := s.Groups[env.Group]; g.Retired || g.Lost {
 		return nil
@@ -181,11 +181,14 @@ func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Envir
 	if !hasPrimary {
 		return s.Label(env.Group).Errorf("{group} has no primary")
 	}
+	if primary.Name != env.Name {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
 	return p.inDatabase(ctx, env.Database, func(conn *pgx.Conn) error {
 		err := declaration.CheckRegistered(ctx, conn, s, []fsm.GroupID{env.Group})
-		if err != nil || env.AppUser == "" || primary.Name != env.Name {
+		if err != nil || env.AppUser == "" {
 			return err
 		}
 		if err := p.ensureAppUser(ctx, conn, s, env); err != nil {
