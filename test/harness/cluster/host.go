@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -73,7 +74,7 @@ func InNamespaces(t *testing.T) bool {
 	if out, err := probe.CombinedOutput(); err != nil {
 		t.Skipf("this machine does not let root create namespaces: %v: %s", err, out)
 	}
-	run := "^" + strings.ReplaceAll(t.Name(), "/", "$/^") + "$"
+	run := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
 	cmd, err := harness.Namespaces("true", "-test.run="+run, "-test.v", "-test.timeout=30m")
 	if err != nil {
 		t.Fatal(err)
@@ -84,10 +85,13 @@ func InNamespaces(t *testing.T) bool {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = nil, &out, &out
 	err = cmd.Run()
 	t.Log(out.String())
-	if err != nil {
+	switch {
+	case err != nil:
 		t.Errorf("the test failed in its own namespaces: %v", err)
-	} else if strings.Contains(out.String(), "--- SKIP: ") {
+	case strings.Contains(out.String(), "--- SKIP: "):
 		t.Skip("the test or one of its subtests was skipped in its own namespaces")
+	case !strings.Contains(out.String(), "--- PASS: "+t.Name()+" "):
+		t.Error("the test did not run in its own namespaces")
 	}
 	return false
 }
