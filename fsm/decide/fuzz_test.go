@@ -188,7 +188,7 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		},
 	}
 	v.StateIsFresh = b("fresh")
-	v.IsCatchingUp = b("catching up")
+	v.IsReplayingLog = b("catching up")
 	if b("job") {
 		v.Job = "work"
 	}

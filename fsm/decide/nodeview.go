@@ -23,8 +23,8 @@ type View struct {
 	// StateIsFresh means that this agent process has received an answer to a keepalive for that lease, and that State
 	// is at least as new as the answer.
 	StateIsFresh bool
-	// IsCatchingUp means that State may still lack entries from before the start of this agent process.
-	IsCatchingUp bool
+	// IsReplayingLog means that State may still lack Raft entries from before the start of this agent process.
+	IsReplayingLog bool
 	// LeaseConfirmed means that LeaseLeft rests only on keepalives that this agent process sent, and that State is at
 	// least as new as their answers.
 	LeaseConfirmed bool

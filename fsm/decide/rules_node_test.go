@@ -853,7 +853,7 @@ var nodeExamples = []nodeExample{
 	{"does not stream", "R350", standby(func(v *View) { v.PG.Streaming = false }), nil},
 	{"lease free", "R900", standby(group(freeLease), detached), nil},
 	{"lease free, still attached", "R300", standby(group(freeLease)), Configure{Conf{Phase: Open}}},
-	{"lease free in an old entry", "R299", standby(group(freeLease), func(v *View) { v.IsCatchingUp = true }), nil},
+	{"lease free in an old entry", "R299", standby(group(freeLease), func(v *View) { v.IsReplayingLog = true }), nil},
 	{"missed a restart of the primary", "R296", standby(group(restartedA(2))), RecordLineage{}},
 	{
 		"has recorded the restart of the primary", "R300",

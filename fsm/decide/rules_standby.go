@@ -49,7 +49,7 @@ var standbyRules = []NodeRule{
 	rule(
 		"R299", "streaming standby waits for the Raft log",
 		"later entries may show that its primary has only restarted, and R296 applies only to a connected standby",
-		func(f Facts) bool { return f.IsCatchingUp && f.PG.Streaming && f.followsEndedEpoch() },
+		func(f Facts) bool { return f.IsReplayingLog && f.PG.Streaming && f.followsEndedEpoch() },
 		fixedDecision(nil, because("awaiting_state")),
 	).withInterval(100 * time.Millisecond),
 	rule(

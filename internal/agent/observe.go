@@ -135,7 +135,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v.PG.SyncOverridden = v.PG.SyncOverridden || a.overrides.isPending(epoch)
 	now := a.clock()
 	v.StateIsFresh = a.lease.isConfirmed(v.Instance, epoch, s.Index)
-	v.IsCatchingUp = !a.renewer.hasCaughtUp(s)
+	v.IsReplayingLog = !a.renewer.hasCaughtUp(s)
 	v.LeaseLeft = a.lease.timeLeft(v.Instance, epoch, now)
 	v.LeaseConfirmed = a.lease.isRenewedByLeader(v.Instance, epoch, s.Index)
 	v.PledgeLeft = max(a.pledge.timeLeft(now), 0)

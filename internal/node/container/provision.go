@@ -169,7 +169,7 @@ func checkDatabaseIsManaged(s *fsm.State, database string) error {
 }
 
 // prepareServer returns nil once a local primary is registered with Citus and has the application's role. It opens no
-// session on a standby, where that would start Citus' maintenance daemon, which can block replay (decision 105).
+// session on a standby, where that would start Citus' maintenance daemon, which can block replay.
 func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Environment) error {
 	if g := s.Groups[env.Group]; g.Retired || g.Lost {
 		return nil
