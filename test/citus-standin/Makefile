@@ -33,6 +33,10 @@ citus--13.2-1.sql: catalog.sql nodes.sql tables.sql moves.sql jobs.sql final.sql
 
 # Objects of one PostgreSQL version must not end up in another's library.
 BUILT_FOR := .built-for-$(MAJORVERSION)
+# PGXS declares all targets as secondary, so a missing file alone would rebuild nothing.
+ifeq ($(wildcard $(BUILT_FOR)),)
+.PHONY: $(BUILT_FOR)
+endif
 $(OBJS): src/citus.h $(BUILT_FOR)
 $(BUILT_FOR):
 	@rm -f .built-for-* $(OBJS) citus.so
