@@ -132,7 +132,7 @@ func OpenHost(
 	}
 	h := &Host{Record: record, Account: as, Client: patroni.Client{Config: local, Account: as}, Dynamic: record.Dynamic}
 	if record.Phase != Managed && record.Service.IsRunning(as) {
-		if err := h.askPatroni(ctx); err != nil && !h.awaitOrderedExit(ctx) {
+		if err := h.awaitPatroni(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -160,13 +160,25 @@ func (h *Host) askPatroni(ctx context.Context) error {
 	return err
 }
 
-// exitTimeout is how long Patroni's process may outlive its REST API.
-const exitTimeout = 5 * time.Second
+// apiTimeout is how long Patroni's process may run without its REST API, while it starts or exits.
+const apiTimeout = 5 * time.Second
 
-// awaitOrderedExit reports whether a Patroni that an interrupted takeover has told to stop exits within exitTimeout.
-func (h *Host) awaitOrderedExit(ctx context.Context) bool {
-	hasExited := func(context.Context) (bool, error) { return !h.Record.Service.IsRunning(h.Account), nil }
-	return h.Record.Phase == PatroniStopped && poll.Within(ctx, exitTimeout, hasExited) == nil
+// awaitPatroni calls askPatroni for up to apiTimeout, because an interrupted command may just have started or stopped
+// Patroni. It also returns nil once Patroni has exited at the takeover's request.
+func (h *Host) awaitPatroni(ctx context.Context) error {
+	deadline := time.Now().Add(apiTimeout)
+	return poll.Until(ctx, poll.Interval, func() (bool, error) {
+		err := h.askPatroni(ctx)
+		switch {
+		case err == nil:
+			return true, nil
+		case h.Record.Phase == PatroniStopped && !h.Record.Service.IsRunning(h.Account):
+			return true, nil
+		case time.Now().After(deadline):
+			return false, err
+		}
+		return false, nil
+	})
 }
 
 // newAdopter returns an Adopter that can only inspect, because its passwords are not the cluster's.
