@@ -61,3 +61,6 @@ require (
 	golang.org/x/text v0.42.0 // indirect
 	google.golang.org/protobuf v1.36.12 // indirect
 )
+
+// The built manual contains the Go files that it links to.
+ignore ./site
