@@ -23,7 +23,7 @@ type View struct {
 	// StateIsFresh means that this agent process has received an answer to a keepalive for that lease, and that State
 	// is at least as new as the answer.
 	StateIsFresh bool
-	// IsReplayingLog means that State may still lack Raft entries from before the start of this agent process.
+	// IsReplayingLog means that State may not yet include Raft entries from before the start of this agent process.
 	IsReplayingLog bool
 	// LeaseConfirmed means that LeaseLeft rests only on keepalives that this agent process sent, and that State is at
 	// least as new as their answers.

@@ -52,7 +52,7 @@ func openHostWithAPI(t *testing.T, phase Phase, answer func(*os.Process) int) (*
 }
 
 // TestPatroniExitsDuringSurvey surveys a host whose Patroni exits instead of answering. That is an error, unless the
-// takeover has told Patroni to stop.
+// takeover has asked Patroni to stop.
 func TestPatroniExitsDuringSurvey(t *testing.T) {
 	for _, phase := range []Phase{StandingBy, PatroniStopped} {
 		h, err := openHostWithAPI(t, phase, func(p *os.Process) int {

@@ -235,7 +235,10 @@ func TestDivergedStandbyWithTheSameTimeline(t *testing.T) {
 	}})
 	l.prepare()
 	diverged := l.members[2]
-	l.query(diverged, "SELECT pg_promote()") // Patroni makes it a standby again, on its own timeline 2.
+	// Patroni makes the server a standby again, on its own timeline 2. The pause lets pg_promote return before that.
+	l.patronictl(l.members[0], "pause", "--wait")
+	l.query(diverged, "SELECT pg_promote()")
+	l.patronictl(l.members[0], "resume", "--wait")
 	l.awaitValue(diverged, "t", "SELECT pg_is_in_recovery()")
 	l.members = l.members[:2]
 	l.switchOverWithPatroni(0)
