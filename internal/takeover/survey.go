@@ -163,8 +163,8 @@ func (h *Host) askPatroni(ctx context.Context) error {
 // apiTimeout is how long Patroni's process may run without its REST API, while it starts or exits.
 const apiTimeout = 5 * time.Second
 
-// awaitPatroni calls askPatroni for up to apiTimeout, because an interrupted command may just have started or stopped
-// Patroni. It also returns nil once Patroni has exited at the takeover's request.
+// awaitPatroni repeats askPatroni until apiTimeout has passed, because Patroni may be starting or exiting. It also
+// returns nil once Patroni has exited at the takeover's request.
 func (h *Host) awaitPatroni(ctx context.Context) error {
 	deadline := time.Now().Add(apiTimeout)
 	return poll.Until(ctx, poll.Interval, func() (bool, error) {
