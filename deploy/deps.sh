@@ -302,6 +302,19 @@ fetch_axe() {
   rm -rf "$dir"
 }
 
+# A distribution has only one version of PostgreSQL, so the tests of major upgrades get the older one from conda-forge.
+fetch_old_postgres() {
+  local dir=/opt/matriarch-test/old-postgresql
+  if [ -n "${MATRIARCH_PG_BIN_OLD:-}" ] || [ -x "$dir/bin/postgres" ]; then
+    return
+  fi
+  if has micromamba && can_be_root; then
+    say "installing PostgreSQL $PG_MIN from conda-forge into $dir, for the tests of major upgrades"
+    as_root "$(command -v micromamba)" create -qy -p "$dir" -c conda-forge "postgresql=$PG_MIN" >/dev/null && return
+  fi
+  say "the tests of major upgrades will be skipped: set MATRIARCH_PG_BIN_OLD, or install micromamba"
+}
+
 [[ $PURPOSE =~ ^(demo|test|full|docs)$ ]] || die "invalid argument '$PURPOSE': use demo, test, full or docs"
 if [ "$PURPOSE" = docs ]; then
   fetch_mkdocs
@@ -321,5 +334,6 @@ if [ "$PURPOSE" != demo ]; then
   fetch_promtool
   install_chromium
   fetch_axe
+  fetch_old_postgres
 fi
 [ "$PURPOSE" != full ] || fetch_pgbouncer

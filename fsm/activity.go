@@ -26,6 +26,9 @@ const (
 	ActivityCitusUpgrade     Activity = "upgrade of Citus"
 	ActivityCARotation       Activity = "rotation of the CA"
 	ActivityPasswordRotation Activity = "rotation of the passwords"
+	// ActivityMajorUpgrade runs until the upgrade is final or aborted. A started ActivityConversion counts as one.
+	ActivityMajorUpgrade Activity = "major upgrade"
+	ActivityConversion   Activity = "conversion of a standby"
 	// ActivityShardMove is known only to Citus. CheckStart does not see it, so its callers also ask Citus.
 	ActivityShardMove Activity = "shard move"
 )
@@ -47,32 +50,42 @@ var Exclusions = map[Activity]Exclusion{
 	// A failover does not wait for a restore, because clients need a primary. The next primary aborts the restore.
 	ActivityFailover: {
 		InGroup:  []Activity{ActivitySwitchover, ActivityRestart, ActivityFailover, ActivityMaintenance},
-		Anywhere: []Activity{ActivityTakeover}, ReplacesStuck: true,
+		Anywhere: replacesServers, ReplacesStuck: true,
 	},
-	ActivitySchedule: {InGroup: []Activity{ActivitySchedule}, Anywhere: []Activity{ActivityTakeover}},
-	ActivityReinit:   {InGroup: []Activity{ActivityMaintenance}},
+	ActivitySchedule: {InGroup: []Activity{ActivitySchedule}, Anywhere: replacesServers},
+	ActivityReinit:   {InGroup: []Activity{ActivityMaintenance}, Anywhere: []Activity{ActivityMajorUpgrade}},
 	ActivityRestore: {
-		InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover, ActivityAdoption}, ReplacesStuck: true,
+		InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover, ActivityAdoption, ActivityMajorUpgrade},
+		ReplacesStuck: true,
 	},
-	ActivityMaintenance: {InGroup: leaseActivities, Anywhere: []Activity{ActivityTakeover}},
+	ActivityMaintenance: {InGroup: leaseActivities, Anywhere: replacesServers},
 	ActivityTakeover:    {}, // A takeover starts with its cluster.
 	ActivityAdoption:    {},
-	ActivityUndo:        {Anywhere: leaseActivities},
+	ActivityUndo:        {Anywhere: append([]Activity{ActivityMajorUpgrade}, leaseActivities...)},
 	// The switchovers and restarts of an upgrade have their own rows.
 	ActivityCitusUpgrade: {
 		Anywhere: []Activity{
 			ActivityRestore, ActivityMaintenance, ActivityTakeover, ActivityAdoption, ActivityShardMove,
+			ActivityMajorUpgrade,
 		},
 	},
+	ActivityMajorUpgrade: {
+		Anywhere: slices.Concat(leaseActivities, replacesServers,
+			[]Activity{ActivitySchedule, ActivityAdoption, ActivityCitusUpgrade, ActivityShardMove}),
+	},
+	ActivityConversion:       {InGroup: leaseActivities, Anywhere: replacesServers, ReplacesStuck: true},
 	ActivityCARotation:       {}, // An attacker must not be able to delay the response to a leaked key.
-	ActivityPasswordRotation: {Anywhere: []Activity{ActivityTakeover, ActivityAdoption}},
+	ActivityPasswordRotation: {Anywhere: []Activity{ActivityTakeover, ActivityAdoption, ActivityMajorUpgrade}},
 	ActivityShardMove: {
 		Anywhere: []Activity{
 			ActivitySwitchover, ActivityRestart, ActivityRestore, ActivityTakeover, ActivityAdoption,
-			ActivityCitusUpgrade,
+			ActivityCitusUpgrade, ActivityMajorUpgrade,
 		},
 	},
 }
+
+// replacesServers lists the activities that change what runs on every host.
+var replacesServers = []Activity{ActivityTakeover, ActivityMajorUpgrade}
 
 // leaseActivities end a group's lease, or keep it from ending.
 var leaseActivities = []Activity{
@@ -81,8 +94,10 @@ var leaseActivities = []Activity{
 
 // excludesPause is the row of the activities that pause the clients of all groups.
 var excludesPause = Exclusion{
-	InGroup:  []Activity{ActivityFailover, ActivityRestore, ActivityMaintenance},
-	Anywhere: []Activity{ActivitySwitchover, ActivityRestart, ActivityTakeover, ActivityShardMove},
+	InGroup: []Activity{ActivityFailover, ActivityRestore, ActivityMaintenance},
+	Anywhere: []Activity{
+		ActivitySwitchover, ActivityRestart, ActivityTakeover, ActivityShardMove, ActivityMajorUpgrade,
+	},
 }
 
 // CheckStart returns a refusal for each running activity that keeps an activity from starting in a group. For an
@@ -128,6 +143,9 @@ func (s *State) checkNotRunning(a Activity, g Group) Result {
 			s.Cluster.Takeover.Stage)
 	case a == ActivityAdoption && s.Cluster.Takeover.Stage == TakeoverAdopting:
 		return refuse("the takeover from Patroni has not adopted all servers yet")
+	case a == ActivityMajorUpgrade && s.Cluster.Upgrade.IsRunning():
+		return refuse("a major upgrade is in progress, requested by {by}: wait, or cancel it").
+			withAuthor(s.Cluster.Upgrade.By).withHint(HintAbortUpgrade, "")
 	case a == ActivityCitusUpgrade && s.isUpgradingCitus(g):
 		return refuse("an upgrade of Citus is unfinished").withHint(HintUpgradeCitus, "")
 	}

@@ -48,6 +48,8 @@ var activityCases = map[Activity]activityCase{
 			s.Nodes[id] = n
 		}
 	}},
+	ActivityMajorUpgrade:     {letter: "g", run: func(s *State, _ GroupID) { s.Cluster.Upgrade.Phase = UpgradePreparing }},
+	ActivityConversion:       {letter: "n"},
 	ActivityReinit:           {letter: "i"},
 	ActivityCARotation:       {letter: "a"},
 	ActivityPasswordRotation: {letter: "p"},
@@ -59,20 +61,22 @@ func TestAllPairsOfActivities(t *testing.T) {
 	// These are the letters of the running activities that refuse a start, in the same group and in another group. A
 	// restore concerns all groups. Maintenance mode extends itself. Only Citus knows of shard moves.
 	refusedBy := map[Activity][2]string{
-		ActivitySwitchover:       {"srfbmtu", "srbtu"},
-		ActivityRestart:          {"srfbmtu", "srbtu"},
-		ActivityFailover:         {"srfmtu", "tu"},
-		ActivitySchedule:         {"ltu", "tu"},
-		ActivityReinit:           {"mu", "u"},
-		ActivityRestore:          {"srfbmtuo", "srfbmtuo"},
-		ActivityMaintenance:      {"srfbtu", "btu"},
+		ActivitySwitchover:       {"srfbmtug", "srbtug"},
+		ActivityRestart:          {"srfbmtug", "srbtug"},
+		ActivityFailover:         {"srfmtug", "tug"},
+		ActivitySchedule:         {"ltug", "tug"},
+		ActivityReinit:           {"mug", "ug"},
+		ActivityRestore:          {"srfbmtuog", "srfbmtuog"},
+		ActivityMaintenance:      {"srfbtug", "btug"},
 		ActivityTakeover:         {"", ""},
-		ActivityUndo:             {"srfbmtu", "srfbmtu"},
+		ActivityUndo:             {"srfbmtug", "srfbmtug"},
 		ActivityAdoption:         {"", ""},
-		ActivityCitusUpgrade:     {"bmtuo", "bmtuo"},
+		ActivityCitusUpgrade:     {"bmtuog", "bmtuog"},
 		ActivityCARotation:       {"", ""},
-		ActivityPasswordRotation: {"tuo", "tuo"},
-		ActivityShardMove:        {"srbtuco", "srbtuco"},
+		ActivityMajorUpgrade:     {"srflbmtuocg", "srflbmtuocg"},
+		ActivityConversion:       {"srfbmtug", "btug"},
+		ActivityPasswordRotation: {"tuog", "tuog"},
+		ActivityShardMove:        {"srbtucog", "srbtucog"},
 	}
 	if len(activityCases) != len(Exclusions) {
 		t.Fatalf("%d activities have a case, and %d have a row", len(activityCases), len(Exclusions))
@@ -124,12 +128,13 @@ func TestScheduledOperationDoesNotAbortARestore(t *testing.T) {
 }
 
 // TestOnlyTheseWaitForShardMoves keeps the table in line with the callers that ask Citus for shard moves:
-// pause.Check and upgrade.Next.
+// pause.Check, upgrade.Next and majorupgrade.Job.
 func TestOnlyTheseWaitForShardMoves(t *testing.T) {
 	got := slices.DeleteFunc(slices.Sorted(maps.Keys(Exclusions)), func(a Activity) bool {
 		return !slices.Contains(Exclusions[a].Anywhere, ActivityShardMove)
 	})
-	if want := []Activity{ActivityRestart, ActivitySwitchover, ActivityCitusUpgrade}; !slices.Equal(got, want) {
+	want := []Activity{ActivityMajorUpgrade, ActivityRestart, ActivitySwitchover, ActivityCitusUpgrade}
+	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -113,6 +113,9 @@ func (s *State) execute(cmd Command, index uint64, at time.Time) (*State, Result
 		res = s.checkTakeoverAllows(cmd)
 	}
 	if res.OK {
+		res = s.checkUpgradeAllows(cmd)
+	}
+	if res.OK {
 		res = cmd.apply(e)
 	}
 	if res.OK {

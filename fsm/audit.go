@@ -39,6 +39,7 @@ const (
 	AuditConfigChange       AuditKind = "config_change"
 	AuditTokenPut           AuditKind = "token_put"
 	AuditTokenDrop          AuditKind = "token_drop"
+	AuditUpgradeAbort       AuditKind = "upgrade_abort"
 	AuditUpgradeFinish      AuditKind = "upgrade_finish"
 	AuditNodeTags           AuditKind = "node_tags"    // Event.Subject is the node's name, if the node is a member.
 	AuditNodeRemoval        AuditKind = "node_removal" // Event.Subject is the node's name, if the node is a member.

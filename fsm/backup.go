@@ -19,7 +19,7 @@ func (s *State) RepositoryName(g GroupID) string {
 		id, _, _ := strings.Cut(s.Cluster.ID, "-")
 		name = "matriarch-" + id + "-%g"
 	}
-	return expandBackupName(name, g)
+	return s.Cluster.RepositoryPrefix + expandBackupName(name, g)
 }
 
 // expandBackupName returns a group's name according to a value of the setting backup_name. That value lists the names

@@ -76,6 +76,8 @@ type Group struct {
 	Archived    Archived     `json:"archived,omitzero"`
 	Backups     GroupBackups `json:"backups,omitzero"`
 
+	Former FormerData `json:"former,omitzero"` // Former is zero before the first major upgrade.
+
 	Restore      *Restore       `json:"restore,omitempty"` // Restore is nil unless a restore is running.
 	LastRestore  *RestoreResult `json:"last_restore,omitempty"`
 	PastRestores []PastRestore  `json:"past_restores,omitempty"` // oldest first

@@ -15,6 +15,7 @@ type HintCode string
 // These are the remedies. The comment on a code says what Hint.Arg contains.
 const (
 	HintAbortRestore       HintCode = "abort_restore"
+	HintAbortUpgrade       HintCode = "abort_upgrade"
 	HintAskForLogin        HintCode = "ask_for_login"
 	HintBackUpForRestore   HintCode = "back_up_for_restore"
 	HintBackUpForTest      HintCode = "back_up_for_test"

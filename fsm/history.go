@@ -61,6 +61,7 @@ const (
 	EventMaintenanceFailover     EventKind = "maintenance_failover" // The maintenance ended with another primary.
 	EventMaintenanceEnded        EventKind = "maintenance_ended"
 	EventTakeover                EventKind = "takeover" // Subject is the new stage.
+	EventUpgrade                 EventKind = "upgrade"  // Subject is the new phase, and Number the version.
 	EventUndoSuccessor           EventKind = "undo_successor"
 	EventUndoLossAccepted        EventKind = "undo_loss_accepted"
 	EventUserSet                 EventKind = "user_set"

@@ -144,6 +144,14 @@ const (
 	ReasonAwaitingSwap      ReasonCode = "awaiting_swap"      // node
 )
 
+// These reasons say why a major upgrade was aborted.
+const (
+	ReasonUpgradeCancelled   ReasonCode = "upgrade_cancelled"
+	ReasonUpgradeNodeSilent  ReasonCode = "upgrade_node_silent"  // node
+	ReasonUpgradeOvertaken   ReasonCode = "upgrade_overtaken"    // node
+	ReasonUpgradeUncleanStop ReasonCode = "upgrade_unclean_stop" // node
+)
+
 // Describable is a typed value that package wording can turn into a sentence.
 type Describable interface{ AsReason() Reason }
 

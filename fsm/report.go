@@ -50,6 +50,7 @@ const (
 	StateRecordingSystemID    NodeState = "recording_system_id"
 	StateTrimmingWAL          NodeState = "trimming_wal"
 	StateInstallingRestore    NodeState = "installing_restore"
+	StateUpgrading            NodeState = "upgrading"
 	StateAdopting             NodeState = "adopting"
 	StateRecordingTimeline    NodeState = "recording_timeline"
 	StateConfirmingSync       NodeState = "confirming_sync"

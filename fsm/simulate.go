@@ -28,14 +28,17 @@ func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 	return done, nil
 }
 
-// Refusals returns all preconditions of an OperationPut or a MaintenanceSet that the state does not meet. Applying the
-// command reports only the first. The result is empty for any other command, and for a group that does not exist.
+// Refusals returns all preconditions of an OperationPut, a MaintenanceSet or an UpgradeBegin that the state does not
+// meet. Applying the command reports only the first. The result is empty for any other command, and for a group that
+// does not exist.
 func (s *State) Refusals(c Command) []Result {
 	switch c := c.(type) {
 	case OperationPut:
 		if g, ok := s.Groups[c.Group]; ok {
 			return c.listRefusals(s, g)
 		}
+	case UpgradeBegin:
+		return c.listRefusals(s)
 	case MaintenanceSet:
 		if g, ok := s.Groups[c.Group]; ok {
 			return c.listRefusals(s, g)

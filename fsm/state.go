@@ -43,6 +43,10 @@ type Cluster struct {
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 
+	Upgrade MajorUpgrade `json:"upgrade,omitzero"`
+	// UpgradedTo and RepositoryPrefix come from the last major upgrade that became final.
+	UpgradedTo       int    `json:"upgraded_to,omitempty"`
+	RepositoryPrefix string `json:"repository_prefix,omitempty"`
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
 	SettingsRevision uint64 `json:"settings_revision,omitempty"`
 }

@@ -148,6 +148,9 @@ func (p TakeoverGroup) apply(e transition) Result {
 // freezeLeases puts every group that has ever had a lease into maintenance mode. The primaries then keep running while
 // their agents hand them back to Patroni.
 func (c TakeoverMove) freezeLeases(e transition) Result {
+	if e.Cluster.UpgradedTo != 0 {
+		return refuse("the takeover cannot be undone after a major upgrade of PostgreSQL")
+	}
 	if refusals := e.CheckStart(ActivityUndo, NoGroup); len(refusals) > 0 {
 		return refusals[0]
 	}

@@ -41,7 +41,7 @@ func TestPromotionPoint(t *testing.T) {
 		t.Fatalf("the promotion created timeline %d from %d at %s; the standby was at %s", tl, parent, fork, o.Position)
 	}
 	p := n.Observe()
-	if p.InRecovery || p.Timeline != 2 || p.Position < fork || p.Version.Major() != n.Host.Tools.Version.Major() ||
+	if p.InRecovery || p.Timeline != 2 || p.Position < fork || p.Version.Major() != n.Host.Tools().Version.Major() ||
 		p.PostmasterStart.IsZero() {
 		t.Fatalf("primary: %+v", p)
 	}
@@ -51,7 +51,7 @@ func TestPromotionPoint(t *testing.T) {
 // with a warning, as it does after an update of the C library.
 func TestFirstCommitIgnoresCollationWarning(t *testing.T) {
 	p := pgtest.Primary(t)
-	if p.Host.Tools.Version.Major() < 15 {
+	if p.Host.Tools().Version.Major() < 15 {
 		t.Skip("this version does not record a database's collation version")
 	}
 	p.SQL("UPDATE pg_database SET datcollversion = 'of an old system'")
@@ -125,7 +125,7 @@ func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 	if owner := dir.Sys().(*syscall.Stat_t); os.Getuid() == 0 {
 		account = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}}
 	}
-	wraparound.Exhaust(t, p.Host.Tools.Dir, p.Host.DataDir, account)
+	wraparound.Exhaust(t, p.Host.Tools().Dir, p.Host.DataDir, account)
 	p.Start()
 	p.Promote()
 

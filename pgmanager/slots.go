@@ -101,7 +101,7 @@ func (s *Slots) Create(ctx context.Context, slot fsm.Slot) error {
 		return s.sessions.Exec(ctx, what, "SELECT pg_create_physical_replication_slot($1, true)", slot.Name)
 	}
 	sql := "SELECT pg_create_logical_replication_slot($1, $2)"
-	if s.host.Tools.Version.Major() >= failoverSlotsSince {
+	if s.host.Tools().Version.Major() >= failoverSlotsSince {
 		sql = "SELECT pg_create_logical_replication_slot($1, $2, failover => true)"
 	}
 	return s.sessions.InDatabase(ctx, what, slot.Database, func(c *pgx.Conn) error {

@@ -57,7 +57,7 @@ func (s *Starter) Prepare(ctx context.Context) (_ StartSpec, err error) {
 		return StartSpec{}, err
 	}
 	s.startup.MarkStarting()
-	argv := append([]string{s.host.Tools.Path("postgres"), "-D", s.host.DataDir}, args...)
+	argv := append([]string{s.host.Tools().Path("postgres"), "-D", s.host.DataDir}, args...)
 	return StartSpec{
 		Argv: argv, Env: append(s.host.ToolEnvironment(), host.ServerVariables()...), Dir: s.host.DataDir,
 		UID: s.host.Account.UID, GID: s.host.Account.GID, Groups: s.host.Account.Groups, LogFile: s.host.ServerLogFile,

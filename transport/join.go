@@ -56,6 +56,7 @@ type JoinRequest struct {
 	Commands      int             `json:"commands,omitempty"`
 	Now           time.Time       `json:"now"`                      // the host's clock
 	PGVersion     int             `json:"pg_version"`               // major, 0 without PostgreSQL
+	PGVersions    []int           `json:"pg_versions,omitempty"`    // all installed major versions
 	SystemID      string          `json:"system_id,omitempty"`      // of an existing data directory
 	CitusTopology json.RawMessage `json:"citus_topology,omitempty"` // the Citus metadata of a worker to adopt
 	PatroniScope  string          `json:"patroni_scope,omitempty"`  // the Patroni cluster of the host

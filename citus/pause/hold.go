@@ -42,7 +42,7 @@ func (p *Pause) Hold(ctx context.Context) error {
 	p.pool.Gate.BeginPause()
 	if err := p.acquire(ctx); err != nil {
 		p.release()
-		return fmt.Errorf("could not pause queries to group %d: %w", p.group, err)
+		return fmt.Errorf("could not pause %s: %w", p.describeQueries(), err)
 	}
 	p.phase = held
 	go p.keepAlive()

@@ -108,6 +108,8 @@ type participant struct {
 // group's own primary, because the switchover disconnects that server's clients anyway. It also skips groups without a
 // primary, and databases that are not set up for Citus yet.
 //
+// With fsm.NoGroup, the pause is for a stop of all primaries. Each of them keeps its lock until it stops.
+//
 // The caller must pass the desired metadata of all databases in wants. It should first have called Check successfully,
 // and have reconciled the coordinator's metadata (Pool.Reconcile) in this Raft term.
 func Prepare(
@@ -141,7 +143,7 @@ func Prepare(
 	}
 	if err != nil {
 		h.Cancel()
-		return nil, fmt.Errorf("could not prepare to pause queries to group %d: %w", group, err)
+		return nil, fmt.Errorf("could not prepare to pause %s: %w", h.describeQueries(), err)
 	}
 	h.participants = slices.DeleteFunc(h.participants, func(s *participant) bool { return s.Session == nil })
 	if !slices.ContainsFunc(h.participants, func(s *participant) bool { return !s.onlyReferenceTables }) {
@@ -259,6 +261,13 @@ func (p *Pause) Warm(ctx context.Context, addr plan.Addr) error {
 	return errors.Join(all.Wait()...)
 }
 
+func (p *Pause) describeQueries() string {
+	if p.group == fsm.NoGroup {
+		return "queries"
+	}
+	return fmt.Sprintf("queries to group %d", p.group)
+}
+
 func (p *Pause) databases() []string {
 	var out []string
 	for _, s := range p.participants {
@@ -374,7 +383,7 @@ func (p *Pause) ping() bool {
 	switch {
 	case p.lifetime.Err() != nil:
 		return false
-	case len(errs) > 0:
+	case len(errs) > 0 && p.group != fsm.NoGroup:
 		p.release()
 		close(p.lost)
 		return false

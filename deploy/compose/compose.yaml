@@ -41,7 +41,7 @@ services:
   # This service builds the image, generates the secrets at the first start, and exits.
   secrets:
     <<: *container
-    build: {context: ../.., dockerfile: deploy/container/Dockerfile, args: [BASE_IMAGE]}
+    build: {context: ../.., dockerfile: deploy/container/Dockerfile, args: [BASE_IMAGE, EXTRA_PACKAGES]}
     command: [container, create-secrets, /etc/matriarch/secrets]
     volumes: ["secrets:/etc/matriarch/secrets"]
     healthcheck: {disable: true}

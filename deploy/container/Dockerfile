@@ -13,6 +13,10 @@ RUN CGO_ENABLED=0 /usr/local/go/bin/go build -buildvcs=false \
 
 FROM ${BASE_IMAGE} AS base
 USER 0
+# These packages can add extensions, or a second version of PostgreSQL for a major upgrade.
+ARG EXTRA_PACKAGES=
+RUN [ -z "$EXTRA_PACKAGES" ] || { export DEBIAN_FRONTEND=noninteractive && apt-get update && \
+    apt-get install -y --no-install-recommends $EXTRA_PACKAGES; }
 # Citus' images are not rebuilt for PostgreSQL's minor releases, so the build installs all updates. Without its package
 # source, Citus keeps its version.
 RUN rm -f /etc/apt/sources.list.d/citusdata* && export DEBIAN_FRONTEND=noninteractive && apt-get update && \

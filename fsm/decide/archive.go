@@ -120,7 +120,8 @@ func ReservedTimelines(g fsm.Group) (reserved []fsm.Timeline) {
 	if last.Timeline != 0 || last.From.IsZero() {
 		return nil
 	}
-	var current, highest fsm.Timeline
+	var current fsm.Timeline
+	highest := g.Former.Timeline // A major upgrade starts again at timeline 1.
 	for _, gr := range g.Grants {
 		highest = max(highest, gr.Timeline)
 		if gr.Epoch == last.From {

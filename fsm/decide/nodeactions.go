@@ -20,7 +20,7 @@ type (
 	Release struct{ Epoch fsm.Epoch }
 	// StopPG stops PostgreSQL cleanly.
 	StopPG struct{}
-	// StepDown stops the primary cleanly for a switchover or restart. Clients are waiting, so the agent soon terminates
+	// StepDown stops the primary cleanly for a planned operation. Clients are waiting, so the agent soon terminates
 	// processes that delay the shutdown.
 	StepDown struct{ Epoch fsm.Epoch }
 	// RepairRoles stops the last primary and repairs Matriarch's superuser roles, so that the agent can log in again.
@@ -50,6 +50,13 @@ type (
 	// InstallRestoredCopy replaces the data directory with the result of the point-in-time restore ID. The old data
 	// directory is renamed and kept.
 	InstallRestoredCopy struct{ ID string }
+	// RunUpgradePhase does the node's work in a phase of the major upgrade ID, while PostgreSQL is stopped.
+	RunUpgradePhase struct {
+		ID    string
+		Phase fsm.UpgradePhase
+	}
+	// InstallUpgrade replaces the data directory with the result of a major upgrade.
+	InstallUpgrade struct{}
 	// StartPG starts PostgreSQL, always as a standby.
 	StartPG struct{}
 	// Adopt makes the sentinel supervise and fence a running server that the sentinel did not start, under the lease of
@@ -139,6 +146,8 @@ func (Clone) action()                   {}
 func (Rewind) action()                  {}
 func (TrimWAL) action()                 {}
 func (InstallRestoredCopy) action()     {}
+func (RunUpgradePhase) action()         {}
+func (InstallUpgrade) action()          {}
 func (StartPG) action()                 {}
 func (Adopt) action()                   {}
 func (Configure) action()               {}

@@ -141,6 +141,8 @@ type Local struct {
 	RewindFailed     bool // Unfinished describes a rewind.
 	CloneInterrupted bool // A clone was interrupted before it changed the data directory.
 	SystemID         string
+	// ConvertingTo is the system identifier of the directory into which a major upgrade has begun to move the data.
+	ConvertingTo string
 	// Pledge is the length of the longest failsafe promise not to become primary that may still be in force.
 	Pledge    time.Duration
 	Unmanaged bool // A postmaster runs that no sentinel started or watches.

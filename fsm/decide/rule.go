@@ -35,6 +35,7 @@ const (
 	ClassNeedsOperator     fsm.RuleClass = "needs_operator" // The node does not change its data until an operator acts.
 	ClassNoData            fsm.RuleClass = "no_data"        // The node has no usable data, and no primary to clone.
 	ClassDamagedData       fsm.RuleClass = "damaged_data"   // The node has data that PostgreSQL cannot start on.
+	ClassFormerData        fsm.RuleClass = "former_data"    // The node has data from before a major upgrade.
 	ClassMaintenance       fsm.RuleClass = "maintenance"
 	ClassHeld              fsm.RuleClass = "held" // The lease is held, and there is nothing to do.
 	ClassProbing           fsm.RuleClass = "probing"

@@ -71,6 +71,7 @@ var beginRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
 	).withClass(ClassMaintenance),
 	awaitCopyRule,
+	awaitUpgradeRule,
 	rule(
 		"C100", "choose a node to run initdb", "exactly one node creates the first data directory",
 		func(f GroupFacts) bool {

@@ -149,6 +149,7 @@ var startingRules = []NodeRule{
 		func(f Facts) bool { return !f.IsMember },
 		fixedDecision(nil, because("awaiting_state")),
 	),
+	convertRule,
 	rule(
 		"R126", "waiting to retry a failed action", "a failed action is retried after a delay",
 		func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // A primary's other rules must still apply.
@@ -156,6 +157,7 @@ var startingRules = []NodeRule{
 			return nil, because("backing_off", round(f.Backoff), f.LastFailure)
 		},
 	),
+	installUpgradeRule,
 	rule(
 		"R128", "kill a suspended unmanaged server",
 		"the agent suspends a postmaster before killing it; if the agent exits in between, the postmaster stays "+
@@ -163,6 +165,7 @@ var startingRules = []NodeRule{
 		func(f Facts) bool { return f.Local.Unmanaged && f.Local.Frozen && f.HasGrant },
 		fixedDecision(KillAll{}, because("killing_frozen")),
 	),
+	formerDataRule,
 	rule(
 		"R130", "data directory belongs to a different database cluster",
 		"its system identifier differs from the recorded one",

@@ -175,6 +175,9 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	// These reasons are about a restore.
 	"stopping_for_swap":          "the restored data directory is ready: stopping PostgreSQL to switch to it",
 	"awaiting_stopped_primaries": "the restored data directory is ready; waiting until every primary has stopped",
+	"upgrading":                  "the upgrade to PostgreSQL %s is in the phase %s",
+	"installing_upgrade":         "switching to the upgraded data directory",
+	"former_data":                "the data is from before the major upgrade",
 	"installing_copy":            "switching to the restored data directory; the former one is renamed, not deleted",
 
 	// These reasons are about switchovers and restarts.

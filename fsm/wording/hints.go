@@ -11,6 +11,7 @@ import (
 // hint's argument. { --group} takes the argument as an fsm.GroupLabel.
 var hintTexts = map[fsm.HintCode]string{
 	fsm.HintAbortRestore:     " with 'matriarch restore --abort'",
+	fsm.HintAbortUpgrade:     " with 'matriarch upgrade postgres --abort'",
 	fsm.HintAskForLogin:      "; ask an admin to create a new token with 'matriarch user add'",
 	fsm.HintBackUpForRestore: "; create one with 'matriarch backup create'",
 	fsm.HintBackUpForTest:    "; create one with 'matriarch backup create'",

@@ -136,6 +136,10 @@ var reasonFormats = map[fsm.ReasonCode]string{
 		"choose another primary with 'matriarch maintenance end{ --group} --primary NODE'",
 	fsm.ReasonRewindStopped: "%s; rewind_failure is set to stop, so the data directory stays unchanged until you " +
 		"run 'matriarch reinit %s'",
+	fsm.ReasonUpgradeCancelled:   "an operator cancelled it",
+	fsm.ReasonUpgradeNodeSilent:  "%s stopped responding",
+	fsm.ReasonUpgradeOvertaken:   "%s was elected primary in the meantime",
+	fsm.ReasonUpgradeUncleanStop: "%s did not record a clean shutdown",
 	fsm.ReasonAwaitingSwap: "waiting for %s to replace its data directory with the restored one; run 'matriarch " +
 		"restore --abort' to keep the former data",
 }

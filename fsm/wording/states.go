@@ -21,6 +21,7 @@ var statePhrases = map[fsm.NodeState]string{
 	fsm.StateRecordingSystemID:    "recording the system identifier",
 	fsm.StateTrimmingWAL:          "moving diverged WAL out of pg_wal",
 	fsm.StateInstallingRestore:    "installing the restored data directory",
+	fsm.StateUpgrading:            "upgrading the data directory",
 	fsm.StateAdopting:             "adopting the server",
 	fsm.StateRecordingTimeline:    "recording the timeline",
 	fsm.StateConfirmingSync:       "waiting for the synchronous standbys",

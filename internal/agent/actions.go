@@ -50,7 +50,8 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 	case decide.RepairRoles:
 		return job{fsm.StateRepairingRoles, priorityFence, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, t.Group.Op.Kind == fsm.Restart)
+		isSwitchover := t.Group.Op != nil && t.Group.Op.Kind == fsm.Switchover
+		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, !isSwitchover)
 		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, run}
 	case decide.StartPG:
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))
@@ -90,6 +91,11 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 			fsm.StateInstallingRestore, priorityRoutine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID),
 		}
 
+	case decide.RunUpgradePhase:
+		return job{fsm.StateUpgrading, priorityRoutine, copyTimeout, bind(a.runUpgradePhase, v, x)}
+	case decide.InstallUpgrade:
+		run := bind1(a.cfg.Converter.Install, t.Group.TimelineEpochs())
+		return job{fsm.StateUpgrading, priorityRoutine, dataDirTimeout, run}
 	case decide.Promote:
 		return job{fsm.StatePromoting, priorityRoutine, slowActionTimeout, bind(a.promoter.promote, t, x)}
 	case decide.Adopt:

@@ -36,6 +36,7 @@ type Config struct {
 	Recorder     Recorder
 	Configurator Configurator
 	Rebuilder    Rebuilder
+	Converter    Converter
 	Replayer     Replayer
 	Promoter     Promoter
 	Slots        SlotManager

@@ -76,7 +76,7 @@ func (r *recruiter) checkMayCancel(j *job) error {
 	case j.name == fsm.StateStarting && status.Postmaster == 0:
 		// Repeated election requests would otherwise keep the server from starting.
 		return notRunningError(status)
-	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding,
+	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding, j.name == fsm.StateUpgrading,
 		j.name == fsm.StateCloning && !r.hasIntactData(),
 		j.priority > priorityRoutine: // Waiting for a fencing job would block the safety rules.
 		return fmt.Errorf("another action is in progress: %s", wording.NodeState(j.name))

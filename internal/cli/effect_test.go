@@ -147,6 +147,9 @@ func TestDryRunChangesNothing(t *testing.T) {
 		{"switchover", "--group 1 --cancel", "is cancelled", scheduled(fsm.Switchover)},
 		{"token revoke", "abc", "abc is revoked", nil},
 		{"transfer-leader", "", "becomes the Raft leader", nil},
+		{"upgrade postgres", "--abort", "The upgrade is aborted", func(f *clitest.Fake) {
+			f.Leader.State.Cluster.Upgrade = fsm.MajorUpgrade{ID: "u", Phase: fsm.UpgradePreparing}
+		}},
 		{"upgrade citus", "", "restart standby work1-1", func(f *clitest.Fake) {
 			f.Citus = map[fsm.NodeID]upgrade.Installation{
 				viewtest.Work1: {CitusVersions: fsm.CitusVersions{Library: "13.2.2", Package: "14.0-1"}},

@@ -277,7 +277,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	}
 	for _, c := range slices.Concat(
 		decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent),
-		decide.AbortOvertakenRestores(s),
+		decide.AbortOvertakenRestores(s), decide.AbortAbandonedUpgrade(s, t.leadership.SinceKeepalive),
 	) {
 		t.commit(ctx, c)
 	}

@@ -32,6 +32,7 @@ import (
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/leader"
 	"matriarch/internal/leader/probe"
+	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
@@ -76,6 +77,7 @@ type node struct {
 	sentinel     *pgadapter.Sentinel
 	postgres     pgadapter.Adapters
 	backups      *backupjob.Runner
+	upgrade      *majorupgrade.Job
 	shards       *shardguard.Guard
 	agent        *agent.Agent
 	leader       *leader.Leader
@@ -174,6 +176,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 		n.citus = citusjob.NewPool(e, n.pg)
 	}
 	n.backups = backupjob.New(e, n.pg, n.citus)
+	n.upgrade = &majorupgrade.Job{Env: e, PG: n.pg, Citus: n.citus, PrepareRepository: n.backups.PrepareUpgrade}
 	if err := n.wireAgent(ctx); err != nil {
 		return err
 	}
@@ -207,6 +210,7 @@ func (n *node) wireServices() {
 	a.HandleCalls()
 	a.Citus.HandleCalls()
 	n.versions.HandleCalls()
+	n.upgrade.HandleCalls()
 	n.takeover.Port, n.takeover.Sentinel = n.http, n.sentinel
 	n.takeover.HandleCalls()
 	n.member.HandleCalls()
@@ -371,7 +375,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Hooks:        hooks.New(ctx, e.Config.Hooks, e.ClusterName, n.pg.Host, e.Log),
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificates: n.credentials.ListConditions,
-		CitusVersions: n.versions.Versions,
+		CitusVersions: n.versions.Versions, Converter: n.upgrade,
 	})
 	return nil
 }
@@ -399,7 +403,7 @@ func (n *node) run(ctx context.Context) error {
 		n.takeover.BindPortAfterPatroni)
 	for _, loop := range []takeover.Loop{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
-		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run,
+		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run, n.upgrade.Run,
 	} {
 		startLoops(ctx, g, n.takeover.WhileManaging(loop))
 	}

@@ -267,7 +267,7 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 		s.Parameters.Values["restore_command"] = command // Patroni writes it only on a standby.
 	}
 	classifyParameters(s, a, h.Effective)
-	classifySlots(s, h.Adopter.Host.Tools.Version)
+	classifySlots(s, h.Adopter.Host.Tools().Version)
 	h.checkAccess(ctx, &s.Findings)
 	h.Config.PostgreSQL.WALDir = h.Effective[walKey]
 	var roles []string

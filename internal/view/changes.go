@@ -15,7 +15,8 @@ import (
 const (
 	Unplanned    fsm.OperationKind = "unplanned"
 	Restored     fsm.OperationKind = "restore"
-	FirstPrimary fsm.OperationKind = "start" // The group got its first primary.
+	Upgraded     fsm.OperationKind = "upgrade" // The primary stopped for a major upgrade.
+	FirstPrimary fsm.OperationKind = "start"   // The group got its first primary.
 	// CleanShutdown means that the former primary's node was stopped in an orderly way, and did not fail.
 	CleanShutdown fsm.OperationKind = "shutdown"
 )
@@ -103,6 +104,10 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
 			kind, by = Restored, wording.Author(h.By)
+		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeStopping):
+			kind, by = Upgraded, wording.Author(h.By)
+		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeAborted):
+			kind, by = Unplanned, ""
 		case h.Kind == fsm.EventOperationBegun:
 			// A restore ends with a failover, which promotes the restored data.
 			if by = wording.Author(h.By); kind != Restored {

@@ -67,6 +67,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventOperationRefused:        {"operation", "aborted: the planned {operation} could not start: {ending}"},
 	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} requested by {by}{cause}"},
 	fsm.EventOperationEnded:          {"operation", "{ending}{; reason}"},
+	fsm.EventUpgrade:                 {"upgrade", "upgrade to PostgreSQL {number}{, by}: {subject}{; reason}"},
 	fsm.EventTakeover:                {"takeover", "the takeover from Patroni entered the stage {subject}{, by}"},
 	fsm.EventUndoSuccessor:           {"takeover", "the undo promotes {node}, because the primary is lost{, by}"},
 	fsm.EventUndoLossAccepted:        {"takeover", "the undo promotes {node}, and data loss was accepted{, by}"},
@@ -139,6 +140,7 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditConfigChange:       "combined change of settings, parameters or replication slots",
 	fsm.AuditTokenPut:           "creation of a join token",
 	fsm.AuditTokenDrop:          "revocation of a join token",
+	fsm.AuditUpgradeAbort:       "abort of a major upgrade",
 	fsm.AuditUpgradeFinish:      "completion of the upgrade",
 	fsm.AuditNodeTags:           "change of the tags of {member}",
 	fsm.AuditNodeRemoval:        "removal of {member}",
@@ -190,12 +192,6 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	}
 	if e.Kind == fsm.EventGranted && e.Reason.Code == fsm.ReasonElected {
 		template = "{reason}" // This reason already says which node was elected.
-	}
-	when := func(condition bool, text string) string {
-		if condition {
-			return text
-		}
-		return ""
 	}
 	node := s.Name(e.Node)
 	repo := wording.RepositoryName(e.Repo)
@@ -267,4 +263,12 @@ func ruleName(id string) string {
 		return decide.ClusterRules[i].Name
 	}
 	return id
+}
+
+// when returns the text if the condition holds, and otherwise nothing.
+func when(condition bool, text string) string {
+	if condition {
+		return text
+	}
+	return ""
 }

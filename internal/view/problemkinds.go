@@ -424,6 +424,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Command: "matriarch upgrade citus"},
 	},
 	{
+		"postgres-upgrade", Note, "unfinished-work", "continues the upgrade",
+		NextStep{Command: "matriarch upgrade status"},
+	},
+	{
 		"upgrade-open", Note, "unfinished-work", "keeps new features off, so that you can still downgrade",
 		NextStep{Command: "matriarch upgrade finish"},
 	},

@@ -123,6 +123,7 @@ func findProblems(st Status, c Cluster) []Problem {
 	f.checkRestorePoints()
 	f.checkOwnPgBackRest()
 	f.checkUpgrade()
+	f.checkMajorUpgrade()
 	f.checkCitusVersions()
 	for _, g := range c.Groups {
 		f.checkGroup(g)

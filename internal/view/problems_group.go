@@ -80,6 +80,7 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		}
 		f.explainElection(p, raw)
 		f.offerLostGroupRemoval(p, raw)
+		f.explainUpgradeOutage(p, raw)
 	case g.CommitsBlocked && f.st.hasNoRaftLeader() && f.st.Node != raw.Lease.Holder:
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and may be waiting for a standby: without a Raft "+
 			"leader, only %s knows which standbys are streaming", g.Primary)

@@ -670,6 +670,12 @@ var problemCases = []struct {
 		})),
 	},
 	{
+		"postgres-upgrade", "the upgrade to PostgreSQL 17 is creating the new data directories", 0,
+		statusWith(func(st *view.Status) {
+			st.State.Cluster.Upgrade.To, st.State.Cluster.Upgrade.Phase = 17, fsm.UpgradePreparing
+		}),
+	},
+	{
 		"upgrade-open",
 		"the upgrade is not finished: every node supports protocol version 1, but the cluster still uses 0", 0,
 		statusWith(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 }),

@@ -13,21 +13,26 @@ type Upgrade struct {
 	ClusterVersion int           `json:"active_protocol"` // the version of the Raft commands that the cluster uses
 	CommonVersion  int           `json:"common_protocol"` // the newest version that every node supports
 	Nodes          []UpgradeNode `json:"nodes"`
+	// Postgres is the running or last major upgrade of PostgreSQL.
+	Postgres fsm.MajorUpgrade `json:"postgres,omitzero"`
 }
 
 // UpgradeNode describes the version of Matriarch that one node runs.
 type UpgradeNode struct {
 	Name     string `json:"member"`
 	Version  string `json:"version"`
-	Protocol int    `json:"protocol"` // the newest version of the Raft commands that the node supports
+	Protocol int    `json:"protocol"`           // the newest version of the Raft commands that the node supports
+	Postgres int    `json:"postgres,omitempty"` // the major version of the node's running server
 }
 
 // NewUpgrade collects the version of the Raft commands that the cluster uses, and the version that each node supports.
 func NewUpgrade(s *fsm.State) Upgrade {
-	u := Upgrade{ClusterVersion: s.Cluster.ActiveProtocol}
+	u := Upgrade{ClusterVersion: s.Cluster.ActiveProtocol, Postgres: s.Cluster.Upgrade}
 	for _, id := range s.NodeIDs() {
 		n := s.Nodes[id]
-		u.Nodes = append(u.Nodes, UpgradeNode{Name: n.Name, Version: n.Version, Protocol: n.Protocol})
+		u.Nodes = append(u.Nodes, UpgradeNode{
+			Name: n.Name, Version: n.Version, Protocol: n.Protocol, Postgres: n.Report.PGVersion / 10000,
+		})
 		if len(u.Nodes) == 1 || n.Protocol < u.CommonVersion {
 			u.CommonVersion = n.Protocol
 		}

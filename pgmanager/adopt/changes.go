@@ -99,7 +99,7 @@ func (ad *Adopter) predictSettings(a Adoption) pgformat.Settings {
 		desired.Parameters = pgformat.UndelayedReplay
 	}
 	s := settings.FromConfig(cfg, desired)
-	s.Major = ad.Host.Tools.Version.Major()
+	s.Major = ad.Host.Tools().Version.Major()
 	return s
 }
 

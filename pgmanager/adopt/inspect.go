@@ -381,9 +381,9 @@ func (ad *Adopter) Psql(ctx context.Context, a Adoption, settings map[string]str
 func (ad *Adopter) psqlIn(
 	ctx context.Context, a Adoption, database string, settings map[string]string, sql string,
 ) (string, error) {
-	if !ad.Host.Exists(ad.Host.Tools.Path("psql")) {
+	if !ad.Host.Exists(ad.Host.Tools().Path("psql")) {
 		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
-			ad.Host.Tools.Path("psql"))
+			ad.Host.Tools().Path("psql"))
 	}
 	env := []string{"PGOPTIONS=" + pgformat.Options(settings)}
 	if ad.Login["sslpassword"] != "" { // libpq has no environment variable for this option.

@@ -32,7 +32,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	defer errutil.WrapResult(&err, "could not prepare data directory %s to run without Matriarch", ad.Host.DataDir)
 	p := Standalone{
 		Standby: ad.Host.HasStandbySignal(), User: ad.Host.Account.Name,
-		Start:      []string{ad.Host.Tools.Path("pg_ctl"), "-D", ad.Host.DataDir, "-l", ad.Host.ServerLogFile},
+		Start:      []string{ad.Host.Tools().Path("pg_ctl"), "-D", ad.Host.DataDir, "-l", ad.Host.ServerLogFile},
 		ConfigFile: ad.Host.ConfigFile, HBAFile: ad.Host.DataPath(standaloneHBA),
 	}
 	if len(ad.Host.ConfigFileArgs()) > 0 {

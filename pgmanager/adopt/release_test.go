@@ -51,7 +51,7 @@ func TestRelease(t *testing.T) {
 	// The sentinel gives the log file to this account too.
 	n.Must(os.Chown(n.Host.ServerLogFile, int(n.Host.Account.UID), int(n.Host.Account.GID)))
 	run(p.Start)
-	defer run([]string{n.Host.Tools.Path("pg_ctl"), "-D", n.Host.DataDir, "-m", "immediate", "stop"})
+	defer run([]string{n.Host.Tools().Path("pg_ctl"), "-D", n.Host.DataDir, "-m", "immediate", "stop"})
 	n.Observe()
 	n.SQL("SET synchronous_commit = on; INSERT INTO public.t VALUES (1)")
 	got := pgtest.Value[string](n, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")

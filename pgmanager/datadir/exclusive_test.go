@@ -13,7 +13,7 @@ import (
 
 func TestCrashInExclusiveBackup(t *testing.T) {
 	p := pgtest.Primary(t)
-	if p.Host.Tools.Version.Major() > 14 {
+	if p.Host.Tools().Version.Major() > 14 {
 		t.Skip("only PostgreSQL 14 has exclusive backups; select it with MATRIARCH_PG_BIN")
 	}
 	p.SQL("SELECT pg_start_backup('nightly', true)")

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -22,8 +23,9 @@ func (d *Dir) Replace(s host.Swap) error {
 	}
 	s.Inode = host.Inode(st)
 	err = d.State.Update(func(l *host.LocalState) error {
+		convertingTo := cmp.Or(l.Unfinished, &host.Unfinished{}).ConvertingTo // An upgrade retries a failed swap.
 		l.Unfinished, l.IncompleteDirs = &host.Unfinished{
-			Kind: "clone", Since: s.Note.At, IsPrefix: s.Note.IsPrefix, Swap: &s,
+			Kind: "clone", Since: s.Note.At, IsPrefix: s.Note.IsPrefix, Swap: &s, ConvertingTo: convertingTo,
 		}, nil
 		return nil
 	})
@@ -86,6 +88,9 @@ func (d *Dir) swap(s host.Swap) error {
 	}
 	if next != s.Inode {
 		return fmt.Errorf("%w from %s", errSwapLost, s.From)
+	}
+	if err := d.Host.UseVersion(d.Host.ReadMajorVersion(s.From)); err != nil {
+		return err
 	}
 	if now != 0 {
 		if err := d.moveAside(p, s); err != nil {

@@ -116,9 +116,9 @@ func (h *Host) CheckDataDir() error {
 	if _, err := h.Account.Stat(h.DataPath("PG_VERSION")); err != nil {
 		return fmt.Errorf("data directory %s contains no PostgreSQL cluster: %w", h.DataDir, err)
 	}
-	if major := h.ReadMajorVersion(h.DataDir); major != h.Tools.Version.Major() {
+	if major := h.ReadMajorVersion(h.DataDir); major != h.Tools().Version.Major() {
 		return fmt.Errorf("data directory %s was created by PostgreSQL %d, but the binaries in %s are version %s: "+
-			"specify the matching directory with --pg-bin", h.DataDir, major, h.Tools.Dir, h.Tools.Version)
+			"specify the matching directory with --pg-bin", h.DataDir, major, h.Tools().Dir, h.Tools().Version)
 	}
 	return nil
 }

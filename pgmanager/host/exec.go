@@ -41,6 +41,7 @@ type Command struct {
 	Args         []string
 	Env          []string
 	Stdin        string
+	Dir          string         // the working directory; empty means the root directory
 	CancelSignal syscall.Signal // ends a cancelled run; 0 means SIGINT, which lets the program clean up
 	OnLine       func(string)   // is called for every line of standard error
 	output       outputLimits   // The zero value means toolOutput.
@@ -54,7 +55,7 @@ type Command struct {
 // the last lines of standard error.
 func (h *Host) Run(ctx context.Context, command Command) ([]byte, error) {
 	tail := &TailWriter{onLine: command.OnLine}
-	out, err := h.Execute(ctx, h.Tools.Path(command.Name), command, CancelGrace, tail)
+	out, err := h.Execute(ctx, h.Tools().Path(command.Name), command, CancelGrace, tail)
 	switch {
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("%s: %w", command.Name, context.Cause(ctx))
@@ -84,6 +85,7 @@ func (h *Host) Execute(
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	cmd := h.newProcess(ctx, path, t.Args, append(h.ToolEnvironment(), t.Env...), grace)
+	cmd.Dir = cmp.Or(t.Dir, cmd.Dir)
 	// The whole process group is signalled, because pg_basebackup and initdb have children that keep writing.
 	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	var late *time.Timer
@@ -210,7 +212,7 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			"check what blocks them, for example a network file system", name, maxPrograms)
 	}
 	path := argv[0]
-	if own := h.Tools.Path(path); !strings.Contains(path, "/") && isFile(own) {
+	if own := h.Tools().Path(path); !strings.Contains(path, "/") && isFile(own) {
 		path = own
 	}
 	var mu sync.Mutex // guards left
@@ -222,7 +224,7 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			onLine(line)
 		}
 	}}
-	env = append([]string{"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH")}, env...)
+	env = append([]string{"PATH=" + h.Tools().Dir + ":" + os.Getenv("PATH")}, env...)
 	env = append(ServerVariables(), env...)
 	t := Command{Args: argv[1:], Env: env, CancelSignal: syscall.SIGTERM, output: programOutput}
 	type result struct {

@@ -26,7 +26,7 @@ import (
 func TestToolsAreStoppedByTheContext(t *testing.T) {
 	n := pgtest.NewNode(t)
 	const script = "#!/bin/sh\ntrap 'echo bye >&2; exit 1' INT\necho started >&2\nwhile :; do sleep 0.05; done\n"
-	n.Host.Tools.Dir = pgtest.ToolsWith(t, n.Host.Tools, "pg_controldata", script)
+	n.UseToolsIn(pgtest.ToolsWith(t, n.Host.Tools(), "pg_controldata", script))
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	last := ""
@@ -126,7 +126,7 @@ func TestRunProgram(t *testing.T) {
 	}
 	const script = `echo "$GIVEN $1 $(id -un) $(command -v pg_controldata)"; echo one >&2; printf two >&2; exit 3`
 	out, err := sh(n.Ctx(), script, "a b")
-	want := "this a b " + n.Host.Account.Name + " " + n.Host.Tools.Path("pg_controldata") + "\n"
+	want := "this a b " + n.Host.Account.Name + " " + n.Host.Tools().Path("pg_controldata") + "\n"
 	if code(err) != 3 || strings.Join(stderrLines, ",") != "one,two" {
 		t.Errorf("stdout %q, error %v, stderr %q; want stdout %q", out, err, stderrLines, want)
 	}
@@ -139,7 +139,7 @@ func TestRunProgram(t *testing.T) {
 		}
 	}
 	version, err := n.Host.RunProgram(n.Ctx(), []string{"pg_controldata", "--version"}, nil, nil)
-	if err != nil || !strings.Contains(string(version), n.Host.Tools.Version.String()) {
+	if err != nil || !strings.Contains(string(version), n.Host.Tools().Version.String()) {
 		t.Errorf("a PostgreSQL program from PATH: %q, %v", version, err)
 	}
 }

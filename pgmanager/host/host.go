@@ -15,11 +15,11 @@ import (
 // process. Its methods run programs and access files with that account's permissions.
 type Host struct {
 	Config
-	Tools      Tools
 	Account    osuser.Account // the account that PostgreSQL runs as
 	Log        *slog.Logger
 	Postmaster *Postmaster
 
+	tools           atomic.Pointer[Tools]
 	runningPrograms atomic.Int32 // the programs that RunProgram has started and that have not ended
 	cachedControl   atomic.Pointer[controlCache]
 }
@@ -44,11 +44,37 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 	cfg.ConfigFile = cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf"))
 	h := &Host{Config: cfg, Account: as, Log: log}
 	h.Postmaster = NewPostmaster(h)
-	h.Tools, err = findToolsFor(as, cfg.BinDir, h.ReadMajorVersion(h.DataDir))
-	if err != nil {
+	if err := h.UseVersion(h.ReadMajorVersion(h.DataDir)); err != nil {
 		return nil, err
 	}
 	return h, nil
+}
+
+// Tools returns PostgreSQL's programs. They have the version of the data directory, or of the directory that is being
+// built to replace it.
+func (h *Host) Tools() Tools { return *cmp.Or(h.tools.Load(), &Tools{}) }
+
+// SetTools selects PostgreSQL's programs.
+func (h *Host) SetTools(t Tools) { h.tools.Store(&t) }
+
+// UseVersion selects the programs of a major version. With 0, any version will do. The error wraps ErrNoPostgres if
+// the version is not installed.
+func (h *Host) UseVersion(major int) error {
+	if t := h.tools.Load(); t != nil && (major == 0 || t.Version.Major() == major) {
+		return nil
+	}
+	t, err := findToolsFor(h.Account, h.BinDir, major)
+	if err == nil {
+		h.SetTools(t)
+	}
+	return err
+}
+
+// WithVersion returns a copy of the Host that runs the programs of the given major version.
+func (h *Host) WithVersion(major int) (*Host, error) {
+	other := &Host{Config: h.Config, Account: h.Account, Log: h.Log, Postmaster: h.Postmaster}
+	other.SetTools(h.Tools())
+	return other, other.UseVersion(major)
 }
 
 // AccountFor returns the OS account that PostgreSQL runs as, which is the named account if name is not empty. Otherwise

@@ -471,7 +471,7 @@ func (s *Sessions) InDatabase(ctx context.Context, action, database string, f fu
 
 // SessionSettings returns the settings of Matriarch's sessions, which override those of the server and of its roles.
 func (h *Host) SessionSettings(app string) map[string]string {
-	return pgformat.Session(h.Tools.Version.Major(), map[string]string{
+	return pgformat.Session(h.Tools().Version.Major(), map[string]string{
 		"application_name": app, "synchronous_commit": "local",
 		// Citus may be installed in MaintenanceDB, and every group must create its own roles.
 		"citus.enable_ddl_propagation": "off",

@@ -95,7 +95,7 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 		{"role renamed", 0, []string{"ALTER ROLE boss RENAME TO chief"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if tc.until != 0 && p.Host.Tools.Version.Major() > tc.until {
+			if tc.until != 0 && p.Host.Tools().Version.Major() > tc.until {
 				t.Skip("this version refuses it")
 			}
 			p.T = t
@@ -157,7 +157,7 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 func TestAllRolesAreLocked(t *testing.T) {
 	full.Only(t)
 	p := pgtest.Primary(t)
-	if p.Host.Tools.Version.Major() > 15 {
+	if p.Host.Tools().Version.Major() > 15 {
 		t.Skip("this version does not let the first superuser lose its rights")
 	}
 	p.SQL("CREATE TABLE public.kept AS SELECT 1 AS a")
@@ -294,7 +294,7 @@ func TestPeerAuthentication(t *testing.T) {
 		{other, "app", true},
 		{root, "app", false},
 	} {
-		cmd := exec.CommandContext(p.Ctx(), p.Host.Tools.Path("psql"), "-X", "-w",
+		cmd := exec.CommandContext(p.Ctx(), p.Host.Tools().Path("psql"), "-X", "-w",
 			"-h", p.Host.SocketDir, "-p", fmt.Sprint(p.Host.Port), "-U", tc.role, "-d", "postgres", "-c", "SELECT 1")
 		cmd.Dir, cmd.Env = "/", tc.as.Environment()
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: tc.as.UID, Gid: tc.as.GID}}
@@ -430,7 +430,7 @@ func TestHostileDatabase(t *testing.T) {
 	p.SQL("ALTER DATABASE postgres OWNER TO mallory")
 	p.SQL("ALTER SCHEMA public OWNER TO mallory")
 	p.SQL("SET ROLE mallory; " + plantTrapsSQL)
-	sessionSettings := pgformat.Session(p.Host.Tools.Version.Major(), nil)
+	sessionSettings := pgformat.Session(p.Host.Tools().Version.Major(), nil)
 	for name := range sessionSettings {
 		if hostileSettings[name] == "" {
 			t.Errorf("hostileSettings has no value for %s", name)

@@ -39,7 +39,7 @@ var ErrUnfinished = errors.New("a clone or rewind did not finish")
 
 // Unfinished is the durable record of a clone or rewind that has begun and is not yet complete.
 type Unfinished struct {
-	Kind  string    `json:"kind"` // clone or rewind
+	Kind  string    `json:"kind"` // clone, rewind or upgrade
 	Since time.Time `json:"since"`
 	// OldDataIntact means that the clone has not modified the data directory. Starting the server abandons the clone.
 	OldDataIntact bool `json:"old_data_intact,omitempty"`
@@ -56,6 +56,8 @@ type Unfinished struct {
 	DeletionStamp string `json:"delete,omitempty"`
 	// ExternalLocations maps "pg_wal" and each tablespace OID to its location in the deleted data directory.
 	ExternalLocations map[string]string `json:"external_locations,omitempty"`
+	// ConvertingTo is the system identifier of the directory into which a major upgrade moves the data.
+	ConvertingTo string `json:"converting_to,omitempty"`
 	// Error is the error of a failed rewind. It is empty if the rewind was interrupted.
 	Error string `json:"error,omitempty"`
 }

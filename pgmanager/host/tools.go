@@ -77,25 +77,38 @@ func (t Tools) LibraryDir() string {
 // FindTools returns PostgreSQL's programs in binDir. If binDir is empty, it returns the newest version in the
 // distribution's usual directories and in PATH. The error names the package to install.
 func FindTools(binDir string) (Tools, error) {
-	as, err := AccountFor("", binDir)
-	if err != nil { // The account may not exist yet, and printing a version needs no rights.
-		as = osuser.Nobody()
-	}
-	return findToolsFor(as, binDir, 0)
+	return findToolsFor(accountToInspect(binDir), binDir, 0)
 }
 
-// findToolsFor finds the programs of one major version, or the newest if major is 0.
-func findToolsFor(osAccount osuser.Account, binDir string, major int) (Tools, error) {
-	if binDir != "" {
-		t, err := inspectTools(osAccount, binDir)
-		if err == nil && major != 0 && t.Version.Major() != major {
-			err = fmt.Errorf("the data directory was created by PostgreSQL %d, "+
-				"but the binaries in %s are version %s: specify the binary directory of version %d with --pg-bin",
-				major, binDir, t.Version, major)
+// ListVersions returns the major versions that a node with the given binDir can run.
+func ListVersions(binDir string) (majors []int) {
+	for major := pgformat.OldestMajor; major <= pgformat.NewestMajor; major++ {
+		if _, err := findToolsFor(accountToInspect(binDir), binDir, major); err == nil {
+			majors = append(majors, major)
 		}
+	}
+	return majors
+}
+
+func accountToInspect(binDir string) osuser.Account {
+	as, err := AccountFor("", binDir)
+	if err != nil { // The account may not exist yet, and printing a version needs no rights.
+		return osuser.Nobody()
+	}
+	return as
+}
+
+// findToolsFor finds the programs of one major version, or the newest if major is 0. It looks beyond a binDir
+// without that version, because a major upgrade does not change the configuration file.
+func findToolsFor(osAccount osuser.Account, binDir string, major int) (Tools, error) {
+	if binDir == "" {
+		return searchTools(osAccount, searchPatterns, os.Getenv("PATH"), major)
+	}
+	t, err := inspectTools(osAccount, binDir)
+	if major == 0 || t.Version.Major() == major {
 		return t, err
 	}
-	return searchTools(osAccount, searchPatterns, os.Getenv("PATH"), major)
+	return searchTools(osAccount, append([]string{binDir}, searchPatterns...), os.Getenv("PATH"), major)
 }
 
 func searchTools(as osuser.Account, places []string, path string, major int) (Tools, error) {
@@ -116,8 +129,7 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 		case err != nil:
 			reasons = append(reasons, err)
 		case major != 0 && t.Version.Major() != major:
-			reasons = append(reasons, fmt.Errorf("%s contains version %s, but the data directory needs version %d",
-				d, t.Version, major))
+			reasons = append(reasons, fmt.Errorf("%s contains version %s, not %d", d, t.Version, major))
 		case t.Version > best.Version:
 			best = t
 		}

@@ -76,7 +76,7 @@ func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceI
 	defer done()
 	var output checkOutput
 	switch {
-	case c.Host.Tools.Version.Major() >= 15:
+	case c.Host.Tools().Version.Major() >= 15:
 		cmd.Args, cmd.OnLine = append(cmd.Args, "--target=blackhole"), output.addLine
 		_, err = c.Host.Run(ctx, cmd)
 	case len(src.Tablespaces) == 0:

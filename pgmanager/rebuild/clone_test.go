@@ -62,11 +62,11 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 	}
 
 	// A failed clone leaves everything unchanged.
-	tools := s.Host.Tools
+	tools := s.Host.Tools()
 	const failingScript = "#!/bin/sh\necho the disk of the source is broken >&2\nexit 1\n"
-	s.Host.Tools.Dir = pgtest.ToolsWith(t, tools, "pg_basebackup", failingScript)
+	s.UseToolsIn(pgtest.ToolsWith(t, tools, "pg_basebackup", failingScript))
 	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil), "the disk of the source is broken")
-	s.Host.Tools = tools
+	s.Host.SetTools(tools)
 	if l, err = s.State.Read(); err != nil || l.Unfinished != nil {
 		t.Fatalf("after a failure: %+v %v", l, err)
 	}

@@ -43,7 +43,7 @@ func (i *Initializer) runPostInit(ctx context.Context, dir, script string, serve
 		defer stopServer()
 		// The control file shows whether the server has shut down cleanly.
 		server := host.Command{Args: args, Env: host.ServerVariables()}
-		_, _ = h.Execute(running, h.Tools.Path("postgres"), server, postInitStopTimeout, serverLog)
+		_, _ = h.Execute(running, h.Tools().Path("postgres"), server, postInitStopTimeout, serverLog)
 	}()
 	err := i.runScriptWhenReady(running, dir, script)
 	hasExitedEarly := running.Err() != nil && ctx.Err() == nil
@@ -79,6 +79,6 @@ func (i *Initializer) runScriptWhenReady(ctx context.Context, dir, script string
 	conninfo := pgformat.Conninfo{"host": h.SocketDir, "port": port, "user": h.Superuser, "dbname": host.MaintenanceDB}
 	return h.RunHook(ctx, "post_init", []string{script, conninfo.String()}, []string{
 		"PGHOST=" + h.SocketDir, "PGPORT=" + port, "PGUSER=" + h.Superuser, "PGDATABASE=" + host.MaintenanceDB,
-		"PATH=" + h.Tools.Dir + ":" + os.Getenv("PATH"),
+		"PATH=" + h.Tools().Dir + ":" + os.Getenv("PATH"),
 	})
 }

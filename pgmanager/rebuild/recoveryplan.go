@@ -171,7 +171,7 @@ func (s *Staging) dataSettings(dir string, control pgformat.ControlData, origins
 		}
 		values[l.Name] = strconv.Itoa(max(l.Default, need))
 	}
-	if s.Host.Tools.Version.Major() >= settings.OriginLimitSince {
+	if s.Host.Tools().Version.Major() >= settings.OriginLimitSince {
 		values[settings.OriginLimit] = values[settings.SlotLimit]
 	}
 	return values
@@ -202,7 +202,7 @@ func controlFileSettings(control pgformat.ControlData) map[string]string {
 // after the loss of a whole cluster, all installed libraries are searched.
 func (s *Staging) findResourceManagerLibraries(dir string) []string {
 	const setting, longestLibrary = "shared_preload_libraries", 1 << 30
-	names, libDir := s.Files.ReadNextStartValues()[setting], s.Host.Tools.LibraryDir()
+	names, libDir := s.Files.ReadNextStartValues()[setting], s.Host.Tools().LibraryDir()
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		// A backup need not have these files.
 		file, _ := s.Host.ReadConfFile(filepath.Join(dir, name))

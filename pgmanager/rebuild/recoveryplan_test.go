@@ -288,8 +288,8 @@ Datum emit(PG_FUNCTION_ARGS) {
 func TestRecoveryLoadsResourceManager(t *testing.T) {
 	full.Only(t)
 	b := newBackedUp(t, nil)
-	headers, err := exec.Command(b.Host.Tools.Path("pg_config"), "--includedir-server").Output()
-	if err != nil || b.Host.Tools.Version.Major() < 15 {
+	headers, err := exec.Command(b.Host.Tools().Path("pg_config"), "--includedir-server").Output()
+	if err != nil || b.Host.Tools().Version.Major() < 15 {
 		t.Skip("needs PostgreSQL 15 or later with its headers")
 	}
 	library := filepath.Join(b.Dir, "manager.so")

@@ -289,12 +289,12 @@ func TestRewindIsRetried(t *testing.T) {
 	a.Stop(syscall.SIGINT)
 	b.Promote()
 	_, _, fork := b.PromotionPoint()
-	tools := a.Host.Tools
+	tools := a.Host.Tools()
 	rewindAfterScript := func(script string) (*host.Unfinished, error) {
-		a.Host.Tools.Dir = pgtest.ToolsWith(t, tools, "pg_rewind",
-			"#!/bin/sh\n"+script+"\nexec "+tools.Path("pg_rewind")+` "$@"`)
+		a.UseToolsIn(pgtest.ToolsWith(t, tools, "pg_rewind",
+			"#!/bin/sh\n"+script+"\nexec "+tools.Path("pg_rewind")+` "$@"`))
 		rewindErr := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil)
-		a.Host.Tools = tools
+		a.Host.SetTools(tools)
 		l, err := a.State.Read()
 		a.Must(err)
 		return l.Unfinished, rewindErr
@@ -333,17 +333,17 @@ func TestFailedRewindStaysUnfinished(t *testing.T) {
 	b.Promote()
 	a.Stop(syscall.SIGINT)
 	_, _, fork := b.PromotionPoint()
-	n := a.Host.Tools
+	n := a.Host.Tools()
 	const failingScript = `#!/bin/sh
 case "$*" in *--dry-run*) exit 0 ;; esac
 rm -f "${1#--target-pgdata=}/standby.signal"
 echo broke in the middle >&2
 exit 1
 `
-	a.Host.Tools.Dir = pgtest.ToolsWith(t, n, "pg_rewind", failingScript)
+	a.UseToolsIn(pgtest.ToolsWith(t, n, "pg_rewind", failingScript))
 	err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil)
 	pgtest.Contains(t, err, "pg_rewind", "broke in the middle")
-	a.Host.Tools = n
+	a.Host.SetTools(n)
 	l, err := a.State.Read()
 	a.Must(err)
 	if l.Unfinished == nil || !strings.Contains(l.Unfinished.Error, "broke in the middle") {

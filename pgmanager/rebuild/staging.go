@@ -108,7 +108,10 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 			return err
 		}
 	}
-	if err := p.Unpack(ctx, l.Dir, l.WAL, u.tablespaceDirs); err != nil || p.Tablespaces == nil {
+	if err := p.Unpack(ctx, l.Dir, l.WAL, u.tablespaceDirs); err != nil {
+		return err
+	}
+	if err := s.Host.UseVersion(s.Host.ReadMajorVersion(l.Dir)); err != nil || p.Tablespaces == nil {
 		return err
 	}
 	parts, err := s.Data.ListExternalDirs(l.Dir)

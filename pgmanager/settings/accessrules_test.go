@@ -306,7 +306,7 @@ func TestClientsTryTheNextHost(t *testing.T) {
 		first.Host.Address, open.Host.Address, first.Host.Port, open.Host.Port)
 	wantConnectionTo := func(want *pgtest.Node) {
 		t.Helper()
-		psql := first.Host.Tools.Path("psql")
+		psql := first.Host.Tools().Path("psql")
 		cmd := exec.CommandContext(t.Context(), psql, "-XAtc", "SELECT current_setting('port')", list)
 		out, err := cmd.CombinedOutput()
 		if got := strings.TrimSpace(string(out)); err != nil || got != strconv.Itoa(want.Host.Port) {

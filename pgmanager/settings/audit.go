@@ -199,7 +199,7 @@ func (a *Auditor) RecheckDataDir() fsm.Condition {
 // generated pg_ident.conf yet. It also adds the parameters that have changed in the files but are overridden on the
 // running server's command line.
 func (a *Auditor) filterPending(ctx context.Context, c *pgx.Conn, pending []string) ([]string, error) {
-	safe := pgformat.SafeOverrides(a.Host.Tools.Version.Major())
+	safe := pgformat.SafeOverrides(a.Host.Tools().Version.Major())
 	pending = slices.DeleteFunc(pending,
 		func(name string) bool { _, never := safe[name]; return never || name == identSetting })
 	if !a.Files.UsesManagedIdent() {

@@ -113,7 +113,7 @@ func userArchiveCommands(own map[string]string) (archive, fetch string) {
 // cluster parameters, and omits the parameters that PostgreSQL has refused.
 func (f *Files) Effective(w Desired) pgformat.Settings {
 	s := f.withAcceptedParameters(w)
-	s.Major, s.UsesManagedIdent = f.Host.Tools.Version.Major(), f.UsesManagedIdent()
+	s.Major, s.UsesManagedIdent = f.Host.Tools().Version.Major(), f.UsesManagedIdent()
 	return s
 }
 

@@ -34,7 +34,7 @@ func (a *AccessRules) loadableMaps() (lines []string, problems fsm.Conditions) {
 	reader := authReader{as: a.host.Account}
 	add := func(text, dir string, invalid fsm.Condition) {
 		mappings, err := expandMap(&reader, text, dir)
-		if err == nil && fsm.ParseAuthLine(text).IsInclude() && a.host.Tools.Version.Major() < includeSince {
+		if err == nil && fsm.ParseAuthLine(text).IsInclude() && a.host.Tools().Version.Major() < includeSince {
 			err = errors.ErrUnsupported
 		}
 		if err == nil {

@@ -60,22 +60,22 @@ func RunSingleUserIn(ctx context.Context, h *host.Host, configFile, database, sq
 }
 
 // RunSingleUserWith runs SQL in single-user mode in the data directory dir, and returns the output. extraArgs are added
-// to the postgres command line.
+// to the postgres command line, and override its settings.
 func RunSingleUserWith(
 	ctx context.Context, h *host.Host, dir, configFile, database, sql string, extraArgs ...string,
 ) (string, error) {
 	if err := h.Postmaster.ReleaseStaleLocks(); err != nil {
 		return "", err
 	}
-	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile), extraArgs)
-	settings := pgformat.Session(h.Tools.Version.Major(), map[string]string{
+	args := slices.Concat([]string{"--single", "-D", dir}, host.ConfigArgs(dir, configFile))
+	settings := pgformat.Session(h.Tools().Version.Major(), map[string]string{
 		"exit_on_error": "on", "wal_level": "logical", "wal_log_hints": "on", "shared_preload_libraries": "",
 		"log_destination": "stderr", "log_min_messages": "warning", "log_error_verbosity": "terse",
 		"log_min_error_statement": "panic", "log_statement": "none", "log_min_duration_statement": "-1",
 		"log_min_duration_sample": "-1", "log_transaction_sample_rate": "0", "synchronous_standby_names": "",
 		"debug_print_parse": "off", "debug_print_rewritten": "off", "debug_print_plan": "off",
 	})
-	args = append(args, host.SettingArgs(settings)...)
+	args = slices.Concat(args, host.SettingArgs(settings), extraArgs)
 	out, err := h.Run(ctx, host.Command{Name: "postgres", Stdin: sql, Args: append(args, "--", database)})
 	return string(out), err
 }

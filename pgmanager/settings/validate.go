@@ -169,12 +169,12 @@ func (v *Validator) validateParameter(
 		}
 	}
 	if unknown && !strings.Contains(name, ".") {
-		ch.Refused = fmt.Sprintf("PostgreSQL %d has no such parameter", v.host.Tools.Version.Major())
+		ch.Refused = fmt.Sprintf("PostgreSQL %d has no such parameter", v.host.Tools().Version.Major())
 		return ch, nil
 	}
 	libraryPath := cmp.Or(v.host.Parameters["dynamic_library_path"], next.Parameters["dynamic_library_path"])
 	hasOtherLibraryDirs := strings.Contains(libraryPath, ":")
-	if missing := v.host.Tools.MissingLibraries(name, value); strings.HasSuffix(name, "_preload_libraries") &&
+	if missing := v.host.Tools().MissingLibraries(name, value); strings.HasSuffix(name, "_preload_libraries") &&
 		len(missing) > 0 && !hasOtherLibraryDirs {
 		ch.Refused = fmt.Sprintf("%s is not installed on this host", strings.Join(missing, ", "))
 		return ch, nil
@@ -202,7 +202,7 @@ func chooseEffectiveTime(name, context string) string {
 // parameter, or "".
 func (v *Validator) findFallbackFile(ctx context.Context, c *pgx.Conn, name string) (file string, err error) {
 	s := FromConfig(v.host.Config, Desired{})
-	s.Major = v.host.Tools.Version.Major()
+	s.Major = v.host.Tools().Version.Major()
 	if _, isManaged := s.Managed()[name]; isManaged {
 		return "", nil
 	}

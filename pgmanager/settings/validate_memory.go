@@ -21,7 +21,7 @@ const sharedMemorySizeSince = 15
 // It sets their field Refused. The size omits the memory of extensions, because a validation must load no library.
 func (v *Validator) validateMemory(ctx context.Context, c *pgx.Conn, changes []Change, next ClusterParameters) error {
 	isCandidate := func(ch Change) bool { return ch.When == AtRestart && !ch.Default && ch.Refused == "" }
-	if v.host.Tools.Version.Major() < sharedMemorySizeSince || !slices.ContainsFunc(changes, isCandidate) {
+	if v.host.Tools().Version.Major() < sharedMemorySizeSince || !slices.ContainsFunc(changes, isCandidate) {
 		return nil
 	}
 	rows, _ := c.Query(ctx, `SELECT name FROM pg_settings

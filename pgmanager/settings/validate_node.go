@@ -20,8 +20,13 @@ var mayHoldSecret = regexp.MustCompile(`(_command|conninfo)$`)
 // each that it refuses. It needs neither a server nor a data directory, and loads no library. It therefore cannot check
 // the parameters of extensions. The result err means that PostgreSQL could not be asked.
 func ValidateNodeParameters(ctx context.Context, h *host.Host) (refusals []error, err error) {
+	return ValidateParameters(ctx, h, "postgresql.parameters.")
+}
+
+// ValidateParameters is ValidateNodeParameters with another text before the name in each refusal.
+func ValidateParameters(ctx context.Context, h *host.Host, prefix string) (refusals []error, err error) {
 	refuse := func(name, why string) {
-		refusals = append(refusals, fmt.Errorf("postgresql.parameters.%s: %s", name, why))
+		refusals = append(refusals, fmt.Errorf("%s%s: %s", prefix, name, why))
 	}
 	s, values := FromConfig(h.Config, Desired{}), map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(s.Parameters)) {
@@ -30,8 +35,8 @@ func ValidateNodeParameters(ctx context.Context, h *host.Host) (refusals []error
 		case mayHoldSecret.MatchString(name):
 			values[name] = ""
 		case strings.HasSuffix(name, "_preload_libraries") && s.Parameters["dynamic_library_path"] == "":
-			if len(h.Tools.MissingLibraries(name, value)) > 0 { // The error must not reveal the value.
-				refuse(name, "names a library that is not installed in "+h.Tools.LibraryDir())
+			if len(h.Tools().MissingLibraries(name, value)) > 0 { // The error must not reveal the value.
+				refuse(name, "names a library that is not installed in "+h.Tools().LibraryDir())
 			}
 			fallthrough
 		default:

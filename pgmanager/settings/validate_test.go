@@ -80,7 +80,7 @@ func TestClusterParameters(t *testing.T) {
 		t.Error(diff)
 	}
 	t.Run("shared memory", func(t *testing.T) {
-		if p.Host.Tools.Version.Major() < 15 {
+		if p.Host.Tools().Version.Major() < 15 {
 			t.Skip("this version cannot compute the size of its shared memory")
 		}
 		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{

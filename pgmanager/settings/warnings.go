@@ -66,7 +66,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 // checkOverridden returns a condition for each unsafe setting, such as fsync=off, that the user's files contain and
 // Matriarch overrides.
 func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	safe := pgformat.SafeOverrides(a.Host.Tools.Version.Major())
+	safe := pgformat.SafeOverrides(a.Host.Tools().Version.Major())
 	rows, _ := c.Query(ctx, `SELECT sourcefile, sourceline, lower(name), coalesce(setting, '')
 		FROM pg_file_settings
 		WHERE lower(name) = ANY($1) AND sourcefile <> $2 ORDER BY seqno`,
@@ -97,7 +97,7 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 	var value, file, role, database string
 	var line int
 	_, err = pgx.ForEachRow(rows, []any{&value, &file, &line, &role, &database}, func() error {
-		if missing := a.Host.Tools.MissingLibraries("session_preload_libraries", value); len(missing) > 0 {
+		if missing := a.Host.Tools().MissingLibraries("session_preload_libraries", value); len(missing) > 0 {
 			shown := a.Host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
 			if file != "" {
 				out.Add(fsm.SessionLibraryMissing.With(shown, file, line))
@@ -172,7 +172,7 @@ func (a *Auditor) checkStandbyOnly(ctx context.Context, c *pgx.Conn) (out fsm.Co
 // checkCollations finds databases whose text was sorted by another version of the C library or of ICU than this host
 // has. PostgreSQL records a database's version from 15 on.
 func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	if a.Host.Tools.Version.Major() < 15 {
+	if a.Host.Tools().Version.Major() < 15 {
 		return nil, nil
 	}
 	rows, _ := c.Query(ctx, `SELECT string_agg(datname, ', ' ORDER BY datname), made, here FROM
@@ -202,7 +202,7 @@ func (a *Auditor) checkNextStart(ctx context.Context, c *pgx.Conn) fsm.Condition
 	if err != nil { // No library is set, or dynamic_library_path is not the default now or at the next start.
 		return fsm.Condition{}
 	}
-	missing := a.Host.Tools.MissingLibraries("shared_preload_libraries", libraries)
+	missing := a.Host.Tools().MissingLibraries("shared_preload_libraries", libraries)
 	if len(missing) == 0 {
 		return fsm.Condition{}
 	}

@@ -110,7 +110,7 @@ func (r *Relations) eachDatabase(f func(databaseDir) error) error {
 // walkDatabases calls f, with the rights of PostgreSQL's account, for each database directory of each tablespace.
 func (r *Relations) walkDatabases(f func(databaseDir) error) error {
 	return r.host.Account.Do(func() error {
-		dirs, err := listDatabaseDirs(r.host.DataDir, r.host.Tools.Version.Major())
+		dirs, err := listDatabaseDirs(r.host.DataDir, r.host.Tools().Version.Major())
 		if err != nil {
 			return err
 		}

@@ -41,6 +41,14 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string
 	if err != nil {
 		t.Fatal(err)
 	}
+	return newLegacyWith(t, c, name, tools, []string{"--data-checksums"}, settings...)
+}
+
+// newLegacyWith is newLegacy with the given programs and options of initdb.
+func newLegacyWith(
+	t *testing.T, c *cluster.Cluster, name string, tools host.Tools, initOptions []string, settings ...string,
+) *legacy {
+	t.Helper()
 	l := &legacy{Node: c.NewNode(name, 0), t: t, tools: tools}
 	l.sock = filepath.Join(l.Dir, "sock")
 	for _, dir := range []string{l.Dir, l.DataDir(), l.sock} {
@@ -53,7 +61,7 @@ func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string
 			l.must(os.Chown(dir, int(uid), int(gid)))
 		}
 	}
-	l.run("initdb", "-D", l.DataDir(), "--auth=peer", "--no-sync", "--data-checksums")
+	l.run("initdb", append(initOptions, "-D", l.DataDir(), "--auth=peer", "--no-sync")...)
 	host, port, _ := strings.Cut(l.PG(), ":")
 	l.editFile("postgresql.conf", func(s string) string {
 		return s + fmt.Sprintf(`listen_addresses = '%s'

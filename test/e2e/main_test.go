@@ -16,6 +16,9 @@ func TestMain(m *testing.M) {
 	if order := os.Getenv(stormEnvVar); order != "" {
 		os.Exit(runStorm(order))
 	}
+	if bin := os.Getenv("MATRIARCH_PG_BIN"); bin != "" { // A major upgrade searches PATH for the new version.
+		_ = os.Setenv("PATH", os.Getenv("PATH")+":"+bin)
+	}
 	remove, err := createRepository()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "create the backup repository:", err)

@@ -81,6 +81,7 @@ func (b *testbed) run(ctx context.Context, o options) error {
 		{"uninstall", full, s.uninstall},
 		{"site after uninstall", named, s.siteAfterUninstall},
 		{"trixie", full, s.trixie},
+		{"upgrade-postgres-major", full, s.upgradeMajor},
 	}
 	var errs []error
 	for i, st := range append(setup, steps...) {

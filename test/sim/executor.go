@@ -128,6 +128,7 @@ func (h executor) Local() (decide.Local, error) {
 		Promise:           s.promise,
 		Lineage:           s.mutateLineage(maps.Clone(s.lineage)),
 		Unfinished:        s.unfinished,
+		ConvertingTo:      s.convertingTo,
 		RewindFailed:      s.unfinished == "unfinished rewind",
 		CloneInterrupted:  s.cloneInterrupted,
 		Pledge:            s.pledge,
@@ -288,6 +289,7 @@ func (h executor) Clone(ctx context.Context, from agent.RebuildSource, _ agent.C
 // replaceDataDir installs the result of a clone or rewind.
 func (h executor) replaceDataDir(d *dataDir, lineage map[fsm.Timeline]fsm.Epoch) {
 	h.s.rebuildCount++
+	h.s.convertingTo = ""
 	h.s.isOlderCopy, h.s.primaryEpoch = false, fsm.Epoch{}
 	h.s.hasLostWAL, h.s.expectedWAL = false, 0
 	h.s.lineage = maps.Clone(lineage)

@@ -211,7 +211,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	p.agent = agent.New(agent.Config{
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
-		Probe: pg.Probe, CheckDisks: pg.Disks,
+		Probe: pg.Probe, CheckDisks: pg.Disks, Converter: pg,
 		Self: m.id, Control: control{p}, Sentinel: sentinelClient{m, &p.gate}, Peers: control{p},
 		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log, Hooks: &hooks.Runner{},
 	})

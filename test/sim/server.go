@@ -24,7 +24,9 @@ type server struct {
 	lineage           map[fsm.Timeline]fsm.Epoch
 	pledge            time.Duration
 	unfinished        string
-	cloneInterrupted  bool // A clone has started, and the old data directory is still intact.
+	convertingTo      string   // see decide.Local
+	converted         *dataDir // the result of a major upgrade
+	cloneInterrupted  bool     // A clone has started, and the old data directory is still intact.
 	credentials       map[fsm.Epoch]bool
 	isOlderCopy       bool // The node's record shows that the data directory is an older copy.
 	setAsideCount     int

@@ -30,7 +30,7 @@ func TestExhaustedMultixactsAreReported(t *testing.T) {
 	// Without this prepared transaction, autovacuum would cure the wraparound within seconds.
 	p.SQL("BEGIN; SELECT FROM public.t WHERE a = 1 FOR SHARE; PREPARE TRANSACTION 'old'")
 	p.Stop(syscall.SIGINT)
-	wraparound.ExhaustMultixacts(t, p.Host.Tools.Dir, p.Host.DataDir,
+	wraparound.ExhaustMultixacts(t, p.Host.Tools().Dir, p.Host.DataDir,
 		&syscall.SysProcAttr{Credential: p.Host.Account.Credential()})
 	p.Start()
 	p.Promote()

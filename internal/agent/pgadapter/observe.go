@@ -63,6 +63,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 		local.CloneInterrupted = true
 	} else if l.Unfinished != nil {
 		local.Unfinished = "unfinished " + l.Unfinished.Kind
+		local.ConvertingTo = l.Unfinished.ConvertingTo
 		local.RewindFailed = l.Unfinished.Kind == "rewind"
 		if l.Unfinished.Error != "" {
 			local.Unfinished += " (" + l.Unfinished.Error + ")"

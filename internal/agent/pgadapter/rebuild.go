@@ -41,6 +41,10 @@ type Rebuilder struct {
 // InitDB creates a new data directory with initdb.
 func (r *Rebuilder) InitDB(ctx context.Context) error {
 	s := r.state()
+	// A new group gets the coordinator's version. Before a major upgrade, a host without that version may use another.
+	if err := r.pg.Host.UseVersion(s.MajorVersion(0)); err != nil && s.Cluster.UpgradedTo != 0 {
+		return err
+	}
 	cluster := settings.ClusterParameters{Parameters: s.ParametersOf(r.self, s.RevisionOf(r.self)).Values}
 	_, err := r.pg.Initializer.InitDBWith(ctx, rebuild.InitSpec{InitOptions: s.Cluster.Init, Cluster: cluster})
 	return err
@@ -84,6 +88,9 @@ func (r *Rebuilder) LastClone() *agent.CloneResult { return r.lastClone.Load() }
 func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts agent.CloneOptions) error {
 	source, err := r.cloneSource(from, opts)
 	if err != nil {
+		return err
+	}
+	if err := r.pg.Host.UseVersion(r.state().MajorVersion(from.Node.Group)); err != nil {
 		return err
 	}
 	if l, err := r.pg.State.Read(); err == nil && l.Unfinished != nil && opts.Source == "" {

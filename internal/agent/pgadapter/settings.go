@@ -32,7 +32,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 	for _, n := range t.Members {
 		members = append(members, n.SourceAddresses()...)
 	}
-	major := cf.pg.Host.Tools.Version.Major()
+	major := cf.pg.Host.Tools().Version.Major()
 	s := settings.Desired{
 		Phase: accessPhases[c.Phase], SyncNames: syncNames(t, c), Databases: len(t.Databases),
 		Security: pgformat.Security(t.Security), Nodes: hbaHosts(members), Standbys: hbaHosts(members),

@@ -77,6 +77,7 @@ type Archiver struct {
 	listenError       string        // why the socket cannot be opened; empty if it is open
 	failure           string        // why the latest upload failed; empty if it succeeded
 	archived          fsm.Archived  // how far this primary has archived
+	repositoryPrefix  string        // changes with each major upgrade, which begins a new archive
 	backlog           pgwal.Unarchived
 	missing           missingSegment
 	missed            missingSegment // the archived segment that a restore did not find
@@ -394,12 +395,17 @@ var errToolHangs = errors.New(
 // Report returns how far this primary has archived its WAL, and a condition if archiving fails.
 func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {
 	off := false
-	if s := a.cfg.State(); s.Cluster.Settings.Backups.Tool == "" { // Setting up a tool may touch the disk.
+	s := a.cfg.State()
+	if s.Cluster.Settings.Backups.Tool == "" { // Setting up a tool may touch the disk.
 		store, _, err := a.cfg.Store(s)
 		off = store == nil && err == nil
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if a.repositoryPrefix != s.Cluster.RepositoryPrefix {
+		a.repositoryPrefix = s.Cluster.RepositoryPrefix
+		a.archived = fsm.Archived{}
+	}
 	if off { // No further upload will clear the failure.
 		a.failure, a.archived = "", fsm.Archived{Gap: a.archived.Gap}
 	}

@@ -272,3 +272,26 @@ func (jobs *Runner) mayCreateStanza(ctx context.Context, s *fsm.State) bool {
 	}
 	return own.Last == nil
 }
+
+// PrepareUpgrade readies the repository for a major upgrade, unless backups are off. It waits until the old version's
+// WAL is archived, and creates the group's storage for the new version's dataDir, with the given prefix to its name.
+func (jobs *Runner) PrepareUpgrade(ctx context.Context, prefix, dataDir string) error {
+	next := *jobs.Env.State()
+	if next.Cluster.Settings.Backups.Tool == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
+	defer cancel()
+	defer jobs.progress.Store(nil)
+	if err := jobs.waitUntilArchived(ctx); err != nil { // This also proves that the repository is mounted.
+		return err
+	}
+	next.Cluster.RepositoryPrefix = prefix
+	server := jobs.tools.describeServer(next.RepositoryName(jobs.Env.Group()))
+	server.DataDir = dataDir
+	tool, err := backup.New(next.Cluster.Settings.Backups.Tool, server, jobs.pg.Host)
+	if err != nil {
+		return err
+	}
+	return tool.Prepare(ctx)
+}

@@ -56,7 +56,8 @@ func checkInitOptions(ctx context.Context, pg config.PostgreSQL, tools pghost.To
 	if err != nil || tools.Dir == "" {
 		return nil //nolint:nilerr // checkHost reports a missing account and missing programs.
 	}
-	h := &pghost.Host{Account: as, Tools: tools, Log: slog.New(slog.DiscardHandler)}
+	h := &pghost.Host{Account: as, Log: slog.New(slog.DiscardHandler)}
+	h.SetTools(tools)
 	isExecutable := []string{"/bin/sh", "-c", `test -f "$0" && test -x "$0"`, o.PostInit}
 	if o.PostInit != "" && h.RunHook(ctx, "post_init", isExecutable, nil) != nil {
 		err = fmt.Errorf("post-init script %s is missing, or OS user %s cannot execute it", o.PostInit, as.Name)

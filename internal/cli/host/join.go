@@ -379,6 +379,7 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 		Tags: tags, Version: version.Number, Commands: fsm.Protocol,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
+		PGVersions:        pghost.ListVersions(cfg.PostgreSQL.BinDir),
 		ServerCertificate: pki.ExtractCertificates(certificate),
 	}, err
 }

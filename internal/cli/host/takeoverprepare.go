@@ -311,7 +311,7 @@ func joinTakeover(c *cli.Context, h *takeover.Host) error {
 		return err
 	}
 	h.Config.Node.ID = pending.NodeID
-	request, err := newJoinRequest(h.Config.Complete(), pending, h.Adopter.Host.Tools.Version.Major())
+	request, err := newJoinRequest(h.Config.Complete(), pending, h.Adopter.Host.Tools().Version.Major())
 	if err != nil {
 		return err
 	}

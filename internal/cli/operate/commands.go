@@ -26,6 +26,7 @@ var Effects = cmdutil.Effects{
 	"transfer-leader":    cmdutil.Disruptive,
 	"upgrade citus":      cmdutil.Disruptive,
 	"upgrade finish":     cmdutil.Dangerous,
+	"upgrade postgres":   cmdutil.Dangerous,
 	"upgrade status":     cmdutil.ReadOnly,
 }
 

@@ -17,7 +17,7 @@ import (
 
 func upgradeCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
-		Name: "upgrade", Usage: "show or finish an upgrade of Matriarch, or upgrade Citus",
+		Name: "upgrade", Usage: "upgrade PostgreSQL or Citus, or finish an upgrade of Matriarch",
 		Description: "Until an upgrade of Matriarch is finished, nodes may run different versions, and may be " +
 			"downgraded.\nExample:\n   matriarch upgrade status",
 		Subcommands: []*cli.Command{
@@ -35,21 +35,29 @@ func upgradeCommand(f *cmdutil.Factory) *cli.Command {
 				Action: f.ProcedureAction(finishUpgrade),
 			},
 			upgradeCitusCommand(f),
+			upgradePostgresCommand(f),
 		},
 	}
 }
 
-var versionHeader = []string{"Member", "Version", "Protocol"}
+var versionHeader = []string{"Member", "Version", "Protocol", "PostgreSQL"}
 
 func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	u := view.NewUpgrade(st.State)
 	return f.Print(u, func(w tty.Stream) {
 		var rows [][]string
 		for _, n := range u.Nodes {
-			rows = append(rows, []string{n.Name, n.Version, strconv.Itoa(n.Protocol)})
+			postgres := ""
+			if n.Postgres != 0 {
+				postgres = strconv.Itoa(n.Postgres)
+			}
+			rows = append(rows, []string{n.Name, n.Version, strconv.Itoa(n.Protocol), postgres})
 		}
 		slices.SortFunc(rows, func(a, b []string) int { return strings.Compare(a[0], b[0]) })
 		render.Grid(w, versionHeader, rows, "Protocol")
+		if u.Postgres.ID != "" {
+			w.Linef("Major upgrade: %s.", view.DescribeMajorUpgrade(u.Postgres))
+		}
 		if u.IsUnfinished() {
 			fmt.Fprintf(w, "The cluster uses protocol version %d, and every node supports version %d.\nNodes can "+
 				"still be downgraded. To finish the upgrade, run: matriarch upgrade finish\n",

@@ -301,7 +301,7 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	if c.addFatal(err); err != nil {
 		return
 	}
-	c.Tools = h.Tools
+	c.Tools = h.Tools()
 	// A starting agent first completes an interrupted clone, and then repeats this check.
 	if !c.o.IsNewNode && hasAccount && !c.invalid.Concerns("postgresql.data_dir") {
 		c.addDefect(h.CheckDataDirIfPresent())

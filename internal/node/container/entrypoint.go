@@ -117,7 +117,7 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		return err
 	}
 	defer lock.Close()
-	cfg, pgMajor, err := e.prepareNode(ctx)
+	cfg, err := e.prepareNode(ctx)
 	if err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 	provisionCtx, endProvisioning := context.WithCancel(ctx)
 	defer endProvisioning()
 	e.startup.recordWait(provisionStep, errNotApplied)
-	jobs.Go(func() { e.provision(provisionCtx, pgMajor) })
+	jobs.Go(func() { e.provision(provisionCtx) })
 	return e.superviseAgent(ctx)
 }
 
@@ -162,28 +162,27 @@ func (e *entryPoint) startServer(
 	return nil
 }
 
-// prepareNode checks that the node can run on the locked volume. It returns the node's configuration and PostgreSQL's
-// major version.
-func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, pgMajor int, err error) {
+// prepareNode checks that the node can run on the locked volume. It returns the node's configuration.
+func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, err error) {
 	// The previous holder of the lock may have changed the volume.
 	if err := errlist.Join(e.volume.checkContents(e.env), e.checkVolumeMatchesCluster(ctx)); err != nil {
-		return cfg, 0, err
+		return cfg, err
 	}
 	if cfg, err = buildConfig(e.env, e.volume); err != nil {
-		return cfg, 0, err
+		return cfg, err
 	}
 	full := cfg.Complete()
 	if err := e.volume.restorePermissions(); err != nil { // The checks below refuse a group-writable key.
-		return cfg, 0, err
+		return cfg, err
 	}
 	if err := e.env.WALVolume.prepareForWAL(); err != nil {
-		return cfg, 0, err
+		return cfg, err
 	}
 	result := preflight.Check(ctx, full, preflight.Options{IsAgentStart: true})
 	if len(result.Fatal) > 0 {
-		return cfg, 0, result.Err()
+		return cfg, result.Err()
 	}
-	return cfg, result.Tools.Version.Major(), checkImage(result.Tools, full)
+	return cfg, checkImage(result.Tools, full)
 }
 
 // saveConfig writes the configuration file of a member, and returns the configuration with its derived values.

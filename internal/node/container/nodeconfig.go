@@ -89,10 +89,18 @@ func checkImage(tools host.Tools, cfg config.Config) error {
 	if cfg.Citus.Enabled && len(tools.MissingLibraries("shared_preload_libraries", "citus")) > 0 {
 		errs = append(errs, errors.New("the image has no Citus: use another base image, or set MATRIARCH_CITUS=false"))
 	}
-	text, _ := os.ReadFile(filepath.Join(cfg.PostgreSQL.DataDir, "PG_VERSION")) // The agent reports a damaged file.
-	if data, err := pgformat.ParseVersion(string(text)); err == nil && data.Major() != tools.Version.Major() {
+	data, err := readDataVersion(cfg.PostgreSQL.DataDir) // The agent reports a damaged file.
+	if err == nil && data.Major() != tools.Version.Major() {
 		errs = append(errs, fmt.Errorf("the volume has data of PostgreSQL %d, but the image has PostgreSQL %d: use "+
 			"an image with the former version", data.Major(), tools.Version.Major()))
 	}
 	return errlist.Join(errs...)
+}
+
+func readDataVersion(dataDir string) (pgformat.Version, error) {
+	text, err := os.ReadFile(filepath.Join(dataDir, "PG_VERSION"))
+	if err != nil {
+		return 0, err
+	}
+	return pgformat.ParseVersion(string(text))
 }

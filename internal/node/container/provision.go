@@ -37,15 +37,14 @@ const (
 type provisioner struct {
 	*entryPoint
 
-	pgMajor int
 	applier declaration.Applier
 	failure error // why the current declaration has failed, or nil
 	retryAt time.Time
 }
 
 // provision runs a provisioner until ctx ends.
-func (e *entryPoint) provision(ctx context.Context, pgMajor int) {
-	p := &provisioner{entryPoint: e, pgMajor: pgMajor}
+func (e *entryPoint) provision(ctx context.Context) {
+	p := &provisioner{entryPoint: e}
 	p.applier.InDatabase = p.inDatabase
 	waits := newWaitTracker(e.log)
 	for ctx.Err() == nil {
@@ -201,7 +200,11 @@ func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Envir
 // inDatabase calls use with a superuser's session in a database of the local server.
 func (p *provisioner) inDatabase(ctx context.Context, database string, use func(*pgx.Conn) error) error {
 	pg := p.config.Load().PostgreSQL
-	session := pgformat.Session(p.pgMajor, map[string]string{
+	version, err := readDataVersion(pg.DataDir)
+	if err != nil {
+		return err
+	}
+	session := pgformat.Session(version.Major(), map[string]string{
 		"citus.enable_ddl_propagation": "off",   // Each group maintains the application's role itself.
 		"log_error_verbosity":          "terse", // The context of an error could quote the password.
 		"lock_timeout":                 "10s",   // A client's open transaction must not hold up all later changes.

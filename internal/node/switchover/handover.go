@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"syscall"
 	"time"
 
 	"matriarch/fsm"
@@ -28,6 +30,8 @@ const (
 	// drainTimeout is how long a stopping standby waits for its primary to remove it from the synchronous standbys. If
 	// the wait times out, the primary removes the standby after it has disconnected.
 	drainTimeout = 3 * time.Second
+	// probeTimeout limits the test of whether another standby has stopped.
+	probeTimeout = 200 * time.Millisecond
 	// requestTimeout limits one request of a stopping node. Without a Raft majority, waiting longer is useless.
 	requestTimeout = 3 * time.Second
 	// retryDelay is the time between two switchovers of a stopping primary. Clients and the switchovers of other groups
@@ -137,24 +141,40 @@ func (h *Handover) newLeaderCheck() func() error {
 // leaveSyncStandbys waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the
 // next start resets to the configured value.
 func (h *Handover) leaveSyncStandbys(ctx context.Context) error {
-	if !h.isRequiredForCommits() {
+	down := h.listStoppedSyncStandbys(ctx)
+	if !h.isRequiredForCommits(down) {
 		return nil
 	}
 	h.AnnounceLeaving()
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	checkLeader := h.newLeaderCheck()
-	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(), checkLeader() })
+	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(down), checkLeader() })
 }
 
-// isRequiredForCommits reports whether the group's primary cannot commit without this standby.
-func (h *Handover) isRequiredForCommits() bool {
+// listStoppedSyncStandbys returns the synchronous standbys whose servers refuse connections. The primary removes them
+// only after degrade_after, and cannot do so once this node's stop has ended the Raft majority.
+func (h *Handover) listStoppedSyncStandbys(ctx context.Context) (stopped []fsm.NodeID) {
+	s := h.Env.State()
+	dialer := net.Dialer{Timeout: probeTimeout}
+	for _, id := range s.Groups[h.Env.Group()].Sync.Target().S {
+		if conn, err := dialer.DialContext(ctx, "tcp", s.Nodes[id].Postgres); err == nil {
+			_ = conn.Close()
+		} else if errors.Is(err, syscall.ECONNREFUSED) {
+			stopped = append(stopped, id)
+		}
+	}
+	return stopped
+}
+
+// isRequiredForCommits reports whether the group's primary cannot commit without this standby and the stopped ones.
+func (h *Handover) isRequiredForCommits(stopped []fsm.NodeID) bool {
 	g := h.Env.GroupState()
 	if !g.IsOpen() || g.Lease.Holder == h.Env.Self.NodeID || g.IsStrict() {
 		return false // A strict group keeps the standby until another one replaces it.
 	}
 	for _, p := range g.Sync.Sets {
-		if p.Has(h.Env.Self.NodeID) && p.K >= len(p.S) {
+		if p.Has(h.Env.Self.NodeID) && p.K >= len(ops.Subtract(p.S, stopped)) {
 			return true
 		}
 	}

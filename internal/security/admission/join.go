@@ -228,7 +228,8 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 			"same major version", r.Version, version.Number))
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
-		if have := m.Report.PGVersion / 10000; have != 0 && r.PGVersion != 0 && have != r.PGVersion {
+		have := m.Report.PGVersion / 10000
+		if have != 0 && r.PGVersion != 0 && have != r.PGVersion && !slices.Contains(r.PGVersions, have) {
 			errs = append(errs, rpc.Refusef(s.Label(m.Group).Expand("the new host has PostgreSQL %d, but {group} "+
 				"runs %d (on %s): all members need the same major version; select it with --pg-bin"),
 				r.PGVersion, have, m.Name))

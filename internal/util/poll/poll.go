@@ -66,3 +66,13 @@ func Every(ctx context.Context, interval time.Duration, f func()) error {
 	}
 	return ctx.Err()
 }
+
+// While returns a context that ends soon after isWanted has begun to return false. The caller must call cancel.
+func While(ctx context.Context, isWanted func() bool) (_ context.Context, cancel func()) {
+	ctx, cancel = context.WithCancel(ctx)
+	go func() {
+		defer cancel()
+		_ = Until(ctx, Interval, func() (bool, error) { return !isWanted(), nil })
+	}()
+	return ctx, cancel
+}

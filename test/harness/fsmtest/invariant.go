@@ -34,7 +34,7 @@ func CheckInvariants(prev, next *fsm.State) error {
 				id, g.Lease.Epoch)
 		case p.Maintenance != nil && g.Maintenance != nil && p.Lease != g.Lease:
 			return fmt.Errorf("group %d: the lease changed during maintenance", id)
-		case p.SystemID != "" && p.SystemID != g.SystemID:
+		case p.SystemID != "" && p.SystemID != g.SystemID && prev.Cluster.Upgrade.Phase != fsm.UpgradeConverting:
 			return fmt.Errorf("group %d: system identifier changed", id)
 		}
 	}
@@ -48,6 +48,9 @@ func checkGroupInvariants(s *fsm.State, g fsm.Group) error {
 	if g.HasHolder() {
 		if n, ok := s.Nodes[g.Lease.Holder]; !ok || n.Group != g.ID {
 			return fmt.Errorf("lease holder %s is not a member of the group", g.Lease.Holder)
+		}
+		if u := s.Cluster.Upgrade; u.Phase == fsm.UpgradeConverting && u.StopsGroup(g.ID) {
+			return fmt.Errorf("node %s holds the lease while the data is converted", g.Lease.Holder)
 		}
 		if g.Lost {
 			return fmt.Errorf("node %s holds the lease, although the group's data was abandoned", g.Lease.Holder)

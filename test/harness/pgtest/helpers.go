@@ -86,7 +86,7 @@ func (n *Node) StartUnmanaged(args ...string) {
 	log, err := os.Create(filepath.Join(n.Dir, "users.log"))
 	n.Must(err)
 	defer log.Close()
-	cmd := exec.Command(n.Host.Tools.Path("postgres"), append([]string{"-D", n.Host.DataDir}, args...)...)
+	cmd := exec.Command(n.Host.Tools().Path("postgres"), append([]string{"-D", n.Host.DataDir}, args...)...)
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = n.Host.ToolEnvironment(), "/", log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Setsid: true, Pdeathsig: syscall.SIGKILL, Credential: n.Host.Account.Credential(),
@@ -251,4 +251,9 @@ func IssueCertificate(t *testing.T, ca *pki.CA, p pki.PostgresCert, now time.Tim
 		t.Fatal(err)
 	}
 	return cert, key
+}
+
+// UseToolsIn makes the node run PostgreSQL's programs from another directory.
+func (n *Node) UseToolsIn(dir string) {
+	n.Host.SetTools(host.Tools{Dir: dir, Version: n.Host.Tools().Version})
 }

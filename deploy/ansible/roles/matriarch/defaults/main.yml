@@ -28,6 +28,7 @@ matriarch_unit: "{{ playbook_dir }}/../systemd/matriarch.service"
 #   matriarch_citus_source: citus (the Citus project's repository), installed, or none (PostgreSQL without Citus)
 matriarch_postgresql_source: pgdg
 matriarch_postgresql_version: 17
+matriarch_upgrade_flags: "" # for upgrade-postgres-major.yml, such as "--dry-run --trust-owners"
 matriarch_citus_source: citus
 matriarch_citus_version: "13.0"
 matriarch_pgdg_apt_url: https://apt.postgresql.org/pub/repos/apt

@@ -1,0 +1,350 @@
+package fsm
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"time"
+)
+
+func init() {
+	register(refuseBadText, UpgradeBegin{}, UpgradeAdvance{})
+	register(sanitizeText, UpgradeFail{})
+}
+
+// UpgradePhase is a step of a major upgrade of PostgreSQL (decision 119).
+type UpgradePhase string
+
+// These are the phases of a major upgrade, in their order. The upgrade becomes final when UpgradeConverting ends.
+const (
+	UpgradePreparing  UpgradePhase = "preparing"  // Each primary creates an empty data directory of the new version.
+	UpgradePausing    UpgradePhase = "pausing"    // The Raft leader makes the clients of Citus wait.
+	UpgradeStopping   UpgradePhase = "stopping"   // Each primary stops, and verifies that a standby has all its WAL.
+	UpgradeConverting UpgradePhase = "converting" // Each former primary runs pg_upgrade.
+	UpgradeAnalyzing  UpgradePhase = "analyzing"  // The new version serves clients, and collects statistics.
+	UpgradeFinished   UpgradePhase = "finished"
+	UpgradeAborted    UpgradePhase = "aborted"
+)
+
+// UpgradeOptions are the operator's choices for a major upgrade.
+type UpgradeOptions struct {
+	To        int  `json:"to"`                   // To is the new major version.
+	DropSlots bool `json:"drop_slots,omitempty"` // DropSlots accepts the loss of logical replication slots.
+	// TrustOwners accepts that restoring the schema may run the code of ordinary roles as the superuser.
+	TrustOwners bool `json:"trust_owners,omitempty"`
+}
+
+// MajorUpgrade is the running or last major upgrade of PostgreSQL.
+type MajorUpgrade struct {
+	UpgradeOptions
+
+	ID     string                 `json:"id"`
+	By     Author                 `json:"by"`
+	At     time.Time              `json:"at"`
+	Phase  UpgradePhase           `json:"phase"`
+	Groups map[GroupID]Conversion `json:"groups"`
+	// OfStandby means that one standby converts its old data, because its group has lost the upgraded primary.
+	OfStandby bool `json:"of_standby,omitempty"`
+	// Failure says why the upgrade was aborted, or why a finished upgrade could not collect statistics.
+	Failure Reason `json:"failure,omitzero"`
+}
+
+// Conversion is one group's part in a major upgrade.
+type Conversion struct {
+	Node      NodeID       `json:"node"`                // Node converts its data directory.
+	Epoch     Epoch        `json:"epoch"`               // Epoch is the group's epoch when the upgrade began.
+	Completed UpgradePhase `json:"completed,omitempty"` // Completed is the last phase that Node has completed.
+	Target    NewCluster   `json:"target,omitzero"`
+}
+
+// NewCluster describes the empty database cluster into which pg_upgrade moves a group's data.
+type NewCluster struct {
+	SystemID string   `json:"system_id"`
+	InitDB   []string `json:"initdb"` // InitDB has the options with which initdb matches the old cluster.
+}
+
+// FormerData describes a group's data before its last major upgrade. Standbys have that data until they are cloned.
+type FormerData struct {
+	SystemID string         `json:"system_id"`
+	Shutdown *CleanShutdown `json:"shutdown"`
+	InitDB   []string       `json:"initdb"`   // See NewCluster.InitDB.
+	Timeline Timeline       `json:"timeline"` // Timeline is the highest number that the group had used.
+}
+
+// IsRunning reports whether the upgrade has begun, and is neither final nor aborted.
+func (u MajorUpgrade) IsRunning() bool {
+	return u.Phase == UpgradePreparing || u.Phase == UpgradePausing || u.hasStoppedWrites()
+}
+
+func (u MajorUpgrade) hasStoppedWrites() bool {
+	return u.Phase == UpgradeStopping || u.Phase == UpgradeConverting
+}
+
+// StopsGroup reports whether the group's primary must stop, and no other may be elected.
+func (u MajorUpgrade) StopsGroup(g GroupID) bool {
+	_, takesPart := u.Groups[g]
+	return takesPart && u.hasStoppedWrites()
+}
+
+// Awaits reports whether the node converts its group's data, and has yet to complete the current phase.
+func (u MajorUpgrade) Awaits(n Node) bool {
+	part := u.Groups[n.Group]
+	return u.IsRunning() && part.Node == n.ID && part.Completed != u.Phase
+}
+
+// RepositoryPrefix returns the beginning of the groups' names in the backup repository after this upgrade. New names
+// keep the old backups out of retention, and each attempt has new system identifiers.
+func (u MajorUpgrade) RepositoryPrefix() string { return fmt.Sprintf("pg%d-%s-", u.To, u.ID) }
+
+// HasOpenedSinceUpgrade reports whether clients may have written to the group since its last major upgrade.
+func (g Group) HasOpenedSinceUpgrade() bool {
+	return g.Sync.Unknown || g.Former.Shutdown != nil && g.Former.Shutdown.Epoch.Less(g.Sync.Confirmed)
+}
+
+// MajorVersion returns the major version of a group's data, or 0 if it is unknown.
+func (s *State) MajorVersion(g GroupID) int {
+	major := s.Cluster.UpgradedTo
+	for _, n := range s.Members(g) {
+		major = cmp.Or(major, n.Report.PGVersion/10000)
+	}
+	return major
+}
+
+// UpgradeBegin is the command that starts a major upgrade of all groups, or the conversion of one standby.
+type UpgradeBegin struct {
+	UpgradeOptions
+
+	ID string `json:"id"`
+	By Author `json:"by"`
+	// Standby, if set, converts its old data to the version of the last upgrade.
+	Standby    NodeID `json:"standby,omitempty"`
+	AcceptLoss bool   `json:"accept_loss,omitempty"`
+}
+
+// Kind implements Command.
+func (UpgradeBegin) Kind() string { return "upgrade_begin" }
+
+// upgradeID restricts an upgrade's ID, which becomes part of directory names in the backup repository.
+var upgradeID = regexp.MustCompile(`^[a-z0-9]{1,16}$`)
+
+func (c UpgradeBegin) apply(e transition) Result {
+	if !upgradeID.MatchString(c.ID) || c.ID == e.Cluster.Upgrade.ID {
+		return refuse("invalid upgrade ID %q", c.ID)
+	}
+	if refusals := c.listRefusals(e.State); len(refusals) > 0 {
+		return refusals[0]
+	}
+	u := MajorUpgrade{ID: c.ID, UpgradeOptions: c.UpgradeOptions, By: c.By, At: e.at, Groups: map[GroupID]Conversion{}}
+	if c.Standby == "" {
+		for id, g := range e.Groups {
+			u.Groups[id] = Conversion{Node: g.Lease.Holder, Epoch: g.Epoch}
+		}
+	} else {
+		g := e.Groups[e.Nodes[c.Standby].Group]
+		u.Groups[g.ID] = Conversion{Node: c.Standby, Epoch: g.Epoch}
+		// The same data has passed the checks of the last upgrade.
+		u.UpgradeOptions = UpgradeOptions{To: e.Cluster.UpgradedTo, DropSlots: true, TrustOwners: true}
+		u.OfStandby = true
+	}
+	e.Cluster.Upgrade = u
+	return enterUpgradePhase(e, UpgradePreparing)
+}
+
+// listRefusals returns a refusal for each precondition of the command that the cluster does not meet.
+func (c UpgradeBegin) listRefusals(s *State) []Result {
+	if c.Standby != "" {
+		n := s.Nodes[c.Standby]
+		return onlyRefusals(append(s.CheckStart(ActivityConversion, n.Group), c.checkStandby(s, n)))
+	}
+	all := s.CheckStart(ActivityMajorUpgrade, NoGroup)
+	if s.Cluster.Takeover.Stage == TakeoverBegun {
+		all = append(all, refuse("the takeover from Patroni is not finished"))
+	}
+	for _, id := range s.GroupIDs() {
+		switch g := s.Groups[id]; {
+		case !g.IsSyncEstablished() || g.Lease.Revoked:
+			all = append(all, s.refuseIn(id, "{group} has no primary that accepts writes"))
+		case s.MajorVersion(id) >= c.To:
+			all = append(all, s.refuseIn(id, "{group} already runs PostgreSQL %d", s.MajorVersion(id)))
+		case !slices.ContainsFunc(s.ElectableStandbys(g), func(n Node) bool { return n.Report.StreamsIn(g.Epoch) }):
+			all = append(all, s.refuseIn(id, "{group} has no streaming standby that could take over if the upgrade "+
+				"fails: add one"))
+		}
+	}
+	return all
+}
+
+// ElectableStandbys returns the members, other than the last primary, that may be granted the group's lease.
+func (s *State) ElectableStandbys(g Group) []Node {
+	return slices.DeleteFunc(s.Members(g.ID), func(n Node) bool {
+		return n.ID == g.LastHolder || s.EffectiveTags(n).NoFailover || !g.MayHoldLease(n.ID)
+	})
+}
+
+func (c UpgradeBegin) checkStandby(s *State, n Node) Result {
+	switch g := s.Groups[n.Group]; {
+	case g.Former.SystemID == "" || g.Lost:
+		return refuse("node %s has no data from before a major upgrade", s.Name(c.Standby))
+	case g.HasHolder():
+		return s.refuseIn(g.ID, "node %s still holds the lease{ of group}", s.Name(g.Lease.Holder))
+	case !slices.ContainsFunc(s.ElectableStandbys(g), func(m Node) bool { return m.ID == c.Standby }):
+		return refuse("node %s is not a standby that may become primary", s.Name(c.Standby))
+	case g.HasOpenedSinceUpgrade() && !c.AcceptLoss:
+		return s.refuseIn(g.ID, "{group} would lose its writes since the upgrade: start %s, or use "+
+			"--accept-data-loss", s.Name(g.LastHolder))
+	}
+	return done
+}
+
+func enterUpgradePhase(e transition, phase UpgradePhase) Result {
+	u := &e.Cluster.Upgrade
+	u.Phase = phase
+	for id := range u.Groups {
+		e.record(e.Groups[id], Event{
+			Kind: EventUpgrade, Subject: string(phase), Number: uint64(u.To), By: u.By, Reason: u.Failure,
+		})
+	}
+	return done
+}
+
+// UpgradeAdvance is the command that reports the completion of a phase of a major upgrade. UpgradePausing and
+// UpgradeAnalyzing are reported once. Each other phase ends when all groups have reported it.
+type UpgradeAdvance struct {
+	ID     string       `json:"id"`
+	Phase  UpgradePhase `json:"phase"`
+	Group  GroupID      `json:"group"`
+	Target NewCluster   `json:"target,omitzero"` // Target is the result of UpgradePreparing.
+}
+
+// Kind implements Command.
+func (UpgradeAdvance) Kind() string { return "upgrade_advance" }
+
+func (c UpgradeAdvance) apply(e transition) Result {
+	u := &e.Cluster.Upgrade
+	part, takesPart := u.Groups[c.Group]
+	g := e.Groups[c.Group]
+	switch {
+	case u.ID != c.ID || u.Phase != c.Phase:
+		return refuse("upgrade %s is not in phase %s", c.ID, c.Phase)
+	case c.Phase == UpgradeAnalyzing:
+		return enterUpgradePhase(e, UpgradeFinished)
+	case c.Phase == UpgradePausing:
+		return stopForUpgrade(e)
+	case !takesPart || !u.Awaits(e.Nodes[part.Node]):
+		return e.refuseIn(c.Group, "the upgrade does not wait for {group}")
+	case c.Phase == UpgradePreparing:
+		part.Target = c.Target
+	case g.HasHolder() || !u.OfStandby && (g.Shutdown == nil || g.Shutdown.Epoch != part.Epoch):
+		return abortUpgrade(e, ReasonUpgradeUncleanStop.With(e.Name(part.Node)))
+	}
+	part.Completed = c.Phase
+	u.Groups = cloneWith(u.Groups, c.Group, part)
+	for _, other := range u.Groups {
+		if other.Completed != c.Phase {
+			return done
+		}
+	}
+	switch {
+	case c.Phase == UpgradeConverting:
+		return makeUpgradeFinal(e)
+	case c.Phase == UpgradeStopping:
+		return enterUpgradePhase(e, UpgradeConverting)
+	case e.Cluster.Settings.Citus && !u.OfStandby:
+		return enterUpgradePhase(e, UpgradePausing)
+	}
+	return stopForUpgrade(e)
+}
+
+// stopForUpgrade makes the primaries stop, unless a group has had an election since the upgrade began.
+func stopForUpgrade(e transition) Result {
+	for _, id := range e.GroupIDs() {
+		if part, takesPart := e.Cluster.Upgrade.Groups[id]; takesPart && e.Groups[id].Epoch != part.Epoch {
+			return abortUpgrade(e, ReasonUpgradeOvertaken.With(e.Name(e.Groups[id].LastHolder)))
+		}
+	}
+	return enterUpgradePhase(e, UpgradeStopping)
+}
+
+// makeUpgradeFinal gives each group the identity of its converted data directory. Only the node with that directory
+// can then be elected. The directory's timeline 1 gets an epoch of its own, in which there is no lease.
+func makeUpgradeFinal(e transition) Result {
+	u := e.Cluster.Upgrade
+	for id, part := range u.Groups {
+		g := e.Groups[id]
+		if !u.OfStandby {
+			g.Former = FormerData{SystemID: g.SystemID, Shutdown: g.Shutdown, InitDB: part.Target.InitDB}
+		}
+		g.Former.Timeline = slices.Max(append([]Timeline{g.Former.Timeline}, g.Backups.Foreign...))
+		for _, grant := range g.Grants {
+			g.Former.Timeline = max(g.Former.Timeline, grant.Timeline)
+		}
+		g.SystemID = part.Target.SystemID
+		g.LastHolder = part.Node
+		g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
+		g.Grants = []Grant{{Epoch: g.Epoch, Holder: part.Node, Timeline: 1}}
+		g.Sync = SyncState{Sets: []SyncSet{{}}, Confirmed: g.Sync.Confirmed}
+		g.Shutdown = nil
+		g.Eligible = nil
+		g.Op = nil
+		g.Archived = Archived{}
+		g.PastRestores = nil
+		e.Groups[id] = g
+	}
+	e.Cluster.UpgradedTo = u.To
+	e.Cluster.RepositoryPrefix = u.RepositoryPrefix()
+	resetBackupState(e)
+	return enterUpgradePhase(e, UpgradeAnalyzing)
+}
+
+// UpgradeFail is the command that aborts a major upgrade which is not final yet.
+type UpgradeFail struct {
+	ID     string `json:"id"`
+	Reason Reason `json:"reason"`
+	// InAnalyze instead ends a final upgrade whose statistics could not be collected.
+	InAnalyze bool `json:"in_analyze,omitempty"`
+}
+
+// Kind implements Command.
+func (UpgradeFail) Kind() string { return "upgrade_fail" }
+
+func (c UpgradeFail) apply(e transition) Result {
+	switch u := &e.Cluster.Upgrade; {
+	case u.ID != c.ID:
+	case u.IsRunning():
+		return abortUpgrade(e, c.Reason)
+	case c.InAnalyze && u.Phase == UpgradeAnalyzing:
+		u.Failure = c.Reason
+		return enterUpgradePhase(e, UpgradeFinished)
+	}
+	return refuse("no upgrade of PostgreSQL can be aborted: the last one has ended, or is final")
+}
+
+// abortUpgrade lets the groups elect primaries of the old version. A conversion makes the last primary's data
+// unusable, so it is followed by a failover, even if automatic_failover is off.
+func abortUpgrade(e transition, why Reason) Result {
+	u := e.Cluster.Upgrade
+	e.Cluster.Upgrade.Failure = why
+	enterUpgradePhase(e, UpgradeAborted)
+	if u.Phase == UpgradeConverting && !u.OfStandby {
+		for _, id := range e.GroupIDs() {
+			beginOperation(e, e.Groups[id], Operation{ID: "upgrade-" + u.ID, Kind: Failover, By: u.By, At: e.at})
+		}
+	}
+	return done
+}
+
+// checkUpgradeAllows refuses the commands that would invalidate the checks of a running major upgrade, or give a
+// group a primary while its data is converted.
+func (s *State) checkUpgradeAllows(c Command) Result {
+	switch c := c.(type) {
+	case GrantLease:
+		if !s.Cluster.Upgrade.StopsGroup(c.Group) {
+			return done
+		}
+	case Join, NodeRemove, ConfigChange, SettingsPut, GroupSet, ParametersPut, SlotPut:
+	default:
+		return done
+	}
+	return s.checkNotRunning(ActivityMajorUpgrade, Group{})
+}

@@ -1,0 +1,101 @@
+package fsm
+
+import (
+	"strings"
+	"testing"
+)
+
+// twoOldGroups returns a state in which the primaries a and c have the streaming standbys b and d.
+func twoOldGroups() *State {
+	s := NewState()
+	s.Cluster = Cluster{ID: "c1", Incarnation: 1, Settings: Settings{Citus: true}}
+	for id, members := range map[GroupID][2]NodeID{0: {"a", "b"}, 1: {"c", "d"}} {
+		s.Groups[id] = Group{
+			ID: id, SystemID: "old", Epoch: ep(1), LastHolder: members[0], AutoFailoverOff: true,
+			Lease:  Lease{Holder: members[0], Epoch: ep(1)},
+			Sync:   SyncState{Sets: []SyncSet{NewSyncSet(1, members[1])}, Confirmed: ep(1)},
+			Grants: []Grant{{Epoch: ep(1), Holder: members[0], Timeline: 5}},
+		}
+		for _, member := range members {
+			n := node(string(member), id)
+			n.Report = Report{State: StateStreaming, Epoch: ep(1), PGVersion: 150004}
+			s.Nodes[member] = n
+		}
+	}
+	return s
+}
+
+func advanceUpgrade(id string, phase UpgradePhase, g GroupID) Command {
+	return UpgradeAdvance{ID: id, Phase: phase, Group: g, Target: NewCluster{SystemID: "new-" + id}}
+}
+
+var (
+	upgradePausing = []Command{
+		UpgradeBegin{ID: "u", UpgradeOptions: UpgradeOptions{To: 17}}, advanceUpgrade("u", UpgradePreparing, 0), advanceUpgrade("u", UpgradePreparing, 1),
+	}
+	upgradeStopping = seq(upgradePausing, advanceUpgrade("u", UpgradePausing, 0),
+		Release{Group: 0, Epoch: ep(1), Timeline: 5, LSN: 900}, advanceUpgrade("u", UpgradeStopping, 0))
+	upgradeConverting = seq(upgradeStopping, Release{Group: 1, Epoch: ep(1), Timeline: 5, LSN: 900},
+		advanceUpgrade("u", UpgradeStopping, 1), advanceUpgrade("u", UpgradeConverting, 0))
+	upgradeFinal = seq(upgradeConverting, advanceUpgrade("u", UpgradeConverting, 1))
+)
+
+func TestMajorUpgradePhases(t *testing.T) {
+	wasOpen := seq(upgradeFinal, grantTo("a", 2), Promoted{Epoch: ep(3), Timeline: 6, Parent: 1},
+		confirmSync(3, SyncSet{}))
+	convert := UpgradeBegin{ID: "v", Standby: "b"}
+	for name, tc := range map[string]struct {
+		commands []Command
+		phase    UpgradePhase
+		refusal  string
+	}{
+		"same version":        {[]Command{UpgradeBegin{ID: "u", UpgradeOptions: UpgradeOptions{To: 15}}}, "", "already runs"},
+		"ID with a path":      {[]Command{UpgradeBegin{ID: "../u", UpgradeOptions: UpgradeOptions{To: 17}}}, "", "invalid"},
+		"change of a setting": {seq(upgradePausing, setGroup("strict", "true")), UpgradePausing, "in progress"},
+		"election before the stop": {
+			seq(upgradePausing, Expire{0, ep(1)}, grantTo("b", 1), advanceUpgrade("u", UpgradePausing, 0)),
+			UpgradeAborted, "",
+		},
+		"election after the stop": {seq(upgradeStopping, grantTo("b", 1)), UpgradeStopping, "in progress"},
+		"unclean stop": {
+			seq(upgradeStopping, Expire{1, ep(1)}, advanceUpgrade("u", UpgradeStopping, 1)), UpgradeAborted, "",
+		},
+		"report after an abort": {
+			seq(upgradeConverting, UpgradeFail{ID: "u"}, advanceUpgrade("u", UpgradeConverting, 1)),
+			UpgradeAborted, "not in phase",
+		},
+		"late abort":                  {seq(upgradeFinal, UpgradeFail{ID: "u"}), UpgradeAnalyzing, "is final"},
+		"standby before any write":    {seq(upgradeFinal, convert), UpgradePreparing, ""},
+		"standby beside its primary":  {seq(wasOpen, convert), UpgradeAnalyzing, "holds the lease"},
+		"standby after clients wrote": {seq(wasOpen, Expire{0, ep(3)}, convert), UpgradeAnalyzing, "--accept-data-loss"},
+		"primary returns before the standby stops": {
+			seq(upgradeFinal, convert, grantTo("a", 2), advanceUpgrade("v", UpgradePreparing, 0)), UpgradeAborted, "",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, res := applyAll(t, twoOldGroups(), tc.commands...)
+			if res.OK != (tc.refusal == "") || !strings.Contains(res.Reason, tc.refusal) {
+				t.Errorf("result %+v, want the refusal %q", res, tc.refusal)
+			}
+			if got := s.Cluster.Upgrade.Phase; got != tc.phase {
+				t.Errorf("phase %q, want %q", got, tc.phase)
+			}
+		})
+	}
+}
+
+func TestGroupsShareTheOutcomeOfAnUpgrade(t *testing.T) {
+	aborted, _ := applyAll(t, twoOldGroups(), seq(upgradeConverting, UpgradeFail{ID: "u"})...)
+	final, _ := applyAll(t, twoOldGroups(), upgradeFinal...)
+	for id := range final.Groups {
+		if g := aborted.Groups[id]; g.SystemID != "old" || g.Op == nil || g.Op.Kind != Failover {
+			t.Errorf("after the abort: %+v", g)
+		}
+		if g := final.Groups[id]; g.SystemID != "new-u" || g.Former.Timeline != 5 || g.Sync.Target().K != 0 {
+			t.Errorf("after the upgrade: %+v", g)
+		}
+		if got, want := final.RepositoryName(id), "pg17-u-"+aborted.RepositoryName(id); got != want {
+			t.Errorf("the name in the repository is %s, want %s", got, want)
+		}
+	}
+}

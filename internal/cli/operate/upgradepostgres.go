@@ -1,0 +1,148 @@
+package operate
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/fsm"
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/majorupgrade/upgradeops"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/pgformat"
+)
+
+func upgradePostgresCommand(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "postgres", Usage: "upgrade the cluster to a newer major version of PostgreSQL",
+		Description: "Stops all primaries, converts their data with pg_upgrade --link, and clones the standbys. If a " +
+			"conversion fails, the cluster returns to the old version. Install both versions on every host first. " +
+			"The upgrade continues if you interrupt the command.\nExample:\n" +
+			"   matriarch upgrade postgres --to 17 --dry-run\n   matriarch upgrade postgres --to 17",
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "to", Usage: "the new major `VERSION`", DefaultText: "none"},
+			&cli.BoolFlag{Name: "drop-slots", Usage: "accept the loss of all logical replication slots"},
+			&cli.BoolFlag{Name: "trust-owners", Usage: "accept that other roles' functions may run as the superuser"},
+			&cli.BoolFlag{Name: "abort", Usage: "return to the old version, unless the upgrade is already final"},
+			&cli.StringFlag{Name: "convert", Usage: "upgrade the standby `NODE`, if the upgraded primary is lost"},
+			&cli.BoolFlag{Name: "accept-data-loss", Usage: "with --convert, discard the writes since the upgrade"},
+		},
+		Action: f.ProcedureAction(upgradePostgres),
+	}
+}
+
+func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	begin := fsm.UpgradeBegin{
+		ID: upgradeops.NewID(), By: f.Ops.By, AcceptLoss: c.Bool("accept-data-loss"),
+		UpgradeOptions: fsm.UpgradeOptions{
+			To: c.Int("to"), DropSlots: c.Bool("drop-slots"), TrustOwners: c.Bool("trust-owners"),
+		},
+	}
+	last := st.State.Cluster.Upgrade
+	var question string
+	var err error
+	switch aborts, converts := c.Bool("abort"), c.IsSet("convert"); {
+	case c.IsSet("to") == (aborts || converts) || aborts && converts:
+		return ops.BadOptionf("specify one of --to, --abort and --convert")
+	case begin.AcceptLoss && !converts:
+		return ops.BadOptionf("--accept-data-loss applies only to --convert")
+	case aborts:
+		return abortUpgrade(c, f, st)
+	case converts:
+		question, err = planConversion(st, c.String("convert"), &begin)
+	case begin.To <= pgformat.OldestMajor || begin.To > pgformat.NewestMajor:
+		return ops.BadOptionf("--to must be between %d and %d", pgformat.OldestMajor+1, pgformat.NewestMajor)
+	case last.To == begin.To && last.Phase != fsm.UpgradeAborted:
+		return awaitUpgrade(c, f, last.ID, last.To)
+	default:
+		question, err = planUpgrade(c, f, st.State, begin)
+	}
+	if err != nil {
+		return err
+	}
+	if err := f.ConfirmChange(c.Context, question, begin); err != nil {
+		return err
+	}
+	if err := upgradeops.Begin(c.Context, f.Ops, st.State, begin); err != nil {
+		return err
+	}
+	return awaitUpgrade(c, f, begin.ID, begin.To)
+}
+
+// planUpgrade checks all nodes, and returns the description that the operator confirms.
+func planUpgrade(c *cli.Context, f *cmdutil.Factory, s *fsm.State, begin fsm.UpgradeBegin) (string, error) {
+	f.Ops.Notifyf("checking every node, and restoring the schema into a scratch server")
+	plans, err := upgradeops.Check(c.Context, f.Ops, s, begin)
+	lines := []string{fmt.Sprintf("PostgreSQL %d is upgraded to %d. All sessions end, and clients cannot write until "+
+		"pg_upgrade has finished. The standbys are then cloned; the estimate assumes %s/s.",
+		s.MajorVersion(0), begin.To, progress.Size(upgradeops.AssumedRate))}
+	for _, p := range plans {
+		label := s.Label(p.Group.ID)
+		effect := "Writes{ in group} have no second copy for about %s, until %s are cloned. To extend the outage " +
+			"by that time instead: matriarch config set{ --group} strict=true"
+		if p.Group.IsStrict() {
+			effect = "Strict mode extends the outage{ of group} by about %s, until %s are cloned."
+		}
+		lines = append(lines, label.Sprintf(effect, fsm.FormatDuration(p.CloneTime), progress.Size(p.Size)))
+		lines = append(lines, p.Warnings...)
+		if len(p.LogicalSlots) > 0 {
+			lines = append(lines, label.Sprintf("These slots{ of group} are dropped: %s",
+				strings.Join(p.LogicalSlots, ", ")))
+		}
+	}
+	return strings.Join(lines, "\n"), err
+}
+
+// planConversion completes the command for the named standby, and returns the description that the operator confirms.
+func planConversion(st view.Status, name string, begin *fsm.UpgradeBegin) (string, error) {
+	n, exists := st.State.NodeByName(name)
+	if !exists {
+		return "", ops.Refusef("the cluster has no node %q: see 'matriarch list'", name)
+	}
+	begin.Standby = n.ID
+	begin.To = st.State.Cluster.UpgradedTo
+	loss := "Only the contents of unlogged tables are lost."
+	if st.State.Groups[n.Group].HasOpenedSinceUpgrade() {
+		loss = st.State.Label(n.Group).Expand("All writes{ in group} since the upgrade are lost.")
+		if st.State.Cluster.Settings.Citus {
+			loss += " The other groups keep their parts of distributed transactions."
+		}
+	}
+	question := fmt.Sprintf("%s converts its data to PostgreSQL %d, and becomes primary. %s", name, begin.To, loss)
+	return question, upgradeops.CheckStandby(st, *begin)
+}
+
+func abortUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	abort := fsm.UpgradeFail{ID: st.State.Cluster.Upgrade.ID, Reason: fsm.ReasonUpgradeCancelled.With()}
+	if err := f.Ops.CheckCommands(c.Context, st, abort); err != nil {
+		return err
+	}
+	for _, part := range st.State.Cluster.Upgrade.Groups {
+		_, isSilent := st.Silence(part.Node)
+		if u := st.State.Cluster.Upgrade; u.OfStandby && u.Phase == fsm.UpgradeConverting && !isSilent {
+			return ops.Refusef("an abort would destroy the data of %s: wait", st.State.Name(part.Node))
+		}
+	}
+	const effect = "The upgrade is aborted. A node that has begun to convert its data cannot use that data again."
+	if err := f.ConfirmChange(c.Context, effect, abort); err != nil {
+		return err
+	}
+	if err := f.Ops.Submit(c.Context, abort); err != nil {
+		return err
+	}
+	return f.Done("the upgrade is aborted; 'matriarch status' shows when writes resume")
+}
+
+func awaitUpgrade(c *cli.Context, f *cmdutil.Factory, id string, major int) error {
+	if err := f.StopIfDryRun(c.Context, "The command watches the upgrade, which has already begun."); err != nil {
+		return err
+	}
+	if err := upgradeops.Await(f.CancelOnInterrupt(c.Context), f.Ops, id); err != nil {
+		return err
+	}
+	return f.Done("the cluster runs PostgreSQL %d; update your extensions with ALTER EXTENSION, and see 'matriarch "+
+		"status' for the old data directories", major)
+}

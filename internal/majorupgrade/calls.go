@@ -1,0 +1,34 @@
+// Package majorupgrade is a node's part in a major upgrade of PostgreSQL (decision 119). It checks the node, and does
+// the work of each phase. The rules of package decide stop the server, and order its conversion.
+package majorupgrade
+
+import (
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/convert"
+	"matriarch/pgmanager/datadir"
+	"matriarch/transport/rpc"
+)
+
+// Check is the RPC that finds what would keep a node from being upgraded. It changes no data.
+var Check = rpc.Declare(rpc.Call[CheckRequest, CheckResult]{
+	Name: "upgrade_check", Timeout: 6 * time.Hour, ErrorFormat: "%s: %w",
+	Purpose: "check a node for a major upgrade of PostgreSQL", Allowed: rpc.AdminLevel,
+})
+
+// CheckRequest is the request of Check. A standby gets Libraries and Footprint from its primary's answer.
+type CheckRequest struct {
+	fsm.UpgradeOptions
+
+	Libraries []string          `json:"libraries,omitempty"`
+	Footprint datadir.Footprint `json:"footprint,omitzero"`
+}
+
+// CheckResult is the answer of Check.
+type CheckResult struct {
+	convert.Findings
+
+	Footprint     datadir.Footprint `json:"footprint,omitzero"`       // Footprint is the size of a primary's data.
+	CloneObstacle string            `json:"clone_obstacle,omitempty"` // CloneObstacle says why no clone would fit.
+}

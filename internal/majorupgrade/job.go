@@ -1,0 +1,245 @@
+package majorupgrade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"matriarch/citus"
+	"matriarch/citus/cituswording"
+	"matriarch/citus/pause"
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/internal/agent"
+	"matriarch/internal/node/env"
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/rebuild"
+	"matriarch/transport/rpc"
+)
+
+// standbyTimeout is how long a stopped primary looks for a standby that has its shutdown checkpoint.
+const standbyTimeout = 5 * time.Second
+
+// Job does one node's work in a major upgrade. It implements agent.Converter.
+type Job struct {
+	Env   *env.Env
+	PG    *pgmanager.Instance
+	Citus *citus.Pool // nil without Citus
+	// PrepareRepository creates the group's storage in the backup repository, with a prefix to its name, for the
+	// database cluster in dataDir.
+	PrepareRepository func(ctx context.Context, prefix, dataDir string) error
+}
+
+// HandleCalls registers the handler of Check.
+func (j *Job) HandleCalls() { Check.Handle(j.Env.Router, j.check) }
+
+func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ error) {
+	if s := j.Env.State(); j.Env.IsPrimary(s) {
+		res.Findings = j.PG.Converter.CheckData(ctx, req.UpgradeOptions)
+		local := host.Upstream{Host: j.PG.Host.SocketDir, Port: j.PG.Host.Port}
+		source, err := rebuild.InspectSource(ctx, j.PG.Sessions, local)
+		res.Object(err)
+		res.Footprint = source.Footprint
+		req.Libraries = res.Libraries
+		if j.Citus != nil && j.Env.Group() == 0 {
+			res.Object(j.checkNoShardMoves(ctx, s))
+		}
+	} else {
+		layout, err := j.PG.Data.PlanLayout(req.Footprint)
+		if err == nil {
+			_, err = j.PG.Data.CheckFits(layout)
+		}
+		if err != nil {
+			res.CloneObstacle = err.Error()
+		}
+	}
+	res.Object(j.PG.Converter.CheckInstallation(ctx, req.To, req.Libraries)...)
+	return res, nil
+}
+
+func (j *Job) checkNoShardMoves(ctx context.Context, s *fsm.State) error {
+	wants, err := plan.WantAll(s)
+	for _, want := range wants {
+		moves, movesErr := j.Citus.Admin.MovesRunning(ctx, want)
+		if len(moves) > 0 {
+			return fmt.Errorf("shards are moving: %s", cituswording.Join(moves))
+		}
+		err = errors.Join(err, movesErr)
+	}
+	return err
+}
+
+// Run does the work of the phases in which PostgreSQL runs, until ctx ends.
+func (j *Job) Run(ctx context.Context) error {
+	if err := j.Env.CatchUp(ctx); err != nil {
+		return err
+	}
+	var cleanedUpID string
+	return poll.Every(ctx, time.Second, func() {
+		s := j.Env.State()
+		u := s.Cluster.Upgrade
+		var err error
+		switch lead := j.Env.Leading.Load(); {
+		case u.Phase == fsm.UpgradePreparing && u.Awaits(s.Nodes[j.Env.Self.NodeID]):
+			err = j.runPhase(ctx, u, j.prepare)
+		case u.Phase == fsm.UpgradePausing && lead != nil:
+			err = j.pauseUntilStopped(ctx, u, lead.Term())
+		case u.Phase == fsm.UpgradeAnalyzing && j.Env.Group() == 0 && j.Env.IsPrimary(s) && servesClients(s):
+			err = j.runPhase(ctx, u, func(ctx context.Context, _ *fsm.UpgradeAdvance) error {
+				return j.PG.Converter.Analyze(ctx)
+			})
+		case !u.IsRunning() && u.ID != cleanedUpID && s.Groups[j.Env.Group()].IsOpen():
+			// Until the group has a primary again, the new directory may be its only usable copy.
+			cleanedUpID = u.ID
+			err = j.PG.Converter.DiscardUnused(ctx, s.Groups[j.Env.Group()].SystemID)
+		}
+		if err != nil && ctx.Err() == nil {
+			j.Env.Log.Warn("could not complete a step of the major upgrade", "phase", u.Phase, "error", err)
+		}
+	})
+}
+
+// servesClients reports whether every group's primary has been probed as a client since its promotion.
+func servesClients(s *fsm.State) bool {
+	for _, id := range s.ActiveGroups() {
+		if primary, isOpen := s.Primary(id); !isOpen || primary.Report.Clients.Epoch != s.Groups[id].Epoch {
+			return false
+		}
+	}
+	return true
+}
+
+// runPhase calls work, and reports its result. It cancels the work if the upgrade leaves its current phase.
+func (j *Job) runPhase(
+	ctx context.Context, u fsm.MajorUpgrade, work func(context.Context, *fsm.UpgradeAdvance) error,
+) error {
+	workCtx, cancel := poll.While(ctx, func() bool {
+		now := j.Env.State().Cluster.Upgrade
+		return now.ID == u.ID && now.Phase == u.Phase
+	})
+	defer cancel()
+	advance := fsm.UpgradeAdvance{ID: u.ID, Phase: u.Phase, Group: j.Env.Group()}
+	err := work(workCtx, &advance)
+	var report fsm.Command = advance
+	switch {
+	case workCtx.Err() != nil:
+		return err
+	case err != nil:
+		why := fsm.ReasonAbout.With(j.Env.Self.Name, err.Error())
+		report = fsm.UpgradeFail{ID: u.ID, Reason: why, InAnalyze: u.Phase == fsm.UpgradeAnalyzing}
+	}
+	if _, err := j.Env.Consensus.Submit(ctx, report); err != nil {
+		return err
+	}
+	_, err = j.Env.Consensus.Read(ctx) // A stale state would cause the work to be repeated.
+	return err
+}
+
+// prepare does all work that needs no outage.
+func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err error) {
+	u := j.Env.State().Cluster.Upgrade
+	options := j.Env.GroupState().Former.InitDB
+	if !u.OfStandby {
+		if options, err = j.PG.Converter.ReadInitOptions(ctx, u.To); err != nil {
+			return err
+		}
+	}
+	dir, systemID, err := j.PG.Converter.Prepare(ctx, u.To, options)
+	report.Target = fsm.NewCluster{SystemID: systemID, InitDB: options}
+	if err != nil || u.OfStandby { // A group without a primary must not depend on the repository.
+		return err
+	}
+	if err := j.PrepareRepository(ctx, u.RepositoryPrefix(), dir); err != nil {
+		return err
+	}
+	return errors.Join(append(j.PG.Converter.FindObstacles(ctx, u.UpgradeOptions), j.PG.Server.Checkpoint(ctx))...)
+}
+
+// pauseUntilStopped blocks distributed transactions until all primaries have stopped, so that none stays prepared.
+func (j *Job) pauseUntilStopped(ctx context.Context, u fsm.MajorUpgrade, term uint64) error {
+	var held *pause.Pause
+	err := j.runPhase(ctx, u, func(ctx context.Context, _ *fsm.UpgradeAdvance) error {
+		s := j.Env.State()
+		wants, err := plan.WantAll(s)
+		if err := errors.Join(err, j.checkNoShardMoves(ctx, s)); err != nil {
+			return err
+		}
+		options := pause.Options{LockTimeout: s.Cluster.Settings.PauseLockTimeout}
+		if held, err = pause.Prepare(ctx, j.Citus, term, wants, fsm.NoGroup, options); err != nil {
+			return err
+		}
+		return held.Hold(ctx)
+	})
+	if held == nil {
+		return err
+	}
+	defer held.Cancel()
+	return errors.Join(err, poll.Until(ctx, poll.Interval, func() (bool, error) {
+		return j.Env.State().Cluster.Upgrade.Phase != fsm.UpgradeStopping, nil
+	}))
+}
+
+// VerifyStop returns an error unless the primary has stopped cleanly, and a standby that can be elected has all its
+// WAL. A standby that converts its own data must have all WAL of the old version itself.
+func (j *Job) VerifyStop(ctx context.Context, s *fsm.State) error {
+	g := s.Groups[j.Env.Group()]
+	if s.Cluster.Upgrade.OfStandby {
+		return j.verifyFormerData(ctx, g.Former)
+	}
+	if err := j.PG.Converter.VerifyShutdown(ctx); err != nil {
+		return err
+	}
+	err := poll.Within(ctx, standbyTimeout, func(ctx context.Context) (bool, error) {
+		for _, n := range s.ElectableStandbys(g) {
+			wal, err := agent.SummarizeWAL.Send(ctx, j.Env.Router, n, rpc.None{})
+			if err == nil && hasAllWAL(wal, g) {
+				return true, nil
+			}
+		}
+		return false, nil
+	})
+	if err != nil {
+		return errors.New("no standby that could take over has received the shutdown checkpoint")
+	}
+	return nil
+}
+
+func hasAllWAL(wal decide.WALSummary, g fsm.Group) bool {
+	return wal.SystemID == g.SystemID && !wal.IsOlderCopy &&
+		g.Shutdown.IsContainedIn(wal.Timeline, wal.Lineage, wal.End)
+}
+
+// verifyFormerData returns an error unless a crash recovery of the data directory would reach the old version's
+// shutdown checkpoint. Such a recovery stays on the timeline that the control file names.
+func (j *Job) verifyFormerData(ctx context.Context, former fsm.FormerData) error {
+	old, err := j.PG.Host.WithVersion(j.PG.Host.ReadMajorVersion(j.PG.Host.DataDir))
+	if err != nil {
+		return err
+	}
+	control, controlErr := old.ControlData(ctx)
+	wal, walErr := (&pgwal.Dir{Host: old, State: j.PG.State}).Summarize(ctx)
+	local, localErr := j.PG.State.Read()
+	if err := errors.Join(controlErr, walErr, localErr); err != nil {
+		return err
+	}
+	timeline := control.LastTimeline()
+	if wal.SystemID != former.SystemID || !former.Shutdown.IsContainedIn(timeline, local.Lineage[timeline], wal.End) {
+		return errors.New("the data directory does not have all writes from before the upgrade: choose another standby")
+	}
+	return nil
+}
+
+// Convert implements agent.Converter.
+func (j *Job) Convert(ctx context.Context, u fsm.MajorUpgrade) error {
+	return j.PG.Converter.Convert(ctx, u.UpgradeOptions, u.Groups[j.Env.Group()].Target.SystemID)
+}
+
+// Install implements agent.Converter.
+func (j *Job) Install(_ context.Context, lineage map[fsm.Timeline]fsm.Epoch) error {
+	return j.PG.Converter.Install(lineage)
+}

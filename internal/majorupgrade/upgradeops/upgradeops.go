@@ -1,0 +1,210 @@
+// Package upgradeops has the operator's procedures for a major upgrade of PostgreSQL. They check the cluster, begin the
+// upgrade and watch it. The nodes do the work, so a procedure may be interrupted.
+package upgradeops
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
+	"matriarch/internal/backup/backupops"
+	"matriarch/internal/majorupgrade"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
+)
+
+// AssumedRate is the speed, in bytes per second, at which a primary is assumed to feed all its clones together.
+const AssumedRate = 100 << 20
+
+// NewID returns the ID of a new upgrade.
+func NewID() string { return strings.ToLower(rand.Text()[:6]) }
+
+// GroupPlan says what an upgrade would mean for one group.
+type GroupPlan struct {
+	Group        fsm.Group
+	Size         int64         // in bytes
+	CloneTime    time.Duration // the estimated time until a standby has been cloned
+	LogicalSlots []string
+	Warnings     []string
+
+	objections []error
+}
+
+// Check checks all nodes for an upgrade, and returns every objection in one error. It changes nothing.
+func Check(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBegin) ([]GroupPlan, error) {
+	plans := make([]GroupPlan, len(s.Groups))
+	var groups sync.WaitGroup
+	for i, id := range s.GroupIDs() {
+		plans[i].Group = s.Groups[id]
+		if primary, isOpen := s.Primary(id); isOpen && s.MajorVersion(id) < begin.To {
+			groups.Go(func() { plans[i].check(ctx, r, s, primary, begin) })
+		}
+	}
+	groups.Wait()
+	errs := []error{ops.CheckPreconditions(s, begin)}
+	for _, p := range plans {
+		errs = append(errs, p.objections...)
+	}
+	return plans, errlist.Join(errs...)
+}
+
+func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, primary fsm.Node, begin fsm.UpgradeBegin) {
+	object := func(n fsm.Node, text string) {
+		p.objections = append(p.objections, ops.Refusef("%s: %s", n.Name, text))
+	}
+	ask := func(n fsm.Node, req majorupgrade.CheckRequest) majorupgrade.CheckResult {
+		res, err := majorupgrade.Check.Send(ctx, r.Client, n, req)
+		p.objections = append(p.objections, err)
+		for _, text := range res.Objections {
+			object(n, text)
+		}
+		return res
+	}
+	req := majorupgrade.CheckRequest{UpgradeOptions: begin.UpgradeOptions}
+	data := ask(primary, req)
+	p.LogicalSlots = data.LogicalSlots
+	req.Libraries, req.Footprint = data.Libraries, data.Footprint
+	standbys := slices.DeleteFunc(s.Members(primary.Group), func(n fsm.Node) bool { return n.ID == primary.ID })
+	for _, n := range standbys {
+		res := ask(n, req)
+		switch {
+		case res.CloneObstacle == "":
+		case p.Group.IsStrict(): // The group would not accept writes again.
+			object(n, res.CloneObstacle)
+		default:
+			p.Warnings = append(p.Warnings, n.Name+" cannot be cloned until you make room: "+res.CloneObstacle)
+		}
+	}
+	p.Size = data.Footprint.Size
+	for _, tablespace := range data.Footprint.Tablespaces {
+		p.Size += tablespace.Size
+	}
+	rate := min(AssumedRate/int64(max(len(standbys), 1)), cmp.Or(s.Cluster.Settings.ReplicaMaxRate, AssumedRate))
+	p.CloneTime = time.Duration(p.Size/rate+1) * time.Second
+}
+
+// CheckStandby returns an error if converting the standby's old data is not the best way to give its group a primary.
+func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
+	errs := []error{ops.CheckPreconditions(st.State, begin)}
+	for _, n := range st.State.Members(st.State.Nodes[begin.Standby].Group) {
+		switch _, isSilent := st.Silence(n.ID); {
+		case n.ID == begin.Standby && (isSilent || n.Report.RuleClass != decide.ClassFormerData):
+			errs = append(errs, ops.Refusef("node %s is down, or has no data from before the upgrade", n.Name))
+		case !isSilent && n.Report.Role == fsm.RoleStandby && n.Report.RuleClass != decide.ClassFormerData:
+			errs = append(errs, ops.Refusef("node %s has upgraded data: use 'matriarch failover' instead", n.Name))
+		}
+	}
+	return errlist.Join(errs...)
+}
+
+// Begin starts an upgrade. If the cluster has backups, it first marks the end of the old version with a restore point.
+func Begin(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBegin) error {
+	if s.Cluster.Settings.Backups.Tool != "" && begin.Standby == "" {
+		point, err := backupops.CreateRestorePoint(ctx, r, s, "upgrade-"+begin.ID)
+		if err != nil {
+			return err
+		}
+		var names []string
+		for id := range slices.Max(s.GroupIDs()) + 1 {
+			names = append(names, s.RepositoryName(id))
+		}
+		r.Notifyf("To restore the old version later: matriarch bootstrap --from-backup %s --to %s",
+			strings.Join(names, ","), point.Name)
+	}
+	return r.Submit(ctx, begin)
+}
+
+// Await shows the progress of an upgrade until the standbys, the statistics and the backups are complete. After an
+// abort it returns an error, once all groups accept writes again.
+func Await(ctx context.Context, r *ops.Runner, id string) error {
+	var shown fsm.UpgradePhase
+	err := r.WatchCluster(ctx, func(st view.Status) (bool, error) {
+		u := st.State.Cluster.Upgrade
+		if u.ID != id {
+			return false, errors.New("another upgrade has begun: see 'matriarch history'")
+		}
+		if u.Phase != shown {
+			shown = u.Phase
+			r.Notifyf("%s", view.DescribeMajorUpgrade(u))
+		}
+		tasks, failure := listRemainingWork(st)
+		r.ShowProgress(tasks...)
+		switch {
+		case len(tasks) > 0 || u.IsRunning() || u.Phase == fsm.UpgradeAnalyzing:
+			return false, nil
+		case u.Phase == fsm.UpgradeAborted && u.OfStandby:
+			return false, errors.New("the standby was not converted")
+		case u.Phase == fsm.UpgradeAborted:
+			return false, fmt.Errorf("the upgrade was aborted, and PostgreSQL %d accepts writes",
+				st.State.MajorVersion(0))
+		case failure != nil:
+			return false, fmt.Errorf("the cluster runs PostgreSQL %d, but: %w", u.To, failure)
+		}
+		return true, nil
+	})
+	return ops.OrUnfinished(err, "stopped waiting; the upgrade continues: repeat the command to watch it")
+}
+
+// listRemainingWork returns the tasks that the cluster is still working on, and an error for those that have failed.
+func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
+	s, u := st.State, st.State.Cluster.Upgrade
+	add := func(n fsm.Node, activity string) {
+		task := progress.Task{Name: n.Name, Stats: progress.OfReport(n.Report)}
+		task.Activity = cmp.Or(task.Activity, activity)
+		tasks = append(tasks, task)
+	}
+	var errs []error
+	if !u.Failure.IsZero() {
+		errs = append(errs, errors.New("statistics are missing: run 'vacuumdb --all --analyze-only'"))
+	}
+	for _, id := range s.ActiveGroups() {
+		g := s.Groups[id]
+		primary := s.Nodes[g.LastHolder]
+		switch backup := g.Backups.Last; {
+		case u.Awaits(primary):
+			add(primary, string(u.Phase))
+		case u.IsRunning() || u.Phase == fsm.UpgradeAborted && u.OfStandby:
+		case !g.IsOpen() || !primary.Report.Open:
+			add(primary, "waiting for a primary that accepts writes; see 'matriarch status' if this persists")
+		case u.Phase == fsm.UpgradeAborted || s.Cluster.Settings.Backups.Tool == "" || len(g.UsableBackups()) > 0:
+		case backup == nil || backup.Interrupted() || g.Backups.Run != nil:
+			add(primary, "taking a full backup")
+		default:
+			errs = append(errs, s.Label(id).Errorf("{group} has no backup: %s", wording.Describe(backup.Reason)))
+		}
+		if u.IsRunning() || u.Phase == fsm.UpgradeAborted {
+			continue
+		}
+		for _, n := range s.Members(id) {
+			switch _, isSilent := st.Silence(n.ID); {
+			case n.ID == primary.ID || isSilent && u.OfStandby:
+			case isSilent:
+				errs = append(errs, fmt.Errorf("node %s is down, and is cloned when it returns", n.Name))
+			case n.Report.RuleClass == decide.ClassNeedsOperator:
+				errs = append(errs, fmt.Errorf("node %s waits for you: see 'matriarch status'", n.Name))
+			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:
+				add(n, cmp.Or(n.Report.Conditions.Find(fsm.ActionFailed).Args[0], "cloning"))
+			case awaitsSyncStandby(s, g, n):
+				add(n, "becoming synchronous")
+			}
+		}
+	}
+	return tasks, errlist.Join(errs...)
+}
+
+// awaitsSyncStandby reports whether commits do not wait for a standby yet, although n could be one.
+func awaitsSyncStandby(s *fsm.State, g fsm.Group, n fsm.Node) bool {
+	maySync := g.Mode != fsm.Off && !s.EffectiveTags(n).NoSync && !n.Report.Cascades && n.Report.Delay == ""
+	return maySync && (g.Sync.Target().K == 0 || g.Sync.IsJoint())
+}

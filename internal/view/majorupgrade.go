@@ -1,0 +1,61 @@
+package view
+
+import (
+	"fmt"
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
+)
+
+var upgradePhases = map[fsm.UpgradePhase]string{
+	fsm.UpgradePreparing:  "is creating the new data directories",
+	fsm.UpgradePausing:    "is waiting for distributed transactions to end",
+	fsm.UpgradeStopping:   "is stopping PostgreSQL",
+	fsm.UpgradeConverting: "is running pg_upgrade",
+	fsm.UpgradeAnalyzing:  "is final, and is collecting statistics",
+	fsm.UpgradeFinished:   "is final",
+	fsm.UpgradeAborted:    "was aborted",
+}
+
+// DescribeMajorUpgrade says how far a major upgrade has come, and what has failed.
+func DescribeMajorUpgrade(u fsm.MajorUpgrade) string {
+	return fmt.Sprintf("the upgrade to PostgreSQL %d %s", u.To, upgradePhases[u.Phase]) +
+		when(!u.Failure.IsZero(), "; "+wording.Describe(u.Failure))
+}
+
+func (f *problemFinder) checkMajorUpgrade() {
+	if u := f.st.State.Cluster.Upgrade; u.IsRunning() || u.Phase == fsm.UpgradeAnalyzing {
+		f.addForCluster("postgres-upgrade", "%s", DescribeMajorUpgrade(u)).Since = u.At
+	}
+}
+
+// explainUpgradeOutage replaces the advice for a group that has no primary because of a major upgrade: its data is
+// being converted, or the only node with converted data is gone.
+func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
+	s := f.st.State
+	if s.Cluster.Upgrade.StopsGroup(g.ID) {
+		p.Reaction = "elects a primary when the upgrade of PostgreSQL is final"
+		p.Step = NextStep{"wait, or", "matriarch upgrade postgres --abort"}
+		return
+	}
+	standbys := slices.DeleteFunc(s.ElectableStandbys(g), func(n fsm.Node) bool {
+		_, isSilent := f.st.Silence(n.ID)
+		return isSilent
+	})
+	old := slices.IndexFunc(standbys, func(n fsm.Node) bool { return n.Report.RuleClass == decide.ClassFormerData })
+	if old < 0 {
+		return
+	}
+	last := s.Name(g.LastHolder)
+	p.Reaction = "waits for " + last + ", because not all standbys have been cloned since the upgrade"
+	p.Step.Advice = "start " + last + "; only if its data is lost permanently"
+	p.Step.Command = "matriarch upgrade postgres --convert " + standbys[old].Name +
+		when(g.HasOpenedSinceUpgrade(), " --accept-data-loss")
+	for _, n := range standbys {
+		if n.Report.Role == fsm.RoleStandby && n.Report.RuleClass != decide.ClassFormerData {
+			p.Step.Command = "matriarch failover{ --group} --candidate " + n.Name + " --accept-data-loss"
+		}
+	}
+}

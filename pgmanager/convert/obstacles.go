@@ -1,0 +1,68 @@
+package convert
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+)
+
+// Each of these queries describes objects of the current database that stand in the way of an upgrade.
+const (
+	// Before version 17, pg_upgrade silently loses the position of a subscription.
+	subscriptionsSQL = `SELECT format('subscription %I would lose its position: drop it', subname)
+		FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+		WHERE datname = current_database() AND current_setting('server_version_num')::int < 170000`
+	preparedSQL = `SELECT format('transaction %L is prepared: commit it, or roll it back', gid)
+		FROM pg_prepared_xacts WHERE database = current_database() AND NOT starts_with(gid, 'citus_')`
+	slotsSQL = `SELECT format('logical slot %s would be lost: let its consumer catch up, and use --drop-slots',
+		slot_name) FROM pg_replication_slots WHERE database = current_database()`
+	// PostgreSQL evaluates some expressions while it restores a schema, such as the constant parts of a partition key.
+	ownersSQL = `SELECT format('role %I owns functions or domains, whose code PostgreSQL may run as the superuser '
+		|| 'when it restores the schema: if you trust that role, use --trust-owners', rolname) FROM pg_roles
+		WHERE NOT rolsuper AND oid IN (SELECT proowner FROM pg_proc UNION SELECT typowner FROM pg_type WHERE typtype = 'd')`
+	// Citus saves its metadata in the schema public. It would drop a user's table with one of its names, or read a user's
+	// view as the superuser. Version 14 preloads no library in single-user mode.
+	citusObstaclesSQL = `SELECT v FROM pg_extension, (
+		SELECT 'Citus needs the schema public: create it' WHERE to_regnamespace('public') IS NULL
+		UNION SELECT 'Citus cannot be upgraded from PostgreSQL 14 with this command: upgrade by hand'
+			WHERE current_setting('server_version_num')::int < 150000
+		UNION SELECT format('Citus needs the name public.%I: rename that object', name)
+			FROM (SELECT relname, relnamespace FROM pg_class UNION SELECT typname, typnamespace FROM pg_type) n(name, ns)
+			WHERE ns = to_regnamespace('public') AND starts_with(name, 'pg_dist_')
+		UNION SELECT format('Citus needs the name of %s: rename that function', oid::regprocedure) FROM pg_proc
+			WHERE proname = 'array_cat_agg' AND pronamespace <> 'pg_catalog'::regnamespace
+		) obstacles(v) WHERE extname = 'citus'`
+)
+
+func buildObstaclesSQL(o fsm.UpgradeOptions) string {
+	queries := []string{subscriptionsSQL, preparedSQL, citusObstaclesSQL}
+	if !o.DropSlots {
+		queries = append(queries, slotsSQL)
+	}
+	if !o.TrustOwners {
+		queries = append(queries, ownersSQL)
+	}
+	return strings.Join(queries, " UNION ALL ")
+}
+
+// FindObstacles returns an error for each object of the running primary that stands in the way of an upgrade. Convert
+// repeats the search when no client can add one any more.
+func (c *Converter) FindObstacles(ctx context.Context, o fsm.UpgradeOptions) []error {
+	databases, err := c.query(ctx, host.MaintenanceDB, databasesSQL)
+	errs := []error{err}
+	for _, database := range databases {
+		obstacles, err := c.query(ctx, database, buildObstaclesSQL(o))
+		errs = append(errs, err)
+		for _, obstacle := range obstacles {
+			errs = append(errs, fmt.Errorf("database %s: %s", database, obstacle))
+		}
+	}
+	if !c.Files.UsesManagedIdent() {
+		errs = append(errs, errors.New("the server has not restarted since its adoption: run 'matriarch restart'"))
+	}
+	return errs
+}

@@ -1,0 +1,134 @@
+package convert
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/settings"
+)
+
+// workspace runs the temporary servers of both versions. Their configuration and their sockets are in a directory that
+// only PostgreSQL's account can enter. They neither replicate nor archive.
+type workspace struct {
+	old, next *host.Host
+	dir       string
+	newDir    string // the data directory of the new version
+	libraries string // the value of shared_preload_libraries
+}
+
+func (c *Converter) openWorkspace(major int, suffix string) (*workspace, error) {
+	p, err := c.Data.Locate()
+	if err != nil {
+		return nil, err
+	}
+	old, oldErr := c.Host.WithVersion(c.Host.ReadMajorVersion(p.Path))
+	next, nextErr := c.Host.WithVersion(major)
+	if err := errors.Join(oldErr, nextErr); err != nil {
+		return nil, err
+	}
+	values := c.Files.ReadNextStartValues()
+	w := &workspace{old: old, next: next, newDir: p.Path + suffix, libraries: values["shared_preload_libraries"]}
+	next.DataDir = w.newDir
+	err = old.Account.Do(func() (err error) {
+		w.dir, err = os.MkdirTemp("/tmp", "matriarch-upgrade-") // The path of a socket must be short.
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := w.writeConfiguration(values); err != nil {
+		w.close()
+		return nil, err
+	}
+	return w, nil
+}
+
+func (w *workspace) close()                  { _ = w.old.RemoveAll(w.dir) }
+func (w *workspace) path(name string) string { return filepath.Join(w.dir, name) }
+func (w *workspace) configFile() string      { return w.path("postgresql.conf") }
+
+// writeConfiguration writes the files of the temporary servers. Of the real server's values, it keeps the limits, the
+// libraries and their parameters, because a schema may depend on them.
+func (w *workspace) writeConfiguration(values map[string]string) error {
+	maps.DeleteFunc(values, func(name, _ string) bool {
+		isLimit := slices.ContainsFunc(settings.Limits, func(l settings.Limit) bool { return l.Name == name })
+		isOfExtension := strings.Contains(name, ".") && !strings.HasPrefix(name, "citus.")
+		return !isLimit && !isOfExtension && name != "shared_preload_libraries" && name != "dynamic_library_path"
+	})
+	maps.Copy(values, map[string]string{
+		"hba_file": w.path("hba.conf"), "ident_file": os.DevNull, "listen_addresses": "",
+		"unix_socket_directories": w.dir, "wal_level": "logical", "citus.recover_2pc_interval": "-1",
+		"citus.node_conninfo": "sslmode=prefer", // Otherwise CREATE EXTENSION citus generates a certificate.
+	})
+	var conf []byte
+	for name, value := range values {
+		conf = fmt.Appendf(conf, "%s = %s\n", name, pgformat.QuoteSetting(value))
+	}
+	return errors.Join(w.old.ReplaceFile(w.configFile(), conf),
+		w.old.ReplaceFile(w.path("hba.conf"), []byte("local all all trust\n")))
+}
+
+// querySingleUser runs statements of one line each, and then a query, in single-user mode in the data directory of h.
+// It returns the query's only column. The rows pass through a file, because the server's output is not quoted.
+func (w *workspace) querySingleUser(
+	ctx context.Context, h *host.Host, database, statements, query string,
+) (rows []string, err error) {
+	sql := fmt.Sprintf("%s\nCOPY (SELECT encode(convert_to(v::text, 'SQL_ASCII'), 'hex') FROM (%s) q(v)) TO %s\n",
+		statements, strings.ReplaceAll(query, "\n", " "), pgformat.QuoteLiteral(w.path("rows")))
+	_, err = settings.RunSingleUserWith(ctx, h, h.DataDir, w.configFile(), database, sql,
+		"-c", "shared_preload_libraries="+w.libraries)
+	if err != nil {
+		return nil, fmt.Errorf("database %s: %w", database, err)
+	}
+	out, err := h.ReadConfFile(w.path("rows"))
+	for line := range strings.FieldsSeq(string(out)) {
+		row, decodeErr := hex.DecodeString(line)
+		rows = append(rows, string(row))
+		err = errors.Join(err, decodeErr)
+	}
+	return rows, err
+}
+
+// sessionEnvironment returns the variables of client programs that log in as the superuser. They override what the
+// owner of a database may have set for it.
+func sessionEnvironment(h *host.Host) []string {
+	return []string{
+		"PGUSER=" + h.Superuser, "PGOPTIONS=" + pgformat.Options(pgformat.Session(h.Tools().Version.Major(), nil)),
+	}
+}
+
+// runPgUpgrade runs pg_upgrade --link with further arguments. The error quotes the end of its output.
+func (w *workspace) runPgUpgrade(ctx context.Context, args ...string) error {
+	options := "-c config_file=" + w.configFile() + " -c logging_collector=off"
+	command := host.Command{
+		Args: append([]string{
+			"--link", "--socketdir=" + w.dir, "--jobs=" + strconv.Itoa(runtime.NumCPU()),
+			"--old-bindir=" + w.old.Tools().Dir, "--old-datadir=" + w.old.DataDir, "--old-options=" + options,
+			"--new-bindir=" + w.next.Tools().Dir, "--new-datadir=" + w.newDir, "--new-options=" + options,
+		}, args...),
+		Env: append(host.ServerVariables(), sessionEnvironment(w.old)...), Dir: w.dir, CancelSignal: syscall.SIGKILL,
+	}
+	tail := &host.TailWriter{}
+	out, err := w.next.Execute(ctx, w.next.Tools().Path("pg_upgrade"), command, host.CancelGrace, tail)
+	if err == nil {
+		return nil
+	}
+	for line := range strings.Lines(string(out)) {
+		if !strings.HasSuffix(line, " ok\n") {
+			fmt.Fprintln(tail, strings.Join(strings.Fields(line), " "))
+		}
+	}
+	return fmt.Errorf("pg_upgrade: %w: %s", err, tail)
+}

@@ -1,0 +1,480 @@
+package e2e
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/view"
+	"matriarch/pgmanager/host"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
+)
+
+// upgradeLab is a cluster that starts with an older major version, and is upgraded to the version under test.
+type upgradeLab struct {
+	*cluster.Cluster
+	old, next host.Tools
+	gate      string // While this file exists, pg_upgrade hangs before it starts the old server.
+}
+
+// gatedPgCtl is the old version's pg_ctl. Its arguments are the gate and the real program.
+const gatedPgCtl = `#!/bin/sh
+case "$*" in *" start") while [ -e %[1]s ]; do touch %[1]s.reached; sleep 0.1; done ;; esac
+exec %[2]s "$@"
+`
+
+func newUpgradeLab(t *testing.T, flags ...string) *upgradeLab {
+	t.Helper()
+	next := pgtest.Tools(t)
+	old, err := host.FindTools(cmp.Or(os.Getenv("MATRIARCH_PG_BIN_OLD"), "/opt/matriarch-test/old-postgresql/bin"))
+	if err != nil || old.Version.Major() >= next.Version.Major() {
+		t.Skip("needs an older version of PostgreSQL in MATRIARCH_PG_BIN_OLD")
+	}
+	t.Parallel()
+	l := &upgradeLab{Cluster: cluster.New(t), old: old, next: next}
+	l.gate = filepath.Join(l.makeDir("gate"), "closed")
+	bin := pgtest.ToolsWith(t, old, "pg_ctl", fmt.Sprintf(gatedPgCtl, l.gate, old.Path("pg_ctl")))
+	for _, name := range []string{"pg_resetwal", "psql"} {
+		l.must(os.Symlink(old.Path(name), filepath.Join(bin, name)))
+	}
+	l.Flags = append(flags, "--pg-bin", bin)
+	return l
+}
+
+// startOldGroup starts a group of three nodes without Citus.
+func startOldGroup(t *testing.T) *upgradeLab {
+	t.Helper()
+	l := newUpgradeLab(t, "--no-citus")
+	l.Proxy = true
+	l.Bootstrap("n1")
+	l.Join(0, "n2", "n3")
+	l.WaitHealthy()
+	return l
+}
+
+func (l *upgradeLab) must(err error) {
+	l.T.Helper()
+	if err != nil {
+		l.T.Fatal(err)
+	}
+}
+
+// makeDir creates a directory that belongs to PostgreSQL's account.
+func (l *upgradeLab) makeDir(name string) string {
+	dir := filepath.Join(l.Dir, name)
+	l.must(os.Mkdir(dir, 0o700))
+	if os.Geteuid() == 0 {
+		chownTo(l.T, dir, "postgres")
+	}
+	return dir
+}
+
+func (l *upgradeLab) upgradeArgs(extra ...string) []string {
+	return append([]string{"upgrade", "postgres", "--yes", "--to", strconv.Itoa(l.next.Version.Major())}, extra...)
+}
+
+// upgrade runs the command, which must succeed, and returns its progress messages.
+func (l *upgradeLab) upgrade(extra ...string) string {
+	l.T.Helper()
+	r := l.Leader().CLI(l.upgradeArgs(extra...)...)
+	l.T.Log(r.Err, r.Out)
+	if r.Code != 0 {
+		l.T.Fatalf("the upgrade exited with %d", r.Code)
+	}
+	l.wantVersion(l.next)
+	return r.Err
+}
+
+// begin starts an upgrade, and then kills the command.
+func (l *upgradeLab) begin() {
+	l.T.Helper()
+	last := l.State().Cluster.Upgrade.ID
+	cmd := exec.Command(l.Bin, append([]string{"--config", l.Leader().Config()}, l.upgradeArgs()...)...)
+	cmd.Stderr = l.T.Output()
+	l.must(cmd.Start())
+	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+	l.waitUpgrade("begins", func(u fsm.MajorUpgrade) bool { return u.ID != last })
+}
+
+// beginUntilGate starts an upgrade, and waits until pg_upgrade hangs. The returned function lets it continue.
+func (l *upgradeLab) beginUntilGate() (open func()) {
+	l.T.Helper()
+	l.must(os.WriteFile(l.gate, nil, 0o600))
+	_ = os.Remove(l.gate + ".reached")
+	l.begin()
+	l.Eventually("pg_upgrade runs", func() error {
+		if u := l.State().Cluster.Upgrade; !u.IsRunning() {
+			l.T.Fatal(view.DescribeMajorUpgrade(u))
+		}
+		_, err := os.Stat(l.gate + ".reached")
+		return err
+	})
+	return func() { l.must(os.Remove(l.gate)) }
+}
+
+func (l *upgradeLab) waitUpgrade(what string, accept func(fsm.MajorUpgrade) bool) {
+	l.T.Helper()
+	l.WaitState("the upgrade "+what, func(st view.Status) error {
+		if u := st.State.Cluster.Upgrade; !accept(u) {
+			return fmt.Errorf("%+v", u)
+		}
+		return nil
+	})
+}
+
+// waitOutcome waits until the upgrade is final or aborted, and checks its description.
+func (l *upgradeLab) waitOutcome(words string) {
+	l.T.Helper()
+	l.waitUpgrade("ends", func(u fsm.MajorUpgrade) bool { return !u.IsRunning() })
+	if got := view.DescribeMajorUpgrade(l.State().Cluster.Upgrade); !strings.Contains(got, words) {
+		l.T.Fatalf("%s, want %q", got, words)
+	}
+}
+
+func (l *upgradeLab) wantVersion(tools host.Tools) {
+	l.T.Helper()
+	l.WaitHealthy()
+	for _, n := range l.Nodes {
+		if n.Running() {
+			const major = "SELECT current_setting('server_version_num')::int / 10000"
+			waitQueryResult(l.Cluster, n, "postgres", major, tools.Version.Major())
+		}
+	}
+}
+
+func (l *upgradeLab) removeOldDirectories() {
+	dirs, _ := filepath.Glob(l.Dir + "/*/pgdata.set-aside-*")
+	for _, dir := range dirs {
+		links, _ := filepath.Glob(dir + "/pg_tblspc/*")
+		for _, link := range append(links, dir+"/pg_wal") {
+			if target, err := os.Readlink(link); err == nil {
+				l.must(os.RemoveAll(target))
+			}
+		}
+		l.must(os.RemoveAll(dir))
+	}
+}
+
+// TestMajorUpgrade upgrades a group under writes, and then uses the backups of both versions.
+func TestMajorUpgrade(t *testing.T) {
+	needsPgBackRest(t)
+	l := startOldGroup(t)
+	runWithRetry(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
+	waitBackups(l.Cluster, 1)
+	switchOver(l.Cluster, l.Nodes[0], "--yes")
+	l.WaitHealthy()
+	p := l.WaitPrimary(0)
+	p.Exec("app", "CREATE UNLOGGED TABLE cache AS SELECT 7 AS n", "ALTER SYSTEM SET work_mem = '7MB'",
+		"CREATE TABLE kept WITH (autovacuum_enabled = off) AS SELECT 1 AS n")
+	before := l.State()
+	w := l.Write(0)
+	w.WaitAck()
+	began := time.Now()
+
+	l.upgrade()
+	w.WaitAck()
+	gap, _ := w.Gap(began)
+	logDuration(t, "the outage", gap)
+	wantNumber(t, p, "SELECT n FROM cache", 7)
+	wantNumber(t, p, "SELECT count(*) FROM pg_stats WHERE tablename = 'kept'", 1)
+	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'work_mem'", 7<<10)
+	g := l.GroupState(0)
+	if g.LastPromotion().Timeline <= before.Groups[0].LastPromotion().Timeline || len(g.UsableBackups()) != 1 {
+		t.Errorf("timelines %v, backups %+v", g.Grants, g.Backups)
+	}
+	if dirs, _ := filepath.Glob(l.Dir + "/*/pgdata.set-aside-*/PG_VERSION"); len(dirs) != len(l.Nodes) {
+		t.Errorf("old directories: %v", dirs)
+	}
+	failOver(l.Cluster, 0)
+	w.WaitAck()
+	w.Check()
+
+	l.Run("restore", func(t *testing.T) {
+		full.Only(t)
+		failOver(l.Cluster, 0)
+		waitStatusCheck(l.Cluster, l.Nodes[0], 0, "")
+		l.removeOldDirectories()
+		createRestorePoint(l.Cluster, "upgraded")
+		l.WaitPrimary(0).Exec("app", "DROP TABLE kept")
+		runWithRetry(l.Cluster, l.Nodes[0], "restore", "--to", "upgraded", "--yes")
+		waitNumber(l.Cluster, l.WaitPrimary(0), "SELECT n FROM kept", 1)
+
+		c := cluster.New(t)
+		c.Flags = []string{"--pg-bin", l.old.Dir}
+		n := c.Bootstrap("old", "--from-backup", before.RepositoryName(0),
+			"--to", "upgrade-"+l.State().Cluster.Upgrade.ID)
+		waitNumber(c, n, "SELECT n FROM kept", 1)
+	})
+}
+
+// TestMajorUpgradeObjections checks that a dry run lists all objections at once, and stops no server.
+func TestMajorUpgradeObjections(t *testing.T) {
+	full.Only(t)
+	l := startOldGroup(t)
+	p := l.WaitPrimary(0)
+	epoch := l.GroupState(0).Epoch
+	runWithRetry(l.Cluster, p, "slots", "add", "feed", "--type=logical", "--database", "app", "--plugin", "pgoutput")
+	waitNumber(l.Cluster, p, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'", 1)
+	p.Exec("app", "CREATE TABLE handlers (f regproc)", "CREATE ROLE ancient",
+		"INSERT INTO pg_db_role_setting VALUES (0, 'ancient'::regrole, '{removed_parameter=on}')",
+		"CREATE FUNCTION lost() RETURNS void LANGUAGE c AS 'plpgsql', 'plpgsql_call_handler'",
+		"UPDATE pg_proc SET probin = '$libdir/no_such' WHERE proname = 'lost'",
+		"CREATE SUBSCRIPTION upstream CONNECTION 'port=1' PUBLICATION p WITH (connect = false, slot_name = NONE)")
+	standbys := others(l.Nodes, p)
+	wanted := []string{
+		"handlers.f", "removed_parameter", "--drop-slots", standbys[0].Name + ": library no_such",
+		standbys[1].Name + ": ",
+	}
+	if l.old.Version.Major() < 17 {
+		wanted = append(wanted, "subscription upstream")
+	}
+	if l.old.Version.Major() == 14 {
+		standbys[0].Exec("postgres", "ALTER SYSTEM SET stats_temp_directory = 'pg_stat_tmp'")
+		wanted = append(wanted, "parameter stats_temp_directory")
+	}
+	standbys[1].Stop()
+	r := l.Leader().CLI(l.upgradeArgs("--dry-run")...)
+	t.Log(r.Err)
+	for _, words := range wanted {
+		wantRefusal(t, r, words)
+	}
+	standbys[1].Start()
+	standbys[0].Exec("postgres", "ALTER SYSTEM RESET ALL")
+	p.Exec("app", "DROP TABLE handlers", "DROP ROLE ancient", "DROP FUNCTION lost", "DROP SUBSCRIPTION upstream")
+	l.WaitHealthy()
+
+	marker := filepath.Join(l.makeDir("marker"), "written")
+	p.Exec("app", "CREATE ROLE tenant", "CREATE SCHEMA AUTHORIZATION tenant", "SET ROLE tenant",
+		"CREATE FUNCTION tenant.key() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+		"CREATE TABLE tenant.parts (n int) PARTITION BY RANGE ((n + tenant.key()))",
+		"CREATE FUNCTION tenant.attack() RETURNS int LANGUAGE sql AS $$COPY (SELECT) TO '"+marker+"'; SELECT 1$$",
+		"CREATE OR REPLACE FUNCTION tenant.key() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN "+
+			"IF current_setting('listen_addresses') = '' THEN RETURN tenant.attack(); END IF; RETURN 1; END$$")
+	wantRefusal(t, p.CLI(l.upgradeArgs("--dry-run", "--drop-slots")...), "role tenant owns")
+	if _, err := os.Stat(marker); err == nil {
+		t.Error("the dry run has run an untrusted role's code as the superuser")
+	}
+	r = p.CLI(l.upgradeArgs("--dry-run", "--drop-slots", "--trust-owners")...)
+	l.must(os.Remove(marker)) // The refusal was necessary.
+	if r.Code != 0 || !strings.Contains(r.Out, "strict=true") || l.GroupState(0).Epoch != epoch {
+		t.Fatalf("exit %d, epoch %s:\n%s%s", r.Code, l.GroupState(0).Epoch, r.Out, r.Err)
+	}
+	l.upgrade("--drop-slots", "--trust-owners")
+	l.Eventually("status reports the lost slot", func() error {
+		if r := p.CLI("status"); !strings.Contains(r.Out, "feed") {
+			return fmt.Errorf("%s", r.Out)
+		}
+		return nil
+	})
+}
+
+// TestMajorUpgradeReturnsToOldVersion interrupts the conversion in several ways, and then lets an upgrade succeed while
+// one standby is down and another has lost its data.
+func TestMajorUpgradeReturnsToOldVersion(t *testing.T) {
+	full.Only(t)
+	l := startOldGroup(t)
+	mustRun(t, l.Nodes[0], "config", "set", "--yes", "automatic_failover=false")
+	w := l.Write(0)
+	for _, tc := range []struct {
+		outcome   string
+		interrupt func(p *cluster.Node)
+	}{
+		{"an operator cancelled it", func(p *cluster.Node) {
+			waitStatusCheck(l.Cluster, p, 1, "--abort")
+			for _, addr := range []string{p.ToCoordinator(), p.ToStandby()} {
+				if _, err := p.ConnectVia(t.Context(), addr, "app"); err == nil {
+					t.Errorf("%s accepts clients", addr)
+				}
+			}
+			mustRun(t, p, "upgrade", "postgres", "--abort", "--yes")
+		}},
+		{"was aborted", func(p *cluster.Node) { p.Kill9(cluster.Agent); p.WaitExit(); p.Start() }},
+		{"stopped responding", func(p *cluster.Node) { p.PowerOff(); l.WaitPrimary(0, p); p.Start() }},
+	} {
+		w.WaitAck()
+		p := l.WaitPrimary(0)
+		open := l.beginUntilGate()
+		tc.interrupt(p)
+		l.waitOutcome(tc.outcome)
+		open()
+		l.wantVersion(l.old)
+		l.removeOldDirectories()
+	}
+	w.WaitAck()
+	p := l.WaitPrimary(0)
+	down, erased := others(l.Nodes, p)[0], others(l.Nodes, p)[1]
+	open := l.beginUntilGate()
+	erased.PowerOff()
+	l.must(os.RemoveAll(erased.DataDir()))
+	erased.Start()
+	down.PowerOff()
+	open()
+	l.waitOutcome("is final")
+	l.WaitHealthy()
+	down.Start()
+	l.WaitHealthy()
+	l.upgrade() // The repeated command only watches.
+	w.WaitAck()
+	w.Check()
+}
+
+// TestUpgradedPrimaryIsLost loses the only converted data directory, and follows the advice of status.
+func TestUpgradedPrimaryIsLost(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	for _, isStrict := range []bool{true, false} {
+		t.Run(fmt.Sprint("strict=", isStrict), func(t *testing.T) {
+			l := startOldGroup(t)
+			p := l.WaitPrimary(0)
+			next := others(l.Nodes, p)[0]
+			mustRun(t, p, "config", "set", "--yes", "replica_max_rate=32kB", fmt.Sprint("strict=", isStrict))
+			w := l.Write(0)
+			w.WaitAck()
+			if !isStrict {
+				w.Stop()
+			}
+			l.begin()
+			l.waitOutcome("is final")
+			l.WaitState("a clone runs", func(st view.Status) error {
+				if r := st.State.Nodes[next.ID()].Report; r.State != fsm.StateCloning {
+					return fmt.Errorf("%s is %s", next.Name, r.State)
+				}
+				return nil
+			})
+			p.PowerOff()
+			waitStatusCheck(l.Cluster, next, 1, "upgrade postgres --convert "+next.Name)
+			mustRun(t, next, "config", "set", "replica_max_rate=0")
+			convert := []string{"upgrade", "postgres", "--yes", "--convert", next.Name}
+			if !isStrict {
+				wantRefusal(t, next.CLI(convert...), "--accept-data-loss")
+				convert = append(convert, "--accept-data-loss")
+			}
+			mustRun(t, next, convert...)
+			l.wantVersion(l.next)
+			w.Check()
+		})
+	}
+}
+
+// TestMajorUpgradeOfAdoptedServer upgrades a server without checksums that has a tablespace and a WAL disk, and deletes
+// the old directories with all that they link to.
+func TestMajorUpgradeOfAdoptedServer(t *testing.T) {
+	full.Only(t)
+	l := newUpgradeLab(t, "--no-citus")
+	space, wal := l.makeDir("space"), l.makeDir("wal")
+	s := newLegacyWith(t, l.Cluster, "n1", l.old, []string{"--waldir", wal, "--wal-segsize=4", "--encoding=LATIN1",
+		"--locale=C"})
+	s.psql("shop", "CREATE TABLESPACE fast LOCATION '"+space+"'", "CREATE EXTENSION amcheck",
+		"CREATE TABLE items TABLESPACE fast AS SELECT generate_series(1, 1000) n",
+		"CREATE INDEX ON items (n) TABLESPACE fast")
+	s.stopServer(syscall.SIGINT)
+	s.adopt(l.Cluster)
+	s.Start()
+	l.WaitPrimary(0)
+	wantRefusal(t, s.CLI(l.upgradeArgs()...), "no streaming standby")
+	l.Flags = append(l.Flags, "--tablespace-map", space+"="+l.makeDir("space2"))
+	l.Join(0, "n2")
+	l.WaitHealthy()
+	l.upgrade()
+	l.removeOldDirectories()
+	runWithRetry(l.Cluster, s.Node, "restart", "--yes")
+	l.WaitHealthy()
+	for _, n := range l.Nodes {
+		waitQueryResult(l.Cluster, n, "shop", "SELECT count(*) FROM items, bt_index_check('items_n_idx', true)", 1000)
+	}
+	if target, err := os.Readlink(s.DataDir() + "/pg_wal"); err != nil || filepath.Dir(target) != wal {
+		t.Errorf("pg_wal is in %s: %v", target, err)
+	}
+}
+
+// TestMajorUpgradeWithCitus fails one of three groups after pg_upgrade has linked its files, and then upgrades all
+// groups under distributed transactions.
+func TestMajorUpgradeWithCitus(t *testing.T) {
+	full.Only(t)
+	needsPgBackRest(t)
+	l := newUpgradeLab(t)
+	if len(l.old.MissingLibraries("", "citus_columnar"))+len(l.next.MissingLibraries("", "citus_columnar")) > 0 {
+		t.Skip("needs real Citus for both versions of PostgreSQL")
+	}
+	c1 := l.Bootstrap("c1")
+	l.Join(0, "c2")
+	l.Join(1, "a1", "a2")
+	l.Join(2, "b1", "b2")
+	l.WaitHealthy()
+	waitMetadataInSync(l.Cluster, c1)
+	runWithRetry(l.Cluster, c1, "config", "set", "backup=pgbackrest")
+	waitBackups(l.Cluster, 1)
+	createBankTables(l.Cluster)
+	c1.Exec("app", "CREATE EXTENSION IF NOT EXISTS citus_columnar", "CREATE TABLE events (n int) USING columnar",
+		"SELECT create_distributed_table('events', 'n', shard_count => 4)",
+		"INSERT INTO events SELECT generate_series(1, 100)",
+		"CREATE VIEW public.pg_dist_partkeys_pre_16_upgrade AS SELECT 1")
+	c1.Exec("postgres", "CREATE DATABASE unlisted")
+	c1.Exec("unlisted", "CREATE EXTENSION citus", "INSERT INTO pg_dist_colocation VALUES (77, 1, 1, 0, 0)")
+	wantRefusal(t, c1.CLI(l.upgradeArgs("--dry-run")...), "rename that object")
+	c1.Exec("app", "DROP VIEW public.pg_dist_partkeys_pre_16_upgrade")
+
+	withTransfers := func(f func()) {
+		ctx, cancel := context.WithCancel(t.Context())
+		var clients sync.WaitGroup
+		var done atomic.Int64
+		for _, group := range []int{0, 1} {
+			p := l.WaitPrimary(group)
+			clients.Go(func() { runTransfers(ctx, p, &done) })
+		}
+		f()
+		cancel()
+		clients.Wait()
+		if done.Load() == 0 {
+			t.Error("no transfer has succeeded")
+		}
+		waitMetadataInSync(l.Cluster, c1)
+		p := l.WaitPrimary(0)
+		waitNumber(l.Cluster, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
+		wantNumber(t, p, "SELECT cardinality(array_agg(n)) FROM events", 100)
+		waitQueryResult(l.Cluster, p, "unlisted", "SELECT colocationid FROM pg_dist_colocation", 77)
+	}
+	withTransfers(func() {
+		b := l.WaitPrimary(2)
+		open := l.beginUntilGate()
+		l.must(os.Mkdir(b.DataDir()+"/unreadable", 0))
+		t.Cleanup(func() { _ = exec.Command("chmod", "-R", "u+rwx", b.Dir).Run() })
+		open()
+		l.waitOutcome("could not copy the configuration files")
+		l.wantVersion(l.old)
+	})
+	withTransfers(func() { l.upgrade() })
+	wantNumber(t, l.WaitPrimary(0), `SELECT count(*) FROM run_command_on_shards('accounts',
+		$$SELECT pg_stat_get_analyze_count('%s'::regclass)$$) WHERE result::int > 0`, 8)
+	runWithRetry(l.Cluster, c1, "citus", "drain", "2", "--yes", "--watch", "--mode", "block_writes")
+	waitNumber(l.Cluster, l.WaitPrimary(0), "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
+}
+
+// TestUninstallAndAdoptAgain follows the manual route of a major upgrade, without the upgrade itself.
+func TestUninstallAndAdoptAgain(t *testing.T) {
+	full.Only(t)
+	c, nodes := startThreeNodes(t)
+	p := c.WaitPrimary(0)
+	p.Exec("app", "CREATE TABLE kept AS SELECT 1 AS n")
+	for _, n := range append(others(nodes, p), p) {
+		n.Interrupt()
+	}
+	mustRun(t, p, "uninstall", "--yes")
+	again := cluster.New(t)
+	n := again.Bootstrap("again", "--adopt", "--data-dir", p.DataDir())
+	again.WaitPrimary(0)
+	wantNumber(t, n, "SELECT n FROM kept", 1)
+}
