@@ -1,24 +1,18 @@
 package convert
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
-	"os"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
@@ -28,11 +22,7 @@ const (
 	databasesSQL    = `SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`
 	logicalSlotsSQL = `SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1`
 	librariesSQL    = `SELECT DISTINCT replace(probin, '$libdir/', '') FROM pg_proc WHERE probin <> '' AND oid >= 16384`
-	citusPackageSQL = `SELECT default_version FROM pg_available_extensions WHERE name = 'citus'`
 )
-
-// maxSchemaErrors limits the reported errors of the scratch server. Later errors mostly follow from the first ones.
-const maxSchemaErrors = 20
 
 // Findings is the result of checking one server for a major upgrade.
 type Findings struct {
@@ -66,6 +56,7 @@ func (c *Converter) ReadInitOptions(ctx context.Context, major int) ([]string, e
 	// From version 16, pg_upgrade copies the locale itself, including its provider. Version 14 has only libc.
 	options, err := c.query(ctx, host.MaintenanceDB, `SELECT unnest(array_remove(ARRAY[
 		'--encoding=' || pg_encoding_to_char(encoding), '--lc-collate=' || datcollate, '--lc-ctype=' || datctype,
+		'--username=' || (`+installUserSQL+`),
 		'--wal-segsize=' || (pg_size_bytes(current_setting('wal_segment_size')) >> 20),
 		CASE WHEN current_setting('data_checksums')::bool THEN '--data-checksums' END,
 		CASE WHEN current_setting('data_directory_mode') = '0750' THEN '--allow-group-access' END], NULL))
@@ -98,8 +89,7 @@ func (c *Converter) CheckInstallation(ctx context.Context, major int, libraries 
 	return append(errs, err, validateErr)
 }
 
-// CheckData finds what would keep the running primary's data from being converted. It runs pg_upgrade --check, and
-// restores the schema into a scratch server, because that check misses most incompatible objects.
+// CheckData finds what would keep the running primary's data from being converted. Clients are not affected.
 func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Findings) {
 	list := func(database, sql string) []string {
 		values, err := c.query(ctx, database, sql)
@@ -122,114 +112,11 @@ func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Find
 	switch _, err := c.Host.WithVersion(o.To); {
 	case err != nil: // CheckInstallation reports missing programs.
 	case mayRestore:
-		f.Object(c.checkWithScratchServer(ctx, o.To, slices.Compact(citusVersions))...)
+		f.Object(c.checkWithScratchServers(ctx, o.To, slices.Compact(citusVersions))...)
 	default:
 		f.Object(errors.New("the schema is not checked without --trust-owners"))
 	}
 	return f
-}
-
-func (c *Converter) checkWithScratchServer(ctx context.Context, major int, citusVersions []string) (errs []error) {
-	c.scratchMu.Lock()
-	defer c.scratchMu.Unlock()
-	w, err := c.openWorkspace(major, scratchSuffix)
-	if err != nil {
-		return []error{err}
-	}
-	defer w.close()
-	defer func() { errs = append(errs, c.discard(ctx, w.newDir)) }()
-	options, err := c.ReadInitOptions(ctx, major)
-	if err == nil {
-		err = c.initDB(ctx, w, append(options, "--no-sync"))
-	}
-	if err != nil {
-		return []error{err}
-	}
-	errs = append(errs, w.checkWithPgUpgrade(ctx))
-	stop, err := w.startScratchServer(ctx)
-	defer stop()
-	if err != nil {
-		return append(errs, err)
-	}
-	installed, err := w.runPsql(ctx, nil, "-Atc", citusPackageSQL)
-	for _, version := range citusVersions {
-		if err == nil && version != installed {
-			errs = append(errs, fmt.Errorf("a database has Citus %s, but PostgreSQL %d has %s: install the same "+
-				"version of Citus for both", version, major, cmp.Or(installed, "none")))
-		}
-	}
-	return slices.Concat(errs, []error{err}, w.restoreSchema(ctx), []error{w.copyUserFiles()})
-}
-
-// checkWithPgUpgrade runs pg_upgrade --check against the running server. The error includes the lists of objects to
-// which its message refers.
-func (w *workspace) checkWithPgUpgrade(ctx context.Context) error {
-	err := w.runPgUpgrade(ctx, "--check", "--old-port="+strconv.Itoa(w.old.Port))
-	if err == nil {
-		return nil
-	}
-	var reports []string
-	_ = w.old.Account.Do(func() (err error) { // The message is useful without the lists.
-		reports, err = fs.Glob(os.DirFS(w.newDir), reportDir+"/*/*.txt")
-		return err
-	})
-	for _, report := range reports {
-		content, _ := w.old.ReadConfFile(filepath.Join(w.newDir, report))
-		objects := strings.Join(strings.Fields(string(content)), " ")
-		err = fmt.Errorf("%w; %s says: %.2000s", err, filepath.Base(report), objects)
-	}
-	return err
-}
-
-// startScratchServer starts a server in the new directory, and returns a function that stops it, even after an error.
-func (w *workspace) startScratchServer(ctx context.Context) (stop func(), err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	exited := make(chan struct{})
-	go func() {
-		defer close(exited)
-		_, err := w.next.Run(ctx, host.Command{
-			Name: "postgres", Env: host.ServerVariables(), CancelSignal: syscall.SIGQUIT,
-			Args: []string{"-D", w.newDir, "-F", "--config_file=" + w.configFile(), "--log_min_messages=fatal"},
-		})
-		cancel(err)
-	}()
-	err = poll.Until(ctx, poll.Interval, func() (bool, error) {
-		pidFile, _ := w.next.Postmaster.ReadPidFile(w.newDir) // The file appears during the start.
-		return pidFile.Status == "ready", nil
-	})
-	if err != nil {
-		err = fmt.Errorf("could not start a scratch server: %w", context.Cause(ctx))
-	}
-	return func() { cancel(nil); <-exited }, err
-}
-
-func (w *workspace) runPsql(ctx context.Context, onError func(string), args ...string) (string, error) {
-	out, err := w.next.Run(ctx, host.Command{
-		Name: "psql", Env: sessionEnvironment(w.next), OnLine: onError,
-		Args: append([]string{"-Xq", "--set=VERBOSITY=terse", "-h", w.dir, "-d", host.MaintenanceDB}, args...),
-	})
-	return strings.TrimSpace(string(out)), err
-}
-
-// restoreSchema copies the running server's roles and schemas to the scratch server, and returns the distinct errors.
-func (w *workspace) restoreSchema(ctx context.Context) (errs []error) {
-	dump := filepath.Join(w.newDir, "schema.sql")
-	_, err := w.next.Run(ctx, host.Command{Name: "pg_dumpall", Env: sessionEnvironment(w.old), Args: []string{
-		"--schema-only", "--no-tablespaces", "--no-subscriptions", "--no-role-passwords", "--no-sync",
-		"--quote-all-identifiers", "-w", "-h", w.old.SocketDir, "-p", strconv.Itoa(w.old.Port), "-f", dump,
-	}})
-	if err != nil {
-		return []error{err}
-	}
-	seen := map[string]bool{`role "` + w.old.Superuser + `" already exists`: true}
-	_, err = w.runPsql(ctx, func(line string) {
-		_, message, isError := strings.Cut(line, "ERROR:  ")
-		if isError && !seen[message] && len(errs) < maxSchemaErrors {
-			seen[message] = true
-			errs = append(errs, errors.New("the new version rejects a role or a part of the schema: "+message))
-		}
-	}, "-o", os.DevNull, "-f", dump)
-	return append(errs, err)
 }
 
 // Analyze collects the planner's statistics in all databases of the running primary. A Citus coordinator also reaches

@@ -64,22 +64,22 @@ func (c *Converter) Prepare(ctx context.Context, major int, options []string) (d
 	if layout.WAL != "" {
 		options = append(slices.Clip(options), "--waldir="+layout.WAL)
 	}
-	if err := c.initDB(ctx, w, options); err != nil {
+	if err := c.initDB(ctx, w.next, options); err != nil {
 		return "", "", err
 	}
 	systemID, err = host.SystemIDOf(c.Host.Account, w.newDir)
 	return w.newDir, systemID, err
 }
 
-func (c *Converter) initDB(ctx context.Context, w *workspace, options []string) error {
-	if err := c.discard(ctx, w.newDir); err != nil {
+func (c *Converter) initDB(ctx context.Context, h *host.Host, options []string) error {
+	if err := c.discard(ctx, h.DataDir); err != nil {
 		return err
 	}
-	if err := c.Data.CreateSibling(w.newDir); err != nil {
+	if err := c.Data.CreateSibling(h.DataDir); err != nil {
 		return err
 	}
-	args := []string{"-D", w.newDir, "--username=" + c.Host.Superuser, "--auth=reject"}
-	_, err := w.next.RunTool(ctx, "initdb", append(args, options...)...)
+	args := []string{"-D", h.DataDir, "--auth=reject"}
+	_, err := h.RunTool(ctx, "initdb", append(args, options...)...)
 	return err
 }
 
@@ -124,6 +124,9 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 	if err != nil {
 		return err
 	}
+	if err := w.setInstallUser(w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", installUserSQL)); err != nil {
+		return err
+	}
 	if err := w.runPgUpgrade(ctx); err != nil {
 		return c.keepReports(ctx, w, err)
 	}
@@ -134,7 +137,7 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 	if _, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", "SELECT ''"); err != nil {
 		return err
 	}
-	if err := w.copyUserFiles(); err != nil {
+	if err := copyUserFiles(w.old, w.next); err != nil {
 		return err
 	}
 	return settings.MakeStandby(c.Host, w.newDir)
@@ -188,21 +191,21 @@ var serverEntry = regexp.MustCompile(
 
 // copyUserFiles gives the new data directory the operator's files of the old one, such as configuration files and
 // certificates, in the place of those that initdb has written.
-func (w *workspace) copyUserFiles() error {
-	err := w.old.Account.Do(func() error {
+func copyUserFiles(old, next *host.Host) error {
+	err := old.Account.Do(func() error {
 		for _, name := range []string{"postgresql.conf", host.AutoConfName, "pg_hba.conf", "pg_ident.conf"} {
-			if err := os.Remove(w.next.DataPath(name)); err != nil {
+			if err := os.Remove(next.DataPath(name)); err != nil {
 				return err
 			}
 		}
-		return fs.WalkDir(os.DirFS(w.old.DataDir), ".", func(path string, entry fs.DirEntry, err error) error {
-			_, missing := os.Lstat(w.next.DataPath(path))
+		return fs.WalkDir(os.DirFS(old.DataDir), ".", func(path string, entry fs.DirEntry, err error) error {
+			_, missing := os.Lstat(next.DataPath(path))
 			switch {
 			case err != nil || path == ".":
 				return err
 			case missing != nil && !serverEntry.MatchString(path):
-				to := w.next.DataPath(path)
-				return errors.Join(copyEntry(entry, w.old.DataPath(path), to), durable.SyncDir(filepath.Dir(to)))
+				to := next.DataPath(path)
+				return errors.Join(copyEntry(entry, old.DataPath(path), to), durable.SyncDir(filepath.Dir(to)))
 			case entry.IsDir():
 				return fs.SkipDir
 			}

@@ -20,6 +20,9 @@ const (
 		FROM pg_prepared_xacts WHERE database = current_database() AND NOT starts_with(gid, 'citus_')`
 	slotsSQL = `SELECT format('logical slot %s would be lost: let its consumer catch up, and use --drop-slots',
 		slot_name) FROM pg_replication_slots WHERE database = current_database()`
+	closedDatabasesSQL = `SELECT format('database %I is invalid, or needs ALLOW_CONNECTIONS %s', datname,
+		(datname <> 'template0')::text) FROM pg_database
+		WHERE current_database() = 'postgres' AND (datallowconn = (datname = 'template0') OR datconnlimit = -2)`
 	// PostgreSQL evaluates some expressions while it restores a schema, such as the constant parts of a partition key.
 	ownersSQL = `SELECT format('role %I owns functions or domains, whose code PostgreSQL may run as the superuser '
 		|| 'when it restores the schema: if you trust that role, use --trust-owners', rolname) FROM pg_roles
@@ -39,7 +42,7 @@ const (
 )
 
 func buildObstaclesSQL(o fsm.UpgradeOptions) string {
-	queries := []string{subscriptionsSQL, preparedSQL, citusObstaclesSQL}
+	queries := []string{subscriptionsSQL, preparedSQL, closedDatabasesSQL, citusObstaclesSQL}
 	if !o.DropSlots {
 		queries = append(queries, slotsSQL)
 	}

@@ -101,6 +101,15 @@ func (w *workspace) querySingleUser(
 	return rows, err
 }
 
+// installUserSQL selects the role that initdb has created. On an adopted server, Matriarch logs in as another one.
+const installUserSQL = `SELECT rolname FROM pg_roles WHERE oid = 10`
+
+// setInstallUser takes the result of installUserSQL. pg_upgrade works only as that role.
+func (w *workspace) setInstallUser(rows []string, err error) error {
+	w.next.Superuser = strings.Join(rows, "")
+	return err
+}
+
 // sessionEnvironment returns the variables of client programs that log in as the superuser. They override what the
 // owner of a database may have set for it.
 func sessionEnvironment(h *host.Host) []string {
@@ -114,7 +123,8 @@ func (w *workspace) runPgUpgrade(ctx context.Context, args ...string) error {
 	options := "-c config_file=" + w.configFile() + " -c logging_collector=off"
 	command := host.Command{
 		Args: append([]string{
-			"--link", "--socketdir=" + w.dir, "--jobs=" + strconv.Itoa(runtime.NumCPU()),
+			"--link", "--username=" + w.next.Superuser, "--socketdir=" + w.dir,
+			"--jobs=" + strconv.Itoa(runtime.NumCPU()),
 			"--old-bindir=" + w.old.Tools().Dir, "--old-datadir=" + w.old.DataDir, "--old-options=" + options,
 			"--new-bindir=" + w.next.Tools().Dir, "--new-datadir=" + w.newDir, "--new-options=" + options,
 		}, args...),
@@ -126,7 +136,7 @@ func (w *workspace) runPgUpgrade(ctx context.Context, args ...string) error {
 		return nil
 	}
 	for line := range strings.Lines(string(out)) {
-		if !strings.HasSuffix(line, " ok\n") {
+		if !strings.HasSuffix(line, " ok\n") && !strings.HasPrefix(line, "---") {
 			fmt.Fprintln(tail, strings.Join(strings.Fields(line), " "))
 		}
 	}

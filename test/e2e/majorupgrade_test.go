@@ -32,7 +32,7 @@ type upgradeLab struct {
 
 // gatedPgCtl is the old version's pg_ctl. Its arguments are the gate and the real program.
 const gatedPgCtl = `#!/bin/sh
-case "$*" in *" start") while [ -e %[1]s ]; do touch %[1]s.reached; sleep 0.1; done ;; esac
+case "$*" in *"/pgdata "*" start") while [ -e %[1]s ]; do touch %[1]s.reached; sleep 0.1; done ;; esac
 exec %[2]s "$@"
 `
 
@@ -47,7 +47,7 @@ func newUpgradeLab(t *testing.T, flags ...string) *upgradeLab {
 	l := &upgradeLab{Cluster: cluster.New(t), old: old, next: next}
 	l.gate = filepath.Join(l.makeDir("gate"), "closed")
 	bin := pgtest.ToolsWith(t, old, "pg_ctl", fmt.Sprintf(gatedPgCtl, l.gate, old.Path("pg_ctl")))
-	for _, name := range []string{"pg_resetwal", "psql"} {
+	for _, name := range []string{"pg_resetwal", "pg_checksums", "pg_amcheck", "pg_dump", "pg_dumpall", "psql"} {
 		l.must(os.Symlink(old.Path(name), filepath.Join(bin, name)))
 	}
 	l.Flags = append(flags, "--pg-bin", bin)
@@ -229,13 +229,14 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	runWithRetry(l.Cluster, p, "slots", "add", "feed", "--type=logical", "--database", "app", "--plugin", "pgoutput")
 	waitNumber(l.Cluster, p, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'", 1)
 	p.Exec("app", "CREATE TABLE handlers (f regproc)", "CREATE ROLE ancient",
+		"CREATE DATABASE shut ALLOW_CONNECTIONS false",
 		"INSERT INTO pg_db_role_setting VALUES (0, 'ancient'::regrole, '{removed_parameter=on}')",
 		"CREATE FUNCTION lost() RETURNS void LANGUAGE c AS 'plpgsql', 'plpgsql_call_handler'",
 		"UPDATE pg_proc SET probin = '$libdir/no_such' WHERE proname = 'lost'",
 		"CREATE SUBSCRIPTION upstream CONNECTION 'port=1' PUBLICATION p WITH (connect = false, slot_name = NONE)")
 	standbys := others(l.Nodes, p)
 	wanted := []string{
-		"handlers.f", "removed_parameter", "--drop-slots", standbys[0].Name + ": library no_such",
+		"database shut", "handlers.f", "removed_parameter", "--drop-slots", standbys[0].Name + ": library no_such",
 		standbys[1].Name + ": ",
 	}
 	if l.old.Version.Major() < 17 {
@@ -253,7 +254,8 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	}
 	standbys[1].Start()
 	standbys[0].Exec("postgres", "ALTER SYSTEM RESET ALL")
-	p.Exec("app", "DROP TABLE handlers", "DROP ROLE ancient", "DROP FUNCTION lost", "DROP SUBSCRIPTION upstream")
+	p.Exec("app", "DROP TABLE handlers", "DROP ROLE ancient", "DROP FUNCTION lost", "DROP SUBSCRIPTION upstream",
+		"DROP DATABASE shut")
 	l.WaitHealthy()
 
 	marker := filepath.Join(l.makeDir("marker"), "written")
@@ -340,7 +342,8 @@ func TestUpgradedPrimaryIsLost(t *testing.T) {
 			l := startOldGroup(t)
 			p := l.WaitPrimary(0)
 			next := others(l.Nodes, p)[0]
-			mustRun(t, p, "config", "set", "--yes", "replica_max_rate=32kB", fmt.Sprint("strict=", isStrict))
+			mustRun(t, p, "config", "set", "--yes", "replica_max_rate=32kB")
+			mustRun(t, p, "config", "set", "--yes", fmt.Sprint("strict=", isStrict))
 			w := l.Write(0)
 			w.WaitAck()
 			if !isStrict {
@@ -356,7 +359,7 @@ func TestUpgradedPrimaryIsLost(t *testing.T) {
 			})
 			p.PowerOff()
 			waitStatusCheck(l.Cluster, next, 1, "upgrade postgres --convert "+next.Name)
-			mustRun(t, next, "config", "set", "replica_max_rate=0")
+			mustRun(t, next, "config", "set", "replica_max_rate=off")
 			convert := []string{"upgrade", "postgres", "--yes", "--convert", next.Name}
 			if !isStrict {
 				wantRefusal(t, next.CLI(convert...), "--accept-data-loss")
