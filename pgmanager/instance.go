@@ -6,7 +6,6 @@ import (
 	"log/slog"
 
 	"matriarch/pgmanager/adopt"
-	"matriarch/pgmanager/convert"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
@@ -38,7 +37,6 @@ type Instance struct {
 	Cloner       *rebuild.Cloner
 	Restorer     *rebuild.Restorer
 	Rewinder     *rebuild.Rewinder
-	Converter    *convert.Converter
 	Adopter      *adopt.Adopter
 	loss         *lossDetector
 	Monitor      *Monitor
@@ -83,9 +81,6 @@ func Assemble(h *host.Host) *Instance {
 	}
 	pg.Rewinder = &rebuild.Rewinder{
 		Host: h, State: pg.State, Sessions: pg.Sessions, WAL: pg.WAL, Data: pg.Data, Applier: pg.Applier,
-	}
-	pg.Converter = &convert.Converter{
-		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings,
 	}
 	pg.Adopter = &adopt.Adopter{
 		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings,

@@ -163,6 +163,7 @@ var clusterExamples = []struct {
 		"C050", election(held, silent(time.Hour), probes(true, true), maintenanceEnding), "",
 	},
 	{"a restore", "C060", election(edit(restored)), ""},
+	{"a major upgrade", "C065", election(func(v *GroupView) { v.State.Cluster.Upgrade = stoppingUpgrade("") }), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},
 	{"the node chosen for initdb died", "C100", election(claimedByA, silent(time.Hour)), "ClaimGroup{Node:b}"},
 	{

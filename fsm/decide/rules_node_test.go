@@ -117,6 +117,17 @@ func restored(g *fsm.Group) {
 }
 
 // electedAt records that the last lease holder was elected with WAL up to the given LSN, on the timeline of epoch 1.
+func upgraded(g *fsm.Group) { g.Former.SystemID, g.SystemID = g.SystemID, "new" }
+
+func stoppingUpgrade(completed fsm.UpgradePhase) fsm.MajorUpgrade {
+	groups := map[fsm.GroupID]fsm.Conversion{0: {Node: "a", Completed: completed}}
+	return fsm.MajorUpgrade{ID: "u", Phase: fsm.UpgradeStopping, Groups: groups}
+}
+
+func upgrading(completed fsm.UpgradePhase) func(*View) {
+	return func(v *View) { v.State.Cluster.Upgrade = stoppingUpgrade(completed) }
+}
+
 func electedAt(at fsm.LSN) func(*fsm.Group) {
 	return func(g *fsm.Group) {
 		g.Grants = slices.Clone(g.Grants)
@@ -465,6 +476,17 @@ var nodeExamples = []nodeExample{
 		"after a failure",
 		"R126", standby(func(v *View) { v.Backoff, v.LastFailure = time.Second, "starting: no disk" }), nil,
 	},
+	{"primary in an upgrade", "R125", primary(upgrading("")), StepDown{ep(1)}},
+	{
+		"stopped for an upgrade",
+		"R125", primary(group(freeLease), upgrading(""), notRunning), RunUpgradePhase{"u", fsm.UpgradeStopping},
+	},
+	{"other groups still stop", "R125", primary(group(freeLease), upgrading(fsm.UpgradeStopping), notRunning), nil},
+	{"upgrade is final", "R127", primary(group(freeLease), notRunning, func(v *View) {
+		v.Local.ConvertingTo = v.Local.SystemID
+	}), InstallUpgrade{}},
+	{"old standby runs", "R129", standby(group(upgraded)), StopPG{}},
+	{"old standby", "R129", standby(group(upgraded), notRunning), Clone{"a", ep(1)}},
 	{"damaged control file", "R139", standby(damageControlFile), nil},
 	{"foreign data", "R130", standby(func(v *View) { v.Local.SystemID, v.Sentinel.Postmaster = "other", 0 }), nil},
 	{"foreign data running", "R130", standby(func(v *View) { v.Local.SystemID = "other" }), StopPG{}},

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/convert"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
@@ -27,9 +28,10 @@ const standbyTimeout = 5 * time.Second
 
 // Job does one node's work in a major upgrade. It implements agent.Converter.
 type Job struct {
-	Env   *env.Env
-	PG    *pgmanager.Instance
-	Citus *citus.Pool // nil without Citus
+	Env       *env.Env
+	PG        *pgmanager.Instance
+	Converter *convert.Converter
+	Citus     *citus.Pool // nil without Citus
 	// PrepareRepository creates the group's storage in the backup repository, with a prefix to its name, for the
 	// database cluster in dataDir.
 	PrepareRepository func(ctx context.Context, prefix, dataDir string) error
@@ -40,7 +42,7 @@ func (j *Job) HandleCalls() { Check.Handle(j.Env.Router, j.check) }
 
 func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ error) {
 	if s := j.Env.State(); j.Env.IsPrimary(s) {
-		res.Findings = j.PG.Converter.CheckData(ctx, req.UpgradeOptions)
+		res.Findings = j.Converter.CheckData(ctx, req.UpgradeOptions)
 		local := host.Upstream{Host: j.PG.Host.SocketDir, Port: j.PG.Host.Port}
 		source, err := rebuild.InspectSource(ctx, j.PG.Sessions, local)
 		res.Object(err)
@@ -58,7 +60,7 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 			res.CloneObstacle = err.Error()
 		}
 	}
-	res.Object(j.PG.Converter.CheckInstallation(ctx, req.To, req.Libraries)...)
+	res.Object(j.Converter.CheckInstallation(ctx, req.To, req.Libraries)...)
 	return res, nil
 }
 
@@ -91,12 +93,12 @@ func (j *Job) Run(ctx context.Context) error {
 			err = j.pauseUntilStopped(ctx, u, lead.Term())
 		case u.Phase == fsm.UpgradeAnalyzing && j.Env.Group() == 0 && j.Env.IsPrimary(s) && servesClients(s):
 			err = j.runPhase(ctx, u, func(ctx context.Context, _ *fsm.UpgradeAdvance) error {
-				return j.PG.Converter.Analyze(ctx)
+				return j.Converter.Analyze(ctx)
 			})
 		case !u.IsRunning() && u.ID != cleanedUpID && s.Groups[j.Env.Group()].IsOpen():
 			// Until the group has a primary again, the new directory may be its only usable copy.
 			cleanedUpID = u.ID
-			err = j.PG.Converter.DiscardUnused(ctx, s.Groups[j.Env.Group()].SystemID)
+			err = j.Converter.DiscardUnused(ctx, s.Groups[j.Env.Group()].SystemID)
 		}
 		if err != nil && ctx.Err() == nil {
 			j.Env.Log.Warn("could not complete a step of the major upgrade", "phase", u.Phase, "error", err)
@@ -145,11 +147,11 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 	u := j.Env.State().Cluster.Upgrade
 	options := j.Env.GroupState().Former.InitDB
 	if !u.OfStandby {
-		if options, err = j.PG.Converter.ReadInitOptions(ctx, u.To); err != nil {
+		if options, err = j.Converter.ReadInitOptions(ctx, u.To); err != nil {
 			return err
 		}
 	}
-	dir, systemID, err := j.PG.Converter.Prepare(ctx, u.To, options)
+	dir, systemID, err := j.Converter.Prepare(ctx, u.To, options)
 	report.Target = fsm.NewCluster{SystemID: systemID, InitDB: options}
 	if err != nil || u.OfStandby { // A group without a primary must not depend on the repository.
 		return err
@@ -157,7 +159,7 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 	if err := j.PrepareRepository(ctx, u.RepositoryPrefix(), dir); err != nil {
 		return err
 	}
-	return errors.Join(append(j.PG.Converter.FindObstacles(ctx, u.UpgradeOptions), j.PG.Server.Checkpoint(ctx))...)
+	return errors.Join(append(j.Converter.FindObstacles(ctx, u.UpgradeOptions), j.PG.Server.Checkpoint(ctx))...)
 }
 
 // pauseUntilStopped blocks distributed transactions until all primaries have stopped, so that none stays prepared.
@@ -191,7 +193,7 @@ func (j *Job) VerifyStop(ctx context.Context, s *fsm.State) error {
 	if s.Cluster.Upgrade.OfStandby {
 		return j.verifyFormerData(ctx, g.Former)
 	}
-	if err := j.PG.Converter.VerifyShutdown(ctx); err != nil {
+	if err := j.Converter.VerifyShutdown(ctx); err != nil {
 		return err
 	}
 	err := poll.Within(ctx, standbyTimeout, func(ctx context.Context) (bool, error) {
@@ -236,10 +238,10 @@ func (j *Job) verifyFormerData(ctx context.Context, former fsm.FormerData) error
 
 // Convert implements agent.Converter.
 func (j *Job) Convert(ctx context.Context, u fsm.MajorUpgrade) error {
-	return j.PG.Converter.Convert(ctx, u.UpgradeOptions, u.Groups[j.Env.Group()].Target.SystemID)
+	return j.Converter.Convert(ctx, u.UpgradeOptions, u.Groups[j.Env.Group()].Target.SystemID)
 }
 
 // Install implements agent.Converter.
 func (j *Job) Install(_ context.Context, lineage map[fsm.Timeline]fsm.Epoch) error {
-	return j.PG.Converter.Install(lineage)
+	return j.Converter.Install(lineage)
 }

@@ -378,8 +378,10 @@ func TestMajorUpgradeOfAdoptedServer(t *testing.T) {
 	full.Only(t)
 	l := newUpgradeLab(t, "--no-citus")
 	space, wal := l.makeDir("space"), l.makeDir("wal")
-	s := newLegacyWith(t, l.Cluster, "n1", l.old, []string{"--waldir", wal, "--wal-segsize=4", "--encoding=LATIN1",
-		"--locale=C"})
+	s := newLegacyWith(t, l.Cluster, "n1", l.old, []string{
+		"--waldir", wal, "--wal-segsize=4", "--encoding=LATIN1",
+		"--locale=C",
+	})
 	s.psql("shop", "CREATE TABLESPACE fast LOCATION '"+space+"'", "CREATE EXTENSION amcheck",
 		"CREATE TABLE items TABLESPACE fast AS SELECT generate_series(1, 1000) n",
 		"CREATE INDEX ON items (n) TABLESPACE fast")
