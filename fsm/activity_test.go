@@ -48,7 +48,9 @@ var activityCases = map[Activity]activityCase{
 			s.Nodes[id] = n
 		}
 	}},
-	ActivityMajorUpgrade:     {letter: "g", run: func(s *State, _ GroupID) { s.Cluster.Upgrade.Phase = UpgradePreparing }},
+	ActivityMajorUpgrade: {letter: "g", run: func(s *State, _ GroupID) {
+		s.Cluster.Upgrade.Phase = UpgradePreparing
+	}},
 	ActivityConversion:       {letter: "n"},
 	ActivityReinit:           {letter: "i"},
 	ActivityCARotation:       {letter: "a"},

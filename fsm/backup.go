@@ -13,13 +13,16 @@ func init() {
 
 // RepositoryName returns a group's name in the backup repository (the stanza, in pgBackRest). The default name contains
 // part of the cluster id, so a cluster that is created from another cluster's backups gets a different name.
-func (s *State) RepositoryName(g GroupID) string {
+func (s *State) RepositoryName(g GroupID) string { return expandBackupName(s.JoinRepositoryNames(), g) }
+
+// JoinRepositoryNames returns the names of all groups in the repository, in the format of the setting backup_name.
+func (s *State) JoinRepositoryNames() string {
 	name := s.Cluster.Settings.Backups.Name
 	if name == "" {
 		id, _, _ := strings.Cut(s.Cluster.ID, "-")
 		name = "matriarch-" + id + "-%g"
 	}
-	return s.Cluster.RepositoryPrefix + expandBackupName(name, g)
+	return s.Cluster.RepositoryPrefix + strings.ReplaceAll(name, ",", ","+s.Cluster.RepositoryPrefix)
 }
 
 // expandBackupName returns a group's name according to a value of the setting backup_name. That value lists the names

@@ -191,7 +191,10 @@ func everyCommand() []Command {
 			Digest: "d", Settings: []string{"ttl"}, Parameters: []string{"work_mem"}, WorkerParameters: []string{"jit"},
 			HasHBA: true, IsComplete: true, IsInitialized: true,
 		}},
-		UpgradeBegin{ID: "u", UpgradeOptions: UpgradeOptions{To: 17, DropSlots: true}, By: UserAuthor("me"), Standby: "b", AcceptLoss: true},
+		UpgradeBegin{
+			ID: "u", UpgradeOptions: UpgradeOptions{To: 17, DropSlots: true}, By: UserAuthor("me"),
+			Standby: "b", AcceptLoss: true,
+		},
 		UpgradeAdvance{ID: "u", Phase: UpgradePreparing, Target: NewCluster{SystemID: "2", InitDB: []string{"-k"}}},
 		UpgradeFail{ID: "u", Reason: ReasonUpgradeCancelled.With(), InAnalyze: true},
 	}

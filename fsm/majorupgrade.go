@@ -45,9 +45,17 @@ type MajorUpgrade struct {
 	Phase  UpgradePhase           `json:"phase"`
 	Groups map[GroupID]Conversion `json:"groups"`
 	// OfStandby means that one standby converts its old data, because its group has lost the upgraded primary.
-	OfStandby bool `json:"of_standby,omitempty"`
+	OfStandby  bool       `json:"of_standby,omitempty"`
+	OldBackups OldBackups `json:"old_backups,omitzero"` // OldBackups is zero if backups were off.
 	// Failure says why the upgrade was aborted, or why a finished upgrade could not collect statistics.
 	Failure Reason `json:"failure,omitzero"`
+}
+
+// OldBackups says how to restore the cluster as it was shortly before a major upgrade.
+type OldBackups struct {
+	Names   string `json:"names"` // Names has the format of the setting backup_name.
+	Point   string `json:"point"`
+	Version int    `json:"version"`
 }
 
 // Conversion is one group's part in a major upgrade.
@@ -125,6 +133,9 @@ type UpgradeBegin struct {
 // Kind implements Command.
 func (UpgradeBegin) Kind() string { return "upgrade_begin" }
 
+// PointName returns the name of the restore point that marks the end of the old version.
+func (c UpgradeBegin) PointName() string { return "upgrade-" + c.ID }
+
 // upgradeID restricts an upgrade's ID, which becomes part of directory names in the backup repository.
 var upgradeID = regexp.MustCompile(`^[a-z0-9]{1,16}$`)
 
@@ -137,6 +148,9 @@ func (c UpgradeBegin) apply(e transition) Result {
 	}
 	u := MajorUpgrade{ID: c.ID, UpgradeOptions: c.UpgradeOptions, By: c.By, At: e.at, Groups: map[GroupID]Conversion{}}
 	if c.Standby == "" {
+		if _, exists := e.PointNamed(c.PointName()); exists {
+			u.OldBackups = OldBackups{Names: e.JoinRepositoryNames(), Point: c.PointName(), Version: e.MajorVersion(0)}
+		}
 		for id, g := range e.Groups {
 			u.Groups[id] = Conversion{Node: g.Lease.Holder, Epoch: g.Epoch}
 		}
@@ -146,6 +160,7 @@ func (c UpgradeBegin) apply(e transition) Result {
 		// The same data has passed the checks of the last upgrade.
 		u.UpgradeOptions = UpgradeOptions{To: e.Cluster.UpgradedTo, DropSlots: true, TrustOwners: true}
 		u.OfStandby = true
+		u.OldBackups = e.Cluster.Upgrade.OldBackups
 	}
 	e.Cluster.Upgrade = u
 	return enterUpgradePhase(e, UpgradePreparing)

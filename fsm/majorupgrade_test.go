@@ -25,13 +25,17 @@ func twoOldGroups() *State {
 	return s
 }
 
+func beginUpgrade(id string, to int) Command {
+	return UpgradeBegin{ID: id, UpgradeOptions: UpgradeOptions{To: to}}
+}
+
 func advanceUpgrade(id string, phase UpgradePhase, g GroupID) Command {
 	return UpgradeAdvance{ID: id, Phase: phase, Group: g, Target: NewCluster{SystemID: "new-" + id}}
 }
 
 var (
 	upgradePausing = []Command{
-		UpgradeBegin{ID: "u", UpgradeOptions: UpgradeOptions{To: 17}}, advanceUpgrade("u", UpgradePreparing, 0), advanceUpgrade("u", UpgradePreparing, 1),
+		beginUpgrade("u", 17), advanceUpgrade("u", UpgradePreparing, 0), advanceUpgrade("u", UpgradePreparing, 1),
 	}
 	upgradeStopping = seq(upgradePausing, advanceUpgrade("u", UpgradePausing, 0),
 		Release{Group: 0, Epoch: ep(1), Timeline: 5, LSN: 900}, advanceUpgrade("u", UpgradeStopping, 0))
@@ -49,8 +53,8 @@ func TestMajorUpgradePhases(t *testing.T) {
 		phase    UpgradePhase
 		refusal  string
 	}{
-		"same version":        {[]Command{UpgradeBegin{ID: "u", UpgradeOptions: UpgradeOptions{To: 15}}}, "", "already runs"},
-		"ID with a path":      {[]Command{UpgradeBegin{ID: "../u", UpgradeOptions: UpgradeOptions{To: 17}}}, "", "invalid"},
+		"same version":        {[]Command{beginUpgrade("u", 15)}, "", "already runs"},
+		"ID with a path":      {[]Command{beginUpgrade("../u", 17)}, "", "invalid"},
 		"change of a setting": {seq(upgradePausing, setGroup("strict", "true")), UpgradePausing, "in progress"},
 		"election before the stop": {
 			seq(upgradePausing, Expire{0, ep(1)}, grantTo("b", 1), advanceUpgrade("u", UpgradePausing, 0)),
@@ -64,10 +68,10 @@ func TestMajorUpgradePhases(t *testing.T) {
 			seq(upgradeConverting, UpgradeFail{ID: "u"}, advanceUpgrade("u", UpgradeConverting, 1)),
 			UpgradeAborted, "not in phase",
 		},
-		"late abort":                  {seq(upgradeFinal, UpgradeFail{ID: "u"}), UpgradeAnalyzing, "is final"},
-		"standby before any write":    {seq(upgradeFinal, convert), UpgradePreparing, ""},
-		"standby beside its primary":  {seq(wasOpen, convert), UpgradeAnalyzing, "holds the lease"},
-		"standby after clients wrote": {seq(wasOpen, Expire{0, ep(3)}, convert), UpgradeAnalyzing, "--accept-data-loss"},
+		"late abort":               {seq(upgradeFinal, UpgradeFail{ID: "u"}), UpgradeAnalyzing, "is final"},
+		"standby before any write": {seq(upgradeFinal, convert), UpgradePreparing, ""},
+		"standby with a primary":   {seq(wasOpen, convert), UpgradeAnalyzing, "holds the lease"},
+		"standby after writes":     {seq(wasOpen, Expire{0, ep(3)}, convert), UpgradeAnalyzing, "--accept-data-loss"},
 		"primary returns before the standby stops": {
 			seq(upgradeFinal, convert, grantTo("a", 2), advanceUpgrade("v", UpgradePreparing, 0)), UpgradeAborted, "",
 		},

@@ -116,7 +116,6 @@ func restored(g *fsm.Group) {
 	g.Restore = &fsm.Restore{ID: "r", Node: "b", Final: true}
 }
 
-// electedAt records that the last lease holder was elected with WAL up to the given LSN, on the timeline of epoch 1.
 func upgraded(g *fsm.Group) { g.Former.SystemID, g.SystemID = g.SystemID, "new" }
 
 func stoppingUpgrade(completed fsm.UpgradePhase) fsm.MajorUpgrade {
@@ -128,6 +127,7 @@ func upgrading(completed fsm.UpgradePhase) func(*View) {
 	return func(v *View) { v.State.Cluster.Upgrade = stoppingUpgrade(completed) }
 }
 
+// electedAt records that the last lease holder was elected with WAL up to the given LSN, on the timeline of epoch 1.
 func electedAt(at fsm.LSN) func(*fsm.Group) {
 	return func(g *fsm.Group) {
 		g.Grants = slices.Clone(g.Grants)
@@ -479,7 +479,8 @@ var nodeExamples = []nodeExample{
 	{"primary in an upgrade", "R125", primary(upgrading("")), StepDown{ep(1)}},
 	{
 		"stopped for an upgrade",
-		"R125", primary(group(freeLease), upgrading(""), notRunning), RunUpgradePhase{"u", fsm.UpgradeStopping},
+		"R125", primary(group(freeLease), upgrading(""), notRunning),
+		RunUpgradePhase{"u", fsm.UpgradeStopping},
 	},
 	{"other groups still stop", "R125", primary(group(freeLease), upgrading(fsm.UpgradeStopping), notRunning), nil},
 	{"upgrade is final", "R127", primary(group(freeLease), notRunning, func(v *View) {

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/node/env"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
@@ -32,9 +33,14 @@ type Job struct {
 	PG        *pgmanager.Instance
 	Converter *convert.Converter
 	Citus     *citus.Pool // nil without Citus
-	// PrepareRepository creates the group's storage in the backup repository, with a prefix to its name, for the
-	// database cluster in dataDir.
-	PrepareRepository func(ctx context.Context, prefix, dataDir string) error
+	Backups   *backupjob.Runner
+}
+
+// NewJob returns the node's Job.
+func NewJob(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool, backups *backupjob.Runner) *Job {
+	return &Job{Env: e, PG: pg, Citus: pool, Backups: backups, Converter: &convert.Converter{
+		Host: pg.Host, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings,
+	}}
 }
 
 // HandleCalls registers the handler of Check.
@@ -60,7 +66,9 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 			res.CloneObstacle = err.Error()
 		}
 	}
-	res.Object(j.Converter.CheckInstallation(ctx, req.To, req.Libraries)...)
+	var installation convert.Findings // A missing package comes first, because it causes other objections.
+	installation.Object(j.Converter.CheckInstallation(ctx, req.To, req.Libraries)...)
+	res.Objections = append(installation.Objections, res.Objections...)
 	return res, nil
 }
 
@@ -156,7 +164,7 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 	if err != nil || u.OfStandby { // A group without a primary must not depend on the repository.
 		return err
 	}
-	if err := j.PrepareRepository(ctx, u.RepositoryPrefix(), dir); err != nil {
+	if err := j.Backups.PrepareUpgrade(ctx, u.RepositoryPrefix(), dir); err != nil {
 		return err
 	}
 	return errors.Join(append(j.Converter.FindObstacles(ctx, u.UpgradeOptions), j.PG.Server.Checkpoint(ctx))...)

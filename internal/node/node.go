@@ -46,7 +46,6 @@ import (
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/convert"
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -177,9 +176,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 		n.citus = citusjob.NewPool(e, n.pg)
 	}
 	n.backups = backupjob.New(e, n.pg, n.citus)
-	n.upgrade = &majorupgrade.Job{
-		Env: e, PG: n.pg, Converter: convert.New(n.pg), Citus: n.citus, PrepareRepository: n.backups.PrepareUpgrade,
-	}
+	n.upgrade = majorupgrade.NewJob(e, n.pg, n.citus, n.backups)
 	if err := n.wireAgent(ctx); err != nil {
 		return err
 	}

@@ -25,8 +25,23 @@ func DescribeMajorUpgrade(u fsm.MajorUpgrade) string {
 		when(!u.Failure.IsZero(), "; "+wording.Describe(u.Failure))
 }
 
+// DescribeUpgradedBackups says where the backups of both versions are. It is empty unless the last upgrade is final,
+// and had backups.
+func DescribeUpgradedBackups(s *fsm.State) string {
+	old := s.Cluster.Upgrade.OldBackups
+	return when(old.Names != "" && s.Cluster.UpgradedTo > old.Version, fmt.Sprintf(
+		"New backups have the name %s. To restore the old version as it was shortly before the outage:\n"+
+			"  matriarch bootstrap --from-backup %s --to %s --pg-bin DIRECTORY_OF_VERSION_%d\n",
+		s.JoinRepositoryNames(), old.Names, old.Point, old.Version))
+}
+
+// checkMajorUpgrade reports an unfinished upgrade, and removes the problems that merely follow from its outage.
 func (f *problemFinder) checkMajorUpgrade() {
-	if u := f.st.State.Cluster.Upgrade; u.IsRunning() || u.Phase == fsm.UpgradeAnalyzing {
+	u := f.st.State.Cluster.Upgrade
+	f.found = slices.DeleteFunc(f.found, func(p *Problem) bool {
+		return p.Code == "not-streaming" && u.StopsGroup(p.Group) || p.Runbook == "citus-metadata" && u.StopsGroup(0)
+	})
+	if u.IsRunning() || u.Phase == fsm.UpgradeAnalyzing {
 		f.addForCluster("postgres-upgrade", "%s", DescribeMajorUpgrade(u)).Since = u.At
 	}
 }

@@ -123,7 +123,6 @@ func findProblems(st Status, c Cluster) []Problem {
 	f.checkRestorePoints()
 	f.checkOwnPgBackRest()
 	f.checkUpgrade()
-	f.checkMajorUpgrade()
 	f.checkCitusVersions()
 	for _, g := range c.Groups {
 		f.checkGroup(g)
@@ -134,6 +133,7 @@ func findProblems(st Status, c Cluster) []Problem {
 		}
 	}
 	f.checkClients()
+	f.checkMajorUpgrade()
 	if f.checkTakeover(); !st.State.Cluster.Takeover.Stage.AllowsLeases() && st.Superseded == nil {
 		f.found = slices.DeleteFunc(f.found, func(p *Problem) bool { return !p.isRelevantWithoutServers() })
 	}

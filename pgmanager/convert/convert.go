@@ -18,7 +18,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
-	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/fence"
 	"matriarch/pgmanager/host"
@@ -46,11 +45,6 @@ type Converter struct {
 
 	targetMu  sync.Mutex // held while the new data directory changes
 	scratchMu sync.Mutex // held while the scratch server exists
-}
-
-// New returns the Converter of a server. A process must have only one.
-func New(pg *pgmanager.Instance) *Converter {
-	return &Converter{Host: pg.Host, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings}
 }
 
 // Prepare creates the empty data directory of the new major version, with the options of ReadInitOptions. It returns

@@ -26,15 +26,17 @@ const (
 	// PostgreSQL evaluates some expressions while it restores a schema, such as the constant parts of a partition key.
 	ownersSQL = `SELECT format('role %I owns functions or domains, whose code PostgreSQL may run as the superuser '
 		|| 'when it restores the schema: if you trust that role, use --trust-owners', rolname) FROM pg_roles
-		WHERE NOT rolsuper AND oid IN (SELECT proowner FROM pg_proc UNION SELECT typowner FROM pg_type WHERE typtype = 'd')`
-	// Citus saves its metadata in the schema public. It would drop a user's table with one of its names, or read a user's
-	// view as the superuser. Version 14 preloads no library in single-user mode.
+		WHERE NOT rolsuper
+		AND oid IN (SELECT proowner FROM pg_proc UNION SELECT typowner FROM pg_type WHERE typtype = 'd')`
+	// Citus saves its metadata in the schema public. It would drop a user's table with one of its names, or read a
+	// user's view as the superuser. Version 14 preloads no library in single-user mode.
 	citusObstaclesSQL = `SELECT v FROM pg_extension, (
 		SELECT 'Citus needs the schema public: create it' WHERE to_regnamespace('public') IS NULL
 		UNION SELECT 'Citus cannot be upgraded from PostgreSQL 14 with this command: upgrade by hand'
 			WHERE current_setting('server_version_num')::int < 150000
 		UNION SELECT format('Citus needs the name public.%I: rename that object', name)
-			FROM (SELECT relname, relnamespace FROM pg_class UNION SELECT typname, typnamespace FROM pg_type) n(name, ns)
+			FROM (SELECT relname, relnamespace FROM pg_class
+				UNION SELECT typname, typnamespace FROM pg_type) n(name, ns)
 			WHERE ns = to_regnamespace('public') AND starts_with(name, 'pg_dist_')
 		UNION SELECT format('Citus needs the name of %s: rename that function', oid::regprocedure) FROM pg_proc
 			WHERE proname = 'array_cat_agg' AND pronamespace <> 'pg_catalog'::regnamespace

@@ -184,7 +184,7 @@ func TestMajorUpgrade(t *testing.T) {
 	w.WaitAck()
 	began := time.Now()
 
-	l.upgrade()
+	_, restoreOld, _ := strings.Cut(l.upgrade(), "matriarch bootstrap ")
 	w.WaitAck()
 	gap, _ := w.Gap(began)
 	logDuration(t, "the outage", gap)
@@ -214,8 +214,7 @@ func TestMajorUpgrade(t *testing.T) {
 
 		c := cluster.New(t)
 		c.Flags = []string{"--pg-bin", l.old.Dir}
-		n := c.Bootstrap("old", "--from-backup", before.RepositoryName(0),
-			"--to", "upgrade-"+l.State().Cluster.Upgrade.ID)
+		n := c.Bootstrap("old", strings.Fields(restoreOld)[:4]...)
 		waitNumber(c, n, "SELECT n FROM kept", 1)
 	})
 }

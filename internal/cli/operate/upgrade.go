@@ -57,6 +57,7 @@ func showUpgrade(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		render.Grid(w, versionHeader, rows, "Protocol")
 		if u.Postgres.ID != "" {
 			w.Linef("Major upgrade: %s.", view.DescribeMajorUpgrade(u.Postgres))
+			fmt.Fprint(w, view.DescribeUpgradedBackups(st.State))
 		}
 		if u.IsUnfinished() {
 			fmt.Fprintf(w, "The cluster uses protocol version %d, and every node supports version %d.\nNodes can "+

@@ -143,6 +143,8 @@ func awaitUpgrade(c *cli.Context, f *cmdutil.Factory, id string, major int) erro
 	if err := upgradeops.Await(f.CancelOnInterrupt(c.Context), f.Ops, id); err != nil {
 		return err
 	}
-	return f.Done("the cluster runs PostgreSQL %d; update your extensions with ALTER EXTENSION, and see 'matriarch "+
-		"status' for the old data directories", major)
+	if st, err := ops.ReadCluster(c.Context, f.Ops); err == nil {
+		fmt.Fprint(f.Err, view.DescribeUpgradedBackups(st.State))
+	}
+	return f.Done("the cluster runs PostgreSQL %d; the guide lists what to do after a major upgrade", major)
 }

@@ -111,16 +111,9 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 // Begin starts an upgrade. If the cluster has backups, it first marks the end of the old version with a restore point.
 func Begin(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBegin) error {
 	if s.Cluster.Settings.Backups.Tool != "" && begin.Standby == "" {
-		point, err := backupops.CreateRestorePoint(ctx, r, s, "upgrade-"+begin.ID)
-		if err != nil {
+		if _, err := backupops.CreateRestorePoint(ctx, r, s, begin.PointName()); err != nil {
 			return err
 		}
-		var names []string
-		for id := range slices.Max(s.GroupIDs()) + 1 {
-			names = append(names, s.RepositoryName(id))
-		}
-		r.Notifyf("To restore the old version later: matriarch bootstrap --from-backup %s --to %s",
-			strings.Join(names, ","), point.Name)
 	}
 	return r.Submit(ctx, begin)
 }
