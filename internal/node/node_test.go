@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/citusops/citusjob"
+	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/security/authz"
@@ -173,7 +174,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.pg = pg
 	server.credentials = certificates.NewManager(server.Env, pg, nil, func() bool { return true })
 	server.versions = citusjob.NewMonitor(server.Env, pg)
-	backupjob.New(server.Env, pg, nil)
+	server.upgrade = majorupgrade.NewJob(server.Env, pg, nil, backupjob.New(server.Env, pg, nil))
 	server.Env.Config.StateDir = t.TempDir()
 	server.takeover, err = takeover.OpenJob(server.Env, pg)
 	b.must(err)

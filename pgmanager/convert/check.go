@@ -2,7 +2,6 @@ package convert
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"runtime"
@@ -22,6 +21,9 @@ const (
 	databasesSQL    = `SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`
 	logicalSlotsSQL = `SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1`
 	librariesSQL    = `SELECT DISTINCT replace(probin, '$libdir/', '') FROM pg_proc WHERE probin <> '' AND oid >= 16384`
+	// The scratch servers get the default version of each extension, so they cannot check another one.
+	outdatedExtensionsSQL = `SELECT format('database %s: run ALTER EXTENSION %I UPDATE first', current_database(), name)
+		FROM pg_available_extensions WHERE installed_version <> default_version AND name <> 'citus'`
 )
 
 // Findings is the result of checking one server for a major upgrade.
@@ -98,23 +100,17 @@ func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Find
 	}
 	f.LogicalSlots = list(host.MaintenanceDB, logicalSlotsSQL)
 	f.Object(c.FindObstacles(ctx, o)...)
-	mayRestore := true
 	var citusVersions []string
 	for _, database := range list(host.MaintenanceDB, databasesSQL) {
 		f.Libraries = append(f.Libraries, list(database, librariesSQL)...)
 		citusVersions = append(citusVersions, list(database, citusVersionSQL)...)
-		if owners, err := c.query(ctx, database, ownersSQL); !o.TrustOwners && (len(owners) > 0 || err != nil) {
-			mayRestore = false
-		}
+		outdated := list(database, outdatedExtensionsSQL)
+		f.Objections = append(f.Objections, outdated...)
 	}
 	slices.Sort(f.Libraries)
 	f.Libraries = slices.Compact(f.Libraries)
-	switch _, err := c.Host.WithVersion(o.To); {
-	case err != nil: // CheckInstallation reports missing programs.
-	case mayRestore:
-		f.Object(c.checkWithScratchServers(ctx, o.To, slices.Compact(citusVersions))...)
-	default:
-		f.Object(errors.New("the schema is not checked without --trust-owners"))
+	if _, err := c.Host.WithVersion(o.To); err == nil { // CheckInstallation reports missing programs.
+		f.Object(c.checkWithScratchServers(ctx, o, slices.Compact(citusVersions))...)
 	}
 	return f
 }

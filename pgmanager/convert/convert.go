@@ -4,6 +4,7 @@
 package convert
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,6 +53,9 @@ type Converter struct {
 func (c *Converter) Prepare(ctx context.Context, major int, options []string) (dir, systemID string, err error) {
 	c.targetMu.Lock()
 	defer c.targetMu.Unlock()
+	if l, err := c.State.Read(); err != nil || l.IsBroken() { // An earlier attempt may have moved the data there.
+		return "", "", cmp.Or(err, errors.New("the data directory is unusable"))
+	}
 	w, err := c.openWorkspace(major, targetSuffix)
 	if err != nil {
 		return "", "", err
@@ -226,11 +230,15 @@ func copyEntry(entry fs.DirEntry, from, to string) error {
 	if !entry.Type().IsRegular() || os.Link(from, to) == nil {
 		return nil
 	}
+	info, err := entry.Info()
+	if err != nil {
+		return errutil.IgnoreNotExist(err) // The checks run beside a live server.
+	}
 	file, err := os.Open(from)
 	if err != nil {
 		return err
 	}
-	return errors.Join(host.CreateFile(to, file), file.Close())
+	return errors.Join(host.CreateFile(to, file), file.Close(), os.Chmod(to, 0o600|info.Mode()&0o100))
 }
 
 // Install replaces the data directory with the converted one, and renames the old directory. It first removes the old

@@ -8,9 +8,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
@@ -18,18 +21,28 @@ import (
 // maxSchemaErrors limits the reported errors of a scratch server. Later errors mostly follow from the first ones.
 const maxSchemaErrors = 20
 
+// maxDumpSize is in bytes.
+const maxDumpSize = 1 << 30
+
 // checkWithScratchServers copies the running server's schema to a scratch server of each version. The old copy is for
 // pg_upgrade --check, which would refuse a busy Citus server because of its prepared transactions. The new copy shows
 // the incompatible objects that this check misses.
-func (c *Converter) checkWithScratchServers(ctx context.Context, major int, citusVersions []string) (errs []error) {
+func (c *Converter) checkWithScratchServers(
+	ctx context.Context, o fsm.UpgradeOptions, citusVersions []string,
+) (errs []error) {
 	c.scratchMu.Lock()
 	defer c.scratchMu.Unlock()
-	w, err := c.openWorkspace(major, scratchSuffix)
+	w, err := c.openWorkspace(o.To, scratchSuffix)
 	if err != nil {
 		return []error{err}
 	}
 	defer w.close()
 	if err := w.setInstallUser(c.query(ctx, host.MaintenanceDB, installUserSQL)); err != nil {
+		return []error{err}
+	}
+	w.trustedOwners, err = c.query(ctx, host.MaintenanceDB,
+		"SELECT rolname FROM pg_roles WHERE rolsuper OR "+strconv.FormatBool(o.TrustOwners))
+	if err != nil {
 		return []error{err}
 	}
 	w.old.DataDir, w.old.Superuser = w.newDir+"-old", w.next.Superuser
@@ -44,14 +57,14 @@ func (c *Converter) checkWithScratchServers(ctx context.Context, major int, citu
 		}
 	}
 	err = w.withScratchServer(ctx, w.old, func() error { return w.copySchema(ctx, c.Host, w.old, func(string) {}) })
-	if err == nil {
-		err = w.checkWithPgUpgrade(ctx)
+	if err != nil {
+		return []error{err}
 	}
-	errs = append(errs, err)
+	errs = append(errs, w.checkWithPgUpgrade(ctx))
 	err = w.withScratchServer(ctx, w.next, func() error {
 		errs = append(errs, w.checkCitusVersions(ctx, citusVersions))
 		return w.copySchema(ctx, c.Host, w.next, func(message string) {
-			errs = append(errs, fmt.Errorf("PostgreSQL %d rejects a role or a part of the schema: %s", major, message))
+			errs = append(errs, fmt.Errorf("PostgreSQL %d rejects a role or a part of the schema: %s", o.To, message))
 		})
 	})
 	return append(errs, err, copyUserFiles(c.Host, w.next))
@@ -131,6 +144,13 @@ func (w *workspace) copySchema(ctx context.Context, live, scratch *host.Host, on
 	if err != nil {
 		return err
 	}
+	text, err := live.Account.ReadFile(dump, maxDumpSize)
+	if err != nil {
+		return err
+	}
+	if !hasOnlyTrustedCode(text, w.trustedOwners) {
+		return errors.New("the schema is not checked without --trust-owners")
+	}
 	seen := map[string]bool{`role "` + scratch.Superuser + `" already exists`: true}
 	_, err = w.runPsql(ctx, scratch, func(line string) {
 		_, message, isError := strings.Cut(line, "ERROR:  ")
@@ -140,4 +160,16 @@ func (w *workspace) copySchema(ctx context.Context, live, scratch *host.Host, on
 		}
 	}, "-o", os.DevNull, "-f", dump)
 	return err
+}
+
+// codeHeader matches the line that pg_dump writes before each function or domain. The submatch is the text after the
+// first label of an owner, so a name that imitates that label can only cause a refusal.
+var codeHeader = regexp.MustCompile(`-- Name: .*?; Type: (?:FUNCTION|PROCEDURE|AGGREGATE|DOMAIN); .*?; Owner: (.*)`)
+
+// hasOnlyTrustedCode reports whether all functions and domains in a dump have one of the owners. The catalog cannot
+// answer that, because a role could create a function just before the dump, and drop it afterwards.
+func hasOnlyTrustedCode(dump []byte, owners []string) bool {
+	return !slices.ContainsFunc(codeHeader.FindAllSubmatch(dump, -1), func(match [][]byte) bool {
+		return !slices.Contains(owners, string(match[1]))
+	})
 }

@@ -99,13 +99,13 @@ func accountToInspect(binDir string) osuser.Account {
 }
 
 // findToolsFor finds the programs of one major version, or the newest if major is 0. It looks beyond a binDir
-// without that version, because a major upgrade does not change the configuration file.
+// that has another version, because a major upgrade does not change the configuration file.
 func findToolsFor(osAccount osuser.Account, binDir string, major int) (Tools, error) {
 	if binDir == "" {
 		return searchTools(osAccount, searchPatterns, os.Getenv("PATH"), major)
 	}
 	t, err := inspectTools(osAccount, binDir)
-	if major == 0 || t.Version.Major() == major {
+	if err != nil || major == 0 || t.Version.Major() == major {
 		return t, err
 	}
 	return searchTools(osAccount, append([]string{binDir}, searchPatterns...), os.Getenv("PATH"), major)

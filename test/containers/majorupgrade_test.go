@@ -19,7 +19,7 @@ func buildUpgradeImages(t *testing.T) {
 	}
 	runCommand(t, "sh", "-ec", `podman create --name both "$0"
 		root=$(podman mount both)
-		cp -a --parents "$1" "$root"
+		tar -c "$1" | tar -x -C "$root"
 		ln -s "$1" "$root/usr/lib/postgresql/14"
 		podman commit --format docker both localhost/matriarch:both
 		rm -r "$root/usr/lib/postgresql/$PG_MAJOR/bin"

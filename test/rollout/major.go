@@ -14,7 +14,7 @@ const oldPostgres = "/opt/matriarch-test/old-postgresql"
 func (s *session) upgradeMajor(ctx context.Context) (string, error) {
 	hosts := []*host{s.addHost("old-1", "bookworm", 0), s.addHost("old-2", "bookworm", 0)}
 	err := inParallel(hosts, func(h *host) error {
-		return errors.Join(h.provision(), sh("cp -a --parents %s %s/up", oldPostgres, h.dir()), h.boot(ctx))
+		return errors.Join(h.provision(), sh("tar -c %s | tar -x -C %s/up", oldPostgres, h.dir()), h.boot(ctx))
 	})
 	inv, invErr := s.inventory("major", hosts)
 	if err := errors.Join(err, invErr); err != nil {

@@ -90,7 +90,8 @@ func (r *Rebuilder) Clone(ctx context.Context, from agent.RebuildSource, opts ag
 	if err != nil {
 		return err
 	}
-	if err := r.pg.Host.UseVersion(r.state().MajorVersion(from.Node.Group)); err != nil {
+	major := cmp.Or(r.state().Cluster.UpgradedTo, from.Node.Report.PGVersion/10000)
+	if err := r.pg.Host.UseVersion(major); err != nil {
 		return err
 	}
 	if l, err := r.pg.State.Read(); err == nil && l.Unfinished != nil && opts.Source == "" {

@@ -19,3 +19,12 @@
     msg: "{{ matriarch_major_upgrade.stderr_lines + matriarch_major_upgrade.stdout_lines }}"
   run_once: true
   when: not ansible_check_mode
+
+# The agents already run the new programs. Without this change, they could not start once the old ones are removed.
+- name: Name the new programs in the configuration
+  ansible.builtin.replace:
+    path: "{{ matriarch_config_file }}"
+    regexp: "^( +bin_dir:) .*$"
+    replace: '\1 {{ matriarch_postgresql_bin_dir }}'
+    validate: matriarch config validate %s
+  when: matriarch_server and matriarch_major_upgrade is changed
