@@ -248,3 +248,18 @@ func (r *Runner) checkWithRetries(ctx context.Context, st view.Status, check fun
 func Subtract[T comparable](items, excluded []T) []T {
 	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return slices.Contains(excluded, item) })
 }
+
+// AwaitWrites waits until the Raft leader knows of no problem that keeps clients from writing. After the timeout, the
+// error describes the most severe problem.
+func AwaitWrites(ctx context.Context, r *Runner, timeout time.Duration) error {
+	outage := errNoLeader
+	_ = r.awaitCluster(ctx, timeout, func(st view.Status) bool {
+		if problems := view.NewCluster(st).Problems; len(problems) > 0 && problems[0].Grade == view.Down {
+			outage = fmt.Errorf("%s; see 'matriarch status'", problems[0].Text)
+		} else if st.Raft.Leads {
+			outage = nil
+		}
+		return outage == nil
+	})
+	return cmp.Or(ctx.Err(), outage)
+}

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
 	"matriarch/internal/backup"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/rebuild"
 )
 
@@ -44,7 +45,7 @@ func (jobs *Runner) runBackup(ctx context.Context, run fsm.BackupRun) {
 	if wanted() {
 		err = errors.Join(err, jobs.runWhile(ctx, wanted, job.checkAndExpire))
 	} else if err == nil {
-		err = errJobObsolete
+		err = poll.ErrObsolete
 	}
 	jobs.progress.Store(nil)
 	if ctx.Err() != nil {

@@ -292,16 +292,9 @@ func setSource(ctx context.Context, p *rebuild.RestoreSpec, t backup.Tool, b fsm
 	return err
 }
 
-var errJobObsolete = errors.New("the job was aborted, or the primary changed")
-
 // runWhile runs f, and cancels the context of f as soon as the function isWanted returns false.
 func (jobs *Runner) runWhile(ctx context.Context, isWanted func() bool, f func(context.Context) error) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	go func() {
-		if poll.Until(ctx, pollInterval, func() (bool, error) { return !isWanted(), nil }) == nil {
-			cancel(errJobObsolete)
-		}
-	}()
+	ctx, cancel := poll.While(ctx, isWanted)
+	defer cancel()
 	return f(ctx)
 }

@@ -118,6 +118,9 @@ func Begin(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBe
 	return r.Submit(ctx, begin)
 }
 
+// clientTimeout is how long test clients may still fail after all other work of an upgrade has ended.
+const clientTimeout = time.Minute
+
 // Await shows the progress of an upgrade until the standbys, the statistics and the backups are complete. After an
 // abort it returns an error, once all groups accept writes again.
 func Await(ctx context.Context, r *ops.Runner, id string) error {
@@ -138,6 +141,10 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 			return false, nil
 		case u.Phase == fsm.UpgradeAborted && u.OfStandby:
 			return false, errors.New("the standby was not converted")
+		}
+		switch outage := ops.AwaitWrites(ctx, r, clientTimeout); {
+		case outage != nil:
+			return false, fmt.Errorf("%s, but %w", view.DescribeMajorUpgrade(u), outage)
 		case u.Phase == fsm.UpgradeAborted:
 			return false, fmt.Errorf("the upgrade was aborted, and PostgreSQL %d accepts writes",
 				st.State.MajorVersion(0))

@@ -3,6 +3,7 @@ package poll
 
 import (
 	"context"
+	"errors"
 	"time"
 )
 
@@ -67,12 +68,15 @@ func Every(ctx context.Context, interval time.Duration, f func()) error {
 	return ctx.Err()
 }
 
+// ErrObsolete is the cause with which While ends a context.
+var ErrObsolete = errors.New("the job was aborted, or the primary changed")
+
 // While returns a context that ends soon after isWanted has begun to return false. The caller must call cancel.
 func While(ctx context.Context, isWanted func() bool) (_ context.Context, cancel func()) {
-	ctx, cancel = context.WithCancel(ctx)
+	ctx, end := context.WithCancelCause(ctx)
 	go func() {
-		defer cancel()
+		defer end(ErrObsolete)
 		_ = Until(ctx, Interval, func() (bool, error) { return !isWanted(), nil })
 	}()
-	return ctx, cancel
+	return ctx, func() { end(nil) }
 }
