@@ -33,7 +33,7 @@ func TestLeaderDoesNotDeadlockWithClients(t *testing.T) {
 		}
 	}
 	restorePoint := func() error {
-		return f.Pool.CreateRestorePoint(t.Context(), f.Term, f.Wants(), "p", time.Now().Add(citustest.Timeout))
+		return f.Pool.CreateRestorePoint(t.Context(), f.Term, f.Wants(), "p", time.Now().Add(citustest.Timeout), nil)
 	}
 	for _, c := range []struct {
 		table  string

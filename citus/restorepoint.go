@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -25,9 +26,12 @@ var errUndecided = errors.New("a distributed transaction is still prepared after
 // transactions, and leaves none to recover. It returns once the synchronous standbys of each group have the restore
 // point.
 //
+// If ends is not nil, each group also completes its WAL segment at that moment, and ends receives the segments' ends.
+//
 // After an error the restore point must not be used. The error is ErrPaused during a switchover.
 func (p *Pool) CreateRestorePoint(
 	ctx context.Context, term uint64, wants []plan.Wanted, name string, deadline time.Time,
+	ends map[fsm.GroupID]fsm.LSN,
 ) error {
 	if err := p.beginRound(term); err != nil {
 		return err
@@ -41,7 +45,7 @@ func (p *Pool) CreateRestorePoint(
 	}
 	writing, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	err = p.withTablesLocked(writing, all, func() error { return writePoint(writing, all, name) })
+	err = p.withTablesLocked(writing, all, func() error { return writePoint(writing, all, name, ends) })
 	if errors.Is(err, errUndecided) {
 		clear(p.recovery) // The next reconciliation recovers the prepared transaction.
 	}
@@ -118,12 +122,13 @@ func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f 
 }
 
 // writePoint blocks distributed commits by locking pg_dist_transaction, creates the restore point on all primaries, and
-// releases the lock. Commits are blocked for four round trips.
+// releases the lock. Commits are blocked for four round trips, and for a switch of WAL segments if ends is not nil.
 //
 // It returns errUndecided if it finds a transaction that Citus has prepared. A running commit holds a lock on
 // pg_dist_transaction from before PREPARE until after COMMIT PREPARED, so the transaction must have been left behind by
 // a failure.
-func writePoint(ctx context.Context, all []participant, name string) error {
+func writePoint(ctx context.Context, all []participant, name string, ends map[fsm.GroupID]fsm.LSN) error {
+	var mu sync.Mutex
 	for _, step := range []func(participant) error{
 		func(x participant) error {
 			return x.execScript(ctx, "SAVEPOINT point; LOCK TABLE pg_dist_transaction IN EXCLUSIVE MODE")
@@ -139,6 +144,16 @@ func writePoint(ctx context.Context, all []participant, name string) error {
 			return err
 		},
 		func(x participant) error { return x.createRestorePoint(ctx, name) },
+		func(x participant) error {
+			if ends == nil || !x.isFirstDatabase {
+				return nil
+			}
+			end, err := x.switchWAL(ctx)
+			mu.Lock()
+			defer mu.Unlock()
+			ends[x.group] = end
+			return err
+		},
 		func(x participant) error { return x.execScript(ctx, "ROLLBACK TO point") },
 	} {
 		if err := inParallel(all, step); err != nil {
@@ -157,6 +172,15 @@ func (x participant) createRestorePoint(ctx context.Context, name string) (err e
 		_, err = x.Exec(ctx, "SELECT pg_create_restore_point($1)", name)
 	}
 	return err
+}
+
+// switchWAL completes the current WAL segment, and returns its end. If the switch record fills the segment exactly,
+// pg_switch_wal returns the position after the next segment's header of 40 bytes (XLogInsertRecord in xlog.c).
+func (x participant) switchWAL(ctx context.Context) (fsm.LSN, error) {
+	var position, size int64
+	err := x.QueryRow(ctx, `SELECT (pg_switch_wal() - '0/0'::pg_lsn)::int8 - 40,
+		pg_size_bytes(current_setting('wal_segment_size'))`).Scan(&position, &size)
+	return fsm.LSN((position + size - 1) &^ (size - 1)), err
 }
 
 // waitForStandbys waits until the synchronous standbys of every group have the restore point, so that no failover can

@@ -15,7 +15,7 @@ func TestCreateRestorePoint(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	point := func(within time.Duration) error {
-		return f.Pool.CreateRestorePoint(t.Context(), f.Term, f.Wants(), "p", time.Now().Add(within))
+		return f.Pool.CreateRestorePoint(t.Context(), f.Term, f.Wants(), "p", time.Now().Add(within), nil)
 	}
 	if err := point(-time.Second); err == nil {
 		t.Error("a restore point was written after its deadline")

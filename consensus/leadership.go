@@ -103,6 +103,8 @@ func (n *Node) observeLeader(o *raft.Observation) bool {
 			n.hasKnownLeader.Store(true)
 		}
 		n.elected.fire()
+	} else if ok {
+		n.leaderLostAt.Store(new(time.Now()))
 	}
 	return false
 }
@@ -185,7 +187,8 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 		return nil
 	}
 	if s, inc := n.State(), n.cfg.Dialer.Identity.Incarnation(); s.Cluster.ID != "" && s.Cluster.Incarnation < inc {
-		o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.Recovered{Incarnation: inc}), termNumber), barrierTimeout))
+		recovered := fsm.Recovered{Incarnation: inc, Site: s.Nodes[n.cfg.ID].Site, Failover: n.cfg.SiteFailover}
+		o := awaitOutcome(rf.ApplyLog(newEntry(encode(recovered), termNumber), barrierTimeout))
 		if o.err != nil || !o.OK {
 			n.cfg.Log.Warn("could not record in the cluster state that it was rebuilt by 'matriarch recover'",
 				"incarnation", inc, "reason", o.Reason, "error", o.err)
@@ -195,7 +198,7 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 			"again with 'matriarch join'",
 			"incarnation", inc)
 	}
-	if !n.hasKnownLeader.Load() {
+	if n.isStartingCold() {
 		if o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.ColdStart{}), termNumber), barrierTimeout)); o.err != nil {
 			n.cfg.Log.Debug("could not record that the cluster has just started", "term", termNumber, "error", o.err)
 			return nil
@@ -206,6 +209,13 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 		return nil
 	}
 	return newTerm(n, rf, termNumber)
+}
+
+// isStartingCold reports whether a new leader must record an fsm.ColdStart.
+func (n *Node) isStartingCold() bool {
+	s, lostAt := n.State(), n.leaderLostAt.Load()
+	_, hasStandbySite := s.StandbySite()
+	return !n.hasKnownLeader.Load() || hasStandbySite && lostAt != nil && time.Since(*lostAt) > s.Cluster.Settings.TTL
 }
 
 // transferBeforeStop transfers leadership before this node stops, which spares the others an election timeout.

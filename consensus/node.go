@@ -31,6 +31,8 @@ type Config struct {
 	// WatermarkFile is the file that records the last applied log index. The index reveals when Dir has been replaced
 	// by an older copy, so the file must be outside Dir. If the path is empty, only a missing log is detected.
 	WatermarkFile string
+	// SiteFailover is the site failover with which this node has founded its incarnation, if any.
+	SiteFailover fsm.SiteFailover
 
 	Mux    *transport.Mux // supplies the Raft and gossip listeners
 	Dialer *transport.Dialer
@@ -107,7 +109,8 @@ type Node struct {
 	formerLeader atomic.Pointer[fsm.NodeID] // the leader that this node followed last
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 
-	hasKnownLeader atomic.Bool // This node has followed a leader, or has led, since it started.
+	hasKnownLeader atomic.Bool               // This node has followed a leader, or has led, since it started.
+	leaderLostAt   atomic.Pointer[time.Time] // when this node last stopped following or leading
 }
 
 // Open opens the Raft log and snapshots in cfg.Dir and returns a Node that is not running yet. Its errors name the

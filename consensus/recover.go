@@ -1,15 +1,21 @@
 package consensus
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/durable"
 )
 
 // Inspect returns the state in a stopped node's directory, including uncommitted entries, and the last index and term
@@ -65,6 +71,26 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 		return nil, fmt.Errorf("could not recover the Raft state in %s: %w", dir, err)
 	}
 	return m.State(), nil
+}
+
+// SetAsideIncarnation moves a stopped node's log and snapshots, which belong to the given incarnation, into a new
+// subdirectory of dir. The old log names the former voters, so two nodes that kept it after a recovery could elect each
+// other and overwrite the recovered state.
+func SetAsideIncarnation(dir string, incarnation uint64) error {
+	return withLockedStore(dir, syscall.LOCK_EX, func(*os.File) error {
+		names := slices.DeleteFunc([]string{snapshotDir, storeFile}, func(name string) bool {
+			_, err := os.Lstat(filepath.Join(dir, name))
+			return errors.Is(err, fs.ErrNotExist)
+		})
+		if len(names) == 0 {
+			return nil
+		}
+		aside := fmt.Sprintf("incarnation-%d-%s", incarnation, time.Now().UTC().Format("20060102T150405.000"))
+		if err := cmp.Or(moveInto(dir, aside, names), durable.SyncDir(dir)); err != nil {
+			return fmt.Errorf("could not set the Raft log of incarnation %d aside: %w", incarnation, err)
+		}
+		return nil
+	})
 }
 
 // markLogComplete clears the record that a node has lost Raft log entries, so that the node may vote after 'matriarch

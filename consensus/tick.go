@@ -261,7 +261,7 @@ func (t *term) isProgressDue(s *fsm.State, k lease.Keepalive) bool {
 	n, isKnown := s.Nodes[k.Node]
 	old, r := n.Report, k.Report
 	hasProgressed := r.Archived != old.Archived || r.Receive != old.Receive || r.Replay != old.Replay ||
-		r.Copied != old.Copied || r.ToReplay != old.ToReplay || r.Rate != old.Rate
+		r.Copied != old.Copied || r.ToReplay != old.ToReplay || r.Rate != old.Rate || r.Stored != old.Stored
 	interval := max(lsnReportInterval, time.Duration(len(s.Nodes))*lsnReportSpacing)
 	return isKnown && hasProgressed && scheduleOf(s, k.Group).HasComeDue(interval, time.Since(t.lsnAt[k.Node]))
 }

@@ -29,6 +29,7 @@ const (
 	// ActivityMajorUpgrade runs until the upgrade is final or aborted. A started ActivityConversion counts as one.
 	ActivityMajorUpgrade Activity = "major upgrade"
 	ActivityConversion   Activity = "conversion of a standby"
+	ActivitySiteMove     Activity = "site switchover"
 	// ActivityShardMove is known only to Citus. CheckStart does not see it, so its callers also ask Citus.
 	ActivityShardMove Activity = "shard move"
 )
@@ -71,7 +72,10 @@ var Exclusions = map[Activity]Exclusion{
 	},
 	ActivityMajorUpgrade: {
 		Anywhere: slices.Concat(leaseActivities, replacesServers,
-			[]Activity{ActivitySchedule, ActivityAdoption, ActivityCitusUpgrade, ActivityShardMove}),
+			[]Activity{ActivitySchedule, ActivityAdoption, ActivityCitusUpgrade, ActivityShardMove, ActivitySiteMove}),
+	},
+	ActivitySiteMove: {
+		Anywhere: append([]Activity{ActivityRestore, ActivityMaintenance, ActivityCitusUpgrade}, replacesServers...),
 	},
 	ActivityConversion:       {InGroup: leaseActivities, Anywhere: replacesServers, ReplacesStuck: true},
 	ActivityCARotation:       {}, // An attacker must not be able to delay the response to a leaked key.
@@ -146,6 +150,8 @@ func (s *State) checkNotRunning(a Activity, g Group) Result {
 	case a == ActivityMajorUpgrade && s.Cluster.Upgrade.IsRunning():
 		return refuse("a major upgrade is in progress, requested by {by}: wait, or cancel it").
 			withAuthor(s.Cluster.Upgrade.By).withHint(HintAbortUpgrade, "")
+	case a == ActivitySiteMove && s.Cluster.Sites.Moving:
+		return refuse("a site switchover is unfinished")
 	case a == ActivityCitusUpgrade && s.isUpgradingCitus(g):
 		return refuse("an upgrade of Citus is unfinished").withHint(HintUpgradeCitus, "")
 	}

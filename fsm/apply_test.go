@@ -221,7 +221,7 @@ func TestApplyRefusals(t *testing.T) {
 		{"remove the last primary", leaseExpired, NodeRemove{Node: "a"}, "may be the only copy"},
 		{"drop an unknown token", members, TokenDrop{"x"}, "does not exist"},
 		{"settings with a short ttl", members, SettingsPut{Settings: shortTTLSettings()}, "less than 4s"},
-		{"recover into the same incarnation", members, Recovered{1}, "not newer"},
+		{"recover into the same incarnation", members, Recovered{Incarnation: 1}, "not newer"},
 		{"claim for a non-member", members, Claim{0, "x"}, "not a member"},
 		{"claim for another group's node", members, Claim{0, "w"}, "not a member"},
 		{"claim an unknown group", members, Claim{9, "a"}, "not a member"},
@@ -253,7 +253,7 @@ func TestApplyRefusals(t *testing.T) {
 		},
 		{
 			"grant to that node after a recovery",
-			seq(failsafeWithoutC, Recovered{2}), grantTo("c", 1), "running in failsafe mode",
+			seq(failsafeWithoutC, Recovered{Incarnation: 2}), grantTo("c", 1), "running in failsafe mode",
 		},
 		{
 			"add eligible nodes without failsafe mode",
@@ -594,19 +594,19 @@ func TestApplyEffects(t *testing.T) {
 		},
 		{
 			"recovered",
-			seq(withSyncSet, failoverTo("b", false), Recovered{2}),
+			seq(withSyncSet, failoverTo("b", false), Recovered{Incarnation: 2}),
 			func(s *State) any { return []any{g0(s).Sync.Unknown, g0(s).Op, s.Cluster.Incarnation} },
 			[]any{true, (*Operation)(nil), uint64(2)},
 		},
 		{
 			"the epoch after recovery is above all before",
-			seq(leaseExpired, Recovered{2}, grantTo("b", 1)),
+			seq(leaseExpired, Recovered{Incarnation: 2}, grantTo("b", 1)),
 			func(s *State) any { return []any{g0(s).Epoch, g0(s).Sync.Unknown} },
 			[]any{Epoch{2, 2}, true},
 		},
 		{
 			"the first confirmation makes the synchronous set known",
-			seq(leaseExpired, Recovered{2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false},
+			seq(leaseExpired, Recovered{Incarnation: 2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false},
 				SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}),
 			func(s *State) any { return g0(s).Sync },
 			SyncState{Sets: []SyncSet{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},

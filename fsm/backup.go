@@ -157,6 +157,7 @@ func (s *State) RecoverableRange(g Group) (from, to time.Time) {
 // the repository name changes. The result of a running backup is then ignored.
 func resetBackupState(e transition) {
 	e.ScheduledPoints, e.NamedPoints = nil, nil
+	clearSitePoints(e)
 	for id, g := range e.Groups {
 		g.Backups = GroupBackups{}
 		e.Groups[id] = g

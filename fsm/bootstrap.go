@@ -43,7 +43,7 @@ func (c Bootstrap) apply(e transition) Result {
 	}
 	e.Cluster = Cluster{
 		ID: c.ClusterID, Incarnation: c.Incarnation, ActiveProtocol: c.Node.Protocol,
-		Settings: c.Settings, Origin: c.Origin, Init: c.Init,
+		Settings: c.Settings, Origin: c.Origin, Init: c.Init, Sites: Sites{Active: c.Node.Site},
 		Declaration: DeclarationRecord{Settings: c.DeclaredSettings, HasHBA: len(c.Declared.HBA) > 0},
 	}
 	if c.PatroniScope != "" {

@@ -73,7 +73,7 @@ func everyCommand() []Command {
 		Release{Group: 0, Epoch: ep(1), Reason: Quote("why")},
 		Release{Group: 0, Epoch: ep(1), Reason: Quote("why"), Timeline: 1, LSN: 90, StoppedCleanly: true},
 		ProtocolSet{1},
-		Recovered{2},
+		Recovered{Incarnation: 2},
 		NodeRemove{Node: "b"},
 		GroupSet{Group: 0, Retired: new(true)},
 		OperationPut{

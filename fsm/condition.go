@@ -172,6 +172,9 @@ const (
 	ArchiveMissesWAL  = Code2[LSN, string]("archive_misses_wal") // LSN, node
 )
 
+// SitePromised means that a node has consented to a site failover which has not taken effect.
+const SitePromised = ConditionCode("site_promised")
+
 // These conditions say why a standby does not cascade from its relay. The relay is the standby that the tag
 // replicatefrom names.
 const (

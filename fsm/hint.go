@@ -34,6 +34,7 @@ const (
 	HintListDefects        HintCode = "list_defects"
 	HintListPoints         HintCode = "list_points"
 	HintListSlots          HintCode = "list_slots"
+	HintMoveSite           HintCode = "move_site" // site
 	HintRemoveNodes        HintCode = "remove_nodes"
 	HintRemoveUsers        HintCode = "remove_users"
 	HintRemoveLostGroup    HintCode = "remove_lost_group" // group

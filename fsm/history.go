@@ -71,6 +71,14 @@ const (
 	EventRequest EventKind = "request"
 )
 
+// These events concern the sites. Subject is a site.
+const (
+	EventSiteMoveBegun EventKind = "site_move_begun"
+	EventSiteMoveEnded EventKind = "site_move_ended"
+	EventSiteFailover  EventKind = "site_failover"
+	EventSiteResumed   EventKind = "site_resumed"
+)
+
 // These events concern backups and restores.
 const (
 	EventBackupEnded          EventKind = "backup_ended"

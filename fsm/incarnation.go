@@ -11,7 +11,9 @@ func init() { register(sanitizeText, Recovered{}, Superseded{}) }
 // from one node. It increases the cluster's incarnation number, which counts such recoveries. The recovered state may
 // be outdated, so the command revokes every lease and marks every synchronous standby set as unknown.
 type Recovered struct {
-	Incarnation uint64 `json:"incarnation"`
+	Incarnation uint64       `json:"incarnation"`
+	Site        Site         `json:"site,omitempty"`    // Site is that of the recovered node, and becomes active.
+	Failover    SiteFailover `json:"failover,omitzero"` // Failover is zero unless the recovery is a site failover.
 }
 
 // Kind implements Command.
@@ -27,6 +29,9 @@ func (c Recovered) apply(e transition) Result {
 		g := withLeaseRevoked(e.Groups[id])
 		g.Sync.Unknown, g.Shutdown = true, nil
 		e.store(g, Event{Kind: EventRecovered, Number: c.Incarnation})
+	}
+	if c.Site != e.Cluster.Sites.Active {
+		activateSite(e, c.Site, c.Failover)
 	}
 	return done
 }

@@ -11,7 +11,7 @@ import (
 func TestNewIncarnationRevokesLeases(t *testing.T) {
 	paused := seq(withSyncSet, MaintenanceSet{Group: 0, On: true, For: time.Hour})
 	for name, before := range map[string][]Command{"granted": granted, "open": withSyncSet, "maintenance": paused} {
-		for _, c := range []Command{Recovered{2}, Superseded{2, "n-a", "a:7400", "a"}} {
+		for _, c := range []Command{Recovered{Incarnation: 2}, Superseded{2, "n-a", "a:7400", "a"}} {
 			s, res := applyAll(t, NewState(), seq(before, c)...)
 			if g := s.Groups[0]; !res.OK || !g.Lease.Revoked || g.Maintenance != nil {
 				t.Errorf("%s, %s: %+v, lease %+v, maintenance %v", name, c.Kind(), res, g.Lease, g.Maintenance)
@@ -25,7 +25,7 @@ func TestNoPrimaryFromBeforeRecovery(t *testing.T) {
 	if s.AwaitsFirstPrimary(0) || s.AwaitsFirstPrimary(1) {
 		t.Error("a group awaits its first primary although there was no recovery")
 	}
-	s, _ = applyAll(t, s, Recovered{2})
+	s, _ = applyAll(t, s, Recovered{Incarnation: 2})
 	_, open := s.Primary(0)
 	_, promoted := s.PromotedPrimary(0)
 	if open || promoted {
@@ -49,7 +49,7 @@ func TestSupersededClusterRefuses(t *testing.T) {
 			t.Errorf("%s: %+v", c.Kind(), res)
 		}
 	}
-	if _, res := applyAll(t, superseded, Recovered{3}, grantTo("b", 1)); !res.OK {
+	if _, res := applyAll(t, superseded, Recovered{Incarnation: 3}, grantTo("b", 1)); !res.OK {
 		t.Errorf("grant after another recovery: %+v", res)
 	}
 	if _, res := applyAll(t, NewState(), boot, Superseded{2, "n-x", "x:7400", "x"}); res.OK {

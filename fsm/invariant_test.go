@@ -116,7 +116,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 34:
 		return BackupOver{Group: gid, ID: "k", Catalog: []Backup{{Label: "k", Start: LSN(tl)}}}
 	}
-	return Recovered{uint64(tl)}
+	return Recovered{Incarnation: uint64(tl)}
 }
 
 // TestRandomCommandsKeepTheInvariant also checks that two replays of one log agree, that a snapshot in the middle

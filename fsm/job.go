@@ -15,10 +15,11 @@ const (
 	JobRaftSnapshot   Job = "raft_snapshot"   // writes Raft snapshots
 	JobRaftWatermark  Job = "raft_watermark"  // records the applied Raft index
 	JobSlots          Job = "slots"           // creates, advances and drops permanent replication slots
+	JobSpool          Job = "spool"           // fetches the WAL of a held standby
 )
 
 // Jobs lists all jobs.
 var Jobs = []Job{
 	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobRaftSnapshot,
-	JobRaftWatermark, JobSlots,
+	JobRaftWatermark, JobSlots, JobSpool,
 }

@@ -72,6 +72,9 @@ func (c GrantLease) apply(e transition) Result {
 		return e.refuseIn(c.Group,
 			"internal error: cannot grant the lease{ of group}: the request has no agent instance or no ttl")
 	}
+	if res := e.checkSiteAllows(c); !res.OK {
+		return res
+	}
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
 		return res
@@ -157,12 +160,14 @@ func (c Release) apply(e transition) Result {
 
 // ColdStart is the command with which a Raft leader records that it has known no other leader since it started, as
 // after a stop of all nodes. The hosts of the last primaries may then still be booting.
+// With a standby site, an outage of the Raft majority that has outlasted the leases counts too.
 type ColdStart struct{}
 
 // Kind implements Command.
 func (ColdStart) Kind() string { return "cold_start" }
 
 func (ColdStart) apply(e transition) Result {
+	e.Cluster.Sites.Unconfirmed = e.couldStandbySiteTakeOver()
 	for id, g := range e.Groups {
 		g.ColdStartAt = e.at
 		e.Groups[id] = g

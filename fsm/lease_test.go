@@ -54,7 +54,7 @@ func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {
 		"another member":       {[]Command{adopt("b", 2, ep(1))}, false},
 		"another timeline":     {[]Command{adopt("a", 3, ep(1))}, false},
 		"another history":      {[]Command{adopt("a", 2, Epoch{})}, false},
-		"after a recovery":     {[]Command{Recovered{2}, adopt("a", 2, ep(1))}, false},
+		"after a recovery":     {[]Command{Recovered{Incarnation: 2}, adopt("a", 2, ep(1))}, false},
 		"an accepted loss":     {[]Command{acceptLoss, adopt("a", 2, ep(1))}, false},
 		"an ordinary election": {[]Command{grantTo("a", 1)}, false},
 	} {

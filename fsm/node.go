@@ -26,6 +26,7 @@ type Node struct {
 	Postgres string  `json:"postgres"` // host:port of PostgreSQL
 	API      string  `json:"api"`      // host:port of the HTTP API
 	Zone     string  `json:"zone,omitempty"`
+	Site     Site    `json:"site,omitempty"`
 	Tags     Tags    `json:"tags"` // Decisions use State.EffectiveTags instead.
 	Version  string  `json:"version"`
 	Protocol int     `json:"protocol"` // Protocol is the highest protocol version that the node's binary knows.
@@ -85,13 +86,18 @@ type Tags struct {
 
 	ReplicateFrom string `json:"replicatefrom,omitempty"` // ReplicateFrom names the upstream member.
 	NoStream      bool   `json:"nostream,omitempty"`      // NoStream makes the node read only the archive.
+	// NoSlot keeps other members from retaining WAL for the node. It occurs only in effective tags.
+	NoSlot bool `json:"-"`
 }
 
 // EffectiveTags returns the tags that apply to a node. Every decision must use them. Node.Tags has the configured tags,
 // and is only for displaying and changing those.
-func (*State) EffectiveTags(n Node) Tags {
+func (s *State) EffectiveTags(n Node) Tags {
 	tags := n.Tags
 	tags.NoFailover = tags.NoFailover || tags.FailoverPriority < 0
+	if n.ID != "" && n.Site != s.Cluster.Sites.Active {
+		return s.addSiteTags(n, tags)
+	}
 	return tags
 }
 
@@ -262,6 +268,9 @@ func putNode(e transition, n Node) Result {
 	}
 	if !n.Proxy.hasValidAddress() {
 		return refuse("invalid proxy address %q of node %s: use HOST:PORT", n.Proxy.Address, n.Name)
+	}
+	if res := e.checkNodeSite(n); !res.OK {
+		return res
 	}
 	if clashes := e.listClashes(n); len(clashes) > 0 {
 		return refuse("%s", strings.Join(clashes, "; "))

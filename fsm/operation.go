@@ -172,6 +172,8 @@ func checkCandidate(s *State, g Group, op Operation) Result {
 	case op.To == "":
 	case !s.IsMember(op.To, g.ID):
 		return s.refuseIn(g.ID, "node %s is not a member of {group}", s.Name(op.To))
+	case s.IsPassive(n):
+		return s.checkNotPassive(n)
 	case op.Kind == Switchover && s.EffectiveTags(n).NoFailover:
 		return refuse("node %s cannot become primary, because it is tagged nofailover", n.Name)
 	}

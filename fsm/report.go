@@ -131,6 +131,8 @@ type Report struct {
 	Archived Archived `json:"archived,omitzero"`
 	// Flushed is how far the node's WAL is durable. Apply keeps the highest position that the node has ever reported.
 	Flushed WALPosition `json:"flushed,omitzero"`
+	// Stored is the WAL of a held standby that follows its primary.
+	Stored StoredWAL `json:"stored,omitzero"`
 }
 
 // EqualIgnoringProgress reports whether two reports are equal apart from WAL positions, progress counters and
@@ -152,6 +154,7 @@ func (r Report) EqualIgnoringProgress(o Report) bool {
 	r.Rate = o.Rate
 	r.TimeLeft = o.TimeLeft
 	r.Flushed = o.Flushed
+	r.Stored = o.Stored
 	r.UnhealthyAt = o.UnhealthyAt
 	r.Conditions = o.Conditions // An empty list equals nil.
 	return reflect.DeepEqual(r, o)

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -155,6 +156,8 @@ type RestorePointCreated struct {
 	Epochs map[GroupID]Epoch `json:"epochs"`
 	Name   string            `json:"name,omitempty"`
 	From   time.Time         `json:"from,omitzero"` // From is set only for a named point.
+	// Ends has the end of the WAL segment that each group has completed at the point. It is empty with only one site.
+	Ends map[GroupID]LSN `json:"ends,omitempty"`
 }
 
 // Kind implements Command.
@@ -168,6 +171,7 @@ func (c RestorePointCreated) apply(e transition) Result {
 		}
 	}
 	at := c.At.UTC()
+	addSitePoint(e, cmp.Or(c.From, ScheduledPoint(at, e.Cluster.Settings.Backups.PointEvery).From).UTC(), c.Ends)
 	if c.Name != "" {
 		if err := e.CheckPointName(c.Name); err != nil {
 			return refuse("%v", err)

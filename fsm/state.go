@@ -40,11 +40,13 @@ type Cluster struct {
 	Init           InitOptions       `json:"init,omitzero"`
 	Takeover       Takeover          `json:"takeover,omitzero"`
 	Declaration    DeclarationRecord `json:"declaration,omitzero"`
+	Sites          Sites             `json:"sites,omitzero"`
 
 	Superseded Superseded `json:"superseded,omitzero"` // Superseded is zero unless a newer incarnation exists.
 
 	Upgrade MajorUpgrade `json:"upgrade,omitzero"`
-	// UpgradedTo and RepositoryPrefix come from the last major upgrade that became final.
+	// UpgradedTo comes from the last major upgrade that became final. Such an upgrade, or a site failover, also changes
+	// RepositoryPrefix.
 	UpgradedTo       int    `json:"upgraded_to,omitempty"`
 	RepositoryPrefix string `json:"repository_prefix,omitempty"`
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.

@@ -254,3 +254,13 @@ func parseSlotRestartLSN(state []byte, name string) (fsm.LSN, error) {
 	}
 	return fsm.LSN(binary.NativeEndian.Uint64(state[slotRestartOffset:])), nil
 }
+
+// RemoveWhileStopped removes a slot from the data directory of the stopped server. Like PostgreSQL, it renames the
+// slot's directory, which the next start then deletes.
+func (s *Slots) RemoveWhileStopped(name string) error {
+	if err := s.host.Postmaster.RequireStopped(); err != nil {
+		return err
+	}
+	dir := s.host.DataPath("pg_replslot", filepath.Base(name))
+	return s.host.Account.Do(func() error { return host.RenameDurably(dir, dir+".tmp") })
+}

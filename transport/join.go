@@ -49,6 +49,7 @@ type JoinRequest struct {
 	Group     int             `json:"group"`
 	Addresses Addresses       `json:"addresses"`
 	Zone      string          `json:"zone,omitempty"`
+	Site      string          `json:"site,omitempty"`
 	Tags      json.RawMessage `json:"tags,omitempty"` // an fsm.Tags
 	Version   string          `json:"version"`
 	Protocol  int             `json:"protocol"`

@@ -113,6 +113,9 @@ func callTimeout(header string) time.Duration {
 // closed.
 func (s *RPCServer) Serve(l net.Listener) error { return serve("RPC", s.http, l) }
 
+// Drain accepts no further calls, and waits until the running ones are answered or ctx ends.
+func (s *RPCServer) Drain(ctx context.Context) { _ = s.http.Shutdown(ctx) }
+
 // Close ends the server and its connections at once.
 func (s *RPCServer) Close() error { return s.http.Close() }
 

@@ -677,6 +677,26 @@ groups:
           next: "fix the cause, then: matriarch backup point NAME"
           runbook: matriarch runbook no-restore-point
           page: *group_page
+      - alert: MatriarchSiteNotReady
+        expr: max by (scope, group, member) (matriarch_problem{code="site-not-ready"}) == 1
+        for: 5m
+        labels: { severity: page, code: site-not-ready, grade: risk }
+        annotations:
+          summary: "The standby site of {{ $labels.scope }} is not ready"
+          description: "A site failover would be refused, or would lose more than usual."
+          next: "matriarch site status"
+          runbook: matriarch runbook site-not-ready
+          page: *group_page
+      - alert: MatriarchSiteUnreachable
+        expr: max by (scope, group, member) (matriarch_problem{code="site-unreachable"}) == 1
+        for: 30s
+        labels: { severity: page, code: site-unreachable, grade: down }
+        annotations:
+          summary: "The standby site of {{ $labels.scope }} cannot reach the active site"
+          description: "Either the link is cut, or the active site is down."
+          next: "check the other site and the link; only if that site is lost: matriarch site failover"
+          runbook: matriarch runbook site-lost
+          page: *group_page
       - alert: MatriarchClientsFail
         expr: max by (scope, group, member) (matriarch_problem{code="clients-fail"}) == 1
         for: 15s

@@ -117,7 +117,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 		hint = fsm.ReasonTrustByHand
 	}
 	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.QuorumRecruits, f.Recruits),
-		func(r Recruit) bool { return !f.Group.MayHoldLease(r.Node) })
+		func(r Recruit) bool { return !f.Group.MayHoldLease(r.Node) || f.State.IsPassive(f.State.Nodes[r.Node]) })
 	if len(all) == 0 {
 		return because("start_a_member")
 	}

@@ -66,6 +66,8 @@ func findPromotionObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 	switch tags := s.EffectiveTags(n); {
 	case n.Postgres == "":
 		return because("no_postgres")
+	case s.IsPassive(n):
+		return because("at_other_site", n.Site.String())
 	case tags.NoFailover:
 		return because("tagged_nofailover")
 	case n.Report.Delay != "":

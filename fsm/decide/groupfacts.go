@@ -78,7 +78,7 @@ func groupFacts(v GroupView) GroupFacts {
 	}
 	f.Ranked = RankCandidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
-		if f.isAlive(n.ID) && !f.isRecruited(n.ID) && v.Refusals[n.ID] == "" {
+		if f.isAlive(n.ID) && !f.isRecruited(n.ID) && v.Refusals[n.ID] == "" && !v.State.IsPassive(n) {
 			f.Pending = append(f.Pending, n.ID)
 		}
 	}

@@ -213,7 +213,7 @@ func (f Facts) explainMissingData() fsm.Reason {
 func (f Facts) cloneSource() fsm.NodeID {
 	for _, n := range f.State.Members(f.Group.ID) {
 		if f.State.EffectiveTags(n).CloneFrom && n.ID != f.Self && n.ID != f.Group.Lease.Holder &&
-			n.Report.StreamsIn(f.Epoch) {
+			n.Report.StreamsIn(f.Epoch) && n.Site == f.Node.Site {
 			return n.ID
 		}
 	}
@@ -252,13 +252,17 @@ func (f Facts) wantPrimaryConf() Conf {
 func (f Facts) wantStandbyConf() Conf {
 	c := f.withClusterSettings(Conf{
 		Phase: f.Conf.Phase, Epoch: f.Epoch, Upstream: f.Group.Lease.Holder,
-		FetchFromArchive: f.needsArchiveWAL(),
+		FetchFromArchive: f.needsArchiveWAL(), NoSlot: f.State.EffectiveTags(f.Node).NoSlot,
 	})
-	if f.isArchiveOnly() {
+	switch {
+	case f.State.IsHeld(f.Node): // The WAL comes from the spool.
+		c.NoStream = true
+		c.FetchFromArchive = false
+	case f.isArchiveOnly():
 		c.NoStream = true
 		c.FetchFromArchive = true
 		c.FetchHistory = f.skipsTimeline()
-	} else {
+	default:
 		c.Via = f.activeRelay()
 	}
 	if (f.PG.Streaming || c.NoStream) && f.Conf.Upstream == c.Upstream && f.Conf.Epoch == c.Epoch {

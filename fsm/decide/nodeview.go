@@ -212,6 +212,7 @@ type Conf struct {
 
 	Via      fsm.NodeID // Via is the standby that relays the WAL of Upstream, if any.
 	NoStream bool       // The WAL arrives only through the archive.
+	NoSlot   bool       // The standby has no slot on the primary, and keeps no copies of slots.
 	// FetchHistory makes a NoStream standby run a walreceiver only to fetch timeline history files. The walreceiver has
 	// no slot, so it gets no WAL.
 	FetchHistory bool
@@ -234,6 +235,7 @@ func (c Conf) Detached() Conf {
 	c.FetchFromArchive = false
 	c.Via = ""
 	c.NoStream = false
+	c.NoSlot = false
 	c.FetchHistory = false
 	c.InheritedSync = nil
 	return c

@@ -128,6 +128,7 @@ var electionRules = []ClusterRule{
 				round(f.SinceKeepalive[f.Group.Lease.Holder]))
 		},
 	).withClass(ClassHeld),
+	awaitSiteRule,
 	rule(
 		"C230", "automatic_failover is off and the last primary is down", "no other member is promoted automatically",
 		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
@@ -251,6 +252,7 @@ var electionRules = []ClusterRule{
 				f.manualFailoverHint())
 		},
 	).withClass(ClassNoCandidate),
+	sitePointRule,
 	rule(
 		"C400", "elect a primary", "enough members have answered, and the best candidate receives the lease",
 		always,
@@ -280,7 +282,7 @@ func (f GroupFacts) chooseInitialiser() fsm.NodeID {
 	}
 	for _, n := range f.Members {
 		switch _, seen := f.SinceKeepalive[n.ID]; {
-		case n.Postgres == "":
+		case n.Postgres == "" || n.Site != f.State.Cluster.Sites.Active:
 		case f.isAlive(n.ID):
 			return n.ID
 		case !seen && f.LeadingFor < firstHostWait:

@@ -115,11 +115,11 @@ func (f GroupFacts) awaitsBootingHolder() bool {
 	return !isSeen && f.SinceColdStart > 0 && f.SinceColdStart < RestartGrace
 }
 
-// liveStandbys returns the members other than the lease holder whose agents are alive.
+// liveStandbys returns the members other than the lease holder whose agents are alive, except at a standby site.
 func (f GroupFacts) liveStandbys() []fsm.NodeID {
 	var out []fsm.NodeID
 	for _, n := range f.Members {
-		if f.isAlive(n.ID) && n.ID != f.Group.Lease.Holder && n.Postgres != "" {
+		if f.isAlive(n.ID) && n.ID != f.Group.Lease.Holder && n.Postgres != "" && !f.State.IsPassive(n) {
 			out = append(out, n.ID)
 		}
 	}

@@ -149,13 +149,14 @@ var standbyRules = []NodeRule{
 		"R335", "update replication slots on a standby",
 		"a standby retains WAL for others; slots left from the node's time as primary would retain WAL indefinitely",
 		func(f Facts) bool {
-			return f.CanFollow && f.PG.SlotsOutdated && (f.PG.Streaming || f.Conf.FetchFromArchive)
+			return f.CanFollow && f.PG.SlotsOutdated && (f.PG.Streaming || f.Conf.FetchFromArchive || f.Conf.NoStream)
 		},
 		fixedDecision(ReconcileSlots{}, because("keeping_cascade_slots")),
 	),
 	rule(
-		"R337", "copy logical slots", "before PostgreSQL 17, a server loads copied slots only at startup",
-		func(f Facts) bool { return f.CanFollow && f.PG.Streaming && f.PG.CopySlots },
+		"R337", "copy logical slots",
+		"a server loads copied slots only at startup, and cannot drop synchronized slots while it runs",
+		func(f Facts) bool { return f.CanFollow && (f.PG.Streaming || f.Conf.NoStream) && f.PG.CopySlots },
 		func(f Facts) (Action, fsm.Reason) {
 			return StopPG{}, because("copying_slots", f.holderName())
 		},
@@ -173,7 +174,7 @@ var standbyRules = []NodeRule{
 		},
 	),
 	rule(
-		"R345", "running as archive-only standby", "the node is tagged nostream",
+		"R345", "running as archive-only standby", "the node is tagged nostream, or is held at a standby site",
 		func(f Facts) bool { return f.CanFollow && f.Conf.NoStream },
 		func(f Facts) (Action, fsm.Reason) {
 			if failure := f.archiveFailure(); failure.Code != "" {

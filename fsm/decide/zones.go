@@ -37,7 +37,7 @@ type ZoneRisk struct {
 func ZoneRisks(s *fsm.State, voters []fsm.NodeID) (risks []ZoneRisk) {
 	var zones []string
 	for _, n := range s.Nodes {
-		if n.Zone != "" && !slices.Contains(zones, n.Zone) {
+		if n.Zone != "" && !s.IsPassive(n) && !slices.Contains(zones, n.Zone) {
 			zones = append(zones, n.Zone)
 		}
 	}

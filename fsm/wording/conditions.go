@@ -201,6 +201,7 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 	},
 	"archive-failing": {fsm.ArchiveFailing: "{{$1}}"},
 	"": {
+		fsm.SitePromised: "a site failover was interrupted: withdraw it there with 'matriarch site failover --abort'",
 		fsm.WatchdogEnabled: "{{$1}}, {{$2}}{{if $3}}: {{$3}}{{else if $4}}: the watchdog cannot be disarmed " +
 			"(nowayout), so the host reboots when the sentinel (fencing process) exits; load the driver with " +
 			"nowayout=0{{end}}",
@@ -249,6 +250,7 @@ var jobPhrases = map[fsm.Job]string{
 	fsm.JobRaftSnapshot:   "writing a Raft snapshot",
 	fsm.JobRaftWatermark:  "recording the applied Raft index",
 	fsm.JobSlots:          "updating the replication slots",
+	fsm.JobSpool:          "fetching WAL from the archive",
 }
 
 // conditionHints holds specific advice for some conditions. It replaces the default advice for the condition's kind of

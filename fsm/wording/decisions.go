@@ -178,6 +178,8 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"upgrading":                  "the upgrade to PostgreSQL %s is in the phase %s",
 	"installing_upgrade":         "switching to the upgraded data directory",
 	"former_data":                "the data is from before the major upgrade",
+	"site_unconfirmed":           "site %s has been down, and cannot rule out that the standby site has taken over",
+	"site_point_missed":          "the WAL of %s ends at %s, but the common point is at %s",
 	"installing_copy":            "switching to the restored data directory; the former one is renamed, not deleted",
 
 	// These reasons are about switchovers and restarts.
@@ -202,6 +204,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"already_primary":   "it is already the primary",
 	"no_postgres":       "it does not run PostgreSQL",
 	"tagged_nofailover": "it is tagged nofailover",
+	"at_other_site":     "it is at site %s",
 	"not_made_eligible": "in failsafe mode only members that the primary knows can be promoted, and " +
 		"the primary has not yet recorded it as eligible",
 	"not_promotable":           "it cannot be promoted",

@@ -12,6 +12,7 @@ import (
 var hintTexts = map[fsm.HintCode]string{
 	fsm.HintAbortRestore:     " with 'matriarch restore --abort'",
 	fsm.HintAbortUpgrade:     " with 'matriarch upgrade postgres --abort'",
+	fsm.HintMoveSite:         ": move the whole cluster with 'matriarch site switchover --to {}'",
 	fsm.HintAskForLogin:      "; ask an admin to create a new token with 'matriarch user add'",
 	fsm.HintBackUpForRestore: "; create one with 'matriarch backup create'",
 	fsm.HintBackUpForTest:    "; create one with 'matriarch backup create'",

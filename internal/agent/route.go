@@ -76,7 +76,11 @@ func (a *Agent) addRouteFacts(v decide.View) decide.View {
 		v.Unreachable, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
 	}
 	if v.State.EffectiveTags(n).NoStream {
-		v.ReplayStalledFor = a.route.stalledFor(v.PG.LSN, v.State.Groups[n.Group].Archived.LSN, now)
+		available := v.State.Groups[n.Group].Archived.LSN
+		if v.State.IsHeld(n) {
+			available = v.State.Cluster.Sites.Hold.Ends[n.Group].LSN
+		}
+		v.ReplayStalledFor = a.route.stalledFor(v.PG.LSN, available, now)
 	}
 	return v
 }

@@ -14,7 +14,10 @@ var helpSections = []struct {
 }{
 	{"Inspect the cluster", []string{"status", "list", "topology", "history", "explain", "ui"}},
 	{"Connect to PostgreSQL", []string{"psql", "dsn", "sessions"}},
-	{"Change the primary and restart", []string{"switchover", "failover", "restart", "maintenance", "transfer-leader"}},
+	{
+		"Change the primary and restart",
+		[]string{"switchover", "failover", "restart", "maintenance", "transfer-leader", "site"},
+	},
 	{"Configure", []string{"config", "reload", "slots"}},
 	{"Back up and restore", []string{"backup", "restore"}},
 	{"Citus", []string{"citus"}},

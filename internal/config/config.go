@@ -37,6 +37,7 @@ type Node struct {
 	Name  string `yaml:"name"`
 	Group int    `yaml:"group"`
 	Zone  string `yaml:"zone,omitempty"`
+	Site  string `yaml:"site,omitempty"`
 
 	Arbiter bool `yaml:"arbiter,omitempty"`
 

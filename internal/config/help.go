@@ -21,6 +21,7 @@ var helpTexts = map[string]string{
 	"node.group": "Citus group of this node: 0 is the coordinator, and 1 and above are workers. Use 0 without " +
 		"Citus.",
 	"node.zone": "Failure zone, such as a rack or a data center. Raft voters are spread across zones.",
+	"node.site": "Site of this node; empty means main. Set by 'matriarch join --site'; never change it.",
 	"node.arbiter": "Makes this node an arbiter, which votes in Raft but runs no PostgreSQL and belongs to no " +
 		"group. Set by 'matriarch join --arbiter'; never change it.",
 	"node.tags.nofailover": "Never promote this node to primary.",

@@ -181,6 +181,9 @@ func (ps *validationErrors) checkNode(n Node) {
 	if n.Group < 0 {
 		ps.add("node.group", "%d must be 0 (the coordinator) or greater (a worker)", n.Group)
 	}
+	if n.Site != "" && !fsm.NodeNamePattern.MatchString(n.Site) {
+		ps.add("node.site", "%q must be at most 40 lower-case letters, digits and hyphens", n.Site)
+	}
 	if !zoneName.MatchString(n.Zone) {
 		ps.add("node.zone", "%q must be at most 63 letters, digits, dots, hyphens and underscores", n.Zone)
 	}

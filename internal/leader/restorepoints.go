@@ -78,10 +78,13 @@ func WriteRestorePoint(
 			}
 		}
 	}()
-	if err := createRestorePoint(ctx, s, lead.Term(), pool, p); err != nil {
+	made := fsm.RestorePointCreated{At: p.At, Epochs: epochs}
+	if s.NeedsSitePoints() {
+		made.Ends = map[fsm.GroupID]fsm.LSN{}
+	}
+	if err := createRestorePoint(ctx, s, lead.Term(), pool, p, made.Ends); err != nil {
 		return p, err
 	}
-	made := fsm.RestorePointCreated{At: p.At, Epochs: epochs}
 	if p.Name != "" {
 		p.At = time.Now()
 		made.Name = p.Name
@@ -95,13 +98,15 @@ func WriteRestorePoint(
 	return p, err
 }
 
-func createRestorePoint(ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.RestorePoint) error {
+func createRestorePoint(
+	ctx context.Context, s *fsm.State, term uint64, pool *citus.Pool, p fsm.RestorePoint, ends map[fsm.GroupID]fsm.LSN,
+) error {
 	wants, err := plan.WantAll(s)
 	if err != nil {
 		return err
 	}
 	if s.NeedsCommonRestorePoint() && len(wants) > 0 {
-		return pool.CreateRestorePoint(ctx, term, wants, p.WALName(), p.At)
+		return pool.CreateRestorePoint(ctx, term, wants, p.WALName(), p.At, ends)
 	}
 	want, err := plan.Want(s, "postgres")
 	if err != nil {

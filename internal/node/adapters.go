@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/node/env"
+	"matriarch/internal/site"
 	"matriarch/pgmanager/fence"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -20,12 +21,13 @@ import (
 // control adapts the local Raft node to the interface agent.Control.
 type control struct {
 	*consensus.Node
-	env *env.Env
+	env  *env.Env
+	site *site.Member
 }
 
 // Keepalive sends a keepalive whose report includes the conditions of the Raft log and of the background jobs.
 func (c control) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
-	k.Report = c.env.AddNodeConditions(k.Report)
+	k.Report = c.site.AddToReport(c.env.AddNodeConditions(k.Report))
 	return c.Node.Keepalive(ctx, k)
 }
 

@@ -42,6 +42,7 @@ import (
 	"matriarch/internal/security/admission"
 	"matriarch/internal/security/authz"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/site"
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/version"
@@ -63,6 +64,7 @@ type node struct {
 	startedAt   time.Time // History entries from before this time are not emitted as events.
 	leaderGate  takeover.LeaderGate
 	member      *membership.Member
+	site        *site.Member
 	credentials *certificates.Manager
 	http        *httpport.Port
 	rpc         *transport.RPCServer
@@ -110,6 +112,11 @@ func newNode(
 	if err != nil {
 		return n, err
 	}
+	n.site, err = site.Open(n.Env)
+	if err != nil {
+		return n, err
+	}
+	n.member.Follow = n.site.FollowIncarnation
 	n.Env.Dialer = &transport.Dialer{
 		Network:  transport.TCP{Source: transport.SourceOf(cfg.Listen)},
 		Identity: n.Env.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation,
@@ -207,6 +214,10 @@ func (n *node) wireServices() {
 		Env: e, Credentials: n.credentials, Shards: n.shards, Citus: n.citus, Postgres: n.pg.Host.Account,
 	}).NewServer()
 
+	n.site.Standby = &site.Standby{
+		PG: n.pg, OpenTool: n.backups.OpenTool,
+		AppliedConf: n.postgres.Configurator.AppliedConf, SummarizeWAL: n.postgres.Observer.SummarizeWAL,
+	}
 	a.HandleCalls()
 	a.Citus.HandleCalls()
 	n.versions.HandleCalls()
@@ -214,6 +225,7 @@ func (n *node) wireServices() {
 	n.takeover.Port, n.takeover.Sentinel = n.http, n.sentinel
 	n.takeover.HandleCalls()
 	n.member.HandleCalls()
+	n.site.HandleCalls()
 	n.http.HandleCalls()
 	routing.HandleCalls(e, n.pg, n.proxy)
 	switchover.HandleCalls(e.Router, n.pg)
@@ -239,12 +251,13 @@ func (n *node) wireArbiter(base handlers.BaseNode) error {
 	if err := n.openPorts(local, pgformat.KeyPair{}); err != nil {
 		return err
 	}
-	n.arbiter.Control = control{e.Consensus, e}
+	n.arbiter.Control = control{e.Consensus, e, n.site}
 	n.credentials = certificates.NewArbiterManager(e)
 	n.registerExpiryMetrics(certificates.Uses(false))
 	n.join = (&admission.Admitter{Env: e}).NewServer()
 	local.HandleCalls()
 	n.member.HandleCalls()
+	n.site.HandleCalls()
 	n.http.HandleCalls()
 	e.Router.RefuseUnhandled()
 	return nil
@@ -311,7 +324,7 @@ func (n *node) openPeerPort() (err error) {
 		Seeds: e.KnownPeers(), Contacts: e.Config.Peers,
 		Mux: e.Mux, Dialer: e.Dialer, RPC: n.rpc, Client: e.Client, Clock: clock, Log: e.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
-		WatermarkFile: e.Dir.WatermarkFile(), Jobs: &e.Jobs,
+		WatermarkFile: e.Dir.WatermarkFile(), Jobs: &e.Jobs, SiteFailover: n.site.FoundedBy(),
 	})
 	e.IsRaftOpen.Store(err == nil)
 	e.Mux.Recheck() // Until now, the removed nodes were unknown.
@@ -360,7 +373,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Self: e.Self.NodeID, State: e.State, Log: e.Log, Citus: n.citus, Postgres: pg.Observer,
 	}
 	n.agent = agent.New(agent.Config{
-		Self: e.Self.NodeID, Control: control{e.Consensus, e}, Sentinel: n.sentinel,
+		Self: e.Self.NodeID, Control: control{e.Consensus, e, n.site}, Sentinel: n.sentinel,
 		Peers: peers{e.Router}, Clock: clock, Jobs: &e.Jobs,
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
@@ -395,7 +408,7 @@ func (n *node) run(ctx context.Context) error {
 	}
 	idleAgent := &agent.Arbiter{
 		Self: n.Env.Self.NodeID, Report: fsm.Report{State: fsm.StateStandingBy}, Log: n.Env.Log,
-		Control: control{n.Env.Consensus, n.Env}, OnRound: n.systemd.ResetWatchdog,
+		Control: control{n.Env.Consensus, n.Env, n.site}, OnRound: n.systemd.ResetWatchdog,
 	}
 	markRemoved := func() { n.agent.MarkRemoved(); idleAgent.MarkRemoved() }
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, markRemoved) })
@@ -404,6 +417,7 @@ func (n *node) run(ctx context.Context) error {
 	for _, loop := range []takeover.Loop{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run, n.upgrade.Run,
+		n.site.SpoolWAL, n.site.MaintainSites,
 	} {
 		startLoops(ctx, g, n.takeover.WhileManaging(loop))
 	}
@@ -452,7 +466,19 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.users.Serve(n.Env.Mux.Listener(transport.KindUser)) })
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
-		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run)
+		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run, n.restartForIncarnation)
+}
+
+// restartForIncarnation ends the daemon with site.ErrRestart once the node has to enter a newer incarnation. The call
+// that has caused this is answered first.
+func (n *node) restartForIncarnation(ctx context.Context) error {
+	err := n.site.AwaitRestart(ctx)
+	if err != nil {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		n.rpc.Drain(ctx)
+	}
+	return err
 }
 
 // releaseStartupMemory waits until startup is over, and then returns unused memory to the operating system.

@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/node/membership"
 	"matriarch/internal/security/authz"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/site"
 	"matriarch/internal/takeover"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -177,6 +178,8 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.upgrade = majorupgrade.NewJob(server.Env, pg, nil, backupjob.New(server.Env, pg, nil))
 	server.Env.Config.StateDir = t.TempDir()
 	server.takeover, err = takeover.OpenJob(server.Env, pg)
+	b.must(err)
+	server.site, err = site.Open(server.Env)
 	b.must(err)
 	server.wireServices()
 	b.startConsensus(server)

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
 	"matriarch/internal/node/switchover"
+	"matriarch/internal/site"
 	"matriarch/internal/util/version"
 )
 
@@ -56,6 +57,9 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	started := serverconfig.WithRunningLocation(ctx, cfg)
 	pendingRestart := process.PendingRestart(started, cfg)
 	cfg = started
+	if err := site.EnterIncarnation(cfg); err != nil {
+		return err
+	}
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
@@ -72,6 +76,10 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if cause.Signal == syscall.SIGHUP {
 		log.Info("restarting the agent to reload the configuration; PostgreSQL keeps running")
 		return errors.Join(err, n.close(), reexec())
+	}
+	if errors.Is(err, site.ErrRestart) && cause.Signal == nil {
+		log.Warn("restarting the agent; PostgreSQL keeps running", "reason", err)
+		return errors.Join(n.close(), reexec())
 	}
 	n.systemd.Stopping("ends")
 	isFinal := cause.Signal == syscall.SIGINT || errors.Is(err, agent.ErrRemoved) ||

@@ -25,6 +25,7 @@ type Cluster struct {
 	Groups      []Group   `json:"groups"`
 	Raft        RaftView  `json:"raft"`
 	Metadata    *Metadata `json:"metadata,omitempty"`
+	Sites       *Sites    `json:"sites,omitempty"` // nil without a standby site
 	Summary     Summary   `json:"summary"`
 	// Problems is sorted with the most severe problem first. Healthy, HealthProblems and Notes are derived from it.
 	Problems       []Problem `json:"problems"`
@@ -140,6 +141,9 @@ func NewCluster(st Status) Cluster {
 	}
 	for _, id := range s.GroupIDs() {
 		c.Groups = append(c.Groups, newGroup(st, s.Groups[id]))
+	}
+	if _, exists := s.StandbySite(); exists {
+		c.Sites = new(NewSites(st))
 	}
 	c.Problems = findProblems(st, c)
 	for _, p := range c.Problems {

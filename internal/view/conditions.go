@@ -97,7 +97,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		problem := ProblemCode(row.Problem)
 		predicate, detail := problemPredicates[problem], row.Sentence
 		switch {
-		case isListed[problem]:
+		case isListed[problem], c.Is(fsm.SlotCopiesMissing) && f.st.State.IsPassive(f.st.State.Nodes[m.ID]):
 			continue
 		case (problem == problemWraparound || problem == problemClientsFail) && (m.Role != RolePrimary || m.Silent):
 			continue // The report is outdated, and must not mark the group as down.

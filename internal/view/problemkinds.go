@@ -7,11 +7,12 @@ type ProblemCode string
 
 // These are the codes that the program refers to by name. The table ProblemKinds lists all codes.
 const (
-	ProblemNoLeader       ProblemCode = "no-leader"
-	ProblemStaleState     ProblemCode = "stale-state"
-	ProblemReadOnly       ProblemCode = "read-only"
-	ProblemHealthUnknown  ProblemCode = "health-unknown"
-	ProblemRestartPending ProblemCode = "restart-pending"
+	ProblemNoLeader        ProblemCode = "no-leader"
+	ProblemStaleState      ProblemCode = "stale-state"
+	ProblemReadOnly        ProblemCode = "read-only"
+	ProblemHealthUnknown   ProblemCode = "health-unknown"
+	ProblemRestartPending  ProblemCode = "restart-pending"
+	ProblemSiteUnreachable ProblemCode = "site-unreachable"
 
 	problemPrimaryChanged     ProblemCode = "primary-changed"
 	problemPrimarySilent      ProblemCode = "primary-silent"
@@ -33,6 +34,7 @@ const (
 	problemPaused             ProblemCode = "paused"
 	problemMaintenance        ProblemCode = "maintenance"
 	problemMaintenanceOverdue ProblemCode = "maintenance-overdue"
+	problemSiteNotReady       ProblemCode = "site-not-ready"
 )
 
 // ProblemKind holds the severity, the runbook and the default texts for all problems with one code.
@@ -70,6 +72,10 @@ var ProblemKinds = []ProblemKind{
 	{
 		ProblemNoLeader, Down, "lost-majority", "keeps trying to elect a Raft leader",
 		NextStep{Advice: "start the voters that are down, or repair the network between them"},
+	},
+	{
+		ProblemSiteUnreachable, Down, "site-lost", "never makes the standby site active by itself",
+		NextStep{"check the other site and the link; only if that site is lost", "matriarch site failover"},
 	},
 	{
 		problemTwoPrimaries, Down, "maintenance", "stops no server during maintenance",
@@ -258,6 +264,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"find the cause", "matriarch history{ --group}"},
 	},
 
+	{
+		problemSiteNotReady, Risk, "site-not-ready", "keeps serving clients at the active site",
+		NextStep{Command: "matriarch site status"},
+	},
 	{
 		problemMaintenanceOverdue, Note, "maintenance", "does not manage PostgreSQL and does not fail over",
 		NextStep{"if the work is done", "matriarch maintenance end{ --group}"},
@@ -449,10 +459,11 @@ func problemKindIndex(code ProblemCode) int {
 // affectsHealth reports whether the problem makes the cluster count as unhealthy. Automation waits for a healthy
 // cluster, so these problems are excluded in order not to delay it needlessly: problems of the lowest severity (notes);
 // slow Raft commits and repeated failovers, which stay listed for a while after their cause is gone; and parameters
-// that differ between members, which is normal during a rolling configuration change.
+// that differ between members, which is normal during a rolling configuration change. A standby site is not ready while
+// it is being built.
 func (p Problem) affectsHealth() bool {
 	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps &&
-		p.Code != problemDurabilityDiffers
+		p.Code != problemDurabilityDiffers && p.Code != problemSiteNotReady
 }
 
 // FailsCheck reports whether the problem makes 'matriarch status --check' exit with status 1. That is the case if

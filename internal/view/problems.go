@@ -134,6 +134,7 @@ func findProblems(st Status, c Cluster) []Problem {
 	}
 	f.checkClients()
 	f.checkMajorUpgrade()
+	f.checkSites()
 	if f.checkTakeover(); !st.State.Cluster.Takeover.Stage.AllowsLeases() && st.Superseded == nil {
 		f.found = slices.DeleteFunc(f.found, func(p *Problem) bool { return !p.isRelevantWithoutServers() })
 	}

@@ -60,6 +60,8 @@ func newSummary(st Status, c Cluster) Summary {
 			st.Superseded.Incarnation)
 	case p.Code == problemNotManaging || p.Code == problemTakeoverIncomplete:
 		s.Headline = strings.ToUpper(p.Headline[:1]) + p.Headline[1:]
+	case p.Code == ProblemSiteUnreachable:
+		s.Headline = "Writes may have stopped: " + p.Headline
 	case st.Raft.Leader == "" && len(st.LogLoss) > 0:
 		s.Headline = "No Raft leader: " + st.DescribeLogLoss()
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == fsm.Voter:

@@ -128,7 +128,7 @@ func joinTogether(t *testing.T, survivor *cluster.Node, lost []*cluster.Node) {
 		if id, err := statedir.Dir(n.Dir).Load(); err != nil || id.Incarnation != 2 {
 			t.Errorf("%s: incarnation %d (%v)", n.Name, id.Incarnation, err)
 		}
-		if aside, err := filepath.Glob(filepath.Join(n.Dir, "raft.incarnation-1-*")); err != nil || len(aside) != 1 {
+		if aside, err := filepath.Glob(filepath.Join(n.Dir, "raft/incarnation-1-*")); err != nil || len(aside) != 1 {
 			t.Errorf("%s: the old log is not set aside: %v (%v)", n.Name, aside, err)
 		}
 	}

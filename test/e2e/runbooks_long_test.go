@@ -296,7 +296,7 @@ func recoverLostMajority(t *testing.T, c *cluster.Cluster, o *operator) {
 	c.WaitHealthy()
 	w.WaitAck()
 	w.Check()
-	if old, _ := filepath.Glob(filepath.Join(survivors[1].Dir, "raft.incarnation-*")); len(old) != 1 {
+	if old, _ := filepath.Glob(filepath.Join(survivors[1].Dir, "raft/incarnation-*")); len(old) != 1 {
 		t.Errorf("the old Raft log is not where the runbook says: %q", old)
 	}
 }

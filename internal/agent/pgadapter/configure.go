@@ -42,6 +42,7 @@ func (cf *Configurator) PrepareStart(ctx context.Context, t agent.Topology, c de
 	isStarting := c.Upstream != ""
 	if !isStarting {
 		cf.slots.copyMissingSlots(ctx, t)
+		cf.slots.removeAbandonedSlots()
 	}
 	settings, err := cf.prepareSettings(t, c)
 	if err != nil {

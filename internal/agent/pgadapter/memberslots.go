@@ -38,7 +38,7 @@ func memberSlots(t agent.Topology) (names []string) {
 
 // needsSlot reports whether this server, as a primary, retains WAL for the member n.
 func needsSlot(t agent.Topology, n fsm.Node) bool {
-	return n.ID != t.Self && !slices.Contains(t.Absent, n.ID) && !t.Group.IsArchiveOnly(n.ID, n.Tags)
+	return n.ID != t.Self && !slices.Contains(t.Absent, n.ID) && !t.Group.IsArchiveOnly(n.ID, n.Tags) && !n.Tags.NoSlot
 }
 
 // withRetentionSlot returns the names with that of the retention slot, if the group needs that slot.

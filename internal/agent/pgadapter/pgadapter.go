@@ -45,6 +45,8 @@ type Archive interface {
 	// IsMissingWAL reports whether this standby has tried and failed to fetch the WAL at the given position from the
 	// archive.
 	IsMissingWAL(at fsm.LSN) bool
+	// IsExhausted reports whether the archive does not have the WAL that this standby has requested last.
+	IsExhausted() bool
 }
 
 // Adapters holds the implementations of the agent's interfaces for one server.
@@ -75,7 +77,7 @@ func New(cfg Config) Adapters {
 		},
 		Forecast: sampler,
 		Rebuilder: &Rebuilder{
-			server: s, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup,
+			server: s, conf: conf, self: cfg.Self, state: cfg.State, openBackup: cfg.OpenBackup, archive: cfg.Archive,
 		},
 	}
 }

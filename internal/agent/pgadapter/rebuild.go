@@ -29,6 +29,7 @@ var errServerExited = errors.New("PostgreSQL exited: see the PostgreSQL log")
 type Rebuilder struct {
 	server
 	conf       *Configurator
+	archive    Archive
 	self       fsm.NodeID
 	state      func() *fsm.State
 	openBackup func(context.Context, fsm.Backup) (rebuild.RestoreSpec, error)
@@ -212,6 +213,7 @@ func (r *Rebuilder) catchUpAfterRewind(
 		return err
 	}
 	desired.Upstream = &up
+	desired.Fetch = r.hasNoSlot()
 	start := func() error {
 		if _, err := r.pg.Applier.Apply(desired); err != nil {
 			return err
@@ -232,6 +234,12 @@ func (r *Rebuilder) catchUpAfterRewind(
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*immediateStopTimeout)
 	defer cancel()
 	return errors.Join(err, r.sentinel.Stop(stopCtx, true))
+}
+
+// hasNoSlot reports whether the primary retains no WAL for this node, so that a rewind depends on the archive.
+func (r *Rebuilder) hasNoSlot() bool {
+	s := r.state()
+	return s.EffectiveTags(s.Nodes[r.self]).NoSlot && r.archive.CanFetchWAL()
 }
 
 // awaitConsistency waits until a rewound server accepts connections. It returns an error if the server exits, or if the
@@ -266,6 +274,9 @@ func (r *Rebuilder) awaitConsistency(ctx context.Context, from host.Upstream) er
 // checkSourceHasWAL returns an error if the source has removed WAL that the rewound server needs to become consistent.
 // A source that does not answer is not an error.
 func (r *Rebuilder) checkSourceHasWAL(ctx context.Context, from host.Upstream) error {
+	if r.hasNoSlot() && !r.archive.IsExhausted() {
+		return nil
+	}
 	control, err := r.pg.Host.ControlData(ctx)
 	if err != nil {
 		return err

@@ -89,6 +89,8 @@ func (cf *Configurator) prepareUpstream(t agent.Topology, c decide.Conf, syncsSl
 	}
 	if c.Via != "" {
 		up.Relay, up.Slot = true, pgformat.RelaySlotName(self, c.Epoch)
+	} else if c.NoSlot && !c.FetchHistory {
+		up.Slot = ""
 	}
 	if syncsSlots {
 		up.Database = host.MaintenanceDB
@@ -201,7 +203,7 @@ func hbaHosts(addresses []string) []string {
 // with failover slots, the primary also gets synchronized_standby_slots. A logical consumer then sees a commit only
 // after every standby that could become primary has the commit.
 func logicalSlotParameters(t agent.Topology, c decide.Conf, major int) map[string]string {
-	if !c.HasLogicalSlots || c.NoStream || c.Phase == decide.Closed && c.Upstream == "" {
+	if !c.HasLogicalSlots || c.NoStream || c.NoSlot || c.Phase == decide.Closed && c.Upstream == "" {
 		return nil
 	}
 	parameters := map[string]string{}

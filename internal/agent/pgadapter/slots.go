@@ -36,6 +36,7 @@ type SlotManager struct {
 	boundsEpoch   fsm.Epoch         // the epoch in which bounds was collected
 	bounds        map[string]uint32 // each primary slot's catalog_xmin when this standby's feedback was first seen
 	missing       []string          // the logical slots to copy at the next start
+	abandoned     []string          // the synchronized slots to remove at the next start
 	missingSince  time.Time
 	lastCopy      time.Time
 	creating      map[string]bool  // the logical slots whose creation waits for open transactions
@@ -58,11 +59,17 @@ func (m *SlotManager) ReconcileSlots(
 	}
 	idleErr := m.advanceIdleSlots(ctx, t, o)
 	v := newSlotView(t, o)
-	switch {
+	var abandoned []string
+	switch conf := m.conf.AppliedConf(); {
 	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Failover }):
 	case v.Primary:
 		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
-	case m.conf.AppliedConf().NoStream: // An archive-only standby sends no feedback, so copies of slots are useless.
+	case conf.NoStream || conf.NoSlot: // Such a standby sends no feedback, so copies of slots would only retain WAL.
+		for _, s := range v.Local {
+			if s.Synced {
+				abandoned = append(abandoned, s.Name)
+			}
+		}
 		v.Wanted = slices.Clone(v.Wanted)
 		for i := range v.Wanted {
 			v.Wanted[i].Dropped = true
@@ -75,6 +82,7 @@ func (m *SlotManager) ReconcileSlots(
 	}
 	m.mu.Lock()
 	m.databases, m.lostOnPrimary = v.Databases, v.LostOnPrimary
+	m.abandoned = abandoned
 	m.mu.Unlock()
 	if err != nil {
 		return nil, errors.Join(idleErr, err)
@@ -280,7 +288,7 @@ func (m *SlotManager) setMissing(names []string) {
 func (m *SlotManager) needsRestart(t agent.Topology) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.missing) == 0 || time.Since(m.lastCopy) < slotCopyRetryDelay {
+	if len(m.missing)+len(m.abandoned) == 0 || time.Since(m.lastCopy) < slotCopyRetryDelay {
 		return false
 	}
 	var delay time.Duration
@@ -293,6 +301,20 @@ func (m *SlotManager) needsRestart(t agent.Topology) bool {
 		}
 	}
 	return time.Since(m.missingSince) >= delay
+}
+
+// removeAbandonedSlots removes, while the server is stopped, the slots that PostgreSQL no longer synchronizes. A
+// running standby refuses to drop them.
+func (m *SlotManager) removeAbandonedSlots() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, name := range m.abandoned {
+		m.lastCopy = time.Now()
+		if err := m.pg.Slots.RemoveWhileStopped(name); err != nil {
+			m.log.Warn("could not remove an unused copy of a replication slot; will retry", "slot", name, "error", err)
+		}
+	}
+	m.abandoned = nil
 }
 
 // copyMissingSlots copies the missing slots from the primary while the server is stopped. A failure is only logged,

@@ -19,7 +19,7 @@ func collectProblems(e emitter, problems []view.Problem, isLeader bool) {
 	codes, keys := map[view.ProblemCode]bool{}, map[string]bool{}
 	for _, p := range problems {
 		// A duplicate series would fail the whole scrape.
-		if keys[p.Key()] || !isLeader && p.Code != view.ProblemNoLeader {
+		if keys[p.Key()] || !isLeader && p.Code != view.ProblemNoLeader && p.Code != view.ProblemSiteUnreachable {
 			continue
 		}
 		codes[p.Code], keys[p.Key()] = true, true

@@ -164,6 +164,9 @@ func isAlive(st view.Status) bool {
 // limit is the query parameter "lag" or, without it, the setting maximum_lag. The query parameter "mode" selects
 // whether the lag is measured at the replayed position ("apply", the default) or at the received position ("write").
 func checkStandbyReady(st view.Status, q url.Values) (bool, error) {
+	if n, ok := st.OwnNode(); ok && st.State.IsPassive(n) { // A standby site lags by design.
+		return isRunning(st) && st.Self.Report.IsFollowing(), nil
+	}
 	if _, ok := st.OwnNode(); !ok || !isRunning(st) || !st.Self.Postgres.Streaming {
 		return false, nil
 	}

@@ -243,6 +243,8 @@ func (p *pageData) newCard(g view.Group) groupCard {
 type overview struct {
 	Cards    []groupCard
 	Arbiters []memberRow
+	Sites    *view.Sites
+	SiteLoss string // what a site failover would lose; empty if it is impossible
 	Problems []view.Problem
 	Last     []changeChart
 }
@@ -266,6 +268,10 @@ func (p *pageData) buildOverview() (o overview) {
 func (p *pageData) fillOverview() {
 	o := p.buildOverview()
 	o.Problems, o.Last = p.cluster.Problems, p.buildChangeCharts(view.Changes(p.st.State), 1)
+	o.Sites = p.cluster.Sites
+	if o.Sites != nil && o.Sites.Err() == nil {
+		o.SiteLoss = o.Sites.DescribeLoss(p.st.At.UTC())
+	}
 	p.Title, p.Body = "Overview", o
 }
 

@@ -77,7 +77,7 @@ type Archiver struct {
 	listenError       string        // why the socket cannot be opened; empty if it is open
 	failure           string        // why the latest upload failed; empty if it succeeded
 	archived          fsm.Archived  // how far this primary has archived
-	repositoryPrefix  string        // changes with each major upgrade, which begins a new archive
+	repositoryPrefix  string        // changes with each major upgrade and site failover
 	backlog           pgwal.Unarchived
 	missing           missingSegment
 	missed            missingSegment // the archived segment that a restore did not find

@@ -27,6 +27,21 @@ func (a *Archiver) findStandbyStore() (store Store, canFetch bool, err error) {
 	return store, store != nil, nil
 }
 
+// findFormerStore returns the archive from before the last site failover, if this node's record shows that the file's
+// timeline was created before that failover. Otherwise it returns nil, because both sites may have used the number.
+func (a *Archiver) findFormerStore(lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) Store {
+	former := *a.cfg.State()
+	failover := former.Cluster.Sites.Failover
+	if epoch, isKnown := lineage[f.Timeline]; !isKnown || epoch.Inc >= failover.Incarnation {
+		return nil
+	}
+	former.Cluster.RepositoryPrefix = failover.FormerPrefix
+	if store, canFetch, err := a.cfg.Store(&former); canFetch && err == nil {
+		return store
+	}
+	return nil
+}
+
 // get handles a request from the restore_command of a standby.
 func (a *Archiver) get(ctx context.Context, r request) response {
 	f, err := a.parseFileName(ctx, r.Name)
@@ -40,13 +55,22 @@ func (a *Archiver) get(ctx context.Context, r request) response {
 		return response{exitFailure, err.Error()}
 	}
 	mayFetch := func() bool { return decide.MayFetchFromArchive(a.cfg.State(), a.cfg.Self, local.Promise, f) }
-	if store == nil || !canFetch || !mayFetch() ||
-		decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f) {
+	former := a.findFormerStore(local.Lineage, f)
+	// Only pg_rewind omits the restartpoint. It reads this node's own history, even where that is abandoned.
+	if r.Restart == "" && former != nil && former.Get(ctx, r.Name, to) == nil {
+		return response{}
+	}
+	// A rewind records the primary's timelines only when it has finished.
+	isUnrecorded := local.Unfinished == nil && decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f)
+	if store == nil || !canFetch || !mayFetch() || isUnrecorded {
 		return response{exitFailure, r.Name + " was not fetched: this server may not read it from the WAL archive"}
 	}
 	ctx, cancel := a.contextWhile(ctx, mayFetch) // A promotion must not wait for an archive that hangs.
 	defer cancel()
 	err = store.Get(ctx, r.Name, to)
+	if errors.Is(err, backup.ErrMissing) && former != nil && former.Get(ctx, r.Name, to) == nil {
+		err = nil
+	}
 	switch {
 	case ctx.Err() != nil:
 		return response{exitFailure, r.Name + " was not fetched: the primary or the timeline changed"}
@@ -189,4 +213,10 @@ func (a *Archiver) IsMissingWAL(lsn fsm.LSN) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.missing.isRepeated && a.missing.start <= lsn && lsn < a.missing.end
+}
+
+// IsExhausted reports whether no timeline in the archive has the segment that this standby has requested last.
+func (a *Archiver) IsExhausted() (is bool) {
+	a.withLock(func() { is = a.missing.isRepeated })
+	return is
 }

@@ -45,6 +45,9 @@ func New(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool) *Runner {
 	return jobs
 }
 
+// OpenTool returns the backup tool that the state s names for this node's server, or an error if backups are off.
+func (jobs *Runner) OpenTool(s *fsm.State) (backup.Tool, error) { return jobs.tools.requireTool(s) }
+
 // Progress returns the progress of the running backup or restore, or nil if none is running.
 func (jobs *Runner) Progress() *progress.Stats { return jobs.progress.Load() }
 

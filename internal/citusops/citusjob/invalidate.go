@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/internal/agent"
@@ -63,7 +65,13 @@ func (p *AddressInvalidator) invalidateAddresses(ctx context.Context) error {
 		if err == nil {
 			// Workers that have yet to be adopted keep their addresses. They were never part of the old cluster, and
 			// the leader has no other address for them.
-			err = errors.Join(citus.InvalidateAddresses(ctx, conn, s.Cluster.Origin.Awaited), conn.Close(ctx))
+			err = citus.InvalidateAddresses(ctx, conn, s.Cluster.Origin.Awaited)
+			if err == nil && s.Cluster.Sites.Failover.Incarnation > group.Sync.Confirmed.Inc {
+				err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(pgx.Tx) error {
+					return citus.AfterRestore(ctx, conn) // The slots of shard moves have stayed at the former site.
+				})
+			}
+			err = errors.Join(err, conn.Close(ctx))
 		}
 		if err != nil {
 			return fmt.Errorf("database %s: %w", database, err)

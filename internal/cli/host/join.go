@@ -19,6 +19,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
+	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
@@ -298,6 +299,9 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 				describeNode(old.Node, showsGroups),
 				strings.TrimSuffix(describeNode(cfg.Node, showsGroups), ","), old.Node.Name)
 		}
+		if cfg.Node.Site != "" && fsm.SiteNamed(cfg.Node.Site) != fsm.SiteNamed(old.Node.Site) {
+			return "", fmt.Errorf("this host is already a node of site %s", fsm.SiteNamed(old.Node.Site))
+		}
 		*cfg = old
 	}
 	return string(id.NodeID), nil
@@ -375,7 +379,7 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	n := statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	tags, _ := json.Marshal(n.Tags) // Tags always encode.
 	return transport.JoinRequest{
-		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone,
+		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone, Site: string(n.Site),
 		Tags: tags, Version: version.Number, Commands: fsm.Protocol,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
@@ -384,9 +388,7 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	}, err
 }
 
-// setOldRaftLogAside renames the Raft directory if it dates from before the last disaster recovery of the cluster
-// state. Each such recovery starts a new Raft log with a higher incarnation number. The old log names the former
-// voters, so two nodes that kept it could elect each other and overwrite the recovered state.
+// setOldRaftLogAside sets the Raft log aside if it dates from before the last disaster recovery of the cluster state.
 func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) error {
 	if !dir.Exists() {
 		return nil
@@ -395,12 +397,7 @@ func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) er
 	if err != nil || id.Incarnation == incarnation {
 		return err
 	}
-	aside := fmt.Sprintf("%s.incarnation-%d-%s", raftDir, id.Incarnation, time.Now().UTC().Format("20060102T150405"))
-	if err := os.Rename(raftDir, aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("could not rename the Raft directory from before 'matriarch recover' "+
-			"(incarnation %d): %w", id.Incarnation, err)
-	}
-	return nil
+	return consensus.SetAsideIncarnation(raftDir, id.Incarnation)
 }
 
 // applyJoinResponse copies the cluster's access settings into cfg, and writes the certificates, secrets and peers to

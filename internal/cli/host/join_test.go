@@ -25,7 +25,7 @@ func TestOldRaftLogIsRenamed(t *testing.T) {
 		}
 	}
 	listRenamed := func() []string {
-		found, err := filepath.Glob(raft + ".incarnation-*/raft.db")
+		found, err := filepath.Glob(raft + "/incarnation-*/raft.db")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,7 +44,7 @@ func TestOldRaftLogIsRenamed(t *testing.T) {
 	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(listRenamed()) != 1 {
 		t.Fatalf("a join into incarnation 2: %v %v", err, listRenamed())
 	}
-	if _, err := os.Stat(raft); !os.IsNotExist(err) {
+	if _, err := os.Stat(raft + "/raft.db"); !os.IsNotExist(err) {
 		t.Errorf("the old log is still in place: %v", err)
 	}
 	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(listRenamed()) != 1 {

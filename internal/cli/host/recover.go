@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/site"
 	"matriarch/internal/view"
 )
 
@@ -32,6 +33,7 @@ func recoverCommand(f *cmdutil.Factory) *cli.Command {
 		Flags: []cli.Flag{
 			cmdutil.BoolFlag("dry-run", "show this node's copy of the cluster state, and change nothing"),
 			cmdutil.StringFlag("confirm", "confirm with this node's `NAME`, instead of typing it at the prompt"),
+			cmdutil.BoolFlag("activate-site", "make this standby site active, without the checks of a site failover"),
 		},
 		Before: cmdutil.RefuseContext,
 		Action: f.Action(recoverNode),
@@ -63,6 +65,10 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	fmt.Fprintf(f.Out, "cluster %s as last seen by %s: Raft term %d, index %d, incarnation %d\n",
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))
+	if own := s.Nodes[id.NodeID].Site; own != s.Cluster.Sites.Active && !c.Bool("activate-site") {
+		return fmt.Errorf("node %s is at the standby site %s: nothing was changed; use 'matriarch site failover', "+
+			"or see 'matriarch runbook site-lost'", id.Name, own)
+	}
 	newest, err := findNewestIncarnation(f, dir, id, s)
 	if err == nil {
 		err = stopRecoveryIfDryRun(f, id.Name, newest+1)
@@ -118,7 +124,12 @@ func findNewestIncarnation(f *cmdutil.Factory, dir statedir.Dir, id statedir.Ide
 			"too.\nTo join it instead, %s\n",
 			by.Incarnation, by.Node, view.RejoinHint(by))
 	}
-	return max(id.Incarnation, by.Incarnation), nil
+	newest := max(id.Incarnation, by.Incarnation)
+	if own := s.Nodes[id.NodeID].Site; own != s.Cluster.Sites.Active {
+		fmt.Fprintf(f.Err, "warning: the standby site %s becomes active, and recent commits are lost\n", own)
+		newest += 2 * site.IncarnationStep // An interrupted site failover may have used the numbers in between.
+	}
+	return newest, nil
 }
 
 // stepsAfterRecovery lists what the operator must do after a recovery of the cluster state. It is a format string that

@@ -29,6 +29,7 @@ func connectionFlags() []cli.Flag {
 		cmdutil.GroupFlag("with Citus, connect to group `G`"),
 		cmdutil.BoolFlag("standby", "connect to a standby, or to the primary if there is none"),
 		cmdutil.StringFlag("node", "connect to the server of this `NODE`, whatever its role"),
+		cmdutil.StringFlag("site", "use the nodes of this `SITE` (default: the active site)"),
 	}
 }
 
@@ -85,7 +86,16 @@ func buildConninfo(
 	c *cli.Context, f *cmdutil.Factory, st view.Status, database string, usesProxies bool,
 ) (pgformat.Conninfo, error) {
 	id := cmdutil.GroupOrFirst(c, st.State)
-	servers := slices.DeleteFunc(st.State.Members(id), st.IsUnfenced)
+	// After a site failover, the addresses of both sites could lead to two primaries.
+	servers := slices.DeleteFunc(st.State.Members(id), func(n fsm.Node) bool {
+		if c.IsSet("site") {
+			return st.IsUnfenced(n) || n.Site.String() != c.String("site")
+		}
+		return st.IsUnfenced(n) || st.State.IsPassive(n)
+	})
+	if c.IsSet("site") && len(servers) == 0 {
+		return nil, st.State.Label(id).Errorf("{group} has no server at site %s", c.String("site"))
+	}
 	if name := c.String("node"); name != "" {
 		if c.IsSet("group") || c.Bool("standby") {
 			return nil, cmdutil.Usagef("cannot use --node with --group or --standby")

@@ -144,6 +144,9 @@ func DescribeOperations(cluster view.Cluster, g view.Group) (out []string) {
 // ControlPlane prints the state of Raft and of the Citus metadata.
 func ControlPlane(w tty.Stream, cluster view.Cluster) {
 	w.PlainItem("Raft: ", raftText(cluster.Raft))
+	if s := cluster.Sites; s != nil {
+		w.PlainItem("Standby site: ", s.Standby+" ("+strings.Join(s.StandbyNodes, ", ")+")")
+	}
 	if cluster.Metadata != nil && cluster.Metadata.Synced && !cluster.Summary.Stale && !cluster.ContradictsMetadata() {
 		w.Linef("Citus metadata: %s, checked %s ago", cluster.Metadata.Verdict(), Age(cluster.At, cluster.Metadata.At))
 	}

@@ -46,7 +46,7 @@ func (pr *Prober) Probe(ctx context.Context, primary fsm.NodeID) (decide.Probe, 
 	if !known {
 		return decide.Probe{}, errors.New("could not probe the primary: it is not a node of this cluster")
 	}
-	port := func(ctx context.Context) error { return sendSSLRequest(ctx, pr.Listen, p.Postgres) }
+	port := func(ctx context.Context) error { return SendSSLRequest(ctx, pr.Listen, p.Postgres) }
 	return checkPrimary(ctx, withSecondAttempt(port), func(ctx context.Context) (ago time.Duration, streams bool) {
 		rec := pr.PG.Monitor.Observe(ctx).Receiver
 		// An upstream standby sends messages even if the primary is dead.
@@ -98,8 +98,8 @@ func withSecondAttempt(tryPort func(context.Context) error) func(context.Context
 	}
 }
 
-// sendSSLRequest sends an SSLRequest message, which a PostgreSQL backend answers with one byte.
-func sendSSLRequest(ctx context.Context, from, addr string) error {
+// SendSSLRequest sends an SSLRequest message, which a PostgreSQL backend answers with one byte.
+func SendSSLRequest(ctx context.Context, from, addr string) error {
 	var d net.Dialer
 	if ip := transport.SourceOf(from); ip != nil {
 		d.LocalAddr = &net.TCPAddr{IP: ip}

@@ -31,6 +31,7 @@ type Environment struct {
 	Host         string // the entry of Peers.Hosts that begins with Name
 	Group        fsm.GroupID
 	Zone         string
+	Site         string
 	UsesCitus    bool
 	ClientNames  []string // further host names under which clients reach the node
 	Database     string
@@ -69,6 +70,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 	shortName, _, _ := strings.Cut(hostname, ".")
 	e := Environment{
 		Peers: v.readPeers(), Name: cmp.Or(v.read("NAME"), shortName), Zone: shortenZone(v.read("ZONE")),
+		Site:      v.read("SITE"),
 		UsesCitus: v.readChoice("CITUS", "true", "false") == "true", ClientNames: splitList(v.read("CLIENT_NAMES")),
 		Database: cmp.Or(v.read("DATABASE"), "app"), Declaration: v.readDeclaration(),
 		WALVolume: Volume(v.read("WAL_VOLUME")), environ: environ,

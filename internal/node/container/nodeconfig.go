@@ -50,6 +50,7 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	cfg.Node.Name = e.Name
 	cfg.Node.Group = int(e.Group)
 	cfg.Node.Zone = e.Zone
+	cfg.Node.Site = e.Site
 	cfg.Citus.Enabled = e.UsesCitus
 	cfg.StateDir, cfg.Log = string(v.stateDir()), config.Log{Level: e.LogLevel, Format: e.LogFormat}
 	cfg.Advertise, cfg.API.Advertise = e.Host+":"+peerPort, e.Host+":"+apiPort

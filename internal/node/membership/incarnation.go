@@ -14,13 +14,15 @@ func (m *Member) Superseded() *fsm.Superseded { return m.superseded.Load() }
 
 // OnNewerIncarnation is called when a TLS handshake shows that a peer has a higher incarnation number than this node.
 // That number counts the cluster's disaster recoveries, so the cluster was recovered without this node. If the peer is
-// a known database node, this node goes out of service. The method does not block.
+// a known database node, this node goes out of service, unless Follow takes it along. The method does not block.
 func (m *Member) OnNewerIncarnation(peer transport.Peer, incarnation uint64) {
 	if !m.Env.IsRaftOpen.Load() {
 		return // Both sides keep dialing, so another handshake follows.
 	}
-	if member, ok := maySupersede(m.Env.Consensus.NewestState(), fsm.NodeID(peer.NodeID)); ok {
-		m.Supersede(fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer, ID: member.ID})
+	member, isTrusted := maySupersede(m.Env.Consensus.NewestState(), fsm.NodeID(peer.NodeID))
+	by := fsm.Superseded{Incarnation: incarnation, Node: member.Name, Address: member.Peer, ID: member.ID}
+	if isTrusted && (by.Validate(m.Env.Self.Incarnation) != nil || m.Follow == nil || !m.Follow(incarnation)) {
+		m.Supersede(by)
 	}
 }
 

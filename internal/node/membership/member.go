@@ -20,6 +20,8 @@ import (
 // cluster.
 type Member struct {
 	Env *env.Env
+	// Follow reports whether the node enters a newer incarnation by itself. It must not block, and may be nil.
+	Follow func(incarnation uint64) bool
 
 	changed poll.Signal // wakes MaintainRecords
 	leaving atomic.Bool // The node is about to stop, so no commit should wait for it.

@@ -3,6 +3,7 @@ package statedir
 import (
 	"fmt"
 
+	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/util/errlist"
 )
@@ -15,12 +16,14 @@ type FixedKeys struct {
 	Citus           bool   `json:"citus"`
 	Superuser       string `json:"superuser"`
 	ReplicationUser string `json:"replication_user"`
+
+	Site fsm.Site `json:"site,omitempty"`
 }
 
 // FixedKeysOf returns the fixed keys of a configuration.
 func FixedKeysOf(cfg config.Config) FixedKeys {
 	return FixedKeys{
-		Arbiter: cfg.Node.Arbiter, Group: cfg.Node.Group, Citus: cfg.Citus.Enabled,
+		Arbiter: cfg.Node.Arbiter, Group: cfg.Node.Group, Citus: cfg.Citus.Enabled, Site: fsm.SiteNamed(cfg.Node.Site),
 		Superuser: cfg.PostgreSQL.Superuser, ReplicationUser: cfg.PostgreSQL.ReplicationUser,
 	}
 }
@@ -40,6 +43,7 @@ func (k FixedKeys) CheckUnchanged(cfg config.Config) error {
 	}
 	compare("node.arbiter", k.Arbiter, cfg.Node.Arbiter)
 	compare("node.group", k.Group, cfg.Node.Group)
+	compare("node.site", k.Site, fsm.SiteNamed(cfg.Node.Site))
 	compare("citus.enabled", k.Citus, cfg.Citus.Enabled)
 	compare("postgresql.superuser", k.Superuser, cfg.PostgreSQL.Superuser)
 	compare("postgresql.replication_user", k.ReplicationUser, cfg.PostgreSQL.ReplicationUser)

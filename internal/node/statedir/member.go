@@ -18,6 +18,7 @@ func Member(cfg config.Config, id fsm.NodeID) fsm.Node {
 	n := fsm.Node{
 		ID: id, Name: cfg.Node.Name, Group: fsm.NoGroup, Peer: cfg.Advertise, API: cfg.API.Advertise,
 		Zone: cfg.Node.Zone, Version: version.Number, Protocol: fsm.Protocol, Tags: fsm.Tags{User: t.User},
+		Site: fsm.SiteNamed(cfg.Node.Site),
 	}
 	if cfg.Node.Arbiter {
 		return n

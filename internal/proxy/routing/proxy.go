@@ -39,6 +39,7 @@ func Open(
 		return f.Active || f.PledgeLeft > 0
 	}
 	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
+	r.site = fsm.SiteNamed(e.Config.Node.Site)
 	certificates := &certificateReader{env: e, pg: pg}
 	r.readCertificates = certificates.read
 	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{

@@ -47,6 +47,7 @@ type targets struct {
 	isFailsafeActive func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
 	readCertificates func(*fsm.State) proxy.CertificateFiles
 	standby          config.ProxyStandby
+	site             fsm.Site // Readers go to the standby site only from there.
 	wake             chan struct{}
 
 	mu      sync.Mutex
@@ -233,7 +234,7 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
 		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open &&
 			!s.EffectiveTags(n).NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] &&
-			!s.HasCitusMismatch(g.ID, n.Report)
+			!s.HasCitusMismatch(g.ID, n.Report) && (!s.IsPassive(n) || n.Site == ts.site)
 		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
 	}
 	return out

@@ -108,7 +108,7 @@ func newJoinCommand(r transport.JoinRequest) fsm.Join {
 	return fsm.Join{Token: r.TokenID, Adopted: adopted, Node: fsm.Node{
 		ID: fsm.NodeID(r.NodeID), Name: r.Name, Group: fsm.GroupID(r.Group),
 		Peer: r.Addresses.Peer, Postgres: r.Addresses.PG, API: r.Addresses.API, SourceIPs: r.Addresses.SourceIPs,
-		Zone: r.Zone, Tags: tags, Version: r.Version, Protocol: r.Commands,
+		Zone: r.Zone, Site: fsm.Site(r.Site), Tags: tags, Version: r.Version, Protocol: r.Commands,
 	}}
 }
 
@@ -304,6 +304,10 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 			out.Warnings = append(out.Warnings, fmt.Sprintf("unlike the coordinator, group %d is not strict: once it "+
 				"has a standby, run 'matriarch config set --group %[1]d strict=true'", g))
 		}
+	}
+	if site := fsm.Site(r.Site); site != s.Cluster.Sites.Active {
+		out.Warnings = append(out.Warnings, fmt.Sprintf("%s is the standby site, whose nodes are never promoted "+
+			"automatically: see 'matriarch site status'", site))
 	}
 	id := fsm.NodeID(r.NodeID)
 	out.MovesSessions = hasProxyInMoveMode(s)

@@ -286,8 +286,8 @@ func TestAdminCallCarriesOnlyUserCommands(t *testing.T) {
 	want := strings.Fields(`backup_begin config_change declaration_put
 		group_set maintenance_set node_remove node_tags_set
 		operation_drop operation_put parameters_put protocol_set restore_begin restore_move restore_test_begin
-		settings_put slot_drop slot_put slot_safe takeover_move takeover_successor_set token_drop token_put
-		upgrade_begin upgrade_fail user_drop user_put`)
+		settings_put site_move_begin site_move_end site_resume slot_drop slot_put slot_safe takeover_move
+		takeover_successor_set token_drop token_put upgrade_begin upgrade_fail user_drop user_put`)
 	var got []string
 	for _, kind := range fsm.CommandKinds() {
 		body := marshal(t, fsm.Envelope{Type: kind, Body: []byte("{}")})

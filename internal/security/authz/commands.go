@@ -53,6 +53,9 @@ var commandRules = []rpc.Rule{
 	allow[fsm.TakeoverMove](rpc.AdminLevel, "advance or undo the takeover of a Patroni cluster"),
 	allow[fsm.UpgradeBegin](rpc.AdminLevel, "start a major upgrade of PostgreSQL"),
 	allow[fsm.UpgradeFail](rpc.AdminLevel, "abort a major upgrade").AuditedAs(fsm.AuditUpgradeAbort),
+	allow[fsm.SiteMoveBegin](rpc.AdminLevel, "start a site switchover"),
+	allow[fsm.SiteMoveEnd](rpc.AdminLevel, "complete a site switchover"),
+	allow[fsm.SiteResume](rpc.AdminLevel, "confirm the active site after an outage"),
 	allow[fsm.TokenPut](rpc.AdminLevel, "create a join token").AuditedAs(fsm.AuditTokenPut),
 	allow[fsm.TokenDrop](rpc.AdminLevel, "revoke a join token").AuditedAs(fsm.AuditTokenDrop),
 	allow[fsm.UserPut](rpc.AdminLevel, "add or change a user"),
@@ -92,6 +95,7 @@ var commandRules = []rpc.Rule{
 	allowNodes[fsm.RestoreTestOver]("record the result of a restore test"),
 	allowNodes[fsm.ArchiveChecked]("record the contents of the backup repository"),
 	allowNodes[fsm.RestorePointCreated]("record a restore point"),
+	allowNodes[fsm.SiteHold]("let the standby site replay up to a restore point"),
 	allowNodes[fsm.Superseded]("stop this cluster after 'matriarch recover' has replaced it"),
 
 	// Only the Raft leader itself appends these commands. No caller can propose them.

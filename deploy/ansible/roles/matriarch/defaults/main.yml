@@ -2,6 +2,8 @@
 # The Citus group of this host (0 is the coordinator; 1, 2, 3 ... are workers), and its optional failure zone.
 matriarch_group: 0
 matriarch_zone: ""
+# The site of this host, which cannot change once it has joined. Empty means main. A second site is a standby site.
+matriarch_site: ""
 # An arbiter only votes and runs no PostgreSQL. It provides the third vote for two database hosts.
 matriarch_arbiter: false
 # The tags of this node, as in node.tags of the configuration file, for example { nofailover: true }.

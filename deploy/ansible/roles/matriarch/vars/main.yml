@@ -5,6 +5,7 @@ matriarch_host_flags: "{{ ['--name', inventory_hostname,
   '--advertise', ('[%s]:%s' if ':' in matriarch_address else '%s:%s') % (matriarch_address, matriarch_peer_port),
   '--api', '0.0.0.0:%s' % matriarch_api_port, '--state-dir', matriarch_state_dir]
   + (['--zone', matriarch_zone] if matriarch_zone | length > 0 else [])
+  + (['--site', matriarch_site] if matriarch_site | length > 0 else [])
   + (matriarch_server_flags if matriarch_server else ['--arbiter']) }}"
 matriarch_server_flags: "{{ ['--group', matriarch_group | string,
   '--pg-listen', '0.0.0.0:%s' % matriarch_postgresql_port,

@@ -1,0 +1,169 @@
+// Package siteops has the operator's procedure that moves a cluster to its standby site without losing a write. It
+// consists of ordinary switchovers, so it can be interrupted, and continued towards either site.
+package siteops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
+	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
+)
+
+const (
+	switchoverTimeout = 3 * time.Minute
+	// readyTimeout is how long the new standby site may take to become ready, in addition to two restore points.
+	readyTimeout = time.Minute
+)
+
+// CheckSwitchover returns all reasons why the cluster cannot move to a site. It changes nothing.
+func CheckSwitchover(st view.Status, to fsm.Site) error {
+	s := st.State
+	if standby, exists := s.StandbySite(); to != s.Cluster.Sites.Active && (!exists || to != standby) {
+		return ops.Refusef("the cluster has no site %s: see 'matriarch site status'", to)
+	}
+	if !st.Raft.Leads {
+		return ops.Refusef("no Raft leader answers: see 'matriarch site status'")
+	}
+	moved := s.WithActiveSite(to)
+	errs := decide.CheckStrictGroups(s, to)
+	for _, g := range listGroupsToMove(s, to) {
+		if !slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
+			_, isSilent := st.Silence(n.ID)
+			return !isSilent && n.Report.Role == fsm.RoleStandby && decide.CanBecomeCandidate(moved, g, n)
+		}) {
+			errs = append(errs, s.Label(g.ID).Errorf("{group} has no standby at site %s that can take over", to))
+		}
+	}
+	return errlist.Join(errs...)
+}
+
+// listGroupsToMove returns the groups that have no primary at the site. The coordinator is last.
+func listGroupsToMove(s *fsm.State, to fsm.Site) (groups []fsm.Group) {
+	for _, id := range slices.Backward(s.GroupIDs()) {
+		if primary, isOpen := s.Primary(id); !s.Groups[id].Lost && (!isOpen || primary.Site != to) {
+			groups = append(groups, s.Groups[id])
+		}
+	}
+	return groups
+}
+
+// SwitchOver moves all primaries to a site, and waits until the cluster no longer depends on the other site.
+func SwitchOver(ctx context.Context, r *ops.Runner, s *fsm.State, to fsm.Site) error {
+	if sites := s.Cluster.Sites; sites.Moving || sites.Active != to {
+		if err := r.Submit(ctx, fsm.SiteMoveBegin{By: r.By}); err != nil {
+			return err
+		}
+		if err := movePrimaries(ctx, r, to); err != nil {
+			return fmt.Errorf("%w; the site switchover is unfinished: repeat the command, or name the other site "+
+				"with --to", err)
+		}
+	}
+	err := await(ctx, r, func(st view.Status) error { return checkIndependent(st, to) })
+	return cmp.Or(err, ops.AwaitWrites(ctx, r, readyTimeout))
+}
+
+func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site) error {
+	for {
+		var s *fsm.State
+		var next fsm.Node
+		// All groups must be ready before the first one moves, so that queries cross the link only briefly.
+		err := await(ctx, r, func(st view.Status) (err error) {
+			s, next = st.State, fsm.Node{}
+			if s.PausesClients() {
+				return errors.New("a switchover or restart is in progress")
+			}
+			for _, g := range slices.Backward(listGroupsToMove(s, to)) {
+				if next, err = chooseCandidate(st, g, to); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		if next.ID == "" {
+			return r.Submit(ctx, fsm.SiteMoveEnd{Site: to, By: r.By})
+		}
+		options := ops.SwitchoverOptions{Candidate: next.ID, Timeout: switchoverTimeout}
+		plan, err := r.PlanSwitchover(s.Groups[next.Group], options)
+		if err != nil {
+			return err
+		}
+		res, err := plan.Run(ctx)
+		if err != nil {
+			return err
+		}
+		r.Notifyf(s.Label(next.Group).Expand("%s is the primary{ of group}; writes paused for %d ms"), next.Name,
+			res.Operation.PausedMS)
+	}
+}
+
+func chooseCandidate(st view.Status, g fsm.Group, to fsm.Site) (fsm.Node, error) {
+	if !g.IsSyncEstablished() || g.Sync.IsJoint() || g.Op != nil {
+		return fsm.Node{}, st.State.Label(g.ID).Errorf("{group} has no primary, or is changing its standbys")
+	}
+	id, err := decide.ChooseSwitchoverCandidate(st.State.WithActiveSite(to), g, "", st.SinceKeepalive, wording.Describe)
+	n := st.State.Nodes[id]
+	if err == nil && decide.MissesSlotCopies(n) {
+		err = fmt.Errorf("%s has not copied the logical replication slots yet", n.Name)
+	}
+	return n, err
+}
+
+// checkIndependent returns an error while a node outside the site votes or acknowledges commits.
+func checkIndependent(st view.Status, site fsm.Site) error {
+	for _, id := range st.State.NodeIDs() {
+		switch n := st.State.Nodes[id]; {
+		case n.Site == site:
+		case st.Raft.Suffrage[id] == fsm.Voter:
+			return fmt.Errorf("site %s still has Raft voters", n.Site)
+		case st.State.Groups[n.Group].Sync.Has(id):
+			return fmt.Errorf("site %s still has synchronous standbys", n.Site)
+		}
+	}
+	return nil
+}
+
+// AwaitReady waits until the standby site could take over. It gives up at once if waiting cannot help.
+func AwaitReady(ctx context.Context, r *ops.Runner, s *fsm.State) (notReady error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*s.Cluster.Settings.Backups.PointEvery+readyTimeout)
+	defer cancel()
+	err := await(ctx, r, func(st view.Status) error {
+		sites := view.NewSites(st)
+		notReady = sites.Err()
+		if len(sites.Warnings) > 0 || slices.ContainsFunc(st.State.StandbyNodes(), func(n fsm.Node) bool {
+			_, isSilent := st.Silence(n.ID)
+			return isSilent
+		}) {
+			return nil
+		}
+		return notReady
+	})
+	return cmp.Or(notReady, err)
+}
+
+// await shows the error of check as progress, until check accepts the Raft leader's status or ctx ends.
+func await(ctx context.Context, r *ops.Runner, check func(view.Status) error) error {
+	obstacle := errors.New("no Raft leader answers")
+	err := r.WatchCluster(ctx, func(st view.Status) (bool, error) {
+		if st.Raft.Leads {
+			obstacle = check(st)
+		}
+		if obstacle != nil {
+			r.ShowProgress(progress.Task{Name: "waiting", Stats: progress.Stats{Activity: obstacle.Error()}})
+		}
+		return obstacle == nil, nil
+	})
+	return ops.OrUnfinished(err, "stopped waiting: %v", obstacle)
+}

@@ -1,0 +1,202 @@
+package view
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/progress"
+)
+
+// maxPointAge is the age, in intervals of restore_point_every, from which the standby site counts as not ready.
+const maxPointAge = 5
+
+// Sites describes a cluster's sites, and what a site failover would do now.
+type Sites struct {
+	Active       string   `json:"active"`
+	ActiveNodes  []string `json:"active_nodes"`
+	Standby      string   `json:"standby,omitempty"` // Standby is empty if the cluster has only one site.
+	StandbyNodes []string `json:"standby_nodes,omitempty"`
+	// Obstacles say why a failover would be refused, and Warnings what else needs an operator's attention.
+	Obstacles []string `json:"obstacles,omitempty"`
+	Warnings  []string `json:"warnings,omitempty"`
+	// Point is the time of the restore point at which several groups would be promoted. Later commits would be lost.
+	Point      time.Time       `json:"point,omitzero"`
+	Candidates []SiteCandidate `json:"candidates,omitempty"`
+	// NeedsPoint means that the groups share transactions, so that a failover without Point would tear them apart.
+	NeedsPoint bool `json:"needs_point,omitempty"`
+}
+
+// SiteCandidate is a node that a site failover would promote.
+type SiteCandidate struct {
+	Group fsm.GroupID `json:"group"`
+	Name  string      `json:"name"`
+	// MissingBytes is the WAL that the node would be missing, compared with the primary's last report at ReportedAt.
+	MissingBytes int64     `json:"missing_bytes"`
+	ReportedAt   time.Time `json:"reported_at,omitzero"`
+}
+
+// DescribeSites describes the sites with the result of decide.PlanSiteFailover for the given WAL.
+func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.SiteFailover, obstacles []error) Sites {
+	v := listSites(s)
+	v.Point = plan.Point.At
+	v.NeedsPoint = s.NeedsCommonRestorePoint()
+	for _, err := range obstacles {
+		v.Obstacles = append(v.Obstacles, err.Error())
+	}
+	for _, err := range decide.CheckStrictGroups(s, fsm.SiteNamed(v.Standby)) {
+		v.Warnings = append(v.Warnings, err.Error())
+	}
+	switch b := s.Cluster.Settings.Backups; {
+	case b.Tool == "":
+		v.Warnings = append(v.Warnings, "a standby site needs a WAL archive: matriarch config set backup=pgbackrest")
+	case v.NeedsPoint && b.PointEvery == 0:
+		v.Warnings = append(v.Warnings, "a standby site needs restore points: set restore_point_every")
+	}
+	if s.Cluster.Sites.Moving {
+		v.Warnings = append(v.Warnings, "a site switchover is unfinished: matriarch site switchover --to SITE")
+	}
+	for _, id := range slices.Sorted(maps.Keys(plan.Candidates)) {
+		node, primary := plan.Candidates[id], s.Nodes[s.Groups[id].LastHolder].Report
+		missing := lagBehind(primary.Replay, cmp.Or(plan.Point.Ends[id].LSN, stored[node].End))
+		v.Candidates = append(v.Candidates, SiteCandidate{id, s.Name(node), *missing, primary.At})
+	}
+	return v
+}
+
+func listSites(s *fsm.State) Sites {
+	v := Sites{Active: s.Cluster.Sites.Active.String()}
+	for _, n := range s.Nodes {
+		if n.Site == s.Cluster.Sites.Active {
+			v.ActiveNodes = append(v.ActiveNodes, n.Name)
+		} else {
+			v.Standby = n.Site.String()
+			v.StandbyNodes = append(v.StandbyNodes, n.Name)
+		}
+	}
+	slices.Sort(v.ActiveNodes)
+	slices.Sort(v.StandbyNodes)
+	return v
+}
+
+// NewSites describes the sites from the nodes' reports.
+func NewSites(st Status) Sites {
+	s, v := st.State, listSites(st.State)
+	switch {
+	case v.Standby == "":
+		v.Obstacles = []string{"the cluster has no standby site: add one with 'matriarch join --site NAME'"}
+		return v
+	case st.Superseded != nil:
+		v.Obstacles = []string{"this node's cluster has been replaced: see 'matriarch status'"}
+		return v
+	case !st.Raft.Leads:
+		v.Obstacles = []string{"no Raft leader answers: run 'matriarch site status' on a database node of " + v.Standby}
+		return v
+	}
+	stored := map[fsm.NodeID]fsm.StoredWAL{}
+	var promised []error
+	for _, n := range s.StandbyNodes() {
+		if _, isSilent := st.Silence(n.ID); !isSilent {
+			stored[n.ID] = findReportedWAL(s, n)
+		}
+		if c := n.Report.Conditions.Find(fsm.SitePromised); c.Code != "" {
+			promised = []error{fmt.Errorf("%s: %s", n.Name, wording.Describe(c))}
+		}
+	}
+	plan, obstacles := decide.PlanSiteFailover(s, stored, false)
+	v = DescribeSites(s, stored, plan, append(obstacles, promised...))
+	maxAge := max(maxPointAge*s.Cluster.Settings.Backups.PointEvery, 2*time.Minute)
+	if age := st.At.Sub(v.Point); !v.Point.IsZero() && age > maxAge {
+		v.Warnings = append(v.Warnings, "its newest restore point is "+Span(age)+" old")
+	}
+	if !v.NeedsPoint && len(v.Candidates) > 0 && v.Candidates[0].MissingBytes > lagLimit {
+		v.Warnings = append(v.Warnings, fmt.Sprintf("it is more than %d MB behind", lagLimit>>20))
+	}
+	return v
+}
+
+// findReportedWAL returns the WAL of a node that follows its primary, and otherwise the zero value.
+func findReportedWAL(s *fsm.State, n fsm.Node) fsm.StoredWAL {
+	if r := n.Report; !s.IsHeld(n) && r.IsFollowing() {
+		end := max(r.Receive, r.Replay)
+		return fsm.StoredWAL{Timeline: r.Timeline, Released: end, End: end}
+	}
+	return n.Report.Stored
+}
+
+// Err returns the obstacles as one error, or nil if a site failover would work.
+func (v Sites) Err() error {
+	if len(v.Obstacles) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(v.Obstacles, "; "))
+}
+
+// ListFaults returns why the standby site is not ready. It is empty for a site that is ready.
+func (v Sites) ListFaults() []string { return slices.Concat(v.Obstacles, v.Warnings) }
+
+// LosesMoreThan reports whether this failover would lose commits that an earlier plan would have kept.
+func (v Sites) LosesMoreThan(earlier Sites) bool {
+	return v.Point.Before(earlier.Point) || !slices.EqualFunc(v.Candidates, earlier.Candidates,
+		func(now, then SiteCandidate) bool { return now.MissingBytes <= then.MissingBytes })
+}
+
+// DescribeLoss says which commits a site failover loses. It shows times in the zone of now.
+func (v Sites) DescribeLoss(now time.Time) string {
+	format := func(t time.Time) string {
+		return t.In(now.Location()).Format(time.DateTime+" MST") + " (" + Span(max(now.Sub(t), 0)) + " ago)"
+	}
+	if !v.Point.IsZero() {
+		return "the commits after " + format(v.Point)
+	}
+	var parts []string
+	for _, c := range v.Candidates {
+		parts = append(parts, c.Group.Label(len(v.Candidates) > 1).Sprintf("%s of WAL{ in group}, and possibly "+
+			"commits after the primary's last report at %s", progress.Size(c.MissingBytes), format(c.ReportedAt)))
+	}
+	return strings.Join(parts, "; ") + when(v.NeedsPoint, "; distributed transactions may be torn apart")
+}
+
+// JoinCandidates names the nodes that a site failover promotes.
+func (v Sites) JoinCandidates() string {
+	var names []string
+	for _, c := range v.Candidates {
+		names = append(names, c.Name)
+	}
+	return strings.Join(names, ", ")
+}
+
+// isCutFromActiveSite reports whether the answering node is at the standby site, and has no Raft leader.
+func (st Status) isCutFromActiveSite() bool {
+	n, isMember := st.OwnNode()
+	return isMember && st.Raft.Leader == "" && n.Site != st.State.Cluster.Sites.Active
+}
+
+// checkSites reports a standby site that is not ready. It also corrects the problems whose advice assumes one site.
+func (f *problemFinder) checkSites() {
+	v := f.cluster.Sites
+	switch {
+	case v == nil || f.st.Superseded != nil:
+		return
+	case f.st.isCutFromActiveSite(): // The other problems follow from this one, and 'recover' would be harmful.
+		f.found = nil
+		p := f.addForCluster(ProblemSiteUnreachable, "%s cannot reach the active site %s", f.st.Name, v.Active)
+		p.Since = f.timeAgo(f.st.Raft.LastContact)
+	case f.st.Raft.Leads && len(v.ListFaults()) > 0:
+		f.addForCluster(problemSiteNotReady, "the standby site %s is not ready", v.Standby).
+			withDetail(strings.Join(v.ListFaults(), "; "))
+	}
+	for _, p := range f.found {
+		if p.Code == "no-primary" && f.st.State.Cluster.Sites.Unconfirmed {
+			p.Reaction = "waits for site " + v.Standby + ", which may have taken over while this site was down"
+			p.Step = NextStep{"restore the link, or only if that site has not taken over", "matriarch site resume"}
+		}
+	}
+}
