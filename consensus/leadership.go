@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,6 +99,10 @@ func (l Leadership) LastKeepalive(id fsm.NodeID) (ReceivedKeepalive, bool) {
 // false, so Raft queues no observation.
 func (n *Node) observeLeader(o *raft.Observation) bool {
 	if l, ok := o.Data.(raft.LeaderObservation); ok && l.LeaderID != "" {
+		lostAt := n.leaderLostAt.Swap(nil)
+		if n.outageEndedAt.Load() == nil || lostAt != nil && time.Since(*lostAt) > n.State().Cluster.Settings.TTL {
+			n.outageEndedAt.Store(new(time.Now()))
+		}
 		if id := fsm.NodeID(l.LeaderID); id != n.cfg.ID {
 			n.formerLeader.Store(&id)
 			n.hasKnownLeader.Store(true)
@@ -179,6 +184,7 @@ func (n *Node) lead(ctx context.Context, rf *raft.Raft, termNumber uint64) {
 // beginTerm prepares a newly elected leader. It waits for a Raft barrier, after which the local state includes
 // everything committed in earlier terms. It returns nil if that fails or if leadership was lost meanwhile.
 func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() bool) *term {
+	electedAt := time.Now()
 	if err := rf.Barrier(barrierTimeout).Error(); err != nil || !stillLeads() {
 		if err != nil {
 			n.cfg.Log.Debug("new Raft leader could not confirm that it has applied all earlier log entries",
@@ -198,7 +204,7 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 			"again with 'matriarch join'",
 			"incarnation", inc)
 	}
-	if n.isStartingCold() {
+	if n.isStartingCold(electedAt) {
 		if o := awaitOutcome(rf.ApplyLog(newEntry(encode(fsm.ColdStart{}), termNumber), barrierTimeout)); o.err != nil {
 			n.cfg.Log.Debug("could not record that the cluster has just started", "term", termNumber, "error", o.err)
 			return nil
@@ -211,11 +217,12 @@ func (n *Node) beginTerm(rf *raft.Raft, termNumber uint64, stillLeads func() boo
 	return newTerm(n, rf, termNumber)
 }
 
-// isStartingCold reports whether a new leader must record an fsm.ColdStart.
-func (n *Node) isStartingCold() bool {
-	s, lostAt := n.State(), n.leaderLostAt.Load()
+// isStartingCold reports whether a new leader must record an fsm.ColdStart. With a standby site, every leader does so
+// for a while after an outage, because the first one may have failed before it could.
+func (n *Node) isStartingCold(electedAt time.Time) bool {
+	s, outageEnd := n.State(), cmp.Or(n.outageEndedAt.Load(), &electedAt)
 	_, hasStandbySite := s.StandbySite()
-	return !n.hasKnownLeader.Load() || hasStandbySite && lostAt != nil && time.Since(*lostAt) > s.Cluster.Settings.TTL
+	return !n.hasKnownLeader.Load() || hasStandbySite && electedAt.Sub(*outageEnd) < s.Cluster.Settings.TTL
 }
 
 // transferBeforeStop transfers leadership before this node stops, which spares the others an election timeout.

@@ -110,7 +110,8 @@ type Node struct {
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 
 	hasKnownLeader atomic.Bool               // This node has followed a leader, or has led, since it started.
-	leaderLostAt   atomic.Pointer[time.Time] // when this node last stopped following or leading
+	leaderLostAt   atomic.Pointer[time.Time] // nil while this node follows or leads
+	outageEndedAt  atomic.Pointer[time.Time] // when this node saw its first leader, or the first after a lease TTL
 }
 
 // Open opens the Raft log and snapshots in cfg.Dir and returns a Node that is not running yet. Its errors name the

@@ -52,6 +52,7 @@ var activityCases = map[Activity]activityCase{
 		s.Cluster.Upgrade.Phase = UpgradePreparing
 	}},
 	ActivityConversion:       {letter: "n"},
+	ActivitySiteMove:         {letter: "w", run: func(s *State, _ GroupID) { s.Cluster.Sites.Moving = true }},
 	ActivityReinit:           {letter: "i"},
 	ActivityCARotation:       {letter: "a"},
 	ActivityPasswordRotation: {letter: "p"},
@@ -75,7 +76,8 @@ func TestAllPairsOfActivities(t *testing.T) {
 		ActivityAdoption:         {"", ""},
 		ActivityCitusUpgrade:     {"bmtuog", "bmtuog"},
 		ActivityCARotation:       {"", ""},
-		ActivityMajorUpgrade:     {"srflbmtuocg", "srflbmtuocg"},
+		ActivityMajorUpgrade:     {"srflbmtuocgw", "srflbmtuocgw"},
+		ActivitySiteMove:         {"bmtucg", "bmtucg"},
 		ActivityConversion:       {"srfbmtug", "btug"},
 		ActivityPasswordRotation: {"tuog", "tuog"},
 		ActivityShardMove:        {"srbtucog", "srbtucog"},

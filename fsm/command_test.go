@@ -197,6 +197,10 @@ func everyCommand() []Command {
 		},
 		UpgradeAdvance{ID: "u", Phase: UpgradePreparing, Target: NewCluster{SystemID: "2", InitDB: []string{"-k"}}},
 		UpgradeFail{ID: "u", Reason: ReasonUpgradeCancelled.With(), InAnalyze: true},
+		SiteMoveBegin{By: UserAuthor("me")},
+		SiteMoveEnd{Site: "b", By: UserAuthor("me")},
+		SiteResume{By: UserAuthor("me")},
+		SiteHold{End: WALPosition{Timeline: 2, Epoch: ep(1), LSN: 1 << 24}},
 	}
 }
 

@@ -65,7 +65,7 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	}
 	node := g.Lease.Holder
 	for _, n := range slices.Backward(e.Members(c.Group)) {
-		if n.ID != g.Lease.Holder && n.Report.State == StateStreaming {
+		if n.ID != g.Lease.Holder && n.Report.State == StateStreaming && !e.IsPassive(n) {
 			node = n.ID
 			break
 		}

@@ -61,7 +61,7 @@ type SiteFailover struct {
 // StoredWAL describes the WAL that a standby has on its own disk. The standby can be promoted at any segment boundary
 // from Released to End.
 type StoredWAL struct {
-	Released LSN      `json:"released"` // PostgreSQL has the WAL up to this position.
+	Released LSN      `json:"released"` // PostgreSQL has at least the WAL up to this position.
 	End      LSN      `json:"end"`      // The spool has the WAL from Released up to this position.
 	Timeline Timeline `json:"timeline"` // Timeline is the timeline at End.
 }
@@ -106,11 +106,11 @@ func (s *State) addSiteTags(n Node, tags Tags) Tags {
 	if s.IsPassive(n) {
 		tags.NoFailover = true
 		tags.NoSync = true
+		tags.NoLoadBalance = tags.NoLoadBalance || s.NeedsCommonRestorePoint()
 		tags.NoSlot = !s.Groups[n.Group].Sync.Has(n.ID)
 	}
 	if s.IsHeld(n) {
 		tags.NoStream = true
-		tags.NoLoadBalance = true
 		tags.ReplicateFrom = ""
 	}
 	return tags
@@ -142,6 +142,23 @@ func (g Group) HasInHistory(tl Timeline, endLSN LSN) bool {
 func (s *State) NeedsSitePoints() bool {
 	_, hasStandbySite := s.StandbySite()
 	return hasStandbySite && !s.Cluster.Sites.Moving && s.NeedsCommonRestorePoint()
+}
+
+// FailsOverAtPoint reports whether a site failover is consistent only at a point. That outlasts the retirement of the
+// last worker, until the coordinator's standbys have caught up and so have that worker's shards.
+func (s *State) FailsOverAtPoint() bool {
+	return s.NeedsCommonRestorePoint() || len(s.Cluster.Sites.Hold.Ends)+len(s.Cluster.Sites.Pending) > 0
+}
+
+// FindFormerArchive returns a copy of the state with the backup names from before the last site failover. It returns
+// nil unless a timeline of the given epoch was created before that failover; both sites may have used later numbers.
+func (s *State) FindFormerArchive(timelineEpoch Epoch) *State {
+	former, failover := *s, s.Cluster.Sites.Failover
+	if timelineEpoch.Inc >= failover.Incarnation {
+		return nil
+	}
+	former.Cluster.RepositoryPrefix = failover.FormerPrefix
+	return &former
 }
 
 const maxPendingPoints = 16
@@ -178,7 +195,7 @@ func clearSitePoints(e transition) {
 	e.Cluster.Sites.Pending = nil
 }
 
-// SiteHold is the command that advances Sites.Hold to a pending point.
+// SiteHold is the command that advances Sites.Hold to a pending point. With only one group left, it clears all points.
 type SiteHold struct {
 	End WALPosition `json:"end"` // End identifies the point by its position in the coordinator's WAL.
 }
@@ -187,6 +204,10 @@ type SiteHold struct {
 func (SiteHold) Kind() string { return "site_hold" }
 
 func (c SiteHold) apply(e transition) Result {
+	if c == (SiteHold{}) && !e.NeedsCommonRestorePoint() {
+		clearSitePoints(e)
+		return done
+	}
 	sites := &e.Cluster.Sites
 	i := slices.IndexFunc(sites.Pending, func(p SitePoint) bool { return p.Ends[0] == c.End })
 	if i < 0 {
@@ -297,7 +318,8 @@ func activateSite(e transition, site Site, failover SiteFailover) {
 		e.store(g, Event{Kind: EventSiteFailover, Subject: site.String(), By: failover.By})
 		if to := failover.Candidates[id]; to != "" {
 			name := fmt.Sprintf("site-%d", failover.Incarnation)
-			beginOperation(e, g, Operation{ID: name, Kind: Failover, To: to, Trust: true, By: failover.By, At: e.at})
+			g.Op = &Operation{ID: name, Kind: Failover, To: to, Trust: true, By: failover.By, At: e.at}
+			e.store(g, Event{Kind: EventOperationBegun, Operation: Failover, Node: to, By: failover.By})
 		}
 		// Waiting for this lease would prove nothing, because a surviving former site renews it.
 		if g.HasHolder() && e.Nodes[g.Lease.Holder].Site != site {

@@ -164,6 +164,12 @@ var clusterExamples = []struct {
 	},
 	{"a restore", "C060", election(edit(restored)), ""},
 	{"a major upgrade", "C065", election(func(v *GroupView) { v.State.Cluster.Upgrade = stoppingUpgrade("") }), ""},
+	{"a cold site", "C225", election(func(v *GroupView) { v.State.Cluster.Sites.Unconfirmed = true }), ""},
+	{"beyond the point of a site failover", "C390", election(
+		recruits(rec("a", 300), rec("b", 300), rec("c", 300)), func(v *GroupView) {
+			point := fsm.SitePoint{Ends: map[fsm.GroupID]fsm.WALPosition{0: {LSN: 200}}}
+			v.State.Cluster.Sites.Failover = fsm.SiteFailover{Incarnation: 11, Point: point}
+		}), ""},
 	{"a new group", "C100", election(edit(func(g *fsm.Group) { *g = fsm.Group{} })), "ClaimGroup{Node:a}"},
 	{"the node chosen for initdb died", "C100", election(claimedByA, silent(time.Hour)), "ClaimGroup{Node:b}"},
 	{

@@ -41,6 +41,9 @@ func MaintainSites(s *fsm.State, live map[fsm.NodeID]fsm.Report, now time.Time) 
 	if s.Cluster.Sites.Unconfirmed && s.Cluster.Superseded.Incarnation == 0 && isSiteConfirmed(s, live) {
 		commands = append(commands, fsm.SiteResume{By: fsm.Author{Kind: fsm.AuthorMatriarch}})
 	}
+	if s.FailsOverAtPoint() && !s.NeedsCommonRestorePoint() && haveCoordinatorsCaughtUp(s, live) {
+		return append(commands, fsm.SiteHold{})
+	}
 	for _, p := range slices.Backward(s.Cluster.Sites.Pending) {
 		if s.IsUsablePoint(p) && isPointStored(s, p, live, now) {
 			return append(commands, fsm.SiteHold{End: p.Ends[0]})
@@ -67,6 +70,15 @@ func isSiteConfirmed(s *fsm.State, live map[fsm.NodeID]fsm.Report) bool {
 	return 2*unbound >= len(nodes)
 }
 
+// haveCoordinatorsCaughtUp reports whether the standby site has received all WAL that the coordinator has reported.
+func haveCoordinatorsCaughtUp(s *fsm.State, live map[fsm.NodeID]fsm.Report) bool {
+	site, _ := s.StandbySite()
+	primary, isOpen := s.Primary(0)
+	return isOpen && !slices.ContainsFunc(ListPromotable(s, site, 0), func(n fsm.Node) bool {
+		return s.IsPassive(n) && live[n.ID].Receive < primary.Report.Replay
+	})
+}
+
 // isPointStored reports whether each group of the standby site has the WAL up to a point on a promotable member. Until
 // maxHoldDelay has passed, all other members that are fetching WAL must have it too.
 func isPointStored(s *fsm.State, p fsm.SitePoint, live map[fsm.NodeID]fsm.Report, now time.Time) bool {
@@ -84,7 +96,7 @@ func isPointStored(s *fsm.State, p fsm.SitePoint, live map[fsm.NodeID]fsm.Report
 }
 
 func reaches(g fsm.Group, wal fsm.StoredWAL, end fsm.LSN) bool {
-	return wal.End >= end && g.HasInHistory(wal.Timeline, wal.End)
+	return wal.End >= end && g.HasInHistory(wal.Timeline, end)
 }
 
 // ListPromotable returns the members of a group that could become primary if their site were active.
@@ -124,7 +136,7 @@ func PlanSiteFailover(
 			errs = append(errs, s.Label(id).Errorf("{group} has no member at site %s that can be promoted", site))
 		}
 	}
-	if len(errs) > 0 || !s.NeedsCommonRestorePoint() {
+	if len(errs) > 0 || !s.FailsOverAtPoint() {
 		return plan, errs
 	}
 	for _, p := range slices.Backward(append([]fsm.SitePoint{s.Cluster.Sites.Hold}, s.Cluster.Sites.Pending...)) {

@@ -45,7 +45,7 @@ func RouteOf(v View) Route {
 
 // chooseRelay returns the standby from which this node can cascade, as named by the node's replicatefrom tag. If that
 // standby is unusable, the second result says why the node streams from the primary instead. Both results are empty if
-// the tag is not set or names the primary.
+// the tag is not set, or names the primary or a node of another site.
 func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	name := f.State.EffectiveTags(f.Node).ReplicateFrom
 	if name == "" {
@@ -55,7 +55,7 @@ func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 	switch {
 	case !known:
 		return "", fsm.RelayUnknown.With()
-	case n.ID == f.Group.Lease.Holder:
+	case n.ID == f.Group.Lease.Holder, n.Site != f.Node.Site:
 		return "", fsm.Condition{}
 	case f.isInRelayCycle():
 		return "", fsm.RelayCycle.With()

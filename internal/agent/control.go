@@ -144,7 +144,8 @@ func (t Topology) Downstream() (ids []fsm.NodeID) {
 	self, _ := t.Member(t.Self)
 	for _, n := range t.Members {
 		from := n.Tags.ReplicateFrom
-		if from != "" && from == self.Name && n.ID != t.Group.Lease.Holder && !slices.Contains(t.Absent, n.ID) {
+		isCascading := from != "" && from == self.Name && n.Site == self.Site
+		if isCascading && n.ID != t.Group.Lease.Holder && !slices.Contains(t.Absent, n.ID) {
 			ids = append(ids, n.ID)
 		}
 	}

@@ -155,6 +155,11 @@ func TestDryRunChangesNothing(t *testing.T) {
 				viewtest.Work1: {CitusVersions: fsm.CitusVersions{Library: "13.2.2", Package: "14.0-1"}},
 			}
 		}},
+		{"site failover", "", "If site main is only cut off", nil},
+		{"site resume", "", "they are lost", func(f *clitest.Fake) { f.Leader.State.Cluster.Sites.Unconfirmed = true }},
+		{"site switchover", "--to main", "becomes the active site", func(f *clitest.Fake) {
+			f.Leader.State.Cluster.Sites.Moving = true
+		}},
 		{"upgrade finish", "", "", nil},
 		{"user remove", "anna", "anna loses access", nil},
 	} {

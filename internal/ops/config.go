@@ -177,7 +177,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		}
 	}
 	if request.MayBeMissing {
-		if err := check(s.Servers()); err != nil {
+		if err := check(slices.DeleteFunc(s.Servers(), s.IsPassive)); err != nil {
 			return &InvalidError{err}
 		}
 		r.Notifyf("A dry run creates no repository, so it has not tested that a new one can be written.")
@@ -198,7 +198,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 		})...)
 	}
 	if err == nil {
-		err = check(s.Servers())
+		err = check(slices.DeleteFunc(s.Servers(), s.IsPassive))
 	}
 	if err != nil {
 		return &InvalidError{err}

@@ -254,7 +254,10 @@ func Subtract[T comparable](items, excluded []T) []T {
 func AwaitWrites(ctx context.Context, r *Runner, timeout time.Duration) error {
 	outage := errNoLeader
 	_ = r.awaitCluster(ctx, timeout, func(st view.Status) bool {
-		if problems := view.NewCluster(st).Problems; len(problems) > 0 && problems[0].Grade == view.Down {
+		problems := slices.DeleteFunc(view.NewCluster(st).Problems, func(p view.Problem) bool {
+			return p.Grade != view.Down || st.State.Groups[p.Group].Retired
+		})
+		if len(problems) > 0 {
 			outage = fmt.Errorf("%s; see 'matriarch status'", problems[0].Text)
 		} else if st.Raft.Leads {
 			outage = nil

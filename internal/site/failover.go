@@ -86,19 +86,20 @@ func (m *Member) survey(ctx context.Context, s *fsm.State) (found survey) {
 	return found
 }
 
-// chooseFounder returns the database node with the newest cluster state. Among equals, all nodes choose the same one.
+// chooseFounder returns the database node with the newest cluster state. Among equals, the lowest id wins.
 func (found survey) chooseFounder() fsm.Node {
 	return slices.MaxFunc(slices.DeleteFunc(slices.Clone(found.peers), fsm.Node.IsArbiter), func(a, b fsm.Node) int {
 		return cmp.Compare(found.greetings[a.ID].Index, found.greetings[b.ID].Index)
 	})
 }
 
-func (m *Member) checkAtStandbySite(s *fsm.State) error {
+func (m *Member) checkAtStandbySite() error {
+	s := m.state()
 	switch self, isMember := s.Nodes[m.Env.Self.NodeID]; {
 	case !isMember:
 		return rpc.Refusef("this node has no copy of the cluster state yet: wait, or use another node")
 	case self.Site == s.Cluster.Sites.Active:
-		return rpc.Refusef("this node is at the active site %s: see 'matriarch site status'", self.Site)
+		return rpc.Refusef("this node is at the active site %s: see 'matriarch status'", self.Site)
 	}
 	return nil
 }
@@ -106,7 +107,7 @@ func (m *Member) checkAtStandbySite(s *fsm.State) error {
 // failOver handles the RPC Failover.
 func (m *Member) failOver(ctx context.Context, req FailoverRequest) (res FailoverResult, err error) {
 	s := m.state()
-	if err := m.checkAtStandbySite(s); err != nil {
+	if err := m.checkAtStandbySite(); err != nil {
 		return res, err
 	}
 	found := m.survey(ctx, s)
@@ -233,7 +234,7 @@ func (m *Member) withdraw(ctx context.Context, nodes []fsm.Node, promise decide.
 // abort handles the RPC AbortFailover.
 func (m *Member) abort(ctx context.Context, _ rpc.None) error {
 	s := m.state()
-	if err := m.checkAtStandbySite(s); err != nil {
+	if err := m.checkAtStandbySite(); err != nil {
 		return err
 	}
 	found := m.survey(ctx, s)
@@ -246,10 +247,18 @@ func (m *Member) abort(ctx context.Context, _ rpc.None) error {
 	if len(bound) == 0 {
 		return rpc.Refusef("no node that answers takes part in a site failover")
 	}
+	var errs []error
 	for promise, nodes := range bound {
-		if err := m.withdraw(ctx, nodes, promise); err != nil {
-			return rpc.Refusef("%v", err)
+		_, answers := found.greetings[promise.Founder]
+		if _, isRemoved := s.Removed[promise.Founder]; answers || isRemoved {
+			errs = append(errs, m.withdraw(ctx, nodes, promise))
+		} else {
+			errs = append(errs, fmt.Errorf("node %s does not answer, and may have made the failover final: start it, "+
+				"or remove it", s.Name(promise.Founder)))
 		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return rpc.Refusef("%v", err)
 	}
 	return nil
 }

@@ -93,6 +93,9 @@ func (m *Member) HandleCalls() {
 	releaseCall.Handle(r, rpc.NoAnswer(func(ctx context.Context, end fsm.LSN) error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
+		if !m.isPromised() {
+			return rpc.Refusef("the site failover was withdrawn")
+		}
 		return m.Standby.releaseExactly(ctx, m.group(), end)
 	}))
 }
@@ -101,12 +104,6 @@ func (m *Member) HandleCalls() {
 func (m *Member) state() *fsm.State { return m.Env.Consensus.NewestState() }
 
 func (m *Member) group() fsm.Group { return m.state().Groups[m.Env.Group()].UpToLastPromotion() }
-
-func (m *Member) isAtStandbySite() bool {
-	s := m.state()
-	self, isMember := s.Nodes[m.Env.Self.NodeID]
-	return isMember && self.Site != s.Cluster.Sites.Active
-}
 
 func (m *Member) isPromised() bool { return m.record.Load().Promise.BindsIn(m.Env.Self.Incarnation) }
 
@@ -135,7 +132,7 @@ func (m *Member) updateRecord(change func(*statedir.SiteRecord) error) error {
 func (m *Member) promise(_ context.Context, next decide.SitePromise) error {
 	return m.updateRecord(func(r *statedir.SiteRecord) error {
 		withdraws := next.Founder == "" && next.Incarnation == r.Promise.Incarnation
-		if !withdraws && (!m.isAtStandbySite() || !r.Promise.Allows(next, m.Env.Self.Incarnation)) {
+		if !withdraws && (m.checkAtStandbySite() != nil || !r.Promise.Allows(next, m.Env.Self.Incarnation)) {
 			return rpc.Refusef("it takes part in another site failover; if that was interrupted, run " +
 				"'matriarch site failover --abort'")
 		}
@@ -148,7 +145,7 @@ func (m *Member) promise(_ context.Context, next decide.SitePromise) error {
 // the active site may have commits that the newer incarnation has lost, so it waits for an operator. The method does
 // not block.
 func (m *Member) FollowIncarnation(incarnation uint64) bool {
-	if !m.isAtStandbySite() {
+	if m.checkAtStandbySite() != nil {
 		return false
 	}
 	go func() { // After a failure, the next handshake repeats the attempt.
@@ -188,7 +185,7 @@ func (m *Member) AddToReport(r fsm.Report) fsm.Report {
 func (m *Member) MaintainSites(ctx context.Context) error {
 	return poll.Every(ctx, time.Second, func() {
 		lead, s := m.Env.Leading.Load(), m.Env.State()
-		if lead == nil || !s.Cluster.Sites.Unconfirmed && len(s.Cluster.Sites.Pending) == 0 {
+		if sites := s.Cluster.Sites; lead == nil || !sites.Unconfirmed && len(sites.Pending)+len(sites.Hold.Ends) == 0 {
 			return
 		}
 		live := map[fsm.NodeID]fsm.Report{}
@@ -211,7 +208,7 @@ func (m *Member) SpoolWAL(ctx context.Context) error {
 			m.mu.Lock()
 			missing, err := m.Standby.advance(ctx, s, m.Env.Self.NodeID, m.isPromised())
 			m.mu.Unlock()
-			err = cmp.Or(err, m.Standby.fetch(ctx, s, missing))
+			err = cmp.Or(err, m.Standby.fetch(ctx, s, m.group(), missing))
 			m.Env.Jobs.Record(fsm.JobSpool, err)
 			hasFetched = err == nil && len(missing) > 0
 		}

@@ -144,21 +144,31 @@ func (st *Standby) release(g fsm.Group, files []walFile, end fsm.LSN) error {
 	return nil
 }
 
-// fetch copies files from the archive into the spool, concurrently.
-func (st *Standby) fetch(ctx context.Context, s *fsm.State, files []walFile) error {
+// fetch copies files from the archive into the spool, concurrently. A standby that was behind at a site failover finds
+// its next files in the former site's archive.
+func (st *Standby) fetch(ctx context.Context, s *fsm.State, g fsm.Group, files []walFile) error {
 	var all errgroup.Group
 	for _, f := range files {
 		all.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
-			defer cancel()
-			tool, err := st.OpenTool(s)
-			if err != nil {
-				return err
+			err := st.fetchFile(ctx, s, f)
+			former := s.FindFormerArchive(g.TimelineEpochs()[f.timeline])
+			if errors.Is(err, backup.ErrMissing) && former != nil {
+				return st.fetchFile(ctx, former, f)
 			}
-			return st.spool().Add(f.name, f.segmentSize, func(path string) error { return tool.Get(ctx, f.name, path) })
+			return err
 		})
 	}
 	return all.Wait()
+}
+
+func (st *Standby) fetchFile(ctx context.Context, s *fsm.State, f walFile) error {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	tool, err := st.OpenTool(s)
+	if err != nil {
+		return err
+	}
+	return st.spool().Add(f.name, f.segmentSize, func(path string) error { return tool.Get(ctx, f.name, path) })
 }
 
 // inspect reads from the disk which WAL the node has, so PostgreSQL need not run. It also returns the files that follow

@@ -71,7 +71,7 @@ var dynamicRules = append([]keyRule{
 	{"ttl loop_wait retry_timeout", Dropped, "Matriarch has its own timing; see the setting ttl"},
 	{"matriarch_synchronous_mode", Refused, "an undo was interrupted: move this value to synchronous_mode"},
 	{"pause matriarch_pause_confirmed", Dropped, "the takeover pauses Patroni"},
-	{"standby_cluster", Refused, "Matriarch has no standby clusters"},
+	{"standby_cluster", Refused, "a standby site of Matriarch cannot follow a foreign server"},
 }, postgresqlRules...)
 
 func findRule(rules []keyRule, key string) keyRule {

@@ -113,6 +113,19 @@ var problemCases = []struct {
 		}),
 	},
 	{
+		"site-unreachable", "coord-2 cannot reach the active site b", 4 * time.Second,
+		statusWith(startFrom(viewtest.NoLeader), func(st *view.Status) { st.State.Cluster.Sites.Active = "b" }),
+	},
+	{
+		"site-not-ready", "the standby site b is not ready: group 1 has no member at site b that can be promoted; " +
+			"a standby site needs a WAL archive: matriarch config set backup=pgbackrest", 0,
+		statusWith(func(st *view.Status) {
+			n := st.State.Nodes[viewtest.Coord2]
+			n.Site = "b"
+			st.State.Nodes[n.ID] = n
+		}),
+	},
+	{
 		"superseded", "coord-1 belongs to a cluster that 'matriarch recover' has replaced by incarnation 2", 0,
 		statusWith(func(st *view.Status) {
 			st.Superseded = &fsm.Superseded{Incarnation: 2, Node: "n", Address: "n:7400"}

@@ -47,7 +47,7 @@ type SiteCandidate struct {
 func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.SiteFailover, obstacles []error) Sites {
 	v := listSites(s)
 	v.Point = plan.Point.At
-	v.NeedsPoint = s.NeedsCommonRestorePoint()
+	v.NeedsPoint = s.FailsOverAtPoint()
 	for _, err := range obstacles {
 		v.Obstacles = append(v.Obstacles, err.Error())
 	}
@@ -65,7 +65,10 @@ func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.S
 	}
 	for _, id := range slices.Sorted(maps.Keys(plan.Candidates)) {
 		node, primary := plan.Candidates[id], s.Nodes[s.Groups[id].LastHolder].Report
-		missing := lagBehind(primary.Replay, cmp.Or(plan.Point.Ends[id].LSN, stored[node].End))
+		end := cmp.Or(plan.Point.Ends[id].LSN, stored[node].End)
+		// The WAL after a fork point is not the primary's.
+		fork := s.Groups[id].UpToLastPromotion().ForkPoint(stored[node].Timeline)
+		missing := lagBehind(primary.Replay, min(end, cmp.Or(fork, end)))
 		v.Candidates = append(v.Candidates, SiteCandidate{id, s.Name(node), *missing, primary.At})
 	}
 	return v

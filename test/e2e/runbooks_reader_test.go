@@ -102,7 +102,8 @@ func (o *operator) runNext(n *cluster.Node, want ...string) string {
 
 // needsConfirmation matches the commands that ask for confirmation.
 var needsConfirmation = regexp.MustCompile(
-	`^matriarch (switchover|failover|restart|reinit|remove|maintenance end|config set|ca rotate|upgrade citus)\b`)
+	`^matriarch (switchover|(site )?failover|restart|reinit|remove|maintenance end|` +
+		`config set|ca rotate|upgrade citus)\b`)
 
 // exitsOneOnProblem matches the commands that exit with code 1 when they find a problem.
 var exitsOneOnProblem = regexp.MustCompile(`^matriarch (doctor|citus status)\b`)

@@ -85,7 +85,7 @@ func holdsLease(st view.Status) bool {
 	return st.Self != nil && ownGroup(st).Lease.Holder == st.Node && st.Self.LeaseLeft > 0
 }
 
-// isStandbyLeader is always false, because Matriarch has no standby clusters.
+// isStandbyLeader is always false, because a standby site has no leader of its own.
 func isStandbyLeader(view.Status) bool { return false }
 
 func isRunning(st view.Status) bool { return st.Self != nil && st.Self.Postgres.Reachable }

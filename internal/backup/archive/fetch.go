@@ -28,16 +28,13 @@ func (a *Archiver) findStandbyStore() (store Store, canFetch bool, err error) {
 }
 
 // findFormerStore returns the archive from before the last site failover, if this node's record shows that the file's
-// timeline was created before that failover. Otherwise it returns nil, because both sites may have used the number.
+// timeline is older than that failover. Otherwise it returns nil.
 func (a *Archiver) findFormerStore(lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) Store {
-	former := *a.cfg.State()
-	failover := former.Cluster.Sites.Failover
-	if epoch, isKnown := lineage[f.Timeline]; !isKnown || epoch.Inc >= failover.Incarnation {
-		return nil
-	}
-	former.Cluster.RepositoryPrefix = failover.FormerPrefix
-	if store, canFetch, err := a.cfg.Store(&former); canFetch && err == nil {
-		return store
+	epoch, isKnown := lineage[f.Timeline]
+	if former := a.cfg.State().FindFormerArchive(epoch); isKnown && former != nil {
+		if store, canFetch, err := a.cfg.Store(former); canFetch && err == nil {
+			return store
+		}
 	}
 	return nil
 }
@@ -61,7 +58,8 @@ func (a *Archiver) get(ctx context.Context, r request) response {
 		return response{}
 	}
 	// A rewind records the primary's timelines only when it has finished.
-	isUnrecorded := local.Unfinished == nil && decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f)
+	isRewinding := local.Unfinished != nil && local.Unfinished.Kind == "rewind"
+	isUnrecorded := !isRewinding && decide.IsTimelineUnrecorded(a.cfg.State(), a.cfg.Self, local.Lineage, f)
 	if store == nil || !canFetch || !mayFetch() || isUnrecorded {
 		return response{exitFailure, r.Name + " was not fetched: this server may not read it from the WAL archive"}
 	}

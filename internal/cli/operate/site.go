@@ -195,9 +195,7 @@ func awaitIncarnation(c *cli.Context, f *cmdutil.Factory, incarnation uint64) er
 }
 
 func abortSiteFailover(ctx context.Context, f *cmdutil.Factory, self fsm.Node) error {
-	const question = "The interrupted site failover is withdrawn. If a node of this site is down, that node may have " +
-		"made the failover final, and would carry it out when it starts."
-	if err := f.Confirm("yes", question); err != nil {
+	if err := f.Confirm("yes", "The interrupted site failover is withdrawn."); err != nil {
 		return err
 	}
 	if _, err := site.AbortFailover.Send(ctx, f.Client, self, rpc.None{}); err != nil {

@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/site"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -129,6 +130,11 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		return f.PermissionErr
 	case admin.CheckCommand.Name:
 		return f.CheckErr
+	case site.Failover.Name:
+		if req.(site.FailoverRequest).Confirmed != nil {
+			f.Actions = append(f.Actions, n.Name)
+		}
+		return rpctest.Answer(resp, site.FailoverResult{Plan: view.Sites{Active: "main", Standby: "b"}}, nil)
 	case agent.SummarizeWAL.Name:
 		if f.WALSummary == nil {
 			return errors.New("no answer")

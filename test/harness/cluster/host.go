@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -23,14 +24,20 @@ type Host struct {
 }
 
 // commandPrefix returns the command that runs a program on the node's host, or nil if the node needs none.
-func (n *Node) commandPrefix() []string {
+func (n *Node) commandPrefix() (prefix []string) {
+	if n.host != nil {
+		prefix = []string{"ip", "netns", "exec", n.host.Name}
+	}
 	if n.Group == int(fsm.NoGroup) && os.Geteuid() == 0 {
-		return []string{"unshare", "--mount", "/bin/sh", "-c", withoutPostgreSQL, "-"}
+		prefix = append(prefix, "unshare", "--mount", "/bin/sh", "-c", withoutPostgreSQL, "-")
 	}
-	if n.host == nil {
-		return nil
-	}
-	return []string{"ip", "netns", "exec", n.host.Name}
+	return prefix
+}
+
+// Command returns a command that runs the program with the node's configuration.
+func (n *Node) Command(args ...string) *exec.Cmd {
+	line := slices.Concat(n.commandPrefix(), []string{n.bin, "--config", n.Config()}, args)
+	return exec.CommandContext(n.c.T.Context(), line[0], line[1:]...)
 }
 
 // withoutPostgreSQL is a script that hides PostgreSQL's programs and account from a command, as on an arbiter's host.

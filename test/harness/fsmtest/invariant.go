@@ -52,6 +52,9 @@ func checkGroupInvariants(s *fsm.State, g fsm.Group) error {
 		if u := s.Cluster.Upgrade; u.Phase == fsm.UpgradeConverting && u.StopsGroup(g.ID) {
 			return fmt.Errorf("node %s holds the lease while the data is converted", g.Lease.Holder)
 		}
+		if s.IsPassive(s.Nodes[g.Lease.Holder]) && !g.Lease.Revoked {
+			return fmt.Errorf("node %s holds the lease at the standby site", g.Lease.Holder)
+		}
 		if g.Lost {
 			return fmt.Errorf("node %s holds the lease, although the group's data was abandoned", g.Lease.Holder)
 		}
