@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"matriarch/citus"
@@ -11,8 +12,6 @@ import (
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
-	"matriarch/internal/agent"
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/node/env"
 	"matriarch/internal/util/poll"
@@ -21,7 +20,6 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
-	"matriarch/transport/rpc"
 )
 
 // standbyTimeout is how long a stopped primary looks for a standby that has its shutdown checkpoint.
@@ -204,24 +202,17 @@ func (j *Job) VerifyStop(ctx context.Context, s *fsm.State) error {
 	if err := j.Converter.VerifyShutdown(ctx); err != nil {
 		return err
 	}
-	err := poll.Within(ctx, standbyTimeout, func(ctx context.Context) (bool, error) {
-		for _, n := range s.ElectableStandbys(g) {
-			wal, err := agent.SummarizeWAL.Send(ctx, j.Env.Router, n, rpc.None{})
-			if err == nil && hasAllWAL(wal, g) {
-				return true, nil
-			}
-		}
-		return false, nil
+	// The reports are used, because reading a standby's WAL would take longer the more the cluster has written.
+	err := poll.Within(ctx, standbyTimeout, func(context.Context) (bool, error) {
+		return slices.ContainsFunc(j.Env.State().ElectableStandbys(g), func(n fsm.Node) bool {
+			flushed := n.Report.Flushed
+			return g.Shutdown.IsContainedIn(flushed.Timeline, flushed.Epoch, flushed.LSN)
+		}), nil
 	})
 	if err != nil {
 		return errors.New("no standby that could take over has received the shutdown checkpoint")
 	}
 	return nil
-}
-
-func hasAllWAL(wal decide.WALSummary, g fsm.Group) bool {
-	return wal.SystemID == g.SystemID && !wal.IsOlderCopy &&
-		g.Shutdown.IsContainedIn(wal.Timeline, wal.Lineage, wal.End)
 }
 
 // verifyFormerData returns an error unless a crash recovery of the data directory would reach the old version's

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 )
 
@@ -38,8 +39,8 @@ $OLD/psql -qXd app -c CHECKPOINT`
 //
 //	go test -tags bench -parallel 1 -v -run TestMajorUpgradeOutage ./test/e2e
 func TestMajorUpgradeOutage(t *testing.T) {
-	for _, tc := range []struct{ groups, megabytes int }{{1, 1}, {1, 1000}, {3, 1}} {
-		t.Run(fmt.Sprintf("%d groups with %d MB", tc.groups, tc.megabytes), func(t *testing.T) {
+	for _, tc := range []struct{ groups, megabytes, shards int }{{1, 1, 0}, {1, 1000, 0}, {3, 1, 0}, {3, 1, 10000}} {
+		t.Run(fmt.Sprintf("%d groups %d MB %d shards", tc.groups, tc.megabytes, tc.shards), func(t *testing.T) {
 			l, citus := newUpgradeLab(t), "citus"
 			if tc.groups == 1 {
 				l.Flags, citus = append(l.Flags, "--no-citus"), ""
@@ -54,6 +55,10 @@ func TestMajorUpgradeOutage(t *testing.T) {
 			if citus != "" {
 				waitMetadataInSync(l.Cluster, p)
 				p.Exec("app", "SELECT create_distributed_table('bulk', 'n')")
+			}
+			for i := range tc.shards / 250 {
+				p.Exec("app", fmt.Sprintf("CREATE TABLE t%d (n int)", i),
+					fmt.Sprintf("SELECT create_distributed_table('t%d', 'n', shard_count => 250)", i))
 			}
 			for range tc.megabytes {
 				p.Exec("app", "INSERT INTO bulk SELECT n, repeat('x', 970) FROM generate_series(1, 1024) n")
@@ -75,6 +80,11 @@ func TestMajorUpgradeOutage(t *testing.T) {
 			}
 			t.Logf("outage %.1f s, bare %.1f s, ratio %.2f", outage.Seconds(), bare.Seconds(),
 				outage.Seconds()/bare.Seconds())
+			for _, h := range l.State().History[0] {
+				if h.At.After(began) && (h.Kind == fsm.EventUpgrade || h.Kind.ChangesPrimary()) {
+					t.Logf("%6.2f s: %s %s", h.At.Sub(began).Seconds(), h.Kind, h.Subject)
+				}
+			}
 		})
 	}
 }

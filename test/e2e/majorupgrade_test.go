@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
@@ -295,11 +297,16 @@ func TestMajorUpgradeReturnsToOldVersion(t *testing.T) {
 	}{
 		{"an operator cancelled it", func(p *cluster.Node) {
 			waitStatusCheck(l.Cluster, p, 1, "--abort")
-			for _, addr := range []string{p.ToCoordinator(), p.ToStandby()} {
-				if _, err := p.ConnectVia(t.Context(), addr, "app"); err == nil {
-					t.Errorf("%s accepts clients", addr)
-				}
+			var clients sync.WaitGroup
+			for _, addr := range []string{p.ToCoordinator(), p.ToWorker(), p.ToStandby()} {
+				clients.Go(func() {
+					_, err := pgx.Connect(t.Context(), "postgres://nobody@"+addr+"/app?sslmode=disable")
+					if !strings.Contains(fmt.Sprint(err), "57P03") {
+						t.Errorf("%s: got %v, want SQLSTATE 57P03", addr, err)
+					}
+				})
 			}
+			clients.Wait()
 			mustRun(t, p, "upgrade", "postgres", "--abort", "--yes")
 		}},
 		{"was aborted", func(p *cluster.Node) { p.Kill9(cluster.Agent); p.WaitExit(); p.Start() }},
@@ -371,8 +378,27 @@ func TestUpgradedPrimaryIsLost(t *testing.T) {
 	}
 }
 
-// TestMajorUpgradeOfAdoptedServer upgrades a server without checksums that has a tablespace and a WAL disk, and deletes
-// the old directories with all that they link to.
+// TestUpgradedPrimaryIsLostAfterOneClone expects an ordinary failover while the other standby still has old data.
+func TestUpgradedPrimaryIsLostAfterOneClone(t *testing.T) {
+	full.Only(t)
+	l := startOldGroup(t)
+	p, w := l.WaitPrimary(0), l.Write(0)
+	late := others(l.Nodes, p)[0]
+	open := l.beginUntilGate()
+	late.PowerOff()
+	open()
+	l.waitOutcome("is final")
+	l.WaitHealthy()
+	w.WaitAck()
+	p.PowerOff()
+	late.Start()
+	l.WaitPrimary(0, p, late)
+	l.wantVersion(l.next)
+	w.Check()
+}
+
+// TestMajorUpgradeOfAdoptedServer upgrades a server without checksums that has a tablespace, a WAL disk and Debian's
+// layout. It deletes the old directories with all that they link to.
 func TestMajorUpgradeOfAdoptedServer(t *testing.T) {
 	full.Only(t)
 	l := newUpgradeLab(t, "--no-citus")
@@ -385,6 +411,15 @@ func TestMajorUpgradeOfAdoptedServer(t *testing.T) {
 		"CREATE TABLE items TABLESPACE fast AS SELECT generate_series(1, 1000) n",
 		"CREATE INDEX ON items (n) TABLESPACE fast")
 	s.stopServer(syscall.SIGINT)
+	etc := l.makeDir("etc")
+	s.editFile("postgresql.conf", func(text string) string {
+		return text + fmt.Sprintf("data_directory = '%s'\nhba_file = '%s/pg_hba.conf'\n"+
+			"ident_file = '%[2]s/pg_ident.conf'\n",
+			s.DataDir(), etc)
+	})
+	runShell(t, "cd "+s.DataDir()+" && mv postgresql.conf pg_hba.conf pg_ident.conf "+etc)
+	s.run("pg_ctl", "start", "-D", s.DataDir(), "-l", etc+"/log", "-o", "-c config_file="+etc+"/postgresql.conf")
+	s.run("pg_ctl", "stop", "-D", s.DataDir())
 	s.adopt(l.Cluster)
 	s.Start()
 	l.WaitPrimary(0)
@@ -428,7 +463,14 @@ func TestMajorUpgradeWithCitus(t *testing.T) {
 		"CREATE VIEW public.pg_dist_partkeys_pre_16_upgrade AS SELECT 1")
 	c1.Exec("postgres", "CREATE DATABASE unlisted")
 	c1.Exec("unlisted", "CREATE EXTENSION citus", "INSERT INTO pg_dist_colocation VALUES (77, 1, 1, 0, 0)")
-	wantRefusal(t, c1.CLI(l.upgradeArgs("--dry-run")...), "rename that object")
+	c1.Exec("unlisted", "BEGIN", "PREPARE TRANSACTION 'forgotten'")
+	finishMove := startBlockedShardMove(l.Cluster, 2)
+	r := c1.CLI(l.upgradeArgs("--dry-run")...)
+	for _, words := range []string{"rename that object", "'forgotten' is prepared", "shards are moving"} {
+		wantRefusal(t, r, words)
+	}
+	finishMove()
+	c1.Exec("unlisted", "ROLLBACK PREPARED 'forgotten'")
 	c1.Exec("app", "DROP VIEW public.pg_dist_partkeys_pre_16_upgrade")
 
 	withTransfers := func(f func()) {

@@ -325,3 +325,25 @@ func TestRestoreDuringMove(t *testing.T) {
 	waitNumber(c, p, "SELECT count(*) FROM pg_dist_background_job WHERE state = 'finished'", 1)
 	wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
 }
+
+// startBlockedShardMove starts to drain a group of the bank's tables. An open transaction keeps the first shard move
+// from creating its replication slot. The returned function cancels the job.
+func startBlockedShardMove(c *cluster.Cluster, group int) (cancel func()) {
+	coordinator, source, ctx := c.WaitPrimary(0), c.WaitPrimary(group), c.T.Context()
+	blocker, err := source.Connect(ctx, cluster.Database)
+	if err == nil {
+		c.T.Cleanup(func() { _ = blocker.Close(ctx) })
+		_, err = blocker.Exec(ctx, "BEGIN; SELECT pg_current_xact_id()")
+	}
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	runWithRetry(c, coordinator, "citus", "drain", fmt.Sprint(group), "--yes", "--mode", "force_logical")
+	const slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"
+	waitNumber(c, source, slots, 1)
+	return func() {
+		coordinator.Exec(cluster.Database, "SELECT citus_rebalance_stop()")
+		_ = blocker.Close(ctx)
+		waitNumber(c, source, slots, 0)
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/site"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -49,7 +50,7 @@ func (l *siteLab) add(group fsm.GroupID, names ...string) {
 		l.Flags = append(slices.Clone(flags), "--site", site)
 		switch {
 		case len(l.Nodes) == 0:
-			l.Bootstrap(name)
+			l.Bootstrap(name, "--ttl=10s")
 		case group == fsm.NoGroup:
 			l.JoinArbiter(name, "--site", site)
 		default:
@@ -173,7 +174,6 @@ func (l *siteLab) startPlainSites() (a1, b1 *cluster.Node) {
 	runWithRetry(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
 	l.add(0, "b1", "b2")
 	slices.SortFunc(l.nodes["b"], func(x, y *cluster.Node) int { return strings.Compare(x.Name, y.Name) })
-	waitBackups(l.Cluster, 1)
 	l.waitReady("main")
 	return l.Named("a1"), l.Named("b1")
 }
@@ -459,17 +459,7 @@ func (l *siteLab) failOverWithStalledGroup(t *testing.T) {
 	a0.Exec("app", "CREATE TABLE marks AS SELECT 1 AS n")
 	stop := l.startTransfers(a0, l.Named("a2"))
 	l.loseOneHost(1)
-	// A shard move cannot create its replication slot while this transaction is open.
-	blocker, err := l.Named("a2").Connect(t.Context(), "app")
-	if err == nil {
-		defer blocker.Close(t.Context())
-		_, err = blocker.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()")
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	runWithRetry(l.Cluster, a0, "citus", "drain", "2", "--yes")
-	waitNumber(l.Cluster, l.Named("a2"), "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'", 1)
+	startBlockedShardMove(l.Cluster, 2)
 	l.waitReady("main")
 	l.Named("b2").PowerOff()
 	a0.Exec("app", "INSERT INTO marks VALUES (100)")
