@@ -230,11 +230,8 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	service, as := r.host.Record.Service, r.host.Account
 	logFile := filepath.Join(r.env.Config.StateDir, "patroni.log")
 	for range 2 {
-		if err = service.Start(ctx, as, logFile); err != nil {
-			break
-		}
 		launchCtx, cancel := context.WithTimeout(ctx, launchTimeout)
-		err = service.AwaitFirstSocket(launchCtx, as)
+		err = service.Launch(launchCtx, as, logFile)
 		if cancel(); err != nil {
 			break
 		}

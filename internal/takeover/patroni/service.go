@@ -129,11 +129,15 @@ func (s Service) Stop(ctx context.Context, as osuser.Account) error {
 	return nil
 }
 
-// Start starts Patroni, and does not wait for it. Without a systemd unit, Patroni's output is appended to logFile.
-func (s Service) Start(ctx context.Context, as osuser.Account, logFile string) error {
+// Launch starts Patroni, and waits until it opens a socket or exits. Most of its start is spent on loading Python
+// modules. It then connects to its store, and binds its API port soon afterwards. Without a systemd unit, Patroni's
+// output is appended to logFile.
+func (s Service) Launch(ctx context.Context, as osuser.Account, logFile string) error {
 	if s.Unit != "" {
-		_, err := runSystemctl(ctx, "start", "--no-block", "--", s.Unit)
-		return err
+		if _, err := runSystemctl(ctx, "start", "--no-block", "--", s.Unit); err != nil {
+			return err
+		}
+		return s.awaitFirstSocket(ctx, as, 0)
 	}
 	var log *os.File
 	err := osuser.WithOwnRights(func() (err error) {
@@ -150,20 +154,22 @@ func (s Service) Start(ctx context.Context, as osuser.Account, logFile string) e
 		return fmt.Errorf("could not start Patroni: %w", err)
 	}
 	go func() { _ = cmd.Wait() }()
-	return nil
+	return s.awaitFirstSocket(ctx, as, cmd.Process.Pid)
 }
 
-// AwaitFirstSocket waits until a starting Patroni opens a socket or exits. Most of its start is spent on loading Python
-// modules. It then connects to its store, and binds its API port soon afterwards.
-func (s Service) AwaitFirstSocket(ctx context.Context, as osuser.Account) error {
-	var p procfs.Proc
-	isRunning := false
+// awaitFirstSocket waits until a process opens a socket or exits. If pid is 0, it first searches for Patroni.
+func (s Service) awaitFirstSocket(ctx context.Context, as osuser.Account, pid int) error {
 	return poll.Until(ctx, poll.Interval/20, func() (isDone bool, _ error) {
-		if !isRunning {
-			p, isRunning = s.findProcess(as)
+		if pid == 0 {
+			found, _ := s.findProcess(as)
+			pid = found.PID
 			return false, nil
 		}
-		err := as.Do(func() error {
+		p, err := procfs.NewProc(pid)
+		if err != nil {
+			return true, nil //nolint:nilerr // The process has exited.
+		}
+		_ = as.Do(func() error { // The descriptors are briefly unreadable during an exec.
 			descriptors, err := p.FileDescriptors()
 			for _, fd := range descriptors {
 				target, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", p.PID, fd))
@@ -171,7 +177,7 @@ func (s Service) AwaitFirstSocket(ctx context.Context, as osuser.Account) error 
 			}
 			return err
 		})
-		return isDone || err != nil, nil
+		return isDone, nil
 	})
 }
 

@@ -1,8 +1,11 @@
 package patroni
 
 import (
+	"context"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestFindProgram(t *testing.T) {
@@ -14,5 +17,17 @@ func TestFindProgram(t *testing.T) {
 		if got := findProgram(strings.Fields(command)); got != want {
 			t.Errorf("%q: got %d, want %d", command, got, want)
 		}
+	}
+}
+
+func TestLaunchNoticesImmediateExit(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	self, err := osuser.Current()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := (Service{Args: []string{"/bin/false"}}).Launch(ctx, self, filepath.Join(t.TempDir(), "log")); err != nil {
+		t.Fatal(err)
 	}
 }
