@@ -160,6 +160,7 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	answer, err := askLeader(ctx, n, keepaliveCall, k)
 	if err == nil {
 		n.store.health.recordAnswer(n.State().Index, answer.Index)
+		n.outageEndedAt.Store(new(time.Time)) // A leader answers only after it has recorded a cold start.
 	}
 	return answer, err
 }

@@ -217,6 +217,13 @@ func TestApplyRefusals(t *testing.T) {
 			"is not finished",
 		},
 		{"retire the coordinator", opened, GroupSet{Group: 0, Retired: new(true)}, "cannot retire group 0"},
+		{
+			"retire the last worker with a standby site",
+			seq(seq(opened, workerOpened[len(members):]...),
+				Join{Node: with(node("r", 1), func(n *Node) { n.Site = "b" }), Token: "t2"}),
+			GroupSet{Group: 1, Retired: new(true)},
+			"has a standby site",
+		},
 		{"remove a synchronous standby", withSyncSet, NodeRemove{Node: "b"}, "is a synchronous standby"},
 		{"remove the last primary", leaseExpired, NodeRemove{Node: "a"}, "may be the only copy"},
 		{"drop an unknown token", members, TokenDrop{"x"}, "does not exist"},

@@ -67,6 +67,11 @@ func (c GroupSet) apply(e transition) Result {
 	if c.Retired != nil && *c.Retired && c.Group == 0 {
 		return refuse("cannot retire group 0, because it is the coordinator")
 	}
+	// With one group, a site failover needs no point. It could then promote a coordinator without the moved shards.
+	if c.Retired != nil && *c.Retired && !c.Lost && len(e.StandbyNodes()) > 0 &&
+		slices.Equal(e.ActiveGroups(), []GroupID{0, c.Group}) {
+		return refuse("cannot retire the last worker group while the cluster has a standby site")
+	}
 	if c.Retired != nil && !*c.Retired && g.Lost {
 		return refuse("cannot add group %d again, because its data was abandoned", c.Group)
 	}

@@ -144,12 +144,6 @@ func (s *State) NeedsSitePoints() bool {
 	return hasStandbySite && !s.Cluster.Sites.Moving && s.NeedsCommonRestorePoint()
 }
 
-// FailsOverAtPoint reports whether a site failover is consistent only at a point. That outlasts the retirement of the
-// last worker, until the coordinator's standbys have caught up and so have that worker's shards.
-func (s *State) FailsOverAtPoint() bool {
-	return s.NeedsCommonRestorePoint() || len(s.Cluster.Sites.Hold.Ends)+len(s.Cluster.Sites.Pending) > 0
-}
-
 // FindFormerArchive returns a copy of the state with the backup names from before the last site failover. It returns
 // nil unless a timeline of the given epoch was created before that failover; both sites may have used later numbers.
 func (s *State) FindFormerArchive(timelineEpoch Epoch) *State {
@@ -195,7 +189,7 @@ func clearSitePoints(e transition) {
 	e.Cluster.Sites.Pending = nil
 }
 
-// SiteHold is the command that advances Sites.Hold to a pending point. With only one group left, it clears all points.
+// SiteHold is the command that advances Sites.Hold to a pending point.
 type SiteHold struct {
 	End WALPosition `json:"end"` // End identifies the point by its position in the coordinator's WAL.
 }
@@ -204,10 +198,6 @@ type SiteHold struct {
 func (SiteHold) Kind() string { return "site_hold" }
 
 func (c SiteHold) apply(e transition) Result {
-	if c == (SiteHold{}) && !e.NeedsCommonRestorePoint() {
-		clearSitePoints(e)
-		return done
-	}
 	sites := &e.Cluster.Sites
 	i := slices.IndexFunc(sites.Pending, func(p SitePoint) bool { return p.Ends[0] == c.End })
 	if i < 0 {

@@ -41,9 +41,6 @@ func MaintainSites(s *fsm.State, live map[fsm.NodeID]fsm.Report, now time.Time) 
 	if s.Cluster.Sites.Unconfirmed && s.Cluster.Superseded.Incarnation == 0 && isSiteConfirmed(s, live) {
 		commands = append(commands, fsm.SiteResume{By: fsm.Author{Kind: fsm.AuthorMatriarch}})
 	}
-	if s.FailsOverAtPoint() && !s.NeedsCommonRestorePoint() && haveCoordinatorsCaughtUp(s, live) {
-		return append(commands, fsm.SiteHold{})
-	}
 	for _, p := range slices.Backward(s.Cluster.Sites.Pending) {
 		if s.IsUsablePoint(p) && isPointStored(s, p, live, now) {
 			return append(commands, fsm.SiteHold{End: p.Ends[0]})
@@ -68,15 +65,6 @@ func isSiteConfirmed(s *fsm.State, live map[fsm.NodeID]fsm.Report) bool {
 		}
 	}
 	return 2*unbound >= len(nodes)
-}
-
-// haveCoordinatorsCaughtUp reports whether the standby site has received all WAL that the coordinator has reported.
-func haveCoordinatorsCaughtUp(s *fsm.State, live map[fsm.NodeID]fsm.Report) bool {
-	site, _ := s.StandbySite()
-	primary, isOpen := s.Primary(0)
-	return isOpen && !slices.ContainsFunc(ListPromotable(s, site, 0), func(n fsm.Node) bool {
-		return s.IsPassive(n) && live[n.ID].Receive < primary.Report.Replay
-	})
 }
 
 // isPointStored reports whether each group of the standby site has the WAL up to a point on a promotable member. Until
@@ -136,7 +124,7 @@ func PlanSiteFailover(
 			errs = append(errs, s.Label(id).Errorf("{group} has no member at site %s that can be promoted", site))
 		}
 	}
-	if len(errs) > 0 || !s.FailsOverAtPoint() {
+	if len(errs) > 0 || !s.NeedsCommonRestorePoint() {
 		return plan, errs
 	}
 	for _, p := range slices.Backward(append([]fsm.SitePoint{s.Cluster.Sites.Hold}, s.Cluster.Sites.Pending...)) {
@@ -147,11 +135,8 @@ func PlanSiteFailover(
 	if acceptsInconsistency {
 		return plan, nil
 	}
-	return plan, []error{ErrNoCommonPoint}
+	return plan, []error{errors.New("there is no restore point at which all groups can be promoted")}
 }
-
-// ErrNoCommonPoint means that a site failover could tear distributed transactions apart.
-var ErrNoCommonPoint = errors.New("there is no restore point at which all groups can be promoted")
 
 // chooseSiteCandidates returns each group's best member at the standby site that can be promoted at a point. Without a
 // point, it returns the members with the most WAL.

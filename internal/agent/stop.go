@@ -23,6 +23,9 @@ const (
 	senderTimeout = 3 * time.Second
 	// fastShutdownTimeout is the time after which the shutdown becomes immediate.
 	fastShutdownTimeout = 5 * time.Second
+	// siteLinkGrace extends senderGrace and fastShutdownTimeout in a site switchover. A shutdown ends a WAL segment,
+	// and the whole segment crosses the link before the checkpoint record does.
+	siteLinkGrace = 10 * time.Second
 )
 
 // lateFenceTimeout is how long the sentinel gets to stop a primary whose lease deadline has passed. It is well below
@@ -111,7 +114,7 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool)
 	defer cancelSenders()
 	go s.terminateSlowConsumers(sendersCtx, consumers)
 	go s.terminateSlowSenders(sendersCtx)
-	fastCtx, cancel := context.WithTimeout(ctx, fastShutdownTimeout)
+	fastCtx, cancel := context.WithTimeout(ctx, fastShutdownTimeout+s.linkGrace())
 	defer cancel()
 	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
 		return err
@@ -120,6 +123,13 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool)
 		return nil
 	}
 	return s.stopImmediately(ctx)
+}
+
+func (s *stopper) linkGrace() time.Duration {
+	if s.control.State().Cluster.Sites.Moving {
+		return siteLinkGrace
+	}
+	return 0
 }
 
 // awaitCleanShutdown gives a primary more time if it is writing its shutdown checkpoint, or if there is no Raft leader
@@ -156,7 +166,7 @@ func (s *stopper) terminateSlowSenders(ctx context.Context) {
 	deadline := time.Now().Add(senderTimeout)
 	for time.Now().Before(deadline) && poll.Sleep(ctx, shutdownPollInterval) {
 		if _, _, isWritten, err := s.pg.ReadShutdownState(ctx); err == nil && isWritten {
-			poll.Sleep(ctx, senderGrace)
+			poll.Sleep(ctx, senderGrace+s.linkGrace())
 			break
 		}
 	}

@@ -121,6 +121,18 @@ func TestStepDown(t *testing.T) {
 			}
 		})
 	})
+	t.Run("delayed by the link in a site switchover", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.state.Cluster.Sites.Moving, b.stoppedCleanly, b.hooks["stop"] = true, true, hang
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(siteLinkGrace)
+			if b.count("end") != 0 || b.count("stop") != 1 {
+				b.t.Errorf("the last WAL segment had no time to cross the link: %v", b.calls)
+			}
+		})
+	})
 	t.Run("delayed by a consumer that never confirms", func(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)

@@ -9,6 +9,8 @@ node:
   group: 0
   # Failure zone, such as a rack or a data center. Raft voters are spread across zones.
   zone: ""
+  # Site of this node; empty means main. Set by 'matriarch join --site'; never change it.
+  site: ""
   # Makes this node an arbiter, which votes in Raft but runs no PostgreSQL and belongs to no group. Set by
   # 'matriarch join --arbiter'; never change it.
   arbiter: false

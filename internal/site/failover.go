@@ -223,11 +223,10 @@ func (m *Member) withdraw(ctx context.Context, nodes []fsm.Node, promise decide.
 	ask := func(n fsm.Node) (rpc.None, error) {
 		return promiseCall.Send(ctx, m.Env.Router, n, decide.SitePromise{Incarnation: promise.Incarnation})
 	}
-	founder := slices.DeleteFunc(slices.Clone(nodes), func(n fsm.Node) bool { return n.ID != promise.Founder })
-	_, err := askAll(founder, ask)
-	if err == nil {
-		_, err = askAll(nodes, ask)
+	if _, err := ask(m.state().Nodes[promise.Founder]); err != nil {
+		return fmt.Errorf("node %s may have made the failover final: %w", m.state().Name(promise.Founder), err)
 	}
+	_, err := askAll(nodes, ask)
 	return err
 }
 
@@ -249,13 +248,7 @@ func (m *Member) abort(ctx context.Context, _ rpc.None) error {
 	}
 	var errs []error
 	for promise, nodes := range bound {
-		_, answers := found.greetings[promise.Founder]
-		if _, isRemoved := s.Removed[promise.Founder]; answers || isRemoved {
-			errs = append(errs, m.withdraw(ctx, nodes, promise))
-		} else {
-			errs = append(errs, fmt.Errorf("node %s does not answer, and may have made the failover final: start it, "+
-				"or remove it", s.Name(promise.Founder)))
-		}
+		errs = append(errs, m.withdraw(ctx, nodes, promise))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return rpc.Refusef("%v", err)

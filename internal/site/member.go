@@ -131,6 +131,9 @@ func (m *Member) updateRecord(change func(*statedir.SiteRecord) error) error {
 // promise stores the node's consent to a site failover. A request without a founder withdraws that consent.
 func (m *Member) promise(_ context.Context, next decide.SitePromise) error {
 	return m.updateRecord(func(r *statedir.SiteRecord) error {
+		if next.Founder == "" && next.Incarnation < r.Promise.Incarnation {
+			return nil // A newer promise has already replaced that one.
+		}
 		withdraws := next.Founder == "" && next.Incarnation == r.Promise.Incarnation
 		if !withdraws && (m.checkAtStandbySite() != nil || !r.Promise.Allows(next, m.Env.Self.Incarnation)) {
 			return rpc.Refusef("it takes part in another site failover; if that was interrupted, run " +

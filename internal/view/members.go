@@ -145,6 +145,12 @@ func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
+// IsKnownSilent reports whether a node is silent, although it has had time to find the current Raft leader.
+func (st Status) IsKnownSilent(n fsm.Node) bool {
+	_, isSilent := st.Silence(n.ID)
+	return isSilent && st.Raft.LeadingFor > 2*silentAfter
+}
+
 // Silence returns the time since a node's last keepalive, and whether its keepalives are overdue. If the current Raft
 // leader has never received a keepalive from the node, the duration is 0. If st comes from a Raft follower, Silence
 // knows only about the members of that follower's own group.

@@ -47,7 +47,7 @@ type SiteCandidate struct {
 func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.SiteFailover, obstacles []error) Sites {
 	v := listSites(s)
 	v.Point = plan.Point.At
-	v.NeedsPoint = s.FailsOverAtPoint()
+	v.NeedsPoint = s.NeedsCommonRestorePoint()
 	for _, err := range obstacles {
 		v.Obstacles = append(v.Obstacles, err.Error())
 	}
@@ -161,8 +161,9 @@ func (v Sites) DescribeLoss(now time.Time) string {
 	}
 	var parts []string
 	for _, c := range v.Candidates {
-		parts = append(parts, c.Group.Label(len(v.Candidates) > 1).Sprintf("%s of WAL{ in group}, and possibly "+
-			"commits after the primary's last report at %s", progress.Size(c.MissingBytes), format(c.ReportedAt)))
+		parts = append(parts, c.Group.Label(len(v.Candidates) > 1).Sprintf("%s of WAL{ in group} from before the "+
+			"primary's last report at %s, and possibly all since",
+			progress.Size(c.MissingBytes), format(c.ReportedAt)))
 	}
 	return strings.Join(parts, "; ") + when(v.NeedsPoint, "; distributed transactions may be torn apart")
 }
@@ -186,8 +187,9 @@ func (st Status) isCutFromActiveSite() bool {
 func (f *problemFinder) checkSites() {
 	v := f.cluster.Sites
 	switch {
-	case v == nil || f.st.Superseded != nil:
+	case v == nil:
 		return
+	case f.st.Superseded != nil:
 	case f.st.isCutFromActiveSite(): // The other problems follow from this one, and 'recover' would be harmful.
 		f.found = nil
 		p := f.addForCluster(ProblemSiteUnreachable, "%s cannot reach the active site %s", f.st.Name, v.Active)
@@ -197,9 +199,27 @@ func (f *problemFinder) checkSites() {
 			withDetail(strings.Join(v.ListFaults(), "; "))
 	}
 	for _, p := range f.found {
-		if p.Code == "no-primary" && f.st.State.Cluster.Sites.Unconfirmed {
+		switch {
+		case p.Code == "no-primary" && f.st.State.Cluster.Sites.Unconfirmed && f.st.Superseded == nil:
 			p.Reaction = "waits for site " + v.Standby + ", which may have taken over while this site was down"
 			p.Step = NextStep{"restore the link, or only if that site has not taken over", "matriarch site resume"}
+		case p.Code == "node-silent" && isLeftBehind(f.st.State, p.Node):
+			p.Reaction = "refuses the nodes of the former site until they have joined again"
+			p.Step = NextStep{"when " + p.Node + " is back, join it with a new token", "matriarch token create"}
+			fallthrough
+		case p.Code == "superseded":
+			p.Runbook, p.Help = "site-lost", "matriarch runbook site-lost"
 		}
 	}
+}
+
+// describeReplacer names what may have replaced a superseded cluster.
+func (st Status) describeReplacer() string {
+	return when(st.State != nil && len(st.State.StandbyNodes()) > 0, "a site failover or ") + "'matriarch recover'"
+}
+
+// isLeftBehind reports whether the named node has not reported since a failover away from its site.
+func isLeftBehind(s *fsm.State, name string) bool {
+	return s.Cluster.Sites.Failover.Incarnation > 0 &&
+		slices.ContainsFunc(s.StandbyNodes(), func(n fsm.Node) bool { return n.Name == name && n.Report.State == "" })
 }

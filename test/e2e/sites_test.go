@@ -239,6 +239,9 @@ func (l *siteLab) interruptSwitchovers() {
 		_ = command.Process.Kill()
 		_ = command.Wait()
 		c.inject()
+		l.WaitPrimary(0)
+		l.waitOutput(l.nodes[c.finishAt][0], "becomes the active site", "site", "switchover", "--to", c.finishAt,
+			"--dry-run")
 		l.switchOver(c.finishAt)
 	}
 	l.loseOneHost(0)
@@ -253,7 +256,7 @@ func TestSiteFailover(t *testing.T) {
 		return
 	}
 	a1, b1 := l.startPlainSites()
-	mustRun(t, a1, "config", "set", "wal_keep_size=0", "--yes")
+	mustRun(t, a1, "config", "set", "-p", "wal_keep_size=0", "--yes")
 	l.WaitPrimary(0).Exec("app", "CREATE TABLE marks AS SELECT 1 AS n")
 	const sum = "SELECT sum(n) FROM marks"
 
@@ -277,12 +280,13 @@ func TestSiteFailover(t *testing.T) {
 	followRunbook(l.Cluster, "site-lost", func(t *testing.T, o *operator) {
 		before, old := countRebuilds(l.Nodes...), l.WaitPrimary(0)
 		l.link.Cut(cluster.AllPorts)
-		old.Exec("app", "INSERT INTO marks VALUES (100)")
-		l.recycleWAL(0)
 		o.runNext(b1, "would promote", "only cut off", b1.IP)
 		old.Exec("app", "INSERT INTO marks VALUES (100)") // A cut link cannot prevent this.
+		l.recycleWAL(0)
+		l.waitOutput(b1, "matriarch runbook site-lost", "status")
 		l.link.Cut(cluster.NoPort)
 		l.Eventually("the old primary stops", func() error { return checkAbove(1, float64(old.PostgresProcesses())) })
+		wantRefusal(t, old.CLI("dsn"), "has been replaced")
 		l.rejoin(b1, others(l.nodes["main"], old)...)
 		o.with("ADDRESS", b1.Peer()).with("TOKEN", b1.NewToken()).runNext(old)
 		l.waitReady("b")
@@ -329,7 +333,7 @@ func (l *siteLab) interruptFailovers(t *testing.T) {
 	l.waitOutput(a1, "takes part in another site failover", "site", "failover", "--yes")
 	wantRefusal(t, a1.CLI("site", "failover", "--abort", "--yes"), "may have made the failover final")
 	a2.Start()
-	runWithRetry(l.Cluster, a1, "site", "failover", "--abort", "--yes")
+	l.waitOutput(a1, "is withdrawn", "site", "failover", "--abort", "--yes")
 	countFounders := func() (count float64) {
 		for _, n := range l.nodes["main"] {
 			if r, _ := statedir.Dir(n.Dir).LoadSiteRecord(); r.Failover.Incarnation > promised {
@@ -431,7 +435,7 @@ func TestSitesWithCitus(t *testing.T) {
 		l.wantRebuilds(before, l.Nodes...)
 	})
 	l.Run("without holding, the sum is wrong", func(t *testing.T) {
-		mustRun(t, a0, "config", "set", "restore_point_every=0")
+		mustRun(t, a0, "config", "set", "restore_point_every=off")
 		for _, n := range l.nodes["b"] {
 			l.WaitState(n.Name+" streams", func(st view.Status) error { return checkStreaming(st, n) })
 		}

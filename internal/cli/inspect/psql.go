@@ -86,6 +86,9 @@ func buildConninfo(
 	c *cli.Context, f *cmdutil.Factory, st view.Status, database string, usesProxies bool,
 ) (pgformat.Conninfo, error) {
 	id := cmdutil.GroupOrFirst(c, st.State)
+	if st.Superseded != nil && len(st.State.StandbyNodes()) > 0 {
+		return nil, fmt.Errorf("this node's cluster has been replaced: run the command on %s", st.Superseded.Node)
+	}
 	// After a site failover, the addresses of both sites could lead to two primaries.
 	servers := slices.DeleteFunc(st.State.Members(id), func(n fsm.Node) bool {
 		if c.IsSet("site") {

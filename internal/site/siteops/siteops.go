@@ -38,8 +38,7 @@ func CheckSwitchover(st view.Status, to fsm.Site) error {
 	errs := decide.CheckStrictGroups(s, to)
 	for _, g := range listGroupsToMove(s, to) {
 		if !slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
-			_, isSilent := st.Silence(n.ID)
-			return !isSilent && n.Report.Role == fsm.RoleStandby && decide.CanBecomeCandidate(moved, g, n)
+			return !st.IsKnownSilent(n) && n.Report.Role == fsm.RoleStandby && decide.CanBecomeCandidate(moved, g, n)
 		}) {
 			errs = append(errs, s.Label(g.ID).Errorf("{group} has no standby at site %s that can take over", to))
 		}
@@ -100,12 +99,10 @@ func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site) error {
 		if err != nil {
 			return err
 		}
-		res, err := plan.Run(ctx)
-		if err != nil {
+		if _, err := plan.Run(ctx); err != nil {
 			return err
 		}
-		r.Notifyf(s.Label(next.Group).Expand("%s is the primary{ of group}; writes paused for %d ms"), next.Name,
-			res.Operation.PausedMS)
+		r.Notifyf(s.Label(next.Group).Expand("%s is the primary{ of group}"), next.Name)
 	}
 }
 
@@ -114,8 +111,11 @@ func chooseCandidate(st view.Status, g fsm.Group, to fsm.Site) (fsm.Node, error)
 		return fsm.Node{}, st.State.Label(g.ID).Errorf("{group} has no primary, or is changing its standbys")
 	}
 	id, err := decide.ChooseSwitchoverCandidate(st.State.WithActiveSite(to), g, "", st.SinceKeepalive, wording.Describe)
+	if err != nil {
+		return fsm.Node{}, fmt.Errorf("no standby at site %s can take over yet (%w)", to, err)
+	}
 	n := st.State.Nodes[id]
-	if err == nil && decide.MissesSlotCopies(n) {
+	if decide.MissesSlotCopies(n) {
 		err = fmt.Errorf("%s has not copied the logical replication slots yet", n.Name)
 	}
 	return n, err
@@ -142,10 +142,7 @@ func AwaitReady(ctx context.Context, r *ops.Runner, s *fsm.State) (notReady erro
 	err := await(ctx, r, func(st view.Status) error {
 		sites := view.NewSites(st)
 		notReady = sites.Err()
-		if len(sites.Warnings) > 0 || slices.ContainsFunc(st.State.StandbyNodes(), func(n fsm.Node) bool {
-			_, isSilent := st.Silence(n.ID)
-			return isSilent
-		}) {
+		if len(sites.Warnings) > 0 || slices.ContainsFunc(st.State.StandbyNodes(), st.IsKnownSilent) {
 			return nil
 		}
 		return notReady
