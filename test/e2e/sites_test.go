@@ -436,8 +436,8 @@ func TestSitesWithCitus(t *testing.T) {
 	})
 	l.Run("without holding, the sum is wrong", func(t *testing.T) {
 		mustRun(t, a0, "config", "set", "restore_point_every=off")
-		for _, n := range l.nodes["b"] {
-			l.WaitState(n.Name+" streams", func(st view.Status) error { return checkStreaming(st, n) })
+		for group := range 3 {
+			l.waitReplayed(group)
 		}
 		l.Named("b2").PowerOff()
 		const accountIn = `(SELECT min(id) FROM generate_series(1, 100) id, pg_dist_placement
@@ -445,14 +445,19 @@ func TestSitesWithCitus(t *testing.T) {
 		update := "UPDATE accounts SET balance = balance + %d WHERE id = %d"
 		from, to := query[int](t, a0, fmt.Sprintf(accountIn, 1)), query[int](t, a0, fmt.Sprintf(accountIn, 2))
 		a0.Exec("app", "BEGIN", fmt.Sprintf(update, -428, from), fmt.Sprintf(update, 428, to), "COMMIT")
-		end := query[string](t, l.WaitPrimary(1), "SELECT pg_current_wal_lsn()::text")
-		waitNumber(l.Cluster, l.Named("b1"), "SELECT (pg_last_wal_replay_lsn() >= '"+end+"')::int", 1)
+		l.waitReplayed(1)
 		l.powerOff("main")
 		l.Named("b2").Start()
 		l.waitOutput(b0, "there is no restore point", "site", "failover", "--yes")
 		l.failOver("b", "--accept-inconsistency")
 		wantNumber(t, b0, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance-428)
 	})
+}
+
+// waitReplayed waits until a group's standby at the site b has replayed the primary's current WAL.
+func (l *siteLab) waitReplayed(group int) {
+	end := query[string](l.T, l.WaitPrimary(group), "SELECT pg_current_wal_lsn()::text")
+	waitNumber(l.Cluster, l.nodes["b"][group], "SELECT (pg_last_wal_replay_lsn() >= '"+end+"')::int", 1)
 }
 
 // failOverWithStalledGroup loses the active site and the repository during transfers and a shard move, just after a

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"matriarch/internal/util/osuser"
 )
 
 func TestFindProgram(t *testing.T) {
