@@ -98,6 +98,7 @@ linters:
             - matriarch/consensus
             - matriarch/internal/util/osuser$
             - matriarch/internal/util/jobwatch$
+            - matriarch/internal/util/durable$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$
         lease:

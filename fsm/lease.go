@@ -46,7 +46,8 @@ type GrantLease struct {
 // Kind implements Command.
 func (GrantLease) Kind() string { return "grant" }
 
-func (c GrantLease) apply(e transition) Result {
+// checkAllowed refuses the lease unless the group is free, and the holder may have it.
+func (c GrantLease) checkAllowed(e transition) Result {
 	if res := e.checkNotSuperseded(); !res.OK {
 		return res
 	}
@@ -72,9 +73,14 @@ func (c GrantLease) apply(e transition) Result {
 		return e.refuseIn(c.Group,
 			"internal error: cannot grant the lease{ of group}: the request has no agent instance or no ttl")
 	}
-	if res := e.checkSiteAllows(c); !res.OK {
+	return e.checkSiteAllows(c)
+}
+
+func (c GrantLease) apply(e transition) Result {
+	if res := c.checkAllowed(e); !res.OK {
 		return res
 	}
+	g := e.Groups[c.Group]
 	c.SyncSet = NewSyncSet(c.SyncSet.K, c.SyncSet.S...)
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
 		return res

@@ -71,7 +71,11 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		"version", version.Number, "peer", cfg.Advertise, "api", cfg.API.Listen)
 	n.systemd.Ready()
 	go n.handleSignals(ctx, cancel, signals, file)
-	err = n.run(ctx)
+	return n.restartOrExit(ctx, n.run(ctx), log)
+}
+
+// restartOrExit closes a node whose jobs have ended with err, and starts the program again if that was requested.
+func (n *node) restartOrExit(ctx context.Context, err error, log *slog.Logger) error {
 	cause, _ := errors.AsType[signalError](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
 		log.Info("restarting the agent to reload the configuration; PostgreSQL keeps running")
