@@ -26,7 +26,7 @@ const probeTimeout = 2 * time.Second
 // one, and so neither reaches the same number nor supersedes the failover.
 const IncarnationStep = 10
 
-// survey is the result of contacting all nodes of both sites.
+// survey is the result of contacting the nodes.
 type survey struct {
 	peers     []fsm.Node // peers lists the nodes of the standby site that answer.
 	greetings map[fsm.NodeID]greeting
@@ -60,10 +60,10 @@ func Unwrap(err error) error {
 	return err
 }
 
-func (m *Member) survey(ctx context.Context, s *fsm.State) (found survey) {
+// survey contacts all nodes of the standby site, and the given servers of the active site.
+func (m *Member) survey(ctx context.Context, s *fsm.State, active ...fsm.Node) (found survey) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	active := slices.DeleteFunc(s.Servers(), func(n fsm.Node) bool { return n.Site != s.Cluster.Sites.Active })
 	var greetings sync.WaitGroup
 	greetings.Go(func() {
 		found.greetings, _ = askAll(append(s.StandbyNodes(), active...), func(n fsm.Node) (greeting, error) {
@@ -110,12 +110,15 @@ func (m *Member) failOver(ctx context.Context, req FailoverRequest) (res Failove
 	if err := m.checkAtStandbySite(); err != nil {
 		return res, err
 	}
-	found := m.survey(ctx, s)
-	if founder := found.chooseFounder(); founder.ID != m.Env.Self.NodeID && !req.IsForwarded {
-		req.IsForwarded = true
-		res, err = Failover.Send(ctx, m.Env.Router, founder, req)
-		return res, Unwrap(err)
+	if !req.IsForwarded {
+		if founder := m.survey(ctx, s).chooseFounder(); founder.ID != m.Env.Self.NodeID {
+			req.IsForwarded = true
+			res, err = Failover.Send(ctx, m.Env.Router, founder, req)
+			return res, Unwrap(err)
+		}
 	}
+	active := slices.DeleteFunc(s.Servers(), func(n fsm.Node) bool { return n.Site != s.Cluster.Sites.Active })
+	found := m.survey(ctx, s, active...)
 	if req.Confirmed != nil {
 		// The failover either takes effect or is withdrawn, even if the operator's connection ends.
 		return m.foundIncarnation(context.WithoutCancel(ctx), s, found, req)
