@@ -300,7 +300,7 @@ func TestMajorUpgradeReturnsToOldVersion(t *testing.T) {
 			var clients sync.WaitGroup
 			for _, addr := range []string{p.ToCoordinator(), p.ToWorker(), p.ToStandby()} {
 				clients.Go(func() {
-					_, err := pgx.Connect(t.Context(), "postgres://nobody@"+addr+"/app?sslmode=disable")
+					_, err := pgx.Connect(t.Context(), "postgres://unknown_role@"+addr+"/app?sslmode=disable")
 					if !strings.Contains(fmt.Sprint(err), "57P03") {
 						t.Errorf("%s: got %v, want SQLSTATE 57P03", addr, err)
 					}

@@ -307,7 +307,7 @@ func (w *siteWorld) collectPromises() (*fsm.State, fsm.SiteFailover) {
 	}
 	stored := map[fsm.NodeID]fsm.StoredWAL{}
 	if w.without == ruleMajority {
-		stored["stranger"] = fsm.StoredWAL{}
+		stored["unknown-node"] = fsm.StoredWAL{}
 	}
 	for _, n := range peers {
 		// A founder that has made its failover final starts no other.
