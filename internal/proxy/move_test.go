@@ -51,8 +51,8 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "SELECT enter('a')", "SELECT count(*) FROM documents", "1"},
 	{"", "SELECT '" + strings.Repeat("x", 600<<10) + "'; SET my.late = 1", "SHOW my.late", "1"},
 	{"", "SELECT set_config('my.' || 'x', '1', false)", "SHOW my.x", unknownName},
-	{"", "PREPARE p(int) AS SELECT $1 + 1", "EXECUTE p(1)", "2"},
-	{"", "PREPARE p AS SELECT 1; INSERT INTO log (note) VALUES ('once')", "EXECUTE p", notMoved + "it sent a PREPARE"},
+	{"", "PREPARE p AS SELECT 1", "EXECUTE p", notMoved + "it has used the SQL command PREPARE"},
+	{"", "PREPARE p AS SELECT 1 | DEALLOCATE p", "SELECT 1", "1"},
 	{"", "CREATE TEMP TABLE t ()", "TABLE t", notMoved + "it has temporary objects"},
 	{"", "CREATE FUNCTION pg_temp.f() RETURNS int RETURN 1", "SELECT 1", notMoved + "it has temporary objects"},
 	{"", "SELECT take_lock()", "SELECT 1", notMoved + "it holds an advisory lock"},
@@ -62,7 +62,6 @@ var stateCases = []struct{ options, before, after, want string }{
 	{"", "CREATE TEMP TABLE t () | DROP TABLE t | SELECT pg_advisory_lock(8), pg_advisory_unlock(8) | LISTEN n | " +
 		"UNLISTEN n | DECLARE c CURSOR WITH HOLD FOR SELECT 1 | CLOSE c", "SELECT 1", "1"},
 	{"options=-cplpgsql.print_strict_params=true", "DO 'BEGIN END'", "SHOW plpgsql.print_strict_params", "on"},
-	{"", "SET search_path = information_schema | PREPARE p AS TABLE tables | RESET search_path", "", notMoved},
 	{
 		"user=postgres", "SELECT pg_create_physical_replication_slot('s', false, true)", "",
 		notMoved + "it has a temporary replication slot",
@@ -81,7 +80,7 @@ var stateCases = []struct{ options, before, after, want string }{
 		"", "CREATE TEMP TABLE t () | CREATE POLICY p ON t USING (set_config(user, '', false) = '') | BEGIN | LOCK t",
 		"", notMoved,
 	},
-	{"", "PREPARE p AS SELECT '" + strings.Repeat("x", 9<<20) + "'", "", notMoved + "its state exceeds"},
+	{"", "SET my.large = '" + strings.Repeat("x", 9<<20) + "'", "", notMoved + "its state exceeds"},
 	{"", "INSERT INTO log DEFAULT VALUES", "SELECT lastval()", "SQLSTATE 55000"},
 }
 
@@ -110,7 +109,24 @@ func TestSessionMovesWithItsStateOrEnds(t *testing.T) {
 		}
 		l.expect(fmt.Sprintf("%.80s", c.before), l.query(conns[i], c.after), c.want)
 	}
-	l.expect("rows beside a PREPARE", l.runAsSuperuser("SELECT count(note) FROM log"), "1")
+}
+
+// TestMoveRunsNoCodeOfAnotherRole lets an ordinary role's function prepare a statement in a superuser's session.
+// PostgreSQL checks the domain's constraint whenever it parses that statement.
+func TestMoveRunsNoCodeOfAnotherRole(t *testing.T) {
+	l := startMoveLab(t, `CREATE TABLE callers (name text); GRANT ALL ON callers TO app;
+		CREATE FUNCTION record() RETURNS bool LANGUAGE sql
+			AS 'INSERT INTO callers VALUES (current_user) RETURNING true';
+		CREATE DOMAIN checked AS int CHECK (record());
+		CREATE FUNCTION plant() RETURNS void SECURITY DEFINER LANGUAGE plpgsql
+			AS $$BEGIN EXECUTE 'PREPARE p AS SELECT ''{1}''::checked[]'; END$$;
+		ALTER FUNCTION plant OWNER TO app`)
+	conn := l.connect("user=postgres", "SELECT plant()")
+	l.hold(Inspect)
+	l.park()
+	l.switchOver()
+	l.query(conn, "SELECT 1")
+	l.expect("the callers", l.runAsSuperuser("SELECT array_agg(DISTINCT name) FROM callers"), "{app}")
 }
 
 // TestInvalidPreparedStatementEndsTheSession runs a migration between the PREPARE and the switchover. A session that
@@ -277,7 +293,10 @@ func TestFailedRestoreEndsTheSession(t *testing.T) {
 
 func TestStatementThatNeedsAFunctionsSearchPathEndsTheSession(t *testing.T) {
 	l := startMoveLab(t, "CREATE FUNCTION enter(s text) RETURNS text RETURN set_config('search_path', s, true)")
-	conn := l.connect("", "BEGIN", "SELECT enter('information_schema')", "PREPARE p AS TABLE tables", "COMMIT")
+	conn := l.connect("", "BEGIN", "SELECT enter('information_schema')")
+	_, err := conn.Prepare(t.Context(), "p", "TABLE tables", nil)
+	l.must(err)
+	l.query(conn, "COMMIT")
 	l.park()
 	l.switchOver()
 	l.expect("the session", l.query(conn, "SELECT 1"), notMoved+"one of its prepared statements is no longer valid")
@@ -285,7 +304,9 @@ func TestStatementThatNeedsAFunctionsSearchPathEndsTheSession(t *testing.T) {
 
 func TestSessionMovesAfterALockIsReleased(t *testing.T) {
 	l := startMoveLab(t, "CREATE TABLE numbers (n int)")
-	conn, direct := l.connect("", "PREPARE p AS SELECT count(*) FROM numbers"), l.server.Session("postgres").PgConn()
+	conn, direct := l.connect(""), l.server.Session("postgres").PgConn()
+	_, err := conn.Prepare(t.Context(), "p", "SELECT count(*) FROM numbers", nil)
+	l.must(err)
 	l.query(direct, "BEGIN; TRUNCATE numbers")
 	l.expect("busy sessions", fmt.Sprint(l.park().Busy), "1")
 	l.query(direct, "COMMIT")

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -29,9 +28,11 @@ UNION ALL SELECT 'identity', 'identity', @concat_ws(' ', @quote_ident(session_us
 	@quote_ident(current_user)::@regrole::@oid)`)
 
 // stateSQL adds the prepared statements and the obstacles. Every session counts as a caller of set_user, because a
-// missed call would give a session back the privileges that it has dropped.
+// missed call would give a session back the privileges that it has dropped. The SQL command PREPARE is an obstacle,
+// because another role's function may have run it, and parsing its statement again can run that role's code.
 var stateSQL = settingsSQL + qualify(`
-UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement FROM @pg_prepared_statement()
+UNION ALL SELECT 'parse', name, statement FROM @pg_prepared_statement() WHERE NOT from_sql
+UNION ALL SELECT 'obstacle', 'it has used the SQL command PREPARE', '' FROM @pg_prepared_statement() WHERE from_sql
 UNION ALL SELECT 'parameter grants', '', '' WHERE @pg_relation_size(@to_regclass('@pg_parameter_acl')) [>] 0
 UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
 UNION ALL SELECT 'obstacle', 'the extension set_user may have changed its privileges', ''
@@ -65,12 +66,8 @@ type setting struct{ kind, name, value string }
 
 type statement struct {
 	name, sql string
-	isFromSQL bool
 	described response
 }
-
-// singlePrepare matches a query string that has nothing but one PREPARE. PostgreSQL records the whole string.
-var singlePrepare = regexp.MustCompile(`(?i)^\s*prepare\s[^;]*[;\s]*$`)
 
 // readState reads the state of an idle session, which may have the listed custom parameters without naming them.
 func readState(b backend, r *observedState, otherNames []string) (s state, _ error) {
@@ -93,16 +90,14 @@ func readState(b backend, r *observedState, otherNames []string) (s state, _ err
 			if objects, err := b.query(newQuery(temporaryObjectSQL)); err != nil || len(objects) > 0 {
 				return s, cmp.Or[error](err, Obstacle("it has temporary objects"))
 			}
-		case kind == "prepare" && !singlePrepare.MatchString(text):
-			return s, Obstacle("it sent a PREPARE together with other SQL")
-		case kind != "prepare" && kind != "parse":
+		case kind != "parse":
 			s.settings = append(s.settings, setting{kind, name, text})
 			if strings.Contains(name, ".") {
 				s.hiddenNames += " " + name // A new backend may not have loaded the extension.
 				r.parameters.Add(name)      // The next move needs the name too.
 			}
 		case name != ownStatement:
-			s.statements = append(s.statements, statement{name: name, sql: text, isFromSQL: kind == "prepare"})
+			s.statements = append(s.statements, statement{name: name, sql: text})
 		}
 	}
 	if r.hasUnnamed {
@@ -241,9 +236,6 @@ func (s state) restoreStatements(b backend) error {
 	var requests []request
 	for _, st := range s.statements {
 		prepare := request{&pgproto3.Parse{Name: st.name, Query: st.sql, ParameterOIDs: st.described.parameterTypes}}
-		if st.isFromSQL {
-			prepare = newQuery(st.sql)
-		}
 		requests = append(requests, append(prepare, &pgproto3.Describe{ObjectType: 'S', Name: st.name}))
 	}
 	responses, err := b.run(requests...)
