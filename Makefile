@@ -166,7 +166,8 @@ packages-test: packages $(TREE) ## install, upgrade and remove the packages in a
 	@MATRIARCH_PACKAGES=$(abspath $(DIST)) MATRIARCH_TREE=$(abspath $(TREE)) \
 		go test -count=1 -v -timeout 5m ./deploy/packages
 
-release: ## build the binaries, checksums and software bills of materials into DIST/release
+release: $(NFPM) ## build the binaries, packages, bills of materials, Helm chart and manual into DIST/release
+	@deploy/deps.sh docs
 	@VERIFY=$(VERIFY) deploy/release/release.sh "$(VERSION)" $(DIST)/release
 
 clean: ## remove the build output and the downloaded tools

@@ -1,0 +1,48 @@
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash # This turns on pipefail.
+
+jobs:
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  publish:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+          cache: false # A release uses nothing that another run has built.
+      - name: Derive the version from the tag, and the image's name from the repository
+        run: printf '%s\n' "VERSION=${GITHUB_REF_NAME#v}" "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
+      - name: Build the image
+        run: |
+          docker build -f deploy/container/Dockerfile --build-arg "MATRIARCH_VERSION=$VERSION" -t "$IMAGE:$VERSION" .
+          docker run --rm "$IMAGE:$VERSION" version
+      - name: Build the release files twice, and compare them
+        run: make release
+      - name: Publish the image and the files
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker push "$IMAGE:$VERSION"
+          gh release create "$GITHUB_REF_NAME" dist/release/* --verify-tag --title "Matriarch $VERSION" \
+            --notes "See [the changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
