@@ -5,6 +5,7 @@
   register: matriarch_current_config
   failed_when: false
   check_mode: false
+  no_log: true # The file may contain secrets.
 
 - name: Write the configuration
   ansible.builtin.copy:
@@ -17,6 +18,7 @@
     mode: "0600"
     validate: matriarch config validate %s
   register: matriarch_config_written
+  diff: false
   when:
     - matriarch_current_config.content is defined and (matriarch_member or not ansible_check_mode)
     # A file that was translated from Patroni's changes only if the inventory sets one of its keys.

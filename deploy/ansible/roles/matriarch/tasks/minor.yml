@@ -4,22 +4,25 @@
   vars:
     matriarch_packages_state: latest
 
+- name: Read the postmaster's PID
+  ansible.builtin.command:
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", --output, json, status, "{{ matriarch_name }}"]
+  register: matriarch_node_status
+  changed_when: false
+  check_mode: false
+
 # A running server keeps using the old executable and the old Citus library. /proc shows these files as deleted.
 - name: Check whether PostgreSQL runs the installed version
-  ansible.builtin.shell: |
-    set -eu
-    pid=$(head -1 '{{ matriarch_data_dir }}/postmaster.pid')
-    if grep -q -e '/postgres (deleted)$' -e '/citus[a-z_]*[.]so (deleted)$' "/proc/$pid/maps"; then
-      echo old
-    else
-      echo current
-    fi
-  register: matriarch_running
+  ansible.builtin.command:
+    argv: [grep, -q, -e, "/postgres (deleted)$", -e, "/citus[a-z_]*[.]so (deleted)$",
+           "/proc/{{ (matriarch_node_status.stdout | from_json).self.postmaster | int }}/maps"]
+  register: matriarch_old_files
+  failed_when: matriarch_old_files.rc > 1
   changed_when: false
   check_mode: false
 
 - name: Restart PostgreSQL
-  when: matriarch_running.stdout == 'old' or matriarch_force_restart | default(false)
+  when: matriarch_old_files.rc == 0 or matriarch_force_restart | default(false)
   block:
     - name: Check that the cluster is healthy
       ansible.builtin.include_tasks: healthy.yml

@@ -14,3 +14,10 @@
 
 - name: Wait until the cluster is healthy
   ansible.builtin.include_tasks: healthy.yml
+
+- name: Revoke the join token
+  ansible.builtin.command:
+    argv: [matriarch, --config, "{{ matriarch_config_file }}", token, revoke,
+           "{{ (matriarch_token.stdout | from_json).id }}"]
+  changed_when: true
+  when: inventory_hostname == matriarch_restored
