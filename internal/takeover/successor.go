@@ -57,7 +57,7 @@ func (all Surveys) HaveAllCommits(s *fsm.State, g fsm.Group) bool {
 		return false // The primary may have stopped waiting for its standbys, without a record in the cluster state.
 	}
 	sets := g.Sync.Sets
-	if g.InheritedSync != nil {
+	if g.InheritedSync != nil && isStrictUnderBoth { // Otherwise Patroni may have run without a synchronous standby.
 		sets = []fsm.SyncSet{{K: g.InheritedSync.K, S: slices.Collect(maps.Keys(g.InheritedSync.Names))}}
 	}
 	isMissing := func(id fsm.NodeID) bool { return id != g.PrimaryForPatroni() && all.Find(id).Node.ID == "" }

@@ -46,11 +46,11 @@ func TestHaveAllCommits(t *testing.T) {
 		hosts     Surveys
 		want      bool
 	}{
-		"synchronous":     {[]fsm.SyncSet{onB}, nil, all[1:], true},
-		"inherited":       {[]fsm.SyncSet{{}}, &fsm.InheritedSync{K: 1}, all[1:], true},
-		"unconfirmed set": {[]fsm.SyncSet{{}, onB}, nil, all[1:], false},
-		"removed standby": {[]fsm.SyncSet{fsm.NewSyncSet(1, "b", "d")}, nil, all[1:], false},
-		"second loss":     {[]fsm.SyncSet{onB}, nil, all[1:2], false},
+		"synchronous":           {[]fsm.SyncSet{onB}, nil, all[1:], true},
+		"inherited, not strict": {[]fsm.SyncSet{{}}, &fsm.InheritedSync{K: 1}, all[1:], false},
+		"unconfirmed set":       {[]fsm.SyncSet{{}, onB}, nil, all[1:], false},
+		"removed standby":       {[]fsm.SyncSet{fsm.NewSyncSet(1, "b", "d")}, nil, all[1:], false},
+		"second loss":           {[]fsm.SyncSet{onB}, nil, all[1:2], false},
 	} {
 		g := fsm.Group{LastHolder: "a", Sync: fsm.SyncState{Sets: c.sets}, InheritedSync: c.inherited}
 		if got := c.hosts.HaveAllCommits(s, g); got != c.want {

@@ -257,6 +257,7 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	h.Record.HBAFile, h.Record.IdentFile = a.HBAFile, a.IdentFile
 	h.Record.ConfigDigest = digest([]any{
 		Translate(config.Default(), h.Client.Config, h.Dynamic, "").Config, a.TLS, a.SocketDir, a.ConfigFile,
+		h.Effective[walKey],
 	})
 	s.Server, err = h.ReadServer(ctx)
 	if err != nil {

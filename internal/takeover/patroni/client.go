@@ -116,7 +116,8 @@ func (c Client) call(ctx context.Context, method, path string, body []byte) ([]b
 	if err != nil {
 		return nil, fmt.Errorf("restapi.listen: %w", err)
 	}
-	if user := c.Config["restapi.authentication.username"]; user != "" {
+	// Patroni does not authenticate a GET, and while it starts, any local account could be listening on its port.
+	if user := c.Config["restapi.authentication.username"]; user != "" && method != http.MethodGet {
 		request.SetBasicAuth(user, c.Config["restapi.authentication.password"])
 	}
 	client := http.Client{

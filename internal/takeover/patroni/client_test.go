@@ -1,7 +1,10 @@
 package patroni
 
 import (
+	"errors"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 )
@@ -22,5 +25,22 @@ func TestOnlyLocalAddressesAreDialed(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "not an address of this host") {
 			t.Errorf("%s: got %v", address, err)
 		}
+	}
+}
+
+func TestOnlyWritesCarryThePassword(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, _, hasPassword := r.BasicAuth(); hasPassword != (r.Method != http.MethodGet) {
+			t.Errorf("%s %s has a password: %t", r.Method, r.URL, hasPassword)
+		}
+		_, _ = w.Write([]byte("{}"))
+	}))
+	defer server.Close()
+	c := Client{Config: Config{
+		"restapi.listen": server.Listener.Addr().String(), "restapi.authentication.username": "admin",
+	}}
+	_, err := c.FetchStatus(t.Context())
+	if err := errors.Join(err, c.CheckMayPause(t.Context())); err != nil {
+		t.Error(err)
 	}
 }
