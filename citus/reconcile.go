@@ -26,7 +26,6 @@ type Report struct {
 	Problems    []plan.Finding  `json:"-"`      // need an operator
 	Waits       []plan.Finding  `json:"-"`      // what must happen before the metadata can be in sync
 	Prepared    []plan.Prepared `json:"-"`      // old prepared transactions of any database
-	Recovered   int             `json:"-"`      // the number of prepared transactions resolved
 	Rows        []RowStatus     `json:"rows"`
 	FailingJobs []FailingJob    `json:"failing_jobs,omitempty"`
 	Error       string          `json:"error,omitempty"` // the text of the error that Reconcile returned
@@ -211,9 +210,8 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	}
 	succeeded := 0
 	for _, s := range recoveries {
-		n, err := r.recoverPrepared(slowCtx, s.RunsOn())
+		err := r.recoverPrepared(slowCtx, s.RunsOn())
 		r.errs = append(r.errs, err)
-		r.report.Recovered += n
 		if err == nil {
 			succeeded++
 		}

@@ -20,15 +20,15 @@ import (
 var errUnproven = errors.New("could not verify that the addresses in pg_dist_node point to primaries, not to standbys")
 
 // recoverPrepared makes the primary of group g commit or roll back the distributed transactions that it left prepared
-// on other nodes. It returns the number of these transactions.
+// on other nodes.
 //
 // Citus asks each node for its prepared transactions. If a node does not list a transaction, Citus assumes that the
 // transaction has finished, and deletes its commit record. A standby may not have replayed the PREPARE yet, so asking a
 // standby could lose an acknowledged commit. To prevent that, recoverPrepared temporarily marks every server that is
 // not a verified primary as inactive, which makes Citus skip the server. It commits only if every server that Citus
 // asked is afterwards still a primary on the same timeline.
-func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err error) {
-	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
+func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) error {
+	err := r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
 			return err
@@ -40,7 +40,7 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err 
 		if r.BeforeRecovery != nil {
 			r.BeforeRecovery(ctx)
 		}
-		if n, err = recoverFrom(ctx, tx, a.Rows, asked); err != nil {
+		if err := recoverFrom(ctx, tx, a.Rows, asked); err != nil {
 			return err
 		}
 		observe := func(ctx context.Context, of fsm.GroupID, at plan.Endpoint) (plan.Actual, error) {
@@ -56,13 +56,13 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) (n int, err 
 		return nil
 	})
 	if err != nil {
-		return 0, fmt.Errorf("could not recover the prepared transactions of group %d: %w", g, err)
+		return fmt.Errorf("could not recover the prepared transactions of group %d: %w", g, err)
 	}
-	return n, nil
+	return nil
 }
 
 // recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.
-func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.GroupID) (n int, err error) {
+func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.GroupID) error {
 	const active = "UPDATE pg_dist_node SET isactive = $2 WHERE nodeid = ANY ($1::int[])"
 	var passedOver []int32
 	for _, r := range rows {
@@ -72,18 +72,18 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.G
 	}
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, false); err != nil {
-			return 0, fmt.Errorf("temporarily deactivating the pg_dist_node rows of unverified primaries: %w", err)
+			return fmt.Errorf("temporarily deactivating the pg_dist_node rows of unverified primaries: %w", err)
 		}
 	}
-	if err := tx.QueryRow(ctx, "SELECT recover_prepared_transactions()").Scan(&n); err != nil {
-		return 0, err
+	if _, err := tx.Exec(ctx, "SELECT recover_prepared_transactions()"); err != nil {
+		return err
 	}
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, true); err != nil {
-			return 0, fmt.Errorf("reactivating the pg_dist_node rows of unverified primaries: %w", err)
+			return fmt.Errorf("reactivating the pg_dist_node rows of unverified primaries: %w", err)
 		}
 	}
-	return n, nil
+	return nil
 }
 
 // observe reads the state and the Citus metadata of one primary through the pool's session.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"sync"
 	"time"
 
@@ -126,8 +127,12 @@ func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f 
 //
 // It returns errUndecided if it finds a transaction that Citus has prepared. A running commit holds a lock on
 // pg_dist_transaction from before PREPARE until after COMMIT PREPARED, so the transaction must have been left behind by
-// a failure.
+// a failure. Any role can choose such a name, so only the names that one of the groups will recover count.
 func writePoint(ctx context.Context, all []participant, name string, ends map[fsm.GroupID]fsm.LSN) error {
+	var groups []string
+	for _, x := range all {
+		groups = append(groups, strconv.Itoa(int(x.group)))
+	}
 	var mu sync.Mutex
 	for _, step := range []func(participant) error{
 		func(x participant) error {
@@ -135,9 +140,9 @@ func writePoint(ctx context.Context, all []participant, name string, ends map[fs
 		},
 		func(x participant) error {
 			var left bool
-			const anyPrepared = `SELECT EXISTS (
-				SELECT FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^citus_[0-9]')`
-			err := x.QueryRow(ctx, anyPrepared).Scan(&left)
+			const anyPrepared = `SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database()
+				AND substring(gid FROM '^citus_([0-9]+)(?:_[0-9]+){3}$') = ANY ($1::text[]))`
+			err := x.QueryRow(ctx, anyPrepared, groups).Scan(&left)
 			if left {
 				return errUndecided
 			}

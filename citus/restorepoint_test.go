@@ -32,6 +32,13 @@ func TestCreateRestorePoint(t *testing.T) {
 	if err := point(time.Minute); err != nil {
 		t.Error(err)
 	}
+	for _, forged := range []string{"citus_9x", "citus_99_1_1_1", "citus_00_1_1_1"} {
+		f.Servers[1].Exec(citustest.AppDB, "BEGIN", "PREPARE TRANSACTION '"+forged+"'")
+		if err := point(time.Minute); err != nil {
+			t.Errorf("with the prepared transaction %s, which no group recovers: %v", forged, err)
+		}
+		f.Servers[1].Exec(citustest.AppDB, "ROLLBACK PREPARED '"+forged+"'")
+	}
 	t.Run("a new session of the leader spares read-only sessions", func(t *testing.T) {
 		reader, closeReader, err := f.Pool.Dialer.DialOnce(t.Context(), f.Want().PrimaryEndpoints()[0])
 		if err != nil {

@@ -16,8 +16,10 @@ const (
 	subscriptionsSQL = `SELECT format('subscription %I would lose its position: drop it', subname)
 		FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
 		WHERE datname = current_database() AND current_setting('server_version_num')::int < 170000`
+	// Each distributed commit of Citus is prepared for a moment.
 	preparedSQL = `SELECT format('transaction %L is prepared: commit it, or roll it back', gid)
-		FROM pg_prepared_xacts WHERE database = current_database() AND NOT starts_with(gid, 'citus_')`
+		FROM pg_prepared_xacts WHERE database = current_database()
+		AND NOT (gid ~ '^citus(_[0-9]+){4}$' AND prepared > now() - interval '10 s')`
 	slotsSQL = `SELECT format('logical slot %s would be lost: let its consumer catch up, and use --drop-slots',
 		slot_name) FROM pg_replication_slots WHERE database = current_database()`
 	closedDatabasesSQL = `SELECT format('database %I is invalid, or needs ALLOW_CONNECTIONS %s', datname,

@@ -463,14 +463,14 @@ func TestMajorUpgradeWithCitus(t *testing.T) {
 		"CREATE VIEW public.pg_dist_partkeys_pre_16_upgrade AS SELECT 1")
 	c1.Exec("postgres", "CREATE DATABASE unlisted")
 	c1.Exec("unlisted", "CREATE EXTENSION citus", "INSERT INTO pg_dist_colocation VALUES (77, 1, 1, 0, 0)")
-	c1.Exec("unlisted", "BEGIN", "PREPARE TRANSACTION 'forgotten'")
+	c1.Exec("unlisted", "BEGIN", "PREPARE TRANSACTION 'citus_forged'")
 	finishMove := startBlockedShardMove(l.Cluster, 2)
 	r := c1.CLI(l.upgradeArgs("--dry-run")...)
-	for _, words := range []string{"rename that object", "'forgotten' is prepared", "shards are moving"} {
+	for _, words := range []string{"rename that object", "'citus_forged' is prepared", "shards are moving"} {
 		wantRefusal(t, r, words)
 	}
 	finishMove()
-	c1.Exec("unlisted", "ROLLBACK PREPARED 'forgotten'")
+	c1.Exec("unlisted", "ROLLBACK PREPARED 'citus_forged'")
 	c1.Exec("app", "DROP VIEW public.pg_dist_partkeys_pre_16_upgrade")
 
 	withTransfers := func(f func()) {
