@@ -163,7 +163,7 @@ func (a *Applier) runAllSQL(ctx context.Context, s *fsm.State, d Declaration) er
 			if d.AppUser == "" || database == d.MainDatabase {
 				return nil
 			}
-			return runSQL(ctx, c, FormatGrants(d.AppUser, database))
+			return grantOnce(ctx, c, d.AppUser, database)
 		})
 		if err != nil {
 			return fmt.Errorf("could not prepare database %s: %w", database, err)
@@ -212,6 +212,17 @@ func runSQL(ctx context.Context, c *pgx.Conn, sql string) error {
 		return FailedError{err}
 	}
 	return err
+}
+
+// grantOnce runs FormatGrants unless the role has a privilege on the database, so that a revoked CREATE stays revoked.
+func grantOnce(ctx context.Context, c *pgx.Conn, role, database string) error {
+	var hasPrivilege bool
+	err := c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_database, aclexplode(datacl) a, pg_roles r
+		WHERE datname = $1 AND a.grantee = r.oid AND rolname = $2)`, database, role).Scan(&hasPrivilege)
+	if err != nil || hasPrivilege {
+		return err
+	}
+	return runSQL(ctx, c, FormatGrants(role, database))
 }
 
 // FormatGrants returns the statements that let a role create schemas and tables. They must run in the named database.

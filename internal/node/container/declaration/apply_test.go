@@ -31,3 +31,15 @@ func TestExtensionScriptsAvoidTheApplicationsSchema(t *testing.T) {
 	}
 	p.Must(create("earthdistance", true))
 }
+
+func TestRevokedCreateStaysRevoked(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE shop")
+	for _, want := range []string{"true", "false"} {
+		p.Must(p.Sessions.WithConn(p.Ctx(), "grant privileges", func(c *pgx.Conn) error {
+			return grantOnce(p.Ctx(), c, "shop", "postgres")
+		}))
+		p.SQL("DO $$ BEGIN ASSERT has_database_privilege('shop', 'postgres', 'CREATE') = " + want + "; END $$")
+		p.SQL("REVOKE CREATE ON DATABASE postgres FROM shop")
+	}
+}
