@@ -114,12 +114,6 @@ func (n *Node) observeLeader(o *raft.Observation) bool {
 	return false
 }
 
-// IsLeader reports whether this node is the Raft leader, even if it is not ready to do the leader's work yet.
-func (n *Node) IsLeader() bool {
-	rf := n.raft.Load()
-	return rf != nil && rf.State() == raft.Leader
-}
-
 func (n *Node) leadsIn(term uint64) bool {
 	rf := n.raft.Load()
 	return rf != nil && rf.State() == raft.Leader && rf.CurrentTerm() == term

@@ -55,6 +55,30 @@ func TestOnlyFirstLeaderRecordsColdStart(t *testing.T) {
 	})
 }
 
+// TestRestartOfFollowersIsNoColdStart has a standby site, with which a cold start makes all groups wait for that site.
+func TestRestartOfFollowersIsNoColdStart(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 0, 0)
+		first := h.leader()
+		remote := node("remote", "host-remote:7400", 0)
+		remote.Site = "b"
+		h.submit(first, fsm.Join{Token: "tok", Node: remote})
+		recorded := first.State().Groups[0].ColdStartAt
+		for _, p := range others(all, first) {
+			h.kill(p)
+			h.restart(p)
+			h.eventually(10*time.Second, "the leader answers", func() bool {
+				_, err := p.sendKeepalive(0, "i", fsm.Epoch{})
+				return err == nil && p.hasKnownLeader.Load()
+			})
+		}
+		h.kill(first)
+		if got := h.leader().State().Groups[0].ColdStartAt; !got.Equal(recorded) {
+			t.Errorf("the second leader has the cold start at %s, want %s", got, recorded)
+		}
+	})
+}
+
 func TestElectionAbortsPendingKeepalive(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)

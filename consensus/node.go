@@ -97,10 +97,10 @@ type Node struct {
 	raft    atomic.Pointer[raft.Raft] // set while Run runs
 	term    atomic.Pointer[term]      // set while this node leads and is ready
 
-	stateAtOpen *fsm.State // the result of replaying the whole local log in Open
-	logCheck    logCheck
-	watermark   *watermark
-	refilled    signal // fires when an incomplete log has become complete
+	atOpen    replayedLog // the result of replaying the whole local log in Open
+	logCheck  logCheck
+	watermark *watermark
+	refilled  signal // fires when an incomplete log has become complete
 
 	cancel       context.CancelFunc // ends Run
 	failure      atomic.Pointer[error]
@@ -139,18 +139,17 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, errors.Join(storeError(cfg.Dir, err), st.Close())
 	}
-	tail, last, err := replay(st, n.snaps)
+	n.watermark, err = loadWatermark(cfg.WatermarkFile, cfg.Dialer.Identity.Incarnation())
 	if err == nil {
-		n.watermark, err = loadWatermark(cfg.WatermarkFile, cfg.Dialer.Identity.Incarnation())
+		n.atOpen, err = replay(st, n.snaps, n.watermark.index)
 	}
 	if err == nil {
-		err = n.checkLog(entryID{last.Term, last.Index})
+		err = n.checkLog(n.atOpen.last)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("could not read Raft log in %s: %w", cfg.Dir, err), st.Close())
 	}
-	n.book.addSeeds(tail.State())
-	n.stateAtOpen = tail.State()
+	n.book.addSeeds(n.atOpen.newest)
 	n.register()
 	return n, nil
 }
@@ -311,11 +310,17 @@ func (n *Node) State() *fsm.State { return n.machine.State() }
 // NewestState returns the applied state or the state that Open replayed from the local log, whichever is newer. It is
 // useful after a restart, when the applied state is empty or old until a leader is known. The result may reflect
 // entries that are never committed.
-func (n *Node) NewestState() *fsm.State {
-	if s := n.State(); s.Index >= n.stateAtOpen.Index {
-		return s
+func (n *Node) NewestState() *fsm.State { return selectNewer(n.State(), n.atOpen.newest) }
+
+// CommittedState is like NewestState, but reflects only the entries that this node has applied, now or before its
+// restart. Access checks use it, so that a restart does not undo the removal of a node or a user.
+func (n *Node) CommittedState() *fsm.State { return selectNewer(n.State(), n.atOpen.committed) }
+
+func selectNewer(applied, replayed *fsm.State) *fsm.State {
+	if applied.Index >= replayed.Index {
+		return applied
 	}
-	return n.stateAtOpen
+	return replayed
 }
 
 func (n *Node) publish(prev, next *fsm.State) {

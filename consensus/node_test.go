@@ -162,6 +162,29 @@ func TestColdStartAnyOrder(t *testing.T) {
 	})
 }
 
+// TestCommittedStateSurvivesRestart restarts a node that finds no leader, so that it applies nothing.
+func TestCommittedStateSurvivesRestart(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "committed", Uses: 1}})
+		h.fake.Isolate(l.addr)
+		if _, err := l.term.Load().propose(t.Context(), encode(fsm.TokenDrop{ID: "committed"})); err == nil {
+			t.Fatal("an isolated leader has committed an entry")
+		}
+		for _, p := range all {
+			h.kill(p)
+		}
+		h.restart(l)
+		if l.hasToken("committed") || l.NewestState().Tokens["committed"].Uses != 0 {
+			t.Fatal("the node has applied its log, or the log does not have the uncommitted entry")
+		}
+		if l.CommittedState().Tokens["committed"].Uses != 1 {
+			t.Error("the committed state does not have the token")
+		}
+	})
+}
+
 func TestUnknownCommandStopsNode(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		h.startCluster(0, 1, 2)

@@ -35,11 +35,11 @@ func Inspect(dir string) (s *fsm.State, index, term uint64, err error) {
 		defer b.Close()
 		logs = b
 	}
-	m, last, err := replay(logs, snaps)
+	r, err := replay(logs, snaps, 0)
 	if err != nil {
 		return nil, 0, 0, fmt.Errorf("could not inspect the Raft state in %s: %w", dir, err)
 	}
-	return m.State(), last.Index, last.Term, nil
+	return r.newest, r.last.index, r.last.term, nil
 }
 
 // Recover makes a stopped node the only voter of its cluster, and treats its whole log as committed. The caller must
@@ -126,42 +126,54 @@ func openStopped(dir string) (snaps raft.SnapshotStore, hasStore bool, err error
 	return snaps, hasStore, nil
 }
 
-// replay applies the newest readable snapshot and all later entries to a new state machine. The machine stops without
-// an error at an entry that this version does not know.
-func replay(logs raft.LogStore, snaps raft.SnapshotStore) (*fsm.Machine, raft.Log, error) {
+// replayedLog is the result of applying a stopped node's Raft log.
+type replayedLog struct {
+	newest    *fsm.State // the state after the last entry, which may never be committed
+	committed *fsm.State // the state after the last entry that is known to be committed
+	last      entryID
+}
+
+// replay applies the newest readable snapshot and all later entries to a new state machine. The entries up to
+// committedIndex count as committed. The machine stops without an error at an entry that this version does not know.
+func replay(logs raft.LogStore, snaps raft.SnapshotStore, committedIndex uint64) (r replayedLog, err error) {
 	g := termGuard{fsm.NewMachine(fsm.Apply, func(_, _ *fsm.State) {}, func(error) {})}
-	var last raft.Log
 	list, err := snaps.List()
 	if err != nil {
-		return nil, last, fmt.Errorf("could not list Raft snapshots: %w", err)
+		return r, fmt.Errorf("could not list Raft snapshots: %w", err)
 	}
 	for _, meta := range list {
-		_, r, err := snaps.Open(meta.ID)
+		_, snapshot, err := snaps.Open(meta.ID)
 		if err != nil {
 			continue // An older snapshot may be intact.
 		}
-		if g.Restore(r) == nil {
-			last = raft.Log{Index: meta.Index, Term: meta.Term}
-			break
+		if err := g.Restore(snapshot); err != nil {
+			return r, err
 		}
+		r.last = entryID{meta.Term, meta.Index}
+		break
 	}
 	end, err := logs.LastIndex()
 	if err != nil {
-		return nil, last, fmt.Errorf("could not read the last index of the Raft log: %w", err)
+		return r, fmt.Errorf("could not read the last index of the Raft log: %w", err)
 	}
 	first, err := logs.FirstIndex()
 	if err != nil {
-		return nil, last, fmt.Errorf("could not read the first index of the Raft log: %w", err)
+		return r, fmt.Errorf("could not read the first index of the Raft log: %w", err)
 	}
-	for i := max(first, last.Index+1); i <= end && i > 0; i++ {
+	r.committed = g.State()
+	for i := max(first, r.last.index+1); i <= end && i > 0; i++ {
 		var l raft.Log
 		if err := logs.GetLog(i, &l); err != nil {
-			return nil, last, fmt.Errorf("could not read Raft log entry %d: %w", i, err)
+			return r, fmt.Errorf("could not read Raft log entry %d: %w", i, err)
 		}
 		if l.Type == raft.LogCommand {
 			g.Apply(&l)
 		}
-		last = l
+		if i <= committedIndex {
+			r.committed = g.State()
+		}
+		r.last = entryID{l.Term, l.Index}
 	}
-	return g.Machine, last, nil
+	r.newest = g.State()
+	return r, nil
 }

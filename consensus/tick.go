@@ -322,11 +322,10 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 // keepalive's own log entry.
 func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
 	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
-	_, known := s.Nodes[b.Node]
 	_, removed := s.Removed[b.Node]
 	schedule := scheduleOf(s, b.Group)
 	return lease.KeepaliveAnswer{
-		Held: held, Lease: l, Index: s.Index, Removed: removed, Unknown: !known && !removed,
+		Held: held, Lease: l, Index: s.Index, Removed: removed,
 		NextIn: schedule.UntilKeepalive(l.Holder == b.Node), RenewIn: schedule.UntilRenewal(),
 		Term: t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, b.Group),
 	}

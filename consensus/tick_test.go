@@ -94,7 +94,7 @@ func TestKeepaliveAnswers(t *testing.T) {
 		}
 		for _, tt := range tests {
 			a, err := holder.sendKeepalive(1, tt.instance, tt.epoch)
-			if err != nil || a.Held != tt.held || a.Lease.Epoch != e || a.Removed || a.Unknown {
+			if err != nil || a.Held != tt.held || a.Lease.Epoch != e || a.Removed {
 				t.Errorf("%s: %+v, %v", tt.name, a, err)
 			}
 			if a.NextIn <= 0 || a.NextIn > 750*time.Millisecond {
@@ -127,7 +127,7 @@ func TestKeepaliveRemovedAndUnknown(t *testing.T) {
 		all := h.startCluster(0, 1, 2)
 		nonMember := h.open("s", "host-s:7400") // has a certificate, but never joined
 		nonMember.run()
-		if a, err := nonMember.sendKeepalive(0, "i", fsm.Epoch{}); err != nil || !a.Unknown || a.Removed {
+		if a, err := nonMember.sendKeepalive(0, "i", fsm.Epoch{}); err != nil || a.Held || a.Removed {
 			t.Errorf("non-member: %+v, %v", a, err)
 		}
 		gone := all[2]
@@ -138,7 +138,7 @@ func TestKeepaliveRemovedAndUnknown(t *testing.T) {
 		h.restart(gone)
 		h.eventually(10*time.Second, "the node learns that it was removed", func() bool {
 			a, err := gone.sendKeepalive(2, "i", fsm.Epoch{})
-			return err == nil && a.Removed && !a.Unknown
+			return err == nil && a.Removed
 		})
 	})
 }

@@ -19,7 +19,7 @@ type Result struct {
 	// Reason.
 	By    Author `json:"by,omitzero"`
 	Epoch Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
-	Fatal bool   `json:"-"`     // Fatal means that the command is unknown, and the node must stop.
+	Fatal bool   `json:"-"`     // Fatal means that the command or format is unknown, and the node must stop.
 
 	// Index is a Raft log index at which the command has been applied. The Raft leader sets it in its answer, so that
 	// the proposer can recognize a state that predates the command. Results that are stored in the state have no index.
@@ -67,6 +67,11 @@ func Apply(s *State, index uint64, data []byte) (*State, Result) {
 	var env Envelope
 	if err := json.Unmarshal(data, &env); err != nil {
 		return s.withIndex(index), refuse("could not decode Raft log entry %d: %v", index, err)
+	}
+	if s.Cluster.ID == "" && env.Type == (Bootstrap{}).Kind() {
+		if err := CheckFormat(env.Format); err != nil {
+			return s, Result{Fatal: true, Reason: "could not read the Raft log: " + err.Error()}
+		}
 	}
 	if len(env.ID) > maxRequestID {
 		return s.withIndex(index), refuse("Raft log entry %d has a request ID of more than %d bytes",

@@ -20,6 +20,8 @@ type Envelope struct {
 	Ignore bool            `json:"ignore,omitempty"`
 	At     time.Time       `json:"at,omitzero"` // At is the proposer's wall-clock time.
 	Body   json.RawMessage `json:"body"`
+	// Format is the Format of the Raft log. Only a Bootstrap has it, because that command begins the log.
+	Format int `json:"format,omitempty"`
 }
 
 // Command is a change of the replicated state. Each Raft log entry carries one command.
@@ -100,6 +102,9 @@ func Encode(c Command, id string, at time.Time) ([]byte, error) {
 		return nil, err
 	}
 	env.ID, env.At = id, at.UTC().Truncate(time.Millisecond)
+	if _, isFirst := c.(Bootstrap); isFirst {
+		env.Format = Format
+	}
 	return json.Marshal(env)
 }
 

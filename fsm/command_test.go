@@ -204,8 +204,8 @@ func everyCommand() []Command {
 	}
 }
 
-// TestLogReplays pins the encoding of every command, and the state that a log of them produces. Until the first release
-// -update rewrites both files. After a release they must stay as they are: a failure then means that running clusters
+// TestLogReplays pins the encoding of every command, and the state that a log of them produces. The flag -update
+// rewrites both files, and is only for added commands. The change of an existing entry means that running clusters
 // would read their logs and snapshots differently.
 func TestLogReplays(t *testing.T) {
 	logFile, snapFile := filepath.Join("testdata", "log.jsonl"), filepath.Join("testdata", "snapshot.json")

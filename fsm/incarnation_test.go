@@ -77,3 +77,13 @@ func TestSupersededIsValidated(t *testing.T) {
 		}
 	}
 }
+
+func TestSiteFailoverRevokesJoinTokens(t *testing.T) {
+	put := TokenPut{Token: Token{ID: "old", Uses: 1}}
+	for site, isKept := range map[Site]bool{"": true, "b": false} {
+		s, res := applyAll(t, NewState(), seq(withSyncSet, put, Recovered{Incarnation: 2, Site: site})...)
+		if _, hasToken := s.Tokens["old"]; !res.OK || hasToken != isKept {
+			t.Errorf("site %q: %+v, tokens %v", site, res, s.Tokens)
+		}
+	}
+}

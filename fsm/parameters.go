@@ -370,6 +370,9 @@ func validateAuthLine(text string) error {
 				"files on one host")
 		}
 	}
+	if method := line.MethodColumn(); method < len(line) && line[method][0].File() != "" {
+		return errors.New("the authentication method must not be an @file, because the file could say trust")
+	}
 	return nil
 }
 

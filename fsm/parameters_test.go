@@ -89,6 +89,11 @@ func TestParametersRefused(t *testing.T) {
 			"one line",
 		},
 		{
+			"a file as the method",
+			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"host all all all @m"}}},
+			"method must not be an @file",
+		},
+		{
 			"an include",
 			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}},
 			"not be an include",

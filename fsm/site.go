@@ -291,6 +291,7 @@ func activateSite(e transition, site Site, failover SiteFailover) {
 	failover.FormerPrefix = e.Cluster.RepositoryPrefix
 	e.Cluster.Sites = Sites{Active: site, Failover: failover}
 	e.Cluster.RepositoryPrefix = fmt.Sprintf("%s-%d-", site, failover.Incarnation)
+	e.Tokens = map[string]Token{} // The former site may have revoked them while the link was cut.
 	resetBackupState(e)
 	if e.Cluster.Upgrade.IsRunning() {
 		enterUpgradePhase(e, UpgradeAborted)

@@ -1,13 +1,30 @@
 package fsm
 
 import (
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 )
 
-// snapshotFormat is the version of the snapshot's layout.
-const snapshotFormat = 1
+// Format is the version of the layout of everything that a node stores: its state directory, its Raft log and its
+// snapshots. Builds before release 0.1.0 wrote 1 or no version. An added field raises only Protocol.
+const Format = 2
+
+// CheckFormat returns an error unless this binary can read stored state of the given format. The error's message refers
+// to that state as "it".
+func CheckFormat(format int) error {
+	switch {
+	case format < Format:
+		return errors.New("it was written by an unreleased build of matriarch, whose format is not supported: run " +
+			"'matriarch uninstall' with that build, and create a new cluster with 'matriarch bootstrap --adopt'")
+	case format > Format:
+		return fmt.Errorf("it has format %d, and this binary supports format %d: install a newer version of matriarch",
+			format, Format)
+	}
+	return nil
+}
 
 type snapshotFile struct {
 	Format    int    `json:"format"`
@@ -17,17 +34,21 @@ type snapshotFile struct {
 
 // WriteSnapshot writes the whole state as JSON.
 func WriteSnapshot(w io.Writer, s *State) error {
-	if err := json.NewEncoder(w).Encode(snapshotFile{snapshotFormat, s.Cluster.ActiveProtocol, s}); err != nil {
+	if err := json.NewEncoder(w).Encode(snapshotFile{Format, s.Cluster.ActiveProtocol, s}); err != nil {
 		return fmt.Errorf("could not write the Raft snapshot: %w", err)
 	}
 	return nil
 }
 
-// ReadSnapshot reads a state that WriteSnapshot wrote. It returns an error if the snapshot requires a newer protocol
-// version than this binary knows.
+// ReadSnapshot reads a state that WriteSnapshot wrote. It returns an error if the snapshot has another format, or
+// requires a newer protocol version than this binary knows.
 func ReadSnapshot(r io.Reader) (*State, error) {
 	f := snapshotFile{State: NewState()}
-	if err := json.NewDecoder(r).Decode(&f); err != nil {
+	err := json.NewDecoder(r).Decode(&f)
+	if err == nil || f.Format != 0 { // Another format may be the reason why the state cannot be decoded.
+		err = cmp.Or(CheckFormat(f.Format), err)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("could not read the Raft snapshot: %w", err)
 	}
 	if f.MinReader > Protocol || f.State == nil {

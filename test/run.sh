@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.." || exit
 # PostgreSQL, a browser or the simulation, and starts first because it takes longest. The second has little concurrency.
 # Package osuser fails with cgo.
 plain=(./test/{sim,page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
-plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,rollout,scale,summary})
+plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,formats,rollout,scale,summary})
 plain+=(./internal/{config,config/serverconfig,diagnose/bundle,diagnose/doctor,node/statedir,util/redact,view})
 plain+=(./cmd/... ./internal/cli/...)
 plain+=(./internal/util/osuser)

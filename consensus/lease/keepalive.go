@@ -25,7 +25,6 @@ type KeepaliveAnswer struct {
 	NextIn  time.Duration `json:"next_in"`           // when to send the next keepalive
 	RenewIn time.Duration `json:"renew_in"`          // when to send the next keepalive that names the lease
 	Removed bool          `json:"removed"`           // the node was permanently removed from the cluster
-	Unknown bool          `json:"unknown"`           // the node is not, or not yet, in the state
 	Present []fsm.NodeID  `json:"present,omitempty"` // group members that sent a keepalive recently
 	Term    uint64        `json:"term"`
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only

@@ -88,7 +88,7 @@ func TestSnapshotFile(t *testing.T) {
 		}
 		return f
 	}
-	newer, err := json.Marshal(snapshotFile{Format: snapshotFormat + 1, Version: "9.0"})
+	newer, err := json.Marshal(snapshotFile{Format: fsm.Format + 1, Version: "9.0"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,6 +101,18 @@ func TestSnapshotFile(t *testing.T) {
 	} {
 		if _, _, err := readSnapshotFile(f); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %q", err, want)
+		}
+	}
+}
+
+func TestSnapshotsOfReleasesAreRead(t *testing.T) {
+	files, _ := filepath.Glob("../../../test/formats/testdata/*/cluster.snapshot")
+	if len(files) == 0 {
+		t.Fatal("found no snapshot")
+	}
+	for _, file := range files {
+		if _, _, err := readSnapshotFile(file); err != nil {
+			t.Error(err)
 		}
 	}
 }

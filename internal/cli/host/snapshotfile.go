@@ -19,8 +19,6 @@ import (
 	"matriarch/internal/util/version"
 )
 
-const snapshotFormat = 1
-
 // snapshotFile is the JSON file that "matriarch snapshot save" writes. It holds the replicated state, the CA's key and
 // the passwords, so anyone who has the file can act as a node.
 type snapshotFile struct {
@@ -90,7 +88,7 @@ func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFil
 		return snapshotFile{}, nil, err
 	}
 	snap := snapshotFile{
-		Format: snapshotFormat, Created: now.UTC().Truncate(time.Second), Version: version.Number,
+		Format: fsm.Format, Created: now.UTC().Truncate(time.Second), Version: version.Number,
 		ClusterID: s.Cluster.ID, Incarnation: s.Cluster.Incarnation, Index: s.Index,
 		State: bytes.TrimSpace(state), CA: string(v.ca), CAKey: string(v.caKey), Secrets: v.passwords,
 	}
@@ -122,9 +120,8 @@ func readSnapshotFile(path string) (snapshotFile, *fsm.State, error) {
 	if err := json.Unmarshal(text, &snap); err != nil {
 		return snap, nil, fmt.Errorf("file %s is not a snapshot from 'matriarch snapshot save': %w", path, err)
 	}
-	if snap.Format > snapshotFormat {
-		return snap, nil, fmt.Errorf("snapshot %s was written by matriarch %s in a newer format: install a newer "+
-			"version of matriarch", path, snap.Version)
+	if err := fsm.CheckFormat(snap.Format); err != nil && snap.Version != "" {
+		return snap, nil, fmt.Errorf("could not read snapshot %s of matriarch %s: %w", path, snap.Version, err)
 	}
 	if sum, err := snap.checksum(); err != nil || sum != snap.Sum {
 		return snap, nil, fmt.Errorf("snapshot %s is damaged or was modified: its checksum does not match; use "+

@@ -26,6 +26,12 @@ type Identity struct {
 	Fixed       FixedKeys  `json:"fixed,omitzero"`
 }
 
+// identityFile is the content of identity.json. Its Format is the fsm.Format of the whole state directory.
+type identityFile struct {
+	Format int `json:"format"`
+	Identity
+}
+
 // Peer is another node and its last known address. A starting node uses that address only for its first contact with
 // the cluster.
 type Peer struct {
@@ -63,9 +69,10 @@ func (d Dir) Exists() bool {
 	return err == nil
 }
 
-// Load reads the node's identity. The error wraps ErrNotMember if the state directory has none.
+// Load reads the node's identity. The error wraps ErrNotMember if the state directory has none. Load also
+// refuses a state directory of another format.
 func (d Dir) Load() (Identity, error) {
-	var id Identity
+	var id identityFile
 	err := readJSON(d.File(), &id)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -78,7 +85,10 @@ func (d Dir) Load() (Identity, error) {
 				"empty %s and join again",
 			d.File(), d)
 	}
-	return id, nil
+	if err := fsm.CheckFormat(id.Format); err != nil {
+		return Identity{}, fmt.Errorf("cannot use state directory %s: %w", d, err)
+	}
+	return id.Identity, nil
 }
 
 // Save writes the node's identity file. The caller must save the keys and secrets first, because the existence of the
@@ -86,7 +96,7 @@ func (d Dir) Load() (Identity, error) {
 func (d Dir) Save(id Identity) error {
 	err := osuser.WithOwnRights(func() error { return osuser.MkdirAllTraversable(string(d)) })
 	if err == nil {
-		err = writeJSON(d.File(), id)
+		err = writeJSON(d.File(), identityFile{fsm.Format, id})
 	}
 	return wrap("could not save the file with this node's name and cluster ID", err)
 }
