@@ -87,20 +87,18 @@ type Receiver struct {
 	LatestLSN  fsm.LSN       `json:"latest"` // the upstream's end of WAL in its last message, or 0
 	StartLSN   fsm.LSN       `json:"start"`  // the position from which the walreceiver asked to stream
 	LastMsgAge time.Duration `json:"age_ns"` // the time since the upstream's last message
-	SenderPort int           `json:"port"`
 	SlotName   string        `json:"slot"`
 }
 
 // Sender describes one walsender, as pg_stat_replication shows it.
 type Sender struct {
-	PID          int       `json:"pid"`
-	AppName      string    `json:"app"`
-	State        string    `json:"state"`
-	SyncState    string    `json:"sync"`
-	FlushLSN     fsm.LSN   `json:"flush"`
-	ReplyTime    time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
-	BackendStart time.Time `json:"start"`
-	SlotName     string    `json:"slot"`
+	PID       int       `json:"pid"`
+	AppName   string    `json:"app"`
+	State     string    `json:"state"`
+	SyncState string    `json:"sync"`
+	FlushLSN  fsm.LSN   `json:"flush"`
+	ReplyTime time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
+	SlotName  string    `json:"slot"`
 }
 
 // Slot describes one replication slot, as pg_replication_slots shows it.
@@ -110,7 +108,6 @@ type Slot struct {
 	Database     string  `json:"database"` // set only for a logical slot
 	Plugin       string  `json:"plugin"`
 	Active       bool    `json:"active"`
-	ActivePID    int     `json:"pid"`
 	Temporary    bool    `json:"temporary"`
 	Failover     bool    `json:"failover"` // from PostgreSQL 17
 	Synced       bool    `json:"synced"`   // from PostgreSQL 17

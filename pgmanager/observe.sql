@@ -23,17 +23,17 @@ SELECT
      'flushed', coalesce((w.flushed_lsn - '0/0'::pg_lsn)::int8, 0), 'latest', coalesce((w.latest_end_lsn - '0/0'::pg_lsn)::int8, 0),
      'start', coalesce((w.receive_start_lsn - '0/0'::pg_lsn)::int8, 0),
      'age_ns', coalesce((extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000000)::int8 * 1000, 0),
-     'port', coalesce(w.sender_port, 0), 'slot', coalesce(w.slot_name, ''))
+     'slot', coalesce(w.slot_name, ''))
    FROM pg_stat_wal_receiver w WHERE w.pid IS NOT NULL),
   (SELECT json_agg(json_build_object('pid', p.pid, 'app', p.application_name,
      'state', p.state, 'sync', p.sync_state,
      'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0),
-     'reply', p.reply_time, 'start', p.backend_start,
+     'reply', p.reply_time,
      'slot', coalesce((SELECT l.slot_name FROM pg_replication_slots l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)
    FROM pg_stat_replication p WHERE NOT starts_with(p.application_name, 'matriarch')),
   (SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
-     'plugin', coalesce(l.plugin, ''), 'active', l.active, 'pid', coalesce(l.active_pid, 0), 'temporary', l.temporary,
+     'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary,
      'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false), 'synced', coalesce((to_jsonb(l) ->> 'synced')::bool, false),
      'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0), 'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
      'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0),

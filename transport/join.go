@@ -102,7 +102,6 @@ type JoinResponse struct {
 	CAKeyPEM    []byte            `json:"ca_key,omitempty"` // so that any leader can sign
 	Secrets     map[string]string `json:"secrets,omitempty"`
 	Peers       []PeerAddr        `json:"peers"`
-	ServerTime  time.Time         `json:"server_time"`
 	Settings    json.RawMessage   `json:"settings,omitempty"`
 	Rotation    *Rotation         `json:"rotation,omitempty"`  // while the CA is being replaced
 	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join

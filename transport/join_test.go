@@ -83,9 +83,9 @@ func TestJoinGivesAWorkingIdentity(t *testing.T) {
 		cert, err := ca.SignCSR(r.CSR, r.NodeID, r.Name, time.Now())
 		return JoinResponse{
 			ClusterID: clusterA, Incarnation: 3, CertPEM: cert, CAPEM: ca.CertPEM(),
-			Secrets:    map[string]string{"replication": "s3"},
-			Peers:      []PeerAddr{{"node-n1", "one", "n1:7400"}},
-			ServerTime: time.Now(), Settings: []byte(`{"ttl":"5s"}`),
+			Secrets:  map[string]string{"replication": "s3"},
+			Peers:    []PeerAddr{{"node-n1", "one", "n1:7400"}},
+			Settings: []byte(`{"ttl":"5s"}`),
 		}, err
 	}
 	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {

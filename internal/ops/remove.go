@@ -39,7 +39,7 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*
 		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, n) })
 	}
 	if !n.IsArbiter() {
-		err = errlist.Join(r.checkGroupWithout(ctx, st.State, n), err)
+		err = errlist.Join(r.checkGroupWithout(ctx, st, n), err)
 	}
 	if err != nil {
 		return nil, err
@@ -127,7 +127,8 @@ func hasRaftLeader(ctx context.Context, r *Runner, voter fsm.Node) bool {
 
 // checkGroupWithout returns an error if the group of the database node n cannot do without n. For example, n may be the
 // primary, have the only copy of the data, or be needed as a synchronous standby.
-func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node) error {
+func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.Node) error {
+	s := st.State
 	g, group := s.Groups[n.Group], s.Label(n.Group)
 	switch isLast := len(s.Members(g.ID)) == 1; {
 	case g.Lost: // The state machine keeps the last member until the group has left the Citus metadata.
@@ -149,7 +150,10 @@ func (r *Runner) checkGroupWithout(ctx context.Context, s *fsm.State, n fsm.Node
 	case g.Lease.Holder == n.ID:
 		return refuseIn(group, "node %s is the primary{ of group}: first run 'matriarch switchover{ --group}'", n.Name)
 	}
-	candidates := s.SyncCandidates(g.ID, g.Lease.Holder)
+	candidates := slices.DeleteFunc(s.SyncCandidates(g.ID, g.Lease.Holder), func(id fsm.NodeID) bool {
+		_, isSilent := st.Silence(id)
+		return isSilent && id != n.ID
+	})
 	switch left := len(candidates) - 1; {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
 		return refuseIn(group, "node %s is a synchronous standby, and cannot be removed in maintenance mode: first "+

@@ -30,17 +30,22 @@ func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.Gro
 	return describeEmptiedTables(st.State.Label(id), "", tables)
 }
 
-// WarnOfUnloggedRestart notifies the operator of the unlogged tables that a restart of the group's primary empties.
-func (r *Runner) WarnOfUnloggedRestart(ctx context.Context, st view.Status, id fsm.GroupID) {
+// UnloggedRestartWarning is like UnloggedWarning, but names the tables that a restart of the group's primary empties.
+func (r *Runner) UnloggedRestartWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
 	group := st.State.Label(id)
 	tables, ok := r.fetchUnloggedTables(ctx, st, id)
-	tables = slices.DeleteFunc(tables, func(t unlogged.Table) bool { return !t.IsEmptiedByRestart })
 	if !ok {
-		r.Notifyf("Warning: If %s has unlogged tables with a GiST index, they will be emptied: they could not be "+
-			"listed.", group.Expand("{group}"))
-	} else if len(tables) > 0 {
-		r.Notifyf("Warning: %s",
-			describeEmptiedTables(group, ", because their database has an unlogged GiST index", tables))
+		return group.Expand(
+			"If {group} has unlogged tables with a GiST index, they will be emptied: they could not be listed.")
+	}
+	tables = slices.DeleteFunc(tables, func(t unlogged.Table) bool { return !t.IsEmptiedByRestart })
+	return describeEmptiedTables(group, ", because their database has an unlogged GiST index", tables)
+}
+
+// WarnOfUnloggedRestart notifies the operator of the UnloggedRestartWarning, if there is one.
+func (r *Runner) WarnOfUnloggedRestart(ctx context.Context, st view.Status, id fsm.GroupID) {
+	if warning := r.UnloggedRestartWarning(ctx, st, id); warning != "" {
+		r.Notifyf("Warning: %s", warning)
 	}
 }
 

@@ -143,7 +143,7 @@ func TestDiscard(t *testing.T) {
 	h.Must(err)
 	old, err := h.Data.ListExternalDirs(aside[0].Path)
 	h.Must(err)
-	h.Must(os.Symlink(h.Path("wal"), filepath.Join(aside[0].Path, "pg_tblspc/5"))) // Older versions left such links.
+	h.Must(os.Symlink(h.Path("wal"), filepath.Join(aside[0].Path, "pg_tblspc/5"))) // The link leads to live data.
 	live, err := h.Data.ListExternalDirs(h.Host.DataDir)
 	h.Must(err)
 	h.Must(os.Symlink(live[0].Dir, filepath.Join(aside[0].Path, "pg_tblspc/6")))

@@ -298,7 +298,7 @@ type Swap struct {
 // deleted. The note is stored as a JSON file in that directory.
 type SetAsideNote struct {
 	At         time.Time `json:"at"`
-	ReplacedBy string    `json:"replaced_by_clone_of"` // host:port of the clone's source
+	ReplacedBy string    `json:"replaced_by"` // for the operator: the clone's source, or the name of the procedure
 	// IsPrefix means that all WAL in the directory came from the primary of that time, so it holds no unique commits.
 	IsPrefix bool                       `json:"prefix"`
 	Lineage  map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline

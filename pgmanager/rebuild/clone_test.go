@@ -116,8 +116,7 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
 	at := p.Observe().Position
 	o := s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
-	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.SenderPort != p.Host.Port ||
-		o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
+	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
 		t.Fatalf("standby: %+v %+v", o, o.Receiver)
 	}
 	po := p.Eventually("sees the standby", func(o pgmanager.Observation) bool {
@@ -125,11 +124,11 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	})
 	snd := po.Senders[0]
 	if snd.AppName != pgformat.AppName(s.Member(), pgtest.Epoch(1)) || snd.SlotName != slot ||
-		snd.State != "streaming" || snd.PID == 0 || snd.BackendStart.IsZero() {
+		snd.State != "streaming" || snd.PID == 0 {
 		t.Fatalf("sender: %+v", snd)
 	}
 	i := slices.IndexFunc(po.Slots, func(x pgmanager.Slot) bool { return x.Name == slot })
-	if i < 0 || po.Slots[i].ActivePID != snd.PID || po.Slots[i].RestartLSN == 0 {
+	if i < 0 || !po.Slots[i].Active || po.Slots[i].RestartLSN == 0 {
 		t.Fatalf("slots: %+v", po.Slots)
 	}
 	if got := pgtest.Value[int](s, "SELECT a FROM public.t"); got != 1 {

@@ -184,4 +184,7 @@ func TestRemoveOnlyVoter(t *testing.T) {
 	}
 	wantExitZero(t, primary.CLI("config", "set", "degrade_after=4s")) // This change needs a Raft leader.
 	primary.Exec("postgres", "CREATE TABLE written_alone ()")
+	if r := voter.CLI("doctor"); r.Code != 1 || !strings.Contains(r.Out+r.Err, "was removed from the cluster") {
+		t.Errorf("doctor on the removed node: exit %d\n%s%s", r.Code, r.Out, r.Err)
+	}
 }

@@ -406,12 +406,13 @@ func (w *siteWorld) run() error {
 	return w.violation
 }
 
-// TestSeedsOfSites takes the number of its seeds from MATRIARCH_SIM_SEEDS, like TestSeeds.
+// TestSeedsOfSites takes its seeds from MATRIARCH_SIM_SEEDS and MATRIARCH_SIM_FROM, like TestSeeds.
 func TestSeedsOfSites(t *testing.T) {
 	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("MATRIARCH_SIM_SEEDS"), 10, 64)
+	first, _ := strconv.ParseUint(os.Getenv("MATRIARCH_SIM_FROM"), 10, 64)
 	failovers := 0
-	for seed := range max(seeds, 50) {
+	for seed := first; seed < first+max(seeds, 50); seed++ {
 		w := newSiteWorld(seed, "")
 		if err := w.run(); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)

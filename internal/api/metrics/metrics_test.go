@@ -217,7 +217,6 @@ func TestPatroniFlags(t *testing.T) {
 	for name, p := range map[string]Patroni{
 		"patroni_postgres_running":             {PostgresRunning: true},
 		"patroni_primary":                      {Primary: true},
-		"patroni_standby_leader":               {StandbyLeader: true},
 		"patroni_replica":                      {Replica: true},
 		"patroni_sync_standby":                 {SyncStandby: true},
 		"patroni_quorum_standby":               {QuorumStandby: true},

@@ -14,7 +14,6 @@ type Patroni struct {
 	PostgresRunning   bool
 	PostmasterStart   time.Time
 	Primary           bool
-	StandbyLeader     bool
 	Replica           bool
 	SyncStandby       bool
 	QuorumStandby     bool
@@ -67,7 +66,7 @@ func collectPatroni(e emitter, p Patroni) {
 	e.boolGauge("patroni_primary", p.Primary, "1 if this node is the primary and holds the lease, else 0.")
 	e.counter("patroni_xlog_location", uint64(p.Location),
 		"Current position of the WAL on the primary, 0 on a standby.")
-	e.boolGauge("patroni_standby_leader", p.StandbyLeader, "1 if this node leads a standby cluster, else 0.")
+	e.boolGauge("patroni_standby_leader", false, "Always 0, because no node follows a foreign server.")
 	e.boolGauge("patroni_replica", p.Replica, "1 if this node is a standby, else 0.")
 	e.boolGauge("patroni_sync_standby", p.SyncStandby, "1 if this node is a synchronous standby, else 0.")
 	e.boolGauge("patroni_quorum_standby", p.QuorumStandby, "1 if this node is a quorum standby, else 0.")

@@ -218,7 +218,9 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	}
 	o.RequireUnpaused, o.RequireUnscheduled = !o.At.IsZero(), !o.At.IsZero()
 	o.Groups, o.Node = []fsm.GroupID{g.ID}, st.Node
-	plan, err := s.newRunner(r, false).PlanRestart(ctx, st.State, o)
+	runner := s.newRunner(r, false)
+	plan, err := runner.PlanRestart(ctx, st.State, o)
+	var warning string
 	switch {
 	case errors.Is(err, ops.ErrPaused):
 		return answer{}, statusErrorf(http.StatusInternalServerError, "Can't schedule restart in the paused state")
@@ -232,6 +234,9 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	case !o.At.IsZero():
 		return answer{http.StatusAccepted, "Restart scheduled"}, withRefusalStatus(plan.Run(ctx), http.StatusConflict)
 	default:
+		if g.Lease.Holder == st.Node {
+			warning = runner.UnloggedRestartWarning(ctx, st, g.ID)
+		}
 		err = plan.Run(ctx)
 	}
 	switch aborted, isAborted := errors.AsType[*ops.AbortedError](err); {
@@ -244,7 +249,7 @@ func (s *Server) restart(ctx context.Context, r request) (answer, error) {
 	case err != nil:
 		err = fmt.Errorf("restart failed: %w", err)
 	}
-	return answer{http.StatusOK, "restarted successfully"}, err
+	return answer{http.StatusOK, strings.TrimSpace("restarted successfully\n" + warning)}, err
 }
 
 // parseRestart reads the body of POST /restart.

@@ -16,12 +16,14 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/node/membership"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport"
+	"matriarch/transport/rpc"
 )
 
 func doctorCommand(f *cmdutil.Factory) *cli.Command {
@@ -165,6 +167,9 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 		other, err := cl.StatusOf(ctx, n)
 		if errors.Is(err, transport.ErrOtherCA) {
 			q.OtherCANodes = append(q.OtherCANodes, n.Name)
+		}
+		if _, isRefusal := errors.AsType[*transport.Error](err); isRefusal && !q.IsRemoved {
+			q.IsRemoved, _ = membership.WasRemoved.Send(ctx, cl, n, rpc.None{})
 		}
 		if err != nil {
 			continue

@@ -92,6 +92,7 @@ func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
 				r.Node,
 				r.Error)
 		}
+		slices.SortFunc(r.Unmovable, func(a, b proxy.UnmovableSession) int { return cmp.Compare(a.PID, b.PID) })
 		for _, u := range r.Unmovable {
 			text = fmt.Appendf(text, "\n%s: process %d (user %q, database %q, from %s through %s): %s", label, u.PID,
 				u.User, u.Database, u.Client, r.Node, u.Reason)

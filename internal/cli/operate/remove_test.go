@@ -53,6 +53,18 @@ func TestRemoveFromAStrictGroup(t *testing.T) {
 	}
 }
 
+func TestRemoveFromAStrictGroupCountsNoUnreachableStandby(t *testing.T) {
+	f := clitest.NewFake()
+	f.EditGroup(0, func(g *fsm.Group) { g.Strict = true })
+	other := f.Leader.State.Nodes[viewtest.Coord3]
+	other.Tags = fsm.Tags{FailoverPriority: 1}
+	f.Leader.State.Nodes[other.ID] = other
+	f.Leader.SinceKeepalive[other.ID] = time.Minute
+	if got := clitest.Invoke(t, f, "", "remove", "coord-2", "--yes"); !strings.Contains(got.Err, "strict=false") {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestRefusedRemovalRestoresTags(t *testing.T) {
 	f := clitest.NewFake()
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {

@@ -26,6 +26,8 @@ func checkConfiguration(f Facts, r *report) {
 	case !f.IsMember:
 		r.fail("move the file away, then run 'matriarch join' or 'matriarch bootstrap', which writes a new one",
 			"%s exists, but state directory %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)
+	case f.IsRemoved:
+		r.fail("disable matriarch on this host, or join it as a new node", "this node was removed from the cluster")
 	case len(r.findings) > 0:
 	case f.Config.Node.Arbiter:
 		r.ok("%s is valid: node %s, an arbiter", f.ConfigFile, f.Config.Node.Name)

@@ -40,6 +40,7 @@ type Request struct {
 	Endpoints       []Endpoint     // addresses to connect to; Gather fills in Took and Err
 	PeerClocks      []PeerClock    // clock offsets of the nodes that responded
 	OtherCANodes    []string       // names of the nodes whose certificates come from another CA
+	IsRemoved       bool           // Another node says that this node was removed from the cluster.
 	SettingWarnings []string       // warnings about the nodes' settings and hosts, each with its node's name
 
 	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes

@@ -283,9 +283,7 @@ func majorVersion(v string) string {
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
 func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
 	s := adm.Env.State()
-	out := transport.JoinResponse{
-		ClusterID: adm.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation, ServerTime: time.Now(),
-	}
+	out := transport.JoinResponse{ClusterID: adm.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation}
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
