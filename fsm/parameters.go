@@ -370,8 +370,12 @@ func validateAuthLine(text string) error {
 				"files on one host")
 		}
 	}
-	if method := line.MethodColumn(); method < len(line) && line[method][0].File() != "" {
-		return errors.New("the authentication method must not be an @file, because the file could say trust")
+	const afterUser = 3
+	for column := afterUser; column <= line.MethodColumn() && column < len(line); column++ {
+		if line[column][0].File() != "" {
+			return errors.New("the address and the method must not be an @file, because Matriarch must know whom " +
+				"the rule trusts")
+		}
 	}
 	return nil
 }

@@ -94,6 +94,13 @@ func TestParametersRefused(t *testing.T) {
 			"method must not be an @file",
 		},
 		{
+			"a file as the address, which hides the method's column",
+			ParametersPut{
+				Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"host a b @/a 0.0.0.0 @m"}},
+			},
+			"method must not be an @file",
+		},
+		{
 			"an include",
 			ParametersPut{Scope: ClusterScope, Base: 1, Parameters: Parameters{HBA: []string{"include /etc/passwd"}}},
 			"not be an include",

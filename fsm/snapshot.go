@@ -9,16 +9,20 @@ import (
 )
 
 // Format is the version of the layout of everything that a node stores: its state directory, its Raft log and its
-// snapshots. Builds before release 0.1.0 wrote 1 or no version. An added field raises only Protocol.
+// snapshots. An added field raises only Protocol.
 const Format = 2
+
+// firstReleasedFormat is the Format of release 0.1.0. Earlier builds wrote 1 or no version.
+const firstReleasedFormat = 2
 
 // CheckFormat returns an error unless this binary can read stored state of the given format. The error's message refers
 // to that state as "it".
 func CheckFormat(format int) error {
 	switch {
-	case format < Format:
+	case format < firstReleasedFormat:
 		return errors.New("it was written by an unreleased build of matriarch, whose format is not supported: run " +
-			"'matriarch uninstall' with that build, and create a new cluster with 'matriarch bootstrap --adopt'")
+			"'matriarch uninstall' with that build, and then 'matriarch bootstrap --adopt' with a new --state-dir " +
+			"and --config")
 	case format > Format:
 		return fmt.Errorf("it has format %d, and this binary supports format %d: install a newer version of matriarch",
 			format, Format)

@@ -160,7 +160,7 @@ func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.No
 			"run 'matriarch maintenance end{ --group}'", n.Name)
 	case g.IsStrict() && slices.Contains(candidates, n.ID) && left < g.RequiredStandbys():
 		return refuseIn(group, "{group} is in strict mode with synchronous_node_count %d: removing node %s would "+
-			"leave %d, so commits would wait forever; first add a standby, lower synchronous_node_count, or run "+
+			"leave %d reachable, so commits would wait; first add a standby, lower synchronous_node_count, or run "+
 			"'matriarch config set{ --group} strict=false'", g.RequiredStandbys(), n.Name, left)
 	}
 	return nil

@@ -232,6 +232,6 @@ func (p *Port) isRevoked(c *x509.Certificate) bool {
 	if pki.IsPostgresCertificate(c) {
 		return true
 	}
-	_, isRemoved := p.Env.Consensus.CommittedState().Removed[fsm.NodeID(pki.NodeIDOf(c))]
+	_, isRemoved := p.Env.CommittedState().Removed[fsm.NodeID(pki.NodeIDOf(c))]
 	return isRemoved
 }

@@ -120,7 +120,7 @@ func readSnapshotFile(path string) (snapshotFile, *fsm.State, error) {
 	if err := json.Unmarshal(text, &snap); err != nil {
 		return snap, nil, fmt.Errorf("file %s is not a snapshot from 'matriarch snapshot save': %w", path, err)
 	}
-	if err := fsm.CheckFormat(snap.Format); err != nil && snap.Version != "" {
+	if err := fsm.CheckFormat(snap.Format); err != nil && snap.Version != "" { // Other JSON fails the checksum.
 		return snap, nil, fmt.Errorf("could not read snapshot %s of matriarch %s: %w", path, snap.Version, err)
 	}
 	if sum, err := snap.checksum(); err != nil || sum != snap.Sum {

@@ -13,7 +13,7 @@ import (
 // answerWasRemoved reports whether the calling node was removed from the cluster. A removal is permanent, so even a
 // stale state that shows the removal is right.
 func (m *Member) answerWasRemoved(_ context.Context, from transport.Peer, _ rpc.None) (bool, error) {
-	_, isRemoved := m.Env.State().Removed[fsm.NodeID(from.NodeID)]
+	_, isRemoved := m.Env.CommittedState().Removed[fsm.NodeID(from.NodeID)]
 	return isRemoved, nil
 }
 

@@ -63,7 +63,7 @@ func TokenHashes(e *env.Env) []string {
 		return nil
 	}
 	var out []string
-	for _, t := range e.State().Tokens {
+	for _, t := range e.CommittedState().Tokens {
 		out = append(out, t.Hash)
 	}
 	for _, u := range e.State().Users {

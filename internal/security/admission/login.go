@@ -16,7 +16,7 @@ import (
 // established connection does not authenticate the client, which may have replayed the proof of the token that another
 // client sent when it connected.
 func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res transport.LoginResponse, err error) {
-	for _, u := range adm.Env.State().Users {
+	for _, u := range adm.Env.CommittedState().Users {
 		if u.Token == nil || u.Token.ID != r.TokenID || !pki.SecretMatches(r.Secret, u.Token.Hash) {
 			continue
 		}

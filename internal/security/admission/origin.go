@@ -19,7 +19,7 @@ import (
 // describeOrigin returns the backups from which this cluster was created. A joining host needs them in order to restore
 // its group's data. A request without a valid join token is refused.
 func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
-	s := adm.Env.State()
+	s := adm.Env.CommittedState()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
 		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
 			"create one with `matriarch token create` on a node")

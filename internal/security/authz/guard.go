@@ -15,7 +15,8 @@ type Guard struct{ Env *env.Env }
 // AuthorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
 func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) error {
 	r := rpc.Request{
-		Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Env.Self.NodeID, State: g.Env.State(),
+		Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Env.Self.NodeID,
+		State: g.Env.CommittedState(),
 	}
 	_, err := CheckCall(r, call, body)
 	return err
@@ -24,7 +25,7 @@ func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) err
 // classifyCaller reports whether the caller is a database node, an arbiter or a removed node. An arbiter is also
 // recognized by its certificate, because this node's copy of the state may not list it yet.
 func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
-	state, id := g.Env.Consensus.CommittedState(), fsm.NodeID(p.NodeID)
+	state, id := g.Env.CommittedState(), fsm.NodeID(p.NodeID)
 	_, isRemoved := state.Removed[id]
 	switch {
 	case isRemoved:
@@ -47,7 +48,7 @@ func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	case k == transport.KindUser && !g.Env.IsRaftOpen.Load():
 		return errors.New("the node is starting: try again in a moment")
 	case k == transport.KindUser:
-		_, err := findUser(g.Env.Consensus.CommittedState(), p.Key)
+		_, err := findUser(g.Env.CommittedState(), p.Key)
 		return err
 	case k != transport.KindRPC && g.Env.IsRaftOpen.Load() && g.classifyCaller(p) == rpc.RemovedNode:
 		return errors.New("this node was removed from the cluster permanently")

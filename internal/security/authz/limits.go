@@ -23,7 +23,7 @@ const callsPerViewer = 2
 // isViewerOrUnknown reports whether a user's key is unknown or belongs to a user with the read-only role viewer. It
 // consults this node's copy of the cluster state.
 func (g *Guard) isViewerOrUnknown(key string) bool {
-	u, _ := g.Env.Consensus.CommittedState().UserOf(key)
+	u, _ := g.Env.CommittedState().UserOf(key)
 	return !u.Role.Covers(fsm.Operator)
 }
 

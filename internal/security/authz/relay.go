@@ -91,7 +91,7 @@ func (g *Guard) relay(
 func (g *Guard) authorizeUser(
 	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
 ) (u fsm.User, rule rpc.Rule, err error) {
-	r := rpc.Request{Caller: rpc.Viewer, To: to, State: g.Env.Consensus.CommittedState()}
+	r := rpc.Request{Caller: rpc.Viewer, To: to, State: g.Env.CommittedState()}
 	if _, err := CheckCall(r, call, body); err != nil && !g.isViewerOrUnknown(key) {
 		ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
 		defer cancel()

@@ -96,10 +96,7 @@ func (m *Manager) ListConditions() (found fsm.Conditions) {
 
 // readLinkSecurity returns the setting postgresql_tls, or "" until this node has loaded the replicated state.
 func (m *Manager) readLinkSecurity() fsm.LinkSecurity {
-	if m.Env.State().Cluster.ID == "" {
-		return ""
-	}
-	return m.Env.LinkSecurity()
+	return m.Env.CommittedState().Cluster.Settings.PostgresTLS
 }
 
 // ServerNames returns the names and addresses under which clients reach this node's PostgreSQL.
@@ -117,7 +114,7 @@ func ServerNames(cfg config.Config) []string {
 // removedNodes returns the IDs of the removed nodes, whose certificates are revoked. The result known is false until
 // this node has loaded the replicated state.
 func (m *Manager) removedNodes() (uuids []string, known bool) {
-	s := m.Env.State()
+	s := m.Env.CommittedState()
 	for _, id := range slices.Sorted(maps.Keys(s.Removed)) {
 		uuids = append(uuids, string(id))
 	}
@@ -126,7 +123,7 @@ func (m *Manager) removedNodes() (uuids []string, known bool) {
 
 // issueCertificate renews the certificate of the calling arbiter.
 func (m *Manager) issueCertificate(_ context.Context, from transport.Peer, csr []byte) (IssuedCertificate, error) {
-	caller, ok := m.Env.State().Nodes[fsm.NodeID(from.NodeID)]
+	caller, ok := m.Env.CommittedState().Nodes[fsm.NodeID(from.NodeID)]
 	if !ok {
 		return IssuedCertificate{}, rpc.Refusef("node %s is not a member of this cluster", from.NodeID)
 	}
