@@ -131,6 +131,7 @@ fuzz: ## fuzz every parser of external input: make fuzz FUZZTIME=20s
 
 rollout: deps ## test the Ansible playbooks in containers, as root: make rollout FORM=reduced|arbiter|takeover|full
 	@deploy/deps-rollout.sh
+	@[ $(FORM) != full ] || $(MAKE) packages DIST=dist
 	@go build -o bin/rollout ./test/rollout
 	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) \
 		$(if $(filter arbiter takeover,$(FORM)),-$(FORM)) $(if $(STEPS),-only '$(STEPS)')

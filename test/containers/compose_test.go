@@ -193,3 +193,23 @@ func testWrongConfigurations(t *testing.T, c *cluster) {
 	}
 	runCommand(t, compose("start", "work2-2")...)
 }
+
+func TestSecondSiteInCompose(t *testing.T) {
+	requirePlatform(t, "compose")
+	override := filepath.Join(t.TempDir(), "override.yaml")
+	const variables = "MATRIARCH_CITUS: 'false', MATRIARCH_PEERS: coord-1 coord-2"
+	const text = "services:\n  coord-1: {environment: {" + variables + "}}\n" +
+		"  coord-2: {environment: {" + variables + ", MATRIARCH_SITE: b}}\n"
+	if err := os.WriteFile(override, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	compose := withPrefix(compose("-f", override)...)
+	defer tryCommand(compose("down", "--volumes", "--timeout", "0")...)
+	runCommand(t, compose("up", "-d", "coord-1", "coord-2")...)
+	atSiteB := withPrefix("podman", "exec", containerName("coord-2"), "matriarch")
+	eventually(t, func() error { _, err := tryCommand(atSiteB("container", "check-ready")...); return err })
+	awaitOutput(t, "would promote", atSiteB("site", "status")...)
+	runCommand(t, compose("stop", "--timeout", "0", "coord-1")...)
+	runCommand(t, atSiteB("site", "failover", "--yes")...)
+	runCommand(t, atSiteB("psql", "--", "-c", "CREATE TABLE written_at_b ()")...)
+}

@@ -212,3 +212,17 @@ func (s *session) trixie(ctx context.Context) (string, error) {
 	versions := strings.ReplaceAll(out, "\n", ", PostgreSQL ")
 	return fmt.Sprintf("%s; restarted in %.1f s, stopped cleanly", versions, took.Seconds()), err
 }
+
+// createTwoSites creates a separate cluster from an inventory that puts one of its two hosts at another site.
+func (s *session) createTwoSites(ctx context.Context) (string, error) {
+	hosts := []*host{s.addHost("near", "bookworm", 0), s.addHost("far", "bookworm", 0)}
+	err := inParallel(hosts, func(h *host) error { return errors.Join(h.provision(), h.boot(ctx)) })
+	inv, invErr := s.inventory("sites", hosts, `matriarch_site: "{{ 'b' if inventory_hostname == 'far' else '' }}"`)
+	if err := errors.Join(err, invErr); err != nil {
+		return "", err
+	}
+	if _, err := s.runPlaybookOK(ctx, inv, "site", "-e", "matriarch_citus_source=none"); err != nil {
+		return "", err
+	}
+	return "the host at site b is asynchronous", s.waitForStandbys(ctx, hosts[0], "async")
+}

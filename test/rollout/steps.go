@@ -82,6 +82,8 @@ func (b *testbed) run(ctx context.Context, o options) error {
 		{"site after uninstall", named, s.siteAfterUninstall},
 		{"trixie", full, s.trixie},
 		{"upgrade-postgres-major", full, s.upgradeMajor},
+		{"second site", full, s.createTwoSites},
+		{"quick start", full, s.quickStart},
 	}
 	var errs []error
 	for i, st := range append(setup, steps...) {

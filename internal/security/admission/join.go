@@ -66,7 +66,7 @@ func TokenHashes(e *env.Env) []string {
 	for _, t := range e.CommittedState().Tokens {
 		out = append(out, t.Hash)
 	}
-	for _, u := range e.State().Users {
+	for _, u := range e.CommittedState().Users {
 		if u.Token != nil {
 			out = append(out, u.Token.Hash)
 		}
