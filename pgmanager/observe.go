@@ -84,9 +84,10 @@ type Receiver struct {
 	Status     string        `json:"status"`
 	Timeline   fsm.Timeline  `json:"timeline"`
 	FlushedLSN fsm.LSN       `json:"flushed"`
-	LatestLSN  fsm.LSN       `json:"latest"` // the upstream's end of WAL in its last message, or 0
-	StartLSN   fsm.LSN       `json:"start"`  // the position from which the walreceiver asked to stream
-	LastMsgAge time.Duration `json:"age_ns"` // the time since the upstream's last message
+	LatestLSN  fsm.LSN       `json:"latest"`      // the upstream's end of WAL in its last message, or 0
+	StartLSN   fsm.LSN       `json:"start"`       // the position from which the walreceiver asked to stream
+	LastMsgAge time.Duration `json:"age_ns"`      // the time since the upstream's last message
+	HasMessage bool          `json:"has_message"` // This walreceiver has received WAL or a keepalive.
 	SlotName   string        `json:"slot"`
 }
 

@@ -115,7 +115,9 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	s.Follow(p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
 	at := p.Observe().Position
-	o := s.Eventually("caught up", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	o := s.Eventually("caught up", func(o pgmanager.Observation) bool {
+		return o.ReplayLSN >= at && pgtest.IsStreaming(o) && o.Receiver.HasMessage
+	})
 	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
 		t.Fatalf("standby: %+v %+v", o, o.Receiver)
 	}

@@ -138,7 +138,7 @@ func (ob *Observer) addStandbyFacts(
 	pg := &out.PG
 	pg.LSN = o.ReplayLSN
 	pg.ReplayComplete = o.Settled && o.Receiver == nil
-	pg.Streaming = isStreaming(o)
+	pg.Streaming = isStreaming(o) && !isStillFetching(o, out.Conf)
 	pg.ReplayObstacle = o.ReplayWaits
 	pg.Delayed = o.ReplayDelay != ""
 	out.ApplyDelay = o.ReplayDelay
@@ -166,6 +166,12 @@ func (ob *Observer) addStandbyFacts(
 // "streaming" although it receives nothing.
 func isStreaming(o pgmanager.Observation) bool {
 	return o.Receiver != nil && o.Receiver.Status == "streaming" && !o.Torn
+}
+
+// isStillFetching reports whether a standby that fetches WAL from the archive has received nothing from its upstream. A
+// walreceiver already reports "streaming" while it waits for a refusal, which over a slow link is most of the time.
+func isStillFetching(o pgmanager.Observation, c decide.Conf) bool {
+	return c.FetchFromArchive && (o.Receiver == nil || !o.Receiver.HasMessage)
 }
 
 // cachedWALEnd is the cached end position of the WAL on a standby that has no upstream server. The entry is valid until

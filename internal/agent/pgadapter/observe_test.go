@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
@@ -108,6 +109,18 @@ func TestLocalReportsAFailedRewind(t *testing.T) {
 		observer := Observer{server: server{pg: n.Instance}}
 		if local, err := observer.Local(); err != nil || local.RewindFailed != want {
 			t.Errorf("after an unfinished %s: %+v, error %v", kind, local, err)
+		}
+	}
+}
+
+func TestArchiveIsUsedUntilTheUpstreamSendsAMessage(t *testing.T) {
+	for _, hasMessage := range []bool{false, true} {
+		o := pgmanager.Observation{Receiver: &pgmanager.Receiver{Status: "streaming", HasMessage: hasMessage}}
+		if got := isStillFetching(o, decide.Conf{FetchFromArchive: true}); got == hasMessage {
+			t.Errorf("with a message %t: got %t", hasMessage, got)
+		}
+		if isStillFetching(o, decide.Conf{}) {
+			t.Error("the standby of an idle primary must count as streaming without a message")
 		}
 	}
 }
