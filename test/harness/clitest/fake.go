@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/citusops"
 	"matriarch/internal/diagnose/bundle"
 	"matriarch/internal/leader"
+	"matriarch/internal/node/membership"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/site"
@@ -241,6 +242,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 			return rpctest.Answer(resp, map[string]string{"logs/journal.txt": text}, nil)
 		}
 		return errors.New("could not collect files from " + n.Name + ": connection refused")
+	case membership.WasRemoved.Name:
+		return rpctest.Answer(resp, false, nil)
 	}
 	panic("unexpected call " + m.Name)
 }
