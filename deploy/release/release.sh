@@ -34,7 +34,8 @@ done
 deploy/packages/build.sh "$version" "$out" >/dev/null
 
 cp -r deploy/helm/matriarch "$stage"
-[ -z "${IMAGE:-}" ] || sed -i "s|^  repository: localhost/matriarch.*|  repository: $IMAGE|" "$stage/matriarch/values.yaml"
+[ -z "${IMAGE:-}" ] ||
+  sed -i "s|^  repository: localhost/matriarch.*|  repository: $IMAGE|" "$stage/matriarch/values.yaml"
 write_archive matriarch "matriarch-$chart_version.tgz"
 
 tools/docs/build.sh >/dev/null
