@@ -302,22 +302,31 @@ func TestLoweredLimits(t *testing.T) {
 	w := c.Write(0)
 	for i, lost := range []struct {
 		when string
-		now  func(p *cluster.Node, postmaster int) bool
+		// freezesStandbys keeps the standbys from reconnecting, so that the step lasts until the test has seen it.
+		freezesStandbys bool
+		now             func(p *cluster.Node, postmaster int) bool
 	}{
-		{"PostgreSQL has stopped", func(p *cluster.Node, postmaster int) bool {
+		{"PostgreSQL has stopped", false, func(p *cluster.Node, postmaster int) bool {
 			return p.PID(cluster.Postmaster) != postmaster
 		}},
-		{"a new postmaster is running", func(p *cluster.Node, postmaster int) bool {
+		{"a new postmaster is running", false, func(p *cluster.Node, postmaster int) bool {
 			now := p.PID(cluster.Postmaster)
 			return now != 0 && now != postmaster
 		}},
-		{"writes are not accepted yet", func(*cluster.Node, int) bool { return !c.GroupState(0).IsOpen() }},
+		{"writes are not accepted yet", true, func(*cluster.Node, int) bool { return !c.GroupState(0).IsOpen() }},
 	} {
 		c.Run("lost when "+lost.when, func(t *testing.T) {
 			p := c.WaitPrimary(0)
 			want := strconv.Itoa(150 - 10*i)
 			mustRun(t, p, "config", "set", "-p", "max_connections="+want)
 			other, postmaster := others(nodes, p)[0], p.PID(cluster.Postmaster)
+			var frozen []*cluster.Node
+			if lost.freezesStandbys {
+				frozen = others(nodes, p)
+			}
+			for _, n := range frozen {
+				n.Freeze(cluster.Postmaster)
+			}
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
@@ -331,6 +340,9 @@ func TestLoweredLimits(t *testing.T) {
 				return nil
 			})
 			p.PowerOff()
+			for _, n := range frozen {
+				n.Thaw(cluster.Postmaster)
+			}
 			<-done
 			w.WaitAck()
 			p.Start()

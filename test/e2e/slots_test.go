@@ -200,8 +200,8 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 }
 
 // checkSlotsCopied returns nil if the standby has both slots, and has recorded in the current epoch that its copy is
-// complete.
-func checkSlotsCopied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
+// complete. If not, it advances the slot, because the copy's catalog_xmin moves only while the consumer does.
+func checkSlotsCopied(c *cluster.Cluster, p, n *cluster.Node, at string) error {
 	have, err := cluster.Query[int](n, "postgres", "SELECT count(*) FROM pg_replication_slots "+
 		"WHERE slot_name = 'archive' OR slot_name = 'cdc' AND confirmed_flush_lsn >= '"+at+"'")
 	if err != nil || have != 2 {
@@ -218,6 +218,7 @@ func checkSlotsCopied(c *cluster.Cluster, _, n *cluster.Node, at string) error {
 		err = json.Unmarshal(b, &local)
 	}
 	if err != nil || local.Ready.Epoch != c.GroupState(0).Epoch || len(local.Ready.Names) != 1 {
+		p.Exec(cluster.Database, "CHECKPOINT", "SELECT count(*) FROM pg_logical_slot_get_changes('cdc', NULL, NULL)")
 		return fmt.Errorf("the copy of cdc is not complete: %s %w", b, err)
 	}
 	return nil
