@@ -23,7 +23,7 @@ SELECT
      'flushed', coalesce((w.flushed_lsn - '0/0'::pg_lsn)::int8, 0), 'latest', coalesce((w.latest_end_lsn - '0/0'::pg_lsn)::int8, 0),
      'start', coalesce((w.receive_start_lsn - '0/0'::pg_lsn)::int8, 0),
      'age_ns', coalesce((extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000000)::int8 * 1000, 0),
-     'has_message', w.last_msg_send_time <> w.last_msg_receipt_time, /* A new walreceiver sets both to its start time. */
+     'has_message', w.last_msg_send_time <> w.last_msg_receipt_time, /* Both begin as its start time. */
      'slot', coalesce(w.slot_name, ''))
    FROM pg_stat_wal_receiver w WHERE w.pid IS NOT NULL),
   (SELECT json_agg(json_build_object('pid', p.pid, 'app', p.application_name,

@@ -171,7 +171,8 @@ func isStreaming(o pgmanager.Observation) bool {
 // isStillFetching reports whether a standby that fetches WAL from the archive has received nothing from its upstream. A
 // walreceiver already reports "streaming" while it waits for a refusal, which over a slow link is most of the time.
 func isStillFetching(o pgmanager.Observation, c decide.Conf) bool {
-	return c.FetchFromArchive && (o.Receiver == nil || !o.Receiver.HasMessage)
+	const refusalTimeout = 4 * time.Second // An idle upstream accepts a walreceiver without sending a message.
+	return c.FetchFromArchive && (o.Receiver == nil || !o.Receiver.HasMessage && o.Receiver.LastMsgAge < refusalTimeout)
 }
 
 // cachedWALEnd is the cached end position of the WAL on a standby that has no upstream server. The entry is valid until

@@ -120,6 +120,10 @@ func TestArchiveIsUsedUntilTheUpstreamSendsAMessage(t *testing.T) {
 			t.Errorf("with a message %t: got %t", hasMessage, got)
 		}
 		if isStillFetching(o, decide.Conf{}) {
+			t.Error("a standby that does not use the archive needs no message")
+		}
+		o.Receiver.LastMsgAge = time.Minute
+		if isStillFetching(o, decide.Conf{FetchFromArchive: true}) {
 			t.Error("the standby of an idle primary must count as streaming without a message")
 		}
 	}
