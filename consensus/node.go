@@ -305,16 +305,23 @@ func (n *Node) Close() error {
 }
 
 // State returns the newest state that this node has applied, which may be older than the leader's. It never blocks.
-func (n *Node) State() *fsm.State { return n.machine.State() }
+// After a restart, the state is empty until Raft has applied a snapshot or an entry. It then continues where it was
+// before the restart, so that no caller acts on a half-replayed log.
+func (n *Node) State() *fsm.State {
+	if s := n.machine.State(); s.Index == 0 {
+		return s
+	}
+	return n.CommittedState()
+}
 
 // NewestState returns the applied state or the state that Open replayed from the local log, whichever is newer. It is
 // useful after a restart, when the applied state is empty or old until a leader is known. The result may reflect
 // entries that are never committed.
 func (n *Node) NewestState() *fsm.State { return selectNewer(n.State(), n.atOpen.newest) }
 
-// CommittedState is like NewestState, but reflects only the entries that this node has applied, now or before its
-// restart. Access checks use it, so that a restart does not undo the removal of a node or a user.
-func (n *Node) CommittedState() *fsm.State { return selectNewer(n.State(), n.atOpen.committed) }
+// CommittedState is like State, but is not empty after a restart. Access checks use it, because an empty state lists no
+// removed node.
+func (n *Node) CommittedState() *fsm.State { return selectNewer(n.machine.State(), n.atOpen.committed) }
 
 func selectNewer(applied, replayed *fsm.State) *fsm.State {
 	if applied.Index >= replayed.Index {

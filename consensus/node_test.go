@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"matriarch/fsm"
@@ -181,6 +182,26 @@ func TestCommittedStateSurvivesRestart(t *testing.T) {
 		}
 		if l.CommittedState().Tokens["committed"].Uses != 1 {
 			t.Error("the committed state does not have the token")
+		}
+	})
+}
+
+func TestStateDoesNotReturnToTheSnapshot(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		if err := l.raft.Load().Snapshot().Error(); err != nil {
+			t.Fatal(err)
+		}
+		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "later", Uses: 1}})
+		synctest.Wait() // The node records its applied index.
+		for _, p := range all {
+			h.kill(p)
+		}
+		h.restart(l)
+		h.eventually(time.Second, "the snapshot is restored", func() bool { return l.State().Index > 0 })
+		if !l.hasToken("later") {
+			t.Error("the state is older than before the restart")
 		}
 	})
 }

@@ -169,7 +169,7 @@ func replay(logs raft.LogStore, snaps raft.SnapshotStore, committedIndex uint64)
 		if l.Type == raft.LogCommand {
 			g.Apply(&l)
 		}
-		if i <= committedIndex {
+		if i <= committedIndex && committedIndex <= end { // A shorter log is an older copy, whose end may differ.
 			r.committed = g.State()
 		}
 		r.last = entryID{l.Term, l.Index}

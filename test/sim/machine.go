@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -158,6 +159,9 @@ type process struct {
 // startAgent starts the agent's process. If first is not nil, it also bootstraps the cluster.
 func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	w := m.w
+	if m.stopAt != 0 { // A node shows a half-replayed log only if a power failure has lost its applied index.
+		_ = os.Remove(m.watermarkFile())
+	}
 	p := &process{m: m, done: make(chan struct{}), stopAt: m.stopAt}
 	m.stopAt = 0
 	log := slog.New(traceHandler{w: w, node: m.name})

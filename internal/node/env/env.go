@@ -53,7 +53,7 @@ var ErrNotLeader = &transport.Error{Code: transport.CodeNotLeader, Message: "thi
 // State returns this node's copy of the replicated state.
 func (e *Env) State() *fsm.State { return e.Consensus.State() }
 
-// CommittedState is like State, but does not go back when the node restarts. Checks of credentials use it.
+// CommittedState is like State, but is not empty after a restart. Checks of credentials use it.
 func (e *Env) CommittedState() *fsm.State { return e.Consensus.CommittedState() }
 
 // ClusterName returns the cluster's current name, or else its short ID.
