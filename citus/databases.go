@@ -137,6 +137,9 @@ func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bo
 				return fmt.Errorf("changing the owner of extension citus: %w", err)
 			}
 		}
+		if err := hidePasswords(ctx, tx); err != nil {
+			return err
+		}
 		if err := writeAuthinfo(ctx, tx, p.Dialer.Superuser(), p.Dialer.Authinfo()); err != nil {
 			return err
 		}

@@ -18,6 +18,16 @@ import (
 // Citus logs in to other nodes as the session's role, with that role's row in pg_dist_authinfo. It never copies these
 // rows, so each database of each group needs its own.
 
+// hidePasswords keeps the members of pg_read_all_data from reading pg_dist_authinfo, directly or through pg_statistic.
+// Row security does not affect superusers, or the scans with which Citus reads its catalog.
+func hidePasswords(ctx context.Context, tx pgx.Tx) error {
+	exposed, err := tx.Exec(ctx, "SELECT FROM pg_class WHERE oid = 'pg_dist_authinfo'::regclass AND NOT relrowsecurity")
+	if err == nil && exposed.RowsAffected() > 0 {
+		_, err = tx.Exec(ctx, "ALTER TABLE pg_dist_authinfo ENABLE ROW LEVEL SECURITY, ALTER authinfo SET STATISTICS 0")
+	}
+	return metadata.Wrap(err, "could not enable row security on pg_dist_authinfo")
+}
+
 // writeAuthinfo stores a role's row for all nodes, or deletes it if info is empty. It sends the row as COPY data,
 // because statements and their parameters can appear in the server log and in the statistics of extensions.
 func writeAuthinfo(ctx context.Context, tx pgx.Tx, role, info string) error {

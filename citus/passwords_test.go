@@ -48,3 +48,17 @@ func TestPasswordsReachAllGroupsAndDatabases(t *testing.T) {
 	f.ReconcileUntilSynced()
 	expectStored(true)
 }
+
+func TestReaderOfAllDataSeesNoPassword(t *testing.T) {
+	t.Parallel()
+	for g, s := range citustest.NewCluster(t, 1).Servers {
+		s.Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off", "CREATE ROLE shop", "CREATE ROLE blog",
+			"INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=hidden'), (0, 'blog', 'password=hidden')",
+			"ANALYZE pg_dist_authinfo")
+		for _, table := range []string{"pg_dist_authinfo", "pg_statistic"} {
+			t.Logf("group %d, table %s", g, table)
+			s.Exec(citustest.AppDB, "SET ROLE pg_read_all_data", fmt.Sprintf(
+				"DO $$ BEGIN ASSERT NOT EXISTS (SELECT FROM %s r WHERE r::text ~ 'password=hidden'); END $$", table))
+		}
+	}
+}
