@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/pgmanager/settings"
 )
@@ -60,6 +61,7 @@ func (r stepRunner) planTransfer() transfer {
 	t.locksOutStandbys = t.rules["pg_hba"] != nil && admitsReplication(before.HBA, role) &&
 		!admitsReplication(now.HBA, role)
 	t.addRules("pg_ident", before.Ident, now.Ident, len(own.Ident) > 0)
+	t.addNodeFile(r.env.Config.PostgreSQL)
 	t.addSettings(r.state, r.state.Groups[r.env.Group()])
 	t.addSlots(r.host.Record.Adopted.Slots, r.state.Groups[r.env.Group()].Slots)
 	return t
@@ -135,6 +137,16 @@ func (t *transfer) addRules(key string, before, now []string, isOwn bool) {
 		if isInStore {
 			t.patch.Set(now, "postgresql", key)
 		}
+	}
+}
+
+// addNodeFile names the parameters and access rules in the node's configuration file, which override the cluster's.
+func (t *transfer) addNodeFile(file config.PostgreSQL) {
+	for _, name := range slices.Sorted(maps.Keys(file.Parameters)) {
+		t.lost = append(t.lost, "postgresql.parameters."+name)
+	}
+	if len(file.HBA) > 0 {
+		t.lost = append(t.lost, "postgresql.hba")
 	}
 }
 

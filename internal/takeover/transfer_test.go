@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/internal/takeover/patroni"
 )
 
@@ -81,6 +82,12 @@ func TestTransferToPatroni(t *testing.T) {
 			local: patroni.Config{"postgresql.pg_hba": old[0]}, add: setRules(rules), lost: "pg_hba.conf",
 		},
 		"Matriarch's default rules": {add: setRules([]string{"default"}), lost: "pg_hba.conf"},
+		"the node's own file": {
+			add: func(t *transfer) {
+				t.addNodeFile(config.PostgreSQL{Parameters: values{"work_mem": "1MB"}, HBA: rules})
+			},
+			lost: "postgresql.parameters.work_mem, postgresql.hba",
+		},
 		"settings": {
 			add:   setSettings(fsm.Group{Mode: fsm.Quorum}, "0/mode", "1/strict", "0/on_crash", "ttl", "databases"),
 			patch: `{"synchronous_mode":true}`, lost: "setting on_crash, setting ttl",
