@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/security/authz"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/site"
@@ -117,6 +118,33 @@ func TestPermissionTable(t *testing.T) {
 			for _, call := range []string{admin.Submit.Name, admin.CheckPermission.Name, admin.CheckCommand.Name} {
 				fixture.expect(c, rule, call, json.RawMessage(data), allowed&allowedCallers[call])
 			}
+		}
+	}
+}
+
+func TestNodeWithoutStateRefusesUnknownArbiter(t *testing.T) {
+	ca, err := pki.NewCA("cluster", time.Now())
+	b := &permissionFixture{t: t, ca: ca}
+	b.must(err)
+	n := b.listen("server", ca.SignCSR)
+	n.rpc, n.Env.Client = transport.NewRPCServer(nil), transport.NewClient(n.Env.Dialer)
+	n.Env.Dir = statedir.Dir(t.TempDir())
+	b.must(n.Env.Dir.SavePeers([]statedir.Peer{{ID: "known", Addr: "127.0.0.1:1"}}))
+	b.openConsensus(n)
+	defer n.Env.Consensus.Close()
+	for _, c := range []struct {
+		kind       transport.Kind
+		peer       transport.Peer
+		isAccepted bool
+	}{
+		{transport.KindRaft, transport.Peer{NodeID: "removed", IsArbiter: true}, false},
+		{transport.KindGossip, transport.Peer{NodeID: "removed", IsArbiter: true}, false},
+		{transport.KindRPC, transport.Peer{NodeID: "removed", IsArbiter: true}, true},
+		{transport.KindRaft, transport.Peer{NodeID: "known", IsArbiter: true}, true},
+		{transport.KindRaft, transport.Peer{NodeID: "new database node"}, true},
+	} {
+		if err := (&authz.Guard{Env: n.Env}).AuthorizeConnection(c.kind, c.peer); (err == nil) != c.isAccepted {
+			t.Errorf("%s connection of %s: got %v", c.kind, c.peer.NodeID, err)
 		}
 	}
 }
@@ -251,25 +279,29 @@ func (b *permissionFixture) listen(id string, sign signFunc) *node {
 	return n
 }
 
-func (b *permissionFixture) startConsensus(n *node) {
+func (b *permissionFixture) openConsensus(n *node) {
 	var err error
 	n.Env.Consensus, err = consensus.Open(consensus.Config{
 		ID: n.Env.Self.NodeID, Advertise: n.Env.Config.Listen, Dir: b.t.TempDir(), Mux: n.Env.Mux, Dialer: n.Env.Dialer,
 		RPC: n.rpc, Client: n.Env.Client, Clock: clock, Log: n.Env.Log,
 	})
 	b.must(err)
+	n.Env.IsRaftOpen.Store(true)
+}
+
+func (b *permissionFixture) startConsensus(n *node) {
+	b.openConsensus(n)
 	b.must(n.Env.Consensus.Bootstrap(fsm.Bootstrap{
 		ClusterID: "cluster", Incarnation: 1, Settings: fsm.DefaultSettings(), Token: &fsm.Token{ID: "token", Uses: 1},
 		Node: fsm.Node{ID: n.Env.Self.NodeID, Name: "server", Peer: n.Env.Config.Listen, Protocol: fsm.Protocol},
 	}))
-	n.Env.IsRaftOpen.Store(true)
 	stopped := make(chan error)
 	go func() { stopped <- n.Env.Consensus.Run(b.t.Context()) }()
 	b.t.Cleanup(func() {
 		<-stopped
 		n.Env.Consensus.Close()
 	})
-	_, err = n.Env.Consensus.Read(b.t.Context())
+	_, err := n.Env.Consensus.Read(b.t.Context())
 	b.must(err)
 }
 

@@ -50,8 +50,12 @@ func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	case k == transport.KindUser:
 		_, err := findUser(g.Env.CommittedState(), p.Key)
 		return err
-	case k != transport.KindRPC && g.Env.IsRaftOpen.Load() && g.classifyCaller(p) == rpc.RemovedNode:
+	case k == transport.KindRPC || !g.Env.IsRaftOpen.Load():
+	case g.classifyCaller(p) == rpc.RemovedNode:
 		return errors.New("this node was removed from the cluster permanently")
+	case p.IsArbiter && g.Env.CommittedState().Index == 0 && g.Env.KnownPeers()[fsm.NodeID(p.NodeID)] == "":
+		// An empty state, as after a site failover, lists no removed arbiter. Such an arbiter could send a snapshot.
+		return errors.New("the node does not know this arbiter yet: try again in a moment")
 	}
 	return nil
 }
