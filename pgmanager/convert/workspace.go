@@ -113,10 +113,11 @@ func (w *workspace) setInstallUser(rows []string, err error) error {
 }
 
 // sessionEnvironment returns the variables of client programs that log in as the superuser. They override what the
-// owner of a database may have set for it.
+// owner of a database may have set for it, and refuse a socket on which another account listens.
 func sessionEnvironment(h *host.Host) []string {
 	return []string{
 		"PGUSER=" + h.Superuser, "PGOPTIONS=" + pgformat.Options(pgformat.Session(h.Tools().Version.Major(), nil)),
+		"PGREQUIREPEER=" + h.Account.Name,
 	}
 }
 

@@ -270,7 +270,11 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	if _, err := os.Stat(marker); err == nil {
 		t.Error("the dry run has run an untrusted role's code as the superuser")
 	}
+	p.Exec("app", "CREATE UNLOGGED TABLE places (p point)", "CREATE INDEX ON places USING gist (p)")
 	r = p.CLI(l.upgradeArgs("--dry-run", "--drop-slots", "--trust-owners")...)
+	if !strings.Contains(r.Err, "places") {
+		t.Errorf("the dry run does not name the unlogged table that will be emptied:\n%s", r.Err)
+	}
 	l.must(os.Remove(marker)) // The refusal was necessary.
 	if r.Code != 0 || !strings.Contains(r.Out, "strict=true") || l.GroupState(0).Epoch != epoch {
 		t.Fatalf("exit %d, epoch %s:\n%s%s", r.Code, l.GroupState(0).Epoch, r.Out, r.Err)
@@ -491,6 +495,8 @@ func TestMajorUpgradeWithCitus(t *testing.T) {
 		p := l.WaitPrimary(0)
 		waitNumber(l.Cluster, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
 		wantNumber(t, p, "SELECT cardinality(array_agg(n)) FROM events", 100)
+		wantNumber(t, p, `SELECT count(*) FROM pg_class JOIN pg_attribute ON attrelid = oid
+			WHERE relname = 'pg_dist_authinfo' AND relrowsecurity AND attname = 'authinfo' AND attstattarget = 0`, 1)
 		waitQueryResult(l.Cluster, p, "unlisted", "SELECT colocationid FROM pg_dist_colocation", 77)
 	}
 	withTransfers(func() {

@@ -58,7 +58,7 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	case last.To == begin.To && last.Phase != fsm.UpgradeAborted:
 		return awaitUpgrade(c, f, last.ID, last.To)
 	default:
-		question, err = planUpgrade(c, f, st.State, begin)
+		question, err = planUpgrade(c, f, st, begin)
 	}
 	if err != nil {
 		return err
@@ -73,13 +73,15 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 // planUpgrade checks all nodes, and returns the description that the operator confirms.
-func planUpgrade(c *cli.Context, f *cmdutil.Factory, s *fsm.State, begin fsm.UpgradeBegin) (string, error) {
+func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.UpgradeBegin) (string, error) {
+	s := st.State
 	f.Ops.Notifyf("checking every node, and restoring the schema into a scratch server")
 	plans, err := upgradeops.Check(c.Context, f.Ops, s, begin)
 	lines := []string{fmt.Sprintf("PostgreSQL %d is upgraded to %d. All sessions end, and clients cannot write until "+
 		"pg_upgrade has finished. The standbys are then cloned; the estimate assumes %s/s.",
 		s.MajorVersion(0), begin.To, progress.Size(upgradeops.AssumedRate))}
 	for _, p := range plans {
+		f.Ops.WarnOfUnloggedRestart(c.Context, st, p.Group.ID)
 		label := s.Label(p.Group.ID)
 		effect := "Writes{ in group} have no second copy for about %s, until %s are cloned. To extend the outage " +
 			"by that time instead: matriarch config set{ --group} strict=true"
@@ -120,10 +122,10 @@ func abortUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := f.Ops.CheckCommands(c.Context, st, abort); err != nil {
 		return err
 	}
+	// A standby's conversion is protected in every phase, because it may begin while the operator confirms.
 	for _, part := range st.State.Cluster.Upgrade.Groups {
-		_, isSilent := st.Silence(part.Node)
-		if u := st.State.Cluster.Upgrade; u.OfStandby && u.Phase == fsm.UpgradeConverting && !isSilent {
-			return ops.Refusef("an abort would destroy the data of %s: wait", st.State.Name(part.Node))
+		if _, isSilent := st.Silence(part.Node); st.State.Cluster.Upgrade.OfStandby && !isSilent {
+			return ops.Refusef("an abort could destroy the data of %s: wait", st.State.Name(part.Node))
 		}
 	}
 	const effect = "The upgrade is aborted. A node that has begun to convert its data cannot use that data again."
