@@ -62,6 +62,7 @@ func (p *Pause) acquire(ctx context.Context) error {
 		if others := metadata.UserBlockers(found); len(others) > 0 {
 			lastBlockers = others
 		}
+		hasOldBlocker := slices.ContainsFunc(found, func(b metadata.Blocker) bool { return b.Age >= p.opts.Grace })
 		now := time.Now()
 		switch {
 		case ctx.Err() != nil || now.After(deadline):
@@ -70,7 +71,7 @@ func (p *Pause) acquire(ctx context.Context) error {
 				return p.terminateBlockersAndLock(ctx, blocked)
 			}
 			return errors.Join(blocked, ctx.Err())
-		case len(found) == 0 && now.Sub(failed) >= attemptInterval && p.pool.Gate.IsIdle():
+		case !hasOldBlocker && now.Sub(failed) >= attemptInterval && p.pool.Gate.IsIdle():
 			if err := p.tryLockAll(ctx); !errors.Is(err, errLockTimeout) {
 				return err
 			}
@@ -112,8 +113,8 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 	const settings = `SELECT set_config('lock_timeout', $1, true),
 		set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', 'local', true), set_config('citus.enable_version_checks', 'off', true)`
-	lockTimeout := fmt.Sprintf("%dms", attemptTimeout.Milliseconds())
-	idleTimeout := fmt.Sprintf("%dms", p.pool.Dialer.Scale(idleSessionTimeout).Milliseconds())
+	lockTimeout := fmt.Sprintf("%dms", (attemptTimeout + p.opts.Grace).Milliseconds())
+	idleTimeout := fmt.Sprintf("%dms", (p.pool.Dialer.Scale(idleSessionTimeout) + p.opts.Grace).Milliseconds())
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
 		return fmt.Errorf("setting the lock and idle timeouts: %w", err)
 	}

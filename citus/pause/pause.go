@@ -49,6 +49,9 @@ type Options struct {
 	Mode        Mode          // empty: ModeFull
 	LockTimeout time.Duration // how long to try in all; 0: 5 s
 	Force       bool          // terminate the blockers after LockTimeout instead of failing
+	// Grace is how much longer than usual an ordinary transaction takes. Each attempt waits that much longer for its
+	// locks, and transactions below that age do not delay an attempt.
+	Grace time.Duration
 }
 
 // Timings says how long the phases of pausing clients for a switchover took.

@@ -244,6 +244,7 @@ func TestPauseFailureScenarios(t *testing.T) {
 	}{
 		{"blocked by an old transaction", testBlockedByOldTransaction},
 		{"blocked by a young transaction", testBlockedByYoungTransaction},
+		{"a slow transaction within the grace", testGrace},
 		{"blocked by a prepared transaction", testBlockedByPrepared},
 		{"blocked by a read-only session of Matriarch", testBlockedByOwnSession},
 		{"during recovery of prepared transactions", testPauseCancelsRecovery},
@@ -302,6 +303,27 @@ func testBlockedByYoungTransaction(t *testing.T, f *citustest.Cluster) {
 		t.Errorf("%d locks were requested, want one attempt of 400 ms", n)
 	}
 	if _, err := c.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Error(err)
+	}
+}
+
+// testGrace ends a transaction only after a lock request has waited for longer than an attempt without a grace.
+func testGrace(t *testing.T, f *citustest.Cluster) {
+	const commitLate = `DO $$ BEGIN
+		WHILE NOT EXISTS (SELECT FROM pg_locks WHERE waitstart < clock_timestamp() - interval '600 ms') LOOP
+			PERFORM pg_sleep(0.02);
+		END LOOP; END $$; COMMIT`
+	c, _ := f.OpenIdleTransaction(2)
+	if _, err := c.Exec(t.Context(), "SELECT pg_sleep(0.15)"); err != nil { // A younger transaction is never a blocker.
+		t.Fatal(err)
+	}
+	committed := make(chan error, 1)
+	go func() {
+		_, err := c.Exec(t.Context(), commitLate)
+		committed <- err
+	}()
+	f.PauseClients(1, pause.Options{Grace: time.Minute}).Cancel()
+	if err := <-committed; err != nil {
 		t.Error(err)
 	}
 }

@@ -428,7 +428,7 @@ func TestSitesWithCitus(t *testing.T) {
 	})
 	l.Run("switchover", func(t *testing.T) {
 		before := countRebuilds(l.Nodes...)
-		stop := l.startTransfers(a0, b0)
+		stop := l.startTransfers(a0, b0, b0, b0, b0) // Some transaction is always crossing the link.
 		l.switchOver("main")
 		stop()
 		l.Eventually("the sum is right", l.checkBank)

@@ -21,6 +21,10 @@ import (
 // syncs the workers' metadata some seconds after each change of primary.
 const metadataSyncTimeout = 30 * time.Second
 
+// siteLinkGrace is how long a transaction may take during a site switchover, when its statements and commits cross the
+// link between the sites.
+const siteLinkGrace = 2 * time.Second
+
 func (pl Planner) usesCitus(s *fsm.State) bool { return pl.Citus != nil && s.Cluster.Settings.Citus }
 
 // checkPause returns an error if the cluster's clients cannot be paused for a switchover or restart in group g. Without
@@ -81,9 +85,11 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil {
 		return nil, err
 	}
-	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, pause.Options{
-		Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force,
-	})
+	options := pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force}
+	if s.Cluster.Sites.Moving {
+		options.Grace = siteLinkGrace
+	}
+	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, options)
 	if err != nil {
 		return nil, err
 	}
