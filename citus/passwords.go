@@ -23,7 +23,8 @@ import (
 func hidePasswords(ctx context.Context, tx pgx.Tx) error {
 	exposed, err := tx.Exec(ctx, "SELECT FROM pg_class WHERE oid = 'pg_dist_authinfo'::regclass AND NOT relrowsecurity")
 	if err == nil && exposed.RowsAffected() > 0 {
-		_, err = tx.Exec(ctx, "ALTER TABLE pg_dist_authinfo ENABLE ROW LEVEL SECURITY, ALTER authinfo SET STATISTICS 0")
+		_, err = tx.Exec(ctx, `ALTER TABLE pg_dist_authinfo ENABLE ROW LEVEL SECURITY, ALTER authinfo SET STATISTICS 0;
+			DELETE FROM pg_statistic WHERE starelid = 'pg_dist_authinfo'::regclass`)
 	}
 	return metadata.Wrap(err, "could not enable row security on pg_dist_authinfo")
 }

@@ -51,10 +51,18 @@ func TestPasswordsReachAllGroupsAndDatabases(t *testing.T) {
 
 func TestReaderOfAllDataSeesNoPassword(t *testing.T) {
 	t.Parallel()
-	for g, s := range citustest.NewCluster(t, 1).Servers {
+	f := citustest.NewCluster(t, 1)
+	for _, s := range f.Servers {
 		s.Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off", "CREATE ROLE shop", "CREATE ROLE blog",
-			"INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=hidden'), (0, 'blog', 'password=hidden')",
-			"ANALYZE pg_dist_authinfo")
+			"INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=hidden'), (0, 'blog', 'password=hidden')")
+	}
+	// The worker becomes like an adopted server, whose statistics already contain the passwords.
+	f.Servers[1].Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off",
+		"ALTER TABLE pg_dist_authinfo DISABLE ROW LEVEL SECURITY, ALTER authinfo SET STATISTICS -1",
+		"ANALYZE pg_dist_authinfo", "DROP TABLE matriarch.conductor")
+	f.ReconcileUntilSynced()
+	for g, s := range f.Servers {
+		s.Exec(citustest.AppDB, "ANALYZE pg_dist_authinfo")
 		for _, table := range []string{"pg_dist_authinfo", "pg_statistic"} {
 			t.Logf("group %d, table %s", g, table)
 			s.Exec(citustest.AppDB, "SET ROLE pg_read_all_data", fmt.Sprintf(

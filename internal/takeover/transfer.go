@@ -143,10 +143,10 @@ func (t *transfer) addRules(key string, before, now []string, isOwn bool) {
 // addNodeFile names the parameters and access rules in the node's configuration file, which override the cluster's.
 func (t *transfer) addNodeFile(file config.PostgreSQL) {
 	for _, name := range slices.Sorted(maps.Keys(file.Parameters)) {
-		t.lost = append(t.lost, "postgresql.parameters."+name)
+		t.lost = append(t.lost, "parameter "+name+" in Matriarch's file")
 	}
 	if len(file.HBA) > 0 {
-		t.lost = append(t.lost, "postgresql.hba")
+		t.lost = append(t.lost, "postgresql.hba in Matriarch's file")
 	}
 }
 

@@ -86,7 +86,7 @@ func TestTransferToPatroni(t *testing.T) {
 			add: func(t *transfer) {
 				t.addNodeFile(config.PostgreSQL{Parameters: values{"work_mem": "1MB"}, HBA: rules})
 			},
-			lost: "postgresql.parameters.work_mem, postgresql.hba",
+			lost: "parameter work_mem in Matriarch's file, postgresql.hba in Matriarch's file",
 		},
 		"settings": {
 			add:   setSettings(fsm.Group{Mode: fsm.Quorum}, "0/mode", "1/strict", "0/on_crash", "ttl", "databases"),

@@ -53,6 +53,9 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 	if s.Cluster.Upgrade.StopsGroup(g.ID) {
 		p.Reaction = "elects a primary when the upgrade of PostgreSQL is final"
 		p.Step = NextStep{"wait, or", "matriarch upgrade postgres --abort"}
+		if s.Cluster.Upgrade.OfStandby { // An abort could destroy the last copy of the data.
+			p.Step = NextStep{"wait, and watch", "matriarch upgrade status"}
+		}
 		return
 	}
 	standbys := slices.DeleteFunc(s.ElectableStandbys(g), func(n fsm.Node) bool {

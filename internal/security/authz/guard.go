@@ -40,7 +40,8 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 
 // AuthorizeConnection decides whether to accept an incoming connection of kind k. It refuses a user whose key is
 // unknown, and it refuses Raft and gossip connections from nodes that were removed from the cluster. A removed node may
-// still connect for RPCs, because an RPC is how it learns of its removal.
+// still connect for RPCs, because an RPC is how it learns of its removal. A node without a state also refuses Raft and
+// gossip from the arbiters that are not among its saved peers.
 func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
 	case k == transport.KindUser && g.Env.Config.Node.Arbiter:
@@ -50,7 +51,8 @@ func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	case k == transport.KindUser:
 		_, err := findUser(g.Env.CommittedState(), p.Key)
 		return err
-	case k == transport.KindRPC || !g.Env.IsRaftOpen.Load():
+	case k == transport.KindRPC || !g.Env.IsRaftOpen.Load(): // Connections are checked again when Raft is open.
+		return nil
 	case g.classifyCaller(p) == rpc.RemovedNode:
 		return errors.New("this node was removed from the cluster permanently")
 	case p.IsArbiter && g.Env.CommittedState().Index == 0 && g.Env.KnownPeers()[fsm.NodeID(p.NodeID)] == "":
