@@ -66,8 +66,8 @@ type Timings struct {
 // every other group. Prepare opens the sessions, Hold takes the locks, Stage writes the new address into pg_dist_node,
 // and Resume commits the change.
 //
-// Resume and Cancel release the locks, even if they fail. If this process dies, the servers release the locks after 2
-// s. A Pause is safe for concurrent use.
+// Resume and Cancel release the locks, even if they fail. If this process dies, the servers release the locks after
+// 2 s plus Options.Grace. A Pause is safe for concurrent use.
 type Pause struct {
 	pool         *citus.Pool
 	term         uint64

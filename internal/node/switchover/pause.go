@@ -21,9 +21,9 @@ import (
 // syncs the workers' metadata some seconds after each change of primary.
 const metadataSyncTimeout = 30 * time.Second
 
-// siteLinkGrace is how long a transaction may take during a site switchover, when its statements and commits cross the
-// link between the sites.
-const siteLinkGrace = 2 * time.Second
+// crossSiteTransactionTime is how long a transaction may take during a site switchover, when its statements and commits
+// cross the link between the sites.
+const crossSiteTransactionTime = 2 * time.Second
 
 func (pl Planner) usesCitus(s *fsm.State) bool { return pl.Citus != nil && s.Cluster.Settings.Citus }
 
@@ -87,7 +87,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	options := pause.Options{Mode: mode, LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: g.Op.Force}
 	if s.Cluster.Sites.Moving {
-		options.Grace = siteLinkGrace
+		options.Grace = crossSiteTransactionTime
 	}
 	h, err := pause.Prepare(ctx, pl.Citus, term, ws, g.ID, options)
 	if err != nil {
