@@ -31,7 +31,7 @@ const (
 
 // findBlockers lists the transactions on all nodes that hold locks which are needed to pause clients, oldest first. As
 // a side effect it terminates the background processes among them, such as autovacuum. These stay in the list until
-// they have exited.
+// they have exited. Transactions that are younger than Options.Grace are omitted.
 func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 	var mu sync.Mutex
 	var all []metadata.Blocker
@@ -42,6 +42,7 @@ func (p *Pause) findBlockers(ctx context.Context) ([]metadata.Blocker, error) {
 		all = append(all, found...)
 		return metadata.Wrap(err, "searching for blocking sessions")
 	})
+	all = slices.DeleteFunc(all, func(b metadata.Blocker) bool { return b.Age < p.opts.Grace })
 	slices.SortFunc(all, func(a, b metadata.Blocker) int { return a.Began.Compare(b.Began) })
 	return all, errors.Join(errs...)
 }

@@ -62,7 +62,6 @@ func (p *Pause) acquire(ctx context.Context) error {
 		if others := metadata.UserBlockers(found); len(others) > 0 {
 			lastBlockers = others
 		}
-		hasOldBlocker := slices.ContainsFunc(found, func(b metadata.Blocker) bool { return b.Age >= p.opts.Grace })
 		now := time.Now()
 		switch {
 		case ctx.Err() != nil || now.After(deadline):
@@ -71,7 +70,7 @@ func (p *Pause) acquire(ctx context.Context) error {
 				return p.terminateBlockersAndLock(ctx, blocked)
 			}
 			return errors.Join(blocked, ctx.Err())
-		case !hasOldBlocker && now.Sub(failed) >= attemptInterval && p.pool.Gate.IsIdle():
+		case len(found) == 0 && now.Sub(failed) >= attemptInterval && p.pool.Gate.IsIdle():
 			if err := p.tryLockAll(ctx); !errors.Is(err, errLockTimeout) {
 				return err
 			}
@@ -114,6 +113,7 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 		set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', 'local', true), set_config('citus.enable_version_checks', 'off', true)`
 	lockTimeout := fmt.Sprintf("%dms", (attemptTimeout + p.opts.Grace).Milliseconds())
+	// A session that has its lock stays idle while the others wait for theirs.
 	idleTimeout := fmt.Sprintf("%dms", (p.pool.Dialer.Scale(idleSessionTimeout) + p.opts.Grace).Milliseconds())
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
 		return fmt.Errorf("setting the lock and idle timeouts: %w", err)

@@ -50,7 +50,7 @@ type Options struct {
 	LockTimeout time.Duration // how long to try in all; 0: 5 s
 	Force       bool          // terminate the blockers after LockTimeout instead of failing
 	// Grace is how much longer than usual an ordinary transaction takes. Each attempt waits that much longer for its
-	// locks, and transactions below that age do not delay an attempt.
+	// locks, and younger transactions do not count as blockers.
 	Grace time.Duration
 }
 
