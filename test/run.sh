@@ -1,21 +1,22 @@
 #!/bin/bash
 # Runs the tests of `make test`, or with MATRIARCH_FULL=1 those of `make test-full`, and prints a summary. The stages
-# run one after another, because whole clusters are slow when they compete with other servers for two cores. Each stage
-# writes its results to .cache/test-STAGE.json as they arrive, and the logs of failed tests to .cache/_artifacts.
+# run one after another, because whole clusters are slow when they compete with other servers for two cores. Only the
+# simulation runs beside them. Each stage writes its results to .cache/test-STAGE.json as they arrive, and the logs of
+# failed tests to .cache/_artifacts.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 
 # These packages run without the race detector, which would make them several times slower. The first group runs real
-# PostgreSQL, a browser or the simulation, and starts first because it takes longest. The second has little concurrency.
+# PostgreSQL or a browser, and starts first because it takes longest. The second has little concurrency.
 # Package osuser fails with cgo.
-plain=(./test/{sim,page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
+plain=(./test/{page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
 plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,formats,rollout,scale,summary})
 plain+=(./internal/{config,config/serverconfig,diagnose/bundle,diagnose/doctor,node/statedir,util/redact,view})
 plain+=(./cmd/... ./internal/cli/...)
 plain+=(./internal/util/osuser)
 # `make test-deploy` runs these tests, and those of test/containers.
 package_tests='^Test(DebInstalledAndRemoved|RPMMatchesDeb|NoSecretIsShipped)$'
-mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/{chaos,containers,e2e,takeover})")
+mapfile -t race < <(go list ./... | grep -vxF "$(go list "${plain[@]}" ./test/{chaos,containers,e2e,sim,takeover})")
 
 status=0
 
@@ -23,10 +24,14 @@ status=0
 run_stage() {
   .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile ".cache/test-$1.json" -- \
     -vet=off -ldflags='-s -w' -count=1 -timeout 60m -artifacts -outputdir "$PWD/.cache" "${@:2}" || status=1
+  return $status
 }
 
 rm -rf .cache/test-*.json .cache/_artifacts
-CGO_ENABLED=1 run_stage race -race "${race[@]}"
+# The simulation's clocks are virtual, so it can run on the CPU time that the other stages leave unused.
+run_stage sim -timeout 4h -exec "$PWD/test/idle.sh" ./test/sim &
+simulation=$!
+CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 jobs=$(($(nproc) + 1))
 run_stage plain -p $jobs -skip "$package_tests" "${plain[@]}"
@@ -36,6 +41,7 @@ clusters=$((2 * $(nproc)))
 run_stage e2e -parallel "$clusters" ./test/e2e
 run_stage takeover -parallel "$clusters" ./test/takeover
 run_stage chaos ./test/chaos
+wait $simulation || status=1
 
 field_status=0
 if [ -n "${MATRIARCH_FULL:-}" ]; then

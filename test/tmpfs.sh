@@ -6,7 +6,9 @@
 set -euo pipefail
 
 readonly MIN_AVAILABLE_KB=$((10 * 1024 * 1024))
-readonly MOUNT='mount -t tmpfs -o nodev,nosuid none /tmp && mount -t tmpfs -o nodev,nosuid none /dev/shm && exec "$@"'
+# Huge pages make WAL segments cheaper to create, but not every kernel has them.
+readonly MOUNT='mount -t tmpfs -o nodev,nosuid none /tmp && mount -t tmpfs -o nodev,nosuid none /dev/shm &&
+  { mount -o remount,huge=within_size /tmp 2>/dev/null; exec "$@"; }'
 
 # needs_ordinary_tmp succeeds if the checkout, Go or a variable refers to a directory that the mounts would hide.
 needs_ordinary_tmp() {
