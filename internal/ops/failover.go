@@ -64,7 +64,7 @@ func (r *Runner) checkFailoverCandidate(
 	case to == "": // Without a candidate, the primary would win the election again.
 		to, err = r.chooseStandby(ctx, g)
 	default:
-		err = r.checkWithRetries(ctx, st, func(st view.Status) error {
+		err = r.CheckWithRetries(ctx, st, func(st view.Status) error {
 			if !isSilent(st, g.Lease.Holder) && isSilent(st, to) {
 				return fmt.Errorf("candidate %s is unreachable, and the primary %s is healthy: nothing was changed",
 					st.State.Name(to), st.State.Name(g.Lease.Holder))

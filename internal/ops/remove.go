@@ -36,7 +36,7 @@ type RemovalPlan struct {
 func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*RemovalPlan, error) {
 	err := checkMajority(ctx, r, st, n)
 	if err == nil {
-		err = r.checkWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, n) })
+		err = r.CheckWithRetries(ctx, st, func(st view.Status) error { return checkSuccessorVoter(st, n) })
 	}
 	if !n.IsArbiter() {
 		err = errlist.Join(r.checkGroupWithout(ctx, st, n), err)
@@ -50,7 +50,7 @@ func (r *Runner) PlanRemoval(ctx context.Context, st view.Status, n fsm.Node) (*
 // checkMajority refuses to remove the Raft voter n if the other live voters are not a majority. Raft could then no
 // longer change its set of voters.
 func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) error {
-	return r.checkWithRetries(ctx, st, func(st view.Status) error {
+	return r.CheckWithRetries(ctx, st, func(st view.Status) error {
 		if st.Raft.Suffrage[n.ID] != fsm.Voter {
 			return nil
 		}

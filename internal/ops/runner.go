@@ -230,10 +230,10 @@ func CallLeader[Req, Resp any](
 	return answer, err
 }
 
-// checkWithRetries calls check with st. While check fails, it is called again with newer statuses for a few seconds,
+// CheckWithRetries calls check with st. While check fails, it is called again with newer statuses for a few seconds,
 // and its last result is returned. A check can fail spuriously after an election, because the new Raft leader may not
 // have received a keepalive from every healthy node yet.
-func (r *Runner) checkWithRetries(ctx context.Context, st view.Status, check func(view.Status) error) error {
+func (r *Runner) CheckWithRetries(ctx context.Context, st view.Status, check func(view.Status) error) error {
 	err := check(st)
 	if err != nil {
 		_ = r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {

@@ -37,12 +37,12 @@ func TestCheckIsRetriedAfterElection(t *testing.T) {
 			}
 			return nil
 		}
-		if err := r.checkWithRetries(t.Context(), view.Status{}, check); err != nil {
+		if err := r.CheckWithRetries(t.Context(), view.Status{}, check); err != nil {
 			t.Error(err)
 		}
 		full = view.Status{}
 		began := time.Now()
-		if r.checkWithRetries(t.Context(), full, check) == nil || time.Since(began) != keepaliveTimeout {
+		if r.CheckWithRetries(t.Context(), full, check) == nil || time.Since(began) != keepaliveTimeout {
 			t.Errorf("a dead node is detected after %s", time.Since(began))
 		}
 	})

@@ -225,19 +225,7 @@ func (l *siteLab) interruptSwitchovers() {
 			reboot(l.Named(l.State().Name(l.GroupState(0).LastHolder)))
 		}},
 	} {
-		via := l.nodes[c.to][0]
-		command := via.Command("site", "switchover", "--to", c.to, "--yes")
-		if err := command.Start(); err != nil {
-			l.T.Fatal(err)
-		}
-		l.WaitState("the step is reached", func(st view.Status) error {
-			if !c.isDue(st.State) && st.State.Cluster.Sites.Active.String() != c.to {
-				return errors.New("not yet")
-			}
-			return nil
-		})
-		_ = command.Process.Kill()
-		_ = command.Wait()
+		l.abandonSwitchover(c.to, c.isDue)
 		c.inject()
 		l.WaitPrimary(0)
 		l.waitOutput(l.nodes[c.finishAt][0], "becomes the active site", "site", "switchover", "--to", c.finishAt,
@@ -245,6 +233,39 @@ func (l *siteLab) interruptSwitchovers() {
 		l.switchOver(c.finishAt)
 	}
 	l.loseOneHost(0)
+}
+
+// abandonSwitchover starts a site switchover, and kills the command as soon as isDue is true. Like switchOver, it
+// repeats the command only after a temporary refusal.
+func (l *siteLab) abandonSwitchover(to string, isDue func(*fsm.State) bool) {
+	l.Eventually("the switchover to "+to+" reaches the step", func() error {
+		var output strings.Builder
+		command := l.nodes[to][0].Command("site", "switchover", "--to", to, "--yes")
+		command.Stderr = &output
+		if err := command.Start(); err != nil {
+			l.T.Fatal(err)
+		}
+		var hasFailed atomic.Bool
+		var exit sync.WaitGroup
+		exit.Go(func() { hasFailed.Store(command.Wait() != nil) })
+		isReached := false
+		l.WaitState("the step is reached", func(st view.Status) error {
+			isReached = isDue(st.State) || st.State.Cluster.Sites.Active.String() == to
+			if !isReached && !hasFailed.Load() {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+		_ = command.Process.Kill()
+		exit.Wait()
+		if isReached {
+			return nil
+		}
+		if !temporaryRefusal.MatchString(output.String()) {
+			l.T.Fatalf("site switchover --to %s: %s", to, &output)
+		}
+		return errors.New(output.String())
+	})
 }
 
 func TestSiteFailover(t *testing.T) {

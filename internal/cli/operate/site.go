@@ -113,7 +113,8 @@ func switchSiteOver(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return ops.BadOptionf("specify the site with --to")
 	}
 	to := fsm.SiteNamed(c.String("to"))
-	if err := siteops.CheckSwitchover(st, to); err != nil {
+	st, err := siteops.CheckSwitchover(c.Context, f.Ops, st, to)
+	if err != nil {
 		return err
 	}
 	for _, id := range st.State.GroupIDs() {

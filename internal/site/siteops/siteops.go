@@ -25,8 +25,17 @@ const (
 	readyTimeout = time.Minute
 )
 
-// CheckSwitchover returns all reasons why the cluster cannot move to a site. It changes nothing.
-func CheckSwitchover(st view.Status, to fsm.Site) error {
+// CheckSwitchover returns all reasons why the cluster cannot move to a site, and the status that it has checked. That
+// status can be newer than st, because the Raft leader changes by itself after a switchover. It changes nothing.
+func CheckSwitchover(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) (view.Status, error) {
+	err := r.CheckWithRetries(ctx, st, func(newest view.Status) error {
+		st = newest
+		return checkCandidates(st, to)
+	})
+	return st, err
+}
+
+func checkCandidates(st view.Status, to fsm.Site) error {
 	s := st.State
 	if standby, exists := s.StandbySite(); to != s.Cluster.Sites.Active && (!exists || to != standby) {
 		return ops.Refusef("the cluster has no site %s: see 'matriarch site status'", to)
