@@ -205,6 +205,11 @@ BEGIN
             PERFORM citus_standin.refresh_mapping(node.nodeid, node.server, role);
         END LOOP;
     END LOOP;
+    -- A role owns its user mappings, whereas it owns nothing in Citus for having had a row in pg_dist_authinfo.
+    FOR node IN SELECT m.usename, m.srvname FROM pg_catalog.pg_user_mappings m WHERE m.srvname ~ '^citus_(group|secondary)_'
+            AND m.umuser NOT IN (0, 10) AND m.usename NOT IN (SELECT rolename FROM pg_catalog.pg_dist_authinfo) LOOP
+        EXECUTE format('DROP USER MAPPING FOR %I SERVER %I', node.usename, node.srvname);
+    END LOOP;
     RETURN NULL;
 END $$;
 

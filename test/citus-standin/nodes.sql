@@ -248,7 +248,7 @@ BEGIN
     PERFORM citus_standin.begin_change();
     leaving := citus_standin.leaving_node($1, $2);
     DELETE FROM pg_catalog.pg_dist_node WHERE nodeid = leaving;
-    PERFORM citus_standin.push();
+    PERFORM citus_standin.push() WHERE current_setting('citus.enable_metadata_sync')::bool;
 END $$;
 
 CREATE FUNCTION pg_catalog.citus_disable_node(nodename text, nodeport int, synchronous bool DEFAULT false) RETURNS void LANGUAGE plpgsql STRICT AS $$
@@ -275,12 +275,14 @@ BEGIN
 END $$;
 
 CREATE FUNCTION pg_catalog.citus_check_connection_to_node(nodename text, nodeport int DEFAULT 5432) RETURNS bool LANGUAGE plpgsql STRICT AS $$
+DECLARE
+    answer record;
 BEGIN
-    PERFORM citus_standin.run(citus_standin.node_at($1, $2), 'BEGIN');
-    RETURN citus_standin.node_at($1, $2) IS NOT NULL;
-EXCEPTION WHEN OTHERS THEN
-    RAISE WARNING 'connection to the remote node %:% failed with the following error: %', $1, $2, SQLERRM;
-    RETURN false;
+    SELECT * INTO answer FROM citus_standin.query_as(current_user, $1, $2, 'SELECT 1');
+    IF NOT answer.success THEN
+        RAISE WARNING 'connection to the remote node %:% failed with the following error: %', $1, $2, answer.result;
+    END IF;
+    RETURN answer.success AND EXISTS (SELECT FROM pg_catalog.pg_dist_node n WHERE n.nodename = $1 AND n.nodeport = $2);
 END $$;
 
 -- check_connections asks a node to connect to all other nodes. The result is NULL if the node does not respond.

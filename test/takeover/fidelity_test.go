@@ -40,8 +40,9 @@ func issueCertificate(l *lab, n *cluster.Node) string {
 	if n == l.members[0] {
 		l.runAsPostgres(append(request, "-subj", "/CN=ca", "-keyout", ca+".key", "-out", ca+".crt")...)
 	}
+	// The libpq of PostgreSQL 14 looks for an address only among the DNS names.
 	l.runAsPostgres(append(request, "-subj", "/CN="+n.Name, "-keyout", server+".key", "-out", server+".crt",
-		"-CA", ca+".crt", "-CAkey", ca+".key", "-addext", "subjectAltName=IP:"+n.IP)...)
+		"-CA", ca+".crt", "-CAkey", ca+".key", "-addext", "subjectAltName=IP:"+n.IP+",DNS:"+n.IP)...)
 	return fmt.Sprintf(`postgresql: {parameters: {ssl: "on", ssl_cert_file: %s.crt, ssl_key_file: %[1]s.key}}`+"\n",
 		server)
 }

@@ -176,6 +176,10 @@ func (l *lab) addWorkerGroup() {
 	}
 	l.startNode(n)
 	l.awaitValue(first, "t", "SELECT metadatasynced FROM pg_dist_node WHERE groupid = 2")
+	if strings.Contains(l.query(first, "SELECT citus_version()"), "stand-in") { // It does not propagate roles.
+		n.Exec("postgres", "DO $$ BEGIN CREATE ROLE postgres; EXCEPTION WHEN duplicate_object THEN END $$",
+			"ALTER ROLE postgres SUPERUSER LOGIN PASSWORD 'super-secret'")
+	}
 	l.awaitValue(n, "postgres", "SELECT rolename FROM pg_dist_authinfo WHERE rolename NOT LIKE 'matriarch%'")
 	if got := l.query(n, "SELECT current_setting('work_mem') || current_setting('max_connections')"); got != "7MB100" {
 		l.T.Errorf("work_mem and max_connections of the new worker: %s", got)
@@ -225,7 +229,11 @@ func TestUndoKeepsChanges(t *testing.T) {
 	full.Only(t)
 	l := startCitusLab(t, asynchronous+"slots: {old_consumer: {type: physical}}")
 	coordinator := l.members[0]
-	l.query(coordinator, "CREATE ROLE app LOGIN PASSWORD 'app-secret' IN ROLE pg_read_all_data")
+	for _, n := range []*cluster.Node{coordinator, l.members[2]} {
+		if l.query(n, "SELECT to_regrole('app') IS NULL") == "t" { // The stand-in does not propagate roles.
+			l.query(n, "CREATE ROLE app LOGIN PASSWORD 'app-secret' IN ROLE pg_read_all_data")
+		}
+	}
 	if out := l.run(coordinator, hostArgs(coordinator, "check")[2:]...); !strings.Contains(out, "authinfo: app.") {
 		t.Errorf("check does not name the role without a stored password:\n%s", out)
 	}

@@ -32,6 +32,7 @@ static int	MaxTaskExecutors = 4;
 static int	MaxTaskExecutorsPerNode = 1;
 static int	TaskDelay = 0;
 static bool EnableDdlPropagation = true;
+static bool EnableMetadataSync = true;
 static bool EnableCreateDatabasePropagation = false;
 
 static const struct config_enum_entry secondary_options[] = {
@@ -103,6 +104,8 @@ DefineSettings(void)
 	Number("citus_standin.task_delay", "Time that a shard move takes before it copies, for tests.",
 		   &TaskDelay, 0, 0, PGC_USERSET, GUC_UNIT_MS);
 	Flag("citus.enable_version_checks", "Refuse an extension of another major version.", &EnableVersionChecks, true);
+	Flag("citus.enable_metadata_sync", "Tell the other nodes of a change (only citus_remove_node obeys it).",
+		 &EnableMetadataSync, true);
 	Flag("citus.enable_ddl_propagation", "Propagate DDL (no effect: only DROP TABLE is).",
 		 &EnableDdlPropagation, true);
 	Flag("citus.enable_create_database_propagation", "Propagate CREATE DATABASE (no effect).",
