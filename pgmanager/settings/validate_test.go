@@ -243,7 +243,7 @@ func TestAccessRulesAreValidated(t *testing.T) {
 	good := []string{
 		"hostssl all all all cert", "host all all 10.0.0.0 255.0.0.0 md5",
 		"hostssl all app 10.0.0.0/8 scram-sha-256 clientcert=verify-full", `local "my db" all peer map=x`,
-		"host all all all ldap ldapserver=x ldapprefix=y",
+		"host all all all radius radiusservers=127.0.0.1 radiussecrets=y",
 	}
 	bad := []string{
 		"host all all 10.0.0.0 md5", "host all all 10.0.0.0/8 ldap", "local all all cert", `host "all all all md5`,
@@ -340,10 +340,10 @@ func TestValidationsQueue(t *testing.T) {
 
 func TestValidateNodeRules(t *testing.T) {
 	p := pgtest.Primary(t)
-	p.Host.HBA = []string{"hostssl all all all scram-sha-256", "host all all all ldap", "default"}
+	p.Host.HBA = []string{"hostssl all all all scram-sha-256", "host all all all radius", "default"}
 	refusals, err := settings.ValidateNodeRules(p.Ctx(), p.Host)
 	if err != nil || len(refusals) != 1 || !strings.Contains(refusals[0].Error(), "requires argument") {
-		t.Errorf("got %v, %v; want a refusal of the ldap line", refusals, err)
+		t.Errorf("got %v, %v; want a refusal of the radius line", refusals, err)
 	}
 	p.Host.HBA = []string{"host all all all ldap ldapbindpasswd=two WORDS"}
 	refusals, err = settings.ValidateNodeRules(p.Ctx(), p.Host)
