@@ -113,7 +113,7 @@ func (p *Pause) begin(ctx context.Context, s *participant) error {
 		set_config('idle_in_transaction_session_timeout', $2, true),
 		set_config('synchronous_commit', 'local', true), set_config('citus.enable_version_checks', 'off', true)`
 	lockTimeout := fmt.Sprintf("%dms", (attemptTimeout + p.opts.Grace).Milliseconds())
-	// A session that has its lock stays idle while the others wait for theirs.
+	// A session that has its lock stays idle while the other sessions wait for their locks.
 	idleTimeout := fmt.Sprintf("%dms", (p.pool.Dialer.Scale(idleSessionTimeout) + p.opts.Grace).Milliseconds())
 	if _, err := tx.Exec(ctx, settings, lockTimeout, idleTimeout); err != nil {
 		return fmt.Errorf("setting the lock and idle timeouts: %w", err)

@@ -30,12 +30,12 @@ const (
 func CheckSwitchover(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) (view.Status, error) {
 	err := r.CheckWithRetries(ctx, st, func(newest view.Status) error {
 		st = newest
-		return checkCandidates(st, to)
+		return checkMove(st, to)
 	})
 	return st, err
 }
 
-func checkCandidates(st view.Status, to fsm.Site) error {
+func checkMove(st view.Status, to fsm.Site) error {
 	s := st.State
 	if standby, exists := s.StandbySite(); to != s.Cluster.Sites.Active && (!exists || to != standby) {
 		return ops.Refusef("the cluster has no site %s: see 'matriarch site status'", to)
