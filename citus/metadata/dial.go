@@ -64,13 +64,16 @@ type Session struct {
 	nodes nodeCache
 }
 
-// disableTransactionTimeout turns off transaction_timeout, which exists since PostgreSQL 17.
-func disableTransactionTimeout(ctx context.Context, c *pgconn.PgConn) error {
+// disableTransactionTimeout turns off transaction_timeout, which exists since PostgreSQL 17. As the session's first
+// statement, this waits for a lock on pg_dist_node.
+func (d *Dialer) disableTransactionTimeout(ctx context.Context, c *pgx.Conn) error {
 	const since = 17
-	if v, err := pgformat.ParseVersion(c.ParameterStatus("server_version")); err != nil || v.Major() < since {
+	if v, err := pgformat.ParseVersion(c.PgConn().ParameterStatus("server_version")); err != nil || v.Major() < since {
 		return nil //nolint:nilerr // a version that cannot be read has no such limit that we know of
 	}
-	return c.Exec(ctx, "SET transaction_timeout = 0").Close()
+	return d.withBlockersInError(ctx, c, func() error {
+		return c.PgConn().Exec(ctx, "SET transaction_timeout = 0").Close()
+	})
 }
 
 // setTCPUserTimeout makes the kernel close a connection whose data stays unacknowledged, as after a network failure.
@@ -165,6 +168,21 @@ func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d
 func (d *Dialer) Dial(
 	ctx context.Context, term uint64, addr plan.Addr, database string, cancelGrace time.Duration,
 ) (*pgx.Conn, error) {
+	c, err := d.connect(ctx, term, addr, database, cancelGrace)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.disableTransactionTimeout(ctx, c); err != nil {
+		pgxutil.Close(c)
+		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
+	}
+	return c, nil
+}
+
+// connect opens the session for Dial, and runs no statement.
+func (d *Dialer) connect(
+	ctx context.Context, term uint64, addr plan.Addr, database string, cancelGrace time.Duration,
+) (*pgx.Conn, error) {
 	cfg, err := d.ConnConfig(addr, database)
 	if err != nil {
 		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
@@ -179,7 +197,6 @@ func (d *Dialer) Dial(
 		"citus.enable_metadata_sync":          "on",
 		"citus.propagate_set_commands":        "none",
 	})
-	cfg.AfterConnect = disableTransactionTimeout
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: d.Scale(cancelGrace)}
 	}
