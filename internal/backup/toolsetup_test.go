@@ -23,7 +23,6 @@ import (
 func testDamagedPage(s *site) {
 	const file = "base/1/1255" // The catalog pg_proc of template1, which no session reads.
 	s.Stop(syscall.SIGINT)
-	s.Must("pg_checksums", "--enable", "--no-sync", "-D", s.Data())
 	f, err := os.OpenFile(filepath.Join(s.Data(), file), os.O_WRONLY, 0)
 	s.must(err)
 	_, err = f.WriteAt([]byte("damage"), 8000)
@@ -153,6 +152,8 @@ func setUpObjectStore(s *site, repository string) []string {
 // setUpBarman sets up Barman on the local host. A fake ssh runs each command locally, so the test needs no accounts or
 // keys.
 func setUpBarman(s *site, repository string) []string {
+	// From PostgreSQL 17 on, Barman 3.4 waits for the segment that begins at the backup's end.
+	s.Append("postgresql.conf", "archive_timeout = 3")
 	home := s.makeDir(filepath.Base(repository) + ".home")
 	uid := os.Getuid()
 	if s.Cred != nil {

@@ -38,7 +38,9 @@ func TestInspectListsEveryChange(t *testing.T) {
 	if want := "[krb_server_keyfile] [fsync] [staff anna app]off"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
-	const query = "SELECT json_object_agg(name, setting) FROM pg_settings WHERE context <> 'internal'"
+	// PostgreSQL 18 derives io_max_concurrency from the number of processes.
+	const query = `SELECT json_object_agg(name, setting) FROM pg_settings
+		WHERE context <> 'internal' AND name <> 'io_max_concurrency'`
 	before := pgtest.Value[map[string]string](n, query)
 	n.Stop(syscall.SIGINT)
 	startManaged(n, a)

@@ -133,15 +133,22 @@ func TestRecoverySettingsComeFromWAL(t *testing.T) {
 	full.Only(t)
 	const createOrigins = `SELECT pg_replication_origin_advance('o' || i, '0/1')
 		FROM generate_series($1::int, $2::int) i WHERE pg_replication_origin_create('o' || i) > 0`
-	b := newBackedUp(t, func(p *pgtest.Node) { p.SQL(createOrigins, 1, 11) })
+	originLimit := settings.SlotLimit + " = 30"
+	if pgtest.Tools(t).Version.Major() >= settings.OriginLimitSince {
+		originLimit = settings.OriginLimit + " = 30"
+	}
+	b := newBackedUp(t, func(p *pgtest.Node) {
+		restartWith(p, originLimit)
+		p.SQL(createOrigins, 1, 11)
+	})
 	restartWith(b.Node, "max_prepared_transactions = 3", "max_locks_per_transaction = 600", "max_connections = 20",
-		"max_replication_slots = 30", "track_commit_timestamp = on")
+		originLimit, "track_commit_timestamp = on")
 	b.SQL(createOrigins, 12, 25)
 	b.SQL("CREATE TABLE public.t AS SELECT 1 AS n")
 	b.SQL("BEGIN; SELECT pg_advisory_xact_lock(i) FROM generate_series(1, 20000) i; PREPARE TRANSACTION 'many locks'")
 	target := b.now()
 	b.SQL("COMMIT PREPARED 'many locks'")
-	restartWith(b.Node, "max_replication_slots = 30")
+	restartWith(b.Node, originLimit)
 	_, _, err := b.Server.SwitchWAL(b.Ctx())
 	b.Must(err)
 

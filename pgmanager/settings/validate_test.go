@@ -165,6 +165,10 @@ func TestValidationTriesAStart(t *testing.T) {
 		t.Helper()
 		p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Cluster: g})
 	}
+	curve := "ssl_ecdh_curve"
+	if p.Host.Tools().Version.Major() >= 18 {
+		curve = "ssl_groups"
+	}
 	reload(with(nil))
 	for _, c := range []struct {
 		set     map[string]string
@@ -177,7 +181,7 @@ func TestValidationTriesAStart(t *testing.T) {
 			},
 		},
 		{map[string]string{"ssl_ciphers": "foo", "ssl_prefer_server_ciphers": "off"}, "ssl_ciphers"},
-		{map[string]string{"ssl_ecdh_curve": "foo"}, "ssl_ecdh_curve"},
+		{map[string]string{curve: "foo"}, curve},
 		{map[string]string{"ssl_dh_params_file": "/nix"}, "ssl_dh_params_file"},
 		{map[string]string{"ssl_ca_file": "nix"}, "ssl_ca_file"},
 		{map[string]string{"ssl_crl_file": "/nix"}, "ssl_crl_file"},
@@ -207,7 +211,7 @@ func TestValidationTriesAStart(t *testing.T) {
 	p.Start()
 	p.Observe() // This also records the values of the successful start.
 	reload(with(map[string]string{"ssl_ciphers": "foo", "ssl_min_protocol_version": "TLSv1.3"}))
-	next := with(map[string]string{"ssl_ciphers": "foo", "ssl_ecdh_curve": "prime256v1"})
+	next := with(map[string]string{"ssl_ciphers": "foo", curve: "prime256v1"})
 	if changes, err := p.Validator.ValidateParameters(p.Ctx(), next); err != nil || changes[0].Refused != "" {
 		t.Errorf("a valid value was refused because of an existing invalid one: %+v, %v", changes, err)
 	}
@@ -219,7 +223,7 @@ func TestValidationTriesAStart(t *testing.T) {
 	if got := pgtest.Value[string](p, effectiveQuery); got != "on HIGH:MEDIUM:+3DES:!aNULL TLSv1.3" {
 		t.Errorf("the server started with %s", got)
 	}
-	const want = "PostgreSQL failed to start with ssl_ciphers = 'foo' of revision 7 (could not set the cipher list"
+	const want = "PostgreSQL failed to start with ssl_ciphers = 'foo' of revision 7 (could not set the "
 	if o := p.Observe(); !strings.HasPrefix(describeReverted(o), want) {
 		t.Errorf("unexpected report: %s", describeReverted(o))
 	}

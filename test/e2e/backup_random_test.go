@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestRandomBackups runs writes, failovers, changes of parameters and of the repository, backups, expiry and restores
@@ -32,6 +33,12 @@ func TestRandomBackups(t *testing.T) {
 	defer t.Logf("repeat with: MATRIARCH_FULL=1 MATRIARCH_SEED=%d MATRIARCH_BACKUP_STEPS=%d "+
 		"go test -timeout 0 -run TestRandomBackups ./test/e2e", full.Seed(), count)
 	c, primary := threeWithBackup(t)
+	if pgtest.Tools(t).Version.Major() >= 18 { // Earlier versions have as many origins as slots.
+		mustRun(t, primary, "config", "set", "-p", "max_active_replication_origins=16", "--yes")
+		runWithRetry(c, primary, "restart", "--group", "0", "--pending", "--yes")
+		c.WaitHealthy()
+		primary = c.WaitPrimary(0)
+	}
 	primary.Exec(cluster.Database, "CREATE TABLE ledger (id int PRIMARY KEY)")
 	r := &backupRun{t: t, c: c, ledger: startLedger(t, c.Nodes)}
 	r.archiveWAL()

@@ -41,7 +41,14 @@ func newPrivateInstallation(t *testing.T, root string) privateInstallation {
 		}
 	}
 	p := privateInstallation{root + dirs[0], root + dirs[1], root + dirs[3]}
-	replaceFile(t, filepath.Join(p.bin, "postgres"), bytes.Clone)
+	replaceFile(t, filepath.Join(p.bin, "postgres"), func(program []byte) []byte {
+		// The builds of conda-forge use only their compiled-in directories, which are followed by room for longer ones.
+		for _, dir := range dirs[1:3] {
+			padded := dir + strings.Repeat("\x00", len(root)+1)
+			program = bytes.ReplaceAll(program, []byte(padded), []byte(root+dir+"\x00"))
+		}
+		return program
+	})
 	return p
 }
 
@@ -61,17 +68,17 @@ func replaceFile(t *testing.T, path string, edit func([]byte) []byte) {
 	failOn(t, os.Rename(path+".new", path))
 }
 
-// installNextCitus imitates the package of Citus 14.0 by changing the version in the files of Citus 13.2. It works with
-// the stand-in and with real Citus.
-func (p privateInstallation) installNextCitus(t *testing.T) {
+// installNextCitus imitates the package of the release next, such as 14.0, by changing the version in the files of the
+// release old. It works with the stand-in and with real Citus.
+func (p privateInstallation) installNextCitus(t *testing.T, old, next string) {
 	t.Helper()
-	version := regexp.MustCompile(`13\.2((?:[.-]\d+)?[\x00'])`)
-	raise := func(data []byte) []byte { return version.ReplaceAll(data, []byte("14.0$1")) }
+	version := regexp.MustCompile(regexp.QuoteMeta(old) + `((?:[.-]\d+)?[\x00'])`)
+	raise := func(data []byte) []byte { return version.ReplaceAll(data, []byte(next+"$1")) }
 	controls, err := filepath.Glob(filepath.Join(p.extensions, "citus*.control"))
 	failOn(t, err)
 	for _, control := range controls {
 		name := strings.TrimSuffix(filepath.Base(control), ".control")
-		failOn(t, os.WriteFile(filepath.Join(p.extensions, name+"--13.2-1--14.0-1.sql"), nil, 0o644))
+		failOn(t, os.WriteFile(filepath.Join(p.extensions, name+"--"+old+"-1--"+next+"-1.sql"), nil, 0o644))
 		replaceFile(t, filepath.Join(p.lib, name+".so"), raise)
 		replaceFile(t, control, raise)
 	}
@@ -105,9 +112,15 @@ func TestCitusUpgrade(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(installations["b1"].extensions, "citus_columnar.control")); err == nil {
 		b1.Exec("unlisted", "CREATE EXTENSION IF NOT EXISTS citus_columnar")
 	}
+	library, err := cluster.Query[string](b1, "app", "SHOW citus.version")
+	failOn(t, err)
+	var major, minor int
+	_, err = fmt.Sscanf(library, "%d.%d", &major, &minor)
+	failOn(t, err)
+	oldRelease, nextRelease := fmt.Sprintf("%d.%d", major, minor), fmt.Sprintf("%d.0", major+1)
 	install := func(t *testing.T, names []string) {
 		for _, name := range names {
-			installations[name].installNextCitus(t)
+			installations[name].installNextCitus(t, oldRelease, nextRelease)
 		}
 	}
 	standbys := func() (names []string) {
@@ -141,15 +154,16 @@ func TestCitusUpgrade(t *testing.T) {
 		upgradeCitus(c, true, standbys()...)
 		o.waitResolved("citus-upgrade")
 		const versions = "SELECT string_agg(DISTINCT extversion, ' ') FROM pg_extension WHERE extname ~ '^citus'"
-		waitForText(c, "14.0-1", b1, "unlisted", versions)
+		waitForText(c, nextRelease+"-1", b1, "unlisted", versions)
 		for _, n := range c.Nodes {
-			waitForText(c, "14.0-1", n, "app", versions)
+			waitForText(c, nextRelease+"-1", n, "app", versions)
 		}
 	})
 	c.Run("primaries change under an old extension", func(t *testing.T) {
 		c.WaitHealthy()
 		for g := range 3 {
-			c.WaitPrimary(g).Exec("app", "UPDATE pg_extension SET extversion = '13.2-1' WHERE extname = 'citus'")
+			c.WaitPrimary(g).Exec("app",
+				"UPDATE pg_extension SET extversion = '"+oldRelease+"-1' WHERE extname = 'citus'")
 		}
 		if r := b1.CLI("citus", "status", "--check"); r.Code != 1 || !strings.Contains(r.Out, "ALTER EXTENSION") {
 			t.Errorf("citus status does not name the mismatch: %+v", r)

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
 )
 
 // execOnSocket runs statements as an administrator on the host would: through the Unix socket, without a password.
@@ -63,11 +64,7 @@ func holdSnapshot(t *testing.T, n *cluster.Node, table string) {
 // startFrozenReceiver starts pg_receivewal against a node, and stops the process with SIGSTOP once it receives WAL.
 func startFrozenReceiver(t *testing.T, n *cluster.Node) {
 	t.Helper()
-	bin, err := exec.LookPath("pg_receivewal")
-	if err != nil {
-		t.Fatal(err)
-	}
-	dir := t.TempDir()
+	bin, dir := pgtest.Tools(t).Path("pg_receivewal"), t.TempDir()
 	cmd := exec.Command(bin, "-D", dir, "-h", socketDir(t, n), "-p", "6432", "-U", "postgres", "-w")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -154,8 +151,11 @@ func TestExternalInterference(t *testing.T) {
 		execOnSocket(t, p, "ALTER ROLE postgres VALID UNTIL 'infinity'")
 	}}, cluster.Subtest{Name: "all superusers are locked, and PostgreSQL is killed", Run: func(t *testing.T) {
 		p, before := c.WaitPrimary(0), c.GroupState(0).Epoch
-		execOnSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER",
-			"ALTER ROLE postgres NOLOGIN NOSUPERUSER")
+		lock := "ALTER ROLE postgres NOLOGIN"
+		if pgtest.Tools(t).Version.Major() < 16 { // Later versions do not let the first superuser lose its rights.
+			lock += " NOSUPERUSER"
+		}
+		execOnSocket(t, p, "ALTER ROLE matriarch_manager NOLOGIN NOSUPERUSER", lock)
 		p.Signal(cluster.Postmaster, syscall.SIGKILL)
 		c.WaitState("another epoch", func(st view.Status) error {
 			if now := st.State.Groups[0].Epoch; !before.Less(now) {

@@ -9,6 +9,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestSlotsAndUnloggedTables checks that restarts preserve replication slots and unlogged tables, and that a
@@ -70,10 +71,18 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 	})
 
 	followRunbook(c, "unsafe-slot", func(t *testing.T, o *operator) {
-		primary.PowerOff()
-		next := c.WaitPrimary(0, primary)
-		primary.Start()
-		waitListContains(c, next, "slot cdc")
+		failOverUnsafely := func(old *cluster.Node) *cluster.Node {
+			if pgtest.Tools(t).Version.Major() >= 17 { // Consumers get only WAL that a synchronous standby has.
+				runWithRetry(c, old, "config", "set", "--group", "0", "mode=off", "--yes")
+				defer runWithRetry(c, old, "config", "set", "--group", "0", "mode=quorum", "--yes")
+			}
+			old.PowerOff()
+			next := c.WaitPrimary(0, old)
+			old.Start()
+			waitListContains(c, next, "slot cdc is unsafe")
+			return next
+		}
+		next := failOverUnsafely(primary)
 		if r := next.CLI("status", "--check"); r.Code == 0 {
 			t.Errorf("status --check passes with an unsafe slot: %+v", r)
 		}
@@ -82,10 +91,7 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		c.WaitHealthy()
 		waitSlots(t, c, nodes)
 
-		next.PowerOff()
-		last := c.WaitPrimary(0, next)
-		next.Start()
-		waitListContains(c, last, "slot cdc")
+		last := failOverUnsafely(next)
 		o.runNext(last)
 		c.WaitHealthy()
 		mustRun(t, last, "status", "--check")

@@ -222,7 +222,8 @@ func TestRehearsal(t *testing.T) {
 	l.expectNoLoss()
 }
 
-var derivedFromMaxConnections = regexp.MustCompile(`shared_memory_size|shared_pool_size`)
+var derivedFromMaxConnections = regexp.MustCompile(
+	`shared_memory_size|shared_pool_size|io_max_concurrency|num_os_semaphores`)
 
 // TestUndoKeepsChanges changes an asynchronous Citus cluster under Matriarch, and gives it back.
 func TestUndoKeepsChanges(t *testing.T) {

@@ -214,7 +214,7 @@ func (s *Server) Copy(prepare func(*Server)) {
 		if err != nil {
 			s.T.Fatal(err)
 		}
-		args := []string{"-D", s.Data(), "-U", s.User, "-E", "UTF8", "--no-sync", "--locale=C"}
+		args := []string{"-D", s.Data(), "-U", s.User, "-E", "UTF8", "--no-sync", "--locale=C", "--data-checksums"}
 		if s.Password == "" {
 			args = append(args, "-A", "trust")
 		} else {
