@@ -177,7 +177,7 @@ func (d *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
 	ctx, cancel := context.WithTimeout(ctx, d.Scale(ConnectTimeout))
 	defer cancel()
 	at := c.Config()
-	o, err := d.connect(ctx, 0, plan.Addr{Host: at.Host, Port: int(at.Port)}, "postgres", CancelGrace)
+	o, err := d.Dial(ctx, 0, plan.Addr{Host: at.Host, Port: int(at.Port)}, "postgres", CancelGrace)
 	if err != nil {
 		return nil
 	}

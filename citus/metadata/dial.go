@@ -64,18 +64,6 @@ type Session struct {
 	nodes nodeCache
 }
 
-// disableTransactionTimeout turns off transaction_timeout, which exists since PostgreSQL 17. As the session's first
-// statement, this waits for a lock on pg_dist_node.
-func (d *Dialer) disableTransactionTimeout(ctx context.Context, c *pgx.Conn) error {
-	const since = 17
-	if v, err := pgformat.ParseVersion(c.PgConn().ParameterStatus("server_version")); err != nil || v.Major() < since {
-		return nil //nolint:nilerr // a version that cannot be read has no such limit that we know of
-	}
-	return d.withBlockersInError(ctx, c, func() error {
-		return c.PgConn().Exec(ctx, "SET transaction_timeout = 0").Close()
-	})
-}
-
 // setTCPUserTimeout makes the kernel close a connection whose data stays unacknowledged, as after a network failure.
 func setTCPUserTimeout(_, _ string, c syscall.RawConn) error {
 	var failed error
@@ -165,22 +153,9 @@ func (d *Dialer) Scale(timeout time.Duration) time.Duration { return timeout * d
 // Dial opens a superuser session whose application_name contains the given Raft term, which is 0 for a session that
 // only reads. When the context of a statement ends, the statement is cancelled. If the server does not confirm the
 // cancellation within cancelGrace, the session is closed.
+//
+// Dial runs no statement, because even SET starts Citus' daemon, and waits for a lock on pg_dist_node.
 func (d *Dialer) Dial(
-	ctx context.Context, term uint64, addr plan.Addr, database string, cancelGrace time.Duration,
-) (*pgx.Conn, error) {
-	c, err := d.connect(ctx, term, addr, database, cancelGrace)
-	if err != nil {
-		return nil, err
-	}
-	if err := d.disableTransactionTimeout(ctx, c); err != nil {
-		pgxutil.Close(c)
-		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
-	}
-	return c, nil
-}
-
-// connect opens the session for Dial, and runs no statement.
-func (d *Dialer) connect(
 	ctx context.Context, term uint64, addr plan.Addr, database string, cancelGrace time.Duration,
 ) (*pgx.Conn, error) {
 	cfg, err := d.ConnConfig(addr, database)
@@ -201,10 +176,22 @@ func (d *Dialer) connect(
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: d.Scale(cancelGrace)}
 	}
 	c, err := pgx.ConnectConfig(ctx, cfg)
+	if err == nil && hasTransactionTimeout(c) { // An older server would have refused the parameter.
+		pgxutil.Close(c)
+		cfg.RuntimeParams["transaction_timeout"] = "0"
+		c, err = pgx.ConnectConfig(ctx, cfg)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("connection to %s failed: %w", addr, err)
 	}
 	return c, nil
+}
+
+// hasTransactionTimeout reports whether the server has the parameter transaction_timeout.
+func hasTransactionTimeout(c *pgx.Conn) bool {
+	const since = 17
+	v, err := pgformat.ParseVersion(c.PgConn().ParameterStatus("server_version"))
+	return err == nil && v.Major() >= since
 }
 
 // ConnConfig returns the settings for connecting to a database as the superuser, with the same credentials that Citus
