@@ -167,8 +167,6 @@ func (p pgBackRest) Restore(ctx context.Context, label string, dirs RestoreDirs)
 		// Otherwise newer versions insist on the newest timeline, which may be another server's.
 		"--type=default", "--target-timeline=current", "--reset-recovery-option",
 		"--reset-db-include", "--reset-db-exclude", "--reset-tablespace-map-all",
-		// Newer versions allow one restore of a stanza for each lock directory, and nodes may share a host.
-		"--lock-path=" + p.SocketDir,
 	}
 	for oid, dir := range dirs.Tablespaces {
 		args = append(args, "--tablespace-map="+oid+"="+dir)

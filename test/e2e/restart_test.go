@@ -72,14 +72,17 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 
 	followRunbook(c, "unsafe-slot", func(t *testing.T, o *operator) {
 		failOverUnsafely := func(old *cluster.Node) *cluster.Node {
-			if pgtest.Tools(t).Version.Major() >= 17 { // Consumers get only WAL that a synchronous standby has.
+			isSafeIfSynchronous := pgtest.Tools(t).Version.Major() >= 17
+			if isSafeIfSynchronous {
 				runWithRetry(c, old, "config", "set", "--group", "0", "mode=off", "--yes")
-				defer runWithRetry(c, old, "config", "set", "--group", "0", "mode=quorum", "--yes")
 			}
 			old.PowerOff()
 			next := c.WaitPrimary(0, old)
 			old.Start()
 			waitListContains(c, next, "slot cdc is unsafe")
+			if isSafeIfSynchronous {
+				runWithRetry(c, next, "config", "set", "--group", "0", "mode=quorum", "--yes")
+			}
 			return next
 		}
 		next := failOverUnsafely(primary)

@@ -95,6 +95,8 @@ func (n *Node) Start() {
 		restrictedShellArgs(true, n.bin, "run", "--config", n.Config()))
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
+	// Newer versions of pgBackRest run only one restore of a stanza on a host, and each node stands for a host.
+	cmd.Env = append(os.Environ(), "PGBACKREST_LOCK_PATH=/tmp/pgbackrest/"+n.IP)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		n.c.T.Fatalf("start %s: %v", n.Name, err)
