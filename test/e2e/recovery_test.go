@@ -80,8 +80,13 @@ func TestReplacedCluster(t *testing.T) {
 		for _, n := range lost {
 			n.Start()
 		}
-		c.WaitPrimary(0)
-		c.WaitPrimary(1)
+		for g := range 2 { // At first, the cluster state still has the leases from before the power cut.
+			c.Eventually(lost[g].Name+" accepts writes again", func() error {
+				_, err := cluster.Query[string](lost[g], "app", "SELECT pg_current_wal_lsn()::text")
+				return err
+			})
+			c.WaitPrimary(g)
+		}
 		if r := lost[1].CLI("maintenance", "begin", "--group", "1", "--yes"); r.Code != 0 {
 			t.Fatalf("maintenance begin: exit %d %s", r.Code, r.Err)
 		}
