@@ -47,6 +47,15 @@ func (d *Dir) ReadHistory(tl fsm.Timeline) (pgformat.History, error) {
 	return pgformat.ParseHistory(tl, b)
 }
 
+// CopyHistory copies the history file of a timeline to the path to, with the rights of PostgreSQL's account.
+func (d *Dir) CopyHistory(tl fsm.Timeline, to string) error {
+	b, err := d.Host.ReadConfFile(d.Host.WALPath(pgformat.HistoryName(tl)))
+	if err != nil {
+		return err
+	}
+	return d.Host.ReplaceFile(to, b)
+}
+
 // NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos.
 func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline

@@ -80,6 +80,23 @@ func waitGauge(c *cluster.Cluster, metric string, want float64) {
 	})
 }
 
+// TestRestoreWithoutArchivedHistory restores an archived target although the archive has accepted no file of the
+// newest timeline.
+func TestRestoreWithoutArchivedHistory(t *testing.T) {
+	full.Only(t)
+	c, p := threeWithBackup(t)
+	p.Exec(cluster.Database, "CREATE TABLE accounts AS SELECT n FROM generate_series(1, 1000) n")
+	to := deleteAccounts(t, p)
+	name, _ := archivedInState(c)
+	timelines := filepath.Dir(filepath.Dir(storedSegment(c, name)))
+	failOn(t, os.Chmod(timelines, 0o500))
+	defer func() { failOn(t, os.Chmod(timelines, 0o750)) }()
+	switchOver(c, p, "--yes")
+	c.WaitHealthy()
+	runAndCapture(c, p, "restore", "--to", to, "--yes")
+	waitSQLTrue(c, c.WaitPrimary(0), "count(*) = 1000 FROM accounts")
+}
+
 // TestMissingSegment follows the manual after a segment was deleted from the repository.
 func TestMissingSegment(t *testing.T) {
 	full.Only(t)

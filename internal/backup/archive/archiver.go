@@ -37,6 +37,7 @@ type WALDir interface {
 	LastTimestamp(segment fsm.WALFile) time.Time
 	ResolvePath(path string) (string, error)
 	TrimSegment(path string, keep fsm.LSN) error
+	CopyHistory(tl fsm.Timeline, to string) error
 }
 
 // Staging gives access to the temporary directory in which a point-in-time restore or a clone replays WAL on a backup.

@@ -70,6 +70,13 @@ func (s *fakeServer) Unarchived() (pgwal.Unarchived, error) {
 
 func (s *fakeServer) TrimSegment(_ string, keep fsm.LSN) error { s.keptBytes = keep; return nil }
 
+func (s *fakeServer) CopyHistory(tl fsm.Timeline, _ string) error {
+	if !slices.Contains(s.historyFiles, pgformat.HistoryName(tl)) {
+		return os.ErrNotExist
+	}
+	return nil
+}
+
 func (*fakeServer) RedirectTablespaces(fsm.LSN, string) error { return nil }
 
 func (s *fakeServer) ResolveInCopy(path string) (string, error) { return s.ResolvePath(path) }

@@ -117,6 +117,11 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) response {
 	}
 	err = a.fetchWithRetries(ctx, store, r, to)
 	if errors.Is(err, backup.ErrMissing) {
+		// Every restore needs the history file of the newest timeline, which its creator may not have archived yet.
+		isPending := f.Timeline == last.Timeline && g.Archived.Timeline < last.Timeline && last.Holder == a.cfg.Self
+		if f.Kind == fsm.TimelineHistory && isPending && a.cfg.WAL.CopyHistory(f.Timeline, to) == nil {
+			return response{}
+		}
 		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {
 			a.withLock(func() { a.missed = missingSegment{end: f.End, name: r.Name} })
 		}

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup"
 )
 
 // TestWALForARestore checks that the parent timeline's segment, trimmed at the fork, substitutes for a lost first
@@ -36,6 +37,32 @@ func TestWALForARestore(t *testing.T) {
 			t.Errorf("a repository that hangs: code %d", code)
 		}
 	})
+}
+
+// TestRestoreBeforeHistoryIsArchived checks that pg_wal substitutes only for a history file that awaits archiving.
+func TestRestoreBeforeHistoryIsArchived(t *testing.T) {
+	const history = "00000002.history"
+	for _, c := range []struct {
+		name     string
+		self     fsm.NodeID
+		archived fsm.Timeline
+		local    []string
+		want     int
+	}{
+		{"the primary has the file", "a", 1, []string{history}, 0},
+		{"the primary has lost its data", "a", 1, nil, exitFailure},
+		{"another node may have a foreign file", "b", 1, []string{history}, exitFailure},
+		{"the archive has lost the file", "a", 2, []string{history}, exitFailure},
+	} {
+		r := newFixture(t, c.self)
+		r.pg.historyFiles = c.local
+		r.store.get = func(context.Context, string) error { return backup.ErrMissing }
+		r.changeGroup(archivedUpTo(c.archived, 3))
+		got := r.getForRestore(t.Context(), request{Operation: opRestore, Name: history, Path: "x"})
+		if got.Code != c.want {
+			t.Errorf("%s: got %+v, want code %d", c.name, got, c.want)
+		}
+	}
 }
 
 func TestFetchErrorIsVisibleWhileFetchIsRetried(t *testing.T) {
