@@ -187,6 +187,7 @@ BEGIN
         IF NOT EXISTS (SELECT FROM pg_catalog.pg_foreign_server WHERE srvname = node.server) THEN
             EXECUTE format('CREATE SERVER %I FOREIGN DATA WRAPPER citus_standin_fdw OPTIONS (fetch_size ''10000'')', node.server);
             EXECUTE format('GRANT USAGE ON FOREIGN SERVER %I TO PUBLIC', node.server);
+            EXECUTE format('CREATE USER MAPPING FOR PUBLIC SERVER %I', node.server);  -- for superusers without credentials
             IF node.noderole = 'secondary' THEN
                 EXECUTE format('CREATE FOREIGN TABLE citus_standin.%I () SERVER %I', 'secondary_' || node.nodeid, node.server);
             END IF;
