@@ -110,16 +110,16 @@ func (a *Archiver) getForRestore(ctx context.Context, r request) response {
 	if err != nil || store == nil || !canFetch || !all && !newer && !needsTrim {
 		return response{exitFailure, r.Name + " is not part of the timeline history being restored"}
 	}
-	if tool, ok := store.(backup.Tool); ok && r.Operation == opRestore {
-		if test := g.Backups.RunningTest; test != nil && test.Node == a.cfg.Self {
-			store = tool.Select(test.Repo) // A restore test checks one repository, so the WAL must come from there.
-		}
+	test := g.Backups.RunningTest
+	isTest := r.Operation == opRestore && test != nil && test.Node == a.cfg.Self
+	if tool, ok := store.(backup.Tool); ok && isTest {
+		store = tool.Select(test.Repo) // A restore test checks one repository, so the WAL must come from there.
 	}
 	err = a.fetchWithRetries(ctx, store, r, to)
 	if errors.Is(err, backup.ErrMissing) {
 		// Every restore needs the history file of the newest timeline, which its creator may not have archived yet.
 		isPending := f.Timeline == last.Timeline && g.Archived.Timeline < last.Timeline && last.Holder == a.cfg.Self
-		if f.Kind == fsm.TimelineHistory && isPending && a.cfg.WAL.CopyHistory(f.Timeline, to) == nil {
+		if f.Kind == fsm.TimelineHistory && isPending && !isTest && a.cfg.WAL.CopyHistory(f.Timeline, to) == nil {
 			return response{}
 		}
 		if all && f.Kind == fsm.Segment && g.Archived.Has(f.Timeline, f.End) {

@@ -47,17 +47,20 @@ func TestRestoreBeforeHistoryIsArchived(t *testing.T) {
 		self     fsm.NodeID
 		archived fsm.Timeline
 		local    []string
+		test     *fsm.RestoreTest
 		want     int
 	}{
-		{"the primary has the file", "a", 1, []string{history}, 0},
-		{"the primary has lost its data", "a", 1, nil, exitFailure},
-		{"another node may have a foreign file", "b", 1, []string{history}, exitFailure},
-		{"the archive has lost the file", "a", 2, []string{history}, exitFailure},
+		{"the primary has the file", "a", 1, []string{history}, nil, 0},
+		{"the primary has lost its data", "a", 1, nil, nil, exitFailure},
+		{"another node may have a foreign file", "b", 1, []string{history}, nil, exitFailure},
+		{"a restore test checks the archive", "a", 1, []string{history}, &fsm.RestoreTest{Node: "a"}, exitFailure},
+		{"the archive has lost the file", "a", 2, []string{history}, nil, exitFailure},
 	} {
 		r := newFixture(t, c.self)
 		r.pg.historyFiles = c.local
 		r.store.get = func(context.Context, string) error { return backup.ErrMissing }
 		r.changeGroup(archivedUpTo(c.archived, 3))
+		r.changeGroup(func(g *fsm.Group) { g.Backups.RunningTest = c.test })
 		got := r.getForRestore(t.Context(), request{Operation: opRestore, Name: history, Path: "x"})
 		if got.Code != c.want {
 			t.Errorf("%s: got %+v, want code %d", c.name, got, c.want)
