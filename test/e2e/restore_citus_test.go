@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +20,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/datadir"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -110,41 +114,21 @@ func TestRestoreInterrupted(t *testing.T) {
 	}
 	execOnAll("CREATE TABLE age AS SELECT 'past' AS era")
 	createRestorePoint(c, "past")
-	steps := []struct {
-		name    string
-		reached func(fsm.Group) bool
-	}{
-		{"copying", func(g fsm.Group) bool { return g.Restore != nil && !g.Restore.Final }},
-		{"final", func(g fsm.Group) bool { return g.Restore != nil && g.Restore.Final }},
-		{"in place", func(g fsm.Group) bool { return g.Restore == nil }},
-	}
-	for _, step := range steps {
+	pgBackRest, err := exec.LookPath("pgbackrest")
+	failOn(t, err)
+	c.OverrideProgram("pgbackrest", fmt.Sprintf(holdingPgBackRest, pgBackRest))
+	for _, step := range []string{"copying", "final", "in place"} {
 		for _, victim := range []string{"agent", "leader", "host"} {
-			c.Run(victim+" dies, "+step.name, func(t *testing.T) {
-				var n *cluster.Node
+			c.Run(victim+" dies, "+step, func(*testing.T) {
+				execOnAll("UPDATE age SET era = 'present'")
+				dropSetAside(c)
+				n := c.WaitPrimary(1)
 				var command sync.WaitGroup
-				resume := func() {}
-				for attempt := 1; ; attempt++ {
-					execOnAll("UPDATE age SET era = 'present'")
-					dropSetAside(c)
-					n = c.WaitPrimary(1)
-					if victim == "leader" {
-						n = c.Leader()
-					}
-					if step.name == "final" { // No copy is installed until the primaries of all groups have stopped.
-						resume = suspendNewBackend(c, c.WaitPrimary(0))
-					}
-					before := time.Now()
+				resume := holdRestore(c, step, func() {
 					command.Go(func() { c.Nodes[0].CLI("restore", "--to", "past", "--yes") })
-					if waitRestoreStep(c, before, step.reached) {
-						break
-					}
-					resume()
-					command.Wait()
-					if attempt == 3 {
-						t.Fatal("three restores ended before the test saw them at this step")
-					}
-					c.WaitHealthy()
+				})
+				if victim == "leader" {
+					n = c.Leader()
 				}
 				if victim == "host" {
 					n.PowerOff()
@@ -152,33 +136,71 @@ func TestRestoreInterrupted(t *testing.T) {
 					n.Kill9(cluster.Agent)
 				}
 				resume()
-				if victim == "host" && step.name == "copying" {
+				if victim == "host" && step == "copying" {
 					// The command ends without waiting for that host.
 					command.Wait()
 				}
 				n.Start()
 				command.Wait()
 				c.WaitHealthy()
-				waitSameRestoreOutcome(c, step.name != "copying")
+				waitSameRestoreOutcome(c, step != "copying")
 			})
 		}
 	}
 }
 
-// waitRestoreStep waits until group 1 reaches a step of a restore that began after the given time. It returns false if
-// the restore has ended without being seen at that step.
-func waitRestoreStep(c *cluster.Cluster, after time.Time, reached func(fsm.Group) bool) (isReached bool) {
+// holdRestore calls start, which begins a restore, and returns when group 1 has reached the step. The group stays at
+// that step until resume is called.
+func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) {
 	c.T.Helper()
-	c.WaitState("a step of the restore", func(st view.Status) error {
-		g := st.State.Groups[1]
-		hasEnded := g.LastRestore != nil && g.LastRestore.At.After(after)
-		isReached = (g.Restore != nil || hasEnded) && reached(g)
-		if !isReached && !hasEnded {
-			return errNotYet
-		}
-		return nil
-	})
-	return isReached
+	coordinator, worker, began := c.WaitPrimary(0), c.WaitPrimary(1), time.Now()
+	waitUntil := func(what string, isReached func(fsm.Group) bool) {
+		c.WaitState(what, func(st view.Status) error {
+			if !isReached(st.State.Groups[1]) {
+				return errNotYet
+			}
+			return nil
+		})
+	}
+	switch step {
+	case "copying":
+		resume = holdCopy(c, worker)
+		start()
+		waitUntil("the worker is copying", func(g fsm.Group) bool { return g.Restore != nil })
+		return resume
+	case "final":
+		resumeCoordinator := holdCopy(c, coordinator)
+		start()
+		waitUntil("the worker's copy is ready", func(g fsm.Group) bool { return g.Restore != nil && g.Restore.Ready })
+		// The agent cannot install a copy whose control file is missing, and keeps trying.
+		control := filepath.Join(worker.DataDir()+datadir.RestoreSuffix, "global", "pg_control")
+		failOn(c.T, os.Rename(control, control+".hidden"))
+		resumeCoordinator()
+		waitUntil("the restore is final", func(g fsm.Group) bool { return g.Restore != nil && g.Restore.Final })
+		return func() { failOn(c.T, os.Rename(control+".hidden", control)) }
+	default:
+		start()
+		waitUntil("the worker's copy is in place", func(g fsm.Group) bool {
+			return g.LastRestore != nil && g.LastRestore.At.After(began)
+		})
+		return func() {}
+	}
+}
+
+// holdingPgBackRest runs the pgBackRest at the path %[1]s. After a restore into DIR, it waits while DIR.hold exists.
+const holdingPgBackRest = `case "$*" in *" restore") ;; *) exec %[1]s "$@" ;; esac
+%[1]s "$@" || exit
+for arg; do
+  case $arg in --pg1-path=*) while [ -e "${arg#*=}.hold" ]; do sleep 0.1; done ;; esac
+done
+`
+
+// holdCopy keeps the node's copy from being finished until resume is called. It requires holdingPgBackRest.
+func holdCopy(c *cluster.Cluster, n *cluster.Node) (resume func()) {
+	c.T.Helper()
+	hold := n.DataDir() + datadir.RestoreSuffix + ".hold"
+	failOn(c.T, os.WriteFile(hold, nil, 0o600))
+	return func() { failOn(c.T, os.Remove(hold)) }
 }
 
 func waitSameRestoreOutcome(c *cluster.Cluster, final bool) {

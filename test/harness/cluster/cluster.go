@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -87,6 +88,19 @@ func (c *Cluster) Run(name string, f func(t *testing.T)) {
 		c.broken = false
 	})
 }
+
+// OverrideProgram makes all agents run a shell script instead of the program with that name on the PATH.
+func (c *Cluster) OverrideProgram(name, script string) {
+	c.T.Helper()
+	path := filepath.Join(c.programDir(), name)
+	err := errors.Join(os.MkdirAll(c.programDir(), 0o755),
+		os.WriteFile(path+".new", []byte("#!/bin/sh\n"+script), 0o755), os.Rename(path+".new", path))
+	if err != nil {
+		c.T.Fatal(err)
+	}
+}
+
+func (c *Cluster) programDir() string { return filepath.Join(c.Dir, "programs") }
 
 // reserveNetwork reserves a /24 of the loopback network that no other running test uses. The reservation lasts until
 // the listener is closed.

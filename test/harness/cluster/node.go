@@ -96,7 +96,8 @@ func (n *Node) Start() {
 	cmd := exec.Command(line[0], line[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	// Newer versions of pgBackRest run only one restore of a stanza on a host, and each node stands for a host.
-	cmd.Env = append(os.Environ(), "PGBACKREST_LOCK_PATH=/tmp/pgbackrest/"+n.IP)
+	cmd.Env = append(os.Environ(), "PGBACKREST_LOCK_PATH=/tmp/pgbackrest/"+n.IP,
+		"PATH="+n.c.programDir()+":"+os.Getenv("PATH"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		n.c.T.Fatalf("start %s: %v", n.Name, err)
