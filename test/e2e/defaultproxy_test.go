@@ -43,8 +43,11 @@ func TestDefaultProxyRefusesTakenPort(t *testing.T) {
 			t.Fatalf("%+v", r)
 		}
 	}
-	if _, err := os.Stat(n.Config()); err == nil || strings.Contains(first.CLI("list").Out, n.Name) {
-		t.Fatal("a refused command has written the file or added the node")
+	if _, err := os.Stat(n.Config()); err == nil {
+		t.Fatal("a refused command has written the file")
+	}
+	if len(c.State().Nodes) != 1 {
+		t.Fatal("a refused command has added the node")
 	}
 	wantJoinWithoutProxy(t, n, n.JoinOnly(c.Token, first.Peer(), "--proxy-primary", "off"))
 	wantJoinWithoutProxy(t, n, n.JoinOnly(c.Token, first.Peer()))
