@@ -145,6 +145,12 @@ func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
+// AwaitsFirstKeepalives reports whether st comes from a Raft leader that was elected less than a second ago, and that
+// has not heard from every node yet. Silence may then be true for a healthy node.
+func (st Status) AwaitsFirstKeepalives() bool {
+	return st.Raft.LeadingFor > 0 && st.Raft.LeadingFor < time.Second && len(st.SinceKeepalive) < len(st.State.Nodes)
+}
+
 // IsKnownSilent reports whether a node is silent, although it has had time to find the current Raft leader.
 func (st Status) IsKnownSilent(n fsm.Node) bool {
 	_, isSilent := st.Silence(n.ID)

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/node/statedir"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -233,8 +234,18 @@ func (c *Client) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) 
 }
 
 // Cluster returns the Raft leader's status. If the leader does not answer or is an arbiter, Cluster returns the status
-// of the first node that answers.
+// of the first node that answers. Just after an election, Cluster waits for up to a second, so that healthy nodes do
+// not appear to be down.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
+	for {
+		st, err := c.readLeaderStatus(ctx)
+		if err != nil || !st.AwaitsFirstKeepalives() || !poll.Sleep(ctx, 50*time.Millisecond) {
+			return st, err
+		}
+	}
+}
+
+func (c *Client) readLeaderStatus(ctx context.Context) (view.Status, error) {
 	st, err := c.Status(ctx)
 	if err != nil || st.Raft.Leads || st.Superseded != nil {
 		return st, err

@@ -34,12 +34,20 @@ type fakeNode struct {
 	rpc.Sender
 
 	st              view.Status
+	firstStatuses   chan view.Status // returned before st
 	submitted       chan fsm.Command
 	refuseErr       error // if set, every call fails with this error
 	appliesCommands bool  // if set, commands are applied to the state instead of recorded
 }
 
-func (n *fakeNode) Status(context.Context) view.Status { return n.st }
+func (n *fakeNode) Status(context.Context) view.Status {
+	select {
+	case st := <-n.firstStatuses:
+		return st
+	default:
+		return n.st
+	}
+}
 
 func (n *fakeNode) Snapshot(context.Context) (*fsm.State, error) { return n.st.State, nil }
 
@@ -201,6 +209,40 @@ func TestClusterIgnoresARestartedLeader(t *testing.T) {
 	defer c.Close()
 	if st, err := c.Cluster(t.Context()); err != nil || st.Name != "work1-1" {
 		t.Errorf("got the status of %q, %v; want the follower's", st.Name, err)
+	}
+}
+
+func TestClusterWaitsForFirstKeepalives(t *testing.T) {
+	ca, err := pki.NewCA(clusterID, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	status := func(leadingFor time.Duration, unheard fsm.NodeID) view.Status {
+		st := viewtest.Status(viewtest.Coord1)
+		st.Raft.LeadingFor, st.SinceKeepalive = leadingFor, map[fsm.NodeID]time.Duration{}
+		for id := range st.State.Nodes {
+			st.SinceKeepalive[id] = 0
+		}
+		delete(st.SinceKeepalive, unheard)
+		return st
+	}
+	for name, last := range map[string]view.Status{
+		"the node answers": status(100*time.Millisecond, ""),
+		"the node is down": status(time.Second, viewtest.Work1),
+	} {
+		leader := &fakeNode{st: status(time.Hour, ""), firstStatuses: make(chan view.Status, 2)}
+		leader.firstStatuses <- status(time.Millisecond, viewtest.Work1)
+		leader.firstStatuses <- last
+		local := newHostConfig(t, ca, "n1")
+		local.Peers = []string{serveNode(t, newHostConfig(t, ca, viewtest.Coord1), leader)}
+		c, err := admin.Open(local)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if st, err := c.Cluster(t.Context()); err != nil || st.Raft.LeadingFor != last.Raft.LeadingFor {
+			t.Errorf("%s: got the status after %s, want %s: %v", name, st.Raft.LeadingFor, last.Raft.LeadingFor, err)
+		}
+		c.Close()
 	}
 }
 
