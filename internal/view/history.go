@@ -36,7 +36,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	},
 	fsm.EventSuperseded: {
 		"superseded",
-		"'matriarch recover' has replaced this cluster with incarnation {number}: no primary is elected here",
+		"a recovery or site failover has replaced this cluster with incarnation {number}: no primary is elected here",
 	},
 
 	fsm.EventSyncProposed:   {syncLabel, "{reason}"},

@@ -168,3 +168,11 @@ func TestFullDiskIsNamedWithoutRaftLeader(t *testing.T) {
 		}
 	}
 }
+
+// The Raft leader of a replaced cluster still has its old leases, which say nothing about writes.
+func TestStateOfSupersededClusterIsStale(t *testing.T) {
+	st := statusWith(func(st *view.Status) { st.Superseded = &fsm.Superseded{Incarnation: 2} })
+	if s := view.NewCluster(st).Summary; !st.Raft.Leads || !s.Stale || !strings.HasPrefix(s.Headline, "Superseded") {
+		t.Errorf("%+v", s)
+	}
+}

@@ -210,7 +210,7 @@ func (p *pageData) newCard(g view.Group) groupCard {
 	}
 	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == view.ProblemReadOnly }
 	switch grade := p.grade(g.ID); {
-	case p.isStale(), g.IsUnmanaged:
+	case p.isStale(), p.st.Superseded != nil, g.IsUnmanaged:
 		c.State, c.Tone = "? unknown", "old"
 	case !g.Open || g.CommitsBlocked || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
 		c.State, c.Tone = noWrites, "down"
