@@ -51,11 +51,11 @@ func PlanRestore(ctx context.Context, r *ops.Runner, st view.Status, o RestoreOp
 	return nil, ops.JoinRefusals(st.State.RestoreRefusals(begin, now))
 }
 
-// Run begins the restore, and waits until all restored groups accept writes again. It returns the point in time to
-// which the data was restored.
-func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error) {
+// Run begins the restore, and waits until all restored groups accept writes again. It returns the restore as it was
+// performed.
+func (p *RestorePlan) Run(ctx context.Context) (performed fsm.Restore, err error) {
 	if err := p.r.Submit(ctx, p.begin); err != nil {
-		return restoredTo, err
+		return performed, err
 	}
 	err = p.r.WatchCluster(ctx, func(st view.Status) (bool, error) {
 		var unfinished []progress.Task
@@ -66,7 +66,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 			case hasEnded && !g.LastRestore.Succeeded():
 				return false, errors.New(wording.Describe(g.LastRestore.Reason))
 			case hasEnded && g.IsOpen():
-				restoredTo = g.LastRestore.To
+				performed = g.LastRestore.Restore
 				continue
 			case hasEnded:
 				stats.Activity = "the restored data is in place; waiting for a primary"
@@ -88,7 +88,7 @@ func (p *RestorePlan) Run(ctx context.Context) (restoredTo time.Time, err error)
 		}
 		return len(unfinished) == 0, nil
 	})
-	return restoredTo, ops.OrUnfinished(err, "stopped waiting; the restore continues in the background: "+
+	return performed, ops.OrUnfinished(err, "stopped waiting; the restore continues in the background: "+
 		"'matriarch list' shows its progress, and 'matriarch restore --abort' cancels it")
 }
 

@@ -82,13 +82,16 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if err := f.Confirm("restore", text); err != nil {
 		return err
 	}
-	to, err := plan.Run(f.CancelOnInterrupt(c.Context))
+	performed, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err != nil {
 		return err
 	}
+	to := render.Time(performed.To)
+	if performed.Point != "" {
+		to += ", but commits since " + render.Time(performed.Since) + " may be missing"
+	}
 	return f.Done("restored to %s; the old data directory was renamed on each host: "+
-		"'matriarch status NODE' shows its path",
-		render.Time(to))
+		"'matriarch status NODE' shows its path", to)
 }
 
 func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
@@ -129,7 +132,8 @@ func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string
 			fsm.FormatDuration(now.Sub(r.To).Round(time.Second))),
 	}
 	if r.Point != "" {
-		lines = append(lines, fmt.Sprintf("The target is the restore point %q.", r.Point))
+		lines = append(lines, fmt.Sprintf("The target is the restore point %q, which may lack the commits since %s.",
+			r.Point, view.ExactTime(r.Since, now.Location())))
 	}
 	if r.Latest {
 		lines = append(lines, "The target is the end of the WAL archive. Commits that are not archived will be "+

@@ -137,3 +137,23 @@ func TestRestorePlanShowsFractionOfSecond(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 }
+
+// A scheduled restore point is written shortly before its nominal time.
+func TestRestoreNamesStartOfRestorePoint(t *testing.T) {
+	f := newRestorableFake()
+	at := viewtest.Now.Add(-time.Hour)
+	since := at.Add(-3 * time.Second)
+	f.Leader.State.NamedPoints = []fsm.RestorePoint{{Name: "release", From: since, At: at}}
+	f.OnSubmit = func(c fsm.Command) (fsm.Result, error) {
+		plan, res := f.Leader.State.PlanRestore(c.(fsm.RestoreBegin), viewtest.Now)
+		result := fsm.RestoreResult{Restore: plan[0].Restore, Ending: fsm.Ending{Outcome: fsm.Succeeded}}
+		f.EditGroup(1, func(g *fsm.Group) { g.LastRestore = &result })
+		return res, nil
+	}
+	for _, flag := range []string{"--dry-run", "--yes"} {
+		got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "release", flag)
+		if !strings.Contains(got.Out, "commits since "+render.Time(since)) {
+			t.Errorf("%s: %+v", flag, got)
+		}
+	}
+}
