@@ -140,8 +140,10 @@ func (s *session) lint(ctx context.Context) (string, error) {
 }
 
 func (s *session) checkMode(ctx context.Context) (string, error) {
-	if _, err := s.runPlaybookOK(ctx, s.inv, "site", "--check"); err != nil {
-		return "", err
+	for _, variable := range []string{"matriarch_package=", "matriarch_package=" + filepath.Join(s.dir, "matriarch")} {
+		if _, err := s.runPlaybookOK(ctx, s.inv, "site", "--check", "-e", variable); err != nil {
+			return "", err
+		}
 	}
 	out, err := s.nodes[0].ssh(ctx, "ls /usr/bin/matriarch /var/lib/matriarch 2>/dev/null | wc -l")
 	if err == nil && out != "0" {

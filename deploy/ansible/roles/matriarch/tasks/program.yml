@@ -19,17 +19,18 @@
         group: root
         mode: "0644"
 
+    # In check mode, the package has not been copied.
     - name: Install the deb package
       ansible.builtin.apt:
         deb: "/var/cache/{{ matriarch_package | basename }}"
-      when: ansible_facts.os_family == 'Debian'
+      when: ansible_facts.os_family == 'Debian' and not ansible_check_mode
 
     - name: Install the rpm package
       ansible.builtin.dnf:
         name: "/var/cache/{{ matriarch_package | basename }}"
         state: present
         disable_gpg_check: true
-      when: ansible_facts.os_family == 'RedHat'
+      when: ansible_facts.os_family == 'RedHat' and not ansible_check_mode
 
 - name: Install the binary
   ansible.builtin.copy:
