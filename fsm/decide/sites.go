@@ -114,7 +114,7 @@ func PlanSiteFailover(
 ) (plan fsm.SiteFailover, errs []error) {
 	site, _ := s.StandbySite()
 	if nodes := s.StandbyNodes(); len(stored) <= len(nodes)/2 {
-		errs = append(errs, fmt.Errorf("only %d of the %d nodes of site %s have reported WAL, which is no majority",
+		errs = append(errs, fmt.Errorf("only %d of the %d nodes of site %s have answered, which is no majority",
 			len(stored), len(nodes), site))
 	}
 	groups := s.ActiveGroups()

@@ -21,11 +21,11 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"maintenance_over":   "maintenance mode has ended: Matriarch manages PostgreSQL again",
 	"no_process_left":    "releasing the lease because all PostgreSQL processes have exited: %s",
 	"not_running":        "PostgreSQL is not running",
-	"superseded_primary": "'matriarch recover' has replaced this cluster: stopping the primary",
-	"superseded_running": "'matriarch recover' has replaced this cluster: stopping PostgreSQL",
-	"superseded_unmanaged": "'matriarch recover' has replaced this cluster: killing a PostgreSQL server that " +
+	"superseded_primary": "a new cluster has replaced this one: stopping the primary",
+	"superseded_running": "a new cluster has replaced this one: stopping PostgreSQL",
+	"superseded_unmanaged": "a new cluster has replaced this one: killing a PostgreSQL server that " +
 		"Matriarch did not start",
-	"superseded_stopped": "'matriarch recover' has replaced this cluster: PostgreSQL stays stopped until this " +
+	"superseded_stopped": "a new cluster has replaced this one: PostgreSQL stays stopped until this " +
 		"node joins the recovered cluster",
 	"stepping_down":       "a %s was requested by %s: shutting down PostgreSQL cleanly",
 	"stopping_to_release": "the lease of epoch %s is %s: stopping PostgreSQL to release the lease",
@@ -112,7 +112,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 		"directory if it still exists, because it may have commits that no other member has",
 
 	// These reasons are about a group's lease and elections.
-	"cluster_superseded": "'matriarch recover' has replaced this cluster with a new one (incarnation %s): " +
+	"cluster_superseded": "a new cluster (incarnation %s) has replaced this one: " +
 		"the old cluster elects no primary",
 	"may_initialise":   "%s was chosen to create the first data directory",
 	"initialising":     "waiting for %s to create the first data directory",

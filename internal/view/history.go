@@ -36,7 +36,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	},
 	fsm.EventSuperseded: {
 		"superseded",
-		"a recovery or site failover has replaced this cluster with incarnation {number}: no primary is elected here",
+		"a new cluster (incarnation {number}) has replaced this one: no primary is elected here",
 	},
 
 	fsm.EventSyncProposed:   {syncLabel, "{reason}"},

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
 	"matriarch/internal/util/progress"
 )
@@ -145,10 +146,15 @@ func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
-// AwaitsFirstKeepalives reports whether st comes from a Raft leader that was elected less than a second ago, and that
-// has not heard from every node yet. Silence may then be true for a healthy node.
+// FirstKeepaliveWithin is the time in which a new Raft leader hears from every healthy node. A node without a lease
+// sends a keepalive at least every 1.25 s.
+const FirstKeepaliveWithin = decide.AliveWithin
+
+// AwaitsFirstKeepalives reports whether st comes from a new Raft leader that has not heard from every node yet. Silence
+// may then be true for a healthy node.
 func (st Status) AwaitsFirstKeepalives() bool {
-	return st.Raft.LeadingFor > 0 && st.Raft.LeadingFor < time.Second && len(st.SinceKeepalive) < len(st.State.Nodes)
+	isNew := st.Raft.LeadingFor > 0 && st.Raft.LeadingFor < FirstKeepaliveWithin
+	return isNew && len(st.SinceKeepalive) < len(st.State.Nodes)
 }
 
 // IsKnownSilent reports whether a node is silent, although it has had time to find the current Raft leader.

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -149,11 +150,12 @@ func TestRestoreInterrupted(t *testing.T) {
 	}
 }
 
-// holdRestore calls start, which begins a restore, and returns when group 1 has reached the step. The group stays at
-// that step until resume is called.
+// holdRestore calls start, which begins a restore, and returns when group 1 has reached the step. The restore stays
+// at the steps "copying" and "final" until resume is called.
 func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) {
 	c.T.Helper()
 	coordinator, worker, began := c.WaitPrimary(0), c.WaitPrimary(1), time.Now()
+	control := filepath.Join(worker.DataDir()+datadir.RestoreSuffix, "global", "pg_control")
 	waitUntil := func(what string, isReached func(fsm.Group) bool) {
 		c.WaitState(what, func(st view.Status) error {
 			if !isReached(st.State.Groups[1]) {
@@ -166,14 +168,23 @@ func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) 
 	case "copying":
 		resume = holdCopy(c, worker)
 		start()
-		waitUntil("the worker is copying", func(g fsm.Group) bool { return g.Restore != nil })
+		waitUntil("the restore has begun", func(g fsm.Group) bool { return g.Restore != nil })
+		c.Eventually("the worker is copying", func() error {
+			_, err := os.Stat(control)
+			return err
+		})
 		return resume
 	case "final":
 		resumeCoordinator := holdCopy(c, coordinator)
 		start()
-		waitUntil("the worker's copy is ready", func(g fsm.Group) bool { return g.Restore != nil && g.Restore.Ready })
+		c.Eventually("the worker knows that its copy is ready", func() error {
+			st, err := worker.Status()
+			if err == nil && !cmp.Or(st.State.Groups[1].Restore, &fsm.Restore{}).Ready {
+				err = errNotYet
+			}
+			return err
+		})
 		// The agent cannot install a copy whose control file is missing, and keeps trying.
-		control := filepath.Join(worker.DataDir()+datadir.RestoreSuffix, "global", "pg_control")
 		failOn(c.T, os.Rename(control, control+".hidden"))
 		resumeCoordinator()
 		waitUntil("the restore is final", func(g fsm.Group) bool { return g.Restore != nil && g.Restore.Final })
@@ -181,7 +192,7 @@ func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) 
 	default:
 		start()
 		waitUntil("the worker's copy is in place", func(g fsm.Group) bool {
-			return g.LastRestore != nil && g.LastRestore.At.After(began)
+			return g.LastRestore != nil && g.LastRestore.At.After(began) && g.LastRestore.Succeeded()
 		})
 		return func() {}
 	}

@@ -234,15 +234,20 @@ func (c *Client) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) 
 }
 
 // Cluster returns the Raft leader's status. If the leader does not answer or is an arbiter, Cluster returns the status
-// of the first node that answers. Just after an election, Cluster waits for up to a second, so that healthy nodes do
-// not appear to be down.
+// of the first node that answers. Just after an election, Cluster waits for up to view.FirstKeepaliveWithin, so that
+// healthy nodes do not appear to be down.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
-	for {
-		st, err := c.readLeaderStatus(ctx)
-		if err != nil || !st.AwaitsFirstKeepalives() || !poll.Sleep(ctx, 50*time.Millisecond) {
-			return st, err
-		}
+	st, err := c.readLeaderStatus(ctx)
+	if err == nil && st.AwaitsFirstKeepalives() {
+		_ = poll.Within(ctx, view.FirstKeepaliveWithin, func(ctx context.Context) (bool, error) {
+			next, err := c.readLeaderStatus(ctx)
+			if err == nil && next.Raft.Leads {
+				st = next
+			}
+			return !st.AwaitsFirstKeepalives(), err
+		})
 	}
+	return st, err
 }
 
 func (c *Client) readLeaderStatus(ctx context.Context) (view.Status, error) {

@@ -228,7 +228,7 @@ func TestClusterWaitsForFirstKeepalives(t *testing.T) {
 	}
 	for name, last := range map[string]view.Status{
 		"the node answers": status(100*time.Millisecond, ""),
-		"the node is down": status(time.Second, viewtest.Work1),
+		"the node is down": status(view.FirstKeepaliveWithin, viewtest.Work1),
 	} {
 		leader := &fakeNode{st: status(time.Hour, ""), firstStatuses: make(chan view.Status, 2)}
 		leader.firstStatuses <- status(time.Millisecond, viewtest.Work1)

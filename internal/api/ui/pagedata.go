@@ -210,7 +210,7 @@ func (p *pageData) newCard(g view.Group) groupCard {
 	}
 	isReadOnly := func(t view.Problem) bool { return t.Group == g.ID && t.Code == view.ProblemReadOnly }
 	switch grade := p.grade(g.ID); {
-	case p.isStale(), p.st.Superseded != nil, g.IsUnmanaged:
+	case p.cluster.Summary.Stale, g.IsUnmanaged:
 		c.State, c.Tone = "? unknown", "old"
 	case !g.Open || g.CommitsBlocked || slices.ContainsFunc(p.cluster.Problems, isReadOnly):
 		c.State, c.Tone = noWrites, "down"
@@ -287,7 +287,7 @@ func (p *pageData) fillPublicOverview() {
 			down = append(down, p.cluster.Label(c.ID).Sprintf("{Group} %s accepting writes", negation))
 		}
 	}
-	sum := view.Summary{Headline: p.cluster.HealthyHeadline(), Stale: p.isStale()}
+	sum := view.Summary{Headline: p.cluster.HealthyHeadline(), Stale: p.cluster.Summary.Stale}
 	switch {
 	// The headline for a lost Raft majority reveals only node names.
 	case sum.Stale && p.cluster.Summary.Grade == view.Down:

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/docs/runbooks"
+	"matriarch/fsm"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
 	"matriarch/test/harness/uitest"
@@ -179,6 +180,12 @@ func checkPublicPages(t *testing.T) {
 	v.wantResponse(v.get("/ui/group/1"), 200, "Group 1 is not accepting writes")
 	v = newAnonymousClient(t, "no-leader", rest.Access{})
 	v.wantResponse(v.get("/ui/"), 200, "No Raft majority: ")
+	v = newAnonymousClient(t, "healthy", rest.Access{})
+	v.Superseded = &fsm.Superseded{Incarnation: 2}
+	w := v.get("/ui/")
+	if v.wantResponse(w, 200, "Superseded: "); strings.Contains(w.Body.String(), "accepts writes") {
+		t.Error("the page says that a superseded cluster accepts writes")
+	}
 }
 
 func TestRunbooksRender(t *testing.T) {

@@ -88,7 +88,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	}
 	to := render.Time(performed.To)
 	if performed.Point != "" {
-		to += ", but commits since " + render.Time(performed.Since) + " may be missing"
+		to += ", or at the earliest to " + render.Time(performed.Since)
 	}
 	return f.Done("restored to %s; the old data directory was renamed on each host: "+
 		"'matriarch status NODE' shows its path", to)

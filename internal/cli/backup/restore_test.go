@@ -152,7 +152,7 @@ func TestRestoreNamesStartOfRestorePoint(t *testing.T) {
 	}
 	for _, flag := range []string{"--dry-run", "--yes"} {
 		got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "release", flag)
-		if !strings.Contains(got.Out, "commits since "+render.Time(since)) {
+		if !strings.Contains(got.Out, render.Time(since)) {
 			t.Errorf("%s: %+v", flag, got)
 		}
 	}

@@ -71,7 +71,7 @@ func (m *Member) RetireWhenSuperseded(ctx context.Context) error {
 		e.Log.Error("could not record on disk that 'matriarch recover' has replaced this node's cluster", "error", err)
 	}
 	e.Log.Error(
-		"'matriarch recover' has replaced this cluster: this node runs no PostgreSQL until it has joined again",
+		"a new cluster has replaced this one: this node runs no PostgreSQL until it has joined again",
 		"incarnation", e.Self.Incarnation, "newer_incarnation", by.Incarnation,
 		"hint", view.RejoinHint(by).String())
 	if e.Config.Node.Arbiter {

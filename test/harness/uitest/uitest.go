@@ -34,9 +34,10 @@ type Cluster struct {
 	State         *fsm.State
 	Now           time.Time
 	Silent        []fsm.NodeID
-	LeaderlessFor time.Duration // the time since coord-1 lost the Raft leader; 0 if it has a leader
-	NoVote        bool          // coord-1 is not a Raft voter
-	Writable      fsm.NodeID    // a standby that was promoted manually
+	LeaderlessFor time.Duration   // the time since coord-1 lost the Raft leader; 0 if it has a leader
+	NoVote        bool            // coord-1 is not a Raft voter
+	Writable      fsm.NodeID      // a standby that was promoted manually
+	Superseded    *fsm.Superseded // set if a new cluster has replaced this one
 	Password      string
 	CAs           string         // stands for the certificates of the trusted CAs
 	Calls         map[string]int // the number of RPCs, by method and node
@@ -117,7 +118,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 	g := s.Groups[s.Nodes[id].Group]
 	r.InMaintenance = g.Maintenance != nil
 	st := view.Status{
-		Node: id, Name: string(id), At: c.Now, State: s,
+		Node: id, Name: string(id), At: c.Now, State: s, Superseded: c.Superseded,
 		Raft: view.Raft{
 			Leader: "coord-2", Leads: id == "coord-2", LastContact: c.LeaderlessFor,
 			Suffrage: map[fsm.NodeID]fsm.Suffrage{"coord-2": "voter", "work1-3": "voter"},
