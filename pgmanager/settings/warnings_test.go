@@ -30,7 +30,9 @@ func TestWarnings(t *testing.T) {
 	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
 	p.SQL("ALTER SUBSCRIPTION loose RENAME TO citus_shard_move_subscription_1_1") // The name alone hides nothing.
 	p.SQL("ALTER DATABASE template1 SET default_transaction_read_only = t")
-	if p.Host.Tools().Version.Major() >= 15 {
+	hasICUDatabases := p.Host.Tools().Version.Major() >= 15 &&
+		pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_collation WHERE collname = 'en-x-icu')")
+	if hasICUDatabases {
 		p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' " +
 			"LOCALE_PROVIDER icu ICU_LOCALE 'en'")
 		p.SQL("UPDATE pg_database SET datcollversion = 'of another host' WHERE datname = 'sorted'")
@@ -40,7 +42,7 @@ func TestWarnings(t *testing.T) {
 		hasAsync := slices.Equal(o.AsyncSubscriptions,
 			[]string{"citus_shard_move_subscription_1_1 in database postgres"})
 		warnings := view.SettingWarnings(o.Conditions)
-		hasCollation := p.Host.Tools().Version.Major() < 15 || slices.ContainsFunc(warnings, func(w string) bool {
+		hasCollation := !hasICUDatabases || slices.ContainsFunc(warnings, func(w string) bool {
 			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")
 		})
 		hasReadOnly := slices.Contains(warnings,
