@@ -237,17 +237,12 @@ func (c *Client) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) 
 // of the first node that answers. Just after an election, Cluster waits for up to view.FirstKeepaliveWithin, so that
 // healthy nodes do not appear to be down.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
-	st, err := c.readLeaderStatus(ctx)
-	if err == nil && st.AwaitsFirstKeepalives() {
-		_ = poll.Within(ctx, view.FirstKeepaliveWithin, func(ctx context.Context) (bool, error) {
-			next, err := c.readLeaderStatus(ctx)
-			if err == nil && next.Raft.Leads {
-				st = next
-			}
-			return !st.AwaitsFirstKeepalives(), err
-		})
+	for deadline := time.Now().Add(view.FirstKeepaliveWithin); ; {
+		st, err := c.readLeaderStatus(ctx)
+		if err != nil || !st.AwaitsFirstKeepalives() || time.Now().After(deadline) || !poll.Sleep(ctx, poll.Interval) {
+			return st, err
+		}
 	}
-	return st, err
 }
 
 func (c *Client) readLeaderStatus(ctx context.Context) (view.Status, error) {

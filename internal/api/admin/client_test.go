@@ -217,18 +217,21 @@ func TestClusterWaitsForFirstKeepalives(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	status := func(leadingFor time.Duration, unheard fsm.NodeID) view.Status {
+	status := func(leadingFor time.Duration, silent fsm.NodeID) view.Status {
 		st := viewtest.Status(viewtest.Coord1)
 		st.Raft.LeadingFor, st.SinceKeepalive = leadingFor, map[fsm.NodeID]time.Duration{}
 		for id := range st.State.Nodes {
 			st.SinceKeepalive[id] = 0
 		}
-		delete(st.SinceKeepalive, unheard)
+		delete(st.SinceKeepalive, silent)
 		return st
 	}
+	deposed := status(0, viewtest.Work1)
+	deposed.Raft.Leads, deposed.Raft.Leader = false, ""
 	for name, last := range map[string]view.Status{
-		"the node answers": status(100*time.Millisecond, ""),
-		"the node is down": status(view.FirstKeepaliveWithin, viewtest.Work1),
+		"the node answers":      status(100*time.Millisecond, ""),
+		"the node is down":      status(view.FirstKeepaliveWithin, viewtest.Work1),
+		"the leader steps down": deposed,
 	} {
 		leader := &fakeNode{st: status(time.Hour, ""), firstStatuses: make(chan view.Status, 2)}
 		leader.firstStatuses <- status(time.Millisecond, viewtest.Work1)
