@@ -146,16 +146,20 @@ func (st Status) hasNoRaftLeader() bool {
 	return st.Raft.Leader == "" && (st.Raft.LastContact <= 0 || st.Raft.LastContact > silentAfter)
 }
 
-// FirstKeepaliveWithin is the time in which a new Raft leader hears from every healthy node. A node without a lease
-// sends a keepalive at least every 1.25 s.
+// FirstKeepaliveWithin is the time in which a new Raft leader receives a keepalive from every healthy node. A node
+// without a lease sends a keepalive at least every 1.25 s.
 const FirstKeepaliveWithin = decide.AliveWithin
 
-// AwaitsFirstKeepalives reports whether st comes from a new Raft leader that has not heard from every node yet. Silence
-// may then be true for a healthy node.
+// AwaitsFirstKeepalives reports whether st comes from a new Raft leader that is still waiting for the first
+// keepalive of some node. Silence may then be true for a healthy node.
 func (st Status) AwaitsFirstKeepalives() bool {
 	isNew := st.Raft.LeadingFor > 0 && st.Raft.LeadingFor < FirstKeepaliveWithin
 	return isNew && len(st.SinceKeepalive) < len(st.State.Nodes)
 }
+
+// IsStale reports whether st may be out of date, because it does not come from the Raft leader or comes from a
+// superseded cluster.
+func (st Status) IsStale() bool { return !st.Raft.Leads || st.Superseded != nil }
 
 // IsKnownSilent reports whether a node is silent, although it has had time to find the current Raft leader.
 func (st Status) IsKnownSilent(n fsm.Node) bool {

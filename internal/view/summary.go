@@ -44,7 +44,7 @@ func newSummary(st Status, c Cluster) Summary {
 	healthyHeadline := c.HealthyHeadline()
 	s := Summary{
 		Headline: healthyHeadline, LastChange: lastChange(st, c.Groups), Age: max(st.Raft.LastContact, 0),
-		Stale: !st.Raft.Leads || st.Superseded != nil,
+		Stale: st.IsStale(),
 	}
 	var p Problem
 	if len(c.Problems) > 0 {

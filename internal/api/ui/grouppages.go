@@ -158,8 +158,8 @@ func (p *pageData) fillExplanation() {
 	b.Past.Head = []string{"Since", "Decision", "Rule"}
 	for _, n := range s.Members(p.Group) {
 		self := cmp.Or(p.nodeStates[n.ID], &view.Self{Reason: "the node is not responding"})
-		ready := either(p.isStale(), "unknown", "no: there is no primary")
-		if g.HasHolder() && !p.isStale() {
+		ready := either(p.st.IsStale(), "unknown", "no: there is no primary")
+		if g.HasHolder() && !p.st.IsStale() {
 			obstacle := decide.SwitchoverObstacle(s, g, n, p.st.SinceKeepalive)
 			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
 		}

@@ -115,14 +115,12 @@ func (p *pageData) buildCluster() {
 	}
 }
 
-func (p *pageData) isStale() bool { return !p.st.Raft.Leads }
-
 // fillSummary fills in the summary at the top of every self-refreshing page.
 func (p *pageData) fillSummary() {
 	p.buildCluster()
 	f := p.cluster
 	p.Summary, p.ReadOnly = &f.Summary, p.denyReason(p.st.State)
-	if p.ReadOnly == "" && p.isStale() {
+	if p.ReadOnly == "" && !p.st.Raft.Leads {
 		p.ReadOnly = "Actions are disabled while no Raft leader responds."
 	}
 	automatic, voters := 0, 0
@@ -148,7 +146,7 @@ func (p *pageData) fillSummary() {
 	if !f.ShowsGroups {
 		p.Facts = []string{"Automatic failover " + either(automatic > 0, "on", "unavailable")}
 	}
-	if p.isStale() {
+	if !p.st.Raft.Leads {
 		p.Facts = append(p.Facts, "No Raft leader responds")
 		return
 	}
@@ -192,7 +190,7 @@ func (p *pageData) newMemberRow(m view.Member) memberRow {
 	if lag := lagOf(m); lag >= 0 {
 		s.Lag = progress.Size(lag)
 	}
-	if p.isStale() {
+	if p.st.IsStale() {
 		s.Role = "was " + s.Role
 		return s
 	}

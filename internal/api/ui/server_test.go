@@ -186,6 +186,7 @@ func checkPublicPages(t *testing.T) {
 	if v.wantResponse(w, 200, "Superseded: "); strings.Contains(w.Body.String(), "accepts writes") {
 		t.Error("the page says that a superseded cluster accepts writes")
 	}
+	v.wantResponse(w, 200, "was primary")
 }
 
 func TestRunbooksRender(t *testing.T) {
