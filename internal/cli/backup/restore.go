@@ -88,7 +88,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	}
 	to := render.Time(performed.To)
 	if performed.Point != "" {
-		to += ", or at the earliest to " + render.Time(performed.Since)
+		to = fmt.Sprintf("a point between %s and %s", render.Time(performed.Since), to)
 	}
 	return f.Done("restored to %s; the old data directory was renamed on each host: "+
 		"'matriarch status NODE' shows its path", to)
@@ -132,7 +132,7 @@ func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string
 			fsm.FormatDuration(now.Sub(r.To).Round(time.Second))),
 	}
 	if r.Point != "" {
-		lines = append(lines, fmt.Sprintf("The target is the restore point %q, which may lack the commits since %s.",
+		lines = append(lines, fmt.Sprintf("The target is the restore point %q. Commits after %s may be missing.",
 			r.Point, view.ExactTime(r.Since, now.Location())))
 	}
 	if r.Latest {
