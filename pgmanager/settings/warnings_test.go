@@ -30,24 +30,14 @@ func TestWarnings(t *testing.T) {
 	p.SQL("ALTER SUBSCRIPTION citus_shard_move_subscription_10_6 ENABLE")
 	p.SQL("ALTER SUBSCRIPTION loose RENAME TO citus_shard_move_subscription_1_1") // The name alone hides nothing.
 	p.SQL("ALTER DATABASE template1 SET default_transaction_read_only = t")
-	hasICUDatabases := p.Host.Tools().Version.Major() >= 15 &&
-		pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_collation WHERE collname = 'en-x-icu')")
-	if hasICUDatabases {
-		p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' " +
-			"LOCALE_PROVIDER icu ICU_LOCALE 'en'")
-		p.SQL("UPDATE pg_database SET datcollversion = 'of another host' WHERE datname = 'sorted'")
-	}
 	for deadline := time.Now().Add(pgtest.Timeout); ; <-time.After(100 * time.Millisecond) {
 		o := p.Observe()
 		hasAsync := slices.Equal(o.AsyncSubscriptions,
 			[]string{"citus_shard_move_subscription_1_1 in database postgres"})
 		warnings := view.SettingWarnings(o.Conditions)
-		hasCollation := !hasICUDatabases || slices.ContainsFunc(warnings, func(w string) bool {
-			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")
-		})
 		hasReadOnly := slices.Contains(warnings,
 			"clients cannot write: default_transaction_read_only is on (set by ALTER DATABASE template1)")
-		if hasAsync && hasCollation && hasReadOnly {
+		if hasAsync && hasReadOnly {
 			break
 		}
 		if time.Now().After(deadline) {
@@ -64,6 +54,23 @@ func TestWarnings(t *testing.T) {
 	if got := pgtest.Value[string](p, "SHOW wal_sender_timeout"); got != "1min" {
 		t.Errorf("wal_sender_timeout is %s: only connections between members should have a shorter timeout", got)
 	}
+}
+
+// TestChangedCollationIsReported checks the warning about a database that was created with another collation version.
+func TestChangedCollationIsReported(t *testing.T) {
+	p := pgtest.Primary(t)
+	if p.Host.Tools().Version.Major() < 15 ||
+		!pgtest.Value[bool](p, "SELECT EXISTS (SELECT FROM pg_collation WHERE collname = 'en-x-icu')") {
+		t.Skip("needs PostgreSQL 15 or later, built with ICU")
+	}
+	p.SQL("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'en'")
+	p.SQL("UPDATE pg_database SET datcollversion = 'of another host' WHERE datname = 'sorted'")
+	p.Eventually("warns about the collation", func(o pgmanager.Observation) bool {
+		p.Auditor.AuditNext()
+		return slices.ContainsFunc(view.SettingWarnings(o.Conditions), func(w string) bool {
+			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")
+		})
+	})
 }
 
 // TestProblemsOfNextStartAreReported checks that a running server reports settings that would prevent its next start,

@@ -118,9 +118,9 @@ func TestRestoreInterrupted(t *testing.T) {
 	pgBackRest, err := exec.LookPath("pgbackrest")
 	failOn(t, err)
 	c.OverrideProgram("pgbackrest", fmt.Sprintf(holdingPgBackRest, pgBackRest))
-	for _, step := range []string{"copying", "final", "in place"} {
+	for _, step := range []restoreStep{stepCopying, stepFinal, stepInPlace} {
 		for _, victim := range []string{"agent", "leader", "host"} {
-			c.Run(victim+" dies, "+step, func(*testing.T) {
+			c.Run(victim+" dies, "+string(step), func(*testing.T) {
 				execOnAll("UPDATE age SET era = 'present'")
 				dropSetAside(c)
 				n := c.WaitPrimary(1)
@@ -137,22 +137,31 @@ func TestRestoreInterrupted(t *testing.T) {
 					n.Kill9(cluster.Agent)
 				}
 				resume()
-				if victim == "host" && step == "copying" {
+				if victim == "host" && step == stepCopying {
 					// The command ends without waiting for that host.
 					command.Wait()
 				}
 				n.Start()
 				command.Wait()
 				c.WaitHealthy()
-				waitSameRestoreOutcome(c, step != "copying")
+				waitSameRestoreOutcome(c, step != stepCopying)
 			})
 		}
 	}
 }
 
+// restoreStep is a step of a restore at which TestRestoreInterrupted kills a process.
+type restoreStep string
+
+const (
+	stepCopying restoreStep = "copying"
+	stepFinal   restoreStep = "final"
+	stepInPlace restoreStep = "in place"
+)
+
 // holdRestore calls start, which begins a restore, and returns when group 1 has reached the step. The restore stays
-// at the steps "copying" and "final" until resume is called.
-func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) {
+// at stepCopying and stepFinal until resume is called.
+func holdRestore(c *cluster.Cluster, step restoreStep, start func()) (resume func()) {
 	c.T.Helper()
 	coordinator, worker, began := c.WaitPrimary(0), c.WaitPrimary(1), time.Now()
 	control := filepath.Join(worker.DataDir()+datadir.RestoreSuffix, "global", "pg_control")
@@ -165,7 +174,7 @@ func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) 
 		})
 	}
 	switch step {
-	case "copying":
+	case stepCopying:
 		resume = holdCopy(c, worker)
 		start()
 		waitUntil("the restore has begun", func(g fsm.Group) bool { return g.Restore != nil })
@@ -174,7 +183,7 @@ func holdRestore(c *cluster.Cluster, step string, start func()) (resume func()) 
 			return err
 		})
 		return resume
-	case "final":
+	case stepFinal:
 		resumeCoordinator := holdCopy(c, coordinator)
 		start()
 		c.Eventually("the worker knows that its copy is ready", func() error {
