@@ -94,11 +94,14 @@ func TestStepDown(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
 			b.stoppedCleanly = true
+			b.hooks["stop"] = func(context.Context) error {
+				b.mu.Lock()
+				defer b.mu.Unlock()
+				b.local.Lineage = map[fsm.Timeline]fsm.Epoch{2: epochN(0)}
+				return nil
+			}
 		}, func(b *fixture) {
 			demote(b)
-			b.mu.Lock()
-			b.local.Lineage = map[fsm.Timeline]fsm.Epoch{2: epochN(0)}
-			b.mu.Unlock()
 			time.Sleep(200 * time.Millisecond)
 			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} " +
 				"Timeline:0 LSN:0/0 StoppedCleanly:false}")

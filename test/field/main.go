@@ -128,7 +128,7 @@ func report(cases []situation, files []string) error {
 	if bad > 0 {
 		return fmt.Errorf("%d of %d cases have a test that failed or did not run", bad, len(cases))
 	}
-	fmt.Fprintf(os.Stdout, "%d cases passed, and %d have a skipped test\n", len(cases)-skipped, skipped)
+	fmt.Fprintf(os.Stdout, "Cases: %d passed, %d with a skipped test\n", len(cases)-skipped, skipped)
 	return nil
 }
 

@@ -95,7 +95,8 @@ func names(ns []*Node) []string {
 }
 
 // WaitHealthy waits until all running nodes are healthy. Each group must have a primary that accepts writes. All other
-// members must stream from that primary in its epoch and acknowledge commits. The cluster must have enough Raft voters.
+// members must stream from that primary in its epoch and acknowledge commits. The cluster must have enough Raft voters,
+// and they must receive the leader's entries.
 func (c *Cluster) WaitHealthy() {
 	c.T.Helper()
 	c.Eventually("the cluster is healthy", c.checkHealthy)
@@ -110,12 +111,8 @@ func (c *Cluster) checkHealthy() error {
 	for _, id := range st.State.GroupIDs() {
 		bad = append(bad, c.groupProblems(st, st.State.Groups[id])...)
 	}
-	voters := 0
-	for _, s := range st.Raft.Suffrage {
-		if s == "voter" {
-			voters++
-		}
-	}
+	voters := len(st.Raft.Voters())
+	bad = append(bad, c.listLaggingVoters(st)...)
 	running := 0
 	for id := range st.State.Nodes {
 		if n := c.byID(id); n != nil && n.Running() {
@@ -129,6 +126,25 @@ func (c *Cluster) checkHealthy() error {
 		return nil
 	}
 	return fmt.Errorf("%s\n%s", strings.Join(bad, "; "), describe(st))
+}
+
+// listLaggingVoters describes the running voters that do not receive the Raft leader's entries yet. After a voter's
+// absence, the leader backs off for up to 10 s, which is longer than a lease in the tests. A voter may be one entry
+// behind, because it learns of a commit with the next message.
+func (c *Cluster) listLaggingVoters(leader view.Status) (bad []string) {
+	for _, id := range leader.Raft.Voters() {
+		n := c.byID(id)
+		if n == nil || !n.Running() || id == leader.Node {
+			continue
+		}
+		if own, err := n.Status(); err != nil {
+			bad = append(bad, fmt.Sprintf("voter %s does not report its own status: %v", n.Name, err))
+		} else if own.Raft.Applied+1 < leader.Raft.Applied {
+			bad = append(bad, fmt.Sprintf("voter %s has applied %d of %d entries", n.Name, own.Raft.Applied,
+				leader.Raft.Applied))
+		}
+	}
+	return bad
 }
 
 // groupProblems lists the reasons why a group is not healthy. It also asks each member directly, because the Raft
