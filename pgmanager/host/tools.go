@@ -139,12 +139,14 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 	}
 	want := fmt.Sprintf("%d to %d", pgformat.OldestMajor, pgformat.NewestMajor)
 	example := pgformat.NewestMajor - 1
-	if major != 0 {
+	hint := "specify its binary directory with --pg-bin"
+	if major != 0 { // A running agent may need this version, and it has no such flag.
 		want, example = fmt.Sprint(major), major
+		hint = "add its binary directory to the agent's PATH"
 	}
 	err := fmt.Errorf("%w: searched for version %s in %s and PATH; install PostgreSQL (Debian, Ubuntu: "+
-		"apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or specify its binary "+
-		"directory with --pg-bin", ErrNoPostgres, want, strings.Join(places, ", "), example, example)
+		"apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or %s",
+		ErrNoPostgres, want, strings.Join(places, ", "), example, example, hint)
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
 

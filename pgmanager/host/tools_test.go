@@ -53,7 +53,7 @@ func TestFindTools(t *testing.T) {
 		}
 	}
 	_, err = host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", 15)
-	pgtest.Contains(t, err, "version 15", "postgresql-15", "version 16.2, not 15")
+	pgtest.Contains(t, err, "version 15", "postgresql-15", "version 16.2, not 15", "the agent's PATH")
 	_, err = host.FindTools(filepath.Join(bins, "13.9"))
 	pgtest.Contains(t, err, "13.9", "14 to 18")
 }
