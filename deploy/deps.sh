@@ -219,13 +219,16 @@ unpack() {
 first_error() { sed '/^W:/d' <<<"$1" | head -n 1; }
 
 fetch_promtool() {
-  local dir output
+  local dir output package=prometheus
   if has promtool || [ -x .cache/promtool ]; then
     return
   fi
   say "downloading promtool into .cache, to check the alert rules"
+  if apt-cache show promtool >/dev/null 2>&1; then # It has a package of its own since Debian 13.
+    package=promtool
+  fi
   dir=$(mktemp -d)
-  if output=$({ unpack "$dir" prometheus && "$dir/usr/bin/promtool" --version; } 2>&1); then
+  if output=$({ unpack "$dir" $package && "$dir/usr/bin/promtool" --version; } 2>&1); then
     mv "$dir/usr/bin/promtool" .cache
   else
     say "could not get promtool ($(first_error "$output")); only Go tests will check the alert rules"

@@ -33,6 +33,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestFollowsTheRole(t *testing.T) {
@@ -628,13 +629,7 @@ func startPostgres(t *testing.T) *postgres {
 	if testing.Short() {
 		t.Skip("needs a real PostgreSQL")
 	}
-	bin := os.Getenv("MATRIARCH_PG_BIN")
-	if bin == "" {
-		bin = "/usr/lib/postgresql/15/bin"
-	}
-	if _, err := os.Stat(filepath.Join(bin, "initdb")); err != nil {
-		t.Skipf("needs PostgreSQL: %v", err)
-	}
+	bin := pgtest.Tools(t).Dir
 	dir, err := os.MkdirTemp("/tmp", "matriarch-proxy")
 	if err != nil {
 		t.Fatal(err)

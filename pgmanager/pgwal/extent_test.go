@@ -152,7 +152,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	p.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
 	p.SQL("SELECT pg_switch_wal()")
 	p.SQL("CREATE TABLE public.t (a int)")
-	p.SQL("CREATE ROLE postgres SUPERUSER LOGIN") // StartUnmanaged logs in as this role.
+	p.SQL(`CREATE ROLE "` + p.Host.Account.Name + `" SUPERUSER LOGIN`) // StartUnmanaged logs in as this role.
 	for _, statement := range []string{
 		"INSERT INTO public.t VALUES (1)",
 		"SELECT pg_logical_emit_message(true, 'outbox', 'event')",

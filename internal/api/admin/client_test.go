@@ -226,12 +226,12 @@ func TestClusterWaitsForFirstKeepalives(t *testing.T) {
 		delete(st.SinceKeepalive, silent)
 		return st
 	}
-	deposed := status(0, viewtest.Work1)
-	deposed.Raft.Leads, deposed.Raft.Leader = false, ""
+	follower := status(0, viewtest.Work1)
+	follower.Raft.Leads, follower.Raft.Leader = false, ""
 	for name, last := range map[string]view.Status{
 		"the node answers":      status(100*time.Millisecond, ""),
 		"the node is down":      status(view.FirstKeepaliveWithin, viewtest.Work1),
-		"the leader steps down": deposed,
+		"the leader steps down": follower,
 	} {
 		leader := &fakeNode{st: status(time.Hour, ""), firstStatuses: make(chan view.Status, 2)}
 		leader.firstStatuses <- status(time.Millisecond, viewtest.Work1)

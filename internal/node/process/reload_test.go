@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"matriarch/internal/config"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestCheckReloadable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "m.yml")
 	current := config.Default()
 	current.Node.ID, current.Node.Name = "0aaaaaaa-0000-4000-8000-000000000001", "n1"
-	current.StateDir, current.Advertise = "/var/lib/m", "10.0.0.1:7400"
+	current.StateDir, current.Advertise = pgtest.OpenDir(t), "10.0.0.1:7400"
 	for name, tc := range map[string]struct {
 		change func(*config.Config)
 		want   string
@@ -21,7 +22,7 @@ func TestCheckReloadable(t *testing.T) {
 		"another zone": {func(c *config.Config) { c.Node.Zone = "north" }, ""},
 		"another data directory": {
 			func(c *config.Config) { c.PostgreSQL.DataDir = "/old" },
-			"postgresql.data_dir from /var/lib/m/pgdata to /old",
+			"postgresql.data_dir from " + current.StateDir + "/pgdata to /old",
 		},
 		"another port": {
 			func(c *config.Config) { c.PostgreSQL.Listen = "10.0.0.1:1234" }, "postgresql.listen",

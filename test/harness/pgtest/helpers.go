@@ -178,6 +178,7 @@ func NewFakeNode(t *testing.T) *FakeNode {
 		Log: slog.New(slog.DiscardHandler), Account: osuser.Account{UID: uint32(os.Geteuid())},
 	})}
 	h.Host.Postmaster = host.NewPostmaster(h.Host)
+	h.Host.SetTools(host.Tools{Version: 150000}) // The node must not look for installed programs.
 	h.link("big/data", "pgdata")
 	h.file("big/data/PG_VERSION", "15\n")
 	h.file("big/data/precious", "old")
