@@ -237,7 +237,7 @@ fetch_promtool() {
 }
 
 fetch_pgbouncer() {
-  local dir=$PWD/.cache/pgbouncer output libraries library_dir
+  local dir=$PWD/.cache/pgbouncer output libraries
   if has pgbouncer || [ -x "$dir/pgbouncer" ]; then
     return
   fi
@@ -248,8 +248,11 @@ fetch_pgbouncer() {
     say "could not get PgBouncer ($(first_error "$output")); its tests will be skipped"
     return
   fi
-  library_dir=$(dirname "$(find "$dir/usr/lib" -name 'libevent*' | head -n 1)")
-  printf '#!/bin/sh\nLD_LIBRARY_PATH=%s exec %s "$@"\n' "$library_dir" "$dir/usr/sbin/pgbouncer" >"$dir/pgbouncer"
+  cat >"$dir/pgbouncer" <<'END'
+#!/bin/sh
+root=$(dirname "$0")
+LD_LIBRARY_PATH="$root/usr/lib/$(uname -m)-linux-gnu" exec "$root/usr/sbin/pgbouncer" "$@"
+END
   chmod 755 "$dir/pgbouncer"
 }
 

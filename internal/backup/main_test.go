@@ -16,6 +16,7 @@ import (
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgserver"
+	"matriarch/test/harness/pgtest"
 )
 
 func TestMain(m *testing.M) { os.Exit(pgserver.Main(m)) }
@@ -52,11 +53,6 @@ pg1-port=1
 pg1-database=nowhere
 recovery-option=recovery_target=immediate
 `
-
-func shippedScript(name string) string {
-	path, _ := filepath.Abs(filepath.Join("../../deploy/backup", name))
-	return path
-}
 
 // runner runs programs as the agent does, with additional environment variables.
 type runner struct {
@@ -104,6 +100,9 @@ func newSite(t *testing.T, k kind) *site {
 		Superuser: "postgres", ReplicationUser: "repl", SuperuserPassword: "x", ReplicationPassword: "x",
 	}, slog.New(slog.DiscardHandler))
 	s.must(err)
+	if k.script != "" {
+		s.kind.tool = pgtest.CopyFromCheckout(t, "../../deploy/backup/"+k.script)
+	}
 	s.env = k.env(s, s.repository)
 	s.Tool = s.tool(s.env)
 	s.serveArchiveCommand(ask, answer)

@@ -46,12 +46,13 @@ func testDamagedPage(s *site) {
 // kind describes a backup tool under test. Its function env sets up a repository in a directory, and returns the
 // environment variables that point the tool to that repository.
 type kind struct {
-	name  string
-	tool  string
-	needs []string // programs that have to be installed
-	long  bool
-	env   func(s *site, repository string) []string
-	skips map[string]string // maps the name of each skipped contract case to the reason
+	name   string
+	tool   string
+	script string   // the file in deploy/backup that is the tool, if any
+	needs  []string // programs that have to be installed
+	long   bool
+	env    func(s *site, repository string) []string
+	skips  map[string]string // maps the name of each skipped contract case to the reason
 }
 
 const notFiles = "the test cannot reach the files of an object store"
@@ -78,16 +79,16 @@ var kinds = []kind{
 		},
 	},
 	{
-		name: "directory.sh", tool: shippedScript("directory.sh"),
+		name: "directory.sh", script: "directory.sh",
 		env: func(_ *site, repository string) []string { return []string{"BACKUP_DIR=" + repository} },
 	},
 	{
-		name: "barman.sh", tool: shippedScript("barman.sh"), long: true,
+		name: "barman.sh", script: "barman.sh", long: true,
 		needs: []string{"barman", "barman-wal-archive", "jq", "rsync"},
 		env:   setUpBarman,
 	},
 	{
-		name: "wal-g.sh", tool: shippedScript("wal-g.sh"), needs: []string{"wal-g", "jq"}, long: true,
+		name: "wal-g.sh", script: "wal-g.sh", needs: []string{"wal-g", "jq"}, long: true,
 		env: func(s *site, repository string) []string {
 			write(s.t, repository+".env",
 				"WALG_FILE_PREFIX="+repository+"\nWALG_DELTA_MAX_STEPS=3\nWALG_PG_WAL_SIZE=1\n")

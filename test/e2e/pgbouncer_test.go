@@ -24,10 +24,11 @@ func TestPgBouncer(t *testing.T) {
 	needsCitus(t)
 	bouncer, err := exec.LookPath("pgbouncer")
 	if err != nil {
-		bouncer, err = filepath.Abs("../../.cache/pgbouncer/pgbouncer")
-	}
-	if _, missing := os.Stat(bouncer); err != nil || missing != nil {
-		t.Skip("needs PgBouncer: `deploy/deps.sh full` fetches it")
+		const unpacked = "../../.cache/pgbouncer"
+		if _, err := os.Stat(unpacked + "/pgbouncer"); err != nil {
+			t.Skip("needs PgBouncer: `deploy/deps.sh full` fetches it")
+		}
+		bouncer = pgtest.CopyFromCheckout(t, unpacked) + "/pgbouncer"
 	}
 	t.Parallel()
 	c := cluster.New(t)

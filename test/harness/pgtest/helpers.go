@@ -152,6 +152,18 @@ func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
 	return dir
 }
 
+// CopyFromCheckout copies a file or directory to where PostgreSQL's account can read and run it, and returns the new
+// path. That account cannot reach a checkout in a private home directory.
+func CopyFromCheckout(t *testing.T, path string) string {
+	t.Helper()
+	dir := OpenDir(t)
+	// A child process writes the copy, because a file that is open for writing during a fork cannot be executed.
+	if out, err := exec.CommandContext(t.Context(), "cp", "-R", path, dir).CombinedOutput(); err != nil {
+		t.Fatalf("could not copy %s: %v: %s", path, err, out)
+	}
+	return filepath.Join(dir, filepath.Base(path))
+}
+
 // MakeDir creates a directory that PostgreSQL's account owns, and returns its path.
 func (n *Node) MakeDir(name string) string {
 	n.T.Helper()
