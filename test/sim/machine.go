@@ -39,6 +39,7 @@ type machine struct {
 
 	raftCopy      []byte   // raft.db as copyRaftLog found it
 	raftLogLostBy *process // the last agent before the Raft log was lost; nil once the log has been seen complete
+	votersAtKill  int      // the number of voters that the last agent knew when it was killed
 
 	server           *server
 	sentinel         *sentinel
@@ -267,6 +268,7 @@ func (p *process) run(mux *transport.Mux, rpc *transport.RPCServer, loop func(co
 func (p *process) kill() {
 	p.m.w.logf("%s: agent killed", p.m.name)
 	p.m.w.net.Kill(p.m.host)
+	voters := p.countVoters()
 	p.cancel()
 	p.gate.open()
 	p.applyGate.open()
@@ -274,6 +276,7 @@ func (p *process) kill() {
 	<-p.done
 	p.m.w.mu.Lock()
 	p.m.agent = nil
+	p.m.votersAtKill = voters
 	p.m.w.mu.Unlock()
 }
 

@@ -27,9 +27,17 @@ func (n *nemesis) runMaintenance(id fsm.GroupID) {
 }
 
 // endMaintenance repeats its request until the group is known to be out of maintenance mode. The caller may not know
-// whether the mode ever started.
+// whether the mode ever started. A cluster that never answers again is a violation.
 func (n *nemesis) endMaintenance(id fsm.GroupID) {
+	const limit = 10 * time.Minute // All faults are repaired much earlier.
+	began := time.Now()
 	for n.mayBeInMaintenance(id) && sleep(n.w.ctx, time.Second) == nil {
+		if time.Since(began) > limit {
+			n.w.mu.Lock()
+			n.w.violate("could not end the maintenance mode of group %d within %s", id, limit)
+			n.w.mu.Unlock()
+			return
+		}
 		n.submitMaintenance(n.w.ctx, fsm.MaintenanceSet{Group: id, By: fsm.UserAuthor("nemesis")})
 	}
 }

@@ -90,13 +90,22 @@ func (w *World) reserveRaftLogLoss(victim *machine) bool {
 	if intact <= len(w.machines)/2 || victim.agent == nil {
 		return false
 	}
-	for _, m := range w.machines { // While voters are still being added, the victim may be one of only two.
-		if m.agent != nil && m.raftLogLostBy == nil && m.agent.countVoters() < len(w.machines) {
+	// A node votes only for the voters in its own log. If it has missed the addition of one, it may need the victim.
+	for _, m := range w.machines {
+		if m.raftLogLostBy == nil && m.countKnownVoters() < len(w.machines) {
 			return false
 		}
 	}
 	victim.raftLogLostBy = victim.agent
 	return true
+}
+
+// countKnownVoters returns the number of voters in the machine's Raft log, even without an agent. The mutex is held.
+func (m *machine) countKnownVoters() int {
+	if m.agent == nil {
+		return m.votersAtKill
+	}
+	return m.agent.countVoters()
 }
 
 func (p *process) countVoters() (voters int) {

@@ -1,7 +1,10 @@
 package sim
 
 import (
+	"context"
+	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"matriarch/fsm"
@@ -43,4 +46,50 @@ func TestVoterWithoutLog(t *testing.T) {
 			t.Errorf("seed %d: %s", seed, why)
 		}
 	}
+}
+
+// TestNemesisSparesLogThatAbsentVoterNeeds checks that the leader's log is not destroyed while the second voter has
+// missed the addition of the third. Those two could never elect a leader (decision record 15).
+func TestNemesisSparesLogThatAbsentVoterNeeds(t *testing.T) {
+	t.Parallel()
+	dir := scratchDir(t)
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		w, err := newWorld(ctx, 0, dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer w.stop(cancel)
+		if err := w.createCluster(ctx, []int{3}); err != nil {
+			t.Fatal(err)
+		}
+		s := &scenario{nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}}
+		defer s.pending.Wait()
+		awaitVoters := func(want int, machines ...*machine) {
+			differs := func(m *machine) bool { return m.agent == nil || m.agent.countVoters() != want }
+			if !s.eventually(time.Minute, func() bool { return !slices.ContainsFunc(machines, differs) }) {
+				t.Fatalf("the nodes do not know %d voters", want)
+			}
+		}
+		first, second, third := w.machines[0], w.machines[1], w.machines[2]
+		awaitVoters(2, first, second, third)
+		if first.agent.node.Status().Suffrage[second.id] != "voter" {
+			second, third = third, second
+		}
+		// The leader adds a voter every second, and needs the second voter's answers until just before that.
+		_ = sleep(ctx, 900*time.Millisecond)
+		s.powerOffFor(second, 10*time.Second)
+		awaitVoters(3, first, third)
+		if !s.eventually(time.Minute, func() bool { return second.agent == nil }) {
+			t.Fatal("the second voter's agent has not exited")
+		}
+		if w.reserveRaftLogLoss(first) {
+			t.Fatal("the leader may lose its log, although the absent voter knows only two voters")
+		}
+		awaitVoters(3, second)
+		if !w.reserveRaftLogLoss(first) {
+			t.Error("the leader may not lose its log, although all nodes know all voters")
+		}
+	})
 }
