@@ -139,14 +139,13 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 	}
 	want := fmt.Sprintf("%d to %d", pgformat.OldestMajor, pgformat.NewestMajor)
 	example := pgformat.NewestMajor - 1
-	hint := "specify its binary directory with --pg-bin"
-	if major != 0 { // A running agent may need this version, and it has no such flag.
+	if major != 0 {
 		want, example = fmt.Sprint(major), major
-		hint = "add its binary directory to the agent's PATH"
 	}
 	err := fmt.Errorf("%w: searched for version %s in %s and PATH; install PostgreSQL (Debian, Ubuntu: "+
-		"apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server) or %s",
-		ErrNoPostgres, want, strings.Join(places, ", "), example, example, hint)
+		"apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server), or add its binary "+
+		"directory to the agent's PATH (bootstrap and join also accept --pg-bin)",
+		ErrNoPostgres, want, strings.Join(places, ", "), example, example)
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
 
