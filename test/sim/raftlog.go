@@ -100,7 +100,7 @@ func (w *World) reserveRaftLogLoss(victim *machine) bool {
 	return true
 }
 
-// countKnownVoters returns the number of voters in the machine's Raft log, even without an agent. The mutex is held.
+// countKnownVoters returns the number of voters that the machine's current or last agent knows. The mutex is held.
 func (m *machine) countKnownVoters() int {
 	if m.agent == nil {
 		return m.votersAtKill

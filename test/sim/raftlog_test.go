@@ -81,8 +81,8 @@ func TestNemesisSparesLogThatAbsentVoterNeeds(t *testing.T) {
 		_ = sleep(ctx, 900*time.Millisecond)
 		s.powerOffFor(second, 10*time.Second)
 		awaitVoters(3, first, third)
-		if !s.eventually(time.Minute, func() bool { return second.agent == nil }) {
-			t.Fatal("the second voter's agent has not exited")
+		if !s.eventually(time.Minute, func() bool { return second.agent == nil && second.votersAtKill == 2 }) {
+			t.Fatal("the second voter's agent has not exited before the third voter was added")
 		}
 		if w.reserveRaftLogLoss(first) {
 			t.Fatal("the leader may lose its log, although the absent voter knows only two voters")
