@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -105,7 +106,9 @@ const (
 )
 
 // manualFailoverHint returns a hint with the CLI command by which an operator can force a stuck election among the
-// members that have answered. The result is zero if the election has only just begun or an operation is running.
+// members that have answered. The command names the member with the most WAL, even if no automatic election would
+// choose it. The hint warns of each live member that may have more. The result is zero if the election has only
+// just begun or an operation is running.
 func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	starting := slices.ContainsFunc(f.Members, func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) })
 	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
@@ -121,21 +124,23 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	if len(all) == 0 {
 		return because("start_a_member")
 	}
-	best := all[0]
-	if i := slices.IndexFunc(all, func(r Recruit) bool { return r.hasGroupHistory(f.Group) }); i >= 0 {
-		best = all[i]
-	} else {
-		// Data of another history can be trusted only after a recovery.
+	// MaxFunc returns the first of equal members, so the ranking breaks a tie.
+	best := slices.MaxFunc(all, func(a, b Recruit) int {
+		return cmp.Or(compareBool(b.hasGroupHistory(f.Group), a.hasGroupHistory(f.Group)), compareWAL(a, b))
+	})
+	if !best.hasGroupHistory(f.Group) { // Data of another history can be trusted only after a recovery.
 		hint = fsm.ReasonRecoverByHand
 	}
-	for _, r := range all { // A member that has lost WAL may still have more than the others.
-		if r.HasLostWAL(f.State, f.Group) && r.hasGroupHistory(f.Group) && r.Lineage == best.Lineage &&
-			r.LSN > best.LSN {
-			best = r
+	name := f.State.Name(best.Node)
+	command := hint.With(f.groupLabel(), name, name)
+	for _, n := range slices.Backward(f.Members) {
+		isCovered := slices.ContainsFunc(f.Recruits,
+			func(r Recruit) bool { return r.Node == n.ID && compareWAL(r, best) <= 0 })
+		if f.isAlive(n.ID) && !isCovered {
+			command = because("survivor_may_be_ahead", n.Name, name, command)
 		}
 	}
-	name := f.State.Name(best.Node)
-	return hint.With(f.groupLabel(), name, name)
+	return command
 }
 
 // explainWinner says why a member won the election: it was the primary until its clean shutdown, it was the best
@@ -233,8 +238,7 @@ func (f GroupFacts) isRecruited(id fsm.NodeID) bool { return slices.Contains(nod
 func (f GroupFacts) hasAllCommits(candidate Recruit) bool {
 	var behind []fsm.NodeID
 	for _, r := range f.QuorumRecruits {
-		if r.Node == candidate.Node || r.Lineage.Less(candidate.Lineage) ||
-			(r.Lineage == candidate.Lineage && r.LSN <= candidate.LSN) {
+		if r.Node == candidate.Node || compareWAL(r, candidate) <= 0 {
 			behind = append(behind, r.Node)
 		}
 	}

@@ -34,8 +34,7 @@ func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
 	slices.SortFunc(out, func(a, b Recruit) int {
 		na, nb := s.Nodes[a.Node], s.Nodes[b.Node]
 		return cmp.Or(
-			compareEpoch(b.Lineage, a.Lineage),
-			cmp.Compare(b.LSN, a.LSN),
+			compareWAL(b, a),
 			compareBool(a.Node != unpromotedHolder(g), b.Node != unpromotedHolder(g)),
 			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
 			compareBool(!na.Report.CannotRestart(), !nb.Report.CannotRestart()),

@@ -1,6 +1,10 @@
 package decide
 
-import "matriarch/fsm"
+import (
+	"cmp"
+
+	"matriarch/fsm"
+)
 
 // Recruit is a member's answer in the election of a primary. By answering, the member has stopped following its primary
 // and has promised to follow no epoch older than Promise. LSN is the end of the member's WAL, whether replayed or not.
@@ -22,6 +26,12 @@ type Recruit struct {
 	Extent            fsm.WALExtent     `json:"extent,omitzero"`
 
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
+}
+
+// compareWAL returns a positive number if a has more WAL than b, a negative number if it has less, and otherwise zero.
+// A timeline of a later epoch counts as more, whatever its LSN.
+func compareWAL(a, b Recruit) int {
+	return cmp.Or(compareEpoch(a.Lineage, b.Lineage), cmp.Compare(a.LSN, b.LSN))
 }
 
 // hasGroupHistory reports whether the member is on a timeline that the cluster state knows for the group. Any timeline

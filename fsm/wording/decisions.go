@@ -236,7 +236,8 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"pledge_given":           "it will remain a standby for %s, so the primary can keep running",
 
 	// These reasons are about a manual failover.
-	"start_a_member": "; start a member that has a copy of the data",
+	"start_a_member":        "; start a member that has a copy of the data",
+	"survivor_may_be_ahead": "; %s is reachable and may have commits that %s lacks%s",
 
 	// These reasons are about the state of a node.
 	"by_following":      "following",
