@@ -124,19 +124,19 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	if len(all) == 0 {
 		return because("start_a_member")
 	}
-	// MaxFunc returns the first of equal members, so the ranking breaks a tie.
-	best := slices.MaxFunc(all, func(a, b Recruit) int {
-		return cmp.Or(compareBool(b.hasGroupHistory(f.Group), a.hasGroupHistory(f.Group)), compareWAL(a, b))
+	// The group's history comes first, then more WAL. MinFunc keeps the first of equals, so the ranking breaks a tie.
+	best := slices.MinFunc(all, func(a, b Recruit) int {
+		return cmp.Or(compareBool(a.hasGroupHistory(f.Group), b.hasGroupHistory(f.Group)), compareWAL(b, a))
 	})
 	if !best.hasGroupHistory(f.Group) { // Data of another history can be trusted only after a recovery.
 		hint = fsm.ReasonRecoverByHand
 	}
 	name := f.State.Name(best.Node)
 	command := hint.With(f.groupLabel(), name, name)
-	for _, n := range slices.Backward(f.Members) {
-		isCovered := slices.ContainsFunc(f.Recruits,
-			func(r Recruit) bool { return r.Node == n.ID && compareWAL(r, best) <= 0 })
-		if f.isAlive(n.ID) && !isCovered {
+	for _, n := range f.Members {
+		isContained := slices.ContainsFunc(f.Recruits,
+			func(r Recruit) bool { return r.Node == n.ID && best.hasWALOf(r) })
+		if n.ID != best.Node && (f.isAlive(n.ID) || f.isRecruited(n.ID)) && !isContained {
 			command = because("survivor_may_be_ahead", n.Name, name, command)
 		}
 	}

@@ -14,7 +14,10 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 	b, c := rec("b", 200), rec("c", 150)
 	blocked := b
 	blocked.PromotionObstacle = fsm.CannotPromote.With("no watchdog", false, false)
-	earlier := Recruit{Node: "c", Timeline: 1, LSN: 900}
+	earlier := Recruit{Node: "b", Timeline: 1, LSN: 900}
+	promotedByHand := Recruit{Node: "b", Timeline: 3, Lineage: c.Lineage, LSN: 140}
+	stalled := rec("b", 100)
+	stalled.Extent = fsm.WALExtent{Expected: 900, Unreplayed: 900}
 	noFailover := tag("b", func(t *fsm.Tags) { t.NoFailover = true })
 	ineligible := edit(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "c"} })
 	for _, tc := range []struct {
@@ -24,7 +27,8 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 		warns     bool
 	}{
 		{"nofailover is ahead", edits{recruits(c, b), noFailover}, "n-b", false},
-		{"nofailover has the later timeline", edits{recruits(earlier, b), noFailover}, "n-b", false},
+		{"a member was promoted by hand", edits{recruits(c, promotedByHand)}, "n-c", true},
+		{"a member cannot replay its WAL", edits{recruits(c, stalled)}, "n-c", true},
 		{"a member with an obstacle is ahead", edits{recruits(c, blocked)}, "n-b", false},
 		{"a member that may not hold the lease is ahead", edits{recruits(c, b), ineligible}, "n-c", true},
 		{"a live member has not answered", edits{recruits(c)}, "n-c", true},
@@ -36,18 +40,18 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 				v.SinceKeepalive = map[fsm.NodeID]time.Duration{"a": time.Hour, "b": 0, "c": 0}
 				got := wording.Describe(Cluster(v).Reason)
 				if !strings.Contains(got, "--candidate "+tc.candidate+" "+flag) ||
-					strings.Contains(got, "n-b is reachable and may have commits") != tc.warns ||
-					strings.Contains(got, "n-a is reachable") || strings.Contains(got, "n-c is reachable") {
+					strings.Contains(got, "check n-b first") != tc.warns ||
+					strings.Contains(got, "check n-a") || strings.Contains(got, "check n-c") {
 					t.Errorf("got %q; want the candidate %s, and a warning of n-b: %t", got, tc.candidate, tc.warns)
 				}
 			})
 		}
 	}
-	t.Run("the ranking breaks a tie", func(t *testing.T) {
-		v := election(recruits(b, rec("c", 200)), noFailover)
+	for name, other := range map[string]Recruit{"a tie": rec("b", c.LSN), "an earlier timeline": earlier} {
+		v := election(recruits(other, c), noFailover)
 		v.Group.Sync.Unknown, v.RecruitingFor = true, time.Hour
 		if got := wording.Describe(Cluster(v).Reason); !strings.Contains(got, "--candidate n-c") {
-			t.Errorf("got %q; want the candidate n-c", got)
+			t.Errorf("%s: got %q; want the candidate n-c", name, got)
 		}
-	})
+	}
 }

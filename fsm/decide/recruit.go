@@ -34,6 +34,13 @@ func compareWAL(a, b Recruit) int {
 	return cmp.Or(compareEpoch(a.Lineage, b.Lineage), cmp.Compare(a.LSN, b.LSN))
 }
 
+// hasWALOf reports whether the member certainly has all WAL of another member, including the WAL that the other could
+// not replay. The result is false for different timelines, because they may have diverged.
+func (r Recruit) hasWALOf(other Recruit) bool {
+	return other.Timeline == r.Timeline && other.Lineage == r.Lineage &&
+		max(other.LSN, other.Extent.Unreplayed) <= r.LSN
+}
+
 // hasGroupHistory reports whether the member is on a timeline that the cluster state knows for the group. Any timeline
 // is accepted after 'matriarch recover', which is the case while the synchronous standby set is unknown.
 func (r Recruit) hasGroupHistory(g fsm.Group) bool {

@@ -237,7 +237,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 
 	// These reasons are about a manual failover.
 	"start_a_member":        "; start a member that has a copy of the data",
-	"survivor_may_be_ahead": "; %s is reachable and may have commits that %s lacks%s",
+	"survivor_may_be_ahead": "; check %s first: it may have commits that %s is missing%s",
 
 	// These reasons are about the state of a node.
 	"by_following":      "following",
