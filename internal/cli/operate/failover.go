@@ -83,7 +83,8 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 			"if %s is unreachable.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
 	}
 	if op.Trust {
-		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To))
+		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To)) +
+			st.State.Label(g.ID).Expand(" 'matriarch explain{ --group}' names the member with the most WAL.")
 	}
 	if op.AcceptLoss {
 		text += " " + describeDataLoss(st.State, g, op.To)
