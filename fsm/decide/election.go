@@ -110,7 +110,8 @@ const (
 // choose it. The hint warns of each live member that may have more. The result is zero if the election has only
 // just begun or an operation is running.
 func (f GroupFacts) manualFailoverHint() fsm.Reason {
-	starting := slices.ContainsFunc(f.Members, func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) })
+	isAwaited := func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) && MayHaveCommits(n.Report) }
+	starting := slices.ContainsFunc(f.Members, isAwaited)
 	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
 		f.Group.Op != nil {
 		return fsm.Reason{}
@@ -134,9 +135,8 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	name := f.State.Name(best.Node)
 	command := hint.With(f.groupLabel(), name, name)
 	for _, n := range f.Members {
-		isContained := slices.ContainsFunc(f.Recruits,
-			func(r Recruit) bool { return r.Node == n.ID && best.hasWALOf(r) })
-		if n.ID != best.Node && (f.isAlive(n.ID) || f.isRecruited(n.ID)) && !isContained {
+		mayBeAhead := func(r Recruit) bool { return r.Node == n.ID && r.Node != best.Node && !best.hasWALOf(r) }
+		if isAwaited(n) || slices.ContainsFunc(f.Recruits, mayBeAhead) {
 			command = because("survivor_may_be_ahead", n.Name, name, command)
 		}
 	}

@@ -34,8 +34,8 @@ func compareWAL(a, b Recruit) int {
 	return cmp.Or(compareEpoch(a.Lineage, b.Lineage), cmp.Compare(a.LSN, b.LSN))
 }
 
-// hasWALOf reports whether the member certainly has all WAL of another member, including the WAL that the other could
-// not replay. The result is false for different timelines, because they may have diverged.
+// hasWALOf reports whether the member's WAL reaches the end of another member's, including what the other could not
+// replay. The result is false for different timelines, because they may have diverged.
 func (r Recruit) hasWALOf(other Recruit) bool {
 	return other.Timeline == r.Timeline && other.Lineage == r.Lineage &&
 		max(other.LSN, other.Extent.Unreplayed) <= r.LSN

@@ -51,3 +51,9 @@ func (f GroupFacts) checkQuorum(recruited []fsm.NodeID, hasShutdownCheckpoint bo
 	}
 	return CheckElectionQuorum(f.State, g, f.State.MemberIDs(g.ID), recruited, hasShutdownCheckpoint)
 }
+
+// MayHaveCommits reports whether a node may have commits of its group. That is assumed, even if its PostgreSQL is down,
+// unless the node reports that it has no data or only data from before a major upgrade.
+func MayHaveCommits(r fsm.Report) bool {
+	return r.RuleClass != ClassNoData && r.RuleClass != ClassFormerData
+}

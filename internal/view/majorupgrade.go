@@ -72,10 +72,8 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 	p.Step.Command = "matriarch upgrade postgres --convert " + standbys[old].Name +
 		when(g.HasOpenedSinceUpgrade(), " --accept-data-loss")
 	for _, n := range s.Members(g.ID) { // Any clone has newer data, and only the election knows which has the most.
-		_, isSilent := f.st.Silence(n.ID)
-		isClone := n.Report.Role == fsm.RoleStandby && n.Report.RuleClass != decide.ClassFormerData
-		if isClone && !isSilent && n.ID != g.LastHolder && !s.IsPassive(n) {
-			p.Step = NextStep{"start " + last + ", or see which clone can take over", "matriarch explain{ --group}"}
+		if _, isSilent := f.st.Silence(n.ID); !isSilent && decide.MayHaveCommits(n.Report) {
+			p.Step = NextStep{"start " + last + ", or see which node can take over", "matriarch explain{ --group}"}
 		}
 	}
 }

@@ -101,8 +101,9 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 		switch _, isSilent := st.Silence(n.ID); {
 		case n.ID == begin.Standby && (isSilent || n.Report.RuleClass != decide.ClassFormerData):
 			errs = append(errs, ops.Refusef("node %s is down, or has no data from before the upgrade", n.Name))
-		case !isSilent && n.Report.Role == fsm.RoleStandby && n.Report.RuleClass != decide.ClassFormerData:
-			errs = append(errs, ops.Refusef("node %s has upgraded data: use 'matriarch failover' instead", n.Name))
+		case !isSilent && decide.MayHaveCommits(n.Report):
+			errs = append(errs, ops.Refusef("node %s may have upgraded data: see 'matriarch explain'; only if that "+
+				"data is unusable, stop the node's agent and retry", n.Name))
 		}
 	}
 	return errlist.Join(errs...)
