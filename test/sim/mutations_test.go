@@ -271,7 +271,7 @@ func (m mutation) run(t *testing.T, seed uint64, without rule) (why string) {
 		}
 		why = w.runMutation(ctx, cancel, m)
 		if os.Getenv("MATRIARCH_SIM_TRACE") != "" || why != "" && without == "" {
-			saveTrace(t, w, why)
+			logTrace(t, w)
 		}
 	})
 	return why

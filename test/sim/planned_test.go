@@ -76,7 +76,7 @@ func runScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenar
 			return w.checkFinalState()
 		}()
 		if why != "" || os.Getenv("MATRIARCH_SIM_TRACE") != "" {
-			saveTrace(t, w, why)
+			logTrace(t, w)
 		}
 		if why != "" {
 			t.Errorf("seed %d: %s", seed, why)

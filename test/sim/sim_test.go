@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -67,10 +66,10 @@ func runSeed(t *testing.T, seed uint64, verbose bool) {
 		}
 		why := w.simulate(ctx, cancel)
 		if why != "" || verbose {
-			saveTrace(t, w, why)
+			logTrace(t, w)
 		}
 		if why != "" {
-			t.Errorf("seed %d: %s\nreplay: MATRIARCH_SIM_SEED=%d go test -run TestSeeds -v ./test/sim", seed, why, seed)
+			t.Errorf("seed %d: %s", seed, why)
 		}
 	})
 }
@@ -85,19 +84,12 @@ func scratchDir(t *testing.T) string {
 	return dir
 }
 
-func saveTrace(t *testing.T, w *World, why string) {
+// logTrace logs the whole trace. It is the only record of a failure, because the scheduling of goroutines makes each
+// run of a seed different.
+func logTrace(t *testing.T, w *World) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	name := filepath.Join(t.ArtifactDir(), fmt.Sprintf("seed-%d.log", w.seed))
-	_ = os.WriteFile(name, []byte(strings.Join(w.trace, "\n")+"\n"), 0o600)
-	tail := w.trace
-	if why != "" && os.Getenv("MATRIARCH_SIM_SEED") == "" {
-		tail = tail[max(0, len(tail)-40):]
-	}
-	for _, l := range tail {
-		t.Log(l)
-	}
-	t.Logf("trace: %s", name)
+	t.Log(strings.Join(w.trace, "\n"))
 }
 
 // simulate creates a cluster, and twice injects and repairs faults. It returns the failure, or "" if there is none.
