@@ -44,7 +44,7 @@ func newBackedUp(t *testing.T, prepare func(*pgtest.Node)) backedUp {
 	p.Must(p.Data.CreateSibling(b.backup))
 	wal := pgformat.QuoteCommandArg(filepath.Join(p.Host.DataDir, host.WALDirName))
 	last := pgformat.QuoteCommandArg(b.lastArchivedFile())
-	p.Host.WALClient = `fetch() { case $2 in 00000002*) test ! "$2" \> "$(cat ` + last + `)" &&` +
+	p.Host.WALClient = `fetch() { case $2 in 0000000[23]*) test ! "$2" \> "$(cat ` + last + `)" &&` +
 		` cp ` + wal + `/"$2" "$3" 2>/dev/null;; *) false;; esac; }; fetch`
 	_, err := p.Host.Run(p.Ctx(), host.Command{
 		Name: "pg_basebackup", Env: []string{"PGPASSWORD=" + p.Host.ReplicationPassword},
@@ -94,7 +94,7 @@ func (b backedUp) now() time.Time { return pgtest.Value[time.Time](b.Node, "SELE
 func (b backedUp) restore(p rebuild.RestoreSpec, database, query string) (result string, err error) {
 	b.T.Helper()
 	b.archiveWAL()
-	p.ID, p.Timeline = "test", 2
+	p.ID, p.Timeline = "test", max(p.Timeline, 2)
 	p.Unpack = func(ctx context.Context, dir, _ string, _ map[string]string) error {
 		return exec.CommandContext(ctx, "cp", "-aT", b.backup, dir).Run()
 	}
@@ -165,6 +165,32 @@ func TestRecoverySettingsComeFromWAL(t *testing.T) {
 	b.Promote()
 	if !pgtest.Value[bool](b.Node, "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL FROM public.t") {
 		t.Error("the separate copy has lost the commit timestamps")
+	}
+}
+
+// TestRecoveryKeepsPreparedTransactionAroundFork restores to both sides of a promotion, within the WAL segment in which
+// a transaction was prepared.
+func TestRecoveryKeepsPreparedTransactionAroundFork(t *testing.T) {
+	b := newBackedUp(t, func(p *pgtest.Node) { restartWith(p, "max_prepared_transactions = 3") })
+	b.SQL("BEGIN; CREATE TABLE public.t (); PREPARE TRANSACTION 'open'")
+	b.SQL("CREATE TABLE public.before ()")
+	before := b.now()
+	b.Stop(syscall.SIGQUIT) // A checkpoint would move the transaction from the WAL to pg_twophase.
+	b.Start()
+	b.Promote()
+	b.SQL("CREATE TABLE public.after ()")
+	after := b.now()
+	b.SQL("COMMIT PREPARED 'open'")
+
+	for _, target := range []time.Time{before, after} {
+		b.wantRestored(rebuild.RestoreSpec{TargetTime: target, Timeline: 3}, host.MaintenanceDB,
+			"SELECT gid FROM pg_prepared_xacts", "open")
+		files, _ := os.ReadDir(filepath.Join(b.Host.DataDir+datadir.RestoreSuffix, host.WALDirName))
+		for _, f := range files {
+			if f.Type() == os.ModeSymlink {
+				t.Errorf("the restored copy could archive the link %s", f.Name())
+			}
+		}
 	}
 }
 

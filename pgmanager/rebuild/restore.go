@@ -130,6 +130,10 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	if err != nil {
 		return err
 	}
+	unlink, err := r.Staging.linkLastSegment(dir, plan)
+	if err != nil {
+		return err
+	}
 	args := r.Staging.recoveryArgs(dir, p, plan, walForRestore, "promote")
 	ended := make(chan error, 1)
 	rctx, cancel := context.WithCancel(ctx)
@@ -168,7 +172,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	if err == nil && p.RestorePoint == "" {
 		err = r.recordStopTime(dir, now.Timeline, plan.WALScan)
 	}
-	return errors.Join(err, undo())
+	return errors.Join(err, unlink(), undo())
 }
 
 // recordStopTime appends the time of the last replayed transaction to the new timeline's history file. PostgreSQL
