@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/durable"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -26,7 +27,8 @@ type archivedWAL struct {
 	size   uint64 // of a segment, in bytes
 
 	history  pgformat.History
-	timeline fsm.Timeline // of the segment that was opened last
+	timeline fsm.Timeline             // of the segment that was opened last
+	opened   map[fsm.LSN]fsm.Timeline // the timeline of each opened segment, by the segment's start
 }
 
 func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) error {
@@ -68,7 +70,7 @@ func (w *archivedWAL) openSegment(ctx context.Context, start fsm.LSN) (*os.File,
 		}
 		file, err := w.openFile(ctx, pgformat.SegmentName(timeline, start, w.size))
 		if !errors.Is(err, fs.ErrNotExist) {
-			w.timeline = timeline
+			w.timeline, w.opened[start] = timeline, timeline
 			return file, err
 		}
 	}
@@ -103,4 +105,27 @@ func (w *archivedWAL) openFile(ctx context.Context, name string) (*os.File, erro
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
+}
+
+// linkLastSegment lets a recovery that stops at end read its last WAL segment under the name of that position's
+// timeline. If a later timeline begins in the segment, PostgreSQL fetches only the later timeline's file. At the
+// promotion it nevertheless reads prepared transactions from the earlier one's (XlogReadTwoPhaseData in twophase.c).
+//
+// The link dangles until PostgreSQL has fetched the file. It must never be archived, so a caller that keeps the
+// directory must call the returned function after the server has stopped.
+func (w *archivedWAL) linkLastSegment(end fsm.LSN) (unlink func() error, err error) {
+	start, timeline := (end-1)/fsm.LSN(w.size)*fsm.LSN(w.size), w.history.TimelineAt(end)
+	if w.opened[start] <= timeline {
+		return func() error { return nil }, nil
+	}
+	h, dir := w.host, filepath.Join(w.dir, host.WALDirName)
+	link := filepath.Join(dir, pgformat.SegmentName(timeline, start, w.size))
+	unlink = func() error {
+		return errors.Join(h.RemoveFile(link), h.Account.Do(func() error { return durable.SyncDir(dir + "/") }))
+	}
+	if err := unlink(); err != nil { // The backup may contain the segment's beginning under this name.
+		return nil, err
+	}
+	fetched := pgformat.SegmentName(w.opened[start], start, w.size)
+	return unlink, h.Account.Do(func() error { return os.Symlink(fetched, link) })
 }

@@ -30,7 +30,7 @@ type recoveryPlan struct {
 	pgformat.WALScan
 
 	settings map[string]string
-	history  pgformat.History // of the timeline to recover along
+	wal      *archivedWAL // the WAL that was scanned
 }
 
 // walSource is the subcommand that the restore_command of a recovering backup uses to request WAL from the agent.
@@ -79,6 +79,7 @@ func (u *unpackedBackup) planRecovery(
 		return plan, err
 	}
 	wal := archivedWAL{host: s.Host, dir: dir, source: source, size: backup.Control.SegmentSize}
+	wal.opened = map[fsm.LSN]fsm.Timeline{}
 	if err := wal.readHistory(ctx, p.Timeline); err != nil {
 		return plan, err
 	}
@@ -96,7 +97,7 @@ func (u *unpackedBackup) planRecovery(
 	if err := wal.checkReachesTarget(p, plan.WALScan, r.FileEnd, r.Missing); err != nil {
 		return plan, err
 	}
-	plan.history = wal.history
+	plan.wal = &wal
 	plan.settings, err = s.recoverySettings(dir, plan.WALScan)
 	if err == nil && p.BeforeReplay != nil {
 		p.BeforeReplay()
@@ -282,20 +283,4 @@ func (s *Staging) prepareRecovery(dir, authMethod string) (undo func() error, er
 		s.Host.ReplaceFile(signal, nil),
 		s.Host.RemoveFile(filepath.Join(dir, "standby.signal")),
 		s.Host.RemoveFile(auto))
-}
-
-// linkLastSegment lets the recovery in dir read its last WAL segment under the name of the timeline on which it ends.
-// If a later timeline begins in that segment, PostgreSQL fetches only the later timeline's file. At the promotion it
-// nevertheless reads prepared transactions from the earlier one's (XlogReadTwoPhaseData in twophase.c). The caller must
-// call the returned function after the server has stopped, so that the link is never archived.
-func (s *Staging) linkLastSegment(dir string, plan recoveryPlan) (unlink func() error, err error) {
-	size := plan.Control.SegmentSize
-	start := (plan.End - 1) / fsm.LSN(size) * fsm.LSN(size)
-	fetched := plan.history.SegmentAt(start, size)
-	link := filepath.Join(dir, host.WALDirName, pgformat.SegmentName(plan.history.TimelineAt(plan.End), start, size))
-	if filepath.Base(link) == fetched || s.Host.Exists(link) {
-		return func() error { return nil }, nil
-	}
-	unlink = func() error { return s.Host.RemoveFile(link) }
-	return unlink, s.Host.Account.Do(func() error { return os.Symlink(fetched, link) })
 }

@@ -185,7 +185,8 @@ func TestRecoveryKeepsPreparedTransactionAroundFork(t *testing.T) {
 	for _, target := range []time.Time{before, after} {
 		b.wantRestored(rebuild.RestoreSpec{TargetTime: target, Timeline: 3}, host.MaintenanceDB,
 			"SELECT gid FROM pg_prepared_xacts", "open")
-		files, _ := os.ReadDir(filepath.Join(b.Host.DataDir+datadir.RestoreSuffix, host.WALDirName))
+		files, err := os.ReadDir(filepath.Join(b.Host.DataDir+datadir.RestoreSuffix, host.WALDirName))
+		b.Must(err)
 		for _, f := range files {
 			if f.Type() == os.ModeSymlink {
 				t.Errorf("the restored copy could archive the link %s", f.Name())

@@ -130,7 +130,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	if err != nil {
 		return err
 	}
-	unlink, err := r.Staging.linkLastSegment(dir, plan)
+	unlink, err := plan.wal.linkLastSegment(plan.End)
 	if err != nil {
 		return err
 	}
