@@ -38,7 +38,7 @@ for ((round = 1; $(minutes_left) >= 1; round++)); do
 done
 
 if ((${#failed[@]})); then
-  echo "Failed: ${failed[*]}. The log of a randomized test ends with the command that repeats it."
+  echo "Failed: ${failed[*]}. Each log has a trace, or the command that repeats its test."
   exit 1
 fi
 echo "All passed."

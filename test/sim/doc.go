@@ -1,5 +1,5 @@
 // Package sim simulates whole clusters in a testing/synctest bubble. Consensus, TLS, the agents and the leader are the
-// real code, and run over a fake network. PostgreSQL and its sentinel are models. A seed selects the faults.
+// real code, and run over a fake network. PostgreSQL and its sentinel are models. The faults are random.
 //
 // The simulation checks these properties whenever the model changes:
 //   - At most one server of a group accepts writes.
@@ -15,8 +15,8 @@
 //
 // A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //
-// A seed determines the faults and their times, but not Raft's timers or the scheduling of goroutines. A failure that
-// depends on those may need several runs of its seed to reproduce.
+// A seed determines the cluster, but not Raft's timers or the scheduling of goroutines. These affect the random choices,
+// so each run of a seed has other faults, and a failure logs its whole trace.
 //
 // The simulation must not help the agents, and must use no knowledge of PostgreSQL beyond what the model exposes.
 //

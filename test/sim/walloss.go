@@ -139,7 +139,8 @@ func (m *machine) stopManually() {
 // endMaintenanceWith does what a node does for 'maintenance end --primary' without --accept-data-loss.
 func (n *nemesis) endMaintenanceWith(next *machine) {
 	w, state := n.w, n.w.latestState()
-	if state == nil || state.Groups[next.group].Maintenance == nil {
+	// If a primary tagged nofailover failed before it had a synchronous standby, the group would wait for an operator.
+	if state == nil || state.Groups[next.group].Maintenance == nil || next.tags.NoFailover {
 		return
 	}
 	g := state.Groups[next.group]
