@@ -15,8 +15,8 @@
 //
 // A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //
-// A seed determines the cluster, but not Raft's timers or the scheduling of goroutines. These affect the random choices,
-// so each run of a seed has other faults, and a failure logs its whole trace.
+// A seed determines the cluster, but not Raft's timers or the scheduling of goroutines. These affect the random
+// choices, so each run of a seed has other faults, and a failure logs its whole trace.
 //
 // The simulation must not help the agents, and must use no knowledge of PostgreSQL beyond what the model exposes.
 //
