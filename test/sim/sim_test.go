@@ -133,6 +133,10 @@ func (w *World) simulate(ctx context.Context, cancel context.CancelFunc) (why st
 			return why
 		}
 	}
+	// A late failover may have left a former primary that is not fenced yet, and cannot have its successor's writes.
+	if why := w.converge(len(groups), 120*time.Second); why != "" {
+		return "at the end: the cluster did not converge: " + why
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, g := range w.groups {
