@@ -120,7 +120,7 @@ func (w *archivedWAL) linkLastSegment(end fsm.LSN) (unlink func() error, err err
 	}
 	h, dir := w.host, filepath.Join(w.dir, host.WALDirName)
 	link := filepath.Join(dir, pgformat.SegmentName(timeline, start, w.size))
-	unlink = func() error {
+	unlink = func() error { // The final slash lets SyncDir follow pg_wal if that is a symbolic link.
 		return errors.Join(h.RemoveFile(link), h.Account.Do(func() error { return durable.SyncDir(dir + "/") }))
 	}
 	if err := unlink(); err != nil { // The backup may contain the segment's beginning under this name.

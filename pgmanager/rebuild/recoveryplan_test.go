@@ -44,7 +44,7 @@ func newBackedUp(t *testing.T, prepare func(*pgtest.Node)) backedUp {
 	p.Must(p.Data.CreateSibling(b.backup))
 	wal := pgformat.QuoteCommandArg(filepath.Join(p.Host.DataDir, host.WALDirName))
 	last := pgformat.QuoteCommandArg(b.lastArchivedFile())
-	p.Host.WALClient = `fetch() { case $2 in 0000000[23]*) test ! "$2" \> "$(cat ` + last + `)" &&` +
+	p.Host.WALClient = `fetch() { case $2 in 0000000[2-4]*) test ! "$2" \> "$(cat ` + last + `)" &&` +
 		` cp ` + wal + `/"$2" "$3" 2>/dev/null;; *) false;; esac; }; fetch`
 	_, err := p.Host.Run(p.Ctx(), host.Command{
 		Name: "pg_basebackup", Env: []string{"PGPASSWORD=" + p.Host.ReplicationPassword},
@@ -168,22 +168,24 @@ func TestRecoverySettingsComeFromWAL(t *testing.T) {
 	}
 }
 
-// TestRecoveryKeepsPreparedTransactionAroundFork restores to both sides of a promotion, within the WAL segment in which
-// a transaction was prepared.
+// TestRecoveryKeepsPreparedTransactionAroundFork restores to each side of two promotions, within the WAL segment in
+// which a transaction was prepared.
 func TestRecoveryKeepsPreparedTransactionAroundFork(t *testing.T) {
 	b := newBackedUp(t, func(p *pgtest.Node) { restartWith(p, "max_prepared_transactions = 3") })
 	b.SQL("BEGIN; CREATE TABLE public.t (); PREPARE TRANSACTION 'open'")
 	b.SQL("CREATE TABLE public.before ()")
-	before := b.now()
-	b.Stop(syscall.SIGQUIT) // A checkpoint would move the transaction from the WAL to pg_twophase.
-	b.Start()
-	b.Promote()
-	b.SQL("CREATE TABLE public.after ()")
-	after := b.now()
+	targets := []time.Time{b.now()}
+	for _, table := range []string{"between", "after"} {
+		b.Stop(syscall.SIGQUIT) // A checkpoint would move the transaction from the WAL to pg_twophase.
+		b.Start()
+		b.Promote()
+		b.SQL("CREATE TABLE public." + table + " ()")
+		targets = append(targets, b.now())
+	}
 	b.SQL("COMMIT PREPARED 'open'")
 
-	for _, target := range []time.Time{before, after} {
-		b.wantRestored(rebuild.RestoreSpec{TargetTime: target, Timeline: 3}, host.MaintenanceDB,
+	for _, target := range targets {
+		b.wantRestored(rebuild.RestoreSpec{TargetTime: target, Timeline: 4}, host.MaintenanceDB,
 			"SELECT gid FROM pg_prepared_xacts", "open")
 		files, err := os.ReadDir(filepath.Join(b.Host.DataDir+datadir.RestoreSuffix, host.WALDirName))
 		b.Must(err)
