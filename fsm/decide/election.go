@@ -110,8 +110,9 @@ const (
 // choose it. The hint warns of each live member that may have more. The result is zero if the election has only
 // just begun or an operation is running.
 func (f GroupFacts) manualFailoverHint() fsm.Reason {
-	isAwaited := func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) && MayHaveCommits(n.Report) }
-	starting := slices.ContainsFunc(f.Members, isAwaited)
+	isAwaited := func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) }
+	starting := slices.ContainsFunc(f.Members,
+		func(n fsm.Node) bool { return isAwaited(n) && MayHaveCommits(n.Report) })
 	if f.RecruitingFor < failoverHintAfter || starting && f.RecruitingFor < failoverHintAfterIfStarting ||
 		f.Group.Op != nil {
 		return fsm.Reason{}
@@ -133,14 +134,15 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 		hint = fsm.ReasonRecoverByHand
 	}
 	name := f.State.Name(best.Node)
-	command := hint.With(f.groupLabel(), name, name)
+	advice := hint.With(f.groupLabel(), name, name)
 	for _, n := range f.Members {
 		mayBeAhead := func(r Recruit) bool { return r.Node == n.ID && r.Node != best.Node && !best.hasWALOf(r) }
-		if isAwaited(n) || slices.ContainsFunc(f.Recruits, mayBeAhead) {
-			command = because("survivor_may_be_ahead", n.Name, name, command)
+		// A node without usable data gets a warning too, because it may have had commits that can be rescued.
+		if isAwaited(n) && n.Report.RuleClass != ClassFormerData || slices.ContainsFunc(f.Recruits, mayBeAhead) {
+			advice = because("survivor_may_be_ahead", n.Name, name, advice)
 		}
 	}
-	return command
+	return advice
 }
 
 // explainWinner says why a member won the election: it was the primary until its clean shutdown, it was the best

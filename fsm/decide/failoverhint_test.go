@@ -19,11 +19,14 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 	stalled := rec("b", 100)
 	stalled.Extent = fsm.WALExtent{Expected: 900, Unreplayed: 900}
 	noFailover := tag("b", func(t *fsm.Tags) { t.NoFailover = true })
-	formerData := func(v *GroupView) {
-		n := v.State.Nodes["b"]
-		n.Report.RuleClass = ClassFormerData
-		v.State.Nodes["b"] = n
+	reports := func(class fsm.RuleClass) func(*GroupView) {
+		return func(v *GroupView) {
+			n := v.State.Nodes["b"]
+			n.Report.RuleClass = class
+			v.State.Nodes["b"] = n
+		}
 	}
+	formerData, noData := reports(ClassFormerData), reports(ClassNoData)
 	ineligible := edit(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "c"} })
 	for _, tc := range []struct {
 		name      string
@@ -37,6 +40,7 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 		{"a member with an obstacle is ahead", edits{recruits(c, blocked)}, "n-b", false},
 		{"a member that may not hold the lease is ahead", edits{recruits(c, b), ineligible}, "n-c", true},
 		{"a live member has not answered", edits{recruits(c)}, "n-c", true},
+		{"a live member finds no data", edits{recruits(c), noData}, "n-c", true},
 		{"a live member has data from before an upgrade", edits{recruits(c), formerData}, "n-c", false},
 	} {
 		for flag, isRecovered := range map[string]bool{"--trust": true, "--accept-data-loss": false} {

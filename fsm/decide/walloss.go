@@ -53,7 +53,8 @@ func (f GroupFacts) checkQuorum(recruited []fsm.NodeID, hasShutdownCheckpoint bo
 }
 
 // MayHaveCommits reports whether a node may have commits of its group. That is assumed, even if its PostgreSQL is down,
-// unless the node reports that it has no data or only data from before a major upgrade.
+// unless the node reports that it has no data or only data from before a major upgrade. Damaged data counts: it cannot
+// serve as a primary, but an operator may still rescue commits from it.
 func MayHaveCommits(r fsm.Report) bool {
 	return r.RuleClass != ClassNoData && r.RuleClass != ClassFormerData
 }

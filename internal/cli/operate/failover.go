@@ -84,7 +84,7 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	}
 	if op.Trust {
 		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To)) +
-			st.State.Label(g.ID).Expand(" 'matriarch explain{ --group}' names the member with the most WAL.")
+			st.State.Label(g.ID).Expand(" 'matriarch explain{ --group}' suggests a candidate.")
 	}
 	if op.AcceptLoss {
 		text += " " + describeDataLoss(st.State, g, op.To)

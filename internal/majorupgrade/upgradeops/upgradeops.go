@@ -102,8 +102,9 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 		case n.ID == begin.Standby && (isSilent || n.Report.RuleClass != decide.ClassFormerData):
 			errs = append(errs, ops.Refusef("node %s is down, or has no data from before the upgrade", n.Name))
 		case !isSilent && decide.MayHaveCommits(n.Report):
-			errs = append(errs, ops.Refusef("node %s may have upgraded data: see 'matriarch explain'; only if that "+
-				"data is unusable, stop the node's agent and retry", n.Name))
+			errs = append(errs, ops.Refusef("node %s may have upgraded data: see '%s'; only if that data is "+
+				"unusable, stop the node's agent and retry", n.Name,
+				st.State.Label(n.Group).Expand("matriarch explain{ --group}")))
 		}
 	}
 	return errlist.Join(errs...)
