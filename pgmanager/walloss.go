@@ -31,7 +31,7 @@ type lossDetector struct {
 // directory is put back.
 func (d *lossDetector) trackCheckpoint(o Observation, checkpoint fsm.LSN) error {
 	l, err := d.state.Read()
-	if err != nil {
+	if err != nil || l.IsBroken() { // A rewound server catches up before its rewind is marked as finished.
 		return err
 	}
 	isOriginalRestored := false

@@ -114,6 +114,21 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	expectOlderCopy("caught up and restarted", false)
 }
 
+// TestRewindIsNoOlderCopy checks that the checkpoint may move backwards while a rewound server catches up.
+func TestRewindIsNoOlderCopy(t *testing.T) {
+	s := pgtest.Clone(t, pgtest.Primary(t), pgtest.Epoch(1))
+	for _, unfinished := range []*host.Unfinished{{Kind: "rewind"}, nil} {
+		s.Must(s.State.Update(func(l *host.LocalState) error {
+			l.Checkpoint, l.Unfinished = 1<<40, unfinished
+			return nil
+		}))
+		s.Observe()
+		if l, err := s.State.Read(); err != nil || l.IsOlderCopy != (unfinished == nil) {
+			t.Errorf("unfinished %+v: older copy %t, error %v", unfinished, l.IsOlderCopy, err)
+		}
+	}
+}
+
 // TestCopyOfCrashedServerIsFlagged checks that a copy of a data directory is trusted only if its server was shut down
 // cleanly.
 func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
