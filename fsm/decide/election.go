@@ -106,9 +106,9 @@ const (
 )
 
 // manualFailoverHint returns a hint with the CLI command by which an operator can force a stuck election among the
-// members that have answered. The command names the member with the most WAL, even if no automatic election would
-// choose it. The hint warns of each live member that may have more. The result is zero if the election has only
-// just begun or an operation is running.
+// members that have answered. Of those that may hold the lease, the command names the one with the most WAL of the
+// group's history, even if no automatic election would choose it. The hint warns of each live member that may have
+// more. The result is zero if the election has only just begun or an operation is running.
 func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	isAwaited := func(n fsm.Node) bool { return f.isAlive(n.ID) && !f.isRecruited(n.ID) }
 	starting := slices.ContainsFunc(f.Members,

@@ -111,8 +111,8 @@ func (w *archivedWAL) openFile(ctx context.Context, name string) (*os.File, erro
 // timeline. If a later timeline begins in the segment, PostgreSQL fetches only the later timeline's file. At the
 // promotion it nevertheless reads prepared transactions from the earlier one's (XlogReadTwoPhaseData in twophase.c).
 //
-// The link dangles until PostgreSQL has fetched the file. It must never be archived, so a caller that keeps the
-// directory must call the returned function after the server has stopped.
+// The link dangles until PostgreSQL has fetched the file. It must never be archived, so the caller must call the
+// returned function after the server has stopped.
 func (w *archivedWAL) linkLastSegment(end fsm.LSN) (unlink func() error, err error) {
 	start, timeline := (end-1)/fsm.LSN(w.size)*fsm.LSN(w.size), w.history.TimelineAt(end)
 	if w.opened[start] <= timeline {
@@ -120,7 +120,7 @@ func (w *archivedWAL) linkLastSegment(end fsm.LSN) (unlink func() error, err err
 	}
 	h, dir := w.host, filepath.Join(w.dir, host.WALDirName)
 	link := filepath.Join(dir, pgformat.SegmentName(timeline, start, w.size))
-	unlink = func() error { // The final slash lets SyncDir follow pg_wal if that is a symbolic link.
+	unlink = func() error { // The final slash keeps SyncDir from blocking on a FIFO in place of pg_wal.
 		return errors.Join(h.RemoveFile(link), h.Account.Do(func() error { return durable.SyncDir(dir + "/") }))
 	}
 	if err := unlink(); err != nil { // The backup may contain the segment's beginning under this name.
