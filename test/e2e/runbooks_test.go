@@ -133,8 +133,8 @@ func TestRunbooks(t *testing.T) {
 		c.Eventually("the alert is resolved", func() error { p = c.WaitPrimary(0); return checkAbove(left(), 2) })
 	})
 
+	// Nothing may follow this subtest, because its cleanup powers off a node that may have become the primary.
 	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { followSlowDiskRunbook(t, c, o) })
-	waitSameTimeline(t, c)
 }
 
 // followSlowDiskRunbook moves the Raft log to a separate disk, as the runbook recommends, and repeatedly freezes that
@@ -188,6 +188,7 @@ func followSlowDiskRunbook(t *testing.T, c *cluster.Cluster, o *operator) {
 		left, _ := readMetric(t, c.WaitPrimary(0), "matriarch_lease_remaining_seconds")
 		return checkAbove(left, 5)
 	})
+	waitSameTimeline(t, c)
 }
 
 func checkRaftLeader(t *testing.T, n *cluster.Node) error {
