@@ -228,7 +228,12 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	p := l.WaitPrimary(0)
 	epoch := l.GroupState(0).Epoch
 	runWithRetry(l.Cluster, p, "slots", "add", "feed", "--type=logical", "--database", "app", "--plugin", "pgoutput")
-	waitNumber(l.Cluster, p, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'", 1)
+	for _, n := range l.Nodes {
+		if n == p || l.old.Version.Major() < 17 { // Before version 17, each standby restarts to install the slot.
+			waitNumber(l.Cluster, n, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'", 1)
+		}
+	}
+	l.WaitHealthy()
 	p.Exec("app", "CREATE TABLE handlers (f regproc)", "CREATE ROLE ancient",
 		"CREATE DATABASE shut ALLOW_CONNECTIONS false",
 		"INSERT INTO pg_db_role_setting VALUES (0, 'ancient'::regrole, '{removed_parameter=on}')",
