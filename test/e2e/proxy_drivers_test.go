@@ -49,7 +49,8 @@ func TestDriversKeepSessionsWithCitus(t *testing.T) {
 
 // buildJavaCommand returns the command line that runs a Java source file with the JDBC driver. The JVM gets its own
 // session, because many kernels divide the CPU time between sessions ("autogroup" in sched(7)). In the session of all
-// other test clients, it can starve until the proxy's time limit for a login expires.
+// other test clients, it can starve until the proxy's time limit for a login expires. Callers must not set Setpgid:
+// setsid would then fork, and the JVM would survive the kill of the command.
 func buildJavaCommand(args ...string) []string {
 	return append([]string{
 		"setsid", "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/usr/share/java/postgresql.jar",

@@ -132,6 +132,7 @@ func TestRunbooks(t *testing.T) {
 		p = c.WaitPrimary(0)
 		c.Eventually("the alert is resolved", func() error { p = c.WaitPrimary(0); return checkAbove(left(), 2) })
 	})
+	waitSameTimeline(t, c)
 
 	// Nothing may follow this subtest, because its cleanup powers off a node that may have become the primary.
 	followRunbook(c, "slow-disk", func(t *testing.T, o *operator) { followSlowDiskRunbook(t, c, o) })
