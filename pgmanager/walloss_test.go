@@ -114,16 +114,20 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	expectOlderCopy("caught up and restarted", false)
 }
 
-// TestRewindIsNoOlderCopy checks that the checkpoint may move backwards while a rewound server catches up.
+// TestRewindIsNoOlderCopy checks that the checkpoint may move backwards only while a rewound server catches up.
 func TestRewindIsNoOlderCopy(t *testing.T) {
 	s := pgtest.Clone(t, pgtest.Primary(t), pgtest.Epoch(1))
-	for _, unfinished := range []*host.Unfinished{{Kind: "rewind"}, nil} {
+	rewind := &host.Unfinished{Kind: "rewind"}
+	for _, unfinished := range []*host.Unfinished{rewind, {Kind: "clone", OldDataIntact: true}, nil} {
 		s.Must(s.State.Update(func(l *host.LocalState) error {
 			l.Checkpoint, l.Unfinished = 1<<40, unfinished
+			l.IsOlderCopy, l.OlderCopyID = false, ""
 			return nil
 		}))
-		s.Observe()
-		if l, err := s.State.Read(); err != nil || l.IsOlderCopy != (unfinished == nil) {
+		if o := s.Observe(); !o.Reachable {
+			t.Fatalf("the server did not answer: %+v", o)
+		}
+		if l, err := s.State.Read(); err != nil || l.IsOlderCopy != (unfinished != rewind) {
 			t.Errorf("unfinished %+v: older copy %t, error %v", unfinished, l.IsOlderCopy, err)
 		}
 	}
