@@ -1,6 +1,6 @@
 # Matriarch configuration file for this node. See docs/reference/configuration.md for all settings.
 node:
-  id: 379850a0-cc08-4a41-9e9a-8564045a41fc
+  id: 2eeb3ffd-8f32-4a4b-982f-4b1ee5ff1eea
   name: db1
   group: 0
   zone: zone-1
