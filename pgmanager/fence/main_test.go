@@ -225,7 +225,10 @@ func (r *rig) renewLeaseDuring(e Epoch, d time.Duration, f func()) Deadline {
 
 // lateness returns how long after the deadline the server exited. It uses the exit time that the sentinel recorded,
 // because the event may reach this process late.
-func lateness(dl Deadline, x *Exit) time.Duration { return -dl.Left(Clock().Add(-time.Since(x.At))) }
+func lateness(dl Deadline, x *Exit) time.Duration {
+	ago := time.Since(x.At) // This clock is read first, so that a pause before the other cannot make the exit early.
+	return -dl.Left(Clock().Add(-ago))
+}
 
 // expectNoProcesses fails the test if any PostgreSQL process is left.
 func (r *rig) expectNoProcesses() {
