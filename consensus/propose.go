@@ -144,7 +144,7 @@ func checkProposal(data []byte, clusterProtocol int) error {
 // from the time of this one attempt. After any error, the caller must treat the lease as not renewed. Keepalive stops
 // waiting when a new leader is elected.
 func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
-	if t := n.term.Load(); t != nil {
+	if t := n.term.Load(); t != nil && !n.isLogStalled() {
 		return t.keepalive(ctx, k)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -211,7 +211,7 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 	if id == "" || id == n.cfg.ID {
 		nodes := n.State().Nodes
 		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].IsArbiter() })
-		if len(peers) == 0 || id != "" {
+		if len(peers) == 0 || id != "" && !n.isLogStalled() {
 			return resp, errNotLeading // This node is alone, or was elected and has not yet passed the Barrier.
 		}
 		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode
@@ -223,6 +223,9 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 	}
 	return resp, err
 }
+
+// isLogStalled reports whether a write to the Raft log hangs. A leader is then replaced, but cannot learn of that.
+func (n *Node) isLogStalled() bool { return n.store.writes.exceeds(n.cfg.Timing.LogWrite) }
 
 // leader returns the leader that Raft knows, or "".
 func (n *Node) leader() fsm.NodeID {

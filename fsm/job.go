@@ -12,6 +12,7 @@ const (
 	JobArchiveStatus  Job = "archive_status"  // marks the WAL files that the primary has archived
 	JobCertificates   Job = "certificates"    // renews and loads certificates
 	JobForecast       Job = "forecast"        // measures the age of transaction IDs and the limits of slots
+	JobProxy          Job = "proxy"           // finds a usable server for each port of the proxy
 	JobRaftSnapshot   Job = "raft_snapshot"   // writes Raft snapshots
 	JobRaftWatermark  Job = "raft_watermark"  // records the applied Raft index
 	JobSlots          Job = "slots"           // creates, advances and drops permanent replication slots
@@ -20,6 +21,6 @@ const (
 
 // Jobs lists all jobs.
 var Jobs = []Job{
-	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobRaftSnapshot,
-	JobRaftWatermark, JobSlots, JobSpool,
+	JobAccess, JobArchiveBacklog, JobArchiveCheck, JobArchiveStatus, JobCertificates, JobForecast, JobProxy,
+	JobRaftSnapshot, JobRaftWatermark, JobSlots, JobSpool,
 }

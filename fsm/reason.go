@@ -90,6 +90,7 @@ const (
 	ReasonNotMember      ReasonCode = "not_member"
 	ReasonStandbyMissing ReasonCode = "standby_missing" // duration
 	ReasonStandbyLags    ReasonCode = "standby_lags"    // bytes, maximum_lag_on_syncnode
+	ReasonStandbyBehind  ReasonCode = "standby_behind"  // duration
 	ReasonNoSyncTag      ReasonCode = "no_sync_tag"
 	ReasonCascades       ReasonCode = "cascades" // upstream
 	ReasonDelayed        ReasonCode = "delayed"

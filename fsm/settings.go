@@ -27,6 +27,9 @@ type Settings struct {
 	DefaultMode      Mode          `json:"default_mode"`
 	MaximumClockSkew time.Duration `json:"maximum_clock_skew"`
 
+	// CustomSilence is the setting tolerated_silence, or 0 for its default. Read it with ToleratedSilence.
+	CustomSilence time.Duration `json:"tolerated_silence,omitempty" since:"2"`
+
 	FailoverZone  string `json:"failover_zone_preference"`
 	SyncZone      string `json:"synchronous_zone_preference"`
 	CheckTimeline bool   `json:"check_timeline"`
@@ -51,6 +54,25 @@ type Settings struct {
 	ClosedByDefault bool         `json:"closed_by_default"`
 
 	Backups Backups `json:"backups"`
+}
+
+const defaultSilence = 2 * time.Second
+
+// ToleratedSilence returns for how long a host may be unreachable without losing its role or its sessions.
+func (s Settings) ToleratedSilence() time.Duration { return cmp.Or(s.CustomSilence, defaultSilence) }
+
+// silenceValue stores the default of tolerated_silence as zero, which is also what a cluster of protocol 1 has.
+func silenceValue(s *Settings) settingValue {
+	return settingValue{
+		Get: func() string { return FormatDuration(s.ToleratedSilence()) },
+		set: func(text string) error {
+			err := durationValue(&s.CustomSilence, 500*time.Millisecond, 10*time.Second).set(text)
+			if s.CustomSilence == defaultSilence {
+				s.CustomSilence = 0
+			}
+			return err
+		},
+	}
 }
 
 // clusterName matches a valid value of Settings.Name. A callback must not take the name for an option or a path.
@@ -128,7 +150,11 @@ func ClusterSettings(s *Settings) SettingTable {
 			"a Raft voter that is unreachable for this long is replaced by another node",
 		},
 		{
-			"degrade_after", "2s", durationValue(&s.DegradeAfter, 500*time.Millisecond, time.Hour),
+			"tolerated_silence", "2s", silenceValue(s),
+			"a host that does not answer for up to this long keeps its role and its sessions",
+		},
+		{
+			"degrade_after", "1s", durationValue(&s.DegradeAfter, 500*time.Millisecond, time.Hour),
 			"commits stop waiting for a synchronous standby that is disconnected for this long",
 		},
 		{

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype/zeronull"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
@@ -67,6 +68,8 @@ type Observation struct {
 	// OldestPrepared is when the oldest prepared transaction, other than Citus' own, was prepared. It is nil if there
 	// is no such transaction.
 	OldestPrepared *time.Time
+	// OldestWaitingCommit is the start of the oldest transaction that waits for a standby, or zero.
+	OldestWaitingCommit time.Time
 
 	SystemID        string
 	Version         pgformat.Version
@@ -98,6 +101,7 @@ type Sender struct {
 	State     string    `json:"state"`
 	SyncState string    `json:"sync"`
 	FlushLSN  fsm.LSN   `json:"flush"`
+	ReplayLSN fsm.LSN   `json:"replay"`
 	ReplyTime time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
 	SlotName  string    `json:"slot"`
 }
@@ -234,7 +238,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles)
+		(*zeronull.Timestamptz)(&o.OldestWaitingCommit), &r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles)
 	if err != nil {
 		return o, err
 	}

@@ -29,6 +29,7 @@ SELECT
   (SELECT json_agg(json_build_object('pid', p.pid, 'app', p.application_name,
      'state', p.state, 'sync', p.sync_state,
      'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0),
+     'replay', coalesce((p.replay_lsn - '0/0'::pg_lsn)::int8, 0),
      'reply', p.reply_time,
      'slot', coalesce((SELECT l.slot_name FROM pg_replication_slots l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)
@@ -43,6 +44,7 @@ SELECT
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
    FROM pg_replication_slots l),
   (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
+  (SELECT min(xact_start) FROM pg_stat_activity WHERE wait_event = 'SyncRep'),
   pg_conf_load_time(),
   -- Only a superuser can write this row. The other rows can be made huge by database owners and ordinary roles.
   (SELECT x FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x

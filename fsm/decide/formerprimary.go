@@ -9,7 +9,8 @@ func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 		return nil
 	}
 	for _, n := range s.Nodes {
-		if n.Report.Role != fsm.RolePrimary || n.Group == s.Nodes[self].Group {
+		isHung := n.Report.Role == "" && n.Report.IsUnhealthy() // A server that does not answer reports no role.
+		if n.Report.Role != fsm.RolePrimary && !isHung || n.Group == s.Nodes[self].Group {
 			continue
 		}
 		if g := s.Groups[n.Group]; g.HasHolder() && g.Lease.Holder != n.ID && !g.Op.BlocksClients() {

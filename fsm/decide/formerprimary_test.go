@@ -30,3 +30,13 @@ func TestReplacedPrimaries(t *testing.T) {
 		}
 	}
 }
+
+func TestHungServerCountsAsReplacedPrimary(t *testing.T) {
+	s := newState()
+	s.Nodes["x"] = fsm.Node{ID: "x", Group: 1, Report: fsm.Report{Conditions: fsm.Conditions{fsm.FaultStopped.With()}}}
+	s.Nodes["y"] = fsm.Node{ID: "y", Group: 1}
+	s.Groups[1] = fsm.Group{ID: 1, Lease: fsm.Lease{Holder: "y"}}
+	if got := ReplacedPrimaries(s, "a"); len(got) != 1 {
+		t.Errorf("got %v, want the hung server", got)
+	}
+}

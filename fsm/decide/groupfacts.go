@@ -37,6 +37,7 @@ type GroupView struct {
 	Work          Work
 	Probes        map[fsm.NodeID]Probe // Probes has each standby's recent probe of the lease holder.
 	Probing       bool                 // Probes are running, or too recent to be repeated.
+	SinceReached  time.Duration        // SinceReached is the time since the holder's port answered a probe, or 0.
 
 	// SinceUnhealthyFailover is the time since an unhealthy primary was last replaced, or 0.
 	SinceUnhealthyFailover time.Duration

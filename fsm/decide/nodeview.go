@@ -119,10 +119,12 @@ type Postgres struct {
 // Sender describes a member's walsender, as the primary's pg_stat_replication shows it. Only a standby that connects
 // with its application_name for the current epoch counts.
 type Sender struct {
-	Node       fsm.NodeID
-	Streaming  bool
-	Lag        int64         // Lag is the number of bytes that the standby has not flushed yet.
-	MissingFor time.Duration // MissingFor is the time since the standby was last seen streaming.
+	Node          fsm.NodeID
+	Streaming     bool
+	Lag           int64         // Lag is the number of bytes that the standby has not flushed yet.
+	MissingFor    time.Duration // MissingFor is the time since a disconnected standby last streamed and had all WAL.
+	BehindFor     time.Duration // BehindFor is how long a streaming standby has left some WAL unacknowledged.
+	Flush, Replay fsm.LSN       // Flush and Replay are the positions in the standby's last reply, or 0.
 	// UsesPatroniName means that the standby streams under its name in Group.InheritedSync, so it is not missing.
 	UsesPatroniName bool `json:",omitempty"`
 }

@@ -188,15 +188,20 @@ var clusterExamples = []struct {
 	},
 	{
 		"silent, but its standbys see it",
-		"C135", election(held, silent(2*time.Second), probes(true, false)), "ProbeHolder",
+		"C135", election(held, silent(4*time.Second), probes(true, false)), "ProbeHolder",
 	},
 	{
-		"dead", "C130", election(held, silent(time.Second), probes(true, true)),
-		"RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 1s, and its standbys cannot reach it " +
+		"dead", "C130", election(held, silent(4*time.Second), probes(true, true)),
+		"RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 4s, and its standbys cannot reach it " +
 			"(n-b: could not connect to the primary's port: no answer; " +
 			"n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}",
 	},
 	{"port closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
+	{"paused for 2 s", "C135", election(held, silent(3*time.Second), probes(true, true)), "ProbeHolder"},
+	{"paused while its agent is down", "C135", election(held, silent(9*time.Second), probes(true, true),
+		func(v *GroupView) { v.SinceReached = 3 * time.Second }), "ProbeHolder"},
+	{"paused for a longer tolerated_silence", "C135", election(held, silent(9*time.Second), probes(true, true),
+		func(v *GroupView) { v.State.Cluster.Settings.CustomSilence = 8 * time.Second }), "ProbeHolder"},
 	{"port only slow", "C135", election(held, silent(ProbeAfter), probes(true, true)), "ProbeHolder"},
 	{
 		"port closed, one standby has not answered",
@@ -210,40 +215,40 @@ var clusterExamples = []struct {
 	{
 		"dead, one standby is unreachable",
 		"C220",
-		election(held, silent(3*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }),
+		election(held, silent(4*time.Second), probes(true), func(v *GroupView) { v.SinceKeepalive["c"] = time.Minute }),
 		"",
 	},
 	{
 		"dead, but early failover is off",
 		"C220",
-		election(held, silent(3*time.Second), probes(true, true),
+		election(held, silent(4*time.Second), probes(true, true),
 			edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
 		"",
 	},
 	{
 		"dead, but automatic failover is off",
 		"C220",
-		election(held, silent(3*time.Second), probes(true, true),
+		election(held, silent(4*time.Second), probes(true, true),
 			edit(func(g *fsm.Group) { g.AutoFailoverOff = true })),
 		"",
 	},
 	{
 		"dead, but commits did not wait",
 		"C220",
-		election(held, silent(3*time.Second), probes(true, true),
+		election(held, silent(4*time.Second), probes(true, true),
 			edit(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })),
 		"",
 	},
 	{
 		"dead, but one synchronous set requires no standby",
 		"C220",
-		election(held, silent(3*time.Second), probes(true, true),
+		election(held, silent(4*time.Second), probes(true, true),
 			edit(func(g *fsm.Group) { g.Sync.Sets = append(g.Sync.Sets, fsm.SyncSet{}) })),
 		"",
 	},
 	{
 		"unreachable, but the group has just failed over early",
-		"C135", election(held, silent(3*time.Second), probes(true, true), failedOverEarly), "ProbeHolder",
+		"C135", election(held, silent(4*time.Second), probes(true, true), failedOverEarly), "ProbeHolder",
 	},
 	{
 		"port closed, and the group has just failed over early",
@@ -251,11 +256,11 @@ var clusterExamples = []struct {
 	},
 	{
 		"a timeout, but the other standby may acknowledge commits",
-		"C135", election(held, silent(3*time.Second), probes(true)), "ProbeHolder",
+		"C135", election(held, silent(4*time.Second), probes(true)), "ProbeHolder",
 	},
 	{
 		"a timeout on a standby that every commit needs",
-		"C130", election(held, silent(3*time.Second), probes(true), syncSet(2, "b", "c")), "RevokeLease",
+		"C130", election(held, silent(4*time.Second), probes(true), syncSet(2, "b", "c")), "RevokeLease",
 	},
 	{
 		"all nodes start, and the primary's host is late",
@@ -272,7 +277,7 @@ var clusterExamples = []struct {
 	},
 	{
 		"dead, after a recent ordinary failover",
-		"C130", election(held, silent(3*time.Second), probes(true, true), sinceFailover(5*time.Second)), "RevokeLease",
+		"C130", election(held, silent(4*time.Second), probes(true, true), sinceFailover(5*time.Second)), "RevokeLease",
 	},
 	{
 		"the primary was the Raft leader, and its failure caused the Raft election",

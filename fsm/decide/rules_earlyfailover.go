@@ -20,8 +20,11 @@ const (
 	// ProbeAfter is how long a lease holder's keepalives must be missing before its standbys probe its PostgreSQL.
 	ProbeAfter = 600 * time.Millisecond
 	// RevokeAfter is how long a lease holder's keepalives must be missing before its lease is revoked, provided that
-	// the standbys' probes also find it dead.
+	// the standbys' probes find its port closed.
 	RevokeAfter = time.Second
+	// silenceMargin is added to the setting tolerated_silence. The last keepalive can precede a pause by 500 ms, and
+	// the probes need up to 500 ms to notice that the pause has ended.
+	silenceMargin = 1100 * time.Millisecond
 	// ProbeMaxAge is how long the result of a standby's probe of the lease holder stays valid.
 	ProbeMaxAge = time.Second
 )
@@ -34,7 +37,7 @@ var earlyRules = []ClusterRule{
 		"C130", "primary is down",
 		"it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election starts early",
 		func(f GroupFacts) bool {
-			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= f.requiredSilence() &&
+			return f.earlyFailoverObstacle().IsZero() && f.isSilentForTooLong() &&
 				f.probesJustifyFailover() && !f.awaitsBootingHolder()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
@@ -67,14 +70,21 @@ func (f GroupFacts) knownHolderSilence() time.Duration {
 	return max(f.LeadingFor, f.HolderSilence)
 }
 
-// requiredSilence returns how long the primary's keepalives must be missing before the group fails over without waiting
-// for the lease to expire. The time is shorter if every standby finds the primary's port closed, because the server is
-// then down and not merely slow. The shorter time does not apply if the primary is expected to restart.
-func (f GroupFacts) requiredSilence() time.Duration {
-	if !f.isPortClosed() || f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.liveStandbys()) {
-		return RevokeAfter
+// isSilentForTooLong reports whether the group has waited long enough for a sign of life from its primary. A host that
+// does not answer may only be paused, and gets the time in tolerated_silence. A closed port shows that the server is
+// down, so the wait is short. It is shortest if every standby agrees, and the primary is not expected to restart.
+func (f GroupFacts) isSilentForTooLong() bool {
+	silence := f.knownHolderSilence()
+	switch {
+	case !f.isPortClosed():
+		if f.SinceReached > 0 { // PostgreSQL may have answered for a long time without its agent.
+			silence = min(silence, f.SinceReached)
+		}
+		return silence >= f.State.Cluster.Settings.ToleratedSilence()+silenceMargin
+	case f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.liveStandbys()):
+		return silence >= RevokeAfter
 	}
-	return ProbeAfter
+	return silence >= ProbeAfter
 }
 
 // isPortClosed reports whether the lease holder's host has refused the connection of every probe.

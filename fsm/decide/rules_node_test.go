@@ -663,7 +663,24 @@ var nodeExamples = []nodeExample{
 	},
 	{
 		"a standby is missing briefly",
-		"R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: time.Second} }), nil,
+		"R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: time.Second / 2} }), nil,
+	},
+	{"a standby lags briefly", "R250", primary(func(v *View) { v.PG.Senders[1].BehindFor = 4 * time.Second }), nil},
+	{
+		"a standby stays behind", "R215", primary(func(v *View) { v.PG.Senders[1].BehindFor = 5 * time.Second }),
+		ProposeSync{
+			Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"),
+			Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyBehind.With(5*time.Second)),
+		},
+	},
+	{
+		"a standby that is behind does not return", "R250",
+		primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "b")} }),
+			func(v *View) { v.Conf.Sync, v.PG.Senders[1].BehindFor = fsm.NewSyncSet(1, "b"), 2*time.Second }), nil,
+	},
+	{
+		"all standbys of a strict group stay behind", "R250", primary(group(func(g *fsm.Group) { g.Strict = true }),
+			func(v *View) { v.PG.Senders[0].BehindFor, v.PG.Senders[1].BehindFor = time.Hour, time.Hour }), nil,
 	},
 	{
 		"the last standby is missing", "R215",

@@ -11,9 +11,19 @@ const (
 	// AttachTimeout is how long a new primary waits for a missing synchronous standby after a switchover or restart.
 	// The standby is then removed from the synchronous standby set.
 	AttachTimeout = time.Second
+	// minFollowTimeout is the least time that a standby gets to connect after a failover or a takeover.
+	minFollowTimeout = 2 * time.Second
+	// maxJoinDelay is the longest that a standby may leave WAL unacknowledged, and still join the set.
+	maxJoinDelay = time.Second
 	// maxSyncLag is the most replication lag, in bytes, with which a standby may join the synchronous standby set.
 	maxSyncLag = 16 << 20
 )
+
+// MaxSyncDelay returns for how long a connected standby may leave WAL unacknowledged before it stops being synchronous.
+// Such a standby is hung or slow, so it gets as much time as a hung primary.
+func MaxSyncDelay(s fsm.Settings) time.Duration {
+	return max(s.UnhealthyAfter, s.DegradeAfter, s.ToleratedSilence()+silenceMargin)
+}
 
 // InitialSyncSet returns the first synchronous standby set of a new primary. The set normally consists of the
 // followers, which are the standbys that can stream from the new primary immediately. If strict synchronous mode needs
@@ -77,7 +87,8 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	}
 	for _, s := range f.PG.Senders {
 		n, member := f.State.Nodes[s.Node]
-		if member && s.Streaming && !target.Has(s.Node) && f.exclusionReason(n).IsZero() && s.Lag <= f.maxJoinLag() {
+		keepsUp := s.Streaming && s.Lag <= f.maxJoinLag() && (waits || s.BehindFor < maxJoinDelay)
+		if member && keepsUp && !target.Has(s.Node) && f.exclusionReason(n).IsZero() {
 			return f.syncSetOf(append([]fsm.NodeID{s.Node}, target.S...)),
 				fsm.ReasonSyncJoin.With(n.Name, s.Lag), true
 		}
@@ -142,6 +153,8 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	timeout := f.Settings.DegradeAfter
 	if f.Group.Op.BlocksClients() || f.Group.IsOpen() && !f.Group.IsSyncEstablished() {
 		timeout = min(timeout, AttachTimeout) // Clients are waiting for this standby.
+	} else if !f.Group.IsOpen() {
+		timeout = max(timeout, minFollowTimeout)
 	}
 	n, member := f.State.Nodes[id]
 	i := slices.IndexFunc(f.PG.Senders, func(s Sender) bool { return s.Node == id })
@@ -156,6 +169,8 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	switch s := f.PG.Senders[i]; {
 	case !s.Streaming && s.MissingFor >= timeout:
 		return fsm.ReasonStandbyMissing.With(s.MissingFor.Round(100 * time.Millisecond))
+	case s.BehindFor >= MaxSyncDelay(f.Settings):
+		return fsm.ReasonStandbyBehind.With(s.BehindFor.Round(100 * time.Millisecond))
 	case s.Streaming && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
 		return fsm.ReasonStandbyLags.With(s.Lag, f.Group.SyncLag)
 	}

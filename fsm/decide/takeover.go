@@ -13,7 +13,7 @@ func (f Facts) replaceInheritedSync() (fsm.SyncSet, fsm.Reason, bool) {
 		switch {
 		case s.Streaming && f.exclusionReason(f.State.Nodes[s.Node]).IsZero():
 			adopted = append(adopted, s.Node)
-		case !s.Streaming && hasFormerName && s.MissingFor < f.Settings.DegradeAfter:
+		case !s.Streaming && hasFormerName && s.MissingFor < max(f.Settings.DegradeAfter, minFollowTimeout):
 			awaited++
 		}
 	}

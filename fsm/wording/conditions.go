@@ -249,6 +249,7 @@ var jobPhrases = map[fsm.Job]string{
 	fsm.JobForecast:       "measuring the age of transaction IDs",
 	fsm.JobRaftSnapshot:   "writing a Raft snapshot",
 	fsm.JobRaftWatermark:  "recording the applied Raft index",
+	fsm.JobProxy:          "forwarding clients through the proxy",
 	fsm.JobSlots:          "updating the replication slots",
 	fsm.JobSpool:          "fetching WAL from the archive",
 }

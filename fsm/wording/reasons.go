@@ -81,6 +81,7 @@ var reasonFormats = map[fsm.ReasonCode]string{
 	fsm.ReasonNotMember:      "it is not a member",
 	fsm.ReasonStandbyMissing: "it has not been streaming for %s",
 	fsm.ReasonStandbyLags:    "it is %s bytes behind, which exceeds maximum_lag_on_syncnode (%s)",
+	fsm.ReasonStandbyBehind:  "it has not flushed (or, for remote_apply, replayed) WAL that was written %s ago",
 	fsm.ReasonNoSyncTag:      "it is shutting down, tagged nosync, or at the standby site",
 	fsm.ReasonCascades:       "it is configured to stream from %s (replicatefrom)",
 	fsm.ReasonDelayed:        "it is a delayed standby, and enough other standbys acknowledge commits",

@@ -15,7 +15,7 @@ import (
 const (
 	// idleInterval is the time between two iterations of the agent's main loop when no event arrives.
 	idleInterval = time.Second
-	// busyInterval replaces idleInterval on a primary that writes WAL, does not answer, or misses a standby. Commits
+	// busyInterval replaces idleInterval on a primary that writes WAL, does not answer, or awaits a standby. Commits
 	// may then depend on the agent to repair the synchronous set.
 	busyInterval = 500 * time.Millisecond
 	// maxIdleWAL is the number of bytes of WAL that the health probes alone write between two iterations.
@@ -85,8 +85,8 @@ func (a *Agent) loop(ctx context.Context) error {
 // server's WAL position in the previous iteration.
 func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration {
 	interval := idleInterval
-	isStandbyMissing := slices.ContainsFunc(v.PG.Senders, func(s decide.Sender) bool { return !s.Streaming })
-	if v.Sentinel.Primary && (v.PG.LSN > lastLSN+maxIdleWAL || !v.PG.Reachable || isStandbyMissing) {
+	awaitsStandby := slices.ContainsFunc(v.PG.Senders, func(s decide.Sender) bool { return !s.Streaming || s.Lag > 0 })
+	if v.Sentinel.Primary && (v.PG.LSN > lastLSN+maxIdleWAL || !v.PG.Reachable || awaitsStandby) {
 		interval = busyInterval
 	}
 	wait := cmp.Or(plan.Interval, poll.UntilMultiple(interval))

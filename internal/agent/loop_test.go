@@ -128,21 +128,3 @@ func TestBusyPrimaryIsObservedMoreOften(t *testing.T) {
 		}
 	})
 }
-
-// TestStandbyIsNotMissingForALongPauseBetweenObservations checks that the pause between two observations of an idle
-// primary does not count in full as the absence of a standby.
-func TestStandbyIsNotMissingForALongPauseBetweenObservations(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var tracker senderTracker
-		observe := func(isStreaming bool) time.Duration {
-			time.Sleep(idleInterval)
-			v := decide.View{Sentinel: decide.Sentinel{Primary: true}}
-			v.PG.Senders = []decide.Sender{{Node: "b", Streaming: isStreaming}}
-			return tracker.update(v, fsm.Group{})[0].MissingFor
-		}
-		got := []time.Duration{observe(true), observe(false), observe(false)}
-		if want := []time.Duration{0, busyInterval, busyInterval + idleInterval}; !slices.Equal(got, want) {
-			t.Errorf("the standby is missing for %v, want %v", got, want)
-		}
-	})
-}

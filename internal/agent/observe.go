@@ -1,9 +1,7 @@
 package agent
 
 import (
-	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -12,7 +10,7 @@ import (
 
 // Observation is the result of one query of PostgreSQL's state.
 type Observation struct {
-	PG         decide.Postgres // The field Missing of each walsender is not set yet.
+	PG         decide.Postgres // The durations of each walsender are not set yet.
 	Conf       decide.Conf     // the effective configuration
 	Version    int
 	Conditions fsm.Conditions
@@ -26,6 +24,8 @@ type Observation struct {
 
 	// ConsumerPIDs lists a primary's walsenders that serve no member, such as those of logical replication.
 	ConsumerPIDs []int
+	// OldestWaitingCommit is the start of the oldest transaction that waits for a standby, or zero.
+	OldestWaitingCommit time.Time
 
 	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 	Archived   fsm.Archived    // how much of a primary's WAL is archived
@@ -54,46 +54,6 @@ type WALEnd struct {
 	LSN           fsm.LSN // the end of the last complete record
 	Extent        fsm.WALExtent
 	ReplayBlocker string // what blocks replay, for display; empty if nothing does
-}
-
-// senderTracker measures for how long each standby has not streamed from this primary.
-type senderTracker struct {
-	primarySince time.Time
-	lastStreamed map[fsm.NodeID]time.Time
-	updatedAt    time.Time
-}
-
-// update returns the observed walsenders, each with the time since its standby last streamed. It adds an entry for
-// every synchronous standby without a walsender. It returns nil unless the server is a primary.
-func (t *senderTracker) update(v decide.View, g fsm.Group) []decide.Sender {
-	isUnmanagedPrimary := v.Local.Unmanaged && v.PG.Reachable && !v.PG.InRecovery
-	if !v.Sentinel.Primary && !isUnmanagedPrimary {
-		*t = senderTracker{}
-		return nil
-	}
-	now := time.Now()
-	if t.primarySince.IsZero() {
-		*t = senderTracker{primarySince: now, lastStreamed: map[fsm.NodeID]time.Time{}}
-	}
-	senders := slices.Clone(v.PG.Senders)
-	for _, id := range g.Sync.Target().S {
-		if !slices.ContainsFunc(senders, func(s decide.Sender) bool { return s.Node == id }) {
-			senders = append(senders, decide.Sender{Node: id})
-		}
-	}
-	for i, s := range senders {
-		last, hasStreamed := t.lastStreamed[s.Node]
-		wasStreaming := hasStreamed && last.Equal(t.updatedAt)
-		if s.Streaming || s.UsesPatroniName {
-			t.lastStreamed[s.Node] = now
-		} else if wasStreaming && now.Sub(last) > busyInterval {
-			// The standby left at an unknown time since the last observation. It must not be evicted too early.
-			t.lastStreamed[s.Node] = now.Add(-busyInterval)
-		}
-		senders[i].MissingFor = now.Sub(cmp.Or(t.lastStreamed[s.Node], t.primarySince))
-	}
-	t.updatedAt = now
-	return senders
 }
 
 // observe gathers all facts that the agent needs to choose its next action.
@@ -125,7 +85,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v.Shutdown = a.starter.shutdownBefore(v.Sentinel.Postmaster)
 	v.PG, v.Conf = a.observed.PG, a.observed.Conf
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
-	v.PG.Senders = a.senders.update(v, g)
+	v.PG.Senders = a.senders.update(v, g, a.observed)
 
 	epoch := g.Lease.Epoch
 	if v.Sentinel.Primary {
@@ -160,3 +120,7 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 		a.starter.onServerReachable()
 	}
 }
+
+// Fault returns the condition that makes the local server unhealthy, or the zero Condition. Unlike a Snapshot, it is
+// current while the agent's main loop hangs on a disk.
+func (a *Agent) Fault() fsm.Condition { return a.health.Fault() }

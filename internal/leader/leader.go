@@ -240,6 +240,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		}
 		v.Probes, v.Probing = t.freshProbes(g)
 		v.Probing = v.Probing || room <= 0
+		v.SinceReached = timeSince(t.lastSignsOfLife(g).probe)
 		fillElapsedTimes(s, g, &v)
 		p := decide.Cluster(v)
 		if _, ok := p.Action.(decide.ProbeHolder); ok {

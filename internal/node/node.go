@@ -32,6 +32,7 @@ import (
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/leader"
 	"matriarch/internal/leader/probe"
+	"matriarch/internal/losthost"
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
@@ -84,6 +85,7 @@ type node struct {
 	agent        *agent.Agent
 	leader       *leader.Leader
 	admin        *handlers.DatabaseNode
+	hosts        *losthost.Watcher
 	disconnector *citusjob.Disconnector
 	versions     *citusjob.Monitor
 	citus        *citus.Pool    // also nil without Citus
@@ -163,6 +165,10 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	}
 	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
 	n.disconnector = citusjob.NewDisconnector(e, n.pg)
+	n.hosts = &losthost.Watcher{
+		Self: e.Self.NodeID, State: e.State, Dial: e.Dialer.Network.Dial, Log: e.Log,
+		Disconnect: n.pg.Server.Disconnect,
+	}
 	n.versions = citusjob.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
@@ -172,7 +178,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
 	}
-	n.proxy, err = routing.Open(ctx, e, n.pg, func() agent.Failsafe { return n.agent.Failsafe() })
+	n.proxy, err = routing.Open(ctx, e, n.pg, n.hosts.IsLost)
 	if err != nil {
 		return err
 	}
@@ -227,7 +233,7 @@ func (n *node) wireServices() {
 	n.member.HandleCalls()
 	n.site.HandleCalls()
 	n.http.HandleCalls()
-	routing.HandleCalls(e, n.pg, n.proxy)
+	routing.HandleCalls(e, n.pg, n.proxy, n.agent.Fault)
 	switchover.HandleCalls(e.Router, n.pg)
 	leader.WouldSwitch.Handle(e.Router, planner.DryRun)
 	leader.Probe.Handle(e.Router, (&probe.Prober{State: e.State, Listen: e.Config.Listen, PG: n.pg}).Probe)
@@ -417,7 +423,7 @@ func (n *node) run(ctx context.Context) error {
 	for _, loop := range []takeover.Loop{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run, n.upgrade.Run,
-		n.site.SpoolWAL, n.site.MaintainSites,
+		n.site.SpoolWAL, n.site.MaintainSites, n.hosts.Run,
 	} {
 		startLoops(ctx, g, n.takeover.WhileManaging(loop))
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/tcpalive"
 )
 
 const (
@@ -185,7 +186,7 @@ func (v *clientConn) sendToClient(b []byte) error {
 	return nil
 }
 
-// connect opens a TCP connection to a PostgreSQL server, and sets its keepalive options.
+// connect opens a TCP connection to a PostgreSQL server, which ends if that server's host vanishes.
 func (l *listener) connect(ctx context.Context, addr string) (*net.TCPConn, error) {
 	c, err := l.dialer(ctx, "tcp", addr)
 	if err != nil {
@@ -196,7 +197,7 @@ func (l *listener) connect(ctx context.Context, addr string) (*net.TCPConn, erro
 		_ = c.Close()
 		return nil, fmt.Errorf("connection to %s has type %T, expected a TCP connection", addr, c)
 	}
-	if err := l.setTCPOptions(server); err != nil {
+	if err := tcpalive.Watch(server, tcpalive.DefaultTimeout); err != nil {
 		_ = server.Close()
 		return nil, err
 	}

@@ -43,3 +43,10 @@ var CancelQuery = rpc.Declare(rpc.Call[[]byte, bool]{
 	Name: "cancel_query", Timeout: 2 * time.Second,
 	Purpose: "cancel a query of another proxy's client", Allowed: rpc.DatabaseNode,
 })
+
+// CanCommit asks a node whether it is the primary of the given epoch, and can commit. A proxy whose own cluster state
+// is stale relies on the answer.
+var CanCommit = rpc.Declare(rpc.Call[fsm.Epoch, bool]{
+	Name: "can_commit", Timeout: time.Second,
+	Purpose: "ask a primary whether it can commit", Allowed: rpc.DatabaseNode,
+})

@@ -11,10 +11,13 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"syscall"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/poll"
+	"matriarch/internal/util/tcpalive"
 )
 
 const (
@@ -25,8 +28,6 @@ const (
 	// maxCancelsPerServer limits the concurrent connections that forward cancel requests to one server. The limit is
 	// needed because each cancel request goes to every server.
 	maxCancelsPerServer = 32
-
-	keepAliveIdle, keepAliveInterval, keepAliveCount = 30 * time.Second, 10 * time.Second, 3
 
 	acceptPause, maxAcceptPause = 5 * time.Millisecond, time.Second
 )
@@ -65,14 +66,14 @@ func (l *listener) run(ctx context.Context) error {
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("could not accept proxy connections on %s: %w", l.tcp.Addr(), err)
+		case errors.Is(err, syscall.EINVAL): // The agent makes the port refuse clients for now.
+			poll.Sleep(ctx, poll.Interval)
+			continue
 		case err != nil: // Probably there is no free file descriptor. Connections that end will free some.
 			pause = min(max(2*pause, acceptPause), maxAcceptPause)
 			l.log.Warn("could not accept a proxy connection, retrying", "error", err, "retry_in",
 				fsm.FormatDuration(pause))
-			select {
-			case <-time.After(pause):
-			case <-ctx.Done():
-			}
+			poll.Sleep(ctx, pause)
 			continue
 		}
 		pause = 0
@@ -98,7 +99,7 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 	}
 	defer closeGracefully(conn)
 	defer l.recoverFromPanic()
-	err := l.setTCPOptions(conn)
+	err := tcpalive.Watch(conn, tcpalive.DefaultTimeout)
 	if err == nil {
 		stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(expiredDeadline) })
 		err = v.run(overLimit)
@@ -107,17 +108,6 @@ func (l *listener) serve(ctx context.Context, conn *net.TCPConn, overLimit bool)
 	if err != nil {
 		l.log.Debug("proxy connection closed with an error", "client", v.clientAddr.String(), "error", err)
 	}
-}
-
-// setTCPOptions enables TCP keepalives, so that the kernel detects a dead peer.
-func (l *listener) setTCPOptions(conn *net.TCPConn) error {
-	err := conn.SetKeepAliveConfig(net.KeepAliveConfig{
-		Enable: true, Idle: keepAliveIdle, Interval: keepAliveInterval, Count: keepAliveCount,
-	})
-	if err != nil {
-		return fmt.Errorf("could not set TCP options: %w", err)
-	}
-	return nil
 }
 
 // clientConn is the state of one client connection to the proxy.

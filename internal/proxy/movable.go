@@ -161,6 +161,7 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 	}
 	deadline, _ := ctx.Deadline()
 	_ = tcp.SetDeadline(deadline)
+	defer context.AfterFunc(ctx, func() { _ = tcp.SetDeadline(expiredDeadline) })() // A hung server may be replaced.
 	server, err := login.Start(newRawConn(tcp), config, c.packet.raw)
 	if err != nil {
 		_ = tcp.Close()

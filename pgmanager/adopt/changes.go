@@ -47,6 +47,7 @@ const (
 	reasonReplication = "Matriarch configures the replication between the members"
 	reasonReplay      = "only on the primary, so that nothing delays its promotion"
 	reasonGenerated   = "Matriarch generates this file, with the content of the existing one"
+	reasonLostClient  = "the session of a client that has vanished must release its locks"
 	reasonAddress     = "the value comes from Matriarch's configuration file"
 )
 
@@ -54,6 +55,8 @@ var changeReasons = map[string]string{
 	"ssl": reasonTLS, "ssl_cert_file": reasonTLS, "ssl_key_file": reasonTLS, "ssl_ca_file": reasonTLS,
 	"config_file": reasonGenerated, "hba_file": reasonGenerated, "ident_file": reasonGenerated,
 	"listen_addresses": reasonAddress, "port": reasonAddress, "unix_socket_directories": reasonAddress,
+	"tcp_keepalives_idle": reasonLostClient, "tcp_keepalives_interval": reasonLostClient,
+	"tcp_keepalives_count": reasonLostClient, "client_connection_check_interval": reasonLostClient,
 
 	"ssl_crl_file":                 "Matriarch revokes the certificates of removed nodes",
 	"primary_conninfo":             reasonReplication,
@@ -84,6 +87,7 @@ var certificateSettings = []string{"ssl", "ssl_cert_file", "ssl_key_file", "ssl_
 var baseUnits = map[string]string{
 	"wal_receiver_status_interval": "s", "wal_retrieve_retry_interval": "ms", "wal_keep_size": "MB",
 	"max_standby_archive_delay": "ms", "max_standby_streaming_delay": "ms", "recovery_min_apply_delay": "ms",
+	"client_connection_check_interval": "ms",
 }
 
 // predictSettings returns the inputs from which the running node will generate the server's configuration.

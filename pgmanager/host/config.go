@@ -174,7 +174,7 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 		// Only this connection gets a short timeout. Subscribers and backups keep the server's wal_sender_timeout. The
 		// walreceiver sends a message every second, so TCP notices a dead peer.
 		"options": pgformat.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
-	}
+	}.WithKeepalives()
 	if c.UsesCertificates(u.Security) {
 		maps.Copy(ci, c.TLSFilePaths().ClientConninfo(keyPairAt(u.PassFile)))
 	}

@@ -20,6 +20,7 @@ import (
 
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/tcpalive"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
 )
@@ -267,7 +268,7 @@ func (s *Sessions) ConnConfigAs(
 	dial := cfg.DialFunc
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (c net.Conn, err error) {
 		if network != "unix" {
-			return dial(ctx, network, addr)
+			return tcpalive.Dial(ctx, addr, tcpalive.DefaultTimeout)
 		}
 		err = s.Host.Account.Do(func() error { // Perhaps only this account may enter the socket directory.
 			c, err = dial(ctx, network, addr)

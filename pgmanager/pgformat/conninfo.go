@@ -81,3 +81,14 @@ func PassfileLine(user, password string) string {
 	esc := strings.NewReplacer(`\`, `\\`, `:`, `\:`)
 	return "*:*:*:" + esc.Replace(user) + ":" + esc.Replace(password) + "\n"
 }
+
+// WithKeepalives returns a copy of c that has Matriarch's values for the TCP keepalive options that c does not set.
+// Only libpq knows these options.
+func (c Conninfo) WithKeepalives() Conninfo {
+	all := Conninfo{
+		"keepalives_idle": keepalivesIdle, "keepalives_interval": keepalivesInterval,
+		"keepalives_count": keepalivesCount,
+	}
+	maps.Copy(all, c)
+	return all
+}

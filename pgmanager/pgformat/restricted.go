@@ -89,16 +89,14 @@ func (s Settings) resolveNodeConninfo(value string) (string, error) {
 // buildNodeConninfo returns the value of citus.node_conninfo, the libpq options of connections between Citus nodes. It
 // adds Matriarch's options to the user's. The cluster's certificates come with verify-full, the strictest sslmode.
 func (s Settings) buildNodeConninfo(userOptions Conninfo) string {
-	options := Conninfo{}
-	maps.Copy(options, userOptions)
-	idle, _ := strconv.ParseUint(options["keepalives_idle"], 10, 64)
-	delete(options, "keepalives_idle")
+	options := userOptions.WithKeepalives()
+	options["keepalives"] = strconv.FormatUint(1+s.LinkGeneration%linksRange, 10)
+	options["sslmode"] = cmp.Or(options["sslmode"], "prefer")
 	if s.Security.UsesCertificates() && s.TLS != nil {
 		delete(options, "sslcrl") // The user's revocation list does not cover the cluster's CA.
 		maps.Copy(options, s.TLS.ClientConninfo(s.TLS.Superuser))
 	}
-	return fmt.Sprintf("%s keepalives_idle=%d", cmp.Or(options.String(), "sslmode=prefer"),
-		cmp.Or(idle, keepalivesIdle)+s.LinkGeneration%linksRange)
+	return options.String()
 }
 
 // resolveSocketDirs puts SocketDir first, because postmaster.pid names only the first directory.

@@ -1,6 +1,7 @@
 package pgformat
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -27,9 +28,9 @@ func TestUsualValues(t *testing.T) {
 		{"synchronous_commit", "remote_apply", false, true, "remote_apply"},
 		{"synchronous_commit", "remote_write", false, false, "on"},
 		{"wal_receiver_status_interval", "10s", false, false, "1s"},
-		{conninfo, "sslmode=require keepalives_idle=30", true, true, "sslmode='require' keepalives_idle=30"},
-		{conninfo, "sslkey=/key", true, false, "sslmode=prefer keepalives_idle=60"},
-		{conninfo, "sslmode=maybe", true, false, "sslmode=prefer keepalives_idle=60"},
+		{conninfo, "sslmode=require keepalives_idle=30", true, true, keepalives(1, 30) + "sslmode='require'"},
+		{conninfo, "sslkey=/key", true, false, keepalives(1, 10) + "sslmode='prefer'"},
+		{conninfo, "sslmode=maybe", true, false, keepalives(1, 10) + "sslmode='prefer'"},
 		{sockets, `/tmp, "/run/",/a b,/tmp`, false, true, "/run, /tmp, /a b"},
 		{sockets, "/tmp,.", false, false, "/run"},
 		{sockets, `"/a,/b"`, false, false, "/run"},
@@ -47,10 +48,16 @@ func TestUserValuesKeepCitusNodesIdentifiable(t *testing.T) {
 		Name: "n1", Citus: true, TLS: &TLS{CAFile: "/ca"}, Security: Required, LinkGeneration: 1,
 		Parameters: map[string]string{"citus.node_conninfo": "sslmode=require sslrootcert=/x", "cluster_name": "shop"},
 	}.Managed()
-	if got := m["citus.node_conninfo"]; got != "sslmode='verify-full' sslrootcert='/ca' keepalives_idle=61" {
+	if got := m["citus.node_conninfo"]; got != keepalives(2, 10)+"sslmode='verify-full' sslrootcert='/ca'" {
 		t.Errorf("citus.node_conninfo is %q", got)
 	}
 	if got := m[NodeNameSetting]; got != "n1" {
 		t.Errorf("%s is %q", NodeNameSetting, got)
 	}
+}
+
+// keepalives returns the beginning of citus.node_conninfo.
+func keepalives(enabled, idle int) string {
+	return fmt.Sprintf("keepalives='%d' keepalives_count='4' keepalives_idle='%d' keepalives_interval='5' ",
+		enabled, idle)
 }

@@ -57,10 +57,14 @@ const (
 
 	workersPerCitusDatabase = 4
 
+	// With these TCP keepalives, an idle connection ends 30 s after its peer has vanished. The times are in seconds.
+	keepalivesIdle     = "10"
+	keepalivesInterval = "5"
+	keepalivesCount    = "4"
+
 	// Citus reconnects to other nodes when the text of citus.node_conninfo changes. To force that harmlessly,
-	// LinkGeneration modulo linksRange is added to keepalives_idle, which is in seconds.
-	keepalivesIdle = 60
-	linksRange     = 600
+	// LinkGeneration modulo linksRange is added to the option keepalives, for which any number but 0 means "on".
+	linksRange = 600
 )
 
 // forbidden lists the settings that a user may not set, because they name files or recovery targets that Matriarch
@@ -335,6 +339,12 @@ func (s Settings) Managed() map[string]string {
 		"wal_keep_size":   "128MB",
 
 		"password_encryption": "scram-sha-256",
+
+		// There is no tcp_user_timeout, because it would also end the session of a client that pauses its reading.
+		"tcp_keepalives_idle":              keepalivesIdle,
+		"tcp_keepalives_interval":          keepalivesInterval,
+		"tcp_keepalives_count":             keepalivesCount,
+		"client_connection_check_interval": "1s",
 
 		"log_destination":   "stderr",
 		"logging_collector": "off",

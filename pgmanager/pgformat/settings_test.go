@@ -316,8 +316,8 @@ func TestLinkGenerationChangesNodeConninfo(t *testing.T) {
 	for n := range uint64(linksRange) {
 		text := Settings{Citus: true, LinkGeneration: n}.Managed()["citus.node_conninfo"]
 		ci, err := ParseConninfo(text)
-		idle, _ := strconv.Atoi(ci["keepalives_idle"])
-		if err != nil || idle < keepalivesIdle || ci["sslmode"] != "prefer" || len(ci) != 2 || seen[text] {
+		enabled, _ := strconv.Atoi(ci["keepalives"])
+		if err != nil || enabled == 0 || ci["keepalives_idle"] != keepalivesIdle || len(ci) != 5 || seen[text] {
 			t.Fatalf("%d gives %q: %v", n, text, err)
 		}
 		seen[text] = true

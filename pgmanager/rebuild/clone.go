@@ -17,6 +17,7 @@ import (
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 )
@@ -168,6 +169,7 @@ func (c *Cloner) runBaseBackup(
 func (c *Cloner) baseBackupCommand(up Source, args ...string) (cmd host.Command, cleanup func(), err error) {
 	pass, cleanup, err := c.Sessions.WritePassFile(up.Upstream)
 	args = append(args, "-c", "fast", "-w", "-h", up.Host, "-p", strconv.Itoa(up.Port), "-U", c.Host.ReplicationUser)
+	args = append(args, "-d", pgformat.Conninfo{}.WithKeepalives().String())
 	if rate := up.Method.MaxRate; rate > 0 {
 		args = append(args, fmt.Sprintf("--max-rate=%dk", rate>>10))
 	}

@@ -200,7 +200,7 @@ func (r *Rewinder) runPGRewind(
 	ci := pgformat.Conninfo{
 		"host": up.Host, "port": strconv.Itoa(up.Port), "user": src.role, "dbname": src.database,
 		"application_name": "matriarch rewind", "options": pgformat.Options(r.Host.SessionSettings("")),
-	}
+	}.WithKeepalives()
 	restore, err := r.restoreArgs(ctx)
 	if err != nil {
 		return err

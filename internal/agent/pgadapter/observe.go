@@ -120,6 +120,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	archived, failing := ob.archive.Report()
 	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
+	out.OldestWaitingCommit = o.OldestWaitingCommit
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
 	out.PG.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, memberSlots(t)), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
@@ -236,6 +237,7 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 		s := decide.Sender{Node: n.ID}
 		if found, ok := findSender(n, t.Group.Epoch, o); ok {
 			s.Streaming, s.Lag = true, int64(o.CurrentLSN)-int64(found.FlushLSN)
+			s.Flush, s.Replay = found.FlushLSN, found.ReplayLSN
 		}
 		if inherited := t.Group.InheritedSync; inherited != nil && inherited.Names[n.ID] != "" {
 			s.UsesPatroniName = slices.ContainsFunc(o.Senders, func(sender pgmanager.Sender) bool {

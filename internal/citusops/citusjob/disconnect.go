@@ -5,17 +5,19 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/losthost"
 	"matriarch/internal/node/env"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 )
 
-// Disconnector closes the connections of this node's PostgreSQL to the former primaries of other groups.
+// Disconnector closes the connections between this node's PostgreSQL and the former primaries of other groups.
 type Disconnector struct {
 	Env  *env.Env
 	pg   *pgmanager.Instance
@@ -55,6 +57,7 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 			wake, retry = nil, time.After(disconnectInterval)
 			if age >= disconnectInterval { // A node that catches up passes quickly through old failovers.
 				addrs = append(addrs, resolveCitusAddresses(ctx, d.Postgres, s.Cluster.Settings.CitusPoolPort)...)
+				dc.terminateSessionsOf(ctx, s, d)
 			}
 		}
 		if since = next; len(addrs) > 0 {
@@ -86,18 +89,26 @@ func (dc *Disconnector) disconnect(addrs []netip.AddrPort) time.Duration {
 
 // resolveCitusAddresses returns the IP addresses and ports at which Citus reaches a server, directly or through its
 // connection pooler on the port pool. It returns no address if the server's host name does not resolve.
-func resolveCitusAddresses(ctx context.Context, server string, pool int) (out []netip.AddrPort) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	host, text, _ := net.SplitHostPort(server)
-	port, _ := strconv.Atoi(text)
-	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-	for _, ip := range ips {
-		for _, p := range []int{port, pool} {
-			if p != 0 {
-				out = append(out, netip.AddrPortFrom(ip.Unmap().WithZone(""), uint16(p)))
-			}
-		}
+func resolveCitusAddresses(ctx context.Context, server string, pool int) []netip.AddrPort {
+	if pool == 0 {
+		return losthost.Resolve(ctx, server)
 	}
-	return out
+	return losthost.Resolve(ctx, server, net.JoinHostPort(hostOf(server), strconv.Itoa(pool)))
+}
+
+// terminateSessionsOf ends the sessions that Citus has opened from a former primary. If only its disk or its PostgreSQL
+// hangs, its host keeps them alive, with their locks. The sessions of nodes that share a host cannot be told apart.
+func (dc *Disconnector) terminateSessionsOf(ctx context.Context, s *fsm.State, former fsm.Node) {
+	sharesHost := func(n fsm.Node) bool { return n.ID != former.ID && hostOf(n.Postgres) == hostOf(former.Postgres) }
+	if slices.ContainsFunc(s.Servers(), sharesHost) {
+		return
+	}
+	if err := dc.pg.Server.TerminateSessionsFrom(ctx, losthost.Resolve(ctx, former.Postgres), "citus_"); err != nil {
+		dc.Env.Log.Warn("the sessions of a former primary may still hold locks", "node", former.Name, "error", err)
+	}
+}
+
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	return host
 }

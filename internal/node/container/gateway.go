@@ -14,7 +14,12 @@ import (
 
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/poll"
+	"matriarch/internal/util/tcpalive"
 )
+
+// lostNodeTimeout is how long a node may be silent before the gateway ends its sessions. The clients' own timeouts do
+// not notice that silence, because the gateway answers them.
+const lostNodeTimeout = 5 * time.Second
 
 // RunGateway forwards the ports of the proxy and the web page to the same ports of any running host, until ctx ends.
 // Compose can publish a port of only one container, so a port that a node published would fail with that node. The
@@ -58,6 +63,7 @@ func (g *gateway) serve(ctx context.Context, l net.Listener, port string) {
 
 func (g *gateway) forward(ctx context.Context, client net.Conn, port string) {
 	defer client.Close()
+	_ = tcpalive.Watch(client.(*net.TCPConn), tcpalive.DefaultTimeout) // This fails only if the client has left.
 	server, err := g.dialChosenHost(ctx, port)
 	if err != nil {
 		g.log.Warn("could not forward a connection to any node", "error", err)
@@ -76,11 +82,9 @@ func (g *gateway) dialChosenHost(ctx context.Context, port string) (net.Conn, er
 	if err != nil {
 		return nil, err
 	}
-	dialer := net.Dialer{
-		Timeout:         quickQueryTimeout,
-		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 5},
-	}
-	return dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, port))
+	ctx, cancel := context.WithTimeout(ctx, quickQueryTimeout)
+	defer cancel()
+	return tcpalive.Dial(ctx, net.JoinHostPort(host, port), lostNodeTimeout)
 }
 
 // chooseHost returns a host that is ready. During a failover there is none, and any host that answers will do.

@@ -55,8 +55,15 @@ func (a proxyAgent) BroadcastCancel(ctx context.Context, key []byte) (bool, erro
 	return false, nil
 }
 
-// HandleCalls registers the RPCs for moving sessions. The proxy p is nil on a node that has none.
-func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy) {
+// HandleCalls registers the RPCs of the proxies. The proxy p is nil on a node that has none. The function fault returns
+// the result of the local health check.
+func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.Condition) {
+	proxy.CanCommit.Handle(e.Router, func(ctx context.Context, epoch fsm.Epoch) (bool, error) {
+		ctx, cancel := context.WithTimeout(ctx, proxy.CanCommit.Timeout/2)
+		defer cancel()
+		s := e.State()
+		return canCommit(s.Groups[s.Nodes[e.Self.NodeID].Group], epoch, fault().Code, pg.Monitor.Observe(ctx)), nil
+	})
 	var sessions limit.Semaphores
 	proxy.ReadVerifier.Handle(e.Router, func(ctx context.Context, r proxy.VerifierRequest) (login.Verifier, error) {
 		release, err := sessions.Acquire(ctx, "", 1) // Failed logins must not use up the superuser's connections.

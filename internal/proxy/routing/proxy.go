@@ -3,13 +3,13 @@ package routing
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 
 	"golang.org/x/sync/errgroup"
 
 	"matriarch/fsm"
-	"matriarch/internal/agent"
 	"matriarch/internal/config"
 	"matriarch/internal/node/env"
 	"matriarch/internal/proxy"
@@ -22,34 +22,43 @@ type Proxy struct {
 	*daemon.Supervisor
 	targets      *targets
 	certificates *certificateReader
+	env          *env.Env
 }
 
 // Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
-// process. The function failsafeStatus returns the status of failsafe mode on this node.
-func Open(
-	ctx context.Context, e *env.Env, pg *pgmanager.Instance, failsafeStatus func() agent.Failsafe,
-) (*Proxy, error) {
-	// This node knows that failsafe mode keeps a primary up if it is that primary, or has promised that primary not to
-	// take over.
-	upheld := func(g fsm.GroupID) bool {
-		if e.State().Nodes[e.Self.NodeID].Group != g {
-			return false
-		}
-		f := failsafeStatus()
-		return f.Active || f.PledgeLeft > 0
-	}
-	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, upheld, e.Config.Proxy.Standby)
+// process. The function isLost reports whether a node's host is unreachable.
+func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(fsm.NodeID) bool) (*Proxy, error) {
+	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, e.Config.Proxy.Standby)
+	r.withdrawal = &withdrawal{isLost: isLost, confirm: proxyAgent{r, e}.confirmPrimary}
+	r.listeners = proxyListeners(e.Config.Proxy)
 	r.site = fsm.SiteNamed(e.Config.Node.Site)
 	certificates := &certificateReader{env: e, pg: pg}
 	r.readCertificates = certificates.read
 	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{
-		Listeners: proxyListeners(e.Config.Proxy), ClusterID: e.Self.ClusterID,
+		Listeners: r.listeners, ClusterID: e.Self.ClusterID,
 		LogLevel: e.Config.Log.Level, LogFormat: e.Config.Log.Format,
 	}, proxyAgent{r, e}, e.Log)
 	if err != nil || !p.HasProcesses() {
 		return nil, err
 	}
-	return &Proxy{p, r, certificates}, nil
+	supervised := &Proxy{p, r, certificates, e}
+	r.setRefusals = supervised.setRefusals
+	return supervised, nil
+}
+
+// setRefusals makes each port refuse clients if it has an error, and accept them otherwise.
+func (p *Proxy) setRefusals(reasons map[proxy.Kind]error) {
+	var all error
+	for kind, reason := range reasons {
+		hasChanged, err := p.SetListening(kind, reason == nil)
+		if hasChanged && reason != nil {
+			p.env.Log.Warn("a proxy port refuses clients, so that they go elsewhere", "port", kind, "reason", reason)
+		} else if hasChanged && err == nil {
+			p.env.Log.Info("a proxy port accepts clients again", "port", kind)
+		}
+		all = errors.Join(all, reason, err)
+	}
+	p.env.Jobs.Record(fsm.JobProxy, all)
 }
 
 // Start supervises the proxy process in goroutines of g until ctx ends.

@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
+	"matriarch/internal/util/poll"
 )
 
 const (
@@ -23,8 +24,8 @@ const (
 	// restart.
 	stateReadTimeout = 500 * time.Millisecond
 
-	// staleCheckInterval is how often a node without a Raft leader checks whether it has one again.
-	staleCheckInterval = 500 * time.Millisecond
+	// recheckInterval is the longest time between two computations of the routes.
+	recheckInterval = 500 * time.Millisecond
 
 	// maxReportSkew is how much older a standby's status report can be than its primary's, because WAL positions are
 	// reported rarely. If the reports are at most this far apart, a difference in their positions does not prove lag.
@@ -32,19 +33,13 @@ const (
 )
 
 // targets computes from the cluster state which servers the proxy routes to.
-//
-// A node that has had no contact with a Raft leader for a lease TTL may have missed a change of primary. The proxy
-// still keeps its existing sessions, which is safe because a replaced primary has been fenced by then. New sessions to
-// the primary wait until the node has a leader again. New sessions to standbys are still accepted, because their
-// clients do not expect current data.
-//
-// In failsafe mode, a primary stays up without a Raft majority because the other members promise not to take over. The
-// primary's own node and those members know that the primary is up, so they keep routing clients to it.
 type targets struct {
 	state            func() *fsm.State
 	read             func(context.Context) (*fsm.State, error) // reads the newest state from the Raft leader
 	status           func() consensus.Status
-	isFailsafeActive func(fsm.GroupID) bool // reports whether this node knows that failsafe mode keeps the primary up
+	listeners        []proxy.Listener
+	withdrawal       *withdrawal
+	setRefusals      func(map[proxy.Kind]error) // gets the reason why each port cannot serve, or nil
 	readCertificates func(*fsm.State) proxy.CertificateFiles
 	standby          config.ProxyStandby
 	site             fsm.Site // Readers go to the standby site only from there.
@@ -71,10 +66,10 @@ type primaryID struct {
 
 func newTargets(
 	state func() *fsm.State, read func(context.Context) (*fsm.State, error), status func() consensus.Status,
-	isUpheld func(fsm.GroupID) bool, standby config.ProxyStandby,
+	standby config.ProxyStandby,
 ) *targets {
 	return &targets{
-		state: state, read: read, status: status, isFailsafeActive: isUpheld, standby: standby,
+		state: state, read: read, status: status, standby: standby,
 		readCertificates: func(*fsm.State) (none proxy.CertificateFiles) { return none },
 		wake:             make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
 	}
@@ -126,21 +121,32 @@ func (ts *targets) catchUp(ctx context.Context) {
 
 // run keeps the lists of targets up to date until ctx ends.
 func (ts *targets) run(ctx context.Context) error {
+	var certificates proxy.CertificateFiles
+	var certificatesFor *fsm.State
 	for {
+		st := ts.status()
+		ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
 		s := ts.state()
-		stale, next := ts.isStale(s, ts.status())
-		lists, soon := ts.computeTargets(s, stale, time.Now())
-		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
+		ts.withdrawal.observe(s)
+		lists, refusals := ts.computeTargets(s, time.Now()), map[proxy.Kind]error{}
+		for _, l := range ts.listeners {
+			lists[l.Kind], refusals[l.Kind] = ts.withdrawal.filter(ctx, lists[l.Kind])
+		}
+		ts.setRefusals(refusals) // The clients whose sessions end next must not return to this proxy.
+		if ts.isCaughtUp {       // Until then, the proxy process keeps the former agent's routes.
+			if s != certificatesFor { // A stale state may be due to a hung disk, which must not block this loop.
+				certificates, certificatesFor = ts.readCertificates(s), s
+			}
 			ts.publish(daemon.Routes{
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
-				Certificates: ts.readCertificates(s),
+				Certificates: certificates,
 			})
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-ts.wake:
-		case <-time.After(min(next, soon)):
+		case <-time.After(poll.UntilMultiple(recheckInterval)):
 		}
 	}
 }
@@ -157,27 +163,10 @@ func (ts *targets) publish(routes daemon.Routes) {
 	ts.changed = make(chan struct{})
 }
 
-// isStale reports whether this node's copy of the cluster state may be out of date, because the node has not caught up
-// with the Raft leader or has had no contact with it for a lease TTL. It also returns the delay before the next check.
-func (ts *targets) isStale(s *fsm.State, st consensus.Status) (bool, time.Duration) {
-	ttl := s.Cluster.Settings.TTL
-	if ttl == 0 { // The state is empty until the Raft log has been read.
-		ttl = fsm.DefaultSettings().TTL
-	}
-	ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
-	if !ts.isCaughtUp || st.LastContact < 0 || st.LastContact >= ttl {
-		return true, staleCheckInterval
-	}
-	return false, ttl - st.LastContact
-}
-
-// computeTargets returns the servers to which each kind of proxy listener routes its clients. It also returns how long
-// the result stays valid if the cluster state does not change.
-func (ts *targets) computeTargets(
-	s *fsm.State, stale bool, now time.Time,
-) (map[proxy.Kind][]proxy.Target, time.Duration) {
+// computeTargets returns the servers to which each kind of proxy listener routes its clients.
+func (ts *targets) computeTargets(s *fsm.State, now time.Time) map[proxy.Kind][]proxy.Target {
 	lists := map[proxy.Kind][]proxy.Target{proxy.Primary: nil, proxy.Worker: nil, proxy.Standby: nil}
-	open, next := map[primaryID]time.Time{}, time.Hour
+	open := map[primaryID]time.Time{}
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
 		if n, ok := s.Primary(id); ok && !g.Lease.Revoked {
@@ -185,9 +174,6 @@ func (ts *targets) computeTargets(
 			open[p] = cmp.Or(ts.openSince[p], now)
 			wait := openGrace - now.Sub(open[p])
 			isOpening := !n.Report.Open || n.Report.Role != fsm.RolePrimary || n.Report.Epoch != g.Epoch
-			if isOpening && wait > 0 {
-				next = min(next, wait)
-			}
 			kind := proxy.Worker
 			if id == 0 {
 				kind = proxy.Primary
@@ -196,8 +182,7 @@ func (ts *targets) computeTargets(
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
 				Group: id, Operation: running, PromotedBy: promotedBy, IsOpening: isOpening,
-				Draining: stale && (!ts.isCaughtUp || !ts.isFailsafeActive(id)) || isOpening && wait > 0 ||
-					g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
+				Draining: isOpening && wait > 0 || g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
 			})
 		}
 		if ts.standby.Groups == "all" || (id == 0) == (ts.standby.Groups == "coordinator") {
@@ -205,7 +190,7 @@ func (ts *targets) computeTargets(
 		}
 	}
 	ts.openSince = open
-	return lists, next
+	return lists
 }
 
 // findOperations returns the IDs for Target.Operation and Target.PromotedBy. Only its own clean shutdown and promotion

@@ -2,14 +2,12 @@ package routing
 
 import (
 	"context"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
-	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/proxy"
@@ -67,7 +65,7 @@ func editReport(id fsm.NodeID, change func(*fsm.Report)) func(*fsm.State) {
 }
 
 func newTestTargets(standby config.ProxyStandby) *targets {
-	return newTargets(nil, nil, nil, func(fsm.GroupID) bool { return false }, standby)
+	return newTargets(nil, nil, nil, standby)
 }
 
 // formatTargets formats the target lists as text, with draining servers in parentheses.
@@ -91,92 +89,77 @@ func TestComputeTargets(t *testing.T) {
 	for name, tc := range map[string]struct {
 		state   *fsm.State
 		standby config.ProxyStandby
-		stale   bool
 		want    string
 	}{
-		"all healthy":         {newCitusState(), limit, false, "c1 | w1 | (c1) c2 c3 | "},
-		"standbys of workers": {newCitusState(), config.ProxyStandby{Groups: "workers"}, false, "c1 | w1 | (w1) w2 | "},
+		"all healthy":         {newCitusState(), limit, "c1 | w1 | (c1) c2 c3 | "},
+		"standbys of workers": {newCitusState(), config.ProxyStandby{Groups: "workers"}, "c1 | w1 | (w1) w2 | "},
 		"standbys of all": {
-			newCitusState(), config.ProxyStandby{Groups: "all"}, false, "c1 | w1 | (c1) c2 c3 (w1) w2 | ",
+			newCitusState(), config.ProxyStandby{Groups: "all"}, "c1 | w1 | (c1) c2 c3 (w1) w2 | ",
 		},
-		"no leader for too long": {newCitusState(), limit, true, "(c1) | (w1) | (c1) c2 c3 | "},
 		"about to stop": {newCitusState(editGroup(0, func(g *fsm.Group) {
 			g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, From: "c1", To: "c2", Epoch: currentEpoch}
-		})), limit, false, "(c1) | w1 | (c1) c2 c3 | "},
+		})), limit, "(c1) | w1 | (c1) c2 c3 | "},
 		"clients pause": {newCitusState(editGroup(0, func(g *fsm.Group) {
 			g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Pause, From: "c1", To: "c2", Epoch: currentEpoch}
-		})), limit, false, "c1 | w1 | (c1) c2 c3 | "},
+		})), limit, "c1 | w1 | (c1) c2 c3 | "},
 		"switched over, clients resuming": {newCitusState(editGroup(0, func(g *fsm.Group) {
 			g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Resume, From: "c2", To: "c1", Epoch: currentEpoch}
-		})), limit, false, "c1 | w1 | (c1) c2 c3 | "},
+		})), limit, "c1 | w1 | (c1) c2 c3 | "},
 		"lease free": {
-			newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), limit, false,
-			"| w1 | (c1) c2 c3 | ",
+			newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), limit, "| w1 | (c1) c2 c3 | ",
 		},
 		"lease revoked": {
-			newCitusState(editGroup(1, func(g *fsm.Group) { g.Lease.Revoked = true })), limit, false,
-			"c1 | | (c1) c2 c3 | ",
+			newCitusState(editGroup(1, func(g *fsm.Group) { g.Lease.Revoked = true })), limit, "c1 | | (c1) c2 c3 | ",
 		},
 		"epoch not acknowledged": {
 			newCitusState(editGroup(0, func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{Inc: 1, N: 1} })), limit,
-			false,
 			"| w1 | (c1) c2 c3 | ",
 		},
 		"primary not accepting clients yet": {
-			newCitusState(editReport("c1", func(r *fsm.Report) { r.Open = false })), limit, false,
-			"(c1) | w1 | (c1) c2 c3 | ",
+			newCitusState(editReport("c1", func(r *fsm.Report) { r.Open = false })), limit, "(c1) | w1 | (c1) c2 c3 | ",
 		},
 		"primary's report from an earlier epoch": {
-			newCitusState(editReport("c1", func(r *fsm.Report) { r.Epoch.N-- })), limit, false,
-			"(c1) | w1 | (c1) c2 c3 | ",
+			newCitusState(editReport("c1", func(r *fsm.Report) { r.Epoch.N-- })), limit, "(c1) | w1 | (c1) c2 c3 | ",
 		},
 		"primary still reports as standby": {
-			newCitusState(editReport("w1", func(r *fsm.Report) { r.Role = "standby" })), limit, false,
-			"c1 | (w1) | (c1) c2 c3 | ",
+			newCitusState(editReport("w1", func(r *fsm.Report) { r.Role = "standby" })), limit, "c1 | (w1) | (c1) c2 c3 | ",
 		},
 		"standby in an earlier epoch": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Epoch.N-- })), limit, false,
-			"c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Epoch.N-- })), limit, "c1 | w1 | (c1) (c2) c3 | ",
 		},
 		"standby not streaming": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "running" })), limit, false,
-			"c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "running" })), limit, "c1 | w1 | (c1) (c2) c3 | ",
 		},
 		"standby not accepting clients": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Open = false })), limit, false,
-			"c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Open = false })), limit, "c1 | w1 | (c1) (c2) c3 | ",
 		},
 		"standby stopped": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "stopped" })), limit, false,
-			"c1 | w1 | (c1) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "stopped" })), limit, "c1 | w1 | (c1) c3 | ",
 		},
 		"standby without a report": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { *r = fsm.Report{} })), limit, false,
-			"c1 | w1 | (c1) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { *r = fsm.Report{} })), limit, "c1 | w1 | (c1) c3 | ",
 		},
 		"standby at the limit": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 900 })), limit, false,
-			"c1 | w1 | (c1) c2 c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 900 })), limit, "c1 | w1 | (c1) c2 c3 | ",
 		},
 		"standby lags": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 899 })), limit, false,
-			"c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 899 })), limit, "c1 | w1 | (c1) (c2) c3 | ",
 		},
 		"standby lags, no limit": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 1 })),
 			config.ProxyStandby{Groups: "coordinator"},
-			false, "c1 | w1 | (c1) c2 c3 | ",
+			"c1 | w1 | (c1) c2 c3 | ",
 		},
 		"tag noloadbalance": {newCitusState(func(s *fsm.State) {
 			n := s.Nodes["c3"]
 			n.Tags.NoLoadBalance = true
 			s.Nodes["c3"] = n
-		}), limit, false, "c1 | w1 | (c1) c2 (c3) | "},
-		"node gone": {newCitusState(func(s *fsm.State) { delete(s.Nodes, "c1") }), limit, false, "| w1 | c2 c3 | "},
-		"empty":     {fsm.NewState(), limit, false, "| | | "},
+		}), limit, "c1 | w1 | (c1) c2 (c3) | "},
+		"node gone": {newCitusState(func(s *fsm.State) { delete(s.Nodes, "c1") }), limit, "| w1 | c2 c3 | "},
+		"empty":     {fsm.NewState(), limit, "| | | "},
 	} {
 		t.Run(name, func(t *testing.T) {
-			lists, _ := newTestTargets(tc.standby).computeTargets(tc.state, tc.stale, time.Unix(1000, 0))
+			lists := newTestTargets(tc.standby).computeTargets(tc.state, time.Unix(1000, 0))
 			if got := formatTargets(lists); got != tc.want {
 				t.Errorf("%s, want %s", got, tc.want)
 			}
@@ -186,7 +169,7 @@ func TestComputeTargets(t *testing.T) {
 
 func TestTargetsHaveNodeAndAddress(t *testing.T) {
 	ts := newTestTargets(config.ProxyStandby{Groups: "coordinator"})
-	lists, _ := ts.computeTargets(newCitusState(), false, time.Unix(1000, 0))
+	lists := ts.computeTargets(newCitusState(), time.Unix(1000, 0))
 	want := map[proxy.Kind][]proxy.Target{
 		proxy.Primary: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch}},
 		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch, Group: 1}},
@@ -206,18 +189,18 @@ func TestTargetsHaveNodeAndAddress(t *testing.T) {
 func TestPrimaryGetsClientsAfterGracePeriod(t *testing.T) {
 	r, at := newTestTargets(config.ProxyStandby{Groups: "coordinator"}), time.Unix(1000, 0)
 	silent := newCitusState(editReport("c1", func(r *fsm.Report) { r.Open = false }))
-	lists, next := r.computeTargets(silent, false, at)
-	if !lists[proxy.Primary][0].Draining || next != openGrace {
-		t.Errorf("at first: %s, next check after %s", formatTargets(lists), next)
+	lists := r.computeTargets(silent, at)
+	if !lists[proxy.Primary][0].Draining {
+		t.Errorf("at first: %s", formatTargets(lists))
 	}
-	lists, next = r.computeTargets(silent, false, at.Add(700*time.Millisecond))
-	if !lists[proxy.Primary][0].Draining || next != openGrace-700*time.Millisecond {
-		t.Errorf("after 700 ms: %s, next check after %s", formatTargets(lists), next)
+	lists = r.computeTargets(silent, at.Add(700*time.Millisecond))
+	if !lists[proxy.Primary][0].Draining {
+		t.Errorf("after 700 ms: %s", formatTargets(lists))
 	}
-	if lists, _ = r.computeTargets(silent, false, at.Add(openGrace)); lists[proxy.Primary][0].Draining {
+	if lists = r.computeTargets(silent, at.Add(openGrace)); lists[proxy.Primary][0].Draining {
 		t.Errorf("after %s: %s", openGrace, formatTargets(lists))
 	}
-	r.computeTargets(newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), false,
+	r.computeTargets(newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })),
 		at.Add(2*openGrace))
 	if len(r.openSince) != 1 {
 		t.Errorf("%d primaries remembered, want only the worker's", len(r.openSince))
@@ -248,28 +231,6 @@ func TestIsLagging(t *testing.T) {
 	}
 }
 
-func TestIsStale(t *testing.T) {
-	s := newCitusState()
-	r := newTestTargets(config.ProxyStandby{})
-	for i, step := range []struct {
-		st    consensus.Status
-		stale bool
-		next  time.Duration
-	}{
-		{consensus.Status{LastContact: -1}, true, staleCheckInterval},
-		// The node is still replaying old Raft entries.
-		{consensus.Status{LastContact: time.Second, Applied: 5, Commit: 9}, true, staleCheckInterval},
-		{consensus.Status{LastContact: time.Second, Applied: 9, Commit: 9}, false, 4 * time.Second},
-		{consensus.Status{LastContact: 0, Applied: 9, Commit: 10}, false, 5 * time.Second},
-		{consensus.Status{LastContact: 5 * time.Second, Applied: 10, Commit: 10}, true, staleCheckInterval},
-		{consensus.Status{LastContact: 10 * time.Millisecond, Applied: 10, Commit: 12}, false, 4990 * time.Millisecond},
-	} {
-		if stale, next := r.isStale(s, step.st); stale != step.stale || next != step.next {
-			t.Errorf("step %d: stale %t, next check after %s", i, stale, next)
-		}
-	}
-}
-
 // TestStoppingAsksTheLeader checks that a new connection waits for the Raft leader's state during a switchover or
 // restart, and causes no request to the leader at other times.
 func TestStoppingAsksTheLeader(t *testing.T) {
@@ -291,9 +252,9 @@ func TestStoppingAsksTheLeader(t *testing.T) {
 		"stopped":              {phase(fsm.Pause), released, primary, true, 1},
 		"the leader is silent": {phase(fsm.Check), nil, primary, false, 1},
 		"another group": {
-			phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "w1", Epoch: currentEpoch}, false, 0,
+			phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "w1", Epoch: currentEpoch}, 0,
 		},
-		"a reader": {phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "c2"}, false, 0},
+		"a reader": {phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "c2"}, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			state, reads := tc.local, 0
@@ -304,65 +265,12 @@ func TestStoppingAsksTheLeader(t *testing.T) {
 				}
 				state = tc.leader
 				return state, nil
-			}, nil, nil, config.ProxyStandby{})
+			}, nil, config.ProxyStandby{})
 			if got := r.Stopping(t.Context(), tc.target); got != tc.want || reads != tc.reads {
 				t.Errorf("%s: stopping %t after %d reads, want %t after %d", name, got, reads, tc.want, tc.reads)
 			}
 		})
 	}
-}
-
-// TestTargetsFollowStateAndLeaderContact checks that the targets follow the cluster state and the time since the last
-// leader contact, and that the proxy is notified only if they change.
-func TestTargetsFollowStateAndLeaderContact(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var state atomic.Pointer[fsm.State]
-		var lastContact atomic.Pointer[time.Time]
-		var inFailsafe atomic.Bool
-		state.Store(newCitusState())
-		lastContact.Store(new(time.Now()))
-		r := newTargets(state.Load, nil, func() consensus.Status {
-			return consensus.Status{Applied: 1, Commit: 1, LastContact: time.Since(*lastContact.Load())}
-		}, func(g fsm.GroupID) bool { return g == 0 && inFailsafe.Load() }, config.ProxyStandby{Groups: "coordinator"})
-		ctx, cancel := context.WithCancel(t.Context())
-		ended := make(chan error, 1)
-		go func() { ended <- r.run(ctx) }()
-		synctest.Wait()
-		step := func(what string, wantChange bool, want string, f func()) {
-			t.Helper()
-			_, changed := r.Routes()
-			f()
-			synctest.Wait()
-			got := false
-			select {
-			case <-changed:
-				got = true
-			default:
-			}
-			routes, _ := r.Routes()
-			now := formatTargets(map[proxy.Kind][]proxy.Target{proxy.Primary: routes.Targets[proxy.Primary]})
-			if got != wantChange || now != want+"| | | " {
-				t.Errorf("%s: changed %t, %s", what, got, now)
-			}
-		}
-		step("nothing new", false, "c1 ", r.onStateChange)
-		step("another primary", true, "c2 ", func() {
-			state.Store(newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease.Holder = "c2" }),
-				editReport("c2", func(r *fsm.Report) { r.Role = "primary" })))
-			r.onStateChange()
-		})
-		step("no leader for less than a TTL", false, "c2 ", func() { time.Sleep(4 * time.Second) })
-		step("no leader for a TTL", true, "(c2) ", func() { time.Sleep(2 * time.Second) })
-		step("a leader again", true, "c2 ",
-			func() { lastContact.Store(new(time.Now())); time.Sleep(staleCheckInterval) })
-		step("no leader, but failsafe in this group", true, "c2 ",
-			func() { inFailsafe.Store(true); time.Sleep(7 * time.Second) })
-		step("the end of failsafe", true, "(c2) ", func() { inFailsafe.Store(false); time.Sleep(staleCheckInterval) })
-		cancel()
-		if err := <-ended; err != nil {
-			t.Error(err)
-		}
-	})
 }
 
 func TestProxyListeners(t *testing.T) {

@@ -1,0 +1,123 @@
+package agent
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// senderTracker measures for how long each standby has not streamed from this primary, or has left WAL unacknowledged.
+type senderTracker struct {
+	primarySince time.Time
+	updatedAt    time.Time
+	standbys     map[fsm.NodeID]standbyProgress
+	flushes      flushHistory
+
+	waitingCommit time.Time // identifies the oldest commit that waits for a standby; zero if there is none
+	waitBegan     walFlush  // the newest flush when that commit was first seen
+}
+
+// standbyProgress is what a primary remembers of one standby.
+type standbyProgress struct {
+	upToDateAt      time.Time // when the standby last streamed and had all WAL
+	flush, replay   fsm.LSN   // A new walsender shows no positions at first.
+	isReplayAwaited bool      // A commit has waited for the standby's replay, which has not caught up since.
+}
+
+// walFlush is a position up to which the primary has flushed its WAL, with the time of its first observation.
+type walFlush struct {
+	lsn fsm.LSN
+	at  time.Time
+}
+
+// flushHistory lists a primary's recent flushes, oldest first. It converts a standby's lag from bytes to time.
+type flushHistory []walFlush
+
+// add returns the history with a position added if it is new, and without the flushes that maxAge makes needless.
+func (h flushHistory) add(f walFlush, maxAge time.Duration) flushHistory {
+	if len(h) == 0 || f.lsn > h.newest().lsn {
+		h = append(h, f)
+	}
+	for len(h) > 1 && h.newest().at.Sub(h[1].at) > maxAge {
+		h = h[1:]
+	}
+	return h
+}
+
+func (h flushHistory) newest() walFlush { return h[len(h)-1] }
+
+// firstFlushAfter returns when the primary's WAL first extended beyond lsn, or the zero time if it does not.
+func (h flushHistory) firstFlushAfter(lsn fsm.LSN) time.Time {
+	if i := slices.IndexFunc(h, func(f walFlush) bool { return f.lsn > lsn }); i >= 0 {
+		return h[i].at
+	}
+	return time.Time{}
+}
+
+// lagOf returns for how long the primary has flushed WAL beyond lsn. The time ends at the newest flush, so a primary
+// whose own disk hangs does not blame the standbys that must replace it. The health check flushes WAL every 2 s.
+func (h flushHistory) lagOf(lsn fsm.LSN) time.Duration {
+	return h.newest().at.Sub(cmp.Or(h.firstFlushAfter(lsn), h.newest().at))
+}
+
+// update returns the observed walsenders, with MissingFor and BehindFor filled in. It adds an entry for every
+// synchronous standby without a walsender. It returns nil unless the server is a primary.
+func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []decide.Sender {
+	isUnmanagedPrimary := v.Local.Unmanaged && v.PG.Reachable && !v.PG.InRecovery
+	if !v.Sentinel.Primary && !isUnmanagedPrimary {
+		*t = senderTracker{}
+		return nil
+	}
+	now := time.Now()
+	if t.primarySince.IsZero() {
+		*t = senderTracker{primarySince: now, standbys: map[fsm.NodeID]standbyProgress{}}
+	}
+	t.flushes = t.flushes.add(walFlush{o.Flushed.LSN, now}, decide.MaxSyncDelay(v.State.Cluster.Settings))
+	senders := slices.Clone(v.PG.Senders)
+	for _, id := range g.Sync.Target().S {
+		if !slices.ContainsFunc(senders, func(s decide.Sender) bool { return s.Node == id }) {
+			senders = append(senders, decide.Sender{Node: id})
+		}
+	}
+	awaitsReplay := t.detectRemoteApply(o.OldestWaitingCommit, g.Sync)
+	for i, s := range senders {
+		p := t.standbys[s.Node]
+		p.flush, p.replay = cmp.Or(s.Flush, p.flush), cmp.Or(s.Replay, p.replay)
+		switch {
+		case s.UsesPatroniName:
+			p.upToDateAt = now
+		case s.Streaming:
+			p.upToDateAt = cmp.Or(t.flushes.firstFlushAfter(p.flush), now)
+		case p.upToDateAt.Equal(t.updatedAt) && !t.updatedAt.IsZero() && now.Sub(t.updatedAt) > busyInterval:
+			// The standby left at an unknown time since the last observation. It must not be evicted too early.
+			p.upToDateAt = now.Add(-busyInterval)
+		}
+		p.isReplayAwaited = (p.isReplayAwaited || awaitsReplay) && t.flushes.lagOf(p.replay) > 0
+		switch {
+		case !s.Streaming:
+			senders[i].MissingFor = now.Sub(cmp.Or(p.upToDateAt, t.primarySince))
+		case p.isReplayAwaited:
+			senders[i].BehindFor = t.flushes.lagOf(p.replay)
+		default:
+			senders[i].BehindFor = t.flushes.lagOf(p.flush)
+		}
+		t.standbys[s.Node] = p
+	}
+	t.updatedAt = now
+	return senders
+}
+
+// detectRemoteApply reports whether a commit still waits although all synchronous standbys had flushed it at the
+// previous observation. It must then wait for their replay. PostgreSQL does not show a session's synchronous_commit.
+func (t *senderTracker) detectRemoteApply(waitingCommit time.Time, sync fsm.SyncState) bool {
+	if waitingCommit.IsZero() || !waitingCommit.Equal(t.waitingCommit) {
+		t.waitingCommit, t.waitBegan = waitingCommit, t.flushes.newest()
+		return false
+	}
+	lacksCommit := func(id fsm.NodeID) bool { return t.standbys[id].flush < t.waitBegan.lsn }
+	return !sync.IsJoint() && t.flushes.newest().at.Sub(t.waitBegan.at) >= idleInterval &&
+		!slices.ContainsFunc(sync.Target().S, lacksCommit)
+}

@@ -1,0 +1,92 @@
+package agent
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// TestStandbyIsNotMissingForALongPauseBetweenObservations checks that the pause between two observations of an idle
+// primary does not count in full as the absence of a standby.
+func TestStandbyIsNotMissingForALongPauseBetweenObservations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var tracker senderTracker
+		observe := func(isStreaming bool) time.Duration {
+			time.Sleep(idleInterval)
+			v := decide.View{State: fsm.NewState(), Sentinel: decide.Sentinel{Primary: true}}
+			v.PG.Senders = []decide.Sender{{Node: "b", Streaming: isStreaming}}
+			return tracker.update(v, fsm.Group{}, Observation{})[0].MissingFor
+		}
+		got := []time.Duration{observe(true), observe(false), observe(false)}
+		if want := []time.Duration{0, busyInterval, busyInterval + idleInterval}; !slices.Equal(got, want) {
+			t.Errorf("the standby is missing for %v, want %v", got, want)
+		}
+	})
+}
+
+// TestSenderDelays observes a primary once a second. Unless a case changes that, all positions at second n are n.
+func TestSenderDelays(t *testing.T) {
+	const last = 10
+	type round struct {
+		decide.Sender
+		n, primary fsm.LSN
+		commit     fsm.LSN // identifies the waiting commit, if it is not 0
+	}
+	stopReplay := func(r *round) { r.Replay = min(r.n, 4) }
+	waitUntil := func(r *round, end fsm.LSN) {
+		if 5 <= r.n && r.n <= end {
+			r.commit = 5
+		}
+	}
+	for name, tc := range map[string]struct {
+		change          func(*round)
+		missing, behind int // in seconds
+	}{
+		"keeps up":              {func(*round) {}, 0, 0},
+		"has WAL in flight":     {func(r *round) { r.Flush-- }, 0, 0},
+		"hangs":                 {func(r *round) { r.Flush = min(r.n, 4) }, 0, 5},
+		"is slow":               {func(r *round) { r.Flush = r.n / 2 }, 0, 4},
+		"loses power":           {func(r *round) { r.Flush, r.Streaming = min(r.n, 6), r.n < last }, 3, 0},
+		"has a new walsender":   {func(r *round) { r.Flush %= last }, 0, 0},
+		"the primary hangs":     {func(r *round) { r.Flush, r.primary = min(r.n, 2), min(r.n, 3) }, 0, 0},
+		"replay is not awaited": {func(r *round) { stopReplay(r); r.commit = r.n }, 0, 0},
+		"replay is awaited":     {func(r *round) { stopReplay(r); waitUntil(r, last) }, 0, 5},
+		"replay was awaited":    {func(r *round) { stopReplay(r); waitUntil(r, 7) }, 0, 5},
+		"only the flush was awaited": {func(r *round) {
+			stopReplay(r)
+			if waitUntil(r, 8); r.n < 8 {
+				r.Flush = r.Replay
+			}
+		}, 0, 0},
+		"replay has caught up once": {func(r *round) {
+			stopReplay(r)
+			if waitUntil(r, 6); r.n >= 7 {
+				r.Replay = 7
+			}
+		}, 0, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var tracker senderTracker
+			var got decide.Sender
+			v := decide.View{State: fsm.NewState(), Sentinel: decide.Sentinel{Primary: true}}
+			v.State.Cluster.Settings = fsm.DefaultSettings()
+			g := fsm.Group{Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b")}}}
+			for n := fsm.LSN(1); n <= last; n++ {
+				time.Sleep(time.Second)
+				r := round{Sender: decide.Sender{Node: "b", Streaming: true, Flush: n, Replay: n}, n: n, primary: n}
+				tc.change(&r)
+				v.PG.Senders = []decide.Sender{r.Sender}
+				o := Observation{Flushed: fsm.WALPosition{LSN: r.primary}}
+				o.OldestWaitingCommit = time.Time{}.Add(time.Duration(r.commit))
+				got = tracker.update(v, g, o)[0]
+			}
+			if int(got.MissingFor.Seconds()) != tc.missing || int(got.BehindFor.Seconds()) != tc.behind {
+				t.Errorf("%s: missing for %s, behind for %s", name, got.MissingFor, got.BehindFor)
+			}
+		})
+	}
+}

@@ -1,0 +1,149 @@
+// Package losthost finds the nodes whose hosts this node cannot reach, and ends their connections with the local
+// PostgreSQL. Their transactions would otherwise hold locks until TCP gives up (decision 121).
+//
+// A host is lost if its kernel answers no connection attempt for longer than the setting tolerated_silence. A refusal
+// is an answer, so a stopped agent, a busy server and a slow client do not count.
+package losthost
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/util/poll"
+)
+
+const (
+	checkInterval = time.Second
+	// intervalPerNode widens checkInterval for the nodes of other groups in a large cluster.
+	intervalPerNode = 20 * time.Millisecond
+	// attemptInterval is the time between connection attempts to a silent host. TCP itself would retry only after 1 s.
+	attemptInterval = 250 * time.Millisecond
+	// extraAttempts is the number of attempts that begin after the tolerated silence.
+	extraAttempts = 2
+	// addressLifetime is how long the result of a DNS lookup is used while the host answers.
+	addressLifetime = 10 * time.Second
+	lookupTimeout   = time.Second
+)
+
+// Watcher checks the hosts of all other database nodes. All exported fields must be set.
+type Watcher struct {
+	Self  fsm.NodeID
+	State func() *fsm.State
+	Dial  func(ctx context.Context, address string) (net.Conn, error)
+	// Disconnect ends the local server's connections with a lost node, which listens on the given addresses. It is
+	// called again every few seconds while the node is lost.
+	Disconnect func(context.Context, []netip.AddrPort) error
+	Log        *slog.Logger
+
+	lost sync.Map // maps the fsm.NodeID of each watched node to whether its host is lost
+}
+
+// IsLost reports whether the host of a node is unreachable from here.
+func (w *Watcher) IsLost(id fsm.NodeID) bool {
+	value, isWatched := w.lost.Load(id)
+	return isWatched && value.(bool)
+}
+
+// Run watches the hosts until ctx ends.
+func (w *Watcher) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	return poll.Every(ctx, checkInterval, func() {
+		for _, n := range w.State().Servers() {
+			if _, isWatched := w.lost.LoadOrStore(n.ID, false); !isWatched && n.ID != w.Self {
+				wg.Go(func() { w.watch(ctx, n.ID) })
+			}
+		}
+	})
+}
+
+// watch checks one node's host until the node is removed or ctx ends.
+func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
+	var addresses []netip.AddrPort
+	var resolvedAt time.Time
+	for {
+		s, wasLost := w.State(), w.IsLost(id)
+		n, isMember := s.Nodes[id]
+		if !isMember {
+			return
+		}
+		if wasLost || time.Since(resolvedAt) >= addressLifetime {
+			resolvedAt = time.Now()
+			if found := Resolve(ctx, n.Peer, n.Postgres); len(found) > 0 { // A failure of DNS is not one of the host.
+				addresses = found
+			}
+		}
+		isLost := len(addresses) > 0 && w.staysSilent(ctx, addresses, s.Cluster.Settings.ToleratedSilence())
+		w.lost.Store(id, isLost)
+		if isLost {
+			w.disconnect(ctx, n, addresses, wasLost)
+			continue
+		}
+		interval := checkInterval
+		if n.Group != s.Nodes[w.Self].Group {
+			interval = max(interval, time.Duration(len(s.Nodes))*intervalPerNode)
+		}
+		if !poll.Tick(ctx, interval) {
+			return
+		}
+	}
+}
+
+// disconnect ends the connections with a lost node. It logs only at the beginning of the loss.
+func (w *Watcher) disconnect(ctx context.Context, n fsm.Node, addresses []netip.AddrPort, wasLost bool) {
+	switch err := w.Disconnect(ctx, addresses); {
+	case wasLost:
+	case err != nil:
+		w.Log.Warn("could not end all connections with a node whose host does not answer", "node", n.Name, "error", err)
+	default:
+		w.Log.Warn("ended the connections with a node whose host does not answer", "node", n.Name)
+	}
+}
+
+// staysSilent reports whether none of a host's addresses answers within the tolerated time. It tries them in turn, so
+// PostgreSQL sees no attempt while the peer port answers. It counts attempts instead of reading a clock, because this
+// host may itself be paused.
+func (w *Watcher) staysSilent(ctx context.Context, addresses []netip.AddrPort, tolerated time.Duration) bool {
+	ctx, endAttempts := context.WithCancel(ctx)
+	defer endAttempts()
+	for i := range int(tolerated/attemptInterval) + extraAttempts {
+		go func() {
+			conn, err := w.Dial(ctx, addresses[i%len(addresses)].String())
+			if err == nil {
+				_ = conn.Close()
+			}
+			// Any other error is the host's refusal, or a local failure that says nothing about the host.
+			if !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.ENETUNREACH) &&
+				!errors.Is(err, syscall.ETIMEDOUT) {
+				endAttempts()
+			}
+		}()
+		if !poll.Sleep(ctx, attemptInterval) {
+			return false
+		}
+	}
+	return true
+}
+
+// Resolve returns the IP addresses and ports for addresses of the form host:port. It omits names that do not resolve.
+func Resolve(ctx context.Context, addresses ...string) (found []netip.AddrPort) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	for _, address := range addresses {
+		host, digits, _ := net.SplitHostPort(address)
+		port, _ := strconv.Atoi(digits)
+		ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		for _, ip := range ips {
+			found = append(found, netip.AddrPortFrom(ip.Unmap().WithZone(""), uint16(port)))
+		}
+	}
+	return found
+}

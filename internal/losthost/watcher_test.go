@@ -1,0 +1,69 @@
+package losthost
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/fsm"
+)
+
+func TestWatcher(t *testing.T) {
+	for name, tc := range map[string]struct {
+		outage, tolerated time.Duration
+		err               error  // the result of an attempt in the outage; nil drops the attempt
+		spared            string // an address that keeps answering
+		isLost            bool
+	}{
+		"power loss":             {outage: time.Minute, isLost: true},
+		"short loss":             {outage: 3600 * time.Millisecond, isLost: true},
+		"no route":               {outage: time.Minute, err: syscall.EHOSTUNREACH, isLost: true},
+		"pause":                  {outage: 2 * time.Second},
+		"longer tolerated pause": {outage: 8 * time.Second, tolerated: 8 * time.Second},
+		"node stopped":           {outage: time.Minute, err: syscall.ECONNREFUSED},
+		"no file descriptor":     {outage: time.Minute, err: syscall.EMFILE},
+		"peer port blocked":      {outage: time.Minute, spared: "10.0.0.2:5432"},
+	} {
+		for phase := time.Duration(0); phase < checkInterval; phase += 90 * time.Millisecond {
+			synctest.Test(t, func(t *testing.T) {
+				s := fsm.NewState()
+				s.Cluster.Settings.CustomSilence = tc.tolerated
+				s.Nodes["a"] = fsm.Node{ID: "a", Peer: "10.0.0.1:7400", Postgres: "10.0.0.1:5432"}
+				s.Nodes["b"] = fsm.Node{ID: "b", Peer: "10.0.0.2:7400", Postgres: "10.0.0.2:5432"}
+				var isDown, wasDisconnected atomic.Bool
+				w := &Watcher{Self: "a", State: func() *fsm.State { return s }, Log: slog.New(slog.DiscardHandler)}
+				w.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+					if !isDown.Load() || address == tc.spared {
+						conn, _ := net.Pipe()
+						return conn, nil
+					} else if tc.err != nil {
+						return nil, tc.err
+					}
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				w.Disconnect = func(_ context.Context, node []netip.AddrPort) error {
+					wasDisconnected.Store(node[0].String() == s.Nodes["b"].Peer)
+					return nil
+				}
+				go func() { _ = w.Run(t.Context()) }()
+				time.Sleep(time.Second + phase)
+				isDown.Store(true)
+				time.Sleep(tc.outage)
+				isLost := w.IsLost("b")
+				isDown.Store(false)
+				time.Sleep(time.Second)
+				if isLost != tc.isLost || wasDisconnected.Load() != tc.isLost || w.IsLost("b") {
+					t.Errorf("%s at %s: lost %t, disconnected %t, still lost %t",
+						name, phase, isLost, wasDisconnected.Load(), w.IsLost("b"))
+				}
+			})
+		}
+	}
+}

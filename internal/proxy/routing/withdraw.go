@@ -1,0 +1,82 @@
+package routing
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+	"matriarch/internal/proxy"
+)
+
+// withdrawAfter is how long a server must stay unusable before the proxy gives it up. A failover ends sooner, so the
+// proxies of the surviving nodes hold their new clients meanwhile.
+const withdrawAfter = 2 * time.Second
+
+// withdrawal decides which servers the proxy gives up although its cluster state lists them (decision 121). These are
+// the servers on lost hosts and, while that state is stale, the primaries that do not confirm that they can commit.
+type withdrawal struct {
+	isLost func(fsm.NodeID) bool
+	// confirm returns an error unless a primary can commit. The duration is the age of this node's state.
+	confirm func(context.Context, proxy.Target, time.Duration) error
+
+	index         uint64    // the Raft index of the newest state
+	advancedAt    time.Time // when that index was first seen
+	isStale       bool
+	unusableSince sync.Map // maps a primaryID to a time.Time
+}
+
+// observe records whether the state is stale. A Raft leader appends an entry at least once per renewal interval, so the
+// index stands still only if this node is cut off, cannot write its log, or has no leader.
+func (w *withdrawal) observe(s *fsm.State) {
+	if s.Index != w.index || w.advancedAt.IsZero() {
+		w.index, w.advancedAt = s.Index, time.Now()
+	}
+	w.isStale = time.Since(w.advancedAt) > lease.MaxRenewalInterval+s.Cluster.Settings.ToleratedSilence()
+}
+
+// filter returns the servers of one port that stay in use. It also returns an error if the port should refuse clients,
+// because it has no server for them and another node's proxy may have one.
+func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []proxy.Target, err error) {
+	if len(listed) == 0 && w.isStale {
+		return nil, errors.New("this node's cluster state is stale, and names no server")
+	}
+	failures := make([]error, len(listed))
+	var wg sync.WaitGroup
+	for i, t := range listed {
+		wg.Go(func() { failures[i] = w.check(ctx, t) })
+	}
+	wg.Wait()
+	for i, t := range listed {
+		if failures[i] == nil {
+			kept = append(kept, t)
+		}
+	}
+	if slices.ContainsFunc(kept, func(t proxy.Target) bool { return !t.Draining }) {
+		return kept, nil
+	}
+	return kept, errors.Join(failures...)
+}
+
+// check returns an error if a server has been unusable for withdrawAfter.
+func (w *withdrawal) check(ctx context.Context, t proxy.Target) (err error) {
+	id, began := primaryID{t.Node, t.Epoch}, time.Now()
+	switch {
+	case w.isLost(t.Node):
+		err = errors.New("its host does not answer")
+	case w.isStale && !t.Epoch.IsZero(): // The clients of a standby do not expect current data.
+		err = w.confirm(ctx, t, time.Since(w.advancedAt))
+	}
+	if err == nil {
+		w.unusableSince.Delete(id)
+		return nil
+	}
+	if since, _ := w.unusableSince.LoadOrStore(id, began); time.Since(since.(time.Time)) < withdrawAfter {
+		return nil
+	}
+	return fmt.Errorf("cannot use %s: %w", t.Name, err)
+}

@@ -1,0 +1,91 @@
+package routing
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"matriarch/consensus"
+	"matriarch/consensus/lease"
+	"matriarch/fsm"
+	"matriarch/internal/config"
+	"matriarch/internal/proxy"
+)
+
+// situation is what a node knows of its surroundings.
+type situation struct {
+	isLogStuck, cannotCommit, hasNoPrimary bool
+	lost                                   fsm.NodeID
+}
+
+func TestProxyThatCannotServeRefusesClients(t *testing.T) {
+	const all, noPrimary = "c1 | w1 | (c1) c2 c3 | ", "| w1 | (c1) c2 c3 | "
+	for name, tc := range map[string]struct {
+		situation
+		lasts   time.Duration
+		want    string
+		refuses bool
+	}{
+		"healthy":                       {situation{}, time.Minute, all, false},
+		"pause":                         {situation{isLogStuck: true, cannotCommit: true}, 4 * time.Second, all, false},
+		"isolated":                      {situation{true, true, false, ""}, 8 * time.Second, noPrimary, true},
+		"stale, but the primary works":  {situation{isLogStuck: true}, time.Minute, all, false},
+		"strict group without standbys": {situation{cannotCommit: true}, time.Minute, all, false},
+		"election":                      {situation{hasNoPrimary: true}, time.Minute, noPrimary, false},
+		"isolated in an election":       {situation{true, false, true, ""}, 6 * time.Second, noPrimary, true},
+		"failover is about to begin":    {situation{lost: "c1"}, time.Second, all, false},
+		"link to the primary is cut":    {situation{lost: "c1"}, 3 * time.Second, "| w1 | c2 c3 | ", true},
+		"standby is lost":               {situation{lost: "c2"}, 3 * time.Second, "c1 | w1 | (c1) c3 | ", false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var now atomic.Pointer[situation]
+			now.Store(&tc.situation)
+			ts, refuses := startTargets(t, now.Load)
+			expect := func(when, want string, wantRefusal bool) {
+				synctest.Wait()
+				routes, _ := ts.Routes()
+				if got := formatTargets(routes.Targets); got != want || refuses.Load() != wantRefusal {
+					t.Errorf("%s, %s: routes %q, refuses %t", name, when, got, refuses.Load())
+				}
+			}
+			time.Sleep(tc.lasts)
+			expect("during", tc.want, tc.refuses)
+			_, changed := ts.Routes()
+			now.Store(&situation{})
+			ts.onStateChange()
+			expect("afterwards", all, false)
+			if _, next := ts.Routes(); (next != changed) != (tc.want != all) {
+				t.Errorf("%s: the proxy must be notified exactly if its routes change", name)
+			}
+		})
+	}
+}
+
+// startTargets computes the routes of a primary port and a standby port. The flag shows whether a port refuses clients.
+func startTargets(t *testing.T, now func() *situation) (ts *targets, refuses *atomic.Bool) {
+	state := func() *fsm.State {
+		s := newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease.Revoked = now().hasNoPrimary }))
+		if !now().isLogStuck {
+			s.Index = uint64(time.Now().UnixNano() / int64(lease.MaxRenewalInterval))
+		}
+		return s
+	}
+	status := func() consensus.Status { return consensus.Status{} }
+	ts, refuses = newTargets(state, nil, status, config.ProxyStandby{Groups: "coordinator"}), new(atomic.Bool)
+	ts.listeners = []proxy.Listener{{Kind: proxy.Primary}, {Kind: proxy.Standby}}
+	ts.setRefusals = func(why map[proxy.Kind]error) {
+		refuses.Store(why[proxy.Primary] != nil || why[proxy.Standby] != nil)
+	}
+	ts.withdrawal = &withdrawal{isLost: func(id fsm.NodeID) bool { return id == now().lost }}
+	ts.withdrawal.confirm = func(context.Context, proxy.Target, time.Duration) error {
+		if now().cannotCommit {
+			return errors.New("it cannot commit")
+		}
+		return nil
+	}
+	go func() { _ = ts.run(t.Context()) }()
+	return ts, refuses
+}

@@ -1,0 +1,42 @@
+package pgmanager
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"time"
+)
+
+const terminateTimeout = 2 * time.Second
+
+// terminateSQL spares a commit that waits for a standby, because its termination would make it visible although it may
+// still be lost.
+const terminateSQL = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+	WHERE client_addr = ANY ($1::text[]::inet[]) AND starts_with(application_name, $2)
+		AND wait_event IS DISTINCT FROM 'SyncRep'`
+
+// TerminateSessionsFrom terminates the sessions and walsenders whose clients have the IP address of one of the peers,
+// and whose application_name has the given prefix. It ignores loopback addresses, which identify no host.
+func (s *Server) TerminateSessionsFrom(ctx context.Context, peers []netip.AddrPort, applicationPrefix string) error {
+	var hosts []string
+	for _, peer := range peers {
+		if !peer.Addr().IsLoopback() {
+			hosts = append(hosts, peer.Addr().String())
+		}
+	}
+	if _, isRunning := s.host.Postmaster.Running(); !isRunning || len(hosts) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, terminateTimeout)
+	defer cancel()
+	return s.sessions.Exec(ctx, "terminate the sessions of another node", terminateSQL, hosts, applicationPrefix)
+}
+
+// Disconnect ends the sessions that come from the host of a lost node. With Citus, it also closes the server's own
+// connections to that node's addresses.
+func (s *Server) Disconnect(ctx context.Context, node []netip.AddrPort) (err error) {
+	if s.host.Citus {
+		_, err = s.host.Postmaster.Disconnect(node)
+	}
+	return errors.Join(err, s.TerminateSessionsFrom(ctx, node, ""))
+}
