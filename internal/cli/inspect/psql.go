@@ -38,9 +38,11 @@ func dsnCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "dsn", Usage: "print the connection string of the primary", ArgsUsage: "[DATABASE]",
 		Description: "The string lists the primary and its standbys, so it stays valid after a failover. " +
 			"It names their proxies, if they have any. --standby, --node and --direct name PostgreSQL itself. " +
-			"Any program that uses libpq accepts it.\n" +
+			"Any program that uses libpq accepts it; the manual's page \"Drivers\" covers the others. " +
+			"For bulk loads, append tcp_user_timeout=0.\n" +
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn app) user=anna\"",
 		Flags: append(connectionFlags(),
+			cmdutil.StringFlag("format", "print the string in this `FORMAT`: keywords (the default), uri or jdbc"),
 			cmdutil.BoolFlag("direct", "bypass the proxies, for client certificates or access rules by address")),
 		Action: f.ClusterAction(printDSN),
 	}
@@ -61,13 +63,29 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 }
 
 func printDSN(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
+	format := cmp.Or(c.String("format"), "keywords")
+	formatURL, isURL := urlFormats[format]
+	if !isURL && format != "keywords" {
+		return cmdutil.Usagef("invalid value %q for --format: use keywords, uri or jdbc", format)
+	}
 	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == ""
 	conninfo, err := buildConninfo(c, f, st, c.Args().First(), usesProxies)
 	if err != nil {
 		return err
 	}
 	conninfo["sslmode"] = chooseSSLMode(st.State.Cluster.Settings)
-	return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
+	// The kernel sends no keepalives while data is unacknowledged, so a query sent to a lost host needs this timeout.
+	// "matriarch psql" omits it, because it also ends a COPY whose server does not read for that long.
+	conninfo["tcp_user_timeout"] = "5000"
+	if !isURL {
+		return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
+	}
+	if format == "jdbc" {
+		fmt.Fprintf(f.Err, "socketTimeout detects a lost host, but also ends any query that is silent for %s s.\n"+
+			"For longer queries, see the manual's page \"Drivers\".\n", jdbcSocketTimeout)
+	}
+	url := formatURL(conninfo)
+	return f.Print(map[string]string{"url": url}, func(w tty.Stream) { fmt.Fprintln(w, url) })
 }
 
 // chooseSSLMode requires TLS if the servers are known to offer it. The mode in a connection string overrides PGSSLMODE,
@@ -125,7 +143,8 @@ func buildConninfo(
 	}
 	conninfo := pgformat.Conninfo{
 		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","),
-		"target_session_attrs": targetSessionAttrs(c, st.State, id), "connect_timeout": "3",
+		"target_session_attrs": targetSessionAttrs(c, st.State, id), "connect_timeout": "2",
+		"keepalives_idle": "1", "keepalives_interval": "1", "keepalives_count": "4",
 	}
 	conninfo["dbname"] = cmp.Or(database, cmp.Or(st.State.Cluster.Settings.Databases...), "postgres")
 	return conninfo, nil

@@ -17,8 +17,9 @@ func TestDSN(t *testing.T) {
 	t.Setenv("PGSSLMODE", "")
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "dsn", "--group", "1")
-	if want := "connect_timeout='3' dbname='app' host='10.0.0.5,10.0.0.4' port='5432,5432' " +
-		"sslmode='require' target_session_attrs='read-write'\n"; got.Out != want {
+	if want := "connect_timeout='2' dbname='app' host='10.0.0.5,10.0.0.4' " +
+		"keepalives_count='4' keepalives_idle='1' keepalives_interval='1' port='5432,5432' " +
+		"sslmode='require' target_session_attrs='read-write' tcp_user_timeout='5000'\n"; got.Out != want {
 		t.Errorf("%+v\nwant %s", got, want)
 	}
 	if got := clitest.Invoke(t, f, "", "dsn", "--standby", "web"); !strings.Contains(got.Out, "dbname='web'") ||

@@ -42,7 +42,8 @@ func TestOutputDuringOutage(t *testing.T) {
 		{viewtest.Status(viewtest.Coord2), "history", "Last change", ""},
 		{viewtest.NoPrimary(), "history", "Last change", "its lease expired"},
 		{silent, "status", "X Group 1 may not be accepting writes", "WRITES IN DOUBT"},
-		{silent, "dsn --node work1-1", "", "host='10.0.0.4' port='5432' sslmode='require' target_session_attrs='any'"},
+		{silent, "dsn --node work1-1", "", "host='10.0.0.4' "},
+		{silent, "dsn --node work1-1", "", "port='5432' sslmode='require' target_session_attrs='any'"},
 	} {
 		f := clitest.NewFake()
 		f.Leader = c.st
