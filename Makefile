@@ -27,6 +27,9 @@ SCENARIOS   ?=
 PEER        ?=
 COORDINATOR ?=
 OUT         ?= bench-out
+# FAILURES runs the failure matrix instead, as root: all, list, or a regular expression. JOBS cases run at a time.
+FAILURES ?=
+JOBS     ?= 1
 # The cluster sizes of `make scale`.
 NODES ?= 100,300,1000
 # The cluster of `make rollout`, and its steps. An empty STEPS means all steps.
@@ -144,13 +147,18 @@ kubernetes-test: deps ## test the Helm chart on a Kubernetes node of its own, as
 	@deploy/deps-containers.sh kubernetes
 	@test/containers/run.sh kubernetes
 
-bench: deps build ## measure the outages that clients see: make bench RUNS=n SCENARIOS=a,b PEER=patroni
+bench: deps build ## measure client outages: make bench [RUNS=n SCENARIOS=a,b | FAILURES=all] PEER=patroni
 	@[ -z "$(PEER)" ] || test/bench/peer.sh
+ifneq ($(FAILURES),)
+	@go build -o bin/chaos ./test/chaos
+	@bin/chaos -failures '$(value FAILURES)' -jobs $(JOBS) -peer '$(PEER)' -out $(OUT)
+else
 	@go build -o bin/bench ./test/bench
 	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -coordinator '$(COORDINATOR)' -out $(OUT) \
 		$(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) \
 		$(if $(IDLE),-idle) $(if $(LOAD),-load) $(if $(STARVED),-starved $(STARVED)) \
 		$(if $(PROXY),-proxy) $(if $(PROXY_MODE),-proxy-mode $(PROXY_MODE))
+endif
 
 scale: ## measure the Raft leader's load in large simulated clusters: make scale NODES=100,300,1000
 	@go build -o bin/scale ./test/scale

@@ -107,12 +107,12 @@ find_missing() {
   has mkfs.ext4 || need "mkfs.ext4, for the fault tests" e2fsprogs
   has unshare && has nsenter || need "unshare and nsenter, for the fault tests" util-linux
   has mount || need "mount, for the fault tests" mount
+  /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || need "psycopg 2, for the fault tests" python3-psycopg2
   [ "$PURPOSE" = full ] || return 0
 
   has javac || need "a JDK, for the driver tests" default-jdk-headless
   [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
   /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
-  /usr/bin/python3 -c 'import psycopg2' 2>/dev/null || need "psycopg 2, for the driver tests" python3-psycopg2
   /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || need "asyncpg, for the driver tests" python3-asyncpg
   [[ $PG_BIN != /usr/lib/postgresql/* ]] || [ -f "$PG_BIN/../lib/postgis-3.so" ] ||
     need "PostGIS, for the proxy tests" "postgresql-$(pg_major "$PG_BIN")-postgis-3"

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,17 +29,17 @@ const (
 	etcdMembers     = 3
 )
 
-// patroniTimeouts are Patroni's ttl, loop_wait and retry_timeout, in seconds.
-type patroniTimeouts struct{ TTL, LoopWait, Retry int }
-
 // patroniPeers has Patroni's default timeouts, and the shortest ones that it accepts.
-var patroniPeers = map[string]patroniTimeouts{"patroni": {30, 10, 10}, "patroni-fast": {20, 1, 3}}
+var patroniPeers = map[string]harness.PatroniTimeouts{
+	"patroni":      {TTL: 30, LoopWait: 10, Retry: 10},
+	"patroni-fast": harness.ShortestPatroniTimeouts,
+}
 
 // patroni is a cluster that runs the Patroni on the PATH with three etcd members. It has the same PostgreSQL version
 // and topology as the Matriarch cluster.
 type patroni struct {
 	dir, pgBin   string
-	timeouts     patroniTimeouts
+	timeouts     harness.PatroniTimeouts
 	isLoaded     bool // The cluster is the one of benchLoad.
 	uid, gid     int
 	nodes        []patroniNode
@@ -59,7 +58,7 @@ func (n patroniNode) config() string { return filepath.Join(n.dir, "patroni.yml"
 func (n patroniNode) data() string   { return filepath.Join(n.dir, "pgdata") }
 func (n patroniNode) log() string    { return filepath.Join(n.dir, "patroni.log") }
 
-func newPatroni(o options, timeouts patroniTimeouts) (*patroni, error) {
+func newPatroni(o options, timeouts harness.PatroniTimeouts) (*patroni, error) {
 	for _, program := range []string{"patroni", "etcd"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return nil, fmt.Errorf("%s is missing: run 'test/bench/peer.sh' (apt: patroni etcd-server etcd-client)",
@@ -193,16 +192,15 @@ func (p *patroni) prepare() error {
 		if err := os.MkdirAll(n.dir, 0o755); err != nil {
 			return fmt.Errorf("patroni: %w", err)
 		}
-		var b bytes.Buffer
-		err := patroniYAML.Execute(&b, map[string]any{
-			"Node": n, "Data": n.data(), "Dir": n.dir, "Bin": p.pgBin,
-			"Etcd": p.etcdEndpoint, "Database": database, "Password": patroniPassword,
-			"IsLoaded": p.isLoaded, "LoadParameters": loadParameters, "Timeouts": p.timeouts,
-		})
-		if err != nil {
-			return fmt.Errorf("patroni: %w", err)
+		cfg := harness.PatroniConfig{
+			Name: n.Name, IP: n.IP, Port: 6432, Group: n.Group, HasCitus: !p.isLoaded,
+			Data: n.data(), Dir: n.dir, Bin: p.pgBin, Network: "127.0.0.0/8", Etcd: p.etcdEndpoint,
+			Database: database, Password: patroniPassword, Timeouts: p.timeouts, SynchronousMode: "true",
 		}
-		if err := os.WriteFile(n.config(), b.Bytes(), 0o644); err != nil {
+		if p.isLoaded {
+			cfg.Parameters = loadParameters
+		}
+		if err := cfg.Save(n.config()); err != nil {
 			return fmt.Errorf("patroni: %w", err)
 		}
 		if err := os.Chown(n.dir, p.uid, p.gid); err != nil {

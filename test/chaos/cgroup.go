@@ -30,11 +30,11 @@ func cgroupRoot() string {
 		if len(fields) < 5 || !strings.Contains(sc.Text(), " - cgroup2 ") {
 			continue
 		}
-		try := filepath.Join(fields[4], fmt.Sprintf("%stry-%d", cgroupPrefix, os.Getpid()))
-		if os.Mkdir(try, 0o755) != nil { //nolint:gosec // as the kernel does
+		try, err := os.MkdirTemp(fields[4], cgroupPrefix+"try-")
+		if err != nil {
 			continue
 		}
-		_, err := os.Stat(filepath.Join(try, "cgroup.kill"))
+		_, err = os.Stat(filepath.Join(try, "cgroup.kill"))
 		if os.Remove(try) == nil && err == nil {
 			return fields[4]
 		}
@@ -84,7 +84,7 @@ func removeCgroups(root, run string) {
 		name := strings.TrimPrefix(filepath.Base(dir), cgroupPrefix)
 		owner, _, _ := strings.Cut(name, "-")
 		pid, err := strconv.Atoi(owner)
-		if err != nil || owner != run && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
+		if err != nil || !strings.HasPrefix(name, run+"-") && !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
 			continue
 		}
 		for range 100 { // killed processes take a moment to leave the cgroup

@@ -15,4 +15,7 @@
 // The safety checks do not rely on what a node reports about itself. They use only the acknowledgements that clients
 // received and the final contents of the tables. An oracle checks the nodes' reports in turn: it compares
 // 'status --check' on every host with the experience of an ordinary client.
+//
+// With -failures, the program runs the failure matrix of `make bench` instead. Each case injects one fault into a new
+// cluster with default settings, and measures how long libpq clients on another host cannot commit.
 package main

@@ -25,7 +25,7 @@ var errBusy = errors.New("the host already has a conflicting fault")
 // the disk resumes.
 const killTimeout = 20 * time.Second
 
-// hostInjectors returns the injectors for all random faults that are not nftables rules.
+// hostInjectors returns the injectors for the faults of processes, hosts and disks, and for commands.
 func (n *nemesis) hostInjectors() map[string]injector {
 	node := func(t int) *node { return n.f.nodes[t] }
 	kill := func(_ context.Context, f fault, t int) (func() error, error) {
@@ -41,8 +41,11 @@ func (n *nemesis) hostInjectors() map[string]injector {
 		return suspendProcesses(t, what)
 	}
 	return map[string]injector{
-		"kill postmaster": kill, "kill backend": kill, "kill agent": kill, "kill sentinel": kill,
-		"stop agent": stop, "stop sentinel": stop, "stop postmaster": stop, "stop host": stop,
+		"kill postmaster": kill, "kill backend": kill, "kill agent": kill, "kill sentinel": kill, "kill proxy": kill,
+		"stop agent": stop, "stop sentinel": stop, "stop postmaster": stop, "stop postgres": stop, "stop host": stop,
+		"kill all": func(_ context.Context, _ fault, t int) (func() error, error) {
+			return nil, node(t).cgroup.kill()
+		},
 		"kill host": func(_ context.Context, _ fault, t int) (func() error, error) {
 			return func() error { return n.powerOn(t) }, n.powerOff(t)
 		},

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -75,26 +76,41 @@ func (n *node) release() {
 	n.claimed = false
 }
 
-// lab is a five-node cluster that runs the matriarch binary.
+// lab is a cluster of simulated hosts.
 type lab struct {
 	exe, pgBin, password string
 	citus                bool
+	shape                shape
 	nodes                []*node
 	trace                *trace
 }
 
-// groupOf maps each node to its group.
+// shape describes the hosts of a lab.
+type shape struct {
+	groupOf []int // groupOf maps each node to its group, or to arbiterGroup.
+	// usesDefaults selects one disk for each host, and the default settings. Otherwise the Raft log has its own disk,
+	// the lease is short, and the superuser may connect from the controller.
+	usesDefaults bool
+}
+
+const arbiterGroup = -1
+
+func (s shape) countGroups() int { return slices.Max(s.groupOf) + 1 }
+
+// groupOf maps each node to its group, in the cluster of the random faults and the scenarios.
 var groupOf = []int{0, 0, 0, 1, 1}
 
 func groups() []int { return []int{0, 1} }
 
-func newLab(o options, m machine, tr *trace) (*lab, error) {
-	f := &lab{exe: o.exe, pgBin: o.pgBin, citus: o.citus, trace: tr}
-	for i, g := range groupOf {
+func newLab(o options, s shape, m machine, tr *trace) (*lab, error) {
+	f := &lab{exe: o.exe, pgBin: o.pgBin, citus: o.citus, shape: s, trace: tr}
+	for i, g := range s.groupOf {
 		n := &node{i: i, group: g, dir: filepath.Join(o.dir, host(i))}
 		var err error
-		if n.raft, err = m.disk(filepath.Join(n.dir, "raft"), stateMB); err == nil {
-			n.data, err = m.disk(filepath.Join(n.dir, "data"), dataMB)
+		n.data, err = m.disk(filepath.Join(n.dir, "data"), dataMB)
+		n.raft = n.data
+		if err == nil && !s.usesDefaults {
+			n.raft, err = m.disk(filepath.Join(n.dir, "raft"), stateMB)
 		}
 		if err == nil && m.cgroups != "" {
 			n.cgroup, err = newCgroup(m.cgroups, cgroupPrefix+m.run+"-"+n.name())
@@ -110,10 +126,13 @@ func newLab(o options, m machine, tr *trace) (*lab, error) {
 func (f *lab) flags(n *node) []string {
 	at := func(port int) string { return fmt.Sprintf("%s:%d", ip(n.i), port) }
 	out := []string{
-		"--config", n.config(), "--output", "json", "--name", n.name(), "--group", fmt.Sprint(n.group),
-		"--listen", at(peerPort), "--api", at(apiPort), "--pg-listen", at(pgPort), "--proxy-primary", "off",
-		"--state-dir", n.state(), "--data-dir", n.pgdata(),
+		"--config", n.config(), "--output", "json", "--name", n.name(),
+		"--listen", at(peerPort), "--api", at(apiPort), "--state-dir", n.state(),
 	}
+	if n.group == arbiterGroup {
+		return append(out, "--arbiter")
+	}
+	out = append(out, "--group", fmt.Sprint(n.group), "--pg-listen", at(pgPort), "--data-dir", n.pgdata())
 	if !f.citus {
 		out = append(out, "--no-citus")
 	}
@@ -141,7 +160,10 @@ func output(cmd *exec.Cmd) ([]byte, error) {
 // up creates the cluster and waits until it is healthy.
 func (f *lab) up(ctx context.Context) error {
 	first := f.nodes[0]
-	args := append([]string{f.exe, "bootstrap", "--database", "app", "--ttl", "5s"}, f.flags(first)...)
+	args := append([]string{f.exe, "bootstrap", "--database", "app"}, f.flags(first)...)
+	if !f.shape.usesDefaults {
+		args = append(args, "--ttl", "5s")
+	}
 	out, err := output(commandOnHost(ctx, first, args...))
 	if err != nil {
 		return err
@@ -168,12 +190,17 @@ func (f *lab) up(ctx context.Context) error {
 	return err
 }
 
-// supervise restarts the agent whenever it exits, as systemd would.
+// supervise keeps the node's agent running.
 func (f *lab) supervise(ctx context.Context, n *node) {
+	f.keepRunning(ctx, n, "agent", func() error { return f.runAgent(n) })
+}
+
+// keepRunning restarts a service whenever it exits, as systemd would.
+func (f *lab) keepRunning(ctx context.Context, n *node, service string, run func() error) {
 	for ctx.Err() == nil {
 		if !n.isOff() {
-			err := f.runAgent(n)
-			f.trace.logf("agent of %s exited: %v", n.name(), err)
+			err := run()
+			f.trace.logf("%s of %s exited: %v", service, n.name(), err)
 		}
 		poll.Sleep(ctx, restartAfter)
 	}
@@ -194,15 +221,22 @@ func (n *node) allowController() error {
 }
 
 func (f *lab) runAgent(n *node) error {
-	if err := n.allowController(); err != nil {
-		return err
+	if !f.shape.usesDefaults {
+		if err := n.allowController(); err != nil {
+			return err
+		}
 	}
-	log, err := os.OpenFile(n.log(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	return n.runService(n.log(), f.exe, "run", "--config", n.config())
+}
+
+// runService runs a program on the host until it exits, and appends its output to a file.
+func (n *node) runService(logFile string, args ...string) error {
+	log, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(f.exe, "run", "--config", n.config())...)
+	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd.Run()
@@ -246,13 +280,13 @@ func (f *lab) converge(ctx context.Context, limit time.Duration) (time.Duration,
 		if err != nil {
 			return err
 		}
-		return checkConverged(l, len(f.nodes))
+		return checkConverged(l, f.shape)
 	})
 	return time.Since(began), err
 }
 
-func checkConverged(l view.Cluster, nodes int) error {
-	if !l.Healthy || len(l.Members) != nodes || len(l.Groups) != len(groups()) {
+func checkConverged(l view.Cluster, s shape) error {
+	if !l.Healthy || len(l.Members) != len(s.groupOf) || len(l.Groups) != s.countGroups() {
 		return fmt.Errorf("%d members, %d groups; %s",
 			len(l.Members), len(l.Groups), strings.Join(l.HealthProblems, "; "))
 	}
@@ -308,7 +342,7 @@ func (f *lab) saveLogs(to string) error {
 	var errs []error
 	for _, n := range f.nodes {
 		for _, pattern := range []string{
-			n.log(),
+			filepath.Join(n.dir, "*.log"),
 			filepath.Join(n.state(), "*.log"),
 			filepath.Join(n.state(), "*", "*.log"),
 			filepath.Join(n.state(), "pg", "*.json"),

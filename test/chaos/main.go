@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,6 +22,7 @@ type options struct {
 	total                  time.Duration
 	seed                   uint64
 	early, citus, planOnly bool
+	matrix                 matrixOptions
 }
 
 // init locks the main thread so that it stays in its original network namespace, which counts as the namespace of the
@@ -46,6 +48,9 @@ func mainErr(args []string) error {
 	o, err := parse(args)
 	if err != nil {
 		return err
+	}
+	if o.matrix.filter != "" {
+		return runMatrix(o, args)
 	}
 	if o.scenario == "list" {
 		fmt.Fprint(os.Stdout, listScenarios())
@@ -94,6 +99,7 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.out, "out", "chaos-out", "directory for the trace, and for the logs of a failed run")
 	f.StringVar(&o.pgBin, "pg-bin", os.Getenv("MATRIARCH_PG_BIN"),
 		"directory of the PostgreSQL binaries (default: the newest installed version)")
+	o.matrix.addFlags(f)
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -106,7 +112,9 @@ func parse(args []string) (options, error) {
 		return o, fmt.Errorf("-early %q must be on, off or auto", *early)
 	}
 	o.total = time.Duration(*minutes * float64(time.Minute))
-	o.out = filepath.Join(o.out, fmt.Sprintf("seed-%d", o.seed))
+	if o.matrix.filter == "" {
+		o.out = filepath.Join(o.out, fmt.Sprintf("seed-%d", o.seed))
+	}
 	if o.scenario != "" && o.scenario != "list" && o.scenario != "all" {
 		s, err := o.selectScenario()
 		if err != nil {
@@ -155,11 +163,11 @@ func (o options) runName() string {
 	return fmt.Sprintf("seed %d", o.seed)
 }
 
-// trace is a timestamped log of the run, which is written to a file and to standard error.
+// trace is a timestamped log of the run.
 type trace struct {
 	mu    sync.Mutex
 	began time.Time
-	file  *os.File
+	out   io.Writer
 }
 
 func (t *trace) logf(format string, args ...any) {
@@ -168,8 +176,7 @@ func (t *trace) logf(format string, args ...any) {
 	now := time.Now()
 	line := fmt.Sprintf("%s %8.3fs %s\n", now.UTC().Format("15:04:05.000"), now.Sub(t.began).Seconds(),
 		fmt.Sprintf(format, args...))
-	_, _ = t.file.WriteString(line)
-	_, _ = os.Stderr.WriteString(line)
+	_, _ = io.WriteString(t.out, line)
 }
 
 // keepLogsGap is the write gap above which the logs are saved even if the run passes.
@@ -185,7 +192,7 @@ func runOnce(ctx context.Context, o options) error {
 		return err
 	}
 	defer file.Close()
-	tr := &trace{began: time.Now(), file: file}
+	tr := &trace{began: time.Now(), out: io.MultiWriter(file, os.Stderr)}
 	net, err := newNetwork(len(groupOf))
 	if err != nil {
 		return err
@@ -196,7 +203,7 @@ func runOnce(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
-	f, err := newLab(o, m, tr)
+	f, err := newLab(o, shape{groupOf: groupOf}, m, tr)
 	if err != nil {
 		return err
 	}

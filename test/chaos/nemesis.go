@@ -33,11 +33,16 @@ type injectedFault struct {
 	host int
 }
 
-// run injects the faults on schedule, and returns when all of them have been repaired.
-func (n *nemesis) run(ctx context.Context, faults []fault) error {
-	n.off, n.unplugged, n.injectors = map[int]int{}, map[int]int{}, n.hostInjectors()
+func newNemesis(f *lab, net *network) *nemesis {
+	n := &nemesis{f: f, net: net, trace: f.trace, off: map[int]int{}, unplugged: map[int]int{}}
+	n.injectors = n.hostInjectors()
 	maps.Copy(n.injectors, n.scenarioInjectors())
 	maps.Copy(n.injectors, n.clientInjectors())
+	return n
+}
+
+// run injects the faults on schedule, and returns when all of them have been repaired.
+func (n *nemesis) run(ctx context.Context, faults []fault) error {
 	tctx, stop := context.WithCancel(ctx)
 	defer stop()
 	go n.cleanSetAside(tctx)
@@ -130,6 +135,8 @@ func cutRules(f fault, t int) []string {
 				out = append(out, cut(b, t))
 			}
 		}
+	case "unplug":
+		out = []string{from(t) + "drop", to(t) + "drop"}
 	case "cut peer port":
 		out = cutPort(t, peerPort)
 	case "cut 5432":

@@ -74,6 +74,23 @@ func newNetwork(hosts int) (*network, error) {
 	return n, n.load()
 }
 
+// pinNeighbours gives the hosts static ARP entries. A failed ARP request would otherwise tell a sender that its peer is
+// lost, which a routed network need not do.
+func pinNeighbours(hosts int) error {
+	mac := func(i int) string { return fmt.Sprintf("02:00:00:00:00:%02x", i+1) }
+	var b strings.Builder
+	for i := range hosts {
+		fmt.Fprintf(&b, "ip -n %s -batch - <<END\nlink set eth0 address %s\n", host(i), mac(i))
+		for peer := range hosts {
+			if peer != i {
+				fmt.Fprintf(&b, "neigh replace %s lladdr %s dev eth0 nud permanent\n", ip(peer), mac(peer))
+			}
+		}
+		b.WriteString("END\n")
+	}
+	return sh(b.String())
+}
+
 func (n *network) set(fault int, rules []string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -170,8 +187,8 @@ func processes(i int) ([]process, error) {
 	return out, nil
 }
 
-// selectProcesses returns the agent, the sentinel, the postmaster, one backend (chosen by pick) or, for any other value
-// of what, all processes.
+// selectProcesses returns the agent, the sentinel, the proxy, all of PostgreSQL, the WAL receiver, the postmaster, one
+// backend (chosen by pick) or, for any other value of what, all processes.
 func selectProcesses(all []process, what string, pick int) []process {
 	server := map[int]bool{}
 	for _, p := range all {
@@ -180,9 +197,13 @@ func selectProcesses(all []process, what string, pick int) []process {
 	out := slices.DeleteFunc(slices.Clone(all), func(p process) bool {
 		switch what {
 		case "agent":
-			return !strings.Contains(p.args, " run --config ")
+			return !strings.Contains(p.args, " run --config ") && !strings.Contains(p.args, patroniConfigFile)
 		case "sentinel":
 			return !strings.Contains(p.args, " sentinel ")
+		case "proxy":
+			return !strings.Contains(p.args, " proxy --socket-dir ")
+		case "postgres":
+			return p.name != "postgres"
 		case "walreceiver":
 			return p.name != "postgres" || !strings.Contains(p.args, " walreceiver ")
 		case "postmaster":

@@ -116,6 +116,10 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	if err := health.prepare(ctx); err != nil {
 		return v, err
 	}
+	printed, err := f.startPrintedClient(ctx, o.out)
+	if err != nil {
+		return v, err
+	}
 	lctx, stopLoad := context.WithCancel(ctx)
 	defer stopLoad()
 	stall := worstStall(lctx)
@@ -128,7 +132,8 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	clients.Go(func() { v.history.follow(lctx, f) })
 	f.trace.logf("the cluster is up; injecting %d faults", len(faults))
 	primary := func(g int) int { return v.loads[g].sampler.lastNode(members(g)[0]) }
-	n := &nemesis{f: f, net: net, trace: f.trace, primary: primary}
+	n := newNemesis(f, net)
+	n.primary = primary
 	if err := n.run(ctx, faults); err != nil {
 		v.addViolation("nemesis: %v", err)
 	}
@@ -145,6 +150,7 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	ended := time.Now()
 	clients.Wait()
 	health.checkAgreement(v, ended)
+	f.checkPrintedClient(ctx, printed, health.observations, v)
 	v.stall = <-stall
 	if err := retryUntil(ctx, readLimit, func() error { return v.history.update(ctx, f) }); err != nil {
 		v.addViolation("%v", err)

@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -24,6 +25,9 @@ const (
 	// endLimit is how long the inner process may spend on repairs after it is asked to exit.
 	endLimit = 30 * time.Second
 )
+
+// sandboxCount numbers the sandboxes of this process, which may run in parallel.
+var sandboxCount atomic.Int64
 
 // sandbox re-executes the program in new namespaces, so that its networks, mounts and processes disappear with it. The
 // inner process detects the exit of the outer one as EOF on standard input, which gives it time to thaw hung disks.
@@ -51,7 +55,7 @@ func sandbox(args []string) (bool, error) {
 		return false, fmt.Errorf("directory: %w", err)
 	}
 	defer os.Remove(dir)
-	run := fmt.Sprint(os.Getpid())
+	run := fmt.Sprintf("%d-%d", os.Getpid(), sandboxCount.Add(1))
 	root := cgroupRoot()
 	removeCgroups(root, "")
 	defer removeCgroups(root, run)
@@ -67,6 +71,8 @@ func sandbox(args []string) (bool, error) {
 	}
 	cmd.Env = append(os.Environ(), insideVar+"="+dir, runVar+"="+run)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Ctrl-C reaches only the outer process
+	// Killed servers leave System V shared memory behind, which disappears with the IPC namespace.
+	cmd.SysProcAttr.Cloneflags = syscall.CLONE_NEWIPC
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 	defer context.AfterFunc(ctx, func() { _ = stdin.Close() })()

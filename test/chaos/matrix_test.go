@@ -1,0 +1,46 @@
+package main
+
+import (
+	"testing"
+
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgserver"
+	"matriarch/test/harness/pgtest"
+)
+
+// TestClientsCommitDuringFailure runs the main cases of the failure matrix, and ignores their time limits.
+func TestClientsCommitDuringFailure(t *testing.T) {
+	full.Only(t)
+	if testing.Short() {
+		t.Skip("runs real clusters")
+	}
+	pgtest.SkipUnlessRoot(t)
+	if cgroupRoot() == "" || !pgtest.Exists("/dev/loop-control") {
+		t.Skip("the failure matrix requires cgroup v2 and loop devices")
+	}
+	installed, err := pgserver.ThisHost()
+	if err != nil {
+		t.Fatal(err)
+	}
+	filter := "three/primary/(power|cut|disk)"
+	if installed.Real {
+		filter += "|citus/coordinator/power"
+	}
+	args := []string{
+		"-failures", filter, "-jobs", "4", "-give-up", "50s", "-matriarch", cluster.Program(t), "-out", t.ArtifactDir(),
+	}
+	o, err := parse(args)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cases, err := o.matrix.selectCases()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, r := range runCases(o, args, cases) {
+		if r.Error != "" || r.Lost > 0 || r.ViaProxy.IsBlocked || r.ViaString.IsBlocked {
+			t.Errorf("%s: its logs are in %s", r.formatLine(), r.outDir(o))
+		}
+	}
+}

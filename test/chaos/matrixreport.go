@@ -1,0 +1,94 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// resultFile carries a caseResult out of its sandbox.
+const resultFile = "result.json"
+
+// routeGap is the longest gap between two commits of any client of a route.
+type routeGap struct {
+	Took      time.Duration
+	Workload  string
+	IsBlocked bool // A client of the route was not committing when the case ended.
+}
+
+func (g routeGap) String() string {
+	switch {
+	case g.Workload == "":
+		return "-"
+	case g.IsBlocked:
+		return fmt.Sprintf(">%d s (%s)", g.Took/time.Second, g.Workload)
+	}
+	return fmt.Sprintf("%.1f s (%s)", g.Took.Seconds(), g.Workload)
+}
+
+// caseResult is what the clients of a case experienced.
+type caseResult struct {
+	matrixCase
+
+	ViaProxy, ViaString routeGap
+	Lost                int
+	HasNeedlessFailover bool
+	Stall               time.Duration // Stall is the longest stall of the test machine.
+	Error               string        // Error says why the measurement is incomplete.
+}
+
+// listMisses returns the promises of Matriarch that the result does not meet.
+func (r caseResult) listMisses() []string {
+	var out []string
+	if r.ViaProxy.IsBlocked || r.ViaProxy.Took > r.failure.limits.viaProxy {
+		out = append(out, "proxy over limit")
+	}
+	if r.ViaString.IsBlocked || r.ViaString.Took > r.failure.limits.viaString {
+		out = append(out, "string over limit")
+	}
+	if r.Lost > 0 {
+		out = append(out, "lost rows")
+	}
+	if r.HasNeedlessFailover {
+		out = append(out, "needless failover")
+	}
+	if r.Error != "" {
+		out = append(out, "error: "+strings.Join(strings.Fields(r.Error), " "))
+	}
+	return out
+}
+
+func (r caseResult) failsRun() bool {
+	return r.Error != "" || r.system == matriarchSystem && len(r.listMisses()) > 0
+}
+
+// listCells returns the values for the columns of the report.
+func (r caseResult) listCells() []any {
+	lost := fmt.Sprint(r.Lost)
+	if r.Error != "" {
+		lost = "?"
+	}
+	result := cmp.Or(strings.Join(r.listMisses(), ", "), "ok")
+	if r.Stall >= excusableStall {
+		result += fmt.Sprintf(" (the machine stalled for %.1f s)", r.Stall.Seconds())
+	}
+	limit := fmt.Sprintf("%g / %g s", r.failure.limits.viaProxy.Seconds(), r.failure.limits.viaString.Seconds())
+	return []any{r.name(), r.system, r.ViaProxy, r.ViaString, limit, lost, result}
+}
+
+func (r caseResult) formatLine() string {
+	return fmt.Sprintf("%-37s %-9s proxy %-15s string %-15s limits %-9s lost %s  %s", r.listCells()...)
+}
+
+// formatMatrix returns the results as a Markdown table.
+func formatMatrix(results []caseResult) string {
+	var b strings.Builder
+	b.WriteString("Each time is the longest gap between two commits, with the workload that had it.\n\n" +
+		"| Case | System | Surviving proxy | Connection string | Limits | Lost rows | Result |\n" +
+		"|---|---|---|---|---|---|---|\n")
+	for _, r := range results {
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s |\n", r.listCells()...)
+	}
+	return b.String()
+}
