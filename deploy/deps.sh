@@ -114,6 +114,7 @@ find_missing() {
   [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
   /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
   /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || need "asyncpg, for the driver tests" python3-asyncpg
+  has node && has npm || need "Node.js and npm, for the driver tests" nodejs npm
   [[ $PG_BIN != /usr/lib/postgresql/* ]] || [ -f "$PG_BIN/../lib/postgis-3.so" ] ||
     need "PostGIS, for the proxy tests" "postgresql-$(pg_major "$PG_BIN")-postgis-3"
   has barman && has barman-wal-archive || need "Barman, for the backup tests" barman barman-cli
@@ -256,6 +257,15 @@ END
   chmod 755 "$dir/pgbouncer"
 }
 
+# node-postgres comes from npm, because Debian's package cannot be installed beside other builds of Node.js.
+fetch_node_postgres() {
+  local version=8.16.3 dir=.cache/node-postgres
+  [ ! -d "$dir/node_modules/pg" ] || return 0
+  say "downloading node-postgres $version into .cache, for the driver tests"
+  timeout 120 npm install --silent --ignore-scripts --prefix "$dir" "pg@$version" ||
+    say "could not get node-postgres; the test of the drivers' recipes will be skipped"
+}
+
 # fetch_mkdocs unpacks MkDocs with a Python and libraries of its own, so that it does not depend on what is installed.
 # The release of the distribution fixes the versions. Only the C library must be that of the system.
 fetch_mkdocs() {
@@ -342,4 +352,7 @@ if [ "$PURPOSE" != demo ]; then
   fetch_axe
   fetch_old_postgres
 fi
-[ "$PURPOSE" != full ] || fetch_pgbouncer
+if [ "$PURPOSE" = full ]; then
+  fetch_pgbouncer
+  fetch_node_postgres
+fi

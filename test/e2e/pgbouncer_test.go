@@ -22,14 +22,7 @@ const poolPort = 6499
 func TestPgBouncer(t *testing.T) {
 	full.Only(t)
 	needsCitus(t)
-	bouncer, err := exec.LookPath("pgbouncer")
-	if err != nil {
-		const unpacked = "../../.cache/pgbouncer"
-		if _, err := os.Stat(unpacked + "/pgbouncer"); err != nil {
-			t.Skip("needs PgBouncer: `deploy/deps.sh full` fetches it")
-		}
-		bouncer = pgtest.CopyFromCheckout(t, unpacked) + "/pgbouncer"
-	}
+	bouncer := findPgBouncer(t)
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
@@ -83,6 +76,19 @@ func TestPgBouncer(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// findPgBouncer returns the path of a PgBouncer that PostgreSQL's account can run, or skips the test.
+func findPgBouncer(t *testing.T) string {
+	t.Helper()
+	if path, err := exec.LookPath("pgbouncer"); err == nil {
+		return path
+	}
+	const unpacked = "../../.cache/pgbouncer"
+	if _, err := os.Stat(unpacked + "/pgbouncer"); err != nil {
+		t.Skip("needs PgBouncer: `deploy/deps.sh full` fetches it")
+	}
+	return pgtest.CopyFromCheckout(t, unpacked) + "/pgbouncer"
 }
 
 // startPgBouncer starts a PgBouncer for a node's PostgreSQL, under PostgreSQL's account, and waits until it listens.

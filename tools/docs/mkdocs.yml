@@ -30,6 +30,7 @@ nav:
       - docs/guide/install.md
       - docs/guide/first-day.md
       - docs/guide/clients.md
+      - docs/guide/drivers.md
       - docs/guide/operations.md
       - docs/guide/settings.md
       - docs/guide/replication.md

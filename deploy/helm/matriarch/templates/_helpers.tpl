@@ -66,6 +66,7 @@ postgresql://{{ .Values.appUser }}@{{ .Release.Name }}-primary.{{ .Release.Names
 ,{{ . }}:6432
 {{- end -}}
 /{{ .Values.database }}?sslmode=require&connect_timeout=2
+{{- "&keepalives_idle=1&keepalives_interval=1&keepalives_count=4&tcp_user_timeout=5000" }}
 {{- end }}
 
 {{- define "matriarch.serviceAccountName" -}}
