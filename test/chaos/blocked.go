@@ -14,7 +14,7 @@ const blockedLimit = 15 * time.Second
 
 // startPrintedClient starts a libpq client with the connection string that 'matriarch dsn' prints.
 func (f *lab) startPrintedClient(ctx context.Context, logDir string) (*libpqLoad, error) {
-	if err := f.exec(ctx, 0, libpqTables...); err != nil {
+	if err := f.exec(ctx, 0, libpqSchema...); err != nil {
 		return nil, err
 	}
 	dsn, err := f.readPrintedDSN(ctx)

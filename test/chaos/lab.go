@@ -216,6 +216,7 @@ func (n *node) allowController() error {
 	}
 	cfg.PostgreSQL.HBA = []string{
 		"host all postgres " + controller + "/32 scram-sha-256", "host all all " + controller + "/32 scram-sha-256",
+		"default", // The clients of a proxy have the address of its node.
 	}
 	return cfg.Save(n.config())
 }

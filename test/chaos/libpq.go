@@ -23,15 +23,19 @@ var libpqScript string
 // libpqWorkloads are plain inserts, a query that is nearly always in flight, and a row lock that is nearly always held.
 var libpqWorkloads = []string{"insert", "query", "lock"}
 
-var libpqTables = []string{
+// libpqRole differs from the oracle's role, which as a member of matriarch_links cannot log in through a proxy.
+const libpqRole = "libpq_client"
+
+var libpqSchema = []string{
+	"CREATE ROLE " + libpqRole + " LOGIN PASSWORD '" + clientPassword + "'",
 	"CREATE TABLE libpq_set (n bigint PRIMARY KEY)",
 	"CREATE TABLE libpq_account (n int PRIMARY KEY, v bigint)",
 	"INSERT INTO libpq_account SELECT generate_series(0, 9), 0",
-	"GRANT ALL ON libpq_set, libpq_account TO " + clientRole,
+	"GRANT ALL ON libpq_set, libpq_account TO " + libpqRole,
 }
 
 // clientLogin completes a connection string with the ordinary role.
-const clientLogin = " user=" + clientRole + " password=" + clientPassword
+const clientLogin = " user=" + libpqRole + " password=" + clientPassword
 
 // libpqClient is one session of libpq.py.
 type libpqClient struct{ route, workload, conninfo string }

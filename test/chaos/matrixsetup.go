@@ -24,7 +24,7 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 	}
 	if f.citus {
 		first := f.nodes[0]
-		cmd := commandOnHost(ctx, first, f.exe, "--config", first.config(), "citus", "set-password", clientRole)
+		cmd := commandOnHost(ctx, first, f.exe, "--config", first.config(), "citus", "set-password", libpqRole)
 		cmd.Stdin = strings.NewReader(clientPassword + "\n")
 		if _, err := output(cmd); err != nil {
 			return routes{}, err
@@ -72,8 +72,7 @@ func (f *lab) prepareClients(ctx context.Context) error {
 	if err := retryUntil(ctx, setupLimit, func() error { return f.checkReplication(ctx) }); err != nil {
 		return err
 	}
-	createRole := fmt.Sprintf("CREATE ROLE %s LOGIN PASSWORD '%s'", clientRole, clientPassword)
-	statements := append([]string{createRole}, libpqTables...)
+	statements := slices.Clone(libpqSchema)
 	if f.citus {
 		if err := f.nodes[0].checkCondition(ctx, "to_regnamespace('citus_standin') IS NULL"); err != nil {
 			return fmt.Errorf("this case requires real Citus: %w", err)

@@ -67,7 +67,7 @@ func (f *lab) setUpPatroni(ctx context.Context, v victim) (routes, error) {
 		return routes{}, err
 	}
 	if f.citus {
-		sql := fmt.Sprintf("INSERT INTO pg_dist_authinfo VALUES (0, '%s', 'password=%s')", clientRole, clientPassword)
+		sql := fmt.Sprintf("INSERT INTO pg_dist_authinfo VALUES (0, '%s', 'password=%s')", libpqRole, clientPassword)
 		if _, err := f.nodes[0].queryLocally(ctx, "app", sql); err != nil {
 			return routes{}, err
 		}
