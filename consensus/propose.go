@@ -161,6 +161,9 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	if err == nil {
 		n.store.health.recordAnswer(n.State().Index, answer.Index)
 		n.outageEndedAt.Store(new(time.Time)) // A leader answers only after it has recorded a cold start.
+	} else if errors.Is(err, context.DeadlineExceeded) {
+		// A node that can send but not receive would seem alive for as long as it has open connections to try.
+		n.cfg.Client.Close()
 	}
 	return answer, err
 }
@@ -211,7 +214,7 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 	if id == "" || id == n.cfg.ID {
 		nodes := n.State().Nodes
 		peers := slices.DeleteFunc(n.book.peers(), func(id fsm.NodeID) bool { return nodes[id].IsArbiter() })
-		if len(peers) == 0 || id != "" && !n.isLogStalled() {
+		if len(peers) == 0 || (id != "" && !n.isLogStalled()) {
 			return resp, errNotLeading // This node is alone, or was elected and has not yet passed the Barrier.
 		}
 		id, send = peers[mrand.N(len(peers))], n.cfg.Client.CallDatabaseNode

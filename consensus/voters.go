@@ -24,10 +24,6 @@ const (
 	// after idleMisses heartbeat timeouts.
 	idleBeats  = 2
 	idleMisses = 10 * idleBeats
-
-	// An arbiter (a node that only votes) waits at least this many heartbeat timeouts before it starts an election. The
-	// other voters start one after one to two timeouts, so they usually win.
-	arbiterMisses = 2
 )
 
 // maintainElectionTimeouts tracks the set of voters until ctx ends. It adjusts this node's election timeouts according
@@ -68,8 +64,6 @@ func (n *Node) setElectionTimeouts(rf *raft.Raft, isVoter bool) {
 		heartbeat, election = noElectionTimeout, noElectionTimeout
 	case !isVoter:
 		heartbeat, election = idleMisses*t.Heartbeat, max(idleMisses*t.Heartbeat, t.Election)
-	case n.State().Nodes[n.cfg.ID].IsArbiter():
-		heartbeat, election = arbiterMisses*t.Heartbeat, max(arbiterMisses*t.Heartbeat, t.Election)
 	}
 	if c.HeartbeatTimeout == heartbeat {
 		return

@@ -151,7 +151,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"tolerated_silence", "2s", silenceValue(s),
-			"a host that does not answer for up to this long keeps its role and its sessions",
+			"a host that does not answer for up to this long causes no failover, and keeps its sessions",
 		},
 		{
 			"degrade_after", "1s", durationValue(&s.DegradeAfter, 500*time.Millisecond, time.Hour),

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgtype/zeronull"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/host"
@@ -68,8 +67,8 @@ type Observation struct {
 	// OldestPrepared is when the oldest prepared transaction, other than Citus' own, was prepared. It is nil if there
 	// is no such transaction.
 	OldestPrepared *time.Time
-	// OldestWaitingCommit is the start of the oldest transaction that waits for a standby, or zero.
-	OldestWaitingCommit time.Time
+	// OldestWaitingCommit is an opaque ID of the oldest transaction that waits for a standby, or empty.
+	OldestWaitingCommit string
 
 	SystemID        string
 	Version         pgformat.Version
@@ -238,7 +237,7 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		(*zeronull.Timestamptz)(&o.OldestWaitingCommit), &r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles)
+		&o.OldestWaitingCommit, &r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles)
 	if err != nil {
 		return o, err
 	}

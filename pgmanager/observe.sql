@@ -44,7 +44,8 @@ SELECT
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
    FROM pg_replication_slots l),
   (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
-  (SELECT min(xact_start) FROM pg_stat_activity WHERE wait_event = 'SyncRep'),
+  (SELECT coalesce(min(concat_ws(' ', extract(epoch FROM xact_start), pid, backend_xid)), '')
+   FROM pg_stat_activity WHERE wait_event = 'SyncRep'),
   pg_conf_load_time(),
   -- Only a superuser can write this row. The other rows can be made huge by database owners and ordinary roles.
   (SELECT x FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x

@@ -9,15 +9,18 @@ import (
 
 const terminateTimeout = 2 * time.Second
 
-// terminateSQL spares a commit that waits for a standby, because its termination would make it visible although it may
-// still be lost.
+// terminateSQL spares a commit that is already waiting for a standby. Its termination would acknowledge nothing, but
+// would make the commit visible although it may still be lost.
 const terminateSQL = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-	WHERE client_addr = ANY ($1::text[]::inet[]) AND starts_with(application_name, $2)
+	WHERE client_addr = ANY ($1::text[]::inet[]) AND starts_with(application_name, $2) AND backend_start < $3
 		AND wait_event IS DISTINCT FROM 'SyncRep'`
 
 // TerminateSessionsFrom terminates the sessions and walsenders whose clients have the IP address of one of the peers,
-// and whose application_name has the given prefix. It ignores loopback addresses, which identify no host.
-func (s *Server) TerminateSessionsFrom(ctx context.Context, peers []netip.AddrPort, applicationPrefix string) error {
+// whose application_name has the given prefix, and which began before the given time. It ignores loopback addresses,
+// which identify no host.
+func (s *Server) TerminateSessionsFrom(
+	ctx context.Context, peers []netip.AddrPort, prefix string, before time.Time,
+) error {
 	var hosts []string
 	for _, peer := range peers {
 		if !peer.Addr().IsLoopback() {
@@ -29,14 +32,14 @@ func (s *Server) TerminateSessionsFrom(ctx context.Context, peers []netip.AddrPo
 	}
 	ctx, cancel := context.WithTimeout(ctx, terminateTimeout)
 	defer cancel()
-	return s.sessions.Exec(ctx, "terminate the sessions of another node", terminateSQL, hosts, applicationPrefix)
+	return s.sessions.Exec(ctx, "terminate the sessions of another node", terminateSQL, hosts, prefix, before)
 }
 
-// Disconnect ends the sessions that come from the host of a lost node. With Citus, it also closes the server's own
-// connections to that node's addresses.
-func (s *Server) Disconnect(ctx context.Context, node []netip.AddrPort) (err error) {
+// Disconnect ends the sessions that a node's host opened before it was lost. With Citus, it also closes the server's
+// own connections to that node's addresses.
+func (s *Server) Disconnect(ctx context.Context, node []netip.AddrPort, lostAt time.Time) (err error) {
 	if s.host.Citus {
 		_, err = s.host.Postmaster.Disconnect(node)
 	}
-	return errors.Join(err, s.TerminateSessionsFrom(ctx, node, ""))
+	return errors.Join(err, s.TerminateSessionsFrom(ctx, node, "", lostAt))
 }

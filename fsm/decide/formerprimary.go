@@ -3,13 +3,14 @@ package decide
 import "matriarch/fsm"
 
 // ReplacedPrimaries returns the former primaries of other Citus groups that have been replaced but have not reported a
-// new role. Such a server may be hung, so sessions on the given node may still be waiting for its answer.
+// new role. Such a server may be hung, so sessions on the given node may still be waiting for its answer. A hung server
+// reports no role, so the result includes hung standbys, for which sessions would wait just as long.
 func ReplacedPrimaries(s *fsm.State, self fsm.NodeID) (out []fsm.Node) {
 	if !s.Cluster.Settings.Citus {
 		return nil
 	}
 	for _, n := range s.Nodes {
-		isHung := n.Report.Role == "" && n.Report.IsUnhealthy() // A server that does not answer reports no role.
+		isHung := n.Report.Role == "" && n.Report.IsUnhealthy()
 		if n.Report.Role != fsm.RolePrimary && !isHung || n.Group == s.Nodes[self].Group {
 			continue
 		}

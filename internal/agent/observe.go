@@ -24,8 +24,8 @@ type Observation struct {
 
 	// ConsumerPIDs lists a primary's walsenders that serve no member, such as those of logical replication.
 	ConsumerPIDs []int
-	// OldestWaitingCommit is the start of the oldest transaction that waits for a standby, or zero.
-	OldestWaitingCommit time.Time
+	// OldestWaitingCommit is an opaque ID of the oldest transaction that waits for a standby, or empty.
+	OldestWaitingCommit string
 
 	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 	Archived   fsm.Archived    // how much of a primary's WAL is archived

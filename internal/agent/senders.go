@@ -9,6 +9,10 @@ import (
 	"matriarch/fsm/decide"
 )
 
+// replayCountsFor is how long the standbys are judged by their replay after a commit has waited for it. Afterwards, a
+// standby that only flushes protects the other commits again.
+const replayCountsFor = time.Minute
+
 // senderTracker measures for how long each standby has not streamed from this primary, or has left WAL unacknowledged.
 type senderTracker struct {
 	primarySince time.Time
@@ -16,15 +20,15 @@ type senderTracker struct {
 	standbys     map[fsm.NodeID]standbyProgress
 	flushes      flushHistory
 
-	waitingCommit time.Time // identifies the oldest commit that waits for a standby; zero if there is none
-	waitBegan     walFlush  // the newest flush when that commit was first seen
+	waitingCommit   string    // identifies the oldest commit that waits for a standby; empty if there is none
+	waitBegan       walFlush  // the newest flush when that commit was first seen
+	replayAwaitedAt time.Time // when a commit last waited for a standby's replay
 }
 
 // standbyProgress is what a primary remembers of one standby.
 type standbyProgress struct {
-	upToDateAt      time.Time // when the standby last streamed and had all WAL
-	flush, replay   fsm.LSN   // A new walsender shows no positions at first.
-	isReplayAwaited bool      // A commit has waited for the standby's replay, which has not caught up since.
+	upToDateAt    time.Time // when the standby last streamed and had all WAL
+	flush, replay fsm.LSN   // A new walsender shows no positions at first.
 }
 
 // walFlush is a position up to which the primary has flushed its WAL, with the time of its first observation.
@@ -82,24 +86,26 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 			senders = append(senders, decide.Sender{Node: id})
 		}
 	}
-	awaitsReplay := t.detectRemoteApply(o.OldestWaitingCommit, g.Sync)
+	if t.detectRemoteApply(o.OldestWaitingCommit, g.Sync) {
+		t.replayAwaitedAt = now
+	}
 	for i, s := range senders {
 		p := t.standbys[s.Node]
 		p.flush, p.replay = cmp.Or(s.Flush, p.flush), cmp.Or(s.Replay, p.replay)
+		wasUpToDate := !p.upToDateAt.IsZero() && p.upToDateAt.Equal(t.updatedAt)
 		switch {
 		case s.UsesPatroniName:
 			p.upToDateAt = now
 		case s.Streaming:
 			p.upToDateAt = cmp.Or(t.flushes.firstFlushAfter(p.flush), now)
-		case p.upToDateAt.Equal(t.updatedAt) && !t.updatedAt.IsZero() && now.Sub(t.updatedAt) > busyInterval:
+		case wasUpToDate && now.Sub(t.updatedAt) > busyInterval:
 			// The standby left at an unknown time since the last observation. It must not be evicted too early.
 			p.upToDateAt = now.Add(-busyInterval)
 		}
-		p.isReplayAwaited = (p.isReplayAwaited || awaitsReplay) && t.flushes.lagOf(p.replay) > 0
 		switch {
 		case !s.Streaming:
 			senders[i].MissingFor = now.Sub(cmp.Or(p.upToDateAt, t.primarySince))
-		case p.isReplayAwaited:
+		case now.Sub(t.replayAwaitedAt) < replayCountsFor:
 			senders[i].BehindFor = t.flushes.lagOf(p.replay)
 		default:
 			senders[i].BehindFor = t.flushes.lagOf(p.flush)
@@ -112,8 +118,8 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 
 // detectRemoteApply reports whether a commit still waits although all synchronous standbys had flushed it at the
 // previous observation. It must then wait for their replay. PostgreSQL does not show a session's synchronous_commit.
-func (t *senderTracker) detectRemoteApply(waitingCommit time.Time, sync fsm.SyncState) bool {
-	if waitingCommit.IsZero() || !waitingCommit.Equal(t.waitingCommit) {
+func (t *senderTracker) detectRemoteApply(waitingCommit string, sync fsm.SyncState) bool {
+	if waitingCommit == "" || waitingCommit != t.waitingCommit {
 		t.waitingCommit, t.waitBegan = waitingCommit, t.flushes.newest()
 		return false
 	}

@@ -62,10 +62,10 @@ func TestSenderDelays(t *testing.T) {
 				r.Flush = r.Replay
 			}
 		}, 0, 0},
-		"replay has caught up once": {func(r *round) {
+		"replay was awaited long ago": {func(r *round) {
 			stopReplay(r)
-			if waitUntil(r, 6); r.n >= 7 {
-				r.Replay = 7
+			if waitUntil(r, 6); r.n == 8 {
+				time.Sleep(replayCountsFor)
 			}
 		}, 0, 0},
 	} {
@@ -81,7 +81,9 @@ func TestSenderDelays(t *testing.T) {
 				tc.change(&r)
 				v.PG.Senders = []decide.Sender{r.Sender}
 				o := Observation{Flushed: fsm.WALPosition{LSN: r.primary}}
-				o.OldestWaitingCommit = time.Time{}.Add(time.Duration(r.commit))
+				if r.commit != 0 {
+					o.OldestWaitingCommit = r.commit.String()
+				}
 				got = tracker.update(v, g, o)[0]
 			}
 			if int(got.MissingFor.Seconds()) != tc.missing || int(got.BehindFor.Seconds()) != tc.behind {

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -33,14 +34,21 @@ const (
 	lookupTimeout   = time.Second
 )
 
+// unreachableErrors mean that an attempt has not reached the host. Any other error is the host's refusal, or a local
+// shortage that says nothing about the host.
+var unreachableErrors = []error{
+	syscall.EHOSTUNREACH, syscall.ENETUNREACH, syscall.ETIMEDOUT, syscall.EADDRNOTAVAIL, syscall.EAFNOSUPPORT,
+}
+
 // Watcher checks the hosts of all other database nodes. All exported fields must be set.
 type Watcher struct {
 	Self  fsm.NodeID
 	State func() *fsm.State
 	Dial  func(ctx context.Context, address string) (net.Conn, error)
 	// Disconnect ends the local server's connections with a lost node, which listens on the given addresses. It is
-	// called again every few seconds while the node is lost.
-	Disconnect func(context.Context, []netip.AddrPort) error
+	// called again every few seconds while the node is lost. It must spare the sessions that began after lostAt,
+	// because their client is evidently alive.
+	Disconnect func(ctx context.Context, node []netip.AddrPort, lostAt time.Time) error
 	Log        *slog.Logger
 
 	lost sync.Map // maps the fsm.NodeID of each watched node to whether its host is lost
@@ -68,7 +76,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 // watch checks one node's host until the node is removed or ctx ends.
 func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
 	var addresses []netip.AddrPort
-	var resolvedAt time.Time
+	var resolvedAt, lostAt time.Time
 	for {
 		s, wasLost := w.State(), w.IsLost(id)
 		n, isMember := s.Nodes[id]
@@ -84,7 +92,13 @@ func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
 		isLost := len(addresses) > 0 && w.staysSilent(ctx, addresses, s.Cluster.Settings.ToleratedSilence())
 		w.lost.Store(id, isLost)
 		if isLost {
-			w.disconnect(ctx, n, addresses, wasLost)
+			if !wasLost {
+				lostAt = time.Now()
+				w.Log.Warn("a node's host does not answer, so its connections with PostgreSQL end", "node", n.Name)
+			}
+			if err := w.Disconnect(ctx, addresses, lostAt); err != nil && !wasLost {
+				w.Log.Warn("could not end all connections with a lost node", "node", n.Name, "error", err)
+			}
 			continue
 		}
 		interval := checkInterval
@@ -94,17 +108,6 @@ func (w *Watcher) watch(ctx context.Context, id fsm.NodeID) {
 		if !poll.Tick(ctx, interval) {
 			return
 		}
-	}
-}
-
-// disconnect ends the connections with a lost node. It logs only at the beginning of the loss.
-func (w *Watcher) disconnect(ctx context.Context, n fsm.Node, addresses []netip.AddrPort, wasLost bool) {
-	switch err := w.Disconnect(ctx, addresses); {
-	case wasLost:
-	case err != nil:
-		w.Log.Warn("could not end all connections with a node whose host does not answer", "node", n.Name, "error", err)
-	default:
-		w.Log.Warn("ended the connections with a node whose host does not answer", "node", n.Name)
 	}
 }
 
@@ -120,9 +123,7 @@ func (w *Watcher) staysSilent(ctx context.Context, addresses []netip.AddrPort, t
 			if err == nil {
 				_ = conn.Close()
 			}
-			// Any other error is the host's refusal, or a local failure that says nothing about the host.
-			if !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.ENETUNREACH) &&
-				!errors.Is(err, syscall.ETIMEDOUT) {
+			if !slices.ContainsFunc(unreachableErrors, func(e error) bool { return errors.Is(err, e) }) {
 				endAttempts()
 			}
 		}()

@@ -24,6 +24,7 @@ func TestWatcher(t *testing.T) {
 		"power loss":             {outage: time.Minute, isLost: true},
 		"short loss":             {outage: 3600 * time.Millisecond, isLost: true},
 		"no route":               {outage: time.Minute, err: syscall.EHOSTUNREACH, isLost: true},
+		"IPv6 is disabled":       {outage: time.Minute, err: syscall.EADDRNOTAVAIL, isLost: true},
 		"pause":                  {outage: 2 * time.Second},
 		"longer tolerated pause": {outage: 8 * time.Second, tolerated: 8 * time.Second},
 		"node stopped":           {outage: time.Minute, err: syscall.ECONNREFUSED},
@@ -48,7 +49,7 @@ func TestWatcher(t *testing.T) {
 					<-ctx.Done()
 					return nil, ctx.Err()
 				}
-				w.Disconnect = func(_ context.Context, node []netip.AddrPort) error {
+				w.Disconnect = func(_ context.Context, node []netip.AddrPort, _ time.Time) error {
 					wasDisconnected.Store(node[0].String() == s.Nodes["b"].Peer)
 					return nil
 				}

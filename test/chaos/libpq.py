@@ -14,7 +14,10 @@ import psycopg2
 def log(*words):
     now = time.time_ns()
     clock = time.strftime("%H:%M:%S", time.gmtime(now // 10**9)) + ".%03d" % (now // 10**6 % 1000)
-    os.write(1, (" ".join(map(str, (clock, now, *words))) + "\n").encode())
+    try:
+        os.write(1, (" ".join(map(str, (clock, now, *words))) + "\n").encode())
+    except BrokenPipeError:  # The test has ended.
+        os._exit(0)
 
 
 def run_client(index, name, workload, conninfo):

@@ -48,6 +48,7 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 		s, next := dc.Env.State(), map[fsm.NodeID]time.Time{}
 		wake, retry := dc.wake, (<-chan time.Time)(nil)
 		var addrs []netip.AddrPort
+		var replaced []fsm.Node
 		for _, d := range decide.ReplacedPrimaries(s, dc.Env.Self.NodeID) {
 			next[d.ID] = cmp.Or(since[d.ID], time.Now())
 			age := time.Since(next[d.ID])
@@ -57,11 +58,14 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 			wake, retry = nil, time.After(disconnectInterval)
 			if age >= disconnectInterval { // A node that catches up passes quickly through old failovers.
 				addrs = append(addrs, resolveCitusAddresses(ctx, d.Postgres, s.Cluster.Settings.CitusPoolPort)...)
-				dc.terminateSessionsOf(ctx, s, d)
+				replaced = append(replaced, d)
 			}
 		}
 		if since = next; len(addrs) > 0 {
 			retry = time.After(dc.disconnect(addrs))
+		}
+		for _, former := range replaced {
+			dc.terminateSessionsOf(ctx, s, former)
 		}
 		select {
 		case <-ctx.Done():
@@ -103,7 +107,8 @@ func (dc *Disconnector) terminateSessionsOf(ctx context.Context, s *fsm.State, f
 	if slices.ContainsFunc(s.Servers(), sharesHost) {
 		return
 	}
-	if err := dc.pg.Server.TerminateSessionsFrom(ctx, losthost.Resolve(ctx, former.Postgres), "citus_"); err != nil {
+	err := dc.pg.Server.TerminateSessionsFrom(ctx, losthost.Resolve(ctx, former.Postgres), "citus_", time.Now())
+	if err != nil {
 		dc.Env.Log.Warn("the sessions of a former primary may still hold locks", "node", former.Name, "error", err)
 	}
 }

@@ -20,7 +20,9 @@ func (a proxyAgent) confirmPrimary(ctx context.Context, t proxy.Target, stateAge
 	switch isConfirmed, err := proxy.CanCommit.Send(ctx, a.env.Router, s.Nodes[t.Node], t.Epoch); {
 	case err == nil && !isConfirmed:
 		return errors.New("it cannot commit, and this node's cluster state is too stale to name a successor")
-	case err == nil || stateAge >= s.Cluster.Settings.TTL && s.Groups[t.Group].Maintenance == nil:
+	case err == nil:
+		return nil
+	case stateAge >= s.Cluster.Settings.TTL && s.Groups[t.Group].Maintenance == nil:
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, proxy.CanCommit.Timeout)
@@ -32,6 +34,8 @@ func (a proxyAgent) confirmPrimary(ctx context.Context, t proxy.Target, stateAge
 // other member can be elected while those are connected.
 func canCommit(g fsm.Group, e fsm.Epoch, fault fsm.ConditionCode, o pgmanager.Observation) bool {
 	standbys := slices.DeleteFunc(o.Senders, func(s pgmanager.Sender) bool { return s.SyncState == "async" })
+	isOnlySlow := o.HasStarted && !o.Reachable // The health check decides when a slow server counts as hung.
+	hasStandbys := o.Reachable && !o.InRecovery && len(standbys) >= g.Sync.Target().K
 	return g.Lease.Epoch == e && !g.Lease.Revoked && (fault == "" || decide.StillAcceptsWrites(fault)) &&
-		o.Reachable && !o.InRecovery && len(standbys) >= g.Sync.Target().K
+		(hasStandbys || isOnlySlow)
 }

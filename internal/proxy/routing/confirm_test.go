@@ -25,7 +25,8 @@ func TestCanCommit(t *testing.T) {
 		"revoked":           {func(f *facts) { f.Lease.Revoked = true }, false},
 		"another epoch":     {func(f *facts) { f.Lease.Epoch.N++ }, false},
 		"demoted":           {func(f *facts) { f.InRecovery = true }, false},
-		"no answer":         {func(f *facts) { f.Reachable = false }, false},
+		"busy":              {func(f *facts) { f.Reachable, f.HasStarted = false, true }, true},
+		"stopped":           {func(f *facts) { f.Reachable = false }, false},
 	} {
 		f := facts{Group: newCitusState().Groups[0]}
 		f.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c2", "c3")}

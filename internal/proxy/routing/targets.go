@@ -128,12 +128,9 @@ func (ts *targets) run(ctx context.Context) error {
 		ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
 		s := ts.state()
 		ts.withdrawal.observe(s)
-		lists, refusals := ts.computeTargets(s, time.Now()), map[proxy.Kind]error{}
-		for _, l := range ts.listeners {
-			lists[l.Kind], refusals[l.Kind] = ts.withdrawal.filter(ctx, lists[l.Kind])
-		}
-		ts.setRefusals(refusals) // The clients whose sessions end next must not return to this proxy.
-		if ts.isCaughtUp {       // Until then, the proxy process keeps the former agent's routes.
+		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
+			lists := ts.computeTargets(s, time.Now())
+			ts.withdrawUnusable(ctx, lists)
 			if s != certificatesFor { // A stale state may be due to a hung disk, which must not block this loop.
 				certificates, certificatesFor = ts.readCertificates(s), s
 			}
@@ -141,6 +138,8 @@ func (ts *targets) run(ctx context.Context) error {
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
 				Certificates: certificates,
 			})
+		} else if ts.withdrawal.isStale {
+			ts.withdrawUnusable(ctx, map[proxy.Kind][]proxy.Target{}) // This node cannot learn of any server.
 		}
 		select {
 		case <-ctx.Done():
@@ -149,6 +148,16 @@ func (ts *targets) run(ctx context.Context) error {
 		case <-time.After(poll.UntilMultiple(recheckInterval)):
 		}
 	}
+}
+
+// withdrawUnusable removes the servers that the proxy gives up from lists. It makes the ports without a server
+// refuse connections, so that the clients whose sessions end next do not return.
+func (ts *targets) withdrawUnusable(ctx context.Context, lists map[proxy.Kind][]proxy.Target) {
+	refusals := map[proxy.Kind]error{}
+	for _, l := range ts.listeners {
+		lists[l.Kind], refusals[l.Kind] = ts.withdrawal.filter(ctx, lists[l.Kind])
+	}
+	ts.setRefusals(refusals)
 }
 
 func (ts *targets) publish(routes daemon.Routes) {
