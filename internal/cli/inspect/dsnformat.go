@@ -8,7 +8,7 @@ import (
 	"matriarch/pgmanager/pgformat"
 )
 
-// jdbcSocketTimeout is in seconds. It is the only option with which the JDBC driver detects a lost host in time, and it
+// jdbcSocketTimeout is in seconds. No other option of the JDBC driver detects a lost host within seconds. The value
 // is longer than the default pause_lock_timeout, for which a switchover may hold a query.
 const jdbcSocketTimeout = "7"
 
