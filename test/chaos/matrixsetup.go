@@ -23,10 +23,7 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 		return routes{}, err
 	}
 	if f.citus {
-		first := f.nodes[0]
-		cmd := commandOnHost(ctx, first, f.exe, "--config", first.config(), "citus", "set-password", libpqRole)
-		cmd.Stdin = strings.NewReader(clientPassword + "\n")
-		if _, err := output(cmd); err != nil {
+		if err := retryUntil(ctx, connectLimit, func() error { return f.storeCitusPassword(ctx) }); err != nil {
 			return routes{}, err
 		}
 	}
@@ -40,6 +37,15 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 	}
 	printed, err := f.readPrintedDSN(ctx)
 	return routes{proxyDSN(v.survivor), printed}, err
+}
+
+// storeCitusPassword lets the clients' role connect between nodes. It needs the Raft leader, which may still be moving.
+func (f *lab) storeCitusPassword(ctx context.Context) error {
+	cmd := commandOnHost(ctx, f.nodes[0], f.exe, "--config", f.nodes[0].config(), "citus", "set-password", libpqRole)
+	cmd.Stdin = strings.NewReader(clientPassword + "\n")
+	_, err := output(cmd)
+	f.trace.logf("citus set-password: %s", outcome(err))
+	return err
 }
 
 // placeLeader moves the Raft leadership to the first candidate that is a voter. It returns an error until that node
