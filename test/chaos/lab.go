@@ -182,6 +182,11 @@ func (f *lab) up(ctx context.Context) error {
 		}
 		n.setOff(false)
 		go f.supervise(ctx, n)
+		if slices.Contains(f.listFirstPrimaries(), n) {
+			if err := n.awaitServer(ctx); err != nil {
+				return err
+			}
+		}
 	}
 	if f.password, err = statedir.Dir(first.state()).Secret(statedir.Superuser); err != nil {
 		return err

@@ -132,6 +132,14 @@ func (f *lab) readTimelines(ctx context.Context) ([]string, error) {
 	return out, nil
 }
 
+// awaitServer waits until the node's server runs, so that no later node can initialize the group in its place.
+func (n *node) awaitServer(ctx context.Context) error {
+	return retryUntil(ctx, setupLimit, func() error {
+		_, err := n.queryLocally(ctx, "postgres")
+		return err
+	})
+}
+
 // checkCondition returns an error unless "SELECT condition" returns true on the node.
 func (n *node) checkCondition(ctx context.Context, condition string) error {
 	value, err := n.queryLocally(ctx, "app", "SELECT "+condition)

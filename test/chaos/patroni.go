@@ -142,7 +142,7 @@ func callEtcd(ctx context.Context, i int, method, body string, answer any) error
 	return json.NewDecoder(res.Body).Decode(answer)
 }
 
-// startPatroni starts a node, and waits for its server, so that the first node of a group becomes the primary.
+// startPatroni starts a node, and waits for its server.
 func (f *lab) startPatroni(ctx context.Context, n *node) error {
 	tools, err := pghost.FindTools(f.pgBin)
 	if err != nil {
@@ -161,10 +161,7 @@ func (f *lab) startPatroni(ctx context.Context, n *node) error {
 		return err
 	}
 	f.startAsPostgres(ctx, n, "patroni", file)
-	return retryUntil(ctx, setupLimit, func() error {
-		_, err := n.queryLocally(ctx, "postgres")
-		return err
-	})
+	return n.awaitServer(ctx)
 }
 
 func (f *lab) startHAProxy(ctx context.Context, servers []string) error {
