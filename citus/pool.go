@@ -11,6 +11,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -30,7 +31,7 @@ type Pool struct {
 	jobChecks   map[string]jobCheck     // by database
 	ownerChecks map[string]ownerCheck   // by database
 	absences    plan.Absences
-	sessionsMu  sync.Mutex // guards sessions among the goroutines of one reconciliation round
+	sessionsMu  sync.Mutex // guards sessions among the goroutines of a round, and against Interrupt
 	sessions    map[plan.Endpoint]*metadata.Session
 
 	// BeforeRecovery is a hook for tests. It runs after the primaries are verified and before prepared transactions are
@@ -64,6 +65,8 @@ func (p *Pool) Close() {
 }
 
 func (p *Pool) closeAll() {
+	p.sessionsMu.Lock()
+	defer p.sessionsMu.Unlock()
 	for at, s := range p.sessions {
 		pgxutil.Close(s.Conn)
 		delete(p.sessions, at)
@@ -124,8 +127,22 @@ func (p *Pool) existingSession(at plan.Endpoint) *metadata.Session {
 	return nil
 }
 
+// Interrupt closes the sockets of the sessions with the given servers, even during a round. Cancelling the round is
+// slower, because it waits for a lost server to confirm the cancellation.
+func (p *Pool) Interrupt(servers []fsm.Node) {
+	p.sessionsMu.Lock()
+	defer p.sessionsMu.Unlock()
+	for at, s := range p.sessions {
+		if slices.ContainsFunc(servers, func(n fsm.Node) bool { return n.Postgres == at.Addr.String() }) {
+			_ = s.PgConn().Conn().Close()
+		}
+	}
+}
+
 // closeUnwantedSessions closes one database's sessions with servers that are no longer primaries.
 func (p *Pool) closeUnwantedSessions(want plan.Wanted) {
+	p.sessionsMu.Lock()
+	defer p.sessionsMu.Unlock()
 	wanted := slices.Collect(maps.Values(want.PrimaryEndpoints()))
 	for at, s := range p.sessions {
 		if at.Database == want.Database && !slices.Contains(wanted, at) {

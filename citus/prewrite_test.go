@@ -5,6 +5,7 @@ import (
 	"errors"
 	"syscall"
 	"testing"
+	"time"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
@@ -135,5 +136,41 @@ func TestStuckSessionDoesNotBlockAddressChange(t *testing.T) {
 	f.Servers[0].Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1")
 	if port != 9 || err != nil {
 		t.Errorf("the row has port %d: %v", port, err)
+	}
+}
+
+// TestInterruptedRoundKeepsOtherSessions interrupts a round that waits for a frozen worker. The session with the
+// coordinator must remain, because PrewriteAddress cannot use a new one.
+func TestInterruptedRoundKeepsOtherSessions(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	want := f.Want()
+	want.Recover = true
+	worker := citus.ExistingSession(f.Pool, want.PrimaryEndpoints()[1])
+	pid := int(worker.PgConn().PID())
+	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
+	f.Pool.Dialer.TimeoutFactor = 1000 // Only the interruption can end the round.
+	coordinator := citus.ExistingSession(f.Pool, want.PrimaryEndpoints()[0]).PgConn().PID()
+	var began time.Time
+	f.Servers[0].Get(citustest.AppDB, &began, "SELECT now()")
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { _, err := f.Pool.Reconcile(ctx, f.Term, want); done <- err }()
+	f.Servers[0].Eventually("has been observed", func(ctx context.Context) (isObserved bool) {
+		const query = `SELECT state = 'idle' AND state_change BETWEEN $2 AND now() - interval '1s'
+			FROM pg_stat_activity WHERE pid = $1`
+		return f.Servers[0].Query(ctx, citustest.AppDB, &isObserved, query, coordinator, began) == nil && isObserved
+	})
+	cancel()
+	f.Pool.Interrupt([]fsm.Node{{Postgres: f.Servers[1].Addr.String()}})
+	if err := <-done; !errors.Is(err, context.Canceled) {
+		t.Errorf("the round ended with %v", err)
+	}
+	if citus.ExistingSession(f.Pool, want.PrimaryEndpoints()[0]) == nil {
+		t.Error("the session with the coordinator is gone")
 	}
 }

@@ -63,6 +63,9 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 		r.publishAddresses(ctx)
 	}
 	r.observeAll(ctx)
+	if errors.Is(ctx.Err(), context.Canceled) { // Further statements would close sessions that PrewriteAddress needs.
+		return r.report, ctx.Err()
+	}
 	if c, ok := r.seen[0]; ok {
 		r.want = p.absences.ApplyGrace(r.want, c.Rows, time.Now())
 	}

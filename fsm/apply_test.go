@@ -454,7 +454,7 @@ func TestApplyEffects(t *testing.T) {
 	}{
 		{"bootstrap creates node, group and token", []Command{boot}, func(s *State) any {
 			return []any{s.NodeIDs(), s.GroupIDs(), s.Tokens["t"].Uses, s.Cluster.ActiveProtocol}
-		}, []any{[]NodeID{"a"}, []GroupID{0}, 3, 1}},
+		}, []any{[]NodeID{"a"}, []GroupID{0}, 3, Protocol}},
 		{"a join uses the token once", members, tokenUses, 0},
 		{"a repeated join does not use the token", seq(members[:2], members[1]), tokenUses, 2},
 		{"a known node may join with a used-up token", seq(members, members[1]), tokenUses, 0},
@@ -498,7 +498,7 @@ func TestApplyEffects(t *testing.T) {
 		},
 		{
 			"the active protocol begins as the first node's version",
-			members, func(s *State) any { return s.Cluster.ActiveProtocol }, 1,
+			members, func(s *State) any { return s.Cluster.ActiveProtocol }, Protocol,
 		},
 		{
 			"initialised", initialized,

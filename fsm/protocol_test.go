@@ -141,7 +141,7 @@ func TestRollingUpgrade(t *testing.T) {
 	const next = Protocol + 1
 	upgraded := func(id string) Node { return with(node(id, 0), func(n *Node) { n.Protocol = next }) }
 	applyAsNewBinary := func(s *State, c Command) (*State, Result) { return s.execute(c, s.Index+1, testTime) }
-	additions := []Command{futureCommand{}, sample{B: new(true)}}
+	additions := []Command{futureCommand{}, sample{In: inner{New: "x"}}}
 
 	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{upgraded("a")})
 	for _, c := range additions {

@@ -269,11 +269,11 @@ var clusterExamples = []struct {
 	},
 	{
 		"all nodes start, except the primary",
-		"C130", election(held, coldStart(RestartGrace), unseenInTerm(2*time.Second), probes(true, true)), "RevokeLease",
+		"C130", election(held, coldStart(RestartGrace), unseenInTerm(4*time.Second), probes(true, true)), "RevokeLease",
 	},
 	{
 		"all nodes start, and then the primary dies",
-		"C130", election(held, coldStart(5*time.Second), silent(time.Second), probes(true, true)), "RevokeLease",
+		"C130", election(held, coldStart(5*time.Second), silent(4*time.Second), probes(true, true)), "RevokeLease",
 	},
 	{
 		"dead, after a recent ordinary failover",
@@ -289,7 +289,7 @@ var clusterExamples = []struct {
 	},
 	{
 		"dead before this Raft term",
-		"C130", election(held, probes(true, true), unseenInTerm(2*time.Second)), "RevokeLease",
+		"C130", election(held, probes(true, true), unseenInTerm(4*time.Second)), "RevokeLease",
 	},
 	{
 		"unhealthy", "C136", election(held, walHangs),
@@ -827,7 +827,7 @@ func unseenInTerm(length time.Duration) func(*GroupView) {
 // wasRaftLeader says that node a was the Raft leader until a second ago, and that the new term has just begun.
 func wasRaftLeader(v *GroupView) {
 	delete(v.SinceKeepalive, "a")
-	v.LeadingFor, v.HolderSilence = 0, time.Second
+	v.LeadingFor, v.HolderSilence = 0, 4*time.Second
 }
 
 func switchoverDue(v *GroupView) {

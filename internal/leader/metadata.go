@@ -115,6 +115,7 @@ func (l *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadersh
 		}
 		if g, ok := openingGroup(lead.State()); ok && g.Epoch != l.prewrittenEpoch {
 			cancel()
+			l.cfg.Citus.Interrupt(lead.State().Members(g.ID))
 			<-done
 			return rep, errPrimaryChanging
 		}

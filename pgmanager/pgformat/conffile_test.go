@@ -16,6 +16,7 @@ func TestWithoutManaged(t *testing.T) {
 	const want = `work_mem = '5MB'
 
 # Parameters that this server used while Matriarch managed it
+client_connection_check_interval = '1s'
 cluster_name = 'n1'
 fsync = 'on'
 full_page_writes = 'on'
@@ -31,6 +32,9 @@ password_encryption = 'scram-sha-256'
 port = '5432'
 search_path = 'it''s'
 shared_buffers = '1GB'
+tcp_keepalives_count = '4'
+tcp_keepalives_idle = '10'
+tcp_keepalives_interval = '5'
 unix_socket_directories = '/run'
 wal_keep_size = '128MB'
 wal_level = 'logical'

@@ -252,9 +252,9 @@ func TestStoppingAsksTheLeader(t *testing.T) {
 		"stopped":              {phase(fsm.Pause), released, primary, true, 1},
 		"the leader is silent": {phase(fsm.Check), nil, primary, false, 1},
 		"another group": {
-			phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "w1", Epoch: currentEpoch}, 0,
+			phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "w1", Epoch: currentEpoch}, false, 0,
 		},
-		"a reader": {phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "c2"}, 0},
+		"a reader": {phase(fsm.Check), phase(fsm.Demote), proxy.Target{Node: "c2"}, false, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			state, reads := tc.local, 0
