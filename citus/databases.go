@@ -56,6 +56,8 @@ func (adm *Admin) CheckReservedNames(ctx context.Context, want plan.Wanted) erro
 func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 	p.Gate.mu.Lock()
 	defer p.Gate.mu.Unlock()
+	p.sessionsMu.Lock()
+	defer p.sessionsMu.Unlock()
 	var left []string
 	for at, s := range p.sessions {
 		if slices.Contains(databases, at.Database) {

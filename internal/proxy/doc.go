@@ -2,8 +2,8 @@
 // primary (with Citus, the coordinator's), one for the primary of any worker group, and one for standbys.
 //
 // Package daemon runs a Proxy in a process of its own, whose Source is fed by the agent. Roles come only
-// from the Source: the proxy never queries a server for its role. The Source also decides how long a node that is cut
-// off from the Raft leader trusts its old state, by listing either no server or the last servers that it knew.
+// from the Source: the proxy never queries a server for its role. The Source also decides when a node that is cut
+// off gives up a server. The agent then makes the port refuse connections (decision 121).
 //
 // A listener with MovesSessions terminates TLS, and uses the packages login and session. The following paragraphs
 // describe the sessions that pass through instead.

@@ -253,9 +253,8 @@ func (p *Proxy) refreshTargets(ctx context.Context) {
 	}
 	for _, l := range p.listeners {
 		for t, n := range l.balancer.setTargets(source.Targets(l.Kind)) {
-			l.log.Info("a server's role has changed, so its proxy sessions move or end", "node", t.Name, "epoch",
-				t.Epoch.String(),
-				"sessions", n)
+			l.log.Info("a server has changed its role or is unusable, so its proxy sessions move or end",
+				"node", t.Name, "epoch", t.Epoch.String(), "sessions", n)
 		}
 		l.holds.releaseRolledBack(l.balancer.listTargets())
 	}

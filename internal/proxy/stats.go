@@ -33,6 +33,8 @@ type ListenerStats struct {
 	ToClient uint64            `json:"bytes_to_client"`   // bytes relayed to clients, without startup responses
 	Servers  []ServerStats     `json:"servers,omitempty"` // the servers that currently have the listener's role
 
+	// RefusalReason says why the port refuses all connections. The agent fills it in.
+	RefusalReason string `json:"refusal_reason,omitempty"`
 	// PassThroughReason says why a port in mode move passes new sessions through. The agent fills it in.
 	PassThroughReason string `json:"pass_through_reason,omitempty"`
 }

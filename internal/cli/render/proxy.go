@@ -14,6 +14,9 @@ import (
 func Proxy(w tty.Stream, listeners []proxy.ListenerStats) {
 	for _, l := range listeners {
 		w.Linef("  proxy %s at %s: %s", l.Kind, l.Addr, strings.Join(formatProxyCounters(l), ", "))
+		if l.RefusalReason != "" {
+			w.Linef("    refuses all connections: %s", l.RefusalReason)
+		}
 		if l.PassThroughReason != "" {
 			w.Linef("    new sessions cannot move: %s", l.PassThroughReason)
 		}

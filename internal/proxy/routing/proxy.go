@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -23,6 +24,7 @@ type Proxy struct {
 	targets      *targets
 	certificates *certificateReader
 	env          *env.Env
+	refusals     sync.Map // maps a proxy.Kind to the error for which its port refuses clients, or to nil
 }
 
 // Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
@@ -41,7 +43,7 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 	if err != nil || !p.HasProcesses() {
 		return nil, err
 	}
-	supervised := &Proxy{p, r, certificates, e}
+	supervised := &Proxy{Supervisor: p, targets: r, certificates: certificates, env: e}
 	r.setRefusals = supervised.setRefusals
 	return supervised, nil
 }
@@ -50,6 +52,7 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 func (p *Proxy) setRefusals(reasons map[proxy.Kind]error) {
 	var all error
 	for kind, reason := range reasons {
+		p.refusals.Store(kind, reason)
 		hasChanged, err := p.SetListening(kind, reason == nil)
 		if hasChanged && reason != nil {
 			p.env.Log.Warn("a proxy port refuses clients, so that they go elsewhere", "port", kind, "reason", reason)
@@ -71,6 +74,9 @@ func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 func (p *Proxy) Stats() []proxy.ListenerStats {
 	all := p.Supervisor.Stats()
 	for i := range all {
+		if reason, _ := p.refusals.Load(all[i].Kind); reason != nil {
+			all[i].RefusalReason = fmt.Sprint(reason)
+		}
 		if all[i].Kind != proxy.Standby {
 			all[i].PassThroughReason, _ = p.certificates.lastReason.Load().(string)
 		}
