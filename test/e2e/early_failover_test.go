@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -18,7 +17,7 @@ import (
 func TestEarlyFailover(t *testing.T) {
 	full.Only(t)
 	// This is long enough for the leader to consider the agent missing.
-	const missed = decide.RevokeAfter + 300*time.Millisecond
+	missed := fsm.DefaultSettings().ToleratedSilence() + 1500*time.Millisecond
 	c, nodes := startThreeNodes(t, longLease)
 	w := c.Write(0)
 	postmaster := c.WaitPrimary(0).PID(cluster.Postmaster)

@@ -78,6 +78,7 @@ func (h executor) Observe(ctx context.Context, r agent.Topology) agent.Observati
 		s := decide.Sender{Node: n.ID}
 		if x := p.senderOf(n.ID, r.Group.Epoch); x != nil {
 			s.Streaming, s.Lag = true, int64(lsn(len(d.wal))-lsn(x.flushed))
+			s.Flush, s.Replay = lsn(x.flushed), lsn(x.flushed)
 		}
 		o.PG.Senders = append(o.PG.Senders, s)
 	}

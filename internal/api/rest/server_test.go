@@ -195,7 +195,7 @@ func TestHistoryAndConfig(t *testing.T) {
 	}
 	conf := getJSON(t, viewtest.Status(viewtest.Coord2), "/config").(map[string]any)
 	if conf["ttl"] != 5.0 || conf["synchronous_mode"] != "quorum" ||
-		conf["matriarch"].(map[string]any)["degrade_after"] != "2s" {
+		conf["matriarch"].(map[string]any)["degrade_after"] != "1s" {
 		t.Errorf("%v", conf)
 	}
 }

@@ -488,7 +488,7 @@ func (f *Cluster) DropCachedConnections(i int) {
 	f.T.Helper()
 	links := pgformat.Settings{Citus: true, LinkGeneration: uint64(i)}.Managed()["citus.node_conninfo"]
 	for _, s := range f.Servers {
-		s.Exec("postgres", fmt.Sprintf("ALTER SYSTEM SET citus.node_conninfo = '%s'", links),
+		s.Exec("postgres", fmt.Sprintf("ALTER SYSTEM SET citus.node_conninfo = $$%s$$", links),
 			"SELECT pg_reload_conf()")
 	}
 }
