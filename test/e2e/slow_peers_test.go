@@ -35,8 +35,8 @@ func TestSlowPeersSurvive(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer blocker.Close(t.Context())
-	wantSQLState(t, blocker, "SET citus.override_table_visibility = off; SET citus.enable_manual_changes_to_shards = on; "+
-		"CREATE UNIQUE INDEX ON "+shard+" (id) WHERE id = 0", "")
+	wantSQLState(t, blocker, "SET citus.override_table_visibility = off; "+
+		"SET citus.enable_manual_changes_to_shards = on; CREATE UNIQUE INDEX ON "+shard+" (id) WHERE id = 0", "")
 	wantSQLState(t, blocker, "BEGIN; INSERT INTO "+shard+" VALUES (0)", "") // The COPY stops at its first row.
 
 	loader, copied := openShopSession(t, coordinator, "SELECT 1"), make(chan error, 1)
@@ -58,7 +58,8 @@ func TestSlowPeersSurvive(t *testing.T) {
 	}
 	c.Eventually("all three are blocked", func() error {
 		const waiting = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'shop' AND wait_event = "
-		if query[int](t, coordinator, waiting+"'ClientWrite'") < 2 || query[int](t, worker, waiting+"'transactionid'") < 1 {
+		if query[int](t, coordinator, waiting+"'ClientWrite'") < 2 ||
+			query[int](t, worker, waiting+"'transactionid'") < 1 {
 			return errNotYet
 		}
 		return nil

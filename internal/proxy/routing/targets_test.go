@@ -122,13 +122,15 @@ func TestComputeTargets(t *testing.T) {
 			newCitusState(editReport("c1", func(r *fsm.Report) { r.Epoch.N-- })), limit, "(c1) | w1 | (c1) c2 c3 | ",
 		},
 		"primary still reports as standby": {
-			newCitusState(editReport("w1", func(r *fsm.Report) { r.Role = "standby" })), limit, "c1 | (w1) | (c1) c2 c3 | ",
+			newCitusState(editReport("w1", func(r *fsm.Report) { r.Role = "standby" })), limit,
+			"c1 | (w1) | (c1) c2 c3 | ",
 		},
 		"standby in an earlier epoch": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { r.Epoch.N-- })), limit, "c1 | w1 | (c1) (c2) c3 | ",
 		},
 		"standby not streaming": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "running" })), limit, "c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "running" })), limit,
+			"c1 | w1 | (c1) (c2) c3 | ",
 		},
 		"standby not accepting clients": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { r.Open = false })), limit, "c1 | w1 | (c1) (c2) c3 | ",
