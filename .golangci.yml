@@ -122,6 +122,7 @@ linters:
             - matriarch/internal/util/durable$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/osuser$
+            - matriarch/internal/util/tcpalive$
         fence:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]

@@ -14,8 +14,9 @@ import (
 )
 
 // Disconnect shuts down the TCP connections from PostgreSQL's processes to remoteAddrs, and returns how many it closed.
-// This frees a backend that is blocked in libpq's PQcancel, which no signal interrupts. Disconnect needs Linux 5.6 and
-// permission to ptrace the processes.
+// This frees a backend that is blocked in libpq's PQcancel, which no signal interrupts. That needs Linux 5.6 and
+// permission to ptrace the processes. Otherwise, as in most containers, Disconnect terminates the backends, which at
+// least frees their clients.
 func (pm *Postmaster) Disconnect(remoteAddrs []netip.AddrPort) (n int, err error) {
 	postmaster, ok := pm.Running()
 	if !ok {
@@ -86,14 +87,22 @@ func readFDTarget(pid, fd int) string {
 	return name
 }
 
-// shutdownSocket shuts down a socket of another process. It returns EBADF if the descriptor has been reused.
+// pidfdGetfd is a variable, so that a test can deny the call.
+var pidfdGetfd = unix.PidfdGetfd
+
+// shutdownSocket shuts down a socket of another process, or terminates that process if its socket is inaccessible. It
+// returns EBADF if the descriptor has been reused.
 func shutdownSocket(pid, fd int, name string) error {
 	process, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	defer unix.Close(process)
-	socket, err := unix.PidfdGetfd(process, fd, 0)
+	socket, err := pidfdGetfd(process, fd, 0)
+	if (errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS)) && readFDTarget(pid, fd) == name {
+		// SIGINT would be unsafe, because it acknowledges a commit that still waits for a standby.
+		return unix.PidfdSendSignal(process, unix.SIGTERM, nil, 0)
+	}
 	if err != nil {
 		return os.NewSyscallError("pidfd_getfd", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -39,14 +40,16 @@ func TestDisconnect(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer report.Close()
+			pidfd, _ := unix.PidfdOpen(child.Process.Pid, 0)
+			defer unix.Close(pidfd)
+			if _, err := unix.PidfdGetfd(pidfd, -1, 0); errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) {
+				t.Skipf("needs pidfd_getfd: %v", err)
+			}
 			if n, err := disconnect(child.Process.Pid, []netip.AddrPort{frozen}); n != 0 || err != nil {
 				t.Fatalf("closed %d connections of another server's processes: %v", n, err)
 			}
 			for n, tries := 0, 0; n == 0; tries++ { // The kernel's socket table can skip lines while it changes.
 				n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen})
-				if errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) {
-					t.Skipf("needs pidfd_getfd: %v", err)
-				}
 				if err != nil || tries == 100 {
 					t.Fatalf("nothing was closed: %v", err)
 				}
@@ -55,5 +58,35 @@ func TestDisconnect(t *testing.T) {
 				t.Errorf("the other connection: %v", err)
 			}
 		})
+	}
+}
+
+// TestDisconnectWithoutPermission denies pidfd_getfd, as the default seccomp profiles of containers do.
+func TestDisconnectWithoutPermission(t *testing.T) {
+	pidfdGetfd = func(int, int, int) (int, error) { return -1, unix.EPERM }
+	defer func() { pidfdGetfd = unix.PidfdGetfd }()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	frozen := netip.MustParseAddrPort(l.Addr().String())
+	script := fmt.Sprintf("exec 3<>/dev/tcp/127.0.0.1/%d; read -t 60 -u 3", frozen.Port())
+	child := exec.CommandContext(t.Context(), "bash", "-c", script)
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	for n, tries := 0, 0; n == 0; tries++ {
+		if n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen}); err != nil || tries == 100 {
+			t.Fatalf("nothing was closed: %v", err)
+		}
+	}
+	if err := child.Wait(); child.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
+		t.Errorf("the child ended with %v, want SIGTERM", err)
 	}
 }
