@@ -4,7 +4,7 @@
 #   tree.sh bookworm|trixie
 #
 # The result is cached in $MATRIARCH_ROLLOUT_CACHE (default /var/cache/matriarch-rollout) under a hash of this script,
-# the suite and the package list. Older trees of the same suite are removed.
+# the suite, the package list and this machine's PostgreSQL version. Older trees of the same suite are removed.
 set -euo pipefail
 umask 022
 
@@ -17,7 +17,8 @@ esac
 packages=systemd,systemd-sysv,dbus,openssh-server,python3,python3-apt,sudo,iproute2,ca-certificates,procps
 packages+=,postgresql-$major
 cache=${MATRIARCH_ROLLOUT_CACHE:-/var/cache/matriarch-rollout}
-hash=$(cat "$0" <(echo "$suite $packages") | sha256sum | cut -c1-12)
+installed=$(dpkg-query -W "postgresql-$major" 2>/dev/null || true)
+hash=$(cat "$0" <(echo "$suite $packages $installed") | sha256sum | cut -c1-12)
 tree=$cache/$suite-$hash
 
 mirror() {
@@ -30,9 +31,11 @@ mirror() {
 if [ ! -d "$tree" ]; then
   mkdir -p "$cache"
   find "$cache" -maxdepth 1 -name "$suite-*" ! -name "*.lock" -exec rm -rf --one-file-system {} +
+  # The hosts load the test machine's Citus library, which may need the newest minor release of PostgreSQL.
+  security="deb http://deb.debian.org/debian-security $suite-security main"
   # A private mount namespace hides the mounts that apt creates in the tree from the test machine.
   unshare -m --propagation private nice -n 10 mmdebstrap --quiet --mode=root --variant=minbase --include="$packages" \
-    --aptopt='Acquire::Check-Valid-Until "false"' "$suite" "$tree.new" "$(mirror)" >&2
+    --aptopt='Acquire::Check-Valid-Until "false"' "$suite" "$tree.new" "$(mirror)" "$security" >&2
   rm -f "$tree.new"/etc/ssh/ssh_host_*
   : >"$tree.new/etc/machine-id" # each host generates its own
   mv "$tree.new" "$tree"
