@@ -3,7 +3,7 @@
 //
 // Apply is a pure function. It reads no clock, starts no goroutine, does no I/O and never depends on the order of a
 // map, so that every node reaches the same state from the same log. The only time that it knows is the proposer's,
-// which is part of the entry. That time is recorded for display, for schedules and for cooldowns. The expiry of a lease
+// which is part of the entry. That time is recorded for display, for schedules and for backoffs. The expiry of a lease
 // never depends on it. Machine and the snapshot functions adapt the package to raft.FSM.
 //
 // A State is immutable once it is published. A command copies what it changes, and no other code may write to a State.

@@ -31,12 +31,10 @@ type Group struct {
 	Failsafe         bool  `json:"failsafe,omitempty"`
 	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
 
-	// UnhealthyFailoverAt is the time of the last failover from an unhealthy primary.
-	UnhealthyFailoverAt time.Time `json:"unhealthy_failover_at,omitzero"`
-	// FailoverAt is the time of the last unplanned change of primary.
+	// FailoverAt is the time of the last unplanned election, even if the same member won it again.
 	FailoverAt time.Time `json:"failover_at,omitzero"`
-	// FailedOverEarly means that the failover at FailoverAt did not wait for the lease to expire.
-	FailedOverEarly bool `json:"failed_over_early,omitempty"`
+	// RepeatedFailovers counts the failovers up to FailoverAt that each came within StablePeriod of the one before.
+	RepeatedFailovers int `json:"repeated_failovers,omitempty" since:"2"`
 	// StoppedCleanly means that LastHolder has released the lease after a clean shutdown. The next grant clears it.
 	StoppedCleanly bool `json:"stopped_cleanly,omitempty"`
 	// ColdStartAt is the time of the last ColdStart. The next grant clears it.

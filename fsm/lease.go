@@ -85,8 +85,8 @@ func (c GrantLease) apply(e transition) Result {
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
 		return res
 	}
-	if g.Op == nil && g.LastHolder != "" && (c.Holder != g.LastHolder || g.Lease.Early) {
-		g.FailoverAt, g.FailedOverEarly = e.at, g.Lease.Early
+	if g.Op == nil && len(g.Grants) > 0 && (c.Holder != g.LastHolder || !g.StoppedCleanly) {
+		g.countFailover(e.at)
 	}
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
@@ -126,6 +126,18 @@ func (c GrantLease) apply(e transition) Result {
 	}
 	e.store(g, Event{Kind: EventGranted, Node: c.Holder, LSN: c.LSN, Reason: c.Reason})
 	return Result{OK: true, Epoch: g.Epoch}
+}
+
+// StablePeriod is how long a primary must last for the next failover to count as a first one again.
+const StablePeriod = 30 * time.Second
+
+// countFailover records an unplanned election.
+func (g *Group) countFailover(at time.Time) {
+	g.RepeatedFailovers++
+	if g.FailoverAt.IsZero() || at.Sub(g.FailoverAt) >= StablePeriod {
+		g.RepeatedFailovers = 0
+	}
+	g.FailoverAt = at
 }
 
 // Release is the command with which a primary returns its lease voluntarily. The node must propose it only after all of
@@ -231,7 +243,7 @@ type Revoke struct {
 	Epoch     Epoch   `json:"epoch"`
 	Reason    Reason  `json:"reason,omitzero"`
 	Early     bool    `json:"early,omitempty"`     // Early allows the next lease grant before this lease expires.
-	Unhealthy bool    `json:"unhealthy,omitempty"` // The holder is replaced because it is unhealthy.
+	Unhealthy bool    `json:"unhealthy,omitempty"` // Only release 0.1.0 sets and uses Unhealthy.
 
 	Class RuleClass `json:"class,omitempty"`
 	Rule  string    `json:"rule,omitempty"` // Rule is the id of the deciding rule, for display.
@@ -255,9 +267,6 @@ func (c Revoke) apply(e transition) Result {
 		return e.store(g)
 	}
 	g.Lease.Revoked, g.Lease.Early = true, c.Early
-	if c.Unhealthy {
-		g.UnhealthyFailoverAt = e.at
-	}
 	if g.Op.BlocksClients() {
 		endOperation(e, &g, Ending{Outcome: Failed, Cause: CauseLeaseRevoked, Reason: c.Reason})
 	}

@@ -1,29 +1,41 @@
 package fsm
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 // TestAutomaticFailoverIsRecorded checks that the state records the last automatic failover, so that every Raft leader
 // knows of it.
 func TestAutomaticFailoverIsRecorded(t *testing.T) {
 	for name, c := range map[string]struct {
-		cmds         []Command
-		moved, early bool
+		cmds       []Command
+		isFailover bool
 	}{
-		"to another node":  {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true, false},
-		"to the same node": {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, false, false},
-		"early failover": {
-			[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true, true,
-		},
-		"requested by an operator": {
-			[]Command{failoverTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false, false,
-		},
-		"early, to the same node": {
-			[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("a", 1)}, true, true,
-		},
+		"to another node":  {[]Command{Expire{0, ep(1)}, grantTo("b", 1)}, true},
+		"to the same node": {[]Command{Expire{0, ep(1)}, grantTo("a", 1)}, true},
+		"early failover":   {[]Command{Revoke{Group: 0, Epoch: ep(1), Early: true}, grantTo("b", 1)}, true},
+		"requested":        {[]Command{failoverTo("b", false), Expire{0, ep(1)}, grantTo("b", 1)}, false},
+		"clean restart":    {[]Command{Release{Epoch: ep(1), StoppedCleanly: true}, grantTo("a", 1)}, false},
 	} {
 		s, res := applyAll(t, openGroup(t), c.cmds...)
-		if g := s.Groups[0]; !res.OK || !g.FailoverAt.Equal(testTime) == c.moved || g.FailedOverEarly != c.early {
-			t.Errorf("%s: %+v, moved %s, early %t", name, res, g.FailoverAt, g.FailedOverEarly)
+		if g := s.Groups[0]; !res.OK || g.FailoverAt.Equal(testTime) != c.isFailover {
+			t.Errorf("%s: %+v, last failover at %s", name, res, g.FailoverAt)
+		}
+	}
+}
+
+func TestStablePrimaryEndsRepeatedFailovers(t *testing.T) {
+	var g Group
+	now := testTime
+	for i, step := range []struct {
+		after time.Duration
+		want  int
+	}{{0, 0}, {time.Second, 1}, {StablePeriod - 1, 2}, {StablePeriod, 0}, {time.Second, 1}} {
+		now = now.Add(step.after)
+		g.countFailover(now)
+		if g.RepeatedFailovers != step.want {
+			t.Errorf("failover %d: %d repetitions, want %d", i, g.RepeatedFailovers, step.want)
 		}
 	}
 }

@@ -280,9 +280,6 @@ func (c OperationMove) apply(e transition) Result {
 	op.PausedMS = max(op.PausedMS, c.PausedMS)
 	op.Phase = c.To
 	g.Op = &op
-	if op.FromUnhealthy && c.To == Demote {
-		g.UnhealthyFailoverAt = e.at
-	}
 	if c.To == "" {
 		endOperation(e, &g, Ending{Outcome: Succeeded, Reason: c.Reason})
 	}

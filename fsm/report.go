@@ -100,7 +100,7 @@ type Report struct {
 	Conditions Conditions `json:"conditions,omitempty"`
 	// Clients says whether an ordinary client can use this server. Only a primary that accepts clients sets it.
 	Clients     ClientProbe `json:"clients,omitzero"`
-	UnhealthyAt time.Time   `json:"unhealthy_at,omitzero"` // when the node last had a fault; Apply sets it
+	UnhealthyAt time.Time   `json:"unhealthy_at,omitzero"` // when a fault last began or ended; Apply sets it
 
 	Parameters     uint64 `json:"parameters,omitempty"` // the revision of parameters that PostgreSQL has read
 	PendingRestart bool   `json:"pending_restart,omitempty"`

@@ -214,8 +214,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"unhealthy_cooldown", "10m", durationValue(&s.UnhealthyCooldown, time.Second, day),
-			"minimum time between failovers from an unhealthy primary; a node that was unhealthy within this time is " +
-				"not promoted",
+			"for how long after a node's fault a failover prefers other members",
 		},
 		{
 			"postgresql_tls", "on", choiceValue(&s.PostgresTLS, LinksOn, LinksBoth, LinksOff),

@@ -23,7 +23,7 @@ func (c Tick) apply(e transition) Result {
 		if n, ok := e.Nodes[id]; ok {
 			r.At, r.UnhealthyAt = e.at, n.Report.UnhealthyAt
 			r.Flushed = e.Groups[n.Group].highestFlushed(n.Report.Flushed, r.Flushed)
-			if r.IsUnhealthy() || n.Report.IsUnhealthy() {
+			if r.Fault().Code != n.Report.Fault().Code {
 				r.UnhealthyAt = e.at
 			}
 			if !r.EqualIgnoringProgress(n.Report) {

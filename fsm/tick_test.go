@@ -32,9 +32,6 @@ func TestHealthChangesAreRecorded(t *testing.T) {
 	if r := s.Nodes["b"].Report; !r.UnhealthyAt.Equal(testTime) || r.IsUnhealthy() {
 		t.Errorf("report %+v", r)
 	}
-	if !s.Groups[0].UnhealthyFailoverAt.IsZero() {
-		t.Error("a failover from an unhealthy primary is recorded, but there was none")
-	}
 	s, res := applyAll(t, s, setGroup("failover_on_unhealthy", "false"))
 	if !res.OK || !s.Groups[0].KeepUnhealthy {
 		t.Errorf("%+v", res)

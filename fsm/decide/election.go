@@ -33,8 +33,8 @@ func (f GroupFacts) candidateGrace() time.Duration {
 	return AliveWithin
 }
 
-// chooseWinner returns the member to elect as primary: the candidate that an operator named, or else the best
-// candidate. The winner must be known to have every acknowledged commit, unless the operator has waived that check.
+// chooseWinner returns the member to elect as primary: the first in the ranking that is known to have every
+// acknowledged commit. An operator can restrict the choice to one member, and can waive that proof.
 //
 // The result is nil if no member qualifies. That can happen although there are candidates, for example if a member
 // tagged nofailover has more WAL than all of them.
@@ -47,21 +47,9 @@ func (f GroupFacts) chooseWinner() *Recruit {
 		return f.recruitOf(to)
 	}
 	if f.isFailoverOff() {
-		for _, r := range f.Ranked {
-			if r.Node == f.Group.LastHolder && f.hasAllCommits(r) {
-				return &r
-			}
-		}
-		return nil
+		to = f.Group.LastHolder
 	}
-	if f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting() {
-		for _, r := range f.Ranked {
-			if r.Node == f.Group.LastHolder && f.hasAllCommits(r) && !f.isLastResort(r) {
-				return &r
-			}
-		}
-	}
-	for _, r := range f.candidatesByClass() {
+	for _, r := range f.Ranked {
 		if (to == "" || r.Node == to) && f.hasAllCommits(r) {
 			return &r
 		}
@@ -186,6 +174,14 @@ func (f GroupFacts) recruitOf(id fsm.NodeID) *Recruit {
 func (f GroupFacts) lastPrimaryCanReturn() bool {
 	last := f.Group.LastHolder
 	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
+}
+
+// lastPrimaryIsUnhealthy reports whether the last lease holder reports a fault, or recently did. An election does not
+// wait for such a node.
+func (f GroupFacts) lastPrimaryIsUnhealthy() bool {
+	last := f.State.Nodes[f.Group.LastHolder]
+	ago, known := f.SinceUnhealthy[last.ID]
+	return last.Report.IsUnhealthy() || known && ago < fsm.StablePeriod
 }
 
 // awaitsCrashedPrimary reports whether the election waits for a crashed primary to restart, as the setting

@@ -157,5 +157,5 @@ func chooseEligible(
 		}
 		return "", errors.New(describe(fsm.ReasonList.With(obstacles...)))
 	}
-	return bestCandidate(s, g, eligible).ID, nil
+	return GroupView{State: s, Group: g}.bestCandidate(eligible).ID, nil
 }

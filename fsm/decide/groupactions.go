@@ -10,10 +10,9 @@ type (
 	ClaimGroup struct{ Node fsm.NodeID }
 	// RevokeLease revokes the lease of Epoch, so that the lease is no longer renewed.
 	RevokeLease struct {
-		Epoch     fsm.Epoch
-		Reason    fsm.Reason
-		Early     bool // The next lease may be granted before this lease expires.
-		Unhealthy bool // The lease is revoked because its holder is unhealthy.
+		Epoch  fsm.Epoch
+		Reason fsm.Reason
+		Early  bool // The next lease may be granted before this lease expires.
 	}
 	// ProbeHolder has the standbys in Witnesses check whether they can still reach the lease holder's PostgreSQL.
 	ProbeHolder struct{ Witnesses []fsm.NodeID }

@@ -28,9 +28,7 @@ type GroupView struct {
 	LastReportedLSN fsm.LSN // LastReportedLSN is the last position that the last holder reported.
 	// RecentLeaseEnds counts how often the last holder has lost its lease within CrashRestartWindow.
 	RecentLeaseEnds int
-	// RecentCrashes counts how often the group's primaries have exited by themselves within CrashLoopWindow.
-	RecentCrashes int
-	// SinceFailover is the time since the last unplanned change of primary, or 0 if there was none.
+	// SinceFailover is the time since Group.FailoverAt, or 0 if that is not set.
 	SinceFailover time.Duration
 	Due           bool          // The scheduled operation is due.
 	Overdue       time.Duration // Overdue is how long the scheduled operation has been due.
@@ -39,12 +37,8 @@ type GroupView struct {
 	Probing       bool                 // Probes are running, or too recent to be repeated.
 	SinceReached  time.Duration        // SinceReached is the time since the holder's port answered a probe, or 0.
 
-	// SinceUnhealthyFailover is the time since an unhealthy primary was last replaced, or 0.
-	SinceUnhealthyFailover time.Duration
-	// SinceUnhealthySwitchover is the age of the last operation if it was a switchover away from an unhealthy primary,
-	// and otherwise 0.
-	SinceUnhealthySwitchover time.Duration
-	// SinceUnhealthy has the time since each member's last fault. It omits the members that were never unhealthy.
+	// SinceUnhealthy has the time since each member's fault began or, if the member is healthy, since its last fault
+	// ended. It omits the members that were never unhealthy.
 	SinceUnhealthy map[fsm.NodeID]time.Duration
 }
 
@@ -68,6 +62,7 @@ func groupFacts(v GroupView) GroupFacts {
 			f.QuorumRecruits = append(f.QuorumRecruits, r)
 		}
 	}
+	f.Ranked = f.rankCandidates()
 	f.HasQuorum, f.Shortfall = f.recruitsHaveAllCommits()
 	if v.Group.Mode == fsm.Off && !f.HasQuorum && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
 		f.HasQuorum, f.Shortfall = f.checkAsyncElection()
@@ -77,7 +72,6 @@ func groupFacts(v GroupView) GroupFacts {
 	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
 		f.HasQuorum, f.Shortfall = true, fsm.Reason{}
 	}
-	f.Ranked = RankCandidates(v.State, v.Group, v.Recruits)
 	for _, n := range f.Members {
 		if f.isAlive(n.ID) && !f.isRecruited(n.ID) && v.Refusals[n.ID] == "" && !v.State.IsPassive(n) {
 			f.Pending = append(f.Pending, n.ID)
@@ -102,13 +96,12 @@ func (f GroupFacts) checkAsyncElection() (bool, fsm.Reason) {
 		return false, fsm.ReasonAwaitingAsyncPrimary.With(f.lastHolderName(),
 			(settings.RestartWait - f.RecruitingFor).Round(time.Second))
 	}
-	ranked := RankCandidates(f.State, f.Group, f.Recruits)
-	if len(ranked) == 0 {
+	if len(f.Ranked) == 0 {
 		return false, fsm.ReasonNoCandidate.With()
 	}
-	if lag := int64(f.LastReportedLSN) - int64(ranked[0].LSN); lag > settings.MaximumLag {
+	if lag := int64(f.LastReportedLSN) - int64(f.Ranked[0].LSN); lag > settings.MaximumLag {
 		return false, fsm.ReasonCandidateLags.With(
-			f.State.Name(ranked[0].Node), lag, f.lastHolderName(), settings.MaximumLag)
+			f.State.Name(f.Ranked[0].Node), lag, f.lastHolderName(), settings.MaximumLag)
 	}
 	return true, fsm.Reason{}
 }

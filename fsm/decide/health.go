@@ -115,8 +115,8 @@ type HealthTracker struct {
 }
 
 // Observe returns the tracker updated with one health check, which ran from the time began until now. A change between
-// healthy and unhealthy requires at least two consecutive checks that agree and span at least the given delay. A fault
-// is dated from the start of its check, because a check that hangs was failing from its start.
+// healthy and unhealthy requires at least two consecutive checks that agree. For a fault, they must span the given
+// delay, from the start of the first check. A recovery has no delay, so that no server is stopped for a past fault.
 func (c HealthTracker) Observe(observed fsm.Condition, began, now time.Time, delay time.Duration) HealthTracker {
 	if (observed.Code == "") == (c.Fault.Code == "") {
 		c.since, c.observations = time.Time{}, 0
@@ -128,11 +128,8 @@ func (c HealthTracker) Observe(observed fsm.Condition, began, now time.Time, del
 	c.observations++
 	if c.since.IsZero() {
 		c.since = began
-		if observed.Code == "" {
-			c.since = now // A slow success does not show that the server was healthy earlier.
-		}
 	}
-	if c.observations >= 2 && now.Sub(c.since) >= delay {
+	if c.observations >= 2 && (observed.Code == "" || now.Sub(c.since) >= delay) {
 		c = HealthTracker{Fault: observed}
 	}
 	return c

@@ -176,21 +176,13 @@ func TestHealthTracker(t *testing.T) {
 		},
 		"lasting fault":  {{0, 0, full, ""}, {4.9, 4.9, full, ""}, {5, 5, full, fsm.FaultDiskFull.Code()}},
 		"one slow check": {{9, 0, full, ""}, {9.1, 9.1, full, fsm.FaultDiskFull.Code()}},
-		"slow recovery": {
-			{0, 0, full, ""},
-			{5, 5, full, fault},
-			{60, 0, healthy, fault},
-			{61, 61, healthy, fault},
-			{65, 65, healthy, ""},
-		},
-		"recovery has the same delay": {
+		"recovery needs two checks, but no delay": {
 			{0, 0, full, ""},
 			{5, 5, full, fault},
 			{6, 6, healthy, fault},
 			{8, 8, full, fault},
 			{9, 9, healthy, fault},
-			{13, 13, healthy, fault},
-			{14, 14, healthy, ""},
+			{9.5, 9.5, healthy, ""},
 		},
 	} {
 		var c HealthTracker
@@ -213,11 +205,7 @@ func (w *healthModel) view(recruits []Recruit) GroupView {
 	g := w.group()
 	v := GroupView{
 		State: w.s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Hour, Recruits: recruits,
-		SinceUnhealthyFailover: w.ago(g.UnhealthyFailoverAt),
-		SinceUnhealthy:         map[fsm.NodeID]time.Duration{}, SinceFailover: time.Hour,
-	}
-	if g.LastOp != nil && g.LastOp.FromUnhealthy {
-		v.SinceUnhealthySwitchover = w.ago(g.LastOp.At)
+		SinceUnhealthy: map[fsm.NodeID]time.Duration{}, SinceFailover: w.ago(g.FailoverAt),
 	}
 	for _, id := range w.ids {
 		v.SinceKeepalive[id] = 0
@@ -284,29 +272,15 @@ func (w *healthModel) convergeSyncSet() {
 	}
 }
 
-func (w *healthModel) wasUnhealthyWithin(id fsm.NodeID, d time.Duration) bool {
-	at := w.s.Nodes[id].Report.UnhealthyAt
-	return !at.IsZero() && w.now.Sub(at) < d
+// hasHealthyStandby reports whether a healthy synchronous standby is streaming.
+func (w *healthModel) hasHealthyStandby(faults map[fsm.NodeID]fsm.ConditionCode) bool {
+	return slices.ContainsFunc(w.ids, func(id fsm.NodeID) bool {
+		return w.group().Sync.Target().Has(id) && w.streams[id] && faults[id] == ""
+	})
 }
 
-// checkFailover checks that the group may replace its unhealthy primary now, and records the time.
-func (w *healthModel) checkFailover(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode,
-	p ClusterPlan,
-) {
-	g := w.group()
-	if n := len(w.failovers); n > 0 && w.now.Sub(w.failovers[n-1]) < cooldown {
-		t.Fatalf("%s again after %s", p.Rule, w.now.Sub(w.failovers[n-1]))
-	}
-	w.failovers = append(w.failovers, w.now)
-	if !slices.ContainsFunc(w.ids, func(id fsm.NodeID) bool {
-		return g.Sync.Target().Has(id) && w.streams[id] && faults[id] == "" && !w.wasUnhealthyWithin(id, cooldown)
-	}) {
-		t.Fatalf("%s without a healthy synchronous standby: %s", p.Rule, wording.Describe(p.Reason))
-	}
-}
-
-// elect runs the election after a lease was revoked. Every streaming standby answers with a random LSN.
-func (w *healthModel) elect(t *rapid.T, cooldown time.Duration, faults map[fsm.NodeID]fsm.ConditionCode) {
+// elect runs the election after a lease was revoked. Every streaming standby answers with the same LSN.
+func (w *healthModel) elect(t *rapid.T, faults map[fsm.NodeID]fsm.ConditionCode) {
 	var rs []Recruit
 	for _, id := range w.ids {
 		if !w.streams[id] {
@@ -314,7 +288,7 @@ func (w *healthModel) elect(t *rapid.T, cooldown time.Duration, faults map[fsm.N
 		}
 		r := Recruit{
 			Node: id, Instance: "i", Timeline: fsm.Timeline(10 + w.group().Epoch.N), Lineage: w.group().Epoch,
-			LSN: fsm.LSN(rapid.IntRange(100, 102).Draw(t, "lsn")),
+			LSN: 100,
 		}
 		if faults[id] != "" {
 			r.Fault = "unhealthy"
@@ -326,8 +300,8 @@ func (w *healthModel) elect(t *rapid.T, cooldown time.Duration, faults map[fsm.N
 	if !ok {
 		t.Fatalf("no member is elected: %s %s", p.Rule, wording.Describe(p.Reason))
 	}
-	if to := grant.To.Node; faults[to] != "" || w.wasUnhealthyWithin(to, cooldown) {
-		t.Fatalf("%s is elected although it is or was unhealthy: %s", to, fmt.Sprint(rs))
+	if to := grant.To.Node; faults[to] != "" {
+		t.Fatalf("%s is elected although it is unhealthy: %s", to, fmt.Sprint(rs))
 	}
 	w.grantTo(grant.To.Node)
 }
@@ -348,7 +322,7 @@ func readOnlyNode(id fsm.NodeID) func(*GroupView) {
 func TestSwitchoverPrefersWritableStandby(t *testing.T) {
 	readOnly := fsm.Report{Receive: 2, Conditions: fsm.Conditions{{Code: fsm.ReadOnlyByFile.Code()}}}
 	eligible := []fsm.Node{{Name: "a", Report: readOnly}, {Name: "b"}}
-	if got := bestCandidate(fsm.NewState(), fsm.Group{}, eligible); got.Name != "b" {
+	if got := (GroupView{State: fsm.NewState()}).bestCandidate(eligible); got.Name != "b" {
 		t.Errorf("chose %s, want b", got.Name)
 	}
 }

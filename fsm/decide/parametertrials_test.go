@@ -26,12 +26,12 @@ func TestEndExpiredTrials(t *testing.T) {
 	if got := EndExpiredTrials(s, end.Add(-time.Hour)); len(got) != 1 {
 		t.Errorf("a primary: %+v", got)
 	}
-	f := GroupFacts{GroupView: GroupView{State: s}, Ranked: []Recruit{{Node: "b", LSN: 2}, {Node: "a", LSN: 1}}}
-	if got := f.candidatesByClass(); got[0].Node != "a" {
-		t.Errorf("the election prefers %+v", got)
+	f := GroupFacts{GroupView: GroupView{State: s}}
+	if f.compareCandidates(Recruit{Node: "b", LSN: 2}, Recruit{Node: "a", LSN: 1}) <= 0 {
+		t.Error("the election prefers b")
 	}
 	s.Nodes["b"] = fsm.Node{ID: "b", Name: "b", Report: fsm.Report{Receive: 2}}
-	if got := bestCandidate(s, fsm.Group{}, []fsm.Node{s.Nodes["b"], s.Nodes["a"]}); got.ID != "a" {
+	if got := (GroupView{State: s}).bestCandidate([]fsm.Node{s.Nodes["b"], s.Nodes["a"]}); got.ID != "a" {
 		t.Errorf("a switchover prefers %s", got.ID)
 	}
 }

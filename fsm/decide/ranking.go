@@ -9,94 +9,89 @@ import (
 
 // This file contains the rankings of members for promotion and for synchronous replication.
 
-// RankCandidates returns the members that have answered in an election and may become primary, best first. It prefers:
-//
-//  1. the newest timeline, by the epoch that created it, because an abandoned timeline may have a higher number;
-//  2. the highest LSN, because all other members can then follow without a rewind;
-//  3. a member that has not just failed to promote, then a member that is not read-only, then a member that could
-//     restart, then a member without a replay delay;
-//  4. the operator's preference, by failover_priority and failover_zone_preference;
-//  5. a synchronous standby;
-//  6. the first name in alphabetical order.
-func RankCandidates(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
-	var out []Recruit
-	for _, r := range recruits {
-		n, ok := s.Nodes[r.Node]
-		if !ok || r.PromotionObstacle.Code != "" || !g.MayHoldLease(r.Node) || s.EffectiveTags(n).NoFailover {
-			continue
-		}
-		if !r.countsForQuorum(s, g) || isOnOldTimeline(s, g, r) {
-			continue
-		}
-		out = append(out, r)
-	}
-	target := g.Sync.Target()
-	slices.SortFunc(out, func(a, b Recruit) int {
-		na, nb := s.Nodes[a.Node], s.Nodes[b.Node]
-		return cmp.Or(
-			compareWAL(b, a),
-			compareBool(a.Node != unpromotedHolder(g), b.Node != unpromotedHolder(g)),
-			compareBool(!na.Report.IsReadOnlyLocally(), !nb.Report.IsReadOnlyLocally()),
-			compareBool(!na.Report.CannotRestart(), !nb.Report.CannotRestart()),
-			compareBool(na.Report.Delay == "", nb.Report.Delay == ""),
-			compareFailoverPreference(s, g, na, nb),
-			compareBool(target.Has(a.Node), target.Has(b.Node)),
-			cmp.Compare(na.Name, nb.Name),
-		)
-	})
-	return out
+// mayWin reports whether a member's configuration lets it win an election. The tag nofailover does not exclude the last
+// primary, because electing it again is no failover, and it may be the only member with every acknowledged commit.
+func (f GroupFacts) mayWin(n fsm.Node) bool {
+	wasPrimary := n.ID == f.Group.LastHolder || n.ID == f.Group.LastPromotion().Holder
+	return f.Group.MayHoldLease(n.ID) && !f.State.IsPassive(n) && (wasPrimary || !f.State.EffectiveTags(n).NoFailover)
 }
 
-// candidatesByClass returns the ranked candidates of an election, stably sorted into these classes, best first:
-//
-//  1. healthy members;
-//  2. members that are testing trial parameters;
-//  3. members whose replay is blocked or delayed, and members that are missing permanent slots;
-//  4. members whose own configuration makes sessions read-only, which accept no writes until an operator acts;
-//  5. members that are unhealthy, or recently were;
-//  6. the member that has just failed to promote.
-//
-// An asynchronous group keeps the ranking unchanged, because there the WAL position decides how much data is lost.
-func (f GroupFacts) candidatesByClass() []Recruit {
-	if f.Group.Mode == fsm.Off {
-		return f.Ranked
+// rankCandidates returns the members whose WAL counts in an election and that may win it, the preferred one first.
+func (f GroupFacts) rankCandidates() []Recruit {
+	candidates := slices.DeleteFunc(slices.Clone(f.QuorumRecruits), func(r Recruit) bool {
+		n, isMember := f.State.Nodes[r.Node]
+		return !isMember || !f.mayWin(n) || r.PromotionObstacle.Code != "" || isOnOldTimeline(f.State, f.Group, r)
+	})
+	slices.SortFunc(candidates, f.compareCandidates)
+	return candidates
+}
+
+// compareCandidates returns a negative number if an election prefers a to b. More WAL is an advantage, because the
+// other members can then follow without a rewind. In an asynchronous group it comes first, because it saves commits.
+func (f GroupFacts) compareCandidates(a, b Recruit) int {
+	if f.Group.Mode == fsm.Off && compareWAL(a, b) != 0 {
+		return compareWAL(b, a)
 	}
-	class := func(r Recruit) int {
-		switch n := f.State.Nodes[r.Node]; {
-		case r.Node == unpromotedHolder(f.Group):
-			return 6
-		case f.isLastResort(r):
-			return 5
-		case n.Report.IsReadOnlyLocally():
-			return 4
-		case r.ReplayBlocked || n.Report.Delay != "" || MissesSlotCopies(n):
-			return 3
-		case f.State.HasTrial(r.Node):
-			return 2
-		}
-		return 1
+	na, nb := f.State.Nodes[a.Node], f.State.Nodes[b.Node]
+	return cmp.Or(
+		compareBool(f.isReturningPrimary(a), f.isReturningPrimary(b)),
+		slices.CompareFunc(f.listMerits(na, a), f.listMerits(nb, b), compareBool),
+		compareWAL(b, a),
+		compareBool(!na.Report.CannotRestart(), !nb.Report.CannotRestart()),
+		compareFailoverPreference(f.State, f.Group, na, nb),
+		cmp.Compare(a.Backlog, b.Backlog),
+		compareBool(f.Group.Sync.Target().Has(a.Node), f.Group.Sync.Target().Has(b.Node)),
+		cmp.Compare(na.Name, nb.Name),
+	)
+}
+
+// listMerits returns which of the qualities of a good primary a member has, the most important first. The argument r is
+// the member's answer in the election, or zero in a switchover.
+func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
+	return []bool{
+		r.Fault == "",
+		n.ID != unpromotedHolder(v.Group),
+		!n.Report.IsReadOnlyLocally(),
+		!v.State.EffectiveTags(n).NoFailover,
+		n.Report.Delay == "",
+		!MissesSlotCopies(n),
+		!r.ReplayBlocked && r.Backlog <= MaxPlannedLag,
+		!v.wasRecentlyUnhealthy(n.ID) && !v.failedSoonAfterElection(n.ID),
+		!v.State.HasTrial(n.ID),
 	}
-	out := slices.Clone(f.Ranked)
-	slices.SortStableFunc(out, func(a, b Recruit) int { return cmp.Compare(class(a), class(b)) })
-	return out
+}
+
+// wasRecentlyUnhealthy reports whether a member's fault began or ended within unhealthy_cooldown.
+func (v GroupView) wasRecentlyUnhealthy(id fsm.NodeID) bool {
+	ago, known := v.SinceUnhealthy[id]
+	return known && ago < v.State.Cluster.Settings.UnhealthyCooldown
+}
+
+// failedSoonAfterElection reports whether a member has lost the lease that a recent failover gave it. Such a member
+// usually has the most WAL, so it would otherwise win every election of its own crash loop.
+func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
+	return id == v.Group.LastHolder && v.SinceFailover > 0 && v.SinceFailover < fsm.StablePeriod
+}
+
+// isLastResort reports whether a candidate is so undesirable that an election should wait for other members' answers.
+func (f GroupFacts) isLastResort(r Recruit) bool {
+	return r.Fault != "" || f.State.EffectiveTags(f.State.Nodes[r.Node]).NoFailover
+}
+
+// isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited.
+func (f GroupFacts) isReturningPrimary(r Recruit) bool {
+	isAwaited := f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting()
+	return isAwaited && r.Node == f.Group.LastHolder && !f.isLastResort(r)
 }
 
 // bestCandidate chooses the new primary of a switchover from the eligible standbys, of which there must be at least
-// one. The WAL position matters little, because the old primary waits until the new primary has all WAL. It prefers:
-//
-//  1. a standby that is not read-only, then a standby that could restart, then a standby that has copies of all
-//     permanent slots;
-//  2. a standby that is not testing trial parameters;
-//  3. the operator's preference, by failover_priority and failover_zone_preference;
-//  4. the highest received LSN;
-//  5. the first name in alphabetical order.
-func bestCandidate(s *fsm.State, g fsm.Group, eligible []fsm.Node) fsm.Node {
+// one. The WAL position matters little, because the old primary waits until the new primary has all WAL.
+func (v GroupView) bestCandidate(eligible []fsm.Node) fsm.Node {
 	return slices.MinFunc(eligible, func(a, b fsm.Node) int {
 		return cmp.Or(
-			compareBool(!a.Report.IsReadOnlyLocally(), !b.Report.IsReadOnlyLocally()),
+			slices.CompareFunc(v.listMerits(a, Recruit{}), v.listMerits(b, Recruit{}), compareBool),
 			compareBool(!a.Report.CannotRestart(), !b.Report.CannotRestart()),
-			compareBool(!MissesSlotCopies(a), !MissesSlotCopies(b)), compareBool(!s.HasTrial(a.ID), !s.HasTrial(b.ID)),
-			compareFailoverPreference(s, g, a, b),
+			compareFailoverPreference(v.State, v.Group, a, b),
 			cmp.Compare(b.Report.Receive, a.Report.Receive), cmp.Compare(a.Name, b.Name),
 		)
 	})

@@ -6,6 +6,10 @@ import (
 	"matriarch/fsm"
 )
 
+func rank(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
+	return groupFacts(GroupView{State: s, Group: g, Recruits: recruits}).Ranked
+}
+
 func TestRankCandidates(t *testing.T) {
 	s := newState(freeLease)
 	for id, f := range map[fsm.NodeID]func(*fsm.Tags){"b": func(t *fsm.Tags) { t.FailoverPriority = 5 }} {
@@ -41,7 +45,7 @@ func TestRankCandidates(t *testing.T) {
 				continue
 			}
 			got := ""
-			for _, r := range RankCandidates(s, g, in) {
+			for _, r := range rank(s, g, in) {
 				got += string(r.Node)
 			}
 			if got != tc.want {
@@ -58,7 +62,7 @@ func TestMemberThatCannotRestartIsLastAmongEquals(t *testing.T) {
 	damaged.Report.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
 	s.Nodes["b"] = damaged
 	for lsn, want := range map[fsm.LSN]fsm.NodeID{300: "c", 301: "b"} {
-		got := RankCandidates(s, s.Groups[0], []Recruit{rec("b", lsn), rec("c", 300)})
+		got := rank(s, s.Groups[0], []Recruit{rec("b", lsn), rec("c", 300)})
 		if len(got) != 2 || got[0].Node != want {
 			t.Errorf("with b at %s: %+v, want %s first", lsn, got, want)
 		}

@@ -17,6 +17,8 @@ type Recruit struct {
 	LSN      fsm.LSN      `json:"lsn"`
 	// ReplayBlocked is set if something blocks the node's WAL replay. The node cannot stream until replay has finished.
 	ReplayBlocked bool `json:"waits,omitempty"`
+	// Backlog is the amount of WAL, in bytes, that the node must replay before it can be promoted.
+	Backlog int64 `json:"backlog,omitempty"`
 	// Primary is set for an adopted server that is writable already.
 	Primary bool `json:"primary,omitempty"`
 	// PromotionObstacle says why the node must not become primary now. Its answer still counts towards the quorum.

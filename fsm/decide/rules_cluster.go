@@ -19,13 +19,8 @@ const (
 	// firstHostWait is how long a new Raft leader waits for a group's oldest member before it lets another member run
 	// initdb.
 	firstHostWait = 10 * time.Second
-	// FailoverCooldown prevents flapping. For this long after an early failover, only a closed port causes another.
-	FailoverCooldown = 30 * time.Second
-	// CrashLoopWindow is the period in which maxCrashes primaries of a group are replaced at once. After further
-	// crashes, each election waits for crashLoopDelay.
-	CrashLoopWindow = time.Minute
-	maxCrashes      = 3
-	crashLoopDelay  = 10 * time.Second
+	// maxBackoff is the most that failoverBackoff can return.
+	maxBackoff = 15 * time.Second
 	// CrashRestartWait is how long a group with the setting on_crash=stay waits for its crashed primary to restart.
 	CrashRestartWait = 10 * time.Second
 	// CrashRestartWindow is the period in which a group waits for a crashed primary at most maxCrashReturns times.
@@ -137,6 +132,12 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassFailoverOff),
 	rule(
+		"C290", "waiting after repeated failovers",
+		"a failover does not cure a cause that all members share, such as full disks",
+		func(f GroupFacts) bool { return f.isBackingOff() && f.Group.Op == nil },
+		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainBackoff() },
+	).withClass(ClassElectionDelayed),
+	rule(
 		"C300", "start an election",
 		"each member promises not to follow a former primary, and reports its WAL position",
 		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
@@ -176,8 +177,8 @@ var electionRules = []ClusterRule{
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
-		"C322", "waiting for a healthy member",
-		"a member that is or recently was unhealthy is elected only if no other can be",
+		"C322", "waiting for a better candidate",
+		"a member that is unhealthy or tagged nofailover is elected only if no other can be",
 		func(f GroupFacts) bool {
 			c := f.chooseWinner()
 			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&
@@ -186,16 +187,6 @@ var electionRules = []ClusterRule{
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RecruitAll{}, because("awaiting_healthy_recruit", f.State.Name(f.chooseWinner().Node), HealthyGrace,
 				len(f.Pending))
-		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C325", "waiting after repeated crashes",
-		"a failover does not cure a cause that all members share, such as full disks",
-		func(f GroupFacts) bool {
-			return f.RecentCrashes > maxCrashes && f.Group.Op == nil && f.RecruitingFor < crashLoopDelay
-		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("crash_loop", f.RecentCrashes, CrashLoopWindow, crashLoopDelay)
 		},
 	).withClass(ClassElectionDelayed),
 	rule(
@@ -267,6 +258,22 @@ var electionRules = []ClusterRule{
 			return GrantLease{w, p, why}, why
 		},
 	),
+}
+
+// failoverBackoff returns the least time between the group's last failover and its next one. This is the only limit on
+// flapping. It starts at one second, and doubles with each repeated failover up to maxBackoff.
+func (f GroupFacts) failoverBackoff() time.Duration {
+	const maxDoublings = 4
+	return min(time.Second<<min(f.Group.RepeatedFailovers, maxDoublings), maxBackoff)
+}
+
+// isBackingOff reports whether it is too early for the group's next automatic failover.
+func (f GroupFacts) isBackingOff() bool {
+	return f.SinceFailover > 0 && f.SinceFailover < f.failoverBackoff()
+}
+
+func (f GroupFacts) explainBackoff() fsm.Reason {
+	return because("failover_backoff", round(f.SinceFailover), f.failoverBackoff())
 }
 
 // chooseInitialiser returns the node that should run initdb for a new group. A node that was chosen earlier stays

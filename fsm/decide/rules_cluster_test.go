@@ -124,19 +124,16 @@ func leaseAfterShutdown(g *fsm.Group) {
 	g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "a")}
 }
 
-func sinceFailover(ago time.Duration) func(*GroupView) {
-	return func(v *GroupView) { v.SinceFailover = ago }
+// failedOver says that the group has had count failovers in a row, the last one the given time ago.
+func failedOver(count int, ago time.Duration) func(*GroupView) {
+	return func(v *GroupView) { v.Group.RepeatedFailovers, v.SinceFailover = count-1, ago }
 }
-
-func failedOverEarly(v *GroupView) { v.SinceFailover, v.Group.FailedOverEarly = 5*time.Second, true }
 
 func stoppedCleanly(v *GroupView) { v.Group.StoppedCleanly = true }
 
 func coldStart(ago time.Duration) func(*GroupView) {
 	return func(v *GroupView) { v.SinceColdStart = ago }
 }
-
-func crashes(count int) func(*GroupView) { return func(v *GroupView) { v.RecentCrashes = count } }
 
 func noAnswers(v *GroupView) { v.Recruits, v.RecruitingFor, v.QuorumFor = nil, 0, 0 }
 
@@ -194,7 +191,7 @@ var clusterExamples = []struct {
 		"dead", "C130", election(held, silent(4*time.Second), probes(true, true)),
 		"RevokeLease{Epoch:1.1 Reason:primary n-a has not responded for 4s, and its standbys cannot reach it " +
 			"(n-b: could not connect to the primary's port: no answer; " +
-			"n-c: could not connect to the primary's port: no answer) Early:true Unhealthy:false}",
+			"n-c: could not connect to the primary's port: no answer) Early:true}",
 	},
 	{"port closed", "C130", election(held, silent(ProbeAfter), probes(true, true), closedPort), "RevokeLease"},
 	{"paused for 2 s", "C135", election(held, silent(3*time.Second), probes(true, true)), "ProbeHolder"},
@@ -247,12 +244,8 @@ var clusterExamples = []struct {
 		"",
 	},
 	{
-		"unreachable, but the group has just failed over early",
-		"C135", election(held, silent(4*time.Second), probes(true, true), failedOverEarly), "ProbeHolder",
-	},
-	{
-		"port closed, and the group has just failed over early",
-		"C130", election(held, silent(ProbeAfter), probes(true, true), closedPort, failedOverEarly), "RevokeLease",
+		"unreachable soon after many failovers",
+		"C135", election(held, silent(4*time.Second), probes(true, true), failedOver(9, 5*time.Second)), "ProbeHolder",
 	},
 	{
 		"a timeout, but the other standby may acknowledge commits",
@@ -276,8 +269,8 @@ var clusterExamples = []struct {
 		"C130", election(held, coldStart(5*time.Second), silent(4*time.Second), probes(true, true)), "RevokeLease",
 	},
 	{
-		"dead, after a recent ordinary failover",
-		"C130", election(held, silent(4*time.Second), probes(true, true), sinceFailover(5*time.Second)), "RevokeLease",
+		"dead, after a recent failover",
+		"C130", election(held, silent(4*time.Second), probes(true, true), failedOver(1, 4*time.Second)), "RevokeLease",
 	},
 	{
 		"the primary was the Raft leader, and its failure caused the Raft election",
@@ -294,13 +287,13 @@ var clusterExamples = []struct {
 	{
 		"unhealthy", "C136", election(held, walHangs),
 		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
-			"the disk of pg_wal is hung or overloaded Early:true Unhealthy:true}",
+			"the disk of pg_wal is hung or overloaded Early:true}",
 	},
 	{
 		"unhealthy, early failover is off", "C136",
 		election(held, walHangs, edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
 		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
-			"the disk of pg_wal is hung or overloaded Early:false Unhealthy:true}",
+			"the disk of pg_wal is hung or overloaded Early:false}",
 	},
 	{
 		"unhealthy and silent",
@@ -308,9 +301,9 @@ var clusterExamples = []struct {
 	},
 	{
 		"unhealthy, and a failover is requested",
-		"C200", election(held, walHangs, manualFailover("b", false)), "RevokeLease{Epoch:1.1",
+		"C136", election(held, walHangs, manualFailover("b", false)), "RevokeLease{Epoch:1.1",
 	},
-	{"unhealthy, but a scheduled switchover is due", "C150", election(held, walHangs, switchoverDue), "MoveOperation"},
+	{"unhealthy, and a scheduled switchover is due", "C136", election(held, walHangs, switchoverDue), "Revoke"},
 	{
 		"unhealthy, but failover_on_unhealthy is off",
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.KeepUnhealthy = true })), "",
@@ -325,16 +318,23 @@ var clusterExamples = []struct {
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "",
 	},
 	{
-		"unhealthy during the cooldown",
-		"C138", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 9 * time.Minute }), "",
+		"unhealthy soon after many failovers", "C138", election(held, walHangs, failedOver(99, 14*time.Second)), "",
 	},
+	{"unhealthy after the longest backoff", "C136", election(held, walHangs, failedOver(99, maxBackoff)), "Revoke"},
+	{"unhealthy during a switchover", "C136", election(held, walHangs, switchover(fsm.Check, Work{})), "Revoke"},
+	{"unhealthy like one standby", "C136", election(held, walHangs, withFault("b", fsm.FaultNoSpace)), "Revoke"},
 	{
-		"unhealthy after the cooldown",
-		"C136", election(held, walHangs, func(v *GroupView) { v.SinceUnhealthyFailover = 11 * time.Minute }),
-		"RevokeLease",
+		"unhealthy, and both standbys recently were",
+		"C136", election(held, walHangs, recentlyUnhealthy("b"), recentlyUnhealthy("c")), "RevokeLease",
 	},
-	{"unhealthy, and so is a standby", "C138", election(held, walHangs, withFault("b", fsm.FaultDiskFull.Code())), ""},
-	{"unhealthy, and a synchronous standby recently was", "C138", election(held, walHangs, recentlyUnhealthy("b")), ""},
+	{"hung, and a synchronous standby is lost", "C138", election(held, walHangs, lostB), ""},
+	{"hung for longer, and a standby is lost", "C139", election(held, hungForAMinute, lostB), "RevokeLease"},
+	{"hung for longer, and asynchronous", "C139", election(held, hungForAMinute, asynchronous), "RevokeLease"},
+	{"hung for longer, but automatic failover is off", "C138", election(held, hungForAMinute, failoverOff), ""},
+	{
+		"a restart would not free any space",
+		"C138", election(held, withFault("a", fsm.FaultNoSpace), recentlyUnhealthy("a"), lostB), "",
+	},
 	{
 		"unhealthy, and an asynchronous standby recently was",
 		"C136", election(held, walHangs, syncSet(1, "c"), recentlyUnhealthy("b")), "RevokeLease",
@@ -347,7 +347,7 @@ var clusterExamples = []struct {
 		"unhealthy, and all standbys are tagged nofailover",
 		"C138", election(held, walHangs, tag("b", noFailover), tag("c", noFailover)), "",
 	},
-	{"unhealthy, and a standby is not streaming", "C138", election(held, walHangs, starting("b")), ""},
+	{"unhealthy, and no standby is streaming", "C136", election(held, walHangs, starting("b"), starting("c")), "Revoke"},
 	{
 		"disk full",
 		"C137", election(held, withFault("a", fsm.FaultDiskFull.Code())),
@@ -362,7 +362,10 @@ var clusterExamples = []struct {
 		"disk full, and a switchover was already tried",
 		"C138",
 		election(held, withFault("a", fsm.FaultDiskFull.Code()),
-			func(v *GroupView) { v.SinceUnhealthySwitchover = time.Minute }),
+			func(v *GroupView) {
+				v.Group.LastOp = &fsm.Operation{FromUnhealthy: true}
+				v.Group.LastOp.Reason = fsm.Quote("lag")
+			}),
 		"",
 	},
 	{
@@ -472,12 +475,11 @@ var clusterExamples = []struct {
 		"DropOperation{ID:o",
 	},
 	{
-		"shutting down during the cooldown", "C136",
-		election(held, withFault("a", fsm.FaultShuttingDown),
-			func(v *GroupView) { v.SinceUnhealthyFailover = time.Minute }),
+		"shutting down", "C136",
+		election(held, withFault("a", fsm.FaultShuttingDown)),
 		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: PostgreSQL is in a smart shutdown " +
 			"('pg_ctl stop -m smart' or SIGTERM): it accepts no new connections, " +
-			"and is waiting for existing sessions to end Early:true Unhealthy:false}",
+			"and is waiting for existing sessions to end Early:true}",
 	},
 	{
 		"shutting down, the standbys were recently unhealthy",
@@ -682,15 +684,29 @@ var clusterExamples = []struct {
 		"crashed because its disk is full",
 		"C400", election(stayOnCrash, withFault("a", fsm.FaultDiskFull.Code()), equalStandbys), "GrantLease{To:b",
 	},
-	{"the third crash in a minute", "C400", election(failedOverEarly, crashes(3), equalStandbys), "GrantLease{To:b"},
-	{"the fourth crash in a minute", "C325", election(crashes(4)), "RecruitAll"},
+	{"the second crash", "C300", election(failedOver(1, time.Second), noAnswers), "RecruitAll"},
+	{"the fifth crash", "C290", election(failedOver(4, 7*time.Second), noAnswers), ""},
 	{
-		"the fourth crash, after the delay",
-		"C400", election(crashes(4), equalStandbys, recruitingFor(crashLoopDelay)), "GrantLease{To:b",
+		"a primary that keeps crashing loses, although it has more WAL", "C400",
+		election(failedOver(4, 8*time.Second), recruits(rec("a", 300), rec("b", 200), rec("c", 200))),
+		"GrantLease{To:b",
 	},
 	{
-		"the fourth crash, and a failover is requested",
-		"C400", election(crashes(4), manualFailover("c", false), equalStandbys), "GrantLease{To:c",
+		"the fifth crash, and a failover is requested",
+		"C400", election(failedOver(4, time.Second), manualFailover("c", false), equalStandbys), "GrantLease{To:c",
+	},
+	{"less to replay wins among equals", "C400", election(equalStandbys, backlogOfB(100)), "GrantLease{To:c"},
+	{
+		"priority outweighs a small backlog",
+		"C400", election(equalStandbys, backlogOfB(100), tag("b", highPriority)), "GrantLease{To:b",
+	},
+	{
+		"a large backlog outweighs priority",
+		"C400", election(equalStandbys, backlogOfB(1<<30), tag("b", highPriority)), "GrantLease{To:c",
+	},
+	{
+		"a large backlog, but the only member with every commit",
+		"C400", election(recruits(rec("b", 300), rec("c", 200)), backlogOfB(1<<30)), "GrantLease{To:b",
 	},
 	{"one of two standbys has answered", "C310", election(recruits(rec("b", 200))), "RecruitAll"},
 	{"no member has answered", "C310", election(recruits()), "RecruitAll"},
@@ -712,11 +728,19 @@ var clusterExamples = []struct {
 	},
 	{
 		"all members are tagged nofailover",
-		"C340", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "RecruitAll",
+		"C400", election(tag("a", noFailover), tag("b", noFailover), tag("c", noFailover)), "GrantLease{To:a",
 	},
 	{
 		"only a nofailover member has every commit",
-		"C340", election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200))), "RecruitAll",
+		"C340", election(tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))), "RecruitAll",
+	},
+	{
+		"only the last primary has every commit, and it is tagged nofailover",
+		"C400", election(tag("a", noFailover), afterAMinute, recruits(rec("a", 300), rec("b", 200))), "GrantLease{To:a",
+	},
+	{
+		"the last primary is tagged nofailover, and a standby has every commit", "C400",
+		election(tag("a", noFailover), recruits(rec("a", 300), rec("b", 200), rec("c", 200))), "GrantLease{To:b",
 	},
 	{
 		"the member with the most WAL wins",
@@ -784,6 +808,17 @@ func asynchronous(v *GroupView) { v.Group.Mode = fsm.Off }
 
 func walHangs(v *GroupView) { withFault("a", fsm.FaultWALHangs)(v) }
 
+func hungForAMinute(v *GroupView) {
+	walHangs(v)
+	v.SinceUnhealthy["a"] = time.Minute
+}
+
+func lostB(v *GroupView) { v.SinceKeepalive["b"] = time.Minute }
+
+func backlogOfB(bytes int64) func(*GroupView) {
+	return func(v *GroupView) { v.Recruits[slices.Index(nodesOf(v.Recruits), "b")].Backlog = bytes }
+}
+
 // claimedByA makes the group a new one, with node a chosen to run initdb.
 func claimedByA(v *GroupView) { v.Group = fsm.Group{ClaimedBy: "a"} }
 
@@ -805,7 +840,7 @@ func syncSet(k int, ids ...fsm.NodeID) func(*GroupView) {
 func starting(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
-		n.Report.State = "starting"
+		n.Report.State, n.Report.Role = "starting", fsm.RoleStandby
 		v.State.Nodes[id] = n
 	}
 }

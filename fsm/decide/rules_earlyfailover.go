@@ -38,7 +38,7 @@ var earlyRules = []ClusterRule{
 		"it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election starts early",
 		func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle().IsZero() && f.isSilentForTooLong() &&
-				f.probesJustifyFailover() && !f.awaitsBootingHolder()
+				f.probesJustifyFailover() && !f.awaitsBootingHolder() && !f.isBackingOff()
 		},
 		func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderSilent.With(f.holderName(), round(f.knownHolderSilence()), f.listProbes())
@@ -99,23 +99,10 @@ func (f GroupFacts) isPortClosed() bool {
 
 // probesJustifyFailover reports whether the standbys' probes allow revoking the lease. A closed port proves that the
 // server is down, but a timeout is only a suspicion. It must come from so many standbys that the others cannot
-// acknowledge a commit, and it counts only once within FailoverCooldown.
+// acknowledge a commit.
 func (f GroupFacts) probesJustifyFailover() bool {
-	if f.isPortClosed() {
-		return true
-	}
 	witnesses := slices.Collect(maps.Keys(f.Probes))
-	sets, _ := activeSyncSets(f.Group)
-	mayAcknowledge := func(set fsm.SyncSet) bool { return !intersectsEveryQuorum(set, witnesses) }
-	return allProbesFoundDead(f.Probes) && !slices.ContainsFunc(sets, mayAcknowledge) && f.explainCooldown().IsZero()
-}
-
-// explainCooldown says why timeouts do not end the lease early at present. The result is zero if they do.
-func (f GroupFacts) explainCooldown() fsm.Reason {
-	if f.Group.FailedOverEarly && f.SinceFailover > 0 && f.SinceFailover < FailoverCooldown {
-		return because("recent_early_failover", round(f.SinceFailover))
-	}
-	return fsm.Reason{}
+	return f.isPortClosed() || allProbesFoundDead(f.Probes) && f.explainShortfall(witnesses).IsZero()
 }
 
 // awaitsBootingHolder reports whether the cluster has just started, and the host of the last lease holder may still be
@@ -188,13 +175,19 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 		func(id fsm.NodeID) bool {
 			return f.State.EffectiveTags(f.State.Nodes[id]).NoFailover && len(f.liveStandbys()) == 1
 		})
-	pairs, _ := activeSyncSets(g)
-	for _, p := range pairs {
-		if !intersectsEveryQuorum(p, alive) {
-			return because("too_few_standbys_up", explainMissingStandbys(f.State, p, alive))
+	return f.explainShortfall(alive)
+}
+
+// explainShortfall says why the given standbys could not prove, without the primary, which of them has every
+// acknowledged commit. The result is zero if they could. The primary then cannot commit without them either.
+func (f GroupFacts) explainShortfall(standbys []fsm.NodeID) fsm.Reason {
+	sets, _ := activeSyncSets(f.Group)
+	for _, set := range sets {
+		if !intersectsEveryQuorum(set, standbys) {
+			return because("too_few_standbys_up", explainMissingStandbys(f.State, set, standbys))
 		}
 	}
-	if len(pairs) == 0 {
+	if len(sets) == 0 {
 		return because("no_standby_confirms")
 	}
 	return fsm.Reason{}
@@ -203,6 +196,5 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 // EarlyFailoverObstacle says why a group would not fail over before its lease expires, if the primary's host stopped
 // responding. The result is zero if an early failover is possible.
 func EarlyFailoverObstacle(v GroupView) fsm.Reason {
-	f := groupFacts(v)
-	return f.earlyFailoverObstacle().Or(f.explainCooldown())
+	return groupFacts(v).earlyFailoverObstacle()
 }

@@ -9,16 +9,15 @@ import (
 	"matriarch/fsm"
 )
 
-// TestUnhealthyFailoverNeverFlaps checks that an unhealthy primary is replaced at most once per cooldown, and only
-// while a healthy synchronous standby is streaming. The new primary has not been unhealthy within the cooldown.
-func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
+// TestHungPrimaryIsReplaced checks that a hung primary is replaced exactly if a healthy synchronous standby exists,
+// whatever faults the members have had before. The new primary is healthy.
+func TestHungPrimaryIsReplaced(t *testing.T) {
 	handovers := 0
 	rapid.Check(t, func(t *rapid.T) {
 		w := &healthModel{groupModel: newGroupModel(t), now: time.Unix(1e9, 0)}
 		faults := map[fsm.NodeID]fsm.ConditionCode{}
-		cooldown := w.s.Cluster.Settings.UnhealthyCooldown
 		for range 60 {
-			w.now = w.now.Add(time.Duration(rapid.IntRange(1, 240).Draw(t, "seconds")) * time.Second)
+			w.now = w.now.Add(time.Duration(rapid.IntRange(15, 240).Draw(t, "seconds")) * time.Second)
 			id := rapid.SampledFrom(w.ids).Draw(t, "node")
 			switch rapid.IntRange(0, 3).Draw(t, "what") {
 			case 0:
@@ -37,12 +36,19 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 				w.applyNow(fsm.SyncConfirm{Epoch: w.group().Epoch, SyncSet: w.group().Sync.Target()})
 			}
 			p := Cluster(w.view(nil))
+			want := faults[w.holder()] == fsm.FaultWALHangs && w.hasHealthyStandby(faults)
+			if want != (p.Rule == "C136") {
+				t.Fatalf("rule %s matched with the faults %v", p.Rule, faults)
+			}
 			switch a := p.Action.(type) {
 			case RevokeLease:
-				w.checkFailover(t, cooldown, faults, p)
-				w.applyNow(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy})
+				if !want { // The primary is restarted.
+					delete(faults, w.holder())
+					break
+				}
+				w.applyNow(fsm.Revoke{Epoch: a.Epoch, Reason: a.Reason, Early: a.Early})
 				w.applyNow(fsm.Release{Epoch: a.Epoch})
-				w.elect(t, cooldown, faults)
+				w.elect(t, faults)
 				handovers++
 			case BeginOperation:
 				a.Operation.At = w.now
@@ -51,9 +57,8 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 					w.applyNow(fsm.OperationDrop{ID: a.Operation.ID, Reason: fsm.Quote("refused")})
 					break
 				}
-				w.checkFailover(t, cooldown, faults, p)
 				why := SwitchoverObstacle(w.s, w.group(), w.s.Nodes[a.Operation.To], w.view(nil).SinceKeepalive)
-				if !why.IsZero() || w.wasUnhealthyWithin(a.Operation.To, cooldown) {
+				if !why.IsZero() {
 					t.Fatalf("switches over to %s: %s", a.Operation.To, why)
 				}
 				w.applyNow(fsm.OperationPut{Operation: a.Operation})
@@ -75,6 +80,5 @@ func TestUnhealthyFailoverNeverFlaps(t *testing.T) {
 // virtual clock.
 type healthModel struct {
 	*groupModel
-	now       time.Time
-	failovers []time.Time // The times at which an unhealthy primary was replaced.
+	now time.Time
 }

@@ -124,9 +124,9 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"holder_seen":            "%s holds the lease of epoch %s; last heartbeat %s ago",
 	"too_few_recruits":       "cannot elect a primary safely: %s of %s member{s} answered after %s: %s%s%s",
 	"awaiting_more_recruits": "enough members have answered (%s); waiting up to %s for %s more",
-	"awaiting_healthy_recruit": "%s could be elected, but is or recently was unhealthy: waiting up to %s for %s " +
+	"awaiting_healthy_recruit": "%s could be elected, but only as a last resort: waiting up to %s for %s " +
 		"more member{s}",
-	"crash_loop":                  "the primary has crashed %s times within %s: delaying the election by %s",
+	"failover_backoff":            "the last failover was %s ago, and the next must be %s later",
 	"awaiting_crashed_primary":    "on_crash is set to stay: waiting up to %s for %s to restart%s",
 	"awaiting_restarting_primary": "%s was shut down cleanly: waiting up to %s for it to start again%s",
 	"awaiting_candidate":          "waiting up to %s for the requested candidate %s%s",
@@ -145,7 +145,6 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"asynchronous":           "replication is asynchronous",
 	"single_member":          "there is only one member",
 	"sync_unknown":           "the synchronous standbys are unknown",
-	"recent_early_failover":  "the last early failover (before the lease expired) was only %s ago",
 	"too_few_standbys_up":    "too few standbys are up: %s",
 	"no_standby_confirms":    "no standby is synchronous",
 
@@ -192,13 +191,10 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"unhealthy_stays":          "%s; it remains primary because %s",
 	"unhealthy_failover_off":   "failover_on_unhealthy is off",
 	"asynchronous_may_lose":    "replication is asynchronous, so a standby may be missing commits",
-	"unhealthy_cooldown":       "an unhealthy primary was already replaced %s ago, and unhealthy_cooldown is %s",
 	"no_healthy_candidate":     "no standby can take over%s",
-	"healthy_may_miss_commits": "the healthy standbys may be missing commits: %s%s",
 	"other_switchover":         "a switchover of another group is in progress",
 	"switchover_refused":       "the switchover was refused: %s",
-	"switchover_tried":         "a switchover was already attempted",
-	"recently_unhealthy":       "it was unhealthy %s ago",
+	"still_opening":            "it has not finished its promotion",
 
 	// These reasons are about the candidates of a switchover.
 	"already_primary":   "it is already the primary",

@@ -53,6 +53,7 @@ type WALEnd struct {
 	Timeline      fsm.Timeline
 	LSN           fsm.LSN // the end of the last complete record
 	Extent        fsm.WALExtent
+	Backlog       int64  // the bytes of WAL that are not replayed yet
 	ReplayBlocker string // what blocks replay, for display; empty if nothing does
 }
 

@@ -164,6 +164,7 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	rec.Timeline = end.Timeline
 	rec.LSN = end.LSN
 	rec.Extent = end.Extent
+	rec.Backlog = end.Backlog
 	rec.ReplayBlocked = end.ReplayBlocker != ""
 	rec.Lineage = local.LineageOf(end.Timeline)
 	rec.IsOlderCopy, rec.StoppedAsPrimary = local.IsOlderCopy, local.StoppedAsPrimary

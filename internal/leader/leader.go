@@ -241,7 +241,6 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		v.Probes, v.Probing = t.freshProbes(g)
 		v.Probing = v.Probing || room <= 0
 		v.SinceReached = timeSince(t.lastSignsOfLife(g).probe)
-		fillElapsedTimes(s, g, &v)
 		p := decide.Cluster(v)
 		if _, ok := p.Action.(decide.ProbeHolder); ok {
 			room--
@@ -303,9 +302,8 @@ func (t *term) idleTimeLeft() time.Duration {
 	s := t.leadership.State()
 	decisions := t.rawDecisions()
 	left := decide.ProbeAfter
-	isUnhealthy := func(n fsm.Node) bool { return !n.Report.UnhealthyAt.IsZero() }
 	for id, g := range s.Groups {
-		if !t.isIdle(g, decisions[id]) || g.Scheduled != nil || slices.ContainsFunc(s.Members(id), isUnhealthy) {
+		if !t.isIdle(g, decisions[id]) || g.Scheduled != nil {
 			return 0
 		}
 		silence, _ := t.leadership.SinceKeepalive(g.Lease.Holder)
@@ -330,36 +328,25 @@ func appendDecision(past []Decision, d Decision) []Decision {
 // restoreTestMaxSilence is how long a node that runs a restore test may go without sending a keepalive.
 const restoreTestMaxSilence = time.Minute
 
-// fillElapsedTimes stores in v how long ago the group's last failovers happened, and for how long each member has been
-// unhealthy. It uses the wall clock, because these events may precede this Raft term. A clock that was set back can
-// delay a change of primary, but never causes one.
-func fillElapsedTimes(s *fsm.State, g fsm.Group, v *decide.GroupView) {
-	v.SinceFailover, v.SinceUnhealthyFailover = timeSince(g.FailoverAt), timeSince(g.UnhealthyFailoverAt)
-	v.SinceUnhealthy = map[fsm.NodeID]time.Duration{}
-	if g.LastOp != nil && g.LastOp.FromUnhealthy {
-		v.SinceUnhealthySwitchover = timeSince(g.LastOp.At)
-	}
-	for _, n := range s.Members(g.ID) {
-		if at := n.Report.UnhealthyAt; !at.IsZero() {
-			v.SinceUnhealthy[n.ID] = timeSince(at)
-		}
-	}
-}
-
 // timeSince returns the time elapsed since at. The result is 0 only if at is the zero time, so that 0 can mean "never".
+// A time in the cluster state can come from a clock that was ahead, and must not count as recent until it is reached.
 func timeSince(at time.Time) time.Duration {
 	if at.IsZero() {
 		return 0
 	}
-	return max(time.Since(at), 1)
+	return max(time.Since(at).Abs(), 1)
 }
 
 func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupView {
 	v := decide.GroupView{
 		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Since(t.began),
 		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, SinceColdStart: timeSince(g.ColdStartAt),
+		SinceFailover: timeSince(g.FailoverAt), SinceUnhealthy: map[fsm.NodeID]time.Duration{},
 	}
 	for _, n := range s.Members(g.ID) {
+		if at := n.Report.UnhealthyAt; !at.IsZero() {
+			v.SinceUnhealthy[n.ID] = timeSince(at)
+		}
 		if ago, ok := t.leadership.SinceKeepalive(n.ID); ok {
 			v.SinceKeepalive[n.ID] = ago
 		} else if n.ID == g.Lease.Holder {
@@ -373,9 +360,6 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		if g.StayOnCrash && (h.Kind == fsm.EventReleased || h.Kind == fsm.EventExpired) &&
 			h.Node == g.LastHolder && time.Since(h.At) < decide.CrashRestartWindow {
 			v.RecentLeaseEnds++
-		}
-		if h.Kind == fsm.EventReleased && h.Reason.Has(fsm.ReasonExited) && time.Since(h.At) < decide.CrashLoopWindow {
-			v.RecentCrashes++
 		}
 	}
 	v.RecruitingFor, v.Refusals = max(time.Since(e.began), 1), e.refusals
@@ -407,7 +391,7 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 	case decide.RevokeLease:
 		silent, _ := t.leadership.SinceKeepalive(g.Lease.Holder)
 		t.commit(ctx, fsm.Revoke{
-			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early, Unhealthy: a.Unhealthy,
+			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early,
 			Rule: p.Rule, Class: p.Class, SinceKeepalive: silent,
 		})
 	case decide.DropOperation:

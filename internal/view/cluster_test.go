@@ -23,16 +23,17 @@ func TestNotesDoNotAffectHealth(t *testing.T) {
 	}
 }
 
-func TestStatusAgreesWithExplainAfterEarlyFailover(t *testing.T) {
-	for ago, isEarly := range map[time.Duration]bool{5 * time.Second: false, time.Hour: true} {
+func TestStatusAgreesWithExplainOnEarlyFailover(t *testing.T) {
+	for _, isEarly := range []bool{false, true} {
 		st := viewtest.Status(viewtest.Coord1)
 		g := st.State.Groups[0]
-		g.FailoverAt, g.FailedOverEarly = st.At.Add(-ago), true
+		g.FailoverAt = st.At.Add(-5 * time.Second)
+		g.EarlyFailoverOff = !isEarly
 		st.State.Groups[0] = g
 		cluster, explained := view.NewCluster(st), view.DescribeTakeover(st, g)
 		if got := cluster.Groups[0].EarlyFailover; (got == "yes") != isEarly || !cluster.Healthy ||
 			strings.Contains(explained, "when the lease expires") == isEarly {
-			t.Errorf("after %s: early failover is %q, and explain says %q", ago, got, explained)
+			t.Errorf("early failover is %q, and explain says %q", got, explained)
 		}
 	}
 }

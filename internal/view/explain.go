@@ -39,9 +39,6 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 // expires. It returns "" if such an early failover is possible.
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive}
-	if !g.FailoverAt.IsZero() {
-		v.SinceFailover = max(st.At.Sub(g.FailoverAt), 1)
-	}
 	return wording.Describe(decide.EarlyFailoverObstacle(v))
 }
 

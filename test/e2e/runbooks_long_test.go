@@ -163,7 +163,6 @@ func TestRunbooksForHosts(t *testing.T) {
 		o.runNext(at, "UTC", "clock")
 	})
 	followRunbook(c, "node-down", func(t *testing.T, o *operator) {
-		mustRun(t, at, "config", "set", "unhealthy_cooldown=1s")
 		movePrimaryTo(c, at) // A former primary may need a clone, which cannot replace the mounted pg_wal.
 		small.PowerOff()
 		o.with("NODE", o.waitProblem("node-silent").Node).runNext(at, small.Name+" is not responding")

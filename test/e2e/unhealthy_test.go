@@ -63,8 +63,7 @@ func countUnhealthyFailovers(c *cluster.Cluster) (n int) {
 }
 
 // TestUnhealthyPostmaster suspends the primary's postmaster, so that existing sessions continue but new connections
-// hang.
-// The primary must be replaced once, but not a second time during the cooldown.
+// hang. The primary must be replaced every time, or restarted if no standby can take over.
 func TestUnhealthyPostmaster(t *testing.T) {
 	full.Only(t)
 	c, _ := startThreeNodes(t)
@@ -124,46 +123,42 @@ func TestUnhealthyPostmaster(t *testing.T) {
 		}
 	})
 
-	c.Run("no second replacement during the cooldown", func(t *testing.T) {
-		// A suspended postmaster is one of the two signs that trigger an early failover.
-		setSettings(t, c, "--group", "0", "early_failover=false")
-		epoch := c.GroupState(0).Epoch
-		// The test needs its own session, because the writer disconnects when a write takes 2 s.
-		conn, err := second.Connect(t.Context(), cluster.Database)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close(context.WithoutCancel(t.Context()))
+	c.Run("the next primary is replaced too", func(t *testing.T) {
 		second.Freeze(cluster.Postmaster)
-		waitUnhealthyReason(c, second, "stopped")
-		waitListContains(c, old, "it remains primary because an unhealthy primary was already replaced")
-		if r := second.CLI("status", second.Name); !strings.Contains(r.Out, "send SIGCONT to resume it") {
-			t.Errorf("unexpected output of status:\n%s%s", r.Out, r.Err)
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		defer cancel()
-		if _, err := conn.Exec(ctx, "INSERT INTO local_numbers VALUES (-1)"); err != nil {
-			t.Errorf("the existing session failed: %v", err)
-		}
-		second.Thaw(cluster.Postmaster)
+		c.WaitPrimary(0, second)
 		w.WaitAck()
-		waitUnhealthyReason(c, second, "")
-		if now := c.GroupState(0).Epoch; now != epoch || countUnhealthyFailovers(c) != 1 {
-			t.Errorf("epoch %s became %s; the primary was replaced %d times, want 1", epoch, now,
-				countUnhealthyFailovers(c))
-		}
+		c.WaitHealthy()
 	})
 
 	c.Run("failover_on_unhealthy is off", func(t *testing.T) {
-		setSettings(t, c, "--group", "0", "failover_on_unhealthy=false")
-		setSettings(t, c, "unhealthy_cooldown=10s", "unhealthy_after=2s")
-		second.Freeze(cluster.Postmaster)
-		waitListContains(c, old, "it remains primary because failover_on_unhealthy is off")
-		second.Thaw(cluster.Postmaster)
-		waitUnhealthyReason(c, second, "")
-		if countUnhealthyFailovers(c) != 1 {
-			t.Errorf("the primary was replaced %d times, want 1", countUnhealthyFailovers(c))
+		setSettings(t, c, "--group", "0", "failover_on_unhealthy=false", "early_failover=false")
+		primary := c.WaitPrimary(0)
+		primary.Freeze(cluster.Postmaster)
+		waitListContains(c, second, "it remains primary because failover_on_unhealthy is off")
+		if r := primary.CLI("status", primary.Name); !strings.Contains(r.Out, "send SIGCONT to resume it") {
+			t.Errorf("unexpected output of status:\n%s%s", r.Out, r.Err)
 		}
+		primary.Thaw(cluster.Postmaster)
+		waitUnhealthyReason(c, primary, "")
+		if countUnhealthyFailovers(c) != 2 {
+			t.Errorf("the primary was replaced %d times, want 2", countUnhealthyFailovers(c))
+		}
+	})
+
+	c.Run("a primary that cannot be replaced is restarted", func(t *testing.T) {
+		setSettings(t, c, "--group", "0", "failover_on_unhealthy=true")
+		setSettings(t, c, "degrade_after=20s") // The lost standby must still be synchronous.
+		c.WaitHealthy()
+		primary, epoch := c.WaitPrimary(0), c.GroupState(0).Epoch
+		primary.Freeze(cluster.Postmaster)
+		second.PowerOff()
+		waitNextPrimary(c, epoch)
+		if rule := lastEvent(t, c, fsm.EventRevoked).Rule; rule != "C139" {
+			t.Errorf("rule %s ended the lease, want C139", rule)
+		}
+		w.WaitAck()
+		second.Start()
+		c.WaitHealthy()
 	})
 	w.Check()
 	waitSameTimeline(t, c)
@@ -252,17 +247,9 @@ func (d walDisk) freeSpace() {
 	d.sh("rm -f " + d.mountPoint + "/filling " + d.mountPoint + "/rest")
 }
 
-// movePrimaryTo waits until unhealthy_cooldown has passed, and then switches over to the node unless it is the primary.
+// movePrimaryTo switches over to the node unless it is the primary.
 func movePrimaryTo(c *cluster.Cluster, n *cluster.Node) {
 	c.T.Helper()
-	c.WaitState("the cooldown has passed", func(st status) error {
-		for _, x := range st.State.Nodes {
-			if at := x.Report.UnhealthyAt; time.Since(at) < st.State.Cluster.Settings.UnhealthyCooldown {
-				return fmt.Errorf("%s was unhealthy %s ago", x.Name, time.Since(at))
-			}
-		}
-		return nil
-	})
 	if c.WaitPrimary(0) != n {
 		switchOver(c, c.Nodes[0], "--candidate", n.Name, "--yes")
 	}
@@ -284,7 +271,7 @@ func TestUnhealthyDisk(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	d := mountWALDisk(t, c, nodes[1])
 	faulty, other := nodes[1], nodes[0]
-	setSettings(t, c, "unhealthy_after=3s", "unhealthy_cooldown=1s")
+	setSettings(t, c, "unhealthy_after=3s")
 	disableEarlyFailover(c)
 	w := c.Write(0)
 

@@ -75,7 +75,7 @@ func (f *fixture) expectNoFaultFor(d time.Duration) {
 	}
 }
 
-// TestHangingProbesAreAFault checks that a fault and the recovery from it are each reported only after unhealthy_after,
+// TestHangingProbesAreAFault checks that a fault is reported only after unhealthy_after, and its end at once,
 // and that at most two probes hang.
 func TestHangingProbesAreAFault(t *testing.T) {
 	for name, tc := range map[string]struct {
@@ -108,7 +108,7 @@ func TestHangingProbesAreAFault(t *testing.T) {
 					f.t.Errorf("after a minute the fault is %q, with %d probes", f.Fault().Code, n)
 				}
 				close(release)
-				f.expectFault("", 5*time.Second, 8*time.Second)
+				f.expectFault("", 0, time.Second)
 			})
 		})
 	}

@@ -39,7 +39,9 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 				return agent.WALEnd{}, err
 			}
 			if !o.Settled || end == o.ReplayLSN {
-				return r.addExtent(o, agent.WALEnd{Timeline: tl, LSN: end, ReplayBlocker: o.ReplayWaits})
+				return r.addExtent(o, agent.WALEnd{
+					Timeline: tl, LSN: end, Backlog: int64(end - o.ReplayLSN), ReplayBlocker: o.ReplayWaits,
+				})
 			}
 			if o.ReplayLSN != replayed {
 				replayed, replayedSince = o.ReplayLSN, time.Now()
