@@ -19,7 +19,8 @@ type Facts struct {
 	Removed  bool // The state or the Raft leader says that this node was removed.
 	Running  bool // Some process of PostgreSQL is running.
 	Primary  bool // PostgreSQL is writable.
-	// HoldsValidLease means that the state has an unrevoked lease for this node and its present sentinel.
+	// HoldsValidLease means that the state has an unrevoked lease for this node and its present sentinel, and
+	// that the node has not answered in a later election. That election relies on the node to write no more WAL.
 	HoldsValidLease bool
 	// NamedAsHolder means that the state has a lease for this node, whichever sentinel it was granted to.
 	NamedAsHolder bool
@@ -51,13 +52,15 @@ func nodeFacts(v View) Facts {
 	f.Primary = f.Running && v.Sentinel.Primary
 	l := f.Group.Lease
 	f.NamedAsHolder = f.IsMember && l.Holder == v.Self
-	f.HoldsValidLease = f.NamedAsHolder && l.Instance == v.Instance && !l.Revoked
+	f.HoldsValidLease = f.NamedAsHolder && l.Instance == v.Instance && !l.Revoked && !l.Epoch.Less(v.Local.Promise)
 	f.MayRelease = f.NamedAsHolder && (l.Instance == v.Instance || fsm.SameBoot(l.Instance, v.Instance))
 	f.Epoch = l.Epoch
 	f.LastGrant, f.HasGrant = f.Group.LastGrant()
 	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())
+	// An election may rely on a revoked holder having no standbys, if its promotion was recorded late. See lastWriter.
+	isRevokedBeforeOpening := l.Revoked && !f.Group.IsOpen()
 	f.CanFollow = f.IsMember && !f.StateIsStale && f.Group.HasHolder() && !f.NamedAsHolder &&
-		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise)
+		f.Group.IsPromotedIn(l.Epoch) && !l.Epoch.Less(v.Local.Promise) && !isRevokedBeforeOpening
 	// In strict synchronous mode, the primary may need this node before it can accept clients. The primary already has
 	// every acknowledged commit at that point.
 	f.CanClone = f.CanFollow && (f.Group.IsOpen() || f.Group.IsStrict())

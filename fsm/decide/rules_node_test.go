@@ -924,6 +924,15 @@ var nodeExamples = []nodeExample{
 		"an epoch below the promise is not followed",
 		"R900", standby(detached, func(v *View) { v.Local.Promise = ep(2) }), nil,
 	},
+	{
+		"a holder that has answered in the next election is not promoted",
+		"R118", standby(group(grantedB), detached, func(v *View) { v.LeaseLeft, v.Local.Promise = time.Second, ep(3) }),
+		Fence{},
+	},
+	{
+		"a primary that was revoked before it opened is not followed",
+		"R900", standby(detached, group(func(g *fsm.Group) { g.Lease.Revoked, g.Sync.Confirmed = true, ep(0) })), nil,
+	},
 }
 
 // walRemoved says that the primary has removed WAL that this standby needs, and that there is an archive.
