@@ -47,7 +47,7 @@ TREE      := .cache/trees/bookworm
 
 .PHONY: help demo test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
 	fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
-	docs screenshot deps-demo deps-full
+	model docs screenshot deps-demo deps-full
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -124,6 +124,10 @@ field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real cluster
 
 sim: ## simulate whole clusters with seeded faults: make sim SEEDS=n
 	@MATRIARCH_SIM_SEEDS=$(SEEDS) go test -count=1 -timeout 0 -run TestSeeds ./test/sim
+
+model: ## check the model of the failover protocol with Spin: make model ELECTIONS=3 COMMITS=1
+	@deploy/deps.sh model
+	@test/model/run.sh
 
 chaos: deps build ## inject faults into five real nodes, as root: make chaos MINUTES=n SEED=s, or SCENARIO=list
 	@go build -o bin/chaos ./test/chaos

@@ -5,6 +5,7 @@
 #   deps.sh test    also what `make test` needs (the default)
 #   deps.sh full    also PgBouncer, drivers, PostGIS, Barman, zsh and fish, for `make test-full` and `make field`
 #   deps.sh docs    only MkDocs, for `make docs`
+#   deps.sh model   only Spin and a C compiler, for `make model`
 #
 # Packages are installed on Debian and Ubuntu, as root or through sudo. On other systems the script lists the missing
 # programs and fails. Set MATRIARCH_PG_BIN to the bin directory of a PostgreSQL installation to use that installation.
@@ -331,9 +332,16 @@ fetch_old_postgres() {
   say "the tests of major upgrades will be skipped: set MATRIARCH_PG_BIN_OLD, or install micromamba"
 }
 
-[[ $PURPOSE =~ ^(demo|test|full|docs)$ ]] || die "invalid argument '$PURPOSE': use demo, test, full or docs"
+[[ $PURPOSE =~ ^(demo|test|full|docs|model)$ ]] || die "invalid argument '$PURPOSE': use demo, test, full, docs or model"
 if [ "$PURPOSE" = docs ]; then
   fetch_mkdocs
+  exit
+fi
+if [ "$PURPOSE" = model ]; then
+  MISSING=() PACKAGES=()
+  has spin || need "the model checker Spin" spin
+  has gcc && [ -f /usr/include/stdio.h ] || need "a C compiler" gcc libc6-dev
+  ((${#MISSING[@]} == 0)) || install_missing
   exit
 fi
 check_go

@@ -13,6 +13,17 @@ defaults:
     shell: bash # This turns on pipefail.
 
 jobs:
+  model:
+    name: Protocol model
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Check the model of the failover protocol
+        run: make model COMMITS=2
+
   test-full:
     name: PostgreSQL ${{ matrix.postgres }}, Citus ${{ matrix.citus }}
     runs-on: ubuntu-24.04
