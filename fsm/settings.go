@@ -209,8 +209,7 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"unhealthy_after", "5s", durationValue(&s.UnhealthyAfter, time.Second, 10*time.Minute),
-			"how long health checks must fail before PostgreSQL counts as unhealthy, or pass before it counts as " +
-				"healthy again",
+			"how long health checks must fail before PostgreSQL counts as unhealthy",
 		},
 		{
 			"unhealthy_cooldown", "10m", durationValue(&s.UnhealthyCooldown, time.Second, day),

@@ -176,12 +176,10 @@ func (f GroupFacts) lastPrimaryCanReturn() bool {
 	return f.Group.Op == nil && unpromotedHolder(f.Group) == "" && f.isAlive(last) && !f.failsToStart(last)
 }
 
-// lastPrimaryIsUnhealthy reports whether the last lease holder reports a fault, or recently did. An election does not
+// lastPrimaryIsUnhealthy reports whether the last lease holder has a fault, or recently had one. An election does not
 // wait for such a node.
 func (f GroupFacts) lastPrimaryIsUnhealthy() bool {
-	last := f.State.Nodes[f.Group.LastHolder]
-	ago, known := f.SinceUnhealthy[last.ID]
-	return last.Report.IsUnhealthy() || known && ago < fsm.StablePeriod
+	return f.State.Nodes[f.Group.LastHolder].Report.IsUnhealthy() || f.wasRecentlyUnhealthy(f.Group.LastHolder)
 }
 
 // awaitsCrashedPrimary reports whether the election waits for a crashed primary to restart, as the setting

@@ -30,6 +30,7 @@ type GroupView struct {
 	RecentLeaseEnds int
 	// SinceFailover is the time since Group.FailoverAt, or 0 if that is not set.
 	SinceFailover time.Duration
+	SinceLastOp   time.Duration // SinceLastOp is the time since Group.LastOp was requested.
 	Due           bool          // The scheduled operation is due.
 	Overdue       time.Duration // Overdue is how long the scheduled operation has been due.
 	Work          Work

@@ -237,7 +237,7 @@ func (w *healthModel) applyNow(c fsm.Command) {
 func (w *healthModel) report(faults map[fsm.NodeID]fsm.ConditionCode) {
 	tick := fsm.Tick{Reports: map[fsm.NodeID]fsm.Report{}}
 	for _, id := range w.ids {
-		r := fsm.Report{State: "streaming", Epoch: w.group().Epoch}
+		r := fsm.Report{Role: fsm.RoleStandby, State: "streaming", Epoch: w.group().Epoch}
 		r.Conditions.Add(faults[id].With())
 		if w.streams[id] || id == w.holder() {
 			tick.Reports[id] = r

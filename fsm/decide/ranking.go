@@ -54,9 +54,10 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 		!n.Report.IsReadOnlyLocally(),
 		!v.State.EffectiveTags(n).NoFailover,
 		n.Report.Delay == "",
+		!v.failedSoonAfterElection(n.ID),
 		!MissesSlotCopies(n),
 		!r.ReplayBlocked && r.Backlog <= MaxPlannedLag,
-		!v.wasRecentlyUnhealthy(n.ID) && !v.failedSoonAfterElection(n.ID),
+		!v.wasRecentlyUnhealthy(n.ID),
 		!v.State.HasTrial(n.ID),
 	}
 }
@@ -75,7 +76,8 @@ func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
 
 // isLastResort reports whether a candidate is so undesirable that an election should wait for other members' answers.
 func (f GroupFacts) isLastResort(r Recruit) bool {
-	return r.Fault != "" || f.State.EffectiveTags(f.State.Nodes[r.Node]).NoFailover
+	return r.Fault != "" || f.State.EffectiveTags(f.State.Nodes[r.Node]).NoFailover ||
+		r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
 }
 
 // isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited.

@@ -14,7 +14,7 @@ const (
 	// RecruitGrace is how long an election that has a quorum waits for further answers. The wait lets the best
 	// candidate win, and lets more standbys follow the winner at once.
 	RecruitGrace = 100 * time.Millisecond
-	// HealthyGrace is how long an election with only unhealthy candidates waits for a healthy member to answer.
+	// HealthyGrace is how long an election waits for a better answer if its winner would be a last resort.
 	HealthyGrace = 2 * time.Second
 	// firstHostWait is how long a new Raft leader waits for a group's oldest member before it lets another member run
 	// initdb.

@@ -58,6 +58,16 @@ func held(v *GroupView) {
 	v.State = newState()
 	v.Group = v.State.Groups[0]
 	v.Recruits, v.RecruitingFor = nil, 0
+	setRole("b", fsm.RoleStandby)(v)
+	setRole("c", fsm.RoleStandby)(v)
+}
+
+func setRole(id fsm.NodeID, role fsm.ServerRole) func(*GroupView) {
+	return func(v *GroupView) {
+		n := v.State.Nodes[id]
+		n.Report.Role = role
+		v.State.Nodes[id] = n
+	}
 }
 
 func manualFailover(to fsm.NodeID, trust bool) func(*GroupView) {
@@ -328,6 +338,7 @@ var clusterExamples = []struct {
 		"C136", election(held, walHangs, recentlyUnhealthy("b"), recentlyUnhealthy("c")), "RevokeLease",
 	},
 	{"hung, and a synchronous standby is lost", "C138", election(held, walHangs, lostB), ""},
+	{"hung, and a standby's server is down", "C138", election(held, walHangs, setRole("b", "")), ""},
 	{"hung for longer, and a standby is lost", "C139", election(held, hungForAMinute, lostB), "RevokeLease"},
 	{"hung for longer, and asynchronous", "C139", election(held, hungForAMinute, asynchronous), "RevokeLease"},
 	{"hung for longer, but automatic failover is off", "C138", election(held, hungForAMinute, failoverOff), ""},
@@ -840,7 +851,7 @@ func syncSet(k int, ids ...fsm.NodeID) func(*GroupView) {
 func starting(id fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		n := v.State.Nodes[id]
-		n.Report.State, n.Report.Role = "starting", fsm.RoleStandby
+		n.Report.State = "starting"
 		v.State.Nodes[id] = n
 	}
 }

@@ -171,11 +171,11 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	case g.Sync.Unknown:
 		return because("sync_unknown")
 	}
-	alive := slices.DeleteFunc(f.liveStandbys(),
-		func(id fsm.NodeID) bool {
-			return f.State.EffectiveTags(f.State.Nodes[id]).NoFailover && len(f.liveStandbys()) == 1
-		})
-	return f.explainShortfall(alive)
+	standbys := f.liveStandbys()
+	if !slices.ContainsFunc(standbys, func(id fsm.NodeID) bool { return f.mayWin(f.State.Nodes[id]) }) {
+		return f.explainShortfall(standbys).Or(because("no_healthy_candidate", fsm.Reason{}))
+	}
+	return f.explainShortfall(standbys)
 }
 
 // explainShortfall says why the given standbys could not prove, without the primary, which of them has every

@@ -3,7 +3,6 @@ package decide
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"matriarch/fsm"
 )
@@ -25,8 +24,7 @@ var unhealthyRules = []ClusterRule{
 	).withClass(ClassHolderUnhealthy),
 	rule(
 		"C137", "switch over from an unhealthy primary",
-		"the primary still accepts writes and can shut down cleanly; a refused switchover is not retried, because it "+
-			"would be refused again",
+		"the primary still accepts writes and can shut down cleanly; a refused switchover is repeated after 30 s",
 		func(f GroupFacts) bool {
 			return f.mayStopHolder() && StillAcceptsWrites(f.holderFault()) && f.replacementObstacle().IsZero() &&
 				f.Group.IsOpen() && !f.hasOperation()
@@ -78,18 +76,16 @@ func (f GroupFacts) hasOperation() bool {
 
 func (f GroupFacts) mayStopHolder() bool { return f.holderIsUnhealthy() && f.stopObstacle().IsZero() }
 
-// curedByRestart lists the faults of PostgreSQL's own processes. A restart would not repair a disk or a file, and the
-// server might not even start again.
-var curedByRestart = []fsm.ConditionCode{
-	fsm.FaultStopped, fsm.FaultSessionsHang, fsm.FaultWALHangs, fsm.FaultRefuses, fsm.FaultShuttingDown,
-	fsm.FaultOutOfMemory,
-}
+// curedByRestart lists the faults that mean that PostgreSQL itself hangs. A restart would not repair a disk or a file,
+// or add memory, and the server might not even start again.
+var curedByRestart = []fsm.ConditionCode{fsm.FaultStopped, fsm.FaultSessionsHang, fsm.FaultWALHangs, fsm.FaultRefuses}
 
-// holderNeedsRestart reports whether a restart may cure the primary's fault. Crash recovery takes longer than a
-// failover, so the server first gets unhealthy_after once more to recover by itself.
+// holderNeedsRestart reports whether a restart may cure the primary's fault. Crash recovery costs more than a failover,
+// and the server may only be overloaded. So it first gets twice unhealthy_after to pass a single health check.
 func (f GroupFacts) holderNeedsRestart() bool {
-	return f.mayStopHolder() && slices.Contains(curedByRestart, f.holderFault()) &&
-		f.SinceUnhealthy[f.Group.Lease.Holder] >= f.State.Cluster.Settings.UnhealthyAfter
+	holder := f.State.Nodes[f.Group.Lease.Holder]
+	return f.mayStopHolder() && slices.Contains(curedByRestart, f.holderFault()) && !holder.Report.CannotRestart() &&
+		f.SinceUnhealthy[holder.ID] >= 2*f.State.Cluster.Settings.UnhealthyAfter
 }
 
 func (f GroupFacts) explainFault() fsm.Reason {
@@ -113,7 +109,7 @@ func (f GroupFacts) stopObstacle() fsm.Reason {
 }
 
 // replacementObstacle says why no standby can replace the unhealthy primary. The result is zero if one can. The WAL of
-// every live standby counts for the quorum, whether or not that standby could become primary.
+// every running standby counts for the quorum, whether or not that standby could become primary.
 func (f GroupFacts) replacementObstacle() fsm.Reason {
 	switch successors, whyNot := f.listSuccessors(); {
 	case f.Group.Mode == fsm.Off:
@@ -121,7 +117,8 @@ func (f GroupFacts) replacementObstacle() fsm.Reason {
 	case len(successors) == 0:
 		return because("no_healthy_candidate", whyNot)
 	case !StillAcceptsWrites(f.holderFault()):
-		return f.explainShortfall(f.liveStandbys())
+		isDown := func(id fsm.NodeID) bool { return f.State.Nodes[id].Report.Role != fsm.RoleStandby }
+		return f.explainShortfall(slices.DeleteFunc(f.liveStandbys(), isDown))
 	case f.State.PausesClients():
 		return because("other_switchover")
 	case f.triedSwitchover():
@@ -149,8 +146,8 @@ func (f GroupFacts) listSuccessors() (successors []fsm.Node, whyNot fsm.Reason) 
 	return successors, whyNot
 }
 
-// triedSwitchover reports whether a switchover away from the primary has failed since its present fault began.
+// triedSwitchover reports whether a switchover away from the unhealthy primary has just failed.
 func (f GroupFacts) triedSwitchover() bool {
-	op, began := f.Group.LastOp, f.State.Nodes[f.Group.Lease.Holder].Report.UnhealthyAt
-	return op != nil && op.FromUnhealthy && !op.Succeeded() && !op.At.Before(began.Truncate(time.Millisecond))
+	op := f.Group.LastOp
+	return op != nil && op.FromUnhealthy && !op.Succeeded() && f.SinceLastOp < fsm.StablePeriod
 }

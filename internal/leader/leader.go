@@ -329,7 +329,7 @@ func appendDecision(past []Decision, d Decision) []Decision {
 const restoreTestMaxSilence = time.Minute
 
 // timeSince returns the time elapsed since at. The result is 0 only if at is the zero time, so that 0 can mean "never".
-// A time in the cluster state can come from a clock that was ahead, and must not count as recent until it is reached.
+// It is the absolute difference, so that a time from a clock that was far ahead does not count as recent.
 func timeSince(at time.Time) time.Duration {
 	if at.IsZero() {
 		return 0
@@ -352,6 +352,9 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		} else if n.ID == g.Lease.Holder {
 			v.HolderSilence = ago
 		}
+	}
+	if g.LastOp != nil {
+		v.SinceLastOp = timeSince(g.LastOp.At)
 	}
 	if e == nil {
 		return v

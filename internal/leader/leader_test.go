@@ -65,7 +65,7 @@ func TestIdleLeaderWakesWhenAProbeIsDue(t *testing.T) {
 		{"a keepalive is late", open, fsm.Report{}, decide.ProbeAfter, 0},
 		{"released", released, fsm.Report{}, 0, 0},
 		{"an operation is scheduled", scheduled, fsm.Report{}, 0, 0},
-		{"unhealthy", open, fsm.Report{UnhealthyAt: time.Now()}, 0, 0},
+		{"a past fault", open, fsm.Report{UnhealthyAt: time.Now()}, 0, decide.ProbeAfter},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &fsm.State{
