@@ -335,7 +335,8 @@ func TestGrantIsSafe(t *testing.T) {
 		if !ok {
 			return
 		}
-		if s.Nodes[grant.To.Node].Tags.NoFailover && grant.To.Node != g.LastHolder || grant.To.Lineage != ep(1) {
+		wasPrimary := grant.To.Node == g.LastHolder || grant.To.Node == g.LastPromotion().Holder
+		if s.Nodes[grant.To.Node].Tags.NoFailover && !wasPrimary || grant.To.Lineage != ep(1) {
 			t.Fatalf("%s may not win", grant.To.Node)
 		}
 		// The winner has all WAL of the members in behind. The members in proven have also lost no WAL.
