@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/proxy/login"
 	"matriarch/internal/proxy/session"
 	"matriarch/internal/proxy/wire"
+	"matriarch/internal/util/poll"
 )
 
 // movableConn is a client whose TLS ends at the proxy, so that its session can move. It implements session.Route.
@@ -169,9 +170,15 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 	return server, err
 }
 
+// logIn authenticates the client. The server limits its duration: it hangs up after its authentication_timeout.
 func (c *movableConn) logIn(server *login.Server) (err error) {
-	ctx, cancel := context.WithTimeout(c.assigned.ctx, c.l.StartupTimeout)
+	ctx, cancel := context.WithCancel(c.assigned.ctx)
 	defer cancel()
+	go func() {
+		defer cancel()
+		_ = poll.Until(ctx, time.Second, func() (bool, error) { return hasPeerClosed(server.Conn) })
+		poll.Sleep(ctx, lingerTime) // The server's refusal may still be unread.
+	}()
 	_ = server.SetDeadline(time.Time{})
 	setDeadline(c.ctx, c.client, time.Time{})
 	defer context.AfterFunc(ctx, func() { _, _ = c.client.SetDeadline(expiredDeadline), server.Close() })()

@@ -79,7 +79,7 @@ type Listener struct {
 	MaxPerClient   int           // limit on concurrent connections from one IP address; default no limit
 	WaitLimit      time.Duration // how long a client waits for an available server; default 10 s
 	ConnectTimeout time.Duration // limit on one connection attempt and on the server's response; default 3 s
-	StartupTimeout time.Duration // how long a client may take to send each startup packet; default 10 s
+	StartupTimeout time.Duration // how long a client may take to send each startup packet; default 60 s
 	ProxyProtocol  bool          // every connection must begin with a PROXY protocol version 2 header
 	MovesSessions  bool          // see package session
 	// CustomParameters lists custom parameters that move with a session even if no SQL names them.
@@ -136,7 +136,7 @@ func (c Listener) withDefaults() Listener {
 	}
 	defaults(&c.WaitLimit, 10*time.Second)
 	defaults(&c.ConnectTimeout, 3*time.Second)
-	defaults(&c.StartupTimeout, 10*time.Second)
+	defaults(&c.StartupTimeout, time.Minute) // This is the default of PostgreSQL's authentication_timeout.
 	if c.MaxConns == 0 {
 		c.MaxConns = 1000
 	}

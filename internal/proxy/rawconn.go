@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"crypto/tls"
 	"io"
 	"net"
 	"syscall"
@@ -81,4 +82,16 @@ func (c *rawConn) Write(p []byte) (written int, _ error) {
 	}
 	c.write.buffer = nil
 	return written, nil
+}
+
+// hasPeerClosed reports whether the other side has closed a rawConn, which may be wrapped in TLS. It reads no data.
+func hasPeerClosed(conn net.Conn) (isClosed bool, err error) {
+	if encrypted, ok := conn.(*tls.Conn); ok {
+		conn = encrypted.NetConn()
+	}
+	err = conn.(*rawConn).raw.Control(func(fd uintptr) {
+		ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+		isClosed = ready > 0
+	})
+	return isClosed, err
 }

@@ -20,9 +20,9 @@ import (
 )
 
 // TestDriversSeeTheProxysContract checks with each driver what docs/guide/clients.md promises for a switchover.
-// It runs alone, because it starts ten clients at once, and each must log in within the proxy's time limit.
 func TestDriversSeeTheProxysContract(t *testing.T) {
 	full.Only(t)
+	t.Parallel()
 	c := startMovingCluster(cluster.New(t), "n2")
 	c.WaitPrimary(0).Exec("app",
 		"CREATE TABLE documents AS SELECT unnest('{a,b,b}'::text[]) AS tenant",
@@ -57,7 +57,7 @@ func openConsole(t *testing.T, driver string, via *cluster.Node) console {
 		conn := openShopSession(t, via, "SELECT 1")
 		return console{driver, func(sql string) string { return runWithPgx(t.Context(), conn, sql) }}
 	case "jdbc":
-		args = buildJavaCommand("Console.java", "jdbc:"+url)
+		args = []string{"java", "-cp", "/usr/share/java/postgresql.jar", "Console.java", "jdbc:" + url}
 	case "libpq": // psql prints one line for each statement, because the value is kept in a variable.
 		args = []string{filepath.Join(pgtest.Bin(), "psql"), "-qX", url}
 		format = "\\set value ''\n%s \\gset\n\\if :ERROR\n\\echo SQLSTATE :SQLSTATE\n\\else\n\\echo :value\n\\endif\n"

@@ -47,24 +47,13 @@ func TestDriversKeepSessionsWithCitus(t *testing.T) {
 	checkDriversKeepSessions(c)
 }
 
-// buildJavaCommand returns the command line that runs a Java source file with the JDBC driver. The JVM gets its own
-// session, because many kernels divide the CPU time between sessions ("autogroup" in sched(7)). In the session of all
-// other test clients, it can starve until the proxy's time limit for a login expires. Callers must not set Setpgid:
-// setsid would then fork, and the JVM would survive the kill of the command.
-func buildJavaCommand(args ...string) []string {
-	return append([]string{
-		"setsid", "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", "/usr/share/java/postgresql.jar",
-	}, args...)
-}
-
 func checkDriversKeepSessions(c *cluster.Cluster) {
-	// JDBC has channel binding from version 42.7, and older versions ignore the option.
-	java := buildJavaCommand("Writer.java",
-		"jdbc:"+strings.Replace(buildProxyURL(c.Nodes[2], "shop"), "channel_binding", "channelBinding", 1))
 	all := drivers{
 		startPgx(c.T, c.Nodes[0], "pgx"),
 		startDriver(c.T, "psycopg", "/usr/bin/python3", "writer.py", buildProxyURL(c.Nodes[1], "shop")),
-		startDriver(c.T, "jdbc", java[0], java[1:]...),
+		// JDBC has channel binding from version 42.7, and older versions ignore the option.
+		startDriver(c.T, "jdbc", "java", "-cp", "/usr/share/java/postgresql.jar", "Writer.java",
+			"jdbc:"+strings.Replace(buildProxyURL(c.Nodes[2], "shop"), "channel_binding", "channelBinding", 1)),
 	}
 	for i, run := range []struct{ mode, script string }{
 		{"simple", "insert.sql"}, {"extended", "insert.sql"}, {"prepared", "insert.sql"}, {"prepared", "pipeline.sql"},

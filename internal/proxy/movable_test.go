@@ -1,0 +1,30 @@
+package proxy
+
+import (
+	"io"
+	"net"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"matriarch/internal/proxy/wire"
+)
+
+// TestServerLimitsLogin checks that authentication_timeout ends a stalled login, and not the lab's long StartupTimeout.
+func TestServerLimitsLogin(t *testing.T) {
+	l := startMoveLab(t, "")
+	l.server.Append("postgresql.conf", "authentication_timeout = 3s")
+	l.restart(syscall.SIGINT)
+	conn, err := net.Dial("tcp", l.proxy.listeners[0].tcp.Addr().String())
+	l.must(err)
+	defer conn.Close()
+	l.must(conn.SetDeadline(time.Now().Add(l.proxy.listeners[0].StartupTimeout * 3 / 4)))
+	l.must(wire.Write(conn, &pgproto3.StartupMessage{
+		ProtocolVersion: pgproto3.ProtocolVersionNumber, Parameters: map[string]string{"user": "app"},
+	}))
+	if got, err := io.ReadAll(conn); err != nil || len(got) == 0 || got[0] != 'R' {
+		t.Errorf("got %q and %v, want a request for the password and the end of the connection", got, err)
+	}
+}
