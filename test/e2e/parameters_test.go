@@ -453,12 +453,6 @@ func TestLoggingCollector(t *testing.T) {
 		}
 	})
 
-	// With the low limit, every checkpoint could disconnect the standbys, and none could replace a hung primary.
-	mustRun(t, nodes[0], "config", "set", "-p", "max_slot_wal_keep_size=1GB")
-	for _, n := range nodes {
-		waitSetting(c, n, "max_slot_wal_keep_size", "1GB")
-	}
-
 	floodLog := func(p *cluster.Node) {
 		const sql = "DO $$ BEGIN FOR i IN 1..200 LOOP RAISE LOG '%', repeat('x', 1000); END LOOP; END $$"
 		_, _ = cluster.Query[string](p, "postgres", sql)
@@ -481,7 +475,6 @@ func TestLoggingCollector(t *testing.T) {
 	})
 
 	c.Run("the disk of the log hangs", func(t *testing.T) {
-		c.WaitHealthy()
 		p := c.WaitPrimary(0)
 		before := c.GroupState(0).Epoch
 		p.FreezeLogger()
