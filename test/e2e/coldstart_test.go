@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestColdStart powers off all nodes and starts them in random order.
@@ -54,6 +57,38 @@ func TestColdStart(t *testing.T) {
 		c.WaitHealthy()
 	})
 	w.Check()
+}
+
+// TestPrimaryStopsCleanlyWithoutMajority ends the Raft majority while a stopping primary waits for its switchover, as
+// happens when all nodes stop at once. The primary is a non-voter, whose Raft still names the leader when the lease
+// expires.
+func TestPrimaryStopsCleanlyWithoutMajority(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	c := cluster.New(t)
+	voter := c.Bootstrap("n1", "--ttl", "12s")
+	c.Join(0, "n2")
+	c.WaitHealthy()
+	runCommand(c, voter, "switchover", "--yes")
+	primary := c.WaitPrimary(0, voter)
+	c.WaitHealthy()
+	checkpointer := query[int](t, voter, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+	if err := syscall.Kill(checkpointer, syscall.SIGSTOP); err != nil { // The switchover waits for a checkpoint.
+		t.Fatal(err)
+	}
+	primary.Signal(cluster.Agent, syscall.SIGINT)
+	c.Eventually("the switchover has begun", func() error {
+		if c.GroupState(0).Op == nil {
+			return errNotYet
+		}
+		return nil
+	})
+	voter.PowerOff()
+	code := primary.WaitExit()
+	out, err := exec.Command(pgtest.Tools(t).Path("pg_controldata"), primary.DataDir()).Output()
+	if code != 0 || err != nil || !strings.Contains(string(out), " shut down\n") {
+		t.Errorf("exit %d, pg_controldata: %v\n%s", code, err, out)
+	}
 }
 
 // TestOneStandbyIsNotEnough checks that no primary is elected while the primary and one of two standbys are down. The

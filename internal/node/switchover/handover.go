@@ -95,14 +95,13 @@ func (h *Handover) retryWhileAborted(ctx context.Context, switchOver func(contex
 // may pause the cluster's clients at a time, so nodes that stop together wait for each other.
 func (h *Handover) switchOver(ctx context.Context) error {
 	e := h.Env
-	checkLeader := h.newLeaderCheck()
 	return poll.Until(ctx, poll.Interval, func() (bool, error) {
-		s := e.State()
+		s, err := h.readState(ctx)
 		switch {
-		case !e.IsPrimary(s):
-			return true, nil
+		case err != nil || !e.IsPrimary(s):
+			return true, err
 		case s.PausesClients():
-			return false, checkLeader()
+			return false, nil
 		}
 		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: e.Self.Name}, time.Now())
 		actx, cancel := context.WithTimeout(ctx, requestTimeout)
@@ -116,26 +115,24 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		case !res.OK:
 			return false, fmt.Errorf("switchover refused: %s", wording.Refusal(res))
 		}
-		checkLeader := h.newLeaderCheck()
-		read := func() (view.Status, error) { return view.Status{State: e.State()}, checkLeader() }
+		read := func() (view.Status, error) {
+			s, err := h.readState(ctx)
+			return view.Status{State: s}, err
+		}
 		_, err = ops.AwaitOperation(ctx, read, s.Groups[e.Group()], op, nil)
 		return true, err
 	})
 }
 
-// newLeaderCheck returns a function to be called repeatedly while waiting. That function returns an error once the
-// cluster has had no Raft leader for longer than requestTimeout.
-func (h *Handover) newLeaderCheck() func() error {
-	seen := time.Now()
-	return func() error {
-		if h.Env.Consensus.Status().Leader != "" {
-			seen = time.Now()
-		}
-		if time.Since(seen) > requestTimeout {
-			return errors.New("the cluster has no Raft leader")
-		}
-		return nil
+// readState returns the cluster state, or an error if the Raft majority is lost. It is not enough that Raft names a
+// leader: a non-voter names a lost leader for so long that a lease could expire meanwhile.
+func (h *Handover) readState(ctx context.Context) (*fsm.State, error) {
+	if silence := h.Env.Consensus.Status().LastContact; silence >= 0 && silence < time.Second {
+		return h.Env.State(), nil // A read would cost a log entry.
 	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return h.Env.Consensus.Read(ctx)
 }
 
 // leaveSyncStandbys waits until the primary no longer needs this standby to commit. It sets the tag nosync, which the
@@ -148,8 +145,7 @@ func (h *Handover) leaveSyncStandbys(ctx context.Context) error {
 	h.AnnounceLeaving()
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	checkLeader := h.newLeaderCheck()
-	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(down), checkLeader() })
+	return poll.Until(ctx, poll.Interval, func() (bool, error) { return !h.isRequiredForCommits(down), nil })
 }
 
 // listStoppedSyncStandbys returns the synchronous standbys whose servers refuse connections. The primary removes them
