@@ -23,8 +23,8 @@ const (
 	senderTimeout = 3 * time.Second
 	// fastShutdownTimeout is the time after which the shutdown becomes immediate.
 	fastShutdownTimeout = 5 * time.Second
-	// siteLinkGrace extends senderGrace and fastShutdownTimeout in a site switchover. A shutdown ends a WAL segment,
-	// and the whole segment crosses the link before the checkpoint record does.
+	// siteLinkGrace extends the three limits above in a site switchover. A shutdown ends a WAL segment, and the whole
+	// segment crosses the link before the checkpoint record does.
 	siteLinkGrace = 10 * time.Second
 )
 
@@ -163,7 +163,7 @@ func (s *stopper) terminateSlowConsumers(ctx context.Context, pids []int) {
 // which is slow on a busy host. If the standbys missed the checkpoint record, the former primary would have to be
 // rewound.
 func (s *stopper) terminateSlowSenders(ctx context.Context) {
-	deadline := time.Now().Add(senderTimeout)
+	deadline := time.Now().Add(senderTimeout + s.linkGrace())
 	for time.Now().Before(deadline) && poll.Sleep(ctx, shutdownPollInterval) {
 		if _, _, isWritten, err := s.pg.ReadShutdownState(ctx); err == nil && isWritten {
 			poll.Sleep(ctx, senderGrace+s.linkGrace())

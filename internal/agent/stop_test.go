@@ -136,6 +136,18 @@ func TestStepDown(t *testing.T) {
 			}
 		})
 	})
+	t.Run("delayed by the checkpoint in a site switchover", func(t *testing.T) {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			b.state.Cluster.Sites.Moving, b.hooks["stop"] = true, hang
+		}, func(b *fixture) {
+			demote(b)
+			time.Sleep(siteLinkGrace)
+			if b.count("end") != 0 {
+				b.t.Errorf("walsenders were terminated before the last record was written: %v", b.calls)
+			}
+		})
+	})
 	t.Run("delayed by a consumer that never confirms", func(t *testing.T) {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
