@@ -9,6 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
 )
 
 // Each database has its own metadata, so a request for several databases is not atomic. The functions in this file find
@@ -17,15 +18,25 @@ import (
 // drainTrialTimeout bounds the trial of a drain, during which the addresses in pg_dist_node cannot be updated.
 const drainTrialTimeout = 5 * time.Second
 
-// checkEachDatabase calls check with a session on the coordinator in each database, and joins the errors.
+// MetadataSyncTimeout is how long a check waits for the Citus maintenance daemon. That daemon syncs the workers'
+// metadata some seconds after each change of primary.
+const MetadataSyncTimeout = 30 * time.Second
+
+var errNotInSync = errors.New("not in sync: see 'matriarch citus status'")
+
+// checkEachDatabase calls check with a session on the coordinator in each database, and joins the errors. It repeats a
+// check while Citus is syncing the metadata.
 func (adm *Admin) checkEachDatabase(
 	ctx context.Context, wants []plan.Wanted, check func(context.Context, plan.Wanted, *metadata.Session) error,
 ) error {
 	var errs []error
+	deadline := time.Now().Add(MetadataSyncTimeout)
 	for _, want := range wants {
-		err := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
-			return check(ctx, want, s)
-		})
+		checkDatabase := func(ctx context.Context, s *metadata.Session) error { return check(ctx, want, s) }
+		err := adm.onCoordinator(ctx, 0, want, checkDatabase)
+		for errors.Is(err, errNotInSync) && time.Now().Before(deadline) && poll.Sleep(ctx, time.Second) {
+			err = adm.onCoordinator(ctx, 0, want, checkDatabase)
+		}
 		errs = append(errs, metadata.Wrap(err, "database %s", want.Database))
 	}
 	return errors.Join(errs...)
@@ -41,8 +52,7 @@ func checkGroupsInSync(want plan.Wanted, coordinator plan.Actual, skipGroup fsm.
 		case isManaged && p.Addr.IsZero():
 			errs = append(errs, noPrimaryError(r.Group))
 		case !r.Synced:
-			errs = append(errs, fmt.Errorf("the metadata of group %d is not in sync: see 'matriarch citus status'",
-				r.Group))
+			errs = append(errs, fmt.Errorf("the metadata of group %d is %w", r.Group, errNotInSync))
 		}
 	}
 	return errors.Join(errs...)

@@ -49,3 +49,20 @@ func TestRefusedMovesChangeNothing(t *testing.T) {
 		t.Errorf("rebalance: error %v, want --mode", err)
 	}
 }
+
+// TestChecksWaitForMetadataSync checks that a request is not refused while Citus is syncing the metadata.
+func TestChecksWaitForMetadataSync(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	f.ReconcileUntilSynced()
+	coordinator, wants := f.Servers[0], f.Wants()
+	const setSynced = "UPDATE pg_dist_node SET metadatasynced = %t WHERE groupid = 1"
+	coordinator.Exec(wants[0].Database, fmt.Sprintf(setSynced, false))
+	result := make(chan error, 1)
+	go func() { result <- f.Pool.Admin.CheckUndrain(t.Context(), wants, 1) }()
+	coordinator.Exec(wants[0].Database, "SELECT pg_sleep(2)", fmt.Sprintf(setSynced, true)) // This is a slow sync.
+	if err := <-result; err != nil {
+		t.Error(err)
+	}
+}

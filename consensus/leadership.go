@@ -53,6 +53,13 @@ func (l Leadership) Read(ctx context.Context) (*fsm.State, error) {
 	return a.State, nil
 }
 
+// Pin postpones automatic transfers of the leadership until Unpin is called, so that they interrupt no operator's
+// command. It reports false, and pins nothing, if a transfer is in progress or the term has ended.
+func (l Leadership) Pin() bool { return l.t.n.leadsIn(l.Term) && l.t.n.transferMu.TryRLock() }
+
+// Unpin ends the effect of a successful Pin.
+func (l Leadership) Unpin() { l.t.n.transferMu.RUnlock() }
+
 func wrapAsNoLeader(err error) error {
 	if errors.Is(err, errNotLeading) && !errors.Is(err, ErrUnknownOutcome) {
 		return fmt.Errorf("%w: %w", ErrNoLeader, err)

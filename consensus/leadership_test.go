@@ -169,3 +169,27 @@ func TestNoTransferDuringLeaseExpiryOrSwitchover(t *testing.T) {
 		}
 	})
 }
+
+func TestPinPostponesTransfer(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.leaderAvoid = true
+		h.startCluster(0, 1, 2)
+		old := h.leader()
+		term := old.term.Load()
+		l := Leadership{Term: term.number, t: term}
+		if !l.Pin() {
+			t.Fatal("the leader cannot pin its leadership")
+		}
+		g := old.State().Nodes[old.id].Group
+		defer old.startKeepalives(g, "i", h.grant(old, g, "i"))()
+		time.Sleep(2 * leaseSettle)
+		if !old.isLeading() {
+			t.Error("a pinned leadership has moved")
+		}
+		l.Unpin()
+		h.eventually(leaseSettle, "the leadership moves", func() bool { return !old.isLeading() })
+		if l.Pin() {
+			t.Error("a former leader has pinned its leadership")
+		}
+	})
+}

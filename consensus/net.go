@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
 	"matriarch/transport"
 )
 
@@ -24,6 +25,9 @@ var errLeadershipEnded = errors.New("heartbeat was not sent: this node is no lon
 
 // pooledConnections is the number of idle Raft connections that are kept for each peer.
 const pooledConnections = 2
+
+// resendInterval is the time between two attempts to send log entries to an unreachable voter.
+const resendInterval = 250 * time.Millisecond
 
 // network is Raft's transport. It embeds the concrete type NetworkTransport instead of the interface raft.Transport.
 // The interface has no pre-vote method, so embedding it would silently disable pre-vote.
@@ -39,6 +43,7 @@ type network struct {
 	votersMu      sync.Mutex                                 // guards isAddingVoter and refreshes of voters
 	isAddingVoter bool                                       // voters must stay nil until the change has ended
 	sendLocks     sync.Map                                   // by raft.ServerID: a channel used as a mutex
+	transferTerms sync.Map                                   // by raft.ServerID: the term of the last transfer to it
 	wakeAll       signal                                     // ends the delay of all messages to non-voters
 
 	admitted chan raft.RPC // incoming messages after filterMessages; nil if nothing is filtered
@@ -93,10 +98,10 @@ func (t *network) AppendEntries(
 	}
 	sentAt := time.Now()
 	err := t.NetworkTransport.AppendEntries(id, target, req, resp)
-	// The pooled connections to a restarted voter are broken. The library would send the entries again only with the
-	// next entry or after Timing.Commit, and a commit may depend on them.
-	for range pooledConnections {
-		if err == nil || len(req.Entries) == 0 || !t.hasVote(id) || time.Since(sentAt) > t.heartbeats.interval {
+	// After an error, the library would back off for up to 10 s, and a commit may depend on a voter that has returned.
+	for attempts := 1; err != nil && t.mayResend(id, req); attempts++ {
+		// The first errors may only mean that the pooled connections to a restarted voter are broken.
+		if attempts > pooledConnections && !poll.Sleep(t.ctx, resendInterval) {
 			break
 		}
 		err = t.NetworkTransport.AppendEntries(id, target, req, resp)
@@ -109,6 +114,15 @@ func (t *network) AppendEntries(
 		t.heartbeats.recordAccepted(id, sentAt)
 	}
 	return nil
+}
+
+// mayResend reports whether the transport sends a failed message again, instead of returning the error to the library.
+// The target of a leadership transfer is excluded, because the library accepts no commands while a transfer waits for
+// the goroutine that sends this message.
+func (t *network) mayResend(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
+	transferTerm, _ := t.transferTerms.Load(id)
+	return !isHeartbeat(req) && t.hasVote(id) && transferTerm != req.Term && t.heartbeats.leadsIn(req.Term) &&
+		!t.writes.exceeds(t.writeTimeout)
 }
 
 // lockSend waits until no other message to the node is in flight. The caller must call unlock after sending its own

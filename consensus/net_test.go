@@ -192,3 +192,38 @@ func TestLargeClustersDoNotGossip(t *testing.T) {
 		_ = c.Close()
 	})
 }
+
+// TestReturningVoterCountsPromptly checks that the length of a voter's absence does not delay its replication.
+func TestReturningVoterCountsPromptly(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		voter := others(all, l)[0]
+		for i := range 4 {
+			token := fmt.Sprint("missed", i)
+			h.kill(voter)
+			h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: token, Uses: 1}})
+			time.Sleep(time.Duration(30+3*i) * time.Second)
+			h.restart(voter)
+			h.eventually(2*time.Second, "the voter has the whole log", func() bool {
+				_, match := l.net.contacts.lastAnswer(voter.id, l.term.Load().number)
+				return match >= l.State().Index
+			})
+		}
+	})
+}
+
+// TestTransfersToLostVoterBlockNoCommand checks that the resending of entries does not keep a transfer in progress.
+func TestTransfersToLostVoterBlockNoCommand(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		lost := others(all, l)[0]
+		h.kill(lost)
+		for i := range 3 {
+			h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: fmt.Sprint("t", i), Uses: 1}})
+			l.tryTransfer(l.term.Load().transferTo(lost.id))
+		}
+		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "after", Uses: 1}})
+	})
+}

@@ -108,6 +108,7 @@ type Node struct {
 	elected      signal                     // fires when a leader becomes known
 	formerLeader atomic.Pointer[fsm.NodeID] // the leader that this node followed last
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
+	transferMu   sync.RWMutex               // write-locked by automatic transfers, read-locked by Leadership.Pin
 
 	hasKnownLeader atomic.Bool               // This node has followed a leader, or has led, since it started.
 	leaderLostAt   atomic.Pointer[time.Time] // nil while this node follows or leads

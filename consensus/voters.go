@@ -277,6 +277,7 @@ func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 
 // transferTo returns a function that starts a transfer of leadership to a voter.
 func (t *term) transferTo(id fsm.NodeID) func() raft.Future {
+	t.n.net.transferTerms.Store(raft.ServerID(id), t.number)
 	return func() raft.Future { return t.rf.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id)) }
 }
 
@@ -284,13 +285,14 @@ func holdsLease(s *fsm.State, id fsm.NodeID) bool {
 	return slices.ContainsFunc(listLeases(s), func(l fsm.Lease) bool { return l.Holder == id })
 }
 
-// transferToBest transfers leadership to the best healthy voter, at most once in minTransferInterval. It reports
-// whether it tried.
+// transferToBest transfers leadership to the best healthy voter, at most once in minTransferInterval, and not while
+// the leadership is pinned. It reports whether it tried.
 func (n *Node) transferToBest(t *term, electors []decide.RaftPeer, reason string) bool {
 	to, ok := decide.ChooseNextLeader(electors)
-	if !ok || time.Since(n.lastTransfer) < minTransferInterval {
+	if !ok || time.Since(n.lastTransfer) < minTransferInterval || !n.transferMu.TryLock() {
 		return false
 	}
+	defer n.transferMu.Unlock()
 	n.lastTransfer = time.Now()
 	n.cfg.Log.Info("transferring Raft leadership", "to", to.ID, "name", to.Name, "reason", reason)
 	n.tryTransfer(t.transferTo(to.ID))

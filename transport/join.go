@@ -23,7 +23,7 @@ const JoinProtocol = 1
 
 const (
 	maxJoinRequest = 64 << 10 // bytes
-	maxJoinHops    = 3        // the address on the command line, a leader, and its successor
+	maxJoinHops    = 6        // enough for an election and the redirections before and after it
 	joinTimeout    = 30 * time.Second
 )
 
@@ -280,10 +280,14 @@ func sendWithToken(
 	for hop := 1; ; hop++ {
 		err := sendToOneNode(ctx, network, addr, t, path, req, res)
 		e, ok := errors.AsType[*Error](err)
-		if !ok || e.Code != CodeNotLeader || e.Leader == "" || e.Leader == addr || hop == maxJoinHops {
+		if !ok || e.Code != CodeNotLeader || hop == maxJoinHops {
 			return addr, err
 		}
-		addr = e.Leader
+		if e.Leader != "" && e.Leader != addr {
+			addr = e.Leader
+		} else if !poll.Sleep(ctx, time.Second) { // An election is in progress.
+			return addr, err
+		}
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -211,14 +212,21 @@ func TestJoinFollowsTheLeader(t *testing.T) {
 	ok := func(context.Context, JoinRequest) (JoinResponse, error) {
 		return JoinResponse{ClusterID: clusterA, CAPEM: ca.CertPEM()}, nil
 	}
+	var isElected atomic.Bool
+	electing := func(ctx context.Context, r JoinRequest) (JoinResponse, error) {
+		if isElected.Swap(true) {
+			return redirect("n3:7400")(ctx, r)
+		}
+		return redirect("")(ctx, r)
+	}
 	servers := map[string]admitFunc{
-		"n1:7400": redirect("n2:7400"), "n2:7400": redirect("n3:7400"), "n3:7400": ok,
+		"n1:7400": redirect("n2:7400"), "n2:7400": electing, "n3:7400": ok,
 		"n4:7400": redirect("n5:7400"), "n5:7400": redirect("n4:7400"), "n6:7400": redirect(""),
 	}
 	withJoinServers(t, servers, func(t *testing.T, b *joinFixture) {
 		ca = b.ca
 		if _, err := b.join(t, "n1:7400", b.token, JoinRequest{}); err != nil {
-			t.Fatalf("two hops: %v", err)
+			t.Fatalf("two hops and an election: %v", err)
 		}
 		for _, addr := range []string{"n4:7400", "n6:7400"} {
 			if _, err := b.join(t, addr, b.token, JoinRequest{}); codeOf(err) != CodeNotLeader {

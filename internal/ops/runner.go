@@ -214,7 +214,7 @@ func CallLeader[Req, Resp any](
 			return false, err
 		}
 		leader, ok := st.State.Nodes[st.Raft.Leader]
-		if !ok {
+		if !ok || leader.IsArbiter() { // An arbiter transfers its leadership at once.
 			return false, nil
 		}
 		answer, err = call.Send(ctx, c, leader, req)

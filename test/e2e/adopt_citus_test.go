@@ -152,7 +152,7 @@ func TestAdoptCitus(t *testing.T) {
 	mustRun(t, coord.Node, "psql", "shop", "--", "-c", "CREATE TABLE by_operator ()", "-c", "TABLE public.by_operator")
 	// The coordinator still reads its own pg_ident.conf, and must admit the extension's new owner by certificate.
 	for _, mode := range []string{"both", "on"} {
-		runWithRetry(c, coord.Node, "config", "set", "postgresql_tls="+mode, "--yes")
+		runCommand(c, coord.Node, "config", "set", "postgresql_tls="+mode, "--yes")
 		waitMetadataInSync(c, coord.Node)
 	}
 	waitQueryResult(c, coord.Node, "shop",

@@ -154,7 +154,7 @@ func TestDamagedSegment(t *testing.T) {
 	says := func(text string) { c.Eventually(text, func() error { return checkListOutput(t, p, text, true) }) }
 	wantNumber(t, p, "SELECT setting::int FROM pg_settings WHERE name = 'archive_timeout'", 60)
 	// The test controls which segment contains which row.
-	runWithRetry(c, p, "config", "set", "-p", "archive_timeout=0")
+	runCommand(c, p, "config", "set", "-p", "archive_timeout=0")
 	backupEnd := c.GroupState(0).Backups.Catalog[0].Ended.Unix()
 	waitQueryResult(c, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", backupEnd+1), 1)
 	p.Exec("app", "INSERT INTO kept VALUES (2)")

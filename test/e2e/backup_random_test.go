@@ -35,7 +35,7 @@ func TestRandomBackups(t *testing.T) {
 	c, primary := threeWithBackup(t)
 	if pgtest.Tools(t).Version.Major() >= 18 { // Earlier versions have as many origins as slots.
 		mustRun(t, primary, "config", "set", "-p", "max_active_replication_origins=16", "--yes")
-		runWithRetry(c, primary, "restart", "--group", "0", "--pending", "--yes")
+		runCommand(c, primary, "restart", "--group", "0", "--pending", "--yes")
 		c.WaitHealthy()
 		primary = c.WaitPrimary(0)
 	}
@@ -72,7 +72,7 @@ var backupSteps = []backupStep{
 	{"switchover", func(r *backupRun) { r.cli("switchover", "--group", "0", "--yes") }},
 	{"change parameters", (*backupRun).changeParameters},
 	{"change the repository", (*backupRun).changeRepository},
-	{"backup", func(r *backupRun) { r.cli("backup", "create") }},
+	{"backup", func(r *backupRun) { createBackup(r.c, r.c.WaitPrimary(0)) }},
 	{"full backup and expiry", (*backupRun).expireBackups},
 	{"archive a segment", (*backupRun).archiveWAL},
 	{"restore", (*backupRun).restoreInPlace},
@@ -97,10 +97,10 @@ type period struct{ from, to time.Time }
 
 func (p period) contains(at time.Time) bool { return at.After(p.from) && at.Before(p.to) }
 
-// cli repeats a command while the cluster refuses it, for instance because an automatic backup is running.
+// cli runs a command on the primary.
 func (r *backupRun) cli(args ...string) {
 	r.t.Helper()
-	runWithRetry(r.c, r.c.WaitPrimary(0), args...)
+	runCommand(r.c, r.c.WaitPrimary(0), args...)
 }
 
 func (r *backupRun) archiveWAL() {
@@ -165,7 +165,7 @@ func (r *backupRun) changeRepository() {
 
 func (r *backupRun) expireBackups() {
 	r.cli("config", "set", "--yes", fmt.Sprint("backup_keep=", 1+r.rand.IntN(2)))
-	r.cli("backup", "create", "--full")
+	createBackup(r.c, r.c.WaitPrimary(0), "--full")
 }
 
 // promisedTarget waits until backup list promises a range, and draws a time from it.

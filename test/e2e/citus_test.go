@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -16,7 +15,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
-	"matriarch/citus/metadata"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
@@ -76,29 +74,13 @@ func waitMetadataInSync(c *cluster.Cluster, from *cluster.Node, args ...string) 
 	return out
 }
 
-// temporaryRefusal matches the refusals that follow from the cluster's own work, which a test does not control: a move
-// of the Raft leader away from the host of a primary, an automatic backup, and Citus' synchronization of its metadata.
-var temporaryRefusal = regexp.MustCompile(
-	`try again|run the command again|a newer Raft leader|has been in progress|is not in sync`)
-
-// runWithRetry runs a command that must succeed. It repeats the command only after a temporary refusal, or if a
-// switchover was refused before it began.
-func runWithRetry(c *cluster.Cluster, from *cluster.Node, args ...string) (r cluster.Result) {
+// runCommand runs a command that must succeed, and returns its result.
+func runCommand(c *cluster.Cluster, from *cluster.Node, args ...string) cluster.Result {
 	c.T.Helper()
-	c.Eventually(strings.Join(args, " "), func() error {
-		at := time.Now()
-		switch r = from.CLI(args...); {
-		case r.Code == 0:
-			return nil
-		case args[0] == "switchover":
-			wantSwitchoverRefused(c, at, r)
-		case temporaryRefusal.MatchString(r.Err):
-			c.T.Logf("%s is repeated: %s", strings.Join(args, " "), strings.TrimSpace(r.Err))
-		default:
-			c.T.Fatalf("%s: exit %d\n%s%s", strings.Join(args, " "), r.Code, r.Out, r.Err)
-		}
-		return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-	})
+	r := from.CLI(args...)
+	if r.Code != 0 {
+		c.T.Fatalf("%s: exit %d\n%s%s", strings.Join(args, " "), r.Code, r.Out, r.Err)
+	}
 	return r
 }
 
@@ -230,7 +212,7 @@ func TestCitus(t *testing.T) {
 			}
 			return nil
 		})
-		runWithRetry(c, a1, "citus", "drain", "2", "--watch", "--interval", "0.2")
+		runCommand(c, a1, "citus", "drain", "2", "--watch", "--interval", "0.2")
 		const shards = "SELECT count(*)::int FROM pg_dist_placement WHERE groupid = 2"
 		if n := query[int](t, c.WaitPrimary(0), shards); n != 0 {
 			t.Errorf("%d shards are left", n)
@@ -331,7 +313,7 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 	if standin { // Without a delay, the stand-in moves shards instantly.
 		old.Exec("app", "ALTER SYSTEM SET citus_standin.task_delay = 2000", "SELECT pg_reload_conf()")
 	}
-	runWithRetry(c, from, "citus", "drain", "2", "--undo")
+	runCommand(c, from, "citus", "drain", "2", "--undo")
 	if !standin { // A move waits for this transaction, which ends with the coordinator.
 		conn, err := old.Connect(t.Context(), "app")
 		if err != nil {
@@ -342,25 +324,13 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 			t.Fatal(err)
 		}
 	}
-	if r := runWithRetry(c, from, "citus", "rebalance", "--plan"); !strings.Contains(r.Out, "facts") {
+	if r := runCommand(c, from, "citus", "rebalance", "--plan"); !strings.Contains(r.Out, "facts") {
 		t.Errorf("%s%s", r.Out, r.Err)
 	}
 	const jobs = "SELECT count(*)::int FROM pg_dist_background_job"
 	before := query[int](t, old, jobs)
 	end := make(chan cluster.Result, 1)
-	go func() {
-		for {
-			r := from.CLI("citus", "rebalance", "--watch", "--interval", "0.2")
-			again := false
-			for _, says := range []string{"because the Raft leader changed", "57P01", metadata.ErrNewerTerm.Error()} {
-				again = again || strings.Contains(r.Err, says)
-			}
-			if !again || t.Context().Err() != nil {
-				end <- r
-				return
-			}
-		}
-	}()
+	go func() { end <- from.CLI("citus", "rebalance", "--watch", "--interval", "0.2") }()
 	c.Eventually("shards move", func() error {
 		const moving = "SELECT count(*)::int FROM get_rebalance_progress() WHERE progress = 1"
 		if query[int](t, old, jobs) > before && query[int](t, old, moving) > 0 {
@@ -399,7 +369,7 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 
 // removeWorkerGroup removes group 2, adds it back, and then removes it again with all its nodes.
 func removeWorkerGroup(t *testing.T, c *cluster.Cluster, from, b1, b2 *cluster.Node) {
-	run := func(args ...string) { runWithRetry(c, from, args...) }
+	run := func(args ...string) { runCommand(c, from, args...) }
 	groups := func() int {
 		return query[int](t, c.WaitPrimary(0), "SELECT count(DISTINCT groupid)::int FROM pg_dist_node")
 	}

@@ -168,8 +168,8 @@ func TestCitusUpgrade(t *testing.T) {
 		if r := b1.CLI("citus", "status", "--check"); r.Code != 1 || !strings.Contains(r.Out, "ALTER EXTENSION") {
 			t.Errorf("citus status does not name the mismatch: %+v", r)
 		}
-		runWithRetry(c, b1, "switchover", "--group", "0", "--yes")
-		runWithRetry(c, b1, "restart", "--group", "2", "--yes")
+		runCommand(c, b1, "switchover", "--group", "0", "--yes")
+		runCommand(c, b1, "restart", "--group", "2", "--yes")
 		old := c.WaitPrimary(1)
 		old.PowerOff()
 		next := c.WaitPrimary(1, old)
@@ -187,7 +187,7 @@ func TestCitusUpgrade(t *testing.T) {
 // upgradeCitus runs 'matriarch upgrade citus', checks its result, and returns the hosts that need the package next.
 func upgradeCitus(c *cluster.Cluster, wantFinished bool, wantNext ...string) []string {
 	c.T.Helper()
-	r := runWithRetry(c, c.Named("b1"), "upgrade", "citus", "--yes", "--output", "json")
+	r := runCommand(c, c.Named("b1"), "upgrade", "citus", "--yes", "--output", "json")
 	c.T.Log(r.Err)
 	var got struct {
 		Finished  bool     `json:"finished"`

@@ -23,8 +23,8 @@ func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	c.WaitHealthy()
 	primary := c.WaitPrimary(1)
 	clone := others(members, primary)[0]
-	runWithRetry(c, coordinator, "config", "set", "citus_secondaries=false", "--yes")
-	runWithRetry(c, coordinator, "config", "set", "--group", "1", "mode=off", "--yes")
+	runCommand(c, coordinator, "config", "set", "citus_secondaries=false", "--yes")
+	runCommand(c, coordinator, "config", "set", "--group", "1", "mode=off", "--yes")
 	waitQueryResult(c, coordinator, "app", "SELECT count(*) FROM pg_dist_node", 2)
 	waitMetadataInSync(c, coordinator)
 	coordinator.Exec("app", "CREATE TABLE t (id int)", "SELECT create_distributed_table('t', 'id', shard_count => 2)")
@@ -38,7 +38,7 @@ func TestMemberWithForeignShardsIsKept(t *testing.T) {
 	wantRefusal(t, coordinator.CLI("reinit", clone.Name, "--yes"), refusal)
 	wantRefusal(t, coordinator.CLI("remove", clone.Name, "--yes"), refusal)
 	wantRefusal(t, c.NewNode("x", 5).JoinOnly(c.Token, coordinator.Peer()), "group number 5 is in use")
-	runWithRetry(c, coordinator, "maintenance", "begin", "--group", "1", "--yes")
+	runCommand(c, coordinator, "maintenance", "begin", "--group", "1", "--yes")
 	clone.Exec("postgres", "SELECT pg_promote()", "CREATE TABLE diverged ()")
 	end := []string{"maintenance", "end", "--group", "1", "--primary", primary.Name, "--accept-data-loss", "--yes"}
 	wantRefusal(t, coordinator.CLI(end...), refusal)

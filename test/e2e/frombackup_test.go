@@ -66,7 +66,7 @@ func backedUpAlone(t *testing.T) (c *cluster.Cluster, p *cluster.Node, name stri
 	waitQueryResult(c, p, "app", "SELECT 1", 1)
 	p.Exec("app", "ALTER SYSTEM SET recovery_end_command = 'touch ran'", "ALTER SYSTEM SET work_mem = '7MB'",
 		"CREATE TABLE kept AS SELECT 1 AS n")
-	runWithRetry(c, p, "config", "set", "backup=pgbackrest")
+	runCommand(c, p, "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
 	return c, p, c.State().RepositoryName(0)
 }
@@ -105,7 +105,7 @@ func TestFromBackup(t *testing.T) {
 	}
 	wantRefusal(t, s.CLI("config", "set", "backup=pgbackrest", "backup_name="+strings.TrimSuffix(name, "0")+"%g"),
 		"was restored from")
-	runWithRetry(c, s, "config", "set", "backup=pgbackrest")
+	runCommand(c, s, "config", "set", "backup=pgbackrest")
 	c.Join(0, "s1")
 	c.WaitHealthy()
 	waitBackups(c, 1)
@@ -119,8 +119,8 @@ func TestFromBackup(t *testing.T) {
 func TestFromBackupTargets(t *testing.T) {
 	full.Only(t)
 	prod, p, name := backedUpAlone(t)
-	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0") // The test controls where the archive ends.
-	runWithRetry(prod, p, "backup", "point", "release")
+	runCommand(prod, p, "config", "set", "-p", "archive_timeout=0") // The test controls where the archive ends.
+	runCommand(prod, p, "backup", "point", "release")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	backupEnd := prod.GroupState(0).Backups.Catalog[0].Ended.Unix()
 	waitQueryResult(prod, p, "app", fmt.Sprintf("SELECT (now() > to_timestamp(%d))::int", backupEnd+1), 1)
@@ -157,7 +157,7 @@ func TestFromBackupTargets(t *testing.T) {
 	if left, _ := filepath.Glob(n.DataDir() + "*"); len(left) > 0 {
 		t.Errorf("refused copies left %v", left)
 	}
-	runWithRetry(prod, p, "backup", "create")
+	createBackup(prod, p)
 	epoch := prod.GroupState(0).Epoch
 	p.Kill9(cluster.Postmaster) // The newest backup and timeline are later than the next two targets.
 	waitNextPrimary(prod, epoch)
@@ -174,7 +174,7 @@ func TestFromBackupBranches(t *testing.T) {
 	full.Only(t)
 	prod, p, name := backedUpAlone(t)
 	// No segment of the restored timeline is archived.
-	runWithRetry(prod, p, "config", "set", "-p", "archive_timeout=0")
+	runCommand(prod, p, "config", "set", "-p", "archive_timeout=0")
 	createRestorePoint(prod, "one")
 	p.Exec("app", "INSERT INTO kept VALUES (2)")
 	left, _ := prod.GroupState(0).LastGrant()
@@ -200,7 +200,7 @@ func TestCopyBesideProduction(t *testing.T) {
 	prod := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coord, a, b := prod.WaitPrimary(0), prod.WaitPrimary(1), prod.WaitPrimary(2)
 	waitMetadataInSync(prod, coord)
-	runWithRetry(prod, coord, "config", "set", "-p", "archive_timeout=0") // The test controls where each archive ends.
+	runCommand(prod, coord, "config", "set", "-p", "archive_timeout=0") // The test controls where each archive ends.
 	coord.Exec("app", "CREATE TABLE accounts (id int PRIMARY KEY, balance int)",
 		"SELECT create_distributed_table('accounts', 'id', shard_count => 4)",
 		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN",
@@ -220,7 +220,7 @@ func TestCopyBesideProduction(t *testing.T) {
 	waitQueryResult(prod, b, "app", "SELECT count(*) FROM pg_subscription WHERE subenabled", 1)
 	a.Exec("postgres", "BEGIN", "CREATE TABLE undecided ()", "PREPARE TRANSACTION 'of a client'")
 	for _, g := range []string{"0", "1", "2"} {
-		runWithRetry(prod, coord, "backup", "create", "--group", g)
+		createBackup(prod, coord, "--group", g)
 	}
 	waitRestorePoint(prod, time.Now())
 	archiveNow(prod, b) // This group's archive ends before the other archives, and before the next table.

@@ -174,7 +174,7 @@ func (l *upgradeLab) removeOldDirectories() {
 func TestMajorUpgrade(t *testing.T) {
 	needsPgBackRest(t)
 	l := startOldGroup(t)
-	runWithRetry(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
+	runCommand(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
 	waitBackups(l.Cluster, 1)
 	switchOver(l.Cluster, l.Nodes[0], "--yes")
 	l.WaitHealthy()
@@ -211,7 +211,7 @@ func TestMajorUpgrade(t *testing.T) {
 		l.removeOldDirectories()
 		createRestorePoint(l.Cluster, "upgraded")
 		l.WaitPrimary(0).Exec("app", "DROP TABLE kept")
-		runWithRetry(l.Cluster, l.Nodes[0], "restore", "--to", "upgraded", "--yes")
+		runCommand(l.Cluster, l.Nodes[0], "restore", "--to", "upgraded", "--yes")
 		waitNumber(l.Cluster, l.WaitPrimary(0), "SELECT n FROM kept", 1)
 
 		c := cluster.New(t)
@@ -227,7 +227,7 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	l := startOldGroup(t)
 	p := l.WaitPrimary(0)
 	epoch := l.GroupState(0).Epoch
-	runWithRetry(l.Cluster, p, "slots", "add", "feed", "--type=logical", "--database", "app", "--plugin", "pgoutput")
+	runCommand(l.Cluster, p, "slots", "add", "feed", "--type=logical", "--database", "app", "--plugin", "pgoutput")
 	for _, n := range l.Nodes {
 		if n == p || l.old.Version.Major() < 17 { // Before version 17, each standby restarts to install the slot.
 			waitNumber(l.Cluster, n, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'feed'", 1)
@@ -438,7 +438,7 @@ func TestMajorUpgradeOfAdoptedServer(t *testing.T) {
 	l.WaitHealthy()
 	l.upgrade()
 	l.removeOldDirectories()
-	runWithRetry(l.Cluster, s.Node, "restart", "--yes")
+	runCommand(l.Cluster, s.Node, "restart", "--yes")
 	l.WaitHealthy()
 	for _, n := range l.Nodes {
 		waitQueryResult(l.Cluster, n, "shop", "SELECT count(*) FROM items, bt_index_check('items_n_idx', true)", 1000)
@@ -463,7 +463,7 @@ func TestMajorUpgradeWithCitus(t *testing.T) {
 	l.Join(2, "b1", "b2")
 	l.WaitHealthy()
 	waitMetadataInSync(l.Cluster, c1)
-	runWithRetry(l.Cluster, c1, "config", "set", "backup=pgbackrest")
+	runCommand(l.Cluster, c1, "config", "set", "backup=pgbackrest")
 	waitBackups(l.Cluster, 1)
 	createBankTables(l.Cluster)
 	c1.Exec("app", "CREATE EXTENSION IF NOT EXISTS citus_columnar", "CREATE TABLE events (n int) USING columnar",
@@ -516,7 +516,7 @@ func TestMajorUpgradeWithCitus(t *testing.T) {
 	withTransfers(func() { l.upgrade() })
 	wantNumber(t, l.WaitPrimary(0), `SELECT count(*) FROM run_command_on_shards('accounts',
 		$$SELECT pg_stat_get_analyze_count('%s'::regclass)$$) WHERE result::int > 0`, 8)
-	runWithRetry(l.Cluster, c1, "citus", "drain", "2", "--yes", "--watch", "--mode", "block_writes")
+	runCommand(l.Cluster, c1, "citus", "drain", "2", "--yes", "--watch", "--mode", "block_writes")
 	waitNumber(l.Cluster, l.WaitPrimary(0), "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
 }
 

@@ -74,7 +74,7 @@ func hasSQLState(err error, state string) bool {
 }
 
 func restartCoordinator(c *cluster.Cluster) {
-	runWithRetry(c, c.Nodes[0], "restart", "--group", "0", "--role", "primary", "--yes")
+	runCommand(c, c.Nodes[0], "restart", "--group", "0", "--role", "primary", "--yes")
 }
 
 func TestProxyMovesSessions(t *testing.T) {
@@ -84,13 +84,13 @@ func TestProxyMovesSessions(t *testing.T) {
 	all := drivers{startPgx(t, entry, "n1"), startPgx(t, c.Nodes[1], "n2")}
 	listener := openShopSession(t, entry, "LISTEN orders")
 	for _, command := range []string{"switchover", "restart"} {
-		r := runWithRetry(c, entry, command, "--dry-run")
+		r := runCommand(c, entry, command, "--dry-run")
 		if !strings.Contains(r.Out+r.Err, fmt.Sprintf("Would end: process %d ", listener.PgConn().PID())) {
 			t.Errorf("%s --dry-run does not name the listening session: %+v", command, r)
 		}
 	}
 	wantSQLState(t, listener, "SELECT 1", "")
-	r := runWithRetry(c, entry, "switchover", "--yes")
+	r := runCommand(c, entry, "switchover", "--yes")
 	if strings.Count(r.Out, "Ended: ") != 1 || !strings.Contains(r.Out, "it uses LISTEN") {
 		t.Errorf("the switchover must name exactly the listening session:\n%s", r.Out)
 	}

@@ -21,7 +21,7 @@ func TestRecoverDistributedTable(t *testing.T) {
 	c := startGroupsWithBackups(t, []string{"a1"}, []string{"b1"})
 	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)
 	for _, mode := range []string{"both", "off"} {
-		runWithRetry(c, coordinator, "config", "set", "postgresql_tls="+mode, "--yes")
+		runCommand(c, coordinator, "config", "set", "postgresql_tls="+mode, "--yes")
 		c.WaitHealthy()
 	}
 	waitMetadataInSync(c, coordinator)

@@ -48,7 +48,7 @@ func TestReplacedCluster(t *testing.T) {
 		// The worker accepts writes without a coordinator.
 		for _, n := range []*cluster.Node{worker, coordinator} {
 			group := fmt.Sprint(c.State().Nodes[n.ID()].Group)
-			runWithRetry(c, coordinator, "failover", "--group", group, "--candidate", n.Name, "--trust", "--yes")
+			runCommand(c, coordinator, "failover", "--group", group, "--candidate", n.Name, "--trust", "--yes")
 			t.Logf("%s: %s", n.Name, query[string](t, n, "SELECT string_agg(nodename, ' ') FROM pg_dist_node"))
 			for _, old := range lost {
 				if query[int](t, n, "SELECT count(*) FROM pg_dist_node WHERE nodename = '"+old.IP+"'") > 0 {

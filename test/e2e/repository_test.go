@@ -158,7 +158,7 @@ func TestChecksumErrors(t *testing.T) {
 	c.WaitHealthy()
 	switchOver(c, p, "--yes")
 	c.WaitPrimary(0, p)
-	runWithRetry(c, p, "backup", "create")
+	createBackup(c, p)
 	mustRun(t, p, "backup", "verify")
 	if kept := c.GroupState(0).Backups.Catalog; len(kept) != 1 || kept[0].Label == good {
 		t.Errorf("want only the new backup: %+v", kept)

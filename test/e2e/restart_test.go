@@ -74,14 +74,14 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		failOverUnsafely := func(old *cluster.Node) *cluster.Node {
 			isSafeIfSynchronous := pgtest.Tools(t).Version.Major() >= 17
 			if isSafeIfSynchronous {
-				runWithRetry(c, old, "config", "set", "--group", "0", "mode=off", "--yes")
+				runCommand(c, old, "config", "set", "--group", "0", "mode=off", "--yes")
 			}
 			old.PowerOff()
 			next := c.WaitPrimary(0, old)
 			old.Start()
 			waitListContains(c, next, "slot cdc is unsafe")
 			if isSafeIfSynchronous {
-				runWithRetry(c, next, "config", "set", "--group", "0", "mode=quorum", "--yes")
+				runCommand(c, next, "config", "set", "--group", "0", "mode=quorum", "--yes")
 			}
 			return next
 		}

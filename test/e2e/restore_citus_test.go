@@ -380,7 +380,7 @@ func startBlockedShardMove(c *cluster.Cluster, group int) (cancel func()) {
 	if err != nil {
 		c.T.Fatal(err)
 	}
-	runWithRetry(c, coordinator, "citus", "drain", fmt.Sprint(group), "--yes", "--mode", "force_logical")
+	runCommand(c, coordinator, "citus", "drain", fmt.Sprint(group), "--yes", "--mode", "force_logical")
 	const slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"
 	waitNumber(c, source, slots, 1)
 	return func() {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -110,7 +111,7 @@ func TestRestoreAndCloneFromBackup(t *testing.T) {
 
 	primary = c.WaitPrimary(0)
 	standby := others(c.Nodes, primary)[0]
-	runWithRetry(c, primary, "backup", "create")
+	createBackup(c, primary)
 	runAndCapture(c, primary, "reinit", standby.Name, "--from-backup", "--wait", "--yes")
 	waitCloned(c, standby, "backup ")
 	waitQueryResult(c, standby, cluster.Database, "SELECT count(*) FROM accounts", 1000)
@@ -279,4 +280,22 @@ func TestLossAfterRestore(t *testing.T) {
 	archiveCurrentSegment(c)
 	mustRun(t, n, "backup", "verify")
 	mustRun(t, n, "backup", "test")
+}
+
+// createBackup takes a backup after the automatic ones, because a group can run only one backup at a time.
+func createBackup(c *cluster.Cluster, from *cluster.Node, flags ...string) {
+	c.T.Helper()
+	c.Eventually("no backup is running or due", func() error {
+		s := c.State()
+		for _, g := range s.Groups {
+			if g.Backups.Run != nil || g.Op != nil {
+				return errNotYet
+			}
+		}
+		if len(decide.BackupsDue(s, time.Now())) > 0 {
+			return errNotYet
+		}
+		return nil
+	})
+	runCommand(c, from, append([]string{"backup", "create"}, flags...)...)
 }

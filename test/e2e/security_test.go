@@ -51,7 +51,7 @@ func TestSecurity(t *testing.T) {
 
 	c.Run("certificates renew", func(t *testing.T) {
 		before := walSenderPIDs(t, c)
-		runWithRetry(c, n1, "certificates", "renew")
+		runCommand(c, n1, "certificates", "renew")
 		c.Eventually("all nodes show their certificates", func() error {
 			if r := n1.CLI("certificates", "show"); r.Code != 0 || strings.Count(r.Out, "replication") != 3 {
 				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)

@@ -95,10 +95,9 @@ func (l *siteLab) waitOutput(n *cluster.Node, text string, args ...string) (r cl
 	return r
 }
 
-// switchOver repeats the command if a busy machine has refused one of its switchovers.
 func (l *siteLab) switchOver(to string) {
 	l.T.Helper()
-	r := runWithRetry(l.Cluster, l.nodes[to][0], "site", "switchover", "--to", to, "--yes", "--wait", "2m")
+	r := runCommand(l.Cluster, l.nodes[to][0], "site", "switchover", "--to", to, "--yes", "--wait", "2m")
 	l.T.Log(r.Err + r.Out)
 	for _, id := range l.State().GroupIDs() {
 		if p := l.WaitPrimary(int(id)); !slices.Contains(l.nodes[to], p) {
@@ -126,7 +125,7 @@ func (l *siteLab) rejoin(via *cluster.Node, nodes ...*cluster.Node) {
 	}
 	cluster.PowerOff(l.T, nodes...)
 	for _, n := range nodes {
-		runWithRetry(l.Cluster, n, "join", via.Peer(), "--token", via.NewToken())
+		runCommand(l.Cluster, n, "join", via.Peer(), "--token", via.NewToken())
 		n.Start()
 	}
 }
@@ -171,7 +170,7 @@ func (l *siteLab) startPlainSites() (a1, b1 *cluster.Node) {
 	l.add(0, "a1", "a2")
 	l.add(fsm.NoGroup, "a3", "b3")
 	l.WaitPrimary(0)
-	runWithRetry(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
+	runCommand(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest")
 	l.add(0, "b1", "b2")
 	slices.SortFunc(l.nodes["b"], func(x, y *cluster.Node) int { return strings.Compare(x.Name, y.Name) })
 	l.waitReady("main")
@@ -235,37 +234,30 @@ func (l *siteLab) interruptSwitchovers() {
 	l.loseOneHost(0)
 }
 
-// abandonSwitchover starts a site switchover, and kills the command as soon as isDue is true. Like switchOver, it
-// repeats the command only after a temporary refusal.
+// abandonSwitchover starts a site switchover, and kills the command as soon as isDue is true.
 func (l *siteLab) abandonSwitchover(to string, isDue func(*fsm.State) bool) {
-	l.Eventually("the switchover to "+to+" reaches the step", func() error {
-		var output strings.Builder
-		command := l.nodes[to][0].Command("site", "switchover", "--to", to, "--yes")
-		command.Stderr = &output
-		if err := command.Start(); err != nil {
-			l.T.Fatal(err)
+	var output strings.Builder
+	command := l.nodes[to][0].Command("site", "switchover", "--to", to, "--yes")
+	command.Stderr = &output
+	if err := command.Start(); err != nil {
+		l.T.Fatal(err)
+	}
+	var hasFailed atomic.Bool
+	var exit sync.WaitGroup
+	exit.Go(func() { hasFailed.Store(command.Wait() != nil) })
+	isReached := false
+	l.WaitState("the step is reached", func(st view.Status) error {
+		isReached = isDue(st.State) || st.State.Cluster.Sites.Active.String() == to
+		if !isReached && !hasFailed.Load() {
+			return errors.New("not yet")
 		}
-		var hasFailed atomic.Bool
-		var exit sync.WaitGroup
-		exit.Go(func() { hasFailed.Store(command.Wait() != nil) })
-		isReached := false
-		l.WaitState("the step is reached", func(st view.Status) error {
-			isReached = isDue(st.State) || st.State.Cluster.Sites.Active.String() == to
-			if !isReached && !hasFailed.Load() {
-				return errors.New("not yet")
-			}
-			return nil
-		})
-		_ = command.Process.Kill()
-		exit.Wait()
-		if isReached {
-			return nil
-		}
-		if !temporaryRefusal.MatchString(output.String()) {
-			l.T.Fatalf("site switchover --to %s: %s", to, &output)
-		}
-		return errors.New(output.String())
+		return nil
 	})
+	_ = command.Process.Kill()
+	exit.Wait()
+	if !isReached {
+		l.T.Fatalf("site switchover --to %s: %s", to, &output)
+	}
 }
 
 func TestSiteFailover(t *testing.T) {
@@ -394,7 +386,7 @@ func (l *siteLab) startCitusSites(pointEvery string) {
 	l.add(2, "a2")
 	l.WaitHealthy()
 	waitMetadataInSync(l.Cluster, l.Nodes[0])
-	runWithRetry(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest", "restore_point_every="+pointEvery)
+	runCommand(l.Cluster, l.Nodes[0], "config", "set", "backup=pgbackrest", "restore_point_every="+pointEvery)
 	createBankTables(l.Cluster)
 }
 

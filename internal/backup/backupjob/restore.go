@@ -144,9 +144,10 @@ func (jobs *Runner) createRestorePoint(ctx context.Context, name string) (fsm.Re
 		return fsm.RestorePoint{}, err
 	}
 	l := jobs.Env.Leading.Load()
-	if l == nil {
+	if l == nil || !l.Pin() {
 		return fsm.RestorePoint{}, env.ErrNotLeader
 	}
+	defer l.Unpin()
 	if err := jobs.Env.State().CheckPointName(name); err != nil {
 		return fsm.RestorePoint{}, err
 	}

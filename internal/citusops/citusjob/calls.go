@@ -93,9 +93,10 @@ func (adm *Admin) handleCall(
 	}
 
 	l := adm.Env.Leading.Load()
-	if l == nil {
+	if l == nil || !l.Pin() {
 		return nil, env.ErrNotLeader
 	}
+	defer l.Unpin()
 	if _, ok := state.Groups[r.Group]; !ok {
 		return nil, fmt.Errorf("there is no group %d", r.Group)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/citus"
 	"matriarch/citus/cituswording"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
@@ -16,10 +17,6 @@ import (
 	"matriarch/internal/node/env"
 	"matriarch/internal/util/poll"
 )
-
-// metadataSyncTimeout is how long the check before a switchover waits for the Citus maintenance daemon. That daemon
-// syncs the workers' metadata some seconds after each change of primary.
-const metadataSyncTimeout = 30 * time.Second
 
 // crossSiteTransactionTime is how long a transaction may take during a site switchover, when its statements and commits
 // cross the link between the sites.
@@ -38,7 +35,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 		return err
 	}
 	var refusals []pause.Refusal
-	wctx, cancel := context.WithTimeout(ctx, metadataSyncTimeout)
+	wctx, cancel := context.WithTimeout(ctx, citus.MetadataSyncTimeout)
 	defer cancel()
 	err = poll.Until(wctx, 5*poll.Interval, func() (bool, error) {
 		refusals, err = pause.Check(ctx, pl.Citus, term, ws, g.ID)

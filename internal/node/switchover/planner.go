@@ -269,9 +269,10 @@ const dryRunTimeout = time.Minute
 // DryRun returns the node that a switchover would make primary. It changes nothing.
 func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.NodeID, error) {
 	l := pl.Env.Leading.Load()
-	if l == nil {
+	if l == nil || !l.Pin() {
 		return "", env.ErrNotLeader
 	}
+	defer l.Unpin()
 	s := pl.Env.State()
 	g, ok := s.Groups[q.Group]
 	if !ok {

@@ -128,9 +128,8 @@ func (c *Cluster) checkHealthy() error {
 	return fmt.Errorf("%s\n%s", strings.Join(bad, "; "), describe(st))
 }
 
-// listLaggingVoters describes the running voters that do not receive the Raft leader's entries yet. After a voter's
-// absence, the leader backs off for up to 10 s, which is longer than a lease in the tests. A voter may be one entry
-// behind, because it learns of a commit with the next message.
+// listLaggingVoters describes the running voters that do not receive the Raft leader's entries yet. A voter may be
+// one entry behind, because it learns of a commit with the next message.
 func (c *Cluster) listLaggingVoters(leader view.Status) (bad []string) {
 	for _, id := range leader.Raft.Voters() {
 		n := c.byID(id)
