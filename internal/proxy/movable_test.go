@@ -16,7 +16,8 @@ import (
 func TestServerLimitsLogin(t *testing.T) {
 	l := startMoveLab(t, "")
 	l.server.Append("postgresql.conf", "authentication_timeout = 3s")
-	l.restart(syscall.SIGINT)
+	l.server.Stop(syscall.SIGINT)
+	l.server.Start()
 	conn, err := net.Dial("tcp", l.proxy.listeners[0].tcp.Addr().String())
 	l.must(err)
 	defer conn.Close()
