@@ -165,7 +165,7 @@ func (s *scenario) makeLeader(m *machine) string {
 
 // cutBetween cuts the link between two machines until the returned function is called.
 func (s *scenario) cutBetween(a, b *machine) (heal func()) {
-	s.w.logf("FAULT %s and %s cannot reach each other", a.name, b.name)
+	s.w.recordFault("%s and %s cannot reach each other", a.name, b.name)
 	both := func(on bool) { s.setMachineLinksCut(a, b, on); s.setMachineLinksCut(b, a, on) }
 	both(true)
 	return func() { both(false); s.w.logf("REPAIRED %s and %s can reach each other", a.name, b.name) }

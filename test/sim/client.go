@@ -169,6 +169,9 @@ func (w *World) startClients(ctx context.Context, groups int) []*client {
 		reader := &client{w: w, host: fmt.Sprint("r", g), group: fsm.GroupID(g)}
 		w.background.Go(func() { writer.run(ctx, 40*time.Millisecond, true) })
 		w.background.Go(func() { reader.run(ctx, cmp.Or(w.readInterval, 400*time.Millisecond), false) })
+		if w.removedRule == "" { // A mutation must fail the check that its rule serves.
+			w.background.Go(func() { w.watchAvailability(ctx, writer.group) })
+		}
 		all = append(all, writer, reader)
 	}
 	return all

@@ -12,6 +12,15 @@ type diskHang struct {
 	done     chan struct{}
 }
 
+// diskUsage says how full PostgreSQL's disk is.
+type diskUsage int
+
+const (
+	diskHasSpace   diskUsage = iota
+	diskNearlyFull           // Writes still succeed.
+	diskFull                 // The server starts, but a commit crashes it.
+)
+
 // pendingWrite is a write that was in progress when the disk hung. It may reach the disk even if its process is killed.
 type pendingWrite struct{ land func() }
 
@@ -82,13 +91,13 @@ func (n *nemesis) hangRaftDisk(m *machine) {
 		return
 	}
 	p.diskGate.shut()
-	n.later(n.w.randDuration(200*time.Millisecond, 6*time.Second), func() { p.diskGate.open(); n.release(m) })
+	n.later(n.randDuration(200*time.Millisecond, 6*time.Second), func() { p.diskGate.open(); n.release(m) })
 }
 
 // hangWALDisk blocks WAL flushes, briefly or until the server counts as unhealthy. Then the disk recovers, or the
 // machine is powered off.
 func (n *nemesis) hangWALDisk(m *machine) {
-	what, whole := "the WAL disk hangs", n.w.chance(0.3)
+	what, whole := "the WAL disk hangs", n.chance(0.3)
 	if whole {
 		what = "all PostgreSQL disks hang"
 	}
@@ -96,13 +105,13 @@ func (n *nemesis) hangWALDisk(m *machine) {
 		return
 	}
 	n.startDiskHang(m, whole)
-	long := n.w.randDuration(200*time.Millisecond, 9*time.Second)
-	if n.w.chance(0.6) {
-		long = n.w.randDuration(6*time.Second, 20*time.Second)
+	long := n.randDuration(200*time.Millisecond, 9*time.Second)
+	if n.chance(0.6) {
+		long = n.randDuration(6*time.Second, 20*time.Second)
 	}
-	if n.w.chance(0.3) {
+	if n.chance(0.3) {
 		wait := n.randomOutage()
-		n.later(long, func() { n.w.logf("FAULT %s: powered off", m.name); n.powerCutReserved(m, wait) })
+		n.later(long, func() { n.w.recordFault("%s: powered off", m.name); n.powerCutReserved(m, wait) })
 		return
 	}
 	n.later(long, func() { n.endDiskHang(m); n.release(m) })
@@ -111,6 +120,7 @@ func (n *nemesis) hangWALDisk(m *machine) {
 func (n *nemesis) startDiskHang(m *machine, whole bool) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
+	n.w.lastFault = time.Now()
 	m.hangDisk(whole)
 }
 

@@ -7,6 +7,7 @@
 //     client has read.
 //   - No standby streams from a server with a different timeline history.
 //   - fsmtest.CheckInvariants passes on every node after every Raft log entry.
+//   - A group that has a safe primary accepts writes in time (see availability.go).
 //
 // At the end, all faults are repaired and the cluster must converge.
 //
@@ -15,8 +16,8 @@
 //
 // A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //
-// A seed determines the cluster, but not Raft's timers or the scheduling of goroutines. These affect the random
-// choices, so each run of a seed has other faults, and a failure logs its whole trace.
+// A seed determines the cluster and the plan of faults (see plan.go), but not Raft's timers or the scheduling of
+// goroutines. A failure that depends on those may need several runs of its seed, so it logs its whole trace.
 //
 // The simulation must not help the agents, and must use no knowledge of PostgreSQL beyond what the model exposes.
 //

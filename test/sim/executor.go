@@ -240,16 +240,19 @@ func (h executor) awaitDisk(ctx context.Context) error {
 	}
 }
 
-// Disks reports no usage. It only blocks while the data disk hangs.
+// Disks reports only a disk that is short of space. It blocks while the data disk hangs.
 func (h executor) Disks() []fsm.Disk {
 	h.g.pass()
 	h.s.w.mu.Lock()
-	hung := h.s.m.hung
+	hung, usage := h.s.m.hung, h.s.m.diskUsage
 	h.s.w.mu.Unlock()
 	if hung != nil && hung.allFiles {
 		<-hung.done
 	}
 	h.g.pass()
+	if usage != diskHasSpace {
+		return []fsm.Disk{{Path: "/data", Free: 1 << 20, Inodes: -1}}
+	}
 	return nil
 }
 

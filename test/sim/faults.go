@@ -3,25 +3,55 @@ package sim
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
-
-	"matriarch/fsm"
 )
 
-// nemesis injects the faults that the seed selects, and repairs each fault after a while.
+// nemesis injects faults, and repairs each after a while. Each fault of a plan gets a copy with its own generator.
 type nemesis struct {
 	w       *World
 	ctx     context.Context
-	pending sync.WaitGroup      // faults and repairs in progress
+	pending *sync.WaitGroup     // faults and repairs in progress
 	busy    map[*machine]string // the current fault of each reserved machine
+	rng     *rand.Rand          // guarded by World.mu
+	lasting bool                // No repair ends an outage that Matriarch could end by itself.
+}
+
+func newNemesis(ctx context.Context, w *World) *nemesis {
+	return &nemesis{
+		w: w, ctx: ctx, pending: &sync.WaitGroup{}, busy: map[*machine]string{},
+		rng: rand.New(rand.NewPCG(w.seed, faultStream)),
+	}
+}
+
+func (n *nemesis) chance(p float64) bool {
+	n.w.mu.Lock()
+	defer n.w.mu.Unlock()
+	return n.rng.Float64() < p
+}
+
+func (n *nemesis) randDuration(lo, hi time.Duration) time.Duration {
+	n.w.mu.Lock()
+	defer n.w.mu.Unlock()
+	return drawDuration(n.rng, lo, hi)
 }
 
 func (n *nemesis) later(wait time.Duration, repair func()) {
 	n.pending.Go(func() {
-		_ = sleep(n.ctx, wait) // When the fault phase ends, all repairs run immediately.
+		n.awaitRepair(wait)
 		repair()
 	})
+}
+
+// awaitRepair waits for the given time or the end of the fault phase, and longer if the fault is a lasting one.
+func (n *nemesis) awaitRepair(wait time.Duration) {
+	_ = sleep(n.ctx, wait)
+	for n.lasting && n.w.hasAvoidableOutage() && n.w.firstViolation() == "" {
+		if sleep(n.w.ctx, availabilityPeriod) != nil {
+			return
+		}
+	}
 }
 
 // reserve reserves a machine for one fault, and returns false if it is already reserved. This prevents combinations of
@@ -33,7 +63,7 @@ func (n *nemesis) reserve(m *machine, what string) bool {
 		return false
 	}
 	n.busy[m] = what
-	n.w.logfLocked("FAULT %s: %s", m.name, what)
+	n.w.recordFaultLocked("%s: %s", m.name, what)
 	return true
 }
 
@@ -44,28 +74,7 @@ func (n *nemesis) release(m *machine) {
 	delete(n.busy, m)
 }
 
-// run injects faults for the given time, and then waits until all are repaired.
-func (n *nemesis) run(long time.Duration) {
-	ctx, cancel := context.WithTimeout(n.ctx, long)
-	defer cancel()
-	n.ctx = ctx
-	n.setPromotionRefusalRate(0.05)
-	for sleep(ctx, n.w.randDuration(200*time.Millisecond, 5*time.Second)) == nil && n.w.firstViolation() == "" {
-		n.injectRandomFault()
-	}
-	<-ctx.Done()
-	n.pending.Wait()
-	for _, m := range n.w.machines { // A request for maintenance mode may have taken effect late.
-		n.endMaintenance(m.group)
-	}
-	n.setPromotionRefusalRate(0)
-	n.w.net.HealAll()
-	n.w.net.SetDefaultDelay(500*time.Microsecond, time.Millisecond)
-	n.w.logf("all faults repaired")
-}
-
-// setPromotionRefusalRate sets the probability that a sentinel refuses to promote. Each refusal costs 30 seconds if
-// there is no other candidate.
+// setPromotionRefusalRate sets the probability that a sentinel refuses to promote.
 func (n *nemesis) setPromotionRefusalRate(rate float64) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -75,105 +84,14 @@ func (n *nemesis) setPromotionRefusalRate(rate float64) {
 func (n *nemesis) randomMachine() *machine {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	return n.w.machines[n.w.rng.IntN(len(n.w.machines))]
-}
-
-// pickTarget picks a random machine, with a bias toward primaries and the Raft leader.
-func (n *nemesis) pickTarget() *machine {
-	m := n.randomMachine()
-	if n.w.chance(0.5) {
-		return m
-	}
-	n.w.mu.Lock()
-	defer n.w.mu.Unlock()
-	for _, o := range n.w.machines {
-		if p := o.server.proc; p != nil && p.primary && o.group == m.group {
-			return o
-		}
-		if p := o.agent; p != nil && p.leads.Load() && n.w.rng.IntN(2) == 0 {
-			return o
-		}
-	}
-	return m
-}
-
-func (n *nemesis) injectRandomFault() {
-	w, m := n.w, n.pickTarget()
-	if w.chance(0.25) {
-		n.requestOperation(m.group)
-	}
-	if w.chance(0.08) {
-		n.changeSettings(m.group)
-	}
-	if w.chance(0.04) {
-		// An empty value would lose commits if the host failed before the agent noticed, so this one blocks them.
-		m.overrideSync(fsm.NewSyncSet(1, "unknown"))
-	}
-	if w.chance(0.06) {
-		n.pending.Go(func() { n.runMaintenance(m.group) })
-	}
-	if w.chance(0.08) {
-		n.loseRaftLog(m)
-	}
-	if w.chance(0.15) {
-		n.pending.Go(func() { n.loseStandbyWAL(m.group) })
-		return
-	}
-	if w.chance(0.4) {
-		recipe := n.failSuccessivePrimaries
-		switch {
-		case w.clocksMayStop && w.chance(0.5):
-			recipe = n.freezePrimaryWithClocks
-		case w.frequentDiskHangs && w.chance(0.4):
-			recipe = n.hangPrimaryUntilFailover
-		case w.chance(0.3):
-			recipe = n.shrinkSyncSet
-		case w.chance(0.5):
-			recipe = n.disruptOperation
-		}
-		n.pending.Go(func() { recipe(m.group) })
-		return
-	}
-	dice := int(w.randDuration(0, 99))
-	switch {
-	case dice < 12:
-		n.crashAgent(m)
-	case dice < 18:
-		n.killSentinel(m)
-	case dice < 30:
-		n.killPostgres(m)
-	case dice < 45:
-		n.powerCut(m, w.randDuration(100*time.Millisecond, 15*time.Second))
-	case dice < 53:
-		n.freezeAgent(m)
-	case dice < 60:
-		n.freezeSentinel(m)
-	case dice < 68:
-		n.freezeMachine(m)
-	case dice < 88 && (dice < 80 || !w.frequentDiskHangs):
-		n.partition(m)
-	case dice < 90:
-		n.hangWALDisk(m)
-	case dice < 92:
-		n.stallRaftApply(m)
-	case dice < 94:
-		n.hangRaftDisk(m)
-	case dice < 96:
-		n.hangWALDisk(m)
-	case dice < 98:
-		n.slowLink(m, n.randomMachine())
-	default:
-		for _, o := range w.machines {
-			n.powerCut(o, w.randDuration(100*time.Millisecond, 8*time.Second))
-		}
-	}
+	return n.w.machines[n.rng.IntN(len(n.w.machines))]
 }
 
 func (n *nemesis) killPostgres(m *machine) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	if p := m.server.proc; p != nil {
-		n.w.logfLocked("FAULT %s: kill -9 of the postmaster", m.name)
+		n.w.recordFaultLocked("%s: kill -9 of the postmaster", m.name)
 		p.kill("killed")
 	}
 }
@@ -182,10 +100,10 @@ func (n *nemesis) crashAgent(m *machine) {
 	if !n.reserve(m, "kill -9 of the agent") {
 		return
 	}
-	wait := n.w.randDuration(50*time.Millisecond, 8*time.Second)
+	wait := n.randDuration(50*time.Millisecond, 8*time.Second)
 	n.pending.Go(func() {
 		m.agent.kill()
-		_ = sleep(n.ctx, wait)
+		n.awaitRepair(wait)
 		n.restart(m)
 		n.release(m)
 	})
@@ -225,6 +143,7 @@ func (n *nemesis) switchOff(m *machine, wait time.Duration, whileOff func()) {
 	n.isolate(m, true)
 	w.mu.Lock()
 	n.busy[m] = "power cut"
+	w.lastFault = time.Now()
 	m.boots++
 	m.sentinel.dead = true
 	m.sentinel.thaw()
@@ -237,7 +156,7 @@ func (n *nemesis) switchOff(m *machine, wait time.Duration, whileOff func()) {
 		m.agent.kill()
 		w.net.Kill(m.pgHost)
 		whileOff()
-		_ = sleep(n.ctx, wait)
+		n.awaitRepair(wait)
 		n.isolate(m, false)
 		n.restart(m)
 		n.release(m)
@@ -251,7 +170,7 @@ func (n *nemesis) freezeAgent(m *machine) {
 	p := m.agent
 	p.gate.shut()
 	n.w.net.Freeze(m.host)
-	n.later(n.w.randDuration(200*time.Millisecond, 9*time.Second), func() {
+	n.later(n.randDuration(200*time.Millisecond, 9*time.Second), func() {
 		n.w.net.Thaw(m.host)
 		p.gate.open()
 		n.release(m)
@@ -266,7 +185,7 @@ func (n *nemesis) freezeSentinel(m *machine) {
 	s := m.sentinel
 	s.freeze()
 	n.w.mu.Unlock()
-	n.later(n.w.randDuration(200*time.Millisecond, 9*time.Second), func() {
+	n.later(n.randDuration(200*time.Millisecond, 9*time.Second), func() {
 		n.w.mu.Lock()
 		s.thaw()
 		n.w.mu.Unlock()
@@ -274,12 +193,38 @@ func (n *nemesis) freezeSentinel(m *machine) {
 	})
 }
 
+func (n *nemesis) freezePostgres(m *machine) {
+	if !n.reserve(m, "PostgreSQL frozen") {
+		return
+	}
+	resume := n.suspendPostgres(m)
+	n.later(n.randDuration(200*time.Millisecond, 12*time.Second), func() { resume(); n.release(m) })
+}
+
+// suspendPostgres sends SIGSTOP to all processes of the running server.
+func (n *nemesis) suspendPostgres(m *machine) (resume func()) {
+	n.w.mu.Lock()
+	defer n.w.mu.Unlock()
+	p := m.server.proc
+	if p == nil {
+		return func() {}
+	}
+	n.w.recordFaultLocked("%s: SIGSTOP of PostgreSQL", m.name)
+	p.suspended = true
+	return func() {
+		n.w.mu.Lock()
+		defer n.w.mu.Unlock()
+		p.suspended = false
+		p.cond.Broadcast()
+	}
+}
+
 func (n *nemesis) freezeMachine(m *machine) {
 	if !n.reserve(m, "machine frozen") {
 		return
 	}
 	n.stopMachine(m)
-	n.later(n.w.randDuration(200*time.Millisecond, 9*time.Second), func() { n.resumeMachine(m); n.release(m) })
+	n.later(n.randDuration(200*time.Millisecond, 9*time.Second), func() { n.resumeMachine(m); n.release(m) })
 }
 
 func (n *nemesis) stopMachine(m *machine) {
@@ -349,7 +294,7 @@ func (n *nemesis) setMachineLinksCut(a, b *machine, on bool) {
 // partition cuts a random set of links: all links of one machine, the links between two halves, a single direction of
 // one link, all but the links of a ring, or the outgoing links of one machine.
 func (n *nemesis) partition(m *machine) {
-	w, kind := n.w, int(n.w.randDuration(0, 4))
+	w, kind := n.w, int(n.randDuration(0, 4))
 	size := len(w.machines)
 	var pairs [][2]*machine
 	for i, a := range w.machines {
@@ -372,11 +317,11 @@ func (n *nemesis) partition(m *machine) {
 			}
 		}
 	}
-	w.logf("FAULT partition of kind %d around %s", kind, m.name)
+	w.recordFault("partition of kind %d around %s", kind, m.name)
 	for _, p := range pairs {
 		n.setMachineLinksCut(p[0], p[1], true)
 	}
-	n.later(w.randDuration(300*time.Millisecond, 12*time.Second), func() {
+	n.later(n.randDuration(300*time.Millisecond, 12*time.Second), func() {
 		for _, p := range pairs {
 			if n.w.hasFault(n, p[0], "power cut") || n.w.hasFault(n, p[1], "power cut") {
 				continue
@@ -400,15 +345,15 @@ func (n *nemesis) stallRaftApply(m *machine) {
 		return
 	}
 	p.applyGate.shut()
-	n.later(n.w.randDuration(200*time.Millisecond, 3*time.Second), func() { p.applyGate.open(); n.release(m) })
+	n.later(n.randDuration(200*time.Millisecond, 3*time.Second), func() { p.applyGate.open(); n.release(m) })
 }
 
 func (n *nemesis) slowLink(a, b *machine) {
 	if a == b {
 		return
 	}
-	d := n.w.randDuration(20*time.Millisecond, 400*time.Millisecond)
-	n.w.logf("FAULT network delay of %s from %s to %s", d, a.name, b.name)
+	d := n.randDuration(20*time.Millisecond, 400*time.Millisecond)
+	n.w.recordFault("network delay of %s from %s to %s", d, a.name, b.name)
 	set := func(d time.Duration) {
 		for _, from := range []string{a.host, a.pgHost} {
 			for _, to := range []string{b.host, b.pgHost} {
@@ -417,5 +362,5 @@ func (n *nemesis) slowLink(a, b *machine) {
 		}
 	}
 	set(d)
-	n.later(n.w.randDuration(time.Second, 10*time.Second), func() { set(500 * time.Microsecond) })
+	n.later(n.randDuration(time.Second, 10*time.Second), func() { set(500 * time.Microsecond) })
 }

@@ -35,7 +35,7 @@ func (n *nemesis) primaryAndStandbys(id fsm.GroupID) (p *machine, standbys []*ma
 			standbys = append(standbys, m)
 		}
 	}
-	n.w.rng.Shuffle(len(standbys), func(i, j int) { standbys[i], standbys[j] = standbys[j], standbys[i] })
+	n.rng.Shuffle(len(standbys), func(i, j int) { standbys[i], standbys[j] = standbys[j], standbys[i] })
 	return p, standbys
 }
 
@@ -52,9 +52,9 @@ func (n *nemesis) awaitNextPrimary(id fsm.GroupID, after fsm.Epoch, within time.
 
 // delayReplication temporarily delays the WAL stream to one standby, which stays connected.
 func (n *nemesis) delayReplication(p, s *machine) {
-	n.w.logf("FAULT the stream from %s to %s lags", p.name, s.name)
-	n.w.net.SetDelay(p.pgHost, s.pgHost, n.w.randDuration(700*time.Millisecond, 2500*time.Millisecond))
-	n.later(n.w.randDuration(4*time.Second, 20*time.Second), func() {
+	n.w.recordFault("the stream from %s to %s lags", p.name, s.name)
+	n.w.net.SetDelay(p.pgHost, s.pgHost, n.randDuration(700*time.Millisecond, 2500*time.Millisecond))
+	n.later(n.randDuration(4*time.Second, 20*time.Second), func() {
 		n.w.net.SetDelay(p.pgHost, s.pgHost, 500*time.Microsecond)
 	})
 }
@@ -66,28 +66,24 @@ func (n *nemesis) failSuccessivePrimaries(id fsm.GroupID) {
 	if p == nil || slices.Contains(standbys, nil) {
 		return
 	}
-	if n.w.chance(0.5) {
+	if n.chance(0.5) {
 		n.delayReplication(p, standbys[0])
-		_ = sleep(n.ctx, n.w.randDuration(500*time.Millisecond, 2*time.Second))
+		_ = sleep(n.ctx, n.randDuration(500*time.Millisecond, 2*time.Second))
 	}
 	before, _ := n.w.lease(id)
-	if n.w.chance(0.5) {
-		n.w.mu.Lock()
-		if r := p.server.proc; r != nil {
-			r.kill("killed")
-		}
-		n.w.mu.Unlock()
+	if n.chance(0.5) {
+		n.killPostgres(p)
 	} else {
-		n.powerCut(p, n.w.randDuration(6*time.Second, 20*time.Second))
+		n.powerCut(p, n.randDuration(6*time.Second, 20*time.Second))
 	}
-	for range 1 + int(n.w.randDuration(0, 1)) {
+	for range 1 + int(n.randDuration(0, 1)) {
 		next := n.awaitNextPrimary(id, before, 9*time.Second)
 		if next == nil {
 			return
 		}
 		before, _ = n.w.lease(id)
-		_ = sleep(n.ctx, n.w.randDuration(0, 600*time.Millisecond))
-		n.powerCut(next, n.w.randDuration(6*time.Second, 18*time.Second))
+		_ = sleep(n.ctx, n.randDuration(0, 600*time.Millisecond))
+		n.powerCut(next, n.randDuration(6*time.Second, 18*time.Second))
 	}
 }
 
@@ -99,20 +95,20 @@ func (n *nemesis) hangPrimaryUntilFailover(id fsm.GroupID) {
 		return
 	}
 	before, _ := n.w.lease(id)
-	if n.w.chance(0.4) {
+	if n.chance(0.4) {
 		n.delayReplication(p, standbys[0])
 	}
 	if !n.reserve(p, "the WAL disk hangs") {
 		return
 	}
-	n.startDiskHang(p, n.w.chance(0.3))
+	n.startDiskHang(p, n.chance(0.3))
 	next := n.awaitNextPrimary(id, before, 20*time.Second)
-	if next != nil && n.w.chance(0.5) {
-		_ = sleep(n.ctx, n.w.randDuration(0, 600*time.Millisecond))
+	if next != nil && n.chance(0.5) {
+		_ = sleep(n.ctx, n.randDuration(0, 600*time.Millisecond))
 		n.injectNodeFault(next)
 	}
-	_ = sleep(n.ctx, n.w.randDuration(0, 6*time.Second))
-	if n.w.chance(0.3) {
+	n.awaitRepair(n.randDuration(0, 6*time.Second))
+	if n.chance(0.3) {
 		n.powerCutReserved(p, n.randomOutage())
 		return
 	}
@@ -133,17 +129,17 @@ func (n *nemesis) shrinkSyncSet(id fsm.GroupID) {
 		n.w.net.SetDelay(p.pgHost, behind.pgHost, lag)
 		_ = sleep(n.ctx, 2200*time.Millisecond)
 	}
-	n.later(n.w.randDuration(6*time.Second, 20*time.Second), func() {
+	n.later(n.randDuration(6*time.Second, 20*time.Second), func() {
 		n.w.net.SetDelay(p.pgHost, behind.pgHost, 500*time.Microsecond)
 	})
-	n.w.logf("FAULT the stream from %s to %s lags by seconds", p.name, behind.name)
-	if n.w.chance(0.5) { // The primary notices this immediately.
+	n.w.recordFault("the stream from %s to %s lags by seconds", p.name, behind.name)
+	if n.chance(0.5) { // The primary notices this immediately.
 		n.killPostgres(standbys[1])
 		_ = sleep(n.ctx, 10*time.Millisecond)
 	}
-	n.powerCut(standbys[1], n.w.randDuration(8*time.Second, 20*time.Second))
-	_ = sleep(n.ctx, n.w.randDuration(2*time.Second, 4*time.Second))
-	n.powerCut(p, n.w.randDuration(8*time.Second, 20*time.Second))
+	n.powerCut(standbys[1], n.randDuration(8*time.Second, 20*time.Second))
+	_ = sleep(n.ctx, n.randDuration(2*time.Second, 4*time.Second))
+	n.powerCut(p, n.randDuration(8*time.Second, 20*time.Second))
 }
 
 // freezePrimaryWithClocks freezes the primary's machine and its clocks until shortly after another node is granted the
@@ -157,7 +153,7 @@ func (n *nemesis) freezePrimaryWithClocks(id fsm.GroupID) {
 	at := time.Now()
 	n.stopMachine(p)
 	n.awaitNextPrimary(id, before, 12*time.Second)
-	_ = sleep(n.ctx, n.w.randDuration(0, 700*time.Millisecond))
+	_ = sleep(n.ctx, n.randDuration(0, 700*time.Millisecond))
 	p.missedTime.Add(int64(time.Since(at)))
 	n.resumeMachine(p)
 	n.release(p)
@@ -189,8 +185,8 @@ func (n *nemesis) disruptOperation(id fsm.GroupID) {
 	}
 	phases := []fsm.OperationPhase{fsm.Pause, fsm.Demote, fsm.Demote, fsm.Promote, fsm.Promote, fsm.Resume}
 	before, _ := n.w.lease(id)
-	hit := n.onPhase(id, phases[n.w.randDuration(0, 5)])
-	if n.w.chance(0.4) {
+	hit := n.onPhase(id, phases[n.randDuration(0, 5)])
+	if n.chance(0.4) {
 		n.delayReplication(p, standbys[0])
 	}
 	for again := 0; again < 5; again++ {
@@ -203,26 +199,26 @@ func (n *nemesis) disruptOperation(id fsm.GroupID) {
 			return
 		}
 	}
-	_ = sleep(n.ctx, n.w.randDuration(0, 300*time.Millisecond))
+	_ = sleep(n.ctx, n.randDuration(0, 300*time.Millisecond))
 	for _, m := range append([]*machine{p}, standbys...) {
-		if n.w.chance(0.4) {
+		if n.chance(0.4) {
 			n.injectNodeFault(m)
 		}
 	}
-	if n.w.chance(0.5) {
+	if n.chance(0.5) {
 		if next := n.awaitNextPrimary(id, before, 9*time.Second); next != nil {
-			_ = sleep(n.ctx, n.w.randDuration(0, 600*time.Millisecond))
+			_ = sleep(n.ctx, n.randDuration(0, 600*time.Millisecond))
 			n.injectNodeFault(next)
 		}
 	}
 }
 
 func (n *nemesis) randomOutage() time.Duration {
-	return n.w.randDuration(500*time.Millisecond, 9*time.Second)
+	return n.randDuration(500*time.Millisecond, 9*time.Second)
 }
 
 func (n *nemesis) injectNodeFault(m *machine) {
-	switch n.w.randDuration(0, 7) {
+	switch n.randDuration(0, 7) {
 	case 0, 1:
 		n.powerCut(m, n.randomOutage())
 	case 2:

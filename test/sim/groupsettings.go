@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -20,29 +21,29 @@ func (w *World) defaultGroupSettings(id fsm.GroupID, syncCount int) fsm.GroupSet
 
 // randomGroupSettings returns random replication settings. Half of the results are the defaults: quorum mode with one
 // synchronous standby. The mutex is held.
-func (w *World) randomGroupSettings(id fsm.GroupID) fsm.GroupSet {
+func (w *World) randomGroupSettings(rng *rand.Rand, id fsm.GroupID) fsm.GroupSet {
 	c := w.defaultGroupSettings(id, 1)
-	if w.rng.IntN(2) == 0 {
+	if rng.IntN(2) == 0 {
 		return c
 	}
-	switch w.rng.IntN(8) {
+	switch rng.IntN(8) {
 	case 0:
 		c.Values["mode"] = "off"
 	case 1, 2, 3:
 		c.Values["mode"] = "on"
 	}
-	c.Values["on_crash"] = []string{"stay", "failover", "failover"}[w.rng.IntN(3)]
+	c.Values["on_crash"] = []string{"stay", "failover", "failover"}[rng.IntN(3)]
 	able := 0 // the members that can be synchronous standbys
 	for _, m := range w.machines {
 		if m.group == id && !m.tags.NoSync {
 			able++
 		}
 	}
-	c.Values["synchronous_node_count"] = fmt.Sprint(1 + w.rng.IntN(max(able-1, 1)))
+	c.Values["synchronous_node_count"] = fmt.Sprint(1 + rng.IntN(max(able-1, 1)))
 	// Without a possible synchronous standby, strict mode would block commits forever.
-	c.Values["strict"] = fmt.Sprint(w.rng.IntN(3) == 0 && able > 1)
-	if w.rng.IntN(3) == 0 {
-		c.Values["maximum_lag_on_syncnode"] = fmt.Sprint(lsnStep * (10 + w.rng.IntN(60)))
+	c.Values["strict"] = fmt.Sprint(rng.IntN(3) == 0 && able > 1)
+	if rng.IntN(3) == 0 {
+		c.Values["maximum_lag_on_syncnode"] = fmt.Sprint(lsnStep * (10 + rng.IntN(60)))
 	}
 	return c
 }
@@ -104,7 +105,7 @@ func (w *World) changeParameters(ctx context.Context, via *machine, id fsm.Group
 // changeSettings changes a group's settings and parameters, like an operator who is unaware of the faults.
 func (n *nemesis) changeSettings(id fsm.GroupID) {
 	n.w.mu.Lock()
-	c := n.w.randomGroupSettings(id)
+	c := n.w.randomGroupSettings(n.rng, id)
 	n.w.mu.Unlock()
 	via := n.randomMachine()
 	n.pending.Go(func() {

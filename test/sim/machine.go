@@ -44,8 +44,9 @@ type machine struct {
 	server           *server
 	sentinel         *sentinel
 	agent            *process
-	frozen           bool         // The whole machine is suspended.
-	hung             *diskHang    // nil while PostgreSQL's disk responds
+	frozen           bool      // The whole machine is suspended.
+	hung             *diskHang // nil while PostgreSQL's disk responds
+	diskUsage        diskUsage
 	missedTime       atomic.Int64 // the nanoseconds that the clocks missed while they were stopped
 	tags             fsm.Tags
 	lastReceiverExit string
@@ -119,6 +120,12 @@ func (g *gate) pass() {
 		}
 		<-c
 	}
+}
+
+func (g *gate) isOpen() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.closed == nil
 }
 
 func (g *gate) shut() {

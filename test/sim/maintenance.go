@@ -10,17 +10,16 @@ import (
 // runMaintenance puts a group in maintenance mode and simulates operators who stop and start PostgreSQL manually,
 // unaware of other faults.
 func (n *nemesis) runMaintenance(id fsm.GroupID) {
-	w := n.w
 	n.submitMaintenance(n.ctx, fsm.MaintenanceSet{Group: id, On: true, For: time.Hour, By: fsm.UserAuthor("nemesis")})
-	for end := time.Now().Add(w.randDuration(time.Second, 20*time.Second)); time.Now().Before(end); {
-		if m := n.randomMachine(); m.group == id && w.chance(0.5) {
+	for end := time.Now().Add(n.randDuration(time.Second, 20*time.Second)); time.Now().Before(end); {
+		if m := n.randomMachine(); m.group == id && n.chance(0.5) {
 			m.toggleManually()
 		}
-		if sleep(n.ctx, w.randDuration(100*time.Millisecond, 4*time.Second)) != nil {
+		if sleep(n.ctx, n.randDuration(100*time.Millisecond, 4*time.Second)) != nil {
 			break
 		}
 	}
-	if w.chance(0.5) {
+	if n.chance(0.5) {
 		n.abandonPrimary(id)
 	}
 	n.endMaintenance(id)

@@ -291,7 +291,7 @@ func (w *World) runMutation(ctx context.Context, cancel context.CancelFunc, m mu
 		return "bootstrap: " + why
 	}
 	s := &scenario{
-		nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}},
+		nemesis: newNemesis(ctx, w),
 		clients: w.startClients(ctx, len(m.sizes)),
 	}
 	if why := s.assignRoles(); why != "" {

@@ -1,33 +1,59 @@
 package sim
 
 import (
+	"fmt"
 	"testing"
 	"time"
+
+	"matriarch/fsm"
 )
 
-// TestNemesisForcesNoTaggedPrimary checks that the random faults do not promote a member that is tagged nofailover. No
-// election would choose that member again, although it may be the only one with every commit.
-func TestNemesisForcesNoTaggedPrimary(t *testing.T) {
-	const seedWithTag = 692471031
-	runScenario(t, seedWithTag, []int{3}, func(s *scenario) string {
-		tagged := s.w.machines[1]
-		if !tagged.tags.NoFailover {
-			return "the seed no longer tags " + tagged.name
+// TestTaggedLastPrimaryIsElectedAgain checks that a primary with the tag nofailover returns after a crash, if no other
+// member has every commit.
+func TestTaggedLastPrimaryIsElectedAgain(t *testing.T) {
+	runScenario(t, 0, []int{3}, func(s *scenario) string {
+		tagged := s.candidate
+		if why := s.tagNoFailover(tagged); why != "" {
+			return why
 		}
-		if !s.enterMaintenance() ||
-			!s.eventually(10*time.Second, func() bool { return s.primary.sentinel.fencingSuspended }) {
+		if !s.enterMaintenance() {
 			return "maintenance mode did not begin"
 		}
-		defer s.endMaintenance(0)
 		before, _ := s.w.lease(0)
 		s.primary.stopManually()
 		if !s.eventually(10*time.Second, func() bool { return s.primary.server.proc == nil }) {
 			return "the primary did not stop"
 		}
 		s.endMaintenanceWith(tagged)
-		if s.awaitNextPrimary(0, before, 10*time.Second) == tagged {
-			return tagged.name + " became primary"
+		if s.awaitNextPrimary(0, before, 20*time.Second) != tagged {
+			return tagged.name + " did not become primary"
 		}
-		return ""
-	}, func(w *World) { w.defaultConfig = false })
+		if why := s.w.converge(1, time.Minute); why != "" {
+			return why
+		}
+		_, standbys := s.primaryAndStandbys(0)
+		for _, m := range standbys {
+			s.w.net.Cut(tagged.pgHost, m.pgHost)
+		}
+		if why := s.awaitWrite(); why != "" { // Only the primary has this write.
+			return why
+		}
+		s.killPostgres(tagged)
+		for _, m := range standbys {
+			s.w.net.Drop(tagged.pgHost, m.pgHost)
+		}
+		s.w.net.HealAll()
+		return s.awaitWriteOn(tagged)
+	})
+}
+
+func (s *scenario) tagNoFailover(m *machine) string {
+	s.w.mu.Lock()
+	m.tags.NoFailover = true
+	s.w.mu.Unlock()
+	res, err := control{m.agent}.Submit(s.ctx, fsm.NodePut{Node: m.node()})
+	if err != nil || !res.OK {
+		return fmt.Sprintf("could not tag %s: %s %v", m.name, res.Reason, err)
+	}
+	return ""
 }

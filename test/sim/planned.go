@@ -194,17 +194,16 @@ func (h *clientPause) Resume(ctx context.Context, s *fsm.State) error {
 // requestOperation requests a switchover or restart through a random node, like an operator who is unaware of the
 // faults.
 func (n *nemesis) requestOperation(id fsm.GroupID) {
-	w := n.w
 	_, standbys := n.primaryAndStandbys(id)
 	op := fsm.Operation{Kind: fsm.Switchover, By: fsm.UserAuthor("nemesis"), At: time.Now()}
-	switch dice := w.randDuration(0, 9); {
+	switch dice := n.randDuration(0, 9); {
 	case dice < 3:
 		op.Kind = fsm.Restart
 	case dice < 6 && len(standbys) > 0:
 		op.To = standbys[0].id
 	}
-	if w.chance(0.25) {
-		op.Due = time.Now().Add(w.randDuration(0, 3*time.Second))
+	if n.chance(0.25) {
+		op.Due = time.Now().Add(n.randDuration(0, 3*time.Second))
 	}
 	n.pending.Go(func() { _ = n.submit(n.randomMachine(), id, op) })
 }

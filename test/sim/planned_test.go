@@ -52,7 +52,7 @@ func runScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenar
 				return "bootstrap: " + why
 			}
 			s := &scenario{
-				nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}},
+				nemesis: newNemesis(ctx, w),
 				clients: w.startClients(ctx, len(sizes)),
 			}
 			_ = sleep(ctx, 3*time.Second)

@@ -40,7 +40,7 @@ func (m *machine) copyRaftLog() {
 func (m *machine) damageRaftLog(damage raftDamage) {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
-	m.w.logfLocked("FAULT %s: %s", m.name, damage)
+	m.w.recordFaultLocked("%s: %s", m.name, damage)
 	var err error
 	switch damage {
 	case raftDirDeleted:
@@ -67,7 +67,7 @@ func (n *nemesis) loseRaftLog(m *machine) {
 		return
 	}
 	damage := raftDirDeleted
-	if n.w.chance(0.5) {
+	if n.chance(0.5) {
 		damage = raftStoreEmptied
 	}
 	n.switchOff(m, n.randomOutage(), func() { m.damageRaftLog(damage) })

@@ -64,7 +64,7 @@ func TestNemesisSparesLogThatAbsentVoterNeeds(t *testing.T) {
 		if err := w.createCluster(ctx, []int{3}); err != nil {
 			t.Fatal(err)
 		}
-		s := &scenario{nemesis: &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}}
+		s := &scenario{nemesis: newNemesis(ctx, w)}
 		defer s.pending.Wait()
 		awaitVoters := func(want int, machines ...*machine) {
 			differs := func(m *machine) bool { return m.agent == nil || m.agent.countVoters() != want }

@@ -43,7 +43,7 @@ func (s *scenario) disconnect(m *machine) (back func()) {
 // running.
 func (s *scenario) suspendAgent(m *machine) (wake func()) {
 	p := m.agent
-	s.w.logf("FAULT %s: agent suspended", m.name)
+	s.w.recordFault("%s: agent suspended", m.name)
 	p.gate.shut()
 	s.w.net.Freeze(m.host)
 	return func() {

@@ -118,7 +118,7 @@ func (s *sentinel) killAfter(p *proc, wait time.Duration) {
 	}
 	p.w.mu.Lock()
 	defer p.w.mu.Unlock()
-	if p.await(p.ctx, always) == nil {
+	if p.awaitInKernel(p.ctx, always) == nil {
 		p.kill("fenced at the end of the lease")
 	}
 }
@@ -252,6 +252,7 @@ func (c sentinelClient) Stop(ctx context.Context, immediate bool) error {
 		}
 		if immediate && !p.dead {
 			c.m.w.background.Go(func() { p.quit("immediate shutdown") })
+			c.m.w.background.Go(func() { s.killIfStillRunning(p, immediateStopLimit) })
 		} else {
 			p.startFastShutdown()
 		}
@@ -282,7 +283,7 @@ func (c sentinelClient) Promote(ctx context.Context, e fsm.Epoch) error {
 		case s.refusedEpochs[e]:
 			return fmt.Errorf("%w: epoch %s was refused earlier", agent.ErrEpochRefused, e)
 		case c.m.w.rng.Float64() < c.m.w.promotionRefusalRate:
-			c.m.w.logfLocked("%s: refuses to promote under epoch %s", c.m.name, e)
+			c.m.w.recordFaultLocked("%s: refuses to promote under epoch %s", c.m.name, e)
 			return agent.ErrIneligible
 		case s.timeLeft(e) <= 0:
 			return fmt.Errorf("no valid deadline for epoch %s", e)
@@ -406,4 +407,9 @@ func (c sentinelClient) KillAndReplace(ctx context.Context) error {
 	return nil
 }
 
-func (sentinelClient) IsPostmasterFrozen() bool { return false }
+func (c sentinelClient) IsPostmasterFrozen() bool {
+	c.m.w.mu.Lock()
+	defer c.m.w.mu.Unlock()
+	p := c.m.server.proc
+	return p != nil && !p.dead && p.suspended
+}

@@ -54,6 +54,7 @@ type proc struct {
 	exitReason      string          // why the run ended
 	blockedOnDisk   bool            // A process is in uninterruptible sleep on a hung disk.
 	pendingWrites   []*pendingWrite // the writes of such processes
+	suspended       bool            // All processes have received SIGSTOP.
 	ready           bool            // answers connections
 	primary         bool
 	epoch           fsm.Epoch // the epoch of the promotion
@@ -135,9 +136,17 @@ func (p *proc) reap() {
 	close(p.gone)
 }
 
-// await waits until ok is true and the machine is not frozen. It returns an error if the run ends or ctx is canceled
-// first. The mutex is held.
+// await waits until ok is true and the server's processes can run. It returns an error if the run ends or ctx is
+// canceled first. The mutex is held.
 func (p *proc) await(ctx context.Context, ok func() bool) error {
+	return p.awaitInKernel(ctx, func() bool { return !p.suspended && ok() })
+}
+
+// awaitInKernel is await for something that also happens to suspended processes, such as SIGKILL. The mutex is held.
+func (p *proc) awaitInKernel(ctx context.Context, ok func() bool) error {
+	if !p.dead && !p.m.frozen && ok() {
+		return nil // Most calls need not wait, and registering with ctx is expensive.
+	}
 	stop := context.AfterFunc(ctx, func() {
 		p.w.mu.Lock()
 		defer p.w.mu.Unlock()
@@ -282,6 +291,10 @@ func (p *proc) commit(ctx context.Context, value uint64) error {
 	if !p.primary {
 		return errors.New("cannot execute INSERT in a read-only transaction")
 	}
+	if p.m.diskUsage == diskFull {
+		p.kill("No space left on device")
+		return errGone
+	}
 	d, at := p.s.dir, 0
 	p.w.lastID++
 	r := record{id: p.w.lastID, tl: d.tl, value: value}
@@ -294,6 +307,7 @@ func (p *proc) commit(ctx context.Context, value uint64) error {
 	}
 	if value != 0 {
 		p.visible[value] = true
+		p.w.group(p.m.group).lastAck = time.Now()
 		p.w.group(p.m.group).acked[value] = origin{p.m.name, p.epoch}
 	}
 	return nil

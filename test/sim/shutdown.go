@@ -14,8 +14,11 @@ import (
 
 var errStopping = errors.New("the database system is shutting down")
 
-// fastStopLimit is how long the sentinel waits for a fast shutdown before it kills the server.
-const fastStopLimit = 30 * time.Second
+// These limits say how long the sentinel waits for a shutdown before it kills the server.
+const (
+	fastStopLimit      = 30 * time.Second
+	immediateStopLimit = time.Second
+)
 
 // startFastShutdown starts a fast shutdown. The mutex is held.
 func (p *proc) startFastShutdown() {
@@ -31,12 +34,12 @@ func (p *proc) startFastShutdown() {
 	p.w.checkSingleWriter(p.m)
 	p.cond.Broadcast()
 	p.w.background.Go(p.shutdown)
-	p.w.background.Go(func() { p.parent.killIfStillRunning(p) })
+	p.w.background.Go(func() { p.parent.killIfStillRunning(p, fastStopLimit) })
 }
 
-// killIfStillRunning kills a server that has not stopped within fastStopLimit.
-func (s *sentinel) killIfStillRunning(p *proc) {
-	if sleep(p.ctx, fastStopLimit) != nil {
+// killIfStillRunning kills a server that has not stopped within the limit.
+func (s *sentinel) killIfStillRunning(p *proc, limit time.Duration) {
+	if sleep(p.ctx, limit) != nil {
 		return
 	}
 	p.w.mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -55,12 +56,13 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
-func runSeed(t *testing.T, seed uint64, verbose bool) {
+func runSeed(t *testing.T, seed uint64, verbose bool) (w *World) {
 	dir := scratchDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
-		w, err := newWorld(ctx, seed, dir)
+		var err error
+		w, err = newWorld(ctx, seed, dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -71,7 +73,9 @@ func runSeed(t *testing.T, seed uint64, verbose bool) {
 		if why != "" {
 			t.Errorf("seed %d: %s", seed, why)
 		}
+		t.Logf("longest avoidable outage: %s, TTL: %s", w.longestAvoidableOutage, cmp.Or(w.ttl, ttl))
 	})
+	return w
 }
 
 // scratchDir returns a temporary directory, in memory if possible, because the Raft logs are small and written often.
@@ -84,8 +88,7 @@ func scratchDir(t *testing.T) string {
 	return dir
 }
 
-// logTrace logs the whole trace. It is the only record of a failure, because the scheduling of goroutines makes each
-// run of a seed different.
+// logTrace logs the whole trace. Another run of the seed has the same plan, but may take another course.
 func logTrace(t *testing.T, w *World) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -120,9 +123,8 @@ func (w *World) simulate(ctx context.Context, cancel context.CancelFunc) (why st
 	}
 	w.logf("cluster created")
 	clients := w.startClients(ctx, len(groups))
-	for round := range 2 {
-		n := &nemesis{w: w, ctx: ctx, busy: map[*machine]string{}}
-		n.run(24 * time.Second)
+	for round := range uint64(2) {
+		newNemesis(ctx, w).run(w.planFaults(round))
 		if why := w.firstViolation(); why != "" {
 			return why
 		}
@@ -132,10 +134,6 @@ func (w *World) simulate(ctx context.Context, cancel context.CancelFunc) (why st
 		if why := w.awaitClientSuccess(clients); why != "" {
 			return why
 		}
-	}
-	// A late failover may have left a former primary that is not fenced yet, and cannot have its successor's writes.
-	if why := w.converge(len(groups), 120*time.Second); why != "" {
-		return "at the end: the cluster did not converge: " + why
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -167,9 +165,6 @@ func (w *World) createCluster(ctx context.Context, groups []int) error {
 	w.mu.Unlock()
 	settings := fsm.DefaultSettings()
 	settings.Citus, settings.TTL = false, cmp.Or(w.ttl, ttl)
-	if w.frequentDiskHangs {
-		settings.UnhealthyCooldown = 15 * time.Second
-	}
 	if w.zoned {
 		settings.SyncZone = decide.ZoneOther
 	}
@@ -192,11 +187,12 @@ func (w *World) createCluster(ctx context.Context, groups []int) error {
 			return err
 		}
 	}
+	rng := rand.New(rand.NewPCG(w.seed, settingsStream))
 	for g := range groups {
 		w.mu.Lock()
 		c := w.defaultGroupSettings(fsm.GroupID(g), max(w.syncCount, 1))
 		if !w.defaultConfig {
-			c = w.randomGroupSettings(c.Group)
+			c = w.randomGroupSettings(rng, c.Group)
 		}
 		w.mu.Unlock()
 		if w.seed%4 == 1 { // The other seeds cover early failover, and the lease without failsafe mode.

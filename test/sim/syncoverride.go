@@ -10,7 +10,7 @@ func (m *machine) overrideSync(pair fsm.SyncSet) {
 	if p == nil || p.dead || !p.primary {
 		return
 	}
-	m.w.logfLocked("FAULT %s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
+	m.w.recordFaultLocked("%s: synchronous_standby_names is set to %d of %v", m.name, pair.K, pair.S)
 	c := p.conf
 	c.Sync, c.Order = pair, nil
 	p.reload(c)

@@ -64,6 +64,12 @@ func (d *dataDir) append(recs []record, history []fork) {
 	}
 }
 
+// contains reports whether this directory has all WAL of another.
+func (d *dataDir) contains(o *dataDir) bool {
+	last := len(o.wal) - 1
+	return last < len(d.wal) && d.wal[last].id == o.wal[last].id
+}
+
 // serves reports whether a standby with n records, the last on timeline tl, can stream from this directory. Like
 // PostgreSQL, it compares only timeline numbers, regardless of which server created a timeline.
 func (d *dataDir) serves(tl fsm.Timeline, n int) bool {

@@ -19,18 +19,18 @@ func (n *nemesis) loseStandbyWAL(id fsm.GroupID) {
 		return
 	}
 	victim := standbys[0]
-	if len(standbys) > 1 && n.w.chance(0.7) {
+	if len(standbys) > 1 && n.chance(0.7) {
 		n.delayReplication(primary, standbys[1])
 	}
 	var isInjected bool
-	if n.w.chance(0.5) {
-		_ = sleep(n.ctx, n.w.randDuration(500*time.Millisecond, 2*time.Second))
-		isInjected = n.damageWAL(victim, 1+int(n.w.randDuration(0, 60)))
+	if n.chance(0.5) {
+		_ = sleep(n.ctx, n.randDuration(500*time.Millisecond, 2*time.Second))
+		isInjected = n.damageWAL(victim, 1+int(n.randDuration(0, 60)))
 	} else {
 		isInjected = n.replaceWithCopy(victim)
 	}
-	if isInjected && n.w.chance(0.7) {
-		n.powerCut(primary, n.w.randDuration(6*time.Second, 20*time.Second))
+	if isInjected && n.chance(0.7) {
+		n.powerCut(primary, n.randDuration(6*time.Second, 20*time.Second))
 	}
 }
 
@@ -53,7 +53,7 @@ func (n *nemesis) damageWAL(m *machine, records int) bool {
 	s, d := m.server, m.server.dir
 	firstOfTimeline := slices.IndexFunc(d.wal, func(r record) bool { return r.tl == d.tl })
 	readable := max(len(d.wal)-records, firstOfTimeline+1)
-	w.logfLocked("FAULT %s: its WAL is damaged from %s to %s", m.name, lsn(readable), lsn(len(d.wal)))
+	w.recordFaultLocked("%s: its WAL is damaged from %s to %s", m.name, lsn(readable), lsn(len(d.wal)))
 	s.proc.kill("damaged WAL")
 	s.hasLostWAL, s.expectedWAL = true, max(s.expectedWAL, len(d.wal))
 	d.wal = slices.Clone(d.wal[:readable])
@@ -81,13 +81,13 @@ func (n *nemesis) replaceWithCopy(m *machine) bool {
 		isDue := m.mayLoseWAL(state.Groups[m.group]) && s.rebuildCount == clones && s.dir.tl == image.tl &&
 			reported.Timeline == image.tl && reported.LSN > lsn(len(image.wal))
 		if isDue {
-			w.logfLocked("FAULT %s: replaced by a snapshot of the machine at %s", m.name, lsn(len(image.wal)))
+			w.recordFaultLocked("%s: replaced by a snapshot of the machine at %s", m.name, lsn(len(image.wal)))
 			s.proc.kill("replaced by a copy")
 			s.dir, s.hasLostWAL = image, true
 		}
 		w.mu.Unlock()
 		if isDue {
-			n.powerCut(m, w.randDuration(100*time.Millisecond, 2*time.Second))
+			n.powerCut(m, n.randDuration(100*time.Millisecond, 2*time.Second))
 			return true
 		}
 	}
@@ -106,23 +106,22 @@ func (s *server) walExtent() fsm.WALExtent {
 // abandonPrimary stops the primary of a group under maintenance or cuts its power, perhaps after it has committed
 // without its standbys. It then asks to end the maintenance with another primary.
 func (n *nemesis) abandonPrimary(id fsm.GroupID) {
-	w := n.w
 	primary, standbys := n.primaryAndStandbys(id)
 	if primary == nil || len(standbys) == 0 {
 		return
 	}
-	if w.chance(0.5) {
+	if n.chance(0.5) {
 		for _, m := range standbys {
 			m.stopManually()
 		}
-		_ = sleep(n.ctx, w.randDuration(time.Second, 4*time.Second))
+		_ = sleep(n.ctx, n.randDuration(time.Second, 4*time.Second))
 	}
-	if w.chance(0.5) {
-		n.powerCut(primary, w.randDuration(4*time.Second, 12*time.Second))
+	if n.chance(0.5) {
+		n.powerCut(primary, n.randDuration(4*time.Second, 12*time.Second))
 	} else {
 		primary.stopManually()
 	}
-	_ = sleep(n.ctx, w.randDuration(500*time.Millisecond, 2*time.Second))
+	_ = sleep(n.ctx, n.randDuration(500*time.Millisecond, 2*time.Second))
 	n.endMaintenanceWith(standbys[0])
 }
 
@@ -139,8 +138,7 @@ func (m *machine) stopManually() {
 // endMaintenanceWith does what a node does for 'maintenance end --primary' without --accept-data-loss.
 func (n *nemesis) endMaintenanceWith(next *machine) {
 	w, state := n.w, n.w.latestState()
-	// If a primary tagged nofailover failed before it had a synchronous standby, the group would wait for an operator.
-	if state == nil || state.Groups[next.group].Maintenance == nil || next.tags.NoFailover {
+	if state == nil || state.Groups[next.group].Maintenance == nil {
 		return
 	}
 	g := state.Groups[next.group]

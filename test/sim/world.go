@@ -21,7 +21,7 @@ import (
 type World struct {
 	seed      uint64
 	dir       string
-	net       *transporttest.FakeNet
+	net       *network
 	ca        *pki.CA
 	startTime time.Time
 	ctx       context.Context // the root context of the simulation
@@ -30,7 +30,7 @@ type World struct {
 	// Failover may precede lease expiry, so an isolated primary may accept unacknowledged writes and serve stale reads.
 	earlyFailover bool
 	removedRule   rule // the safety rule that a mutation test removes
-	// Data disks hang often, and the cooldown between failovers from unhealthy primaries is short.
+	// Data disks hang often.
 	frequentDiskHangs bool
 	cascade           bool // see replicateFrom
 	zoned             bool // machines have zones, and synchronous_zone_preference is other
@@ -60,6 +60,9 @@ type World struct {
 	states     map[uint64]string // serialized cluster states by Raft index, for comparison between nodes
 	background sync.WaitGroup
 
+	lastFault              time.Time
+	longestAvoidableOutage time.Duration
+
 	readInterval  time.Duration // the time between a client's reads, or 0 for the default
 	clientTimeout time.Duration // replaces the timeouts of clients, unless it is zero
 }
@@ -79,6 +82,9 @@ type groupRecord struct {
 	opened        int               // how often a server opened for clients
 	mayLoseWrites bool              // The group has been asynchronous, so values in acked and seen may be lost.
 
+	lastAck         time.Time     // when the last write was acknowledged
+	avoidableOutage time.Duration // how long no write has been acknowledged although a safe primary exists
+
 	pause            *clientPause // the current client pause, or nil
 	activeStatements int          // the number of statements in progress
 	metadataPrimary  *machine     // the primary that the Citus metadata has named since the last pause
@@ -87,8 +93,8 @@ type groupRecord struct {
 
 func newWorld(ctx context.Context, seed uint64, dir string) (*World, error) {
 	w := &World{
-		seed: seed, dir: dir, ctx: ctx, net: transporttest.NewFakeNet(), startTime: time.Now(),
-		rng:    rand.New(rand.NewPCG(seed, 2)),
+		seed: seed, dir: dir, ctx: ctx, net: &network{FakeNet: transporttest.NewFakeNet()}, startTime: time.Now(),
+		rng:    rand.New(rand.NewPCG(seed, modelStream)),
 		groups: map[fsm.GroupID]*groupRecord{}, frames: map[uint64]any{}, states: map[uint64]string{},
 	}
 	w.maxFenceDelay, w.staleReceiverRate = lease.Margin*8/10, 0.25
@@ -115,6 +121,18 @@ func (w *World) logfLocked(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%9.3f ", time.Since(w.startTime).Seconds())+fmt.Sprintf(format, args...))
 }
 
+// recordFault logs a fault. The time in which a group must accept writes starts again.
+func (w *World) recordFault(format string, args ...any) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.recordFaultLocked(format, args...)
+}
+
+func (w *World) recordFaultLocked(format string, args ...any) {
+	w.lastFault = time.Now()
+	w.logfLocked("FAULT "+format, args...)
+}
+
 // violate records the first violation. The mutex is held.
 func (w *World) violate(format string, args ...any) {
 	w.logfLocked("VIOLATION "+format, args...)
@@ -131,7 +149,11 @@ func (w *World) firstViolation() string {
 
 // randDurationLocked returns a random duration from lo to hi. The mutex is held.
 func (w *World) randDurationLocked(lo, hi time.Duration) time.Duration {
-	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)+1))
+	return drawDuration(w.rng, lo, hi)
+}
+
+func drawDuration(rng *rand.Rand, lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(rng.Int64N(int64(hi-lo)+1))
 }
 
 // randDuration locks the mutex and returns a random duration from lo to hi.

@@ -1,0 +1,193 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// awaitWrite waits until group 0 acknowledges a write that was not yet in progress. It waits longer than
+// watchAvailability allows, so that it returns the violation that this check has found.
+func (s *scenario) awaitWrite() string {
+	since := time.Now().Add(100 * time.Millisecond)
+	if !s.eventually(time.Minute, func() bool { return s.w.group(0).lastAck.After(since) || s.w.violation != "" }) {
+		return "no write was acknowledged"
+	}
+	return s.w.firstViolation()
+}
+
+// awaitWriteOn is awaitWrite, and also checks which machine is the primary.
+func (s *scenario) awaitWriteOn(want *machine) string {
+	if why := s.awaitWrite(); why != "" {
+		return why
+	}
+	if _, got := s.w.lease(0); got != want {
+		return fmt.Sprintf("the primary is %s, want %s", got.name, want.name)
+	}
+	return ""
+}
+
+// runAvailabilityScenario runs a schedule with and without early failover, on a group of three with the default TTL.
+func runAvailabilityScenario(t *testing.T, schedule func(*scenario) string) {
+	for seed := range uint64(seedCount(2)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			runScenario(t, seed, []int{3}, func(s *scenario) string {
+				if why := s.assignRoles(); why != "" {
+					return why
+				}
+				return schedule(s)
+			}, func(w *World) {
+				w.ttl = fsm.DefaultSettings().TTL
+				w.clientTimeout = 100 * time.Millisecond
+			})
+		})
+	}
+}
+
+func TestHungPrimaryIsReplacedAfterStandbyStalled(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		s.startDiskHang(s.candidate, true)
+		_ = sleep(s.ctx, 15*time.Second)
+		s.endDiskHang(s.candidate)
+		_ = sleep(s.ctx, time.Minute)
+		s.startDiskHang(s.primary, false)
+		defer s.endDiskHang(s.primary)
+		return s.awaitWrite()
+	})
+}
+
+func TestHungPrimaryIsReplacedWhileStandbyReconnects(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		s.killPostgres(s.candidate)
+		s.startDiskHang(s.primary, false) // A restart cannot cure this primary.
+		defer s.endDiskHang(s.primary)
+		defer s.suspendPostgres(s.primary)()
+		return s.awaitWrite()
+	})
+}
+
+// TestIrreplaceableHungPrimaryIsRestarted hangs the primary while a lost standby is still synchronous.
+func TestIrreplaceableHungPrimaryIsRestarted(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		defer s.disconnect(s.candidate)()
+		_ = sleep(s.ctx, time.Second)
+		defer s.suspendPostgres(s.primary)()
+		return s.awaitWrite()
+	})
+}
+
+// TestRecoveredPrimaryStays checks that a primary is not replaced for a fault that ended before its election.
+func TestRecoveredPrimaryStays(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		_, standbys := s.primaryAndStandbys(0)
+		for _, m := range standbys {
+			s.w.net.Cut(s.primary.pgHost, m.pgHost)
+		}
+		if why := s.awaitWrite(); why != "" { // Only the primary has this write.
+			return why
+		}
+		s.startDiskHang(s.primary, false)
+		_ = sleep(s.ctx, 10*time.Second)
+		s.killPostgres(s.primary)
+		s.endDiskHang(s.primary)
+		s.w.net.HealAll()
+		if why := s.awaitWriteOn(s.primary); why != "" {
+			return why
+		}
+		elected, _ := s.w.lease(0)
+		if next := s.awaitNextPrimary(0, elected, 20*time.Second); next != nil {
+			return "a needless election chose " + next.name
+		}
+		return ""
+	})
+}
+
+// TestSecondFailureCostsLittleMore fails the next primary as soon as the group has recovered from the first failure. It
+// compares the times until the election, because the model's promotions take a random time.
+func TestSecondFailureCostsLittleMore(t *testing.T) {
+	for name, inject := range map[string]func(*scenario, *machine) (repair func()){
+		"power loss": func(s *scenario, m *machine) func() {
+			repaired := make(chan struct{})
+			s.reserve(m, "power cut")
+			s.switchOff(m, 0, func() { <-repaired })
+			return func() { close(repaired); s.pending.Wait() }
+		},
+		"crash":       func(s *scenario, m *machine) func() { s.killPostgres(m); return func() {} },
+		"hung server": func(s *scenario, m *machine) func() { return s.suspendPostgres(m) },
+		"hung disk": func(s *scenario, m *machine) func() {
+			s.startDiskHang(m, false)
+			return func() { s.endDiskHang(m) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runAvailabilityScenario(t, func(s *scenario) string {
+				var costs [2]time.Duration
+				for i := range costs {
+					before, primary := s.w.lease(0)
+					began := time.Now()
+					repair := inject(s, primary)
+					s.awaitNextPrimary(0, before, time.Minute)
+					costs[i] = time.Since(began)
+					why := s.awaitWrite()
+					repair()
+					if why != "" {
+						return why
+					}
+					if why := s.w.converge(1, time.Minute); why != "" {
+						return why
+					}
+					if why := s.moveLeaderOffPrimary(); why != "" {
+						return why
+					}
+				}
+				t.Logf("seed %d: %v", s.w.seed, costs)
+				if costs[1] > costs[0]+3*time.Second {
+					return fmt.Sprintf("the first failure cost %s, and the second %s", costs[0], costs[1])
+				}
+				return ""
+			})
+		})
+	}
+}
+
+// moveLeaderOffPrimary ensures that a failure of the primary does not also cause a Raft election.
+func (s *scenario) moveLeaderOffPrimary() string {
+	if primary, standbys := s.primaryAndStandbys(0); s.w.leader() == primary {
+		return s.makeLeader(standbys[0])
+	}
+	return ""
+}
+
+func TestFullDisksCauseNoElectionStorm(t *testing.T) {
+	const period = 2 * time.Minute
+	for _, x := range []struct {
+		name         string
+		usage        diskUsage
+		maxElections uint64
+	}{{"nearly full", diskNearlyFull, 1}, {"full", diskFull, 20}} {
+		t.Run(x.name, func(t *testing.T) {
+			runAvailabilityScenario(t, func(s *scenario) string {
+				before, _ := s.w.lease(0)
+				s.setDiskUsage(x.usage)
+				_ = sleep(s.ctx, period)
+				after, _ := s.w.lease(0)
+				s.setDiskUsage(diskHasSpace)
+				t.Logf("seed %d: %d elections", s.w.seed, after.N-before.N)
+				if elections := after.N - before.N; elections > x.maxElections {
+					return fmt.Sprintf("got %d elections in %s, want at most %d", elections, period, x.maxElections)
+				}
+				return s.awaitWrite()
+			})
+		})
+	}
+}
+
+func (s *scenario) setDiskUsage(usage diskUsage) {
+	s.w.mu.Lock()
+	defer s.w.mu.Unlock()
+	for _, m := range s.w.machines {
+		m.diskUsage = usage
+	}
+}
