@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -101,6 +102,27 @@ func TestRecoveredPrimaryStays(t *testing.T) {
 			return "a needless election chose " + next.name
 		}
 		return ""
+	})
+}
+
+// TestReplayBacklogLosesAmongEquals slows the replay of the standby whose name would otherwise decide the election.
+func TestReplayBacklogLosesAmongEquals(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		standbys := slices.DeleteFunc(s.group0(), func(m *machine) bool { return m == s.primary })
+		for _, m := range standbys {
+			if why := s.setTags(m, fsm.Tags{}); why != "" {
+				return why
+			}
+		}
+		s.w.mu.Lock()
+		standbys[0].server.proc.replaysSlowly = true
+		s.w.mu.Unlock()
+		_ = sleep(s.ctx, 20*time.Second)
+		s.startDiskHang(s.primary, false) // Both standbys receive the same WAL.
+		_ = sleep(s.ctx, 200*time.Millisecond)
+		s.powerCut(s.primary, 30*time.Second)
+		defer s.killPostgres(standbys[0]) // Its next run replays at the normal speed.
+		return s.awaitWriteOn(standbys[1])
 	})
 }
 

@@ -1,3 +1,6 @@
+// The post-quantum key exchange is expensive, and the simulation makes many TLS connections.
+//go:debug tlsmlkem=0
+
 package sim
 
 import (

@@ -13,7 +13,7 @@ import (
 func TestTaggedLastPrimaryIsElectedAgain(t *testing.T) {
 	runScenario(t, 0, []int{3}, func(s *scenario) string {
 		tagged := s.candidate
-		if why := s.tagNoFailover(tagged); why != "" {
+		if why := s.setTags(tagged, fsm.Tags{NoFailover: true}); why != "" {
 			return why
 		}
 		if !s.enterMaintenance() {
@@ -47,9 +47,9 @@ func TestTaggedLastPrimaryIsElectedAgain(t *testing.T) {
 	})
 }
 
-func (s *scenario) tagNoFailover(m *machine) string {
+func (s *scenario) setTags(m *machine, tags fsm.Tags) string {
 	s.w.mu.Lock()
-	m.tags.NoFailover = true
+	m.tags = tags
 	s.w.mu.Unlock()
 	res, err := control{m.agent}.Submit(s.ctx, fsm.NodePut{Node: m.node()})
 	if err != nil || !res.OK {

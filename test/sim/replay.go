@@ -67,7 +67,7 @@ func (h executor) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	timeline := d.wal[len(d.wal)-1].tl
 	return agent.WALEnd{
 		Timeline: timeline, LSN: lsn(len(d.wal)), Extent: h.s.walExtent(),
-		ReplayBlocker: p.replayBlocker(),
+		ReplayBlocker: p.replayBlocker(), Backlog: int64(lsn(len(d.wal)) - lsn(p.replayed)),
 	}, nil
 }
 

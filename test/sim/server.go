@@ -73,6 +73,7 @@ type proc struct {
 	replayBlockedUntil time.Time // Replay is blocked until this time.
 	// A session blocks replay. Otherwise it is an apply delay, which a primary's settings cancel.
 	blockedByReader bool
+	replaysSlowly   bool // Replay cannot keep up with the clients.
 	receiver        *receiver
 	senders         map[*sender]bool
 	synced          int // commits up to here are released
@@ -203,7 +204,10 @@ func (p *proc) recovery() {
 		if p.replayed < n && p.w.rng.IntN(10) > 0 && p.replayBlocker() == "" {
 			p.maybeDivergeReplay()
 			n = len(p.s.dir.wal)
-			p.replayed = min(n, p.replayed+1+p.w.rng.IntN(50))
+			p.replayed = min(n, p.replayed+1)
+			if !p.replaysSlowly {
+				p.replayed = min(n, p.replayed+p.w.rng.IntN(50))
+			}
 			p.cond.Broadcast()
 		}
 		// The startup process checks its settings only when it has nothing to replay, and not always then.
@@ -215,6 +219,9 @@ func (p *proc) recovery() {
 			r.cancel()
 		}
 		wait := p.randMillis(5, 60)
+		if p.replaysSlowly {
+			wait *= 5
+		}
 		p.w.mu.Unlock()
 		if sleep(p.ctx, wait) != nil {
 			return
