@@ -29,10 +29,10 @@ func (f GroupFacts) rankCandidates() []Recruit {
 // compareCandidates returns a negative number if an election prefers a to b. More WAL is an advantage, because the
 // other members can then follow without a rewind. In an asynchronous group it comes first, because it saves commits.
 func (f GroupFacts) compareCandidates(a, b Recruit) int {
-	if f.Group.Mode == fsm.Off && compareWAL(a, b) != 0 {
+	na, nb := f.State.Nodes[a.Node], f.State.Nodes[b.Node]
+	if f.Group.Mode == fsm.Off && compareWAL(a, b) != 0 && refusedPromotion(na) == refusedPromotion(nb) {
 		return compareWAL(b, a)
 	}
-	na, nb := f.State.Nodes[a.Node], f.State.Nodes[b.Node]
 	return cmp.Or(
 		compareBool(f.isReturningPrimary(a), f.isReturningPrimary(b)),
 		slices.CompareFunc(f.listMerits(na, a), f.listMerits(nb, b), compareBool),
@@ -49,6 +49,7 @@ func (f GroupFacts) compareCandidates(a, b Recruit) int {
 // the member's answer in the election, or zero in a switchover.
 func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 	return []bool{
+		!refusedPromotion(n),
 		r.Fault == "",
 		n.ID != unpromotedHolder(v.Group),
 		!n.Report.IsReadOnlyLocally(),
@@ -60,6 +61,9 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 		!v.State.HasTrial(n.ID),
 	}
 }
+
+// refusedPromotion reports whether a member's watchdog, hook or replay has recently prevented its promotion.
+func refusedPromotion(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.CannotPromote) }
 
 // wasRecentlyUnhealthy reports whether a member's fault began or ended within unhealthy_cooldown.
 func (v GroupView) wasRecentlyUnhealthy(id fsm.NodeID) bool {
@@ -75,7 +79,8 @@ func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
 
 // isLastResort reports whether a candidate is so undesirable that an election should wait for other members' answers.
 func (f GroupFacts) isLastResort(r Recruit) bool {
-	return r.Fault != "" || f.State.EffectiveTags(f.State.Nodes[r.Node]).NoFailover
+	n := f.State.Nodes[r.Node]
+	return r.Fault != "" || refusedPromotion(n) || f.State.EffectiveTags(n).NoFailover
 }
 
 // isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited.

@@ -19,8 +19,9 @@ const (
 	// firstHostWait is how long a new Raft leader waits for a group's oldest member before it lets another member run
 	// initdb.
 	firstHostWait = 10 * time.Second
-	// maxBackoff is the most that failoverBackoff can return.
-	maxBackoff = 15 * time.Second
+	// maxBackoff is the most that failoverBackoff can return. It leaves a failover that must then wait for the lease to
+	// expire enough time to end within ttl + 15 s.
+	maxBackoff = 10 * time.Second
 	// CrashRestartWait is how long a group with the setting on_crash=stay waits for its crashed primary to restart.
 	CrashRestartWait = 10 * time.Second
 	// CrashRestartWindow is the period in which a group waits for a crashed primary at most maxCrashReturns times.

@@ -318,7 +318,7 @@ var clusterExamples = []struct {
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "",
 	},
 	{
-		"unhealthy soon after many failovers", "C138", election(held, walHangs, failedOver(99, 14*time.Second)), "",
+		"unhealthy soon after many failovers", "C138", election(held, walHangs, failedOver(99, 9*time.Second)), "",
 	},
 	{"unhealthy after the longest backoff", "C136", election(held, walHangs, failedOver(99, maxBackoff)), "Revoke"},
 	{"unhealthy during a switchover", "C136", election(held, walHangs, switchover(fsm.Check, Work{})), "Revoke"},

@@ -65,9 +65,10 @@ func (f GroupFacts) holderFault() fsm.ConditionCode {
 }
 
 // holderIsUnhealthy reports whether the primary's agent is alive and reports a fault. The result is false if the
-// primary is being stopped already.
+// primary is being stopped already, unless a hung disk keeps that shutdown from ending.
 func (f GroupFacts) holderIsUnhealthy() bool {
-	return f.Group.HasHolder() && !f.Group.Lease.Revoked && !f.Group.Op.IsDemoting(f.Group.Epoch) &&
+	isStopping := f.Group.Op.IsDemoting(f.Group.Epoch) && f.holderFault() != fsm.FaultDiskHangs.Code()
+	return f.Group.HasHolder() && !f.Group.Lease.Revoked && !isStopping &&
 		f.isAlive(f.Group.Lease.Holder) && f.holderFault() != ""
 }
 
@@ -136,7 +137,8 @@ func (f GroupFacts) listSuccessors() (successors []fsm.Node, whyNot fsm.Reason) 
 	var parts []any
 	for _, n := range f.Members {
 		isHealthy := f.isAlive(n.ID) && n.Report.Role == fsm.RoleStandby && !n.Report.IsUnhealthy()
-		isElectable := isHealthy && f.mayWin(n) && !n.Report.Conditions.Has(fsm.CannotPromote)
+		needsWatchdog := refusedPromotion(n) && n.Report.Conditions.Has(fsm.WatchdogFailed)
+		isElectable := isHealthy && f.mayWin(n) && !needsWatchdog
 		switch why := SwitchoverObstacle(f.State, f.Group, n, f.SinceKeepalive); {
 		case n.ID == f.Group.Lease.Holder:
 		case why.IsZero(), isElectable && !StillAcceptsWrites(f.holderFault()):

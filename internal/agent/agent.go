@@ -140,7 +140,7 @@ func New(cfg Config) *Agent {
 		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
 		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
 		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, stopper: stop},
-		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, release, checker},
+		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, checker},
 		maintenance: &maintenanceSwitch{e, cfg.Configurator},
 		promoter: &promoter{
 			env: e, pg: cfg.Promoter, configurator: cfg.Configurator, slots: cfg.Slots, hooks: cfg.Hooks,

@@ -66,7 +66,6 @@ type recruiter struct {
 	observer     Observer
 	configurator Configurator
 	replayer     Replayer
-	releaser     *releaser
 	health       *health.Checker
 }
 
@@ -142,7 +141,7 @@ func (r *recruiter) checkMayPromise(ctx context.Context, g fsm.Group, e fsm.Epoc
 func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decide.Recruit, error) {
 	rec := decide.Recruit{
 		Node: r.self, Instance: r.sentinel.Instance(), Promise: e,
-		PromotionObstacle: r.releaser.promotionObstacle(), Fault: r.health.Fault().Code,
+		PromotionObstacle: r.sentinel.status().PromotionObstacle, Fault: r.health.Fault().Code,
 	}
 	local, err := r.store.Local()
 	if err != nil {

@@ -29,7 +29,8 @@ type refusedPromotion struct {
 	at     time.Time
 }
 
-// promotionObstacle returns why this node must not become primary now, or the zero Condition if it may.
+// promotionObstacle returns why this node cannot be promoted or recently could not, or else the zero Condition. A past
+// refusal appears only in the node's report, so an election still chooses the node if no other member qualifies.
 func (r *releaser) promotionObstacle() fsm.Condition {
 	reason := r.sentinel.status().PromotionObstacle
 	if last := r.lastRefusal.Load(); reason.Code == "" && last != nil && time.Since(last.at) <= ineligibleDuration {

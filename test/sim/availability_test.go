@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"testing"
@@ -102,6 +103,49 @@ func TestRecoveredPrimaryStays(t *testing.T) {
 			return "a needless election chose " + next.name
 		}
 		return ""
+	})
+}
+
+func TestRefusedPromotionIsTriedAgain(t *testing.T) {
+	runScenario(t, 0, []int{2, 1}, func(s *scenario) string {
+		if why := s.assignRoles(); why != "" {
+			return why
+		}
+		before, _ := s.w.lease(0)
+		s.setPromotionRefusalRate(1)
+		defer s.disconnect(s.primary)()
+		s.awaitNextPrimary(0, before, time.Minute)
+		_ = sleep(s.ctx, time.Second)
+		s.setPromotionRefusalRate(0)
+		return s.awaitWriteOn(s.candidate)
+	})
+}
+
+func TestDiskHangsDuringSwitchover(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		demoting := s.onPhase(0, fsm.Demote)
+		if err := s.submit(s.candidate, 0, s.operation(fsm.Switchover, true)); err != nil {
+			return "refused: " + err.Error()
+		}
+		<-demoting
+		s.startDiskHang(s.primary, false)
+		defer s.endDiskHang(s.primary)
+		return s.awaitWrite()
+	})
+}
+
+func TestDiskHangsDuringLongestBackoff(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		for range 5 {
+			s.killPostgres(s.primary)
+			if why := cmp.Or(s.awaitWrite(), s.w.converge(1, time.Minute)); why != "" {
+				return why
+			}
+			_, s.primary = s.w.lease(0)
+		}
+		s.startDiskHang(s.primary, false)
+		defer s.endDiskHang(s.primary)
+		return s.awaitWrite()
 	})
 }
 

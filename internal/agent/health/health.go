@@ -80,7 +80,8 @@ func (c *Checker) Run(ctx context.Context) {
 	defer c.cancelProbes()
 	for {
 		c.startDueChecks(ctx)
-		wait := max(time.Until(c.nextCheck), time.Millisecond)
+		// A standby may be promoted before its next check, and is then checked as soon as any other primary.
+		wait := max(min(time.Until(c.nextCheck), poll.UntilMultiple(primaryProbeInterval)), time.Millisecond)
 		if c.tracker.IsChanging() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
 			wait = recheckInterval
 		}
