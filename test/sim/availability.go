@@ -17,6 +17,8 @@ import (
 const (
 	recoveryTime       = 15 * time.Second
 	availabilityPeriod = 250 * time.Millisecond // the time between two checks
+	// minOutageLimit applies with a short TTL, which does not speed up the restart of a hung primary.
+	minOutageLimit = 30 * time.Second
 )
 
 // watchAvailability checks the availability rule until ctx is canceled.
@@ -43,7 +45,8 @@ func (w *World) checkAvailability(state *fsm.State, record *groupRecord) {
 	case !w.isHolderReplaying(state.Groups[record.id]):
 		record.avoidableOutage += availabilityPeriod
 		w.longestAvoidableOutage = max(w.longestAvoidableOutage, record.avoidableOutage)
-		if limit := state.Cluster.Settings.TTL + recoveryTime; record.avoidableOutage > limit && w.violation == "" {
+		limit := max(state.Cluster.Settings.TTL+recoveryTime, minOutageLimit)
+		if record.avoidableOutage > limit && w.violation == "" {
 			w.violate("group %d accepted no write for %s, although %s was a safe primary", record.id, limit, safe.name)
 		}
 	}

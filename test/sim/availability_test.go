@@ -115,8 +115,15 @@ func TestRefusedPromotionIsTriedAgain(t *testing.T) {
 		s.setPromotionRefusalRate(1)
 		defer s.disconnect(s.primary)()
 		s.awaitNextPrimary(0, before, time.Minute)
-		_ = sleep(s.ctx, time.Second)
+		granted := time.Now()
+		if !s.eventually(recoveryTime, func() bool { return s.w.lastFault.After(granted) }) {
+			return "no promotion was refused"
+		}
 		s.setPromotionRefusalRate(0)
+		refused, _ := s.w.lease(0)
+		if s.awaitNextPrimary(0, refused, recoveryTime) == nil {
+			return "the only candidate was not elected again"
+		}
 		return s.awaitWriteOn(s.candidate)
 	})
 }

@@ -79,6 +79,7 @@ func (p *proc) maybeDivergeReplay() {
 		return
 	}
 	p.m.divergeReplay = false
+	p.s.hasLostWAL = true
 	d.history = append(d.history, fork{d.tl, p.replayed})
 	d.maxTimeline++
 	d.tl = d.maxTimeline
