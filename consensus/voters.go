@@ -225,12 +225,13 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 }
 
 // isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful during a
-// switchover, because it would end the pause of the clients. It is also harmful while a primary is unreachable: the new
-// leader would give the lease a full TTL again, which delays the failover.
+// switchover, because it would end the pause of the clients. It is also harmful while a primary is unreachable or its
+// lease is revoked: the new leader would give the lease a full TTL again, which delays the failover.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.SinceKeepalive(g.Lease.Holder)
-		if g.Op.BlocksClients() || g.HasHolder() && g.Maintenance == nil && ago > decide.RevokeAfter {
+		isExpiring := g.Lease.Revoked || ago > decide.RevokeAfter
+		if g.Op.BlocksClients() || g.HasHolder() && g.Maintenance == nil && isExpiring {
 			return false
 		}
 	}
