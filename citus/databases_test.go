@@ -165,14 +165,14 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 		t.Fatal(got)
 	}
 	c := f.Servers[0]
-	c.Exec(citustest.AppDB, "CREATE ROLE matriarch_links", "CREATE ROLE team", `CREATE ROLE "The Shop" LOGIN`,
-		`ALTER TABLE items OWNER TO "The Shop"`)
+	c.Exec(citustest.AppDB, `CREATE ROLE "The Shop" LOGIN`, `ALTER TABLE items OWNER TO "The Shop"`)
 	if got := status(); !strings.Contains(got, "role The Shop owns table public.items") ||
 		!strings.Contains(got, "group 0") {
 		t.Errorf("problems %q, want the role, its table and the group that refuses the role", got)
 	}
-	// Indirect membership of a role counts in pg_hba.conf.
-	c.Exec(citustest.AppDB, "GRANT matriarch_links TO team", `GRANT team TO "The Shop"`)
+	for _, s := range f.Servers {
+		s.Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (0, 'The Shop', 'password=secret')")
+	}
 	if got := status(); got != "" {
 		t.Error(got)
 	}
@@ -184,8 +184,8 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 		return
 	}
 	// Only the coordinator lacks the password, and it needs none to connect to itself.
-	c.Exec(citustest.AppDB, `ALTER ROLE "The Shop" LOGIN`, `REVOKE team FROM "The Shop"`)
-	f.Servers[1].Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (0, 'The Shop', 'password=secret')")
+	c.Exec(citustest.AppDB, `ALTER ROLE "The Shop" LOGIN`,
+		"DELETE FROM pg_dist_authinfo WHERE rolename = 'The Shop'")
 	c.Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (999, 'The Shop', 'password=of_another_node')")
 	var hbaFile string
 	c.Get(citustest.AppDB, &hbaFile, "SHOW hba_file")

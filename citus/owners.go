@@ -26,13 +26,10 @@ type tableOwner struct {
 }
 
 // problem returns the diagnostic that explains why the primary of group g has refused the table owner's login.
-func (o tableOwner) problem(g fsm.GroupID, addr plan.Addr, usesCertificates bool) plan.Finding {
+func (o tableOwner) problem(g fsm.GroupID, addr plan.Addr) plan.Finding {
 	code := plan.OwnerWithoutPassword
-	switch {
-	case !o.canLogin:
+	if !o.canLogin {
 		code = plan.OwnerCannotLogIn
-	case usesCertificates:
-		code = plan.OwnerWithoutLinkRole
 	}
 	return code.With(o.name, o.table, g, addr, pgformat.QuoteIdent(o.name))
 }
@@ -106,18 +103,14 @@ func (adm *Admin) findRefusedOwners(
 	return problems, errors.Join(listErr, err)
 }
 
-// listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have neither the
-// right to use the cluster's certificates nor a password for all nodes in pg_dist_authinfo. Matriarch itself
-// maintains the credentials of the operator's superuser.
+// listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have no password for
+// all nodes in pg_dist_authinfo. Matriarch itself maintains the credentials of the operator's superuser.
 func (adm *Admin) listOwnersWithoutCredentials(
 	ctx context.Context, at plan.Endpoint, open sessionOpener,
 ) ([]tableOwner, error) {
-	const sql = `WITH RECURSIVE linked AS (SELECT oid FROM pg_roles WHERE rolname = $1
-			UNION SELECT m.member FROM pg_auth_members m JOIN linked l ON m.roleid = l.oid)
-		SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
+	const sql = `SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
 		FROM pg_dist_partition t JOIN pg_class c ON c.oid = t.logicalrelid JOIN pg_roles r ON r.oid = c.relowner
-		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (r.rolname = $2
-			OR EXISTS (SELECT FROM linked l WHERE l.oid = r.oid)
+		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (r.rolname = $1
 			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname AND i.nodeid = 0)))
 		GROUP BY r.rolname, r.rolcanlogin`
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
@@ -129,7 +122,7 @@ func (adm *Admin) listOwnersWithoutCredentials(
 	defer closeSession()
 	return metadata.Collect(ctx, q, func(o *tableOwner) []any {
 		return []any{&o.name, &o.table, &o.canLogin}
-	}, sql, pgformat.LinkRole, adm.Dialer.Superuser())
+	}, sql, adm.Dialer.Superuser())
 }
 
 // findFailedLogins makes Citus connect from the coordinator to the given groups as each table owner, and returns each
@@ -146,7 +139,7 @@ func (adm *Admin) findFailedLogins(
 					return err
 				}
 				if isRefused {
-					problems = append(problems, owners[name].problem(g, at, adm.Dialer.Security().UsesCertificates()))
+					problems = append(problems, owners[name].problem(g, at))
 					break
 				}
 			}

@@ -75,29 +75,26 @@ const DetachedHostPrefix = "/detached/"
 
 // Detach isolates a restored database from the cluster that was backed up, so that Citus cannot connect to that
 // cluster's servers. It replaces the addresses in pg_dist_node with unreachable names, and deletes the stored
-// passwords. Roles that had such a password, and the role that created the extension, may use the new cluster's
-// certificates instead. The Raft leader writes real addresses later, as groups join the new cluster.
+// passwords. The Raft leader writes real addresses later, as groups join the new cluster.
 //
-// Detach returns the groups that the metadata listed before the change, or nil if Citus is not installed.
-func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err error) {
+// Detach returns the groups that the metadata listed before the change, or nil if Citus is not installed. It also
+// returns the roles, other than Matriarch's and superuser, whose passwords the operator must store again.
+func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, roles []string, err error) {
 	var installed bool
 	if err := c.QueryRow(ctx, hasCitusSQL).Scan(&installed); err != nil || !installed {
-		return nil, err
+		return nil, nil, err
 	}
 	if err := c.QueryRow(ctx, LayoutSQL).Scan(&l); err != nil {
-		return nil, fmt.Errorf("could not read pg_dist_node: %w", err)
+		return nil, nil, fmt.Errorf("could not read pg_dist_node: %w", err)
 	}
-	sql := `DO $$
-	DECLARE who name;
-	BEGIN
-		FOR who IN SELECT rolname FROM pg_roles
-			WHERE rolname <> ` + pgformat.QuoteLiteral(superuser) + ` AND NOT ` + pgformat.IsOwnRoleSQL + `
-			AND to_regrole('` + pgformat.LinkRole + `') IS NOT NULL
-			AND ` + pgformat.Role{Name: pgformat.LinkRole}.ObstacleSQL() + ` IS NULL
-			AND (rolname IN (SELECT rolename FROM pg_dist_authinfo)
-				OR oid = (SELECT relowner FROM pg_class WHERE oid = 'pg_dist_node'::regclass)) LOOP
-			EXECUTE format('GRANT ` + pgformat.LinkRole + ` TO %I', who);
-		END LOOP;
+	err = c.QueryRow(ctx, `SELECT array_agg(rolname::text ORDER BY rolname) FROM pg_roles
+		WHERE rolname <> $1 AND NOT `+pgformat.IsOwnRoleSQL+` AND (rolname IN (SELECT rolename FROM pg_dist_authinfo)
+			OR oid IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole($2)))`,
+		superuser, pgformat.LinkRole).Scan(&roles)
+	if err != nil {
+		return nil, nil, fmt.Errorf("could not read pg_dist_authinfo: %w", err)
+	}
+	const sql = `DO $$ BEGIN
 		DELETE FROM pg_dist_authinfo;
 		DELETE FROM pg_dist_poolinfo;
 		IF to_regclass('matriarch.conductor') IS NOT NULL AND ` + pgformat.SchemaObstacleSQL + ` IS NULL THEN
@@ -105,15 +102,14 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, err 
 		END IF;
 	END $$`
 	if _, err := c.Exec(ctx, sql); err != nil {
-		return nil, fmt.Errorf("could not remove the source cluster's credentials from the restored Citus metadata: %w",
-			err)
+		return nil, nil, fmt.Errorf("could not remove the source cluster's credentials from Citus' metadata: %w", err)
 	}
 	nowhere := map[fsm.GroupID]plan.Addr{}
 	for _, g := range append(Topology{"": *l}.Workers(), 0) {
 		nowhere[g] = plan.Addr{Host: fmt.Sprint(DetachedHostPrefix, g), Port: 1}
 	}
 	if err := Readdress(ctx, c, nowhere); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return l, AfterRestore(ctx, c)
+	return l, roles, AfterRestore(ctx, c)
 }

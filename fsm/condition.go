@@ -47,6 +47,7 @@ const (
 	ParameterOmitted      = Code3[bool, string, string]("parameter_omitted")         // from cluster, parameter, message
 	LineRefused           = Code4[string, int, string, string]("line_refused")       // file, line, parameter, message
 	LineDisabled          = Code2[string, int]("line_disabled")                      // file, line
+	LinkRoleHasMembers    = Code1[string]("link_role_has_members")                   // roles
 	SettingOverridden     = Code4[string, int, string, string]("setting_overridden") // file, line, parameter, value
 	SenderLimitTooLow     = Code3[string, int, int]("sender_limit_too_low")          // parameter, value, required value
 	WALLevelRaised        = Code1[string]("wal_level_raised")                        // logical slot

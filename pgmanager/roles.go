@@ -40,9 +40,9 @@ func (r *Roles) hasPassword(want host.Role, verifier string) bool {
 }
 
 // Ensure creates or repairs Matriarch's roles with their attributes and passwords, and makes sure that the maintenance
-// database accepts connections. With Citus it also creates the role for connections between nodes. If no connection
-// between nodes needs the superuser's password, Ensure does not revert a user's change of that password. A role that
-// someone else controls is left unchanged and named in the error, and the other roles are still repaired.
+// database accepts connections. If no connection between nodes needs the superuser's password, Ensure does not revert a
+// user's change of that password. A role that someone else controls is left unchanged and named in the error, and the
+// other roles are still repaired.
 //
 // The configured passwords must be ASCII. PostgreSQL receives only their SCRAM verifiers. The verifiers are never part
 // of a statement's text, which the server might log.

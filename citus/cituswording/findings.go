@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"matriarch/citus/plan"
-	"matriarch/pgmanager/pgformat"
 )
 
 // These fragments occur in several sentences.
@@ -68,8 +67,6 @@ var sentences = map[plan.FindingCode]string{
 		"citus_remove_node('$4', $5)",
 	plan.ForeignSecondary: foreignRow + "remove it with citus_remove_node('$4', $5)",
 	plan.OwnerCannotLogIn: ownerRefused + "run ALTER ROLE $5 LOGIN on every group",
-	plan.OwnerWithoutLinkRole: ownerRefused + "run GRANT " + pgformat.LinkRole + " TO $5 on that group, or, if the " +
-		"role logs in through the proxy, run 'matriarch citus set-password $5'",
 	plan.OwnerWithoutPassword: ownerRefused + "store its password in pg_dist_authinfo with 'matriarch citus " +
 		"set-password $5'",
 	plan.PoolsFail:  "Citus cannot connect through the connection pool of $pools",

@@ -58,7 +58,6 @@ const (
 	ForeignPrimary       FindingCode = "foreign_primary"     // nodeid, address, group, host, port
 	ForeignSecondary     FindingCode = "foreign_secondary"   // nodeid, address, group, host, port
 	OwnerCannotLogIn     FindingCode = "owner_cannot_log_in" // role, table, group, address, quoted role
-	OwnerWithoutLinkRole FindingCode = "owner_no_link_role"  // role, table, group, address, quoted role
 	OwnerWithoutPassword FindingCode = "owner_no_password"   // role, table, group, address, quoted role
 	PoolsFail            FindingCode = "pools_fail"          // errors, one line for each node
 	TaskFailed           FindingCode = "task_failed"         // task, retries, message
@@ -105,7 +104,7 @@ func (code FindingCode) With(args ...any) Finding {
 // FailsQueries reports whether the finding is a problem that makes the distributed queries of clients fail.
 func (f Finding) FailsQueries() bool {
 	switch f.Code {
-	case DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutLinkRole, OwnerWithoutPassword:
+	case DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutPassword:
 		return true
 	}
 	return false

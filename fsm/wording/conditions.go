@@ -42,6 +42,8 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 		fsm.ParameterOmitted: `PostgreSQL rejects {{printf "%q" $2}} ({{$3}}), so it is not applied: ` +
 			parameterHint,
 		fsm.LineRefused: "PostgreSQL rejects {{$1}} line {{or $2 0}}: {{$3}} {{$4}}; correct that line",
+		fsm.LinkRoleHasMembers: "the obsolete role matriarch_links has members ({{$1}}), which need a password " +
+			"between nodes: for each, run 'matriarch citus set-password ROLE', then REVOKE matriarch_links FROM ROLE",
 		fsm.LineDisabled: "{{$1}} line {{$2}} was commented out because PostgreSQL rejects it; correct or " +
 			"remove that line",
 		fsm.SenderLimitTooLow: "{{$1}} = {{$2}} in the node's configuration file is too low for the standbys, the " +

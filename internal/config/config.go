@@ -112,6 +112,7 @@ type Certificates struct {
 	CertFile string        `yaml:"cert_file,omitempty"`
 	KeyFile  string        `yaml:"key_file,omitempty"`
 	CAFile   string        `yaml:"ca_file,omitempty"`
+	CRLFile  string        `yaml:"crl_file,omitempty"`
 }
 
 // Citus says whether the cluster uses the Citus extension.

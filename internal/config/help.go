@@ -98,8 +98,11 @@ var helpTexts = map[string]string{
 		"an invalid certificate is rejected, and the previous one stays in use.",
 	"certificates.key_file": "Private key for certificates.cert_file.",
 	"certificates.ca_file": "Your own CA for PostgreSQL's certificates, trusted in addition to the cluster's CA. " +
-		"Must be the same on all nodes. Where pg_hba.conf uses the cert method, a client with a certificate from " +
-		"this CA can log in as the user that the certificate names.",
+		"Must be the same on all nodes. Its client certificates log in only where one of your own access rules " +
+		"admits them.",
+	"certificates.crl_file": "Revocation lists in PEM format, one for each root and intermediate CA of your client " +
+		"certificates. Reloaded when the file changes. If a CA's list is missing or has expired, its clients are " +
+		"refused.",
 
 	"citus.enabled": "Load the Citus extension and maintain its metadata. Cannot be changed later.",
 

@@ -131,9 +131,11 @@ certificates:
   # Private key for certificates.cert_file.
   key_file: ""
   # Your own CA for PostgreSQL's certificates, trusted in addition to the cluster's CA. Must be the same on all
-  # nodes. Where pg_hba.conf uses the cert method, a client with a certificate from this CA can log in as the
-  # user that the certificate names.
+  # nodes. Its client certificates log in only where one of your own access rules admits them.
   ca_file: ""
+  # Revocation lists in PEM format, one for each root and intermediate CA of your client certificates. Reloaded
+  # when the file changes. If a CA's list is missing or has expired, its clients are refused.
+  crl_file: ""
 citus:
   # Load the Citus extension and maintain its metadata. Cannot be changed later.
   enabled: true

@@ -158,7 +158,12 @@ func (ps *validationErrors) checkCertificates(c Certificates) {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		ps.add("certificates.cert_file", "cert_file and key_file must be set together")
 	}
-	for _, f := range []setting{{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"ca_file", c.CAFile}} {
+	if c.CRLFile != "" && c.CAFile == "" {
+		ps.add("certificates.crl_file", "requires ca_file")
+	}
+	for _, f := range []setting{
+		{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"ca_file", c.CAFile}, {"crl_file", c.CRLFile},
+	} {
 		if f.value != "" && !filepath.IsAbs(f.value) {
 			ps.add("certificates."+f.path, "%q must be an absolute path", f.value)
 		}

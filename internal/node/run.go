@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/node/membership"
 	"matriarch/internal/node/process"
+	"matriarch/internal/node/statedir"
 	"matriarch/internal/node/switchover"
 	"matriarch/internal/site"
 	"matriarch/internal/util/version"
@@ -53,6 +54,10 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	defer func() { closeLog(err) }()
 	for _, defect := range checked.Defects {
 		log.Error("part of the configuration cannot take effect: see 'matriarch config validate'", "error", defect)
+	}
+	if dir := statedir.Dir(cfg.StateDir); dir.IsRemoved() {
+		log.Warn("node is shutting down", "reason", agent.ErrRemoved.Error())
+		return dir.DeleteSecrets() // A crash may have interrupted the deletion.
 	}
 	started := serverconfig.WithRunningLocation(ctx, cfg)
 	pendingRestart := process.PendingRestart(started, cfg)
@@ -97,7 +102,8 @@ func (n *node) restartOrExit(ctx context.Context, err error, log *slog.Logger) e
 		if n.arbiter != nil {
 			return n.close()
 		}
-		return errors.Join(n.sentinel.Shutdown(context.WithoutCancel(ctx)), n.close()) // A removal is no failure.
+		return errors.Join(n.sentinel.Shutdown(context.WithoutCancel(ctx)), n.close(), // A removal is no failure.
+			n.pg.Credentials.DeleteLogins(), n.Env.Dir.DeleteSecrets())
 	case errors.Is(err, membership.ErrDuplicate) && n.arbiter == nil:
 		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:

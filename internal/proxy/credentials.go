@@ -53,18 +53,27 @@ func (f CertificateFiles) Parse() (*Certificates, error) {
 // alpnProtocol must be negotiated in a TLS handshake that comes without an SSLRequest.
 const alpnProtocol = "postgresql"
 
+// tls12Suites has the only cipher that clients of TLS 1.2 can use, for both types of key.
+var tls12Suites = []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384}
+
 func (c *Certificates) buildConfigForClients() *tls.Config {
 	return &tls.Config{
 		Certificates: []tls.Certificate{c.server}, NextProtos: []string{alpnProtocol}, MinVersion: tls.VersionTLS12,
-		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+		CipherSuites: tls12Suites, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
 	}
 }
 
-func (c *Certificates) buildConfigForServer(address string) *tls.Config {
+// buildConfigForServer offers the server nothing better than the client's version and cipher. PostgreSQL thereby
+// applies its own ssl_min_protocol_version and ssl_ciphers to the client.
+func (c *Certificates) buildConfigForServer(address string, clientVersion uint16) *tls.Config {
 	host, _, _ := net.SplitHostPort(address)
-	return &tls.Config{
+	config := &tls.Config{
 		RootCAs: c.cas, ServerName: host, MinVersion: tls.VersionTLS12, DynamicRecordSizingDisabled: true,
 	}
+	if clientVersion == tls.VersionTLS12 {
+		config.MaxVersion, config.CipherSuites = clientVersion, tls12Suites
+	}
+	return config
 }
 
 // verifierCache holds the verifiers of successful logins, so that these roles can log in while an agent restarts.

@@ -25,6 +25,7 @@ type movableConn struct {
 	*clientConn
 	certificates *Certificates // as they were when the client connected
 	usesTLS      bool
+	tlsVersion   uint16
 	startup      startupParameters
 	session      *session.Session
 	credential   *login.Credential
@@ -69,6 +70,7 @@ func (c *movableConn) acceptTLS() (err error) {
 	if err != nil {
 		return err
 	}
+	c.tlsVersion = conn.ConnectionState().Version
 	if kind := c.packet.packetKind; kind != wantSession && kind != wantCancel ||
 		isDirect && conn.ConnectionState().NegotiatedProtocol != alpnProtocol {
 		return errMalformed
@@ -153,7 +155,7 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 	var config *tls.Config
 	if c.usesTLS {
 		// The source has no certificates once new sessions pass through.
-		config = cmp.Or(c.l.moveSource.Certificates(ctx), c.certificates).buildConfigForServer(address)
+		config = cmp.Or(c.l.moveSource.Certificates(ctx), c.certificates).buildConfigForServer(address, c.tlsVersion)
 	}
 	tcp, err := c.l.connect(ctx, address)
 	if err != nil {
@@ -165,6 +167,11 @@ func (c *movableConn) startLogin(ctx context.Context, address string) (*login.Se
 	server, err := login.Start(newRawConn(tcp), config, c.packet.raw)
 	if err != nil {
 		_ = tcp.Close()
+	}
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" &&
+		c.tlsVersion == tls.VersionTLS12 {
+		err = login.Refusal{Message: errorResponse(stateInvalidAuthorization,
+			"PostgreSQL does not accept TLS 1.2 with AES-256-GCM", "Connect with TLS 1.3.")}
 	}
 	return server, err
 }

@@ -253,6 +253,7 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	certs.CertFile = a.TLS.CertFile
 	certs.KeyFile = a.TLS.KeyFile
 	certs.CAFile = a.TLS.CAFile
+	certs.CRLFile = a.TLS.CRLFile
 	h.Config.PostgreSQL.SocketDir, h.Record.ConfFile = a.SocketDir, a.ConfigFile
 	h.Record.HBAFile, h.Record.IdentFile = a.HBAFile, a.IdentFile
 	h.Record.ConfigDigest = digest([]any{

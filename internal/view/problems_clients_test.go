@@ -62,7 +62,7 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 
 func TestCitusProblemsThatClientsFeelFailTheCheck(t *testing.T) {
 	for code, isFelt := range map[plan.FindingCode]bool{
-		plan.OwnerWithoutPassword: true, plan.OwnerWithoutLinkRole: true, plan.ExtensionDropped: true,
+		plan.OwnerWithoutPassword: true, plan.ExtensionDropped: true,
 		plan.DatabaseDropped: true, plan.MetadataLost: true, plan.OwnerCannotLogIn: false, plan.ForeignClone: false,
 	} {
 		c := view.NewCluster(statusWith(func(st *view.Status) {

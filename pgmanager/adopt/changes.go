@@ -175,11 +175,9 @@ func (ad *Adopter) inspectTLS(a *Adoption, values map[string]string) {
 	if values["ssl"] != "on" {
 		return
 	}
-	for _, name := range []string{"ssl_crl_file", "ssl_crl_dir"} {
-		if a.configured[name] != "" {
-			a.Refusals[name] = "Matriarch does not keep the revocation list, so revoked client certificates would " +
-				"be accepted"
-		}
+	if a.configured["ssl_crl_dir"] != "" {
+		a.Refusals["ssl_crl_dir"] = "Matriarch does not keep the directory, so revoked client certificates would " +
+			"be accepted: use ssl_crl_file"
 	}
 	files, err := ad.findTLSFiles(values)
 	if err != nil {
@@ -190,6 +188,9 @@ func (ad *Adopter) inspectTLS(a *Adoption, values map[string]string) {
 		files.CAFile = ""
 		a.Refusals["ssl_ca_file"] = "the file must contain only CA certificates, and one that has not expired; " +
 			"otherwise client certificates would be rejected"
+	}
+	if files.CAFile == "" {
+		files.CRLFile = ""
 	}
 	a.TLS = files
 	if ad.checkKeyPair(files) == nil {

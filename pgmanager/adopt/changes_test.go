@@ -74,11 +74,11 @@ func TestAdmitAgentOnStandbyWithPasswordLogin(t *testing.T) {
 }
 
 func TestInspectRefusesLostTLSSettings(t *testing.T) {
-	n := pgtest.NewForeignNode(t, "ssl = on", "ssl_crl_file = 'crl'", "ssl_passphrase_command = 'ask'",
+	n := pgtest.NewForeignNode(t, "ssl = on", "ssl_crl_dir = 'crl'", "ssl_passphrase_command = 'ask'",
 		"ssl_cert_file = 'PG_VERSION'", "ssl_key_file = 'PG_VERSION'", "ssl_ca_file = 'PG_VERSION'", "fsync = on")
 	a, err := n.Adopter.Inspect(n.Ctx())
 	n.Must(err)
-	want := []string{"ssl_ca_file", "ssl_crl_file", "ssl_passphrase_command"}
+	want := []string{"ssl_ca_file", "ssl_crl_dir", "ssl_passphrase_command"}
 	if !slices.Equal(slices.Sorted(maps.Keys(a.Refusals)), want) || a.TLS != (adopt.TLSFiles{}) {
 		t.Errorf("refusals %v, files %v", a.Refusals, a.TLS)
 	}

@@ -73,15 +73,15 @@ func (a Adoption) LoadsCitus() bool {
 	})
 }
 
-// TLSFiles holds the paths of the certificate, key and CA file that a server used before it was adopted.
-type TLSFiles struct{ CertFile, KeyFile, CAFile string }
+// TLSFiles holds the paths of the TLS files that a server used before it was adopted.
+type TLSFiles struct{ CertFile, KeyFile, CAFile, CRLFile string }
 
 // findTLSFiles returns the paths of the certificate files in the server's parameters, resolved against the data
 // directory. If PostgreSQL's OS account cannot read one of the files, it returns an error. The server cannot be using
 // such a file, and the agent must not use root's permissions to reveal the file to that account.
 func (ad *Adopter) findTLSFiles(values map[string]string) (TLSFiles, error) {
-	t := TLSFiles{values["ssl_cert_file"], values["ssl_key_file"], values["ssl_ca_file"]}
-	for _, file := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile} {
+	t := TLSFiles{values["ssl_cert_file"], values["ssl_key_file"], values["ssl_ca_file"], values["ssl_crl_file"]}
+	for _, file := range []*string{&t.CertFile, &t.KeyFile, &t.CAFile, &t.CRLFile} {
 		if *file == "" {
 			continue
 		}
@@ -167,7 +167,7 @@ var errStandby = errors.New("the server is a standby: adopt its primary instead,
 var inspectedSettings = []string{
 	"config_file", "hba_file", "ident_file", "port", "unix_socket_directories", "listen_addresses", "wal_level",
 	"max_wal_senders", "max_replication_slots", "shared_preload_libraries", "synchronous_standby_names",
-	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file",
+	"ssl", "ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file",
 }
 
 // adjustableSettings returns the names of the settings for which Matriarch sets a default that the user may override.

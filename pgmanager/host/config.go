@@ -32,7 +32,8 @@ type Config struct {
 	HBA                 []string          // the user's pg_hba.conf lines; empty admits clients with a password
 	Citus               bool
 	TLS                 bool   // InstallTLS provides the certificates; otherwise the user configures ssl
-	ForeignCA           bool   // a second CA is trusted, which has no revocation list
+	ForeignCA           bool   // the operator's CA is trusted too
+	ForeignCRL          bool   // the operator supplies that CA's revocation lists
 	ServerLogFile       string // PostgreSQL's stderr
 	SetAsideLimit       int    // how many replaced data directories are kept; 0 means no limit
 	SystemID            string // expected system identifier; empty means not known yet

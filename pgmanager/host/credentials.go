@@ -1,7 +1,9 @@
 package host
 
 import (
+	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -86,6 +88,7 @@ func parseEpochSuffix(name string) (e fsm.Epoch, ok bool) {
 // TLSFiles holds the certificates and keys of PostgreSQL's connections in PEM format. CRL may be empty.
 type TLSFiles struct {
 	CA, CRL                         []byte
+	ClientCA                        []byte // CA with name constraints; installed only with Config.ForeignCA
 	ServerCert, ServerKey           []byte
 	SuperuserCert, SuperuserKey     []byte // issued to Config.Superuser
 	ReplicationCert, ReplicationKey []byte // issued to Config.ReplicationUser
@@ -100,10 +103,11 @@ func (c Config) TLSFilePaths() *pgformat.TLS {
 	dir := c.tlsDir() + "/"
 	t := &pgformat.TLS{
 		Server: keyPairAt(dir + "server"), Superuser: keyPairAt(dir + "superuser"),
-		Replication: keyPairAt(dir + "replication"), CAFile: dir + "ca.crt",
+		Replication: keyPairAt(dir + "replication"), CAFile: dir + "ca.crt", CRLFile: dir + "ca.crl",
+		IgnoresCRL: c.ForeignCA && !c.ForeignCRL,
 	}
-	if !c.ForeignCA { // With a revocation list, OpenSSL would reject every CA that has none.
-		t.CRLFile = dir + "ca.crl"
+	if c.ForeignCA {
+		t.ClientCAFile = dir + "client-ca.crt"
 	}
 	return t
 }
@@ -137,6 +141,13 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 		changed = changed || one
 	}
 	return changed, c.refreshCredentials()
+}
+
+// DeleteLogins deletes the keys and password files with which this node logs in to other servers.
+func (c *Credentials) DeleteLogins() error {
+	paths := c.Host.TLSFilePaths()
+	return errors.Join(RemoveRunFile(paths.Superuser.Key), RemoveRunFile(paths.Replication.Key),
+		c.DropCredentialsBelow(fsm.Epoch{Inc: math.MaxUint64}))
 }
 
 // refreshCredentials updates the per-epoch copies of the standby's replication client certificate after the certificate
@@ -174,6 +185,7 @@ type tlsFile struct {
 func (f *TLSFiles) withPaths(t *pgformat.TLS) []tlsFile {
 	return slices.DeleteFunc([]tlsFile{
 		{t.CAFile, &f.CA},
+		{t.ClientCAFile, &f.ClientCA},
 		{t.CRLFile, &f.CRL},
 		{t.Server.Key, &f.ServerKey},
 		{t.Server.Cert, &f.ServerCert},

@@ -31,7 +31,7 @@ func (p Passwords) Probe() string {
 	return hex.EncodeToString(mac([]byte(p.Superuser), pgformat.ProbeRole))
 }
 
-// Role is one of Matriarch's database roles with its password, which is empty for a role that cannot log in.
+// Role is one of Matriarch's database roles with its password.
 type Role struct {
 	pgformat.Role
 	Password string //nolint:gosec // a field, not a secret
@@ -40,16 +40,12 @@ type Role struct {
 // ListRoles returns all database roles that Matriarch needs on this server.
 func (c Config) ListRoles(pw Passwords) []Role {
 	const login = "LOGIN CONNECTION LIMIT -1"
-	roles := []Role{
+	return []Role{
 		{pgformat.Role{Name: c.Superuser, Attributes: "SUPERUSER " + login}, pw.Superuser},
 		{pgformat.Role{Name: pgformat.ManagerRole, Attributes: "SUPERUSER " + login}, pw.Superuser},
 		{pgformat.Role{Name: c.ReplicationUser, Attributes: "REPLICATION " + login}, pw.Replication},
 		{pgformat.Role{Name: pgformat.ProbeRole, Attributes: login}, pw.Probe()},
 	}
-	if c.Citus {
-		roles = append(roles, Role{Role: pgformat.Role{Name: pgformat.LinkRole, Attributes: "NOLOGIN"}})
-	}
-	return roles
 }
 
 // Passwords returns the current passwords of the superuser and the replication role.

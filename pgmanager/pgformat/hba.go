@@ -19,7 +19,7 @@ type Phase int
 const (
 	Closed  Phase = iota // admits clients read-only, and the agent through the Unix socket
 	Members              // also admits other nodes, for replication and as the superuser
-	Open                 // also allows writes, Citus connections by certificate, and all replication clients
+	Open                 // also allows writes and all replication clients
 )
 
 // String returns the phase's name in lower case.
@@ -45,7 +45,9 @@ type HBA struct {
 	Nodes           []string
 	Standbys        []string // addresses of the group's nodes, which replicate
 	Security        Security
-	CitusLinks      bool     // admit members of LinkRole that connect from a node with its certificate
+	CitusLinks      bool     // Citus connects from the other nodes
+	KeepsLinkRole   bool     // the upgrade from 0.1.0 is not finished; see LinkRole
+	ForeignCA       bool     // the operator's CA can issue client certificates
 	SlotDatabase    string   // the database that standbys use to synchronize slots, or empty
 	Lines           []string // the user's lines; if empty, all roles except Matriarch's may log in by password
 	OmitClientRules bool     // the client rules are in another file, or are not known to be valid
@@ -65,8 +67,8 @@ const ManagerRole = "matriarch_manager"
 // ProbeRole is the role of the client probe. It has no privileges beyond those of PUBLIC, except to connect.
 const ProbeRole = "matriarch_probe"
 
-// LinkRole is a group role without login or privileges. Citus may connect between nodes as any member of this role,
-// authenticated only by the node's certificate.
+// LinkRole is a group role that only release 0.1.0 creates. Citus may connect between nodes as any of its members,
+// with only the node's certificate, until the upgrade from that release is finished.
 const LinkRole = "matriarch_links"
 
 // defaultLines returns the default client rules. They admit clients from any address by password, but do not open
@@ -95,9 +97,18 @@ func (h HBA) defaultLines() []string {
 }
 
 // admitsLinkRole reports whether pg_hba.conf lets Citus connect from other nodes as any member of the role LinkRole,
-// with only the node's client certificate as authentication.
+// with only the node's client certificate as authentication. The operator's CA could use that rule too.
 func (h HBA) admitsLinkRole() bool {
-	return h.Phase >= Open && h.CitusLinks && h.Security.UsesCertificates()
+	return h.Phase >= Open && h.CitusLinks && h.KeepsLinkRole && !h.ForeignCA && h.Security.UsesCertificates()
+}
+
+// formatCertMethod returns the method and options of a line that admits the nodes' certificates. The operator's CA can
+// issue any common name, but not the whole subject of these certificates (see TLS.ClientCAFile).
+func (h HBA) formatCertMethod(options ...string) string {
+	if h.ForeignCA {
+		return "cert clientname=DN map=" + subjectMap
+	}
+	return strings.Join(append([]string{"cert"}, options...), " ")
 }
 
 // rejectRole returns a local and a host line that reject one of Matriarch's roles. Earlier lines have already admitted
@@ -114,7 +125,7 @@ func rejectRole(databases, role string) []string {
 func (h HBA) reservedRoleLines() []string {
 	out := rulesForRole(h.Lines, h.Superuser)
 	if len(out) > 0 && h.admitsMembersFromAnywhere() {
-		out = append(out, "hostssl all "+QuoteIdent(h.Superuser)+" all cert")
+		out = append(out, "hostssl all "+QuoteIdent(h.Superuser)+" all "+h.formatCertMethod())
 	}
 	return slices.Concat(out, rejectRole(everyDatabase, h.Superuser)[1:],
 		rulesForRole(h.Lines, h.ReplicationUser), rejectRole(everyDatabase, h.ReplicationUser))
@@ -182,12 +193,12 @@ func RenderHBA(h HBA) []byte {
 	line("local", "all", manager, "scram-sha-256")
 	member := func(database, role string, anywhere bool, addresses []string, options ...string) {
 		if certificates && anywhere {
-			line(append([]string{"hostssl", database, role, "all", "cert"}, options...)...)
+			line("hostssl", database, role, "all", h.formatCertMethod(options...))
 		}
 		for _, n := range addresses {
 			n = hbaAddress(n)
 			if certificates && !anywhere {
-				line("hostssl", database, role, n, "cert")
+				line("hostssl", database, role, n, h.formatCertMethod())
 			}
 			switch h.Security {
 			case Required:
@@ -224,7 +235,7 @@ func RenderHBA(h HBA) []byte {
 		line(strings.NewReplacer("\n", " ", "\r", " ").Replace(l))
 	}
 	if h.admitsMembersFromAnywhere() && mayMatchSuperuser && !h.ClosedByDefault {
-		line("hostssl", "all", QuoteIdent(h.Superuser), "all", "cert")
+		line("hostssl", "all", QuoteIdent(h.Superuser), "all", h.formatCertMethod())
 	}
 	return []byte(b.String())
 }
@@ -256,7 +267,7 @@ func (h HBA) probeLines() (lines []string) {
 	role := QuoteIdent(ProbeRole)
 	format := "host all %s %s scram-sha-256"
 	if h.Security.UsesCertificates() {
-		format = "hostssl all %s %s cert map=" + certificateMap
+		format = "hostssl all %s %s " + h.formatCertMethod("map="+certificateMap)
 		lines = append(lines, fmt.Sprintf(format, role, "samehost"))
 	}
 	if h.CitusLinks {
@@ -264,7 +275,9 @@ func (h HBA) probeLines() (lines []string) {
 			lines = append(lines, fmt.Sprintf(format, role, hbaAddress(n)))
 		}
 	}
-	lines = append(lines, "host all "+role+" samehost scram-sha-256")
+	if h.Security.AllowsPasswords() || h.NoTLS {
+		lines = append(lines, "host all "+role+" samehost scram-sha-256")
+	}
 	return append(lines, rejectRole("all", ProbeRole)...)
 }
 

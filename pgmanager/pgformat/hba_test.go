@@ -35,7 +35,6 @@ func TestRenderHBA(t *testing.T) {
 		"hostssl all \"boss\" all cert\n" + each("hostnossl all \"boss\" %s scram-sha-256")
 	// The user's lines may admit the superuser from other addresses.
 	withUserLines := withCertificate + each(`hostssl all "boss" %s cert`)
-	links := each("hostssl all +matriarch_links %s trust clientcert=verify-ca")
 	defaults := "host all \"boss\" all reject\nlocal all \"repl\" reject\nhost all \"repl\" all reject\n" +
 		"local all all scram-sha-256\nhost all all 0.0.0.0/0 scram-sha-256\nhost all all ::/0 scram-sha-256\n"
 	for _, tc := range []struct {
@@ -67,7 +66,7 @@ func TestRenderHBA(t *testing.T) {
 			passwords + "host replication dump all trust\n",
 		},
 		{"open", Open, nil, Passwords, true, passwords + defaults},
-		{"open with Citus connections", Open, nil, Required, true, required + links + defaults},
+		{"open with Citus connections", Open, nil, Required, true, required + defaults},
 		{"open without Citus", Open, nil, Required, false, required + defaults},
 		{
 			"open to the user's lines",
@@ -102,8 +101,8 @@ var probeLine = regexp.MustCompile(`(?m)^.*matriarch_probe.*\n`)
 func withoutProbeLines(hba string) string { return probeLine.ReplaceAllString(hba, "") }
 
 func TestProbeLogsInOnlyFromNodes(t *testing.T) {
-	const local = "host all \"matriarch_probe\" samehost scram-sha-256\n" +
-		"local all \"matriarch_probe\" reject\nhost all \"matriarch_probe\" all reject\n"
+	const reject = "local all \"matriarch_probe\" reject\nhost all \"matriarch_probe\" all reject\n"
+	const local = "host all \"matriarch_probe\" samehost scram-sha-256\n" + reject
 	const certificate = "hostssl all \"matriarch_probe\" samehost cert map=matriarch_certificate\n"
 	for _, tc := range []struct {
 		hba  HBA
@@ -111,15 +110,15 @@ func TestProbeLogsInOnlyFromNodes(t *testing.T) {
 	}{
 		{HBA{Phase: Closed, CitusLinks: true}, ""},
 		{HBA{Phase: Members, OmitClientRules: true}, local},
-		{HBA{Phase: Open, Security: Required, Lines: []string{"host all all all reject"}}, certificate + local},
+		{HBA{Phase: Open, Security: Required, Lines: []string{"host all all all reject"}}, certificate + reject},
 		{HBA{Phase: Open, CitusLinks: true}, "host all \"matriarch_probe\" 10.0.0.1/32 scram-sha-256\n" + local},
 		{
 			HBA{Phase: Open, CitusLinks: true, Security: Required, UsesManagedIdent: true},
-			certificate + "hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_certificate\n" + local,
+			certificate + "hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_certificate\n" + reject,
 		},
 		{
 			HBA{Phase: Open, CitusLinks: true, Security: Required},
-			certificate + "hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_certificate\n" + local,
+			certificate + "hostssl all \"matriarch_probe\" 10.0.0.1/32 cert map=matriarch_certificate\n" + reject,
 		},
 	} {
 		tc.hba.Nodes = []string{"10.0.0.1"}
@@ -148,7 +147,7 @@ func TestClosedByDefault(t *testing.T) {
 		want         string
 	}{
 		{
-			"Citus connections of other roles", nil, false, true,
+			"an unfinished upgrade from 0.1.0", nil, false, true,
 			everywhere + "hostssl all +matriarch_links 10.0.0.1/32 trust clientcert=verify-ca\n" +
 				rejectSuperuser + rejectRepl +
 				"local all all scram-sha-256\nhostssl all all all scram-sha-256\n" +
@@ -190,11 +189,25 @@ func TestClosedByDefault(t *testing.T) {
 			_, got, _ := strings.Cut(string(RenderHBA(HBA{
 				Phase: Open, Superuser: "boss", ReplicationUser: "repl", Nodes: []string{"10.0.0.1"},
 				Standbys: []string{"10.0.0.1"}, Security: Required,
-				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS, CitusLinks: tc.links,
+				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS, CitusLinks: tc.links, KeepsLinkRole: true,
 			})), "\n")
 			if diff := cmp.Diff(tc.want, withoutProbeLines(got)); diff != "" {
 				t.Error(diff)
 			}
 		})
+	}
+}
+
+func TestForeignCAMatchesNoLineByCommonName(t *testing.T) {
+	for _, lines := range [][]string{nil, {"host all boss all md5"}} {
+		for _, isClosed := range []bool{false, true} {
+			got := string(RenderHBA(HBA{
+				Phase: Open, Superuser: "boss", ReplicationUser: "repl", Nodes: []string{"10.0.0.1"}, Lines: lines,
+				Security: Required, CitusLinks: true, KeepsLinkRole: true, ForeignCA: true, ClosedByDefault: isClosed,
+			}))
+			if strings.Contains(got, LinkRole) || strings.Count(got, " cert") != strings.Count(got, "clientname=DN") {
+				t.Error(got)
+			}
+		}
 	}
 }

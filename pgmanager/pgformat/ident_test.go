@@ -8,11 +8,16 @@ import (
 )
 
 func TestRenderIdent(t *testing.T) {
-	got := string(RenderIdent("boss", []string{"root", "pg"}, []string{`apps "an app" app`, `include "/etc/more"`}))
+	lines := []string{`apps "an app" app`, `include "/etc/more"`}
+	got := string(RenderIdent("boss", "repl", []string{"root", "pg"}, lines))
 	_, got, _ = strings.Cut(got, "\n")
 	want := "matriarch \"root\" \"boss\"\nmatriarch \"pg\" \"boss\"\n" +
 		"matriarch_certificate \"boss\" \"matriarch_manager\"\n" +
 		"matriarch_certificate \"boss\" \"matriarch_probe\"\n" +
+		"matriarch_subject \"CN=boss\" \"boss\"\n" +
+		"matriarch_subject \"CN=boss\" \"matriarch_manager\"\n" +
+		"matriarch_subject \"CN=boss\" \"matriarch_probe\"\n" +
+		"matriarch_subject \"CN=repl\" \"repl\"\n" +
 		"apps \"an app\" app\ninclude \"/etc/more\"\n"
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -63,7 +63,7 @@ const IsOwnRoleSQL = "('" + roleMark + "=' || rolname = ANY (rolconfig)) IS TRUE
 // is the superuser that initdb has created. A role without LOGIN may have been unattended since a takeover was undone.
 const roleObstacleSQL = `'role ' || r.oid::regrole || CASE
 	WHEN r.oid <> 10 AND NOT ` + IsOwnRoleSQL + ` THEN ' exists and was not created by Matriarch: rename it'
-	WHEN rolsuper OR rolname = '` + LinkRole + `' THEN NULL
+	WHEN rolsuper THEN NULL
 	WHEN NOT rolcanlogin AND EXISTS (SELECT FROM pg_shdepend JOIN pg_authid a ON a.oid = refobjid
 		WHERE a.oid = r.oid AND deptype = 'o' AND a.rolpassword IS NULL) THEN ' is disabled and owns objects: rename it'
 	ELSE (SELECT ' is granted to role ' || min(m.oid::regrole::text) || ': revoke it'

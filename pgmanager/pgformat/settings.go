@@ -154,6 +154,12 @@ func (s Settings) fixed() map[string]string {
 		m["ssl_cert_file"] = s.TLS.Server.Cert
 		m["ssl_key_file"] = s.TLS.Server.Key
 		m["ssl_ca_file"], m["ssl_crl_file"] = s.TLS.CAFile, s.TLS.CRLFile
+		if s.Security.UsesCertificates() {
+			m["ssl_ca_file"] = cmp.Or(s.TLS.ClientCAFile, s.TLS.CAFile)
+		}
+		if s.TLS.IgnoresCRL {
+			m["ssl_crl_file"] = ""
+		}
 	}
 	if s.Citus {
 		m["citus.node_connection_timeout"] = "5s"

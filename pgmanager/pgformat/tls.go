@@ -27,6 +27,10 @@ type TLS struct {
 	Replication KeyPair // the replication user's, for base backups; walreceivers use a copy per epoch
 	CAFile      string  // the CAs that are trusted, for servers and for clients
 	CRLFile     string  // revokes the certificates of removed nodes; may be empty
+	IgnoresCRL  bool    // a CA has no list in CRLFile, so OpenSSL would reject all its clients
+	// ClientCAFile, if set, verifies clients instead of CAFile while the nodes log in by certificate. It keeps the
+	// operator's CA from certifying their subjects.
+	ClientCAFile string
 }
 
 // ClientConninfo returns the libpq options with which a client presents the given certificate and verifies the server

@@ -111,7 +111,8 @@ func (a *AccessRules) write(template *pgformat.HBA, policy failurePolicy) (chang
 	a.written = strings.Split(string(content), "\n")
 
 	identMaps, mapProblems := a.loadableMaps()
-	ident := pgformat.RenderIdent(a.host.Superuser, []string{"root", a.host.Account.Name}, identMaps)
+	accounts := []string{"root", a.host.Account.Name}
+	ident := pgformat.RenderIdent(a.host.Superuser, a.host.ReplicationUser, accounts, identMaps)
 	identChanged, identErr := a.host.UpdateRunFile(a.host.IdentFile(), ident, host.PostgresReadable)
 
 	lockout := hba.FindLockout(*cmp.Or(a.databases.Load(), new([]string)))

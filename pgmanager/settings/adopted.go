@@ -67,7 +67,7 @@ func (f *Files) usesOriginalRules(a host.AdoptionRecord) bool {
 // pg_ident.conf also gets a block while the server reads it.
 func (f *Files) writeAdoptedBlock(a host.AdoptionRecord, hba pgformat.HBA, keepsOriginal bool) (bool, error) {
 	if hba.Security.UsesCertificates() && !hba.UsesManagedIdent && a.IdentFile != "" {
-		block := pgformat.RenderCertificateMap(hba.Superuser)
+		block := pgformat.RenderCertificateMaps(hba.Superuser, hba.ReplicationUser)
 		_, err := f.Host.EditFile(a.IdentFile, func(b []byte) []byte { return WithManagedBlock(b, block) })
 		if err != nil {
 			return false, err

@@ -47,6 +47,7 @@ type Desired struct {
 	ForRewind      bool              // the restore_command is for pg_rewind, which does not support %r
 	NoStream       bool              // a standby fetches all WAL from the archive
 	ExpectsClients bool              // access rules that reject every client are a problem
+	KeepsLinkRole  bool              // see pgformat.LinkRole
 }
 
 // FromConfig returns the PostgreSQL settings that Matriarch generates from a node's configuration and a desired state.
@@ -174,6 +175,7 @@ func (f *Files) memberRules(w Desired) pgformat.HBA {
 		UsesManagedIdent: f.UsesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.RunsWithoutTLS(),
 		ExpectsClients: w.ExpectsClients, Address: f.Host.Address,
+		KeepsLinkRole: w.KeepsLinkRole, ForeignCA: f.Host.ForeignCA,
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes

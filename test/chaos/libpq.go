@@ -23,7 +23,6 @@ var libpqScript string
 // libpqWorkloads are plain inserts, a query that is nearly always in flight, and a row lock that is nearly always held.
 var libpqWorkloads = []string{"insert", "query", "lock"}
 
-// libpqRole differs from the oracle's role, which as a member of matriarch_links cannot log in through a proxy.
 const libpqRole = "libpq_client"
 
 var libpqSchema = []string{

@@ -50,7 +50,9 @@ func (o *oracle) prepare(ctx context.Context) error {
 				"END $$", clientRole, clientPassword),
 			"CREATE TABLE chaos_client_local (n int)", "ALTER TABLE chaos_client_local OWNER TO "+clientRole)
 		if err == nil && o.lab.citus {
-			err = o.lab.exec(ctx, g, "GRANT matriarch_links TO "+clientRole)
+			err = o.lab.exec(ctx, g, fmt.Sprintf( // The Raft leader may have copied the coordinator's row already.
+				"INSERT INTO pg_dist_authinfo VALUES (0, '%s', 'password=%s') ON CONFLICT DO NOTHING",
+				clientRole, clientPassword))
 		}
 		if err != nil {
 			return err

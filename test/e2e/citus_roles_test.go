@@ -23,7 +23,7 @@ import (
 const linkPassword = "of a role"
 
 // TestCitusConnectionsOfOrdinaryRoles runs distributed queries as ordinary roles while the Citus nodes authenticate to
-// each other with certificates. Members of matriarch_links must reach all groups, other roles must not, and no other
+// each other with certificates. Roles with a stored password must reach all groups, other roles must not, and no other
 // login may become possible.
 func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 	needsCitus(t)
@@ -37,8 +37,8 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 	waitMetadataInSync(c, c1)
 	t.Log("Citus is", query[string](t, c1, "SELECT citus_version()"))
 	c1.Exec("app",
-		"CREATE ROLE linked LOGIN PASSWORD '"+linkPassword+"'", "CREATE ROLE plain LOGIN PASSWORD '"+linkPassword+"'",
-		"GRANT matriarch_links TO linked")
+		"CREATE ROLE linked LOGIN PASSWORD '"+linkPassword+"'", "CREATE ROLE plain LOGIN PASSWORD '"+linkPassword+"'")
+	storeCitusPassword(t, c1, "linked")
 	b1 := c.Join(2, "b1")[0] // This worker receives the roles with the rest of the metadata.
 	c.WaitHealthy()
 	waitMetadataInSync(c, c1)
@@ -49,7 +49,7 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 		t.Fatalf("shards are in %d groups", n)
 	}
 
-	c.Run("a member of matriarch_links", func(t *testing.T) {
+	c.Run("a role with a stored password", func(t *testing.T) {
 		for _, via := range []*cluster.Node{c1, a1} { // A worker also connects to the other workers.
 			conn, err := tryLogin(t, via, "linked", linkPassword, nil)
 			if err != nil {
@@ -78,7 +78,7 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 		}
 	})
 
-	c.Run("a role that is not a member", func(t *testing.T) {
+	c.Run("a role without a stored password", func(t *testing.T) {
 		conn, err := tryLogin(t, c1, "plain", linkPassword, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -112,16 +112,15 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 			show       *tls.Certificate
 			open       bool
 		}{
-			{"the role, from a node with its certificate", "linked", c1, pair("superuser"), true},
+			{"the role, from a node with its certificate", "linked", c1, pair("superuser"), false},
 			{"the role, from a node without a certificate", "linked", c1, nil, false},
 			{"the role, from elsewhere with the certificate", "linked", nil, pair("superuser"), false},
 			{"the role, from elsewhere without", "linked", nil, nil, false},
 			{"the role, with another cluster's certificate", "linked", c1, foreignCertificate(t), false},
-			{"a non-member, from a node with its certificate", "plain", c1, pair("superuser"), false},
+			{"another role, from a node with its certificate", "plain", c1, pair("superuser"), false},
 			{"the superuser with the certificate of replication", "postgres", c1, pair("replication"), false},
 			{"the superuser from elsewhere with the certificate", "postgres", nil, pair("superuser"), true},
 			{"the superuser from elsewhere without", "postgres", nil, nil, false},
-			{"the role matriarch_links itself", "matriarch_links", c1, pair("superuser"), false},
 		} {
 			from := nonLoopbackIP()
 			if x.from != nil {
@@ -140,6 +139,12 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 			}
 		}
 	})
+}
+
+// storeCitusPassword lets a role whose password is linkPassword connect between nodes.
+func storeCitusPassword(t *testing.T, n *cluster.Node, role string) {
+	t.Helper()
+	wantExitZero(t, n.CLIWithInput(linkPassword+"\n", "citus", "set-password", role))
 }
 
 // needsRealCitus skips the test if only the stand-in is installed. The stand-in connects to other nodes only as the

@@ -70,8 +70,7 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 	c.WaitHealthy()
 	waitMetadataInSync(c, c1)
 	defer checkMarkers(t, c)
-	c1.Exec("app", "CREATE ROLE hostile LOGIN CREATEROLE PASSWORD '"+linkPassword+"'",
-		"GRANT matriarch_links TO hostile")
+	c1.Exec("app", "CREATE ROLE hostile LOGIN CREATEROLE PASSWORD '"+linkPassword+"'")
 	primaries := []*cluster.Node{c1, c.WaitPrimary(1)}
 	for _, n := range primaries { // The DBA's superuser owns this extension, as it does after an adoption.
 		n.Exec("postgres", "CREATE DATABASE shop OWNER hostile", "CREATE DATABASE taken OWNER hostile")
@@ -87,6 +86,7 @@ func TestHostileOwnerNeverRunsAsSuperuser(t *testing.T) {
 	mustRun(t, c1, "config", "set", "databases=app,shop", "--yes")
 	newHookedBackupScript(c) // Unlike an old pgBackRest, the script supports every version of PostgreSQL.
 	waitMetadataInSync(c, c1)
+	storeCitusPassword(t, c1, "hostile")
 	execAsHostile(t, c1, "shop", "CREATE TYPE state AS ENUM ('new')",
 		"CREATE TABLE orders (id bigserial PRIMARY KEY CHECK (id > 0), state state)",
 		"CREATE TABLE prices (id int PRIMARY KEY)", "SELECT create_reference_table('prices')",
@@ -165,7 +165,7 @@ func refuseTakenNames(t *testing.T) {
 func execAsHostile(t *testing.T, n *cluster.Node, database string, statements ...string) {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(),
-		"postgres://hostile@"+n.PG()+"/"+database+"?sslmode=disable&password="+url.PathEscape(linkPassword))
+		"postgres://hostile@"+n.PG()+"/"+database+"?sslmode=require&password="+url.PathEscape(linkPassword))
 	if err != nil {
 		t.Fatal(err)
 	}

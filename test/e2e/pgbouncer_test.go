@@ -62,6 +62,11 @@ func TestPgBouncer(t *testing.T) {
 		})
 	}
 	write(1, 100)
+	if hasRealCitus() {
+		c1.Exec("app", "CREATE ROLE shop LOGIN PASSWORD '"+linkPassword+"'", "GRANT ALL ON notes TO shop")
+		storeCitusPassword(t, c1, "shop")
+		c1.Exec("app", "SET ROLE shop", "SELECT count(*) FROM notes")
+	}
 	first := c.WaitPrimary(1)
 	first.PowerOff()
 	second := c.WaitPrimary(1, first)
@@ -123,7 +128,9 @@ server_tls_key_file = %[4]s/superuser.key
 `, n.IP, port, poolPort, tls, dir)
 	for name, text := range map[string]string{
 		"pool.ini": ini,
-		"hba.conf": "hostssl all postgres 0.0.0.0/0 cert\nhostssl all all 0.0.0.0/0 trust\n",
+		"hba.conf": "hostssl all postgres 127.0.0.0/8 cert\n" +
+			"hostssl all matriarch_manager,matriarch_probe 127.0.0.0/8 trust\n" +
+			"hostssl all all 127.0.0.0/8 scram-sha-256\n",
 	} {
 		//nolint:gosec // PostgreSQL's account has to read the file.
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {

@@ -193,13 +193,10 @@ func checkFrozenProxyIsReplaced(t *testing.T, c *cluster.Cluster) {
 }
 
 func checkCertificateRolesRefused(t *testing.T, c *cluster.Cluster) {
-	c.WaitPrimary(0).Exec("app", `DO $$ BEGIN CREATE ROLE matriarch_links; EXCEPTION WHEN duplicate_object THEN END $$`,
-		"CREATE ROLE linked LOGIN IN ROLE matriarch_links")
-	for _, role := range []string{"postgres", "matriarch_manager", "linked"} {
+	for _, role := range []string{"postgres", "matriarch_manager"} {
 		for _, n := range c.Nodes {
 			_, err := pgx.Connect(t.Context(), strings.TrimSuffix(buildProxyURL(n, role), "&channel_binding=require"))
-			// Without Citus, a member of matriarch_links is an ordinary role, and fails at the password.
-			if !hasSQLState(err, "28000") && (role != "linked" || !hasSQLState(err, "28P01")) {
+			if !hasSQLState(err, "28000") {
 				t.Errorf("PostgreSQL did not refuse %s through %s: %v", role, n.Name, err)
 			}
 		}

@@ -76,6 +76,23 @@ func ExtractCertificates(file []byte) []byte {
 	return out
 }
 
+// ExtractRevocationLists returns the revocation lists of a PEM file. It fails if there is none, or if one is damaged.
+func ExtractRevocationLists(file []byte) (lists []byte, _ error) {
+	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type != pemCRL {
+			continue
+		}
+		if _, err := x509.ParseDERCRL(block.Bytes); err != nil { //nolint:staticcheck // Only this one reads version 1.
+			return nil, err
+		}
+		lists = append(lists, encodePEM(pemCRL, block.Bytes)...)
+	}
+	if lists == nil {
+		return nil, errors.New("the file contains no revocation list in PEM format")
+	}
+	return lists, nil
+}
+
 // CheckCAs returns an error unless the bundle contains only CA certificates, at least one of which is valid now.
 func CheckCAs(caPEM []byte, now time.Time) error {
 	cas, err := ParseCertificates(caPEM)

@@ -22,7 +22,7 @@ import (
 type PostgresCert struct {
 	NodeID string
 	Role   string   // database role that the client logs in as; empty: a server
-	Hosts  []string // names and IPs by which clients reach the server
+	Hosts  []string // names and IPs by which clients reach the server; for a client, its NodeDNSName
 }
 
 // IssuePostgres creates a private key and a server or client certificate for PostgreSQL, as p describes. The
@@ -41,12 +41,12 @@ func (c *CA) IssuePostgres(p PostgresCert, now time.Time) (certPEM, keyPEM []byt
 		tmpl.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	} else {
 		tmpl.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
-		for _, h := range p.Hosts {
-			if ip := net.ParseIP(h); ip != nil {
-				tmpl.IPAddresses = append(tmpl.IPAddresses, ip)
-			}
-			tmpl.DNSNames = append(tmpl.DNSNames, h) // libpq 14 looks for IP addresses only among the DNS names.
+	}
+	for _, h := range p.Hosts {
+		if ip := net.ParseIP(h); ip != nil {
+			tmpl.IPAddresses = append(tmpl.IPAddresses, ip)
 		}
+		tmpl.DNSNames = append(tmpl.DNSNames, h) // libpq 14 looks for IP addresses only among the DNS names.
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, c.cert, key.Public(), c.key)
 	if err != nil {

@@ -39,7 +39,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(t, c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
 		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
-		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID),
+		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID), KeepsLinkRole: c.KeepsLinkRole,
 	}
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.BackupTool = t.Backups.Tool

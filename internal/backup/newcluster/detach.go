@@ -58,10 +58,12 @@ func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 	if err := c.QueryRow(ctx, superuserSQL, pgformat.ManagerRole).Scan(&x.Superuser); err != nil {
 		return fmt.Errorf("could not find the superuser role: %w", err)
 	}
-	l, err := citus.Detach(ctx, c, x.Superuser)
+	l, roles, err := citus.Detach(ctx, c, x.Superuser)
 	if err != nil {
 		return err
 	}
+	x.addNote("roles of database "+db+" that need 'matriarch citus set-password ROLE' once all groups have joined",
+		roles)
 	if l != nil {
 		if len(l.Workers) > 0 && l.Group != x.group {
 			return fmt.Errorf("this backup contains group %d, not group %d: check the name given to --from-backup",

@@ -136,6 +136,7 @@ func inspectAdoptedData(
 	cfg.PostgreSQL.SocketDir = a.SocketDir
 	certs := &cfg.Certificates
 	certs.CAFile = cmp.Or(certs.CAFile, a.TLS.CAFile)
+	certs.CRLFile = cmp.Or(certs.CRLFile, a.TLS.CRLFile)
 	if certs.CertFile == "" {
 		certs.CertFile, certs.KeyFile = a.TLS.CertFile, a.TLS.KeyFile
 	}

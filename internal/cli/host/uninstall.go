@@ -52,7 +52,8 @@ func uninstall(c *cli.Context, f *cmdutil.Factory) error {
 			return err
 		}
 	}
-	pgcfg, err := serverconfig.Load(cfg, statedir.Dir(cfg.StateDir))
+	// A removed node has no passwords, and a stopped server needs none.
+	pgcfg, err := serverconfig.WithPasswords(cfg, statedir.NewPassword(), statedir.NewPassword())
 	if err != nil {
 		return err
 	}

@@ -259,7 +259,9 @@ func (c *checker) checkCertificates(address string) {
 	}
 	dir := statedir.Dir(c.cfg.StateDir)
 	clusterCAs, _ := dir.TrustedCAs() // A new node has none.
-	files := certificates.OperatorFiles{CertFile: own.CertFile, KeyFile: own.KeyFile, CAFile: own.CAFile}
+	files := certificates.OperatorFiles{
+		CertFile: own.CertFile, KeyFile: own.KeyFile, CAFile: own.CAFile, CRLFile: own.CRLFile,
+	}
 	c.addFileDefect(files.Check(clusterCAs, address, dir.RequiresVerification(), time.Now()))
 }
 

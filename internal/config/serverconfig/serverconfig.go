@@ -46,7 +46,7 @@ func WithPasswords(cfg config.Config, super, repl string) (pghost.Config, error)
 		ReplicationPassword: repl, Name: cfg.Node.Name, Parameters: p.Parameters, HBA: p.HBA, Citus: cfg.Citus.Enabled,
 		ServerLogFile: p.LogFile,
 		SetAsideLimit: p.SetAsideLimit, TLS: !hasManualSSL(p.Parameters), ForeignCA: cfg.Certificates.CAFile != "",
-		WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
+		ForeignCRL: cfg.Certificates.CRLFile != "", WALDir: p.WALDir, TablespaceMap: p.TablespaceMap,
 	}, nil
 }
 

@@ -50,14 +50,8 @@ func (p *provisioner) ensureAppUser(ctx context.Context, conn *pgx.Conn, s *fsm.
 // storeCitusPassword makes the application's role log in to other nodes with its password, in every managed database.
 func (p *provisioner) storeCitusPassword(ctx context.Context, conn *pgx.Conn, s *fsm.State, env Environment) error {
 	var databases []string
-	var usesCertificates bool
 	err := conn.QueryRow(ctx, `SELECT ARRAY(SELECT datname::text FROM pg_database
-			WHERE datname = ANY ($1::text[]) AND datallowconn),
-		EXISTS (SELECT FROM pg_auth_members WHERE roleid = to_regrole($2) AND member = to_regrole($3))`,
-		s.Cluster.Settings.Databases, pgformat.LinkRole, env.AppUser).Scan(&databases, &usesCertificates)
-	if err == nil && usesCertificates { // A restore grants this role, whose members cannot log in through a proxy.
-		_, err = conn.Exec(ctx, "REVOKE "+pgformat.LinkRole+" FROM "+pgformat.QuoteIdent(env.AppUser))
-	}
+			WHERE datname = ANY ($1::text[]) AND datallowconn)`, s.Cluster.Settings.Databases).Scan(&databases)
 	for _, database := range databases {
 		err = errors.Join(err, p.inDatabase(ctx, database, func(c *pgx.Conn) error {
 			return citus.StoreLocalPassword(ctx, c, env.AppUser, env.AppPassword)

@@ -50,7 +50,8 @@ func rootAccessibleDirs(cfg config.Config, configFile string) osuser.AllowedDirs
 	}
 	a, c := cfg.API, cfg.Certificates
 	for _, file := range []string{
-		configFile, a.CertFile, a.KeyFile, a.ClientCAFile, a.TokenFile, a.PasswordFile, c.CertFile, c.KeyFile, c.CAFile,
+		configFile, a.CertFile, a.KeyFile, a.ClientCAFile, a.TokenFile, a.PasswordFile,
+		c.CertFile, c.KeyFile, c.CAFile, c.CRLFile,
 	} {
 		if file == "" {
 			continue

@@ -68,7 +68,7 @@ type Material struct {
 
 // SaveMaterial writes each non-empty certificate and key in m to its file in the state directory.
 func (d Dir) SaveMaterial(m Material) error {
-	if err := ensurePrivateDir(d.tlsDir()); err != nil {
+	if err := errors.Join(ensurePrivateDir(d.tlsDir()), remove(d.removedFile())); err != nil {
 		return fmt.Errorf("could not save certificates: %w", err)
 	}
 	return wrap("could not save certificates", writePEMFiles([]pemFile{

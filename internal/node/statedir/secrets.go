@@ -3,6 +3,7 @@ package statedir
 import (
 	"crypto/rand"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -114,4 +115,20 @@ func (d Dir) CommitSecrets(names ...string) error {
 		}
 	}
 	return nil
+}
+
+func (d Dir) removedFile() string { return d.path("tls/removed") }
+
+// DeleteSecrets records that the node was removed from its cluster, and deletes the passwords and the keys of the CAs.
+// The node's own key remains, because the other nodes accept it only for the question whether the node was removed.
+func (d Dir) DeleteSecrets() error {
+	return wrap("could not delete the cluster's secrets", errors.Join(writeFile(d.removedFile(), nil),
+		remove(d.CAKeyFile(), d.NextCAKeyFile(), d.OldCAKeyFile()),
+		osuser.WithOwnRights(func() error { return os.RemoveAll(d.secretsDir()) })))
+}
+
+// IsRemoved reports whether DeleteSecrets was called since the node last joined.
+func (d Dir) IsRemoved() bool {
+	_, err := readFile(d.removedFile())
+	return err == nil
 }

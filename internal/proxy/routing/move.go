@@ -148,18 +148,33 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 func (r *certificateReader) findPassThroughReason(s *fsm.State) string {
 	cfg := r.env.Config
 	needsCertificate := slices.ContainsFunc(cfg.PostgreSQL.HBA, requiresClientCertificate)
+	isRestricted := restrictsTLS13(cfg.PostgreSQL.Parameters)
 	for _, scope := range s.Cluster.Parameters.Scopes {
+		isRestricted = isRestricted || restrictsTLS13(scope.Values)
 		needsCertificate = needsCertificate || slices.ContainsFunc(scope.HBA, requiresClientCertificate)
 	}
 	switch {
 	case needsCertificate:
 		return "an access rule requires a client certificate"
+	case isRestricted:
+		return "only PostgreSQL can enforce ssl_tls13_ciphers, ssl_groups and ssl_ecdh_curve"
 	case !r.pg.Host.TLS:
 		return "the node's file sets PostgreSQL's ssl parameters"
 	case cfg.Certificates.CertFile != "" && cfg.Certificates.CAFile == "":
 		return "the servers cannot be verified without certificates.ca_file"
 	}
 	return ""
+}
+
+// restrictsTLS13 reports whether the parameters choose the ciphers of TLS 1.3, or a curve other than the default.
+func restrictsTLS13(parameters map[string]string) bool {
+	for name, value := range parameters {
+		if slices.Contains([]string{"ssl_tls13_ciphers", "ssl_groups", "ssl_ecdh_curve"}, strings.ToLower(name)) &&
+			!slices.Contains([]string{"", "prime256v1", "X25519:prime256v1"}, value) {
+			return true
+		}
+	}
+	return false
 }
 
 func requiresClientCertificate(rule string) bool {

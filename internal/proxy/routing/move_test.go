@@ -25,3 +25,12 @@ func TestVerifiersOfMatriarchsRolesAreWithheld(t *testing.T) {
 		}
 	}
 }
+
+func TestRestrictsTLS13(t *testing.T) {
+	if restrictsTLS13(map[string]string{"ssl_ecdh_curve": "prime256v1", "ssl_ciphers": "AESGCM"}) {
+		t.Error("a policy that the proxy enforces makes sessions pass through")
+	}
+	if !restrictsTLS13(map[string]string{"ssl_ecdh_curve": "secp384r1"}) {
+		t.Error("the proxy ignores the curve")
+	}
+}

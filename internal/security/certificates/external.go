@@ -104,6 +104,11 @@ func (f OperatorFiles) Check(clusterCAs []byte, host string, isVerified bool, no
 	if err != nil { // The server certificate cannot be verified without its CA.
 		return []error{fmt.Errorf("certificates.ca_file: %w", err)}
 	}
+	if f.CRLFile != "" {
+		if _, err := f.loadRevocationLists(); err != nil {
+			return []error{fmt.Errorf("certificates.crl_file: %w", err)}
+		}
+	}
 	if f.CertFile == "" {
 		return nil
 	}
@@ -127,6 +132,14 @@ func (f OperatorFiles) loadCAs(now time.Time) ([]byte, error) {
 	}
 	cas = pki.ExtractCertificates(cas)
 	return cas, pki.CheckCAs(cas, now)
+}
+
+func (f OperatorFiles) loadRevocationLists() ([]byte, error) {
+	file, err := osuser.ReadConfigured(f.CRLFile, maxPEMSize)
+	if err != nil {
+		return nil, err
+	}
+	return pki.ExtractRevocationLists(file)
 }
 
 func (f OperatorFiles) loadPair() (cert, key []byte, err error) {

@@ -27,9 +27,9 @@ type Postgres interface {
 	InstallTLS(pghost.TLSFiles) (changed bool, err error)
 }
 
-// OperatorFiles holds the paths of a server certificate, its key and a CA certificate that the operator supplies for
-// PostgreSQL. Each path may be empty.
-type OperatorFiles struct{ CertFile, KeyFile, CAFile string }
+// OperatorFiles holds the paths of a server certificate, its key, CA certificates and their revocation lists that the
+// operator supplies for PostgreSQL. Each path may be empty.
+type OperatorFiles struct{ CertFile, KeyFile, CAFile, CRLFile string }
 
 // Config describes the node whose certificates a Keeper maintains.
 type Config struct {
@@ -274,12 +274,13 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	}
 	k.origin.Store(&origin)
 	id := string(k.cfg.Self.NodeID)
+	names := []string{pki.NodeDNSName(id)}
 	for _, x := range []struct {
 		cert, key *[]byte
 		want      pki.PostgresCert
 	}{
-		{&f.SuperuserCert, &f.SuperuserKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Superuser}},
-		{&f.ReplicationCert, &f.ReplicationKey, pki.PostgresCert{NodeID: id, Role: k.cfg.ReplicationUser}},
+		{&f.SuperuserCert, &f.SuperuserKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Superuser, Hosts: names}},
+		{&f.ReplicationCert, &f.ReplicationKey, pki.PostgresCert{NodeID: id, Role: k.cfg.ReplicationUser, Hosts: names}},
 		{&f.ServerCert, &f.ServerKey, pki.PostgresCert{NodeID: id, Hosts: k.cfg.Hosts}},
 	} {
 		switch {
@@ -293,14 +294,34 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 			}
 		}
 	}
-	f.CRL, err = k.revocationLists(f.CRL, now)
+	if f.CRL, err = k.combineRevocationLists(f.CRL, now); err != nil {
+		return false, err
+	}
+	f.ClientCA, err = pki.BuildClientCAs(cluster, f.CRL, external.cas, k.cfg.Superuser, k.cfg.ReplicationUser)
 	if err != nil {
 		return false, err
 	}
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// revocationLists returns one certificate revocation list for each trusted CA. The lists revoke the certificates of
+// combineRevocationLists returns the cluster's revocation lists, followed by the operator's. If the operator's file is
+// invalid, its installed lists stay in use.
+func (k *Keeper) combineRevocationLists(installed []byte, now time.Time) ([]byte, error) {
+	separator := []byte("# certificates.crl_file\n")
+	own, previous, _ := bytes.Cut(installed, separator)
+	own, err := k.revocationLists(own, now)
+	if err != nil || k.cfg.OperatorFiles.CRLFile == "" {
+		return own, err
+	}
+	external, err := k.cfg.OperatorFiles.loadRevocationLists()
+	if err != nil {
+		external = previous
+		k.refused = errors.Join(k.refused, fmt.Errorf("certificates.crl_file: %w; the previous lists stay in use", err))
+	}
+	return slices.Concat(own, separator, external), nil
+}
+
+// revocationLists returns one certificate revocation list for each cluster CA. The lists revoke the certificates of
 // removed nodes. If the currently installed lists are still correct, they are returned unchanged. Otherwise new lists
 // are signed.
 func (k *Keeper) revocationLists(installed []byte, now time.Time) ([]byte, error) {
@@ -309,7 +330,8 @@ func (k *Keeper) revocationLists(installed []byte, now time.Time) ([]byte, error
 		return nil, err
 	}
 	removedIDs, known := k.cfg.Removed()
-	if !known && len(installed) > 0 || pki.RevokesExactly(installed, removedIDs, cas...) {
+	_, parseErr := pki.ExtractRevocationLists(installed)
+	if !known && parseErr == nil || pki.RevokesExactly(installed, removedIDs, cas...) {
 		return installed, nil
 	}
 	var lists [][]byte

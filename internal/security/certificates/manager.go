@@ -54,7 +54,7 @@ func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isM
 		Dir: e.Dir, Self: e.Self, TLS: e.TLS, Host: server.Address, Hosts: ServerNames(e.Config),
 		Superuser: server.Superuser, ReplicationUser: server.ReplicationUser, Lifetime: c.Lifetime,
 		Removed: m.removedNodes, LinkSecurity: m.readLinkSecurity, Log: e.Log, Jobs: &e.Jobs,
-		OperatorFiles: OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile},
+		OperatorFiles: OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile, CRLFile: c.CRLFile},
 	}
 	if server.TLS {
 		cfg.Postgres, cfg.Reload = pg.Credentials, func(ctx context.Context) error {

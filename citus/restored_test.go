@@ -1,0 +1,25 @@
+package citus_test
+
+import (
+	"slices"
+	"testing"
+
+	"matriarch/citus"
+	"matriarch/test/harness/citustest"
+)
+
+func TestDetachListsRolesThatNeedPasswords(t *testing.T) {
+	t.Parallel()
+	s := citustest.NewCluster(t, 1).Servers[0]
+	s.Exec(citustest.AppDB, "CREATE ROLE shop", "CREATE ROLE linked", "CREATE ROLE matriarch_links ROLE linked",
+		"DELETE FROM pg_dist_authinfo", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
+	_, roles, err := citus.Detach(t.Context(), s.Session(citustest.AppDB), "postgres")
+	if err != nil || !slices.Equal(roles, []string{"linked", "shop"}) {
+		t.Errorf("roles %v: %v", roles, err)
+	}
+	var isMember bool
+	s.Get(citustest.AppDB, &isMember, "SELECT pg_has_role('shop', 'matriarch_links', 'member')")
+	if isMember {
+		t.Error("the restore has granted matriarch_links")
+	}
+}
