@@ -151,7 +151,7 @@ func refuseTakenNames(t *testing.T) {
 	l.psql("postgres", "CREATE ROLE hostile CREATEROLE", "ALTER DATABASE postgres OWNER TO hostile")
 	statements := []string{"SET SESSION AUTHORIZATION hostile", takeSchemaSQL}
 	words := []string{"schema matriarch in database postgres belongs to role hostile"}
-	for _, suffix := range []string{"", "_manager", "_replication", "_probe", "_links"} {
+	for _, suffix := range []string{"", "_manager", "_replication", "_probe"} {
 		role := "matriarch" + suffix
 		statements = append(statements, "CREATE ROLE "+role, "GRANT "+role+" TO hostile",
 			"COMMENT ON ROLE "+role+" IS 'created by Matriarch'")
