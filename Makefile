@@ -97,7 +97,8 @@ secrets: $(GITLEAKS) ## search all commits for keys, tokens and passwords
 	echo "no secret in $$(git rev-list --count HEAD) commits"
 
 vuln: ## check the dependencies against Go's vulnerability database
-	@test/vuln.sh
+	GOBIN=$(CURDIR)/.cache go -C tools install golang.org/x/vuln/cmd/govulncheck
+	.cache/govulncheck ./...
 
 generate: ## update the generated files and the golden files
 	@go generate ./...

@@ -24,7 +24,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          go-version: 1.26.x # go.mod names the oldest patch release.
+          check-latest: true
+      - name: Check Go and the dependencies for known vulnerabilities
+        run: make vuln
       - uses: mamba-org/setup-micromamba@v2 # It provides Compose and Helm.
       - name: Run the tests, the linters, the demo, a rollout and the Compose test
         # Several tests and the rollout need root. Git trusts the checkout, because sudo sets SUDO_UID to its owner.

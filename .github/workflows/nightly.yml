@@ -13,6 +13,19 @@ defaults:
     shell: bash # This turns on pipefail.
 
 jobs:
+  vuln:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: 1.26.x
+          check-latest: true
+      - run: make vuln
+
   test-full:
     name: PostgreSQL ${{ matrix.postgres }}, Citus ${{ matrix.citus }}
     runs-on: ubuntu-24.04
@@ -31,7 +44,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          go-version: 1.26.x # go.mod names the oldest patch release.
+          check-latest: true
       - name: Install PostgreSQL and Citus from their makers' repositories
         env:
           POSTGRES: ${{ matrix.postgres }}

@@ -22,22 +22,31 @@ jobs:
     permissions:
       contents: write
       packages: write
+      id-token: write
+      attestations: write
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          go-version: 1.26.x # go.mod names the oldest patch release.
+          check-latest: true
           cache: false # A release uses nothing that another run has built.
+      - name: Check Go and the dependencies for known vulnerabilities
+        run: make vuln
       - name: Derive the version from the tag, and the image's name from the repository
         run: printf '%s\n' "VERSION=${GITHUB_REF_NAME#v}" "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
       - name: Build the image
         run: |
-          docker build -f deploy/container/Dockerfile --build-arg "MATRIARCH_VERSION=$VERSION" -t "$IMAGE:$VERSION" .
+          docker build -f deploy/container/Dockerfile --build-arg "MATRIARCH_VERSION=$VERSION" \
+            --build-arg "GO_IMAGE=docker.io/library/golang:$(go env GOVERSION | cut -c3-)" -t "$IMAGE:$VERSION" .
           docker run --rm "$IMAGE:$VERSION" version
       - name: Build the release files twice, and compare them
         run: make release
+      - uses: actions/attest-build-provenance@v2
+        with:
+          subject-path: dist/release/*
       - name: Publish the image and the files
         env:
           GH_TOKEN: ${{ github.token }}
