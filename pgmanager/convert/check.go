@@ -123,9 +123,15 @@ func (c *Converter) Analyze(ctx context.Context) error {
 	if c.Host.Citus || c.Host.Tools().Version.Major() >= keepsStatisticsSince {
 		mode = "--analyze-only"
 	}
-	_, err := c.Host.Run(ctx, host.Command{Name: "vacuumdb", Env: sessionEnvironment(c.Host), Args: []string{
-		"--all", mode, "--jobs=" + strconv.Itoa(min(runtime.NumCPU(), 4)), "--quiet", "-w",
-		"-h", c.Host.SocketDir, "-p", strconv.Itoa(c.Host.Port),
-	}})
+	return c.runClient(ctx, c.Host, "vacuumdb", "--all", mode, "--jobs="+strconv.Itoa(min(runtime.NumCPU(), 4)), "-q")
+}
+
+// runClient runs a client program of the installation tools against the running server. The program logs in as
+// pgformat.ManagerRole, for the reason that host.Sessions.ConnectToDatabase gives.
+func (c *Converter) runClient(ctx context.Context, tools *host.Host, name string, args ...string) error {
+	_, err := tools.Run(ctx, host.Command{
+		Name: name, Env: append(sessionEnvironment(c.Host), "PGPASSWORD="+c.Sessions.SuperuserPassword()),
+		Args: append(args, "-w", "-U", pgformat.ManagerRole, "-h", c.Host.SocketDir, "-p", strconv.Itoa(c.Host.Port)),
+	})
 	return err
 }

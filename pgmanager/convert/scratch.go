@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -40,7 +41,7 @@ func (c *Converter) checkWithScratchServers(
 	if err := w.setInstallUser(c.query(ctx, host.MaintenanceDB, installUserSQL)); err != nil {
 		return []error{err}
 	}
-	w.trustedOwners, err = c.query(ctx, host.MaintenanceDB,
+	trustedOwners, err := c.query(ctx, host.MaintenanceDB,
 		"SELECT rolname FROM pg_roles WHERE rolsuper OR "+strconv.FormatBool(o.TrustOwners))
 	if err != nil {
 		return []error{err}
@@ -56,14 +57,17 @@ func (c *Converter) checkWithScratchServers(
 			return []error{err}
 		}
 	}
-	err = w.withScratchServer(ctx, w.old, func() error { return w.copySchema(ctx, c.Host, w.old, func(string) {}) })
+	if err := c.dumpSchema(ctx, w, trustedOwners); err != nil {
+		return []error{err}
+	}
+	err = w.withScratchServer(ctx, w.old, func() error { return w.loadSchema(ctx, w.old, func(string) {}) })
 	if err != nil {
 		return []error{err}
 	}
 	errs = append(errs, w.checkWithPgUpgrade(ctx))
 	err = w.withScratchServer(ctx, w.next, func() error {
 		errs = append(errs, w.checkCitusVersions(ctx, citusVersions))
-		return w.copySchema(ctx, c.Host, w.next, func(message string) {
+		return w.loadSchema(ctx, w.next, func(message string) {
 			errs = append(errs, fmt.Errorf("PostgreSQL %d rejects a role or a part of the schema: %s", o.To, message))
 		})
 	})
@@ -133,32 +137,45 @@ func (w *workspace) runPsql(ctx context.Context, h *host.Host, onError func(stri
 	return strings.TrimSpace(string(out)), err
 }
 
-// copySchema copies the live server's roles and schemas to the running scratch server. It calls onRejection with each
-// distinct error message of that server.
-func (w *workspace) copySchema(ctx context.Context, live, scratch *host.Host, onRejection func(string)) error {
-	dump := scratch.DataPath("schema.sql")
-	_, err := scratch.Run(ctx, host.Command{Name: "pg_dumpall", Env: sessionEnvironment(live), Args: []string{
-		"--schema-only", "--no-tablespaces", "--no-subscriptions", "--no-role-passwords", "--no-sync",
-		"--quote-all-identifiers", "-w", "-h", live.SocketDir, "-p", strconv.Itoa(live.Port), "-f", dump,
-	}})
+// dumpFile is in the data directory of the old scratch server.
+const dumpFile = "schema.sql"
+
+// restrictedDump matches a dump whose first command keeps psql from running the meta-commands in a hostile name.
+var restrictedDump = regexp.MustCompile(`\A(--.*\n|\n)*\\restrict `)
+
+// dumpSchema writes the running server's roles and schemas to dumpFile. Like pg_upgrade, it runs only the new version's
+// pg_dumpall, because the old installation often has no current security fixes.
+func (c *Converter) dumpSchema(ctx context.Context, w *workspace, trustedOwners []string) error {
+	dump := w.old.DataPath(dumpFile)
+	err := c.runClient(ctx, w.next, "pg_dumpall", "--schema-only", "--no-tablespaces", "--no-subscriptions",
+		"--no-role-passwords", "--no-sync", "--quote-all-identifiers", "-f", dump)
 	if err != nil {
 		return err
 	}
-	text, err := live.Account.ReadFile(dump, maxDumpSize)
-	if err != nil {
+	text, err := c.Host.Account.ReadFile(dump, maxDumpSize)
+	switch {
+	case err != nil:
 		return err
-	}
-	if !hasOnlyTrustedCode(text, w.trustedOwners) {
+	case !restrictedDump.Match(text):
+		return fmt.Errorf("pg_dumpall %s is unsafe: install the newest minor release", w.next.Tools().Version)
+	case !hasOnlyTrustedCode(text, trustedOwners):
 		return errors.New("the schema is not checked without --trust-owners")
 	}
+	// PostgreSQL 14 does not know this option of CREATE DATABASE, which is the default on both scratch servers.
+	return w.old.ReplaceFile(dump, bytes.ReplaceAll(text, []byte(" LOCALE_PROVIDER = libc "), []byte(" ")))
+}
+
+// loadSchema loads dumpFile into the running scratch server. It calls onRejection with each distinct error message of
+// that server.
+func (w *workspace) loadSchema(ctx context.Context, scratch *host.Host, onRejection func(string)) error {
 	seen := map[string]bool{`role "` + scratch.Superuser + `" already exists`: true}
-	_, err = w.runPsql(ctx, scratch, func(line string) {
+	_, err := w.runPsql(ctx, scratch, func(line string) {
 		_, message, isError := strings.Cut(line, "ERROR:  ")
 		if isError && !seen[message] && len(seen) <= maxSchemaErrors {
 			seen[message] = true
 			onRejection(message)
 		}
-	}, "-o", os.DevNull, "-f", dump)
+	}, "-o", os.DevNull, "-f", w.old.DataPath(dumpFile))
 	return err
 }
 

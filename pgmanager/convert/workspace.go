@@ -26,8 +26,6 @@ type workspace struct {
 	dir       string
 	newDir    string // the data directory of the new version
 	libraries string // the value of shared_preload_libraries
-
-	trustedOwners []string // the roles whose code a scratch server may receive
 }
 
 func (c *Converter) openWorkspace(major int, suffix string) (*workspace, error) {

@@ -93,8 +93,11 @@ func (s *Sessions) ConnectTo(ctx context.Context, server Upstream, edits ...func
 }
 
 // ConnectToDatabase opens a superuser session in the given database of the local server. The caller closes the session.
+//
+// The session logs in as pgformat.ManagerRole. Citus connects to other nodes as the session's role and sends none of
+// the session's settings, and only that role has a safe search_path of its own.
 func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
-	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.Database = database })
+	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.User, cfg.Database = pgformat.ManagerRole, database })
 }
 
 // ConnectAsClient opens a session of pgformat.ProbeRole in a database of the local server, over TCP. The session gets
@@ -160,7 +163,11 @@ func (s *Sessions) login(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, e
 	pw, usualMode := s.passwords.Load(), cfg.DefaultQueryExecMode
 	type attempt struct{ role, password string }
 	var attempts []attempt
-	for _, role := range []string{cfg.User, pgformat.ManagerRole} {
+	otherRole := pgformat.ManagerRole
+	if cfg.User == otherRole { // Restored data may not have this role yet. No ordinary role can lock it out.
+		otherRole = s.Host.Superuser
+	}
+	for _, role := range []string{cfg.User, otherRole} {
 		attempts = append(attempts, attempt{role, cfg.Password})
 		if pw.alternate != "" && cfg.Password != "" {
 			attempts = append(attempts, attempt{role, pw.alternate})

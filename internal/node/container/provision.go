@@ -12,13 +12,14 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
-	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/host"
 )
 
 const (
@@ -199,24 +200,24 @@ func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Envir
 
 // inDatabase calls use with a superuser's session in a database of the local server.
 func (p *provisioner) inDatabase(ctx context.Context, database string, use func(*pgx.Conn) error) error {
-	pg := p.config.Load().PostgreSQL
-	version, err := readDataVersion(pg.DataDir)
+	cfg, err := serverconfig.Load(*p.config.Load(), p.volume.stateDir())
 	if err != nil {
 		return err
 	}
-	session := pgformat.Session(version.Major(), map[string]string{
-		"citus.enable_ddl_propagation": "off",   // Each group maintains the application's role itself.
-		"log_error_verbosity":          "terse", // The context of an error could quote the password.
-		"lock_timeout":                 "10s",   // A client's open transaction must not hold up all later changes.
-	})
-	conn, err := pgx.Connect(ctx, pgformat.Conninfo{
-		"host": pg.SocketDir, "port": postgresPort, "user": pg.Superuser, "dbname": database,
-		"application_name": "matriarch entry point", "options": pgformat.Options(session),
-	}.String())
+	server, err := host.New(cfg, p.log)
+	if err != nil {
+		return err
+	}
+	conn, err := host.NewSessions(server).ConnectToDatabase(ctx, database)
 	if err != nil {
 		return err
 	}
 	defer pgxutil.Close(conn)
+	// The context of an error could quote the password. A client's open transaction must not hold up all later changes.
+	const settings = "SET log_error_verbosity = terse; SET lock_timeout = '10s'; SET synchronous_commit = on"
+	if _, err := conn.Exec(ctx, settings); err != nil {
+		return err
+	}
 	return use(conn)
 }
 

@@ -172,7 +172,9 @@ func (a *Applier) runAllSQL(ctx context.Context, s *fsm.State, d Declaration) er
 	if !isEmpty || a.hasRunInitSQL {
 		return nil
 	}
-	err := a.InDatabase(ctx, d.MainDatabase, func(c *pgx.Conn) error { return runSQL(ctx, c, d.InitSQL) })
+	// The objects must belong to the DBA's superuser. That role is safe here, because no other role can log in yet.
+	const asDBA = "SELECT set_config('session_authorization', rolname, true) FROM pg_roles WHERE oid = 10;"
+	err := a.InDatabase(ctx, d.MainDatabase, func(c *pgx.Conn) error { return runSQL(ctx, c, asDBA+d.InitSQL) })
 	if err != nil {
 		return fmt.Errorf("could not run initSQL: %w", err)
 	}
@@ -214,15 +216,15 @@ func runSQL(ctx context.Context, c *pgx.Conn, sql string) error {
 	return err
 }
 
-// grantOnce runs FormatGrants unless the role has a privilege on the database, so that a revoked CREATE stays revoked.
+// grantOnce runs FormatGrants if the database's privileges were never changed, so that revoked rights stay revoked.
 func grantOnce(ctx context.Context, c *pgx.Conn, role, database string) error {
-	var hasPrivilege bool
-	err := c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_database, aclexplode(datacl) a, pg_roles r
-		WHERE datname = $1 AND a.grantee = r.oid AND rolname = $2)`, database, role).Scan(&hasPrivilege)
-	if err != nil || hasPrivilege {
+	unchanged, err := c.Exec(ctx, "SELECT FROM pg_database WHERE datname = $1 AND datacl IS NULL", database)
+	if err != nil || unchanged.RowsAffected() == 0 {
 		return err
 	}
-	return runSQL(ctx, c, FormatGrants(role, database))
+	// A major upgrade turns privileges that equal the defaults into NULL again. A grant to a superuser prevents that.
+	mark := "GRANT CONNECT ON DATABASE " + pgformat.QuoteIdent(database) + " TO " + pgformat.ManagerRole
+	return runSQL(ctx, c, FormatGrants(role, database)+mark)
 }
 
 // FormatGrants returns the statements that let a role create schemas and tables. They must run in the named database.

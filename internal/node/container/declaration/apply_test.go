@@ -32,7 +32,7 @@ func TestExtensionScriptsAvoidTheApplicationsSchema(t *testing.T) {
 	p.Must(create("earthdistance", true))
 }
 
-func TestRevokedCreateStaysRevoked(t *testing.T) {
+func TestRevokedRightsStayRevoked(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE ROLE shop")
 	for _, want := range []string{"true", "false"} {
@@ -40,6 +40,6 @@ func TestRevokedCreateStaysRevoked(t *testing.T) {
 			return grantOnce(p.Ctx(), c, "shop", "postgres")
 		}))
 		p.SQL("DO $$ BEGIN ASSERT has_database_privilege('shop', 'postgres', 'CREATE') = " + want + "; END $$")
-		p.SQL("REVOKE CREATE ON DATABASE postgres FROM shop")
+		p.SQL("REVOKE ALL ON DATABASE postgres FROM shop")
 	}
 }
