@@ -38,7 +38,7 @@ func tokenCommand(f *cmdutil.Factory) *cli.Command {
 					"cluster stores only its hash.\n" +
 					"Example:\n   matriarch token create --ttl 24h --uses 20",
 				Flags: []cli.Flag{
-					cmdutil.DurationFlag("ttl", "the token expires after this `TIME`", 24*time.Hour),
+					cmdutil.DurationFlag("ttl", "the token expires after this `TIME`", time.Hour),
 					&cli.IntFlag{Name: "uses", Usage: "number of hosts that can join with the token", Value: 20},
 				},
 				Action: f.Action(createToken),

@@ -72,3 +72,11 @@ func TestTokenCreateReportsMissingRoleWithoutMentioningTheCA(t *testing.T) {
 		t.Errorf("got %+v, want %q", got, want)
 	}
 }
+
+func TestTokenLastsAnHour(t *testing.T) {
+	f := clitest.NewFake()
+	clitest.Invoke(t, f, "", "token", "create")
+	if got := f.Submitted[0].(fsm.TokenPut).Token.Expires.Sub(viewtest.Now); got != time.Hour {
+		t.Errorf("got %s", got)
+	}
+}

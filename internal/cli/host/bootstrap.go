@@ -54,7 +54,7 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 				fsm.DefaultSettings().TTL),
 			cmdutil.BoolFlag("adopt", "take over the existing PostgreSQL server in the data directory, running or "+
 				"stopped"),
-			cmdutil.DurationFlag("token-ttl", "the printed join token expires after this `TIME`", 24*time.Hour),
+			cmdutil.DurationFlag("token-ttl", "the printed join token expires after this `TIME`", time.Hour),
 			&cli.IntFlag{Name: "token-uses", Usage: "number of hosts that can join with the printed token", Value: 50}),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {

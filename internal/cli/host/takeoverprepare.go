@@ -271,7 +271,7 @@ func (p preparedHost) render(w tty.Stream) {
 	}
 	fmt.Fprintln(w, "start it with  systemctl enable --now matriarch")
 	if p.Join != "" {
-		fmt.Fprintf(w, "\nthen, on every other host, within 24 hours:\n  %s\n", p.Join)
+		fmt.Fprintf(w, "\nthen, on every other host, within an hour:\n  %s\n", p.Join)
 	}
 }
 
@@ -282,7 +282,7 @@ func bootstrapTakeover(ctx context.Context, f *cmdutil.Factory, h *takeover.Host
 				"command that it prints")
 	}
 	const tokenUses = 1000
-	opts := bootstrapOptions{settings: fsm.DefaultSettings(), tokenTTL: 24 * time.Hour, tokenUses: tokenUses}
+	opts := bootstrapOptions{settings: fsm.DefaultSettings(), tokenTTL: time.Hour, tokenUses: tokenUses}
 	s, scope := &opts.settings, h.Effective["scope"]
 	s.Name = scope
 	s.Citus = h.Config.Citus.Enabled

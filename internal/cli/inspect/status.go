@@ -150,6 +150,9 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	render.ControlPlane(w, cluster)
 	w.PlainItem("Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.FormatTitle(), cluster.Incarnation,
 		view.Span(s.Cluster.Settings.TTL)))
+	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
+		w.PlainItem("Note: ", "postgresql_tls is off, so the servers do not verify each other; set it to both, then on")
+	}
 }
 
 func commitsText(g view.Group) string {

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/progress"
+	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/clitest"
@@ -85,5 +86,17 @@ func TestStatusPrintsArchiveStateOnce(t *testing.T) {
 	out := clitest.Invoke(t, f, "", "status").Out
 	if strings.Count(out, "backup test") != 1 || strings.Contains(out, "no WAL") {
 		t.Errorf("want one line about restore tests, and no claim that the archive is empty:\n%s", out)
+	}
+}
+
+func TestStatusNotesMissingTLS(t *testing.T) {
+	for _, links := range []fsm.LinkSecurity{fsm.LinksOff, fsm.LinksOn} {
+		st := viewtest.Status(viewtest.Coord1)
+		st.State.Cluster.Settings.PostgresTLS = links
+		var out strings.Builder
+		renderStatus(tty.Of(&out), view.NewCluster(st), st.State)
+		if strings.Contains(out.String(), "postgresql_tls is off") != (links == fsm.LinksOff) {
+			t.Errorf("%s: got %s", links, &out)
+		}
 	}
 }
