@@ -162,6 +162,7 @@ linters:
           allow:
             - $gostd
             - matriarch/transport/pki$
+            - matriarch/internal/util/audit$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$
         rpc:
@@ -196,6 +197,7 @@ linters:
             - matriarch/transport/rpc$
             - matriarch/internal/api/admin$
             - matriarch/internal/security/authz$
+            - matriarch/internal/util/audit$
             - matriarch/internal/util/limit$
             - matriarch/internal/ops$
             - matriarch/internal/citusops$

@@ -31,6 +31,7 @@ type Peer struct {
 	NodeID    string
 	IsArbiter bool   // the certificate is that of an arbiter, a node that only votes
 	Key       string // for a user: the hash of the public key, which no CA has signed
+	Address   string // for the caller of an RPC: its host:port
 }
 
 // String names the peer for the log.

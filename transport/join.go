@@ -14,6 +14,8 @@ import (
 	"net/http"
 	"time"
 
+	"matriarch/internal/util/audit"
+	"matriarch/internal/util/limit"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/pki"
 )
@@ -131,9 +133,10 @@ func (r JoinResponse) String() string {
 
 // JoinServer answers hosts that have a token but no certificate yet.
 type JoinServer struct {
-	log    *slog.Logger
-	routes *http.ServeMux
-	http   *http.Server
+	log     *slog.Logger
+	routes  *http.ServeMux
+	http    *http.Server
+	denials limit.LogRate
 }
 
 // NewJoinServer returns a server that passes each join request to admitNode. That function must first check the token's
@@ -144,7 +147,7 @@ func NewJoinServer(log *slog.Logger, admitNode func(context.Context, JoinRequest
 		log = slog.New(slog.DiscardHandler)
 	}
 	routes := http.NewServeMux()
-	s := &JoinServer{log, routes, newHTTPServer(routes, log)}
+	s := &JoinServer{log: log, routes: routes, http: newHTTPServer(routes, log)}
 	s.http.IdleTimeout = headerTimeout
 	handleTokenCall(s, "join", func(ctx context.Context, c net.Conn, req JoinRequest) (any, error) {
 		if req.Protocol != JoinProtocol {
@@ -158,9 +161,23 @@ func NewJoinServer(log *slog.Logger, admitNode func(context.Context, JoinRequest
 		if c != nil {
 			req.From = c.RemoteAddr().String()
 		}
-		return admitNode(ctx, req)
+		res, err := admitNode(ctx, req)
+		s.logAdmission(audit.Entry{User: "node " + req.Name, Address: req.From, Action: "join"}, req.TokenID, err)
+		return res, err
 	})
 	return s
+}
+
+// logAdmission adds a join or a login to the audit trail. The line of a refused client has nothing that the client has
+// sent. A redirection to the Raft leader is not logged.
+func (s *JoinServer) logAdmission(e audit.Entry, tokenID string, err error) {
+	if err == nil {
+		e.Detail = "token " + tokenID
+		e.Log(s.log, true)
+	} else if wireError(err).Code != CodeNotLeader {
+		e.User = ""
+		e.LogDenial(s.log, &s.denials)
+	}
 }
 
 // handleTokenCall registers the handler of POST /name, for clients that have a token and no certificate.

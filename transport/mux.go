@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/internal/util/audit"
 	"matriarch/internal/util/limit"
 )
 
@@ -311,6 +312,7 @@ func (m *Mux) logHandshakeFailure(c net.Conn, k Kind, err error) {
 		m.cfg.Log.Debug("client closed the connection during the handshake", "remote", from, "error", err)
 		return
 	}
+	audit.Entry{Address: from, Action: "connect", Detail: string(k)}.LogDenial(m.cfg.Log, &m.logLimiter)
 	m.warn(limit.ClientKey(from)+knownReason(err), "refused a connection to the peer port during the handshake",
 		err, "remote", remoteHost(c), "kind", k)
 }

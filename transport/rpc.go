@@ -34,7 +34,7 @@ const (
 // connections of the peer port.
 type RPCServer struct {
 	log    *slog.Logger
-	guard  func(from Peer, call string, body []byte) error
+	guard  GuardFunc
 	calls  []string
 	routes *http.ServeMux
 	http   *http.Server
@@ -43,9 +43,11 @@ type RPCServer struct {
 // Calls returns the names of the registered calls.
 func (s *RPCServer) Calls() []string { return s.calls }
 
-// Guard sets the permission check that runs before the handler of every call. Its error is sent to the caller. Call
-// Guard before Serve. Without a guard, every node may make every call.
-func (s *RPCServer) Guard(check func(from Peer, call string, body []byte) error) { s.guard = check }
+// GuardFunc checks the permission for a call. It returns either the results of handle, or an error for the caller.
+type GuardFunc func(from Peer, call string, body []byte, handle func() (any, error)) (any, error)
+
+// Guard wraps the handler of every call. Call Guard before Serve. Without a guard, every node may make every call.
+func (s *RPCServer) Guard(guard GuardFunc) { s.guard = guard }
 
 // NewRPCServer returns a server that has no registered calls yet. If log is nil, nothing is logged.
 func NewRPCServer(log *slog.Logger) *RPCServer {
@@ -53,6 +55,7 @@ func NewRPCServer(log *slog.Logger) *RPCServer {
 		log = slog.New(slog.DiscardHandler)
 	}
 	s := &RPCServer{log: log, routes: http.NewServeMux()}
+	s.guard = func(_ Peer, _ string, _ []byte, handle func() (any, error)) (any, error) { return handle() }
 	s.routes.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		name := strings.TrimPrefix(r.URL.Path, "/rpc/")
 		e := endpoint{name: "unknown", log: log, limit: MaxRequest}
@@ -79,16 +82,14 @@ func Register[Req, Resp any](
 		if !ok {
 			return nil, &Error{Code: CodeRefused, Message: "this RPC requires a node certificate"}
 		}
-		if s.guard != nil {
-			if err := s.guard(from, name, body); err != nil {
+		from.Address = c.RemoteAddr().String()
+		return s.guard(from, name, body, func() (any, error) {
+			req, err := decodeRequest[Req](body)
+			if err != nil {
 				return nil, err
 			}
-		}
-		req, err := decodeRequest[Req](body)
-		if err != nil {
-			return nil, err
-		}
-		return fn(ctx, from, req)
+			return fn(ctx, from, req)
+		})
 	}
 	s.calls = append(s.calls, name)
 	s.routes.HandleFunc("POST /rpc/"+name, e.serveWithCallerTimeout)

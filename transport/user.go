@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"matriarch/internal/util/audit"
 	"matriarch/internal/util/limit"
 	"matriarch/transport/pki"
 )
@@ -161,6 +162,7 @@ func NewRelayServer(log *slog.Logger, relay Relay) *RPCServer {
 			if !ok || !json.Valid(body) {
 				return nil, &Error{Code: CodeBadRequest, Message: "the request requires a user's key and a JSON body"}
 			}
+			from.Address = r.RemoteAddr
 			return relay(ctx, from, node, call, body)
 		}
 		// A viewer can repeat a failing call without end.
@@ -189,11 +191,13 @@ type LoginResponse struct {
 // HandleLogins registers admitUser as the handler for users who log in with a token. The handler must check the token's
 // secret first. Call HandleLogins before Serve.
 func (s *JoinServer) HandleLogins(admitUser func(context.Context, LoginRequest) (LoginResponse, error)) {
-	handleTokenCall(s, "login", func(ctx context.Context, _ net.Conn, req LoginRequest) (any, error) {
+	handleTokenCall(s, "login", func(ctx context.Context, c net.Conn, req LoginRequest) (any, error) {
 		if _, err := pki.ParseFingerprint(req.Key); err != nil {
 			return nil, &Error{Code: CodeBadRequest, Message: "key: " + err.Error()}
 		}
-		return admitUser(ctx, req)
+		res, err := admitUser(ctx, req)
+		s.logAdmission(audit.Entry{User: res.User, Address: c.RemoteAddr().String(), Action: "login"}, req.TokenID, err)
+		return res, err
 	})
 }
 

@@ -50,5 +50,5 @@ var VerifyBackups = rpc.Declare(rpc.Call[rpc.None, []string]{
 // CreateRestorePoint is the RPC that makes the Raft leader create a restore point with the given name in all groups.
 var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.RestorePoint]{
 	Name: "backup_point", Timeout: 20 * time.Second, ErrorFormat: "%s: %w",
-	Purpose: "create a restore point", Allowed: rpc.OperatorLevel,
+	Purpose: "create a restore point", Allowed: rpc.OperatorLevel, IsChange: true,
 })

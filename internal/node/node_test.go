@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/citusops/citusjob"
+	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/membership"
@@ -45,6 +47,9 @@ var examples = map[string]string{
 	"check a backup program or backup settings other than the configured ones": `{"tool":"/tmp/x"}`,
 	"describe the node's certificates":                                         `{}`,
 	"renew the node's certificates":                                            `{"renew":true}`,
+
+	"read the progress of a rotation":                `{"do":"show"}`,
+	"read or replace the CA's key and the passwords": `{"do":"hand"}`,
 
 	"switch over, fail over or restart": `{"operation":{"kind":"failover"}}`,
 
@@ -174,6 +179,7 @@ type permissionFixture struct {
 	calls   []string // the sorted names of the calls that a real node registers
 	callers []testCaller
 	handled atomic.Int64
+	logFile string // the log of the database node
 }
 
 func (b *permissionFixture) expect(c testCaller, rule rpc.Rule, call string, body any, allowed rpc.Caller) {
@@ -195,6 +201,12 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	b.must(err)
 
 	server := b.listen("server", b.ca.SignCSR)
+	b.logFile = t.TempDir() + "/log"
+	log, err := os.Create(b.logFile)
+	b.must(err)
+	t.Cleanup(func() { log.Close() })
+	server.Env.Log, err = logs.NewLogger(log, "error", "text")
+	b.must(err)
 	server.rpc, server.Env.Client = transport.NewRPCServer(nil), transport.NewClient(server.Env.Dialer)
 	server.Env.Router = rpc.NewRouter(server.Env.Self.NodeID, server.rpc, server.Env.Client)
 	server.member, server.http = membership.New(server.Env), &httpport.Port{Env: server.Env}

@@ -19,7 +19,7 @@ const walTimeout = 2 * time.Minute
 // site that has the newest cluster state. Only that node, the founder, acts.
 var Failover = rpc.Declare(rpc.Call[FailoverRequest, FailoverResult]{
 	Name: "site_failover", Timeout: 5 * walTimeout, NoAnswerHint: "'matriarch site status'",
-	Purpose: "plan or carry out a site failover", Allowed: rpc.DatabaseNode,
+	Purpose: "plan or carry out a site failover", Allowed: rpc.DatabaseNode, IsChange: true,
 })
 
 // FailoverRequest is the request of Failover.
@@ -41,6 +41,7 @@ type FailoverResult struct {
 // AbortFailover is the RPC that withdraws the promises of an interrupted site failover from all nodes that answer.
 var AbortFailover = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "site_abort", Timeout: walTimeout, Purpose: "abort an interrupted site failover", Allowed: rpc.DatabaseNode,
+	IsChange: true,
 })
 
 // These RPCs are the steps of a site failover. An arbiter's answer counts only towards the majority.

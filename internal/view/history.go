@@ -135,7 +135,7 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditCitusUpdate:        "update of the Citus extension",
 	fsm.AuditCertificateRenewal: "renewal of certificates",
 	fsm.AuditTakeoverStep:       "step of the takeover from Patroni",
-	fsm.AuditKeyRotation:        "rotation of certificates or passwords",
+	fsm.AuditKeyRotation:        "export or rotation of keys or passwords",
 	fsm.AuditSnapshot:           "snapshot of the cluster state",
 	fsm.AuditSlotPut:            "creation of a permanent replication slot",
 	fsm.AuditSlotDrop:           "removal of a permanent replication slot",

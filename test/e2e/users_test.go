@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -117,6 +118,21 @@ func TestUsers(t *testing.T) {
 		} {
 			if !strings.Contains(r.Out, want) {
 				t.Errorf("the history does not say %q:\n%s", want, r.Out)
+			}
+		}
+		mustRun(t, n1, "config", "set", "-p", "app.key=s3cr3t")
+		wantSuccess(anna("config", "set", "-p", "work_mem=10MB"))
+		if strings.Contains(anna("config", "show").Out, "s3cr3t") ||
+			!strings.Contains(n1.CLI("config", "show").Out, "s3cr3t") {
+			t.Error("the operator sees a hidden value, or has replaced it")
+		}
+		var logs strings.Builder
+		for _, n := range c.Nodes {
+			logs.WriteString(n.Log())
+		}
+		for _, want := range []string{"anna.*login.*ok", "node n2.*join.*ok", "anna.*user_put.*denied"} {
+			if !regexp.MustCompile("audit.*" + want).MatchString(logs.String()) {
+				t.Errorf("the audit trail has no line with %s", want)
 			}
 		}
 	})

@@ -46,12 +46,13 @@ type Call[Req, Resp any] struct {
 	ViewersAskLeader bool
 	// SkipAudit keeps the call out of the history. It is for a call that checks its command without submitting it.
 	SkipAudit bool
+	// IsChange adds every request to the audit trail in the log. A call with an Audit kind does not need it.
+	IsChange bool
 	// SetAuthor writes the authenticated user's name into a request, replacing any author that the client has sent. It
 	// is required for every request type that has an author.
 	SetAuthor func(user string, req Req) (Req, error)
-	// Redact removes sensitive data from the answer, unless the caller is in the set Unredacted.
-	Redact     func(Resp) Resp
-	Unredacted Caller
+	// Redact removes sensitive data from the answer, unless the caller is an admin or a database node.
+	Redact func(Resp) Resp
 
 	// ErrorFormat is the format string with which the command line wraps an error. Its arguments are the node's name
 	// and the error.
@@ -73,13 +74,12 @@ type Exception[Req any] struct {
 // Method describes a declared RPC without its request and answer types, for code that treats all RPCs alike. Its
 // functions take and return JSON.
 type Method struct {
-	Name                      string
-	ToArbiter, SkipAudit      bool
-	ProceedIfAuditFails       bool
-	ViewersAskLeader          bool
-	ErrorFormat, NoAnswerHint string
-	Rules                     []Rule // in the order in which they apply
-	Unredacted                Caller
+	Name                           string
+	ToArbiter, SkipAudit, IsChange bool
+	ProceedIfAuditFails            bool
+	ViewersAskLeader               bool
+	ErrorFormat, NoAnswerHint      string
+	Rules                          []Rule // in the order in which they apply
 
 	// Each function is nil if the Call's function of the same name is nil.
 	Command   func(request json.RawMessage) (fsm.Command, error)
@@ -97,9 +97,9 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 		panic("rpc: call " + c.Name + " is declared twice")
 	}
 	m := &Method{
-		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit, Unredacted: c.Unredacted,
+		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit,
 		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint, ProceedIfAuditFails: c.ProceedIfAuditFails,
-		ViewersAskLeader: c.ViewersAskLeader,
+		ViewersAskLeader: c.ViewersAskLeader, IsChange: c.IsChange,
 	}
 	for _, e := range c.Exceptions {
 		covers := func(r Request, content any) bool {
@@ -122,20 +122,20 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 	}
 	if c.SetAuthor != nil {
 		m.SetAuthor = func(user string, body json.RawMessage) (json.RawMessage, error) {
-			return rewrite(body, func(req Req) (Req, error) { return c.SetAuthor(user, req) })
+			return Rewrite(body, func(req Req) (Req, error) { return c.SetAuthor(user, req) })
 		}
 	}
 	if c.Redact != nil {
 		m.Redact = func(body json.RawMessage) (json.RawMessage, error) {
-			return rewrite(body, func(resp Resp) (Resp, error) { return c.Redact(resp), nil })
+			return Rewrite(body, func(resp Resp) (Resp, error) { return c.Redact(resp), nil })
 		}
 	}
 	c.method, methods = m, append(methods, m)
 	return &c
 }
 
-// rewrite decodes a JSON value, changes it, and encodes the result.
-func rewrite[T any](body json.RawMessage, change func(T) (T, error)) (json.RawMessage, error) {
+// Rewrite decodes a JSON value, changes it, and encodes the result.
+func Rewrite[T any](body json.RawMessage, change func(T) (T, error)) (json.RawMessage, error) {
 	var v T
 	if err := json.Unmarshal(body, &v); err != nil {
 		return nil, &transport.Error{Code: transport.CodeBadRequest, Message: "could not decode JSON: " + err.Error()}

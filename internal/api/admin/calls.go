@@ -22,7 +22,7 @@ const (
 var Submit = rpc.Declare(rpc.Call[fsm.Envelope, fsm.Result]{
 	Name: "admin", Timeout: longTimeout, NoAnswerHint: "'matriarch list'",
 	Purpose: "submit a command, if the next table allows it", Allowed: rpc.ViewerLevel,
-	Command: decodeCommand, SetAuthor: setCommandAuthor,
+	Command: decodeCommand, SetAuthor: setCommandAuthor, IsChange: true,
 })
 
 // CheckPermission is the RPC that succeeds if the caller may submit the given Raft command. It changes nothing.
@@ -43,7 +43,7 @@ var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
 	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not query node %s: %w; " +
 		"check that matriarch is running on that node",
 	Purpose: "read the cluster state and the node's status", Allowed: rpc.ViewerLevel,
-	Redact: authz.RedactStatus, Unredacted: rpc.OperatorLevel,
+	Redact: authz.RedactStatus,
 })
 
 // CheckDataDir is the RPC that checks the owner and the mode of a node's data directory. It returns the condition
@@ -89,7 +89,7 @@ var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
 // ValidateParameters is the RPC that validates PostgreSQL parameters on a node without applying them. The answer lists
 // the settings that would change.
 var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]{
-	Name: "validate_parameters", Timeout: longTimeout, ErrorFormat: "could not validate parameters on %s: %w",
+	Name: authz.ValidationCall, Timeout: longTimeout, ErrorFormat: "could not validate parameters on %s: %w",
 	Purpose: "validate other parameters or access rules", Allowed: rpc.AdminLevel,
 	Exceptions: []rpc.Exception[fsm.Parameters]{{
 		Purpose: "validate a change of allow-listed parameters", Allowed: rpc.OperatorLevel,
@@ -100,7 +100,6 @@ var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]
 	Redact: func(changes []settings.Change) []settings.Change {
 		return slices.DeleteFunc(changes, func(c settings.Change) bool { return !authz.MayOperatorSet(c.Name) })
 	},
-	Unredacted: rpc.AdminLevel,
 })
 
 // LocalParameters is the RPC that returns the PostgreSQL parameters in a node's configuration file, except the

@@ -105,7 +105,12 @@ func serveNode(t *testing.T, cfg config.Config, n *fakeNode) string {
 		t.Fatal(err)
 	}
 	server := transport.NewRPCServer(slog.New(slog.DiscardHandler))
-	server.Guard(func(transport.Peer, string, []byte) error { return n.refuseErr })
+	server.Guard(func(_ transport.Peer, _ string, _ []byte, handle func() (any, error)) (any, error) {
+		if n.refuseErr != nil {
+			return nil, n.refuseErr
+		}
+		return handle()
+	})
 	router := rpc.NewRouter(n.st.Node, server, nil)
 	admin.Serve(router, n)
 	citusops.ReadProgress.Handle(router, func(_ context.Context, r citusops.Request) ([]citusops.Answer, error) {

@@ -4,6 +4,8 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"net/http"
+
+	"matriarch/internal/util/audit"
 )
 
 // Mount serves the web page at /ui/. Its requests pass the same checks of client address, request rate and Host header
@@ -32,6 +34,8 @@ func (s *Server) AttemptLogin(r *http.Request, isCorrect func() bool) int {
 	case correct:
 		return http.StatusOK
 	}
+	// The name is not logged, because it may be a mistyped password.
+	audit.Entry{Address: r.RemoteAddr, Action: "http_login"}.LogDenial(s.cfg.Log, &s.denials)
 	return http.StatusForbidden
 }
 

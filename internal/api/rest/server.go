@@ -43,6 +43,7 @@ type Server struct {
 
 	requests, failedLogins *rateLimiter
 	renders                limit.Semaphores
+	denials                limit.LogRate
 }
 
 // New returns a server that does not accept connections until Serve is called.

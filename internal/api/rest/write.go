@@ -21,6 +21,7 @@ import (
 	"matriarch/internal/api/admin"
 	"matriarch/internal/backup"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/audit"
 	"matriarch/internal/util/errlist"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -74,27 +75,36 @@ func (s *Server) writeHandlers() map[string]writeHandler {
 	}
 }
 
-// guardWrite checks the credential, the origin and the body of a request, and then calls the handler. The handler
-// continues if the client disconnects.
+// admitWrite checks the credential, the origin and the content type of a request. If it refuses the request, it writes
+// the error response.
+func (s *Server) admitWrite(w http.ResponseWriter, r *http.Request) bool {
+	switch contentType := r.Header.Get("Content-Type"); {
+	case !s.cfg.Access.Writes:
+		s.refuseMethod(w, r)
+	case !s.authenticate(w, r):
+	case crossOrigin.Check(r) != nil:
+		writeError(w, http.StatusForbidden, "cross_origin", "cross-origin requests from a browser are not allowed", "")
+	case !mayBeJSON(contentType):
+		writeError(w, http.StatusUnsupportedMediaType, "content_type",
+			fmt.Sprintf("Content-Type %q is not supported: use application/json", contentType), "")
+	default:
+		return true
+	}
+	return false
+}
+
+// guardWrite checks a request, calls the handler, and adds the request to the audit trail. The handler continues if the
+// client disconnects.
 func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if !s.cfg.Access.Writes {
-			s.refuseMethod(w, r)
+		entry := audit.Entry{Address: r.RemoteAddr, Action: r.Pattern}
+		if !s.admitWrite(w, r) {
+			entry.LogDenial(s.cfg.Log, &s.denials)
 			return
 		}
-		if !s.authenticate(w, r) {
-			return
-		}
-		if err := crossOrigin.Check(r); err != nil {
-			writeError(w, http.StatusForbidden, "cross_origin", "cross-origin requests from a browser are not allowed",
-				"")
-			return
-		}
-		if contentType := r.Header.Get("Content-Type"); !mayBeJSON(contentType) {
-			writeError(w, http.StatusUnsupportedMediaType, "content_type",
-				fmt.Sprintf("Content-Type %q is not supported: use application/json", contentType), "")
-			return
-		}
+		certificateName, _ := s.ClientCertificateName(r)
+		userName, _, _ := r.BasicAuth()
+		entry.User = "http " + cmp.Or(certificateName, userName, "token")
 		var a answer
 		body, err := io.ReadAll(r.Body)
 		if ops.IsError[*http.MaxBytesError](err) {
@@ -112,6 +122,7 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 			withStatus, _ := errors.AsType[statusError](err)
 			a = answer{cmp.Or(withStatus.status, http.StatusServiceUnavailable), err.Error()}
 		}
+		entry.Log(s.cfg.Log, a.status < http.StatusBadRequest)
 		a.write(w)
 	}
 }

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,9 +12,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/authz"
+	"matriarch/internal/util/audit"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -78,6 +79,7 @@ func (p *pageData) denyReason(s *fsm.State) string {
 func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 	switch why := p.denyReason(p.st.State); {
 	case why != "":
+		p.describeAction("").LogDenial(s.cfg.Log, &s.denials)
 		s.renderMessage(w, p, http.StatusForbidden, "Not allowed", why)
 	case strings.HasSuffix(p.r.Header.Get("Sec-Fetch-Site"), "-site"):
 		// A dry run is a GET request, which the protection against cross-origin requests allows. But it adds an entry
@@ -90,6 +92,12 @@ func (s *Server) admitAction(w http.ResponseWriter, p *pageData) bool {
 		return true
 	}
 	return false
+}
+
+// describeAction returns the audit entry of an action that is equivalent to the given command line.
+func (p *pageData) describeAction(command string) audit.Entry {
+	who := cmp.Or(p.Who, &visitor{})
+	return audit.Entry{User: who.Name, Address: p.r.RemoteAddr, Action: "page_action", Detail: command}
 }
 
 // buildPlan validates the requested action without executing it. It uses a linearizable read of the cluster state
@@ -191,11 +199,12 @@ func (s *Server) executeAction(w http.ResponseWriter, r *http.Request) {
 		err = fmt.Errorf("enter a reason of 1 to %d printable characters", maxReasonLength)
 	}
 	if err != nil {
+		p.describeAction(f.command).Log(s.cfg.Log, false)
 		s.renderMessage(w, p, http.StatusConflict, "Nothing was changed", "Refused: "+err.Error())
 		return
 	}
-	s.cfg.Log.Info("action on the web page", "by", wording.Author(a.runner.By), "command", a.Command)
 	err = a.execute(ctx)
+	p.describeAction(a.Command).Log(s.cfg.Log, err == nil)
 	s.statuses.invalidate()
 	s.citus.invalidate()
 	switch {

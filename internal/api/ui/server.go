@@ -89,6 +89,7 @@ type Server struct {
 	statuses   fetchCache[view.Status]
 	citus      fetchCache[[]citusops.Answer]
 	lags       lagHistory
+	denials    limit.LogRate
 }
 
 // New returns a Server. The caller must also start Run, which collects the samples for the charts of replication lag.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/audit"
 )
 
 const (
@@ -222,9 +223,6 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 		}
 		return true
 	})
-	if status == http.StatusForbidden { // The name is not logged, because it may be a mistyped password.
-		s.cfg.Log.Warn("login to the web page failed", "client", clientHost(r))
-	}
 	switch {
 	case status == http.StatusTooManyRequests:
 		s.renderLoginForm(w, r, status, "Too many logins from this address failed. Wait a minute.")
@@ -235,7 +233,7 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 			"node. Run 'matriarch ui' to get a new code.")
 	default:
 		s.endSession(r) // The new cookie replaces the old one, so no logout could end the old session.
-		s.cfg.Log.Info("login to the web page", "name", v.Name, "client", clientHost(r))
+		audit.Entry{User: v.Name, Address: r.RemoteAddr, Action: "http_login"}.Log(s.cfg.Log, true)
 		setCookie(w, s.sessions.put(s.now(), v.Name, v), int(s.sessions.lifetime.Seconds()))
 		http.Redirect(w, r, redirectTarget(r), http.StatusSeeOther)
 	}

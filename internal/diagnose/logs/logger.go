@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"matriarch/internal/util/audit"
 	"matriarch/internal/util/tty"
 )
 
@@ -35,6 +36,9 @@ func NewLogger(w io.Writer, level, format string) (*slog.Logger, error) {
 // lowercaseLevel is a slog ReplaceAttr function that writes log levels in lower case, as in the configuration file.
 func lowercaseLevel(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 && a.Key == slog.LevelKey {
+		if a.Value.Any() == audit.Level {
+			return slog.String(a.Key, "audit")
+		}
 		return slog.String(a.Key, strings.ToLower(a.Value.String()))
 	}
 	return a

@@ -5,21 +5,30 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/node/env"
+	"matriarch/internal/util/limit"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
 // Guard authorizes the connections and RPCs that reach a node's peer port.
-type Guard struct{ Env *env.Env }
+type Guard struct {
+	Env *env.Env
 
-// AuthorizeCall checks a node's call against the permission table. The RPC server calls it before every handler.
-func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte) error {
+	denials, reads limit.LogRate // for the audit trail
+}
+
+// AuthorizeCall checks a node's call against the permission table, runs its handler, and adds it to the audit trail.
+func (g *Guard) AuthorizeCall(from transport.Peer, call string, body []byte, handle func() (any, error)) (any, error) {
 	r := rpc.Request{
 		Caller: g.classifyCaller(from), From: fsm.NodeID(from.NodeID), To: g.Env.Self.NodeID,
 		State: g.Env.CommittedState(),
 	}
-	_, err := CheckCall(r, call, body)
-	return err
+	rule, err := CheckCall(r, call, body)
+	if err != nil {
+		describeCall(r.State, from, call, body).LogDenial(g.Env.Log, &g.denials)
+		return nil, err
+	}
+	return runAudited(g, from, call, body, rule, handle)
 }
 
 // classifyCaller reports whether the caller is a database node, an arbiter or a removed node. An arbiter is also

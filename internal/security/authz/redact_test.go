@@ -1,6 +1,7 @@
 package authz_test
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 
@@ -26,9 +27,37 @@ func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 	if string(marshal(t, st)) != before {
 		t.Error("RedactStatus has modified the shared state")
 	}
-	got, err := authz.RedactAnswer(rpc.Viewer, admin.Status.Name, marshal(t, st))
-	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
-		t.Errorf("got %s and %v", got, err)
+	for _, caller := range []rpc.Caller{rpc.Viewer, rpc.Operator} {
+		got, err := authz.RedactAnswer(caller, admin.Status.Name, marshal(t, st))
+		if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
+			t.Errorf("got %s and %v", got, err)
+		}
+	}
+}
+
+func TestOperatorKeepsHiddenValuesAndCannotGuessThem(t *testing.T) {
+	r := rpc.Request{Caller: rpc.Operator, To: viewtest.Coord1, State: stateWithSecret()}
+	stored := fsm.Parameters{
+		Revision: 3, Values: map[string]string{"app.key": "s3cr3t"},
+		HBA: []string{"# a comment", "host all all all ldap ldapbindpasswd=s3cr3t"},
+	}
+	r.State.Cluster.Parameters.Scopes[fsm.ClusterScope] = stored
+	for _, value := range []string{authz.Hidden, "s3cr3t", "wrong"} {
+		p := authz.RedactParameters(stored)
+		p.Values["work_mem"], p.Values["app.key"] = "9MB", value
+		if err := p.Validate(); err != nil {
+			t.Fatal(err)
+		}
+		put, _ := fsm.Wrap(putCommand(p))
+		change, _ := fsm.Wrap(fsm.ConfigChange{Parameters: []fsm.ParametersPut{putCommand(p)}})
+		for call, request := range map[string]any{"admin": put, "check_command": change, authz.ValidationCall: p} {
+			body := json.RawMessage(marshal(t, request))
+			_, err := authz.CheckOperatorCall(r, call, &body)
+			isComplete := strings.Count(string(body), "s3cr3t") == 2 && strings.Contains(string(body), "9MB")
+			if (err == nil) != (value == authz.Hidden) || err == nil && !isComplete {
+				t.Errorf("%s with %s: got %v and %s", call, value, err, body)
+			}
+		}
 	}
 }
 

@@ -37,8 +37,7 @@ func noAccess(format string, args ...any) error {
 	return &transport.Error{Code: transport.CodeNoAccess, Message: fmt.Sprintf(format, args...)}
 }
 
-// relay checks a user's RPC against the permission table. It then sends the RPC to the addressed node under this node's
-// identity, and removes from the answer what the user may not see.
+// relay checks a user's RPC against the permission table, forwards it, and adds it to the audit trail.
 func (g *Guard) relay(
 	ctx context.Context, from transport.Peer, to, call string, body json.RawMessage,
 ) (json.RawMessage, error) {
@@ -51,10 +50,19 @@ func (g *Guard) relay(
 	} else if !known && to != "" {
 		return nil, rpc.Refusef("the requested node is not a member of this cluster")
 	}
-	u, rule, err := g.authorizeUser(ctx, from.Key, dest.ID, call, body)
+	u, rule, err := g.authorizeUser(ctx, from.Key, dest.ID, call, &body)
 	if err != nil {
+		describeCall(g.Env.CommittedState(), from, call, body).LogDenial(g.Env.Log, &g.denials)
 		return nil, err
 	}
+	forward := func() (json.RawMessage, error) { return g.forward(ctx, u, rule, dest, call, body) }
+	return runAudited(g, from, call, body, rule, forward)
+}
+
+// forward sends a user's RPC to dest under this node's identity, and removes from the answer what the user may not see.
+func (g *Guard) forward(
+	ctx context.Context, u fsm.User, rule rpc.Rule, dest fsm.Node, call string, body json.RawMessage,
+) (answer json.RawMessage, err error) {
 	if rule.Audit != "" {
 		entry := fsm.RecordRequest{What: rule.Audit, Subject: rule.AuditSubject, By: fsm.UserAuthor(u.Name)}
 		if rule.AuditNamesNode {
@@ -73,7 +81,6 @@ func (g *Guard) relay(
 	// The call gets a new connection, because the last step of a CA rotation closes older ones.
 	client := rpc.Client{Client: transport.NewClient(g.Env.Dialer)}
 	defer client.Close()
-	var answer json.RawMessage
 	if err := client.Send(ctx, dest, method, body, &answer); errors.Is(err, transport.ErrArbiter) {
 		return nil, rpc.Refusef("%v", err)
 	} else if err != nil {
@@ -82,17 +89,18 @@ func (g *Guard) relay(
 	return RedactAnswer(rpc.CallerWithRole(u.Role), call, answer)
 }
 
-// authorizeUser returns the user to whom the key belongs, and the permission rule that allows the call.
+// authorizeUser returns the user to whom the key belongs, and the permission rule that allows the call. It may
+// replace the body; see checkOperatorCall.
 //
 // A call that is open to the read-only role viewer is checked against this node's copy of the cluster state. Any other
 // call is checked against the latest committed state, because a partitioned node may not know that the user was removed
 // or given a lower role. Reading the latest state appends an entry to the Raft log. To keep viewers from causing such
 // entries, their forbidden calls are refused before that read.
 func (g *Guard) authorizeUser(
-	ctx context.Context, key string, to fsm.NodeID, call string, body json.RawMessage,
+	ctx context.Context, key string, to fsm.NodeID, call string, body *json.RawMessage,
 ) (u fsm.User, rule rpc.Rule, err error) {
 	r := rpc.Request{Caller: rpc.Viewer, To: to, State: g.Env.CommittedState()}
-	if _, err := CheckCall(r, call, body); err != nil && !g.isViewerOrUnknown(key) {
+	if _, err := CheckCall(r, call, *body); err != nil && !g.isViewerOrUnknown(key) {
 		ctx, cancel := context.WithTimeout(ctx, stateReadTimeout)
 		defer cancel()
 		r.State, err = g.Env.Consensus.Read(ctx)
@@ -106,6 +114,10 @@ func (g *Guard) authorizeUser(
 		return u, rule, err
 	}
 	r.Caller = rpc.CallerWithRole(u.Role)
-	rule, err = CheckCall(r, call, body)
+	if r.Caller == rpc.Operator {
+		rule, err = checkOperatorCall(r, call, body)
+	} else {
+		rule, err = CheckCall(r, call, *body)
+	}
 	return u, rule, err
 }

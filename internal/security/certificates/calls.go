@@ -31,6 +31,10 @@ var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
 	Name: "keys", Timeout: 20 * time.Second, ErrorFormat: "%s: %w",
 	Purpose: "read or replace the CA's key and the passwords", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditKeyRotation,
+	Exceptions: []rpc.Exception[KeysRequest]{{
+		Purpose: "read the progress of a rotation", Allowed: rpc.AdminLevel,
+		If: func(_ rpc.Request, r KeysRequest) bool { return r.Do == KeysShow },
+	}},
 })
 
 // CheckPooler is the RPC that tests whether a node's connection pooler is ready for the next step of a CA

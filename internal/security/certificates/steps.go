@@ -55,7 +55,6 @@ func (m *Manager) runRotationStep(ctx context.Context, r KeysRequest) (a KeysAns
 	if err != nil {
 		return KeysAnswer{}, err
 	}
-	m.Env.Log.Info("carried out a request about certificates or passwords", "request", r.Do)
 	a.Report, err = m.Keeper.Show()
 	if err != nil {
 		return KeysAnswer{}, err

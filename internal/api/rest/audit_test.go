@@ -1,0 +1,33 @@
+package rest
+
+import (
+	"log/slog"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"matriarch/test/harness/viewtest"
+)
+
+func TestAuditTrailOfWrites(t *testing.T) {
+	var log strings.Builder
+	s := New(Config{
+		Source: statusSource{st: viewtest.Status(viewtest.Coord1)},
+		Access: Access{Names: testHostNames, Credentials: testCredentials, Writes: true},
+		Log:    slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelError})),
+	})
+	for _, token := range []string{"wrong", "wrong", "wrong", goodToken, goodToken} {
+		r := httptest.NewRequestWithContext(t.Context(), "POST", "https://x/switchover", strings.NewReader("[]"))
+		r.Header.Set("Authorization", "Bearer "+token)
+		s.Handler().ServeHTTP(httptest.NewRecorder(), r)
+	}
+	for text, want := range map[string]int{
+		`user="http token" address=192.0.2.1:1234 action="POST /switchover" detail="" result=failed`: 2,
+
+		`/switchover" detail="" result=denied`: 1, "action=http_login": 1, "wrong": 0, goodToken: 0,
+	} {
+		if strings.Count(log.String(), text) != want {
+			t.Errorf("want %s %d times in:\n%s", text, want, &log)
+		}
+	}
+}

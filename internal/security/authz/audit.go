@@ -1,0 +1,66 @@
+package authz
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/internal/util/audit"
+	"matriarch/transport"
+	"matriarch/transport/rpc"
+)
+
+// loggedFields lists the fields of requests and commands that the audit trail quotes. None of them holds a secret.
+type loggedFields struct {
+	ID, Name, Host, Role, Node, Kind, To, Do, Scope string        `json:",omitempty"`
+	Group                                           *fsm.GroupID  `json:",omitempty"`
+	User, Token, Slot, Operation, By                *loggedFields `json:",omitempty"`
+}
+
+// describeCall returns the audit entry of a call. If the call carries a Raft command, the entry describes that command.
+func describeCall(s *fsm.State, from transport.Peer, call string, body []byte) audit.Entry {
+	e := audit.Entry{User: "node " + s.Name(fsm.NodeID(from.NodeID)), Address: from.Address, Action: call}
+	if from.Key != "" {
+		u, _ := s.UserOf(from.Key) // A user who has just been removed has no name.
+		e.User = u.Name
+	}
+	if m := rpc.Lookup(call); m == nil {
+		e.Action = "unknown"
+	} else if m.Command != nil {
+		if c, err := m.Command(body); err == nil {
+			e.Action = c.Kind()
+			body, _ = json.Marshal(c)
+		}
+	}
+	var fields loggedFields
+	_ = json.Unmarshal(body, &fields) // Fields of other types stay empty.
+	detail, _ := json.Marshal(fields)
+	e.Detail = fmt.Sprintf("%.500s", detail)
+	return e
+}
+
+// runAudited runs a call that the rule has allowed, and logs it if it is a change. A read that viewers may not make is
+// logged once a minute, because commands such as "logs --follow" repeat it.
+func runAudited[T any](
+	g *Guard, from transport.Peer, call string, body []byte, rule rpc.Rule, run func() (T, error),
+) (T, error) {
+	m, before := rpc.Lookup(call), g.Env.CommittedState()
+	answer, err := run()
+	isPrivilegedRead := m.Command == nil && m.AllowsAdmin() && rule.Allowed&rpc.Viewer == 0
+	if m.IsChange || m.AllowsAdmin() && rule.Audit != "" || isPrivilegedRead && g.reads.Allow(from.String()+call) {
+		describeCall(before, from, call, body).Log(g.Env.Log, err == nil && !reportsFailure(answer))
+	}
+	return answer, err
+}
+
+// reportsFailure reports whether an answer is the refusal of a Raft command, or lists a database with an error.
+func reportsFailure(answer any) bool {
+	text, _ := json.Marshal(answer)
+	var databases []struct{ Error string }
+	if json.Unmarshal(text, &databases) == nil {
+		return slices.ContainsFunc(databases, func(d struct{ Error string }) bool { return d.Error != "" })
+	}
+	result := fsm.Result{OK: true}
+	return json.Unmarshal(text, &result) == nil && !result.OK
+}

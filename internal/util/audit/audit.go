@@ -1,0 +1,36 @@
+// Package audit writes the lines of the audit trail to a node's log. See decision record 124.
+package audit
+
+import (
+	"context"
+	"log/slog"
+
+	"matriarch/internal/util/limit"
+)
+
+// Level is above every level that the configuration can select.
+const Level = slog.LevelError + 4
+
+// Entry describes a request. It has no field for an error's text, which could quote a secret.
+type Entry struct{ User, Address, Action, Detail string }
+
+// Log records a request that the caller was allowed to make.
+func (e Entry) Log(log *slog.Logger, hasSucceeded bool) {
+	if hasSucceeded {
+		e.write(log, "ok")
+	} else {
+		e.write(log, "failed")
+	}
+}
+
+// LogDenial records a request that the caller was not allowed to make, unless rate has just seen the same one.
+func (e Entry) LogDenial(log *slog.Logger, rate *limit.LogRate) {
+	if rate.Allow(e.User + " " + limit.ClientKey(e.Address) + " " + e.Action) {
+		e.write(log, "denied")
+	}
+}
+
+func (e Entry) write(log *slog.Logger, result string) {
+	log.Log(context.Background(), Level, "audit", //nolint:forbidigo // No handler uses the context.
+		"user", e.User, "address", e.Address, "action", e.Action, "detail", e.Detail, "result", result)
+}
