@@ -21,13 +21,14 @@ var login = regexp.MustCompile(`\bpg(x|conn|xpool)\.(Connect(Config|WithOptions)
 // reviewedLogins has the number of matches of login in each file that may have any.
 var reviewedLogins = map[string]int{
 	"pgmanager/host/sessions.go":            6, // the agent's sessions
-	"citus/metadata/dial.go":                2, // the Raft leader's sessions, as the manager
+	"citus/metadata/dial.go":                3, // the Raft leader's sessions, as the manager
 	"citus/poolers.go":                      1, // a test of the login
 	"pgmanager/upstream.go":                 1, // a replication connection
 	"pgmanager/adopt/inspect.go":            3, // a server that Matriarch does not manage
 	"pgmanager/convert/scratch.go":          1, // a server that contacts no other
 	"pgmanager/convert/workspace.go":        2, // the same
 	"pgmanager/rebuild/postinit.go":         1, // a new server without ordinary roles
+	"pgmanager/rebuild/restore.go":          1, // a server in a restore
 	"internal/cli/inspect/psql.go":          1, // the operator's own session
 	"internal/cli/demo/writer.go":           1,
 	"internal/cli/demo/workload/session.go": 1,
