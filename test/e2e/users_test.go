@@ -121,7 +121,7 @@ func TestUsers(t *testing.T) {
 			}
 		}
 		mustRun(t, n1, "config", "set", "-p", "app.key=s3cr3t")
-		wantSuccess(anna("config", "set", "-p", "work_mem=10MB"))
+		wantSuccess(anna("config", "set", "-p", "work_mem=13MB"))
 		if strings.Contains(anna("config", "show").Out, "s3cr3t") ||
 			!strings.Contains(n1.CLI("config", "show").Out, "s3cr3t") {
 			t.Error("the operator sees a hidden value, or has replaced it")
