@@ -24,6 +24,19 @@ jobs:
       - name: Check the model of the failover protocol
         run: make model COMMITS=2
 
+  vuln:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: 1.26.x
+          check-latest: true
+      - run: make vuln
+
   test-full:
     name: PostgreSQL ${{ matrix.postgres }}, Citus ${{ matrix.citus }}
     runs-on: ubuntu-24.04
@@ -42,7 +55,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version-file: go.mod
+          go-version: 1.26.x # go.mod names the oldest patch release.
+          check-latest: true
       - name: Install PostgreSQL and Citus from their makers' repositories
         env:
           POSTGRES: ${{ matrix.postgres }}
