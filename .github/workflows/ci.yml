@@ -26,9 +26,9 @@ jobs:
         with:
           go-version: 1.26.x # go.mod names the oldest patch release.
           check-latest: true
-      - name: Check Go and the dependencies for known vulnerabilities
-        run: make vuln
       - uses: mamba-org/setup-micromamba@v2 # It provides Compose and Helm.
       - name: Run the tests, the linters, the demo, a rollout and the Compose test
         # Several tests and the rollout need root. Git trusts the checkout, because sudo sets SUDO_UID to its owner.
         run: sudo env "PATH=$PATH" .ci/run
+      - name: Check Go and the dependencies for known vulnerabilities
+        run: sudo env "PATH=$PATH" make vuln

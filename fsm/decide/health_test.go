@@ -272,18 +272,18 @@ func (w *healthModel) convergeSyncSet() {
 	}
 }
 
-// hasHealthyStandby reports whether a healthy synchronous standby is streaming.
+// hasHealthyStandby reports whether commits wait for a standby, and some standby is healthy.
 func (w *healthModel) hasHealthyStandby(faults map[fsm.NodeID]fsm.ConditionCode) bool {
 	return slices.ContainsFunc(w.ids, func(id fsm.NodeID) bool {
-		return w.group().Sync.Target().Has(id) && w.streams[id] && faults[id] == ""
+		return w.group().Sync.Target().K > 0 && id != w.holder() && faults[id] == ""
 	})
 }
 
-// elect runs the election after a lease was revoked. Every streaming standby answers with the same LSN.
+// elect runs the election after a lease was revoked. Every standby answers with the same LSN.
 func (w *healthModel) elect(t *rapid.T, faults map[fsm.NodeID]fsm.ConditionCode) {
 	var rs []Recruit
 	for _, id := range w.ids {
-		if !w.streams[id] {
+		if id == w.group().LastHolder {
 			continue
 		}
 		r := Recruit{

@@ -20,10 +20,20 @@ func (f GroupFacts) mayWin(n fsm.Node) bool {
 func (f GroupFacts) rankCandidates() []Recruit {
 	candidates := slices.DeleteFunc(slices.Clone(f.QuorumRecruits), func(r Recruit) bool {
 		n, isMember := f.State.Nodes[r.Node]
-		return !isMember || !f.mayWin(n) || r.PromotionObstacle.Code != "" || isOnOldTimeline(f.State, f.Group, r)
+		return !isMember || !f.mayWin(n) || r.PromotionObstacle.Code != "" || isOnOldTimeline(f.State, f.Group, r) ||
+			f.lagsBehindRefusal(r)
 	})
 	slices.SortFunc(candidates, f.compareCandidates)
 	return candidates
+}
+
+// lagsBehindRefusal reports whether a member of an asynchronous group is more than maximum_lag behind one that has
+// refused its promotion. That member must then try again, because its refusal does not justify losing more commits.
+func (f GroupFacts) lagsBehindRefusal(r Recruit) bool {
+	r.LSN += fsm.LSN(f.State.Cluster.Settings.MaximumLag)
+	return f.Group.Mode == fsm.Off && slices.ContainsFunc(f.QuorumRecruits, func(other Recruit) bool {
+		return refusedPromotion(f.State.Nodes[other.Node]) && compareWAL(other, r) > 0
+	})
 }
 
 // compareCandidates returns a negative number if an election prefers a to b. More WAL is an advantage, because the

@@ -706,6 +706,14 @@ var clusterExamples = []struct {
 		"the fifth crash, and a failover is requested",
 		"C400", election(failedOver(4, time.Second), manualFailover("c", false), equalStandbys), "GrantLease{To:c",
 	},
+	{
+		"asynchronous, and the best member has refused", "C400",
+		election(asynchronous, refusedByA, recruits(rec("a", 300), rec("b", 200))), "GrantLease{To:b",
+	},
+	{
+		"asynchronous, and the only member within maximum_lag has refused", "C400",
+		election(asynchronous, refusedByA, afterAMinute, recruits(rec("a", 1<<30), rec("b", 200))), "GrantLease{To:a",
+	},
 	{"less to replay wins among equals", "C400", election(equalStandbys, backlogOfB(100)), "GrantLease{To:c"},
 	{
 		"priority outweighs a small backlog",
@@ -822,6 +830,12 @@ func walHangs(v *GroupView) { withFault("a", fsm.FaultWALHangs)(v) }
 func hungForAMinute(v *GroupView) {
 	walHangs(v)
 	v.SinceUnhealthy["a"] = time.Minute
+}
+
+func refusedByA(v *GroupView) {
+	n := v.State.Nodes["a"]
+	n.Report.Conditions.Add(fsm.CannotPromote.With("hook", false, false))
+	v.State.Nodes["a"] = n
 }
 
 func lostB(v *GroupView) { v.SinceKeepalive["b"] = time.Minute }

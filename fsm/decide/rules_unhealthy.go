@@ -77,15 +77,18 @@ func (f GroupFacts) hasOperation() bool {
 
 func (f GroupFacts) mayStopHolder() bool { return f.holderIsUnhealthy() && f.stopObstacle().IsZero() }
 
-// curedByRestart lists the faults that mean that PostgreSQL itself hangs. A restart would not repair a disk or a file,
-// or add memory, and the server might not even start again.
-var curedByRestart = []fsm.ConditionCode{fsm.FaultStopped, fsm.FaultSessionsHang, fsm.FaultWALHangs, fsm.FaultRefuses}
+// RestartMayCure reports whether PostgreSQL itself hangs, and could start again. A restart would not repair a disk or a
+// file, or add memory.
+func RestartMayCure(r fsm.Report) bool {
+	hangs := []fsm.ConditionCode{fsm.FaultStopped, fsm.FaultSessionsHang, fsm.FaultWALHangs, fsm.FaultRefuses}
+	return slices.Contains(hangs, r.Fault().Code) && !r.CannotRestart()
+}
 
-// holderNeedsRestart reports whether a restart may cure the primary's fault. Crash recovery costs more than a failover,
+// holderNeedsRestart reports whether a hung primary is due for its restart. Crash recovery costs more than a failover,
 // and the server may only be overloaded. So it first gets twice unhealthy_after to pass a single health check.
 func (f GroupFacts) holderNeedsRestart() bool {
 	holder := f.State.Nodes[f.Group.Lease.Holder]
-	return f.mayStopHolder() && slices.Contains(curedByRestart, f.holderFault()) && !holder.Report.CannotRestart() &&
+	return f.mayStopHolder() && RestartMayCure(holder.Report) &&
 		f.SinceUnhealthy[holder.ID] >= 2*f.State.Cluster.Settings.UnhealthyAfter
 }
 

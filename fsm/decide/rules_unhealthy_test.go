@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm"
 )
 
-// TestHungPrimaryIsReplaced checks that a hung primary is replaced exactly if a healthy synchronous standby exists,
+// TestHungPrimaryIsReplaced checks that a hung primary is replaced exactly if a healthy standby can take over,
 // whatever faults the members have had before. The new primary is healthy.
 func TestHungPrimaryIsReplaced(t *testing.T) {
 	handovers := 0

@@ -24,7 +24,7 @@ var helpTexts = map[string]string{
 	"node.site": "Site of this node; empty means main. Set by 'matriarch join --site'; never change it.",
 	"node.arbiter": "Makes this node an arbiter, which votes in Raft but runs no PostgreSQL and belongs to no " +
 		"group. Set by 'matriarch join --arbiter'; never change it.",
-	"node.tags.nofailover": "Never promote this node, except in a forced failover.",
+	"node.tags.nofailover": "Never promote this standby, except in a forced failover.",
 	"node.tags.nosync":     "Never use this node as a synchronous standby.",
 	"node.tags.noloadbalance": "Return 503 for GET /replica, so that load balancers send no reads to this node. " +
 		"Matriarch's proxies also skip the node.",

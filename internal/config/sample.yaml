@@ -15,7 +15,7 @@ node:
   # 'matriarch join --arbiter'; never change it.
   arbiter: false
   tags:
-    # Never promote this node, except in a forced failover.
+    # Never promote this standby, except in a forced failover.
     nofailover: false
     # Never use this node as a synchronous standby.
     nosync: false

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -285,37 +284,10 @@ func (r stepRunner) unpinSync(ctx context.Context) error {
 	return r.enterPhase(r.host.Record.Phase)
 }
 
-// removeSecondaries deletes the standbys' rows from pg_dist_node in every database. A Patroni that does not know these
+// removeSecondaries deletes the standbys' rows from this primary's pg_dist_node. A Patroni that does not know these
 // rows could not record a failover, because Citus refuses two rows with the same address.
 func (r stepRunner) removeSecondaries(ctx context.Context) error {
-	a, err := r.host.Adopter.Inspect(ctx)
-	if err != nil {
-		return err
-	}
-	// The function citus_remove_node contacts every primary, so Patroni must first record the successor of a lost
-	// primary. Citus refuses two rows with one address, so the successor's secondary row is removed first, without
-	// metadata sync.
-	for _, n := range r.state.Servers() {
-		if r.state.Groups[n.Group].UndoSuccessor == n.ID {
-			sql := buildRemovalSQL(n) + " AND set_config('citus.enable_metadata_sync', 'off', true) = 'off'"
-			if _, err := r.host.Adopter.QueryCitus(ctx, a, sql); err != nil {
-				return err
-			}
-		}
-	}
-	_, err = r.host.Adopter.QueryCitus(ctx, a, buildRemovalSQL(r.state.Servers()...))
-	return err
-}
-
-// buildRemovalSQL returns a query that removes the rows which list the given nodes as secondaries.
-func buildRemovalSQL(nodes ...fsm.Node) string {
-	var addresses []string
-	for _, n := range nodes {
-		name, port, _ := net.SplitHostPort(n.Postgres) // The state machine has validated the address.
-		addresses = append(addresses, "("+pgformat.QuoteLiteral(name)+", "+pgformat.QuoteLiteral(port)+")")
-	}
-	return "SELECT count(citus_remove_node(nodename, nodeport)) FROM pg_dist_node WHERE noderole = 'secondary' " +
-		"AND (nodename, nodeport::text) IN (" + strings.Join(addresses, ", ") + ")"
+	return r.host.Adopter.RemoveSecondaries(ctx, r.host.LocateServer(), r.state.Servers())
 }
 
 func (r stepRunner) resumePatroni(ctx context.Context) error {

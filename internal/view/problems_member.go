@@ -178,6 +178,10 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	case decide.ClassUnhealthyStays: // Only the Raft leader's decision has the reason.
 		p.Text = plan.Reason
 		p.Reaction = "keeps {node} as the primary (" + plan.Rule + ")"
+		if g := f.st.State.Groups[m.Group]; decide.RestartMayCure(n.Report) && !g.KeepUnhealthy && !g.AutoFailoverOff {
+			p.Reaction = "restarts PostgreSQL on {node} if it stays hung"
+			return
+		}
 		p.Step = NextStep{"repair the host, or", "matriarch failover{ --group}"}
 	case decide.ClassMaintenance:
 		p.Reaction = "does not fail over during maintenance"

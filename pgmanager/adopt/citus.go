@@ -6,11 +6,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"regexp"
 	"strings"
 
+	"matriarch/fsm"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
 
@@ -37,6 +40,20 @@ func (ad *Adopter) QueryCitus(ctx context.Context, a Adoption, query string) (js
 		}
 	}
 	return json.Marshal(all)
+}
+
+// RemoveSecondaries deletes the rows of a primary's pg_dist_node that list the given nodes as secondaries. It does not
+// call citus_remove_node, which would run statements on the other nodes with this superuser's unsafe search_path.
+func (ad *Adopter) RemoveSecondaries(ctx context.Context, a Adoption, nodes []fsm.Node) error {
+	var addresses []string
+	for _, n := range nodes {
+		name, port, _ := net.SplitHostPort(n.Postgres) // The state machine has validated the address.
+		addresses = append(addresses, "("+pgformat.QuoteLiteral(name)+", "+pgformat.QuoteLiteral(port)+")")
+	}
+	return ad.runInAllDatabases(ctx, a, "remove the standbys from pg_dist_node", "DO "+pgformat.QuoteLiteral(
+		"BEGIN IF to_regclass('pg_catalog.pg_dist_node') IS NOT NULL THEN DELETE FROM pg_catalog.pg_dist_node "+
+			"WHERE noderole = 'secondary' AND (nodename, nodeport::text) IN ("+strings.Join(addresses, ", ")+"); "+
+			"END IF; END"))
 }
 
 // listDatabases lists the databases that allow connections.

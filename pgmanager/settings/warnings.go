@@ -52,8 +52,8 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		}
 	}
 	for _, check := range []func(context.Context, *pgx.Conn) (fsm.Conditions, error){
-		a.checkSessionLibraries, a.checkReadOnly, a.checkStandbyOnly, a.checkOverridden, a.checkCollations,
 		checkLinkRole,
+		a.checkSessionLibraries, a.checkReadOnly, a.checkStandbyOnly, a.checkOverridden, a.checkCollations,
 	} {
 		more, err := check(ctx, c)
 		if err != nil {

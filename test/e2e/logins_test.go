@@ -108,7 +108,7 @@ func startLoginLab(t *testing.T) *loginLab {
 	for _, role := range []string{"postgres", pgformat.ManagerRole, pgformat.ProbeRole, replicationRole} {
 		l.awaitRoutes(role, l.loadRemovedKey(role), "direct, pass")
 	}
-	runWithRetry(c, l.primary, "remove", removed.Name, "--yes")
+	runCommand(c, l.primary, "remove", removed.Name, "--yes")
 	l.checkSecretsAreDeleted(removed)
 	l.awaitRoutes("postgres", l.loadRemovedKey("postgres"), "no")
 	return l

@@ -56,7 +56,7 @@ func TestNoOtherWayToLogIn(t *testing.T) {
 func TestWorkflowsUseAndCheckTheNewestGo(t *testing.T) {
 	for _, name := range []string{"ci", "nightly", "release"} {
 		text, err := fs.ReadFile(root, ".github/workflows/"+name+".yml")
-		for _, want := range []string{`go-version: \d+\.\d+\.x`, "check-latest: true", "run: make vuln"} {
+		for _, want := range []string{`go-version: \d+\.\d+\.x`, "check-latest: true", "run: .*make vuln"} {
 			if !regexp.MustCompile(want).Match(text) {
 				t.Errorf("workflow %s has no %q: %v", name, want, err)
 			}

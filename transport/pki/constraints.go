@@ -48,7 +48,7 @@ func BuildClientCAs(clusterCAs, clusterCRLs, externalCAs []byte, roles ...string
 			excluded = nodes
 		}
 		der := ca.Raw
-		if isRoot := strings.EqualFold(ca.Subject.String(), ca.Issuer.String()); isRoot && len(excluded) > 0 {
+		if isRoot(ca) && len(excluded) > 0 {
 			if der, err = excludeNames(ca, excluded); err != nil {
 				return nil, fmt.Errorf("could not add name constraints to the CA %q: %w", ca.Subject, err)
 			}
@@ -56,6 +56,14 @@ func BuildClientCAs(clusterCAs, clusterCRLs, externalCAs []byte, roles ...string
 		bundle = append(bundle, encodePEM(pemCert, der)...)
 	}
 	return bundle, nil
+}
+
+// isRoot reports whether OpenSSL could take a certificate for self-signed. It ignores case and white space in names.
+func isRoot(ca *x509.Certificate) bool {
+	fold := func(name pkix.Name) string {
+		return strings.Join(strings.Fields(strings.ReplaceAll(name.String(), `\`, "")), "")
+	}
+	return strings.EqualFold(fold(ca.Subject), fold(ca.Issuer))
 }
 
 // listRevokedNames reads only the first list, because all CAs of a cluster revoke the same nodes.

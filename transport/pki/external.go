@@ -1,6 +1,7 @@
 package pki
 
 import (
+	"bytes"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
@@ -86,6 +87,9 @@ func ExtractRevocationLists(file []byte) (lists []byte, _ error) {
 			return nil, err
 		}
 		lists = append(lists, encodePEM(pemCRL, block.Bytes)...)
+	}
+	if begin := []byte("BEGIN " + pemCRL); bytes.Count(lists, begin) != bytes.Count(file, begin) {
+		return nil, errors.New("the file contains an incomplete revocation list")
 	}
 	if lists == nil {
 		return nil, errors.New("the file contains no revocation list in PEM format")

@@ -85,6 +85,9 @@ type Method struct {
 	Command   func(request json.RawMessage) (fsm.Command, error)
 	SetAuthor func(user string, request json.RawMessage) (json.RawMessage, error)
 	Redact    func(answer json.RawMessage) (json.RawMessage, error)
+
+	// Decode returns the request as its handler sees it, without unknown fields.
+	Decode func(request json.RawMessage) (any, error)
 }
 
 // methods lists all declared RPCs. It is written only during package initialization, and so needs no lock.
@@ -100,6 +103,10 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit,
 		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint, ProceedIfAuditFails: c.ProceedIfAuditFails,
 		ViewersAskLeader: c.ViewersAskLeader, IsChange: c.IsChange,
+	}
+	m.Decode = func(body json.RawMessage) (any, error) {
+		req := new(Req)
+		return req, json.Unmarshal(body, req)
 	}
 	for _, e := range c.Exceptions {
 		covers := func(r Request, content any) bool {

@@ -102,9 +102,11 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 			entry.LogDenial(s.cfg.Log, &s.denials)
 			return
 		}
-		certificateName, _ := s.ClientCertificateName(r)
-		userName, _, _ := r.BasicAuth()
-		entry.User = "http " + cmp.Or(certificateName, userName, "token")
+		name, hasCertificate := s.ClientCertificateName(r)
+		if !hasCertificate {
+			name, _, _ = r.BasicAuth()
+		}
+		entry.User = "http " + cmp.Or(name, "token")
 		var a answer
 		body, err := io.ReadAll(r.Body)
 		if ops.IsError[*http.MaxBytesError](err) {

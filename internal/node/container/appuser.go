@@ -24,8 +24,12 @@ func (p *provisioner) ensureAppUser(ctx context.Context, conn *pgx.Conn, s *fsm.
 	err := conn.QueryRow(ctx, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = $1", env.AppUser).
 		Scan(&verifier)
 	if errors.Is(err, pgx.ErrNoRows) {
-		_, err = conn.Exec(ctx, "CREATE ROLE "+pgformat.QuoteIdent(env.AppUser)+" LOGIN;"+
-			declaration.FormatGrants(env.AppUser, env.Database))
+		sql := "CREATE ROLE " + pgformat.QuoteIdent(env.AppUser) + " LOGIN;"
+		if env.Group == 0 { // Workers get the rights from Citus, so that a new one cannot restore revoked rights.
+			sql = "BEGIN; SET LOCAL citus.enable_ddl_propagation = on;" + sql +
+				declaration.FormatGrants(env.AppUser, env.Database) + "COMMIT"
+		}
+		_, err = conn.Exec(ctx, sql)
 	}
 	if err != nil || !s.Cluster.Declaration.IsInitialized {
 		return err

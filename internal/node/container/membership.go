@@ -208,7 +208,8 @@ func (e *entryPoint) checkNotRemoved(ctx context.Context) error {
 	peers, err := e.volume.stateDir().Peers()
 	for _, p := range peers {
 		peer := fsm.Node{ID: p.ID, Peer: p.Addr}
-		if isRemoved, _ := membership.WasRemoved.Send(ctx, client, peer, rpc.None{}); isRemoved {
+		isRemoved, _ := membership.WasRemoved.Send(ctx, client, peer, rpc.None{})
+		if isRemoved || e.volume.stateDir().IsRemoved() {
 			return fmt.Errorf("node %s was removed from the cluster, and its data remains on the volume: delete the "+
 				"container, or give it an empty volume to join as a new node", e.env.Name)
 		}

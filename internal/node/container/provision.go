@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
 )
 
 const (
@@ -213,6 +214,9 @@ func (p *provisioner) inDatabase(ctx context.Context, database string, use func(
 		return err
 	}
 	defer pgxutil.Close(conn)
+	if conn.Config().User != pgformat.ManagerRole { // Only that role has a safe search_path on the other nodes.
+		return errors.New("could not log in as role " + pgformat.ManagerRole)
+	}
 	// The context of an error could quote the password. A client's open transaction must not hold up all later changes.
 	const settings = "SET log_error_verbosity = terse; SET lock_timeout = '10s'; SET synchronous_commit = on"
 	if _, err := conn.Exec(ctx, settings); err != nil {

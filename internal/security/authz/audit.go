@@ -13,9 +13,25 @@ import (
 
 // loggedFields lists the fields of requests and commands that the audit trail quotes. None of them holds a secret.
 type loggedFields struct {
-	ID, Name, Host, Role, Node, Kind, To, Do, Scope string        `json:",omitempty"`
+	ID, Name, Host, Role, Node, Kind, To, Do, Scope shortText     `json:",omitempty"`
 	Group                                           *fsm.GroupID  `json:",omitempty"`
+	Base                                            uint64        `json:",omitempty"`
+	On                                              *bool         `json:",omitempty"`
 	User, Token, Slot, Operation, By                *loggedFields `json:",omitempty"`
+}
+
+// shortText is truncated when it is logged.
+type shortText string
+
+func (t shortText) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "%.64s", string(t)), nil }
+
+// formatFields returns the loggedFields of a request or a command as JSON.
+func formatFields(request any) string {
+	var fields loggedFields
+	text, _ := json.Marshal(request)
+	_ = json.Unmarshal(text, &fields) // Fields of other types stay empty.
+	text, _ = json.Marshal(fields)
+	return string(text)
 }
 
 // describeCall returns the audit entry of a call. If the call carries a Raft command, the entry describes that command.
@@ -27,16 +43,17 @@ func describeCall(s *fsm.State, from transport.Peer, call string, body []byte) a
 	}
 	if m := rpc.Lookup(call); m == nil {
 		e.Action = "unknown"
-	} else if m.Command != nil {
-		if c, err := m.Command(body); err == nil {
-			e.Action = c.Kind()
-			body, _ = json.Marshal(c)
+	} else if m.Command == nil {
+		request, _ := m.Decode(body)
+		e.Detail = formatFields(request)
+	} else if c, err := m.Command(body); err == nil {
+		const maxParts = 8
+		parts := fsm.Parts(c)
+		e.Action = c.Kind()
+		for _, part := range parts[:min(len(parts), maxParts)] {
+			e.Detail += part.Kind() + formatFields(part)
 		}
 	}
-	var fields loggedFields
-	_ = json.Unmarshal(body, &fields) // Fields of other types stay empty.
-	detail, _ := json.Marshal(fields)
-	e.Detail = fmt.Sprintf("%.500s", detail)
 	return e
 }
 
@@ -48,7 +65,8 @@ func runAudited[T any](
 	m, before := rpc.Lookup(call), g.Env.CommittedState()
 	answer, err := run()
 	isPrivilegedRead := m.Command == nil && m.AllowsAdmin() && rule.Allowed&rpc.Viewer == 0
-	if m.IsChange || m.AllowsAdmin() && rule.Audit != "" || isPrivilegedRead && g.reads.Allow(from.String()+call) {
+	isChange := m.IsChange || from.IsArbiter && m.Command != nil && !m.SkipAudit
+	if isChange || m.AllowsAdmin() && rule.Audit != "" || isPrivilegedRead && g.reads.Allow(from.String()+call) {
 		describeCall(before, from, call, body).Log(g.Env.Log, err == nil && !reportsFailure(answer))
 	}
 	return answer, err

@@ -226,8 +226,8 @@ func (p *procedure) returnServers(ctx context.Context) error {
 	coordinator := p.hosts.InGroup(0).Select(func(s takeover.Survey) bool {
 		return s.Server.IsPrimary && runsPatroni(s) && !s.Patroni.ManagesCitusSecondaries()
 	})
-	if p.state.Cluster.Settings.Citus {
-		err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.RemoveSecondaries, coordinator...) })
+	if p.state.Cluster.Settings.Citus && len(coordinator) > 0 {
+		err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.RemoveSecondaries, primaries...) })
 		if err != nil {
 			return err
 		}
