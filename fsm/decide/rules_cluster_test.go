@@ -358,7 +358,7 @@ var clusterExamples = []struct {
 		"unhealthy, and all standbys are tagged nofailover",
 		"C138", election(held, walHangs, tag("b", noFailover), tag("c", noFailover)), "",
 	},
-	{"unhealthy, and no standby is streaming", "C136", election(held, walHangs, starting("b"), starting("c")), "Revoke"},
+	{"hung, and no standby streams", "C136", election(held, walHangs, starting("b"), starting("c")), "Revoke"},
 	{
 		"disk full",
 		"C137", election(held, withFault("a", fsm.FaultDiskFull.Code())),

@@ -23,6 +23,7 @@ func TestAuditTrail(t *testing.T) {
 		{"admin", "keys", `{"do":"hand"}`, `user=admin .* action=keys .*hand.* result=ok`, 2},
 		{"db", "keys", `{"do":"stage","secrets":{"name":"s3cr3t"}}`, `user="node db" address=127.*stage`, 2},
 		{"admin", "citus_set_password", `{"role":"shop","password":"s3cr3t"}`, `user=admin .*shop`, 2},
+		{"admin", "citus_set_password", `{"role":"depot","host":"s3cr3t"}`, `user=admin .*depot`, 2},
 		{"admin", "logs", `{}`, `user=admin .* action=logs`, 1},
 		{"viewer", "s3cr3t", `{}`, `user=viewer .* action=unknown .* result=denied`, 1},
 		{"viewer", "status", `{}`, `action=status`, 0},

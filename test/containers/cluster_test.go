@@ -166,6 +166,7 @@ func (c *cluster) createTable(t *testing.T) {
 		c.matriarch(t, "psql", "--", "-c", sql)
 	} else {
 		c.query(t, c.primary, sql)
+		c.query(t, c.primary, "CREATE SCHEMA own")
 	}
 }
 

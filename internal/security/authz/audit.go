@@ -20,6 +20,9 @@ type loggedFields struct {
 	User, Token, Slot, Operation, By                *loggedFields `json:",omitempty"`
 }
 
+// maxDetail is the length in bytes beyond which an entry lists no more parts of a kind that it has already listed.
+const maxDetail = 1000
+
 // shortText is truncated when it is logged.
 type shortText string
 
@@ -47,11 +50,13 @@ func describeCall(s *fsm.State, from transport.Peer, call string, body []byte) a
 		request, _ := m.Decode(body)
 		e.Detail = formatFields(request)
 	} else if c, err := m.Command(body); err == nil {
-		const maxParts = 8
-		parts := fsm.Parts(c)
 		e.Action = c.Kind()
-		for _, part := range parts[:min(len(parts), maxParts)] {
-			e.Detail += part.Kind() + formatFields(part)
+		isListed := map[string]bool{}
+		for _, part := range fsm.Parts(c) {
+			if len(e.Detail) < maxDetail || !isListed[part.Kind()] {
+				isListed[part.Kind()] = true
+				e.Detail += part.Kind() + formatFields(part)
+			}
 		}
 	}
 	return e

@@ -280,7 +280,10 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 		want      pki.PostgresCert
 	}{
 		{&f.SuperuserCert, &f.SuperuserKey, pki.PostgresCert{NodeID: id, Role: k.cfg.Superuser, Hosts: names}},
-		{&f.ReplicationCert, &f.ReplicationKey, pki.PostgresCert{NodeID: id, Role: k.cfg.ReplicationUser, Hosts: names}},
+		{
+			&f.ReplicationCert, &f.ReplicationKey,
+			pki.PostgresCert{NodeID: id, Role: k.cfg.ReplicationUser, Hosts: names},
+		},
 		{&f.ServerCert, &f.ServerKey, pki.PostgresCert{NodeID: id, Hosts: k.cfg.Hosts}},
 	} {
 		switch {

@@ -160,10 +160,12 @@ func (a *Applier) runAllSQL(ctx context.Context, s *fsm.State, d Declaration) er
 					return err
 				}
 			}
-			if d.AppUser == "" || database == d.MainDatabase {
-				return nil
+			if d.AppUser != "" && database != d.MainDatabase {
+				if err := grantOnce(ctx, c, d.AppUser, database); err != nil {
+					return err
+				}
 			}
-			return grantOnce(ctx, c, d.AppUser, database)
+			return repeatGrants(ctx, c, d.AppUser, database)
 		})
 		if err != nil {
 			return fmt.Errorf("could not prepare database %s: %w", database, err)
@@ -225,6 +227,20 @@ func grantOnce(ctx context.Context, c *pgx.Conn, role, database string) error {
 	// A major upgrade turns privileges that equal the defaults into NULL again. A grant to a superuser prevents that.
 	mark := "GRANT CONNECT ON DATABASE " + pgformat.QuoteIdent(database) + " TO " + pgformat.ManagerRole
 	return runSQL(ctx, c, FormatGrants(role, database)+mark)
+}
+
+// repeatGrants gives a role the rights on the workers' database that it has on the coordinator's. Citus copies the
+// privileges of schemas to a new worker, but not those of the database.
+func repeatGrants(ctx context.Context, c *pgx.Conn, role, database string) error {
+	var sql string
+	err := c.QueryRow(ctx, `SELECT coalesce(string_agg(
+			format('GRANT %s ON DATABASE %I TO %I;', privilege_type, datname, rolname), ''), '')
+		FROM pg_database, aclexplode(datacl), pg_roles r WHERE datname = $1 AND grantee = r.oid AND rolname = $2`,
+		database, role).Scan(&sql)
+	if err != nil || sql == "" {
+		return err
+	}
+	return runSQL(ctx, c, sql)
 }
 
 // FormatGrants returns the statements that let a role create schemas and tables. They must run in the named database.

@@ -37,7 +37,8 @@ func TestRevokedRightsStayRevoked(t *testing.T) {
 	p.SQL("CREATE ROLE shop")
 	for _, want := range []string{"true", "false"} {
 		p.Must(p.Sessions.WithConn(p.Ctx(), "grant privileges", func(c *pgx.Conn) error {
-			return grantOnce(p.Ctx(), c, "shop", "postgres")
+			p.Must(grantOnce(p.Ctx(), c, "shop", "postgres"))
+			return repeatGrants(p.Ctx(), c, "shop", "postgres")
 		}))
 		p.SQL("DO $$ BEGIN ASSERT has_database_privilege('shop', 'postgres', 'CREATE') = " + want + "; END $$")
 		p.SQL("REVOKE ALL ON DATABASE postgres FROM shop")
