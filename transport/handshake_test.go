@@ -169,9 +169,10 @@ func TestHandshakeMatrix(t *testing.T) {
 					t.Fatalf("got %v, want %v with %q", err, c.want, c.text)
 				}
 				lines := strings.Count(out.String(), "\n")
+				isAudited := strings.Contains(out.String(), "result=denied")
 				if (c.log == "" && lines != 0) ||
-					(c.log != "" && (lines != 1 || !strings.Contains(out.String(), c.log))) {
-					t.Fatalf("log %q, want one line with %q", out.String(), c.log)
+					(c.log != "" && (lines != 2 || !isAudited || !strings.Contains(out.String(), c.log))) {
+					t.Fatalf("log %q, want an audit line and one with %q", out.String(), c.log)
 				}
 			})
 		})
