@@ -85,7 +85,8 @@ func (c GrantLease) apply(e transition) Result {
 	if res := checkSyncSet(e, g, c.SyncSet, c.Holder, g.RequiredStandbys()); !res.OK {
 		return res
 	}
-	if g.Op == nil && len(g.Grants) > 0 && (c.Holder != g.LastHolder || !g.StoppedCleanly) {
+	isFirstPrimary := len(g.Grants) <= 1 // The first entry records initdb or pg_upgrade.
+	if g.Op == nil && !isFirstPrimary && (c.Holder != g.LastHolder || !g.StoppedCleanly) {
 		g.countFailover(e.at)
 	}
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
