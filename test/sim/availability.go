@@ -138,7 +138,7 @@ func (m *machine) isRunning() bool {
 // counts as healthy, because a restart cures it. The mutex is held.
 func (m *machine) isHealthy(g fsm.Group) bool {
 	s := m.server
-	isSuspendedStandby := s.proc != nil && s.proc.suspended && !(s.proc.primary && m.id == g.LastHolder)
+	isSuspendedStandby := s.proc != nil && s.proc.suspended && (!s.proc.primary || m.id != g.LastHolder)
 	isIntact := s.dir != nil && s.unfinished == "" && !s.hasLostWAL && !s.isOlderCopy
 	return isIntact && !isSuspendedStandby && m.hung == nil && m.diskUsage != diskFull && m.sentinel.frozen == nil
 }

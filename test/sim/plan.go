@@ -84,10 +84,24 @@ var extraFaults = []weightedKind{
 // listMainFaults returns each kind of fault as often as its weight says.
 func (w *World) listMainFaults() (kinds []string) {
 	weights := []weightedKind{
-		{"lost WAL", 30}, {"successive primaries", 24}, {"shrinking set", 20}, {"disrupted operation", 24},
-		{"killed agent", 12}, {"killed sentinel", 6}, {"killed PostgreSQL", 12}, {"power cut", 15}, {"blackout", 2},
-		{"frozen agent", 8}, {"frozen sentinel", 7}, {"frozen PostgreSQL", 6}, {"frozen machine", 8},
-		{"partition", 20}, {"slow link", 2}, {"hung WAL disk", 6}, {"hung Raft disk", 2}, {"stalled Raft log", 2},
+		{"lost WAL", 30},
+		{"successive primaries", 24},
+		{"shrinking set", 20},
+		{"disrupted operation", 24},
+		{"killed agent", 12},
+		{"killed sentinel", 6},
+		{"killed PostgreSQL", 12},
+		{"power cut", 15},
+		{"blackout", 2},
+		{"frozen agent", 8},
+		{"frozen sentinel", 7},
+		{"frozen PostgreSQL", 6},
+		{"frozen machine", 8},
+		{"partition", 20},
+		{"slow link", 2},
+		{"hung WAL disk", 6},
+		{"hung Raft disk", 2},
+		{"stalled Raft log", 2},
 	}
 	if w.clocksMayStop {
 		weights = append(weights, weightedKind{"stopped clocks", 40})
