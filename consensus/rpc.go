@@ -14,7 +14,8 @@ import (
 // caller may propose which command.
 var Propose = rpc.Declare(rpc.Call[ProposeRequest, fsm.Result]{
 	Name: "propose", Purpose: "propose a command to the Raft leader", Allowed: rpc.Members,
-	Command: func(r ProposeRequest) (fsm.Command, error) { return fsm.Decode(r.Data) },
+	Command:   func(r ProposeRequest) (fsm.Command, error) { return fsm.Decode(r.Data) },
+	HasFailed: func(r fsm.Result) bool { return !r.OK },
 })
 
 // The Raft leader answers these RPCs. Send them with askLeader, which finds the leader.

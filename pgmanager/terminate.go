@@ -43,3 +43,18 @@ func (s *Server) Disconnect(ctx context.Context, node []netip.AddrPort, lostAt t
 	}
 	return errors.Join(err, s.TerminateSessionsFrom(ctx, node, "", lostAt))
 }
+
+// terminateRevokedSQL spares a commit that is waiting for a standby, like terminateSQL.
+const terminateRevokedSQL = `SELECT pg_terminate_backend(pid) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid)
+	WHERE client_serial::text = ANY ($1) AND wait_event IS DISTINCT FROM 'SyncRep'`
+
+// TerminateSessionsOfCertificates terminates the sessions and walsenders whose client certificate has one of the serial
+// numbers, which are decimal. PostgreSQL checks a certificate's revocation only when a client connects.
+func (s *Server) TerminateSessionsOfCertificates(ctx context.Context, serials []string) error {
+	if _, isRunning := s.host.Postmaster.Running(); !isRunning || len(serials) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, terminateTimeout)
+	defer cancel()
+	return s.sessions.Exec(ctx, "terminate the sessions of removed nodes", terminateRevokedSQL, serials)
+}

@@ -1,6 +1,7 @@
 package citusops
 
 import (
+	"slices"
 	"time"
 
 	"matriarch/citus"
@@ -62,6 +63,9 @@ func declareCitusChange(name, purpose string, allowed rpc.Caller, audit fsm.Audi
 	return rpc.Declare(Call{
 		Name: name, Timeout: citusWorkTimeout, Purpose: purpose, Allowed: allowed, Audit: audit,
 		NoAnswerHint: "'matriarch citus status' and 'matriarch citus rebalance --watch'",
+		HasFailed: func(answers []Answer) bool {
+			return slices.ContainsFunc(answers, func(a Answer) bool { return a.Error != "" })
+		},
 	})
 }
 

@@ -108,7 +108,16 @@ func startLoginLab(t *testing.T) *loginLab {
 	for _, role := range []string{"postgres", pgformat.ManagerRole, pgformat.ProbeRole, replicationRole} {
 		l.awaitRoutes(role, l.loadRemovedKey(role), "direct, pass")
 	}
+	session, err := l.connect(l.primary.PG(), "postgres", l.loadRemovedKey("postgres"))
+	l.must(err)
+	defer session.Close(t.Context())
 	runCommand(c, l.primary, "remove", removed.Name, "--yes")
+	l.Eventually("the session of the removed node's key has ended", func() error {
+		if session.Ping(t.Context()) == nil {
+			return errNotYet
+		}
+		return nil
+	})
 	l.checkSecretsAreDeleted(removed)
 	l.awaitRoutes("postgres", l.loadRemovedKey("postgres"), "no")
 	return l
@@ -183,17 +192,7 @@ func (l *loginLab) listRoutes(role string, with credential) (_ string, refusals 
 	for _, route := range []struct{ name, address string }{
 		{"direct", l.primary.PG()}, {"pass", l.primary.ToCoordinator()}, {"move", l.standby.ToCoordinator()},
 	} {
-		cfg, err := pgconn.ParseConfig(fmt.Sprintf("postgres://%s@%s/app?sslmode=prefer", role, route.address))
-		l.must(err)
-		if role == replicationRole {
-			cfg.RuntimeParams["replication"] = "true"
-		}
-		cfg.Password = with.password
-		cfg.DialFunc = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: nonLoopbackIP()}}).DialContext
-		cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return &with.certificate, nil
-		}
-		conn, err := pgconn.ConnectConfig(l.T.Context(), cfg)
+		conn, err := l.connect(route.address, role, with)
 		if err == nil {
 			open = append(open, route.name)
 			_ = conn.Close(l.T.Context())
@@ -201,6 +200,21 @@ func (l *loginLab) listRoutes(role string, with credential) (_ string, refusals 
 		refusals = errors.Join(refusals, err)
 	}
 	return cmp.Or(strings.Join(open, ", "), "no"), refusals
+}
+
+// connect logs in from an address that is not a node's.
+func (l *loginLab) connect(address, role string, with credential) (*pgconn.PgConn, error) {
+	cfg, err := pgconn.ParseConfig(fmt.Sprintf("postgres://%s@%s/app?sslmode=prefer", role, address))
+	l.must(err)
+	if role == replicationRole {
+		cfg.RuntimeParams["replication"] = "true"
+	}
+	cfg.Password = with.password
+	cfg.DialFunc = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: nonLoopbackIP()}}).DialContext
+	cfg.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return &with.certificate, nil
+	}
+	return pgconn.ConnectConfig(l.T.Context(), cfg)
 }
 
 func (l *loginLab) awaitRoutes(role string, with credential, want string) {

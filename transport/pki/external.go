@@ -97,6 +97,22 @@ func ExtractRevocationLists(file []byte) (lists []byte, _ error) {
 	return lists, nil
 }
 
+// CheckRevocationLists returns an error if a list has expired, or has less than a tenth of its lifetime left.
+func CheckRevocationLists(lists []byte, now time.Time) error {
+	for block, rest := pem.Decode(lists); block != nil; block, rest = pem.Decode(rest) {
+		signed, err := x509.ParseDERCRL(block.Bytes) //nolint:staticcheck // Only this one reads version 1.
+		if err != nil {
+			return err
+		}
+		list := signed.TBSCertList
+		if end := list.NextUpdate; !end.IsZero() && end.Sub(now) < end.Sub(list.ThisUpdate)/10 {
+			return fmt.Errorf("the list of %q ends at %s, after which PostgreSQL refuses all clients of that CA: "+
+				"replace the list", list.Issuer, end.Format(time.RFC3339))
+		}
+	}
+	return nil
+}
+
 // CheckCAs returns an error unless the bundle contains only CA certificates, at least one of which is valid now.
 func CheckCAs(caPEM []byte, now time.Time) error {
 	cas, err := ParseCertificates(caPEM)

@@ -64,6 +64,14 @@ func nodeSerial(nodeID string) *big.Int {
 	return new(big.Int).SetBytes(sum[:16])
 }
 
+// ListSerials returns the decimal serial number of each node's certificates.
+func ListSerials(nodeIDs []string) (serials []string) {
+	for _, id := range nodeIDs {
+		serials = append(serials, nodeSerial(id).String())
+	}
+	return serials
+}
+
 // RevokePostgres signs a revocation list for the PostgreSQL certificates of the given nodes. The list is valid as long
 // as the CA, because an expired list would reject all clients.
 func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
@@ -86,10 +94,7 @@ const pemCRL = "X509 CRL"
 // RevokesExactly reports whether crlPEM has one revocation list from each CA, in order, and whether each list revokes
 // exactly the given nodes.
 func RevokesExactly(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
-	var want []string
-	for _, id := range nodeIDs {
-		want = append(want, nodeSerial(id).String())
-	}
+	want := ListSerials(nodeIDs)
 	slices.Sort(want)
 	for _, ca := range cas {
 		block, rest := pem.Decode(crlPEM)

@@ -48,6 +48,8 @@ type Call[Req, Resp any] struct {
 	SkipAudit bool
 	// IsChange adds every request to the audit trail in the log. A call with an Audit kind does not need it.
 	IsChange bool
+	// HasFailed reports whether an answer describes a failure, which the audit trail then records like an error.
+	HasFailed func(Resp) bool
 	// SetAuthor writes the authenticated user's name into a request, replacing any author that the client has sent. It
 	// is required for every request type that has an author.
 	SetAuthor func(user string, req Req) (Req, error)
@@ -88,6 +90,8 @@ type Method struct {
 
 	// Decode returns the request as its handler sees it, without unknown fields.
 	Decode func(request json.RawMessage) (any, error)
+	// HasFailed takes the answer as JSON or as the handler's value. It is never nil.
+	HasFailed func(answer any) bool
 }
 
 // methods lists all declared RPCs. It is written only during package initialization, and so needs no lock.
@@ -107,6 +111,13 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 	m.Decode = func(body json.RawMessage) (any, error) {
 		req := new(Req)
 		return req, json.Unmarshal(body, req)
+	}
+	m.HasFailed = func(answer any) bool {
+		resp, isDecoded := answer.(Resp)
+		if body, isJSON := answer.(json.RawMessage); isJSON {
+			isDecoded = json.Unmarshal(body, &resp) == nil
+		}
+		return c.HasFailed != nil && (!isDecoded || c.HasFailed(resp))
 	}
 	for _, e := range c.Exceptions {
 		covers := func(r Request, content any) bool {

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"testing"
 	"time"
@@ -55,6 +56,29 @@ func TestOnlyFailuresOfUsersCallsAreRefusals(t *testing.T) {
 		e, ok := errors.AsType[*transport.Error](err)
 		if isRefusal := ok && e.Code == transport.CodeRefused; err == nil || isRefusal != tc.want {
 			t.Errorf("%s: got %#v, want a refusal: %t", name, err, tc.want)
+		}
+	}
+}
+
+var refusingCall = Declare(Call[None, fsm.Result]{
+	Name: "refusing", HasFailed: func(r fsm.Result) bool { return !r.OK },
+})
+
+func TestHasFailedReadsValuesAndJSON(t *testing.T) {
+	for _, c := range []struct {
+		method *Method
+		answer any
+		want   bool
+	}{
+		{refusingCall.method, fsm.Result{OK: true}, false},
+		{refusingCall.method, fsm.Result{}, true},
+		{refusingCall.method, json.RawMessage(`{"ok":true}`), false},
+		{refusingCall.method, json.RawMessage(`{"ok":false}`), true},
+		{refusingCall.method, json.RawMessage(`"text"`), true},
+		{userCall.method, json.RawMessage(`{"ok":false}`), false},
+	} {
+		if got := c.method.HasFailed(c.answer); got != c.want {
+			t.Errorf("%s with %v: got %t", c.method.Name, c.answer, got)
 		}
 	}
 }

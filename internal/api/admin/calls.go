@@ -23,6 +23,7 @@ var Submit = rpc.Declare(rpc.Call[fsm.Envelope, fsm.Result]{
 	Name: "admin", Timeout: longTimeout, NoAnswerHint: "'matriarch list'",
 	Purpose: "submit a command, if the next table allows it", Allowed: rpc.ViewerLevel,
 	Command: decodeCommand, SetAuthor: setCommandAuthor, IsChange: true,
+	HasFailed: func(r fsm.Result) bool { return !r.OK },
 })
 
 // CheckPermission is the RPC that succeeds if the caller may submit the given Raft command. It changes nothing.

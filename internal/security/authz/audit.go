@@ -3,7 +3,6 @@ package authz
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/audit"
@@ -72,18 +71,7 @@ func runAudited[T any](
 	isPrivilegedRead := m.Command == nil && m.AllowsAdmin() && rule.Allowed&rpc.Viewer == 0
 	isChange := m.IsChange || from.IsArbiter && m.Command != nil && !m.SkipAudit
 	if isChange || m.AllowsAdmin() && rule.Audit != "" || isPrivilegedRead && g.reads.Allow(from.String()+call) {
-		describeCall(before, from, call, body).Log(g.Env.Log, err == nil && !reportsFailure(answer))
+		describeCall(before, from, call, body).Log(g.Env.Log, err == nil && !m.HasFailed(answer))
 	}
 	return answer, err
-}
-
-// reportsFailure reports whether an answer is the refusal of a Raft command, or lists a database with an error.
-func reportsFailure(answer any) bool {
-	text, _ := json.Marshal(answer)
-	var databases []struct{ Error string }
-	if json.Unmarshal(text, &databases) == nil {
-		return slices.ContainsFunc(databases, func(d struct{ Error string }) bool { return d.Error != "" })
-	}
-	result := fsm.Result{OK: true}
-	return json.Unmarshal(text, &result) == nil && !result.OK
 }

@@ -51,6 +51,10 @@ type Config struct {
 
 	// LinkSecurity returns the setting postgresql_tls, or "" until the state is loaded. A nil function means "on".
 	LinkSecurity func() fsm.LinkSecurity
+	// AdmitsAllCAs reports whether the running server would let any CA in TLSFiles.CA certify the nodes' roles.
+	AdmitsAllCAs func() bool
+	// Terminate ends the sessions whose client certificates have the given decimal serial numbers. It may be nil.
+	Terminate func(ctx context.Context, serials []string) error
 }
 
 // Keeper issues and renews a node's certificates. It is safe for concurrent use.
@@ -59,7 +63,7 @@ type Keeper struct {
 	wake          poll.Signal
 	mu            sync.Mutex
 	logged        map[string]bool // the errors that have been logged
-	refused       error           // why the certificate files from the operator are not in use
+	refused       error           // what is wrong with the certificate files from the operator
 	needsReload   bool            // PostgreSQL has not reloaded its newest certificates yet
 	isProvisional bool            // the server certificate was installed although the nodes cannot verify it
 
@@ -117,6 +121,12 @@ func (k *Keeper) Run(ctx context.Context) error {
 		interval := checkInterval
 		if err := k.Ensure(ctx); err != nil || k.cfg.OperatorFiles != (OperatorFiles{}) { // Ensure logs its error.
 			interval = shortCheckInterval
+		}
+		if k.cfg.Terminate != nil { // Every check repeats this, because a client can be slow to finish its login.
+			removedIDs, _ := k.cfg.Removed()
+			if k.cfg.Terminate(ctx, pki.ListSerials(removedIDs)) != nil { // The server is starting, or is at fault.
+				interval = shortCheckInterval
+			}
 		}
 		t.Reset(min(interval, max(k.cfg.Lifetime/20, 100*time.Millisecond)))
 	}
@@ -266,6 +276,10 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	}
 	isVerified, markErr := k.recordVerification()
 	external, err := k.loadExternal(f, cluster, isVerified, now)
+	if isVerified && len(external.cas) > 0 && len(pki.ExternalCAs(f.CA)) == 0 && k.cfg.AdmitsAllCAs() {
+		external = externalFiles{}
+		err = errors.New("certificates.ca_file: the CA is not in use until the agent has updated the server's settings")
+	}
 	k.refused = errors.Join(err, markErr)
 	f.CA = bytes.Join([][]byte{cluster, external.cas}, nil)
 	var origin fsm.Condition
@@ -320,6 +334,9 @@ func (k *Keeper) combineRevocationLists(installed []byte, now time.Time) ([]byte
 	if err != nil {
 		external = previous
 		k.refused = errors.Join(k.refused, fmt.Errorf("certificates.crl_file: %w; the previous lists stay in use", err))
+	}
+	if err := pki.CheckRevocationLists(external, now); err != nil {
+		k.refused = errors.Join(k.refused, fmt.Errorf("certificates.crl_file: %w", err))
 	}
 	return slices.Concat(own, separator, external), nil
 }

@@ -39,6 +39,8 @@ type fakePostgres struct {
 	loaded    pghost.TLSFiles // the files at the time of the last reload
 	reloads   int
 	reloadErr error
+
+	admitsAllCAs bool // the server runs with the settings of a node without certificates.ca_file
 }
 
 func (s *fakePostgres) ReadTLS() (pghost.TLSFiles, error) {
@@ -111,7 +113,7 @@ func newFixture(t *testing.T, lifetime time.Duration, own OperatorFiles) *fixtur
 	b.Keeper = New(Config{
 		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
 		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own,
-		Lifetime: lifetime,
+		Lifetime: lifetime, AdmitsAllCAs: func() bool { return b.server.admitsAllCAs },
 		Removed:  func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 	})
 	return b
@@ -285,7 +287,7 @@ func newOperatorCA(t *testing.T, name string) operatorCA {
 	a := operatorCA{t: t, key: key, cert: &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour),
 		NotAfter: time.Now().Add(1000 * time.Hour),
-		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}}
 	der, err := x509.CreateCertificate(rand.Reader, a.cert, a.cert, key.Public(), key)
 	if err != nil {
@@ -419,6 +421,59 @@ func TestOperatorFilesAreValidated(t *testing.T) {
 			b.log.Reset()
 			b.logged = map[string]bool{}
 		})
+	}
+}
+
+// TestNewCAWaitsForServerSettings adds certificates.ca_file to a node whose server is running. Until the agent has
+// updated its settings, that server would accept any certificate of the CA that names the superuser.
+func TestNewCAWaitsForServerSettings(t *testing.T) {
+	own := OperatorFiles{CAFile: filepath.Join(t.TempDir(), "ca.crt")}
+	ca := newOperatorCA(t, "operator").pem()
+	if err := os.WriteFile(own.CAFile, ca, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b := newFixture(t, time.Hour, own)
+	for _, step := range []struct{ admitsAllCAs, wantTrusted bool }{
+		{admitsAllCAs: true, wantTrusted: false},
+		{admitsAllCAs: false, wantTrusted: true},
+		{admitsAllCAs: true, wantTrusted: true}, // After an upgrade from 0.1.0, the standbys still need the CA.
+	} {
+		b.server.admitsAllCAs = step.admitsAllCAs
+		b.mustEnsure()
+		report, err := b.Show()
+		isTrusted := bytes.Contains(b.server.files.CA, ca)
+		if err != nil || isTrusted != step.wantTrusted || isTrusted != (report.Refused == "") {
+			t.Errorf("%+v: trusted: %t, refused: %q, error: %v", step, isTrusted, report.Refused, err)
+		}
+	}
+}
+
+func TestExpiringRevocationListIsReported(t *testing.T) {
+	dir := t.TempDir()
+	own := OperatorFiles{CAFile: filepath.Join(dir, "ca.crt"), CRLFile: filepath.Join(dir, "ca.crl")}
+	ca := newOperatorCA(t, "operator")
+	b := newFixture(t, time.Hour, own)
+	for _, c := range []struct {
+		left    time.Duration // of 100 hours
+		wantErr string
+	}{{11 * time.Hour, ""}, {9 * time.Hour, `"CN=operator" ends at`}, {-time.Hour, "ends at"}, {99 * time.Hour, ""}} {
+		end := time.Now().Add(c.left)
+		der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
+			Number: big.NewInt(1), ThisUpdate: end.Add(-100 * time.Hour), NextUpdate: end,
+		}, ca.cert, ca.key)
+		list := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
+		err = errors.Join(err, os.WriteFile(own.CAFile, ca.pem(), 0o600), os.WriteFile(own.CRLFile, list, 0o600))
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.mustEnsure()
+		report, err := b.Show()
+		if err != nil || (report.Refused != "") != (c.wantErr != "") || !strings.Contains(report.Refused, c.wantErr) {
+			t.Errorf("%s left: got %q and %v, want %q", c.left, report.Refused, err, c.wantErr)
+		}
+		if !bytes.Contains(b.server.loaded.CRL, list) {
+			t.Errorf("%s left: the list is not in use", c.left)
+		}
 	}
 }
 

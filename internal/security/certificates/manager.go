@@ -57,6 +57,11 @@ func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isM
 		OperatorFiles: OperatorFiles{CertFile: c.CertFile, KeyFile: c.KeyFile, CAFile: c.CAFile, CRLFile: c.CRLFile},
 	}
 	if server.TLS {
+		cfg.Terminate = pg.Server.TerminateSessionsOfCertificates
+		cfg.AdmitsAllCAs = func() bool {
+			_, isRunning := server.Postmaster.Running()
+			return isRunning && pg.Settings.LastApplied()["ssl_ca_file"] == server.TLSFilePaths().CAFile
+		}
 		cfg.Postgres, cfg.Reload = pg.Credentials, func(ctx context.Context) error {
 			if !isManaging() {
 				return nil

@@ -16,7 +16,7 @@ type Report struct {
 	Next    string                 `json:"next,omitempty"` // fingerprint of the CA that will take over
 	Old     string                 `json:"old,omitempty"`  // fingerprint of the replaced CA, while it is trusted
 	Certs   []InstalledCertificate `json:"certificates"`
-	Refused string                 `json:"refused,omitempty"` // why the operator's own files are not in use
+	Refused string                 `json:"refused,omitempty"` // what is wrong with the operator's own files
 }
 
 // UsesSigningCA reports whether the current signing CA issued all of the node's certificates. Certificates from an
