@@ -67,13 +67,13 @@ var (
 	}
 	initialized = seq(members, Claim{0, "a"}, Initialised{0, "a", "sys", 1})
 	granted     = seq(initialized, grantTo("a", 0))
-	opened      = seq(granted, Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}))
+	opened      = seq(granted, Promoted{0, ep(1), 2, 1, 100, false, nil}, confirmSync(1, SyncSet{}))
 	withSyncSet = seq(opened,
 		proposeSync(1, NewSyncSet(1, "b")), confirmSync(1, NewSyncSet(1, "b")),
 		proposeSync(1, NewSyncSet(1, "b", "c")), confirmSync(1, NewSyncSet(1, "b", "c")))
 	workerOpened = seq(members, TokenPut{Token{ID: "t2", Uses: 1}}, Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
 		GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
-		Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
+		Promoted{1, ep(1), 2, 1, 100, false, nil}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
 	workerLost = seq(workerOpened, Join{Node: node("w2", 1), Token: "t2"}, Expire{1, ep(1)},
 		GroupSet{Group: 1, Lost: true})
 	leaseExpired = seq(withSyncSet, Expire{0, ep(1)})
@@ -328,16 +328,16 @@ func TestApplyRefusals(t *testing.T) {
 		{"release in an unknown group", granted, Release{Group: 9, Epoch: ep(1)}, "has no lease of epoch"},
 		{"expire of another epoch", granted, Expire{0, ep(2)}, "has no lease of epoch"},
 		{"revoke of another epoch", granted, Revoke{Group: 0, Epoch: ep(2)}, "has no lease of epoch"},
-		{"promotion of another epoch", granted, Promoted{0, ep(2), 2, 1, 1, false}, "the current epoch of group"},
+		{"promotion of another epoch", granted, Promoted{0, ep(2), 2, 1, 1, false, nil}, "the current epoch of group"},
 		{
 			"promotion of the zero epoch",
 			initialized,
-			Promoted{0, Epoch{}, 2, 1, 1, false},
+			Promoted{0, Epoch{}, 2, 1, 1, false, nil},
 			"the current epoch of group",
 		},
-		{"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false}, "the current epoch of group"},
-		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false}, "created timeline 2, not 3"},
-		{"promotion without timeline", granted, Promoted{0, ep(1), 0, 1, 1, false}, "has no timeline"},
+		{"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false, nil}, "the current epoch of group"},
+		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false, nil}, "created timeline 2, not 3"},
+		{"promotion without timeline", granted, Promoted{0, ep(1), 0, 1, 1, false, nil}, "has no timeline"},
 		{"sync change by another epoch", opened, proposeSync(2, NewSyncSet(1, "b")), "has no lease of epoch"},
 		{"sync change without a lease", leaseExpired, proposeSync(1, NewSyncSet(1, "b")), "has no lease of epoch"},
 		{
@@ -543,7 +543,7 @@ func TestApplyEffects(t *testing.T) {
 		},
 		{
 			"a confirmation drops the old synchronous set",
-			seq(leaseExpired, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false},
+			seq(leaseExpired, grantTo("b", 1, "c"), Promoted{0, ep(2), 3, 2, 200, false, nil},
 				confirmSync(2, NewSyncSet(1, "c"))),
 			func(s *State) any { return []any{g0(s).Sync.Sets, g0(s).IsOpen()} },
 			[]any{[]SyncSet{NewSyncSet(1, "c")}, true},
@@ -555,7 +555,7 @@ func TestApplyEffects(t *testing.T) {
 			Grant{Epoch: ep(1), Holder: "a", Timeline: 4, Parent: 4},
 		},
 		{
-			"a late record of a promotion", seq(granted, Expire{0, ep(1)}, Promoted{0, ep(1), 2, 1, 100, false}),
+			"a late record of a promotion", seq(granted, Expire{0, ep(1)}, Promoted{0, ep(1), 2, 1, 100, false, nil}),
 			func(s *State) any { g, _ := g0(s).LastGrant(); return g },
 			Grant{Epoch: ep(1), Holder: "a", Timeline: 2, Parent: 1, Fork: 100},
 		},
@@ -574,18 +574,18 @@ func TestApplyEffects(t *testing.T) {
 		{
 			"a promotion without failsafe mode clears the eligible list",
 			seq(failsafeWithoutC, setGroup("failsafe", "false"), grantTo("b", 1),
-				Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
+				Promoted{0, ep(2), 3, 2, 200, false, nil}, confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible == nil }, true,
 		},
 		{
 			"a promotion in failsafe mode keeps the eligible list",
-			seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false}, confirmSync(2, SyncSet{})),
+			seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false, nil}, confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible },
 			[]NodeID{"a", "b"},
 		},
 		{
 			"a promotion that is recorded twice",
-			seq(opened, Promoted{0, ep(1), 2, 1, 100, false}), func(s *State) any { return len(g0(s).Grants) }, 2,
+			seq(opened, Promoted{0, ep(1), 2, 1, 100, false, nil}), func(s *State) any { return len(g0(s).Grants) }, 2,
 		},
 		{
 			"revoked",
@@ -613,7 +613,7 @@ func TestApplyEffects(t *testing.T) {
 		},
 		{
 			"the first confirmation makes the synchronous set known",
-			seq(leaseExpired, Recovered{Incarnation: 2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false},
+			seq(leaseExpired, Recovered{Incarnation: 2}, grantTo("b", 1), Promoted{0, Epoch{2, 2}, 3, 2, 1, false, nil},
 				SyncConfirm{Group: 0, Epoch: Epoch{2, 2}, SyncSet: SyncSet{}}),
 			func(s *State) any { return g0(s).Sync },
 			SyncState{Sets: []SyncSet{{}}, Confirmed: Epoch{2, 2}, ProposalIndex: 16},

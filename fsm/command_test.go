@@ -45,7 +45,7 @@ func everyCommand() []Command {
 			Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 7,
 			Reason: Quote("why"), Adopt: 1,
 		},
-		Promoted{0, ep(1), 1, 1, 100, false},
+		Promoted{0, ep(1), 1, 1, 100, false, nil},
 		SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: SyncSet{}},
 		SyncPropose{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b"), Reason: Quote("why")},
 		SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: NewSyncSet(1, "b")},
@@ -104,6 +104,7 @@ func everyCommand() []Command {
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}, Reset: true},
 		SlotPut{Group: 0, Slot: Slot{Name: "archive", Type: Physical}},
 		SlotDrop{0, "archive"},
+		SlotsObserved{Group: 0, Epoch: ep(1), Slots: []Slot{{Name: "own", Type: Logical, Database: "app", Plugin: "pgoutput"}}},
 		Tick{
 			map[NodeID]Report{"a": {
 				State: "running", Role: "primary", Epoch: ep(1),

@@ -110,8 +110,9 @@ const (
 	UnmanagedSlotLost   = Code1[string]("unmanaged_slot_lost")   // slot
 	MoveSlotUnused      = Code1[string]("move_slot_unused")      // slot
 	UnmanagedSlotIdle   = Code1[string]("unmanaged_slot_idle")   // slot
-	SlotCopiesMissing   = Code1[string]("slot_copies_missing")   // slots
-	SubscriptionsAsync  = Code1[string]("subscriptions_async")   // subscriptions
+	SlotCopyOutdated    = ConditionCode("slot_copy_outdated")
+	SlotCopiesMissing   = Code1[string]("slot_copies_missing") // slots
+	SubscriptionsAsync  = Code1[string]("subscriptions_async") // subscriptions
 )
 
 // These conditions mean that a replication slot without a consumer endangers the server, or will be lost. Their

@@ -69,6 +69,8 @@ type Group struct {
 	Scheduled *Operation     `json:"scheduled,omitempty"` // Scheduled is the operation that waits until it is due.
 	LastOp    *Operation     `json:"last_op,omitempty"`   // LastOp is the operation that ended last.
 	Slots     []Slot         `json:"slots,omitempty"`     // Slots are the permanent replication slots.
+	// OtherSlots are the logical slots of the primary that are not permanent, and the lost ones among them.
+	OtherSlots []Slot `json:"other_slots,omitempty" since:"2"`
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
 	Archived    Archived     `json:"archived,omitzero"`

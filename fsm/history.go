@@ -45,6 +45,7 @@ const (
 	EventSlotReset      EventKind = "slot_reset"
 	EventSlotDropped    EventKind = "slot_dropped"
 	EventSlotUnsafe     EventKind = "slot_unsafe"
+	EventSlotLost       EventKind = "slot_lost"
 	EventSlotSafe       EventKind = "slot_safe"
 )
 

@@ -67,7 +67,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 	case 12:
 		return Revoke{Group: gid, Epoch: e, Early: tl%2 == 0}
 	case 13:
-		return Promoted{gid, e, tl, tl / 2, LSN(tl), false}
+		return Promoted{gid, e, tl, tl / 2, LSN(tl), false, nil}
 	case 14:
 		return SyncPropose{Group: gid, Epoch: e, SyncSet: p}
 	case 15, 16:

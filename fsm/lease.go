@@ -114,7 +114,7 @@ func (c GrantLease) apply(e transition) Result {
 	}
 	g.Grants = append(makeRoomForGrant(g.Grants), gr)
 	if c.Adopt != 0 && g.Sync.Unknown {
-		markUnsafeSlots(e, &g) // The server may have been promoted manually, and no Promoted command follows.
+		markUnsafeSlots(e, &g, nil) // The server may have been promoted manually, and no Promoted command follows.
 	}
 	switch {
 	case g.Op.isPromoting(c.Holder):

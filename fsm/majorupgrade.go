@@ -30,7 +30,7 @@ const (
 // UpgradeOptions are the operator's choices for a major upgrade.
 type UpgradeOptions struct {
 	To        int  `json:"to"`                   // To is the new major version.
-	DropSlots bool `json:"drop_slots,omitempty"` // DropSlots accepts the loss of logical replication slots.
+	DropSlots bool `json:"drop_slots,omitempty"` // DropSlots accepts losing logical slots with unread changes.
 	// TrustOwners accepts that restoring the schema may run the code of ordinary roles as the superuser.
 	TrustOwners bool `json:"trust_owners,omitempty"`
 }

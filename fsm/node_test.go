@@ -85,7 +85,7 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 	grant := GrantLease{Group: 1, Holder: "w", Instance: "i-w", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}
 	wantRefusal(grant, "is not a member")
 	grant.Holder, grant.Instance = "x", "i-x"
-	accept(grant, Promoted{1, ep(1), 2, 1, 100, false}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
+	accept(grant, Promoted{1, ep(1), 2, 1, 100, false, nil}, SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}})
 
 	wantRefusal(Join{Node: node("w", 1), Token: "t3"}, "permanently removed")
 	wantRefusal(NodePut{node("w", 1)}, "is not a member")

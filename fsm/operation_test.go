@@ -37,7 +37,7 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 		{advanceOp(Pause, Demote), Demote},
 		{releasedAt(1, 2), Promote},
 		{grantTo("b", 1, "a", "c"), Promote},
-		{Promoted{0, ep(2), 3, 2, 600, false}, Promote},
+		{Promoted{0, ep(2), 3, 2, 600, false, nil}, Promote},
 		{confirmSync(2, NewSyncSet(1, "a", "c")), Resume},
 	} {
 		var res Result
@@ -191,7 +191,7 @@ func TestOperationRefusals(t *testing.T) {
 func TestOnlyOneGroupPausesClients(t *testing.T) {
 	s, _ := applyAll(t, NewState(), seq(withSyncSet,
 		Claim{1, "w"}, Initialised{1, "w", "sys1", 1},
-		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false},
+		GrantLease{Group: 1, Holder: "w", Instance: "i", TTL: time.Second}, Promoted{1, ep(1), 2, 1, 100, false, nil},
 		SyncConfirm{Group: 1, Epoch: ep(1), SyncSet: SyncSet{}},
 		requestOp(Switchover, "b"))...)
 	put := requestOp(Restart, "")
@@ -236,7 +236,7 @@ func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 		g := grantTo("b", 1, "a", "c")
 		g.LSN, g.From = lsn, ep(1)
 		s, res := applyAll(t, NewState(), seq(withSyncSet, requestOp(Switchover, ""), advanceOp(Check, Pause),
-			advanceOp(Pause, Demote), releasedAt(1, 2), g, Promoted{0, ep(2), 3, 2, 600, armed})...)
+			advanceOp(Pause, Demote), releasedAt(1, 2), g, Promoted{0, ep(2), 3, 2, 600, armed, nil})...)
 		if !res.OK {
 			t.Fatal(res)
 		}
@@ -279,7 +279,7 @@ func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 	}
 	g3 := grantTo("c", 2, "a", "b")
 	g3.LSN, g3.From = 650, ep(2)
-	if third, res := applyAll(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true}); !res.OK ||
+	if third, res := applyAll(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true, nil}); !res.OK ||
 		third.Groups[0].IsOpen() {
 		t.Errorf("%+v: clients can read commits that only the third primary may have", res)
 	}
@@ -297,7 +297,7 @@ func TestRestartKeepsThePrimary(t *testing.T) {
 // before its own set is confirmed.
 func TestShutdownRetainsEarlierSyncSets(t *testing.T) {
 	s, res := applyAll(t, NewState(), seq(withSyncSet, releasedAt(1, 2), grantTo("b", 1, "a"),
-		Promoted{0, ep(2), 3, 2, 600, false}, releasedAt(2, 3))...)
+		Promoted{0, ep(2), 3, 2, 600, false, nil}, releasedAt(2, 3))...)
 	end := s.Groups[0].Shutdown
 	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.SyncSets) != 2 ||
 		!end.SyncSets[0].Equal(NewSyncSet(1, "b", "c")) || !end.SyncSets[1].Equal(NewSyncSet(1, "a")) {

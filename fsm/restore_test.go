@@ -11,7 +11,7 @@ import (
 // of group 1 is w.
 var citusBackedUp = seq(workerOpened, Claim{0, "a"}, Initialised{0, "a", "sys0", 1},
 	GrantLease{Group: 0, Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)},
-	Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}),
+	Promoted{0, ep(1), 2, 1, 100, false, nil}, confirmSync(1, SyncSet{}),
 	SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool, s.Citus = PgBackRest, true })},
 	BackupBegin{Group: 0, ID: "b"}, yesterdaysBackup(0), BackupBegin{Group: 1, ID: "b"}, yesterdaysBackup(1),
 	RestorePointCreated{At: testTime, Epochs: map[GroupID]Epoch{0: ep(1), 1: ep(1)}})
@@ -33,7 +33,7 @@ func TestRestore(t *testing.T) {
 	ready, done := RestoreMove{Group: 0, ID: "r"}, RestoreMove{Group: 0, ID: "r", Done: true}
 	abort := RestoreMove{Group: 0, ID: "r", Failed: Quote("why")}
 	regrant := GrantLease{Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0)}
-	promoted := Promoted{0, ep(2), 4, 3, 90, false}
+	promoted := Promoted{0, ep(2), 4, 3, 90, false, nil}
 	all := with(begin, func(c *RestoreBegin) { c.All = true })
 	ready1, done1 := RestoreMove{Group: 1, ID: "r"}, RestoreMove{Group: 1, ID: "r", Done: true}
 	early := with(begin, func(c *RestoreBegin) { c.To = testTime.Add(-2 * time.Hour) })

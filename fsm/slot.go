@@ -10,11 +10,12 @@ import (
 
 func init() {
 	register(refuseBadText, SlotPut{})
-	register(sanitizeText, SlotCreated{}, SlotClearUnsafe{})
+	register(sanitizeText, SlotCreated{}, SlotClearUnsafe{}, SlotsObserved{})
 	register(keepText, SlotDrop{})
 }
 
-// Slot is a permanent replication slot. Matriarch keeps it on the group's primary across every change of primary.
+// Slot is a replication slot. Matriarch keeps a permanent slot on the group's primary across every change of primary.
+// The state also lists the primary's other logical slots, so that none is lost unnoticed (decision 125).
 type Slot struct {
 	Name     string   `json:"name"`
 	Type     SlotType `json:"type"`
@@ -24,8 +25,12 @@ type Slot struct {
 	// on an operator's request, because its consumer would silently miss changes.
 	Created bool `json:"created,omitempty"`
 	Dropped bool `json:"dropped,omitempty"` // Every member drops the slot once it is inactive.
+	// Gone means that the primary has dropped the slot. A later slot of the same name is not dropped there.
+	Gone bool `json:"gone,omitempty" since:"2"`
+	// Failover is the slot's flag on the primary. PostgreSQL itself copies such a slot to the standbys.
+	Failover bool `json:"failover,omitempty" since:"2"`
 
-	// Unsafe is set while the consumer of a logical slot may have skipped changes after a failover.
+	// Unsafe is set while the consumer of a logical slot may have missed changes after a change of primary.
 	Unsafe *SlotFork `json:"unsafe,omitempty"`
 }
 
@@ -59,17 +64,24 @@ func (c SlotPut) apply(e transition) Result {
 	if err := c.Slot.Check(); err != nil {
 		return refuse("%s", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
-	c.Slot.Created = false
-	c.Slot.Dropped = false
-	c.Slot.Unsafe = nil
+	c.Slot = Slot{Name: c.Slot.Name, Type: c.Slot.Type, Database: c.Slot.Database, Plugin: c.Slot.Plugin}
+	other, isOther := findSlot(g.OtherSlots, c.Slot.Name)
+	if isOther {
+		c.Slot.Created = !c.Reset
+		c.Slot.Failover, c.Slot.Unsafe = other.Failover, other.Unsafe
+		g.OtherSlots = withoutSlot(g.OtherSlots, other.Name)
+		g.Slots = withoutSlot(g.Slots, other.Name) // An earlier slot of that name may have been dropped.
+	}
 	slots := slices.Clone(g.Slots)
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
+	case isOther && !other.hasSameDefinition(c.Slot):
+		return refuse("slot %s already exists with a different definition: give only its name", other)
 	case i >= 0 && !slots[i].Dropped && !slots[i].hasSameDefinition(c.Slot):
 		return refuse("permanent slot %s already exists with a different definition: drop it first", slots[i])
 	case i >= 0 && !slots[i].Dropped && !c.Reset:
 		return refuse("permanent slot %s already exists", slots[i])
-	case i < 0 && c.Reset:
+	case i < 0 && c.Reset && !isOther:
 		return e.refuseIn(c.Group, "slot %s is not a permanent slot{ of group}", c.Slot.Name)
 	case i >= 0:
 		if slots[i].hasSameDefinition(c.Slot) { // The slot stays marked as unsafe until the primary has dropped it.
@@ -92,7 +104,7 @@ func (c SlotPut) apply(e transition) Result {
 }
 
 // SlotDrop is the command that marks a permanent slot as dropped, so that all members drop it. It also accepts an
-// unmanaged slot that a member reports as unused.
+// unmanaged slot that is unsafe, or that a member reports as unused.
 type SlotDrop struct {
 	Group GroupID `json:"group"`
 	Name  string  `json:"name"`
@@ -104,7 +116,8 @@ func (SlotDrop) Kind() string { return "slot_drop" }
 func (c SlotDrop) apply(e transition) Result {
 	if e.HasUnusedSlot(c.Group, c.Name) {
 		g, slot := e.Groups[c.Group], Slot{Name: c.Name, Dropped: true}
-		g.Slots = append(makeRoomForSlot(slices.Clone(g.Slots)), slot)
+		g.Slots = append(makeRoomForSlot(withoutSlot(g.Slots, c.Name)), slot)
+		g.OtherSlots = withoutSlot(g.OtherSlots, c.Name)
 		if len(g.Slots) > MaxSlots {
 			return e.refuseIn(c.Group, "{group} has the maximum of %d permanent slots: drop slot %s with SQL",
 				MaxSlots, c.Name)
@@ -117,11 +130,14 @@ func (c SlotDrop) apply(e transition) Result {
 	})
 }
 
-// HasUnusedSlot reports whether a member of the group reports an unused slot of that name that is not permanent.
+// HasUnusedSlot reports whether the group has a slot of that name that is not permanent, and is unsafe or unused.
 func (s *State) HasUnusedSlot(g GroupID, name string) bool {
-	isListed := slices.ContainsFunc(s.Groups[g].Slots, func(slot Slot) bool { return slot.Name == name })
+	if other, _ := findSlot(s.Groups[g].OtherSlots, name); other.IsUnsafe() {
+		return true
+	}
+	slot, isListed := findSlot(s.Groups[g].Slots, name)
 	_, hasGroup := s.Groups[g]
-	return hasGroup && !isListed && Slot{Name: name}.checkName() == nil &&
+	return hasGroup && (!isListed || slot.Gone) && Slot{Name: name}.checkName() == nil &&
 		slices.ContainsFunc(s.Members(g), func(n Node) bool {
 			return n.Report.Conditions.AboutSlot(name).Has(UnmanagedSlotIdle, UnmanagedSlotLost)
 		})
@@ -216,9 +232,107 @@ func (s Slot) String() string {
 	return fmt.Sprintf("%s (logical, database %s, plugin %s)", s.Name, s.Database, s.Plugin)
 }
 
-// HasLogicalSlots reports whether the group has permanent logical slots.
+// HasLogicalSlots reports whether the group has logical slots of which its standbys keep copies.
 func (g Group) HasLogicalSlots() bool {
-	return slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
+	return g.HasFailoverSlots() ||
+		slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
+}
+
+// HasFailoverSlots reports whether the group has slots that PostgreSQL copies to the standbys.
+func (g Group) HasFailoverSlots() bool {
+	return slices.ContainsFunc(g.ListSlots(), func(s Slot) bool { return s.Failover })
+}
+
+// ListSlots returns the group's permanent slots and its other logical slots, without the dropped ones.
+func (g Group) ListSlots() []Slot {
+	return slices.DeleteFunc(slices.Concat(g.Slots, g.OtherSlots), func(s Slot) bool { return s.Dropped })
+}
+
+// ListLogicalSlots returns the names of the logical slots that the group's primary is known to have.
+func (g Group) ListLogicalSlots() (names []string) {
+	for _, s := range g.ListSlots() {
+		if s.Type == Logical && s.Created && !s.IsLost() {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+// ListUnprotectedSlots returns the names of the given logical slots of which the standbys keep no copies.
+func (g Group) ListUnprotectedSlots(slots []Slot) (names []string) {
+	for _, s := range slots {
+		permanent, isListed := findSlot(g.Slots, s.Name)
+		other, _ := findSlot(g.OtherSlots, s.Name)
+		if s.Type == Logical && !s.IsLost() && (!isListed || permanent.Gone) && !other.Failover {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+func findSlot(slots []Slot, name string) (_ Slot, exists bool) {
+	if i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == name }); i >= 0 {
+		return slots[i], true
+	}
+	return Slot{}, false
+}
+
+func withoutSlot(slots []Slot, name string) []Slot {
+	return slices.DeleteFunc(slices.Clone(slots), func(s Slot) bool { return s.Name == name })
+}
+
+// maxOtherSlots limits Group.OtherSlots, to which any role with the attribute REPLICATION can add.
+const maxOtherSlots = 100
+
+// SlotsObserved is the command with which a primary reports all its slots, except those of Matriarch and Citus.
+type SlotsObserved struct {
+	Group GroupID `json:"group"`
+	Epoch Epoch   `json:"epoch"`
+	Slots []Slot  `json:"slots,omitempty"`
+}
+
+// Kind implements Command.
+func (SlotsObserved) Kind() string { return "slots_observed" }
+
+func (SlotsObserved) since() int { return 2 }
+
+func (c SlotsObserved) apply(e transition) Result {
+	g := e.Groups[c.Group]
+	if r := checkLeaseHolder(e, g, c.Epoch); !r.OK {
+		return r
+	}
+	return e.store(c.update(g))
+}
+
+// Changes reports whether the command would change the group's slots.
+func (c SlotsObserved) Changes(g Group) bool {
+	next := c.update(g)
+	return !slices.Equal(g.Slots, next.Slots) || !slices.Equal(g.OtherSlots, next.OtherSlots)
+}
+
+// update returns the group with the observed slots. A slot that has disappeared from a running primary was dropped on
+// purpose, so it is forgotten, unless it is unsafe.
+func (c SlotsObserved) update(g Group) Group {
+	g.Slots = slices.Clone(g.Slots)
+	for i, s := range g.Slots {
+		observed, exists := findSlot(c.Slots, s.Name)
+		g.Slots[i].Failover = observed.Failover
+		g.Slots[i].Gone = s.Gone || s.Dropped && !exists
+	}
+	var others []Slot
+	for _, s := range slices.Concat(g.OtherSlots, c.Slots) {
+		observed, _ := findSlot(c.Slots, s.Name)
+		permanent, isPermanent := findSlot(g.Slots, s.Name)
+		_, isListed := findSlot(others, s.Name)
+		isOther := observed.Type == Logical && (!isPermanent || permanent.Gone)
+		if (isOther || s.IsUnsafe()) && !isListed && len(others) < maxOtherSlots {
+			s.Created = true
+			s.Failover = observed.Failover
+			others = append(others, s)
+		}
+	}
+	g.OtherSlots = others
+	return g
 }
 
 // makeRoomForSlot removes the oldest dropped slot from the list if the list has reached MaxSlots.
@@ -229,18 +343,22 @@ func makeRoomForSlot(slots []Slot) []Slot {
 	return slots
 }
 
-// changeSlot applies change to a copy of a permanent slot that is not dropped, and stores the result.
+// changeSlot applies change to a copy of a slot that is not dropped, and stores the result.
 func changeSlot(e transition, id GroupID, name string, change func(*Slot)) Result {
 	g, ok := e.Groups[id]
 	if !ok {
 		return refuse("group %d does not exist", id)
 	}
-	i := slices.IndexFunc(g.Slots, func(s Slot) bool { return s.Name == name && !s.Dropped })
+	slots := &g.Slots
+	if other, _ := findSlot(g.OtherSlots, name); other.IsUnsafe() {
+		slots = &g.OtherSlots
+	}
+	i := slices.IndexFunc(*slots, func(s Slot) bool { return s.Name == name && !s.Dropped })
 	if i < 0 {
 		return e.refuseIn(id, "slot %s is not a permanent slot{ of group}", name)
 	}
-	g.Slots = slices.Clone(g.Slots)
-	change(&g.Slots[i])
+	*slots = slices.Clone(*slots)
+	change(&(*slots)[i])
 	return e.store(g)
 }
 
@@ -257,6 +375,8 @@ type SlotFork struct {
 	// LSN is the lowest position at which the group's history has forked since the slot was last safe. It is 0 if
 	// the fork is unknown, because a running server was adopted.
 	LSN LSN `json:"lsn"`
+	// Lost means that a new primary did not have the slot. It stays set if the consumer creates the slot again.
+	Lost bool `json:"lost,omitempty" since:"2"`
 }
 
 // SlotClearUnsafe is the command that clears the warning that a logical slot's consumer may have skipped changes after
@@ -273,7 +393,7 @@ type SlotClearUnsafe struct {
 func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 
 func (c SlotClearUnsafe) apply(e transition) Result {
-	for _, s := range e.Groups[c.Group].Slots {
+	for _, s := range e.Groups[c.Group].ListSlots() {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
 			return refuse("slot %s was reported as unsafe again after another failover (lease epoch %s)",
 				c.Name, s.Unsafe.Epoch).withHint(HintListSlots, "")
@@ -291,38 +411,48 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 // that the consumer had received.
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 
+// IsLost reports whether a change of primary has lost the slot, and no operator has acted on that yet.
+func (s Slot) IsLost() bool { return s.IsUnsafe() && s.Unsafe.Lost }
+
 // AwaitsReplacement reports whether the primary still has to drop and re-create a logical slot. That is so if the
 // slot's consumer may have skipped changes after a failover, and an operator has then reset the slot.
 func (s Slot) AwaitsReplacement() bool { return s.IsUnsafe() && !s.Created }
 
-// markUnsafeSlots sets Slot.Unsafe on the group's logical slots if the newest promotion may have discarded WAL that a
-// consumer has received.
-func markUnsafeSlots(e transition, g *Group) {
-	if !g.HasLogicalSlots() || keepsDecodedWAL(e, *g) {
-		return
-	}
+// markUnsafeSlots sets Slot.Unsafe on the group's logical slots if the newest promotion has lost them, or may have
+// discarded WAL that a consumer has received. The argument missing names the slots that the new primary does not have.
+func markUnsafeSlots(e transition, g *Group, missing []string) {
 	promotion, _ := g.LastGrant()
-	g.Slots = slices.Clone(g.Slots)
-	for i, s := range g.Slots {
-		if s.Type != Logical || s.Dropped || !s.Created {
-			continue
+	earlier := *g
+	earlier.Grants = g.Grants[:len(g.Grants)-1]
+	previous := earlier.LastPromotion()
+	if previous.Holder != promotion.Holder { // An earlier primary may still have an outdated slot of the same name.
+		missing = slices.Concat(missing, g.ListUnprotectedSlots(g.OtherSlots))
+	}
+	for _, slots := range []*[]Slot{&g.Slots, &g.OtherSlots} {
+		*slots = slices.Clone(*slots)
+		for i, s := range *slots {
+			isMissing := slices.Contains(missing, s.Name)
+			if s.Type != Logical || s.Dropped || !s.Created || !isMissing && keepsDecodedWAL(e, *g, previous, s) {
+				continue
+			}
+			fork := SlotFork{Epoch: promotion.Epoch, LSN: promotion.Fork, Lost: isMissing || s.IsLost()}
+			if s.Unsafe != nil {
+				fork.LSN = min(fork.LSN, s.Unsafe.LSN)
+			}
+			(*slots)[i].Unsafe = &fork
+			event := Event{Kind: EventSlotUnsafe, Subject: s.Name, LSN: promotion.Fork}
+			if fork.Lost {
+				event.Kind = EventSlotLost
+			}
+			e.record(*g, event)
 		}
-		fork := SlotFork{Epoch: promotion.Epoch, LSN: promotion.Fork}
-		if s.Unsafe != nil {
-			fork.LSN = min(fork.LSN, s.Unsafe.LSN)
-		}
-		g.Slots[i].Unsafe = &fork
-		e.record(*g, Event{Kind: EventSlotUnsafe, Subject: s.Name, LSN: promotion.Fork})
 	}
 }
 
-// keepsDecodedWAL reports whether the newest primary certainly has all WAL that the previous primary may have sent to a
-// logical replication consumer.
-func keepsDecodedWAL(e transition, g Group) bool {
+// keepsDecodedWAL reports whether the newest primary certainly has all WAL that the previous primary may have sent to
+// the slot's consumer.
+func keepsDecodedWAL(e transition, g Group, previous Grant, slot Slot) bool {
 	promotion, _ := g.LastGrant()
-	earlier := g
-	earlier.Grants = g.Grants[:len(g.Grants)-1]
-	previous := earlier.LastPromotion()
 	continuesPrevious := promotion.Parent == previous.Timeline
 	switch {
 	case continuesPrevious && g.Shutdown.isContainedOnSameTimeline(promotion.Parent, previous.Epoch, promotion.Fork):
@@ -332,7 +462,8 @@ func keepsDecodedWAL(e transition, g Group) bool {
 	case continuesPrevious && promotion.Holder == previous.Holder:
 		return true // A walsender sends only WAL that is flushed, so crash recovery has replayed all of it.
 	}
-	// synchronized_standby_slots lets consumers read only WAL that the synchronous standbys have. The election
-	// preserves that WAL, as it preserves acknowledged commits.
-	return g.Mode != Off && e.Nodes[promotion.Holder].Report.PGVersion >= FailoverSlotsVersion
+	// synchronized_standby_slots lets the consumers of failover slots read only WAL that the synchronous standbys have.
+	// The election preserves that WAL, as it preserves acknowledged commits. Protocol 1 does not record the flag.
+	hasFlag := slot.Failover || e.Cluster.ActiveProtocol == 1
+	return hasFlag && g.Mode != Off && e.Nodes[promotion.Holder].Report.PGVersion >= FailoverSlotsVersion
 }

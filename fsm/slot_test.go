@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -80,6 +81,7 @@ func stateWithSlots(t *testing.T, version int) *State {
 	s, _ := applyAll(t, NewState(), seq(withSyncSet,
 		SlotPut{Slot: cdcSlot}, SlotCreated{0, "cdc"}, SlotPut{Slot: Slot{Name: "wal", Type: Physical}},
 		SlotCreated{0, "wal"},
+		SlotsObserved{Epoch: ep(1), Slots: []Slot{{Name: "cdc", Failover: version >= FailoverSlotsVersion}}},
 		Tick{map[NodeID]Report{"a": {PGVersion: version}, "b": {PGVersion: version}, "c": {PGVersion: version}}})...)
 	return s
 }
@@ -131,6 +133,11 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 			400,
 		},
 		{"17: failover", pg17, []Command{crash, toB, promotedAt(2, 2, 400)}, 0},
+		{
+			"17: failover of a slot without the flag", pg17,
+			[]Command{SlotsObserved{Epoch: ep(1), Slots: []Slot{cdcSlot}}, crash, toB, promotedAt(2, 2, 400)},
+			400,
+		},
 		{"17: accepted loss", pg17, []Command{crash, acceptLoss("b"), toB, promotedAt(2, 2, 400)}, 400},
 		{
 			"17: accepted loss, and a second attempt to promote", pg17,
@@ -189,5 +196,76 @@ func TestAdoptingManuallyPromotedServerMarksUnsafeSlots(t *testing.T) {
 	s, res := applyAll(t, stateWithSlots(t, 170002), MaintenanceSet{On: true}, MaintenanceSet{Primary: "b"}, adopt)
 	if !res.OK || !s.Groups[0].Slots[0].IsUnsafe() {
 		t.Errorf("%+v: slot %+v", res, s.Groups[0].Slots[0])
+	}
+}
+
+// TestOtherSlots follows two slots that a consumer has created, one of which has the flag failover.
+func TestOtherSlots(t *testing.T) {
+	plain := Slot{Name: "plain", Type: Logical, Database: "app", Plugin: "pgoutput"}
+	flagged := Slot{Name: "flagged", Type: Logical, Database: "app", Plugin: "pgoutput", Failover: true}
+	cdc := cdcSlot
+	cdc.Failover = true
+	observe := func(epoch uint64, slots ...Slot) Command {
+		return SlotsObserved{Epoch: ep(epoch), Slots: append(slots, cdc)}
+	}
+	promote := func(holder NodeID, missing ...string) []Command {
+		done := promotedAt(2, 2, 400)
+		done.MissingSlots = missing
+		return []Command{Expire{0, ep(1)}, grantTo(holder, 1, "c"), done}
+	}
+	then := func(commands ...Command) []Command { return append(promote("b", "plain"), commands...) }
+	for _, c := range []struct {
+		name     string
+		commands []Command
+		want     string // the logical slots; ! marks a lost one, ? an unsafe one, and + a permanent one
+	}{
+		{"observed", nil, "cdc+ plain flagged"},
+		{"dropped by its consumer", []Command{observe(1, flagged)}, "cdc+ flagged"},
+		{"restart", promote("a"), "cdc+ plain flagged"},
+		{"restore", promote("a", "cdc", "plain", "flagged"), "cdc+! plain! flagged!"},
+		{"failover", then(observe(2, flagged)), "cdc+ plain! flagged"},
+		{"failover to a node with an outdated slot", promote("b"), "cdc+ plain! flagged"},
+		{"created again by its consumer", then(observe(2, plain, flagged)), "cdc+ plain! flagged"},
+		{"added", append([]Command{SlotPut{Slot: plain}}, promote("b")...), "cdc+ plain+? flagged"},
+		{"added after the loss", then(SlotPut{Slot: plain}), "cdc+ plain+! flagged"},
+		{"kept", then(SlotClearUnsafe{Name: "plain", Epoch: ep(2)}, observe(2, plain)), "cdc+ plain"},
+		{"dropped, but still in use", then(SlotDrop{0, "plain"}, observe(2, plain)), "cdc+"},
+		{"dropped, and created later", then(SlotDrop{0, "plain"}, observe(2), observe(2, plain)), "cdc+ plain"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s, res := applyAll(t, stateWithSlots(t, 170002), append([]Command{observe(1, plain, flagged)}, c.commands...)...)
+			var got []string
+			for _, slot := range s.Groups[0].ListSlots() {
+				text := slot.Name
+				if _, isOther := findSlot(s.Groups[0].OtherSlots, slot.Name); !isOther {
+					text += "+"
+				}
+				if slot.IsLost() {
+					text += "!"
+				} else if slot.IsUnsafe() {
+					text += "?"
+				}
+				if slot.Type == Logical {
+					got = append(got, text)
+				}
+			}
+			if !res.OK || strings.Join(got, " ") != c.want {
+				t.Errorf("got %q and %+v, want %q", got, res, c.want)
+			}
+		})
+	}
+}
+
+func TestOtherSlotsAreBounded(t *testing.T) {
+	observed := SlotsObserved{Epoch: ep(1)}
+	for i := range 2 * maxOtherSlots {
+		observed.Slots = append(observed.Slots, Slot{Name: fmt.Sprint("s", i), Type: Logical, Database: "a\nb"})
+	}
+	s, _ := applyAll(t, stateWithSlots(t, 170002), observed)
+	if g := s.Groups[0]; len(g.OtherSlots) != maxOtherSlots || observed.Changes(g) {
+		t.Errorf("%d slots; the primary would report them again: %t", len(g.OtherSlots), observed.Changes(g))
+	}
+	if _, res := applyAll(t, s, SlotsObserved{Epoch: ep(7)}); res.OK {
+		t.Error("a node without the lease has changed the slots")
 	}
 }

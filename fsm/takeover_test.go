@@ -35,7 +35,7 @@ var (
 	takeoverStopping = seq(takeoverPrepared, TakeoverMove{From: TakeoverPrepared, To: TakeoverStopping})
 	takeoverAdopting = seq(takeoverStopping, planTakeover())
 	takeoverOpened   = seq(takeoverAdopting,
-		grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false}, confirmSync(1, SyncSet{}))
+		grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false, nil}, confirmSync(1, SyncSet{}))
 	undoAdoption = TakeoverMove{From: TakeoverAdopting, To: TakeoverUndoing}
 )
 

@@ -113,6 +113,8 @@ type Promoted struct {
 	Fork     LSN      `json:"fork"`
 	// Armed means that every commit on the new primary already waits for the new synchronous standby set.
 	Armed bool `json:"armed,omitempty"`
+	// MissingSlots names the group's logical slots that the new primary does not have.
+	MissingSlots []string `json:"missing_slots,omitempty" since:"2"`
 }
 
 // Kind implements Command.
@@ -138,7 +140,7 @@ func (c Promoted) apply(e transition) Result {
 	last.Fork = c.Fork
 	g.Grants[len(g.Grants)-1] = last
 	e.record(g, Event{Kind: EventPromoted, Node: last.Holder, Timeline: c.Timeline, Parent: c.Parent, LSN: c.Fork})
-	markUnsafeSlots(e, &g)
+	markUnsafeSlots(e, &g, c.MissingSlots)
 	if c.Armed && checkLeaseHolder(e, g, c.Epoch).OK &&
 		g.Shutdown.isContainedOnSameTimeline(c.Parent, last.From, last.ElectedLSN) {
 		end := *g.Shutdown

@@ -6,7 +6,7 @@ import "testing"
 // timeline history.
 func TestGrantsWithoutPromotionAreDroppedFirst(t *testing.T) {
 	s, _ := applyAll(t, NewState(), initialized...)
-	s, _ = applyAll(t, s, grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false}, Release{Group: 0, Epoch: ep(1)})
+	s, _ = applyAll(t, s, grantTo("a", 0), Promoted{0, ep(1), 2, 1, 100, false, nil}, Release{Group: 0, Epoch: ep(1)})
 	for i := range uint64(maxGrants + 5) {
 		s, _ = applyAll(t, s, grantTo("a", i+1), Release{Group: 0, Epoch: ep(i + 2)})
 	}

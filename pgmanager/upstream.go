@@ -98,9 +98,10 @@ func HasDatabase(ctx context.Context, s *host.Sessions, server host.Upstream, na
 	return queryValue[bool](ctx, s, server, action, query, name)
 }
 
-// QueryWALLevel returns the wal_level with which a server is running.
-func QueryWALLevel(ctx context.Context, s *host.Sessions, server host.Upstream) (string, error) {
-	return queryValue[string](ctx, s, server, "read wal_level on "+server.Address(), "SHOW wal_level")
+// QuerySetting returns the value of a parameter on a server, or nil if the server has no such parameter.
+func QuerySetting(ctx context.Context, s *host.Sessions, server host.Upstream, name string) (*string, error) {
+	action := "read " + name + " on " + server.Address()
+	return queryValue[*string](ctx, s, server, action, "SELECT current_setting($1, true)", name)
 }
 
 // UpstreamSlots describes the replication slots of a primary. A standby uses this information to keep its own copies of
@@ -127,6 +128,7 @@ func QuerySlots(
 			'database', coalesce(l.database, ''), 'plugin', coalesce(l.plugin, ''), 'active', l.active,
 			'temporary', l.temporary, 'wal', coalesce(l.wal_status, ''),
 			'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false),
+			'synced', coalesce((to_jsonb(l) ->> 'synced')::bool, false),
 			'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0),
 			'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
 			'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0))),

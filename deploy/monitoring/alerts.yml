@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: "A logical replication slot of {{ $labels.scope }}
             {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }} is unsafe"
-          description: "The slot's consumer may have skipped changes after a failover.
+          description: "The slot is lost, or its consumer may have skipped changes after a failover.
             'matriarch slots list' shows the slot."
           next: "resynchronize the consumer: matriarch runbook unsafe-slot"
           runbook: matriarch runbook unsafe-slot

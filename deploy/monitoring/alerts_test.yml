@@ -253,7 +253,7 @@ tests:
           - exp_labels: { severity: page, code: slot-unsafe, grade: risk, scope: c, group: "1" }
             exp_annotations:
               summary: "A logical replication slot of c (group 1) is unsafe"
-              description: "The slot's consumer may have skipped changes after a failover.
+              description: "The slot is lost, or its consumer may have skipped changes after a failover.
                 'matriarch slots list' shows the slot."
               next: "resynchronize the consumer: matriarch runbook unsafe-slot"
               runbook: matriarch runbook unsafe-slot

@@ -286,7 +286,7 @@ func (f Facts) withClusterSettings(c Conf) Conf {
 	c.Access = f.State.Addresses()
 	c.ReconnectGeneration = f.ReconnectGeneration
 	c.DatabaseCount = len(f.Settings.Databases)
-	c.HasLogicalSlots = f.Group.HasLogicalSlots()
+	c.HasLogicalSlots = KeepsSlotCopies(f.State, f.Group)
 	c.Security = LinkSecurity(f.State)
 	c.Revision = f.Revision
 	c.ClosedByDefault = f.Settings.ClosedByDefault

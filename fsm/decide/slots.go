@@ -27,8 +27,35 @@ type ObservedSlot struct {
 // IsLost reports whether WAL that the slot needs has been removed.
 func (s ObservedSlot) IsLost() bool { return s.WALStatus == "lost" }
 
-// MayBeOrphaned reports whether a standby may have to drop the slot, although it is not a permanent slot.
-func (s ObservedSlot) MayBeOrphaned() bool { return !s.Synced && (s.Failover || isCitusSlot(s.Name)) }
+// ListForeignSlots returns the definitions of the slots that are not temporary, and belong neither to a member nor to a
+// shard move. The argument memberPrefix begins the names of the slots that Matriarch creates for members.
+func ListForeignSlots(observed []ObservedSlot, memberPrefix string) (slots []fsm.Slot) {
+	for _, s := range observed {
+		isOfMember := s.Type == fsm.Physical && strings.HasPrefix(s.Name, memberPrefix)
+		if !s.Temporary && !isOfMember && !isCitusSlot(s.Name) {
+			slots = append(slots, fsm.Slot{
+				Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin, Failover: s.Failover,
+			})
+		}
+	}
+	return slots
+}
+
+// ListMissingSlots returns the names of the group's logical slots that a new primary cannot offer to their consumers.
+func ListMissingSlots(g fsm.Group, observed []ObservedSlot) []string {
+	return slices.DeleteFunc(g.ListLogicalSlots(), func(name string) bool {
+		s := slotNamed(observed, name)
+		return s != nil && s.Type == fsm.Logical && !s.Temporary && !s.IsLost()
+	})
+}
+
+// KeepsSlotCopies reports whether the group's standbys must copy logical slots. Only PostgreSQL's synchronization can
+// drop a copy that it has made, so that goes on until no such copy is left.
+func KeepsSlotCopies(s *fsm.State, g fsm.Group) bool {
+	return g.HasLogicalSlots() || slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
+		return n.Report.Conditions.Has(fsm.SlotCopyOutdated)
+	})
+}
 
 // SlotView holds all inputs for planning the permanent replication slots of one server. A standby keeps a copy of each
 // of the primary's permanent slots, so that the slots survive a failover.
@@ -36,6 +63,7 @@ type SlotView struct {
 	Primary   bool
 	Version   int            // Version is server_version_num.
 	Wanted    []fsm.Slot     // Wanted are the group's permanent slots, including the dropped ones.
+	Others    []fsm.Slot     // Others are the logical slots of the primary that are not permanent.
 	Local     []ObservedSlot // Local are the slots of this server.
 	OnPrimary []ObservedSlot // OnPrimary are the slots of a standby's primary.
 	Databases []string       // Databases are those of the primary. Nil means unknown.
@@ -98,6 +126,7 @@ func slotReportRule(id string, when func(slotCase) bool, code fsm.Code1[string])
 // slotRules decide what a server does about one permanent slot. The first matching rule applies. In order, the rules
 // cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
 var slotRules = []Rule[slotCase, SlotStep]{
+	slotRule("S090", func(c slotCase) bool { return c.Primary && c.Slot.Gone }, "", ""),
 	slotRule("S100",
 		func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
 		SlotDrop, "the slot was removed from the permanent slots"),
@@ -110,6 +139,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	slotReportRule("S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
 		fsm.SlotResetBlocked),
 	slotRule("S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it"),
+	slotRule("S195", func(c slotCase) bool { return c.Primary && c.Slot.IsLost() }, "", ""),
 	slotReportRule("S210",
 		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
 		fsm.SlotDatabaseMissing),
@@ -127,16 +157,17 @@ var slotRules = []Rule[slotCase, SlotStep]{
 		fsm.SlotCreationWaits),
 	slotRule("S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
 		"the slot exists on the primary"),
-	slotReportRule("S260", func(c slotCase) bool { return c.Primary && c.isSyncedByPostgres() && !c.Local.Failover },
+	slotReportRule("S260", func(c slotCase) bool { return c.Primary && c.hasFailoverSlots() && !c.Local.Failover },
 		fsm.SlotWithoutFailover),
 	slotRule("S290", func(c slotCase) bool { return c.Primary }, "", ""),
 
 	slotRule("S300", func(c slotCase) bool {
-		return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot)
+		return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot) ||
+			c.Local != nil && c.Local.Synced
 	}, "", ""),
 	slotRule("S310", func(c slotCase) bool {
 		return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
-	}, SlotDrop, "the slot is left from this node's time as primary, and blocks copying the new primary's slot"),
+	}, SlotDrop, "PostgreSQL did not create this slot, which blocks its copying of the primary's slot"),
 	slotRule("S320", slotCase.isSyncedByPostgres, "", ""),
 	slotRule("S330", func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
 		"this standby has removed the WAL that the slot needs, so the slot will be copied again"),
@@ -204,9 +235,15 @@ func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
 
 func (c slotCase) isLogical() bool { return c.Slot.Type == fsm.Logical }
 
-// isSyncedByPostgres reports whether PostgreSQL itself copies the slot to the standbys.
-func (c slotCase) isSyncedByPostgres() bool {
+// hasFailoverSlots reports whether PostgreSQL could copy the slot to the standbys.
+func (c slotCase) hasFailoverSlots() bool {
 	return c.isLogical() && c.Version >= fsm.FailoverSlotsVersion
+}
+
+// isSyncedByPostgres reports whether PostgreSQL itself copies the slot to this standby. Matriarch copies a slot without
+// the flag failover, unless the primary got it by synchronization: PostgreSQL would drop a copy with that mark.
+func (c slotCase) isSyncedByPostgres() bool {
+	return c.hasFailoverSlots() && (c.OnPrimary.Failover || c.OnPrimary.Synced)
 }
 
 // mustReplaceUnsafeSlot reports whether this primary must drop and recreate the slot. An operator has reset the slot,
@@ -303,14 +340,14 @@ func SlotsLostOnPrimary(v SlotView) (names []string) {
 	return names
 }
 
-// CheckSlotCopies returns a condition that names the permanent logical slots for which a standby has no usable copy
+// CheckSlotCopies returns a condition that names the protected logical slots for which a standby has no usable copy
 // yet. Promoting the standby would lose these slots. The condition is zero if no copy is missing.
 func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
-	for _, w := range v.Wanted {
+	isUncopied := func(s fsm.Slot) bool { return !s.Failover || s.IsLost() }
+	for _, w := range slices.Concat(v.Wanted, slices.DeleteFunc(slices.Clone(v.Others), isUncopied)) {
 		s := slotNamed(v.Local, w.Name)
-		complete := s != nil && !s.Temporary && !s.IsLost() &&
-			(s.Synced || v.Version < fsm.FailoverSlotsVersion && slices.Contains(v.Ready, w.Name))
+		complete := s != nil && !s.Temporary && !s.IsLost() && (s.Synced || slices.Contains(v.Ready, w.Name))
 		if w.Type == fsm.Logical && w.Created && !w.Dropped && !complete && !slices.Contains(v.LostOnPrimary, w.Name) {
 			out = append(out, w.Name)
 		}
@@ -339,7 +376,7 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 		case s.WALStatus == "unreserved":
 			found.Add(fsm.SlotUnreserved.With(s.Name))
 		case strings.HasPrefix(s.Name, memberPrefix):
-		case slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name }):
+		case slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name && !w.Gone }):
 		case s.IsLost():
 			found.Add(fsm.UnmanagedSlotLost.With(s.Name))
 		case !s.Active && !s.Synced:
@@ -349,11 +386,17 @@ func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	return found
 }
 
-// CheckStandbySlots returns a condition for each unused slot of another program on a standby.
+// CheckStandbySlots returns a condition for each unused slot of another program on a standby, and one if the standby
+// has synchronized copies although the group needs none.
 func CheckStandbySlots(v SlotView, memberPrefix string) fsm.Conditions {
-	return slices.DeleteFunc(CheckPrimarySlots(v, memberPrefix), func(c fsm.Condition) bool {
+	found := slices.DeleteFunc(CheckPrimarySlots(v, memberPrefix), func(c fsm.Condition) bool {
 		return !c.Is(fsm.UnmanagedSlotIdle) && !c.Is(fsm.UnmanagedSlotLost)
 	})
+	hasCopy := slices.ContainsFunc(v.Local, func(s ObservedSlot) bool { return s.Synced })
+	if hasCopy && !(fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}).HasLogicalSlots() {
+		found.Add(fsm.SlotCopyOutdated.With())
+	}
+	return found
 }
 
 // isCitusSlot reports whether Citus created the slot for a shard move or split.

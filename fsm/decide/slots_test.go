@@ -55,6 +55,15 @@ func TestPlanSlots(t *testing.T) {
 		view SlotView
 		want string
 	}{
+		{"17: a slot without the flag is copied", SlotView{
+			Version: pg17, Wanted: wants(created(cdc)), OnPrimary: observed(slot(cdc, 9)),
+		}, "S350 copy cdc"},
+		{"17: Patroni's copy of a slot without the flag is kept", SlotView{
+			Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
+		}, ""},
+		{"a later slot with the name of a dropped one", SlotView{
+			Primary: true, Wanted: wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}), Local: observed(slot(cdc, 9)),
+		}, ""},
 		{"nothing wanted", SlotView{Primary: true, Local: observed(
 			slot(fsm.Slot{Name: "unmanaged", Type: fsm.Physical}, 1),
 			slot(fsm.Slot{Name: "citus_shard_move_slot_1", Type: fsm.Logical}, 1),

@@ -72,7 +72,7 @@ func (f Facts) chooseRelay() (id fsm.NodeID, fallback fsm.Condition) {
 		return "", fsm.DirectForPromotion.With()
 	case f.Group.IsStrict() && f.countOtherSyncStandbys() < f.Group.RequiredStandbys():
 		return "", fsm.DirectForStrictGroup.With()
-	case f.Group.HasLogicalSlots() && n.Report.PGVersion >= fsm.FailoverSlotsVersion:
+	case KeepsSlotCopies(f.State, f.Group) && n.Report.PGVersion >= fsm.FailoverSlotsVersion:
 		return "", fsm.DirectForSlotSync.With()
 	}
 	return n.ID, fsm.Condition{}

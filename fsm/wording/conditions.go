@@ -127,20 +127,16 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 			"({{$1}} in all) still holds its locks",
 	},
 	"slots": {
-		fsm.SlotNameTaken: "slot {{$1}}: a different slot with this name already exists on this server; drop " +
-			"that slot, or choose another name",
+		fsm.SlotNameTaken: "slot {{$1}}: a different slot with this name already exists on this server; if " +
+			"no consumer needs that slot, drop it with SQL",
 		fsm.SlotResetBlocked: "slot {{$1}}: cannot reset the slot while it is in use; stop its consumer",
 		fsm.SlotDatabaseMissing: "slot {{$1}}: its database does not exist; create the database, or run 'matriarch " +
 			"slots drop {{$1}}'",
-		fsm.SlotMissing: "slot {{$1}}: the slot no longer exists on the primary (it was lost in a failover, " +
-			"restart or restore, or was dropped with SQL), so its consumer may have missed changes; run 'matriarch " +
-			"slots reset {{$1}}', then copy the consumer's data again",
-		fsm.SlotLost: "slot {{$1}}: the WAL that it needs has been removed (max_slot_wal_keep_size), so " +
-			"its consumer has missed changes; reinitialize the consumer, then run 'matriarch slots reset {{$1}}'",
 		fsm.SlotCreationWaits: "slot {{$1}}: creation is waiting for open transactions to finish; see " +
 			"pg_stat_activity and pg_prepared_xacts",
-		fsm.SlotWithoutFailover: "slot {{$1}}: it was not created as a failover slot and will not survive a " +
-			"failover; drop it, and Matriarch will recreate it as a failover slot",
+		fsm.SlotWithoutFailover: "slot {{$1}} does not have the flag failover, so its consumer may skip changes after " +
+			"a failover; to set the flag, disable the subscription, run ALTER SUBSCRIPTION ... SET (failover = true), " +
+			"and enable it, or see 'matriarch runbook node-warning'",
 		fsm.SlotUnreserved:    "slot {{$1}}: the WAL that it needs is about to be removed (max_slot_wal_keep_size)",
 		fsm.UnmanagedSlotLost: "slot {{$1}}, which Matriarch does not manage, has lost the WAL that it needs",
 		fsm.UnmanagedSlotIdle: "slot {{$1}}, which Matriarch does not manage, is not in use and retains WAL",
@@ -151,6 +147,12 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 			"until the slot's consumer advances",
 		fsm.SubscriptionsAsync: "a failover may lose rows of subscription {{$1}}, because its commits do not wait " +
 			"for a standby; run ALTER SUBSCRIPTION ... SET (synchronous_commit = on)",
+	},
+	"slot-unsafe": {
+		fsm.SlotMissing: "slot {{$1}}: the slot no longer exists on the primary, so its consumer may have missed " +
+			"changes; run 'matriarch slots reset {{$1}}', then copy the consumer's data again",
+		fsm.SlotLost: "slot {{$1}}: the WAL that it needs has been removed (max_slot_wal_keep_size), so " +
+			"its consumer has missed changes; run 'matriarch slots reset {{$1}}', then copy the consumer's data again",
 	},
 	"slot-retains-wal": {
 		fsm.SlotFillsDisk: unusedSlot + "retains at least half as much WAL as there is free disk space",
@@ -210,7 +212,8 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 		fsm.OwnPgBackRest: "the parameter archive_command calls pgBackRest{{with $1}} with stanza {{.}}{{end}}",
 		fsm.OperatorCertificate: "PostgreSQL presents certificates.cert_file{{if $1}}, which the nodes cannot " +
 			"verify{{end}}",
-		fsm.StartFails: "PostgreSQL fails to start",
+		fsm.SlotCopyOutdated: "the standby has a synchronized copy of a slot that the group no longer has",
+		fsm.StartFails:       "PostgreSQL fails to start",
 		fsm.AsideLimitReached: "the node has reached the limit on retained former data directories (kept under " +
 			"another name when they were replaced)",
 	},

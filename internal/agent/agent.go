@@ -122,7 +122,7 @@ func New(cfg Config) *Agent {
 	}
 	stop := &stopper{
 		env: e, pg: cfg.Shutdown, terminateWALSenders: cfg.TerminateWALSenders, repair: cfg.RepairRoles,
-		terminateConsumers: cfg.TerminateConsumers, hooks: cfg.Hooks,
+		terminateConsumers: cfg.TerminateConsumers, hooks: cfg.Hooks, converter: cfg.Converter,
 	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
@@ -140,7 +140,7 @@ func New(cfg Config) *Agent {
 		failsafe:    &failsafeKeeper{env: e, peers: cfg.Peers},
 		starter:     &starter{env: e, pg: cfg.Configurator, shutdown: cfg.Shutdown},
 		rebuilder:   &rebuilder{env: e, pg: cfg.Rebuilder, stopper: stop},
-		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, checker},
+		recruiter:   &recruiter{e, cfg.Observer, cfg.Configurator, cfg.Replayer, cfg.Slots, checker},
 		maintenance: &maintenanceSwitch{e, cfg.Configurator},
 		promoter: &promoter{
 			env: e, pg: cfg.Promoter, configurator: cfg.Configurator, slots: cfg.Slots, hooks: cfg.Hooks,

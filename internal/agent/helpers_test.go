@@ -273,6 +273,8 @@ func (p fakePostgres) CheckCloneSpace(ctx context.Context, n fsm.Node, _ CloneOp
 	return p.call(ctx, "check-space %s", n.ID)
 }
 
+func (fakePostgres) ListMissingSlots(context.Context, Topology) ([]string, error) { return nil, nil }
+
 func (p fakePostgres) ReconcileSlots(ctx context.Context, r Topology, primary fsm.Node) ([]fsm.Command, error) {
 	var results []fsm.Command
 	for _, name := range p.createdSlots {

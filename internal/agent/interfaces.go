@@ -134,6 +134,8 @@ type SlotManager interface {
 	// ReconcileSlots creates, advances and drops the group's permanent slots, on the primary or on a standby. It
 	// returns the Raft commands that record the results.
 	ReconcileSlots(ctx context.Context, t Topology, primary fsm.Node) ([]fsm.Command, error)
+	// ListMissingSlots returns the names of the group's logical slots that the running server does not have.
+	ListMissingSlots(ctx context.Context, t Topology) ([]string, error)
 }
 
 // ShutdownReader reports the progress of a PostgreSQL shutdown.

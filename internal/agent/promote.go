@@ -114,7 +114,7 @@ func (p *promoter) recordPromotion(ctx context.Context, t Topology, x decide.Pro
 		return fmt.Errorf("could not record the new timeline: %w", err)
 	}
 	done := fsm.Promoted{Group: t.Group.ID, Epoch: x.Epoch, Timeline: tl, Parent: parent, Fork: fork, Armed: x.Armed}
-	return p.control.submit(ctx, done)
+	return p.submitPromotion(ctx, p.slots, t, done)
 }
 
 // adopt takes over a running primary that the sentinel did not start, and subjects it to the lease deadline. No new

@@ -66,6 +66,7 @@ type recruiter struct {
 	observer     Observer
 	configurator Configurator
 	replayer     Replayer
+	slots        SlotManager
 	health       *health.Checker
 }
 
@@ -209,7 +210,8 @@ func (r *recruiter) recordInterruptedPromotion(ctx context.Context, t Topology, 
 	if err := r.store.setTimelineEpoch(tl, e); err != nil {
 		return fmt.Errorf("could not record the server's timeline: %w", err)
 	}
-	return r.control.submit(ctx, fsm.Promoted{Group: t.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork})
+	done := fsm.Promoted{Group: t.Group.ID, Epoch: e, Timeline: tl, Parent: parent, Fork: fork}
+	return r.submitPromotion(ctx, r.slots, t, done)
 }
 
 // recordInterruptedAdoption completes the takeover of a running primary that the agent did not finish. It stores on

@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -52,14 +53,15 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	}
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
-	mayHaveOrphans := slices.ContainsFunc(snap.Observed.Slots, decide.ObservedSlot.MayBeOrphaned)
+	hasSlots := len(g.Slots)+len(g.OtherSlots) > 0 ||
+		slices.ContainsFunc(snap.Observed.Slots, func(slot decide.ObservedSlot) bool { return slot.Type == fsm.Logical })
 	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
 		return s.EffectiveTags(n).ReplicateFrom != ""
 	})
 	retainsWAL := slices.ContainsFunc(snap.Observed.Slots, func(slot decide.ObservedSlot) bool {
 		return slot.Name == pgformat.RetentionSlot && slot.Retained >= retentionStep
 	})
-	if !isOpen || len(g.Slots) == 0 && !hasCascade && !retainsWAL && (!mayHaveOrphans || primary.ID == k.self) {
+	if !isOpen || !hasSlots && !hasCascade && !retainsWAL {
 		return nil
 	}
 	isCurrent := (v.PG.Streaming || v.Conf.NoStream) && v.Conf.Epoch == g.Epoch
@@ -71,7 +73,18 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	}
 	commands, err := k.pg.ReconcileSlots(ctx, k.control.topology(s), primary)
 	for _, cmd := range commands {
-		err = cmp.Or(err, k.control.submit(ctx, cmd))
+		if fsm.RequiredProtocol(cmd) <= max(s.Cluster.ActiveProtocol, 1) {
+			err = cmp.Or(err, k.control.submit(ctx, cmd))
+		}
 	}
 	return err
+}
+
+// submitPromotion records a promotion, with the logical slots that the server does not have. A later check could miss
+// a loss, because some consumers create a missing slot again by themselves.
+func (e *env) submitPromotion(ctx context.Context, slots SlotManager, t Topology, c fsm.Promoted) (err error) {
+	if c.MissingSlots, err = slots.ListMissingSlots(ctx, t); err != nil {
+		return fmt.Errorf("could not check the logical replication slots: %w", err)
+	}
+	return e.control.submit(ctx, fsm.WithoutNewerFields(c, max(e.control.State().Cluster.ActiveProtocol, 1)))
 }

@@ -25,11 +25,11 @@ func TestPermanentSlotsAreKept(t *testing.T) {
 		{"none are wanted", "a", asPrimary, ""},
 		{"a failover slot of a former primary", "b", func(b *fixture) {
 			asStandby(b)
-			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign", Failover: true}}
+			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign", Type: fsm.Logical, Failover: true}}
 		}, "keep-slots b of a"},
-		{"a user's slot", "b", func(b *fixture) {
+		{"a user's physical slot", "b", func(b *fixture) {
 			asStandby(b)
-			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign"}}
+			b.obs.Slots = []decide.ObservedSlot{{Name: "foreign", Type: fsm.Physical}}
 		}, ""},
 		{"not streaming", "b", func(b *fixture) { asStandby(b); withSlot(b); b.obs.PG.Streaming = false }, ""},
 		{"not open yet", "a", func(b *fixture) {

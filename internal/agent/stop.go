@@ -40,6 +40,7 @@ type stopper struct {
 	terminateConsumers  func(ctx context.Context, pids []int) error
 	repair              func(context.Context) error // restores the login of Matriarch's superusers
 	hooks               Hooks
+	converter           Converter
 	stopsInProgress     atomic.Int32
 }
 
@@ -110,6 +111,11 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool)
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
 	s.runBeforeStopHook(hookCtx)
 	cancelHook()
+	if state := s.control.State(); state.Cluster.Upgrade.IsRunning() {
+		s.stopsInProgress.Add(1) // The server already refuses sessions.
+		defer s.stopsInProgress.Add(-1)
+		s.converter.DrainSlots(ctx, state)
+	}
 	sendersCtx, cancelSenders := context.WithCancel(ctx)
 	defer cancelSenders()
 	go s.terminateSlowConsumers(sendersCtx, consumers)

@@ -8,8 +8,11 @@ import (
 	"matriarch/internal/util/poll"
 )
 
-// Converter carries out the steps of a major upgrade during which this node's PostgreSQL is stopped.
+// Converter carries out the steps of a major upgrade from the stop of this node's PostgreSQL on.
 type Converter interface {
+	// DrainSlots ends the sessions of the running primary, and lets the consumers of its logical slots catch up. The
+	// server must be stopped afterwards. VerifyStop reports the result.
+	DrainSlots(ctx context.Context, s *fsm.State)
 	// VerifyStop returns an error unless the data can be converted, and an abort would lose no commit.
 	VerifyStop(ctx context.Context, s *fsm.State) error
 	// Convert moves the data into the prepared directory of the new version. It first sets decide.Local.ConvertingTo,

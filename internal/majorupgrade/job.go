@@ -192,6 +192,11 @@ func (j *Job) pauseUntilStopped(ctx context.Context, u fsm.MajorUpgrade, term ui
 	}))
 }
 
+// DrainSlots implements agent.Converter.
+func (j *Job) DrainSlots(ctx context.Context, s *fsm.State) {
+	j.Converter.DrainSlots(ctx, s.Groups[j.Env.Group()].Slots)
+}
+
 // VerifyStop returns an error unless the primary has stopped cleanly, and a standby that can be elected has all its
 // WAL. A standby that converts its own data must have all WAL of the old version itself.
 func (j *Job) VerifyStop(ctx context.Context, s *fsm.State) error {
@@ -199,7 +204,7 @@ func (j *Job) VerifyStop(ctx context.Context, s *fsm.State) error {
 	if s.Cluster.Upgrade.OfStandby {
 		return j.verifyFormerData(ctx, g.Former)
 	}
-	if err := j.Converter.VerifyShutdown(ctx); err != nil {
+	if err := j.Converter.VerifyShutdown(ctx, s.Cluster.Upgrade.UpgradeOptions); err != nil {
 		return err
 	}
 	// The reports are used, because reading a standby's WAL would take longer the more the cluster has written.

@@ -201,7 +201,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 // the agent.
 func (n *node) wireServices() {
 	e := n.Env
-	planner := switchover.Planner{Env: e, Citus: n.citus}
+	planner := switchover.Planner{Env: e, Citus: n.citus, ListSlots: n.postgres.Slots.ListSlots}
 	n.leader = leader.New(leader.Config{
 		Recruiter: peers{e.Router}, Citus: n.citus, Planner: planner, WaitOpen: planner.WaitOpen, Log: e.Log,
 		DescribeSessions: planner.DescribeSessions,

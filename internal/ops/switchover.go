@@ -14,8 +14,7 @@ import (
 type SwitchoverOptions struct {
 	Candidate fsm.NodeID // If empty, the best standby takes over.
 	At        time.Time  // If zero, the switchover starts immediately.
-	// Force terminates blocking transactions, and abandons permanent slots that are not yet synchronized to the
-	// candidate.
+	// Force terminates blocking transactions, and abandons the logical slots that the candidate does not have.
 	Force     bool
 	WaitMoves time.Duration // how long the switchover waits for shard moves
 	Timeout   time.Duration // how long OperationPlan.Run waits, in addition to WaitMoves

@@ -167,6 +167,7 @@ func (j *Job) survey(ctx context.Context, r SurveyRequest) (Survey, error) {
 	if j.IsManaging() {
 		t := stepRunner{Job: j, host: h, state: j.env.State()}.planTransfer()
 		s.LostChanges, s.LocksOutStandbys = t.lost, t.locksOutStandbys
+		s.BlocksSlotSync = t.blocksSlotSync
 	}
 	if err == nil && s.Phase == StandingBy && h.Status != nil &&
 		h.Record.ConfigDigest != j.record.Load().ConfigDigest {

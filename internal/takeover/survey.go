@@ -61,6 +61,8 @@ type Survey struct {
 	LostChanges []string `json:"lost_changes,omitempty"`
 	// LocksOutStandbys means that the access rules which an undo would write do not admit Patroni's replication role.
 	LocksOutStandbys bool `json:"locks_out_standbys,omitempty"`
+	// BlocksSlotSync means that Patroni's replication role could not synchronize failover slots after an undo.
+	BlocksSlotSync bool `json:"blocks_slot_sync,omitempty"`
 
 	Findings     Findings       `json:"findings,omitempty"`
 	Parameters   fsm.Parameters `json:"parameters"`

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/takeover/patroni"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
 )
 
@@ -25,6 +26,8 @@ type transfer struct {
 	lost       []string            // names the changes that Patroni does not get
 	// locksOutStandbys means that the rules no longer admit Patroni's replication role, which Matriarch does not use.
 	locksOutStandbys bool
+	// blocksSlotSync means that the rules do not let that role synchronize the group's failover slots.
+	blocksSlotSync bool
 }
 
 func (r stepRunner) readParameters() fsm.Parameters {
@@ -58,12 +61,19 @@ func (r stepRunner) planTransfer() transfer {
 	}
 	t.addRules("pg_hba", before.HBA, now.HBA, len(own.HBA) > 0)
 	role := r.host.Effective["postgresql.authentication.replication.username"]
-	t.locksOutStandbys = t.rules["pg_hba"] != nil && admitsReplication(before.HBA, role) &&
-		!admitsReplication(now.HBA, role)
+	t.locksOutStandbys = t.rules["pg_hba"] != nil && admitsRole(before.HBA, role, "replication") &&
+		!admitsRole(now.HBA, role, "replication")
 	t.addRules("pg_ident", before.Ident, now.Ident, len(own.Ident) > 0)
 	t.addNodeFile(r.env.Config.PostgreSQL)
 	t.addSettings(r.state, r.state.Groups[r.env.Group()])
 	t.addSlots(r.host.Record.Adopted.Slots, r.state.Groups[r.env.Group()].Slots)
+	// Patroni leaves failover slots to PostgreSQL. Copies that no longer advance would retain all WAL.
+	if r.state.Groups[r.env.Group()].HasFailoverSlots() {
+		for _, name := range []string{"sync_replication_slots", "hot_standby_feedback"} {
+			t.addParameter(name, map[string]string{name: "on"}, false)
+		}
+		t.blocksSlotSync = !admitsRole(now.HBA, role, host.MaintenanceDB, "all")
+	}
 	return t
 }
 
@@ -111,15 +121,15 @@ func (t *transfer) addParameter(name string, values map[string]string, isOwn boo
 	}
 }
 
-// admitsReplication reports whether one of the lines of pg_hba.conf lets a role replicate over TCP.
-func admitsReplication(lines []string, role string) bool {
+// admitsRole reports whether one of the lines of pg_hba.conf admits a role over TCP to one of the databases.
+func admitsRole(lines []string, role string, databases ...string) bool {
 	return slices.ContainsFunc(lines, func(text string) bool {
 		line := fsm.ParseAuthLine(text)
 		has := func(column int, words ...string) bool {
 			return len(line) > column &&
 				slices.ContainsFunc(line[column], func(t fsm.AuthToken) bool { return slices.Contains(words, t.Text) })
 		}
-		return !has(0, "local") && has(1, "replication") && has(2, role, "all") && !has(line.MethodColumn(), "reject")
+		return !has(0, "local") && has(1, databases...) && has(2, role, "all") && !has(line.MethodColumn(), "reject")
 	})
 }
 

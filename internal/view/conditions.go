@@ -26,12 +26,12 @@ var problemPredicates = map[ProblemCode]string{
 // readOnlyEffect precedes the sentence of a read-only condition.
 const readOnlyEffect = "clients cannot write: "
 
-// describeProblem returns the text for one kind of problem on a node. It selects the node's conditions (the faults that
-// the node reports about itself) that belong to the problem code, and joins their messages with semicolons.
-func describeProblem(conditions fsm.Conditions, problem ProblemCode) string {
+// describeProblem returns the text for some kinds of problems on a node. It selects the node's conditions (the faults
+// that the node reports about itself) that belong to these codes, and joins their messages with semicolons.
+func describeProblem(conditions fsm.Conditions, problems ...ProblemCode) string {
 	var sentences []string
 	for _, c := range conditions {
-		if wording.BelongsTo(c.Code, string(problem)) {
+		if slices.ContainsFunc(problems, func(p ProblemCode) bool { return wording.BelongsTo(c.Code, string(p)) }) {
 			sentences = append(sentences, wording.Describe(c))
 		}
 	}
@@ -44,7 +44,7 @@ func DescribeFailure(r fsm.Report) string { return describeProblem(r.Conditions,
 
 // DescribeSlot says what is wrong with one replication slot. It is empty if the report does not mention the slot.
 func DescribeSlot(r fsm.Report, name string) string {
-	return describeProblem(r.Conditions.AboutSlot(name), "slots")
+	return describeProblem(r.Conditions.AboutSlot(name), "slots", problemSlotUnsafe)
 }
 
 // AccessProblems returns messages for the faults that a node can report about its access rules. Either a proxy admits
@@ -99,7 +99,8 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		switch {
 		case isListed[problem], c.Is(fsm.SlotCopiesMissing) && f.st.State.IsPassive(f.st.State.Nodes[m.ID]):
 			continue
-		case (problem == problemWraparound || problem == problemClientsFail) && (m.Role != RolePrimary || m.Silent):
+		case (problem == problemWraparound || problem == problemClientsFail || problem == problemSlotUnsafe) &&
+			(m.Role != RolePrimary || m.Silent):
 			continue // The report is outdated, and must not mark the group as down.
 		case problem == problemWraparound && hasOnlyMultixactsExhausted(r):
 			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"

@@ -86,6 +86,10 @@ func Members(st Status) []Member {
 func newMember(st Status, n fsm.Node) Member {
 	g := st.State.Groups[n.Group]
 	r, isLeaderless := st.reportOf(n), st.hasNoRaftLeader()
+	if st.State.IsPassive(n) { // The standby site copies slots only during a site switchover.
+		isMissingCopy := func(c fsm.Condition) bool { return c.Is(fsm.SlotCopiesMissing) }
+		r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), isMissingCopy)
+	}
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
 		State: fsm.NodeState(cmp.Or(wording.NodeState(r.State), "no report yet")), Timeline: r.Timeline,
@@ -95,7 +99,7 @@ func newMember(st Status, n fsm.Node) Member {
 		Fault:           wording.Describe(r.Fault()),
 		Failure:         DescribeFailure(r),
 		Watchdog:        wording.Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
-		Slots:           describeProblem(r.Conditions, "slots"),
+		Slots:           describeProblem(r.Conditions, "slots", problemSlotUnsafe),
 		Login:           describeProblem(r.Conditions, "login"),
 		WhyIneligible:   describeProblem(r.Conditions, "cannot-promote"),
 		PendingSettings: describeProblem(r.Conditions, "restart-pending"),

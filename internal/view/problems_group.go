@@ -24,7 +24,7 @@ func (f *problemFinder) checkGroup(g Group) {
 	}
 	f.checkPolicy(g, raw)
 	f.checkFailovers(g)
-	f.checkUnsafeSlots(raw)
+	f.checkSlots(raw)
 	f.checkArchive(raw)
 	f.checkBackups(raw)
 	f.checkSettings(raw)

@@ -32,6 +32,8 @@ type Sites struct {
 	Candidates []SiteCandidate `json:"candidates,omitempty"`
 	// NeedsPoint means that the groups share transactions, so that a failover without Point would tear them apart.
 	NeedsPoint bool `json:"needs_point,omitempty"`
+	// SlotLoss has a sentence for each group whose logical slots a failover would lose.
+	SlotLoss []string `json:"slot_loss,omitempty"`
 }
 
 // SiteCandidate is a node that a site failover would promote.
@@ -48,6 +50,9 @@ func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.S
 	v := listSites(s)
 	v.Point = plan.Point.At
 	v.NeedsPoint = s.NeedsCommonRestorePoint()
+	for _, id := range s.GroupIDs() {
+		v.SlotLoss = append(v.SlotLoss, DescribeSlotLoss(s.Label(id), s.Groups[id].ListLogicalSlots())...)
+	}
 	for _, err := range obstacles {
 		v.Obstacles = append(v.Obstacles, err.Error())
 	}

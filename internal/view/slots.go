@@ -24,8 +24,12 @@ func SlotKind(g fsm.Group, name string) string {
 }
 
 // UnsafeSlotText returns the warning for an unsafe replication slot. A slot is unsafe if its consumer may have read WAL
-// from the former primary that the new primary does not have.
+// from the former primary that the new primary does not have, or if the new primary did not have the slot.
 func UnsafeSlotText(group fsm.GroupLabel, s fsm.Slot) string {
+	if s.IsLost() {
+		return group.Sprintf("slot %s{ of group} was lost when the primary changed: its consumer has missed changes, "+
+			"even if it has created the slot again", s.Name)
+	}
 	return group.Sprintf("slot %s{ of group} is unsafe: its consumer has skipped changes if it had read beyond %s "+
 		"before the primary changed", s.Name, s.Unsafe.LSN)
 }
@@ -37,8 +41,23 @@ func UnsafeSlotHint(group fsm.GroupLabel, s fsm.Slot) string {
 		s.Name)
 }
 
-func (f *problemFinder) checkUnsafeSlots(g fsm.Group) {
-	for _, s := range g.Slots {
+// DescribeSlotLoss returns the warning of an operation that loses the named logical slots, or nil if there are none.
+func DescribeSlotLoss(group fsm.GroupLabel, names []string) []string {
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{group.Sprintf("these logical slots{ of group} will be lost, so their consumers must copy their "+
+		"data again: %s", strings.Join(names, ", "))}
+}
+
+func (f *problemFinder) checkSlots(g fsm.Group) {
+	for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
+		if len(f.st.State.Members(g.ID)) > 1 {
+			p := f.add("slots", g.ID, "", "logical slot %s{ of group} would not survive a failover", name)
+			p.Step = NextStep{Command: f.st.State.Label(g.ID).Sprintf("matriarch slots add %s{ --group}", name)}
+		}
+	}
+	for _, s := range g.ListSlots() {
 		if s.IsUnsafe() {
 			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s{ of group} is unsafe", s.Name)
 			label := f.st.State.Label(g.ID)

@@ -19,8 +19,10 @@ import (
 
 const (
 	databasesSQL    = `SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`
-	logicalSlotsSQL = `SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1`
-	librariesSQL    = `SELECT DISTINCT replace(probin, '$libdir/', '') FROM pg_proc WHERE probin <> '' AND oid >= 16384`
+	logicalSlotsSQL = `SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary
+		ORDER BY 1`
+	pluginsSQL   = `SELECT plugin FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary`
+	librariesSQL = `SELECT DISTINCT replace(probin, '$libdir/', '') FROM pg_proc WHERE probin <> '' AND oid >= 16384`
 	// The scratch servers get the default version of each extension, so they cannot check another one.
 	outdatedExtensionsSQL = `SELECT format('database %s: run ALTER EXTENSION %I UPDATE first', current_database(), name)
 		FROM pg_available_extensions WHERE installed_version <> default_version AND name <> 'citus'`
@@ -30,7 +32,7 @@ const (
 type Findings struct {
 	Objections   []string `json:"objections,omitempty"`
 	LogicalSlots []string `json:"logical_slots,omitempty"`
-	Libraries    []string `json:"libraries,omitempty"` // Libraries are those that the server's functions need.
+	Libraries    []string `json:"libraries,omitempty"` // Libraries are those that the functions and slots need.
 }
 
 // Object adds each error that is not nil to the objections.
@@ -99,6 +101,7 @@ func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Find
 		return values
 	}
 	f.LogicalSlots = list(host.MaintenanceDB, logicalSlotsSQL)
+	f.Libraries = list(host.MaintenanceDB, pluginsSQL)
 	f.Object(c.FindObstacles(ctx, o)...)
 	var citusVersions []string
 	for _, database := range list(host.MaintenanceDB, databasesSQL) {

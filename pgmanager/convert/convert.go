@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -44,8 +45,9 @@ type Converter struct {
 	Data     *datadir.Dir
 	Files    *settings.Files
 
-	targetMu  sync.Mutex // held while the new data directory changes
-	scratchMu sync.Mutex // held while the scratch server exists
+	targetMu  sync.Mutex                   // held while the new data directory changes
+	scratchMu sync.Mutex                   // held while the scratch server exists
+	drained   atomic.Pointer[drainedSlots] // the result of the last DrainSlots
 }
 
 // Prepare creates the empty data directory of the new major version, with the options of ReadInitOptions. It returns
@@ -87,9 +89,9 @@ func (c *Converter) initDB(ctx context.Context, h *host.Host, options []string) 
 	return err
 }
 
-// VerifyShutdown returns an error unless the server has not run since its clean shutdown as a primary, and has no
-// prepared transaction.
-func (c *Converter) VerifyShutdown(ctx context.Context) error {
+// VerifyShutdown returns an error unless the server has not run since its clean shutdown as a primary, has no
+// prepared transaction, and loses no logical slot without consent.
+func (c *Converter) VerifyShutdown(ctx context.Context, o fsm.UpgradeOptions) error {
 	_, _, isClean, err := c.Host.ReadShutdownState(ctx)
 	if err != nil {
 		return err
@@ -100,6 +102,9 @@ func (c *Converter) VerifyShutdown(ctx context.Context) error {
 	isEmpty, err := host.IsEmptyDir(c.Host.Account, c.Host.DataPath("pg_twophase"))
 	if err == nil && !isEmpty {
 		return errors.New("a transaction was prepared, but not committed, when PostgreSQL stopped")
+	}
+	if err == nil && !o.DropSlots {
+		_, err = c.verifySlots(ctx)
 	}
 	return err
 }
@@ -121,6 +126,10 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 	if w.next.HasStandbySignal() { // The last step of a conversion writes that file.
 		return nil
 	}
+	kept, err := c.verifySlots(ctx)
+	if err != nil && !o.DropSlots {
+		return err
+	}
 	if err := c.retireOldDirectory(systemID); err != nil {
 		return err
 	}
@@ -135,6 +144,9 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 		return c.keepReports(ctx, w, err)
 	}
 	if err := w.restoreCitusMetadata(ctx, saved); err != nil {
+		return err
+	}
+	if err := w.createSlots(ctx, kept); err != nil {
 		return err
 	}
 	// A standby needs pg_control to have a sufficient wal_level, which pg_upgrade has reset.

@@ -20,8 +20,6 @@ const (
 	preparedSQL = `SELECT format('transaction %L is prepared: commit it, or roll it back', gid)
 		FROM pg_prepared_xacts WHERE database = current_database()
 		AND NOT (gid ~ '^citus(_[0-9]+){4}$' AND prepared > now() - interval '10 s')`
-	slotsSQL = `SELECT format('logical slot %s would be lost: let its consumer catch up, and use --drop-slots',
-		slot_name) FROM pg_replication_slots WHERE database = current_database()`
 	closedDatabasesSQL = `SELECT format('database %I is invalid, or needs ALLOW_CONNECTIONS %s', datname,
 		(datname <> 'template0')::text) FROM pg_database
 		WHERE current_database() = 'postgres' AND (datallowconn = (datname = 'template0') OR datconnlimit = -2)`
@@ -47,9 +45,6 @@ const (
 
 func buildObstaclesSQL(o fsm.UpgradeOptions) string {
 	queries := []string{subscriptionsSQL, preparedSQL, closedDatabasesSQL, citusObstaclesSQL}
-	if !o.DropSlots {
-		queries = append(queries, slotsSQL)
-	}
 	if !o.TrustOwners {
 		queries = append(queries, ownersSQL)
 	}
@@ -67,6 +62,9 @@ func (c *Converter) FindObstacles(ctx context.Context, o fsm.UpgradeOptions) []e
 		for _, obstacle := range obstacles {
 			errs = append(errs, fmt.Errorf("database %s: %s", database, obstacle))
 		}
+	}
+	if !o.DropSlots {
+		errs = append(errs, c.checkIdleSlots(ctx))
 	}
 	if !c.Files.UsesManagedIdent() {
 		errs = append(errs, errors.New("the server has not restarted since its adoption: run 'matriarch restart'"))

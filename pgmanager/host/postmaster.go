@@ -111,7 +111,15 @@ func (pm *Postmaster) releaseStaleLock(path, dataDir string) error {
 }
 
 // SendSIGHUP sends SIGHUP to the postmaster. It returns os.ErrProcessDone if pid is no longer the postmaster.
-func (pm *Postmaster) SendSIGHUP(pid int) error {
+func (pm *Postmaster) SendSIGHUP(pid int) error { return pm.signal(pid, syscall.SIGHUP) }
+
+// BeginSmartShutdown makes the server refuse new connections, and shut down once its last session has ended.
+func (pm *Postmaster) BeginSmartShutdown() error {
+	pid, _ := pm.Running()
+	return pm.signal(pid, syscall.SIGTERM)
+}
+
+func (pm *Postmaster) signal(pid int, signal syscall.Signal) error {
 	p, err := os.FindProcess(pid) // The handle stays with the process if the PID is reused.
 	if err != nil {
 		return err
@@ -120,7 +128,7 @@ func (pm *Postmaster) SendSIGHUP(pid int) error {
 	if now, ok := pm.Running(); !ok || now != pid {
 		return os.ErrProcessDone
 	}
-	return p.Signal(syscall.SIGHUP)
+	return p.Signal(signal)
 }
 
 // terminatePollInterval is how often terminateChildren checks whether the signalled processes have exited.

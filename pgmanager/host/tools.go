@@ -39,6 +39,14 @@ var searchPatterns = []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin"}
 // libraryItem matches one item of a list of libraries. An item in double quotes may contain commas.
 var libraryItem = regexp.MustCompile(`"(?:[^"]|"")*"|[^,\s][^,]*`)
 
+// SplitLibraries returns the names in the value of shared_preload_libraries or of a similar parameter.
+func SplitLibraries(libraries string) (names []string) {
+	for _, item := range libraryItem.FindAllString(libraries, -1) {
+		names = append(names, strings.Trim(strings.TrimSpace(item), `"`))
+	}
+	return names
+}
+
 // MissingLibraries parses the value of shared_preload_libraries or of a similar parameter, and returns the libraries
 // that are certainly not in $libdir. It skips names with a directory, and returns nil if $libdir is unknown. The caller
 // must check that dynamic_library_path has no other directory.
@@ -54,8 +62,7 @@ func (t Tools) MissingLibraries(parameter, libraries string) (missing []string) 
 		st, err := os.Stat(filepath.Join(dir, file))
 		return !errors.Is(err, fs.ErrNotExist) && (err != nil || !st.IsDir())
 	}
-	for _, item := range libraryItem.FindAllString(libraries, -1) {
-		name := strings.Trim(strings.TrimSpace(item), `"`)
+	for _, name := range SplitLibraries(libraries) {
 		if name != "" && !strings.ContainsAny(name, `/"`) && !mayExist(name) && !mayExist(name+".so") {
 			missing = append(missing, name)
 		}

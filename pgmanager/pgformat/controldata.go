@@ -18,6 +18,7 @@ type ControlData struct {
 	Checkpoint          fsm.LSN
 	Redo                fsm.LSN
 	Timeline            fsm.Timeline // of the last checkpoint; outdated just after a promotion
+	NextXID             string       // of the last checkpoint, as "epoch:xid"
 	MinRecoveryEnd      fsm.LSN
 	MinRecoveryTimeline fsm.Timeline
 	SegmentSize         uint64 // bytes
@@ -68,6 +69,7 @@ func ParseControlData(out []byte) (ControlData, error) {
 		MaxPreparedXacts:    int(r.number("max_prepared_xacts setting")),
 		MaxLocksPerXact:     int(r.number("max_locks_per_xact setting")),
 
+		NextXID:              r.fields["Latest checkpoint's NextXID"],
 		TrackCommitTimestamp: r.fields["track_commit_timestamp setting"] == "on",
 	}
 	if r.err == nil && !ValidSegmentSize(c.SegmentSize) {

@@ -24,6 +24,15 @@ func (v Version) String() string { return fmt.Sprintf("%d.%d", int(v)/10000, int
 // Supported reports whether Matriarch runs this version.
 func (v Version) Supported() bool { return v.Major() >= OldestMajor && v.Major() <= NewestMajor }
 
+// PluginsSetting is the parameter that lists the libraries which logical slots may use as output plugins.
+const PluginsSetting = "output_plugin_libraries"
+
+// HasPluginsSetting reports whether this release has PluginsSetting, which was added in a minor release of each version.
+func (v Version) HasPluginsSetting() bool {
+	firstMinor := map[int]int{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}
+	return int(v)%10000 >= firstMinor[v.Major()]
+}
+
 var versionPattern = regexp.MustCompile(
 	`^(?:[a-z_]+ \(PostgreSQL\) )?(\d{1,3})(?:\.(\d{1,4}))?((?:devel|alpha|beta|rc)\d*)?(?:\s|$)`)
 

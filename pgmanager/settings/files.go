@@ -47,6 +47,7 @@ type Desired struct {
 	ForRewind      bool              // the restore_command is for pg_rewind, which does not support %r
 	NoStream       bool              // a standby fetches all WAL from the archive
 	ExpectsClients bool              // access rules that reject every client are a problem
+	LimitsPlugins  bool              // the server has pgformat.PluginsSetting
 	KeepsLinkRole  bool              // see pgformat.LinkRole
 }
 
@@ -64,6 +65,9 @@ func FromConfig(c host.Config, w Desired) pgformat.Settings {
 	}
 	if w.Cluster.BackupTool != "" { // Otherwise an idle server would archive commits only with a full segment.
 		s.Parameters["archive_timeout"] = "60s"
+	}
+	if c.Citus && w.LimitsPlugins { // Citus splits shards and distributes tables online with its own plugin.
+		s.Parameters[pgformat.PluginsSetting] = "pgoutput, test_decoding, citus"
 	}
 	maps.Copy(s.Parameters, w.Cluster.Parameters)
 	for name, v := range c.Parameters {

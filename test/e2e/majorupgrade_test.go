@@ -234,6 +234,7 @@ func TestMajorUpgradeObjections(t *testing.T) {
 		}
 	}
 	l.WaitHealthy()
+	p.Exec("app", "CREATE PUBLICATION feed FOR ALL TABLES", "CREATE TABLE unread AS SELECT 1 AS n")
 	p.Exec("app", "CREATE TABLE handlers (f regproc)", "CREATE ROLE ancient",
 		"CREATE DATABASE shut ALLOW_CONNECTIONS false",
 		"INSERT INTO pg_db_role_setting VALUES (0, 'ancient'::regrole, '{removed_parameter=on}')",

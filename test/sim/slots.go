@@ -21,3 +21,9 @@ func (h executor) CheckCloneSpace(context.Context, fsm.Node, agent.CloneOptions)
 
 // TrimWAL is never called, because the agent does not see the model's apply delay as a setting.
 func (h executor) TrimWAL(context.Context, fsm.Timeline, fsm.LSN) error { return nil }
+
+func (h executor) ListMissingSlots(context.Context, agent.Topology) ([]string, error) {
+	return nil, nil
+}
+
+func (h executor) DrainSlots(context.Context, *fsm.State) {}

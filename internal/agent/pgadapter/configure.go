@@ -3,6 +3,7 @@ package pgadapter
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -20,6 +21,8 @@ const activationTimeout = time.Hour
 type Configurator struct {
 	server
 	slots *SlotManager
+
+	runningVersion atomic.Int64 // the server_version_num of the last observation, or 0 if the server did not answer
 
 	// mu also guards activation, because a change of the configuration can invalidate it.
 	mu         sync.Mutex

@@ -84,6 +84,7 @@ func (ob *Observer) Local() (decide.Local, error) {
 func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observation {
 	ob.pg.Access.SetDatabases(t.Databases)
 	o := ob.pg.Monitor.Observe(ctx)
+	ob.conf.runningVersion.Store(int64(o.Version))
 	setAside := ob.pg.Data.ListSetAsidePaths()
 	out := agent.Observation{
 		PG: decide.Postgres{

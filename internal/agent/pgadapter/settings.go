@@ -41,6 +41,9 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
 		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID), KeepsLinkRole: c.KeepsLinkRole,
 	}
+	// The running server may be older than its programs, and would reject a parameter that only they have.
+	version := cmp.Or(pgformat.Version(cf.runningVersion.Load()), cf.pg.Host.Tools().Version)
+	s.LimitsPlugins = version.HasPluginsSetting()
 	s.Cluster.ClosedByDefault = t.ClosedByDefault
 	s.Cluster.BackupTool = t.Backups.Tool
 	s.Cluster.Node = t.Self

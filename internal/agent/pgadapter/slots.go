@@ -88,13 +88,28 @@ func (m *SlotManager) ReconcileSlots(
 		return nil, errors.Join(idleErr, err)
 	}
 	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, v)
+	observed := fsm.SlotsObserved{
+		Group: t.Group.ID, Epoch: t.Group.Epoch, Slots: decide.ListForeignSlots(v.Local, pgformat.SlotPrefix),
+	}
+	if v.Primary && observed.Changes(t.Group) {
+		commands = append(commands, observed)
+	}
 	return commands, errors.Join(idleErr, err)
+}
+
+// ListMissingSlots returns the names of the group's logical slots that the running server does not have.
+func (m *SlotManager) ListMissingSlots(ctx context.Context, t agent.Topology) ([]string, error) {
+	if len(t.Group.ListLogicalSlots()) == 0 {
+		return nil, nil
+	}
+	o, err := m.observeReachable(ctx)
+	return decide.ListMissingSlots(t.Group, translateSlots(o.Slots)), err
 }
 
 func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{
 		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
-		Replayed: o.ReplayLSN,
+		Others: t.Group.OtherSlots, Replayed: o.ReplayLSN,
 		// Citus keeps the replication connection that created the slots open and idle while it copies.
 		CitusIsCopying: slices.ContainsFunc(o.Senders, func(s pgmanager.Sender) bool {
 			return s.State == "startup" && strings.HasPrefix(s.AppName, "citus_")
@@ -116,7 +131,7 @@ func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observatio
 // checkSlotCopies returns a condition if a replication slot that must survive a failover has no usable copy on this
 // standby. Promoting this standby would lose that slot.
 func (m *SlotManager) checkSlotCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
-	if len(t.Group.Slots) == 0 {
+	if !t.Group.HasLogicalSlots() {
 		return fsm.Condition{}
 	}
 	l, err := m.pg.State.Read()
@@ -389,13 +404,23 @@ func (m *SlotManager) HasDatabase(ctx context.Context, n fsm.Node, name string) 
 	return pgmanager.HasDatabase(ctx, m.pg.Sessions, up, name)
 }
 
-// QueryWALLevel returns the wal_level with which a node's server is running.
-func (m *SlotManager) QueryWALLevel(ctx context.Context, n fsm.Node) (string, error) {
+// QuerySetting returns the value of a parameter on a node's server, or nil if the server has no such parameter.
+func (m *SlotManager) QuerySetting(ctx context.Context, n fsm.Node, name string) (*string, error) {
 	up, err := m.upstreamFor(n)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	return pgmanager.QueryWALLevel(ctx, m.pg.Sessions, up)
+	return pgmanager.QuerySetting(ctx, m.pg.Sessions, up, name)
+}
+
+// ListSlots returns the replication slots of a node's server, except those of members and shard moves.
+func (m *SlotManager) ListSlots(ctx context.Context, n fsm.Node) ([]fsm.Slot, error) {
+	up, err := m.upstreamFor(n)
+	if err != nil {
+		return nil, err
+	}
+	source, err := pgmanager.QuerySlots(ctx, m.pg.Sessions, up, "")
+	return decide.ListForeignSlots(translateSlots(source.Slots), pgformat.SlotPrefix), err
 }
 
 // translateSlots converts slots from pgmanager's type to the type of package decide.

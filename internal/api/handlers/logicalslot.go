@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
 )
 
@@ -28,12 +30,19 @@ func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) erro
 			"members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
 			n.Env.State().Label(put.Group).Expand("{group}"))
 	}
-	switch level, err := n.Postgres.Slots.QueryWALLevel(ctx, primary); {
+	switch level, err := n.Postgres.Slots.QuerySetting(ctx, primary, "wal_level"); {
 	case err != nil:
 		return rpc.Refusef("nothing was changed: %v", err)
-	case level != "logical":
+	case *level != "logical":
 		return rpc.Refusef("nothing was changed: %s is running with wal_level = %s: set it to logical, and run "+
-			"'matriarch restart --all --pending'", primary.Name, level)
+			"'matriarch restart --all --pending'", primary.Name, *level)
+	}
+	switch allowed, err := n.Postgres.Slots.QuerySetting(ctx, primary, pgformat.PluginsSetting); {
+	case err != nil:
+		return rpc.Refusef("nothing was changed: %v", err)
+	case allowed != nil && !slices.Contains(host.SplitLibraries(*allowed), put.Slot.Plugin):
+		return rpc.Refusef("nothing was changed: PostgreSQL on %s allows only the output plugins %q: add %s to that "+
+			"list with 'matriarch config set -p %s=LIST'", primary.Name, *allowed, put.Slot.Plugin, pgformat.PluginsSetting)
 	}
 	database := put.Slot.Database
 	if slices.Contains(n.Env.State().Cluster.Settings.Databases, database) { // The primary may be about to create it.

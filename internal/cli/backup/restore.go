@@ -74,6 +74,7 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	}
 	for _, part := range plan.Parts {
 		f.WarnOfUnloggedTables(c.Context, st, part.Group)
+		f.WarnOfSlotLoss(st.State, part.Group, st.State.Groups[part.Group].ListLogicalSlots())
 	}
 	text := describeRestore(st.State, plan.Parts, f.Now())
 	if c.Bool("dry-run") {

@@ -118,6 +118,13 @@ func (f *Factory) WarnOfUnloggedTables(ctx context.Context, st view.Status, id f
 	}
 }
 
+// WarnOfSlotLoss prints the names of the logical slots that an operation loses, also with --yes and --dry-run.
+func (f *Factory) WarnOfSlotLoss(s *fsm.State, id fsm.GroupID, names []string) {
+	for _, warning := range view.DescribeSlotLoss(s.Label(id), names) {
+		f.Ops.Notify("Warning: " + warning)
+	}
+}
+
 // PrintRestart prints the result of a standby's restart.
 func (f *Factory) PrintRestart(res ops.StandbyRestart) {
 	if n := res.Node; res.HeldBack == "" {

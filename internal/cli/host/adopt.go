@@ -20,7 +20,6 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/statedir"
-	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/redact"
 	"matriarch/pgmanager"
@@ -237,21 +236,12 @@ func describeSlots(cfg config.Config, slots []fsm.Slot) (notes []string) {
 		if (fsm.Slot{Name: slot.Name, Type: fsm.Physical}).Check() != nil { // The name is reserved.
 			continue
 		}
-		args, hint := []string{slot.Name}, ""
+		args := slot.Name
 		if cfg.Node.Group != 0 {
-			args = append(args, "--group", strconv.Itoa(cfg.Node.Group))
-		}
-		drop := ops.JoinForShell(args)
-		switch slot.Type {
-		case fsm.Physical:
-		case fsm.Logical:
-			args = append(args, "--type", "logical", "--database", slot.Database, "--plugin", slot.Plugin)
-		default:
-			hint = " (a logical slot also needs --type, --database and --plugin)"
+			args += " --group " + strconv.Itoa(cfg.Node.Group)
 		}
 		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover: once the node runs, "+
-			"keep it with 'matriarch slots add %s'%s, or remove it with 'matriarch slots drop %s'",
-			slot.Name, ops.JoinForShell(args), hint, drop))
+			"keep it with 'matriarch slots add %s', or remove it with 'matriarch slots drop %[2]s'", slot.Name, args))
 	}
 	return notes
 }

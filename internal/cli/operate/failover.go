@@ -57,6 +57,9 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
+	if to.ID != g.LastHolder {
+		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
+	}
 	question := failoverQuestion(st, g, plan.Operation)
 	if err := f.StopIfDryRun(c.Context, question, plan.OperationPut); err != nil {
 		return err

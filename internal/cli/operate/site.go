@@ -154,6 +154,7 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 		return ops.Refusef("%v; nothing was changed; 'matriarch runbook site-lost' has the alternatives", err)
 	}
 	f.Warn(plan.Warnings...)
+	f.Warn(plan.SlotLoss...)
 	cutLink := fmt.Sprintf("If site %s is only cut off, it accepts writes until it reaches this site again, and they "+
 		"are lost: keep its clients away from it.", plan.Active)
 	if err := f.Confirm(plan.Standby, fmt.Sprintf("Site %s becomes active, and promotes %s. This loses %s, and the "+

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -43,7 +44,7 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "add", Usage: "create a permanent slot, or make an existing slot permanent", ArgsUsage: "NAME",
-				Description: "Example:\n   matriarch slots add archive --type physical",
+				Description: "An existing slot needs only its name.\nExample:\n   matriarch slots add archive --type physical",
 				Flags: []cli.Flag{
 					group,
 					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},
@@ -86,14 +87,33 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		_, groupErr := cmdutil.ViewGroup(st, &g)
 		return errlist.Join(flagErr, groupErr)
 	}
+	if !c.IsSet("type") {
+		s = findDefinition(c.Context, f, st.State, g, s)
+	}
 	if err := f.Ops.AddSlot(c.Context, g, s, c.Duration("wait")); err != nil {
 		return err
 	}
-	if p, _ := st.State.Primary(g); s.Type == fsm.Logical && p.Report.PGVersion < fsm.FailoverSlotsVersion {
-		f.Ops.Notifyf("before PostgreSQL 17, each standby restarts to copy a logical slot, at most once a minute: " +
+	p, _ := st.State.Primary(g)
+	isUnprotected := slices.Contains(st.State.Groups[g].ListUnprotectedSlots(st.State.Groups[g].OtherSlots), s.Name)
+	if s.Type == fsm.Logical && (p.Report.PGVersion < fsm.FailoverSlotsVersion || isUnprotected) {
+		f.Ops.Notifyf("each standby restarts to copy the slot, at most once a minute: " +
 			"'matriarch slots list' shows which standbys have it")
 	}
 	return f.Done("slot %s is now permanent%s", s, st.State.Label(g).Expand("{ in group}"))
+}
+
+// findDefinition returns the definition of the primary's slot with the name of s, or s if there is no such slot.
+func findDefinition(ctx context.Context, f *cmdutil.Factory, state *fsm.State, g fsm.GroupID, s fsm.Slot) fsm.Slot {
+	if primary, isOpen := state.Primary(g); isOpen {
+		if own, err := f.Client.StatusOf(ctx, primary); err == nil && own.Self != nil {
+			for _, x := range own.Self.Slots {
+				if x.Name == s.Name {
+					return fsm.Slot{Name: x.Name, Type: x.Type, Database: x.Database, Plugin: x.Plugin}
+				}
+			}
+		}
+	}
+	return s
 }
 
 func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
@@ -119,7 +139,7 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		s.Name, st.State.Label(id).Expand("{ of group}"))
 }
 
-// findSlot returns the permanent replication slot that the command's first argument names, and the slot's group.
+// findSlot returns the permanent or unsafe slot that the command's first argument names, and the slot's group.
 // Without --group, it is an error if several groups have a slot of that name. If acceptsUnused is true, the slot
 // may also be an unused slot of another program.
 func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, slot fsm.Slot, err error) {
@@ -130,9 +150,11 @@ func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, 
 		if acceptsUnused && (group == nil || id == *group) && s.HasUnusedSlot(id, name) {
 			g, slot = id, fsm.Slot{Name: name}
 			found++
+			continue
 		}
-		for _, x := range s.Groups[id].Slots {
-			if x.Name == name && !x.Dropped && (group == nil || id == *group) {
+		for _, x := range s.Groups[id].ListSlots() {
+			isPermanent := view.SlotKind(s.Groups[id], name) == "permanent"
+			if x.Name == name && (isPermanent || x.IsUnsafe()) && (group == nil || id == *group) {
 				g, slot = id, x
 				found++
 			}
@@ -162,9 +184,9 @@ type slotRow struct {
 
 func newSlotRow(g fsm.Group, m view.Member, kind string, s decide.ObservedSlot) slotRow {
 	row := slotRow{Group: g.ID, Node: m.Name, Role: m.Role, Kind: kind, ObservedSlot: s}
-	for _, permanent := range g.Slots {
-		if permanent.Name == s.Name && permanent.IsUnsafe() {
-			row.Unsafe = permanent.Unsafe
+	for _, known := range g.ListSlots() {
+		if known.Name == s.Name && known.IsUnsafe() {
+			row.Unsafe = known.Unsafe
 		}
 	}
 	return row
@@ -199,8 +221,8 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 			here[s.Name] = true
 			v.Slots = append(v.Slots, newSlotRow(g, m, view.SlotKind(g, s.Name), s))
 		}
-		for _, s := range g.Slots {
-			if m.Role == view.RolePrimary && !here[s.Name] && !s.Dropped {
+		for _, s := range g.ListSlots() {
+			if m.Role == view.RolePrimary && !here[s.Name] {
 				missing := decide.ObservedSlot{Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin}
 				v.Slots = append(v.Slots, newSlotRow(g, m, "missing", missing))
 			}
@@ -211,7 +233,7 @@ func fetchSlots(ctx context.Context, cl cmdutil.Client, st view.Status) slotView
 	}
 	for _, id := range st.State.GroupIDs() {
 		label := st.State.Label(id)
-		for _, s := range st.State.Groups[id].Slots {
+		for _, s := range st.State.Groups[id].ListSlots() {
 			if s.IsUnsafe() {
 				v.Notes = append(v.Notes, view.UnsafeSlotText(label, s)+"; "+view.UnsafeSlotHint(label, s))
 			}

@@ -39,8 +39,8 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 				"stops"),
 			cmdutil.BoolFlag("dry-run", "show which standby would take over, or why none can, and change nothing"),
 			cmdutil.BoolFlag("force",
-				"terminate blocking transactions, and continue even if permanent slots not yet copied to the "+
-					"candidate would be lost"),
+				"terminate blocking transactions, and continue even if logical slots that the candidate does not "+
+					"have would be lost"),
 			cmdutil.DurationFlag("wait-moves",
 				"wait up to this `TIME` for shard moves to finish (default: refuse while shards are moving)", 0),
 			cmdutil.DurationFlag("wait", "how long to wait for the result", 3*time.Minute),
@@ -75,6 +75,9 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
+	if o.Force {
+		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
+	}
 	if c.Bool("dry-run") && !o.At.IsZero() { // The leader checks a scheduled switchover only when it is due.
 		if err := f.Ops.CheckCommands(c.Context, st, plan.OperationPut); err != nil {
 			return fmt.Errorf("the switchover would be refused: %w", err)

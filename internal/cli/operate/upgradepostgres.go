@@ -24,7 +24,7 @@ func upgradePostgresCommand(f *cmdutil.Factory) *cli.Command {
 			"   matriarch upgrade postgres --to 17 --dry-run\n   matriarch upgrade postgres --to 17",
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "to", Usage: "the new major `VERSION`", DefaultText: "none"},
-			&cli.BoolFlag{Name: "drop-slots", Usage: "accept the loss of all logical replication slots"},
+			&cli.BoolFlag{Name: "drop-slots", Usage: "accept the loss of logical slots with unread changes"},
 			&cli.BoolFlag{Name: "trust-owners", Usage: "accept that other roles' functions may run as the superuser"},
 			&cli.BoolFlag{Name: "abort", Usage: "return to the old version, unless the upgrade is already final"},
 			&cli.StringFlag{Name: "convert", Usage: "upgrade the standby `NODE`, if the upgraded primary is lost"},
@@ -91,8 +91,12 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 		lines = append(lines, label.Sprintf(effect, fsm.FormatDuration(p.CloneTime), progress.Size(p.Size)))
 		lines = append(lines, p.Warnings...)
 		if len(p.LogicalSlots) > 0 {
-			lines = append(lines, label.Sprintf("These slots{ of group} are dropped: %s",
-				strings.Join(p.LogicalSlots, ", ")))
+			otherwise := "the upgrade is aborted"
+			if begin.DropSlots {
+				otherwise = "the slot is lost, and its consumer must copy its data again"
+			}
+			f.Ops.Notify(label.Sprintf("Warning: each of these logical slots{ of group} is kept if its consumer has "+
+				"read all changes when the primary stops; otherwise %s: %s", otherwise, strings.Join(p.LogicalSlots, ", ")))
 		}
 	}
 	return strings.Join(lines, "\n"), err

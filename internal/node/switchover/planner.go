@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -26,6 +27,8 @@ import (
 type Planner struct {
 	Env   *env.Env
 	Citus *citus.Pool // nil without Citus
+	// ListSlots returns the replication slots of a node's server.
+	ListSlots func(context.Context, fsm.Node) ([]fsm.Slot, error)
 }
 
 // Check verifies that the group's switchover or restart can run, and makes the old and the new primary write a
@@ -62,7 +65,13 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		if err != nil {
 			return "", err
 		}
-		if err := checkSlotsCopied(s.Nodes[to]); err != nil && !g.Op.Force && !g.Op.FromUnhealthy {
+		if !g.Op.Force && !g.Op.FromUnhealthy {
+			err = checkSlotsCopied(s.Nodes[to])
+			if g.Op.By.Kind != fsm.AuthorNodeStop { // The failover after a refusal would lose these slots too.
+				err = errlist.Join(err, pl.checkSlotsProtected(ctx, s, g))
+			}
+		}
+		if err != nil {
 			return "", errlist.Join(err, pl.checkReportedReplay(ctx, s, g, to))
 		}
 	}
@@ -126,6 +135,24 @@ func checkSlotsCopied(candidate fsm.Node) error {
 	if decide.MissesSlotCopies(candidate) {
 		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name,
 			candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
+	}
+	return nil
+}
+
+// slotQueryTimeout limits the query for the primary's slots.
+const slotQueryTimeout = 2 * time.Second
+
+// checkSlotsProtected returns an error if the primary has logical slots of which the standbys keep no copies. It asks
+// the server, because the cluster state lists a new slot only after a few seconds.
+func (pl Planner) checkSlotsProtected(ctx context.Context, s *fsm.State, g fsm.Group) error {
+	ctx, cancel := context.WithTimeout(ctx, slotQueryTimeout)
+	defer cancel()
+	slots, err := pl.ListSlots(ctx, s.Nodes[g.Lease.Holder])
+	if err != nil { // A switchover may be the remedy for a primary that refuses sessions.
+		slots = g.OtherSlots
+	}
+	if names := g.ListUnprotectedSlots(slots); len(names) > 0 {
+		return refusal{fsm.ReasonSlotsUnprotected.With(strings.Join(names, ", "))}
 	}
 	return nil
 }
@@ -296,5 +323,6 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	if err = errlist.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
 		return to, cmp.Or(err, ctx.Err())
 	}
-	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkBlockers(ctx, s, g))
+	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),
+		pl.checkBlockers(ctx, s, g))
 }

@@ -51,6 +51,10 @@ func checkMove(st view.Status, to fsm.Site) error {
 		}) {
 			errs = append(errs, s.Label(g.ID).Errorf("{group} has no standby at site %s that can take over", to))
 		}
+		for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
+			errs = append(errs, s.Label(g.ID).Errorf("logical slot %s{ of group} would be lost: keep it with "+
+				"'matriarch slots add %[1]s{ --group}', or drop it", name))
+		}
 	}
 	return errlist.Join(errs...)
 }

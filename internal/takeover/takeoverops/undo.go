@@ -154,6 +154,9 @@ func (p *procedure) checkServers() error {
 		g := p.state.Groups[host.Node.Group]
 		errs = append(errs, errorUnless(!host.LocksOutStandbys, "the access rules of %s no longer admit Patroni's "+
 			"replication role: add its line again with 'matriarch config set --add-hba'", host.Node.Name))
+		errs = append(errs, errorUnless(!host.BlocksSlotSync, "the copies of failover slots on %s would retain WAL "+
+			"forever: admit Patroni's replication role to the database postgres with 'matriarch config set --add-hba'",
+			host.Node.Name))
 		switch {
 		case !g.HasHolder() || p.needsSuccessor(g.ID):
 		case host.ServerError != "":
@@ -183,6 +186,12 @@ func (p *procedure) warnOfLostChanges() {
 	for _, change := range slices.Sorted(maps.Keys(hostsOf)) {
 		p.Notifyf("Warning: Patroni does not get your change of %s (on %s).", change,
 			strings.Join(hostsOf[change], ", "))
+	}
+	for _, id := range p.state.GroupIDs() {
+		for _, slot := range p.state.Groups[id].OtherSlots {
+			p.Notify(p.state.Label(id).Sprintf("Warning: Patroni may drop logical slot %s{ of group}, unless its "+
+				"ignore_slots matches it. To keep the slot, first run 'matriarch slots add %[1]s{ --group}'.", slot.Name))
+		}
 	}
 	if p.state.Cluster.Settings.Backups.Tool != "" {
 		p.Notifyf("Warning: Matriarch's backups end. Enable your own backup jobs again after the undo.")
