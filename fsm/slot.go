@@ -3,6 +3,7 @@ package fsm
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -114,7 +115,7 @@ type SlotDrop struct {
 func (SlotDrop) Kind() string { return "slot_drop" }
 
 func (c SlotDrop) apply(e transition) Result {
-	if e.HasUnusedSlot(c.Group, c.Name) {
+	if e.MayDropOtherSlot(c.Group, c.Name) {
 		g, slot := e.Groups[c.Group], Slot{Name: c.Name, Dropped: true}
 		g.Slots = append(makeRoomForSlot(withoutSlot(g.Slots, c.Name)), slot)
 		g.OtherSlots = withoutSlot(g.OtherSlots, c.Name)
@@ -130,8 +131,8 @@ func (c SlotDrop) apply(e transition) Result {
 	})
 }
 
-// HasUnusedSlot reports whether the group has a slot of that name that is not permanent, and is unsafe or unused.
-func (s *State) HasUnusedSlot(g GroupID, name string) bool {
+// MayDropOtherSlot reports whether the group has a slot of that name that is not permanent, and is unsafe or unused.
+func (s *State) MayDropOtherSlot(g GroupID, name string) bool {
 	if other, _ := findSlot(s.Groups[g].OtherSlots, name); other.IsUnsafe() {
 		return true
 	}
@@ -232,8 +233,8 @@ func (s Slot) String() string {
 	return fmt.Sprintf("%s (logical, database %s, plugin %s)", s.Name, s.Database, s.Plugin)
 }
 
-// HasLogicalSlots reports whether the group has logical slots of which its standbys keep copies.
-func (g Group) HasLogicalSlots() bool {
+// HasCopiedSlots reports whether the group has logical slots of which its standbys keep copies.
+func (g Group) HasCopiedSlots() bool {
 	return g.HasFailoverSlots() ||
 		slices.ContainsFunc(g.Slots, func(s Slot) bool { return s.Type == Logical && !s.Dropped })
 }
@@ -251,7 +252,7 @@ func (g Group) ListSlots() []Slot {
 // ListLogicalSlots returns the names of the logical slots that the group's primary is known to have.
 func (g Group) ListLogicalSlots() (names []string) {
 	for _, s := range g.ListSlots() {
-		if s.Type == Logical && s.Created && !s.IsLost() {
+		if s.Type == Logical && s.Created && !s.WasLost() {
 			names = append(names, s.Name)
 		}
 	}
@@ -263,7 +264,7 @@ func (g Group) ListUnprotectedSlots(slots []Slot) (names []string) {
 	for _, s := range slots {
 		permanent, isListed := findSlot(g.Slots, s.Name)
 		other, _ := findSlot(g.OtherSlots, s.Name)
-		if s.Type == Logical && !s.IsLost() && (!isListed || permanent.Gone) && !other.Failover {
+		if s.Type == Logical && !s.WasLost() && (!isListed || permanent.Gone) && !other.Failover {
 			names = append(names, s.Name)
 		}
 	}
@@ -306,18 +307,24 @@ func (c SlotsObserved) apply(e transition) Result {
 
 // Changes reports whether the command would change the group's slots.
 func (c SlotsObserved) Changes(g Group) bool {
+	c.Slots = slices.Clone(c.Slots)
+	sanitizeStrings(reflect.ValueOf(&c).Elem()) // The state has the sanitized names of databases.
 	next := c.update(g)
 	return !slices.Equal(g.Slots, next.Slots) || !slices.Equal(g.OtherSlots, next.OtherSlots)
 }
 
-// update returns the group with the observed slots. A slot that has disappeared from a running primary was dropped on
-// purpose, so it is forgotten, unless it is unsafe.
+// update returns the group with the observed slots. A permanent slot that has disappeared is lost. Another one is
+// forgotten unless it is unsafe, because its consumer may drop it at any time.
 func (c SlotsObserved) update(g Group) Group {
 	g.Slots = slices.Clone(g.Slots)
 	for i, s := range g.Slots {
 		observed, exists := findSlot(c.Slots, s.Name)
 		g.Slots[i].Failover = observed.Failover
-		g.Slots[i].Gone = s.Gone || s.Dropped && !exists
+		// A slot that was never permanent gets one attempt. If it is in use, a consumer has returned or created it again.
+		g.Slots[i].Gone = s.Gone || s.Dropped && (!exists || s.Type == "")
+		if s.Type == Logical && s.Created && !s.Dropped && !exists && !s.WasLost() {
+			g.Slots[i].Unsafe = &SlotFork{Epoch: c.Epoch, Lost: true}
+		}
 	}
 	var others []Slot
 	for _, s := range slices.Concat(g.OtherSlots, c.Slots) {
@@ -326,6 +333,9 @@ func (c SlotsObserved) update(g Group) Group {
 		_, isListed := findSlot(others, s.Name)
 		isOther := observed.Type == Logical && (!isPermanent || permanent.Gone)
 		if (isOther || s.IsUnsafe()) && !isListed && len(others) < maxOtherSlots {
+			if isOther {
+				s.Database, s.Plugin = observed.Database, observed.Plugin
+			}
 			s.Created = true
 			s.Failover = observed.Failover
 			others = append(others, s)
@@ -375,7 +385,7 @@ type SlotFork struct {
 	// LSN is the lowest position at which the group's history has forked since the slot was last safe. It is 0 if
 	// the fork is unknown, because a running server was adopted.
 	LSN LSN `json:"lsn"`
-	// Lost means that a new primary did not have the slot. It stays set if the consumer creates the slot again.
+	// Lost means that a primary did not have the slot. It stays set if the consumer creates the slot again.
 	Lost bool `json:"lost,omitempty" since:"2"`
 }
 
@@ -407,12 +417,12 @@ func (c SlotClearUnsafe) apply(e transition) Result {
 	})
 }
 
-// IsUnsafe reports whether the slot's consumer may have skipped changes, because a promotion may have discarded WAL
-// that the consumer had received.
+// IsUnsafe reports whether the slot's consumer may have missed changes, because a promotion has lost the slot, or
+// may have discarded WAL that the consumer had received.
 func (s Slot) IsUnsafe() bool { return s.Unsafe != nil && !s.Dropped }
 
-// IsLost reports whether a change of primary has lost the slot, and no operator has acted on that yet.
-func (s Slot) IsLost() bool { return s.IsUnsafe() && s.Unsafe.Lost }
+// WasLost reports whether the slot has been missing on a primary, and no operator has acted on that yet.
+func (s Slot) WasLost() bool { return s.IsUnsafe() && s.Unsafe.Lost }
 
 // AwaitsReplacement reports whether the primary still has to drop and re-create a logical slot. That is so if the
 // slot's consumer may have skipped changes after a failover, and an operator has then reset the slot.
@@ -435,7 +445,7 @@ func markUnsafeSlots(e transition, g *Group, missing []string) {
 			if s.Type != Logical || s.Dropped || !s.Created || !isMissing && keepsDecodedWAL(e, *g, previous, s) {
 				continue
 			}
-			fork := SlotFork{Epoch: promotion.Epoch, LSN: promotion.Fork, Lost: isMissing || s.IsLost()}
+			fork := SlotFork{Epoch: promotion.Epoch, LSN: promotion.Fork, Lost: isMissing || s.WasLost()}
 			if s.Unsafe != nil {
 				fork.LSN = min(fork.LSN, s.Unsafe.LSN)
 			}

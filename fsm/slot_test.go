@@ -52,7 +52,7 @@ func TestSlotCommands(t *testing.T) {
 func TestSlotsAreRemembered(t *testing.T) {
 	logical := Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}
 	s, _ := applyAll(t, NewState(), boot, SlotPut{Group: 0, Slot: logical}, SlotCreated{0, "cdc"})
-	if got := s.Groups[0].Slots; len(got) != 1 || !got[0].Created || !s.Groups[0].HasLogicalSlots() {
+	if got := s.Groups[0].Slots; len(got) != 1 || !got[0].Created || !s.Groups[0].HasCopiedSlots() {
 		t.Fatalf("%+v", got)
 	}
 	before := s
@@ -61,7 +61,7 @@ func TestSlotsAreRemembered(t *testing.T) {
 		t.Errorf("%+v, and the state before %+v", s.Groups[0].Slots, before.Groups[0].Slots)
 	}
 	s, _ = applyAll(t, s, SlotDrop{0, "cdc"})
-	if got := s.Groups[0]; !got.Slots[0].Dropped || got.HasLogicalSlots() {
+	if got := s.Groups[0]; !got.Slots[0].Dropped || got.HasCopiedSlots() {
 		t.Errorf("%+v", got.Slots)
 	}
 	for range 2 * MaxSlots { // The oldest dropped slots are forgotten first.
@@ -221,6 +221,7 @@ func TestOtherSlots(t *testing.T) {
 	}{
 		{"observed", nil, "cdc+ plain flagged"},
 		{"dropped by its consumer", []Command{observe(1, flagged)}, "cdc+ flagged"},
+		{"permanent, dropped with SQL, and created again", []Command{SlotsObserved{Epoch: ep(1)}, observe(1)}, "cdc+!"},
 		{"restart", promote("a"), "cdc+ plain flagged"},
 		{"restore", promote("a", "cdc", "plain", "flagged"), "cdc+! plain! flagged!"},
 		{"failover", then(observe(2, flagged)), "cdc+ plain! flagged"},
@@ -229,7 +230,9 @@ func TestOtherSlots(t *testing.T) {
 		{"added", append([]Command{SlotPut{Slot: plain}}, promote("b")...), "cdc+ plain+? flagged"},
 		{"added after the loss", then(SlotPut{Slot: plain}), "cdc+ plain+! flagged"},
 		{"kept", then(SlotClearUnsafe{Name: "plain", Epoch: ep(2)}, observe(2, plain)), "cdc+ plain"},
-		{"dropped, but still in use", then(SlotDrop{0, "plain"}, observe(2, plain)), "cdc+"},
+		{"dropped", then(SlotDrop{0, "plain"}, observe(2)), "cdc+"},
+		{"dropped, but in use again", then(SlotDrop{0, "plain"}, observe(2, plain)), "cdc+ plain"},
+		{"permanent, dropped, and in use", []Command{SlotDrop{0, "cdc"}, observe(1, plain)}, "plain"},
 		{"dropped, and created later", then(SlotDrop{0, "plain"}, observe(2), observe(2, plain)), "cdc+ plain"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -240,7 +243,7 @@ func TestOtherSlots(t *testing.T) {
 				if _, isOther := findSlot(s.Groups[0].OtherSlots, slot.Name); !isOther {
 					text += "+"
 				}
-				if slot.IsLost() {
+				if slot.WasLost() {
 					text += "!"
 				} else if slot.IsUnsafe() {
 					text += "?"
@@ -259,7 +262,7 @@ func TestOtherSlots(t *testing.T) {
 func TestOtherSlotsAreBounded(t *testing.T) {
 	observed := SlotsObserved{Epoch: ep(1)}
 	for i := range 2 * maxOtherSlots {
-		observed.Slots = append(observed.Slots, Slot{Name: fmt.Sprint("s", i), Type: Logical, Database: "a\nb"})
+		observed.Slots = append(observed.Slots, Slot{Name: fmt.Sprint("s", i), Type: Logical, Database: "a\x1bb"})
 	}
 	s, _ := applyAll(t, stateWithSlots(t, 170002), observed)
 	if g := s.Groups[0]; len(g.OtherSlots) != maxOtherSlots || observed.Changes(g) {

@@ -114,7 +114,7 @@ type Slot struct {
 	Active       bool    `json:"active"`
 	Temporary    bool    `json:"temporary"`
 	Failover     bool    `json:"failover"` // from PostgreSQL 17
-	Synced       bool    `json:"synced"`   // from PostgreSQL 17
+	Synced       bool    `json:"synced"`   // from PostgreSQL 17; an Observation omits it on a primary
 	RestartLSN   fsm.LSN `json:"restart"`
 	ConfirmedLSN fsm.LSN `json:"confirmed"`
 	CatalogXmin  uint32  `json:"catalog_xmin"`

@@ -52,7 +52,7 @@ func ListMissingSlots(g fsm.Group, observed []ObservedSlot) []string {
 // KeepsSlotCopies reports whether the group's standbys must copy logical slots. Only PostgreSQL's synchronization can
 // drop a copy that it has made, so that goes on until no such copy is left.
 func KeepsSlotCopies(s *fsm.State, g fsm.Group) bool {
-	return g.HasLogicalSlots() || slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
+	return g.HasCopiedSlots() || slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
 		return n.Report.Conditions.Has(fsm.SlotCopyOutdated)
 	})
 }
@@ -62,6 +62,7 @@ func KeepsSlotCopies(s *fsm.State, g fsm.Group) bool {
 type SlotView struct {
 	Primary   bool
 	Version   int            // Version is server_version_num.
+	Protocol  int            // Protocol is the cluster's active protocol version.
 	Wanted    []fsm.Slot     // Wanted are the group's permanent slots, including the dropped ones.
 	Others    []fsm.Slot     // Others are the logical slots of the primary that are not permanent.
 	Local     []ObservedSlot // Local are the slots of this server.
@@ -139,7 +140,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	slotReportRule("S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
 		fsm.SlotResetBlocked),
 	slotRule("S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it"),
-	slotRule("S195", func(c slotCase) bool { return c.Primary && c.Slot.IsLost() }, "", ""),
+	slotRule("S195", func(c slotCase) bool { return c.Primary && c.Slot.WasLost() }, "", ""),
 	slotReportRule("S210",
 		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
 		fsm.SlotDatabaseMissing),
@@ -157,7 +158,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 		fsm.SlotCreationWaits),
 	slotRule("S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
 		"the slot exists on the primary"),
-	slotReportRule("S260", func(c slotCase) bool { return c.Primary && c.hasFailoverSlots() && !c.Local.Failover },
+	slotReportRule("S260", func(c slotCase) bool { return c.Primary && c.supportsFailoverSlots() && !c.Local.Failover },
 		fsm.SlotWithoutFailover),
 	slotRule("S290", func(c slotCase) bool { return c.Primary }, "", ""),
 
@@ -203,16 +204,17 @@ func PlanSlots(v SlotView) []SlotStep {
 }
 
 // orphanedSlots returns the steps that drop slots which a standby still has from its time as primary. A failover slot
-// keeps PostgreSQL from synchronizing the new primary's slot of the same name. The slot of a shard move would retain
-// WAL forever, because Citus cleans up only on the current primary.
+// keeps PostgreSQL from synchronizing the new primary's slot of the same name, and is kept only while the group reports
+// that slot as lost. The slot of a shard move would retain WAL forever, because Citus cleans up only on the primary.
 func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Local {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
-		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && slotNamed(v.OnPrimary, s.Name) != nil {
+		isKnown := slices.ContainsFunc(v.Others, func(other fsm.Slot) bool { return other.Name == s.Name })
+		isObsolete := slotNamed(v.OnPrimary, s.Name) != nil || v.Protocol > 1 && !isKnown
+		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && isObsolete {
 			out = append(out, SlotStep{
 				Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
-				Reason: "the failover slot is left from this node's time as primary, and blocks copying the new " +
-					"primary's slot",
+				Reason: "the failover slot is left from this node's time as primary",
 			})
 		} else if !v.Primary && isCitusSlot(s.Name) && !s.Synced && !s.Active {
 			out = append(out, SlotStep{
@@ -235,15 +237,16 @@ func slotNamed(all []ObservedSlot, name string) *ObservedSlot {
 
 func (c slotCase) isLogical() bool { return c.Slot.Type == fsm.Logical }
 
-// hasFailoverSlots reports whether PostgreSQL could copy the slot to the standbys.
-func (c slotCase) hasFailoverSlots() bool {
+// supportsFailoverSlots reports whether PostgreSQL could copy the slot to the standbys.
+func (c slotCase) supportsFailoverSlots() bool {
 	return c.isLogical() && c.Version >= fsm.FailoverSlotsVersion
 }
 
 // isSyncedByPostgres reports whether PostgreSQL itself copies the slot to this standby. Matriarch copies a slot without
 // the flag failover, unless the primary got it by synchronization: PostgreSQL would drop a copy with that mark.
+// Under protocol 1, a failover would not report such a slot as unsafe, so it gets no copy either.
 func (c slotCase) isSyncedByPostgres() bool {
-	return c.hasFailoverSlots() && (c.OnPrimary.Failover || c.OnPrimary.Synced)
+	return c.supportsFailoverSlots() && (c.OnPrimary.Failover || c.OnPrimary.Synced || c.Protocol == 1)
 }
 
 // mustReplaceUnsafeSlot reports whether this primary must drop and recreate the slot. An operator has reset the slot,
@@ -310,7 +313,7 @@ func (c slotCase) copyBecameUsable() bool {
 func UnusableSlotCopies(v SlotView) (out []fsm.Slot) {
 	for _, w := range v.Wanted {
 		if s := slotNamed(v.Local, w.Name); s != nil && w.Type == fsm.Logical && !w.Dropped &&
-			v.Version < fsm.FailoverSlotsVersion && !slices.Contains(v.Ready, w.Name) {
+			!s.Synced && !slices.Contains(v.Ready, w.Name) {
 			out = append(out, w)
 		}
 	}
@@ -329,11 +332,17 @@ func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant 
 	return fsm.Grant{}
 }
 
-// SlotsLostOnPrimary returns the names of the permanent logical slots that once existed, but are now missing or
+// listCopiedSlots returns the permanent slots, and the other slots that PostgreSQL copies.
+func (v SlotView) listCopiedSlots() []fsm.Slot {
+	return slices.Concat(v.Wanted, slices.DeleteFunc(slices.Clone(v.Others), func(s fsm.Slot) bool { return !s.Failover }))
+}
+
+// SlotsLostOnPrimary returns the names of the protected logical slots that once existed, but are now missing or
 // invalidated on this standby's primary.
 func SlotsLostOnPrimary(v SlotView) (names []string) {
-	for _, w := range v.Wanted {
-		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && (s == nil || s.IsLost()) {
+	for _, w := range v.listCopiedSlots() {
+		if s := slotNamed(v.OnPrimary, w.Name); w.Type == fsm.Logical && w.Created && !w.Dropped &&
+			(s == nil || s.IsLost()) {
 			names = append(names, w.Name)
 		}
 	}
@@ -344,8 +353,7 @@ func SlotsLostOnPrimary(v SlotView) (names []string) {
 // yet. Promoting the standby would lose these slots. The condition is zero if no copy is missing.
 func CheckSlotCopies(v SlotView) fsm.Condition {
 	var out []string
-	isUncopied := func(s fsm.Slot) bool { return !s.Failover || s.IsLost() }
-	for _, w := range slices.Concat(v.Wanted, slices.DeleteFunc(slices.Clone(v.Others), isUncopied)) {
+	for _, w := range v.listCopiedSlots() {
 		s := slotNamed(v.Local, w.Name)
 		complete := s != nil && !s.Temporary && !s.IsLost() && (s.Synced || slices.Contains(v.Ready, w.Name))
 		if w.Type == fsm.Logical && w.Created && !w.Dropped && !complete && !slices.Contains(v.LostOnPrimary, w.Name) {
@@ -393,7 +401,7 @@ func CheckStandbySlots(v SlotView, memberPrefix string) fsm.Conditions {
 		return !c.Is(fsm.UnmanagedSlotIdle) && !c.Is(fsm.UnmanagedSlotLost)
 	})
 	hasCopy := slices.ContainsFunc(v.Local, func(s ObservedSlot) bool { return s.Synced })
-	if hasCopy && !(fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}).HasLogicalSlots() {
+	if hasCopy && v.Protocol != 1 && !(fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}).HasCopiedSlots() {
 		found.Add(fsm.SlotCopyOutdated.With())
 	}
 	return found

@@ -58,8 +58,17 @@ func TestPlanSlots(t *testing.T) {
 		{"17: a slot without the flag is copied", SlotView{
 			Version: pg17, Wanted: wants(created(cdc)), OnPrimary: observed(slot(cdc, 9)),
 		}, "S350 copy cdc"},
+		{"17: a slot without the flag is not copied under protocol 1", SlotView{
+			Version: pg17, Protocol: 1, Wanted: wants(created(cdc)), OnPrimary: observed(slot(cdc, 9)),
+		}, ""},
 		{"17: Patroni's copy of a slot without the flag is kept", SlotView{
 			Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
+		}, ""},
+		{"a former primary's failover slot that its consumer has dropped", SlotView{
+			Version: pg17, Protocol: 2, Local: observed(slot(cdc, 9, failover)),
+		}, "S400 drop cdc"},
+		{"a former primary's failover slot that the new primary has lost", SlotView{
+			Version: pg17, Protocol: 2, Others: wants(cdc), Local: observed(slot(cdc, 9, failover)),
 		}, ""},
 		{"a later slot with the name of a dropped one", SlotView{
 			Primary: true, Wanted: wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}), Local: observed(slot(cdc, 9)),
@@ -269,6 +278,10 @@ func TestUnusableSlotCopies(t *testing.T) {
 		t.Errorf("a ready copy is unusable: %v", got)
 	}
 	v.Ready, v.Version = nil, 170000
+	if got := UnusableSlotCopies(v); len(got) != 1 {
+		t.Errorf("got %v, want Matriarch's own copy, which is not ready", got)
+	}
+	v.Local = observed(slot(cdc, 5, synced))
 	if got := UnusableSlotCopies(v); len(got) != 0 {
 		t.Errorf("PostgreSQL 17 manages its own copies, but got %v", got)
 	}
@@ -354,7 +367,7 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 					t.Fatalf("%+v", s)
 				}
 			case SlotCopy, SlotReady:
-				if v.Primary || v.Version >= fsm.FailoverSlotsVersion || s.Slot.Type != fsm.Logical {
+				if v.Primary || v.Version >= fsm.FailoverSlotsVersion && there.Failover || s.Slot.Type != fsm.Logical {
 					t.Fatalf("%+v", s)
 				}
 			}

@@ -73,9 +73,7 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	}
 	commands, err := k.pg.ReconcileSlots(ctx, k.control.topology(s), primary)
 	for _, cmd := range commands {
-		if fsm.RequiredProtocol(cmd) <= max(s.Cluster.ActiveProtocol, 1) {
-			err = cmp.Or(err, k.control.submit(ctx, cmd))
-		}
+		err = cmp.Or(err, k.control.submit(ctx, cmd))
 	}
 	return err
 }
@@ -86,5 +84,5 @@ func (e *env) submitPromotion(ctx context.Context, slots SlotManager, t Topology
 	if c.MissingSlots, err = slots.ListMissingSlots(ctx, t); err != nil {
 		return fmt.Errorf("could not check the logical replication slots: %w", err)
 	}
-	return e.control.submit(ctx, fsm.WithoutNewerFields(c, max(e.control.State().Cluster.ActiveProtocol, 1)))
+	return e.control.submit(ctx, fsm.WithoutNewerFields(c, max(t.Protocol, 1)))
 }

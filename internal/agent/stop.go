@@ -111,7 +111,7 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool)
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
 	s.runBeforeStopHook(hookCtx)
 	cancelHook()
-	if state := s.control.State(); state.Cluster.Upgrade.IsRunning() {
+	if state := s.control.State(); state.Cluster.Upgrade.StopsGroup(s.control.group(state).ID) {
 		s.stopsInProgress.Add(1) // The server already refuses sessions.
 		defer s.stopsInProgress.Add(-1)
 		s.converter.DrainSlots(ctx, state)

@@ -46,6 +46,7 @@ func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
 func TestEveryConditionHasAMessage(t *testing.T) {
 	unlisted := []fsm.AnyCode{
 		fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate, fsm.OwnPgBackRest,
+		fsm.SlotCopyOutdated,
 		fsm.SitePromised, // Only a standby site has it, and lists it as not ready.
 	}
 	for _, code := range declaredCodes(t) {

@@ -232,7 +232,7 @@ var ProblemKinds = []ProblemKind{
 		NextStep{Advice: "let Matriarch continue your backups, and keep the newest N full ones"},
 	},
 	{
-		problemSlotUnsafe, Risk, "unsafe-slot", "keeps the slot, and reports it until you act",
+		problemSlotUnsafe, Risk, "unsafe-slot", "reports the slot until you act",
 		NextStep{"resynchronize the consumer", "{runbook}"},
 	},
 	{

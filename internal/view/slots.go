@@ -26,9 +26,9 @@ func SlotKind(g fsm.Group, name string) string {
 // UnsafeSlotText returns the warning for an unsafe replication slot. A slot is unsafe if its consumer may have read WAL
 // from the former primary that the new primary does not have, or if the new primary did not have the slot.
 func UnsafeSlotText(group fsm.GroupLabel, s fsm.Slot) string {
-	if s.IsLost() {
-		return group.Sprintf("slot %s{ of group} was lost when the primary changed: its consumer has missed changes, "+
-			"even if it has created the slot again", s.Name)
+	if s.WasLost() {
+		return group.Sprintf("slot %s{ of group} was lost: its consumer may have missed changes, even if the slot "+
+			"exists again", s.Name)
 	}
 	return group.Sprintf("slot %s{ of group} is unsafe: its consumer has skipped changes if it had read beyond %s "+
 		"before the primary changed", s.Name, s.Unsafe.LSN)
@@ -37,8 +37,8 @@ func UnsafeSlotText(group fsm.GroupLabel, s fsm.Slot) string {
 // UnsafeSlotHint says how to resynchronize the consumer of a replication slot that may have skipped changes in a
 // failover.
 func UnsafeSlotHint(group fsm.GroupLabel, s fsm.Slot) string {
-	return group.Sprintf("stop the consumer, run 'matriarch slots reset %s{ --group}', then copy its data again",
-		s.Name)
+	return group.Sprintf("stop the consumer, run 'matriarch slots reset %s{ --group}', then copy its data again; "+
+		"'matriarch runbook unsafe-slot' says when that is not necessary", s.Name)
 }
 
 // DescribeSlotLoss returns the warning of an operation that loses the named logical slots, or nil if there are none.

@@ -58,6 +58,7 @@ func (c *Converter) Prepare(ctx context.Context, major int, options []string) (d
 	if l, err := c.State.Read(); err != nil || l.IsBroken() { // An earlier attempt may have moved the data there.
 		return "", "", cmp.Or(err, errors.New("the data directory is unusable"))
 	}
+	c.drained.Store(nil)
 	w, err := c.openWorkspace(major, targetSuffix)
 	if err != nil {
 		return "", "", err
@@ -103,8 +104,8 @@ func (c *Converter) VerifyShutdown(ctx context.Context, o fsm.UpgradeOptions) er
 	if err == nil && !isEmpty {
 		return errors.New("a transaction was prepared, but not committed, when PostgreSQL stopped")
 	}
-	if err == nil && !o.DropSlots {
-		_, err = c.verifySlots(ctx)
+	if err == nil {
+		_, err = c.verifySlots(ctx, o)
 	}
 	return err
 }
@@ -126,8 +127,8 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 	if w.next.HasStandbySignal() { // The last step of a conversion writes that file.
 		return nil
 	}
-	kept, err := c.verifySlots(ctx)
-	if err != nil && !o.DropSlots {
+	kept, err := c.verifySlots(ctx, o)
+	if err != nil {
 		return err
 	}
 	if err := c.retireOldDirectory(systemID); err != nil {

@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,26 +13,31 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
 )
 
 // A logical slot cannot read the WAL of another major version. If its consumer has read every change, however, a new
 // slot that exists before the first write continues without a gap (decision 125).
 
-// catchUpTimeout is how long a stopping primary waits for connected consumers. Clients cannot connect meanwhile.
-const catchUpTimeout = 15 * time.Second
+// Clients cannot connect during these times.
+const (
+	catchUpTimeout = 15 * time.Second // how long a stopping primary waits for connected consumers
+	drainTimeout   = 45 * time.Second // limits all of DrainSlots
+)
 
 const (
 	listSlotsSQL = `SELECT slot_name::text, database::text, plugin::text, active, two_phase,
 		coalesce((to_jsonb(s) ->> 'failover')::bool, false)
 		FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary ORDER BY 1`
-	// unreadSQL asks whether a slot's consumer would receive a change. Matriarch's probes cause empty transactions, so
-	// the query ignores these for the two plugins whose format it knows.
-	unreadSQL = `SELECT count(*) >= 100000 OR count(*) FILTER (WHERE CASE $2::text
-			WHEN 'pgoutput' THEN substr(data, 1, 1) NOT IN ('B', 'C')
-			WHEN 'test_decoding' THEN substr(data, 1, 6) = 'table ' ELSE true END) > 0
+	// unreadSQL asks whether a slot's consumer would receive a change. Matriarch's probes cause empty transactions and
+	// messages, so the query ignores these for the two plugins whose format it knows.
+	unreadSQL = `SELECT count(*) >= 100000 OR count(*) FILTER (WHERE data NOT LIKE ALL (CASE $2::text
+			WHEN 'pgoutput' THEN '{B%,C%,M_________matriarch%}'
+			WHEN 'test_decoding' THEN '{BEGIN%,COMMIT%,"message: transactional: _ prefix: matriarch,%"}'
+			ELSE '{}'::bytea[] END)) > 0
 		FROM pg_logical_slot_peek_binary_changes($1, NULL, 100000, VARIADIC CASE $2
-			WHEN 'pgoutput' THEN ARRAY['proto_version', '1', 'publication_names',
+			WHEN 'pgoutput' THEN ARRAY['proto_version', '1', 'messages', 'true', 'publication_names',
 				(SELECT coalesce(string_agg(quote_ident(pubname), ','), 'none') FROM pg_publication)]
 			ELSE '{}' END)`
 	// terminateSQL terminates the processes that are connected to a database, and counts them. It spares the listed
@@ -54,7 +60,8 @@ type logicalSlot struct {
 type drainedSlots struct {
 	caughtUp []logicalSlot // the slots whose consumers have read all transactions before nextXID
 	nextXID  string
-	err      error // why another slot is not among them
+	unread   error // why the other slots are not among them
+	err      error // why nothing is known about the slots
 }
 
 func (c *Converter) listSlots(ctx context.Context) (slots []logicalSlot, err error) {
@@ -97,84 +104,106 @@ func (c *Converter) checkIdleSlots(ctx context.Context) error {
 // DrainSlots ends all sessions of the running primary, waits for the consumers of its logical slots, and remembers the
 // slots that Convert must create. It leaves the server in a smart shutdown, unless there is no logical slot.
 func (c *Converter) DrainSlots(ctx context.Context, permanent []fsm.Slot) {
-	var result drainedSlots
-	defer c.drained.Store(&result)
+	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	result := &drainedSlots{}
+	result.err = errutil.Wrap(c.drain(ctx, result), "could not let the consumers of logical slots catch up")
+	for i, s := range result.caughtUp {
+		isPermanent := func(p fsm.Slot) bool { return p.Name == s.Name && !p.Dropped }
+		result.caughtUp[i].Failover = s.Failover || slices.ContainsFunc(permanent, isPermanent)
+	}
+	c.drained.Store(result)
+}
+
+func (c *Converter) drain(ctx context.Context, result *drainedSlots) error {
 	slots, err := c.listSlots(ctx)
+	if err != nil || len(slots) == 0 {
+		return err
+	}
 	sessions := map[string]*pgx.Conn{}
+	var d drainSession
 	for _, s := range slots {
-		if sessions[s.Database] == nil && err == nil {
-			if sessions[s.Database], err = c.Sessions.ConnectToDatabase(ctx, s.Database); err == nil {
-				defer pgxutil.Close(sessions[s.Database])
+		if sessions[s.Database] == nil {
+			if d.conn, err = c.Sessions.ConnectToDatabase(ctx, s.Database); err != nil {
+				return err
+			}
+			defer pgxutil.Close(d.conn)
+			sessions[s.Database] = d.conn
+			d.ownPIDs = append(d.ownPIDs, d.conn.PgConn().PID())
+		}
+	}
+	if err := c.Host.Postmaster.BeginSmartShutdown(); err != nil {
+		return err
+	}
+	if err := d.awaitConsumers(ctx); err != nil {
+		return err
+	}
+	for { // A background process, such as autovacuum, may commit while the slots are checked.
+		var xid string
+		err := errors.Join(d.awaitZero(ctx, terminateSQL, d.ownPIDs, false), d.conn.QueryRow(ctx, oldestXIDSQL).Scan(&xid))
+		if err != nil || xid == result.nextXID {
+			return err
+		}
+		*result = drainedSlots{nextXID: xid}
+		if _, err := d.conn.Exec(ctx, "CHECKPOINT"); err != nil { // The checkpoint flushes asynchronous commits.
+			return err
+		}
+		for _, s := range slots {
+			if err := s.checkCaughtUp(ctx, sessions[s.Database]); err != nil {
+				result.unread = errors.Join(result.unread, err)
+			} else {
+				result.caughtUp = append(result.caughtUp, s)
 			}
 		}
 	}
-	if err == nil && len(slots) > 0 {
-		result.nextXID, err = c.endWrites(ctx, sessions, sessions[slots[0].Database])
-	}
-	if err != nil {
-		result.err = fmt.Errorf("could not let the consumers of logical slots catch up: %w", err)
-		return
-	}
-	for _, s := range slots {
-		if err := s.checkCaughtUp(ctx, sessions[s.Database]); err != nil {
-			result.err = errors.Join(result.err, err)
-			continue
-		}
-		isPermanent := func(p fsm.Slot) bool { return p.Name == s.Name && !p.Dropped }
-		s.Failover = s.Failover || slices.ContainsFunc(permanent, isPermanent)
-		result.caughtUp = append(result.caughtUp, s)
-	}
 }
 
-// endWrites disconnects the clients, waits for the consumers, and disconnects these too. All transactions before the
-// returned ID have then ended, and are in the flushed WAL. It sends its statements through conn, one of the sessions.
-func (c *Converter) endWrites(ctx context.Context, sessions map[string]*pgx.Conn, conn *pgx.Conn) (string, error) {
-	var own []uint32
-	for _, session := range sessions {
-		own = append(own, session.PgConn().PID())
-	}
-	awaitZero := func(sql string, args ...any) error {
-		return poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) {
-			var count int
-			err := conn.QueryRow(ctx, sql, args...).Scan(&count)
-			return count == 0, err
-		})
-	}
-	var lsn, xid string
-	if err := c.Host.Postmaster.BeginSmartShutdown(); err != nil {
-		return "", err
-	}
-	if err := awaitZero(terminateSQL, own, true); err != nil {
-		return "", err
-	}
-	_, err := conn.Exec(ctx, "CHECKPOINT") // The checkpoint flushes asynchronous commits.
-	if err := errors.Join(err, conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&lsn)); err != nil {
-		return "", err
-	}
-	_ = awaitZero(laggingSQL, lsn) // A consumer may have all changes without confirming the end of the WAL.
-	err = errors.Join(awaitZero(terminateSQL, own, false), conn.QueryRow(ctx, oldestXIDSQL).Scan(&xid))
-	_, checkpointErr := conn.Exec(ctx, "CHECKPOINT")
-	return xid, errors.Join(err, checkpointErr)
+// drainSession is a session on a server that accepts no new ones.
+type drainSession struct {
+	conn    *pgx.Conn
+	ownPIDs []uint32 // the sessions that must not be terminated
 }
 
-// verifySlots returns the logical slots that Convert would create, and an error if it would lose another one. The
-// server must not have run since its shutdown.
-func (c *Converter) verifySlots(ctx context.Context) ([]logicalSlot, error) {
+// awaitZero repeats a query until it counts nothing, for catchUpTimeout at most.
+func (d drainSession) awaitZero(ctx context.Context, sql string, args ...any) error {
+	return poll.Within(ctx, catchUpTimeout, func(context.Context) (bool, error) { // A timeout must not close conn.
+		var count int
+		err := d.conn.QueryRow(ctx, sql, args...).Scan(&count)
+		return count == 0, err
+	})
+}
+
+// awaitConsumers disconnects the clients, and gives the connected consumers time to confirm all WAL.
+func (d drainSession) awaitConsumers(ctx context.Context) error {
+	if err := d.awaitZero(ctx, terminateSQL, d.ownPIDs, true); err != nil {
+		return err
+	}
+	var lsn string
+	_, err := d.conn.Exec(ctx, "CHECKPOINT")
+	if err := errors.Join(err, d.conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&lsn)); err != nil {
+		return err
+	}
+	_ = d.awaitZero(ctx, laggingSQL, lsn) // A consumer may have all changes without confirming the end of the WAL.
+	return nil
+}
+
+// verifySlots returns the logical slots that Convert must create, or an error if it would lose another one without
+// consent. The server must not have run since its shutdown.
+func (c *Converter) verifySlots(ctx context.Context, o fsm.UpgradeOptions) ([]logicalSlot, error) {
 	drained := c.drained.Load()
-	if drained == nil {
-		return nil, errors.New("the agent has restarted, and cannot tell whether a logical slot would be lost")
-	}
-	if len(drained.caughtUp) == 0 {
-		return nil, drained.err
+	switch {
+	case drained == nil && o.DropSlots:
+		return nil, nil
+	case drained == nil:
+		return nil, errors.New("the agent has restarted, and does not know whether a logical slot would be lost")
+	case drained.err != nil || drained.unread != nil && !o.DropSlots:
+		return nil, cmp.Or(drained.err, drained.unread)
 	}
 	control, err := c.Host.ControlData(ctx)
-	if err == nil && control.NextXID != drained.nextXID {
+	if err == nil && len(drained.caughtUp) > 0 && control.NextXID != drained.nextXID {
 		err = errors.New("a background process wrote after the consumers of logical slots had caught up: try again")
 	}
-	if err != nil {
-		return nil, err
-	}
-	return drained.caughtUp, drained.err
+	return drained.caughtUp, err
 }
 
 // createSlots creates logical slots in the new data directory.

@@ -176,7 +176,7 @@ func (l *consumerLab) failOver() []string {
 	return []string{plainSlot, permanentSlot}
 }
 
-// restart also drops all slots in the end, which must leave no copy.
+// restart also drops all slots after a switchover, which must leave no copy.
 func (l *consumerLab) restart() []string {
 	p := l.WaitPrimary(0)
 	runCommand(l.Cluster, p, "restart", "--node", p.Name, "--yes")
@@ -184,10 +184,14 @@ func (l *consumerLab) restart() []string {
 		l.AwaitEqualRows(slot)
 	}
 	l.resolveReports(nil)
+	runCommand(l.Cluster, p, "slots", "add", plainSlot)
+	l.awaitCopies()
+	runCommand(l.Cluster, p, "switchover", "--yes")
 	runCommand(l.Cluster, p, "slots", "drop", permanentSlot)
+	runCommand(l.Cluster, p, "slots", "drop", plainSlot)
 	for _, slot := range l.slots {
 		l.Exec(slot, "ALTER SUBSCRIPTION "+slot+" DISABLE")
-		if slot != permanentSlot {
+		if slot == flaggedSlot {
 			l.Exec(slot, "DROP SUBSCRIPTION "+slot)
 		}
 	}
@@ -246,8 +250,15 @@ func (l *consumerLab) upgrade() []string {
 	p, u := l.WaitPrimary(0), l.upgrades
 	l.Subscribe("stalled", "create_slot = true")
 	l.Exec("stalled", "ALTER SUBSCRIPTION stalled DISABLE")
-	p.Exec("postgres", "SELECT pg_create_logical_replication_slot('idle', 'test_decoding')")
-	waitNumber(l.Cluster, p, "SELECT count(*) FROM pg_replication_slots WHERE active AND slot_name = 'stalled'", 0)
+	for _, plugin := range []string{"pgoutput", "test_decoding"} { // An unread message counts, unless it is Matriarch's.
+		p.Exec("postgres", "SELECT pg_create_logical_replication_slot('outbox', '"+plugin+"')",
+			"SELECT pg_logical_emit_message(true, 'orders', 'x')")
+		wantRefusal(l.T, p.CLI(u.upgradeArgs()...), "logical slot outbox would be lost (it has unread changes)")
+		p.Exec("postgres", "SELECT pg_drop_replication_slot('outbox')")
+	}
+	p.Exec("postgres", "SELECT pg_create_logical_replication_slot('idle', 'test_decoding')",
+		"SELECT pg_create_logical_replication_slot('idle_too', 'pgoutput')",
+		"SELECT pg_logical_emit_message(true, 'matriarch', 'probe')")
 	l.AwaitEqualRows(plainSlot)
 	l.slots = append(l.slots, "stalled")
 	r := p.CLI(u.upgradeArgs()...)
@@ -256,7 +267,7 @@ func (l *consumerLab) upgrade() []string {
 		l.T.Errorf("the upgrade objects to other slots too: %s", r.Err)
 	}
 	l.wantNamed(cluster.Result{Err: u.upgrade("--drop-slots")}, l.slots...)
-	wantNumber(l.T, p, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'idle'", 1)
+	wantNumber(l.T, p, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'idle%'", 2)
 	return []string{"stalled"}
 }
 

@@ -106,8 +106,8 @@ func CheckRevocationLists(lists []byte, now time.Time) error {
 		}
 		list := signed.TBSCertList
 		if end := list.NextUpdate; !end.IsZero() && end.Sub(now) < end.Sub(list.ThisUpdate)/10 {
-			return fmt.Errorf("the list of %q ends at %s, after which PostgreSQL refuses all clients of that CA: "+
-				"replace the list", list.Issuer, end.Format(time.RFC3339))
+			return fmt.Errorf("the list of %q is valid only until %s, after which PostgreSQL refuses all clients of "+
+				"that CA: replace the list", list.Issuer, end.Format(time.RFC3339))
 		}
 	}
 	return nil

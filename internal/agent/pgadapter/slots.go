@@ -61,7 +61,8 @@ func (m *SlotManager) ReconcileSlots(
 	v := newSlotView(t, o)
 	var abandoned []string
 	switch conf := m.conf.AppliedConf(); {
-	case len(v.Wanted) == 0 && !slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Failover }):
+	case len(v.Wanted) == 0 && !t.Group.HasFailoverSlots() &&
+		!slices.ContainsFunc(v.Local, func(s decide.ObservedSlot) bool { return s.Failover }):
 	case v.Primary:
 		v.Databases, err = m.pg.Roles.ListDatabases(ctx)
 	case conf.NoStream || conf.NoSlot: // Such a standby sends no feedback, so copies of slots would only retain WAL.
@@ -88,12 +89,6 @@ func (m *SlotManager) ReconcileSlots(
 		return nil, errors.Join(idleErr, err)
 	}
 	commands, err = m.executeSlotSteps(ctx, agentCtx, t.Group, v)
-	observed := fsm.SlotsObserved{
-		Group: t.Group.ID, Epoch: t.Group.Epoch, Slots: decide.ListForeignSlots(v.Local, pgformat.SlotPrefix),
-	}
-	if v.Primary && observed.Changes(t.Group) {
-		commands = append(commands, observed)
-	}
 	return commands, errors.Join(idleErr, err)
 }
 
@@ -109,7 +104,7 @@ func (m *SlotManager) ListMissingSlots(ctx context.Context, t agent.Topology) ([
 func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{
 		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
-		Others: t.Group.OtherSlots, Replayed: o.ReplayLSN,
+		Others: t.Group.OtherSlots, Replayed: o.ReplayLSN, Protocol: t.Protocol,
 		// Citus keeps the replication connection that created the slots open and idle while it copies.
 		CitusIsCopying: slices.ContainsFunc(o.Senders, func(s pgmanager.Sender) bool {
 			return s.State == "startup" && strings.HasPrefix(s.AppName, "citus_")
@@ -131,7 +126,7 @@ func (m *SlotManager) slotViewForReport(t agent.Topology, o pgmanager.Observatio
 // checkSlotCopies returns a condition if a replication slot that must survive a failover has no usable copy on this
 // standby. Promoting this standby would lose that slot.
 func (m *SlotManager) checkSlotCopies(t agent.Topology, o pgmanager.Observation) fsm.Condition {
-	if !t.Group.HasLogicalSlots() {
+	if !t.Group.HasCopiedSlots() {
 		return fsm.Condition{}
 	}
 	l, err := m.pg.State.Read()
@@ -223,6 +218,7 @@ func (m *SlotManager) executeSlotSteps(
 ) (commands []fsm.Command, _ error) {
 	var errs []error
 	var missing []string
+	observed := fsm.SlotsObserved{Group: g.ID, Epoch: g.Epoch, Slots: decide.ListForeignSlots(v.Local, pgformat.SlotPrefix)}
 	for _, s := range decide.PlanSlots(v) {
 		var err error
 		switch s.Do {
@@ -233,7 +229,9 @@ func (m *SlotManager) executeSlotSteps(
 			}
 			err = m.pg.Slots.Create(ctx, s.Slot)
 		case decide.SlotDrop:
-			err = m.pg.Slots.Drop(ctx, s.Slot.Name)
+			if err = m.pg.Slots.Drop(ctx, s.Slot.Name); err == nil {
+				observed.Slots = slices.DeleteFunc(observed.Slots, func(x fsm.Slot) bool { return x.Name == s.Slot.Name })
+			}
 		case decide.SlotAdvance:
 			err = m.pg.Slots.Advance(ctx, s.Slot, s.To)
 		case decide.SlotReady:
@@ -253,6 +251,9 @@ func (m *SlotManager) executeSlotSteps(
 		errs = append(errs, err)
 	}
 	m.setMissing(missing)
+	if v.Primary && v.Protocol > 1 && observed.Changes(g) {
+		commands = append(commands, observed)
+	}
 	return commands, errors.Join(errs...)
 }
 
@@ -359,7 +360,7 @@ func (m *SlotManager) copyMissingSlots(ctx context.Context, t agent.Topology) {
 // from the primary. The consumer of such a slot would silently miss changes. Nothing is dropped if this node was the
 // most recent primary, because its slots are the originals.
 func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topology) error {
-	if !t.Group.HasLogicalSlots() {
+	if !t.Group.HasCopiedSlots() {
 		return nil
 	}
 	l, err := m.pg.State.Read()

@@ -121,7 +121,7 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	if st.State.HasUnusedSlot(id, s.Name) {
+	if st.State.MayDropOtherSlot(id, s.Name) {
 		for _, row := range fetchSlots(c.Context, f.Client, st).Slots {
 			if row.Group == id && row.Name == s.Name && row.Active {
 				return fmt.Errorf("slot %s is in use on %s: stop its consumer first, or make the slot permanent with "+
@@ -147,7 +147,7 @@ func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, 
 	group := cmdutil.Group(c)
 	found := 0
 	for _, id := range s.GroupIDs() {
-		if acceptsUnused && (group == nil || id == *group) && s.HasUnusedSlot(id, name) {
+		if acceptsUnused && (group == nil || id == *group) && s.MayDropOtherSlot(id, name) {
 			g, slot = id, fsm.Slot{Name: name}
 			found++
 			continue

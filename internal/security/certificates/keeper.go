@@ -51,7 +51,8 @@ type Config struct {
 
 	// LinkSecurity returns the setting postgresql_tls, or "" until the state is loaded. A nil function means "on".
 	LinkSecurity func() fsm.LinkSecurity
-	// AdmitsAllCAs reports whether the running server would let any CA in TLSFiles.CA certify the nodes' roles.
+	// AdmitsAllCAs reports whether the running server would let any CA in TLSFiles.CA certify the nodes' roles. It
+	// is required with Postgres.
 	AdmitsAllCAs func() bool
 	// Terminate ends the sessions whose client certificates have the given decimal serial numbers. It may be nil.
 	Terminate func(ctx context.Context, serials []string) error
@@ -124,7 +125,8 @@ func (k *Keeper) Run(ctx context.Context) error {
 		}
 		if k.cfg.Terminate != nil { // Every check repeats this, because a client can be slow to finish its login.
 			removedIDs, _ := k.cfg.Removed()
-			if k.cfg.Terminate(ctx, pki.ListSerials(removedIDs)) != nil { // The server is starting, or is at fault.
+			if err := k.cfg.Terminate(ctx, pki.ListSerials(removedIDs)); err != nil && ctx.Err() == nil {
+				k.cfg.Log.Warn("a removed node may still have sessions, will try again", "error", err)
 				interval = shortCheckInterval
 			}
 		}
@@ -278,7 +280,8 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	external, err := k.loadExternal(f, cluster, isVerified, now)
 	if isVerified && len(external.cas) > 0 && len(pki.ExternalCAs(f.CA)) == 0 && k.cfg.AdmitsAllCAs() {
 		external = externalFiles{}
-		err = errors.New("certificates.ca_file: the CA is not in use until the agent has updated the server's settings")
+		err = errors.Join(err,
+			errors.New("certificates.ca_file: the CA is not in use until the agent has updated the server's settings"))
 	}
 	k.refused = errors.Join(err, markErr)
 	f.CA = bytes.Join([][]byte{cluster, external.cas}, nil)

@@ -114,7 +114,7 @@ func newFixture(t *testing.T, lifetime time.Duration, own OperatorFiles) *fixtur
 		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
 		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own,
 		Lifetime: lifetime, AdmitsAllCAs: func() bool { return b.server.admitsAllCAs },
-		Removed:  func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
+		Removed: func() ([]string, bool) { return nil, true }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
 	})
 	return b
 }
@@ -456,7 +456,7 @@ func TestExpiringRevocationListIsReported(t *testing.T) {
 	for _, c := range []struct {
 		left    time.Duration // of 100 hours
 		wantErr string
-	}{{11 * time.Hour, ""}, {9 * time.Hour, `"CN=operator" ends at`}, {-time.Hour, "ends at"}, {99 * time.Hour, ""}} {
+	}{{11 * time.Hour, ""}, {9 * time.Hour, `"CN=operator" is valid only`}, {-time.Hour, "valid only"}, {99 * time.Hour, ""}} {
 		end := time.Now().Add(c.left)
 		der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
 			Number: big.NewInt(1), ThisUpdate: end.Add(-100 * time.Hour), NextUpdate: end,
