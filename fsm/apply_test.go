@@ -335,7 +335,10 @@ func TestApplyRefusals(t *testing.T) {
 			Promoted{0, Epoch{}, 2, 1, 1, false, nil},
 			"the current epoch of group",
 		},
-		{"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false, nil}, "the current epoch of group"},
+		{
+			"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false, nil},
+			"the current epoch of group",
+		},
 		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false, nil}, "created timeline 2, not 3"},
 		{"promotion without timeline", granted, Promoted{0, ep(1), 0, 1, 1, false, nil}, "has no timeline"},
 		{"sync change by another epoch", opened, proposeSync(2, NewSyncSet(1, "b")), "has no lease of epoch"},

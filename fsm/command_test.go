@@ -104,7 +104,7 @@ func everyCommand() []Command {
 		SlotPut{Group: 0, Slot: Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}, Reset: true},
 		SlotPut{Group: 0, Slot: Slot{Name: "archive", Type: Physical}},
 		SlotDrop{0, "archive"},
-		SlotsObserved{Group: 0, Epoch: ep(1), Slots: []Slot{{Name: "own", Type: Logical, Database: "app", Plugin: "pgoutput"}}},
+		SlotsObserved{Epoch: ep(1), Slots: []Slot{{Name: "own", Type: Logical, Database: "app", Plugin: "pgoutput"}}},
 		Tick{
 			map[NodeID]Report{"a": {
 				State: "running", Role: "primary", Epoch: ep(1),

@@ -302,7 +302,13 @@ func (c SlotsObserved) apply(e transition) Result {
 	if r := checkLeaseHolder(e, g, c.Epoch); !r.OK {
 		return r
 	}
-	return e.store(c.update(g))
+	next := c.update(g)
+	for i, s := range next.Slots {
+		if s.WasLost() && !g.Slots[i].WasLost() {
+			e.record(g, Event{Kind: EventSlotLost, Subject: s.Name})
+		}
+	}
+	return e.store(next)
 }
 
 // Changes reports whether the command would change the group's slots.
@@ -320,7 +326,7 @@ func (c SlotsObserved) update(g Group) Group {
 	for i, s := range g.Slots {
 		observed, exists := findSlot(c.Slots, s.Name)
 		g.Slots[i].Failover = observed.Failover
-		// A slot that was never permanent gets one attempt. If it is in use, a consumer has returned or created it again.
+		// The drop of a slot that was never permanent is not repeated, because a consumer may be using it again.
 		g.Slots[i].Gone = s.Gone || s.Dropped && (!exists || s.Type == "")
 		if s.Type == Logical && s.Created && !s.Dropped && !exists && !s.WasLost() {
 			g.Slots[i].Unsafe = &SlotFork{Epoch: c.Epoch, Lost: true}

@@ -236,7 +236,8 @@ func TestOtherSlots(t *testing.T) {
 		{"dropped, and created later", then(SlotDrop{0, "plain"}, observe(2), observe(2, plain)), "cdc+ plain"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, res := applyAll(t, stateWithSlots(t, 170002), append([]Command{observe(1, plain, flagged)}, c.commands...)...)
+			commands := append([]Command{observe(1, plain, flagged)}, c.commands...)
+			s, res := applyAll(t, stateWithSlots(t, 170002), commands...)
 			var got []string
 			for _, slot := range s.Groups[0].ListSlots() {
 				text := slot.Name

@@ -27,12 +27,12 @@ type ObservedSlot struct {
 // IsLost reports whether WAL that the slot needs has been removed.
 func (s ObservedSlot) IsLost() bool { return s.WALStatus == "lost" }
 
-// ListForeignSlots returns the definitions of the slots that are not temporary, and belong neither to a member nor to a
+// ListForeignSlots returns the definitions of the valid, persistent slots that belong neither to a member nor to a
 // shard move. The argument memberPrefix begins the names of the slots that Matriarch creates for members.
 func ListForeignSlots(observed []ObservedSlot, memberPrefix string) (slots []fsm.Slot) {
 	for _, s := range observed {
 		isOfMember := s.Type == fsm.Physical && strings.HasPrefix(s.Name, memberPrefix)
-		if !s.Temporary && !isOfMember && !isCitusSlot(s.Name) {
+		if !s.Temporary && !s.IsLost() && !isOfMember && !isCitusSlot(s.Name) {
 			slots = append(slots, fsm.Slot{
 				Name: s.Name, Type: s.Type, Database: s.Database, Plugin: s.Plugin, Failover: s.Failover,
 			})
@@ -140,7 +140,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	slotReportRule("S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
 		fsm.SlotResetBlocked),
 	slotRule("S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it"),
-	slotRule("S195", func(c slotCase) bool { return c.Primary && c.Slot.WasLost() }, "", ""),
+	slotRule("S195", func(c slotCase) bool { return c.Primary && c.Local == nil && c.Slot.WasLost() }, "", ""),
 	slotReportRule("S210",
 		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
 		fsm.SlotDatabaseMissing),
@@ -334,7 +334,8 @@ func LastServedGrant(g fsm.Group, lineage map[fsm.Timeline]fsm.Epoch) fsm.Grant 
 
 // listCopiedSlots returns the permanent slots, and the other slots that PostgreSQL copies.
 func (v SlotView) listCopiedSlots() []fsm.Slot {
-	return slices.Concat(v.Wanted, slices.DeleteFunc(slices.Clone(v.Others), func(s fsm.Slot) bool { return !s.Failover }))
+	flagged := slices.DeleteFunc(slices.Clone(v.Others), func(s fsm.Slot) bool { return !s.Failover })
+	return slices.Concat(v.Wanted, flagged)
 }
 
 // SlotsLostOnPrimary returns the names of the protected logical slots that once existed, but are now missing or

@@ -71,7 +71,8 @@ func TestPlanSlots(t *testing.T) {
 			Version: pg17, Protocol: 2, Others: wants(cdc), Local: observed(slot(cdc, 9, failover)),
 		}, ""},
 		{"a later slot with the name of a dropped one", SlotView{
-			Primary: true, Wanted: wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}), Local: observed(slot(cdc, 9)),
+			Primary: true, Wanted: wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}),
+			Local: observed(slot(cdc, 9)),
 		}, ""},
 		{"nothing wanted", SlotView{Primary: true, Local: observed(
 			slot(fsm.Slot{Name: "unmanaged", Type: fsm.Physical}, 1),

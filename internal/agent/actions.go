@@ -104,7 +104,7 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 		return newShortJob(fsm.StateRecordingTimeline,
 			bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
 	case decide.ConfirmSync:
-		return newShortJob(fsm.StateConfirmingSync, bind(a.promoter.confirmSyncSet, t, x))
+		return job{fsm.StateConfirmingSync, priorityRoutine, slowActionTimeout, bind(a.promoter.confirmSyncSet, t, x)}
 	case decide.EnsureRolesAndDatabases:
 		return job{fsm.StateProvisioning, priorityRoutine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -14,9 +15,10 @@ import (
 )
 
 const (
-	// confirmTimeout limits the wait for the synchronous standbys. The agent then decides again, and may choose other
-	// standbys.
-	confirmTimeout   = time.Second
+	// A wait for the synchronous standbys lasts between these times, unless it succeeds. It needs several round trips
+	// and loses its progress when it ends, so it goes on for as long as the agent has nothing better to do.
+	minConfirmWait, maxConfirmWait = time.Second, 30 * time.Second
+
 	openPollInterval = 2 * time.Millisecond
 )
 
@@ -152,7 +154,13 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
 		return fmt.Errorf("could not set synchronous_standby_names: %w", err)
 	}
-	waitCtx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	began := time.Now()
+	waitCtx, cancel := poll.While(ctx, func() bool {
+		view := p.snapshot.Load().View
+		view.Job = ""
+		waited := time.Since(began)
+		return waited < minConfirmWait || waited < maxConfirmWait && reflect.DeepEqual(decide.Node(view).Action, x)
+	})
 	defer cancel()
 	if err := p.awaitSyncStandbys(waitCtx, t, x); err != nil {
 		if ctx.Err() == nil && waitCtx.Err() != nil {

@@ -323,7 +323,7 @@ func (b *permissionFixture) serveCountingHandlers(n *node) {
 	for _, call := range b.calls {
 		transport.Register(server, call, func(context.Context, transport.Peer, json.RawMessage) (any, error) {
 			b.handled.Add(1)
-			return nil, nil
+			return fsm.Result{OK: true}, nil
 		})
 	}
 	b.t.Cleanup(func() { server.Close() })

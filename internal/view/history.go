@@ -60,7 +60,7 @@ var eventWording = map[fsm.EventKind]struct{ label, text string }{
 	fsm.EventSlotReset:     {"slot", "slot {slot} may be created again"},
 	fsm.EventSlotDropped:   {"slot", "slot {slot} is no longer permanent"},
 	fsm.EventSlotUnsafe:    {"slot", "slot {subject} is unsafe: its consumer may be ahead of the new primary"},
-	fsm.EventSlotLost:      {"slot", "slot {subject} was lost: the new primary does not have it"},
+	fsm.EventSlotLost:      {"slot", "slot {subject} was lost: the primary does not have it, or its WAL"},
 	fsm.EventSlotSafe:      {"slot", "slot {subject} is no longer reported as unsafe"},
 
 	fsm.EventOperationPlanned:        {"operation", "{operation} planned for {rfc3339} by {by}"},

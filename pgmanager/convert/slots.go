@@ -76,7 +76,13 @@ func (c *Converter) listSlots(ctx context.Context) (slots []logicalSlot, err err
 // checkCaughtUp returns an error unless the slot has no unread change. The session must be in the slot's database.
 func (s logicalSlot) checkCaughtUp(ctx context.Context, conn *pgx.Conn) error {
 	var hasUnread bool
-	err := conn.QueryRow(ctx, unreadSQL, s.Name, s.Plugin).Scan(&hasUnread)
+	err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		// A slot with so much WAL to decode counts as unread, and must leave time for the other slots.
+		if _, err := tx.Exec(ctx, "SET LOCAL statement_timeout = '10s'"); err != nil {
+			return err
+		}
+		return tx.QueryRow(ctx, unreadSQL, s.Name, s.Plugin).Scan(&hasUnread)
+	})
 	if err == nil && hasUnread {
 		err = errors.New("it has unread changes")
 	}
@@ -140,8 +146,10 @@ func (c *Converter) drain(ctx context.Context, result *drainedSlots) error {
 	}
 	for { // A background process, such as autovacuum, may commit while the slots are checked.
 		var xid string
-		err := errors.Join(d.awaitZero(ctx, terminateSQL, d.ownPIDs, false), d.conn.QueryRow(ctx, oldestXIDSQL).Scan(&xid))
-		if err != nil || xid == result.nextXID {
+		if err := d.awaitZero(ctx, terminateSQL, d.ownPIDs, false); err != nil {
+			return err
+		}
+		if err := d.conn.QueryRow(ctx, oldestXIDSQL).Scan(&xid); err != nil || xid == result.nextXID {
 			return err
 		}
 		*result = drainedSlots{nextXID: xid}

@@ -27,7 +27,7 @@ func (v Version) Supported() bool { return v.Major() >= OldestMajor && v.Major()
 // PluginsSetting is the parameter that lists the libraries which logical slots may use as output plugins.
 const PluginsSetting = "output_plugin_libraries"
 
-// HasPluginsSetting reports whether this release has PluginsSetting, which was added in a minor release of each version.
+// HasPluginsSetting reports whether this release has PluginsSetting, which each version got in a minor release.
 func (v Version) HasPluginsSetting() bool {
 	firstMinor := map[int]int{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}
 	return int(v)%10000 >= firstMinor[v.Major()]

@@ -108,7 +108,8 @@ func (l *consumerLab) awaitCopies() {
 			if n.ID == p.ID() || st.State.IsPassive(n) {
 				continue
 			}
-			if got, err := cluster.Query[int](l.Named(n.Name), "postgres", count); got < want || decide.MissesSlotCopies(n) {
+			got, err := cluster.Query[int](l.Named(n.Name), "postgres", count)
+			if got < want || decide.MissesSlotCopies(n) {
 				return errors.Join(err, fmt.Errorf("%s has %d copies: %v", n.Name, got, n.Report.Conditions))
 			}
 		}

@@ -70,6 +70,22 @@ func TestHungPrimaryIsReplacedWhileStandbyReconnects(t *testing.T) {
 	})
 }
 
+// TestPrimaryOpensWithSlowStandbys delays all WAL between the members, as slow disks or links do, and then ends the
+// primary. Its successor must not give up each wait for its standbys before they can answer.
+func TestPrimaryOpensWithSlowStandbys(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		for _, from := range s.w.machines {
+			for _, to := range s.w.machines {
+				s.w.net.SetDelay(from.pgHost, to.pgHost, 1200*time.Millisecond)
+				defer s.w.net.SetDelay(from.pgHost, to.pgHost, time.Millisecond)
+			}
+		}
+		s.killPostgres(s.primary)
+		_ = sleep(s.ctx, 3*time.Second) // The old primary's last commits are acknowledged.
+		return s.awaitWrite()
+	})
+}
+
 // TestIrreplaceableHungPrimaryIsRestarted hangs the primary while a lost standby is still synchronous.
 func TestIrreplaceableHungPrimaryIsRestarted(t *testing.T) {
 	runAvailabilityScenario(t, func(s *scenario) string {

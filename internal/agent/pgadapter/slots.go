@@ -218,7 +218,7 @@ func (m *SlotManager) executeSlotSteps(
 ) (commands []fsm.Command, _ error) {
 	var errs []error
 	var missing []string
-	observed := fsm.SlotsObserved{Group: g.ID, Epoch: g.Epoch, Slots: decide.ListForeignSlots(v.Local, pgformat.SlotPrefix)}
+	remaining := decide.ListForeignSlots(v.Local, pgformat.SlotPrefix)
 	for _, s := range decide.PlanSlots(v) {
 		var err error
 		switch s.Do {
@@ -230,7 +230,7 @@ func (m *SlotManager) executeSlotSteps(
 			err = m.pg.Slots.Create(ctx, s.Slot)
 		case decide.SlotDrop:
 			if err = m.pg.Slots.Drop(ctx, s.Slot.Name); err == nil {
-				observed.Slots = slices.DeleteFunc(observed.Slots, func(x fsm.Slot) bool { return x.Name == s.Slot.Name })
+				remaining = slices.DeleteFunc(remaining, func(x fsm.Slot) bool { return x.Name == s.Slot.Name })
 			}
 		case decide.SlotAdvance:
 			err = m.pg.Slots.Advance(ctx, s.Slot, s.To)
@@ -251,6 +251,7 @@ func (m *SlotManager) executeSlotSteps(
 		errs = append(errs, err)
 	}
 	m.setMissing(missing)
+	observed := fsm.SlotsObserved{Group: g.ID, Epoch: g.Epoch, Slots: remaining}
 	if v.Primary && v.Protocol > 1 && observed.Changes(g) {
 		commands = append(commands, observed)
 	}
@@ -372,7 +373,7 @@ func (m *SlotManager) dropIncompleteSlotCopies(ctx context.Context, t agent.Topo
 		return nil
 	}
 	o, err := m.observeReachable(ctx)
-	if err != nil {
+	if err != nil || !o.InRecovery { // A primary does not show which of its slots were synchronized.
 		return err
 	}
 	v := newSlotView(t, o)

@@ -42,7 +42,8 @@ func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) erro
 		return rpc.Refusef("nothing was changed: %v", err)
 	case allowed != nil && !slices.Contains(host.SplitLibraries(*allowed), put.Slot.Plugin):
 		return rpc.Refusef("nothing was changed: PostgreSQL on %s allows only the output plugins %q: add %s to that "+
-			"list with 'matriarch config set -p %s=LIST'", primary.Name, *allowed, put.Slot.Plugin, pgformat.PluginsSetting)
+			"list with 'matriarch config set -p %s=LIST'",
+			primary.Name, *allowed, put.Slot.Plugin, pgformat.PluginsSetting)
 	}
 	database := put.Slot.Database
 	if slices.Contains(n.Env.State().Cluster.Settings.Databases, database) { // The primary may be about to create it.

@@ -44,7 +44,8 @@ func slotsCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "add", Usage: "create a permanent slot, or make an existing slot permanent", ArgsUsage: "NAME",
-				Description: "An existing slot needs only its name.\nExample:\n   matriarch slots add archive --type physical",
+				Description: "An existing slot needs only its name.\n" +
+					"Example:\n   matriarch slots add archive --type physical",
 				Flags: []cli.Flag{
 					group,
 					&cli.StringFlag{Name: "type", Usage: "physical or logical", Value: string(fsm.Physical)},

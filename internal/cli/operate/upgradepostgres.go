@@ -96,7 +96,8 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 				otherwise = "the slot is lost, and its consumer must copy its data again"
 			}
 			f.Ops.Notify(label.Sprintf("Warning: each of these logical slots{ of group} is kept if its consumer has "+
-				"read all changes when the primary stops; otherwise %s: %s", otherwise, strings.Join(p.LogicalSlots, ", ")))
+				"read all changes when the primary stops; otherwise %s: %s",
+				otherwise, strings.Join(p.LogicalSlots, ", ")))
 		}
 	}
 	return strings.Join(lines, "\n"), err

@@ -456,7 +456,12 @@ func TestExpiringRevocationListIsReported(t *testing.T) {
 	for _, c := range []struct {
 		left    time.Duration // of 100 hours
 		wantErr string
-	}{{11 * time.Hour, ""}, {9 * time.Hour, `"CN=operator" is valid only`}, {-time.Hour, "valid only"}, {99 * time.Hour, ""}} {
+	}{
+		{11 * time.Hour, ""},
+		{9 * time.Hour, `"CN=operator" is valid only`},
+		{-time.Hour, "valid only"},
+		{99 * time.Hour, ""},
+	} {
 		end := time.Now().Add(c.left)
 		der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
 			Number: big.NewInt(1), ThisUpdate: end.Add(-100 * time.Hour), NextUpdate: end,

@@ -190,7 +190,8 @@ func (p *procedure) warnOfLostChanges() {
 	for _, id := range p.state.GroupIDs() {
 		for _, slot := range p.state.Groups[id].OtherSlots {
 			p.Notify(p.state.Label(id).Sprintf("Warning: Patroni may drop logical slot %s{ of group}, unless its "+
-				"ignore_slots matches it. To keep the slot, first run 'matriarch slots add %[1]s{ --group}'.", slot.Name))
+				"ignore_slots matches it. To keep the slot, first run 'matriarch slots add %[1]s{ --group}'.",
+				slot.Name))
 		}
 	}
 	if p.state.Cluster.Settings.Backups.Tool != "" {
