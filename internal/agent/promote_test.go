@@ -60,10 +60,12 @@ func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
 		b.obs.PG.Senders = []decide.Sender{{Node: "b", Streaming: true}}
 		b.updateGroup(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")} })
 		b.hooks["arm"] = func(ctx context.Context) error { // This simulates a long checkpoint.
-			if time.Since(b.began) > 5*time.Second {
+			select {
+			case <-time.After(5*time.Second - time.Since(b.began)):
 				return nil
+			case <-ctx.Done():
+				return ctx.Err()
 			}
-			return hang(ctx)
 		}
 	}, func(b *fixture) {
 		time.Sleep(4 * time.Second)

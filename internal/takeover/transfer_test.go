@@ -121,7 +121,7 @@ func TestAdmitsReplication(t *testing.T) {
 		"host replication backup all md5": false, "local replication repl peer": false, "host all all all md5": false,
 		"host replication all all reject": false, "default": false, "# comment": false,
 	} {
-		if got := admitsReplication([]string{line}, "repl"); got != want {
+		if got := admitsRole([]string{line}, "repl", "replication"); got != want {
 			t.Errorf("%s: got %t", line, got)
 		}
 	}

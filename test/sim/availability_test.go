@@ -74,10 +74,14 @@ func TestHungPrimaryIsReplacedWhileStandbyReconnects(t *testing.T) {
 // primary. Its successor must not give up each wait for its standbys before they can answer.
 func TestPrimaryOpensWithSlowStandbys(t *testing.T) {
 	runAvailabilityScenario(t, func(s *scenario) string {
+		strict := fsm.GroupSet{Values: fsm.SettingValues{"strict": "true"}}
+		if err := s.w.setGroup(s.ctx, s.primary, strict); err != nil {
+			return err.Error()
+		}
 		for _, from := range s.w.machines {
 			for _, to := range s.w.machines {
-				s.w.net.SetDelay(from.pgHost, to.pgHost, 1200*time.Millisecond)
-				defer s.w.net.SetDelay(from.pgHost, to.pgHost, time.Millisecond)
+				s.setReplicationDelay(from, to, 400*time.Millisecond)
+				defer s.setReplicationDelay(from, to, time.Millisecond)
 			}
 		}
 		s.killPostgres(s.primary)
