@@ -86,7 +86,8 @@ func (c GrantLease) apply(e transition) Result {
 		return res
 	}
 	isFirstPrimary := len(g.Grants) <= 1 // The first entry records initdb or pg_upgrade.
-	if g.Op == nil && !isFirstPrimary && (c.Holder != g.LastHolder || !g.StoppedCleanly) {
+	isUnplanned := g.Op == nil || g.Op.FromUnhealthy
+	if isUnplanned && !isFirstPrimary && (c.Holder != g.LastHolder || !g.StoppedCleanly) {
 		g.countFailover(e.at)
 	}
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}

@@ -76,6 +76,10 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	switch old := a.observed; {
 	case a.jobs.current != nil:
 		v.Job = a.jobs.current.name
+		// A long wait for the synchronous standbys ends when the facts call for another action.
+		if v.Job == fsm.StateConfirmingSync && time.Since(old.At) >= minConfirmWait/2 {
+			a.observeServer(ctx, s, true)
+		}
 	case v.Sentinel.Postmaster != 0 || v.Local.Unmanaged:
 		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
 	default:

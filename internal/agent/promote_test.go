@@ -77,6 +77,29 @@ func TestConfirmWaitsUntilCommitsAreSynchronous(t *testing.T) {
 	})
 }
 
+// TestWaitForStandbysEndsForAnotherAction checks that a wait for a slow standby goes on, but only until the standby's
+// slot is invalidated.
+func TestWaitForStandbysEndsForAnotherAction(t *testing.T) {
+	withAgent(t, "a", func(b *fixture) {
+		asPrimary(b)
+		b.obs.PG.Senders = []decide.Sender{{Node: "b", Streaming: true}}
+		b.updateGroup(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}, fsm.NewSyncSet(1, "b")} })
+		b.hooks["barrier"], b.hooks["slots"] = hang, hang
+	}, func(b *fixture) {
+		time.Sleep(2 * minConfirmWait) // The first wait ends, because commits have begun to wait.
+		waits := b.count("barrier")
+		time.Sleep(5 * minConfirmWait)
+		if waits == 0 || b.count("barrier") != waits || b.count("slots") > 0 {
+			b.t.Fatalf("the wait has not gone on: %v", b.calls)
+		}
+		b.update(func() { b.obs.PG.Senders, b.obs.PG.SlotsOutdated = nil, true })
+		time.Sleep(minConfirmWait)
+		if b.count("slots") == 0 {
+			b.t.Errorf("the slot was not created again: %v", b.calls)
+		}
+	})
+}
+
 func TestIncompleteSlotsAreDroppedBeforePromotion(t *testing.T) {
 	withAgent(t, "b", func(b *fixture) {
 		asStandby(b)

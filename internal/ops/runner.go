@@ -236,8 +236,10 @@ func CallLeader[Req, Resp any](
 func (r *Runner) CheckWithRetries(ctx context.Context, st view.Status, check func(view.Status) error) error {
 	err := check(st)
 	if err != nil {
-		_ = r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {
-			err = check(st)
+		_ = r.awaitCluster(ctx, keepaliveTimeout, func(next view.Status) bool {
+			if next.Raft.Leads || !st.Raft.Leads { // The timeout can cut the last request to the Raft leader short.
+				err = check(next)
+			}
 			return err == nil
 		})
 	}

@@ -48,6 +48,20 @@ func TestCheckIsRetriedAfterElection(t *testing.T) {
 	})
 }
 
+func TestRefusalOfRaftLeaderIsKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var fromLeader view.Status
+		fromLeader.Raft.Leads = true
+		r := &Runner{Client: statusClient{status: func() view.Status { return view.Status{} }}}
+		err := r.CheckWithRetries(t.Context(), fromLeader, func(st view.Status) error {
+			return errors.New(map[bool]string{true: "the reason", false: "no Raft leader"}[st.Raft.Leads])
+		})
+		if err == nil || err.Error() != "the reason" {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
 func TestNoReadReturnsAStateOlderThanASubmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := viewtest.Status(viewtest.Coord1)

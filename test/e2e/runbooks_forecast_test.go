@@ -65,7 +65,7 @@ func TestRunbooksForWraparound(t *testing.T) {
 		o.runNext(first, "old")
 	})
 
-	mustRun(t, first, "switchover", "--yes")
+	mustRun(t, first, "switchover", "--yes", "--force") // The switchover loses the slot.
 	waitOpen(second)
 	c.Eventually("the former primary admits the superuser, and drops the slot", func() error {
 		_, err := cluster.Query[string](first, "postgres", "SELECT pg_drop_replication_slot('old')::text")

@@ -249,6 +249,8 @@ func (*server) ReconcileSlots(context.Context, agent.Topology, fsm.Node) ([]fsm.
 	return nil, nil
 }
 
+func (*server) ListMissingSlots(context.Context, agent.Topology) ([]string, error) { return nil, nil }
+
 func (*server) PreparePromotion(context.Context, agent.Topology) error { return nil }
 func (*server) WritesShutdownCheckpoint(context.Context) bool          { return false }
 
