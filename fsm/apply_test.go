@@ -336,7 +336,8 @@ func TestApplyRefusals(t *testing.T) {
 			"the current epoch of group",
 		},
 		{
-			"promotion in an unknown group", granted, Promoted{9, ep(1), 2, 1, 1, false, nil},
+			"promotion in an unknown group", granted,
+			Promoted{9, ep(1), 2, 1, 1, false, nil},
 			"the current epoch of group",
 		},
 		{"second timeline of one epoch", opened, Promoted{0, ep(1), 3, 2, 1, false, nil}, "created timeline 2, not 3"},
@@ -582,7 +583,8 @@ func TestApplyEffects(t *testing.T) {
 		},
 		{
 			"a promotion in failsafe mode keeps the eligible list",
-			seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false, nil}, confirmSync(2, SyncSet{})),
+			seq(failsafeWithoutC, grantTo("b", 1), Promoted{0, ep(2), 3, 2, 200, false, nil},
+				confirmSync(2, SyncSet{})),
 			func(s *State) any { return g0(s).Eligible },
 			[]NodeID{"a", "b"},
 		},

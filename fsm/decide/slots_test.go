@@ -62,7 +62,8 @@ func TestPlanSlots(t *testing.T) {
 			Version: pg17, Protocol: 1, Wanted: wants(created(cdc)), OnPrimary: observed(slot(cdc, 9)),
 		}, ""},
 		{"17: Patroni's copy of a slot without the flag is kept", SlotView{
-			Version: pg17, Wanted: wants(created(cdc)), Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
+			Version: pg17, Wanted: wants(created(cdc)),
+			Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
 		}, ""},
 		{"a former primary's failover slot that its consumer has dropped", SlotView{
 			Version: pg17, Protocol: 2, Local: observed(slot(cdc, 9, failover)),

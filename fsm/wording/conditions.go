@@ -134,9 +134,9 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 			"slots drop {{$1}}'",
 		fsm.SlotCreationWaits: "slot {{$1}}: creation is waiting for open transactions to finish; see " +
 			"pg_stat_activity and pg_prepared_xacts",
-		fsm.SlotWithoutFailover: "slot {{$1}} does not have the flag failover, so its consumer may skip changes after " +
-			"a failover; to set the flag, disable the subscription, run ALTER SUBSCRIPTION ... SET (failover = true), " +
-			"and enable it, or see 'matriarch runbook node-warning'",
+		fsm.SlotWithoutFailover: "slot {{$1}} does not have the flag failover, so its consumer may skip changes " +
+			"after a failover; to set the flag, disable the subscription, run ALTER SUBSCRIPTION ... SET " +
+			"(failover = true), and enable it, or see 'matriarch runbook node-warning'",
 		fsm.SlotUnreserved:    "slot {{$1}}: the WAL that it needs is about to be removed (max_slot_wal_keep_size)",
 		fsm.UnmanagedSlotLost: "slot {{$1}}, which Matriarch does not manage, has lost the WAL that it needs",
 		fsm.UnmanagedSlotIdle: "slot {{$1}}, which Matriarch does not manage, is not in use and retains WAL",

@@ -54,7 +54,7 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 	v, g := snap.View, k.control.group(s)
 	primary, isOpen := s.Primary(g.ID)
 	hasSlots := len(g.Slots)+len(g.OtherSlots) > 0 ||
-		slices.ContainsFunc(snap.Observed.Slots, func(slot decide.ObservedSlot) bool { return slot.Type == fsm.Logical })
+		slices.ContainsFunc(snap.Observed.Slots, func(x decide.ObservedSlot) bool { return x.Type == fsm.Logical })
 	hasCascade := slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
 		return s.EffectiveTags(n).ReplicateFrom != ""
 	})

@@ -251,7 +251,8 @@ func (l *consumerLab) upgrade() []string {
 	p, u := l.WaitPrimary(0), l.upgrades
 	l.Subscribe("stalled", "create_slot = true")
 	l.Exec("stalled", "ALTER SUBSCRIPTION stalled DISABLE")
-	for _, plugin := range []string{"pgoutput", "test_decoding"} { // An unread message counts, unless it is Matriarch's.
+	// An unread message counts, unless it is Matriarch's.
+	for _, plugin := range []string{"pgoutput", "test_decoding"} {
 		p.Exec("postgres", "SELECT pg_create_logical_replication_slot('outbox', '"+plugin+"')",
 			"SELECT pg_logical_emit_message(true, 'orders', 'x')")
 		wantRefusal(l.T, p.CLI(u.upgradeArgs()...), "logical slot outbox would be lost (it has unread changes)")

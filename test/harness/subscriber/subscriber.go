@@ -71,7 +71,8 @@ func Start(c *cluster.Cluster, database string, members ...*cluster.Node) *Subsc
 }
 
 func (s *Subscriber) newCommand(program string, args ...string) *exec.Cmd {
-	cmd := exec.Command(pgtest.Tools(s.c.T).Path(program), append([]string{"-D", s.dir}, args...)...) //nolint:noctx
+	path := pgtest.Tools(s.c.T).Path(program)
+	cmd := exec.Command(path, append([]string{"-D", s.dir}, args...)...) //nolint:noctx // The cleanup stops it.
 	cmd.SysProcAttr, cmd.Dir = cluster.AsPostgres(s.c.T), s.dir
 	cmd.Env = append(os.Environ(), "HOME="+s.dir) // libpq looks for a client certificate there.
 	return cmd
@@ -111,7 +112,7 @@ func (s *Subscriber) query(dsn, sql string, results ...any) error {
 	if err != nil {
 		return err
 	}
-	defer conn.Close(ctx) //nolint:errcheck // The statement has ended.
+	defer conn.Close(ctx)
 	if len(results) > 0 {
 		return conn.QueryRow(ctx, sql).Scan(results...)
 	}
