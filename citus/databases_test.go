@@ -171,6 +171,9 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 		t.Errorf("problems %q, want the role, its table and the group that refuses the role", got)
 	}
 	for _, s := range f.Servers {
+		if s != c && !c.Real { // The stand-in does not propagate roles.
+			s.Exec(citustest.AppDB, `CREATE ROLE "The Shop" LOGIN`)
+		}
 		s.Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (0, 'The Shop', 'password=secret')")
 	}
 	if got := status(); got != "" {
