@@ -31,7 +31,8 @@ type Group struct {
 	Failsafe         bool  `json:"failsafe,omitempty"`
 	StayOnCrash      bool  `json:"stay_on_crash,omitempty"`
 
-	// FailoverAt is the time of the last election that no operator requested, even if the same member won it again.
+	// FailoverAt is the time of the last failover, even if the same member won it again, or of the last switchover from
+	// an unhealthy primary.
 	FailoverAt time.Time `json:"failover_at,omitzero"`
 	// RepeatedFailovers counts the failovers up to FailoverAt that each came within StablePeriod of the one before.
 	RepeatedFailovers int `json:"repeated_failovers,omitempty" since:"2"`

@@ -15,7 +15,7 @@ type Observation struct {
 	Version    int
 	Conditions fsm.Conditions
 	Slots      []decide.ObservedSlot
-	At         time.Time // when the query returned; the agent sets it, and makes no query while an action runs
+	At         time.Time // when the query returned; the agent sets it, and makes no query during most actions
 	// IsReadOnly means that a primary has default_transaction_read_only on in every managed database.
 	IsReadOnly bool
 	// HasStarted means that the server has completed its start, even if the query has failed. It selects StateUnknown

@@ -171,6 +171,8 @@ func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.Conf
 	done := fsm.SyncConfirm{
 		Group: t.Group.ID, Epoch: x.Epoch, SyncSet: x.SyncSet, ProposalIndex: t.Group.Sync.ProposalIndex,
 	}
+	ctx, cancelSubmit := context.WithTimeout(ctx, actionTimeout) // Other actions must not wait long for a Raft leader.
+	defer cancelSubmit()
 	if err := p.control.submit(ctx, done); err != nil || t.Group.IsOpen() {
 		return err
 	}

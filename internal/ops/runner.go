@@ -124,11 +124,12 @@ func (r *Runner) ShowProgress(tasks ...progress.Task) {
 }
 
 // awaitCluster reads the cluster's status until isDone returns true or the timeout expires. It ignores failed reads,
-// because nodes may be unreachable for a moment.
+// because nodes may be unreachable for a moment. It also ignores a read that the timeout has cut short, whose status
+// lacks what only the Raft leader knows.
 func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone func(view.Status) bool) error {
 	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
 		st, err := ReadCluster(ctx, r)
-		return err == nil && isDone(st), nil
+		return err == nil && ctx.Err() == nil && isDone(st), nil
 	})
 }
 
@@ -237,9 +238,7 @@ func (r *Runner) CheckWithRetries(ctx context.Context, st view.Status, check fun
 	err := check(st)
 	if err != nil {
 		_ = r.awaitCluster(ctx, keepaliveTimeout, func(next view.Status) bool {
-			if next.Raft.Leads || !st.Raft.Leads { // The timeout can cut the last request to the Raft leader short.
-				err = check(next)
-			}
+			err = check(next)
 			return err == nil
 		})
 	}

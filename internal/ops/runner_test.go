@@ -48,13 +48,15 @@ func TestCheckIsRetriedAfterElection(t *testing.T) {
 	})
 }
 
-func TestRefusalOfRaftLeaderIsKept(t *testing.T) {
+// TestTimeoutDoesNotChangeRefusal lets the timeout end during a read, whose status would pass the check.
+func TestTimeoutDoesNotChangeRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var fromLeader view.Status
-		fromLeader.Raft.Leads = true
-		r := &Runner{Client: statusClient{status: func() view.Status { return view.Status{} }}}
-		err := r.CheckWithRetries(t.Context(), fromLeader, func(st view.Status) error {
-			return errors.New(map[bool]string{true: "the reason", false: "no Raft leader"}[st.Raft.Leads])
+		r := &Runner{Client: statusClient{status: func() view.Status {
+			time.Sleep(keepaliveTimeout + time.Second)
+			return view.Status{Name: "incomplete"}
+		}}}
+		err := r.CheckWithRetries(t.Context(), view.Status{}, func(st view.Status) error {
+			return map[string]error{"": errors.New("the reason")}[st.Name]
 		})
 		if err == nil || err.Error() != "the reason" {
 			t.Errorf("got %v", err)
