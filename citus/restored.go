@@ -17,11 +17,7 @@ import (
 
 const hasCitusSQL = "SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL"
 
-// AfterRestore cancels, in a restored database, the shard moves that were running at the restored point in time. They
-// cannot continue, because no backup contains their replication slots. Citus itself drops the partly copied shards that
-// pg_dist_cleanup lists.
-func AfterRestore(ctx context.Context, c *pgx.Conn) error {
-	const sql = `DO $$
+const cancelShardMovesSQL = `DO $$
 	DECLARE sub name;
 	BEGIN
 		IF to_regclass('pg_catalog.pg_dist_background_job') IS NULL THEN RETURN; END IF;
@@ -34,7 +30,12 @@ func AfterRestore(ctx context.Context, c *pgx.Conn) error {
 			EXECUTE format('ALTER SUBSCRIPTION %1$I DISABLE; ALTER SUBSCRIPTION %1$I SET (slot_name = NONE)', sub);
 		END LOOP;
 	END $$`
-	if _, err := c.Exec(ctx, sql); err != nil {
+
+// AfterRestore cancels, in a restored database, the shard moves that were running at the restored point in time. They
+// cannot continue, because no backup contains their replication slots. Citus itself drops the partly copied shards that
+// pg_dist_cleanup lists.
+func AfterRestore(ctx context.Context, c *pgx.Conn) error {
+	if _, err := c.Exec(ctx, cancelShardMovesSQL); err != nil {
 		return fmt.Errorf("could not cancel the shard moves that the restore interrupted: %w", err)
 	}
 	return nil
@@ -73,6 +74,19 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 // pg_dist_node. libpq takes such a name for a socket directory, so a connection fails at once and without a DNS query.
 const DetachedHostPrefix = "/detached/"
 
+// DetachSQL keeps a copy of a database from connecting to the original's Citus nodes and poolers, and cancels its shard
+// moves. It keeps the stored passwords. The new cluster counts its terms in matriarch.conductor from 1.
+const DetachSQL = `DO $$ BEGIN
+	IF to_regclass('pg_catalog.pg_dist_node') IS NULL THEN RETURN; END IF;
+	SET LOCAL session_replication_role = replica;
+	DELETE FROM pg_dist_poolinfo;
+	DELETE FROM pg_dist_node WHERE noderole <> 'primary';
+	UPDATE pg_dist_node SET nodename = '` + DetachedHostPrefix + `' || groupid, nodeport = 1;
+	IF to_regclass('matriarch.conductor') IS NOT NULL AND ` + pgformat.SchemaObstacleSQL + ` IS NULL THEN
+		DELETE FROM matriarch.conductor;
+	END IF;
+END $$; ` + cancelShardMovesSQL
+
 // Detach isolates a restored database from the cluster that was backed up, so that Citus cannot connect to that
 // cluster's servers. It replaces the addresses in pg_dist_node with unreachable names, and deletes the stored
 // passwords. The Raft leader writes real addresses later, as groups join the new cluster.
@@ -94,22 +108,8 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, role
 	if err != nil {
 		return nil, nil, fmt.Errorf("could not read pg_dist_authinfo: %w", err)
 	}
-	const sql = `DO $$ BEGIN
-		DELETE FROM pg_dist_authinfo;
-		DELETE FROM pg_dist_poolinfo;
-		IF to_regclass('matriarch.conductor') IS NOT NULL AND ` + pgformat.SchemaObstacleSQL + ` IS NULL THEN
-			DELETE FROM matriarch.conductor; -- the new cluster counts its terms from 1
-		END IF;
-	END $$`
-	if _, err := c.Exec(ctx, sql); err != nil {
-		return nil, nil, fmt.Errorf("could not remove the source cluster's credentials from Citus' metadata: %w", err)
+	if _, err := c.Exec(ctx, "DELETE FROM pg_dist_authinfo; "+DetachSQL); err != nil {
+		return nil, nil, fmt.Errorf("could not remove the source cluster from Citus' metadata: %w", err)
 	}
-	nowhere := map[fsm.GroupID]plan.Addr{}
-	for _, g := range append(Topology{"": *l}.Workers(), 0) {
-		nowhere[g] = plan.Addr{Host: fmt.Sprint(DetachedHostPrefix, g), Port: 1}
-	}
-	if err := Readdress(ctx, c, nowhere); err != nil {
-		return nil, nil, err
-	}
-	return l, roles, AfterRestore(ctx, c)
+	return l, roles, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -110,10 +111,11 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	for _, db := range expected.Databases() {
 		want := expected[db].Workers[g]
 		have, ok := found[db].Workers[g]
+		isDetached := func(a plan.Addr) bool { return strings.HasPrefix(a.Host, DetachedHostPrefix) }
 		switch {
 		case !ok || found[db].Group != g:
 			return fmt.Errorf("this server is not Citus group %d in database %s", g, db)
-		case have.NodeID != want.NodeID || have.Addr != want.Addr:
+		case have.NodeID != want.NodeID || have.Addr != want.Addr && !isDetached(have.Addr) && !isDetached(want.Addr):
 			return fmt.Errorf("in database %s this server is Citus node %d at %s, but the coordinator lists group %d "+
 				"as node %d at %s",
 				db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)

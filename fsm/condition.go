@@ -203,6 +203,7 @@ const (
 	WatchdogFailed    = Code4[string, string, string, bool]("watchdog_failed")  // mode, state, error, not reported
 	ArchiveFailing    = Code1[string]("archive_failing")                        // error
 	AsideLimitReached = ConditionCode("aside_limit_reached")
+	HookFailed        = Code1[string]("hook_failed") // hook
 )
 
 // Faults are the conditions that make a node unhealthy. A report has at most one of them. Metrics and the REST API

@@ -83,7 +83,8 @@ func Assemble(h *host.Host) *Instance {
 		Host: h, State: pg.State, Sessions: pg.Sessions, WAL: pg.WAL, Data: pg.Data, Applier: pg.Applier,
 	}
 	pg.Adopter = &adopt.Adopter{
-		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings,
+		Host: h, State: pg.State, Sessions: pg.Sessions, Data: pg.Data, Files: pg.Settings, WAL: pg.WAL,
+		Credentials: pg.Credentials,
 	}
 	pg.loss = &lossDetector{
 		host: h, state: pg.State, checkpointWrite: make(chan struct{}, 1), flushWrite: make(chan struct{}, 1),

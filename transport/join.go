@@ -66,6 +66,9 @@ type JoinRequest struct {
 	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 
+	// WALDigest is the pgwal.Digest of a standby to adopt.
+	WALDigest json.RawMessage `json:"wal_digest,omitempty"`
+
 	// TakenProxyAddress is the default address of the host's proxy, if it is in use. Only the cluster knows whether
 	// the host needs a proxy.
 	TakenProxyAddress string `json:"taken_proxy_address,omitempty"`
@@ -108,6 +111,9 @@ type JoinResponse struct {
 	Rotation    *Rotation         `json:"rotation,omitempty"`  // while the CA is being replaced
 	Warnings    []string          `json:"warnings,omitempty"`  // for the operator who runs the join
 	Libraries   string            `json:"libraries,omitempty"` // the group's shared_preload_libraries
+
+	// Primary is the host.Upstream of an adopted standby. It is set only if the standby has that primary's history.
+	Primary json.RawMessage `json:"primary,omitempty"`
 
 	// MovesSessions says that the cluster has a proxy in the mode move, so that the host gets one by default.
 	MovesSessions bool `json:"moves_sessions,omitempty"`

@@ -581,15 +581,22 @@ func TestPauseWithFrozenNode(t *testing.T) {
 	f.CheckMetadata()
 }
 
-// signalBackends sends a signal to every child process of a server's postmaster.
+// signalBackends sends a signal to every child process of a server's postmaster. It finds them all first, because a
+// Pause ends if one of its pings meets a frozen backend while the slow search continues.
 func signalBackends(s *citustest.Server, sig syscall.Signal) error {
+	var backends []int
 	dirs, err := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {
 		stat, _ := os.ReadFile(filepath.Join(dir, "stat"))
 		_, rest, _ := strings.Cut(string(stat), ") ")
 		if field := strings.Fields(rest); len(field) > 1 && field[1] == strconv.Itoa(s.Cmd.Process.Pid) {
 			pid, _ := strconv.Atoi(filepath.Base(dir))
-			err = errors.Join(err, syscall.Kill(pid, sig))
+			backends = append(backends, pid)
+		}
+	}
+	for _, pid := range backends {
+		if killErr := syscall.Kill(pid, sig); !errors.Is(killErr, syscall.ESRCH) {
+			err = errors.Join(err, killErr)
 		}
 	}
 	return err

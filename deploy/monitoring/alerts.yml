@@ -148,6 +148,15 @@ groups:
           next: "check the disk of raft_dir on {{ $labels.member }}: matriarch doctor"
           runbook: matriarch runbook raft-log
           page: *group_page
+      - alert: MatriarchHookFailed
+        expr: max by (scope, group, member) (matriarch_problem{code="hook-failed"}) == 1
+        labels: { severity: page, code: hook-failed, grade: risk }
+        annotations:
+          summary: "A hook has failed on {{ $labels.member }}"
+          description: "Clients may be unable to reach the primary if the hook moves an address."
+          next: "find the hook's error: matriarch logs {{ $labels.member }}"
+          runbook: matriarch runbook node-warning
+          page: *group_page
       - alert: MatriarchDamagedData
         expr: max by (scope, group, member) (matriarch_problem{code="damaged-data"}) == 1
         for: 1m

@@ -204,6 +204,7 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 		fsm.WatchdogFailed: "{{$1}}, {{$2}}{{with $3}}: {{.}}{{end}}{{if $4}}" + watchdogUnknown + "{{end}}",
 	},
 	"archive-failing": {fsm.ArchiveFailing: "{{$1}}"},
+	"hook-failed":     {fsm.HookFailed: "the hook {{$1}} failed at its last run"},
 	"": {
 		fsm.SitePromised: "a site failover was interrupted: withdraw it there with 'matriarch site failover --abort'",
 		fsm.WatchdogEnabled: "{{$1}}, {{$2}}{{if $3}}: {{$3}}{{else if $4}}: the watchdog cannot be disarmed " +

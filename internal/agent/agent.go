@@ -63,8 +63,8 @@ type Config struct {
 	// OnRound is called in every iteration of the agent's main loop. That is at least every two seconds, unless the
 	// loop hangs.
 	OnRound func()
-	// CheckCertificates returns the conditions of the node's certificates.
-	CheckCertificates func() fsm.Conditions
+	// ListConditions returns the conditions of the node's certificates and hooks.
+	ListConditions func() fsm.Conditions
 	// CitusVersions returns the versions of Citus that were last read from the given postmaster, without waiting. It
 	// also gets the rest of the node's report, and the node's group.
 	CitusVersions func(postmaster int, r fsm.Report, g fsm.Group) fsm.CitusVersions

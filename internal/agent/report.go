@@ -84,12 +84,12 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 }
 
 // conditions returns the warnings for the node's status report: those from the last observation of PostgreSQL, and
-// those about the watchdog, promotion, certificates, failed starts, fencing and the data directory.
+// those about the watchdog, promotion, certificates, hooks, failed starts, fencing and the data directory.
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
-	if a.cfg.CheckCertificates != nil {
-		found.Add(a.cfg.CheckCertificates()...)
+	if a.cfg.ListConditions != nil {
+		found.Add(a.cfg.ListConditions()...)
 	}
 	if a.starter.attempts > 2 { // The second start uses the settings that last worked.
 		found.Add(fsm.StartFails.With())

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"syscall"
 	"time"
 
@@ -68,6 +69,7 @@ type node struct {
 	site        *site.Member
 	credentials *certificates.Manager
 	http        *httpport.Port
+	httpSocket  net.Listener // inherited from before a reload, or nil
 	rpc         *transport.RPCServer
 	users       *transport.RPCServer // relays the calls of users
 	join        *transport.JoinServer
@@ -94,11 +96,13 @@ type node struct {
 
 // newNode creates all components of the daemon. The argument pendingRestart lists the changes in the configuration file
 // that take effect only after a restart. newNode changes nothing outside the node's own directories, and starts no
-// process but the sentinel.
+// process but the sentinel. The argument httpSocket is nil except after a reload.
 func newNode(
-	ctx context.Context, cfg config.Config, file string, pendingRestart []error, log *slog.Logger,
+	ctx context.Context, cfg config.Config, file string, pendingRestart []error, httpSocket net.Listener,
+	log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
+	n.httpSocket = httpSocket
 	n.member = membership.New(n.Env)
 	n.leaderGate = takeover.NewLeaderGate()
 	defer func() {
@@ -240,6 +244,7 @@ func (n *node) wireServices() {
 	leader.Recruit.Handle(e.Router, n.answerRecruit)
 	switchover.WaitOpen.Handle(e.Router, rpc.NoAnswer(n.agent.WaitOpen))
 	agent.Pledge.HandleFrom(e.Router, n.answerPledge)
+	admission.DigestWAL.Handle(e.Router, n.pg.WAL.DigestUpTo)
 	agent.SummarizeWAL.Handle(e.Router, rpc.NoRequest(n.postgres.Observer.SummarizeWAL))
 }
 
@@ -304,6 +309,7 @@ func (n *node) openPorts(local admin.Node, cert pgformat.KeyPair) (err error) {
 	}
 	n.http, err = httpport.New(n.Env, local, n.metrics, cert, interimRole)
 	if err == nil && (n.takeover == nil || n.takeover.OwnsPort()) {
+		n.http.Resume(n.httpSocket)
 		err = n.http.Bind()
 	}
 	return errors.Join(err, n.openPeerPort())
@@ -378,6 +384,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 	n.shards = &shardguard.Guard{
 		Self: e.Self.NodeID, State: e.State, Log: e.Log, Citus: n.citus, Postgres: pg.Observer,
 	}
+	hookRunner := hooks.New(ctx, e.Config.Hooks, e.ClusterName, n.pg.Host, e.Log)
 	n.agent = agent.New(agent.Config{
 		Self: e.Self.NodeID, Control: control{e.Consensus, e, n.site}, Sentinel: n.sentinel,
 		Peers: peers{e.Router}, Clock: clock, Jobs: &e.Jobs,
@@ -391,10 +398,12 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
 		IsSuperseded: func() bool { return n.member.Superseded() != nil },
-		Hooks:        hooks.New(ctx, e.Config.Hooks, e.ClusterName, n.pg.Host, e.Log),
+		Hooks:        hookRunner,
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
-		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CheckCertificates: n.credentials.ListConditions,
-		CitusVersions: n.versions.Versions, Converter: n.upgrade,
+		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CitusVersions: n.versions.Versions, Converter: n.upgrade,
+		ListConditions: func() fsm.Conditions {
+			return slices.Concat(n.credentials.ListConditions(), hookRunner.ListFailures())
+		},
 	})
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/internal/agent"
+	"matriarch/internal/api/httpport"
 	"matriarch/internal/config"
 	"matriarch/internal/config/preflight"
 	"matriarch/internal/config/serverconfig"
@@ -35,6 +36,7 @@ const (
 // change needs a full restart.
 func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) (err error) {
 	process.TuneGarbageCollector()
+	httpSocket := httpport.InheritSocket(cfg.API.Listen)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	signals := make(chan os.Signal, 2)
@@ -68,7 +70,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	if err := process.Confine(cfg, file, log); err != nil {
 		return err
 	}
-	n, err := newNode(ctx, cfg, file, pendingRestart, log)
+	n, err := newNode(ctx, cfg, file, pendingRestart, httpSocket, log)
 	if err != nil {
 		return err
 	}
@@ -84,7 +86,7 @@ func (n *node) restartOrExit(ctx context.Context, err error, log *slog.Logger) e
 	cause, _ := errors.AsType[signalError](context.Cause(ctx))
 	if cause.Signal == syscall.SIGHUP {
 		log.Info("restarting the agent to reload the configuration; PostgreSQL keeps running")
-		return errors.Join(err, n.close(), reexec())
+		return errors.Join(err, n.close(), reexec(n.http.ExportSocket()...))
 	}
 	if errors.Is(err, site.ErrRestart) && cause.Signal == nil {
 		log.Warn("restarting the agent; PostgreSQL keeps running", "reason", err)
@@ -142,9 +144,10 @@ func copyLogToFile(cfg config.Config, log *slog.Logger) (both *slog.Logger, clos
 // configuration.
 const reloadedVariable = "MATRIARCH_BEGUN_ANEW"
 
-// reexec executes this program again. The process id stays the same for systemd, and the sentinel keeps its lease.
-func reexec() error {
-	err := syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), reloadedVariable+"=1"))
+// reexec executes this program again, with additional environment variables. The process id stays the same for systemd,
+// and the sentinel keeps its lease.
+func reexec(variables ...string) error {
+	err := syscall.Exec("/proc/self/exe", os.Args, append(append(os.Environ(), variables...), reloadedVariable+"=1"))
 	return fmt.Errorf("could not restart the agent: %w", err)
 }
 
@@ -168,6 +171,9 @@ func (n *node) handleSignals(
 			n.Env.Log.Error("could not reload the configuration: the node keeps the current one", "error", err)
 			first = nil
 		}
+	}
+	if first == syscall.SIGHUP {
+		n.http.Suspend(ctx)
 	}
 	if first == syscall.SIGINT && (n.takeover == nil || n.takeover.IsManaging()) {
 		n.systemd.Stopping("shutting down; a primary switches over first")

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"io/fs"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -44,16 +44,17 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 		if !h.Dynamic.IsTrue("pause") || isRunning && h.Client.ReadSavedPauseState() != patroni.PauseConfirmed {
 			return errors.New("the member is not paused, and would stop PostgreSQL")
 		}
-		name := h.Effective["name"]
+		role := h.Status.RoleOf(h.Effective["name"])
 		h.Record.Dynamic, h.Record.Role = h.Dynamic, Role{
-			IsPrimary: h.Status.Leader() == name,
-			IsSynchronous: slices.ContainsFunc(h.Status.Members, func(m patroni.Member) bool {
-				return m.Name == name && m.IsSynchronous()
-			}),
+			Postmaster: postmaster, IsPrimary: role == patroni.Leader, IsSynchronous: role == patroni.SyncStandby,
+			IsInQuorum: role == patroni.QuorumStandby,
 		}
-		h.Record.Role.Postmaster = postmaster
 		h.Record.Conf, err = server.ReadConfFile(h.Record.ConfFile)
 		if err != nil {
+			return err
+		}
+		h.Record.AutoConf, err = server.ReadConfFile(server.DataPath(host.AutoConfName))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		if err := r.enterPhase(PatroniStopped); err != nil {

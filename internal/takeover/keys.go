@@ -2,7 +2,8 @@ package takeover
 
 import "strings"
 
-// keyRule gives the verdict about some of Patroni's keys, whatever their values are.
+// keyRule gives the verdict about some of Patroni's keys, whatever their values are. The verdict Kept needs a case in
+// TestKeptKeys, which observes the key's effect after a takeover.
 type keyRule struct {
 	keys    string // separated by blanks; each also covers the keys below it
 	verdict Verdict
@@ -13,9 +14,11 @@ type keyRule struct {
 var postgresqlRules = []keyRule{
 	{"postgresql.pg_hba postgresql.pg_ident", Kept, "the lines in the server's file go into the cluster state"},
 	{"postgresql.custom_conf", Kept, "postgresql.conf still includes the file"},
-	{"postgresql.callbacks", Kept, "hooks.patroni; the role is always called primary, never master"},
-	{"postgresql.pre_promote postgresql.before_stop", Changed, "becomes a hook, which hooks.timeout limits to 10s"},
-	{"postgresql.basebackup.max-rate", Kept, "replica_max_rate"},
+	{
+		"postgresql.callbacks postgresql.pre_promote postgresql.before_stop", Changed,
+		"becomes a hook, which hooks.timeout limits to 10s, and which does not get Patroni's environment",
+	},
+	{"postgresql.basebackup.max-rate", Changed, "becomes the setting replica_max_rate, for the whole cluster"},
 	{"postgresql.basebackup.waldir", Kept, "postgresql.wal_dir"},
 	{"postgresql.use_pg_rewind", Dropped, "a diverged server is always rewound, and its WAL is saved first"},
 	{"postgresql.use_slots", Dropped, "every standby has a replication slot"},
@@ -40,6 +43,12 @@ var localRules = append([]keyRule{
 	{"name", Kept, "node.name"},
 	{"citus.group", Kept, "node.group"},
 	{"citus.database", Kept, "databases"},
+	{
+		"tags.failover_priority tags.sync_priority tags.clonefrom", Changed,
+		"goes into node.tags, but Matriarch ranks members in its own way",
+	},
+	{"tags.nostream", Dropped, "the tag is off"},
+	{"tags.nofailover", Changed, "goes into node.tags; the last primary is still elected again as a last resort"},
 	{"tags", Kept, "node.tags"},
 	{"restapi.listen restapi.connect_address restapi.certfile restapi.keyfile", Kept, "api"},
 	{"restapi.cafile restapi.verify_client", Changed, "health checks need no client certificate"},
@@ -62,9 +71,11 @@ var localRules = append([]keyRule{
 var dynamicRules = append([]keyRule{
 	{"synchronous_mode", Kept, "mode"},
 	{"synchronous_mode_strict", Kept, "strict"},
-	{"synchronous_node_count maximum_lag_on_syncnode member_slots_ttl", Kept, "the setting of the same name"},
-	{"maximum_lag_on_failover", Kept, "maximum_lag"},
-	{"failsafe_mode", Kept, "failsafe"},
+	{"synchronous_node_count", Kept, "the setting of the same name"},
+	{"maximum_lag_on_syncnode", Changed, "a lagging standby stops being synchronous even if no other can replace it"},
+	{"member_slots_ttl", Changed, "becomes the setting of the same name, for the whole cluster"},
+	{"maximum_lag_on_failover", Changed, "becomes the setting maximum_lag, for the whole cluster"},
+	{"failsafe_mode", Changed, "becomes the setting failsafe, which applies when there is no Raft majority"},
 	{"primary_start_timeout master_start_timeout", Changed, "restart_wait; a synchronous group waits at most 10s"},
 	{"slots", Kept, "a permanent slot"},
 	{"ignore_slots", Dropped, "Matriarch leaves all other slots alone"},

@@ -41,8 +41,9 @@ type Record struct {
 	IdentFile    string `json:"ident_file"`
 
 	// The following fields are saved just before Patroni is stopped.
-	Dynamic patroni.Config `json:"dynamic,omitempty"`
-	Conf    []byte         `json:"conf,omitempty"` // the content of postgresql.conf
+	Dynamic  patroni.Config `json:"dynamic,omitempty"`
+	Conf     []byte         `json:"conf,omitempty"`      // the content of postgresql.conf
+	AutoConf []byte         `json:"auto_conf,omitempty"` // the content of postgresql.auto.conf
 
 	Adopted Baseline `json:"adopted,omitzero"`
 
@@ -66,6 +67,7 @@ type Role struct {
 	Postmaster    int  `json:"postmaster"` // the process ID
 	IsPrimary     bool `json:"is_primary"`
 	IsSynchronous bool `json:"is_synchronous"`
+	IsInQuorum    bool `json:"is_in_quorum,omitempty"`
 }
 
 func recordFile(stateDir string) string { return filepath.Join(stateDir, "takeover.json") }

@@ -37,6 +37,7 @@ type Translation struct {
 	Config   config.Config
 	Policy   Policy
 	Findings Findings
+	HasHooks bool // Patroni has a callback, pre_promote or before_stop.
 	// Effective is Patroni's local configuration, completed by the section postgresql of the dynamic configuration.
 	Effective patroni.Config
 }
@@ -88,11 +89,20 @@ func (t *translator) dropHiddenKeys(local patroni.Config) {
 	}
 }
 
-// addDefaultFindings reports the defaults of Patroni that differ from Matriarch's.
+// addDefaultFindings reports the defaults and the behaviour of Patroni that differ from Matriarch's.
 func (t *translator) addDefaultFindings() {
 	if t.Effective["watchdog.mode"] == "" {
 		t.Findings.add(Changed, LocalFile, "watchdog.mode",
 			"the default, automatic, becomes off; see sentinel.watchdog")
+	}
+	t.Findings.add(Changed, LocalFile, "restapi", "without a credential, /config and /history answer 401, and /cluster "+
+		"and /patroni omit addresses, tags and the system identifier")
+	t.Findings.add(Changed, LocalFile, "health checks", "/primary fails while the primary is stopped, not open yet or "+
+		"read-only; a delayed standby passes only with ?lag; paths must match exactly; /sync passes on the first "+
+		"standbys by sync_priority and name, which may be others than now")
+	if t.HasHooks {
+		t.Findings.add(Changed, LocalFile, "hooks", "they may use sudo, so Matriarch's systemd unit loses most of its "+
+			"sandbox")
 	}
 	if t.dynamic["primary_start_timeout"] == "" && t.dynamic["master_start_timeout"] == "" {
 		t.Findings.add(Changed, DynamicConfig, "primary_start_timeout",
@@ -241,7 +251,7 @@ func (t *translator) translateHooks() {
 		if err != nil || len(words) > 0 && !filepath.IsAbs(words[0]) {
 			t.setVerdict(key, Refused, "the command must begin with an absolute path, and have balanced quotes")
 		} else if len(words) > 0 {
-			*command = words
+			*command, t.HasHooks = words, true
 		}
 	}
 }
@@ -257,7 +267,7 @@ func (t *translator) translateWatchdog() {
 	sentinel.Watchdog = cmp.Or(modes[strings.ToLower(c["mode"])], "off")
 	switch {
 	case sentinel.Watchdog == "off":
-		t.setVerdict("watchdog.mode", Kept, "sentinel.watchdog")
+		t.setVerdict("watchdog.mode", Dropped, "the watchdog is off unless sentinel.watchdog turns it on")
 		t.setVerdict("watchdog.device", Dropped, "watchdog.mode does not turn the watchdog on")
 	case watchdogDevice.MatchString(c["device"]):
 		sentinel.WatchdogDevice = c["device"]

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/poll"
+	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
@@ -110,8 +112,10 @@ func (r stepRunner) stopAgent(ctx context.Context) error {
 			return fmt.Errorf("the agent has not entered maintenance mode: %w", err)
 		}
 	}
+	role := view.StandbyRole(r.state, r.state.Nodes[self])
 	r.host.Record.Role = Role{
-		Postmaster: pid, IsPrimary: g.PrimaryForPatroni() == self, IsSynchronous: g.Sync.Has(self),
+		Postmaster: pid, IsPrimary: g.PrimaryForPatroni() == self, IsSynchronous: role == view.RoleSyncStandby,
+		IsInQuorum: role == view.RoleQuorumStandby,
 	}
 	if err := r.enterPhase(Released); err != nil {
 		return err
@@ -143,7 +147,7 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 	_, err := server.EditFile(record.ConfFile, func([]byte) []byte {
 		return restoreConf(record.Conf, changes.parameters)
 	})
-	if err = errors.Join(err, r.writeRules(changes)); err != nil {
+	if err = errors.Join(err, r.writeRules(changes), r.writeAutoConf(ctx, changes)); err != nil {
 		return err
 	}
 	archiveCommand, _ := r.pg.Settings.UserArchiveCommands()
@@ -151,7 +155,8 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 	if parameters.IsTrue("archive_mode") || parameters["archive_mode"] == "always" {
 		archiveCommand = cmp.Or(parameters["archive_command"], archiveCommand)
 	}
-	err = server.WriteRunFile(server.ManagedFile(), buildPostUndoSettings(archiveCommand), host.PostgresReadable)
+	untilRestart := "archive_command = " + pgformat.QuoteSetting(archiveOnlyOnPrimary(archiveCommand)) + "\n"
+	err = server.WriteRunFile(server.ManagedFile(), []byte(untilRestart), host.PostgresReadable)
 	return errors.Join(err, server.Postmaster.SignalReload())
 }
 
@@ -190,10 +195,42 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 	return sql.String()
 }
 
+// roleSettings are the parameters that belong to a server's role, which may have changed since the takeover.
+var roleSettings = []string{"synchronous_standby_names", "primary_conninfo", "primary_slot_name"}
+
+// writeAutoConf puts the lines back that Matriarch has removed from postgresql.auto.conf.
+func (r stepRunner) writeAutoConf(ctx context.Context, t transfer) error {
+	server, _ := r.host.ReadServer(ctx) // A server that has stopped no longer has Matriarch's archive_mode.
+	_, err := r.pg.Host.EditFile(r.pg.Host.DataPath(host.AutoConfName), func(conf []byte) []byte {
+		for _, s := range listRemovedSettings(r.host.Record.AutoConf, conf, t.parameters) {
+			if s.Name == "archive_command" && server.UsesStateDir {
+				s.Value = archiveOnlyOnPrimary(s.Value)
+			}
+			conf = fmt.Appendf(conf, "%s = %s\n", s.Name, pgformat.QuoteSetting(s.Value))
+		}
+		return conf
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// listRemovedSettings returns the settings of a saved postgresql.auto.conf that Matriarch removes, and that the present
+// file lacks. It omits the parameters that operators have changed since, and the roleSettings.
+func listRemovedSettings(saved, present []byte, changes map[string]*string) []pgformat.Setting {
+	_, managed := pgformat.StripManaged(saved)
+	return slices.DeleteFunc(pgformat.ParseFile(saved), func(s pgformat.Setting) bool {
+		_, hasChanged := changes[s.Name]
+		isRemoved := slices.Contains(managed, s.Name) || pgformat.UndelayedReplay[s.Name] != ""
+		return !isRemoved || hasChanged || slices.Contains(roleSettings, s.Name) ||
+			slices.ContainsFunc(pgformat.ParseFile(present), func(p pgformat.Setting) bool { return p.Name == s.Name })
+	})
+}
+
 // restoreConf returns Patroni's saved postgresql.conf with the given changes, in which nil stands for a removal. It
 // omits the saved settings that belonged to the server's role at that time.
 func restoreConf(saved []byte, changes map[string]*string) (conf []byte) {
-	roleSettings := []string{"synchronous_standby_names", "primary_conninfo", "primary_slot_name"}
 	kept := slices.DeleteFunc(pgformat.ParseFile(saved), func(s pgformat.Setting) bool {
 		_, hasChanged := changes[s.Name]
 		return hasChanged || slices.Contains(roleSettings, s.Name)
@@ -210,14 +247,13 @@ func restoreConf(saved []byte, changes map[string]*string) (conf []byte) {
 	return conf
 }
 
-// buildPostUndoSettings returns the settings of a server that Matriarch started, for the time until Patroni restarts
-// it. Such a server has archive_mode=always, so it needs an archive_command, which must archive only on a primary.
-func buildPostUndoSettings(archiveCommand string) []byte {
-	command := "true"
-	if archiveCommand != "" {
-		command = "test -f standby.signal && exit 0; " + archiveCommand
+// archiveOnlyOnPrimary returns an archive_command for a server that Matriarch started, for the time until Patroni
+// restarts it. Such a server has archive_mode=always, so it needs a command even if the argument is empty.
+func archiveOnlyOnPrimary(archiveCommand string) string {
+	if archiveCommand == "" {
+		return "true"
 	}
-	return []byte("archive_command = " + pgformat.QuoteSetting(command) + "\n")
+	return "test -f standby.signal && exit 0; " + archiveCommand
 }
 
 // launchTimeout limits how long the node answers health checks for a Patroni that is starting.

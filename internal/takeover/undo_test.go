@@ -3,6 +3,7 @@ package takeover
 import (
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -28,15 +29,27 @@ func TestLastManagedFileArchivesOnlyOnPrimary(t *testing.T) {
 		command, file string
 		exitCode      int
 	}{{"", "PG_VERSION", 0}, {"true; exit '3'", "PG_VERSION", 3}, {"true; exit '3'", "standby.signal", 0}} {
-		setting := pgformat.ParseFile(buildPostUndoSettings(c.command))[0]
-		shell := exec.CommandContext(t.Context(), "sh", "-c", setting.Value)
+		command := archiveOnlyOnPrimary(c.command)
+		shell := exec.CommandContext(t.Context(), "sh", "-c", command)
 		shell.Dir = t.TempDir()
 		if err := os.WriteFile(shell.Dir+"/"+c.file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		err := shell.Run()
-		if setting.Name != "archive_command" || setting.Value == "" || shell.ProcessState.ExitCode() != c.exitCode {
-			t.Errorf("%+v: %+v ended with %v", c, setting, err)
+		if command == "" || shell.ProcessState.ExitCode() != c.exitCode {
+			t.Errorf("%+v: %q ended with %v", c, command, err)
 		}
+	}
+}
+
+func TestListRemovedSettings(t *testing.T) {
+	const saved = "citus.node_conninfo = 'sslmode=verify-full'\nwork_mem = '8MB'\nsynchronous_standby_names = 'db2'\n" +
+		"shared_preload_libraries = 'citus'\nssl = 'on'\nmax_standby_archive_delay = '1h'\n"
+	got := listRemovedSettings([]byte(saved), []byte("ssl = 'off'\n"), map[string]*string{"shared_preload_libraries": nil})
+	want := []pgformat.Setting{
+		{Name: "citus.node_conninfo", Value: "sslmode=verify-full"}, {Name: "max_standby_archive_delay", Value: "1h"},
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %v", got)
 	}
 }

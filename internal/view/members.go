@@ -2,6 +2,7 @@ package view
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -14,7 +15,8 @@ import (
 // These are the values of Member.Role.
 const (
 	RolePrimary       = "Primary"
-	RoleQuorumStandby = "Quorum Standby" // in the synchronous set
+	RoleSyncStandby   = "Sync Standby"   // In the mode on, commits wait for it.
+	RoleQuorumStandby = "Quorum Standby" // In the mode quorum, it is in the synchronous set.
 	RoleStandby       = "Standby"
 	RoleArbiter       = "Arbiter"   // it has no PostgreSQL, and no group
 	RoleUnmanaged     = "Unmanaged" // Patroni manages the server.
@@ -75,7 +77,7 @@ func Members(st Status) []Member {
 		out = append(out, newMember(st, s.Nodes[id]))
 	}
 	arbitersLast := map[string]int{RoleArbiter: 1}
-	byRole := map[string]int{RolePrimary: 0, RoleQuorumStandby: 1, RoleStandby: 2, RoleUnmanaged: 3}
+	byRole := map[string]int{RolePrimary: 0, RoleSyncStandby: 1, RoleQuorumStandby: 1, RoleStandby: 2, RoleUnmanaged: 3}
 	slices.SortFunc(out, func(a, b Member) int {
 		return cmp.Or(arbitersLast[a.Role]-arbitersLast[b.Role], cmp.Compare(a.Group, b.Group),
 			byRole[a.Role]-byRole[b.Role], cmp.Compare(a.Name, b.Name))
@@ -91,7 +93,7 @@ func newMember(st Status, n fsm.Node) Member {
 		r.Conditions = slices.DeleteFunc(slices.Clone(r.Conditions), isMissingCopy)
 	}
 	m := Member{
-		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(g, n),
+		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(st.State, n),
 		State: fsm.NodeState(cmp.Or(wording.NodeState(r.State), "no report yet")), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		PendingRestart: r.PendingRestart, SetAside: r.SetAsideCount, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
@@ -194,16 +196,33 @@ func (st Status) IsUnfenced(n fsm.Node) bool {
 	return silent && isFormerPrimary && FenceOf(n.Report) != ""
 }
 
-func roleOf(g fsm.Group, n fsm.Node) string {
+func roleOf(s *fsm.State, n fsm.Node) string {
 	switch {
 	case n.IsArbiter():
 		return RoleArbiter
 	case n.Report.State == fsm.StateStandingBy:
 		return RoleUnmanaged
-	case g.Lease.Holder == n.ID:
+	case s.Groups[n.Group].Lease.Holder == n.ID:
 		return RolePrimary
-	case g.Sync.Target().Has(n.ID) && !g.Sync.Unknown:
+	}
+	return StandbyRole(s, n)
+}
+
+// StandbyRole returns RoleSyncStandby, RoleQuorumStandby or RoleStandby, with the meanings that these have in Patroni.
+// In the mode on, only the first standbys of the synchronous set are synchronous. PostgreSQL calls the others potential.
+func StandbyRole(s *fsm.State, n fsm.Node) string {
+	g := s.Groups[n.Group]
+	set := g.Sync.Target()
+	if inherited := g.InheritedSync; inherited != nil {
+		set = fsm.NewSyncSet(inherited.K, slices.Collect(maps.Keys(inherited.Names))...)
+	}
+	switch {
+	case g.Sync.Unknown || !set.Has(n.ID):
+		return RoleStandby
+	case g.Mode != fsm.On:
 		return RoleQuorumStandby
+	case slices.Index(decide.SyncOrder(s, g, set.S), n.ID) < set.K:
+		return RoleSyncStandby
 	}
 	return RoleStandby
 }

@@ -183,6 +183,10 @@ var ProblemKinds = []ProblemKind{
 		NextStep{"check the disk of raft_dir on {node}", "matriarch doctor"},
 	},
 	{
+		"hook-failed", Risk, "node-warning", "does not run a hook again before its next event",
+		NextStep{"find the hook's error, and repair what it should have done", "matriarch logs {node}"},
+	},
+	{
 		"damaged-data", Risk, "node-does-not-stream", "leaves PostgreSQL running, and refuses to restart it",
 		NextStep{"repair the file, or clone {node} again as a standby", "{runbook}"},
 	},

@@ -52,7 +52,7 @@ func (ad *Adopter) adoptStopped(ctx context.Context, a Adoption) error {
 		return fmt.Errorf("creating Matriarch's roles in single-user mode failed: %w", err)
 	}
 	a.HBAFile = "" // The first start already uses the generated file.
-	return errors.Join(ad.saveRecord(a), ad.copyIdentFile(a))
+	return errors.Join(ad.saveRecord(a), ad.copyIdentFile(a), ad.Host.RemoveFile(ad.Host.DataPath(promotionMarker)))
 }
 
 // buildRoleSQL returns a transaction that creates Matriarch's roles. Each statement is one line, as single-user mode

@@ -17,6 +17,7 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/settings"
 )
 
@@ -28,6 +29,9 @@ type Adopter struct {
 	Sessions *host.Sessions
 	Data     *datadir.Dir
 	Files    *settings.Files
+	WAL      *pgwal.Dir
+
+	Credentials *host.Credentials
 
 	// Login has the libpq options with which psql logs in to the running server as a superuser. The defaults are the
 	// server's Unix socket, and the name of PostgreSQL's OS user.
@@ -159,8 +163,8 @@ func (ad *Adopter) checkAdoptable(c pgformat.ControlData, running bool) error {
 	return nil
 }
 
-var errStandby = errors.New("the server is a standby: adopt its primary instead, " +
-	"then run 'matriarch join' on this host to clone that primary")
+var errStandby = errors.New("the server is a standby: adopt its primary first, and start this server for " +
+	"'matriarch join --adopt'; --promote needs a running standby too")
 
 // inspectedSettings lists the PostgreSQL settings that Inspect reads to find the server's files and to check whether
 // standbys can connect. Inspect also reads the settings that adjustableSettings returns.

@@ -23,7 +23,7 @@ const (
 func (ad *Adopter) describeAdoption(a Adoption, values map[string]string) []string {
 	var out []string
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
-	if a.Running {
+	if a.Running && !a.IsStandby { // A standby is stopped for its promotion.
 		if reasons := ad.findRestartReasons(values); len(reasons) > 0 {
 			add("PostgreSQL needs a restart before standbys can stream from it (%s): after the adoption, "+
 				"start 'matriarch run', then run 'matriarch restart --node NODE'", strings.Join(reasons, "; "))

@@ -71,8 +71,10 @@ func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condi
 // address, and thus all its clients, or demands more than a password at some addresses. The arguments and the result
 // are like those of FindExposure, but the rules must not include Matriarch's own.
 func FindBypass(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condition {
-	for _, rule := range rules {
-		if !rule.DependsOnAddress() || rule.TrustsAddress() { // FindExposure reports the latter.
+	for i, rule := range rules {
+		network, _ := ruleNetwork(rule.Line) // Only the address "all" covers the invalid network of a host name.
+		isUnused := slices.ContainsFunc(rules[:i], func(r Rule) bool { return shadows(r.Line, rule.Line, network) })
+		if !rule.DependsOnAddress() || isUnused || rule.TrustsAddress() { // FindExposure reports the latter.
 			continue
 		}
 		for _, proxy := range proxies {

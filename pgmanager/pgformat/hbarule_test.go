@@ -123,6 +123,11 @@ func TestFindBypass(t *testing.T) {
 		"hostssl app app 0.0.0.0/0 md5; host all bob all reject":           false,
 		"host all all 127.0.0.1/32 trust; local all all trust":             false,
 		"default": false,
+
+		"host all all 0.0.0.0/0 md5; hostssl all all 10.0.0.5/32 md5":      false, // The second line is never used.
+		"host all all all md5; hostssl all all db1.example.com md5":        false,
+		"host all all 0.0.0.0/0 md5; host replication rep 10.0.0.5/32 md5": true,
+		"hostssl all all 0.0.0.0/0 cert; host all all 10.0.0.5/32 md5":     true,
 	} {
 		rules := ParseRules(HBA{Lines: strings.Split(lines, "; "), ClosedByDefault: true}.ListClientLines())
 		if got := FindBypass(rules, "s", proxies); (got.Code != "") != isBypassed {

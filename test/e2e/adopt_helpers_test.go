@@ -51,16 +51,7 @@ func newLegacyWith(
 	t.Helper()
 	l := &legacy{Node: c.NewNode(name, 0), t: t, tools: tools}
 	l.sock = filepath.Join(l.Dir, "sock")
-	for _, dir := range []string{l.Dir, l.DataDir(), l.sock} {
-		l.must(os.MkdirAll(dir, 0o755))
-	}
-	l.must(os.Chmod(l.DataDir(), 0o700)) //nolint:gosec // a directory
-	if os.Geteuid() == 0 {
-		uid, gid := cluster.IDs(t, "postgres")
-		for _, dir := range []string{l.DataDir(), l.sock} {
-			l.must(os.Chown(dir, int(uid), int(gid)))
-		}
-	}
+	l.makeDirs()
 	l.run("initdb", append(initOptions, "-D", l.DataDir(), "--auth=peer", "--no-sync")...)
 	host, port, _ := strings.Cut(l.PG(), ":")
 	l.editFile("postgresql.conf", func(s string) string {
@@ -81,6 +72,19 @@ shared_buffers = 16MB
 	l.psql("shop", "SET ROLE shop", "CREATE TABLE orders (n bigint PRIMARY KEY)", "INSERT INTO orders VALUES (0)",
 		"GRANT SELECT ON orders TO auditor")
 	return l
+}
+
+// makeDirs creates the server's directories, and further ones that PostgreSQL's account owns.
+func (l *legacy) makeDirs(more ...string) {
+	l.must(os.MkdirAll(l.Dir, 0o755))
+	for _, dir := range append(more, l.DataDir(), l.sock) {
+		l.must(os.MkdirAll(dir, 0o755))
+		if os.Geteuid() == 0 {
+			uid, gid := cluster.IDs(l.t, "postgres")
+			l.must(os.Chown(dir, int(uid), int(gid)))
+		}
+	}
+	l.must(os.Chmod(l.DataDir(), 0o700)) //nolint:gosec // a directory
 }
 
 func (l *legacy) must(err error) {

@@ -25,12 +25,22 @@ test ! -e /dev/watchdog
 echo 'f /dev/watchdog 0600 postgres postgres' >/etc/tmpfiles.d/watchdog.conf
 systemd-tmpfiles --create watchdog.conf
 
+# A callback keeps a floating address on the primary's host.
+echo 'postgres ALL = NOPASSWD: /usr/bin/ip' >/etc/sudoers.d/postgres
+install /dev/stdin /usr/local/bin/float <<'END'
+#!/bin/sh
+interface=$(ip -o route show 10.77.0.0/24 | cut -d' ' -f3)
+sudo -n /usr/bin/ip address replace 10.77.0.100/32 dev "$interface" || exit
+[ "$2" = primary ] || [ "$2" = master ] || sudo -n /usr/bin/ip address delete 10.77.0.100/32 dev "$interface"
+END
+
 # The member's name differs from the host's name, which the playbooks must tolerate.
 sed -e "s/@HOSTNAME@/pg-$HOSTNAME/; s/@HOSTIP@/10.77.0.${HOSTNAME#db}/; s/@API_PORT@/8008/; s/@PORT@/5432/" \
   -e 's/@VERSION@/15/; s/@CLUSTER@/main/; s,@DATADIR_BASE@,/var/lib/postgresql,; s,@NETWORK@,10.77.0.0/24,' \
   -e 's/@DCS_CONFIG@/etcd3: {host: "10.77.0.3:2379"}/' \
   -e 's/^    loop_wait: .*/    loop_wait: 2\n    synchronous_mode: true/' \
   -e 's,^      pg_hba:,&\n      - host app rollout 10.77.0.0/24 md5,' \
+  -e 's,^postgresql:,&\n  callbacks: {on_start: /usr/local/bin/float\, on_role_change: /usr/local/bin/float},' \
   /etc/patroni/config.yml.in >/etc/patroni/config.yml
 cat >>/etc/patroni/config.yml <<'END'
 watchdog: {mode: automatic, driver: testing, device: /dev/watchdog}

@@ -234,11 +234,14 @@ func (s *patroniSession) rebootHost(ctx context.Context, h *host) error {
 
 // rebootUnderMatriarch reboots the primary's host while its postmaster is still in the cgroup of Patroni's unit.
 func (s *patroniSession) rebootUnderMatriarch(ctx context.Context) (string, error) {
-	return "only Matriarch starts", runUntilError(
+	const hasAddress = "ip address | grep 10.77.0.100"
+	return "only Matriarch starts, and a callback with sudo moves an address", runUntilError(
 		func() error { return s.rebootHost(ctx, s.servers[0]) },
 		func() error {
 			return s.awaitScript(ctx, psql+"-c 'TABLE pg_stat_wal_receiver' | grep streaming", s.servers[0])
 		},
+		func() error { return s.awaitScript(ctx, hasAddress, s.servers[1]) },
+		func() error { return s.awaitScript(ctx, "! "+hasAddress, s.servers[0]) },
 		func() error { return checkScript(ctx, onlyMatriarchScript, s.servers...) })
 }
 

@@ -55,6 +55,7 @@ type lab struct {
 type labOptions struct {
 	groups  []int // the Citus group of each member; the default is three members without Citus
 	dynamic string
+	isAlone bool   // No other test runs meanwhile.
 	checks  string // HAProxy's intervals; the default is that of Patroni's manual
 	// local returns more keys for a member's file. It runs after the member's directory has been created.
 	local func(l *lab, n *cluster.Node) string
@@ -113,7 +114,9 @@ func (l *lab) must(err error) {
 // startLab starts a Patroni cluster whose leaders are the first members of their groups.
 func startLab(t *testing.T, o labOptions) *lab {
 	t.Helper()
-	t.Parallel()
+	if !o.isAlone {
+		t.Parallel()
+	}
 	l := &lab{Cluster: cluster.New(t), tools: pgtest.Tools(t)}
 	if l.DataSubdir = "patroni"; o.groups == nil {
 		o.groups = []int{0, 0, 0}
@@ -273,9 +276,13 @@ func (l *lab) awaitPatroni(isSynchronous bool) {
 	l.T.Helper()
 	for _, n := range l.members {
 		if primary := l.awaitMember(n.Group, "/primary"); n != primary {
-			l.awaitValue(primary, "streaming", "SELECT state FROM pg_stat_replication WHERE application_name = $1",
+			upstream := primary
+			if file, _ := os.ReadFile(patroniFile(n)); strings.Contains(string(file), "replicatefrom: db3") {
+				upstream = l.members[2]
+			}
+			l.awaitValue(upstream, "streaming", "SELECT state FROM pg_stat_replication WHERE application_name = $1",
 				n.Name)
-			if l.awaitHTTP(n.API(), "/replica"); isSynchronous {
+			if l.awaitHTTP(n.API(), "/readiness"); isSynchronous {
 				l.awaitMember(n.Group, "/sync", "/quorum")
 			}
 		}
@@ -423,7 +430,7 @@ func (l *lab) awaitHealthy() {
 	l.WaitState("all standbys stream", func(st view.Status) error {
 		for _, n := range st.State.Servers() {
 			g := st.State.Groups[n.Group]
-			isSynchronous := g.Mode != fsm.Off && !n.Tags.NoSync
+			isSynchronous := g.Mode != fsm.Off && !n.Tags.NoSync && n.Tags.ReplicateFrom == ""
 			if !g.IsOpen() || g.Op != nil || g.Sync.IsJoint() ||
 				n.ID != g.Lease.Holder && (!n.Report.StreamsIn(g.Epoch) || g.Sync.Has(n.ID) != isSynchronous) {
 				return fmt.Errorf("%s is %s", n.Name, n.Report.State)

@@ -6,15 +6,19 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -189,9 +193,14 @@ func (l *lab) addWorkerGroup() {
 // TestRehearsal compares the servers before a takeover and after its undo, and the results of two takeovers.
 func TestRehearsal(t *testing.T) {
 	full.Only(t)
-	l := startCitusLab(t, synchronous+strings.Replace(archiving, "parameters: {", `parameters: {work_mem: 7MB,
-		citus.node_conninfo: "sslmode=verify-full sslrootcert={ca}", `, 1))
+	l := startCitusLab(t, synchronous+strings.Replace(archiving, "parameters: {", "parameters: {work_mem: 7MB, ", 1))
 	coordinator, worker := l.members[0], l.members[2]
+	for _, n := range l.members { // Matriarch removes this line from postgresql.auto.conf.
+		conninfo := "sslmode=verify-full sslrootcert=" + patroniDir(coordinator) + "/ca.crt"
+		l.query(n, "ALTER SYSTEM SET citus.node_conninfo = $1", conninfo)
+		l.query(n, "SELECT pg_reload_conf()")
+		l.awaitValue(n, conninfo, "SHOW citus.node_conninfo")
+	}
 	before := l.describeConfiguration()
 	l.prepare()
 	l.begin()
@@ -289,6 +298,60 @@ func TestUndoKeepsChanges(t *testing.T) {
 	for _, sql := range []string{"CREATE TABLE t (id int)", "SELECT create_distributed_table('t', 'id')", "TABLE t"} {
 		_, err := queryIn(coordinator, "web", sql)
 		l.must(err)
+	}
+	l.expectNoLoss()
+}
+
+// TestStoreReaderStopsBegin runs alone, because every node on this machine would see its confd.
+func TestStoreReaderStopsBegin(t *testing.T) {
+	full.Only(t)
+	l := startLab(t, labOptions{groups: []int{0}, isAlone: true})
+	first := l.members[0]
+	start := func(name string) (stop func()) {
+		l.must(os.Symlink("/bin/sleep", filepath.Join(l.Dir, name)))
+		cmd := exec.Command(filepath.Join(l.Dir, name), "1h")
+		exited := l.spawn(os.DevNull, cmd)
+		stop = func() { _ = cmd.Process.Kill(); <-exited }
+		t.Cleanup(stop)
+		return stop
+	}
+	stopConfd := start("confd")
+	start("vip-manager")
+	const advice = "systemctl disable --now confd"
+	if out := l.run(first, hostArgs(first, "check")...); !strings.Contains(out, advice) {
+		t.Errorf("check does not give the command:\n%s", out)
+	}
+	l.prepare()
+	begin := []string{"takeover", "begin", "--yes", "--no-majority"}
+	l.expectRefusal(first, "vip-manager runs on db1", begin...)
+	begin = append(begin, "--allow-running", "vip-manager")
+	l.expectRefusal(first, advice, begin...)
+	stopConfd()
+	l.run(first, begin...)
+	l.expectNoLoss()
+}
+
+// TestUndoClosesProxy checks that a client of the proxy cannot reach a standby after Patroni's next switchover.
+func TestUndoClosesProxy(t *testing.T) {
+	full.Only(t)
+	l := startLab(t, labOptions{dynamic: synchronous})
+	first := l.members[0]
+	l.prepare()
+	l.begin()
+	cfg, err := config.Load(first.Config())
+	l.must(err)
+	cfg.Proxy.Primary.Listen = first.ToCoordinator()
+	l.must(cfg.Save(first.Config()))
+	l.run(first, "reload", first.Name)
+	dsn := "postgres://postgres:super-secret@" + first.ToCoordinator() + "/postgres"
+	var session *pgx.Conn
+	l.Eventually("the proxy serves", func() (err error) { session, err = pgx.Connect(t.Context(), dsn); return err })
+	if r := first.CLI("takeover", "undo", "--yes"); r.Code != 0 || !strings.Contains(r.Err, "proxy cannot follow") {
+		t.Fatalf("the undo does not warn of the proxy: %+v", r)
+	}
+	l.awaitPatroni(true)
+	if _, err := pgx.Connect(t.Context(), dsn); !errors.Is(err, syscall.ECONNREFUSED) || session.Ping(t.Context()) == nil {
+		t.Errorf("the proxy keeps its session, or does not refuse a new one: %v", err)
 	}
 	l.expectNoLoss()
 }

@@ -42,7 +42,7 @@ func (l *lab) expectNoTraces() {
 	for _, n := range l.members {
 		l.awaitValue(n, "", `SELECT slot_name FROM pg_replication_slots WHERE slot_name LIKE 'm\_%'
 			UNION SELECT rolname FROM pg_roles WHERE rolname LIKE 'matriarch%' AND rolcanlogin
-			UNION SELECT name FROM pg_file_settings WHERE sourcefile LIKE '%auto.conf'`)
+			UNION SELECT name FROM pg_file_settings WHERE sourcefile LIKE '%auto.conf' AND name NOT LIKE 'citus.%'`)
 	}
 }
 
@@ -99,9 +99,18 @@ func TestStrictPairWithArbiter(t *testing.T) {
 	l.prepare()
 	l.expectRefusal(l.members[0], "--no-majority", "takeover", "begin", "--yes")
 	l.JoinArbiter("vote")
-	if l.begin(); !l.GroupState(0).IsStrict() {
-		t.Error("the group is not strict")
-	}
+	l.begin()
+	standby := l.members[1]
+	standby.Interrupt()
+	l.Eventually("commits wait for the stopped standby", func() error {
+		if r := l.members[0].CLI("status"); !strings.Contains(r.Out, "strict") {
+			return errors.New(r.Out)
+		}
+		return nil
+	})
+	l.awaitValue(l.members[0], "t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+	l.startNode(standby)
+	l.awaitHealthy()
 	l.undo(true)
 	l.expectNoLoss()
 }

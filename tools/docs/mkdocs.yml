@@ -40,6 +40,7 @@ nav:
       - docs/guide/monitoring.md
       - docs/guide/containers.md
       - docs/guide/from-patroni.md
+      - docs/guide/moving-in.md
       - docs/guide/*.md
   - Runbooks: [docs/runbooks/*.md]
   - Reference: [docs/reference/*.md, CHANGELOG.md]

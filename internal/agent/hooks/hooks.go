@@ -2,9 +2,12 @@ package hooks
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"matriarch/fsm"
@@ -26,6 +29,9 @@ type Runner struct {
 	log     *slog.Logger
 	queue   chan queuedHook
 	drained chan struct{} // closed after the last callback has run
+
+	mu     sync.Mutex
+	failed map[string]bool // by hook, whether its last run has failed
 }
 
 // queuedHook is a notification command, such as on_role_change, that waits to be run in the background.
@@ -42,7 +48,7 @@ const maxQueued = 32
 func New(ctx context.Context, cfg config.Hooks, scope func() string, run executor, log *slog.Logger) *Runner {
 	h := &Runner{
 		cfg: cfg, scope: scope, exec: run, log: log, queue: make(chan queuedHook, maxQueued),
-		drained: make(chan struct{}),
+		drained: make(chan struct{}), failed: map[string]bool{},
 	}
 	go h.runQueue(context.WithoutCancel(ctx))
 	return h
@@ -70,12 +76,30 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 	if len(argv) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, h.cfg.Timeout)
+	limited, cancel := context.WithTimeout(ctx, h.cfg.Timeout)
 	defer cancel()
-	return h.exec.RunHook(ctx, name, argv, env)
+	err := h.exec.RunHook(limited, name, argv, env)
+	if !errors.Is(ctx.Err(), context.Canceled) { // The hook is not at fault if its result is no longer needed.
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.failed[name] = err != nil
+	}
+	return err
 }
 
-// BeforeStop runs the before_stop hook before a clean shutdown of PostgreSQL. A failure is only logged.
+// ListFailures returns a condition for each hook whose last run has failed. It omits the output, which may be secret.
+func (h *Runner) ListFailures() (out fsm.Conditions) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(h.failed)) {
+		if h.failed[name] {
+			out.Add(fsm.HookFailed.With(name))
+		}
+	}
+	return out
+}
+
+// BeforeStop runs the before_stop hook before a clean shutdown of PostgreSQL. PostgreSQL stops even if it fails.
 func (h *Runner) BeforeStop(ctx context.Context, t agent.Topology, role fsm.ServerRole) {
 	env := append(baseEnv(t, t.Group.Epoch), "MATRIARCH_ROLE="+string(role))
 	if err := h.runHook(ctx, "before_stop", h.cfg.BeforeStop, env); err != nil {

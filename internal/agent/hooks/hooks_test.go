@@ -183,3 +183,25 @@ func TestBeforeStop(t *testing.T) {
 }
 
 func getScope() string { return "0abc" }
+
+func TestFailureIsReportedUntilHookSucceeds(t *testing.T) {
+	run := &fakeExecutor{env: map[string][]string{}}
+	cfg := config.Hooks{PrePromote: []string{"/p"}, Timeout: time.Second}
+	cfg.Patroni.OnStart = []string{"/s"}
+	topology := topologyWithGrants([]fsm.Grant{{Epoch: epochOf(1), Holder: "b"}}, false)
+	h := New(t.Context(), cfg, func() string { return "" }, run, slog.New(slog.DiscardHandler))
+	expect := func(want ...fsm.Condition) {
+		t.Helper()
+		if got := h.ListFailures(); !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+	}
+	run.fails = "pre_promote"
+	_ = h.PrePromote(t.Context(), topology, epochOf(1))
+	expect(fsm.HookFailed.With("pre_promote"))
+	run.fails = "patroni.on_start"
+	_ = h.PrePromote(t.Context(), topology, epochOf(1))
+	h.Notify(topology, agent.OnStart, fsm.RolePrimary, epochOf(1))
+	h.Drain(t.Context())
+	expect(fsm.HookFailed.With("patroni.on_start"))
+}

@@ -37,6 +37,10 @@ type Port struct {
 	https *tls.Config
 	page  *ui.Server // nil if api.ui is off
 
+	source    admin.Node
+	isResumed bool     // see Resume
+	suspended *os.File // see Suspend
+
 	mu       sync.Mutex      // guards the following fields
 	listener net.Listener    // nil while the port is unbound
 	group    *errgroup.Group // nil until Start
@@ -47,7 +51,7 @@ type Port struct {
 func New(
 	e *env.Env, s admin.Node, m *metrics.Metrics, nodeCert pgformat.KeyPair, interimRole func() (takeover.Role, bool),
 ) (*Port, error) {
-	p := &Port{Env: e}
+	p := &Port{Env: e, source: s}
 	access, err := apiAccess(e.Config)
 	if err != nil {
 		return nil, err
@@ -75,10 +79,16 @@ func (p *Port) HandleCalls() { ui.GetLoginCode.HandleFrom(p.Env.Router, p.issueL
 // Start serves the port in goroutines that it adds to g. To make all of them return, the caller must both call Close
 // and cancel ctx.
 func (p *Port) Start(ctx context.Context, g *errgroup.Group) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.group = g
-	p.serveIfReady()
+	g.Go(func() error {
+		if p.isResumed {
+			p.awaitRole(ctx)
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.group = g
+		p.serveIfReady()
+		return nil
+	})
 	if p.page != nil {
 		g.Go(func() error { return p.page.Run(ctx) })
 	}

@@ -99,9 +99,8 @@ func memberView(st view.Status, m view.Member) member {
 		return v
 	case view.RoleQuorumStandby:
 		v.Role = "quorum_standby"
-		if sync := g.Sync.Target(); sync.K == len(sync.S) {
-			v.Role = "sync_standby"
-		}
+	case view.RoleSyncStandby:
+		v.Role = "sync_standby"
 	}
 	v.ReceiveLSN, v.ReplayLSN = cmp.Or(m.ReceiveLSN, "unknown"), cmp.Or(m.ReplayLSN, "unknown")
 	v.ReceiveLag, v.ReplayLag = orUnknown(m.ReceiveLag), orUnknown(m.ReplayLag)

@@ -42,7 +42,7 @@ func TestClusterBody(t *testing.T) {
 	if got := getJSON(t, viewtest.Status(viewtest.Coord2), "/cluster").(map[string]any)["problems"]; got != nil {
 		t.Errorf("a Raft follower reports problems: %v", got)
 	}
-	if rows["coord-2"]["role"] != "sync_standby" {
+	if rows["coord-2"]["role"] != "quorum_standby" {
 		t.Errorf("coord-2: %v", rows["coord-2"]["role"])
 	}
 }

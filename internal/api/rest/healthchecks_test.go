@@ -22,9 +22,9 @@ func TestStandbyFromBeforeRestoreFailsHealthCheck(t *testing.T) {
 		g := st.State.Groups[n.Group]
 		g.PastRestores = []fsm.PastRestore{{Fork: &fsm.Fork{Timeline: restored, Parent: restored - 1}}}
 		st.State.Groups[n.Group] = g
-		if ok, err := checkStandby(st, nil); err != nil || ok != want {
-			t.Errorf("the restore created timeline %d, the standby is on timeline %d: %v, %v", restored,
-				st.Self.Report.Timeline, ok, err)
+		if ok := checkStandby(st, nil); ok != want {
+			t.Errorf("the restore created timeline %d, the standby is on timeline %d: %v", restored,
+				st.Self.Report.Timeline, ok)
 		}
 	}
 }
@@ -33,15 +33,14 @@ func TestHealthChecks(t *testing.T) {
 	primaryPaths := []string{"/", "/primary", "/read-write", "/master"}
 	always := []string{"/patroni", "/failsafe", "/cluster", "/history", "/config", "/metrics"}
 	alive := append([]string{"/health", "/liveness"}, always...)
+	open := []string{
+		"/leader", "/read-only", "/read-only-sync", "/read-only-synchronous", "/read-only-quorum", "/readiness",
+	}
+	inQuorum := []string{"/replica", "/read-only", "/quorum", "/read-only-quorum"}
 	want := map[string][]string{ // These paths answer 200, and all others answer 503.
-		"primary": slices.Concat(primaryPaths, alive,
-			[]string{"/leader", "/read-only", "/read-only-sync", "/read-only-quorum", "/readiness"}),
-		"quorum": slices.Concat(alive, []string{
-			"/replica", "/read-only", "/quorum", "/synchronous", "/sync",
-			"/read-only-quorum", "/read-only-sync", "/readiness",
-		}),
-		"read-only": slices.Concat(alive,
-			[]string{"/leader", "/read-only", "/read-only-sync", "/read-only-quorum", "/readiness"}),
+		"primary":           slices.Concat(primaryPaths, alive, open),
+		"quorum":            slices.Concat(alive, inQuorum, []string{"/readiness"}),
+		"read-only":         slices.Concat(alive, open),
 		"foreign data":      slices.Concat(alive, []string{"/leader"}),
 		"async":             alive, // 16 MiB behind
 		"async, balanced":   slices.Concat(alive, []string{"/replica", "/read-only", "/asynchronous", "/async"}),
@@ -51,16 +50,10 @@ func TestHealthChecks(t *testing.T) {
 		"old primary":       alive,
 		"other epoch":       slices.Concat(alive, []string{"/leader"}),
 		"primary dead":      slices.Concat(always, []string{"/leader", "/liveness"}),
-		"loop stuck": slices.Concat(always, []string{
-			"/health", "/replica", "/read-only", "/quorum",
-			"/synchronous", "/sync", "/read-only-quorum", "/read-only-sync", "/readiness",
-		}),
-		"no loop yet":  always,
-		"no state yet": {"/patroni", "/failsafe", "/metrics"},
-		"not streaming": slices.Concat(alive, []string{
-			"/replica", "/read-only", "/quorum", "/synchronous", "/sync",
-			"/read-only-quorum", "/read-only-sync",
-		}),
+		"loop stuck":        slices.Concat(always, inQuorum, []string{"/health", "/readiness"}),
+		"no loop yet":       always,
+		"no state yet":      {"/patroni", "/failsafe", "/metrics"},
+		"not streaming":     slices.Concat(alive, inQuorum),
 	}
 	paths := always
 	for path := range healthChecks {
@@ -96,7 +89,7 @@ func TestHealthCheckQueryParameters(t *testing.T) {
 		{balanced, "/replica?lag=100MB", 200},
 		{balanced, "/replica?lag=16MB", 200},
 		{balanced, "/replica?lag=1kB", 503},
-		{balanced, "/replica?lag=much", 400},
+		{balanced, "/replica?lag=much", 200},
 		{balanced, "/replica?replication_state=streaming", 200},
 		{sampleStatuses()["not streaming"], "/replica?replication_state=streaming", 503},
 		{balanced, "/replica?tag_disk=hdd", 200},
@@ -106,8 +99,9 @@ func TestHealthCheckQueryParameters(t *testing.T) {
 		{balanced, "/readiness", 503},
 		{balanced, "/readiness?lag=100MB", 200},
 		{balanced, "/readiness?lag=100MB&mode=write", 200},
-		{balanced, "/readiness?mode=read", 400},
-		{viewtest.Status(viewtest.Coord1), "/primary?lag=rubbish&tag_x=y", 200}, // Filters apply only to standbys.
+		{balanced, "/readiness?mode=read", 503},
+		{viewtest.Status(viewtest.Coord1), "/read-only?tag_x=y", 503},
+		{viewtest.Status(viewtest.Coord1), "/primary?lag=rubbish&tag_x=y", 200},
 	} {
 		if w := requestWithToken(t, c.st, http.MethodGet, c.target); w.Code != c.want {
 			t.Errorf("%s answered %d, want %d: %s", c.target, w.Code, c.want, w.Body)
@@ -115,15 +109,41 @@ func TestHealthCheckQueryParameters(t *testing.T) {
 	}
 }
 
-func TestQuorumOfTwoIsNotSynchronous(t *testing.T) {
-	st := statusWith(viewtest.Coord2, func(st *view.Status) {
-		editGroup(st, 0, func(g *fsm.Group) {
-			g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Coord2, viewtest.Coord3)}
-		})
-	})
-	for path, want := range map[string]int{"/quorum": 200, "/synchronous": 503} {
-		if w := requestWithToken(t, st, http.MethodGet, path); w.Code != want {
-			t.Errorf("%s answered %d, want %d", path, w.Code, want)
+// TestRolesOfStandbys checks that the health checks, /patroni and /cluster agree about both standbys in a set.
+func TestRolesOfStandbys(t *testing.T) {
+	pathOf := map[string]string{"sync_standby": "/sync", "quorum_standby": "/quorum", "replica": "/async"}
+	for _, c := range []struct {
+		mode  fsm.Mode
+		count int
+		want  [2]string
+	}{
+		{fsm.On, 1, [2]string{"sync_standby", "replica"}},
+		{fsm.On, 2, [2]string{"sync_standby", "sync_standby"}},
+		{fsm.Quorum, 1, [2]string{"quorum_standby", "quorum_standby"}},
+		{fsm.Quorum, 2, [2]string{"quorum_standby", "quorum_standby"}},
+	} {
+		for i, id := range []fsm.NodeID{viewtest.Coord2, viewtest.Coord3} {
+			st := statusWith(id, func(st *view.Status) {
+				editGroup(st, 0, func(g *fsm.Group) {
+					g.Mode = c.mode
+					g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(c.count, viewtest.Coord2, viewtest.Coord3)}
+				})
+				n := st.State.Nodes[id]
+				n.Tags = fsm.Tags{}
+				st.State.Nodes[id] = n
+			})
+			status, _ := getJSON(t, st, "/patroni").(map[string]any)
+			for role, path := range pathOf {
+				passes := requestWithToken(t, st, http.MethodGet, path).Code == http.StatusOK
+				if passes != (role == c.want[i]) || role != "replica" && (status[role] == true) != passes {
+					t.Errorf("%+v: on %s, %s passes: %t, and /patroni has %v", c, id, path, passes, status)
+				}
+			}
+			for _, m := range view.Members(st) {
+				if got := memberView(st, m).Role; m.ID == id && got != c.want[i] {
+					t.Errorf("%+v: /cluster calls %s %s", c, id, got)
+				}
+			}
 		}
 	}
 }

@@ -11,14 +11,15 @@ import (
 )
 
 func TestPassesInInterim(t *testing.T) {
-	const current = " /read-only /read-only-sync /read-only-quorum"
+	const synchronous = " /read-only /read-only-sync /read-only-synchronous"
 	for _, c := range []struct {
 		role          takeover.Role
 		noLoadBalance bool
 		passing       string
 	}{
-		{takeover.Role{IsPrimary: true}, true, "/ /primary /master /leader /read-write" + current},
-		{takeover.Role{IsSynchronous: true}, false, "/replica /sync /synchronous /quorum" + current},
+		{takeover.Role{IsPrimary: true}, true, "/ /primary /master /leader /read-write /read-only-quorum" + synchronous},
+		{takeover.Role{IsSynchronous: true}, false, "/replica /sync /synchronous" + synchronous},
+		{takeover.Role{IsInQuorum: true}, false, "/replica /read-only /quorum /read-only-quorum"},
 		{takeover.Role{IsSynchronous: true}, true, ""},
 		{takeover.Role{}, false, "/replica /read-only /async /asynchronous"},
 	} {

@@ -34,7 +34,7 @@ func patroniMetrics(st view.Status) metrics.Patroni {
 	p.InArchiveRecovery = !pg.Streaming && r.IsFollowing()
 	p.ReceivedLocation, p.ReplayedLocation = r.Receive, r.Replay
 	p.ReplayPaused, p.ReplayedTime = pg.Replay.Paused, pg.Replay.At
-	p.QuorumStandby, p.SyncStandby = isInQuorum(st), hasEveryCommit(st)
+	p.QuorumStandby, p.SyncStandby = hasRole(st, view.RoleQuorumStandby), hasRole(st, view.RoleSyncStandby)
 	return p
 }
 

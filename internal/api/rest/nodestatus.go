@@ -179,7 +179,7 @@ func (out *nodeStatus) addObservations(st view.Status) {
 			ReplayedAt: formatPostgresTime(pg.Replay.At),
 		}
 		out.ReplicationState = replicationState(self)
-		out.QuorumStandby, out.SyncStandby = isInQuorum(st), hasEveryCommit(st)
+		out.QuorumStandby, out.SyncStandby = hasRole(st, view.RoleQuorumStandby), hasRole(st, view.RoleSyncStandby)
 	default:
 		out.Role = "primary"
 		out.Xlog = &xlog{Location: &r.Replay}

@@ -35,7 +35,7 @@ func TestPatroniBody(t *testing.T) {
 			"received_location": 50331744.0, "replayed_location": 50331744.0,
 			"paused": false,
 		},
-		"timeline": 2.0, "replication_state": "streaming", "sync_standby": true, "quorum_standby": true,
+		"timeline": 2.0, "replication_state": "streaming", "quorum_standby": true,
 		"tags":          map[string]any{"failover_priority": 5.0},
 		"dcs_last_seen": 1772366399.0, "database_system_identifier": "7300000000000000001", "patroni": info("coord-2"),
 		"group": 0.0, "epoch": "1.2", "lease_remaining_ms": 0.0,

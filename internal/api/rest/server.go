@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"matriarch/internal/api/admin"
@@ -41,6 +42,8 @@ type Server struct {
 	page http.Handler // nil until Mount
 	now  func() time.Time
 
+	listener atomic.Pointer[limit.Listener] // nil until Serve
+
 	requests, failedLogins *rateLimiter
 	renders                limit.Semaphores
 	denials                limit.LogRate
@@ -63,7 +66,9 @@ func New(cfg Config) *Server {
 
 // Serve answers requests on l. It returns nil after Close.
 func (s *Server) Serve(l net.Listener) error {
-	l = sniffListener{limitConnections(l), s.cfg.TLS}
+	limited := limitConnections(l)
+	s.listener.Store(limited)
+	l = sniffListener{limited, s.cfg.TLS}
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("could not serve HTTP on %s: %w", l.Addr(), err)
 	}
@@ -72,6 +77,12 @@ func (s *Server) Serve(l net.Listener) error {
 
 // DisableKeepAlives closes each connection as soon as it is idle.
 func (s *Server) DisableKeepAlives() { s.http.SetKeepAlivesEnabled(false) }
+
+// HasConnections reports whether a client is connected.
+func (s *Server) HasConnections() bool {
+	l := s.listener.Load()
+	return l != nil && l.CountOpen() > 0
+}
 
 // Close closes the listener and all connections.
 func (s *Server) Close() error { return s.http.Close() }
@@ -125,17 +136,14 @@ func (s *Server) guardRead(next http.HandlerFunc) http.HandlerFunc {
 func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		st := s.cfg.Source.Status(r.Context())
-		pass, err := check(st, r.URL.Query())
-		if err != nil {
-			writeError(w, http.StatusBadRequest, "bad_request", err.Error(), "")
-			return
-		}
+		pass := check(st, r.URL.Query())
 		if s.cfg.InterimRole != nil {
-			role, isInterim := s.cfg.InterimRole()
-			pass = pass || isInterim && passesInInterim(r.URL.Path, role, st)
+			if role, isInterim := s.cfg.InterimRole(); isInterim {
+				pass = passesInInterim(r.URL.Path, role, st)
+			}
 		}
 		code := http.StatusServiceUnavailable
-		if pass {
+		if pass && matchesTags(st, r.URL) {
 			code = http.StatusOK
 		}
 		if s.cfg.Access.ReadsClosed {

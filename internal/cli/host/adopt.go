@@ -26,6 +26,7 @@ import (
 	"matriarch/pgmanager/adopt"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
+	"matriarch/transport"
 )
 
 // initialData describes existing data with which the first node of a group starts: the data directory of a server that
@@ -36,17 +37,21 @@ type initialData struct {
 	databases  []string
 	parameters fsm.Parameters // of an adopted server, for the cluster state
 	notes      []string       // what an adoption changes
+	walDigest  []byte         // of a standby that joins its primary's group, as JSON
+	// promote, unless nil, makes the standby of a foreign server a stopped primary. It must precede install.
+	promote func() error
 	// install prepares the data directory to run in the cluster. Its argument has the cluster's passwords.
-	install func(*pgmanager.Instance) error
+	install func(*pgmanager.Instance, transport.JoinResponse) error
 }
 
-// installFor prepares an adopted or restored data directory to run in the cluster. The argument secrets holds the
-// cluster's generated passwords. installFor does nothing if there is no such data.
-func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secrets map[string]string) error {
+// installFor prepares an adopted or restored data directory to run in the cluster. The first node's response has
+// only the cluster's generated passwords. installFor does nothing if there is no such data.
+func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, res transport.JoinResponse) error {
 	if data.install == nil {
 		return nil
 	}
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), secrets[statedir.Superuser], secrets[statedir.Replication])
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), res.Secrets[statedir.Superuser],
+		res.Secrets[statedir.Replication])
 	if err != nil {
 		return err
 	}
@@ -55,7 +60,7 @@ func (data initialData) installFor(f *cmdutil.Factory, cfg config.Config, secret
 		return err
 	}
 	defer m.Close()
-	return data.install(m)
+	return data.install(m, res)
 }
 
 // addToBootstrap records, in the Raft command that creates the cluster, where the existing data came from and which
@@ -81,57 +86,112 @@ func openInstance(f *cmdutil.Factory, cfg pghost.Config) (*pgmanager.Instance, e
 	return pgmanager.New(cfg, slog.New(slog.NewTextHandler(f.Err, nil)))
 }
 
+// withAdopter calls do with an Adopter that cannot log in as Matriarch, because its passwords are not the cluster's.
+func withAdopter(f *cmdutil.Factory, cfg config.Config, do func(*adopt.Adopter) error) error {
+	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
+	if err != nil {
+		return err
+	}
+	m, err := openInstance(f, pgcfg)
+	if err != nil {
+		return err
+	}
+	defer m.Close()
+	m.Adopter.AllowsStandby = true
+	return do(m.Adopter)
+}
+
 // inspectServer examines the server that --adopt takes over, and reads its Citus metadata. If the server does not load
 // Citus, inspectServer disables Citus in cfg.
 func inspectServer(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config,
 ) (a adopt.Adoption, topology citus.Topology, err error) {
-	pgcfg, err := serverconfig.WithPasswords(cfg.Complete(), statedir.NewPassword(), statedir.NewPassword())
-	if err != nil {
-		return a, nil, err
-	}
-	m, err := openInstance(f, pgcfg)
-	if err != nil {
-		return a, nil, err
-	}
-	defer m.Close()
-	if a, err = m.Adopter.Inspect(ctx); err != nil {
-		return a, nil, err
-	}
-	if cfg.Citus.Enabled && !a.LoadsCitus() {
+	err = withAdopter(f, *cfg, func(ad *adopt.Adopter) (err error) {
+		if a, err = ad.Inspect(ctx); err != nil || cfg.Citus.Enabled && !a.LoadsCitus() {
+			return err
+		}
+		if cfg.Citus.Enabled {
+			topology, err = readCitusMetadata(ctx, ad, a)
+		}
+		if err == nil {
+			err = ad.CheckReservedNames(ctx, a, slices.Collect(maps.Keys(topology)))
+		}
+		if err != nil {
+			return fmt.Errorf("could not adopt %s: %w", ad.Host.DataDir, err)
+		}
+		return nil
+	})
+	if err == nil && cfg.Citus.Enabled && !a.LoadsCitus() {
 		cfg.Citus.Enabled = false
 		return inspectServer(ctx, f, cfg) // The minimums of some parameters depend on Citus.
 	}
-	if cfg.Citus.Enabled {
-		topology, err = readCitusMetadata(ctx, m, a)
-	}
-	if err == nil {
-		err = m.Adopter.CheckReservedNames(ctx, a, slices.Collect(maps.Keys(topology)))
-	}
-	if err != nil {
-		return a, nil, fmt.Errorf("could not adopt %s: %w", pgcfg.DataDir, err)
-	}
-	return a, topology, nil
+	return a, topology, err
 }
 
 // inspectAdoptedData inspects the existing PostgreSQL server that --adopt takes over, and copies the settings that
-// belong to this host into cfg. The server may be running or stopped. The argument wantGroup is the value of --group,
-// or nil. isWorker is true for join, and false for bootstrap.
+// belong to this host into cfg. A primary may be running or stopped. isJoin is true for join, and false for bootstrap.
 func inspectAdoptedData(
-	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, wantGroup *fsm.GroupID, isWorker bool,
+	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts hostOptions, isJoin bool,
 ) (data initialData, err error) {
 	cfg.PostgreSQL.Superuser = pgformat.AdoptedSuperuser
-	a, topology, err := inspectServer(ctx, f, cfg)
+	isPromoted, err := resumePromotion(ctx, f, *cfg, opts)
 	if err != nil {
 		return data, err
+	}
+	a, topology, err := inspectServer(ctx, f, cfg)
+	if err == nil {
+		err = adoptHostSettings(cfg, a)
+	}
+	switch {
+	case err != nil:
+		return data, err
+	case a.IsStandby && !opts.promote && isJoin:
+		return inspectStandby(ctx, f, cfg, a, topology)
+	case a.IsStandby && !opts.promote:
+		return data, errors.New("the server is a standby: adopt its primary first, and then run 'matriarch join " +
+			"--adopt' here; to move away from that primary, add --promote")
+	case opts.promote && !a.IsStandby && !isPromoted:
+		return data, errors.New("the server is not a standby: omit --promote")
+	case opts.promote: // Two clusters must not share an archive.
+		for _, name := range pgformat.AgentAppliedSettings {
+			delete(a.Parameters, name)
+		}
 	}
 	data = initialData{
 		topology: topology, origin: fsm.Origin{Awaited: topology.Workers()}, databases: topology.Databases(),
 		parameters: fsm.Parameters{Values: a.Parameters, HBA: a.HBA, Ident: a.Ident},
 	}
-	if err := errlist.Join(adoptGroup(cfg, topology, wantGroup, isWorker), data.parameters.Validate()); err != nil {
+	if err := errlist.Join(adoptGroup(cfg, topology, opts.group, isJoin), data.parameters.Validate()); err != nil {
 		return data, fmt.Errorf("could not adopt %s: %w", cfg.Complete().PostgreSQL.DataDir, err)
 	}
+	data.notes = listAdoptionNotes(ctx, *cfg, a, !isJoin && !opts.promote && len(data.origin.Awaited) > 0)
+	warnings := listAdoptionWarnings(a, data.parameters)
+	if a.IsStandby {
+		var more []string
+		more, data.promote, err = planPromotion(ctx, f, *cfg, a, opts.acceptsDataLoss)
+		if err != nil {
+			return data, err
+		}
+		warnings, a.Running = append(more, warnings...), false
+	}
+	data.notes = append(data.notes, warnings...)
+	if len(warnings) > 0 && !f.DryRun {
+		if err := f.Confirm("yes", "After the adoption, "+strings.Join(warnings, ";\n")+"."); err != nil {
+			return data, fmt.Errorf("%w: %s", err, strings.Join(warnings, "; "))
+		}
+	}
+	data.install = func(m *pgmanager.Instance, _ transport.JoinResponse) error {
+		err := m.Adopter.Adopt(ctx, a)
+		if err == nil {
+			f.Note(data.notes...)
+		}
+		return err
+	}
+	return data, nil
+}
+
+// adoptHostSettings copies the socket directory and the certificate of an adopted server into cfg.
+func adoptHostSettings(cfg *config.Config, a adopt.Adoption) error {
 	cfg.PostgreSQL.SocketDir = a.SocketDir
 	certs := &cfg.Certificates
 	certs.CAFile = cmp.Or(certs.CAFile, a.TLS.CAFile)
@@ -140,26 +200,9 @@ func inspectAdoptedData(
 		certs.CertFile, certs.KeyFile = a.TLS.CertFile, a.TLS.KeyFile
 	}
 	if err := cfg.Validate(); err != nil {
-		return data, fmt.Errorf("the adopted server's settings are not valid in a Matriarch configuration file: %w",
-			err)
+		return fmt.Errorf("the adopted server's settings are not valid in a Matriarch configuration file: %w", err)
 	}
-	data.notes = listAdoptionNotes(ctx, *cfg, a, !isWorker && len(data.origin.Awaited) > 0)
-	if warnings := listAdoptionWarnings(a, data.parameters); len(warnings) > 0 {
-		data.notes = append(data.notes, warnings...)
-		if !f.DryRun {
-			if err := f.Confirm("yes", "After the adoption, "+strings.Join(warnings, ";\n")+"."); err != nil {
-				return data, fmt.Errorf("%w: %s", err, strings.Join(warnings, "; "))
-			}
-		}
-	}
-	data.install = func(m *pgmanager.Instance) error {
-		err := m.Adopter.Adopt(ctx, a)
-		if err == nil {
-			f.Note(data.notes...)
-		}
-		return err
-	}
-	return data, nil
+	return nil
 }
 
 // listAdoptionWarnings returns the consequences of an adoption that the operator must confirm.
@@ -212,11 +255,7 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 		notes = append(notes, "the server keeps its TLS certificate: if clients verify it, give each other host a "+
 			"certificate with 'matriarch join --cert-file FILE --key-file FILE'")
 	}
-	if strings.HasPrefix(a.ConfigFile, "/etc/") {
-		notes = append(notes, "Matriarch must edit postgresql.conf, but its systemd unit cannot write to /etc: before "+
-			"you start it, run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths="+
-			filepath.Dir(a.ConfigFile))
-	}
+	notes = append(notes, listHostNotes(a)...)
 	if hasWorkers {
 		notes = append(notes, "set citus.recover_2pc_interval = -1 on the workers before you start matriarch: "+
 			"otherwise Citus may roll back part of a distributed transaction while an adopted server starts")
@@ -227,6 +266,15 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 		notes = append(notes, wording.Describe(exposure))
 	}
 	return append(notes, pgformat.WarnOfWeakHBALines(a.HBA)...)
+}
+
+// listHostNotes returns what the operator must do on the host of an adopted primary or standby.
+func listHostNotes(a adopt.Adoption) []string {
+	if !strings.HasPrefix(a.ConfigFile, "/etc/") {
+		return nil
+	}
+	return []string{"Matriarch must edit postgresql.conf, but its systemd unit cannot write to /etc: before you start " +
+		"it, run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths=" + filepath.Dir(a.ConfigFile)}
 }
 
 // describeSlots returns a note for each replication slot of an adopted server. No slot becomes permanent by itself,
@@ -246,8 +294,8 @@ func describeSlots(cfg config.Config, slots []fsm.Slot) (notes []string) {
 	return notes
 }
 
-func readCitusMetadata(ctx context.Context, m *pgmanager.Instance, a adopt.Adoption) (all citus.Topology, err error) {
-	b, err := m.Adopter.QueryCitus(ctx, a, citus.LayoutSQL)
+func readCitusMetadata(ctx context.Context, ad *adopt.Adopter, a adopt.Adoption) (all citus.Topology, err error) {
+	b, err := ad.QueryCitus(ctx, a, citus.LayoutSQL)
 	if err == nil {
 		err = json.Unmarshal(b, &all)
 	}

@@ -33,6 +33,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
+	"matriarch/transport"
 	"matriarch/transport/pki"
 )
 
@@ -44,7 +45,7 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 		Description: "Generates the cluster's CA and passwords, writes the configuration file, and prints the " +
 			"command with which other hosts join.\n" +
 			"Example: matriarch bootstrap --name db1 --advertise 10.0.0.11:7400",
-		Flags: append(slices.Concat(hostFlags(&cfg), fromBackupFlags(), initFlags()),
+		Flags: append(slices.Concat(hostFlags(&cfg), promoteFlags(), fromBackupFlags(), initFlags()),
 			cmdutil.StringFlag("cluster-name", "`NAME` of the cluster in status, metrics and callbacks"),
 			&cli.StringSliceFlag{
 				Name: "database", Usage: "`NAME` of a database to create (with Citus, in every group); repeatable",
@@ -155,7 +156,7 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	if opts.fromBackup != nil {
 		data, err = restoreCoordinator(ctx, f, &cfg, *opts.fromBackup)
 	} else if opts.adopt {
-		data, err = inspectAdoptedData(ctx, f, &cfg, opts.group, false)
+		data, err = inspectAdoptedData(ctx, f, &cfg, opts.hostOptions, false)
 	}
 	if err != nil {
 		return err
@@ -170,10 +171,15 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	if err := f.StopIfDryRun(ctx, describeBootstrap(m.command, data.notes)); err != nil {
 		return err
 	}
+	if data.promote != nil { // After an interruption, the host must not be a member yet.
+		if err := data.promote(); err != nil {
+			return err
+		}
+	}
 	if err := m.write(dir); err != nil {
 		return err
 	}
-	if err := data.installFor(f, cfg, m.secrets); err != nil {
+	if err := data.installFor(f, cfg, transport.JoinResponse{Secrets: m.secrets}); err != nil {
 		return errors.Join(err, m.remove(dir))
 	}
 	if err := saveConfig(cfg, f.ConfigFile); err != nil {

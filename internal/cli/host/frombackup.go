@@ -129,7 +129,7 @@ func restoreCoordinator(
 	return initialData{
 		origin:    fsm.Origin{Awaited: made.Topology.Workers(), Source: &copier.From},
 		databases: append(made.Databases, made.Topology.Databases()...),
-		install:   func(m *pgmanager.Instance) error { return m.Restorer.InstallOtherClusterCopy(ctx) },
+		install:   installCopy(ctx),
 	}, nil
 }
 
@@ -163,8 +163,14 @@ func restoreWorker(
 		return data, fmt.Errorf("could not restore %s: %w", copier.From.NameOf(g), err)
 	}
 	f.Note(made.Notes...)
-	data.install = func(m *pgmanager.Instance) error { return m.Restorer.InstallOtherClusterCopy(ctx) }
+	data.install = installCopy(ctx)
 	return data, nil
+}
+
+func installCopy(ctx context.Context) func(*pgmanager.Instance, transport.JoinResponse) error {
+	return func(m *pgmanager.Instance, _ transport.JoinResponse) error {
+		return m.Restorer.InstallOtherClusterCopy(ctx)
+	}
 }
 
 func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*newcluster.Copier, error) {

@@ -77,8 +77,17 @@ const systemSocketDir = "/run/postgresql"
 type hostOptions struct {
 	cfg   config.Config // not validated until it is saved
 	group *fsm.GroupID  // nil unless --group was given
-	adopt bool
 	proxy proxyDefaults // not yet applied to cfg
+
+	adopt, promote, acceptsDataLoss bool
+}
+
+// promoteFlags returns the flags with which bootstrap and join adopt the standby of a foreign server as a primary.
+func promoteFlags() []cli.Flag {
+	return []cli.Flag{
+		cmdutil.BoolFlag("promote", "with --adopt, promote a running standby whose primary has been shut down"),
+		cmdutil.BoolFlag("accept-data-loss", "with --promote, accept a standby that has not replayed that shutdown"),
+	}
 }
 
 // readHostFlags parses the flags that the commands bootstrap and join share. The argument cfg already holds the values
@@ -87,7 +96,14 @@ type hostOptions struct {
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
 	err := errlist.Join(statedir.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
 	proxy := readProxyDefaults(c, &cfg)
-	return hostOptions{cfg, cmdutil.Group(c), c.Bool("adopt"), proxy}, err
+	opts := hostOptions{
+		cfg: cfg, group: cmdutil.Group(c), proxy: proxy,
+		adopt: c.Bool("adopt"), promote: c.Bool("promote"), acceptsDataLoss: c.Bool("accept-data-loss"),
+	}
+	if opts.promote && !opts.adopt || opts.acceptsDataLoss && !opts.promote {
+		err = errlist.Join(err, cmdutil.Usagef("--promote needs --adopt, and --accept-data-loss needs both"))
+	}
+	return opts, err
 }
 
 func completeConfig(c *cli.Context, cfg *config.Config) error {

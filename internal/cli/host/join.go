@@ -50,8 +50,8 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 				"join as an arbiter, which only votes in Raft and has neither PostgreSQL nor the cluster's "+
 					"secrets; use it as the third host beside two database hosts"),
 			cmdutil.BoolFlag("adopt",
-				"with Citus, take over the existing worker in the data directory, running or stopped; its group is "+
-					"read from the Citus metadata"),
+				"keep the server in the data directory: a running standby of the cluster's primary, or with Citus a "+
+					"worker's primary; its group is read from the Citus metadata"),
 			cmdutil.BoolFlag("from-backup",
 				"with Citus, restore the first node of --group from a backup, in a cluster created with "+
 					"'bootstrap --from-backup'"),
@@ -59,7 +59,7 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 				"with Citus, move shards to this node's group once it is registered; otherwise run 'matriarch citus "+
 					"rebalance' later"),
 		}, cmdutil.TokenFlags("join token, the `TOKEN` that bootstrap or 'matriarch token create' printed"),
-			hostFlags(&cfg), certificateFlags(&cfg)),
+			promoteFlags(), hostFlags(&cfg), certificateFlags(&cfg)),
 		Before: cmdutil.RefuseContext,
 		Action: func(c *cli.Context) error {
 			opts, err := readJoinFlags(c, f, cfg)
@@ -210,6 +210,7 @@ func requestMembership(
 	req.Parameters = data.parameters.Values
 	req.HBA = data.parameters.HBA
 	req.Ident = data.parameters.Ident
+	req.WALDigest = data.walDigest
 	if from := data.origin.Source; from != nil {
 		req.Point = from.Point
 	}
@@ -232,10 +233,16 @@ func requestMembership(
 	if err := applyJoinResponse(statedir.Dir(cfg.StateDir), cfg, pending, res); err != nil {
 		return res, true, err
 	}
-	if opts.adopt { // An adopted worker keeps its own parameters, and does not get the coordinator's.
+	if opts.adopt && data.walDigest == nil { // An adopted worker keeps its own parameters, and does not get the coordinator's.
 		cfg.PostgreSQL.Parameters, cfg.PostgreSQL.HBA = localParameters, localHBA
 	}
-	if err := data.installFor(f, *cfg, res.Secrets); err != nil {
+	if data.promote != nil {
+		err = data.promote()
+	}
+	if err == nil {
+		err = data.installFor(f, *cfg, res)
+	}
+	if err != nil {
 		return res, true, fmt.Errorf("%w; then repeat this command", err)
 	}
 	return res, true, nil
@@ -256,7 +263,7 @@ func prepareInitialData(
 	if opts.fromBackup {
 		return restoreWorker(ctx, f, *cfg, opts.addr, opts.token)
 	}
-	return inspectAdoptedData(ctx, f, cfg, opts.group, true)
+	return inspectAdoptedData(ctx, f, cfg, opts.hostOptions, true)
 }
 
 func describeNode(n config.Node, hasCitus bool) string {

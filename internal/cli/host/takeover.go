@@ -34,6 +34,10 @@ func takeoverCommand(f *cmdutil.Factory) *cli.Command {
 					"Example: matriarch takeover begin --dry-run",
 				Flags: []cli.Flag{
 					&cli.StringSliceFlag{Name: "clone", Usage: "replace the data of the standby `NODE`; repeatable"},
+					&cli.StringSliceFlag{
+						Name:  "allow-running",
+						Usage: "confirm that `PROGRAM`, such as vip-manager, does not read Patroni's store; repeatable",
+					},
 					cmdutil.BoolFlag("no-majority", "accept fewer than three nodes, which cannot fail over"), timeout,
 				},
 				Action: f.ProcedureAction(beginTakeover),
@@ -68,6 +72,7 @@ func readTakeoverOptions(c *cli.Context) takeoverops.Options {
 	return takeoverops.Options{
 		Timeout: c.Duration("timeout"), Clones: c.StringSlice("clone"), AllowNoMajority: c.Bool("no-majority"),
 		Fenced: c.StringSlice("fenced"), AcceptDataLoss: c.Bool("accept-data-loss"),
+		AllowedPrograms: c.StringSlice("allow-running"),
 	}
 }
 

@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"context"
+	"errors"
 	"reflect"
 	"sync"
 	"time"
@@ -156,9 +157,14 @@ func (ts *targets) withdrawUnusable(ctx context.Context, lists map[proxy.Kind][]
 	refusals := map[proxy.Kind]error{}
 	for _, l := range ts.listeners {
 		lists[l.Kind], refusals[l.Kind] = ts.withdrawal.filter(ctx, lists[l.Kind])
+		if ts.state().Cluster.Takeover.UndoneFrom != "" {
+			lists[l.Kind], refusals[l.Kind] = nil, errUndone
+		}
 	}
 	ts.setRefusals(refusals)
 }
+
+var errUndone = errors.New("the takeover was undone, and the proxy does not know Patroni's primary")
 
 func (ts *targets) publish(routes daemon.Routes) {
 	ts.mu.Lock()

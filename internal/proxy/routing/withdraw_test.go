@@ -89,3 +89,19 @@ func startTargets(t *testing.T, now func() *situation) (ts *targets, refuses *at
 	go func() { _ = ts.run(t.Context()) }()
 	return ts, refuses
 }
+
+func TestUndoneTakeoverClosesPorts(t *testing.T) {
+	s := newCitusState(func(s *fsm.State) { s.Cluster.Takeover.UndoneFrom = fsm.TakeoverBegun })
+	ts := newTargets(func() *fsm.State { return s }, nil, nil, config.ProxyStandby{Groups: "all"})
+	ts.listeners = []proxy.Listener{{Kind: proxy.Primary}, {Kind: proxy.Worker}, {Kind: proxy.Standby}}
+	ts.withdrawal = &withdrawal{isLost: func(fsm.NodeID) bool { return false }}
+	var refusals map[proxy.Kind]error
+	ts.setRefusals = func(all map[proxy.Kind]error) { refusals = all }
+	lists := ts.computeTargets(s, time.Now())
+	ts.withdrawUnusable(t.Context(), lists)
+	for _, l := range ts.listeners {
+		if len(lists[l.Kind]) > 0 || !errors.Is(refusals[l.Kind], errUndone) {
+			t.Errorf("port %s has the servers %v, and the refusal %v", l.Kind, lists[l.Kind], refusals[l.Kind])
+		}
+	}
+}

@@ -90,6 +90,10 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	if err := adm.Shards.CheckGroupNumberFree(ctx, adm.Env.State(), fsm.GroupID(r.Group)); err != nil {
 		return none, err
 	}
+	primary, err := adm.proveHistory(ctx, adm.Env.State(), r)
+	if err != nil {
+		return none, err
+	}
 	res, err := adm.Env.Consensus.Submit(ctx, newJoinCommand(r))
 	if err != nil {
 		return none, fmt.Errorf("could not record the new node in the cluster state: %w", err)
@@ -98,7 +102,9 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 		return none, rpc.Refusef("%s", wording.Refusal(res))
 	}
 	adm.admitted.add(r)
-	return adm.buildJoinResponse(r)
+	response, err := adm.buildJoinResponse(r)
+	response.Primary = primary
+	return response, err
 }
 
 func newJoinCommand(r transport.JoinRequest) fsm.Join {
@@ -249,6 +255,9 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	switch {
 	case g != fsm.NoGroup && (r.PatroniScope != "" || !known && !s.Cluster.Takeover.Stage.ManagesAllServers()):
 		return checkJoinsTakeover(s.Cluster.Takeover, r)
+	case r.WALDigest != nil && id == "":
+		return rpc.Refusef("%s", label.Expand("{group} has no primary yet, and the server is a standby: start the "+
+			"group's first node, or add --promote to make this server that node"))
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":

@@ -49,20 +49,35 @@ type Member struct {
 	State string `json:"state"`
 }
 
+// These are values of Member.Role.
+const (
+	Leader        = "leader"
+	SyncStandby   = "sync_standby"
+	QuorumStandby = "quorum_standby"
+)
+
 // IsSynchronous reports whether Patroni counts the member as a synchronous standby.
-func (m Member) IsSynchronous() bool { return m.Role == "sync_standby" || m.Role == "quorum_standby" }
+func (m Member) IsSynchronous() bool { return m.Role == SyncStandby || m.Role == QuorumStandby }
+
+// RoleOf returns the role of the member with the given name, or "".
+func (s Status) RoleOf(name string) string {
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Name == name }); i >= 0 {
+		return s.Members[i].Role
+	}
+	return ""
+}
 
 // Leader returns the name of the member that holds Patroni's leader lock, or "".
 func (s Status) Leader() string {
-	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Role == "leader" }); i >= 0 {
+	if i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Role == Leader }); i >= 0 {
 		return s.Members[i].Name
 	}
 	return ""
 }
 
-// ManagesCitusSecondaries reports whether Patroni keeps rows for standbys in pg_dist_node. It supports Citus since
-// version 3, and these rows since version 4.
-func (s Status) ManagesCitusSecondaries() bool { return !strings.HasPrefix(s.Program.Version, "3.") }
+// IsVersion3 reports whether Patroni is older than version 4. It then keeps no rows for standbys in pg_dist_node, and
+// tells callbacks that a primary has the role master.
+func (s Status) IsVersion3() bool { return strings.HasPrefix(s.Program.Version, "3.") }
 
 // FetchStatus combines the answers to GET /cluster and GET /patroni.
 func (c Client) FetchStatus(ctx context.Context) (s Status, err error) {

@@ -94,24 +94,41 @@ func stopUnit(ctx context.Context, unit string) error {
 // plainPath matches the paths that need no quoting in a unit file.
 var plainPath = regexp.MustCompile(`^/[\w./+@-]+$`)
 
+// withoutSandbox lifts the restrictions of Matriarch's unit that would break a hook which uses sudo.
+const withoutSandbox = `# Patroni's hooks may use sudo. Delete the following lines if they do not.
+NoNewPrivileges=no
+CapabilityBoundingSet=~
+RestrictAddressFamilies=
+RestrictNamespaces=no
+RestrictSUIDSGID=no
+SystemCallFilter=
+ProtectSystem=no
+ProtectHome=no
+ProtectKernelTunables=no
+`
+
 // InstallDropIns adapts the systemd units, if Patroni has one. A stop of Patroni's unit then leaves PostgreSQL running,
-// and the unit does not start while markerFile exists. Matriarch's unit may write to serverDirs, even below /etc.
-func (s Service) InstallDropIns(ctx context.Context, markerFile string, serverDirs ...string) error {
+// and the unit does not start while markerFile exists. Matriarch's unit may write to serverDirs, even below /etc. If
+// the node has hooks, that unit lets them do what they could do under Patroni.
+func (s Service) InstallDropIns(ctx context.Context, markerFile string, hasHooks bool, serverDirs ...string) error {
 	if s.Unit == "" {
 		return nil
 	}
-	writable := []string{"[Service]\n"}
+	lines := []string{"[Service]\n"}
 	for _, path := range append(serverDirs, markerFile) {
 		if !plainPath.MatchString(path) {
 			return fmt.Errorf("path %q cannot be used in a systemd unit: avoid blanks and special characters", path)
 		}
 		top, _, _ := strings.Cut(path[1:], "/")
 		if isProtected := top == "etc" || top == "usr" || top == "home"; isProtected && path != markerFile {
-			writable = append(writable, "ReadWritePaths=-"+path+"\n")
+			lines = append(lines, "ReadWritePaths=-"+path+"\n")
 		}
 	}
+	if hasHooks {
+		lines = append(lines, withoutSandbox)
+	}
 	for unit, content := range map[string]string{
-		"matriarch.service": strings.Join(writable, ""),
+		"matriarch.service": strings.Join(lines, ""),
 		s.Unit: "[Unit]\nConditionPathExists=!" + markerFile + "\n\n[Service]\nKillMode=process\n" +
 			"RuntimeDirectoryPreserve=yes\n",
 	} {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -28,6 +29,11 @@ func Begin(ctx context.Context, r *ops.Runner, st view.Status, o Options) error 
 	for _, name := range o.Clones {
 		if n, exists := p.state.NodeByName(name); !exists || n.IsArbiter() {
 			return ops.BadOptionf("--clone %s does not name a database node", name)
+		}
+	}
+	for _, name := range o.AllowedPrograms {
+		if takeover.StoreReaders[name] == "" {
+			return ops.BadOptionf("--allow-running %s does not name a program that 'takeover check' looks for", name)
 		}
 	}
 	if p.stage() == fsm.TakeoverAdopting {
@@ -68,11 +74,26 @@ func (p *procedure) checkFirstAttempt() error {
 	isPaused := slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool {
 		return runsPatroni(s) && (s.Patroni.IsPaused || s.SavedPause != patroni.Resumed)
 	})
-	return errlist.Join(
+	return errlist.Join(p.checkStoreReaders(),
 		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),
 		errorUnless(len(p.state.Nodes) >= 3 || p.AllowNoMajority,
 			"a failover needs three nodes, because Patroni's store no "+
 				"longer votes: add one with 'matriarch join --arbiter', or accept this with --no-majority"))
+}
+
+// checkStoreReaders returns an error for each program that would be misled when Patroni's keys expire.
+func (p *procedure) checkStoreReaders() (err error) {
+	for _, program := range ops.Subtract(slices.Sorted(maps.Keys(takeover.StoreReaders)), p.AllowedPrograms) {
+		var hosts []string
+		for _, s := range p.hosts {
+			if slices.Contains(s.StoreReaders, program) {
+				hosts = append(hosts, s.Node.Name)
+			}
+		}
+		err = errlist.Join(err, errorUnless(len(hosts) == 0, "%s runs on %s: %s If it does not read Patroni's store, "+
+			"add --allow-running %[1]s", program, strings.Join(hosts, ", "), takeover.StoreReaders[program]))
+	}
+	return err
 }
 
 // replacePatroni pauses and stops every Patroni, and stores its configuration in the cluster state.
@@ -138,7 +159,7 @@ func (p *procedure) warnOfSurroundings() {
 	isShown := map[string]bool{}
 	for _, host := range p.hosts {
 		for _, f := range host.Findings.Select(takeover.ToDo) {
-			if !isShown[f.Detail] {
+			if !isShown[f.Detail] && !slices.Contains(p.AllowedPrograms, f.Key) {
 				p.Notifyf("Warning: %s", f.Detail)
 			}
 			isShown[f.Detail] = true

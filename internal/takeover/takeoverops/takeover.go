@@ -28,6 +28,8 @@ type Options struct {
 	AcceptDataLoss bool
 	// AllowNoMajority lets Begin proceed with fewer than three nodes, which cannot fail over.
 	AllowNoMajority bool
+	// AllowedPrograms names the takeover.StoreReaders that may run during Begin, because they do not read the store.
+	AllowedPrograms []string
 }
 
 // procedure is one run of Begin, Finish or Undo.

@@ -194,6 +194,10 @@ func (p *procedure) warnOfLostChanges() {
 				slot.Name))
 		}
 	}
+	if slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool { return len(n.Proxy.Sources) > 0 }) {
+		p.Notifyf("Warning: Matriarch's proxy cannot follow Patroni, so it ends its sessions and refuses new ones. " +
+			"First send its clients to your load balancer, or to the servers.")
+	}
 	if p.state.Cluster.Settings.Backups.Tool != "" {
 		p.Notifyf("Warning: Matriarch's backups end. Enable your own backup jobs again after the undo.")
 	}
@@ -234,7 +238,7 @@ func (p *procedure) returnServers(ctx context.Context) error {
 		return err
 	}
 	coordinator := p.hosts.InGroup(0).Select(func(s takeover.Survey) bool {
-		return s.Server.IsPrimary && runsPatroni(s) && !s.Patroni.ManagesCitusSecondaries()
+		return s.Server.IsPrimary && runsPatroni(s) && s.Patroni.IsVersion3()
 	})
 	if p.state.Cluster.Settings.Citus && len(coordinator) > 0 {
 		err := p.retry(ctx, func() error { return p.runStep(ctx, takeover.RemoveSecondaries, primaries...) })

@@ -1,0 +1,53 @@
+package admission
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"matriarch/citus/plan"
+	"matriarch/fsm"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgwal"
+	"matriarch/transport"
+	"matriarch/transport/rpc"
+)
+
+// DigestWAL is the RPC that returns the digest of a server's WAL up to a position.
+var DigestWAL = rpc.Declare(rpc.Call[fsm.LSN, pgwal.Digest]{
+	Name: "digest_wal", Timeout: 20 * time.Second, Purpose: "compare the node's WAL with a joining standby's",
+	Allowed: rpc.DatabaseNode,
+})
+
+// proveHistory refuses a standby unless its WAL is a prefix of its group's (decision 126). It returns the value for
+// JoinResponse.Primary, which is nil if the host brings no standby.
+func (adm *Admitter) proveHistory(ctx context.Context, s *fsm.State, r transport.JoinRequest) ([]byte, error) {
+	if r.WALDigest == nil {
+		return nil, nil
+	}
+	var standby pgwal.Digest
+	if err := json.Unmarshal(r.WALDigest, &standby); err != nil {
+		return nil, rpc.Refusef("could not read the WAL digest of %s: %v", r.Name, err)
+	}
+	g := s.Groups[fsm.GroupID(r.Group)]
+	primary, isOpen := s.Primary(g.ID)
+	if !isOpen {
+		return nil, rpc.Refusef("%s", s.Label(g.ID).Expand("{group} has no primary whose history the standby could "+
+			"be compared with: try again when 'matriarch list' shows one"))
+	}
+	const hint = "join without --adopt, and this host will set its data aside and clone the primary"
+	own, err := DigestWAL.Send(ctx, adm.Env.Router, primary, standby.End)
+	switch {
+	case err != nil:
+		return nil, rpc.Refusef("could not compare the standby with the primary %s: %v; if the standby is far behind, "+
+			"let it catch up from an archive, or %s", primary.Name, err, hint)
+	case own != standby:
+		return nil, rpc.Refusef("the standby's WAL, which ends at %s on timeline %d, is not in the history of the "+
+			"primary %s: %s", standby.End, standby.Timeline, primary.Name, hint)
+	}
+	at, err := plan.ParseAddr(primary.Postgres)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(host.Upstream{Host: at.Host, Port: at.Port, Epoch: g.Epoch, Lineage: g.TimelineEpochs()})
+}

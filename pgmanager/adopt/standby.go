@@ -1,0 +1,64 @@
+package adopt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
+	"matriarch/pgmanager/pgwal"
+)
+
+// DigestWAL returns the digest of all WAL that a standby has received. A primary with the same digest at that position
+// has the standby's whole history (decision 126).
+func (ad *Adopter) DigestWAL(ctx context.Context) (pgwal.Digest, error) {
+	wal, err := ad.WAL.Summarize(ctx)
+	if err != nil {
+		return pgwal.Digest{}, err
+	}
+	return ad.WAL.DigestUpTo(ctx, wal.End)
+}
+
+// catchUpTimeout limits how long a standby may take to replay the WAL that has Matriarch's roles.
+const catchUpTimeout = 2 * time.Minute
+
+// AdoptStandby lets the agent manage a running standby without a clone. The caller must have proved that the standby has
+// the history of the given primary, which needs an address, an epoch and a lineage. The call can be repeated.
+func (ad *Adopter) AdoptStandby(ctx context.Context, a Adoption, primary host.Upstream) error {
+	// The agent needs its role to log in, and clones a standby that is on a timeline from before the group's first lease.
+	hasCaughtUp := func(ctx context.Context) (bool, error) {
+		hasRole, err := ad.runStatement(ctx, a, host.MaintenanceDB,
+			"SELECT count(*) FROM pg_roles WHERE rolcanlogin AND rolname = "+pgformat.QuoteLiteral(ad.Host.Superuser))
+		if err != nil || hasRole != "1" {
+			return false, err
+		}
+		wal, err := ad.WAL.Summarize(ctx)
+		return !primary.Lineage[wal.History.TimelineAt(wal.End)].IsZero(), err
+	}
+	isReady, err := hasCaughtUp(ctx)
+	if err == nil && !isReady {
+		if err = ad.followPrimary(ctx, a, primary); err == nil {
+			err = poll.Within(ctx, catchUpTimeout, hasCaughtUp)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("the standby has not caught up with the primary at %s: %w; see the standby's log",
+			primary.Address(), err)
+	}
+	return errors.Join(ad.State.SetLineage(primary.Lineage), ad.AdmitAgent(ctx, a))
+}
+
+// followPrimary makes a standby stream from a primary that Matriarch manages. The agent later resets these parameters.
+func (ad *Adopter) followPrimary(ctx context.Context, a Adoption, primary host.Upstream) (err error) {
+	primary.PassFile, err = ad.Credentials.WriteCredential(primary.Epoch, primary.Security)
+	if err != nil {
+		return err
+	}
+	_, err = ad.Psql(ctx, a, ad.Host.SessionSettings("psql"),
+		"ALTER SYSTEM SET primary_conninfo = "+pgformat.QuoteLiteral(ad.Host.PrimaryConninfo(primary))+";\n"+
+			"ALTER SYSTEM SET primary_slot_name = '';\nSELECT pg_reload_conf();\n")
+	return err
+}
