@@ -41,6 +41,18 @@ const LayoutSQL = `SELECT json_build_object('group', (SELECT groupid FROM pg_dis
 			WHERE p.groupid = n.groupid AND partmethod IN ('h', 'n'))))
 	FROM pg_dist_node n WHERE noderole = 'primary' AND groupid <> 0))`
 
+func (w Worker) isDetached() bool { return strings.HasPrefix(w.Addr.Host, DetachedHostPrefix) }
+
+// MarkDetached gives every worker an address like those that DetachSQL will write.
+func (c Topology) MarkDetached() {
+	for _, l := range c {
+		for g, w := range l.Workers {
+			w.Addr.Host = fmt.Sprint(DetachedHostPrefix, g)
+			l.Workers[g] = w
+		}
+	}
+}
+
 // Databases lists the databases that have workers, in order.
 func (c Topology) Databases() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c)), func(db string) bool { return len(c[db].Workers) == 0 })
@@ -111,11 +123,13 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 	for _, db := range expected.Databases() {
 		want := expected[db].Workers[g]
 		have, ok := found[db].Workers[g]
-		isDetached := func(a plan.Addr) bool { return strings.HasPrefix(a.Host, DetachedHostPrefix) }
 		switch {
 		case !ok || found[db].Group != g:
 			return fmt.Errorf("this server is not Citus group %d in database %s", g, db)
-		case have.NodeID != want.NodeID || have.Addr != want.Addr && !isDetached(have.Addr) && !isDetached(want.Addr):
+		case want.isDetached() && !have.isDetached():
+			return errors.New("the coordinator has moved, so only --promote can show that this server has the worker's " +
+				"last commits; if the worker has not moved, first give its address to citus_update_node")
+		case have.NodeID != want.NodeID || have.Addr != want.Addr && !have.isDetached():
 			return fmt.Errorf("in database %s this server is Citus node %d at %s, but the coordinator lists group %d "+
 				"as node %d at %s",
 				db, have.NodeID, have.Addr, g, want.NodeID, want.Addr)

@@ -270,6 +270,7 @@ func (n *node) wireArbiter(base handlers.BaseNode) error {
 	n.member.HandleCalls()
 	n.site.HandleCalls()
 	n.http.HandleCalls()
+	takeover.ListStoreReaders.Handle(e.Router, rpc.NoRequest(takeover.FindStoreReaders))
 	e.Router.RefuseUnhandled()
 	return nil
 }

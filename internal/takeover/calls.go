@@ -18,3 +18,9 @@ var RunStep = rpc.Declare(rpc.Call[StepRequest, rpc.None]{
 	Name: "takeover_step", Timeout: 2 * time.Minute, ErrorFormat: "%s: %w",
 	Purpose: "stop or start Patroni, and hand its server over", Allowed: rpc.AdminLevel, Audit: fsm.AuditTakeoverStep,
 })
+
+// ListStoreReaders is the RPC that runs FindStoreReaders. An arbiter often shares its host with a load balancer.
+var ListStoreReaders = rpc.Declare(rpc.Call[rpc.None, []string]{
+	Name: "takeover_store_readers", ToArbiter: true, ErrorFormat: "could not list the processes on %s: %w",
+	Purpose: "look for programs that read Patroni's store", Allowed: rpc.AdminLevel,
+})

@@ -145,6 +145,7 @@ func runUntil(ctx, stop context.Context, loop Loop) error {
 // HandleCalls registers the handlers of the takeover's RPCs.
 func (j *Job) HandleCalls() {
 	SurveyHost.Handle(j.env.Router, j.survey)
+	ListStoreReaders.Handle(j.env.Router, rpc.NoRequest(FindStoreReaders))
 	RunStep.Handle(j.env.Router, rpc.NoAnswer(j.runStep))
 }
 

@@ -27,8 +27,8 @@ var StoreReaders = map[string]string{
 		"\"200\". Restart it, and give 'begin' the option --allow-running vip-manager.",
 }
 
-// listStoreReaders returns the StoreReaders that run on this host, sorted.
-func listStoreReaders() (names []string, err error) {
+// FindStoreReaders returns the StoreReaders that run on this host, sorted.
+func FindStoreReaders(context.Context) (names []string, err error) {
 	processes, err := procfs.AllProcs()
 	for _, p := range processes {
 		if name, _ := p.Comm(); StoreReaders[name] != "" { // A process that has exited has no name.
@@ -41,14 +41,19 @@ func listStoreReaders() (names []string, err error) {
 
 // classifySurroundings adds what the operator must do about the programs and habits around Patroni, with the most
 // harmful first. The argument roles lists the roles that use distributed tables without a password in pg_dist_authinfo.
-func (h *Host) classifySurroundings(s *Survey, roles []string) {
-	for _, name := range s.StoreReaders {
+func (h *Host) classifySurroundings(ctx context.Context, s *Survey, roles []string) {
+	running, _ := FindStoreReaders(ctx) // The command begin reports an error.
+	for _, name := range running {
 		s.Findings.add(ToDo, DynamicConfig, name, "'begin' is refused while %s runs on this host. %s", name,
 			StoreReaders[name])
 	}
 	s.Findings.add(ToDo, DynamicConfig, "leader key", "Patroni's keys and Consul services disappear after 'begin'. "+
 		"Check the other hosts too: stop confd and consul-template on every load balancer, and let vip-manager and "+
 		"Consul's DNS use the health check /primary.")
+	if h.HasHooks && h.Record.Service.Unit != "" {
+		s.Findings.add(ToDo, LocalFile, "sandbox", "Your hooks may use sudo, so 'prepare' turns most of the sandbox of "+
+			"Matriarch's unit off. If they do not, delete those lines in /etc/systemd/system/matriarch.service.d.")
+	}
 	if len(h.Effective.Section("postgresql.callbacks")) > 0 && h.Status != nil && h.Status.IsVersion3() {
 		s.Findings.add(ToDo, LocalFile, "callbacks", "Your callbacks get the role primary, where Patroni 3 gives them "+
 			"master. Make them accept both words.")

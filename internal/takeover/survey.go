@@ -65,7 +65,6 @@ type Survey struct {
 	BlocksSlotSync bool `json:"blocks_slot_sync,omitempty"`
 
 	Findings     Findings       `json:"findings,omitempty"`
-	StoreReaders []string       `json:"store_readers,omitempty"` // the keys of StoreReaders that run on the host
 	Parameters   fsm.Parameters `json:"parameters"`
 	Databases    []string       `json:"databases,omitempty"`     // the databases that have Citus
 	WorkerGroups []fsm.GroupID  `json:"worker_groups,omitempty"` // according to pg_dist_node
@@ -252,10 +251,6 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 	if err != nil {
 		return err
 	}
-	s.StoreReaders, err = listStoreReaders()
-	if err != nil {
-		return fmt.Errorf("could not list the processes: %w", err)
-	}
 	certs := &h.Config.Certificates
 	certs.CertFile = a.TLS.CertFile
 	certs.KeyFile = a.TLS.KeyFile
@@ -284,7 +279,7 @@ func (h *Host) inspectServer(ctx context.Context, s *Survey) error {
 		roles, err = h.listRolesWithoutPassword(ctx, a)
 		err = errors.Join(err, h.inspectDatabases(ctx, a, s))
 	}
-	h.classifySurroundings(s, roles)
+	h.classifySurroundings(ctx, s, roles)
 	if s.Server.UsesStateDir {
 		s.Findings.add(Refused, Parameter, "hba_file", "the server still reads the files of a takeover that was "+
 			"undone: restart it with 'patronictl restart'")

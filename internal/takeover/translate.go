@@ -100,10 +100,6 @@ func (t *translator) addDefaultFindings() {
 	t.Findings.add(Changed, LocalFile, "health checks", "/primary fails while the primary is stopped, not open yet or "+
 		"read-only; a delayed standby passes only with ?lag; paths must match exactly; /sync passes on the first "+
 		"standbys by sync_priority and name, which may be others than now")
-	if t.HasHooks {
-		t.Findings.add(Changed, LocalFile, "hooks", "they may use sudo, so Matriarch's systemd unit loses most of its "+
-			"sandbox")
-	}
 	if t.dynamic["primary_start_timeout"] == "" && t.dynamic["master_start_timeout"] == "" {
 		t.Findings.add(Changed, DynamicConfig, "primary_start_timeout",
 			"the default of 300s becomes that of restart_wait")

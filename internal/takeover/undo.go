@@ -201,10 +201,11 @@ var roleSettings = []string{"synchronous_standby_names", "primary_conninfo", "pr
 // writeAutoConf puts the lines back that Matriarch has removed from postgresql.auto.conf.
 func (r stepRunner) writeAutoConf(ctx context.Context, t transfer) error {
 	server, _ := r.host.ReadServer(ctx) // A server that has stopped no longer has Matriarch's archive_mode.
+	archivesOnStandby := r.host.Record.Adopted.Parameters.Values["archive_mode"] == "always"
 	_, err := r.pg.Host.EditFile(r.pg.Host.DataPath(host.AutoConfName), func(conf []byte) []byte {
 		for _, s := range listRemovedSettings(r.host.Record.AutoConf, conf, t.parameters) {
-			if s.Name == "archive_command" && server.UsesStateDir {
-				s.Value = archiveOnlyOnPrimary(s.Value)
+			if s.Name == "archive_command" && s.Value != "" && server.UsesStateDir && !archivesOnStandby {
+				s.Value = archiveOnlyOnPrimary(s.Value) // With the former archive_mode, this changes nothing.
 			}
 			conf = fmt.Appendf(conf, "%s = %s\n", s.Name, pgformat.QuoteSetting(s.Value))
 		}

@@ -212,19 +212,27 @@ func roleOf(s *fsm.State, n fsm.Node) string {
 // In the mode on, only the first standbys of the synchronous set are synchronous. PostgreSQL calls the others potential.
 func StandbyRole(s *fsm.State, n fsm.Node) string {
 	g := s.Groups[n.Group]
-	set := g.Sync.Target()
+	sync := g.Sync
 	if inherited := g.InheritedSync; inherited != nil {
-		set = fsm.NewSyncSet(inherited.K, slices.Collect(maps.Keys(inherited.Names))...)
+		sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(inherited.K, slices.Collect(maps.Keys(inherited.Names))...)}
+	}
+	doesNotWait := func(set fsm.SyncSet) bool {
+		return !set.Has(n.ID) || slices.Index(decide.SyncOrder(s, g, set.S), n.ID) >= set.K
 	}
 	switch {
-	case g.Sync.Unknown || !set.Has(n.ID):
+	case sync.Unknown || !sync.Target().Has(n.ID):
 		return RoleStandby
 	case g.Mode != fsm.On:
 		return RoleQuorumStandby
-	case slices.Index(decide.SyncOrder(s, g, set.S), n.ID) < set.K:
-		return RoleSyncStandby
+	case slices.ContainsFunc(sync.Sets, doesNotWait): // A standby that is joining the set may still lack commits.
+		return RoleStandby
 	}
-	return RoleStandby
+	return RoleSyncStandby
+}
+
+// isOutsideSyncSet reports whether m is a standby that commits cannot wait for. That excludes a potential standby.
+func (m Member) isOutsideSyncSet(g fsm.Group) bool {
+	return m.Role == RoleStandby && (g.Sync.Unknown || !g.Sync.Target().Has(m.ID))
 }
 
 // lagBehind returns the number of bytes by which a position is behind the primary, or nil if the position is unknown.

@@ -251,7 +251,8 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 		case m.Group != g || f.st.hasNoRaftLeader():
 		case m.Role == RolePrimary && m.Silent:
 			return NextStep{Advice: "start " + m.Name}
-		case m.Role != RoleStandby || m.Delay != "" || f.st.State.EffectiveTags(n).NoSync || n.Report.Cascades:
+		case !m.isOutsideSyncSet(f.st.State.Groups[g]):
+		case m.Delay != "" || f.st.State.EffectiveTags(n).NoSync || n.Report.Cascades:
 		case m.Silent:
 			down = NextStep{"on " + m.Name, "systemctl status matriarch"}
 		case m.isRebuilding():

@@ -145,7 +145,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	case n.Report.Cascades || m.Delay != "": // The standby is not meant to be synchronous.
 	// The standby is synchronous only if other zones have too few standbys.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n):
-	case m.Role == RoleStandby && !f.st.State.EffectiveTags(n).NoSync && g.Mode != fsm.Off:
+	case m.isOutsideSyncSet(g) && !f.st.State.EffectiveTags(n).NoSync && g.Mode != fsm.Off:
 		f.addForMember(m, "not-synchronous", "standby %s is streaming but is not synchronous yet", m.Name)
 	}
 	if m.Fallback != "" {

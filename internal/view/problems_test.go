@@ -929,3 +929,20 @@ func TestMemberSlotIsNotCalledForeign(t *testing.T) {
 		t.Errorf("%+v", p)
 	}
 }
+
+func TestPotentialStandbyIsNoProblem(t *testing.T) {
+	st := statusWith(editGroup1(func(g *fsm.Group) {
+		g.Mode, g.Sync.Sets = fsm.On, []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Work1, "id-first")}
+	}))
+	first := st.State.Nodes[viewtest.Work1]
+	first.ID, first.Name = "id-first", "first"
+	st.State.Nodes[first.ID] = first
+	if role := view.StandbyRole(st.State, st.State.Nodes[viewtest.Work1]); role != view.RoleStandby {
+		t.Fatalf("the second standby has the role %s", role)
+	}
+	for _, p := range view.NewCluster(st).Problems {
+		if p.Code == "not-synchronous" {
+			t.Errorf("%+v", p)
+		}
+	}
+}

@@ -41,6 +41,9 @@ type Adopter struct {
 
 // Adoption describes an existing PostgreSQL server that Matriarch can take over. Adopter.Inspect returns it.
 type Adoption struct {
+	// IsPromoting means that Adopter.Promote has passed the point of no return, but Adopter.Adopt has not completed.
+	IsPromoting bool
+
 	Running    bool
 	IsStandby  bool // see Adopter.AllowsStandby; Timeline may then be out of date
 	Timeline   fsm.Timeline
@@ -110,7 +113,8 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 	}
 	a := Adoption{Timeline: c.LastTimeline(), timelineIsCurrent: true}
 	_, a.Running = ad.Host.Postmaster.Running()
-	if err := ad.checkAdoptable(c, a.Running); err != nil {
+	a.IsPromoting = ad.Host.Exists(ad.Host.DataPath(promotionMarker)) && !ad.Host.HasStandbySignal()
+	if err := ad.checkAdoptable(c, a); err != nil {
 		return a, err
 	}
 	var s map[string]string
@@ -143,16 +147,16 @@ func (ad *Adopter) Inspect(ctx context.Context) (_ Adoption, err error) {
 
 // checkAdoptable returns an error if the data directory is a standby, has a different system identifier than the group,
 // or is an unfinished clone or rewind.
-func (ad *Adopter) checkAdoptable(c pgformat.ControlData, running bool) error {
+func (ad *Adopter) checkAdoptable(c pgformat.ControlData, a Adoption) error {
 	standby := ad.Host.HasStandbySignal() || ad.Host.Exists(ad.Host.DataPath("recovery.signal"))
-	if !running {
+	if !a.Running {
 		standby = standby || c.State == "shut down in recovery" || c.State == "in archive recovery"
 	}
 	l, err := ad.State.Read()
 	switch {
 	case err != nil:
 		return err
-	case standby && (!running || !ad.AllowsStandby):
+	case standby && !a.IsPromoting && (!a.Running || !ad.AllowsStandby):
 		return errStandby
 	case ad.Host.SystemID != "" && ad.Host.SystemID != c.SystemID:
 		return fmt.Errorf("%w: its system identifier is %s, expected %s",

@@ -261,6 +261,7 @@ func TestMoveCitus(t *testing.T) {
 	first.Start()
 	c.WaitPrimary(0)
 	spare.wantUnchangedStandby(spare.JoinOnly(c.Token, first.Peer(), "--adopt"), "add --promote")
+	wantRefusal(t, w7.JoinOnly(c.Token, first.Peer(), "--adopt"), "the coordinator has moved")
 	for _, worker := range followers[1:] {
 		worker.adoptAsMember(c, first, "--promote", "--yes")
 		c.WaitPrimary(worker.Group)
@@ -325,6 +326,12 @@ exec %[3]s "$@"
 		}
 		if !strings.Contains(r.Err, "exit status 1") || failing > 30 {
 			t.Fatalf("attempt %d: %+v", failing, r)
+		}
+		if failing == 1 { // The operator ends the outage by starting the source again.
+			source.startServer()
+			wantRefusal(t, l.BootstrapOnly("--adopt", "--promote", "--yes"), "still running as a primary")
+			wantRefusal(t, l.BootstrapOnly("--adopt", "--yes"), "was interrupted")
+			source.stopServer(syscall.SIGINT)
 		}
 	}
 	l.Start()

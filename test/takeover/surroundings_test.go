@@ -322,8 +322,10 @@ func TestStoreReaderStopsBegin(t *testing.T) {
 		t.Errorf("check does not give the command:\n%s", out)
 	}
 	l.prepare()
+	l.JoinArbiter("vote")
 	begin := []string{"takeover", "begin", "--yes", "--no-majority"}
-	l.expectRefusal(first, "vip-manager runs on db1", begin...)
+	l.expectRefusal(first, "vote", begin...)
+	l.expectRefusal(first, "vip-manager runs on", begin...)
 	begin = append(begin, "--allow-running", "vip-manager")
 	l.expectRefusal(first, advice, begin...)
 	stopConfd()

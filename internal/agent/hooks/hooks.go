@@ -87,12 +87,13 @@ func (h *Runner) runHook(ctx context.Context, name string, argv, env []string) e
 	return err
 }
 
-// ListFailures returns a condition for each hook whose last run has failed. It omits the output, which may be secret.
+// ListFailures returns a condition for each hook whose last run has failed. It omits a failure that fence_failure
+// ignores, and the output, which may be secret.
 func (h *Runner) ListFailures() (out fsm.Conditions) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(h.failed)) {
-		if h.failed[name] {
+		if h.failed[name] && (name != "fence_command" || h.cfg.FenceFailure != "ignore") {
 			out.Add(fsm.HookFailed.With(name))
 		}
 	}

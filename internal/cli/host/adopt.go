@@ -134,10 +134,6 @@ func inspectAdoptedData(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config, opts hostOptions, isJoin bool,
 ) (data initialData, err error) {
 	cfg.PostgreSQL.Superuser = pgformat.AdoptedSuperuser
-	isPromoted, err := resumePromotion(ctx, f, *cfg, opts)
-	if err != nil {
-		return data, err
-	}
 	a, topology, err := inspectServer(ctx, f, cfg)
 	if err == nil {
 		err = adoptHostSettings(cfg, a)
@@ -150,10 +146,13 @@ func inspectAdoptedData(
 	case a.IsStandby && !opts.promote:
 		return data, errors.New("the server is a standby: adopt its primary first, and then run 'matriarch join " +
 			"--adopt' here; to move away from that primary, add --promote")
-	case opts.promote && !a.IsStandby && !isPromoted:
+	case a.IsPromoting && !opts.promote:
+		return data, errors.New("the promotion of this server was interrupted: repeat that command, with --promote")
+	case opts.promote && !a.IsStandby && !a.IsPromoting:
 		return data, errors.New("the server is not a standby: omit --promote")
-	case opts.promote: // Two clusters must not share an archive.
-		for _, name := range pgformat.AgentAppliedSettings {
+	case opts.promote:
+		topology.MarkDetached()
+		for _, name := range pgformat.AgentAppliedSettings { // Two clusters must not share an archive.
 			delete(a.Parameters, name)
 		}
 	}
@@ -166,7 +165,7 @@ func inspectAdoptedData(
 	}
 	data.notes = listAdoptionNotes(ctx, *cfg, a, !isJoin && !opts.promote && len(data.origin.Awaited) > 0)
 	warnings := listAdoptionWarnings(a, data.parameters)
-	if a.IsStandby {
+	if opts.promote {
 		var more []string
 		more, data.promote, err = planPromotion(ctx, f, *cfg, a, opts.acceptsDataLoss)
 		if err != nil {

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
+	"time"
 
 	"matriarch/citus"
 	"matriarch/internal/cli/cmdutil"
@@ -49,57 +49,52 @@ func inspectStandby(
 	return data, err
 }
 
-// planPromotion checks that the source of a running standby has stopped. It returns the consequences that the operator
-// must confirm, and the function that promotes the standby.
+// maxShutdownAge is how long ago the source of a move may have stopped. An older shutdown was probably a restart, after
+// which the standby never connected again.
+const maxShutdownAge = time.Hour
+
+// planPromotion checks that the source of a standby has stopped. It returns the consequences that the operator must
+// confirm, and the function that promotes the standby. A repeated command makes the same checks.
 func planPromotion(
 	ctx context.Context, f *cmdutil.Factory, cfg config.Config, a adopt.Adoption, acceptsDataLoss bool,
 ) (warnings []string, promote func() error, err error) {
-	var source adopt.Source
-	err = withAdopter(f, cfg, func(ad *adopt.Adopter) (err error) {
-		source, err = ad.InspectSource(ctx, a)
-		return err
-	})
-	extent := "this server is a primary with all commits up to its source's shutdown at " + render.Time(source.StoppedAt)
-	switch {
-	case err != nil:
-		return nil, nil, fmt.Errorf("cannot promote the standby: %w", err)
-	case source.StoppedAt.IsZero() && !acceptsDataLoss:
-		return nil, nil, errors.New("cannot promote the standby: it may lack commits, because it has not replayed a " +
-			"clean shutdown of its source: start the source, let the standby catch up, and stop the source with " +
-			"'pg_ctl stop -m fast'; if the source is lost, add --accept-data-loss")
-	case source.StoppedAt.IsZero():
+	var shutdown time.Time
+	checkSource := func(ad *adopt.Adopter) (err error) {
+		if err = ad.CheckSource(ctx, a); err == nil {
+			shutdown, err = ad.FindShutdown(ctx, a)
+		}
+		switch {
+		case err != nil:
+			return fmt.Errorf("cannot promote the standby: %w", err)
+		case acceptsDataLoss:
+		case shutdown.IsZero():
+			return errors.New("cannot promote the standby: it may lack commits, because it has not replayed a clean " +
+				"shutdown of its source: start the source, let the standby catch up, and stop the source with " +
+				"'pg_ctl stop -m fast'; if the source is lost, add --accept-data-loss")
+		case f.Now().Sub(shutdown) > maxShutdownAge:
+			return fmt.Errorf("cannot promote the standby: its WAL ends with a shutdown at %s, and the source may have "+
+				"run since: if it has not, add --accept-data-loss", render.Time(shutdown))
+		}
+		return nil
+	}
+	if err := withAdopter(f, cfg, checkSource); err != nil {
+		return nil, nil, err
+	}
+	extent := "this server is a primary with all commits up to its source's shutdown at " + render.Time(shutdown)
+	if shutdown.IsZero() {
 		extent = "this server is a primary that may lack the last commits of its source"
 	}
-	isUnproven := "no host is known to have stopped, because primary_conninfo names none that is silent"
-	if len(source.Silent) > 0 {
-		isUnproven = strings.Join(source.Silent, ", ") + " does not answer, which does not prove that it has stopped"
-	}
 	warnings = []string{
-		extent, "whatever the source or another of its standbys writes later is lost (" + isUnproven + ")",
+		extent,
+		"whatever the old servers write later is lost: none answers as a primary, but one may be merely unreachable",
 		"unlogged tables are empty, the source's logical slots are gone, and WAL is not archived until you set up backups",
 	}
 	return warnings, func() error {
 		return withAdopter(f, cfg, func(ad *adopt.Adopter) error {
-			// The operator may have taken a long time to answer.
-			if now, err := ad.InspectSource(ctx, a); err != nil || !now.StoppedAt.Equal(source.StoppedAt) {
-				return errors.Join(errors.New("cannot promote the standby: its source has run again meanwhile"), err)
+			if err := checkSource(ad); err != nil { // The operator may have taken a long time to answer.
+				return err
 			}
-			return ad.Promote(ctx, a, citus.DetachSQL)
+			return ad.Promote(ctx, a, shutdown, citus.DetachSQL)
 		})
 	}, nil
-}
-
-// resumePromotion completes a promotion that an earlier command has begun. It reports whether there was one.
-func resumePromotion(ctx context.Context, f *cmdutil.Factory, cfg config.Config, opts hostOptions) (bool, error) {
-	var isPromoting bool
-	err := withAdopter(f, cfg, func(ad *adopt.Adopter) error {
-		if isPromoting = ad.IsPromoting(); !isPromoting {
-			return nil
-		}
-		if !opts.promote || f.DryRun {
-			return errors.New("the promotion of this server was interrupted: repeat that command, with --promote")
-		}
-		return ad.Promote(ctx, adopt.Adoption{}, citus.DetachSQL)
-	})
-	return isPromoting, err
 }

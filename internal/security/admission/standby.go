@@ -44,6 +44,9 @@ func (adm *Admitter) proveHistory(ctx context.Context, s *fsm.State, r transport
 	case own != standby:
 		return nil, rpc.Refusef("the standby's WAL, which ends at %s on timeline %d, is not in the history of the "+
 			"primary %s: %s", standby.End, standby.Timeline, primary.Name, hint)
+	case s.Cluster.Settings.PostgresTLS == fsm.LinksOn && g.TimelineEpochs()[standby.Timeline].IsZero():
+		return nil, rpc.Refusef("the standby must first stream from %s, but has no certificate for that: set "+
+			"postgresql_tls=both until it has joined", primary.Name)
 	}
 	at, err := plan.ParseAddr(primary.Postgres)
 	if err != nil {

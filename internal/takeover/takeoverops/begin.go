@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
+	"matriarch/transport/rpc"
 )
 
 // Begin stops Patroni on all hosts, and makes Matriarch manage the running servers. It restarts no server.
@@ -29,11 +30,6 @@ func Begin(ctx context.Context, r *ops.Runner, st view.Status, o Options) error 
 	for _, name := range o.Clones {
 		if n, exists := p.state.NodeByName(name); !exists || n.IsArbiter() {
 			return ops.BadOptionf("--clone %s does not name a database node", name)
-		}
-	}
-	for _, name := range o.AllowedPrograms {
-		if takeover.StoreReaders[name] == "" {
-			return ops.BadOptionf("--allow-running %s does not name a program that 'takeover check' looks for", name)
 		}
 	}
 	if p.stage() == fsm.TakeoverAdopting {
@@ -67,14 +63,14 @@ func (p *procedure) buildPlan(ctx context.Context) (plan fsm.TakeoverPlan, err e
 }
 
 // checkFirstAttempt returns the objections that apply only before the takeover has paused Patroni.
-func (p *procedure) checkFirstAttempt() error {
+func (p *procedure) checkFirstAttempt(ctx context.Context) error {
 	if p.stage() != fsm.TakeoverPrepared {
 		return nil
 	}
 	isPaused := slices.ContainsFunc(p.hosts, func(s takeover.Survey) bool {
 		return runsPatroni(s) && (s.Patroni.IsPaused || s.SavedPause != patroni.Resumed)
 	})
-	return errlist.Join(p.checkStoreReaders(),
+	return errlist.Join(p.checkStoreReaders(ctx),
 		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),
 		errorUnless(len(p.state.Nodes) >= 3 || p.AllowNoMajority,
 			"a failover needs three nodes, because Patroni's store no "+
@@ -82,16 +78,19 @@ func (p *procedure) checkFirstAttempt() error {
 }
 
 // checkStoreReaders returns an error for each program that would be misled when Patroni's keys expire.
-func (p *procedure) checkStoreReaders() (err error) {
-	for _, program := range ops.Subtract(slices.Sorted(maps.Keys(takeover.StoreReaders)), p.AllowedPrograms) {
-		var hosts []string
-		for _, s := range p.hosts {
-			if slices.Contains(s.StoreReaders, program) {
-				hosts = append(hosts, s.Node.Name)
-			}
+func (p *procedure) checkStoreReaders(ctx context.Context) (err error) {
+	hostsOf := map[string][]string{}
+	for _, id := range p.state.NodeIDs() {
+		programs, callErr := takeover.ListStoreReaders.Send(ctx, p.Client, p.state.Nodes[id], rpc.None{})
+		err = errlist.Join(err, callErr)
+		for _, program := range programs {
+			hostsOf[program] = append(hostsOf[program], p.state.Name(id))
 		}
-		err = errlist.Join(err, errorUnless(len(hosts) == 0, "%s runs on %s: %s If it does not read Patroni's store, "+
-			"add --allow-running %[1]s", program, strings.Join(hosts, ", "), takeover.StoreReaders[program]))
+	}
+	for _, program := range ops.Subtract(slices.Sorted(maps.Keys(takeover.StoreReaders)), p.AllowedPrograms) {
+		err = errlist.Join(err, errorUnless(hostsOf[program] == nil, "%s runs on %s: %s If it does not read Patroni's "+
+			"store, add --allow-running %[1]s", program, strings.Join(hostsOf[program], ", "),
+			takeover.StoreReaders[program]))
 	}
 	return err
 }
@@ -99,7 +98,7 @@ func (p *procedure) checkStoreReaders() (err error) {
 // replacePatroni pauses and stops every Patroni, and stores its configuration in the cluster state.
 func (p *procedure) replacePatroni(ctx context.Context) error {
 	plan, err := p.buildPlan(ctx)
-	if err := refuseIfError(errlist.Join(err, p.checkFirstAttempt())); err != nil {
+	if err := refuseIfError(errlist.Join(err, p.checkFirstAttempt(ctx))); err != nil {
 		return err
 	}
 	p.warnOfSurroundings()
