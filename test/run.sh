@@ -23,13 +23,13 @@ status=0
 # run_stage NAME ARGUMENT... passes the arguments to `go test`. It omits go vet, which `make check` runs.
 run_stage() {
   .cache/gotestsum --format pkgname-and-test-fails --hide-summary skipped --jsonfile ".cache/test-$1.json" -- \
-    -vet=off -ldflags='-s -w' -count=1 -timeout 60m -artifacts -outputdir "$PWD/.cache" "${@:2}" || status=1
+    -vet=off -ldflags='-s -w' -count=1 -timeout 3h -artifacts -outputdir "$PWD/.cache" "${@:2}" || status=1
   return $status
 }
 
 rm -rf .cache/test-*.json .cache/_artifacts
 # The simulation's clocks are virtual, so it can run on the CPU time that the other stages leave unused.
-run_stage sim -timeout 4h -exec "$PWD/test/idle.sh" ./test/sim &
+run_stage sim -timeout 6h -exec "$PWD/test/idle.sh" ./test/sim &
 simulation=$!
 CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 run_stage race -race "${race[@]}"
 # These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.

@@ -82,7 +82,8 @@ func InNamespaces(t *testing.T) bool {
 		t.Skipf("this machine does not let root create namespaces: %v: %s", err, out)
 	}
 	run := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	cmd, err := harness.Namespaces("true", "-test.run="+run, "-test.v", "-test.timeout=30m")
+	cmd, err := harness.Namespaces("true", "-test.run="+run, "-test.v", "-test.timeout=30m", "-test.artifacts",
+		"-test.outputdir="+t.ArtifactDir())
 	if err != nil {
 		t.Fatal(err)
 	}
