@@ -39,13 +39,13 @@ func (f GroupFacts) candidateGrace() time.Duration {
 // The result is nil if no member qualifies. That can happen although there are candidates, for example if a member
 // tagged nofailover has more WAL than all of them.
 func (f GroupFacts) chooseWinner() *Recruit {
-	to := f.opCandidate()
-	if f.Group.Op != nil && f.Group.Op.Trust {
+	if trusted := f.trustedNode(); trusted != "" {
 		if f.namedPrimaryHasLostWAL() {
 			return nil
 		}
-		return f.recruitOf(to)
+		return f.recruitOf(trusted)
 	}
+	to := f.opCandidate()
 	if f.isFailoverOff() {
 		to = f.Group.LastHolder
 	}
@@ -58,6 +58,19 @@ func (f GroupFacts) chooseWinner() *Recruit {
 		return f.recruitOf(to)
 	}
 	return nil
+}
+
+// trustedNode returns the member whose data an operator has declared to be the group's, or "". A restore's choice lasts
+// until a promotion, even if its failover has ended. Any other member would bring the data from before the restore back.
+func (f GroupFacts) trustedNode() fsm.NodeID {
+	switch g, restore := f.Group, f.Group.LastRestore; {
+	case g.Op != nil && g.Op.Trust:
+		return g.Op.To
+	case g.Op == nil && g.Sync.Unknown && restore != nil && restore.Succeeded() &&
+		restore.Epoch.Inc == f.State.Cluster.Incarnation && !restore.Epoch.Less(g.LastPromotion().Epoch):
+		return restore.Node
+	}
+	return ""
 }
 
 // namedPrimaryHasLostWAL reports whether WAL is missing on the member that an operator chose as primary when ending

@@ -68,8 +68,7 @@ func groupFacts(v GroupView) GroupFacts {
 	if v.Group.Mode == fsm.Off && !f.HasQuorum && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
 		f.HasQuorum, f.Shortfall = f.checkAsyncElection()
 	}
-	op := v.Group.Op
-	isTrusted := op != nil && op.Trust && f.isRecruited(op.To) && !f.namedPrimaryHasLostWAL()
+	isTrusted := f.isRecruited(f.trustedNode()) && !f.namedPrimaryHasLostWAL()
 	if isTrusted || f.acceptsLoss() && v.RecruitingFor >= AliveWithin {
 		f.HasQuorum, f.Shortfall = true, fsm.Reason{}
 	}

@@ -76,6 +76,16 @@ func manualFailover(to fsm.NodeID, trust bool) func(*GroupView) {
 	})
 }
 
+// restoredOn records that a restore, which began in an epoch, has replaced the data of a member.
+func restoredOn(id fsm.NodeID, began fsm.Epoch) func(*GroupView) {
+	return edit(func(g *fsm.Group) {
+		g.Sync.Unknown = true
+		g.LastRestore = &fsm.RestoreResult{
+			Restore: fsm.Restore{Node: id, Epoch: began}, Ending: fsm.Ending{Outcome: fsm.Succeeded},
+		}
+	})
+}
+
 // switchover starts a switchover from a to b, in the given phase.
 func switchover(phase fsm.OperationPhase, w Work) func(*GroupView) {
 	return func(v *GroupView) {
@@ -775,6 +785,14 @@ var clusterExamples = []struct {
 		"C400",
 		election(manualFailover("b", true), recruits(rec("b", 1)), edit(func(g *fsm.Group) { g.Sync.Unknown = true })),
 		"GrantLease{To:b",
+	},
+	{
+		"the restored member has lost its lease before its promotion",
+		"C400", election(restoredOn("b", ep(1)), recruits(rec("a", 300), rec("b", 1), rec("c", 300))), "GrantLease{To:b",
+	},
+	{
+		"a member was promoted since the restore",
+		"C400", election(restoredOn("b", ep(0)), recruits(rec("a", 300), rec("b", 1), rec("c", 200))), "GrantLease{To:a",
 	},
 	{
 		"the requested candidate has every commit",
