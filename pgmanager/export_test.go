@@ -16,3 +16,5 @@ var (
 	ObserveSQL        = observeSQL
 	ReserveWALSender  = (*Server).reserveWALSender
 )
+
+const TerminateSQL = terminateSQL

@@ -10,10 +10,11 @@ import (
 const terminateTimeout = 2 * time.Second
 
 // terminateSQL spares a commit that is already waiting for a standby. Its termination would acknowledge nothing, but
-// would make the commit visible although it may still be lost.
+// would make the commit visible although it may still be lost. It also spares rewinds and clones. They block no
+// client, may themselves congest a slow link until the host seems lost, and cannot continue after an interruption.
 const terminateSQL = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 	WHERE client_addr = ANY ($1::text[]::inet[]) AND starts_with(application_name, $2) AND backend_start < $3
-		AND wait_event IS DISTINCT FROM 'SyncRep'`
+		AND wait_event IS DISTINCT FROM 'SyncRep' AND application_name NOT IN ('matriarch rewind', 'pg_basebackup')`
 
 // TerminateSessionsFrom terminates the sessions and walsenders whose clients have the IP address of one of the peers,
 // whose application_name has the given prefix, and which began before the given time. It ignores loopback addresses,

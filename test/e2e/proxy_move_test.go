@@ -335,12 +335,14 @@ func checkLeaderDiesInHold(t *testing.T, c *cluster.Cluster) {
 	if err := syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
+	agent := leader.PID(cluster.Agent) // On a busy machine, the search for a process can outlast the hold.
 	result := beginSwitchover(p)
 	waitQueryResult(c, p, "app", countUnprobed, 0)
-	leader.Kill9(cluster.Agent)
-	if err := syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGCONT); err != nil {
+	if err := errors.Join(syscall.Kill(agent, syscall.SIGKILL),
+		syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGCONT)); err != nil {
 		t.Fatal(err)
 	}
+	leader.WaitExit()
 	leader.Start()
 	t.Logf("the switchover: %+v", <-result)
 	waitNoOperation(c, 0)
