@@ -184,7 +184,7 @@ var ProblemKinds = []ProblemKind{
 	},
 	{
 		"hook-failed", Risk, "node-warning", "does not run a hook again before its next event",
-		NextStep{"find the hook's error, and repair what it should have done", "matriarch logs {node}"},
+		NextStep{"find the hook's error", "matriarch logs {node}"},
 	},
 	{
 		"damaged-data", Risk, "node-does-not-stream", "leaves PostgreSQL running, and refuses to restart it",
