@@ -63,14 +63,18 @@ func (f GroupFacts) chooseWinner() *Recruit {
 // trustedNode returns the member whose data an operator has declared to be the group's, or "". A restore's choice lasts
 // until a promotion, even if its failover has ended. Any other member would bring the data from before the restore back.
 func (f GroupFacts) trustedNode() fsm.NodeID {
-	switch g, restore := f.Group, f.Group.LastRestore; {
+	g, restore := f.Group, f.Group.LastRestore
+	switch {
 	case g.Op != nil && g.Op.Trust:
 		return g.Op.To
-	case g.Op == nil && g.Sync.Unknown && restore != nil && restore.Succeeded() &&
-		restore.Epoch.Inc == f.State.Cluster.Incarnation && !restore.Epoch.Less(g.LastPromotion().Epoch):
-		return restore.Node
+	case !g.Sync.Unknown || restore == nil || !restore.Succeeded() || restore.Epoch.Inc != f.State.Cluster.Incarnation:
+		return ""
+	case restore.Epoch.Less(g.LastPromotion().Epoch):
+		return ""
+	case g.Op != nil && g.Op.AcceptLoss, g.Epoch != restore.Epoch && g.LastHolder != restore.Node:
+		return "" // An operator has chosen another member.
 	}
-	return ""
+	return restore.Node
 }
 
 // namedPrimaryHasLostWAL reports whether WAL is missing on the member that an operator chose as primary when ending

@@ -79,7 +79,7 @@ func manualFailover(to fsm.NodeID, trust bool) func(*GroupView) {
 // restoredOn records that a restore, which began in an epoch, has replaced the data of a member.
 func restoredOn(id fsm.NodeID, began fsm.Epoch) func(*GroupView) {
 	return edit(func(g *fsm.Group) {
-		g.Sync.Unknown = true
+		g.Sync.Unknown, g.LastHolder = true, id
 		g.LastRestore = &fsm.RestoreResult{
 			Restore: fsm.Restore{Node: id, Epoch: began}, Ending: fsm.Ending{Outcome: fsm.Succeeded},
 		}

@@ -73,11 +73,6 @@ func (ad *Adopter) checkNotPrimary(ctx context.Context, server pgformat.Conninfo
 // ends otherwise, or has not been replayed. The standby may then lack commits of its source.
 func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, err error) {
 	defer errutil.WrapResult(&err, "could not find the standby's last checkpoint")
-	if a.IsPromoting {
-		text, err := ad.Host.ReadSmallFile(ad.Host.DataPath(promotionMarker))
-		err = cmp.Or(err, at.UnmarshalJSON(text))
-		return at, err
-	}
 	// The restartpoint stores the last replayed checkpoint in pg_control.
 	text, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"),
 		"CHECKPOINT;\nSELECT to_json(checkpoint_time) FROM pg_control_checkpoint();\n")
@@ -96,16 +91,21 @@ func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, 
 	return at, err
 }
 
-// promotionMarker names the file that has the result of FindShutdown from Promote until the end of Adopt.
+// promotionMarker names a file that the data directory has from Promote until the end of Adopt.
 const promotionMarker = "matriarch.promoting"
 
 // isolatingSettings let a standby end its recovery in single-user mode. Until Matriarch removes them, they also keep the
 // server from writing to the source's archive, and from switching to a WAL segment that the other standbys lack.
-const isolatingSettings = "\narchive_mode = 'off'\nrestore_command = 'exit 1'\nhot_standby = 'off'\n"
+const isolatingSettings = `
+archive_mode = 'off'
+restore_command = 'exit 1'
+hot_standby = 'off'
+recovery_min_apply_delay = 0
+`
 
 // Promote stops a standby, and promotes it to a new timeline in single-user mode, where it has no network and loads no
 // library. It then runs detachSQL in every database. The server stays stopped. The call can be repeated.
-func (ad *Adopter) Promote(ctx context.Context, a Adoption, shutdown time.Time, detachSQL string) (err error) {
+func (ad *Adopter) Promote(ctx context.Context, a Adoption, detachSQL string) (err error) {
 	defer errutil.WrapResult(&err, "could not promote the standby")
 	h := ad.Host
 	if a.Running {
@@ -115,11 +115,10 @@ func (ad *Adopter) Promote(ctx context.Context, a Adoption, shutdown time.Time, 
 		a.Running = false
 	}
 	if a.IsStandby {
-		marker, _ := shutdown.MarshalJSON() // PostgreSQL has produced this time in the same format.
 		_, err := h.EditFile(h.DataPath(host.AutoConfName), func(conf []byte) []byte {
 			return append(conf, isolatingSettings...)
 		})
-		err = errors.Join(err, h.ReplaceFile(h.DataPath(promotionMarker), marker),
+		err = errors.Join(err, h.ReplaceFile(h.DataPath(promotionMarker), nil),
 			h.ReplaceFile(h.DataPath("recovery.signal"), nil))
 		if err != nil {
 			return err

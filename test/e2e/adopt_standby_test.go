@@ -319,7 +319,7 @@ exec %[3]s "$@"
 	for failing := 1; ; failing++ {
 		_ = os.Remove(etc + "/starts")
 		l.must(os.WriteFile(bin+"/postgres", fmt.Appendf(nil, script, etc, failing, l.tools.Path("postgres")), 0o755))
-		r := l.BootstrapOnly("--adopt", "--promote", "--yes", "--pg-bin", bin)
+		r := l.BootstrapOnly("--adopt", "--promote", "--yes", "--pg-bin", bin, fmt.Sprint("--accept-data-loss=", failing > 1))
 		if r.Code == 0 {
 			t.Logf("%d attempts have failed", failing-1)
 			break
@@ -332,6 +332,7 @@ exec %[3]s "$@"
 			wantRefusal(t, l.BootstrapOnly("--adopt", "--promote", "--yes"), "still running as a primary")
 			wantRefusal(t, l.BootstrapOnly("--adopt", "--yes"), "was interrupted")
 			source.stopServer(syscall.SIGINT)
+			wantRefusal(t, l.BootstrapOnly("--adopt", "--promote", "--yes"), "no longer follows its source")
 		}
 	}
 	l.Start()

@@ -151,7 +151,6 @@ func inspectAdoptedData(
 	case opts.promote && !a.IsStandby && !a.IsPromoting:
 		return data, errors.New("the server is not a standby: omit --promote")
 	case opts.promote:
-		topology.MarkDetached()
 		for _, name := range pgformat.AgentAppliedSettings { // Two clusters must not share an archive.
 			delete(a.Parameters, name)
 		}
@@ -171,6 +170,7 @@ func inspectAdoptedData(
 		if err != nil {
 			return data, err
 		}
+		topology.MarkDetached()
 		warnings, a.Running = append(more, warnings...), false
 	}
 	data.notes = append(data.notes, warnings...)

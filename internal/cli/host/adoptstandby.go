@@ -54,19 +54,22 @@ func inspectStandby(
 const maxShutdownAge = time.Hour
 
 // planPromotion checks that the source of a standby has stopped. It returns the consequences that the operator must
-// confirm, and the function that promotes the standby. A repeated command makes the same checks.
+// confirm, and the function that promotes the standby.
 func planPromotion(
 	ctx context.Context, f *cmdutil.Factory, cfg config.Config, a adopt.Adoption, acceptsDataLoss bool,
 ) (warnings []string, promote func() error, err error) {
 	var shutdown time.Time
 	checkSource := func(ad *adopt.Adopter) (err error) {
-		if err = ad.CheckSource(ctx, a); err == nil {
+		if err = ad.CheckSource(ctx, a); err == nil && !a.IsPromoting {
 			shutdown, err = ad.FindShutdown(ctx, a)
 		}
 		switch {
 		case err != nil:
 			return fmt.Errorf("cannot promote the standby: %w", err)
 		case acceptsDataLoss:
+		case a.IsPromoting:
+			return errors.New("the promotion was interrupted, and this server no longer follows its source: if the " +
+				"source has not run since, add --accept-data-loss; otherwise make a new standby")
 		case shutdown.IsZero():
 			return errors.New("cannot promote the standby: it may lack commits, because it has not replayed a clean " +
 				"shutdown of its source: start the source, let the standby catch up, and stop the source with " +
@@ -94,7 +97,7 @@ func planPromotion(
 			if err := checkSource(ad); err != nil { // The operator may have taken a long time to answer.
 				return err
 			}
-			return ad.Promote(ctx, a, shutdown, citus.DetachSQL)
+			return ad.Promote(ctx, a, citus.DetachSQL)
 		})
 	}, nil
 }
