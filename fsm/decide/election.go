@@ -61,7 +61,7 @@ func (f GroupFacts) chooseWinner() *Recruit {
 }
 
 // trustedNode returns the member whose data an operator has declared to be the group's, or "". A restore's choice lasts
-// until a promotion, even if its failover has ended. Any other member would bring the data from before the restore back.
+// until a promotion, even if its failover has ended. Any other member would undo the restore.
 func (f GroupFacts) trustedNode() fsm.NodeID {
 	g, restore := f.Group, f.Group.LastRestore
 	switch {

@@ -45,7 +45,8 @@ func TestLastManagedFileArchivesOnlyOnPrimary(t *testing.T) {
 func TestListRemovedSettings(t *testing.T) {
 	const saved = "citus.node_conninfo = 'sslmode=verify-full'\nwork_mem = '8MB'\nsynchronous_standby_names = 'db2'\n" +
 		"shared_preload_libraries = 'citus'\nssl = 'on'\nmax_standby_archive_delay = '1h'\n"
-	got := listRemovedSettings([]byte(saved), []byte("ssl = 'off'\n"), map[string]*string{"shared_preload_libraries": nil})
+	changes := map[string]*string{"shared_preload_libraries": nil}
+	got := listRemovedSettings([]byte(saved), []byte("ssl = 'off'\n"), changes)
 	want := []pgformat.Setting{
 		{Name: "citus.node_conninfo", Value: "sslmode=verify-full"}, {Name: "max_standby_archive_delay", Value: "1h"},
 	}

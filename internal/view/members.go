@@ -209,7 +209,7 @@ func roleOf(s *fsm.State, n fsm.Node) string {
 }
 
 // StandbyRole returns RoleSyncStandby, RoleQuorumStandby or RoleStandby, with the meanings that these have in Patroni.
-// In the mode on, only the first standbys of the synchronous set are synchronous. PostgreSQL calls the others potential.
+// In the mode on, only the first standbys of the synchronous set are synchronous. The others are potential.
 func StandbyRole(s *fsm.State, n fsm.Node) string {
 	g := s.Groups[n.Group]
 	sync := g.Sync

@@ -49,7 +49,7 @@ func splitHosts(all pgformat.Conninfo) (servers []pgformat.Conninfo) {
 	return servers
 }
 
-// checkNotPrimary returns an error unless a server does not answer, or is a standby. It logs in as the walreceiver does.
+// checkNotPrimary returns an error unless a server does not answer, or is a standby. It logs in like a walreceiver.
 func (ad *Adopter) checkNotPrimary(ctx context.Context, server pgformat.Conninfo) error {
 	const noResponse = 2 // This is an exit code of pg_isready.
 	address := pgformat.Conninfo{"host": server["host"], "hostaddr": server["hostaddr"], "port": server["port"]}
@@ -94,7 +94,7 @@ func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, 
 // promotionMarker names a file that the data directory has from Promote until the end of Adopt.
 const promotionMarker = "matriarch.promoting"
 
-// isolatingSettings let a standby end its recovery in single-user mode. Until Matriarch removes them, they also keep the
+// isolatingSettings let a standby end its recovery in single-user mode. Until Matriarch removes them, they keep the
 // server from writing to the source's archive, and from switching to a WAL segment that the other standbys lack.
 const isolatingSettings = `
 archive_mode = 'off'

@@ -25,10 +25,10 @@ func (ad *Adopter) DigestWAL(ctx context.Context) (pgwal.Digest, error) {
 // catchUpTimeout limits how long a standby may take to replay the WAL that has Matriarch's roles.
 const catchUpTimeout = 2 * time.Minute
 
-// AdoptStandby lets the agent manage a running standby without a clone. The caller must have proved that the standby has
-// the history of the given primary, which needs an address, an epoch and a lineage. The call can be repeated.
+// AdoptStandby lets the agent manage a running standby without a clone. The caller must have proved that the standby
+// has the history of the given primary, which needs an address, an epoch and a lineage. The call can be repeated.
 func (ad *Adopter) AdoptStandby(ctx context.Context, a Adoption, primary host.Upstream) error {
-	// The agent needs its role to log in, and clones a standby that is on a timeline from before the group's first lease.
+	// The agent needs its role to log in, and clones a standby on a timeline from before the group's first lease.
 	hasCaughtUp := func(ctx context.Context) (bool, error) {
 		hasRole, err := ad.runStatement(ctx, a, host.MaintenanceDB,
 			"SELECT count(*) FROM pg_roles WHERE rolcanlogin AND rolname = "+pgformat.QuoteLiteral(ad.Host.Superuser))

@@ -10,7 +10,7 @@ import (
 )
 
 // Digest identifies the history of a server up to a position. Two servers with equal digests have the same timelines,
-// and the same bytes in the last WAL segment. Each of its records has a checksum that covers its predecessor's position.
+// and the same bytes in the last WAL segment. Each record's checksum covers its predecessor's position.
 type Digest struct {
 	Timeline fsm.Timeline      `json:"timeline"`
 	End      fsm.LSN           `json:"end"`

@@ -88,7 +88,8 @@ func (l *legacy) wantUnchangedStandby(r cluster.Result, words string) {
 	l.t.Helper()
 	wantRefusal(l.t, r, words)
 	files, _ := filepath.Glob(l.Dir + "/*.json")
-	if _, err := os.Stat(l.Config()); err == nil || files != nil || l.psql("postgres", "SELECT pg_is_in_recovery()") != "t" {
+	_, err := os.Stat(l.Config())
+	if err == nil || files != nil || l.psql("postgres", "SELECT pg_is_in_recovery()") != "t" {
 		l.t.Fatalf("the refusal has promoted %s, or left its configuration file or %v", l.Name, files)
 	}
 }
@@ -319,7 +320,8 @@ exec %[3]s "$@"
 	for failing := 1; ; failing++ {
 		_ = os.Remove(etc + "/starts")
 		l.must(os.WriteFile(bin+"/postgres", fmt.Appendf(nil, script, etc, failing, l.tools.Path("postgres")), 0o755))
-		r := l.BootstrapOnly("--adopt", "--promote", "--yes", "--pg-bin", bin, fmt.Sprint("--accept-data-loss=", failing > 1))
+		consent := fmt.Sprint("--accept-data-loss=", failing > 1)
+		r := l.BootstrapOnly("--adopt", "--promote", "--yes", "--pg-bin", bin, consent)
 		if r.Code == 0 {
 			t.Logf("%d attempts have failed", failing-1)
 			break

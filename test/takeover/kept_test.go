@@ -31,7 +31,8 @@ const keptDynamic = synchronous + "synchronous_node_count: 2"
 // writeKeptKeys gives a member the other keys that a takeover keeps. Commits wait for db2 and db3, and db4 follows db3.
 func writeKeptKeys(l *lab, n *cluster.Node) string {
 	dir := l.makeDir(filepath.Join(patroniDir(n), "etc"))
-	l.runAsPostgres("sh", "-c", `cd "$0" && touch postgresql.conf pg_ident.conf && echo "geqo_effort = 7" >own.conf`, dir)
+	l.runAsPostgres("sh", "-c", `cd "$0" && touch postgresql.conf pg_ident.conf && echo "geqo_effort = 7" >own.conf`,
+		dir)
 	tags := map[string]string{"db4": "replicatefrom: db3"}[n.Name]
 	return `log: {level: WARNING}
 tags: {rack: r` + n.Name + `, ` + tags + `}
@@ -39,7 +40,8 @@ postgresql:
   config_dir: "{dir}/etc"
   custom_conf: "{dir}/etc/own.conf"
   basebackup: [{checkpoint: fast}, {waldir: "{dir}/wal"}]
-  pg_hba: [local all mapped peer map=own, host all banned all reject, host all all all md5, host replication all all md5]
+  pg_hba: [local all mapped peer map=own, host all banned all reject, host all all all md5,
+    host replication all all md5]
   pg_ident: [own postgres mapped]`
 }
 
@@ -96,7 +98,8 @@ func TestKeptKeys(t *testing.T) {
 		"postgresql.data_dir":        show("data_directory", (*cluster.Node).DataDir),
 		"postgresql.custom_conf":     show("geqo_effort", func(*cluster.Node) string { return "7" }),
 		"postgresql.config_dir": onAll(func(n *cluster.Node) (string, string) {
-			return l.query(n, "SELECT json_agg(sourcefile) FROM pg_file_settings"), patroniDir(n) + "/etc/postgresql.conf"
+			files := l.query(n, "SELECT json_agg(sourcefile) FROM pg_file_settings")
+			return files, patroniDir(n) + "/etc/postgresql.conf"
 		}),
 		"postgresql.bin_dir": onAll(func(n *cluster.Node) (string, string) {
 			return l.query(n, "SELECT setting FROM pg_config WHERE name = 'BINDIR'"), l.tools.Dir
@@ -174,7 +177,8 @@ func TestAPIKeepsCertificate(t *testing.T) {
 	l.must(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}
+	client := &http.Client{Transport: transport}
 	l.Eventually("Patroni serves HTTPS", func() error {
 		response, err := client.Get("https://" + n.API() + "/primary")
 		if err == nil {

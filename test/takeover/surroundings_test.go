@@ -352,7 +352,8 @@ func TestUndoClosesProxy(t *testing.T) {
 		t.Fatalf("the undo does not warn of the proxy: %+v", r)
 	}
 	l.awaitPatroni(true)
-	if _, err := pgx.Connect(t.Context(), dsn); !errors.Is(err, syscall.ECONNREFUSED) || session.Ping(t.Context()) == nil {
+	_, err = pgx.Connect(t.Context(), dsn)
+	if !errors.Is(err, syscall.ECONNREFUSED) || session.Ping(t.Context()) == nil {
 		t.Errorf("the proxy keeps its session, or does not refuse a new one: %v", err)
 	}
 	l.expectNoLoss()

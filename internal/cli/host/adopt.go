@@ -272,8 +272,9 @@ func listHostNotes(a adopt.Adoption) []string {
 	if !strings.HasPrefix(a.ConfigFile, "/etc/") {
 		return nil
 	}
-	return []string{"Matriarch must edit postgresql.conf, but its systemd unit cannot write to /etc: before you start " +
-		"it, run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths=" + filepath.Dir(a.ConfigFile)}
+	note := "Matriarch must edit postgresql.conf, but its systemd unit cannot write to /etc: before you start it, " +
+		"run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths=" + filepath.Dir(a.ConfigFile)
+	return []string{note}
 }
 
 // describeSlots returns a note for each replication slot of an adopted server. No slot becomes permanent by itself,

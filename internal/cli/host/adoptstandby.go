@@ -36,7 +36,7 @@ func inspectStandby(
 		f.Note(append(listHostNotes(a), "the standby keeps its data, and gets its group's parameters and access rules",
 			"disable the service that starts this server, and restart it when convenient: matriarch restart --node "+
 				cfg.Node.Name,
-			"if the standby had a replication slot on the primary, drop it once this node runs: matriarch slots drop")...)
+			"once this node runs, drop the standby's former replication slot, if any: matriarch slots drop")...)
 		return nil
 	}
 	err = withAdopter(f, *cfg, func(ad *adopt.Adopter) error {
@@ -90,7 +90,7 @@ func planPromotion(
 	warnings = []string{
 		extent,
 		"whatever the old servers write later is lost: none answers as a primary, but one may be merely unreachable",
-		"unlogged tables are empty, the source's logical slots are gone, and WAL is not archived until you set up backups",
+		"unlogged tables are empty, the source's logical slots are gone, and no WAL is archived yet",
 	}
 	return warnings, func() error {
 		return withAdopter(f, cfg, func(ad *adopt.Adopter) error {

@@ -233,7 +233,8 @@ func requestMembership(
 	if err := applyJoinResponse(statedir.Dir(cfg.StateDir), cfg, pending, res); err != nil {
 		return res, true, err
 	}
-	if opts.adopt && data.walDigest == nil { // An adopted worker keeps its own parameters, and does not get the coordinator's.
+	// An adopted worker keeps its own parameters, and does not get the coordinator's.
+	if opts.adopt && data.walDigest == nil {
 		cfg.PostgreSQL.Parameters, cfg.PostgreSQL.HBA = localParameters, localHBA
 	}
 	if data.promote != nil {

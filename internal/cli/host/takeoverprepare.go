@@ -352,7 +352,8 @@ func saveTakeoverFiles(ctx context.Context, h *takeover.Host) error {
 			return fmt.Errorf("could not save the password of the REST API: %w", err)
 		}
 	}
-	if err := h.Record.Service.InstallDropIns(ctx, takeover.MarkerFile(stateDir), h.HasHooks, serverDirs...); err != nil {
+	marker := takeover.MarkerFile(stateDir)
+	if err := h.Record.Service.InstallDropIns(ctx, marker, h.HasHooks, serverDirs...); err != nil {
 		return err
 	}
 	return h.Record.Save(stateDir)
