@@ -33,6 +33,7 @@ func writeKeptKeys(l *lab, n *cluster.Node) string {
 	dir := l.makeDir(filepath.Join(patroniDir(n), "etc"))
 	l.runAsPostgres("sh", "-c", `cd "$0" && touch postgresql.conf pg_ident.conf && echo "geqo_effort = 7" >own.conf`,
 		dir)
+	l.makeDir(filepath.Join(patroniDir(n), "wal"))
 	tags := map[string]string{"db4": "replicatefrom: db3"}[n.Name]
 	return `log: {level: WARNING}
 tags: {rack: r` + n.Name + `, ` + tags + `}

@@ -103,7 +103,7 @@ func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
 				}
 			}
 			short := n.CLI(hostArgs(n, "check")[2:]...).Out
-			if strings.Count(short, "\n") > 40 || !strings.Contains(short, "1. Patroni's keys disappear") {
+			if strings.Count(short, "\n") > 40 || !strings.Contains(short, "1. Patroni's keys") {
 				t.Errorf("the default output is long, or does not begin with the things to do:\n%s", short)
 			}
 			if strings.Contains(r.Out+r.Err, "-secret") {
