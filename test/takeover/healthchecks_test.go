@@ -22,7 +22,7 @@ var (
 		/read-only /sync /synchronous /async /asynchronous /quorum /read-only-sync /read-only-synchronous
 		/read-only-quorum /health /liveness /readiness`)
 	healthQueries = []string{"", "?lag=1GB", "?lag=much", "?tag_disk=ssd", "?tag_disk=SSD", "?tag_nosync=true"}
-	roleFields    = regexp.MustCompile(`"(sync|quorum)_standby": ?true|patroni_(\w+_standby|replica)\S* 1`)
+	roleFields    = regexp.MustCompile(`"(sync|quorum)_standby": ?true|patroni_(\w+_standby|replica)\{.*\} 1`)
 )
 
 // describeAnswers returns the status code of each health check on a member, and the roles in /patroni and /metrics.

@@ -10,6 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -71,6 +72,12 @@ func TestMoveFromPatroni(t *testing.T) {
 	second.Start()
 	l.JoinArbiter("vote")
 	l.awaitHealthy()
+	l.WaitState("all three nodes vote", func(st view.Status) error {
+		if len(st.Raft.Voters()) < 3 {
+			return os.ErrNotExist
+		}
+		return nil
+	})
 	first.PowerOff()
 	l.WaitPrimary(0, first)
 	var present []int64
