@@ -538,6 +538,10 @@ var problemCases = []struct {
 		})),
 	},
 	{
+		"hook-failed", "work1-1: the hook patroni.on_start failed at its last run", 0,
+		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.HookFailed.With("patroni.on_start")) })),
+	},
+	{
 		"damaged-data", "work1-1 would not be able to restart PostgreSQL: PG_VERSION is empty",
 		0, statusWith(editStandby(func(r *fsm.Report) {
 			r.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
