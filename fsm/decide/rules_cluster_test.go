@@ -788,11 +788,13 @@ var clusterExamples = []struct {
 	},
 	{
 		"the restored member has lost its lease before its promotion",
-		"C400", election(restoredOn("b", ep(1)), recruits(rec("a", 300), rec("b", 1), rec("c", 300))), "GrantLease{To:b",
+		"C400", election(restoredOn("b", ep(1)), recruits(rec("a", 300), rec("b", 1), rec("c", 300))),
+		"GrantLease{To:b",
 	},
 	{
 		"a member was promoted since the restore",
-		"C400", election(restoredOn("b", ep(0)), recruits(rec("a", 300), rec("b", 1), rec("c", 200))), "GrantLease{To:a",
+		"C400", election(restoredOn("b", ep(0)), recruits(rec("a", 300), rec("b", 1), rec("c", 200))),
+		"GrantLease{To:a",
 	},
 	{
 		"the requested candidate has every commit",

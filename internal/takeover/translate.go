@@ -95,8 +95,8 @@ func (t *translator) addDefaultFindings() {
 		t.Findings.add(Changed, LocalFile, "watchdog.mode",
 			"the default, automatic, becomes off; see sentinel.watchdog")
 	}
-	t.Findings.add(Changed, LocalFile, "restapi", "without a credential, /config and /history answer 401, and /cluster "+
-		"and /patroni omit addresses, tags and the system identifier")
+	t.Findings.add(Changed, LocalFile, "restapi", "without a credential, /config and /history answer 401, and "+
+		"/cluster and /patroni omit addresses, tags and the system identifier")
 	t.Findings.add(Changed, LocalFile, "health checks", "/primary fails while the primary is stopped, not open yet or "+
 		"read-only; a delayed standby passes only with ?lag; paths must match exactly; /sync passes on the first "+
 		"standbys by sync_priority and name, which may be others than now")

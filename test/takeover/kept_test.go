@@ -141,7 +141,7 @@ func TestKeptKeys(t *testing.T) {
 	l.must(err)
 	keys := strings.Fields(string(listed))
 	for _, f := range findings.Select(takeover.Kept) {
-		if f.Source != takeover.Parameter && f.Key != "tags.rack" { // TestOnlyListedParametersChange has the parameters.
+		if f.Source != takeover.Parameter && f.Key != "tags.rack" { // See TestOnlyListedParametersChange.
 			keys = append(keys, f.Key)
 		}
 	}
@@ -169,7 +169,8 @@ func TestAPIKeepsCertificate(t *testing.T) {
 	text, err := os.ReadFile(patroniFile(n))
 	l.must(err)
 	keys := fmt.Sprintf("restapi:\n    certfile: %s/server.crt\n    keyfile: %[1]s/server.key\n", patroniDir(n))
-	text = []byte(strings.Replace(string(text), "restapi:\n", keys, 1) + "ctl: {cacert: " + patroniDir(n) + "/ca.crt}\n")
+	text = []byte(strings.Replace(string(text), "restapi:\n", keys, 1))
+	text = fmt.Appendf(text, "ctl: {cacert: %s/ca.crt}\n", patroniDir(n))
 	l.must(os.WriteFile(patroniFile(n), text, 0o644))
 	response, err := http.Post("http://admin:api-secret@"+n.API()+"/reload", "", nil)
 	l.must(err)

@@ -17,7 +17,10 @@ func TestPassesInInterim(t *testing.T) {
 		noLoadBalance bool
 		passing       string
 	}{
-		{takeover.Role{IsPrimary: true}, true, "/ /primary /master /leader /read-write /read-only-quorum" + synchronous},
+		{
+			takeover.Role{IsPrimary: true}, true,
+			"/ /primary /master /leader /read-write /read-only-quorum" + synchronous,
+		},
 		{takeover.Role{IsSynchronous: true}, false, "/replica /sync /synchronous" + synchronous},
 		{takeover.Role{IsInQuorum: true}, false, "/replica /read-only /quorum /read-only-quorum"},
 		{takeover.Role{IsSynchronous: true}, true, ""},

@@ -75,8 +75,8 @@ func planPromotion(
 				"shutdown of its source: start the source, let the standby catch up, and stop the source with " +
 				"'pg_ctl stop -m fast'; if the source is lost, add --accept-data-loss")
 		case f.Now().Sub(shutdown) > maxShutdownAge:
-			return fmt.Errorf("cannot promote the standby: its WAL ends with a shutdown at %s, and the source may have "+
-				"run since: if it has not, add --accept-data-loss", render.Time(shutdown))
+			return fmt.Errorf("cannot promote the standby: its WAL ends with a shutdown at %s, and the source may "+
+				"have run since: if it has not, add --accept-data-loss", render.Time(shutdown))
 		}
 		return nil
 	}

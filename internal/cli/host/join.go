@@ -50,8 +50,8 @@ func joinCommand(f *cmdutil.Factory) *cli.Command {
 				"join as an arbiter, which only votes in Raft and has neither PostgreSQL nor the cluster's "+
 					"secrets; use it as the third host beside two database hosts"),
 			cmdutil.BoolFlag("adopt",
-				"keep the server in the data directory: a running standby of the cluster's primary; with Citus, also a "+
-					"worker's primary, and the group is read from the Citus metadata"),
+				"keep the server in the data directory: a running standby of the cluster's primary; with Citus, also "+
+					"a worker's primary, and the group is read from the Citus metadata"),
 			cmdutil.BoolFlag("from-backup",
 				"with Citus, restore the first node of --group from a backup, in a cluster created with "+
 					"'bootstrap --from-backup'"),
