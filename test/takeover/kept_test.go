@@ -117,7 +117,7 @@ func TestKeptKeys(t *testing.T) {
 			}
 		},
 		"log.level": func(t *testing.T) {
-			if strings.Contains(leaf.Log(), "node started") || !strings.Contains(leaf.Log(), "WARN") {
+			if strings.Contains(leaf.Log(), "node started") || !strings.Contains(strings.ToLower(leaf.Log()), "warn") {
 				t.Errorf("the log does not have the level warn:\n%s", leaf.Log())
 			}
 		},

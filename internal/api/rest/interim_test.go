@@ -18,7 +18,8 @@ func TestPassesInInterim(t *testing.T) {
 		passing       string
 	}{
 		{
-			takeover.Role{IsPrimary: true}, true,
+			takeover.Role{IsPrimary: true},
+			true,
 			"/ /primary /master /leader /read-write /read-only-quorum" + synchronous,
 		},
 		{takeover.Role{IsSynchronous: true}, false, "/replica /sync /synchronous" + synchronous},
