@@ -16,8 +16,8 @@ import (
 	"matriarch/transport"
 )
 
-// errStalled is returned instead of sending AppendEntries while the leader's own log write hangs.
-var errStalled = errors.New("message was not sent: a write to this node's Raft log is stalled, " +
+// errStalled is returned instead of sending AppendEntries while the leader's own Raft log is stalled.
+var errStalled = errors.New("message was not sent: this node is stalled in writing or applying its Raft log, " +
 	"so another node must become the Raft leader")
 
 // errLeadershipEnded is returned instead of sending a heartbeat that was delayed beyond the end of the leadership.
@@ -33,8 +33,7 @@ const resendInterval = 250 * time.Millisecond
 // The interface has no pre-vote method, so embedding it would silently disable pre-vote.
 type network struct {
 	*raft.NetworkTransport
-	writes        *writeTimer
-	writeTimeout  time.Duration // how long a local log write may take
+	isStalled     func() bool // see Node.isLogStalled
 	contacts      *contacts
 	heartbeats    heartbeatPacer
 	ctx           context.Context                            // ends when the node stops
@@ -75,7 +74,7 @@ func (*network) SetHeartbeatHandler(func(raft.RPC)) {}
 // stores its votes under this value.
 func (*network) EncodePeer(id raft.ServerID, _ raft.ServerAddress) []byte { return []byte(id) }
 
-// AppendEntries implements raft.Transport. It sends nothing while a write to the local Raft log hangs, so that the
+// AppendEntries implements raft.Transport. It sends nothing while the local Raft log is stalled, so that the
 // followers elect another leader. The library's heartbeats do not depend on the disk, so a leader with a hung disk
 // would otherwise remain leader without ever committing.
 func (t *network) AppendEntries(
@@ -86,7 +85,7 @@ func (t *network) AppendEntries(
 			return err
 		}
 	}
-	if t.writes.exceeds(t.writeTimeout) {
+	if t.isStalled() {
 		return errStalled
 	}
 	if t.idleInterval > 0 && t.throttle(id, req) {
@@ -122,7 +121,7 @@ func (t *network) AppendEntries(
 func (t *network) mayResend(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	transferTerm, _ := t.transferTerms.Load(id)
 	return !isHeartbeat(req) && t.hasVote(id) && transferTerm != req.Term && t.heartbeats.leadsIn(req.Term) &&
-		!t.writes.exceeds(t.writeTimeout)
+		!t.isStalled()
 }
 
 // lockSend waits until no other message to the node is in flight. The caller must call unlock after sending its own

@@ -35,7 +35,7 @@ func TestHeartbeatsUseTheMainLoop(t *testing.T) {
 			Timeout: time.Second, Logger: newLibraryLogger(h.log, "raft"),
 		})
 		n := &network{
-			NetworkTransport: inner, writes: &writeTimer{}, writeTimeout: time.Second,
+			NetworkTransport: inner, isStalled: func() bool { return false },
 			contacts: newContacts(),
 		}
 		n.SetHeartbeatHandler(func(raft.RPC) { t.Error("the fast path took a heartbeat") })

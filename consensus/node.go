@@ -90,6 +90,7 @@ var ErrBootstrapped = errors.New("cannot bootstrap: this node already belongs to
 type Node struct {
 	cfg     Config
 	store   *store
+	applies writeTimer // times the calls of Config.OnChange
 	snaps   raft.SnapshotStore
 	machine *fsm.Machine
 	book    *addressBook
@@ -247,7 +248,7 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 			Logger: log, Stream: peers, MaxPool: pooledConnections, MaxRPCsInFlight: 1, Timeout: t.Transport,
 			MsgpackUseNewTimeFormat: true,
 		}),
-		writes: &n.store.writes, writeTimeout: t.LogWrite, contacts: newContacts(),
+		isStalled: n.isLogStalled, contacts: newContacts(),
 		ctx: peers.ctx, idleInterval: idleBeats * t.Heartbeat,
 		heartbeats: heartbeatPacer{interval: heartbeatInterval(t.Lease), leadsIn: n.leadsIn},
 	}
@@ -333,7 +334,9 @@ func selectNewer(applied, replayed *fsm.State) *fsm.State {
 
 func (n *Node) publish(prev, next *fsm.State) {
 	if n.cfg.OnChange != nil {
+		end := n.applies.begin()
 		n.cfg.OnChange(prev, next)
+		end()
 	}
 	n.applied.fire()
 }

@@ -227,8 +227,11 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 	return resp, err
 }
 
-// isLogStalled reports whether a write to the Raft log hangs. A leader is then replaced, but cannot learn of that.
-func (n *Node) isLogStalled() bool { return n.store.writes.exceeds(n.cfg.Timing.LogWrite) }
+// isLogStalled reports whether a write to the Raft log hangs, or the application of an entry does. A leader is then
+// replaced, but may not learn of that.
+func (n *Node) isLogStalled() bool {
+	return n.store.writes.exceeds(n.cfg.Timing.LogWrite) || n.applies.exceeds(n.cfg.Timing.LogWrite)
+}
 
 // leader returns the leader that Raft knows, or "".
 func (n *Node) leader() fsm.NodeID {

@@ -491,6 +491,17 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 	})
 }
 
+func TestHungStateMachineChangesLeader(t *testing.T) {
+	runInBubble(t, func(_ *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		rest := others(all, l)
+		defer l.applies.begin()()
+		h.eventually(10*time.Second, "another leader",
+			func() bool { return rest[0].isLeading() || rest[1].isLeading() })
+	})
+}
+
 // TestCloneProgressIsReplicatedPeriodically checks that the progress of a clone is replicated, although no WAL position
 // moves.
 func TestCloneProgressIsReplicatedPeriodically(t *testing.T) {
