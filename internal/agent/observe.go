@@ -73,18 +73,17 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 		a.log.Error("could not read this node's local state, will try again", "error", err)
 		v.Backoff, v.LastFailure = max(v.Backoff, idleInterval), err.Error()
 	}
-	switch old := a.observed; {
-	case a.jobs.current != nil:
+	if a.jobs.current != nil {
 		v.Job = a.jobs.current.name
-		// A long wait for the synchronous standbys ends when the facts call for another action.
-		if v.Job == fsm.StateConfirmingSync && time.Since(old.At) >= minConfirmWait/2 {
-			a.observeServer(ctx, s, true)
-		}
-	case v.Sentinel.Postmaster != 0 || v.Local.Unmanaged:
-		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
-	default:
+	}
+	switch old := a.observed; {
+	case v.Sentinel.Postmaster == 0 && !v.Local.Unmanaged:
 		a.observed = Observation{SetAsidePaths: old.SetAsidePaths}
 		a.observed.Conditions.Add(old.Conditions.Find(fsm.AsideLimitReached))
+	case v.Job == "":
+		a.observeServer(ctx, s, v.Sentinel.Primary || g.Lease.Holder == a.self)
+	case v.Job == fsm.StateConfirmingSync && time.Since(old.At) >= minConfirmWait/2:
+		a.observeServer(ctx, s, true) // A long wait for the standbys ends when the facts call for another action.
 	}
 	v.RolesEnsuredEpoch = a.promoter.provisionedEpoch(s.Cluster.Settings.Databases)
 	v.Shutdown = a.starter.shutdownBefore(v.Sentinel.Postmaster)

@@ -50,6 +50,9 @@ func TestRewindBeforeStrictGroupOpens(t *testing.T) {
 			if got := b.count("rewind") > 0; got != strict {
 				t.Errorf("strict %v: %v", strict, b.calls)
 			}
+			if snapshot := b.agent.Snapshot(); strict && snapshot.View.PG.Reachable {
+				t.Error("the server is stopped for the rewind, but would pass the health checks of a standby")
+			}
 		})
 	}
 }

@@ -126,6 +126,12 @@ func (r stepRunner) stopAgent(ctx context.Context) error {
 	return nil
 }
 
+// pendingDefaultsSQL returns a line of postgresql.conf for each parameter whose default a restart would replace.
+// PostgreSQL keeps asking for that restart if the parameter merely disappears from the files.
+const pendingDefaultsSQL = `SELECT format('%s = %L', name, setting) FROM pg_settings
+	WHERE pending_restart AND source = 'default';
+`
+
 // restoreConfiguration makes the server use Patroni's postgresql.conf again, without interrupting replication.
 func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 	server, record := r.pg.Host, r.host.Record
@@ -144,8 +150,9 @@ func (r stepRunner) restoreConfiguration(ctx context.Context) error {
 	} else if !server.Exists(server.ManagedFile()) {
 		return nil // The agent was still waiting for its first lease, and has configured nothing.
 	}
+	defaults, _ := r.host.RunSQL(ctx, pendingDefaultsSQL) // A stopped server has no pending restart.
 	_, err := server.EditFile(record.ConfFile, func([]byte) []byte {
-		return restoreConf(record.Conf, changes.parameters)
+		return restoreConf(append([]byte(defaults+"\n"), record.Conf...), changes.parameters)
 	})
 	if err = errors.Join(err, r.writeRules(changes), r.writeAutoConf(ctx, changes)); err != nil {
 		return err
@@ -254,7 +261,8 @@ func archiveOnlyOnPrimary(archiveCommand string) string {
 	if archiveCommand == "" {
 		return "true"
 	}
-	return "test -f standby.signal && exit 0; " + archiveCommand
+	const guard = "test -f standby.signal && exit 0; "
+	return guard + strings.TrimPrefix(archiveCommand, guard)
 }
 
 // launchTimeout limits how long the node answers health checks for a Patroni that is starting.

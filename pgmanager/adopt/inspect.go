@@ -249,8 +249,8 @@ func (ad *Adopter) readSettings(ctx context.Context, file string, names []string
 // findConfigFile looks for postgresql.conf at the configured path, and then in postmaster.opts. It returns "" if the
 // file is not found.
 func (ad *Adopter) findConfigFile() string {
-	if ad.Host.Exists(ad.Host.ConfigFile) {
-		return ad.Host.ConfigFile
+	if ad.Host.Exists(ad.Host.ConfigFile()) {
+		return ad.Host.ConfigFile()
 	}
 	b, err := ad.Host.ReadSmallFile(ad.Host.DataPath("postmaster.opts"))
 	if err != nil {
@@ -375,8 +375,9 @@ func (ad *Adopter) loginError(err error) error {
 	}
 	role := pgformat.QuoteIdent(ad.Host.Account.Name)
 	return fmt.Errorf("could not log in to the running server as its OS user: %w; nothing was changed. Allow that "+
-		"user to log in (as a superuser, run CREATE ROLE %s SUPERUSER LOGIN; add 'local %s %s peer' at the top of "+
-		"pg_hba.conf; run SELECT pg_reload_conf()), or stop the server before adopting it",
+		"user to log in (as a superuser on the primary, run CREATE ROLE %s SUPERUSER LOGIN; here, add 'local %s %s "+
+		"peer' at the top of pg_hba.conf, and run SELECT pg_reload_conf()), or, unless it is a standby, stop the "+
+		"server before adopting it",
 		err, role, host.MaintenanceDB, role)
 }
 

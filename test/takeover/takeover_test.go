@@ -42,7 +42,8 @@ func (l *lab) expectNoTraces() {
 	for _, n := range l.members {
 		l.awaitValue(n, "", `SELECT slot_name FROM pg_replication_slots WHERE slot_name LIKE 'm\_%'
 			UNION SELECT rolname FROM pg_roles WHERE rolname LIKE 'matriarch%' AND rolcanlogin
-			UNION SELECT name FROM pg_file_settings WHERE sourcefile LIKE '%auto.conf' AND name NOT LIKE 'citus.%'`)
+			UNION SELECT name FROM pg_file_settings WHERE sourcefile LIKE '%auto.conf' AND name NOT LIKE 'citus.%'
+			UNION SELECT name FROM pg_settings WHERE pending_restart AND source = 'default'`)
 	}
 }
 
