@@ -12,7 +12,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-readonly GO_MIN_MAJOR=1 GO_MIN_MINOR=26 PG_MIN=14 PG_MAX=18
+readonly GO_MIN_MAJOR=1 GO_MIN_MINOR=26 PG_MIN=14 PG_MAX=18 PG_UNTESTED=19
 readonly PURPOSE=${1:-test}
 export PATH="$PATH:/usr/local/go/bin:/usr/sbin:/sbin"
 
@@ -47,7 +47,7 @@ pg_major() {
   local version
   [ -x "$1/postgres" ] && [ -x "$1/initdb" ] || return 1
   version=$("$1/postgres" --version | grep -oE '[0-9]+' | head -1) || return 1
-  ((version >= PG_MIN && version <= PG_MAX)) && echo "$version"
+  ((version >= PG_MIN && version <= PG_UNTESTED)) && echo "$version"
 }
 
 # find_postgres sets PG_BIN to the directory of the newest supported server, or to nothing. It searches the same
@@ -60,7 +60,7 @@ find_postgres() {
     return
   fi
   for dir in /usr/lib/postgresql/*/bin /usr/pgsql-*/bin "$(dirname "$(command -v postgres || echo /none/none)")"; do
-    if version=$(pg_major "$dir") && ((version > newest)); then
+    if version=$(pg_major "$dir") && ((version > newest && version <= PG_MAX)); then
       newest=$version PG_BIN=$dir
     fi
   done

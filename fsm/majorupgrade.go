@@ -33,6 +33,8 @@ type UpgradeOptions struct {
 	DropSlots bool `json:"drop_slots,omitempty"` // DropSlots accepts losing logical slots with unread changes.
 	// TrustOwners accepts that restoring the schema may run the code of ordinary roles as the superuser.
 	TrustOwners bool `json:"trust_owners,omitempty"`
+	// OneCopy accepts that a node deletes its data from before the upgrade, if a clone would not fit beside that data.
+	OneCopy bool `json:"one_copy,omitempty" since:"2"`
 }
 
 // MajorUpgrade is the running or last major upgrade of PostgreSQL.
@@ -78,6 +80,8 @@ type FormerData struct {
 	Shutdown *CleanShutdown `json:"shutdown"`
 	InitDB   []string       `json:"initdb"`   // See NewCluster.InitDB.
 	Timeline Timeline       `json:"timeline"` // Timeline is the highest number that the group had used.
+	// AwaitsClone means that no standby has followed the upgraded primary yet.
+	AwaitsClone bool `json:"awaits_clone,omitempty" since:"2"`
 }
 
 // IsRunning reports whether the upgrade has begun, and is neither final nor aborted.
@@ -99,6 +103,20 @@ func (u MajorUpgrade) StopsGroup(g GroupID) bool {
 func (u MajorUpgrade) Awaits(n Node) bool {
 	part := u.Groups[n.Group]
 	return u.IsRunning() && part.Node == n.ID && part.Completed != u.Phase
+}
+
+// AwaitsStatistics reports whether the upgrade is final, and the group's primary has yet to collect statistics.
+func (u MajorUpgrade) AwaitsStatistics(g GroupID) bool {
+	part, takesPart := u.Groups[g]
+	return u.Phase == UpgradeAnalyzing && takesPart && part.Completed != UpgradeAnalyzing
+}
+
+// recordFirstClone clears FormerData.AwaitsClone if the report shows that the node follows the upgraded primary.
+func recordFirstClone(e transition, n Node, r Report) {
+	if g := e.Groups[n.Group]; g.Former.AwaitsClone && r.IsFollowing() && r.Epoch == g.Epoch && n.ID != g.LastHolder {
+		g.Former.AwaitsClone = false
+		e.Groups = cloneWith(e.Groups, g.ID, g)
+	}
 }
 
 // RepositoryPrefix returns the beginning of the groups' names in the backup repository after this upgrade. New names
@@ -158,7 +176,9 @@ func (c UpgradeBegin) apply(e transition) Result {
 		g := e.Groups[e.Nodes[c.Standby].Group]
 		u.Groups[g.ID] = Conversion{Node: c.Standby, Epoch: g.Epoch}
 		// The same data has passed the checks of the last upgrade.
-		u.UpgradeOptions = UpgradeOptions{To: e.Cluster.UpgradedTo, DropSlots: true, TrustOwners: true}
+		u.UpgradeOptions = UpgradeOptions{
+			To: e.Cluster.UpgradedTo, DropSlots: true, TrustOwners: true, OneCopy: e.Cluster.Upgrade.OneCopy,
+		}
 		u.OfStandby = true
 		u.OldBackups = e.Cluster.Upgrade.OldBackups
 	}
@@ -223,8 +243,8 @@ func enterUpgradePhase(e transition, phase UpgradePhase) Result {
 	return done
 }
 
-// UpgradeAdvance is the command that reports the completion of a phase of a major upgrade. UpgradePausing and
-// UpgradeAnalyzing are reported once. Each other phase ends when all groups have reported it.
+// UpgradeAdvance is the command that reports the completion of a phase of a major upgrade. UpgradePausing is
+// reported once, and so is UpgradeAnalyzing in protocol 1. Each other phase ends when all groups have reported it.
 type UpgradeAdvance struct {
 	ID     string       `json:"id"`
 	Phase  UpgradePhase `json:"phase"`
@@ -242,10 +262,11 @@ func (c UpgradeAdvance) apply(e transition) Result {
 	switch {
 	case u.ID != c.ID || u.Phase != c.Phase:
 		return refuse("upgrade %s is not in phase %s", c.ID, c.Phase)
-	case c.Phase == UpgradeAnalyzing:
+	case c.Phase == UpgradeAnalyzing && e.Cluster.ActiveProtocol < 2:
 		return enterUpgradePhase(e, UpgradeFinished)
 	case c.Phase == UpgradePausing:
 		return stopForUpgrade(e)
+	case u.AwaitsStatistics(c.Group):
 	case !takesPart || !u.Awaits(e.Nodes[part.Node]):
 		return e.refuseIn(c.Group, "the upgrade does not wait for {group}")
 	case c.Phase == UpgradePreparing:
@@ -261,6 +282,8 @@ func (c UpgradeAdvance) apply(e transition) Result {
 		}
 	}
 	switch {
+	case c.Phase == UpgradeAnalyzing:
+		return enterUpgradePhase(e, UpgradeFinished)
 	case c.Phase == UpgradeConverting:
 		return makeUpgradeFinal(e)
 	case c.Phase == UpgradeStopping:
@@ -294,6 +317,7 @@ func makeUpgradeFinal(e transition) Result {
 		for _, grant := range g.Grants {
 			g.Former.Timeline = max(g.Former.Timeline, grant.Timeline)
 		}
+		g.Former.AwaitsClone = e.Cluster.ActiveProtocol >= 2
 		g.SystemID = part.Target.SystemID
 		g.LastHolder = part.Node
 		g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
@@ -316,8 +340,9 @@ func makeUpgradeFinal(e transition) Result {
 type UpgradeFail struct {
 	ID     string `json:"id"`
 	Reason Reason `json:"reason"`
-	// InAnalyze instead ends a final upgrade whose statistics could not be collected.
-	InAnalyze bool `json:"in_analyze,omitempty"`
+	// InAnalyze instead records that a final upgrade could not collect the statistics of Group.
+	InAnalyze bool    `json:"in_analyze,omitempty"`
+	Group     GroupID `json:"group,omitempty" since:"2"`
 }
 
 // Kind implements Command.
@@ -328,9 +353,9 @@ func (c UpgradeFail) apply(e transition) Result {
 	case u.ID != c.ID:
 	case u.IsRunning():
 		return abortUpgrade(e, c.Reason)
-	case c.InAnalyze && u.Phase == UpgradeAnalyzing:
+	case c.InAnalyze && u.Phase == UpgradeAnalyzing && (e.Cluster.ActiveProtocol < 2 || u.AwaitsStatistics(c.Group)):
 		u.Failure = c.Reason
-		return enterUpgradePhase(e, UpgradeFinished)
+		return UpgradeAdvance{ID: u.ID, Phase: u.Phase, Group: c.Group}.apply(e)
 	}
 	return refuse("no upgrade of PostgreSQL can be aborted: the last one has ended, or is final")
 }

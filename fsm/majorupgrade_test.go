@@ -103,3 +103,37 @@ func TestGroupsShareTheOutcomeOfAnUpgrade(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryGroupCollectsStatistics(t *testing.T) {
+	first := advanceUpgrade("u", UpgradeAnalyzing, 0)
+	failure := UpgradeFail{ID: "u", InAnalyze: true, Group: 1, Reason: Quote("out of memory")}
+	for name, tc := range map[string]struct {
+		protocol int
+		reports  []Command
+		want     UpgradePhase
+	}{
+		"protocol 1":       {1, []Command{first}, UpgradeFinished},
+		"one group":        {2, []Command{first, first}, UpgradeAnalyzing},
+		"one group fails":  {2, []Command{failure}, UpgradeAnalyzing},
+		"both groups":      {2, []Command{advanceUpgrade("u", UpgradeAnalyzing, 1), first}, UpgradeFinished},
+		"the second fails": {2, []Command{first, failure}, UpgradeFinished},
+	} {
+		s := twoOldGroups()
+		s.Cluster.ActiveProtocol = tc.protocol
+		if s, _ = applyAll(t, s, seq(upgradeFinal, tc.reports...)...); s.Cluster.Upgrade.Phase != tc.want {
+			t.Errorf("%s: phase %q, want %q", name, s.Cluster.Upgrade.Phase, tc.want)
+		}
+	}
+}
+
+func TestOnlyNewStandbyEndsTheWaitForAClone(t *testing.T) {
+	s := twoOldGroups()
+	s.Cluster.ActiveProtocol = 2
+	s, _ = applyAll(t, s, upgradeFinal...)
+	s, _ = applyAll(t, s, Tick{Reports: map[NodeID]Report{
+		"b": {State: StateStreaming, Epoch: ep(1)}, "d": {State: StateStreaming, Epoch: s.Groups[1].Epoch},
+	}})
+	if !s.Groups[0].Former.AwaitsClone || s.Groups[1].Former.AwaitsClone {
+		t.Errorf("got %+v and %+v, want only group 0 to wait", s.Groups[0].Former, s.Groups[1].Former)
+	}
+}

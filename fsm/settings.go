@@ -54,6 +54,23 @@ type Settings struct {
 	ClosedByDefault bool         `json:"closed_by_default"`
 
 	Backups Backups `json:"backups"`
+	// CustomArchiveJobs is the setting archive_jobs, or 0 for its default. Read it with ArchiveJobs.
+	CustomArchiveJobs int `json:"archive_jobs,omitempty" since:"2"`
+}
+
+// These are the default and the highest value of the setting archive_jobs.
+const (
+	defaultArchiveJobs = 4
+	MaxArchiveJobs     = 16
+)
+
+// ArchiveJobs returns how many WAL segments a node archives or fetches at once. Only pgBackRest gets more than one,
+// because an operator's own program may rely on the order.
+func (s Settings) ArchiveJobs() int {
+	if s.Backups.Tool != PgBackRest {
+		return 1
+	}
+	return cmp.Or(s.CustomArchiveJobs, defaultArchiveJobs)
 }
 
 const defaultSilence = 2 * time.Second
@@ -61,19 +78,26 @@ const defaultSilence = 2 * time.Second
 // ToleratedSilence returns for how long a host may be unreachable without losing its role or its sessions.
 func (s Settings) ToleratedSilence() time.Duration { return cmp.Or(s.CustomSilence, defaultSilence) }
 
-// silenceValue stores the default of tolerated_silence as zero, which is also what a cluster of protocol 1 has.
-func silenceValue(s *Settings) settingValue {
+// defaultAsZero makes a setting store its default as zero, which is also what a cluster of protocol 1 has. The function
+// define returns the setting's parser for a field.
+func defaultAsZero[T comparable](field *T, standard T, define func(*T) settingValue) settingValue {
 	return settingValue{
-		Get: func() string { return FormatDuration(s.ToleratedSilence()) },
+		Get: func() string { return define(new(cmp.Or(*field, standard))).Get() },
 		set: func(text string) error {
-			err := durationValue(&s.CustomSilence, 500*time.Millisecond, 10*time.Second).set(text)
-			if s.CustomSilence == defaultSilence {
-				s.CustomSilence = 0
+			err := define(field).set(text)
+			if *field == standard {
+				*field = *new(T)
 			}
 			return err
 		},
 	}
 }
+
+func silenceValue(d *time.Duration) settingValue {
+	return durationValue(d, 500*time.Millisecond, 10*time.Second)
+}
+
+func archiveJobsValue(n *int) settingValue { return intValue(n, 1, MaxArchiveJobs) }
 
 // clusterName matches a valid value of Settings.Name. A callback must not take the name for an option or a path.
 var clusterName = regexp.MustCompile(`^(\w[\w.-]{0,62})?$`)
@@ -150,7 +174,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"a Raft voter that is unreachable for this long is replaced by another node",
 		},
 		{
-			"tolerated_silence", "2s", silenceValue(s),
+			"tolerated_silence", "2s", defaultAsZero(&s.CustomSilence, defaultSilence, silenceValue),
 			"a host that does not answer for up to this long causes no failover, and keeps its sessions",
 		},
 		{
@@ -247,6 +271,10 @@ func ClusterSettings(s *Settings) SettingTable {
 		{
 			"backup_keep", "2", intValue(&s.Backups.Keep, 1, 1000),
 			"number of full backups to retain; older backups expire, together with their archived WAL",
+		},
+		{
+			"archive_jobs", "4", defaultAsZero(&s.CustomArchiveJobs, defaultArchiveJobs, archiveJobsValue),
+			"number of WAL segments that pgBackRest archives, or fetches for a restore, at the same time",
 		},
 		{
 			"restore_point_every", "1m", orOff(&s.Backups.PointEvery, wholeSecondsValue(&s.Backups.PointEvery, day)),

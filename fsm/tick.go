@@ -31,6 +31,7 @@ func (c Tick) apply(e transition) Result {
 			}
 			recordHealthChange(e, n, r)
 			recordManualPromotion(e, n, r)
+			recordFirstClone(e, n, r)
 			updateArchived(e, n, r)
 			n.Report = r
 			e.Nodes[id] = n

@@ -41,12 +41,14 @@ jobs:
     name: PostgreSQL ${{ matrix.postgres }}, Citus ${{ matrix.citus }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
+    continue-on-error: ${{ matrix.postgres == '19' }}
     strategy:
       fail-fast: false
       matrix:
         include: # These are the oldest and the newest supported PostgreSQL.
           - { postgres: "14", citus: "12.1" }
           - { postgres: "18", citus: "14.0" }
+          - { postgres: "19", citus: stand-in } # This version is not supported until the job passes.
     env:
       MATRIARCH_PG_BIN: /usr/lib/postgresql/${{ matrix.postgres }}/bin
     steps:
@@ -70,7 +72,8 @@ jobs:
           sudo curl -fsSL -o "$KEY" "$REPOSITORY/gpgkey"
           echo "deb [signed-by=$KEY] $REPOSITORY/ubuntu/ noble main" | sudo tee /etc/apt/sources.list.d/citus.list
           sudo apt-get update
-          sudo apt-get install -y "postgresql-$POSTGRES-citus-$CITUS" "postgresql-server-dev-$POSTGRES"
+          sudo apt-get install -y "postgresql-$POSTGRES" "postgresql-server-dev-$POSTGRES"
+          [ "$CITUS" = stand-in ] || sudo apt-get install -y "postgresql-$POSTGRES-citus-$CITUS"
       - name: Run every Go test
         run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make test-full
       - name: Run the randomized tests

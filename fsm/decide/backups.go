@@ -21,8 +21,8 @@ const (
 
 // BackupsDue returns the commands that start the backups which are due. It also returns the commands that end a running
 // backup if its node is no longer primary or backups were turned off. An interrupted backup is never resumed: the next
-// backup starts from scratch.
-func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
+// backup starts from scratch. After a major upgrade, the first standby is cloned before the first backup.
+func BackupsDue(s *fsm.State, now time.Time, isUnreachable func(fsm.NodeID) bool) (out []fsm.Command) {
 	b := s.Cluster.Settings.Backups
 	for _, id := range s.GroupIDs() {
 		g := s.Groups[id]
@@ -32,7 +32,7 @@ func BackupsDue(s *fsm.State, now time.Time) (out []fsm.Command) {
 		case run != nil && b.Tool == "":
 			out = append(out, fsm.BackupOver{Group: id, ID: run.ID, Failed: fsm.ReasonBackupsOff.With()})
 		case run != nil || b.Tool == "" || !g.IsOpen() || g.Op != nil || g.Maintenance != nil || g.Restore != nil:
-		case isBackupDue(b, g, now):
+		case isBackupDue(b, g, now) && findFirstClone(s, g, isUnreachable) == "":
 			full := NeedsFullBackup(b, g, now) || g.Backups.Last.Interrupted() && g.Backups.Last.Full
 			out = append(out, fsm.BackupBegin{
 				Group: id, ID: fmt.Sprintf("%d-%d", id, s.Index), Full: full,

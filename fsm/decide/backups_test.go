@@ -129,7 +129,7 @@ func TestBackupsDue(t *testing.T) {
 				set.At = tc.at
 			}
 			got := ""
-			for _, c := range BackupsDue(s, at(tc.now)) {
+			for _, c := range BackupsDue(s, at(tc.now), nil) {
 				switch c := c.(type) {
 				case fsm.BackupBegin:
 					got += map[bool]string{true: "full", false: "changes"}[c.Full]
@@ -141,7 +141,7 @@ func TestBackupsDue(t *testing.T) {
 				t.Errorf("%q, want %q", got, tc.want)
 			}
 			s.Cluster.Settings.Backups.Tool = ""
-			if out := BackupsDue(s, at(tc.now)); (len(out) > 0) != (tc.have.Run != nil) {
+			if out := BackupsDue(s, at(tc.now), nil); (len(out) > 0) != (tc.have.Run != nil) {
 				t.Errorf("without a tool: %+v", out)
 			}
 		})

@@ -1,6 +1,8 @@
 package decide
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -36,12 +38,15 @@ var (
 	)
 	formerDataRule = rule(
 		"R129", "data directory is from before a major upgrade",
-		"the standby is cloned, and its old data directory is renamed, not deleted",
+		"one standby is cloned first, and the others keep their old data meanwhile",
 		func(f Facts) bool { return f.Local.SystemID != "" && f.Local.SystemID == f.Group.Former.SystemID },
 		func(f Facts) (Action, fsm.Reason) {
-			switch {
+			isSilent := func(id fsm.NodeID) bool { return slices.Contains(f.Unreachable, id) }
+			switch first := findFirstClone(f.State, f.Group, isSilent); {
 			case f.Running:
 				return StopPG{}, because("former_data")
+			case f.CanClone && first != "" && first != f.Self:
+				return nil, because("awaiting_first_clone", f.State.Name(first))
 			case f.CanClone:
 				from := f.cloneSource()
 				return Clone{from, f.Epoch}, because("cloning", because("former_data"), f.State.Name(from))
@@ -58,6 +63,34 @@ var (
 		},
 	)
 )
+
+// findFirstClone returns the standby for whose clone the other standbys and the first backup wait after a major
+// upgrade. It prefers a standby that can be synchronous and can take over. The result is empty once the group has a
+// standby again, and if all standbys are silent or failing.
+func findFirstClone(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) (first fsm.NodeID) {
+	if !g.Former.AwaitsClone {
+		return ""
+	}
+	for _, n := range s.Members(g.ID) {
+		r, tags := n.Report, s.EffectiveTags(n)
+		isStuck := r.Conditions.Has(fsm.ActionFailed) || r.RuleClass == ClassNeedsOperator ||
+			r.RuleClass == ClassDamagedData
+		if n.ID == g.LastHolder || isSilent(n.ID) || isStuck {
+			continue
+		}
+		if !tags.NoFailover && !tags.NoSync && !tags.NoStream && tags.ReplicateFrom == "" {
+			return n.ID
+		}
+		first = cmp.Or(first, n.ID)
+	}
+	return first
+}
+
+// HasSupersededData reports whether the data directory is of no use since a major upgrade, and the group's primary has
+// all its commits. That holds for data from before a final upgrade, and for data whose conversion was aborted.
+func HasSupersededData(g fsm.Group, l Local) bool {
+	return l.SystemID != "" && l.SystemID == g.Former.SystemID || l.ConvertingTo != "" && l.ConvertingTo != g.SystemID
+}
 
 // AbortAbandonedUpgrade returns the command that aborts a major upgrade if a converting node has been silent for longer
 // than a lease lasts. The function silence returns the time since a node's last keepalive. The conversion of a standby

@@ -176,6 +176,7 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"awaiting_stopped_primaries": "the restored data directory is ready; waiting until every primary has stopped",
 	"upgrading":                  "the upgrade to PostgreSQL %s is in the phase %s",
 	"installing_upgrade":         "switching to the upgraded data directory",
+	"awaiting_first_clone":       "the data is from before the major upgrade; %s is cloned first",
 	"former_data":                "the data is from before the major upgrade",
 	"site_unconfirmed":           "site %s has been down, and cannot rule out that the standby site has taken over",
 	"site_point_missed":          "the WAL of %s ends at %s, but the common point is at %s",

@@ -21,6 +21,7 @@ type RebuildSource struct {
 type CloneOptions struct {
 	IsOldDataRedundant bool   // The primary has all WAL of the old data directory, so that directory need not be kept.
 	OneCopy            bool   // The old directory is deleted before the copy begins.
+	MayDeleteOld       bool   // The operator has agreed to that deletion if the disk has no room for both directories.
 	Source             string // If not empty, Source overrides the setting replica_sources.
 }
 
@@ -103,6 +104,9 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, re
 	// If a standby follows the primary, and the primary has removed the next WAL that it needs, then the standby is
 	// only behind. It has no WAL that the primary never had.
 	opts := CloneOptions{IsOldDataRedundant: v.PG.WALRemoved && v.Conf.Upstream != ""}
+	if decide.HasSupersededData(g, v.Local) {
+		opts = CloneOptions{IsOldDataRedundant: true, MayDeleteOld: v.State.Cluster.Upgrade.OneCopy}
+	}
 	if v.Sentinel.Postmaster != 0 {
 		// A running standby still serves readers, so it is not stopped for a clone that would not fit.
 		if err := r.pg.CheckCloneSpace(ctx, from, opts); err != nil {

@@ -136,7 +136,7 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	pg := a.observed.PG
 	conf := a.observed.Conf
 	opts := req.Options()
-	opts.IsOldDataRedundant = conf.Epoch == g.Epoch &&
+	opts.IsOldDataRedundant = decide.HasSupersededData(g, local) || conf.Epoch == g.Epoch &&
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
 	if opts.OneCopy && !opts.IsOldDataRedundant && local.HasData {
 		return job{}, errors.New("the node is not following the primary, so its data directory may have commits that " +

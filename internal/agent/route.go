@@ -72,8 +72,9 @@ func (t *routeTracker) stalledFor(replayed, archived fsm.LSN, now time.Time) tim
 // standby or from the archive.
 func (a *Agent) addRouteFacts(v decide.View) decide.View {
 	n, now := v.State.Nodes[v.Self], time.Now()
+	v.Unreachable = slices.Sorted(maps.Keys(a.MissingMembers()))
 	if v.State.EffectiveTags(n).ReplicateFrom != "" {
-		v.Unreachable, v.RelayFailed = slices.Sorted(maps.Keys(a.MissingMembers())), a.route.hasRelayFailed(v, now)
+		v.RelayFailed = a.route.hasRelayFailed(v, now)
 	}
 	if v.State.EffectiveTags(n).NoStream {
 		available := v.State.Groups[n.Group].Archived.LSN

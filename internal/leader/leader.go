@@ -276,7 +276,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		return ok && ago > restoreTestMaxSilence
 	}
 	for _, c := range slices.Concat(
-		decide.BackupsDue(s, time.Now()), decide.RestoreTestsDue(s, time.Now(), silent),
+		decide.BackupsDue(s, time.Now(), silent), decide.RestoreTestsDue(s, time.Now(), silent),
 		decide.AbortOvertakenRestores(s), decide.AbortAbandonedUpgrade(s, t.leadership.SinceKeepalive),
 	) {
 		t.commit(ctx, c)

@@ -17,11 +17,18 @@ var Check = rpc.Declare(rpc.Call[CheckRequest, CheckResult]{
 	Purpose: "check a node for a major upgrade of PostgreSQL", Allowed: rpc.AdminLevel,
 })
 
+// Unregister is the RPC that keeps the removal of older versions from deleting a node's data. Its request is the new
+// major version.
+var Unregister = rpc.Declare(rpc.Call[int, rpc.None]{
+	Name: "upgrade_unregister", Timeout: time.Minute, ErrorFormat: "%s: %w",
+	Purpose: "remove a server from Debian's list of clusters", Allowed: rpc.AdminLevel,
+})
+
 // CheckRequest is the request of Check. A standby gets Libraries and Footprint from its primary's answer.
 type CheckRequest struct {
 	fsm.UpgradeOptions
 
-	Libraries []string          `json:"libraries,omitempty"`
+	Libraries map[string]string `json:"library_users,omitempty"`
 	Footprint datadir.Footprint `json:"footprint,omitzero"`
 }
 
@@ -29,6 +36,6 @@ type CheckRequest struct {
 type CheckResult struct {
 	convert.Findings
 
-	Footprint     datadir.Footprint `json:"footprint,omitzero"`       // Footprint is the size of a primary's data.
-	CloneObstacle string            `json:"clone_obstacle,omitempty"` // CloneObstacle says why no clone would fit.
+	Footprint  datadir.Footprint `json:"footprint,omitzero"`    // Footprint is the size of a primary's data.
+	DeletesOld bool              `json:"deletes_old,omitempty"` // The node has no room for a clone beside its old data.
 }

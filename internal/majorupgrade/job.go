@@ -17,9 +17,11 @@ import (
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/convert"
+	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgwal"
 	"matriarch/pgmanager/rebuild"
+	"matriarch/transport/rpc"
 )
 
 // standbyTimeout is how long a stopped primary looks for a standby that has its shutdown checkpoint.
@@ -41,8 +43,13 @@ func NewJob(e *env.Env, pg *pgmanager.Instance, pool *citus.Pool, backups *backu
 	}}
 }
 
-// HandleCalls registers the handler of Check.
-func (j *Job) HandleCalls() { Check.Handle(j.Env.Router, j.check) }
+// HandleCalls registers the handlers of Check and Unregister.
+func (j *Job) HandleCalls() {
+	Check.Handle(j.Env.Router, j.check)
+	Unregister.Handle(j.Env.Router, rpc.NoAnswer(func(_ context.Context, major int) error {
+		return j.Converter.Unregister(major)
+	}))
+}
 
 func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ error) {
 	if s := j.Env.State(); j.Env.IsPrimary(s) {
@@ -51,22 +58,26 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 		source, err := rebuild.InspectSource(ctx, j.PG.Sessions, local)
 		res.Object(err)
 		res.Footprint = source.Footprint
-		req.Libraries = res.Libraries
+		req.Libraries, req.Footprint = res.Libraries, res.Footprint
 		if j.Citus != nil && j.Env.Group() == 0 {
 			res.Object(j.checkNoShardMoves(ctx, s))
 		}
-	} else {
-		layout, err := j.PG.Data.PlanLayout(req.Footprint)
-		if err == nil {
-			_, err = j.PG.Data.CheckFits(layout)
-		}
-		if err != nil {
-			res.CloneObstacle = err.Error()
-		}
 	}
-	var installation convert.Findings // A missing package comes first, because it causes other objections.
-	installation.Object(j.Converter.CheckInstallation(ctx, req.To, req.Libraries)...)
+	// A standby is cloned after the upgrade, and the primary after an abort.
+	policy := datadir.KeepOld
+	if req.OneCopy {
+		policy = datadir.DeleteIfNoRoom
+	}
+	layout, err := j.PG.Data.PlanClone(ctx, req.Footprint, policy)
+	if err == nil {
+		_, err = j.PG.Data.CheckFits(layout)
+	}
+	res.Object(err)
+	res.DeletesOld = layout.DeletesOld
+	// A missing package comes first, because it causes other objections.
+	installation := j.Converter.CheckInstallation(ctx, req.To, req.Libraries)
 	res.Objections = append(installation.Objections, res.Objections...)
+	res.Warnings = append(installation.Warnings, res.Warnings...)
 	return res, nil
 }
 
@@ -97,7 +108,7 @@ func (j *Job) Run(ctx context.Context) error {
 			err = j.runPhase(ctx, u, j.prepare)
 		case u.Phase == fsm.UpgradePausing && lead != nil:
 			err = j.pauseUntilStopped(ctx, u, lead.Term())
-		case u.Phase == fsm.UpgradeAnalyzing && j.Env.Group() == 0 && j.Env.IsPrimary(s) && servesClients(s):
+		case u.AwaitsStatistics(j.Env.Group()) && j.Env.IsPrimary(s) && servesClients(s, j.Env.Group()):
 			err = j.runPhase(ctx, u, func(ctx context.Context, _ *fsm.UpgradeAdvance) error {
 				return j.Converter.Analyze(ctx)
 			})
@@ -112,14 +123,10 @@ func (j *Job) Run(ctx context.Context) error {
 	})
 }
 
-// servesClients reports whether every group's primary has been probed as a client since its promotion.
-func servesClients(s *fsm.State) bool {
-	for _, id := range s.ActiveGroups() {
-		if primary, isOpen := s.Primary(id); !isOpen || primary.Report.Clients.Epoch != s.Groups[id].Epoch {
-			return false
-		}
-	}
-	return true
+// servesClients reports whether the group's primary has been probed as a client since its promotion.
+func servesClients(s *fsm.State, id fsm.GroupID) bool {
+	primary, isOpen := s.Primary(id)
+	return isOpen && primary.Report.Clients.Epoch == s.Groups[id].Epoch
 }
 
 // runPhase calls work, and reports its result. It cancels the work if the upgrade leaves its current phase.
@@ -139,7 +146,9 @@ func (j *Job) runPhase(
 		return err
 	case err != nil:
 		why := fsm.ReasonAbout.With(j.Env.Self.Name, err.Error())
-		report = fsm.UpgradeFail{ID: u.ID, Reason: why, InAnalyze: u.Phase == fsm.UpgradeAnalyzing}
+		failure := fsm.UpgradeFail{ID: u.ID, Reason: why, InAnalyze: u.Phase == fsm.UpgradeAnalyzing}
+		failure.Group = j.Env.Group()
+		report = fsm.WithoutNewerFields(failure, j.Env.State().Cluster.ActiveProtocol)
 	}
 	if _, err := j.Env.Consensus.Submit(ctx, report); err != nil {
 		return err
@@ -177,7 +186,8 @@ func (j *Job) pauseUntilStopped(ctx context.Context, u fsm.MajorUpgrade, term ui
 		if err := errors.Join(err, j.checkNoShardMoves(ctx, s)); err != nil {
 			return err
 		}
-		options := pause.Options{LockTimeout: s.Cluster.Settings.PauseLockTimeout}
+		// The operator has agreed that all sessions end.
+		options := pause.Options{LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: true}
 		if held, err = pause.Prepare(ctx, j.Citus, term, wants, fsm.NoGroup, options); err != nil {
 			return err
 		}

@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/node/switchover"
 	"matriarch/internal/site"
 	"matriarch/internal/util/version"
+	"matriarch/pgmanager/pgformat"
 )
 
 // These timeouts apply when the node stops PostgreSQL, after any switchover. TimeoutStopSec in the systemd unit is
@@ -56,6 +57,9 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	defer func() { closeLog(err) }()
 	for _, defect := range checked.Defects {
 		log.Error("part of the configuration cannot take effect: see 'matriarch config validate'", "error", defect)
+	}
+	if warning := pgformat.DescribeUntested(checked.Tools.Version.Major()); warning != "" {
+		log.Warn(warning)
 	}
 	if dir := statedir.Dir(cfg.StateDir); dir.IsRemoved() {
 		log.Warn("node is shutting down", "reason", agent.ErrRemoved.Error())

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	parallelFetches = 4
-	fetchTimeout    = 10 * time.Minute
+	minParallelFetches = 4
+	fetchTimeout       = 10 * time.Minute
 )
 
 // Standby manages the spool of a database node.
@@ -107,9 +107,10 @@ func (st *Standby) advance(
 	files := listWALFiles(g, o.Timeline, o.Position, g.Archived.LSN, o.WALProgress().SegmentSize)
 	stored = new(st.measure(o.Timeline, o.Position, files))
 	isNeeded := map[string]bool{}
+	jobs := max(minParallelFetches, s.Cluster.Settings.ArchiveJobs())
 	for _, f := range files {
 		isNeeded[f.name] = true
-		if f.end > stored.End && len(missing) < parallelFetches && !st.spool().Has(f.name) {
+		if f.end > stored.End && len(missing) < jobs && !st.spool().Has(f.name) {
 			missing = append(missing, f)
 		}
 	}

@@ -62,7 +62,9 @@ func (h *Host) classifySurroundings(ctx context.Context, s *Survey, roles []stri
 	if callsPgBackRest && s.Parameters.Values["archive_mode"] != "off" {
 		s.Findings.add(ToDo, Parameter, "backups", "Your pgBackRest jobs fail from 'begin' on, although WAL is still "+
 			"archived. Right after 'begin', run the command that 'matriarch status' prints, with which Matriarch "+
-			"continues %s, and remove the jobs.", strings.TrimSpace("the stanza "+stanza))
+			"continues %s, and remove the jobs. Matriarch then overrides the options backup-standby and "+
+			"archive-async: it backs up the primary, and archives as many segments at once as archive_jobs says.",
+			strings.TrimSpace("the stanza "+stanza))
 	}
 	if len(roles) > 0 {
 		s.Findings.add(ToDo, Parameter, "Citus passwords", "These roles use distributed tables, but have no row in "+
@@ -70,8 +72,8 @@ func (h *Host) classifySurroundings(ctx context.Context, s *Survey, roles []stri
 			"'begin', run 'matriarch citus set-password ROLE' for each role that needs one.", strings.Join(roles, ", "))
 	}
 	s.Findings.add(ToDo, DynamicConfig, "failover", "Patroni waits %s s for a silent primary. Matriarch replaces one "+
-		"that is down or cut off after about a second. To wait for its lease instead, set early_failover=false for "+
-		"each group after 'begin'.", cmp.Or(h.Dynamic["ttl"], "30"))
+		"that is down or cut off after about three seconds. To wait for its lease instead, set early_failover=false "+
+		"for each group after 'begin'.", cmp.Or(h.Dynamic["ttl"], "30"))
 }
 
 // rolesWithoutPasswordSQL lists the login roles that may use a distributed table, but have no password for all nodes.

@@ -245,7 +245,6 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 	if maps, err := os.ReadFile(filepath.Join(n.Host.DataDir, "pg_ident.conf")); err != nil || len(maps) == 0 {
 		t.Errorf("pg_ident.conf was not copied into the data directory: %v", err)
 	}
-	n.Host.ConfigFile = ""
 	startManaged(n, a)
 	const query = `SELECT current_setting('archive_command') || current_setting('fsync')
 		|| current_setting('recovery_target_time')`

@@ -33,10 +33,10 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	p := Standalone{
 		Standby: ad.Host.HasStandbySignal(), User: ad.Host.Account.Name,
 		Start:      []string{ad.Host.Tools().Path("pg_ctl"), "-D", ad.Host.DataDir, "-l", ad.Host.ServerLogFile},
-		ConfigFile: ad.Host.ConfigFile, HBAFile: ad.Host.DataPath(standaloneHBA),
+		ConfigFile: ad.Host.ConfigFile(), HBAFile: ad.Host.DataPath(standaloneHBA),
 	}
 	if len(ad.Host.ConfigFileArgs()) > 0 {
-		p.Start = append(p.Start, "-o", "-c config_file="+ad.Host.ConfigFile)
+		p.Start = append(p.Start, "-o", "-c config_file="+ad.Host.ConfigFile())
 	}
 	p.Start = append(p.Start, "start")
 	if err := ad.Host.CheckDataDir(); err != nil {
@@ -69,7 +69,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 		}
 	}
 	if !p.Standby && ad.Host.Citus {
-		if err := ad.ReturnCitus(ctx, Adoption{ConfigFile: ad.Host.ConfigFile}); err != nil {
+		if err := ad.ReturnCitus(ctx, Adoption{ConfigFile: ad.Host.ConfigFile()}); err != nil {
 			return p, err
 		}
 	}
@@ -84,7 +84,7 @@ func (ad *Adopter) Release(ctx context.Context) (_ Standalone, err error) {
 	more = append(more, ad.standaloneArchiveSettings()...)
 	more = append(more, pgformat.Setting{Name: "hba_file", Value: p.HBAFile},
 		pgformat.Setting{Name: "synchronous_standby_names"}) // An adopted server's own file may name standbys.
-	_, err = ad.Host.EditFile(ad.Host.ConfigFile, func(b []byte) []byte {
+	_, err = ad.Host.EditFile(ad.Host.ConfigFile(), func(b []byte) []byte {
 		text, _ := pgformat.WithoutManaged(b, ad.restoreReplayDelays(managed), more...)
 		return text
 	})

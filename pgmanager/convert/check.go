@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -21,18 +21,43 @@ const (
 	databasesSQL    = `SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`
 	logicalSlotsSQL = `SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary
 		ORDER BY 1`
-	pluginsSQL   = `SELECT plugin FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary`
-	librariesSQL = `SELECT DISTINCT replace(probin, '$libdir/', '') FROM pg_proc WHERE probin <> '' AND oid >= 16384`
-	// The scratch servers get the default version of each extension, so they cannot check another one.
-	outdatedExtensionsSQL = `SELECT format('database %s: run ALTER EXTENSION %I UPDATE first', current_database(), name)
-		FROM pg_available_extensions WHERE installed_version <> default_version AND name <> 'citus'`
+	// These two queries return a library, a colon, and an object that needs the library.
+	pluginsSQL = `SELECT format('%s:slot %s', plugin, slot_name) FROM pg_replication_slots
+		WHERE slot_type = 'logical' AND NOT temporary`
+	librariesSQL = `SELECT format('%s:database %s, %s', replace(probin, '$libdir/', ''), current_database(),
+			coalesce('extension ' || min(extname::text), 'function ' || min(proname::text)))
+		FROM pg_proc p LEFT JOIN pg_depend ON (classid, objid, deptype) = (p.tableoid, p.oid, 'e')
+		LEFT JOIN pg_extension e ON e.oid = refobjid WHERE probin <> '' AND p.oid >= 16384 GROUP BY probin`
+	// These two queries return the name of the database, or no row.
+	icuIndexesSQL = `SELECT datname FROM pg_database d WHERE datname = current_database() AND EXISTS (
+		SELECT FROM pg_index JOIN pg_collation c ON c.oid = ANY (indcollation)
+		WHERE 'i' = CASE collprovider WHEN 'd' THEN to_jsonb(d) ->> 'datlocprovider' ELSE collprovider::text END)`
+	noColumnOptionsSQL = `SELECT current_database() WHERE NOT EXISTS (
+		SELECT FROM pg_attribute JOIN pg_class ON oid = attrelid, unnest(attoptions) o
+		WHERE oid >= 16384 AND relkind IN ('r', 'p', 'f', 'm') AND NOT starts_with(o, 'n_distinct'))`
+	radiusSQL = `SELECT 'an access rule uses RADIUS, which PostgreSQL 19 has removed: choose another method'
+		FROM pg_hba_file_rules WHERE auth_method = 'radius' LIMIT 1`
 )
 
 // Findings is the result of checking one server for a major upgrade.
 type Findings struct {
 	Objections   []string `json:"objections,omitempty"`
+	Warnings     []string `json:"warnings,omitempty"`
 	LogicalSlots []string `json:"logical_slots,omitempty"`
-	Libraries    []string `json:"libraries,omitempty"` // Libraries are those that the functions and slots need.
+	// Libraries maps each library that the functions and slots need to one of those objects.
+	Libraries map[string]string `json:"library_users,omitempty"`
+	// ConversionTime is how long the conversion of a copy of the schema took.
+	ConversionTime time.Duration `json:"conversion_time,omitempty"`
+}
+
+// schemaFacts describes the running server's databases for the rehearsal.
+type schemaFacts struct {
+	citusVersions                        []string
+	withICUIndexes, withoutColumnOptions []string // These are the names of databases.
+}
+
+func (f *Findings) warnf(format string, args ...any) {
+	f.Warnings = append(f.Warnings, fmt.Sprintf(format, args...))
 }
 
 // Object adds each error that is not nil to the objections.
@@ -72,28 +97,38 @@ func (c *Converter) ReadInitOptions(ctx context.Context, major int) ([]string, e
 }
 
 // CheckInstallation finds what would keep this host from running the given major version: missing programs or
-// libraries, and parameters that the version rejects. The server must be running.
-func (c *Converter) CheckInstallation(ctx context.Context, major int, libraries []string) []error {
+// libraries, and parameters or access rules that the version rejects. The server must be running. The argument
+// libraries is Findings.Libraries of the group's primary.
+func (c *Converter) CheckInstallation(ctx context.Context, major int, libraries map[string]string) (f Findings) {
 	next, err := c.Host.WithVersion(major)
-	if err != nil {
-		return []error{err}
+	if f.Object(err); err != nil {
+		return f
 	}
 	next.Parameters = nil
-	err = c.Sessions.WithConn(ctx, "read the parameters", func(conn *pgx.Conn) error {
+	f.Object(c.Sessions.WithConn(ctx, "read the parameters", func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `SELECT json_object_agg(lower(name), setting ORDER BY seqno)
 			FROM pg_file_settings WHERE name IS NOT NULL`).Scan(&next.Parameters)
-	})
+	}))
 	maps.DeleteFunc(next.Parameters, func(name, _ string) bool { return pgformat.WhyForbidden(name) != "" })
-	errs, validateErr := settings.ValidateParameters(ctx, next, fmt.Sprintf("in version %d, parameter ", major))
+	errs, err := settings.ValidateParameters(ctx, next, fmt.Sprintf("in version %d, parameter ", major))
+	f.Object(append(errs, err)...)
 	if next.Parameters["dynamic_library_path"] == "" {
-		for _, name := range next.Tools().MissingLibraries("", strings.Join(libraries, ",")) {
-			errs = append(errs, fmt.Errorf("library %s is not installed in %s", name, next.Tools().LibraryDir()))
+		for _, name := range next.Tools().MissingLibraries("", strings.Join(slices.Sorted(maps.Keys(libraries)), ",")) {
+			f.Object(fmt.Errorf("library %s is not installed in %s: install it, or drop what needs it (%s)",
+				name, next.Tools().LibraryDir(), libraries[name]))
 		}
 	}
-	return append(errs, err, validateErr)
+	if major >= 19 {
+		rules, err := c.query(ctx, host.MaintenanceDB, radiusSQL)
+		f.Objections = append(f.Objections, rules...)
+		f.Object(err)
+	}
+	c.checkLocation(&f)
+	return f
 }
 
-// CheckData finds what would keep the running primary's data from being converted. Clients are not affected.
+// CheckData finds what would keep the running primary's data from being converted. It rehearses the conversion with
+// a copy of the schema. Clients are not affected.
 func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Findings) {
 	list := func(database, sql string) []string {
 		values, err := c.query(ctx, database, sql)
@@ -101,32 +136,26 @@ func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Find
 		return values
 	}
 	f.LogicalSlots = list(host.MaintenanceDB, logicalSlotsSQL)
-	f.Libraries = list(host.MaintenanceDB, pluginsSQL)
+	libraries := list(host.MaintenanceDB, pluginsSQL)
 	f.Object(c.FindObstacles(ctx, o)...)
-	var citusVersions []string
+	var facts schemaFacts
 	for _, database := range list(host.MaintenanceDB, databasesSQL) {
-		f.Libraries = append(f.Libraries, list(database, librariesSQL)...)
-		citusVersions = append(citusVersions, list(database, citusVersionSQL)...)
-		outdated := list(database, outdatedExtensionsSQL)
-		f.Objections = append(f.Objections, outdated...)
+		libraries = append(libraries, list(database, librariesSQL)...)
+		facts.citusVersions = append(facts.citusVersions, list(database, citusVersionSQL)...)
+		facts.withICUIndexes = append(facts.withICUIndexes, list(database, icuIndexesSQL)...)
+		facts.withoutColumnOptions = append(facts.withoutColumnOptions, list(database, noColumnOptionsSQL)...)
 	}
-	slices.Sort(f.Libraries)
-	f.Libraries = slices.Compact(f.Libraries)
+	f.Libraries = map[string]string{}
+	for _, row := range libraries {
+		name, user, _ := strings.Cut(row, ":")
+		f.Libraries[name] = user
+	}
 	if _, err := c.Host.WithVersion(o.To); err == nil { // CheckInstallation reports missing programs.
-		f.Object(c.checkWithScratchServers(ctx, o, slices.Compact(citusVersions))...)
+		if err := c.rehearse(ctx, o, facts, &f); err != nil && !slices.Contains(f.Objections, err.Error()) {
+			f.Object(err)
+		}
 	}
 	return f
-}
-
-// Analyze collects the planner's statistics in all databases of the running primary. A Citus coordinator also reaches
-// the shards. A server without any statistics first gets rough ones, which take less time.
-func (c *Converter) Analyze(ctx context.Context) error {
-	const keepsStatisticsSince = 18
-	mode := "--analyze-in-stages"
-	if c.Host.Citus || c.Host.Tools().Version.Major() >= keepsStatisticsSince {
-		mode = "--analyze-only"
-	}
-	return c.runClient(ctx, c.Host, "vacuumdb", "--all", mode, "--jobs="+strconv.Itoa(min(runtime.NumCPU(), 4)), "-q")
 }
 
 // runClient runs a client program of the installation tools against the running server. The program logs in as

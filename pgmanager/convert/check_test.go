@@ -26,6 +26,32 @@ func TestWorkInDatabasesLogsInAsManager(t *testing.T) {
 	p.Must(c.Analyze(p.Ctx()))
 }
 
+func TestAnalyzeOmitsNoKindOfTable(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL(`SET search_path = public;
+		CREATE TABLE parted (a int, b int) PARTITION BY RANGE (a);
+		CREATE TABLE sub PARTITION OF parted DEFAULT PARTITION BY RANGE (b);
+		CREATE TABLE leaf PARTITION OF sub DEFAULT;
+		INSERT INTO parted VALUES (1, 1);
+		CREATE STATISTICS pair ON a, b FROM parted;
+		CREATE MATERIALIZED VIEW cached AS TABLE parted;
+		CREATE EXTENSION file_fdw;
+		CREATE SERVER files FOREIGN DATA WRAPPER file_fdw;
+		CREATE FOREIGN TABLE broken (a int) SERVER files OPTIONS (filename '/missing');
+		CREATE FOREIGN TABLE remote (a int) SERVER files OPTIONS (filename 'PG_VERSION');
+		RESET search_path`)
+	p.Must((&Converter{Host: p.Host, Sessions: p.Sessions}).Analyze(p.Ctx()))
+	want := "cached leaf pair parted remote sub"
+	if p.Host.Tools().Version.Major() >= keepsStatisticsSince {
+		want = "cached leaf pair parted sub"
+	}
+	got := pgtest.Value[string](p, `SELECT string_agg(name, ' ' ORDER BY name) FROM (
+		SELECT tablename FROM pg_stats WHERE schemaname = 'public' UNION SELECT statistics_name FROM pg_stats_ext) s(name)`)
+	if got != want {
+		t.Errorf("these have statistics: %s; want %s", got, want)
+	}
+}
+
 func TestSchemaIsDumpedByTheNewVersion(t *testing.T) {
 	p, outdated := pgtest.Primary(t), pgtest.NewNode(t)
 	c := &Converter{Host: p.Host, Sessions: p.Sessions}

@@ -134,18 +134,8 @@ func (c *Converter) Convert(ctx context.Context, o fsm.UpgradeOptions, systemID 
 	if err := c.retireOldDirectory(systemID); err != nil {
 		return err
 	}
-	saved, err := w.prepareOldDatabases(ctx, o)
-	if err != nil {
-		return err
-	}
-	if err := w.setInstallUser(w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", installUserSQL)); err != nil {
-		return err
-	}
-	if err := w.runPgUpgrade(ctx); err != nil {
+	if err := w.convert(ctx, o); err != nil {
 		return c.keepReports(ctx, w, err)
-	}
-	if err := w.restoreCitusMetadata(ctx, saved); err != nil {
-		return err
 	}
 	if err := w.createSlots(ctx, kept); err != nil {
 		return err
@@ -179,7 +169,7 @@ func (c *Converter) retireOldDirectory(systemID string) error {
 }
 
 // keepReports kills the servers that a failed pg_upgrade has left, and moves its reports out of the new directory,
-// which will be removed. The reports may quote secrets, so the returned error only says where they are.
+// which will be removed. The returned error says where they are.
 func (c *Converter) keepReports(ctx context.Context, w *workspace, cause error) error {
 	kept := strings.TrimSuffix(w.newDir, targetSuffix) + logSuffix
 	err := errors.Join(c.killServer(ctx, c.Host.DataDir), c.killServer(ctx, w.newDir), c.Data.CreateSibling(kept))

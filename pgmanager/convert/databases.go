@@ -17,6 +17,21 @@ const citusCountsSQL = `SELECT 'nodes: ' || count(*) FROM pg_dist_node
 	UNION ALL SELECT 'shards: ' || count(*) FROM pg_dist_shard
 	UNION ALL SELECT 'placements: ' || count(*) FROM pg_dist_placement`
 
+// convert moves the data of the stopped old server, including Citus' metadata, into the new directory.
+func (w *workspace) convert(ctx context.Context, o fsm.UpgradeOptions) error {
+	saved, err := w.prepareOldDatabases(ctx, o)
+	if err != nil {
+		return err
+	}
+	if err := w.setInstallUser(w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", installUserSQL)); err != nil {
+		return err
+	}
+	if err := w.runPgUpgrade(ctx); err != nil {
+		return err
+	}
+	return w.restoreCitusMetadata(ctx, saved)
+}
+
 // prepareOldDatabases searches each database for obstacles, and calls citus_prepare_pg_upgrade where Citus is
 // installed. It then removes the replication slots. It returns the sizes of the Citus metadata by database.
 func (w *workspace) prepareOldDatabases(ctx context.Context, o fsm.UpgradeOptions) (map[string][]string, error) {

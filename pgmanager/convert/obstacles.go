@@ -43,6 +43,8 @@ const (
 		) obstacles(v) WHERE extname = 'citus'`
 )
 
+var errNotRestarted = errors.New("the server has not restarted since its adoption: run 'matriarch restart'")
+
 func buildObstaclesSQL(o fsm.UpgradeOptions) string {
 	queries := []string{subscriptionsSQL, preparedSQL, closedDatabasesSQL, citusObstaclesSQL}
 	if !o.TrustOwners {
@@ -67,7 +69,7 @@ func (c *Converter) FindObstacles(ctx context.Context, o fsm.UpgradeOptions) []e
 		errs = append(errs, c.checkIdleSlots(ctx))
 	}
 	if !c.Files.UsesManagedIdent() {
-		errs = append(errs, errors.New("the server has not restarted since its adoption: run 'matriarch restart'"))
+		errs = append(errs, errNotRestarted)
 	}
 	return errs
 }

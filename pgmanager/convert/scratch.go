@@ -6,102 +6,111 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
 
-// maxSchemaErrors limits the reported errors of a scratch server. Later errors mostly follow from the first ones.
-const maxSchemaErrors = 20
-
 // maxDumpSize is in bytes.
 const maxDumpSize = 1 << 30
 
-// checkWithScratchServers copies the running server's schema to a scratch server of each version. The old copy is for
-// pg_upgrade --check, which would refuse a busy Citus server because of its prepared transactions. The new copy shows
-// the incompatible objects that this check misses.
-func (c *Converter) checkWithScratchServers(
-	ctx context.Context, o fsm.UpgradeOptions, citusVersions []string,
-) (errs []error) {
+// rehearse copies the running server's schema into a scratch server, and converts that server as Convert would. It
+// adds the result to f.
+func (c *Converter) rehearse(ctx context.Context, o fsm.UpgradeOptions, facts schemaFacts, f *Findings) (err error) {
 	c.scratchMu.Lock()
 	defer c.scratchMu.Unlock()
 	w, err := c.openWorkspace(o.To, scratchSuffix)
 	if err != nil {
-		return []error{err}
+		return err
 	}
 	defer w.close()
 	if err := w.setInstallUser(c.query(ctx, host.MaintenanceDB, installUserSQL)); err != nil {
-		return []error{err}
-	}
-	trustedOwners, err := c.query(ctx, host.MaintenanceDB,
-		"SELECT rolname FROM pg_roles WHERE rolsuper OR "+strconv.FormatBool(o.TrustOwners))
-	if err != nil {
-		return []error{err}
+		return err
 	}
 	w.old.DataDir, w.old.Superuser = w.newDir+"-old", w.next.Superuser
-	defer func() { errs = append(errs, c.discard(ctx, w.newDir+"-old"), c.discard(ctx, w.newDir)) }()
+	defer func() { err = errors.Join(err, c.discard(ctx, w.old.DataDir), c.discard(ctx, w.newDir)) }()
 	for _, h := range []*host.Host{w.old, w.next} {
 		options, err := c.ReadInitOptions(ctx, h.Tools().Version.Major())
 		if err == nil {
 			err = c.initDB(ctx, h, append(options, "--no-sync"))
 		}
 		if err != nil {
-			return []error{err}
+			return err
 		}
 	}
-	if err := c.dumpSchema(ctx, w, trustedOwners); err != nil {
-		return []error{err}
+	if err := errors.Join(w.checkCitusVersions(ctx, facts.citusVersions), w.compareICU(ctx, facts, f)); err != nil {
+		return err
 	}
-	err = w.withScratchServer(ctx, w.old, func() error { return w.loadSchema(ctx, w.old, func(string) {}) })
-	if err != nil {
-		return []error{err}
+	if err := c.copySchema(ctx, w, o, f); err != nil {
+		return err
 	}
-	errs = append(errs, w.checkWithPgUpgrade(ctx))
-	err = w.withScratchServer(ctx, w.next, func() error {
-		errs = append(errs, w.checkCitusVersions(ctx, citusVersions))
-		return w.loadSchema(ctx, w.next, func(message string) {
-			errs = append(errs, fmt.Errorf("PostgreSQL %d rejects a role or a part of the schema: %s", o.To, message))
-		})
-	})
-	return append(errs, err, copyUserFiles(c.Host, w.next))
+	// Some releases of PostgreSQL give each new column an option, which must not fail the rehearsal alone.
+	for _, database := range facts.withoutColumnOptions {
+		const reset = "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL AND attrelid >= 16384"
+		_, _ = w.querySingleUser(ctx, w.old, database, reset, "SELECT ''") // The database may not have been copied.
+	}
+	began := time.Now()
+	if err := w.convert(ctx, o); err != nil {
+		return err
+	}
+	f.ConversionTime = time.Since(began)
+	return copyUserFiles(c.Host, w.next)
 }
 
-// checkCitusVersions returns an error unless the running scratch server's package of Citus has the given versions.
+// checkCitusVersions returns an error unless the new version's package of Citus has the given versions.
 func (w *workspace) checkCitusVersions(ctx context.Context, versions []string) error {
 	const sql = `SELECT default_version FROM pg_available_extensions WHERE name = 'citus'`
-	installed, err := w.runPsql(ctx, w.next, nil, "-Atc", sql)
+	installed, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", sql)
 	for _, version := range versions {
-		if err == nil && version != installed {
+		if err == nil && !slices.Contains(installed, version) {
 			return fmt.Errorf("a database has Citus %s, but PostgreSQL %s has %s: install the same version of Citus "+
-				"for both", version, w.next.Tools().Version, cmp.Or(installed, "none"))
+				"for both", version, w.next.Tools().Version, cmp.Or(strings.Join(installed, ""), "none"))
 		}
 	}
 	return err
 }
 
-// checkWithPgUpgrade runs pg_upgrade --check. The error includes the lists of objects to which its message refers.
-func (w *workspace) checkWithPgUpgrade(ctx context.Context) error {
-	err := w.runPgUpgrade(ctx, "--check")
-	if err == nil {
+// compareICU adds a warning to f if an index uses ICU, and the two installations have different versions of it.
+func (w *workspace) compareICU(ctx context.Context, facts schemaFacts, f *Findings) error {
+	if len(facts.withICUIndexes) == 0 {
 		return nil
 	}
-	var reports []string
-	_ = w.old.Account.Do(func() (err error) { // The message is useful without the lists.
-		reports, err = fs.Glob(os.DirFS(w.newDir), reportDir+"/*/*.txt")
+	const sql = `SELECT pg_collation_actual_version(oid) FROM pg_collation WHERE collname = 'und-x-icu'`
+	old, oldErr := w.querySingleUser(ctx, w.old, host.MaintenanceDB, "", sql)
+	next, nextErr := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", sql)
+	if !slices.Equal(old, next) {
+		f.warnf("the version of ICU's collations changes from %s to %s, so indexes on text may return wrong rows "+
+			"until you run REINDEX in these databases: %s", old, next, strings.Join(facts.withICUIndexes, ", "))
+	}
+	return errors.Join(oldErr, nextErr)
+}
+
+// copySchema gives the old scratch server the running server's roles and schemas. The scratch server has the default
+// version of each extension, so it may reject an object that pg_upgrade would accept. That is only a warning.
+func (c *Converter) copySchema(ctx context.Context, w *workspace, o fsm.UpgradeOptions, f *Findings) error {
+	trustedOwners, err := c.query(ctx, host.MaintenanceDB,
+		"SELECT rolname FROM pg_roles WHERE rolsuper OR "+strconv.FormatBool(o.TrustOwners))
+	if err == nil {
+		err = c.dumpSchema(ctx, w, trustedOwners)
+	}
+	if err != nil {
+		return err
+	}
+	var rejections []string
+	err = w.withScratchServer(ctx, w.old, func() (err error) {
+		rejections, err = w.loadSchema(ctx)
 		return err
 	})
-	for _, report := range reports {
-		content, _ := w.old.ReadConfFile(filepath.Join(w.newDir, report))
-		objects := strings.Join(strings.Fields(string(content)), " ")
-		err = fmt.Errorf("%w; %s says: %.2000s", err, filepath.Base(report), objects)
+	if len(rejections) > 0 {
+		f.warnf("the rehearsal omits a part of the schema, because %d statements failed in the copy; the first: %s",
+			len(rejections), rejections[0])
 	}
 	return err
 }
@@ -129,14 +138,6 @@ func (w *workspace) withScratchServer(ctx context.Context, h *host.Host, use fun
 	return use()
 }
 
-func (w *workspace) runPsql(ctx context.Context, h *host.Host, onError func(string), args ...string) (string, error) {
-	out, err := w.next.Run(ctx, host.Command{
-		Name: "psql", Env: sessionEnvironment(h), OnLine: onError,
-		Args: append([]string{"-Xq", "--set=VERBOSITY=terse", "-h", w.dir, "-d", host.MaintenanceDB}, args...),
-	})
-	return strings.TrimSpace(string(out)), err
-}
-
 // dumpFile is in the data directory of the old scratch server.
 const dumpFile = "schema.sql"
 
@@ -148,7 +149,7 @@ var restrictedDump = regexp.MustCompile(`\A(--.*\n|\n)*\\restrict `)
 func (c *Converter) dumpSchema(ctx context.Context, w *workspace, trustedOwners []string) error {
 	dump := w.old.DataPath(dumpFile)
 	err := c.runClient(ctx, w.next, "pg_dumpall", "--schema-only", "--no-tablespaces", "--no-subscriptions",
-		"--no-role-passwords", "--no-sync", "--quote-all-identifiers", "-f", dump)
+		"--no-role-passwords", "--no-sync", "--quote-all-identifiers", "--lock-wait-timeout=1min", "-f", dump)
 	if err != nil {
 		return err
 	}
@@ -165,18 +166,24 @@ func (c *Converter) dumpSchema(ctx context.Context, w *workspace, trustedOwners 
 	return w.old.ReplaceFile(dump, bytes.ReplaceAll(text, []byte(" LOCALE_PROVIDER = libc "), []byte(" ")))
 }
 
-// loadSchema loads dumpFile into the running scratch server. It calls onRejection with each distinct error message of
-// that server.
-func (w *workspace) loadSchema(ctx context.Context, scratch *host.Host, onRejection func(string)) error {
-	seen := map[string]bool{`role "` + scratch.Superuser + `" already exists`: true}
-	_, err := w.runPsql(ctx, scratch, func(line string) {
-		_, message, isError := strings.Cut(line, "ERROR:  ")
-		if isError && !seen[message] && len(seen) <= maxSchemaErrors {
-			seen[message] = true
-			onRejection(message)
-		}
-	}, "-o", os.DevNull, "-f", w.old.DataPath(dumpFile))
-	return err
+// loadSchema loads dumpFile into the running old scratch server, and returns the errors of the rejected statements.
+func (w *workspace) loadSchema(ctx context.Context) (rejections []string, err error) {
+	harmless := []string{
+		`role "` + w.old.Superuser + `" already exists`, `unrecognized configuration parameter "transaction_timeout"`,
+	}
+	_, err = w.next.Run(ctx, host.Command{
+		Name: "psql", Env: sessionEnvironment(w.old),
+		Args: []string{
+			"-Xq", "--set=VERBOSITY=terse", "-h", w.dir, "-d", host.MaintenanceDB, "-o", os.DevNull,
+			"-f", w.old.DataPath(dumpFile),
+		},
+		OnLine: func(line string) {
+			if _, message, isError := strings.Cut(line, "ERROR:  "); isError && !slices.Contains(harmless, message) {
+				rejections = append(rejections, message)
+			}
+		},
+	})
+	return rejections, err
 }
 
 // codeHeader matches the line that pg_dump writes before each function or domain. The submatch is the text after the

@@ -8,11 +8,8 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"strconv"
 	"strings"
-	"syscall"
 
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -112,34 +109,13 @@ func (w *workspace) setInstallUser(rows []string, err error) error {
 
 // sessionEnvironment returns the variables of client programs that log in as the superuser. They override what the
 // owner of a database may have set for it, and refuse a socket on which another account listens.
+// With Citus, the sessions see this server's shards as ordinary tables, and do not reach other servers.
 func sessionEnvironment(h *host.Host) []string {
+	session := pgformat.Session(h.Tools().Version.Major(), map[string]string{
+		"citus.show_shards_for_app_name_prefixes": "*", "citus.override_table_visibility": "off",
+		"citus.enable_ddl_propagation": "off",
+	})
 	return []string{
-		"PGUSER=" + h.Superuser, "PGOPTIONS=" + pgformat.Options(pgformat.Session(h.Tools().Version.Major(), nil)),
-		"PGREQUIREPEER=" + h.Account.Name,
+		"PGUSER=" + h.Superuser, "PGOPTIONS=" + pgformat.Options(session), "PGREQUIREPEER=" + h.Account.Name,
 	}
-}
-
-// runPgUpgrade runs pg_upgrade --link with further arguments. The error quotes the end of its output.
-func (w *workspace) runPgUpgrade(ctx context.Context, args ...string) error {
-	options := "-c config_file=" + w.configFile() + " -c logging_collector=off"
-	command := host.Command{
-		Args: append([]string{
-			"--link", "--username=" + w.next.Superuser, "--socketdir=" + w.dir,
-			"--jobs=" + strconv.Itoa(runtime.NumCPU()),
-			"--old-bindir=" + w.old.Tools().Dir, "--old-datadir=" + w.old.DataDir, "--old-options=" + options,
-			"--new-bindir=" + w.next.Tools().Dir, "--new-datadir=" + w.newDir, "--new-options=" + options,
-		}, args...),
-		Env: append(host.ServerVariables(), sessionEnvironment(w.old)...), Dir: w.dir, CancelSignal: syscall.SIGKILL,
-	}
-	tail := &host.TailWriter{}
-	out, err := w.next.Execute(ctx, w.next.Tools().Path("pg_upgrade"), command, host.CancelGrace, tail)
-	if err == nil {
-		return nil
-	}
-	for line := range strings.Lines(string(out)) {
-		if !strings.HasSuffix(line, " ok\n") && !strings.HasPrefix(line, "---") {
-			fmt.Fprintln(tail, strings.Join(strings.Fields(line), " "))
-		}
-	}
-	return fmt.Errorf("pg_upgrade: %w: %s", err, tail)
 }

@@ -139,8 +139,9 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 		}
 		if usage.Free < usage.Need && len(deletable) == 0 {
 			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB, but only %d MB are free, "+
-				"and the old data is retained until the clone completes; free some space, "+
-				"or see 'matriarch reinit --one-copy'", ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
+				"and the old data is retained until the clone completes; free some space, or see the option "+
+				"--one-copy of 'matriarch reinit' and 'matriarch upgrade postgres'",
+				ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
 	return deletable, nil

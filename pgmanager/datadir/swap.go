@@ -235,7 +235,7 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool
 	n := host.SetAsideNote{At: now, ReplacedBy: up.Address(), IsPrefix: isPrefix}
 	err := d.State.Update(func(rec *host.LocalState) error {
 		u := rec.Unfinished
-		if u != nil {
+		if u != nil && u.ConvertingTo == "" {
 			n.IsPrefix = u.Kind == "clone" && u.IsPrefix && u.Epoch == up.Epoch
 		}
 		n.Lineage = rec.Lineage
@@ -245,6 +245,7 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool
 		}
 		if u != nil {
 			rec.Unfinished.ExternalLocations = u.ExternalLocations
+			rec.Unfinished.ConvertingTo = u.ConvertingTo
 		}
 		rec.IncompleteDirs = l.Dirs()
 		return nil

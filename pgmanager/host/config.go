@@ -16,7 +16,6 @@ import (
 type Config struct {
 	BinDir              string            // empty means the distribution's usual directories
 	DataDir             string            // PGDATA
-	ConfigFile          string            // postgresql.conf; empty means inside DataDir
 	RunDir              string            // holds files that outlive PGDATA; must be writable only by root
 	SocketDir           string            // the directory of the Unix socket
 	Address             string            // the address at which other nodes reach the server
@@ -123,10 +122,6 @@ func (c Config) SetAsideWALDir() string { return filepath.Join(c.RunDir, "set-as
 func (c Config) RunsWithoutTLS() bool {
 	return !c.TLS && !pgformat.SameValue(c.Parameters["ssl"], "on")
 }
-
-// ConfigFileArgs returns the command-line options that point postgres to the server's postgresql.conf. It returns nil
-// if that file is in the data directory.
-func (c Config) ConfigFileArgs() []string { return ConfigArgs(c.DataDir, c.ConfigFile) }
 
 // ConfigArgs returns the command-line options that make postgres use configFile, or nil if configFile is the
 // postgresql.conf in dataDir. The options also set data_directory, because the file may name a different directory.

@@ -20,7 +20,8 @@ type Host struct {
 	Postmaster *Postmaster
 
 	tools           atomic.Pointer[Tools]
-	runningPrograms atomic.Int32 // the programs that RunProgram has started and that have not ended
+	externalConfig  atomic.Pointer[string] // see AdoptionRecord.ConfigFile
+	runningPrograms atomic.Int32           // the programs that RunProgram has started and that have not ended
 	cachedControl   atomic.Pointer[controlCache]
 }
 
@@ -41,14 +42,37 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 		return nil, err
 	}
 	cfg.ListenAddresses = cmp.Or(cfg.ListenAddresses, cfg.Address)
-	cfg.ConfigFile = cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf"))
 	h := &Host{Config: cfg, Account: as, Log: log}
+	h.externalConfig.Store(&record.ConfigFile)
 	h.Postmaster = NewPostmaster(h)
 	if err := h.UseVersion(h.ReadMajorVersion(h.DataDir)); err != nil {
 		return nil, err
 	}
 	return h, nil
 }
+
+// ConfigFile returns the path of the user's postgresql.conf.
+func (h *Host) ConfigFile() string {
+	return cmp.Or(*cmp.Or(h.externalConfig.Load(), new("")), h.DataPath("postgresql.conf"))
+}
+
+// SetConfigFile durably selects a postgresql.conf outside the data directory.
+func (h *Host) SetConfigFile(path string) error {
+	record, err := ReadAdoptionRecord(h.Config)
+	if err != nil {
+		return err
+	}
+	record.ConfigFile = path
+	if err := h.WriteAdoptionRecord(record); err != nil {
+		return err
+	}
+	h.externalConfig.Store(&path)
+	return nil
+}
+
+// ConfigFileArgs returns the command-line options that point postgres to the server's postgresql.conf. It returns nil
+// if that file is in the data directory.
+func (h *Host) ConfigFileArgs() []string { return ConfigArgs(h.DataDir, h.ConfigFile()) }
 
 // Tools returns PostgreSQL's programs. They have the version of the data directory, or of the directory that is being
 // built to replace it.
@@ -74,6 +98,7 @@ func (h *Host) UseVersion(major int) error {
 func (h *Host) WithVersion(major int) (*Host, error) {
 	other := &Host{Config: h.Config, Account: h.Account, Log: h.Log, Postmaster: h.Postmaster}
 	other.SetTools(h.Tools())
+	other.externalConfig.Store(h.externalConfig.Load())
 	return other, other.UseVersion(major)
 }
 

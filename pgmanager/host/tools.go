@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,10 +82,23 @@ func (t Tools) LibraryDir() string {
 	return ""
 }
 
-// FindTools returns PostgreSQL's programs in binDir. If binDir is empty, it returns the newest version in the
+// FindTools returns PostgreSQL's programs in binDir. If binDir is empty, it returns the newest tested version in the
 // distribution's usual directories and in PATH. The error names the package to install.
 func FindTools(binDir string) (Tools, error) {
 	return findToolsFor(accountToInspect(binDir), binDir, 0)
+}
+
+// FindUnusualDir returns the directory of the programs for a data directory, which may be empty, if only the caller's
+// PATH leads to them. It returns "" if they are in one of the distribution's directories, or are missing.
+func FindUnusualDir(dataDir string) string {
+	h := &Host{Account: accountToInspect(dataDir)}
+	t, _ := findToolsFor(h.Account, "", h.ReadMajorVersion(dataDir))
+	for _, pattern := range searchPatterns {
+		if isUsual, _ := filepath.Match(pattern, t.Dir); isUsual {
+			return ""
+		}
+	}
+	return t.Dir
 }
 
 // ListVersions returns the major versions that a node with the given binDir can run.
@@ -106,16 +120,20 @@ func accountToInspect(binDir string) osuser.Account {
 }
 
 // findToolsFor finds the programs of one major version, or the newest if major is 0. It looks beyond a binDir
-// that has another version, because a major upgrade does not change the configuration file.
+// that has another version or was removed, because a major upgrade does not change the configuration file.
 func findToolsFor(osAccount osuser.Account, binDir string, major int) (Tools, error) {
 	if binDir == "" {
 		return searchTools(osAccount, searchPatterns, os.Getenv("PATH"), major)
 	}
 	t, err := inspectTools(osAccount, binDir)
-	if err != nil || major == 0 || t.Version.Major() == major {
+	if major == 0 || t.Version.Major() == major {
 		return t, err
 	}
-	return searchTools(osAccount, append([]string{binDir}, searchPatterns...), os.Getenv("PATH"), major)
+	t, searchErr := searchTools(osAccount, append([]string{binDir}, searchPatterns...), os.Getenv("PATH"), major)
+	if searchErr != nil {
+		return t, cmp.Or(err, searchErr)
+	}
+	return t, nil
 }
 
 func searchTools(as osuser.Account, places []string, path string, major int) (Tools, error) {
@@ -137,6 +155,9 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 			reasons = append(reasons, err)
 		case major != 0 && t.Version.Major() != major:
 			reasons = append(reasons, fmt.Errorf("%s contains version %s, not %d", d, t.Version, major))
+		case major == 0 && t.Version.Major() > pgformat.NewestTestedMajor:
+			reasons = append(reasons, fmt.Errorf("%s contains the untested version %s, which needs --pg-bin", d,
+				t.Version))
 		case t.Version > best.Version:
 			best = t
 		}
@@ -144,8 +165,8 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 	if best.Dir != "" {
 		return best, nil
 	}
-	want := fmt.Sprintf("%d to %d", pgformat.OldestMajor, pgformat.NewestMajor)
-	example := pgformat.NewestMajor - 1
+	want := fmt.Sprintf("%d to %d", pgformat.OldestMajor, pgformat.NewestTestedMajor)
+	example := pgformat.NewestTestedMajor - 1
 	if major != 0 {
 		want, example = fmt.Sprint(major), major
 	}

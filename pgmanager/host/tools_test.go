@@ -55,7 +55,28 @@ func TestFindTools(t *testing.T) {
 	_, err = host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", 15)
 	pgtest.Contains(t, err, "version 15", "postgresql-15", "version 16.2, not 15", "the agent's PATH")
 	_, err = host.FindTools(filepath.Join(bins, "13.9"))
-	pgtest.Contains(t, err, "13.9", "14 to 18")
+	pgtest.Contains(t, err, "13.9", "14 to 19")
+	if got, err := host.FindTools(filepath.Join(bins, "19beta1")); err != nil || got.Version.Major() != 19 {
+		t.Errorf("a named installation of the untested version: %+v %v", got, err)
+	}
+	_, err = host.SearchTools(as, []string{filepath.Join(bins, "19*")}, "", 0)
+	pgtest.Contains(t, err, "untested version 19.0")
+
+	t.Setenv("PATH", filepath.Join(bins, "16.2"))
+	data := pgtest.OpenDir(t)
+	//nolint:gosec // Another account reads the file.
+	if err := os.WriteFile(filepath.Join(data, "PG_VERSION"), []byte("16\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	_, noPackage := os.Stat("/usr/lib/postgresql/16")
+	if got := host.FindUnusualDir(data); noPackage != nil && got != filepath.Join(bins, "16.2") {
+		t.Errorf("programs in PATH: got %q", got)
+	}
+	h := &host.Host{Config: host.Config{BinDir: filepath.Join(bins, "purged")}, Account: as}
+	pgtest.Contains(t, h.UseVersion(13), "purged does not contain postgres")
+	if err := h.UseVersion(16); err != nil {
+		t.Errorf("the version of the data, after the removal of bin_dir: %v", err)
+	}
 }
 
 func TestMissingLibraries(t *testing.T) {

@@ -119,3 +119,19 @@ func (h History) ArchiveEnd(names iter.Seq[string], size uint64) (end fsm.LSN) {
 	}
 	return end
 }
+
+// FindInterruptedUpload returns the start of the first segment at or after from that is not among the archived names,
+// if a server that crashed during parallel uploads can have left that hole. It can if the archive ends on the same
+// timeline, fewer than fsm.MaxArchiveJobs segments later. The restorable WAL then ends at the hole.
+func (h History) FindInterruptedUpload(names []string, from fsm.LSN, size uint64) (hole fsm.LSN, found bool) {
+	isArchived := map[string]bool{}
+	for _, name := range names {
+		isArchived[name] = true
+	}
+	step, end := fsm.LSN(size), h.ArchiveEnd(slices.Values(names), size)
+	hole = from - from%step
+	for isArchived[h.SegmentAt(hole, size)] {
+		hole += step
+	}
+	return hole, hole < end && end-hole <= fsm.MaxArchiveJobs*step && h.TimelineAt(hole+step) == h.TimelineAt(end)
+}

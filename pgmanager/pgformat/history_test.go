@@ -107,3 +107,33 @@ func FuzzParseHistory(f *testing.F) {
 		}
 	})
 }
+
+// TestFindInterruptedUpload uses a history in which timeline 2 forked within segment 30. The search begins at segment 1.
+func TestFindInterruptedUpload(t *testing.T) {
+	const size = 64 << 20
+	history := History{Timeline: 2, Entries: []HistoryEntry{{Timeline: 1, End: 30*size + 256}}}
+	for name, tc := range map[string]struct {
+		last    fsm.LSN
+		missing []fsm.LSN
+		want    fsm.LSN
+	}{
+		"whole archive":               {last: 50},
+		"one upload unfinished":       {last: 50, missing: []fsm.LSN{49}, want: 49},
+		"several unfinished":          {last: 50, missing: []fsm.LSN{46, 47, 49}, want: 46},
+		"the largest batch":           {last: 50, missing: []fsm.LSN{35}, want: 35},
+		"more than any batch":         {last: 50, missing: []fsm.LSN{34}},
+		"an old gap and a hole":       {last: 50, missing: []fsm.LSN{3, 49}},
+		"before a change of timeline": {last: 32, missing: []fsm.LSN{29}},
+	} {
+		var names []string
+		for n := fsm.LSN(1); n <= tc.last; n++ {
+			if !slices.Contains(tc.missing, n) {
+				names = append(names, history.SegmentAt(n*size, size))
+			}
+		}
+		hole, found := history.FindInterruptedUpload(names, size+100, size)
+		if found != (tc.want != 0) || found && hole != tc.want*size {
+			t.Errorf("%s: got segment %d, %t; want %d", name, hole/size, found, tc.want)
+		}
+	}
+}

@@ -99,9 +99,12 @@ var forbidden = map[string]struct {
 	"recovery_target_time":       {why: "a standby must replay all WAL", safe: new("")},
 	"recovery_target_xid":        {why: "a standby must replay all WAL", safe: new("")},
 	"allow_in_place_tablespaces": {why: "clones would share the in-place tablespaces", safe: new("off"), from: 15},
-	"zero_damaged_pages":         {why: "zeroing damaged pages destroys data silently", safe: new("off")},
-	"ignore_checksum_failure":    {why: "ignoring checksum failures spreads damaged data", safe: new("off")},
-	"ignore_invalid_pages":       {why: "ignoring invalid pages hides missing data on a standby", safe: new("off")},
+	"wal_sender_shutdown_timeout": {
+		why: "a clean shutdown must send all WAL to the standbys", safe: new("-1"), from: 19,
+	},
+	"zero_damaged_pages":      {why: "zeroing damaged pages destroys data silently", safe: new("off")},
+	"ignore_checksum_failure": {why: "ignoring checksum failures spreads damaged data", safe: new("off")},
+	"ignore_invalid_pages":    {why: "ignoring invalid pages hides missing data on a standby", safe: new("off")},
 }
 
 // WhyForbidden says why a user may not set a parameter. It returns an empty string for any other parameter.

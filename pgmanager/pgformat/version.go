@@ -6,11 +6,20 @@ import (
 	"strconv"
 )
 
-// Oldest and newest major versions that Matriarch runs.
+// These are the major versions that Matriarch runs. It never chooses one above NewestTestedMajor by itself.
 const (
-	OldestMajor = 14
-	NewestMajor = 18
+	OldestMajor       = 14
+	NewestTestedMajor = 18
+	NewestMajor       = 19
 )
+
+// DescribeUntested returns the warning about a major version that Matriarch has not been tested with, or else "".
+func DescribeUntested(major int) string {
+	if major <= NewestTestedMajor {
+		return ""
+	}
+	return fmt.Sprintf("Matriarch has not been tested with PostgreSQL %d: do not use it in production yet", major)
+}
 
 // Version is PostgreSQL's server_version_num: 150018 is 15.18.
 type Version int

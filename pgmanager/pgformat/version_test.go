@@ -25,7 +25,7 @@ func TestParseVersion(t *testing.T) {
 		}
 	}
 	if Version(130009).Supported() || !Version(140000).Supported() ||
-		!Version(180006).Supported() || Version(190000).Supported() {
-		t.Error("supported versions are 14 to 18")
+		!Version(190001).Supported() || Version(200000).Supported() {
+		t.Error("supported versions are 14 to 19")
 	}
 }

@@ -93,7 +93,14 @@ func (u *unpackedBackup) planRecovery(
 	if err = errors.Join(err, r.Err); err != nil {
 		return plan, fmt.Errorf("could not read the archived WAL: %w", err)
 	}
-	p.ArchiveEnd = max(p.ArchiveEnd, wal.history.ArchiveEnd(slices.Values(p.ArchivedSegments), wal.size))
+	hole, hasHole := wal.history.FindInterruptedUpload(p.ArchivedSegments, p.ArchiveEnd, wal.size)
+	if hasHole && p.MayHaveHole {
+		s.Host.Log.Warn("the restore ends before a WAL segment that the lost primary had not finished archiving",
+			"file", wal.history.SegmentAt(hole, wal.size))
+		p.ArchiveEnd = max(p.ArchiveEnd, hole)
+	} else {
+		p.ArchiveEnd = max(p.ArchiveEnd, wal.history.ArchiveEnd(slices.Values(p.ArchivedSegments), wal.size))
+	}
 	if err := wal.checkReachesTarget(p, plan.WALScan, r.FileEnd, r.Missing); err != nil {
 		return plan, err
 	}
@@ -172,7 +179,7 @@ func (s *Staging) dataSettings(dir string, control pgformat.ControlData, origins
 		if l.Name == settings.SlotLimit {
 			need = max(origins, len(slots))
 		}
-		values[l.Name] = strconv.Itoa(max(l.Default, need))
+		values[l.Name] = strconv.Itoa(max(l.Default(s.Host.Tools().Version.Major()), need))
 	}
 	if s.Host.Tools().Version.Major() >= settings.OriginLimitSince {
 		values[settings.OriginLimit] = values[settings.SlotLimit]

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -401,6 +402,14 @@ func TestGapIsNotEndOfArchive(t *testing.T) {
 	}
 	p.TargetTime = early.LatestTime
 	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "1")
+
+	_, p.ArchiveEnd, _ = pgformat.ParseSegmentName(lost, 16<<20) // With parallel uploads, a crash leaves such a hole.
+	p.TargetTime, p.MayHaveHole = time.Time{}, true
+	p.ArchivedSegments = slices.Delete(p.ArchivedSegments, 1, 2)
+	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "1")
+	p.ArchiveEnd += 16 << 20
+	_, err = b.restore(p, "", "")
+	pgtest.Contains(t, err, lost+" is missing")
 }
 
 // TestRecoveryWithLargeSegments uses segments for which PostgreSQL's default min_wal_size is too low.

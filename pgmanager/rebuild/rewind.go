@@ -286,8 +286,8 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 		return nil, nil
 	}
 	restore := []string{"--restore-target-wal"}
-	if r.Host.ConfigFile != r.Host.DataPath("postgresql.conf") {
-		restore = append(restore, "--config-file="+r.Host.ConfigFile)
+	if r.Host.ConfigFile() != r.Host.DataPath("postgresql.conf") {
+		restore = append(restore, "--config-file="+r.Host.ConfigFile())
 	}
 	return restore, nil
 }

@@ -85,6 +85,7 @@ type unpackedBackup struct {
 	segments           atomic.Int64  // the number of segments fetched
 	fetched            atomic.Uint64 // the start LSN of the last fetched segment
 	scanning           atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
+	prefetcher         *prefetcher
 
 	mu             sync.Mutex
 	tablespaceDirs map[string]string // by OID
@@ -95,7 +96,11 @@ type unpackedBackup struct {
 }
 
 func (s *Staging) newUnpackedBackup(l datadir.Layout) *unpackedBackup {
-	return &unpackedBackup{staging: s, layout: l, tablespaceDirs: map[string]string{}}
+	dir := filepath.Join(l.Dir, host.WALDirName, "matriarch_prefetch")
+	return &unpackedBackup{
+		staging: s, layout: l, tablespaceDirs: map[string]string{},
+		prefetcher: &prefetcher{host: s.Host, dir: dir, downloads: map[string]*download{}},
+	}
 }
 
 // unpack extracts the backup. It then checks that the links for pg_wal and the tablespaces point to the new
@@ -181,6 +186,7 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	u.staging.replaying.Store(u)
 	end, err := run()
 	u.staging.replaying.Store(nil)
+	closeErr := u.prefetcher.close()
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	switch {
@@ -189,7 +195,7 @@ func (u *unpackedBackup) replay(run func() (end fsm.LSN, err error)) error {
 	case err != nil || u.size == 0:
 		return err
 	}
-	return errors.Join(u.eachSegment(u.unhideRecords), u.removeUnusedTablespaces(end))
+	return errors.Join(closeErr, u.eachSegment(u.unhideRecords), u.removeUnusedTablespaces(end))
 }
 
 // RedirectTablespaces edits a fetched WAL segment at path. It turns the segment's CREATE TABLESPACE records into

@@ -170,7 +170,7 @@ func TestReportsQuoteNoValues(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Host.IsValueVisible = nil
 	p.SQL("ALTER SYSTEM SET session_preload_libraries = 'SECRET'")
-	p.Must(os.WriteFile(p.Host.ConfigFile, []byte("recovery_target_name = 'SECRET'\n"), 0o600))
+	p.Must(os.WriteFile(p.Host.ConfigFile(), []byte("recovery_target_name = 'SECRET'\n"), 0o600))
 	parameters := map[string]string{
 		"shared_preload_libraries": "SECRET", "event_source": "SECRET", "max_files_per_process": "900",
 	}

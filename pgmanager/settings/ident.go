@@ -101,8 +101,8 @@ func compilePatterns(ctx context.Context, c *pgx.Conn, patterns []string) (map[s
 
 // userIdentFile returns the path of the pg_ident.conf that PostgreSQL would read without Matriarch.
 func (a *AccessRules) userIdentFile() string {
-	path := filepath.Join(filepath.Dir(a.host.ConfigFile), "pg_ident.conf")
-	if own, ok := a.files.readValues(a.host.ConfigFile)[identSetting]; ok {
+	path := filepath.Join(filepath.Dir(a.host.ConfigFile()), "pg_ident.conf")
+	if own, ok := a.files.readValues(a.host.ConfigFile())[identSetting]; ok {
 		path = own
 	}
 	return host.ResolvePath(a.host.DataDir, cmp.Or(a.host.Parameters[identSetting], path))

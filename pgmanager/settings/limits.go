@@ -16,8 +16,16 @@ import (
 // Limit describes a capacity setting, such as max_connections, that can keep a server from starting if it is too low.
 type Limit struct {
 	Name     string
-	Default  int                            // PostgreSQL's default
+	standard int                            // PostgreSQL's default up to version 18
 	Required func(pgformat.ControlData) int // the value that the WAL was written with
+}
+
+// Default returns PostgreSQL's default in the given major version.
+func (l Limit) Default(major int) int {
+	if l.Name == "max_locks_per_transaction" && major >= 19 {
+		return 128
+	}
+	return l.standard
 }
 
 // Limits lists max_connections and the similar capacity settings. For most of them, a standby needs at least the value
@@ -50,7 +58,7 @@ func (f *Files) nextLimits(control pgformat.ControlData, fallback map[string]str
 	for _, l := range Limits {
 		v, err := strconv.Atoi(file[l.Name])
 		if err != nil {
-			v = l.Default
+			v = l.Default(f.Host.Tools().Version.Major())
 		}
 		next[l.Name] = max(v, least.Minimum(l.Name), l.Required(control))
 	}

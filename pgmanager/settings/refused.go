@@ -133,9 +133,9 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 				found = append(found, x)
 			}
 		} else if match := missingInclude.FindStringSubmatch(part); match != nil {
-			b, err := f.Host.ReadConfFile(f.Host.ConfigFile)
-			if n := pgformat.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile), match[1]); err == nil && n > 0 {
-				found = append(found, refusedConfLine{f.Host.ConfigFile, n, "", "includes a file that does not exist"})
+			b, err := f.Host.ReadConfFile(f.Host.ConfigFile())
+			if n := pgformat.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile()), match[1]); err == nil && n > 0 {
+				found = append(found, refusedConfLine{f.Host.ConfigFile(), n, "", "includes a file that does not exist"})
 			}
 		}
 	}
@@ -143,7 +143,7 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 }
 
 func (f *Files) findLastLine(name string) (refusedConfLine, bool) {
-	for _, file := range []string{f.Host.DataPath(host.AutoConfName), f.Host.ManagedFile(), f.Host.ConfigFile} {
+	for _, file := range []string{f.Host.DataPath(host.AutoConfName), f.Host.ManagedFile(), f.Host.ConfigFile()} {
 		b, err := f.Host.ReadConfFile(file)
 		if n := pgformat.LineOf(b, name); err == nil && n > 0 {
 			return refusedConfLine{file, n, name, "has a value that PostgreSQL rejects"}, true

@@ -22,7 +22,7 @@ func (f *Files) RunSingleUser(ctx context.Context, sql string) error {
 	if f.countUsedSlots() > f.Effective(Desired{}).Minimum(SlotLimit) {
 		args = []string{"-c", SlotLimit + "=" + strconv.Itoa(f.nextLimits(pgformat.ControlData{}, nil)[SlotLimit])}
 	}
-	_, err := RunSingleUserWith(ctx, f.Host, f.Host.DataDir, f.Host.ConfigFile, host.MaintenanceDB, sql, args...)
+	_, err := RunSingleUserWith(ctx, f.Host, f.Host.DataDir, f.Host.ConfigFile(), host.MaintenanceDB, sql, args...)
 	return err
 }
 

@@ -218,7 +218,7 @@ func (s *Startup) CheckFiles(ctx context.Context) {
 
 // fingerprintFiles returns a text that changes when a user edits postgresql.conf or postgresql.auto.conf.
 func (s *Startup) fingerprintFiles() (out string) {
-	for _, file := range []string{s.Host.ConfigFile, s.Host.DataPath(host.AutoConfName)} {
+	for _, file := range []string{s.Host.ConfigFile(), s.Host.DataPath(host.AutoConfName)} {
 		if st, err := s.Host.Account.Stat(file); err == nil {
 			out += fmt.Sprintln(host.Inode(st), st.Size(), st.ModTime())
 		}

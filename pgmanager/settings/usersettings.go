@@ -69,7 +69,7 @@ func ReadUserSettings(cfg host.Config) (settings []pgformat.Setting, hba []strin
 	record, _ := host.ReadAdoptionRecord(cfg)
 	r := Reader{Account: as, skip: cfg.ManagedFile(), Budget: budget}
 	r.Read(cfg.DataPath(host.AutoConfName), 0)
-	r.Read(cmp.Or(cfg.ConfigFile, record.ConfigFile, cfg.DataPath("postgresql.conf")), 0)
+	r.Read(cmp.Or(record.ConfigFile, cfg.DataPath("postgresql.conf")), 0)
 	cluster, err := readClusterParameters(cfg)
 	if err != nil || cluster == nil {
 		return r.Settings, nil

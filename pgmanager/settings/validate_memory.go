@@ -43,7 +43,7 @@ func (v *Validator) validateMemory(ctx context.Context, c *pgx.Conn, changes []C
 				s.Parameters[ch.Name], changed[ch.Name] = next.Parameters[ch.Name], next.Parameters[ch.Name]
 			}
 		}
-		values := v.files.readValues(v.host.ConfigFile)
+		values := v.files.readValues(v.host.ConfigFile())
 		maps.Copy(values, s.Managed())
 		maps.Copy(values, v.files.readValues(v.host.DataPath(host.AutoConfName)))
 		maps.Copy(values, changed) // An overridden value takes effect when the override is removed.

@@ -44,7 +44,7 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 	} else {
 		out.Add(a.Collector.checkDisk())
 	}
-	for _, file := range []string{a.Host.ConfigFile, a.Host.DataPath(host.AutoConfName)} {
+	for _, file := range []string{a.Host.ConfigFile(), a.Host.DataPath(host.AutoConfName)} {
 		if b, err := a.Host.ReadConfFile(file); err == nil {
 			for _, n := range pgformat.CommentedOutLines(b) {
 				out.Add(fsm.LineDisabled.With(file, n))

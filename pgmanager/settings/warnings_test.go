@@ -87,10 +87,10 @@ func TestProblemsOfNextStartAreReported(t *testing.T) {
 		})
 	}
 	awaitBlocker("")
-	good, err := os.ReadFile(p.Host.ConfigFile)
+	good, err := os.ReadFile(p.Host.ConfigFile())
 	p.Must(err)
 	bad := append([]byte("shared_preload_libraries = 'plpgsql, no_such_library'\n"), good...)
-	p.Must(os.WriteFile(p.Host.ConfigFile, bad, 0o600))
+	p.Must(os.WriteFile(p.Host.ConfigFile(), bad, 0o600))
 	p.Must(p.Applier.Reload(p.Ctx()))
 	awaitBlocker("no_such_library")
 	p.Host.Parameters = map[string]string{"shared_preload_libraries": "misspelled"}

@@ -386,3 +386,105 @@ func freezeLoop(t *testing.T, dir string) (thaw func()) {
 		}
 	})
 }
+
+// holeMaker is a pgbackrest whose push of a segment hangs while a file with the segment's name exists in a directory.
+// Its arguments are that directory and the real program.
+const holeMaker = `for path; do :; done
+case "$*" in *archive-push*) while [ -e %[1]s/"${path##*/}" ]; do sleep 0.1; done ;; esac
+exec %[2]s "$@"
+`
+
+// makeHole writes three segments with one row each, of which only the first and the last reach the archive. It returns
+// the name of the second, and a function that lets pgBackRest store that segment.
+func makeHole(c *cluster.Cluster, p *cluster.Node) (hole string, release func()) {
+	t := c.T
+	t.Helper()
+	program, err := exec.LookPath("pgbackrest")
+	failOn(t, err)
+	held := makePostgresDir(c, "held")
+	c.OverrideProgram("pgbackrest", fmt.Sprintf(holeMaker, held, program))
+	archivedInState(c)
+	var names []string
+	for range 3 {
+		p.Exec(cluster.Database, "INSERT INTO marks VALUES (1)")
+		name := query[string](t, p, "SELECT pg_walfile_name(pg_current_wal_lsn())")
+		if names = append(names, name); len(names) < 3 {
+			failOn(t, os.WriteFile(filepath.Join(held, name), nil, 0o600))
+		}
+		p.Exec(cluster.Database, "SELECT pg_switch_wal()")
+	}
+	failOn(t, os.Remove(filepath.Join(held, names[0])))
+	pattern := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*")
+	c.Eventually("the segment after the hole is stored", func() error {
+		if files, _ := filepath.Glob(filepath.Join(pattern, names[2]+"-*.lz4")); len(files) == 0 {
+			return errNotYet
+		}
+		return nil
+	})
+	return names[1], func() { failOn(t, os.Remove(filepath.Join(held, names[1]))) }
+}
+
+// TestCrashDuringParallelUploads loses first the primary and then all members while the archive has a hole.
+func TestCrashDuringParallelUploads(t *testing.T) {
+	full.Only(t)
+	c, p := threeWithBackup(t)
+	waitRestoreTestsPassed(c, 1)
+	mustRun(t, p, "config", "set", "-p", "archive_timeout=0")
+	p.Exec(cluster.Database, "CREATE TABLE marks (n int)")
+	hole, release := makeHole(c, p)
+	if r := p.CLI("backup", "verify"); r.Code != 0 {
+		t.Errorf("a running upload counts as a gap: %s%s", r.Out, r.Err)
+	}
+	p.PowerOff()
+	release()
+	c.WaitPrimary(0, p)
+	p.Start()
+	c.WaitHealthy()
+	archivedInState(c)
+	storedSegment(c, hole)
+	mustRun(t, p, "backup", "verify")
+
+	hole, release = makeHole(c, c.WaitPrimary(0))
+	loseAllData(c)
+	release()
+	restored := cluster.New(t).NewNode("copy", 0)
+	r := restored.BootstrapOnly("--from-backup", c.State().RepositoryName(0), "--to", "latest")
+	if r.Code != 0 || !strings.Contains(r.Err, hole) {
+		t.Errorf("a copy: exit %d, want 0 and a warning about %s:\n%s", r.Code, hole, r.Err)
+	}
+	mustRun(t, p, "restore", "--to", "latest", "--yes")
+	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM marks", 4)
+}
+
+// TestParallelRestoreEqualsSerial restores across three timelines, with large segments and a new tablespace.
+func TestParallelRestoreEqualsSerial(t *testing.T) {
+	full.Only(t)
+	needsPgBackRest(t)
+	t.Parallel()
+	c := cluster.New(t)
+	n := c.Bootstrap("n1", "--initdb", "wal-segsize=64")
+	c.WaitHealthy()
+	mustRun(t, n, "config", "set", "backup=pgbackrest", "restore_test_every=off")
+	waitBackups(c, 1)
+	n.Exec(cluster.Database, "CREATE TABLESPACE later LOCATION '"+makePostgresDir(c, "later")+"'",
+		"CREATE TABLE marks (n int) TABLESPACE later")
+	for timeline := range 3 {
+		if timeline > 0 {
+			runCommand(c, n, "restart", "--yes")
+		}
+		n.Exec(cluster.Database, "INSERT INTO marks VALUES (1)", "SELECT pg_switch_wal()")
+		n.Exec(cluster.Database, "INSERT INTO marks VALUES (2)", "SELECT pg_switch_wal()")
+	}
+	createRestorePoint(c, "end")
+	var ends []fsm.LSN
+	for _, jobs := range []string{"1", "8"} {
+		mustRun(t, n, "config", "set", "archive_jobs="+jobs)
+		mustRun(t, n, "restore", "--to", "end", "--yes")
+		wantNumber(t, n, "SELECT count(*) FROM marks", 6)
+		restores := c.GroupState(0).PastRestores
+		ends = append(ends, restores[len(restores)-1].Fork.At)
+	}
+	if left, _ := filepath.Glob(n.DataDir() + "/pg_wal/matriarch*"); ends[0] != ends[1] || len(left) > 0 {
+		t.Errorf("the restores ended at %v, and left %v", ends, left)
+	}
+}

@@ -105,6 +105,7 @@ func (r *backupRun) cli(args ...string) {
 
 func (r *backupRun) archiveWAL() {
 	now := time.Now()
+	writeSegments(r.c.WaitPrimary(0), 2) // A backlog is uploaded in parallel.
 	archiveNow(r.c, r.c.WaitPrimary(0))
 	r.c.Eventually("the range includes the archived segment", func() error {
 		if to := r.c.GroupState(0).Archived.To; to.Before(now) {
@@ -160,7 +161,8 @@ func (r *backupRun) changeParameters() {
 }
 
 func (r *backupRun) changeRepository() {
-	r.cli("config", "set", "--yes", fmt.Sprintf("backup_name=random-%.8s-%d-%%g", r.c.State().Cluster.ID, r.step))
+	r.cli("config", "set", "--yes", fmt.Sprintf("backup_name=random-%.8s-%d-%%g", r.c.State().Cluster.ID, r.step),
+		fmt.Sprint("archive_jobs=", 2+r.rand.IntN(7)))
 }
 
 func (r *backupRun) expireBackups() {

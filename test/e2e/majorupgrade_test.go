@@ -101,10 +101,10 @@ func (l *upgradeLab) upgrade(extra ...string) string {
 }
 
 // begin starts an upgrade, and then kills the command.
-func (l *upgradeLab) begin() {
+func (l *upgradeLab) begin(extra ...string) {
 	l.T.Helper()
 	last := l.State().Cluster.Upgrade.ID
-	cmd := exec.Command(l.Bin, append([]string{"--config", l.Leader().Config()}, l.upgradeArgs()...)...)
+	cmd := exec.Command(l.Bin, append([]string{"--config", l.Leader().Config()}, l.upgradeArgs(extra...)...)...)
 	cmd.Stderr = l.T.Output()
 	l.must(cmd.Start())
 	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
@@ -112,11 +112,11 @@ func (l *upgradeLab) begin() {
 }
 
 // beginUntilGate starts an upgrade, and waits until pg_upgrade hangs. The returned function lets it continue.
-func (l *upgradeLab) beginUntilGate() (open func()) {
+func (l *upgradeLab) beginUntilGate(extra ...string) (open func()) {
 	l.T.Helper()
 	l.must(os.WriteFile(l.gate, nil, 0o600))
 	_ = os.Remove(l.gate + ".reached")
-	l.begin()
+	l.begin(extra...)
 	l.Eventually("pg_upgrade runs", func() error {
 		if u := l.State().Cluster.Upgrade; !u.IsRunning() {
 			l.T.Fatal(view.DescribeMajorUpgrade(u))
@@ -221,7 +221,7 @@ func TestMajorUpgrade(t *testing.T) {
 	})
 }
 
-// TestMajorUpgradeObjections checks that a dry run lists all objections at once, and stops no server.
+// TestMajorUpgradeObjections checks that a dry run lists the objections, rehearses the upgrade, and stops no server.
 func TestMajorUpgradeObjections(t *testing.T) {
 	full.Only(t)
 	l := startOldGroup(t)
@@ -235,15 +235,13 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	}
 	l.WaitHealthy()
 	p.Exec("app", "CREATE PUBLICATION feed FOR ALL TABLES", "CREATE TABLE unread AS SELECT 1 AS n")
-	p.Exec("app", "CREATE TABLE handlers (f regproc)", "CREATE ROLE ancient",
-		"CREATE DATABASE shut ALLOW_CONNECTIONS false",
-		"INSERT INTO pg_db_role_setting VALUES (0, 'ancient'::regrole, '{removed_parameter=on}')",
+	p.Exec("app", "CREATE TABLE handlers (f regproc)", "CREATE DATABASE shut ALLOW_CONNECTIONS false",
 		"CREATE FUNCTION lost() RETURNS void LANGUAGE c AS 'plpgsql', 'plpgsql_call_handler'",
 		"UPDATE pg_proc SET probin = '$libdir/no_such' WHERE proname = 'lost'",
 		"CREATE SUBSCRIPTION upstream CONNECTION 'port=1' PUBLICATION p WITH (connect = false, slot_name = NONE)")
 	standbys := others(l.Nodes, p)
 	wanted := []string{
-		"database shut", "handlers.f", "removed_parameter", "--drop-slots", standbys[0].Name + ": library no_such",
+		"database shut", "--drop-slots", standbys[0].Name + ": library no_such", "database app, function lost",
 		standbys[1].Name + ": ",
 	}
 	if l.old.Version.Major() < 17 {
@@ -261,9 +259,21 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	}
 	standbys[1].Start()
 	standbys[0].Exec("postgres", "ALTER SYSTEM RESET ALL")
-	p.Exec("app", "DROP TABLE handlers", "DROP ROLE ancient", "DROP FUNCTION lost", "DROP SUBSCRIPTION upstream",
-		"DROP DATABASE shut")
+	p.Exec("app", "DROP FUNCTION lost", "DROP SUBSCRIPTION upstream", "DROP DATABASE shut")
 	l.WaitHealthy()
+
+	// The rehearsal finds what only pg_upgrade knows. Each version has removed some function or column of the catalog.
+	rehearse := func() cluster.Result { return p.CLI(l.upgradeArgs("--dry-run", "--drop-slots")...) }
+	wantRefusal(t, rehearse(), "In database: app public.handlers.f")
+	p.Exec("app", "DROP TABLE handlers", "CREATE VIEW outdated AS SELECT "+map[int]string{
+		14: "pg_is_in_backup()", 15: "pg_stat_get_bgwriter_timed_checkpoints()",
+		16: "pg_stat_get_bgwriter_timed_checkpoints()", 17: "wal_sync FROM pg_stat_wal",
+	}[l.old.Version.Major()])
+	wantRefusal(t, rehearse(), `database "app", VIEW outdated: `)
+	// A dump could not restore these objects in the new version, but pg_upgrade can.
+	p.Exec("app", "DROP VIEW outdated", "CREATE EXTENSION pg_stat_statements VERSION '1.8'",
+		"CREATE VIEW slow AS SELECT blk_read_time FROM pg_stat_statements",
+		"GRANT EXECUTE ON FUNCTION pg_stat_statements_reset TO pg_monitor")
 
 	marker := filepath.Join(l.makeDir("marker"), "written")
 	p.Exec("app", "CREATE ROLE tenant", "CREATE SCHEMA AUTHORIZATION tenant", "SET ROLE tenant",
@@ -282,7 +292,9 @@ func TestMajorUpgradeObjections(t *testing.T) {
 		t.Errorf("the dry run does not name the unlogged table that will be emptied:\n%s", r.Err)
 	}
 	l.must(os.Remove(marker)) // The refusal was necessary.
-	if r.Code != 0 || !strings.Contains(r.Out, "strict=true") || l.GroupState(0).Epoch != epoch {
+	t.Log(r.Out)
+	if r.Code != 0 || !strings.Contains(r.Out, "strict=true") || !strings.Contains(r.Out, "cannot connect for about") ||
+		l.GroupState(0).Epoch != epoch {
 		t.Fatalf("exit %d, epoch %s:\n%s%s", r.Code, l.GroupState(0).Epoch, r.Out, r.Err)
 	}
 	l.upgrade("--drop-slots", "--trust-owners")
@@ -514,11 +526,93 @@ func TestMajorUpgradeWithCitus(t *testing.T) {
 		l.waitOutcome("could not copy the configuration files")
 		l.wantVersion(l.old)
 	})
-	withTransfers(func() { l.upgrade() })
+	l.WaitPrimary(1).Exec("postgres", "CREATE TABLE own WITH (autovacuum_enabled = off) AS SELECT 1 AS n")
+	withTransfers(func() {
+		for _, statement := range []string{"SELECT count(*) FROM accounts", "INSERT INTO events VALUES (0), (1), (2)"} {
+			conn, err := l.WaitPrimary(0).Connect(t.Context(), "app")
+			l.must(err)
+			defer conn.Close(t.Context())
+			_, err = conn.Exec(t.Context(), "BEGIN; "+statement)
+			l.must(err)
+		}
+		l.upgrade()
+	})
+	waitQueryResult(l.Cluster, l.WaitPrimary(1), "postgres",
+		"SELECT sign(pg_stat_get_analyze_count('public.own'::regclass))::int", 1)
 	wantNumber(t, l.WaitPrimary(0), `SELECT count(*) FROM run_command_on_shards('accounts',
 		$$SELECT pg_stat_get_analyze_count('%s'::regclass)$$) WHERE result::int > 0`, 8)
 	runCommand(l.Cluster, c1, "citus", "drain", "2", "--yes", "--watch", "--mode", "block_writes")
 	waitNumber(l.Cluster, l.WaitPrimary(0), "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
+}
+
+// TestMajorUpgradeOnFullDisks aborts an upgrade and completes another one, on disks that are 70 % full.
+func TestMajorUpgradeOnFullDisks(t *testing.T) {
+	full.Only(t)
+	l := newUpgradeLab(t, "--no-citus")
+	space := l.makeDir("space")
+	mount := func(dir string) {
+		if err := syscall.Mount("none", dir, "tmpfs", 0, "size=15m,mode=777"); err != nil {
+			t.Skipf("needs the right to mount: %v", err)
+		}
+		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
+	}
+	mount(space)
+	p := l.Bootstrap("n1")
+	l.WaitHealthy()
+	p.Exec("app", "CREATE TABLESPACE small LOCATION '"+space+"'",
+		"CREATE TABLE large TABLESPACE small AS SELECT repeat('x', 1000) FROM generate_series(1, 9500)")
+	for _, name := range []string{"n2", "n3"} {
+		disk := l.makeDir("space-" + name)
+		mount(disk)
+		joinWith(l.Cluster, name, "--tablespace-map", space+"="+disk)
+	}
+	l.WaitHealthy()
+	r := p.CLI(l.upgradeArgs()...)
+	for _, n := range l.Nodes {
+		wantRefusal(t, r, n.Name+": not enough free space")
+	}
+
+	w := l.Write(0)
+	open := l.beginUntilGate("--one-copy")
+	mustRun(t, p, "upgrade", "postgres", "--abort", "--yes")
+	open()
+	l.wantVersion(l.old)
+	if plan := l.upgrade("--one-copy"); !strings.Contains(plan, "deletes its old data") {
+		t.Errorf("--yes has hidden the warning:\n%s", plan)
+	}
+	w.WaitAck()
+	w.Check()
+	for _, n := range l.Nodes {
+		wantNumber(t, n, "SELECT count(*) FROM large", 9500)
+	}
+}
+
+// TestRedundancyReturnsFirst holds the first clone after an upgrade back, and observes what else uses the primary.
+func TestRedundancyReturnsFirst(t *testing.T) {
+	full.Only(t)
+	needsPgBackRest(t)
+	l := startOldGroup(t)
+	p := l.WaitPrimary(0)
+	runCommand(l.Cluster, p, "config", "set", "--yes", "backup=pgbackrest", "restore_test_every=off")
+	waitBackups(l.Cluster, 1)
+	runCommand(l.Cluster, p, "config", "set", "--yes", "replica_max_rate=32kB")
+	l.begin()
+	l.waitUpgrade("has statistics", func(u fsm.MajorUpgrade) bool { return u.Phase == fsm.UpgradeFinished })
+	const clones = "SELECT count(*) FROM pg_stat_progress_basebackup"
+	waitQueryResult(l.Cluster, p, "postgres", clones, 1)
+	first, second := others(l.Nodes, p)[0], others(l.Nodes, p)[1]
+	waitOutput(l.Cluster, first.Name+" is cloned first", func() cluster.Result { return p.CLI("status", second.Name) })
+	if b := l.GroupState(0).Backups; b.Run != nil || b.Last != nil {
+		t.Errorf("a backup has begun: %+v", b)
+	}
+	reader, err := p.ConnectVia(t.Context(), second.ToStandby(), "app")
+	l.must(err)
+	l.must(reader.Close(t.Context()))
+
+	runCommand(l.Cluster, p, "config", "set", "--yes", "replica_max_rate=off")
+	first.PowerOff()
+	waitQueryResult(l.Cluster, second, "postgres", "SELECT pg_is_in_recovery()::int", 1)
+	waitBackups(l.Cluster, 1)
 }
 
 // TestUninstallAndAdoptAgain follows the manual route of a major upgrade, without the upgrade itself.

@@ -292,7 +292,7 @@ func createBackup(c *cluster.Cluster, from *cluster.Node, flags ...string) {
 				return errNotYet
 			}
 		}
-		if len(decide.BackupsDue(s, time.Now())) > 0 {
+		if len(decide.BackupsDue(s, time.Now(), func(fsm.NodeID) bool { return true })) > 0 {
 			return errNotYet
 		}
 		return nil

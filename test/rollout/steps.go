@@ -82,6 +82,7 @@ func (b *testbed) run(ctx context.Context, o options) error {
 		{"site after uninstall", named, s.siteAfterUninstall},
 		{"trixie", full, s.trixie},
 		{"upgrade-postgres-major", full, s.upgradeMajor},
+		{"purge the old version", full, s.purgeOldVersion},
 		{"second site", full, s.createTwoSites},
 		{"quick start", full, s.quickStart},
 	}

@@ -175,7 +175,7 @@ func (r *Rebuilder) cloneSource(from agent.RebuildSource, opts agent.CloneOption
 	switch {
 	case opts.OneCopy:
 		method.DeletePolicy = datadir.DeleteFirst
-	case opts.IsOldDataRedundant && s.Cluster.Settings.ReplicaOneCopy:
+	case opts.IsOldDataRedundant && (opts.MayDeleteOld || s.Cluster.Settings.ReplicaOneCopy):
 		method.DeletePolicy = datadir.DeleteIfNoRoom
 	}
 	return rebuild.Source{Upstream: member, Method: method}, errors.Join(memberErr, primaryErr)

@@ -17,6 +17,7 @@ import (
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/rebuild"
 )
 
 // Store is a WAL archive outside the cluster. Get returns backup.ErrMissing if the archive does not have the file. Push
@@ -46,6 +47,7 @@ type Staging interface {
 	SegmentSize(ctx context.Context) (uint64, error)
 	ResolveInCopy(path string) (string, error)
 	RedirectTablespaces(start fsm.LSN, path string) error
+	FetchWAL(ctx context.Context, name, path string, jobs int, get rebuild.FetchFunc) error
 }
 
 // Config holds the dependencies of an Archiver.
@@ -74,6 +76,7 @@ type Archiver struct {
 	changed           chan struct{} // closed when the replicated state changes
 	currentFile       string        // the file of the latest archive_command, which PostgreSQL marks itself
 	requeued          requeueKey    // the epoch and repository for which requeueEarlierTimelines has run
+	uploadedAhead     sync.Map      // maps the segments that were uploaded before PostgreSQL asked to their requeueKey
 	uploadStart       time.Time     // when the running upload began; zero if none runs
 	listenError       string        // why the socket cannot be opened; empty if it is open
 	failure           string        // why the latest upload failed; empty if it succeeded
@@ -199,8 +202,9 @@ func (a *Archiver) push(ctx context.Context, r request) response {
 			return response{}
 		case decide.Upload:
 			wanted, cancel := a.contextWhile(ctx, func() bool {
-				_, now, _, err := a.decideFile(a.cfg.State(), f)
-				return err == nil && now == decide.Upload
+				now := a.cfg.State()
+				_, verdict, _, err := a.decideFile(now, f)
+				return err == nil && verdict == decide.Upload && a.keyOf(now) == a.keyOf(s)
 			})
 			out := a.upload(wanted, s, store, r.Name, f)
 			verdictChanged := wanted.Err() != nil && ctx.Err() == nil
@@ -249,8 +253,7 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name s
 	if err := a.requeueEarlierTimelines(ctx, s, store); err != nil {
 		return a.failUpload(ctx, name, err)
 	}
-	path, _ := a.cfg.WAL.FilePath(name)
-	err := store.Push(ctx, name, path)
+	err := a.pushWithSuccessors(ctx, s, store, name, f)
 	if errors.Is(err, backup.ErrDiffers) {
 		err = a.handleConflict(s, name, f, err)
 	}
@@ -261,6 +264,41 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name s
 	return response{}
 }
 
+// pushWithSuccessors uploads a file, unless it was uploaded ahead of PostgreSQL's request. At the same time it uploads
+// the waiting segments that follow, up to the setting archive_jobs. Those count as archived only once PostgreSQL asks
+// for them, so the archived position advances in order, and their errors can be ignored (decision 127).
+func (a *Archiver) pushWithSuccessors(
+	ctx context.Context, s *fsm.State, store Store, name string, f fsm.WALFile,
+) error {
+	key := a.keyOf(s)
+	if a.uploadedAhead.CompareAndDelete(name, key) {
+		return nil
+	}
+	push := func(name string) error {
+		path, _ := a.cfg.WAL.FilePath(name)
+		return store.Push(ctx, name, path)
+	}
+	var successors sync.WaitGroup
+	defer successors.Wait()
+	jobs, current := s.Cluster.Settings.ArchiveJobs(), s.Groups[s.Nodes[a.cfg.Self].Group].LastPromotion().Timeline
+	if jobs > 1 && f.Kind == fsm.Segment && f.Timeline == current {
+		waiting, _ := a.cfg.WAL.Unarchived() // Without the list, only the requested file is uploaded.
+		size := f.End - f.Start
+		for start := f.End; start < f.Start+fsm.LSN(jobs)*size; start += size {
+			next := pgformat.SegmentName(f.Timeline, start, uint64(size))
+			if _, isUploaded := a.uploadedAhead.Load(next); isUploaded || !slices.Contains(waiting.Names, next) {
+				continue
+			}
+			successors.Go(func() {
+				if push(next) == nil {
+					a.uploadedAhead.Store(next, key)
+				}
+			})
+		}
+	}
+	return push(name)
+}
+
 // requeueEarlierTimelines marks the unarchived WAL segments of earlier timelines as .ready, so that PostgreSQL archives
 // them. The archiver derives the archived position from the .ready files, so it would overlook an unmarked segment.
 //
@@ -269,11 +307,12 @@ func (a *Archiver) upload(ctx context.Context, s *fsm.State, store Store, name s
 func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, store Store) error {
 	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	a.mu.Lock()
-	done := a.requeued == requeueKeyOf(s, g)
+	done := a.requeued == a.keyOf(s)
 	a.mu.Unlock()
 	if done {
 		return nil
 	}
+	a.uploadedAhead.Clear()
 	size, err := a.segmentSize(ctx)
 	if err != nil {
 		return err
@@ -300,7 +339,7 @@ func (a *Archiver) requeueEarlierTimelines(ctx context.Context, s *fsm.State, st
 			}
 		}
 	}
-	a.withLock(func() { a.requeued = requeueKeyOf(s, g) })
+	a.withLock(func() { a.requeued = a.keyOf(s) })
 	return nil
 }
 

@@ -20,9 +20,11 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
+	"matriarch/pgmanager/rebuild"
 )
 
 const size = 16 << 20
@@ -78,6 +80,10 @@ func (s *fakeServer) CopyHistory(tl fsm.Timeline, _ string) error {
 }
 
 func (*fakeServer) RedirectTablespaces(fsm.LSN, string) error { return nil }
+
+func (*fakeServer) FetchWAL(ctx context.Context, name, path string, _ int, get rebuild.FetchFunc) error {
+	return get(ctx, name, path)
+}
 
 func (s *fakeServer) ResolveInCopy(path string) (string, error) { return s.ResolvePath(path) }
 
@@ -575,4 +581,109 @@ func TestStandbyFetchesWhileArchivingIsOff(t *testing.T) {
 	if got != (response{}) || !r.CanFetchWAL() {
 		t.Errorf("got %+v", got)
 	}
+}
+
+// slowArchive is a fixture whose primary has a backlog, and whose store takes a second for each upload.
+type slowArchive struct {
+	*fixture
+	mu              sync.Mutex
+	running, widest int
+	stored          []string
+	failing         string
+}
+
+// newSlowArchive makes the segments from 4 to last wait. They are archived with the given tool.
+func newSlowArchive(t *testing.T, tool string, last int) *slowArchive {
+	a := &slowArchive{fixture: newFixture(t, "a")}
+	a.state.Load().Cluster.Settings.Backups.Tool = tool
+	for n := 4; n <= last; n++ {
+		a.pg.ready = append(a.pg.ready, name(2, n))
+	}
+	a.store.push = func(ctx context.Context, name string) error {
+		a.mu.Lock()
+		a.running++
+		a.widest = max(a.widest, a.running)
+		a.mu.Unlock()
+		isComplete := poll.Sleep(ctx, time.Second)
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if a.running--; !isComplete || name == a.failing {
+			return errors.New("the upload failed")
+		}
+		a.stored = append(a.stored, name)
+		return nil
+	}
+	return a
+}
+
+// archive acts as PostgreSQL's archiver for one segment, and returns the exit code.
+func (a *slowArchive) archive(segment int) int {
+	code := a.push(a.t.Context(), request{Operation: opPush, Name: name(2, segment)}).Code
+	if code == 0 {
+		_ = a.pg.MarkArchived([]string{name(2, segment)})
+	}
+	return code
+}
+
+func TestBacklogIsUploadedInParallel(t *testing.T) {
+	for tool, want := range map[string]int{fsm.PgBackRest: 4, "/etc/backup.sh": 1} {
+		synctest.Test(t, func(t *testing.T) {
+			a := newSlowArchive(t, tool, 43)
+			for n := 4; n <= 43; n++ {
+				code := a.archive(n)
+				if at, _ := a.Report(); code != 0 || at.LSN != fsm.LSN((n+1)*size) {
+					t.Fatalf("%s: segment %d: exit %d, archived up to %s", tool, n, code, at.LSN)
+				}
+			}
+			if a.widest != want || len(a.stored) != 40 {
+				t.Errorf("%s: %d uploads, %d at once; want 40, %d", tool, len(a.stored), a.widest, want)
+			}
+		})
+	}
+}
+
+func TestHoleStopsTheArchivedPosition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newSlowArchive(t, fsm.PgBackRest, 20)
+		a.failing = name(2, 5)
+		codes := []int{a.archive(4), a.archive(5), a.archive(5)}
+		slices.Sort(a.stored)
+		if d := cmp.Diff([]string{name(2, 4), name(2, 6), name(2, 7), name(2, 8)}, a.stored); d != "" {
+			t.Error(d)
+		}
+		at, problem := a.Report()
+		if !slices.Equal(codes, []int{0, exitFailure, exitFailure}) || at.LSN != 5*size || problem.Code == "" {
+			t.Errorf("exit codes %v, archived up to %s, problem %q", codes, at.LSN, problem)
+		}
+	})
+}
+
+func TestNewRepositoryGetsWhatWasUploadedAhead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newSlowArchive(t, fsm.PgBackRest, 7)
+		a.archive(4)
+		a.state.Load().Cluster.Settings.Backups.Name = "other"
+		a.stored = nil
+		for n := 5; n <= 7; n++ {
+			a.archive(n)
+		}
+		if len(a.stored) != 3 {
+			t.Errorf("the new repository has %v, want three segments", a.stored)
+		}
+	})
+}
+
+func TestFormerPrimaryEndsAllUploads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newSlowArchive(t, fsm.PgBackRest, 7)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		got := a.startPush(ctx, name(2, 4))
+		a.changeGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+		synctest.Wait()
+		a.wantNoResponse(got)
+		if a.widest != 4 || a.running != 0 || len(a.stored) != 0 {
+			t.Errorf("%d of %d uploads still run, and %v are stored", a.running, a.widest, a.stored)
+		}
+	})
 }

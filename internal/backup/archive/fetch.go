@@ -158,7 +158,7 @@ func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request,
 	defer cancel()
 	defer a.withLock(func() { a.fetchError = nil })
 	for try := 1; ; try++ {
-		err := store.Get(ctx, r.Name, path)
+		err := a.cfg.Staging.FetchWAL(ctx, r.Name, path, a.cfg.State().Cluster.Settings.ArchiveJobs(), store.Get)
 		if err == nil || errors.Is(err, backup.ErrMissing) || ctx.Err() != nil || try == restoreTries ||
 			r.Operation == opClone && try == cloneTries {
 			return err

@@ -143,6 +143,7 @@ type requeueKey struct {
 	tool, name string
 }
 
-func requeueKeyOf(s *fsm.State, g fsm.Group) requeueKey {
+func (a *Archiver) keyOf(s *fsm.State) requeueKey {
+	g := s.Groups[s.Nodes[a.cfg.Self].Group]
 	return requeueKey{g.Epoch, s.Cluster.Settings.Backups.Tool, s.RepositoryName(g.ID)}
 }

@@ -61,10 +61,13 @@ func (c *Copier) CopyCoordinator(
 			}
 			if err != nil {
 				failed = append(failed, fmt.Errorf("could not read the backups of %s: %w", c.From.NameOf(id), err))
-			} else if timelines[id] != 0 {
-				if warning := g.warnIfSuperseded(ctx); warning != "" {
-					c.Printf("warning: %s", warning)
-				}
+				continue
+			}
+			if timelines[id] != 0 {
+				c.warn(g.warnIfSuperseded(ctx))
+			}
+			if c.From.Tool == fsm.PgBackRest {
+				c.warn(g.omitInterruptedUploads())
 			}
 			groups[id] = g
 		}
@@ -83,6 +86,12 @@ func (c *Copier) CopyCoordinator(
 		next = slices.DeleteFunc(result.Topology.Workers(), func(id fsm.GroupID) bool { return groups[id] != nil })
 	}
 	return result, err
+}
+
+func (c *Copier) warn(text string) {
+	if text != "" {
+		c.Printf("warning: %s", text)
+	}
 }
 
 // planRestore chooses each group's backup, and stores the choice in c.From. If the target is a named restore point or
@@ -250,7 +259,8 @@ func (c *Copier) newWALFetcher(g *groupArchive, step string) func(ctx context.Co
 		}
 		path, err := c.PG.Staging.ResolveInCopy(path)
 		if err == nil {
-			err = g.Get(ctx, name, path)
+			jobs := fsm.Settings{Backups: fsm.Backups{Tool: c.From.Tool}}.ArchiveJobs()
+			err = c.PG.Staging.FetchWAL(ctx, name, path, jobs, g.Get)
 		}
 		if err != nil || history {
 			return err

@@ -34,9 +34,10 @@ const (
 		`OR rolsuper AND rolname <> $1 AND ` + pgformat.IsOwnRoleSQL + ` ORDER BY oid DESC LIMIT 1`
 
 	// pg_subscription is a shared catalog, so this also covers databases that allow no connections. The connection
-	// string is replaced too, because even DROP SUBSCRIPTION could use it to drop slots of the original cluster.
+	// string is replaced too, because even DROP SUBSCRIPTION could use it to drop slots of the original cluster. From
+	// PostgreSQL 19, the string is null if the subscription names a foreign server.
 	detachSubscriptionsSQL = `UPDATE pg_subscription SET subenabled = false, subslotname = NULL, ` +
-		`subconninfo = 'host=' || $1 WHERE subconninfo <> 'host=' || $1 RETURNING subname::text`
+		`subconninfo = 'host=' || $1 WHERE subconninfo IS DISTINCT FROM 'host=' || $1 RETURNING subname::text`
 
 	// The former host name gets a prefix, so it stays readable. An empty hostaddr overrides that of a service file.
 	detachServersSQL = `UPDATE pg_foreign_server SET srvoptions = ` +

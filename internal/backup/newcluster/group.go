@@ -82,6 +82,19 @@ func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline,
 
 func (g *groupArchive) newestBackup() fsm.Backup { return g.backups[len(g.backups)-1] }
 
+// omitInterruptedUploads forgets the last segments of the archive if they follow a hole that a crash has left. It
+// returns a warning about them, or "" if there is no such hole.
+func (g *groupArchive) omitInterruptedUploads() string {
+	hole, found := g.history.FindInterruptedUpload(slices.Collect(maps.Keys(g.segments)), g.newestBackup().Stop, g.size)
+	if !found {
+		return ""
+	}
+	missing, last := g.history.SegmentAt(hole, g.size), g.lastSegment()
+	maps.DeleteFunc(g.segments, func(name string, _ bool) bool { return missing < name && name <= last })
+	return fmt.Sprintf("WAL segment %s of %s is missing, as after a crash during archiving, so the segments up to %s "+
+		"cannot be restored; if you find that segment, copy it into the archive and restore again", missing, g.name, last)
+}
+
 // listSegments lists the archived WAL segments. It also fetches one to learn the segment size, which is needed to
 // convert between segment names and LSNs.
 func (g *groupArchive) listSegments(ctx context.Context) error {

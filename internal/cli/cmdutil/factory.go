@@ -162,7 +162,8 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 }
 
 // Confirm returns nil if the command may go on to make its change: the operator has typed expectedAnswer in reply to
-// the question, or has given --yes. Without --yes it fails if standard input is not a terminal.
+// the question, or has given --yes. The question is printed in either case, because it has the plan and its warnings.
+// Without --yes, Confirm fails if standard input is not a terminal.
 //
 // A dry run never goes on. Confirm then prints the question as the description of the change, and returns
 // exitAfterDryRun.
@@ -179,16 +180,16 @@ func (f *Factory) Confirm(expectedAnswer, question string) error {
 type unconfirmedError struct{ error }
 
 func (f *Factory) promptOperator(expectedAnswer, question string) error {
+	if f.usedContext != "" {
+		question = "Context " + f.usedContext + ": " + question
+	}
+	tty.Of(f.Err).Linef("%s", question)
 	if f.AssumeYes {
 		return nil
 	}
 	if in, ok := f.In.(*os.File); ok && !term.IsTerminal(int(in.Fd())) {
 		return errors.New("not confirmed: standard input is not a terminal; use --yes to skip the confirmation")
 	}
-	if f.usedContext != "" {
-		question = "Context " + f.usedContext + ": " + question
-	}
-	tty.Of(f.Err).Linef("%s", question)
 	fmt.Fprintf(f.Err, "Type %q to confirm: ", expectedAnswer)
 	line, err := bufio.NewReader(f.In).ReadString('\n')
 	if err != nil && err != io.EOF {

@@ -273,7 +273,7 @@ func listHostNotes(a adopt.Adoption) []string {
 		return nil
 	}
 	note := "Matriarch must edit postgresql.conf, but its systemd unit cannot write to /etc: before you start it, " +
-		"run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths=" + filepath.Dir(a.ConfigFile)
+		"run 'systemctl edit matriarch', and add the lines [Service] and ReadWritePaths=-" + filepath.Dir(a.ConfigFile)
 	return []string{note}
 }
 

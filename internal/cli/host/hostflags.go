@@ -22,6 +22,7 @@ import (
 	"matriarch/internal/util/errlist"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
+	"matriarch/pgmanager/pgformat"
 )
 
 // hostFlags returns the flags that the commands bootstrap and join share. Most flags store their value directly in a
@@ -95,6 +96,11 @@ func promoteFlags() []cli.Flag {
 // paths absolute.
 func readHostFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (hostOptions, error) {
 	err := errlist.Join(statedir.CheckNewConfigFile(f.ConfigFile), completeConfig(c, &cfg))
+	if cfg.PostgreSQL.BinDir != "" {
+		warnIfUntested(f, cfg)
+	} else if !cfg.Node.Arbiter { // The service has another PATH than this command.
+		cfg.PostgreSQL.BinDir = pghost.FindUnusualDir(cfg.Complete().PostgreSQL.DataDir)
+	}
 	proxy := readProxyDefaults(c, &cfg)
 	opts := hostOptions{
 		cfg: cfg, group: cmdutil.Group(c), proxy: proxy,
@@ -245,6 +251,14 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 	}
 	errs = append(errs, cmp.Or(statedir.CheckDirectories(full), checkWritable(full.StateDir)))
 	return res.Tools, errlist.Join(errs...)
+}
+
+// warnIfUntested warns if the operator has named the programs of a version that Matriarch has not been tested with.
+func warnIfUntested(f *cmdutil.Factory, cfg config.Config) {
+	tools, _ := pghost.FindTools(cfg.PostgreSQL.BinDir) // checkHost reports the error.
+	if warning := pgformat.DescribeUntested(tools.Version.Major()); warning != "" {
+		fmt.Fprintf(f.Err, "Warning: %s.\n", warning)
+	}
 }
 
 func hasPatroniFile(dataDir string) bool {

@@ -3,6 +3,7 @@ package operate
 import (
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -26,6 +27,7 @@ func upgradePostgresCommand(f *cmdutil.Factory) *cli.Command {
 			&cli.IntFlag{Name: "to", Usage: "the new major `VERSION`", DefaultText: "none"},
 			&cli.BoolFlag{Name: "drop-slots", Usage: "accept the loss of logical slots with unread changes"},
 			&cli.BoolFlag{Name: "trust-owners", Usage: "accept that other roles' functions may run as the superuser"},
+			&cli.BoolFlag{Name: "one-copy", Usage: "let nodes delete their old data if a clone has no room beside it"},
 			&cli.BoolFlag{Name: "abort", Usage: "return to the old version, unless the upgrade is already final"},
 			&cli.StringFlag{Name: "convert", Usage: "upgrade the standby `NODE`, if the upgraded primary is lost"},
 			&cli.BoolFlag{Name: "accept-data-loss", Usage: "with --convert, discard the writes since the upgrade"},
@@ -39,6 +41,7 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		ID: upgradeops.NewID(), By: f.Ops.By, AcceptLoss: c.Bool("accept-data-loss"),
 		UpgradeOptions: fsm.UpgradeOptions{
 			To: c.Int("to"), DropSlots: c.Bool("drop-slots"), TrustOwners: c.Bool("trust-owners"),
+			OneCopy: c.Bool("one-copy"),
 		},
 	}
 	last := st.State.Cluster.Upgrade
@@ -75,11 +78,19 @@ func upgradePostgres(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 // planUpgrade checks all nodes, and returns the description that the operator confirms.
 func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.UpgradeBegin) (string, error) {
 	s := st.State
-	f.Ops.Notifyf("checking every node, and restoring the schema into a scratch server")
+	f.Ops.Notifyf("checking every node, and rehearsing the upgrade with a copy of the schema")
 	plans, err := upgradeops.Check(c.Context, f.Ops, s, begin)
-	lines := []string{fmt.Sprintf("PostgreSQL %d is upgraded to %d. All sessions end, and clients cannot write until "+
-		"pg_upgrade has finished. The standbys are then cloned; the estimate assumes %s/s.",
-		s.MajorVersion(0), begin.To, progress.Size(upgradeops.AssumedRate))}
+	var outage time.Duration
+	for _, p := range plans {
+		outage = max(outage, p.Outage)
+	}
+	lines := []string{fmt.Sprintf("PostgreSQL %d is upgraded to %d. All sessions end, and clients cannot connect for "+
+		"about %s; the rehearsal had no large objects, which add to that. One standby is then cloned first, at an "+
+		"assumed %s/s. Meanwhile readers have only the primary, to which the proxy's standby port leads.",
+		s.MajorVersion(0), begin.To, fsm.FormatDuration(outage), progress.Size(upgradeops.AssumedRate))}
+	if warning := pgformat.DescribeUntested(begin.To); warning != "" {
+		lines = append(lines, "Warning: "+warning+".")
+	}
 	for _, p := range plans {
 		f.Ops.WarnOfUnloggedRestart(c.Context, st, p.Group.ID)
 		label := s.Label(p.Group.ID)
@@ -89,7 +100,9 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 			effect = "Strict mode extends the outage{ of group} by about %s, until %s are cloned."
 		}
 		lines = append(lines, label.Sprintf(effect, fsm.FormatDuration(p.CloneTime), progress.Size(p.Size)))
-		lines = append(lines, p.Warnings...)
+		for _, warning := range p.Warnings {
+			lines = append(lines, "Warning: "+warning+".")
+		}
 		if len(p.LogicalSlots) > 0 {
 			otherwise := "the upgrade is aborted"
 			if begin.DropSlots {
@@ -153,5 +166,6 @@ func awaitUpgrade(c *cli.Context, f *cmdutil.Factory, id string, major int) erro
 	if st, err := ops.ReadCluster(c.Context, f.Ops); err == nil {
 		fmt.Fprint(f.Err, view.DescribeUpgradedBackups(st.State))
 	}
-	return f.Done("the cluster runs PostgreSQL %d; the guide lists what to do after a major upgrade", major)
+	return f.Done("the cluster runs PostgreSQL %d, in the same data directories as before, even if their paths name "+
+		"the old version; the guide lists what to do after a major upgrade", major)
 }

@@ -8,7 +8,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,7 +23,7 @@ import (
 	"matriarch/internal/view"
 )
 
-// AssumedRate is the speed, in bytes per second, at which a primary is assumed to feed all its clones together.
+// AssumedRate is the speed, in bytes per second, at which a primary is assumed to feed a clone.
 const AssumedRate = 100 << 20
 
 // NewID returns the ID of a new upgrade.
@@ -35,6 +34,7 @@ type GroupPlan struct {
 	Group        fsm.Group
 	Size         int64         // in bytes
 	CloneTime    time.Duration // the estimated time until a standby has been cloned
+	Outage       time.Duration // the estimated time without writes, apart from strict mode
 	LogicalSlots []string
 	Warnings     []string
 
@@ -43,6 +43,9 @@ type GroupPlan struct {
 
 // Check checks all nodes for an upgrade, and returns every objection in one error. It changes nothing.
 func Check(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBegin) ([]GroupPlan, error) {
+	if s.Cluster.ActiveProtocol < fsm.Protocol {
+		return nil, ops.Refusef("the upgrade of Matriarch itself is not finished: see 'matriarch upgrade status'")
+	}
 	plans := make([]GroupPlan, len(s.Groups))
 	var groups sync.WaitGroup
 	for i, id := range s.GroupIDs() {
@@ -59,39 +62,58 @@ func Check(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBe
 	return plans, errlist.Join(errs...)
 }
 
+// restartTime is about how long the primaries take to stop, and to open again.
+const restartTime = 5 * time.Second
+
 func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, primary fsm.Node, begin fsm.UpgradeBegin) {
-	object := func(n fsm.Node, text string) {
-		p.objections = append(p.objections, ops.Refusef("%s: %s", n.Name, text))
-	}
 	ask := func(n fsm.Node, req majorupgrade.CheckRequest) majorupgrade.CheckResult {
 		res, err := majorupgrade.Check.Send(ctx, r.Client, n, req)
 		p.objections = append(p.objections, err)
 		for _, text := range res.Objections {
-			object(n, text)
+			p.objections = append(p.objections, ops.Refusef("%s: %s", n.Name, text))
+		}
+		switch {
+		case res.DeletesOld && n.ID == primary.ID:
+			res.Warnings = append(res.Warnings, "after an abort, the node deletes its unusable data to make room")
+		case res.DeletesOld:
+			res.Warnings = append(res.Warnings, "the node deletes its old data to make room for the clone, and "+
+				"then cannot replace a lost primary until the clone is complete")
+		}
+		for _, text := range res.Warnings {
+			p.Warnings = append(p.Warnings, n.Name+": "+text)
 		}
 		return res
 	}
 	req := majorupgrade.CheckRequest{UpgradeOptions: begin.UpgradeOptions}
 	data := ask(primary, req)
 	p.LogicalSlots = data.LogicalSlots
+	p.Outage = (data.ConversionTime + restartTime).Round(time.Second)
 	req.Libraries, req.Footprint = data.Libraries, data.Footprint
-	standbys := slices.DeleteFunc(s.Members(primary.Group), func(n fsm.Node) bool { return n.ID == primary.ID })
-	for _, n := range standbys {
-		res := ask(n, req)
-		switch {
-		case res.CloneObstacle == "":
-		case p.Group.IsStrict(): // The group would not accept writes again.
-			object(n, res.CloneObstacle)
-		default:
-			p.Warnings = append(p.Warnings, n.Name+" cannot be cloned until you make room: "+res.CloneObstacle)
+	reads := int64(1)
+	for _, n := range s.Members(primary.Group) {
+		if n.ID != primary.ID && ask(n, req).DeletesOld {
+			reads = 2 // Such a node first verifies that the primary can be cloned.
 		}
 	}
 	p.Size = data.Footprint.Size
 	for _, tablespace := range data.Footprint.Tablespaces {
 		p.Size += tablespace.Size
 	}
-	rate := min(AssumedRate/int64(max(len(standbys), 1)), cmp.Or(s.Cluster.Settings.ReplicaMaxRate, AssumedRate))
-	p.CloneTime = time.Duration(p.Size/rate+1) * time.Second
+	rate := min(AssumedRate, cmp.Or(s.Cluster.Settings.ReplicaMaxRate, AssumedRate))
+	p.CloneTime = time.Duration(reads*p.Size/rate+1) * time.Second
+}
+
+// unregister keeps the removal of the versions before major from deleting the data of any node. It returns an error for
+// each node that does not confirm that.
+func unregister(ctx context.Context, r *ops.Runner, s *fsm.State, major int) error {
+	var errs []error
+	for _, id := range s.GroupIDs() {
+		for _, n := range s.Members(id) {
+			_, err := majorupgrade.Unregister.Send(ctx, r.Client, n, major)
+			errs = append(errs, err)
+		}
+	}
+	return errlist.Join(errs...)
 }
 
 // CheckStandby returns an error if converting the standby's old data is not the best way to give its group a primary.
@@ -112,7 +134,13 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 
 // Begin starts an upgrade. If the cluster has backups, it first marks the end of the old version with a restore point.
 func Begin(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBegin) error {
-	if s.Cluster.Settings.Backups.Tool != "" && begin.Standby == "" {
+	if begin.Standby != "" {
+		return r.Submit(ctx, begin)
+	}
+	if err := unregister(ctx, r, s, begin.To); err != nil {
+		return err
+	}
+	if s.Cluster.Settings.Backups.Tool != "" {
 		if _, err := backupops.CreateRestorePoint(ctx, r, s, begin.PointName()); err != nil {
 			return err
 		}
@@ -152,8 +180,11 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 				st.State.MajorVersion(0))
 		case failure != nil:
 			return false, fmt.Errorf("the cluster runs PostgreSQL %d, but: %w", u.To, failure)
+		case u.OfStandby:
+			return true, nil
 		}
-		return true, nil
+		// A node may have joined since Begin, and release 0.1.0 omitted this step.
+		return true, unregister(ctx, r, st.State, u.To)
 	})
 	return ops.OrUnfinished(err, "stopped waiting; the upgrade continues: repeat the command to watch it")
 }
@@ -180,6 +211,8 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 		case !g.IsOpen() || !primary.Report.Open:
 			add(primary, "waiting for a primary that accepts writes; see 'matriarch status' if this persists")
 		case u.Phase == fsm.UpgradeAborted || s.Cluster.Settings.Backups.Tool == "" || len(g.UsableBackups()) > 0:
+		case backup == nil && g.Former.AwaitsClone && g.Backups.Run == nil:
+			add(primary, "waiting for a standby before the first backup")
 		case backup == nil || backup.Interrupted() || g.Backups.Run != nil:
 			add(primary, "taking a full backup")
 		default:
@@ -195,6 +228,8 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 				errs = append(errs, fmt.Errorf("node %s is down, and is cloned when it returns", n.Name))
 			case n.Report.RuleClass == decide.ClassNeedsOperator:
 				errs = append(errs, fmt.Errorf("node %s waits for you: see 'matriarch status'", n.Name))
+			case n.Report.RuleClass == decide.ClassFormerData && !n.Report.Conditions.Has(fsm.ActionFailed):
+				add(n, "waiting to be cloned")
 			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:
 				add(n, cmp.Or(n.Report.Conditions.Find(fsm.ActionFailed).Args[0], "cloning"))
 			case awaitsSyncStandby(s, g, n):

@@ -224,6 +224,7 @@ func findOperations(g fsm.Group) (running, promotedBy string) {
 
 // readerTargets lists a group's running servers for the read-only listener. Only standbys that stream and do not lag
 // get new sessions. Every other running server keeps its existing sessions, even a standby that has been promoted.
+// The primary stands in while a major upgrade has left the group without standbys, which may take hours.
 func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
@@ -232,7 +233,8 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 			continue
 		}
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
-		fit := n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch) && n.Report.Open &&
+		standsIn := g.Former.AwaitsClone && n.ID == g.Lease.Holder && g.IsOpen()
+		fit := (standsIn || n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch)) && n.Report.Open &&
 			!s.EffectiveTags(n).NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] &&
 			!s.HasCitusMismatch(g.ID, n.Report) && (!s.IsPassive(n) || n.Site == ts.site)
 		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})

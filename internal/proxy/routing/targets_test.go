@@ -157,6 +157,11 @@ func TestComputeTargets(t *testing.T) {
 			n.Tags.NoLoadBalance = true
 			s.Nodes["c3"] = n
 		}), limit, "c1 | w1 | (c1) c2 (c3) | "},
+		"standbys are cloned after an upgrade": {newCitusState(
+			editGroup(0, func(g *fsm.Group) { g.Former.AwaitsClone = true }),
+			editReport("c2", func(r *fsm.Report) { r.State = fsm.StateCloning }),
+			editReport("c3", func(r *fsm.Report) { r.State = fsm.StateStopped }),
+		), limit, "c1 | w1 | c1 (c2) | "},
 		"node gone": {newCitusState(func(s *fsm.State) { delete(s.Nodes, "c1") }), limit, "| w1 | c2 c3 | "},
 		"empty":     {fsm.NewState(), limit, "| | | "},
 	} {

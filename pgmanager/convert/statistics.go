@@ -1,0 +1,60 @@
+package convert
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"strconv"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/pgmanager/host"
+)
+
+// keepsStatisticsSince is the first version whose pg_upgrade carries most statistics over.
+const keepsStatisticsSince = 18
+
+// These queries return the statements that analyze the tables which vacuumdb omits. The analysis of a partitioned table
+// covers the partitioned tables below it.
+const (
+	analyzePartitionedSQL = `SELECT format('ANALYZE %s', oid::regclass) FROM pg_class
+		WHERE relkind = 'p' AND NOT relispartition AND relpersistence <> 't'`
+	analyzeForeignSQL = `SELECT format('ANALYZE %s', oid::regclass) FROM pg_class
+		WHERE relkind = 'f' AND NOT relispartition`
+)
+
+// Analyze collects the planner's statistics in all databases of the running primary, including its own shards. A server
+// without any statistics first gets rough ones, which take less time.
+func (c *Converter) Analyze(ctx context.Context) error {
+	hasStatistics := c.Host.Tools().Version.Major() >= keepsStatisticsSince
+	mode := "--analyze-in-stages"
+	if hasStatistics {
+		mode = "--analyze-only"
+	}
+	jobs := "--jobs=" + strconv.Itoa(min(runtime.NumCPU(), 4))
+	errs := []error{c.runClient(ctx, c.Host, "vacuumdb", "--all", mode, jobs, "-q")}
+	databases, err := c.query(ctx, host.MaintenanceDB, databasesSQL)
+	for _, database := range databases {
+		errs = append(errs, c.runGenerated(ctx, database, analyzePartitionedSQL))
+		if hasStatistics {
+			continue
+		}
+		if err := c.runGenerated(ctx, database, analyzeForeignSQL); err != nil { // Its server may be long gone.
+			c.Host.Log.Warn("could not collect the statistics of a foreign table", "error", err)
+		}
+	}
+	return errors.Join(append(errs, err)...)
+}
+
+// runGenerated runs each statement that a query returns, even if an earlier one has failed.
+func (c *Converter) runGenerated(ctx context.Context, database, query string) error {
+	statements, err := c.query(ctx, database, query)
+	return errors.Join(err, c.Sessions.InDatabase(ctx, "analyze database "+database, database,
+		func(conn *pgx.Conn) (errs error) {
+			for _, statement := range statements {
+				_, err := conn.Exec(ctx, statement)
+				errs = errors.Join(errs, err)
+			}
+			return errs
+		}))
+}
