@@ -132,3 +132,14 @@ func (s *State) heldInEarlierIncarnation(g Group) bool {
 func (s *State) AwaitsFirstPrimary(id GroupID) bool {
 	return s.Cluster.Incarnation > 1 && s.Groups[id].Sync.Confirmed.Inc < s.Cluster.Incarnation
 }
+
+// CheckRejoin returns an error if a host that has entered one incarnation of the cluster may not join another. A host
+// never returns to an older incarnation, because its newer one would stop the cluster that it joins.
+func CheckRejoin(name string, entered, joined uint64) error {
+	if entered <= joined {
+		return nil
+	}
+	return fmt.Errorf("%s has taken part in a site failover or a recovery that has replaced the cluster which it "+
+		"would join. To keep that older cluster, leave this host stopped, run 'matriarch remove %[1]s' there, and "+
+		"erase this host before it joins: see 'matriarch runbook site-lost'", name)
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -38,6 +39,18 @@ func ScheduledPoint(at time.Time, every time.Duration) RestorePoint {
 
 // ScheduledPointName returns the name that a scheduled restore point has in the WAL.
 func ScheduledPointName(at time.Time) string { return "matriarch " + at.UTC().Format(time.RFC3339) }
+
+// ParsePointTime parses the timestamp in the name of a restore point that Matriarch created (see RestorePoint.WALName).
+// It returns a time that is no earlier than any commit before the restore point. isManaged is false if the name has no
+// such timestamp, which means that Matriarch did not create the restore point.
+func ParsePointTime(name string) (at time.Time, isManaged bool) {
+	_, stamp, _ := strings.Cut(name, " ")
+	at, err := time.Parse(time.RFC3339, stamp)
+	if name != ScheduledPointName(at) {
+		at = at.Add(RestorePointTimeout)
+	}
+	return at, err == nil
+}
 
 // WALName returns the restore point's name in the WAL. A name that an operator chose gets a timestamp as a suffix.
 // Without the suffix, recovery could stop at a record with the same name that a failed attempt has left.

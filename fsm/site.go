@@ -41,7 +41,7 @@ type Sites struct {
 }
 
 // SitePoint is a restore point at which every group has ended a WAL segment. The WAL up to these ends contains each
-// distributed transaction completely or not at all.
+// distributed transaction completely or not at all. A worker group that is missing in Ends had no shards at the point.
 type SitePoint struct {
 	At   time.Time               `json:"at,omitzero"` // The point includes every commit from before At.
 	Ends map[GroupID]WALPosition `json:"ends,omitempty"`
@@ -64,6 +64,8 @@ type StoredWAL struct {
 	Released LSN      `json:"released"` // PostgreSQL has at least the WAL up to this position.
 	End      LSN      `json:"end"`      // The spool has the WAL from Released up to this position.
 	Timeline Timeline `json:"timeline"` // Timeline is the timeline at End.
+	// LastCommit is when the primary wrote the last commit that the standby has replayed. It is zero if unknown.
+	LastCommit time.Time `json:"last_commit,omitzero" since:"2"`
 }
 
 // StandbyNodes returns the nodes outside the active site, including arbiters, ordered by id.
@@ -87,6 +89,11 @@ func (s *State) StandbySite() (Site, bool) {
 // IsPassive reports whether a node's site keeps it from being a primary or a synchronous standby.
 func (s *State) IsPassive(n Node) bool {
 	return n.Site != s.Cluster.Sites.Active && !s.Cluster.Sites.Moving
+}
+
+// IsLeftBehind reports whether a node has not reported since a failover away from its site.
+func (s *State) IsLeftBehind(n Node) bool {
+	return s.Cluster.Sites.Failover.Incarnation > 0 && n.Site != s.Cluster.Sites.Active && n.Report.State == ""
 }
 
 // IsHeld reports whether a standby gets its WAL only through its spool, up to Sites.Hold. A standby streams instead
@@ -123,13 +130,16 @@ func (s *State) WithActiveSite(site Site) *State {
 	return &next
 }
 
-// IsUsablePoint reports whether a point covers exactly the active groups, and lies in the history of each. A restore,
-// or a failover that loses commits, can remove a point from a group's history.
+// IsUsablePoint reports whether a point covers only active groups, and lies in the history of each. A restore, or a
+// failover that loses commits, can remove a point from a group's history. In protocol 1, it must cover all of them.
 func (s *State) IsUsablePoint(p SitePoint) bool {
 	groups := s.ActiveGroups()
-	return len(p.Ends) > 0 && len(p.Ends) == len(groups) && !slices.ContainsFunc(groups, func(id GroupID) bool {
-		return !s.Groups[id].HasInHistory(p.Ends[id].Timeline, p.Ends[id].LSN)
-	})
+	for id, end := range p.Ends {
+		if !slices.Contains(groups, id) || !s.Groups[id].HasInHistory(end.Timeline, end.LSN) {
+			return false
+		}
+	}
+	return p.Ends[0].LSN != 0 && (len(p.Ends) == len(groups) || s.Cluster.ActiveProtocol > 1)
 }
 
 // HasInHistory reports whether the WAL of a timeline, up to endLSN, belongs to the history of the last promotion.
@@ -285,12 +295,15 @@ func (s *State) couldStandbySiteTakeOver() bool {
 }
 
 // activateSite makes the standby site the active one, as part of a recovery. The former site may still be archiving,
-// so the backups get new names.
+// so the backups get new names. A group that the failover's point omits is abandoned.
 func activateSite(e transition, site Site, failover SiteFailover) {
 	failover.Incarnation = e.Cluster.Incarnation
 	failover.FormerPrefix = e.Cluster.RepositoryPrefix
 	e.Cluster.Sites = Sites{Active: site, Failover: failover}
 	e.Cluster.RepositoryPrefix = fmt.Sprintf("%s-%d-", site, failover.Incarnation)
+	if e.Cluster.ActiveProtocol > 1 { // Every drill reaches the same incarnation, and leaves its backups behind.
+		e.Cluster.RepositoryPrefix = fmt.Sprintf("%s-%s-", site, e.at.UTC().Format("20060102-150405"))
+	}
 	e.Tokens = map[string]Token{} // The former site may have revoked them while the link was cut.
 	resetBackupState(e)
 	if e.Cluster.Upgrade.IsRunning() {
@@ -306,6 +319,8 @@ func activateSite(e transition, site Site, failover SiteFailover) {
 		g.Archived = Archived{}
 		g.Eligible = nil
 		g.Restore = nil
+		isOmitted := len(failover.Point.Ends) > 0 && failover.Point.Ends[id].LSN == 0
+		g.Lost = g.Lost || isOmitted && !g.Retired && g.SystemID != ""
 		e.store(g, Event{Kind: EventSiteFailover, Subject: site.String(), By: failover.By})
 		if to := failover.Candidates[id]; to != "" {
 			name := fmt.Sprintf("site-%d", failover.Incarnation)

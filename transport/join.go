@@ -66,6 +66,11 @@ type JoinRequest struct {
 	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 
+	// JoinsActiveSite means that the operator has named no site. A member then keeps its site.
+	JoinsActiveSite bool `json:"joins_active_site,omitempty"`
+	// Incarnation is the newest incarnation of the cluster that the host has entered, or 0 for a new host.
+	Incarnation uint64 `json:"incarnation,omitempty"`
+
 	// WALDigest is the pgwal.Digest of a standby to adopt.
 	WALDigest json.RawMessage `json:"wal_digest,omitempty"`
 
@@ -105,6 +110,7 @@ type JoinResponse struct {
 	CertPEM     []byte            `json:"cert"`
 	CAPEM       []byte            `json:"ca"`
 	CAKeyPEM    []byte            `json:"ca_key,omitempty"` // so that any leader can sign
+	Site        string            `json:"site,omitempty"`   // the fsm.Site that the node has joined
 	Secrets     map[string]string `json:"secrets,omitempty"`
 	Peers       []PeerAddr        `json:"peers"`
 	Settings    json.RawMessage   `json:"settings,omitempty"`

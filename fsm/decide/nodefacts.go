@@ -275,10 +275,12 @@ func (f Facts) wantStandbyConf() Conf {
 }
 
 // needsArchiveWAL reports whether the standby should restore WAL from the archive, because its upstream server has
-// removed that WAL. A streaming standby reads the archive in no other case, because a former primary may have archived
-// WAL that no other member has.
+// removed that WAL. A former primary may have archived WAL that no other member has, so a standby that could be elected
+// reads the archive in no other case. A standby site reads it whenever it cannot stream.
 func (f Facts) needsArchiveWAL() bool {
-	return f.PG.HasArchive && !f.PG.ArchiveMissesWAL && !f.PG.Streaming && (f.PG.WALRemoved || f.Conf.FetchFromArchive)
+	isCutOff := f.State.IsPassive(f.Node) && !f.Group.Sync.Has(f.Node.ID) && !f.PG.WALRemoved
+	return f.PG.HasArchive && !f.PG.Streaming &&
+		(isCutOff || !f.PG.ArchiveMissesWAL && (f.PG.WALRemoved || f.Conf.FetchFromArchive))
 }
 
 // withClusterSettings returns c with the fields filled in that are the same for a primary and a standby.

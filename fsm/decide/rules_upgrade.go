@@ -67,23 +67,31 @@ var (
 // findFirstClone returns the standby for whose clone the other standbys and the first backup wait after a major
 // upgrade. It prefers a standby that can be synchronous and can take over. The result is empty once the group has a
 // standby again, and if all standbys are silent or failing.
-func findFirstClone(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) (first fsm.NodeID) {
-	if !g.Former.AwaitsClone {
-		return ""
-	}
+func findFirstClone(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) fsm.NodeID {
+	return chooseFirstClone(s, g, func(n fsm.Node) bool {
+		return isSilent(n.ID) || n.Report.Conditions.Has(fsm.ActionFailed) ||
+			n.Report.RuleClass == ClassNeedsOperator || n.Report.RuleClass == ClassDamagedData
+	})
+}
+
+func chooseFirstClone(s *fsm.State, g fsm.Group, isSkipped func(fsm.Node) bool) (first fsm.NodeID) {
 	for _, n := range s.Members(g.ID) {
-		r, tags := n.Report, s.EffectiveTags(n)
-		isStuck := r.Conditions.Has(fsm.ActionFailed) || r.RuleClass == ClassNeedsOperator ||
-			r.RuleClass == ClassDamagedData
-		if n.ID == g.LastHolder || isSilent(n.ID) || isStuck {
+		if !g.Former.AwaitsClone || n.ID == g.LastHolder || isSkipped(n) {
 			continue
 		}
-		if !tags.NoFailover && !tags.NoSync && !tags.NoStream && tags.ReplicateFrom == "" {
+		if tags := s.EffectiveTags(n); !tags.NoFailover && !tags.NoSync && !tags.NoStream && tags.ReplicateFrom == "" {
 			return n.ID
 		}
 		first = cmp.Or(first, n.ID)
 	}
 	return first
+}
+
+// MayDeleteSupersededData reports whether a standby may make room for its clone after a major upgrade. Until the group
+// has a standby again, only one fixed member may, so that failing clones cannot delete every old copy.
+func MayDeleteSupersededData(s *fsm.State, g fsm.Group, self fsm.NodeID) bool {
+	first := chooseFirstClone(s, g, func(fsm.Node) bool { return false })
+	return s.Cluster.Upgrade.OneCopy && (first == "" || first == self)
 }
 
 // HasSupersededData reports whether the data directory is of no use since a major upgrade, and the group's primary has

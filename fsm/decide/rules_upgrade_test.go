@@ -46,6 +46,11 @@ func TestOneStandbyIsClonedFirst(t *testing.T) {
 					clones = append(clones, v.Self)
 				}
 			}
+			v.State.Cluster.Upgrade.OneCopy = true
+			mayDelete := func(id fsm.NodeID) bool { return MayDeleteSupersededData(v.State, g, id) }
+			if bothMay := mayDelete("b") && mayDelete("c"); bothMay == g.Former.AwaitsClone {
+				t.Errorf("both standbys may delete their old data: %t", bothMay)
+			}
 			due := BackupsDue(v.State, time.Now(), func(id fsm.NodeID) bool { return slices.Contains(tc.silent, id) })
 			if !slices.Equal(clones, tc.wantClones) || (len(due) > 0) != tc.wantBackup {
 				t.Errorf("clones %v, backups %v; want %v, %t", clones, due, tc.wantClones, tc.wantBackup)

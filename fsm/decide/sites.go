@@ -93,6 +93,15 @@ func ListPromotable(s *fsm.State, site fsm.Site, g fsm.GroupID) []fsm.Node {
 	return slices.DeleteFunc(s.Members(g), func(n fsm.Node) bool { return moved.EffectiveTags(n).NoFailover })
 }
 
+// ListUnprotectedGroups returns the worker groups without a promotable member at the standby site, if there is such a
+// site. A site failover is possible only while these groups have no shards.
+func ListUnprotectedGroups(s *fsm.State) []fsm.GroupID {
+	site, exists := s.StandbySite()
+	return slices.DeleteFunc(s.GroupIDs(), func(id fsm.GroupID) bool {
+		return !exists || id == 0 || s.Groups[id].Retired || s.Groups[id].Lost || len(ListPromotable(s, site, id)) > 0
+	})
+}
+
 // CheckStrictGroups returns an error for each strict group whose commits would wait indefinitely at a site.
 func CheckStrictGroups(s *fsm.State, site fsm.Site) (errs []error) {
 	moved := s.WithActiveSite(site)
@@ -105,10 +114,10 @@ func CheckStrictGroups(s *fsm.State, site fsm.Site) (errs []error) {
 	return errs
 }
 
-// PlanSiteFailover chooses the newest point at which the standby site can promote every group, and the members to
-// promote. The map stored has an entry for each answering node of that site; it is zero without usable data. A single
-// group needs no point, and neither does a failover that accepts inconsistency if there is none. The errors say why a
-// failover is impossible.
+// PlanSiteFailover chooses the newest point at which the standby site can promote every group with shards, and the
+// members to promote. The map stored has an entry for each answering node of that site; it is zero without usable data.
+// A single group needs no point, and neither does a failover that accepts inconsistency if there is none. The errors
+// say why a failover is impossible.
 func PlanSiteFailover(
 	s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, acceptsInconsistency bool,
 ) (plan fsm.SiteFailover, errs []error) {
@@ -117,23 +126,20 @@ func PlanSiteFailover(
 		errs = append(errs, fmt.Errorf("only %d of the %d nodes of site %s have answered, which is no majority",
 			len(stored), len(nodes), site))
 	}
-	groups := s.ActiveGroups()
+	for _, p := range slices.Backward(append([]fsm.SitePoint{s.Cluster.Sites.Hold}, s.Cluster.Sites.Pending...)) {
+		candidates := chooseSiteCandidates(s, stored, p)
+		if s.NeedsCommonRestorePoint() && s.IsUsablePoint(p) && len(candidates) == len(p.Ends) {
+			return fsm.SiteFailover{Point: p, Candidates: candidates}, errs
+		}
+	}
 	plan.Candidates = chooseSiteCandidates(s, stored, fsm.SitePoint{})
-	for _, id := range groups {
+	for _, id := range s.ActiveGroups() {
 		if plan.Candidates[id] == "" {
 			errs = append(errs, s.Label(id).Errorf("{group} has no member at site %s that can be promoted", site))
 		}
 	}
-	if len(errs) > 0 || !s.NeedsCommonRestorePoint() {
+	if len(errs) > 0 || !s.NeedsCommonRestorePoint() || acceptsInconsistency {
 		return plan, errs
-	}
-	for _, p := range slices.Backward(append([]fsm.SitePoint{s.Cluster.Sites.Hold}, s.Cluster.Sites.Pending...)) {
-		if candidates := chooseSiteCandidates(s, stored, p); s.IsUsablePoint(p) && len(candidates) == len(groups) {
-			return fsm.SiteFailover{Point: p, Candidates: candidates}, nil
-		}
-	}
-	if acceptsInconsistency {
-		return plan, nil
 	}
 	return plan, []error{errors.New("there is no restore point at which all groups can be promoted")}
 }
@@ -152,7 +158,7 @@ func chooseSiteCandidates(
 			return wal.End == 0 || n.Report.Conditions.Has(fsm.CannotPromote) ||
 				end != 0 && (wal.Released > end || !reaches(g, wal, end))
 		})
-		if len(fit) == 0 {
+		if len(fit) == 0 || end == 0 && len(p.Ends) > 0 {
 			continue
 		}
 		candidates[id] = slices.MinFunc(fit, func(a, b fsm.Node) int {

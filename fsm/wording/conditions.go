@@ -144,7 +144,7 @@ var conditionSentences = map[string]map[fsm.AnyCode]string{
 			"minute, run SELECT pg_drop_replication_slot('{{$1}}')",
 		fsm.SlotCopiesMissing: "this standby has no usable copy of replication slot {{$1}}, so a failover to it " +
 			"would lose the slot; copying is retried automatically, can take a minute or more, and may have to wait " +
-			"until the slot's consumer advances",
+			"until the slot's consumer advances; a standby site gets copies only in a site switchover",
 		fsm.SubscriptionsAsync: "a failover may lose rows of subscription {{$1}}, because its commits do not wait " +
 			"for a standby; run ALTER SUBSCRIPTION ... SET (synchronous_commit = on)",
 	},

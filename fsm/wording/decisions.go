@@ -101,11 +101,10 @@ var decisionFormats = map[fsm.ReasonCode]string{
 	"copying_slots":              "restarting to load the logical slots copied from %s",
 	"ending_trial": "the trial of new parameters ('matriarch config try') has ended: restarting " +
 		"with the previous values",
-	"streaming":         "streaming from %s, epoch %s, timeline %s, at %s",
-	"replaying_archive": "replaying WAL from the archive, epoch %s, timeline %s, at %s",
-	"connecting":        "connecting to %s, epoch %s, at %s",
-	"fetching_removed_wal": "%s; the upstream server no longer has the needed WAL: reading it from " +
-		"the archive",
+	"streaming":            "streaming from %s, epoch %s, timeline %s, at %s",
+	"replaying_archive":    "replaying WAL from the archive, epoch %s, timeline %s, at %s",
+	"connecting":           "connecting to %s, epoch %s, at %s",
+	"fetching_removed_wal": "%s; reading the WAL that the upstream server does not send from the archive",
 	"no_primary_to_follow": "there is no primary to follow: this node is on timeline %s at LSN %s, and the " +
 		"lease is %s",
 	"data_is_older_copy": "%s; the data directory was replaced by an older copy: restore the newer " +

@@ -105,7 +105,7 @@ func (r *rebuilder) clone(ctx context.Context, v decide.View, x decide.Clone, re
 	// only behind. It has no WAL that the primary never had.
 	opts := CloneOptions{IsOldDataRedundant: v.PG.WALRemoved && v.Conf.Upstream != ""}
 	if decide.HasSupersededData(g, v.Local) {
-		opts = CloneOptions{IsOldDataRedundant: true, MayDeleteOld: v.State.Cluster.Upgrade.OneCopy}
+		opts = CloneOptions{IsOldDataRedundant: true, MayDeleteOld: decide.MayDeleteSupersededData(v.State, g, r.self)}
 	}
 	if v.Sentinel.Postmaster != 0 {
 		// A running standby still serves readers, so it is not stopped for a clone that would not fit.

@@ -13,6 +13,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/cituswording"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
@@ -86,6 +87,8 @@ type MovePlan struct {
 	UnreadSlots []ops.UnreadSlot
 	// MissingSlots has warnings about permanent replication slots that are missing in groups which may receive shards.
 	MissingSlots []string
+	// Unprotected has a warning for each group that may receive shards, but has no member at the standby site.
+	Unprotected []string
 
 	r       *ops.Runner
 	call    *Call
@@ -109,6 +112,7 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 	st, err := r.Client.Cluster(ctx)
 	if err == nil {
 		p.MissingSlots = listMissingSlots(st.State, fsm.NoGroup)
+		p.Unprotected = listUnprotected(st.State, fsm.NoGroup)
 	}
 	return p, err
 }
@@ -117,8 +121,17 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID, o MoveOptions) MovePlan {
 	return MovePlan{
 		UnreadSlots: r.FetchUnreadSlots(ctx, s, id), MissingSlots: listMissingSlots(s, id),
+		Unprotected: listUnprotected(s, id),
+
 		r: r, call: DrainGroup, request: Request{Database: o.Database, Group: id, Options: o.Transfer},
 	}
+}
+
+func listUnprotected(s *fsm.State, drainedID fsm.GroupID) (warnings []string) {
+	for _, id := range ops.Subtract(decide.ListUnprotectedGroups(s), []fsm.GroupID{drainedID}) {
+		warnings = append(warnings, view.DescribeUnprotectedGroup(s, id))
+	}
+	return warnings
 }
 
 // listMissingSlots returns a warning for each permanent replication slot that a worker group is missing. It checks only

@@ -10,6 +10,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/util/poll"
 )
 
@@ -85,6 +86,9 @@ func WriteRestorePoint(
 	if err := createRestorePoint(ctx, s, lead.Term(), pool, p, made.Ends); err != nil {
 		return p, err
 	}
+	for _, id := range listOmittedGroups(ctx, s, pool) {
+		delete(made.Ends, id)
+	}
 	if p.Name != "" {
 		p.At = time.Now()
 		made.Name = p.Name
@@ -96,6 +100,21 @@ func WriteRestorePoint(
 		err = errors.New(res.Reason)
 	}
 	return p, err
+}
+
+// listOmittedGroups returns the groups that the standby site is missing, if a site failover would lose no row with them.
+func listOmittedGroups(ctx context.Context, s *fsm.State, pool *citus.Pool) []fsm.GroupID {
+	groups := decide.ListUnprotectedGroups(s)
+	wants, err := plan.WantAll(s)
+	if len(groups) == 0 || err != nil || s.Cluster.ActiveProtocol == 1 {
+		return nil
+	}
+	for _, w := range wants {
+		if loss, err := pool.Admin.FindLoss(ctx, w, groups); err != nil || len(loss.Shards) > 0 {
+			return nil
+		}
+	}
+	return groups
 }
 
 func createRestorePoint(

@@ -99,10 +99,12 @@ func (j *Job) Run(ctx context.Context) error {
 		return err
 	}
 	var cleanedUpID string
+	var unregisteredBelow int
 	return poll.Every(ctx, time.Second, func() {
 		s := j.Env.State()
 		u := s.Cluster.Upgrade
 		var err error
+		major := s.Nodes[j.Env.Self.NodeID].Report.PGVersion / 10000
 		switch lead := j.Env.Leading.Load(); {
 		case u.Phase == fsm.UpgradePreparing && u.Awaits(s.Nodes[j.Env.Self.NodeID]):
 			err = j.runPhase(ctx, u, j.prepare)
@@ -116,6 +118,10 @@ func (j *Job) Run(ctx context.Context) error {
 			// Until the group has a primary again, the new directory may be its only usable copy.
 			cleanedUpID = u.ID
 			err = j.Converter.DiscardUnused(ctx, s.Groups[j.Env.Group()].SystemID)
+		case major > unregisteredBelow && s.Groups[j.Env.Group()].Former.SystemID != "":
+			// A host may have joined later, and configuration management may have restored Debian's file.
+			unregisteredBelow = major
+			err = j.Converter.Unregister(major)
 		}
 		if err != nil && ctx.Err() == nil {
 			j.Env.Log.Warn("could not complete a step of the major upgrade", "phase", u.Phase, "error", err)

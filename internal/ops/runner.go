@@ -253,17 +253,21 @@ func Subtract[T comparable](items, excluded []T) []T {
 // AwaitWrites waits until the Raft leader knows of no problem that keeps clients from writing. After the timeout, the
 // error describes the most severe problem.
 func AwaitWrites(ctx context.Context, r *Runner, timeout time.Duration) error {
+	defer r.ShowProgress()
 	outage := errNoLeader
 	_ = r.awaitCluster(ctx, timeout, func(st view.Status) bool {
 		problems := slices.DeleteFunc(view.NewCluster(st).Problems, func(p view.Problem) bool {
-			return p.Grade != view.Down || st.State.Groups[p.Group].Retired
+			g := st.State.Groups[p.Group]
+			return p.Grade != view.Down || g.Retired || g.Lost || g.ID > 0 && g.SystemID == ""
 		})
 		if len(problems) > 0 {
 			outage = fmt.Errorf("%s; see 'matriarch status'", problems[0].Text)
 		} else if st.Raft.Leads {
 			outage = nil
+			return true
 		}
-		return outage == nil
+		r.ShowProgress(progress.Task{Name: "waiting", Stats: progress.Stats{Activity: outage.Error()}})
+		return false
 	})
 	return cmp.Or(ctx.Err(), outage)
 }

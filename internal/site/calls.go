@@ -29,11 +29,15 @@ type FailoverRequest struct {
 	// Confirmed is the plan that the operator has accepted. Without it, the call changes nothing.
 	Confirmed   *view.Sites `json:"confirmed,omitempty"`
 	IsForwarded bool        `json:"forwarded,omitempty"`
+	// IsDryRun asks for the plan although the active site answers. It has no effect together with Confirmed.
+	IsDryRun bool `json:"dry_run,omitempty"`
 }
 
 // FailoverResult is the answer of Failover.
 type FailoverResult struct {
 	Plan view.Sites `json:"plan"`
+	// CopyCommand restores the backups that a failover leaves behind. It is empty without backups.
+	CopyCommand string `json:"copy_command,omitempty"`
 	// Incarnation is the incarnation that the failover has begun. It is 0 if nothing was changed.
 	Incarnation uint64 `json:"incarnation,omitempty"`
 }
@@ -43,6 +47,17 @@ var AbortFailover = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
 	Name: "site_abort", Timeout: walTimeout, Purpose: "abort an interrupted site failover", Allowed: rpc.DatabaseNode,
 	IsChange: true,
 })
+
+// TestLink is the RPC that makes a standby read as much data from its primary as one WAL segment has. The answer is
+// true if that takes longer than LinkTimeout.
+var TestLink = rpc.Declare(rpc.Call[rpc.None, bool]{
+	Name: "site_test_link", Timeout: 2 * LinkTimeout, Purpose: "measure the link between the sites",
+	Allowed: rpc.AdminLevel,
+})
+
+// LinkTimeout is how long the last WAL segments of a switchover may need to cross the link. It leaves a margin to the
+// 10 seconds after which a primary's shutdown stops waiting for its standbys.
+const LinkTimeout = 8 * time.Second
 
 // These RPCs are the steps of a site failover. An arbiter's answer counts only towards the majority.
 var (
@@ -58,6 +73,10 @@ var (
 		Name: "site_inspect", Timeout: walTimeout,
 		Purpose: "find the WAL that a node has for a site failover", Allowed: rpc.DatabaseNode,
 	})
+	archiveCall = rpc.Declare(rpc.Call[fsm.WALPosition, archiveExcess]{
+		Name: "site_archive", Timeout: walTimeout,
+		Purpose: "find the archived WAL that a site failover would not use", Allowed: rpc.DatabaseNode,
+	})
 	releaseCall = rpc.Declare(rpc.Call[fsm.LSN, rpc.None]{
 		Name: "site_release", Timeout: walTimeout,
 		Purpose: "replay up to the point of a site failover", Allowed: rpc.DatabaseNode,
@@ -68,4 +87,10 @@ var (
 type greeting struct {
 	Index   uint64             `json:"index"` // Index is that of the node's newest cluster state.
 	Promise decide.SitePromise `json:"promise,omitzero"`
+}
+
+// archiveExcess describes the WAL that a group's archive has after a position.
+type archiveExcess struct {
+	Segments int       `json:"segments"`
+	Point    time.Time `json:"point,omitzero"` // Point is the newest restore point in these segments.
 }

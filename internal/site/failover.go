@@ -123,13 +123,10 @@ func (m *Member) failOver(ctx context.Context, req FailoverRequest) (res Failove
 		// The failover either takes effect or is withdrawn, even if the operator's connection ends.
 		return m.foundIncarnation(context.WithoutCancel(ctx), s, found, req)
 	}
-	_, _, res.Plan = m.plan(ctx, s, found, req)
-	if s.Cluster.Settings.Backups.Tool == "" {
-		return res, nil
-	}
-	if err := m.Standby.checkRepository(ctx, s); err != nil {
-		res.Plan.Warnings = append(res.Plan.Warnings, fmt.Sprintf("the backup repository is unavailable, so pg_wal "+
-			"would grow after a failover until you repair or replace it: %v", err))
+	failover, stored, plan := m.plan(ctx, s, found, req)
+	if res.Plan = plan; s.Cluster.Settings.Backups.Tool != "" {
+		res.CopyCommand = view.FormatCopyCommand(s)
+		res.Plan.Warnings = append(plan.Warnings, m.checkArchive(ctx, s, failover, stored)...)
 	}
 	return res, nil
 }
@@ -145,9 +142,13 @@ func (m *Member) plan(
 		return wal, nil
 	})
 	failover, obstacles := decide.PlanSiteFailover(s, stored, req.AcceptInconsistency)
-	if len(found.survivors) > 0 {
-		obstacles = append(obstacles, fmt.Errorf("site %s still answers (%s): use 'matriarch site switchover', or "+
-			"stop those nodes first", s.Cluster.Sites.Active, strings.Join(found.survivors, ", ")))
+	if len(found.survivors) > 0 && (!req.IsDryRun || req.Confirmed != nil) {
+		advice := "stop those nodes first"
+		if m.Env.Consensus.Status().Leader != "" {
+			advice += ", use 'matriarch site switchover', or rehearse with --dry-run"
+		}
+		obstacles = append(obstacles, fmt.Errorf("site %s still answers (%s): %s", s.Cluster.Sites.Active,
+			strings.Join(found.survivors, ", "), advice))
 	}
 	return failover, stored, view.DescribeSites(s, stored, failover, obstacles)
 }
@@ -200,6 +201,9 @@ func (m *Member) commit(
 	servers := slices.DeleteFunc(slices.Clone(found.peers), fsm.Node.IsArbiter)
 	_, err := askAll(servers, func(n fsm.Node) (rpc.None, error) {
 		candidate := failover.Candidates[n.Group]
+		if candidate == "" || !s.NeedsCommonRestorePoint() { // A single group may still gain WAL from the archive.
+			return rpc.None{}, nil
+		}
 		end := cmp.Or(failover.Point.Ends[n.Group].LSN, stored[candidate].End)
 		if _, err := releaseCall.Send(ctx, m.Env.Router, n, end); n.ID == candidate {
 			return rpc.None{}, err

@@ -88,7 +88,14 @@ func (m *Member) HandleCalls() {
 	AbortFailover.Handle(r, rpc.NoAnswer(m.abort))
 	inspectCall.Handle(r, rpc.NoRequest(func(ctx context.Context) (fsm.StoredWAL, error) {
 		stored, _, err := m.Standby.inspect(ctx, m.group())
+		stored.LastCommit = m.Standby.observe(ctx).Replayed
 		return stored, err
+	}))
+	archiveCall.Handle(r, func(ctx context.Context, from fsm.WALPosition) (archiveExcess, error) {
+		return m.Standby.findArchiveExcess(ctx, m.state(), from)
+	})
+	TestLink.Handle(r, rpc.NoRequest(func(ctx context.Context) (bool, error) {
+		return m.Standby.isLinkTooSlow(ctx, m.state(), m.group())
 	}))
 	releaseCall.Handle(r, rpc.NoAnswer(func(ctx context.Context, end fsm.LSN) error {
 		m.mu.Lock()

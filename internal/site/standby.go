@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,8 +32,9 @@ type Standby struct {
 	AppliedConf  func() decide.Conf
 	SummarizeWAL func(context.Context) (decide.WALSummary, error)
 
-	stored       atomic.Pointer[fsm.StoredWAL] // nil unless the standby is held and follows its primary
+	stored       atomic.Pointer[fsm.StoredWAL] // for the report; a standby that streams has only LastCommit
 	isSpoolEmpty bool
+	peeking      sync.Mutex // peeking serializes the calls of pgwal.Spool.Peek.
 }
 
 // walFile is a file that a standby needs in order to replay up to a position.
@@ -63,6 +65,12 @@ func listWALFiles(g fsm.Group, tl fsm.Timeline, from, limit fsm.LSN, segmentSize
 
 func (st *Standby) spool() pgwal.Spool { return pgwal.Spool{Dir: st.PG.WAL} }
 
+func (st *Standby) observe(ctx context.Context) pgmanager.Observation {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	return st.PG.Monitor.Observe(ctx)
+}
+
 // measure returns how far the spool continues a WAL that ends at the given position.
 func (st *Standby) measure(tl fsm.Timeline, position fsm.LSN, files []walFile) fsm.StoredWAL {
 	stored := fsm.StoredWAL{Timeline: tl, Released: position, End: position}
@@ -86,6 +94,9 @@ func (st *Standby) advance(
 	defer func() { st.stored.Store(stored) }()
 	n, isMember := s.Nodes[self]
 	if !isMember || !s.IsHeld(n) {
+		if isMember && s.IsPassive(n) && s.Cluster.ActiveProtocol > 1 {
+			stored = &fsm.StoredWAL{LastCommit: st.observe(ctx).Replayed}
+		}
 		if isMember && !st.isSpoolEmpty {
 			err = st.spool().Prune(func(string) bool { return false })
 			st.isSpoolEmpty = err == nil
@@ -98,9 +109,7 @@ func (st *Standby) advance(
 	if conf := st.AppliedConf(); !conf.NoStream || conf.FetchFromArchive || conf.Epoch != g.LastPromotion().Epoch {
 		return nil, nil
 	}
-	observeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	o := st.PG.Monitor.Observe(observeCtx)
+	o := st.observe(ctx)
 	if !o.Reachable || !o.InRecovery {
 		return nil, nil
 	}
@@ -199,21 +208,6 @@ func (st *Standby) releaseExactly(ctx context.Context, g fsm.Group, end fsm.LSN)
 	}
 	if err == nil && stored.Released != end {
 		return rpc.Refusef("its WAL ends at %s instead of %s", stored.Released, end)
-	}
-	return err
-}
-
-// checkRepository returns an error if this node cannot read the backup repository within a short time.
-func (st *Standby) checkRepository(ctx context.Context, s *fsm.State) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*probeTimeout)
-	defer cancel()
-	tool, err := st.OpenTool(s)
-	if err != nil {
-		return err
-	}
-	repos, err := tool.Repositories(ctx)
-	for _, r := range repos {
-		err = errors.Join(err, r.Err)
 	}
 	return err
 }

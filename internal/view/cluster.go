@@ -144,6 +144,9 @@ func NewCluster(st Status) Cluster {
 	}
 	if _, exists := s.StandbySite(); exists {
 		c.Sites = new(NewSites(st))
+		for i, m := range c.Members {
+			c.Members[i].Site = s.Nodes[m.ID].Site.String()
+		}
 	}
 	c.Problems = findProblems(st, c)
 	for _, p := range c.Problems {

@@ -43,6 +43,7 @@ type Member struct {
 	ReplayLag      *int64         `json:"replay_lag,omitempty"`
 	Tags           map[string]any `json:"tags,omitempty"`
 	Zone           string         `json:"zone,omitempty"`
+	Site           string         `json:"site,omitempty"` // Site is set only if the cluster has two sites.
 	Version        string         `json:"version,omitempty"`
 	Fence          string         `json:"fence,omitempty"`
 	PendingRestart bool           `json:"pending_restart,omitempty"`

@@ -24,12 +24,18 @@ type Sites struct {
 	ActiveNodes  []string `json:"active_nodes"`
 	Standby      string   `json:"standby,omitempty"` // Standby is empty if the cluster has only one site.
 	StandbyNodes []string `json:"standby_nodes,omitempty"`
+	// IsReplaced means that a site failover or a recovery has replaced this cluster, so that Active is out of date.
+	IsReplaced bool `json:"replaced,omitempty"`
 	// Obstacles say why a failover would be refused, and Warnings what else needs an operator's attention.
 	Obstacles []string `json:"obstacles,omitempty"`
 	Warnings  []string `json:"warnings,omitempty"`
 	// Point is the time of the restore point at which several groups would be promoted. Later commits would be lost.
-	Point      time.Time       `json:"point,omitzero"`
+	Point time.Time `json:"point,omitzero"`
+	// KeptUntil is the time up to which a failover would keep all commits. It is zero if that is unknown.
+	KeptUntil  time.Time       `json:"kept_until,omitzero"`
 	Candidates []SiteCandidate `json:"candidates,omitempty"`
+	// Omitted has the worker groups that had no shards at Point, and that a failover would remove.
+	Omitted []fsm.GroupID `json:"omitted_groups,omitempty"`
 	// NeedsPoint means that the groups share transactions, so that a failover without Point would tear them apart.
 	NeedsPoint bool `json:"needs_point,omitempty"`
 	// SlotLoss has a sentence for each group whose logical slots a failover would lose.
@@ -49,7 +55,13 @@ type SiteCandidate struct {
 func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.SiteFailover, obstacles []error) Sites {
 	v := listSites(s)
 	v.Point = plan.Point.At
-	v.NeedsPoint = s.NeedsCommonRestorePoint()
+	v.KeptUntil = plan.Point.At
+	if v.NeedsPoint = s.NeedsCommonRestorePoint(); !v.NeedsPoint {
+		v.KeptUntil = stored[plan.Candidates[0]].LastCommit
+	}
+	if len(plan.Point.Ends) > 0 {
+		v.Omitted = slices.DeleteFunc(s.ActiveGroups(), func(id fsm.GroupID) bool { return plan.Candidates[id] != "" })
+	}
 	for _, id := range s.GroupIDs() {
 		v.SlotLoss = append(v.SlotLoss, DescribeSlotLoss(s.Label(id), s.Groups[id].ListLogicalSlots())...)
 	}
@@ -79,6 +91,29 @@ func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.S
 	return v
 }
 
+// DescribeUnprotectedGroup returns the warning about a group of decide.ListUnprotectedGroups.
+func DescribeUnprotectedGroup(s *fsm.State, id fsm.GroupID) string {
+	site, _ := s.StandbySite()
+	return fmt.Sprintf("group %d has no member at site %s, so a site failover is impossible once the group has "+
+		"shards: add one with 'matriarch join --group %[1]d --site %[2]s'", id, site)
+}
+
+// DescribeFormerBackups says how to restore the backups from before the last site failover. It is empty if there was
+// no such failover.
+func DescribeFormerBackups(s *fsm.State) string {
+	former := s.FindFormerArchive(fsm.Epoch{})
+	if former == nil {
+		return ""
+	}
+	return "backups and restore points from before the site failover can be restored only into a new cluster: " +
+		FormatCopyCommand(former)
+}
+
+// FormatCopyCommand returns the quoted command that creates a new cluster from the backups of this one.
+func FormatCopyCommand(s *fsm.State) string {
+	return "'matriarch bootstrap --from-backup " + s.JoinRepositoryNames() + "'"
+}
+
 func listSites(s *fsm.State) Sites {
 	v := Sites{Active: s.Cluster.Sites.Active.String()}
 	for _, n := range s.Nodes {
@@ -102,6 +137,7 @@ func NewSites(st Status) Sites {
 		v.Obstacles = []string{"the cluster has no standby site: add one with 'matriarch join --site NAME'"}
 		return v
 	case st.Superseded != nil:
+		v.IsReplaced = true
 		v.Obstacles = []string{"this node's cluster has been replaced: see 'matriarch status'"}
 		return v
 	case !st.Raft.Leads:
@@ -120,6 +156,11 @@ func NewSites(st Status) Sites {
 	}
 	plan, obstacles := decide.PlanSiteFailover(s, stored, false)
 	v = DescribeSites(s, stored, plan, append(obstacles, promised...))
+	for _, id := range v.Omitted {
+		if slices.Contains(decide.ListUnprotectedGroups(s), id) {
+			v.Warnings = append(v.Warnings, DescribeUnprotectedGroup(s, id))
+		}
+	}
 	maxAge := max(maxPointAge*s.Cluster.Settings.Backups.PointEvery, 2*time.Minute)
 	if age := st.At.Sub(v.Point); !v.Point.IsZero() && age > maxAge {
 		v.Warnings = append(v.Warnings, "its newest restore point is "+Span(age)+" old")
@@ -134,7 +175,7 @@ func NewSites(st Status) Sites {
 func findReportedWAL(s *fsm.State, n fsm.Node) fsm.StoredWAL {
 	if r := n.Report; !s.IsHeld(n) && r.IsFollowing() {
 		end := max(r.Receive, r.Replay)
-		return fsm.StoredWAL{Timeline: r.Timeline, Released: end, End: end}
+		return fsm.StoredWAL{Timeline: r.Timeline, Released: end, End: end, LastCommit: r.Stored.LastCommit}
 	}
 	return n.Report.Stored
 }
@@ -161,8 +202,8 @@ func (v Sites) DescribeLoss(now time.Time) string {
 	format := func(t time.Time) string {
 		return t.In(now.Location()).Format(time.DateTime+" MST") + " (" + Span(max(now.Sub(t), 0)) + " ago)"
 	}
-	if !v.Point.IsZero() {
-		return "the commits after " + format(v.Point)
+	if !v.KeptUntil.IsZero() {
+		return "the commits after " + format(v.KeptUntil)
 	}
 	var parts []string
 	for _, c := range v.Candidates {
@@ -182,10 +223,10 @@ func (v Sites) JoinCandidates() string {
 	return strings.Join(names, ", ")
 }
 
-// isCutFromActiveSite reports whether the answering node is at the standby site, and has no Raft leader.
+// isCutFromActiveSite reports whether the answering node is at the standby site, and hears no Raft leader.
 func (st Status) isCutFromActiveSite() bool {
 	n, isMember := st.OwnNode()
-	return isMember && st.Raft.Leader == "" && n.Site != st.State.Cluster.Sites.Active
+	return isMember && (st.Raft.Leader == "" || st.Raft.LastContact > silentAfter) && n.Site != st.State.Cluster.Sites.Active
 }
 
 // checkSites reports a standby site that is not ready. It also corrects the problems whose advice assumes one site.
@@ -225,6 +266,5 @@ func (st Status) describeReplacer() string {
 
 // isLeftBehind reports whether the named node has not reported since a failover away from its site.
 func isLeftBehind(s *fsm.State, name string) bool {
-	return s.Cluster.Sites.Failover.Incarnation > 0 &&
-		slices.ContainsFunc(s.StandbyNodes(), func(n fsm.Node) bool { return n.Name == name && n.Report.State == "" })
+	return slices.ContainsFunc(s.StandbyNodes(), func(n fsm.Node) bool { return n.Name == name && s.IsLeftBehind(n) })
 }

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"matriarch/pgmanager/host"
@@ -34,16 +35,15 @@ func (c *Converter) findRegistrations(major int) (files []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var all []string
-	for version := 10; version < major; version++ {
-		_ = c.Host.Account.Do(func() error { // The pattern is valid.
-			found, _ := filepath.Glob(fmt.Sprintf("%s/%d/*/postgresql.conf", root, version))
-			all = append(all, found...)
-			return nil
-		})
-	}
-	return slices.DeleteFunc(all, func(file string) bool {
+	_ = c.Host.Account.Do(func() error {
+		files, _ = filepath.Glob(root + "/*/*/postgresql.conf") // The pattern is valid.
+		return nil
+	})
+	return slices.DeleteFunc(files, func(file string) bool {
 		dir := filepath.Dir(file)
+		if version, err := strconv.Atoi(filepath.Base(filepath.Dir(dir))); err != nil || version >= major {
+			return true
+		}
 		deleted := []string{dir, filepath.Join(dir, "pgdata"), "/var/lib/postgresql" + strings.TrimPrefix(dir, root)}
 		for _, s := range c.readConfiguration(file) {
 			if s.Name == "data_directory" {
@@ -79,7 +79,7 @@ func (c *Converter) checkRegistration(file string) error {
 		return fmt.Errorf("%s leads to the data directory, which Debian would delete with the old version: remove "+
 			"that symbolic link, or move the data", dir)
 	}
-	if file == c.Host.ConfigFile() && !c.Files.UsesManagedIdent() {
+	if c.contains(dir, c.Host.ConfigFile()) && !c.Files.UsesManagedIdent() {
 		return errNotRestarted
 	}
 	if err := c.Host.CheckWritable(dir); err != nil {
@@ -99,7 +99,7 @@ func (c *Converter) checkLocation(f *Findings) {
 	for _, file := range files {
 		f.Object(c.checkRegistration(file))
 		f.warnf("%s is renamed, so that pg_dropcluster and a purge of the old packages spare the data", file)
-		if file == c.Host.ConfigFile() {
+		if c.contains(filepath.Dir(file), c.Host.ConfigFile()) {
 			f.warnf("the configuration files move to %s", p.Path+configSuffix)
 		}
 	}

@@ -51,7 +51,7 @@ func (c *Converter) rehearse(ctx context.Context, o fsm.UpgradeOptions, facts sc
 	if err := c.copySchema(ctx, w, o, f); err != nil {
 		return err
 	}
-	// Some releases of PostgreSQL give each new column an option, which must not fail the rehearsal alone.
+	// Debian's 15.20 gives each new column the option pg_attver, which must not fail the rehearsal alone.
 	for _, database := range facts.withoutColumnOptions {
 		const reset = "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL AND attrelid >= 16384"
 		_, _ = w.querySingleUser(ctx, w.old, database, reset, "SELECT ''") // The database may not have been copied.
@@ -168,6 +168,7 @@ func (c *Converter) dumpSchema(ctx context.Context, w *workspace, trustedOwners 
 
 // loadSchema loads dumpFile into the running old scratch server, and returns the errors of the rejected statements.
 func (w *workspace) loadSchema(ctx context.Context) (rejections []string, err error) {
+	var firstLine int
 	harmless := []string{
 		`role "` + w.old.Superuser + `" already exists`, `unrecognized configuration parameter "transaction_timeout"`,
 	}
@@ -179,11 +180,31 @@ func (w *workspace) loadSchema(ctx context.Context) (rejections []string, err er
 		},
 		OnLine: func(line string) {
 			if _, message, isError := strings.Cut(line, "ERROR:  "); isError && !slices.Contains(harmless, message) {
-				rejections = append(rejections, message)
+				if rejections = append(rejections, message); len(rejections) == 1 {
+					_, _ = fmt.Sscanf(strings.TrimPrefix(line, "psql:"+w.old.DataPath(dumpFile)), ":%d", &firstLine)
+				}
 			}
 		},
 	})
+	if dump, _ := w.old.Account.ReadFile(w.old.DataPath(dumpFile), maxDumpSize); firstLine > 0 {
+		rejections[0] = locateInDump(string(dump), firstLine) + rejections[0]
+	}
 	return rejections, err
+}
+
+// locateInDump names the database and the object to which a line of a dump belongs, as pg_dumpall's comments do.
+func locateInDump(dump string, number int) string {
+	var database, object string
+	lines := strings.SplitN(dump, "\n", number+1)
+	for _, line := range lines[:min(number, len(lines))] {
+		if name, ok := strings.CutPrefix(line, "-- Database "); ok {
+			database, object = "database "+strings.TrimSuffix(name, " dump")+": ", ""
+		} else if name, ok := strings.CutPrefix(line, "-- Name: "); ok {
+			object, _, _ = strings.Cut(name, "; Owner: ")
+			object += ": "
+		}
+	}
+	return database + object
 }
 
 // codeHeader matches the line that pg_dump writes before each function or domain. The submatch is the text after the

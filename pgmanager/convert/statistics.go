@@ -5,6 +5,7 @@ import (
 	"errors"
 	"runtime"
 	"strconv"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -13,6 +14,9 @@ import (
 
 // keepsStatisticsSince is the first version whose pg_upgrade carries most statistics over.
 const keepsStatisticsSince = 18
+
+// foreignTablesTimeout keeps a foreign server that never answers from blocking the end of an upgrade.
+const foreignTablesTimeout = 10 * time.Minute
 
 // These queries return the statements that analyze the tables which vacuumdb omits. The analysis of a partitioned table
 // covers the partitioned tables below it.
@@ -36,8 +40,12 @@ func (c *Converter) Analyze(ctx context.Context) error {
 	databases, err := c.query(ctx, host.MaintenanceDB, databasesSQL)
 	for _, database := range databases {
 		errs = append(errs, c.runGenerated(ctx, database, analyzePartitionedSQL))
+	}
+	ctx, cancel := context.WithTimeout(ctx, foreignTablesTimeout)
+	defer cancel()
+	for _, database := range databases {
 		if hasStatistics {
-			continue
+			break
 		}
 		if err := c.runGenerated(ctx, database, analyzeForeignSQL); err != nil { // Its server may be long gone.
 			c.Host.Log.Warn("could not collect the statistics of a foreign table", "error", err)
@@ -46,15 +54,16 @@ func (c *Converter) Analyze(ctx context.Context) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// runGenerated runs each statement that a query returns, even if an earlier one has failed.
+// runGenerated runs each statement that a query returns, even if an earlier one has failed. The query sees shards.
 func (c *Converter) runGenerated(ctx context.Context, database, query string) error {
-	statements, err := c.query(ctx, database, query)
-	return errors.Join(err, c.Sessions.InDatabase(ctx, "analyze database "+database, database,
-		func(conn *pgx.Conn) (errs error) {
-			for _, statement := range statements {
-				_, err := conn.Exec(ctx, statement)
-				errs = errors.Join(errs, err)
-			}
-			return errs
-		}))
+	return c.Sessions.InDatabase(ctx, "analyze database "+database, database, func(conn *pgx.Conn) error {
+		_, setErr := conn.Exec(ctx, "SET citus.override_table_visibility = off")
+		rows, _ := conn.Query(ctx, query) // CollectRows returns the error.
+		statements, errs := pgx.CollectRows(rows, pgx.RowTo[string])
+		for _, statement := range statements {
+			_, err := conn.Exec(ctx, statement)
+			errs = errors.Join(errs, err)
+		}
+		return errors.Join(setErr, errs)
+	})
 }

@@ -122,8 +122,8 @@ func (h History) ArchiveEnd(names iter.Seq[string], size uint64) (end fsm.LSN) {
 
 // FindInterruptedUpload returns the start of the first segment at or after from that is not among the archived names,
 // if a server that crashed during parallel uploads can have left that hole. It can if the archive ends on the same
-// timeline, fewer than fsm.MaxArchiveJobs segments later. The restorable WAL then ends at the hole.
-func (h History) FindInterruptedUpload(names []string, from fsm.LSN, size uint64) (hole fsm.LSN, found bool) {
+// timeline, fewer than jobs segments later. The restorable WAL then ends at the hole.
+func (h History) FindInterruptedUpload(names []string, from fsm.LSN, size uint64, jobs int) (hole fsm.LSN, ok bool) {
 	isArchived := map[string]bool{}
 	for _, name := range names {
 		isArchived[name] = true
@@ -133,5 +133,5 @@ func (h History) FindInterruptedUpload(names []string, from fsm.LSN, size uint64
 	for isArchived[h.SegmentAt(hole, size)] {
 		hole += step
 	}
-	return hole, hole < end && end-hole <= fsm.MaxArchiveJobs*step && h.TimelineAt(hole+step) == h.TimelineAt(end)
+	return hole, hole < end && end-hole <= fsm.LSN(jobs)*step && h.TimelineAt(hole+step) == h.TimelineAt(end)
 }

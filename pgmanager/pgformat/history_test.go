@@ -131,7 +131,7 @@ func TestFindInterruptedUpload(t *testing.T) {
 				names = append(names, history.SegmentAt(n*size, size))
 			}
 		}
-		hole, found := history.FindInterruptedUpload(names, size+100, size)
+		hole, found := history.FindInterruptedUpload(names, size+100, size, fsm.MaxArchiveJobs)
 		if found != (tc.want != 0) || found && hole != tc.want*size {
 			t.Errorf("%s: got segment %d, %t; want %d", name, hole/size, found, tc.want)
 		}

@@ -56,6 +56,16 @@ func (s Spool) Add(name string, segmentSize uint64, fetch func(path string) erro
 	return s.Host.Account.Do(func() error { return host.RenameDurably(temporary, s.path(name)) })
 }
 
+// Peek returns the content of a file that fetch writes, and does not keep the file. Calls must not overlap.
+func (s Spool) Peek(fetch func(path string) error) ([]byte, error) {
+	path := s.Host.WALPath(spoolDirName + ".tmp")
+	defer func() { _ = s.Host.Account.Do(func() error { return os.Remove(path) }) }()
+	if err := fetch(path); err != nil {
+		return nil, err
+	}
+	return s.Host.Account.ReadFile(path, 1<<30) // No WAL segment is larger.
+}
+
 // Release lets PostgreSQL replay a file, and replaces a partial or recycled file of that name. The call is idempotent.
 func (s Spool) Release(name string) error {
 	stored, target, link := s.path(name), s.Host.WALPath(name), s.path(name+".link")

@@ -93,8 +93,8 @@ func (u *unpackedBackup) planRecovery(
 	if err = errors.Join(err, r.Err); err != nil {
 		return plan, fmt.Errorf("could not read the archived WAL: %w", err)
 	}
-	hole, hasHole := wal.history.FindInterruptedUpload(p.ArchivedSegments, p.ArchiveEnd, wal.size)
-	if hasHole && p.MayHaveHole {
+	hole, hasHole := wal.history.FindInterruptedUpload(p.ArchivedSegments, p.ArchiveEnd, wal.size, p.ArchiveJobs)
+	if hasHole && p.TargetTime.IsZero() { // A target time after the hole cannot be reached.
 		s.Host.Log.Warn("the restore ends before a WAL segment that the lost primary had not finished archiving",
 			"file", wal.history.SegmentAt(hole, wal.size))
 		p.ArchiveEnd = max(p.ArchiveEnd, hole)

@@ -404,9 +404,13 @@ func TestGapIsNotEndOfArchive(t *testing.T) {
 	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "1")
 
 	_, p.ArchiveEnd, _ = pgformat.ParseSegmentName(lost, 16<<20) // With parallel uploads, a crash leaves such a hole.
-	p.TargetTime, p.MayHaveHole = time.Time{}, true
+	p.TargetTime, p.ArchiveJobs = time.Time{}, 4
 	p.ArchivedSegments = slices.Delete(p.ArchivedSegments, 1, 2)
 	b.wantRestored(p, "postgres", "SELECT count(*) FROM public.t", "1")
+	p.TargetTime = time.Now()
+	_, err = b.restore(p, "", "")
+	pgtest.Contains(t, err, lost+" is missing")
+	p.TargetTime = time.Time{}
 	p.ArchiveEnd += 16 << 20
 	_, err = b.restore(p, "", "")
 	pgtest.Contains(t, err, lost+" is missing")

@@ -43,8 +43,8 @@ type RestoreSpec struct {
 	// ArchivedSegments, unless nil, names all segments in the archive. The scanned WAL must then reach the last
 	// archived segment in the history of Timeline.
 	ArchivedSegments []string
-	// MayHaveHole means that segments were uploaded in parallel, so a crash may have left a hole near their end.
-	MayHaveHole bool
+	// ArchiveJobs is how many segments were uploaded at once. If several were, a crash may have left a hole.
+	ArchiveJobs int
 	// FixDatabase, unless nil, runs as superuser in every database of the promoted copy. No library is preloaded, and
 	// no trigger fires.
 	FixDatabase func(context.Context, *pgx.Conn) error

@@ -50,7 +50,7 @@ func (l *siteLab) add(group fsm.GroupID, names ...string) {
 		l.Flags = append(slices.Clone(flags), "--site", site)
 		switch {
 		case len(l.Nodes) == 0:
-			l.Bootstrap(name, "--ttl=10s")
+			l.Bootstrap(name, "--ttl=10s", "--initdb", "wal-segsize=4") // The link costs CPU time.
 		case group == fsm.NoGroup:
 			l.JoinArbiter(name, "--site", site)
 		default:
@@ -190,6 +190,12 @@ func TestSiteSwitchover(t *testing.T) {
 	wantRefusal(t, a1.CLI("site", "failover", "--yes"), "at the active site")
 	if dsn := b1.CLI("dsn").Out; !strings.Contains(dsn, a1.IP) || strings.Contains(dsn, b1.IP) {
 		t.Errorf("the connection string must list only the active site: %s", dsn)
+	}
+	l.link.Throttle(500 << 10)
+	wantRefusal(t, b1.CLI("site", "switchover", "--to", "b", "--yes"), "the link to site b is too slow")
+	l.link.Throttle(0)
+	if l.State().Cluster.Sites.Moving {
+		t.Error("the refused site switchover has begun")
 	}
 	before := countRebuilds(l.Nodes...)
 	for _, to := range []string{"b", "main"} {
@@ -495,8 +501,8 @@ func (l *siteLab) failOverWithStalledGroup(t *testing.T) {
 	defer runShell(t, "chmod 750 "+repository+"/*/matriarch-*")
 	l.start("b")
 	l.waitOutput(b0, "would promote", "site", "status")
-	if r := l.failOver("b"); !strings.Contains(r.Out, "repository is unavailable") {
-		t.Errorf("the command does not mention the lost repository: %s", r.Out)
+	if r := l.failOver("b"); !strings.Contains(r.Out+r.Err, "repository is unavailable") {
+		t.Errorf("the command does not mention the lost repository: %s", r.Out+r.Err)
 	}
 	if err := l.checkBank(); err != nil {
 		t.Error(err)

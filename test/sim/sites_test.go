@@ -32,6 +32,7 @@ const (
 	ruleUnconfirmed rule = "unconfirmed"   // A site that starts cold waits for the standby site.
 	ruleBound       rule = "bound"         // A node with a promise does not confirm the active site.
 	ruleSiteVoters  rule = "site voters"   // The standby site has no voter.
+	ruleRejoin      rule = "rejoin"        // A host never joins an older incarnation.
 )
 
 const siteGroups = 3
@@ -374,6 +375,43 @@ func (w *siteWorld) failSiteOver() {
 	w.rebuildStandbys()
 }
 
+// rehearse lets the standby site fail over behind a cut link. The operator may forget to remove its nodes, and ends the
+// drill by joining its hosts to the old site, or by just restoring the link. Some site must serve afterwards, and that
+// must be the old one if the nodes were removed.
+func (w *siteWorld) rehearse() {
+	before, peers := w.state, w.standbys()
+	defer func() {
+		w.state = before
+		for _, n := range peers {
+			n.promise.Founder = ""
+		}
+	}()
+	founded, plan := w.collectPromises()
+	if founded == nil {
+		return
+	}
+	isRemoved, joins, isDrillIntact := w.rng.IntN(2) == 0, w.rng.IntN(2) == 0, true
+	for _, n := range peers {
+		if isRemoved {
+			w.must(fsm.NodeRemove{Node: n.ID})
+		}
+	}
+	for _, n := range peers {
+		if joins && fsm.CheckRejoin(n.Name, plan.Incarnation, before.Cluster.Incarnation) != nil &&
+			w.without != ruleRejoin {
+			continue // The host stays stopped.
+		}
+		isDrillIntact = isDrillIntact && !joins // A join sets the Raft log aside.
+		w.try(fsm.Superseded{Incarnation: plan.Incarnation, Node: n.Name, Address: n.Peer, ID: n.ID})
+	}
+	serves := w.promote(w.state.Nodes[w.state.Groups[0].LastHolder], w.wal[0])
+	if serves {
+		w.wal[0] = w.wal[0][:len(w.wal[0])-1]
+	} else if isRemoved || !isDrillIntact {
+		w.failf("a drill has stopped production")
+	}
+}
+
 func (w *siteWorld) run() error {
 	for step := 0; step < 200 && w.violation == nil; step++ {
 		switch choice := w.rng.IntN(100); {
@@ -387,8 +425,10 @@ func (w *siteWorld) run() error {
 			w.lead()
 		case choice < 88:
 			w.pick(w.nodes).isCut = w.rng.IntN(3) == 0
-		case choice < 96:
+		case choice < 94:
 			w.failOverLocally()
+		case choice < 96 && !w.state.Cluster.Sites.Moving:
+			w.rehearse()
 		case choice < 99 && !w.state.Cluster.Sites.Moving:
 			w.failSiteOver()
 		default:
@@ -429,7 +469,7 @@ func TestMutationsOfSites(t *testing.T) {
 	t.Parallel()
 	for _, without := range []rule{
 		ruleHold, ruleStored, ruleCommonPoint, ruleInHistory, ruleFreeze, rulePosition, rulePassive, ruleOneFounder,
-		ruleMajority, ruleUnconfirmed, ruleBound, ruleSiteVoters,
+		ruleMajority, ruleUnconfirmed, ruleBound, ruleSiteVoters, ruleRejoin,
 	} {
 		t.Run(string(without), func(t *testing.T) {
 			for seed := range uint64(1000) {

@@ -108,6 +108,14 @@ func collectCluster(e emitter, st view.Status) {
 		"Longest time to commit a periodic lease renewal in the last minute.")
 	e.boolGauge("matriarch_citus_metadata_synced", st.Metadata == nil || st.Metadata.Synced && st.Metadata.Error == "",
 		"1 if pg_dist_node is up to date on every node, else 0.")
+	if v := c.Sites; v != nil {
+		loss := math.Inf(1)
+		if v.Err() == nil && !v.KeptUntil.IsZero() {
+			loss = max(st.At.Sub(v.KeptUntil), 0).Seconds()
+		}
+		e.withLabel("site", v.Standby).gauge("matriarch_site_possible_loss_seconds", loss,
+			"Age of the newest commit that a failover to the standby site would keep, +Inf if that is unknown.")
+	}
 	for _, g := range c.Groups {
 		group := e.withLabel("group", groupLabel(g.ID))
 		collectGroup(group, g)

@@ -279,7 +279,6 @@ func (a *Archiver) pushWithSuccessors(
 		return store.Push(ctx, name, path)
 	}
 	var successors sync.WaitGroup
-	defer successors.Wait()
 	jobs, current := s.Cluster.Settings.ArchiveJobs(), s.Groups[s.Nodes[a.cfg.Self].Group].LastPromotion().Timeline
 	if jobs > 1 && f.Kind == fsm.Segment && f.Timeline == current {
 		waiting, _ := a.cfg.WAL.Unarchived() // Without the list, only the requested file is uploaded.
@@ -296,7 +295,12 @@ func (a *Archiver) pushWithSuccessors(
 			})
 		}
 	}
-	return push(name)
+	err := push(name)
+	successors.Wait()
+	if err != nil { // An operator may repair this by replacing the repository.
+		a.uploadedAhead.Clear()
+	}
+	return err
 }
 
 // requeueEarlierTimelines marks the unarchived WAL segments of earlier timelines as .ready, so that PostgreSQL archives

@@ -246,7 +246,7 @@ func (jobs *Runner) restoreFromBackup(
 		return fmt.Errorf("no backup finished before %s UTC", before.UTC().Format(time.DateTime))
 	}
 	if g.Restore != nil && g.Restore.GroupIsDown { // The lost primary may have archived more than it has reported.
-		p.MayHaveHole = s.Cluster.Settings.Backups.Tool == fsm.PgBackRest
+		p.ArchiveJobs = s.Cluster.Settings.ArchiveJobs()
 		p.ArchivedSegments, err = t.Segments(ctx)
 		if err != nil {
 			return err

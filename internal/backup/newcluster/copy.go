@@ -183,7 +183,7 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 	result.group = g.id
 	target := "the end of the archive"
 	if p.RestorePoint != "" {
-		p.TargetTime, _ = parsePointTime(p.RestorePoint)
+		p.TargetTime, _ = fsm.ParsePointTime(p.RestorePoint)
 		target = fmt.Sprintf("restore point %q", p.RestorePoint)
 	} else if !targetTime.IsZero() {
 		target = targetTime.Local().Format("2006-01-02 15:04:05 MST")

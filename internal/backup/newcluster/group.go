@@ -85,7 +85,8 @@ func (g *groupArchive) newestBackup() fsm.Backup { return g.backups[len(g.backup
 // omitInterruptedUploads forgets the last segments of the archive if they follow a hole that a crash has left. It
 // returns a warning about them, or "" if there is no such hole.
 func (g *groupArchive) omitInterruptedUploads() string {
-	hole, found := g.history.FindInterruptedUpload(slices.Collect(maps.Keys(g.segments)), g.newestBackup().Stop, g.size)
+	names := slices.Collect(maps.Keys(g.segments))
+	hole, found := g.history.FindInterruptedUpload(names, g.newestBackup().Stop, g.size, fsm.MaxArchiveJobs)
 	if !found {
 		return ""
 	}
@@ -173,7 +174,7 @@ func (g *groupArchive) searchOlderBackup(ctx context.Context, target Target) err
 			return err
 		}
 		for _, m := range marks.FindIn(file) {
-			at, isManaged := parsePointTime(m.Name)
+			at, isManaged := fsm.ParsePointTime(m.Name)
 			if !isManaged || m.End <= from.Stop || m.End > until {
 				continue
 			}
@@ -193,18 +194,6 @@ func (t Target) acceptsPoint(point string, at time.Time) bool {
 		return strings.HasPrefix(point, t.Name+" ")
 	}
 	return t.Time.IsZero() || !at.After(t.Time)
-}
-
-// parsePointTime parses the timestamp in the name of a restore point that Matriarch created (see
-// fsm.RestorePoint.WALName). It returns a time that is no earlier than any commit before the restore point. isManaged
-// is false if the name has no such timestamp, which means that Matriarch did not create the restore point.
-func parsePointTime(name string) (at time.Time, isManaged bool) {
-	_, stamp, _ := strings.Cut(name, " ")
-	at, err := time.Parse(time.RFC3339, stamp)
-	if name != fsm.ScheduledPointName(at) {
-		at = at.Add(fsm.RestorePointTimeout)
-	}
-	return at, err == nil
 }
 
 // findCommonPoint returns the newest restore point that matches the target and is in the archive of every group. The
@@ -241,7 +230,7 @@ func newestCommonPoint(groups []*groupArchive) (best string) {
 	var newest time.Time
 	for name := range groups[0].points {
 		isMissingPoint := func(g *groupArchive) bool { _, ok := g.points[name]; return !ok }
-		if at, _ := parsePointTime(name); at.After(newest) && !slices.ContainsFunc(groups, isMissingPoint) {
+		if at, _ := fsm.ParsePointTime(name); at.After(newest) && !slices.ContainsFunc(groups, isMissingPoint) {
 			best, newest = name, at
 		}
 	}

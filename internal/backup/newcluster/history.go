@@ -123,7 +123,7 @@ func (g *groupArchive) describeEnd(ctx context.Context, tl fsm.Timeline) string 
 		}
 		var marks pgformat.RestorePointFinder
 		for _, m := range slices.Backward(marks.FindIn(file)) {
-			if at, isManaged := parsePointTime(m.Name); isManaged {
+			if at, isManaged := fsm.ParsePointTime(m.Name); isManaged {
 				return "last restore point " + at.UTC().Format(utcTimeLayout)
 			}
 		}

@@ -11,9 +11,11 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
+	"matriarch/fsm/decide"
 	"matriarch/internal/citusops"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
+	"matriarch/internal/view"
 )
 
 const (
@@ -54,12 +56,16 @@ func (adm *Admin) RebalanceAfterJoin(ctx context.Context) error {
 }
 
 // requestRebalance asks the Raft leader to start a shard rebalance, and returns the IDs of the Citus jobs. It returns
-// an error until this group's primary is in pg_dist_node, with synced metadata, in every database.
+// an error until this group's primary is in pg_dist_node, with synced metadata, in every database, and until a
+// standby site has every group.
 func (adm *Admin) requestRebalance(ctx context.Context) (jobs []int64, err error) {
 	s := adm.Env.State()
 	ws, err := plan.WantAll(s)
 	if err != nil {
 		return nil, err
+	}
+	if groups := decide.ListUnprotectedGroups(s); len(groups) > 0 {
+		return nil, errors.New(view.DescribeUnprotectedGroup(s, groups[0]))
 	}
 	g := adm.Env.Group()
 	isSyncedPrimary := func(r citus.NodeRow) bool { return r.Group == g && r.Role == plan.RolePrimary && r.Synced }

@@ -80,6 +80,7 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if earliest, ok := findEarliestPointTime(st.State, out); ok {
 			renderPoints(w, st.State, earliest)
 		}
+		w.PlainItem("Note: ", view.DescribeFormerBackups(st.State))
 		if st.RestorePointError != "" {
 			w.Linef("The last scheduled restore point was skipped: %s", st.RestorePointError)
 		}

@@ -70,6 +70,9 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	}
 	plan, err := backupops.PlanRestore(c.Context, f.Ops, st, o)
 	if err := errlist.Join(timeErr, err); err != nil {
+		if former := view.DescribeFormerBackups(st.State); former != "" {
+			f.Note(former)
+		}
 		return err
 	}
 	for _, part := range plan.Parts {

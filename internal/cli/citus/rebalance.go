@@ -46,7 +46,7 @@ func rebalance(c *cli.Context, f *cmdutil.Factory) error {
 	if plan.Active != nil {
 		return watchMoves(c.Context, f, opts, plan.Active)
 	}
-	f.Warn(plan.MissingSlots...)
+	f.Warn(append(plan.MissingSlots, plan.Unprotected...)...)
 	if c.Bool("plan") || f.DryRun {
 		return f.Print(plan.Moves, func(w tty.Stream) { renderPlan(w, plan.Moves) })
 	}
@@ -109,7 +109,7 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	plan := citusops.PlanDrain(c.Context, f.Ops, st.State, group, opts.MoveOptions)
 	warnOfUnreadSlots(f, plan.UnreadSlots)
-	f.Warn(plan.MissingSlots...)
+	f.Warn(append(plan.MissingSlots, plan.Unprotected...)...)
 	effect := fmt.Sprintf("Group %d accepts no new shards, and its shards move to other groups.", group)
 	if err := f.StopIfDryRun(c.Context, effect); err != nil {
 		return err
@@ -122,6 +122,11 @@ func drainGroup(c *cli.Context, f *cmdutil.Factory) error {
 func startMoves(
 	ctx context.Context, f *cmdutil.Factory, plan citusops.MovePlan, opts moveOptions, idleReason string,
 ) error {
+	if len(plan.Unprotected) > 0 {
+		if err := f.Confirm("yes", "Shards may move to a group that the standby site does not have."); err != nil {
+			return err
+		}
+	}
 	answers, err := plan.Run(ctx)
 	if err != nil && answers == nil {
 		return wrapCitusError(f, err)

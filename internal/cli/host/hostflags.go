@@ -37,7 +37,8 @@ func hostFlags(cfg *config.Config) []cli.Flag {
 		&cli.IntFlag{Name: "group", Usage: "with Citus, the group of this node: 0 is the coordinator, and 1, 2, 3 " +
 			"and so on are workers"},
 		setting(&cfg.Node.Zone, "zone", "failure zone of this node; Raft voters are spread across zones", ""),
-		setting(&cfg.Node.Site, "site", "`NAME` of this node's site; a second site is a standby site", "main"),
+		setting(&cfg.Node.Site, "site", "`NAME` of this node's site; a second site is a standby site",
+			"the active site; in a new cluster, main"),
 		setting(&cfg.Listen, "listen", "`HOST:PORT` on which to listen for the other nodes", ""),
 		setting(&cfg.Advertise, "advertise", "`HOST:PORT` at which the other nodes reach this node",
 			"listen, or this host's first address"),

@@ -383,17 +383,21 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	if !cfg.Node.Arbiter {
 		systemID, err = datadir.DataSystemID(cfg.PostgreSQL.User, cfg.PostgreSQL.DataDir)
 	}
+	dir := statedir.Dir(cfg.StateDir)
+	id, _ := dir.Load() // A new host has no identity.
+	record, recordErr := dir.LoadSiteRecord()
 	certificate, _ := osuser.ReadConfigured(cfg.Certificates.CertFile, maxCertificateSize) // A warning names the error.
 	n := statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	tags, _ := json.Marshal(n.Tags) // Tags always encode.
 	return transport.JoinRequest{
 		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone, Site: string(n.Site),
 		Tags: tags, Version: version.Number, Commands: fsm.Protocol,
+		JoinsActiveSite: cfg.Node.Site == "", Incarnation: max(id.Incarnation, record.Enters),
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
 		PGVersions:        pghost.ListVersions(cfg.PostgreSQL.BinDir),
 		ServerCertificate: pki.ExtractCertificates(certificate),
-	}, err
+	}, cmp.Or(err, recordErr)
 }
 
 // setOldRaftLogAside sets the Raft log aside if it dates from before the last disaster recovery of the cluster state.
@@ -403,6 +407,9 @@ func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) er
 	}
 	id, err := dir.Load()
 	if err != nil || id.Incarnation == incarnation {
+		return err
+	}
+	if err := fsm.CheckRejoin(id.Name, id.Incarnation, incarnation); err != nil { // A leader of 0.1.0 does not check.
 		return err
 	}
 	return consensus.SetAsideIncarnation(raftDir, id.Incarnation)
@@ -418,6 +425,7 @@ func applyJoinResponse(dir statedir.Dir, cfg *config.Config, pending pendingJoin
 	if err := statedir.ApplyJoinSettings(cfg, res.Settings); err != nil {
 		return err
 	}
+	cfg.Node.Site = cmp.Or(cfg.Node.Site, res.Site)
 	if err := setOldRaftLogAside(dir, cfg.Complete().RaftDir, res.Incarnation); err != nil {
 		return err
 	}

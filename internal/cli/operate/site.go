@@ -92,6 +92,10 @@ func showSites(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	err = f.Print(v, func(w tty.Stream) {
+		if v.IsReplaced {
+			w.Linef("Site %s is no longer active: see 'matriarch status'.", v.Active)
+			return
+		}
 		w.PlainItem("Active site: ", v.Active+" ("+strings.Join(v.ActiveNodes, ", ")+")")
 		if v.Standby != "" {
 			w.PlainItem("Standby site: ", v.Standby+" ("+strings.Join(v.StandbyNodes, ", ")+")")
@@ -144,7 +148,8 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	if c.Bool("abort") {
 		return abortSiteFailover(c.Context, f, self)
 	}
-	req := site.FailoverRequest{AcceptInconsistency: c.Bool("accept-inconsistency"), By: f.Ops.By}
+	req := site.FailoverRequest{AcceptInconsistency: c.Bool("accept-inconsistency"), By: f.Ops.By, IsDryRun: f.DryRun}
+	f.Ops.Notifyf("asking the nodes of this site and the archive which WAL they have")
 	res, err := site.Failover.Send(c.Context, f.Client, self, req)
 	if err != nil {
 		return site.Unwrap(err)
@@ -155,11 +160,10 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	f.Warn(plan.Warnings...)
 	f.Warn(plan.SlotLoss...)
-	cutLink := fmt.Sprintf("If site %s is only cut off, it accepts writes until it reaches this site again, and they "+
-		"are lost: keep its clients away from it.", plan.Active)
-	if err := f.Confirm(plan.Standby, fmt.Sprintf("Site %s becomes active, and promotes %s. This loses %s, and the "+
-		"contents of unlogged tables.\n%s", plan.Standby, plan.JoinCandidates(), plan.DescribeLoss(f.Now()), cutLink,
-	)); err != nil {
+	cutLink := fmt.Sprintf("If site %s is only cut off, it stops as soon as it reaches this site again, and its writes "+
+		"since the cut are lost. Keep its clients away from it. To keep that site instead, as in a drill, leave the "+
+		"link cut, and see 'matriarch runbook site-lost'.", plan.Active)
+	if err := f.Confirm(plan.Standby, describeSiteFailover(res, f.Now())+cutLink); err != nil {
 		return err
 	}
 	req.Confirmed = &plan
@@ -167,23 +171,36 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 		return site.Unwrap(err)
 	}
 	f.Ops.Notifyf("the site failover is final; waiting until clients can write")
-	if err := awaitIncarnation(c, f, res.Incarnation); err != nil {
+	if err := finishSiteFailover(c, f, res); err != nil {
 		return fmt.Errorf("the site failover is final, but: %w", err)
 	}
 	return f.Done("site %s accepts writes; 'matriarch dsn' prints its addresses\nLost: %s.\n%s", plan.Standby,
 		res.Plan.DescribeLoss(f.Now()), cutLink)
 }
 
-// awaitIncarnation waits until this host has entered an incarnation, and clients can write there. It needs a new
+func describeSiteFailover(res site.FailoverResult, now time.Time) string {
+	plan := res.Plan
+	text := fmt.Sprintf("Site %s becomes active, and promotes %s. This loses %s, and the contents of any unlogged "+
+		"tables.\n", plan.Standby, plan.JoinCandidates(), plan.DescribeLoss(now))
+	for _, id := range plan.Omitted {
+		text += fmt.Sprintf("Group %d had no shards then, and is removed from Citus.\n", id)
+	}
+	if res.CopyCommand != "" {
+		text += "Backups begin again. The earlier ones can then be restored only with " + res.CopyCommand + ".\n"
+	}
+	return text
+}
+
+// finishSiteFailover waits until this host has entered the new incarnation, and clients can write there. It needs a new
 // connection, because the incarnation is part of the TLS handshake.
-func awaitIncarnation(c *cli.Context, f *cmdutil.Factory, incarnation uint64) error {
+func finishSiteFailover(c *cli.Context, f *cmdutil.Factory, res site.FailoverResult) error {
 	target, err := f.Target()
 	if err != nil {
 		return err
 	}
 	err = poll.Within(c.Context, c.Duration("wait"), func(context.Context) (bool, error) {
 		id, err := statedir.Dir(target.Node.StateDir).Load()
-		return id.Incarnation >= incarnation, err
+		return id.Incarnation >= res.Incarnation, err
 	})
 	if err != nil {
 		return ops.OrUnfinished(err, "this node has not restarted: see 'matriarch runbook site-lost'")
@@ -193,7 +210,13 @@ func awaitIncarnation(c *cli.Context, f *cmdutil.Factory, incarnation uint64) er
 		return err
 	}
 	defer client.Close()
-	return ops.AwaitWrites(c.Context, f.NewRunner(client), c.Duration("wait"))
+	r, omitted := f.NewRunner(client), res.Plan.Omitted
+	if len(omitted) > 0 {
+		if err := siteops.RemoveOmittedGroups(c.Context, r, omitted, c.Duration("wait")); err != nil {
+			return fmt.Errorf("could not remove group %d from Citus: %w; see 'matriarch status'", omitted[0], err)
+		}
+	}
+	return ops.AwaitWrites(c.Context, r, c.Duration("wait"))
 }
 
 func abortSiteFailover(ctx context.Context, f *cmdutil.Factory, self fsm.Node) error {

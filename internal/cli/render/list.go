@@ -34,6 +34,7 @@ var MemberColumns = tty.Columns[view.Member]{
 	{Header: "Replay lag", MinWidth: 120, Right: true, Cell: func(m view.Member) string {
 		return lagText(m, m.ReplayLag)
 	}},
+	{Header: "Site", Cell: func(m view.Member) string { return m.Site }},
 	{Header: "Zone", MinWidth: 200, Cell: func(m view.Member) string { return m.Zone }},
 	{Header: "Tags", MinWidth: 200, Cell: func(m view.Member) string { return TagText(m.Tags) }},
 	{Header: "Version", MinWidth: 200, Cell: func(m view.Member) string { return m.Version }},
@@ -64,7 +65,9 @@ func Members(w tty.Stream, cluster view.Cluster) {
 		renderMemberGrid(w, cluster)
 	} else {
 		fmt.Fprintln(w)
-		w.Table(memberTable(cluster, ColumnsFor(w, MemberColumns, cluster.ShowsGroups), w.Width))
+		isUnused := func(c tty.Column[view.Member]) bool { return c.Header == "Site" && cluster.Sites == nil }
+		columns := slices.DeleteFunc(ColumnsFor(w, MemberColumns, cluster.ShowsGroups), isUnused)
+		w.Table(memberTable(cluster, columns, w.Width))
 		fmt.Fprintln(w)
 	}
 	Problems(w, cluster, false)
@@ -77,6 +80,9 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 		title, columns = "Cluster: "+cluster.FormatTitle(), pipedColumns
 		if !cluster.ShowsGroups { // Like patronictl, which has the column only for Citus.
 			columns = columns[1:]
+		}
+		if cluster.Sites != nil {
+			columns = append(slices.Clone(columns), "site")
 		}
 	}
 	w.Grid(title, MemberColumns.Pick(columns, 0).Table(cluster.Members...), "Group")

@@ -199,7 +199,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 	}
 	var errs []error
 	if !u.Failure.IsZero() {
-		errs = append(errs, errors.New("statistics are missing: run 'vacuumdb --all --analyze-only'"))
+		errs = append(errs, errors.New("statistics are missing: run ANALYZE in every database"))
 	}
 	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]

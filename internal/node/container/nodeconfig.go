@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -43,14 +44,14 @@ func buildConfig(e Environment, v Volume) (config.Config, error) {
 	}
 	cfg.Node.ID = uuid.NewString() // A new node needs an ID for validation. Bootstrap and join replace it.
 	if id, err := v.stateDir().Load(); err == nil {
-		cfg.Node.ID = string(id.NodeID)
+		cfg.Node.ID, cfg.Node.Site = string(id.NodeID), string(id.Fixed.Site)
 	} else if !errors.Is(err, statedir.ErrNotMember) {
 		return cfg, err
 	}
 	cfg.Node.Name = e.Name
 	cfg.Node.Group = int(e.Group)
 	cfg.Node.Zone = e.Zone
-	cfg.Node.Site = e.Site
+	cfg.Node.Site = cmp.Or(e.Site, cfg.Node.Site)
 	cfg.Citus.Enabled = e.UsesCitus
 	cfg.StateDir, cfg.Log = string(v.stateDir()), config.Log{Level: e.LogLevel, Format: e.LogFormat}
 	cfg.Advertise, cfg.API.Advertise = e.Host+":"+peerPort, e.Host+":"+apiPort

@@ -237,7 +237,11 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 		fit := (standsIn || n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch)) && n.Report.Open &&
 			!s.EffectiveTags(n).NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] &&
 			!s.HasCitusMismatch(g.ID, n.Report) && (!s.IsPassive(n) || n.Site == ts.site)
-		out = append(out, proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit})
+		target := proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit}
+		if standsIn { // These writable sessions end as soon as the target loses its epoch again.
+			target.Epoch = g.Epoch
+		}
+		out = append(out, target)
 	}
 	return out
 }

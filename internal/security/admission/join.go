@@ -15,6 +15,7 @@ import (
 	"matriarch/citus"
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
 	"matriarch/internal/citusops/shardguard"
 	"matriarch/internal/config"
@@ -77,6 +78,7 @@ func TokenHashes(e *env.Env) []string {
 // admit checks a host's request to join, and records the new node in the cluster state. The response contains the
 // node's signed certificate and, for a database node, the cluster's secrets.
 func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none transport.JoinResponse, _ error) {
+	r = resolveSite(adm.Env.State(), r)
 	isAdmitted := adm.admitted.contains(r)
 	if err := checkJoin(adm.Env.State(), adm.Env.Consensus.Status(), r, time.Now(), isAdmitted); err != nil {
 		return none, cmp.Or(adm.listRefusals(r), err)
@@ -107,6 +109,16 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	return response, err
 }
 
+// resolveSite returns the request with the site that the host joins.
+func resolveSite(s *fsm.State, r transport.JoinRequest) transport.JoinRequest {
+	if n, isMember := s.Nodes[fsm.NodeID(r.NodeID)]; r.JoinsActiveSite && isMember {
+		r.Site = string(n.Site)
+	} else if r.JoinsActiveSite {
+		r.Site = string(s.Cluster.Sites.Active)
+	}
+	return r
+}
+
 func newJoinCommand(r transport.JoinRequest) fsm.Join {
 	var tags fsm.Tags
 	_ = json.Unmarshal(r.Tags, &tags) // Tags are optional, and the node announces them again when it starts.
@@ -129,7 +141,7 @@ func simulateJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, 
 		return err
 	}
 	objections := checkHost(s, r, now)
-	res, err := s.Simulate(now, newJoinCommand(r))
+	res, err := s.Simulate(now, newJoinCommand(resolveSite(s, r)))
 	if err == nil && !res.OK {
 		objections = errlist.Join(objections, errors.New(wording.Refusal(res)))
 	}
@@ -216,9 +228,12 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 	}
 }
 
-// checkHost refuses a host whose clock, ports, Matriarch version or PostgreSQL version does not fit the cluster.
+// checkHost refuses a host whose incarnation, clock, ports or versions do not fit the cluster.
 func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	var errs []error
+	if err := fsm.CheckRejoin(r.Name, r.Incarnation, s.Cluster.Incarnation); err != nil {
+		errs = append(errs, rpc.Refusef("%v", err))
+	}
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
 		errs = append(errs, rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s); "+
@@ -292,7 +307,7 @@ func majorVersion(v string) string {
 // buildJoinResponse signs the new node's certificate, and adds the cluster's secrets unless the node is an arbiter.
 func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinResponse, error) {
 	s := adm.Env.State()
-	out := transport.JoinResponse{ClusterID: adm.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation}
+	out := transport.JoinResponse{ClusterID: adm.Env.Self.ClusterID, Incarnation: s.Cluster.Incarnation, Site: r.Site}
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
@@ -315,6 +330,9 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	if site := fsm.Site(r.Site); site != s.Cluster.Sites.Active {
 		out.Warnings = append(out.Warnings, fmt.Sprintf("%s is the standby site, whose nodes are never promoted "+
 			"automatically: see 'matriarch site status'", site))
+	}
+	if slices.Contains(decide.ListUnprotectedGroups(s), g) {
+		out.Warnings = append(out.Warnings, view.DescribeUnprotectedGroup(s, g))
 	}
 	id := fsm.NodeID(r.NodeID)
 	out.MovesSessions = hasProxyInMoveMode(s)

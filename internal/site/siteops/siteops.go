@@ -10,13 +10,19 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
+	"matriarch/internal/citusops"
 	"matriarch/internal/ops"
+	"matriarch/internal/site"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
+	"matriarch/transport/rpc"
 )
 
 const (
@@ -32,7 +38,39 @@ func CheckSwitchover(ctx context.Context, r *ops.Runner, st view.Status, to fsm.
 		st = newest
 		return checkMove(st, to)
 	})
-	return st, err
+	if err != nil {
+		return st, err
+	}
+	return st, checkLink(ctx, r, st, to)
+}
+
+// checkLink returns an error if the link is too slow for a switchover, in which clients wait until each standby has
+// received the primary's last WAL segment. Groups move one by one, so the group with the most standbys decides.
+func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) error {
+	var standbys []fsm.Node
+	for _, g := range listGroupsToMove(st.State, to) {
+		far := slices.DeleteFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
+			return n.Site != to || st.IsKnownSilent(n)
+		})
+		if len(far) > len(standbys) {
+			standbys = far
+		}
+	}
+	defer r.ShowProgress()
+	r.ShowProgress(progress.Task{Name: "checking", Stats: progress.Stats{Activity: "measuring the link"}})
+	var tests errgroup.Group
+	for _, n := range standbys {
+		tests.Go(func() error {
+			// A node that cannot measure, such as one of 0.1.0, does not prevent the move.
+			if isTooSlow, _ := site.TestLink.Send(ctx, r.Client, n, rpc.None{}); !isTooSlow {
+				return nil
+			}
+			return ops.Refusef("the link to site %s is too slow: clients would wait while one WAL segment crosses it "+
+				"for each standby there (%d), which takes more than %s; nothing was changed: free the link, or stop "+
+				"all but one standby of each group at that site", to, len(standbys), site.LinkTimeout)
+		})
+	}
+	return tests.Wait()
 }
 
 func checkMove(st view.Status, to fsm.Site) error {
@@ -135,10 +173,10 @@ func chooseCandidate(st view.Status, g fsm.Group, to fsm.Site) (fsm.Node, error)
 }
 
 // checkIndependent returns an error while a node outside the site votes or acknowledges commits.
-func checkIndependent(st view.Status, site fsm.Site) error {
+func checkIndependent(st view.Status, active fsm.Site) error {
 	for _, id := range st.State.NodeIDs() {
 		switch n := st.State.Nodes[id]; {
-		case n.Site == site:
+		case n.Site == active:
 		case st.Raft.Suffrage[id] == fsm.Voter:
 			return fmt.Errorf("site %s still has Raft voters", n.Site)
 		case st.State.Groups[n.Group].Sync.Has(id):
@@ -161,6 +199,27 @@ func AwaitReady(ctx context.Context, r *ops.Runner, s *fsm.State) (notReady erro
 		return notReady
 	})
 	return cmp.Or(notReady, err)
+}
+
+// RemoveOmittedGroups removes the groups that a site failover has abandoned from the Citus metadata, unless a table
+// would lose rows. It tries until the timeout, because the metadata of the other groups is being updated too.
+func RemoveOmittedGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupID, timeout time.Duration) (last error) {
+	defer r.ShowProgress()
+	err := poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
+		var plan citusops.LostGroupsPlan
+		plan, last = citusops.PlanRemoveLostGroups(ctx, r, groups)
+		if slices.ContainsFunc(plan.Losses, func(a citusops.Answer) bool { return len(a.Loss.Shards) > 0 }) {
+			return true, errors.New("the group has shards after all")
+		}
+		if last == nil {
+			_, last = plan.Run(ctx)
+		}
+		if last != nil {
+			r.ShowProgress(progress.Task{Name: "removing groups", Stats: progress.Stats{Activity: last.Error()}})
+		}
+		return last == nil, nil
+	})
+	return cmp.Or(last, err)
 }
 
 // await shows the error of check as progress, until check accepts the Raft leader's status or ctx ends.

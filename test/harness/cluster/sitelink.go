@@ -19,6 +19,7 @@ type SiteLink struct {
 	t       *testing.T
 	hosts   int
 	cutPort atomic.Int32
+	rate    atomic.Int64 // bytes per second; 0 is unlimited
 }
 
 // These are the arguments of SiteLink.Cut.
@@ -67,6 +68,9 @@ ip -n %[1]s addr add %[3]s/24 dev eth0; ip -n %[1]s route add default via 10.88.
 // Cut makes the link drop the packets of one port, of all ports, or of none.
 func (l *SiteLink) Cut(port int32) { l.cutPort.Store(port) }
 
+// Throttle limits the link to a number of bytes per second, in both directions together. 0 removes the limit.
+func (l *SiteLink) Throttle(rate int64) { l.rate.Store(rate) }
+
 func (l *SiteLink) run(script string) {
 	if out, err := exec.Command("bash", "-ec", script).CombinedOutput(); err != nil {
 		l.t.Fatalf("%s: %v\n%s", script, err, out)
@@ -87,6 +91,7 @@ func (l *SiteLink) forward(device *os.File, delay time.Duration) {
 		}
 	}()
 	buffer := make([]byte, 1<<16)
+	var busyUntil time.Time
 	for {
 		n, err := device.Read(buffer)
 		if err != nil {
@@ -94,8 +99,19 @@ func (l *SiteLink) forward(device *os.File, delay time.Duration) {
 		}
 		const ipHeaderSize = 20
 		from, to := binary.BigEndian.Uint16(buffer[ipHeaderSize:]), binary.BigEndian.Uint16(buffer[ipHeaderSize+2:])
-		if cut := l.cutPort.Load(); cut != AllPorts && cut != int32(from) && cut != int32(to) {
-			queue <- packet{time.Now().Add(delay), slices.Clone(buffer[:n])}
+		if cut := l.cutPort.Load(); cut == AllPorts || cut == int32(from) || cut == int32(to) {
+			continue
 		}
+		due := time.Now().Add(delay)
+		if rate := l.rate.Load(); rate > 0 {
+			const maxBacklog = 300 * time.Millisecond
+			backlog := max(time.Until(busyUntil), 0)
+			if backlog > maxBacklog && n > 1500 {
+				continue
+			}
+			backlog += time.Duration(int64(n) * int64(time.Second) / rate)
+			busyUntil, due = time.Now().Add(backlog), due.Add(backlog)
+		}
+		queue <- packet{due, slices.Clone(buffer[:n])}
 	}
 }
