@@ -25,14 +25,26 @@ func DescribeMajorUpgrade(u fsm.MajorUpgrade) string {
 		when(!u.Failure.IsZero(), "; "+wording.Describe(u.Failure))
 }
 
-// DescribeUpgradedBackups says where the backups of both versions are. It is empty unless the last upgrade is final,
+// DescribeUpgradedBackups says where the backups of both versions are. It is empty unless the last upgrade has ended,
 // and had backups.
 func DescribeUpgradedBackups(s *fsm.State) string {
-	old := s.Cluster.Upgrade.OldBackups
+	u, old := s.Cluster.Upgrade, s.Cluster.Upgrade.OldBackups
+	if u.Phase == fsm.UpgradeAborted && !u.OfStandby && s.Cluster.Settings.Backups.Tool == fsm.PgBackRest {
+		return "Stanzas whose names begin with " + u.RepositoryPrefix() + " are unused.\n"
+	}
 	return when(old.Names != "" && s.Cluster.UpgradedTo > old.Version, fmt.Sprintf(
 		"New backups have the name %s. To restore the old version as it was shortly before the outage:\n"+
 			"  matriarch bootstrap --from-backup %s --to %s --pg-bin DIRECTORY_OF_VERSION_%d\n",
-		s.JoinRepositoryNames(), old.Names, old.Point, old.Version))
+		formatNames(s, s.JoinRepositoryNames()), formatNames(s, old.Names), old.Point, old.Version))
+}
+
+// formatNames returns a value of the setting backup_name as an operator finds it in the repository. With Citus, %g
+// remains, and stands for each group's number.
+func formatNames(s *fsm.State, names string) string {
+	if s.Cluster.Settings.Citus {
+		return names
+	}
+	return fsm.Source{Name: names}.NameOf(0)
 }
 
 // checkMajorUpgrade reports an unfinished upgrade, and removes the problems that merely follow from its outage.

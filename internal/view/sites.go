@@ -98,12 +98,12 @@ func DescribeUnprotectedGroup(s *fsm.State, id fsm.GroupID) string {
 		"shards: add one with 'matriarch join --group %[1]d --site %[2]s'", id, site)
 }
 
-// DescribeFormerBackups says how to restore the backups from before the last site failover. It is empty if there was
-// no such failover.
+// DescribeFormerBackups says how to restore the backups from before the last site failover or major upgrade. It is
+// empty if there was neither.
 func DescribeFormerBackups(s *fsm.State) string {
 	former := s.FindFormerArchive(fsm.Epoch{})
 	if former == nil {
-		return ""
+		return when(s.Cluster.UpgradedTo != 0, "for backups from before the upgrade, see 'matriarch upgrade status'")
 	}
 	return "backups and restore points from before the site failover can be restored only into a new cluster: " +
 		FormatCopyCommand(former)
@@ -111,7 +111,7 @@ func DescribeFormerBackups(s *fsm.State) string {
 
 // FormatCopyCommand returns the quoted command that creates a new cluster from the backups of this one.
 func FormatCopyCommand(s *fsm.State) string {
-	return "'matriarch bootstrap --from-backup " + s.JoinRepositoryNames() + "'"
+	return "'matriarch bootstrap --from-backup " + formatNames(s, s.JoinRepositoryNames()) + "'"
 }
 
 func listSites(s *fsm.State) Sites {

@@ -45,8 +45,19 @@ const (
 
 var errNotRestarted = errors.New("the server has not restarted since its adoption: run 'matriarch restart'")
 
+// nullableChildrenSQL finds what pg_upgrade 18 refuses, but a rehearsal misses, because a dump repairs it.
+const nullableChildrenSQL = `SELECT format('column %I of %s allows NULL, unlike in its parent: use SET NOT NULL',
+		child.attname, inhrelid::regclass)
+	FROM pg_inherits JOIN pg_attribute child ON child.attrelid = inhrelid
+		JOIN pg_attribute parent ON (parent.attrelid, parent.attname) = (inhparent, child.attname)
+	WHERE parent.attnum > 0 AND parent.attnotnull AND NOT child.attnotnull
+		AND current_setting('server_version_num')::int < 180000`
+
 func buildObstaclesSQL(o fsm.UpgradeOptions) string {
 	queries := []string{subscriptionsSQL, preparedSQL, closedDatabasesSQL, citusObstaclesSQL}
+	if o.To >= 18 {
+		queries = append(queries, nullableChildrenSQL)
+	}
 	if !o.TrustOwners {
 		queries = append(queries, ownersSQL)
 	}

@@ -37,7 +37,11 @@ func (w *workspace) runPgUpgrade(ctx context.Context) error {
 	}
 	text := strings.Join(strings.Fields(uselessOutput.ReplaceAllString(string(out), "")), " ")
 	objects := w.summarizeReports("*/*.txt", func(list string) string { return list })
-	return fmt.Errorf("pg_upgrade: %w: %s", err, strings.TrimSpace(tail.String()+" "+text+" "+objects))
+	if objects != "" {
+		text, _, _ = strings.Cut(text, "A list of ")
+		return fmt.Errorf("pg_upgrade refuses these objects: %s. %s", objects, strings.TrimSpace(text))
+	}
+	return fmt.Errorf("pg_upgrade: %w: %s", err, strings.TrimSpace(tail.String()+" "+text))
 }
 
 // uselessOutput matches the lines of pg_upgrade that report progress, or name reports, whose paths do not last.

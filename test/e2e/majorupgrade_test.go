@@ -270,6 +270,12 @@ func TestMajorUpgradeObjections(t *testing.T) {
 		16: "pg_stat_get_bgwriter_timed_checkpoints()", 17: "wal_sync FROM pg_stat_wal",
 	}[l.old.Version.Major()])
 	wantRefusal(t, rehearse(), `database "app", VIEW outdated: `)
+	if l.next.Version.Major() >= 18 { // The rehearsal cannot find this, because a dump repairs it.
+		p.Exec("app", "CREATE TABLE parent (n int NOT NULL)", "CREATE TABLE child () INHERITS (parent)",
+			"ALTER TABLE child ALTER n DROP NOT NULL")
+		wantRefusal(t, rehearse(), "database app: column n of public.child allows NULL")
+		p.Exec("app", "DROP TABLE child, parent")
+	}
 	// A dump could not restore these objects in the new version, but pg_upgrade can.
 	p.Exec("app", "DROP VIEW outdated", "CREATE EXTENSION pg_stat_statements VERSION '1.8'",
 		"CREATE VIEW slow AS SELECT blk_read_time FROM pg_stat_statements",

@@ -70,7 +70,7 @@ func TestSiteDrill(t *testing.T) {
 	a1, b1 := l.startPlainSites()
 	l.WaitPrimary(0).Exec("app", "CREATE TABLE marks AS SELECT 1 AS n")
 	const sum = "SELECT sum(n) FROM marks"
-	oldBackups, w := l.State().JoinRepositoryNames(), l.WriteVia(0, l.State().Nodes[a1.ID()].Proxy.Address)
+	oldBackups, w := l.State().RepositoryName(0), l.WriteVia(0, l.State().Nodes[a1.ID()].Proxy.Address)
 	var backupNames []string
 
 	l.Run("the loss is known in advance", func(t *testing.T) {

@@ -84,8 +84,8 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 	for _, p := range plans {
 		outage = max(outage, p.Outage)
 	}
-	lines := []string{fmt.Sprintf("PostgreSQL %d is upgraded to %d. All sessions end, and clients cannot connect for "+
-		"about %s; the rehearsal had no large objects, which add to that. One standby is then cloned first, at an "+
+	lines := []string{fmt.Sprintf("PostgreSQL %d will be upgraded to %d. All sessions end, and clients cannot connect "+
+		"for about %s; the rehearsal had no large objects, which add to that. One standby is then cloned first, at an "+
 		"assumed %s/s. Meanwhile the proxy's standby port leads to the writable primary, unless that is strict.",
 		s.MajorVersion(0), begin.To, fsm.FormatDuration(outage), progress.Size(upgradeops.AssumedRate))}
 	if warning := pgformat.DescribeUntested(begin.To); warning != "" {

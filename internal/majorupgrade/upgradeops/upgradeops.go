@@ -100,7 +100,7 @@ func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, prim
 		p.Size += tablespace.Size
 	}
 	rate := min(AssumedRate, cmp.Or(s.Cluster.Settings.ReplicaMaxRate, AssumedRate))
-	p.CloneTime = time.Duration(reads*p.Size/rate+1) * time.Second
+	p.CloneTime = cloneOverhead + time.Duration(reads*p.Size/rate)*time.Second
 }
 
 // unregister keeps the removal of the versions before major from deleting the data of any node. It returns an error for
@@ -147,6 +147,9 @@ func Begin(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBe
 	}
 	return r.Submit(ctx, begin)
 }
+
+// cloneOverhead is how long even an empty standby takes to be cloned and to start.
+const cloneOverhead = 6 * time.Second
 
 // clientTimeout is how long test clients may still fail after all other work of an upgrade has ended.
 const clientTimeout = time.Minute

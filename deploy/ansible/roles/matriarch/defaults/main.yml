@@ -2,7 +2,8 @@
 # The Citus group of this host (0 is the coordinator; 1, 2, 3 ... are workers), and its optional failure zone.
 matriarch_group: 0
 matriarch_zone: ""
-# The site of this host, which cannot change once it has joined. Empty means main. A second site is a standby site.
+# The site of this host, which cannot change once it has joined. Empty means the active site, so with two sites,
+# set it for every host. The first site is named main by default.
 matriarch_site: ""
 # An arbiter only votes and runs no PostgreSQL. It provides the third vote for two database hosts.
 matriarch_arbiter: false
