@@ -68,7 +68,8 @@ func (c GroupSet) apply(e transition) Result {
 		return refuse("cannot retire group 0, because it is the coordinator")
 	}
 	// With one group, a site failover needs no point. It could then promote a coordinator without the moved shards.
-	if c.Retired != nil && *c.Retired && !c.Lost && len(e.StandbyNodes()) > 0 &&
+	isLost := c.Lost || g.Lost && e.Cluster.ActiveProtocol > 1
+	if c.Retired != nil && *c.Retired && !isLost && len(e.StandbyNodes()) > 0 &&
 		slices.Equal(e.ActiveGroups(), []GroupID{0, c.Group}) {
 		return refuse("cannot retire the last worker group while the cluster has a standby site")
 	}

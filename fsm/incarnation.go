@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"regexp"
+	"slices"
 )
 
 func init() { register(sanitizeText, Recovered{}, Superseded{}) }
@@ -23,6 +24,9 @@ func (c Recovered) apply(e transition) Result {
 	if c.Incarnation <= e.Cluster.Incarnation {
 		return refuse("cluster incarnation %d is not newer than the current incarnation %d",
 			c.Incarnation, e.Cluster.Incarnation)
+	}
+	if e.Cluster.Overruled = 0; len(e.StandbyNodes()) > 0 && e.Cluster.ActiveProtocol > 1 {
+		e.Cluster.Overruled = e.Cluster.Superseded.Incarnation
 	}
 	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
 	for _, id := range e.GroupIDs() {
@@ -133,13 +137,26 @@ func (s *State) AwaitsFirstPrimary(id GroupID) bool {
 	return s.Cluster.Incarnation > 1 && s.Groups[id].Sync.Confirmed.Inc < s.Cluster.Incarnation
 }
 
-// CheckRejoin returns an error if a host that has entered one incarnation of the cluster may not join another. A host
-// never returns to an older incarnation, because its newer one would stop the cluster that it joins.
-func CheckRejoin(name string, entered, joined uint64) error {
-	if entered <= joined {
+// CheckRejoin returns an error if a host would mix two copies of the cluster by joining this one. The host has entered
+// the given incarnation, which is 0 for a new host, and known has the IDs of its last known peers.
+func (s *State) CheckRejoin(name string, entered uint64, known []string) error {
+	c, why := s.Cluster, ""
+	isKnownAtActiveSite := func(n Node) bool { return n.Site == c.Sites.Active && slices.Contains(known, string(n.ID)) }
+	switch {
+	case entered == 0 || entered == c.Incarnation:
+		return nil
+	case entered > c.Incarnation:
+		why = "has taken part in a site failover or a recovery that would stop this cluster"
+	case c.Overruled != 0 && entered >= c.Overruled:
+		why = "has taken part in a site failover that was undone, and its data could replace this cluster's"
+	case entered < c.Sites.Failover.Incarnation && len(known) > 0 &&
+		!slices.ContainsFunc(s.Servers(), isKnownAtActiveSite):
+		return fmt.Errorf("%s belongs to a cluster that has removed the nodes of site %s, as for a drill, and the join "+
+			"would stop that cluster. Only if that cluster is gone, run 'matriarch remove %[1]s' at site %[2]s, and "+
+			"erase this host before it joins", name, c.Sites.Active)
+	default:
 		return nil
 	}
-	return fmt.Errorf("%s has taken part in a site failover or a recovery that has replaced the cluster which it "+
-		"would join. To keep that older cluster, leave this host stopped, run 'matriarch remove %[1]s' there, and "+
-		"erase this host before it joins: see 'matriarch runbook site-lost'", name)
+	return fmt.Errorf("%s %s. Leave this host stopped, run 'matriarch remove %[1]s' in the cluster that you keep, and "+
+		"erase this host before it joins: see 'matriarch runbook site-lost'", name, why)
 }

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Every string of every command is checked or sanitized here before the command is applied. No text can therefore add a
@@ -55,6 +56,11 @@ func checkOrSanitizeText(c Command) (Command, Result) {
 func (r Report) Sanitized() Report {
 	r.Conditions = slices.Clone(r.Conditions) // The caller keeps the original.
 	sanitizeStrings(reflect.ValueOf(&r).Elem())
+	for _, t := range []*time.Time{&r.At, &r.UnhealthyAt, &r.Archived.To, &r.Stored.LastCommit} {
+		if _, err := t.MarshalJSON(); err != nil { // Go decodes zones, such as +24:00, that it cannot encode.
+			*t = time.Time{}
+		}
+	}
 	return r
 }
 

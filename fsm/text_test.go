@@ -274,3 +274,12 @@ func TestForgedKeysCanBeRemoved(t *testing.T) {
 		}
 	}
 }
+
+func TestSanitizedReportCanBeEncoded(t *testing.T) {
+	const hostile = `"2027-01-01T00:00:00+24:00"`
+	var r Report
+	err := json.Unmarshal([]byte(`{"at":`+hostile+`,"stored":{"last_commit":`+hostile+`}}`), &r)
+	if _, encodeErr := json.Marshal(r.Sanitized()); err != nil || encodeErr != nil {
+		t.Error(err, encodeErr)
+	}
+}

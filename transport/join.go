@@ -70,6 +70,8 @@ type JoinRequest struct {
 	JoinsActiveSite bool `json:"joins_active_site,omitempty"`
 	// Incarnation is the newest incarnation of the cluster that the host has entered, or 0 for a new host.
 	Incarnation uint64 `json:"incarnation,omitempty"`
+	// KnownNodes has the IDs of the members that the host has last known.
+	KnownNodes []string `json:"known_nodes,omitempty"`
 
 	// WALDigest is the pgwal.Digest of a standby to adopt.
 	WALDigest json.RawMessage `json:"wal_digest,omitempty"`

@@ -83,10 +83,14 @@ func WriteRestorePoint(
 	if s.NeedsSitePoints() {
 		made.Ends = map[fsm.GroupID]fsm.LSN{}
 	}
+	omitted := listOmittedGroups(ctx, s, pool)
 	if err := createRestorePoint(ctx, s, lead.Term(), pool, p, made.Ends); err != nil {
 		return p, err
 	}
-	for _, id := range listOmittedGroups(ctx, s, pool) {
+	if len(omitted) > 0 { // A shard may have arrived since the first check.
+		omitted = listOmittedGroups(ctx, s, pool)
+	}
+	for _, id := range omitted {
 		delete(made.Ends, id)
 	}
 	if p.Name != "" {

@@ -95,7 +95,7 @@ func (st *Standby) advance(
 	n, isMember := s.Nodes[self]
 	if !isMember || !s.IsHeld(n) {
 		if isMember && s.IsPassive(n) && s.Cluster.ActiveProtocol > 1 {
-			stored = &fsm.StoredWAL{LastCommit: st.observe(ctx).Replayed}
+			stored = &fsm.StoredWAL{LastCommit: st.observe(ctx).Replayed.UTC()}
 		}
 		if isMember && !st.isSpoolEmpty {
 			err = st.spool().Prune(func(string) bool { return false })

@@ -106,7 +106,7 @@ func DescribeFormerBackups(s *fsm.State) string {
 		return when(s.Cluster.UpgradedTo != 0, "for backups from before the upgrade, see 'matriarch upgrade status'")
 	}
 	return "backups and restore points from before the site failover can be restored only into a new cluster: " +
-		FormatCopyCommand(former)
+		FormatCopyCommand(former) + "; the current backups have the name " + formatNames(s, s.JoinRepositoryNames())
 }
 
 // FormatCopyCommand returns the quoted command that creates a new cluster from the backups of this one.
@@ -161,6 +161,7 @@ func NewSites(st Status) Sites {
 			v.Warnings = append(v.Warnings, DescribeUnprotectedGroup(s, id))
 		}
 	}
+	v.Warnings = append(v.Warnings, ListLeftBehind(s)...)
 	maxAge := max(maxPointAge*s.Cluster.Settings.Backups.PointEvery, 2*time.Minute)
 	if age := st.At.Sub(v.Point); !v.Point.IsZero() && age > maxAge {
 		v.Warnings = append(v.Warnings, "its newest restore point is "+Span(age)+" old")
@@ -252,8 +253,9 @@ func (f *problemFinder) checkSites() {
 		case p.Code == "node-silent" && isLeftBehind(f.st.State, p.Node):
 			p.Reaction = "refuses the nodes of the former site until they have joined again"
 			p.Step = NextStep{"when " + p.Node + " is back, join it with a new token", "matriarch token create"}
-			fallthrough
+			p.Runbook, p.Help = "site-lost", "matriarch runbook site-lost"
 		case p.Code == "superseded":
+			p.Reaction += "; a join gives up this site's last writes, and the runbook says how to keep them instead"
 			p.Runbook, p.Help = "site-lost", "matriarch runbook site-lost"
 		}
 	}
@@ -262,6 +264,16 @@ func (f *problemFinder) checkSites() {
 // describeReplacer names what may have replaced a superseded cluster.
 func (st Status) describeReplacer() string {
 	return when(st.State != nil && len(st.State.StandbyNodes()) > 0, "a site failover or ") + "'matriarch recover'"
+}
+
+// ListLeftBehind returns a sentence for each node of the former site that has not returned since a site failover.
+func ListLeftBehind(s *fsm.State) (sentences []string) {
+	for _, n := range s.StandbyNodes() {
+		if s.IsLeftBehind(n) {
+			sentences = append(sentences, n.Name+" has not returned since the site failover: join it, or remove it")
+		}
+	}
+	return sentences
 }
 
 // isLeftBehind reports whether the named node has not reported since a failover away from its site.

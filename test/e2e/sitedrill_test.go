@@ -26,9 +26,9 @@ func (l *siteLab) remove(via *cluster.Node, site string) {
 	}
 }
 
-// rebuild erases the stopped hosts of a site, and joins them as new nodes.
-func (l *siteLab) rebuild(via *cluster.Node, site string) {
-	for _, n := range l.nodes[site] {
+// rebuild erases stopped hosts, and joins them to a site as new nodes.
+func (l *siteLab) rebuild(via *cluster.Node, site string, nodes ...*cluster.Node) {
+	for _, n := range nodes {
 		if err := errors.Join(os.RemoveAll(n.Dir), os.Remove(n.Config())); err != nil {
 			l.T.Fatal(err)
 		}
@@ -100,12 +100,12 @@ func TestSiteDrill(t *testing.T) {
 		l.link.Cut(cluster.NoPort) // The guide stops site b first, but production must not depend on that.
 		l.powerOff("b")
 		l.start("b")
-		l.Eventually("main refuses site b", func() error {
-			return checkAbove(float64(strings.Count(a1.Log()+l.Named("a2").Log(), "removed")), 0)
-		})
+		l.waitOutput(b1, "mt1.", "token", "create")
+		stray := l.Named("a3")
+		wantRefusal(t, stray.CLI("join", b1.Peer(), "--token", b1.NewToken()), "as for a drill")
 		w.WaitAck()
 		l.powerOff("b")
-		l.rebuild(a1, "b")
+		l.rebuild(a1, "b", l.nodes["b"]...)
 		l.waitReady("main")
 		waitNumber(l.Cluster, b1, sum, 3)
 	})
@@ -118,7 +118,7 @@ func TestSiteDrill(t *testing.T) {
 			wantRefusal(t, n.CLI("join", a1.Peer(), "--token", a1.NewToken()), "matriarch remove "+n.Name)
 		}
 		l.remove(a1, "b")
-		l.rebuild(a1, "b")
+		l.rebuild(a1, "b", l.nodes["b"]...)
 		l.waitReady("main")
 		w.WaitAck()
 	})
@@ -129,16 +129,20 @@ func TestSiteDrill(t *testing.T) {
 		old.Exec("app", "INSERT INTO marks VALUES (4)")
 		l.link.Cut(cluster.NoPort)
 		l.waitOutput(old, "Site main is no longer active", "site", "status")
+		stray := others(l.nodes["main"][:2], old)[0] // The operator changes their mind after one host has joined b.
+		l.rejoin(b1, stray)
+		waitNumber(l.Cluster, stray, sum, 103)
 		cluster.PowerOff(t, l.Nodes...)
 		runCommand(l.Cluster, old, "recover", "--confirm", old.Name)
 		old.Start()
 		l.remove(old, "b")
-		for _, n := range others(l.nodes["main"], old) {
-			runCommand(l.Cluster, n, "join", old.Peer(), "--token", old.NewToken())
-			n.Start()
-		}
+		wantRefusal(t, stray.CLI("join", old.Peer(), "--token", old.NewToken()), "that was undone")
+		runCommand(l.Cluster, old, "remove", stray.Name, "--yes")
+		runCommand(l.Cluster, l.Named("a3"), "join", old.Peer(), "--token", old.NewToken())
+		l.Named("a3").Start()
 		wantNumber(t, l.WaitPrimary(0), sum, 7)
-		l.rebuild(old, "b")
+		l.rebuild(old, "main", stray)
+		l.rebuild(old, "b", l.nodes["b"]...)
 		l.waitReady("main")
 		w.WaitAck()
 	})
@@ -203,7 +207,7 @@ func TestCitusAfterSiteLoss(t *testing.T) {
 	runCommand(l.Cluster, b0, "remove", "a3", "--yes")
 	l.Hosts = append(l.Hosts, l.link.NewHost(2))
 	added := l.NewNode("b1x", 1)
-	if r := added.JoinOnly(b0.NewToken(), b0.Peer()); r.Code != 0 {
+	if r := added.JoinOnly(b0.NewToken(), b0.Peer()); r.Code != 0 || !strings.Contains(r.Err, "the active site b") {
 		t.Fatalf("join: %s", r.Err)
 	}
 	added.Start()

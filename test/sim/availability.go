@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -80,6 +81,11 @@ func (w *World) findSafePrimary(state *fsm.State, g fsm.Group) *machine {
 		return nil
 	}
 	for _, majority := range w.listWorkingMajorities() {
+		if holder := w.byID(g.Lease.Holder); slices.Contains(majority, holder) {
+			if _, isCut := w.net.cut.Load(link{holder.pgHost, fmt.Sprint("c", int(g.ID))}); isCut {
+				return nil // No node can notice that only the clients cannot reach the primary.
+			}
+		}
 		members := slices.DeleteFunc(majority, func(m *machine) bool { return m.group != g.ID || !m.isHealthy(g) })
 		for _, m := range members {
 			if m.isEligible(g, members) && m.provablyHasAllCommits(g, members) {
@@ -154,7 +160,7 @@ func (m *machine) isEligible(g fsm.Group, members []*machine) bool {
 			standbys++
 		}
 	}
-	return !g.IsStrict() || standbys >= g.RequiredStandbys()
+	return !g.IsStrict() || standbys >= g.RequiredStandbys() && !m.tags.NoSync
 }
 
 // provablyHasAllCommits reports whether the healthy members' WAL shows that the machine has every acknowledged commit.
@@ -165,7 +171,7 @@ func (m *machine) provablyHasAllCommits(g fsm.Group, members []*machine) bool {
 		o := m.w.byID(id)
 		return slices.Contains(members, o) && o.hasRecordedTimeline(g) && m.server.dir.contains(o.server.dir)
 	}
-	if m.id == g.LastHolder {
+	if m.id == g.LastHolder && !g.Sync.Unknown { // Otherwise an operator may have promoted another member.
 		return true
 	}
 	if !m.hasRecordedTimeline(g) || g.Sync.Unknown {

@@ -396,13 +396,27 @@ func (w *siteWorld) rehearse() {
 			w.must(fsm.NodeRemove{Node: n.ID})
 		}
 	}
+	var known []string
+	for _, id := range w.state.NodeIDs() {
+		known = append(known, string(id))
+	}
+	production := w.state
+	w.state = founded
+	w.must(fsm.Recovered{Incarnation: plan.Incarnation, Site: peers[0].Site, Failover: plan})
+	drill, stray := w.state, before.Nodes[before.Groups[0].LastHolder]
+	w.state = production
+	announce := func(n fsm.Node) {
+		w.try(fsm.Superseded{Incarnation: plan.Incarnation, Node: n.Name, Address: n.Peer, ID: n.ID})
+	}
 	for _, n := range peers {
-		if joins && fsm.CheckRejoin(n.Name, plan.Incarnation, before.Cluster.Incarnation) != nil &&
-			w.without != ruleRejoin {
+		if joins && w.state.CheckRejoin(n.Name, plan.Incarnation, known) != nil && w.without != ruleRejoin {
 			continue // The host stays stopped.
 		}
 		isDrillIntact = isDrillIntact && !joins // A join sets the Raft log aside.
-		w.try(fsm.Superseded{Incarnation: plan.Incarnation, Node: n.Name, Address: n.Peer, ID: n.ID})
+		announce(n.Node)
+	}
+	if drill.CheckRejoin(stray.Name, before.Cluster.Incarnation, known) == nil && w.rng.IntN(2) == 0 {
+		announce(stray) // A host of the old site has joined the drill.
 	}
 	serves := w.promote(w.state.Nodes[w.state.Groups[0].LastHolder], w.wal[0])
 	if serves {

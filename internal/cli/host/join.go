@@ -308,7 +308,8 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 				strings.TrimSuffix(describeNode(cfg.Node, showsGroups), ","), old.Node.Name)
 		}
 		if cfg.Node.Site != "" && fsm.SiteNamed(cfg.Node.Site) != fsm.SiteNamed(old.Node.Site) {
-			return "", fmt.Errorf("this host is already a node of site %s", fsm.SiteNamed(old.Node.Site))
+			return "", fmt.Errorf("this host is already a node of site %s: remove it with 'matriarch remove %s' "+
+				"first, then join with an empty state directory", fsm.SiteNamed(old.Node.Site), old.Node.Name)
 		}
 		*cfg = old
 	}
@@ -386,13 +387,18 @@ func newJoinRequest(cfg config.Config, pending pendingJoin, pgMajor int) (_ tran
 	dir := statedir.Dir(cfg.StateDir)
 	id, _ := dir.Load() // A new host has no identity.
 	record, recordErr := dir.LoadSiteRecord()
+	peers, _ := dir.Peers() // Without the list, the cluster omits one check.
+	var known []string
+	for _, p := range peers {
+		known = append(known, string(p.ID))
+	}
 	certificate, _ := osuser.ReadConfigured(cfg.Certificates.CertFile, maxCertificateSize) // A warning names the error.
 	n := statedir.Member(cfg, fsm.NodeID(cfg.Node.ID))
 	tags, _ := json.Marshal(n.Tags) // Tags always encode.
 	return transport.JoinRequest{
 		NodeID: cfg.Node.ID, Name: n.Name, CSR: pending.CSR, Group: int(n.Group), Zone: n.Zone, Site: string(n.Site),
 		Tags: tags, Version: version.Number, Commands: fsm.Protocol,
-		JoinsActiveSite: cfg.Node.Site == "", Incarnation: max(id.Incarnation, record.Enters),
+		JoinsActiveSite: cfg.Node.Site == "", Incarnation: max(id.Incarnation, record.Enters), KnownNodes: known,
 		Addresses: transport.Addresses{Peer: n.Peer, PG: n.Postgres, API: n.API, SourceIPs: n.SourceIPs},
 		Now:       time.Now(), PGVersion: pgMajor, SystemID: systemID,
 		PGVersions:        pghost.ListVersions(cfg.PostgreSQL.BinDir),
@@ -409,8 +415,8 @@ func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) er
 	if err != nil || id.Incarnation == incarnation {
 		return err
 	}
-	if err := fsm.CheckRejoin(id.Name, id.Incarnation, incarnation); err != nil { // A leader of 0.1.0 does not check.
-		return err
+	if id.Incarnation > incarnation { // A Raft leader of 0.1.0 does not refuse this.
+		return errors.New("this host has replaced the cluster that it would join: see 'matriarch runbook site-lost'")
 	}
 	return consensus.SetAsideIncarnation(raftDir, id.Incarnation)
 }

@@ -119,8 +119,8 @@ func findNewestIncarnation(f *cmdutil.Factory, dir statedir.Dir, id statedir.Ide
 		by = logged
 	}
 	if by.Incarnation > id.Incarnation {
-		fmt.Fprintf(f.Err, "warning: this cluster was already recovered with 'matriarch recover' "+
-			"(incarnation %d, on node %s). If you continue, you replace that recovered cluster "+
+		fmt.Fprintf(f.Err, "warning: a site failover or 'matriarch recover' has already replaced this cluster "+
+			"(incarnation %d, on node %s). If you continue, you replace that newer cluster "+
 			"too.\nTo join it instead, %s\n",
 			by.Incarnation, by.Node, view.RejoinHint(by))
 	}

@@ -69,7 +69,7 @@ func removalQuestion(s *fsm.State, n fsm.Node) string {
 	kind, effect := s.Label(n.Group).Expand("a database node{ of group}"), ""
 	if n.IsArbiter() {
 		kind = "an arbiter"
-		if left := s.Servers(); len(left) == 2 {
+		if left := s.Servers(); len(left) == 2 && n.Site == s.Cluster.Sites.Active {
 			effect = fmt.Sprintf(" Afterwards, only one of %s and %s is a Raft voter: if that host is lost, the "+
 				"other stops too.", left[0].Name, left[1].Name)
 		}

@@ -75,6 +75,7 @@ func findOwnAgent(f *cmdutil.Factory) (fsm.Node, error) {
 func readSites(ctx context.Context, f *cmdutil.Factory) (view.Sites, error) {
 	st, err := f.LeaderStatus(ctx)
 	if self, ownErr := findOwnAgent(f); ownErr == nil && !st.Raft.Leads {
+		f.Ops.Notifyf("no Raft leader answers; asking the nodes of this site")
 		if res, err := site.Failover.Send(ctx, f.Client, self, site.FailoverRequest{}); err == nil {
 			res.Plan.Warnings = append(res.Plan.Warnings, "no Raft leader answers at site "+res.Plan.Active)
 			return res.Plan, nil
@@ -183,7 +184,7 @@ func describeSiteFailover(res site.FailoverResult, now time.Time) string {
 	text := fmt.Sprintf("Site %s becomes active, and promotes %s. This loses %s, and the contents of any unlogged "+
 		"tables.\n", plan.Standby, plan.JoinCandidates(), plan.DescribeLoss(now))
 	for _, id := range plan.Omitted {
-		text += fmt.Sprintf("Group %d had no shards then, and is removed from Citus.\n", id)
+		text += fmt.Sprintf("Group %d had no shards of a managed database then, and is removed from Citus.\n", id)
 	}
 	if res.CopyCommand != "" {
 		text += "Backups begin again. The earlier ones can then be restored only with " + res.CopyCommand + ".\n"
@@ -216,7 +217,13 @@ func finishSiteFailover(c *cli.Context, f *cmdutil.Factory, res site.FailoverRes
 			return fmt.Errorf("could not remove group %d from Citus: %w; see 'matriarch status'", omitted[0], err)
 		}
 	}
-	return ops.AwaitWrites(c.Context, r, c.Duration("wait"))
+	if err := ops.AwaitWrites(c.Context, r, c.Duration("wait")); err != nil || res.CopyCommand == "" {
+		return err
+	}
+	if st, err := ops.ReadCluster(c.Context, r); err == nil {
+		r.Notifyf("the names of new backups begin with %s", st.State.Cluster.RepositoryPrefix)
+	}
+	return nil
 }
 
 func abortSiteFailover(ctx context.Context, f *cmdutil.Factory, self fsm.Node) error {

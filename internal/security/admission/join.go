@@ -231,7 +231,7 @@ func notLeaderError(s *fsm.State, raft consensus.Status) error {
 // checkHost refuses a host whose incarnation, clock, ports or versions do not fit the cluster.
 func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	var errs []error
-	if err := fsm.CheckRejoin(r.Name, r.Incarnation, s.Cluster.Incarnation); err != nil {
+	if err := s.CheckRejoin(r.Name, r.Incarnation, r.KnownNodes); err != nil {
 		errs = append(errs, rpc.Refusef("%v", err))
 	}
 	skew := now.Sub(r.Now).Abs()
@@ -311,6 +311,12 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	for _, p := range env.PeersOf(s) {
 		out.Peers = append(out.Peers, transport.PeerAddr{NodeID: string(p.ID), Name: p.Name, Addr: p.Addr})
 	}
+	if site := fsm.Site(r.Site); site != s.Cluster.Sites.Active {
+		out.Warnings = []string{fmt.Sprintf("%s is the standby site, whose nodes are never promoted automatically: "+
+			"see 'matriarch site status'", site)}
+	} else if r.JoinsActiveSite && r.Incarnation == 0 && len(s.StandbyNodes()) > 0 {
+		out.Warnings = []string{fmt.Sprintf("without --site, this node has joined the active site %s", site)}
+	}
 	g := fsm.GroupID(r.Group)
 	if g == fsm.NoGroup {
 		c, err := adm.Credentials.SignForArbiter(r.CSR, r.NodeID, r.Name)
@@ -321,15 +327,11 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 		return out, nil
 	}
 	if g != 0 && len(s.Members(g)) == 1 {
-		out.Warnings = view.MissingSlotWarnings(s, g)
+		out.Warnings = append(out.Warnings, view.MissingSlotWarnings(s, g)...)
 		if s.Groups[0].Strict && !s.Groups[g].Strict {
 			out.Warnings = append(out.Warnings, fmt.Sprintf("unlike the coordinator, group %d is not strict: once it "+
 				"has a standby, run 'matriarch config set --group %[1]d strict=true'", g))
 		}
-	}
-	if site := fsm.Site(r.Site); site != s.Cluster.Sites.Active {
-		out.Warnings = append(out.Warnings, fmt.Sprintf("%s is the standby site, whose nodes are never promoted "+
-			"automatically: see 'matriarch site status'", site))
 	}
 	if slices.Contains(decide.ListUnprotectedGroups(s), g) {
 		out.Warnings = append(out.Warnings, view.DescribeUnprotectedGroup(s, g))

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -38,7 +39,7 @@ func CheckSwitchover(ctx context.Context, r *ops.Runner, st view.Status, to fsm.
 		st = newest
 		return checkMove(st, to)
 	})
-	if err != nil {
+	if err != nil || st.State.Cluster.Sites.Moving { // An interrupted move must be able to end, however slowly.
 		return st, err
 	}
 	return st, checkLink(ctx, r, st, to)
@@ -61,8 +62,11 @@ func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) 
 	var tests errgroup.Group
 	for _, n := range standbys {
 		tests.Go(func() error {
-			// A node that cannot measure, such as one of 0.1.0, does not prevent the move.
-			if isTooSlow, _ := site.TestLink.Send(ctx, r.Client, n, rpc.None{}); !isTooSlow {
+			isTooSlow, err := site.TestLink.Send(ctx, r.Client, n, rpc.None{})
+			if err != nil { // A node that cannot measure, such as one of 0.1.0, does not prevent the move.
+				r.Notifyf("could not measure the link to %s: %v", n.Name, err)
+			}
+			if !isTooSlow {
 				return nil
 			}
 			return ops.Refusef("the link to site %s is too slow: clients would wait while one WAL segment crosses it "+
@@ -83,6 +87,11 @@ func checkMove(st view.Status, to fsm.Site) error {
 	}
 	moved := s.WithActiveSite(to)
 	errs := decide.CheckStrictGroups(s, to)
+	for _, sentence := range view.ListLeftBehind(s) {
+		if to != s.Cluster.Sites.Active {
+			errs = append(errs, errors.New(sentence))
+		}
+	}
 	for _, g := range listGroupsToMove(s, to) {
 		if !slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
 			return !st.IsKnownSilent(n) && n.Report.Role == fsm.RoleStandby && decide.CanBecomeCandidate(moved, g, n)
@@ -204,6 +213,8 @@ func AwaitReady(ctx context.Context, r *ops.Runner, s *fsm.State) (notReady erro
 // RemoveOmittedGroups removes the groups that a site failover has abandoned from the Citus metadata, unless a table
 // would lose rows. It tries until the timeout, because the metadata of the other groups is being updated too.
 func RemoveOmittedGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupID, timeout time.Duration) (last error) {
+	r.Notifyf("removing the empty groups; if this is interrupted, run 'matriarch citus remove-group %s "+
+		"--accept-data-loss'", strings.Trim(fmt.Sprint(groups), "[]"))
 	defer r.ShowProgress()
 	err := poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
 		var plan citusops.LostGroupsPlan
