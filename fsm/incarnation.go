@@ -25,19 +25,32 @@ func (c Recovered) apply(e transition) Result {
 		return refuse("cluster incarnation %d is not newer than the current incarnation %d",
 			c.Incarnation, e.Cluster.Incarnation)
 	}
-	if e.Cluster.Overruled = 0; len(e.StandbyNodes()) > 0 && e.Cluster.ActiveProtocol > 1 {
-		e.Cluster.Overruled = e.Cluster.Superseded.Incarnation
-	}
+	// A cluster grants no lease once it is superseded, so its last primaries are known exactly. They are elected by
+	// name, because a host that has meanwhile joined the other site would win with that site's timeline.
+	undoesSiteFailover := e.Cluster.Superseded.Incarnation != 0 && c.Site == e.Cluster.Sites.Active &&
+		len(e.StandbyNodes()) > 0 && e.Cluster.ActiveProtocol > 1
 	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
 	for _, id := range e.GroupIDs() {
 		g := withLeaseRevoked(e.Groups[id])
 		g.Sync.Unknown, g.Shutdown = true, nil
 		e.store(g, Event{Kind: EventRecovered, Number: c.Incarnation})
+		if undoesSiteFailover && !g.Lost {
+			beginTrustedFailover(e, g, g.LastHolder, Author{Kind: AuthorMatriarch})
+		}
 	}
 	if c.Site != e.Cluster.Sites.Active {
 		activateSite(e, c.Site, c.Failover)
 	}
 	return done
+}
+
+// beginTrustedFailover makes a node the group's first primary of this incarnation. It does nothing without a member.
+func beginTrustedFailover(e transition, g Group, to NodeID, by Author) {
+	if e.IsMember(to, g.ID) {
+		name := fmt.Sprintf("site-%d", e.Cluster.Incarnation)
+		g.Op = &Operation{ID: name, Kind: Failover, To: to, Trust: true, By: by, At: e.at}
+		e.store(g, Event{Kind: EventOperationBegun, Operation: Failover, Node: to, By: by})
+	}
 }
 
 // maxIncarnationStep is how far a newer incarnation may be ahead of the current incarnation. The limit keeps the number
@@ -137,26 +150,21 @@ func (s *State) AwaitsFirstPrimary(id GroupID) bool {
 	return s.Cluster.Incarnation > 1 && s.Groups[id].Sync.Confirmed.Inc < s.Cluster.Incarnation
 }
 
-// CheckRejoin returns an error if a host would mix two copies of the cluster by joining this one. The host has entered
-// the given incarnation, which is 0 for a new host, and known has the IDs of its last known peers.
+// CheckRejoin returns an error if a host's join would stop a cluster that may be serving. The host has entered the
+// given incarnation, which is 0 for a new host, and known has the IDs of its last known peers.
 func (s *State) CheckRejoin(name string, entered uint64, known []string) error {
-	c, why := s.Cluster, ""
-	isKnownAtActiveSite := func(n Node) bool { return n.Site == c.Sites.Active && slices.Contains(known, string(n.ID)) }
+	active := s.Cluster.Sites.Active
+	isKnownAtActiveSite := func(n Node) bool { return n.Site == active && slices.Contains(known, string(n.ID)) }
 	switch {
-	case entered == 0 || entered == c.Incarnation:
-		return nil
-	case entered > c.Incarnation:
-		why = "has taken part in a site failover or a recovery that would stop this cluster"
-	case c.Overruled != 0 && entered >= c.Overruled:
-		why = "has taken part in a site failover that was undone, and its data could replace this cluster's"
-	case entered < c.Sites.Failover.Incarnation && len(known) > 0 &&
-		!slices.ContainsFunc(s.Servers(), isKnownAtActiveSite):
-		return fmt.Errorf("%s belongs to a cluster that has removed the nodes of site %s, as for a drill, and the join "+
-			"would stop that cluster. Only if that cluster is gone, run 'matriarch remove %[1]s' at site %[2]s, and "+
-			"erase this host before it joins", name, c.Sites.Active)
-	default:
-		return nil
+	case entered > s.Cluster.Incarnation:
+		return fmt.Errorf("%s has taken part in a site failover or a recovery that would stop this cluster. To keep "+
+			"this cluster, leave the host stopped, run 'matriarch remove %[1]s' in it, and erase the host before it "+
+			"joins: see 'matriarch runbook site-lost'", name)
+	case entered == 0 || entered >= s.Cluster.Sites.Failover.Incarnation || len(known) == 0:
+	case !slices.ContainsFunc(s.Servers(), isKnownAtActiveSite):
+		return fmt.Errorf("%s belongs to a cluster that has removed the nodes of site %s, as for a drill, and the "+
+			"join would stop that cluster. Only if that cluster is gone, run 'matriarch remove %[1]s' at site %[2]s, "+
+			"and erase this host before it joins", name, active)
 	}
-	return fmt.Errorf("%s %s. Leave this host stopped, run 'matriarch remove %[1]s' in the cluster that you keep, and "+
-		"erase this host before it joins: see 'matriarch runbook site-lost'", name, why)
+	return nil
 }

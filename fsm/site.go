@@ -322,11 +322,7 @@ func activateSite(e transition, site Site, failover SiteFailover) {
 		isOmitted := len(failover.Point.Ends) > 0 && failover.Point.Ends[id].LSN == 0
 		g.Lost = g.Lost || isOmitted && !g.Retired && g.SystemID != ""
 		e.store(g, Event{Kind: EventSiteFailover, Subject: site.String(), By: failover.By})
-		if to := failover.Candidates[id]; to != "" {
-			name := fmt.Sprintf("site-%d", failover.Incarnation)
-			g.Op = &Operation{ID: name, Kind: Failover, To: to, Trust: true, By: failover.By, At: e.at}
-			e.store(g, Event{Kind: EventOperationBegun, Operation: Failover, Node: to, By: failover.By})
-		}
+		beginTrustedFailover(e, g, failover.Candidates[id], failover.By)
 		// Waiting for this lease would prove nothing, because a surviving former site renews it.
 		if g.HasHolder() && e.Nodes[g.Lease.Holder].Site != site {
 			endLease(e, id, g.Lease.Epoch, EventExpired, Reason{}, nil)

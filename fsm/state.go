@@ -49,8 +49,6 @@ type Cluster struct {
 	// RepositoryPrefix.
 	UpgradedTo       int    `json:"upgraded_to,omitempty"`
 	RepositoryPrefix string `json:"repository_prefix,omitempty"`
-	// Overruled is the incarnation of the site failover that the last recovery has undone, or 0.
-	Overruled uint64 `json:"overruled,omitempty" since:"2"`
 	// SettingsRevision counts the changes of Settings. See SettingsPut.Base.
 	SettingsRevision uint64 `json:"settings_revision,omitempty"`
 }

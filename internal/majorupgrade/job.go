@@ -99,7 +99,7 @@ func (j *Job) Run(ctx context.Context) error {
 		return err
 	}
 	var cleanedUpID string
-	var unregisteredBelow int
+	var unregisteredAt time.Time
 	return poll.Every(ctx, time.Second, func() {
 		s := j.Env.State()
 		u := s.Cluster.Upgrade
@@ -118,9 +118,9 @@ func (j *Job) Run(ctx context.Context) error {
 			// Until the group has a primary again, the new directory may be its only usable copy.
 			cleanedUpID = u.ID
 			err = j.Converter.DiscardUnused(ctx, s.Groups[j.Env.Group()].SystemID)
-		case major > unregisteredBelow && s.Groups[j.Env.Group()].Former.SystemID != "":
+		case time.Since(unregisteredAt) > time.Minute && major > 0 && s.Groups[j.Env.Group()].Former.SystemID != "":
 			// A host may have joined later, and configuration management may have restored Debian's file.
-			unregisteredBelow = major
+			unregisteredAt = time.Now()
 			err = j.Converter.Unregister(major)
 		}
 		if err != nil && ctx.Err() == nil {

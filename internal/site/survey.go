@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -111,15 +113,14 @@ func (st *Standby) isLinkTooSlow(ctx context.Context, s *fsm.State, g fsm.Group)
 	}
 	security := pgformat.Security(decide.LinkSecurity(s))
 	conn, err := st.PG.Sessions.ConnectTo(ctx, host.Upstream{Host: addr.Host, Port: addr.Port, Security: security})
-	if err != nil {
-		return false, err
+	if err == nil {
+		defer pgxutil.Close(conn)
+		ctx, cancel := context.WithTimeout(ctx, LinkTimeout)
+		defer cancel()
+		_, err = conn.Exec(ctx, `SELECT repeat('x', 65536)
+			FROM generate_series(1, pg_size_bytes(current_setting('wal_segment_size')) / 65536)`)
 	}
-	defer pgxutil.Close(conn)
-	ctx, cancel := context.WithTimeout(ctx, LinkTimeout)
-	defer cancel()
-	_, err = conn.Exec(ctx, `SELECT repeat('x', 65536)
-		FROM generate_series(1, pg_size_bytes(current_setting('wal_segment_size')) / 65536)`)
-	if ctx.Err() != nil {
+	if pgconn.Timeout(err) || errors.Is(err, context.DeadlineExceeded) {
 		return true, nil
 	}
 	return false, err

@@ -26,9 +26,9 @@ func (l *siteLab) remove(via *cluster.Node, site string) {
 	}
 }
 
-// rebuild erases stopped hosts, and joins them to a site as new nodes.
-func (l *siteLab) rebuild(via *cluster.Node, site string, nodes ...*cluster.Node) {
-	for _, n := range nodes {
+// rebuild erases the stopped hosts of a site, and joins them as new nodes.
+func (l *siteLab) rebuild(via *cluster.Node, site string) {
+	for _, n := range l.nodes[site] {
 		if err := errors.Join(os.RemoveAll(n.Dir), os.Remove(n.Config())); err != nil {
 			l.T.Fatal(err)
 		}
@@ -70,6 +70,10 @@ func TestSiteDrill(t *testing.T) {
 	a1, b1 := l.startPlainSites()
 	l.WaitPrimary(0).Exec("app", "CREATE TABLE marks AS SELECT 1 AS n")
 	const sum = "SELECT sum(n) FROM marks"
+	idleSince := time.Now().Add(time.Second)
+	l.WaitState("the possible loss of an idle cluster does not grow", func(st view.Status) error {
+		return checkAbove(view.NewSites(st).KeptUntil.Sub(idleSince).Seconds(), 0)
+	})
 	oldBackups, w := l.State().RepositoryName(0), l.WriteVia(0, l.State().Nodes[a1.ID()].Proxy.Address)
 	var backupNames []string
 
@@ -105,7 +109,7 @@ func TestSiteDrill(t *testing.T) {
 		wantRefusal(t, stray.CLI("join", b1.Peer(), "--token", b1.NewToken()), "as for a drill")
 		w.WaitAck()
 		l.powerOff("b")
-		l.rebuild(a1, "b", l.nodes["b"]...)
+		l.rebuild(a1, "b")
 		l.waitReady("main")
 		waitNumber(l.Cluster, b1, sum, 3)
 	})
@@ -118,7 +122,7 @@ func TestSiteDrill(t *testing.T) {
 			wantRefusal(t, n.CLI("join", a1.Peer(), "--token", a1.NewToken()), "matriarch remove "+n.Name)
 		}
 		l.remove(a1, "b")
-		l.rebuild(a1, "b", l.nodes["b"]...)
+		l.rebuild(a1, "b")
 		l.waitReady("main")
 		w.WaitAck()
 	})
@@ -136,13 +140,13 @@ func TestSiteDrill(t *testing.T) {
 		runCommand(l.Cluster, old, "recover", "--confirm", old.Name)
 		old.Start()
 		l.remove(old, "b")
-		wantRefusal(t, stray.CLI("join", old.Peer(), "--token", old.NewToken()), "that was undone")
-		runCommand(l.Cluster, old, "remove", stray.Name, "--yes")
-		runCommand(l.Cluster, l.Named("a3"), "join", old.Peer(), "--token", old.NewToken())
-		l.Named("a3").Start()
+		for _, n := range others(l.nodes["main"], old) {
+			runCommand(l.Cluster, n, "join", old.Peer(), "--token", old.NewToken())
+			n.Start()
+		}
 		wantNumber(t, l.WaitPrimary(0), sum, 7)
-		l.rebuild(old, "main", stray)
-		l.rebuild(old, "b", l.nodes["b"]...)
+		waitNumber(l.Cluster, stray, sum, 7)
+		l.rebuild(old, "b")
 		l.waitReady("main")
 		w.WaitAck()
 	})
