@@ -106,7 +106,7 @@ func WriteRestorePoint(
 	return p, err
 }
 
-// listOmittedGroups returns the groups that the standby site is missing, if a site failover would lose no row with them.
+// listOmittedGroups returns the groups that the standby site is missing, provided that they have no shards.
 func listOmittedGroups(ctx context.Context, s *fsm.State, pool *citus.Pool) []fsm.GroupID {
 	groups := decide.ListUnprotectedGroups(s)
 	wants, err := plan.WantAll(s)

@@ -59,7 +59,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		log.Error("part of the configuration cannot take effect: see 'matriarch config validate'", "error", defect)
 	}
 	if warning := pgformat.DescribeUntested(checked.Tools.Version.Major()); warning != "" {
-		log.Warn(warning)
+		log.Warn("this version of PostgreSQL is untested", "reason", warning)
 	}
 	if dir := statedir.Dir(cfg.StateDir); dir.IsRemoved() {
 		log.Warn("node is shutting down", "reason", agent.ErrRemoved.Error())

@@ -227,7 +227,8 @@ func (v Sites) JoinCandidates() string {
 // isCutFromActiveSite reports whether the answering node is at the standby site, and hears no Raft leader.
 func (st Status) isCutFromActiveSite() bool {
 	n, isMember := st.OwnNode()
-	return isMember && (st.Raft.Leader == "" || st.Raft.LastContact > silentAfter) && n.Site != st.State.Cluster.Sites.Active
+	hearsLeader := st.Raft.Leader != "" && st.Raft.LastContact <= silentAfter
+	return isMember && !hearsLeader && n.Site != st.State.Cluster.Sites.Active
 }
 
 // checkSites reports a standby site that is not ready. It also corrects the problems whose advice assumes one site.

@@ -46,7 +46,8 @@ func TestAnalyzeOmitsNoKindOfTable(t *testing.T) {
 		want = "cached leaf pair parted sub"
 	}
 	got := pgtest.Value[string](p, `SELECT string_agg(name, ' ' ORDER BY name) FROM (
-		SELECT tablename FROM pg_stats WHERE schemaname = 'public' UNION SELECT statistics_name FROM pg_stats_ext) s(name)`)
+		SELECT tablename FROM pg_stats WHERE schemaname = 'public'
+		UNION SELECT statistics_name FROM pg_stats_ext) s(name)`)
 	if got != want {
 		t.Errorf("these have statistics: %s; want %s", got, want)
 	}

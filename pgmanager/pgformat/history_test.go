@@ -108,7 +108,7 @@ func FuzzParseHistory(f *testing.F) {
 	})
 }
 
-// TestFindInterruptedUpload uses a history in which timeline 2 forked within segment 30. The search begins at segment 1.
+// TestFindInterruptedUpload searches from segment 1 in a history whose timeline 2 forked within segment 30.
 func TestFindInterruptedUpload(t *testing.T) {
 	const size = 64 << 20
 	history := History{Timeline: 2, Entries: []HistoryEntry{{Timeline: 1, End: 30*size + 256}}}

@@ -135,7 +135,8 @@ func (f *Files) parseRefusedLines(text string) (found []refusedConfLine) {
 		} else if match := missingInclude.FindStringSubmatch(part); match != nil {
 			b, err := f.Host.ReadConfFile(f.Host.ConfigFile())
 			if n := pgformat.LineOfInclude(b, filepath.Dir(f.Host.ConfigFile()), match[1]); err == nil && n > 0 {
-				found = append(found, refusedConfLine{f.Host.ConfigFile(), n, "", "includes a file that does not exist"})
+				const why = "includes a file that does not exist"
+				found = append(found, refusedConfLine{f.Host.ConfigFile(), n, "", why})
 			}
 		}
 	}

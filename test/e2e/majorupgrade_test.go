@@ -557,7 +557,11 @@ func TestMajorUpgradeOnFullDisks(t *testing.T) {
 	l := newUpgradeLab(t, "--no-citus")
 	space := l.makeDir("space")
 	mount := func(dir string) {
-		if err := syscall.Mount("none", dir, "tmpfs", 0, "size=15m,mode=777"); err != nil {
+		var owner syscall.Stat_t
+		if err := syscall.Stat(dir, &owner); err != nil {
+			t.Fatal(err)
+		}
+		if err := syscall.Mount("none", dir, "tmpfs", 0, fmt.Sprint("size=15m,uid=", owner.Uid)); err != nil {
 			t.Skipf("needs the right to mount: %v", err)
 		}
 		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })

@@ -99,8 +99,8 @@ func (s *session) purgeOldVersion(ctx context.Context) (string, error) {
 		func() error { return checkScript(ctx, "systemctl enable --now matriarch", primary) },
 		func() error { return await("matriarch restart --yes", primary) },
 		func() error {
-			return checkScript(ctx, "pg_ctlcluster 14 main stop && rm -r /var/lib/postgresql/14/main && matriarch join "+
-				primary.ip()+":7400 --name deb2 --token "+joinToken.FindString(out)+flags+
+			return checkScript(ctx, "pg_ctlcluster 14 main stop && rm -r /var/lib/postgresql/14/main && "+
+				"matriarch join "+primary.ip()+":7400 --name deb2 --token "+joinToken.FindString(out)+flags+
 				" && systemctl enable --now matriarch", standby)
 		},
 		func() error { return s.waitForStandbys(ctx, primary, "quorum") },

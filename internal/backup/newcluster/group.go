@@ -93,7 +93,8 @@ func (g *groupArchive) omitInterruptedUploads() string {
 	missing, last := g.history.SegmentAt(hole, g.size), g.lastSegment()
 	maps.DeleteFunc(g.segments, func(name string, _ bool) bool { return missing < name && name <= last })
 	return fmt.Sprintf("WAL segment %s of %s is missing, as after a crash during archiving, so the segments up to %s "+
-		"cannot be restored; if you find that segment, copy it into the archive and restore again", missing, g.name, last)
+		"cannot be restored; if you find that segment, copy it into the archive and restore again",
+		missing, g.name, last)
 }
 
 // listSegments lists the archived WAL segments. It also fetches one to learn the segment size, which is needed to

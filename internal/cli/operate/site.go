@@ -161,9 +161,9 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	f.Warn(plan.Warnings...)
 	f.Warn(plan.SlotLoss...)
-	cutLink := fmt.Sprintf("If site %s is only cut off, it stops as soon as it reaches this site again, and its writes "+
-		"since the cut are lost. Keep its clients away from it. To keep that site instead, as in a drill, leave the "+
-		"link cut, and see 'matriarch runbook site-lost'.", plan.Active)
+	cutLink := fmt.Sprintf("If site %s is only cut off, it stops as soon as it reaches this site again, and its "+
+		"writes since the cut are lost. Keep its clients away from it. To keep that site instead, as in a drill, "+
+		"leave the link cut, and see 'matriarch runbook site-lost'.", plan.Active)
 	if err := f.Confirm(plan.Standby, describeSiteFailover(res, f.Now())+cutLink); err != nil {
 		return err
 	}
@@ -183,8 +183,9 @@ func describeSiteFailover(res site.FailoverResult, now time.Time) string {
 	plan := res.Plan
 	text := fmt.Sprintf("Site %s becomes active, and promotes %s. This loses %s, and the contents of any unlogged "+
 		"tables.\n", plan.Standby, plan.JoinCandidates(), plan.DescribeLoss(now))
-	for _, id := range plan.Omitted {
-		text += fmt.Sprintf("Group %d had no shards of a managed database then, and is removed from Citus.\n", id)
+	if len(plan.Omitted) > 0 {
+		text += fmt.Sprintf("These groups had no shards of a managed database then, and are removed from Citus: %s.\n",
+			strings.Trim(fmt.Sprint(plan.Omitted), "[]"))
 	}
 	if res.CopyCommand != "" {
 		text += "Backups begin again. The earlier ones can then be restored only with " + res.CopyCommand + ".\n"
