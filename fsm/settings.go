@@ -60,7 +60,7 @@ type Settings struct {
 
 // These are the default and the highest value of the setting archive_jobs.
 const (
-	defaultArchiveJobs = 4
+	defaultArchiveJobs = 8
 	MaxArchiveJobs     = 16
 )
 
@@ -273,7 +273,7 @@ func ClusterSettings(s *Settings) SettingTable {
 			"number of full backups to retain; older backups expire, together with their archived WAL",
 		},
 		{
-			"archive_jobs", "4", defaultAsZero(&s.CustomArchiveJobs, defaultArchiveJobs, archiveJobsValue),
+			"archive_jobs", "8", defaultAsZero(&s.CustomArchiveJobs, defaultArchiveJobs, archiveJobsValue),
 			"number of WAL segments that pgBackRest archives, or fetches for a restore, at the same time",
 		},
 		{

@@ -224,11 +224,11 @@ func (v Sites) JoinCandidates() string {
 	return strings.Join(names, ", ")
 }
 
-// isCutFromActiveSite reports whether the answering node is at the standby site, and hears no Raft leader.
+// isCutFromActiveSite reports whether the answering node is at the standby site, and has no contact with a Raft leader.
 func (st Status) isCutFromActiveSite() bool {
 	n, isMember := st.OwnNode()
-	hearsLeader := st.Raft.Leader != "" && st.Raft.LastContact <= silentAfter
-	return isMember && !hearsLeader && n.Site != st.State.Cluster.Sites.Active
+	hasLeader := st.Raft.Leader != "" && st.Raft.LastContact <= silentAfter
+	return isMember && !hasLeader && n.Site != st.State.Cluster.Sites.Active
 }
 
 // checkSites reports a standby site that is not ready. It also corrects the problems whose advice assumes one site.

@@ -105,8 +105,8 @@ func TestSiteDrill(t *testing.T) {
 		l.powerOff("b")
 		l.start("b")
 		l.waitOutput(b1, "mt1.", "token", "create")
-		stray := l.Named("a3")
-		wantRefusal(t, stray.CLI("join", b1.Peer(), "--token", b1.NewToken()), "as for a drill")
+		joiner := l.Named("a3")
+		wantRefusal(t, joiner.CLI("join", b1.Peer(), "--token", b1.NewToken()), "as for a drill")
 		w.WaitAck()
 		l.powerOff("b")
 		l.rebuild(a1, "b")
@@ -133,9 +133,9 @@ func TestSiteDrill(t *testing.T) {
 		old.Exec("app", "INSERT INTO marks VALUES (4)")
 		l.link.Cut(cluster.NoPort)
 		l.waitOutput(old, "Site main is no longer active", "site", "status")
-		stray := others(l.nodes["main"][:2], old)[0] // The operator changes their mind after one host has joined b.
-		l.rejoin(b1, stray)
-		waitNumber(l.Cluster, stray, sum, 103)
+		joiner := others(l.nodes["main"][:2], old)[0] // The operator changes their mind after one host has joined b.
+		l.rejoin(b1, joiner)
+		waitNumber(l.Cluster, joiner, sum, 103)
 		cluster.PowerOff(t, l.Nodes...)
 		runCommand(l.Cluster, old, "recover", "--confirm", old.Name)
 		old.Start()
@@ -145,7 +145,7 @@ func TestSiteDrill(t *testing.T) {
 			n.Start()
 		}
 		wantNumber(t, l.WaitPrimary(0), sum, 7)
-		waitNumber(l.Cluster, stray, sum, 7)
+		waitNumber(l.Cluster, joiner, sum, 7)
 		l.rebuild(old, "b")
 		l.waitReady("main")
 		w.WaitAck()

@@ -403,7 +403,7 @@ func (w *siteWorld) rehearse() {
 	production := w.state
 	w.state = founded
 	w.must(fsm.Recovered{Incarnation: plan.Incarnation, Site: peers[0].Site, Failover: plan})
-	drill, stray := w.state, before.Nodes[before.Groups[0].LastHolder]
+	drill, joiner := w.state, before.Nodes[before.Groups[0].LastHolder]
 	w.state = production
 	announce := func(n fsm.Node) {
 		w.try(fsm.Superseded{Incarnation: plan.Incarnation, Node: n.Name, Address: n.Peer, ID: n.ID})
@@ -415,8 +415,8 @@ func (w *siteWorld) rehearse() {
 		isDrillIntact = isDrillIntact && !joins // A join sets the Raft log aside.
 		announce(n.Node)
 	}
-	if drill.CheckRejoin(stray.Name, before.Cluster.Incarnation, known) == nil && w.rng.IntN(2) == 0 {
-		announce(stray) // A host of the old site has joined the drill.
+	if drill.CheckRejoin(joiner.Name, before.Cluster.Incarnation, known) == nil && w.rng.IntN(2) == 0 {
+		announce(joiner) // A host of the old site has joined the drill.
 	}
 	serves := w.promote(w.state.Nodes[w.state.Groups[0].LastHolder], w.wal[0])
 	if serves {
