@@ -277,7 +277,7 @@ func (f Facts) wantStandbyConf() Conf {
 // needsArchiveWAL reports whether the standby should restore WAL from the archive, because its upstream server has
 // removed that WAL. A former primary may have archived WAL that no other member has, so a standby that could be elected
 // reads the archive in no other case. A standby site reads it whenever it cannot stream, except with Citus, where
-// the WAL could move shards to a group that the site has not heard of.
+// the WAL could move shards to a group that the site does not know.
 func (f Facts) needsArchiveWAL() bool {
 	isCutOff := f.State.IsPassive(f.Node) && !f.Settings.Citus && !f.Group.Sync.Has(f.Node.ID) && !f.PG.WALRemoved
 	return f.PG.HasArchive && !f.PG.Streaming &&

@@ -26,7 +26,8 @@ var reviewedLogins = map[string]int{
 	"pgmanager/upstream.go":                 1, // a replication connection
 	"pgmanager/adopt/inspect.go":            3, // a server that Matriarch does not manage
 	"pgmanager/convert/scratch.go":          1, // a server that contacts no other
-	"pgmanager/convert/workspace.go":        2, // the same
+	"pgmanager/convert/workspace.go":        1, // the same
+	"pgmanager/convert/pgupgrade.go":        1, // the same
 	"pgmanager/rebuild/postinit.go":         1, // a new server without ordinary roles
 	"pgmanager/rebuild/restore.go":          1, // a server in a restore
 	"internal/cli/inspect/psql.go":          1, // the operator's own session

@@ -626,7 +626,7 @@ func (a *slowArchive) archive(segment int) int {
 }
 
 func TestBacklogIsUploadedInParallel(t *testing.T) {
-	for tool, want := range map[string]int{fsm.PgBackRest: 4, "/etc/backup.sh": 1} {
+	for tool, want := range map[string]int{fsm.PgBackRest: 8, "/etc/backup.sh": 1} {
 		synctest.Test(t, func(t *testing.T) {
 			a := newSlowArchive(t, tool, 43)
 			for n := 4; n <= 43; n++ {
@@ -648,7 +648,11 @@ func TestHoleStopsTheArchivedPosition(t *testing.T) {
 		a.failing = name(2, 5)
 		codes := []int{a.archive(4), a.archive(5), a.archive(5)}
 		slices.Sort(a.stored)
-		if d := cmp.Diff([]string{name(2, 4), name(2, 6), name(2, 7), name(2, 8)}, a.stored); d != "" {
+		want := []string{name(2, 4)}
+		for n := 6; n <= 12; n++ { // Each attempt repeats them, because the repository may have been replaced.
+			want = append(want, name(2, n), name(2, n))
+		}
+		if d := cmp.Diff(want, a.stored); d != "" {
 			t.Error(d)
 		}
 		at, problem := a.Report()
