@@ -18,7 +18,9 @@ func TestOneStandbyIsClonedFirst(t *testing.T) {
 		wantBackup bool
 	}{
 		"equal standbys": {edit: func(*fsm.Node, *fsm.Group) {}, wantClones: []fsm.NodeID{"b"}},
-		"b has nosync":   {edit: func(b *fsm.Node, _ *fsm.Group) { b.Tags.NoSync = true }, wantClones: []fsm.NodeID{"c"}},
+		"b has nosync": {
+			edit: func(b *fsm.Node, _ *fsm.Group) { b.Tags.NoSync = true }, wantClones: []fsm.NodeID{"c"},
+		},
 		"b fails": {
 			edit: func(b *fsm.Node, _ *fsm.Group) { b.Report.Conditions = failing }, wantClones: []fsm.NodeID{"c"},
 		},
