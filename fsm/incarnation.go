@@ -27,8 +27,8 @@ func (c Recovered) apply(e transition) Result {
 	}
 	// A cluster grants no lease once it is superseded, so its last primaries are known exactly. They are elected by
 	// name, because a host that has meanwhile joined the other site would win with that site's timeline.
-	undoesSiteFailover := e.Cluster.Superseded.Incarnation != 0 && c.Site == e.Cluster.Sites.Active &&
-		len(e.StandbyNodes()) > 0 && e.Cluster.ActiveProtocol > 1
+	undoesSiteFailover := e.Cluster.Superseded.Incarnation >= e.Cluster.Incarnation+SiteIncarnationStep &&
+		c.Site == e.Cluster.Sites.Active && e.Cluster.ActiveProtocol > 1
 	e.Cluster.Incarnation, e.Cluster.Superseded = c.Incarnation, Superseded{}
 	for _, id := range e.GroupIDs() {
 		g := withLeaseRevoked(e.Groups[id])
@@ -52,6 +52,10 @@ func beginTrustedFailover(e transition, g Group, to NodeID, by Author) {
 		e.store(g, Event{Kind: EventOperationBegun, Operation: Failover, Node: to, By: by})
 	}
 }
+
+// SiteIncarnationStep is by how much a site failover raises the incarnation. A recovery at the former site raises it by
+// one, and so neither reaches the same number nor supersedes the failover.
+const SiteIncarnationStep = 10
 
 // maxIncarnationStep is how far a newer incarnation may be ahead of the current incarnation. The limit keeps the number
 // from overflowing.

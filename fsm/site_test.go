@@ -3,6 +3,7 @@ package fsm
 import (
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestCheckRejoin(t *testing.T) {
@@ -28,6 +29,25 @@ func TestCheckRejoin(t *testing.T) {
 		err := s.CheckRejoin("x", tc.entered, tc.known)
 		if (err == nil) != (tc.refusal == "") || err != nil && !strings.Contains(err.Error(), tc.refusal) {
 			t.Errorf("%s: got %v, want %q", name, err, tc.refusal)
+		}
+	}
+}
+
+func TestUndoElectsTheLastPrimary(t *testing.T) {
+	for supersededBy, want := range map[uint64]NodeID{0: "", 2: "", 1 + SiteIncarnationStep: "a1"} {
+		s := NewState()
+		s.Cluster = Cluster{ID: "c", Incarnation: 1, ActiveProtocol: Protocol}
+		s.Cluster.Superseded.Incarnation = supersededBy
+		s.Nodes = map[NodeID]Node{"a1": {ID: "a1"}, "b1": {ID: "b1", Site: "b"}}
+		s.Groups[0] = Group{LastHolder: "a1"}
+		data, err := Encode(Recovered{Incarnation: 20}, "", time.Unix(1e9, 0))
+		next, res := Apply(s, 1, data)
+		var got NodeID
+		if op := next.Groups[0].Op; op != nil {
+			got = op.To
+		}
+		if err != nil || !res.OK || got != want {
+			t.Errorf("superseded by %d: %v, %+v, candidate %q; want %q", supersededBy, err, res, got, want)
 		}
 	}
 }

@@ -22,10 +22,6 @@ import (
 // probeTimeout is how long a node may take to answer before a site failover proceeds without it.
 const probeTimeout = 2 * time.Second
 
-// IncarnationStep is by how much a site failover raises the incarnation. A recovery at the former site raises it by
-// one, and so neither reaches the same number nor supersedes the failover.
-const IncarnationStep = 10
-
 // survey is the result of contacting the nodes.
 type survey struct {
 	peers     []fsm.Node // peers lists the nodes of the standby site that answer.
@@ -162,7 +158,9 @@ func (m *Member) foundIncarnation(
 		return res, rpc.Refusef("another site failover is in progress: see 'matriarch site status'")
 	}
 	defer m.founding.Unlock()
-	promise := decide.SitePromise{Incarnation: m.Env.Self.Incarnation + IncarnationStep, Founder: m.Env.Self.NodeID}
+	promise := decide.SitePromise{
+		Incarnation: m.Env.Self.Incarnation + fsm.SiteIncarnationStep, Founder: m.Env.Self.NodeID,
+	}
 	for _, n := range found.peers {
 		if !n.IsArbiter() {
 			promise.Incarnation = max(promise.Incarnation, found.greetings[n.ID].Promise.Incarnation+1)

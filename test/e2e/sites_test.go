@@ -15,7 +15,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/node/statedir"
-	"matriarch/internal/site"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -340,7 +339,7 @@ func (l *siteLab) interruptFailovers(t *testing.T) {
 	a1, a2, a3 := l.Named("a1"), l.Named("a2"), l.Named("a3")
 	l.powerOff("main")
 	wantRefusal(t, a1.CLI("recover", "--confirm", "a1"), "site failover")
-	const promised = 1 + 2*site.IncarnationStep
+	const promised = 1 + 2*fsm.SiteIncarnationStep
 	for _, n := range []*cluster.Node{a2, a3} {
 		record := statedir.SiteRecord{Promise: decide.SitePromise{Incarnation: promised, Founder: a2.ID()}}
 		if err := statedir.Dir(n.Dir).SaveSiteRecord(record); err != nil {

@@ -14,7 +14,6 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/node/statedir"
-	"matriarch/internal/site"
 	"matriarch/internal/view"
 )
 
@@ -127,7 +126,7 @@ func findNewestIncarnation(f *cmdutil.Factory, dir statedir.Dir, id statedir.Ide
 	newest := max(id.Incarnation, by.Incarnation)
 	if own := s.Nodes[id.NodeID].Site; own != s.Cluster.Sites.Active {
 		fmt.Fprintf(f.Err, "warning: the standby site %s becomes active, and recent commits are lost\n", own)
-		newest += 2 * site.IncarnationStep // An interrupted site failover may have used the numbers in between.
+		newest += 2 * fsm.SiteIncarnationStep // An interrupted site failover may have used lower numbers.
 	}
 	return newest, nil
 }
