@@ -154,6 +154,7 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 		}
 	}
 	wantRefusal(t, l.CLI("config", "set", "postgresql_tls=both"), "could not verify the certificate")
+	mustRun(t, l.Node, "psql", "--", "-c", "SELECT 1")
 	mustRun(t, l.Node, "reload")
 
 	awaitOutput := func(text string, isWanted bool, args ...string) {

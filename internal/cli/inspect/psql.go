@@ -215,7 +215,13 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 		if err != nil {
 			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
 		}
-		maps.Copy(conninfo, pg.SuperuserTLSOptions())
+		options := pg.SuperuserTLSOptions()
+		if st.State.Cluster.Settings.PostgresTLS == fsm.LinksOff &&
+			slices.ContainsFunc(st.State.Servers(), hasUnverifiableCertificate) {
+			// SCRAM then proves the server's identity, and the password is never sent.
+			options = pgformat.Conninfo{"sslmode": "require", "channel_binding": "require"}
+		}
+		maps.Copy(conninfo, options)
 		conninfo["user"] = pg.Superuser
 		if !pg.TLS || pgformat.Security(st.State.Cluster.Settings.PostgresTLS).AllowsPasswords() {
 			env = append(env, "PGPASSWORD="+pg.SuperuserPassword)
@@ -227,6 +233,12 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	argv := append([]string{"psql", "-d", conninfo.String()}, args...)
 	return syscall.Exec(path, argv, env) //nolint:gosec // the user's arguments
+}
+
+// hasUnverifiableCertificate reports whether a server presents a certificate that no known CA has signed for its
+// address, as an adopted server with Debian's self-signed certificate does.
+func hasUnverifiableCertificate(n fsm.Node) bool {
+	return slices.Contains(n.Report.Conditions, fsm.OperatorCertificate.With(true))
 }
 
 // findPsql returns the path of psql, from binDir if possible and otherwise from PATH. When the process runs as root,
