@@ -666,7 +666,9 @@ func TestNewRepositoryGetsWhatWasUploadedAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newSlowArchive(t, fsm.PgBackRest, 7)
 		a.archive(4)
-		a.state.Load().Cluster.Settings.Backups.Name = "other"
+		renamed := *a.state.Load()
+		renamed.Cluster.Settings.Backups.Name = "other"
+		a.state.Store(&renamed)
 		a.stored = nil
 		for n := 5; n <= 7; n++ {
 			a.archive(n)
