@@ -67,6 +67,7 @@ printf '%s\n' 'Package: postgresql-14' 'Version: 14' 'Architecture: all' 'Mainta
 dpkg-deb --build deb old.deb
 apt-get install -y ./old.deb ./matriarch_*.deb
 pg_createcluster 14 main --start -o listen_addresses='*'
+pg_conftool 14 main remove stats_temp_directory # PostgreSQL 15 has no such parameter.
 echo "work_mem = 7MB" >/etc/postgresql/14/main/conf.d/memory.conf
 systemctl disable postgresql
 mkdir /etc/systemd/system/matriarch.service.d
