@@ -101,14 +101,12 @@ func MayFetchFromArchive(s *fsm.State, self fsm.NodeID, promisedEpoch fsm.Epoch,
 		!g.Lease.Epoch.Less(promisedEpoch)
 }
 
-// IsTimelineUnrecorded reports whether a standby that is tagged nostream must wait before it restores the WAL file f
-// from the archive. The standby waits until its agent has noted which epoch created the file's timeline. The map
-// lineage holds these notes. A standby that replayed the timeline without the note would appear to have an unrelated
-// history.
+// IsTimelineUnrecorded reports whether f is the history file of a timeline whose epoch the standby self has not
+// recorded in lineage yet. The standby must not restore that file from the archive: PostgreSQL would switch to the
+// timeline, and the standby would appear to have an unrelated history.
 func IsTimelineUnrecorded(s *fsm.State, self fsm.NodeID, lineage map[fsm.Timeline]fsm.Epoch, f fsm.WALFile) bool {
-	n := s.Nodes[self]
-	epoch, known := s.Groups[n.Group].TimelineEpochs()[f.Timeline]
-	return s.EffectiveTags(n).NoStream && known && lineage[f.Timeline] != epoch
+	epoch, known := s.Groups[s.Nodes[self].Group].TimelineEpochs()[f.Timeline]
+	return f.Kind == fsm.TimelineHistory && known && lineage[f.Timeline] != epoch
 }
 
 // ReservedTimelines returns, in ascending order, the timeline numbers that the next promotion must skip. They are

@@ -248,9 +248,13 @@ func TestSyncSetAvoidsCascadingAndDelayedStandbys(t *testing.T) {
 }
 
 func TestIsTimelineUnrecorded(t *testing.T) {
-	v := standby(archiveOnly)
-	file := fsm.WALFile{Timeline: 2}
-	if IsTimelineUnrecorded(v.State, "b", v.Local.Lineage, file) || !IsTimelineUnrecorded(v.State, "b", nil, file) {
-		t.Error("the archive must serve a timeline exactly when its epoch is recorded")
+	file := fsm.WALFile{Kind: fsm.TimelineHistory, Timeline: 2}
+	for name, v := range map[string]View{"tagged nostream": standby(archiveOnly), "without tags": standby()} {
+		if IsTimelineUnrecorded(v.State, "b", v.Local.Lineage, file) {
+			t.Errorf("a standby %s may not restore a timeline that it has recorded", name)
+		}
+		if !IsTimelineUnrecorded(v.State, "b", nil, file) {
+			t.Errorf("a standby %s may restore a timeline that it has not recorded", name)
+		}
 	}
 }
