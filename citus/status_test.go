@@ -18,16 +18,18 @@ func TestDialRunsNoStatement(t *testing.T) {
 	f := citustest.NewCluster(t, 0)
 	f.Servers[0].Exec("postgres", `DO $$ BEGIN IF current_setting('transaction_timeout', true) IS NOT NULL THEN
 		ALTER DATABASE `+citustest.AppDB+` SET transaction_timeout = '1h'; END IF; END $$`)
-	c, err := f.Pool.Dialer.Dial(t.Context(), f.Term, f.Want().Primaries[0].Addr, citustest.AppDB, time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close(t.Context())
-	var statement, timeout string
-	f.Servers[0].Get("postgres", &statement, "SELECT query FROM pg_stat_activity WHERE pid = $1", c.PgConn().PID())
-	err = c.QueryRow(t.Context(), "SELECT coalesce(current_setting('transaction_timeout', true), '0')").Scan(&timeout)
-	if err != nil || statement != "" || timeout != "0" {
-		t.Errorf("the session has run %q, and has the transaction_timeout %q: %v", statement, timeout, err)
+	for _, login := range []string{"first", "second"} { // The second login knows the server's version.
+		c, err := f.Pool.Dialer.Dial(t.Context(), f.Term, f.Want().Primaries[0].Addr, citustest.AppDB, time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close(t.Context())
+		var statement, timeout string
+		f.Servers[0].Get("postgres", &statement, "SELECT query FROM pg_stat_activity WHERE pid = $1", c.PgConn().PID())
+		const sql = "SELECT coalesce(current_setting('transaction_timeout', true), '0')"
+		if err := c.QueryRow(t.Context(), sql).Scan(&timeout); err != nil || statement != "" || timeout != "0" {
+			t.Errorf("the %s session has run %q, and has the transaction_timeout %q: %v", login, statement, timeout, err)
+		}
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -52,7 +53,7 @@ func NewDialer(cfg Config) *Dialer {
 	if cfg.Security == nil {
 		cfg.Security = func() pgformat.Security { return pgformat.Passwords }
 	}
-	return &Dialer{cfg: cfg, TimeoutFactor: 1, LockWait: lockTimeout}
+	return &Dialer{cfg: cfg, TimeoutFactor: 1, LockWait: lockTimeout, newServers: new(sync.Map)}
 }
 
 // Session is a PostgreSQL connection of the Raft leader. Its application_name contains the leader's Raft term, so that
@@ -88,6 +89,9 @@ func HashAuthinfo(authinfo string) string {
 type Dialer struct {
 	cfg     Config
 	editTLS func(*tls.Config) // may be nil
+	// newServers has the plan.Addr of each server that had the parameter transaction_timeout at the last login. The
+	// first login to such a server must be repeated with that parameter, which takes long over a link between sites.
+	newServers *sync.Map
 	// TimeoutFactor multiplies every timeout for a server's answer. It is 1 except in tests.
 	TimeoutFactor time.Duration
 	// LockWait is the lock_timeout of new sessions.
@@ -175,10 +179,21 @@ func (d *Dialer) Dial(
 	cfg.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
 		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: d.Scale(cancelGrace)}
 	}
+	const parameter, unknownParameter = "transaction_timeout", "42704"
+	_, wasNew := d.newServers.Load(addr)
+	if wasNew {
+		cfg.RuntimeParams[parameter] = "0"
+	}
 	c, err := pgx.ConnectConfig(ctx, cfg)
-	if err == nil && hasTransactionTimeout(c) { // An older server would have refused the parameter.
+	switch {
+	case err == nil && !wasNew && hasTransactionTimeout(c):
 		pgxutil.Close(c)
-		cfg.RuntimeParams["transaction_timeout"] = "0"
+		d.newServers.Store(addr, nil)
+		cfg.RuntimeParams[parameter] = "0"
+		c, err = pgx.ConnectConfig(ctx, cfg)
+	case wasNew && pgxutil.State(err) == unknownParameter: // A major upgrade was aborted.
+		d.newServers.Delete(addr)
+		delete(cfg.RuntimeParams, parameter)
 		c, err = pgx.ConnectConfig(ctx, cfg)
 	}
 	if err != nil {

@@ -191,8 +191,6 @@ func endOlderSessionsAt(ctx context.Context, d *metadata.Dialer, term uint64, ad
 // open opens the session of s. It leaves the session nil if the database does not exist or is not set up for Citus,
 // because there is then nothing to pause.
 func (p *Pause) open(ctx context.Context, s *participant) error {
-	ctx, cancel := context.WithTimeout(ctx, p.pool.Dialer.Scale(2*metadata.ConnectTimeout))
-	defer cancel()
 	c, err := p.dial(ctx, s.Endpoint)
 	const noDatabase = "3D000"
 	if pgxutil.State(err) == noDatabase {
@@ -202,6 +200,8 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		return err
 	}
 	s.Session = c
+	ctx, cancel := context.WithTimeout(ctx, p.pool.Dialer.Scale(2*metadata.ObserveTimeout))
+	defer cancel()
 	const look = `SELECT to_regclass('pg_catalog.pg_dist_node') IS NOT NULL
 		AND to_regclass('matriarch.conductor') IS NOT NULL,
 		to_regproc('pg_catalog.citus_pause_node_within_txn') IS NOT NULL`
