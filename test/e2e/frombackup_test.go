@@ -152,6 +152,9 @@ func TestFromBackupTargets(t *testing.T) {
 	now, mapping := time.Now().Format(time.RFC3339Nano), "--tablespace-map="+space+"="+space+"-copy"
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name, "--to", now, mapping), "no commit after")
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name), "--tablespace-map")
+	for range fsm.MaxArchiveJobs { // A crash during parallel uploads can leave a hole only among the last segments.
+		archiveNow(prod, p)
+	}
 	removeSegment(prod, segment)
 	wantRefusal(t, n.BootstrapOnly("--from-backup", name), segment+" of "+name+" is missing")
 	if left, _ := filepath.Glob(n.DataDir() + "*"); len(left) > 0 {
