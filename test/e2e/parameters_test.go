@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -300,6 +301,7 @@ func TestLoweredLimits(t *testing.T) {
 	full.Only(t)
 	c, nodes := startThreeNodes(t)
 	w := c.Write(0)
+	var epoch fsm.Epoch // of the primary before its restart
 	for i, lost := range []struct {
 		when string
 		// freezesStandbys keeps the standbys from reconnecting, so that the step lasts until the test has seen it.
@@ -313,7 +315,9 @@ func TestLoweredLimits(t *testing.T) {
 			now := p.PID(cluster.Postmaster)
 			return now != 0 && now != postmaster
 		}},
-		{"writes are not accepted yet", true, func(*cluster.Node, int) bool { return !c.GroupState(0).IsOpen() }},
+		{"no commit is acknowledged yet", true, func(*cluster.Node, int) bool {
+			return c.GroupState(0).Epoch != epoch
+		}},
 	} {
 		c.Run("lost when "+lost.when, func(t *testing.T) {
 			p := c.WaitPrimary(0)
@@ -322,8 +326,10 @@ func TestLoweredLimits(t *testing.T) {
 			other, postmaster := others(nodes, p)[0], p.PID(cluster.Postmaster)
 			var frozen []*cluster.Node
 			if lost.freezesStandbys {
+				mustRun(t, p, "config", "set", "degrade_after=30s")
 				frozen = others(nodes, p)
 			}
+			epoch = c.GroupState(0).Epoch
 			for _, n := range frozen {
 				n.Freeze(cluster.Postmaster)
 			}
