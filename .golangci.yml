@@ -163,6 +163,7 @@ linters:
             - $gostd
             - matriarch/transport/pki$
             - matriarch/internal/util/audit$
+            - matriarch/internal/util/dnscache$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$
         rpc:

@@ -7,6 +7,8 @@ import (
 	"net"
 	"syscall"
 	"time"
+
+	"matriarch/internal/util/dnscache"
 )
 
 // Network opens connections. It is TCP in production, and a transporttest.Host in simulations.
@@ -21,6 +23,8 @@ type Network interface {
 type TCP struct {
 	// Source is the address outgoing connections come from; nil lets the kernel choose.
 	Source net.IP
+	// Names lets connections succeed during a DNS outage. It may be nil.
+	Names *dnscache.Cache
 }
 
 const (
@@ -48,7 +52,7 @@ func (t TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if t.Source != nil && isSameIPFamily(t.Source, addr) {
 		d.LocalAddr = &net.TCPAddr{IP: t.Source}
 	}
-	return d.DialContext(ctx, "tcp", addr)
+	return t.Names.Dial(ctx, d, addr)
 }
 
 // isSameIPFamily reports whether source and addr are both IPv4 or both IPv6. It is true if addr has a host name.

@@ -46,6 +46,7 @@ import (
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/site"
 	"matriarch/internal/takeover"
+	"matriarch/internal/util/dnscache"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager"
@@ -66,6 +67,7 @@ type node struct {
 	startedAt   time.Time // History entries from before this time are not emitted as events.
 	leaderGate  takeover.LeaderGate
 	member      *membership.Member
+	names       *dnscache.Cache
 	site        *site.Member
 	credentials *certificates.Manager
 	http        *httpport.Port
@@ -123,8 +125,9 @@ func newNode(
 		return n, err
 	}
 	n.member.Follow = n.site.FollowIncarnation
+	n.names = dnscache.New()
 	n.Env.Dialer = &transport.Dialer{
-		Network:  transport.TCP{Source: transport.SourceOf(cfg.Listen)},
+		Network:  transport.TCP{Source: transport.SourceOf(cfg.Listen), Names: n.names},
 		Identity: n.Env.TLS, OnNewerIncarnation: n.member.OnNewerIncarnation,
 	}
 	n.Env.Client = transport.NewClient(n.Env.Dialer)
@@ -482,7 +485,21 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.users.Serve(n.Env.Mux.Listener(transport.KindUser)) })
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
-		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run, n.restartForIncarnation)
+		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run, n.restartForIncarnation,
+		n.prefetchVoters)
+}
+
+// prefetchVoters keeps the addresses of the Raft voters known. A follower first connects to most of them when it has
+// lost the leader, and that election must not depend on DNS.
+func (n *node) prefetchVoters(ctx context.Context) error {
+	return poll.Every(ctx, time.Second, func() {
+		raft := n.Env.Consensus.Status()
+		for id, suffrage := range raft.Suffrage {
+			if suffrage == fsm.Voter {
+				n.names.Prefetch(ctx, raft.Peers[id])
+			}
+		}
+	})
 }
 
 // restartForIncarnation ends the daemon with site.ErrRestart once the node has to enter a newer incarnation. The call

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/dnscache"
 )
 
 // Kind is the role of the PostgreSQL servers to which a listener forwards clients.
@@ -102,17 +103,19 @@ type Config struct {
 type Proxy struct {
 	cfg       Config
 	listeners []*listener
-	resolver  *resolver
+	names     *dnscache.Cache
 	isRetired atomic.Bool
 }
 
 // New validates the configuration and opens the listening ports. Clients are not served until Run is called.
 func New(cfg Config) (*Proxy, error) {
-	names := &resolver{lookUpHost: net.DefaultResolver.LookupHost}
+	names := dnscache.New()
 	if cfg.Dial == nil {
-		cfg.Dial = names.dial
+		cfg.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
+			return names.Dial(ctx, net.Dialer{}, address)
+		}
 	}
-	p := &Proxy{cfg: cfg, resolver: names}
+	p := &Proxy{cfg: cfg, names: names}
 	for i, c := range cfg.Listeners {
 		listen := c.withDefaults().listen
 		if cfg.Ports != nil {
@@ -245,11 +248,9 @@ func (p *Proxy) watchSource(ctx context.Context) {
 // refreshTargets reads each listener's servers from the Source, and ends the sessions of servers that are no longer
 // listed.
 func (p *Proxy) refreshTargets(ctx context.Context) {
-	// DNS may be down at the first connection to a server, such as a standby that has been promoted.
 	source := p.cfg.Source
 	for _, t := range slices.Concat(source.Targets(Primary), source.Targets(Worker), source.Targets(Standby)) {
-		host, _, _ := net.SplitHostPort(t.Addr)
-		p.resolver.refresh(ctx, host)
+		p.names.Prefetch(ctx, t.Addr)
 	}
 	for _, l := range p.listeners {
 		for t, n := range l.balancer.setTargets(source.Targets(l.Kind)) {

@@ -86,8 +86,16 @@ X`,
 }
 
 // failOverWithoutDNS runs a failover while the members cannot resolve host names, as if the name server were down. The
-// test's own clients still resolve the names.
+// test's own clients still resolve the names. The lost primary is also the Raft leader, and the other nodes have just
+// started, so they have no connection to each other yet.
 func failOverWithoutDNS(t *testing.T, c *cluster.Cluster, w *cluster.Writer) {
+	mustRun(t, c.Nodes[0], "config", "set", "leader_avoid=false")
+	mustRun(t, c.Nodes[0], "transfer-leader", c.WaitPrimary(0).Name)
+	for _, n := range others(c.Nodes, c.WaitPrimary(0)) {
+		n.Stop()
+		n.Start()
+		c.WaitHealthy()
+	}
 	runShell(t, `for i in 1 2 3; do
 	cp /etc/netns/h$i/hosts /etc/netns/h$i.hosts; : >/etc/netns/h$i/hosts
 	echo "nameserver 10.77.0.200" >/etc/netns/h$i/resolv.conf

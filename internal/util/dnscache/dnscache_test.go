@@ -1,4 +1,4 @@
-package proxy
+package dnscache
 
 import (
 	"context"
@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestResolverSurvivesADNSOutage(t *testing.T) {
+func TestCacheSurvivesADNSOutage(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -24,13 +24,13 @@ func TestResolverSurvivesADNSOutage(t *testing.T) {
 		"silent":  {func() error { <-t.Context().Done(); return t.Context().Err() }, true},
 		"removed": {func() error { return &net.DNSError{Err: "no such host", IsNotFound: true} }, false},
 	} {
-		r := resolver{lookUpHost: func(context.Context, string) ([]string, error) { return []string{"127.0.0.1"}, nil }}
+		r := Cache{lookUpHost: func(context.Context, string) ([]string, error) { return []string{"127.0.0.1"}, nil }}
 		<-r.refresh(ctx, "db1")
 		r.lookUpHost = func(context.Context, string) ([]string, error) { return nil, c.fail() }
 		if name != "silent" {
 			<-r.refresh(ctx, "db1")
 		}
-		conn, err := r.dial(ctx, "tcp", net.JoinHostPort("db1", port))
+		conn, err := r.Dial(ctx, net.Dialer{}, net.JoinHostPort("db1", port))
 		if (err == nil) != c.connects {
 			t.Errorf("%s: %v", name, err)
 		}
