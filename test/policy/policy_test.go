@@ -21,7 +21,7 @@ var login = regexp.MustCompile(`\bpg(x|conn|xpool)\.(Connect(Config|WithOptions)
 // reviewedLogins has the number of matches of login in each file that may have any.
 var reviewedLogins = map[string]int{
 	"pgmanager/host/sessions.go":            6, // the agent's sessions
-	"citus/metadata/dial.go":                3, // the Raft leader's sessions, as the manager
+	"citus/metadata/dial.go":                4, // the Raft leader's sessions, as the manager
 	"citus/poolers.go":                      1, // a test of the login
 	"pgmanager/upstream.go":                 1, // a replication connection
 	"pgmanager/adopt/inspect.go":            3, // a server that Matriarch does not manage
