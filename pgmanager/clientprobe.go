@@ -95,7 +95,8 @@ func (p *ClientProbe) runSteps(
 			return err
 		}
 	}
-	if _, err := c.Exec(ctx, readMetadataSQL); err != nil {
+	var isCoordinator bool
+	if err := c.QueryRow(ctx, readMetadataSQL).Scan(&isCoordinator, nil, nil, nil, nil); err != nil || !isCoordinator {
 		return err
 	}
 	onStep(fsm.ProbeWorkers)
@@ -187,15 +188,16 @@ func checkTwoPhaseCommit(ctx context.Context, c *pgx.Conn) error {
 }
 
 // readMetadataSQL reads the catalogs that Citus needs to plan and commit a distributed write. It fails or waits, like
-// such a write, if a catalog is unreadable or locked.
-const readMetadataSQL = `SELECT EXISTS (TABLE pg_dist_partition), EXISTS (TABLE pg_dist_shard),
+// such a write, if a catalog is unreadable or locked. Its first column is true on the coordinator.
+const readMetadataSQL = `SELECT EXISTS (SELECT FROM pg_dist_local_group WHERE groupid = 0),
+	EXISTS (TABLE pg_dist_partition), EXISTS (TABLE pg_dist_shard),
 	EXISTS (TABLE pg_dist_placement), EXISTS (TABLE pg_dist_transaction)`
 
-// workersSQL runs a query on the primary of every worker group, through Citus' own connections and poolers. It returns
-// no rows on a worker. Its parameter is the query.
+// workersSQL runs a query on the primary of every worker group, through Citus' own connections and poolers. Its
+// parameter is the query.
 const workersSQL = `WITH workers AS (
 		SELECT groupid, nodename, nodeport FROM pg_dist_node
-		WHERE groupid > 0 AND noderole = 'primary' AND isactive AND (SELECT groupid = 0 FROM pg_dist_local_group))
+		WHERE groupid > 0 AND noderole = 'primary' AND isactive)
 	SELECT w.groupid, r.success, r.result
 	FROM (SELECT array_agg(nodename) AS names, array_agg(nodeport) AS ports, array_agg($1::text) AS queries
 			FROM workers HAVING count(*) > 0) a,
@@ -217,7 +219,7 @@ type workerError struct {
 
 func (e *workerError) Error() string { return e.message }
 
-// queryWorkers makes a Citus coordinator query every worker, and returns the first failure. On a worker it is a no-op.
+// queryWorkers makes a Citus coordinator query every worker, and returns the first failure.
 func queryWorkers(ctx context.Context, c *pgx.Conn) error {
 	var (
 		group     fsm.GroupID

@@ -8,7 +8,8 @@ SELECT
   i.bytes_per_wal_segment::int8,
   CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
   pg_last_xact_replay_timestamp(),
-  coalesce((SELECT wait_event_type || ' ' || wait_event FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1), ''),
+  coalesce(CASE WHEN pg_is_in_recovery() THEN (SELECT wait_event_type || ' ' || wait_event
+    FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' LIMIT 1) END, ''),
   CASE WHEN pg_is_in_recovery() THEN nullif(current_setting('recovery_min_apply_delay'), '0') END,
   c.timeline_id,
   (c.checkpoint_lsn - '0/0'::pg_lsn)::int8,
@@ -31,22 +32,22 @@ SELECT
      'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0),
      'replay', coalesce((p.replay_lsn - '0/0'::pg_lsn)::int8, 0),
      'reply', p.reply_time,
-     'slot', coalesce((SELECT l.slot_name FROM pg_replication_slots l WHERE l.active_pid = p.pid LIMIT 1), ''))
+     'slot', coalesce((SELECT l.slot_name FROM pg_get_replication_slots() l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)
    FROM pg_stat_replication p WHERE NOT starts_with(p.application_name, 'matriarch')),
   (SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
      'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary,
-     'failover', coalesce((to_jsonb(l) ->> 'failover')::bool, false),
-     'synced', pg_is_in_recovery() AND coalesce((to_jsonb(l) ->> 'synced')::bool, false),
+     'failover', coalesce((j ->> 'failover')::bool, false),
+     'synced', pg_is_in_recovery() AND coalesce((j ->> 'synced')::bool, false),
      'restart', coalesce((l.restart_lsn - '0/0'::pg_lsn)::int8, 0), 'confirmed', coalesce((l.confirmed_flush_lsn - '0/0'::pg_lsn)::int8, 0),
      'catalog_xmin', coalesce(l.catalog_xmin::text::int8, 0),
      'retained', coalesce((CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - l.restart_lsn)::int8, 0),
-     'wal', CASE WHEN to_jsonb(l) ->> 'invalidation_reason' IS NOT NULL OR (to_jsonb(l) ->> 'conflicting')::bool THEN 'lost'
+     'wal', CASE WHEN j ->> 'invalidation_reason' IS NOT NULL OR (j ->> 'conflicting')::bool THEN 'lost'
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
-   FROM pg_replication_slots l),
+   FROM pg_replication_slots l, to_jsonb(l) j), -- Some columns exist only in newer versions.
   (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
-  (SELECT coalesce(min(concat_ws(' ', extract(epoch FROM xact_start), pid, backend_xid)), '')
-   FROM pg_stat_activity WHERE wait_event = 'SyncRep'),
+  coalesce(CASE WHEN NOT pg_is_in_recovery() THEN (SELECT min(concat_ws(' ', extract(epoch FROM xact_start), pid, backend_xid))
+    FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END, ''),
   pg_conf_load_time(),
   -- Only a superuser can write this row. The other rows can be made huge by database owners and ordinary roles.
   (SELECT x FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x

@@ -12,6 +12,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"matriarch/internal/util/audit"
@@ -308,7 +309,7 @@ func (m *Mux) deliver(c *conn, k Kind) {
 // logHandshakeFailure logs why a handshake failed, at a bounded rate.
 func (m *Mux) logHandshakeFailure(c net.Conn, k Kind, err error) {
 	from := c.RemoteAddr().String()
-	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) {
+	if errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) || errors.Is(err, syscall.ECONNRESET) {
 		m.cfg.Log.Debug("client closed the connection during the handshake", "remote", from, "error", err)
 		return
 	}

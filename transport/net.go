@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"matriarch/internal/util/dnscache"
 )
 
@@ -27,18 +29,17 @@ type TCP struct {
 	Names *dnscache.Cache
 }
 
-const (
-	// unackedTimeout is how long sent data may stay unacknowledged before the kernel ends the connection.
-	unackedTimeout = 15 * time.Second
-	// tcpUserTimeout is TCP_USER_TIMEOUT of linux/tcp.h, which package syscall does not name.
-	tcpUserTimeout = 18
-)
+// unackedTimeout is how long sent data may stay unacknowledged before the kernel ends the connection.
+const unackedTimeout = 15 * time.Second
 
 var tcpKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 3 * time.Second, Count: 3}
 
-// Listen implements Network.
+// Listen implements Network. The kernel reports a new connection only when data arrives, or after a second. The attempts
+// with which other nodes check this host therefore do not wake the process.
 func (t TCP) Listen(addr string) (net.Listener, error) {
-	lc := net.ListenConfig{KeepAliveConfig: tcpKeepAlive, Control: tuneSocket}
+	lc := net.ListenConfig{KeepAliveConfig: tcpKeepAlive, Control: func(network, addr string, c syscall.RawConn) error {
+		return cmp.Or(tuneSocket(network, addr, c), setTCPOption(c, unix.TCP_DEFER_ACCEPT, 1))
+	}}
 	l, err := lc.Listen(context.Background(), "tcp", addr) //nolint:forbidigo // Listen does not block
 	if err != nil {
 		return nil, fmt.Errorf("%w: check that the port is free and that the address belongs to this host", err)
@@ -64,10 +65,12 @@ func isSameIPFamily(source net.IP, addr string) bool {
 
 // tuneSocket sets TCP_USER_TIMEOUT. Accepted connections inherit it from their listener.
 func tuneSocket(_, _ string, c syscall.RawConn) error {
+	return setTCPOption(c, unix.TCP_USER_TIMEOUT, int(unackedTimeout.Milliseconds()))
+}
+
+func setTCPOption(c syscall.RawConn, option, value int) error {
 	var serr error
-	err := c.Control(func(fd uintptr) {
-		serr = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpUserTimeout, int(unackedTimeout.Milliseconds()))
-	})
+	err := c.Control(func(fd uintptr) { serr = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) })
 	return cmp.Or(err, serr)
 }
 

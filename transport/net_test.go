@@ -14,6 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"matriarch/transport/transporttest"
 )
 
@@ -63,6 +65,9 @@ func TestTCPSocketsNoticeDeadPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+	if _, err := c.Write([]byte{0}); err != nil { // The listener reports a silent connection only after a second.
+		t.Fatal(err)
+	}
 	s, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -81,7 +86,7 @@ func TestTCPSocketsNoticeDeadPeers(t *testing.T) {
 			}
 			return v
 		}
-		if got := get(syscall.IPPROTO_TCP, tcpUserTimeout); got != int(unackedTimeout.Milliseconds()) {
+		if got := get(syscall.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); got != int(unackedTimeout.Milliseconds()) {
 			t.Errorf("%s: user timeout %d ms", name, got)
 		}
 		if get(syscall.SOL_SOCKET, syscall.SO_KEEPALIVE) == 0 || get(syscall.IPPROTO_TCP, syscall.TCP_KEEPIDLE) != 5 {

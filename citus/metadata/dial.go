@@ -237,6 +237,6 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	}
 	cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = pgformat.NoCleartext, pgformat.MaxMessageSize
 	cfg.DialFunc = (&net.Dialer{Timeout: d.Scale(ConnectTimeout), Control: setTCPUserTimeout}).DialContext
-	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec // ALTER EXTENSION changes tables under cached plans
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeExec // ALTER EXTENSION may change the type of a cached result.
 	return cfg, nil
 }

@@ -61,11 +61,15 @@ type nodeCache struct {
 	rows   []plan.Row
 }
 
+// prepared makes a session plan a statement only once. Planning the periodic queries costs ten times as much as running
+// them. An update of the extension does not change the types of their results.
+const prepared = pgx.QueryExecModeCacheStatement
+
 func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, error) {
 	var a plan.Actual
 	var tl int64
 	var obstacle string
-	err := q.QueryRow(ctx, observeServer).Scan(
+	err := q.QueryRow(ctx, observeServer, prepared).Scan(
 		&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.HasOtherOwner, &obstacle, &a.Prepared)
 	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading the server's recovery state and extensions: %w", err)
@@ -87,9 +91,11 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 			FROM pg_dist_node n),
 		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq),
 		(SELECT json_agg(rolename) FROM pg_dist_authinfo JOIN pg_roles ON rolname = rolename
-			WHERE nodeid = 0 AND NOT ` + pgformat.IsOwnRoleSQL + `)`
+			WHERE nodeid = 0 AND NOT ` + pgformat.IsOwnRoleSQL + `),
+		(SELECT coalesce(json_object_agg(nodeid, poolinfo), '{}') FROM pg_dist_poolinfo)`
 	var digest string
-	err = q.QueryRow(ctx, local).Scan(&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup, &a.RolesWithPassword)
+	err = q.QueryRow(ctx, local, prepared).Scan(
+		&a.LocalGroup, &a.AuthinfoHash, &digest, &a.NextGroup, &a.RolesWithPassword, &a.Pool)
 	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
@@ -101,10 +107,6 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		before.digest = digest // The digest is older than the rows, so no change is missed.
 	}
 	a.Rows = slices.Clone(before.rows)
-	const pool = `SELECT coalesce(json_object_agg(nodeid, poolinfo), '{}') FROM pg_dist_poolinfo`
-	if err := q.QueryRow(ctx, pool).Scan(&a.Pool); err != nil {
-		return plan.Actual{}, fmt.Errorf("reading pg_dist_poolinfo: %w", err)
-	}
 	return a, nil
 }
 

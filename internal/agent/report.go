@@ -75,7 +75,8 @@ func (a *Agent) report(v decide.View, p decide.Plan) fsm.Report {
 // unless the node's server is the group's primary and should accept clients. It does not depend on whether the server
 // answers the agent, because the probe must then quote the error that clients get.
 func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget {
-	isRunningPrimary := v.Sentinel.Primary && v.Sentinel.Epoch == g.Epoch || r.InMaintenance
+	isOpening := v.PG.InRecovery || v.Conf.Phase == decide.Members // pg_hba.conf does not admit the probe yet.
+	isRunningPrimary := v.Sentinel.Primary && v.Sentinel.Epoch == g.Epoch && !isOpening || r.InMaintenance
 	if g.Lease.Holder != v.Self || !g.IsOpen() || !isRunningPrimary {
 		return health.ClientTarget{}
 	}

@@ -22,10 +22,12 @@ const (
 	probeTimeout = 5 * time.Second
 	holdInterval = time.Millisecond
 	maxListed    = 100
-	// maxSpareLogins limits the concurrent logins to a candidate, which must keep up with the primary meanwhile.
-	maxSpareLogins = 4
-	// slowSpareLogin is the time after which a login no longer counts toward that limit. Any role can delay its logins.
-	slowSpareLogin = 250 * time.Millisecond
+	// minIdleTime is the time without a transaction after which a session will probably stay idle until the pause.
+	minIdleTime = time.Second
+	// maxPreparations limits the concurrent logins and probes before the pause, because the servers are still in use.
+	maxPreparations = 4
+	// slowPreparation is the time after which one no longer counts toward that limit. Any role can delay its logins.
+	slowPreparation = 250 * time.Millisecond
 	// maxSpareAge ends the spare backends if the proxy never learns the outcome of their switchover.
 	maxSpareAge = 10 * time.Minute
 )
@@ -35,7 +37,7 @@ type HoldAction string
 
 // These are the actions.
 const (
-	OpenSpares HoldAction = "open_spares" // Log the sessions in to the candidate, while they continue.
+	OpenSpares HoldAction = "open_spares" // Prepare the sessions for their move, while they continue.
 	CountBusy  HoldAction = "count_busy"  // Count the sessions that have been busy for longer than transactionWait.
 	Park       HoldAction = "park"        // Park as many sessions as possible, and count the busy ones.
 	Release    HoldAction = "release"
@@ -254,7 +256,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	isOwn := func(h hold) bool { return h.Operation == r.Operation }
 	switch r.Action {
 	case OpenSpares:
-		l.openSpares(ctx, t, r.CandidateAddr)
+		l.prepareSessions(ctx, t, r.CandidateAddr)
 		return result, nil
 	case CountBusy:
 		return HoldResult{Busy: l.holds.countLongBusy(t.key())}, nil
@@ -278,7 +280,7 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 		sessions := l.holds.listSessions(t.key())
 		result, isPending := listUnparked(sessions, r.TransactionLimit)
 		isDone := !isPending && (result.Busy == 0 || time.Since(began) > transactionWait)
-		if !isDone && poll.Sleep(ctx, holdInterval*time.Duration(1+len(sessions)/20)) {
+		if !isDone && poll.Sleep(ctx, holdInterval*time.Duration(1+len(sessions)/200)) {
 			continue
 		}
 		ended := HoldResult{Unlisted: l.balancer.countPassThroughSessions(t.key())}
@@ -293,23 +295,40 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	}
 }
 
-// openSpares gives the sessions of a primary a spare backend on the candidate. ctx limits only the logins. The spare
-// backends that are left at the end of the switchover are closed.
-func (l *listener) openSpares(ctx context.Context, primary Target, candidateAddr string) {
+// prepareSessions does the work of a move that need not wait for the pause, until ctx ends. The most useful work comes
+// first: the sessions in use log in to the candidate, the states of the idle ones are read, and then these log in too.
+// A restart has no candidate. The spare backends that are left at the end of the operation are closed.
+func (l *listener) prepareSessions(ctx context.Context, primary Target, candidateAddr string) {
 	sessions := l.holds.listSessions(primary.key())
-	var logins sync.WaitGroup
-	slots := make(chan struct{}, maxSpareLogins)
+	var inUse, idle []*movableConn
 	for _, c := range sessions {
-		slots <- struct{}{}
-		freeSlot := sync.OnceFunc(func() { <-slots })
-		time.AfterFunc(slowSpareLogin, freeSlot)
-		logins.Go(func() {
-			defer l.recoverFromPanic()
-			defer freeSlot()
-			c.session.OpenSpare(ctx, c, candidateAddr)
-		})
+		if c.session.IdleFor() < minIdleTime {
+			inUse = append(inUse, c)
+		} else {
+			idle = append(idle, c)
+		}
 	}
-	logins.Wait()
+	var calls sync.WaitGroup
+	slots := make(chan struct{}, maxPreparations)
+	startEach := func(sessions []*movableConn, prepare func(*movableConn)) {
+		for _, c := range sessions {
+			slots <- struct{}{}
+			freeSlot := sync.OnceFunc(func() { <-slots })
+			time.AfterFunc(slowPreparation, freeSlot)
+			calls.Go(func() {
+				defer l.recoverFromPanic()
+				defer freeSlot()
+				prepare(c)
+			})
+		}
+	}
+	openSpare := func(c *movableConn) { c.session.OpenSpare(ctx, c, candidateAddr) }
+	h := session.NewHold(ctx, primary.Operation, l.holds.customParameters)
+	h.ReadsAhead = true
+	startEach(inUse, openSpare)
+	startEach(idle, func(c *movableConn) { c.session.ReadAhead(h) })
+	startEach(idle, openSpare)
+	calls.Wait()
 	go func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxSpareAge)
 		defer cancel()
@@ -317,7 +336,7 @@ func (l *listener) openSpares(ctx context.Context, primary Target, candidateAddr
 			return t.Group == primary.Group && t.Operation != primary.Operation
 		})
 		for _, c := range sessions {
-			c.session.CloseSpare()
+			c.session.DiscardPreparations()
 		}
 	}()
 }

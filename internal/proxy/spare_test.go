@@ -80,3 +80,24 @@ func (l *moveLab) openSpares(candidate *pgserver.Server) {
 		HoldRequest{Action: OpenSpares, Operation: l.target.Operation, CandidateAddr: buildAddress(candidate)})
 	l.must(err)
 }
+
+func TestPauseDoesNotProbeSessionsThatStayedIdle(t *testing.T) {
+	l := startMoveLab(t, "")
+	idle := l.connect("application_name=idle", "SET my.value = 1")
+	woken := l.connect("application_name=woken", "SET my.value = 1")
+	l.server.Eventually("both sessions count as idle", func(context.Context) bool {
+		return len(l.proxy.listeners[0].holds.list(func(c *movableConn, _ targetKey) bool {
+			return c.session.IdleFor() >= minIdleTime
+		})) == 2
+	})
+	l.beginOperation()
+	l.hold(OpenSpares)
+	l.query(woken, "SET my.value = 2")
+	const lastActivity = "SELECT state_change FROM pg_stat_activity WHERE application_name = 'idle'"
+	before := l.runAsSuperuser(lastActivity)
+	l.park()
+	l.expect("the idle session's last activity", l.runAsSuperuser(lastActivity), before)
+	l.switchOver()
+	l.expect("the idle session's value", l.query(idle, "SHOW my.value"), "1")
+	l.expect("the value that was set after the state was read", l.query(woken, "SHOW my.value"), "2")
+}

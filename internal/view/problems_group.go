@@ -346,6 +346,9 @@ const (
 )
 
 func (f *problemFinder) checkFailovers(g Group) {
+	if f.st.At.Sub(f.st.lastEvent(g.ID, fsm.EventOpened, "").At) >= time.Hour { // ChangesOf formats the whole history.
+		return
+	}
 	var times []time.Time
 	for _, c := range ChangesOf(f.st.State, g.ID) {
 		if c.Kind == Unplanned && c.Done && c.From != "" && f.st.At.Sub(c.At) < time.Hour {

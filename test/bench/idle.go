@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,27 +34,84 @@ type idleNode struct {
 	cpuUsage
 }
 
-// benchIdle measures the CPU time that each node of a cluster without clients uses.
-func benchIdle(ctx context.Context, o options) (err error) {
-	m := newMatriarch(o)
-	defer func() { err = errors.Join(err, m.down(context.WithoutCancel(ctx))) }()
-	cluster, err := newTestCluster(ctx, o, "matriarch", m)
-	if err != nil {
-		return err
-	}
-	if !poll.Sleep(ctx, idleSettleTime) {
-		return ctx.Err()
-	}
-	nodes, took, err := measureIdle(ctx, m)
-	if err != nil {
-		return err
-	}
+// benchIdle measures the CPU time of clusters without clients: that of each of Matriarch's nodes, and the totals of
+// Matriarch, of the same servers without their agents, and of each peer.
+func benchIdle(ctx context.Context, o options) error {
 	var text strings.Builder
-	fmt.Fprintf(&text, "CPU time of idle nodes in ms per second, over %.0f s (load average %.1f)\n%s\n\n",
-		took.Seconds(), readLoad().Load1, cluster.citus)
-	writeIdleTable(&text, nodes, took)
-	fmt.Fprint(os.Stdout, text.String())
+	out := io.MultiWriter(&text, os.Stdout)
+	for _, name := range append([]string{"matriarch"}, o.peers...) {
+		s, err := newSystem(name, o)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(reportIdle(ctx, o, name, s, out), s.down(context.WithoutCancel(ctx))); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
 	return os.WriteFile(filepath.Join(o.out, "idle.txt"), []byte(text.String()), 0o644)
+}
+
+func reportIdle(ctx context.Context, o options, name string, s system, out io.Writer) error {
+	cluster, err := newTestCluster(ctx, o, name, s)
+	if err == nil {
+		err = enlargeCluster(ctx, o, s)
+	}
+	if err != nil || !poll.Sleep(ctx, idleSettleTime) {
+		return cmp.Or(err, ctx.Err())
+	}
+	sleep := func() error { poll.Sleep(ctx, idleSampleTime); return ctx.Err() }
+	m, isMatriarch := s.(*matriarch)
+	if !isMatriarch {
+		return reportTotalCPU(out, &contender{name: name + " with one database", cluster: s}, sleep)
+	}
+	managed, unmanaged := &contender{name: name, cluster: m}, &contender{name: "no manager", cluster: m, isUnmanaged: true}
+	err = reportTotalCPU(out, managed, func() error {
+		nodes, took, err := measureIdle(ctx, m)
+		if err == nil {
+			fmt.Fprintf(out, "CPU time of idle nodes in ms per second, over %.0f s (load average %.1f)\n%s\n\n",
+				took.Seconds(), readLoad().Load1, cluster.citus)
+			writeIdleTable(out, nodes, took)
+		}
+		return err
+	})
+	if err := errors.Join(err, unmanaged.runAlone([]*contender{managed})); err != nil {
+		return err
+	}
+	return reportTotalCPU(out, unmanaged, sleep)
+}
+
+// reportTotalCPU prints the CPU time that all processes of a contender use while wait runs.
+func reportTotalCPU(out io.Writer, c *contender, wait func() error) error {
+	began := time.Now()
+	before, err1 := sumCPU(c.runs)
+	err2 := wait()
+	after, err3 := sumCPU(c.runs)
+	if err := errors.Join(err1, err2, err3); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "%s, all processes: %.1f ms per second\n", c.name, ms(after-before)/time.Since(began).Seconds())
+	return nil
+}
+
+// enlargeCluster adds the shards and databases that the options ask for. Patroni manages only one database.
+func enlargeCluster(ctx context.Context, o options, s system) error {
+	const shardsPerTable = 500
+	for done := 0; done < o.shards; done += shardsPerTable {
+		sql := fmt.Sprintf("CREATE TABLE t%d (id int PRIMARY KEY); "+
+			"SELECT create_distributed_table('t%[1]d', 'id', shard_count => %d)", done, min(shardsPerTable, o.shards-done))
+		if err := o.runSQL(ctx, s, sql); err != nil {
+			return err
+		}
+	}
+	m, isMatriarch := s.(*matriarch)
+	if !isMatriarch || o.databases < 2 {
+		return nil
+	}
+	names := []string{database}
+	for i := 2; i <= o.databases; i++ {
+		names = append(names, fmt.Sprint(database, i))
+	}
+	return m.setAndRestart(ctx, "databases="+strings.Join(names, ","))
 }
 
 // measureIdle returns each node's CPU time during one sample, and the sample's duration. It fails unless the cluster is

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"sync"
 	"time"
 
@@ -105,12 +104,14 @@ func (c *loadedCluster) create(ctx context.Context) error {
 	if err := errors.Join(c.down(ctx), c.up(ctx)); err != nil {
 		return err
 	}
-	dsn, err := c.dsn(c.hosts(coordinator))
-	c.clientDSN = strings.Replace(dsn, "/"+database+"?", "/postgres?", 1)
+	c.clientDSN = buildBenchDSN(c.hosts(coordinator)...) + "&target_session_attrs=read-write&connect_timeout=2"
+	var err error
 	if m, ok := c.system.(*matriarch); ok {
 		c.clientDSN = buildBenchDSN(m.listProxies()...)
 		err = errors.Join(m.prepareProxies(ctx, c.options, c.proxyMode, c.proxyMode, c.proxyMode),
 			m.applyParameters(ctx, loadParameters))
+	} else {
+		err = c.createBenchRole(ctx, c.system)
 	}
 	if err != nil {
 		return err
@@ -182,14 +183,7 @@ func (c *loadedCluster) measure(ctx context.Context, e loadEvent) (gap time.Dura
 // checkpoint lets every event begin with clean buffers. It also avoids clones: pg_rewind 15 can fail on a server that
 // was killed before the first checkpoint after its promotion.
 func (c *loadedCluster) checkpoint(ctx context.Context) error {
-	dsn, err := c.clientDSN, error(nil)
-	if _, isMatriarch := c.system.(*matriarch); isMatriarch { // The superuser cannot log in through the proxies.
-		dsn, err = c.dsn(c.hosts(coordinator))
-	}
-	if err == nil {
-		_, err = c.runTool(ctx, "psql", "-c", "CHECKPOINT", dsn)
-	}
-	return err
+	return c.runSQL(ctx, c.system, "CHECKPOINT")
 }
 
 // startLoad starts pgbench and the competing work, and returns after the warm-up. pgbench exits when its sessions end.

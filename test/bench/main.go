@@ -22,6 +22,8 @@ type options struct {
 	runs, backupGB       int
 	busyLoops            int // per core
 	idle, load, proxy    bool
+	steady               bool
+	databases, shards    int // for idle
 	proxyMode            string
 	scenarios            []scenario
 	peers                []string
@@ -66,6 +68,9 @@ func parse(args []string) (options, error) {
 	f.IntVar(&o.backupGB, "backup", 0,
 		"instead of the scenarios, measure archiving, restore points, and a restore of this many GB")
 	f.BoolVar(&o.idle, "idle", false, "instead of the scenarios, measure the CPU time of idle nodes")
+	f.IntVar(&o.databases, "databases", 1, "with -idle, the number of Citus databases")
+	f.IntVar(&o.shards, "shards", 0, "with -idle, the number of additional shards")
+	f.BoolVar(&o.steady, "steady", false, "instead of the scenarios, compare the speed of healthy clusters")
 	f.BoolVar(&o.load, "load", false, "instead of the scenarios, measure a cluster without Citus under pgbench")
 	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy with HAProxy and PgBouncer")
 	f.IntVar(&o.busyLoops, "starved", 0,
@@ -104,6 +109,12 @@ func parse(args []string) (options, error) {
 	if o.busyLoops > 0 && (*floor || len(o.peers) > 1) {
 		return o, errors.New("-starved accepts at most one peer, and not -floor")
 	}
+	if (o.steady || o.idle) && *floor {
+		return o, errors.New("-steady and -idle do not accept -floor")
+	}
+	if o.steady && (o.runs < 3 || len(o.peers) > 1) {
+		return o, errors.New("-steady needs at least 3 runs, and accepts at most one peer")
+	}
 	if o.pgBin == "" {
 		found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 		if len(found) == 0 {
@@ -132,6 +143,9 @@ func bench(ctx context.Context, o options) error {
 	}
 	if o.idle {
 		return benchIdle(ctx, o)
+	}
+	if o.steady {
+		return benchSteady(ctx, o)
 	}
 	if o.load {
 		return benchLoad(ctx, o)

@@ -70,6 +70,10 @@ func (m *matriarch) down(ctx context.Context) error {
 	return m.Down(ctx, false)
 }
 
+func (m *matriarch) owns(p process.Process) bool {
+	return p.Args[0] == m.exe || strings.HasPrefix(p.Cwd, m.dir)
+}
+
 func (m *matriarch) hosts(group int) []string {
 	var out []string
 	for _, n := range m.Nodes() {
@@ -261,11 +265,16 @@ func (m *matriarch) listProxies() (addresses []string) {
 
 // applyParameters sets parameters of PostgreSQL, and restarts all servers.
 func (m *matriarch) applyParameters(ctx context.Context, parameters map[string]string) error {
-	args := []string{"config", "set", "--yes"}
+	var args []string
 	for name, value := range parameters {
 		args = append(args, "-p", name+"="+value)
 	}
-	for _, command := range [][]string{args, {"restart", "--all", "--yes"}} {
+	return m.setAndRestart(ctx, args...)
+}
+
+// setAndRestart passes its arguments to `matriarch config set`, and restarts all servers.
+func (m *matriarch) setAndRestart(ctx context.Context, args ...string) error {
+	for _, command := range [][]string{append([]string{"config", "set", "--yes"}, args...), {"restart", "--all", "--yes"}} {
 		if _, err := m.command(ctx, command...); err != nil {
 			return err
 		}

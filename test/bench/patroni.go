@@ -196,6 +196,7 @@ func (p *patroni) prepare() error {
 			Name: n.Name, IP: n.IP, Port: 6432, Group: n.Group, HasCitus: !p.isLoaded,
 			Data: n.data(), Dir: n.dir, Bin: p.pgBin, Network: "127.0.0.0/8", Etcd: p.etcdEndpoint,
 			Database: database, Password: patroniPassword, Timeouts: p.timeouts, SynchronousMode: "true",
+			SuperuserMethod: "cert",
 		}
 		if p.isLoaded {
 			cfg.Parameters = loadParameters
@@ -210,12 +211,13 @@ func (p *patroni) prepare() error {
 	return os.Chown(p.dir, p.uid, p.gid)
 }
 
+func (p *patroni) owns(pr process.Process) bool {
+	inDir := func(path string) bool { return strings.HasPrefix(path, p.dir) }
+	return inDir(pr.Cwd) || slices.ContainsFunc(pr.Args, inDir)
+}
+
 func (p *patroni) down(context.Context) error {
-	err := killAll(func(pr process.Process) bool {
-		inDir := func(path string) bool { return strings.HasPrefix(path, p.dir) }
-		return inDir(pr.Cwd) || slices.ContainsFunc(pr.Args, inDir)
-	})
-	return errors.Join(err, os.RemoveAll(p.dir))
+	return errors.Join(killAll(p.owns), os.RemoveAll(p.dir))
 }
 
 func (p *patroni) hosts(group int) []string {
@@ -229,7 +231,15 @@ func (p *patroni) hosts(group int) []string {
 }
 
 func (p *patroni) dsn(hosts []string) (string, error) {
-	return clientDSN(hosts, patroniPassword, url.Values{}), nil
+	dir := p.nodes[0].dir
+	dsn := clientDSN(hosts, "", url.Values{
+		"sslmode": {"verify-ca"}, "sslrootcert": {dir + "/ca.crt"},
+		"sslcert": {dir + "/postgres.crt"}, "sslkey": {dir + "/postgres.key"},
+	})
+	if p.isLoaded {
+		dsn = strings.Replace(dsn, "/"+database+"?", "/postgres?", 1)
+	}
+	return dsn, nil
 }
 
 // patroniStatus is the response of Patroni's GET /patroni.

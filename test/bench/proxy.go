@@ -108,15 +108,17 @@ func (m *matriarch) prepareProxies(ctx context.Context, o options, modes ...stri
 	if _, err := m.command(ctx, "reload"); err != nil {
 		return err
 	}
-	dsn, err := m.dsn(m.hosts(coordinator))
-	if err == nil {
-		_, err = o.runTool(ctx, "psql", "-c", "CREATE ROLE bench LOGIN PASSWORD 'bench'",
-			"-c", "CREATE DATABASE bench OWNER bench", dsn)
+	if err := o.createBenchRole(ctx, m); err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = m.command(ctx, "config", "set", "--yes", "--add-hba", "hostssl bench bench all scram-sha-256")
-	}
+	_, err := m.command(ctx, "config", "set", "--yes", "--add-hba", "hostssl bench bench all scram-sha-256")
 	return err
+}
+
+// createBenchRole creates the role and the database of buildBenchDSN.
+func (o options) createBenchRole(ctx context.Context, s system) error {
+	return errors.Join(o.runSQL(ctx, s, "CREATE ROLE bench LOGIN PASSWORD 'bench'"),
+		o.runSQL(ctx, s, "CREATE DATABASE bench OWNER bench"))
 }
 
 // startPeerProxies runs HAProxy and PgBouncer until ctx ends. Like Matriarch's processes, each has its own session,

@@ -48,6 +48,8 @@ type system interface {
 	waitHealthy(ctx context.Context) error
 	// pauseParts returns the logged phases of the query pause of a switchover after since, or nil if none were logged.
 	pauseParts(since time.Time) ([]step, error)
+	// owns reports whether a process belongs to the cluster.
+	owns(p process.Process) bool
 	// logs returns the log files to save after a failure.
 	logs() []string
 }

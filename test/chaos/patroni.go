@@ -152,6 +152,7 @@ func (f *lab) startPatroni(ctx context.Context, n *node) error {
 		Name: n.name(), IP: ip(n.i), Port: pgPort, Group: n.group, HasCitus: f.citus,
 		Data: n.pgdata(), Dir: n.socketDir(), Bin: tools.Dir, Network: "10.77.0.0/24",
 		Database: "app", Password: "bench", Timeouts: harness.ShortestPatroniTimeouts, SynchronousMode: "quorum",
+		SuperuserMethod: "scram-sha-256",
 	}
 	for i := range etcdMembers {
 		cfg.Etcd = append(cfg.Etcd, etcdAddress(i))

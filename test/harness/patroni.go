@@ -2,8 +2,15 @@ package harness
 
 import (
 	"bytes"
+	"errors"
 	"os"
+	"path/filepath"
+	"sync"
 	"text/template"
+	"time"
+
+	"matriarch/internal/util/osuser"
+	"matriarch/transport/pki"
 )
 
 // PatroniTimeouts are Patroni's ttl, loop_wait and retry_timeout, in seconds.
@@ -18,17 +25,45 @@ type PatroniConfig struct {
 	Port, Group        int
 	HasCitus           bool
 	Data, Bin          string
-	Dir                string // Dir holds the Unix socket and the password file.
+	Dir                string // Dir holds the Unix socket, the password file and the certificates.
 	Network            string // Network is the CIDR block of the nodes and clients.
 	Etcd               []string
 	Database, Password string
 	Timeouts           PatroniTimeouts
 	SynchronousMode    string
+	SuperuserMethod    string // SuperuserMethod is the method in pg_hba.conf for the role postgres.
 	Parameters         map[string]string
 }
 
-// Save writes the node's configuration file.
+// patroniCA issues the certificates of all Patroni nodes, which are of the same kind as Matriarch's.
+var patroniCA = sync.OnceValues(func() (*pki.CA, error) { return pki.NewCA("bench", time.Now()) })
+
+// saveCertificates writes ca.crt, and the certificates and keys of the server and the roles postgres and replicator.
+func (c PatroniConfig) saveCertificates() error {
+	ca, err := patroniCA()
+	owner, lookupErr := osuser.LookupName("postgres")
+	if err := errors.Join(err, lookupErr); err != nil {
+		return err
+	}
+	files := map[string][]byte{"ca.crt": ca.CertPEM()}
+	for name, role := range map[string]string{"server": "", "postgres": "postgres", "replicator": "replicator"} {
+		request := pki.PostgresCert{NodeID: c.Name, Role: role, Hosts: []string{c.IP}}
+		if files[name+".crt"], files[name+".key"], err = ca.IssuePostgres(request, time.Now()); err != nil {
+			return err
+		}
+	}
+	for name, content := range files {
+		path := filepath.Join(c.Dir, name)
+		err = errors.Join(err, os.WriteFile(path, content, 0o600), os.Chown(path, int(owner.UID), int(owner.GID)))
+	}
+	return err
+}
+
+// Save writes the node's configuration file and its certificates.
 func (c PatroniConfig) Save(path string) error {
+	if err := c.saveCertificates(); err != nil {
+		return err
+	}
 	var b bytes.Buffer
 	if err := patroniYAML.Execute(&b, c); err != nil {
 		return err
@@ -37,7 +72,7 @@ func (c PatroniConfig) Save(path string) error {
 }
 
 // patroniYAML is the configuration file of a node. It uses Patroni's defaults, except that the synchronous standby,
-// data checksums and connection limits match Matriarch's defaults.
+// TLS, authentication, data checksums and connection limits match Matriarch's defaults.
 var patroniYAML = template.Must(template.New("patroni.yml").Parse(`scope: bench
 namespace: /bench/
 name: {{.Name}}
@@ -88,14 +123,23 @@ postgresql:
 {{- end}}
   pgpass: {{.Dir}}/pgpass
   authentication:
-    superuser: {username: postgres, password: {{.Password}}}
-    replication: {username: replicator, password: {{.Password}}}
+    superuser: {username: postgres, password: {{.Password}}, sslmode: verify-full, sslrootcert: {{.Dir}}/ca.crt,
+      sslcert: {{.Dir}}/postgres.crt, sslkey: {{.Dir}}/postgres.key}
+    replication: {username: replicator, password: {{.Password}}, sslmode: verify-full, sslrootcert: {{.Dir}}/ca.crt,
+      sslcert: {{.Dir}}/replicator.crt, sslkey: {{.Dir}}/replicator.key}
     rewind: {username: rewinder, password: {{.Password}}}
   pg_hba:
   - local all all trust
-  - host all all {{.Network}} scram-sha-256
-  - host replication replicator {{.Network}} scram-sha-256
+  - hostssl all postgres {{.Network}} {{.SuperuserMethod}}
+  - hostssl all,replication replicator {{.Network}} cert
+  - hostssl all all {{.Network}} scram-sha-256
+  use_unix_socket: true
   parameters:
+    ssl: "on"
+    ssl_ca_file: {{.Dir}}/ca.crt
+    ssl_cert_file: {{.Dir}}/server.crt
+    ssl_key_file: {{.Dir}}/server.key
+    citus.node_conninfo: sslmode=verify-full sslrootcert={{.Dir}}/ca.crt
     password_encryption: scram-sha-256
     unix_socket_directories: {{.Dir}}
     citus.local_hostname: {{.IP}}

@@ -125,10 +125,10 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	switch {
 	case c.tracker.IsChanging():
 		c.nextCheck = now.Add(recheckInterval)
-	case c.target.isPrimary:
-		c.nextCheck = now.Add(poll.UntilMultiple(primaryProbeInterval))
+	case c.target.isPrimary: // Sessions that began with the nodes' other periodic work would delay clients longer.
+		c.nextCheck = now.Add(primaryProbeInterval)
 	default:
-		c.nextCheck = now.Add(poll.UntilMultiple(standbyProbeInterval))
+		c.nextCheck = now.Add(standbyProbeInterval)
 	}
 	if c.diskCheckBegan.IsZero() {
 		c.diskCheckBegan = now

@@ -92,11 +92,16 @@ func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
 	return slices.DeleteFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return !n.Proxy.MovesSessions })
 }
 
-// openSpareBackends makes all proxies log their sessions in to the candidate, so that clients need not wait for that.
-func (pl Planner) openSpareBackends(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
+// prepareSessions makes all proxies read their idle sessions, and in a switchover log all sessions in to the candidate,
+// so that clients need not wait for that.
+func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
-	request.Candidate = candidate
+	if g.Op.Kind == fsm.Switchover {
+		request.Candidate = candidate
+	} else if s.Cluster.ActiveProtocol < 2 { // Release 0.1.0 refuses a request without a candidate.
+		return
+	}
 	pl.askProxies(ctx, answered, request)
 }
 

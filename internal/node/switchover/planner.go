@@ -84,9 +84,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 	if g.Op.ReplacesFailingPrimary() {
 		return to, checkpoint()
 	}
-	if g.Op.Kind == fsm.Switchover { // The checkpoints come last, because clients keep dirtying buffers.
-		pl.openSpareBackends(ctx, s, g, to)
-	}
+	pl.prepareSessions(ctx, s, g, to) // The checkpoints come last, because clients keep dirtying buffers.
 	return to, repeatCheckpoint(checkpoint)
 }
 

@@ -78,8 +78,8 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.
 	}
 	proxy.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 		s := e.State()
-		if r.Action == proxy.OpenSpares && (r.Operation == "" || !s.IsMember(r.Candidate, r.Group)) {
-			return proxy.HoldResult{}, errors.New("the request must name a switchover and a member of its group")
+		if r.Action == proxy.OpenSpares && (r.Operation == "" || r.Candidate != "" && !s.IsMember(r.Candidate, r.Group)) {
+			return proxy.HoldResult{}, errors.New("the request must name an operation, and only a member as candidate")
 		}
 		r.CandidateAddr = s.Nodes[r.Candidate].Postgres
 		return p.Hold(ctx, r)

@@ -88,6 +88,7 @@ func (s *Session) admit(messageType byte) error {
 		return net.ErrClosed
 	}
 	s.isSending = true
+	s.saved.Store(nil)
 	if s.progress.isIdle() {
 		s.busySince = time.Now()
 	}

@@ -47,6 +47,8 @@ type Hold struct {
 	Operation string
 	// Context ends when the sessions are released.
 	Context context.Context
+	// ReadsAhead makes a session continue as soon as its state is saved for the operation. See Session.ReadAhead.
+	ReadsAhead bool
 
 	names                               nameCache
 	probeSlots, idleSlots, waitingSlots chan struct{}
@@ -110,6 +112,34 @@ func (s *Session) SetHold(h *Hold) {
 	})
 }
 
+// IdleFor returns the time since the session's last transaction began, or 0 if the session is busy.
+func (s *Session) IdleFor() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.progress.isIdle() {
+		return 0
+	}
+	return time.Since(s.busySince)
+}
+
+// ReadAhead saves the state of an idle session before the operation of h pauses the clients. Unless the client sends a
+// message meanwhile, the pause then need not wait for a probe of this session. ReadAhead returns when h ends, at the
+// latest.
+func (s *Session) ReadAhead(h *Hold) {
+	defer context.AfterFunc(h.Context, func() { s.update(func() {}) })()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.assignedHold != nil || !s.progress.isIdle() || s.isSending || h.Context.Err() != nil {
+		return
+	}
+	s.hold = h
+	s.isHeld.Store(true)
+	s.wake()
+	for s.hold == h && !s.hasEnded && h.Context.Err() == nil {
+		s.changed.Wait()
+	}
+}
+
 // isInSwitchover reports whether the session is held, or was let go because of an obstacle. The caller holds s.mu.
 func (s *Session) isInSwitchover() bool {
 	return s.assignedHold != nil && s.assignedHold.Operation != ""
@@ -134,6 +164,10 @@ func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route R
 	saved, err := s.probe(h)
 	reason, hasObstacle := errors.AsType[Obstacle](err)
 	if err == nil && h.Operation != "" {
+		saved.operation = h.Operation
+		s.saved.Store(&saved)
+	}
+	if err == nil && h.Operation != "" && !h.ReadsAhead {
 		s.update(func() { s.phase = Parked })
 		if err = s.awaitRelease(h); err != nil && mayBeShutdown(err) && route.IsStopping(ctx) {
 			err = s.move(ctx, h, saved, route)
@@ -166,6 +200,9 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	b, parkedAt := s.currentBackend(), time.Now()
 	if err := s.toClient.Flush(); err != nil { // A client that does not read must not keep a slot.
 		return saved, err
+	}
+	if earlier := s.saved.Load(); earlier != nil && earlier.operation == h.Operation {
+		return *earlier, nil
 	}
 	select {
 	case h.probeSlots <- struct{}{}:

@@ -68,13 +68,13 @@ func (n *nextBackend) close() {
 }
 
 // OpenSpare logs in to a switchover's candidate while the session continues, so that the move needs no login. The
-// spare backend stays idle until the session moves or ends, or until CloseSpare. If this login fails, the move
-// opens a new backend.
+// spare backend stays idle until the session moves or ends, or until DiscardPreparations. If this login fails, the
+// move opens a new backend. An empty address means that there is no candidate.
 func (s *Session) OpenSpare(ctx context.Context, route Route, address string) {
 	s.spareLogin.Lock()
 	defer s.spareLogin.Unlock()
 	s.mu.Lock()
-	isNeeded := s.server.Conn != nil && !s.hasEnded && (s.spare == nil || s.spare.address != address)
+	isNeeded := address != "" && s.server.Conn != nil && !s.hasEnded && (s.spare == nil || s.spare.address != address)
 	s.mu.Unlock()
 	if !isNeeded {
 		return
@@ -97,8 +97,9 @@ func checkAndWarmSpare(b backend) error {
 	return err
 }
 
-// CloseSpare waits for a running OpenSpare, and closes the spare backend if there is one.
-func (s *Session) CloseSpare() {
+// DiscardPreparations waits for a running OpenSpare, closes the spare backend, and discards the saved state.
+func (s *Session) DiscardPreparations() {
+	s.saved.Store(nil)
 	s.spareLogin.Lock()
 	defer s.spareLogin.Unlock()
 	s.swapSpare(nil).close()

@@ -69,7 +69,8 @@ type Session struct {
 	clientIsWaiting   poll.Signal
 	isHeld            atomic.Bool // mirrors hold != nil, so that tryPark need not lock for each message
 	isWritingToClient atomic.Bool
-	spareLogin        sync.Mutex // held during OpenSpare, which uses the credentials of the Route
+	saved             atomic.Pointer[state] // from the last probe; nil once the client has sent another message
+	spareLogin        sync.Mutex            // held during OpenSpare, which uses the credentials of the Route
 
 	mu                                  sync.Mutex
 	changed                             *sync.Cond
@@ -140,7 +141,7 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 		s.stopWatching()
 		_, _ = s.server.Close(), s.client.SetReadDeadline(time.Now())
 		forwarding.Wait()
-		s.CloseSpare()
+		s.DiscardPreparations()
 		if panicked != nil {
 			panic(panicked) // The listener logs this, and ends only this session.
 		}

@@ -57,6 +57,7 @@ var grantedPlaceholderSQL = qualify(`SELECT parname FROM @pg_parameter_acl
 
 // state is everything that moves with a session.
 type state struct {
+	operation   string // the ID of the switchover or restart for which the state was read
 	hiddenNames string // the argument of settingsSQL
 	settings    []setting
 	statements  []statement
@@ -243,7 +244,11 @@ func (s state) restoreStatements(b backend) error {
 		switch before := s.statements[i].described; {
 		case r.err != nil:
 			err = cmp.Or(err, s.statements[i].checkValid(r))
-		case !bytes.Equal(r.columns, before.columns) || !slices.Equal(r.parameterTypes, before.parameterTypes):
+		case bytes.Equal(r.columns, before.columns) && slices.Equal(r.parameterTypes, before.parameterTypes):
+		case s.statements[i].name == "": // See checkValid.
+			_, closeErr := b.run(request{&pgproto3.Close{ObjectType: 'S'}})
+			err = cmp.Or(err, closeErr)
+		default:
 			return Obstacle("the types of a prepared statement have changed")
 		}
 	}
