@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
@@ -36,7 +35,7 @@ func TestDroppedDatabaseIsNotRecreated(t *testing.T) {
 			t.Fatal("the dropped database was created again")
 		}
 		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() ||
-			!strings.Contains(cituswording.Join(d.Problems), "was dropped on group") || len(d.Differences) > 0 {
+			!strings.Contains(plan.JoinFindings(d.Problems), "was dropped on group") || len(d.Differences) > 0 {
 			t.Errorf("status %+v", d)
 		}
 		if len(rep.Differences) > 0 || rep.Synced {
@@ -83,13 +82,13 @@ func describeProblems(f *citustest.Cluster, want plan.Wanted) string {
 	f.T.Helper()
 	rep, err := f.Pool.Reconcile(f.T.Context(), f.Term, want)
 	all := f.Pool.Admin.Status(f.T.Context(), []plan.Wanted{want})[0].Problems
-	problems := cituswording.Join(slices.DeleteFunc(slices.Clone(all), func(p plan.Finding) bool {
+	problems := plan.JoinFindings(slices.DeleteFunc(slices.Clone(all), func(p plan.Finding) bool {
 		return p.Code == plan.OwnerCannotLogIn
 	}))
-	if found := cituswording.Join(rep.Problems); found != problems || problems != "" && rep.Synced {
+	if found := plan.JoinFindings(rep.Problems); found != problems || problems != "" && rep.Synced {
 		f.T.Errorf("the status has the problems %q, but the leader has %q: %+v, %v", problems, found, rep, err)
 	}
-	return cituswording.Join(all)
+	return plan.JoinFindings(all)
 }
 
 // TestDroppedExtensionIsNotRecreated checks that a dropped extension is reported with its orphaned shards, also by a

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
@@ -28,7 +27,8 @@ func TestDialRunsNoStatement(t *testing.T) {
 		f.Servers[0].Get("postgres", &statement, "SELECT query FROM pg_stat_activity WHERE pid = $1", c.PgConn().PID())
 		const sql = "SELECT coalesce(current_setting('transaction_timeout', true), '0')"
 		if err := c.QueryRow(t.Context(), sql).Scan(&timeout); err != nil || statement != "" || timeout != "0" {
-			t.Errorf("the %s session has run %q, and has the transaction_timeout %q: %v", login, statement, timeout, err)
+			t.Errorf("the %s session has run %q, and has the transaction_timeout %q: %v", login, statement, timeout,
+				err)
 		}
 	}
 }
@@ -96,7 +96,7 @@ func TestOldPreparedTransactionsAreReported(t *testing.T) {
 		t.Fatalf("report %+v, want 2 prepared transactions", rep)
 	}
 	for i, remedy := range []string{"config set databases", "ROLLBACK PREPARED 'manual'"} {
-		text := cituswording.DescribePrepared(rep.Prepared[i])
+		text := plan.DescribePrepared(rep.Prepared[i])
 		if !strings.Contains(text, "in database other") || !strings.Contains(text, remedy) {
 			t.Errorf("%s, want %s", text, remedy)
 		}

@@ -12,7 +12,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
 
@@ -162,13 +161,13 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 		n.net.setAddingVoter(true)
 		defer n.net.setAddingVoter(false)
 		added := t.rf.AddVoter(id, raft.ServerAddress(c.Node), f.Index(), changeTimeout)
-		n.awaitMembershipChange(t, "make node a Raft voter", c.Node, wording.Describe(c.Reason), added)
+		n.awaitMembershipChange(t, "make node a Raft voter", c.Node, c.Reason.String(), added)
 		return true
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
-		return n.transferToBest(t, electors, wording.Describe(c.Reason))
+		return n.transferToBest(t, electors, c.Reason.String())
 	case c.Op == decide.DemoteVoter:
 		demoted := t.rf.DemoteVoter(id, f.Index(), changeTimeout)
-		n.awaitMembershipChange(t, "make node a non-voter", c.Node, wording.Describe(c.Reason), demoted)
+		n.awaitMembershipChange(t, "make node a non-voter", c.Node, c.Reason.String(), demoted)
 		return true
 	}
 	return false

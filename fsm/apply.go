@@ -10,16 +10,12 @@ import (
 )
 
 // Result is the state machine's answer to one command. If OK is false, the command was refused: Reason explains why,
-// and Hint may name the remedy. wording.Refusal formats both for the operator.
+// and may name the remedy.
 type Result struct {
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
-	Hint   Hint   `json:"hint,omitzero"`
-	// By is the author of the work that conflicts with the command. The author's name replaces the placeholder {by} in
-	// Reason.
-	By    Author `json:"by,omitzero"`
-	Epoch Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
-	Fatal bool   `json:"-"`     // Fatal means that the command or format is unknown, and the node must stop.
+	Epoch  Epoch  `json:"epoch"` // Epoch is the new epoch after a GrantLease.
+	Fatal  bool   `json:"-"`     // Fatal means that the command or format is unknown, and the node must stop.
 
 	// Index is a Raft log index at which the command has been applied. The Raft leader sets it in its answer, so that
 	// the proposer can recognize a state that predates the command. Results that are stored in the state have no index.

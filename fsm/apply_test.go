@@ -428,7 +428,7 @@ func TestApplyRefusals(t *testing.T) {
 			}
 			data, _ := Encode(tc.cmd, "", testTime)
 			after, res := Apply(before, before.Index+1, data)
-			if res.OK || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.why) {
+			if res.OK || !strings.Contains(res.Reason, tc.why) {
 				t.Fatalf("got %+v, want a refusal with %q", res, tc.why)
 			}
 			want := *before

@@ -1,7 +1,5 @@
 package fsm
 
-import "reflect"
-
 // AuthorKind says who or what has requested a change, and through which front end.
 type AuthorKind string
 
@@ -30,9 +28,27 @@ type Author struct {
 // UserAuthor returns the author of the changes that a user makes on the command line.
 func UserAuthor(name string) Author { return Author{Kind: AuthorUser, Name: name} }
 
-// withAuthor returns the refusal with an author, whose name replaces the placeholder {by} in Result.Reason.
-func (r Result) withAuthor(by Author) Result {
-	walkStrings(reflect.ValueOf(&by).Elem(), "", storedResultRule, sanitizeString)
-	r.By = by
-	return r
+// String returns the display name of the user or the component that requested a change, such as "alice@host". It
+// returns "" for the zero value.
+func (a Author) String() string {
+	switch a.Kind {
+	case AuthorAccount:
+		if a.Host != "" {
+			return a.Name + "@" + a.Host
+		}
+	case AuthorREST:
+		return "http client " + a.Host
+	case AuthorPage:
+		if a.Comment != "" {
+			a.Host += ": " + a.Comment
+		}
+		return a.Name + " (web page, " + a.Host + ")"
+	case AuthorNodeStop:
+		return "the shutdown of " + a.Name
+	case AuthorMatriarch:
+		return "matriarch"
+	case AuthorHealthCheck:
+		return "matriarch (the primary is unhealthy)"
+	}
+	return a.Name
 }

@@ -181,12 +181,12 @@ func (c BackupBegin) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d does not exist", c.Group)
 	case e.Cluster.Settings.Backups.Tool == "":
-		return refuse("backups are off: choose a backup tool").withHint(HintChooseBackupTool, "")
+		return refuse("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")
 	case run != nil:
-		return e.refuseIn(c.Group, "a backup{ of group}, requested by {by}, has been in progress since %s",
-			run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
+		return refuse("a backup%s, requested by %s, has been in progress since %s", e.Label(c.Group).Of(), run.By,
+			run.At.UTC().Format("15:04 UTC"))
 	case !g.IsOpen():
-		return e.refuseIn(c.Group, "cannot start a backup: {group} has no primary that accepts writes")
+		return refuse("cannot start a backup: %s has no primary that accepts writes", e.Label(c.Group))
 	}
 	g.Backups.Run = &BackupRun{ID: c.ID, Node: g.Lease.Holder, Epoch: g.Epoch, Full: c.Full, By: c.By, At: e.at}
 	if t := g.Backups.RunningTest; t != nil && t.First { // The test is repeated after the backup.
@@ -220,7 +220,7 @@ func (c BackupOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	run := g.Backups.Run
 	if run == nil || run.ID != c.ID {
-		return e.refuseIn(c.Group, "{group: }backup %s is not in progress", c.ID)
+		return refuse("%sbackup %s is not in progress", e.Label(c.Group).Prefix(), c.ID)
 	}
 	end := EndingOf(c.Failed)
 	primaryLeft := g.Lease.Epoch != run.Epoch || g.Lease.Revoked || g.Op.IsIrreversible()

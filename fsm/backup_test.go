@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -20,7 +19,7 @@ func TestBackupCommands(t *testing.T) {
 		refuse string
 	}{
 		{"begin", backupsEnabled, begin, ""},
-		{"no backup tool", opened, begin, string(HintChooseBackupTool)},
+		{"no backup tool", opened, begin, "config set backup=pgbackrest"},
 		{
 			"another backup is in progress",
 			seq(backupsEnabled, begin),
@@ -48,7 +47,7 @@ func TestBackupCommands(t *testing.T) {
 			s, _ := applyAll(t, NewState(), tc.first...)
 			_, res := applyAll(t, s, tc.cmd)
 			if res.OK != (tc.refuse == "") ||
-				!strings.Contains(fmt.Sprint(reasonWithAuthor(res), " ", res.Hint), tc.refuse) {
+				!strings.Contains(res.Reason, tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})

@@ -116,9 +116,9 @@ func (c Claim) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	switch {
 	case !ok || !e.IsMember(c.Node, c.Group):
-		return e.refuseIn(c.Group, "cannot initialize {group}: node %s is not a member", c.Node)
+		return refuse("cannot initialize %s: node %s is not a member", e.Label(c.Group), c.Node)
 	case g.SystemID != "":
-		return e.refuseIn(c.Group, "{group} is already initialized")
+		return refuse("%s is already initialized", e.Label(c.Group))
 	}
 	g.ClaimedBy = c.Node
 	return e.store(g)
@@ -144,10 +144,10 @@ func (c Initialised) apply(e transition) Result {
 	case g.SystemID == c.SystemID && g.SystemID != "":
 		return done
 	case g.SystemID != "":
-		return e.refuseIn(c.Group, "{group} has system identifier %s; the data directory of %s has %s and belongs to "+
-			"another database cluster", g.SystemID, e.Name(c.Node), c.SystemID)
+		return refuse("%s has system identifier %s; the data directory of %s has %s and belongs to another database "+
+			"cluster", e.Label(c.Group), g.SystemID, e.Name(c.Node), c.SystemID)
 	case g.ClaimedBy != c.Node:
-		return e.refuseIn(c.Group, "{group} can only be initialized by node %s", e.Name(g.ClaimedBy))
+		return refuse("%s can only be initialized by node %s", e.Label(c.Group), e.Name(g.ClaimedBy))
 	}
 	g.SystemID, g.LastHolder = c.SystemID, c.Node
 	stopAwaitingGroup(e, c.Group)
@@ -226,8 +226,8 @@ func checkAwaitedGroup(e transition, n Node) Result {
 	}
 	for _, first := range e.Members(n.Group) {
 		if first.ID != n.ID {
-			return e.refuseIn(n.Group, "{group} is waiting for the data of node %s: start matriarch there, then join "+
-				"this host with an empty data directory", first.Name)
+			return refuse("%s is waiting for the data of node %s: start matriarch there, then join this host with an "+
+				"empty data directory", e.Label(n.Group), first.Name)
 		}
 	}
 	return done

@@ -29,6 +29,11 @@ func (c Condition) ReadOnlyDatabase() string { return c.subjectOf(ReadOnlyByData
 // is a missing line, and for other conditions.
 func (c Condition) RejectingLine() string { return c.subjectOf(ClientsLockedOut) }
 
+// OverriddenParameter returns the parameter of the condition SettingOverridden, and "" for other conditions.
+func (c Condition) OverriddenParameter() string {
+	return choose(c.subjectOf(SettingOverridden), c.Args[2], "")
+}
+
 // AboutSlot returns the conditions that concern a replication slot.
 func (cs Conditions) AboutSlot(name string) Conditions {
 	return slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Slot() != name })

@@ -44,8 +44,19 @@ func ParseDuration(text string) (time.Duration, error) {
 
 // formatArgument returns the text of a setting's value, or of an argument of a reason or a condition.
 func formatArgument(arg any) string {
-	if d, ok := arg.(time.Duration); ok {
-		return FormatDuration(d)
+	switch arg := arg.(type) {
+	case time.Duration:
+		return FormatDuration(arg)
+	case GroupLabel:
+		return string(arg)
 	}
 	return fmt.Sprint(arg)
+}
+
+// FormatCount returns a number with a noun whose plural ends in s, such as "1 member" or "2 members".
+func FormatCount[N int | string](count N, noun string) string {
+	if text := fmt.Sprint(count); text != "1" {
+		return text + " " + noun + "s"
+	}
+	return "1 " + noun
 }

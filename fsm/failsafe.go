@@ -25,18 +25,18 @@ func (c EligibleSet) apply(e transition) Result {
 		return res
 	}
 	if !g.IsOpen() {
-		return e.refuseIn(c.Group, "the primary{ of group} (lease epoch %s) is not accepting writes yet", c.Epoch)
+		return refuse("the primary%s (lease epoch %s) is not accepting writes yet", e.Label(c.Group).Of(), c.Epoch)
 	}
 	if !g.Failsafe && g.Eligible == nil {
-		return e.refuseIn(c.Group, "failsafe mode is off{ in group}")
+		return refuse("failsafe mode is off%s", e.Label(c.Group).In())
 	}
 	nodes := NewSyncSet(0, append(slices.Clone(c.Nodes), g.Eligible...)...).S
 	if !slices.Contains(nodes, g.Lease.Holder) {
-		return e.refuseIn(c.Group, "the failover candidates of {group} must include its primary")
+		return refuse("the failover candidates of %s must include its primary", e.Label(c.Group))
 	}
 	for _, id := range nodes {
 		if !e.IsMember(id, c.Group) {
-			return e.refuseIn(c.Group, "node %s is not a member of {group}", e.Name(id))
+			return refuse("node %s is not a member of %s", e.Name(id), e.Label(c.Group))
 		}
 	}
 	g.Eligible = nodes

@@ -1,21 +1,24 @@
 package fsm_test
 
 import (
+	"slices"
 	"testing"
 
 	"matriarch/fsm"
 )
 
 func TestGroupLabelOmitsTheGroupWithoutCitus(t *testing.T) {
-	const format = "{Group: }{group} has no slot %s{ in group}: matriarch slots list{ --group}"
 	s := &fsm.State{Groups: map[fsm.GroupID]fsm.Group{0: {}}}
-	want := "the cluster has no slot {group}: matriarch slots list"
-	if got := s.Label(0).Sprintf(format, "{group}"); got != want {
+	forms := func(l fsm.GroupLabel) []string {
+		return []string{l.String(), l.Title(), l.Prefix(), l.TitlePrefix(), l.Of(), l.In(), l.Flag()}
+	}
+	want := []string{"the cluster", "The cluster", "", "", "", "", ""}
+	if got := forms(s.Label(0)); !slices.Equal(got, want) {
 		t.Errorf("without Citus: got %q, want %q", got, want)
 	}
 	s.Cluster.Settings.Citus = true
-	want = "Group 0: group 0 has no slot x in group 0: matriarch slots list --group 0"
-	if got := s.Label(0).Sprintf(format, "x"); got != want {
+	want = []string{"group 0", "Group 0", "group 0: ", "Group 0: ", " of group 0", " in group 0", " --group 0"}
+	if got := forms(s.Label(0)); !slices.Equal(got, want) {
 		t.Errorf("with Citus: got %q, want %q", got, want)
 	}
 }

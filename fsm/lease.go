@@ -54,24 +54,24 @@ func (c GrantLease) checkAllowed(e transition) Result {
 	g := e.Groups[c.Group]
 	switch {
 	case !e.IsMember(c.Holder, c.Group):
-		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: node %s is not a member", c.Holder)
+		return refuse("cannot grant the lease%s: node %s is not a member", e.Label(c.Group).Of(), c.Holder)
 	case g.SystemID == "":
-		return e.refuseIn(c.Group, "cannot grant the lease: {group} is not initialized")
+		return refuse("cannot grant the lease: %s is not initialized", e.Label(c.Group))
 	case g.Lost:
-		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: its data was abandoned")
+		return refuse("cannot grant the lease%s: its data was abandoned", e.Label(c.Group).Of())
 	case g.HasHolder() && !g.Lease.Early:
-		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: node %s still holds it (epoch %s)",
+		return refuse("cannot grant the lease%s: node %s still holds it (epoch %s)", e.Label(c.Group).Of(),
 			e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHoldLease(c.Holder):
-		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: the last primary may still be running in "+
-			"failsafe mode and does not know node %s, so only %s can be promoted",
-			e.Name(c.Holder), e.JoinNames(g.Eligible))
+		return refuse("cannot grant the lease%s: the last primary may still be running in failsafe mode and does not "+
+			"know node %s, so only %s can be promoted", e.Label(c.Group).Of(), e.Name(c.Holder),
+			e.JoinNames(g.Eligible))
 	case g.Epoch != c.Prev:
-		return e.refuseIn(c.Group, "cannot grant the lease{ of group}: the current epoch is %s, not %s",
-			g.Epoch, c.Prev)
+		return refuse("cannot grant the lease%s: the current epoch is %s, not %s", e.Label(c.Group).Of(), g.Epoch,
+			c.Prev)
 	case c.Instance == "" || c.TTL <= 0:
-		return e.refuseIn(c.Group,
-			"internal error: cannot grant the lease{ of group}: the request has no agent instance or no ttl")
+		return refuse("internal error: cannot grant the lease%s: the request has no agent instance or no ttl",
+			e.Label(c.Group).Of())
 	}
 	return e.checkSiteAllows(c)
 }
@@ -263,7 +263,7 @@ func (c Revoke) apply(e transition) Result {
 	}
 	switch {
 	case c.Early && (g.Mode == Off || g.EarlyFailoverOff):
-		return e.refuseIn(c.Group, "{group} cannot fail over before the primary's lease expires")
+		return refuse("%s cannot fail over before the primary's lease expires", e.Label(c.Group))
 	case g.Lease.Revoked:
 		g.Lease.Early = g.Lease.Early || c.Early
 		return e.store(g)
@@ -283,7 +283,7 @@ func (c Revoke) apply(e transition) Result {
 func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 	g := e.Groups[id]
 	if !g.HasHolder() || g.Lease.Epoch != epoch {
-		return e.refuseIn(id, "{group} has no lease of epoch %s", epoch)
+		return refuse("%s has no lease of epoch %s", e.Label(id), epoch)
 	}
 	return e.checkNotRunning(ActivityMaintenance, g)
 }
@@ -292,9 +292,9 @@ func checkMayEndLease(e transition, id GroupID, epoch Epoch) Result {
 func checkLeaseHolder(e transition, g Group, epoch Epoch) Result {
 	switch {
 	case !g.HasHolder() || g.Lease.Epoch != epoch:
-		return e.refuseIn(g.ID, "{group} has no lease of epoch %s", epoch)
+		return refuse("%s has no lease of epoch %s", e.Label(g.ID), epoch)
 	case g.Lease.Revoked:
-		return e.refuseIn(g.ID, "the lease{ of group} (epoch %s) is revoked", epoch)
+		return refuse("the lease%s (epoch %s) is revoked", e.Label(g.ID).Of(), epoch)
 	}
 	return done
 }

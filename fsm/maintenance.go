@@ -73,8 +73,8 @@ func (c MaintenanceSet) apply(e transition) Result {
 	case len(refusals) > 0:
 		return refusals[0]
 	case !c.On && c.Number != 0 && c.Number != m.Number:
-		return e.refuseIn(c.Group, "maintenance mode{ of group} was ended and started again in the meantime: repeat "+
-			"the command")
+		return refuse("maintenance mode%s was ended and started again in the meantime: repeat the command",
+			e.Label(c.Group).Of())
 	case !c.On:
 		return endMaintenance(e, g, c)
 	case m != nil && !m.Ending:
@@ -93,14 +93,15 @@ func (c MaintenanceSet) apply(e transition) Result {
 // listRefusals returns a refusal for each precondition of the command that the group does not meet.
 func (c MaintenanceSet) listRefusals(s *State, g Group) (all []Result) {
 	if !c.On && g.Maintenance == nil {
-		return []Result{s.refuseIn(c.Group, "{group} is not in maintenance mode")}
+		return []Result{refuse("%s is not in maintenance mode", s.Label(c.Group))}
 	}
 	if !c.On || g.Maintenance != nil && !g.Maintenance.Ending {
 		return nil
 	}
 	if !g.IsOpen() || g.Lease.Revoked {
-		all = append(all, s.refuseIn(c.Group, "cannot start maintenance mode: {group} has no primary that accepts "+
-			"writes").withHint(HintDisableFailover, s.Label(c.Group)))
+		all = append(all, refuse("cannot start maintenance mode: %s has no primary that accepts writes; to prevent "+
+			"an automatic failover, run 'matriarch config set%s automatic_failover=false'", s.Label(c.Group),
+			s.Label(c.Group).Flag()))
 	}
 	if g.Maintenance != nil { // A maintenance that is ending has excluded the other activities until now.
 		return all
@@ -128,7 +129,7 @@ func (MaintenanceOver) Kind() string { return "maintenance_over" }
 func (c MaintenanceOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if m := g.Maintenance; m == nil || m.Number != c.Number || !m.Ending {
-		return e.refuseIn(c.Group, "the end of maintenance mode was not requested for {group} (maintenance number %d)",
+		return refuse("the end of maintenance mode was not requested for %s (maintenance number %d)", e.Label(c.Group),
 			c.Number)
 	}
 	g.Maintenance = nil
@@ -152,7 +153,7 @@ func endMaintenance(e transition, g Group, c MaintenanceSet) Result {
 		return e.store(g, Event{Kind: EventMaintenanceEnding, Node: g.Lease.Holder, By: c.By})
 	}
 	if !e.IsMember(c.Primary, g.ID) {
-		return e.refuseIn(g.ID, "node %s is not a member of {group}", e.Name(c.Primary))
+		return refuse("node %s is not a member of %s", e.Name(c.Primary), e.Label(g.ID))
 	}
 	was := g.Lease.Holder
 	g.Maintenance = nil

@@ -199,12 +199,12 @@ func (c UpgradeBegin) listRefusals(s *State) []Result {
 	for _, id := range s.GroupIDs() {
 		switch g := s.Groups[id]; {
 		case !g.IsSyncEstablished() || g.Lease.Revoked:
-			all = append(all, s.refuseIn(id, "{group} has no primary that accepts writes"))
+			all = append(all, refuse("%s has no primary that accepts writes", s.Label(id)))
 		case s.MajorVersion(id) >= c.To:
-			all = append(all, s.refuseIn(id, "{group} already runs PostgreSQL %d", s.MajorVersion(id)))
+			all = append(all, refuse("%s already runs PostgreSQL %d", s.Label(id), s.MajorVersion(id)))
 		case !slices.ContainsFunc(s.ElectableStandbys(g), func(n Node) bool { return n.Report.StreamsIn(g.Epoch) }):
-			all = append(all, s.refuseIn(id, "{group} has no streaming standby that could take over if the upgrade "+
-				"fails: add one"))
+			all = append(all, refuse("%s has no streaming standby that could take over if the upgrade fails: add one",
+				s.Label(id)))
 		}
 	}
 	return all
@@ -222,12 +222,12 @@ func (c UpgradeBegin) checkStandby(s *State, n Node) Result {
 	case g.Former.SystemID == "" || g.Lost:
 		return refuse("node %s has no data from before a major upgrade", s.Name(c.Standby))
 	case g.HasHolder():
-		return s.refuseIn(g.ID, "node %s still holds the lease{ of group}", s.Name(g.Lease.Holder))
+		return refuse("node %s still holds the lease%s", s.Name(g.Lease.Holder), s.Label(g.ID).Of())
 	case !slices.ContainsFunc(s.ElectableStandbys(g), func(m Node) bool { return m.ID == c.Standby }):
 		return refuse("node %s is not a standby that may become primary", s.Name(c.Standby))
 	case g.HasOpenedSinceUpgrade() && !c.AcceptLoss:
-		return s.refuseIn(g.ID, "{group} would lose its writes since the upgrade: start %s, or use "+
-			"--accept-data-loss", s.Name(g.LastHolder))
+		return refuse("%s would lose its writes since the upgrade: start %s, or use --accept-data-loss", s.Label(g.ID),
+			s.Name(g.LastHolder))
 	}
 	return done
 }
@@ -268,7 +268,7 @@ func (c UpgradeAdvance) apply(e transition) Result {
 		return stopForUpgrade(e)
 	case u.AwaitsStatistics(c.Group):
 	case !takesPart || !u.Awaits(e.Nodes[part.Node]):
-		return e.refuseIn(c.Group, "the upgrade does not wait for {group}")
+		return refuse("the upgrade does not wait for %s", e.Label(c.Group))
 	case c.Phase == UpgradePreparing:
 		part.Target = c.Target
 	case g.HasHolder() || !u.OfStandby && (g.Shutdown == nil || g.Shutdown.Epoch != part.Epoch):

@@ -169,10 +169,10 @@ func (c Join) apply(e transition) Result {
 	_, known := e.Nodes[c.Node.ID]
 	switch {
 	case !ok:
-		return refuse("join token %s does not exist: it was revoked, or belongs to another cluster", c.Token).
-			withHint(HintCreateToken, "")
+		return refuse("join token %s does not exist: it was revoked, or belongs to another cluster; create a token "+
+			"with 'matriarch token create'", c.Token)
 	case !known && t.Uses <= 0:
-		return refuse("join token %s is used up", c.Token).withHint(HintCreateAnotherToken, "")
+		return refuse("join token %s is used up; create a new token with 'matriarch token create'", c.Token)
 	}
 	if res := checkAwaitedGroup(e, c.Node); !res.OK {
 		return res
@@ -201,9 +201,12 @@ func checkNotLost(e transition, id GroupID) Result {
 	const reason = "cannot join group %d, because its data was abandoned: join another group, or first "
 	switch g := e.Groups[id]; {
 	case g.Lost && g.Retired:
-		return refuse(reason+"remove all of its nodes", id).withHint(HintRemoveNodes, "")
+		return refuse("cannot join group %d, because its data was abandoned: join another group, or first remove all "+
+			"of its nodes with 'matriarch remove NODE'", id)
 	case g.Lost:
-		return refuse(reason+"finish its removal", id).withHint(HintRemoveLostGroup, id)
+		return refuse("cannot join group %d, because its data was abandoned: join another group, or first finish its "+
+			"removal; if the group is lost permanently, run 'matriarch citus remove-group %s --accept-data-loss'", id,
+			id)
 	}
 	return done
 }
@@ -340,25 +343,26 @@ func (c NodeRemove) apply(e transition) Result {
 		return refuseConflict("another node was removed at the same time: repeat the removal of %s", n.Name)
 	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.Lost:
-		return refuse("node %s is the only node of group %d, whose removal from the Citus metadata is not finished",
-			n.Name, n.Group).withHint(HintRemoveLostGroup, n.Group)
+		return refuse("node %s is the only node of group %d, whose removal from the Citus metadata is not finished; "+
+			"if the group is lost permanently, run 'matriarch citus remove-group %s --accept-data-loss'", n.Name,
+			n.Group, n.Group)
 	case g.Lost: // No election will need the member.
 	case only && g.SystemID != "" && n.Group != 0:
-		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first",
-			n.Name, n.Group).withHint(HintRetireGroup, n.Group)
+		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first "+
+			"(matriarch citus remove-group %s)", n.Name, n.Group, n.Group)
 	case only && g.SystemID != "":
-		return e.refuseIn(n.Group, "node %s is the only database node{ of group}, whose data would be lost", n.Name)
+		return refuse("node %s is the only database node%s, whose data would be lost", n.Name, e.Label(n.Group).Of())
 	case g.Lease.Holder == c.Node:
-		return e.refuseIn(n.Group, "node %s is the primary{ of group}: switch over to another node first", n.Name)
+		return refuse("node %s is the primary%s: switch over to another node first", n.Name, e.Label(n.Group).Of())
 	case n.Group != 0 && !g.HasHolder() && g.SystemID != "" && g.mayHaveOnlyCopy(c.Node):
-		return refuse("node %s may have the only copy of commits of group %d, which has no primary", n.Name,
-			n.Group).withHint(HintRemoveLostGroup, n.Group)
+		return refuse("node %s may have the only copy of commits of group %d, which has no primary; if the group is "+
+			"lost permanently, run 'matriarch citus remove-group %s --accept-data-loss'", n.Name, n.Group, n.Group)
 	case slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(c.Node) }):
-		return e.refuseIn(n.Group, "node %s is a synchronous standby{ of group}: stop it and wait until the primary "+
-			"has removed it from synchronous_standby_names", n.Name)
+		return refuse("node %s is a synchronous standby%s: stop it and wait until the primary has removed it from "+
+			"synchronous_standby_names", n.Name, e.Label(n.Group).Of())
 	case g.LastHolder == c.Node && !g.HasHolder() && g.SystemID != "":
-		return e.refuseIn(n.Group, "node %s was the last primary{ of group} and no standby has been promoted: its "+
-			"data may be the only copy", n.Name)
+		return refuse("node %s was the last primary%s and no standby has been promoted: its data may be the only copy",
+			n.Name, e.Label(n.Group).Of())
 	}
 	e.Nodes, e.nodeIndex = cloneWithout(e.Nodes, c.Node), &nodeIndex{}
 	e.Cluster.Parameters.Scopes = cloneWithout(e.Cluster.Parameters.Scopes, NodeScope(c.Node))

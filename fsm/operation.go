@@ -171,7 +171,7 @@ func checkCandidate(s *State, g Group, op Operation) Result {
 	switch n := s.Nodes[op.To]; {
 	case op.To == "":
 	case !s.IsMember(op.To, g.ID):
-		return s.refuseIn(g.ID, "node %s is not a member of {group}", s.Name(op.To))
+		return refuse("node %s is not a member of %s", s.Name(op.To), s.Label(g.ID))
 	case s.IsPassive(n):
 		return s.checkNotPassive(n)
 	case op.Kind == Switchover && s.EffectiveTags(n).NoFailover:
@@ -209,14 +209,14 @@ func beginOperation(e transition, g Group, op Operation) Result {
 func (s *State) operationRefusals(g Group, op Operation) []Result {
 	all := append(s.CheckStart(Activity(op.Kind), g.ID), checkCandidate(s, g, op))
 	if op.Trust && (!g.Sync.Unknown || op.To == "") {
-		all = append(all, s.refuseIn(g.ID, "--trust requires a candidate, and applies only if 'matriarch recover' has "+
-			"left the synchronous standbys{ of group} unknown"))
+		all = append(all, refuse("--trust requires a candidate, and applies only if 'matriarch recover' has left the "+
+			"synchronous standbys%s unknown", s.Label(g.ID).Of()))
 	}
 	if op.AcceptLoss && (op.Kind != Failover || op.To == "") {
 		all = append(all, refuse("data loss can be accepted only for a failover to a named candidate"))
 	}
 	if g.HasHolder() && g.Lease.Holder == op.To && op.Kind != Restart {
-		all = append(all, s.refuseIn(g.ID, "node %s is already the primary{ of group}", s.Name(op.To)))
+		all = append(all, refuse("node %s is already the primary%s", s.Name(op.To), s.Label(g.ID).Of()))
 	}
 	if op.BlocksClients() && g.Op == nil { // A running operation may be the reason why the primary is not open.
 		all = append(all, checkMayPauseClients(s, g, op))
@@ -229,11 +229,13 @@ func (s *State) operationRefusals(g Group, op Operation) []Result {
 func checkMayPauseClients(s *State, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
-		return s.refuseIn(g.ID, "automatic_failover is off{ in group}").withHint(HintEnableFailover, s.Label(g.ID))
+		return refuse("automatic_failover is off%s (matriarch config set%s automatic_failover=true)",
+			s.Label(g.ID).In(), s.Label(g.ID).Flag())
 	case !g.IsOpen():
-		return s.refuseIn(g.ID, "{group} has no primary that accepts writes").withHint(HintFailOver, s.Label(g.ID))
+		return refuse("%s has no primary that accepts writes; use 'matriarch failover%s' instead", s.Label(g.ID),
+			s.Label(g.ID).Flag())
 	case g.Lease.Revoked:
-		return s.refuseIn(g.ID, "{group} has a failover in progress: the lease of node %s is revoked",
+		return refuse("%s has a failover in progress: the lease of node %s is revoked", s.Label(g.ID),
 			s.Name(g.Lease.Holder))
 	}
 	return done
@@ -262,19 +264,19 @@ func (c OperationMove) apply(e transition) Result {
 	}
 	switch {
 	case g.Op == nil || g.Op.ID != c.ID:
-		return e.refuseIn(c.Group, "the operation is not in progress{ in group}")
+		return refuse("the operation is not in progress%s", e.Label(c.Group).In())
 	case !g.Op.BlocksClients() || g.Op.Phase != c.From:
-		return e.refuseIn(c.Group, "the %s{ of group} is in phase %s, not %s", g.Op.Kind, g.Op.Phase, c.From)
+		return refuse("the %s%s is in phase %s, not %s", g.Op.Kind, e.Label(c.Group).Of(), g.Op.Phase, c.From)
 	case g.Op.Epoch != g.Epoch:
-		return e.refuseIn(c.Group, "the %s{ of group} started under a previous primary (epoch %s)",
-			g.Op.Kind, g.Op.Epoch)
+		return refuse("the %s%s started under a previous primary (epoch %s)", g.Op.Kind, e.Label(c.Group).Of(),
+			g.Op.Epoch)
 	}
 	op := *g.Op
 	if op.To == "" {
 		op.To = c.Node
 	}
 	if !e.IsMember(op.To, g.ID) {
-		return e.refuseIn(c.Group, "the candidate is not a member of {group}")
+		return refuse("the candidate is not a member of %s", e.Label(c.Group))
 	}
 	op.Steps = append(slices.Clone(op.Steps), c.Steps...)
 	op.PausedMS = max(op.PausedMS, c.PausedMS)
@@ -290,13 +292,13 @@ func (c OperationMove) apply(e transition) Result {
 // failed.
 func beginScheduledOperation(e transition, g Group, c OperationMove) Result {
 	if g.Scheduled == nil || g.Scheduled.ID != c.ID {
-		return e.refuseIn(c.Group, "the operation is not scheduled{ in group}")
+		return refuse("the operation is not scheduled%s", e.Label(c.Group).In())
 	}
 	op := *g.Scheduled
 	g.Scheduled = nil
 	e.Groups[g.ID] = g
 	if res := beginOperation(e, g, op); !res.OK {
-		ending := Ending{Outcome: Failed, Reason: ReasonRefused.With(res.Reason, res.By), Hint: res.Hint}
+		ending := Ending{Outcome: Failed, Reason: Quote(res.Reason)}
 		recordOperationEnd(e, &g, op, EventOperationRefused, ending)
 		e.Groups[g.ID] = g
 	}
@@ -325,10 +327,10 @@ func (c OperationDrop) apply(e transition) Result {
 		recordOperationEnd(e, &g, *g.Scheduled, EventOperationUnplanned, end)
 		g.Scheduled = nil
 	case g.Op == nil || g.Op.ID != c.ID:
-		return e.refuseIn(c.Group, "the operation is not in progress{ in group}")
+		return refuse("the operation is not in progress%s", e.Label(c.Group).In())
 	case c.Cancel && g.Op.IsIrreversible():
-		return e.refuseIn(c.Group, "the %s{ of group} is in phase %s, and can no longer be cancelled",
-			g.Op.Kind, g.Op.Phase)
+		return refuse("the %s%s is in phase %s, and can no longer be cancelled", g.Op.Kind, e.Label(c.Group).Of(),
+			g.Op.Phase)
 	default:
 		endOperation(e, &g, end)
 	}

@@ -75,7 +75,7 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 			"expired in check",
 			seq(withSyncSet, requestOp(Switchover, "b")),
 			Expire{0, ep(1)},
-			Ending{Failed, CauseLeaseExpired, "n-a", "check", Reason{}, Hint{}},
+			Ending{Failed, CauseLeaseExpired, "n-a", "check", Reason{}},
 		},
 		{
 			"revoked in check",
@@ -87,18 +87,18 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 			"expired in demote",
 			demoting,
 			Expire{0, ep(1)},
-			Ending{Failed, CauseLeaseExpired, "n-a", "demote", Reason{}, Hint{}},
+			Ending{Failed, CauseLeaseExpired, "n-a", "demote", Reason{}},
 		},
 		{
 			"released without a clean shutdown",
 			demoting,
 			Release{Group: 0, Epoch: ep(1)},
-			Ending{Failed, CauseLeaseReleased, "n-a", Demote, Reason{}, Hint{}},
+			Ending{Failed, CauseLeaseReleased, "n-a", Demote, Reason{}},
 		},
 		{
 			"released after a shutdown on another timeline",
 			demoting, releasedAt(1, 9),
-			Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason, Hint{}},
+			Ending{Failed, CauseLeaseReleased, "n-a", Demote, releasedAt(1, 9).Reason},
 		},
 		{"released after a clean shutdown", demoting, releasedAt(1, 2), Ending{}},
 		{
@@ -116,7 +116,7 @@ func TestOperationEndsWithItsLease(t *testing.T) {
 			"expired before the first commit",
 			seq(demoting, releasedAt(1, 2), grantTo("b", 1, "a")),
 			Expire{0, ep(2)},
-			Ending{Failed, CauseLeaseExpired, "n-b", Promote, Reason{}, Hint{}},
+			Ending{Failed, CauseLeaseExpired, "n-b", Promote, Reason{}},
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

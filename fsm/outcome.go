@@ -47,8 +47,6 @@ type Ending struct {
 	Primary string         `json:"primary,omitempty"` // Primary is the name of the node that Cause refers to.
 	InPhase OperationPhase `json:"in_phase,omitempty"`
 	Reason  Reason         `json:"reason,omitzero"`
-	// Hint is the remedy if Reason quotes a refusal.
-	Hint Hint `json:"hint,omitzero"`
 }
 
 // EndingOf returns a failed Ending with the given reason, or a successful Ending if the reason is zero.

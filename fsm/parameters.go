@@ -142,19 +142,18 @@ func (c ParametersPut) apply(e transition) Result {
 		return refuse("an end time is required when parameters are tried temporarily on a standby, and not allowed " +
 			"for other parameter changes")
 	case beginsTrial && e.Groups[n.Group].Lease.Holder == n.ID:
-		return e.refuseIn(n.Group, "node %s is the primary{ of group}: parameters can be tried only on a standby",
-			n.Name)
+		return refuse("node %s is the primary%s: parameters can be tried only on a standby", n.Name,
+			e.Label(n.Group).Of())
 	}
 	if was.Revision > c.Base {
-		who, by := "an unknown user", Author{}
+		who := "an unknown user"
 		for _, change := range t.Changes {
 			if change.Revision == was.Revision && change.By.Kind != "" {
-				who, by = "{by}", change.By
+				who = change.By.String()
 			}
 		}
 		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and your change "+
-			"is based on revision %d", who, was.Revision, c.Base).
-			withAuthor(by).withHint(HintEditAgain, "")
+			"is based on revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
 	}
 	if err := c.Parameters.Validate(); err != nil {
 		return refuse("%s", err)

@@ -122,7 +122,7 @@ func TestParametersRefused(t *testing.T) {
 		},
 	} {
 		next, res := applyAll(t, s, c.put)
-		if res.OK || !strings.Contains(reasonWithAuthor(res), c.want) || next.Cluster.Parameters.Revision != 1 {
+		if res.OK || !strings.Contains(res.Reason, c.want) || next.Cluster.Parameters.Revision != 1 {
 			t.Errorf("%s: %+v", c.name, res)
 		}
 	}

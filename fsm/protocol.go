@@ -59,7 +59,7 @@ func (n *ProtocolError) Error() string {
 }
 
 // Refusal converts the error to the Result of a refused command, with the hint to finish the upgrade.
-func (n *ProtocolError) Refusal() Result { return refuse("%v", n).withHint(HintFinishUpgrade, "") }
+func (n *ProtocolError) Refusal() Result { return refuse("%v, then run 'matriarch upgrade finish'", n) }
 
 // AdaptToProtocol returns the command in a form that the cluster's active protocol version allows. From a Join or
 // NodePut command it removes the fields that are too new, because these commands only describe a node. For any other

@@ -145,7 +145,7 @@ func TestRollingUpgrade(t *testing.T) {
 
 	s, _ := applyAll(t, NewState(), boot, Join{Node: node("b", 0), Token: "t"}, NodePut{upgraded("a")})
 	for _, c := range additions {
-		if res, err := s.Simulate(testTime, c); res.OK || res.Hint.Code != HintFinishUpgrade {
+		if res, err := s.Simulate(testTime, c); res.OK || !strings.Contains(res.Reason, "matriarch upgrade finish") {
 			t.Errorf("%+v before the active protocol was raised: %+v, error %v", c, res, err)
 		}
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"time"
@@ -65,8 +66,39 @@ const (
 	StateUnknownAction        NodeState = "unknown_action"
 )
 
-// AsReason implements Describable.
-func (s NodeState) AsReason() Reason { return ReasonNodeState.With(string(s)) }
+// statePhrases holds the phrase for each node state whose value is not meant for display.
+var statePhrases = map[NodeState]string{
+	StateFencing:              "stopping PostgreSQL immediately",
+	StateKilling:              "killing PostgreSQL",
+	StateStopping:             "stopping PostgreSQL",
+	StateSteppingDown:         "stopping for a switchover or restart",
+	StateRepairingRoles:       "repairing Matriarch's database roles",
+	StateReleasing:            "releasing the lease",
+	StatePromising:            "taking part in an election",
+	StateConfiguring:          "configuring PostgreSQL",
+	StateUnblockingReplay:     "unblocking replay",
+	StateReconcilingSlots:     "updating replication slots",
+	StateRecordingSystemID:    "recording the system identifier",
+	StateTrimmingWAL:          "moving diverged WAL out of pg_wal",
+	StateInstallingRestore:    "installing the restored data directory",
+	StateUpgrading:            "upgrading the data directory",
+	StateAdopting:             "adopting the server",
+	StateRecordingTimeline:    "recording the timeline",
+	StateConfirmingSync:       "waiting for the synchronous standbys",
+	StateProvisioning:         "creating roles and databases",
+	StateProposingSync:        "changing the synchronous standbys",
+	StateRestoringSync:        "restoring synchronous_standby_names",
+	StateMakingEligible:       "making members eligible for failover",
+	StateBeginningMaintenance: "entering maintenance mode",
+	StateEndingMaintenance:    "leaving maintenance mode",
+	StateWatching:             "monitoring a manually started server",
+	StateReplacingSentinel:    "starting a new sentinel",
+	StateUnknownAction:        "an unknown action",
+}
+
+// Phrase returns the display text for a node's state. Some states, such as "streaming", need no translation and are
+// returned unchanged.
+func (s NodeState) Phrase() string { return cmp.Or(statePhrases[s], string(s)) }
 
 // IsRebuilding reports whether the data directory is being cloned or rewound.
 func (s NodeState) IsRebuilding() bool { return s == StateCloning || s == StateRewinding }

@@ -92,7 +92,7 @@ func (RestoreMove) Kind() string { return "restore_move" }
 func (c RestoreMove) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if g.Restore == nil || g.Restore.ID != c.ID {
-		return e.refuseIn(c.Group, "{group: }restore %s is not in progress", c.ID)
+		return refuse("%srestore %s is not in progress", e.Label(c.Group).Prefix(), c.ID)
 	}
 	switch r := g.Restore; {
 	case !c.Failed.IsZero():
@@ -106,7 +106,7 @@ func (c RestoreMove) apply(e transition) Result {
 		}
 		return done
 	case c.Done && !e.MayInstallCopy(c.Group):
-		return e.refuseIn(c.Group, "cannot replace the data directory{ of group}: a primary is still running")
+		return refuse("cannot replace the data directory%s: a primary is still running", e.Label(c.Group).Of())
 	case c.Done:
 		endRestore(e, c.Group, Ending{Outcome: Succeeded}, "")
 		// No other member has the restored history, so the synchronous set proves nothing.
@@ -197,7 +197,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		case !x.Restore.Ready:
 			return done
 		case x.Epoch != x.Restore.Epoch:
-			return e.refuseIn(id, "{group} switched to a new timeline during the restore: run it again")
+			return refuse("%s switched to a new timeline during the restore: run it again", e.Label(id))
 		case x.Op != nil && x.HasHolder(): // Only a failover can start during a restore.
 			return e.checkNotRunning(Activity(x.Op.Kind), x)
 		}

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -48,7 +47,7 @@ func TestRestore(t *testing.T) {
 		{
 			"no backup tool",
 			seq(opened, SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Citus = false })}), begin,
-			string(HintChooseBackupTool),
+			"config set backup=pgbackrest",
 		},
 		{
 			"the future",
@@ -112,7 +111,7 @@ func TestRestore(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, _ := applyAll(t, NewState(), tc.first...)
 			_, res := applyAll(t, s, tc.cmd)
-			if res.OK != (tc.refuse == "") || !strings.Contains(fmt.Sprint(res.Reason, " ", res.Hint), tc.refuse) {
+			if res.OK != (tc.refuse == "") || !strings.Contains(res.Reason, tc.refuse) {
 				t.Errorf("%+v, want %q", res, tc.refuse)
 			}
 		})

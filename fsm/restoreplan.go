@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -49,7 +50,7 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 	case !known:
 		return nil, []Result{refuse("group %d does not exist", c.Group)}
 	case s.Cluster.Settings.Backups.Tool == "":
-		return nil, []Result{refuse("backups are off: choose a backup tool").withHint(HintChooseBackupTool, "")}
+		return nil, []Result{refuse("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")}
 	case c.To.After(now):
 		check(refuse("restore target %s is in the future", s.formatTime(c.To)))
 	}
@@ -97,7 +98,8 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	switch {
 	case c.Name != "" && c.Name != Latest:
 		if p, ok = s.PointNamed(c.Name); !ok {
-			return Restore{}, refuse("there is no restore point %q", c.Name).withHint(HintListPoints, "")
+			return Restore{}, refuse("there is no restore point %q; 'matriarch backup list' shows the restore "+
+				"points, and a time has the form 2026-12-21 02:10:30", c.Name)
 		}
 	case !s.NeedsCommonRestorePoint() && c.Name == Latest:
 		return Restore{To: to, Since: now, Latest: true}, done
@@ -144,7 +146,7 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore) Result {
 		return refuse("cannot restore group %d, because it is retired", g.ID)
 	}
 	if r.Node == "" {
-		return s.refuseIn(g.ID, "{group} has no running node that may become primary: start or join a node")
+		return refuse("%s has no running node that may become primary: start or join a node", s.Label(g.ID))
 	}
 	return done
 }
@@ -158,11 +160,11 @@ func (s restorePlanner) checkTargetInArchive(g Group, r Restore, requestedTime t
 	case !s.checkNotUndone(g, r.To).OK && !r.Latest:
 		return s.checkNotUndone(g, r.To)
 	case r.GroupIsDown && r.To.After(g.archiveCoversUntil()):
-		return s.refuseIn(g.ID, "{group} has no running primary, and its WAL archive ends at %s: "+
-			"choose an earlier target, or use --to latest", s.formatTime(g.Archived.To))
+		return refuse("%s has no running primary, and its WAL archive ends at %s: choose an earlier target, or use "+
+			"--to latest", s.Label(g.ID), s.formatTime(g.Archived.To))
 	case !r.GroupIsDown && archiving != "" && g.NeedsUnarchivedWAL(r):
-		return s.refuseIn(g.ID, "the restore needs WAL{ of group} that is not archived yet, "+
-			"and archiving is failing: %s", archiving)
+		return refuse("the restore needs WAL%s that is not archived yet, and archiving is failing: %s",
+			s.Label(g.ID).Of(), archiving)
 	}
 	return done
 }
@@ -180,8 +182,9 @@ func (s restorePlanner) checkSetAsideLimit(groups []GroupID) Result {
 		}
 	}
 	if len(names) > 0 {
-		return refuse("the limit on retained old data directories (postgresql.set_aside_limit) is reached on %s",
-			strings.Join(names, ", ")).withHint(HintDeleteAside, names[0])
+		return refuse("the limit on retained old data directories (postgresql.set_aside_limit) is reached on %s; "+
+			"'matriarch status %s' lists the directories: delete those that you do not need, then run the restore "+
+			"again", strings.Join(names, ", "), names[0])
 	}
 	return done
 }
@@ -219,33 +222,34 @@ func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result)
 	case ok:
 		return b, done
 	case first.IsZero():
-		return b, s.refuseIn(g.ID, "{group} has no backup to restore").withHint(HintBackUpForRestore, "")
+		return b, refuse("%s has no backup to restore; create one with 'matriarch backup create'", s.Label(g.ID))
 	case s.NeedsCommonRestorePoint():
 		return b, s.refuseEarlyTarget("the target resolves to the restore point of %s, "+
 			"which was created before the first backup of group %d finished", s.formatTime(r.To), g.ID)
 	default:
-		return b, s.refuseIn(g.ID, "restore target %s is before the first backup: "+
-			"{group} can be restored to %s or later", s.formatTime(r.Since), s.formatTime(first))
+		return b, refuse("restore target %s is before the first backup: %s can be restored to %s or later",
+			s.formatTime(r.Since), s.Label(g.ID), s.formatTime(first))
 	}
 }
 
 // refuseEarlyTarget returns the refusal of a restore target that is too early. It appends the earliest time to which
 // all groups can be restored together.
 func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
+	problem := fmt.Sprintf(format, args...)
 	if first := s.firstUsablePoint(Group.firstBackupEnd); !first.IsZero() {
-		return refuse(format+": the first usable restore point is at %s", append(args, s.formatTime(first))...)
+		return refuse("%s: the first usable restore point is at %s", problem, s.formatTime(first))
 	}
-	return refuse(format+": no restore point has been created yet after a backup of every group", args...).
-		withHint(HintListBackups, "")
+	return refuse("%s: no restore point has been created yet after a backup of every group; see 'matriarch backup "+
+		"list'", problem)
 }
 
 // checkNotUndone refuses a restore target that lies in a period which an earlier point-in-time restore has discarded.
 func (s restorePlanner) checkNotUndone(g Group, target time.Time) Result {
 	for _, r := range slices.Backward(g.PastRestores) {
 		if target.After(r.To) && target.Before(r.From) {
-			return s.refuseIn(g.ID, "an earlier restore to %s, finished at %s, discarded the period that "+
-				"contains %s: that data remains in the renamed old data directories{ of group}",
-				s.formatTime(r.To), s.formatTime(r.From), s.formatTime(target))
+			return refuse("an earlier restore to %s, finished at %s, discarded the period that contains %s: that "+
+				"data remains in the renamed old data directories%s", s.formatTime(r.To), s.formatTime(r.From),
+				s.formatTime(target), s.Label(g.ID).Of())
 		}
 	}
 	return done

@@ -179,8 +179,8 @@ func (RestorePointCreated) Kind() string { return "restore_point_created" }
 func (c RestorePointCreated) apply(e transition) Result {
 	for _, id := range e.ActiveGroups() {
 		if g := e.Groups[id]; c.Epochs[id] != g.Epoch || !g.HasHolder() || g.Lease.Revoked {
-			return e.refuseIn(id, "{group} lost its primary or switched to a new timeline "+
-				"while the restore point was being created")
+			return refuse("%s lost its primary or switched to a new timeline while the restore point was being created",
+				e.Label(id))
 		}
 	}
 	at := c.At.UTC()

@@ -50,18 +50,18 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d does not exist", c.Group)
 	case run != nil && (c.First || !run.First):
-		return e.refuseIn(c.Group, "a restore test{ of group}, requested by {by}, has been in progress since %s",
-			run.At.UTC().Format("15:04 UTC")).withAuthor(run.By)
+		return refuse("a restore test%s, requested by %s, has been in progress since %s", e.Label(c.Group).Of(), run.By,
+			run.At.UTC().Format("15:04 UTC"))
 	case g.Restore != nil:
-		return e.refuseIn(c.Group, "cannot start a restore test: {group} is being restored")
+		return refuse("cannot start a restore test: %s is being restored", e.Label(c.Group))
 	case !g.IsOpen():
-		return e.refuseIn(c.Group, "cannot start a restore test: {group} has no primary that accepts writes")
+		return refuse("cannot start a restore test: %s has no primary that accepts writes", e.Label(c.Group))
 	case c.First && g.Backups.Run != nil:
-		return e.refuseIn(c.Group, "cannot start a restore test: a backup{ of group} is in progress")
+		return refuse("cannot start a restore test: a backup%s is in progress", e.Label(c.Group).Of())
 	case !hasBackup && len(g.Backups.Catalog) > 0:
-		return e.refuseIn(c.Group, "{group} has no usable backup to test").withHint(HintListDefects, "")
+		return refuse("%s has no usable backup to test; 'matriarch backup list' shows why", e.Label(c.Group))
 	case !hasBackup:
-		return e.refuseIn(c.Group, "{group} has no backup to test").withHint(HintBackUpForTest, "")
+		return refuse("%s has no backup to test; create one with 'matriarch backup create'", e.Label(c.Group))
 	}
 	node := g.Lease.Holder
 	for _, n := range slices.Backward(e.Members(c.Group)) {
@@ -96,7 +96,7 @@ func (c RestoreTestOver) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	run := g.Backups.RunningTest
 	if run == nil || run.ID != c.ID {
-		return e.refuseIn(c.Group, "{group: }restore test %s is not in progress", c.ID)
+		return refuse("%srestore test %s is not in progress", e.Label(c.Group).Prefix(), c.ID)
 	}
 	interrupted := !c.Failed.IsZero() && (c.Interrupted || g.Epoch != run.Epoch)
 	postponed := run.First && (interrupted || c.NoRoom)

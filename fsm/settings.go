@@ -416,7 +416,8 @@ func (c SettingsPut) apply(e transition) Result {
 			c.Settings.TTL, MinTTL)
 	case from != to && from != LinksBoth && to != LinksBoth:
 		return refuse("cannot change postgresql_tls directly from %s to %s: set it to both first, or the nodes that "+
-			"change first could not connect to the others", from, to).withHint(HintChangeTLSInSteps, to)
+			"change first could not connect to the others; first set it to both, wait until 'matriarch list' shows "+
+			"all standbys streaming, and then set it to %s", from, to, to)
 	}
 	for _, id := range e.NodeIDs() {
 		if old.PostgresTLS == LinksOff && c.Settings.PostgresTLS != LinksOff &&

@@ -258,7 +258,7 @@ func (c SiteMoveEnd) apply(e transition) Result {
 	}
 	for _, id := range e.GroupIDs() {
 		if primary, isOpen := e.Primary(id); !e.Groups[id].Lost && (!isOpen || primary.Site != c.Site) {
-			return e.refuseIn(id, "{group} has no primary at site %s", c.Site)
+			return refuse("%s has no primary at site %s", e.Label(id), c.Site)
 		}
 	}
 	e.Cluster.Sites.Active = c.Site
@@ -353,8 +353,8 @@ func (s *State) checkSiteAllows(c GrantLease) Result {
 
 func (s *State) checkNotPassive(n Node) Result {
 	if s.IsPassive(n) {
-		return refuse("node %s cannot become primary, because it is at the standby site %s", n.Name, n.Site).
-			withHint(HintMoveSite, n.Site)
+		return refuse("node %s cannot become primary, because it is at the standby site %s: move the whole cluster "+
+			"with 'matriarch site switchover --to %s'", n.Name, n.Site, n.Site)
 	}
 	return done
 }

@@ -83,7 +83,7 @@ func (c SlotPut) apply(e transition) Result {
 	case i >= 0 && !slots[i].Dropped && !c.Reset:
 		return refuse("permanent slot %s already exists", slots[i])
 	case i < 0 && c.Reset && !isOther:
-		return e.refuseIn(c.Group, "slot %s is not a permanent slot{ of group}", c.Slot.Name)
+		return refuse("slot %s is not a permanent slot%s", c.Slot.Name, e.Label(c.Group).Of())
 	case i >= 0:
 		if slots[i].hasSameDefinition(c.Slot) { // The slot stays marked as unsafe until the primary has dropped it.
 			c.Slot.Unsafe = slots[i].Unsafe
@@ -91,7 +91,7 @@ func (c SlotPut) apply(e transition) Result {
 		slots[i] = c.Slot
 	default:
 		if slots = makeRoomForSlot(slots); len(slots) >= MaxSlots {
-			return e.refuseIn(c.Group, "{group} already has the maximum of %d permanent slots: drop one first",
+			return refuse("%s already has the maximum of %d permanent slots: drop one first", e.Label(c.Group),
 				MaxSlots)
 		}
 		slots = append(slots, c.Slot)
@@ -120,8 +120,8 @@ func (c SlotDrop) apply(e transition) Result {
 		g.Slots = append(makeRoomForSlot(withoutSlot(g.Slots, c.Name)), slot)
 		g.OtherSlots = withoutSlot(g.OtherSlots, c.Name)
 		if len(g.Slots) > MaxSlots {
-			return e.refuseIn(c.Group, "{group} has the maximum of %d permanent slots: drop slot %s with SQL",
-				MaxSlots, c.Name)
+			return refuse("%s has the maximum of %d permanent slots: drop slot %s with SQL", e.Label(c.Group), MaxSlots,
+				c.Name)
 		}
 		return e.store(g, Event{Kind: EventSlotDropped, Slot: &slot})
 	}
@@ -371,7 +371,7 @@ func changeSlot(e transition, id GroupID, name string, change func(*Slot)) Resul
 	}
 	i := slices.IndexFunc(*slots, func(s Slot) bool { return s.Name == name && !s.Dropped })
 	if i < 0 {
-		return e.refuseIn(id, "slot %s is not a permanent slot{ of group}", name)
+		return refuse("slot %s is not a permanent slot%s", name, e.Label(id).Of())
 	}
 	*slots = slices.Clone(*slots)
 	change(&(*slots)[i])
@@ -411,8 +411,8 @@ func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 func (c SlotClearUnsafe) apply(e transition) Result {
 	for _, s := range e.Groups[c.Group].ListSlots() {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
-			return refuse("slot %s was reported as unsafe again after another failover (lease epoch %s)",
-				c.Name, s.Unsafe.Epoch).withHint(HintListSlots, "")
+			return refuse("slot %s was reported as unsafe again after another failover (lease epoch %s); see "+
+				"'matriarch slots list'", c.Name, s.Unsafe.Epoch)
 		}
 	}
 	return changeSlot(e, c.Group, c.Name, func(s *Slot) {

@@ -80,20 +80,20 @@ func appendSyncSet(pairs []SyncSet, p SyncSet) []SyncSet {
 func checkSyncSet(e transition, g Group, p SyncSet, holder NodeID, minK int) Result {
 	waits := g.IsStrict() && p.K >= minK
 	if p.K < 0 || (p.K > len(p.S) && !waits) || (p.K == 0 && len(p.S) > 0) {
-		return e.refuseIn(g.ID, "invalid synchronous set for {group}: commits cannot wait for %d of %d standbys",
-			p.K, len(p.S))
+		return refuse("invalid synchronous set for %s: commits cannot wait for %d of %d standbys", e.Label(g.ID), p.K,
+			len(p.S))
 	}
 	switch {
 	case g.Mode == Off && p.K > 0:
-		return e.refuseIn(g.ID, "{group} replicates asynchronously, so it cannot have synchronous standbys")
+		return refuse("%s replicates asynchronously, so it cannot have synchronous standbys", e.Label(g.ID))
 	case g.IsStrict() && p.K < minK:
-		return e.refuseIn(g.ID, "{group} is in strict mode: the number of standbys that acknowledge a commit must be "+
-			"at least %d, not %d", minK, p.K)
+		return refuse("%s is in strict mode: the number of standbys that acknowledge a commit must be at least %d, "+
+			"not %d", e.Label(g.ID), minK, p.K)
 	}
 	for _, id := range p.S {
 		if !e.IsMember(id, g.ID) || id == holder {
-			return e.refuseIn(g.ID, "node %s cannot be a synchronous standby of %s{ in group}",
-				e.Name(id), e.Name(holder))
+			return refuse("node %s cannot be a synchronous standby of %s%s", e.Name(id), e.Name(holder),
+				e.Label(g.ID).In())
 		}
 	}
 	return done
@@ -133,9 +133,9 @@ func (c SyncPropose) apply(e transition) Result {
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
 	if p := g.NextSyncSetTowards(c.SyncSet, isStandby); !p.Equal(c.SyncSet) {
-		return e.refuseIn(c.Group, "cannot change the synchronous set{ of group} directly to %d of %d standbys: "+
-			"it must be %d of %d first, so that no acknowledged commit can be lost",
-			c.SyncSet.K, len(c.SyncSet.S), p.K, len(p.S))
+		return refuse("cannot change the synchronous set%s directly to %d of %d standbys: it must be %d of %d first, "+
+			"so that no acknowledged commit can be lost", e.Label(c.Group).Of(), c.SyncSet.K, len(c.SyncSet.S), p.K,
+			len(p.S))
 	}
 	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index
 	return e.store(g, Event{Kind: EventSyncProposed, Node: g.Lease.Holder, Reason: c.Reason})
@@ -199,16 +199,15 @@ func (c SyncConfirm) apply(e transition) Result {
 	}
 	switch {
 	case !g.Sync.Target().Equal(NewSyncSet(c.SyncSet.K, c.SyncSet.S...)):
-		return e.refuseIn(c.Group, "cannot activate a synchronous set for {group} that differs from the proposed set")
+		return refuse("cannot activate a synchronous set for %s that differs from the proposed set", e.Label(c.Group))
 	case c.ProposalIndex != 0 && c.ProposalIndex != g.Sync.ProposalIndex:
-		return e.refuseIn(c.Group,
-			"cannot activate the synchronous set{ of group}: it was proposed again in the meantime")
+		return refuse("cannot activate the synchronous set%s: it was proposed again in the meantime",
+			e.Label(c.Group).Of())
 	case c.SyncSet.K > len(c.SyncSet.S):
-		return e.refuseIn(c.Group,
-			"cannot activate the synchronous set{ of group}: commits cannot wait for %d of %d standbys",
-			c.SyncSet.K, len(c.SyncSet.S))
+		return refuse("cannot activate the synchronous set%s: commits cannot wait for %d of %d standbys",
+			e.Label(c.Group).Of(), c.SyncSet.K, len(c.SyncSet.S))
 	case !g.IsPromotedIn(c.Epoch):
-		return e.refuseIn(c.Group, "the primary{ of group} (epoch %s) has not recorded its promotion yet", c.Epoch)
+		return refuse("the primary%s (epoch %s) has not recorded its promotion yet", e.Label(c.Group).Of(), c.Epoch)
 	}
 	opened := g.IsOpen()
 	g.Sync = SyncState{Sets: []SyncSet{g.Sync.Target()}, Confirmed: c.Epoch, ProposalIndex: g.Sync.ProposalIndex}
@@ -235,7 +234,7 @@ func (SyncOverridden) Kind() string { return "sync_overridden" }
 func (c SyncOverridden) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
-		return e.refuseIn(c.Group, "the current epoch{ of group} is not %s", c.Epoch)
+		return refuse("the current epoch%s is not %s", e.Label(c.Group).Of(), c.Epoch)
 	}
 	if g.Sync.Target().K == 0 {
 		return done

@@ -161,7 +161,7 @@ func (c TakeoverMove) freezeLeases(e transition) Result {
 		case !g.HasHadLease():
 			continue
 		case !hasPrimary && !slices.Contains(c.Lost, g.LastHolder):
-			return e.refuseIn(id, "{group} has no primary, or a change of primary is in progress")
+			return refuse("%s has no primary, or a change of primary is in progress", e.Label(id))
 		}
 		g.Maintenance = &Maintenance{Number: e.index, By: c.By, At: e.at, Until: e.at}
 		e.store(g, Event{Kind: EventMaintenanceBegun, Node: g.LastHolder, By: c.By})

@@ -125,14 +125,14 @@ func (c Promoted) apply(e transition) Result {
 	last, _ := g.LastGrant()
 	switch {
 	case last.Epoch != c.Epoch || c.Epoch.IsZero():
-		return e.refuseIn(c.Group, "the current epoch{ of group} is not %s", c.Epoch)
+		return refuse("the current epoch%s is not %s", e.Label(c.Group).Of(), c.Epoch)
 	case c.Timeline == 0:
-		return e.refuseIn(c.Group, "the promotion record{ of group} has no timeline")
+		return refuse("the promotion record%s has no timeline", e.Label(c.Group).Of())
 	case last.Timeline == c.Timeline:
 		return done
 	case last.Timeline != 0:
-		return e.refuseIn(c.Group, "the promotion{ in group} (epoch %s) created timeline %d, not %d",
-			c.Epoch, last.Timeline, c.Timeline)
+		return refuse("the promotion%s (epoch %s) created timeline %d, not %d", e.Label(c.Group).In(), c.Epoch,
+			last.Timeline, c.Timeline)
 	}
 	g.Grants = slices.Clone(g.Grants)
 	last.Timeline = c.Timeline

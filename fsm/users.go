@@ -79,7 +79,8 @@ func (c UserPut) apply(e transition) Result {
 	case !known && u.Token == nil:
 		return refuse("user %s does not exist", u.Name)
 	case !known && len(e.Users) >= maxUsers:
-		return refuse("the cluster already has the maximum of %d users", len(e.Users)).withHint(HintRemoveUsers, "")
+		return refuse("the cluster already has the maximum of %d users; remove unused ones with 'matriarch user "+
+			"remove'", len(e.Users))
 	case u.Token != nil:
 		if res := u.Token.checkIdentifiers(); !res.OK {
 			return res
@@ -117,7 +118,8 @@ func (c UserLogin) apply(e transition) Result {
 			return e.recordForCluster(Event{Kind: EventUserLoggedIn, Subject: u.Name})
 		}
 	}
-	return refuse("login token %s was already used or was revoked", c.Token).withHint(HintAskForLogin, "")
+	return refuse("login token %s was already used or was revoked; ask an admin to create a new token with "+
+		"'matriarch user add'", c.Token)
 }
 
 // UserDrop is the command that removes a user.

@@ -9,7 +9,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
@@ -163,7 +162,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	var list []string
 	for _, b := range UserBlockers(<-seen) {
 		list = append(list,
-			cituswording.DescribeTransaction(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
+			plan.DescribeTransaction(b.LockHolder)+": "+plan.DescribeRemedy(b.LockHolder))
 	}
 	if len(list) == 0 {
 		return err

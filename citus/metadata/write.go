@@ -10,7 +10,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/pgformat"
@@ -218,7 +217,7 @@ const avoidWakingDaemon = `UPDATE pg_dist_node SET metadatasynced = false WHERE 
 		AND backend_type <> 'client backend' AND datname = current_database())`
 
 func queueStep(b *pgx.Batch, step plan.Step, force bool) error {
-	what := cituswording.Describe(step.Difference())
+	what := step.Difference().String()
 	switch s := step.(type) {
 	case plan.UpdateNode:
 		const update = `SELECT citus_update_node(nodeid, $4, $5::int, $7, $6::int) FROM pg_dist_node
@@ -299,7 +298,7 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 	for i, name := range names {
 		blocks[i] = s.Blocks[name]
 	}
-	queue(b, cituswording.Describe(s.Difference()), nil, upsert, int(s.Group), names, blocks)
+	queue(b, s.Difference().String(), nil, upsert, int(s.Group), names, blocks)
 }
 
 // Write runs f in a transaction that has locked pg_dist_node. It returns ErrNewerTerm if a leader of a higher Raft term

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -144,7 +143,7 @@ func (e *Blocked) Error() string {
 	var list []string
 	remedy := "--force does not roll back prepared transactions"
 	for _, b := range e.Blockers {
-		list = append(list, cituswording.DescribeHolder(b.LockHolder)+": "+cituswording.DescribeRemedy(b.LockHolder))
+		list = append(list, plan.DescribeHolder(b.LockHolder)+": "+plan.DescribeRemedy(b.LockHolder))
 		if b.Pid != 0 {
 			remedy = "wait for these transactions, terminate them, or use --force"
 		}

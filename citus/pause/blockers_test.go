@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/pause"
+	"matriarch/citus/plan"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/test/harness/citustest"
 )
@@ -109,11 +109,11 @@ func testCheckNamesLockHolder(t *testing.T, f *citustest.Cluster) {
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET metadatasynced = false WHERE groupid = 1")
 	refusals, err := pause.Check(t.Context(), f.Pool, f.Term, f.Wants(), 2)
 	if err != nil || len(refusals) != 1 ||
-		!strings.Contains(cituswording.Join(refusals[0].Findings), "ROLLBACK PREPARED 'xa1'") {
+		!strings.Contains(plan.JoinFindings(refusals[0].Findings), "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%v, %v, want the transaction that has locked the rows", refusals, err)
 	}
 	rep, _ := f.Pool.Reconcile(t.Context(), f.Term, f.Want())
-	if got := cituswording.Join(rep.Waits); rep.Synced || !strings.Contains(got, "ROLLBACK PREPARED 'xa1'") {
+	if got := plan.JoinFindings(rep.Waits); rep.Synced || !strings.Contains(got, "ROLLBACK PREPARED 'xa1'") {
 		t.Errorf("%q, want the transaction that has locked the rows", got)
 	}
 	f.RollbackPrepared(c, "xa1")

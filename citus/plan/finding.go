@@ -2,13 +2,14 @@ package plan
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
 )
 
 // Finding is one diagnostic about the Citus metadata: a difference from the wanted state, a problem, or a reason to
-// wait. It consists of a code and arguments, which package cituswording turns into a sentence. Users with the viewer
+// wait. It consists of a code and arguments, which findingcodes.go turns into a sentence. Users with the viewer
 // role may read findings, so the arguments must not contain secrets.
 type Finding struct {
 	Code     FindingCode `json:"code"`
@@ -22,75 +23,32 @@ type Finding struct {
 // arguments. There, "read on" is the group on whose primary the table was read.
 type FindingCode string
 
-// These codes report differences between the observed and the wanted metadata, which Matriarch corrects by itself.
-const (
-	ExtensionMissing      FindingCode = "extension_missing"       // group
-	CoordinatorRowMissing FindingCode = "coordinator_row_missing" // wanted address
-	PrimaryRowMissing     FindingCode = "primary_row_missing"     // group, wanted address
-	StandbyRowMissing     FindingCode = "standby_row_missing"     // group, wanted address
-	GroupSequenceBehind   FindingCode = "group_sequence_behind"   // highest group
-	RowInactive           FindingCode = "row_inactive"            // nodeid, group, address
-	RowSurplus            FindingCode = "row_surplus"             // nodeid, group, address
-	RowDeleted            FindingCode = "row_deleted"             // nodeid, address
-	RowWrong              FindingCode = "row_wrong"               // nodeid
-	AddressWrong          FindingCode = "address_wrong"           // nodeid, group, address, wanted address
-	CopyAddressWrong      FindingCode = "copy_address_wrong"      // nodeid, read on, address, wanted address
-	CopyRowMissing        FindingCode = "copy_row_missing"        // nodeid, read on, address
-	CopyRowSurplus        FindingCode = "copy_row_surplus"        // nodeid, read on, address
-	PoolEntryWrong        FindingCode = "pool_entry_wrong"        // nodeid, read on, wanted entry
-	PoolEntrySurplus      FindingCode = "pool_entry_surplus"      // nodeid, read on
-	RecoveryDue           FindingCode = "recovery_due"            // group
-	BlocksUnrecorded      FindingCode = "blocks_unrecorded"       // group
-)
+var sentences = map[FindingCode]func(Finding) string{}
 
-// These codes report problems of the metadata that need an operator.
-const (
-	WrongServer          FindingCode = "wrong_server"        // group, address, in recovery, timeline, wanted timeline
-	DatabaseDropped      FindingCode = "database_dropped"    // group, address, database
-	ExtensionDropped     FindingCode = "extension_dropped"   // group, address
-	ShardsOrphaned       FindingCode = "shards_orphaned"     // group, number of shards, one of them
-	WrongLocalGroup      FindingCode = "wrong_local_group"   // group, the server's own group number
-	MetadataLost         FindingCode = "metadata_lost"       // group, nodeid
-	VersionMismatch      FindingCode = "version_mismatch"    // group, library, package, extension
-	MemberIsClone        FindingCode = "member_is_clone"     // nodeid, member, its group, host, port
-	MemberHasShards      FindingCode = "member_has_shards"   // nodeid, member, its group, the row's group
-	ForeignClone         FindingCode = "foreign_clone"       // nodeid, address, group, host, port
-	ForeignPrimary       FindingCode = "foreign_primary"     // nodeid, address, group, host, port
-	ForeignSecondary     FindingCode = "foreign_secondary"   // nodeid, address, group, host, port
-	OwnerCannotLogIn     FindingCode = "owner_cannot_log_in" // role, table, group, address, quoted role
-	OwnerWithoutPassword FindingCode = "owner_no_password"   // role, table, group, address, quoted role
-	PoolsFail            FindingCode = "pools_fail"          // errors, one line for each node
-	TaskFailed           FindingCode = "task_failed"         // task, retries, message
-)
+func declare(code FindingCode, describe func(Finding) string) FindingCode {
+	sentences[code] = describe
+	return code
+}
 
-// These codes say what must happen before Matriarch can bring the metadata in sync.
-const (
-	NoCoordinator      FindingCode = "no_coordinator"
-	RowAwaitsPrimaries FindingCode = "row_awaits_primaries" // group, groups without a primary
-	RowAwaitsSync      FindingCode = "row_awaits_sync"      // group
-	SyncPending        FindingCode = "sync_pending"         // group
-	AdoptionAwaited    FindingCode = "adoption_awaited"     // group, address
-	RestoreAwaited     FindingCode = "restore_awaited"      // group, address
-	RowsLocked         FindingCode = "rows_locked"
-)
+// arg returns an argument, or "" if the node that has sent the finding has omitted it.
+func (f Finding) arg(i int) string {
+	if i >= len(f.Args) {
+		return ""
+	}
+	return f.Args[i]
+}
 
-// These codes say why a server's metadata could not be read.
-const (
-	ReadFailed      FindingCode = "read_failed" // error
-	NoPrimary       FindingCode = "no_primary"  // group
-	DatabaseGone    FindingCode = "database_gone"
-	DatabasePending FindingCode = "database_pending"
-)
-
-// These codes say why clients cannot be paused for a switchover.
-const (
-	UnexpectedPrimary FindingCode = "unexpected_primary" // group, address
-	AddressStale      FindingCode = "address_stale"      // nodeid, group, address, read on, wanted address
-	Unsynced          FindingCode = "unsynced"           // group
-	MovesUnknown      FindingCode = "moves_unknown"      // error
-	JobActive         FindingCode = "job_active"         // job, database, state, finished moves, all moves
-	ShardMoving       FindingCode = "shard_moving"       // shard, table, database, source, target
-)
+// String returns the finding's sentence, after the database's name if it has one. It returns "" for the zero value.
+func (f Finding) String() string {
+	describe, isKnown := sentences[f.Code]
+	switch {
+	case !isKnown: // The value is empty, or comes from a newer or a compromised node.
+		return strings.Join(append([]string{string(f.Code)}, f.Args...), " ")
+	case f.Database != "":
+		return f.Database + ": " + describe(f)
+	}
+	return describe(f)
+}
 
 // With returns a Finding that has this code and the given arguments, each formatted with fmt.Sprint.
 func (code FindingCode) With(args ...any) Finding {
@@ -132,4 +90,41 @@ type LockHolder struct {
 	Command  string        `json:"command"` // only the first word of its last statement
 	Move     bool          `json:"move"`    // the statement moves shards
 	Age      time.Duration `json:"age"`     // of the transaction
+}
+
+// DescribeEach returns one message for each result of a Citus metadata check.
+func DescribeEach(findings []Finding) (out []string) {
+	for _, f := range findings {
+		out = append(out, f.String())
+	}
+	return out
+}
+
+// JoinFindings returns the messages for several results of a Citus metadata check, separated by semicolons.
+func JoinFindings(findings []Finding) string { return strings.Join(DescribeEach(findings), "; ") }
+
+// DescribeFailures returns the error text of one reconciliation of the Citus metadata, followed by a line for each
+// problem that was found in a database.
+func DescribeFailures(err string, problems []Finding) string {
+	for _, p := range problems {
+		err += "\ndatabase " + p.String()
+	}
+	return strings.TrimPrefix(err, "\n")
+}
+
+// describeRows formats a pg_dist_node row as it is, and the same row as it should be. It shows only the columns that
+// Matriarch can correct.
+func describeRows(rows []Row) string {
+	var out []string
+	for _, r := range rows {
+		state := "active"
+		if !r.Active {
+			state = "inactive"
+		}
+		if r.Group == 0 && r.IsPrimary() && !r.Synced {
+			state += " and unsynced"
+		}
+		out = append(out, fmt.Sprintf("%s %s of group %d in cluster %s", state, r.Role, r.Group, r.Cluster))
+	}
+	return strings.Join(out, "; expected ")
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/docs/runbooks"
-	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/monitoring"
 	"matriarch/test/harness/viewtest"
@@ -76,8 +75,11 @@ func TestAlertsMatchProblemKinds(t *testing.T) {
 // nextStep returns the advice for a kind of problem as it is worded without Citus. If its command needs --group with
 // Citus, a remark says so, with G as the group's number.
 func nextStep(k view.ProblemKind) string {
-	next := strings.ReplaceAll(fsm.GroupLabel("").Expand(k.Next.String()), "{number}", "G")
-	if strings.Contains(k.Next.String(), "{ --group}") {
+	next := k.Next.String()
+	isSameWithCitus := slices.ContainsFunc(view.ListProblemKinds("G", "G", "NODE"), func(other view.ProblemKind) bool {
+		return other.Code == k.Code && other.Next.Command == k.Next.Command
+	})
+	if !isSameWithCitus {
 		next += " (with Citus, add --group G)"
 	}
 	return next

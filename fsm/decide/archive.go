@@ -27,32 +27,51 @@ const (
 
 // ArchiveRules decide whether archive_command uploads, discards or keeps a WAL file. The first matching rule applies.
 var ArchiveRules = []Rule[ArchiveView, Verdict]{
-	fixedRule("A10", "WAL archiving is off", "",
-		func(v ArchiveView) bool { return !v.Enabled }, Discard),
-	fixedRule("A20", "the WAL file is already archived",
-		"every member retains its WAL until it is archived, because any member may become primary",
-		func(v ArchiveView) bool {
+	{
+		ID: "A10", Name: "WAL archiving is off",
+		When:   func(v ArchiveView) bool { return !v.Enabled },
+		Action: Discard,
+	},
+	{
+		ID: "A20", Name: "the WAL file is already archived",
+		Why: "every member retains its WAL until it is archived, because any member may become primary",
+		When: func(v ArchiveView) bool {
 			return v.isInCurrentHistory() && v.group().Archived.Has(v.File.Timeline, v.File.End)
-		}, Discard),
-	fixedRule("A30", "the primary archives its WAL",
-		"only one node archives, and only recorded timelines, so two histories never share a file name",
-		func(v ArchiveView) bool {
+		},
+		Action: Discard,
+	},
+	{
+		ID: "A30", Name: "the primary archives its WAL",
+		Why: "only one node archives, and only recorded timelines, so two histories never share a file name",
+		When: func(v ArchiveView) bool {
 			begins, all := v.group().InHistory(v.File)
 			return v.isRecordedPrimary() && (all || begins && v.File.Kind == fsm.Partial)
-		}, Upload),
-	fixedRule("A40", "the WAL file is on an abandoned timeline",
-		"the primary's WAL has every acknowledged commit of that timeline",
-		func(v ArchiveView) bool {
+		},
+		Action: Upload,
+	},
+	{
+		ID: "A40", Name: "the WAL file is on an abandoned timeline",
+		Why: "the primary's WAL has every acknowledged commit of that timeline",
+		When: func(v ArchiveView) bool {
 			last, _ := v.group().LastGrant()
 			return v.isRecordedPrimary() ||
 				v.File.Timeline < last.Timeline && v.group().IsOpen() && !v.isInCurrentHistory()
-		}, Discard),
-	fixedRule("A50", "a standby cannot compare the WAL file with the archive",
-		"most archive commands fail on an existing file, so a standby does not repeat the primary's work; "+
+		},
+		Action: Discard,
+	},
+	{
+		ID: "A50", Name: "a standby cannot compare the WAL file with the archive",
+		Why: "most archive commands fail on an existing file, so a standby does not repeat the primary's work; " +
 			"after a failover the archive may have a gap",
-		func(v ArchiveView) bool { return !v.CanCompare && !v.mustArchiveOwnFile() }, Discard),
-	fixedRule("A60", "waiting for the primary to archive the WAL file",
-		"this node archives the file if it becomes primary before the file is archived", always[ArchiveView], Keep),
+		When:   func(v ArchiveView) bool { return !v.CanCompare && !v.mustArchiveOwnFile() },
+		Action: Discard,
+	},
+	{
+		ID: "A60", Name: "waiting for the primary to archive the WAL file",
+		Why:    "this node archives the file if it becomes primary before the file is archived",
+		When:   always[ArchiveView],
+		Action: Keep,
+	},
 }
 
 // ArchiveVerdict decides whether archive_command uploads, discards or keeps a WAL file. It also returns the id of the

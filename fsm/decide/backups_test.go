@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 func at(text string) time.Time {
@@ -134,7 +133,7 @@ func TestBackupsDue(t *testing.T) {
 				case fsm.BackupBegin:
 					got += map[bool]string{true: "full", false: "changes"}[c.Full]
 				case fsm.BackupOver:
-					got += map[bool]string{true: "interrupted", false: wording.Describe(c.Failed)}[c.Interrupted]
+					got += map[bool]string{true: "interrupted", false: c.Failed.String()}[c.Interrupted]
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {
@@ -203,7 +202,7 @@ func TestRestoreTestsDue(t *testing.T) {
 				case fsm.RestoreTestBegin:
 					got += "begin"
 				case fsm.RestoreTestOver:
-					got += wording.Describe(c.Failed)
+					got += c.Failed.String()
 				}
 			}
 			if tc.want == "" && got != "" || !strings.HasPrefix(got, tc.want) {

@@ -29,29 +29,54 @@ type SourceView struct {
 
 // SourceRules decide whether a standby is cloned from a backup or from a member. The first matching rule applies.
 var SourceRules = []Rule[SourceView, string]{
-	fixedRule("B10", "cloning from a member was requested", "replica_sources or reinit --from selects a member",
-		func(v SourceView) bool { return v.requestedSource() == SourceMember }, SourceMember),
-	fixedRule("B20", "there is no usable backup",
-		"a backup cannot catch up with the primary if it precedes a gap in the WAL archive, or is on a timeline that "+
-			"a restore or a failover abandoned",
-		func(v SourceView) bool { return v.backup.Label == "" }, SourceMember),
-	fixedRule("B30", "WAL archiving is failing", "a clone from a member includes the WAL that is not archived",
-		func(v SourceView) bool {
+	{
+		ID: "B10", Name: "cloning from a member was requested",
+		Why:    "replica_sources or reinit --from selects a member",
+		When:   func(v SourceView) bool { return v.requestedSource() == SourceMember },
+		Action: SourceMember,
+	},
+	{
+		ID: "B20", Name: "there is no usable backup",
+		Why: "a backup cannot catch up with the primary if it precedes a gap in the WAL archive, or is on a " +
+			"timeline that a restore or a failover abandoned",
+		When:   func(v SourceView) bool { return v.backup.Label == "" },
+		Action: SourceMember,
+	},
+	{
+		ID: "B30", Name: "WAL archiving is failing",
+		Why: "a clone from a member includes the WAL that is not archived",
+		When: func(v SourceView) bool {
 			return v.State.Nodes[v.State.Groups[v.Group].Lease.Holder].Report.ArchiveError() != ""
-		}, SourceMember),
-	fixedRule("B40", "restoring the newest backup has already failed on this node",
-		"the backup is tried again only at an operator's request",
-		func(v SourceView) bool { return v.Requested == "" && v.FailedBackup == v.backup.Label }, SourceMember),
-	fixedRule("B50", "cloning from a backup was requested", "replica_sources or reinit --from-backup selects a backup",
-		func(v SourceView) bool { return v.requestedSource() == SourceBackup }, SourceBackup),
-	fixedRule("B60", "the WAL since the backup is less than 30% of the data",
-		"restoring a backup puts no load on the members",
-		func(v SourceView) bool {
+		},
+		Action: SourceMember,
+	},
+	{
+		ID: "B40", Name: "restoring the newest backup has already failed on this node",
+		Why:    "the backup is tried again only at an operator's request",
+		When:   func(v SourceView) bool { return v.Requested == "" && v.FailedBackup == v.backup.Label },
+		Action: SourceMember,
+	},
+	{
+		ID: "B50", Name: "cloning from a backup was requested",
+		Why:    "replica_sources or reinit --from-backup selects a backup",
+		When:   func(v SourceView) bool { return v.requestedSource() == SourceBackup },
+		Action: SourceBackup,
+	},
+	{
+		ID: "B60", Name: "the WAL since the backup is less than 30% of the data",
+		Why: "restoring a backup puts no load on the members",
+		When: func(v SourceView) bool {
 			end := max(v.State.Groups[v.Group].Archived.LSN, v.backup.Stop)
 			return int64(end-v.backup.Start) < v.backup.Size/100*maxWALPercent
-		}, SourceBackup),
-	fixedRule("B70", "too much WAL was written since the backup", "cloning a member is faster than replaying that WAL",
-		always[SourceView], SourceMember),
+		},
+		Action: SourceBackup,
+	},
+	{
+		ID: "B70", Name: "too much WAL was written since the backup",
+		Why:    "cloning a member is faster than replaying that WAL",
+		When:   always[SourceView],
+		Action: SourceMember,
+	},
 }
 
 // ChooseCloneSource decides whether a standby is cloned from a backup or from a member. The action is SourceBackup or

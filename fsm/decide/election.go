@@ -129,7 +129,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 	all := slices.DeleteFunc(slices.Concat(f.Ranked, f.QuorumRecruits, f.Recruits),
 		func(r Recruit) bool { return !f.Group.MayHoldLease(r.Node) || f.State.IsPassive(f.State.Nodes[r.Node]) })
 	if len(all) == 0 {
-		return because("start_a_member")
+		return becausef("; start a member that has a copy of the data")
 	}
 	// The group's history comes first, then more WAL. MinFunc keeps the first of equals, so the ranking breaks a tie.
 	best := slices.MinFunc(all, func(a, b Recruit) int {
@@ -144,7 +144,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 		mayBeAhead := func(r Recruit) bool { return r.Node == n.ID && r.Node != best.Node && !best.hasWALOf(r) }
 		// A node without usable data gets a warning too, because it may have had commits that can be rescued.
 		if isAwaited(n) && n.Report.RuleClass != ClassFormerData || slices.ContainsFunc(f.Recruits, mayBeAhead) {
-			advice = because("survivor_may_be_ahead", n.Name, name, advice)
+			advice = becausef("; check %s first: it may have commits that %s is missing%s", n.Name, name, advice)
 		}
 	}
 	return advice

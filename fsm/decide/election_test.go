@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // unpromoted makes n the last lease holder, which released the lease without a promotion.
@@ -143,11 +142,11 @@ func TestElectionWinner(t *testing.T) {
 			g, ok := p.Action.(GrantLease)
 			switch {
 			case ok != (tc.want != "") || g.To.Node != tc.want:
-				t.Fatalf("%s elects %q, want %q: %s", p.Rule, g.To.Node, tc.want, wording.Describe(p.Reason))
+				t.Fatalf("%s elects %q, want %q: %s", p.Rule, g.To.Node, tc.want, p.Reason.String())
 			case ok && formatSyncSet(g.SyncSet) != tc.syncSet:
 				t.Errorf("synchronous set is %s, want %s", formatSyncSet(g.SyncSet), tc.syncSet)
-			case !strings.Contains(wording.Describe(p.Reason), tc.reason):
-				t.Errorf("%q does not contain %q", wording.Describe(p.Reason), tc.reason)
+			case !strings.Contains(p.Reason.String(), tc.reason):
+				t.Errorf("%q does not contain %q", p.Reason.String(), tc.reason)
 			}
 		})
 	}

@@ -2,6 +2,7 @@ package decide
 
 import (
 	"errors"
+	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -10,46 +11,45 @@ import (
 // MaxPlannedLag is the most replication lag, in bytes, that a switchover candidate may have when clients are paused.
 const MaxPlannedLag = 16 << 20
 
-// Describer formats a reason as a sentence for an error message. Callers pass the function wording.Describe, so that
-// this package does not depend on the message texts.
-type Describer func(fsm.Describable) string
-
 // SwitchoverObstacle says why a member cannot be the candidate of a switchover. The result is zero if nothing prevents
 // it. The map sinceKeepalive has the time since each node's last keepalive.
 func SwitchoverObstacle(s *fsm.State, g fsm.Group, n fsm.Node, sinceKeepalive map[fsm.NodeID]time.Duration) fsm.Reason {
 	ago, known := sinceKeepalive[n.ID]
 	switch configured := findPromotionObstacle(s, n); {
 	case n.ID == g.Lease.Holder:
-		return because("already_primary")
+		return becausef("it is already the primary")
 	case !configured.IsZero():
 		return configured
 	case !g.MayHoldLease(n.ID):
-		return because("not_made_eligible")
+		return becausef("in failsafe mode only members that the primary knows can be promoted, and the primary has " +
+			"not yet recorded it as eligible")
 	case n.Report.Conditions.Has(fsm.CannotPromote):
 		obstacle := n.Report.Conditions.Find(fsm.CannotPromote)
 		if obstacle != fsm.CannotPromote.With("", false, false) {
 			return obstacle.AsReason()
 		}
-		return because("not_promotable")
+		return becausef("it cannot be promoted")
 	case n.Report.IsUnhealthy():
-		return because("candidate_unhealthy", n.Report.Fault())
+		return becausef("it is unhealthy: %s", n.Report.Fault())
 	case !known:
-		return because("agent_silent")
+		return becausef("its agent is not responding")
 	case ago >= AliveWithin:
-		return because("agent_silent_for", round(ago))
+		return becausef("its agent has not responded for %s", formatRounded(ago))
 	case !n.Report.StreamsIn(g.Epoch):
 		if n.Report.Conditions.Has(fsm.DataDamaged) || n.Report.RuleClass == ClassDamagedData {
-			return because("candidate_damaged", n.Name)
+			return becausef("its data directory is damaged; clone it again with 'matriarch reinit %s'", n.Name)
 		}
-		state := n.Report.State.AsReason()
+		state := fsm.Quote(n.Report.State.Phrase())
 		if n.Report.State == "" {
-			state = because("nothing_reported")
+			state = becausef("none")
 		}
-		return because("candidate_not_streaming", s.Name(g.Lease.Holder), state)
+		return becausef("it is not streaming from %s (last reported state: %s)", s.Name(g.Lease.Holder), state)
 	case g.Mode != fsm.Off && !g.Sync.Target().Has(n.ID):
-		return because("not_synchronous")
+		return becausef("it is not a synchronous standby, so it may be missing commits")
 	case g.IsStrict() && countSyncCandidates(s, g, n.ID, sinceKeepalive) < g.RequiredStandbys():
-		return because("strict_would_wait", g.RequiredStandbys(), countSyncCandidates(s, g, n.ID, sinceKeepalive))
+		return becausef("commits would block afterwards: strict synchronous replication requires %s, but %d would be "+
+			"available", fsm.FormatCount(g.RequiredStandbys(), "standby"), countSyncCandidates(s, g, n.ID,
+			sinceKeepalive))
 	}
 	return fsm.Reason{}
 }
@@ -65,17 +65,17 @@ func CanBecomeCandidate(s *fsm.State, g fsm.Group, n fsm.Node) bool {
 func findPromotionObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 	switch tags := s.EffectiveTags(n); {
 	case n.Postgres == "":
-		return because("no_postgres")
+		return becausef("it does not run PostgreSQL")
 	case s.IsPassive(n):
-		return because("at_other_site", n.Site.String())
+		return becausef("it is at site %s", n.Site.String())
 	case tags.NoFailover:
-		return because("tagged_nofailover")
+		return becausef("it is tagged nofailover")
 	case n.Report.Delay != "":
-		return because("candidate_delayed", n.Report.Delay)
+		return becausef("its replay is delayed by %s; set its recovery_min_apply_delay to 0 first", n.Report.Delay)
 	case tags.NoStream:
-		return because("tagged_nostream")
+		return becausef("it receives WAL only from the archive; remove its nostream tag first")
 	case n.Report.Cascades || n.Report.Via != "":
-		return because("tagged_replicatefrom")
+		return becausef("it streams from another standby; remove its replicatefrom tag first")
 	}
 	return fsm.Reason{}
 }
@@ -104,9 +104,9 @@ func countSyncCandidates(s *fsm.State, g fsm.Group, candidate fsm.NodeID,
 // ChooseCandidate returns the member that should take over from the current primary: the requested member, or the best
 // eligible standby if requested is empty. If the requested member or every standby is ineligible, the error says why.
 func ChooseCandidate(
-	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
+	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
+	return chooseEligible(s, g, requested, func(n fsm.Node) fsm.Reason {
 		return SwitchoverObstacle(s, g, n, sinceKeepalive)
 	})
 }
@@ -116,18 +116,20 @@ func ChooseCandidate(
 // could not restart. Only a failover, or a switchover away from a failing primary, accepts such a standby, because
 // there may be no alternative.
 func ChooseSwitchoverCandidate(
-	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration, describe Describer,
+	s *fsm.State, g fsm.Group, requested fsm.NodeID, sinceKeepalive map[fsm.NodeID]time.Duration,
 ) (fsm.NodeID, error) {
-	return chooseEligible(s, g, requested, describe, func(n fsm.Node) fsm.Reason {
+	return chooseEligible(s, g, requested, func(n fsm.Node) fsm.Reason {
 		switch why := SwitchoverObstacle(s, g, n, sinceKeepalive); {
 		case !why.IsZero():
 			return why
 		case n.Report.IsReadOnlyLocally():
 			return fsm.ReasonCandidateReadOnly.With()
 		case n.Report.Conditions.Has(fsm.DataDamaged):
-			return because("running_candidate_damaged", n.Report.Conditions.Find(fsm.DataDamaged), n.Name)
+			return becausef("it could not restart: %s; clone it again with 'matriarch reinit %s', or promote it with "+
+				"'matriarch failover'", n.Report.Conditions.Find(fsm.DataDamaged), n.Name)
 		case n.Report.CannotRestart():
-			return because("candidate_cannot_restart", n.Report.Conditions.Find(fsm.StartBlockers...))
+			return becausef("it could not restart: %s; correct that, or promote it with 'matriarch failover'",
+				n.Report.Conditions.Find(fsm.StartBlockers...))
 		}
 		return fsm.Reason{}
 	})
@@ -137,7 +139,7 @@ func ChooseSwitchoverCandidate(
 // obstacleOf. If a member is requested, only that member is considered. If no member qualifies, the error lists each
 // member's obstacle.
 func chooseEligible(
-	s *fsm.State, g fsm.Group, requested fsm.NodeID, describe Describer, obstacleOf func(fsm.Node) fsm.Reason,
+	s *fsm.State, g fsm.Group, requested fsm.NodeID, obstacleOf func(fsm.Node) fsm.Reason,
 ) (fsm.NodeID, error) {
 	var eligible []fsm.Node
 	var obstacles []any
@@ -153,9 +155,9 @@ func chooseEligible(
 	}
 	if len(eligible) == 0 {
 		if len(obstacles) == 0 {
-			return "", s.Label(g.ID).Errorf("{group} has no standby")
+			return "", fmt.Errorf("%s has no standby", s.Label(g.ID))
 		}
-		return "", errors.New(describe(fsm.ReasonList.With(obstacles...)))
+		return "", errors.New(fsm.ReasonList.With(obstacles...).String())
 	}
 	return GroupView{State: s, Group: g}.bestCandidate(eligible).ID, nil
 }

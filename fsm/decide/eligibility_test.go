@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 func TestChooseCandidate(t *testing.T) {
@@ -33,7 +32,7 @@ func TestChooseCandidate(t *testing.T) {
 		n["b"].Report.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
 	}
 	s, g, sinceKeepalive := setUp(bIsDamaged)
-	if to, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive, wording.Describe); err == nil ||
+	if to, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive); err == nil ||
 		!strings.Contains(err.Error(), "PG_VERSION is empty") || !strings.Contains(err.Error(), "matriarch failover") {
 		t.Errorf("a switchover to a standby that could not restart: %q, %v", to, err)
 	}
@@ -42,7 +41,7 @@ func TestChooseCandidate(t *testing.T) {
 			bIsDamaged(n, g, a)
 			n["b"].Report.State = state
 		})
-		_, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive, wording.Describe)
+		_, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive)
 		if err == nil || !strings.Contains(err.Error(), "'matriarch reinit "+s.Name("b")+"'") {
 			t.Errorf("a switchover to a damaged standby in state %s: %v", state, err)
 		}
@@ -120,7 +119,7 @@ func TestChooseCandidate(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s, g, sinceKeepalive := setUp(tc.edit)
-			got, err := ChooseCandidate(s, g, tc.to, sinceKeepalive, wording.Describe)
+			got, err := ChooseCandidate(s, g, tc.to, sinceKeepalive)
 			if got != tc.want || (err != nil) != (tc.why != "") ||
 				err != nil && !strings.Contains(err.Error(), tc.why) {
 				t.Errorf("%q, %v; want %q, %q", got, err, tc.want, tc.why)

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
@@ -48,7 +47,7 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 				v := election(tc.edits...)
 				v.Group.Sync.Unknown, v.RecruitingFor = isRecovered, time.Hour
 				v.SinceKeepalive = map[fsm.NodeID]time.Duration{"a": time.Hour, "b": 0, "c": 0}
-				got := wording.Describe(Cluster(v).Reason)
+				got := Cluster(v).Reason.String()
 				if !strings.Contains(got, "--candidate "+tc.candidate+" "+flag) ||
 					strings.Contains(got, "check n-b first") != tc.warns ||
 					strings.Contains(got, "check n-a") || strings.Contains(got, "check n-c") {
@@ -60,7 +59,7 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 	for name, other := range map[string]Recruit{"a tie": rec("b", c.LSN), "an earlier timeline": earlier} {
 		v := election(recruits(other, c), noFailover)
 		v.Group.Sync.Unknown, v.RecruitingFor = true, time.Hour
-		if got := wording.Describe(Cluster(v).Reason); !strings.Contains(got, "--candidate n-c") {
+		if got := Cluster(v).Reason.String(); !strings.Contains(got, "--candidate n-c") {
 			t.Errorf("%s: got %q; want the candidate n-c", name, got)
 		}
 	}

@@ -26,27 +26,56 @@ type FailsafeView struct {
 // FailsafeRules decide whether a primary requests each member's promise not to become primary. The first matching rule
 // applies, and the last rule always matches.
 var FailsafeRules = []Rule[FailsafeView, bool]{
-	fixedRule("F10", "failsafe is off", "",
-		func(v FailsafeView) bool { return !v.group().Failsafe }, false),
-	fixedRule("F15", "in maintenance mode", "the lease does not expire",
-		func(v FailsafeView) bool { return v.group().Maintenance != nil }, false),
-	fixedRule("F20", "not a primary that accepts clients", "only a primary with a valid lease can use failsafe mode",
-		FailsafeView.isNotOpenPrimary, false),
-	fixedRule("F30", "the sentinel is not responding",
-		"a primary may outlive its lease only if the sentinel can still stop it",
-		func(v FailsafeView) bool {
+	{
+		ID: "F10", Name: "failsafe is off",
+		When:   func(v FailsafeView) bool { return !v.group().Failsafe },
+		Action: false,
+	},
+	{
+		ID: "F15", Name: "in maintenance mode",
+		Why:    "the lease does not expire",
+		When:   func(v FailsafeView) bool { return v.group().Maintenance != nil },
+		Action: false,
+	},
+	{
+		ID: "F20", Name: "not a primary that accepts clients",
+		Why:    "only a primary with a valid lease can use failsafe mode",
+		When:   FailsafeView.isNotOpenPrimary,
+		Action: false,
+	},
+	{
+		ID: "F30", Name: "the sentinel is not responding",
+		Why: "a primary may outlive its lease only if the sentinel can still stop it",
+		When: func(v FailsafeView) bool {
 			return !v.Sentinel.Connected || v.Sentinel.SinceAnswer >= SentinelSilence
-		}, false),
-	fixedRule("F40", "the lease has not been renewed since the agent started",
-		"the local cluster state may be outdated, and may not list every member",
-		func(v FailsafeView) bool { return !v.Confirmed }, false),
-	fixedRule("F50", "a new member could be elected",
-		"until the list of eligible members is recorded, a member that this node does not know could receive the lease",
-		func(v FailsafeView) bool { return v.group().Eligible == nil || !v.group().MayHoldLease(v.Self) }, false),
-	fixedRule("F60", "the lease is not about to expire", "electing a new Raft leader takes only a second or two",
-		func(v FailsafeView) bool { return v.LeaseLeft > pledgeThreshold(v.group().Lease.TTL) }, false),
-	fixedRule("F90", "ask every member to promise to remain a standby",
-		"a member does not become primary until its promise expires", always[FailsafeView], true),
+		},
+		Action: false,
+	},
+	{
+		ID: "F40", Name: "the lease has not been renewed since the agent started",
+		Why:    "the local cluster state may be outdated, and may not list every member",
+		When:   func(v FailsafeView) bool { return !v.Confirmed },
+		Action: false,
+	},
+	{
+		ID: "F50", Name: "a new member could be elected",
+		Why: "until the list of eligible members is recorded, a member that this node does not know could receive " +
+			"the lease",
+		When:   func(v FailsafeView) bool { return v.group().Eligible == nil || !v.group().MayHoldLease(v.Self) },
+		Action: false,
+	},
+	{
+		ID: "F60", Name: "the lease is not about to expire",
+		Why:    "electing a new Raft leader takes only a second or two",
+		When:   func(v FailsafeView) bool { return v.LeaseLeft > pledgeThreshold(v.group().Lease.TTL) },
+		Action: false,
+	},
+	{
+		ID: "F90", Name: "ask every member to promise to remain a standby",
+		Why:    "a member does not become primary until its promise expires",
+		When:   always[FailsafeView],
+		Action: true,
+	},
 }
 
 // pledgeThreshold returns the remaining lease time at which a primary that cannot renew its lease turns to failsafe
@@ -102,47 +131,84 @@ const (
 // PledgeRules decide whether a member promises its primary not to become primary. The first matching rule applies, and
 // the last rule always matches.
 var PledgeRules = []Rule[PledgeView, bool]{
-	rule("W10", "the request is not from this node's primary", "",
-		func(v PledgeView) bool {
+	{
+		ID: "W10", Name: "the request is not from this node's primary",
+		When: func(v PledgeView) bool {
 			return !v.State.IsMember(v.Self, v.Request.Group) || v.Request.Holder == v.Self
 		},
-		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_other_group", v.Request.Group) }),
-	rule("W20", "invalid duration of the promise", "",
-		func(v PledgeView) bool { return v.Request.Length <= 0 || v.Request.Length > MaxPledge },
-		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_invalid", v.Request.Length) }),
-	rule("W30", "a promotion is in progress", "",
-		func(v PledgeView) bool { return v.Promoting },
-		func(PledgeView) (bool, fsm.Reason) { return false, because("pledge_promoting") }),
-	rule("W40", "this node may be a primary", "its PostgreSQL is writable, is being promoted, or is unmanaged",
-		func(v PledgeView) bool {
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return false, becausef("it is not a standby in group %d", v.Request.Group)
+		},
+	},
+	{
+		ID: "W20", Name: "invalid duration of the promise",
+		When: func(v PledgeView) bool { return v.Request.Length <= 0 || v.Request.Length > MaxPledge },
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return false, becausef("internal error: it was asked to remain a standby for the invalid duration %s",
+				fsm.FormatDuration(v.Request.Length))
+		},
+	},
+	{
+		ID: "W30", Name: "a promotion is in progress",
+		When: func(v PledgeView) bool { return v.Promoting },
+		Then: func(PledgeView) (bool, fsm.Reason) { return false, becausef("it is being promoted") },
+	},
+	{
+		ID: "W40", Name: "this node may be a primary",
+		Why: "its PostgreSQL is writable, is being promoted, or is unmanaged",
+		When: func(v PledgeView) bool {
 			return v.Sentinel.Primary || !v.Sentinel.Epoch.IsZero() || v.Local.Unmanaged
 		},
-		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_writable", v.Sentinel.Epoch) }),
-	rule("W50", "this node has seen a newer epoch",
-		"its records on disk show that it has taken part in a later election, or has followed or been a later primary",
-		func(v PledgeView) bool { return v.Request.Epoch.Less(v.newestKnownEpoch()) },
-		func(v PledgeView) (bool, fsm.Reason) {
-			return false, because("pledge_newer_epoch", v.newestKnownEpoch())
-		}),
-	rule("W60", "the primary's lease has ended", "the Raft majority has ended the lease",
-		func(v PledgeView) bool {
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return false, becausef("its own PostgreSQL is writable or is being promoted (epoch %s)", v.Sentinel.Epoch)
+		},
+	},
+	{
+		ID: "W50", Name: "this node has seen a newer epoch",
+		Why: "its records on disk show that it has taken part in a later election, or has followed or been a later " +
+			"primary",
+		When: func(v PledgeView) bool { return v.Request.Epoch.Less(v.newestKnownEpoch()) },
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return false, becausef("it knows of a newer primary lease (epoch %s)", v.newestKnownEpoch())
+		},
+	},
+	{
+		ID: "W60", Name: "the primary's lease has ended",
+		Why: "the Raft majority has ended the lease",
+		When: func(v PledgeView) bool {
 			g := v.State.Groups[v.Request.Group]
 			return g.Epoch == v.Request.Epoch && (g.Lease.Holder != v.Request.Holder || g.Lease.Revoked)
 		},
-		func(v PledgeView) (bool, fsm.Reason) { return false, because("pledge_epoch_over", v.Request.Epoch) }),
-	rule("W70", "this node has contact with a Raft leader",
-		"a Raft majority exists without the primary, and may elect another primary",
-		func(v PledgeView) bool {
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return false, becausef("the primary's lease (epoch %s) has ended", v.Request.Epoch)
+		},
+	},
+	{
+		ID: "W70", Name: "this node has contact with a Raft leader",
+		Why: "a Raft majority exists without the primary, and may elect another primary",
+		When: func(v PledgeView) bool {
 			return v.SinceLeaderContact >= 0 && v.SinceLeaderContact < min(recentLeaderContact, v.Request.Length/4)
 		},
-		func(v PledgeView) (bool, fsm.Reason) {
-			return false, because("pledge_leader_alive", round(v.SinceLeaderContact))
-		}),
-	rule("W80", "the sentinel is not responding", "the sentinel could still carry out an earlier request to promote",
-		func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.SinceAnswer > 0 },
-		func(PledgeView) (bool, fsm.Reason) { return false, because("pledge_sentinel_silent") }),
-	rule("W90", "promise to remain a standby", "", always[PledgeView],
-		func(v PledgeView) (bool, fsm.Reason) { return true, because("pledge_given", v.Request.Length) }),
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return false, becausef("it had contact with the Raft leader %s ago", formatRounded(v.SinceLeaderContact))
+		},
+	},
+	{
+		ID: "W80", Name: "the sentinel is not responding",
+		Why:  "the sentinel could still carry out an earlier request to promote",
+		When: func(v PledgeView) bool { return !v.Sentinel.Connected || v.Sentinel.SinceAnswer > 0 },
+		Then: func(PledgeView) (bool, fsm.Reason) {
+			return false, becausef("its sentinel (fencing process) is not responding")
+		},
+	},
+	{
+		ID: "W90", Name: "promise to remain a standby",
+		When: always[PledgeView],
+		Then: func(v PledgeView) (bool, fsm.Reason) {
+			return true, becausef("it will remain a standby for %s, so the primary can keep running",
+				fsm.FormatDuration(v.Request.Length))
+		},
+	},
 }
 
 // newestKnownEpoch returns the newest epoch of the group that the member knows from its durable records or from the

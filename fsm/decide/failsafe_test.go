@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // withFailsafe turns failsafe mode on, with all three members eligible to become primary.
@@ -128,7 +127,7 @@ func TestMayPledge(t *testing.T) {
 		v := base()
 		tc.edit(&v)
 		r := MayPledge(v)
-		text := wording.Describe(r.Reason)
+		text := r.Reason.String()
 		won[r.Rule] = true
 		if r.Rule != tc.rule || r.Action != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
 			t.Errorf("%s: rule %s gives a pledge: %v (%q); want %s", tc.name, r.Rule, r.Action, text, tc.rule)
@@ -147,18 +146,18 @@ func TestIneligibleNewMemberIsNotElected(t *testing.T) {
 	listed := edit(func(g *fsm.Group) { g.Eligible = []fsm.NodeID{"a", "b"} })
 	newcomer := func(v *GroupView) { v.Recruits = []Recruit{rec("b", 200), rec("c", 300)} }
 	p := Cluster(election(listed, newcomer, edit(func(g *fsm.Group) { g.Mode = fsm.Off })))
-	if p.Rule != "C340" && !strings.Contains(wording.Describe(p.Reason), "n-b") {
-		t.Errorf("%s: %s", p.Rule, wording.Describe(p.Reason))
+	if p.Rule != "C340" && !strings.Contains(p.Reason.String(), "n-b") {
+		t.Errorf("%s: %s", p.Rule, p.Reason.String())
 	}
 	trusted := election(listed, func(v *GroupView) { v.Recruits = []Recruit{rec("c", 300)} }, manualFailover("c", true))
 	p = Cluster(trusted)
-	if p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(wording.Describe(p.Reason), "failsafe") {
-		t.Errorf("trusted by an operator: %s: %s", p.Rule, wording.Describe(p.Reason))
+	if p.Rule != "C340" && p.Rule != "C330" || !strings.Contains(p.Reason.String(), "failsafe") {
+		t.Errorf("trusted by an operator: %s: %s", p.Rule, p.Reason.String())
 	}
 	s := newState()
 	g := s.Groups[0]
 	g.Eligible = []fsm.NodeID{"a", "b"}
-	why := wording.Describe(SwitchoverObstacle(s, g, s.Nodes["c"], nil))
+	why := SwitchoverObstacle(s, g, s.Nodes["c"], nil).String()
 	if !strings.Contains(why, "recorded it as eligible") {
 		t.Errorf("unexpected obstacle to a switchover: %q", why)
 	}

@@ -10,7 +10,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // subsets lists all sets of the first n nodes.
@@ -305,14 +304,14 @@ func TestStuckElectionSuggestsWorkingCommand(t *testing.T) {
 		if _, ok := p.Action.(GrantLease); ok || len(v.Recruits) == 0 {
 			return
 		}
-		m := command.FindStringSubmatch(wording.Describe(p.Reason))
+		m := command.FindStringSubmatch(p.Reason.String())
 		if m == nil {
-			t.Fatalf("%s suggests no command: %s", p.Rule, wording.Describe(p.Reason))
+			t.Fatalf("%s suggests no command: %s", p.Rule, p.Reason.String())
 		}
-		if strings.Contains(wording.Describe(p.Reason), "'matriarch recover'") {
+		if strings.Contains(p.Reason.String(), "'matriarch recover'") {
 			v.Group.Sync.Unknown = true
 		} else if trusts := m[2] == "--trust"; trusts != v.Group.Sync.Unknown {
-			t.Fatalf("the suggested command would be refused: %s", wording.Describe(p.Reason))
+			t.Fatalf("the suggested command would be refused: %s", p.Reason.String())
 		}
 		i := slices.IndexFunc(v.State.NodeIDs(), func(id fsm.NodeID) bool { return v.State.Name(id) == m[1] })
 		to := v.State.NodeIDs()[i]
@@ -320,7 +319,7 @@ func TestStuckElectionSuggestsWorkingCommand(t *testing.T) {
 			ID: "o", Kind: fsm.Failover, To: to, AcceptLoss: m[2] == "--accept-data-loss", Trust: m[2] == "--trust",
 		}
 		if grant, ok := Cluster(v).Action.(GrantLease); !ok || grant.To.Node != to {
-			t.Fatalf("%s, and then %+v", wording.Describe(p.Reason), Cluster(v))
+			t.Fatalf("%s, and then %+v", p.Reason.String(), Cluster(v))
 		}
 	})
 }

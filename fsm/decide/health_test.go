@@ -9,7 +9,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/test/harness/fsmtest"
 )
 
@@ -162,7 +161,7 @@ func TestDiagnose(t *testing.T) {
 // TestHealthTracker checks that a single observation neither reports nor clears a fault.
 func TestHealthTracker(t *testing.T) {
 	const delay = 5 * time.Second
-	const fault = fsm.ConditionCode(fsm.FaultDiskFull)
+	fault := fsm.FaultDiskFull.Code()
 	full, healthy := fsm.FaultDiskFull.With("", 0), fsm.Condition{}
 	at := func(s float64) time.Time { return time.Unix(1000, int64(s*1e9)) }
 	type check struct {
@@ -298,7 +297,7 @@ func (w *healthModel) elect(t *rapid.T, faults map[fsm.NodeID]fsm.ConditionCode)
 	p := Cluster(w.view(rs))
 	grant, ok := p.Action.(GrantLease)
 	if !ok {
-		t.Fatalf("no member is elected: %s %s", p.Rule, wording.Describe(p.Reason))
+		t.Fatalf("no member is elected: %s %s", p.Rule, p.Reason.String())
 	}
 	if to := grant.To.Node; faults[to] != "" {
 		t.Fatalf("%s is elected although it is unhealthy: %s", to, fmt.Sprint(rs))

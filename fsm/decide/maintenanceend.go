@@ -36,14 +36,14 @@ type WALSummary struct {
 // During maintenance, commits may have been acknowledged without the synchronous standbys. The next primary must
 // therefore have every commit of every member.
 func CheckMaintenanceEnd(
-	s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary, describe Describer,
+	s *fsm.State, c fsm.MaintenanceSet, summaries map[fsm.NodeID]WALSummary,
 ) error {
 	g := s.Groups[c.Group]
 	next := c.NextPrimary(g)
 	if c.On || c.AcceptLoss || g.Maintenance == nil || !s.IsMember(next, g.ID) {
 		return nil // The state machine refuses the commands that are invalid.
 	}
-	e := maintenanceEnd{s, g, next, summaries, describe}
+	e := maintenanceEnd{s, g, next, summaries}
 	if err := e.checkNextPrimary(); err != nil {
 		return err
 	}
@@ -57,11 +57,11 @@ func CheckMaintenanceEnd(
 		}
 	}
 	if loss := e.describeLoss(next); !loss.IsZero() {
-		errs = append(errs, fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), describe(loss)))
+		errs = append(errs, fmt.Errorf("%s may no longer have all its commits: %s", s.Name(next), loss))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("%w. %s", err, describe(fsm.ReasonEndWithLoss.With(s.Name(next), s.Label(g.ID),
-			s.Name(next))))
+		return fmt.Errorf("%w. %s", err, fsm.ReasonEndWithLoss.With(s.Name(next), s.Label(g.ID),
+			s.Name(next)))
 	}
 	return nil
 }
@@ -72,7 +72,6 @@ type maintenanceEnd struct {
 	group     fsm.Group
 	next      fsm.NodeID
 	summaries map[fsm.NodeID]WALSummary
-	describe  Describer
 }
 
 // keepsPrimary reports whether the lease holder stays primary after the maintenance.
@@ -120,7 +119,7 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 			"does not have. Start Matriarch on %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
 	if loss := e.describeLoss(n.ID); !loss.IsZero() && (wasPrimary || !wal.IsStandby) {
-		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, e.describe(loss))
+		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, loss)
 	}
 	if !e.hasCommitsOf(wal) {
 		return fmt.Errorf("%s has commits that %s does not have, up to %s on timeline %d. Choose %[1]s with --primary",

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 func TestCheckMaintenanceEnd(t *testing.T) {
@@ -95,12 +94,12 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 			g.Maintenance = &fsm.Maintenance{}
 			s.Groups[0] = g
 			end := fsm.MaintenanceSet{Primary: tc.primary}
-			err := CheckMaintenanceEnd(s, end, tc.members, wording.Describe)
+			err := CheckMaintenanceEnd(s, end, tc.members)
 			if (err != nil) != (tc.refusal != "") || err != nil && !strings.Contains(err.Error(), tc.refusal) {
 				t.Errorf("got %v, want %q", err, tc.refusal)
 			}
 			end.AcceptLoss = true
-			if err := CheckMaintenanceEnd(s, end, tc.members, wording.Describe); err != nil {
+			if err := CheckMaintenanceEnd(s, end, tc.members); err != nil {
 				t.Errorf("with the loss accepted: %v", err)
 			}
 		})
@@ -113,7 +112,7 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 	g.Maintenance, a.Report.Flushed = &fsm.Maintenance{}, fsm.WALPosition{Timeline: 2, Epoch: ep(1), LSN: 300}
 	s.Groups[0], s.Nodes["a"] = g, a
 	wal := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal}, wording.Describe)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal})
 	if err == nil || !strings.Contains(err.Error(), "it previously reported") {
 		t.Errorf("got %v", err)
 	}
@@ -124,12 +123,12 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	g, b := s.Groups[0], s.Nodes["b"]
 	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{InMaintenance: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, wording.Describe)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil)
 	if err == nil || !strings.Contains(err.Error(), "could not check the WAL of n-b") {
 		t.Errorf("got %v", err)
 	}
 	g.Maintenance.At = b.Report.At.Add(time.Hour)
-	if err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil, wording.Describe); err != nil {
+	if err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil); err != nil {
 		t.Errorf("a member that has been silent since an earlier maintenance: %v", err)
 	}
 }
@@ -141,7 +140,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	s.Groups[0] = g
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": {}}
-	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, summaries, wording.Describe)
+	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, summaries)
 	if err == nil || !strings.Contains(err.Error(), "n-b was a primary") {
 		t.Errorf("got %v", err)
 	}
@@ -149,7 +148,7 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	clone.IsStandby = true
 	for _, next := range []fsm.NodeID{"a", "b"} {
 		summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": clone}
-		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries, wording.Describe)
+		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries)
 		if err == nil || !strings.Contains(err.Error(), "n-b was promoted manually and is a standby again") {
 			t.Errorf("after a manual clone, with %s as primary: got %v", next, err)
 		}

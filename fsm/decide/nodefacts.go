@@ -109,9 +109,9 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	relation, fork := CompareHistory(f.Group, on, math.MaxUint64, newest)
 	switch {
 	case f.hasOnlyPrimaryWAL() || relation != Foreign && made.Holder != f.Self:
-		return Configure{f.wantStandbyConf()}, because("by_following")
+		return Configure{f.wantStandbyConf()}, becausef("following")
 	case known && relation == Diverged && f.CanClone:
-		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, because("by_rewinding")
+		return Rewind{f.Group.Lease.Holder, f.Epoch, fork}, becausef("rewinding to")
 	}
 	return nil, fsm.ReasonOtherHistory.With()
 }
@@ -202,13 +202,13 @@ func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished
 // cloneReason says why the node needs a clone.
 func (f Facts) cloneReason() fsm.Reason {
 	if f.Local.CloneInterrupted {
-		return because("clone_interrupted")
+		return fsm.ReasonCloneInterrupted.With()
 	}
 	return f.explainMissingData()
 }
 
 func (f Facts) explainMissingData() fsm.Reason {
-	return fsm.Quote(f.Local.Unfinished).Or(because("no_data_directory"))
+	return fsm.Quote(f.Local.Unfinished).Or(fsm.ReasonNoDataDirectory.With())
 }
 
 // cloneSource returns the member to clone from. It prefers a streaming standby that is tagged clonefrom, to reduce the
@@ -383,7 +383,7 @@ func (f Facts) explainLastExit() fsm.Reason {
 	if f.Sentinel.ExitMessage == "" {
 		return fsm.Reason{}
 	}
-	return because("last_exit", f.Sentinel.ExitMessage)
+	return becausef(" (it last exited with: %s)", f.Sentinel.ExitMessage)
 }
 
 // isReplayingForPromotion reports whether this node holds the lease and still has WAL to replay.
@@ -428,45 +428,45 @@ func (f Facts) explainLease() fsm.Reason {
 	l := f.Group.Lease
 	switch {
 	case l.Holder == "":
-		return because("lease_free", f.Group.Epoch)
+		return becausef("not held by any node (last epoch: %s)", f.Group.Epoch)
 	case l.Revoked:
-		return because("lease_revoked", l.Epoch, f.State.Name(l.Holder))
+		return becausef("revoked (epoch %s, held by %s)", l.Epoch, f.State.Name(l.Holder))
 	case l.Holder == f.Self && l.Instance != f.Instance:
-		return because("lease_of_earlier_sentinel", l.Epoch)
+		return becausef("held by this node from before its sentinel (fencing process) restarted (epoch %s)", l.Epoch)
 	}
-	return because("lease_held", f.State.Name(l.Holder), l.Epoch)
+	return becausef("held by %s (epoch %s)", f.State.Name(l.Holder), l.Epoch)
 }
 
 func (f Facts) explainConf(c Conf) fsm.Reason {
-	up := because("no_upstream")
+	up := becausef("no upstream server")
 	if c.Upstream != "" {
-		up = because("upstream", f.State.Name(c.Upstream))
+		up = becausef("replicating from %s", f.State.Name(c.Upstream))
 	}
 	switch {
 	case c.Via != "":
-		up = because("via_relay", up, f.State.Name(c.Via))
+		up = becausef("%s through %s", up, f.State.Name(c.Via))
 	case c.NoStream:
-		up = because("via_archive", up)
+		up = becausef("%s through the WAL archive", up)
 	}
-	access := because("admits_readers")
+	access := becausef("only read-only clients can connect")
 	switch c.Phase {
 	case Members:
-		access = because("admits_members")
+		access = becausef("only read-only clients and other nodes can connect")
 	case Open:
-		access = because("admits_all")
+		access = becausef("all clients can connect")
 	case Closed:
 	}
 	if c.Upstream != "" && c.Sync.K == 0 { // A standby has no commits to describe.
-		return because("standby_configuration", up)
+		return becausef("applying the standby configuration: %s", up)
 	}
-	return because("configuration", access, f.explainSyncSet(c.Sync), up)
+	return becausef("applying the configuration: %s; %s; %s", access, f.explainSyncSet(c.Sync), up)
 }
 
 func (f Facts) explainSyncSet(set fsm.SyncSet) fsm.Reason {
 	if set.K == 0 {
-		return because("commits_do_not_wait")
+		return becausef("commits do not wait for a standby")
 	}
-	return because("commits_wait", set.K, f.nameList(set.S))
+	return becausef("commits wait for %d of the standbys %s", set.K, f.nameList(set.S))
 }
 
 func (f Facts) memberIDs() []fsm.NodeID { return f.State.MemberIDs(f.Group.ID) }

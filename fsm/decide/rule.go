@@ -2,6 +2,7 @@ package decide
 
 import (
 	"cmp"
+	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -16,6 +17,9 @@ type Rule[F, A any] struct {
 	Why  string
 	When func(F) bool
 	Then func(F) (action A, reason fsm.Reason)
+	// Action and Reason replace Then in a rule whose decision does not depend on the facts.
+	Action A
+	Reason fsm.Reason
 
 	// Class is set if code outside this package treats the rule's decisions specially.
 	Class fsm.RuleClass
@@ -51,37 +55,11 @@ const (
 	ClassElectionDelayed   fsm.RuleClass = "election_delayed" // The election waits for any other reason.
 )
 
-func rule[F, A any](id, name, why string, when func(F) bool, then func(F) (A, fsm.Reason)) Rule[F, A] {
-	return Rule[F, A]{ID: id, Name: name, Why: why, When: when, Then: then}
-}
-
-// fixedRule returns a rule whose action does not depend on the facts, and whose name is its whole explanation.
-func fixedRule[F, A any](id, name, why string, when func(F) bool, action A) Rule[F, A] {
-	return rule(id, name, why, when, func(F) (A, fsm.Reason) { return action, fsm.Reason{} })
-}
-
-// because returns the explanation of a decision, for the log and for display. Such a Reason is never stored in the
-// replicated state. The code selects a message in package wording. Callers must pass the code as a string literal, so
-// that a test can check that the message exists and takes these arguments.
-func because(code fsm.ReasonCode, args ...any) fsm.Reason { return code.With(args...) }
+// becausef formats the explanation of a decision, for the log and for display.
+func becausef(format string, args ...any) fsm.Reason { return fsm.Quote(fmt.Sprintf(format, args...)) }
 
 // always is a Rule.When function that always matches. The last rule of a rule table uses it.
 func always[F any](F) bool { return true }
-
-// fixedDecision returns a Rule.Then function that ignores the facts and always returns the given action and reason.
-func fixedDecision(action Action, reason fsm.Reason) func(Facts) (Action, fsm.Reason) {
-	return func(Facts) (Action, fsm.Reason) { return action, reason }
-}
-
-func (r Rule[F, A]) withClass(class fsm.RuleClass) Rule[F, A] {
-	r.Class = class
-	return r
-}
-
-func (r Rule[F, A]) withInterval(interval time.Duration) Rule[F, A] {
-	r.Interval = interval
-	return r
-}
 
 // Decision is the result of evaluating a rule table: the first matching rule, with its action and reason.
 type Decision[A any] struct {
@@ -105,11 +83,13 @@ type (
 func evaluate[F, A any](rules []Rule[F, A], facts F) Decision[A] {
 	for i, r := range rules {
 		if r.When(facts) {
-			action, reason := r.Then(facts)
-			return Decision[A]{r.ID, i, r.Name, r.Class, r.Interval, reason, action}
+			if r.Then != nil {
+				r.Action, r.Reason = r.Then(facts)
+			}
+			return Decision[A]{r.ID, i, r.Name, r.Class, r.Interval, r.Reason, r.Action}
 		}
 	}
-	return Decision[A]{Index: len(rules), Name: "no rule matched", Reason: because("no_rule")}
+	return Decision[A]{Index: len(rules), Name: "no rule matched", Reason: becausef("no rule matched")}
 }
 
 // eventRules maps a kind of history event to the id of the rule that causes it. It lists only kinds that a single rule
@@ -130,3 +110,5 @@ func RuleForEvent(e fsm.Event) string {
 }
 
 func round(d time.Duration) time.Duration { return d.Round(10 * time.Millisecond) }
+
+func formatRounded(d time.Duration) string { return fsm.FormatDuration(round(d)) }

@@ -52,175 +52,202 @@ var ClusterRuleIndex = func() map[string]int {
 // beginRules handle a group that must not elect a primary: it is superseded, under maintenance, being restored, or not
 // yet initialised.
 var beginRules = []ClusterRule{
-	rule(
-		"C040", "cluster was replaced by a recovery",
-		"after 'matriarch recover', only the recovered cluster may have primaries",
-		func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+	{
+		ID: "C040", Name: "cluster was replaced by a recovery",
+		Why:  "after 'matriarch recover', only the recovered cluster may have primaries",
+		When: func(f GroupFacts) bool { return f.State.Cluster.Superseded.Incarnation != 0 },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			newer := f.State.Cluster.Superseded.Incarnation
-			return nil, because("cluster_superseded", newer)
+			return nil, becausef("a new cluster (incarnation %d) has replaced this one: the old cluster elects no "+
+				"primary", newer)
 		},
-	),
-	rule(
-		"C050", "in maintenance mode", "operators manage the servers, and the primary keeps its lease",
-		func(f GroupFacts) bool { return f.Group.Maintenance != nil },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
-	).withClass(ClassMaintenance),
+	},
+	{
+		ID: "C050", Name: "in maintenance mode",
+		Why:   "operators manage the servers, and the primary keeps its lease",
+		When:  func(f GroupFacts) bool { return f.Group.Maintenance != nil },
+		Then:  func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
+		Class: ClassMaintenance,
+	},
 	awaitCopyRule,
 	awaitUpgradeRule,
-	rule(
-		"C100", "choose a node to run initdb", "exactly one node creates the first data directory",
-		func(f GroupFacts) bool {
+	{
+		ID: "C100", Name: "choose a node to run initdb",
+		Why: "exactly one node creates the first data directory",
+		When: func(f GroupFacts) bool {
 			return f.Group.SystemID == "" && f.chooseInitialiser() != "" && f.chooseInitialiser() != f.Group.ClaimedBy
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return ClaimGroup{f.chooseInitialiser()},
-				because("may_initialise", f.State.Name(f.chooseInitialiser()))
+				becausef("%s was chosen to create the first data directory", f.State.Name(f.chooseInitialiser()))
 		},
-	),
-	rule(
-		"C110", "waiting for the first data directory", "",
-		func(f GroupFacts) bool { return f.Group.SystemID == "" },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, because("initialising",
-				fsm.Quote(f.State.Name(f.Group.ClaimedBy)).Or(because("no_initialiser")))
+	},
+	{
+		ID: "C110", Name: "waiting for the first data directory",
+		When: func(f GroupFacts) bool { return f.Group.SystemID == "" },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, becausef("waiting for %s to create the first data directory",
+				fsm.Quote(f.State.Name(f.Group.ClaimedBy)).Or(becausef("a member")))
 		},
-	),
+	},
 }
 
 // electionRules revoke the lease for a requested failover, and elect a primary once the lease may be granted again.
 var electionRules = []ClusterRule{
-	rule(
-		"C199", "the data was abandoned", "the shards were recreated elsewhere, so no member becomes primary again",
-		func(f GroupFacts) bool { return f.Group.Lost },
-		func(GroupFacts) (ClusterAction, fsm.Reason) { return nil, because("data_abandoned") },
-	),
-	rule(
-		"C200", "revoke the lease for a requested failover",
-		"the lease is no longer renewed: the primary stops and releases it, or it expires",
-		func(f GroupFacts) bool {
+	{
+		ID: "C199", Name: "the data was abandoned",
+		Why:  "the shards were recreated elsewhere, so no member becomes primary again",
+		When: func(f GroupFacts) bool { return f.Group.Lost },
+		Then: func(GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, becausef("an operator has removed the group with --accept-data-loss")
+		},
+	},
+	{
+		ID: "C200", Name: "revoke the lease for a requested failover",
+		Why: "the lease is no longer renewed: the primary stops and releases it, or it expires",
+		When: func(f GroupFacts) bool {
 			return f.Group.HasHolder() && f.Group.Op != nil && !f.Group.Op.BlocksClients() && !f.Group.Lease.Revoked
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonFailoverRequested.With(f.Group.Op.Kind, f.nameCandidate(), f.Group.Op.By)
 			return RevokeLease{Epoch: f.Group.Lease.Epoch, Reason: why}, why
 		},
-	).withClass(ClassFailoverRequested),
-	rule(
-		"C210", "waiting for the revoked lease to end", "",
-		func(f GroupFacts) bool { return f.Group.HasHolder() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, because("awaiting_release", f.Group.Epoch, f.holderName())
+		Class: ClassFailoverRequested,
+	},
+	{
+		ID: "C210", Name: "waiting for the revoked lease to end",
+		When: func(f GroupFacts) bool { return f.Group.HasHolder() && f.Group.Lease.Revoked && !f.Group.Lease.Early },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, becausef("the lease of epoch %s was revoked: waiting until %s releases it or it expires",
+				f.Group.Epoch, f.holderName())
 		},
-	).withClass(ClassAwaitingLeaseEnd),
-	rule(
-		"C220", "primary holds the lease", "",
-		func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Class: ClassAwaitingLeaseEnd,
+	},
+	{
+		ID: "C220", Name: "primary holds the lease",
+		When: func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			if _, seen := f.SinceKeepalive[f.Group.Lease.Holder]; !seen {
-				return nil, because("holder_not_seen", f.holderName(), f.Group.Epoch, round(f.LeadingFor))
+				return nil, becausef("%s holds the lease of epoch %s; no heartbeat since this node became Raft "+
+					"leader %s ago", f.holderName(), f.Group.Epoch, formatRounded(f.LeadingFor))
 			}
-			return nil, because("holder_seen", f.holderName(), f.Group.Epoch,
-				round(f.SinceKeepalive[f.Group.Lease.Holder]))
+			return nil, becausef("%s holds the lease of epoch %s; last heartbeat %s ago", f.holderName(), f.Group.Epoch,
+				formatRounded(f.SinceKeepalive[f.Group.Lease.Holder]))
 		},
-	).withClass(ClassHeld),
+		Class: ClassHeld,
+	},
 	awaitSiteRule,
-	rule(
-		"C230", "automatic_failover is off and the last primary is down", "no other member is promoted automatically",
-		func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+	{
+		ID: "C230", Name: "automatic_failover is off and the last primary is down",
+		Why:  "no other member is promoted automatically",
+		When: func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return nil, fsm.ReasonFailoverOff.With(f.groupLabel(), f.lastHolderName(), f.groupLabel())
 		},
-	).withClass(ClassFailoverOff),
-	rule(
-		"C290", "waiting after repeated failovers",
-		"a failover does not cure a cause that all members share, such as full disks",
-		func(f GroupFacts) bool { return f.isBackingOff() && f.Group.Op == nil },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainBackoff() },
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C300", "start an election",
-		"each member promises not to follow a former primary, and reports its WAL position",
-		func(f GroupFacts) bool { return f.RecruitingFor == 0 },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Class: ClassFailoverOff,
+	},
+	{
+		ID: "C290", Name: "waiting after repeated failovers",
+		Why:   "a failover does not cure a cause that all members share, such as full disks",
+		When:  func(f GroupFacts) bool { return f.isBackingOff() && f.Group.Op == nil },
+		Then:  func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainBackoff() },
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C300", Name: "start an election",
+		Why:  "each member promises not to follow a former primary, and reports its WAL position",
+		When: func(f GroupFacts) bool { return f.RecruitingFor == 0 },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonRecruiting.With(f.groupLabel(), f.Group.Epoch, len(f.Members))
 			return RecruitAll{why}, why
 		},
-	).withClass(ClassRecruiting),
-	rule(
-		"C305", "abort a switchover or restart that cannot elect a primary",
-		"the operation would otherwise block every other switchover and restart in the cluster",
-		func(f GroupFacts) bool {
+		Class: ClassRecruiting,
+	},
+	{
+		ID: "C305", Name: "abort a switchover or restart that cannot elect a primary",
+		Why: "the operation would otherwise block every other switchover and restart in the cluster",
+		When: func(f GroupFacts) bool {
 			return f.Group.Op.BlocksClients() && !f.HasQuorum && f.RecruitingFor > f.outageLimit()
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOutage.With(f.nameOperation(), round(f.RecruitingFor), f.Shortfall, f.listRefusals())
 			return f.dropOperation(f.Group.Op, why)
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C310", "too few members answered for a safe election",
-		"an election among these members could lose an acknowledged commit",
-		func(f GroupFacts) bool { return !f.HasQuorum },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("too_few_recruits", len(f.Recruits), len(f.Members), round(f.RecruitingFor),
-				f.Shortfall, f.listRefusals(), f.manualFailoverHint())
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C310", Name: "too few members answered for a safe election",
+		Why:  "an election among these members could lose an acknowledged commit",
+		When: func(f GroupFacts) bool { return !f.HasQuorum },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("cannot elect a primary safely: %d of %s answered after %s: %s%s%s",
+				len(f.Recruits), fsm.FormatCount(len(f.Members), "member"), formatRounded(f.RecruitingFor), f.Shortfall,
+				f.listRefusals(), f.manualFailoverHint())
 		},
-	).withClass(ClassNoQuorum),
-	rule(
-		"C320", "waiting briefly for more members to answer", "",
-		func(f GroupFacts) bool {
+		Class: ClassNoQuorum,
+	},
+	{
+		ID: "C320", Name: "waiting briefly for more members to answer",
+		When: func(f GroupFacts) bool {
 			return len(f.Pending) > 0 && f.QuorumFor < RecruitGrace &&
 				(!f.Group.Op.BlocksClients() || f.chooseWinner() == nil)
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, because("awaiting_more_recruits", len(f.Recruits), RecruitGrace, len(f.Pending))
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, becausef("enough members have answered (%d); waiting up to %s for %d more", len(f.Recruits),
+				fsm.FormatDuration(RecruitGrace), len(f.Pending))
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C322", "waiting for a better candidate",
-		"a member that is unhealthy or tagged nofailover is elected only if no other can be",
-		func(f GroupFacts) bool {
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C322", Name: "waiting for a better candidate",
+		Why: "a member that is unhealthy or tagged nofailover is elected only if no other can be",
+		When: func(f GroupFacts) bool {
 			c := f.chooseWinner()
 			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&
 				f.QuorumFor < HealthyGrace
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_healthy_recruit", f.State.Name(f.chooseWinner().Node), HealthyGrace,
-				len(f.Pending))
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("%s could be elected, but only as a last resort: waiting up to %s for %s",
+				f.State.Name(f.chooseWinner().Node), fsm.FormatDuration(HealthyGrace), fsm.FormatCount(len(f.Pending),
+					"more member"))
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C326", "waiting for the crashed primary to restart",
-		"with on_crash set to stay, the same node remains primary unless it crashes repeatedly",
-		func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_crashed_primary", CrashRestartWait, f.lastHolderName(),
-				f.listRefusals())
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C326", Name: "waiting for the crashed primary to restart",
+		Why:  "with on_crash set to stay, the same node remains primary unless it crashes repeatedly",
+		When: func(f GroupFacts) bool { return f.awaitsCrashedPrimary() && !f.isRecruited(f.Group.LastHolder) },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("on_crash is set to stay: waiting up to %s for %s to restart%s",
+				fsm.FormatDuration(CrashRestartWait), f.lastHolderName(), f.listRefusals())
 		},
-	).withClass(ClassElectionDelayed),
+		Class: ClassElectionDelayed,
+	},
 	// This rule makes a clean stop and start of the primary a restart instead of a failover. See decision 3.
-	rule(
-		"C327", "waiting for the primary to restart after a clean shutdown",
-		"only the last primary has the contents of the unlogged tables",
-		func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_restarting_primary", f.lastHolderName(), RestartGrace,
-				f.listRefusals())
+	{
+		ID: "C327", Name: "waiting for the primary to restart after a clean shutdown",
+		Why:  "only the last primary has the contents of the unlogged tables",
+		When: func(f GroupFacts) bool { return f.lastPrimaryIsRestarting() && !f.isRecruited(f.Group.LastHolder) },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("%s was shut down cleanly: waiting up to %s for it to start again%s",
+				f.lastHolderName(), fsm.FormatDuration(RestartGrace), f.listRefusals())
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C328", "waiting for the requested candidate", "a server that was asked to restart needs time to start",
-		func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.RecruitingFor <= f.candidateGrace() },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_candidate", f.candidateGrace(), f.State.Name(f.opCandidate()),
-				f.listRefusals())
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C328", Name: "waiting for the requested candidate",
+		Why:  "a server that was asked to restart needs time to start",
+		When: func(f GroupFacts) bool { return f.awaitsRequestedCandidate() && f.RecruitingFor <= f.candidateGrace() },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("waiting up to %s for the requested candidate %s%s",
+				fsm.FormatDuration(f.candidateGrace()), f.State.Name(f.opCandidate()), f.listRefusals())
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C330", "the requested candidate cannot be elected", "",
-		GroupFacts.awaitsRequestedCandidate,
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C330", Name: "the requested candidate cannot be elected",
+		When: GroupFacts.awaitsRequestedCandidate,
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonCandidateBehind.With(
 				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.listRefusals())
 			if !f.isRecruited(f.opCandidate()) {
@@ -228,27 +255,35 @@ var electionRules = []ClusterRule{
 			}
 			return f.dropOperation(f.Group.Op, why)
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C335", "automatic_failover is off: waiting for the last primary", "no other member is promoted automatically",
-		func(f GroupFacts) bool { return f.isFailoverOff() && f.chooseWinner() == nil },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("awaiting_last_primary", f.lastHolderName(), f.listRefusals())
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C335", Name: "automatic_failover is off: waiting for the last primary",
+		Why:  "no other member is promoted automatically",
+		When: func(f GroupFacts) bool { return f.isFailoverOff() && f.chooseWinner() == nil },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("automatic_failover is off: waiting until %s returns with every "+
+				"acknowledged commit; to promote another member, enable automatic_failover or fail over manually%s",
+				f.lastHolderName(), f.listRefusals())
 		},
-	).withClass(ClassElectionDelayed),
-	rule(
-		"C340", "no member can become primary", "",
-		func(f GroupFacts) bool { return f.chooseWinner() == nil },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return RecruitAll{}, because("no_electable_recruit", len(f.Recruits), f.listRefusals(),
-				f.manualFailoverHint())
+		Class: ClassElectionDelayed,
+	},
+	{
+		ID: "C340", Name: "no member can become primary",
+		When: func(f GroupFacts) bool { return f.chooseWinner() == nil },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return RecruitAll{}, becausef("%s answered, but none can become primary (each is tagged nofailover, is "+
+				"on a timeline that Matriarch has no record of, or is behind a member that cannot be promoted)%s%s",
+				fsm.FormatCount(len(f.Recruits), "member"), f.listRefusals(), f.manualFailoverHint())
 		},
-	).withClass(ClassNoCandidate),
+		Class: ClassNoCandidate,
+	},
 	sitePointRule,
-	rule(
-		"C400", "elect a primary", "enough members have answered, and the best candidate receives the lease",
-		always,
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+	{
+		ID: "C400", Name: "elect a primary",
+		Why:  "enough members have answered, and the best candidate receives the lease",
+		When: always[GroupFacts],
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w := *f.chooseWinner()
 			p := InitialSyncSet(f.Group, f.listFollowers(w), f.State.SyncCandidates(f.Group.ID, w.Node))
 			if f.Group.Op.BlocksClients() {
@@ -258,7 +293,7 @@ var electionRules = []ClusterRule{
 				w.LSN, w.Timeline, f.explainWinner(w), len(f.Recruits), p.K, len(p.S))
 			return GrantLease{w, p, why}, why
 		},
-	),
+	},
 }
 
 // failoverBackoff returns the least time between the group's last failover and its next one. This is the only limit on
@@ -274,7 +309,8 @@ func (f GroupFacts) isBackingOff() bool {
 }
 
 func (f GroupFacts) explainBackoff() fsm.Reason {
-	return because("failover_backoff", round(f.SinceFailover), f.failoverBackoff())
+	return becausef("the last failover was %s ago, and the next must be %s later", formatRounded(f.SinceFailover),
+		fsm.FormatDuration(f.failoverBackoff()))
 }
 
 // chooseInitialiser returns the node that should run initdb for a new group. A node that was chosen earlier stays

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // election returns a group without a lease holder, in which all three members have answered with the same LSN.
@@ -812,7 +811,7 @@ func TestClusterExamples(t *testing.T) {
 			p := Cluster(e.view)
 			won[p.Rule] = true
 			if p.Rule != e.rule {
-				t.Fatalf("rule %s matched (%s), want %s", p.Rule, wording.Describe(p.Reason), e.rule)
+				t.Fatalf("rule %s matched (%s), want %s", p.Rule, p.Reason.String(), e.rule)
 			}
 			got := ""
 			switch a := p.Action.(type) {
@@ -822,7 +821,7 @@ func TestClusterExamples(t *testing.T) {
 			default:
 				got = strings.TrimPrefix(fmt.Sprintf("%T%+v", a, a), "decide.")
 				if why := reflect.ValueOf(a).FieldByName("Reason"); why.IsValid() {
-					got = strings.Replace(got, fmt.Sprintf("%+v", why), wording.Describe(why.Interface().(fsm.Reason)),
+					got = strings.Replace(got, fmt.Sprintf("%+v", why), why.Interface().(fsm.Reason).String(),
 						1)
 				}
 			}
@@ -830,7 +829,7 @@ func TestClusterExamples(t *testing.T) {
 				t.Errorf("action %s, want %s", got, e.want)
 			}
 			if p.Reason.IsZero() || !isWorded(p.Reason) {
-				t.Errorf("reason %q", wording.Describe(p.Reason))
+				t.Errorf("reason %q", p.Reason.String())
 			}
 		})
 	}

@@ -33,33 +33,37 @@ const (
 // because standbys stop acknowledging the old holder's WAL when they answer in the election. The old holder then cannot
 // complete a commit, even if it runs until its sentinel stops it.
 var earlyRules = []ClusterRule{
-	rule(
-		"C130", "primary is down",
-		"it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election starts early",
-		func(f GroupFacts) bool {
+	{
+		ID: "C130", Name: "primary is down",
+		Why: "it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election " +
+			"starts early",
+		When: func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle().IsZero() && f.isSilentForTooLong() &&
 				f.probesJustifyFailover() && !f.awaitsBootingHolder() && !f.isBackingOff()
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderSilent.With(f.holderName(), round(f.knownHolderSilence()), f.listProbes())
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
 		},
-	).withClass(ClassHolderDead),
-	rule(
-		"C135", "check whether the primary is reachable",
-		"its standbys connect to its port, and report when they last received a message from it",
-		func(f GroupFacts) bool {
+		Class: ClassHolderDead,
+	},
+	{
+		ID: "C135", Name: "check whether the primary is reachable",
+		Why: "its standbys connect to its port, and report when they last received a message from it",
+		When: func(f GroupFacts) bool {
 			return f.earlyFailoverObstacle().IsZero() && f.knownHolderSilence() >= ProbeAfter && !f.Probing
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			probes := f.listProbes()
 			if len(probes.Args) == 0 {
-				probes = because("asking_standbys")
+				probes = becausef("asking its standbys whether they can reach it")
 			}
 			return ProbeHolder{f.liveStandbys()},
-				because("probing", f.holderName(), round(f.knownHolderSilence()), probes)
+				becausef("primary %s has not responded for %s; %s", f.holderName(),
+					formatRounded(f.knownHolderSilence()), probes)
 		},
-	).withClass(ClassProbing),
+		Class: ClassProbing,
+	},
 }
 
 // knownHolderSilence returns how long the lease holder is known to have sent no keepalive.
@@ -157,23 +161,23 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	g := f.Group
 	switch {
 	case !g.HasHolder():
-		return because("no_primary")
+		return becausef("there is no primary")
 	case g.Lease.Revoked:
-		return because("already_revoked")
+		return becausef("the lease is already revoked")
 	case g.AutoFailoverOff:
-		return because("automatic_failover_off")
+		return becausef("automatic_failover is off")
 	case g.EarlyFailoverOff:
-		return because("early_failover_off")
+		return becausef("early_failover is off")
 	case g.Mode == fsm.Off:
-		return because("asynchronous")
+		return becausef("replication is asynchronous")
 	case len(f.Members) < 2:
-		return because("single_member")
+		return becausef("there is only one member")
 	case g.Sync.Unknown:
-		return because("sync_unknown")
+		return becausef("the synchronous standbys are unknown")
 	}
 	standbys := f.liveStandbys()
 	if !slices.ContainsFunc(standbys, func(id fsm.NodeID) bool { return f.mayWin(f.State.Nodes[id]) }) {
-		return f.explainShortfall(standbys).Or(because("no_healthy_candidate", fsm.Reason{}))
+		return f.explainShortfall(standbys).Or(becausef("no standby can take over%s", fsm.Reason{}))
 	}
 	return f.explainShortfall(standbys)
 }
@@ -184,11 +188,11 @@ func (f GroupFacts) explainShortfall(standbys []fsm.NodeID) fsm.Reason {
 	sets, _ := activeSyncSets(f.Group)
 	for _, set := range sets {
 		if !intersectsEveryQuorum(set, standbys) {
-			return because("too_few_standbys_up", explainMissingStandbys(f.State, set, standbys))
+			return becausef("too few standbys are up: %s", explainMissingStandbys(f.State, set, standbys))
 		}
 	}
 	if len(sets) == 0 {
-		return because("no_standby_confirms")
+		return becausef("no standby is synchronous")
 	}
 	return fsm.Reason{}
 }

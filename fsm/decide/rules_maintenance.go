@@ -31,81 +31,88 @@ func onlyDuringMaintenance(rules []NodeRule) []NodeRule {
 
 // maintenanceRules apply while a node's server is in maintenance mode. They never stop, start or promote PostgreSQL.
 var maintenanceRules = onlyDuringMaintenance([]NodeRule{
-	rule(
-		"R010", "action in progress during maintenance mode", "the agent runs one action at a time",
-		func(f Facts) bool { return f.Job != "" },
-		func(f Facts) (Action, fsm.Reason) { return nil, because("job_running", f.Job) },
-	),
-	rule(
-		"R015", "sentinel exited during maintenance mode",
-		"a server that the sentinel started has exited with it; a manually started server keeps running",
-		func(f Facts) bool { return !f.Sentinel.Connected },
-		fixedDecision(ReplaceSentinel{}, because("replacing_sentinel")),
-	),
-	rule(
-		"R020", "maintenance mode, local cluster state is outdated",
-		"after a restart without a Raft majority, the cluster state does not yet show that maintenance mode has "+
-			"started",
-		func(f Facts) bool { return f.Group.Maintenance == nil },
-		fixedDecision(nil, because("last_known_maintenance")),
-	),
-	rule(
-		"R025", "monitor a manually started server",
-		"the server keeps running, and health checks and proxies see it again",
-		func(f Facts) bool { return f.Local.Unmanaged && f.Sentinel.InMaintenance },
-		func(f Facts) (Action, fsm.Reason) {
-			return WatchUnmanaged{f.heldEpoch()}, because("watching_manual_start")
+	{
+		ID: "R010", Name: "action in progress during maintenance mode",
+		Why:  "the agent runs one action at a time",
+		When: func(f Facts) bool { return f.Job != "" },
+		Then: func(f Facts) (Action, fsm.Reason) { return nil, becausef("action in progress: %s", f.Job.Phrase()) },
+	},
+	{
+		ID: "R015", Name: "sentinel exited during maintenance mode",
+		Why:    "a server that the sentinel started has exited with it; a manually started server keeps running",
+		When:   func(f Facts) bool { return !f.Sentinel.Connected },
+		Action: ReplaceSentinel{},
+		Reason: becausef("the sentinel (fencing process) has exited: starting a new one without touching PostgreSQL"),
+	},
+	{
+		ID: "R020", Name: "maintenance mode, local cluster state is outdated",
+		Why: "after a restart without a Raft majority, the cluster state does not yet show that maintenance mode " +
+			"has started",
+		When: func(f Facts) bool { return f.Group.Maintenance == nil },
+		Reason: becausef("not managing PostgreSQL: maintenance mode was on when this node last had contact with the " +
+			"cluster"),
+	},
+	{
+		ID: "R025", Name: "monitor a manually started server",
+		Why:  "the server keeps running, and health checks and proxies see it again",
+		When: func(f Facts) bool { return f.Local.Unmanaged && f.Sentinel.InMaintenance },
+		Then: func(f Facts) (Action, fsm.Reason) {
+			return WatchUnmanaged{f.heldEpoch()}, becausef("monitoring a PostgreSQL server that was started manually")
 		},
-	),
-	rule(
-		"R028", "data directory was replaced or damaged during maintenance mode",
-		"it may belong to a different database cluster, and standbys would be cloned from it",
-		func(f Facts) bool {
+	},
+	{
+		ID: "R028", Name: "data directory was replaced or damaged during maintenance mode",
+		Why: "it may belong to a different database cluster, and standbys would be cloned from it",
+		When: func(f Facts) bool {
 			isForeign := f.Local.SystemID != "" && f.Local.SystemID != f.Group.SystemID
 			return f.Group.Maintenance.Ending && f.NamedAsHolder && (isForeign || f.Local.Damage != "")
 		},
-		func(f Facts) (Action, fsm.Reason) {
+		Then: func(f Facts) (Action, fsm.Reason) {
 			if f.Local.Damage != "" {
-				return nil, because("damaged_holder", f.Local.Damage)
+				return nil, becausef("%s; repair the file, or stop PostgreSQL and name another member with "+
+					"'matriarch maintenance end --primary NODE'", f.Local.Damage)
 			}
 			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.State.Label(f.Group.ID), f.Group.SystemID)
 		},
-	),
-	rule(
-		"R030", "leave maintenance mode", "the primary's lease may expire only after the sentinel enforces it again",
-		func(f Facts) bool { return f.Group.Maintenance.Ending && f.NamedAsHolder },
-		func(f Facts) (Action, fsm.Reason) {
-			return EndMaintenanceAsHolder{f.Group.Maintenance.Number}, because("restoring_deadline")
+	},
+	{
+		ID: "R030", Name: "leave maintenance mode",
+		Why:  "the primary's lease may expire only after the sentinel enforces it again",
+		When: func(f Facts) bool { return f.Group.Maintenance.Ending && f.NamedAsHolder },
+		Then: func(f Facts) (Action, fsm.Reason) {
+			return EndMaintenanceAsHolder{f.Group.Maintenance.Number},
+				becausef("maintenance mode is ending: PostgreSQL will again be stopped if its lease expires")
 		},
-	),
-	rule(
-		"R035", "enter maintenance mode",
-		"the lease does not expire, and neither the sentinel nor the watchdog stops PostgreSQL",
-		func(f Facts) bool { return !f.Sentinel.InMaintenance },
-		func(f Facts) (Action, fsm.Reason) {
+	},
+	{
+		ID: "R035", Name: "enter maintenance mode",
+		Why:  "the lease does not expire, and neither the sentinel nor the watchdog stops PostgreSQL",
+		When: func(f Facts) bool { return !f.Sentinel.InMaintenance },
+		Then: func(f Facts) (Action, fsm.Reason) {
 			return BeginMaintenance{f.Group.Maintenance.Number}, explainMaintenance(f.State, f.Group)
 		},
-	),
-	rule(
-		"R040", "update replication slots during maintenance mode",
-		"a restarted standby must be able to resume streaming",
-		func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsOutdated },
-		fixedDecision(ReconcileSlots{}, because("reconciling_slots")),
-	),
-	rule(
-		"R045", "update the configuration during maintenance mode",
-		"commits wait only for running standbys, because operators may stop standbys even without a Raft majority; a "+
-			"later election does not assume that any standby has every commit",
-		func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintenanceConf()) },
-		func(f Facts) (Action, fsm.Reason) {
+	},
+	{
+		ID: "R040", Name: "update replication slots during maintenance mode",
+		Why:    "a restarted standby must be able to resume streaming",
+		When:   func(f Facts) bool { return f.runsGroupPrimary() && f.PG.SlotsOutdated },
+		Action: ReconcileSlots{},
+		Reason: becausef("updating the members' replication slots"),
+	},
+	{
+		ID: "R045", Name: "update the configuration during maintenance mode",
+		Why: "commits wait only for running standbys, because operators may stop standbys even without a Raft " +
+			"majority; a later election does not assume that any standby has every commit",
+		When: func(f Facts) bool { return f.PG.Reachable && !f.Conf.Equal(f.maintenanceConf()) },
+		Then: func(f Facts) (Action, fsm.Reason) {
 			return Configure{f.maintenanceConf()}, f.explainConf(f.maintenanceConf())
 		},
-	),
-	rule(
-		"R050", "in maintenance mode", "",
-		always,
-		func(f Facts) (Action, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
-	),
+	},
+	{
+		ID: "R050", Name: "in maintenance mode",
+		When: always[Facts],
+		Then: func(f Facts) (Action, fsm.Reason) { return nil, explainMaintenance(f.State, f.Group) },
+	},
 })
 
 func explainMaintenance(s *fsm.State, g fsm.Group) fsm.Reason {
@@ -113,7 +120,8 @@ func explainMaintenance(s *fsm.State, g fsm.Group) fsm.Reason {
 	if g.Maintenance.Ending {
 		ending = fsm.ReasonMaintenanceEnding.With(s.Label(g.ID))
 	}
-	return because("under_maintenance", g.Maintenance.By, ending)
+	return becausef("maintenance mode was started by %s: Matriarch is not managing PostgreSQL%s", g.Maintenance.By,
+		ending)
 }
 
 // heldEpoch returns the epoch of this node's lease, or zero.

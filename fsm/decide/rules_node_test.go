@@ -11,7 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 var update = flag.Bool("update", false, "regenerate docs/internals/rules.md")
@@ -970,7 +969,7 @@ func TestNodeExamples(t *testing.T) {
 			p := Node(e.view)
 			won[p.Rule] = true
 			if p.Rule != e.rule {
-				t.Fatalf("rule %s matched (%s), want %s", p.Rule, wording.Describe(p.Reason), e.rule)
+				t.Fatalf("rule %s matched (%s), want %s", p.Rule, p.Reason.String(), e.rule)
 			}
 			got := commonConfFields.ReplaceAllString(fmt.Sprintf("%T%+v", p.Action, p.Action),
 				"Access: ReconnectGeneration:0 DatabaseCount:0")
@@ -978,7 +977,7 @@ func TestNodeExamples(t *testing.T) {
 				t.Errorf("action %s, want %s", got, want)
 			}
 			if p.Reason.IsZero() || !isWorded(p.Reason) {
-				t.Errorf("reason %q", wording.Describe(p.Reason))
+				t.Errorf("reason %q", p.Reason.String())
 			}
 			if cmp.Diff(View{}, e.view) != before {
 				t.Error("the decision modified its view")

@@ -45,113 +45,115 @@ const (
 // plannedRules advance a switchover or a restart through its phases. The operation can be rolled back only in the Check
 // and Pause phases.
 var plannedRules = []ClusterRule{
-	rule(
-		"C145", "scheduled switchover or restart is overdue", "operators no longer expect the operation",
-		func(f GroupFacts) bool { return f.Due && f.Group.Scheduled != nil && f.Overdue > MaxScheduleDelay },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+	{
+		ID: "C145", Name: "scheduled switchover or restart is overdue",
+		Why:  "operators no longer expect the operation",
+		When: func(f GroupFacts) bool { return f.Due && f.Group.Scheduled != nil && f.Overdue > MaxScheduleDelay },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonOverdue.With(f.Overdue.Round(time.Second))
 			return f.dropOperation(f.Group.Scheduled, why)
 		},
-	),
-	rule(
-		"C150", "start a scheduled switchover or restart", "only one such operation may pause clients at a time",
-		func(f GroupFacts) bool {
+	},
+	{
+		ID: "C150", Name: "start a scheduled switchover or restart",
+		Why: "only one such operation may pause clients at a time",
+		When: func(f GroupFacts) bool {
 			return f.Due && f.Group.Scheduled != nil && f.Group.Op == nil && isNextScheduled(f.State, f.Group)
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			p := f.Group.Scheduled
-			return MoveOperation{ID: p.ID, To: fsm.Check}, because("operation_due", p.Kind, p.By)
+			return MoveOperation{ID: p.ID, To: fsm.Check}, becausef("the %s scheduled by %s is due", p.Kind, p.By)
 		},
-	),
-	rule(
-		"C160", "switchover or restart was refused",
-		"nothing has changed yet, so clients keep using the current primary",
-		func(f GroupFacts) bool {
+	},
+	{
+		ID: "C160", Name: "switchover or restart was refused",
+		Why: "nothing has changed yet, so clients keep using the current primary",
+		When: func(f GroupFacts) bool {
 			return f.canRollBack() && (!f.Work.Refusal.IsZero() || f.Work.Elapsed > phaseLimit(f.Group.Op))
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			op := f.Group.Op
 			why := f.Work.Refusal.Or(fsm.ReasonPhaseTimeout.With(op.Phase, phaseLimit(op)))
 			return f.dropOperation(f.Group.Op, why)
 		},
-	),
-	rule(
-		"C162", "candidate is no longer a synchronous standby",
-		"the candidate may be missing commits, and the primary has not stopped yet",
-		func(f GroupFacts) bool {
+	},
+	{
+		ID: "C162", Name: "candidate is no longer a synchronous standby",
+		Why: "the candidate may be missing commits, and the primary has not stopped yet",
+		When: func(f GroupFacts) bool {
 			op := f.Group.Op
 			return f.canRollBack() && op.Kind == fsm.Switchover && op.Phase == fsm.Pause && f.Group.Mode != fsm.Off &&
 				!f.Group.Sync.Target().Has(op.To)
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonCandidateLeft.With(f.State.Name(f.Group.Op.To))
 			return f.dropOperation(f.Group.Op, why)
 		},
-	),
-	rule(
-		"C165", "check the candidate, or pause clients",
-		"the candidate is chosen and checked; then clients are paused so that they wait instead of failing",
-		func(f GroupFacts) bool { return f.canRollBack() && !f.Work.Ready },
-		GroupFacts.startPhaseWork,
-	),
-	rule(
-		"C170", "start the next phase of a switchover or restart", "",
-		GroupFacts.canRollBack,
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+	},
+	{
+		ID: "C165", Name: "check the candidate, or pause clients",
+		Why:  "the candidate is chosen and checked; then clients are paused so that they wait instead of failing",
+		When: func(f GroupFacts) bool { return f.canRollBack() && !f.Work.Ready },
+		Then: GroupFacts.startPhaseWork,
+	},
+	{
+		ID: "C170", Name: "start the next phase of a switchover or restart",
+		When: GroupFacts.canRollBack,
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			op := f.Group.Op
 			next := map[fsm.OperationPhase]fsm.OperationPhase{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
-				because("phase_done", f.nameOperation(), op.Phase, round(f.Work.Elapsed))
+				becausef("%s: phase %s completed after %s", f.nameOperation(), op.Phase, formatRounded(f.Work.Elapsed))
 		},
-	),
-	rule(
-		"C180", "primary did not shut down in time",
-		"the operation can no longer be rolled back, so it becomes a failover",
-		func(f GroupFacts) bool {
+	},
+	{
+		ID: "C180", Name: "primary did not shut down in time",
+		Why: "the operation can no longer be rolled back, so it becomes a failover",
+		When: func(f GroupFacts) bool {
 			return f.Group.HasHolder() && f.Group.Op.IsDemoting(f.Group.Epoch) &&
 				f.Work.Elapsed > demoteLimitFor(f.Group.Op)
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonHolderNotStopping.With(f.holderName(), f.Group.Op.Kind, round(f.Work.Elapsed))
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why}, why
 		},
-	),
-	rule(
-		"C190", "switchover or restart in progress", "",
-		func(f GroupFacts) bool {
+	},
+	{
+		ID: "C190", Name: "switchover or restart in progress",
+		When: func(f GroupFacts) bool {
 			return f.Group.HasHolder() && f.Group.Op.BlocksClients() && f.Group.Op.Phase != fsm.Resume
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainPhase() },
-	),
-	rule(
-		"C193", "new primary did not confirm that it accepts clients",
-		"the operation must neither report a success nor block other switchovers and restarts",
-		func(f GroupFacts) bool {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) { return nil, f.explainPhase() },
+	},
+	{
+		ID: "C193", Name: "new primary did not confirm that it accepts clients",
+		Why: "the operation must neither report a success nor block other switchovers and restarts",
+		When: func(f GroupFacts) bool {
 			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.NotOpen.IsZero() &&
 				f.Work.Elapsed > MaxPause
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonList.With(fsm.ReasonPhaseTimeout.With(fsm.Resume, MaxPause), f.Work.NotOpen)
 			return f.dropOperation(f.Group.Op, why)
 		},
-	),
-	rule(
-		"C195", "resume clients",
-		"wait until the new primary accepts clients, update pg_dist_node, and then resume waiting clients",
-		func(f GroupFacts) bool {
+	},
+	{
+		ID: "C195", Name: "resume clients",
+		Why: "wait until the new primary accepts clients, update pg_dist_node, and then resume waiting clients",
+		When: func(f GroupFacts) bool {
 			return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume && !f.Work.Ready &&
 				f.Work.Refusal.IsZero()
 		},
-		GroupFacts.startPhaseWork,
-	),
-	rule(
-		"C198", "switchover or restart completed", "",
-		func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: GroupFacts.startPhaseWork,
+	},
+	{
+		ID: "C198", Name: "switchover or restart completed",
+		When: func(f GroupFacts) bool { return f.Group.Op.BlocksClients() && f.Group.Op.Phase == fsm.Resume },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainSuccess()
 			return MoveOperation{ID: f.Group.Op.ID, From: fsm.Resume, Reason: why}, why
 		},
-	),
+	},
 }
 
 // PauseStep says what the Raft leader does with the clients that an aborted switchover or restart has paused.
@@ -223,7 +225,7 @@ func (f GroupFacts) startPhaseWork() (ClusterAction, fsm.Reason) {
 
 func (f GroupFacts) explainPhase() fsm.Reason {
 	op := f.Group.Op
-	return because("phase_running", f.nameOperation(), op.Phase, round(f.Work.Elapsed))
+	return becausef("%s: phase %s has been running for %s", f.nameOperation(), op.Phase, formatRounded(f.Work.Elapsed))
 }
 
 func (f GroupFacts) nameOperation() fsm.Reason {

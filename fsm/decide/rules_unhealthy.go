@@ -10,50 +10,54 @@ import (
 // unhealthyRules replace or restart a primary whose agent reports a fault. They only end the lease. The election then
 // chooses the next primary as it does after a crash, so none of these rules can lose a synchronous commit.
 var unhealthyRules = []ClusterRule{
-	rule(
-		"C136", "fail over from an unhealthy primary",
-		"the primary no longer accepts writes, so its lease is revoked, it is stopped immediately, and a standby is "+
-			"elected",
-		func(f GroupFacts) bool {
+	{
+		ID: "C136", Name: "fail over from an unhealthy primary",
+		Why: "the primary no longer accepts writes, so its lease is revoked, it is stopped immediately, and a " +
+			"standby is elected",
+		When: func(f GroupFacts) bool {
 			return f.mayStopHolder() && !StillAcceptsWrites(f.holderFault()) && f.replacementObstacle().IsZero()
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := f.explainFault()
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: f.earlyFailoverObstacle().IsZero()}, why
 		},
-	).withClass(ClassHolderUnhealthy),
-	rule(
-		"C137", "switch over from an unhealthy primary",
-		"the primary still accepts writes and can shut down cleanly; a refused switchover is repeated after 30 s",
-		func(f GroupFacts) bool {
+		Class: ClassHolderUnhealthy,
+	},
+	{
+		ID: "C137", Name: "switch over from an unhealthy primary",
+		Why: "the primary still accepts writes and can shut down cleanly; a refused switchover is repeated after 30 s",
+		When: func(f GroupFacts) bool {
 			return f.mayStopHolder() && StillAcceptsWrites(f.holderFault()) && f.replacementObstacle().IsZero() &&
 				f.Group.IsOpen() && !f.hasOperation()
 		},
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			successors, _ := f.listSuccessors()
 			to := f.bestCandidate(successors).ID
 			return BeginOperation{fsm.Operation{
 				ID: fmt.Sprintf("unhealthy-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Switchover, To: to,
 				By: fsm.Author{Kind: fsm.AuthorHealthCheck}, FromUnhealthy: true,
-			}}, because("switching_from_unhealthy", f.explainFault(), f.State.Name(to))
+			}}, becausef("%s; switching over to %s", f.explainFault(), f.State.Name(to))
 		},
-	),
-	rule(
-		"C138", "unhealthy primary cannot be replaced", "",
-		func(f GroupFacts) bool { return f.holderIsUnhealthy() && !f.hasOperation() && !f.holderNeedsRestart() },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			why := f.stopObstacle().Or(f.replacementObstacle()).Or(because("still_opening"))
-			return nil, because("unhealthy_stays", f.explainFault(), why)
+	},
+	{
+		ID: "C138", Name: "unhealthy primary cannot be replaced",
+		When: func(f GroupFacts) bool { return f.holderIsUnhealthy() && !f.hasOperation() && !f.holderNeedsRestart() },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			why := f.stopObstacle().Or(f.replacementObstacle()).Or(becausef("it has not finished its promotion"))
+			return nil, becausef("%s; it remains primary because %s", f.explainFault(), why)
 		},
-	).withClass(ClassUnhealthyStays),
-	rule(
-		"C139", "restart a hung primary",
-		"no standby can take over, so the primary is stopped immediately, and can be elected after its crash recovery",
-		GroupFacts.holderNeedsRestart,
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Class: ClassUnhealthyStays,
+	},
+	{
+		ID: "C139", Name: "restart a hung primary",
+		Why: "no standby can take over, so the primary is stopped immediately, and can be elected after its crash " +
+			"recovery",
+		When: GroupFacts.holderNeedsRestart,
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			return RevokeLease{Epoch: f.Group.Epoch, Reason: f.explainFault()}, f.explainFault()
 		},
-	).withClass(ClassHolderUnhealthy),
+		Class: ClassHolderUnhealthy,
+	},
 }
 
 // holderFault returns the fault that the lease holder reports, such as a full disk. It is empty if the holder is
@@ -101,11 +105,11 @@ func (f GroupFacts) explainFault() fsm.Reason {
 func (f GroupFacts) stopObstacle() fsm.Reason {
 	switch {
 	case f.Group.KeepUnhealthy:
-		return because("unhealthy_failover_off")
+		return becausef("failover_on_unhealthy is off")
 	case f.Group.AutoFailoverOff:
-		return because("automatic_failover_off")
+		return becausef("automatic_failover is off")
 	case f.Group.Sync.Unknown:
-		return because("sync_unknown")
+		return becausef("the synchronous standbys are unknown")
 	case f.isBackingOff():
 		return f.explainBackoff()
 	}
@@ -117,16 +121,17 @@ func (f GroupFacts) stopObstacle() fsm.Reason {
 func (f GroupFacts) replacementObstacle() fsm.Reason {
 	switch successors, whyNot := f.listSuccessors(); {
 	case f.Group.Mode == fsm.Off:
-		return because("asynchronous_may_lose")
+		return becausef("replication is asynchronous, so a standby may be missing commits")
 	case len(successors) == 0:
-		return because("no_healthy_candidate", whyNot)
+		return becausef("no standby can take over%s", whyNot)
 	case !StillAcceptsWrites(f.holderFault()):
 		isDown := func(id fsm.NodeID) bool { return f.State.Nodes[id].Report.Role != fsm.RoleStandby }
 		return f.explainShortfall(slices.DeleteFunc(f.liveStandbys(), isDown))
 	case f.State.PausesClients():
-		return because("other_switchover")
+		return becausef("a switchover of another group is in progress")
 	case f.triedSwitchover():
-		return because("switchover_refused", f.Group.LastOp.Reason.Or(fsm.Quote(string(f.Group.LastOp.Cause))))
+		return becausef("the switchover was refused: %s",
+			f.Group.LastOp.Reason.Or(fsm.Quote(string(f.Group.LastOp.Cause))))
 	}
 	return fsm.Reason{}
 }

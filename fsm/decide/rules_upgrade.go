@@ -10,16 +10,16 @@ import (
 
 // These rules carry out a major upgrade of PostgreSQL (decision 119).
 var (
-	convertRule = rule(
-		"R125", "stop and convert for a major upgrade",
-		"a clean shutdown sends all WAL to the standbys, which can take over until the upgrade is final",
-		func(f Facts) bool {
+	convertRule = NodeRule{
+		ID: "R125", Name: "stop and convert for a major upgrade",
+		Why: "a clean shutdown sends all WAL to the standbys, which can take over until the upgrade is final",
+		When: func(f Facts) bool {
 			u := f.State.Cluster.Upgrade
 			return u.StopsGroup(f.Group.ID) && u.Groups[f.Group.ID].Node == f.Self && !f.StateIsStale
 		},
-		func(f Facts) (Action, fsm.Reason) {
+		Then: func(f Facts) (Action, fsm.Reason) {
 			u := f.State.Cluster.Upgrade
-			why := because("upgrading", u.To, string(u.Phase))
+			why := becausef("the upgrade to PostgreSQL %d is in the phase %s", u.To, string(u.Phase))
 			switch {
 			case f.Primary:
 				return StepDown{f.Epoch}, why
@@ -30,38 +30,44 @@ var (
 			}
 			return RunUpgradePhase{u.ID, u.Phase}, why
 		},
-	)
-	installUpgradeRule = rule(
-		"R127", "the upgraded data directory replaces the old one", "the upgrade is final in all groups",
-		func(f Facts) bool { return f.Local.ConvertingTo != "" && f.Local.ConvertingTo == f.Group.SystemID },
-		fixedDecision(InstallUpgrade{}, because("installing_upgrade")),
-	)
-	formerDataRule = rule(
-		"R129", "data directory is from before a major upgrade",
-		"one standby is cloned first, and the others keep their old data meanwhile",
-		func(f Facts) bool { return f.Local.SystemID != "" && f.Local.SystemID == f.Group.Former.SystemID },
-		func(f Facts) (Action, fsm.Reason) {
+	}
+	installUpgradeRule = NodeRule{
+		ID: "R127", Name: "the upgraded data directory replaces the old one",
+		Why:    "the upgrade is final in all groups",
+		When:   func(f Facts) bool { return f.Local.ConvertingTo != "" && f.Local.ConvertingTo == f.Group.SystemID },
+		Action: InstallUpgrade{},
+		Reason: becausef("switching to the upgraded data directory"),
+	}
+	formerDataRule = NodeRule{
+		ID: "R129", Name: "data directory is from before a major upgrade",
+		Why:  "one standby is cloned first, and the others keep their old data meanwhile",
+		When: func(f Facts) bool { return f.Local.SystemID != "" && f.Local.SystemID == f.Group.Former.SystemID },
+		Then: func(f Facts) (Action, fsm.Reason) {
 			isSilent := func(id fsm.NodeID) bool { return slices.Contains(f.Unreachable, id) }
 			switch first := findFirstClone(f.State, f.Group, isSilent); {
 			case f.Running:
-				return StopPG{}, because("former_data")
+				return StopPG{}, fsm.ReasonFormerData.With()
 			case f.CanClone && first != "" && first != f.Self:
-				return nil, because("awaiting_first_clone", f.State.Name(first))
+				return nil, becausef("the data is from before the major upgrade; %s is cloned first",
+					f.State.Name(first))
 			case f.CanClone:
 				from := f.cloneSource()
-				return Clone{from, f.Epoch}, because("cloning", because("former_data"), f.State.Name(from))
+				return Clone{from, f.Epoch}, fsm.ReasonCloning.With(fsm.ReasonFormerData.With(), f.State.Name(from))
 			}
-			return nil, because("awaiting_clone_source", because("former_data"))
+			return nil, becausef("this node has no usable data (%s); waiting for a primary to clone from",
+				fsm.ReasonFormerData.With())
 		},
-	).withClass(ClassFormerData)
-	awaitUpgradeRule = rule(
-		"C065", "a major upgrade converts the data", "a write on a standby would be missing from the converted data",
-		func(f GroupFacts) bool { return f.State.Cluster.Upgrade.StopsGroup(f.Group.ID) },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+		Class: ClassFormerData,
+	}
+	awaitUpgradeRule = ClusterRule{
+		ID: "C065", Name: "a major upgrade converts the data",
+		Why:  "a write on a standby would be missing from the converted data",
+		When: func(f GroupFacts) bool { return f.State.Cluster.Upgrade.StopsGroup(f.Group.ID) },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			u := f.State.Cluster.Upgrade
-			return nil, because("upgrading", u.To, string(u.Phase))
+			return nil, becausef("the upgrade to PostgreSQL %d is in the phase %s", u.To, string(u.Phase))
 		},
-	)
+	}
 )
 
 // findFirstClone returns the standby for whose clone the other standbys and the first backup wait after a major

@@ -16,23 +16,26 @@ import (
 const maxHoldDelay = time.Minute
 
 var (
-	awaitSiteRule = rule(
-		"C225", "waiting for the standby site after an outage",
-		"the standby site may have taken over while this site was down",
-		func(f GroupFacts) bool { return f.State.Cluster.Sites.Unconfirmed },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, because("site_unconfirmed", f.State.Cluster.Sites.Active.String())
+	awaitSiteRule = ClusterRule{
+		ID: "C225", Name: "waiting for the standby site after an outage",
+		Why:  "the standby site may have taken over while this site was down",
+		When: func(f GroupFacts) bool { return f.State.Cluster.Sites.Unconfirmed },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, becausef("site %s has been down, and cannot rule out that the standby site has taken over",
+				f.State.Cluster.Sites.Active.String())
 		},
-	)
-	sitePointRule = rule(
-		"C390", "the candidate is not at the common point of a site failover",
-		"a promotion at another position would tear distributed transactions apart",
-		func(f GroupFacts) bool { return f.State.MissesSitePoint(f.Group, f.chooseWinner().LSN) },
-		func(f GroupFacts) (ClusterAction, fsm.Reason) {
+	}
+	sitePointRule = ClusterRule{
+		ID: "C390", Name: "the candidate is not at the common point of a site failover",
+		Why:  "a promotion at another position would tear distributed transactions apart",
+		When: func(f GroupFacts) bool { return f.State.MissesSitePoint(f.Group, f.chooseWinner().LSN) },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			w, point := f.chooseWinner(), f.State.Cluster.Sites.Failover.Point.Ends[f.Group.ID]
-			return nil, because("site_point_missed", f.State.Name(w.Node), w.LSN, point.LSN)
+			return nil, becausef("the WAL of %s ends at %s, but the common point is at %s", f.State.Name(w.Node), w.LSN,
+				point.LSN)
 		},
-	).withClass(ClassNoCandidate)
+		Class: ClassNoCandidate,
+	}
 )
 
 // MaintainSites returns the commands with which the Raft leader confirms the active site, and advances the point to
@@ -107,7 +110,7 @@ func CheckStrictGroups(s *fsm.State, site fsm.Site) (errs []error) {
 	moved := s.WithActiveSite(site)
 	for _, id := range s.ActiveGroups() {
 		if g := s.Groups[id]; g.IsStrict() && len(moved.SyncCandidates(id, "")) <= g.RequiredStandbys() {
-			errs = append(errs, s.Label(id).Errorf("{group} is strict, and needs %d members at site %s",
+			errs = append(errs, fmt.Errorf("%s is strict, and needs %d members at site %s", s.Label(id),
 				g.RequiredStandbys()+1, site))
 		}
 	}
@@ -135,7 +138,7 @@ func PlanSiteFailover(
 	plan.Candidates = chooseSiteCandidates(s, stored, fsm.SitePoint{})
 	for _, id := range s.ActiveGroups() {
 		if plan.Candidates[id] == "" {
-			errs = append(errs, s.Label(id).Errorf("{group} has no member at site %s that can be promoted", site))
+			errs = append(errs, fmt.Errorf("%s has no member at site %s that can be promoted", s.Label(id), site))
 		}
 	}
 	if len(errs) > 0 || !s.NeedsCommonRestorePoint() || acceptsInconsistency {

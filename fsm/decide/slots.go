@@ -113,78 +113,145 @@ type slotCase struct {
 	OnPrimary *ObservedSlot
 }
 
-// slotRule returns a rule under which a server takes an action on a permanent slot. An empty action means that there is
-// nothing to do.
-func slotRule(id string, when func(slotCase) bool, do SlotAction, why string) Rule[slotCase, SlotStep] {
-	return fixedRule(id, "", why, when, SlotStep{Do: do, Reason: why})
-}
-
-// slotReportRule returns a rule under which a server only reports a condition of a permanent slot.
-func slotReportRule(id string, when func(slotCase) bool, code fsm.Code1[string]) Rule[slotCase, SlotStep] {
-	return fixedRule(id, "", "", when, SlotStep{Do: SlotReport, Condition: code})
-}
-
-// slotRules decide what a server does about one permanent slot. The first matching rule applies. In order, the rules
-// cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
+// slotRules decide what a server does about one permanent slot. The first matching rule applies, and one without an
+// action does nothing. In order, the rules cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
 var slotRules = []Rule[slotCase, SlotStep]{
-	slotRule("S090", func(c slotCase) bool { return c.Primary && c.Slot.Gone }, "", ""),
-	slotRule("S100",
-		func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
-		SlotDrop, "the slot was removed from the permanent slots"),
-	slotRule("S110", func(c slotCase) bool { return c.Slot.Dropped }, "", ""),
-	slotReportRule("S120", func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
-		fsm.SlotNameTaken),
+	{ID: "S090", When: func(c slotCase) bool { return c.Primary && c.Slot.Gone }},
+	{
+		ID:     "S100",
+		When:   func(c slotCase) bool { return c.Slot.Dropped && c.Local != nil && !c.Local.Active && !c.Local.Synced },
+		Action: SlotStep{Do: SlotDrop, Reason: "the slot was removed from the permanent slots"},
+	},
+	{ID: "S110", When: func(c slotCase) bool { return c.Slot.Dropped }},
+	{
+		ID:     "S120",
+		When:   func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotNameTaken},
+	},
 
-	slotRule("S180", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil }, SlotClearUnsafe,
-		"the unsafe slot has been dropped"),
-	slotReportRule("S185", func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
-		fsm.SlotResetBlocked),
-	slotRule("S190", slotCase.mustReplaceUnsafeSlot, SlotDrop, "the slot is unsafe, and an operator has reset it"),
-	slotRule("S195", func(c slotCase) bool { return c.Primary && c.Local == nil && c.Slot.WasLost() }, "", ""),
-	slotReportRule("S210",
-		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
-		fsm.SlotDatabaseMissing),
-	slotReportRule("S200",
-		func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
-		fsm.SlotMissing),
-	slotRule("S220", func(c slotCase) bool { return c.Primary && c.Local == nil }, SlotCreate,
-		"a permanent slot is missing"),
-	slotReportRule("S230",
-		func(c slotCase) bool { return c.Primary && c.Local.IsLost() && c.isLogical() && c.Slot.Created },
-		fsm.SlotLost),
-	slotRule("S240", func(c slotCase) bool { return c.Primary && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
-		"the WAL that the slot needs has been removed, so the slot will be recreated"),
-	slotReportRule("S245", func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
-		fsm.SlotCreationWaits),
-	slotRule("S250", func(c slotCase) bool { return c.Primary && !c.Slot.Created }, SlotCreated,
-		"the slot exists on the primary"),
-	slotReportRule("S260", func(c slotCase) bool { return c.Primary && c.supportsFailoverSlots() && !c.Local.Failover },
-		fsm.SlotWithoutFailover),
-	slotRule("S290", func(c slotCase) bool { return c.Primary }, "", ""),
+	{
+		ID:     "S180",
+		When:   func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local == nil },
+		Action: SlotStep{Do: SlotClearUnsafe, Reason: "the unsafe slot has been dropped"},
+	},
+	{
+		ID:     "S185",
+		When:   func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotResetBlocked},
+	},
+	{
+		ID:     "S190",
+		When:   slotCase.mustReplaceUnsafeSlot,
+		Action: SlotStep{Do: SlotDrop, Reason: "the slot is unsafe, and an operator has reset it"},
+	},
+	{ID: "S195", When: func(c slotCase) bool { return c.Primary && c.Local == nil && c.Slot.WasLost() }},
+	{
+		ID:     "S210",
+		When:   func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotDatabaseMissing},
+	},
+	{
+		ID:     "S200",
+		When:   func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotMissing},
+	},
+	{
+		ID:     "S220",
+		When:   func(c slotCase) bool { return c.Primary && c.Local == nil },
+		Action: SlotStep{Do: SlotCreate, Reason: "a permanent slot is missing"},
+	},
+	{
+		ID:     "S230",
+		When:   func(c slotCase) bool { return c.Primary && c.Local.IsLost() && c.isLogical() && c.Slot.Created },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotLost},
+	},
+	{
+		ID:   "S240",
+		When: func(c slotCase) bool { return c.Primary && c.Local.IsLost() && !c.Local.Active },
+		Action: SlotStep{
+			Do: SlotDrop, Reason: "the WAL that the slot needs has been removed, so the slot will be recreated",
+		},
+	},
+	{
+		ID:     "S245",
+		When:   func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotCreationWaits},
+	},
+	{
+		ID:     "S250",
+		When:   func(c slotCase) bool { return c.Primary && !c.Slot.Created },
+		Action: SlotStep{Do: SlotCreated, Reason: "the slot exists on the primary"},
+	},
+	{
+		ID:     "S260",
+		When:   func(c slotCase) bool { return c.Primary && c.supportsFailoverSlots() && !c.Local.Failover },
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotWithoutFailover},
+	},
+	{ID: "S290", When: func(c slotCase) bool { return c.Primary }},
 
-	slotRule("S300", func(c slotCase) bool {
-		return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot) ||
-			c.Local != nil && c.Local.Synced
-	}, "", ""),
-	slotRule("S310", func(c slotCase) bool {
-		return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
-	}, SlotDrop, "PostgreSQL did not create this slot, which blocks its copying of the primary's slot"),
-	slotRule("S320", slotCase.isSyncedByPostgres, "", ""),
-	slotRule("S330", func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active }, SlotDrop,
-		"this standby has removed the WAL that the slot needs, so the slot will be copied again"),
-	slotRule("S335", slotCase.copyIsAhead, SlotDrop,
-		"the standby's slot is ahead of the primary's slot and would skip changes, so it will be copied again"),
-	slotRule("S337", func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
-		SlotDrop, "this standby does not have the WAL that the slot needs, so the slot will be copied again"),
+	{
+		ID: "S300",
+		When: func(c slotCase) bool {
+			return c.OnPrimary == nil || c.OnPrimary.IsLost() || !c.OnPrimary.matches(c.Slot) ||
+				c.Local != nil && c.Local.Synced
+		},
+	},
+	{
+		ID: "S310",
+		When: func(c slotCase) bool {
+			return c.isSyncedByPostgres() && c.Local != nil && !c.Local.Synced && !c.Local.Active
+		},
+		Action: SlotStep{
+			Do: SlotDrop, Reason: "PostgreSQL did not create this slot, which blocks its copying of the primary's slot",
+		},
+	},
+	{ID: "S320", When: slotCase.isSyncedByPostgres},
+	{
+		ID:   "S330",
+		When: func(c slotCase) bool { return c.Local != nil && c.Local.IsLost() && !c.Local.Active },
+		Action: SlotStep{
+			Do:     SlotDrop,
+			Reason: "this standby has removed the WAL that the slot needs, so the slot will be copied again",
+		},
+	},
+	{
+		ID:   "S335",
+		When: slotCase.copyIsAhead,
+		Action: SlotStep{
+			Do: SlotDrop, Reason: "the standby's slot is ahead of the primary's slot and would skip changes, so it " +
+				"will be copied again",
+		},
+	},
+	{
+		ID:   "S337",
+		When: func(c slotCase) bool { return c.Local != nil && !c.Local.Active && c.isMissingWALOf(*c.Local) },
+		Action: SlotStep{
+			Do:     SlotDrop,
+			Reason: "this standby does not have the WAL that the slot needs, so the slot will be copied again",
+		},
+	},
 	// A copy of the slot is useless until its consumer has advanced to WAL that this standby has.
-	slotRule("S338", func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }, "", ""),
-	slotRule("S340", func(c slotCase) bool { return c.Local == nil && !c.isLogical() }, SlotCreate,
-		"the slot exists on the primary but not on this standby"),
-	slotRule("S350", func(c slotCase) bool { return c.Local == nil }, SlotCopy,
-		"the slot exists on the primary but not on this standby"),
-	slotRule("S360", slotCase.copyBecameUsable, SlotReady, "the primary retains the catalog rows that the slot needs"),
-	slotRule("S370", func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() },
-		SlotAdvance, "the primary's slot has advanced"),
+	{ID: "S338", When: func(c slotCase) bool { return c.Local == nil && c.isMissingWALOf(*c.OnPrimary) }},
+	{
+		ID:     "S340",
+		When:   func(c slotCase) bool { return c.Local == nil && !c.isLogical() },
+		Action: SlotStep{Do: SlotCreate, Reason: "the slot exists on the primary but not on this standby"},
+	},
+	{
+		ID:     "S350",
+		When:   func(c slotCase) bool { return c.Local == nil },
+		Action: SlotStep{Do: SlotCopy, Reason: "the slot exists on the primary but not on this standby"},
+	},
+	{
+		ID:     "S360",
+		When:   slotCase.copyBecameUsable,
+		Action: SlotStep{Do: SlotReady, Reason: "the primary retains the catalog rows that the slot needs"},
+	},
+	{
+		ID:     "S370",
+		When:   func(c slotCase) bool { return !c.Local.Active && c.advanceTarget() > c.Local.position() },
+		Action: SlotStep{Do: SlotAdvance, Reason: "the primary's slot has advanced"},
+	},
 }
 
 // PlanSlots returns the steps that reconcile a server's replication slots with the group's permanent slots. It returns

@@ -130,7 +130,8 @@ func (e voterPlanner) addVoter() VoterChange {
 	})
 	return VoterChange{
 		AddVoter, best.ID,
-		because("voter_added", e.wanted, len(e.voters), best.Name),
+		becausef("the cluster should have %s but has %d: %s becomes a voter", fsm.FormatCount(e.wanted, "Raft voter"),
+			len(e.voters), best.Name),
 	}
 }
 
@@ -152,7 +153,7 @@ func (e voterPlanner) replaceVoter() VoterChange {
 			best = f
 			change = VoterChange{
 				AddVoter, in.ID,
-				because("voter_replaced", in.Name, out.Name, e.replacementReason(in, out)),
+				becausef("%s replaces %s as a Raft voter: %s", in.Name, out.Name, e.replacementReason(in, out)),
 			}
 		}
 	}
@@ -162,13 +163,13 @@ func (e voterPlanner) replaceVoter() VoterChange {
 func (e voterPlanner) replacementReason(in, out RaftPeer) fsm.Reason {
 	switch {
 	case out.NeverVoter:
-		return because("tagged_never_voter")
+		return becausef("it is tagged never_voter")
 	case out.SinceContact >= e.deadAfter && !out.Leader:
-		return because("voter_silent", out.SinceContact.Truncate(time.Second))
+		return becausef("it has not responded for %s", fsm.FormatDuration(out.SinceContact.Truncate(time.Second)))
 	case in.isArbiter():
-		return because("arbiter_preferred")
+		return becausef("an arbiter is preferred as a voter")
 	}
-	return because("votes_spread")
+	return becausef("the voters should be spread, so that one failure cannot take their majority")
 }
 
 // demoteVoter returns the change that demotes one surplus voter. It returns no change if the remaining voters would
@@ -190,7 +191,8 @@ func (e voterPlanner) demoteVoter() VoterChange {
 	}
 	return VoterChange{
 		DemoteVoter, out.ID,
-		because("voter_demoted", e.wanted, len(e.voters), out.Name),
+		becausef("the cluster should have %s but has %d: %s stops being a voter", fsm.FormatCount(e.wanted,
+			"Raft voter"), len(e.voters), out.Name),
 	}
 }
 

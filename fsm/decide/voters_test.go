@@ -10,7 +10,6 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 const deadAfter = time.Minute
@@ -95,7 +94,7 @@ func TestVoters(t *testing.T) {
 			c := NextVoterChange(parsePeers(tt.peers), deadAfter)
 			got := map[VoterOp]string{KeepVoters: "", AddVoter: "+", DemoteVoter: "-"}[c.Op] + string(c.Node)
 			if got != tt.want {
-				t.Errorf("NextVoterChange(%s) = %s (%s), want %q", tt.peers, got, wording.Describe(c.Reason), tt.want)
+				t.Errorf("NextVoterChange(%s) = %s (%s), want %q", tt.peers, got, c.Reason.String(), tt.want)
 			}
 		})
 	}

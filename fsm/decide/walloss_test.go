@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // reportedFlush sets the highest flush position that a member has reported on timeline 2.
@@ -89,7 +88,7 @@ func TestMemberThatLostWALDoesNotCountForQuorum(t *testing.T) {
 			v.RecruitingFor = time.Hour
 			p := Cluster(v)
 			grant, _ := p.Action.(GrantLease)
-			reason := wording.Describe(p.Reason)
+			reason := p.Reason.String()
 			if grant.To.Node != tc.winner || !strings.Contains(reason, tc.reason) {
 				t.Errorf("%s elects %q: %s; want %q and %q", p.Rule, grant.To.Node, reason, tc.winner, tc.reason)
 			}

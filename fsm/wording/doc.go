@@ -1,4 +1,3 @@
-// Package wording turns single values of package fsm into English: the reason for a decision, a condition that a node
-// reports, the hint for a refused command, a defect of a backup, a gap in the WAL archive, or a scope of parameters. It
-// needs no view.Status, so the agent, the Raft leader and the node's jobs can use it too.
+// Package wording has the sentences that several packages need for a value of package fsm: a defect of a backup, a gap
+// in the WAL archive, a failed probe, or a scope of parameters. It needs no view.Status, so the agent can use it too.
 package wording

@@ -8,7 +8,6 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
 
@@ -67,7 +66,7 @@ func (c *controlPlane) submit(ctx context.Context, cmd fsm.Command) error {
 		return fmt.Errorf("could not commit %s to the cluster state: %w", cmd.Kind(), err)
 	}
 	if !res.OK {
-		return fmt.Errorf("change %s to the cluster state was refused: %s", cmd.Kind(), wording.Refusal(res))
+		return fmt.Errorf("change %s to the cluster state was refused: %s", cmd.Kind(), res.Reason)
 	}
 	return nil
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 const (
@@ -64,7 +63,7 @@ func (r *jobRunner) start(ctx context.Context, j job) {
 	go func() {
 		err := j.run(jobCtx)
 		if err != nil && ctx.Err() == nil && errors.Is(jobCtx.Err(), context.DeadlineExceeded) {
-			err = fmt.Errorf("%s timed out after %s: %w", wording.NodeState(j.name), fsm.FormatDuration(j.timeout), err)
+			err = fmt.Errorf("%s timed out after %s: %w", j.name.Phrase(), fsm.FormatDuration(j.timeout), err)
 		}
 		cancel()
 		r.done <- err
@@ -90,7 +89,7 @@ func (r *jobRunner) finish(err error) {
 	case errors.Is(err, errRetry) || errors.Is(err, context.Canceled):
 	default:
 		r.failures++
-		r.lastError, r.failedJob = fmt.Sprintf("%s: %v", wording.NodeState(j.name), err), j.name
+		r.lastError, r.failedJob = fmt.Sprintf("%s: %v", j.name.Phrase(), err), j.name
 		limit := maxBackoff
 		if j.priority > priorityRoutine {
 			limit = maxSafetyBackoff

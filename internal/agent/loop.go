@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
 
@@ -111,7 +110,7 @@ func (a *Agent) publish(v decide.View, p decide.Plan) {
 		snap.Decisions, snap.isAlternating = old.Decisions, old.isAlternating
 	}
 	if old == nil || p.Index != old.Plan.Index {
-		d := Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: wording.Describe(p.Reason)}
+		d := Decision{At: snap.At, Rule: p.Rule, Name: p.Name, Reason: p.Reason.String()}
 		snap.Decisions, snap.isAlternating = appendDecision(snap.Decisions, d, snap.isAlternating)
 		if !snap.isAlternating {
 			a.log.Info("agent decision changed", "rule", d.Rule, "name", d.Name, "reason", d.Reason)

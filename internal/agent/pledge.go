@@ -9,7 +9,6 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 // Pledge handles the request of a primary that cannot reach a Raft leader (failsafe mode). A nil result is this node's
@@ -42,7 +41,7 @@ func (a *Agent) checkMayPledge(ctx context.Context, r decide.PledgeRequest) erro
 		Sentinel: status, Promoting: a.pledge.isPromoting(), Request: r,
 	})
 	if !decision.Action {
-		return errors.New(wording.Describe(decision.Reason))
+		return errors.New(decision.Reason.String())
 	}
 	return nil
 }

@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent/health"
 )
 
@@ -79,7 +78,7 @@ func (r *recruiter) checkMayCancel(j *job) error {
 	case j.name == fsm.StateInitializing, j.name == fsm.StateRewinding, j.name == fsm.StateUpgrading,
 		j.name == fsm.StateCloning && !r.hasIntactData(),
 		j.priority > priorityRoutine: // Waiting for a fencing job would block the safety rules.
-		return fmt.Errorf("another action is in progress: %s", wording.NodeState(j.name))
+		return fmt.Errorf("another action is in progress: %s", j.name.Phrase())
 	}
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
 
@@ -61,7 +60,7 @@ func (a *Agent) checkAcceptsRequests() error {
 	case a.control.group(a.control.State()).Maintenance != nil || a.sentinel.status().InMaintenance:
 		return errInMaintenance
 	case a.jobs.current != nil:
-		return fmt.Errorf("action %q %w", wording.NodeState(a.jobs.current.name), errBusy)
+		return fmt.Errorf("action %q %w", a.jobs.current.name.Phrase(), errBusy)
 	}
 	return nil
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
 
@@ -99,7 +98,7 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 	status := s.sentinel.status()
 	if status.Postmaster == 0 {
 		return fmt.Errorf("PostgreSQL exited immediately after startup (%s); see its log for the reason",
-			wording.Describe(status.Exit))
+			status.Exit.String())
 	}
 	if readErr == nil && wasClean {
 		s.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, status.Postmaster})

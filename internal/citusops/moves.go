@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
@@ -226,7 +226,7 @@ func checkJobsFinished(answers Answers) error {
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != citus.JobFinished {
 			state := fmt.Sprintf("database %s: rebalance job %d ended in state %s", a.Database, j.ID, j.State)
-			parts := slices.Insert(cituswording.DescribeEach(j.Errors), 0, state)
+			parts := slices.Insert(plan.DescribeEach(j.Errors), 0, state)
 			failures = append(failures, strings.Join(parts, ": "))
 		}
 	}

@@ -345,8 +345,8 @@ func TestAdviceNamesCommandsThatExist(t *testing.T) {
 	for _, name := range runbooks.Names() {
 		texts["runbook "+name], _ = runbooks.Text(name)
 	}
-	for _, k := range view.ProblemKinds {
-		texts["problem "+string(k.Code)] = strings.ReplaceAll(k.Next.String(), "{ --group}", " --group 1")
+	for _, k := range view.ListProblemKinds("1", "1", "db1") {
+		texts["problem "+string(k.Code)] = k.Next.String()
 	}
 	for name, st := range viewtest.States() {
 		texts["state "+name] = view.NewCluster(st).Summary.Next

@@ -12,7 +12,6 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
 
@@ -104,7 +103,7 @@ func (l *Leader) StateChanged(prev, next *fsm.State) {
 func (l *Leader) Decisions() map[fsm.GroupID]Decision {
 	decisions := l.rawDecisions()
 	for id, d := range decisions {
-		d.Reason = wording.Describe(d.rawReason)
+		d.Reason = d.rawReason.String()
 		decisions[id] = d
 	}
 	return decisions
@@ -249,7 +248,7 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, rawReason: p.Reason, Class: p.Class, Index: p.Index}
 		past := before[id].Past
 		if len(past) == 0 || before[id].Index != p.Index {
-			d.Reason = wording.Describe(p.Reason)
+			d.Reason = p.Reason.String()
 			past = appendDecision(past, d)
 			t.stopwatch.onDecision(id, d.At, p)
 			t.cfg.Log.Info("Raft leader decision changed", "group", int(id), "rule", p.Rule, "name", p.Name, "reason",
@@ -428,7 +427,7 @@ func (t *term) commit(ctx context.Context, c fsm.Command) {
 	case err != nil:
 		t.cfg.Log.Warn("could not commit a change to the cluster state", "command", c.Kind(), "error", err)
 	case !res.OK:
-		t.cfg.Log.Warn("change to the cluster state was refused", "command", c.Kind(), "reason", wording.Refusal(res))
+		t.cfg.Log.Warn("change to the cluster state was refused", "command", c.Kind(), "reason", res.Reason)
 	default:
 		t.wake.Notify()
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -195,15 +194,15 @@ func (l *Leader) closeUnlistedDatabases(databases []string) []string {
 
 func (l *Leader) publishMetadataReport(rep MetadataReport) {
 	old := l.metadataReport.Load()
-	failures := cituswording.DescribeFailures(rep.Error, rep.Problems)
-	if failures != "" && (old == nil || cituswording.DescribeFailures(old.Error, old.Problems) != failures) {
+	failures := plan.DescribeFailures(rep.Error, rep.Problems)
+	if failures != "" && (old == nil || plan.DescribeFailures(old.Error, old.Problems) != failures) {
 		l.cfg.Log.Warn("could not repair Citus metadata", "error", failures)
 	}
 	for _, d := range rep.Differences {
 		if rep.Error == "" {
-			l.cfg.Log.Info("repaired Citus metadata", "difference", cituswording.Describe(d))
+			l.cfg.Log.Info("repaired Citus metadata", "difference", d.String())
 		} else {
-			l.cfg.Log.Info("tried to repair Citus metadata", "difference", cituswording.Describe(d))
+			l.cfg.Log.Info("tried to repair Citus metadata", "difference", d.String())
 		}
 	}
 	l.metadataReport.Store(&rep)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -86,7 +85,7 @@ func (j *Job) checkNoShardMoves(ctx context.Context, s *fsm.State) error {
 	for _, want := range wants {
 		moves, movesErr := j.Citus.Admin.MovesRunning(ctx, want)
 		if len(moves) > 0 {
-			return fmt.Errorf("shards are moving: %s", cituswording.Join(moves))
+			return fmt.Errorf("shards are moving: %s", plan.JoinFindings(moves))
 		}
 		err = errors.Join(err, movesErr)
 	}

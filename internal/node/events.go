@@ -8,7 +8,6 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/metrics"
 	"matriarch/internal/node/env"
 	"matriarch/internal/view"
@@ -63,7 +62,7 @@ func (n *node) lead(ctx context.Context, l consensus.Leadership) {
 
 func (n *node) onNodeDecision(p decide.Plan) {
 	n.metrics.CountDecision(p.Rule)
-	n.systemd.Status(p.Rule + " " + p.Name + ": " + wording.Describe(p.Reason))
+	n.systemd.Status(p.Rule + " " + p.Name + ": " + p.Reason.String())
 }
 
 func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.CountDecision(p.Rule) }

@@ -177,8 +177,8 @@ func listSettings(set fsm.Settings) (items []AccessItem) {
 // too, because it prevents Matriarch from restarting the group's servers.
 func listGroupItems(g fsm.Group, label fsm.GroupLabel) (items []AccessItem) {
 	add := func(kind AccessKind, name, value string, args ...string) {
-		removal := commandLine(args...) + label.Expand("{ --group}")
-		items = append(items, AccessItem{kind, name + label.Expand("{ in group}"), value, removal})
+		removal := commandLine(args...) + label.Flag()
+		items = append(items, AccessItem{kind, name + label.In(), value, removal})
 	}
 	for _, slot := range g.Slots {
 		if slot.Plugin != "" && !slot.Dropped {

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/transport"
@@ -129,14 +128,14 @@ func (e *AbortedError) Error() string {
 	default:
 		reason += ". Writes were interrupted, and " + e.Primary + " is the primary now"
 	}
-	return e.Group.Sprintf("%s{ of group} was aborted: %s", op.Kind, reason)
+	return fmt.Sprintf("%s%s was aborted: %s", op.Kind, e.Group.Of(), reason)
 }
 
 // AsError combines the two results of submitting a Raft command into one error. It returns a RefusedError if the state
 // machine has refused the command, and otherwise err.
 func AsError(res fsm.Result, err error) error {
 	if err == nil && !res.OK {
-		return &RefusedError{wording.Refusal(res), res.Conflict}
+		return &RefusedError{res.Reason, res.Conflict}
 	}
 	return err
 }
@@ -167,10 +166,4 @@ func WithRefusals(err error, s *fsm.State, c fsm.Command) error {
 		return nil
 	}
 	return errlist.Join(err, CheckPreconditions(s, c))
-}
-
-// refuseIn returns a RefusedError whose reason concerns a group. In addition to fmt's syntax, the format may
-// contain placeholders for the group's name, such as {group}.
-func refuseIn(group fsm.GroupLabel, format string, args ...any) error {
-	return &RefusedError{Reason: group.Sprintf(format, args...)}
 }

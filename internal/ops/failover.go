@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 )
@@ -114,7 +113,7 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	var last view.Status
 	pollErr := r.awaitCluster(ctx, keepaliveTimeout, func(st view.Status) bool {
 		last = st
-		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.SinceKeepalive, wording.Describe)
+		to, err = decide.ChooseCandidate(st.State, st.State.Groups[g.ID], "", st.SinceKeepalive)
 		return err == nil || !slices.ContainsFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
 			_, hasKeepalive := st.SinceKeepalive[n.ID]
 			return !hasKeepalive
@@ -128,6 +127,6 @@ func (r *Runner) chooseStandby(ctx context.Context, g fsm.Group) (to fsm.NodeID,
 	case isSilent(last, g.Lease.Holder):
 		return "", nil
 	}
-	return "", last.State.Label(g.ID).Errorf("no standby{ of group} can take over from %s: %w; nothing was changed",
+	return "", fmt.Errorf("no standby%s can take over from %s: %w; nothing was changed", last.State.Label(g.ID).Of(),
 		last.State.Name(g.Lease.Holder), err)
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/security/authz"
 	"matriarch/internal/util/poll"
@@ -55,7 +54,7 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 				return err
 			}
 			l.Log.Warn("a request was not recorded in the history ('matriarch history'): executing it anyway",
-				"call", m.Name, "by", wording.Author(l.By), "error", errors.Unwrap(err))
+				"call", m.Name, "by", l.By.String(), "error", errors.Unwrap(err))
 		}
 	}
 	if timeout, ok := localTimeouts[m.Name]; ok {

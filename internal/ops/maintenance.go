@@ -11,7 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
@@ -176,7 +175,7 @@ func (r *Runner) PlanMaintenanceEnd(
 	next := s.Nodes[cmp.Or(o.Primary.ID, g.Lease.Holder)]
 	var errs []error
 	if g.Maintenance == nil {
-		errs = append(errs, s.Label(g.ID).Errorf("{group} is not in maintenance mode: nothing was changed"))
+		errs = append(errs, fmt.Errorf("%s is not in maintenance mode: nothing was changed", s.Label(g.ID)))
 	}
 	if o.Primary.ID != "" && next.Group != g.ID {
 		errs = append(errs, fmt.Errorf("node %s belongs to group %d: nothing was changed", next.Name, next.Group))
@@ -252,7 +251,7 @@ func (p *MaintenancePlan) CheckDataLoss(ctx context.Context, caller fsm.NodeID) 
 	if _, ok := summaries[p.Holder.ID]; !ok {
 		return false, nil
 	}
-	if err := decide.CheckMaintenanceEnd(p.state, p.MaintenanceSet, summaries, wording.Describe); err != nil {
+	if err := decide.CheckMaintenanceEnd(p.state, p.MaintenanceSet, summaries); err != nil {
 		return true, Refusef("nothing was changed: %v", err)
 	}
 	return true, nil
@@ -278,7 +277,7 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		})
 		return OrUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
 			"stop PostgreSQL if its lease expired: see 'matriarch explain %[1]s', or undo with '%s'",
-			p.Holder.Name, group.Expand("matriarch maintenance end{ --group}"))
+			p.Holder.Name, "matriarch maintenance end"+group.Flag())
 	}
 	state := "its state is unknown"
 	err := p.r.awaitCluster(ctx, p.o.Timeout, func(st view.Status) (isOpen bool) {
@@ -295,5 +294,5 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 		return isOpen && own.State.Groups[p.Group].Maintenance == nil
 	})
 	return OrUnfinished(err, "the end of maintenance mode was requested, but %s has no primary that accepts writes "+
-		"yet: %s: %s", group.Expand("{group}"), p.Holder.Name, state)
+		"yet: %s: %s", group.String(), p.Holder.Name, state)
 }

@@ -182,7 +182,7 @@ func AwaitOperation(
 	}
 	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+
 		"shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",
-		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check), group.Expand("{ --group}"))
+		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check), group.Flag())
 }
 
 // PlanCancel returns the group's scheduled operation of the given kind, or else its running operation of that kind,
@@ -199,7 +199,8 @@ func (r *Runner) PlanCancel(
 			drop := fsm.OperationDrop{Group: g.ID, ID: op.ID, Reason: fsm.ReasonCancelled.With(r.By), Cancel: true}
 			return op, drop, nil
 		default:
-			hint = s.Label(g.ID).Sprintf(", but a %s is: cancel it with 'matriarch %[1]s{ --group} --cancel'", op.Kind)
+			hint = fmt.Sprintf(", but a %s is: cancel it with 'matriarch %s%s --cancel'", op.Kind, op.Kind,
+				s.Label(g.ID).Flag())
 		}
 	}
 	return nil, fsm.OperationDrop{},

@@ -7,7 +7,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/poll"
@@ -83,7 +82,7 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		}
 		failure = cmp.Or(self.LastFailure, failure)
 		task := progress.Task{Name: name, Stats: progress.OfReport(self.Report)}
-		task.Activity = cmp.Or(task.Activity, wording.NodeState(self.Report.State))
+		task.Activity = cmp.Or(task.Activity, self.Report.State.Phrase())
 		if self.LastFailure != "" && self.Job == "" {
 			task.Stats = progress.Stats{Activity: self.LastFailure}
 		}

@@ -145,10 +145,9 @@ func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.No
 			remedy += fmt.Sprintf(", or if the group is lost permanently, 'matriarch citus remove-group %d "+
 				"--accept-data-loss'", g.ID)
 		}
-		return refuseIn(group, "node %s is the only database node{ of group}, whose data would be lost%s",
-			n.Name, remedy)
+		return Refusef("node %s is the only database node%s, whose data would be lost%s", n.Name, group.Of(), remedy)
 	case g.Lease.Holder == n.ID:
-		return refuseIn(group, "node %s is the primary{ of group}: first run 'matriarch switchover{ --group}'", n.Name)
+		return Refusef("node %s is the primary%s: first run 'matriarch switchover%s'", n.Name, group.Of(), group.Flag())
 	}
 	candidates := slices.DeleteFunc(s.SyncCandidates(g.ID, g.Lease.Holder), func(id fsm.NodeID) bool {
 		_, isSilent := st.Silence(id)
@@ -156,12 +155,12 @@ func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.No
 	})
 	switch left := len(candidates) - 1; {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
-		return refuseIn(group, "node %s is a synchronous standby, and cannot be removed in maintenance mode: first "+
-			"run 'matriarch maintenance end{ --group}'", n.Name)
+		return Refusef("node %s is a synchronous standby, and cannot be removed in maintenance mode: first run "+
+			"'matriarch maintenance end%s'", n.Name, group.Flag())
 	case g.IsStrict() && slices.Contains(candidates, n.ID) && left < g.RequiredStandbys():
-		return refuseIn(group, "{group} is in strict mode with synchronous_node_count %d: removing node %s would "+
-			"leave %d reachable, so commits would wait; first add a standby, lower synchronous_node_count, or run "+
-			"'matriarch config set{ --group} strict=false'", g.RequiredStandbys(), n.Name, left)
+		return Refusef("%s is in strict mode with synchronous_node_count %d: removing node %s would leave %d "+
+			"reachable, so commits would wait; first add a standby, lower synchronous_node_count, or run 'matriarch "+
+			"config set%s strict=false'", group, g.RequiredStandbys(), n.Name, left, group.Flag())
 	}
 	return nil
 }
@@ -199,8 +198,8 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	}
 	hasLeft := func(st view.Status) bool { return !st.State.Groups[g.ID].Sync.Has(n.ID) }
 	if mustLeaveSyncSet && r.awaitCluster(ctx, drainTimeout, hasLeft) != nil {
-		return st.State.Label(g.ID).Errorf("node %s is still a synchronous standby after %s: see 'matriarch explain{ "+
-			"--group}'", n.Name, fsm.FormatDuration(drainTimeout))
+		return fmt.Errorf("node %s is still a synchronous standby after %s: see 'matriarch explain%s'", n.Name,
+			fsm.FormatDuration(drainTimeout), st.State.Label(g.ID).Flag())
 	}
 	hasGivenUpVote := func(st view.Status) bool { return st.Raft.Leader != "" && !isEssentialVoter(st, n.ID) }
 	if mustGiveUpVote && r.awaitCluster(ctx, voteTimeout, hasGivenUpVote) != nil {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/util/errlist"
@@ -202,11 +201,11 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	g := p.state.Groups[n.Group]
 	switch {
 	case g.Maintenance != nil && p.o.At.IsZero():
-		return p.state.Label(g.ID).Errorf("{group} is in maintenance mode: nothing was restarted; restart PostgreSQL "+
-			"on %s manually, or first run 'matriarch maintenance end{ --group}'", n.Name)
+		return fmt.Errorf("%s is in maintenance mode: nothing was restarted; restart PostgreSQL on %s manually, or "+
+			"first run 'matriarch maintenance end%s'", p.state.Label(g.ID), n.Name, p.state.Label(g.ID).Flag())
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
-		return p.state.Label(g.ID).Errorf("{group} has no primary for restarted standbys to follow: nothing was " +
-			"restarted; see 'matriarch explain{ --group}', or name a standby with --node")
+		return fmt.Errorf("%s has no primary for restarted standbys to follow: nothing was restarted; see 'matriarch "+
+			"explain%s', or name a standby with --node", p.state.Label(g.ID), p.state.Label(g.ID).Flag())
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n):
@@ -226,7 +225,7 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 				n.Name, m.Name, describeStartFailure(m.Report))
 		case p.o.Node == "" && c.Has(fsm.SettingsReverted):
 			return fmt.Errorf("%s: %s; nothing was restarted; use --force to restart anyway", m.Name,
-				wording.Describe(c.Find(fsm.SettingsReverted)))
+				c.Find(fsm.SettingsReverted).String())
 		}
 	}
 	return nil
@@ -298,7 +297,7 @@ func (p *RestartPlan) restartPrimary(ctx context.Context, n fsm.Node) error {
 // the previous parameters instead.
 func checkParametersApplied(n fsm.Node, self *view.Self) error {
 	if c := self.Report.Conditions; c.Has(fsm.SettingsReverted) {
-		return fmt.Errorf("%s is running again, but %s", n.Name, wording.Describe(c.Find(fsm.SettingsReverted)))
+		return fmt.Errorf("%s is running again, but %s", n.Name, c.Find(fsm.SettingsReverted).String())
 	}
 	return nil
 }

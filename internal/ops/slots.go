@@ -59,7 +59,7 @@ func ResetSlot(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOptions)
 	if err != nil || !isReset || !slot.IsUnsafe() {
 		return err
 	}
-	unfinished := s.Label(g).Sprintf("slot %s{ of group} has not been recreated yet", slot.Name)
+	unfinished := fmt.Sprintf("slot %s%s has not been recreated yet", slot.Name, s.Label(g).Of())
 	return r.awaitSlot(ctx, reset, o.Timeout, unfinished)
 }
 
@@ -69,7 +69,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 	reset := fsm.SlotPut{Group: g, Slot: slot, Reset: true}
 	switch {
 	case o.Keep && !slot.IsUnsafe():
-		return nil, s.Label(g).Errorf("slot %s{ of group} is not reported as unsafe: nothing was changed", slot.Name)
+		return nil, fmt.Errorf("slot %s%s is not reported as unsafe: nothing was changed", slot.Name, s.Label(g).Of())
 	case o.Keep:
 		return fsm.SlotClearUnsafe{Group: g, Name: slot.Name, Epoch: slot.Unsafe.Epoch}, nil
 	case !slot.IsUnsafe():
@@ -77,7 +77,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 	}
 	primary, ok := s.Primary(g)
 	if !ok {
-		return nil, s.Label(g).Errorf("{group} has no primary: nothing was changed; see 'matriarch status'")
+		return nil, fmt.Errorf("%s has no primary: nothing was changed; see 'matriarch status'", s.Label(g))
 	}
 	var isInUse bool
 	err := r.awaitNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {

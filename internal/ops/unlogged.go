@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -24,8 +25,8 @@ const unloggedTimeout = 3 * time.Second
 func (r *Runner) UnloggedWarning(ctx context.Context, st view.Status, id fsm.GroupID) string {
 	tables, ok := r.fetchUnloggedTables(ctx, st, id)
 	if !ok {
-		return st.State.Label(id).Expand(
-			"If {group} has unlogged tables, they will be emptied: they could not be listed.")
+		return fmt.Sprintf("If %s has unlogged tables, they will be emptied: they could not be listed.",
+			st.State.Label(id))
 	}
 	return describeEmptiedTables(st.State.Label(id), "", tables)
 }
@@ -35,8 +36,8 @@ func (r *Runner) UnloggedRestartWarning(ctx context.Context, st view.Status, id 
 	group := st.State.Label(id)
 	tables, ok := r.fetchUnloggedTables(ctx, st, id)
 	if !ok {
-		return group.Expand(
-			"If {group} has unlogged tables with a GiST index, they will be emptied: they could not be listed.")
+		return fmt.Sprintf("If %s has unlogged tables with a GiST index, they will be emptied: they could not be "+
+			"listed.", group)
 	}
 	tables = slices.DeleteFunc(tables, func(t unlogged.Table) bool { return !t.IsEmptiedByRestart })
 	return describeEmptiedTables(group, ", because their database has an unlogged GiST index", tables)
@@ -57,8 +58,8 @@ func describeEmptiedTables(group fsm.GroupLabel, reason string, tables []unlogge
 	for _, t := range tables {
 		names = append(names, t.String())
 	}
-	return group.Sprintf("These unlogged tables will be emptied{ in group}%s: %s. To keep a table's rows, first run "+
-		"ALTER TABLE ... SET LOGGED.", reason, strings.Join(names, ", "))
+	return fmt.Sprintf("These unlogged tables will be emptied%s%s: %s. To keep a table's rows, first run ALTER TABLE "+
+		"... SET LOGGED.", group.In(), reason, strings.Join(names, ", "))
 }
 
 // fetchUnloggedTables asks the members of a group for its unlogged tables. It reports false if no member answers.

@@ -138,7 +138,7 @@ func (r *Runner) validateParameters(
 
 func (p *ParameterReport) addAccessWarnings(exposure string, lockout fsm.Condition) {
 	if lockout.Code != "" {
-		p.Warnings = append(p.Warnings, wording.Describe(lockout)+"; to remove the line, run "+
+		p.Warnings = append(p.Warnings, lockout.String()+"; to remove the line, run "+
 			"'matriarch config set --drop-hba LINE' for the same servers")
 	}
 	if exposure != "" {
@@ -154,7 +154,7 @@ func (p *ParameterReport) addBypassWarning(s *fsm.State, nodes []fsm.Node, oldLi
 			return pgformat.FindBypass(pgformat.ParseRules(hba.ListClientLines()), n.ID, s.ProxiesTo(n.Group))
 		}
 		if found := find(newLines); found.Code != "" && found != find(oldLines) {
-			p.Warnings = append(p.Warnings, wording.Describe(found)+"; see 'matriarch runbook access-rules'")
+			p.Warnings = append(p.Warnings, found.String()+"; see 'matriarch runbook access-rules'")
 			return
 		}
 	}
@@ -164,8 +164,8 @@ func (p *ParameterReport) addBypassWarning(s *fsm.State, nodes []fsm.Node, oldLi
 // admits clients without authentication, and a condition if the change rejects every client.
 func findNewAccessProblems(before, after *fsm.State, nodes []fsm.Node) (exposure string, lockout fsm.Condition) {
 	for _, n := range nodes {
-		text := wording.Describe(serverconfig.FindClusterExposure(after, n))
-		if text != wording.Describe(serverconfig.FindClusterExposure(before, n)) {
+		text := serverconfig.FindClusterExposure(after, n).String()
+		if text != serverconfig.FindClusterExposure(before, n).String() {
 			exposure = cmp.Or(exposure, text)
 		}
 		if found := serverconfig.FindClusterLockout(after, n); found != serverconfig.FindClusterLockout(before, n) {

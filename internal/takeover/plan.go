@@ -122,7 +122,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 		kept := members.Select(func(m Survey) bool { return !slices.Contains(clones, m.Node.Name) })
 		primary, err := findPrimary(kept)
 		if errs = append(errs, checkAllMembersJoined(members)); err != nil {
-			errs = append(errs, fmt.Errorf("%s%w", s.Label(id).Expand("{group: }"), err))
+			errs = append(errs, fmt.Errorf("%s%w", s.Label(id).Prefix(), err))
 			continue
 		}
 		shareInGroup(plan.Parameters, members, primary)

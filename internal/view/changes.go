@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 // These are the values of Change.Kind for a change of primary that was not a requested switchover, failover or restart.
@@ -103,14 +102,14 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
-			kind, by = Restored, wording.Author(h.By)
+			kind, by = Restored, h.By.String()
 		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeStopping):
-			kind, by = Upgraded, wording.Author(h.By)
+			kind, by = Upgraded, h.By.String()
 		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeAborted):
 			kind, by = Unplanned, ""
 		case h.Kind == fsm.EventOperationBegun:
 			// A restore ends with a failover, which promotes the restored data.
-			if by = wording.Author(h.By); kind != Restored {
+			if by = h.By.String(); kind != Restored {
 				kind = h.Operation
 			}
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():
@@ -118,7 +117,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 				out[0].Kind, out[0].Cause = h.Operation, ""
 			}
 			if len(out) > 0 {
-				out[len(out)-1].Sessions = wording.Describe(h.Reason)
+				out[len(out)-1].Sessions = h.Reason.String()
 			}
 		case h.Kind == fsm.EventOperationEnded || h.Kind == fsm.EventOperationRefused:
 			kind, by = Unplanned, ""
@@ -200,7 +199,7 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 }
 
 func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
-	return Step{Kind: eventWording[e.Kind].label, Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil)}
+	return Step{Kind: eventLabels[e.Kind], Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil)}
 }
 
 // applyTiming replaces the steps of the change with the measured steps in t, unless t is nil. Measured steps are better

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/internal/leader"
 )
@@ -64,8 +63,8 @@ func newMetadata(r *leader.MetadataReport) *Metadata {
 		return nil
 	}
 	return &Metadata{
-		MetadataReport: *r, Error: cituswording.DescribeFailures(r.Error, r.Problems),
-		Differences: cituswording.DescribeEach(r.Differences), Waits: cituswording.DescribeEach(r.Waits),
+		MetadataReport: *r, Error: plan.DescribeFailures(r.Error, r.Problems),
+		Differences: plan.DescribeEach(r.Differences), Waits: plan.DescribeEach(r.Waits),
 	}
 }
 
@@ -104,11 +103,11 @@ type CitusNode struct {
 // NewCitusStatus converts the typed differences, problems and errors of a database's status to English messages.
 func NewCitusStatus(d citus.DatabaseStatus) CitusStatus {
 	s := CitusStatus{
-		DatabaseStatus: d, Differences: cituswording.DescribeEach(d.Differences),
-		Problems: cituswording.DescribeEach(d.Problems), Waits: cituswording.DescribeEach(d.Waits),
+		DatabaseStatus: d, Differences: plan.DescribeEach(d.Differences),
+		Problems: plan.DescribeEach(d.Problems), Waits: plan.DescribeEach(d.Waits),
 	}
 	for _, n := range d.Nodes {
-		s.Nodes = append(s.Nodes, CitusNode{n, cituswording.Describe(n.Error)})
+		s.Nodes = append(s.Nodes, CitusNode{n, n.Error.String()})
 	}
 	return s
 }

@@ -10,7 +10,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 // Cluster describes the whole cluster, as 'matriarch list' and 'matriarch status' show it.
@@ -111,7 +110,7 @@ func newOperationView(s *fsm.State, op *fsm.Operation) *OperationView {
 	}
 	return &OperationView{
 		ID: op.ID, Kind: op.Kind, From: s.Name(op.From), To: s.Name(op.To), Phase: op.Phase,
-		By: wording.Author(op.By), At: op.At,
+		By: op.By.String(), At: op.At,
 		Due: op.Due, Trust: op.Trust, AcceptLoss: op.AcceptLoss,
 	}
 }

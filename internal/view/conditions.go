@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
+	"matriarch/pgmanager/pgformat"
 )
 
 // problemPredicates holds, for some kinds of problems, the words that follow the node's name in the problem's text.
@@ -26,13 +26,19 @@ var problemPredicates = map[ProblemCode]string{
 // readOnlyEffect precedes the sentence of a read-only condition.
 const readOnlyEffect = "clients cannot write: "
 
+// describeCondition returns a condition's sentence, and for an unsafe setting also why Matriarch overrides it.
+func describeCondition(c fsm.Condition) string {
+	why := pgformat.WhyForbidden(c.OverriddenParameter())
+	return c.String() + when(why != "", ": "+why)
+}
+
 // describeProblem returns the text for some kinds of problems on a node. It selects the node's conditions (the faults
 // that the node reports about itself) that belong to these codes, and joins their messages with semicolons.
 func describeProblem(conditions fsm.Conditions, problems ...ProblemCode) string {
 	var sentences []string
 	for _, c := range conditions {
-		if slices.ContainsFunc(problems, func(p ProblemCode) bool { return wording.BelongsTo(c.Code, string(p)) }) {
-			sentences = append(sentences, wording.Describe(c))
+		if slices.Contains(problems, ProblemCode(c.Problem())) {
+			sentences = append(sentences, c.String())
 		}
 	}
 	return strings.Join(sentences, "; ")
@@ -61,11 +67,11 @@ func AccessProblems(conditions fsm.Conditions) (problems []string) {
 // SettingWarnings returns one message for each problem that a node has reported about its PostgreSQL parameters.
 func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 	for _, c := range conditions {
-		switch row := wording.Condition(c); ProblemCode(row.Problem) {
+		switch ProblemCode(c.Problem()) {
 		case "bad-setting":
-			warnings = append(warnings, row.Sentence)
+			warnings = append(warnings, describeCondition(c))
 		case ProblemReadOnly:
-			warnings = append(warnings, readOnlyEffect+row.Sentence)
+			warnings = append(warnings, readOnlyEffect+c.String())
 		}
 	}
 	return warnings
@@ -93,9 +99,8 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		problemForeignData: true, "watchdog-failed": r.Conditions.Has(fsm.CannotPromote),
 	}
 	for _, c := range r.Conditions {
-		row := wording.Condition(c)
-		problem := ProblemCode(row.Problem)
-		predicate, detail := problemPredicates[problem], row.Sentence
+		problem := ProblemCode(c.Problem())
+		predicate, detail := problemPredicates[problem], describeCondition(c)
 		switch {
 		case isListed[problem], c.Is(fsm.SlotCopiesMissing) && f.st.State.IsPassive(f.st.State.Nodes[m.ID]):
 			continue
@@ -123,7 +128,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			isListed[problem], detail = true, describeProblem(r.Conditions, problem)
 		}
 		p := f.addForMember(m, problem, "%s%s", m.Name, predicate).withDetail(detail)
-		p.Step = cmp.Or(NextStep{Advice: row.Hint}, p.Step)
+		p.Step = cmp.Or(NextStep{Advice: c.Advise(m.Name)}, p.Step)
 		if problem == ProblemRestartPending {
 			p.Step = cmp.Or(f.stepBeforePendingRestart(m.Group), p.Step)
 		}
@@ -157,6 +162,6 @@ func hasOnlyMultixactsExhausted(r fsm.Report) bool {
 // isEndangering reports whether a slot is already listed under the problem slot-retains-wal.
 func isEndangering(r fsm.Report, slot string) bool {
 	return slices.ContainsFunc(r.Conditions.AboutSlot(slot), func(c fsm.Condition) bool {
-		return wording.BelongsTo(c.Code, "slot-retains-wal")
+		return c.Problem() == "slot-retains-wal"
 	})
 }

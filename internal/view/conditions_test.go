@@ -1,65 +1,29 @@
 package view_test
 
 import (
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 )
 
-// declaredCodes returns the value of each constant that declares a condition.
-func declaredCodes(t *testing.T) (codes []fsm.ConditionCode) {
-	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), "../../fsm/condition.go", nil, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for node := range ast.Preorder(file) {
-		spec, ok := node.(*ast.ValueSpec)
-		if !ok || len(spec.Values) != 1 {
-			continue
-		}
-		conversion, ok := spec.Values[0].(*ast.CallExpr)
-		if !ok {
-			continue
-		}
-		if literal, ok := conversion.Args[0].(*ast.BasicLit); ok && literal.Kind == token.STRING {
-			code, _ := strconv.Unquote(literal.Value)
-			codes = append(codes, fsm.ConditionCode(code))
-		}
-	}
-	if !slices.Contains(codes, fsm.WeakFence) {
-		t.Fatalf("the codes were not found: %q", codes)
-	}
-	return codes
-}
-
-func TestEveryConditionHasAMessage(t *testing.T) {
+func TestConditionsAreListedAsProblems(t *testing.T) {
 	unlisted := []fsm.AnyCode{
 		fsm.WatchdogEnabled, fsm.StartFails, fsm.AsideLimitReached, fsm.OperatorCertificate, fsm.OwnPgBackRest,
 		fsm.SlotCopyOutdated,
 		fsm.SitePromised, // Only a standby site has it, and lists it as not ready.
 	}
-	for _, code := range declaredCodes(t) {
+	for _, code := range fsm.ListConditionCodes() {
 		for _, c := range []fsm.Condition{{Code: code, Args: [4]string{"a", "b", "c", "d"}}, {Code: code}} {
-			// An unknown code and a template that fails both show the code.
-			text := wording.Describe(c)
-			if text == c.String() || strings.Contains(text, "unknown to this version") {
-				t.Errorf("%s has no valid sentence in conditionSentences: %q", code, text)
-			}
+			text := c.String()
 			add := func(r *fsm.Report) { r.Conditions.Add(c) }
 			problems := view.NewCluster(statusWith(editPrimary(add), editStandby(add))).Problems
 			isListed := slices.ContainsFunc(problems, func(p view.Problem) bool {
-				return strings.Contains(p.Text, text) && p.Next != c.String()
+				return strings.Contains(p.Text, text)
 			})
 			if text != "" && isListed == c.Is(unlisted...) {
 				t.Errorf("%s: listed is %t in %+v", c, isListed, problems)
@@ -77,7 +41,7 @@ func TestUnknownConditionIsAWarning(t *testing.T) {
 
 func TestArgumentsAreNotExpanded(t *testing.T) {
 	const message = "{{$2}} %s"
-	if got := wording.Describe(fsm.ActionFailed.With(message)); got != message {
+	if got := fsm.ActionFailed.With(message).String(); got != message {
 		t.Errorf("got %q, want %q", got, message)
 	}
 }
@@ -108,9 +72,8 @@ func TestReadOnly(t *testing.T) {
 		}
 		st := statusWith(editStandby(set))
 		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1,
-			st.SinceKeepalive, wording.Describe)
-		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive,
-			wording.Describe)
+			st.SinceKeepalive)
+		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive)
 		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
 			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
 		}
@@ -121,9 +84,9 @@ func TestRulesExplainAFault(t *testing.T) {
 	fault := fsm.FaultWALHangs.With()
 	add := func(r *fsm.Report) { r.Conditions.Add(fault) }
 	st := statusWith(editPrimary(add), editStandby(add))
-	g, want := st.State.Groups[1], " is unhealthy: "+wording.Describe(fault)
+	g, want := st.State.Groups[1], " is unhealthy: "+fault.String()
 	plan := decide.Cluster(decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive})
-	for _, text := range []string{wording.Describe(plan.Reason), view.DescribeTakeover(st, g)} {
+	for _, text := range []string{plan.Reason.String(), view.DescribeTakeover(st, g)} {
 		if !strings.Contains(text, want) || strings.Contains(text, string(fault.Code)) {
 			t.Errorf("got %q, want %q in it", text, want)
 		}
@@ -141,7 +104,7 @@ func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 		"automatic, armed: the watchdog cannot be disarmed": fsm.WatchdogEnabled.With(
 			"automatic", "armed", "", true),
 	} {
-		if got := wording.Describe(c); !strings.Contains(got, want) {
+		if got := c.String(); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

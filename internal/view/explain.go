@@ -3,7 +3,6 @@ package view
 import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 // RuleCheck says whether one of the Raft leader's decision rules matched a group, and why.
@@ -39,7 +38,7 @@ func CheckRules(st Status, id fsm.GroupID) (out []RuleCheck) {
 // expires. It returns "" if such an early failover is possible.
 func earlyFailoverObstacle(st Status, g fsm.Group) string {
 	v := decide.GroupView{State: st.State, Group: g, SinceKeepalive: st.SinceKeepalive}
-	return wording.Describe(decide.EarlyFailoverObstacle(v))
+	return decide.EarlyFailoverObstacle(v).String()
 }
 
 func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
@@ -72,7 +71,7 @@ func explainSkippedRule(st Status, g fsm.Group, class fsm.RuleClass) string {
 // DescribeTakeover says which standby would be promoted if the primary's host failed now, and how soon. It returns ""
 // if the group has no writable primary, or if st is not the Raft leader's status.
 func DescribeTakeover(st Status, g fsm.Group) string {
-	switch to, refusal := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive, wording.Describe); {
+	switch to, refusal := decide.ChooseCandidate(st.State, g, "", st.SinceKeepalive); {
 	case !g.IsOpen() || !st.Raft.Leads:
 		return ""
 	case g.Maintenance != nil:

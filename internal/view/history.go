@@ -3,7 +3,6 @@ package view
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -17,107 +16,37 @@ const (
 	backupLabel = "backup"
 )
 
-// eventWording holds, for each kind of history event, a one-word label and the template of its message. EventText fills
-// in the placeholders in braces.
-var eventWording = map[fsm.EventKind]struct{ label, text string }{
-	fsm.EventInitialised: {"initialised", "{node} created the first data directory"},
-	fsm.EventGranted:     {"granted", "{node} was elected primary: {reason}"},
-	fsm.EventPromoted:    {"promoted", "{node} was promoted at {lsn}, from timeline {parent} to {timeline}"},
-	fsm.EventOpened:      {"opened", "{node} is primary and accepting connections{cause}"},
-	fsm.EventRevoked:     {"revoked", "{reason}"},
-	fsm.EventReleased:    {"released", "{node} is no longer primary: {reason}"},
-	fsm.EventExpired:     {"expired", "{node} is no longer primary: its lease expired without a keepalive"},
-	fsm.EventCloning:     {"clone", "{node} can neither catch up nor be rewound: {reason}"},
-	fsm.EventUnhealthy:   {"unhealthy", "{node} is unhealthy: {fault}"},
-	fsm.EventHealthy:     {"healthy", "{node} is healthy again; the fault was: {fault}"},
-	fsm.EventRecovered: {
-		"recovered",
-		"the cluster state was rebuilt (incarnation {number}): the former synchronous standbys are unknown",
-	},
-	fsm.EventSuperseded: {
-		"superseded",
-		"a new cluster (incarnation {number}) has replaced this one: no primary is elected here",
-	},
-
-	fsm.EventSyncProposed:   {syncLabel, "{reason}"},
-	fsm.EventSyncOverridden: {syncLabel, "synchronous_standby_names on {node} was changed outside Matriarch"},
-	fsm.EventReplication:    {"replication", "replication is {after}; it was {before}{, by}"},
-	fsm.EventParameters:     {"parameters", "PostgreSQL's parameters changed (revision {number}): {subject}{, by}"},
-	fsm.EventFailsafeOn: {
-		"failsafe",
-		"failsafe mode is on: without a Raft majority, the primary keeps running while it reaches every member{, by}",
-	},
-	fsm.EventFailsafeOff: {
-		"failsafe",
-		"failsafe mode is off: without a Raft majority, the primary stops when its lease expires{, by}",
-	},
-	fsm.EventFailoverOn:    {"paused", "automatic failover was turned on{, by}"},
-	fsm.EventFailoverOff:   {"paused", "automatic failover was turned off{, by}"},
-	fsm.EventRetired:       {"retired", "group retired: it will be removed from the Citus metadata{, by}"},
-	fsm.EventDataAbandoned: {"retired", "the group's data was abandoned: it gets no primary again{, by}"},
-	fsm.EventReinstated:    {"retired", "group will be added to the Citus metadata again{, by}"},
-	fsm.EventSlotAdded:     {"slot", "slot {slot} is permanent"},
-	fsm.EventSlotReset:     {"slot", "slot {slot} may be created again"},
-	fsm.EventSlotDropped:   {"slot", "slot {slot} is no longer permanent"},
-	fsm.EventSlotUnsafe:    {"slot", "slot {subject} is unsafe: its consumer may be ahead of the new primary"},
-	fsm.EventSlotLost:      {"slot", "slot {subject} was lost: the primary does not have it, or its WAL"},
-	fsm.EventSlotSafe:      {"slot", "slot {subject} is no longer reported as unsafe"},
-
-	fsm.EventOperationPlanned:        {"operation", "{operation} planned for {rfc3339} by {by}"},
-	fsm.EventOperationUnplanned:      {"operation", "scheduled {operation} will not run: {ending}"},
-	fsm.EventOperationRefused:        {"operation", "aborted: the planned {operation} could not start: {ending}"},
-	fsm.EventOperationBegun:          {"operation", "{operation}{ to node} requested by {by}{cause}"},
-	fsm.EventOperationEnded:          {"operation", "{ending}{; reason}"},
-	fsm.EventUpgrade:                 {"upgrade", "upgrade to PostgreSQL {number}{, by}: {subject}{; reason}"},
-	fsm.EventSiteMoveBegun:           {"site", "a site switchover to {subject} began{, by}"},
-	fsm.EventSiteMoveEnded:           {"site", "the site switchover ended at {subject}{, by}"},
-	fsm.EventSiteFailover:            {"site", "site {subject} took over in a site failover{, by}"},
-	fsm.EventSiteResumed:             {"site", "site {subject} was confirmed as active after an outage{, by}"},
-	fsm.EventTakeover:                {"takeover", "the takeover from Patroni entered the stage {subject}{, by}"},
-	fsm.EventUndoSuccessor:           {"takeover", "the undo promotes {node}, because the primary is lost{, by}"},
-	fsm.EventUndoLossAccepted:        {"takeover", "the undo promotes {node}, and data loss was accepted{, by}"},
-	fsm.EventMaintenanceBegun:        {"maintenance", "maintenance mode is on: PostgreSQL is not managed{, by}"},
-	fsm.EventMaintenanceLossAccepted: {"maintenance", "maintenance is ending, and data loss was accepted{, by}"},
-	fsm.EventMaintenanceEnding:       {"maintenance", "maintenance is ending{, by}"},
-	fsm.EventMaintenanceFailover: {
-		"maintenance",
-		"maintenance ended: {node} is no longer primary, and {group} continues with the data of {subject}{, by}",
-	},
-	fsm.EventMaintenanceEnded: {"maintenance", "maintenance ended: Matriarch manages PostgreSQL again"},
-	fsm.EventUserSet:          {"user", "user {subject} has the role {role}{ until}{, by}"},
-	fsm.EventUserLoggedIn:     {"user", "user {subject} logged in with a new key"},
-	fsm.EventUserRemoved:      {"user", "user {subject} removed{, by}"},
-	fsm.EventRequest:          {"request", "{, by}"}, // appended to the text from auditWording
-
-	fsm.EventBackupEnded:          {backupLabel, "backup done{, by}"},
-	fsm.EventBackupGone:           {backupLabel, "backup {subject} is no longer in the repository"},
-	fsm.EventBackupDamaged:        {backupLabel, "backup {subject} is damaged"},
-	fsm.EventArchiveGap:           {backupLabel, "{repo: }{gap}"},
-	fsm.EventRepositoryUnreadable: {backupLabel, "{repo} cannot be read: {detail}"},
-	fsm.EventTimelineFileMissing: {
-		backupLabel,
-		"the history file of timeline {timeline} is missing or damaged in {repo}",
-	},
-	fsm.EventRepositoryUsable:     {backupLabel, "{repo} can be used again"},
-	fsm.EventRestoreTestEnded:     {backupLabel, "{repo: }restore test passed in {duration}{, by}"},
-	fsm.EventRestoreTestPostponed: {backupLabel, "{repo: }restore test postponed: {ending}{, by}"},
-	fsm.EventRestoreBegun:         {"restore", "point-in-time restore to {time} started{, by}"},
-	fsm.EventRestoreFinal:         {"restore", "the restored copy is complete and replaces the data directory"},
-	fsm.EventRestoreEnded:         {"restore", "restored to {time}"},
-
-	fsm.EventLastKeepalive:     {"silent", "last keepalive of {node}"},
-	fsm.EventLastProbe:         {"silent", "last contact of a standby with {node}"},
-	fsm.EventLastLeaderContact: {"silent", "last contact with the previous Raft leader; no keepalive of {node} since"},
-	fsm.EventLeaderElected:     {"leader", "a new Raft leader takes over"},
-	fsm.EventFenced:            {"fenced", "{node} stops: no Raft leader renews its lease"},
-	fsm.EventClientsPaused:     {"paused", "writes are paused, and {node} shuts down"},
-	fsm.EventClientsResumed:    {"resumed", "writes are resumed"},
-	fsm.EventRecruiting:        {"election", "{reason}"},
-	fsm.EventElectionWaiting:   {"waiting", "{rule}"},
-	fsm.EventStandbysAttached:  {"attached", "the synchronous standbys acknowledge commits"},
+// eventLabels holds one word for the category of each kind of history event.
+var eventLabels = map[fsm.EventKind]string{
+	fsm.EventInitialised: "initialised", fsm.EventGranted: "granted", fsm.EventPromoted: "promoted",
+	fsm.EventOpened: "opened", fsm.EventRevoked: "revoked", fsm.EventReleased: "released",
+	fsm.EventExpired: "expired", fsm.EventCloning: "clone", fsm.EventUnhealthy: "unhealthy",
+	fsm.EventHealthy: "healthy", fsm.EventRecovered: "recovered", fsm.EventSuperseded: "superseded",
+	fsm.EventSyncProposed: syncLabel, fsm.EventSyncOverridden: syncLabel, fsm.EventReplication: "replication",
+	fsm.EventParameters: "parameters", fsm.EventFailsafeOn: "failsafe", fsm.EventFailsafeOff: "failsafe",
+	fsm.EventFailoverOn: "paused", fsm.EventFailoverOff: "paused", fsm.EventRetired: "retired",
+	fsm.EventDataAbandoned: "retired", fsm.EventReinstated: "retired", fsm.EventSlotAdded: "slot",
+	fsm.EventSlotReset: "slot", fsm.EventSlotDropped: "slot", fsm.EventSlotUnsafe: "slot", fsm.EventSlotLost: "slot",
+	fsm.EventSlotSafe: "slot", fsm.EventOperationPlanned: "operation", fsm.EventOperationUnplanned: "operation",
+	fsm.EventOperationRefused: "operation", fsm.EventOperationBegun: "operation",
+	fsm.EventOperationEnded: "operation", fsm.EventUpgrade: "upgrade", fsm.EventSiteMoveBegun: "site",
+	fsm.EventSiteMoveEnded: "site", fsm.EventSiteFailover: "site", fsm.EventSiteResumed: "site",
+	fsm.EventTakeover: "takeover", fsm.EventUndoSuccessor: "takeover", fsm.EventUndoLossAccepted: "takeover",
+	fsm.EventMaintenanceBegun: "maintenance", fsm.EventMaintenanceLossAccepted: "maintenance",
+	fsm.EventMaintenanceEnding: "maintenance", fsm.EventMaintenanceFailover: "maintenance",
+	fsm.EventMaintenanceEnded: "maintenance", fsm.EventUserSet: "user", fsm.EventUserLoggedIn: "user",
+	fsm.EventUserRemoved: "user", fsm.EventRequest: "request", fsm.EventBackupEnded: backupLabel,
+	fsm.EventBackupGone: backupLabel, fsm.EventBackupDamaged: backupLabel, fsm.EventArchiveGap: backupLabel,
+	fsm.EventRepositoryUnreadable: backupLabel, fsm.EventTimelineFileMissing: backupLabel,
+	fsm.EventRepositoryUsable: backupLabel, fsm.EventRestoreTestEnded: backupLabel,
+	fsm.EventRestoreTestPostponed: backupLabel, fsm.EventRestoreBegun: "restore", fsm.EventRestoreFinal: "restore",
+	fsm.EventRestoreEnded: "restore", fsm.EventLastKeepalive: "silent", fsm.EventLastProbe: "silent",
+	fsm.EventLastLeaderContact: "silent", fsm.EventLeaderElected: "leader", fsm.EventFenced: "fenced",
+	fsm.EventClientsPaused: "paused", fsm.EventClientsResumed: "resumed", fsm.EventRecruiting: "election",
+	fsm.EventElectionWaiting: "waiting", fsm.EventStandbysAttached: "attached",
 }
 
-// auditWording holds the message template for each kind of audited user request.
+// auditWording holds the name of each kind of audited user request.
 var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditRestart:            "restart",
 	fsm.AuditReinit:             "reinit",
@@ -147,25 +76,13 @@ var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditTokenDrop:          "revocation of a join token",
 	fsm.AuditUpgradeAbort:       "abort of a major upgrade",
 	fsm.AuditUpgradeFinish:      "completion of the upgrade",
-	fsm.AuditNodeTags:           "change of the tags of {member}",
-	fsm.AuditNodeRemoval:        "removal of {member}",
+	fsm.AuditNodeTags:           "change of the tags of ",
+	fsm.AuditNodeRemoval:        "removal of ",
 }
 
-// failureWording holds the message templates for an operation, a backup, a restore or a restore test that did not
-// succeed.
-var failureWording = map[fsm.EventKind]string{
-	fsm.EventOperationEnded:   "aborted: {ending}",
-	fsm.EventBackupEnded:      "backup failed: {ending}{, by}",
-	fsm.EventRestoreTestEnded: "{repo: }restore test failed: {ending}{, by}",
-	fsm.EventRestoreEnded:     "{ending}: {cause}",
-}
-
+// causeWording holds the details that some causes add to an event.
 var causeWording = map[fsm.Cause]string{
-	fsm.CauseOtherPrimary:  "{primary} became primary instead",
-	fsm.CauseLeaseReleased: "{primary} lost the lease in phase {phase}: {reason}",
-	fsm.CauseLeaseExpired:  "{primary} lost the lease in phase {phase}: its lease expired without a keepalive",
-	fsm.CauseLeaseRevoked:  "the lease was revoked: {reason}",
-	fsm.CauseHasAllWAL:     ", with all WAL of the previous primary",
+	fsm.CauseHasAllWAL: ", with all WAL of the previous primary",
 
 	fsm.CauseLossAccepted:  ", who accepted data loss",
 	fsm.CauseDataUnchanged: "the restore was aborted, and the data is unchanged",
@@ -180,68 +97,202 @@ func EndingText(e fsm.Ending) string {
 	switch {
 	case e.Outcome == fsm.Interrupted:
 		return "a change or restart of the primary interrupted it; Matriarch retries after a minute"
-	case e.Cause == "":
-		return wording.Describe(e.Reason) + wording.Hint(e.Hint)
+	case e.Cause == fsm.CauseOtherPrimary:
+		return e.Primary + " became primary instead"
+	case e.Cause == fsm.CauseLeaseReleased:
+		return fmt.Sprintf("%s lost the lease in phase %s: %s", e.Primary, e.InPhase, e.Reason)
+	case e.Cause == fsm.CauseLeaseExpired:
+		return fmt.Sprintf("%s lost the lease in phase %s: its lease expired without a keepalive", e.Primary, e.InPhase)
+	case e.Cause == fsm.CauseLeaseRevoked:
+		return "the lease was revoked: " + e.Reason.String()
 	}
-	reason := wording.Describe(e.Reason)
-	return fillPlaceholders(causeWording[e.Cause],
-		"{primary}", e.Primary, "{phase}", string(e.InPhase), "{reason}", reason)
+	return cmp.Or(causeWording[e.Cause], e.Reason.String())
 }
 
 // EventText returns the message for one event in a group's history. Times are shown in the given zone, or in UTC if
 // zone is nil.
 func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) string {
-	template := auditWording[e.Audit] + eventWording[e.Kind].text
-	if failure, ok := failureWording[e.Kind]; ok && !e.Ending.Succeeded() {
-		template = failure
-	}
-	if e.Kind == fsm.EventGranted && e.Reason.Code == fsm.ReasonElected {
-		template = "{reason}" // This reason already says which node was elected.
-	}
-	node := s.Name(e.Node)
+	node, by := s.Name(e.Node), when(e.By.String() != "", ", requested by "+e.By.String())
 	repo := wording.RepositoryName(e.Repo)
+	repoPrefix := when(len(s.Groups[g].Backups.Repositories) > 1, repo+": ")
 	stamp := e.Time.Format(time.RFC3339)
-	by, reason := wording.Author(e.By), wording.Describe(e.Reason)
 	if zone != nil {
 		stamp = Time(e.Time, zone)
 	}
-	gap := wording.Gap(*cmp.Or(e.Gap, new(fsm.WALGap)))
-	return fillPlaceholders(s.Label(g).Expand(template),
-		"{node}", node, "{ to node}", when(e.Node != "" && e.Operation != fsm.Restart, " to "+node),
-		"{by}", by, "{, by}", when(by != "", ", requested by "+by),
-		"{repo}", repo, "{repo: }", when(len(s.Groups[g].Backups.Repositories) > 1, repo+": "),
-		"{rfc3339}", stamp, "{ until}", when(!e.Time.IsZero(), " until "+stamp),
-		"{time}", Time(e.Time, cmp.Or(zone, time.UTC)), "{duration}", fsm.FormatDuration(e.Duration.Round(time.Second)),
-		"{operation}", string(e.Operation), "{cause}", causeWording[e.Cause], "{ending}", EndingText(e.Ending),
-		"{subject}", e.Subject, "{detail}", e.Detail, "{role}", string(e.Role), "{number}", fmt.Sprint(e.Number),
-		"{timeline}", fmt.Sprint(e.Timeline), "{parent}", fmt.Sprint(e.Parent), "{lsn}", e.LSN.String(),
-		"{before}", e.Before.String(), "{after}", e.After.String(), "{slot}", fmt.Sprint(e.Slot), "{gap}", gap,
-		"{member}", cmp.Or(e.Subject, "an unknown node"), "{fault}", wording.Describe(e.Fault),
-		"{reason}", reason, "{; reason}", when(reason != "", "; "+reason), "{rule}", ruleName(e.Rule),
-	)
-}
-
-// fillPlaceholders replaces the placeholders in a template. Its other arguments are pairs of a placeholder in braces
-// and its value. The inserted values are not searched, so they may contain braces. A strings.Replacer does the same,
-// but building one for each event is the largest cost of a status.
-func fillPlaceholders(template string, pairs ...string) string {
-	var out strings.Builder
-	for {
-		start := strings.IndexByte(template, '{')
-		if start < 0 {
-			return out.String() + template
+	//exhaustive:enforce
+	switch e.Kind {
+	case fsm.EventInitialised:
+		return fmt.Sprintf("%s created the first data directory", node)
+	case fsm.EventGranted:
+		if e.Reason.Code == fsm.ReasonElected { // This reason already says which node was elected.
+			return e.Reason.String()
 		}
-		placeholder, value := "{", "{"
-		for i := 0; i < len(pairs); i += 2 {
-			if strings.HasPrefix(template[start:], pairs[i]) {
-				placeholder, value = pairs[i], pairs[i+1]
-				break
-			}
+		return fmt.Sprintf("%s was elected primary: %s", node, e.Reason)
+	case fsm.EventPromoted:
+		return fmt.Sprintf("%s was promoted at %s, from timeline %d to %d", node, e.LSN, e.Parent, e.Timeline)
+	case fsm.EventOpened:
+		return fmt.Sprintf("%s is primary and accepting connections%s", node, causeWording[e.Cause])
+	case fsm.EventRevoked:
+		return e.Reason.String()
+	case fsm.EventReleased:
+		return fmt.Sprintf("%s is no longer primary: %s", node, e.Reason)
+	case fsm.EventExpired:
+		return fmt.Sprintf("%s is no longer primary: its lease expired without a keepalive", node)
+	case fsm.EventCloning:
+		return fmt.Sprintf("%s can neither catch up nor be rewound: %s", node, e.Reason)
+	case fsm.EventUnhealthy:
+		return fmt.Sprintf("%s is unhealthy: %s", node, e.Fault)
+	case fsm.EventHealthy:
+		return fmt.Sprintf("%s is healthy again; the fault was: %s", node, e.Fault)
+	case fsm.EventRecovered:
+		return fmt.Sprintf("the cluster state was rebuilt (incarnation %d): the former synchronous standbys are "+
+			"unknown", e.Number)
+	case fsm.EventSuperseded:
+		return fmt.Sprintf("a new cluster (incarnation %d) has replaced this one: no primary is elected here", e.Number)
+	case fsm.EventSyncProposed:
+		return e.Reason.String()
+	case fsm.EventSyncOverridden:
+		return fmt.Sprintf("synchronous_standby_names on %s was changed outside Matriarch", node)
+	case fsm.EventReplication:
+		return fmt.Sprintf("replication is %s; it was %s%s", e.After, e.Before, by)
+	case fsm.EventParameters:
+		return fmt.Sprintf("PostgreSQL's parameters changed (revision %d): %s%s", e.Number, e.Subject, by)
+	case fsm.EventFailsafeOn:
+		return fmt.Sprintf("failsafe mode is on: without a Raft majority, the primary keeps running while it reaches "+
+			"every member%s", by)
+	case fsm.EventFailsafeOff:
+		return fmt.Sprintf("failsafe mode is off: without a Raft majority, the primary stops when its lease expires%s",
+			by)
+	case fsm.EventFailoverOn:
+		return fmt.Sprintf("automatic failover was turned on%s", by)
+	case fsm.EventFailoverOff:
+		return fmt.Sprintf("automatic failover was turned off%s", by)
+	case fsm.EventRetired:
+		return fmt.Sprintf("group retired: it will be removed from the Citus metadata%s", by)
+	case fsm.EventDataAbandoned:
+		return fmt.Sprintf("the group's data was abandoned: it gets no primary again%s", by)
+	case fsm.EventReinstated:
+		return fmt.Sprintf("group will be added to the Citus metadata again%s", by)
+	case fsm.EventSlotAdded:
+		return fmt.Sprintf("slot %s is permanent", e.Slot)
+	case fsm.EventSlotReset:
+		return fmt.Sprintf("slot %s may be created again", e.Slot)
+	case fsm.EventSlotDropped:
+		return fmt.Sprintf("slot %s is no longer permanent", e.Slot)
+	case fsm.EventSlotUnsafe:
+		return fmt.Sprintf("slot %s is unsafe: its consumer may be ahead of the new primary", e.Subject)
+	case fsm.EventSlotLost:
+		return fmt.Sprintf("slot %s was lost: the primary does not have it, or its WAL", e.Subject)
+	case fsm.EventSlotSafe:
+		return fmt.Sprintf("slot %s is no longer reported as unsafe", e.Subject)
+	case fsm.EventOperationPlanned:
+		return fmt.Sprintf("%s planned for %s by %s", e.Operation, stamp, e.By)
+	case fsm.EventOperationUnplanned:
+		return fmt.Sprintf("scheduled %s will not run: %s", e.Operation, EndingText(e.Ending))
+	case fsm.EventOperationRefused:
+		return fmt.Sprintf("aborted: the planned %s could not start: %s", e.Operation, EndingText(e.Ending))
+	case fsm.EventOperationBegun:
+		return fmt.Sprintf("%s%s requested by %s%s", e.Operation, when(e.Node != "" && e.Operation != fsm.Restart,
+			" to "+node), e.By, causeWording[e.Cause])
+	case fsm.EventOperationEnded:
+		if !e.Ending.Succeeded() {
+			return fmt.Sprintf("aborted: %s", EndingText(e.Ending))
 		}
-		out.WriteString(template[:start])
-		out.WriteString(value)
-		template = template[start+len(placeholder):]
+		return fmt.Sprintf("%s%s", EndingText(e.Ending), when(!e.Reason.IsZero(), "; "+e.Reason.String()))
+	case fsm.EventUpgrade:
+		return fmt.Sprintf("upgrade to PostgreSQL %d%s: %s%s", e.Number, by, e.Subject, when(!e.Reason.IsZero(), "; "+
+			e.Reason.String()))
+	case fsm.EventSiteMoveBegun:
+		return fmt.Sprintf("a site switchover to %s began%s", e.Subject, by)
+	case fsm.EventSiteMoveEnded:
+		return fmt.Sprintf("the site switchover ended at %s%s", e.Subject, by)
+	case fsm.EventSiteFailover:
+		return fmt.Sprintf("site %s took over in a site failover%s", e.Subject, by)
+	case fsm.EventSiteResumed:
+		return fmt.Sprintf("site %s was confirmed as active after an outage%s", e.Subject, by)
+	case fsm.EventTakeover:
+		return fmt.Sprintf("the takeover from Patroni entered the stage %s%s", e.Subject, by)
+	case fsm.EventUndoSuccessor:
+		return fmt.Sprintf("the undo promotes %s, because the primary is lost%s", node, by)
+	case fsm.EventUndoLossAccepted:
+		return fmt.Sprintf("the undo promotes %s, and data loss was accepted%s", node, by)
+	case fsm.EventMaintenanceBegun:
+		return fmt.Sprintf("maintenance mode is on: PostgreSQL is not managed%s", by)
+	case fsm.EventMaintenanceLossAccepted:
+		return fmt.Sprintf("maintenance is ending, and data loss was accepted%s", by)
+	case fsm.EventMaintenanceEnding:
+		return fmt.Sprintf("maintenance is ending%s", by)
+	case fsm.EventMaintenanceFailover:
+		return fmt.Sprintf("maintenance ended: %s is no longer primary, and %s continues with the data of %s%s", node,
+			s.Label(g), e.Subject, by)
+	case fsm.EventMaintenanceEnded:
+		return "maintenance ended: Matriarch manages PostgreSQL again"
+	case fsm.EventUserSet:
+		return fmt.Sprintf("user %s has the role %s%s%s", e.Subject, e.Role, when(!e.Time.IsZero(), " until "+stamp),
+			by)
+	case fsm.EventUserLoggedIn:
+		return fmt.Sprintf("user %s logged in with a new key", e.Subject)
+	case fsm.EventUserRemoved:
+		return fmt.Sprintf("user %s removed%s", e.Subject, by)
+	case fsm.EventRequest:
+		isAboutMember := e.Audit == fsm.AuditNodeTags || e.Audit == fsm.AuditNodeRemoval
+		return auditWording[e.Audit] + when(isAboutMember, cmp.Or(e.Subject, "an unknown node")) + by
+	case fsm.EventBackupEnded:
+		if !e.Ending.Succeeded() {
+			return fmt.Sprintf("backup failed: %s%s", EndingText(e.Ending), by)
+		}
+		return fmt.Sprintf("backup done%s", by)
+	case fsm.EventBackupGone:
+		return fmt.Sprintf("backup %s is no longer in the repository", e.Subject)
+	case fsm.EventBackupDamaged:
+		return fmt.Sprintf("backup %s is damaged", e.Subject)
+	case fsm.EventArchiveGap:
+		return fmt.Sprintf("%s%s", repoPrefix, wording.Gap(*cmp.Or(e.Gap, new(fsm.WALGap))))
+	case fsm.EventRepositoryUnreadable:
+		return fmt.Sprintf("%s cannot be read: %s", repo, e.Detail)
+	case fsm.EventTimelineFileMissing:
+		return fmt.Sprintf("the history file of timeline %d is missing or damaged in %s", e.Timeline, repo)
+	case fsm.EventRepositoryUsable:
+		return fmt.Sprintf("%s can be used again", repo)
+	case fsm.EventRestoreTestEnded:
+		if !e.Ending.Succeeded() {
+			return fmt.Sprintf("%srestore test failed: %s%s", repoPrefix, EndingText(e.Ending), by)
+		}
+		return fmt.Sprintf("%srestore test passed in %s%s", repoPrefix,
+			fsm.FormatDuration(e.Duration.Round(time.Second)), by)
+	case fsm.EventRestoreTestPostponed:
+		return fmt.Sprintf("%srestore test postponed: %s%s", repoPrefix, EndingText(e.Ending), by)
+	case fsm.EventRestoreBegun:
+		return fmt.Sprintf("point-in-time restore to %s started%s", Time(e.Time, cmp.Or(zone, time.UTC)), by)
+	case fsm.EventRestoreFinal:
+		return "the restored copy is complete and replaces the data directory"
+	case fsm.EventRestoreEnded:
+		if !e.Ending.Succeeded() {
+			return fmt.Sprintf("%s: %s", EndingText(e.Ending), causeWording[e.Cause])
+		}
+		return fmt.Sprintf("restored to %s", Time(e.Time, cmp.Or(zone, time.UTC)))
+	case fsm.EventLastKeepalive:
+		return fmt.Sprintf("last keepalive of %s", node)
+	case fsm.EventLastProbe:
+		return fmt.Sprintf("last contact of a standby with %s", node)
+	case fsm.EventLastLeaderContact:
+		return fmt.Sprintf("last contact with the previous Raft leader; no keepalive of %s since", node)
+	case fsm.EventLeaderElected:
+		return "a new Raft leader takes over"
+	case fsm.EventFenced:
+		return fmt.Sprintf("%s stops: no Raft leader renews its lease", node)
+	case fsm.EventClientsPaused:
+		return fmt.Sprintf("writes are paused, and %s shuts down", node)
+	case fsm.EventClientsResumed:
+		return "writes are resumed"
+	case fsm.EventRecruiting:
+		return e.Reason.String()
+	case fsm.EventElectionWaiting:
+		return ruleName(e.Rule)
+	case fsm.EventStandbysAttached:
+		return "the synchronous standbys acknowledge commits"
 	}
+	return ""
 }
 
 // HistoryEntry is an entry of a group's history, together with its English message.
@@ -256,7 +307,7 @@ type HistoryEntry struct {
 func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
 		text := EventText(s, g, h.Event, zone)
-		out = append(out, HistoryEntry{h, wording.Author(h.By), eventWording[h.Kind].label, text})
+		out = append(out, HistoryEntry{h, h.By.String(), eventLabels[h.Kind], text})
 	}
 	return out
 }

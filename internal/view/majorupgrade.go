@@ -6,7 +6,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 var upgradePhases = map[fsm.UpgradePhase]string{
@@ -22,7 +21,7 @@ var upgradePhases = map[fsm.UpgradePhase]string{
 // DescribeMajorUpgrade says how far a major upgrade has come, and what has failed.
 func DescribeMajorUpgrade(u fsm.MajorUpgrade) string {
 	return fmt.Sprintf("the upgrade to PostgreSQL %d %s", u.To, upgradePhases[u.Phase]) +
-		when(!u.Failure.IsZero(), "; "+wording.Describe(u.Failure))
+		when(!u.Failure.IsZero(), "; "+u.Failure.String())
 }
 
 // DescribeUpgradedBackups says where the backups of both versions are. It is empty unless the last upgrade has ended,
@@ -85,7 +84,8 @@ func (f *problemFinder) explainUpgradeOutage(p *Problem, g fsm.Group) {
 		when(g.HasOpenedSinceUpgrade(), " --accept-data-loss")
 	for _, n := range s.Members(g.ID) { // Any clone has newer data, and only the election knows which has the most.
 		if _, isSilent := f.st.Silence(n.ID); !isSilent && decide.MayHaveCommits(n.Report) {
-			p.Step = NextStep{"start " + last + ", or see which node can take over", "matriarch explain{ --group}"}
+			p.Step = NextStep{"start " + last + ", or see which node can take over", "matriarch explain" +
+				s.Label(g.ID).Flag()}
 		}
 	}
 }

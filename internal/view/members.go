@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/progress"
 )
 
@@ -95,13 +94,13 @@ func newMember(st Status, n fsm.Node) Member {
 	}
 	m := Member{
 		Group: n.Group, Name: n.Name, ID: n.ID, Host: n.Postgres, Peer: n.Peer, API: n.API, Role: roleOf(st.State, n),
-		State: fsm.NodeState(cmp.Or(wording.NodeState(r.State), "no report yet")), Timeline: r.Timeline,
+		State: fsm.NodeState(cmp.Or(r.State.Phrase(), "no report yet")), Timeline: r.Timeline,
 		Tags: TagMap(n.Tags), Zone: n.Zone, Version: n.Version, Suffrage: st.Raft.Suffrage[n.ID], Fence: FenceOf(r),
 		PendingRestart: r.PendingRestart, SetAside: r.SetAsideCount, Delay: r.Delay, Copied: r.Copied, ToCopy: r.ToCopy,
 
-		Fault:           wording.Describe(r.Fault()),
+		Fault:           r.Fault().String(),
 		Failure:         DescribeFailure(r),
-		Watchdog:        wording.Describe(r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed)),
+		Watchdog:        r.Conditions.Find(fsm.WatchdogEnabled, fsm.WatchdogFailed).String(),
 		Slots:           describeProblem(r.Conditions, "slots", problemSlotUnsafe),
 		Login:           describeProblem(r.Conditions, "login"),
 		WhyIneligible:   describeProblem(r.Conditions, "cannot-promote"),

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/citus/cituswording"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 )
 
@@ -59,19 +59,19 @@ type problemFinder struct {
 
 // newProblem returns a problem with the default severity and texts for the given code. The caller must pass a code that
 // is listed in ProblemKinds.
-func newProblem(code ProblemCode) Problem {
-	k := ProblemKinds[problemKindIndex(code)]
+func newProblem(s *fsm.State, code ProblemCode, group fsm.GroupID, node string) Problem {
+	k := ListProblemKinds(s.Label(group), strconv.Itoa(int(group)), node)[problemKindIndex(code)]
 	help := "matriarch runbook " + k.Runbook
-	return Problem{Code: code, Grade: k.Grade, Reaction: k.Reaction, Step: k.Next, Runbook: k.Runbook, Help: help}
+	return Problem{
+		Code: code, Grade: k.Grade, Group: group, Node: node, Reaction: k.Reaction, Step: k.Next, Runbook: k.Runbook,
+		Help: help,
+	}
 }
 
 // add records a problem and returns it, so that the caller can set its start time or replace its default advice.
-// Besides fmt verbs, the format may contain placeholders such as {group}, which stand for the group's name.
 func (f *problemFinder) add(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
-	p := newProblem(code)
-	p.Group = group
-	p.Node = node
-	p.Text = f.st.State.Label(group).Sprintf(format, args...)
+	p := newProblem(f.st.State, code, group, node)
+	p.Text = fmt.Sprintf(format, args...)
 	p.Headline, f.found = p.Text, append(f.found, &p)
 	return &p
 }
@@ -84,14 +84,14 @@ func (f *problemFinder) addForCluster(code ProblemCode, format string, args ...a
 // addAboutGroup records a problem whose text begins with the group's name. For example, the format "has no primary"
 // gives "group 1 has no primary".
 func (f *problemFinder) addAboutGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
-	return f.add(code, group, "", "{group} "+format, args...)
+	return f.add(code, group, "", "%s %s", f.st.State.Label(group), fmt.Sprintf(format, args...))
 }
 
 // addForGroup records a problem in a group. The problem's full text gets the prefix "group N: ". The problem's
 // headline, a short form for the status summary, does not.
 func (f *problemFinder) addForGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
 	p := f.add(code, group, "", format, args...)
-	p.Text = f.st.State.Label(group).Expand("{group: }") + p.Text
+	p.Text = f.st.State.Label(group).Prefix() + p.Text
 	return p
 }
 
@@ -146,14 +146,10 @@ func findProblems(st Status, c Cluster) []Problem {
 		if p.Code == problemPrimaryChanged && f.isDown(p.Group) { // The group has failed again since that recovery.
 			continue
 		}
-		label := st.State.Label(p.Group)
-		values := strings.NewReplacer("{number}", strconv.Itoa(int(p.Group)), "{node}", p.Node, "{runbook}", p.Help)
-		fill := func(template string) string { return values.Replace(label.Expand(template)) }
-		if p.Step.Command == "{runbook}" {
+		if p.Step.Command == p.Help {
 			p.Help = ""
 		}
-		p.Step = NextStep{fill(p.Step.Advice), fill(p.Step.Command)}
-		p.Reaction, p.Next = fill(p.Reaction), p.Step.String()
+		p.Next = p.Step.String()
 		if p.Since.IsZero() {
 			p.Since = st.ProblemStarts[p.Key()]
 		}
@@ -249,7 +245,7 @@ func (f *problemFinder) checkCitus() {
 		return
 	}
 	for _, x := range md.Prepared {
-		f.add("prepared-transaction", x.Group, "", "%s", cituswording.DescribePrepared(x)).
+		f.add("prepared-transaction", x.Group, "", "%s", plan.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, database := range md.Rows {
@@ -258,7 +254,7 @@ func (f *problemFinder) checkCitus() {
 				job.ID, database.Database, job.Failures).withDetail(strings.Join(strings.Fields(job.Error), " "))
 			if job.Aborted {
 				p.Reaction = "does not restart the job, which Citus has aborted"
-				p.Step = NextStep{"correct the cause or choose another --mode, then start the job again", "{runbook}"}
+				p.Step = NextStep{"correct the cause or choose another --mode, then start the job again", p.Help}
 			}
 		}
 	}

@@ -79,15 +79,15 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	}
 	if missing != nil && g.Backups.Run != nil {
 		missing.Reaction = "creates a backup"
-		missing.Step = NextStep{"to watch the progress", "matriarch backup list{ --group}"}
+		missing.Step = NextStep{"to watch the progress", "matriarch backup list" + f.st.State.Label(g.ID).Flag()}
 	}
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
-		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(wording.Describe(b.Reason))
+		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(b.Reason.String())
 		p.Node, p.Since = f.st.State.Name(b.Node), b.Ended
 	case !b.Interrupted():
-		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(wording.Describe(b.Reason))
+		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(b.Reason.String())
 		p.Since = b.Ended
 		if b.Stored {
 			p.Reaction = "starts the next backup at the time set in backup_at"
@@ -95,7 +95,7 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	case g.Backups.Run == nil:
 		p := f.addForGroup("backup-failed", g.ID, "a change or restart of the primary interrupted the last backup")
 		p.Since, p.Reaction = b.Ended, "repeats the interrupted backup after a minute"
-		p.Step = NextStep{"wait; to watch the progress", "matriarch backup list{ --group}"}
+		p.Step = NextStep{"wait; to watch the progress", "matriarch backup list" + f.st.State.Label(g.ID).Flag()}
 		if missing != nil {
 			missing.Reaction, missing.Step = p.Reaction, p.Step
 		}
@@ -162,11 +162,11 @@ func (f *problemFinder) checkRestorePoints() {
 func RestoreTestFailure(b fsm.GroupBackups) string {
 	for _, r := range b.Repositories {
 		if !r.TestFailure.IsZero() && len(b.Repositories) > 1 {
-			return wording.RepositoryName(r.ID) + ": " + wording.Describe(r.TestFailure)
+			return wording.RepositoryName(r.ID) + ": " + r.TestFailure.String()
 		}
 	}
 	if b.LastTest != nil {
-		return wording.Describe(b.LastTest.Reason)
+		return b.LastTest.Reason.String()
 	}
 	return ""
 }

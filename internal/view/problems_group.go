@@ -10,7 +10,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 func (f *problemFinder) checkGroup(g Group) {
@@ -38,12 +37,14 @@ func (f *problemFinder) addLostGroup(g fsm.Group) {
 		p.Step = NextStep{"for each of its nodes", "matriarch remove NODE"}
 	} else {
 		p = f.addAboutGroup("no-primary", g.ID, "has no primary: its data was abandoned, and its removal is pending")
-		p.Step = NextStep{"unless it is still running, repeat", removeLostGroupCommand}
+		p.Step = NextStep{"unless it is still running, repeat", formatGroupRemoval(p.Group)}
 	}
 	p.Reaction, p.Since = "promotes none of its members", f.st.lastEvent(g.ID, fsm.EventDataAbandoned, "").At
 }
 
-const removeLostGroupCommand = "matriarch citus remove-group {number} --accept-data-loss"
+func formatGroupRemoval(g fsm.GroupID) string {
+	return fmt.Sprintf("matriarch citus remove-group %d --accept-data-loss", g)
+}
 
 // offerLostGroupRemoval adds the last resort to the next step of a worker group that has no primary, and in which
 // no responding member has data.
@@ -59,10 +60,10 @@ func (f *problemFinder) offerLostGroupRemoval(p *Problem, g fsm.Group) {
 	}
 	switch {
 	case p.Step == restoreStep:
-		p.Step.Advice = "without a backup, the last resort is '" + removeLostGroupCommand + "'; but first " +
+		p.Step.Advice = "without a backup, the last resort is '" + formatGroupRemoval(p.Group) + "'; but first " +
 			restoreStep.Advice
 	case f.st.At.Sub(p.Since) >= electionStuckAfter: // The hosts may only be rebooting before that.
-		p.Step = NextStep{p.Step.String() + "; only if the data is lost permanently", removeLostGroupCommand}
+		p.Step = NextStep{p.Step.String() + "; only if the data is lost permanently", formatGroupRemoval(p.Group)}
 	}
 }
 
@@ -154,7 +155,8 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		p.Step = restoreStep
 	case g.AutoFailoverOff && g.Op == nil:
 		p.Reaction = fmt.Sprintf("waits for %s and promotes no other member", s.Name(g.LastHolder))
-		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover{ --group}"}
+		p.Step = NextStep{"start " + s.Name(g.LastHolder) + ", or", "matriarch failover" +
+			f.st.State.Label(g.ID).Flag()}
 	case plan.Class == decide.ClassNoQuorum && allStandbysRespond && waited < electionUsualTime:
 		p.Reaction = "waits for the members to answer: an election is in progress"
 		p.Step = NextStep{Advice: "wait: an election usually takes a few seconds"}
@@ -164,16 +166,16 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		p.Step = NextStep{Advice: "start " + strings.Join(missing, " and ")}
 	case plan.Class == decide.ClassNoQuorum && (!allRespond || waited < electionStuckAfter):
 		p.Reaction = "waits until enough members have answered for a safe election (" + plan.Rule + ")"
-		p.Step = NextStep{"if this persists", "matriarch explain{ --group}"}
+		p.Step = NextStep{"if this persists", "matriarch explain" + f.st.State.Label(g.ID).Flag()}
 	case plan.Class == decide.ClassNoQuorum:
 		p.Reaction = "promotes no member, because each may be missing acknowledged commits (" + plan.Rule + ")"
 		p.Step = NextStep{
 			"if the data or WAL of every member is lost, use 'matriarch restore'; for each member's state",
-			"matriarch explain{ --group}",
+			"matriarch explain" + f.st.State.Label(g.ID).Flag(),
 		}
 	case plan.Class == decide.ClassNoCandidate:
 		p.Reaction = "has found no member that is eligible for promotion (" + plan.Rule + ")"
-		p.Step = NextStep{Command: "matriarch explain{ --group}"}
+		p.Step = NextStep{Command: "matriarch explain" + f.st.State.Label(g.ID).Flag()}
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
 		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to expire (%s)", Span(g.Lease.TTL),
 			s.Name(g.Lease.Holder), plan.Rule)
@@ -217,7 +219,7 @@ func describeOperation(s *fsm.State, g fsm.Group) string {
 	if r := g.LastRestore; r != nil && g.Op.ID == r.OperationID() {
 		kind = Restored
 	}
-	return s.Label(g.ID).Sprintf("runs a %s{ of group}, requested by %s", kind, wording.Author(g.Op.By))
+	return fmt.Sprintf("runs a %s%s, requested by %s", kind, s.Label(g.ID).Of(), g.Op.By.String())
 }
 
 func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
@@ -266,7 +268,7 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 			stuck = NextStep{"if this persists", "matriarch explain " + m.Name}
 		}
 	}
-	return cmp.Or(down, stuck, lagging, rebuilding, newProblem("degraded").Step)
+	return cmp.Or(down, stuck, lagging, rebuilding, newProblem(f.st.State, "degraded", g, "").Step)
 }
 
 // unreplicatedSince returns when the present primary lost its last synchronous standby, or the zero time.
@@ -286,7 +288,7 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	}
 	if r := g.Restore; r != nil {
 		p := f.addForGroup("restoring", g.ID, "a restore to %s is in progress, requested by %s",
-			Time(r.To, cmp.Or(f.st.Zone, time.UTC)), wording.Author(r.By))
+			Time(r.To, cmp.Or(f.st.Zone, time.UTC)), r.By.String())
 		p.Since = r.At
 		if r.Final {
 			p.Step = NextStep{Advice: "wait: the restore can no longer be cancelled"}
@@ -297,11 +299,11 @@ func (f *problemFinder) checkPolicy(g Group, raw fsm.Group) {
 	case f.st.At.After(m.Until):
 		p := f.addAboutGroup(problemMaintenanceOverdue, g.ID,
 			"is in maintenance mode (started by %s), which should have ended %s ago",
-			wording.Author(m.By), Span(f.st.At.Sub(m.Until)))
+			m.By.String(), Span(f.st.At.Sub(m.Until)))
 		p.Since = m.Until
 	default:
 		p := f.addAboutGroup(problemMaintenance, g.ID, "is in maintenance mode (started by %s), planned for another %s",
-			wording.Author(m.By), Span(m.Until.Sub(f.st.At)))
+			m.By.String(), Span(m.Until.Sub(f.st.At)))
 		p.Since = m.At
 	}
 	// During a change of primary, the former synchronous set still counts, and may include the new primary itself.
@@ -319,7 +321,7 @@ func (f *problemFinder) addSlowFailover(g fsm.Group, why string) {
 	if len(f.st.State.Members(g.ID)) < 2 {
 		p := f.addAboutGroup("too-few-standbys", g.ID, "has no standby, so it cannot fail over")
 		p.Reaction = "restarts the primary if it fails"
-		p.Step = NextStep{"join another host to {group}", "matriarch token create"}
+		p.Step = NextStep{"join another host to " + f.st.State.Label(g.ID).String(), "matriarch token create"}
 		return
 	}
 	if g.Sync.Target().K == 0 { // No standby could take over, even after the lease expires.

@@ -45,25 +45,29 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 	ago, _ := f.st.Silence(m.ID)
 	switch {
 	case g.Lost:
-		p = f.addForMember(m, "node-silent", "node %s of the abandoned {group} is not responding", m.Name)
-		p.Reaction, p.Step = "never makes {node} a primary again", NextStep{Command: "matriarch remove {node}"}
+		p = f.addForMember(m, "node-silent", "node %s of the abandoned %s is not responding", m.Name,
+			f.st.State.Label(m.Group))
+		p.Reaction, p.Step = "never makes "+m.Name+" a primary again", NextStep{Command: "matriarch remove " + m.Name}
 	case f.st.IsUnfenced(n):
 		p = f.addForMember(m, "unfenced",
 			"former primary %s is not responding, and may still accept writes that will be lost", m.Name)
 	case m.Role == RolePrimary && !g.Lease.Revoked:
-		p = f.addForMember(m, "primary-silent", "primary %s{ of group} is not responding", m.Name)
+		p = f.addForMember(m, "primary-silent", "primary %s%s is not responding", m.Name,
+			f.st.State.Label(m.Group).Of())
 		switch {
 		case g.Maintenance != nil:
-			p.Reaction = "does not fail over during maintenance, and cannot determine whether PostgreSQL runs on {node}"
+			p.Reaction = "does not fail over during maintenance, and cannot determine whether PostgreSQL runs on " +
+				m.Name
 			p.Step = NextStep{
-				"start {node}; if its host is lost", "matriarch maintenance end{ --group} --primary NODE",
+				"start " + m.Name + "; if its host is lost", "matriarch maintenance end" +
+					f.st.State.Label(m.Group).Flag() + " --primary NODE",
 			}
 		case isFailoverImpossible(f.st, g):
-			p.Reaction = "waits for {node}: the running standbys may be missing acknowledged commits"
-			p.Step = NextStep{Advice: "start {node}"}
+			p.Reaction = "waits for " + m.Name + ": the running standbys may be missing acknowledged commits"
+			p.Step = NextStep{Advice: "start " + m.Name}
 		case g.AutoFailoverOff:
-			p.Reaction = "waits for {node} and promotes no other member"
-			p.Step = NextStep{"start {node}, or", "matriarch failover{ --group}"}
+			p.Reaction = "waits for " + m.Name + " and promotes no other member"
+			p.Step = NextStep{"start " + m.Name + ", or", "matriarch failover" + f.st.State.Label(m.Group).Flag()}
 		case ago > 0:
 			p.Reaction = "elects a new primary when the lease expires, within " + Span(g.Lease.TTL-ago)
 		}
@@ -77,12 +81,14 @@ func (f *problemFinder) checkPrimary(m Member, n fsm.Node, g fsm.Group) {
 	switch {
 	case g.Maintenance == nil:
 	case n.Report.HasForeignData():
-		f.addForMember(m, problemForeignData, "%s, the primary{ of group}", m.Name).
+		f.addForMember(m, problemForeignData, "%s, the primary%s", m.Name, f.st.State.Label(m.Group).Of()).
 			withDetail(describeProblem(n.Report.Conditions, problemForeignData))
 	case m.State == fsm.StateStopped:
-		f.addForMember(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary{ of group}", m.Name)
+		f.addForMember(m, "primary-stopped", "PostgreSQL is stopped on %s, the primary%s", m.Name,
+			f.st.State.Label(m.Group).Of())
 	case n.Report.Role == fsm.RoleStandby:
-		p := f.addForMember(m, "primary-stopped", "PostgreSQL runs as a standby on %s, the primary{ of group}", m.Name)
+		p := f.addForMember(m, "primary-stopped", "PostgreSQL runs as a standby on %s, the primary%s", m.Name,
+			f.st.State.Label(m.Group).Of())
 		p.Reaction, p.Step.Advice = "promotes no server during maintenance", ""
 	}
 	mustRenew := g.Maintenance == nil && !g.Lease.Revoked && !f.st.failsafeActive()
@@ -107,14 +113,15 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 			withDetail(describeProblem(n.Report.Conditions, problemForeignData))
 		p.Reaction = "does not change its data directory until you decide"
 	case n.Report.Role == fsm.RolePrimary && g.Maintenance != nil:
-		f.addForMember(m, "two-primaries", "%s was promoted manually, in addition to the primary{ of group}", m.Name)
+		f.addForMember(m, "two-primaries", "%s was promoted manually, in addition to the primary%s", m.Name,
+			f.st.State.Label(m.Group).Of())
 		// The standby is configured not to stream.
 	case (m.State == fsm.StateArchiveRecovery || m.State == fsm.StateReplaying) &&
 		!n.Report.Conditions.Has(fsm.ReplayPaused):
 	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
 	case m.State == fsm.StateRunning && n.Report.Role == fsm.RolePrimary: // The report predates the failover.
 		f.addForMember(m, "not-streaming", "former primary %s has not rejoined as a standby yet", m.Name).
-			withDetail(m.Failure).Reaction = "rejoins {node} as a standby as soon as it can"
+			withDetail(m.Failure).Reaction = "rejoins " + m.Name + " as a standby as soon as it can"
 	case m.State == fsm.StateUnknown:
 		p := f.addForMember(m, "not-streaming", "node %s may not be streaming", m.Name).withDetail(m.Failure)
 		if n.Report.Conditions.Has(fsm.DataDamaged) && g.HasHolder() && g.Maintenance == nil {
@@ -133,7 +140,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case n.Report.RuleClass == decide.ClassNeedsOperator:
 			p.Reaction = "does not change its data directory until you decide"
 		case f.hasNoUsableData(g):
-			p.Reaction, p.Step = "cannot rebuild {node}, because there is no primary to clone", restoreStep
+			p.Reaction, p.Step = "cannot rebuild "+m.Name+", because there is no primary to clone", restoreStep
 		case n.Report.RuleClass == decide.ClassDamagedData:
 			p.Reaction = "does not change its data directory until you decide"
 			if g.HasHolder() { // Otherwise the directory may have the only copy of some commits.
@@ -177,12 +184,12 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	switch plan := f.st.LeaderDecisions[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the Raft leader's decision has the reason.
 		p.Text = plan.Reason
-		p.Reaction = "keeps {node} as the primary (" + plan.Rule + ")"
+		p.Reaction = "keeps " + m.Name + " as the primary (" + plan.Rule + ")"
 		if g := f.st.State.Groups[m.Group]; decide.RestartMayCure(n.Report) && !g.KeepUnhealthy && !g.AutoFailoverOff {
-			p.Reaction = "restarts PostgreSQL on {node} if it stays hung"
+			p.Reaction = "restarts PostgreSQL on " + m.Name + " if it stays hung"
 			return
 		}
-		p.Step = NextStep{"repair the host, or", "matriarch failover{ --group}"}
+		p.Step = NextStep{"repair the host, or", "matriarch failover" + f.st.State.Label(m.Group).Flag()}
 	case decide.ClassMaintenance:
 		p.Reaction = "does not fail over during maintenance"
 	}

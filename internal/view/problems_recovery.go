@@ -27,7 +27,7 @@ type ZoneWarning struct {
 func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 	for _, risk := range decide.ZoneRisks(st.State, st.Raft.Voters()) {
 		label := st.State.Label(risk.Group)
-		who := label.Expand("{group}")
+		who := label.String()
 		why := ""
 		hint := NextStep{}
 		switch risk.Cause {
@@ -42,14 +42,14 @@ func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 		case decide.ZoneHasAllEligible:
 			why = "no member in another zone may be promoted"
 			hint = NextStep{
-				"join a host in another zone", label.Expand("matriarch join{ --group} --zone ZONE"),
+				"join a host in another zone", fmt.Sprintf("matriarch join%s --zone ZONE", label.Flag()),
 			}
 		case decide.ZoneHasSyncStandbys:
 			why = "a commit may be acknowledged by standbys in that zone alone"
 			hint = NextStep{Command: "matriarch config set synchronous_zone_preference=other"}
 			if st.State.Cluster.Settings.SyncZone == decide.ZoneOther {
 				hint = NextStep{
-					"start or add standbys in other zones", label.Expand("matriarch list{ --group}"),
+					"start or add standbys in other zones", "matriarch list" + label.Flag(),
 				}
 			}
 		}

@@ -28,7 +28,7 @@ func (f *problemFinder) checkTakeover() {
 			Step.Command = "matriarch takeover undo"
 	case fsm.TakeoverUndone:
 		f.addForCluster(problemNotManaging, "Patroni manages the servers, because the takeover was undone").
-			Step = NextStep{"follow the runbook to remove Matriarch", "{runbook}"}
+			Step = NextStep{"follow the runbook to remove Matriarch", "matriarch runbook takeover"}
 	case fsm.TakeoverFinished:
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/docs/runbooks"
 	"matriarch/fsm"
@@ -575,7 +574,7 @@ var problemCases = []struct {
 	},
 	{
 		"prepared-transaction",
-		cituswording.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second,
+		plan.DescribePrepared(plan.Prepared{Seconds: 200}), 201 * time.Second,
 		statusWith(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} }),
 	},
 	{

@@ -11,7 +11,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/progress"
 )
 
@@ -151,7 +150,7 @@ func NewSites(st Status) Sites {
 			stored[n.ID] = findReportedWAL(s, n)
 		}
 		if c := n.Report.Conditions.Find(fsm.SitePromised); c.Code != "" {
-			promised = []error{fmt.Errorf("%s: %s", n.Name, wording.Describe(c))}
+			promised = []error{fmt.Errorf("%s: %s", n.Name, c.String())}
 		}
 	}
 	plan, obstacles := decide.PlanSiteFailover(s, stored, false)
@@ -208,9 +207,8 @@ func (v Sites) DescribeLoss(now time.Time) string {
 	}
 	var parts []string
 	for _, c := range v.Candidates {
-		parts = append(parts, c.Group.Label(len(v.Candidates) > 1).Sprintf("%s of WAL{ in group} from before the "+
-			"primary's last report at %s, and possibly all since",
-			progress.Size(c.MissingBytes), format(c.ReportedAt)))
+		parts = append(parts, fmt.Sprintf("%s of WAL%s from before the primary's last report at %s, and possibly all "+
+			"since", progress.Size(c.MissingBytes), c.Group.Label(len(v.Candidates) > 1).In(), format(c.ReportedAt)))
 	}
 	return strings.Join(parts, "; ") + when(v.NeedsPoint, "; distributed transactions may be torn apart")
 }

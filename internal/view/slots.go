@@ -27,18 +27,18 @@ func SlotKind(g fsm.Group, name string) string {
 // from the former primary that the new primary does not have, or if the new primary did not have the slot.
 func UnsafeSlotText(group fsm.GroupLabel, s fsm.Slot) string {
 	if s.WasLost() {
-		return group.Sprintf("slot %s{ of group} was lost: its consumer may have missed changes, even if the slot "+
-			"exists again", s.Name)
+		return fmt.Sprintf("slot %s%s was lost: its consumer may have missed changes, even if the slot exists again",
+			s.Name, group.Of())
 	}
-	return group.Sprintf("slot %s{ of group} is unsafe: its consumer has skipped changes if it had read beyond %s "+
-		"before the primary changed", s.Name, s.Unsafe.LSN)
+	return fmt.Sprintf("slot %s%s is unsafe: its consumer has skipped changes if it had read beyond %s before the "+
+		"primary changed", s.Name, group.Of(), s.Unsafe.LSN)
 }
 
 // UnsafeSlotHint says how to resynchronize the consumer of a replication slot that may have skipped changes in a
 // failover.
 func UnsafeSlotHint(group fsm.GroupLabel, s fsm.Slot) string {
-	return group.Sprintf("stop the consumer, run 'matriarch slots reset %s{ --group}', then copy its data again; "+
-		"'matriarch runbook unsafe-slot' says when that is not necessary", s.Name)
+	return fmt.Sprintf("stop the consumer, run 'matriarch slots reset %s%s', then copy its data again; 'matriarch "+
+		"runbook unsafe-slot' says when that is not necessary", s.Name, group.Flag())
 }
 
 // DescribeSlotLoss returns the warning of an operation that loses the named logical slots, or nil if there are none.
@@ -46,20 +46,21 @@ func DescribeSlotLoss(group fsm.GroupLabel, names []string) []string {
 	if len(names) == 0 {
 		return nil
 	}
-	return []string{group.Sprintf("these logical slots{ of group} will be lost, so their consumers must copy their "+
-		"data again: %s", strings.Join(names, ", "))}
+	return []string{fmt.Sprintf("these logical slots%s will be lost, so their consumers must copy their data again: %s",
+		group.Of(), strings.Join(names, ", "))}
 }
 
 func (f *problemFinder) checkSlots(g fsm.Group) {
 	for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
 		if len(f.st.State.Members(g.ID)) > 1 {
-			p := f.add("slots", g.ID, "", "logical slot %s{ of group} would not survive a failover", name)
-			p.Step = NextStep{Command: f.st.State.Label(g.ID).Sprintf("matriarch slots add %s{ --group}", name)}
+			p := f.add("slots", g.ID, "", "logical slot %s%s would not survive a failover", name,
+				f.st.State.Label(g.ID).Of())
+			p.Step = NextStep{Command: fmt.Sprintf("matriarch slots add %s%s", name, f.st.State.Label(g.ID).Flag())}
 		}
 	}
 	for _, s := range g.ListSlots() {
 		if s.IsUnsafe() {
-			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s{ of group} is unsafe", s.Name)
+			p := f.add(problemSlotUnsafe, g.ID, "", "slot %s%s is unsafe", s.Name, f.st.State.Label(g.ID).Of())
 			label := f.st.State.Label(g.ID)
 			p.Text, p.Step = UnsafeSlotText(label, s), NextStep{Advice: UnsafeSlotHint(label, s)}
 		}

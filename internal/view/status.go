@@ -9,7 +9,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
@@ -182,7 +181,7 @@ func NewSelf(snap *agent.Snapshot, now time.Time, p Processes) *Self {
 	v := snap.View
 	s := &Self{
 		Age: max(now.Sub(snap.At), 0), Rule: snap.Plan.Rule, Name: snap.Plan.Name,
-		Reason: wording.Describe(snap.Plan.Reason),
+		Reason: snap.Plan.Reason.String(),
 		Since:  snap.At, PastDecisions: snap.Decisions,
 		Job: v.Job, LastFailure: v.LastFailure, Instance: v.Instance, Epoch: v.Sentinel.Epoch,
 		Writable: v.Sentinel.Primary, Processes: p,
@@ -268,7 +267,7 @@ func (st Status) IsOpenPrimary() (bool, string) {
 	case g.Lease.Revoked:
 		return false, "the primary's lease was revoked"
 	case self.Report.HasForeignData():
-		return false, wording.Describe(self.Report.Conditions.Find(fsm.ForeignData))
+		return false, self.Report.Conditions.Find(fsm.ForeignData).String()
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
 	case self.Epoch != g.Epoch || !g.IsOpen():

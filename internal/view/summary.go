@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // Summary is the short text at the top of 'matriarch status' and the web page. It says whether clients can write, what
@@ -66,7 +65,7 @@ func newSummary(st Status, c Cluster) Summary {
 	case st.Raft.Leader == "" && st.Raft.Suffrage[st.Node] == fsm.Voter:
 		s.Headline = noMajorityHeadline(st)
 	case s.Stale:
-		p = newProblem(ProblemStaleState)
+		p = newProblem(st.State, ProblemStaleState, fsm.NoGroup, "")
 		s.Sign = "?"
 		s.Headline = fmt.Sprintf("Stale status: %s last reached the Raft leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
@@ -158,29 +157,31 @@ func noWritesHeadline(st Status, all []Problem, since time.Time) string {
 	p := all[0]
 	g := st.State.Groups[p.Group]
 	label := st.State.Label(p.Group)
-	text := label.Expand("{Group} is not accepting writes")
+	text := label.Title() + " is not accepting writes"
 	switch p.Code {
 	case problemTwoPrimaries:
-		text = label.Expand("{Group} has two writable servers")
+		text = label.Title() + " has two writable servers"
 	case ProblemReadOnly:
-		text = label.Sprintf("{Group} is not accepting writes: %s is read-only", p.Node)
+		text = fmt.Sprintf("%s is not accepting writes: %s is read-only", label.Title(), p.Node)
 	case problemClientsFail:
-		text = label.Sprintf("{Group} is not serving clients on %s", p.Node)
+		text = fmt.Sprintf("%s is not serving clients on %s", label.Title(), p.Node)
 	case ProblemHealthUnknown:
-		text = label.Sprintf("{Group} may not be accepting writes: no test client has succeeded on %s recently", p.Node)
+		text = fmt.Sprintf("%s may not be accepting writes: no test client has succeeded on %s recently", label.Title(),
+			p.Node)
 	case problemWraparound:
-		text = label.Expand("{Group} is not accepting writes: PostgreSQL is preventing a wraparound")
+		text = label.Title() + " is not accepting writes: PostgreSQL is preventing a wraparound"
 		if hasOnlyMultixactsExhausted(st.State.Nodes[g.Lease.Holder].Report) {
-			text = label.Expand("{Group} refuses shared row locks: PostgreSQL is preventing a wraparound")
+			text = label.Title() + " refuses shared row locks: PostgreSQL is preventing a wraparound"
 		}
 	case problemForeignData:
-		text = label.Sprintf("{Group} is not accepting writes: %s has the data of a different database cluster", p.Node)
+		text = fmt.Sprintf("%s is not accepting writes: %s has the data of a different database cluster", label.Title(),
+			p.Node)
 	case problemCitusVersion:
-		text = label.Sprintf("{Group} refuses distributed queries: the versions of Citus differ on %s", p.Node)
+		text = fmt.Sprintf("%s refuses distributed queries: the versions of Citus differ on %s", label.Title(), p.Node)
 	case problemPrimarySilent:
-		text = label.Sprintf("{Group} may not be accepting writes: %s is not responding", p.Node)
+		text = fmt.Sprintf("%s may not be accepting writes: %s is not responding", label.Title(), p.Node)
 	case problemPrimaryUnhealthy:
-		text = label.Sprintf("{Group} may not be accepting writes: %s is unhealthy", p.Node)
+		text = fmt.Sprintf("%s may not be accepting writes: %s is unhealthy", label.Title(), p.Node)
 	}
 	if !since.IsZero() {
 		text += " (for "
@@ -226,13 +227,13 @@ func failoverOffHeadline(st Status, c Cluster) (text, age string) {
 		return "Automatic failover is off in " + groupList(ids), ""
 	}
 	label := c.Label(ids[0])
-	text = label.Expand("Automatic failover is off{ in group}")
+	text = "Automatic failover is off" + label.In()
 	if m := st.State.Groups[ids[0]].Maintenance; m != nil {
-		return label.Sprintf("Maintenance mode is on{ in group}: started by %s", wording.Author(m.By)),
+		return fmt.Sprintf("Maintenance mode is on%s: started by %s", label.In(), m.By.String()),
 			", " + Span(st.At.Sub(m.At)) + " ago"
 	}
 	if h := st.lastEvent(ids[0], fsm.EventFailoverOff, ""); h.By.Kind != "" {
-		return text + ": turned off by " + wording.Author(h.By), ", " + Span(st.At.Sub(h.At)) + " ago"
+		return text + ": turned off by " + h.By.String(), ", " + Span(st.At.Sub(h.At)) + " ago"
 	}
 	return text, ""
 }
@@ -257,8 +258,8 @@ func lastChange(st Status, groups []Group) string {
 	for _, g := range groups {
 		var event fsm.HistoryEntry
 		for _, h := range st.State.History[g.ID] {
-			label := eventWording[h.Kind].label
-			follows := !g.Degraded && label == syncLabel && eventWording[event.Kind].label != syncLabel &&
+			label := eventLabels[h.Kind]
+			follows := !g.Degraded && label == syncLabel && eventLabels[event.Kind] != syncLabel &&
 				h.At.Sub(event.At) < time.Minute
 			if label != backupLabel && !follows {
 				event = h
@@ -280,7 +281,7 @@ func lastChange(st Status, groups []Group) string {
 			}
 		}
 	}
-	return st.State.Label(group).Sprintf("%s ago{ in group}: %s", Span(st.At.Sub(last.At)), text)
+	return fmt.Sprintf("%s ago%s: %s", Span(st.At.Sub(last.At)), st.State.Label(group).In(), text)
 }
 
 func changeText(c Change) string {

@@ -7,7 +7,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 )
@@ -98,7 +97,7 @@ func TestAdviceFitsTheCause(t *testing.T) {
 func TestReasonForPrimaryWithoutHeartbeat(t *testing.T) {
 	s := viewtest.State()
 	p := decide.Cluster(decide.GroupView{State: s, Group: s.Groups[1], LeadingFor: 8 * time.Second})
-	if !strings.Contains(wording.Describe(p.Reason), "no heartbeat since this node became Raft leader 8s ago") {
+	if !strings.Contains(p.Reason.String(), "no heartbeat since this node became Raft leader 8s ago") {
 		t.Error(p)
 	}
 }

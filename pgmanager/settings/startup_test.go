@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -119,5 +118,5 @@ func TestRefusedLinesDoNotPreventStart(t *testing.T) {
 
 // describeReverted returns the report about parameters that were reverted after a failed start, or "".
 func describeReverted(o pgmanager.Observation) string {
-	return wording.Describe(o.Conditions.Find(fsm.SettingsReverted))
+	return o.Conditions.Find(fsm.SettingsReverted).String()
 }

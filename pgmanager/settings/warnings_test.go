@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
@@ -82,7 +81,7 @@ func TestProblemsOfNextStartAreReported(t *testing.T) {
 		t.Helper()
 		p.Eventually("reports "+lib, func(o pgmanager.Observation) bool {
 			p.Auditor.AuditNext()
-			report := wording.Describe(o.Conditions.Find(fsm.StartBlockers...))
+			report := o.Conditions.Find(fsm.StartBlockers...).String()
 			return strings.Contains(report, lib) && (report == "") == (lib == "")
 		})
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/node/statedir"
 	"matriarch/internal/util/poll"
@@ -96,7 +95,7 @@ func (v *verdict) checkClones() {
 		for i, e := range events {
 			if e.Kind == fsm.EventCloning && !isCloneJustified(g, e, events[:i], v.injected) {
 				v.addViolation("no fault justifies the clone of %s at %s: %s", e.Subject,
-					e.At.UTC().Format(time.TimeOnly), wording.Describe(e.Reason))
+					e.At.UTC().Format(time.TimeOnly), e.Reason.String())
 			}
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/fsm/wording"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
@@ -59,7 +58,7 @@ func waitBackups(c *cluster.Cluster, n int) {
 	c.WaitState(fmt.Sprintf("%d backups", n), func(st view.Status) error {
 		b := st.State.Groups[0].Backups
 		if b.Last != nil && !b.Last.Succeeded() {
-			c.T.Fatalf("a backup failed: %s", wording.Describe(b.Last.Reason))
+			c.T.Fatalf("a backup failed: %s", b.Last.Reason.String())
 		}
 		if len(b.Catalog) < n {
 			return fmt.Errorf("%d backups exist; last: %+v, in progress: %+v", len(b.Catalog), b.Last, b.Run)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -62,7 +61,7 @@ func TestEarlyFailover(t *testing.T) {
 		logDuration(t, "failing over from "+old.Name, gap) // The history shows whether the failover was early.
 		revoked := false
 		for _, h := range c.State().History[0] {
-			reason := wording.Describe(h.Reason)
+			reason := h.Reason.String()
 			revoked = revoked || h.Kind == "revoked" &&
 				strings.Contains(reason, "has not responded for") && strings.Contains(reason, "primary's port")
 		}
@@ -95,7 +94,7 @@ func TestEarlyFailover(t *testing.T) {
 		c.WaitHealthy()
 		for _, h := range c.State().History[0] {
 			if h.Kind == "revoked" && h.Epoch == c.GroupState(0).Epoch {
-				t.Error(fmt.Sprint("revoked: ", wording.Describe(h.Reason)))
+				t.Error(fmt.Sprint("revoked: ", h.Reason.String()))
 			}
 		}
 	})

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/fsm/wording"
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -99,7 +98,7 @@ func TestHooks(t *testing.T) {
 	}
 	refused := false
 	for _, h := range c.State().History[0] {
-		refused = refused || h.Kind == "released" && strings.Contains(wording.Describe(h.Reason), "pre_promote")
+		refused = refused || h.Kind == "released" && strings.Contains(h.Reason.String(), "pre_promote")
 	}
 	if !refused {
 		t.Errorf("the history does not record the failed pre_promote: %+v", c.State().History[0])

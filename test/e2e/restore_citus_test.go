@@ -19,7 +19,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/datadir"
 	"matriarch/test/harness/cluster"
@@ -225,7 +224,7 @@ func holdCopy(c *cluster.Cluster, n *cluster.Node) (resume func()) {
 
 func waitSameRestoreOutcome(c *cluster.Cluster, final bool) {
 	c.T.Helper()
-	want, failed := "past", wording.Describe(c.GroupState(0).LastRestore.Reason)
+	want, failed := "past", c.GroupState(0).LastRestore.Reason.String()
 	if failed != "" && !final {
 		want = "present"
 	}

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -49,7 +48,7 @@ func TestRetiredEpochIsReleased(t *testing.T) {
 	explained := false
 	for _, h := range c.State().History[0] {
 		released := h.Kind == "released" && h.Epoch == retired
-		if released && strings.Contains(wording.Describe(h.Reason), "refuses a promotion in this epoch") {
+		if released && strings.Contains(h.Reason.String(), "refuses a promotion in this epoch") {
 			explained = true
 		}
 	}

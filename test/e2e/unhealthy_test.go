@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -52,7 +51,7 @@ func waitUnhealthyReason(c *cluster.Cluster, n *cluster.Node, reason string) {
 // countUnhealthyFailovers counts the history events in which group 0 replaced an unhealthy primary.
 func countUnhealthyFailovers(c *cluster.Cluster) (n int) {
 	for _, h := range c.State().History[0] {
-		revoked := h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "is unhealthy: ")
+		revoked := h.Kind == "revoked" && strings.Contains(h.Reason.String(), "is unhealthy: ")
 		switchedOver := h.Kind == fsm.EventOperationBegun && h.By.Kind == fsm.AuthorHealthCheck
 		if revoked || switchedOver {
 			n++

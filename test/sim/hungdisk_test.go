@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 )
 
 // TestPrimaryWithHungDiskLosesLease checks that a primary that cannot flush WAL loses its lease while its processes
@@ -45,7 +44,7 @@ func (s *scenario) hangPrimaryDisk() string {
 		return "no failover happened while the disk was hung"
 	}
 	if !slices.ContainsFunc(w.latestState().History[0], func(h fsm.HistoryEntry) bool {
-		return h.Kind == "revoked" && strings.Contains(wording.Describe(h.Reason), "is unhealthy: ")
+		return h.Kind == "revoked" && strings.Contains(h.Reason.String(), "is unhealthy: ")
 	}) {
 		return fmt.Sprintf("the lease went to %s, but not because the primary was unhealthy", next.name)
 	}

@@ -9,7 +9,6 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/leader"
 )
 
@@ -49,7 +48,7 @@ func (pl planner) Check(ctx context.Context, _ uint64, s *fsm.State, g fsm.Group
 			}
 			mayBeIncomplete = mayBeIncomplete || !ok && ago < decide.AliveWithin
 		}
-		to, err := decide.ChooseCandidate(s, g, g.Op.To, sinceKeepalive, wording.Describe)
+		to, err := decide.ChooseCandidate(s, g, g.Op.To, sinceKeepalive)
 		if err == nil || !mayBeIncomplete || sleep(ctx, 50*time.Millisecond) != nil {
 			return to, err
 		}

@@ -6,7 +6,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 )
 
 // The faults in this file destroy data that a member once had. Each leaves the last primary intact, so the group can
@@ -161,7 +160,7 @@ func (n *nemesis) endMaintenanceWith(next *machine) {
 			state = withoutFlushPositions(state)
 		}
 	}
-	err := decide.CheckMaintenanceEnd(state, end, summaries, wording.Describe)
+	err := decide.CheckMaintenanceEnd(state, end, summaries)
 	if err == nil {
 		w.byID(g.Lease.Holder).server.isAbandoned = true
 	}

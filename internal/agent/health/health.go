@@ -209,9 +209,9 @@ func (c *Checker) evaluate(began time.Time) {
 func (c *Checker) publish(before, now fsm.Condition) {
 	c.published.Store(&now)
 	if now.Code != "" {
-		c.Log.Error("PostgreSQL is unhealthy", "reason", wording.Describe(now))
+		c.Log.Error("PostgreSQL is unhealthy", "reason", now.String())
 	} else {
-		c.Log.Info("PostgreSQL is healthy again", "previous_problem", wording.Describe(before))
+		c.Log.Info("PostgreSQL is healthy again", "previous_problem", before.String())
 	}
 	c.OnChange()
 }

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/pgmanager"
 )
 
@@ -42,7 +41,7 @@ func TestCheckLogin(t *testing.T) {
 	} {
 		p := &AccessKeeper{superuser: "boss"}
 		p.problem.Store(tc.problem)
-		if got := wording.Describe(p.checkLogin(tc.seen)); (got == "") != (tc.want == "") ||
+		if got := p.checkLogin(tc.seen).String(); (got == "") != (tc.want == "") ||
 			!strings.Contains(got, tc.want) {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
 		}

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -116,8 +117,7 @@ func CheckEnoughStandbys(s *fsm.State, c fsm.GroupSet) error {
 		return nil
 	}
 	return rpc.RefuseWithHint(
-		s.Label(g.ID).Sprintf(
-			"{group} has too few standbys that can acknowledge a commit: it has %d, and each commit would wait for %d",
-			standbys, g.RequiredStandbys()),
+		fmt.Sprintf("%s has too few standbys that can acknowledge a commit: it has %d, and each commit would wait "+
+			"for %d", s.Label(g.ID), standbys, g.RequiredStandbys()),
 		"add standbys first, or choose a smaller synchronous_node_count")
 }

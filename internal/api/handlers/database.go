@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/agent/pgadapter"
 	"matriarch/internal/api/admin"
@@ -184,7 +183,7 @@ func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error 
 	}
 	if last := n.Env.State().Groups[src.Group].Backups.Last; r.OneCopy && last.FoundDamageOn(src.ID) {
 		return fmt.Errorf("--one-copy would delete data that may be the only intact copy: "+
-			"the last backup of the source node %s failed: %s", src.Name, wording.Describe(last.Reason))
+			"the last backup of the source node %s failed: %s", src.Name, last.Reason.String())
 	}
 	if err := n.Postgres.Rebuilder.CheckCloneSpace(ctx, src, r.Options()); err != nil {
 		return err

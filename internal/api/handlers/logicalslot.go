@@ -28,7 +28,7 @@ func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) erro
 	case !installed:
 		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
 			"members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
-			n.Env.State().Label(put.Group).Expand("{group}"))
+			n.Env.State().Label(put.Group).String())
 	}
 	switch level, err := n.Postgres.Slots.QuerySetting(ctx, primary, "wal_level"); {
 	case err != nil:

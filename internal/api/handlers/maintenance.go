@@ -6,7 +6,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 )
 
@@ -20,13 +19,13 @@ func (n *DatabaseNode) endMaintenance(ctx context.Context, end fsm.MaintenanceSe
 	}
 	g := s.Groups[end.Group]
 	if g.Maintenance == nil {
-		return fsm.Result{Reason: s.Label(end.Group).Expand("{group} is not in maintenance mode")}, nil
+		return fsm.Result{Reason: s.Label(end.Group).String() + " is not in maintenance mode"}, nil
 	}
 	summaries := agent.CollectWALSummaries(ctx, n.Env.Router, s, end, func(member fsm.Node, err error) {
 		n.Env.Log.Warn("could not get a member's WAL position, which is needed to check that ending maintenance "+
 			"mode loses no commits", "member", member.Name, "error", err)
 	})
-	if err := decide.CheckMaintenanceEnd(s, end, summaries, wording.Describe); err != nil {
+	if err := decide.CheckMaintenanceEnd(s, end, summaries); err != nil {
 		return fsm.Result{Reason: "nothing was changed: " + err.Error()}, nil //nolint:nilerr // A refusal is a Result.
 	}
 	end.Number = g.Maintenance.Number

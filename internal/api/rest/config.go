@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
@@ -195,10 +194,8 @@ func buildChange(s *fsm.State, n fsm.Node, doc map[string]any, by fsm.Author) (c
 		var err error
 		switch key, isPatroniKey := keys[name]; {
 		case name == "pause" && g.Maintenance != nil && v != true:
-			const inMaintenance = "{group} is in maintenance mode, started by %s: " +
-				"end it with 'matriarch maintenance end{ --group}'"
-			err = statusErrorf(http.StatusConflict, "%s",
-				s.Label(g.ID).Sprintf(inMaintenance, wording.Author(g.Maintenance.By)))
+			err = statusErrorf(http.StatusConflict, "%s is in maintenance mode, started by %s: end it with "+
+				"'matriarch maintenance end%s'", s.Label(g.ID), g.Maintenance.By, s.Label(g.ID).Flag())
 		case isPatroniKey:
 			err = key.setValue(&set, &groupSet, name, cmp.Or(v, defaults[name].value))
 		case slices.Contains(ignoredKeys, name):

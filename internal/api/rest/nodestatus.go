@@ -7,7 +7,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/metrics"
 	"matriarch/internal/view"
 )
@@ -163,7 +162,7 @@ func (out *nodeStatus) addObservations(st view.Status) {
 	out.LeaseRemaining = self.LeaseLeft.Milliseconds()
 	out.Fence = view.FenceOf(r)
 	out.Failsafe = isFailsafeActive(self)
-	out.FaultCode, out.FaultText = string(r.Fault().Code), wording.Describe(r.Fault())
+	out.FaultCode, out.FaultText = string(r.Fault().Code), r.Fault().String()
 	out.Rule, out.Reason = self.Rule+" "+self.Name, self.Reason
 	out.PendingRestart, out.PendingReason = r.PendingRestart, listPendingChanges(r)
 	out.WatchdogFailed = r.Conditions.Has(fsm.WatchdogFailed)

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/citusops"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/progress"
@@ -31,18 +30,17 @@ var actions = map[string]func(*actionPlan, context.Context) error{
 	"rebalance-stop":    (*actionPlan).stopRebalance,
 }
 
-// setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line. The
-// arguments title and command may contain placeholders, such as { --group}, that stand for the action's group.
+// setTitle sets the title of the confirmation page, the label of its button, and the equivalent command line.
 func (a *actionPlan) setTitle(title, button, command string) {
-	a.Title = a.label().Expand(title)
+	a.Title = title
 	a.Button = button
-	a.Command = a.label().Expand(command)
+	a.Command = command
 }
 
 func (a *actionPlan) label() fsm.GroupLabel { return a.state.Label(a.g.ID) }
 
 func (a *actionPlan) addEffect(format string, args ...any) {
-	a.Effects = append(a.Effects, a.label().Sprintf(format, args...))
+	a.Effects = append(a.Effects, fmt.Sprintf(format, args...))
 }
 
 // chooseStandby adds a form field for selecting one of the group's standbys. It returns the standby that the visitor
@@ -55,17 +53,17 @@ func (a *actionPlan) chooseStandby(label string) (chosen fsm.Node, err error) {
 		}
 	}
 	if len(f.Choices) == 0 {
-		return chosen, a.label().Errorf("{group} has no standby")
+		return chosen, fmt.Errorf("%s has no standby", a.label())
 	}
 	a.Fields = append(a.Fields, f)
 	if f.Value != chosen.Name {
-		return chosen, a.label().Errorf("the chosen node is not a standby{ of group}")
+		return chosen, fmt.Errorf("the chosen node is not a standby%s", a.label().Of())
 	}
 	return chosen, nil
 }
 
 func (a *actionPlan) switchover(ctx context.Context) error {
-	a.setTitle("Switch {group} over?", "Switch over", "matriarch switchover{ --group}")
+	a.setTitle("Switch "+a.label().String()+" over?", "Switch over", "matriarch switchover"+a.label().Flag())
 	to, err := a.chooseStandby("New primary")
 	if err != nil {
 		return err
@@ -121,9 +119,9 @@ func (a *actionPlan) cancel(context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.setTitle("Cancel the "+string(op.Kind)+"{ of group}?", "Cancel the "+string(op.Kind),
-		"matriarch "+string(op.Kind)+"{ --group} --cancel")
-	a.addEffect("The %s that %s requested is cancelled. The primary is unchanged.", op.Kind, wording.Author(op.By))
+	a.setTitle("Cancel the "+string(op.Kind)+a.label().Of()+"?", "Cancel the "+string(op.Kind),
+		"matriarch "+string(op.Kind)+a.label().Flag()+" --cancel")
+	a.addEffect("The %s that %s requested is cancelled. The primary is unchanged.", op.Kind, op.By.String())
 	a.subject, a.cmd = op.ID, drop
 	return nil
 }
@@ -136,23 +134,24 @@ func (a *actionPlan) setAutomaticFailover(on bool) error {
 }
 
 func (a *actionPlan) pause(context.Context) error {
-	a.setTitle("Pause automatic failover{ in group}?", "Pause failover",
-		"matriarch config set{ --group} automatic_failover=false")
-	a.addEffect("Clients are not affected now. If the primary fails, {group} accepts no writes until the primary " +
-		"is back or an operator fails over.")
+	a.setTitle("Pause automatic failover"+a.label().In()+"?", "Pause failover",
+		"matriarch config set"+a.label().Flag()+" automatic_failover=false")
+	a.addEffect("Clients are not affected now. If the primary fails, %s accepts no writes until the primary is back "+
+		"or an operator fails over.", a.label())
 	return a.setAutomaticFailover(false)
 }
 
 func (a *actionPlan) resume(context.Context) error {
-	a.setTitle("Resume automatic failover{ in group}?", "Resume failover",
-		"matriarch config set{ --group} automatic_failover=true")
+	a.setTitle("Resume automatic failover"+a.label().In()+"?", "Resume failover",
+		"matriarch config set"+a.label().Flag()+" automatic_failover=true")
 	a.addEffect("%s", either(a.g.HasHolder(), "If the primary fails, a standby takes over.",
 		"There is no primary: an election starts immediately."))
 	return a.setAutomaticFailover(true)
 }
 
 func (a *actionPlan) beginMaintenance(ctx context.Context) error {
-	a.setTitle("Begin maintenance{ of group}?", "Begin maintenance", "matriarch maintenance begin{ --group}")
+	a.setTitle("Begin maintenance"+a.label().Of()+"?", "Begin maintenance", "matriarch maintenance begin"+
+		a.label().Flag())
 	text := cmp.Or(a.options.Get("for"), "4h")
 	a.Fields = []formField{{Name: "for", Label: "Alert if it lasts longer than", Type: "text", Value: text}}
 	d, _ := fsm.ParseDuration(text) // Malformed text gives 0, which is refused below.
@@ -176,7 +175,7 @@ func (a *actionPlan) beginMaintenance(ctx context.Context) error {
 // changed its role (primary or standby) during the maintenance. In that case an operator may have to choose which
 // server's data to keep, and only the command line offers that choice.
 func (a *actionPlan) endMaintenance(ctx context.Context) error {
-	a.setTitle("End maintenance{ of group}?", "End maintenance", "matriarch maintenance end{ --group}")
+	a.setTitle("End maintenance"+a.label().Of()+"?", "End maintenance", "matriarch maintenance end"+a.label().Flag())
 	a.addEffect("Matriarch manages PostgreSQL again, and %s stays the primary.", a.state.Name(a.g.Lease.Holder))
 	end, err := a.runner.PlanMaintenanceEnd(ctx, a.state, a.g, ops.MaintenanceOptions{RequireUnchanged: true})
 	if err == nil {
@@ -186,7 +185,8 @@ func (a *actionPlan) endMaintenance(ctx context.Context) error {
 }
 
 func (a *actionPlan) restart(ctx context.Context) error {
-	a.setTitle("Restart a standby{ of group}?", "Restart", "matriarch restart{ --group} --role standby")
+	a.setTitle("Restart a standby"+a.label().Of()+"?", "Restart", "matriarch restart"+a.label().Flag()+
+		" --role standby")
 	n, err := a.chooseStandby("Standby")
 	switch {
 	case err != nil:

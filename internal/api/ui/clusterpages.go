@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
+	"matriarch/citus/plan"
 	citusplan "matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
@@ -73,7 +73,7 @@ func metadataSection(d view.CitusStatus, age time.Duration) section {
 		}
 	}
 	for _, x := range d.Prepared {
-		s.Faults = append(s.Faults, cituswording.DescribePrepared(x))
+		s.Faults = append(s.Faults, plan.DescribePrepared(x))
 	}
 	s.Table.Head = []string{"Group", "Role", "Address", "Primaries that have this row", "Accepts shards"}
 	for _, want := range d.Wanted {
@@ -104,7 +104,7 @@ func (p *pageData) shardMovesSection(a citusops.Answer) section {
 	if j := a.Progress.Job; j != nil {
 		done, all := j.Done()
 		s.addFact(fmt.Sprintf("Job %d", j.ID), "%s, %d of %d moves done", j.State, done, all)
-		s.Faults = cituswording.DescribeEach(j.Errors)
+		s.Faults = plan.DescribeEach(j.Errors)
 		if j.Active() {
 			s.Done, s.Whole = done, all
 			s.Hint = "A switchover is refused while a shard moves. `matriarch citus rebalance --stop` stops the job."
@@ -176,7 +176,7 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 	switch from, to := p.st.State.RecoverableRange(g); {
 	case g.Retired:
 	case len(g.UsableBackups()) == 0:
-		s.Faults = append(s.Faults, p.st.State.Label(g.ID).Expand("{group} has no usable backup to restore"))
+		s.Faults = append(s.Faults, p.st.State.Label(g.ID).String()+" has no usable backup to restore")
 	case from.IsZero():
 		s.addFact("Can be restored", "%s", either(p.ShowsGroups(),
 			"not yet: no restore point follows a backup of every group", "not yet"))
@@ -187,7 +187,7 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 		s.addFact("Backup in progress", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))
 	}
 	if r := g.Restore; r != nil {
-		s.addFact("Restore in progress", "requested by %s", wording.Author(r.By))
+		s.addFact("Restore in progress", "requested by %s", r.By.String())
 	}
 	switch t := b.LastTest; {
 	case b.RunningTest != nil:
@@ -217,7 +217,7 @@ func (p *pageData) fillSettings() {
 	state := p.st.State
 	author := func(key string) string {
 		a, ok := state.Authors[key]
-		return either(ok, wording.Author(a.By)+", "+formatTime(a.At), "")
+		return either(ok, a.By.String()+", "+formatTime(a.At), "")
 	}
 	head := []string{"Setting", "Value", "Default", "Changed by", "Meaning"}
 	all := section{Title: "Cluster", Table: table{Head: head}, Hint: "To change one: `matriarch config set KEY=VALUE`."}
@@ -236,7 +236,7 @@ func (p *pageData) fillSettings() {
 		s := section{
 			Title: p.GroupTitle(id, "Replication and failover"), Table: table{Head: head[:4]},
 			Folded: maps.Equal(own.Values(), usual),
-			Hint:   state.Label(id).Expand("To change one: `matriarch config set{ --group} KEY=VALUE`."),
+			Hint:   fmt.Sprintf("To change one: `matriarch config set%s KEY=VALUE`.", state.Label(id).Flag()),
 		}
 		for _, x := range own {
 			s.Table.add(x.Key, x.Get(), usual[x.Key], author(fsm.GroupKey(id, x.Key)))
@@ -264,7 +264,7 @@ func parametersSection(state *fsm.State) section {
 				continue
 			}
 			for _, name := range fsm.ChangedParameters(c.Previous, after) {
-				authors[name] = cmp.Or(authors[name], wording.Author(c.By)+", "+formatTime(c.At))
+				authors[name] = cmp.Or(authors[name], c.By.String()+", "+formatTime(c.At))
 			}
 			after = c.Previous
 		}

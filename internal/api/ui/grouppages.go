@@ -10,7 +10,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
@@ -110,10 +109,10 @@ func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDet
 func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
-		return fmt.Sprintf("A %s requested by %s is in progress%s.", g.Op.Kind, wording.Author(g.Op.By),
+		return fmt.Sprintf("A %s requested by %s is in progress%s.", g.Op.Kind, g.Op.By.String(),
 			either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
 	case g.Scheduled != nil:
-		return fmt.Sprintf("%s planned a %s for %s.", wording.Author(g.Scheduled.By), g.Scheduled.Kind,
+		return fmt.Sprintf("%s planned a %s for %s.", g.Scheduled.By.String(), g.Scheduled.Kind,
 			formatTime(g.Scheduled.Due))
 	case g.LastOp != nil:
 		return fmt.Sprintf("The %s requested at %s %s: %s.", g.LastOp.Kind, formatTime(g.LastOp.At),
@@ -161,14 +160,14 @@ func (p *pageData) fillExplanation() {
 		ready := either(p.st.IsStale(), "unknown", "no: there is no primary")
 		if g.HasHolder() && !p.st.IsStale() {
 			obstacle := decide.SwitchoverObstacle(s, g, n, p.st.SinceKeepalive)
-			ready = either(obstacle.IsZero(), "yes", "no: "+wording.Describe(obstacle))
+			ready = either(obstacle.IsZero(), "yes", "no: "+obstacle.String())
 		}
 		b.Members.add(n.Name, self.Reason, ready, self.Rule)
 	}
 	for _, d := range slices.Backward(p.st.LeaderDecisions[p.Group].Past) {
 		b.Past.add(formatTime(d.At), d.Reason, d.Rule)
 	}
-	p.Title, p.Body = s.Label(p.Group).Expand("Failover decisions{ in group}"), b
+	p.Title, p.Body = "Failover decisions"+s.Label(p.Group).In(), b
 }
 
 // changeChart is the bar chart of one change of primary, with a bar for each step. Positions and widths are in

@@ -92,10 +92,10 @@ func (p *pageData) Nav() []link {
 func (p *pageData) ShowsGroups() bool { return p.st.State != nil && p.st.State.ShowsGroups() }
 
 // GroupName returns "group N", or "the cluster" in a cluster without Citus.
-func (p *pageData) GroupName(g fsm.GroupID) string { return g.Label(p.ShowsGroups()).Expand("{group}") }
+func (p *pageData) GroupName(g fsm.GroupID) string { return g.Label(p.ShowsGroups()).String() }
 
 // GroupFlag returns " --group N" for the page's group, or "" in a cluster without Citus.
-func (p *pageData) GroupFlag() string { return p.Group.Label(p.ShowsGroups()).Expand("{ --group}") }
+func (p *pageData) GroupFlag() string { return p.Group.Label(p.ShowsGroups()).Flag() }
 
 // GroupTitle returns the heading "Group N", or the given heading in a cluster without Citus.
 func (p *pageData) GroupTitle(g fsm.GroupID, withoutCitus string) string {
@@ -282,7 +282,7 @@ func (p *pageData) fillPublicOverview() {
 	for _, c := range o.Cards {
 		if c.Tone == "down" {
 			negation := either(c.State == noWrites, "is not", "may not be")
-			down = append(down, p.cluster.Label(c.ID).Sprintf("{Group} %s accepting writes", negation))
+			down = append(down, fmt.Sprintf("%s %s accepting writes", p.cluster.Label(c.ID).Title(), negation))
 		}
 	}
 	sum := view.Summary{Headline: p.cluster.HealthyHeadline(), Stale: p.cluster.Summary.Stale}

@@ -360,9 +360,9 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 	_, all := g.InHistory(f)
 	switch {
 	case f.Timeline == last.Timeline:
-		return s.Label(g.ID).Errorf("%w: another server is also archiving timeline %d to this repository: "+
-			"give each server its own archive, then run 'matriarch restart{ --group}' to start a new timeline",
-			err, f.Timeline)
+		return fmt.Errorf("%w: another server is also archiving timeline %d to this repository: give each server its "+
+			"own archive, then run 'matriarch restart%s' to start a new timeline", err, f.Timeline,
+			s.Label(g.ID).Flag())
 	case f.Kind == fsm.Segment && all:
 		a.withLock(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
 		a.cfg.Log.Error("the archive has another server's WAL file of the same name: "+

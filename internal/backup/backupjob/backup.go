@@ -151,8 +151,8 @@ func adviseOnChecksumErrors(s *fsm.State, id fsm.NodeID) string {
 		return fmt.Sprintf("the data of %s is damaged, and there is no standby with an intact copy: "+
 			"see 'matriarch runbook no-backup'", n.Name)
 	}
-	return s.Label(n.Group).Sprintf("the data of %s is damaged: run 'matriarch switchover{ --group}' and "+
-		"'matriarch backup create{ --group} --full', then 'matriarch reinit %[1]s'", n.Name)
+	return fmt.Sprintf("the data of %s is damaged: run 'matriarch switchover%s' and 'matriarch backup create%s "+
+		"--full', then 'matriarch reinit %s'", n.Name, s.Label(n.Group).Flag(), s.Label(n.Group).Flag(), n.Name)
 }
 
 // checkAndExpire checks the repositories, confirms that the new backups are usable, and applies retention to each

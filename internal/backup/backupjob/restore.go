@@ -66,7 +66,7 @@ func (jobs *Runner) runRestore(ctx context.Context, r *fsm.Restore) {
 	}
 	res, err := jobs.recordResult(ctx, over)
 	if err == nil && !res.OK && over.Failed.IsZero() {
-		over.Failed = fsm.ReasonRefused.With(res.Reason, res.By, res.Hint.Code, res.Hint.Arg)
+		over.Failed = fsm.Quote(res.Reason)
 		_, err = jobs.recordResult(ctx, over)
 	}
 	if err != nil {
@@ -264,10 +264,10 @@ func (jobs *Runner) restoreFromBackup(
 			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.LatestTime.IsZero() {
 				before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
 			}
-			return s.Label(g.ID).Errorf("WAL segment %s{ of group} is missing from the archive: "+
-				"copy it back, or choose %s or a target after a later backup", name, before)
+			return fmt.Errorf("WAL segment %s%s is missing from the archive: copy it back, or choose %s or a target "+
+				"after a later backup", name, s.Label(g.ID).Of(), before)
 		}
-		return s.Label(g.ID).Errorf("{group: }backup %s: %w", from.Label, err)
+		return fmt.Errorf("%sbackup %s: %w", s.Label(g.ID).Prefix(), from.Label, err)
 	}
 	return nil
 }

@@ -135,14 +135,14 @@ func runJobs(
 			return ops.OrUnfinished(err,
 				"stopped waiting; the job continues in the background: 'matriarch backup list' shows the result")
 		default:
-			failures = errors.Join(failures, label.Errorf("%s{ of group} failed: %w", title, err))
+			failures = errors.Join(failures, fmt.Errorf("%s%s failed: %w", title, label.Of(), err))
 		}
 	}
 	return failures
 }
 
 func newGroupTask(label fsm.GroupLabel, stats progress.Stats) progress.Task {
-	return progress.Task{Name: label.Expand("{group}"), Stats: stats}
+	return progress.Task{Name: label.String(), Stats: stats}
 }
 
 // VerifyBackups makes the group's primary read the whole backup repository, and returns the problems that the primary
@@ -150,11 +150,11 @@ func newGroupTask(label fsm.GroupLabel, stats progress.Stats) progress.Task {
 func VerifyBackups(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID) ([]string, error) {
 	primary, ok := s.Primary(id)
 	if !ok {
-		return nil, s.Label(id).Errorf("cannot verify the backups: {group} has no primary")
+		return nil, fmt.Errorf("cannot verify the backups: %s has no primary", s.Label(id))
 	}
 	problems, err := backup.VerifyBackups.Send(ctx, r.Client, primary, rpc.None{})
 	if err != nil {
-		return nil, s.Label(id).Errorf("{group: }%w", err)
+		return nil, fmt.Errorf("%s%w", s.Label(id).Prefix(), err)
 	}
 	return problems, nil
 }

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/progress"
@@ -64,7 +64,7 @@ func (p *RestorePlan) Run(ctx context.Context) (performed fsm.Restore, err error
 			g := st.State.Groups[part.Group]
 			switch hasEnded := g.LastRestore != nil && g.LastRestore.ID == part.ID; {
 			case hasEnded && !g.LastRestore.Succeeded():
-				return false, errors.New(wording.Describe(g.LastRestore.Reason))
+				return false, errors.New(g.LastRestore.Reason.String())
 			case hasEnded && g.IsOpen():
 				performed = g.LastRestore.Restore
 				continue
@@ -100,8 +100,8 @@ func (p *RestorePlan) warnOfPreparedTransactions(s *fsm.State) {
 		if fork == nil || fork.Prepared == 0 || p.r.Notify == nil {
 			continue
 		}
-		text := s.Label(part.Group).Sprintf("warning: the restored data{ of group} contains prepared transactions "+
-			"(%d), which hold their locks until COMMIT PREPARED or ROLLBACK PREPARED: see pg_prepared_xacts",
+		text := fmt.Sprintf("warning: the restored data%s contains prepared transactions (%d), which hold their "+
+			"locks until COMMIT PREPARED or ROLLBACK PREPARED: see pg_prepared_xacts", s.Label(part.Group).Of(),
 			fork.Prepared)
 		if s.Cluster.Settings.Citus {
 			text += "; Citus resolves the transactions named citus_* automatically"

@@ -10,7 +10,6 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/citusops"
 	"matriarch/internal/node/env"
 )
@@ -123,7 +122,7 @@ func (adm *Admin) removeLostGroups(
 func (adm *Admin) submit(ctx context.Context, c fsm.Command) error {
 	res, err := adm.Env.Consensus.Submit(ctx, c)
 	if err == nil && !res.OK {
-		err = errors.New(wording.Refusal(res))
+		err = errors.New(res.Reason)
 	}
 	return err
 }

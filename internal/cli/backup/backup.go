@@ -90,7 +90,7 @@ func jobsAction(
 		return run(f.CancelOnInterrupt(c.Context), f.Ops, backupops.BackupOptions{
 			Settings: st.State.Cluster.Settings.Backups, Groups: groups, Full: c.Bool("full"),
 			OnDone: func(g fsm.GroupID, title string, took time.Duration) {
-				_ = f.Done("%s", st.State.Label(g).Sprintf("{group: }%s done in %s", title,
+				_ = f.Done("%s", fmt.Sprintf("%s%s done in %s", st.State.Label(g).Prefix(), title,
 					fsm.FormatDuration(took.Round(time.Second))))
 			},
 		})
@@ -105,13 +105,13 @@ func verifyBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) (result e
 	for _, g := range groups {
 		problems, err := backupops.VerifyBackups(c.Context, f.Ops, st.State, g.ID)
 		if err == nil && len(problems) == 0 {
-			err = f.Done("%s", st.State.Label(g.ID).Expand("{group: }all backups and the WAL between them are intact"))
+			err = f.Done("%s", st.State.Label(g.ID).Prefix()+"all backups and the WAL between them are intact")
 		}
 		if err != nil {
 			return err
 		}
 		for _, problem := range problems {
-			fmt.Fprintln(f.Out, st.State.Label(g.ID).Expand("{group: }")+problem)
+			fmt.Fprintln(f.Out, st.State.Label(g.ID).Prefix()+problem)
 			result = cmdutil.ErrReported
 		}
 	}

@@ -107,7 +107,6 @@ func findEarliestPointTime(s *fsm.State, listed []groupBackups) (earliest time.T
 var backupHeader = []string{"Backup", "Kind", "Ended", "Data", "Stored"}
 
 func (b groupBackups) render(w tty.Stream) {
-	line := func(format string, args ...any) { w.Linef("%s", b.label.Sprintf(format, args...)) }
 	switch {
 	case b.group.Retired:
 		w.Linef("Group %d cannot be restored: it is retired.", b.Group)
@@ -117,15 +116,16 @@ func (b groupBackups) render(w tty.Stream) {
 		w.Linef("Group %d can be restored to the restore points from %s to %s.", b.Group,
 			render.Time(b.From), render.Time(b.To))
 	case b.From.IsZero() && len(b.Gaps) > 0:
-		line("{Group} cannot be restored to the present: it has no backup from after the missing WAL.")
+		w.Linef("%s cannot be restored to the present: it has no backup from after the missing WAL.", b.label.Title())
 	case b.From.IsZero() && len(b.Backups) > 0:
-		line("{Group} cannot be restored: it has no usable backup.")
+		w.Linef("%s cannot be restored: it has no usable backup.", b.label.Title())
 	case b.From.IsZero():
-		line("{Group} cannot be restored: it has no backup.")
+		w.Linef("%s cannot be restored: it has no backup.", b.label.Title())
 	case b.To.Before(b.From):
-		line("{Group} can be restored only to the end of its WAL archive: use --to latest.")
+		w.Linef("%s can be restored only to the end of its WAL archive: use --to latest.", b.label.Title())
 	default:
-		line("{Group} can be restored to any time from %s to %s.", render.Time(b.From), render.Time(b.To))
+		w.Linef("%s can be restored to any time from %s to %s.", b.label.Title(), render.Time(b.From),
+			render.Time(b.To))
 	}
 	for _, r := range b.Repositories {
 		if !r.IsUsable() {
@@ -148,13 +148,13 @@ func (b groupBackups) render(w tty.Stream) {
 	}
 	if b.Run != nil {
 		w.Linef("A backup has been in progress since %s, requested by %s.",
-			render.Time(b.Run.At), wording.Author(b.Run.By))
+			render.Time(b.Run.At), b.Run.By.String())
 	}
 	if b.Last != nil && !b.Last.Succeeded() {
 		w.Linef("The last backup failed at %s: %s", render.Time(b.Last.Ended), view.EndingText(b.Last.Ending))
 	}
 	if t := b.LastTest; t != nil && !t.Succeeded() {
-		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), wording.Describe(t.Reason))
+		w.Linef("The last restore test failed at %s: %s", render.Time(t.Ended), t.Reason.String())
 	} else if t != nil {
 		w.Linef("The last restore test, at %s, passed in %s.", render.Time(t.Ended),
 			fsm.FormatDuration(t.Ended.Sub(t.At).Round(time.Second)))

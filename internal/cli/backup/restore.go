@@ -127,7 +127,7 @@ func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr er
 // describeRestore describes a planned point-in-time restore for the confirmation prompt. Times are shown in the
 // location of the argument now.
 func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string {
-	r, what := plan[0], s.Label(plan[0].Group).Expand("{Group}")
+	r, what := plan[0], s.Label(plan[0].Group).Title()
 	if len(plan) > 1 {
 		what = fmt.Sprintf("All %d groups", len(plan))
 	}
@@ -146,7 +146,8 @@ func describeRestore(s *fsm.State, plan []fsm.RestorePart, now time.Time) string
 		lines = append(lines, "Later commits will be missing from all databases.")
 	}
 	for _, part := range plan {
-		line := s.Label(part.Group).Sprintf("  {group: }on %s, from backup %s", s.Name(part.Node), part.Backup.Label)
+		line := fmt.Sprintf("  %son %s, from backup %s", s.Label(part.Group).Prefix(), s.Name(part.Node),
+			part.Backup.Label)
 		if part.Backup.Size > 0 {
 			line += ", needs " + progress.Size(part.Backup.Size)
 		}

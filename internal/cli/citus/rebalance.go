@@ -14,7 +14,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -250,8 +249,8 @@ func (ms moveMeters) progressLines(now time.Time, answers []citusops.Answer) (ou
 		if j.Active() && !isRetrying {
 			out[job].Left = ms.measure(now, a.Database, int64(part*unit), int64(all)*unit).Left
 		}
-		for _, e := range cituswording.DescribeEach(j.Errors) {
-			out = append(out, render.Step("  error", strings.Join(strings.Fields(e), " ")))
+		for _, e := range j.Errors {
+			out = append(out, render.Step("  error", strings.Join(strings.Fields(e.String()), " ")))
 		}
 	}
 	return out

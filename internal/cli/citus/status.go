@@ -10,7 +10,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/plan"
 	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
@@ -54,7 +53,7 @@ func showStatus(c *cli.Context, f *cmdutil.Factory) error {
 			renderDifferences(w, d)
 		}
 		for _, x := range prepared {
-			w.PlainItem("- ", cituswording.DescribePrepared(x))
+			w.PlainItem("- ", plan.DescribePrepared(x))
 		}
 		for _, d := range all {
 			renderDatabase(w, d)
@@ -126,7 +125,7 @@ func renderDifferences(w tty.Stream, d view.CitusStatus) {
 			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))
 		}
 		for _, r := range n.Rows {
-			pending := cituswording.Describe(plan.SyncPending.With(r.Group))
+			pending := plan.SyncPending.With(r.Group).String()
 			if n.Group == 0 && r.HasMetadata && !r.Synced && !slices.Contains(d.Waits, pending) {
 				w.PlainItem("  - ", pending)
 			}

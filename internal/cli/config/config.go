@@ -99,7 +99,7 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	f.Note(pgformat.WarnIfLocalClientsExcluded(cfg.PostgreSQL.HBA)...)
 	f.Note(pgformat.WarnOfWeakHBALines(cfg.PostgreSQL.HBA)...)
-	f.Note(wording.Describe(serverconfig.FindOwnExposure(c.Context, cfg)))
+	f.Note(serverconfig.FindOwnExposure(c.Context, cfg).String())
 	return f.Done("%s is valid", file)
 }
 
@@ -330,7 +330,7 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 				return err
 			}
 		}
-		effect := label.Sprintf("These settings{ of group} change: %s", strings.Join(c.Args().Slice(), " "))
+		effect := fmt.Sprintf("These settings%s change: %s", label.Of(), strings.Join(c.Args().Slice(), " "))
 		if err := f.StopIfDryRun(c.Context, effect, set); err != nil {
 			return err
 		}
@@ -348,13 +348,13 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 // ask in a dry run, if the mode is already off, or if the cluster would refuse the change.
 func confirmAsynchronous(c *cli.Context, f *cmdutil.Factory, st view.Status, set fsm.GroupSet) error {
 	label := st.State.Label(set.Group)
-	f.Warn(label.Expand("with mode=off, replication is asynchronous: a failover{ of group} can lose acknowledged " +
-		"commits"))
+	f.Warn(fmt.Sprintf("with mode=off, replication is asynchronous: a failover%s can lose acknowledged commits",
+		label.Of()))
 	if f.DryRun || st.State.Groups[set.Group].Mode == fsm.Off {
 		return nil
 	}
 	if err := f.Ops.CheckCommands(c.Context, st, set); err != nil {
 		return err
 	}
-	return f.Confirm("yes", label.Expand("Commits{ of group} will no longer wait for a standby."))
+	return f.Confirm("yes", fmt.Sprintf("Commits%s will no longer wait for a standby.", label.Of()))
 }

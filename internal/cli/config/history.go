@@ -27,7 +27,7 @@ func showHistory(_ *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	var rows [][]string
 	for _, x := range slices.Backward(t.Changes) {
 		rows = append(rows, []string{
-			strconv.FormatUint(x.Revision, 10), render.Time(x.At), wording.Author(x.By),
+			strconv.FormatUint(x.Revision, 10), render.Time(x.At), x.By.String(),
 			wording.ScopeName(st.State, x.Scope), strings.Join(diffRevisions(t, x.Revision-1, x.Revision), "\n"),
 		})
 	}

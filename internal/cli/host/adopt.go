@@ -15,7 +15,6 @@ import (
 
 	"matriarch/citus"
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/config/serverconfig"
@@ -262,7 +261,7 @@ func listAdoptionNotes(ctx context.Context, cfg config.Config, a adopt.Adoption,
 	withRules := cfg
 	withRules.PostgreSQL.HBA = a.HBA
 	if exposure := serverconfig.FindOwnExposure(ctx, withRules); exposure.Code != "" {
-		notes = append(notes, wording.Describe(exposure))
+		notes = append(notes, exposure.String())
 	}
 	return append(notes, pgformat.WarnOfWeakHBALines(a.HBA)...)
 }

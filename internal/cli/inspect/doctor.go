@@ -11,7 +11,6 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/config/serverconfig"
@@ -95,7 +94,7 @@ func buildDoctorRequest(ctx context.Context, f *cmdutil.Factory, opts doctorOpti
 	}
 	if !opts.localOnly && q.Configured && q.ConfigErr == nil {
 		addClusterFacts(ctx, f, &q)
-		exposure := wording.Describe(serverconfig.FindOwnExposure(ctx, q.Config))
+		exposure := serverconfig.FindOwnExposure(ctx, q.Config).String()
 		if exposure != "" && q.AgentPID == 0 {
 			q.AccessProblems = append(q.AccessProblems, exposure)
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -94,7 +93,7 @@ func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, erro
 	}
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,
-		Reason: self.Reason, RevertedSettings: wording.Describe(self.Report.Conditions.Find(fsm.SettingsReverted)),
+		Reason: self.Reason, RevertedSettings: self.Report.Conditions.Find(fsm.SettingsReverted).String(),
 		Since: self.Since, Decisions: self.PastDecisions,
 	}, nil
 }
@@ -110,14 +109,14 @@ func describeNode(n fsm.Node, own view.Status) string {
 	case n.IsArbiter():
 		return n.Name + " is an arbiter: it only votes."
 	case open:
-		return label.Sprintf("%s is the primary{ of group}.", n.Name)
+		return fmt.Sprintf("%s is the primary%s.", n.Name, label.Of())
 	case r.Role == fsm.RolePrimary:
 		return fmt.Sprintf("%s is not accepting writes: %s.", n.Name, why)
 	case r.State == fsm.StateStreaming:
-		return label.Sprintf("%s is a streaming standby{ of group}.", n.Name)
+		return fmt.Sprintf("%s is a streaming standby%s.", n.Name, label.Of())
 	}
-	return label.Sprintf("%s{ of group} is not streaming: %s.", n.Name,
-		cmp.Or(progress.OfReport(r).String(), wording.NodeState(r.State)))
+	return fmt.Sprintf("%s%s is not streaming: %s.", n.Name, label.Of(), cmp.Or(progress.OfReport(r).String(),
+		r.State.Phrase()))
 }
 
 func explainGroup(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
@@ -141,7 +140,7 @@ func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) e
 	}
 	label := cluster.Label(g.ID)
 	e := explanation{
-		Subject: label.Expand("{group}"), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
+		Subject: label.String(), Rule: plan.Rule, Name: plan.Name, Reason: plan.Reason,
 		History: past[max(0, len(past)-maxExplainedEvents):], Lease: &g.Lease, Sync: &g.Sync,
 		Problems: slices.DeleteFunc(slices.Clone(cluster.Problems), func(t view.Problem) bool {
 			return t.Group != g.ID && t.Code != view.ProblemNoLeader || t.Grade == view.Note
@@ -151,18 +150,18 @@ func buildGroupExplanation(st view.Status, cluster view.Cluster, v view.Group) e
 	case cluster.Summary.Stale && cluster.Summary.Grade == view.Down:
 		e.Answer = cluster.Summary.Sign + " " + cluster.Summary.Headline
 	case cluster.Summary.Stale:
-		e.Answer = label.Expand("It is unknown whether {group} accepts writes: this status is stale.")
+		e.Answer = fmt.Sprintf("It is unknown whether %s accepts writes: this status is stale.", label)
 	case v.IsUnmanaged:
-		e.Answer = label.Expand("It is unknown whether {group} accepts writes: Matriarch does not manage its primary.")
+		e.Answer = fmt.Sprintf("It is unknown whether %s accepts writes: Matriarch does not manage its primary.", label)
 	case render.ServesWrites(cluster, v):
-		e.Answer = label.Sprintf("{Group: }%s accepts writes.", v.Primary)
+		e.Answer = fmt.Sprintf("%s%s accepts writes.", label.TitlePrefix(), v.Primary)
 		if st.Raft.Leads {
 			e.FailoverForecast = view.DescribeTakeover(st, g)
 		}
 	case render.AreWritesUncertain(cluster, v):
-		e.Answer = label.Expand("{Group} may not be accepting writes.")
+		e.Answer = label.Title() + " may not be accepting writes."
 	default:
-		e.Answer = label.Expand("{Group} is not accepting writes.")
+		e.Answer = label.Title() + " is not accepting writes."
 	}
 	for _, text := range render.DescribeOperations(cluster, v) {
 		e.Answer += "\nOperation: " + text + "."

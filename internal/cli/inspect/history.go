@@ -178,8 +178,8 @@ func renderChanges(w tty.Stream, changes []view.Change, cluster view.Cluster) {
 		return
 	}
 	last := changes[len(changes)-1]
-	w.Linef(cluster.Label(last.Group).Expand("Last change of primary: %s ago{ in group} (%s).\n"),
-		render.Age(cluster.At, last.At), last.Origin())
+	w.Linef("Last change of primary: %s ago%s (%s).\n", render.Age(cluster.At, last.At), cluster.Label(last.Group).In(),
+		last.Origin())
 	w.Table(render.ColumnsFor(w, changeColumns, cluster.ShowsGroups).Table(changes...))
 	if len(w.Columns) == 0 && slices.ContainsFunc(changes, func(c view.Change) bool { return c.AtLeast }) {
 		w.Linef(`"at least": does not include the time until Matriarch detected the failure.`)

@@ -115,7 +115,7 @@ func buildConninfo(
 		return st.IsUnfenced(n) || st.State.IsPassive(n)
 	})
 	if c.IsSet("site") && len(servers) == 0 {
-		return nil, st.State.Label(id).Errorf("{group} has no server at site %s", c.String("site"))
+		return nil, fmt.Errorf("%s has no server at site %s", st.State.Label(id), c.String("site"))
 	}
 	if name := c.String("node"); name != "" {
 		if c.IsSet("group") || c.Bool("standby") {

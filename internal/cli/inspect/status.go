@@ -12,7 +12,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -196,7 +195,7 @@ func renderNode(w tty.Stream, v nodeView, cluster view.Cluster, s *fsm.State) {
 	render.Pairs(w,
 		"rule", fmt.Sprintf("%s %s: %s", self.Rule, self.Name, self.Reason),
 		"since", render.Time(self.Since),
-		"action", wording.NodeState(self.Job), "failed", self.LastFailure,
+		"action", self.Job.Phrase(), "failed", self.LastFailure,
 		"set aside", strings.Join(self.SetAside, "\n"),
 		"lease", leaseText(self),
 		"failsafe", failsafeText(self.Failsafe, s),

@@ -6,7 +6,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/util/tty"
@@ -30,7 +29,7 @@ func printLoginLink(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
-	link, err := ui.GetLoginCode.Send(c.Context, f.Client, n, ui.PageRequest{By: wording.Author(cmdutil.Operator())})
+	link, err := ui.GetLoginCode.Send(c.Context, f.Client, n, ui.PageRequest{By: cmdutil.Operator().String()})
 	if err != nil {
 		return err
 	}

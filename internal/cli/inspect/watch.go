@@ -191,7 +191,7 @@ func listFacts(cluster view.Cluster) []fact {
 	for _, g := range cluster.Groups {
 		for _, op := range []*view.OperationView{g.Operation, g.Planned} {
 			if op != nil {
-				text := cluster.Label(g.ID).Sprintf("{group: }%s", render.OperationText(*op, cluster.At))
+				text := fmt.Sprintf("%s%s", cluster.Label(g.ID).Prefix(), render.OperationText(*op, cluster.At))
 				out = append(out, fact{key: fmt.Sprint(g.ID, *op), onStart: text})
 			}
 		}

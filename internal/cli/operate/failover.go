@@ -87,7 +87,7 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	}
 	if op.Trust {
 		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To)) +
-			st.State.Label(g.ID).Expand(" 'matriarch explain{ --group}' suggests a candidate.")
+			fmt.Sprintf(" 'matriarch explain%s' suggests a candidate.", st.State.Label(g.ID).Flag())
 	}
 	if op.AcceptLoss {
 		text += " " + describeDataLoss(st.State, g, op.To)
@@ -137,15 +137,15 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 	}{g.ID, s.Name(before.Lease.Holder), s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
 	err := f.Print(v, func(w tty.Stream) {
 		fmt.Fprintf(w, "%s%s is now the primary (epoch %s, timeline %d); the failover took %d ms",
-			s.Label(g.ID).Expand("{group: }"), v.Primary, v.Epoch, v.Timeline, v.TookMS)
+			s.Label(g.ID).Prefix(), v.Primary, v.Epoch, v.Timeline, v.TookMS)
 		if v.From != "" {
 			fmt.Fprintf(w, "; the previous primary was %s", v.From)
 		}
 		fmt.Fprintln(w)
 	})
 	if err == nil && res.PrimaryAfter == ops.SamePrimary {
-		return s.Label(g.ID).Errorf("the previous primary %s was elected again: see 'matriarch explain{ --group}'",
-			v.Primary)
+		return fmt.Errorf("the previous primary %s was elected again: see 'matriarch explain%s'", v.Primary,
+			s.Label(g.ID).Flag())
 	}
 	return err
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
@@ -119,7 +118,7 @@ func TestFailoverChoosesHealthyStandby(t *testing.T) {
 	}
 	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
-	want := "coord-2: it is unhealthy: " + wording.Describe(fsm.FaultDiskFull.With("/data", 32)) +
+	want := "coord-2: it is unhealthy: " + fsm.FaultDiskFull.With("/data", 32).String() +
 		"; coord-3: it is not streaming"
 	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, want) {
 		t.Errorf("%+v, %d requests", got, len(f.Submitted))

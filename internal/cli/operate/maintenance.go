@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
@@ -74,17 +73,17 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error 
 	if err != nil {
 		return err
 	}
-	question := st.State.Label(g.ID).Sprintf("{Group: }Matriarch will not manage PostgreSQL until you run 'matriarch "+
-		"maintenance end{ --group}'. If %s fails in that time, there is no failover.",
+	question := fmt.Sprintf("%sMatriarch will not manage PostgreSQL until you run 'matriarch maintenance end%s'. If "+
+		"%s fails in that time, there is no failover.", st.State.Label(g.ID).TitlePrefix(), st.State.Label(g.ID).Flag(),
 		cmp.Or(plan.Holder.Name, "the primary"))
-	done := st.State.Label(g.ID).Sprintf("{group} is in maintenance mode: PostgreSQL on %s and its "+
-		"standbys is not managed until you run 'matriarch maintenance end{ --group}'", plan.Holder.Name)
+	done := fmt.Sprintf("%s is in maintenance mode: PostgreSQL on %s and its standbys is not managed until you run "+
+		"'matriarch maintenance end%s'", st.State.Label(g.ID), plan.Holder.Name, st.State.Label(g.ID).Flag())
 	if m := g.Maintenance; m != nil && !m.Ending {
 		change := fmt.Sprintf("from %s to %s from now", render.Time(m.Until), fsm.FormatDuration(o.For))
-		question = st.State.Label(g.ID).Sprintf("{Group} is already in maintenance mode, started by %s. Its expected "+
-			"end moves %s.", wording.Author(m.By), change)
-		done = st.State.Label(g.ID).Sprintf("{group} was already in maintenance mode, started by %s: its expected "+
-			"end has moved %s", wording.Author(m.By), change)
+		question = fmt.Sprintf("%s is already in maintenance mode, started by %s. Its expected end moves %s.",
+			st.State.Label(g.ID).Title(), m.By.String(), change)
+		done = fmt.Sprintf("%s was already in maintenance mode, started by %s: its expected end has moved %s",
+			st.State.Label(g.ID), m.By.String(), change)
 	}
 	if err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet); err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
@@ -133,17 +132,17 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	return f.Done("maintenance mode%s has ended: %s is the primary",
-		st.State.Label(g.ID).Expand("{ of group}"), plan.Holder.Name)
+		st.State.Label(g.ID).Of(), plan.Holder.Name)
 }
 
 func endQuestion(group fsm.GroupLabel, plan *ops.MaintenancePlan) string {
 	isStoppedPrimary := func(s ops.Server) bool { return s.Primary && s.State == ops.ServerStopped }
 	if plan.Primary == "" && slices.ContainsFunc(plan.Servers, isStoppedPrimary) {
-		return group.Sprintf("Servers{ of group}:\n%s\nPostgreSQL is stopped on the primary %s, so a standby may be "+
-			"promoted in its place. To keep %[2]s as the primary, start it first. Stopped servers will be started.",
-			plan.Servers, plan.Holder.Name)
+		return fmt.Sprintf("Servers%s:\n%s\nPostgreSQL is stopped on the primary %s, so a standby may be promoted in "+
+			"its place. To keep %s as the primary, start it first. Stopped servers will be started.", group.Of(),
+			plan.Servers, plan.Holder.Name, plan.Holder.Name)
 	}
-	text := group.Sprintf("Servers{ of group}:\n%s\n%s will be the primary.", plan.Servers, plan.Holder.Name)
+	text := fmt.Sprintf("Servers%s:\n%s\n%s will be the primary.", group.Of(), plan.Servers, plan.Holder.Name)
 	if plan.Primary == "" {
 		return text + " Stopped servers will be started."
 	}
@@ -171,7 +170,7 @@ func showMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	for _, id := range st.State.GroupIDs() {
 		if g := st.State.Groups[id]; g.Maintenance != nil {
 			m, servers := g.Maintenance, f.Ops.InspectServers(c.Context, st.State, g)
-			views = append(views, maintenanceView{id, wording.Author(m.By), m.At, m.Until, m.Ending, servers})
+			views = append(views, maintenanceView{id, m.By.String(), m.At, m.Until, m.Ending, servers})
 		}
 	}
 	return f.Print(views, func(w tty.Stream) {
@@ -180,7 +179,7 @@ func showMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		for _, m := range views {
 			w.Linef("%s is in maintenance mode since %s, started by %s, expected to end by %s\n%s",
-				st.State.Label(m.Group).Expand("{group}"), render.Time(m.Since), m.By, render.Time(m.Until), m.Servers)
+				st.State.Label(m.Group).String(), render.Time(m.Since), m.By, render.Time(m.Until), m.Servers)
 		}
 	})
 }

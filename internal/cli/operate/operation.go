@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -37,7 +36,7 @@ func cancelOperation(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
-	return f.Done("cancelled the %s%s", op.Kind, st.State.Label(g.ID).Expand("{ of group}"))
+	return f.Done("cancelled the %s%s", op.Kind, st.State.Label(g.ID).Of())
 }
 
 // operationPrinter prints the progress of a switchover or of a primary's restart.
@@ -60,7 +59,7 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 			fsm.Operation
 			Detail  string            `json:"detail,omitempty"`
 			Proxies []ops.ProxyReport `json:"proxies,omitempty"`
-		}{op, wording.Describe(op.Reason), proxies}
+		}{op, op.Reason.String(), proxies}
 		_ = p.f.Print(worded, func(w tty.Stream) {
 			fmt.Fprintln(w, view.EndingText(op.Ending)+describeUnmovableSessions("Ended", proxies))
 			var heldMS int64
@@ -70,14 +69,14 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 				}
 			}
 			if heldMS > 0 {
-				fmt.Fprintln(w, "Paused:", wording.Describe(fsm.ReasonSessionsHeld.With(heldMS)))
+				fmt.Fprintln(w, "Paused:", fsm.ReasonSessionsHeld.With(heldMS).String())
 			}
 		})
 		return
 	}
 	group := p.state.Label(g)
 	_ = p.f.Done("%s%s scheduled for %s; 'matriarch list' shows it, and 'matriarch %[1]s%[4]s --cancel' cancels it",
-		op.Kind, group.Expand("{ of group}"), render.Time(op.Due), group.Expand("{ --group}"))
+		op.Kind, group.Of(), render.Time(op.Due), group.Flag())
 }
 
 // describeUnmovableSessions returns a labeled line for each reported session. Every line begins with a newline.
@@ -109,8 +108,8 @@ func describeUnmovableSessions(label string, reports []ops.ProxyReport) string {
 // describePrimaryChange returns a text that names the group's current primary and the standby that will replace it,
 // with the standby's replication lag.
 func describePrimaryChange(st view.Status, g fsm.Group, candidateID fsm.NodeID) string {
-	text := st.State.Label(g.ID).Sprintf("Primary{ of group}: %s -> %s",
-		cmp.Or(st.State.Name(g.Lease.Holder), "no primary"), cmp.Or(st.State.Name(candidateID), "the best standby"))
+	text := fmt.Sprintf("Primary%s: %s -> %s", st.State.Label(g.ID).Of(), cmp.Or(st.State.Name(g.Lease.Holder),
+		"no primary"), cmp.Or(st.State.Name(candidateID), "the best standby"))
 	for _, m := range view.Members(st) {
 		if lag := render.GreaterLag(m); m.ID == candidateID && lag != nil {
 			return text + " (" + progress.Size(*lag) + " behind)."
@@ -136,7 +135,7 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 		ms = max(ms, last.PausedMS)
 	}
 	if ms > 0 {
-		text = s.Label(g.ID).Sprintf("Writes paused for about %.2fs in the last %s{ of group}", float64(ms)/1000, kind)
+		text = fmt.Sprintf("Writes paused for about %.2fs in the last %s%s", float64(ms)/1000, kind, s.Label(g.ID).Of())
 	}
 	sessions := ". Sessions"
 	movesSessions := slices.ContainsFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return n.Proxy.MovesSessions })

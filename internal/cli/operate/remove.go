@@ -66,7 +66,7 @@ func removeNode(ctx context.Context, f *cmdutil.Factory, name string) error {
 }
 
 func removalQuestion(s *fsm.State, n fsm.Node) string {
-	kind, effect := s.Label(n.Group).Expand("a database node{ of group}"), ""
+	kind, effect := "a database node"+s.Label(n.Group).Of(), ""
 	if n.IsArbiter() {
 		kind = "an arbiter"
 		if left := s.Servers(); len(left) == 2 && n.Site == s.Cluster.Sites.Active {

@@ -100,7 +100,7 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 		f.Ops.Notifyf("each standby restarts to copy the slot, at most once a minute: " +
 			"'matriarch slots list' shows which standbys have it")
 	}
-	return f.Done("slot %s is now permanent%s", s, st.State.Label(g).Expand("{ in group}"))
+	return f.Done("slot %s is now permanent%s", s, st.State.Label(g).In())
 }
 
 // findDefinition returns the definition of the primary's slot with the name of s, or s if there is no such slot.
@@ -137,7 +137,7 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return f.WrapOpsError(err)
 	}
 	return f.Apply(c.Context, drop, "slot %s%s will be dropped once no client uses it",
-		s.Name, st.State.Label(id).Expand("{ of group}"))
+		s.Name, st.State.Label(id).Of())
 }
 
 // findSlot returns the permanent or unsafe slot that the command's first argument names, and the slot's group.
@@ -299,7 +299,7 @@ func resetSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if f.DryRun {
 		return f.WrapOpsError(dryRunSlotReset(c.Context, f, st.State, o))
 	}
-	ofGroup := st.State.Label(id).Expand("{ of group}")
+	ofGroup := st.State.Label(id).Of()
 	switch err := ops.ResetSlot(c.Context, f.Ops, st.State, o); {
 	case err != nil:
 		return f.WrapOpsError(err)

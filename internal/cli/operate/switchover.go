@@ -9,7 +9,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
@@ -95,7 +94,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
-			st.State.Label(g.ID).Expand("{group}"), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
+			st.State.Label(g.ID).String(), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
 			st.State.Name(to),
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
 	}
@@ -111,7 +110,7 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
-	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.SinceKeepalive, wording.Describe)
+	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.SinceKeepalive)
 	text := describePrimaryChange(st, g, cmp.Or(to, op.To))
 	switch {
 	case !op.Due.IsZero():

@@ -94,12 +94,14 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 	for _, p := range plans {
 		f.Ops.WarnOfUnloggedRestart(c.Context, st, p.Group.ID)
 		label := s.Label(p.Group.ID)
-		effect := "Writes{ in group} have no second copy for about %s, until %s are cloned. To extend the outage " +
-			"by that time instead: matriarch config set{ --group} strict=true"
+		duration, size := fsm.FormatDuration(p.CloneTime), progress.Size(p.Size)
+		effect := fmt.Sprintf("Writes%s have no second copy for about %s, until %s are cloned. To extend the outage "+
+			"by that time instead: matriarch config set%s strict=true", label.In(), duration, size, label.Flag())
 		if p.Group.IsStrict() {
-			effect = "Strict mode extends the outage{ of group} by about %s, until %s are cloned."
+			effect = fmt.Sprintf("Strict mode extends the outage%s by about %s, until %s are cloned.", label.Of(),
+				duration, size)
 		}
-		lines = append(lines, label.Sprintf(effect, fsm.FormatDuration(p.CloneTime), progress.Size(p.Size)))
+		lines = append(lines, effect)
 		for _, warning := range p.Warnings {
 			lines = append(lines, "Warning: "+warning+".")
 		}
@@ -108,9 +110,9 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 			if begin.DropSlots {
 				otherwise = "the slot is lost, and its consumer must copy its data again"
 			}
-			f.Ops.Notify(label.Sprintf("Warning: each of these logical slots{ of group} is kept if its consumer has "+
-				"read all changes when the primary stops; otherwise %s: %s",
-				otherwise, strings.Join(p.LogicalSlots, ", ")))
+			f.Ops.Notify(fmt.Sprintf("Warning: each of these logical slots%s is kept if its consumer has read all "+
+				"changes when the primary stops; otherwise %s: %s", label.Of(), otherwise, strings.Join(p.LogicalSlots,
+				", ")))
 		}
 	}
 	return strings.Join(lines, "\n"), err
@@ -126,7 +128,7 @@ func planConversion(st view.Status, name string, begin *fsm.UpgradeBegin) (strin
 	begin.To = st.State.Cluster.UpgradedTo
 	loss := "Only the contents of unlogged tables are lost."
 	if st.State.Groups[n.Group].HasOpenedSinceUpgrade() {
-		loss = st.State.Label(n.Group).Expand("All writes{ in group} since the upgrade are lost.")
+		loss = fmt.Sprintf("All writes%s since the upgrade are lost.", st.State.Label(n.Group).In())
 		if st.State.Cluster.Settings.Citus {
 			loss += " The other groups keep their parts of distributed transactions."
 		}

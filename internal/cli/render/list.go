@@ -94,7 +94,7 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 func Activity(w tty.Stream, cluster view.Cluster) {
 	for _, g := range cluster.Groups {
 		for _, text := range append(describeArchive(cluster, g), DescribeOperations(cluster, g)...) {
-			w.PlainItem(cluster.Label(g.ID).Expand("{Group: }"), text)
+			w.PlainItem(cluster.Label(g.ID).TitlePrefix(), text)
 		}
 	}
 	for _, m := range cluster.Members {

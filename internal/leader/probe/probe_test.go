@@ -7,8 +7,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"matriarch/fsm/wording"
 )
 
 // TestCheckPrimary checks that a primary is reported dead only if both tests fail, and never by a host that stalled
@@ -69,7 +67,7 @@ func TestCheckPrimary(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				p, err := checkPrimary(t.Context(), c.port, c.receiverSilence)
-				took, text := time.Since(began), wording.Describe(p.Finding)
+				took, text := time.Since(began), p.Finding.String()
 				if err != nil {
 					text = err.Error()
 				}

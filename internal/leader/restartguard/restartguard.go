@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/util/errlist"
 )
 
@@ -23,8 +22,8 @@ type Server struct {
 // CheckStandby returns an error if a standby of the group must not restart now.
 func CheckStandby(s *fsm.State, id fsm.GroupID) error {
 	if op := s.Groups[id].Op; op.BlocksClients() && op.Phase != fsm.Resume {
-		return s.Label(id).Errorf("a %s{ of group} is in progress: nothing was restarted; wait until it finishes",
-			op.Kind)
+		return fmt.Errorf("a %s%s is in progress: nothing was restarted; wait until it finishes", op.Kind,
+			s.Label(id).Of())
 	}
 	return nil
 }
@@ -61,12 +60,12 @@ func newBlockerError(s *fsm.State, id fsm.NodeID, blocker fsm.Condition) error {
 	case !g.HasHolder() || len(s.Members(g.ID)) == 1: // The directory may have the only copy of some commits.
 		hint = "; repair the file first"
 	case g.Lease.Holder == id:
-		hint = s.Label(g.ID).Sprintf("; repair the file, or run 'matriarch switchover{ --group}' and then "+
-			"'matriarch reinit %s'", name)
+		hint = fmt.Sprintf("; repair the file, or run 'matriarch switchover%s' and then 'matriarch reinit %s'",
+			s.Label(g.ID).Flag(), name)
 	default:
 		hint = fmt.Sprintf("; repair the file, or clone the node again with 'matriarch reinit %s'", name)
 	}
-	return fmt.Errorf("%s: %s; nothing was restarted%s", name, wording.Describe(blocker), hint)
+	return fmt.Errorf("%s: %s; nothing was restarted%s", name, blocker.String(), hint)
 }
 
 // CheckPrimary returns an error if the primary must not restart now. It includes CheckStartable, which is the only rule
@@ -99,9 +98,9 @@ func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
 	case primary.Report.State != "" && primary.Report.Parameters < s.RevisionOf(primary.Node):
 		return fmt.Errorf("the primary %s has not read the latest parameters yet: wait, or use --force", name)
 	case len(untried) > 0:
-		return label.Errorf("no standby has started with the new value of %s, so the primary %s might not start "+
-			"either: first run 'matriarch restart{ --group} --role standby', or use --force",
-			strings.Join(untried, ", "), name)
+		return fmt.Errorf("no standby has started with the new value of %s, so the primary %s might not start "+
+			"either: first run 'matriarch restart%s --role standby', or use --force", strings.Join(untried, ", "), name,
+			label.Flag())
 	}
 	return nil
 }

@@ -14,7 +14,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/backup/backupops"
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/ops"
@@ -126,7 +125,7 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 		case !isSilent && decide.MayHaveCommits(n.Report):
 			errs = append(errs, ops.Refusef("node %s may have upgraded data: see '%s'; only if that data is "+
 				"unusable, stop the node's agent and retry", n.Name,
-				st.State.Label(n.Group).Expand("matriarch explain{ --group}")))
+				"matriarch explain"+st.State.Label(n.Group).Flag()))
 		}
 	}
 	return errlist.Join(errs...)
@@ -219,7 +218,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 		case backup == nil || backup.Interrupted() || g.Backups.Run != nil:
 			add(primary, "taking a full backup")
 		default:
-			errs = append(errs, s.Label(id).Errorf("{group} has no backup: %s", wording.Describe(backup.Reason)))
+			errs = append(errs, fmt.Errorf("%s has no backup: %s", s.Label(id), backup.Reason.String()))
 		}
 		if u.IsRunning() || u.Phase == fsm.UpgradeAborted {
 			continue

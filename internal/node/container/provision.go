@@ -180,7 +180,7 @@ func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Envir
 	}
 	primary, hasPrimary := s.Primary(env.Group)
 	if !hasPrimary {
-		return s.Label(env.Group).Errorf("{group} has no primary")
+		return fmt.Errorf("%s has no primary", s.Label(env.Group))
 	}
 	if primary.Name != env.Name {
 		return nil

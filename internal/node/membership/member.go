@@ -9,7 +9,6 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/config/serverconfig"
 	"matriarch/internal/node/env"
 	"matriarch/internal/node/statedir"
@@ -122,7 +121,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	res, err := m.Env.Consensus.Submit(pctx, fsm.NodePut{Node: want})
 	if err != nil || !res.OK {
 		m.Env.Log.Warn("could not record this node's configuration in the cluster state: the other nodes may still "+
-			"use the previous values", "reason", wording.Refusal(res), "error", err)
+			"use the previous values", "reason", res.Reason, "error", err)
 	}
 	return !errors.Is(err, consensus.ErrNoLeader) && !errors.Is(err, consensus.ErrUnknownOutcome)
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/node/env"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
@@ -113,7 +112,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		case !res.OK && e.State().PausesClients():
 			return false, nil
 		case !res.OK:
-			return false, fmt.Errorf("switchover refused: %s", wording.Refusal(res))
+			return false, fmt.Errorf("switchover refused: %s", res.Reason)
 		}
 		read := func() (view.Status, error) {
 			s, err := h.readState(ctx)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -50,7 +49,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	}
 	var texts []string
 	for _, r := range refusals {
-		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, cituswording.Join(r.Findings)))
+		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, plan.JoinFindings(r.Findings)))
 	}
 	return errors.New(strings.Join(texts, "; "))
 }
@@ -104,7 +103,7 @@ func (pl Planner) Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	for _, b := range h.Ended() {
 		pl.Env.Log.Warn("terminated a transaction that blocked the switchover or restart", "blocker",
-			cituswording.DescribeHolder(b.LockHolder))
+			plan.DescribeHolder(b.LockHolder))
 	}
 	go func() { // The goroutine ends with the pause.
 		if err := h.Stage(ws, next); err != nil {
@@ -163,7 +162,7 @@ func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 				fsm.FormatDuration(g.Op.ShardMoveWait), err)
 		}
 		return fmt.Errorf("shards are still moving after %s: %s",
-			fsm.FormatDuration(g.Op.ShardMoveWait), cituswording.Join(moving))
+			fsm.FormatDuration(g.Op.ShardMoveWait), plan.JoinFindings(moving))
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/leader"
 	"matriarch/internal/node/env"
 	"matriarch/internal/ops"
@@ -125,7 +124,7 @@ func limitIfRefused(ctx context.Context, err error) (context.Context, context.Ca
 // than as text.
 type refusal struct{ fsm.Reason }
 
-func (r refusal) Error() string { return wording.Describe(r.Reason) }
+func (r refusal) Error() string { return r.Reason.String() }
 
 // checkSlotsCopied returns an error if a switchover candidate does not yet have a copy of each of the primary's logical
 // replication slots.
@@ -170,7 +169,7 @@ func (pl Planner) chooseCandidate(
 	}
 	for end := time.Now().Add(candidateTimeout); ; {
 		lastSeen := pl.Env.LastSeen(s)
-		to, err := choose(s, g, requestedID, lastSeen, wording.Describe)
+		to, err := choose(s, g, requestedID, lastSeen)
 		mayImprove := false
 		for _, m := range s.Members(g.ID) {
 			ago, ok := lastSeen[m.ID]
@@ -282,7 +281,7 @@ func (pl Planner) cancelOnSilence(
 func (pl Planner) WaitOpen(ctx context.Context, s *fsm.State, g fsm.GroupID) error {
 	p, ok := s.Primary(g)
 	if !ok {
-		return s.Label(g).Errorf("{group} has no primary that accepts connections")
+		return fmt.Errorf("%s has no primary that accepts connections", s.Label(g))
 	}
 	_, err := WaitOpen.Send(ctx, pl.Env.Router, p, s.Groups[g].Epoch)
 	return err

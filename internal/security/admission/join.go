@@ -16,7 +16,6 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/citusops/shardguard"
 	"matriarch/internal/config"
 	"matriarch/internal/node/env"
@@ -101,7 +100,7 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 		return none, fmt.Errorf("could not record the new node in the cluster state: %w", err)
 	}
 	if !res.OK {
-		return none, rpc.Refusef("%s", wording.Refusal(res))
+		return none, rpc.Refusef("%s", res.Reason)
 	}
 	adm.admitted.add(r)
 	response, err := adm.buildJoinResponse(r)
@@ -143,7 +142,7 @@ func simulateJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, 
 	objections := checkHost(s, r, now)
 	res, err := s.Simulate(now, newJoinCommand(resolveSite(s, r)))
 	if err == nil && !res.OK {
-		objections = errlist.Join(objections, errors.New(wording.Refusal(res)))
+		objections = errlist.Join(objections, errors.New(res.Reason))
 	}
 	if objections != nil {
 		return rpc.Refusef("%v", objections)
@@ -251,9 +250,8 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
 		have := m.Report.PGVersion / 10000
 		if have != 0 && r.PGVersion != 0 && have != r.PGVersion && !slices.Contains(r.PGVersions, have) {
-			errs = append(errs, rpc.Refusef(s.Label(m.Group).Expand("the new host has PostgreSQL %d, but {group} "+
-				"runs %d (on %s): all members need the same major version; select it with --pg-bin"),
-				r.PGVersion, have, m.Name))
+			errs = append(errs, rpc.Refusef("the new host has PostgreSQL %d, but %s runs %d (on %s): all members "+
+				"need the same major version; select it with --pg-bin", r.PGVersion, s.Label(m.Group), have, m.Name))
 			break
 		}
 	}
@@ -271,26 +269,26 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	case g != fsm.NoGroup && (r.PatroniScope != "" || !known && !s.Cluster.Takeover.Stage.ManagesAllServers()):
 		return checkJoinsTakeover(s.Cluster.Takeover, r)
 	case r.WALDigest != nil && id == "":
-		return rpc.Refusef("%s", label.Expand("{group} has no primary yet, and the server is a standby: start the "+
-			"group's first node, or add --promote to make this server that node"))
+		return rpc.Refusef("%s", label.String()+" has no primary yet, and the server is a standby: start the group's "+
+			"first node, or add --promote to make this server that node")
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":
-		return rpc.Refusef("%s", label.Expand("{group} already has data: join additional hosts with an empty data "+
-			"directory, and they will clone it: matriarch join{ --group}"))
+		return rpc.Refusef("%s", fmt.Sprintf("%s already has data: join additional hosts with an empty data "+
+			"directory, and they will clone it: matriarch join%s", label, label.Flag()))
 	case r.CitusTopology != nil:
 		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
 			"coordinator: it belongs to another Citus cluster", r.Name, g)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":
-		return rpc.Refusef(label.Expand("the new host's data directory has system identifier %s, but {group} has %s: "+
-			"the directory belongs to another database cluster; move the directory away, "+
-			"and this host will clone the data"), r.SystemID, id)
+		return rpc.Refusef("the new host's data directory has system identifier %s, but %s has %s: the directory "+
+			"belongs to another database cluster; move the directory away, and this host will clone the data",
+			r.SystemID, label, id)
 	case !known:
-		return rpc.Refusef(label.Expand("{group} has no data yet, but the new host's data directory holds a database "+
-			"cluster (system identifier %s): move the directory away, or adopt it as a new cluster with "+
-			"`matriarch bootstrap --adopt`"), r.SystemID)
+		return rpc.Refusef("%s has no data yet, but the new host's data directory holds a database cluster (system "+
+			"identifier %s): move the directory away, or adopt it as a new cluster with `matriarch bootstrap --adopt`",
+			label, r.SystemID)
 	}
 	return nil
 }

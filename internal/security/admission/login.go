@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 	"matriarch/transport/rpc"
@@ -29,7 +28,7 @@ func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res t
 			return res, fmt.Errorf("could not record the user's key: %w", err)
 		}
 		if !done.OK {
-			return res, rpc.Refusef("%s", wording.Refusal(done))
+			return res, rpc.Refusef("%s", done.Reason)
 		}
 		res = transport.LoginResponse{User: u.Name, Role: string(u.Role), CAs: adm.Env.TLS.CAs()}
 		for _, server := range adm.Env.State().Servers() {

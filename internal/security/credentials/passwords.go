@@ -109,7 +109,7 @@ func setPasswordsOnPrimaries(ctx context.Context, c ops.Client, s *fsm.State) er
 	for _, id := range s.GroupIDs() {
 		n, ok := s.Primary(id)
 		if !ok {
-			return s.Label(id).Errorf("{group} has no primary")
+			return fmt.Errorf("%s has no primary", s.Label(id))
 		}
 		if _, err := certificates.Keys.Send(ctx, c, n, certificates.KeysRequest{Do: certificates.KeysSet}); err != nil {
 			return err

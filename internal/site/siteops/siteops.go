@@ -15,7 +15,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/citusops"
 	"matriarch/internal/ops"
 	"matriarch/internal/site"
@@ -97,11 +96,11 @@ func checkMove(st view.Status, to fsm.Site) error {
 		if !slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
 			return !st.IsKnownSilent(n) && n.Report.Role == fsm.RoleStandby && decide.CanBecomeCandidate(moved, g, n)
 		}) {
-			errs = append(errs, s.Label(g.ID).Errorf("{group} has no standby at site %s that can take over", to))
+			errs = append(errs, fmt.Errorf("%s has no standby at site %s that can take over", s.Label(g.ID), to))
 		}
 		for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
-			errs = append(errs, s.Label(g.ID).Errorf("logical slot %s{ of group} would be lost: keep it with "+
-				"'matriarch slots add %[1]s{ --group}', or drop it", name))
+			errs = append(errs, fmt.Errorf("logical slot %s%s would be lost: keep it with 'matriarch slots add "+
+				"%s%s', or drop it", name, s.Label(g.ID).Of(), name, s.Label(g.ID).Flag()))
 		}
 	}
 	return errlist.Join(errs...)
@@ -163,15 +162,15 @@ func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site) error {
 		if _, err := plan.Run(ctx); err != nil {
 			return err
 		}
-		r.Notifyf(s.Label(next.Group).Expand("%s is the primary{ of group}"), next.Name)
+		r.Notifyf("%s is the primary%s", next.Name, s.Label(next.Group).Of())
 	}
 }
 
 func chooseCandidate(st view.Status, g fsm.Group, to fsm.Site) (fsm.Node, error) {
 	if !g.IsSyncEstablished() || g.Sync.IsJoint() || g.Op != nil {
-		return fsm.Node{}, st.State.Label(g.ID).Errorf("{group} has no primary, or is changing its standbys")
+		return fsm.Node{}, fmt.Errorf("%s has no primary, or is changing its standbys", st.State.Label(g.ID))
 	}
-	id, err := decide.ChooseSwitchoverCandidate(st.State.WithActiveSite(to), g, "", st.SinceKeepalive, wording.Describe)
+	id, err := decide.ChooseSwitchoverCandidate(st.State.WithActiveSite(to), g, "", st.SinceKeepalive)
 	if err != nil {
 		return fsm.Node{}, fmt.Errorf("no standby at site %s can take over yet (%w)", to, err)
 	}

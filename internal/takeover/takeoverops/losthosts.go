@@ -280,7 +280,7 @@ func (p *procedure) awaitLeaders(ctx context.Context) error {
 	}
 	for _, id := range p.state.GroupIDs() {
 		if len(p.hosts.InGroup(id)) == 0 {
-			p.Notifyf("%s has no primary, because all its hosts are lost", p.state.Label(id).Expand("{group}"))
+			p.Notifyf("%s has no primary, because all its hosts are lost", p.state.Label(id).String())
 		}
 	}
 	return p.retry(ctx, func() error {
@@ -289,7 +289,7 @@ func (p *procedure) awaitLeaders(ctx context.Context) error {
 			members := p.hosts.InGroup(id)
 			err = cmp.Or(err, errorUnless(len(members) == 0 || slices.ContainsFunc(members, isLeader),
 				"Patroni has no running leader%s: see 'patronictl list' and 'patronictl failover'",
-				p.state.Label(id).Expand("{ of group}")))
+				p.state.Label(id).Of()))
 		}
 		return err
 	})

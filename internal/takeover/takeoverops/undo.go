@@ -189,9 +189,9 @@ func (p *procedure) warnOfLostChanges() {
 	}
 	for _, id := range p.state.GroupIDs() {
 		for _, slot := range p.state.Groups[id].OtherSlots {
-			p.Notify(p.state.Label(id).Sprintf("Warning: Patroni may drop logical slot %s{ of group}, unless its "+
-				"ignore_slots matches it. To keep the slot, first run 'matriarch slots add %[1]s{ --group}'.",
-				slot.Name))
+			p.Notify(fmt.Sprintf("Warning: Patroni may drop logical slot %s%s, unless its ignore_slots matches it. "+
+				"To keep the slot, first run 'matriarch slots add %s%s'.", slot.Name, p.state.Label(id).Of(), slot.Name,
+				p.state.Label(id).Flag()))
 		}
 	}
 	if slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool { return len(n.Proxy.Sources) > 0 }) {

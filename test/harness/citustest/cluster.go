@@ -18,7 +18,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
-	"matriarch/citus/cituswording"
 	"matriarch/citus/metadata"
 	"matriarch/citus/pause"
 	"matriarch/citus/plan"
@@ -129,7 +128,7 @@ func (f *Cluster) ReconcileUntilSynced() []string {
 	var err error
 	for deadline := time.Now().Add(Timeout); time.Now().Before(deadline); {
 		last, err = f.Reconcile()
-		found = append(found, cituswording.DescribeEach(last.Differences)...)
+		found = append(found, plan.DescribeEach(last.Differences)...)
 		if last.Synced {
 			return found
 		}

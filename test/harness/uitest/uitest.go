@@ -16,7 +16,6 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/fsm/wording"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/citusops"
@@ -151,7 +150,7 @@ func (c *Cluster) status(id fsm.NodeID) view.Status {
 		p := decide.Cluster(decide.GroupView{
 			State: s, Group: g, SinceKeepalive: st.SinceKeepalive, RecruitingFor: 12 * time.Second,
 		})
-		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: wording.Describe(p.Reason), Class: p.Class}
+		d := leader.Decision{At: c.Now, Rule: p.Rule, Name: p.Name, Reason: p.Reason.String(), Class: p.Class}
 		d.Past = []leader.Decision{d}
 		st.LeaderDecisions[id] = d
 	}
@@ -172,7 +171,7 @@ func (c *Cluster) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp 
 	case *fsm.NodeID:
 		q := req.(leader.SwitchoverCheck)
 		*out, err = decide.ChooseSwitchoverCandidate(c.State, c.State.Groups[q.Group], q.To,
-			c.status(to.ID).SinceKeepalive, wording.Describe)
+			c.status(to.ID).SinceKeepalive)
 	case *[]citusops.Answer:
 		c.Calls[m.Name]++
 		*out = citusAnswers()

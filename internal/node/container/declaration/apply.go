@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
-	"matriarch/fsm/wording"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
@@ -134,7 +133,7 @@ func restartPendingServers(ctx context.Context, r *ops.Runner, status view.Statu
 		case n.Report.Parameters < s.RevisionOf(n.ID):
 			return fmt.Errorf("node %s has not read the new parameters yet", n.Name)
 		case n.Report.Conditions.Has(fsm.SettingsReverted):
-			reverted := wording.Describe(n.Report.Conditions.Find(fsm.SettingsReverted))
+			reverted := n.Report.Conditions.Find(fsm.SettingsReverted).String()
 			return FailedError{fmt.Errorf("node %s: %s", n.Name, reverted)}
 		}
 	}

@@ -1,20 +1,19 @@
-package cituswording
+package plan
 
 import (
 	"fmt"
 	"time"
 
-	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgformat"
 )
 
 // DescribePrepared describes a transaction that has stayed prepared for a long time, and says how it can be ended.
-func DescribePrepared(x plan.Prepared) string {
+func DescribePrepared(x Prepared) string {
 	what := fmt.Sprintf("prepared transaction %s of user %s in database %s has held its locks on group %d at %s for %s",
 		pgformat.QuoteLiteral(x.GID), x.User, x.Database, x.Group, x.Node,
 		fsm.FormatDuration(time.Duration(x.Seconds)*time.Second))
-	switch initiator := plan.InitiatorOf(x.GID); {
+	switch initiator := InitiatorOf(x.GID); {
 	case initiator == "":
 		return what + ": if its client does not finish it, " + preparedRemedy(x.GID)
 	case x.Listed:
@@ -29,7 +28,7 @@ func DescribePrepared(x plan.Prepared) string {
 // of a Citus two-phase commit, the advice is not to end it manually, because only the group that started the
 // distributed transaction knows whether it committed.
 func preparedRemedy(gid string) string {
-	if initiator := plan.InitiatorOf(gid); initiator != "" {
+	if initiator := InitiatorOf(gid); initiator != "" {
 		return fmt.Sprintf("group %s started this transaction and Matriarch resolves it automatically: do not commit "+
 			"or roll it back manually", initiator)
 	}
@@ -38,12 +37,12 @@ func preparedRemedy(gid string) string {
 
 // DescribeHolder describes a transaction that holds a blocking lock. The text names the transaction's server and
 // database.
-func DescribeHolder(h plan.LockHolder) string {
+func DescribeHolder(h LockHolder) string {
 	return fmt.Sprintf("database %s of group %d at %s: %s", h.Database, h.Group, h.Node, DescribeTransaction(h))
 }
 
 // DescribeTransaction describes a transaction that holds a blocking lock, without naming its server or its database.
-func DescribeTransaction(h plan.LockHolder) string {
+func DescribeTransaction(h LockHolder) string {
 	age := fsm.FormatDuration(h.Age.Round(time.Millisecond))
 	if h.GID != "" {
 		return fmt.Sprintf("prepared transaction %s, user %s, %s old", pgformat.QuoteLiteral(h.GID), h.User, age)
@@ -59,7 +58,7 @@ func DescribeTransaction(h plan.LockHolder) string {
 }
 
 // DescribeRemedy says how an operator can end a transaction that holds a blocking lock.
-func DescribeRemedy(h plan.LockHolder) string {
+func DescribeRemedy(h LockHolder) string {
 	switch {
 	case h.GID != "":
 		return preparedRemedy(h.GID)
