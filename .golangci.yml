@@ -158,7 +158,7 @@ linters:
           allow: [$gostd, matriarch/citus/plan$, matriarch/fsm$, matriarch/pgmanager/pgformat$]
         transport:
           list-mode: strict
-          files: ["**/transport/*.go", "**/transport/pki/*.go", "**/transport/transporttest/*.go", "!$test"]
+          files: ["**/transport/*.go", "**/transport/pki/*.go", "**/test/harness/transporttest/*.go", "!$test"]
           allow:
             - $gostd
             - matriarch/transport/pki$
@@ -196,8 +196,8 @@ linters:
             - matriarch/citus/plan$
             - matriarch/docs/runbooks$
             - matriarch/transport/rpc$
-            - matriarch/internal/api/admin$
-            - matriarch/internal/security/authz$
+            - matriarch/internal/ops/admin$
+            - matriarch/internal/authz$
             - matriarch/internal/util/audit$
             - matriarch/internal/util/limit$
             - matriarch/internal/ops$
@@ -233,7 +233,7 @@ linters:
           files: ["$all", "!$test", "!**/test/**"]
           deny:
             - { pkg: matriarch/test, desc: "the product imports no test code" }
-            - { pkg: matriarch/transport/transporttest, desc: "the product imports no test code" }
+            - { pkg: matriarch/test/harness/transporttest, desc: "the product imports no test code" }
         browser:
           list-mode: lax
           files: ["$all", "!$test", "!**/test/**"]

@@ -20,9 +20,9 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 const clusterID = "0c0c0c0c-0000-4000-8000-000000000001"

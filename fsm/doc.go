@@ -12,7 +12,7 @@
 // new Epoch.
 //
 // Each file covers one subject, with its part of the state and its commands. A command is a struct with the methods
-// Kind and apply. The init function of its file registers it, and internal/security/authz/commands.go says who may send
+// Kind and apply. The init function of its file registers it, and internal/authz/commands.go says who may send
 // it. settings.go defines the settings of the cluster and of its groups. protocol.go explains how to add a command or a
 // field after the first release.
 //

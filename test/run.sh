@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.." || exit
 # Package osuser fails with cgo.
 plain=(./test/{page,citus-standin} ./citus/... ./internal/backup ./pgmanager/...)
 plain+=(./deploy/... ./docs/... ./fsm/... ./test/{bench,field,formats,rollout,scale,summary})
-plain+=(./internal/{config,config/serverconfig,diagnose/bundle,diagnose/doctor,node/statedir,util/redact,view})
+plain+=(./internal/{config,local/serverconfig,diagnose/bundle,diagnose/doctor,local/statedir,util/redact,view})
 plain+=(./cmd/... ./internal/cli/...)
 plain+=(./internal/util/osuser)
 # `make test-deploy` runs these tests, and those of test/containers.

@@ -15,8 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 // forgeIdentity builds an identity without the checks of NewNodeTLS, as an attacker or a broken node could.

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 const (

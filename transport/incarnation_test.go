@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 // incarnationClaims collects the calls of OnNewerIncarnation.

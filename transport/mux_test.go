@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"matriarch/internal/util/limit"
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 type muxFixture struct {

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/transport/transporttest"
+	"matriarch/test/harness/transporttest"
 )
 
 // TestTCPFromOwnAddress makes an RPC over real sockets, and checks that the dialer uses the configured source address.

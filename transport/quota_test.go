@@ -10,7 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"matriarch/transport/transporttest"
+	"matriarch/test/harness/transporttest"
 )
 
 func TestUserQuota(t *testing.T) {

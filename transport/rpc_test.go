@@ -13,7 +13,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"matriarch/transport/transporttest"
+	"matriarch/test/harness/transporttest"
 )
 
 // countingNetwork counts the connections that a network opens.

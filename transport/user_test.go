@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 func userKey(t *testing.T) UserKey {

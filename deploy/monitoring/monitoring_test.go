@@ -16,9 +16,9 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/metrics"
 	"matriarch/internal/api/rest"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
 	"matriarch/test/harness/monitoring"

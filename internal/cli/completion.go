@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 )
 
 // completionFlag is the flag that makes urfave/cli print completions instead of running the command. The shell scripts

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
 )
 

@@ -12,7 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/backup/backupjob"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/convert"

@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/leader"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/site"
 	"matriarch/pgmanager/fence"
 	"matriarch/transport"

@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/authz"
 	"matriarch/internal/view"
 )
 

@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/backup"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -160,10 +159,10 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	if next.Tool == "" || !isNew && !o.CreateRepository {
 		return nil
 	}
-	request := backup.RepositoryCheck{Backups: next, By: r.By, MayBeMissing: o.DryRun && o.CreateRepository}
+	request := admin.RepositoryCheck{Backups: next, By: r.By, MayBeMissing: o.DryRun && o.CreateRepository}
 	check := func(nodes []fsm.Node) error {
 		return errlist.Join(queryNodes(nodes, func(n fsm.Node) error {
-			_, err := backup.CheckRepository.Send(ctx, r.Client, n, request)
+			_, err := admin.CheckRepository.Send(ctx, r.Client, n, request)
 			return err
 		})...)
 	}
@@ -193,7 +192,7 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	}
 	if o.CreateRepository {
 		err = cmp.Or(queryNodes(listPrimaries(s), func(n fsm.Node) error {
-			_, err := backup.CreateRepository.Send(ctx, r.Client, n, next)
+			_, err := admin.CreateRepository.Send(ctx, r.Client, n, next)
 			return err
 		})...)
 	}

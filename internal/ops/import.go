@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/authz"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"

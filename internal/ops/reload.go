@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/rpctest"
 	"matriarch/test/harness/viewtest"

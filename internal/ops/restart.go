@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/leader/restartguard"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"

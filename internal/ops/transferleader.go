@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 )
 

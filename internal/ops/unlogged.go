@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/transport/rpc"

@@ -11,8 +11,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"

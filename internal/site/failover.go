@@ -13,7 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader/probe"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"

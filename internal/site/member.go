@@ -12,8 +12,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/config"
-	"matriarch/internal/node/env"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/env"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )

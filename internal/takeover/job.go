@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent/pgadapter"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/transport/rpc"

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 
 	"matriarch/internal/config"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"

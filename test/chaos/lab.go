@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )

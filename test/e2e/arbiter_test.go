@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"

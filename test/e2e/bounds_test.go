@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/citusops"
+	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"

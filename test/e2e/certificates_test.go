@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/cluster"
 )
 

@@ -12,9 +12,9 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/ui"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/cluster"
 	"matriarch/transport"
 	"matriarch/transport/pki"

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 )

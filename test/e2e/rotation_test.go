@@ -13,14 +13,14 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 // rotation is a CA rotation that a test can interrupt at any point. Like 'matriarch ca rotate', it calls the nodes

@@ -13,12 +13,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 // TestSecurity rotates every secret of a cluster while a client writes, and then checks that unauthorized clients are

@@ -20,9 +20,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/ui"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"

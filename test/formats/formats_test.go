@@ -12,7 +12,7 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
 )

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/transport/transporttest"
+	"matriarch/test/harness/transporttest"
 )
 
 // slowLinkDelay is the one-way delay from which a link counts as faulty.

@@ -12,8 +12,8 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 // World is one simulated cluster with its clients. Its mutex guards all models. Code that holds the mutex may block

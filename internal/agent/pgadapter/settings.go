@@ -12,7 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
-	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/local/serverconfig"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"

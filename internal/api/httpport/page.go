@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/ui"
+	"matriarch/internal/ops/admin"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )

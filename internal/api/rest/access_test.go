@@ -20,8 +20,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/backup"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -116,8 +115,8 @@ func (w *fakeNode) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, re
 			st = w.st
 		}
 		*resp.(*view.Status) = st
-	case backup.CheckRepository.Name:
-		w.checkedBy.Store(new(req.(backup.RepositoryCheck).By))
+	case admin.CheckRepository.Name:
+		w.checkedBy.Store(new(req.(admin.RepositoryCheck).By))
 		err = w.repositoryErr
 	case admin.UnloggedTables.Name:
 		*resp.(*[]unlogged.Table) = w.unlogged

@@ -12,8 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/backup"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -441,7 +440,7 @@ func TestNewBackupToolCreatesNoRepository(t *testing.T) {
 		t.Errorf("%d %s", got.Code, got.Body)
 	}
 	client, other := s.newRunner(request{}, false).Client, w.st.State.Nodes[viewtest.Coord2]
-	if _, err := backup.CreateRepository.Send(t.Context(), client, other, fsm.Backups{}); err == nil {
+	if _, err := admin.CreateRepository.Send(t.Context(), client, other, fsm.Backups{}); err == nil {
 		t.Error("the API may create a repository")
 	}
 	if _, err := admin.RestartStandby.Send(t.Context(), client, other, admin.RestartRequest{}); err == nil {

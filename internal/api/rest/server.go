@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/metrics"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/limit"
 )

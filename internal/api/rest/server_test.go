@@ -17,8 +17,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/metrics"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 )

@@ -18,9 +18,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/backup"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/audit"
 	"matriarch/internal/util/errlist"
 	"matriarch/transport"
@@ -270,7 +269,7 @@ func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
 func (s *Server) authorizeCall(ctx context.Context, to fsm.Node, m *rpc.Method, _ any) error {
 	switch m.Name {
 	case admin.CheckPermission.Name, admin.Status.Name, admin.UnloggedTables.Name, admin.ValidateParameters.Name,
-		backup.CheckRepository.Name, admin.CheckCommand.Name, admin.CheckDataDir.Name:
+		admin.CheckRepository.Name, admin.CheckCommand.Name, admin.CheckDataDir.Name:
 		return nil
 	case admin.RestartStandby.Name, agent.Reinit.Name, admin.Reload.Name:
 		if to.ID == rpc.Nearest.ID || to.ID == s.cfg.Source.Status(ctx).Node {

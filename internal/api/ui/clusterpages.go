@@ -13,8 +13,8 @@ import (
 	citusplan "matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
+	"matriarch/internal/authz"
 	"matriarch/internal/citusops"
-	"matriarch/internal/security/authz"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )

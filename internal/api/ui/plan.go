@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/authz"
 	"matriarch/internal/ops"
-	"matriarch/internal/security/authz"
 	"matriarch/internal/util/audit"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/citusops"
+	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/uitest"
 )
 

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/citusops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/view"
 )

@@ -15,7 +15,7 @@ import (
 	"matriarch/internal/backup"
 	"matriarch/internal/citusops/citusjob"
 	"matriarch/internal/leader"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/pgmanager/rebuild"

@@ -13,8 +13,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/internal/backup/archive"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/pgmanager"
@@ -52,7 +53,7 @@ func (jobs *Runner) OpenTool(s *fsm.State) (backup.Tool, error) { return jobs.to
 func (jobs *Runner) Progress() *progress.Stats { return jobs.progress.Load() }
 
 func (jobs *Runner) handleCalls(r *rpc.Router) {
-	backup.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, c backup.RepositoryCheck) error {
+	admin.CheckRepository.Handle(r, rpc.NoAnswer(func(ctx context.Context, c admin.RepositoryCheck) error {
 		if err := auditCheck(ctx, jobs.Env.Consensus.Submit, c); err != nil {
 			return err
 		}
@@ -65,7 +66,7 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 			return c.MayBeMissing && errors.Is(r.Err, backup.ErrNoStanza)
 		})))
 	}))
-	backup.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
+	admin.CreateRepository.Handle(r, rpc.NoAnswer(jobs.prepareRepositories))
 	backup.VerifyBackups.Handle(r, rpc.NoRequest(jobs.verifyBackups))
 	backup.CreateRestorePoint.Handle(r, jobs.createRestorePoint)
 }
@@ -74,7 +75,7 @@ func (jobs *Runner) handleCalls(r *rpc.Router) {
 // program that the user has named in those settings, so it is recorded even if the settings are never applied. Every
 // node that runs the test submits a record, and the state machine merges them into one history entry.
 func auditCheck(
-	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c backup.RepositoryCheck,
+	ctx context.Context, submit func(context.Context, fsm.Command) (fsm.Result, error), c admin.RepositoryCheck,
 ) error {
 	if c.Backups != (fsm.Backups{}) {
 		if _, err := submit(ctx, fsm.RecordRequest{What: fsm.AuditRepositoryCheck, By: c.By}); err != nil {

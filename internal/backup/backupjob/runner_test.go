@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/backup"
+	"matriarch/internal/ops/admin"
 )
 
 func TestCheckOfNamedToolIsAudited(t *testing.T) {
@@ -17,7 +17,7 @@ func TestCheckOfNamedToolIsAudited(t *testing.T) {
 		got = append(got, c)
 		return fsm.Result{}, noLeader
 	}
-	check := backup.RepositoryCheck{By: fsm.UserAuthor("anna")}
+	check := admin.RepositoryCheck{By: fsm.UserAuthor("anna")}
 	if err := auditCheck(t.Context(), submit, check); err != nil || got != nil {
 		t.Errorf("the check of the configured tool: %v, recorded %v", err, got)
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )

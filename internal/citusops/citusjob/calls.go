@@ -12,7 +12,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"

@@ -11,8 +11,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/local/env"
 	"matriarch/internal/losthost"
-	"matriarch/internal/node/env"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 )

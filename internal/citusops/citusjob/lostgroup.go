@@ -11,7 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/citusops"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 )
 
 // checkGroupsLost returns an error unless each of the groups can be removed without its data. The function silence

@@ -8,8 +8,8 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/citusops"
+	"matriarch/internal/ops/admin"
 	"matriarch/transport/rpc"
 )
 

@@ -14,7 +14,7 @@ import (
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"

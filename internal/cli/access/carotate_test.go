@@ -17,7 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"

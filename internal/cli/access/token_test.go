@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport"

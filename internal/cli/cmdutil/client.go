@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/google/renameio/v2"
 
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/transport"
 )
 

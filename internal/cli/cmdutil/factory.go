@@ -17,12 +17,12 @@ import (
 	"golang.org/x/term"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/node/container"
-	"matriarch/internal/node/statedir"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/tty"
 	"matriarch/transport"
 )

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"syscall"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/config"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 )
 

@@ -23,7 +23,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
 )
 

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 )
 
 func TestBootstrapOnMemberSuggestsNextStep(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 )
 
 func resetRaftCommand(f *cmdutil.Factory) *cli.Command {

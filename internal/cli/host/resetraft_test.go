@@ -8,7 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )

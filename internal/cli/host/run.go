@@ -4,8 +4,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/config/preflight"
 	"matriarch/internal/diagnose/logs"
+	"matriarch/internal/diagnose/preflight"
 	"matriarch/internal/node"
 )
 

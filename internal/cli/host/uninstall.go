@@ -10,12 +10,12 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
 )

@@ -14,8 +14,8 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/node/process"
-	"matriarch/internal/node/statedir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/test/harness/clitest"
 )

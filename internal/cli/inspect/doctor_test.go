@@ -8,8 +8,8 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
-	"matriarch/internal/config/preflight"
 	"matriarch/internal/diagnose/doctor"
+	"matriarch/internal/diagnose/preflight"
 	"matriarch/test/harness/clitest"
 )
 

@@ -16,8 +16,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"

@@ -16,10 +16,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/internal/authz"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/diagnose/bundle"
-	"matriarch/internal/security/authz"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"

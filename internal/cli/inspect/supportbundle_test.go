@@ -13,7 +13,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/bundle"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness"

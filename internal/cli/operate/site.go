@@ -11,7 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
 	"matriarch/internal/site"
 	"matriarch/internal/site/siteops"

@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/authz"
 	"matriarch/internal/config"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/statedir"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/redact"
 	"matriarch/pgmanager/settings"

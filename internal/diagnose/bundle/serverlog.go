@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"strings"
 
-	"matriarch/internal/security/authz"
+	"matriarch/internal/authz"
 	"matriarch/internal/util/redact"
 )
 

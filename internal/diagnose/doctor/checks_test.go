@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"matriarch/internal/config"
-	"matriarch/internal/config/preflight"
+	"matriarch/internal/diagnose/preflight"
 	"matriarch/pgmanager/host"
 )
 

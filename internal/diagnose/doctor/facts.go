@@ -4,7 +4,7 @@ import (
 	"io/fs"
 	"time"
 
-	"matriarch/internal/config/preflight"
+	"matriarch/internal/diagnose/preflight"
 )
 
 // Facts contains everything that was observed about a host, as input for the checks. Each Err field, here and in the

@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	pghost "matriarch/pgmanager/host"

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"matriarch/internal/config/preflight"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/diagnose/preflight"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/osuser"
 )

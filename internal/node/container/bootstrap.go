@@ -8,8 +8,8 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/internal/config"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/pgmanager/host"
 )
 

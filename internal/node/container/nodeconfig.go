@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"

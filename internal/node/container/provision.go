@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/config/serverconfig"
+	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"

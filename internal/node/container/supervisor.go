@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"matriarch/internal/api/admin"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/poll"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/env"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/env"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/poll"
 )
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"matriarch/internal/config"
-	"matriarch/internal/config/preflight"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/diagnose/preflight"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/osuser"
 )

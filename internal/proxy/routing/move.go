@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
 	"matriarch/internal/proxy/login"
@@ -78,7 +78,8 @@ func HandleCalls(e *env.Env, pg *pgmanager.Instance, p *Proxy, fault func() fsm.
 	}
 	proxy.HoldSessions.Handle(e.Router, func(ctx context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 		s := e.State()
-		if r.Action == proxy.OpenSpares && (r.Operation == "" || r.Candidate != "" && !s.IsMember(r.Candidate, r.Group)) {
+		if r.Action == proxy.OpenSpares && (r.Operation == "" || r.Candidate != "" && !s.IsMember(r.Candidate,
+			r.Group)) {
 			return proxy.HoldResult{}, errors.New("the request must name an operation, and only a member as candidate")
 		}
 		r.CandidateAddr = s.Nodes[r.Candidate].Postgres

@@ -12,7 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
 	"matriarch/pgmanager"

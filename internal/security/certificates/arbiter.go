@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/transport/pki"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/poll"
 	pghost "matriarch/pgmanager/host"

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/transport/pki"
 )

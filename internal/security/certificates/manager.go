@@ -14,8 +14,8 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/env"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/env"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/transport"

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"regexp"
 
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 )
 
 // describeCertificates returns a report on this node's certificates. It renews them first if the request asks for that.

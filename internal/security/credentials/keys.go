@@ -5,8 +5,8 @@ import (
 	"context"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/transport/rpc"
 )

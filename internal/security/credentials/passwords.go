@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
 )

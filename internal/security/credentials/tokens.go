@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/view"

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/errlist"

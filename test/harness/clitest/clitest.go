@@ -18,7 +18,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/doctor"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/test/harness"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"

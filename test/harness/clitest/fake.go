@@ -12,14 +12,14 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/backup"
 	"matriarch/internal/citusops"
 	"matriarch/internal/diagnose/bundle"
 	"matriarch/internal/leader"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/node/membership"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/site"
 	"matriarch/internal/view"
@@ -182,7 +182,7 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 		return rpctest.Answer(resp, b.Bytes(), errors.Join(err, f.ClusterErr))
 	case leader.WouldSwitch.Name:
 		return rpctest.Answer(resp, req.(leader.SwitchoverCheck).To, f.ActionErr)
-	case backup.CheckRepository.Name, backup.CreateRepository.Name, backup.VerifyBackups.Name,
+	case admin.CheckRepository.Name, admin.CreateRepository.Name, backup.VerifyBackups.Name,
 		backup.CreateRestorePoint.Name:
 		f.mu.Lock()
 		defer f.mu.Unlock()

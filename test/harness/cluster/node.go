@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/cli/demo/process"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness"

@@ -17,7 +17,7 @@ import (
 
 	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 )
 
 // Database is the application database, which exists in every group.

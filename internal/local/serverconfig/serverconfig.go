@@ -10,7 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
 )

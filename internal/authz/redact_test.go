@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/authz"
+	"matriarch/internal/ops/admin"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"matriarch/internal/api/admin"
 	"matriarch/internal/leader/restartguard"
+	"matriarch/internal/ops/admin"
 )
 
 // restartMark records that this standby has accepted a request to restart. The agent's report shows the restart only

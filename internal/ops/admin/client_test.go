@@ -17,11 +17,11 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
 	"matriarch/internal/citusops"
 	"matriarch/internal/config"
 	"matriarch/internal/leader"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport"

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
-	"matriarch/transport/transporttest"
 )
 
 // newRotatingDir returns a state directory after the first step of a CA rotation, and the fingerprints of its signing

@@ -11,11 +11,10 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/api/admin"
-	"matriarch/internal/backup"
+	"matriarch/internal/authz"
 	"matriarch/internal/citusops"
 	"matriarch/internal/leader"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
 )
@@ -182,7 +181,7 @@ func TestRolesForRequests(t *testing.T) {
 		{"validation of an unconfirmed privileged parameter", admin.ValidateParameters.Name, onTrial, fsm.Admin},
 		{"known plugin", admin.Submit.Name, slot("pgoutput"), fsm.Operator},
 		{"other plugin", admin.Submit.Name, slot("/tmp/canary.so"), fsm.Admin},
-		{"backup program", backup.CheckRepository.Name, program, fsm.Admin},
+		{"backup program", admin.CheckRepository.Name, program, fsm.Admin},
 		{"unknown action", "citus_future", citusops.Request{}, ""},
 		{"unknown call", "future", struct{}{}, ""},
 		{"no command", admin.Submit.Name, fsm.Envelope{}, ""},
@@ -310,7 +309,7 @@ func TestOnlyRealRequestsAreAudited(t *testing.T) {
 			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
 		}
 	}
-	rule, err := authz.CheckCall(r, backup.CreateRepository.Name, marshal(t, fsm.Backups{}))
+	rule, err := authz.CheckCall(r, admin.CreateRepository.Name, marshal(t, fsm.Backups{}))
 	if err != nil || rule.Audit == "" {
 		t.Errorf("the creation of a repository is not audited: %v", err)
 	}

@@ -14,7 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/poll"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"

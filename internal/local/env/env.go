@@ -13,7 +13,7 @@ import (
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/poll"
 	"matriarch/transport"

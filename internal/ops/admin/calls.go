@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/authz"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -116,4 +116,37 @@ var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
 	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "could not read the cluster state from %s: %w",
 	Purpose: "save a snapshot of the cluster state", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditSnapshot, AuditNamesNode: true,
+})
+
+// CheckRepository is the RPC that checks that a node can run the backup tool, and that the repositories are ready for
+// the node's group. The request may carry new backup settings, which name a program for the node to run. The handler
+// therefore records such a request in the history before it runs the program.
+var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
+	Name: "backup_check", Timeout: longTimeout, ErrorFormat: "%s: %w",
+	Purpose: "check a backup program or backup settings other than the configured ones", Allowed: rpc.AdminLevel,
+	Exceptions: []rpc.Exception[RepositoryCheck]{{
+		Purpose: "check the configured backup repository", Allowed: rpc.OperatorLevel,
+		If: func(_ rpc.Request, c RepositoryCheck) bool { return c.Backups == fsm.Backups{} },
+	}},
+	SetAuthor: func(user string, c RepositoryCheck) (RepositoryCheck, error) {
+		c.By = fsm.UserAuthor(user)
+		return c, nil
+	},
+})
+
+// RepositoryCheck holds the backup settings that a node should test, and the user who requests the test.
+type RepositoryCheck struct {
+	fsm.Backups // The zero value stands for the current settings.
+
+	By fsm.Author `json:"by"`
+	// MayBeMissing accepts a repository that can be read, but has not been initialized for the group.
+	MayBeMissing bool `json:"may_be_missing,omitempty"`
+}
+
+// CreateRepository is the RPC that makes a primary initialize each backup repository that is not yet set up for its
+// group. The request holds the backup settings to use; the zero value selects the current settings.
+var CreateRepository = rpc.Declare(rpc.Call[fsm.Backups, rpc.None]{
+	Name: "backup_prepare", Timeout: longTimeout, ErrorFormat: "%s: %w",
+	Purpose: "create a backup repository", Allowed: rpc.AdminLevel,
+	Audit: fsm.AuditRepositoryCreation, AuditNamesNode: true,
 })

@@ -10,8 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"matriarch/internal/authz"
 	_ "matriarch/internal/cli" // It imports every package that declares a call.
-	"matriarch/internal/security/authz"
 	"matriarch/transport/rpc"
 )
 
@@ -20,8 +20,8 @@ var update = flag.Bool("update", false, "rewrite the generated part of docs/refe
 // TestManualShowsPermissionTable checks that the manual shows the current permission table and allow-lists.
 func TestManualShowsPermissionTable(t *testing.T) {
 	const (
-		path  = "../../../docs/reference/permissions.md"
-		begin = "<!-- begin: written by 'go generate ./internal/security/authz' -->\n"
+		path  = "../../docs/reference/permissions.md"
+		begin = "<!-- begin: written by 'go generate ./internal/authz' -->\n"
 		end   = "<!-- end of the generated part -->\n"
 	)
 	page, err := os.ReadFile(path)
@@ -42,7 +42,7 @@ func TestManualShowsPermissionTable(t *testing.T) {
 			t.Fatal(err)
 		}
 	} else if diff := cmp.Diff(got, want); diff != "" {
-		t.Errorf("%s is out of date, run 'go generate ./internal/security/authz' (-file +code):\n%s", path, diff)
+		t.Errorf("%s is out of date, run 'go generate ./internal/authz' (-file +code):\n%s", path, diff)
 	}
 }
 

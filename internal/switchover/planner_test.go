@@ -8,7 +8,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/fsm"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/util/errlist"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"

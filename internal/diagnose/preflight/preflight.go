@@ -21,8 +21,8 @@ import (
 
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/config"
-	"matriarch/internal/config/serverconfig"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/serverconfig"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/osuser"

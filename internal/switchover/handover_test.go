@@ -9,8 +9,8 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
-	"matriarch/internal/node/env"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/env"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
 )
 

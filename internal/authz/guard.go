@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"matriarch/fsm"
-	"matriarch/internal/node/env"
+	"matriarch/internal/local/env"
 	"matriarch/internal/util/limit"
 	"matriarch/transport"
 	"matriarch/transport/rpc"

@@ -6,7 +6,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
-	"matriarch/internal/security/authz"
+	"matriarch/internal/authz"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )

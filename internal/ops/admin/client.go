@@ -13,7 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
-	"matriarch/internal/node/statedir"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport"
