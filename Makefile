@@ -43,6 +43,7 @@ LINT      := .cache/golangci-lint
 GOTESTSUM := .cache/gotestsum
 NFPM      := .cache/nfpm
 GITLEAKS  := .cache/gitleaks
+CYCLONEDX := .cache/cyclonedx-gomod
 TREE      := .cache/trees/bookworm
 
 .PHONY: help demo test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
@@ -181,7 +182,7 @@ packages-test: packages $(TREE) ## install, upgrade and remove the packages in a
 	@MATRIARCH_PACKAGES=$(abspath $(DIST)) MATRIARCH_TREE=$(abspath $(TREE)) \
 		go test -count=1 -v -timeout 5m ./deploy/packages
 
-release: $(NFPM) ## build the binaries, packages, bills of materials, Helm chart and manual into DIST/release
+release: $(NFPM) $(CYCLONEDX) ## build the binaries, packages, bills of materials, Helm chart and manual into DIST/release
 	@deploy/deps.sh docs
 	@VERIFY=$(VERIFY) deploy/release/release.sh "$(VERSION)" $(DIST)/release
 
@@ -199,6 +200,9 @@ $(LINT): tools/go.mod tools/go.sum
 
 $(NFPM): tools/nfpm/go.mod tools/nfpm/go.sum
 	@$(call build_tool,tools/nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm)
+
+$(CYCLONEDX): tools/cyclonedx/go.mod tools/cyclonedx/go.sum
+	@$(call build_tool,tools/cyclonedx,github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod)
 
 $(GOTESTSUM): tools/gotestsum/go.mod tools/gotestsum/go.sum
 	@$(call build_tool,tools/gotestsum,gotest.tools/gotestsum)

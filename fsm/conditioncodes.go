@@ -185,15 +185,15 @@ var (
 		return "PostgreSQL presents certificates.cert_file" + choose(isUnverifiable, ", which the nodes cannot verify",
 			"")
 	})
-	ClientsLockedOut = Code4[string, string, bool, string]("clients_locked_out").declare("clients-fail",
-		func(line, database, othersReject, family string) string {
-			target := prefix(" to database ", database) + prefix(" over ", family)
+	ClientsLockedOut = Code2[string, string]("clients_locked_out").declare("clients-fail",
+		func(line, database string) string {
+			target := prefix(" to database ", database)
 			if line == "" {
 				return "no line of pg_hba.conf admits an ordinary TCP client" + target + choose(database,
 					"; add a line, or remove an unused database from the setting databases", "")
 			}
-			return fmt.Sprintf("the line %q of pg_hba.conf%s rejects every TCP client that a later line would admit%s",
-				line, choose(othersReject, ", together with other lines,", ""), target)
+			return fmt.Sprintf("the line %q of pg_hba.conf rejects every TCP client that a later line would admit%s",
+				line, target)
 		})
 )
 

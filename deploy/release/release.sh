@@ -29,7 +29,7 @@ write_archive() {
 rm -rf "$out"
 deploy/release/binaries.sh "$version" "$out"
 for binary in "$out"/matriarch_linux_{amd64,arm64}; do
-  go run -trimpath -buildvcs=false ./deploy/release/sbom -version "$version" "$binary" >"$binary.cdx.json"
+  .cache/cyclonedx-gomod bin -json -noserial -notimestamp -std -version "v$version" -output "$binary.cdx.json" "$binary"
 done
 deploy/packages/build.sh "$version" "$out" >/dev/null
 
@@ -48,7 +48,7 @@ if [ "${VERIFY:-1}" = 1 ]; then
   mkdir -p "$stage/source/.cache"
   git ls-files -z --cached --others --exclude-standard | tar --null --ignore-failed-read -T - -cf - |
     tar -xmf - -C "$stage/source"
-  ln -s "$PWD"/.cache/{nfpm,mkdocs} "$stage/source/.cache"
+  ln -s "$PWD"/.cache/{nfpm,cyclonedx-gomod,mkdocs} "$stage/source/.cache"
   VERIFY=0 GOCACHE=$stage/cache "$stage/source/deploy/release/release.sh" "$version" "$stage/again" >/dev/null
   diff "$out/SHA256SUMS" "$stage/again/SHA256SUMS" || die "the build is not reproducible: do not publish $out"
   echo "release: two builds in different directories produced identical files"

@@ -43,7 +43,6 @@ var ownEffects = cmdutil.Effects{
 	"completion":   cmdutil.ReadOnly,
 	"demo down":    cmdutil.Dangerous,
 	"demo kill":    cmdutil.Disruptive,
-	"demo measure": cmdutil.Changing,
 	"demo start":   cmdutil.Changing,
 	"demo status":  cmdutil.ReadOnly,
 	"demo stop":    cmdutil.Disruptive,

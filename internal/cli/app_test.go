@@ -106,7 +106,6 @@ func TestUsageErrors(t *testing.T) {
 		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 2d must be",
 		"demo fly":              `unknown command "fly"`,
 		"demo kill":             "NODE is missing",
-		"demo measure --runs 0": "runs 0",
 	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(args)...)
 		if got.Code != 2 || !strings.Contains(got.Err, want) || got.Out != "" {

@@ -72,15 +72,6 @@ func demoClusterCommands(f *cmdutil.Factory) []*cli.Command {
 			Flags:  demoFlags(cmdutil.GridFlag(demoHeader)),
 			Action: withDemo(f, showDemo),
 		},
-		{
-			Name: "measure", Usage: "run the demo repeatedly, and print the median outage times",
-			Description: "Each run starts a new cluster and measures it while idle. Then, while a client writes, " +
-				"it kills the postmaster of a worker's primary, a whole worker node, and the coordinator's primary " +
-				"node. A run takes about a minute.\n" +
-				"Example:\n   matriarch demo measure --runs 5 --output json",
-			Flags:  demoFlags(&cli.IntFlag{Name: "runs", Usage: "number of runs", Value: 5}),
-			Action: withDemo(f, measureDemo),
-		},
 	}
 }
 
@@ -213,28 +204,3 @@ func renderDemo(w tty.Stream, nodes []demo.NodeStatus) {
 }
 
 func formatPID(pid int) string { return cmp.Or(render.UnlessZero(pid), "-") }
-
-func measureDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
-	runs := c.Int("runs")
-	if runs < 1 || runs > 1000 {
-		return cmdutil.Usagef("--runs %d must be between 1 and 1000", runs)
-	}
-	m, err := d.Measure(c.Context, runs)
-	if err != nil {
-		return err
-	}
-	return f.Print(m, func(w tty.Stream) {
-		fmt.Fprintf(w, "Medians of %d runs:\n", m.Runs)
-		render.Pairs(w,
-			"write gap, worker postmaster killed", fmt.Sprintf("%d ms", m.WorkerPostmasterGapMS),
-			"write gap, worker node killed", fmt.Sprintf("%d ms", m.WorkerNodeGapMS),
-			"write gap, coordinator node killed", fmt.Sprintf("%d ms", m.CoordinatorNodeGapMS),
-			"time until the cluster is healthy", fmt.Sprintf("%.1f s", float64(m.UpMS)/1000),
-			"memory of agent and sentinel",
-			fmt.Sprintf("%.1f MB, maximum of the seven nodes", float64(m.RSSKB)/1024),
-			"idle CPU of all seven nodes",
-			fmt.Sprintf("%.1f %% of a core; with PostgreSQL %.1f %%", m.IdleCPU, m.IdleCPUWithServer),
-			"acknowledged writes", fmt.Sprintf("%d, lost %d", m.Acknowledged, m.Lost),
-		)
-	})
-}

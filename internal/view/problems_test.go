@@ -185,7 +185,7 @@ var problemCases = []struct {
 		"clients-fail", `work1-2: the line "host all all all reject" of pg_hba.conf rejects every TCP client that a ` +
 			"later line would admit", 0,
 		statusWith(editPrimary(func(r *fsm.Report) {
-			r.Conditions.Add(fsm.ClientsLockedOut.With("host all all all reject", "", false, ""))
+			r.Conditions.Add(fsm.ClientsLockedOut.With("host all all all reject", ""))
 		})),
 	},
 	{

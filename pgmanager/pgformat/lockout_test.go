@@ -33,7 +33,7 @@ func TestFindLockout(t *testing.T) {
 
 func TestFindLockoutOfManagedDatabases(t *testing.T) {
 	const ipv4, ipv6, name = "192.0.2.1", "2001:db8::1", "db1.example"
-	const halves = "host all all 0.0.0.0/1 reject;host all all 128.0.0.0 128.0.0.0 reject;default"
+	const others = "host all all 0.0.0.0 0.0.0.0 reject;default"
 	for _, c := range []struct {
 		address, lines string
 		want           bool
@@ -46,19 +46,16 @@ func TestFindLockoutOfManagedDatabases(t *testing.T) {
 		{ipv4, "hostssl app all all reject;default", true},
 		{ipv4, `hostssl other,"shop" all all reject;default`, true},
 		{ipv4, "hostssl other all all reject;default", false},
-		{ipv4, halves, true},
+		{ipv4, others, true},
 		{ipv4, "host all all 0.0.0.0/1 reject;host all all 128.0.0.0/2 reject;default", false},
-		{ipv4, "host app,shop u 10.0.0.1/32 md5;" + halves, false},
-		{ipv4, "host app u 10.0.0.1/32 md5;" + halves, true},
-		{ipv4, "host all postgres all md5;" + halves, true},
+		{ipv4, "host app,shop u 10.0.0.1/32 md5;" + others, false},
+		{ipv4, "host app u 10.0.0.1/32 md5;" + others, true},
+		{ipv4, "host all postgres all md5;" + others, true},
 		{ipv4, "hostssl all all all reject;host all all all md5", false},
-		{ipv4, "hostssl all all all reject;hostnossl all all all reject;host all all all md5", true},
-		{ipv4, "host all a all reject;host all b all reject;host all a,b all md5", true},
 		{ipv4, "host all a all reject;host all a,b all md5", false},
 		// No line matches.
 		{ipv4, "local all all peer;host app all all md5", true},
 		{ipv4, "host replication all all md5", true},
-		{ipv4, "local all all reject;local all all peer", true},
 		// Only local clients are intended.
 		{ipv4, "local all all peer", false},
 		{ipv4, "host all all 127.0.0.1/32 md5;host all all all reject;default", false},
@@ -79,8 +76,8 @@ func TestFindLockoutOfManagedDatabases(t *testing.T) {
 			t.Errorf("%s on %s: got %q", c.lines, c.address, got)
 		}
 	}
-	h := HBA{Lines: strings.Split(halves, ";"), Address: ipv4, ExpectsClients: true}
-	want := fsm.ClientsLockedOut.With("host all all 0.0.0.0/1 reject", "app", true, "IPv4")
+	h := HBA{Lines: strings.Split(others, ";"), Address: ipv4, ExpectsClients: true}
+	want := fsm.ClientsLockedOut.With("host all all 0.0.0.0 0.0.0.0 reject", "app")
 	if got := h.FindLockout([]string{"app"}); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -120,16 +120,6 @@ func TestKillAll(t *testing.T) {
 	}
 }
 
-func TestMedian(t *testing.T) {
-	runs := []Run{{StartupTime: 3}, {StartupTime: 1}, {StartupTime: 2}}
-	if got := median(runs, func(r Run) time.Duration { return r.StartupTime }); got != 2 {
-		t.Error(got)
-	}
-	if got := median(nil, func(r Run) time.Duration { return r.StartupTime }); got != 0 {
-		t.Error(got)
-	}
-}
-
 func TestFormatProgress(t *testing.T) {
 	f := view.NewCluster(viewtest.Status(viewtest.Coord1))
 	if got := formatProgress(f, 7, false); got != "5 of 7 nodes, 2 of 3 groups writable, 2 of 4 standbys synchronous" {
