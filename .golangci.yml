@@ -17,6 +17,7 @@ linters:
     - depguard
     - errcheck
     - errorlint
+    - exhaustive
     - forbidigo
     - godot
     - govet
@@ -152,13 +153,9 @@ linters:
           list-mode: strict
           files: ["**/fsm/wording/*.go", "!$test"]
           allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$]
-        cituswording:
-          list-mode: strict
-          files: ["**/citus/cituswording/*.go", "!$test"]
-          allow: [$gostd, matriarch/citus/plan$, matriarch/fsm$, matriarch/pgmanager/pgformat$]
         transport:
           list-mode: strict
-          files: ["**/transport/*.go", "**/transport/pki/*.go", "**/test/harness/transporttest/*.go", "!$test"]
+          files: ["**/transport/*.go", "**/transport/pki/*.go", "!$test"]
           allow:
             - $gostd
             - matriarch/transport/pki$
@@ -192,7 +189,6 @@ linters:
             - $gostd
             - matriarch/fsm
             - matriarch/citus$
-            - matriarch/citus/cituswording$
             - matriarch/citus/plan$
             - matriarch/docs/runbooks$
             - matriarch/transport/rpc$
@@ -212,11 +208,6 @@ linters:
             - { pkg: github.com/urfave/cli, desc: "a procedure knows no front end" }
             - { pkg: net/http, desc: "a procedure knows no front end" }
             - { pkg: matriarch/internal/util/tty, desc: "a procedure knows no front end" }
-        cli:
-          list-mode: lax
-          files: ["$all", "!**/internal/cli/**", "!**/cmd/**", "!**/test/**", "!**/authz/doc_test.go"]
-          deny:
-            - { pkg: matriarch/internal/cli, desc: "only the command line uses its packages" }
         cli-families:
           list-mode: lax
           files: ["**/internal/cli/*/*.go", "!$test"]
@@ -233,7 +224,7 @@ linters:
           files: ["$all", "!$test", "!**/test/**"]
           deny:
             - { pkg: matriarch/test, desc: "the product imports no test code" }
-            - { pkg: matriarch/test/harness/transporttest, desc: "the product imports no test code" }
+            - { pkg: github.com/stretchr/testify, desc: "the product imports no test code" }
         browser:
           list-mode: lax
           files: ["$all", "!$test", "!**/test/**"]
@@ -244,13 +235,137 @@ linters:
           files: ["**/internal/agent/**", "**/internal/leader/**", "**/internal/api/rest/**", "**/internal/proxy/**", "!**/proxy/routing/**", "!$test"]
           deny:
             - { pkg: matriarch/consensus$, desc: "declare the small interface you need; internal/node wires it" }
-        core: # The other core packages have strict lists.
+        # These rules keep the directories of internal in layers, from the bottom up. A directory may import the core, itself,
+        # and the directories that it lists, which must have an earlier rule.
+        layer-util:
           list-mode: lax
-          files: ["**/internal/agent/**", "**/internal/leader/**", "!$test"]
-          deny:
-            - { pkg: matriarch/internal/view, desc: "the core knows no front end; use fsm/wording" }
-            - { pkg: matriarch/internal/api, desc: "the core knows no front end" }
-            - { pkg: matriarch/internal/ops, desc: "the core knows no front end" }
+          files: ["**/internal/util/**", "!$test"]
+          deny: &layers [{ pkg: matriarch/internal, desc: "imports point down; see docs/internals/design.md" }]
+          allow: [matriarch/internal/util]
+        layer-losthost:
+          list-mode: lax
+          files: ["**/internal/losthost/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/losthost]
+        layer-config:
+          list-mode: lax
+          files: ["**/internal/config/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config]
+        layer-local:
+          list-mode: lax
+          files: ["**/internal/local/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local]
+        layer-leader:
+          list-mode: lax
+          files: ["**/internal/leader/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/leader]
+        layer-agent:
+          list-mode: lax
+          files: ["**/internal/agent/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/agent]
+        layer-proxy:
+          list-mode: lax
+          files: ["**/internal/proxy/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/leader, matriarch/internal/proxy]
+        layer-view:
+          list-mode: lax
+          files: ["**/internal/view/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/leader, matriarch/internal/agent,
+            matriarch/internal/proxy, matriarch/internal/view]
+        layer-authz:
+          list-mode: lax
+          files: ["**/internal/authz/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local, matriarch/internal/view,
+            matriarch/internal/authz]
+        layer-ops:
+          list-mode: lax
+          files: ["**/internal/ops/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/leader, matriarch/internal/agent, matriarch/internal/proxy, matriarch/internal/view,
+            matriarch/internal/authz, matriarch/internal/ops]
+        layer-switchover:
+          list-mode: lax
+          files: ["**/internal/switchover/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/local, matriarch/internal/leader,
+            matriarch/internal/proxy, matriarch/internal/view, matriarch/internal/ops, matriarch/internal/switchover]
+        layer-security:
+          list-mode: lax
+          files: ["**/internal/security/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/agent, matriarch/internal/view, matriarch/internal/ops, matriarch/internal/security]
+        layer-takeover:
+          list-mode: lax
+          files: ["**/internal/takeover/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/agent, matriarch/internal/view, matriarch/internal/ops, matriarch/internal/takeover]
+        layer-citusops:
+          list-mode: lax
+          files: ["**/internal/citusops/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/losthost, matriarch/internal/local,
+            matriarch/internal/agent, matriarch/internal/view, matriarch/internal/ops, matriarch/internal/security,
+            matriarch/internal/citusops]
+        layer-backup:
+          list-mode: lax
+          files: ["**/internal/backup/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/local, matriarch/internal/leader, matriarch/internal/view,
+            matriarch/internal/ops, matriarch/internal/citusops, matriarch/internal/backup]
+        layer-majorupgrade:
+          list-mode: lax
+          files: ["**/internal/majorupgrade/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/local, matriarch/internal/view, matriarch/internal/ops,
+            matriarch/internal/backup, matriarch/internal/majorupgrade]
+        layer-site:
+          list-mode: lax
+          files: ["**/internal/site/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/leader, matriarch/internal/view, matriarch/internal/ops, matriarch/internal/citusops,
+            matriarch/internal/backup, matriarch/internal/site]
+        layer-api:
+          list-mode: lax
+          files: ["**/internal/api/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/agent, matriarch/internal/proxy, matriarch/internal/view, matriarch/internal/authz,
+            matriarch/internal/ops, matriarch/internal/security, matriarch/internal/takeover,
+            matriarch/internal/citusops, matriarch/internal/api]
+        layer-diagnose:
+          list-mode: lax
+          files: ["**/internal/diagnose/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/config, matriarch/internal/local,
+            matriarch/internal/authz, matriarch/internal/security, matriarch/internal/api, matriarch/internal/diagnose]
+        layer-node:
+          list-mode: lax
+          files: ["**/internal/node/**", "!$test"]
+          deny: *layers
+          allow: [matriarch/internal/util, matriarch/internal/losthost, matriarch/internal/config,
+            matriarch/internal/local, matriarch/internal/leader, matriarch/internal/agent, matriarch/internal/proxy,
+            matriarch/internal/view, matriarch/internal/authz, matriarch/internal/ops, matriarch/internal/switchover,
+            matriarch/internal/security, matriarch/internal/takeover, matriarch/internal/citusops,
+            matriarch/internal/backup, matriarch/internal/majorupgrade, matriarch/internal/site, matriarch/internal/api,
+            matriarch/internal/diagnose, matriarch/internal/node]
+        util:
+          list-mode: lax
+          files: ["**/internal/util/**", "!$test"]
+          deny: [{ pkg: matriarch, desc: "the core imports these helpers" }]
+          allow: [matriarch/fsm$, matriarch/internal/util]
         node:
           list-mode: lax
           files: ["$all", "!**/internal/cli/host/run.go"]
@@ -260,8 +375,7 @@ linters:
           list-mode: lax
           files: [$all]
           deny:
-            - { pkg: github.com/stretchr/testify, desc: "tests use the standard library, go-cmp and rapid" }
-            - { pkg: github.com/onsi, desc: "tests use the standard library, go-cmp and rapid" }
+            - { pkg: github.com/onsi, desc: "tests use testify's require, go-cmp and rapid" }
             - { pkg: io/ioutil, desc: "deprecated: use io and os" }
 
     # The section exclusions.rules exempts some paths from these patterns, by the first word of the message.
@@ -283,6 +397,8 @@ linters:
 
     govet:
       enable: [nilness, copylocks, lostcancel]
+    exhaustive:
+      explicit-exhaustive-switch: true
     errorlint:
       errorf: true
     godot:

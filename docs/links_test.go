@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 var (
@@ -56,5 +58,22 @@ func TestSourcesNameExistingPages(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// TestLinksToCodeNameADeclaration checks the links of the pages that follow a failover and a switchover.
+func TestLinksToCodeNameADeclaration(t *testing.T) {
+	link := regexp.MustCompile("\\[`(\\w+)`\\]\\(\\.\\./(\\S+\\.go)\\)")
+	for _, name := range []string{"internals/failover.md", "internals/switchover.md"} {
+		page, err := os.ReadFile(name)
+		require.NoError(t, err)
+		links := link.FindAllStringSubmatch(string(page), -1)
+		require.NotEmpty(t, links, name)
+		for _, match := range links {
+			source, err := os.ReadFile(match[2])
+			require.NoError(t, err)
+			declaration := regexp.MustCompile(`(?m)^(type|func|func \(.*\)) ` + match[1] + `\b`)
+			require.True(t, declaration.Match(source), "%s: %s does not declare %s", name, match[2], match[1])
+		}
 	}
 }

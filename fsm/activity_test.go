@@ -3,14 +3,12 @@ package fsm
 import (
 	"maps"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 )
 
 // activityCase says how a test starts an activity in a group.
 type activityCase struct {
-	letter string
 	// begin returns the Raft command that starts the activity. It is nil if the activity has no such command.
 	begin func(id string, g GroupID) Command
 	// run makes the state show an activity that no command starts in this cluster.
@@ -24,22 +22,22 @@ func beginOperationCase(kind OperationKind, due time.Time) func(string, GroupID)
 }
 
 var activityCases = map[Activity]activityCase{
-	ActivitySwitchover: {letter: "s", begin: beginOperationCase(Switchover, time.Time{})},
-	ActivityRestart:    {letter: "r", begin: beginOperationCase(Restart, time.Time{})},
-	ActivityFailover:   {letter: "f", begin: beginOperationCase(Failover, time.Time{})},
-	ActivitySchedule:   {letter: "l", begin: beginOperationCase(Restart, testTime.Add(time.Hour))},
-	ActivityRestore: {letter: "b", begin: func(id string, g GroupID) Command {
+	ActivitySwitchover: {begin: beginOperationCase(Switchover, time.Time{})},
+	ActivityRestart:    {begin: beginOperationCase(Restart, time.Time{})},
+	ActivityFailover:   {begin: beginOperationCase(Failover, time.Time{})},
+	ActivitySchedule:   {begin: beginOperationCase(Restart, testTime.Add(time.Hour))},
+	ActivityRestore: {begin: func(id string, g GroupID) Command {
 		return RestoreBegin{Group: g, All: true, ID: id, To: testTime}
 	}},
-	ActivityMaintenance: {letter: "m", begin: func(_ string, g GroupID) Command {
+	ActivityMaintenance: {begin: func(_ string, g GroupID) Command {
 		return MaintenanceSet{Group: g, On: true, For: time.Hour}
 	}},
-	ActivityTakeover: {letter: "t", run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverPrepared }},
-	ActivityAdoption: {letter: "o", run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverAdopting }},
-	ActivityUndo: {letter: "u", begin: func(string, GroupID) Command {
+	ActivityTakeover: {run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverPrepared }},
+	ActivityAdoption: {run: func(s *State, _ GroupID) { s.Cluster.Takeover.Stage = TakeoverAdopting }},
+	ActivityUndo: {begin: func(string, GroupID) Command {
 		return TakeoverMove{From: TakeoverFinished, To: TakeoverUndoing}
 	}},
-	ActivityCitusUpgrade: {letter: "c", run: func(s *State, g GroupID) {
+	ActivityCitusUpgrade: {run: func(s *State, g GroupID) {
 		for id, n := range s.Nodes {
 			n.Report.Citus.Library = "13.2.2"
 			if n.Group == g {
@@ -48,46 +46,92 @@ var activityCases = map[Activity]activityCase{
 			s.Nodes[id] = n
 		}
 	}},
-	ActivityMajorUpgrade: {letter: "g", run: func(s *State, _ GroupID) {
+	ActivityMajorUpgrade: {run: func(s *State, _ GroupID) {
 		s.Cluster.Upgrade.Phase = UpgradePreparing
 	}},
-	ActivityConversion:       {letter: "n"},
-	ActivitySiteMove:         {letter: "w", run: func(s *State, _ GroupID) { s.Cluster.Sites.Moving = true }},
-	ActivityReinit:           {letter: "i"},
-	ActivityCARotation:       {letter: "a"},
-	ActivityPasswordRotation: {letter: "p"},
-	ActivityShardMove:        {letter: "v"},
+	ActivityConversion:       {},
+	ActivitySiteMove:         {run: func(s *State, _ GroupID) { s.Cluster.Sites.Moving = true }},
+	ActivityReinit:           {},
+	ActivityCARotation:       {},
+	ActivityPasswordRotation: {},
+	ActivityShardMove:        {},
 }
 
 // TestAllPairsOfActivities starts each activity while each other one runs, in the same group and in another one.
 func TestAllPairsOfActivities(t *testing.T) {
-	// These are the letters of the running activities that refuse a start, in the same group and in another group. A
-	// restore concerns all groups. Maintenance mode extends itself. Only Citus knows of shard moves.
-	refusedBy := map[Activity][2]string{
-		ActivitySwitchover:       {"srfbmtug", "srbtug"},
-		ActivityRestart:          {"srfbmtug", "srbtug"},
-		ActivityFailover:         {"srfmtug", "tug"},
-		ActivitySchedule:         {"ltug", "tug"},
-		ActivityReinit:           {"mug", "ug"},
-		ActivityRestore:          {"srfbmtuog", "srfbmtuog"},
-		ActivityMaintenance:      {"srfbtug", "btug"},
-		ActivityTakeover:         {"", ""},
-		ActivityUndo:             {"srfbmtug", "srfbmtug"},
-		ActivityAdoption:         {"", ""},
-		ActivityCitusUpgrade:     {"bmtuog", "bmtuog"},
-		ActivityCARotation:       {"", ""},
-		ActivityMajorUpgrade:     {"srflbmtuocgw", "srflbmtuocgw"},
-		ActivitySiteMove:         {"bmtucg", "bmtucg"},
-		ActivityConversion:       {"srfbmtug", "btug"},
-		ActivityPasswordRotation: {"tuog", "tuog"},
-		ActivityShardMove:        {"srbtucog", "srbtucog"},
+	changesOfPrimary := []Activity{ActivitySwitchover, ActivityRestart, ActivityFailover}
+	clusterWide := []Activity{ActivityTakeover, ActivityUndo, ActivityMajorUpgrade}
+	// These running activities refuse a start in any group, or only in their own. A restore concerns all groups.
+	// Maintenance mode extends itself. Only Citus knows of shard moves.
+	refusedBy := map[Activity]struct{ anywhere, inGroup []Activity }{
+		ActivitySwitchover: {
+			anywhere: slices.Concat(clusterWide, []Activity{ActivitySwitchover, ActivityRestart, ActivityRestore}),
+			inGroup:  []Activity{ActivityFailover, ActivityMaintenance},
+		},
+		ActivityRestart: {
+			anywhere: slices.Concat(clusterWide, []Activity{ActivitySwitchover, ActivityRestart, ActivityRestore}),
+			inGroup:  []Activity{ActivityFailover, ActivityMaintenance},
+		},
+		ActivityFailover: {
+			anywhere: clusterWide,
+			inGroup:  slices.Concat(changesOfPrimary, []Activity{ActivityMaintenance}),
+		},
+		ActivitySchedule: {
+			anywhere: clusterWide,
+			inGroup:  []Activity{ActivitySchedule},
+		},
+		ActivityReinit: {
+			anywhere: []Activity{ActivityUndo, ActivityMajorUpgrade},
+			inGroup:  []Activity{ActivityMaintenance},
+		},
+		ActivityRestore: {
+			anywhere: slices.Concat(changesOfPrimary, clusterWide,
+				[]Activity{ActivityRestore, ActivityMaintenance, ActivityAdoption}),
+		},
+		ActivityMaintenance: {
+			anywhere: slices.Concat(clusterWide, []Activity{ActivityRestore}),
+			inGroup:  changesOfPrimary,
+		},
+		ActivityTakeover: {},
+		ActivityUndo: {
+			anywhere: slices.Concat(changesOfPrimary, clusterWide, []Activity{ActivityRestore, ActivityMaintenance}),
+		},
+		ActivityAdoption: {},
+		ActivityCitusUpgrade: {
+			anywhere: slices.Concat(clusterWide, []Activity{ActivityRestore, ActivityMaintenance, ActivityAdoption}),
+		},
+		ActivityCARotation: {},
+		ActivityMajorUpgrade: {
+			anywhere: slices.Concat(changesOfPrimary, clusterWide,
+				[]Activity{
+					ActivitySchedule, ActivityRestore, ActivityMaintenance, ActivityAdoption, ActivityCitusUpgrade,
+					ActivitySiteMove,
+				}),
+		},
+		ActivitySiteMove: {
+			anywhere: slices.Concat(clusterWide,
+				[]Activity{ActivityRestore, ActivityMaintenance, ActivityCitusUpgrade}),
+		},
+		ActivityConversion: {
+			anywhere: slices.Concat(clusterWide, []Activity{ActivityRestore}),
+			inGroup:  slices.Concat(changesOfPrimary, []Activity{ActivityMaintenance}),
+		},
+		ActivityPasswordRotation: {
+			anywhere: slices.Concat(clusterWide, []Activity{ActivityAdoption}),
+		},
+		ActivityShardMove: {
+			anywhere: slices.Concat(clusterWide,
+				[]Activity{
+					ActivitySwitchover, ActivityRestart, ActivityRestore, ActivityCitusUpgrade, ActivityAdoption,
+				}),
+		},
 	}
 	if len(activityCases) != len(Exclusions) {
 		t.Fatalf("%d activities have a case, and %d have a row", len(activityCases), len(Exclusions))
 	}
 	for second := range Exclusions {
 		for first, running := range activityCases {
-			for i, group := range []GroupID{0, 1} {
+			for _, group := range []GroupID{0, 1} {
 				s, _ := applyAll(t, NewState(), citusBackedUp...)
 				s.Cluster.Takeover.Stage = TakeoverFinished
 				if running.run != nil {
@@ -109,7 +153,9 @@ func TestAllPairsOfActivities(t *testing.T) {
 					_, res := applyAll(t, s, command)
 					isRefused = !res.OK
 				}
-				if want := strings.Contains(refusedBy[second][i], running.letter); isRefused != want {
+				want := slices.Contains(refusedBy[second].anywhere, first) ||
+					group == 0 && slices.Contains(refusedBy[second].inGroup, first)
+				if isRefused != want {
 					t.Errorf("%s in group %d during %s in group 0: refused is %v, want %v",
 						second, group, first, isRefused, want)
 				}

@@ -50,8 +50,7 @@ var (
 	SocketDirUnusable = Code2[int, error]("socket_dir_unusable").declare("bad-setting",
 		func(position, reason string) string {
 			return fmt.Sprintf("directory %s in unix_socket_directories is skipped when PostgreSQL starts: %s; make "+
-				"it "+
-				"available to PostgreSQL's OS user, or remove it from the parameter", position, reason)
+				"it available to PostgreSQL's OS user, or remove it from the parameter", position, reason)
 		})
 	SessionLibraryMissing = Code3[string, string, int]("session_library_missing").declare("bad-setting",
 		func(libraries, file, line string) string {
@@ -72,30 +71,27 @@ var (
 	SharedBuffersTooLarge = Code3[string, string, int]("shared_buffers_too_large").declare("bad-setting",
 		func(value, file, line string) string {
 			return fmt.Sprintf("PostgreSQL would fail to restart: shared_buffers = %s (set in %s line %s) exceeds "+
-				"this "+
-				"host's memory; correct it in that file, or with ALTER SYSTEM", value, file, line)
+				"this host's memory; correct it in that file, or with ALTER SYSTEM", value, file, line)
 		})
 	SettingsReverted = Code3[string, uint64, string]("settings_reverted").declare("bad-setting",
 		func(settings, revision, message string) string {
 			return fmt.Sprintf("PostgreSQL failed to start with %s%s%s, and is running with its previous parameters; "+
-				"set "+
-				"another value, or repair the host and retry with 'matriarch restart --node'", settings,
+				"set another value, or repair the host and retry with 'matriarch restart --node'", settings,
 				prefix(" of revision ", revision), choose(message, " ("+message+")", ""))
 		})
 	CollationMismatch = Code3[string, string, string]("collation_mismatch").declare("bad-setting",
 		func(databases, oldVersion, newVersion string) string {
 			return fmt.Sprintf("indexes on text columns may be corrupt on this host: the collation in %s has version "+
-				"%s, "+
-				"but this host provides version %s. Install the same system libraries on all hosts. If they are "+
-				"already "+
-				"the same, run REINDEX DATABASE and then ALTER DATABASE ... REFRESH COLLATION VERSION on the primary",
+				"%s, but this host provides version %s. Install the same system libraries on all hosts. If they are "+
+				"already the same, run REINDEX DATABASE and then ALTER DATABASE ... REFRESH COLLATION VERSION on the "+
+				"primary",
 				databases, oldVersion, newVersion)
 		})
 	LogCollectorDisabled = Code3[string, string, error]("log_collector_disabled").declare("bad-setting",
 		func(file, account, err string) string {
 			return fmt.Sprintf("PostgreSQL was started without its logging collector and logs to %s, because %s "+
-				"cannot "+
-				"write to log_directory: %s; make the directory writable, and restart PostgreSQL", file, account, err)
+				"cannot write to log_directory: %s; make the directory writable, and restart PostgreSQL", file, account,
+				err)
 		})
 	LogDiskFull = ConditionCode("log_disk_full").declare("bad-setting",
 		"the disk of PostgreSQL's log_directory is full, so log messages are being lost")
@@ -134,8 +130,8 @@ var (
 	HBALineInvalid = Code3[string, string, error]("hba_line_invalid").declare("access-rule-invalid",
 		func(clients, line, err string) string {
 			return fmt.Sprintf("%s are rejected unless an earlier line allows them, because the line %q of "+
-				"pg_hba.conf "+
-				"is invalid (%s)", choose(clients, `clients that match "`+clients+`"`, "all clients"), line, err)
+				"pg_hba.conf is invalid (%s)", choose(clients, `clients that match "`+clients+`"`, "all clients"), line,
+				err)
 		})
 	AdoptedHBAInvalid = Code2[string, int]("adopted_hba_invalid").declare("access-rule-invalid",
 		func(file, line string) string {
@@ -167,8 +163,7 @@ var (
 	ProxyBypassesRule = Code2[string, string]("proxy_bypasses_rule").declare("proxy-bypasses-rule",
 		func(line, proxyNode string) string {
 			return fmt.Sprintf("the line %q of pg_hba.conf selects clients by address, but every client of the proxy "+
-				"on "+
-				"%s has that node's address", line, proxyNode)
+				"on %s has that node's address", line, proxyNode)
 		})
 	LoginRefused = Code2[string, string]("login_refused").declare("login", func(message, superuser string) string {
 		return fmt.Sprintf("PostgreSQL rejects Matriarch's logins (%s); as another superuser, run ALTER ROLE %s "+
@@ -314,8 +309,7 @@ var PreparedRestored = Code1[int]("prepared_restored").declare("prepared-restore
 var ForeignData = Code2[string, string]("foreign_data_directory").declare("foreign-data",
 	func(found, expected string) string {
 		return fmt.Sprintf("the data directory belongs to a different database cluster (system identifier %s instead "+
-			"of "+
-			"%s)", found, expected)
+			"of %s)", found, expected)
 	})
 
 // DataDamaged means that a server is running although its control file or PG_VERSION is unusable.
@@ -448,8 +442,7 @@ var (
 	FaultDiskFull = Code2[string, int64]("disk_full").declare("node-unhealthy",
 		func(path, megabytes string) string {
 			return fmt.Sprintf("the disk of %s is full or has less than %s MB free; free some space, because "+
-				"PostgreSQL "+
-				"shuts down when it cannot write WAL", path, megabytes)
+				"PostgreSQL shuts down when it cannot write WAL", path, megabytes)
 		})
 )
 

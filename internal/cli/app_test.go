@@ -17,7 +17,6 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"matriarch/docs/runbooks"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/view"
@@ -104,8 +103,8 @@ func TestUsageErrors(t *testing.T) {
 		"citus rebalance --mode x":      `mode "x" must be auto`,
 		"citus rebalance --plan --stop": "cannot be used together",
 		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 2d must be",
-		"demo fly":              `unknown command "fly"`,
-		"demo kill":             "NODE is missing",
+		"demo fly":  `unknown command "fly"`,
+		"demo kill": "NODE is missing",
 	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(args)...)
 		if got.Code != 2 || !strings.Contains(got.Err, want) || got.Out != "" {
@@ -300,71 +299,6 @@ func TestArbiterIsRemoved(t *testing.T) {
 		return clitest.Is[fsm.NodeRemove](r) && r.(fsm.NodeRemove).Node == "third"
 	}) || len(f.Submitted) != 1 {
 		t.Errorf("%+v, submitted %v", got, f.Submitted)
-	}
-}
-
-// checkCommand returns an error if a command line uses a command, flag, argument or setting that does not exist.
-func checkCommand(line string) error {
-	app := newApp(&cmdutil.Factory{})
-	command, flags := &cli.Command{Subcommands: app.Commands}, append(app.Flags, cli.HelpFlag)
-	for words := strings.Fields(line)[1:]; len(words) > 0; words = words[1:] {
-		word := words[0]
-		key, _, setting := strings.Cut(word, "=")
-		switch {
-		case word == "--": // The remaining words belong to another program.
-			return nil
-		case word[0] == '-':
-			if !slices.ContainsFunc(flags, func(f cli.Flag) bool {
-				return slices.Contains(f.Names(), strings.TrimLeft(key, "-"))
-			}) {
-				return fmt.Errorf("there is no flag %s", word)
-			}
-			line := commandLine{levels: []commandLevel{{command: &cli.Command{Flags: flags}}}}
-			if _, flag := line.findFlag(word); flag.TakesValue() && !setting {
-				if words = words[1:]; len(words) == 0 {
-					return fmt.Errorf("%s needs a value", word)
-				}
-			}
-		case len(command.Subcommands) > 0:
-			if command = command.Command(word); command == nil {
-				return fmt.Errorf("there is no command %s", word)
-			}
-			flags = append(flags, command.Flags...)
-		case strings.TrimSpace(command.ArgsUsage) == "":
-			return fmt.Errorf("%s takes no argument %s", command.Name, word)
-		case setting && !strings.Contains(command.Description, "   "+key+" "):
-			return fmt.Errorf("there is no setting %s", key)
-		}
-	}
-	return nil
-}
-
-func TestAdviceNamesCommandsThatExist(t *testing.T) {
-	texts := map[string]string{}
-	for _, name := range runbooks.Names() {
-		texts["runbook "+name], _ = runbooks.Text(name)
-	}
-	for _, k := range view.ListProblemKinds("1", "1", "db1") {
-		texts["problem "+string(k.Code)] = k.Next.String()
-	}
-	for name, st := range viewtest.States() {
-		texts["state "+name] = view.NewCluster(st).Summary.Next
-	}
-	command := regexp.MustCompile("(?m)(?:^|`|: )(matriarch [^`\n]+)")
-	for where, text := range texts {
-		for _, m := range command.FindAllStringSubmatch(text, -1) {
-			if err := checkCommand(m[1]); err != nil {
-				t.Errorf("%s: %s: %v", where, m[1], err)
-			}
-		}
-	}
-	for _, wrong := range []string{
-		"pause", "backup make", "restart N", "failover --lose", "config set tll=4s",
-		"explain --group",
-	} {
-		if checkCommand("matriarch "+wrong) == nil {
-			t.Errorf("%q passes the check", wrong)
-		}
 	}
 }
 

@@ -79,9 +79,6 @@ type Decision struct {
 	Past []Decision `json:"earlier,omitempty"`
 
 	Index int `json:"-"` // the position of the rule in the rule table
-
-	// rawReason is formatted into Reason only when the decision is logged or requested.
-	rawReason fsm.Reason
 }
 
 // New returns a Leader, which is idle until Run is called.
@@ -101,16 +98,6 @@ func (l *Leader) StateChanged(prev, next *fsm.State) {
 
 // Decisions returns the newest decision for each group. It returns nil on a node that does not lead.
 func (l *Leader) Decisions() map[fsm.GroupID]Decision {
-	decisions := l.rawDecisions()
-	for id, d := range decisions {
-		d.Reason = d.rawReason.String()
-		decisions[id] = d
-	}
-	return decisions
-}
-
-// rawDecisions returns a copy of the newest decision for each group, without formatting the reasons as text.
-func (l *Leader) rawDecisions() map[fsm.GroupID]Decision {
 	if p := l.decisions.Load(); p != nil {
 		return maps.Clone(*p)
 	}
@@ -220,7 +207,7 @@ func (t *term) runInLoop(ctx context.Context, handle func()) bool {
 // restart or a probe of a primary is in progress.
 func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 	s := t.leadership.State()
-	before, plans := t.rawDecisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
+	before, plans := t.Decisions(), make(map[fsm.GroupID]Decision, len(s.Groups))
 	room := t.remainingProbeCapacity()
 	for _, id := range t.groupsBySilence(s) {
 		g := s.Groups[id]
@@ -245,10 +232,9 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, rawReason: p.Reason, Class: p.Class, Index: p.Index}
+		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason.String(), Class: p.Class, Index: p.Index}
 		past := before[id].Past
 		if len(past) == 0 || before[id].Index != p.Index {
-			d.Reason = p.Reason.String()
 			past = appendDecision(past, d)
 			t.stopwatch.onDecision(id, d.At, p)
 			t.cfg.Log.Info("Raft leader decision changed", "group", int(id), "rule", p.Rule, "name", p.Name, "reason",
@@ -299,7 +285,7 @@ func (t *term) isIdle(g fsm.Group, last Decision) bool {
 // is the time until a primary could have been silent for long enough to be probed. Otherwise the result is 0 or less.
 func (t *term) idleTimeLeft() time.Duration {
 	s := t.leadership.State()
-	decisions := t.rawDecisions()
+	decisions := t.Decisions()
 	left := decide.ProbeAfter
 	for id, g := range s.Groups {
 		if !t.isIdle(g, decisions[id]) || g.Scheduled != nil {

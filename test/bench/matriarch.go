@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -17,6 +16,7 @@ import (
 	"matriarch/internal/cli/demo"
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/view"
+	"matriarch/test/harness/driver"
 )
 
 // matriarch is a cluster that runs the matriarch binary.
@@ -36,15 +36,7 @@ func newMatriarch(o options) *matriarch {
 // command runs a matriarch command as an operator would, through a node that no Citus scenario affects.
 func (m *matriarch) command(ctx context.Context, args ...string) ([]byte, error) {
 	nodes := m.Nodes()
-	config := filepath.Join(m.dir, nodes[len(nodes)-2].Name, "matriarch.yml")
-	cmd := exec.CommandContext(ctx, m.exe, append([]string{"--config", config}, args...)...)
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return nil, fmt.Errorf("matriarch %s: %w: %s", args[0], err, strings.TrimSpace(stderr.String()))
-	}
-	return out, nil
+	return driver.Run(ctx, m.exe, filepath.Join(m.dir, nodes[len(nodes)-2].Name, "matriarch.yml"), args...)
 }
 
 func (m *matriarch) describe(ctx context.Context) (string, error) {
@@ -94,15 +86,7 @@ func (m *matriarch) dsn(hosts []string) (string, error) {
 }
 
 func (m *matriarch) list(ctx context.Context) (view.Cluster, error) {
-	out, err := m.command(ctx, "list", "--output", "json")
-	if err != nil {
-		return view.Cluster{}, err
-	}
-	var f view.Cluster
-	if err := json.Unmarshal(out, &f); err != nil {
-		return f, fmt.Errorf("parse the output of list: %w", err)
-	}
-	return f, nil
+	return driver.Parse[view.Cluster](m.command(ctx, "list", "--output", "json"))
 }
 
 func (m *matriarch) primary(ctx context.Context, group int) (string, error) {
@@ -119,15 +103,8 @@ func (m *matriarch) primary(ctx context.Context, group int) (string, error) {
 }
 
 func (m *matriarch) switchover(ctx context.Context, group int) (switchoverResult, error) {
-	out, err := m.command(ctx, "switchover", "--group", fmt.Sprint(group), "--yes", "--output", "json")
-	if err != nil {
-		return switchoverResult{}, err
-	}
-	var s switchoverResult
-	if err := json.Unmarshal(out, &s); err != nil {
-		return s, fmt.Errorf("parse the output of switchover: %w", err)
-	}
-	return s, nil
+	return driver.Parse[switchoverResult](m.command(ctx, "switchover", "--group", fmt.Sprint(group), "--yes",
+		"--output", "json"))
 }
 
 func (m *matriarch) kill(_ context.Context, node, only string) error { return m.Kill(node, only) }
@@ -183,20 +160,10 @@ func (m *matriarch) transferLeadership(ctx context.Context, node string) error {
 func (m *matriarch) waitHealthy(ctx context.Context) error {
 	return retryUntil(ctx, "wait for the cluster", healthyTimeout, func(ctx context.Context) error {
 		f, err := m.list(ctx)
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case !f.Healthy:
-			return errors.New(strings.Join(f.HealthProblems, "; "))
-		case len(f.Members) != len(m.Nodes()):
-			return fmt.Errorf("%d of %d nodes", len(f.Members), len(m.Nodes()))
 		}
-		for _, g := range f.Groups {
-			if len(g.Joint) > 0 || g.Operation != nil {
-				return fmt.Errorf("group %d is being changed", g.ID)
-			}
-		}
-		return nil
+		return driver.CheckSettled(f, len(m.Nodes()))
 	})
 }
 
@@ -274,7 +241,8 @@ func (m *matriarch) applyParameters(ctx context.Context, parameters map[string]s
 
 // setAndRestart passes its arguments to `matriarch config set`, and restarts all servers.
 func (m *matriarch) setAndRestart(ctx context.Context, args ...string) error {
-	for _, command := range [][]string{append([]string{"config", "set", "--yes"}, args...), {"restart", "--all", "--yes"}} {
+	for _, command := range [][]string{append([]string{"config", "set", "--yes"},
+		args...), {"restart", "--all", "--yes"}} {
 		if _, err := m.command(ctx, command...); err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/util/poll"
+	"matriarch/test/harness/driver"
 )
 
 // database is the database in which Citus is installed.
@@ -86,21 +87,12 @@ func clientDSN(hosts []string, password string, how url.Values) string {
 
 // retryUntil calls ok until it succeeds. After the limit, it returns an error that wraps the last failure.
 func retryUntil(ctx context.Context, what string, limit time.Duration, ok func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	checkCtx, cancel := context.WithTimeout(ctx, 2*limit) // The timeout ends a check that hangs.
 	defer cancel()
-	var last error
-	for {
-		err := ok(ctx)
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() == nil {
-			last = err
-		}
-		if !poll.Sleep(ctx, 300*time.Millisecond) {
-			return fmt.Errorf("%s: timed out after %s: %w", what, limit, last)
-		}
+	if err := driver.Retry(ctx, limit, 300*time.Millisecond, func() error { return ok(checkCtx) }); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
 	}
+	return nil
 }
 
 func killAll(match func(process.Process) bool) error {

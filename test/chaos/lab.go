@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,13 +12,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
+	"matriarch/test/harness/driver"
 )
 
 const (
@@ -146,17 +145,6 @@ func commandOnHost(ctx context.Context, n *node, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", append([]string{"--net=" + nsFile(n.i)}, args...)...)
 }
 
-func output(cmd *exec.Cmd) ([]byte, error) {
-	var stderr strings.Builder
-	cmd.Stderr = &stderr
-	cmd.WaitDelay = time.Second
-	out, err := cmd.Output()
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w: %s", strings.Join(cmd.Args, " "), err, strings.TrimSpace(stderr.String()))
-	}
-	return out, nil
-}
-
 // up creates the cluster and waits until it is healthy.
 func (f *lab) up(ctx context.Context) error {
 	first := f.nodes[0]
@@ -164,20 +152,16 @@ func (f *lab) up(ctx context.Context) error {
 	if !f.shape.usesDefaults {
 		args = append(args, "--ttl", "5s")
 	}
-	out, err := output(commandOnHost(ctx, first, args...))
+	token, err := driver.ParseToken(driver.Output(commandOnHost(ctx, first, args...)))
 	if err != nil {
 		return err
-	}
-	var made struct{ Token string }
-	if err := json.Unmarshal(out, &made); err != nil {
-		return fmt.Errorf("bootstrap: parse output: %w", err)
 	}
 	go f.supervise(ctx, first)
 	for _, n := range f.nodes[1:] {
 		n.setOff(true) // it has not joined yet, so no command may be sent through it
 	}
 	for _, n := range f.nodes[1:] {
-		if err := retryUntil(ctx, time.Minute, func() error { return f.join(ctx, n, made.Token) }); err != nil {
+		if err := retryUntil(ctx, time.Minute, func() error { return f.join(ctx, n, token) }); err != nil {
 			return err
 		}
 		n.setOff(false)
@@ -237,15 +221,11 @@ func (f *lab) runAgent(n *node) error {
 
 // runService runs a program on the host until it exits, and appends its output to a file.
 func (n *node) runService(logFile string, args ...string) error {
-	log, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
+	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(args...)...)
+	if err := driver.StartService(cmd, logFile); err != nil {
 		return err
 	}
-	defer log.Close()
-	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(args...)...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	return cmd.Run()
+	return cmd.Wait()
 }
 
 // runCommand runs a matriarch command on each powered-on node in turn, until it succeeds on one.
@@ -267,15 +247,11 @@ func (f *lab) runCommand(ctx context.Context, limit time.Duration, args ...strin
 func (f *lab) runCommandOn(ctx context.Context, n *node, limit time.Duration, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return output(exec.CommandContext(ctx, f.exe, append([]string{"--config", n.config()}, args...)...))
+	return driver.Run(ctx, f.exe, n.config(), args...)
 }
 
-func (f *lab) list(ctx context.Context) (l view.Cluster, err error) {
-	out, err := f.runCommand(ctx, 5*time.Second, "list", "--output", "json")
-	if err != nil {
-		return l, err
-	}
-	return l, json.Unmarshal(out, &l)
+func (f *lab) list(ctx context.Context) (view.Cluster, error) {
+	return driver.Parse[view.Cluster](f.runCommand(ctx, 5*time.Second, "list", "--output", "json"))
 }
 
 // converge waits until the cluster is healthy and no change is in progress, and returns how long that took.
@@ -286,30 +262,9 @@ func (f *lab) converge(ctx context.Context, limit time.Duration) (time.Duration,
 		if err != nil {
 			return err
 		}
-		return checkConverged(l, f.shape)
+		return driver.CheckSettled(l, len(f.shape.groupOf))
 	})
 	return time.Since(began), err
-}
-
-func checkConverged(l view.Cluster, s shape) error {
-	if !l.Healthy || len(l.Members) != len(s.groupOf) || len(l.Groups) != s.countGroups() {
-		return fmt.Errorf("%d members, %d groups; %s",
-			len(l.Members), len(l.Groups), strings.Join(l.HealthProblems, "; "))
-	}
-	timelines := map[int]uint32{}
-	for _, m := range l.Members {
-		if t, ok := timelines[int(m.Group)]; ok && t != uint32(m.Timeline) {
-			return fmt.Errorf("group %d: %s is on timeline %d, but another member is on %d", m.Group, m.Name,
-				m.Timeline, t)
-		}
-		timelines[int(m.Group)] = uint32(m.Timeline)
-	}
-	for _, g := range l.Groups {
-		if len(g.Joint) > 0 || g.Operation != nil || g.Degraded {
-			return fmt.Errorf("group %d is being changed", g.ID)
-		}
-	}
-	return nil
 }
 
 // dsn returns the superuser's connection string for the managed database on the hosts, with attrs as
@@ -378,13 +333,5 @@ func copyFile(from, to string) error {
 
 // retryUntil calls ok every half second until it succeeds. After the limit, it returns the last error.
 func retryUntil(ctx context.Context, limit time.Duration, ok func() error) error {
-	for deadline := time.Now().Add(limit); ; {
-		err := ok()
-		if err == nil {
-			return nil
-		}
-		if !poll.Sleep(ctx, 500*time.Millisecond) || time.Now().After(deadline) {
-			return fmt.Errorf("timed out after %s: %w", limit, err)
-		}
-	}
+	return driver.Retry(ctx, limit, 500*time.Millisecond, ok)
 }

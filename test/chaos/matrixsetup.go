@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/test/harness/driver"
 )
 
 // setUpMatriarch starts a Matriarch cluster in which the victim has its role, and creates the clients' tables.
@@ -43,7 +44,7 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 func (f *lab) storeCitusPassword(ctx context.Context) error {
 	cmd := commandOnHost(ctx, f.nodes[0], f.exe, "--config", f.nodes[0].config(), "citus", "set-password", libpqRole)
 	cmd.Stdin = strings.NewReader(clientPassword + "\n")
-	_, err := output(cmd)
+	_, err := driver.Output(cmd)
 	f.trace.logf("citus set-password: %s", outcome(err))
 	return err
 }
@@ -70,7 +71,7 @@ func (f *lab) placeLeader(ctx context.Context, candidates []int) error {
 		return errors.Join(fmt.Errorf("the Raft leader is %q instead of %s", l.Raft.Leader, want), err)
 	}
 	f.trace.logf("%s leads the voters %v", l.Raft.Leader, voters)
-	return checkConverged(l, f.shape)
+	return driver.CheckSettled(l, len(f.shape.groupOf))
 }
 
 // prepareClients waits until all standbys are synchronous, and creates the role and the tables of the libpq clients.

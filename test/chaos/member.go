@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/internal/util/poll"
+	"matriarch/test/harness/driver"
 )
 
 const (
@@ -75,7 +76,7 @@ func (f *lab) join(ctx context.Context, n *node, token string) error {
 		}
 		jctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		args := []string{f.exe, "join", fmt.Sprintf("%s:%d", ip(via.i), peerPort), "--token", token}
-		_, err := output(commandOnHost(jctx, n, append(args, f.flags(n)...)...))
+		_, err := driver.Output(commandOnHost(jctx, n, append(args, f.flags(n)...)...))
 		cancel()
 		if err == nil {
 			return nil

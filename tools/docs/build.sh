@@ -6,20 +6,20 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# Pages may link to these files, which are not Markdown.
+# Pages may link to these files, and to Go files.
 readonly ATTACHMENTS=(
   LICENSE
   deploy/ansible/roles/matriarch/defaults/main.yml
   deploy/compose/config/declaration.yaml
   deploy/helm/matriarch/values.yaml
   docs/page.png
-  pgmanager/pgformat/session.go
 )
 
 rm -rf .cache/pages
 mkdir -p .cache/pages
 find . \( -path './.*' -o -path ./bin -o -path ./dist -o -path ./site -o -path './*-out' \) -prune -o \
   -name '*.md' -exec cp --parents -t .cache/pages "${ATTACHMENTS[@]}" {} +
+grep -ohP '\]\(\.\./\.\./\K[^)]+\.go(?=\))' docs/*/*.md | sort -u | xargs cp --parents -t .cache/pages
 
 .cache/mkdocs/mkdocs build --config-file tools/docs/mkdocs.yml
 echo "built site/; to read and search it, run: python3 -m http.server --bind 127.0.0.1 --directory site"

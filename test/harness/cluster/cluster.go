@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -18,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/process"
 	"matriarch/test/harness"
+	"matriarch/test/harness/driver"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -208,13 +207,11 @@ func (n *Node) BootstrapOnly(extra ...string) Result {
 // ParseToken returns the join token in the JSON output of bootstrap or `token create`.
 func ParseToken(t testing.TB, out string) string {
 	t.Helper()
-	var made struct {
-		Token string `json:"token"`
+	token, err := driver.ParseToken([]byte(out), nil)
+	if err != nil {
+		t.Fatal(err)
 	}
-	if err := json.Unmarshal([]byte(out), &made); err != nil || made.Token == "" {
-		t.Fatalf("no token in %q: %v", out, err)
-	}
-	return made.Token
+	return token
 }
 
 // Join adds nodes to a group and starts them.
@@ -271,22 +268,8 @@ func (n *Node) NewToken(args ...string) string {
 // Eventually calls check until it returns nil. After three minutes, it fails the test with the last error.
 func (c *Cluster) Eventually(what string, check func() error) {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(c.T.Context(), waitLimit)
-	defer cancel()
-	for {
-		began := time.Now()
-		err := check()
-		if err == nil {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			if err = check(); err == nil { // The test process itself may have stalled.
-				return
-			}
-			c.T.Fatalf("waited %s: %s: %v", waitLimit, what, err)
-		case <-time.After(max(waitPoll, 3*time.Since(began))): // Leave CPU time for the cluster.
-		}
+	if err := driver.Retry(c.T.Context(), waitLimit, waitPoll, check); err != nil {
+		c.T.Fatalf("%s: %v", what, err)
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/view"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness"
+	"matriarch/test/harness/driver"
 	"matriarch/transport"
 )
 
@@ -86,20 +87,13 @@ func (n *Node) CLIWithInput(stdin string, args ...string) Result {
 // Start runs the agent. It does not wait.
 func (n *Node) Start() {
 	n.c.T.Helper()
-	log, err := os.OpenFile(n.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		n.c.T.Fatal(err)
-	}
-	defer log.Close()
 	line := slices.Concat(n.commandPrefix(), []string{"/bin/sh"},
 		restrictedShellArgs(true, n.bin, "run", "--config", n.Config()))
 	cmd := exec.Command(line[0], line[1:]...)
-	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
 	// Newer versions of pgBackRest run only one restore of a stanza on a host, and each node stands for a host.
 	cmd.Env = append(os.Environ(), "PGBACKREST_LOCK_PATH=/tmp/pgbackrest/"+n.IP,
 		"PATH="+n.c.programDir()+":"+os.Getenv("PATH"))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := cmd.Start(); err != nil {
+	if err := driver.StartService(cmd, n.LogFile()); err != nil {
 		n.c.T.Fatalf("start %s: %v", n.Name, err)
 	}
 	exited := make(chan struct{})
