@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/test/harness/citustest"
 	"matriarch/test/harness/full"
@@ -30,9 +32,7 @@ func TestRefusedMovesChangeNothing(t *testing.T) {
 			t.Errorf("error %v, want the database and --mode", err)
 		}
 	}
-	if err := adm.CheckDrain(ctx, f.Wants(), 2, citus.RebalanceOptions{Mode: "block_writes"}); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, adm.CheckDrain(ctx, f.Wants(), 2, citus.RebalanceOptions{Mode: "block_writes"}))
 	for _, w := range f.Wants() {
 		for g, s := range f.Servers {
 			var changes int
@@ -62,7 +62,5 @@ func TestChecksWaitForMetadataSync(t *testing.T) {
 	result := make(chan error, 1)
 	go func() { result <- f.Pool.Admin.CheckUndrain(t.Context(), wants, 1) }()
 	coordinator.Exec(wants[0].Database, "SELECT pg_sleep(2)", fmt.Sprintf(setSynced, true)) // This is a slow sync.
-	if err := <-result; err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, <-result)
 }

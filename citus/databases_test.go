@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -34,17 +36,17 @@ func TestDroppedDatabaseIsNotRecreated(t *testing.T) {
 		if exists() {
 			t.Fatal("the dropped database was created again")
 		}
-		if d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]; d.InSync() ||
-			!strings.Contains(plan.JoinFindings(d.Problems), "was dropped on group") || len(d.Differences) > 0 {
-			t.Errorf("status %+v", d)
-		}
+		d := f.Pool.Admin.Status(t.Context(), f.Wants())[0]
+		require.False(t, d.InSync(), d)
+		require.Contains(t, plan.JoinFindings(d.Problems), "was dropped on group")
+		require.Empty(t, d.Differences)
 		if len(rep.Differences) > 0 || rep.Synced {
 			t.Errorf("report %+v, want no differences and not in sync", rep)
 		}
 	}
-	if err := f.Pool.EnsureDatabase(t.Context(), f.Term, f.Servers[0].Addr, citustest.AppDB); err == nil || exists() {
-		t.Errorf("EnsureDatabase created the dropped database again or did not fail: %v", err)
-	}
+	err := f.Pool.EnsureDatabase(t.Context(), f.Term, f.Servers[0].Addr, citustest.AppDB)
+	require.Error(t, err, "EnsureDatabase created the dropped database again or did not fail")
+	require.False(t, exists())
 	f.Servers[0].Exec("postgres", "CREATE DATABASE "+citustest.AppDB)
 	f.ReconcileUntilSynced()
 	if len(f.CheckMetadata()) != 1 {
@@ -192,9 +194,7 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 	var hbaFile string
 	c.Get(citustest.AppDB, &hbaFile, "SHOW hba_file")
 	c.Stop(syscall.SIGINT)
-	if err := os.WriteFile(hbaFile, []byte("host all all 127.0.0.0/8 trust\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(hbaFile, []byte("host all all 127.0.0.0/8 trust\n"), 0o600))
 	c.Start()
 	f.Pool.Close()
 	if got := status(); !strings.Contains(got, "as that role to group 1") {
@@ -211,9 +211,7 @@ func TestCheckPoolers(t *testing.T) {
 	b := c1.StartStandby() // The standby has the same node name.
 	forward := func(host string, to plan.Addr) int {
 		ln, err := net.Listen("tcp", host+":0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		t.Cleanup(func() { _ = ln.Close() })
 		go func() {
 			for {
@@ -254,9 +252,7 @@ func TestCheckPoolers(t *testing.T) {
 			continue
 		}
 		for _, want := range c.wantErr {
-			if !strings.Contains(err.Error(), want) {
-				t.Errorf("%s: %v, want %s", name, err, want)
-			}
+			require.ErrorContains(t, err, want, name)
 		}
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
@@ -44,9 +46,8 @@ func TestLeaderDoesNotDeadlockWithClients(t *testing.T) {
 		// client the victim of any deadlock.
 		begin := "SET deadlock_timeout = '1ms'; BEGIN; CREATE TABLE " + c.table + " (id int); " +
 			"LOCK pg_dist_node IN ROW SHARE MODE; LOCK pg_dist_partition IN ROW EXCLUSIVE MODE"
-		if _, err := client.Exec(t.Context(), begin); err != nil {
-			t.Fatal(err)
-		}
+		_, err := client.Exec(t.Context(), begin)
+		require.NoError(t, err)
 		done := make(chan error, 1)
 		go func() { done <- c.leader() }()
 		coordinator.Eventually("the leader waits for the client, or has finished", func(ctx context.Context) bool {
@@ -54,13 +55,10 @@ func TestLeaderDoesNotDeadlockWithClients(t *testing.T) {
 			const query = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND mode = 'ExclusiveLock')"
 			return len(done) > 0 || coordinator.Query(ctx, "postgres", &waits, query) == nil && waits
 		})
-		if _, err := client.Exec(t.Context(), "SELECT create_reference_table('"+c.table+"'); COMMIT"); err != nil {
-			t.Errorf("%s: the client failed: %v", c.table, err)
-		}
+		_, err = client.Exec(t.Context(), "SELECT create_reference_table('"+c.table+"'); COMMIT")
+		require.NoError(t, err, c.table)
 		_ = client.Close(t.Context())
-		if err := <-done; err != nil {
-			t.Errorf("%s: the leader failed: %v", c.table, err)
-		}
+		require.NoError(t, <-done, c.table)
 	}
 	var port int
 	coordinator.Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE noderole = 'secondary'")

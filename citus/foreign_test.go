@@ -3,8 +3,9 @@ package citus_test
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
@@ -52,24 +53,19 @@ func TestShardHoldersAndReplicas(t *testing.T) {
 	servers := []plan.Addr{{Host: coordinator.Addr.Host, Port: 1}, f.Servers[1].Addr}
 	holders, err := f.Pool.Admin.ShardHolders(t.Context(), servers, []string{"missing", "postgres", citustest.AppDB})
 	want := citus.ShardHolder{Database: citustest.AppDB, Group: 2, Addr: f.Servers[2].Addr, Shards: 4}
-	if err != nil || len(holders) != 2 || holders[1] != want {
-		t.Errorf("holders %+v, error %v", holders, err)
-	}
-	if _, err := f.Pool.Admin.ShardHolders(t.Context(), servers[:1], []string{citustest.AppDB}); err == nil {
-		t.Error("ShardHolders succeeded although no server answered")
-	}
+	require.NoError(t, err)
+	require.Len(t, holders, 2)
+	require.Equal(t, want, holders[1])
+	_, err = f.Pool.Admin.ShardHolders(t.Context(), servers[:1], []string{citustest.AppDB})
+	require.Error(t, err, "ShardHolders succeeded although no server answered")
 
 	coordinator.Exec(citustest.AppDB, "CREATE TABLE ref (id int)", "SELECT create_reference_table('ref')")
-	if err := f.Pool.Admin.CheckNoReplicas(t.Context(), f.Wants(), 2); err != nil {
-		t.Errorf("without replicas: %v", err)
-	}
+	require.NoError(t, f.Pool.Admin.CheckNoReplicas(t.Context(), f.Wants(), 2), "without replicas")
 	coordinator.Exec(citustest.AppDB, `INSERT INTO pg_dist_placement (shardid, shardstate, shardlength, groupid)
 		SELECT min(shardid), 1, 0, 2 FROM pg_dist_placement WHERE groupid = 1`)
 	err = f.Pool.Admin.CheckNoReplicas(t.Context(), f.Wants(), 2)
-	if !errors.Is(err, citus.ErrHasReplicas) ||
-		!strings.Contains(fmt.Sprint(err), "database app: table public.items shard") {
-		t.Errorf("with a replica: %v", err)
-	}
+	require.ErrorIs(t, err, citus.ErrHasReplicas, "with a replica")
+	require.Contains(t, fmt.Sprint(err), "database app: table public.items shard", "with a replica")
 }
 
 func TestDrainNamesReplicasThatStay(t *testing.T) {

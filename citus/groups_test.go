@@ -2,13 +2,13 @@ package citus_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -54,9 +54,10 @@ func TestTwoDatabases(t *testing.T) {
 	}
 	status := f.Pool.Admin.Status(t.Context(), f.Wants())
 	for _, d := range status {
-		if !d.InSync() || len(d.Nodes) != 2 || len(d.Nodes[1].Rows) != 2 || len(d.Wanted) != 2 {
-			t.Errorf("status %+v", d)
-		}
+		require.True(t, d.InSync(), d)
+		require.Len(t, d.Nodes, 2, d)
+		require.Len(t, d.Nodes[1].Rows, 2, d)
+		require.Len(t, d.Wanted, 2, d)
 	}
 	if left := f.Pool.CloseUnlistedDatabases([]string{citustest.AppDB}); !cmp.Equal(left, []string{"second"}) {
 		t.Errorf("closed the sessions of databases %v, want only second", left)
@@ -79,10 +80,11 @@ func TestStatus(t *testing.T) {
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
 	want.Primaries[7] = plan.Primary{}
 	got := f.Pool.Admin.Status(t.Context(), []plan.Wanted{want})[0]
-	if got.InSync() || len(got.Differences) != 1 || len(got.Nodes) != 3 || got.Nodes[2].Error.Code == "" ||
-		!strings.HasPrefix(got.Nodes[1].Rows[0].Addr, "127.254.0.1:") {
-		t.Errorf("unexpected status %+v", got)
-	}
+	require.False(t, got.InSync(), got)
+	require.Len(t, got.Differences, 1)
+	require.Len(t, got.Nodes, 3)
+	require.NotEmpty(t, got.Nodes[2].Error.Code)
+	require.True(t, strings.HasPrefix(got.Nodes[1].Rows[0].Addr, "127.254.0.1:"), got)
 	var name string
 	f.Servers[1].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0")
 	if name != "127.254.0.1" {
@@ -100,22 +102,16 @@ func TestRemoveGroup(t *testing.T) {
 	f.Servers[0].Exec("second", "CREATE TABLE other (id int PRIMARY KEY)",
 		"SELECT create_distributed_table('other', 'id', shard_count => 4)")
 	err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2)
-	if !errors.Is(err, citus.ErrHasShards) ||
-		!strings.Contains(fmt.Sprint(err), "database second: table public.other shard ") {
-		t.Errorf("error %v, want ErrHasShards", err)
-	}
+	require.ErrorIs(t, err, citus.ErrHasShards)
+	require.Contains(t, fmt.Sprint(err), "database second: table public.other shard ")
 	f.CheckMetadata()
-	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 0); err == nil {
-		t.Error("the coordinator was removed")
-	}
+	err = f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 0)
+	require.Error(t, err, "the coordinator was removed")
 	f.Servers[0].Exec("second", "DROP TABLE other")
 	f.RetiredGroups = []fsm.GroupID{2}
-	if err := f.Pool.Admin.RemoveGroup(t.Context(), 0, f.Wants(), 2); !errors.Is(err, metadata.ErrNewerTerm) {
-		t.Errorf("error %v, want ErrNewerTerm", err)
-	}
-	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2); err != nil {
-		t.Error(err)
-	}
+	err = f.Pool.Admin.RemoveGroup(t.Context(), 0, f.Wants(), 2)
+	require.ErrorIs(t, err, metadata.ErrNewerTerm)
+	require.NoError(t, f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2))
 	f.ReconcileUntilSynced()
 	for _, w := range f.Wants() {
 		for _, g := range []fsm.GroupID{0, 1} {
@@ -136,48 +132,40 @@ func TestDrain(t *testing.T) {
 	ctx := t.Context()
 	writer := f.Servers[0].Session(citustest.AppDB) // The moves wait for this session, so the test can see them.
 	for _, sql := range []string{"BEGIN", "UPDATE items SET v = 'held'"} {
-		if _, err := writer.Exec(ctx, sql); err != nil {
-			t.Fatal(err)
-		}
+		_, err := writer.Exec(ctx, sql)
+		require.NoError(t, err)
 	}
-	if err := f.Pool.Admin.CheckDrain(ctx, f.Wants(), 2, citus.RebalanceOptions{}); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, f.Pool.Admin.CheckDrain(ctx, f.Wants(), 2, citus.RebalanceOptions{}))
 	job, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
-	if err != nil || job == 0 {
-		t.Fatalf("job %d, %v", job, err)
-	}
+	require.NoError(t, err)
+	require.NotZero(t, job)
 	f.Servers[0].Eventually("moves shards", func(ctx context.Context) bool {
 		moves, err := f.Pool.Admin.MovesRunning(ctx, f.Want())
 		return err == nil && len(moves) > 0
 	})
-	if _, err := writer.Exec(ctx, "COMMIT"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = writer.Exec(ctx, "COMMIT")
+	require.NoError(t, err)
 	t.Log(f.WaitForJob(job, 2*time.Minute))
 	if n := f.CountShards(2); n != 0 {
 		t.Errorf("%d shards are left", n)
 	}
-	if moves, err := f.Pool.Admin.MovesRunning(ctx, f.Want()); err != nil || len(moves) != 0 {
-		t.Errorf("moves %v, %v", moves, err)
-	}
-	if job, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{}); err != nil || job != 0 {
-		t.Errorf("drained twice: job %d, %v", job, err)
-	}
+	moves, err := f.Pool.Admin.MovesRunning(ctx, f.Want())
+	require.NoError(t, err)
+	require.Empty(t, moves)
+	job, err = f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	require.NoError(t, err, "drained twice")
+	require.Zero(t, job, "drained twice")
 	f.ReconcileUntilSynced()
 	f.CheckItemCount(f.Servers[1], 200)
 
-	if err := f.Pool.Admin.Undrain(ctx, f.Term, f.Want(), 2); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, f.Pool.Admin.Undrain(ctx, f.Term, f.Want(), 2))
 	plan, err := f.Pool.Admin.Plan(ctx, f.Want(), citus.RebalanceOptions{Strategy: "by_shard_count"})
-	if err != nil || len(plan) != 4 || plan[0].State != "planned" || plan[0].To != f.Servers[2].Addr {
-		t.Errorf("plan %+v, %v", plan, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, plan, 4)
+	require.Equal(t, "planned", plan[0].State)
+	require.Equal(t, f.Servers[2].Addr, plan[0].To)
 	f.RetiredGroups = []fsm.GroupID{2}
-	if err := f.Pool.Admin.RemoveGroup(ctx, f.Term, f.Wants(), 2); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, f.Pool.Admin.RemoveGroup(ctx, f.Term, f.Wants(), 2))
 	f.ReconcileUntilSynced()
 	f.CheckItemCount(f.Servers[0], 200)
 }
@@ -199,9 +187,8 @@ func TestRebalanceSurvivesFailover(t *testing.T) {
 	f.Servers[2].WaitForReplay(target)
 	job, err := f.Pool.Admin.Rebalance(t.Context(), f.Term, f.Want(),
 		citus.RebalanceOptions{Strategy: "by_shard_count"})
-	if err != nil || job == 0 {
-		t.Fatalf("job %d, %v", job, err)
-	}
+	require.NoError(t, err)
+	require.NotZero(t, job)
 	f.WaitForMovedShards(1)
 	f.Servers[2].WaitForReplay(target)
 	f.Servers[2].Kill()
@@ -228,19 +215,17 @@ func TestStopRebalanceReturnsCancelledJob(t *testing.T) {
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(1)
 	ctx := t.Context()
-	if job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want()); job != 0 || err != nil {
-		t.Errorf("without a job: cancelled job %d, error %v", job, err)
-	}
+	job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want())
+	require.Zero(t, job, "without a job")
+	require.NoError(t, err, "without a job")
 	writer := f.Servers[0].Session(citustest.AppDB) // The moves wait for this session, so the job stays active.
 	for _, sql := range []string{"BEGIN", "UPDATE items SET v = 'held'"} {
-		if _, err := writer.Exec(ctx, sql); err != nil {
-			t.Fatal(err)
-		}
+		_, err := writer.Exec(ctx, sql)
+		require.NoError(t, err)
 	}
 	started, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
-	if started == 0 || err != nil {
-		t.Fatalf("started job %d, error %v", started, err)
-	}
+	require.NotZero(t, started)
+	require.NoError(t, err)
 	if job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want()); job != started || err != nil {
 		t.Errorf("cancelled job %d, error %v; want job %d", job, err, started)
 	}

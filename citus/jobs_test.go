@@ -3,6 +3,8 @@ package citus_test
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/citustest"
 )
 
@@ -14,17 +16,18 @@ func TestFailingJob(t *testing.T) {
 			VALUES ('rebalance', 'test', 'running') RETURNING job_id)
 		INSERT INTO pg_dist_background_task (job_id, command, retry_count, not_before, message)
 		SELECT job_id, 'SELECT pg_sleep(600)', 3, now() + interval '1 hour', 'ERROR: no luck' FROM j`)
-	if moves, err := f.Pool.Admin.MovesRunning(t.Context(), f.Want()); err != nil || len(moves) > 0 {
-		t.Errorf("while the task waits: moves %v, error %v", moves, err)
-	}
+	moves, err := f.Pool.Admin.MovesRunning(t.Context(), f.Want())
+	require.NoError(t, err, "while the task waits")
+	require.Empty(t, moves, "while the task waits")
 	f.Pool.CloseUnlistedDatabases(nil) // The pool forgets its last search for failing jobs.
 	report, err := f.Pool.Reconcile(t.Context(), f.Term, f.Want())
 	jobs := report.FailingJobs
-	if len(jobs) != 1 || jobs[0].Failures != 3 || jobs[0].Error != "ERROR: no luck" || jobs[0].Aborted {
-		t.Errorf("failing jobs %+v, error %v", jobs, err)
-	}
+	require.Len(t, jobs, 1)
+	require.Equal(t, 3, jobs[0].Failures)
+	require.Equal(t, "ERROR: no luck", jobs[0].Error)
+	require.False(t, jobs[0].Aborted, jobs)
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_background_task SET not_before = now()")
-	if moves, err := f.Pool.Admin.MovesRunning(t.Context(), f.Want()); err != nil || len(moves) != 1 {
-		t.Errorf("when the retry is due: moves %v, error %v", moves, err)
-	}
+	moves, err = f.Pool.Admin.MovesRunning(t.Context(), f.Want())
+	require.NoError(t, err, "when the retry is due")
+	require.Len(t, moves, 1, "when the retry is due")
 }

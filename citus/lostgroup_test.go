@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
@@ -69,18 +71,16 @@ func TestRemoveLostGroups(t *testing.T) {
 		t.Errorf("with only one of the lost groups: %v", err)
 	}
 	loss, err := adm.FindLoss(ctx, f.Want(), lost)
-	if err != nil || len(loss.Shards) != 9 || len(loss.Replicas) != 1 || loss.Prepared != 1 {
-		t.Errorf("loss %+v, error %v", loss, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, loss.Shards, 9, loss)
+	require.Len(t, loss.Replicas, 1)
+	require.Equal(t, 1, loss.Prepared)
 	for range 2 {
-		if err := adm.DetachLostGroups(ctx, f.Term, f.Want(), lost); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, adm.DetachLostGroups(ctx, f.Term, f.Want(), lost))
 	}
 	again, err := adm.FindLoss(ctx, f.Want(), lost)
-	if err != nil || fmt.Sprint(again.Shards) != fmt.Sprint(loss.Shards) {
-		t.Errorf("after an interruption: loss %+v, error %v", again, err)
-	}
+	require.NoError(t, err, "after an interruption")
+	require.Equal(t, fmt.Sprint(loss.Shards), fmt.Sprint(again.Shards), "after an interruption: %+v", again)
 	delete(f.Servers, 1)
 	delete(f.Servers, 3)
 	f.ReconcileUntilSynced()
@@ -92,9 +92,7 @@ func TestRemoveLostGroups(t *testing.T) {
 	}
 	coordinator.Exec(db, "DROP TABLE doomed")
 	for range 2 {
-		if err := adm.RecreateLostShards(ctx, f.Term, f.Want()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, adm.RecreateLostShards(ctx, f.Term, f.Want()))
 	}
 
 	f.CheckItemCount(coordinator, kept)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/citustest"
 )
 
@@ -36,9 +38,7 @@ func TestPasswordsReachAllGroupsAndDatabases(t *testing.T) {
 		}
 	}
 	expectStored(false)
-	if err := f.Pool.Admin.SetPassword(t.Context(), f.Want(), "shop", password); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, f.Pool.Admin.SetPassword(t.Context(), f.Want(), "shop", password))
 	expectStored(true)
 
 	f.Servers[2], f.ExtraDatabases = citustest.NewServer(t).Create(), []string{"second"}

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -22,9 +24,9 @@ func TestPrewriteAddress(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	f.Pool.Close()
-	if _, err := f.Reconcile(); err != nil { // The leader has only read from the workers so far.
-		t.Fatal(err)
-	}
+	// The leader has only read from the workers so far.
+	_, err := f.Reconcile()
+	require.NoError(t, err)
 	want := f.Want()
 	next := plan.Addr{Host: "127.0.0.9", Port: 9}
 	want.Primaries[1] = plan.Primary{Addr: next}
@@ -91,9 +93,8 @@ func TestPrewriteLocksShardsFirst(t *testing.T) {
 	}
 	f.CreateItems(100)
 	writer := coordinator.Session(citustest.AppDB)
-	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
-		t.Fatal(err)
-	}
+	_, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0")
+	require.NoError(t, err)
 	want := f.Want()
 	want.Primaries[1] = plan.Primary{Addr: plan.Addr{Host: "127.0.0.9", Port: 9}}
 	open, done := make(chan struct{}), make(chan error, 1)
@@ -106,9 +107,9 @@ func TestPrewriteLocksShardsFirst(t *testing.T) {
 			FROM pg_locks w WHERE locktype = 'advisory' AND NOT granted`
 		return coordinator.Query(ctx, citustest.AppDB, &locksNodeTable, query) == nil
 	})
-	if err := <-done; err != nil || locksNodeTable {
-		t.Errorf("PrewriteAddress: error %v; locked pg_dist_node while waiting for a shard: %v", err, locksNodeTable)
-	}
+	err = <-done
+	require.NoError(t, err, "PrewriteAddress")
+	require.False(t, locksNodeTable, "PrewriteAddress")
 }
 
 // TestStuckSessionDoesNotBlockAddressChange checks that a backend which cannot be terminated does not block an address
@@ -119,19 +120,16 @@ func TestStuckSessionDoesNotBlockAddressChange(t *testing.T) {
 	f := citustest.NewCluster(t, 2)
 	f.CreateItems(100)
 	writer := f.Servers[0].Session(citustest.AppDB)
-	if _, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0"); err != nil {
-		t.Fatal(err)
-	}
+	_, err := writer.Exec(t.Context(), "BEGIN; UPDATE items SET id = id WHERE id < 0")
+	require.NoError(t, err)
 	pid := int(writer.PgConn().PID())
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Kill(pid, syscall.SIGSTOP))
 	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
 	want := f.Want()
 	want.Primaries[1] = plan.Primary{Addr: plan.Addr{Host: "127.0.0.9", Port: 9}}
 	open := make(chan struct{})
 	close(open)
-	err := f.Pool.PrewriteAddress(t.Context(), f.Term, []plan.Wanted{want}, 1, open)
+	err = f.Pool.PrewriteAddress(t.Context(), f.Term, []plan.Wanted{want}, 1, open)
 	var port int
 	f.Servers[0].Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE groupid = 1")
 	if port != 9 || err != nil {
@@ -149,9 +147,7 @@ func TestInterruptedRoundKeepsOtherSessions(t *testing.T) {
 	want.Recover = true
 	worker := citus.ExistingSession(f.Pool, want.PrimaryEndpoints()[1])
 	pid := int(worker.PgConn().PID())
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Kill(pid, syscall.SIGSTOP))
 	defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
 	f.Pool.Dialer.TimeoutFactor = 1000 // Only the interruption can end the round.
 	coordinator := citus.ExistingSession(f.Pool, want.PrimaryEndpoints()[0]).PgConn().PID()

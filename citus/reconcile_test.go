@@ -2,7 +2,6 @@ package citus_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -39,15 +39,15 @@ func TestRegister(t *testing.T) {
 	}
 	f.Servers[1].Exec(citustest.AppDB, "INSERT INTO items SELECT i FROM generate_series(101, 110) i")
 	f.CheckItemCount(f.Servers[2], 110)
-	if rep, err := f.Reconcile(); err != nil || !rep.Synced || len(rep.Differences) > 0 {
-		t.Errorf("the second round reported %+v, %v", rep, err)
-	}
+	rep, err := f.Reconcile()
+	require.NoError(t, err)
+	require.True(t, rep.Synced, rep)
+	require.Empty(t, rep.Differences)
 	if after := f.CheckMetadata(); !maps.Equal(before, after) {
 		t.Errorf("ids changed: %v, %v", before, after)
 	}
-	if err := f.Pool.EnsureDatabase(t.Context(), f.Term, f.Servers[1].Addr, citustest.AppDB); err != nil {
-		t.Errorf("repeated EnsureDatabase: %v", err)
-	}
+	require.NoError(t, f.Pool.EnsureDatabase(t.Context(), f.Term, f.Servers[1].Addr, citustest.AppDB),
+		"repeated EnsureDatabase")
 	for g, s := range f.Servers {
 		log, err := os.ReadFile(filepath.Join(s.Dir, "log"))
 		if err != nil || strings.Contains(string(log), "s3:c") {
@@ -86,9 +86,9 @@ func TestWorkerFailover(t *testing.T) {
 	moved := slices.ContainsFunc(rep.Differences, func(d plan.Finding) bool {
 		return d.Code != plan.CopyAddressWrong && d.Code != plan.CopyRowMissing && d.Code != plan.CopyRowSurplus
 	})
-	if err != nil || !moved || len(rep.Differences) > 3 {
-		t.Fatalf("first round: %+v, %v", rep, err)
-	}
+	require.NoError(t, err, "first round")
+	require.True(t, moved, "first round")
+	require.LessOrEqual(t, len(rep.Differences), 3, "first round: %+v", rep)
 	checkClients("after")
 	f.Servers[0].Exec(citustest.AppDB, "INSERT INTO items SELECT i FROM generate_series(101, 120) i")
 	f.CheckItemCount(f.Servers[2], 120)
@@ -112,12 +112,9 @@ func TestIdleWriterDoesNotBlockFailover(t *testing.T) {
 	f.Servers[1].WaitForReplay(b)
 	c := f.Servers[0].Session(citustest.AppDB)
 	tx, err := c.Begin(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := tx.Exec(t.Context(), "UPDATE items SET v = 'y' WHERE id = 7"); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	_, err = tx.Exec(t.Context(), "UPDATE items SET v = 'y' WHERE id = 7")
+	require.NoError(t, err)
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[1] = b
@@ -195,9 +192,8 @@ func TestPromotedCoordinatorDoesNotSyncStaleRows(t *testing.T) {
 	f.Servers[1].Kill()
 	w2.Promote()
 	f.Servers[0], f.Servers[1] = nil, w2
-	if _, err := f.Reconcile(); err != nil {
-		t.Fatal(err)
-	}
+	_, err := f.Reconcile()
+	require.NoError(t, err)
 	watch := f.Servers[2].Session(citustest.AppDB)
 	const sql = "SELECT nodename FROM pg_dist_node WHERE groupid = 1"
 	seen := func() string {
@@ -289,9 +285,7 @@ func TestFrozenWorkerDoesNotBlockReconciliation(t *testing.T) {
 	f.Servers[1] = b
 	want := f.Want()
 	silent := f.Servers[2]
-	if err := silent.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, silent.Cmd.Process.Signal(syscall.SIGSTOP))
 	t.Cleanup(func() {
 		if silent.Cmd != nil {
 			_ = silent.Cmd.Process.Signal(syscall.SIGCONT)
@@ -301,9 +295,9 @@ func TestFrozenWorkerDoesNotBlockReconciliation(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), citustest.Timeout)
 	defer cancel()
 	rep, err := f.Pool.Reconcile(ctx, f.Term, want)
-	if err == nil || rep.Synced || ctx.Err() != nil {
-		t.Errorf("report %+v, error %v; want an error before the deadline", rep, err)
-	}
+	require.Error(t, err)
+	require.False(t, rep.Synced, rep)
+	require.NoError(t, ctx.Err())
 	var name string
 	f.Servers[0].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 1")
 	if name != b.Addr.Host {
@@ -318,9 +312,7 @@ func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	f.Pool.Dialer.TimeoutFactor = 30
 	published, done := make(chan struct{}), make(chan struct{})
 	go func() { // The new primary does not answer until the other nodes have its address.
@@ -333,9 +325,7 @@ func TestNewAddressIsPublishedBeforeConnecting(t *testing.T) {
 	}()
 	want := f.Want()
 	addr, err := plan.ParseAddr(ln.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	want.Primaries[1] = plan.Primary{Addr: addr}
 	go func() {
 		defer close(done)
@@ -361,18 +351,15 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 2, "citus.node_connection_timeout = '5s'")
 	dead := f.Servers[2]
-	if err := dead.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, dead.Cmd.Process.Signal(syscall.SIGSTOP))
 	t.Cleanup(func() { _ = dead.Cmd.Process.Signal(syscall.SIGCONT) })
 	f.Servers[2] = nil
 	coordinator := f.Servers[0].Session(citustest.AppDB)
 	for i := range 3 {
 		const setWrongAddress = "SELECT citus_update_node(nodeid, '127.254.0.1', nodeport) " +
 			"FROM pg_dist_node WHERE groupid = 1"
-		if _, err := coordinator.Exec(t.Context(), setWrongAddress); err != nil {
-			t.Fatal(err)
-		}
+		_, err := coordinator.Exec(t.Context(), setWrongAddress)
+		require.NoError(t, err)
 		start := time.Now()
 		rep, err := f.Reconcile()
 		if err != nil {
@@ -380,9 +367,7 @@ func TestDeadWorkerDoesNotBlockOthers(t *testing.T) {
 		}
 		<-time.After(300 * time.Millisecond)
 	}
-	if err := dead.Cmd.Process.Signal(syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, dead.Cmd.Process.Signal(syscall.SIGCONT))
 	f.Servers[2] = dead
 	f.ReconcileUntilSynced()
 	f.CheckMetadata()
@@ -396,9 +381,8 @@ func TestFormerLeaderWritesNothing(t *testing.T) {
 	f.ReconcileUntilSynced()
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE matriarch.conductor SET term = 9")
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 0")
-	if _, err := f.Reconcile(); !errors.Is(err, metadata.ErrNewerTerm) {
-		t.Errorf("error %v, want ErrNewerTerm", err)
-	}
+	_, err := f.Reconcile()
+	require.ErrorIs(t, err, metadata.ErrNewerTerm)
 	var name string
 	f.Servers[1].Get(citustest.AppDB, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 0")
 	if name != "127.254.0.1" {
@@ -420,9 +404,8 @@ func TestNewLeaderTerminatesOlderSessions(t *testing.T) {
 	f.Servers[0].Eventually("has one session of term 1", func(ctx context.Context) bool {
 		return f.Servers[0].Query(ctx, "postgres", &n, sessions) == nil && n == 1
 	})
-	if _, err := next.Reconcile(t.Context(), 2, f.Want()); err != nil {
-		t.Fatal(err)
-	}
+	_, err := next.Reconcile(t.Context(), 2, f.Want())
+	require.NoError(t, err)
 	f.Servers[0].Eventually("has no session of term 1", func(ctx context.Context) bool {
 		return f.Servers[0].Query(ctx, "postgres", &n, sessions) == nil && n == 0
 	})
@@ -437,12 +420,10 @@ func TestAddressWithoutDaemon(t *testing.T) {
 	f := citustest.NewCluster(t, 1, "max_worker_processes = 1")
 	s := f.Servers[0].Session(citustest.AppDB)
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE pg_dist_node SET nodename = '127.254.0.1' WHERE groupid = 1")
-	if _, err := f.Reconcile(); err != nil {
-		t.Error(err)
-	}
-	if _, err := s.Exec(t.Context(), "SELECT 1"); err != nil {
-		t.Errorf("the coordinator has crashed: %v", err)
-	}
+	_, err := f.Reconcile()
+	require.NoError(t, err)
+	_, err = s.Exec(t.Context(), "SELECT 1")
+	require.NoError(t, err, "the coordinator has crashed")
 	f.CheckMetadata()
 }
 
@@ -472,9 +453,7 @@ func BenchmarkRound(b *testing.B) {
 			}
 			for synced := false; !synced; {
 				rep, err := pool.Reconcile(b.Context(), 1, want)
-				if err != nil {
-					b.Fatal(err)
-				}
+				require.NoError(b, err)
 				synced = rep.Synced
 			}
 			const others = `INSERT INTO pg_dist_node (nodeid, groupid, nodename, nodeport, noderack, hasmetadata,
@@ -487,15 +466,14 @@ func BenchmarkRound(b *testing.B) {
 				addr := plan.Addr{Host: fmt.Sprint("127.78.0.", g), Port: s.Port}
 				want.Primaries[fsm.GroupID(g)] = plan.Primary{Addr: addr, Timeline: s.Timeline()}
 			}
-			if _, err := pool.Reconcile(b.Context(), 1, want); err != nil {
-				b.Fatal(err)
-			}
+			_, err := pool.Reconcile(b.Context(), 1, want)
+			require.NoError(b, err)
 			before := cpuTime()
 			for b.Loop() {
 				rep, err := pool.Reconcile(b.Context(), 1, want)
-				if err != nil || len(rep.Differences) > 0 || len(rep.Rows) != groups {
-					b.Fatalf("%d rows, %v, %v", len(rep.Rows), rep.Differences, err)
-				}
+				require.NoError(b, err)
+				require.Empty(b, rep.Differences)
+				require.Len(b, rep.Rows, groups)
 			}
 			b.ReportMetric(float64((cpuTime()-before).Microseconds())/1000/float64(b.N), "leader-cpu-ms/op")
 		})
@@ -519,9 +497,8 @@ func TestSecondaries(t *testing.T) {
 	if f.Servers[0].Real {
 		var n int
 		err := f.Servers[0].OpenSecondarySession().QueryRow(t.Context(), "SELECT count(*) FROM items").Scan(&n)
-		if err != nil || n != 50 {
-			t.Errorf("through standbys: %d rows, %v", n, err)
-		}
+		require.NoError(t, err, "through standbys")
+		require.Equal(t, 50, n, "through standbys")
 	}
 
 	// The worker's standby is promoted. The two rows swap addresses, so the secondary row names the old primary.
@@ -530,9 +507,8 @@ func TestSecondaries(t *testing.T) {
 	w2.Promote()
 	f.Servers[1] = w2
 	f.Standbys[1] = []plan.Secondary{{Addr: old.Addr, NodeCluster: "default", Availability: plan.Unavailable}}
-	if _, err := f.Reconcile(); err != nil {
-		t.Error(err)
-	}
+	_, err := f.Reconcile()
+	require.NoError(t, err)
 	want := maps.Clone(before)
 	for id, a := range before {
 		switch a {
@@ -551,9 +527,8 @@ func TestSecondaries(t *testing.T) {
 	// A new standby appears while the worker's metadata is out of sync. It takes over the row of the old primary.
 	w3 := w2.StartStandby()
 	f.Standbys[1] = []plan.Secondary{{Addr: w3.Addr, NodeCluster: "default"}}
-	if _, err := f.Reconcile(); err != nil {
-		t.Error(err)
-	}
+	_, err = f.Reconcile()
+	require.NoError(t, err)
 	f.ReconcileUntilSynced()
 	for id, a := range want {
 		if a == old.Addr.String() {
@@ -602,9 +577,10 @@ func TestPoolInfo(t *testing.T) {
 	}
 	for g, s := range f.Servers {
 		got := s.PoolInfo(citustest.AppDB)
-		if len(got) != 3 || got[1] != "port='1'" || got[2] != "port='1'" || got[99] != "host=elsewhere" {
-			t.Errorf("group %d: %v", g, got)
-		}
+		require.Len(t, got, 3, "group %d", g)
+		require.Equal(t, "port='1'", got[1], "group %d", g)
+		require.Equal(t, "port='1'", got[2], "group %d", g)
+		require.Equal(t, "host=elsewhere", got[99], "group %d", g)
 		s.Exec(citustest.AppDB, "DELETE FROM pg_dist_poolinfo WHERE nodeid = 99")
 	}
 	f.Servers[1].Exec(citustest.AppDB, "UPDATE pg_dist_poolinfo SET poolinfo = 'host=x' WHERE nodeid = 1")
@@ -613,9 +589,8 @@ func TestPoolInfo(t *testing.T) {
 	f.Servers[1].Kill()
 	b.Promote()
 	f.Servers[1] = b
-	if _, err := f.Reconcile(); err != nil {
-		t.Error(err)
-	}
+	_, err := f.Reconcile()
+	require.NoError(t, err)
 	for g, s := range f.Servers {
 		if got := s.PoolInfo(citustest.AppDB); len(got) != 2 {
 			t.Errorf("after the failover, group %d: %v", g, got)

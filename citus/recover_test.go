@@ -2,12 +2,13 @@ package citus_test
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
@@ -115,9 +116,8 @@ func TestRecoveryRollsBackIfPrimaryIsDemoted(t *testing.T) {
 		}
 		old.Start()
 	}
-	if _, err := f.Pool.Reconcile(t.Context(), f.Term, want); !errors.Is(err, citus.ErrUnproven) {
-		t.Errorf("error %v, want errUnproven", err)
-	}
+	_, err := f.Pool.Reconcile(t.Context(), f.Term, want)
+	require.ErrorIs(t, err, citus.ErrUnproven)
 	if f.CountCommitRecords() != 1 {
 		t.Fatal("the record of an acknowledged commit is gone")
 	}

@@ -1,8 +1,9 @@
 package citus_test
 
 import (
-	"slices"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/test/harness/citustest"
@@ -14,9 +15,8 @@ func TestDetachListsRolesThatNeedPasswords(t *testing.T) {
 	s.Exec(citustest.AppDB, "CREATE ROLE shop", "CREATE ROLE linked", "CREATE ROLE matriarch_links ROLE linked",
 		"DELETE FROM pg_dist_authinfo", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
 	_, roles, err := citus.Detach(t.Context(), s.Session(citustest.AppDB), "postgres")
-	if err != nil || !slices.Equal(roles, []string{"linked", "shop"}) {
-		t.Errorf("roles %v: %v", roles, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, []string{"linked", "shop"}, roles)
 	var isMember bool
 	s.Get(citustest.AppDB, &isMember, "SELECT pg_has_role('shop', 'matriarch_links', 'member')")
 	if isMember {

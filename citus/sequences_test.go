@@ -3,8 +3,9 @@ package citus_test
 import (
 	"fmt"
 	"maps"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
@@ -70,9 +71,7 @@ func TestSetvalUsesUpOnlyItsOwnSequence(t *testing.T) {
 		f.Servers[1].Exec(citustest.AppDB, local, fmt.Sprintf("CREATE SEQUENCE %s MINVALUE %d", name, start),
 			fmt.Sprintf("SELECT setval('%s', %d)", name, start+254<<40+1))
 	}
-	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1))
 	f.ReconcileUntilSynced()
 	f.Servers[0].Exec(citustest.AppDB, local, "ALTER SEQUENCE shared RENAME TO renamed")
 	want := plan.SequenceBlocks{"": 2, "public.renamed": 255}
@@ -82,12 +81,9 @@ func TestSetvalUsesUpOnlyItsOwnSequence(t *testing.T) {
 	}
 
 	f.Servers[0].Exec(citustest.AppDB, "UPDATE matriarch.sequence_blocks SET last_used = 255")
-	if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := f.Reconcile(); err == nil || !strings.Contains(err.Error(), "used up its range") {
-		t.Errorf("a group without an unused block: %v, want a refusal", err)
-	}
+	require.NoError(t, f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 1))
+	_, err = f.Reconcile()
+	require.ErrorContains(t, err, "used up its range", "a group without an unused block")
 }
 
 func TestSequenceTableIsCreatedAgain(t *testing.T) {
@@ -137,9 +133,7 @@ func TestSequenceValuesNeverRepeat(t *testing.T) {
 	remove := func() {
 		t.Helper()
 		f.RetiredGroups = []fsm.GroupID{2}
-		if err := f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, f.Pool.Admin.RemoveGroup(t.Context(), f.Term, f.Wants(), 2))
 		f.RetiredGroups = nil
 	}
 	replaceHost := func() {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/test/harness/citustest"
@@ -19,17 +21,15 @@ func TestDialRunsNoStatement(t *testing.T) {
 		ALTER DATABASE `+citustest.AppDB+` SET transaction_timeout = '1h'; END IF; END $$`)
 	for _, login := range []string{"first", "second"} { // The second login knows the server's version.
 		c, err := f.Pool.Dialer.Dial(t.Context(), f.Term, f.Want().Primaries[0].Addr, citustest.AppDB, time.Second)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close(t.Context())
 		var statement, timeout string
 		f.Servers[0].Get("postgres", &statement, "SELECT query FROM pg_stat_activity WHERE pid = $1", c.PgConn().PID())
 		const sql = "SELECT coalesce(current_setting('transaction_timeout', true), '0')"
-		if err := c.QueryRow(t.Context(), sql).Scan(&timeout); err != nil || statement != "" || timeout != "0" {
-			t.Errorf("the %s session has run %q, and has the transaction_timeout %q: %v", login, statement, timeout,
-				err)
-		}
+		err = c.QueryRow(t.Context(), sql).Scan(&timeout)
+		require.NoError(t, err, login)
+		require.Empty(t, statement, login)
+		require.Equal(t, "0", timeout, login)
 	}
 }
 
@@ -54,9 +54,7 @@ func TestReconcileErrorNamesBlocker(t *testing.T) {
 				break
 			}
 		}
-		if err == nil || !strings.Contains(err.Error(), "prepared transaction 'xa1'") {
-			t.Errorf("%s: %v, want it to name the transaction", lock, err)
-		}
+		require.ErrorContains(t, err, "prepared transaction 'xa1'", lock)
 		if isRowVisible := len(rep.Differences) > 0; rep.Misroutes != isRowVisible {
 			t.Errorf("%s: report %+v, want it to say that the wrong row remains", lock, rep)
 		}
@@ -77,9 +75,8 @@ func TestOldPreparedTransactionsAreReported(t *testing.T) {
 	s := f.Servers[0].Session("other")
 	for _, gid := range []string{"citus_0_999999_1_1", "manual"} {
 		for _, sql := range []string{"BEGIN", "CREATE TABLE held_" + gid + " ()", "PREPARE TRANSACTION '" + gid + "'"} {
-			if _, err := s.Exec(t.Context(), sql); err != nil {
-				t.Fatal(err)
-			}
+			_, err := s.Exec(t.Context(), sql)
+			require.NoError(t, err)
 		}
 	}
 	want := f.Want()
@@ -87,9 +84,8 @@ func TestOldPreparedTransactionsAreReported(t *testing.T) {
 	var rep citus.Report
 	for end := time.Now().Add(citustest.Timeout); len(rep.Prepared) < 2 && time.Now().Before(end); {
 		var err error
-		if rep, err = f.Pool.Reconcile(t.Context(), f.Term, want); err != nil {
-			t.Fatal(err)
-		}
+		rep, err = f.Pool.Reconcile(t.Context(), f.Term, want)
+		require.NoError(t, err)
 		<-time.After(100 * time.Millisecond)
 	}
 	if len(rep.Prepared) != 2 {

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/test/harness/citustest"
 )
@@ -43,7 +45,5 @@ func TestRebalanceRefusesUntrustedFunctions(t *testing.T) {
 	f.Servers[1].Exec(citustest.AppDB,
 		"SET citus.enable_ddl_propagation = off; CREATE DOMAIN public.d text CHECK (pg_read_file(VALUE) <> '')")
 	_, err := f.Pool.Admin.Rebalance(t.Context(), f.Term, f.Want(), citus.RebalanceOptions{})
-	if err == nil || !strings.Contains(err.Error(), "on group 1, domain public.d") {
-		t.Errorf("a domain that exists only on a worker: %v", err)
-	}
+	require.ErrorContains(t, err, "on group 1, domain public.d", "a domain that exists only on a worker")
 }

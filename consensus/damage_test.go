@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -23,9 +24,7 @@ const damageMarker = "marker"
 
 func must(t *testing.T, err error) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 // writeRaftDir creates a directory with a snapshot at index 10 and the entries from 11 to 99. The store has branch
@@ -111,17 +110,17 @@ func TestDamageIsReportedAndSetAside(t *testing.T) {
 			_, _, _, inspectErr := Inspect(dir)
 			_, recoverErr := Recover(dir, "a")
 			for _, err := range []error{Verify(dir), openErr, inspectErr, recoverErr} {
-				if _, ok := errors.AsType[*DamageError](err); !ok || !strings.Contains(err.Error(), path) ||
-					!strings.Contains(err.Error(), "matriarch reset-raft") {
-					t.Fatalf("got %v", err)
-				}
+				_, ok := errors.AsType[*DamageError](err)
+				require.True(t, ok, err)
+				require.ErrorContains(t, err, path, err)
+				require.ErrorContains(t, err, "matriarch reset-raft", err)
 			}
 			aside, err := SetAsideDamaged(dir, time.Now())
 			must(t, err)
 			kept, err := os.ReadFile(filepath.Join(aside.Dir, storeFile))
-			if err != nil || !bytes.Equal(kept, damaged) || aside.HasSnapshot != c.hasSnapshot {
-				t.Errorf("%+v, %v", aside, err)
-			}
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(kept, damaged))
+			require.Equal(t, c.hasSnapshot, aside.HasSnapshot, aside)
 			must(t, Verify(dir))
 			if _, err := Recover(dir, "a"); (err == nil) != c.hasSnapshot { // This is how the only voter continues.
 				t.Errorf("recovery from the remaining snapshot: %v", err)
@@ -132,14 +131,12 @@ func TestDamageIsReportedAndSetAside(t *testing.T) {
 
 func TestSetAsideRefusals(t *testing.T) {
 	dir, _ := writeRaftDir(t)
-	if _, err := SetAsideDamaged(dir, time.Now()); err == nil || !strings.Contains(err.Error(), "is not damaged") {
-		t.Errorf("intact store: %v", err)
-	}
+	_, err := SetAsideDamaged(dir, time.Now())
+	require.ErrorContains(t, err, "is not damaged", "intact store")
 	s := reopen(t, nil, dir)
 	defer s.Close()
-	if _, err := SetAsideDamaged(dir, time.Now()); !errors.Is(err, ErrRunning) {
-		t.Errorf("store in use: %v", err)
-	}
+	_, err = SetAsideDamaged(dir, time.Now())
+	require.ErrorIs(t, err, ErrRunning, "store in use")
 }
 
 // TestVerifiedStoreNeverPanics changes random bytes, mostly in the headers of pages. bbolt must be able to open and

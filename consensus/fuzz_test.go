@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/memberlist"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -14,9 +15,7 @@ import (
 // FuzzGossipMeta checks that a node's gossip metadata can change only that node's address, and never the local one.
 func FuzzGossipMeta(f *testing.F) {
 	ok, err := json.Marshal(nodeMeta{"b", "b:7400"})
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	f.Add("b", ok)
 	f.Add("a", []byte(`{"id":"a","addr":"evil:1"}`))
 	f.Add("b", []byte(`{"id":"a"}`))
@@ -44,9 +43,7 @@ func FuzzCalls(f *testing.F) {
 		ProposeRequest{Data: []byte(`{"v":99,"type":"grant","body":{}}`)},
 	} {
 		b, err := json.Marshal(v)
-		if err != nil {
-			f.Fatal(err)
-		}
+		require.NoError(f, err)
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -66,8 +63,8 @@ func FuzzCalls(f *testing.F) {
 		if err != nil {
 			return // JSON cannot encode a time after the year 9999.
 		}
-		if err := json.Unmarshal(data, &again); err != nil || !cmp.Equal(k, again) {
-			t.Fatalf("%+v, then %+v: %v", k, again, err)
-		}
+		err = json.Unmarshal(data, &again)
+		require.NoError(t, err)
+		require.True(t, cmp.Equal(k, again), "%+v: %+v", k, again)
 	})
 }

@@ -1,12 +1,12 @@
 package consensus
 
 import (
-	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -41,9 +41,7 @@ func TestFormerLeaderDropsDelayedHeartbeat(t *testing.T) {
 		p := heartbeatPacer{interval: time.Second, leadsIn: func(term uint64) bool { return term == 2 }}
 		for term, want := range map[uint64]error{1: errLeadershipEnded, 2: nil} {
 			p.recordAccepted("voter", time.Now())
-			if err := p.awaitTurn(t.Context(), "voter", term); !errors.Is(err, want) {
-				t.Errorf("term %d: got %v, want %v", term, err, want)
-			}
+			require.ErrorIs(t, p.awaitTurn(t.Context(), "voter", term), want, "term %d", term)
 		}
 	})
 }
@@ -62,9 +60,8 @@ func TestFollowersLearnOfChangesImmediately(t *testing.T) {
 			}
 		}
 		k := lease.Keepalive{Node: l.id, Report: fsm.Report{State: fsm.StateStopped}}
-		if _, err := l.Keepalive(t.Context(), k); err != nil {
-			t.Fatal(err)
-		}
+		_, err := l.Keepalive(t.Context(), k)
+		require.NoError(t, err)
 		await("a changed report", func(p *peer) bool { return p.State().Nodes[l.id].Report.State == fsm.StateStopped })
 
 		write := l.store.write

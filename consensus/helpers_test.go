@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -73,9 +74,7 @@ func runInBubble(t *testing.T, f func(t *testing.T, h *harness)) {
 
 func newHarness(t testing.TB) *harness {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	h := &harness{
 		t: t, ca: ca, incarnation: 1, started: time.Now(), nodes: map[fsm.NodeID]*peer{},
 		log: slog.New(slog.DiscardHandler),
@@ -89,17 +88,11 @@ func newHarness(t testing.TB) *harness {
 func (h *harness) identity(id fsm.NodeID) *transport.NodeTLS {
 	h.t.Helper()
 	key, csr, err := pki.NewKeyAndCSR()
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	cert, err := h.ca.SignCSR(csr, string(id), "name-"+string(id), time.Now())
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	tls, err := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.incarnation)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	return tls
 }
 
@@ -122,9 +115,7 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 	p.addr = addr
 	identity, network := h.identity(id), h.network(addr)
 	mux, err := transport.Listen(network, addr, transport.ServerConfig{Identity: identity, Log: h.log})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	d := &transport.Dialer{Network: network, Identity: identity, Timeout: 2 * time.Second}
 	p.mux, p.rpc, p.client = mux, transport.NewRPCServer(h.log), transport.NewClient(d)
 	seeds := map[fsm.NodeID]string{}
@@ -143,9 +134,7 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 		Log: h.log.With("on", string(id)), Timing: h.timing, Lead: h.lead,
 		WatermarkFile: p.dir + ".applied",
 	})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	p.store.write = func(logs []*raft.Log) error {
 		if c := p.hang.Load(); c != nil {
 			<-*c
@@ -178,9 +167,7 @@ func (h *harness) bootstrap(id fsm.NodeID, addr string, settings fsm.Settings) *
 		ClusterID: clusterID, Incarnation: h.incarnation, Settings: settings, Node: node(id, addr, 0),
 		Token: &fsm.Token{ID: "tok", Uses: 100},
 	})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	p.run()
 	return p
 }
@@ -274,9 +261,7 @@ func (h *harness) addr(id fsm.NodeID, i int) string {
 		return "host-" + string(id) + ":7400"
 	}
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.7.%d:0", i+1))
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	defer l.Close()
 	return l.Addr().String()
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -84,15 +85,15 @@ func TestElectionAbortsPendingKeepalive(t *testing.T) {
 		all := h.startCluster(0, 1, 2)
 		l := h.leader()
 		p := others(all, l)[0]
-		if _, err := p.sendKeepalive(0, "i", fsm.Epoch{}); err != nil { // opens the connection
-			t.Fatal(err)
-		}
+		// opens the connection
+		_, err := p.sendKeepalive(0, "i", fsm.Epoch{})
+		require.NoError(t, err)
 		h.fake.Isolate(l.addr)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		if _, err := p.Keepalive(ctx, lease.Keepalive{Node: p.id}); err == nil || ctx.Err() != nil {
-			t.Errorf("the keepalive waited for the lost leader: %v", err)
-		}
+		_, err = p.Keepalive(ctx, lease.Keepalive{Node: p.id})
+		require.Error(t, err, "the keepalive waited for the lost leader")
+		require.NoError(t, ctx.Err())
 	})
 }
 
@@ -138,9 +139,7 @@ func TestSlowNodeKeepsItsOneConnection(t *testing.T) {
 		for range 3 {
 			req := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
 			var resp raft.AppendEntriesResponse
-			if err := l.net.AppendEntries(raft.ServerID(slow.id), raft.ServerAddress(slow.id), req, &resp); err != nil {
-				t.Error(err)
-			}
+			require.NoError(t, l.net.AppendEntries(raft.ServerID(slow.id), raft.ServerAddress(slow.id), req, &resp))
 		}
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -44,9 +45,7 @@ func (h *harness) copyStore(p *peer) []byte {
 	h.t.Helper()
 	h.stop(p)
 	data, err := os.ReadFile(storePath(p))
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	require.NoError(h.t, err)
 	h.restart(p)
 	return data
 }
@@ -87,9 +86,7 @@ func TestVoterWithLostLogAbstains(t *testing.T) {
 					})
 					h.kill(intact)
 					h.kill(victim)
-					if err := damage.apply(victim, older); err != nil {
-						t.Fatal(err)
-					}
+					require.NoError(t, damage.apply(victim, older))
 					h.restart(behind)
 					for range 2 { // A restart must not make the node forget the loss.
 						h.stop(victim)
@@ -126,16 +123,13 @@ func TestOutdatedSoleVoterDoesNotElectItself(t *testing.T) {
 		for _, p := range []*peer{first, b, c} {
 			h.kill(p)
 		}
-		if err := os.WriteFile(storePath(first), older, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(storePath(first), older, 0o600))
 		h.restart(first)
 		h.expectNoLeader(first)
 
 		h.stop(first) // 'matriarch recover' is the only remedy.
-		if _, err := Recover(first.dir, first.id); err != nil {
-			t.Fatal(err)
-		}
+		_, err := Recover(first.dir, first.id)
+		require.NoError(t, err)
 		h.incarnation++
 		h.restart(first)
 		h.leader()
@@ -150,9 +144,7 @@ func TestLostLogDoesNotCountForACommit(t *testing.T) {
 		followers := others(all, leader)
 		h.kill(followers[0])
 		h.kill(followers[1])
-		if err := os.RemoveAll(followers[1].dir); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.RemoveAll(followers[1].dir))
 		h.restart(followers[1])
 		for range 20 {
 			if h.canCommit(leader) {
@@ -167,19 +159,14 @@ func TestLostLogDoesNotCountForACommit(t *testing.T) {
 func TestRecoverFromSnapshotsAlone(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		only := h.startCluster(0)[0]
-		if err := only.raft.Load().Snapshot().Error(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, only.raft.Load().Snapshot().Error())
 		h.stop(only)
-		if err := os.Truncate(storePath(only), 0); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Truncate(storePath(only), 0))
 		h.restart(only)
 		h.expectNoLeader(only)
 		h.stop(only)
-		if _, err := Recover(only.dir, only.id); err != nil {
-			t.Fatal(err)
-		}
+		_, err := Recover(only.dir, only.id)
+		require.NoError(t, err)
 		h.incarnation++
 		h.restart(only)
 		h.leader()

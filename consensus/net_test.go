@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/transport"
@@ -46,18 +47,12 @@ func TestHeartbeatsUseTheMainLoop(t *testing.T) {
 		var resp raft.AppendEntriesResponse
 		header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("a"), ID: []byte("a")}
 		beat := raft.AppendEntriesRequest{RPCHeader: header, Term: 1}
-		if err := n.AppendEntries("a", "a", &beat, &resp); err != nil || !resp.Success {
-			t.Errorf("heartbeat: %+v, %v", resp, err)
-		}
-		if err := n.Close(); err != nil {
-			t.Error(err)
-		}
-		if err := p.mux.Close(); err != nil {
-			t.Error(err)
-		}
-		if err := p.Close(); err != nil {
-			t.Error(err)
-		}
+		err := n.AppendEntries("a", "a", &beat, &resp)
+		require.NoError(t, err, "heartbeat")
+		require.True(t, resp.Success, "heartbeat: %+v", resp)
+		require.NoError(t, n.Close())
+		require.NoError(t, p.mux.Close())
+		require.NoError(t, p.Close())
 	})
 }
 
@@ -183,12 +178,10 @@ func TestLargeClustersDoNotGossip(t *testing.T) {
 		synctest.Wait()
 		began := time.Now()
 		c, err := b.book.dialer.Dial(t.Context(), transport.KindGossip, a.addr, "a")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := c.Read(make([]byte, 1)); err == nil || time.Since(began) > time.Second {
-			t.Errorf("refused after %s: %v", time.Since(began), err)
-		}
+		require.NoError(t, err)
+		_, err = c.Read(make([]byte, 1))
+		require.Error(t, err)
+		require.LessOrEqual(t, time.Since(began), time.Second)
 		_ = c.Close()
 	})
 }

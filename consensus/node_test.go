@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/transport"
 )
@@ -23,9 +25,7 @@ func TestElectProposeForward(t *testing.T) {
 		}
 		for _, p := range all {
 			s, err := p.Read(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if len(s.Tokens) != 5 {
 				t.Errorf("%s knows tokens %v", p.id, s.Tokens)
 			}
@@ -92,9 +92,8 @@ func TestRequestsFailWithoutMajority(t *testing.T) {
 			!errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("without a majority: %v", err)
 		}
-		if _, err := all[0].Read(ctx); err == nil {
-			t.Error("a linearizable read succeeded without a majority")
-		}
+		_, err := all[0].Read(ctx)
+		require.Error(t, err, "a linearizable read succeeded without a majority")
 	})
 }
 
@@ -123,13 +122,9 @@ func TestRequestOnceAcrossLeaders(t *testing.T) {
 			func() bool { _, ok := old.State().Nodes["z"]; return ok })
 		h.kill(old)
 		h.fake.HealAll()
-		if err := <-got; err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, <-got)
 		s, err := follower.Read(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if used := before - s.Tokens["tok"].Uses; used != 1 {
 			t.Errorf("the token was used %d times", used)
 		}
@@ -153,9 +148,7 @@ func TestColdStartAnyOrder(t *testing.T) {
 		h.leader()
 		for _, p := range all {
 			s, err := p.Read(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if s.Tokens["last"].Uses != 30 || len(s.Nodes) != 7 {
 				t.Errorf("%s came back with %d nodes and token %+v", p.id, len(s.Nodes), s.Tokens["last"])
 			}
@@ -170,9 +163,8 @@ func TestCommittedStateSurvivesRestart(t *testing.T) {
 		l := h.leader()
 		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "committed", Uses: 1}})
 		h.fake.Isolate(l.addr)
-		if _, err := l.term.Load().propose(t.Context(), encode(fsm.TokenDrop{ID: "committed"})); err == nil {
-			t.Fatal("an isolated leader has committed an entry")
-		}
+		_, err := l.term.Load().propose(t.Context(), encode(fsm.TokenDrop{ID: "committed"}))
+		require.Error(t, err, "an isolated leader has committed an entry")
 		for _, p := range all {
 			h.kill(p)
 		}
@@ -190,9 +182,7 @@ func TestStateDoesNotReturnToTheSnapshot(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
 		l := h.leader()
-		if err := l.raft.Load().Snapshot().Error(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, l.raft.Load().Snapshot().Error())
 		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "later", Uses: 1}})
 		synctest.Wait() // The node records its applied index.
 		for _, p := range all {
@@ -211,9 +201,7 @@ func TestUnknownCommandStopsNode(t *testing.T) {
 		h.startCluster(0, 1, 2)
 		l := h.leader()
 		_, err := l.term.Load().propose(t.Context(), []byte(`{"v":9,"type":"from the future","body":{}}`))
-		if err == nil {
-			t.Error("the unknown command succeeded")
-		}
+		require.Error(t, err, "the unknown command succeeded")
 		err = <-l.done // The other nodes may never learn that the entry is committed.
 		l.cancel = nil
 		if err == nil || !strings.Contains(err.Error(), "install a newer version") {
@@ -285,10 +273,12 @@ func TestStatus(t *testing.T) {
 		l := h.leader()
 		for _, p := range all {
 			st := p.Status()
-			if st.Leader != l.id || st.LeaderAddr != l.addr || st.Leading != (p == l) || len(st.Suffrage) != 4 ||
-				st.LastContact > time.Second || st.LastContact < 0 {
-				t.Errorf("%s: %+v", p.id, st)
-			}
+			require.Equal(t, l.id, st.Leader, "%s: %+v", p.id, st)
+			require.Equal(t, l.addr, st.LeaderAddr, p.id)
+			require.Equal(t, p == l, st.Leading, p.id)
+			require.Len(t, st.Suffrage, 4, p.id)
+			require.LessOrEqual(t, st.LastContact, time.Second, p.id)
+			require.True(t, st.LastContact >= 0, "%s: %+v", p.id, st)
 		}
 	})
 }
@@ -333,8 +323,6 @@ func BenchmarkIdleCost(b *testing.B) {
 
 func cpuTime(b *testing.B) time.Duration {
 	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		b.Fatal(err)
-	}
+	require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/transport"
@@ -20,9 +22,7 @@ func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
 		cert, errCert := h.ca.SignArbiterCSR(csr, "arbiter", "arbiter", time.Now())
 		identity, errIdentity := transport.NewNodeTLS(cert, key, h.ca.CertPEM(), h.incarnation)
 		mux, errListen := transport.Listen(h.network(addr), addr, transport.ServerConfig{Identity: identity})
-		if err := errors.Join(errKey, errCert, errIdentity, errListen); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(errKey, errCert, errIdentity, errListen))
 		defer mux.Close()
 		rpc := transport.NewRPCServer(nil)
 		defer rpc.Close()
@@ -35,8 +35,7 @@ func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
 		p := h.open("a", "a:7400")
 		p.book.addSeeds(&fsm.State{Nodes: map[fsm.NodeID]fsm.Node{"arbiter": {Peer: addr}}})
 		p.run()
-		if answer, err := p.Keepalive(t.Context(), lease.Keepalive{Node: "a"}); !errors.Is(err, transport.ErrArbiter) {
-			t.Errorf("got %+v and %v", answer, err)
-		}
+		answer, err := p.Keepalive(t.Context(), lease.Keepalive{Node: "a"})
+		require.ErrorIs(t, err, transport.ErrArbiter, answer)
 	})
 }

@@ -3,13 +3,13 @@ package consensus
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"os"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -42,24 +42,18 @@ func readVote(t interface{ Fatal(...any) }, s *store) (uint64, string) {
 func TestVoteIsWrittenAtomically(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "")
-		if err != nil {
-			rt.Fatal(err)
-		}
+		require.NoError(rt, err)
 		s := reopen(rt, nil, dir)
 		defer func() { _ = s.Close() }()
 		var wantTerm uint64
 		var wantCand string
 		for term := uint64(1); term < 8; term++ {
 			cand := rapid.StringMatching("[a-c]{1,3}").Draw(rt, "candidate")
-			if err := s.SetUint64(keyVoteTerm, term); err != nil {
-				rt.Fatal(err)
-			}
+			require.NoError(rt, s.SetUint64(keyVoteTerm, term))
 			if rapid.Bool().Draw(rt, "crash between") {
 				s = reopen(rt, s, dir)
 			} else {
-				if err := s.Set(keyVoteCand, []byte(cand)); err != nil {
-					rt.Fatal(err)
-				}
+				require.NoError(rt, s.Set(keyVoteCand, []byte(cand)))
 				wantTerm, wantCand = term, cand
 			}
 			if gotTerm, gotCand := readVote(rt, s); gotTerm != wantTerm || gotCand != wantCand {
@@ -73,41 +67,31 @@ func TestVoteIsWrittenAtomically(t *testing.T) {
 func TestVoteIsOneKey(t *testing.T) {
 	s := reopen(t, nil, t.TempDir())
 	defer s.Close()
-	if err := s.SetUint64(keyVoteTerm, 7); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.SetUint64(keyVoteTerm, 7))
 	for _, k := range [][]byte{keyVote, keyVoteTerm} {
 		if _, err := s.BoltStore.Get(k); err == nil {
 			t.Errorf("key %s is written before the candidate is known", k)
 		}
 	}
-	if err := s.Set(keyVoteCand, []byte("b")); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, s.Set(keyVoteCand, []byte("b")))
 	got, err := s.BoltStore.Get(keyVote)
-	if want := append(binary.BigEndian.AppendUint64(nil, 7), 'b'); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("stored vote %v, %v, want %v", got, err, want)
-	}
-	if _, err := s.BoltStore.Get(keyVoteCand); err == nil {
-		t.Error("the candidate has a key of its own")
-	}
+	want := append(binary.BigEndian.AppendUint64(nil, 7), 'b')
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(got, want))
+	_, err = s.BoltStore.Get(keyVoteCand)
+	require.Error(t, err, "the candidate has a key of its own")
 }
 
 func TestOpenStoreErrors(t *testing.T) {
 	dir := t.TempDir()
 	s := reopen(t, nil, dir)
 	defer s.Close()
-	if _, err := openStore(dir); err == nil ||
-		!strings.Contains(err.Error(), "another matriarch process is using this directory") {
-		t.Errorf("opened twice: %v", err)
-	}
+	_, err := openStore(dir)
+	require.ErrorContains(t, err, "another matriarch process is using this directory", "opened twice")
 	file := t.TempDir() + "/file"
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := openStore(file + "/sub"); err == nil || !strings.Contains(err.Error(), file) {
-		t.Errorf("directory below a file: %v", err)
-	}
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
+	_, err = openStore(file + "/sub")
+	require.ErrorContains(t, err, file, "directory below a file")
 	for err, remedy := range map[error]string{
 		&os.PathError{Op: "open", Path: "x", Err: syscall.ENOSPC}: "free some space",
 		&os.PathError{Op: "open", Path: "x", Err: syscall.EACCES}: "must be writable",
@@ -122,9 +106,8 @@ func TestGuardIgnoresEntriesOfOtherTerms(t *testing.T) {
 	e := newEntry([]byte("x"), 5)
 	e.Term = 6
 	// The state machine is nil, so the call panics if the entry reaches it.
-	if got, _ := (termGuard{}).Apply(&e).(error); !errors.Is(got, errWrongTerm) {
-		t.Errorf("entry decided in term 5, appended in term 6: %v", got)
-	}
+	got, _ := (termGuard{}).Apply(&e).(error)
+	require.ErrorIs(t, got, errWrongTerm, "entry decided in term 5, appended in term 6")
 	l := raft.Log{Data: []byte("x"), Extensions: []byte("of another writer")}
 	defer func() {
 		if recover() == nil {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
@@ -94,20 +95,22 @@ func TestKeepaliveAnswers(t *testing.T) {
 		}
 		for _, tt := range tests {
 			a, err := holder.sendKeepalive(1, tt.instance, tt.epoch)
-			if err != nil || a.Held != tt.held || a.Lease.Epoch != e || a.Removed {
-				t.Errorf("%s: %+v, %v", tt.name, a, err)
-			}
+			require.NoError(t, err, tt.name)
+			require.Equal(t, tt.held, a.Held, "%s: %+v", tt.name, a)
+			require.Equal(t, e, a.Lease.Epoch, tt.name)
+			require.False(t, a.Removed, "%s: %+v", tt.name, a)
 			if a.NextIn <= 0 || a.NextIn > 750*time.Millisecond {
 				t.Errorf("%s: next in %s", tt.name, a.NextIn)
 			}
 		}
-		if a, err := all[2].sendKeepalive(1, "i1", e); err != nil || a.Held {
-			t.Errorf("another node with the holder's instance: %+v, %v", a, err)
-		}
+		a, err := all[2].sendKeepalive(1, "i1", e)
+		require.NoError(t, err, "another node with the holder's instance")
+		require.False(t, a.Held, a)
 		h.submit(all[0], fsm.Revoke{Group: 1, Epoch: e, Reason: fsm.Quote("test")})
-		if a, err := holder.sendKeepalive(1, "i1", e); err != nil || a.Held || !a.Lease.Revoked {
-			t.Errorf("revoked: %+v, %v", a, err)
-		}
+		a, err = holder.sendKeepalive(1, "i1", e)
+		require.NoError(t, err, "revoked")
+		require.False(t, a.Held, "revoked: %+v", a)
+		require.True(t, a.Lease.Revoked, "revoked: %+v", a)
 	})
 }
 
@@ -116,9 +119,7 @@ func TestKeepaliveOfAnotherNode(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1)
 		_, err := all[1].Keepalive(t.Context(), lease.Keepalive{Node: all[0].id})
-		if err == nil {
-			t.Error("b sent a keepalive for a")
-		}
+		require.Error(t, err, "b sent a keepalive for a")
 	})
 }
 
@@ -127,9 +128,10 @@ func TestKeepaliveRemovedAndUnknown(t *testing.T) {
 		all := h.startCluster(0, 1, 2)
 		nonMember := h.open("s", "host-s:7400") // has a certificate, but never joined
 		nonMember.run()
-		if a, err := nonMember.sendKeepalive(0, "i", fsm.Epoch{}); err != nil || a.Held || a.Removed {
-			t.Errorf("non-member: %+v, %v", a, err)
-		}
+		a, err := nonMember.sendKeepalive(0, "i", fsm.Epoch{})
+		require.NoError(t, err, "non-member")
+		require.False(t, a.Held, "non-member: %+v", a)
+		require.False(t, a.Removed, "non-member: %+v", a)
 		gone := all[2]
 		h.kill(gone) // The node does not see its own removal.
 		h.submit(all[0], fsm.NodeRemove{Node: gone.id})
@@ -157,9 +159,9 @@ func TestNonVotersCannotConfirmLeadership(t *testing.T) {
 		}
 		g := l.State().Nodes[holder.id].Group
 		e := h.grant(holder, g, "i")
-		if a, err := holder.sendKeepalive(g, "i", e); err != nil || !a.Held {
-			t.Fatalf("before the cut: %+v, %v", a, err)
-		}
+		a, err := holder.sendKeepalive(g, "i", e)
+		require.NoError(t, err, "before the cut")
+		require.True(t, a.Held, "before the cut: %+v", a)
 		rf := l.raft.Load()
 		term := l.term.Load()
 		for _, p := range others(all, l) {
@@ -219,9 +221,9 @@ func TestKeepaliveWaitsForCommit(t *testing.T) {
 		case <-time.After(time.Second):
 		}
 		h.fake.HealAll()
-		if a := <-got; a.err != nil || !a.a.Held {
-			t.Errorf("after the cut is healed: %+v, %v", a.a, a.err)
-		}
+		a := <-got
+		require.NoError(t, a.err, "after the cut is healed")
+		require.True(t, a.a.Held, "after the cut is healed: %+v", a.a)
 	})
 }
 
@@ -233,9 +235,9 @@ func TestExpireAfterTTL(t *testing.T) {
 		var last time.Time
 		for range 30 {
 			last = time.Now()
-			if a, err := all[1].sendKeepalive(1, "i", e); err != nil || !a.Held {
-				t.Fatalf("%+v, %v", a, err)
-			}
+			a, err := all[1].sendKeepalive(1, "i", e)
+			require.NoError(t, err)
+			require.True(t, a.Held, a)
 			time.Sleep(500 * time.Millisecond)
 		}
 		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].HasHolder() })
@@ -272,9 +274,10 @@ func TestExpireDuringTransfer(t *testing.T) {
 		h.fake.Cut(l.addr, others[1].addr)
 		id := others[1].id
 		err := l.term.Load().rf.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(id)).Error()
-		if n := tried.Load(); err == nil || n == 0 || n > 40 {
-			t.Errorf("the transfer to an unreachable node ended with %v, after %d attempts to expire the lease", err, n)
-		}
+		n := tried.Load()
+		require.Error(t, err)
+		require.NotZero(t, n)
+		require.True(t, n <= 40, n)
 		h.fake.Heal(l.addr, others[1].addr)
 		h.eventually(time.Minute, "the lease is free", func() bool { return !h.leader().State().Groups[1].HasHolder() })
 	})
@@ -308,9 +311,9 @@ func TestLeaseKeepsItsGrantedTTL(t *testing.T) {
 		settings.TTL = 4 * time.Second
 		h.submit(all[0], fsm.SettingsPut{Settings: settings})
 		sent := time.Now()
-		if a, err := all[1].sendKeepalive(1, "i", e); err != nil || a.Lease.TTL != 8*time.Second {
-			t.Errorf("%+v, %v", a, err)
-		}
+		a, err := all[1].sendKeepalive(1, "i", e)
+		require.NoError(t, err)
+		require.Equal(t, 8*time.Second, a.Lease.TTL, a)
 		h.eventually(time.Minute, "the lease is free", func() bool { return !all[0].State().Groups[1].HasHolder() })
 		if took := time.Since(sent); took < 8*time.Second {
 			t.Errorf("expired after %s", took)
@@ -370,9 +373,8 @@ func TestReports(t *testing.T) {
 		p := h.startCluster(0)[0]
 		send := func(r fsm.Report) fsm.Report {
 			t.Helper()
-			if _, err := p.Keepalive(t.Context(), lease.Keepalive{Node: p.id, Report: r}); err != nil {
-				t.Fatal(err)
-			}
+			_, err := p.Keepalive(t.Context(), lease.Keepalive{Node: p.id, Report: r})
+			require.NoError(t, err)
 			got := p.State().Nodes[p.id].Report
 			got.At = time.Time{}
 			return got
@@ -399,9 +401,10 @@ func TestReports(t *testing.T) {
 			t.Errorf("live report: %+v", live)
 		}
 		time.Sleep(time.Second)
-		if ago, ok := l.SinceKeepalive(p.id); !ok || ago < time.Second || ago > 2*time.Second {
-			t.Errorf("the last keepalive was %s ago, %v", ago, ok)
-		}
+		ago, ok := l.SinceKeepalive(p.id)
+		require.True(t, ok)
+		require.GreaterOrEqual(t, ago, time.Second)
+		require.LessOrEqual(t, ago, 2*time.Second)
 		if ago, ok := l.SinceKeepalive("unknown"); ok || ago > time.Since(l.t.ready) {
 			t.Errorf("an unknown node was last seen %s ago", ago)
 		}
@@ -422,9 +425,7 @@ func TestProgressSharesTheRenewalTicks(t *testing.T) {
 				report.Receive++
 				k := lease.Keepalive{Node: standby.id, Report: report}
 				answer, err := standby.Keepalive(t.Context(), k)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				time.Sleep(answer.NextIn)
 			}
 		}
@@ -527,9 +528,8 @@ func TestUnprintableReportIsReplicatedOnce(t *testing.T) {
 		send := func() fsm.Report {
 			message := "one\ntwo\x1b" + strings.Repeat("x", 100_000)
 			report := fsm.Report{Conditions: fsm.Conditions{fsm.ActionFailed.With(message)}}
-			if _, err := sender.Keepalive(t.Context(), lease.Keepalive{Node: sender.id, Report: report}); err != nil {
-				t.Fatal(err)
-			}
+			_, err := sender.Keepalive(t.Context(), lease.Keepalive{Node: sender.id, Report: report})
+			require.NoError(t, err)
 			return leader.State().Nodes[sender.id].Report
 		}
 		first := send()

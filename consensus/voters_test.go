@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -34,10 +36,10 @@ func TestMessagesToNonVotersAreThrottled(t *testing.T) {
 			}
 			return most
 		}
-		if v, s := silence(voter), silence(spare); v > 200*time.Millisecond || s < 800*time.Millisecond ||
-			s > 1200*time.Millisecond {
-			t.Errorf("silence of up to %s towards a voter, %s towards another", v, s)
-		}
+		v, s := silence(voter), silence(spare)
+		require.LessOrEqual(t, v, 200*time.Millisecond)
+		require.GreaterOrEqual(t, s, 800*time.Millisecond)
+		require.LessOrEqual(t, s, 1200*time.Millisecond)
 		res := h.submit(l, fsm.GroupSet{Group: 5, Values: fsm.SettingValues{"mode": "on"}})
 		h.eventually(100*time.Millisecond, "the non-voter gets a change immediately",
 			func() bool { return spare.State().Index >= res.Index })
@@ -88,9 +90,9 @@ func TestDeadVoterIsReplacedAddFirst(t *testing.T) {
 		}
 		h.restart(dead)
 		time.Sleep(20 * time.Second)
-		if h.leader() != l || suffrage(dead) != "nonvoter" || h.countVoters(l) != 3 {
-			t.Error("the voters or the leader changed when the dead node returned")
-		}
+		require.True(t, h.leader() == l, "the voters or the leader changed when the dead node returned")
+		require.EqualValues(t, "nonvoter", suffrage(dead))
+		require.Equal(t, 3, h.countVoters(l))
 	})
 }
 
@@ -171,9 +173,8 @@ func TestArbiterTransfersLeadership(t *testing.T) {
 			if l == arbiter {
 				t.Fatal("the arbiter leads")
 			}
-			if _, err := l.TransferLeader(arbiter.id); err == nil || !strings.Contains(err.Error(), "only votes") {
-				t.Errorf("leadership given to the arbiter: %v", err)
-			}
+			_, err := l.TransferLeader(arbiter.id)
+			require.ErrorContains(t, err, "only votes", "leadership given to the arbiter")
 			rest := others(all, l, arbiter)[0]
 			h.kill(rest)
 			res := h.submit(l, fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"mode": "on"}})
@@ -210,9 +211,8 @@ func TestTransferLeader(t *testing.T) {
 				others = append(others, p)
 			}
 		}
-		if _, err := others[0].TransferLeader(first.id); err == nil {
-			t.Error("a node that does not lead gave leadership away")
-		}
+		_, err := others[0].TransferLeader(first.id)
+		require.Error(t, err, "a node that does not lead gave leadership away")
 		busy, free := others[0], others[1]
 		g := busy.State().Nodes[busy.id].Group
 		defer busy.startKeepalives(g, "i", h.grant(busy, g, "i"))()
@@ -238,9 +238,9 @@ func TestTransferLeader(t *testing.T) {
 		move(free, busy.id, busy)
 		h.kill(free)
 		time.Sleep(10 * time.Second)
-		if _, err := busy.TransferLeader(free.id); err == nil || busy.term.Load() == nil {
-			t.Errorf("a dead node took leadership over: %v", err)
-		}
+		_, err = busy.TransferLeader(free.id)
+		require.Error(t, err, "a dead node took leadership over")
+		require.NotNil(t, busy.term.Load())
 	})
 }
 
@@ -258,23 +258,23 @@ func TestRecover(t *testing.T) {
 			h.kill(p)
 		}
 		seen, index, term, err := Inspect(survivor.dir)
-		if err != nil || index == 0 || term == 0 || seen.Tokens["kept"].Uses != 3 {
-			t.Fatalf("inspect: index %d, term %d, %v", index, term, err)
-		}
+		require.NoError(t, err, "inspect")
+		require.NotZero(t, index, "inspect")
+		require.NotZero(t, term, "inspect")
+		require.Equal(t, 3, seen.Tokens["kept"].Uses, "inspect")
 		s, err := Recover(survivor.dir, survivor.id)
-		if err != nil || s.Tokens["kept"].Uses != 3 || s.Cluster.Incarnation != 1 {
-			t.Fatalf("recover: %+v, %v", s, err)
-		}
+		require.NoError(t, err, "recover")
+		require.Equal(t, 3, s.Tokens["kept"].Uses, "recover: %+v", s)
+		require.EqualValues(t, 1, s.Cluster.Incarnation, "recover")
 		h.incarnation = 2
 		h.restart(survivor)
 		l := h.leader()
 		ready := l.term.Load().ready
 		s = l.State()
-		if s.Cluster.Incarnation != 2 || !s.Groups[1].Sync.Unknown || s.Tokens["kept"].Uses != 3 ||
-			h.countVoters(l) != 1 {
-			t.Errorf("recovered: incarnation %d, sync %+v, %d voters", s.Cluster.Incarnation, s.Groups[1].Sync,
-				h.countVoters(l))
-		}
+		require.EqualValues(t, 2, s.Cluster.Incarnation, "recovered")
+		require.True(t, s.Groups[1].Sync.Unknown, "recovered")
+		require.Equal(t, 3, s.Tokens["kept"].Uses, "recovered")
+		require.Equal(t, 1, h.countVoters(l), "recovered")
 		h.eventually(time.Minute, "the old lease ends", func() bool { return !l.State().Groups[1].HasHolder() })
 		if took := time.Since(ready); took < 5*time.Second {
 			t.Errorf("the old lease ended after %s", took)
@@ -292,19 +292,16 @@ func TestRecover(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		if _, err := all[0].Submit(ctx, fsm.TokenDrop{ID: "kept"}); err == nil {
-			t.Error("the old incarnation was served")
-		}
+		_, err = all[0].Submit(ctx, fsm.TokenDrop{ID: "kept"})
+		require.Error(t, err, "the old incarnation was served")
 	})
 }
 
 func TestRecoverNeedsAState(t *testing.T) {
-	if _, err := Recover(t.TempDir(), "a"); err == nil {
-		t.Error("recovered an empty directory")
-	}
-	if _, _, _, err := Inspect(t.TempDir()); err == nil {
-		t.Error("inspected an empty directory")
-	}
+	_, err := Recover(t.TempDir(), "a")
+	require.Error(t, err, "recovered an empty directory")
+	_, _, _, err = Inspect(t.TempDir())
+	require.Error(t, err, "inspected an empty directory")
 }
 
 func TestBootstrapOnce(t *testing.T) {
@@ -312,9 +309,7 @@ func TestBootstrapOnce(t *testing.T) {
 		p := h.startCluster(0)[0]
 		h.stop(p)
 		h.open(p.id, p.addr)
-		if err := p.Bootstrap(fsm.Bootstrap{ClusterID: "another"}); err == nil {
-			t.Error("bootstrapped twice")
-		}
+		require.Error(t, p.Bootstrap(fsm.Bootstrap{ClusterID: "another"}), "bootstrapped twice")
 		p.run()
 		if h.leader().State().Cluster.ID != clusterID {
 			t.Error("the cluster id has changed")
@@ -329,19 +324,16 @@ func TestRestore(t *testing.T) {
 		h.submit(p, fsm.TokenPut{Token: fsm.Token{ID: "kept", Uses: 3}})
 		s := p.State()
 		h.stop(p)
-		if err := Restore(p.dir, p.id, s); err == nil {
-			t.Error("restored over a state")
-		}
+		require.Error(t, Restore(p.dir, p.id, s), "restored over a state")
 		p.dir = filepath.Join(t.TempDir(), "new")
-		if err := Restore(p.dir, p.id, s); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, Restore(p.dir, p.id, s))
 		h.incarnation = 2
 		h.restart(p)
 		l := h.leader()
-		if got := l.State(); got.Cluster.Incarnation != 2 || got.Tokens["kept"].Uses != 3 || got.Index <= s.Index {
-			t.Errorf("restored: incarnation %d, index %d after %d", got.Cluster.Incarnation, got.Index, s.Index)
-		}
+		got := l.State()
+		require.EqualValues(t, 2, got.Cluster.Incarnation, "restored")
+		require.Equal(t, 3, got.Tokens["kept"].Uses, "restored")
+		require.Greater(t, got.Index, s.Index, "restored")
 		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "tok", Uses: 3}})
 		h.join(l, "z", h.addr("z", 8), 0)
 		h.eventually(time.Minute, "the new member has the state",
@@ -354,9 +346,7 @@ func TestNewerCommandIsRefused(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1)
 		data, err := fsm.Encode(fsm.TokenDrop{ID: "x"}, "id", time.Now())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		newer := bytes.Replace(data, []byte(`"v":1`), []byte(`"v":9`), 1)
 		for _, p := range all {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -367,9 +357,9 @@ func TestNewerCommandIsRefused(t *testing.T) {
 				t.Errorf("a follower's newer command: %v", err)
 			}
 		}
-		if err := checkProposal(newer, 1); err == nil || checkProposal(newer, 9) != nil ||
-			checkProposal(data, 1) != nil {
-			t.Errorf("checkProposal: %v", err)
-		}
+		err = checkProposal(newer, 1)
+		require.Error(t, err, "checkProposal")
+		require.NoError(t, checkProposal(newer, 9), "checkProposal")
+		require.NoError(t, checkProposal(data, 1), "checkProposal")
 	})
 }

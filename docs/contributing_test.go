@@ -5,15 +5,15 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestContributingQuotesRealCode checks each line of a Go example against the files that its section names.
 func TestContributingQuotesRealCode(t *testing.T) {
 	read := func(file string) string {
 		text, err := os.ReadFile("../" + file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return string(text)
 	}
 	squeeze := func(s string) string { return strings.Join(strings.Fields(s), " ") }

@@ -5,21 +5,20 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestGuideIsShort checks the number of words that `cat docs/guide/*.md | wc -w` prints.
 func TestGuideIsShort(t *testing.T) {
 	const limit = 20_000
 	pages, err := filepath.Glob("guide/*.md")
-	if err != nil || len(pages) == 0 {
-		t.Fatalf("found no pages: %v", err)
-	}
+	require.NoError(t, err, "found no pages")
+	require.NotEmpty(t, pages, "found no pages")
 	words := 0
 	for _, page := range pages {
 		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		words += len(strings.Fields(string(text)))
 	}
 	if words > limit {

@@ -56,9 +56,7 @@ func TestSourcesNameExistingPages(t *testing.T) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 // TestLinksToCodeNameADeclaration checks the links of the pages that follow a failover and a switchover.

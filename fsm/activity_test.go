@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // activityCase says how a test starts an activity in a group.
@@ -168,9 +170,10 @@ func TestScheduledOperationDoesNotAbortARestore(t *testing.T) {
 	for _, kind := range []OperationKind{Switchover, Restart} {
 		s, _ := applyAll(t, NewState(), seq(backedUp, scheduleLater(requestOp(kind, "")),
 			RestoreBegin{ID: "r", To: testTime}, OperationMove{ID: "op", To: Check})...)
-		if g := s.Groups[0]; g.Op != nil || g.Scheduled != nil || g.LastOp.Outcome != Failed {
-			t.Errorf("%s: running %+v, scheduled %+v, last %+v", kind, g.Op, g.Scheduled, g.LastOp)
-		}
+		g := s.Groups[0]
+		require.Nil(t, g.Op, kind)
+		require.Nil(t, g.Scheduled, kind)
+		require.Equal(t, Failed, g.LastOp.Outcome, "%s: %+v", kind, g.LastOp)
 		if _, res := applyAll(t, s, RestoreMove{ID: "r"}); !res.OK {
 			t.Errorf("%s: the finished copy was refused: %s", kind, res.Reason)
 		}
@@ -197,7 +200,8 @@ func TestRestoreReplacesStuckFailover(t *testing.T) {
 		RestoreBegin{ID: "first", To: target}, RestoreMove{ID: "first", Fork: &Fork{Timeline: 3, Parent: 2, At: 500}},
 		Expire{0, ep(1)}, RestoreMove{ID: "first", Done: true},
 		RestoreBegin{ID: "second", To: target}, ready, RestoreMove{ID: "second", Done: true})...)
-	if op := s.Groups[0].Op; !res.OK || op == nil || op.ID != "restore-second" {
-		t.Errorf("result %+v, operation %+v", res, op)
-	}
+	op := s.Groups[0].Op
+	require.True(t, res.OK, res)
+	require.NotNil(t, op)
+	require.Equal(t, "restore-second", op.ID)
 }

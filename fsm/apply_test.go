@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/stretchr/testify/require"
 )
 
 // testTime is the time at which the tests apply their commands.
@@ -30,9 +31,7 @@ func applyAll(t testing.TB, s *State, cmds ...Command) (*State, Result) {
 	var res Result
 	for i, c := range cmds {
 		data, err := Encode(c, fmt.Sprintf("r%d-%d", s.Index, i), testTime)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if i > 0 && !res.OK {
 			t.Fatalf("setup command %d (%s) was refused: %s", i-1, cmds[i-1].Kind(), res.Reason)
 		}
@@ -710,12 +709,12 @@ func TestRepeatedRequestIsAppliedOnce(t *testing.T) {
 	data, _ := Encode(grantTo("a", 0), "once", testTime)
 	s1, r1 := Apply(s, 50, data)
 	s2, r2 := Apply(s1, 51, data)
-	if r1 != r2 || !r2.OK || r2.Epoch != ep(1) {
-		t.Fatalf("first %+v, again %+v", r1, r2)
-	}
-	if s2.Groups[0].Epoch != ep(1) || s2.Index != 51 || len(s2.Requests) != len(s1.Requests) {
-		t.Fatal("a repeated request was applied again")
-	}
+	require.Equal(t, r2, r1)
+	require.True(t, r2.OK, r2)
+	require.Equal(t, ep(1), r2.Epoch)
+	require.Equal(t, ep(1), s2.Groups[0].Epoch, "a repeated request was applied again")
+	require.EqualValues(t, 51, s2.Index)
+	require.Len(t, s2.Requests, len(s1.Requests))
 	refused, _ := Encode(grantTo("b", 7), "refused", testTime)
 	s3, r3 := Apply(s2, 52, refused)
 	s3, _ = applyAll(t, s3, Release{Group: 0, Epoch: ep(1)})
@@ -768,9 +767,9 @@ func TestHistoryAndGrantsAreBounded(t *testing.T) {
 		s, _ = applyAll(t, s, g, Release{Group: 0, Epoch: ep(i + 1)})
 	}
 	g := s.Groups[0]
-	if len(g.Grants) != maxGrants || len(s.History[0]) != maxHistory || g.Grants[maxGrants-1].Epoch != ep(maxGrants+5) {
-		t.Fatalf("%d grants, %d lines of history", len(g.Grants), len(s.History[0]))
-	}
+	require.Len(t, g.Grants, maxGrants)
+	require.Len(t, s.History[0], maxHistory)
+	require.Equal(t, ep(maxGrants+5), g.Grants[maxGrants-1].Epoch)
 }
 
 // openGroup returns a cluster whose only group has three members and an open primary.

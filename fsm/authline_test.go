@@ -3,6 +3,8 @@ package fsm
 import (
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestParseAuthLine(t *testing.T) {
@@ -86,7 +88,7 @@ func TestDefaultLineWithBlanks(t *testing.T) {
 func TestControlCharacterRefusalNamesTheParameter(t *testing.T) {
 	s, _ := applyAll(t, NewState(), boot)
 	_, res := applyAll(t, s, ParametersPut{Scope: ClusterScope, Parameters: values("archive_command", "SECRET\x1b")})
-	if res.OK || !strings.Contains(res.Reason, "archive_command") || strings.Contains(res.Reason, "SECRET") {
-		t.Errorf("%+v", res)
-	}
+	require.False(t, res.OK, res)
+	require.Contains(t, res.Reason, "archive_command")
+	require.NotContains(t, res.Reason, "SECRET")
 }

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // backupsEnabled builds a group with a backup tool and the primary a, which is open to clients.
@@ -78,9 +80,10 @@ func TestBackupCatalogIsBounded(t *testing.T) {
 		t.Errorf("%d backups are listed", len(g.Backups.Catalog))
 	}
 	h := s.History[0][len(s.History[0])-1]
-	if g.Backups.Run != nil || g.Backups.Last == nil || h.Kind != EventBackupEnded || !h.Ending.Succeeded() {
-		t.Errorf("%+v, history %+v", g.Backups.Last, h)
-	}
+	require.Nil(t, g.Backups.Run)
+	require.NotNil(t, g.Backups.Last)
+	require.Equal(t, EventBackupEnded, h.Kind, h)
+	require.True(t, h.Ending.Succeeded(), h)
 }
 
 // reportArchived returns a report in which node a has archived all transactions up to the given time.

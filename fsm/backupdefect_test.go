@@ -1,6 +1,10 @@
 package fsm
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 // groupWithBackups returns a group that left timeline 2 at position 100, with a backup in each of two repositories.
 func groupWithBackups(t *testing.T) Group {
@@ -114,10 +118,9 @@ func TestUsableBackups(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, res := applyAll(t, NewState(), seq(backupsEnabled, tc.cmds...)...)
 			g := s.Groups[0]
-			if !res.OK || joinLabels(g.Backups.Catalog) != tc.catalog || joinLabels(g.UsableBackups()) != tc.usable {
-				t.Errorf("%+v: catalog %q, usable %q, want %q and %q", res, joinLabels(g.Backups.Catalog),
-					joinLabels(g.UsableBackups()), tc.catalog, tc.usable)
-			}
+			require.True(t, res.OK, res)
+			require.Equal(t, tc.catalog, joinLabels(g.Backups.Catalog))
+			require.Equal(t, tc.usable, joinLabels(g.UsableBackups()))
 			from, _ := g.RecoverableRange()
 			if tc.usable == "" != from.IsZero() || tc.usable != "" && !from.Equal(g.UsableBackups()[0].Ended) {
 				t.Errorf("recoverable from %s", from)

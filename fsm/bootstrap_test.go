@@ -1,6 +1,10 @@
 package fsm
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 func TestAwaitedGroup(t *testing.T) {
 	first := Bootstrap{
@@ -13,9 +17,11 @@ func TestAwaitedGroup(t *testing.T) {
 		t.Fatal("a second node joined before the first had announced its data")
 	}
 	after, res := applyAll(t, s, Claim{3, "b"}, Initialised{3, "b", "sys", 1}, second)
-	if o := after.Cluster.Origin; !res.OK || o.AwaitsGroup(3) || !o.AwaitsGroup(7) || !s.Cluster.Origin.AwaitsGroup(3) {
-		t.Errorf("%+v; awaited before %v, after %v", res, s.Cluster.Origin.Awaited, o.Awaited)
-	}
+	o := after.Cluster.Origin
+	require.True(t, res.OK, "%v: %v: %+v", s.Cluster.Origin.Awaited, o.Awaited, res)
+	require.False(t, o.AwaitsGroup(3), "%v: %v", s.Cluster.Origin.Awaited, o.Awaited)
+	require.True(t, o.AwaitsGroup(7), "%v: %v", s.Cluster.Origin.Awaited, o.Awaited)
+	require.True(t, s.Cluster.Origin.AwaitsGroup(3), "%v: %v", s.Cluster.Origin.Awaited, o.Awaited)
 }
 
 func TestAdoptedParametersBelongToTheirGroup(t *testing.T) {

@@ -3,6 +3,8 @@ package fsm
 import (
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestConfigChangeIsAtomic(t *testing.T) {
@@ -33,8 +35,8 @@ func TestConfigChangeIsAtomic(t *testing.T) {
 			t.Errorf("%s: %+v", name, res)
 		}
 		g, revision := s.Groups[0], s.Cluster.Parameters.Revision
-		if g.AutoFailoverOff != res.OK || (revision > 0) != res.OK || (len(g.Slots) > 0) != res.OK {
-			t.Errorf("%s: %+v left revision %d and %+v", name, res, revision, g)
-		}
+		require.Equal(t, res.OK, g.AutoFailoverOff, "%s: %+v: %+v", name, res, g)
+		require.Equal(t, res.OK, revision > 0, "%s: %+v", name, revision)
+		require.Equal(t, res.OK, len(g.Slots) > 0, name)
 	}
 }

@@ -3,6 +3,8 @@ package fsm
 import (
 	"slices"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestDeclarationRecord(t *testing.T) {
@@ -10,10 +12,11 @@ func TestDeclarationRecord(t *testing.T) {
 	first := boot
 	first.Declared.HBA, first.DeclaredSettings = []string{"host all all all reject"}, []string{"ttl"}
 	first.apply(e)
-	if r := e.Cluster.Declaration; !r.HasHBA || !slices.Equal(r.Settings, first.DeclaredSettings) ||
-		!e.Cluster.Parameters.Scopes[ClusterScope].Equal(first.Declared) {
-		t.Errorf("after the bootstrap: %+v", e.Cluster)
-	}
+	r := e.Cluster.Declaration
+	require.True(t, r.HasHBA, "after the bootstrap")
+	require.True(t, slices.Equal(r.Settings, first.DeclaredSettings), "after the bootstrap")
+	require.True(t, e.Cluster.Parameters.Scopes[ClusterScope].Equal(first.Declared), "after the bootstrap: %+v",
+		e.Cluster)
 	DeclarationPut{DeclarationRecord{IsInitialized: true}}.apply(e)
 	DeclarationPut{DeclarationRecord{Digest: "late"}}.apply(e)
 	if !e.Cluster.Declaration.IsInitialized {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -29,8 +30,7 @@ func TestParseDurationReadsFormattedDurations(t *testing.T) {
 
 func TestParseDurationRejectsInvalidText(t *testing.T) {
 	for _, text := range []string{"", "d", "7", "-1d", "1.5d", "1d-1h", "1h1d", "1d1d", "99999999d", "1 d"} {
-		if d, err := ParseDuration(text); err == nil {
-			t.Errorf("%q was accepted as %s", text, d)
-		}
+		d, err := ParseDuration(text)
+		require.Error(t, err, "%q: %s", text, d)
 	}
 }

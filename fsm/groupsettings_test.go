@@ -3,6 +3,8 @@ package fsm
 import (
 	"maps"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestNewGroupGetsSettingsOfWorkers(t *testing.T) {
@@ -25,9 +27,7 @@ func TestNewGroupGetsSettingsOfWorkers(t *testing.T) {
 		s.Cluster.Settings.DefaultMode = c.defaultMode
 		newGroup := func(id int, values SettingValues) Group {
 			g := s.Cluster.Settings.NewGroup(GroupID(id))
-			if err := (GroupSet{Values: values}).SetValues(&g); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, (GroupSet{Values: values}).SetValues(&g))
 			return g
 		}
 		s.Groups = map[GroupID]Group{0: newGroup(0, SettingValues{"early_failover": "false"})}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -129,17 +130,13 @@ func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 		seen := map[GroupID]map[Epoch]NodeID{}
 		for i := range rapid.IntRange(1, 80).Draw(t, "n") {
 			data, err := Encode(drawCommand(t, s), fmt.Sprint("r", rapid.IntRange(0, 60).Draw(t, "id")), testTime)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			before := canonicalJSON(t, s)
 			next, res := Apply(s, uint64(i+2), data)
 			if canonicalJSON(t, s) != before {
 				t.Fatalf("entry modified the previous state: %s", data)
 			}
-			if err := CheckInvariants(s, next); err != nil {
-				t.Fatalf("%v after %s (%+v)", err, data, res)
-			}
+			require.NoError(t, CheckInvariants(s, next), "%s: %+v", data, res)
 			for id, g := range next.Groups {
 				if seen[id] == nil {
 					seen[id] = map[Epoch]NodeID{}
@@ -158,13 +155,9 @@ func TestRandomCommandsKeepTheInvariant(t *testing.T) {
 			replayed, _ = Apply(replayed, uint64(i+1), data)
 			if i == at {
 				var b bytes.Buffer
-				if err := WriteSnapshot(&b, replayed); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, WriteSnapshot(&b, replayed))
 				read, err := ReadSnapshot(&b)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				if d := cmp.Diff(replayed, read, cmpopts.EquateEmpty(), cmpopts.IgnoreUnexported(State{})); d != "" {
 					t.Fatalf("snapshot lost something:\n%s", d)
 				}
@@ -210,9 +203,7 @@ func FuzzApply(f *testing.F) {
 			if res.Fatal {
 				continue
 			}
-			if err := CheckInvariants(s, next); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, CheckInvariants(s, next))
 			again, res2 := Apply(s, s.Index+1, data)
 			if canonicalJSON(t, next) != canonicalJSON(t, again) || res != res2 {
 				t.Fatal("two runs differ")

@@ -3,6 +3,8 @@ package fsm
 import (
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestAutomaticFailoverIsRecorded checks that the state records the last automatic failover, so that every Raft leader
@@ -42,13 +44,15 @@ func TestStablePrimaryEndsRepeatedFailovers(t *testing.T) {
 
 func TestCleanStopAndColdStartLastUntilNextGrant(t *testing.T) {
 	s, res := applyAll(t, openGroup(t), ColdStart{}, Release{Epoch: ep(1), StoppedCleanly: true})
-	if g := s.Groups[0]; !res.OK || !g.StoppedCleanly || !g.ColdStartAt.Equal(testTime) {
-		t.Errorf("after the release: %+v, %+v", res, g)
-	}
+	g := s.Groups[0]
+	require.True(t, res.OK, "after the release: %+v", res)
+	require.True(t, g.StoppedCleanly, "after the release: %+v", g)
+	require.True(t, g.ColdStartAt.Equal(testTime), "after the release: %+v", g)
 	s, res = applyAll(t, s, grantTo("a", 1))
-	if g := s.Groups[0]; !res.OK || g.StoppedCleanly || !g.ColdStartAt.IsZero() {
-		t.Errorf("after the grant: %+v, %+v", res, g)
-	}
+	g = s.Groups[0]
+	require.True(t, res.OK, "after the grant: %+v", res)
+	require.False(t, g.StoppedCleanly, "after the grant: %+v", g)
+	require.True(t, g.ColdStartAt.IsZero(), "after the grant: %+v", g)
 }
 
 func TestOnlyTheLastPrimaryContinuesItsTimeline(t *testing.T) {

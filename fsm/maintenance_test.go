@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 var (
@@ -48,9 +50,10 @@ func TestMaintenanceEnds(t *testing.T) {
 	}
 	over, res := applyAll(t, s, MaintenanceOver{Group: 0, Number: number, Instance: lease.Instance})
 	g := over.Groups[0]
-	if !res.OK || g.Maintenance != nil || g.Lease != lease || !g.IsOpen() {
-		t.Fatalf("%+v, %+v", res, g)
-	}
+	require.True(t, res.OK, res)
+	require.Nil(t, g.Maintenance, g)
+	require.Equal(t, lease, g.Lease)
+	require.True(t, g.IsOpen(), g)
 	if !g.Sync.Sets[0].Equal(SyncSet{}) || !g.Sync.Target().Equal(NewSyncSet(1, "b", "c")) {
 		t.Errorf("synchronous sets: %+v", g.Sync.Sets)
 	}
@@ -66,10 +69,10 @@ func TestMaintenanceCanBeExtended(t *testing.T) {
 		seq(inMaintenance, MaintenanceSet{Group: 0, On: true, For: 3 * time.Hour, By: UserAuthor("bert")})...)
 	m := s.Groups[0].Maintenance
 	before, _ := applyAll(t, NewState(), inMaintenance...)
-	if !res.OK || m.By != UserAuthor("anna") || m.Number != before.Groups[0].Maintenance.Number ||
-		!m.Until.Equal(testTime.Add(3*time.Hour)) {
-		t.Errorf("%+v, %+v", res, m)
-	}
+	require.True(t, res.OK, res)
+	require.Equal(t, UserAuthor("anna"), m.By, m)
+	require.Equal(t, before.Groups[0].Maintenance.Number, m.Number)
+	require.True(t, m.Until.Equal(testTime.Add(3*time.Hour)), m)
 }
 
 // TestMaintenanceEndsWithAnotherPrimary checks that the data of the member that the operator names is trusted.
@@ -77,9 +80,12 @@ func TestMaintenanceEndsWithAnotherPrimary(t *testing.T) {
 	s, res := applyAll(t, NewState(),
 		seq(inMaintenance, MaintenanceSet{Group: 0, Primary: "b", By: UserAuthor("anna")})...)
 	g := s.Groups[0]
-	if !res.OK || g.HasHolder() || g.Maintenance != nil || g.Op == nil || g.Op.To != "b" || !g.Op.Trust {
-		t.Fatalf("%+v, %+v", res, g)
-	}
+	require.True(t, res.OK, res)
+	require.False(t, g.HasHolder(), g)
+	require.Nil(t, g.Maintenance)
+	require.NotNil(t, g.Op)
+	require.EqualValues(t, "b", g.Op.To)
+	require.True(t, g.Op.Trust, g)
 	if _, res = applyAll(t, s, grantTo("b", 1, "c")); !res.OK {
 		t.Error(res.Reason)
 	}

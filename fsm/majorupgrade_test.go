@@ -3,6 +3,8 @@ package fsm
 import (
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // twoOldGroups returns a state in which the primaries a and c have the streaming standbys b and d.
@@ -92,12 +94,14 @@ func TestGroupsShareTheOutcomeOfAnUpgrade(t *testing.T) {
 	aborted, _ := applyAll(t, twoOldGroups(), seq(upgradeConverting, UpgradeFail{ID: "u"})...)
 	final, _ := applyAll(t, twoOldGroups(), upgradeFinal...)
 	for id := range final.Groups {
-		if g := aborted.Groups[id]; g.SystemID != "old" || g.Op == nil || g.Op.Kind != Failover {
-			t.Errorf("after the abort: %+v", g)
-		}
-		if g := final.Groups[id]; g.SystemID != "new-u" || g.Former.Timeline != 5 || g.Sync.Target().K != 0 {
-			t.Errorf("after the upgrade: %+v", g)
-		}
+		g := aborted.Groups[id]
+		require.Equal(t, "old", g.SystemID, "after the abort: %+v", g)
+		require.NotNil(t, g.Op, "after the abort")
+		require.Equal(t, Failover, g.Op.Kind, "after the abort")
+		g = final.Groups[id]
+		require.Equal(t, "new-u", g.SystemID, "after the upgrade: %+v", g)
+		require.EqualValues(t, 5, g.Former.Timeline, "after the upgrade")
+		require.Zero(t, g.Sync.Target().K, "after the upgrade")
 		if got, want := final.RepositoryName(id), "pg17-u-"+aborted.RepositoryName(id); got != want {
 			t.Errorf("the name in the repository is %s, want %s", got, want)
 		}

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func requestOp(kind OperationKind, to NodeID) OperationPut {
@@ -53,10 +55,13 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 	end.Reason, end.PausedMS = Quote("switched over"), 142
 	s, _ = applyAll(t, s, end)
 	g := s.Groups[0]
-	if g.Op != nil || g.LastOp == nil || !g.LastOp.Succeeded() || g.LastOp.To != "b" || g.LastOp.From != "a" ||
-		g.LastOp.PausedMS != 142 || g.LastOp.Reason.Value != "switched over" {
-		t.Errorf("op %+v, last %+v", g.Op, g.LastOp)
-	}
+	require.Nil(t, g.Op)
+	require.NotNil(t, g.LastOp)
+	require.True(t, g.LastOp.Succeeded(), g.LastOp)
+	require.EqualValues(t, "b", g.LastOp.To)
+	require.EqualValues(t, "a", g.LastOp.From)
+	require.EqualValues(t, 142, g.LastOp.PausedMS)
+	require.Equal(t, "switched over", g.LastOp.Reason.Value)
 	if g.Shutdown != nil {
 		t.Error("the clean shutdown is still recorded after the new primary's SyncConfirm")
 	}
@@ -214,18 +219,22 @@ func TestScheduledOperation(t *testing.T) {
 		t.Fatalf("op %+v, scheduled %+v", g.Op, g.Scheduled)
 	}
 	begun, _ := applyAll(t, s, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := begun.Groups[0]; g.Scheduled != nil || g.Op == nil || g.Op.Phase != Check || g.Op.From != "a" {
-		t.Errorf("op %+v, scheduled %+v", g.Op, g.Scheduled)
-	}
+	g := begun.Groups[0]
+	require.Nil(t, g.Scheduled)
+	require.NotNil(t, g.Op)
+	require.Equal(t, Check, g.Op.Phase)
+	require.EqualValues(t, "a", g.Op.From)
 	dropped, _ := applyAll(t, s, OperationDrop{Group: 0, ID: "op", Reason: Quote("no longer needed"), Cancel: true})
-	if g := dropped.Groups[0]; g.Scheduled != nil || g.LastOp == nil || g.LastOp.Succeeded() {
-		t.Errorf("scheduled %+v, last %+v", g.Scheduled, g.LastOp)
-	}
+	g = dropped.Groups[0]
+	require.Nil(t, g.Scheduled)
+	require.NotNil(t, g.LastOp)
+	require.False(t, g.LastOp.Succeeded(), g.LastOp)
 	late, res := applyAll(t, s, Expire{0, ep(1)}, OperationMove{Group: 0, ID: "op", To: Check})
-	if g := late.Groups[0]; !res.OK || g.Op != nil || g.Scheduled != nil ||
-		!strings.Contains(g.LastOp.Reason.Args[0].Value, "no primary that accepts writes") {
-		t.Errorf("%+v: op %+v, scheduled %+v, last %+v", res, g.Op, g.Scheduled, g.LastOp)
-	}
+	g = late.Groups[0]
+	require.True(t, res.OK, res)
+	require.Nil(t, g.Op)
+	require.Nil(t, g.Scheduled)
+	require.Contains(t, g.LastOp.Reason.Args[0].Value, "no primary that accepts writes", g.LastOp)
 }
 
 // TestPrimaryOpensEarlyAfterCleanShutdown checks that a new primary with all WAL of its cleanly stopped predecessor
@@ -246,15 +255,17 @@ func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 		"without the last record":  promoteAt(500, true),
 		"commits may not wait yet": promoteAt(600, false),
 	} {
-		if g := s.Groups[0]; g.IsOpen() || g.Op.Phase != Promote || !g.Shutdown.VisibleSince.IsZero() {
-			t.Errorf("%s: the group is open to clients", name)
-		}
+		g := s.Groups[0]
+		require.False(t, g.IsOpen(), name)
+		require.Equal(t, Promote, g.Op.Phase, name)
+		require.True(t, g.Shutdown.VisibleSince.IsZero(), name)
 	}
 	s := promoteAt(600, true)
 	g := s.Groups[0]
-	if !g.IsOpen() || g.IsSyncEstablished() || g.Op.Phase != Resume || g.Shutdown.VisibleSince != ep(2) {
-		t.Fatalf("%+v, %+v", g, g.Shutdown)
-	}
+	require.True(t, g.IsOpen(), g)
+	require.False(t, g.IsSyncEstablished(), g)
+	require.Equal(t, Resume, g.Op.Phase)
+	require.Equal(t, ep(2), g.Shutdown.VisibleSince, g.Shutdown)
 	for name, tc := range map[string]struct {
 		tl            Timeline
 		timelineEpoch Epoch
@@ -273,10 +284,10 @@ func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 		t.Error("the shutdown is still recorded after the SyncConfirm")
 	}
 	after, _ := applyAll(t, s, Release{Group: 0, Epoch: ep(2), Timeline: 3, LSN: 700})
-	if e := after.Groups[0].Shutdown; e.VisibleSince != ep(2) || e.IsContainedIn(3, ep(2), 700) ||
-		!e.IsContainedIn(3, ep(2), 701) {
-		t.Errorf("the next shutdown: %+v", e)
-	}
+	e := after.Groups[0].Shutdown
+	require.Equal(t, ep(2), e.VisibleSince, "the next shutdown: %+v", e)
+	require.False(t, e.IsContainedIn(3, ep(2), 700), "the next shutdown: %+v", e)
+	require.True(t, e.IsContainedIn(3, ep(2), 701), "the next shutdown: %+v", e)
 	g3 := grantTo("c", 2, "a", "b")
 	g3.LSN, g3.From = 650, ep(2)
 	if third, res := applyAll(t, s, Expire{0, ep(2)}, g3, Promoted{0, ep(3), 4, 3, 650, true, nil}); !res.OK ||
@@ -288,9 +299,11 @@ func TestPrimaryOpensEarlyAfterCleanShutdown(t *testing.T) {
 func TestRestartKeepsThePrimary(t *testing.T) {
 	s, res := applyAll(t, NewState(), seq(withSyncSet, requestOp(Restart, "b"), advanceOp(Check, Demote),
 		releasedAt(1, 2), grantTo("a", 1, "b", "c"))...)
-	if op := s.Groups[0].Op; !res.OK || op == nil || op.To != "a" || op.Phase != Promote {
-		t.Errorf("%+v %+v", res, op)
-	}
+	op := s.Groups[0].Op
+	require.True(t, res.OK, res)
+	require.NotNil(t, op)
+	require.EqualValues(t, "a", op.To)
+	require.Equal(t, Promote, op.Phase)
 }
 
 // TestShutdownRetainsEarlierSyncSets checks that the earlier synchronous sets are retained if a primary shuts down
@@ -299,10 +312,12 @@ func TestShutdownRetainsEarlierSyncSets(t *testing.T) {
 	s, res := applyAll(t, NewState(), seq(withSyncSet, releasedAt(1, 2), grantTo("b", 1, "a"),
 		Promoted{0, ep(2), 3, 2, 600, false, nil}, releasedAt(2, 3))...)
 	end := s.Groups[0].Shutdown
-	if !res.OK || end == nil || end.Epoch != ep(2) || len(end.SyncSets) != 2 ||
-		!end.SyncSets[0].Equal(NewSyncSet(1, "b", "c")) || !end.SyncSets[1].Equal(NewSyncSet(1, "a")) {
-		t.Errorf("%+v %+v", res, end)
-	}
+	require.True(t, res.OK, res)
+	require.NotNil(t, end)
+	require.Equal(t, ep(2), end.Epoch)
+	require.Len(t, end.SyncSets, 2)
+	require.True(t, end.SyncSets[0].Equal(NewSyncSet(1, "b", "c")), end)
+	require.True(t, end.SyncSets[1].Equal(NewSyncSet(1, "a")), end)
 }
 
 func TestReplacesFailingPrimary(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 func values(kv ...string) Parameters {
@@ -43,10 +44,10 @@ func TestParameters(t *testing.T) {
 		t.Errorf("the worker's server has %+v", got)
 	}
 	then, ok := s.Cluster.Parameters.ScopesAt(2)
-	if !ok || then[WorkersScope].Values["work_mem"] != "2MB" || len(then[NodeScope("w")].Values) != 0 ||
-		len(then[GroupScope(1)].HBA) != 0 {
-		t.Errorf("revision 2 was %+v", then)
-	}
+	require.True(t, ok)
+	require.Equal(t, "2MB", then[WorkersScope].Values["work_mem"], then)
+	require.Empty(t, then[NodeScope("w")].Values)
+	require.Empty(t, then[GroupScope(1)].HBA)
 	s.Cluster.Parameters.Scopes = map[Scope]Parameters{
 		ClusterScope:   {HBA: []string{"reject all", "default"}},
 		WorkersScope:   {HBA: []string{"host a", "default"}},
@@ -59,9 +60,10 @@ func TestParameters(t *testing.T) {
 	if _, ok := s.Cluster.Parameters.ScopesAt(5); ok {
 		t.Error("a future revision is known")
 	}
-	if h := s.History[1]; len(h) == 0 || h[len(h)-1].Subject != "work_mem" || h[len(h)-1].By != UserAuthor("anna") {
-		t.Errorf("history %+v", h)
-	}
+	h := s.History[1]
+	require.NotEmpty(t, h)
+	require.Equal(t, "work_mem", h[len(h)-1].Subject)
+	require.Equal(t, UserAuthor("anna"), h[len(h)-1].By)
 	if s, _ = applyAll(t, s, NodeRemove{Node: "w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
 		t.Error("a removed node keeps its parameters")
 	}
@@ -122,9 +124,9 @@ func TestParametersRefused(t *testing.T) {
 		},
 	} {
 		next, res := applyAll(t, s, c.put)
-		if res.OK || !strings.Contains(res.Reason, c.want) || next.Cluster.Parameters.Revision != 1 {
-			t.Errorf("%s: %+v", c.name, res)
-		}
+		require.False(t, res.OK, "%s: %+v", c.name, res)
+		require.Contains(t, res.Reason, c.want, c.name)
+		require.EqualValues(t, 1, next.Cluster.Parameters.Revision, c.name)
 	}
 }
 
@@ -151,15 +153,16 @@ func TestParameterTrial(t *testing.T) {
 	s, _ := applyAll(t, NewState(), boot, ParametersPut{Scope: NodeScope("a"), Parameters: values("work_mem", "1MB")})
 	s, res := applyAll(t, s,
 		ParametersPut{Scope: TrialScope("a"), Base: 1, Parameters: until(values("work_mem", "2MB"))})
-	if got := s.ParametersOf("a", s.RevisionOf("a")); !res.OK || !s.HasTrial("a") || got.Values["work_mem"] != "2MB" ||
-		got.OnTrial["work_mem"] != "2MB" {
-		t.Fatalf("%+v: %+v", res, got)
-	}
+	got := s.ParametersOf("a", s.RevisionOf("a"))
+	require.True(t, res.OK, res)
+	require.True(t, s.HasTrial("a"))
+	require.Equal(t, "2MB", got.Values["work_mem"], got)
+	require.Equal(t, "2MB", got.OnTrial["work_mem"])
 	s, _ = applyAll(t, s, ParametersPut{Scope: TrialScope("a"), Base: 2})
-	if got := s.ParametersOf("a", s.RevisionOf("a")); s.HasTrial("a") || got.Values["work_mem"] != "1MB" ||
-		got.Revision != 3 {
-		t.Errorf("after the trial: %+v", got)
-	}
+	got = s.ParametersOf("a", s.RevisionOf("a"))
+	require.False(t, s.HasTrial("a"), "after the trial")
+	require.Equal(t, "1MB", got.Values["work_mem"], "after the trial: %+v", got)
+	require.EqualValues(t, 3, got.Revision, "after the trial")
 	g := s.Groups[0]
 	g.Lease.Holder = "a"
 	s.Groups[0] = g

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 type inner struct {
@@ -73,13 +74,11 @@ func TestWithoutNewerFields(t *testing.T) {
 // TestAdaptToProtocol checks that AdaptToProtocol never returns a command that is too new, and that its error gives the
 // remedy.
 func TestAdaptToProtocol(t *testing.T) {
-	if _, err := AdaptToProtocol(sample{B: new(true)}, 1); err == nil ||
-		!strings.Contains(err.Error(), "upgrade every node") {
-		t.Errorf("error %v", err)
-	}
-	if c, err := AdaptToProtocol(sample{B: new(true)}, 2); err != nil || RequiredProtocol(c) != 2 {
-		t.Errorf("%v, %v", c, err)
-	}
+	_, err := AdaptToProtocol(sample{B: new(true)}, 1)
+	require.ErrorContains(t, err, "upgrade every node")
+	c, err := AdaptToProtocol(sample{B: new(true)}, 2)
+	require.NoError(t, err)
+	require.Equal(t, 2, RequiredProtocol(c), c)
 	for _, c := range everyCommand() {
 		for active := 1; active <= Protocol; active++ {
 			got, err := AdaptToProtocol(c, active)
@@ -127,12 +126,9 @@ func TestSnapshotRequiresActiveProtocol(t *testing.T) {
 	s := NewState()
 	s.Cluster.ActiveProtocol = Protocol + 1
 	var b bytes.Buffer
-	if err := WriteSnapshot(&b, s); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := ReadSnapshot(&b); err == nil || !strings.Contains(err.Error(), "install a newer") {
-		t.Errorf("error %v", err)
-	}
+	require.NoError(t, WriteSnapshot(&b, s))
+	_, err := ReadSnapshot(&b)
+	require.ErrorContains(t, err, "install a newer")
 }
 
 // TestRollingUpgrade upgrades the nodes of a cluster one by one to the next protocol version. Apply stands in for
@@ -159,9 +155,8 @@ func TestRollingUpgrade(t *testing.T) {
 	if !res.OK {
 		t.Fatal(res.Reason)
 	}
-	if _, err := AdaptToProtocol(ProtocolSet{next}, s.Cluster.ActiveProtocol); err != nil {
-		t.Fatal(err)
-	}
+	_, err := AdaptToProtocol(ProtocolSet{next}, s.Cluster.ActiveProtocol)
+	require.NoError(t, err)
 	for _, c := range append(additions, ProtocolSet{next}) {
 		if after, res := applyAll(t, s, c); !res.Fatal || after != s {
 			t.Errorf("the old binary did not stop at %+v: %+v", c, res)
@@ -176,9 +171,9 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Fatalf("the active protocol is %d, want %d", s.Cluster.ActiveProtocol, next)
 	}
 	for _, c := range additions {
-		if got, err := AdaptToProtocol(c, s.Cluster.ActiveProtocol); err != nil || !reflect.DeepEqual(got, c) {
-			t.Errorf("%+v after the active protocol was raised: %+v, %v", c, got, err)
-		}
+		got, err := AdaptToProtocol(c, s.Cluster.ActiveProtocol)
+		require.NoError(t, err, "%+v after the active protocol was raised", c)
+		require.True(t, reflect.DeepEqual(got, c), "%+v: %+v", c, got)
 	}
 	for _, c := range []Command{Join{Node: node("c", 0), Token: "t"}, NodePut{node("b", 0)}} {
 		if _, res := applyAll(t, s, c); res.OK || !strings.Contains(res.Reason, "release that the other nodes run") {

@@ -1,6 +1,10 @@
 package fsm
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 // withInventory builds a group with the backup "a" in repository 1.
 var withInventory = seq(backupsEnabled, BackupBegin{ID: "k"}, BackupOver{
@@ -36,10 +40,9 @@ func TestResultOfFirstRestoreTest(t *testing.T) {
 		s, _ := applyAll(t, NewState(), seq(withInventory, RestoreTestBegin{ID: "t", First: true}, tc.over)...)
 		b := s.Groups[0].Backups
 		repo := b.Repository(1)
-		if repo.TestPassedAt.IsZero() == tc.passed || repo.NextTest.IsZero() != tc.passed ||
-			(b.LastTest != nil && !b.LastTest.Reason.IsZero()) != tc.failed {
-			t.Errorf("%s: %+v, last test %+v", name, repo, b.LastTest)
-		}
+		require.NotEqual(t, tc.passed, repo.TestPassedAt.IsZero(), "%s: %+v", name, repo)
+		require.Equal(t, tc.passed, repo.NextTest.IsZero(), name)
+		require.Equal(t, tc.failed, b.LastTest != nil && !b.LastTest.Reason.IsZero(), "%s: %+v", name, b.LastTest)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // citusBackedUp builds a Citus cluster with backups and a restore point. The primary of group 0 is a, and the primary
@@ -130,10 +132,13 @@ func TestRestore(t *testing.T) {
 		t.Errorf("the effect of an abort while the directories are swapped is %s", text)
 	}
 	s, _ = applyAll(t, s, done)
-	if g := s.Groups[0]; g.Restore != nil || !g.LastRestore.Succeeded() || g.Op == nil || !g.Op.Trust ||
-		g.Op.To != "a" || !g.Sync.Unknown {
-		t.Errorf("after the restore, the group does not wait for the node that has the data: %+v", g)
-	}
+	g := s.Groups[0]
+	require.Nil(t, g.Restore, "after the restore, the group does not wait for the node that has the data: %+v", g)
+	require.True(t, g.LastRestore.Succeeded(), g)
+	require.NotNil(t, g.Op)
+	require.True(t, g.Op.Trust, g)
+	require.EqualValues(t, "a", g.Op.To)
+	require.True(t, g.Sync.Unknown, g)
 }
 
 func TestRestoreWhileArchivingFails(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestRestoreTest(t *testing.T) {
@@ -40,10 +42,11 @@ func TestRestoreTest(t *testing.T) {
 	s, _ := applyAll(t, NewState(),
 		seq(backedUp, begin, over, BackupBegin{Group: 0, ID: "l"}, BackupOver{Group: 0, ID: "l"})...)
 	b := s.Groups[0].Backups
-	if b.RunningTest != nil || b.LastTest == nil || !reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))) ||
-		b.LastTest.Node != "a" || b.LastTest.Ended.Before(testTime.Add(-time.Hour)) {
-		t.Errorf("after the end, and another backup: %+v", b)
-	}
+	require.Nil(t, b.RunningTest, "after the end, and another backup: %+v", b)
+	require.NotNil(t, b.LastTest)
+	require.True(t, reflect.DeepEqual(b.LastTest.Ending, EndingOf(Quote("why"))), b)
+	require.EqualValues(t, "a", b.LastTest.Node)
+	require.False(t, b.LastTest.Ended.Before(testTime.Add(-time.Hour)), b)
 }
 
 func TestOnlyRealFailureMarksRepositoryUnrestorable(t *testing.T) {

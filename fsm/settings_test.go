@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 func TestOutdatedSettingsAreRefused(t *testing.T) {
@@ -17,9 +18,10 @@ func TestOutdatedSettingsAreRefused(t *testing.T) {
 	second := s.Cluster.ReplaceSettings(with(s.Cluster.Settings, func(s *Settings) { s.CheckTimeline = true }),
 		UserAuthor("bob"))
 	s, res := applyAll(t, s, first, second)
-	if res.OK || !res.Conflict || s.Cluster.Settings.TTL != time.Minute || s.Cluster.Settings.CheckTimeline {
-		t.Errorf("result %+v, settings %+v", res, s.Cluster.Settings)
-	}
+	require.False(t, res.OK, res)
+	require.True(t, res.Conflict, res)
+	require.Equal(t, time.Minute, s.Cluster.Settings.TTL, s.Cluster.Settings)
+	require.False(t, s.Cluster.Settings.CheckTimeline, s.Cluster.Settings)
 }
 
 func TestDefaultsAreValid(t *testing.T) {
@@ -92,9 +94,7 @@ func TestInvalidSettingsAreRefused(t *testing.T) {
 		"restore_test_every=weekly", "restore_point_every=0s", "restore_point_every=1500ms",
 	} {
 		s := DefaultSettings()
-		if err := ClusterSettings(&s).Assign(bad); err == nil {
-			t.Errorf("%s accepted", bad)
-		}
+		require.Error(t, ClusterSettings(&s).Assign(bad), bad)
 		if diff := cmp.Diff(DefaultSettings(), s); diff != "" {
 			t.Errorf("%s changed something: %s", bad, diff)
 		}
@@ -107,9 +107,7 @@ func TestBackupSettings(t *testing.T) {
 		"backup=/opt/takeoff", "backup_name=shop-%g", "backup_at=23:30",
 		"backup_full_every=72h", "backup_keep=5", "restore_test_every=168h",
 	} {
-		if err := ClusterSettings(&s).Assign(set); err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, ClusterSettings(&s).Assign(set))
 	}
 	want := Backups{
 		Tool: "/opt/takeoff", Name: "shop-%g", At: "23:30", FullEvery: 72 * time.Hour, Keep: 5,
@@ -119,14 +117,13 @@ func TestBackupSettings(t *testing.T) {
 		t.Error(diff)
 	}
 	for _, off := range []string{"backup=off", "backup_name=", "backup_at=off", "restore_test_every=off"} {
-		if err := ClusterSettings(&s).Assign(off); err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, ClusterSettings(&s).Assign(off))
 	}
-	if s.Backups.Tool != "" || s.Backups.Name != "" || s.Backups.At != Never || s.Backups.TestEvery != 0 ||
-		!s.Backups.SkipFirstTest {
-		t.Errorf("off: %+v", s.Backups)
-	}
+	require.Empty(t, s.Backups.Tool, "off: %+v", s.Backups)
+	require.Empty(t, s.Backups.Name, "off")
+	require.Equal(t, Never, s.Backups.At, "off")
+	require.Zero(t, s.Backups.TestEvery, "off")
+	require.True(t, s.Backups.SkipFirstTest, "off: %+v", s.Backups)
 }
 
 func TestReplicaSettings(t *testing.T) {
@@ -145,10 +142,10 @@ func TestReplicaSettings(t *testing.T) {
 		{"replica_max_rate=2GB", false, "auto", 50 << 20},
 		{"replica_max_rate=off", true, "auto", 0},
 	} {
-		if err := ClusterSettings(&s).Assign(tc.set); (err == nil) != tc.ok || s.ReplicaSources != tc.sources ||
-			s.ReplicaMaxRate != tc.rate {
-			t.Errorf("%s: %q, %d: %v", tc.set, s.ReplicaSources, s.ReplicaMaxRate, err)
-		}
+		err := ClusterSettings(&s).Assign(tc.set)
+		require.Equal(t, tc.ok, err == nil, tc.set)
+		require.Equal(t, tc.sources, s.ReplicaSources, tc.set)
+		require.Equal(t, tc.rate, s.ReplicaMaxRate, tc.set)
 	}
 }
 
@@ -197,9 +194,9 @@ func TestSettingsPutValidatesChangedValues(t *testing.T) {
 		"default_mode":       func(s *Settings) { s.DefaultMode = "" },
 	} {
 		next, res := applyAll(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, change), UserAuthor("anna")))
-		if res.OK || !strings.HasPrefix(res.Reason, "invalid value for "+key) || !cmp.Equal(next.Cluster, s.Cluster) {
-			t.Errorf("%s: %+v", key, res)
-		}
+		require.False(t, res.OK, "%s: %+v", key, res)
+		require.True(t, strings.HasPrefix(res.Reason, "invalid value for "+key), "%s: %+v", key, res)
+		require.True(t, cmp.Equal(next.Cluster, s.Cluster), key)
 	}
 }
 
@@ -229,14 +226,12 @@ func TestSettingsPutValidatesFieldsAndNotOnlyTheirText(t *testing.T) {
 func TestClusterName(t *testing.T) {
 	c := Cluster{ID: "04e61c3c-1111"}
 	for _, name := range []string{"15-main", "pg_shop.prod", "Shop", strings.Repeat("a", 63)} {
-		if err := ClusterSettings(&c.Settings).Set("name", name); err != nil || c.DisplayName() != name {
-			t.Errorf("%q became %q: %v", name, c.DisplayName(), err)
-		}
+		err := ClusterSettings(&c.Settings).Set("name", name)
+		require.NoError(t, err, name)
+		require.Equal(t, name, c.DisplayName(), name)
 	}
 	for _, name := range []string{"-rf", "..", "a b", "a/b", "a\n", strings.Repeat("a", 64)} {
-		if ClusterSettings(&c.Settings).Set("name", name) == nil {
-			t.Errorf("%q was accepted", name)
-		}
+		require.Error(t, ClusterSettings(&c.Settings).Set("name", name), name)
 	}
 	if err := ClusterSettings(&c.Settings).Set("name", ""); err != nil || c.DisplayName() != "04e61c3c" {
 		t.Errorf("a cluster without a name is shown as %q: %v", c.DisplayName(), err)

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestCheckRejoin(t *testing.T) {
@@ -46,8 +48,8 @@ func TestUndoElectsTheLastPrimary(t *testing.T) {
 		if op := next.Groups[0].Op; op != nil {
 			got = op.To
 		}
-		if err != nil || !res.OK || got != want {
-			t.Errorf("superseded by %d: %v, %+v, candidate %q; want %q", supersededBy, err, res, got, want)
-		}
+		require.NoError(t, err, "superseded by %d", supersededBy)
+		require.True(t, res.OK, "superseded by %d: %+v", supersededBy, res)
+		require.Equal(t, want, got, "superseded by %d", supersededBy)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestSlotCommands(t *testing.T) {
@@ -164,9 +166,10 @@ func TestPromotionMarksUnsafeSlots(t *testing.T) {
 			if logical.IsUnsafe() {
 				got = logical.Unsafe.LSN
 			}
-			if !res.OK || got != tc.want || physical.IsUnsafe() || before.Groups[0].Slots[0].IsUnsafe() {
-				t.Errorf("%+v: unsafe from %s, want %s; physical slot %+v", res, got, tc.want, physical)
-			}
+			require.True(t, res.OK, res)
+			require.Equal(t, tc.want, got)
+			require.False(t, physical.IsUnsafe(), physical)
+			require.False(t, before.Groups[0].Slots[0].IsUnsafe())
 		})
 	}
 }

@@ -3,6 +3,8 @@ package fsm
 import (
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestReadSnapshotRefuses(t *testing.T) {
@@ -16,9 +18,8 @@ func TestReadSnapshotRefuses(t *testing.T) {
 		`{"format":1,"min_reader":1,"state":{}}`:           "unreleased build",
 		`{"state":{}}`:                                     "unreleased build",
 	} {
-		if _, err := ReadSnapshot(strings.NewReader(snapshot)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: got %v, want %q", snapshot, err, want)
-		}
+		_, err := ReadSnapshot(strings.NewReader(snapshot))
+		require.ErrorContains(t, err, want, snapshot)
 	}
 }
 

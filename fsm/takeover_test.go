@@ -2,8 +2,9 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // planTakeover returns the command that adopts a strict group with the primary a and the standby b.
@@ -95,18 +96,20 @@ func TestTakeoverRefusals(t *testing.T) {
 	} {
 		before, _ := applyAll(t, NewState(), c.setup...)
 		after, res := applyAll(t, NewState(), seq(c.setup, c.command)...)
-		if res.OK || !strings.Contains(res.Reason, c.want) || after.Cluster.Takeover != before.Cluster.Takeover {
-			t.Errorf("%s: got %+v, want %q", name, res, c.want)
-		}
+		require.False(t, res.OK, "%s: %+v", name, res)
+		require.Contains(t, res.Reason, c.want, name)
+		require.Equal(t, before.Cluster.Takeover, after.Cluster.Takeover, name)
 	}
 }
 
 func TestTakeoverPlanEntersState(t *testing.T) {
 	s, _ := applyAll(t, NewState(), takeoverAdopting...)
-	if g := s.Groups[0]; g.SystemID != "sys" || g.LastHolder != "a" || !g.Strict || len(g.Slots) != 1 ||
-		s.Cluster.Settings.Name != "shop" {
-		t.Errorf("group %+v, name %q", g, s.Cluster.Settings.Name)
-	}
+	g := s.Groups[0]
+	require.Equal(t, "sys", g.SystemID, g)
+	require.EqualValues(t, "a", g.LastHolder)
+	require.True(t, g.Strict, g)
+	require.Len(t, g.Slots, 1)
+	require.Equal(t, "shop", s.Cluster.Settings.Name)
 	for id, want := range map[NodeID]string{"a": "1MB", "b": "2MB"} {
 		if got := s.findParameter(s.Nodes[id], "work_mem"); got != want {
 			t.Errorf("work_mem of %s is %q, want %s", id, got, want)
@@ -131,9 +134,10 @@ func TestFirstSyncSetEndsInheritedSync(t *testing.T) {
 		"grant":     {seq(takeoverAdopting, grantTo("a", 0, "b")), true},
 	} {
 		s, res := applyAll(t, NewState(), c.commands...)
-		if g := s.Groups[0]; !res.OK || (g.InheritedSync == nil) != c.hasEnded || g.IsStrict() != c.hasEnded {
-			t.Errorf("%s: %+v, inherited %v", name, res, g.InheritedSync)
-		}
+		g := s.Groups[0]
+		require.True(t, res.OK, "%s: %+v", name, res)
+		require.Equal(t, c.hasEnded, g.InheritedSync == nil, "%s: %+v", name, g.InheritedSync)
+		require.Equal(t, c.hasEnded, g.IsStrict(), name)
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"unicode"
+
+	"github.com/stretchr/testify/require"
 )
 
 // visitStrings calls visit for each string in a decoded JSON document, including the keys of objects.
@@ -171,14 +173,13 @@ func TestOrdinaryTextIsKept(t *testing.T) {
 		Tick{map[NodeID]Report{"b": {Conditions: warnings}}},
 		Release{Epoch: ep(1), Reason: Quote("first\nsecond " + strings.Repeat("x", 100_000) + " remedy")},
 	)
-	if !res.OK || !s.Cluster.Parameters.Scopes[GroupScope(0)].Equal(config) ||
-		!slices.Equal(s.Nodes["b"].Report.Conditions, warnings) {
-		t.Errorf("%+v, warnings %q", res, s.Nodes["b"].Report.Conditions)
-	}
+	require.True(t, res.OK, res)
+	require.True(t, s.Cluster.Parameters.Scopes[GroupScope(0)].Equal(config))
+	require.True(t, slices.Equal(s.Nodes["b"].Report.Conditions, warnings))
 	text := s.History[0][len(s.History[0])-1].Reason.Value
-	if !strings.Contains(text, "first; second") || !strings.HasSuffix(text, " remedy") || len(text) > 4096 {
-		t.Errorf("the history has %d bytes: %.100q", len(text), text)
-	}
+	require.Contains(t, text, "first; second")
+	require.True(t, strings.HasSuffix(text, " remedy"), text)
+	require.LessOrEqual(t, len(text), 4096)
 }
 
 func encodedSize(t *testing.T, v any) int {
@@ -210,9 +211,10 @@ func TestRememberedRefusalsAreShort(t *testing.T) {
 	long := strings.Repeat("<\x1b", 4000)
 	s, _ = applyAll(t, s, RecordRequest{By: Author{AuthorKind(long), long, long, long}})
 	by := s.History[0][len(s.History[0])-1].By
-	if size := encodedSize(t, by); by.Name == "" || size > 4200 || strings.Contains(by.Comment, "\x1b") {
-		t.Errorf("an author has %d bytes: %.40q", size, by.Comment)
-	}
+	size := encodedSize(t, by)
+	require.NotEmpty(t, by.Name)
+	require.LessOrEqual(t, size, 4200)
+	require.NotContains(t, by.Comment, "\x1b")
 }
 
 func TestCredentialsHavePlainIdentifiers(t *testing.T) {
@@ -279,7 +281,7 @@ func TestSanitizedReportCanBeEncoded(t *testing.T) {
 	const hostile = `"2027-01-01T00:00:00+24:00"`
 	var r Report
 	err := json.Unmarshal([]byte(`{"at":`+hostile+`,"stored":{"last_commit":`+hostile+`}}`), &r)
-	if _, encodeErr := json.Marshal(r.Sanitized()); err != nil || encodeErr != nil {
-		t.Error(err, encodeErr)
-	}
+	_, encodeErr := json.Marshal(r.Sanitized())
+	require.NoError(t, err)
+	require.NoError(t, encodeErr)
 }

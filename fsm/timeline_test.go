@@ -1,6 +1,10 @@
 package fsm
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 // TestGrantsWithoutPromotionAreDroppedFirst checks that a long series of failed promotions does not displace the
 // timeline history.
@@ -12,8 +16,8 @@ func TestGrantsWithoutPromotionAreDroppedFirst(t *testing.T) {
 	}
 	g := s.Groups[0]
 	grant, known := g.GrantOf(2)
-	if !known || len(g.Ancestry(grant)) != 2 || len(g.Grants) != maxGrants ||
-		g.Grants[maxGrants-1].Epoch != ep(maxGrants+6) {
-		t.Errorf("timeline 2 is known: %t; %d grants", known, len(g.Grants))
-	}
+	require.True(t, known, "timeline 2 is known")
+	require.Len(t, g.Ancestry(grant), 2, "timeline 2 is known")
+	require.Len(t, g.Grants, maxGrants, "timeline 2 is known")
+	require.Equal(t, ep(maxGrants+6), g.Grants[maxGrants-1].Epoch, "timeline 2 is known")
 }

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -24,9 +26,10 @@ import (
 
 func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	n := pgtest.NewNode(t)
-	if o := n.Monitor.Observe(n.Ctx()); o.Running || o.Reachable || o.Reason != "not running" {
-		t.Fatalf("observation without a data directory: %+v", o)
-	}
+	o := n.Monitor.Observe(n.Ctx())
+	require.False(t, o.Running, "observation without a data directory: %+v", o)
+	require.False(t, o.Reachable, o)
+	require.Equal(t, "not running", o.Reason)
 	_, err := n.Initializer.InitDB(n.Ctx())
 	n.Must(err)
 	n.Start()
@@ -37,9 +40,10 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	n.Close()
 	n.Must(n.Cmd.Process.Signal(syscall.SIGSTOP))
 	// Observe has its own timeout.
-	if o := n.Monitor.Observe(t.Context()); !o.Running || o.Reachable || o.Reason == "" {
-		t.Fatalf("observation of a frozen server: %+v", o)
-	}
+	o = n.Monitor.Observe(t.Context())
+	require.True(t, o.Running, "observation of a frozen server: %+v", o)
+	require.False(t, o.Reachable, o)
+	require.NotEmpty(t, o.Reason)
 	n.Must(n.Cmd.Process.Signal(syscall.SIGCONT))
 	n.Eventually("answers again", func(o pgmanager.Observation) bool { return o.Reachable })
 
@@ -47,9 +51,10 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 	n.Must(syscall.Kill(session, syscall.SIGSTOP))
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if o := n.Monitor.Observe(short); !o.Running || o.Reachable || o.Reason != "timed out waiting for a response" {
-		t.Fatalf("observation of a slow session: %+v", o)
-	}
+	o = n.Monitor.Observe(short)
+	require.True(t, o.Running, "observation of a slow session: %+v", o)
+	require.False(t, o.Reachable, o)
+	require.Equal(t, "timed out waiting for a response", o.Reason)
 	n.Must(syscall.Kill(session, syscall.SIGCONT))
 	n.Eventually("answers at last", func(o pgmanager.Observation) bool { return o.Reachable })
 	if now := int(n.Sessions.Monitoring.Conn.PgConn().PID()); now != session {
@@ -67,9 +72,9 @@ func TestObserveOfAServerThatDoesNotAnswer(t *testing.T) {
 		n.Must(change())
 		o := n.Monitor.Observe(t.Context())
 		warnings := strings.Join(view.SettingWarnings(o.Conditions), "\n")
-		if !o.Reachable || o.PID != pid || !strings.Contains(warnings, "postmaster.pid") {
-			t.Errorf("postmaster.pid %s: %+v", what, o)
-		}
+		require.True(t, o.Reachable, "postmaster.pid %s: %+v", what, o)
+		require.Equal(t, pid, o.PID, "postmaster.pid %s", what)
+		require.Contains(t, warnings, "postmaster.pid", "postmaster.pid %s", what)
 	}
 	n.Must(os.WriteFile(file, b, 0o600))
 	n.Stop(syscall.SIGKILL)
@@ -208,9 +213,8 @@ func TestServerLog(t *testing.T) {
 	}
 	s.Stop(syscall.SIGINT)
 	before, err := os.ReadFile(path)
-	if err != nil || !strings.Contains(string(before), "LOG,00000,") {
-		t.Fatalf("%v: %s", err, before)
-	}
+	require.NoError(t, err)
+	require.Contains(t, string(before), "LOG,00000,")
 	s.Must(s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: up}, false, nil))
 	if b, err := os.ReadFile(path); err != nil || string(b) != string(before) {
 		t.Errorf("after a clone: %v, %d bytes of %d", err, len(b), len(before))

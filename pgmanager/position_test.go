@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -15,13 +16,9 @@ import (
 func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 	dir := t.TempDir()
 	m := Assemble(&host.Host{Config: host.Config{DataDir: dir}})
-	if err := os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700))
 	history := filepath.Join(dir, "pg_wal", pgformat.HistoryName(3))
-	if err := os.WriteFile(history, []byte("1\t0/2000000\tx\n2\t0/3000100\tx\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(history, []byte("1\t0/2000000\tx\n2\t0/3000100\tx\n"), 0o600))
 	rapid.Check(t, func(t *rapid.T) {
 		checkpoint := fsm.Timeline(rapid.IntRange(1, 3).Draw(t, "checkpoint"))
 		r := observedRow{checkpoint: checkpoint, minRecovery: 3, segmentSize: 16 << 20}
@@ -33,17 +30,15 @@ func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 		if rapid.Bool().Draw(t, "receiver") {
 			o.Receiver = &Receiver{Timeline: 3}
 		}
-		if err := m.Monitor.fillPosition(&o, r); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, m.Monitor.fillPosition(&o, r))
 		want := fsm.Timeline(3)
 		if o.Position <= 0x2000000 {
 			want = 1
 		} else if o.Position <= 0x3000100 {
 			want = 2
 		}
-		if o.Position < o.ReplayLSN || o.Position < o.ReceiveLSN || o.Timeline != want {
-			t.Fatalf("%+v, want timeline %d", o, want)
-		}
+		require.GreaterOrEqual(t, o.Position, o.ReplayLSN, o)
+		require.GreaterOrEqual(t, o.Position, o.ReceiveLSN)
+		require.Equal(t, want, o.Timeline)
 	})
 }

@@ -1,7 +1,6 @@
 package pgmanager_test
 
 import (
-	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/agent/forecast"
@@ -28,23 +28,25 @@ func TestPromotionPoint(t *testing.T) {
 	n.Must(err)
 	n.Start()
 	o := n.Eventually("settles", func(o pgmanager.Observation) bool { return o.Settled })
-	if !o.InRecovery || o.Timeline != 1 || o.SystemID != id || o.Position == 0 || o.Position != o.ReplayLSN ||
-		o.Receiver != nil {
-		t.Fatalf("fresh standby: %+v", o)
-	}
-	if _, _, _, err := n.Server.PromotionPoint(n.Monitor.Observe(n.Ctx())); err == nil {
-		t.Fatal("a standby has a promotion point")
-	}
+	require.True(t, o.InRecovery, "fresh standby: %+v", o)
+	require.EqualValues(t, 1, o.Timeline, "fresh standby")
+	require.Equal(t, id, o.SystemID, "fresh standby")
+	require.NotZero(t, o.Position, "fresh standby")
+	require.Equal(t, o.ReplayLSN, o.Position, "fresh standby")
+	require.Nil(t, o.Receiver, "fresh standby")
+	_, _, _, err = n.Server.PromotionPoint(n.Monitor.Observe(n.Ctx()))
+	require.Error(t, err, "a standby has a promotion point")
 	n.Promote()
 	tl, parent, fork := n.PromotionPoint()
-	if tl != 2 || parent != 1 || fork < o.Position {
-		t.Fatalf("the promotion created timeline %d from %d at %s; the standby was at %s", tl, parent, fork, o.Position)
-	}
+	require.EqualValues(t, 2, tl)
+	require.EqualValues(t, 1, parent)
+	require.GreaterOrEqual(t, fork, o.Position)
 	p := n.Observe()
-	if p.InRecovery || p.Timeline != 2 || p.Position < fork || p.Version.Major() != n.Host.Tools().Version.Major() ||
-		p.PostmasterStart.IsZero() {
-		t.Fatalf("primary: %+v", p)
-	}
+	require.False(t, p.InRecovery, "primary: %+v", p)
+	require.EqualValues(t, 2, p.Timeline, "primary")
+	require.GreaterOrEqual(t, p.Position, fork, "primary")
+	require.Equal(t, n.Host.Tools().Version.Major(), p.Version.Major(), "primary")
+	require.False(t, p.PostmasterStart.IsZero(), "primary: %+v", p)
 }
 
 // TestFirstCommitIgnoresCollationWarning checks that the first commit succeeds although PostgreSQL starts every session
@@ -55,9 +57,8 @@ func TestFirstCommitIgnoresCollationWarning(t *testing.T) {
 		t.Skip("this version does not record a database's collation version")
 	}
 	p.SQL("UPDATE pg_database SET datcollversion = 'of an old system'")
-	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
-		t.Fatal(err)
-	}
+	_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+	require.NoError(t, err)
 }
 
 func TestFirstCommitWaitsForTheStandby(t *testing.T) {
@@ -69,9 +70,7 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	syncNames := pgformat.SyncNames(1, []string{pgformat.AppName(s.Member(), pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
-	if err := p.InterruptFirstCommit(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
-		t.Fatalf("without a standby: %v", err)
-	}
+	require.ErrorIs(t, p.InterruptFirstCommit(pgtest.Epoch(1)), pgmanager.ErrNotConfirmed, "without a standby")
 	type result struct {
 		lsn fsm.LSN
 		err error
@@ -83,9 +82,8 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	}()
 	s.Follow(p, pgtest.Epoch(1))
 	r := <-done
-	if r.err != nil || r.lsn <= alone {
-		t.Fatalf("with the standby back: %+v", r)
-	}
+	require.NoError(t, r.err, "with the standby back")
+	require.Greater(t, r.lsn, alone, "with the standby back")
 	s.Eventually("has the commit that it acknowledged", func(o pgmanager.Observation) bool {
 		return o.Position >= r.lsn
 	})
@@ -100,9 +98,7 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 		p.SQL("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
 		select {
 		case r := <-done:
-			if !errors.Is(r.err, pgmanager.ErrNotConfirmed) {
-				t.Fatalf("cancelled wait: %v", r.err)
-			}
+			require.ErrorIs(t, r.err, pgmanager.ErrNotConfirmed, "cancelled wait")
 			return
 		case <-time.After(20 * time.Millisecond):
 		}
@@ -113,10 +109,12 @@ func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 // and that the wraparound is measured.
 func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 	p := pgtest.Primary(t)
-	if s, err := forecast.Measure(p.Ctx(), p.Instance); err != nil || s.CheckWraparound() != nil ||
-		s.Blocker.Kind != "" || s.SlotWALLimit >= 0 || s.FreeBytes <= 0 {
-		t.Fatalf("a new server: %+v, %v", s, err)
-	}
+	s, err := forecast.Measure(p.Ctx(), p.Instance)
+	require.NoError(t, err, "a new server")
+	require.Nil(t, s.CheckWraparound(), "a new server: %+v", s)
+	require.Empty(t, s.Blocker.Kind, "a new server")
+	require.True(t, s.SlotWALLimit < 0, "a new server: %+v", s)
+	require.Positive(t, s.FreeBytes, "a new server")
 	p.SQL(wraparound.CreateSlotSQL)
 	p.Stop(syscall.SIGINT)
 	dir, err := os.Stat(p.Host.DataDir)
@@ -129,9 +127,8 @@ func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 	p.Start()
 	p.Promote()
 
-	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(2)); !errors.Is(err, pgmanager.ErrNoTransactionIDs) {
-		t.Errorf("first commit: %v", err)
-	}
+	_, err = p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(2))
+	require.ErrorIs(t, err, pgmanager.ErrNoTransactionIDs, "first commit")
 	before := p.Observe().Flushed.LSN
 	if at, err := p.Server.MarkWAL(p.Ctx()); err != nil || at < before {
 		t.Errorf("the mark is at %s, but %s was flushed: %v", at, before, err)
@@ -141,11 +138,11 @@ func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 	p.Must(err)
 	p.Must(p.Roles.Ensure(p.Ctx()))
 
-	s, err := forecast.Measure(p.Ctx(), p.Instance)
+	s, err = forecast.Measure(p.Ctx(), p.Instance)
 	want := fsm.Conditions{fsm.IDsExhausted.With(s.Transactions.Database, false, "slot", "old")}
-	if err != nil || !slices.Equal(s.CheckWraparound(), want) || !slices.Equal(s.OldSlots, []string{"old"}) {
-		t.Errorf("%+v, %v", s, err)
-	}
+	require.NoError(t, err)
+	require.True(t, slices.Equal(s.CheckWraparound(), want), s)
+	require.Equal(t, []string{"old"}, s.OldSlots)
 }
 
 // TestUnblockReplay checks that UnblockReplay terminates the sessions that block WAL replay, and no other sessions.
@@ -214,9 +211,7 @@ func TestUnblockReplay(t *testing.T) {
 		if reader != nil && reader.Ping(s.Ctx()) == nil {
 			t.Errorf("%s: the blocking session was not terminated", name)
 		}
-		if err := bystander.Ping(s.Ctx()); err != nil {
-			t.Errorf("%s: a session that did not block replay was terminated: %v", name, err)
-		}
+		require.NoError(t, bystander.Ping(s.Ctx()), name)
 		pgxutil.Close(bystander)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -44,9 +46,8 @@ func TestSlots(t *testing.T) {
 			t.Fatalf("requested %v: created %v, remaining %v", tc.want, created, got)
 		}
 	}
-	if _, err := p.Slots.EnsureMembers(p.Ctx(), []string{"unprefixed"}); err == nil {
-		t.Fatal("a slot without Matriarch's prefix was created")
-	}
+	_, err := p.Slots.EnsureMembers(p.Ctx(), []string{"unprefixed"})
+	require.Error(t, err, "a slot without Matriarch's prefix was created")
 	withSender := p.Eventually("has a walsender", func(o pgmanager.Observation) bool { return len(o.Senders) == 1 })
 	before := withSender.Senders[0].PID
 	p.SQL(fmt.Sprintf("SELECT pg_terminate_backend(%d)", before))
@@ -90,7 +91,8 @@ func TestAdvanceClearsXminOfInactiveSlot(t *testing.T) {
 	if pgtest.Value[int](p, countWithXmin, slot) != 0 {
 		t.Error("the slot still has an xmin")
 	}
-	if o := p.Observe(); len(o.Slots) != 1 || o.Slots[0].Name != slot || o.Slots[0].RestartLSN != to {
-		t.Errorf("the slots: %+v, want one at %s", o.Slots, to)
-	}
+	o := p.Observe()
+	require.Len(t, o.Slots, 1, "the slots")
+	require.Equal(t, slot, o.Slots[0].Name, "the slots")
+	require.Equal(t, to, o.Slots[0].RestartLSN, "the slots")
 }

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
 )
@@ -27,10 +29,9 @@ func TestStartCommandRefusals(t *testing.T) {
 		}
 	}
 	for _, a := range append(slices.Clone(s.Argv), s.Env...) {
-		if strings.Contains(a, n.Host.SuperuserPassword) || strings.HasPrefix(a, "PG") ||
-			strings.Contains(a, "primary_conninfo") {
-			t.Errorf("command has %q", a)
-		}
+		require.NotContains(t, a, n.Host.SuperuserPassword, a)
+		require.False(t, strings.HasPrefix(a, "PG"), a)
+		require.NotContains(t, a, "primary_conninfo", a)
 	}
 	if fi, err := os.Stat(n.Host.RunDir); err != nil || fi.Mode().Perm()&0o022 != 0 {
 		t.Errorf("the run directory has mode %v: %v", fi.Mode(), err)

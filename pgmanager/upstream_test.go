@@ -3,6 +3,8 @@ package pgmanager_test
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -29,9 +31,8 @@ func TestKeepsWAL(t *testing.T) {
 	p.SQL("SELECT pg_switch_wal()")
 	expectRetained("a segment that has not begun", p.Observe().CurrentLSN, true)
 	expectRetained("an LSN that is not written yet", before+64<<20, true)
-	if _, err := pgmanager.KeepsWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(1)), before); err == nil {
-		t.Error("a standby has answered for the primary")
-	}
+	_, err := pgmanager.KeepsWAL(p.Ctx(), p.Sessions, s.Upstream(p, pgtest.Epoch(1)), before)
+	require.Error(t, err, "a standby has answered for the primary")
 	s.Stop(3)
 	p.Eventually("drops the slot", func(o pgmanager.Observation) bool {
 		p.Slots.Drop(p.Ctx(), pgformat.SlotName(s.Member()))

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -57,9 +59,8 @@ func TestOlderCopyIsDetected(t *testing.T) {
 	expectOlderCopy("cloned", false)
 	s.Stop(syscall.SIGINT)
 	dir, former := s.Host.DataDir, s.Host.DataDir+"-former"
-	if out, err := exec.CommandContext(t.Context(), "cp", "-a", dir, former).CombinedOutput(); err != nil {
-		t.Fatalf("copy the data directory: %v: %s", err, out)
-	}
+	out, err := exec.CommandContext(t.Context(), "cp", "-a", dir, former).CombinedOutput()
+	require.NoError(t, err, "copy the data directory: %s", out)
 	s.Start()
 	catchUp()
 	expectOlderCopy("restarted", false)
@@ -127,9 +128,9 @@ func TestRewindIsNoOlderCopy(t *testing.T) {
 		if o := s.Observe(); !o.Reachable {
 			t.Fatalf("the server did not answer: %+v", o)
 		}
-		if l, err := s.State.Read(); err != nil || l.IsOlderCopy != (unfinished != rewind) {
-			t.Errorf("unfinished %+v: older copy %t, error %v", unfinished, l.IsOlderCopy, err)
-		}
+		l, err := s.State.Read()
+		require.NoError(t, err, "unfinished %+v", unfinished)
+		require.Equal(t, unfinished != rewind, l.IsOlderCopy, "unfinished %+v", unfinished)
 	}
 }
 
@@ -153,9 +154,9 @@ func TestCopyOfCrashedServerIsFlagged(t *testing.T) {
 			t.Skip("the file system does not record when a file was created")
 		}
 		s.Start()
-		if l, err := s.State.Read(); err != nil || l.IsOlderCopy != step.isOlder {
-			t.Errorf("a copy of a server that was %s: %+v, %v", step.name, l, err)
-		}
+		l, err := s.State.Read()
+		require.NoError(t, err, "a copy of a server that was %s", step.name)
+		require.Equal(t, step.isOlder, l.IsOlderCopy, "%s: %+v", step.name, l)
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/transport/pki"
 )
 
@@ -52,9 +54,7 @@ func FuzzRPCBody(f *testing.F) {
 func FuzzJoin(f *testing.F) {
 	ca := newCA(f, clusterA)
 	_, csr, err := pki.NewKeyAndCSR()
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	f.Add(csr, "11111111-0000-4000-8000-000000000001", "n1")
 	f.Add([]byte("-----BEGIN CERTIFICATE REQUEST-----\n-----END CERTIFICATE REQUEST-----\n"), "a/b", "")
 	f.Fuzz(func(t *testing.T, csr []byte, id, name string) {
@@ -63,8 +63,8 @@ func FuzzJoin(f *testing.F) {
 			return
 		}
 		block, _ := pem.Decode(cert)
-		if block == nil || pki.CheckID("id", id) != nil || pki.CheckID("name", name) != nil {
-			t.Fatalf("signed %q %q", id, name)
-		}
+		require.NotNil(t, block)
+		require.NoError(t, pki.CheckID("id", id))
+		require.NoError(t, pki.CheckID("name", name))
 	})
 }

@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
 )
@@ -26,9 +28,7 @@ func forgeIdentity(
 	t.Helper()
 	cert, key, _, _ := certOf(t, signer, node, issuedAt, inc)
 	pair, err := tls.X509KeyPair(cert, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	m := &credentials{self: self, leaf: pair, chain: pair, roots: x509.NewCertPool()}
 	for _, ca := range trusts {
 		m.roots.AddCert(certificateOf(ca))
@@ -63,12 +63,9 @@ func TestHandshakeMatrix(t *testing.T) {
 		return func(t *testing.T, ca, _ *pki.CA) *NodeTLS {
 			id := forgeIdentity(t, self, ca, []*pki.CA{ca}, nodeC, time.Now(), 7)
 			cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: nodeC, Role: role}, time.Now())
-			if err != nil {
-				t.Fatal(err)
-			}
-			if id.cur.Load().leaf, err = tls.X509KeyPair(cert, key); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
+			id.cur.Load().leaf, err = tls.X509KeyPair(cert, key)
+			require.NoError(t, err)
 			return id
 		}
 	}
@@ -156,9 +153,7 @@ func TestHandshakeMatrix(t *testing.T) {
 				conn, err := d.Dial(t.Context(), KindRaft, addrS, c.expect)
 				synctest.Wait() // Wait until the server has logged the result.
 				if c.want == nil {
-					if err != nil {
-						t.Fatal(err)
-					}
+					require.NoError(t, err)
 					defer conn.Close()
 					ping(t, conn)
 					if p, ok := PeerOf(conn); !ok || p != (Peer{ClusterID: clusterA, NodeID: nodeS}) {
@@ -222,9 +217,7 @@ func TestHandshakeRawClients(t *testing.T) {
 					go echo(m.Listener(k))
 				}
 				raw, err := n.Host("n2").Dial(t.Context(), addrS)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				defer raw.Close()
 				cfg := c.cfg([]tls.Certificate{identity(t, ca, nodeC, 1).cur.Load().leaf})
 				cfg.InsecureSkipVerify = true
@@ -234,9 +227,7 @@ func TestHandshakeRawClients(t *testing.T) {
 				if err == nil {
 					_, err = tc.Read(make([]byte, 1))
 				}
-				if err == nil {
-					t.Fatal("the server answered")
-				}
+				require.Error(t, err, "the server answered")
 				synctest.Wait()
 				if !strings.Contains(out.String(), c.log) {
 					t.Fatalf("log %q does not contain %q", out.String(), c.log)
@@ -257,9 +248,8 @@ func TestDialRefusesAnExpiredServer(t *testing.T) {
 		go echo(m.Listener(KindRaft))
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
 		_, err := d.Dial(t.Context(), KindRaft, addrS, "")
-		if !errors.Is(err, ErrUntrusted) || !strings.Contains(err.Error(), "expired") {
-			t.Fatalf("got %v", err)
-		}
+		require.ErrorIs(t, err, ErrUntrusted)
+		require.ErrorContains(t, err, "expired")
 	})
 }
 
@@ -284,9 +274,7 @@ func TestDialExplainsAlerts(t *testing.T) {
 			"n1:3": func(c net.Conn) { _, _ = c.Write([]byte("SSH-2.0-x\r\n")); c.Close() },
 		} {
 			l, err := n.Host("n1").Listen(addr)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			go func() {
 				if c, err := l.Accept(); err == nil {
 					serve(c)
@@ -294,9 +282,7 @@ func TestDialExplainsAlerts(t *testing.T) {
 			}()
 			d := &Dialer{Network: n.Host("n2"), Identity: id}
 			_, err = d.Dial(t.Context(), KindRaft, addr, "")
-			if err == nil {
-				t.Fatalf("%s: dial succeeded", addr)
-			}
+			require.Error(t, err, addr)
 			if addr == "n1:1" &&
 				(!errors.Is(err, ErrForeignCluster) || !strings.Contains(err.Error(), "or is not a matriarch node")) {
 				t.Fatalf("no application protocol: %v", err)
@@ -317,33 +303,27 @@ func TestDialHonoursContextAndTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		l, err := n.Host("n1").Listen(addrS) // The listener accepts connections but never responds.
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer l.Close()
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
 		start := time.Now()
 		_, err = d.Dial(t.Context(), KindRPC, addrS, "")
-		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 5*time.Second {
-			t.Fatalf("default timeout: %v after %v", err, time.Since(start))
-		}
+		require.ErrorIs(t, err, context.DeadlineExceeded, "default timeout")
+		require.Equal(t, 5*time.Second, time.Since(start), "default timeout")
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		start = time.Now()
 		_, err = d.Dial(ctx, KindRPC, addrS, "")
-		if !errors.Is(err, context.Canceled) || time.Since(start) != time.Second {
-			t.Fatalf("cancelled: %v after %v", err, time.Since(start))
-		}
-		if _, err := d.Dial(ctx, KindRPC, addrS, ""); !errors.Is(err, context.Canceled) {
-			t.Fatalf("already cancelled: %v", err)
-		}
+		require.ErrorIs(t, err, context.Canceled, "cancelled")
+		require.Equal(t, time.Second, time.Since(start), "cancelled")
+		_, err = d.Dial(ctx, KindRPC, addrS, "")
+		require.ErrorIs(t, err, context.Canceled, "already cancelled")
 		n.Isolate("n1")
 		d.Timeout = 2 * time.Second
 		start = time.Now()
 		_, err = d.Dial(t.Context(), KindRPC, addrS, "")
-		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 2*time.Second {
-			t.Fatalf("own timeout: %v after %v", err, time.Since(start))
-		}
+		require.ErrorIs(t, err, context.DeadlineExceeded, "own timeout")
+		require.Equal(t, 2*time.Second, time.Since(start), "own timeout")
 	})
 }
 
@@ -357,9 +337,7 @@ func TestConnectionOutlivesDialContext(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
 		c, err := d.Dial(ctx, KindGossip, addrS, nodeS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		cancel()
 		time.Sleep(time.Hour)
@@ -381,13 +359,10 @@ func TestAllowRefusalReachesDialer(t *testing.T) {
 		go echo(m.Listener(KindRPC))
 		d := &Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, 1)}
 		_, err := d.Dial(t.Context(), KindRaft, addrS, "")
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "was removed") {
-			t.Fatalf("got %v", err)
-		}
+		require.ErrorIs(t, err, ErrRefused)
+		require.ErrorContains(t, err, "was removed")
 		c, err := d.Dial(t.Context(), KindRPC, addrS, "")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		ping(t, c)
 	})
@@ -407,17 +382,11 @@ func TestIncarnationChangesAtRunTime(t *testing.T) {
 			}
 			return err
 		}
-		if err := dial(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, dial())
 		server.SetIncarnation(2)
-		if err := dial(); !errors.Is(err, ErrOtherIncarnation) {
-			t.Fatalf("got %v", err)
-		}
+		require.ErrorIs(t, dial(), ErrOtherIncarnation)
 		client.SetIncarnation(2)
-		if err := dial(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, dial())
 	})
 }
 
@@ -429,20 +398,14 @@ func TestSwapWhileServing(t *testing.T) {
 		go echo(m.Listener(KindRaft))
 		d := &Dialer{Network: n.Host("n2"), Identity: client}
 		first, err := d.Dial(t.Context(), KindRaft, addrS, nodeS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer first.Close()
 		swap := func(id *NodeTLS, node string, signer *pki.CA, bundle []byte) {
 			t.Helper()
 			cert, key, _, _ := certOf(t, signer, node, time.Now(), 1)
-			if err := id.Swap(cert, key, bundle); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, id.Swap(cert, key, bundle))
 			c, err := d.Dial(t.Context(), KindRaft, addrS, nodeS)
-			if err != nil {
-				t.Fatalf("after swapping %s: %v", node, err)
-			}
+			require.NoError(t, err, "after swapping %s", node)
 			ping(t, c)
 			c.Close()
 		}
@@ -476,9 +439,7 @@ func TestRecheck(t *testing.T) {
 		for _, k := range []Kind{KindRaft, KindRPC} {
 			go echo(m.Listener(k))
 			c, err := d.Dial(t.Context(), k, addrS, nodeS)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer c.Close()
 			open[k] = c
 		}
@@ -496,9 +457,7 @@ func TestRecheck(t *testing.T) {
 		want("the node is removed", false, true)
 		cert, key, _, _ := certOf(t, fresh, nodeS, time.Now(), 1)
 		for _, trusted := range []string{string(old.CertPEM()) + string(fresh.CertPEM()), string(fresh.CertPEM())} {
-			if err := server.Swap(cert, key, []byte(trusted)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, server.Swap(cert, key, []byte(trusted)))
 			want("another CA signs", false, trusted != string(fresh.CertPEM()))
 		}
 	})
@@ -518,9 +477,7 @@ func TestUnauthenticatedClientsLearnNothing(t *testing.T) {
 		// ask returns the bytes that the server sent, and the number of certificates that the client saw.
 		ask := func(protos ...string) ([]byte, int) {
 			raw, err := n.Host("outsider").Dial(t.Context(), addrS)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer raw.Close()
 			tap, shown := &recorder{Conn: raw}, 0
 			c := tls.Client(tap, &tls.Config{
@@ -531,9 +488,9 @@ func TestUnauthenticatedClientsLearnNothing(t *testing.T) {
 			return tap.got.Bytes(), shown
 		}
 		alert, shown := ask(alpnJoin)
-		if len(alert) == 0 || len(alert) > 7 || shown != 0 {
-			t.Fatalf("without a token: %d certificates, %x", shown, alert)
-		}
+		require.NotEmpty(t, alert, "without a token")
+		require.LessOrEqual(t, len(alert), 7, "without a token")
+		require.Zero(t, shown, "without a token")
 		for name, protos := range map[string][]string{
 			"unknown token":          {alpnJoin, tokenProof(pki.HashSecret(other.Secret))},
 			"the token's id":         {alpnJoin, alpnToken + good.ID},
@@ -582,9 +539,8 @@ func TestJoinWaitsForItsToken(t *testing.T) {
 	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		fresh := pki.NewToken(clusterA, b.ca.Fingerprint(), time.Time{}, "")
 		_, err := b.join(t, "n1:7400", fresh, JoinRequest{})
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "token create") {
-			t.Errorf("an unknown token: %v", err)
-		}
+		require.ErrorIs(t, err, ErrRefused, "an unknown token")
+		require.ErrorContains(t, err, "token create", "an unknown token")
 		time.AfterFunc(time.Second, func() { b.addToken(fresh) })
 		if _, err := b.join(t, "n1:7400", fresh, JoinRequest{}); codeOf(err) != CodeRefused {
 			t.Errorf("a token that is known a second later: %v", err)

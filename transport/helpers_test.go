@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
 )
@@ -24,9 +26,7 @@ const (
 func newCA(t testing.TB, cluster string) *pki.CA {
 	t.Helper()
 	ca, err := pki.NewCA(cluster, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return ca
 }
 
@@ -34,22 +34,16 @@ func newCA(t testing.TB, cluster string) *pki.CA {
 func identity(t testing.TB, ca *pki.CA, node string, inc uint64) *NodeTLS {
 	t.Helper()
 	id, err := NewNodeTLS(certOf(t, ca, node, time.Now(), inc))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return id
 }
 
 func certOf(t testing.TB, ca *pki.CA, node string, now time.Time, inc uint64) (cert, key, caPEM []byte, i uint64) {
 	t.Helper()
 	key, csr, err := pki.NewKeyAndCSR()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cert, err = ca.SignCSR(csr, node, "name-"+node, now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return cert, key, ca.CertPEM(), inc
 }
 
@@ -90,9 +84,7 @@ func echo(l net.Listener) {
 // ping checks that a connection to an echo server works.
 func ping(t testing.TB, c net.Conn) {
 	t.Helper()
-	if err := pingErr(c); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, pingErr(c))
 }
 
 func pingErr(c net.Conn) error {
@@ -113,9 +105,7 @@ func ctxFor(t testing.TB, d time.Duration) context.Context {
 func listen(t testing.TB, n Network, addr string, cfg ServerConfig) *Mux {
 	t.Helper()
 	m, err := Listen(n, addr, cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { m.Close() })
 	return m
 }
@@ -133,34 +123,27 @@ func connState(certs ...*x509.Certificate) tls.ConnectionState {
 func connectPair(t *testing.T, n *transporttest.FakeNet) (client, server net.Conn) {
 	t.Helper()
 	l, err := n.Host("n2:1").Listen("n2:1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	client, err = n.Host("n1").Dial(t.Context(), "n2:1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server, err = l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return client, server
 }
 
 func mustWrite(t *testing.T, c net.Conn, s string) {
 	t.Helper()
-	if _, err := c.Write([]byte(s)); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.Write([]byte(s))
+	require.NoError(t, err)
 }
 
 func wantRead(t *testing.T, c net.Conn, want string) {
 	t.Helper()
 	b := make([]byte, len(want))
-	if _, err := io.ReadFull(c, b); err != nil || string(b) != want {
-		t.Fatalf("read %q, %v; want %q", b, err, want)
-	}
+	_, err := io.ReadFull(c, b)
+	require.NoError(t, err)
+	require.Equal(t, want, string(b))
 }
 
 func certificateOf(ca *pki.CA) *x509.Certificate {

@@ -3,10 +3,10 @@ package transport
 import (
 	"context"
 	"crypto/x509"
-	"errors"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/transport/pki"
 )
@@ -16,9 +16,7 @@ func TestNodeTLSRejectsMismatchedCredentials(t *testing.T) {
 	cert, key, caPEM, _ := certOf(t, ca, nodeS, time.Now(), 1)
 	_, otherKey, _, _ := certOf(t, ca, nodeS, time.Now(), 1)
 	caKey, err := ca.KeyPEM()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, c := range []struct {
 		name          string
 		cert, key, ca []byte
@@ -30,21 +28,17 @@ func TestNodeTLSRejectsMismatchedCredentials(t *testing.T) {
 		{"CA as node", ca.CertPEM(), caKey, caPEM, "does not belong to a node"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if _, err := NewNodeTLS(c.cert, c.key, c.ca, 1); err == nil || !strings.Contains(err.Error(), c.text) {
-				t.Fatalf("got %v, want %q", err, c.text)
-			}
+			_, err := NewNodeTLS(c.cert, c.key, c.ca, 1)
+			require.ErrorContains(t, err, c.text)
 		})
 	}
 	id := identity(t, ca, nodeS, 4)
-	if id.Incarnation() != 4 || id.Self() != (Peer{ClusterID: clusterA, NodeID: nodeS}) ||
-		time.Until(id.Expires()) < pki.NodeLifetime-time.Hour {
-		t.Fatalf("%d %v %v", id.Incarnation(), id.Self(), id.Expires())
-	}
+	require.EqualValues(t, 4, id.Incarnation())
+	require.Equal(t, Peer{ClusterID: clusterA, NodeID: nodeS}, id.Self())
+	require.GreaterOrEqual(t, time.Until(id.Expires()), pki.NodeLifetime-time.Hour)
 	for _, signer := range []*pki.CA{ca, foreign} { // another node, another cluster
 		c, k, p, _ := certOf(t, signer, nodeC, time.Now(), 1)
-		if err := id.Swap(c, k, p); err == nil || !strings.Contains(err.Error(), "it is for node") {
-			t.Fatalf("got %v", err)
-		}
+		require.ErrorContains(t, id.Swap(c, k, p), "it is for node")
 	}
 	if id.Self().NodeID != nodeS {
 		t.Fatal("a refused swap changed the identity")
@@ -53,25 +47,19 @@ func TestNodeTLSRejectsMismatchedCredentials(t *testing.T) {
 
 func TestPeerOfCertificate(t *testing.T) {
 	leaf := identity(t, newCA(t, clusterA), nodeC, 1).cur.Load().leaf.Leaf
-	if p, err := peerOfCert(leaf); err != nil || p != (Peer{ClusterID: clusterA, NodeID: nodeC}) {
-		t.Fatalf("%v, %v", p, err)
-	}
+	p, err := peerOfCert(leaf)
+	require.NoError(t, err)
+	require.Equal(t, Peer{ClusterID: clusterA, NodeID: nodeC}, p)
 }
 
 func arbiterIdentity(t *testing.T, ca *pki.CA) *NodeTLS {
 	t.Helper()
 	key, csr, err := pki.NewKeyAndCSR()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cert, err := ca.SignArbiterCSR(csr, "arbiter", "third", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	id, err := NewNodeTLS(cert, key, ca.CertPEM(), 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return id
 }
 
@@ -97,9 +85,7 @@ func TestArbiterReceivesNoSecret(t *testing.T) {
 		mux, err := Listen(b.net.Host(addr), addr, ServerConfig{
 			Identity: arbiterIdentity(t, b.ca), Tokens: b.hashes, Allow: admitAll,
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer mux.Close()
 		join := NewJoinServer(nil, func(_ context.Context, r JoinRequest) (JoinResponse, error) {
 			if r.Secret != "" {
@@ -124,19 +110,13 @@ func TestArbiterReceivesNoSecret(t *testing.T) {
 		}
 		client := NewClient(&Dialer{Network: b.net.Host("n2"), Identity: identity(t, b.ca, nodeC, 1)})
 		defer client.Close()
-		if err := client.Call(t.Context(), addr, "", "echo", "public", nil); err != nil {
-			t.Error(err)
-		}
-		if err := client.CallDatabaseNode(t.Context(), addr, "", "echo", "secret", nil); !errors.Is(err, ErrArbiter) {
-			t.Errorf("CallDatabaseNode gives %v", err)
-		}
+		require.NoError(t, client.Call(t.Context(), addr, "", "echo", "public", nil))
+		err = client.CallDatabaseNode(t.Context(), addr, "", "echo", "secret", nil)
+		require.ErrorIs(t, err, ErrArbiter)
 		key, _, err := NewUserKey()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		user := &UserDialer{Network: b.net.Host("laptop"), ClusterID: clusterA, Key: key, CAs: b.ca.CertPEM()}
-		if _, err := user.Dial(t.Context(), addr); !errors.Is(err, ErrArbiter) {
-			t.Errorf("a user's connection gives %v", err)
-		}
+		_, err = user.Dial(t.Context(), addr)
+		require.ErrorIs(t, err, ErrArbiter)
 	})
 }

@@ -2,12 +2,13 @@ package transport
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
@@ -35,9 +36,8 @@ func TestOlderSideLearnsOfNewerIncarnation(t *testing.T) {
 			listen(t, n.Host("n1"), addrS, cfg)
 			d := Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeC, tc.client)}
 			d.OnNewerIncarnation = byClient.add
-			if _, err := d.Dial(t.Context(), KindRaft, addrS, nodeS); !errors.Is(err, ErrOtherIncarnation) {
-				t.Errorf("dial: %v", err)
-			}
+			_, err := d.Dial(t.Context(), KindRaft, addrS, nodeS)
+			require.ErrorIs(t, err, ErrOtherIncarnation, "dial")
 			synctest.Wait()
 			if !slices.Equal(byClient, tc.wantClient) || !slices.Equal(byServer, tc.wantByServer) {
 				t.Errorf("%+v: the client learned %q, the server %q", tc, byClient, byServer)
@@ -52,13 +52,9 @@ func forgedCertificates(t *testing.T, ca *pki.CA) map[string]tls.Certificate {
 	copied := leaf(ca)
 	copied.PrivateKey = leaf(ca).PrivateKey
 	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: nodeC, Role: "postgres"}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	postgres, err := tls.X509KeyPair(cert, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return map[string]tls.Certificate{
 		"none": {}, "another CA": leaf(newCA(t, clusterA)), "a node's, without its key": copied, "PostgreSQL": postgres,
 	}
@@ -80,9 +76,9 @@ func TestUnauthenticatedClientCannotClaimIncarnation(t *testing.T) {
 					},
 				}, 0)
 				synctest.Wait()
-				if err == nil || errors.Is(err, ErrOtherIncarnation) || len(claims) > 0 {
-					t.Errorf("certificate %q, offers %q: error %v, claims %q", name, offers, err, claims)
-				}
+				require.Error(t, err, "certificate %q, offers %q", name, offers)
+				require.NotErrorIs(t, err, ErrOtherIncarnation, "certificate %q, offers %q", name, offers)
+				require.Empty(t, claims, "certificate %q, offers %q", name, offers)
 			}
 		}
 	})
@@ -92,9 +88,7 @@ func TestUnauthenticatedServerCannotClaimIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, ca := transporttest.NewFakeNet(), newCA(t, clusterA)
 		ln, err := n.Host("n1").Listen(addrS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer ln.Close()
 		var claims incarnationClaims
 		d := Dialer{Network: n.Host("n2"), Identity: identity(t, ca, nodeS, 1), OnNewerIncarnation: claims.add}
@@ -106,9 +100,9 @@ func TestUnauthenticatedServerCannotClaimIncarnation(t *testing.T) {
 					answerIncarnation(tls.Server(raw, cfg), 2)
 				}
 			}()
-			if _, err := d.Dial(t.Context(), KindRaft, addrS, ""); err == nil || len(claims) > 0 {
-				t.Errorf("certificate %q: error %v, claims %q", name, err, claims)
-			}
+			_, err := d.Dial(t.Context(), KindRaft, addrS, "")
+			require.Error(t, err, "certificate %q", name)
+			require.Empty(t, claims, "certificate %q", name)
 		}
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
@@ -44,9 +45,7 @@ func withJoinServers(t *testing.T, admit map[string]admitFunc, body func(t *test
 				Identity: identity(t, b.ca, "node-"+hostOf(addr), 1), Log: b.logs.logger(),
 				Tokens: b.hashes,
 			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			s := NewJoinServer(b.logs.logger(), fn)
 			s.HandleJoinChecks(func(r JoinRequest) error { _, err := fn(t.Context(), r); return err })
 			go func() { _ = s.Serve(m.Listener(KindJoin)) }()
@@ -92,33 +91,27 @@ func TestJoinGivesAWorkingIdentity(t *testing.T) {
 	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		ca = b.ca
 		key, csr, err := pki.NewKeyAndCSR()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		req := JoinRequest{
 			NodeID: nodeC, Name: "pg2", CSR: csr, Group: 1,
 			Addresses: Addresses{Peer: "new:7400", PG: "new:5432", API: "new:8008"},
 			Tags:      []byte(`{"nosync":true}`), Version: "1.0", Now: time.Now(), PGVersion: 15, SystemID: "7",
 		}
 		res, err := b.join(t, "n1:7400", b.token, req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		want := req
 		want.TokenID, want.Secret, want.Protocol, want.From = b.token.ID, b.token.Secret, JoinProtocol, got.From
 		if d := cmp.Diff(want, got); d != "" || hostOf(got.From) != "new" {
 			t.Fatalf("server saw %s from %s", d, got.From)
 		}
 		id, err := NewNodeTLS(res.CertPEM, key, res.CAPEM, res.Incarnation)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if d := cmp.Diff(Peer{ClusterID: clusterA, NodeID: nodeC}, id.Self()); d != "" {
 			t.Fatal(d)
 		}
-		if string(res.Settings) != `{"ttl":"5s"}` || res.Secrets["replication"] != "s3" || len(res.Peers) != 1 {
-			t.Fatalf("answer %+v", res)
-		}
+		require.Equal(t, `{"ttl":"5s"}`, string(res.Settings), res)
+		require.Equal(t, "s3", res.Secrets["replication"])
+		require.Len(t, res.Peers, 1)
 		for _, s := range []string{
 			fmt.Sprint(got), fmt.Sprintf("%+v", got), fmt.Sprintf("%+v", res),
 			fmt.Sprintf("%#v", b.token), b.token.String(),
@@ -140,27 +133,21 @@ func TestJoinPinsTheCA(t *testing.T) {
 		other := newCA(t, clusterA)
 		otherCAToken := b.addToken(pki.NewToken(clusterA, other.Fingerprint(), time.Time{}, ""))
 		_, err := b.join(t, "n1:7400", otherCAToken, JoinRequest{})
-		if !errors.Is(err, ErrFingerprint) || !strings.Contains(err.Error(), b.ca.Fingerprint()) ||
-			!strings.Contains(err.Error(), other.Fingerprint()) {
-			t.Fatalf("want a mismatch with both fingerprints, got %v", err)
-		}
+		require.ErrorIs(t, err, ErrFingerprint)
+		require.ErrorContains(t, err, b.ca.Fingerprint())
+		require.ErrorContains(t, err, other.Fingerprint())
 		otherClusterToken := b.addToken(pki.NewToken(clusterB, b.ca.Fingerprint(), time.Time{}, ""))
 		_, err = b.join(t, "n1:7400", otherClusterToken, JoinRequest{})
-		if !errors.Is(err, ErrForeignCluster) {
-			t.Fatalf("token of another cluster: %v", err)
-		}
+		require.ErrorIs(t, err, ErrForeignCluster, "token of another cluster")
 		expiredToken := pki.NewToken(clusterA, b.ca.Fingerprint(), time.Now().Add(-time.Second), "")
 		_, err = b.join(t, "n1:7400", expiredToken, JoinRequest{})
-		if !errors.Is(err, pki.ErrTokenExpired) {
-			t.Fatalf("expired token: %v", err)
-		}
+		require.ErrorIs(t, err, pki.ErrTokenExpired, "expired token")
 		if called {
 			t.Fatal("a request with its secret was sent")
 		}
 		_, err = b.join(t, "n1:7400", b.token, JoinRequest{})
-		if err == nil || !called {
-			t.Fatalf("an answer without a CA was accepted: %v", err)
-		}
+		require.Error(t, err, "an answer without a CA was accepted")
+		require.True(t, called)
 	})
 }
 
@@ -169,13 +156,11 @@ func TestJoinChecksTheAnswer(t *testing.T) {
 	admit := func(context.Context, JoinRequest) (JoinResponse, error) { return answer, nil }
 	withJoinServers(t, map[string]admitFunc{"n1:7400": admit}, func(t *testing.T, b *joinFixture) {
 		answer = JoinResponse{ClusterID: clusterA, CAPEM: newCA(t, clusterA).CertPEM()}
-		if _, err := b.join(t, "n1:7400", b.token, JoinRequest{}); !errors.Is(err, ErrFingerprint) {
-			t.Fatalf("another CA: %v", err)
-		}
+		_, err := b.join(t, "n1:7400", b.token, JoinRequest{})
+		require.ErrorIs(t, err, ErrFingerprint, "another CA")
 		answer = JoinResponse{ClusterID: clusterB, CAPEM: b.ca.CertPEM()}
-		if _, err := b.join(t, "n1:7400", b.token, JoinRequest{}); !errors.Is(err, ErrFingerprint) {
-			t.Fatalf("another cluster: %v", err)
-		}
+		_, err = b.join(t, "n1:7400", b.token, JoinRequest{})
+		require.ErrorIs(t, err, ErrFingerprint, "another cluster")
 	})
 }
 
@@ -186,20 +171,14 @@ func TestJoinRefusesABorrowedCA(t *testing.T) {
 	tok := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 	leaf := identity(t, evil, nodeS, 1).cur.Load().leaf.Leaf
 	cs := connState(leaf, certificateOf(ca))
-	if err := verifyJoinServer(tok, cs); !errors.Is(err, ErrUntrusted) {
-		t.Fatalf("got %v", err)
-	}
+	require.ErrorIs(t, verifyJoinServer(tok, cs), ErrUntrusted)
 	err := verifyJoinServer(tok, connState(certificateOf(ca)))
 	if !errors.Is(err, ErrUntrusted) && !errors.Is(err, ErrForeignCluster) {
 		t.Fatalf("the CA itself as a node: %v", err)
 	}
-	if err := verifyJoinServer(tok, connState()); !errors.Is(err, ErrFingerprint) {
-		t.Fatalf("no certificate: %v", err)
-	}
+	require.ErrorIs(t, verifyJoinServer(tok, connState()), ErrFingerprint, "no certificate")
 	good := identity(t, ca, nodeS, 1).cur.Load().leaf.Leaf
-	if err := verifyJoinServer(tok, connState(good, certificateOf(ca))); err != nil {
-		t.Fatalf("the honest server: %v", err)
-	}
+	require.NoError(t, verifyJoinServer(tok, connState(good, certificateOf(ca))), "the honest server")
 }
 
 func TestJoinFollowsTheLeader(t *testing.T) {
@@ -225,9 +204,8 @@ func TestJoinFollowsTheLeader(t *testing.T) {
 	}
 	withJoinServers(t, servers, func(t *testing.T, b *joinFixture) {
 		ca = b.ca
-		if _, err := b.join(t, "n1:7400", b.token, JoinRequest{}); err != nil {
-			t.Fatalf("two hops and an election: %v", err)
-		}
+		_, err := b.join(t, "n1:7400", b.token, JoinRequest{})
+		require.NoError(t, err, "two hops and an election")
 		for _, addr := range []string{"n4:7400", "n6:7400"} {
 			if _, err := b.join(t, addr, b.token, JoinRequest{}); codeOf(err) != CodeNotLeader {
 				t.Fatalf("a redirection loop, or no known leader: %v", err)
@@ -247,10 +225,8 @@ func TestJoinRefusalsReachTheHost(t *testing.T) {
 	}
 	withJoinServers(t, map[string]admitFunc{"n1:7400": refuse, "n2:7400": broken}, func(t *testing.T, b *joinFixture) {
 		_, err := b.join(t, "n1:7400", b.token, JoinRequest{})
-		if codeOf(err) != CodeRefused ||
-			!strings.Contains(err.Error(), "name pg1 is taken: choose another with --name") {
-			t.Fatalf("got %v", err)
-		}
+		require.Equal(t, CodeRefused, codeOf(err))
+		require.ErrorContains(t, err, "name pg1 is taken: choose another with --name")
 		_, err = b.join(t, "n2:7400", b.token, JoinRequest{})
 		if codeOf(err) != CodeInternal || strings.Contains(err.Error(), "/x") {
 			t.Fatalf("an unauthenticated client sees internal details: %v", err)
@@ -283,9 +259,7 @@ func TestJoinConnectionReachesNoRPC(t *testing.T) {
 		go func() { _ = s.Serve(m.Listener(KindJoin)) }() // The wrong listener is deliberate.
 		defer s.Close()
 		c, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		if _, ok := PeerOf(c); ok {
 			t.Fatal("a join connection claims to know its peer")
@@ -306,21 +280,16 @@ func TestJoinConnectionsAreBounded(t *testing.T) {
 		var open []net.Conn
 		for range maxJoins {
 			c, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			open = append(open, c)
 		}
 		_, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "too many") {
-			t.Fatalf("one too many: %v", err)
-		}
+		require.ErrorIs(t, err, ErrRefused, "one too many")
+		require.ErrorContains(t, err, "too many", "one too many")
 		open[0].Close()
 		synctest.Wait()
 		c, err := dialJoin(t.Context(), n.Host("n2"), "n1:7400", tok)
-		if err != nil {
-			t.Fatalf("after a connection was closed: %v", err)
-		}
+		require.NoError(t, err, "after a connection was closed")
 		for _, c := range append(open, c) {
 			c.Close()
 		}
@@ -352,9 +321,7 @@ func TestJoinClosesIdleAndMalformedConnections(t *testing.T) {
 			"other version": {post + "Content-Length: 14\r\n\r\n{\"protocol\":9}", "HTTP/1.1 409", headerTimeout},
 		} {
 			conn, err := dialJoin(t.Context(), b.net.Host("outsider"), "n1:7400", b.token)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			began := time.Now()
 			_, _ = conn.Write([]byte(c.request))
 			answer, _ := io.ReadAll(conn)
@@ -374,24 +341,20 @@ func TestJoinRefusesExpiredServerCertificate(t *testing.T) {
 	ca := newCA(t, clusterA)
 	cert, key, caPEM, _ := certOf(t, ca, nodeS, now.Add(-2*pki.NodeLifetime), 1)
 	id, err := NewNodeTLS(cert, key, caPEM, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	m := id.cur.Load()
 	token := pki.NewToken(clusterA, ca.Fingerprint(), time.Time{}, "")
 	err = verifyJoinServer(token, connState(m.leaf.Leaf, certificateOf(ca)))
 	var invalid x509.CertificateInvalidError
-	if !errors.Is(err, ErrUntrusted) || !errors.As(err, &invalid) || invalid.Reason != x509.Expired {
-		t.Fatalf("got %v", err)
-	}
+	require.ErrorIs(t, err, ErrUntrusted)
+	require.True(t, errors.As(err, &invalid))
+	require.Equal(t, x509.Expired, invalid.Reason)
 }
 
 func TestJoinAtThePortOfTheAPI(t *testing.T) {
 	refuse := func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, errors.New("no certificate") }
 	l, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{GetConfigForClient: refuse})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	go func() {
 		if c, err := l.Accept(); err == nil {
@@ -400,9 +363,8 @@ func TestJoinAtThePortOfTheAPI(t *testing.T) {
 		}
 	}()
 	_, err = dialJoin(t.Context(), TCP{}, l.Addr().String(), pki.Token{ClusterID: clusterA})
-	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "peer port") {
-		t.Error(err)
-	}
+	require.ErrorIs(t, err, ErrRefused)
+	require.ErrorContains(t, err, "peer port")
 }
 
 func TestJoinDistinguishesRefusalFromUnknownOutcome(t *testing.T) {

@@ -14,6 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/limit"
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
@@ -40,9 +42,7 @@ func (b *muxFixture) checkEcho(t testing.TB, k Kind) time.Duration {
 	t.Helper()
 	start := time.Now()
 	c, err := b.dialer.Dial(t.Context(), k, addrS, nodeS)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.Close()
 	ping(t, c)
 	return time.Since(start)
@@ -69,12 +69,10 @@ func TestMuxSeparatesKinds(t *testing.T) {
 		for range 3 {
 			for _, k := range []Kind{KindGossip, KindRaft, KindRPC} {
 				c, err := b.dialer.Dial(t.Context(), k, addrS, nodeS)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if got, err := io.ReadAll(c); string(got) != string(k) || err != nil {
-					t.Fatalf("%s answered %q, %v", k, got, err)
-				}
+				require.NoError(t, err)
+				got, err := io.ReadAll(c)
+				require.Equal(t, string(k), string(got), k)
+				require.NoError(t, err, k)
 				c.Close()
 			}
 		}
@@ -91,9 +89,7 @@ func TestMuxSlowHandshakesTimeOutWithoutBlockingPeers(t *testing.T) {
 		var slow []net.Conn
 		for i := range 100 {
 			c, err := b.net.Host("n3").Dial(t.Context(), addrS)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer c.Close()
 			if i%2 == 0 { // Half of the clients send the first bytes of a ClientHello.
 				mustWrite(t, c, "\x16\x03\x01")
@@ -121,9 +117,7 @@ func TestMuxHandshakesAreBounded(t *testing.T) {
 		go echo(b.mux.Listener(KindRaft))
 		for range 50 {
 			c, err := b.net.Host("n3").Dial(t.Context(), addrS)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer c.Close()
 			synctest.Wait()
 			b.mux.mu.Lock()
@@ -144,28 +138,24 @@ func TestMuxDropsUnacceptedConnection(t *testing.T) {
 		b := newMuxFixture(t, ServerConfig{})
 		go echo(b.mux.Listener(KindRaft))
 		c, err := b.dialer.Dial(t.Context(), KindGossip, addrS, nodeS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		b.checkEcho(t, KindRaft)
 		start := time.Now()
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || time.Since(start) != 5*time.Second {
-			t.Fatalf("%v after %v", err, time.Since(start))
-		}
+		_, err = c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF)
+		require.Equal(t, 5*time.Second, time.Since(start))
 		if !strings.Contains(b.logs.String(), "no listener accepted its connection type") {
 			t.Fatalf("log %q", b.logs.String())
 		}
 		b.mux.Listener(KindGossip).Close() // Connections are now dropped immediately.
 		c, err = b.dialer.Dial(t.Context(), KindGossip, addrS, nodeS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		start = time.Now()
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || time.Since(start) != 0 {
-			t.Fatalf("%v after %v", err, time.Since(start))
-		}
+		_, err = c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF)
+		require.Zero(t, time.Since(start))
 		b.checkEcho(t, KindRaft)
 	})
 }
@@ -177,39 +167,28 @@ func TestMuxCloseEndsEverything(t *testing.T) {
 		got := make(chan net.Conn, 1)
 		go func() { c, _ := l.Accept(); got <- c }()
 		c, err := b.dialer.Dial(t.Context(), KindRaft, addrS, nodeS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		server := <-got
 		silent, err := b.net.Host("n3").Dial(t.Context(), addrS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer silent.Close()
 		// Neither a dead link nor a full buffer may delay Close.
 		b.net.Isolate("n2")
 		_ = server.SetWriteDeadline(time.Now().Add(time.Millisecond))
 		_, _ = server.Write(make([]byte, 1<<20))
 		start := time.Now()
-		if err := b.mux.Close(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, b.mux.Close())
 		if d := time.Since(start); d != 0 {
 			t.Fatalf("Close took %v", d)
 		}
-		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("accept after Close: %v", err)
-		}
-		if _, err := server.Read(make([]byte, 1)); err == nil {
-			t.Fatal("an accepted connection is still open")
-		}
-		if _, err := silent.Read(make([]byte, 1)); err == nil {
-			t.Fatal("a connection in its handshake is still open")
-		}
-		if err := b.mux.Close(); err != nil {
-			t.Fatalf("second Close: %v", err)
-		}
+		_, err = l.Accept()
+		require.ErrorIs(t, err, net.ErrClosed, "accept after Close")
+		_, err = server.Read(make([]byte, 1))
+		require.Error(t, err, "an accepted connection is still open")
+		_, err = silent.Read(make([]byte, 1))
+		require.Error(t, err, "a connection in its handshake is still open")
+		require.NoError(t, b.mux.Close(), "second Close")
 		server.Close()
 		b.net.HealAll()
 	})
@@ -251,13 +230,10 @@ func TestMuxLogsARefusalOnceAMinute(t *testing.T) {
 func TestMuxNeedsIdentityAndPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newMuxFixture(t, ServerConfig{})
-		if _, err := Listen(b.net.Host("n1"), "n1:7401", ServerConfig{}); err == nil {
-			t.Fatal("Listen succeeded without an identity")
-		}
-		_, err := Listen(b.net.Host("n1"), addrS, ServerConfig{Identity: b.dialer.Identity})
-		if !errors.Is(err, syscall.EADDRINUSE) {
-			t.Fatalf("got %v", err)
-		}
+		_, err := Listen(b.net.Host("n1"), "n1:7401", ServerConfig{})
+		require.Error(t, err, "Listen succeeded without an identity")
+		_, err = Listen(b.net.Host("n1"), addrS, ServerConfig{Identity: b.dialer.Identity})
+		require.ErrorIs(t, err, syscall.EADDRINUSE)
 	})
 }
 
@@ -308,9 +284,7 @@ func FuzzMuxGarbage(f *testing.F) {
 			b := newMuxFixture(t, ServerConfig{})
 			go echo(b.mux.Listener(KindRaft))
 			c, err := b.net.Host("n3").Dial(t.Context(), addrS)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer c.Close()
 			_ = c.SetDeadline(time.Now().Add(10 * time.Second))
 			start := time.Now()
@@ -334,9 +308,7 @@ func TestRPCGarbageAfterHandshake(t *testing.T) {
 			"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
 		} {
 			c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			_ = c.SetDeadline(time.Now().Add(10 * time.Second))
 			_, _ = c.Write([]byte(garbage))
 			got, _ := io.ReadAll(c)
@@ -366,9 +338,7 @@ func (b *muxFixture) dialSilent(t *testing.T, host string, count int) (conns []n
 	t.Helper()
 	for range count {
 		c, err := b.net.Host(host).Dial(t.Context(), addrS)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		t.Cleanup(func() { c.Close() })
 		conns = append(conns, c)
 		synctest.Wait()
@@ -440,9 +410,7 @@ func TestOneAddressCannotBlockJoins(t *testing.T) {
 		var conns []net.Conn
 		for i := range maxJoins + 1 {
 			c, err := dialTLS(t.Context(), b.net.Host(fmt.Sprint("host", i/maxJoins)), addrS, cfg, 0)
-			if err != nil {
-				t.Fatalf("connection %d: %v", i, err)
-			}
+			require.NoError(t, err, "connection %d", i)
 			defer c.Close()
 			conns = append(conns, c)
 		}

@@ -3,7 +3,6 @@ package transport
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -14,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/test/harness/transporttest"
@@ -33,9 +33,8 @@ func TestTCPFromOwnAddress(t *testing.T) {
 	t.Cleanup(client.Close)
 	var got string
 	err := client.Call(ctxFor(t, 20*time.Second), m.Addr().String(), nodeS, "where", struct{}{}, &got)
-	if err != nil || got != nodeC {
-		t.Fatalf("%q, %v", got, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, nodeC, got)
 	if host, _, _ := net.SplitHostPort(<-from); host != "127.0.7.9" {
 		t.Fatalf("the server saw %s", host)
 	}
@@ -56,34 +55,25 @@ func (r recordingListener) Accept() (net.Conn, error) {
 
 func TestTCPSocketsNoticeDeadPeers(t *testing.T) {
 	l, err := TCP{}.Listen("127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	c, err := TCP{}.Dial(ctxFor(t, 10*time.Second), l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.Close()
-	if _, err := c.Write([]byte{0}); err != nil { // The listener reports a silent connection only after a second.
-		t.Fatal(err)
-	}
+	// The listener reports a silent connection only after a second.
+	_, err = c.Write([]byte{0})
+	require.NoError(t, err)
 	s, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer s.Close()
 	for name, conn := range map[string]net.Conn{"dialled": c, "accepted": s} {
 		raw, err := conn.(*net.TCPConn).SyscallConn()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		get := func(level, opt int) (v int) {
 			var serr error
 			err := raw.Control(func(fd uintptr) { v, serr = syscall.GetsockoptInt(int(fd), level, opt) })
-			if err != nil || serr != nil {
-				t.Fatal(err, serr)
-			}
+			require.NoError(t, err)
+			require.NoError(t, serr)
 			return v
 		}
 		if got := get(syscall.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); got != int(unackedTimeout.Milliseconds()) {
@@ -97,16 +87,13 @@ func TestTCPSocketsNoticeDeadPeers(t *testing.T) {
 
 func TestTCPListenErrorNamesTheRemedy(t *testing.T) {
 	l, err := TCP{}.Listen("127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	ca := newCA(t, clusterA)
 	_, err = Listen(TCP{}, l.Addr().String(), ServerConfig{Identity: identity(t, ca, nodeS, 1)})
-	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), l.Addr().String()) ||
-		!strings.Contains(err.Error(), "check that the port is free") {
-		t.Fatalf("got %v", err)
-	}
+	require.ErrorIs(t, err, syscall.EADDRINUSE)
+	require.ErrorContains(t, err, l.Addr().String())
+	require.ErrorContains(t, err, "check that the port is free")
 }
 
 func TestSourceOfTheSameFamily(t *testing.T) {
@@ -143,9 +130,7 @@ func TestTLSOverFakeNet(t *testing.T) {
 		defer tc.Close()
 		// Finish the handshake before two goroutines use the connection. Otherwise one would wait for a mutex that the
 		// other holds, which stops the synctest clock.
-		if err := tc.Handshake(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, tc.Handshake())
 		big := strings.Repeat("0123456789", 50_000) // This is many times the simulated buffer size.
 		go func() { _, _ = tc.Write([]byte(big)) }()
 		wantRead(t, tc, big)
@@ -161,9 +146,7 @@ func TestHTTPOverFakeNet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := transporttest.NewFakeNet()
 		l, err := n.Host("n2").Listen(":80")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		echoBody := func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }
 		srv := &http.Server{Handler: http.HandlerFunc(echoBody)}
 		defer srv.Close()
@@ -183,17 +166,17 @@ func TestHTTPOverFakeNet(t *testing.T) {
 			b, err := io.ReadAll(res.Body)
 			return string(b), err
 		}
-		if got, err := post(); got != "body" || err != nil {
-			t.Fatalf("%q, %v", got, err)
-		}
+		got, err := post()
+		require.Equal(t, "body", got)
+		require.NoError(t, err)
 		n.Isolate("n2")
 		start := time.Now()
 		if _, err := post(); err == nil || time.Since(start) != 5*time.Second {
 			t.Fatalf("%v after %v, want a timeout after 5s", err, time.Since(start))
 		}
 		n.HealAll()
-		if got, err := post(); got != "body" || err != nil {
-			t.Fatalf("after healing: %q, %v", got, err)
-		}
+		got, err = post()
+		require.Equal(t, "body", got, "after healing")
+		require.NoError(t, err, "after healing")
 	})
 }

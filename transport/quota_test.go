@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/transporttest"
 )
 
@@ -59,9 +61,7 @@ func TestUserQuota(t *testing.T) {
 
 		// A client keeps an idle connection for each node that it has called.
 		for node := range strings.SplitSeq("abcdefghabcdefgh", "") {
-			if err := other.Call(t.Context(), addrS, node, "status", nil, nil); err != nil {
-				t.Errorf("call for node %s: %v", node, err)
-			}
+			require.NoError(t, other.Call(t.Context(), addrS, node, "status", nil, nil), "call for node %s", node)
 			synctest.Wait()
 		}
 

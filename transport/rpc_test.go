@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/transporttest"
 )
@@ -48,9 +49,7 @@ func withRPCServer(t *testing.T, body func(t *testing.T, b *rpcFixture)) {
 		ca := newCA(t, clusterA)
 		cfg := ServerConfig{Identity: identity(t, ca, nodeS, 1), Log: b.logs.logger()}
 		m, err := Listen(b.net.Host("n1"), addrS, cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		b.srv = NewRPCServer(b.logs.logger())
 		b.dialer = &countingNetwork{Network: b.net.Host("n2")}
 		b.client = NewClient(&Dialer{Network: b.dialer, Identity: identity(t, ca, nodeC, 1)})
@@ -78,27 +77,20 @@ func TestRPCCallAndReuse(t *testing.T) {
 		})
 		for i := range 20 {
 			var resp greetResp
-			if err := b.client.Call(t.Context(), addrS, nodeS, "greet", greetReq{fmt.Sprint(i)}, &resp); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, b.client.Call(t.Context(), addrS, nodeS, "greet", greetReq{fmt.Sprint(i)}, &resp))
 			if want := fmt.Sprint(i) + " from " + nodeC; resp.Text != want {
 				t.Fatalf("got %q, want %q", resp.Text, want)
 			}
 		}
-		if err := b.client.Call(t.Context(), addrS, nodeS, "greet", greetReq{}, nil); err != nil {
-			t.Fatalf("dropped answer: %v", err)
-		}
+		require.NoError(t, b.client.Call(t.Context(), addrS, nodeS, "greet", greetReq{}, nil), "dropped answer")
 		if n := b.dialer.dials.Load(); n != 1 {
 			t.Fatalf("%d connections for consecutive calls, want 1", n)
 		}
 		// A call that expects another node must not reuse the first connection.
 		err := b.client.Call(t.Context(), addrS, nodeC, "greet", greetReq{}, nil)
-		if !errors.Is(err, ErrOtherNode) || !strings.Contains(err.Error(), addrS) {
-			t.Fatalf("wrong node: %v", err)
-		}
-		if err := b.client.Call(t.Context(), addrS, "", "greet", greetReq{}, nil); err != nil {
-			t.Fatalf("any node: %v", err)
-		}
+		require.ErrorIs(t, err, ErrOtherNode, "wrong node")
+		require.ErrorContains(t, err, addrS, "wrong node")
+		require.NoError(t, b.client.Call(t.Context(), addrS, "", "greet", greetReq{}, nil), "any node")
 	})
 }
 
@@ -154,31 +146,27 @@ func TestRPCRefusals(t *testing.T) {
 			return b.client.Call(t.Context(), addrS, nodeS, name, req, resp)
 		}
 		var n int
-		if err := call("size", strings.Repeat("x", MaxRequest-2), &n); err != nil || n != MaxRequest-2 {
-			t.Fatalf("largest request: %d, %v", n, err)
-		}
+		err := call("size", strings.Repeat("x", MaxRequest-2), &n)
+		require.NoError(t, err, "largest request")
+		require.Equal(t, MaxRequest-2, n, "largest request")
 		if err := call("size", strings.Repeat("x", MaxRequest-1), &n); codeOf(err) != CodeTooLarge {
 			t.Fatalf("request above the limit: %v", err)
 		}
-		if err := call("big", MaxAnswer, nil); err == nil || !strings.Contains(err.Error(), "larger than") {
-			t.Fatalf("answer above the limit: %v", err)
-		}
+		require.ErrorContains(t, call("big", MaxAnswer, nil), "larger than", "answer above the limit")
 		if err := call("size", 17, nil); codeOf(err) != CodeBadRequest {
 			t.Fatalf("wrong type: %v", err)
 		}
-		if err := call("nosuch", 17, nil); codeOf(err) != CodeNotFound || !strings.Contains(err.Error(), "nosuch") {
-			t.Fatalf("unknown call: %v", err)
-		}
-		err := call("panic", struct{}{}, nil)
+		err = call("nosuch", 17, nil)
+		require.Equal(t, CodeNotFound, codeOf(err), "unknown call")
+		require.ErrorContains(t, err, "nosuch", "unknown call")
+		err = call("panic", struct{}{}, nil)
 		if codeOf(err) != CodeInternal || strings.Contains(err.Error(), "disco") {
 			t.Fatalf("panic: %v", err)
 		}
 		if !strings.Contains(b.logs.String(), "at the disco") {
 			t.Fatal("the panic is not in the log")
 		}
-		if err := call("size", "still alive", &n); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, call("size", "still alive", &n))
 	})
 }
 
@@ -186,9 +174,7 @@ func TestRPCServerLimitsBodiesItself(t *testing.T) {
 	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
 		c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		_, _ = fmt.Fprintf(c, "POST /rpc/size HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", MaxRequest+1)
 		go func() { _, _ = c.Write(make([]byte, MaxRequest+1)) }()
@@ -200,9 +186,7 @@ func TestRPCSlowBodyTimesOut(t *testing.T) {
 	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "size", func(_ context.Context, _ Peer, s string) (int, error) { return len(s), nil })
 		c, err := b.client.anyNode.DialContext(t.Context(), "tcp", poolKey(addrS, nodeS))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer c.Close()
 		_, _ = c.Write([]byte("POST /rpc/size HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n\"abc"))
 		start := time.Now()
@@ -226,18 +210,16 @@ func TestRPCDeadlineReachesHandler(t *testing.T) {
 		time.AfterFunc(time.Second, func() { b.net.Isolate("n2") })
 		start := time.Now()
 		err := b.client.Call(ctxFor(t, 3*time.Second), addrS, nodeS, "wait", struct{}{}, nil)
-		if err == nil || time.Since(start) > 3*time.Second {
-			t.Fatalf("%v after %v", err, time.Since(start))
-		}
+		require.Error(t, err)
+		require.LessOrEqual(t, time.Since(start), 3*time.Second)
 		if d := <-ended; d < 2990*time.Millisecond || d > 3*time.Second {
 			t.Fatalf("handler ended after %v", d)
 		}
 		b.net.HealAll()
 		start = time.Now()
 		err = b.client.Call(t.Context(), addrS, nodeS, "wait", struct{}{}, nil)
-		if err == nil || time.Since(start) != defaultCallTimeout {
-			t.Fatalf("no deadline given: %v after %v", err, time.Since(start))
-		}
+		require.Error(t, err, "no deadline given")
+		require.Equal(t, defaultCallTimeout, time.Since(start), "no deadline given")
 	})
 }
 
@@ -257,9 +239,9 @@ func TestRPCCancelReachesHandler(t *testing.T) {
 		if !errors.Is(err, context.Canceled) && (!answered || e.Message != context.Canceled.Error()) {
 			t.Fatalf("%v (%T)", err, errors.Unwrap(err))
 		}
-		if err := <-ended; !errors.Is(err, context.Canceled) || time.Since(start) != time.Second {
-			t.Fatalf("handler: %v after %v", err, time.Since(start))
-		}
+		err = <-ended
+		require.ErrorIs(t, err, context.Canceled, "handler")
+		require.Equal(t, time.Second, time.Since(start), "handler")
 	})
 }
 
@@ -276,9 +258,8 @@ func TestRPCLongHandler(t *testing.T) {
 		})
 		var got string
 		err := b.client.Call(ctxFor(t, 5*time.Minute), addrS, nodeS, "work", 4*time.Minute, &got)
-		if err != nil || got != "done" {
-			t.Fatalf("%q, %v", got, err)
-		}
+		require.NoError(t, err)
+		require.Equal(t, "done", got)
 	})
 }
 
@@ -288,36 +269,28 @@ func TestRPCCutAndHeal(t *testing.T) {
 		call := func(d time.Duration) error {
 			return b.client.Call(ctxFor(t, d), addrS, nodeS, "ok", struct{}{}, nil)
 		}
-		if err := call(time.Second); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, call(time.Second))
 		b.net.Cut("n1", "n2")
 		for range 3 {
 			start := time.Now()
-			if err := call(time.Second); !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != time.Second {
-				t.Fatalf("over a cut link: %v after %v", err, time.Since(start))
-			}
+			err := call(time.Second)
+			require.ErrorIs(t, err, context.DeadlineExceeded, "over a cut link")
+			require.Equal(t, time.Second, time.Since(start), "over a cut link")
 		}
 		b.net.HealAll()
-		if err := call(time.Second); err != nil {
-			t.Fatalf("after healing: %v", err)
-		}
+		require.NoError(t, call(time.Second), "after healing")
 	})
 }
 
 func TestRPCAfterResetAndServerKill(t *testing.T) {
 	withRPCServer(t, func(t *testing.T, b *rpcFixture) {
 		Register(b.srv, "ok", func(context.Context, Peer, struct{}) (struct{}, error) { return struct{}{}, nil })
-		if err := b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil))
 		b.net.Drop("n1", "n2")
-		if err := b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil); err != nil {
-			t.Fatalf("after a reset of the idle connection: %v", err)
-		}
+		require.NoError(t, b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil),
+			"after a reset of the idle connection")
 		b.net.Kill("n1")
-		if err := b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil); err == nil {
-			t.Fatal("a killed server answered")
-		}
+		err := b.client.Call(t.Context(), addrS, nodeS, "ok", struct{}{}, nil)
+		require.Error(t, err, "a killed server answered")
 	})
 }

@@ -5,13 +5,13 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
@@ -20,9 +20,7 @@ import (
 func userKey(t *testing.T) UserKey {
 	t.Helper()
 	k, _, err := NewUserKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return k
 }
 
@@ -61,9 +59,7 @@ func TestUserKeyCannotUseNodeProtocols(t *testing.T) {
 			defer c.Close()
 			return pingErr(c)
 		}
-		if err := enter(anna, alpnUser(clusterA)); err != nil {
-			t.Errorf("the protocol for users: %v", err)
-		}
+		require.NoError(t, enter(anna, alpnUser(clusterA)), "the protocol for users")
 		for name, protos := range map[string][]string{
 			"raft":            {alpn(KindRaft, clusterA, 1)},
 			"gossip":          {alpn(KindGossip, clusterA, 1)},
@@ -72,14 +68,11 @@ func TestUserKeyCannotUseNodeProtocols(t *testing.T) {
 			"both":            {alpn(KindRPC, clusterA, 1), alpnUser(clusterA)},
 			"another cluster": {alpnUser(clusterB)},
 		} {
-			if err := enter(anna, protos...); err == nil {
-				t.Errorf("%s: a user was admitted", name)
-			}
+			require.Error(t, enter(anna, protos...), name)
 		}
 		err := enter(userKey(t), alpnUser(clusterA))
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "no user has this key") {
-			t.Errorf("an unknown key: %v", err)
-		}
+		require.ErrorIs(t, err, ErrRefused, "an unknown key")
+		require.ErrorContains(t, err, "no user has this key", "an unknown key")
 	})
 }
 
@@ -92,9 +85,7 @@ func TestUserLearnsTheCA(t *testing.T) {
 		cert, key, _, _ := certOf(t, was, nodeS, time.Now(), 1)
 		newCert, newKey, _, _ := certOf(t, next, nodeS, time.Now(), 1)
 		id, err := NewNodeTLS(cert, key, was.CertPEM(), 1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: id, Allow: allowOnlyUser(anna)})
 		go echo(m.Listener(KindUser))
 		known := was.CertPEM()
@@ -116,16 +107,14 @@ func TestUserLearnsTheCA(t *testing.T) {
 			{newCert, newKey, append(next.CertPEM(), was.CertPEM()...)},
 			{newCert, newKey, next.CertPEM()},
 		} {
-			if err := id.Swap(step.cert, step.key, step.cas); err != nil {
-				t.Fatal(err)
-			}
-			if err := dial(known); err != nil || string(known) != string(step.cas) {
-				t.Fatalf("%v; the user trusts %s", err, known)
-			}
+			require.NoError(t, id.Swap(step.cert, step.key, step.cas))
+			err := dial(known)
+			require.NoError(t, err)
+			require.Equal(t, string(step.cas), string(known))
 		}
-		if err := dial(was.CertPEM()); !errors.Is(err, ErrOtherCA) || !strings.Contains(err.Error(), "user add") {
-			t.Errorf("a user who missed the rotation: %v", err)
-		}
+		err = dial(was.CertPEM())
+		require.ErrorIs(t, err, ErrOtherCA, "a user who missed the rotation")
+		require.ErrorContains(t, err, "user add")
 	})
 }
 
@@ -161,15 +150,12 @@ func TestLoginAndRelay(t *testing.T) {
 		go func() { _ = relay.Serve(m.Listener(KindUser)) }()
 
 		res, err := Login(t.Context(), n.Host("laptop"), addrS, token, anna)
-		if err != nil || res.User != "anna" {
-			t.Fatal(res, err)
-		}
+		require.NoError(t, err)
+		require.Equal(t, "anna", res.User, res)
 		cl := NewUserClient(&UserDialer{Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: res.CAs})
 		defer cl.Close()
 		var got seen
-		if err := cl.Call(t.Context(), addrS, "node-7", "status", 7, &got); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cl.Call(t.Context(), addrS, "node-7", "status", 7, &got))
 		if d := cmp.Diff(seen{anna.Hash(), "node-7", "status", "7"}, got); d != "" {
 			t.Error(d)
 		}
@@ -179,9 +165,8 @@ func TestLoginAndRelay(t *testing.T) {
 		late := token
 		late.Expires = 1
 		_, err = Login(t.Context(), n.Host("laptop"), addrS, late, anna)
-		if !errors.Is(err, pki.ErrTokenExpired) || !strings.Contains(err.Error(), "user add") {
-			t.Error(err)
-		}
+		require.ErrorIs(t, err, pki.ErrTokenExpired)
+		require.ErrorContains(t, err, "user add")
 	})
 }
 
@@ -209,8 +194,8 @@ func TestRemovedUserIsDisconnected(t *testing.T) {
 		cl := NewUserClient(&UserDialer{Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: ca.CertPEM()})
 		defer cl.Close()
 		began := time.Now()
-		if err := cl.Call(t.Context(), addrS, "", "rebalance", 7, nil); err == nil || time.Since(began) > time.Second {
-			t.Errorf("%v after %s", err, time.Since(began))
-		}
+		err := cl.Call(t.Context(), addrS, "", "rebalance", 7, nil)
+		require.Error(t, err)
+		require.LessOrEqual(t, time.Since(began), time.Second)
 	})
 }

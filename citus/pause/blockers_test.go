@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -52,15 +53,11 @@ func testBlockedByPrepared(t *testing.T, f *citustest.Cluster) {
 // termination is not reported to the operator.
 func testBlockedByOwnSession(t *testing.T, f *citustest.Cluster) {
 	c, err := f.Pool.Dialer.Dial(t.Context(), 0, f.Servers[2].Addr, citustest.AppDB, metadata.CancelGrace)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer pgxutil.Close(c)
 	queryDone := make(chan error, 1)
 	_, err = c.Exec(t.Context(), "BEGIN; SELECT count(*) FROM pg_dist_node", pgx.QueryExecModeSimpleProtocol)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	go func() {
 		_, err := c.Exec(t.Context(), "SELECT pg_sleep(3600)")
 		queryDone <- err
@@ -121,9 +118,7 @@ func testCheckNamesLockHolder(t *testing.T, f *citustest.Cluster) {
 	// Wait for Citus' daemon to finish, because a concurrent round would block on the daemon's lock.
 	for synced, end := false, time.Now().Add(citustest.Timeout); !synced && time.Now().Before(end); {
 		err := s.QueryRow(t.Context(), "SELECT bool_and(metadatasynced) FROM pg_dist_node").Scan(&synced)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		<-time.After(50 * time.Millisecond)
 	}
 	f.ReconcileUntilSynced()

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -64,33 +65,22 @@ func TestPauseOfWorkerSwitchover(t *testing.T) {
 	b := f.Servers[1].StartStandby()
 	f.Servers[1].WaitForReplay(b)
 	h := f.PreparePause(1, pause.Options{})
-	if err := h.Warm(t.Context(), b.Addr); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Hold(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Stage(f.WantsWith(), b.Addr); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, h.Warm(t.Context(), b.Addr))
+	require.NoError(t, h.Hold(t.Context()))
+	require.NoError(t, h.Stage(f.WantsWith(), b.Addr))
 	ws := send(1000)
 	checkAllBlocked(t, ws)
 	_, err := f.Pool.Reconcile(t.Context(), f.Term, plan.Wanted{Database: citustest.AppDB})
-	if !errors.Is(err, citus.ErrPaused) {
-		t.Errorf("a round during the pause: %v, want ErrPaused", err)
-	}
+	require.ErrorIs(t, err, citus.ErrPaused, "a round during the pause")
 	f.ChangePrimary(1, b)
 	tm, err := h.Resume(t.Context(), f.WantsWith())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Logf("real Citus %v: %+v", b.Real, tm)
 	checkAllSucceed(t, ws)
 	f.CheckNoPauseLocks("after Resume")
 	f.CheckItemCount(f.Servers[0], 180-40) // Two of the four clients wrote 20 rows each.
-	if _, err := h.Resume(t.Context(), f.WantsWith()); !errors.Is(err, pause.ErrNotHeld) {
-		t.Errorf("a second Resume: %v, want ErrNotHeld", err)
-	}
+	_, err = h.Resume(t.Context(), f.WantsWith())
+	require.ErrorIs(t, err, pause.ErrNotHeld, "a second Resume")
 	f.ReconcileUntilSynced()
 	f.CheckMetadata()
 }
@@ -106,21 +96,14 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 		"SELECT create_reference_table('towns')")
 	send := f.OpenClients(citustest.AppDB, 1, 2)
 	c := f.Servers[1].Session(citustest.AppDB)
-	if _, err := c.Exec(t.Context(), "INSERT INTO towns VALUES (1)"); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.Exec(t.Context(), "INSERT INTO towns VALUES (1)")
+	require.NoError(t, err)
 	b := f.Servers[0].StartStandby()
 	f.Servers[0].WaitForReplay(b)
 	h := f.PreparePause(0, pause.Options{})
-	if err := h.Warm(t.Context(), b.Addr); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Hold(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Stage(f.WantsWith(), b.Addr); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, h.Warm(t.Context(), b.Addr))
+	require.NoError(t, h.Hold(t.Context()))
+	require.NoError(t, h.Stage(f.WantsWith(), b.Addr))
 	town := citustest.Waiter{Name: "write to a reference table", Done: make(chan error, 1)}
 	go func() {
 		_, err := c.Exec(t.Context(), "INSERT INTO towns VALUES (2)")
@@ -133,9 +116,7 @@ func TestPauseOfCoordinatorSwitchover(t *testing.T) {
 	b.Promote()
 	f.Servers[0] = b
 	tm, err := h.Resume(t.Context(), f.WantsWith())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Logf("real Citus %v: %+v", b.Real, tm)
 	checkAllSucceed(t, []citustest.Waiter{town})
 	f.CheckMetadata()
@@ -164,13 +145,10 @@ func TestPauseSwapsRows(t *testing.T) {
 	f.Servers[0].Exec(citustest.AppDB,
 		fmt.Sprintf("SELECT citus_add_node('%s', %d, 1, 'secondary')", b.Addr.Host, b.Addr.Port))
 	h := f.PauseClients(1, pause.Options{})
-	if err := h.Stage(f.WantsWith(), b.Addr); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, h.Stage(f.WantsWith(), b.Addr))
 	f.ChangePrimary(1, b)
-	if _, err := h.Resume(t.Context(), f.WantsWith()); err != nil {
-		t.Fatal(err)
-	}
+	_, err := h.Resume(t.Context(), f.WantsWith())
+	require.NoError(t, err)
 	for g, s := range f.Servers {
 		rows := s.NodeAddresses()
 		for id, at := range before {
@@ -209,18 +187,13 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 	b := f.Servers[1].StartStandby()
 	f.Servers[1].WaitForReplay(b)
 	h := f.PreparePause(1, pause.Options{}, second, "not_made_yet")
-	if err := h.Warm(t.Context(), b.Addr); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Hold(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, h.Warm(t.Context(), b.Addr))
+	require.NoError(t, h.Hold(t.Context()))
 	ws := slices.Concat(send(1000), send2(1000))
 	checkAllBlocked(t, ws)
 	f.ChangePrimary(1, b)
-	if _, err := h.Resume(t.Context(), f.WantsWith(second)); err != nil {
-		t.Fatal(err)
-	}
+	_, err := h.Resume(t.Context(), f.WantsWith(second))
+	require.NoError(t, err)
 	checkAllSucceed(t, ws)
 	for _, db := range []string{citustest.AppDB, second} {
 		for g, s := range f.Servers {
@@ -290,10 +263,9 @@ func testBlockedByYoungTransaction(t *testing.T, f *citustest.Cluster) {
 	h := f.PreparePause(1, pause.Options{LockTimeout: 1500 * time.Millisecond})
 	stop, before := f.StartReads(), f.CountLockRequests()
 	c, pid := f.OpenIdleTransaction(0)
-	if _, err := c.Exec(t.Context(), "COMMIT; BEGIN; SELECT count(*) FROM items"); err != nil {
-		t.Fatal(err)
-	}
-	err := h.Hold(t.Context())
+	_, err := c.Exec(t.Context(), "COMMIT; BEGIN; SELECT count(*) FROM items")
+	require.NoError(t, err)
+	err = h.Hold(t.Context())
 	var b *pause.Blocked
 	if !errors.As(err, &b) || !slices.ContainsFunc(b.Blockers, func(x metadata.Blocker) bool { return x.Pid == pid }) {
 		t.Errorf("%v, want Blocked by %d", err, pid)
@@ -314,9 +286,9 @@ func testGrace(t *testing.T, f *citustest.Cluster) {
 			PERFORM pg_sleep(0.02);
 		END LOOP; END $$; COMMIT`
 	c, _ := f.OpenIdleTransaction(2)
-	if _, err := c.Exec(t.Context(), "SELECT pg_sleep(0.15)"); err != nil { // A younger transaction is never a blocker.
-		t.Fatal(err)
-	}
+	// A younger transaction is never a blocker.
+	_, err := c.Exec(t.Context(), "SELECT pg_sleep(0.15)")
+	require.NoError(t, err)
 	committed := make(chan error, 1)
 	go func() {
 		_, err := c.Exec(t.Context(), commitLate)
@@ -404,20 +376,15 @@ func testFormerLeader(t *testing.T, f *citustest.Cluster) {
 	defer next.Close()
 	f.Term++
 	h2, err := pause.Prepare(t.Context(), next, f.Term, f.WantsWith(), 1, pause.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	select {
 	case <-h.Lost():
 	case <-time.After(citustest.Timeout):
 		t.Error("the sessions of the lower term were not terminated")
 	}
-	if err := h2.Hold(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := h2.Resume(t.Context(), f.WantsWith()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, h2.Hold(t.Context()))
+	_, err = h2.Resume(t.Context(), f.WantsWith())
+	require.NoError(t, err)
 	f.Term--
 	if err := f.PreparePause(1, pause.Options{}).Hold(t.Context()); !errors.Is(err, metadata.ErrNewerTerm) {
 		t.Errorf("%v, want ErrNewerTerm", err)
@@ -447,9 +414,8 @@ func testCancel(t *testing.T, f *citustest.Cluster) {
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond, 100 * time.Millisecond} {
 		c, _ := f.OpenIdleTransaction(0)
 		h := f.PreparePause(1, pause.Options{LockTimeout: lockTimeout})
-		if _, err := c.Exec(t.Context(), "COMMIT; BEGIN; SELECT count(*) FROM items"); err != nil {
-			t.Fatal(err)
-		}
+		_, err := c.Exec(t.Context(), "COMMIT; BEGIN; SELECT count(*) FROM items")
+		require.NoError(t, err)
 		failed := make(chan error)
 		go func() { failed <- h.Hold(t.Context()) }()
 		<-time.After(delay)
@@ -555,9 +521,7 @@ func TestPauseWithFrozenNode(t *testing.T) {
 	f.ChangePrimary(1, b)
 	wants := f.WantsWith()
 	silent := f.Servers[0].Cmd.Process
-	if err := errors.Join(silent.Signal(syscall.SIGSTOP), signalBackends(f.Servers[0], syscall.SIGSTOP)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(silent.Signal(syscall.SIGSTOP), signalBackends(f.Servers[0], syscall.SIGSTOP)))
 	var once sync.Once
 	wake := func() {
 		once.Do(func() {
@@ -747,9 +711,7 @@ func TestSessionsKeepDeadConnections(t *testing.T) {
 		"SELECT create_distributed_table('facts', 'id', shard_count => 8)")
 	standby := f.Servers[1].StartStandby()
 	ctx, c := t.Context(), f.Servers[0].Session(citustest.AppDB)
-	if err := copyIn(ctx, c, 1); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, copyIn(ctx, c, 1))
 	for i := range 4 {
 		old := f.Servers[1]
 		f.SwitchOver(1, standby)

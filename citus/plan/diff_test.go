@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -451,9 +452,9 @@ func TestVerifiedGroups(t *testing.T) {
 			rows := a[0].Rows
 			tt.do(&w, a)
 			got := VerifiedGroups(w, rows, a)
-			if slices.Contains(got, 1) != tt.want || !slices.Contains(got, 0) || !slices.Contains(got, 2) {
-				t.Errorf("verified groups are %v; want group 1 among them: %v", got, tt.want)
-			}
+			require.Equal(t, tt.want, slices.Contains(got, 1), got)
+			require.True(t, slices.Contains(got, 0), got)
+			require.True(t, slices.Contains(got, 2), got)
 		})
 	}
 }
@@ -690,9 +691,9 @@ func TestConvergence(t *testing.T) {
 		for g := range m.nodes {
 			for of, p := range w.Primaries {
 				r, ok := m.nodes[g].PrimaryRow(of)
-				if !ok || r.Addr != p.Addr || r.NodeID != known[of] {
-					t.Fatalf("on group %d: row of group %d is %+v, wanted %+v with id %d", g, of, r, p, known[of])
-				}
+				require.True(t, ok, "on group %d", g)
+				require.Equal(t, p.Addr, r.Addr, "on group %d: %+v: %+v", g, r, p)
+				require.Equal(t, known[of], r.NodeID, "on group %d: %+v", g, of)
 			}
 			m.checkStandbys(g)
 		}
@@ -721,9 +722,9 @@ func (m *model) checkStandbys(g fsm.GroupID) {
 		for _, s := range list {
 			r, ok := n.RowAt(s.Addr)
 			hasWrongRow := ok && (!r.isSecondary() || r.Group != of || r.Cluster != s.NodeCluster || !r.Active)
-			if s.Availability == Serving && !ok || s.Availability == Unavailable && ok || hasWrongRow {
-				m.t.Fatalf("on group %d: standby %+v of group %d has row %+v (%v)", g, s, of, r, ok)
-			}
+			require.False(m.t, s.Availability == Serving && !ok, "on group %d: %d: %+v: %+v: %+v", g, of, r, s, ok)
+			require.False(m.t, s.Availability == Unavailable && ok, "on group %d: %d: %+v: %+v: %+v", g, of, r, s, ok)
+			require.False(m.t, hasWrongRow, "on group %d: %d: %+v", g, of, r)
 			if ok {
 				want++
 			}

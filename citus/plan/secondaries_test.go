@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -107,13 +108,13 @@ func TestWantStandbys(t *testing.T) {
 			}
 			sinceKeepalive := map[fsm.NodeID]time.Duration{"a": time.Second, "b": 0, "silent": 2 * silentAfter}
 			w, err := Want(s, "app", SilentNodes(s, sinceKeepalive)...)
-			if d := cmp.Diff(tt.want, w.Secondaries[1]); err != nil || d != "" {
-				t.Errorf("%v (-want +got):\n%s", err, d)
-			}
+			d := cmp.Diff(tt.want, w.Secondaries[1])
+			require.NoError(t, err)
+			require.Empty(t, d)
 			s.Cluster.Settings.CitusSecondaries = false
-			if w, err = Want(s, "app"); err != nil || w.Secondaries != nil {
-				t.Errorf("switched off: %v %v", w.Secondaries, err)
-			}
+			w, err = Want(s, "app")
+			require.NoError(t, err, "switched off")
+			require.Nil(t, w.Secondaries, "switched off")
 		})
 	}
 }

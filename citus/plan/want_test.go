@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -34,23 +35,24 @@ func TestWant(t *testing.T) {
 		1: {Addr: Addr{"10.0.0.2", 5433}}, // its promotion is not recorded yet
 		2: {},                             // does not accept clients yet
 	}}
-	if d := cmp.Diff(want, got); err != nil || d != "" {
-		t.Errorf("%v (-want +got):\n%s", err, d)
-	}
+	d := cmp.Diff(want, got)
+	require.NoError(t, err)
+	require.Empty(t, d)
 	g := s.Groups[2]
 	g.Retired = true
 	s.Groups[2] = g
-	if got, err = Want(s, "app"); err != nil || !got.IsRetired(2) || len(got.Primaries) != 2 {
-		t.Errorf("a retired group is still wanted: %+v, %v", got, err)
-	}
+	got, err = Want(s, "app")
+	require.NoError(t, err, "a retired group is still wanted")
+	require.True(t, got.IsRetired(2), got)
+	require.Len(t, got.Primaries, 2)
 	s.Cluster.Settings.Databases = []string{"app", "web"}
-	if all, err := WantAll(s); err != nil || len(all) != 2 || len(all[1].Databases) != 2 {
-		t.Errorf("of two databases: %+v, %v", all, err)
-	}
+	all, err := WantAll(s)
+	require.NoError(t, err, "of two databases")
+	require.Len(t, all, 2, "of two databases")
+	require.Len(t, all[1].Databases, 2, "of two databases")
 	s.Nodes["a"] = fsm.Node{Name: "a", Postgres: "nonsense"}
-	if _, err := Want(s, "app"); err == nil {
-		t.Error("an address without port was accepted")
-	}
+	_, err = Want(s, "app")
+	require.Error(t, err, "an address without port was accepted")
 }
 
 // TestWantOfAPromotedCoordinator checks that a coordinator is wanted as soon as its promotion is recorded, because its
@@ -69,11 +71,11 @@ func TestWantOfAPromotedCoordinator(t *testing.T) {
 		Groups: map[fsm.GroupID]fsm.Group{0: group(0, "a", 3), 1: group(1, "b", 3)},
 	}
 	got, err := Want(s, "app")
-	if err != nil || got.Primaries[0].Addr.Host != "10.0.0.1" || !got.Primaries[1].Addr.IsZero() {
-		t.Errorf("promoted, not accepting clients: %v %+v", err, got.Primaries)
-	}
+	require.NoError(t, err, "promoted, not accepting clients")
+	require.Equal(t, "10.0.0.1", got.Primaries[0].Addr.Host, got.Primaries)
+	require.True(t, got.Primaries[1].Addr.IsZero(), got.Primaries)
 	s.Groups[0] = group(0, "a", 0)
-	if got, err = Want(s, "app"); err != nil || !got.Primaries[0].Addr.IsZero() {
-		t.Errorf("lease granted, not promoted: %v %+v", err, got.Primaries)
-	}
+	got, err = Want(s, "app")
+	require.NoError(t, err, "lease granted, not promoted")
+	require.True(t, got.Primaries[0].Addr.IsZero(), "lease granted, not promoted: %+v", got.Primaries)
 }

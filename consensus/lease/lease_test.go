@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -78,9 +80,10 @@ func TestFailsafePledges(t *testing.T) {
 	if h.Extend(at(12), at(12.5), ep(2), 5*time.Second) || h.Extend(at(14), at(15), ep(1), 5*time.Second) {
 		t.Fatal("extended another epoch, or an expired lease")
 	}
-	if !h.Extend(at(12), at(12.5), ep(1), 5*time.Second) || h.Left(ep(1), at(12)) != v || h.ConfirmedByLeader(ep(1)) {
-		t.Fatal("the promises do not count from the time of the request")
-	}
+	require.True(t, h.Extend(at(12), at(12.5), ep(1), 5*time.Second),
+		"the promises do not count from the time of the request")
+	require.Equal(t, v, h.Left(ep(1), at(12)))
+	require.False(t, h.ConfirmedByLeader(ep(1)))
 	h.Renew(at(11), "i", ep(1), 5*time.Second)
 	if h.ConfirmedByLeader(ep(1)) || h.Left(ep(1), at(12)) != v {
 		t.Fatal("an answer with an earlier deadline replaced the failsafe deadline")
@@ -103,9 +106,9 @@ func TestFailsafePledges(t *testing.T) {
 	w.Give(at(8), 5*time.Second)
 	late := at(15.1)
 	late.Raw = at(14).Raw
-	if w.Left(at(14)) != time.Second || w.Left(late) != time.Second || w.Left(at(15)) > 0 {
-		t.Fatal("the promise was shortened, or does not end by the later clock")
-	}
+	require.Equal(t, time.Second, w.Left(at(14)), "the promise was shortened, or does not end by the later clock")
+	require.Equal(t, time.Second, w.Left(late))
+	require.True(t, w.Left(at(15)) <= 0)
 }
 
 func TestLessor(t *testing.T) {
@@ -148,9 +151,10 @@ func TestLessor(t *testing.T) {
 	if len(l.Expired(at(119.9))) != 0 || len(l.Expired(at(120.1))) != 1 {
 		t.Fatal("a new lease's deadline is not the time of its grant + ttl")
 	}
-	if w, ok := l.Next(at(119)); !ok || w < time.Second || w > 1100*time.Millisecond {
-		t.Fatalf("next check in %s", w)
-	}
+	w, ok := l.Next(at(119))
+	require.True(t, ok)
+	require.GreaterOrEqual(t, w, time.Second)
+	require.LessOrEqual(t, w, 1100*time.Millisecond)
 	l.SyncWithState(at(121), fsm.NewState())
 	if _, ok := l.Next(at(130)); ok || len(l.Expired(at(999))) != 0 {
 		t.Fatal("a free lease has a deadline")

@@ -3,13 +3,16 @@ package lease
 import (
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestRenewalsCoincideWithKeepalives(t *testing.T) {
 	for ttl := 4 * time.Second; ttl <= 2*time.Minute; ttl += 300 * time.Millisecond {
-		if got := RenewalInterval(ttl); got < Interval(ttl) || got > ttl/10 || got%Interval(ttl) != 0 {
-			t.Errorf("TTL %s: renewals every %s, keepalives every %s", ttl, got, Interval(ttl))
-		}
+		got := RenewalInterval(ttl)
+		require.GreaterOrEqual(t, got, Interval(ttl), ttl)
+		require.LessOrEqual(t, got, ttl/10)
+		require.Zero(t, got%Interval(ttl))
 	}
 }
 

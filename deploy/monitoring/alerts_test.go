@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/docs/runbooks"
 	"matriarch/internal/view"
@@ -117,9 +118,7 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	const file = "../../docs/reference/problems.md"
 	const header = "| code | grade | Matriarch | you | runbook | alerts |\n|---|---|---|---|---|---|\n"
 	page, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var want strings.Builder
 	alerts := mustAlerts(t)
 	for _, k := range view.ProblemKinds {
@@ -130,9 +129,7 @@ func TestProblemKindsAreDocumented(t *testing.T) {
 	}
 	intro, got, _ := strings.Cut(string(page), header)
 	if *update {
-		if err := os.WriteFile(file, []byte(intro+header+want.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(file, []byte(intro+header+want.String()), 0o644))
 	} else if diff := cmp.Diff(want.String(), got); diff != "" {
 		t.Errorf("run this test with -update:\n%s", diff)
 	}

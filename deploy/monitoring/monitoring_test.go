@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/api/metrics"
@@ -28,9 +30,8 @@ import (
 func mustAlerts(t *testing.T) []monitoring.Alert {
 	t.Helper()
 	alerts, err := monitoring.Alerts()
-	if err != nil || len(alerts) < 10 {
-		t.Fatalf("%d alerts, %v", len(alerts), err)
-	}
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, len(alerts), 10)
 	return alerts
 }
 
@@ -70,9 +71,7 @@ func scrapeAllMetrics(t *testing.T) map[string][][]string {
 // can read the labels.
 func TestLabelsAreListed(t *testing.T) {
 	page, err := os.ReadFile("../../docs/internals/security.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	row := regexp.MustCompile("(?m)^\\| `/metrics` \\|.*$").Find(page)
 	var listed, have []string
 	for _, l := range regexp.MustCompile("`([a-z_]+)`").FindAllSubmatch(row, -1) {
@@ -91,9 +90,8 @@ func TestLabelsAreListed(t *testing.T) {
 func TestQueriesUseOnlyExportedMetrics(t *testing.T) {
 	have := scrapeAllMetrics(t)
 	queries, err := monitoring.DashboardQueries()
-	if err != nil || len(queries) < 20 {
-		t.Fatalf("%d queries, %v", len(queries), err)
-	}
+	require.NoError(t, err)
+	require.GreaterOrEqual(t, len(queries), 20)
 	for _, a := range mustAlerts(t) {
 		queries[a.Name] = a.Expr
 	}
@@ -149,10 +147,8 @@ func TestPromtool(t *testing.T) {
 		t.Skip("promtool is not installed ('make deps' fetches it on Debian), so only the Go tests have " +
 			"checked the rules")
 	}
-	if out, err := exec.Command(promtool, "check", "rules", "alerts.yml").CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
-	if out, err := exec.Command(promtool, "test", "rules", "alerts_test.yml").CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	out, err := exec.Command(promtool, "check", "rules", "alerts.yml").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	out, err = exec.Command(promtool, "test", "rules", "alerts_test.yml").CombinedOutput()
+	require.NoError(t, err, "%s", out)
 }

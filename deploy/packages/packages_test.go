@@ -14,6 +14,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // debianRoot is a Debian root file system with a private overlay, so that a test's changes affect nothing else.
@@ -32,14 +34,10 @@ exec chroot "$OVER/root" /usr/bin/env -i ` +
 func newDebianRoot(t *testing.T) *debianRoot {
 	t.Helper()
 	over, err := os.MkdirTemp("/tmp", "matriarch-tree-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { os.RemoveAll(over) })
 	for _, d := range []string{"up", "work", "root"} {
-		if err := os.Mkdir(filepath.Join(over, d), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Mkdir(filepath.Join(over, d), 0o755))
 	}
 	return &debianRoot{t, over}
 }
@@ -48,9 +46,7 @@ func newDebianRoot(t *testing.T) *debianRoot {
 func (tr *debianRoot) run(line string) (string, error) {
 	cmd := exec.Command("unshare", "-m", "--propagation", "private", "bash", "-c", chrootScript, "_", line)
 	base, err := filepath.Abs(os.Getenv("MATRIARCH_TREE"))
-	if err != nil {
-		tr.t.Fatal(err)
-	}
+	require.NoError(tr.t, err)
 	cmd.Env = append(os.Environ(), "BASE="+base, "OVER="+tr.root)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -59,9 +55,7 @@ func (tr *debianRoot) run(line string) (string, error) {
 func (tr *debianRoot) mustRun(line string, wants ...string) {
 	tr.t.Helper()
 	out, err := tr.run(line)
-	if err != nil {
-		tr.t.Fatalf("%s: %v\n%s", line, err, out)
-	}
+	require.NoError(tr.t, err, "%s: %s", line, out)
 	for _, want := range wants {
 		if !strings.Contains(out, want) {
 			tr.t.Errorf("%s: no %q in\n%s", line, want, out)
@@ -78,9 +72,8 @@ func findBuiltPackage(t *testing.T, pattern string) string {
 		t.Skip("MATRIARCH_PACKAGES names no directory of packages: run 'make packages-test'")
 	}
 	found, err := filepath.Glob(filepath.Join(dir, pattern))
-	if err != nil || len(found) != 1 {
-		t.Fatalf("%s in %s: %v, %v", pattern, dir, found, err)
-	}
+	require.NoError(t, err, "%s in %s", pattern, dir)
+	require.Len(t, found, 1, "%s in %s", pattern, dir)
 	return found[0]
 }
 
@@ -97,9 +90,7 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 	}
 	tr := newDebianRoot(t)
 	data, err := os.ReadFile(deb)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	files := map[string]string{
 		"/tmp/m.deb":                string(data),
 		"/usr/local/sbin/systemctl": fakeSystemctl,
@@ -107,12 +98,8 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 	}
 	for name, content := range files {
 		file := filepath.Join(tr.root, "up", name)
-		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(file, []byte(content), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.MkdirAll(filepath.Dir(file), 0o755))
+		require.NoError(t, os.WriteFile(file, []byte(content), 0o755))
 	}
 
 	tr.mustRun("dpkg -i /tmp/m.deb", "run 'matriarch doctor'")
@@ -127,20 +114,20 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 		"echo 15 >/var/lib/matriarch/pgdata/PG_VERSION; touch /tmp/active")
 	tr.mustRun("dpkg -i /tmp/m.deb; cat /etc/matriarch/matriarch.yml", "keeps using the old version",
 		"listen: 10.0.0.1:7400")
-	if out, err := tr.run("dpkg -r matriarch"); err == nil || !strings.Contains(out, "this node is running") {
-		t.Errorf("removing the package of a running node was not refused: %v\n%s", err, out)
-	}
+	out, err := tr.run("dpkg -r matriarch")
+	require.Error(t, err, "removing the package of a running node was not refused")
+	require.Contains(t, out, "this node is running")
 	tr.mustRun("matriarch version")
 
 	tr.mustRun("rm /tmp/active; dpkg -r matriarch", "/var/lib/matriarch was not removed")
 	tr.mustRun("! command -v matriarch; cat /etc/matriarch/matriarch.yml /var/lib/matriarch/pgdata/PG_VERSION",
 		"listen: 10.0.0.1:7400", "15")
 	tr.mustRun("dpkg -P matriarch; cat /var/lib/matriarch/pgdata/PG_VERSION", "15")
-	out, err := tr.run("cat /tmp/asked")
-	if err != nil || strings.Contains(out, "start") || strings.Contains(out, "stop") ||
-		!strings.Contains(out, "daemon-reload") {
-		t.Errorf("unexpected calls of systemctl: %s, %v", out, err)
-	}
+	out, err = tr.run("cat /tmp/asked")
+	require.NoError(t, err, "unexpected calls of systemctl")
+	require.NotContains(t, out, "start")
+	require.NotContains(t, out, "stop")
+	require.Contains(t, out, "daemon-reload")
 }
 
 func TestRPMMatchesDeb(t *testing.T) {
@@ -150,9 +137,7 @@ func TestRPMMatchesDeb(t *testing.T) {
 	}
 	list := func(line string) string {
 		out, err := exec.Command("sh", "-c", line).CombinedOutput()
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", line, err, out)
-		}
+		require.NoError(t, err, "%s: %s", line, out)
 		return string(out)
 	}
 	inRPM := list("rpm -qlp '" + rpm + "' | sed 's|.*/||' | sort")
@@ -175,9 +160,7 @@ func TestRPMMatchesDeb(t *testing.T) {
 // upgrade if a file has changed both locally and in the package, and every node changes the file locally.
 func TestConfigurationNeverChanges(t *testing.T) {
 	data, err := os.ReadFile("matriarch.yml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	const want = "b8aabc9be8635d83b16442c7d1c3fdbdac4d279b87798cc0acd5866f1a8dcae3"
 	if sum := sha256.Sum256(data); hex.EncodeToString(sum[:]) != want {
 		t.Errorf("the checksum of matriarch.yml has changed to %x: "+
@@ -189,9 +172,7 @@ func TestConfigurationNeverChanges(t *testing.T) {
 func TestScriptsDoNotStartStopOrDelete(t *testing.T) {
 	for _, name := range []string{"postinst.sh", "prerm.sh", "postrm.sh"} {
 		data, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for line := range strings.Lines(string(data)) {
 			line = strings.TrimSpace(line)
 			for _, word := range []string{
@@ -212,9 +193,7 @@ func TestNoSecretIsShipped(t *testing.T) {
 		`|mt1\.[A-Za-z0-9_-]{120,}`)
 	for _, pattern := range []string{"matriarch_*_amd64.deb", "matriarch_*_arm64.deb"} {
 		data, err := exec.Command("dpkg-deb", "--fsys-tarfile", findBuiltPackage(t, pattern)).Output()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		files := 0
 		for tr := tar.NewReader(bytes.NewReader(data)); ; files++ {
 			h, err := tr.Next()
@@ -225,9 +204,7 @@ func TestNoSecretIsShipped(t *testing.T) {
 			if err == nil {
 				content, err = io.ReadAll(tr)
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if strings.HasSuffix(h.Name, ".gz") {
 				if z, err := gzip.NewReader(bytes.NewReader(content)); err == nil {
 					content, _ = io.ReadAll(z)

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestReadableInATerminal(t *testing.T) {
@@ -23,9 +25,7 @@ func TestReferencesExist(t *testing.T) {
 		"`(?:postgresql|certificates|sentinel|node)\\.[a-z_]+`": "../reference/configuration.md",
 	} {
 		known, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, name := range Names() {
 			text, _ := Text(name)
 			for _, word := range regexp.MustCompile(pattern).FindAllString(text, -1) {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -32,19 +34,17 @@ func TestChooseCandidate(t *testing.T) {
 		n["b"].Report.Conditions.Add(fsm.DataDamaged.With("PG_VERSION is empty"))
 	}
 	s, g, sinceKeepalive := setUp(bIsDamaged)
-	if to, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive); err == nil ||
-		!strings.Contains(err.Error(), "PG_VERSION is empty") || !strings.Contains(err.Error(), "matriarch failover") {
-		t.Errorf("a switchover to a standby that could not restart: %q, %v", to, err)
-	}
+	to, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive)
+	require.ErrorContains(t, err, "PG_VERSION is empty", "a switchover to a standby that could not restart: %q", to)
+	require.ErrorContains(t, err, "matriarch failover", to)
 	for _, state := range []fsm.NodeState{fsm.StateStreaming, fsm.StateUnknown} {
 		s, g, sinceKeepalive := setUp(func(n nodes, g *fsm.Group, a ago) {
 			bIsDamaged(n, g, a)
 			n["b"].Report.State = state
 		})
 		_, err := ChooseSwitchoverCandidate(s, g, "b", sinceKeepalive)
-		if err == nil || !strings.Contains(err.Error(), "'matriarch reinit "+s.Name("b")+"'") {
-			t.Errorf("a switchover to a damaged standby in state %s: %v", state, err)
-		}
+		require.ErrorContains(t, err, "'matriarch reinit "+s.Name("b")+"'",
+			"a switchover to a damaged standby in state %s", state)
 	}
 	bMissesSlot := func(n nodes, _ *fsm.Group, _ ago) {
 		n["b"].Report.Conditions.Add(fsm.SlotCopiesMissing.With("cdc"))
@@ -120,10 +120,9 @@ func TestChooseCandidate(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			s, g, sinceKeepalive := setUp(tc.edit)
 			got, err := ChooseCandidate(s, g, tc.to, sinceKeepalive)
-			if got != tc.want || (err != nil) != (tc.why != "") ||
-				err != nil && !strings.Contains(err.Error(), tc.why) {
-				t.Errorf("%q, %v; want %q, %q", got, err, tc.want, tc.why)
-			}
+			require.Equal(t, tc.want, got)
+			require.Equal(t, tc.why != "", err != nil, tc.why)
+			require.False(t, err != nil && !strings.Contains(err.Error(), tc.why), tc.why)
 		})
 	}
 }

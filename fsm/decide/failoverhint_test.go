@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -48,11 +50,10 @@ func TestFailoverHintPassesOverNoSurvivor(t *testing.T) {
 				v.Group.Sync.Unknown, v.RecruitingFor = isRecovered, time.Hour
 				v.SinceKeepalive = map[fsm.NodeID]time.Duration{"a": time.Hour, "b": 0, "c": 0}
 				got := Cluster(v).Reason.String()
-				if !strings.Contains(got, "--candidate "+tc.candidate+" "+flag) ||
-					strings.Contains(got, "check n-b first") != tc.warns ||
-					strings.Contains(got, "check n-a") || strings.Contains(got, "check n-c") {
-					t.Errorf("got %q; want the candidate %s, and a warning of n-b: %t", got, tc.candidate, tc.warns)
-				}
+				require.Contains(t, got, "--candidate "+tc.candidate+" "+flag, tc.candidate)
+				require.Equal(t, tc.warns, strings.Contains(got, "check n-b first"))
+				require.NotContains(t, got, "check n-a")
+				require.NotContains(t, got, "check n-c")
 			})
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -129,9 +131,10 @@ func TestMayPledge(t *testing.T) {
 		r := MayPledge(v)
 		text := r.Reason.String()
 		won[r.Rule] = true
-		if r.Rule != tc.rule || r.Action != (tc.rule == "W90") || !strings.Contains(text, tc.text) || text == "" {
-			t.Errorf("%s: rule %s gives a pledge: %v (%q); want %s", tc.name, r.Rule, r.Action, text, tc.rule)
-		}
+		require.Equal(t, tc.rule, r.Rule, tc.name)
+		require.Equal(t, tc.rule == "W90", r.Action, tc.name)
+		require.Contains(t, text, tc.text, tc.name)
+		require.NotEmpty(t, text, tc.name)
 	}
 	for _, r := range PledgeRules {
 		if !won[r.ID] {

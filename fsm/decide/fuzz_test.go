@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -211,10 +212,11 @@ func TestNodeIsSafe(t *testing.T) {
 			switch a := p.Action.(type) {
 			case Promote:
 				promoted++
-				if !f.HoldsValidLease || v.LeaseLeft <= 0 || a.Epoch != s.Groups[0].Lease.Epoch || f.Primary ||
-					!f.Running {
-					t.Fatalf("%s promotes without a valid lease or a running standby: %+v", p.Rule, v)
-				}
+				require.True(t, f.HoldsValidLease, "%s promotes without a valid lease or a running standby", p.Rule)
+				require.Positive(t, v.LeaseLeft, "%s: %+v", p.Rule, v)
+				require.Equal(t, s.Groups[0].Lease.Epoch, a.Epoch, p.Rule)
+				require.False(t, f.Primary, p.Rule)
+				require.True(t, f.Running, p.Rule)
 				if a.Conf.Phase != Closed && s.Groups[0].Grants[len(s.Groups[0].Grants)-1].Timeline == 0 {
 					t.Fatalf("%s admits connections before the promotion is recorded: %+v", p.Rule, a)
 				}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -222,13 +223,11 @@ func (w *healthModel) view(recruits []Recruit) GroupView {
 func (w *healthModel) applyNow(c fsm.Command) {
 	w.t.Helper()
 	b, err := fsm.Encode(c, "", w.now)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	require.NoError(w.t, err)
 	next, res := fsm.Apply(w.s, w.s.Index+1, b)
-	if err := fsmtest.CheckInvariants(w.s, next); err != nil || !res.OK {
-		w.t.Fatalf("%v, %s after %s", err, res.Reason, b)
-	}
+	err = fsmtest.CheckInvariants(w.s, next)
+	require.NoError(w.t, err, "%s: %s", res.Reason, b)
+	require.True(w.t, res.OK, "%s: %s", res.Reason, b)
 	w.s = next
 }
 

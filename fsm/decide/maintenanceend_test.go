@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -99,9 +101,7 @@ func TestCheckMaintenanceEnd(t *testing.T) {
 				t.Errorf("got %v, want %q", err, tc.refusal)
 			}
 			end.AcceptLoss = true
-			if err := CheckMaintenanceEnd(s, end, tc.members); err != nil {
-				t.Errorf("with the loss accepted: %v", err)
-			}
+			require.NoError(t, CheckMaintenanceEnd(s, end, tc.members), "with the loss accepted")
 		})
 	}
 }
@@ -113,9 +113,7 @@ func TestPrimaryBehindItsReportBlocksEndOfMaintenance(t *testing.T) {
 	s.Groups[0], s.Nodes["a"] = g, a
 	wal := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, map[fsm.NodeID]WALSummary{"a": wal})
-	if err == nil || !strings.Contains(err.Error(), "it previously reported") {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorContains(t, err, "it previously reported")
 }
 
 func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
@@ -124,13 +122,10 @@ func TestMemberThatFellSilentBlocksEndOfMaintenance(t *testing.T) {
 	g.Maintenance, b.Report = &fsm.Maintenance{}, fsm.Report{InMaintenance: true, Role: "standby", Timeline: 2}
 	s.Groups[0], s.Nodes["b"] = g, b
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil)
-	if err == nil || !strings.Contains(err.Error(), "could not check the WAL of n-b") {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorContains(t, err, "could not check the WAL of n-b")
 	g.Maintenance.At = b.Report.At.Add(time.Hour)
-	if err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil); err != nil {
-		t.Errorf("a member that has been silent since an earlier maintenance: %v", err)
-	}
+	require.NoError(t, CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, nil),
+		"a member that has been silent since an earlier maintenance")
 }
 
 func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
@@ -141,16 +136,13 @@ func TestPromotedMemberWithoutDataBlocksEndOfMaintenance(t *testing.T) {
 	primary := WALSummary{SystemID: g.SystemID, Timeline: 2, Lineage: ep(1), End: 200}
 	summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": {}}
 	err := CheckMaintenanceEnd(s, fsm.MaintenanceSet{}, summaries)
-	if err == nil || !strings.Contains(err.Error(), "n-b was a primary") {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorContains(t, err, "n-b was a primary")
 	clone := primary
 	clone.IsStandby = true
 	for _, next := range []fsm.NodeID{"a", "b"} {
 		summaries := map[fsm.NodeID]WALSummary{"a": primary, "b": clone}
 		err = CheckMaintenanceEnd(s, fsm.MaintenanceSet{Primary: next}, summaries)
-		if err == nil || !strings.Contains(err.Error(), "n-b was promoted manually and is a standby again") {
-			t.Errorf("after a manual clone, with %s as primary: got %v", next, err)
-		}
+		require.ErrorContains(t, err, "n-b was promoted manually and is a standby again",
+			"after a manual clone, with %s as primary", next)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -18,9 +20,9 @@ func TestEndExpiredTrials(t *testing.T) {
 		t.Errorf("before its end: %+v", got)
 	}
 	got := EndExpiredTrials(s, end)
-	if len(got) != 1 || got[0].Scope != fsm.TrialScope("b") || !got[0].Parameters.Until.IsZero() {
-		t.Errorf("at its end: %+v", got)
-	}
+	require.Len(t, got, 1, "at its end")
+	require.Equal(t, fsm.TrialScope("b"), got[0].Scope, "at its end")
+	require.True(t, got[0].Parameters.Until.IsZero(), "at its end: %+v", got)
 	e := fsm.Epoch{N: 1}
 	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "b", Epoch: e}, Epoch: e, Sync: fsm.SyncState{Confirmed: e}}
 	if got := EndExpiredTrials(s, end.Add(-time.Hour)); len(got) != 1 {

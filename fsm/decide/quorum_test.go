@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -58,13 +59,9 @@ func (l *groupModel) bool(name string) bool { return rapid.Bool().Draw(l.t, name
 
 func (l *groupModel) apply(c fsm.Command) fsm.Result {
 	b, err := fsm.Encode(c, "", time.Unix(0, 0))
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	require.NoError(l.t, err)
 	next, res := fsm.Apply(l.s, l.s.Index+1, b)
-	if err := fsmtest.CheckInvariants(l.s, next); err != nil {
-		l.t.Fatalf("%v after %s", err, b)
-	}
+	require.NoError(l.t, fsmtest.CheckInvariants(l.s, next), "%s", b)
 	l.s = next
 	return res
 }

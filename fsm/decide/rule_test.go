@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -42,9 +43,8 @@ func TestOnlyRuleTablesNameRuleIDs(t *testing.T) {
 		files++
 		return err
 	})
-	if err != nil || files == 0 {
-		t.Fatalf("read %d files: %v", files, err)
-	}
+	require.NoError(t, err)
+	require.NotZero(t, files)
 }
 
 func TestTablesAreWellFormed(t *testing.T) {
@@ -100,14 +100,10 @@ func TestEventRulesExist(t *testing.T) {
 func TestRulesAreDocumented(t *testing.T) {
 	path := filepath.Join("..", "..", "docs", "internals", "rules.md")
 	if *update {
-		if err := os.WriteFile(path, []byte(rulesMarkdown()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, []byte(rulesMarkdown()), 0o644))
 	}
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if d := cmp.Diff(string(b), rulesMarkdown()); d != "" {
 		t.Errorf("run `go test ./fsm/decide -update`:\n%s", d)
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -356,22 +357,24 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 			wanted := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Slot.Name })
 			switch s.Do {
 			case SlotDrop:
-				if here.Active || here.Synced && !v.Primary ||
-					!wanted && (v.Primary || !isCitusSlot(here.Name) && (!here.Failover || there == nil)) {
-					t.Fatalf("%+v of %+v", s, here)
-				}
+				require.False(t, here.Active, "%+v: %+v", s, here)
+				require.False(t, here.Synced && !v.Primary, "%+v: %+v", s, here)
+				require.False(t, !wanted && (v.Primary || !isCitusSlot(here.Name) && (!here.Failover || there == nil)),
+					"%+v: %+v", s, here)
 			case SlotAdvance:
-				if v.Primary || here.Active || s.To > there.position() || s.To > v.Replayed || s.To <= here.position() {
-					t.Fatalf("%+v of %+v", s, here)
-				}
+				require.False(t, v.Primary, s)
+				require.False(t, here.Active, "%+v: %+v", s, here)
+				require.LessOrEqual(t, s.To, there.position(), s)
+				require.LessOrEqual(t, s.To, v.Replayed, s)
+				require.Greater(t, s.To, here.position(), s)
 			case SlotCreate:
-				if here != nil || s.Slot.Dropped || s.Slot.Type == fsm.Logical && (s.Slot.Created || !v.Primary) {
-					t.Fatalf("%+v", s)
-				}
+				require.Nil(t, here, s)
+				require.False(t, s.Slot.Dropped, s)
+				require.False(t, s.Slot.Type == fsm.Logical && (s.Slot.Created || !v.Primary), s)
 			case SlotCopy, SlotReady:
-				if v.Primary || v.Version >= fsm.FailoverSlotsVersion && there.Failover || s.Slot.Type != fsm.Logical {
-					t.Fatalf("%+v", s)
-				}
+				require.False(t, v.Primary, s)
+				require.False(t, v.Version >= fsm.FailoverSlotsVersion && there.Failover, s)
+				require.Equal(t, fsm.Logical, s.Slot.Type, s)
 			}
 		}
 	})

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -179,9 +181,9 @@ func TestRelay(t *testing.T) {
 		},
 	} {
 		r, via := RouteOf(tc.view), nodeFacts(tc.view).wantStandbyConf().Via
-		if via != tc.via || r.Cascades != tc.cascades || r.Fallback != tc.fallback {
-			t.Errorf("%s: via %q, %+v", tc.name, via, r)
-		}
+		require.Equal(t, tc.via, via, tc.name)
+		require.Equal(t, tc.cascades, r.Cascades, "%s: %+v", tc.name, r)
+		require.Equal(t, tc.fallback, r.Fallback, tc.name)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/consensus/lease"
@@ -46,9 +47,11 @@ func TestFailsafeKeepsThePrimary(t *testing.T) {
 		}
 		b.setLeaderSilent(true)
 		time.Sleep(30 * time.Second)
-		if f := b.agent.Failsafe(); b.count("stop") != 0 || !f.Active || !f.On || len(f.Refusals) != 0 {
-			b.t.Fatalf("failsafe mode did not keep the primary running: %+v", f)
-		}
+		f := b.agent.Failsafe()
+		require.Zero(b.t, b.count("stop"), "failsafe mode did not keep the primary running")
+		require.True(b.t, f.Active, f)
+		require.True(b.t, f.On, f)
+		require.Empty(b.t, f.Refusals)
 		b.setLeaderSilent(false)
 		time.Sleep(2 * time.Second) // One keepalive may still time out before the next is answered.
 		if f := b.agent.Failsafe(); f.Active {

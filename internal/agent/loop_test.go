@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -98,9 +100,10 @@ func TestAlternatingDecisionsDoNotDisplaceOlderOnes(t *testing.T) {
 		if history, isAlternating = appendDecision(history, d, isAlternating); !isAlternating {
 			logged++
 		}
-		if history[0].Rule != "R150" || len(history) > 4 || history[len(history)-1] != d || logged > 3 {
-			t.Fatalf("after %d decisions, %d were logged, and the history is %v", i+1, logged, history)
-		}
+		require.Equal(t, "R150", history[0].Rule, "%d: %+v", i+1, history)
+		require.LessOrEqual(t, len(history), 4, i+1)
+		require.True(t, history[len(history)-1] == d, "%d: %+v", i+1, history)
+		require.LessOrEqual(t, logged, 3, i+1)
 	}
 	if _, isAlternating = appendDecision(history, Decision{At: now, Rule: "R340"}, isAlternating); isAlternating {
 		t.Error("a new decision counts as a repetition")

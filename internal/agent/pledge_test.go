@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -30,9 +32,7 @@ func TestPledge(t *testing.T) {
 	t.Run("delays promotion", func(t *testing.T) {
 		withAgent(t, "b", prepare, func(b *fixture) {
 			time.Sleep(time.Second)
-			if err := b.agent.Pledge(context.Background(), req); err != nil {
-				b.t.Fatal(err)
-			}
+			require.NoError(b.t, b.agent.Pledge(context.Background(), req))
 			b.assertOrder("set-pledge 5s")
 			if _, err := b.agent.Recruit(context.Background(), epochN(2)); err == nil ||
 				!strings.Contains(err.Error(), "promised a primary") {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -19,9 +21,7 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 	}, func(b *fixture) {
 		time.Sleep(time.Second)
 		r, err := b.agent.Recruit(context.Background(), epochN(2))
-		if err != nil {
-			b.t.Fatal(err)
-		}
+		require.NoError(b.t, err)
 		if want := (decide.Recruit{
 			Node: "b", Instance: "i", Promise: epochN(2), Timeline: 2, Lineage: epochN(1), LSN: 100,
 		}); r != want {
@@ -124,9 +124,8 @@ func TestRecruitRecordsInterruptedPromotion(t *testing.T) {
 	}, func(b *fixture) {
 		time.Sleep(time.Second)
 		r, err := b.agent.Recruit(context.Background(), epochN(3))
-		if err != nil || r.Lineage != epochN(2) {
-			b.t.Fatalf("%+v %v", r, err)
-		}
+		require.NoError(b.t, err)
+		require.Equal(b.t, epochN(2), r.Lineage)
 		b.assertOrder("promise 1.3", "flushed", "origin 3", "lineage 3=1.2",
 			"submit-promoted {Group:0 Epoch:1.2 Timeline:3 Parent:2")
 	})
@@ -141,9 +140,7 @@ func TestElectionCancelsClone(t *testing.T) {
 			b.hooks["clone"] = hang
 		}, func(b *fixture) {
 			time.Sleep(time.Second)
-			if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err != nil {
-				b.t.Fatal(err)
-			}
+			require.NoError(b.t, b.agent.Reinit(context.Background(), ReinitRequest{}))
 			time.Sleep(time.Second)
 			b.update(func() {
 				b.updateGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -122,9 +124,7 @@ func TestReleaseAfterRestartRecordsCleanShutdown(t *testing.T) {
 		b.local.StoppedAsPrimary = true
 	}, func(b *fixture) {
 		synctest.Wait()
-		if err := b.agent.releaser.release(b.t.Context(), 0, epochN(1), fsm.Quote("why")); err != nil {
-			b.t.Fatal(err)
-		}
+		require.NoError(b.t, b.agent.releaser.release(b.t.Context(), 0, epochN(1), fsm.Quote("why")))
 		b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code: Args:[] Value:why} Timeline:0 LSN:0/0 " +
 			"StoppedCleanly:true}")
 	})

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -16,9 +18,7 @@ func TestRestartOfAStandby(t *testing.T) {
 		asStandby(b)
 	}, func(b *fixture) {
 		time.Sleep(time.Second)
-		if err := b.agent.Restart(context.Background()); err != nil {
-			b.t.Fatal(err)
-		}
+		require.NoError(b.t, b.agent.Restart(context.Background()))
 		time.Sleep(time.Second)
 		if b.count("stop") != 1 || b.count("start") == 0 {
 			b.t.Errorf("calls %v", b.calls)
@@ -45,9 +45,7 @@ func TestRestartOfAStandby(t *testing.T) {
 func TestReinit(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
-		if err := b.agent.Reinit(context.Background(), ReinitRequest{}); err != nil {
-			b.t.Fatal(err)
-		}
+		require.NoError(b.t, b.agent.Reinit(context.Background(), ReinitRequest{}))
 		time.Sleep(time.Second)
 		b.assertOrder("stop immediate=false", "clone a 1.1 prefix=")
 	})

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm/decide"
 )
 
@@ -39,7 +41,7 @@ func TestStalledFor(t *testing.T) {
 	idle := w.stalledFor(1, 2, time.Unix(100, 0))
 	behind := w.stalledFor(1, 1<<30, time.Unix(107, 0))
 	moving := w.stalledFor(2, 1<<30, time.Unix(200, 0))
-	if idle != 0 || behind != 7*time.Second || moving != 0 {
-		t.Errorf("idle %s, behind %s, moving %s", idle, behind, moving)
-	}
+	require.Zero(t, idle)
+	require.Equal(t, 7*time.Second, behind)
+	require.Zero(t, moving)
 }

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -252,9 +254,7 @@ func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
 					}
 					return ctx.Err()
 				}
-				if err := b.agent.Stop(b.t.Context(), time.Hour); err != nil {
-					b.t.Fatal(err)
-				}
+				require.NoError(b.t, b.agent.Stop(b.t.Context(), time.Hour))
 				if tc.wantSecond != "" {
 					b.assertOrder("stop immediate=false", "end senders", tc.wantSecond, "submit-release")
 				} else if b.count("stop") != 1 || b.count("end") != 0 {

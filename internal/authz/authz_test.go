@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/authz"
@@ -25,9 +27,7 @@ func marshal(t *testing.T, v any) json.RawMessage {
 		return newProposal(t, c).Data
 	}
 	b, err := json.Marshal(v)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return b
 }
 
@@ -211,9 +211,7 @@ func TestOperatorCannotClaimToUndoAdminChange(t *testing.T) {
 func newProposal(t *testing.T, c fsm.Command) consensus.ProposeRequest {
 	t.Helper()
 	data, err := fsm.Encode(c, "id", time.Time{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return consensus.ProposeRequest{Data: data}
 }
 
@@ -256,18 +254,15 @@ func TestRefusalDoesNotRevealParameterValue(t *testing.T) {
 	} {
 		_, errRight := authz.CheckCall(r, call, marshal(t, guesses[0]))
 		_, errWrong := authz.CheckCall(r, call, marshal(t, guesses[1]))
-		if errRight == nil || !reflect.DeepEqual(errRight, errWrong) {
-			t.Errorf("%s: the right guess gives %v, a wrong one %v", call, errRight, errWrong)
-		}
+		require.Error(t, errRight, call)
+		require.True(t, reflect.DeepEqual(errRight, errWrong), "%s: %+v: %+v", call, errRight, errWrong)
 	}
 }
 
 func TestRefusalNamesTheRoleOfTheCommand(t *testing.T) {
 	removal := marshal(t, fsm.NodeRemove{Node: viewtest.Coord2})
 	_, err := authz.CheckCall(rpc.Request{Caller: rpc.Viewer, State: stateWithSecret()}, admin.Submit.Name, removal)
-	if err == nil || !strings.Contains(err.Error(), "requires the admin role") {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorContains(t, err, "requires the admin role")
 }
 
 func TestEveryCommandHasARule(t *testing.T) {
@@ -305,22 +300,20 @@ func TestOnlyRealRequestsAreAudited(t *testing.T) {
 	removal := marshal(t, fsm.NodeRemove{Node: "\nforged line"})
 	wantAudits := map[string]fsm.AuditKind{admin.Submit.Name: fsm.AuditNodeRemoval, admin.CheckPermission.Name: ""}
 	for call, want := range wantAudits {
-		if rule, err := authz.CheckCall(r, call, removal); err != nil || rule.Audit != want || rule.AuditSubject != "" {
-			t.Errorf("%s: got %q and %v, want %q", call, rule.Audit, err, want)
-		}
+		rule, err := authz.CheckCall(r, call, removal)
+		require.NoError(t, err, call)
+		require.Equal(t, want, rule.Audit, call)
+		require.Empty(t, rule.AuditSubject, call)
 	}
 	rule, err := authz.CheckCall(r, admin.CreateRepository.Name, marshal(t, fsm.Backups{}))
-	if err != nil || rule.Audit == "" {
-		t.Errorf("the creation of a repository is not audited: %v", err)
-	}
+	require.NoError(t, err, "the creation of a repository is not audited")
+	require.NotEmpty(t, rule.Audit)
 }
 
 func TestOversizedChangeIsRefusedBeforeItsParts(t *testing.T) {
 	r := rpc.Request{Caller: rpc.Operator, State: stateWithSecret()}
 	for parts, want := range map[int]string{2: "more than once", 80_000: "80000 parts"} {
 		_, err := authz.CheckCommand(r, fsm.ConfigChange{Parameters: make([]fsm.ParametersPut, parts)})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%d parts: %v", parts, err)
-		}
+		require.ErrorContains(t, err, want, "%d parts", parts)
 	}
 }

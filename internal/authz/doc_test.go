@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/authz"
 	_ "matriarch/internal/cli" // It imports every package that declares a call.
@@ -25,9 +26,7 @@ func TestManualShowsPermissionTable(t *testing.T) {
 		end   = "<!-- end of the generated part -->\n"
 	)
 	page, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	before, rest, _ := strings.Cut(string(page), begin)
 	got, after, found := strings.Cut(rest, end)
 	if !found {
@@ -38,9 +37,7 @@ func TestManualShowsPermissionTable(t *testing.T) {
 		renderList("A viewer also sees the values of these parameters:", authz.ViewerParameters) +
 		renderList("An operator may create logical slots with these plugins:", authz.OperatorPlugins) + "\n"
 	if *update {
-		if err := os.WriteFile(path, []byte(before+begin+want+end+after), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, []byte(before+begin+want+end+after), 0o644))
 	} else if diff := cmp.Diff(got, want); diff != "" {
 		t.Errorf("%s is out of date, run 'go generate ./internal/authz' (-file +code):\n%s", path, diff)
 	}

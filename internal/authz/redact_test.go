@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/ops/admin"
@@ -29,9 +31,9 @@ func TestViewerSeesOnlyAllowListedValues(t *testing.T) {
 	}
 	for _, caller := range []rpc.Caller{rpc.Viewer, rpc.Operator} {
 		got, err := authz.RedactAnswer(caller, admin.Status.Name, marshal(t, st))
-		if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
-			t.Errorf("got %s and %v", got, err)
-		}
+		require.NoError(t, err)
+		require.NotContains(t, string(got), "s3cr3t", got)
+		require.Contains(t, string(got), "7MB")
 	}
 }
 
@@ -45,9 +47,7 @@ func TestOperatorKeepsHiddenValuesAndCannotGuessThem(t *testing.T) {
 	for _, value := range []string{authz.Hidden, "s3cr3t", "wrong"} {
 		p := authz.RedactParameters(stored)
 		p.Values["work_mem"], p.Values["app.key"] = "9MB", value
-		if err := p.Validate(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, p.Validate())
 		put, _ := fsm.Wrap(putCommand(p))
 		change, _ := fsm.Wrap(fsm.ConfigChange{Parameters: []fsm.ParametersPut{putCommand(p)}})
 		for call, request := range map[string]any{"admin": put, "check_command": change, authz.ValidationCall: p} {
@@ -64,9 +64,9 @@ func TestOperatorKeepsHiddenValuesAndCannotGuessThem(t *testing.T) {
 func TestOperatorSeesNoValueFromTheNodeFile(t *testing.T) {
 	changes := []settings.Change{{Name: "archive_command", NodeValue: "s3cr3t"}, {Name: "work_mem", Current: "7MB"}}
 	got, err := authz.RedactAnswer(rpc.Operator, admin.ValidateParameters.Name, marshal(t, changes))
-	if err != nil || strings.Contains(string(got), "s3cr3t") || !strings.Contains(string(got), "7MB") {
-		t.Errorf("got %s and %v", got, err)
-	}
+	require.NoError(t, err)
+	require.NotContains(t, string(got), "s3cr3t", got)
+	require.Contains(t, string(got), "7MB")
 }
 
 func TestRedactHBALine(t *testing.T) {

@@ -3,8 +3,9 @@ package backup
 import (
 	"context"
 	"os/exec"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // failingRunner prints one line and fails.
@@ -18,7 +19,7 @@ func (line failingRunner) RunProgram(_ context.Context, _, _ []string, onLine fu
 func TestErrorOfProgramHasNoPassword(t *testing.T) {
 	run := failingRunner("https://key:s3cr3t@bucket denied, VAULT_TOKEN=s3cr3t")
 	_, _, err := runProgram(t.Context(), run, []string{"script"}, nil, nil)
-	if err == nil || strings.Contains(err.Error(), "s3cr3t") || !strings.Contains(err.Error(), "bucket denied") {
-		t.Errorf("got %v", err)
-	}
+	require.Error(t, err)
+	require.NotContains(t, err.Error(), "s3cr3t")
+	require.ErrorContains(t, err, "bucket denied")
 }

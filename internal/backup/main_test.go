@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgserver"
@@ -148,9 +150,7 @@ func (s *site) ctx() context.Context {
 
 func (s *site) must(err error) {
 	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	require.NoError(s.t, err)
 }
 
 // chownToPostgres makes PostgreSQL's account the owner of path.
@@ -189,9 +189,8 @@ func (s *site) sql(commands ...string) {
 	s.t.Helper()
 	c := s.Session("postgres")
 	for _, sql := range commands {
-		if _, err := c.Exec(s.ctx(), sql); err != nil {
-			s.t.Fatalf("%s: %v", sql, err)
-		}
+		_, err := c.Exec(s.ctx(), sql)
+		require.NoError(s.t, err, sql)
 	}
 }
 

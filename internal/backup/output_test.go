@@ -6,9 +6,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -17,9 +18,7 @@ import (
 func toolThatPrints(t *testing.T, kind, output string) Tool {
 	t.Helper()
 	tool, err := New(kind, Server{Name: "group"}, fixedOutputRunner(output))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return tool
 }
 
@@ -49,9 +48,9 @@ func TestHostileLabelsAreRefused(t *testing.T) {
 func TestListingIsBounded(t *testing.T) {
 	long := fmt.Sprintf(scriptListing, "a", strings.Repeat("x\n", 1<<20))
 	got, err := toolThatPrints(t, "/backup.sh", long).List(t.Context())
-	if err != nil || len(got[0].Failed) > 1000 || strings.Contains(got[0].Failed, "\n") {
-		t.Errorf("a long message was not truncated: %v", err)
-	}
+	require.NoError(t, err, "a long message was not truncated")
+	require.LessOrEqual(t, len(got[0].Failed), 1000)
+	require.NotContains(t, got[0].Failed, "\n")
 	many := strings.Repeat(fmt.Sprintf(scriptListing, "a", ""), 20001)
 	if got, err := toolThatPrints(t, "/backup.sh", many).List(t.Context()); err == nil {
 		t.Errorf("%d backups are accepted", len(got))
@@ -61,9 +60,9 @@ func TestListingIsBounded(t *testing.T) {
 func TestOnlySegmentsAreListed(t *testing.T) {
 	const name = "000000010000000000000002"
 	tool := toolThatPrints(t, "/backup.sh", "../../pgdata/global/pg_control\n--help\n"+name+"\n"+name+"/..\n")
-	if got, err := tool.Segments(t.Context()); err != nil || !slices.Equal(got, []string{name}) {
-		t.Errorf("%q, %v", got, err)
-	}
+	got, err := tool.Segments(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []string{name}, got)
 }
 
 func TestHostileTablespacesAreRefused(t *testing.T) {
@@ -91,16 +90,14 @@ func TestDirectoryScriptRunsNoSQLFromRepository(t *testing.T) {
 			os.WriteFile(filepath.Join(backups, label, "backup.json"), []byte(listing), 0o600))
 	}
 	err = errors.Join(err, os.WriteFile(filepath.Join(dir, "psql"), []byte("#!/bin/sh\ntouch "+ran+"\n"), 0o700))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), "bash", "../../deploy/backup/directory.sh", "expire", "1")
 	cmd.Env = []string{
 		"PATH=" + dir + ":/usr/bin:/bin", "BACKUP_DIR=" + dir, "MATRIARCH_NAME=group",
 		"MATRIARCH_SOCKET_DIR=/", "MATRIARCH_PORT=1", "MATRIARCH_USER=a",
 	}
 	out, _ := cmd.CombinedOutput()
-	if _, err := os.Stat(ran); err == nil || !strings.Contains(string(out), "invalid start") {
-		t.Errorf("psql was called, or the error is missing: %s", out)
-	}
+	_, err = os.Stat(ran)
+	require.Error(t, err, "psql was called, or the error is missing")
+	require.Contains(t, string(out), "invalid start")
 }

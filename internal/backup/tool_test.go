@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgformat"
@@ -293,9 +294,10 @@ func testCreateBackups(s *site) {
 	s.must(s.Create(s.ctx(), false, func(string) {}))
 	all, err := s.List(s.ctx())
 	s.must(err)
-	if len(all) != 2 || !all[0].Full || all[0].Label == all[1].Label || all[0].Stop > all[1].Start {
-		s.t.Fatalf("unexpected backups: %+v", all)
-	}
+	require.Len(s.t, all, 2, "unexpected backups")
+	require.True(s.t, all[0].Full, "unexpected backups: %+v", all)
+	require.NotEqual(s.t, all[1].Label, all[0].Label, "unexpected backups")
+	require.LessOrEqual(s.t, all[0].Stop, all[1].Start, "unexpected backups")
 	_, isPgBackRest := s.Tool.(pgBackRest)
 	if isPgBackRest && (done != total || total<<10 < all[0].Size*9/10 || total<<10 > all[0].Size*11/10) {
 		s.t.Errorf("the progress ended at %d of %d kB, but the backup has %d bytes", done, total, all[0].Size)
@@ -471,9 +473,9 @@ func testExpire(s *site) {
 	s.must(s.Expire(s.ctx(), older, all[3].Label))
 	all, err = s.List(s.ctx())
 	s.must(err)
-	if len(all) != 1 || !all[0].Full || all[0].Start < before[1].Stop {
-		s.t.Fatalf("%+v are left", all)
-	}
+	require.Len(s.t, all, 1)
+	require.True(s.t, all[0].Full, all)
+	require.GreaterOrEqual(s.t, all[0].Start, before[1].Stop)
 	for lsn, want := range map[fsm.LSN]error{before[0].Start: ErrMissing, all[0].Start: nil} {
 		err := s.Get(s.ctx(), pgformat.SegmentName(1, lsn, segmentSize), s.makeFile("got", ""))
 		if !errors.Is(err, want) {
@@ -499,9 +501,7 @@ func TestNew(t *testing.T) {
 	hints := map[string]string{"pgbackrest": "apt-get install pgbackrest", "/etc/backup.sh": "on every host"}
 	for kind, want := range hints {
 		tool, err := New(kind, Server{}, missingProgramRunner{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_, listed := tool.List(t.Context())
 		_, verified := tool.Verify(t.Context())
 		for i, err := range []error{
@@ -509,16 +509,14 @@ func TestNew(t *testing.T) {
 			tool.Create(t.Context(), true, nil), listed, verified,
 			tool.Restore(t.Context(), "a", RestoreDirs{Dir: "/a"}),
 		} {
-			if err == nil || errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), want) {
-				t.Errorf("%s, %d: %v", kind, i, err)
-			}
+			require.Error(t, err, "%s, %d", kind, i)
+			require.NotErrorIs(t, err, ErrMissing, "%s, %d", kind, i)
+			require.ErrorContains(t, err, want, "%s, %d", kind, i)
 		}
 	}
 	for _, kind := range []string{"", "barman", "./backup.sh"} {
 		_, err := New(kind, Server{}, missingProgramRunner{})
-		if err == nil || !strings.Contains(err.Error(), "expected pgbackrest or the absolute path") {
-			t.Errorf("%q: %v", kind, err)
-		}
+		require.ErrorContains(t, err, "expected pgbackrest or the absolute path", kind)
 	}
 }
 
@@ -546,14 +544,18 @@ func TestListOmitsBackupsFromBeforeUpgrade(t *testing.T) {
 				"archive":{"start":"0000000A0000000000000001"},"timestamp":{"stop":10}}]}]`),
 	}
 	all, err := p.List(t.Context())
-	if err != nil || len(all) != 2 || all[0].Label != "elsewhere" || all[0].Full ||
-		all[1].Label != "after" || !all[1].Full || all[1].Timeline != 10 || all[1].Start != 0x2000028 ||
-		!strings.Contains(all[1].Failed, "--set=after") {
-		t.Errorf("%+v, %v", all, err)
-	}
-	if i, err := p.readStanzaInfo(t.Context()); err != nil || i.archivePath(1) != "archive/group/15-2" {
-		t.Errorf("%s, %v", i.archivePath(1), err)
-	}
+	require.NoError(t, err)
+	require.Len(t, all, 2)
+	require.Equal(t, "elsewhere", all[0].Label)
+	require.False(t, all[0].Full, all)
+	require.Equal(t, "after", all[1].Label)
+	require.True(t, all[1].Full, all)
+	require.EqualValues(t, 10, all[1].Timeline)
+	require.EqualValues(t, 0x2000028, all[1].Start)
+	require.Contains(t, all[1].Failed, "--set=after")
+	i, err := p.readStanzaInfo(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "archive/group/15-2", i.archivePath(1))
 }
 
 func TestListOfAScript(t *testing.T) {
@@ -567,17 +569,16 @@ func TestListOfAScript(t *testing.T) {
 	}}
 	for out, want := range map[string][]Backup{"": nil, "\n" + good + "\n": want} {
 		got, err := (script{run: fixedOutputRunner(out)}).List(t.Context())
-		if diff := cmp.Diff(want, got); diff != "" || err != nil {
-			t.Errorf("%q: %v %s", out, err, diff)
-		}
+		diff := cmp.Diff(want, got)
+		require.Empty(t, diff, out)
+		require.NoError(t, err, out)
 	}
 	for _, out := range []string{
 		"no backup", `{"full":true}`, `{"label":"a"}`,
 		strings.Replace(good, "1/2000138", "0/1", 1), strings.Replace(good, "1/2000028", "x", 1), good + "\n{",
 	} {
-		if got, err := (script{run: fixedOutputRunner(out)}).List(t.Context()); err == nil {
-			t.Errorf("%q: %+v", out, got)
-		}
+		got, err := (script{run: fixedOutputRunner(out)}).List(t.Context())
+		require.Error(t, err, "%q: %+v", out, got)
 	}
 }
 
@@ -587,11 +588,10 @@ func TestEndOfBackupIsRoundedUp(t *testing.T) {
 		tool, err := New("/backup.sh", Server{},
 			fixedOutputRunner(`{"label":"a","full":true,"began":"2026-12-21T01:58:29Z",`+
 				`"ended":"2026-12-21T`+ended+`","start":"1/2000028","stop":"1/2000138","timeline":3}`))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if all, err := tool.Select(0).List(t.Context()); err != nil || len(all) != 1 || !all[0].Ended.Equal(want) {
-			t.Errorf("ended at %s: %+v, %v; want the end %s", ended, all, err, want)
-		}
+		require.NoError(t, err)
+		all, err := tool.Select(0).List(t.Context())
+		require.NoError(t, err, "ended at %s", ended)
+		require.Len(t, all, 1, "ended at %s", ended)
+		require.True(t, all[0].Ended.Equal(want), "ended at %s: %+v: %+v", ended, all, want)
 	}
 }

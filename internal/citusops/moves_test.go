@@ -5,6 +5,8 @@ import (
 	"maps"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
 )
@@ -44,9 +46,7 @@ func TestHaveJobsEnded(t *testing.T) {
 
 func TestFailedJobIsAnError(t *testing.T) {
 	finished := progressOf("a", 1, "finished")
-	if err := checkJobsFinished(Answers{finished}); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, checkJobsFinished(Answers{finished}))
 	failed := progressOf("b", 2, "failed", plan.TaskFailed.With(3, 30, "no such host"))
 	err := checkJobsFinished(Answers{finished, failed})
 	const want = "database b: rebalance job 2 ended in state failed: " +

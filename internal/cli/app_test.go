@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
@@ -107,9 +108,9 @@ func TestUsageErrors(t *testing.T) {
 		"demo kill": "NODE is missing",
 	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(args)...)
-		if got.Code != 2 || !strings.Contains(got.Err, want) || got.Out != "" {
-			t.Errorf("%q: exit code %d, stderr %q, stdout %q", args, got.Code, got.Err, got.Out)
-		}
+		require.Equal(t, 2, got.Code, args)
+		require.Contains(t, got.Err, want, args)
+		require.Empty(t, got.Out, args)
 		if args != "" && args != "join" && strings.Count(got.Err, "\n") != 1 { // join also checks this host.
 			t.Errorf("%q: more than one line: %q", args, got.Err)
 		}
@@ -169,9 +170,9 @@ func TestRefusals(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := clitest.Invoke(t, c.f, "", strings.Fields(c.args)...)
-			if got.Code != 1 || !strings.Contains(got.Err, c.want) || got.Out != "" {
-				t.Errorf("exit code %d, stderr %q, stdout %q", got.Code, got.Err, got.Out)
-			}
+			require.Equal(t, 1, got.Code)
+			require.Contains(t, got.Err, c.want)
+			require.Empty(t, got.Out)
 		})
 	}
 }
@@ -229,9 +230,7 @@ func TestRootRefusesConfigurationWritableByOthers(t *testing.T) {
 	clitest.SkipUnlessRoot(t)
 	file := clitest.NodeConfig(t)
 	err := errors.Join(os.Chown(file, 0, clitest.OtherUID), os.Chmod(file, 0o660)) //nolint:gosec // the mode under test
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	run := func(file string, args ...string) (int, string) {
 		var out strings.Builder
 		args = append([]string{"matriarch", "--config", file}, args...)
@@ -247,9 +246,7 @@ func TestRootRefusesConfigurationWritableByOthers(t *testing.T) {
 		t.Errorf("config validate FILE: exit %d: %s", code, out)
 	}
 	dir := t.TempDir()
-	if err := os.Chown(dir, clitest.OtherUID, 0); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chown(dir, clitest.OtherUID, 0))
 	file = filepath.Join(dir, "new.yml")
 	code, out := run(file, "bootstrap", "--state-dir", t.TempDir())
 	if code != 1 || !strings.Contains(out, file+" can be modified by") {
@@ -285,21 +282,21 @@ func TestArbiterHasNoPostgreSQL(t *testing.T) {
 		"switchover --group 1 --candidate third --yes", "failover --group 1 --candidate third --yes",
 	} {
 		f := newFakeWithArbiter()
-		if got := clitest.Invoke(t, f, "", strings.Fields(args)...); got.Code != 1 ||
-			!strings.Contains(got.Err, "third is an arbiter") || len(f.Submitted) > 0 {
-			t.Errorf("%s: exit %d %s%s, submitted %v", args, got.Code, got.Out, got.Err, f.Submitted)
-		}
+		got := clitest.Invoke(t, f, "", strings.Fields(args)...)
+		require.Equal(t, 1, got.Code, "%s: %s", args, got.Out)
+		require.Contains(t, got.Err, "third is an arbiter", "%s: %s", args, got.Out)
+		require.Empty(t, f.Submitted, "%s: %s", args, got.Out)
 	}
 }
 
 func TestArbiterIsRemoved(t *testing.T) {
 	f := newFakeWithArbiter()
 	got := clitest.Invoke(t, f, "", "remove", "third", "--yes")
-	if got.Code != 0 || !slices.ContainsFunc(f.Submitted, func(r fsm.Command) bool {
+	require.Zero(t, got.Code, got)
+	require.True(t, slices.ContainsFunc(f.Submitted, func(r fsm.Command) bool {
 		return clitest.Is[fsm.NodeRemove](r) && r.(fsm.NodeRemove).Node == "third"
-	}) || len(f.Submitted) != 1 {
-		t.Errorf("%+v, submitted %v", got, f.Submitted)
-	}
+	}), f.Submitted)
+	require.Len(t, f.Submitted, 1)
 }
 
 // runOnTerminal runs a command line on a pseudo-terminal, and returns its output.
@@ -482,8 +479,6 @@ func TestWording(t *testing.T) {
 		return nil
 	}
 	for _, dir := range []string{"citus", "cmd", "consensus", "fsm", "internal", "pgmanager", "transport"} {
-		if err := fs.WalkDir(root, dir, check); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, fs.WalkDir(root, dir, check))
 	}
 }

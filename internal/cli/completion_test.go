@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
@@ -23,9 +25,7 @@ func configWithPeers(t *testing.T) string {
 		peers := []statedir.Peer{{Name: "w", Group: 2}, {Name: "b"}, {Name: "a"}, {Name: "third", Group: fsm.NoGroup}}
 		err = statedir.Dir(cfg.StateDir).SavePeers(peers)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return file
 }
 
@@ -62,9 +62,10 @@ func TestCompletionCandidates(t *testing.T) {
 		for line := range strings.Lines(got.Out) {
 			candidates = append(candidates, strings.Fields(line)[0])
 		}
-		if strings.Join(candidates, " ") != want || got.Code != 0 || got.Err != "" || fake.ClusterCalls > 0 {
-			t.Errorf("%q: %+v after %d calls, want %q", typed, got, fake.ClusterCalls, want)
-		}
+		require.Equal(t, want, strings.Join(candidates, " "), typed)
+		require.Zero(t, got.Code, "%q: %+v", typed, got)
+		require.Empty(t, got.Err, typed)
+		require.LessOrEqual(t, fake.ClusterCalls, 0, typed)
 	}
 }
 
@@ -78,9 +79,7 @@ func TestShellsComplete(t *testing.T) {
 		err = errors.Join(os.Symlink(self, filepath.Join(dir, "matriarch")),
 			os.WriteFile(filepath.Join(dir, "x.snap"), nil, 0o600))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	env := append(os.Environ(), asProgram+"=1", "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir,
 		"MATRIARCH_CONFIG="+configWithPeers(t))
 	for shell, around := range map[string][2]string{
@@ -108,10 +107,9 @@ func TestShellsComplete(t *testing.T) {
 					"matriarch "+line)
 				cmd := exec.CommandContext(t.Context(), shell, "-c", replacer.Replace(script))
 				cmd.Dir, cmd.Env = dir, env
-				if out, err := cmd.CombinedOutput(); err != nil ||
-					strings.Join(strings.Fields(string(out)), " ") != want {
-					t.Errorf("%q offers %q, want %q (%v)", line, out, want, err)
-				}
+				out, err := cmd.CombinedOutput()
+				require.NoError(t, err, line)
+				require.Equal(t, want, strings.Join(strings.Fields(string(out)), " "), line)
 			}
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/citus/upgrade"
@@ -201,9 +202,9 @@ func TestDryRunReportsRefusals(t *testing.T) {
 			return nil, errors.New("could not drain group 1")
 		}
 		got := clitest.Invoke(t, f, "", strings.Fields(line+" --dry-run")...)
-		if got.Code != 1 || !strings.Contains(got.Err, want) || strings.Contains(got.Out, "Dry run") {
-			t.Errorf("%s: want %q, got %+v", line, want, got)
-		}
+		require.Equal(t, 1, got.Code, "%s: %+v", line, got)
+		require.Contains(t, got.Err, want, line)
+		require.NotContains(t, got.Out, "Dry run", line)
 	}
 }
 
@@ -264,14 +265,13 @@ func TestDurationFlagsAcceptDays(t *testing.T) {
 
 func TestDemoDryRunKeepsTheDemo(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, ".matriarch-demo"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, ".matriarch-demo"), nil, 0o600))
 	for _, line := range []string{"demo down", "demo stop coord-1", "demo kill coord-1"} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", append(strings.Fields(line), "--dry-run", "--dir", dir)...)
-		if _, err := os.Stat(dir); err != nil || got.Code != 0 || !strings.Contains(got.Out, "Dry run") {
-			t.Errorf("%s: %+v, directory: %v", line, got, err)
-		}
+		_, err := os.Stat(dir)
+		require.NoError(t, err, line)
+		require.Zero(t, got.Code, "%s: %+v", line, got)
+		require.Contains(t, got.Out, "Dry run", line)
 	}
 }
 

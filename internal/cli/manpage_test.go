@@ -1,8 +1,9 @@
 package cli
 
 import (
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/clitest"
 )
@@ -12,7 +13,7 @@ func TestManPage(t *testing.T) {
 	clitest.WantPhrases(t, got.Out, ".TH matriarch 8", "The exit status is 0", `\fB--watch, -W\fP`,
 		"matriarch list --watch",
 		"matriarch config set [KEY=VALUE ...]", `(default: "table")`)
-	if got.Code != 0 || strings.Contains(got.Out, "manpage") || strings.Contains(got.Out, "--unit") {
-		t.Errorf("exit code %d, or the page shows a hidden command:\n%s%s", got.Code, got.Out, got.Err)
-	}
+	require.Zero(t, got.Code, got.Err)
+	require.NotContains(t, got.Out, "manpage", got.Err)
+	require.NotContains(t, got.Out, "--unit", got.Err)
 }

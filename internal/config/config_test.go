@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -32,9 +33,7 @@ advertise: 10.0.0.1:7400
 func writeConfigFile(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "matriarch.yaml")
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
 
@@ -97,9 +96,7 @@ postgresql:
 citus: {enabled: false}
 proxy: {primary: {listen: ":6433"}, wait_limit: 1m, proxy_protocol: true}
 `))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	want := validConfig()
 	want.PostgreSQL.Parameters = map[string]string{"work_mem": "64MB", "max_connections": "300", "jit": "off"}
 	want.PostgreSQL.HBA = []string{"host all all 10.0.0.0/8 scram-sha-256"}
@@ -112,9 +109,7 @@ proxy: {primary: {listen: ":6433"}, wait_limit: 1m, proxy_protocol: true}
 
 func TestUserTags(t *testing.T) {
 	got, err := Parse([]byte("node: {tags: {nosync: true, rack: 7, ssd: true}}"), "f")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	want := Tags{NoSync: true, FailoverPriority: 1, User: map[string]string{"rack": "7", "ssd": "true"}}
 	if diff := cmp.Diff(want, got.Node.Tags); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -249,9 +244,7 @@ func TestLoadListsErrorsOfAllKinds(t *testing.T) {
 		node + "postgresql: {parameters: {a: 1, a: 2, '-': 3}}": {"parameters.a: duplicate", "parameters.-"},
 	} {
 		path := filepath.Join(t.TempDir(), "matriarch.yml")
-		if err := os.WriteFile(path, []byte(base+text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, []byte(base+text), 0o600))
 		_, err := Load(path)
 		got, want := fmt.Sprint(err), append(want, "log.level")
 		isMissing := func(phrase string) bool { return !strings.Contains(got, phrase) }
@@ -263,63 +256,46 @@ func TestLoadListsErrorsOfAllKinds(t *testing.T) {
 
 func TestLoadUnreadable(t *testing.T) {
 	_, err := Load(filepath.Join(t.TempDir(), "none.yaml"))
-	if err == nil || !strings.Contains(err.Error(), "none.yaml") ||
-		!strings.Contains(err.Error(), "matriarch bootstrap") {
-		t.Errorf("missing file: %v", err)
-	}
+	require.ErrorContains(t, err, "none.yaml", "missing file")
+	require.ErrorContains(t, err, "matriarch bootstrap", "missing file")
 	_, err = Load(t.TempDir())
-	if err == nil || !strings.HasPrefix(err.Error(), "could not read the configuration file: ") {
-		t.Errorf("directory: %v", err)
-	}
+	require.Error(t, err, "directory")
+	require.True(t, strings.HasPrefix(err.Error(), "could not read the configuration file: "), "directory")
 }
 
 func TestSave(t *testing.T) {
 	path := writeConfigFile(t, "older, and of another mode")
-	if err := os.Chmod(path, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chmod(path, 0o644))
 	c := validConfig()
 	c.PostgreSQL.Parameters = map[string]string{"shared_buffers": "1GB", "x.y": "on", "empty": ""}
 	c.Node.Tags.User = map[string]string{"rack": "7"}
 	c.Peers = []string{"n2:7400"}
-	if err := c.Save(path); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.Save(path))
 	info, err := os.Stat(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if info.Mode() != 0o600 {
 		t.Errorf("mode %v, want 0600", info.Mode())
 	}
 	got, err := Load(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if diff := cmp.Diff(c.Complete(), got); diff != "" {
 		t.Errorf("(-saved +loaded):\n%s", diff)
 	}
 	entries, err := os.ReadDir(filepath.Dir(path))
-	if err != nil || len(entries) != 1 {
-		t.Errorf("want only the configuration file in the directory: %v, %v", entries, err)
-	}
+	require.NoError(t, err, "want only the configuration file in the directory")
+	require.Len(t, entries, 1)
 }
 
 func TestSaveRefusesInvalidConfig(t *testing.T) {
 	path := writeConfigFile(t, validYAML)
 	c := validConfig()
 	c.Node.Name = "Not A Name"
-	if err := c.Save(path); err == nil || !strings.Contains(err.Error(), "node.name") {
-		t.Errorf("Save of an invalid configuration: %v", err)
-	}
-	if _, err := Load(path); err != nil {
-		t.Errorf("the existing file was damaged: %v", err)
-	}
+	require.ErrorContains(t, c.Save(path), "node.name", "Save of an invalid configuration")
+	_, err := Load(path)
+	require.NoError(t, err, "the existing file was damaged")
 	c = validConfig()
 	gone := filepath.Join(t.TempDir(), "gone", "matriarch.yaml")
-	if err := c.Save(gone); err == nil || !strings.Contains(err.Error(), filepath.Dir(gone)) {
-		t.Errorf("Save into a missing directory: %v", err)
-	}
+	require.ErrorContains(t, c.Save(gone), filepath.Dir(gone), "Save into a missing directory")
 }
 
 // TestRoundTrip checks that any valid configuration is unchanged by saving and loading it.
@@ -336,13 +312,9 @@ func TestRoundTrip(t *testing.T) {
 		c.PostgreSQL.Parameters = rapid.MapOf(parameterName, text).Draw(t, "parameters")
 		c.PostgreSQL.HBA = rapid.SliceOf(rapid.StringMatching(`host [a-z"#: ]{1,20}`)).Draw(t, "hba")
 		c.Citus.Enabled = rapid.Bool().Draw(t, "citus")
-		if err := c.Save(path); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.Save(path))
 		got, err := Load(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if diff := cmp.Diff(c.Complete(), got, cmpopts.EquateEmpty()); diff != "" {
 			t.Fatalf("(-saved +loaded):\n%s", diff)
 		}
@@ -373,16 +345,14 @@ func TestIsUnconfigured(t *testing.T) {
 		"a setting": {"# one\nlisten: 10.0.0.1:7400\n", false}, "broken": {"{", false}, "null": {"---\n", false},
 	} {
 		file := filepath.Join(dir, "f.yml")
-		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if got, err := IsUnconfigured(file); err != nil || got != c.want {
-			t.Errorf("%s: %v, %v", name, got, err)
-		}
+		require.NoError(t, os.WriteFile(file, []byte(c.text), 0o600))
+		got, err := IsUnconfigured(file)
+		require.NoError(t, err, name)
+		require.Equal(t, c.want, got, name)
 	}
-	if got, err := IsUnconfigured(filepath.Join(dir, "absent.yml")); err != nil || !got {
-		t.Errorf("absent: %v, %v", got, err)
-	}
+	got, err := IsUnconfigured(filepath.Join(dir, "absent.yml"))
+	require.NoError(t, err, "absent")
+	require.True(t, got, "absent")
 }
 
 func TestDurationsAreReadAndSavedWithDays(t *testing.T) {
@@ -391,10 +361,8 @@ func TestDurationsAreReadAndSavedWithDays(t *testing.T) {
 	if err != nil || c.Certificates.Lifetime != 90*24*time.Hour {
 		t.Fatalf("lifetime = %s, error %v; want 90 days", c.Certificates.Lifetime, err)
 	}
-	if err := c.Save(path); err != nil {
-		t.Fatal(err)
-	}
-	if saved, err := os.ReadFile(path); err != nil || !strings.Contains(string(saved), "lifetime: 90d\n") {
-		t.Errorf("saved file does not contain lifetime: 90d (error %v):\n%s", err, saved)
-	}
+	require.NoError(t, c.Save(path))
+	saved, err := os.ReadFile(path)
+	require.NoError(t, err, "saved file does not contain lifetime")
+	require.Contains(t, string(saved), "lifetime: 90d\n")
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
@@ -141,14 +142,10 @@ func TestGeneratedFilesAreCurrent(t *testing.T) {
 		"sample.yaml": Sample(),
 	} {
 		if *update {
-			if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(path, []byte(want), 0o644))
 		}
 		got, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if diff := cmp.Diff(string(got), want); diff != "" {
 			t.Errorf("%s is out of date, run 'go generate ./internal/config' (-file +code):\n%s", path, diff)
 		}
@@ -157,9 +154,7 @@ func TestGeneratedFilesAreCurrent(t *testing.T) {
 
 func TestSampleIsTheDefault(t *testing.T) {
 	got, err := Parse([]byte(Sample()), "sample.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	want := Default().Complete()
 	want.Peers, want.PostgreSQL.HBA, want.PostgreSQL.Parameters = []string{}, []string{}, map[string]string{}
 	want.PostgreSQL.TablespaceMap = map[string]string{}
@@ -199,7 +194,7 @@ func TestHelpTablesHaveNoUnknownKeys(t *testing.T) {
 
 func TestMarshalShortensDurations(t *testing.T) {
 	text, err := yaml.Marshal(Default().Complete())
-	if err != nil || !strings.Contains(string(text), "lifetime: 365d") || strings.Contains(string(text), "m0s") {
-		t.Errorf("%v:\n%s", err, text)
-	}
+	require.NoError(t, err)
+	require.Contains(t, string(text), "lifetime: 365d")
+	require.NotContains(t, string(text), "m0s")
 }

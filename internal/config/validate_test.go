@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestValidateAccepts(t *testing.T) {
@@ -38,9 +40,7 @@ func TestValidateAccepts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := validConfig()
 			change(&c)
-			if err := c.Validate(); err != nil {
-				t.Error(err)
-			}
+			require.NoError(t, c.Validate())
 		})
 	}
 }
@@ -203,9 +203,7 @@ func TestValidateRefuses(t *testing.T) {
 			c := validConfig()
 			tc.change(&c)
 			err := c.Validate()
-			if err == nil {
-				t.Fatal("the invalid configuration was accepted")
-			}
+			require.Error(t, err, "the invalid configuration was accepted")
 			if got := strings.Split(err.Error(), "\n"); len(got) != 1 || !strings.HasPrefix(got[0], tc.want) {
 				t.Errorf("got  %q\nwant one that starts with %q", got, tc.want)
 			}

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -76,9 +78,10 @@ func TestIneligibleCandidateIsAskedAgain(t *testing.T) {
 		defer cancel()
 		began := time.Now()
 		New(Config{Recruiter: b, Log: slog.New(slog.DiscardHandler)}).Run(ctx, b)
-		if took := b.grantedAt.Sub(began); b.grantedAt.IsZero() || took < 10*time.Second || took > 12*time.Second {
-			t.Errorf("the lease was granted after %s, but the member was eligible after 10s", took)
-		}
+		took := b.grantedAt.Sub(began)
+		require.False(t, b.grantedAt.IsZero())
+		require.GreaterOrEqual(t, took, 10*time.Second)
+		require.LessOrEqual(t, took, 12*time.Second)
 		if b.asked > 15 {
 			t.Errorf("asked %d times in 10 s", b.asked)
 		}

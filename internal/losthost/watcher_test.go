@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -60,10 +62,9 @@ func TestWatcher(t *testing.T) {
 				isLost := w.IsLost("b")
 				isDown.Store(false)
 				time.Sleep(time.Second)
-				if isLost != tc.isLost || wasDisconnected.Load() != tc.isLost || w.IsLost("b") {
-					t.Errorf("%s at %s: lost %t, disconnected %t, still lost %t",
-						name, phase, isLost, wasDisconnected.Load(), w.IsLost("b"))
-				}
+				require.Equal(t, tc.isLost, isLost, "%s at %s", name, phase)
+				require.Equal(t, tc.isLost, wasDisconnected.Load(), "%s at %s", name, phase)
+				require.False(t, w.IsLost("b"), "%s at %s", name, phase)
 			})
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/api/httpport"
@@ -255,9 +257,7 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 
 func (b *permissionFixture) must(err error) {
 	b.t.Helper()
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, err)
 }
 
 func (b *permissionFixture) submit(n *node, c fsm.Command) {

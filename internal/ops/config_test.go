@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
@@ -39,9 +41,8 @@ func TestConfigureSubmitsOneCommand(t *testing.T) {
 		_, err := (&Runner{Client: client}).Configure(t.Context(), viewtest.Status(viewtest.Coord1), ConfigOptions{
 			NoWait: true, Edit: func(*fsm.State) (fsm.ConfigChange, error) { return tc.change, nil },
 		})
-		if err != nil || !reflect.DeepEqual(client.commands, tc.want) {
-			t.Errorf("%s: submitted %+v, want %+v: %v", name, client.commands, tc.want, err)
-		}
+		require.NoError(t, err, name)
+		require.True(t, reflect.DeepEqual(client.commands, tc.want), "%s: %+v", name, tc.want)
 	}
 }
 
@@ -49,7 +50,7 @@ func TestChangeGroupSettingsSubmitsInTheCallersName(t *testing.T) {
 	client, by := &recordingClient{}, fsm.Author{Name: "anna"}
 	set := fsm.GroupSet{Group: 1, Values: fsm.SettingValues{"strict": "true"}}
 	err := (&Runner{Client: client, By: by}).ChangeGroupSettings(t.Context(), viewtest.Status(viewtest.Coord1), set)
-	if set.By = by; err != nil || !reflect.DeepEqual(client.commands, []fsm.Command{set}) {
-		t.Errorf("submitted %+v, want %+v: %v", client.commands, set, err)
-	}
+	set.By = by
+	require.NoError(t, err)
+	require.True(t, reflect.DeepEqual(client.commands, []fsm.Command{set}), set)
 }

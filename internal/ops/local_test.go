@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
@@ -21,12 +23,10 @@ func TestLocalAuthorizesEverything(t *testing.T) {
 	denied := errors.New("denied")
 	l := Local{Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return denied }}
 	request := admin.RestartRequest{}
-	if _, err := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, request); !errors.Is(err, denied) {
-		t.Errorf("call: %v", err)
-	}
-	if _, err := l.Submit(t.Context(), fsm.NodeRemove{Node: "a"}); !errors.Is(err, denied) {
-		t.Errorf("command: %v", err)
-	}
+	_, err := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, request)
+	require.ErrorIs(t, err, denied, "call")
+	_, err = l.Submit(t.Context(), fsm.NodeRemove{Node: "a"})
+	require.ErrorIs(t, err, denied, "command")
 }
 
 // recordingNode accepts every command and call, and lists them in order.
@@ -81,9 +81,9 @@ func TestLocalWithoutRaftLeaderOnlyReloads(t *testing.T) {
 		l.Log = slog.New(slog.NewTextHandler(&log, nil))
 		_, restartErr := admin.RestartStandby.Send(t.Context(), l, rpc.Nearest, admin.RestartRequest{})
 		_, reloadErr := admin.Reload.Send(t.Context(), l, rpc.Nearest, rpc.None{})
-		if restartErr == nil || reloadErr != nil || !reflect.DeepEqual(node.events, []any{admin.Reload.Name}) {
-			t.Errorf("restart: %v; reload: %v; calls: %v", restartErr, reloadErr, node.events)
-		}
+		require.Error(t, restartErr, "restart")
+		require.NoError(t, reloadErr, "restart")
+		require.True(t, reflect.DeepEqual(node.events, []any{admin.Reload.Name}), "restart: %+v", node.events)
 		if !strings.Contains(log.String(), "not recorded in the history") {
 			t.Errorf("the unrecorded reload is not in the log: %q", log.String())
 		}

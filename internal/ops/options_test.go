@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/test/harness/viewtest"
@@ -136,9 +138,9 @@ func TestOperationOutcome(t *testing.T) {
 			st.State.Groups[0] = g
 			res, err := p.Run(t.Context())
 			wantsError := tc.kind == fsm.Switchover && !tc.awaitsElection
-			if res.PrimaryAfter != tc.want || (err != nil) != wantsError || (res.Abort != nil) != tc.awaitsElection {
-				t.Errorf("%s: outcome %d, abort %v, error %v", name, res.PrimaryAfter, res.Abort, err)
-			}
+			require.Equal(t, tc.want, res.PrimaryAfter, name)
+			require.Equal(t, wantsError, err != nil, name)
+			require.Equal(t, tc.awaitsElection, res.Abort != nil, "%s: %+v", name, res.Abort)
 		})
 	}
 }

@@ -2,10 +2,11 @@ package ops
 
 import (
 	"context"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
@@ -19,9 +20,9 @@ func TestReloadWaitsForTheClusterState(t *testing.T) {
 	restarted.AgentStarted = before.AgentStarted.Add(time.Second)
 	withoutState, withoutLeader, isolatedBefore := restarted, restarted, before
 	withoutState.State, withoutLeader.Raft.Leader, isolatedBefore.Raft.Leader = fsm.NewState(), "", ""
-	if hasReloaded(before, before) || hasReloaded(before, withoutState) || hasReloaded(before, withoutLeader) {
-		t.Error("an agent that cannot serve requests yet counts as reloaded")
-	}
+	require.False(t, hasReloaded(before, before), "an agent that cannot serve requests yet counts as reloaded")
+	require.False(t, hasReloaded(before, withoutState))
+	require.False(t, hasReloaded(before, withoutLeader))
 	if !hasReloaded(before, restarted) || !hasReloaded(isolatedBefore, withoutState) {
 		t.Error("a completed reload is not recognized")
 	}
@@ -44,8 +45,7 @@ func TestReloadStopsAtAnAgentThatDoesNotReturn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := &stuckAgents{}
 		_, err := Reload(t.Context(), &Runner{Client: client}, []fsm.Node{{Name: "db1"}, {Name: "db2"}})
-		if client.reloads != 1 || err == nil || !strings.Contains(err.Error(), "db2 was not reloaded") {
-			t.Errorf("%d reloads: %v", client.reloads, err)
-		}
+		require.Equal(t, 1, client.reloads)
+		require.ErrorContains(t, err, "db2 was not reloaded")
 	})
 }

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
@@ -107,14 +109,13 @@ func TestOnlyVoterIsNotRemovedWithItsVote(t *testing.T) {
 			var tags []bool
 			for _, command := range client.submitted {
 				set, isTagChange := command.(fsm.NodeTagsSet)
-				if !isTagChange || set.NeverVoter == nil || set.NoSync != nil {
-					t.Fatalf("%s: submitted %#v", name, command)
-				}
+				require.True(t, isTagChange, "%s: %#v", name, command)
+				require.NotNil(t, set.NeverVoter, "%s: %#v", name, command)
+				require.Nil(t, set.NoSync, "%s: %#v", name, command)
 				tags = append(tags, *set.NeverVoter)
 			}
-			if err == nil || !slices.Equal(tags, tc.wantTags) {
-				t.Errorf("%s: never_voter was set to %v, error %v", name, tags, err)
-			}
+			require.Error(t, err, name)
+			require.True(t, slices.Equal(tags, tc.wantTags), "%s: %+v", name, tags)
 		})
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -37,9 +39,7 @@ func TestCheckIsRetriedAfterElection(t *testing.T) {
 			}
 			return nil
 		}
-		if err := r.CheckWithRetries(t.Context(), view.Status{}, check); err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, r.CheckWithRetries(t.Context(), view.Status{}, check))
 		full = view.Status{}
 		began := time.Now()
 		if r.CheckWithRetries(t.Context(), full, check) == nil || time.Since(began) != keepaliveTimeout {
@@ -58,9 +58,8 @@ func TestTimeoutDoesNotChangeRefusal(t *testing.T) {
 		err := r.CheckWithRetries(t.Context(), view.Status{}, func(st view.Status) error {
 			return map[string]error{"": errors.New("the reason")}[st.Name]
 		})
-		if err == nil || err.Error() != "the reason" {
-			t.Errorf("got %v", err)
-		}
+		require.Error(t, err)
+		require.Equal(t, "the reason", err.Error())
 	})
 }
 
@@ -68,23 +67,17 @@ func TestNoReadReturnsAStateOlderThanASubmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := viewtest.Status(viewtest.Coord1)
 		r := &Runner{Client: laggingClient{status: st}}
-		if err := r.Submit(t.Context(), fsm.SlotDrop{}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := ReadCluster(t.Context(), r); err == nil {
-			t.Error("ReadCluster accepts the older state")
-		}
-		if r.awaitCluster(t.Context(), time.Minute, func(view.Status) bool { return true }) == nil {
-			t.Error("awaitCluster accepts the older state")
-		}
+		require.NoError(t, r.Submit(t.Context(), fsm.SlotDrop{}))
+		_, err := ReadCluster(t.Context(), r)
+		require.Error(t, err, "ReadCluster accepts the older state")
+		require.Error(t, r.awaitCluster(t.Context(), time.Minute, func(view.Status) bool { return true }),
+			"awaitCluster accepts the older state")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if r.WatchCluster(ctx, func(view.Status) (bool, error) { return true, nil }) == nil {
-			t.Error("WatchCluster accepts the older state")
-		}
+		require.Error(t, r.WatchCluster(ctx, func(view.Status) (bool, error) { return true, nil }),
+			"WatchCluster accepts the older state")
 		st.State.Index++
-		if _, err := ReadCluster(t.Context(), r); err != nil {
-			t.Errorf("after the node has caught up: %v", err)
-		}
+		_, err = ReadCluster(t.Context(), r)
+		require.NoError(t, err, "after the node has caught up")
 	})
 }

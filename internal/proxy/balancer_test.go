@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -133,9 +134,7 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 		for range rapid.IntRange(1, 8).Draw(t, "steps") {
 			for range rapid.IntRange(0, 4).Draw(t, "clients") {
 				c, err := net.Dial("tcp", addr)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				c.Write(rapid.SampledFrom(stages).Draw(t, "stage"))
 				clients = append(clients, c)
 			}
@@ -172,14 +171,11 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 			break
 		}
 		c, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		clients = append(clients, c)
 		c.SetDeadline(time.Now().Add(testTimeout))
 		c.Write(startupPacket())
-		if _, err := io.ReadFull(c, make([]byte, len(authOK))); err != nil {
-			t.Fatalf("no session at the end: %v", err)
-		}
+		_, err = io.ReadFull(c, make([]byte, len(authOK)))
+		require.NoError(t, err, "no session at the end")
 	})
 }

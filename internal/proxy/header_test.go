@@ -7,6 +7,8 @@ import (
 	"io"
 	"net/netip"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func header(command, family byte, body []byte) []byte {
@@ -56,9 +58,7 @@ func TestReadHeader(t *testing.T) {
 				r = bytes.NewReader(tc.in)
 			}
 			got, err := readHeader(r)
-			if !errors.Is(err, tc.err) {
-				t.Fatalf("got %v, want %v", err, tc.err)
-			}
+			require.ErrorIs(t, err, tc.err)
 			want, _ := netip.ParseAddrPort(tc.want)
 			if got != want {
 				t.Errorf("got %s, want %s", got, want)

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -86,9 +88,7 @@ type backend struct {
 func newBackend(t *testing.T, name string) *backend {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	b := &backend{t: t, name: name, l: l, live: map[net.Conn]bool{}}
 	b.wg.Go(b.accept)
 	t.Cleanup(b.stop)
@@ -216,9 +216,7 @@ func start(t *testing.T, src Source, listeners ...Listener) *Proxy {
 		listeners[i].Addr = "127.0.0.1:0"
 	}
 	p, err := New(Config{Listeners: listeners, Source: src, Log: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- p.Run(ctx) }()
@@ -245,9 +243,7 @@ type client struct {
 func dial(t *testing.T, p *Proxy, i int) client {
 	t.Helper()
 	c, err := net.Dial("tcp", p.listeners[i].tcp.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	c.SetDeadline(time.Now().Add(testTimeout))
 	return client{c.(*net.TCPConn), t}
@@ -255,18 +251,16 @@ func dial(t *testing.T, p *Proxy, i int) client {
 
 func (c client) send(b []byte) client {
 	c.t.Helper()
-	if _, err := c.Write(b); err != nil {
-		c.t.Fatal(err)
-	}
+	_, err := c.Write(b)
+	require.NoError(c.t, err)
 	return c
 }
 
 func (c client) read(n int) []byte {
 	c.t.Helper()
 	b := make([]byte, n)
-	if _, err := io.ReadFull(c, b); err != nil {
-		c.t.Fatalf("read %d bytes: %v", n, err)
-	}
+	_, err := io.ReadFull(c, b)
+	require.NoError(c.t, err, "read %d bytes", n)
 	return b
 }
 
@@ -279,9 +273,7 @@ func (c client) session() string {
 func (c client) readOutcome() string {
 	c.t.Helper()
 	a, err := readResponse(c)
-	if err != nil {
-		c.t.Fatalf("no answer: %v", err)
-	}
+	require.NoError(c.t, err, "no answer")
 	if a.state != "" {
 		return a.state
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestSilentClientCannotExceedItsLimit(t *testing.T) {
@@ -49,9 +51,7 @@ func TestCancelRequestsAreBoundedPerServer(t *testing.T) {
 			Listeners: []Listener{{Kind: Worker, Addr: "127.0.0.1:0"}},
 			Source:    src, Log: slog.New(slog.DiscardHandler), Dial: hang,
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer p.closeListeners()
 		p.refreshTargets(t.Context())
 		var wg sync.WaitGroup

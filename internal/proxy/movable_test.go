@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/proxy/wire"
 )
@@ -25,7 +26,8 @@ func TestServerLimitsLogin(t *testing.T) {
 	l.must(wire.Write(conn, &pgproto3.StartupMessage{
 		ProtocolVersion: pgproto3.ProtocolVersionNumber, Parameters: map[string]string{"user": "app"},
 	}))
-	if got, err := io.ReadAll(conn); err != nil || len(got) == 0 || got[0] != 'R' {
-		t.Errorf("got %q and %v, want a request for the password and the end of the connection", got, err)
-	}
+	got, err := io.ReadAll(conn)
+	require.NoError(t, err)
+	require.NotEmpty(t, got)
+	require.EqualValues(t, 'R', got[0])
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 )
 
 const stateSchema = `CREATE ROLE other ROLE app; CREATE ROLE trusted LOGIN;
@@ -286,9 +287,10 @@ func TestFailedRestoreEndsTheSession(t *testing.T) {
 		l.expect(name, l.query(conn, "SELECT 1"), notMoved)
 	}
 	ended, err := l.proxy.Hold(t.Context(), HoldRequest{Action: ListEnded, Operation: l.target.PromotedBy})
-	if counted := l.proxy.Stats()[0].RoleLost; err != nil || len(ended.Unmovable) != len(conns) || counted != 4 {
-		t.Errorf("the proxy counts %d sessions, and reports %+v, %v", counted, ended, err)
-	}
+	counted := l.proxy.Stats()[0].RoleLost
+	require.NoError(t, err)
+	require.Len(t, ended.Unmovable, len(conns), ended)
+	require.EqualValues(t, 4, counted)
 }
 
 func TestStatementThatNeedsAFunctionsSearchPathEndsTheSession(t *testing.T) {
@@ -552,9 +554,10 @@ func TestHoldCountsTransactionsThatMayStillFinish(t *testing.T) {
 	if r := park(time.Hour); r.Busy != 1 || r.Finishing != 1 {
 		t.Errorf("within the limit: %+v", r)
 	}
-	if r := park(time.Millisecond); r.Busy != 1 || r.Finishing != 0 || r.HeldMS == 0 {
-		t.Errorf("beyond the limit: %+v", r)
-	}
+	r := park(time.Millisecond)
+	require.Equal(t, 1, r.Busy, "beyond the limit: %+v", r)
+	require.Zero(t, r.Finishing, "beyond the limit")
+	require.NotZero(t, r.HeldMS, "beyond the limit")
 	l.query(conn, "COMMIT")
 	l.expect("busy sessions", fmt.Sprint(park(time.Hour).Busy), "0")
 	l.switchOver()

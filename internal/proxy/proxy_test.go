@@ -30,6 +30,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
@@ -59,9 +60,10 @@ func TestFollowsTheRole(t *testing.T) {
 	}
 	s := p.Stats()
 	wantServers := []ServerStats{{Name: "b", Addr: b.target(2).Addr, Sessions: 1}}
-	if s[0].RoleLost != 1 || s[1].RoleLost != 0 || s[0].Accepted != 2 || !slices.Equal(s[0].Servers, wantServers) {
-		t.Errorf("stats: %+v", s)
-	}
+	require.EqualValues(t, 1, s[0].RoleLost, "stats: %+v", s)
+	require.Zero(t, s[1].RoleLost, "stats")
+	require.EqualValues(t, 2, s[0].Accepted, "stats")
+	require.True(t, slices.Equal(s[0].Servers, wantServers), "stats: %+v", s)
 }
 
 func TestAnotherEpochEndsTheSession(t *testing.T) {
@@ -136,14 +138,10 @@ func TestRoleLossWithUnreadData(t *testing.T) {
 func tcpState(t *testing.T, c *net.TCPConn) (state uint8) {
 	t.Helper()
 	raw, err := c.SyscallConn()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	raw.Control(func(fd uintptr) {
 		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		state = info.State
 	})
 	return state
@@ -230,9 +228,10 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 			t.Fatalf("got %s", got)
 		}
 	}
-	if s := p.Stats()[0]; s.Waiting != 0 || s.Active != n || len(s.Refused) != 0 {
-		t.Errorf("stats: %+v", s)
-	}
+	s := p.Stats()[0]
+	require.Zero(t, s.Waiting, "stats: %+v", s)
+	require.Equal(t, n, s.Active, "stats")
+	require.Empty(t, s.Refused, "stats")
 }
 
 func TestWaitLimit(t *testing.T) {
@@ -263,9 +262,7 @@ func TestWaitLimit(t *testing.T) {
 				}
 			}
 			a, err := readResponse(c.send(startupPacket()))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if a.state != "57P03" || !strings.Contains(a.message, tc.wantErr) {
 				t.Errorf("got %s %q", a.state, a.message)
 			}
@@ -343,9 +340,7 @@ func TestRoleLossAbortsDial(t *testing.T) {
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { p.Run(ctx) })
@@ -520,9 +515,9 @@ func TestHalfClose(t *testing.T) {
 	c.session()
 	c.send([]byte("last words"))
 	c.CloseWrite()
-	if rest, err := io.ReadAll(c); err != nil || string(rest) != "last words" {
-		t.Errorf("got %q, %v", rest, err)
-	}
+	rest, err := io.ReadAll(c)
+	require.NoError(t, err)
+	require.Equal(t, "last words", string(rest))
 }
 
 func TestServerThatClosesEndsTheSession(t *testing.T) {
@@ -538,23 +533,18 @@ func TestServerThatClosesEndsTheSession(t *testing.T) {
 
 func TestPortInUse(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	cfg := Config{Source: newSource(), Log: slog.New(slog.DiscardHandler), Listeners: []Listener{
 		{Kind: Worker, Addr: "127.0.0.1:0"},
 		{Kind: Primary, Addr: l.Addr().String(), Setting: "proxy.primary.listen"},
 	}}
 	_, err = New(cfg)
-	if err == nil || !strings.Contains(err.Error(), "proxy.primary.listen") ||
-		!strings.Contains(err.Error(), "address already in use") {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorContains(t, err, "proxy.primary.listen")
+	require.ErrorContains(t, err, "address already in use")
 	cfg.Listeners = []Listener{{Kind: "leader", Addr: "127.0.0.1:0"}}
-	if _, err = New(cfg); err == nil || !strings.Contains(err.Error(), `"leader"`) {
-		t.Errorf("got %v", err)
-	}
+	_, err = New(cfg)
+	require.ErrorContains(t, err, `"leader"`)
 }
 
 // TestRunLeavesNothing stops the proxy with clients in every phase, and checks that no connection, port or goroutine
@@ -567,9 +557,7 @@ func TestRunLeavesNothing(t *testing.T) {
 		{Kind: Primary, Addr: "127.0.0.1:0"},
 		{Kind: Worker, Addr: "127.0.0.1:0", WaitLimit: time.Hour, StartupTimeout: time.Hour},
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- p.Run(ctx) }()
@@ -581,15 +569,12 @@ func TestRunLeavesNothing(t *testing.T) {
 	}
 	eventually(t, "the clients wait", func() bool { return p.Stats()[1].Waiting == 10 })
 	cancel()
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, <-done)
 	for _, c := range clients {
 		c.waitClosed()
 	}
-	if _, err := net.Dial("tcp", p.Stats()[0].Addr); err == nil {
-		t.Error("the port is still open")
-	}
+	_, err = net.Dial("tcp", p.Stats()[0].Addr)
+	require.Error(t, err, "the port is still open")
 	eventually(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= before })
 }
 
@@ -609,9 +594,8 @@ func TestRelayCopiesAndCountsALargeStream(t *testing.T) {
 		c.CloseWrite()
 	}()
 	n, err := io.Copy(io.Discard, c)
-	if err != nil || n != size {
-		t.Fatalf("%d bytes back, %v", n, err)
-	}
+	require.NoError(t, err)
+	require.EqualValues(t, size, n)
 	if s := p.Stats()[0]; s.ToServer != size || s.ToClient < size {
 		t.Errorf("counted %d and %d bytes", s.ToServer, s.ToClient)
 	}
@@ -631,18 +615,14 @@ func startPostgres(t *testing.T) *postgres {
 	}
 	bin := pgtest.Tools(t).Dir
 	dir, err := os.MkdirTemp("/tmp", "matriarch-proxy")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	pg := &postgres{t: t, bin: bin, data: filepath.Join(dir, "data")}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	pg.chown(dir)
 	pg.run("initdb", "-N", "-A", "trust", "-U", "app", "-D", pg.data)
 	pg.writeCertificate()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	pg.port = l.Addr().(*net.TCPAddr).Port
 	l.Close()
 	t.Cleanup(func() { pg.command("pg_ctl", "-D", pg.data, "-m", "immediate", "stop").Run() })
@@ -673,18 +653,14 @@ func (pg *postgres) user() (uid, gid int) {
 	if err == nil {
 		gid, err = strconv.Atoi(u.Gid)
 	}
-	if err != nil {
-		pg.t.Fatal(err)
-	}
+	require.NoError(pg.t, err)
 	return uid, gid
 }
 
 func (pg *postgres) chown(path string) {
 	pg.t.Helper()
 	uid, gid := pg.user()
-	if err := os.Chown(path, uid, gid); err != nil {
-		pg.t.Fatal(err)
-	}
+	require.NoError(pg.t, os.Chown(path, uid, gid))
 }
 
 func (pg *postgres) run(name string, args ...string) {
@@ -703,26 +679,18 @@ func (pg *postgres) start() {
 
 func (pg *postgres) writeCertificate() {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		pg.t.Fatal(err)
-	}
+	require.NoError(pg.t, err)
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		pg.t.Fatal(err)
-	}
+	require.NoError(pg.t, err)
 	secret, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		pg.t.Fatal(err)
-	}
+	require.NoError(pg.t, err)
 	for name, block := range map[string]*pem.Block{
 		"server.crt": {Type: "CERTIFICATE", Bytes: der},
 		"server.key": {Type: "PRIVATE KEY", Bytes: secret},
 	} {
 		path := filepath.Join(pg.data, name)
-		if err := os.WriteFile(path, pem.EncodeToMemory(block), 0o600); err != nil {
-			pg.t.Fatal(err)
-		}
+		require.NoError(pg.t, os.WriteFile(path, pem.EncodeToMemory(block), 0o600))
 		pg.chown(path)
 	}
 }
@@ -738,9 +706,7 @@ func connect(t *testing.T, p *Proxy, i int, sslmode string) *pgx.Conn {
 	defer cancel()
 	host, port, _ := net.SplitHostPort(p.Stats()[i].Addr)
 	c, err := pgx.Connect(ctx, fmt.Sprintf("host=%s port=%s user=app dbname=postgres sslmode=%s", host, port, sslmode))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { c.Close(context.Background()) })
 	return c
 }
@@ -756,9 +722,7 @@ func TestPostgres(t *testing.T) {
 			var encrypted bool
 			c := connect(t, p, 0, sslmode)
 			err := c.QueryRow(t.Context(), "select ssl from pg_stat_ssl where pid = pg_backend_pid()").Scan(&encrypted)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if encrypted != (sslmode != "disable") {
 				t.Errorf("encrypted: %t", encrypted)
 			}
@@ -780,17 +744,14 @@ func TestPostgres(t *testing.T) {
 
 func copyBothWays(t *testing.T, c *pgx.Conn) {
 	ctx := t.Context()
-	if _, err := c.Exec(ctx, "create temp table t (line text)"); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.Exec(ctx, "create temp table t (line text)")
+	require.NoError(t, err)
 	in := bytes.Repeat([]byte(strings.Repeat("x", 99)+"\n"), 300_000) // 30 MB
-	if _, err := c.PgConn().CopyFrom(ctx, bytes.NewReader(in), "copy t from stdin"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = c.PgConn().CopyFrom(ctx, bytes.NewReader(in), "copy t from stdin")
+	require.NoError(t, err)
 	var out bytes.Buffer
-	if _, err := c.PgConn().CopyTo(ctx, &out, "copy t to stdout"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = c.PgConn().CopyTo(ctx, &out, "copy t to stdout")
+	require.NoError(t, err)
 	if !bytes.Equal(in, out.Bytes()) {
 		t.Errorf("copied %d bytes in, and %d different bytes out", len(in), out.Len())
 	}
@@ -804,9 +765,7 @@ func checkCancel(t *testing.T, c *pgx.Conn) {
 	}()
 	late := time.After(testTimeout)
 	for {
-		if err := c.PgConn().CancelRequest(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.PgConn().CancelRequest(t.Context()))
 		select {
 		case err := <-ended:
 			var pe *pgconn.PgError

@@ -4,6 +4,8 @@ import (
 	"io"
 	"net"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // BenchmarkRelay compares the relay with io.Copy, which keeps a pipe for each idle direction. It measures a bulk
@@ -20,9 +22,8 @@ func BenchmarkRelay(b *testing.B) {
 			block := make([]byte, 64<<10)
 			b.SetBytes(int64(len(block)))
 			for b.Loop() {
-				if _, err := in.Write(block); err != nil {
-					b.Fatal(err)
-				}
+				_, err := in.Write(block)
+				require.NoError(b, err)
 			}
 		})
 		b.Run("small/"+name, func(b *testing.B) {
@@ -39,9 +40,8 @@ func BenchmarkRelay(b *testing.B) {
 			msg := make([]byte, 100)
 			for b.Loop() {
 				_, _ = in.Write(msg)
-				if _, err := io.ReadFull(in, msg); err != nil {
-					b.Fatal(err)
-				}
+				_, err := io.ReadFull(in, msg)
+				require.NoError(b, err)
 			}
 		})
 	}
@@ -52,18 +52,12 @@ func newRelayChain(b *testing.B, forward func(dst, src *net.TCPConn)) (in, out *
 	b.Helper()
 	pipe := func() (x, y *net.TCPConn) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		defer l.Close()
 		c, err := net.Dial("tcp", l.Addr().String())
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		s, err := l.Accept()
-		if err != nil {
-			b.Fatal(err)
-		}
+		require.NoError(b, err)
 		return c.(*net.TCPConn), s.(*net.TCPConn)
 	}
 	in, left := pipe()

@@ -3,14 +3,13 @@ package proxy
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"io"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 )
 
 func TestReadPacket(t *testing.T) {
@@ -44,9 +43,7 @@ func TestReadPacket(t *testing.T) {
 				in = append(bytes.Clone(in), "rest"...)
 			}
 			p, err := readPacket(bytes.NewReader(in))
-			if !errors.Is(err, tc.err) {
-				t.Fatalf("got %v, want %v", err, tc.err)
-			}
+			require.ErrorIs(t, err, tc.err)
 			if err == nil && (p.packetKind != tc.want || !bytes.Equal(p.raw, in[:tc.read])) {
 				t.Errorf("got %d with %d bytes, want %d with %d", p.packetKind, len(p.raw), tc.want, tc.read)
 			}
@@ -57,9 +54,7 @@ func TestReadPacket(t *testing.T) {
 func TestErrorResponseReadsBack(t *testing.T) {
 	b := errorResponse("57P03", "waited 10s", "try again")
 	a, err := readResponse(io.MultiReader(bytes.NewReader(b), strings.NewReader("rest")))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	diff := cmp.Diff(serverResponse{b, "57P03", "waited 10s"}, a, cmp.AllowUnexported(serverResponse{}))
 	if diff != "" {
 		t.Error(diff)
@@ -98,9 +93,9 @@ func FuzzParseStartup(f *testing.F) {
 		raw := []byte("\x00\x00\x00\x00\x00\x03\x00\x00" + parameters)
 		var m pgproto3.StartupMessage
 		if p, err := parseStartup(raw); m.Decode(raw[4:]) == nil {
-			if user := m.Parameters["user"]; err != nil || p.user != user[:min(len(user), 63)] {
-				t.Errorf("got %+v and %v, want %q", p, err, user)
-			}
+			user := m.Parameters["user"]
+			require.NoError(t, err)
+			require.Equal(t, user[:min(len(user), 63)], p.user, "%+v: %+v", p, user)
 		}
 	})
 }

@@ -2,10 +2,11 @@ package switchover
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"testing"
 	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/consensus"
 	"matriarch/fsm"
@@ -46,9 +47,8 @@ func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
 				attempts++
 				return tc.results[attempts-1]
 			})
-			if attempts != len(tc.results) || !errors.Is(err, tc.results[attempts-1]) {
-				t.Errorf("%s: got %v after %d attempts", name, err, attempts)
-			}
+			require.Equal(t, len(tc.results), attempts, name)
+			require.ErrorIs(t, err, tc.results[attempts-1], name)
 		})
 	}
 }

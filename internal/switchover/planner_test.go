@@ -2,8 +2,9 @@ package switchover
 
 import (
 	"errors"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -42,8 +43,7 @@ func TestCheckListsFailuresOfServersAndOfCitus(t *testing.T) {
 
 	_, err := pl.Check(t.Context(), 1, s, g)
 	got := errlist.Split(err)
-	if len(got) != 2 || !strings.Contains(got[0].Error(), "checkpoint") ||
-		!strings.Contains(got[1].Error(), "database "+s.Cluster.Settings.Databases[0]) {
-		t.Errorf("got %v, want a failed checkpoint and a failed check of Citus", err)
-	}
+	require.Len(t, got, 2)
+	require.ErrorContains(t, got[0], "checkpoint")
+	require.ErrorContains(t, got[1], "database "+s.Cluster.Settings.Databases[0])
 }

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/local/env"
 	"matriarch/internal/takeover/patroni"
@@ -24,9 +26,7 @@ func openInPhase(t *testing.T, phase Phase) *Job {
 	dir := t.TempDir()
 	saveErr := Record{Phase: phase}.Save(dir)
 	j, err := OpenJob(&env.Env{Config: config.Config{StateDir: dir}}, nil)
-	if err := errors.Join(saveErr, err); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(saveErr, err))
 	return j
 }
 
@@ -73,9 +73,7 @@ func TestLoopsRunOnlyInTheirPhases(t *testing.T) {
 
 func TestWhileManagingReturnsErrorOfLoop(t *testing.T) {
 	loop := openInPhase(t, Managed).WhileManaging(func(context.Context) error { return io.EOF })
-	if err := loop(t.Context()); !errors.Is(err, io.EOF) {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorIs(t, loop(t.Context()), io.EOF)
 }
 
 type portProbe struct{ isBound atomic.Bool }
@@ -95,12 +93,9 @@ func startFakePatroni(t *testing.T) (service patroni.Service, stop func()) {
 	cmd.Args[0] = "python3"
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
-	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := stdout.Read(make([]byte, 1)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(inErr, outErr, cmd.Start()))
+	_, err := stdout.Read(make([]byte, 1))
+	require.NoError(t, err)
 	return service, func() { _, _ = stdin.Close(), cmd.Wait() }
 }
 
@@ -118,9 +113,9 @@ func TestRestartedNodeBindsPortWhenPatroniExits(t *testing.T) {
 				t.Errorf("%s: the node bound the port of a running Patroni", phase)
 			}
 			stopPatroni()
-			if err := <-ended; err != nil || port.isBound.Load() != want {
-				t.Errorf("%s: the port is bound: %t, error %v", phase, !want, err)
-			}
+			err := <-ended
+			require.NoError(t, err, "%s: %t", phase, !want)
+			require.Equal(t, want, port.isBound.Load(), "%s: %t", phase, !want)
 		})
 	}
 }

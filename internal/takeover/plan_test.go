@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
@@ -73,13 +74,13 @@ func TestPlanOmitsClonesAndMemberSlots(t *testing.T) {
 	// An earlier begin was interrupted.
 	all[0].Patroni, all[0].Phase, all[0].WasPrimaryAtHandover = nil, PatroniStopped, true
 	plan, err := planOneGroup(all, "c")
-	if diff := cmp.Diff([]fsm.TakeoverGroup{{
+	diff := cmp.Diff([]fsm.TakeoverGroup{{
 		Primary: fsm.Initialised{Node: "a", SystemID: "7", Timeline: 2}, Settings: all[0].Policy.Group,
 		Slots: []fsm.Slot{{Name: "cdc"}},
 		Sync:  &fsm.InheritedSync{K: 1, Names: map[fsm.NodeID]string{"b": "b"}},
-	}}, plan.Groups); err != nil || diff != "" {
-		t.Error(err, diff)
-	}
+	}}, plan.Groups)
+	require.NoError(t, err)
+	require.Empty(t, diff)
 }
 
 func TestProveHistoryOfCascadingStandby(t *testing.T) {

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/osuser"
@@ -21,9 +23,7 @@ import (
 func openHostWithAPI(t *testing.T, phase Phase, answer func(*os.Process) int) (*Host, error) {
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	account, err := osuser.Current()
 	must(err)
@@ -73,7 +73,6 @@ func TestPatroniStartsDuringSurvey(t *testing.T) {
 		}
 		return http.StatusOK
 	})
-	if err != nil || h.Status == nil {
-		t.Errorf("the survey did not wait for the REST API: %v", err)
-	}
+	require.NoError(t, err, "the survey did not wait for the REST API")
+	require.NotNil(t, h.Status)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 	"matriarch/internal/takeover/patroni"
@@ -17,17 +18,13 @@ import (
 func readSample(t *testing.T, name string) patroni.Config {
 	t.Helper()
 	text, err := os.ReadFile("testdata/" + name + ".yml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	values := strings.NewReplacer("{name}", "db1", "{api}", "10.0.0.1:8008", "{pg}", "10.0.0.1:5432",
 		"{dir}", "/srv/shop", "{bin}", "/opt/pg/bin", "{archive}", "/srv/wal")
 	all := patroni.Config{}
 	for document := range strings.SplitSeq(values.Replace(string(text)), "\n---\n") {
 		keys, err := patroni.ParseConfig([]byte(document))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		maps.Copy(all, keys)
 	}
 	return all
@@ -74,9 +71,7 @@ func TestTranslateSamples(t *testing.T) {
 				t.Errorf("got the refusals %v, want %q", got.Findings.Err(), want)
 			}
 			got.Config.Node.ID = uuid.NewString()
-			if err := got.Config.Complete().Validate(); err != nil {
-				t.Error(err)
-			}
+			require.NoError(t, got.Config.Complete().Validate())
 		})
 	}
 }
@@ -108,8 +103,8 @@ func TestLocalSectionHidesDynamicKeys(t *testing.T) {
 		isDropped := slices.ContainsFunc(got.Findings, func(f Finding) bool {
 			return f.Key == callback && f.Verdict == Dropped
 		})
-		if got.Effective[callback] != c.want || got.Effective[parameter] != "8MB" || isDropped != (c.want == "") {
-			t.Errorf("with %s: got %v and %v", c.localKey, got.Effective, got.Findings)
-		}
+		require.Equal(t, c.want, got.Effective[callback], "with %s: %v: %+v", c.localKey, got.Findings, got.Effective)
+		require.Equal(t, "8MB", got.Effective[parameter], "with %s: %v", c.localKey, got.Findings)
+		require.Equal(t, c.want == "", isDropped, "with %s: %v", c.localKey, got.Findings)
 	}
 }

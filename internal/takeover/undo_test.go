@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -32,9 +34,7 @@ func TestLastManagedFileArchivesOnlyOnPrimary(t *testing.T) {
 		command := archiveOnlyOnPrimary(c.command)
 		shell := exec.CommandContext(t.Context(), "sh", "-c", command)
 		shell.Dir = t.TempDir()
-		if err := os.WriteFile(shell.Dir+"/"+c.file, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(shell.Dir+"/"+c.file, nil, 0o600))
 		err := shell.Run()
 		if command == "" || shell.ProcessState.ExitCode() != c.exitCode {
 			t.Errorf("%+v: %q ended with %v", c, command, err)

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -31,9 +33,9 @@ func TestStatusAgreesWithExplainOnEarlyFailover(t *testing.T) {
 		g.EarlyFailoverOff = !isEarly
 		st.State.Groups[0] = g
 		cluster, explained := view.NewCluster(st), view.DescribeTakeover(st, g)
-		if got := cluster.Groups[0].EarlyFailover; (got == "yes") != isEarly || !cluster.Healthy ||
-			strings.Contains(explained, "when the lease expires") == isEarly {
-			t.Errorf("early failover is %q, and explain says %q", got, explained)
-		}
+		got := cluster.Groups[0].EarlyFailover
+		require.Equal(t, isEarly, got == "yes", got)
+		require.True(t, cluster.Healthy)
+		require.NotEqual(t, isEarly, strings.Contains(explained, "when the lease expires"), explained)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
@@ -74,9 +76,9 @@ func TestReadOnly(t *testing.T) {
 		_, switchover := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[1], viewtest.Work1,
 			st.SinceKeepalive)
 		_, failover := decide.ChooseCandidate(st.State, st.State.Groups[1], viewtest.Work1, st.SinceKeepalive)
-		if (switchover != nil) != c.refused || failover != nil || !view.NewCluster(st).Healthy {
-			t.Errorf("%s on a standby: switchover %v, failover %v", c.source, switchover, failover)
-		}
+		require.Equal(t, c.refused, switchover != nil, "%s on a standby: %+v", c.source, switchover)
+		require.NoError(t, failover, "%s on a standby", c.source)
+		require.True(t, view.NewCluster(st).Healthy, "%s on a standby", c.source)
 	}
 }
 
@@ -117,10 +119,9 @@ func TestReadOnlyDefaultIsAWarningIfDatabasesAcceptWrites(t *testing.T) {
 		set := editPrimary(func(r *fsm.Report) { r.Conditions.Add(source) })
 		st := statusWith(set)
 		text := problemOf(st, "bad-setting").Text
-		if slices.ContainsFunc(view.NewCluster(st).Problems, view.Problem.FailsCheck) ||
-			!strings.Contains(text, "accept writes") || strings.Contains(text, "cannot write") {
-			t.Errorf("%s: %+v", source, view.NewCluster(st).Problems)
-		}
+		require.False(t, slices.ContainsFunc(view.NewCluster(st).Problems, view.Problem.FailsCheck), source)
+		require.Contains(t, text, "accept writes", source)
+		require.NotContains(t, text, "cannot write", source)
 		for name, removeProof := range map[string]edit{
 			"no probe":            editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} }),
 			"no managed database": func(st *view.Status) { st.State.Cluster.Settings.Databases = nil },
@@ -147,8 +148,7 @@ func TestUnknownStateMakesNoClaimAboutStreaming(t *testing.T) {
 		r.State = fsm.StateUnknown
 		r.Conditions.Add(fsm.DataDamaged.With("no valid checksum"), fsm.MonitoringFails.With("wrong CRC"))
 	})), "not-streaming")
-	if !strings.Contains(got.Text, "may not be streaming") || !strings.Contains(got.Text, "wrong CRC") ||
-		!strings.Contains(got.Next, "matriarch reinit work1-1") {
-		t.Errorf("%+v", got)
-	}
+	require.Contains(t, got.Text, "may not be streaming", got)
+	require.Contains(t, got.Text, "wrong CRC")
+	require.Contains(t, got.Next, "matriarch reinit work1-1")
 }

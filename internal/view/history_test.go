@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -14,9 +16,7 @@ import (
 
 func TestEveryEventKindHasWording(t *testing.T) {
 	source, err := os.ReadFile("../../fsm/history.go")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s := fsm.NewState()
 	for _, m := range regexp.MustCompile(`EventKind = "(\w+)"`).FindAllSubmatch(source, -1) {
 		for _, failure := range []string{"", "why"} {
@@ -33,9 +33,9 @@ func TestEveryEventKindHasWording(t *testing.T) {
 		t.Fatal("found no kinds of events")
 	}
 	for _, h := range entries {
-		if h.Label == "" || h.Text == "" || strings.Contains(h.Text, "{") {
-			t.Errorf("%s has the label %q and the text %q", h.Kind, h.Label, h.Text)
-		}
+		require.NotEmpty(t, h.Label, h.Kind)
+		require.NotEmpty(t, h.Text, h.Kind)
+		require.NotContains(t, h.Text, "{", h.Kind)
 	}
 }
 

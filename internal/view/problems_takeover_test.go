@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -60,9 +62,9 @@ func TestAdoptionIsAnOutageOnlyIfThePrimaryFails(t *testing.T) {
 	} {
 		edits := append([]edit{enterStage(fsm.TakeoverAdopting), firstLease, noProbe, editStandby(standBy)}, c.edits...)
 		got := view.NewCluster(statusWith(edits...))
-		if (got.Summary.Grade == view.Down) != c.isDown || got.Groups[1].IsUnmanaged == c.isDown ||
-			!c.isDown && len(got.HealthProblems) != 1 {
-			t.Errorf("%s: %s: %q", name, got.Summary.Headline, got.HealthProblems)
-		}
+		require.Equal(t, c.isDown, got.Summary.Grade == view.Down, "%s: %s", name, got.Summary.Headline)
+		require.NotEqual(t, c.isDown, got.Groups[1].IsUnmanaged, "%s: %s", name, got.Summary.Headline)
+		require.False(t, !c.isDown && len(got.HealthProblems) != 1, "%s: %s: %+v", name, got.Summary.Headline,
+			got.HealthProblems)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/docs/runbooks"
@@ -821,9 +823,9 @@ func TestHeadlines(t *testing.T) {
 	}
 	for name, st := range states {
 		s := view.NewCluster(st).Summary
-		if s.Sign+" "+s.Headline != want[name] || s.Stale == st.Raft.Leads || (s.Sign == "") != (s.Next == "") {
-			t.Errorf("%s: %+v, want %q", name, s, want[name])
-		}
+		require.Equal(t, want[name], s.Sign+" "+s.Headline, "%s: %+v", name, s)
+		require.NotEqual(t, st.Raft.Leads, s.Stale, name)
+		require.Equal(t, s.Next == "", s.Sign == "", name)
 	}
 }
 
@@ -891,9 +893,9 @@ func TestSilentPrimaryInMaintenanceNeedsOperator(t *testing.T) {
 	s := view.NewCluster(statusWith(startFrom(viewtest.Maintenance), silenceNode(viewtest.Work2))).Summary
 	const want = "Group 1 may not be accepting writes: work1-2 is not responding (for 4 s). Failover is off: " +
 		"you must act"
-	if s.Grade != view.Down || s.Headline != want || !strings.Contains(s.Next, "maintenance end --group 1 --primary") {
-		t.Errorf("%+v", s)
-	}
+	require.Equal(t, view.Down, s.Grade, s)
+	require.Equal(t, want, s.Headline)
+	require.Contains(t, s.Next, "maintenance end --group 1 --primary")
 }
 
 // TestOldReportDoesNotUnblockCommits uses a strict group whose only standby last reported that it is streaming.
@@ -927,10 +929,9 @@ func TestOldReportDoesNotUnblockCommits(t *testing.T) {
 func TestMemberSlotIsNotCalledForeign(t *testing.T) {
 	st := statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.SlotFillsDisk.With("m", true)) }))
 	p := problemOf(st, "slot-retains-wal")
-	if !strings.Contains(p.Text, "belongs to a standby") || strings.Contains(p.Reaction, "another program") ||
-		strings.Contains(p.Step.Advice, "drop") {
-		t.Errorf("%+v", p)
-	}
+	require.Contains(t, p.Text, "belongs to a standby", p)
+	require.NotContains(t, p.Reaction, "another program")
+	require.NotContains(t, p.Step.Advice, "drop")
 }
 
 func TestPotentialStandbyIsNoProblem(t *testing.T) {

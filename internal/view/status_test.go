@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -60,9 +61,9 @@ func TestNewSelfAgesTheLease(t *testing.T) {
 		Decisions: []agent.Decision{{At: viewtest.Now.Add(-time.Hour), Rule: "R300"}},
 	}
 	s := view.NewSelf(snap, viewtest.Now.Add(time.Second), view.Processes{})
-	if s.LeaseLeft != 3*time.Second || s.Age != time.Second || !s.Since.Equal(viewtest.Now.Add(-time.Hour)) {
-		t.Errorf("%+v", s)
-	}
+	require.Equal(t, 3*time.Second, s.LeaseLeft, s)
+	require.Equal(t, time.Second, s.Age)
+	require.True(t, s.Since.Equal(viewtest.Now.Add(-time.Hour)), s)
 	if s := view.NewSelf(snap, viewtest.Now.Add(time.Minute), view.Processes{}); s.LeaseLeft != 0 {
 		t.Errorf("a snapshot older than the lease still shows %s of it left", s.LeaseLeft)
 	}

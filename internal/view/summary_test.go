@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
@@ -83,9 +85,9 @@ func TestAdviceFitsTheCause(t *testing.T) {
 	} {
 		f := view.NewCluster(c.st)
 		s := f.Summary
-		if s.Sign != c.sign || !strings.Contains(s.Reaction, c.reaction) || !strings.Contains(s.Next, c.next) {
-			t.Errorf("%+v, want %s, %q, %q", s, c.sign, c.reaction, c.next)
-		}
+		require.Equal(t, c.sign, s.Sign, s)
+		require.Contains(t, s.Reaction, c.reaction)
+		require.Contains(t, s.Next, c.next)
 		for _, x := range f.Problems {
 			if strings.Contains(x.Next, "standbys back") || strings.Contains(x.Next, "fix the cause") {
 				t.Errorf("generic advice appears in addition to %q: %+v", c.next, x)
@@ -171,7 +173,8 @@ func TestFullDiskIsNamedWithoutRaftLeader(t *testing.T) {
 // The Raft leader of a replaced cluster still has its old leases, which say nothing about writes.
 func TestStateOfSupersededClusterIsStale(t *testing.T) {
 	st := statusWith(func(st *view.Status) { st.Superseded = &fsm.Superseded{Incarnation: 2} })
-	if s := view.NewCluster(st).Summary; !st.Raft.Leads || !s.Stale || !strings.HasPrefix(s.Headline, "Superseded") {
-		t.Errorf("%+v", s)
-	}
+	s := view.NewCluster(st).Summary
+	require.True(t, st.Raft.Leads)
+	require.True(t, s.Stale, s)
+	require.True(t, strings.HasPrefix(s.Headline, "Superseded"), s)
 }

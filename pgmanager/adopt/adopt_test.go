@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -68,15 +69,15 @@ func TestAdoptStopped(t *testing.T) {
 			n.SQLAsOwner(applicationSQL)
 			n.Stop(tc.signal)
 			a := n.Adopt()
-			if a.Running || a.Port != n.Host.Port || a.SocketDir != n.Host.SocketDir || a.Timeline != 1 ||
-				a.Parameters["max_connections"] != "60" {
-				t.Fatalf("%+v", a)
-			}
+			require.False(t, a.Running, a)
+			require.Equal(t, n.Host.Port, a.Port)
+			require.Equal(t, n.Host.SocketDir, a.SocketDir)
+			require.EqualValues(t, 1, a.Timeline)
+			require.Equal(t, "60", a.Parameters["max_connections"])
 			notes := strings.Join(a.Notes, "\n")
-			if !strings.Contains(notes, "postgresql.auto.conf: wal_receiver_status_interval") ||
-				!strings.Contains(notes, "will become synchronous") || strings.Contains(notes, "weak") {
-				t.Errorf("notes: %s", notes)
-			}
+			require.Contains(t, notes, "postgresql.auto.conf: wal_receiver_status_interval", "notes")
+			require.Contains(t, notes, "will become synchronous", "notes")
+			require.NotContains(t, notes, "weak", "notes")
 			c, err := n.Host.ControlData(n.Ctx())
 			n.Must(err)
 			if c.State != "shut down" || c.WALLevel != "logical" {
@@ -110,10 +111,10 @@ func TestAdoptRunning(t *testing.T) {
 	originalConf, err := os.ReadFile(conf)
 	n.Must(err)
 	a := n.Adopt()
-	if !a.Running || a.HBAFile != hba || a.ConfigFile != conf ||
-		!slices.Contains(a.HBA, "host all app 127.0.0.0/8 md5") {
-		t.Fatalf("%+v", a)
-	}
+	require.True(t, a.Running, a)
+	require.Equal(t, hba, a.HBAFile)
+	require.Equal(t, conf, a.ConfigFile)
+	require.Contains(t, a.HBA, "host all app 127.0.0.0/8 md5")
 	if now, err := os.ReadFile(conf); err != nil || !bytes.Equal(now, originalConf) {
 		t.Fatalf("postgresql.conf was touched before there is a lease: %v", err)
 	}
@@ -147,9 +148,8 @@ func TestAdoptRunning(t *testing.T) {
 		}
 	}
 	n.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
-	if _, err := n.Server.FirstCommit(n.Ctx(), pgtest.Epoch(4)); err != nil {
-		t.Fatal(err)
-	}
+	_, err = n.Server.FirstCommit(n.Ctx(), pgtest.Epoch(4))
+	require.NoError(t, err)
 	if l, err := n.State.Read(); err != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{1: pgtest.Epoch(4)}) {
 		t.Errorf("the timeline epochs are %v, want timeline 1 in the epoch of the adoption (%v)", l.Lineage, err)
 	}
@@ -242,9 +242,9 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 			t.Errorf("notes do not say %q: %s", w, notes)
 		}
 	}
-	if maps, err := os.ReadFile(filepath.Join(n.Host.DataDir, "pg_ident.conf")); err != nil || len(maps) == 0 {
-		t.Errorf("pg_ident.conf was not copied into the data directory: %v", err)
-	}
+	maps, err := os.ReadFile(filepath.Join(n.Host.DataDir, "pg_ident.conf"))
+	require.NoError(t, err, "pg_ident.conf was not copied into the data directory")
+	require.NotEmpty(t, maps)
 	startManaged(n, a)
 	const query = `SELECT current_setting('archive_command') || current_setting('fsync')
 		|| current_setting('recovery_target_time')`
@@ -271,9 +271,7 @@ func TestAdoptRefusals(t *testing.T) {
 		if err == nil {
 			err = n.Adopter.Adopt(n.Ctx(), a)
 		}
-		if err == nil {
-			t.Fatalf("%s: adopted", what)
-		}
+		require.Error(t, err, what)
 		pgtest.Contains(t, err, words...)
 		now, err := os.ReadFile(hba)
 		n.Must(err)
@@ -293,9 +291,7 @@ func TestAdoptRefusals(t *testing.T) {
 	port := n.Host.Port
 	n.Host.Port = 1
 	a, err := n.Adopter.Inspect(n.Ctx())
-	if err == nil {
-		t.Fatalf("wrong port: %+v", a)
-	}
+	require.Error(t, err, "wrong port: %+v", a)
 	pgtest.Contains(t, err, fmt.Sprintf("listens on port %d, not 1", port), "--pg-listen")
 	n.Host.Port = port
 
@@ -375,10 +371,9 @@ func TestAdoptedRules(t *testing.T) {
 	n.Maintain()
 	o := n.Observe()
 	problems := strings.Join(view.AccessProblems(o.Conditions), "")
-	if !strings.Contains(problems, `"host all all all" are rejected`) ||
-		strings.Contains(problems, "previous access rules") || pgformat.FindExposure(o.Rules, "", proxies).Code != "" {
-		t.Errorf("after the restart: %q, %v", problems, o.Rules)
-	}
+	require.Contains(t, problems, `"host all all all" are rejected`, "after the restart")
+	require.NotContains(t, problems, "previous access rules", "after the restart")
+	require.Empty(t, pgformat.FindExposure(o.Rules, "", proxies).Code, "after the restart: %+v", o.Rules)
 }
 
 func TestChangedRulesApplyBeforeRestart(t *testing.T) {

@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/pgformat"
@@ -29,11 +30,12 @@ func TestInspectListsEveryChange(t *testing.T) {
 		return names
 	}
 	names, text := listNames(a), fmt.Sprint(a.Changes)
-	if !slices.Equal(names, listNames(stopped)) || strings.Contains(text, "s3cret") ||
-		!strings.Contains(text, "synchronous_commit = 'remote_write'") || !slices.Contains(names, "ssl") ||
-		slices.Contains(names, "work_mem") || slices.Contains(names, "wal_receiver_status_interval") {
-		t.Errorf("running: %s\nstopped: %s", text, stopped.Changes)
-	}
+	require.True(t, slices.Equal(names, listNames(stopped)), "running: %s", stopped.Changes)
+	require.NotContains(t, text, "s3cret", "running: %s", stopped.Changes)
+	require.Contains(t, text, "synchronous_commit = 'remote_write'", "running: %s", stopped.Changes)
+	require.Contains(t, names, "ssl", "running: %s", stopped.Changes)
+	require.NotContains(t, names, "work_mem", "running: %s", stopped.Changes)
+	require.NotContains(t, names, "wal_receiver_status_interval", "running: %s", stopped.Changes)
 	got := fmt.Sprint(a.Dropped, slices.Sorted(maps.Keys(a.Refusals)), a.Ident, a.Parameters["archive_mode"])
 	if want := "[krb_server_keyfile] [fsync] [staff anna app]off"; got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -67,9 +69,9 @@ func TestAdmitAgentOnStandbyWithPasswordLogin(t *testing.T) {
 	n.Must(n.Host.WriteStandbySignal(n.Host.DataDir))
 	n.StartUnmanaged()
 	n.Adopter.AllowsStandby = true
-	if a, err = n.Adopter.Inspect(n.Ctx()); err != nil || !a.IsStandby {
-		t.Fatalf("%+v: %v", a, err)
-	}
+	a, err = n.Adopter.Inspect(n.Ctx())
+	require.NoError(t, err)
+	require.True(t, a.IsStandby, a)
 	n.Must(n.Adopter.AdmitAgent(n.Ctx(), a))
 }
 

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/adopt"
 	"matriarch/test/harness/pgtest"
 )
@@ -25,9 +27,9 @@ func TestAdoptionKeepsOnlyWritableSocketDirectory(t *testing.T) {
 	n.Edit("postgresql.conf", func(old string) string { return old + "unix_socket_directories = '" + dropIn + "'\n" })
 	stopped, err := n.Adopter.Inspect(n.Ctx())
 	notes := strings.Join(stopped.Notes, "\n")
-	if err != nil || stopped.SocketDir != "" || !strings.Contains(notes, "permission denied") {
-		t.Errorf("a stopped server's socket directory is %q: %v, %q", stopped.SocketDir, err, stopped.Notes)
-	}
+	require.NoError(t, err, stopped.Notes)
+	require.Empty(t, stopped.SocketDir, stopped.Notes)
+	require.Contains(t, notes, "permission denied", stopped.Notes)
 	relative, err := filepath.Rel(n.Host.DataDir, n.Host.SocketDir)
 	n.Must(err)
 	for dir, want := range map[string]string{

@@ -5,6 +5,8 @@ import (
 	"os"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/pgtest"
 )
 
@@ -14,7 +16,8 @@ func TestSwapToleratesBrokenExternalDirs(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
 	buildFinishedClone(h)
 	h.Must(errors.Join(os.RemoveAll(h.Path("ts")), os.Symlink("/proc/sys", h.Path("big/data/pg_tblspc/7"))))
-	if done, err := h.Data.ResumeSwap(); !done || err != nil || h.Read(h.Host.DataDir, "new") != "new" {
-		t.Fatalf("ResumeSwap returned %v, %v; want the clone in place", done, err)
-	}
+	done, err := h.Data.ResumeSwap()
+	require.True(t, done)
+	require.NoError(t, err)
+	require.Equal(t, "new", h.Read(h.Host.DataDir, "new"))
 }

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
@@ -33,9 +35,8 @@ func TestMakeRoomFollowsDeletePolicy(t *testing.T) {
 		{datadir.DeleteFirst, free + 2*old, true, datadir.ErrNoRoom},
 	} {
 		l, err := h.Data.MakeRoom(t.Context(), datadir.Footprint{Size: tc.size}, tc.policy)
-		if l.DeletesOld != tc.deletes || !errors.Is(err, tc.want) {
-			t.Errorf("%+v: deletes %t: %v", tc, l.DeletesOld, err)
-		}
+		require.Equal(t, tc.deletes, l.DeletesOld, tc)
+		require.ErrorIs(t, err, tc.want, tc)
 	}
 }
 
@@ -61,9 +62,9 @@ func TestDeleteResumesAfterCrash(t *testing.T) {
 		h.Must(h.Data.FinishDelete())
 		// Another server's files and lost+found remain.
 		for dir, want := range map[string]int{"big": 0, "ts": 1, "wal": 1} {
-			if left, err := os.ReadDir(h.Path(dir)); err != nil || len(left) != want {
-				t.Errorf("after %d steps %s has %v: %v", done, dir, left, err)
-			}
+			left, err := os.ReadDir(h.Path(dir))
+			require.NoError(t, err, "%d: %s", done, dir)
+			require.Len(t, left, want, "%d: %s", done, dir)
 		}
 		_, err1 = h.Data.BeginClone(host.Upstream{}, "", false, l)
 		l, err2 = h.Data.PlanLayout(src)
@@ -78,9 +79,7 @@ func TestDeleteResumesAfterCrash(t *testing.T) {
 func TestWatchUnpack(t *testing.T) {
 	m, dir, space := pgmanager.Assemble(&host.Host{}), t.TempDir(), t.TempDir()
 	for _, in := range []string{dir, space} {
-		if err := os.WriteFile(filepath.Join(in, "1259"), make([]byte, 8192), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(in, "1259"), make([]byte, 8192), 0o600))
 	}
 	sizes := make(chan int64, 1000)
 	defer m.Data.WatchUnpack(t.Context(), dir, map[string]string{"16384": space}, func(size int64) { sizes <- size })()

@@ -7,10 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/osuser"
@@ -94,22 +94,22 @@ func TestSwapResumesAfterCrash(t *testing.T) {
 		for _, step := range steps[:done] {
 			h.Must(step())
 		}
-		if ended, err := h.Data.ResumeSwap(); !ended || err != nil {
-			t.Fatalf("after %d steps: %v %v", done, ended, err)
-		}
-		if again, err := h.Data.ResumeSwap(); again || err != nil {
-			t.Errorf("after %d steps: the swap is still pending: %v", done, err)
-		}
+		ended, err := h.Data.ResumeSwap()
+		require.True(t, ended, "after %d steps", done)
+		require.NoError(t, err, "after %d steps", done)
+		again, err := h.Data.ResumeSwap()
+		require.False(t, again, "after %d steps", done)
+		require.NoError(t, err, "after %d steps", done)
 		rec, err := h.State.Read()
 		h.Must(err)
-		if rec.Unfinished != nil || rec.SystemID != "42" || rec.Lineage[2] != pgtest.Epoch(1) {
-			t.Errorf("after %d steps: %+v", done, rec)
-		}
+		require.Nil(t, rec.Unfinished, "after %d steps: %+v", done, rec)
+		require.Equal(t, "42", rec.SystemID, "after %d steps", done)
+		require.Equal(t, pgtest.Epoch(1), rec.Lineage[2], "after %d steps", done)
 		aside, err := h.Data.ListSetAside()
 		h.Must(err)
-		if len(aside) != 1 || !aside[0].Note.IsPrefix || filepath.Dir(aside[0].Path) != h.Path("big") {
-			t.Fatalf("after %d steps: set aside %+v", done, aside)
-		}
+		require.Len(t, aside, 1, "after %d steps", done)
+		require.True(t, aside[0].Note.IsPrefix, "after %d steps: %+v", done, aside)
+		require.Equal(t, h.Path("big"), filepath.Dir(aside[0].Path), "after %d steps", done)
 		for _, c := range []struct{ dir, own, log, text string }{
 			{h.Host.DataDir, "new", "000000010000000000000009", "new"},
 			{aside[0].Path, "precious", "000000010000000000000001", "old"},
@@ -126,9 +126,9 @@ func TestSwapResumesAfterCrash(t *testing.T) {
 			h.Read(h.Path("ts/PG_14_1/rows")) != "another server's" {
 			t.Errorf("after %d steps: files that do not belong to the server were moved", done)
 		}
-		if st, err := os.Lstat(h.Host.DataDir); err != nil || st.Mode()&fs.ModeSymlink == 0 {
-			t.Errorf("after %d steps: the link is gone: %v", done, err)
-		}
+		st, err := os.Lstat(h.Host.DataDir)
+		require.NoError(t, err, "after %d steps", done)
+		require.NotZero(t, st.Mode()&fs.ModeSymlink, "after %d steps", done)
 	}
 }
 
@@ -154,10 +154,9 @@ func TestDiscard(t *testing.T) {
 			t.Errorf("%s was not deleted", o.Dir)
 		}
 	}
-	if pgtest.Exists(aside[0].Path) || h.Read(h.Host.DataDir, "pg_wal/000000010000000000000009") != "new" ||
-		!pgtest.Exists(h.Path("wal/lost+found/x")) {
-		t.Error("the wrong directories were deleted")
-	}
+	require.False(t, pgtest.Exists(aside[0].Path), "the wrong directories were deleted")
+	require.Equal(t, "new", h.Read(h.Host.DataDir, "pg_wal/000000010000000000000009"))
+	require.True(t, pgtest.Exists(h.Path("wal/lost+found/x")))
 }
 
 // TestSwapIsAbortedIfCloneWasDeleted checks that the old data directory is not taken for the clone after an operator
@@ -171,9 +170,9 @@ func TestSwapIsAbortedIfCloneWasDeleted(t *testing.T) {
 	}
 	l, err := h.State.Read()
 	h.Must(err)
-	if !l.IsBroken() || l.SystemID == "42" || h.Read(h.Host.DataDir, "precious") != "old" {
-		t.Errorf("%+v", l)
-	}
+	require.True(t, l.IsBroken(), l)
+	require.NotEqual(t, "42", l.SystemID)
+	require.Equal(t, "old", h.Read(h.Host.DataDir, "precious"))
 }
 
 func TestPlanLayout(t *testing.T) {
@@ -197,14 +196,14 @@ func TestPlanLayout(t *testing.T) {
 	needs := []datadir.SpaceNeed{{h.Path("ts"), 1}, {"/proc", 10}, {h.Path("not/there"), 2}}
 	disks, err := datadir.SumPerDisk(h.Data, needs)
 	h.Must(err)
-	if len(disks) != 2 || disks[0].Need != 3 || disks[1].Need != 10 || disks[0].Free == 0 {
-		t.Errorf("%+v", disks)
-	}
+	require.Len(t, disks, 2)
+	require.EqualValues(t, 3, disks[0].Need)
+	require.EqualValues(t, 10, disks[1].Need)
+	require.NotZero(t, disks[0].Free)
 	needs = []datadir.SpaceNeed{{h.Path("big"), 1}, {"/proc", 1 << 20}}
 	_, err = h.Data.CheckFits(datadir.Layout{Location: l.Location, Dir: l.Dir, Needs: needs})
-	if !errors.Is(err, datadir.ErrNoRoom) || !strings.Contains(err.Error(), "/proc") {
-		t.Errorf("no room on one disk: %v", err)
-	}
+	require.ErrorIs(t, err, datadir.ErrNoRoom, "no room on one disk")
+	require.ErrorContains(t, err, "/proc", "no room on one disk")
 }
 
 // TestLocate checks that root's permissions are used next to the data directory only if no other account could have
@@ -227,9 +226,7 @@ func TestLocate(t *testing.T) {
 		os.Chown(userDir, 4711, 4711), os.Chown(data, 4711, 4711), os.Symlink(data, rootLink),
 		os.Symlink(data, userLink),
 	)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	missing := filepath.Join(rootDir, "not", "yet")
 	for path, want := range map[string]datadir.RealLocation{
 		data:     {data, true},
@@ -237,20 +234,17 @@ func TestLocate(t *testing.T) {
 		userLink: {data, false},
 		missing:  {missing, true},
 	} {
-		if got, err := datadir.Locate(as, path); got != want || err != nil {
-			t.Errorf("%s: %+v %v", path, got, err)
-		}
+		got, err := datadir.Locate(as, path)
+		require.Equal(t, want, got, path)
+		require.NoError(t, err, path)
 	}
 	m := pgmanager.Assemble(&host.Host{
 		Account: as, Log: slog.New(slog.DiscardHandler), Config: host.Config{DataDir: userLink},
 	})
 	err = m.Data.CheckReplaceable(datadir.RealLocation{data, false})
-	if !errors.Is(err, fs.ErrPermission) || !strings.Contains(err.Error(), data) {
-		t.Errorf("a path that another account controls: got %v, want a permission error", err)
-	}
-	if err := m.Data.CheckReplaceable(datadir.RealLocation{data, true}); err != nil {
-		t.Error(err)
-	}
+	require.ErrorIs(t, err, fs.ErrPermission, "a path that another account controls")
+	require.ErrorContains(t, err, data)
+	require.NoError(t, m.Data.CheckReplaceable(datadir.RealLocation{data, true}))
 	if left, _ := os.ReadDir(rootDir); len(left) != 1 {
 		t.Errorf("the check left files behind: %v", left)
 	}

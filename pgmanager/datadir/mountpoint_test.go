@@ -4,9 +4,9 @@ import (
 	"errors"
 	"os"
 	"runtime"
-	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/pgmanager/datadir"
@@ -15,16 +15,13 @@ import (
 
 func TestMountPoint(t *testing.T) {
 	h := pgtest.NewFakeNode(t)
-	if err := datadir.CheckNoMounts(h.Base); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, datadir.CheckNoMounts(h.Base))
 	h.Host.DataDir = "/proc"
 	l, err := h.Data.PlanLayout(datadir.Footprint{})
 	h.Must(err)
 	_, err = h.Data.CheckFits(l)
-	if !errors.Is(err, datadir.ErrMountPoint) || !strings.Contains(err.Error(), "/proc/data") {
-		t.Errorf("%v", err)
-	}
+	require.ErrorIs(t, err, datadir.ErrMountPoint)
+	require.ErrorContains(t, err, "/proc/data")
 
 	// pg_wal can be a mount point too. The thread that gets its own mount namespace exits with the test.
 	h = pgtest.NewFakeNode(t)
@@ -45,7 +42,7 @@ func TestMountPoint(t *testing.T) {
 	defer unix.Unmount(walDir, 0)
 	l, err = h.Data.PlanLayout(datadir.Footprint{})
 	h.Must(err)
-	if _, err := h.Data.CheckFits(l); !errors.Is(err, datadir.ErrMountPoint) || !strings.Contains(err.Error(), walDir) {
-		t.Errorf("%v", err)
-	}
+	_, err = h.Data.CheckFits(l)
+	require.ErrorIs(t, err, datadir.ErrMountPoint)
+	require.ErrorContains(t, err, walDir)
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -40,9 +41,10 @@ func TestDeadlineIsTheEarlierClock(t *testing.T) {
 func TestClockIsMonotonic(t *testing.T) {
 	a := Clock()
 	b := Clock()
-	if a.Raw <= 0 || a.Boot <= 0 || b.Raw < a.Raw || b.Boot < a.Boot {
-		t.Errorf("%v then %v", a, b)
-	}
+	require.Positive(t, a.Raw, a)
+	require.Positive(t, a.Boot)
+	require.GreaterOrEqual(t, b.Raw, a.Raw, b)
+	require.GreaterOrEqual(t, b.Boot, a.Boot)
 }
 
 func TestAcceptDeadline(t *testing.T) {
@@ -137,9 +139,9 @@ func TestBindToEpoch(t *testing.T) {
 			if again {
 				t.Error("the first promotion counts as a repetition")
 			}
-			if again, err = g.bindToEpoch(c.epoch, at(c.now)); err != nil || !again {
-				t.Errorf("repeated: %v, %v", again, err)
-			}
+			again, err = g.bindToEpoch(c.epoch, at(c.now))
+			require.NoError(t, err, "repeated")
+			require.True(t, again, "repeated")
 		})
 	}
 }
@@ -263,10 +265,10 @@ func TestGuardProperties(t *testing.T) {
 				e := epoch.Draw(t, "epoch")
 				again, err := g.bindToEpoch(e, now)
 				if err == nil && !again {
-					if used[e] || accepted[e] != before.latest || accepted[e].Left(now) <= SoftStop || before.primary {
-						t.Fatalf("promoted under %v at %v: used %v, known %v, primary %v", e, now, used[e],
-							before.latest, before.primary)
-					}
+					require.False(t, used[e], e)
+					require.Equal(t, before.latest, accepted[e])
+					require.Greater(t, accepted[e].Left(now), SoftStop, now)
+					require.False(t, before.primary)
 					used[e] = true
 				}
 			case "suspend":

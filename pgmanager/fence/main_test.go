@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/osuser"
@@ -306,9 +307,8 @@ func (r *rig) initData() {
 	}
 	from, err := template()
 	must(r.t, err)
-	if out, err := exec.Command("cp", "-a", from, r.data).CombinedOutput(); err != nil {
-		r.t.Fatalf("copy the data directory: %v: %s", err, out)
-	}
+	out, err := exec.Command("cp", "-a", from, r.data).CombinedOutput()
+	require.NoError(r.t, err, "copy the data directory: %s", out)
 	must(r.t, os.Chown(r.base, int(r.as.UID), int(r.as.GID)))
 	conf := fmt.Sprintf("listen_addresses = ''\nunix_socket_directories = '%s'\n"+
 		"fsync = off\nshared_buffers = '8MB'\n", r.base)
@@ -417,7 +417,5 @@ func must(t *testing.T, err error) {
 
 func wantCode(t *testing.T, err error, code Code) {
 	t.Helper()
-	if !errors.Is(err, code) {
-		t.Fatalf("got %v, want %v", err, code)
-	}
+	require.ErrorIs(t, err, code)
 }

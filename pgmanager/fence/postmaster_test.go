@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -49,9 +50,11 @@ func TestAdoptedPrimary(t *testing.T) {
 	}
 	st, err := r.adopt(pid, time.Minute)
 	must(t, err)
-	if st.Role != RolePrimary || !st.Adopted || st.Postmaster != pid || !st.Epoch.IsZero() || st.ProcessCount < 2 {
-		t.Errorf("adopted: %+v", st)
-	}
+	require.Equal(t, RolePrimary, st.Role, "adopted: %+v", st)
+	require.True(t, st.Adopted, "adopted: %+v", st)
+	require.Equal(t, pid, st.Postmaster, "adopted")
+	require.True(t, st.Epoch.IsZero(), "adopted: %+v", st)
+	require.GreaterOrEqual(t, st.ProcessCount, 2, "adopted")
 	_, err = r.adopt(pid, time.Minute)
 	wantCode(t, err, ErrRunning)
 	_, err = r.c.Start(t.Context(), r.startRequest())
@@ -67,9 +70,10 @@ func TestAdoptedPrimary(t *testing.T) {
 	r.expectNoProcesses()
 	late := lateness(dl, e.Status.LastExit)
 	t.Logf("exited %v after the deadline", late)
-	if late < 0 || late > maxFencingDelay || !e.Status.LastExit.Fenced || e.Status.ProcessCount != 0 {
-		t.Errorf("late by %v: %+v", late, e.Status.LastExit)
-	}
+	require.True(t, late >= 0, late)
+	require.LessOrEqual(t, late, maxFencingDelay)
+	require.True(t, e.Status.LastExit.Fenced)
+	require.Zero(t, e.Status.ProcessCount)
 }
 
 func TestAdoptedPrimaryWithoutDeadlineIsFenced(t *testing.T) {
@@ -193,7 +197,6 @@ func TestPromoteFileIsNotCreatedThroughALink(t *testing.T) {
 	link, target := filepath.Join(dir, "promote"), filepath.Join(dir, "target")
 	must(t, os.Symlink(target, link))
 	must(t, new(postmaster).createEmptyFile(link))
-	if _, err := os.Lstat(target); err == nil {
-		t.Error("the link's target was created")
-	}
+	_, err := os.Lstat(target)
+	require.Error(t, err, "the link's target was created")
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/osuser"
@@ -54,9 +55,8 @@ func TestParsePidFile(t *testing.T) {
 		t.Error(diff)
 	}
 	early, err := parsePidFile("42\n/data\n1700000000\n5432\n")
-	if err != nil || early.state != "" {
-		t.Errorf("early file: %+v, %v", early, err)
-	}
+	require.NoError(t, err, "early file")
+	require.Empty(t, early.state, "early file: %+v", early)
 	for _, bad := range []string{"", "42\n", "x\n/data\n1\n", "42\n/data\ny\n"} {
 		if _, err := parsePidFile(bad); err == nil {
 			t.Errorf("the invalid file %q was parsed", bad)
@@ -85,13 +85,11 @@ func TestSignalChecksIdentity(t *testing.T) {
 	reused := p
 	reused.start--
 	must(t, reused.signal(unix.SIGKILL))
-	if now, err := readProc(p.pid); err != nil || now.state == 'Z' {
-		t.Fatalf("a process with another start time was killed: %+v, %v", now, err)
-	}
+	now, err := readProc(p.pid)
+	require.NoError(t, err, "a process with another start time was killed")
+	require.True(t, now.state != 'Z', now)
 	must(t, p.signal(unix.SIGKILL))
-	if err := cmd.Wait(); err == nil {
-		t.Error("sleep was not killed")
-	}
+	require.Error(t, cmd.Wait(), "sleep was not killed")
 	must(t, p.signal(unix.SIGKILL)) // Signalling a process that has exited is not an error.
 }
 
@@ -166,9 +164,9 @@ func TestProcessesOfOtherContainers(t *testing.T) {
 	}
 	must(t, KillAll(t.Context(), ownAccount, data))
 	for _, pid := range []int{same, host} {
-		if p, err := readProc(pid); err != nil || p.state == 'Z' {
-			t.Errorf("another container's process was killed: %v", err)
-		}
+		p, err := readProc(pid)
+		require.NoError(t, err, "another container's process was killed")
+		require.True(t, p.state != 'Z')
 	}
 }
 

@@ -2,13 +2,13 @@ package fence
 
 import (
 	"encoding/json"
-	"errors"
 	"reflect"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 var (
@@ -190,14 +190,13 @@ func TestEveryOperationIsGolden(t *testing.T) {
 
 func TestEncodeRefusesLongLines(t *testing.T) {
 	request := Request{Op: OpStart, Start: &StartRequest{Env: []string{strings.Repeat("x", MaxLine)}}}
-	if _, err := encode(request); err == nil {
-		t.Error("a line over the limit was encoded")
-	}
+	_, err := encode(request)
+	require.Error(t, err, "a line over the limit was encoded")
 }
 
 func TestErrorIsItsCode(t *testing.T) {
 	err := refuse(ErrRunning, "pid %d", 3)
-	if !errors.Is(err, ErrRunning) || errors.Is(err, ErrStale) || err.Error() != "pid 3" {
-		t.Errorf("%#v", err)
-	}
+	require.ErrorIs(t, err, ErrRunning)
+	require.NotErrorIs(t, err, ErrStale)
+	require.Equal(t, "pid 3", err.Error())
 }

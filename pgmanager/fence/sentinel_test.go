@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -22,23 +23,23 @@ func TestStartStop(t *testing.T) {
 	r.initData()
 	ctx := t.Context()
 	st := r.start()
-	if st.Role != RoleStandby || st.Postmaster == 0 || st.Adopted || st.ProcessCount < 1 || st.StartedAt.IsZero() {
-		t.Errorf("status %+v", st)
-	}
-	if out, err := r.psql("SELECT pg_is_in_recovery()"); err != nil || out != "t" {
-		t.Fatalf("in recovery: %q, %v", out, err)
-	}
-	if sid, err := unix.Getsid(st.Postmaster); err != nil || sid != st.Postmaster {
-		t.Errorf("session %d: %v", sid, err)
-	}
+	require.Equal(t, RoleStandby, st.Role, st)
+	require.NotZero(t, st.Postmaster)
+	require.False(t, st.Adopted, st)
+	require.GreaterOrEqual(t, st.ProcessCount, 1)
+	require.False(t, st.StartedAt.IsZero(), st)
+	out, err := r.psql("SELECT pg_is_in_recovery()")
+	require.NoError(t, err, "in recovery")
+	require.Equal(t, "t", out, "in recovery")
+	sid, err := unix.Getsid(st.Postmaster)
+	require.NoError(t, err)
+	require.Equal(t, st.Postmaster, sid)
 	score, err := os.ReadFile(procPath(st.Postmaster, "oom_score_adj"))
-	if err != nil || strings.TrimSpace(string(score)) != "0" {
-		t.Errorf("the server's OOM score: %q, %v", score, err)
-	}
+	require.NoError(t, err, "the server's OOM score")
+	require.Equal(t, "0", strings.TrimSpace(string(score)), "the server's OOM score")
 	attr, err := unix.SchedGetAttr(st.Postmaster, 0)
-	if err != nil || attr.Policy != unix.SCHED_NORMAL {
-		t.Errorf("the server's scheduling: %+v, %v", attr, err)
-	}
+	require.NoError(t, err, "the server's scheduling")
+	require.EqualValues(t, unix.SCHED_NORMAL, attr.Policy, "the server's scheduling: %+v", attr)
 	_, err = r.c.Start(ctx, r.startRequest())
 	wantCode(t, err, ErrRunning)
 	wantCode(t, r.c.Shutdown(ctx), ErrRunning)
@@ -47,10 +48,11 @@ func TestStartStop(t *testing.T) {
 
 	st, err = r.c.Stop(ctx, StopRequest{Mode: Fast, TimeoutMS: 60_000})
 	must(t, err)
-	if st.ProcessCount != 0 || st.Postmaster != 0 || st.Role != RoleNone || st.LastExit.Code != 0 ||
-		st.LastExit.Fenced {
-		t.Errorf("after the stop: %+v %+v", st, st.LastExit)
-	}
+	require.Zero(t, st.ProcessCount, "after the stop: %+v", st)
+	require.Zero(t, st.Postmaster, "after the stop")
+	require.Equal(t, RoleNone, st.Role, "after the stop")
+	require.Zero(t, st.LastExit.Code, "after the stop: %+v", st.LastExit)
+	require.False(t, st.LastExit.Fenced, "after the stop: %+v: %+v", st, st.LastExit)
 	r.expectNoProcesses()
 	if e := r.awaitEvent(Exited); e.Status.ProcessCount != 0 {
 		t.Errorf("exited with %d left", e.Status.ProcessCount)
@@ -79,9 +81,8 @@ func TestStartRefused(t *testing.T) {
 	must(t, os.Symlink(filepath.Join(r.base, "elsewhere"), bad.LogFile))
 	_, err = r.c.Start(t.Context(), bad)
 	wantCode(t, err, ErrFailed)
-	if _, err := os.Lstat(filepath.Join(r.base, "elsewhere")); err == nil {
-		t.Error("the log was opened through a link")
-	}
+	_, err = os.Lstat(filepath.Join(r.base, "elsewhere"))
+	require.Error(t, err, "the log was opened through a link")
 	if st := r.status(); st.Role != RoleNone || st.ProcessCount != 0 {
 		t.Errorf("after refusals: %+v", st)
 	}
@@ -183,9 +184,9 @@ func TestFenceAtDeadline(t *testing.T) {
 			late := lateness(dl, e.Status.LastExit)
 			r.expectNoProcesses()
 			t.Logf("exited %v after the deadline; %+v", late, e.Status.LastExit)
-			if late > maxFencingDelay || e.Status.ProcessCount != 0 || !e.Status.LastExit.Fenced {
-				t.Errorf("late by %v, %d left, %+v", late, e.Status.ProcessCount, e.Status.LastExit)
-			}
+			require.LessOrEqual(t, late, maxFencingDelay)
+			require.Zero(t, e.Status.ProcessCount)
+			require.True(t, e.Status.LastExit.Fenced)
 			if c.freeze && (e.Status.LastExit.Signal != int(unix.SIGKILL) || late < 0) {
 				t.Errorf("a stopped postmaster ended by %+v, %v after the deadline", e.Status.LastExit, late)
 			}
@@ -207,9 +208,9 @@ func TestRenewalAndLaterEpoch(t *testing.T) {
 	r.sendLease(e2, time.Hour)
 	e := r.awaitEvent(Exited)
 	late := lateness(dl, e.Status.LastExit)
-	if !e.Status.LastExit.Fenced || late > maxFencingDelay || late < -SoftStop-500*time.Millisecond {
-		t.Errorf("ended %v after the deadline: %+v", late, e.Status.LastExit)
-	}
+	require.True(t, e.Status.LastExit.Fenced)
+	require.LessOrEqual(t, late, maxFencingDelay)
+	require.GreaterOrEqual(t, late, -SoftStop-500*time.Millisecond)
 }
 
 func TestKilledPostmasterLeavesNothing(t *testing.T) {
@@ -222,9 +223,10 @@ func TestKilledPostmasterLeavesNothing(t *testing.T) {
 	e := r.awaitEvent(Exited)
 	t.Logf("nothing left %v after kill -9 of the postmaster", time.Since(begin))
 	r.expectNoProcesses()
-	if x := e.Status.LastExit; x.Signal != int(unix.SIGKILL) || x.Fenced || e.Status.ProcessCount != 0 {
-		t.Errorf("%+v, %+v", e.Status, x)
-	}
+	x := e.Status.LastExit
+	require.Equal(t, int(unix.SIGKILL), x.Signal, x)
+	require.False(t, x.Fenced, x)
+	require.Zero(t, e.Status.ProcessCount, e.Status)
 }
 
 // TestStopTimeout checks that a fast shutdown that hangs is completed with SIGKILL.
@@ -257,9 +259,8 @@ func TestLoggingCollectorExitsWithServer(t *testing.T) {
 			holdLogPipe := func() {
 				// Without cat, the shell may end before PostgreSQL has written the row.
 				const sql = "COPY (SELECT 1) TO PROGRAM 'cat >/dev/null; sleep 1000 </dev/null >/dev/null &'"
-				if out, err := r.psql(sql); err != nil {
-					t.Fatalf("%v: %s", err, out)
-				}
+				out, err := r.psql(sql)
+				require.NoError(t, err, out)
 			}
 			last := "ready to accept connections"
 			if fence {
@@ -276,9 +277,9 @@ func TestLoggingCollectorExitsWithServer(t *testing.T) {
 				last = "database system is shut down"
 			}
 			r.expectNoProcesses()
-			if b, err := os.ReadFile(filepath.Join(logs, "pg.log")); err != nil || !strings.Contains(string(b), last) {
-				t.Errorf("%v: without %q:\n%s", err, last, b)
-			}
+			b, err := os.ReadFile(filepath.Join(logs, "pg.log"))
+			require.NoError(t, err)
+			require.Contains(t, string(b), last)
 		})
 	}
 }
@@ -293,9 +294,10 @@ func TestAgentReconnects(t *testing.T) {
 	must(t, r.c.Close())
 	r.c = r.dial()
 	g := r.c.InitialStatus()
-	if g.Instance != instance || g.Postmaster != st.Postmaster || g.Role != RolePrimary || g.Epoch != e1 {
-		t.Errorf("the initial status is %+v", g)
-	}
+	require.Equal(t, instance, g.Instance, g)
+	require.Equal(t, st.Postmaster, g.Postmaster)
+	require.Equal(t, RolePrimary, g.Role)
+	require.Equal(t, e1, g.Epoch)
 	must(t, r.c.Close())
 	must(t, unix.Kill(st.Postmaster, unix.SIGKILL))
 	r.await("nothing is left", func() bool {
@@ -327,9 +329,9 @@ func TestExternalPromotionIsFenced(t *testing.T) {
 		e := r.awaitEvent(Exited)
 		r.expectNoProcesses()
 		x := e.Status.LastExit
-		if !x.Fenced || !strings.Contains(x.Reason, "promoted outside") || x.Cause.Code != "promoted_outside" {
-			t.Errorf("leased %v: %+v", leased, x)
-		}
+		require.True(t, x.Fenced, "leased %v: %+v", leased, x)
+		require.Contains(t, x.Reason, "promoted outside", "leased %v", leased)
+		require.Equal(t, "promoted_outside", x.Cause.Code, "leased %v", leased)
 	}
 }
 
@@ -354,9 +356,9 @@ func TestSuspendFencing(t *testing.T) {
 		pid := r.startExternalServer(false)
 		st, err = r.c.Adopt(t.Context(), AdoptRequest{PID: pid, Dir: r.data, Epoch: &e1})
 		must(t, err)
-		if st.Role != RolePrimary || st.Epoch != e1 || !st.FencingSuspended {
-			t.Errorf("adopted: %+v", st)
-		}
+		require.Equal(t, RolePrimary, st.Role, "adopted: %+v", st)
+		require.Equal(t, e1, st.Epoch, "adopted")
+		require.True(t, st.FencingSuspended, "adopted: %+v", st)
 		must(t, unix.Kill(pid, unix.SIGINT))
 		r.awaitEvent(Exited)
 	}
@@ -385,9 +387,9 @@ func TestResumeFencingStopsPrimaryWithoutLease(t *testing.T) {
 	r.start()
 	_, err := r.c.SuspendFencing(t.Context())
 	must(t, err)
-	if out, err := r.psql("SELECT pg_promote()"); err != nil || out != "t" {
-		t.Fatalf("pg_promote: %s, %v", out, err)
-	}
+	out, err := r.psql("SELECT pg_promote()")
+	require.NoError(t, err, "pg_promote")
+	require.Equal(t, "t", out, "pg_promote")
 	r.awaitEvent(RoleChange)
 	_, err = r.c.ResumeFencing(t.Context(), nil)
 	must(t, err)
@@ -429,9 +431,9 @@ func TestSentinelKilledWhilePostmasterStopped(t *testing.T) {
 	must(t, r.cmd.Process.Kill())
 	_ = r.cmd.Wait()
 	r.cmd = nil
-	if left, err := Processes(r.as, r.data); err != nil || len(left) < 3 {
-		t.Fatalf("the setup failed, because too few processes survived: %v, %v", left, err)
-	}
+	left, err := Processes(r.as, r.data)
+	require.NoError(t, err, "the setup failed, because too few processes survived")
+	require.GreaterOrEqual(t, len(left), 3, left)
 	r.killAll()
 }
 
@@ -452,9 +454,7 @@ func TestSentinelFrozen(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
-	if err := r.c.Ping(ctx); err == nil {
-		t.Fatal("a frozen sentinel answered")
-	}
+	require.Error(t, r.c.Ping(ctx), "a frozen sentinel answered")
 	r.killAll()
 	must(t, r.cmd.Process.Signal(unix.SIGCONT))
 	if e := r.awaitEvent(Exited); e.Status.ProcessCount != 0 {

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -26,12 +27,10 @@ func TestNewestConnectionWins(t *testing.T) {
 	for e := range old.Events() {
 		kinds = append(kinds, e.Kind)
 	}
-	if len(kinds) != 2 || kinds[0] != Superseded || kinds[1] != Closed {
-		t.Errorf("the older agent saw %v", kinds)
-	}
-	if err := old.Ping(t.Context()); !errors.Is(err, ErrClosed) {
-		t.Errorf("call on the older connection: %v", err)
-	}
+	require.Len(t, kinds, 2)
+	require.Equal(t, Superseded, kinds[0])
+	require.Equal(t, Closed, kinds[1])
+	require.ErrorIs(t, old.Ping(t.Context()), ErrClosed, "call on the older connection")
 	if old.Instance() != r.c.Instance() {
 		t.Error("the instance changed")
 	}
@@ -44,9 +43,9 @@ func TestPeekDoesNotDisconnectAgent(t *testing.T) {
 	r := newRig(t)
 	st, err := Peek(t.Context(), r.socket)
 	must(t, err)
-	if st.Instance != r.c.Instance() || st.Role != RoleNone || st.SentinelPID != r.cmd.Process.Pid {
-		t.Errorf("peeked %+v", st)
-	}
+	require.Equal(t, r.c.Instance(), st.Instance, st)
+	require.Equal(t, RoleNone, st.Role)
+	require.Equal(t, r.cmd.Process.Pid, st.SentinelPID)
 	unregistered, err := connect(t.Context(), r.socket)
 	must(t, err)
 	defer unregistered.Close()
@@ -94,9 +93,9 @@ func TestRefusals(t *testing.T) {
 			wantCode(t, err, c.code)
 		})
 	}
-	if st, err := r.c.Stop(ctx, StopRequest{Mode: Fast}); err != nil || st.ProcessCount != 0 {
-		t.Errorf("stop with nothing to stop: %+v, %v", st, err)
-	}
+	st, err := r.c.Stop(ctx, StopRequest{Mode: Fast})
+	require.NoError(t, err, "stop with nothing to stop")
+	require.Zero(t, st.ProcessCount, "stop with nothing to stop: %+v", st)
 }
 
 func TestBadLinesEndTheConnection(t *testing.T) {
@@ -143,9 +142,8 @@ func TestWrongUserIsRefused(t *testing.T) {
 		t.Errorf("socket mode %v", info.Mode())
 	}
 	exe := filepath.Join(r.base, "peek")
-	if out, err := exec.Command("cp", executable(t), exe).CombinedOutput(); err != nil {
-		t.Fatalf("copy: %v: %s", err, out)
-	}
+	out, err := exec.Command("cp", executable(t), exe).CombinedOutput()
+	require.NoError(t, err, "copy: %s", out)
 	peek := func(uid, gid uint32) error {
 		cmd := asServer(exec.Command(exe), uid, gid)
 		cmd.Env = []string{envPeek + "=" + r.socket}
@@ -155,9 +153,7 @@ func TestWrongUserIsRefused(t *testing.T) {
 	}
 	must(t, os.Chmod(r.socket, 0o666)) // Now only the check of the peer's credentials protects the socket.
 	must(t, peek(0, 0))
-	if peek(r.as.UID, r.as.GID) == nil {
-		t.Error("another user was admitted")
-	}
+	require.Error(t, peek(r.as.UID, r.as.GID), "another user was admitted")
 }
 
 func TestShutdownAndSignals(t *testing.T) {
@@ -167,14 +163,13 @@ func TestShutdownAndSignals(t *testing.T) {
 	}
 	must(t, r.c.Ping(t.Context()))
 	must(t, r.c.Shutdown(t.Context()))
-	if p, err := readProc(r.cmd.Process.Pid); err != nil || p.state != 'Z' {
-		t.Errorf("Shutdown returned before the sentinel had exited: state %c, %v", p.state, err)
-	}
+	p, err := readProc(r.cmd.Process.Pid)
+	require.NoError(t, err, "Shutdown returned before the sentinel had exited")
+	require.EqualValues(t, 'Z', p.state)
 	must(t, r.cmd.Wait())
 	r.cmd = nil
-	if _, err := os.Stat(r.socket); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the socket is left: %v", err)
-	}
+	_, err = os.Stat(r.socket)
+	require.ErrorIs(t, err, os.ErrNotExist, "the socket is left")
 	r.awaitEvent(Closed)
 
 	r.launch()
@@ -188,9 +183,8 @@ func TestSecondSentinelIsRefused(t *testing.T) {
 	cmd := exec.Command(executable(t))
 	cmd.Env = append(os.Environ(), envSentinel+"="+r.socket)
 	out, err := cmd.CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "another sentinel") {
-		t.Errorf("second sentinel: %v, %s", err, out)
-	}
+	require.Error(t, err, "second sentinel")
+	require.Contains(t, string(out), "another sentinel", "second sentinel")
 	must(t, r.c.Ping(t.Context()))
 }
 
@@ -207,9 +201,9 @@ func TestNewInstanceAfterKill(t *testing.T) {
 		t.Error("two sentinels have the same instance ID")
 	}
 	boot, _, ok := strings.Cut(first, "-")
-	if !ok || boot == "" || !strings.HasPrefix(r.c.Instance(), boot+"-") {
-		t.Errorf("the instance IDs %s and %s do not share the prefix of this boot", first, r.c.Instance())
-	}
+	require.True(t, ok, first)
+	require.NotEmpty(t, boot, first)
+	require.True(t, strings.HasPrefix(r.c.Instance(), boot+"-"), first)
 }
 
 func TestSpawn(t *testing.T) {
@@ -223,22 +217,20 @@ func TestSpawn(t *testing.T) {
 	c, err := Dial(t.Context(), cfg.Socket)
 	must(t, err)
 	pid := c.InitialStatus().SentinelPID
-	if sid, err := unix.Getsid(pid); err != nil || sid != pid {
-		t.Errorf("session %d of sentinel %d: %v", sid, pid, err)
-	}
+	sid, err := unix.Getsid(pid)
+	require.NoError(t, err)
+	require.Equal(t, pid, sid)
 	must(t, Spawn(t.Context(), cfg)) // The sentinel already responds, so this does nothing.
-	if st, err := c.Status(t.Context()); err != nil || st.SentinelPID != pid {
-		t.Errorf("after the second Spawn: %+v, %v", st, err)
-	}
+	st, err := c.Status(t.Context())
+	require.NoError(t, err, "after the second Spawn")
+	require.Equal(t, pid, st.SentinelPID, "after the second Spawn: %+v", st)
 	must(t, c.Shutdown(t.Context()))
 	for e := range c.Events() {
 		t.Log(e.Kind, e.Reason)
 	}
 
 	cfg.Executable = "/bin/false"
-	if err := Spawn(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), cfg.LogFile) {
-		t.Errorf("spawn of a program that ends: %v", err)
-	}
+	require.ErrorContains(t, Spawn(t.Context(), cfg), cfg.LogFile, "spawn of a program that ends")
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	cfg.Executable, cfg.Args = "/bin/sleep", []string{"20"}
@@ -276,9 +268,8 @@ func TestSpawnResetsTimerSlack(t *testing.T) {
 }
 
 func TestListenRefusesLongPath(t *testing.T) {
-	if err := Run(t.Context(), Config{Socket: "/tmp/" + strings.Repeat("x", 120)}); err == nil {
-		t.Error("a path over the kernel's limit was accepted")
-	}
+	err := Run(t.Context(), Config{Socket: "/tmp/" + strings.Repeat("x", 120)})
+	require.Error(t, err, "a path over the kernel's limit was accepted")
 }
 
 // TestAsyncWriterNeverBlocks checks that writing a log line does not block when the log file hangs.

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
 )
@@ -137,9 +138,7 @@ func TestWatchdogResetsByDeadline(t *testing.T) {
 		f := &fakeDevice{timeout: timeout, now: &now}
 		w := newTestWatchdog(WatchdogRequired, f)
 		end := now.Add(timeout + time.Duration(rapid.IntRange(500, 5000).Draw(t, "lease_ms"))*time.Millisecond)
-		if err := w.arm(now, end); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, w.arm(now, end))
 		renewals := rapid.IntRange(0, 20).Draw(t, "renewals")
 		for step := 0; ; step++ {
 			d, ok := w.nextPing(now, end)
@@ -243,9 +242,9 @@ func TestWatchdogOfAPrimary(t *testing.T) {
 	must(t, err)
 	r.awaitEvent(RoleChange)
 	st := r.status().Watchdog
-	if st == nil || st.State != WatchdogArmed || st.TimeoutMS != watchdogTimeout.Milliseconds() {
-		t.Fatalf("status of a primary: %+v", st)
-	}
+	require.NotNil(t, st, "status of a primary")
+	require.Equal(t, WatchdogArmed, st.State, "status of a primary")
+	require.Equal(t, watchdogTimeout.Milliseconds(), st.TimeoutMS, "status of a primary")
 	r.await("the watchdog is pinged", func() bool { return strings.Count(r.readWatchdogLog(file), ".") > 3 })
 	if got := r.readWatchdogLog(file); got[:2] != "T." || strings.Contains(got, "V") {
 		t.Fatalf("the device got %q while the server ran", got)

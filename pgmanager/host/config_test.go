@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
@@ -20,9 +22,8 @@ func TestConfigRefusals(t *testing.T) {
 		Superuser:     "boss", ReplicationUser: "repl", SuperuserPassword: "p", ReplicationPassword: "q",
 		Parameters: map[string]string{"hot_standby": "True"}, // This equals the value that Matriarch sets.
 	}
-	if _, err := pgmanager.New(good, nil); err != nil {
-		t.Fatal(err)
-	}
+	_, err := pgmanager.New(good, nil)
+	require.NoError(t, err)
 	for _, tc := range []struct {
 		name string
 		edit func(*host.Config)

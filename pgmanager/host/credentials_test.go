@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/osuser"
@@ -64,9 +65,8 @@ func installCertificates(n *pgtest.Node, ca *pki.CA, revoked ...string) {
 	f.CRL, err = ca.RevokePostgres(revoked, time.Now())
 	n.Must(err)
 	changed, err := n.Credentials.InstallTLS(f)
-	if err != nil || !changed {
-		n.T.Fatalf("install certificates: changed %v: %v", changed, err)
-	}
+	require.NoError(n.T, err, "install certificates")
+	require.True(n.T, changed, "install certificates")
 }
 
 func membersOnlyConfig(security pgformat.Security) settings.Desired {
@@ -137,24 +137,21 @@ func TestReplicationWithCertificates(t *testing.T) {
 	files, _ := filepath.Glob(filepath.Join(s.Host.PassDir(), "*"))
 	for _, f := range files {
 		b, err := os.ReadFile(f)
-		if err != nil || strings.Contains(string(b), "r:pl") || strings.Contains(string(b), s.Host.SuperuserPassword) {
-			t.Errorf("%s holds a password (%v)", f, err)
-		}
-		if st, err := os.Stat(f); err != nil || st.Mode().Perm() != 0o600 {
-			t.Errorf("%s has mode %v", f, st.Mode())
-		}
+		require.NoError(t, err, f)
+		require.NotContains(t, string(b), "r:pl", f)
+		require.NotContains(t, string(b), s.Host.SuperuserPassword, f)
+		st, err := os.Stat(f)
+		require.NoError(t, err, f)
+		require.EqualValues(t, 0o600, st.Mode().Perm(), f)
 	}
 	src, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, pgformat.Required))
-	if err != nil || src.Timeline != 2 {
-		t.Errorf("inspecting the primary as superuser: %+v, %v", src, err)
-	}
+	require.NoError(t, err, "inspecting the primary as superuser")
+	require.EqualValues(t, 2, src.Timeline, src)
 
 	t.Run("renewed while it streams", func(t *testing.T) {
 		serverCertificate := func() string {
 			c, err := p.Sessions.ConnectTo(p.Ctx(), secureUpstream(p, s, pgformat.Required))
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer pgxutil.Close(c)
 			return string(c.PgConn().Conn().(*tls.Conn).ConnectionState().PeerCertificates[0].Raw)
 		}
@@ -208,9 +205,8 @@ func TestSwitchBetweenPasswordsAndCertificates(t *testing.T) {
 			streamFrom(s, secureUpstream(p, s, step.standby), step.standby)
 			s.Must(s.Host.Postmaster.TerminateWALReceiver(s.Ctx())) // The next walreceiver uses the current settings.
 			s.Eventually("streams", pgtest.IsStreaming)
-			if _, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, step.standby)); err != nil {
-				t.Error(err)
-			}
+			_, err := rebuild.InspectSource(s.Ctx(), s.Sessions, secureUpstream(p, s, step.standby))
+			require.NoError(t, err)
 			want := "CN=repl"
 			if step.standby == pgformat.Passwords ||
 				step.primary == pgformat.Passwords && step.standby != pgformat.Both {
@@ -281,17 +277,14 @@ func TestPostgresRefusesUnauthenticatedClients(t *testing.T) {
 	open.Phase, open.Nodes = pgformat.Open, []string{"10.255.255.1"} // The test's address is not a member's.
 	p.Apply(open)
 	for _, useTLS := range []bool{true, false} {
-		if err := tryLogin(p, "client", nil, nil, ca, useTLS); err != nil {
-			t.Errorf("a client, TLS %v: %v", useTLS, err)
-		}
+		require.NoError(t, tryLogin(p, "client", nil, nil, ca, useTLS), "a client, TLS %v", useTLS)
 		for _, role := range []string{p.Host.Superuser, p.Host.ReplicationUser} {
 			why := "pg_hba.conf rejects"
 			if role == p.Host.Superuser && useTLS {
 				why = "valid client certificate"
 			}
-			if err := tryLogin(p, role, nil, nil, ca, useTLS); err == nil || !strings.Contains(err.Error(), why) {
-				t.Errorf("%s with its password, TLS %v: %v", role, useTLS, err)
-			}
+			require.ErrorContains(t, tryLogin(p, role, nil, nil, ca, useTLS), why, "%s with its password, TLS %v", role,
+				useTLS)
 		}
 	}
 }
@@ -415,9 +408,7 @@ func tryLogin(n *pgtest.Node, user string, cert, key []byte, trust *pki.CA, useT
 	if err == nil {
 		pgxutil.Close(c)
 	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		n.T.Fatal("no answer")
-	}
+	require.NotErrorIs(n.T, err, context.DeadlineExceeded, "no answer")
 	return err
 }
 

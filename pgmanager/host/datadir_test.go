@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/pgtest"
 )
 
@@ -35,25 +37,20 @@ func TestIdentifyData(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := pgtest.NewFakeNode(t).Host
-			if err := write(control)(h.DataPath(controlFile)); err != nil {
-				t.Fatal(err)
-			}
-			if got, _ := h.IdentifyData(); got.SystemID != "42" || got.Damage != nil {
-				t.Fatalf("intact: %+v", got)
-			}
-			if err := c.damage(h.DataPath(c.file)); err != nil {
-				t.Fatal(err)
-			}
-			if got, _ := h.IdentifyData(); (got.SystemID == "") != (c.file == controlFile) || got.Damage == nil {
-				t.Errorf("damaged: %+v", got)
-			}
-			if err := h.CheckDataDirIfPresent(); err != nil {
-				t.Error(err)
-			}
+			require.NoError(t, write(control)(h.DataPath(controlFile)))
+			got, _ := h.IdentifyData()
+			require.Equal(t, "42", got.SystemID, "intact: %+v", got)
+			require.NoError(t, got.Damage, "intact")
+			require.NoError(t, c.damage(h.DataPath(c.file)))
+			got, _ = h.IdentifyData()
+			require.Equal(t, c.file == controlFile, got.SystemID == "", "damaged: %+v", got)
+			require.Error(t, got.Damage, "damaged")
+			require.NoError(t, h.CheckDataDirIfPresent())
 			_, _ = os.Remove(h.DataPath(controlFile)), os.Remove(h.DataPath(versionFile))
-			if got, err := h.IdentifyData(); err != nil || got.Damage != nil || h.CheckDataDirIfPresent() == nil {
-				t.Errorf("a directory without a database cluster is accepted: %+v", got)
-			}
+			got, err := h.IdentifyData()
+			require.NoError(t, err, "a directory without a database cluster is accepted")
+			require.NoError(t, got.Damage)
+			require.Error(t, h.CheckDataDirIfPresent())
 		})
 	}
 }

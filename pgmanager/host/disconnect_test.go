@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -31,14 +32,10 @@ func TestDisconnect(t *testing.T) {
 			const script = "exec 3<>/dev/tcp/%[1]s/%[2]d 4<>/dev/tcp/%[1]s/%[3]d; read -u 3; echo >&4"
 			command := fmt.Sprintf(script, host, frozen.Port(), healthy.Port())
 			child := exec.CommandContext(t.Context(), "bash", "-c", command)
-			if err := child.Start(); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, child.Start())
 			t.Cleanup(func() { _ = child.Wait() })
 			report, err := l.Accept()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer report.Close()
 			pidfd, _ := unix.PidfdOpen(child.Process.Pid, 0)
 			defer unix.Close(pidfd)
@@ -50,13 +47,11 @@ func TestDisconnect(t *testing.T) {
 			}
 			for n, tries := 0, 0; n == 0; tries++ { // The kernel's socket table can skip lines while it changes.
 				n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen})
-				if err != nil || tries == 100 {
-					t.Fatalf("nothing was closed: %v", err)
-				}
+				require.NoError(t, err, "nothing was closed")
+				require.NotEqual(t, 100, tries, "nothing was closed")
 			}
-			if _, err := report.Read(make([]byte, 1)); err != nil {
-				t.Errorf("the other connection: %v", err)
-			}
+			_, err = report.Read(make([]byte, 1))
+			require.NoError(t, err, "the other connection")
 		})
 	}
 }
@@ -66,25 +61,19 @@ func TestDisconnectWithoutPermission(t *testing.T) {
 	pidfdGetfd = func(int, int, int) (int, error) { return -1, unix.EPERM }
 	defer func() { pidfdGetfd = unix.PidfdGetfd }()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	frozen := netip.MustParseAddrPort(l.Addr().String())
 	script := fmt.Sprintf("exec 3<>/dev/tcp/127.0.0.1/%d; read -t 60 -u 3", frozen.Port())
 	child := exec.CommandContext(t.Context(), "bash", "-c", script)
-	if err := child.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, child.Start())
 	conn, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer conn.Close()
 	for n, tries := 0, 0; n == 0; tries++ {
-		if n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen}); err != nil || tries == 100 {
-			t.Fatalf("nothing was closed: %v", err)
-		}
+		n, err = disconnect(os.Getpid(), []netip.AddrPort{frozen})
+		require.NoError(t, err, "nothing was closed")
+		require.NotEqual(t, 100, tries, "nothing was closed")
 	}
 	if err := child.Wait(); child.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
 		t.Errorf("the child ended with %v, want SIGTERM", err)

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/pgmanager"
@@ -47,16 +48,16 @@ func TestProgramOutputIsBounded(t *testing.T) {
 
 	// pgBackRest lists a segment in 87 bytes.
 	const listing = 500_000 * 87
-	if out, err := run("yes $(printf %086d 0) | head -n 500000"); err != nil || len(out) != listing {
-		t.Errorf("a listing of 500,000 segments: %d bytes, %v", len(out), err)
-	}
+	out, err := run("yes $(printf %086d 0) | head -n 500000")
+	require.NoError(t, err, "a listing of 500,000 segments")
+	require.Len(t, out, listing)
 
 	// The exit code must not reach the caller, for which 1 means that a file is missing from the archive.
-	out, err := run("trap '' PIPE; head -c 257M /dev/zero; exit 1")
-	if _, exited := errors.AsType[*exec.ExitError](err); exited || len(out) != 0 ||
-		err == nil || !strings.Contains(err.Error(), "more than 256 MB to standard output") {
-		t.Errorf("257 MB of output: %d bytes, %v", len(out), err)
-	}
+	out, err = run("trap '' PIPE; head -c 257M /dev/zero; exit 1")
+	_, exited := errors.AsType[*exec.ExitError](err)
+	require.False(t, exited, "257 MB of output")
+	require.Empty(t, out, "257 MB of output")
+	require.ErrorContains(t, err, "more than 256 MB to standard output", "257 MB of output")
 
 	if _, err := run("head -c 1M /dev/zero | tr '\\0' x >&2"); err != nil || longestLine != 4096 {
 		t.Errorf("a line of 1 MB on standard error was passed on with %d bytes: %v", longestLine, err)
@@ -71,15 +72,11 @@ func TestToolOutputIsBounded(t *testing.T) {
 	} {
 		command := host.Command{Args: []string{"-c", script}}
 		_, err := n.Host.Execute(n.Ctx(), "/bin/sh", command, host.CancelGrace, &bytesCounter{})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Fatalf("%s: %v, want %q", script, err, want)
-		}
+		require.ErrorContains(t, err, want, script)
 		// A program that ignores the closed pipe is terminated too.
 		ignoresSIGPIPE := host.Command{Args: []string{"-c", "trap '' PIPE; " + script + "; exec sleep 3600"}}
 		_, err = n.Host.Execute(n.Ctx(), "/bin/sh", ignoresSIGPIPE, host.CancelGrace, &bytesCounter{})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s, then sleep: %v, want %q", script, err, want)
-		}
+		require.ErrorContains(t, err, want, "%s, then sleep", script)
 	}
 }
 
@@ -98,9 +95,8 @@ func TestHookOutputIsBounded(t *testing.T) {
 		t.Errorf("a hook with 5,000 lines of output has logged %d lines: %v", log.lines, err)
 	}
 	err := m.Host.RunHook(n.Ctx(), "h", []string{"head", "-c", "17M", "/dev/zero"}, nil)
-	if err == nil || !strings.Contains(err.Error(), "more than 16 MB") || len(err.Error()) > 64<<10 {
-		t.Errorf("a hook with 17 MB of output: %.200v", err)
-	}
+	require.ErrorContains(t, err, "more than 16 MB", "a hook with 17 MB of output")
+	require.LessOrEqual(t, len(err.Error()), 64<<10, "a hook with 17 MB of output")
 }
 
 // envTracedPID is an environment variable that makes the test binary trace the given process. The parent of a traced
@@ -130,18 +126,16 @@ func TestRunProgram(t *testing.T) {
 	if code(err) != 3 || strings.Join(stderrLines, ",") != "one,two" {
 		t.Errorf("stdout %q, error %v, stderr %q; want stdout %q", out, err, stderrLines, want)
 	}
-	if out, err = sh(n.Ctx(), "sleep 300 & echo done"); err != nil || out != "done\n" {
-		t.Errorf("a child keeps the output open: %q, %v", out, err)
-	}
+	out, err = sh(n.Ctx(), "sleep 300 & echo done")
+	require.NoError(t, err, "a child keeps the output open")
+	require.Equal(t, "done\n", out)
 	for path, want := range map[string]error{"no-such-program": exec.ErrNotFound, "/no/such/program": os.ErrNotExist} {
-		if _, err := n.Host.RunProgram(n.Ctx(), []string{path}, nil, nil); !errors.Is(err, want) {
-			t.Errorf("%s: %v", path, err)
-		}
+		_, err := n.Host.RunProgram(n.Ctx(), []string{path}, nil, nil)
+		require.ErrorIs(t, err, want, path)
 	}
 	version, err := n.Host.RunProgram(n.Ctx(), []string{"pg_controldata", "--version"}, nil, nil)
-	if err != nil || !strings.Contains(string(version), n.Host.Tools().Version.String()) {
-		t.Errorf("a PostgreSQL program from PATH: %q, %v", version, err)
-	}
+	require.NoError(t, err, "a PostgreSQL program from PATH")
+	require.Contains(t, string(version), n.Host.Tools().Version.String())
 }
 
 // TestRunProgramEndsWithItsContext checks that cancellation kills a program that ignores SIGTERM and its children, and
@@ -163,9 +157,9 @@ func TestRunProgramEndsWithItsContext(t *testing.T) {
 			release = holdAsTracee(t, pids[0])
 		}
 		cancel(cause)
-		if err := <-ended; !errors.Is(err, cause) || strings.Contains(fmt.Sprint(err), "could not be killed") != hangs {
-			t.Errorf("hangs %v: %v", hangs, err)
-		}
+		err := <-ended
+		require.ErrorIs(t, err, cause, "hangs %v", hangs)
+		require.Equal(t, hangs, strings.Contains(fmt.Sprint(err), "could not be killed"), "hangs %v", hangs)
 		if left := n.Host.RunningPrograms().Load(); (left == 1) != hangs {
 			t.Errorf("hangs %v: %d programs are left", hangs, left)
 		}
@@ -189,16 +183,10 @@ func holdAsTracee(t *testing.T, pid string) (release func()) {
 	tracer := exec.Command(os.Args[0])
 	tracer.Env = []string{envTracedPID + "=" + pid}
 	in, err := tracer.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	out, err := tracer.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := tracer.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, tracer.Start())
 	release = func() { _ = in.Close(); _ = tracer.Wait() }
 	answer := make([]byte, 64)
 	if k, _ := out.Read(answer); string(answer[:k]) != "traced\n" {
@@ -243,19 +231,15 @@ func TestRunHook(t *testing.T) {
 		`test -z "$SECRET_OF_THE_AGENT" && test $(id -u) != 0`
 	s.Must(s.Host.RunHook(s.Ctx(), "h", script("good", checks), []string{"MATRIARCH_EPOCH=1.2"}))
 	err := s.Host.RunHook(s.Ctx(), "h", script("bad", "echo the reason >&2; exit 3"), nil)
-	if err == nil || !strings.Contains(err.Error(), "exit status 3: the reason") {
-		t.Errorf("failing hook: %v", err)
-	}
-	if err := s.Host.RunHook(s.Ctx(), "h", []string{"/nowhere"}, nil); err == nil {
-		t.Error("a missing program was run")
-	}
+	require.ErrorContains(t, err, "exit status 3: the reason", "failing hook")
+	err = s.Host.RunHook(s.Ctx(), "h", []string{"/nowhere"}, nil)
+	require.Error(t, err, "a missing program was run")
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	began := time.Now()
 	err = s.Host.RunHook(ctx, "h", script("slow", "sleep 600 & sleep 600"), nil)
-	if err == nil || !strings.Contains(err.Error(), "timed out after") || time.Since(began) > pgtest.Timeout {
-		t.Errorf("hanging hook, after %s: %v", time.Since(began), err)
-	}
+	require.ErrorContains(t, err, "timed out after")
+	require.LessOrEqual(t, time.Since(began), pgtest.Timeout)
 }
 
 // TestProgramsRunInOwnSession checks that programs get their own process session. A program in the session of
@@ -264,7 +248,8 @@ func TestProgramsRunInOwnSession(t *testing.T) {
 	n := pgtest.NewNode(t)
 	script := `read -r pid _ _ _ _ session _ </proc/$$/stat; echo "$pid $session"`
 	out, err := n.Host.RunProgram(n.Ctx(), []string{"/bin/sh", "-c", script}, nil, func(string) {})
-	if ids := strings.Fields(string(out)); err != nil || len(ids) != 2 || ids[0] != ids[1] {
-		t.Errorf("process and session are %q: %v", out, err)
-	}
+	ids := strings.Fields(string(out))
+	require.NoError(t, err, "process and session are %q", out)
+	require.Len(t, ids, 2, "process and session are %q", out)
+	require.Equal(t, ids[1], ids[0], "process and session are %q", out)
 }

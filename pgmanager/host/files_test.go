@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/osuser"
 	"matriarch/test/harness/pgtest"
 )
@@ -21,9 +23,7 @@ func TestMakeConfiguredDirRefusesUnreachableLink(t *testing.T) {
 	key := filepath.Join(secret, "key")
 	//nolint:gosec // all accounts may enter the directory
 	s.Must(errors.Join(os.Chmod(dir, 0o755), os.MkdirAll(key, 0o700), os.Symlink(key, link), os.Chmod(secret, 0)))
-	if err := s.Host.MakeConfiguredDir(link, 0o755); err == nil {
-		t.Error("MakeConfiguredDir accepted the link")
-	}
+	require.Error(t, s.Host.MakeConfiguredDir(link, 0o755), "MakeConfiguredDir accepted the link")
 	s.Must(os.Chmod(secret, 0o700)) //nolint:gosec // to look into it
 	st, err := os.Stat(key)
 	s.Must(err)

@@ -3,8 +3,9 @@ package host
 import (
 	"os"
 	"slices"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestEnvironment checks that PostgreSQL's programs get the agent's environment, which an archive_command needs,
@@ -68,10 +69,7 @@ func TestRootRefusesForeignRunDir(t *testing.T) {
 		t.Skip("needs root")
 	}
 	cfg := Config{User: "nobody", RunDir: t.TempDir()}
-	if err := os.Chown(cfg.RunDir, 4711, 4711); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := New(cfg, nil); err == nil || !strings.Contains(err.Error(), "is owned by uid 4711") {
-		t.Errorf("got %v, want a refusal", err)
-	}
+	require.NoError(t, os.Chown(cfg.RunDir, 4711, 4711))
+	_, err := New(cfg, nil)
+	require.ErrorContains(t, err, "is owned by uid 4711")
 }

@@ -2,11 +2,12 @@ package host
 
 import (
 	"encoding/binary"
-	"errors"
 	"hash/crc32"
 	"io/fs"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestTransientReadFailureIsNoDamage(t *testing.T) {
@@ -18,15 +19,14 @@ func TestTransientReadFailureIsNoDamage(t *testing.T) {
 		b, reads = reads[0], reads[1:]
 		return b, nil
 	})
-	if err != nil || got.SystemID != "42" || got.Damage != nil {
-		t.Errorf("torn read: %+v, %v", got, err)
-	}
+	require.NoError(t, err, "torn read")
+	require.Equal(t, "42", got.SystemID, "torn read: %+v", got)
+	require.NoError(t, got.Damage, "torn read")
 	for _, errno := range []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
 		got, err := identifyData("version", "control", func(path string) ([]byte, error) {
 			return nil, &fs.PathError{Op: "open", Path: path, Err: errno}
 		})
-		if !errors.Is(err, errno) || got.Damage != nil {
-			t.Errorf("%v: %+v, %v", errno, got, err)
-		}
+		require.ErrorIs(t, err, errno, errno)
+		require.NoError(t, got.Damage, errno)
 	}
 }

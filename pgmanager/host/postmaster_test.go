@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/poll"
@@ -39,9 +40,9 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 		t.Fatal("the shutdown did not wait for the frozen standby")
 	}
 	p.Must(p.Host.Postmaster.TerminateWALSendersByPID(p.Ctx(), []int{rec.PID})) // This is not a walsender.
-	if left, err := p.Host.Postmaster.FindChildren("walsender"); err != nil || len(left) == 0 {
-		t.Errorf("a walsender that was not listed has exited: %v", err)
-	}
+	left, err := p.Host.Postmaster.FindChildren("walsender")
+	require.NoError(t, err, "a walsender that was not listed has exited")
+	require.NotEmpty(t, left)
 	p.Must(p.Host.Postmaster.TerminateWALSenders(p.Ctx()))
 	server := p.Cmd
 	p.Stop(syscall.SIGINT)
@@ -149,9 +150,9 @@ func TestReadShutdownState(t *testing.T) {
 	p.Stop(syscall.SIGINT)
 	tl, last, ok, err := p.Host.ReadShutdownState(p.Ctx())
 	p.Must(err)
-	if !ok || tl != 2 || last == 0 {
-		t.Fatalf("timeline %d, last record at %s, clean shutdown %v", tl, last, ok)
-	}
+	require.True(t, ok)
+	require.EqualValues(t, 2, tl)
+	require.NotZero(t, last)
 	o := s.Eventually("has replayed the last record", func(o pgmanager.Observation) bool {
 		return o.Receiver == nil && o.Settled && o.ReplayLSN > last
 	})

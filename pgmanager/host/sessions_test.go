@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/osuser"
@@ -39,9 +40,8 @@ func execAsManager(n *pgtest.Node, statements ...string) {
 	n.Must(err)
 	defer pgxutil.Close(c)
 	for _, s := range statements {
-		if _, err := c.Exec(n.Ctx(), s); err != nil {
-			n.T.Fatalf("%s: %v", s, err)
-		}
+		_, err := c.Exec(n.Ctx(), s)
+		require.NoError(n.T, err, s)
 	}
 }
 
@@ -110,15 +110,12 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 			if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
 				t.Errorf("a new session: %+v", check)
 			}
-			if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
-				t.Error(err)
-			}
-			if problem, err := p.Server.Maintain(p.Ctx(), true); problem.Code != "" || err != nil {
-				t.Errorf("%s: %v", problem, err)
-			}
-			if err := tryUsualLogin(p); err != nil {
-				t.Errorf("not repaired: %v", err)
-			}
+			_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+			require.NoError(t, err)
+			problem, err := p.Server.Maintain(p.Ctx(), true)
+			require.Empty(t, problem.Code, problem)
+			require.NoError(t, err)
+			require.NoError(t, tryUsualLogin(p), "not repaired")
 			execAsManager(p, "SELECT 1") // The second superuser role must work too.
 			const intactSQL = `SELECT rolsuper AND rolcanlogin AND coalesce(rolvaliduntil, 'infinity') = 'infinity'
 				FROM pg_authid WHERE rolname = 'boss'`
@@ -234,9 +231,10 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 		defer pgxutil.Close(c)
 	}
 	p.Close()
-	if o := p.Observe(); o.InRecovery || len(o.Senders) > 0 || o.SystemID == "" {
-		t.Errorf("%+v", o)
-	}
+	o := p.Observe()
+	require.False(t, o.InRecovery, o)
+	require.Empty(t, o.Senders)
+	require.NotEmpty(t, o.SystemID)
 	if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
 		t.Errorf("%+v", check)
 	}
@@ -253,12 +251,10 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	syncNames := pgformat.SyncNames(1, []string{pgformat.AppName(s.Member(), pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
-	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
-		t.Error(err)
-	}
-	if _, err := p.Server.Maintain(p.Ctx(), true); err != nil {
-		t.Error(err)
-	}
+	_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+	require.NoError(t, err)
+	_, err = p.Server.Maintain(p.Ctx(), true)
+	require.NoError(t, err)
 }
 
 // TestPeerAuthentication checks that only the OS accounts that can read the data directory anyway log in as superuser
@@ -482,9 +478,7 @@ func TestHostileDatabase(t *testing.T) {
 			return err
 		},
 	} {
-		if err := f(p.Ctx()); err != nil {
-			t.Errorf("%s: %v", what, err)
-		}
+		require.NoError(t, f(p.Ctx()), what)
 		p.Must(p.Roles.SetPasswords(p.Ctx(), p.Host.SuperuserPassword, p.Host.ReplicationPassword))
 	}
 	if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
@@ -493,9 +487,8 @@ func TestHostileDatabase(t *testing.T) {
 	p.Must(p.Slots.Drop(p.Ctx(), slot.Name))
 	s := pgtest.Clone(t, p, pgtest.Epoch(1)) // This also tests the walreceiver and pg_basebackup.
 	up := p.Upstream(s, pgtest.Epoch(1))
-	if _, err := pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgformat.SlotName(s.Member())); err != nil {
-		t.Error(err)
-	}
+	_, err = pgmanager.QuerySlots(s.Ctx(), s.Sessions, up, pgformat.SlotName(s.Member()))
+	require.NoError(t, err)
 	if pgtest.Value[bool](p, "SELECT is_called FROM public.caught") {
 		t.Error("one of Matriarch's statements used a planted object")
 	}

@@ -5,10 +5,10 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/osuser"
@@ -22,9 +22,7 @@ func TestLocalState(t *testing.T) {
 	n := pgtest.NewNode(t)
 	n.Must(n.State.Promise(pgtest.Epoch(3)))
 	n.Must(n.State.Promise(pgtest.Epoch(3)))
-	if err := n.State.Promise(pgtest.Epoch(2)); !errors.Is(err, host.ErrPromised) {
-		t.Fatalf("promising a lower epoch: got %v, want ErrPromised", err)
-	}
+	require.ErrorIs(t, n.State.Promise(pgtest.Epoch(2)), host.ErrPromised, "promising a lower epoch")
 	n.Must(n.State.Promise(fsm.Epoch{Inc: 2, N: 1}))
 	n.Must(n.State.SetLineage(map[fsm.Timeline]fsm.Epoch{4: pgtest.Epoch(3)}))
 	l, err := n.State.Read()
@@ -51,10 +49,9 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 	m, err := pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
 	n.Must(err)
 	l, err := m.State.Read()
-	if err != nil || l.Promise != pgtest.Epoch(7) ||
-		m.Settings.LastApplied()["synchronous_standby_names"] != "ANY 1 (x)" {
-		t.Errorf("the saved state is lost: %+v, %v: %v", l, m.Settings.LastApplied(), err)
-	}
+	require.NoError(t, err, "the saved state is lost")
+	require.Equal(t, pgtest.Epoch(7), l.Promise, "the saved state is lost: %+v", l)
+	require.Equal(t, "ANY 1 (x)", m.Settings.LastApplied()["synchronous_standby_names"], "the saved state is lost")
 	for _, path := range []string{
 		n.Host.RunDir, n.Host.PassDir(), host.TlsDir(n.Host.Config), n.State.Path(), n.Host.ManagedFile(),
 		n.Host.HBAFile(),
@@ -67,23 +64,18 @@ func TestRunDirBelongsToRoot(t *testing.T) {
 	n.Must(err)
 
 	link, target := n.Host.SetAsideWALDir(), t.TempDir()
-	if err := m.Host.Account.Do(func() error { return os.Symlink(target, link) }); !errors.Is(err, fs.ErrPermission) {
-		t.Fatalf("PostgreSQL's account creates a link in the run directory: got %v, want a permission error", err)
-	}
+	err = m.Host.Account.Do(func() error { return os.Symlink(target, link) })
+	require.ErrorIs(t, err, fs.ErrPermission, "PostgreSQL's account creates a link in the run directory")
 
 	// The account could have planted a link in a run directory that it owns, so root refuses such a directory.
 	uid, gid := int(m.Host.Account.UID), int(m.Host.Account.GID)
 	n.Must(errors.Join(os.Symlink(target, link), os.Lchown(link, uid, gid), os.Chown(n.Host.RunDir, uid, gid)))
 	_, err = pgmanager.New(n.Host.Config, slog.New(slog.DiscardHandler))
-	if err == nil || !strings.Contains(err.Error(), "unsafe for root to trust its files") {
-		t.Errorf("a run directory of PostgreSQL's account: got %v, want a refusal", err)
-	}
+	require.ErrorContains(t, err, "unsafe for root to trust its files", "a run directory of PostgreSQL's account")
 
 	// After an operator has given the directory to root, the link still does not count as a directory.
 	n.Must(errors.Join(os.Chown(n.Host.RunDir, 0, 0), os.Lchown(link, 0, 0)))
-	if err := m.Host.MakeRunDir(link); !errors.Is(err, fs.ErrExist) {
-		t.Errorf("a link in the place of a directory: got %v, want a refusal", err)
-	}
+	require.ErrorIs(t, m.Host.MakeRunDir(link), fs.ErrExist, "a link in the place of a directory")
 }
 
 // TestFailedUpdateLeavesTheCachedStateUnchanged checks that no caller shares memory with the cached state.

@@ -1,12 +1,13 @@
 package host_test
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
@@ -19,9 +20,7 @@ func TestFindTools(t *testing.T) {
 		as = osuser.Account{UID: uint32(os.Geteuid())}
 	}
 	_, err := host.SearchTools(as, []string{filepath.Join(empty, "*")}, empty, 0)
-	if !errors.Is(err, host.ErrNoPostgres) {
-		t.Fatal(err)
-	}
+	require.ErrorIs(t, err, host.ErrNoPostgres)
 	pgtest.Contains(t, err, "install", "postgresql-17", "--pg-bin")
 	_, err = host.FindTools(empty)
 	pgtest.Contains(t, err, "does not contain postgres, initdb", "--pg-bin")
@@ -48,9 +47,9 @@ func TestFindTools(t *testing.T) {
 		want  string
 	}{{0, "17.1"}, {14, "14.11"}, {16, "16.2"}} {
 		got, err := host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", tc.major)
-		if err != nil || got.Version.String() != tc.want || got.Dir != filepath.Join(bins, tc.want) {
-			t.Errorf("major %d: %+v %v", tc.major, got, err)
-		}
+		require.NoError(t, err, "major %d", tc.major)
+		require.Equal(t, tc.want, got.Version.String(), "major %d: %+v", tc.major, got)
+		require.Equal(t, filepath.Join(bins, tc.want), got.Dir, "major %d", tc.major)
 	}
 	_, err = host.SearchTools(as, []string{filepath.Join(bins, "*")}, "", 15)
 	pgtest.Contains(t, err, "version 15", "postgresql-15", "version 16.2, not 15", "the agent's PATH")
@@ -65,29 +64,21 @@ func TestFindTools(t *testing.T) {
 	t.Setenv("PATH", filepath.Join(bins, "16.2"))
 	data := pgtest.OpenDir(t)
 	//nolint:gosec // Another account reads the file.
-	if err := os.WriteFile(filepath.Join(data, "PG_VERSION"), []byte("16\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(data, "PG_VERSION"), []byte("16\n"), 0o644))
 	_, noPackage := os.Stat("/usr/lib/postgresql/16")
 	if got := host.FindUnusualDir(data); noPackage != nil && got != filepath.Join(bins, "16.2") {
 		t.Errorf("programs in PATH: got %q", got)
 	}
 	h := &host.Host{Config: host.Config{BinDir: filepath.Join(bins, "purged")}, Account: as}
 	pgtest.Contains(t, h.UseVersion(13), "purged does not contain postgres")
-	if err := h.UseVersion(16); err != nil {
-		t.Errorf("the version of the data, after the removal of bin_dir: %v", err)
-	}
+	require.NoError(t, h.UseVersion(16), "the version of the data, after the removal of bin_dir")
 }
 
 func TestMissingLibraries(t *testing.T) {
 	root := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(root, "lib", "plugins"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(filepath.Join(root, "lib", "plugins"), 0o700))
 	for _, file := range []string{"plpgsql.so", "a.so", "b.so", "c,d.so", "plugins/local.so"} {
-		if err := os.WriteFile(filepath.Join(root, "lib", file), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(root, "lib", file), nil, 0o600))
 	}
 	tools := host.Tools{Dir: filepath.Join(root, "bin")}
 	if got := tools.MissingLibraries("local_preload_libraries", "local, a"); !slices.Equal(got, []string{"a"}) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -28,18 +29,17 @@ func TestParseWALFileName(t *testing.T) {
 		"0000001A.history": {Kind: fsm.TimelineHistory, Timeline: 26},
 	} {
 		got, err := ParseWALFileName(name, size)
-		if d := cmp.Diff(want, got); err != nil || d != "" {
-			t.Errorf("%s: %v %s", name, err, d)
-		}
+		d := cmp.Diff(want, got)
+		require.NoError(t, err, name)
+		require.Empty(t, d, name)
 	}
 	for _, bad := range []string{
 		"", ".", "000000020000000100000003.", "000000020000000100000003.gz", "000000020000000100000003.part",
 		"00000002.backup", "0000000200000001000001FF",
 		"../000000020000000100000003", "000000020000000100000003.0000/../x.backup",
 	} {
-		if f, err := ParseWALFileName(bad, size); err == nil {
-			t.Errorf("%q was accepted as %+v", bad, f)
-		}
+		f, err := ParseWALFileName(bad, size)
+		require.Error(t, err, "%q: %+v", bad, f)
 	}
 }
 
@@ -64,9 +64,8 @@ func TestQuoteCommandArg(t *testing.T) {
 	for _, word := range []string{"/usr/bin/matriarch", "/it's here/%f 100%%", "a $(b) `c` \\ \"d\"", "x'\\''y"} {
 		command := ExpandCommand("printf %%s "+QuoteCommandArg(word), "F", "P", "R")
 		out, err := exec.CommandContext(t.Context(), "/bin/sh", "-c", command).Output()
-		if err != nil || string(out) != word {
-			t.Errorf("%s: %s, %v", word, out, err)
-		}
+		require.NoError(t, err, word)
+		require.Equal(t, word, string(out), word)
 	}
 }
 

@@ -1,10 +1,10 @@
 package pgformat
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -21,24 +21,23 @@ func TestConninfo(t *testing.T) {
 		{"host=a port = 5 user= 'b c'  ", Conninfo{"host": "a", "port": "5", "user": "b c"}},
 		{`a=b\ c`, Conninfo{"a": "b c"}},
 	} {
-		if got, err := ParseConninfo(tc.in); err != nil || !cmp.Equal(got, tc.want) {
-			t.Errorf("%q: %v %v", tc.in, got, err)
-		}
+		got, err := ParseConninfo(tc.in)
+		require.NoError(t, err, tc.in)
+		require.True(t, cmp.Equal(got, tc.want), "%q: %+v", tc.in, got)
 	}
 	for _, in := range []string{"host", "=x", "host='a", "postgres://u:secret@h/db", "a b=c"} {
 		_, err := ParseConninfo(in)
-		if err == nil || strings.Contains(err.Error(), "secret") {
-			t.Errorf("%q: %v", in, err)
-		}
+		require.Error(t, err, in)
+		require.NotContains(t, err.Error(), "secret", in)
 	}
-	if _, err := ParseConninfo("password=secret x"); err == nil || strings.Contains(err.Error(), "secret") {
-		t.Errorf("got no error, or an error that shows the password: %v", err)
-	}
+	_, err := ParseConninfo("password=secret x")
+	require.Error(t, err, "got no error, or an error that shows the password")
+	require.NotContains(t, err.Error(), "secret")
 	rapid.Check(t, func(t *rapid.T) {
 		c := Conninfo(rapid.MapOf(rapid.StringMatching(`[a-z_]{1,12}`), rapid.StringN(1, 20, -1)).Draw(t, "c"))
-		if got, err := ParseConninfo(c.String()); err != nil || !cmp.Equal(got, c) {
-			t.Fatalf("%v %v", got, err)
-		}
+		got, err := ParseConninfo(c.String())
+		require.NoError(t, err)
+		require.True(t, cmp.Equal(got, c), got)
 	})
 }
 
@@ -54,8 +53,8 @@ func FuzzParseConninfo(f *testing.F) {
 				delete(c, k)
 			}
 		}
-		if again, err := ParseConninfo(c.String()); err != nil || !cmp.Equal(c, again) {
-			t.Fatalf("%v %v %v", c, again, err)
-		}
+		again, err := ParseConninfo(c.String())
+		require.NoError(t, err)
+		require.True(t, cmp.Equal(c, again), "%+v: %+v", c, again)
 	})
 }

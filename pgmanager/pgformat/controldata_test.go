@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 func TestParseControlData(t *testing.T) {
@@ -16,26 +17,23 @@ func TestParseControlData(t *testing.T) {
 		WALLogHints: true, Checksums: true,
 		MaxConnections: 200, MaxWorkerProcesses: 24, MaxWALSenders: 10, MaxPreparedXacts: 400, MaxLocksPerXact: 64,
 	}
-	if diff := cmp.Diff(want, got); err != nil || diff != "" {
-		t.Fatalf("%v\n%s", err, diff)
-	}
-	if !got.Clean() || got.LastTimeline() != 3 || (ControlData{State: "in production"}).Clean() {
-		t.Error("Clean or LastTimeline returned a wrong result")
-	}
+	diff := cmp.Diff(want, got)
+	require.NoError(t, err)
+	require.Empty(t, diff)
+	require.True(t, got.Clean(), "Clean or LastTimeline returned a wrong result")
+	require.EqualValues(t, 3, got.LastTimeline())
+	require.False(t, (ControlData{State: "in production"}).Clean())
 	for line := range strings.Lines(controlSample) {
 		if strings.HasPrefix(line, "pg_control version") {
 			continue
 		}
-		if _, err := ParseControlData([]byte(strings.Replace(controlSample, line, "", 1))); err == nil {
-			t.Errorf("accepted without %q", line)
-		}
+		_, err := ParseControlData([]byte(strings.Replace(controlSample, line, "", 1)))
+		require.Error(t, err, line)
 	}
-	if _, err := ParseControlData([]byte(strings.Replace(controlSample, "7575", "\n7575", 1))); err == nil {
-		t.Error("accepted without a system identifier")
-	}
-	if _, err := ParseControlData([]byte(strings.Replace(controlSample, "16777216", "17", 1))); err == nil {
-		t.Error("accepted segment size 17")
-	}
+	_, err = ParseControlData([]byte(strings.Replace(controlSample, "7575", "\n7575", 1)))
+	require.Error(t, err, "accepted without a system identifier")
+	_, err = ParseControlData([]byte(strings.Replace(controlSample, "16777216", "17", 1)))
+	require.Error(t, err, "accepted segment size 17")
 }
 
 func FuzzParseControlData(f *testing.F) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -13,9 +14,7 @@ import (
 func TestArchiveEnd(t *testing.T) {
 	for _, size := range []fsm.LSN{16 << 20, 64 << 20} {
 		history, err := ParseHistory(3, []byte("1\t"+(3*size+256).String()+"\treason\n"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		name := func(timeline fsm.Timeline, n fsm.LSN) string { return SegmentName(timeline, n*size, uint64(size)) }
 		for what, tc := range map[string]struct {
 			names    []string
@@ -36,9 +35,7 @@ func TestArchiveEnd(t *testing.T) {
 
 func TestHistory(t *testing.T) {
 	h, err := ParseHistory(3, []byte("# comment\n"+history3))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	want := History{
 		Timeline: 3,
 		Entries:  []HistoryEntry{{1, 0x3000060, "no recovery target specified"}, {2, 0x5000100, "before x"}},
@@ -58,9 +55,8 @@ func TestHistory(t *testing.T) {
 		"x\t0/1\n", "1 0/1\n", "1\t0/0\n", "0\t0/1\n", "2\t0/2\tx\n1\t0/3\n", "3\t0/1\n",
 		"1\n", "1\tzz",
 	} {
-		if h, err := ParseHistory(3, []byte(bad)); err == nil {
-			t.Errorf("%q was accepted as %+v", bad, h)
-		}
+		h, err := ParseHistory(3, []byte(bad))
+		require.Error(t, err, "%q: %+v", bad, h)
 	}
 }
 
@@ -75,9 +71,9 @@ func TestHistoryOfEarlierTarget(t *testing.T) {
 		"1\t0/20\n2\t0/10\n3\t0/30\n":          {{1, 0x10, ""}, {3, 0x30, ""}},
 	} {
 		h, err := ParseHistory(5, []byte(file))
-		if diff := cmp.Diff(want, h.Entries); err != nil || diff != "" {
-			t.Errorf("%q: %v%s", file, err, diff)
-		}
+		diff := cmp.Diff(want, h.Entries)
+		require.NoError(t, err, file)
+		require.Empty(t, diff, file)
 	}
 }
 

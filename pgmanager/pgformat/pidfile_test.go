@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 func TestParsePidFile(t *testing.T) {
@@ -13,16 +14,16 @@ func TestParsePidFile(t *testing.T) {
 		PID: 4711, DataDir: "/data", Started: time.Unix(1763843000, 0).UTC(), Port: 5432,
 		SocketDir: "/run/pg", Status: "ready",
 	}
-	if got, err := ParsePidFile([]byte(full)); err != nil || !cmp.Equal(got, want) {
-		t.Errorf("%+v %v", got, err)
-	}
-	got, err := ParsePidFile([]byte("-12\n/data\n"))
-	if err != nil || got.PID != 12 || got.DataDir != "/data" || !got.Started.IsZero() {
-		t.Errorf("incomplete file: %+v %v", got, err)
-	}
+	got, err := ParsePidFile([]byte(full))
+	require.NoError(t, err)
+	require.True(t, cmp.Equal(got, want), got)
+	got, err = ParsePidFile([]byte("-12\n/data\n"))
+	require.NoError(t, err, "incomplete file")
+	require.Equal(t, 12, got.PID, "incomplete file: %+v", got)
+	require.Equal(t, "/data", got.DataDir, "incomplete file")
+	require.True(t, got.Started.IsZero(), "incomplete file: %+v", got)
 	for _, bad := range []string{"", "x\n", "0\n", "1\n/d\nsoon\n", "1\n/d\n5\nport\n"} {
-		if got, err := ParsePidFile([]byte(bad)); err == nil {
-			t.Errorf("%q was accepted as %+v", bad, got)
-		}
+		got, err := ParsePidFile([]byte(bad))
+		require.Error(t, err, "%q: %+v", bad, got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -172,9 +173,9 @@ func TestRenderedFileReadsBack(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Fatal(diff)
 		}
-		if got["fsync"] != "on" || got["port"] != "5432" || got["wal_level"] != "logical" {
-			t.Fatalf("the user's parameters override managed settings: %v", got)
-		}
+		require.Equal(t, "on", got["fsync"], "the user's parameters override managed settings: %+v", got)
+		require.Equal(t, "5432", got["port"])
+		require.Equal(t, "logical", got["wal_level"])
 	})
 }
 
@@ -233,9 +234,9 @@ func TestCommentOutLines(t *testing.T) {
 	a := LineOfInclude(file, "/d", "/d/x.conf")
 	b := LineOfInclude(file, "/d", "/etc/pg/conf.d")
 	c := LineOfInclude(file, "/d", "/x.conf")
-	if a != 4 || b != 5 || c != 0 {
-		t.Errorf("includes in lines %d, %d and %d", a, b, c)
-	}
+	require.Equal(t, 4, a)
+	require.Equal(t, 5, b)
+	require.Zero(t, c)
 	out := CommentOutLines(file, []int{0, 2, 3, 4, 6, 99})
 	want := "a = 1\n" + refusedMark + "A = 2\n# a = 3\n" +
 		refusedMark + "include 'x.conf'\ninclude_dir '/etc/pg/conf.d'\n\n"
@@ -317,9 +318,11 @@ func TestLinkGenerationChangesNodeConninfo(t *testing.T) {
 		text := Settings{Citus: true, LinkGeneration: n}.Managed()["citus.node_conninfo"]
 		ci, err := ParseConninfo(text)
 		enabled, _ := strconv.Atoi(ci["keepalives"])
-		if err != nil || enabled == 0 || ci["keepalives_idle"] != keepalivesIdle || len(ci) != 5 || seen[text] {
-			t.Fatalf("%d gives %q: %v", n, text, err)
-		}
+		require.NoError(t, err, n)
+		require.NotZero(t, enabled, n)
+		require.Equal(t, keepalivesIdle, ci["keepalives_idle"], n)
+		require.Len(t, ci, 5, n)
+		require.False(t, seen[text], "%d: %+v", n, text)
 		seen[text] = true
 	}
 	if _, ok := (Settings{LinkGeneration: 1}).Managed()["citus.node_conninfo"]; ok {

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -35,15 +37,16 @@ func TestTablespaceFilter(t *testing.T) {
 				for at := 0; at < len(l.bytes); at += testSegment {
 					start := l.from + fsm.LSN(at)
 					found, changed, err := f.Hide(start, l.bytes[at:at+testSegment])
-					if err != nil || changed != f.HasChangesIn(start, start+testSegment) {
-						t.Fatalf("%d bytes before %d: changed %t: %v", before, edge, changed, err)
-					}
+					require.NoError(t, err, "%d bytes before %d", before, edge)
+					require.Equal(t, f.HasChangesIn(start, start+testSegment), changed, "%d bytes before %d", before,
+						edge)
 					all = append(all, found...)
 				}
-				if len(all) != 1 || all[0].OID != 16384 || all[0].Location != path ||
-					all[0].At < l.ends[0] || all[0].At >= l.ends[1] {
-					t.Errorf("%d bytes before %d: found %+v", before, edge, all)
-				}
+				require.Len(t, all, 1, "%d bytes before %d", before, edge)
+				require.EqualValues(t, 16384, all[0].OID, "%d bytes before %d", before, edge)
+				require.Equal(t, path, all[0].Location, "%d bytes before %d", before, edge)
+				require.GreaterOrEqual(t, all[0].At, l.ends[0], "%d bytes before %d", before, edge)
+				require.Less(t, all[0].At, l.ends[1], "%d bytes before %d", before, edge)
 				if !bytes.Equal(l.bytes, write(0, infoNoop).bytes) {
 					t.Errorf("%d bytes before %d: the record was not turned into a no-op", before, edge)
 				}
@@ -55,7 +58,6 @@ func TestTablespaceFilter(t *testing.T) {
 			}
 		}
 	}
-	if _, _, err := new(TablespaceFilter).Hide(testSegment, []byte("no WAL")); err == nil {
-		t.Error("a file that is not a WAL segment was accepted")
-	}
+	_, _, err := new(TablespaceFilter).Hide(testSegment, []byte("no WAL"))
+	require.Error(t, err, "a file that is not a WAL segment was accepted")
 }

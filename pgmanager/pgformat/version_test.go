@@ -1,6 +1,10 @@
 package pgformat
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 func TestParseVersion(t *testing.T) {
 	for _, tc := range []struct {
@@ -15,17 +19,16 @@ func TestParseVersion(t *testing.T) {
 		{"postgres (PostgreSQL) 19devel", 190000, "19.0"},
 	} {
 		got, err := ParseVersion(tc.in)
-		if err != nil || got != tc.want || got.String() != tc.shown {
-			t.Errorf("%q: %d %v", tc.in, got, err)
-		}
+		require.NoError(t, err, tc.in)
+		require.Equal(t, tc.want, got, tc.in)
+		require.Equal(t, tc.shown, got.String(), tc.in)
 	}
 	for _, in := range []string{"", "fifteen", "15.x", "9999.1", "postgres (EnterpriseDB) 15.1"} {
-		if v, err := ParseVersion(in); err == nil {
-			t.Errorf("%q: %d", in, v)
-		}
+		v, err := ParseVersion(in)
+		require.Error(t, err, "%q: %d", in, v)
 	}
-	if Version(130009).Supported() || !Version(140000).Supported() ||
-		!Version(190001).Supported() || Version(200000).Supported() {
-		t.Error("supported versions are 14 to 19")
-	}
+	require.False(t, Version(130009).Supported(), "supported versions are 14 to 19")
+	require.True(t, Version(140000).Supported())
+	require.True(t, Version(190001).Supported())
+	require.False(t, Version(200000).Supported())
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
@@ -43,14 +44,14 @@ func TestSegmentNames(t *testing.T) {
 		tl := fsm.Timeline(rapid.Uint32().Draw(t, "tl"))
 		lsn := fsm.LSN(rapid.Uint64().Draw(t, "lsn"))
 		gotTL, start, ok := ParseSegmentName(SegmentName(tl, lsn, size), size)
-		if !ok || gotTL != tl || uint64(start) != uint64(lsn)/size*size {
-			t.Fatalf("%d %s %v", gotTL, start, ok)
-		}
+		require.True(t, ok)
+		require.Equal(t, tl, gotTL)
+		require.Equal(t, uint64(lsn)/size*size, uint64(start), start)
 		head := make([]byte, 16)
 		binary.NativeEndian.PutUint64(head[8:], uint64(start))
-		if !SegmentUsed(head, start) || SegmentUsed(head, start+fsm.LSN(size)) || SegmentUsed(head[:9], start) {
-			t.Fatal("SegmentUsed misreads the page address")
-		}
+		require.True(t, SegmentUsed(head, start), "SegmentUsed misreads the page address")
+		require.False(t, SegmentUsed(head, start+fsm.LSN(size)))
+		require.False(t, SegmentUsed(head[:9], start))
 	})
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -86,9 +87,8 @@ func TestWALWaitsForTheArchive(t *testing.T) {
 	}
 	p.Must(os.Remove(status(unarchived[0], pgwal.ReadySuffix)))
 	p.Must(p.WAL.MarkArchived([]string{unarchived[1], "not there"}))
-	if _, err := os.Stat(status(unarchived[1], pgwal.DoneSuffix)); err != nil {
-		t.Error(err)
-	}
+	_, err = os.Stat(status(unarchived[1], pgwal.DoneSuffix))
+	require.NoError(t, err)
 	p.Must(p.WAL.MarkReady(func(name string) bool { return slices.Contains(unarchived, name) }))
 	if d := cmp.Diff(slices.Delete(slices.Clone(unarchived), 1, 2), listReady(p)[:len(unarchived)-1]); d != "" {
 		t.Error(d)
@@ -119,9 +119,8 @@ func TestListen(t *testing.T) {
 	defer next.Close()
 	n.Must(old.Close())
 	c, err := net.Dial("unix", path)
-	if err != nil || !n.WAL.SocketExists(path) {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.True(t, n.WAL.SocketExists(path))
 	n.Must(c.Close())
 }
 

@@ -6,6 +6,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -37,19 +39,18 @@ func TestWALEnd(t *testing.T) {
 	at := p.Observe().Position
 	o := s.Eventually("has everything and waits",
 		func(o pgmanager.Observation) bool { return o.ReceiveLSN >= at && o.ReplayWaits != "" })
-	if o.ReplayDelay != "1h" || o.ReplayLSN+30<<20 > at || o.Settled {
-		t.Fatalf("a standby with a delay: %+v", o)
-	}
+	require.Equal(t, "1h", o.ReplayDelay, "a standby with a delay: %+v", o)
+	require.LessOrEqual(t, o.ReplayLSN+30<<20, at, "a standby with a delay")
+	require.False(t, o.Settled, "a standby with a delay: %+v", o)
 	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	findEnd := func(when string) fsm.LSN {
 		t.Helper()
 		o := s.Observe()
 		tl, end, err := s.WAL.FindEnd(o.WALProgress())
 		s.Must(err)
-		if tl != 2 || end < at || o.ReplayLSN+30<<20 > at {
-			t.Fatalf("%s: the WAL ends at %s on timeline %d, replayed to %s; the primary was at %s", when, end, tl,
-				o.ReplayLSN, at)
-		}
+		require.EqualValues(t, 2, tl, when)
+		require.GreaterOrEqual(t, end, at, when)
+		require.LessOrEqual(t, o.ReplayLSN+30<<20, at, "%s: %+v", when, o.ReplayLSN)
 		return end
 	}
 	end := findEnd("detached")
@@ -169,15 +170,16 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 			t.Fatalf("the client probe failed: %+v", f)
 		}
 		s, err := p.WAL.Summarize(p.Ctx())
-		if err != nil || s.LastCommit <= before || s.LastCommit > after || s.End <= after {
-			t.Errorf("%s committed in (%s, %s]: %+v, %v", statement, before, after, s, err)
-		}
+		require.NoError(t, err, statement)
+		require.Greater(t, s.LastCommit, before, "%s: %+v", statement, s)
+		require.LessOrEqual(t, s.LastCommit, after, statement)
+		require.Greater(t, s.End, after, statement)
 	}
 	p.Stop(syscall.SIGINT)
 	s, err := p.WAL.Summarize(p.Ctx())
-	if err != nil || !s.Extent.Reaches(s.End, s.Extent.Expected) || s.LastCommit >= s.End {
-		t.Errorf("after a shutdown: %+v, %v", s, err)
-	}
+	require.NoError(t, err, "after a shutdown")
+	require.True(t, s.Extent.Reaches(s.End, s.Extent.Expected), "after a shutdown: %+v", s)
+	require.Less(t, s.LastCommit, s.End, "after a shutdown")
 
 	// An adopted server may have a lower wal_level.
 	hba := p.WriteFile("adopted_hba.conf", "local all all trust\nhost all all all trust\n")
@@ -187,7 +189,8 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
 		t.Fatalf("the client probe failed: %+v", f)
 	}
-	if s, err := p.WAL.Summarize(p.Ctx()); err != nil || s.LastCommit > after || s.End <= after {
-		t.Errorf("with wal_level=replica, the last client committed before %s: %+v, %v", after, s, err)
-	}
+	s, err = p.WAL.Summarize(p.Ctx())
+	require.NoError(t, err)
+	require.LessOrEqual(t, s.LastCommit, after, s)
+	require.Greater(t, s.End, after)
 }

@@ -3,16 +3,16 @@ package rebuild
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/pgformat"
 )
 
 func TestTrimmedSegmentEndsAtFork(t *testing.T) {
 	history, err := pgformat.ParseHistory(2, []byte("1\t0/3000100\treason\n"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	parent, child := archivedWAL{history: history, timeline: 1}, archivedWAL{history: history, timeline: 2}
-	if !parent.endsAtFork(0x3000100) || parent.endsAtFork(0x30000F8) || child.endsAtFork(0x3000100) {
-		t.Error("only the parent's segment, read up to the fork, ends at the fork")
-	}
+	require.True(t, parent.endsAtFork(0x3000100), "only the parent's segment, read up to the fork, ends at the fork")
+	require.False(t, parent.endsAtFork(0x30000F8))
+	require.False(t, child.endsAtFork(0x3000100))
 }

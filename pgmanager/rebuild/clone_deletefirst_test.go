@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
@@ -27,9 +29,10 @@ func TestCloneMethods(t *testing.T) {
 	s.Stop(syscall.SIGINT)
 	requireOldDataIntact := func() {
 		t.Helper()
-		if l, err := s.State.Read(); err != nil || l.IsBroken() || !s.Host.HasData() {
-			t.Fatalf("the old data is no longer usable: %+v: %v", l.Unfinished, err)
-		}
+		l, err := s.State.Read()
+		require.NoError(t, err, "the old data is no longer usable: %+v", l.Unfinished)
+		require.False(t, l.IsBroken(), l.Unfinished)
+		require.True(t, s.Host.HasData(), l.Unfinished)
 	}
 	up := rebuild.Source{Upstream: p.Upstream(s, pgtest.Epoch(1))}
 	up.Method.Backup = &rebuild.CloneBackup{

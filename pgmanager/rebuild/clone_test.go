@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
@@ -36,30 +36,27 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 	other := p.Upstream(s, pgtest.Epoch(1))
 	other.SystemID = "42"
 	err = s.Cloner.Clone(s.Ctx(), rebuild.Source{Upstream: other}, false, nil)
-	if !errors.Is(err, rebuild.ErrOtherSystem) {
-		t.Fatalf("from another cluster: %v", err)
-	}
-	if l, err := s.State.Read(); err != nil || l.Unfinished != nil {
-		t.Fatalf("a refused clone is recorded as unfinished: %+v %v", l, err)
-	}
+	require.ErrorIs(t, err, rebuild.ErrOtherSystem, "from another cluster")
+	l, err := s.State.Read()
+	require.NoError(t, err, "a refused clone is recorded as unfinished")
+	require.Nil(t, l.Unfinished, l)
 
 	// A cancelled clone stays recorded as unfinished, until the server is started on the intact old directory.
 	p.SQL("CREATE TABLE public.big AS SELECT repeat('x', 1000) FROM generate_series(1, 60000)")
 	ctx, cancel := context.WithCancel(t.Context())
 	err = s.Cloner.Clone(ctx, sourceFor(p, s), true, func(_, _ int64) { cancel() })
-	if !errors.Is(err, context.Canceled) {
-		t.Fatalf("cancelled clone: %v", err)
-	}
-	l, err := s.State.Read()
+	require.ErrorIs(t, err, context.Canceled, "cancelled clone")
+	l, err = s.State.Read()
 	s.Must(err)
-	if l.Unfinished == nil || l.Unfinished.Kind != "clone" || l.IsBroken() {
-		t.Fatalf("the cancelled clone is not recorded as unfinished: %+v", l)
-	}
+	require.NotNil(t, l.Unfinished, "the cancelled clone is not recorded as unfinished: %+v", l)
+	require.Equal(t, "clone", l.Unfinished.Kind)
+	require.False(t, l.IsBroken(), l)
 	s.Start()
 	s.Stop(syscall.SIGINT)
-	if l, err = s.State.Read(); err != nil || l.Unfinished != nil || l.Lineage[7] != pgtest.Epoch(9) {
-		t.Fatalf("after a start: %+v %v", l, err)
-	}
+	l, err = s.State.Read()
+	require.NoError(t, err, "after a start")
+	require.Nil(t, l.Unfinished, "after a start: %+v", l)
+	require.Equal(t, pgtest.Epoch(9), l.Lineage[7], "after a start")
 
 	// A failed clone leaves everything unchanged.
 	tools := s.Host.Tools()
@@ -67,9 +64,9 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 	s.UseToolsIn(pgtest.ToolsWith(t, tools, "pg_basebackup", failingScript))
 	pgtest.Contains(t, s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil), "the disk of the source is broken")
 	s.Host.SetTools(tools)
-	if l, err = s.State.Read(); err != nil || l.Unfinished != nil {
-		t.Fatalf("after a failure: %+v %v", l, err)
-	}
+	l, err = s.State.Read()
+	require.NoError(t, err, "after a failure")
+	require.Nil(t, l.Unfinished, "after a failure: %+v", l)
 
 	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil))
 	aside, _ := filepath.Glob(s.Host.DataDir + ".set-aside-*")
@@ -88,19 +85,17 @@ func TestCloneKeepsTheOldDirectory(t *testing.T) {
 		t.Fatal("the clone reads the source's managed file")
 	}
 	s.Follow(p, pgtest.Epoch(1))
-	if err := s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil); !errors.Is(err, host.ErrRunning) {
-		t.Fatalf("over a running server: %v", err)
-	}
+	err = s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil)
+	require.ErrorIs(t, err, host.ErrRunning, "over a running server")
 }
 
 func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	p := pgtest.Primary(t)
 	s := pgtest.NewNode(t)
 	slot := pgformat.SlotName(s.Member())
-	if created, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot}); err != nil ||
-		!cmp.Equal(created, []string{slot}) {
-		t.Fatalf("created slots %v: %v", created, err)
-	}
+	created, err := p.Slots.EnsureMembers(p.Ctx(), []string{slot})
+	require.NoError(t, err)
+	require.True(t, cmp.Equal(created, []string{slot}), created)
 	var last int64
 	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, func(done, _ int64) { last = max(last, done) }))
 	if last < 10<<20 {
@@ -109,30 +104,31 @@ func TestCloneStreamsThroughItsSlot(t *testing.T) {
 	l, err := s.State.Read()
 	s.Must(err)
 	wantLineage := map[fsm.Timeline]fsm.Epoch{2: pgtest.Epoch(1)}
-	if l.Unfinished != nil || !cmp.Equal(l.Lineage, wantLineage) || l.SystemID == "" {
-		t.Fatalf("unexpected local state after the clone: %+v", l)
-	}
+	require.Nil(t, l.Unfinished, "unexpected local state after the clone: %+v", l)
+	require.True(t, cmp.Equal(l.Lineage, wantLineage), l)
+	require.NotEmpty(t, l.SystemID)
 	s.Follow(p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.t AS SELECT 1 AS a")
 	at := p.Observe().Position
 	o := s.Eventually("caught up", func(o pgmanager.Observation) bool {
 		return o.ReplayLSN >= at && pgtest.IsStreaming(o) && o.Receiver.HasMessage
 	})
-	if o.Timeline != 2 || o.Receiver.SlotName != slot || o.Receiver.LastMsgAge <= 0 || o.Replayed.IsZero() {
-		t.Fatalf("standby: %+v %+v", o, o.Receiver)
-	}
+	require.EqualValues(t, 2, o.Timeline, "standby: %+v", o)
+	require.Equal(t, slot, o.Receiver.SlotName, "standby: %+v", o.Receiver)
+	require.Positive(t, o.Receiver.LastMsgAge, "standby")
+	require.False(t, o.Replayed.IsZero(), "standby: %+v", o)
 	po := p.Eventually("sees the standby", func(o pgmanager.Observation) bool {
 		return len(o.Senders) == 1 && o.Senders[0].FlushLSN >= at && !o.Senders[0].ReplyTime.IsZero()
 	})
 	snd := po.Senders[0]
-	if snd.AppName != pgformat.AppName(s.Member(), pgtest.Epoch(1)) || snd.SlotName != slot ||
-		snd.State != "streaming" || snd.PID == 0 {
-		t.Fatalf("sender: %+v", snd)
-	}
+	require.Equal(t, pgformat.AppName(s.Member(), pgtest.Epoch(1)), snd.AppName, "sender: %+v", snd)
+	require.Equal(t, slot, snd.SlotName, "sender")
+	require.Equal(t, "streaming", snd.State, "sender")
+	require.NotZero(t, snd.PID, "sender")
 	i := slices.IndexFunc(po.Slots, func(x pgmanager.Slot) bool { return x.Name == slot })
-	if i < 0 || !po.Slots[i].Active || po.Slots[i].RestartLSN == 0 {
-		t.Fatalf("slots: %+v", po.Slots)
-	}
+	require.GreaterOrEqual(t, i, 0, "slots")
+	require.True(t, po.Slots[i].Active, "slots: %+v", po.Slots)
+	require.NotZero(t, po.Slots[i].RestartLSN, "slots")
 	if got := pgtest.Value[int](s, "SELECT a FROM public.t"); got != 1 {
 		t.Fatalf("cloned table holds %d", got)
 	}
@@ -184,9 +180,9 @@ func TestCloneKeepsTheLayout(t *testing.T) {
 			t.Fatalf("live %v, kept %v", live, kept)
 		}
 		for i, place := range []string{wal, ts} {
-			if filepath.Dir(live[i].Dir) != place || filepath.Dir(kept[i].Dir) != place || live[i].Dir == kept[i].Dir {
-				t.Errorf("%s: live in %s, kept in %s", place, live[i].Dir, kept[i].Dir)
-			}
+			require.Equal(t, place, filepath.Dir(live[i].Dir), place)
+			require.Equal(t, place, filepath.Dir(kept[i].Dir), place)
+			require.NotEqual(t, kept[i].Dir, live[i].Dir, place)
 			if entries, err := os.ReadDir(kept[i].Dir); err != nil || len(entries) == 0 {
 				t.Errorf("%s was set aside empty: %v", kept[i].Dir, err)
 			}
@@ -227,27 +223,27 @@ func TestSetAsideLimit(t *testing.T) {
 	s.Must(clone(true))  // [prefix]
 	s.Must(clone(false)) // [prefix, unique]
 	first := listSetAside()
-	if len(first) != 2 || !first[0].Note.IsPrefix || first[1].Note.IsPrefix || first[0].Note.ReplacedBy == "" {
-		t.Fatalf("set aside: %+v", first)
-	}
+	require.Len(t, first, 2, "set aside")
+	require.True(t, first[0].Note.IsPrefix, "set aside: %+v", first)
+	require.False(t, first[1].Note.IsPrefix, "set aside: %+v", first)
+	require.NotEmpty(t, first[0].Note.ReplacedBy, "set aside")
 	s.Must(clone(false)) // The prefix is deleted: [unique, unique]
 	now := listSetAside()
-	if len(now) != 2 || now[0].Path != first[1].Path || now[1].Note.IsPrefix {
-		t.Fatalf("set aside: %+v", now)
-	}
+	require.Len(t, now, 2, "set aside")
+	require.Equal(t, first[1].Path, now[0].Path, "set aside")
+	require.False(t, now[1].Note.IsPrefix, "set aside: %+v", now)
 	before, err := s.State.Read()
 	s.Must(err)
-	if err := clone(true); !errors.Is(err, datadir.ErrSetAsideLimit) || !strings.Contains(err.Error(), "limit: 2") {
-		t.Fatalf("a third clone: %v", err)
-	}
-	if err := s.Cloner.CheckSpace(s.Ctx(), sourceFor(p, s)); !errors.Is(err, datadir.ErrSetAsideLimit) {
-		t.Fatalf("CheckSpace returned %v", err)
-	}
+	err = clone(true)
+	require.ErrorIs(t, err, datadir.ErrSetAsideLimit, "a third clone")
+	require.ErrorContains(t, err, "limit: 2", "a third clone")
+	require.ErrorIs(t, s.Cloner.CheckSpace(s.Ctx(), sourceFor(p, s)), datadir.ErrSetAsideLimit)
 	after, err := s.State.Read()
 	s.Must(err)
-	if after.Unfinished != nil || before.SystemID != after.SystemID || len(listSetAside()) != 2 || !s.Host.HasData() {
-		t.Fatalf("the refused clone changed the local state or the data: %+v", after)
-	}
+	require.Nil(t, after.Unfinished, "the refused clone changed the local state or the data: %+v", after)
+	require.Equal(t, after.SystemID, before.SystemID)
+	require.Len(t, listSetAside(), 2)
+	require.True(t, s.Host.HasData())
 }
 
 func TestCloneNeedsRoom(t *testing.T) {
@@ -255,9 +251,8 @@ func TestCloneNeedsRoom(t *testing.T) {
 	for size, want := range map[int64]error{1 << 20: nil, math.MaxInt64 / 2: datadir.ErrNoRoom} {
 		l, err := s.Data.PlanLayout(datadir.Footprint{Size: size})
 		s.Must(err)
-		if _, err := s.Data.CheckFits(l); !errors.Is(err, want) {
-			t.Errorf("%d bytes: %v", size, err)
-		}
+		_, err = s.Data.CheckFits(l)
+		require.ErrorIs(t, err, want, "%d bytes", size)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/pgtest"
@@ -20,26 +22,24 @@ func TestInitDB(t *testing.T) {
 		n.Host.MakeConfiguredDir(filepath.Join(rest, "base"), 0o700)))
 	ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
 	defer cancel()
-	if _, err := n.Initializer.InitDB(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("interrupted: %v", err)
-	}
-	if _, err := os.Stat(n.Host.DataDir); !errors.Is(err, os.ErrNotExist) {
-		t.Fatalf("an interrupted run left a data directory: %v", err)
-	}
-	if _, err := n.Starter.Prepare(n.Ctx()); err == nil {
-		t.Fatal("an interrupted run can be started")
-	}
+	_, err := n.Initializer.InitDB(ctx)
+	require.ErrorIs(t, err, context.DeadlineExceeded, "interrupted")
+	_, err = os.Stat(n.Host.DataDir)
+	require.ErrorIs(t, err, os.ErrNotExist, "an interrupted run left a data directory")
+	_, err = n.Starter.Prepare(n.Ctx())
+	require.Error(t, err, "an interrupted run can be started")
 	id, err := n.Initializer.InitDB(n.Ctx())
 	n.Must(err)
 	again, err := n.Initializer.InitDB(n.Ctx())
-	if err != nil || again != id || id == "" {
-		t.Fatalf("first %s, again %s: %v", id, again, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, id, again)
+	require.NotEmpty(t, id)
 	c, err := n.Host.ControlData(n.Ctx())
 	n.Must(err)
-	if c.SystemID != id || !c.Checksums || !c.Clean() || c.Timeline != 1 {
-		t.Fatalf("control data: %+v", c)
-	}
+	require.Equal(t, id, c.SystemID, "control data: %+v", c)
+	require.True(t, c.Checksums, "control data: %+v", c)
+	require.True(t, c.Clean(), "control data: %+v", c)
+	require.EqualValues(t, 1, c.Timeline, "control data")
 	if secrets, _ := filepath.Glob(filepath.Join(n.Host.PassDir(), "*")); len(secrets) != 0 {
 		t.Fatalf("password files left: %v", secrets)
 	}
@@ -50,7 +50,6 @@ func TestInitDB(t *testing.T) {
 		t.Fatal("the new data directory could start as a primary, or without Matriarch's settings")
 	}
 	n.Must(os.Remove(n.State.Path()))
-	if _, err := n.Initializer.InitDB(n.Ctx()); !errors.Is(err, host.ErrForeignCluster) {
-		t.Fatalf("over a foreign cluster: %v", err)
-	}
+	_, err = n.Initializer.InitDB(n.Ctx())
+	require.ErrorIs(t, err, host.ErrForeignCluster, "over a foreign cluster")
 }

@@ -4,6 +4,8 @@ import (
 	"os"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager/rebuild"
 	"matriarch/pgmanager/settings"
@@ -36,7 +38,7 @@ func TestInitOptions(t *testing.T) {
 	// PostgreSQL's default of min_wal_size is too low for these segments, which must not hide other errors.
 	changes, err := n.Validator.ValidateParameters(n.Ctx(),
 		settings.ClusterParameters{Parameters: map[string]string{"max_wal_size": "100MB"}})
-	if err != nil || len(changes) != 1 || changes[0].Refused == "" {
-		t.Errorf("max_wal_size below two segments: %+v, %v", changes, err)
-	}
+	require.NoError(t, err, "max_wal_size below two segments")
+	require.Len(t, changes, 1)
+	require.NotEmpty(t, changes[0].Refused)
 }

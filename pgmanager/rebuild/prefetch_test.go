@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/datadir"
@@ -72,18 +74,14 @@ func TestFetchWAL(t *testing.T) {
 					return err
 				}
 				for n := range 20 {
-					if err := fetch(n); err != nil {
-						t.Fatal(err)
-					}
+					require.NoError(t, fetch(n))
 				}
 				synctest.Wait()
 				if store.widest != jobs || store.calls > 20+jobs {
 					t.Errorf("%d calls, %d at once", store.calls, store.widest)
 				}
 				store.last = segment(20) // The segment is archived after its download has begun.
-				if err := errors.Join(fetch(20), fetch(0)); err != nil {
-					t.Errorf("a miss was remembered: %v", err)
-				}
+				require.NoError(t, errors.Join(fetch(20), fetch(0)), "a miss was remembered")
 				if err := u.prefetcher.close(); err != nil || store.running != 0 {
 					t.Errorf("after the recovery, %d downloads run: %v", store.running, err)
 				}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
@@ -271,9 +272,7 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	b.SQL("CREATE TABLE public.during ()")
 	during := b.now()
 	b.SQL("SELECT pg_cancel_backend($1)", c.PgConn().PID())
-	if err := <-dropped; err == nil {
-		t.Fatal("DROP DATABASE was not cancelled")
-	}
+	require.Error(t, <-dropped, "DROP DATABASE was not cancelled")
 	b.Must(syscall.Kill(checkpointer, syscall.SIGCONT))
 	b.SQL("CREATE TABLE public.later ()")
 	after := b.now()
@@ -332,9 +331,8 @@ func TestRecoveryLoadsResourceManager(t *testing.T) {
 	library := filepath.Join(b.Dir, "manager.so")
 	cc := exec.Command("cc", "-shared", "-fPIC", "-I", strings.TrimSpace(string(headers)), "-o", library, "-xc", "-")
 	cc.Stdin = strings.NewReader(resourceManagerSource)
-	if out, err := cc.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	out, err := cc.CombinedOutput()
+	require.NoError(t, err, "%s", out)
 	b.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Parameters: map[string]string{
 		"shared_preload_libraries": "pg_stat_statements, " + library,
 	}})
@@ -345,9 +343,7 @@ func TestRecoveryLoadsResourceManager(t *testing.T) {
 
 	b.Must(os.Remove(library))
 	_, err = b.restore(rebuild.RestoreSpec{}, "", "")
-	if err == nil || !strings.Contains(err.Error(), "resource manager") {
-		t.Errorf("without the library: %v", err)
-	}
+	require.ErrorContains(t, err, "resource manager", "without the library")
 }
 
 // TestInvalidRecordIsNotEndOfArchive damages the last archived segment, which ends with a switch record.
@@ -375,9 +371,8 @@ func TestInvalidRecordIsNotEndOfArchive(t *testing.T) {
 	} {
 		got, err := b.restore(p, "postgres", "SELECT count(*) FROM public.t")
 		early, ok := errors.AsType[*rebuild.WALEndsEarlyError](err)
-		if !ok || !strings.Contains(err.Error(), "invalid record") {
-			t.Fatalf("%s: restored %q rows with error %v, want an error about an invalid record", what, got, err)
-		}
+		require.True(t, ok, "%s: %q", what, got)
+		require.ErrorContains(t, err, "invalid record", "%s: %q", what, got)
 		last = early.LatestTime
 	}
 	b.wantRestored(rebuild.RestoreSpec{TargetTime: last}, "postgres", "SELECT count(*) FROM public.t", "1")

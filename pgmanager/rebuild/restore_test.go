@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -28,9 +30,8 @@ func TestRestoreRemovesEarlierCopy(t *testing.T) {
 	h.Must(h.Host.Account.Do(func() error { return os.Mkdir(left, 0o700) }))
 	h.Must(h.State.Update(func(l *host.LocalState) error { l.IncompleteDirs = []string{left}; return nil }))
 	err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: 1 << 60})
-	if !errors.Is(err, datadir.ErrNoRoom) || h.Host.Exists(left) {
-		t.Errorf("the earlier copy still exists: %t; error: %v", h.Host.Exists(left), err)
-	}
+	require.ErrorIs(t, err, datadir.ErrNoRoom, "the earlier copy still exists")
+	require.False(t, h.Host.Exists(left))
 }
 
 // TestRestoreOfOtherClusterAvoidsUsedTablespaces checks that a restore of another cluster writes nothing to a location
@@ -92,7 +93,7 @@ func TestRestoreWithOldSettings(t *testing.T) {
 		},
 	}))
 	fork, err := p.Restorer.ReadFork(p.Ctx())
-	if err != nil || fork.Parent != tl || p.Host.Exists(p.Host.DataDir+datadir.RestoreSuffix+"/ran") {
-		t.Errorf("the copy has run recovery_end_command, or ended before timeline %d: %+v, %v", tl, fork, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, tl, fork.Parent, fork)
+	require.False(t, p.Host.Exists(p.Host.DataDir+datadir.RestoreSuffix+"/ran"))
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
@@ -59,9 +60,7 @@ func rewindAfter(t *testing.T, sig syscall.Signal) {
 	a.Must(a.Host.WriteStandbySignal(a.Host.DataDir)) // A failed start leaves this file behind.
 	var done, total int64
 	progress := func(d, all int64) { done, total = d, all }
-	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, progress); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, progress))
 	if done == 0 || done != total {
 		t.Errorf("the progress ended at %d of %d bytes", done, total)
 	}
@@ -213,13 +212,10 @@ func TestRewindKeepsWAL(t *testing.T) {
 	a.Stop(syscall.SIGKILL)
 	b.Promote()
 	b.SQL("CHECKPOINT")
-	if _, err := os.Stat(filepath.Join(b.Host.DataDir, "pg_wal", first)); !errors.Is(err, fs.ErrNotExist) {
-		t.Fatalf("the new primary still has %s: %v", first, err)
-	}
+	_, err = os.Stat(filepath.Join(b.Host.DataDir, "pg_wal", first))
+	require.ErrorIs(t, err, fs.ErrNotExist, "the new primary still has %s", first)
 	_, _, fork := b.PromotionPoint()
-	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil))
 	a.Follow(b, pgtest.Epoch(2))
 	a.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 3 && o.Settled })
 	if got := pgtest.Value[string](a, "SELECT string_agg(DISTINCT who, ',') FROM public.w"); got != "on both" {
@@ -231,9 +227,7 @@ func TestRewindKeepsWAL(t *testing.T) {
 func TestRewindFetchesWAL(t *testing.T) {
 	full.Only(t)
 	archive, err := os.MkdirTemp("/tmp", "mpgarchive")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(archive) })
 	if err := os.Chmod(archive, 0o755); err != nil { //nolint:gosec // PostgreSQL has to read it.
 		t.Fatal(err)
@@ -272,9 +266,7 @@ func TestRewindFetchesWAL(t *testing.T) {
 	client := filepath.Join(archive, "client")
 	a.Must(os.WriteFile(client, []byte("cp "+archive+`/"$2" "$3"`), 0o644)) //nolint:gosec // PostgreSQL reads it.
 	a.Host.WALClient = "sh " + client
-	if err := a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, a.Rewinder.Rewind(a.Ctx(), b.Upstream(a, pgtest.Epoch(2)), fork, nil, nil))
 }
 
 // TestRewindIsRetried makes pg_rewind fail before it changes anything.
@@ -303,22 +295,20 @@ func TestRewindIsRetried(t *testing.T) {
 	control := b.Host.DataPath("global", "pg_control") // The source cannot be inspected without this file.
 	unfinished, err := rewindAfterScript("mv " + control + " " + control + ".away; exit 1")
 	b.Must(os.Rename(control+".away", control))
-	if err == nil || unfinished != nil {
-		t.Fatalf("the source fails: %v; the directory is marked as %+v", err, unfinished)
-	}
+	require.Error(t, err, "the source fails")
+	require.Nil(t, unfinished, "the source fails")
 	a.Start()
 	a.Stop(syscall.SIGINT)
 
 	unfinished, err = rewindAfterScript("echo no common checkpoint >&2; exit 1")
-	if err == nil || unfinished == nil || !strings.Contains(unfinished.Error, "no common checkpoint") {
-		t.Fatalf("every attempt fails: %v; the directory is marked as %+v", err, unfinished)
-	}
+	require.Error(t, err, "every attempt fails")
+	require.NotNil(t, unfinished, "every attempt fails")
+	require.Contains(t, unfinished.Error, "no common checkpoint", "every attempt fails")
 	a.Must(a.State.Update(func(l *host.LocalState) error { l.Unfinished = nil; return nil }))
 
 	unfinished, err = rewindAfterScript("mkdir " + a.Host.DataPath("failed_once") + " && exit 1")
-	if err != nil || unfinished != nil {
-		t.Fatalf("one attempt fails: %v; the directory is marked as %+v", err, unfinished)
-	}
+	require.NoError(t, err, "one attempt fails")
+	require.Nil(t, unfinished, "one attempt fails")
 	a.Follow(b, pgtest.Epoch(2))
 	if pgtest.Value[bool](a, "SELECT to_regclass('public.lost') IS NOT NULL") {
 		t.Error("the diverged table still exists")
@@ -349,9 +339,8 @@ exit 1
 	if l.Unfinished == nil || !strings.Contains(l.Unfinished.Error, "broke in the middle") {
 		t.Errorf("the local state does not record the error: %+v", l.Unfinished)
 	}
-	if _, err := a.Starter.Prepare(a.Ctx()); !errors.Is(err, host.ErrUnfinished) {
-		t.Fatalf("start of a half rewound directory: %v", err)
-	}
+	_, err = a.Starter.Prepare(a.Ctx())
+	require.ErrorIs(t, err, host.ErrUnfinished, "start of a half rewound directory")
 	a.Must(a.Cloner.Clone(a.Ctx(), rebuild.Source{Upstream: b.Upstream(a, pgtest.Epoch(2))}, false, nil))
 	a.Follow(b, pgtest.Epoch(2))
 }
@@ -392,10 +381,10 @@ func TestTrimWAL(t *testing.T) {
 	late.Start()
 	o := late.Eventually("keeps its delay", func(o pgmanager.Observation) bool { return o.ReplayWaits != "" })
 	tl, end, err := late.WAL.FindEnd(o.WALProgress())
-	if err != nil || tl != parent || end != fork || len(late.Data.ListSetAsidePaths()) != 1 {
-		t.Fatalf("the WAL ends at %s on timeline %d, want %s on %d; set aside: %v; %v", end, tl, fork, parent,
-			late.Data.ListSetAsidePaths(), err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, parent, tl)
+	require.Equal(t, fork, end)
+	require.Len(t, late.Data.ListSetAsidePaths(), 1)
 	late.Host.Parameters["recovery_min_apply_delay"] = "0"
 	late.Follow(next, pgtest.Epoch(2))
 	at := next.Observe().Position
@@ -412,17 +401,14 @@ func TestWALSetAsideNeedsRoom(t *testing.T) {
 	_, err := s.Initializer.InitDB(s.Ctx())
 	s.Must(err)
 	segments, err := filepath.Glob(filepath.Join(s.Host.DataDir, "pg_wal", "0000*"))
-	if err != nil || len(segments) == 0 {
-		t.Fatal("pg_wal has no segment:", err)
-	}
+	require.NoError(t, err, "pg_wal has no segment")
+	require.NotEmpty(t, segments, "pg_wal has no segment")
 	// The file is sparse, but a copy would not be. If the space check is broken, a regular file in place of the
 	// target directory keeps the copy from filling the disk.
 	s.Must(os.Truncate(segments[0], 1<<42))
 	base := filepath.Join(s.Host.RunDir, "set-aside")
 	s.Must(errors.Join(s.Host.MakeRunDirs(), os.WriteFile(base, nil, 0o600)))
-	if err := rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0); !errors.Is(err, datadir.ErrNoRoom) {
-		t.Errorf("got %v, want ErrNoRoom", err)
-	}
+	require.ErrorIs(t, rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0), datadir.ErrNoRoom)
 	s.Must(errors.Join(os.Remove(base), os.Truncate(segments[0], 16<<20)))
 	s.Must(rebuild.SetWALAside(s.Rewinder, s.Ctx(), 0))
 }

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/view"
@@ -286,9 +287,9 @@ func TestValidationCountsAllFiles(t *testing.T) {
 	for _, lines := range [][]string{{old, added}, {added, old}} {
 		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{HBA: lines})
 		p.Must(err)
-		if len(changes) != 1 || changes[0].Refused == "" || strings.Contains(changes[0].New, "SECRET") {
-			t.Errorf("%q: %+v", lines, changes)
-		}
+		require.Len(t, changes, 1, lines)
+		require.NotEmpty(t, changes[0].Refused, lines)
+		require.NotContains(t, changes[0].New, "SECRET", lines)
 	}
 }
 
@@ -337,9 +338,8 @@ func TestClientsTryTheNextHost(t *testing.T) {
 		t.Errorf("a write before the server is open returned %v, want SQLSTATE 25006", err)
 	}
 	first.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
-	if _, err := reader.Exec(first.Ctx(), write); err != nil {
-		t.Errorf("a write failed after the server was opened: %v", err)
-	}
+	_, err = reader.Exec(first.Ctx(), write)
+	require.NoError(t, err, "a write failed after the server was opened")
 	wantConnectionTo(first)
 
 	first.Stop(3) // SIGQUIT
@@ -358,9 +358,7 @@ func TestStartOmitsClientRulesAfterFailure(t *testing.T) {
 	_, err = n.Applier.Apply(settings.Desired{})
 	n.Must(err)
 	n.Launch()
-	if n.Cmd.Wait() == nil {
-		t.Fatal("PostgreSQL started despite the invalid line, so the test proves nothing")
-	}
+	require.Error(t, n.Cmd.Wait(), "PostgreSQL started despite the invalid line, so the test proves nothing")
 	n.Cmd = nil
 	_, err = n.Applier.Apply(settings.Desired{})
 	n.Must(err)
@@ -391,9 +389,9 @@ func TestStoppedWhileStarting(t *testing.T) {
 		if hasUserLines {
 			want = line
 		}
-		if b, err := os.ReadFile(n.Host.HBAFile()); err != nil || !strings.Contains(string(b), want) {
-			t.Errorf("with user-supplied lines %t: %v\n%s", hasUserLines, err, b)
-		}
+		b, err := os.ReadFile(n.Host.HBAFile())
+		require.NoError(t, err, "with user-supplied lines %t", hasUserLines)
+		require.Contains(t, string(b), want, "with user-supplied lines %t", hasUserLines)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
 	"matriarch/internal/util/osuser"
@@ -38,13 +39,11 @@ func TestHBALines(t *testing.T) {
 func TestClientLinesOfAnEmptyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pg_hba.conf")
 	content := WithManagedBlock([]byte("# no rules\n"), []byte("local all x trust\n"))
-	if err := os.WriteFile(path, content, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, content, 0o600))
 	got, err := ReadClientRules(osuser.Account{}, path)
-	if diff := cmp.Diff([]string{rejectAll}, got); err != nil || diff != "" {
-		t.Errorf("a file without rules should reject all clients: %s%v", diff, err)
-	}
+	diff := cmp.Diff([]string{rejectAll}, got)
+	require.NoError(t, err, "a file without rules should reject all clients")
+	require.Empty(t, diff)
 }
 
 func TestManagedBlockRoundTrip(t *testing.T) {

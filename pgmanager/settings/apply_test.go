@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
@@ -28,9 +29,8 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 	p.Apply(withSyncStandby(pgformat.AppName(s.Member(), pgtest.Epoch(1))))
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	p.SQL("CREATE TABLE public.t (a int)")
-	if _, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)); err != nil {
-		t.Fatalf("with the standby streaming: %v", err)
-	}
+	_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+	require.NoError(t, err, "with the standby streaming")
 	s.SQL("SELECT pg_wal_replay_pause()")
 	s.Eventually("pauses", func(o pgmanager.Observation) bool { return o.ReplayPaused && !o.Settled })
 
@@ -43,14 +43,13 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 		t.Fatalf("still follows: %+v", o)
 	}
 	before := o.Position
-	if err := p.InterruptFirstCommit(pgtest.Epoch(1)); !errors.Is(err, pgmanager.ErrNotConfirmed) {
-		t.Fatalf("the standby still acknowledges commits: %v", err)
-	}
+	require.ErrorIs(t, p.InterruptFirstCommit(pgtest.Epoch(1)), pgmanager.ErrNotConfirmed,
+		"the standby still acknowledges commits")
 	s.SQL("SELECT pg_wal_replay_resume()")
 	o = s.Eventually("settles", func(o pgmanager.Observation) bool { return o.Settled })
-	if o.Position != before || o.ReplayLSN > before || o.Receiver != nil {
-		t.Fatalf("the standby was at %s, and is now at %+v", before, o)
-	}
+	require.Equal(t, before, o.Position, o)
+	require.LessOrEqual(t, o.ReplayLSN, before)
+	require.Nil(t, o.Receiver)
 	if _, err := s.Credentials.WriteCredential(pgtest.Epoch(1), pgformat.Passwords); !errors.Is(err, host.ErrPromised) {
 		t.Fatalf("writing the credential of an older epoch returned %v, want ErrPromised", err)
 	}
@@ -143,9 +142,8 @@ func TestStandbyDoesNotStreamFromStandby(t *testing.T) {
 	p := pgtest.Primary(t)
 	through, s := pgtest.Clone(t, p, pgtest.Epoch(1)), pgtest.Clone(t, p, pgtest.Epoch(1))
 	through.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone})
-	if _, err := through.Slots.EnsureMembers(through.Ctx(), []string{pgformat.SlotName(s.Member())}); err != nil {
-		t.Fatal(err)
-	}
+	_, err := through.Slots.EnsureMembers(through.Ctx(), []string{pgformat.SlotName(s.Member())})
+	require.NoError(t, err)
 	up := through.Upstream(s, pgtest.Epoch(1))
 	s.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, Upstream: &up})
 	log := func() string {

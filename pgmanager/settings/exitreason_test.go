@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 )
@@ -65,9 +67,7 @@ func TestExitReason(t *testing.T) {
 		{"no error exit code", begin + missing, "", false},
 	} {
 		file := filepath.Join(t.TempDir(), "log")
-		if err := os.WriteFile(file, []byte(tt.log), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(file, []byte(tt.log), 0o600))
 		m := pgmanager.Assemble(&host.Host{Config: host.Config{ServerLogFile: file}})
 		if got := m.Startup.ExitReason(true); tt.exitedWithError && got != "" {
 			t.Errorf("%s: a FATAL message explains the exit of a server that had started: %q", tt.name, got)
@@ -88,12 +88,10 @@ func TestExitReason(t *testing.T) {
 			`"message":"could not fdatasync file \"000\": Input/output error"}` + "\n",
 	} {
 		dir := t.TempDir()
-		if err := errors.Join(
+		require.NoError(t, errors.Join(
 			os.WriteFile(filepath.Join(dir, "a"), []byte(log), 0o600),
 			os.WriteFile(filepath.Join(dir, "current_logfiles"), []byte(format+" a\n"), 0o600),
-		); err != nil {
-			t.Fatal(err)
-		}
+		))
 		m := pgmanager.Assemble(&host.Host{Config: host.Config{DataDir: dir, ServerLogFile: "/nowhere"}})
 		if got := m.Startup.ExitReason(false); got != `could not fdatasync file "000": Input/output error` {
 			t.Errorf("%s: %q", format, got)

@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
@@ -28,9 +30,8 @@ func TestValuesThatPreventStart(t *testing.T) {
 		"unix_socket_directories": extra + "," + missing + "," + link,
 	}}
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), next)
-	if err != nil || len(changes) != len(next.Parameters) {
-		t.Fatalf("%+v, %v", changes, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, changes, len(next.Parameters))
 	for _, c := range changes {
 		if (c.Refused == "") != (c.Name == "synchronous_commit") || c.When != settings.AtRestart {
 			t.Errorf("%+v", c)

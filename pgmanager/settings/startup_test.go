@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -77,9 +79,7 @@ func TestFallbackToPreviousValues(t *testing.T) {
 func wantFailedStart(n *pgtest.Node) {
 	n.T.Helper()
 	n.Launch()
-	if err := n.Cmd.Wait(); err == nil {
-		n.T.Fatal("PostgreSQL started with a setting that is broken")
-	}
+	require.Error(n.T, n.Cmd.Wait(), "PostgreSQL started with a setting that is broken")
 	n.Cmd = nil
 	n.Must(os.Chmod(n.Host.ServerLogFile, 0o644)) //nolint:gosec // Normally the sentinel grants this access.
 }

@@ -4,6 +4,8 @@ import (
 	"math"
 	"slices"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestFindMemoryCauses(t *testing.T) {
@@ -27,8 +29,7 @@ func TestFindMemoryCauses(t *testing.T) {
 		}
 		need, _ := sizeWithout()
 		got, err := findMemoryCauses([]string{"a", "b"}, need, sizeWithout)
-		if err != nil || !slices.Equal(got, c.want) {
-			t.Errorf("%s: got %v, error %v, want %v", name, got, err, c.want)
-		}
+		require.NoError(t, err, name)
+		require.True(t, slices.Equal(got, c.want), "%s: %+v: %+v", name, got, c.want)
 	}
 }

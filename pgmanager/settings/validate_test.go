@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
@@ -86,17 +87,16 @@ func TestClusterParameters(t *testing.T) {
 		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{
 			Parameters: map[string]string{"max_files_per_process": "500", "max_locks_per_transaction": "1000000000"},
 		})
-		if err != nil || len(changes) != 2 || changes[0].Refused != "" ||
-			!strings.Contains(changes[1].Refused, "shared memory") {
-			t.Errorf("%+v, %v", changes, err)
-		}
+		require.NoError(t, err)
+		require.Len(t, changes, 2)
+		require.Empty(t, changes[0].Refused)
+		require.Contains(t, changes[1].Refused, "shared memory")
 	})
 	c, err := p.Sessions.Connect(p.Ctx())
 	p.Must(err)
 	defer pgxutil.Close(c)
-	if _, err := c.Exec(p.Ctx(), "LOAD 'plpgsql'"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = c.Exec(p.Ctx(), "LOAD 'plpgsql'")
+	require.NoError(t, err)
 	why := settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "sometimes")
 	if !strings.Contains(why, "invalid value") ||
 		settings.ValidateInSession(p.Ctx(), c, "plpgsql.variable_conflict", "error") != "" {
@@ -125,9 +125,9 @@ func TestClusterParameters(t *testing.T) {
 	tried := map[string]string{"work_mem": "9MB"}
 	changes, err = p.Validator.ValidateParameters(p.Ctx(),
 		settings.ClusterParameters{Parameters: tried, OnTrial: tried})
-	if err != nil || len(changes) == 0 || changes[len(changes)-1].NodeValue != "" {
-		t.Errorf("a trial: %+v, %v", changes, err)
-	}
+	require.NoError(t, err, "a trial")
+	require.NotEmpty(t, changes, "a trial")
+	require.Empty(t, changes[len(changes)-1].NodeValue, "a trial")
 	reload(settings.ClusterParameters{Parameters: tried, OnTrial: tried})
 	if mem := pgtest.Value[string](p, "SELECT current_setting('work_mem')"); mem != "9MB" {
 		t.Errorf("on trial work_mem is %s", mem)
@@ -135,9 +135,9 @@ func TestClusterParameters(t *testing.T) {
 	p.SQL("ALTER SYSTEM SET work_mem = '5MB'")
 	next := settings.ClusterParameters{Parameters: map[string]string{"work_mem": "8MB"}}
 	changes, err = p.Validator.ValidateParameters(p.Ctx(), next)
-	if err != nil || len(changes) != 1 || changes[0].AlterSystemValue != "5MB" {
-		t.Errorf("with a value from ALTER SYSTEM: %+v, %v", changes, err)
-	}
+	require.NoError(t, err, "with a value from ALTER SYSTEM")
+	require.Len(t, changes, 1)
+	require.Equal(t, "5MB", changes[0].AlterSystemValue)
 	p.SQL("ALTER SYSTEM RESET work_mem")
 	reload(settings.ClusterParameters{})
 	if geqo := pgtest.Value[string](p, "SELECT current_setting('geqo')"); geqo != "on" {
@@ -212,9 +212,9 @@ func TestValidationTriesAStart(t *testing.T) {
 	p.Observe() // This also records the values of the successful start.
 	reload(with(map[string]string{"ssl_ciphers": "foo", "ssl_min_protocol_version": "TLSv1.3"}))
 	next := with(map[string]string{"ssl_ciphers": "foo", curve: "prime256v1"})
-	if changes, err := p.Validator.ValidateParameters(p.Ctx(), next); err != nil || changes[0].Refused != "" {
-		t.Errorf("a valid value was refused because of an existing invalid one: %+v, %v", changes, err)
-	}
+	changes, err := p.Validator.ValidateParameters(p.Ctx(), next)
+	require.NoError(t, err, "a valid value was refused because of an existing invalid one")
+	require.Empty(t, changes[0].Refused, changes)
 	p.Stop(syscall.SIGINT)
 	wantFailedStart(p)
 	p.Start()
@@ -311,9 +311,8 @@ func TestValidationRevealsNoFile(t *testing.T) {
 	refused(settings.ClusterParameters{Parameters: map[string]string{"ssl_ca_file": fifo}})
 	roleList := settings.ClusterParameters{HBA: []string{"host all @" + key + " all reject"}}
 	changes, err := p.Validator.ValidateParameters(p.Ctx(), roleList)
-	if err != nil || len(changes) > 0 {
-		t.Errorf("a list of roles is refused: %v, %v", changes, err)
-	}
+	require.NoError(t, err, "a list of roles is refused")
+	require.Empty(t, changes, "a list of roles is refused")
 }
 
 // TestValidationsQueue checks that concurrent validations use only one session, and that callers are refused when the
@@ -346,12 +345,12 @@ func TestValidateNodeRules(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.Host.HBA = []string{"hostssl all all all scram-sha-256", "host all all all radius", "default"}
 	refusals, err := settings.ValidateNodeRules(p.Ctx(), p.Host)
-	if err != nil || len(refusals) != 1 || !strings.Contains(refusals[0].Error(), "requires argument") {
-		t.Errorf("got %v, %v; want a refusal of the radius line", refusals, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, refusals, 1)
+	require.ErrorContains(t, refusals[0], "requires argument")
 	p.Host.HBA = []string{"host all all all ldap ldapbindpasswd=two WORDS"}
 	refusals, err = settings.ValidateNodeRules(p.Ctx(), p.Host)
-	if err != nil || len(refusals) != 1 || strings.Contains(refusals[0].Error(), "WORDS") {
-		t.Errorf("got %v, %v; want a refusal that hides the password", refusals, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, refusals, 1)
+	require.NotContains(t, refusals[0].Error(), "WORDS")
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
@@ -49,9 +50,9 @@ func expectUnloggedRows(n *pgtest.Node, want int) {
 		n.T.Fatalf("the unlogged table has %d rows, want %d", got, want)
 	}
 	left, err := filepath.Glob(filepath.Join(n.Host.DataDir, "base", "*", unlogged.PreservedName))
-	if err != nil || len(left) > 0 || n.Unlogged.StoppedAsPrimary() {
-		n.T.Fatalf("preserved files are left: %v, %v", left, err)
-	}
+	require.NoError(n.T, err, "preserved files are left")
+	require.Empty(n.T, left, "preserved files are left")
+	require.False(n.T, n.Unlogged.StoppedAsPrimary(), "preserved files are left")
 }
 
 func TestUnloggedRelationsSurviveCleanRestarts(t *testing.T) {
@@ -125,9 +126,9 @@ func TestListingOfUnloggedTablesDelaysNoPromotion(t *testing.T) {
 	p.Unlogged.Mu().Lock() // A start or a promotion holds the mutex while it works on the preserved files.
 	tables, err := p.Unlogged.ListTables(p.Ctx())
 	p.Unlogged.Mu().Unlock()
-	if err != nil || len(tables) != 1 || tables[0].Name != "public.u" {
-		t.Errorf("tables %v, error %v; want public.u", tables, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, tables, 1)
+	require.Equal(t, "public.u", tables[0].Name)
 
 	p.Unlogged.Listing() <- struct{}{} // Another listing is in progress.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)

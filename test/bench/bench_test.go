@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -161,9 +162,10 @@ func TestPauseLine(t *testing.T) {
 
 func TestSelectScenarios(t *testing.T) {
 	got, err := selectScenarios("agent-kill, worker-switchover")
-	if err != nil || len(got) != 2 || got[0].Name != "agent-kill" || got[1].Name != "worker-switchover" {
-		t.Errorf("selected %v, %v", got, err)
-	}
+	require.NoError(t, err)
+	require.Len(t, got, 2)
+	require.Equal(t, "agent-kill", got[0].Name)
+	require.Equal(t, "worker-switchover", got[1].Name)
 	_, err = selectScenarios("worker-switchover,nothing")
 	if err == nil || !strings.Contains(err.Error(), "must be one of worker-switchover,") {
 		t.Errorf("an unknown name returned %v", err)
@@ -200,9 +202,9 @@ func TestSummaryExcludesFailedRuns(t *testing.T) {
 	scs := scenarios()[:1]
 	res.summarise(scs)
 	own, peer := res.Summary[0], res.Summary[1]
-	if own.System != "matriarch" || own.Runs != 3 || own.Failed != 1 {
-		t.Errorf("%s has %d runs, %d failed", own.System, own.Runs, own.Failed)
-	}
+	require.Equal(t, "matriarch", own.System)
+	require.Equal(t, 3, own.Runs)
+	require.Equal(t, 1, own.Failed)
 	if diff := cmp.Diff(spread{2200, 2100, 2500, 3}, own.Clients[0].GapMS); diff != "" {
 		t.Error(diff)
 	}
@@ -232,22 +234,16 @@ func TestChartIsWellFormed(t *testing.T) {
 		Each:    []run{fakeRun("matriarch", 300, ""), fakeRun("patroni", 2500, "")},
 	}
 	dir := t.TempDir()
-	if err := drawScenario(dir, sc, res); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, drawScenario(dir, sc, res))
 	b, err := os.ReadFile(filepath.Join(dir, sc.Name+".svg"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	paths := 0
 	for d := xml.NewDecoder(strings.NewReader(string(b))); ; {
 		token, err := d.Token()
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err != nil {
-			t.Fatalf("%v in\n%s", err, b)
-		}
+		require.NoError(t, err, "%s", b)
 		if e, ok := token.(xml.StartElement); ok && e.Name.Local == "path" {
 			paths++
 		}
@@ -271,13 +267,9 @@ func TestPatroniConfiguration(t *testing.T) {
 		nodes: []patroniNode{{"work1-2", 1, "127.0.78.22", filepath.Join(o.dir, "work1-2")}},
 	}
 	p.timeouts = patroniPeers["patroni-fast"]
-	if err := p.prepare(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, p.prepare())
 	b, err := os.ReadFile(p.nodes[0].config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, want := range []string{
 		"name: work1-2\n",
 		"  group: 1\n",

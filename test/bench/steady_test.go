@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestLatenciesOmitTheWarmUp(t *testing.T) {
@@ -14,9 +16,8 @@ func TestLatenciesOmitTheWarmUp(t *testing.T) {
 	if want := []float64{1.5, 2}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %v and error %v, want %v", got, err, want)
 	}
-	if _, err := parseLatencies("0 1 failed 0 100 0", time.Second); err == nil {
-		t.Error("a failed transaction was accepted")
-	}
+	_, err = parseLatencies("0 1 failed 0 100 0", time.Second)
+	require.Error(t, err, "a failed transaction was accepted")
 }
 
 func TestRatioComparesTheTurnsOfOneRound(t *testing.T) {

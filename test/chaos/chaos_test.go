@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"maps"
 	"os"
 	"os/exec"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/cli/demo/workload"
 	"matriarch/test/harness/cluster"
@@ -147,9 +147,7 @@ func TestScenarios(t *testing.T) {
 	maps.Copy(known, (&nemesis{}).clientInjectors())
 	for _, s := range scenarios {
 		resolved, err := scenarioNamed(s.name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		var begin time.Duration
 		for _, f := range resolved.faults {
 			begin += f.after
@@ -226,8 +224,6 @@ func TestRunFailsIfEveryAttemptIsInconclusive(t *testing.T) {
 			}
 			return true, nil
 		}, nil)
-		if !errors.Is(err, want) {
-			t.Errorf("%d inconclusive attempts: got %v, want %v", stalls, err, want)
-		}
+		require.ErrorIs(t, err, want, "%d inconclusive attempts", stalls)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 )
@@ -88,9 +90,7 @@ func TestClassifyFailedCheck(t *testing.T) {
 		var sent, received view.Cluster
 		sent.Raft.Leader, sent.Summary.Stale, sent.Problems = tt.leader, tt.stale, tt.problems
 		out, _ := json.Marshal(sent)
-		if err := json.Unmarshal(out, &received); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, json.Unmarshal(out, &received))
 		if got, _ := classifyFailedCheck(received); got != tt.want {
 			t.Errorf("%s: got %d, want %d", name, got, tt.want)
 		}
@@ -103,8 +103,7 @@ func TestOnlySelectsFaults(t *testing.T) {
 		t.Errorf("the run takes %s, want %s: %v", o.total, want, err)
 	}
 	for _, args := range [][]string{{"-scenario", "client-faults", "-only", "typo"}, {"-only", "cut node"}} {
-		if _, err := parse(args); err == nil {
-			t.Errorf("%q was accepted", args)
-		}
+		_, err := parse(args)
+		require.Error(t, err, args)
 	}
 }

@@ -3,6 +3,8 @@ package main
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgserver"
@@ -20,9 +22,7 @@ func TestClientsCommitDuringFailure(t *testing.T) {
 		t.Skip("the failure matrix requires cgroup v2 and loop devices")
 	}
 	installed, err := pgserver.ThisHost()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	filter := "three/primary/(power|cut|disk)"
 	if installed.Real {
 		filter += "|citus/coordinator/power"
@@ -31,13 +31,9 @@ func TestClientsCommitDuringFailure(t *testing.T) {
 		"-failures", filter, "-jobs", "4", "-give-up", "50s", "-matriarch", cluster.Program(t), "-out", t.ArtifactDir(),
 	}
 	o, err := parse(args)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cases, err := o.matrix.selectCases()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, r := range runCases(o, args, cases) {
 		if r.Error != "" || r.Lost > 0 || r.ViaProxy.IsBlocked || r.ViaString.IsBlocked {
 			t.Errorf("%s: its logs are in %s", r.formatLine(), r.outDir(o))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/pgserver"
 )
@@ -70,9 +71,8 @@ func (s *server) startStandby() *server {
 func (s *server) execOn(c *pgx.Conn, statements ...string) {
 	s.T.Helper()
 	for _, sql := range statements {
-		if _, err := c.Exec(s.T.Context(), sql); err != nil {
-			s.T.Fatalf("%s: %v", sql, err)
-		}
+		_, err := c.Exec(s.T.Context(), sql)
+		require.NoError(s.T, err, sql)
 	}
 }
 
@@ -128,9 +128,7 @@ func (f cluster) keyOnGroup(group int) int {
 func get[T any](t testing.TB, c *pgx.Conn, sql string, args ...any) T {
 	t.Helper()
 	var v T
-	if err := c.QueryRow(t.Context(), sql, args...).Scan(&v); err != nil {
-		t.Fatalf("%s: %v", sql, err)
-	}
+	require.NoError(t, c.QueryRow(t.Context(), sql, args...).Scan(&v), sql)
 	return v
 }
 

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/full"
 )
 
@@ -114,9 +116,7 @@ func TestMoveUnderLoad(t *testing.T) {
 	}
 	cancel()
 	for range 2 {
-		if err := <-ends; err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, <-ends)
 	}
 	if n, want := get[int64](t, c, "SELECT count(*) FROM t"), 100+acked[0].Load()+acked[1].Load(); n != want {
 		t.Errorf("%d rows, want %d", n, want)

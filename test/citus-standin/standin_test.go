@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/full"
 )
@@ -89,9 +90,7 @@ func TestPause(t *testing.T) {
 			case <-time.After(200 * time.Millisecond):
 			}
 			f.execOn(manager, "ROLLBACK")
-			if err := <-done; err != nil {
-				t.Errorf("an update that waited: %v", err)
-			}
+			require.NoError(t, <-done, "an update that waited")
 		})
 	}
 	checkRefused(t, manager, "node 99 not found", "SELECT citus_pause_node_within_txn(99)")
@@ -116,9 +115,8 @@ func TestPauseForce(t *testing.T) {
 	if took := time.Since(began); took < 500*time.Millisecond {
 		t.Errorf("with force: %s, want the cooldown of 500 ms", took)
 	}
-	if _, err := writer.Exec(t.Context(), "COMMIT"); err == nil {
-		t.Error("the blocking writer was not terminated")
-	}
+	_, err := writer.Exec(t.Context(), "COMMIT")
+	require.Error(t, err, "the blocking writer was not terminated")
 	f.execOn(reader, "COMMIT")
 	f.execOn(manager, "ROLLBACK", "BEGIN", fmt.Sprintf("SELECT citus_pause_node_within_txn(%d, true, 500)", id),
 		"COMMIT")
@@ -227,9 +225,7 @@ func TestSecondaries(t *testing.T) {
 func startForwarder(t *testing.T, to *server) (port int, count *atomic.Int64) {
 	t.Helper()
 	l, err := net.Listen("tcp", to.IP+":0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
 	count = new(atomic.Int64)
 	go func() {
@@ -276,8 +272,7 @@ func TestPool(t *testing.T) {
 	f.exec("DELETE FROM pg_dist_poolinfo")
 	ask("direct again", false)
 	f.exec(fmt.Sprintf("INSERT INTO pg_dist_poolinfo VALUES (%d, 'host=%s port=1')", id, f.workers[0].IP))
-	if _, err := f.Session("app").Exec(t.Context(), "SELECT count(*) FROM t"); err == nil {
-		t.Error("a query succeeded although the pooler is unreachable")
-	}
+	_, err := f.Session("app").Exec(t.Context(), "SELECT count(*) FROM t")
+	require.Error(t, err, "a query succeeded although the pooler is unreachable")
 	checkRefused(t, c, "poolinfo_valid", "INSERT INTO pg_dist_poolinfo VALUES (77, 'user=x')")
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/ops"
@@ -46,9 +47,7 @@ func tryCommand(args ...string) (string, error) {
 func runCommand(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := tryCommand(args...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return out
 }
 
@@ -66,9 +65,11 @@ func eventually(t *testing.T, check func() error) {
 	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
 	var last error
-	if poll.Until(ctx, 300*time.Millisecond, func() (bool, error) { last = check(); return last == nil, nil }) != nil {
-		t.Fatal(last)
-	}
+	require.NoError(t, poll.Until(ctx, 300*time.Millisecond, func() (bool,
+		error) {
+		last = check()
+		return last == nil, nil
+	}))
 }
 
 // awaitOutput repeats a command until its output contains the text want.
@@ -114,9 +115,7 @@ func (c *cluster) describe(node string) (v view.Cluster, err error) {
 func (c *cluster) findPrimary(t *testing.T, group int) string {
 	t.Helper()
 	v, err := c.describe(c.nodes[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return v.Groups[group].Primary
 }
 
@@ -242,9 +241,7 @@ func awaitWrites(t *testing.T, writer *workload.Writer) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
-	if err := writer.WaitAck(ctx, 30); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, writer.WaitAck(ctx, 30))
 }
 
 // checkRows compares the table with the ledger, and returns the number of acknowledged rows.

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 const image = "localhost/matriarch:local"
@@ -45,9 +47,9 @@ func TestCompose(t *testing.T) {
 		if c.query(t, "127.0.0.1:6433", isWorkerPrimary) != "t" {
 			t.Error("port 6433 does not lead to a worker's primary")
 		}
-		if r, err := http.Get("http://127.0.0.1:8008/ui/"); err != nil || r.StatusCode != http.StatusOK {
-			t.Errorf("the web page: %v, %v", r, err)
-		}
+		r, err := http.Get("http://127.0.0.1:8008/ui/")
+		require.NoError(t, err, "the web page")
+		require.Equal(t, http.StatusOK, r.StatusCode, "the web page")
 		awaitOutput(t, "database system is ready", "podman", "logs", containerName("coord-1"))
 		runCommand(t, "podman", "healthcheck", "run", containerName("coord-2"))
 		status := runCommand(t, c.command("coord-1", "cat", "/proc/1/status")...)
@@ -154,9 +156,7 @@ func TestCompose(t *testing.T) {
 // declare replaces the declaration of the Compose cluster.
 func declare(t *testing.T, text string) {
 	path := filepath.Join(os.Getenv("CONFIG_DIR"), "declaration.yaml")
-	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 }
 
 // testWrongConfigurations starts containers in the place of a stopped node. Each must fail, and none may change the
@@ -164,9 +164,7 @@ func declare(t *testing.T, text string) {
 func testWrongConfigurations(t *testing.T, c *cluster) {
 	runCommand(t, compose("stop", "work2-2")...)
 	otherSecret := filepath.Join(os.Getenv("SANDBOX_DIR"), "other-secret")
-	if err := os.WriteFile(otherSecret, []byte(strings.Repeat("x", 32)), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(otherSecret, []byte(strings.Repeat("x", 32)), 0o644))
 	dir := runCommand(t, "podman", "volume", "inspect", "--format", "{{.Mountpoint}}", "matriarch_work2-2")
 	listFiles := []string{"find", dir, "-mindepth", "1", "-printf", `%p %s %C@\n`}
 	before := runCommand(t, listFiles...)
@@ -200,9 +198,7 @@ func TestSecondSiteInCompose(t *testing.T) {
 	const variables = "MATRIARCH_CITUS: 'false', MATRIARCH_PEERS: coord-1 coord-2"
 	const text = "services:\n  coord-1: {environment: {" + variables + "}}\n" +
 		"  coord-2: {environment: {" + variables + ", MATRIARCH_SITE: b}}\n"
-	if err := os.WriteFile(override, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(override, []byte(text), 0o600))
 	compose := withPrefix(compose("-f", override)...)
 	defer tryCommand(compose("down", "--volumes", "--timeout", "0")...)
 	runCommand(t, compose("up", "-d", "coord-1", "coord-2")...)

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // oldPostgres is where `make deps` installs PostgreSQL 14.
@@ -58,9 +60,7 @@ func TestMajorUpgradeInCompose(t *testing.T) {
 			text = fmt.Appendf(text, "  %s: {image: 'localhost/matriarch:%s', environment: "+
 				"{MATRIARCH_CITUS: 'false', MATRIARCH_PEERS: %s}}\n", node, tag, strings.Join(c.nodes, " "))
 		}
-		if err := os.WriteFile(override, text, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(override, text, 0o600))
 	}
 	selectImage("old")
 	defer tryCommand(compose("down", "--volumes", "--timeout", "0")...)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
@@ -68,13 +69,9 @@ func TestAccessRules(t *testing.T) {
 		editConfig(t, n2, func(f *config.Config) { f.PostgreSQL.HBA = nil })
 
 		banned := filepath.Join(c.Dir, "banned")
-		if err := os.WriteFile(banned, []byte("app\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(banned, []byte("app\n"), 0o644))
 		mustRun(t, n1, "config", "set", "--add-hba", "host all @"+banned+" all reject")
-		if err := os.Remove(banned); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Remove(banned))
 		mustRun(t, n1, "config", "set", "-p", "work_mem=5MB")
 		found := o.waitProblem("access-rule-invalid")
 		if !strings.Contains(found.Text, `match "host all all all" are rejected`) {
@@ -87,9 +84,7 @@ func TestAccessRules(t *testing.T) {
 		awaitLogin(c, n2.PG(), false)
 		awaitLogin(c, n1.PG(), false)
 
-		if err := os.WriteFile(banned, []byte("bob\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(banned, []byte("bob\n"), 0o644))
 		o.waitResolved("access-rule-invalid")
 		awaitLogin(c, n1.PG(), true)
 		awaitLogin(c, n2.ToCoordinator(), true)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/cli/demo/workload"
 	"matriarch/pgmanager/host"
@@ -38,9 +39,7 @@ const shopPassword = "shop's own"
 func newLegacy(t *testing.T, c *cluster.Cluster, name string, settings ...string) *legacy {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return newLegacyWith(t, c, name, tools, []string{"--data-checksums"}, settings...)
 }
 
@@ -89,9 +88,7 @@ func (l *legacy) makeDirs(more ...string) {
 
 func (l *legacy) must(err error) {
 	l.t.Helper()
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	require.NoError(l.t, err)
 }
 
 func (l *legacy) run(name string, args ...string) string {
@@ -99,9 +96,7 @@ func (l *legacy) run(name string, args ...string) string {
 	cmd := exec.CommandContext(l.t.Context(), l.tools.Path(name), args...)
 	cmd.Dir, cmd.SysProcAttr = "/", cluster.AsPostgres(l.t)
 	out, err := cmd.CombinedOutput()
-	if err != nil {
-		l.t.Fatalf("%s: %v: %s", name, err, out)
-	}
+	require.NoError(l.t, err, "%s: %s", name, out)
 	return strings.TrimSpace(string(out))
 }
 
@@ -244,18 +239,12 @@ func (s *shopClient) check() {
 	t.Helper()
 	s.Stop()
 	conn, err := pgx.Connect(t.Context(), s.dsn)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer conn.Close(t.Context())
 	rows, err := conn.Query(t.Context(), "SELECT n FROM orders")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	present, err := pgx.CollectRows(rows, pgx.RowTo[int64])
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	tally := s.Tally(present)
 	if tally.Lost > 0 || !slices.Equal(tally.UnexpectedNumbers, []int64{0}) {
 		t.Errorf("%d of %d orders are lost; rows that the client did not write: %v, want only 0", tally.Lost,

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/pgxutil"
 	"matriarch/test/harness/cluster"
@@ -40,9 +41,9 @@ func TestAdoptionKeepsParameters(t *testing.T) {
 
 	r := l.BootstrapOnly("--adopt", "--dry-run")
 	roles := l.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'")
-	if r.Code != 0 || !strings.Contains(r.Out, "without Citus") || roles != "0" {
-		t.Fatalf("the dry run exited with %d, and created %s roles:\n%s%s", r.Code, roles, r.Out, r.Err)
-	}
+	require.Zero(t, r.Code, r.Err)
+	require.Contains(t, r.Out, "without Citus", r.Err)
+	require.Equal(t, "0", roles, r.Err)
 	c.Adopt(l.Node) // It would be refused if the dry run had written the node's files.
 	c.WaitPrimary(0)
 	standby := c.Join(0, "n2")[0]

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops/admin"
@@ -52,10 +54,8 @@ func TestArbiter(t *testing.T) {
 				t.Errorf("%s: exit %d %s%s", command, r.Code, r.Out, r.Err)
 			}
 		}
-		if _, err := requestPasswords(t, third, n1); err == nil ||
-			!strings.Contains(err.Error(), "an arbiter may not") {
-			t.Errorf("the arbiter's request for the passwords was not refused: %v", err)
-		}
+		_, err := requestPasswords(t, third, n1)
+		require.ErrorContains(t, err, "an arbiter may not", "the arbiter's request for the passwords was not refused")
 		waitAPIResponse(c, third, "/cluster", `"role":"arbiter"`)
 		waitAPIResponse(c, third, "/metrics", "matriarch_arbiter{")
 	})
@@ -131,14 +131,10 @@ func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 	t.Helper()
 	dir := statedir.Dir(server.Dir)
 	secrets, err := dir.Secrets()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, file := range []string{dir.CAKeyFile(), dir.KeyFile()} {
 		b, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		secrets[file] = strings.Split(string(b), "\n")[1] // the first line of the key itself
 	}
 	if len(secrets) < 4 {
@@ -146,9 +142,7 @@ func wantNoSecrets(t *testing.T, arbiter, server *cluster.Node) {
 	}
 	for _, file := range append(listFiles(t, arbiter.Dir), arbiter.Config(), arbiter.LogFile()) {
 		b, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for name, s := range secrets {
 			if strings.Contains(string(b), s) {
 				t.Errorf("%s contains the secret %s", file, name)
@@ -165,13 +159,9 @@ func requestPasswords(t *testing.T, arbiter, server *cluster.Node) (certificates
 	t.Helper()
 	dir := statedir.Dir(arbiter.Dir)
 	self, err := dir.Load()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	tls, err := dir.TLS()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cl := admin.NewClient(self, nil, transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: tls}))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/pgtest"
 )
@@ -81,9 +83,8 @@ func TestArchiveSpeed(t *testing.T) {
 			"PGBACKREST_STANZA=bare", "PGBACKREST_PG1_SOCKET_PATH="+dir, "PGBACKREST_LOCK_PATH="+dir,
 			"PGBACKREST_PG1_PATH="+filepath.Join(dir, "data"), "PGBACKREST_SPOOL_PATH="+dir)
 		began := time.Now()
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", script, err, out)
-		}
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s: %s", script, out)
 		return time.Since(began)
 	}
 	await := func(query, want string) string {

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
@@ -40,9 +42,7 @@ func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
 	name = archiveCurrentSegment(c)
 	f, err := pgformat.ParseWALFileName(name, 16<<20)
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	c.WaitState(name+" is archived", func(st view.Status) error {
 		if a := st.State.Groups[0].Archived; !a.Has(f.Timeline, f.End) {
 			return fmt.Errorf("%+v", a)
@@ -65,9 +65,7 @@ func storedSegment(c *cluster.Cluster, name string) string {
 
 func removeSegment(c *cluster.Cluster, name string) {
 	c.T.Helper()
-	if err := os.Remove(storedSegment(c, name)); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, os.Remove(storedSegment(c, name)))
 }
 
 func waitGauge(c *cluster.Cluster, metric string, want float64) {
@@ -110,9 +108,9 @@ func TestMissingSegment(t *testing.T) {
 		return name
 	}
 	steps, name := manual(t, "When a segment is missing"), lose()
-	if out, err := steps.try(p); err == nil || !strings.Contains(out, name+" is missing") {
-		t.Fatalf("backup verify without %s: %v\n%s", name, err, out)
-	}
+	out, err := steps.try(p)
+	require.Error(t, err)
+	require.Contains(t, out, name+" is missing", name)
 	says(name + " is missing")
 	says("not recoverable")
 	waitGauge(c, missing, 1)
@@ -163,17 +161,13 @@ func TestDamagedSegment(t *testing.T) {
 	name := archiveNow(c, p)
 	file := storedSegment(c, name)
 	intact, err := os.ReadFile(file)
-	if err := errors.Join(err, os.Truncate(file, 100)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, os.Truncate(file, 100)))
 	if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name+" is damaged") {
 		t.Fatalf("backup verify: %+v", r)
 	}
 	says(name + " is damaged")
 	says("not recoverable")
-	if err := os.WriteFile(file, intact, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, intact, 0o600))
 	mustRun(t, p, "backup", "verify")
 	says("recoverable from")
 
@@ -292,9 +286,7 @@ func TestForeignHistory(t *testing.T) {
 func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), "sh", "-euc", `
 		d=$(mktemp -d /tmp/matriarch-copy-XXXXXX); cd $d
 		trap 'cat log; pg_ctl stop -D data -m immediate || true; rm -rf $d' EXIT
@@ -310,9 +302,8 @@ func promoteCopy(t *testing.T, c *cluster.Cluster, sql string) {
 		pg_ctl stop -D data -t 600`, "sh", c.State().RepositoryName(0), cluster.Database, sql)
 	cmd.Dir, cmd.SysProcAttr = "/", cluster.AsPostgres(t)
 	cmd.Env = append(os.Environ(), "PATH="+tools.Dir+":"+os.Getenv("PATH"))
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("promote a copy: %v\n%s", err, out)
-	}
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "promote a copy: %s", out)
 }
 
 // TestFrozenArchive freezes the file system of the WAL archive, so that archive_command cannot even be killed.
@@ -360,9 +351,7 @@ func TestFrozenArchive(t *testing.T) {
 
 	thaw()
 	_, last := archivedInState(c)
-	if err := arch.checkComplete(first.Start, last.End); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, arch.checkComplete(first.Start, last.End))
 }
 
 // freezeLoop freezes a loop mount, and refuses any other file system. A separate process thaws the mount, even if the
@@ -374,9 +363,7 @@ func freezeLoop(t *testing.T, dir string) (thaw func()) {
 	cmd.Dir, cmd.Env, cmd.SysProcAttr = "/", append(os.Environ(), "DISK="+dir), &syscall.SysProcAttr{Setsid: true}
 	in, err1 := cmd.StdinPipe()
 	out, err2 := cmd.StdoutPipe()
-	if err := errors.Join(err1, err2, cmd.Start()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err1, err2, cmd.Start()))
 	if !bufio.NewScanner(out).Scan() {
 		t.Fatalf("freeze %s: %v", dir, cmd.Wait())
 	}

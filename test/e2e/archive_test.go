@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/cluster"
@@ -23,14 +25,10 @@ type archiveDir struct {
 func newArchiveDir(c *cluster.Cluster) archiveDir {
 	c.T.Helper()
 	f := archiveDir{c, filepath.Join(c.Dir, "archive")}
-	if err := os.MkdirAll(f.dir, 0o755); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, os.MkdirAll(f.dir, 0o755))
 	uid, gid := cluster.IDs(c.T, "postgres")
 	if os.Getuid() == 0 {
-		if err := os.Chown(f.dir, int(uid), int(gid)); err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, os.Chown(f.dir, int(uid), int(gid)))
 	}
 	t := c.T
 	manual(t, "An archive_command of your own").run(c.Nodes[0], "/mnt/wal", f.dir, "test ! -f",
@@ -45,9 +43,7 @@ func (f archiveDir) setBlocked(on bool) {
 	if on {
 		err = os.WriteFile(path, nil, 0o644)
 	}
-	if err != nil {
-		f.c.T.Fatal(err)
-	}
+	require.NoError(f.c.T, err)
 }
 
 // checkComplete returns an error if the archive is missing a segment between two LSNs in the history of the group's
@@ -77,13 +73,9 @@ func (f archiveDir) checkComplete(from, to fsm.LSN) error {
 func currentLSN(t *testing.T, n *cluster.Node) fsm.LSN {
 	t.Helper()
 	text, err := cluster.Query[string](n, "postgres", "SELECT pg_current_wal_lsn()::text")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	at, err := fsm.ParseLSN(text)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return at
 }
 

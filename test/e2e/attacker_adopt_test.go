@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -51,9 +53,7 @@ func TestAttackerBeforeBootstrap(t *testing.T) {
 	c.Run("programs that are not root's", func(t *testing.T) {
 		a := newAttackTarget(t, c, k, "programs")
 		tools, err := host.FindTools(pgtest.Bin())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		bin := filepath.Join(a.own, "bin")
 		asPostgres(t, `mkdir "$1"; ln -s "$2"/* "$1"; rm "$1/postgres"
 			printf '#!/bin/sh\nid -u >>"%s/ran"\nexec "%s/postgres" "$@"\n' "$3" "$2" >"$1/postgres"

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
@@ -22,9 +24,7 @@ func TestAttackerPaths(t *testing.T) {
 		t.Fatalf("bootstrap: exit %d\n%s%s", r.Code, r.Out, r.Err)
 	}
 	cfg, err := config.Load(a.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	// The socket directory is inside a directory that root owns, as /run/postgresql is.
 	run, logDirectory := a.Dir+".run", filepath.Join(a.Dir, "unit", "canary.service.d")
 	cfg.PostgreSQL.SocketDir = filepath.Join(run, "pg")
@@ -34,9 +34,8 @@ func TestAttackerPaths(t *testing.T) {
 	c.WaitHealthy()
 	mustNotExist := func(t *testing.T, path string) {
 		t.Helper()
-		if _, err := os.Lstat(path); err == nil {
-			t.Errorf("root has created %s", path)
-		}
+		_, err := os.Lstat(path)
+		require.Error(t, err, path)
 	}
 
 	t.Run("log_directory", func(t *testing.T) { mustNotExist(t, filepath.Dir(logDirectory)) })
@@ -50,9 +49,9 @@ func TestAttackerPaths(t *testing.T) {
 				a.DataDir(), line, k.path(canaryPlain))
 			file := filepath.Join(t.TempDir(), fmt.Sprint(i, ".tar.gz"))
 			mustRun(t, a.Node, "support-bundle", "--local", file)
-			if files, err := harness.Unpack(file); err != nil || files["nodes/n1/logs/postgresql.log"] == "" {
-				t.Errorf("the bundle has no server log: %v", err)
-			}
+			files, err := harness.Unpack(file)
+			require.NoError(t, err, "the bundle has no server log")
+			require.NotEmpty(t, files["nodes/n1/logs/postgresql.log"], "the bundle has no server log")
 		}
 		k.wantUntouched(t)
 	})
@@ -87,9 +86,7 @@ func TestAttackerPaths(t *testing.T) {
 	// A process can overwrite its own command line. The test does that for the postmaster, from outside.
 	t.Run("command line of the postmaster", func(t *testing.T) {
 		st, err := a.SentinelStatus()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		forged := filepath.Join(run, "xx")
 		overwriteArgument(t, st.Postmaster, "directories="+cfg.PostgreSQL.SocketDir, "directories="+forged)
 		a.Stop()
@@ -106,9 +103,8 @@ func overwriteArgument(t *testing.T, pid int, old, forged string) {
 	_, stat, _ := strings.Cut(readTextFile(t, proc+"/stat"), ") ")
 	const argStartField = 48 - 3 // see proc_pid_stat(5); the first two fields were cut off
 	var start int64
-	if _, err := fmt.Sscan(strings.Fields(stat)[argStartField], &start); err != nil {
-		t.Fatal(err)
-	}
+	_, err := fmt.Sscan(strings.Fields(stat)[argStartField], &start)
+	require.NoError(t, err)
 	memory, err := os.OpenFile(proc+"/mem", os.O_WRONLY, 0)
 	if err != nil {
 		t.Skipf("the memory of the postmaster cannot be written: %v", err)

@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -145,9 +147,7 @@ func (a *attackTarget) startStorm(t *testing.T, seed uint64) *stormProcess {
 		s.Targets = append(s.Targets, filepath.Clean(a.k.path(name)))
 	}
 	order, err := json.Marshal(s)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	// The account may have no access to the real path of the test binary.
 	x := &stormProcess{t: t, cmd: exec.Command("/proc/self/exe")}
 	x.cmd.Env = append(os.Environ(), stormEnvVar+"="+string(order))
@@ -155,9 +155,7 @@ func (a *attackTarget) startStorm(t *testing.T, seed uint64) *stormProcess {
 	x.cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	stdin, err1 := x.cmd.StdinPipe()
 	stdout, err2 := x.cmd.StdoutPipe()
-	if err := errors.Join(err1, err2, x.cmd.Start()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err1, err2, x.cmd.Start()))
 	x.stdin = stdin
 	x.read.Go(func() {
 		for lines := bufio.NewScanner(stdout); lines.Scan(); x.swaps.Add(1) {

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/config"
@@ -48,16 +49,12 @@ func newAttackTarget(t *testing.T, c *cluster.Cluster, k *canaries, name string)
 func (a *attackTarget) configure(t *testing.T) {
 	t.Helper()
 	cfg, err := config.Load(a.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg.PostgreSQL.LogFile = filepath.Join(a.own, "log", "postgresql.log")
 	cfg.PostgreSQL.SetAsideLimit = 3
 	cfg.Hooks.PrePromote = []string{filepath.Join(a.own, "check")}
 	cfg.Hooks.OnRoleChange = []string{filepath.Join(a.own, "hooks", canaryProgram)}
-	if err := cfg.Save(a.Config()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cfg.Save(a.Config()))
 	asPostgres(t, `printf '#!/bin/sh\nid -u >>%s/ran\n' "$1" >"$1/check"
 		chmod 755 "$1/check"; cp "$1/check" "$1/hooks/$2"`, a.own, canaryProgram)
 }
@@ -84,9 +81,7 @@ func (a *attackTarget) startScript(t *testing.T, script string, args ...string) 
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/bin/sh", append([]string{"-euc", script, "-"}, args...)...)
 	cmd.SysProcAttr, cmd.Dir = cluster.AsPostgres(t), "/"
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() }) // The test's context has already killed the script if it was still running.
 }
 
@@ -258,9 +253,7 @@ func TestAttacker(t *testing.T) {
 		full.Only(t) // PostgreSQL checks the file only once a minute.
 		bystander := exec.Command("sleep", "infinity")
 		bystander.Dir, bystander.SysProcAttr = a.DataDir(), &syscall.SysProcAttr{Setsid: true}
-		if err := bystander.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, bystander.Start())
 		ended := make(chan error, 1)
 		go func() { ended <- bystander.Wait() }()
 		t.Run("planted", func(t *testing.T) {

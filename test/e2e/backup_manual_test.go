@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 )
 
@@ -57,9 +59,7 @@ type section struct {
 func manual(t *testing.T, heading string) *section {
 	t.Helper()
 	blocks, err := commandBlocks()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s := &section{t, blocks[heading]}
 	t.Cleanup(func() {
 		if len(s.blocks) == 0 {
@@ -75,9 +75,7 @@ func manual(t *testing.T, heading string) *section {
 func (s *section) run(n *cluster.Node, replace ...string) string {
 	s.t.Helper()
 	out, err := s.try(n, replace...)
-	if err != nil {
-		s.t.Fatalf("commands of backup.md: %v\n%s", err, out)
-	}
+	require.NoError(s.t, err, "commands of backup.md: %s", out)
 	return out
 }
 
@@ -95,9 +93,7 @@ func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
 	script := strings.NewReplacer(append(replace, "sudo -u postgres ", as)...).Replace(s.blocks[0])
 	s.blocks = s.blocks[1:]
 	bin := s.t.TempDir()
-	if err := os.Symlink(cluster.Program(s.t), filepath.Join(bin, "matriarch")); err != nil {
-		s.t.Fatal(err)
-	}
+	require.NoError(s.t, os.Symlink(cluster.Program(s.t), filepath.Join(bin, "matriarch")))
 	cmd := exec.CommandContext(s.t.Context(), "sh", "-euc", script) //nolint:gosec // the manual's commands
 	cmd.Dir, cmd.Env = "/", append(os.Environ(), "MATRIARCH_CONFIG="+n.Config(), "PATH="+bin+":"+os.Getenv("PATH"))
 	out, err := cmd.CombinedOutput()

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
@@ -118,9 +120,7 @@ func TestBackups(t *testing.T) {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
 	replayLSN, err := cluster.Query[string](s, "postgres", "SELECT pg_last_wal_replay_lsn()::text")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s.PowerOff()
 	c.Eventually("the primary has removed what the standby needs", func() error {
 		writeSegments(p, 1)
@@ -144,15 +144,11 @@ func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
 	p.Exec(cluster.Database, "CREATE TABLE orders AS SELECT 'kept' AS what")
 	beforeDrop, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	p.Exec(cluster.Database, "DROP TABLE orders", "SELECT pg_switch_wal()")
 	dir := makeScratchDir(t)
 	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c.Eventually("the WAL up to the DROP TABLE is archived", func() error {
 		if to := c.GroupState(0).Archived.To; to.Before(beforeDrop) {
 			return fmt.Errorf("the archive ends at %s", to)

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 )
 
@@ -80,14 +82,10 @@ func TestBadInput(t *testing.T) {
 			t.Fatal(r.Err)
 		}
 		good, err := os.ReadFile(n.Config())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		run := func(t *testing.T, config string, says ...string) {
 			t.Helper()
-			if err := os.WriteFile(n.Config(), []byte(config), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(n.Config(), []byte(config), 0o600))
 			wantOneLineError(t, runBriefly(t, c, nil, "run", "--config", n.Config()), 1, says...)
 			if left := n.Processes(); len(left) > 0 {
 				t.Errorf("left: %v", left)
@@ -108,9 +106,7 @@ func TestBadInput(t *testing.T) {
 		})
 		if os.Geteuid() == 0 {
 			t.Run("without permission", func(t *testing.T) {
-				if err := os.WriteFile(n.Config(), good, 0o600); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, os.WriteFile(n.Config(), good, 0o600))
 				wantOneLineError(t, runBriefly(t, c, cluster.As(t, "nobody"), "run", "--config", n.Config()), 1,
 					n.Config(),
 					"permission denied")
@@ -131,9 +127,7 @@ func TestBadInput(t *testing.T) {
 func listen(t *testing.T, addr string) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
 	return l
 }
@@ -163,9 +157,7 @@ func lastLine(s string) string {
 func withFullDisk(t *testing.T, n *cluster.Node, f func()) {
 	t.Helper()
 	raft := filepath.Join(n.Dir, "raft")
-	if err := os.MkdirAll(raft, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(raft, 0o700))
 	if err := syscall.Mount("tmpfs", raft, "tmpfs", 0, "size=64k,mode=755"); err != nil {
 		t.Skipf("cannot mount a file system: %v", err)
 	}

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/citusops"
 	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/cluster"
@@ -33,13 +35,10 @@ func logInUser(t *testing.T, n *cluster.Node, role string) (func(...string) clus
 		CAs, Key  string
 	}
 	data, err := os.ReadFile(filepath.Join(home, ".config/matriarch/default.json"))
-	if err = errors.Join(err, json.Unmarshal(data, &saved)); err != nil {
-		t.Fatal(err)
-	}
+	err = errors.Join(err, json.Unmarshal(data, &saved))
+	require.NoError(t, err)
 	key, err := transport.LoadUserKey([]byte(saved.Key))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	client := transport.NewUserClient(&transport.UserDialer{
 		Network: transport.TCP{}, ClusterID: saved.ClusterID, Key: key, CAs: []byte(saved.CAs),
 	})
@@ -64,9 +63,8 @@ func TestViewerIsBounded(t *testing.T) {
 		const calls = 500
 		before := c.State().Index
 		for range calls {
-			if viewer.Call(t.Context(), primary.Peer(), "", admin.Reload.Name, struct{}{}, nil) == nil {
-				t.Fatal("a viewer has reloaded a node")
-			}
+			require.Error(t, viewer.Call(t.Context(), primary.Peer(), "", admin.Reload.Name, struct{}{}, nil),
+				"a viewer has reloaded a node")
 		}
 		if entries := c.State().Index - before; entries >= calls {
 			t.Errorf("%d refused calls have appended %d entries", calls, entries)
@@ -83,14 +81,11 @@ func TestViewerIsBounded(t *testing.T) {
 
 	c.Run("citus status shares its connections", func(t *testing.T) {
 		conn, err := primary.Connect(t.Context(), cluster.Database)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer conn.Close(context.Background())
 		exec := func(sql string) {
-			if _, err := conn.Exec(t.Context(), sql); err != nil {
-				t.Fatal(err)
-			}
+			_, err := conn.Exec(t.Context(), sql)
+			require.NoError(t, err)
 		}
 		exec("BEGIN; LOCK pg_dist_node") // Each reading keeps its connection until its lock times out.
 
@@ -117,9 +112,7 @@ func TestViewerIsBounded(t *testing.T) {
 			exec("SELECT pg_stat_clear_snapshot(), pg_sleep(0.01)")
 			const query = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'matriarch conductor term=0'"
 			var readers int
-			if err := conn.QueryRow(t.Context(), query).Scan(&readers); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, conn.QueryRow(t.Context(), query).Scan(&readers))
 			peak = max(peak, readers)
 		}
 		exec("ROLLBACK")

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
@@ -23,9 +25,7 @@ func TestBundleHasNoSecrets(t *testing.T) {
 	}
 	c.Token = cluster.ParseToken(t, r.Out)
 	cfg, err := config.Load(n.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	broken := n.Dir + ".broken"
 	cfg.API.TokenFile = n.Dir + ".token"
 	cfg.Hooks.OnRoleChange = []string{"/bin/true", "--auth", "Canary1hook"}
@@ -37,12 +37,8 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		"work_mem":        "5MB",
 	}
 	const token = "Canary4token-of-the-rest-api"
-	if err := os.WriteFile(cfg.API.TokenFile, []byte(token), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := cfg.Save(n.Config()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(cfg.API.TokenFile, []byte(token), 0o600))
+	require.NoError(t, cfg.Save(n.Config()))
 	n.Start()
 	c.WaitHealthy()
 	other := c.Join(0, "n2")[0]
@@ -50,9 +46,7 @@ func TestBundleHasNoSecrets(t *testing.T) {
 	for _, value := range []string{"sshpass -p Canary5past true", "VAULT=Canary6state true"} {
 		mustRun(t, n, "config", "set", "-p", "archive_cleanup_command="+value)
 	}
-	if err := os.WriteFile(broken, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(broken, nil, 0o600))
 	mustRun(t, n, "psql", "postgres", "--", "-c", "ALTER SYSTEM SET recovery_end_command = 'true Canary7auto'",
 		"-c", "CREATE TABLE t ()", "-c", "SELECT pg_reload_conf(), pg_switch_wal()",
 		"-c", "SELECT no_function($x$Canary8sql$x$)",

@@ -23,6 +23,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/test/harness/cluster"
@@ -63,9 +64,7 @@ func (k *canaries) path(name string) string { return filepath.Join(k.dir, name) 
 
 func (k *canaries) must(err error) {
 	k.t.Helper()
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	require.NoError(k.t, err)
 }
 
 // recreate creates the files from scratch, with new contents.

@@ -20,6 +20,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/cluster"
@@ -33,18 +35,14 @@ func TestCertificates(t *testing.T) {
 	c := cluster.New(t)
 	n1, n2 := c.NewNode("n1", 0), c.NewNode("n2", 0)
 	own := filepath.Join(c.Dir, "own")
-	if err := os.Mkdir(own, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Mkdir(own, 0o700))
 	certFile, keyFile := filepath.Join(own, "n1.crt"), filepath.Join(own, "n1.key")
 	caFile := filepath.Join(own, "ca.crt")
 	ownCA, other := newAuthority(t, "own"), newAuthority(t, "other")
 	put := func(cert, key, cas []byte) {
 		t.Helper()
 		for path, data := range map[string][]byte{keyFile: key, certFile: cert, caFile: cas} {
-			if err := os.WriteFile(path, data, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(path, data, 0o600))
 		}
 	}
 	soon, past := time.Now().Add(time.Hour), time.Now().Add(-time.Minute)
@@ -54,16 +52,12 @@ func TestCertificates(t *testing.T) {
 	configure := func(n *cluster.Node) {
 		t.Helper()
 		cfg, err := config.Load(n.Config())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		cfg.API.TLS, cfg.Certificates.Lifetime, cfg.Certificates.CAFile = "on", life, caFile
 		if n == n1 { // n2 gets all its certificates from the cluster's CA.
 			cfg.Certificates.CertFile, cfg.Certificates.KeyFile = certFile, keyFile
 		}
-		if err := cfg.Save(n.Config()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cfg.Save(n.Config()))
 	}
 	r := n1.BootstrapOnly()
 	wantExitZero(t, r)
@@ -92,9 +86,7 @@ func TestCertificates(t *testing.T) {
 	}
 
 	id, err := statedir.Dir(n1.Dir).Load()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	nodes := "matriarch/rpc/" + id.ClusterID + "/1"
 	c.Run("automatic renewal", func(t *testing.T) {
 		type was struct {
@@ -248,9 +240,7 @@ func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer raw.Close()
 	if deadline, ok := ctx.Deadline(); ok {
 		_ = raw.SetDeadline(deadline)
@@ -263,14 +253,11 @@ func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 		if _, err = raw.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err == nil { // SSLRequest
 			_, err = io.ReadFull(raw, answer)
 		}
-		if err != nil || answer[0] != 'S' {
-			t.Fatalf("%s has no TLS: %q %v", addr, answer, err)
-		}
+		require.NoError(t, err, "%s has no TLS", addr)
+		require.EqualValues(t, 'S', answer[0], "%s has no TLS", addr)
 	}
 	conn := tls.Client(raw, cfg)
-	if err := conn.HandshakeContext(ctx); err != nil {
-		t.Fatalf("TLS handshake with %s: %v", addr, err)
-	}
+	require.NoError(t, conn.HandshakeContext(ctx), "TLS handshake with %s", addr)
 	return conn.ConnectionState().PeerCertificates[0]
 }
 
@@ -285,9 +272,8 @@ func newAuthority(t *testing.T, name string) authority {
 	t.Helper()
 	a := authority{t: t}
 	var err error
-	if a.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
-		t.Fatal(err)
-	}
+	a.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	require.NoError(t, err)
 	x := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
@@ -297,9 +283,7 @@ func newAuthority(t *testing.T, name string) authority {
 	if err == nil {
 		a.cert, err = x509.ParseCertificate(der)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return a
 }
 
@@ -311,21 +295,15 @@ func (a authority) pem() []byte {
 func (a authority) issue(ip string, from, to time.Time) (certPEM, keyPEM []byte) {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, err)
 	x := &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"},
 		IPAddresses: []net.IP{net.ParseIP(ip)}, DNSNames: []string{ip}, NotBefore: from, NotAfter: to,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, x, a.cert, key.Public(), a.key)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, err)
 	raw, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, err)
 	certPEM = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	return certPEM, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
@@ -80,14 +81,10 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 
 	c.Run("a role without a stored password", func(t *testing.T) {
 		conn, err := tryLogin(t, c1, "plain", linkPassword, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer conn.Close(context.WithoutCancel(t.Context()))
 		_, err = conn.Exec(t.Context(), "UPDATE notes SET note = 'z'")
-		if err == nil || !strings.Contains(err.Error(), "password") {
-			t.Errorf("the role's write to the workers was not refused: %v", err)
-		}
+		require.ErrorContains(t, err, "password", "the role's write to the workers was not refused")
 	})
 
 	c.Run("status --check fails while a table's owner cannot reach the workers", func(*testing.T) {
@@ -101,9 +98,7 @@ func TestCitusConnectionsOfOrdinaryRoles(t *testing.T) {
 		pair := func(name string) *tls.Certificate {
 			file := filepath.Join(c1.Dir, "pg", "tls", name)
 			p, err := tls.LoadX509KeyPair(file+".crt", file+".key")
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			return &p
 		}
 		for _, x := range []struct {
@@ -186,17 +181,11 @@ func nonLoopbackIP() net.IP {
 func foreignCertificate(t *testing.T) *tls.Certificate {
 	t.Helper()
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "n", Role: "postgres"}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	p, err := tls.X509KeyPair(cert, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return &p
 }
 
@@ -210,9 +199,7 @@ type tlsClient struct {
 func tryLogin(t *testing.T, n *cluster.Node, user, password string, as *tlsClient) (*pgx.Conn, error) {
 	t.Helper()
 	cfg, err := pgx.ParseConfig(fmt.Sprintf("postgres://%s/app?sslmode=prefer&user=%s", n.PG(), user))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg.Password = password
 	if as != nil {
 		cfg.Fallbacks = nil

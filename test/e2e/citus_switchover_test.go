@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -93,9 +95,7 @@ func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
 	coord.Exec("app", "CREATE TABLE facts (id bigint)",
 		"SELECT create_distributed_table('facts', 'id', shard_count => 4)")
 	conn, err := coord.Connect(t.Context(), "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer conn.Close(t.Context())
 
 	written := make(chan error, 1)
@@ -106,9 +106,7 @@ func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
 			written <- err
 		}()
 	})
-	if err := <-written; err != nil {
-		t.Errorf("a write during the failed switchover: %v", err)
-	}
+	require.NoError(t, <-written, "a write during the failed switchover")
 	if r.Code == 0 || !strings.Contains(r.Err, old.Name+" is the primary now") {
 		t.Errorf("%+v", r)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/internal/view"
@@ -101,9 +102,9 @@ func TestCitus(t *testing.T) {
 
 	c.Run("status", func(t *testing.T) {
 		d := waitMetadataInSync(c, b2)
-		if len(d) != 1 || d[0].Database != "app" || len(d[0].Nodes) != 3 {
-			t.Fatalf("%+v", d)
-		}
+		require.Len(t, d, 1)
+		require.Equal(t, "app", d[0].Database)
+		require.Len(t, d[0].Nodes, 3)
 		c.Eventually("both standbys have rows", func() error {
 			if n := len(waitMetadataInSync(c, b2)[0].Nodes[0].Rows); n != 5 {
 				return fmt.Errorf("%d rows", n)
@@ -170,15 +171,15 @@ func TestCitus(t *testing.T) {
 			t.Fatalf("exit %d %s", r.Code, r.Err)
 		}
 		d := waitMetadataInSync(c, a1, "--database", "web")
-		if len(d) != 1 || d[0].Database != "web" || len(d[0].Nodes) != 3 {
-			t.Errorf("%+v", d)
-		}
+		require.Len(t, d, 1)
+		require.Equal(t, "web", d[0].Database)
+		require.Len(t, d[0].Nodes, 3)
 		c.WaitPrimary(0).Exec("web", "CREATE TABLE pages (id bigint)",
 			"SELECT create_distributed_table('pages', 'id', shard_count => 4)",
 			"INSERT INTO pages SELECT generate_series(1, 10)")
-		if n, err := cluster.Query[int](a1, "web", "SELECT count(*)::int FROM pages"); err != nil || n != 10 {
-			t.Errorf("%d rows through a worker: %v", n, err)
-		}
+		n, err := cluster.Query[int](a1, "web", "SELECT count(*)::int FROM pages")
+		require.NoError(t, err)
+		require.Equal(t, 10, n)
 		c.WaitPrimary(0).Exec("web", "DROP TABLE pages")
 		unlistDatabase(c, a1, "app", "web")
 		// Only Citus itself may stay in the database: the deadlock detector of each worker keeps a session open.
@@ -193,9 +194,9 @@ func TestCitus(t *testing.T) {
 		})
 		c.WaitPrimary(0).Exec("postgres", "DROP DATABASE web WITH (FORCE)")
 		r := a1.CLI("config", "set", "citus_pool_port=1")
-		if r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") || !strings.Contains(r.Err, a1.Name+": ") {
-			t.Errorf("a port without a connection pool: exit %d %s", r.Code, r.Err)
-		}
+		require.Equal(t, 1, r.Code, "a port without a connection pool")
+		require.Contains(t, r.Err, "nothing was changed")
+		require.Contains(t, r.Err, a1.Name+": ")
 		if n := len(waitMetadataInSync(c, a1)); n != 1 {
 			t.Errorf("%d databases", n)
 		}
@@ -277,9 +278,7 @@ func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node)
 		t.Fatalf("shards are in %d groups", n)
 	}
 	session, err := coord.Connect(t.Context(), "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer session.Close(context.WithoutCancel(t.Context()))
 	for i := range 3 {
 		var rows [][]any
@@ -316,13 +315,10 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 	runCommand(c, from, "citus", "drain", "2", "--undo")
 	if !standin { // A move waits for this transaction, which ends with the coordinator.
 		conn, err := old.Connect(t.Context(), "app")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer conn.Close(t.Context())
-		if _, err := conn.Exec(t.Context(), "BEGIN; DELETE FROM facts"); err != nil {
-			t.Fatal(err)
-		}
+		_, err = conn.Exec(t.Context(), "BEGIN; DELETE FROM facts")
+		require.NoError(t, err)
 	}
 	if r := runCommand(c, from, "citus", "rebalance", "--plan"); !strings.Contains(r.Out, "facts") {
 		t.Errorf("%s%s", r.Out, r.Err)

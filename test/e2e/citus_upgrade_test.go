@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -54,9 +56,7 @@ func newPrivateInstallation(t *testing.T, root string) privateInstallation {
 
 func failOn(t *testing.T, err error) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 // replaceFile replaces a file or a link atomically with an edited copy, as a package manager does.

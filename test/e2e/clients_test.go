@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -84,9 +86,7 @@ func (x client) start(t *testing.T, addrs []string) *clientResults {
 		cmd.Stderr = os.Stderr
 		err = cmd.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -153,9 +153,8 @@ func TestClients(t *testing.T) {
 			p := c.WaitPrimary(0)
 			p.FreezeSenders()
 			const emit = "SELECT pg_logical_emit_message(false, 'test', 'only here')::text"
-			if _, err := cluster.Query[string](p, "postgres", emit); err != nil {
-				t.Fatal(err)
-			}
+			_, err := cluster.Query[string](p, "postgres", emit)
+			require.NoError(t, err)
 			p.PowerOff()
 			c.WaitPrimary(0, p)
 			p.Start()

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -73,9 +75,8 @@ func TestPrimaryStopsCleanlyWithoutMajority(t *testing.T) {
 	primary := c.WaitPrimary(0, voter)
 	c.WaitHealthy()
 	checkpointer := query[int](t, voter, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
-	if err := syscall.Kill(checkpointer, syscall.SIGSTOP); err != nil { // The switchover waits for a checkpoint.
-		t.Fatal(err)
-	}
+	// The switchover waits for a checkpoint.
+	require.NoError(t, syscall.Kill(checkpointer, syscall.SIGSTOP))
 	primary.Signal(cluster.Agent, syscall.SIGINT)
 	c.Eventually("the switchover has begun", func() error {
 		if c.GroupState(0).Op == nil {
@@ -86,9 +87,9 @@ func TestPrimaryStopsCleanlyWithoutMajority(t *testing.T) {
 	voter.PowerOff()
 	code := primary.WaitExit()
 	out, err := exec.Command(pgtest.Tools(t).Path("pg_controldata"), primary.DataDir()).Output()
-	if code != 0 || err != nil || !strings.Contains(string(out), " shut down\n") {
-		t.Errorf("exit %d, pg_controldata: %v\n%s", code, err, out)
-	}
+	require.Zero(t, code)
+	require.NoError(t, err)
+	require.Contains(t, string(out), " shut down\n")
 }
 
 // TestOneStandbyIsNotEnough checks that no primary is elected while the primary and one of two standbys are down. The
@@ -122,9 +123,7 @@ func TestStaleDataDirectoryDoesNotCount(t *testing.T) {
 	back, behind := others(nodes, p)[0], others(nodes, p)[1]
 	swap := func(from, to string) {
 		t.Helper()
-		if err := os.Rename(from, to); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Rename(from, to))
 	}
 	former := back.DataDir() + "-former"
 	back.Stop()

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -27,9 +29,7 @@ func TestDamagedFiles(t *testing.T) {
 	}
 	must := func(t *testing.T, err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	countSetAside := func(n *cluster.Node) int {
 		found, _ := filepath.Glob(n.DataDir() + ".set-aside-*")

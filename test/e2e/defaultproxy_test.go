@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 )
@@ -14,9 +16,7 @@ import (
 func occupyProxyPort(t *testing.T, c *cluster.Cluster, name string) *cluster.Node {
 	n := c.NewNode(name, 0)
 	l, err := net.Listen("tcp", n.ToCoordinator())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = l.Close() })
 	return n
 }
@@ -43,9 +43,8 @@ func TestDefaultProxyRefusesTakenPort(t *testing.T) {
 			t.Fatalf("%+v", r)
 		}
 	}
-	if _, err := os.Stat(n.Config()); err == nil {
-		t.Fatal("a refused command has written the file")
-	}
+	_, err := os.Stat(n.Config())
+	require.Error(t, err, "a refused command has written the file")
 	if len(c.State().Nodes) != 1 {
 		t.Fatal("a refused command has added the node")
 	}

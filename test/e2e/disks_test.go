@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -54,13 +56,9 @@ func TestDisks(t *testing.T) {
 	create("after", "c")
 	p.Exec(cluster.Database, "VACUUM FREEZE accounts", "CHECKPOINT")
 	file, err := cluster.Query[string](p, cluster.Database, "SELECT pg_relation_filepath('accounts')")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	living, err := os.Stat(filepath.Join(p.DataDir(), file))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 
 	flags := []string{"--wal-dir", dir("n2", "wal")}
 	for _, place := range []string{"a", "b", "c"} {
@@ -85,9 +83,9 @@ func TestDisks(t *testing.T) {
 	if len(aside) != 1 {
 		t.Fatalf("set aside: %v", aside)
 	}
-	if now, err := os.Stat(aside[0]); err != nil || !now.ModTime().Equal(living.ModTime()) {
-		t.Errorf("a clone or restore has written into the live tablespace: %v", err)
-	}
+	now, err := os.Stat(aside[0])
+	require.NoError(t, err, "a clone or restore has written into the live tablespace")
+	require.True(t, now.ModTime().Equal(living.ModTime()))
 
 	out := manual(t, "Where new standbys come from").run(p, "--wait", "--wait --yes")
 	if !strings.Contains(out, "was cloned from n1") || !strings.Contains(out, "was cloned from backup") {

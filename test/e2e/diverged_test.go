@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -129,9 +131,7 @@ func listFiles(t *testing.T, dir string) (out []string) {
 func runPGTool(t *testing.T, stdin, name string, args ...string) string {
 	t.Helper()
 	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, tools.Path(name), args...)
@@ -169,13 +169,9 @@ func promoteManually(t *testing.T, n *cluster.Node, sql string) {
 	removeLockFiles(n)
 	hba := filepath.Join(n.Dir, "run", "hand.conf")
 	//nolint:gosec // PostgreSQL's account must read the file.
-	if err := os.WriteFile(hba, []byte("local all all trust\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(hba, []byte("local all all trust\n"), 0o644))
 	//nolint:gosec // PostgreSQL's account must read the file.
-	if err := os.WriteFile(filepath.Join(n.DataDir(), "standby.signal"), nil, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(n.DataDir(), "standby.signal"), nil, 0o644))
 	opts := fmt.Sprintf("-c listen_addresses= -c port=6432 -c unix_socket_directories=%[1]s/run -c hba_file=%[2]s "+
 		"-c primary_conninfo= -c synchronous_standby_names= -c hot_standby=on", n.Dir, hba)
 	runPGTool(t, "", "pg_ctl", "start", "-w", "-D", n.DataDir(), "-l", filepath.Join(n.Dir, "run", "hand.log"), "-o",

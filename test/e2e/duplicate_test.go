@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 )
 
@@ -17,21 +19,16 @@ func TestCopyOfRunningNodeExits(t *testing.T) {
 	c.WaitPrimary(0)
 	original.Interrupt()
 	twin := c.NewNode("twin", 0)
-	if out, err := exec.CommandContext(t.Context(), "cp", "-aT", original.Dir, twin.Dir).CombinedOutput(); err != nil {
-		t.Fatalf("copy the node: %v\n%s", err, out)
-	}
+	out, err := exec.CommandContext(t.Context(), "cp", "-aT", original.Dir, twin.Dir).CombinedOutput()
+	require.NoError(t, err, "copy the node: %s", out)
 	original.Start()
 	c.WaitPrimary(0)
 	config, err := os.ReadFile(original.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for i, advertise := range []string{twin.Peer(), original.Peer()} {
 		adapted := strings.NewReplacer(original.Dir, twin.Dir, original.IP, twin.IP).Replace(string(config)) +
 			"advertise: " + advertise + "\n"
-		if err := os.WriteFile(twin.Config(), []byte(adapted), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(twin.Config(), []byte(adapted), 0o600))
 		twin.Start()
 		if code := twin.WaitExit(); code == 0 || strings.Count(twin.Log(), "is a copy of a running node") <= i {
 			t.Errorf("a copy that advertises %s exits with %d:\n%s", advertise, code, twin.Log())

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/api/ui"
@@ -91,9 +93,8 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 		} {
 			wantOutput(t, operator(strings.Fields(command)...), false, "requires the admin role")
 		}
-		if _, err := os.Stat(marker); err == nil {
-			t.Error("the operator's program has run")
-		}
+		_, err := os.Stat(marker)
+		require.Error(t, err, "the operator's program has run")
 		wantOutput(t, operator("config", "set", "-p", "work_mem=9MB"), true, "work_mem")
 	})
 
@@ -106,9 +107,7 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 			filepath.Join(n1.Dir, "pg/tls/replication"): true, filepath.Join(arbiter.Dir, "tls/node"): false,
 		} {
 			pair, err := tls.LoadX509KeyPair(files+".crt", files+".key")
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			conn, err := tryLogin(t, n1, "owner", "", &tlsClient{net.ParseIP(arbiter.IP), &pair})
 			if err == nil {
 				conn.Close(t.Context())
@@ -123,16 +122,12 @@ func TestNoPrivilegeEscalation(t *testing.T) {
 // attackWithArbiterKey makes raw calls on a database node that is the Raft leader.
 func attackWithArbiterKey(t *testing.T, c *cluster.Cluster, arbiter, target *cluster.Node) {
 	certificate, err := statedir.Dir(arbiter.Dir).TLS()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	client := transport.NewClient(&transport.Dialer{Network: transport.TCP{}, Identity: certificate})
 	defer client.Close()
 	propose := func(command fsm.Command) consensus.ProposeRequest {
 		data, err := fsm.Encode(command, "", time.Now())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return consensus.ProposeRequest{Data: data}
 	}
 	token := fsm.Token{ID: "t1", Hash: pki.HashSecret("x"), Uses: 1, Expires: time.Now().Add(time.Hour)}

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -23,9 +25,9 @@ func TestFailover(t *testing.T) {
 			t.Errorf("the first node should be primary, not %s", p.Name)
 		}
 		names, err := cluster.Query[string](p, "postgres", "SHOW synchronous_standby_names")
-		if err != nil || !strings.HasPrefix(names, "ANY 1 (") || strings.Count(names, ",") != 1 {
-			t.Errorf("synchronous_standby_names is %q (%v), want ANY 1 of two", names, err)
-		}
+		require.NoError(t, err)
+		require.True(t, strings.HasPrefix(names, "ANY 1 ("), names)
+		require.Equal(t, 1, strings.Count(names, ","))
 		for _, n := range nodes {
 			want := http.StatusServiceUnavailable
 			if n == p {

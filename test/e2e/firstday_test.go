@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
@@ -25,9 +27,7 @@ func TestFirstDay(t *testing.T) {
 	t.Parallel()
 	const doc = "../../docs/guide/first-day.md"
 	text, err := os.ReadFile(doc)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c := cluster.New(t)
 	c.UsesDefaultProxy = true
 	c.Bootstrap("db1", "--no-citus")
@@ -51,9 +51,7 @@ func TestFirstDay(t *testing.T) {
 		out.WriteString(day.run(c.Named(host), command))
 	}
 	if os.Getenv("MATRIARCH_WRITE_DOC") != "" {
-		if err := os.WriteFile(doc, []byte(out.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(doc, []byte(out.String()), 0o644))
 	}
 }
 
@@ -84,9 +82,7 @@ exec %s "$@"
 		d.t.Fatal(err)
 	}
 	//nolint:gosec // The script must be executable.
-	if err := os.WriteFile(filepath.Join(bin, "matriarch"), []byte(script), 0o755); err != nil {
-		d.t.Fatal(err)
-	}
+	require.NoError(d.t, os.WriteFile(filepath.Join(bin, "matriarch"), []byte(script), 0o755))
 }
 
 // replacements returns pairs of a path or address in the document and its value in this test.
@@ -124,9 +120,7 @@ func (d *walkthrough) run(n *cluster.Node, command string) string {
 		n.WaitExit()
 	}
 	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	require.NoError(d.t, err)
 	script := tokenPattern.ReplaceAllString(strings.NewReplacer(names...).Replace(command), d.token)
 	cmd := exec.CommandContext(d.t.Context(), "sh", "-c", script)
 	cmd.Env = append(os.Environ(), "TZ=UTC", "TERM=dumb", "PSQL_PAGER=cat",

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -48,9 +50,7 @@ func listRepository(t *testing.T, name string) string {
 	//nolint:gosec // The test created the directory.
 	cmd := exec.CommandContext(t.Context(), "find", top+"/archive/"+name, top+"/backup/"+name, "-printf", "%p %s %T@\n")
 	out, err := cmd.Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return string(out)
 }
 
@@ -209,15 +209,12 @@ func TestCopyBesideProduction(t *testing.T) {
 		"INSERT INTO accounts SELECT n, 10 FROM generate_series(1, 100) n", "CREATE ROLE shop LOGIN",
 		"INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
 	hold, err := coord.Connect(t.Context(), "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer hold.Close(context.WithoutCancel(t.Context()))
 	// The move replicates, and then waits for this writer.
 	const lockShards = "BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid)) FROM pg_dist_shard"
-	if _, err := hold.Exec(t.Context(), lockShards); err != nil {
-		t.Fatal(err)
-	}
+	_, err = hold.Exec(t.Context(), lockShards)
+	require.NoError(t, err)
 	coord.Exec("app", "SELECT citus_set_node_property('"+a.IP+"', 6432, 'shouldhaveshards', false)",
 		"SELECT citus_rebalance_start(drain_only => true, shard_transfer_mode => 'force_logical')")
 	waitQueryResult(prod, b, "app", "SELECT count(*) FROM pg_subscription WHERE subenabled", 1)

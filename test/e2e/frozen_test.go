@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/full"
 )
 
@@ -21,19 +23,16 @@ func TestFrozenWorker(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	session, err := coordinator.Connect(ctx, "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = session.Close(ctx) }()
 	const write = "UPDATE items SET id = id"
-	if _, err := session.Exec(ctx, "BEGIN; "+write); err != nil {
-		t.Fatal(err)
-	}
+	_, err = session.Exec(ctx, "BEGIN; "+write)
+	require.NoError(t, err)
 	old.FreezeAll()
 	defer old.PowerOff()
-	if _, err := session.Exec(ctx, write); err == nil || ctx.Err() != nil {
-		t.Fatalf("the waiting session did not fail in time: %v", err)
-	}
+	_, err = session.Exec(ctx, write)
+	require.Error(t, err, "the waiting session did not fail in time")
+	require.NoError(t, ctx.Err())
 	c.Eventually("the session's locks are released, and the new primary is used", func() error {
 		_ = session.Close(ctx)
 		next, err := coordinator.Connect(ctx, "app")

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -36,9 +38,9 @@ func TestGroups(t *testing.T) {
 			t.Errorf("system identifiers %q and %q: want a different one for each group", a, b)
 		}
 		r := b1.CLI("list", "--group", "1")
-		if r.Code != 0 || !strings.Contains(r.Out, "b1") || strings.Contains(r.Out, "| a1 ") {
-			t.Errorf("list --group 1: exit %d\n%s%s", r.Code, r.Out, r.Err)
-		}
+		require.Zero(t, r.Code, "list --group 1: %s", r.Err)
+		require.Contains(t, r.Out, "b1", "list --group 1: %s", r.Err)
+		require.NotContains(t, r.Out, "| a1 ", "list --group 1: %s", r.Err)
 	})
 	w1 := c.Write(1)
 

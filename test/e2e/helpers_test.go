@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 )
@@ -29,9 +31,7 @@ func httpStatus(t *testing.T, n *cluster.Node, path string) int {
 func inode(t *testing.T, path string) uint64 {
 	t.Helper()
 	st, err := os.Stat(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return st.Sys().(*syscall.Stat_t).Ino
 }
 
@@ -68,9 +68,7 @@ func initDB(t *testing.T, n *cluster.Node) {
 	if err := os.MkdirAll(n.Dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's account must traverse it.
 		t.Fatal(err)
 	}
-	if err := os.Mkdir(n.DataDir(), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Mkdir(n.DataDir(), 0o700))
 	chownTo(t, n.DataDir(), "postgres")
 	runPGTool(t, "", "initdb", "-D", n.DataDir(), "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-k")
 }
@@ -82,9 +80,7 @@ func chownTo(t *testing.T, path, name string) {
 		return
 	}
 	uid, gid := cluster.IDs(t, name)
-	if err := os.Chown(path, int(uid), int(gid)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chown(path, int(uid), int(gid)))
 }
 
 func mkdirFor(t *testing.T, dir, name string) {

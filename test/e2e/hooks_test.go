@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -39,13 +41,9 @@ func TestHooks(t *testing.T) {
 	for _, n := range nodes {
 		n.Stop()
 		cfg, err := config.Load(n.Config())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		cfg.Hooks.PrePromote, cfg.Hooks.FenceCommand = check, fence
-		if err := cfg.Save(n.Config()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cfg.Save(n.Config()))
 		n.Start()
 	}
 	c.WaitHealthy()
@@ -54,17 +52,13 @@ func TestHooks(t *testing.T) {
 	standbys := others(nodes, old)
 	// Candidates at the same LSN are tried in the order of their names.
 	refuser, taker := standbys[0], standbys[1]
-	if err := os.WriteFile(filepath.Join(dir, "refuse-"+refuser.Name), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "refuse-"+refuser.Name), nil, 0o600))
 	w := c.Write(0)
 	w.Check() // This also stops the writer.
 	c.WaitHealthy()
 	epoch := c.GroupState(0).Epoch
 	for _, f := range []string{"asked", "fenced"} { // The restarts may have caused a failover.
-		if err := os.RemoveAll(filepath.Join(dir, f)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, f)))
 	}
 	old.Freeze(cluster.Agent) // A running agent writes a WAL record every 2 s.
 	c.Eventually("the standbys have received all WAL", func() error {
@@ -124,9 +118,7 @@ func TestCallbacks(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	dir := filepath.Join(c.Dir, "callbacks")
 	//nolint:gosec // PostgreSQL's account writes to the directory.
-	if err := errors.Join(os.Mkdir(dir, 0o777), os.Chmod(dir, 0o777)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.Mkdir(dir, 0o777), os.Chmod(dir, 0o777)))
 	script := filepath.Join(dir, "record")
 	body := fmt.Sprintf(`#!/bin/sh
 echo "$*" >>%[1]s/$MATRIARCH_NODE
@@ -137,17 +129,13 @@ if test -e %[1]s/hang; then rm %[1]s/hang; sleep 600; fi
 	}
 	for _, n := range nodes {
 		cfg, err := config.Load(n.Config())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		record := []string{script}
 		cfg.Hooks.Timeout, cfg.Hooks.BeforeStop = 3*time.Second, []string{script, "before_stop"}
 		cfg.Hooks.Patroni = config.Callbacks{
 			OnStart: record, OnStop: record, OnRestart: record, OnReload: record, OnRoleChange: record,
 		}
-		if err := cfg.Save(n.Config()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cfg.Save(n.Config()))
 	}
 	wantExitZero(t, nodes[0].CLI("reload"))
 	c.WaitHealthy()
@@ -184,9 +172,7 @@ if test -e %[1]s/hang; then rm %[1]s/hang; sleep 600; fi
 	c.WaitHealthy()
 
 	//nolint:gosec // PostgreSQL's account removes the file.
-	if err := os.WriteFile(filepath.Join(dir, "hang"), nil, 0o666); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "hang"), nil, 0o666))
 	switchOver(c, p, "--candidate", s.Name, "--yes")
 	expect(p, "before_stop", "on_stop primary", "on_role_change replica")
 	expect(s, "on_role_change primary")
@@ -211,8 +197,6 @@ if test -e %[1]s/hang; then rm %[1]s/hang; sleep 600; fi
 func readTextFile(t *testing.T, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return string(b)
 }

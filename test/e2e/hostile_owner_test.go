@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -166,14 +167,11 @@ func execAsHostile(t *testing.T, n *cluster.Node, database string, statements ..
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(),
 		"postgres://hostile@"+n.PG()+"/"+database+"?sslmode=require&password="+url.PathEscape(linkPassword))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer conn.Close(context.WithoutCancel(t.Context()))
 	for _, sql := range statements {
-		if _, err := conn.Exec(t.Context(), sql); err != nil {
-			t.Fatalf("%s: %v", sql, err)
-		}
+		_, err := conn.Exec(t.Context(), sql)
+		require.NoError(t, err, sql)
 	}
 }
 

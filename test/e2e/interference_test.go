@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 	"matriarch/internal/view"
@@ -28,23 +29,18 @@ func execOnSocket(t *testing.T, n *cluster.Node, statements ...string) {
 	defer cancel()
 	const options = "user=postgres dbname=postgres statement_timeout=0 default_transaction_read_only=off"
 	c, err := pgx.Connect(ctx, fmt.Sprintf("host=%s port=%d %s", socketDir(t, n), 6432, options))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.Close(ctx)
 	for _, s := range statements {
-		if _, err := c.Exec(ctx, s); err != nil {
-			t.Fatalf("%s: %v", s, err)
-		}
+		_, err := c.Exec(ctx, s)
+		require.NoError(t, err, s)
 	}
 }
 
 func socketDir(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	cfg, err := config.Load(n.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return cfg.Complete().PostgreSQL.SocketDir
 }
 
@@ -55,9 +51,7 @@ func holdSnapshot(t *testing.T, n *cluster.Node, table string) {
 	if err == nil {
 		_, err = c.Exec(t.Context(), "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT * FROM "+table)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close(context.WithoutCancel(t.Context())) })
 }
 
@@ -66,9 +60,7 @@ func startFrozenReceiver(t *testing.T, n *cluster.Node) {
 	t.Helper()
 	bin, dir := pgtest.Tools(t).Path("pg_receivewal"), t.TempDir()
 	cmd := exec.Command(bin, "-D", dir, "-h", socketDir(t, n), "-p", "6432", "-U", "postgres", "-w")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	for begun := time.Now(); time.Since(begun) < 30*time.Second; {
 		if files, _ := filepath.Glob(filepath.Join(dir, "*")); len(files) > 0 {
@@ -84,9 +76,7 @@ func startCPULoad(t *testing.T, loops int) {
 	t.Helper()
 	for range loops {
 		cmd := exec.Command("sh", "-c", "while :; do :; done")
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cmd.Start())
 		t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	}
 }
@@ -294,9 +284,7 @@ func TestExternalInterference(t *testing.T) {
 					cfg.Node.Zone = with
 					err = cfg.Save(p.Config())
 				}
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				p.Signal(cluster.Agent, syscall.SIGHUP)
 			}
 			change("north")

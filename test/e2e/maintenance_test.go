@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
@@ -79,9 +81,7 @@ func TestMaintenance(t *testing.T) {
 		postmaster := p.PID(cluster.Postmaster)
 		sentinel := p.PID(cluster.Sentinel)
 		p.Kill9(cluster.Agent) // Kill the agent first, or it would kill the server.
-		if err := syscall.Kill(sentinel, syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, syscall.Kill(sentinel, syscall.SIGKILL))
 		now := c.WaitPrimary(0, p)
 		c.Eventually("list reports the unfenced server", func() error {
 			if r := now.CLI("list"); !strings.Contains(r.Out, "may still accept writes") {
@@ -158,12 +158,8 @@ func TestOnCrashStay(t *testing.T) {
 	for crash := 1; ; crash++ {
 		before := c.GroupState(0).Epoch
 		conn, err := p.Connect(t.Context(), cluster.Database)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := syscall.Kill(int(conn.PgConn().PID()), syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
+		require.NoError(t, syscall.Kill(int(conn.PgConn().PID()), syscall.SIGKILL))
 		_ = conn.Close(t.Context())
 		waitEpoch(c, before)
 		w.WaitAck()

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -89,10 +91,10 @@ func TestMajorityLoss(t *testing.T) {
 		c.WaitHealthy()
 		w.WaitAck()
 		st := c.State()
-		if e := st.Groups[0].Epoch; e.Inc != 2 || st.Cluster.Incarnation != 2 || len(st.Nodes) != len(nodes) {
-			t.Errorf("epoch %s, incarnation %d, %d nodes: want incarnation 2 with all nodes", e, st.Cluster.Incarnation,
-				len(st.Nodes))
-		}
+		e := st.Groups[0].Epoch
+		require.EqualValues(t, 2, e.Inc, e)
+		require.EqualValues(t, 2, st.Cluster.Incarnation)
+		require.Len(t, st.Nodes, len(nodes))
 	})
 
 	c.Run("failover after the recovery", func(t *testing.T) {
@@ -149,9 +151,7 @@ func describeFiles(t *testing.T, dir string) string {
 			continue
 		}
 		st, err := os.Stat(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		fmt.Fprintf(&b, "%s %d %s\n", path, st.Size(), st.ModTime().Format(time.RFC3339Nano))
 	}
 	return b.String()

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -69,9 +70,7 @@ func startOldGroup(t *testing.T) *upgradeLab {
 
 func (l *upgradeLab) must(err error) {
 	l.T.Helper()
-	if err != nil {
-		l.T.Fatal(err)
-	}
+	require.NoError(l.T, err)
 }
 
 // makeDir creates a directory that belongs to PostgreSQL's account.
@@ -289,9 +288,8 @@ func TestMajorUpgradeObjections(t *testing.T) {
 		"CREATE OR REPLACE FUNCTION tenant.key() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN "+
 			"IF current_setting('listen_addresses') = '' THEN RETURN tenant.attack(); END IF; RETURN 1; END$$")
 	wantRefusal(t, p.CLI(l.upgradeArgs("--dry-run", "--drop-slots")...), "role tenant owns")
-	if _, err := os.Stat(marker); err == nil {
-		t.Error("the dry run has run an untrusted role's code as the superuser")
-	}
+	_, err := os.Stat(marker)
+	require.Error(t, err, "the dry run has run an untrusted role's code as the superuser")
 	p.Exec("app", "CREATE UNLOGGED TABLE places (p point)", "CREATE INDEX ON places USING gist (p)")
 	r = p.CLI(l.upgradeArgs("--dry-run", "--drop-slots", "--trust-owners")...)
 	if !strings.Contains(r.Err, "places") {
@@ -299,10 +297,10 @@ func TestMajorUpgradeObjections(t *testing.T) {
 	}
 	l.must(os.Remove(marker)) // The refusal was necessary.
 	t.Log(r.Out)
-	if r.Code != 0 || !strings.Contains(r.Out, "strict=true") || !strings.Contains(r.Out, "cannot connect for about") ||
-		l.GroupState(0).Epoch != epoch {
-		t.Fatalf("exit %d, epoch %s:\n%s%s", r.Code, l.GroupState(0).Epoch, r.Out, r.Err)
-	}
+	require.Zero(t, r.Code, r.Err)
+	require.Contains(t, r.Out, "strict=true", r.Err)
+	require.Contains(t, r.Out, "cannot connect for about", r.Err)
+	require.Equal(t, epoch, l.GroupState(0).Epoch, r.Err)
 	l.upgrade("--drop-slots", "--trust-owners")
 	l.Eventually("status reports the lost slot", func() error {
 		if r := p.CLI("status"); !strings.Contains(r.Out, "feed") {
@@ -558,9 +556,7 @@ func TestMajorUpgradeOnFullDisks(t *testing.T) {
 	space := l.makeDir("space")
 	mount := func(dir string) {
 		var owner syscall.Stat_t
-		if err := syscall.Stat(dir, &owner); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, syscall.Stat(dir, &owner))
 		if err := syscall.Mount("none", dir, "tmpfs", 0, fmt.Sprint("size=15m,uid=", owner.Uid)); err != nil {
 			t.Skipf("needs the right to mount: %v", err)
 		}

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -30,13 +32,9 @@ func TestMonitoring(t *testing.T) {
 
 	c.Run("every query has its metrics", func(t *testing.T) {
 		queries, err := monitoring.DashboardQueries()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		alerts, err := monitoring.Alerts()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, a := range alerts {
 			queries[a.Name] = a.Expr
 		}
@@ -95,9 +93,7 @@ func TestMonitoring(t *testing.T) {
 			}
 			for _, s := range secrets {
 				secret, err := os.ReadFile(s)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				for name, text := range files {
 					if strings.Contains(text, strings.TrimSpace(string(secret))) {
 						t.Errorf("%s contains %s", name, s)

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -134,9 +136,8 @@ for i in 1 2 3; do ip -n h$i addr flush dev eth0; ip -n h$i addr add 10.79.0.$i/
 
 func runShell(t *testing.T, script string) {
 	t.Helper()
-	if out, err := exec.Command("bash", "-ec", script).CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", script, err, out)
-	}
+	out, err := exec.Command("bash", "-ec", script).CombinedOutput()
+	require.NoError(t, err, "%s: %s", script, out)
 }
 
 func (n network) script() string {

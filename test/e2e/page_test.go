@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/config"
@@ -23,9 +25,8 @@ import (
 
 func requestPageLink(t *testing.T, n *cluster.Node) (link ui.PageLink) {
 	t.Helper()
-	if r := n.CLI("-o", "json", "ui", n.Name); json.Unmarshal([]byte(r.Out), &link) != nil {
-		t.Fatalf("%s%s", r.Out, r.Err)
-	}
+	r := n.CLI("-o", "json", "ui", n.Name)
+	require.NoError(t, json.Unmarshal([]byte(r.Out), &link), r.Err)
 	return link
 }
 
@@ -99,9 +100,7 @@ func TestPageActions(t *testing.T) {
 	cfg, err := config.Load(n.Config())
 	cfg.API.Writes, cfg.API.TokenFile = "on", filepath.Join(t.TempDir(), "token")
 	token := []byte(strings.Repeat("x", 20))
-	if err := errors.Join(err, os.WriteFile(cfg.API.TokenFile, token, 0o600), cfg.Save(n.Config())); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, os.WriteFile(cfg.API.TokenFile, token, 0o600), cfg.Save(n.Config())))
 	c.WaitHealthy()
 	mustRun(t, n, "reload", n.Name)
 	b := browser.Open(t, n.API())
@@ -203,9 +202,9 @@ func TestOutagesAreTimed(t *testing.T) {
 			}
 			c.WaitHealthy()
 			hasStep := slices.ContainsFunc(change.Steps, func(s view.Step) bool { return s.Kind == x.step })
-			if change.GapMS == 0 || change.AtLeast || !hasStep {
-				t.Errorf("got %+v, want an exact duration and the step %q", change, x.step)
-			}
+			require.NotZero(t, change.GapMS, "%q: %+v", x.step, change)
+			require.False(t, change.AtLeast, "%q: %+v", x.step, change)
+			require.True(t, hasStep, x.step)
 		})
 	}
 	w.Check()

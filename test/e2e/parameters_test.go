@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
@@ -52,9 +53,7 @@ func TestParameters(t *testing.T) {
 	if r.Code == 0 || !strings.Contains(r.Err, "invalid value") {
 		t.Errorf("%s%s", r.Out, r.Err)
 	}
-	if err := checkListOutput(t, nodes[0], "max_connections 200 -> 150", true); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, checkListOutput(t, nodes[0], "max_connections 200 -> 150", true))
 	if r := nodes[0].CLI("restart", "--pending", "--yes"); r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
 	}
@@ -123,9 +122,7 @@ func TestBadParameterIsReverted(t *testing.T) {
 		//nolint:gosec // PostgreSQL has to read the file.
 		err = errors.Join(os.Chmod(dir, 0o755), os.WriteFile(dir+"/broken.so", []byte("no library"), 0o644))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	r := nodes[0].CLI("config", "set", "-p", "shared_preload_libraries="+dir+"/broken.so", "-p", "work_mem=9MB")
 	if r.Code != 0 {
 		t.Fatalf("%s%s", r.Out, r.Err)
@@ -141,11 +138,10 @@ func TestBadParameterIsReverted(t *testing.T) {
 	}
 	before := startTimes()
 	r = p.CLI("restart", "--pending", "--yes")
-	if r.Code == 0 ||
-		!strings.Contains(r.Err, "is running again, but PostgreSQL failed to start with shared_preload_libraries") ||
-		!strings.Contains(r.Err, "of revision 1") {
-		t.Errorf("restart: exit %d %s%s", r.Code, r.Out, r.Err)
-	}
+	require.NotZero(t, r.Code, "restart: %s", r.Out)
+	require.Contains(t, r.Err, "is running again, but PostgreSQL failed to start with shared_preload_libraries",
+		"restart: %s", r.Out)
+	require.Contains(t, r.Err, "of revision 1", "restart: %s", r.Out)
 	restarted := 0
 	for i, at := range startTimes() {
 		if at != before[i] {
@@ -159,9 +155,7 @@ func TestBadParameterIsReverted(t *testing.T) {
 	if r.Code == 0 || !strings.Contains(r.Err, "nothing was restarted") {
 		t.Errorf("another restart: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	if err := checkListOutput(t, nodes[0], "failed to start with shared_preload_libraries", true); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, checkListOutput(t, nodes[0], "failed to start with shared_preload_libraries", true))
 	reports := 0
 	for _, n := range nodes {
 		reports += strings.Count(n.CLI("explain", n.Name).Out, "failed to start with shared_preload_libraries")
@@ -206,9 +200,7 @@ func TestParameterTrial(t *testing.T) {
 	run("config", "try", "-p", "max_files_per_process=900", "--node", s.Name, "--yes")
 	waitSetting(c, s, "max_files_per_process", "900")
 	waitSetting(c, other, "max_files_per_process", "1000")
-	if err := checkListOutput(t, p, "testing new values of max_files_per_process for another", true); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, checkListOutput(t, p, "testing new values of max_files_per_process for another", true))
 	p.PowerOff()
 	if next := c.WaitPrimary(0, p); next != other {
 		t.Errorf("%s was promoted although it is testing a parameter", next.Name)
@@ -245,9 +237,7 @@ func TestParameterImport(t *testing.T) {
 			t.Errorf("%s has %s %v", n.Name, got, err)
 		}
 	}
-	if err := checkListOutput(t, nodes[0], "restart pending", false); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, checkListOutput(t, nodes[0], "restart pending", false))
 }
 
 // checkClientsNeedTLS checks that a new cluster rejects application roles without TLS until an access rule allows them.

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 )
@@ -22,18 +24,12 @@ import (
 func TestPatroniClients(t *testing.T) {
 	c, nodes := startThreeNodes(t)
 	secret := filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(secret, []byte("s3cret\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(secret, []byte("s3cret\n"), 0o600))
 	for _, n := range nodes {
 		cfg, err := config.Load(n.Config())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		cfg.API.Writes, cfg.API.Username, cfg.API.PasswordFile = "on", "admin", secret
-		if err := cfg.Save(n.Config()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cfg.Save(n.Config()))
 	}
 	mustRun(t, nodes[0], "reload")
 	c.WaitHealthy()
@@ -73,9 +69,7 @@ func TestPatroniClients(t *testing.T) {
 		var st struct {
 			Started string `json:"postmaster_start_time"`
 		}
-		if err := json.Unmarshal([]byte(expect(n, "GET https:/patroni", "", 200, "{")), &st); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, json.Unmarshal([]byte(expect(n, "GET https:/patroni", "", 200, "{")), &st))
 		return st.Started
 	}
 

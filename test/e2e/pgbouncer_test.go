@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -38,10 +40,10 @@ func TestPgBouncer(t *testing.T) {
 		workers[0]: startPgBouncer(c, bouncer, workers[0]),
 	}
 	r := set()
-	if r.Code != 1 || !strings.Contains(r.Err, "a2: ") || strings.Contains(r.Err, "a1: ") ||
-		strings.Contains(r.Err, "c1: ") {
-		t.Fatalf("without the pool of a2: exit %d %s", r.Code, r.Err)
-	}
+	require.Equal(t, 1, r.Code, "without the pool of a2")
+	require.Contains(t, r.Err, "a2: ", "without the pool of a2")
+	require.NotContains(t, r.Err, "a1: ", "without the pool of a2")
+	require.NotContains(t, r.Err, "c1: ", "without the pool of a2")
 	pools[workers[1]] = startPgBouncer(c, bouncer, workers[1])
 	c.Eventually("the port is set", func() error {
 		if r := set(); r.Code != 0 {
@@ -133,19 +135,13 @@ server_tls_key_file = %[4]s/superuser.key
 			"hostssl all all 127.0.0.0/8 scram-sha-256\n",
 	} {
 		//nolint:gosec // PostgreSQL's account has to read the file.
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 	log, err := os.Create(filepath.Join(t.ArtifactDir(), "pool-"+n.Name+".log"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), program, filepath.Join(dir, "pool.ini"))
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = dir, log, log, cluster.AsPostgres(t)
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()

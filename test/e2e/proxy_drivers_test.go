@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/poll"
 	"matriarch/test/harness/cluster"
@@ -114,9 +115,7 @@ func startDriver(t *testing.T, name, program string, args ...string) *driver {
 func startPgx(t *testing.T, via *cluster.Node, name string) *driver {
 	ctx := t.Context()
 	conn, err := pgx.Connect(ctx, buildProxyURL(via, "shop"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var isStopped atomic.Bool
 	d := &driver{name: name, ended: make(chan struct{}), stop: func() { isStopped.Store(true) }}
 	go func() {

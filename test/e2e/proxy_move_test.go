@@ -22,6 +22,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness"
 	"matriarch/test/harness/cluster"
@@ -52,9 +53,7 @@ func buildProxyURL(via *cluster.Node, user string) string {
 func openShopSession(t *testing.T, via *cluster.Node, sql string) *pgx.Conn {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), buildProxyURL(via, "shop"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close(context.WithoutCancel(t.Context())) })
 	wantSQLState(t, conn, sql, "")
 	return conn
@@ -167,9 +166,8 @@ func replaceAgentOfPrimary(t *testing.T, c *cluster.Cluster) {
 	})
 	c.WaitHealthy()
 	upgraded := filepath.Join(c.Dir, "matriarch")
-	if out, err := exec.Command("cp", "-p", c.Bin, upgraded).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	out, err := exec.Command("cp", "-p", c.Bin, upgraded).CombinedOutput()
+	require.NoError(t, err, "%s", out)
 	p.Stop()
 	p.UseBinary(upgraded)
 	p.Start()
@@ -260,14 +258,11 @@ func checkCancelThroughOtherProxy(t *testing.T, c *cluster.Cluster) {
 	result := conn.PgConn().Exec(t.Context(), "SELECT pg_sleep(180)")
 	waitQueryResult(c, c.WaitPrimary(0), "app", "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", 1)
 	other, err := net.Dial("tcp", c.Nodes[1].ToCoordinator())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer other.Close()
 	packet, _ := key.Encode(nil)
-	if _, err := other.Write(packet); err != nil {
-		t.Fatal(err)
-	}
+	_, err = other.Write(packet)
+	require.NoError(t, err)
 	if err := result.Close(); !hasSQLState(err, "57014") {
 		t.Errorf("the query was not canceled: %v", err)
 	}
@@ -313,9 +308,7 @@ func checkTwoConnectionsMove(t *testing.T, c *cluster.Cluster) {
 	result := beginSwitchover(c.Nodes[0])
 	for unprobed := 1; unprobed == 1 && len(result) == 0; {
 		wantSQLState(t, outer, "BEGIN; SELECT pg_sleep(0.1)", "")
-		if err := outer.QueryRow(t.Context(), countUnprobed).Scan(&unprobed); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, outer.QueryRow(t.Context(), countUnprobed).Scan(&unprobed))
 		wantSQLState(t, inner, markerQuery, "")
 		wantSQLState(t, outer, "COMMIT", "")
 	}
@@ -332,16 +325,12 @@ func checkLeaderDiesInHold(t *testing.T, c *cluster.Cluster) {
 	}
 	p, leader := c.WaitPrimary(0), c.Leader()
 	held, frozen := openShopSession(t, p, markerQuery), openShopSession(t, leader, "SELECT 1")
-	if err := syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGSTOP))
 	agent := leader.PID(cluster.Agent) // On a busy machine, the search for a process can outlast the hold.
 	result := beginSwitchover(p)
 	waitQueryResult(c, p, "app", countUnprobed, 0)
-	if err := errors.Join(syscall.Kill(agent, syscall.SIGKILL),
-		syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGCONT)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(syscall.Kill(agent, syscall.SIGKILL),
+		syscall.Kill(int(frozen.PgConn().PID()), syscall.SIGCONT)))
 	leader.WaitExit()
 	leader.Start()
 	t.Logf("the switchover: %+v", <-result)
@@ -373,9 +362,7 @@ func checkNoKeyIsLogged(t *testing.T, c *cluster.Cluster) {
 	archive := filepath.Join(t.TempDir(), "support.tar.gz")
 	mustRun(t, c.Nodes[0], "support-bundle", archive)
 	files, err := harness.Unpack(archive)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, n := range c.Nodes {
 		files[n.LogFile()] = n.Log()
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/proxy"
 	"matriarch/test/harness/cluster"
@@ -72,9 +73,7 @@ func TestProxy(t *testing.T) {
 	c.Run("node frozen", func(t *testing.T) {
 		old := c.WaitPrimary(0)
 		idle, err := entry.ConnectVia(t.Context(), entry.ToCoordinator(), cluster.Database)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		ended := make(chan time.Time, 1)
 		go func() {
 			_, _ = idle.WaitForNotification(context.WithoutCancel(t.Context()))
@@ -113,14 +112,10 @@ func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, 
 	server := func(addr string) string {
 		t.Helper()
 		conn, err := entry.ConnectVia(t.Context(), addr, "postgres")
-		if err != nil {
-			t.Fatalf("connect to %s: %v", addr, err)
-		}
+		require.NoError(t, err, "connect to %s", addr)
 		t.Cleanup(func() { _ = conn.Close(context.WithoutCancel(t.Context())) })
 		var ip string
-		if err := conn.QueryRow(t.Context(), "SELECT host(inet_server_addr())").Scan(&ip); err != nil {
-			t.Fatalf("through %s: %v", addr, err)
-		}
+		require.NoError(t, conn.QueryRow(t.Context(), "SELECT host(inet_server_addr())").Scan(&ip), "through %s", addr)
 		return ip
 	}
 	for _, n := range c.Nodes {
@@ -129,9 +124,7 @@ func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, 
 		}
 		// The proxy of a worker cannot know the password of another group's superuser.
 		conn, err := entry.ConnectVia(t.Context(), n.ToWorker(), "postgres")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_ = conn.Close(t.Context())
 	}
 	// The proxy routes readers to a healthy standby only after it has learned that the standby accepts connections.
@@ -179,9 +172,7 @@ func checkProxyRouting(t *testing.T, c *cluster.Cluster, group []*cluster.Node, 
 		t.Errorf("unexpected output of status:\n%s", r.Out)
 	}
 	resp, err := http.Get("http://" + entry.API() + "/metrics")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer resp.Body.Close()
 	body, _ := io.ReadAll(resp.Body)
 	if !strings.Contains(string(body), `matriarch_proxy_active{listener="standby",name="w1",`) {

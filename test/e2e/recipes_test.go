@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -46,13 +48,10 @@ func TestDriverRecipes(t *testing.T) {
 
 	// This lock keeps the queries of the busy clients in flight. The next primary does not have it.
 	holder, err := first.Connect(t.Context(), cluster.Database)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer holder.Close(t.Context())
-	if _, err := holder.Exec(t.Context(), "BEGIN; LOCK commits IN SHARE MODE"); err != nil {
-		t.Fatal(err)
-	}
+	_, err = holder.Exec(t.Context(), "BEGIN; LOCK commits IN SHARE MODE")
+	require.NoError(t, err)
 	for _, x := range busy {
 		x.insert(t)
 	}
@@ -108,9 +107,7 @@ func startGuideCluster(t *testing.T) *cluster.Cluster {
 func writeRecipes(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/guide/drivers.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	dir := pgtest.CopyFromCheckout(t, "testdata/recipes")
 	for language, name := range map[string]string{
 		"go": "pgx.go", "js": "node.js", "python": "async.py", "haproxy": "haproxy.cfg", "ini": "pgbouncer.ini",
@@ -118,13 +115,10 @@ func writeRecipes(t *testing.T, n *cluster.Node) string {
 		_, rest, _ := strings.Cut(string(page), "```"+language+"\n")
 		recipe, _, ok := strings.Cut(rest, "```")
 		template, err := os.ReadFile(filepath.Join(dir, name))
-		if !ok || err != nil {
-			t.Fatalf("found no code block or no template for %s: %v", name, err)
-		}
+		require.True(t, ok, "found no code block or no template for %s", name)
+		require.NoError(t, err, name)
 		text := strings.Replace(string(template), "The test inserts the recipe here.", "\n"+recipe, 1)
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	runShell(t, fmt.Sprintf(`go build -o %[1]s/pgx %[1]s/pgx.go; javac %[1]s/Jdbc.java
 		cp -r %[2]s %[3]s/pg/tls/ca.crt %[1]s`, dir, nodeModules, n.Dir))
@@ -162,9 +156,7 @@ func startRecipeProgram(t *testing.T, dir string, cmd *exec.Cmd) {
 	t.Helper()
 	cmd.Dir = dir
 	cmd.Stderr = os.Stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
@@ -184,13 +176,9 @@ func startRecipeClient(c *cluster.Cluster, dir, role string, command []string) *
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Env = append(os.Environ(), "PGUSER="+role, "PGPASSWORD=client", "PGDATABASE="+cluster.Database)
 	input, err := cmd.StdinPipe()
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	output, err := cmd.StdoutPipe()
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	startRecipeProgram(c.T, dir, cmd)
 	x := &recipeClient{role: role, input: input, commits: make(chan time.Time, 1)}
 	go func() {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -36,9 +38,7 @@ func TestRecoverDistributedTable(t *testing.T) {
 		archiveNow(c, c.WaitPrimary(int(g)))
 	}
 	tools, err := host.FindTools(pgtest.Bin())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	replacements := func(dir string, more ...string) []string {
 		return append(more, "/var/tmp/past", dir, "/usr/lib/postgresql/15/bin", tools.Dir,
 			"matriarch-67bcb861-0", c.State().RepositoryName(0),
@@ -71,9 +71,7 @@ func TestRecoverDistributedTable(t *testing.T) {
 func makeScratchDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/tmp", "matriarch-past-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	if err := os.Chmod(dir, 0o777); err != nil { //nolint:gosec // postgres creates a directory in it
 		t.Fatal(err)

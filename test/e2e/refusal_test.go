@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -66,14 +68,10 @@ func TestJoinRefusals(t *testing.T) {
 	change := func(token string, f func(*pki.Token)) string {
 		t.Helper()
 		x, err := pki.ParseToken(token)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		f(&x)
 		out, err := x.Encode()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return out
 	}
 
@@ -126,9 +124,7 @@ func TestJoinRefusals(t *testing.T) {
 					return nil
 				},
 			})
-			if err == nil {
-				t.Errorf("%q: the handshake succeeded", protos)
-			}
+			require.Error(t, err, protos)
 		}
 	})
 
@@ -143,9 +139,8 @@ func TestJoinRefusals(t *testing.T) {
 		other := c.NewNode("other-data", 0)
 		initDB(t, other)
 		wantOneLineError(t, other.JoinOnly(good, n1.Peer()), 1, "system identifier", "move the directory away")
-		if _, err := os.Stat(other.Config()); err == nil {
-			t.Error("the refused join created a configuration file")
-		}
+		_, err := os.Stat(other.Config())
+		require.Error(t, err, "the refused join created a configuration file")
 	})
 
 	c.Run("clock and version", func(t *testing.T) {
@@ -160,13 +155,9 @@ func TestJoinRefusals(t *testing.T) {
 		} {
 			t.Run(bad.what, func(t *testing.T) {
 				token, err := pki.ParseToken(good)
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				_, csr, err := pki.NewKeyAndCSR()
-				if err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, err)
 				req := transport.JoinRequest{
 					NodeID: "6b1e42a0-6f57-4d1c-9d6c-5b8f5f3f1a01", Name: "newcomer", CSR: csr,
 					Version: "v1.0.0-test", Commands: fsm.Protocol, Now: time.Now(),
@@ -174,9 +165,7 @@ func TestJoinRefusals(t *testing.T) {
 				}
 				bad.change(&req)
 				_, err = transport.Join(t.Context(), transport.TCP{}, n1.Peer(), token, req)
-				if err == nil || !strings.Contains(err.Error(), bad.want) {
-					t.Errorf("%v should mention %q", err, bad.want)
-				}
+				require.ErrorContains(t, err, bad.want)
 			})
 		}
 	})

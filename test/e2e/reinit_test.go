@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 )
@@ -21,9 +23,7 @@ func TestReinit(t *testing.T) {
 	a, b := standbys[0], standbys[1]
 	asides := func() int {
 		found, err := filepath.Glob(a.DataDir() + ".set-aside-*")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return len(found)
 	}
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"matriarch/test/harness/cluster"
@@ -45,9 +46,7 @@ func makePostgresDir(c *cluster.Cluster, name string) string {
 		uid, gid := cluster.IDs(c.T, "postgres")
 		err = os.Chown(dir, int(uid), int(gid))
 	}
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	return dir
 }
 
@@ -71,9 +70,7 @@ func waitCloned(c *cluster.Cluster, n *cluster.Node, from string) {
 func recycleCurrentWAL(c *cluster.Cluster, p *cluster.Node) {
 	c.T.Helper()
 	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	c.Eventually("the primary has removed "+name, func() error {
 		writeSegments(p, 1)
 		p.Exec("postgres", "CHECKPOINT")
@@ -97,9 +94,7 @@ func newHookedBackupScript(c *cluster.Cluster) hookedBackupScript {
 hold() { touch "$BACKUP_DIR/held"; while [ -e "$BACKUP_DIR/$1" ]; do sleep 0.1; done; }
 eval "$(cat "$BACKUP_DIR/$1" 2>/dev/null)"
 `
-	if err := errors.Join(err, os.WriteFile(s.dir+".sh", append([]byte(head), script...), 0o755)); err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, errors.Join(err, os.WriteFile(s.dir+".sh", append([]byte(head), script...), 0o755)))
 	runAndCapture(c, c.Nodes[0], "config", "set", "backup="+s.dir+".sh", "restore_test_every=off")
 	waitBackups(c, 1)
 	return s
@@ -109,9 +104,7 @@ eval "$(cat "$BACKUP_DIR/$1" 2>/dev/null)"
 func (s hookedBackupScript) setHook(subcommand, command string) (undo func()) {
 	path := filepath.Join(s.dir, subcommand)
 	marker := filepath.Join(s.dir, "held")
-	if err := errors.Join(os.RemoveAll(marker), os.WriteFile(path, []byte(command), 0o644)); err != nil {
-		s.c.T.Fatal(err)
-	}
+	require.NoError(s.c.T, errors.Join(os.RemoveAll(marker), os.WriteFile(path, []byte(command), 0o644)))
 	return func() { _ = os.Remove(path) }
 }
 
@@ -147,9 +140,8 @@ func TestStandbyFromBackup(t *testing.T) {
 		}
 		return os.Remove(filepath.Join(repo.dir, "held"))
 	})
-	if _, err := os.Stat(s.DataDir()); err == nil {
-		t.Error("the old data directory was not deleted before the clone")
-	}
+	_, err := os.Stat(s.DataDir())
+	require.Error(t, err, "the old data directory was not deleted before the clone")
 	s.PowerOff()
 	release()
 	release = repo.setHook("get", "hold get")
@@ -182,9 +174,7 @@ func TestCloneFallsBackToMember(t *testing.T) {
 	s := others(nodes, p)[0]
 	writeSegments(p, 1)
 	lost, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, tc := range []struct{ subcommand, command, want string }{
 		{"restore", "echo damaged >&2; exit 1", "damaged"},
 		{"get", "[ $2 != " + lost + " ] || exit 44", "the archived WAL ends at"},
@@ -232,9 +222,7 @@ func TestCloneOnSmallDisk(t *testing.T) {
 		"CREATE TABLE large TABLESPACE ts AS SELECT n, repeat('x', 1000) FROM generate_series(1, 10000) n")
 	s := joinWith(c, "n2", "--tablespace-map", ts+"="+disk)
 	waitCloned(c, s, p.Name)
-	if err := unix.Mount("none", disk, "tmpfs", unix.MS_REMOUNT, "size=16m"); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, unix.Mount("none", disk, "tmpfs", unix.MS_REMOUNT, "size=16m"))
 	if r := p.CLI("reinit", s.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, "--one-copy") {
 		t.Errorf("a second copy: exit %d %s%s", r.Code, r.Out, r.Err)
 	}

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -20,9 +22,7 @@ func hideStanza(t *testing.T, name string) (unhide func()) {
 	move := func(from, to string) {
 		for _, part := range []string{"archive", "backup"} {
 			dir := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), part, name)
-			if err := errors.Join(os.RemoveAll(dir+to), os.Rename(dir+from, dir+to)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, errors.Join(os.RemoveAll(dir+to), os.Rename(dir+from, dir+to)))
 		}
 	}
 	move("", ".hidden")
@@ -60,17 +60,11 @@ func damagePage(t *testing.T, n *cluster.Node) (file string) {
 	t.Helper()
 	n.Exec("postgres", "CREATE TABLE big AS SELECT generate_series(1, 20000)", "VACUUM FREEZE big", "CHECKPOINT")
 	file, err := cluster.Query[string](n, "postgres", "SELECT pg_relation_filepath('big')")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	f, err := os.OpenFile(filepath.Join(n.DataDir(), file), os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_, err = f.WriteAt([]byte("damaged!"), 8192*50+4000)
-	if err := errors.Join(err, f.Close()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err, f.Close()))
 	return file
 }
 
@@ -116,14 +110,10 @@ func TestTimelineHistoryInRepository(t *testing.T) {
 		t.Fatal("the repository has no history file")
 	}
 	newest := files[len(files)-1]
-	if err := os.Truncate(newest, 3); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Truncate(newest, 3))
 	wantOutput(t, p.CLI("backup", "verify"), false, "history file")
 	wantOutput(t, p.CLI("backup", "list"), true, "cannot be restored")
-	if err := os.Remove(newest); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(newest))
 	mustRun(t, p, "backup", "verify")
 	mustRun(t, p, "backup", "test")
 }
@@ -148,9 +138,9 @@ func TestChecksumErrors(t *testing.T) {
 		wantOutput(t, p.CLI("backup", "create", "--full"), false, file)
 	}
 	g := c.GroupState(0)
-	if len(g.Backups.Catalog) != 2 || len(g.UsableBackups()) != 1 || g.UsableBackups()[0].Label != good {
-		t.Fatalf("want the good backup and the newest damaged one: %+v", g.Backups.Catalog)
-	}
+	require.Len(t, g.Backups.Catalog, 2, "want the good backup and the newest damaged one")
+	require.Len(t, g.UsableBackups(), 1)
+	require.Equal(t, good, g.UsableBackups()[0].Label)
 	wantOutput(t, p.CLI("status"), true, file)
 	wantOutput(t, p.CLI("backup", "verify"), false, file)
 	wantOutput(t, p.CLI(reinit...), false, "only intact copy")
@@ -184,9 +174,9 @@ func TestChecksumErrorsWithScript(t *testing.T) {
 	file := damagePage(t, p)
 	wantOutput(t, p.CLI("backup", "create"), false, file)
 	g := c.GroupState(0)
-	if !g.Backups.Last.ChecksumErrors || len(g.Backups.Catalog) != 1 || len(g.UsableBackups()) != 1 {
-		t.Errorf("%+v, last %+v", g.Backups.Catalog, g.Backups.Last)
-	}
+	require.True(t, g.Backups.Last.ChecksumErrors, g.Backups.Last)
+	require.Len(t, g.Backups.Catalog, 1)
+	require.Len(t, g.UsableBackups(), 1)
 	mustRun(t, p, "backup", "verify")
 }
 
@@ -211,9 +201,9 @@ func TestSecondRepository(t *testing.T) {
 	addSecondRepository(c, p, name)
 	mustRun(t, p, "backup", "create", "--full")
 	g := c.GroupState(0)
-	if len(g.Backups.Catalog) != 2 || len(g.UsableBackupsIn(1)) != 1 || len(g.UsableBackupsIn(2)) != 1 {
-		t.Fatalf("want one backup in each repository: %+v", g.Backups.Catalog)
-	}
+	require.Len(t, g.Backups.Catalog, 2, "want one backup in each repository")
+	require.Len(t, g.UsableBackupsIn(1), 1)
+	require.Len(t, g.UsableBackupsIn(2), 1)
 	wantOutput(t, p.CLI("backup", "test"), true, "restore test from repo2 done")
 
 	p.Exec("app", "INSERT INTO kept VALUES (2)")

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -35,9 +37,9 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 			"SELECT count(*) FROM cache": 1000,
 			"SELECT count(*) FROM pg_logical_slot_peek_changes('cdc', null, null) WHERE data LIKE '%public.cdc%'": 1,
 		} {
-			if got, err := cluster.Query[int](primary, cluster.Database, query); err != nil || got != want {
-				t.Errorf("%s: got %d, want %d, error %v", query, got, want, err)
-			}
+			got, err := cluster.Query[int](primary, cluster.Database, query)
+			require.NoError(t, err, query)
+			require.Equal(t, want, got, query)
 		}
 	})
 

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -316,9 +317,7 @@ func TestRestorePointsAreConsistent(t *testing.T) {
 		dropSetAside(c)
 		mustRun(t, c.Nodes[0], "restore", "--to", points[i].Format(time.RFC3339), "--yes")
 		rate, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, "TABLE rates")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for g := range 3 {
 			p := c.WaitPrimary(g)
 			wantNumber(t, p, "SELECT sum(balance) FROM accounts", bankAccounts*bankBalance)
@@ -339,16 +338,13 @@ func TestRestoreDuringMove(t *testing.T) {
 	createBankTables(c)
 	p := c.WaitPrimary(0)
 	reader, err := p.Connect(t.Context(), cluster.Database)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer reader.Close(t.Context())
 	// A move waits for writers before its last step.
 	const lockShards = `BEGIN; SELECT lock_shard_metadata(5, array_agg(shardid))
 		FROM pg_dist_shard WHERE logicalrelid = 'accounts'::regclass`
-	if _, err := reader.Exec(t.Context(), lockShards); err != nil {
-		t.Fatal(err)
-	}
+	_, err = reader.Exec(t.Context(), lockShards)
+	require.NoError(t, err)
 	const start = "SELECT citus_rebalance_start(drain_only => true)"
 	const markForDrain = `SELECT citus_set_node_property(nodename, nodeport, 'shouldhaveshards', false)
 		FROM pg_dist_node WHERE groupid = 1`
@@ -376,9 +372,7 @@ func startBlockedShardMove(c *cluster.Cluster, group int) (cancel func()) {
 		c.T.Cleanup(func() { _ = blocker.Close(ctx) })
 		_, err = blocker.Exec(ctx, "BEGIN; SELECT pg_current_xact_id()")
 	}
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	runCommand(c, coordinator, "citus", "drain", fmt.Sprint(group), "--yes", "--mode", "force_logical")
 	const slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"
 	waitNumber(c, source, slots, 1)

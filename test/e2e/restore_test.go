@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/view"
@@ -89,9 +91,7 @@ func TestRestore(t *testing.T) {
 func deleteAccounts(t *testing.T, p *cluster.Node) string {
 	t.Helper()
 	before, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	p.Exec(cluster.Database, "DELETE FROM accounts WHERE n > 10", "CREATE TABLE later AS SELECT 1")
 	return before.UTC().Format(time.RFC3339Nano)
 }
@@ -150,9 +150,7 @@ func TestRestoreTargets(t *testing.T) {
 	segment := archiveCurrentSegment(c)
 	file := storedSegment(c, segment)
 	hidden := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), segment)
-	if err := os.Rename(file, hidden); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Rename(file, hidden))
 	dropSetAside(c)
 	for _, to := range []string{"latest", time.Now().Format(time.RFC3339Nano)} {
 		r := nodes[0].CLI("restore", "--to", to, "--yes")
@@ -160,9 +158,7 @@ func TestRestoreTargets(t *testing.T) {
 			t.Fatalf("to %s without %s: %+v", to, segment, r)
 		}
 	}
-	if err := os.Rename(hidden, file); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Rename(hidden, file))
 
 	loseAllData(c)
 	restore("latest", 4)
@@ -178,9 +174,7 @@ func archiveCurrentSegment(c *cluster.Cluster) string {
 	c.T.Helper()
 	p := c.WaitPrimary(0)
 	name, err := cluster.Query[string](p, "postgres", "SELECT pg_walfile_name(pg_switch_wal())")
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 	waitNumber(c, p, "SELECT count(*) FROM pg_stat_archiver WHERE last_archived_wal >= '"+name+"'", 1)
 	return name
 }
@@ -237,9 +231,7 @@ func loseAllData(c *cluster.Cluster) {
 	c.T.Helper()
 	cluster.PowerOff(c.T, c.Nodes...) // The remaining nodes would otherwise have time for a failover.
 	for _, n := range c.Nodes {
-		if err := os.RemoveAll(n.DataDir()); err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, os.RemoveAll(n.DataDir()))
 		n.Start()
 	}
 	c.WaitState("the lease has expired", func(st view.Status) error {

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/cluster"
@@ -32,12 +34,8 @@ func TestRetiredEpochIsReleased(t *testing.T) {
 	for _, n := range others(nodes, old) {
 		n.Kill9(cluster.Agent)
 		s, err := fence.Dial(t.Context(), n.Socket())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := s.RetireEpoch(t.Context(), fence.Epoch(retired)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
+		require.NoError(t, s.RetireEpoch(t.Context(), fence.Epoch(retired)))
 		_ = s.Close()
 		n.Start()
 		c.WaitHealthy()

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops/admin"
@@ -34,17 +36,11 @@ type rotation struct {
 func newRotation(t *testing.T, n *cluster.Node) rotation {
 	t.Helper()
 	id, err := statedir.Dir(n.Dir).Load()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ca, err := pki.NewCA(id.ClusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	key, err := ca.KeyPEM()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return rotation{t, ca.Fingerprint(), ca.CertPEM(), key}
 }
 
@@ -52,9 +48,8 @@ func newRotation(t *testing.T, n *cluster.Node) rotation {
 func (r rotation) runStep(do string, nodes ...*cluster.Node) {
 	r.t.Helper()
 	for _, n := range nodes {
-		if _, err := r.sendStep(do, n); err != nil {
-			r.t.Fatalf("%s: %v", do, err)
-		}
+		_, err := r.sendStep(do, n)
+		require.NoError(r.t, err, do)
 	}
 }
 
@@ -83,13 +78,9 @@ func (r rotation) sendStep(do string, n *cluster.Node) (certificates.KeysAnswer,
 func trustedCAs(t *testing.T, n *cluster.Node) []string {
 	t.Helper()
 	bundle, err := statedir.Dir(n.Dir).TrustedCAs()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	all, err := transporttest.Fingerprints(bundle)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
@@ -190,10 +181,9 @@ func TestRotationInterrupted(t *testing.T) {
 			standby.PowerOff()
 			r.runStep(x.step, others(nodes, standby)...)
 			res := p.CLI("ca", "rotate", "--yes")
-			if res.Code != 1 || !strings.Contains(res.Err, standby.Name) ||
-				!strings.Contains(res.Err, "start or remove the missing nodes") {
-				t.Errorf("exit %d\n%s%s", res.Code, res.Out, res.Err)
-			}
+			require.Equal(t, 1, res.Code, res.Out)
+			require.Contains(t, res.Err, standby.Name, res.Out)
+			require.Contains(t, res.Err, "start or remove the missing nodes", res.Out)
 			standby.Start()
 			checkNoOutage(t)
 			wantExitZero(t, standby.CLI("ca", "rotate", "--yes"))
@@ -208,18 +198,15 @@ func TestRotationInterrupted(t *testing.T) {
 		if err == nil {
 			err = cmd.Start()
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		var line string
 		for lines := bufio.NewReader(stderr); err == nil && !strings.Contains(line, "trusts"); {
 			line, err = lines.ReadString('\n')
 		}
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
-		if err != nil || !strings.Contains(line, "trusts the new CA too") {
-			t.Fatalf("%q %v", line, err)
-		}
+		require.NoError(t, err)
+		require.Contains(t, line, "trusts the new CA too")
 		checkNoOutage(t)
 		wantExitZero(t, n2.CLI("ca", "rotate", "--yes"))
 		now := trustedCAs(t, n1)
@@ -302,8 +289,6 @@ func TestRotationInterrupted(t *testing.T) {
 func dataDirIdentity(t *testing.T, dir string) string {
 	t.Helper()
 	b, err := os.Stat(filepath.Join(dir, "PG_VERSION"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return b.ModTime().String()
 }

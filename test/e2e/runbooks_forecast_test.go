@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -26,9 +28,7 @@ func TestRunbooksForWraparound(t *testing.T) {
 	c.WaitHealthy()
 	first.Exec("postgres", wraparound.CreateSlotSQL)
 	binDir, err := cluster.Query[string](first, "postgres", "SELECT setting FROM pg_config WHERE name = 'BINDIR'")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	first.Interrupt()
 	wraparound.Exhaust(t, binDir, first.DataDir(), cluster.AsPostgres(t))
 	first.Start()
@@ -102,17 +102,14 @@ func TestRunbooksForNodeFailures(t *testing.T) {
 
 	followRunbook(c, "raft-log", func(t *testing.T, o *operator) {
 		disk := filepath.Join(c.Dir, "small")
-		if err := os.Mkdir(disk, 0o700); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Mkdir(disk, 0o700))
 		if err := syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=8m,mode=700"); err != nil {
 			t.Skipf("cannot mount a tmpfs: %v", err)
 		}
 		c.T.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
 		restartWithConfig(t, arbiter, func(f *config.Config) {
-			if out, err := exec.Command("cp", "-a", f.RaftDir+"/.", disk).CombinedOutput(); err != nil {
-				t.Fatalf("%v: %s", err, out)
-			}
+			out, err := exec.Command("cp", "-a", f.RaftDir+"/.", disk).CombinedOutput()
+			require.NoError(t, err, "%s", out)
 			f.RaftDir = disk
 		})
 		c.WaitHealthy()
@@ -126,9 +123,7 @@ func TestRunbooksForNodeFailures(t *testing.T) {
 			t.Errorf("the metric is %v", failing)
 		}
 		o.runNext(arbiter)
-		if err := os.Remove(filler); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Remove(filler))
 		o.waitResolved("raft-log")
 	})
 
@@ -138,9 +133,7 @@ func TestRunbooksForNodeFailures(t *testing.T) {
 		if failing, _ := readMetric(t, standby, "matriarch_job_failing", `kind="raft_watermark"`); failing != 1 {
 			t.Errorf("the metric is %v", failing)
 		}
-		if err := setImmutable("-i"); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, setImmutable("-i"))
 		o.waitResolved("job-fails")
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -307,18 +309,14 @@ func TestRunbooksForBackups(t *testing.T) {
 	at := c.Nodes[0]
 	chmodRepository := func(t *testing.T, part string, mode os.FileMode) {
 		dir := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), part, c.State().RepositoryName(0))
-		if err := os.Chmod(dir, mode); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Chmod(dir, mode))
 	}
 	lock := func(t *testing.T, what string) (release func()) {
 		conn, err := c.WaitPrimary(0).Connect(t.Context(), cluster.Database)
 		if err == nil {
 			_, err = conn.Exec(t.Context(), "BEGIN; LOCK TABLE "+what)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return func() { _ = conn.Close(context.WithoutCancel(t.Context())) }
 	}
 

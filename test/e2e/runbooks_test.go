@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -71,9 +73,7 @@ func TestRunbooks(t *testing.T) {
 			return readMetricFromAnyNode(t, c, "matriarch_member_lag_bytes", `member="`+standby.Name+`"`)
 		}
 		receiver, err := cluster.Query[int](standby, "postgres", "SELECT pid FROM pg_stat_wal_receiver")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		sendSignal(t, receiver, syscall.SIGSTOP)
 		p.Exec("postgres", "SELECT pg_logical_emit_message(false, 'test', repeat('x', 9000000))")
 		c.Eventually("the metric triggers the alert", func() error { return checkAbove(lag(), 8<<20) })
@@ -210,20 +210,14 @@ func restartWithConfig(t *testing.T, n *cluster.Node, change func(*config.Config
 func editConfig(t *testing.T, n *cluster.Node, change func(*config.Config)) {
 	t.Helper()
 	f, err := config.Load(n.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	change(&f)
-	if err := f.Save(n.Config()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, f.Save(n.Config()))
 }
 
 func sendSignal(t *testing.T, pid int, s syscall.Signal) {
 	t.Helper()
-	if err := syscall.Kill(pid, s); err != nil {
-		t.Fatalf("%s to %d: %v", s, pid, err)
-	}
+	require.NoError(t, syscall.Kill(pid, s), "%s to %d", s, pid)
 }
 
 // readMetric returns the value of a node's metric with the given labels, and whether the node exports it.

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -39,14 +41,10 @@ func TestSecondaryReads(t *testing.T) {
 	c1.Exec("app", "INSERT INTO notes VALUES (1)")
 	waitValue(c2, "SELECT count(*)::text FROM notes", "1")
 	reader, err := c2.Connect(t.Context(), "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer func() { _ = reader.Close(t.Context()) }()
 	mustRun(t, c1, "switchover", "--group", "0", "--yes")
-	if reader.Ping(t.Context()) == nil {
-		t.Error("a session that reads from secondaries survived the promotion")
-	}
+	require.Error(t, reader.Ping(t.Context()), "a session that reads from secondaries survived the promotion")
 	c2.Exec("app", "INSERT INTO notes VALUES (2)")
 	waitValue(c1, "SHOW "+name, "always")
 	c.WaitHealthy()

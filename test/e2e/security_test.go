@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/cluster"
@@ -40,13 +41,11 @@ func TestSecurity(t *testing.T) {
 		const sql = `SELECT string_agg(DISTINCT s.ssl || ' ' || s.client_dn, ',')
 			FROM pg_stat_ssl s JOIN pg_stat_replication r USING (pid)`
 		how, err := cluster.Query[string](p, cluster.Database, sql)
-		if err != nil || how != "true /CN=matriarch_replication" {
-			t.Fatalf("standbys authenticated as %q: %v", how, err)
-		}
+		require.NoError(t, err)
+		require.Equal(t, "true /CN=matriarch_replication", how)
 		conf, err := os.ReadFile(filepath.Join(n1.Dir, "pg", "hba.conf"))
-		if err != nil || strings.Contains(string(conf), "replication \"matriarch_replication\" 127.0.0.0/8 scram") {
-			t.Fatalf("pg_hba.conf accepts a password for replication: %v\n%s", err, conf)
-		}
+		require.NoError(t, err, "pg_hba.conf accepts a password for replication")
+		require.NotContains(t, string(conf), "replication \"matriarch_replication\" 127.0.0.0/8 scram")
 	})
 
 	c.Run("certificates renew", func(t *testing.T) {
@@ -66,15 +65,11 @@ func TestSecurity(t *testing.T) {
 	c.Run("the CA is replaced", func(t *testing.T) {
 		token := n1.NewToken()
 		old, err := statedir.Dir(n1.Dir).CAFingerprint()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		wantExitZero(t, n1.CLI("ca", "rotate", "--yes"))
 		for _, n := range members {
 			bundle, err := statedir.Dir(n.Dir).TrustedCAs()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if all, err := transporttest.Fingerprints(bundle); err != nil || len(all) != 1 || all[0] == old {
 				t.Errorf("%s trusts %v, the old one was %s: %v", n.Name, all, old, err)
 			}
@@ -90,18 +85,16 @@ func TestSecurity(t *testing.T) {
 		n3 := c.Named("n3")
 		n3.Stop()
 		r := n1.CLI("ca", "rotate", "--yes")
-		if r.Code != 1 || !strings.Contains(r.Err, "n3") || !strings.Contains(r.Err, "--force") {
-			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-		}
+		require.Equal(t, 1, r.Code, r.Out)
+		require.Contains(t, r.Err, "n3", r.Out)
+		require.Contains(t, r.Err, "--force", r.Out)
 		n3.Start()
 		c.WaitHealthy()
 	})
 
 	c.Run("passwords change", func(t *testing.T) {
 		before, err := statedir.Dir(n1.Dir).Secrets()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		wantExitZero(t, n1.CLI("password", "rotate", "--yes"))
 		for _, n := range members {
 			now, err := statedir.Dir(n.Dir).Secrets()
@@ -125,18 +118,13 @@ func TestSecurity(t *testing.T) {
 	// PostgreSQL sees the clients of a proxy at a node's address. The address alone must not authenticate a member.
 	c.Run("unauthenticated clients at the proxy", func(t *testing.T) {
 		p := c.WaitPrimary(0)
-		if err := logInThroughProxy(t, p, ""); err == nil || !strings.Contains(err.Error(), "certificate") {
-			t.Errorf("the superuser's password, without a certificate: %v", err)
-		}
+		require.ErrorContains(t, logInThroughProxy(t, p, ""), "certificate",
+			"the superuser's password, without a certificate")
 		for where, addr := range map[string]string{"the proxy": p.ToCoordinator(), "PostgreSQL": p.PG()} {
 			err := logInAsSuperuser(t, p, addr, "sslmode=disable")
-			if err == nil || !strings.Contains(err.Error(), "pg_hba.conf rejects") {
-				t.Errorf("the superuser's password without TLS at %s: %v", where, err)
-			}
+			require.ErrorContains(t, err, "pg_hba.conf rejects", "the superuser's password without TLS at %s", where)
 		}
-		if err := logInThroughProxy(t, p, copyTLSFiles(t, others(members, p)[0])); err != nil {
-			t.Errorf("a member's certificate: %v", err)
-		}
+		require.NoError(t, logInThroughProxy(t, p, copyTLSFiles(t, others(members, p)[0])), "a member's certificate")
 	})
 	c.Run("a removed node", func(t *testing.T) {
 		n2 := c.Named("n2")
@@ -146,9 +134,7 @@ func TestSecurity(t *testing.T) {
 		// An attacker could have copied these files.
 		files := copyTLSFiles(t, n2)
 		oldIdentity, err := statedir.Dir(n2.Dir).TLS()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		id := n2.ID()
 		n2.PowerOff()
 		wantExitZero(t, c.WaitPrimary(0).CLI("remove", n2.Name, "--yes"))
@@ -168,20 +154,15 @@ func TestSecurity(t *testing.T) {
 		defer cancel()
 		d := &transport.Dialer{Network: transport.TCP{}, Identity: oldIdentity}
 		for _, k := range []transport.Kind{transport.KindRaft, transport.KindGossip} {
-			if _, err := d.Dial(ctx, k, p.Peer(), ""); !errors.Is(err, transport.ErrRefused) {
-				t.Errorf("%s: %v", k, err)
-			}
+			_, err := d.Dial(ctx, k, p.Peer(), "")
+			require.ErrorIs(t, err, transport.ErrRefused, k)
 		}
 		client := transport.NewClient(d)
 		defer client.Close()
 		err = client.Call(ctx, p.Peer(), "", "status", struct{}{}, nil)
-		if err == nil || !strings.Contains(err.Error(), "removed") {
-			t.Errorf("an RPC of the removed node: %v", err)
-		}
+		require.ErrorContains(t, err, "removed", "an RPC of the removed node")
 		crl, err := os.ReadFile(filepath.Join(p.Dir, "pg", "tls", "ca.crl"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c.Eventually("PostgreSQL refuses its certificate", func() error {
 			cas, err := statedir.Dir(p.Dir).CAs()
 			if err != nil {
@@ -211,9 +192,7 @@ func TestSecurity(t *testing.T) {
 func copyTLSFiles(t *testing.T, n *cluster.Node) string {
 	t.Helper()
 	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS(filepath.Join(n.Dir, "pg", "tls"))); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join(n.Dir, "pg", "tls"))))
 	return dir
 }
 
@@ -232,9 +211,7 @@ func logInThroughProxy(t *testing.T, n *cluster.Node, dir string) error {
 func logInAsSuperuser(t *testing.T, n *cluster.Node, addr, how string) error {
 	t.Helper()
 	pass, err := statedir.Dir(n.Dir).Secret(statedir.Superuser)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	conn, err := pgx.Connect(t.Context(),
 		fmt.Sprintf("postgres://postgres:%s@%s/%s?connect_timeout=5&%s", pass, addr, cluster.Database, how))
 	if err == nil {
@@ -255,8 +232,6 @@ func walSenderPIDs(t *testing.T, c *cluster.Cluster) string {
 	t.Helper()
 	const sql = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_replication"
 	s, err := cluster.Query[string](c.WaitPrimary(0), cluster.Database, sql)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return s
 }

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -20,16 +22,12 @@ func setParameters(c *cluster.Cluster, nodes []*cluster.Node, change func(parame
 	c.T.Helper()
 	for _, n := range nodes {
 		cfg, err := config.Load(n.Config())
-		if err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, err)
 		if cfg.PostgreSQL.Parameters == nil {
 			cfg.PostgreSQL.Parameters = map[string]string{}
 		}
 		change(cfg.PostgreSQL.Parameters)
-		if err := cfg.Save(n.Config()); err != nil {
-			c.T.Fatal(err)
-		}
+		require.NoError(c.T, cfg.Save(n.Config()))
 		n.Stop()
 		n.Start()
 		c.WaitHealthy()
@@ -88,9 +86,7 @@ func TestSettings(t *testing.T) {
 				const invalid = "no_such_setting = 1\nfsync = off\nrecovery_target_time = '2020-01-01 00:00:00+00'\n"
 				err = os.WriteFile(path, append([]byte(invalid), old...), 0o600)
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 		}
 		failOverAndWrite(c)
 		p := c.WaitPrimary(0)
@@ -154,9 +150,7 @@ func TestSettings(t *testing.T) {
 			delete(cfg.PostgreSQL.Parameters, "unix_socket_group")
 			err = cfg.Save(p.Config())
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		p.Start()
 		c.WaitHealthy()
 	})
@@ -164,15 +158,11 @@ func TestSettings(t *testing.T) {
 	c.Run("another port", func(t *testing.T) {
 		for _, n := range nodes {
 			cfg, err := config.Load(n.Config())
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			was := cfg.PostgreSQL.Listen
 			listen := func(addr string) {
 				cfg.PostgreSQL.Listen = addr
-				if err := cfg.Save(n.Config()); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, cfg.Save(n.Config()))
 				n.Stop()
 				n.Start()
 				c.WaitHealthy()
@@ -209,9 +199,7 @@ func TestSettings(t *testing.T) {
 			delete(cfg.PostgreSQL.Parameters, "shared_preload_libraries")
 			err = cfg.Save(s.Config())
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		s.Start()
 		c.WaitHealthy()
 	})

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/view"
@@ -29,9 +31,7 @@ func (l *siteLab) remove(via *cluster.Node, site string) {
 // rebuild erases the stopped hosts of a site, and joins them as new nodes.
 func (l *siteLab) rebuild(via *cluster.Node, site string) {
 	for _, n := range l.nodes[site] {
-		if err := errors.Join(os.RemoveAll(n.Dir), os.Remove(n.Config())); err != nil {
-			l.T.Fatal(err)
-		}
+		require.NoError(l.T, errors.Join(os.RemoveAll(n.Dir), os.Remove(n.Config())))
 		args := []string{"join", via.Peer(), "--token", via.NewToken(), "--site", site}
 		if n.Group == int(fsm.NoGroup) {
 			args = append(args, "--arbiter", "--name", n.Name, "--state-dir", n.Dir, "--advertise", n.Peer())
@@ -204,9 +204,7 @@ func TestCitusAfterSiteLoss(t *testing.T) {
 	b0.Exec("app", "CREATE INDEX ON accounts (balance)")
 	l.provokeDeadlock(b0)
 	runCommand(l.Cluster, b0, "citus", "drain", "2", "--yes", "--watch", "--mode", "block_writes")
-	if err := l.checkBank(); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, l.checkBank())
 
 	runCommand(l.Cluster, b0, "remove", "a3", "--yes")
 	l.Hosts = append(l.Hosts, l.link.NewHost(2))
@@ -237,9 +235,7 @@ func (l *siteLab) provokeDeadlock(coordinator *cluster.Node) {
 		if err == nil {
 			_, err = conn.Exec(ctx, "BEGIN; SET LOCAL statement_timeout = '1min'; "+fmt.Sprintf(lock, first))
 		}
-		if err != nil {
-			l.T.Fatal(err)
-		}
+		require.NoError(l.T, err)
 		waits = append(waits, func() {
 			_, err := conn.Exec(ctx, fmt.Sprintf(lock, second))
 			_ = conn.Close(ctx)

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 )
@@ -64,9 +66,7 @@ func measureTransfers(t *testing.T, n *cluster.Node, what string, length time.Du
 		err = transfer(t.Context(), conn)
 		took = append(took, time.Since(began))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer conn.Close(t.Context())
 	slices.Sort(took)
 	t.Logf("RESULT a transfer with %s: median %s, mean %s, slowest %s", what, took[len(took)/2],

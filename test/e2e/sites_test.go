@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/local/statedir"
@@ -244,9 +246,7 @@ func (l *siteLab) abandonSwitchover(to string, isDue func(*fsm.State) bool) {
 	var output strings.Builder
 	command := l.nodes[to][0].Command("site", "switchover", "--to", to, "--yes")
 	command.Stderr = &output
-	if err := command.Start(); err != nil {
-		l.T.Fatal(err)
-	}
+	require.NoError(l.T, command.Start())
 	var hasFailed atomic.Bool
 	var exit sync.WaitGroup
 	exit.Go(func() { hasFailed.Store(command.Wait() != nil) })
@@ -342,9 +342,7 @@ func (l *siteLab) interruptFailovers(t *testing.T) {
 	const promised = 1 + 2*fsm.SiteIncarnationStep
 	for _, n := range []*cluster.Node{a2, a3} {
 		record := statedir.SiteRecord{Promise: decide.SitePromise{Incarnation: promised, Founder: a2.ID()}}
-		if err := statedir.Dir(n.Dir).SaveSiteRecord(record); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, statedir.Dir(n.Dir).SaveSiteRecord(record))
 	}
 	a1.Start()
 	a3.Start()

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
@@ -49,23 +50,17 @@ func TestSlots(t *testing.T) {
 
 	c.Run("a transaction is open", func(t *testing.T) {
 		conn, err := p.Connect(t.Context(), cluster.Database)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer conn.Close(context.Background())
 		_, err = conn.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()", pgx.QueryExecModeSimpleProtocol)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		r := p.CLI("slots", "add", "late", "--type", "logical", "--database", cluster.Database,
 			"--plugin", "test_decoding", "--wait", "8s")
-		if r.Code != 1 || !strings.Contains(r.Err, "does not exist on the primary yet") ||
-			!strings.Contains(r.Err, "waiting for open transactions") {
-			t.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-		}
-		if _, err := conn.Exec(t.Context(), "ROLLBACK"); err != nil {
-			t.Fatal(err)
-		}
+		require.Equal(t, 1, r.Code, r.Out)
+		require.Contains(t, r.Err, "does not exist on the primary yet", r.Out)
+		require.Contains(t, r.Err, "waiting for open transactions", r.Out)
+		_, err = conn.Exec(t.Context(), "ROLLBACK")
+		require.NoError(t, err)
 		waitSlot(t, c, p, "the slot is created without another command", "1",
 			"SELECT count(*)::text FROM pg_replication_slots "+
 				"WHERE slot_name = 'late' AND confirmed_flush_lsn IS NOT NULL")
@@ -181,9 +176,7 @@ func waitSlots(t *testing.T, c *cluster.Cluster, nodes []*cluster.Node) {
 		return err
 	})
 	version, err := cluster.Query[int](p, "postgres", "SELECT current_setting('server_version_num')::int / 10000")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	check := checkSlotsCopied
 	if version >= 17 {
 		check = checkSlotsSynced

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
@@ -31,9 +33,7 @@ func TestSlowPeersSurvive(t *testing.T) {
 		"CREATE TABLE big AS SELECT repeat('x', 1000) FROM generate_series(1, 60000)", "GRANT ALL ON big TO shop")
 	shard := query[string](t, coordinator, "SELECT 'writes_' || shardid FROM pg_dist_shard")
 	blocker, err := worker.Connect(t.Context(), "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer blocker.Close(t.Context())
 	wantSQLState(t, blocker, "SET citus.override_table_visibility = off; "+
 		"SET citus.enable_manual_changes_to_shards = on; CREATE UNIQUE INDEX ON "+shard+" (id) WHERE id = 0", "")
@@ -52,9 +52,7 @@ func TestSlowPeersSurvive(t *testing.T) {
 			target+" user=shop password="+proxyPassword)
 		dump.Stderr = t.Output()
 		dumps[dump], _ = dump.StdoutPipe()
-		if err := dump.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, dump.Start())
 	}
 	c.Eventually("all three are blocked", func() error {
 		const waiting = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'shop' AND wait_event = "
@@ -67,14 +65,12 @@ func TestSlowPeersSurvive(t *testing.T) {
 	time.Sleep(time.Minute) // This pause is the fault.
 
 	wantSQLState(t, blocker, "ROLLBACK", "")
-	if err := <-copied; err != nil {
-		t.Errorf("COPY: %v", err)
-	}
+	require.NoError(t, <-copied, "COPY")
 	for dump, output := range dumps {
 		size, _ := io.Copy(io.Discard, output)
-		if err := dump.Wait(); err != nil || size < rows*rowSize {
-			t.Errorf("%s wrote %d bytes: %v", dump, size, err)
-		}
+		err := dump.Wait()
+		require.NoError(t, err, dump)
+		require.True(t, size >= rows*rowSize, "%s: %+v", dump, size)
 	}
 }
 
@@ -94,14 +90,10 @@ func TestStandbyThatHoldsUpCommitsLeaves(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		conn, err := primary.Connect(ctx, "app")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		began := time.Now()
 		_, err = conn.Exec(ctx, "SET synchronous_commit = remote_apply; INSERT INTO applied DEFAULT VALUES")
-		if err != nil {
-			t.Fatalf("mode %s: %v", mode, err)
-		}
+		require.NoError(t, err, "mode %s", mode)
 		logDuration(t, "the commit in mode "+mode, time.Since(began))
 		_ = conn.Close(ctx)
 		waitOutput(c, "for remote_apply, replayed", func() cluster.Result { return primary.CLI("history", "--all") })

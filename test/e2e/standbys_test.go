@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/view"
@@ -104,12 +106,8 @@ func TestKindsOfStandbys(t *testing.T) {
 	w.WaitAck()
 	sender, err := cluster.Query[int](p, "postgres", "SELECT active_pid FROM pg_replication_slots WHERE slot_name = $1",
 		pgformat.SlotName(relay.Member()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := syscall.Kill(sender, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, syscall.Kill(sender, syscall.SIGSTOP))
 	p.Exec("postgres", "SET synchronous_commit = local", "CREATE TABLE public.lost ()")
 	waitTrue(delayed, "SELECT pg_last_wal_receive_lsn() >= $1::pg_lsn", currentLSN(t, p).String())
 	p.PowerOff()
@@ -143,22 +141,18 @@ func TestKindsOfStandbys(t *testing.T) {
 	waitTrue(relay, "SELECT count(*) = 0 FROM pg_replication_slots WHERE slot_name <> $1", pgformat.RetentionSlot)
 	for _, n := range []*cluster.Node{leaf, archiveOnly, delayed} {
 		log := n.Log()
-		if strings.Contains(log, "R310") || strings.Contains(log, "R312") || strings.Contains(log, "R320") {
-			t.Errorf("%s was cloned or rewound", n.Name)
-		}
+		require.NotContains(t, log, "R310", n.Name)
+		require.NotContains(t, log, "R312", n.Name)
+		require.NotContains(t, log, "R320", n.Name)
 	}
 }
 
 func updateTags(t *testing.T, n *cluster.Node, change func(*config.Tags)) {
 	t.Helper()
 	cfg, err := config.Load(n.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	change(&cfg.Node.Tags)
-	if err := cfg.Save(n.Config()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cfg.Save(n.Config()))
 	mustRun(t, n, "reload", n.Name)
 }
 

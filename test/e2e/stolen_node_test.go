@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/api/ui"
@@ -73,9 +74,7 @@ func TestStolenNode(t *testing.T) {
 			}
 			return err
 		})
-		if x.backdoors["a web session"]() == nil {
-			t.Error("the removed node's web session still works")
-		}
+		require.Error(t, x.backdoors["a web session"](), "the removed node's web session still works")
 	})
 
 	c.Run("review and clean", func(t *testing.T) {
@@ -84,18 +83,15 @@ func TestStolenNode(t *testing.T) {
 			Kind, Value string
 			Removal     string `json:"remove_with"`
 		}
-		if err := json.Unmarshal([]byte(r.Out), &items); err != nil {
-			t.Fatalf("%v: %s", err, r.Err)
-		}
+		require.NoError(t, json.Unmarshal([]byte(r.Out), &items), r.Err)
 		const define = `bin=$1 config=$2; matriarch() { "$bin" --config "$config" "$@"; }; `
 		for _, item := range items {
 			if !strings.Contains(item.Value, "planted") {
 				continue
 			}
 			cmd := exec.CommandContext(t.Context(), "sh", "-c", define+item.Removal, "sh", c.Bin, primary.Config())
-			if out, err := cmd.CombinedOutput(); err != nil {
-				t.Fatalf("%s: %v: %s", item.Removal, err, out)
-			}
+			out, err := cmd.CombinedOutput()
+			require.NoError(t, err, "%s: %s", item.Removal, out)
 		}
 		if r := primary.CLI("config", "rollback"); r.Code == 0 || !strings.Contains(r.Err, "planted") {
 			t.Errorf("a rollback does not ask for confirmation: exit %d %s%s", r.Code, r.Out, r.Err)
@@ -137,9 +133,7 @@ func TestStolenNode(t *testing.T) {
 		x.backdoors["a pending user token"] = func() error { _, err := x.logIn(x.loginToken); return err }
 		x.backdoors["a join token"] = func() error {
 			token, err := x.retarget(x.joinToken).Encode()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if r := c.NewNode("n4", 0).JoinOnly(token, x.target.Peer()); r.Code != 0 {
 				return fmt.Errorf("%s", r.Err)
 			}
@@ -166,9 +160,7 @@ func TestStolenNode(t *testing.T) {
 
 func (x *intruder) must(err error) {
 	x.c.T.Helper()
-	if err != nil {
-		x.c.T.Fatal(err)
-	}
+	require.NoError(x.c.T, err)
 }
 
 // run runs a command with the stolen node's keys, and returns the token that it printed, if any.

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -36,10 +38,10 @@ func TestOrderlyStop(t *testing.T) {
 		if p := c.WaitPrimary(0); p != to {
 			t.Fatalf("the primary is %s, not %s", p.Name, to.Name)
 		}
-		if op := c.GroupState(0).LastOp; op == nil || !op.Succeeded() ||
-			op.By != (fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}) {
-			t.Errorf("the last operation is not a completed switchover requested by the shutdown: %+v", op)
-		}
+		op := c.GroupState(0).LastOp
+		require.NotNil(t, op, "the last operation is not a completed switchover requested by the shutdown")
+		require.True(t, op.Succeeded(), op)
+		require.Equal(t, fsm.Author{Kind: fsm.AuthorNodeStop, Name: old.Name}, op.By)
 		w.WaitAck()
 		gap, _ := w.Gap(at)
 		logDuration(t, "stopping the primary of two", gap)

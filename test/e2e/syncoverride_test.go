@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 )
@@ -32,9 +34,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 		primary.Freeze(cluster.Agent)
 		defer primary.Thaw(cluster.Agent)
 		conf := "synchronous_standby_names = ''\nsynchronous_commit = off\n"
-		if err := os.WriteFile(filepath.Join(primary.DataDir(), "postgresql.conf"), []byte(conf), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(primary.DataDir(), "postgresql.conf"), []byte(conf), 0o600))
 		execOnSocket(t, primary, "ALTER SYSTEM SET synchronous_commit = local")
 		reloadAndWait(c, primary)
 		if got := showSetting(t, primary, "synchronous_standby_names"); got != recorded {
@@ -79,9 +79,7 @@ func TestOverriddenSynchronousStandbyNames(t *testing.T) {
 func showSetting(t testing.TB, n *cluster.Node, name string) string {
 	t.Helper()
 	value, err := cluster.Query[string](n, "postgres", "SELECT current_setting($1)", name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return value
 }
 
@@ -108,9 +106,7 @@ func stopReceivers(t *testing.T, standbys []*cluster.Node) (resume func()) {
 		if err == nil {
 			err = syscall.Kill(pid, syscall.SIGSTOP)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		pids = append(pids, pid)
 	}
 	return func() {

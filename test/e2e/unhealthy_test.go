@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -74,18 +76,13 @@ func TestUnhealthyPostmaster(t *testing.T) {
 			old = c.WaitPrimary(0)
 			epoch := c.GroupState(0).Epoch
 			conn, err := old.Connect(t.Context(), "postgres")
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			var pid int
-			if err := conn.QueryRow(t.Context(), "SELECT pg_backend_pid()").Scan(&pid); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, conn.QueryRow(t.Context(), "SELECT pg_backend_pid()").Scan(&pid))
 			limitMemory(t, pid, 64<<20)
 			at := time.Now()
-			if _, err := conn.Exec(t.Context(), "SELECT length(repeat('x', 900000000))"); err == nil {
-				t.Fatal("the session was not killed for exceeding its memory limit")
-			}
+			_, err = conn.Exec(t.Context(), "SELECT length(repeat('x', 900000000))")
+			require.Error(t, err, "the session was not killed for exceeding its memory limit")
 			// The old primary's agent is still running, so the node is elected again if it recovers first.
 			moved = waitNextPrimary(c, epoch) != old || moved
 			w.WaitAck()
@@ -177,9 +174,7 @@ func limitMemory(t *testing.T, pid, bytes int) {
 		t.Skipf("cannot set a memory limit: %v", err)
 	}
 	_ = os.WriteFile(filepath.Join(group, "memory.swap.max"), []byte("0"), 0o644)
-	if err := os.WriteFile(filepath.Join(group, "cgroup.procs"), fmt.Append(nil, pid), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(filepath.Join(group, "cgroup.procs"), fmt.Append(nil, pid), 0o644))
 }
 
 // walDisk is a small, separate file system for a node's pg_wal.
@@ -190,9 +185,8 @@ type walDisk struct {
 
 func (d walDisk) sh(script string) {
 	d.t.Helper()
-	if out, err := exec.Command("bash", "-ec", script).CombinedOutput(); err != nil {
-		d.t.Fatalf("%s: %v\n%s", script, err, out)
-	}
+	out, err := exec.Command("bash", "-ec", script).CombinedOutput()
+	require.NoError(d.t, err, "%s: %s", script, out)
 }
 
 // freezeDuring freezes the file system for the given duration while a command runs. A process that accesses a frozen
@@ -204,9 +198,8 @@ func (d walDisk) freezeDuring(command string, dur time.Duration) {
 	cmd := exec.Command("setsid", "-w", "bash", "-ec", script)
 	cmd.Dir, cmd.Env = "/", append(os.Environ(), "DISK="+d.mountPoint, "COMMAND="+command,
 		fmt.Sprint("SECS=", dur.Seconds()))
-	if out, err := cmd.CombinedOutput(); err != nil {
-		d.t.Fatalf("freeze %s: %v\n%s", d.mountPoint, err, out)
-	}
+	out, err := cmd.CombinedOutput()
+	require.NoError(d.t, err, "freeze %s: %s", d.mountPoint, out)
 }
 
 const walDiskMB = 960

@@ -17,6 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/cluster"
 )
 
@@ -54,9 +56,9 @@ func TestUsers(t *testing.T) {
 		refused(cluster.Laptop(t, t.TempDir())(line...), "it was used, revoked")
 		refused(c.NewNode("n4", 0).JoinOnly(invite("ben", "--role", "admin")[3], n1.Peer()), "for 'matriarch login'")
 		file := filepath.Join(home, ".config/matriarch/default.json")
-		if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
-			t.Errorf("%v %v", info, err)
-		}
+		info, err := os.Stat(file)
+		require.NoError(t, err)
+		require.EqualValues(t, 0o600, info.Mode().Perm(), info)
 	})
 
 	c.Run("an operator", func(t *testing.T) {
@@ -143,9 +145,7 @@ func TestUsers(t *testing.T) {
 		if err == nil {
 			err = json.Unmarshal(b, &a)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		p := c.WaitPrimary(0)
 		for _, role := range []string{"postgres", "matriarch_manager", "matriarch_replication"} {
 			conn, err := tryLogin(t, p, role, "", &tlsClient{net.ParseIP(n3.IP), selfSignedCertificate(t, a.Key, role)})
@@ -162,9 +162,9 @@ func TestUsers(t *testing.T) {
 		wantSuccess(anna("list"))
 		for _, args := range [][]string{{"config", "show"}, {"config", "history"}} {
 			r := anna(args...)
-			if r.Code != 0 || strings.Contains(r.Out, "s3cr3t") || !strings.Contains(r.Out, "archive_command") {
-				t.Errorf("%v: exit %d %s%s", args, r.Code, r.Out, r.Err)
-			}
+			require.Zero(t, r.Code, "%v: %s", args, r.Err)
+			require.NotContains(t, r.Out, "s3cr3t", "%v: %s", args, r.Err)
+			require.Contains(t, r.Out, "archive_command", "%v: %s", args, r.Err)
 		}
 		for _, args := range [][]string{
 			{"switchover", "--yes"},
@@ -220,9 +220,7 @@ func selfSignedCertificate(t *testing.T, keyPEM, role string) *tls.Certificate {
 	t.Helper()
 	block, _ := pem.Decode([]byte(keyPEM))
 	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	tmpl := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		NotBefore:    time.Now().Add(-time.Hour),
@@ -230,8 +228,6 @@ func selfSignedCertificate(t *testing.T, keyPEM, role string) *tls.Certificate {
 	}
 	tmpl.Subject.CommonName = role
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.(crypto.Signer).Public(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }

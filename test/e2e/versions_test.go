@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -106,9 +108,9 @@ func TestSnapshotRestore(t *testing.T) {
 		Nodes []struct{} `json:"nodes"`
 	}
 	err := json.Unmarshal([]byte(r.Out), &shown)
-	if err != nil || len(shown.Nodes) != 3 || strings.Contains(r.Out, "PRIVATE") {
-		t.Errorf("snapshot inspect: %v %s%s", err, r.Out, r.Err)
-	}
+	require.NoError(t, err, "snapshot inspect: %s", r.Err)
+	require.Len(t, shown.Nodes, 3, "snapshot inspect: %s", r.Err)
+	require.NotContains(t, r.Out, "PRIVATE", "snapshot inspect: %s", r.Err)
 	r = primary.CLI("snapshot", "restore", file, "--confirm", primary.Name)
 	if r.Code != 1 || !strings.Contains(r.Err, "stop it first") {
 		t.Errorf("snapshot restore beside a running node: exit %d %s", r.Code, r.Err)
@@ -120,15 +122,11 @@ func TestSnapshotRestore(t *testing.T) {
 	cluster.PowerOff(t, nodes...)
 
 	for _, n := range nodes {
-		if err := os.RemoveAll(filepath.Join(n.Dir, "raft")); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.RemoveAll(filepath.Join(n.Dir, "raft")))
 	}
 	first := nodes[1]
 	for _, lost := range []string{"identity.json", "tls", "secrets", "peers.json"} {
-		if err := os.RemoveAll(filepath.Join(first.Dir, lost)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.RemoveAll(filepath.Join(first.Dir, lost)))
 	}
 	r = first.CLIWithInput("yes\n", "snapshot", "restore", file)
 	if r.Code != 1 || !strings.Contains(r.Err, "nothing was changed") {

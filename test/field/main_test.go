@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestReport(t *testing.T) {
@@ -12,9 +14,7 @@ func TestReport(t *testing.T) {
 	lines := `{"Action":"pass","Package":"matriarch/a","Test":"TestOne"}` + "\nnot JSON\n" +
 		`{"Action":"fail","Package":"matriarch/a","Test":"TestTwo"}` + "\n" +
 		`{"Action":"skip","Package":"matriarch/a","Test":"TestSkipped"}` + "\n"
-	if err := os.WriteFile(file, []byte(lines), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, []byte(lines), 0o600))
 	wantPass := map[string]bool{
 		"a/TestOne":               true,
 		"a/TestOne a/TestTwo":     false,

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/config"
@@ -19,9 +21,7 @@ import (
 
 func must(t *testing.T, err error) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 func readFile(t *testing.T, path string) []byte {
@@ -66,9 +66,9 @@ func TestConfigurationAndStateDirectory(t *testing.T) {
 		dir := statedir.Dir("state")
 		id, err := dir.Load()
 		must(t, err)
-		if string(id.NodeID) != cfg.Node.ID || id.Incarnation != 2 || id.Fixed != statedir.FixedKeysOf(cfg) {
-			t.Errorf("identity %+v does not match the configuration %+v", id, cfg)
-		}
+		require.Equal(t, cfg.Node.ID, string(id.NodeID), "%+v: %+v", id, cfg)
+		require.EqualValues(t, 2, id.Incarnation)
+		require.Equal(t, statedir.FixedKeysOf(cfg), id.Fixed)
 		peers, err := dir.Peers()
 		must(t, err)
 		wantSameJSON(t, readFile(t, dir.PeersFile()), peers)
@@ -122,9 +122,8 @@ func TestStateDirectoryOfAnotherFormatIsRefused(t *testing.T) {
 		identity := string(readFile(t, dir.File()))
 		for format, want := range map[string]string{"": "unreleased build", `"format": 99,`: "has format 99"} {
 			must(t, os.WriteFile(dir.File(), []byte(strings.Replace(identity, `"format": 2,`, format, 1)), 0o600))
-			if _, err := dir.Load(); err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("%q: got %v, want %q", format, err, want)
-			}
+			_, err := dir.Load()
+			require.ErrorContains(t, err, want, format)
 		}
 	})
 }

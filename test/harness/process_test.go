@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/cli/demo/process"
 )
 
@@ -35,18 +37,14 @@ func TestKillAll(t *testing.T) {
 	start := func(in string) chan error {
 		cmd := exec.Command("sleep", "600")
 		cmd.Dir = in
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cmd.Start())
 		ended := make(chan error, 1)
 		go func() { ended <- cmd.Wait() }()
 		t.Cleanup(func() { _ = cmd.Process.Kill() })
 		return ended
 	}
 	inside, outside := start(dir), start("/")
-	if err := process.KillAll(func() ([]process.Process, error) { return process.List(Below(dir)) }); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, process.KillAll(func() ([]process.Process, error) { return process.List(Below(dir)) }))
 	select {
 	case <-inside:
 	case <-time.After(time.Minute):

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 var root = os.DirFS("../..")
@@ -48,9 +50,7 @@ func TestNoOtherWayToLogIn(t *testing.T) {
 			}
 			return err
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 }
 
@@ -70,13 +70,10 @@ func TestVulnFailsWithoutItsDatabase(t *testing.T) {
 	makefile, _ := filepath.Abs("../../Makefile")
 	_ = os.Mkdir(dir+"/.cache", 0o700)
 	for name, script := range map[string]string{"go": "", ".cache/govulncheck": "echo no such host; exit 1"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script), 0o700))
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	out, err := exec.CommandContext(t.Context(), "make", "-C", dir, "-f", makefile, "vuln").CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "no such host") {
-		t.Errorf("got %v and %s", err, out)
-	}
+	require.Error(t, err)
+	require.Contains(t, string(out), "no such host")
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // mutation describes the removal of one safety rule, and a schedule of faults that must then cause a failure. Except
@@ -262,9 +264,7 @@ func (m mutation) run(t *testing.T, seed uint64, without rule) (why string) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		w, err := newWorld(ctx, seed, dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		w.defaultConfig, w.removedRule = true, without
 		if m.configure != nil {
 			m.configure(w)

@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/full"
@@ -31,9 +33,7 @@ func runScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenar
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		w, err := newWorld(ctx, seed, dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		why := func() (why string) {
 			defer func() {
 				w.stop(cancel)

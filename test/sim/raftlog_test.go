@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -57,13 +59,9 @@ func TestNemesisSparesLogThatAbsentVoterNeeds(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		w, err := newWorld(ctx, 0, dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer w.stop(cancel)
-		if err := w.createCluster(ctx, []int{3}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, w.createCluster(ctx, []int{3}))
 		s := &scenario{nemesis: newNemesis(ctx, w)}
 		defer s.pending.Wait()
 		awaitVoters := func(want int, machines ...*machine) {

@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -23,9 +25,7 @@ import (
 func TestSeeds(t *testing.T) {
 	if one := os.Getenv("MATRIARCH_SIM_SEED"); one != "" {
 		seed, err := strconv.ParseUint(one, 10, 64)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		runSeed(t, seed, true)
 		return
 	}
@@ -35,17 +35,13 @@ func TestSeeds(t *testing.T) {
 	}
 	if s := os.Getenv("MATRIARCH_SIM_SEEDS"); s != "" {
 		n, err := strconv.Atoi(s)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		seeds = n
 	}
 	from := 0
 	if s := os.Getenv("MATRIARCH_SIM_FROM"); s != "" {
 		n, err := strconv.Atoi(s)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		from = n
 	}
 	for seed := from; seed < from+seeds; seed++ {
@@ -63,9 +59,7 @@ func runSeed(t *testing.T, seed uint64, verbose bool) (w *World) {
 		defer cancel()
 		var err error
 		w, err = newWorld(ctx, seed, dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		why := w.simulate(ctx, cancel)
 		if why != "" || verbose {
 			logTrace(t, w)

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/test/harness/fsmtest"
@@ -468,9 +470,7 @@ func TestSeedsOfSites(t *testing.T) {
 	failovers := 0
 	for seed := first; seed < first+max(seeds, 50); seed++ {
 		w := newSiteWorld(seed, "")
-		if err := w.run(); err != nil {
-			t.Fatalf("seed %d: %v", seed, err)
-		}
+		require.NoError(t, w.run(), "seed %d", seed)
 		failovers += w.failovers
 	}
 	t.Logf("%d site failovers", failovers)

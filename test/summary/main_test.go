@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 func TestSummary(t *testing.T) {
@@ -21,9 +22,7 @@ func TestSummary(t *testing.T) {
 {"Action":"fail","Package":"matriarch/broken"}
 {"Action":"skip","Package":"matriarch/empty"}
 `))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	const want = `The slowest tests:
      2 s  a TestBad
      1 s  a TestGood

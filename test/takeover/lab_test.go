@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
@@ -106,9 +107,7 @@ func patroniProgram() string { return cmp.Or(os.Getenv("MATRIARCH_PATRONI"), "pa
 
 func (l *lab) must(err error) {
 	l.T.Helper()
-	if err != nil {
-		l.T.Fatal(err)
-	}
+	require.NoError(l.T, err)
 }
 
 // startLab starts a Patroni cluster whose leaders are the first members of their groups.
@@ -173,9 +172,8 @@ func (l *lab) asPostgres(args ...string) *exec.Cmd {
 
 func (l *lab) runAsPostgres(args ...string) {
 	l.T.Helper()
-	if out, err := l.asPostgres(args...).CombinedOutput(); err != nil {
-		l.T.Fatalf("%v: %v\n%s", args, err, out)
-	}
+	out, err := l.asPostgres(args...).CombinedOutput()
+	require.NoError(l.T, err, "%v: %s", args, out)
 }
 
 func (l *lab) startPatroni(n *cluster.Node) <-chan struct{} {

@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/test/harness/cluster"
@@ -85,18 +87,16 @@ func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
 			_, n, keys := startSample(t, name)
 			r := n.CLI(hostArgs(n, "check", "--verbose")...)
 			var findings takeover.Findings
-			if err := json.NewDecoder(strings.NewReader(r.Out)).Decode(&findings); err != nil {
-				t.Fatalf("%v\n%s%s", err, r.Out, r.Err)
-			}
+			require.NoError(t, json.NewDecoder(strings.NewReader(r.Out)).Decode(&findings), "%s: %s", r.Out, r.Err)
 			var listed, refused []string
 			for _, f := range findings {
 				if listed = append(listed, f.Key); f.Verdict == takeover.Refused {
 					refused = append(refused, f.Key)
 				}
 			}
-			if strings.Join(refused, " ") != want || (r.Code == 0) != (want == "") || !strings.Contains(r.Err, want) {
-				t.Errorf("exit %d, refused %v, want %q\n%s", r.Code, refused, want, r.Err)
-			}
+			require.Equal(t, want, strings.Join(refused, " "), refused)
+			require.Equal(t, want == "", r.Code == 0, r.Code)
+			require.Contains(t, r.Err, want)
 			for key := range keys {
 				if _, parameter, ok := strings.Cut(key, ".parameters."); ok && !slices.Contains(listed, parameter) {
 					t.Errorf("%s has no verdict", parameter)

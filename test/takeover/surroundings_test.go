@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/config"
@@ -353,8 +354,7 @@ func TestUndoClosesProxy(t *testing.T) {
 	}
 	l.awaitPatroni(true)
 	_, err = pgx.Connect(t.Context(), dsn)
-	if !errors.Is(err, syscall.ECONNREFUSED) || session.Ping(t.Context()) == nil {
-		t.Errorf("the proxy keeps its session, or does not refuse a new one: %v", err)
-	}
+	require.ErrorIs(t, err, syscall.ECONNREFUSED, "the proxy keeps its session, or does not refuse a new one")
+	require.Error(t, session.Ping(t.Context()))
 	l.expectNoLoss()
 }

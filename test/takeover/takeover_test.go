@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -84,10 +86,10 @@ func TestBeginOnThirdTimeline(t *testing.T) {
 	l.begin()
 	log, _ := os.ReadFile(patroniLog(primary))
 	const parameter = `parameter "synchronous_standby_names" `
-	if since := string(log[len(before):]); !strings.Contains(since, parameter) ||
-		strings.Contains(since, parameter+"removed") || strings.Contains(since, parameter+`changed to ""`+"\n") {
-		t.Errorf("synchronous_standby_names was empty, or was never changed:\n%s", since)
-	}
+	since := string(log[len(before):])
+	require.Contains(t, since, parameter, "synchronous_standby_names was empty, or was never changed")
+	require.NotContains(t, since, parameter+"removed")
+	require.NotContains(t, since, parameter+`changed to ""`+"\n")
 	if timeline := l.GroupState(0).LastPromotion().Timeline; timeline != 3 {
 		t.Errorf("timeline %d", timeline)
 	}
@@ -169,9 +171,9 @@ func TestPreparedNodesStandBy(t *testing.T) {
 	first, before := l.members[0], l.describeServers()
 	l.run(first, hostArgs(first, "check")...)
 	entries, _ := os.ReadDir(first.Dir)
-	if _, err := os.Stat(first.Config()); !errors.Is(err, fs.ErrNotExist) || len(entries) != 1 {
-		t.Errorf("check has written files: %v, %v", entries, err)
-	}
+	_, err := os.Stat(first.Config())
+	require.ErrorIs(t, err, fs.ErrNotExist, "check has written files")
+	require.Len(t, entries, 1, "check has written files")
 	l.prepare(l.members[:2]...)
 	l.expectRefusal(first, "member db3 has no Matriarch node", "takeover", "begin", "--yes")
 	l.prepare(l.members[2])
@@ -254,9 +256,9 @@ func TestUndoAfterFinishWithAnotherPrimary(t *testing.T) {
 	l.run(unnamed, "config", "set", "-p", "work_mem=9MB")
 	l.run(unnamed, "config", "set", "--node", unnamed.Name, "-p", "temp_buffers=9MB")
 	r := unnamed.CLI("takeover", "undo", "--dry-run")
-	if r.Code != 0 || strings.Contains(r.Err, "work_mem") || !strings.Contains(r.Err, "temp_buffers") {
-		t.Errorf("the dry run does not name exactly the lost change: %+v", r)
-	}
+	require.Zero(t, r.Code, "the dry run does not name exactly the lost change: %+v", r)
+	require.NotContains(t, r.Err, "work_mem")
+	require.Contains(t, r.Err, "temp_buffers")
 	saved, err := os.ReadFile(filepath.Join(unnamed.DataDir(), "patroni.dynamic.json"))
 	l.must(err)
 	for _, config := range []string{"", strings.Replace(string(saved), `"pause"`, `"other"`, 1)} {

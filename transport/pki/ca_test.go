@@ -15,19 +15,16 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 func TestCAIgnoresIdentityInRequest(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	ca, err := NewCA(clusterA, now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	// The request asks for another identity and for CA rights. The CA must ignore both.
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	greedy := &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: "root"}, DNSNames: []string{"other"},
 		IPAddresses: []net.IP{net.IPv4(9, 9, 9, 9)},
@@ -37,17 +34,11 @@ func TestCAIgnoresIdentityInRequest(t *testing.T) {
 		},
 	}
 	der, err := x509.CreateCertificateRequest(rand.Reader, greedy, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	certPEM, err := ca.SignCSR(encodePEM(pemCSR, der), nodeC, "pg2", now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	certs, err := ParseCertificates(certPEM)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c := certs[0]
 	type facts struct {
 		Name       string
@@ -68,17 +59,13 @@ func TestCAIgnoresIdentityInRequest(t *testing.T) {
 	if d := cmp.Diff(want, got); d != "" {
 		t.Fatal(d)
 	}
-	if err := c.CheckSignatureFrom(ca.cert); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.CheckSignatureFrom(ca.cert))
 }
 
 func TestCALifetimes(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	ca, err := NewCA(clusterA, now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if got := ca.cert.NotAfter; !got.Equal(now.Add(CALifetime)) {
 		t.Fatalf("the CA expires at %v", got)
 	}
@@ -86,9 +73,7 @@ func TestCALifetimes(t *testing.T) {
 		ca.NodeLifetime = life
 		cert, _ := signNode(t, ca, nodeS, at)
 		certs, err := ParseCertificates(cert)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return certs[0].NotAfter
 	}
 	if got := end(time.Hour, now); !got.Equal(now.Add(time.Hour)) {
@@ -103,26 +88,23 @@ func TestCALoad(t *testing.T) {
 	ca, other := newCA(t, clusterA), newCA(t, clusterA)
 	key := func(c *CA) []byte {
 		k, err := c.KeyPEM()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return k
 	}
 	nodeCert, nodeKey := signNode(t, ca, nodeS, time.Now())
 	again, err := LoadCA(ca.CertPEM(), key(ca))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if again.ClusterID() != clusterA || again.Fingerprint() != ca.Fingerprint() {
 		t.Fatalf("loaded %s %s", again.ClusterID(), again.Fingerprint())
 	}
 	fp, err := Fingerprint(ca.CertPEM())
-	if err != nil || fp != ca.Fingerprint() || !strings.HasPrefix(fp, "sha256:") || len(fp) != 71 {
-		t.Fatalf("%q, %v", fp, err)
-	}
-	if cert, _ := signNode(t, again, nodeC, time.Now()); leafOf(t, cert).CheckSignatureFrom(ca.cert) != nil {
-		t.Error("the loaded CA's signature is not valid under the original")
-	}
+	require.NoError(t, err)
+	require.Equal(t, ca.Fingerprint(), fp)
+	require.True(t, strings.HasPrefix(fp, "sha256:"), fp)
+	require.Len(t, fp, 71)
+	cert, _ := signNode(t, again, nodeC, time.Now())
+	require.NoError(t, leafOf(t, cert).CheckSignatureFrom(ca.cert),
+		"the loaded CA's signature is not valid under the original")
 	for _, c := range []struct {
 		name      string
 		cert, key []byte
@@ -138,9 +120,8 @@ func TestCALoad(t *testing.T) {
 		{"damaged certificate", encodePEM(pemCert, []byte("x")), key(ca), "parse certificate"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			if _, err := LoadCA(c.cert, c.key); err == nil || !strings.Contains(err.Error(), c.text) {
-				t.Fatalf("got %v, want %q", err, c.text)
-			}
+			_, err := LoadCA(c.cert, c.key)
+			require.ErrorContains(t, err, c.text)
 		})
 	}
 }
@@ -148,17 +129,11 @@ func TestCALoad(t *testing.T) {
 func TestCARefusesRequests(t *testing.T) {
 	ca := newCA(t, clusterA)
 	_, good, err := NewKeyAndCSR()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_, edKey, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ed, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, edKey)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	forged := corruptSignature(t, good)
 	for _, c := range []struct {
 		name, node, label string
@@ -178,14 +153,11 @@ func TestCARefusesRequests(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := ca.SignCSR(c.csr, c.node, c.label, time.Now())
-			if err == nil || !strings.Contains(err.Error(), c.text) {
-				t.Fatalf("got %v, want %q", err, c.text)
-			}
+			require.ErrorContains(t, err, c.text)
 		})
 	}
-	if _, err := NewCA("a b", time.Now()); err == nil {
-		t.Fatal("an invalid cluster id was accepted")
-	}
+	_, err = NewCA("a b", time.Now())
+	require.Error(t, err, "an invalid cluster id was accepted")
 }
 
 // corruptSignature flips one bit of a request's signature.
@@ -203,13 +175,9 @@ func TestNodeIDOf(t *testing.T) {
 	ca := newCA(t, clusterA)
 	nodeCert, _ := signNode(t, ca, nodeC, time.Now())
 	postgres, _, err := ca.IssuePostgres(PostgresCert{NodeID: nodeC, Role: "r"}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	all, err := ParseCertificates(postgres)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for name, c := range map[string]struct {
 		cert       *x509.Certificate
 		node       string

@@ -7,22 +7,20 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestClientCAsKeepExistingConstraints(t *testing.T) {
 	ca, err := NewCA("test", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	root := *ca.cert
 	root.PermittedDNSDomains, root.ExcludedDNSDomains = []string{"example.com"}, []string{"lab.example.com"}
 	der, rootErr := x509.CreateCertificate(rand.Reader, &root, &root, ca.key.Public(), ca.key)
 	list, listErr := ca.RevokePostgres([]string{"removed"}, time.Now())
 	bundle, bundleErr := BuildClientCAs(ca.CertPEM(), list, append(encodePEM(pemCert, der), ca.CertPEM()...), "boss")
 	got, err := ParseCertificates(bundle)
-	if err := errors.Join(rootErr, listErr, bundleErr, err); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(rootErr, listErr, bundleErr, err))
 	if !slices.Equal(got[0].ExcludedDNSDomains, []string{NodeDNSName("removed")}) {
 		t.Errorf("the cluster's CA excludes %v", got[0].ExcludedDNSDomains)
 	}

@@ -4,6 +4,8 @@ import (
 	"crypto/x509"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 const (
@@ -15,29 +17,22 @@ const (
 func newCA(t testing.TB, cluster string) *CA {
 	t.Helper()
 	ca, err := NewCA(cluster, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return ca
 }
 
 func signNode(t testing.TB, ca *CA, node string, now time.Time) (certPEM, keyPEM []byte) {
 	t.Helper()
 	keyPEM, csr, err := NewKeyAndCSR()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if certPEM, err = ca.SignCSR(csr, node, "name-"+node, now); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	certPEM, err = ca.SignCSR(csr, node, "name-"+node, now)
+	require.NoError(t, err)
 	return certPEM, keyPEM
 }
 
 func leafOf(t testing.TB, certPEM []byte) *x509.Certificate {
 	t.Helper()
 	certs, err := ParseCertificates(certPEM)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return certs[0]
 }

@@ -1,12 +1,12 @@
 package pki
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -24,9 +24,7 @@ func drawToken(t *rapid.T) Token {
 
 func encode(t rapid.TB, tok Token) string {
 	s, err := tok.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return s
 }
 
@@ -39,9 +37,7 @@ func TestTokenRoundTrip(t *testing.T) {
 		}
 		for _, spelling := range []string{s, " " + s + "\n"} {
 			got, err := ParseToken(spelling)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if d := cmp.Diff(tok, got); d != "" {
 				t.Fatal(d)
 			}
@@ -78,12 +74,8 @@ func TestTokenDamageIsReported(t *testing.T) {
 			return
 		}
 		tok, err := ParseToken(bad)
-		if !errors.Is(err, ErrTokenDamaged) {
-			t.Fatalf("%q was %q: %v, %v", bad, s, tok, err)
-		}
-		if !strings.Contains(err.Error(), "copy the complete token") {
-			t.Fatalf("%v names no remedy", err)
-		}
+		require.ErrorIs(t, err, ErrTokenDamaged, "%q was %q: %v", bad, s, tok)
+		require.ErrorContains(t, err, "copy the complete token")
 	})
 }
 
@@ -92,9 +84,7 @@ func TestTokenDamageIsReported(t *testing.T) {
 func TestTokenChecksumDetectsEveryTypo(t *testing.T) {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	s, err := NewToken(clusterA, newCA(t, clusterA).Fingerprint(), time.Now(), "10.0.0.1:7400").Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for i := len(tokenPrefix); i < len(s); i++ {
 		for _, r := range alphabet {
 			bad := s[:i] + string(r) + s[i+1:]
@@ -125,9 +115,8 @@ func TestTokenEncodeRefuses(t *testing.T) {
 	} {
 		tok := good
 		spoil(&tok)
-		if s, err := tok.Encode(); err == nil {
-			t.Errorf("%s: encoded as %q", name, s)
-		}
+		s, err := tok.Encode()
+		require.Error(t, err, "%s: %q", name, s)
 	}
 }
 
@@ -141,10 +130,10 @@ func TestTokenSecretAndExpiry(t *testing.T) {
 	if len(h) != 64 || strings.Contains(h, a.Secret) {
 		t.Fatalf("hash %q", h)
 	}
-	if !SecretMatches(a.Secret, h) || SecretMatches(b.Secret, h) || SecretMatches("", h) ||
-		SecretMatches(a.Secret, "") {
-		t.Fatal("secrets are compared wrongly")
-	}
+	require.True(t, SecretMatches(a.Secret, h), "secrets are compared wrongly")
+	require.False(t, SecretMatches(b.Secret, h), "secrets are compared wrongly")
+	require.False(t, SecretMatches("", h), "secrets are compared wrongly")
+	require.False(t, SecretMatches(a.Secret, ""), "secrets are compared wrongly")
 	for _, c := range []struct {
 		tok  Token
 		at   time.Time
@@ -163,9 +152,7 @@ func TestTokenSecretAndExpiry(t *testing.T) {
 
 func FuzzParseToken(f *testing.F) {
 	good, err := NewToken(clusterA, FingerprintDER(nil), time.Unix(1_800_000_000, 0), "pg1:7400").Encode()
-	if err != nil {
-		f.Fatal(err)
-	}
+	require.NoError(f, err)
 	for _, s := range []string{
 		good, good[:len(good)-1], "mt1.", "", "mt2.AAAA", "mt1.AAAAAA", strings.Repeat("A", 3000),
 	} {
@@ -174,9 +161,7 @@ func FuzzParseToken(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		tok, err := ParseToken(s)
 		if err != nil {
-			if !errors.Is(err, ErrTokenDamaged) {
-				t.Fatalf("%q: %v", s, err)
-			}
+			require.ErrorIs(t, err, ErrTokenDamaged, s)
 			return
 		}
 		if again, err := tok.Encode(); err != nil || again != strings.TrimSpace(s) {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/transport"
 )
@@ -27,9 +29,9 @@ func TestCallToOwnNodeNeedsNoNetwork(t *testing.T) {
 		return req + " from " + from.NodeID, nil
 	})
 	for _, to := range []fsm.Node{{ID: "self"}, Nearest} {
-		if got, err := userCall.Send(t.Context(), r, to, "hello"); err != nil || got != "hello from self" {
-			t.Errorf("to %s: got %q and %v", to.ID, got, err)
-		}
+		got, err := userCall.Send(t.Context(), r, to, "hello")
+		require.NoError(t, err, "to %s", to.ID)
+		require.Equal(t, "hello from self", got, "to %s", to.ID)
 	}
 	if _, err := nodeCall.Send(t.Context(), r, Nearest, ""); !errors.Is(err, transport.ErrArbiter) {
 		t.Errorf("a call without a handler returned %v", err)
@@ -54,9 +56,9 @@ func TestOnlyFailuresOfUsersCallsAreRefusals(t *testing.T) {
 	} {
 		_, err := tc.call.Send(tc.ctx, r, Nearest, "")
 		e, ok := errors.AsType[*transport.Error](err)
-		if isRefusal := ok && e.Code == transport.CodeRefused; err == nil || isRefusal != tc.want {
-			t.Errorf("%s: got %#v, want a refusal: %t", name, err, tc.want)
-		}
+		isRefusal := ok && e.Code == transport.CodeRefused
+		require.Error(t, err, name)
+		require.Equal(t, tc.want, isRefusal, name)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/agent/forecast"
@@ -45,9 +46,10 @@ func TestExhaustedMultixactsAreReported(t *testing.T) {
 	}
 	s, err := forecast.Measure(p.Ctx(), p.Instance)
 	want := fsm.Conditions{fsm.MultixactsExhausted.With(s.Multixacts.Database, true, "", "")}
-	if got := s.CheckWraparound(); err != nil || s.Multixacts.Database == "" || !slices.Equal(got, want) {
-		t.Errorf("got %q from %+v, want %q; error %v", got, s, want, err)
-	}
+	got := s.CheckWraparound()
+	require.NoError(t, err)
+	require.NotEmpty(t, s.Multixacts.Database, s)
+	require.True(t, slices.Equal(got, want), "%+v: %+v", got, want)
 }
 
 func TestUnusedSlotIsReported(t *testing.T) {
@@ -56,9 +58,10 @@ func TestUnusedSlotIsReported(t *testing.T) {
 		t.Helper()
 		s, err := forecast.Measure(p.Ctx(), p.Instance)
 		slots := translateSlots(p.Observe().Slots)
-		if got := s.CheckSlots(slots); err != nil || len(slots) != 1 || !slices.Equal(got, want) {
-			t.Errorf("got %q from %+v and %+v, want %q; error %v", got, s, slots, want, err)
-		}
+		got := s.CheckSlots(slots)
+		require.NoError(t, err, s)
+		require.Len(t, slots, 1, s)
+		require.True(t, slices.Equal(got, want), "%+v: %+v: %+v", s, got, want)
 	}
 	p.SQL("ALTER SYSTEM SET max_slot_wal_keep_size = '128MB'")
 	p.SQL("SELECT pg_reload_conf()")

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
@@ -59,9 +61,9 @@ func TestMemberSenders(t *testing.T) {
 		"no walsenders": {nil, []bool{false, false}},
 	} {
 		got := memberSenders(testTopology(), pgmanager.Observation{Senders: tc.senders, CurrentLSN: 100})
-		if len(got) != 2 || got[0].Streaming != tc.want[0] || got[1].Streaming != tc.want[1] {
-			t.Errorf("%s: %+v, want %v", name, got, tc.want)
-		}
+		require.Len(t, got, 2, name)
+		require.Equal(t, tc.want[0], got[0].Streaming, "%s: %+v", name, tc.want)
+		require.Equal(t, tc.want[1], got[1].Streaming, name)
 		if got[1].Streaming && got[1].Lag != 10 {
 			t.Errorf("%s: lag %d, want 10", name, got[1].Lag)
 		}
@@ -107,9 +109,9 @@ func TestLocalReportsAFailedRewind(t *testing.T) {
 		n := pgtest.NewFakeNode(t)
 		n.Must(n.State.MarkUnfinished(kind))
 		observer := Observer{server: server{pg: n.Instance}}
-		if local, err := observer.Local(); err != nil || local.RewindFailed != want {
-			t.Errorf("after an unfinished %s: %+v, error %v", kind, local, err)
-		}
+		local, err := observer.Local()
+		require.NoError(t, err, "after an unfinished %s", kind)
+		require.Equal(t, want, local.RewindFailed, "after an unfinished %s: %+v", kind, local)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/fence"
 	"matriarch/test/harness/pgtest"
 )
@@ -33,9 +35,7 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 		t.Skip("starts processes")
 	}
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "s")
 	s := &Sentinel{
@@ -48,12 +48,8 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 		},
 		events: make(chan struct{}, 1), superseded: make(chan struct{}),
 	}
-	if err := fence.Spawn(t.Context(), s.cfg.Spawn); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.dial(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, fence.Spawn(t.Context(), s.cfg.Spawn))
+	require.NoError(t, s.dial(t.Context()))
 	t.Cleanup(func() { killSentinel(s.Status().SentinelPID, socket) })
 	ctx, stop := context.WithCancel(t.Context())
 	pingsDone := make(chan struct{})
@@ -65,9 +61,7 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 		}
 	}()
 	for range 20 {
-		if err := s.KillAndReplace(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, s.KillAndReplace(t.Context()))
 	}
 	stop()
 	<-pingsDone
@@ -76,7 +70,6 @@ func TestReplacementIsNoTakeover(t *testing.T) {
 		t.Error("the agent treated its own connection as another agent's")
 	default:
 	}
-	if _, err := s.Ping(t.Context()); err != nil {
-		t.Error(err)
-	}
+	_, err = s.Ping(t.Context())
+	require.NoError(t, err)
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
@@ -51,9 +53,9 @@ func TestStall(t *testing.T) {
 	if g.recordAnswer(other, 20, true, "", at(8100)); !g.isWALRemoved {
 		t.Error("the answer was not recorded")
 	}
-	if g.update(other, 20, at(8200)) || !g.isWALRemoved || !g.update(other, 20, at(9100)) {
-		t.Error("the query is repeated too soon, or not at all")
-	}
+	require.False(t, g.update(other, 20, at(8200)), "the query is repeated too soon, or not at all")
+	require.True(t, g.isWALRemoved)
+	require.True(t, g.update(other, 20, at(9100)))
 	if g.update(third, 20, at(9200)); g.isWALRemoved {
 		t.Error("the previous primary's answer was kept for the next primary")
 	}
@@ -186,9 +188,9 @@ func TestAbandonedTimeline(t *testing.T) {
 			s.Apply(alone)
 			s.Promote()
 			tl, parent, _ := s.PromotionPoint()
-			if tl != 5 || parent != 4 || pgtest.Value[int](s, "TABLE public.kept") != 1 {
-				t.Errorf("promoted to timeline %d, from %d", tl, parent)
-			}
+			require.EqualValues(t, 5, tl)
+			require.EqualValues(t, 4, parent)
+			require.Equal(t, 1, pgtest.Value[int](s, "TABLE public.kept"))
 		})
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
@@ -65,8 +67,6 @@ func TestShardGuardWithoutAnswer(t *testing.T) {
 			t.Errorf("%s: error %v, log %q; want allowed with a warning: %t", name, err, &log, tt.allowed)
 		}
 		s.Cluster.Settings.Citus = false
-		if err := n.checkMemberMayBeDiscarded(t.Context(), s, s.Nodes["b"]); err != nil {
-			t.Errorf("%s, without Citus: %v", name, err)
-		}
+		require.NoError(t, n.checkMemberMayBeDiscarded(t.Context(), s, s.Nodes["b"]), "%s, without Citus", name)
 	}
 }

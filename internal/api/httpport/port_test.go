@@ -6,8 +6,9 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/api/rest"
 	"matriarch/internal/config"
@@ -31,27 +32,22 @@ func TestAPIAccess(t *testing.T) {
 		},
 	} {
 		got, err := apiAccess(config.Config{API: tc.cfg})
-		if err != nil || got.Credentials == nil {
-			t.Errorf("%s: no credentials or %v", name, err)
-		}
+		require.NoError(t, err, name)
+		require.NotNil(t, got.Credentials, name)
 		got.Credentials, got.Names = nil, nil
 		if !reflect.DeepEqual(got, tc.want) {
 			t.Errorf("%s: %+v, want %+v", name, got, tc.want)
 		}
 	}
-	if _, err := apiAccess(config.Config{API: config.API{Allow: []string{"anybody"}}}); err == nil ||
-		!strings.Contains(err.Error(), "api.allow") {
-		t.Errorf("error %v", err)
-	}
+	_, err := apiAccess(config.Config{API: config.API{Allow: []string{"anybody"}}})
+	require.ErrorContains(t, err, "api.allow")
 }
 
 // TestAPINames checks that the accepted host names include all of the node's configured names and addresses, and the
 // host's name.
 func TestAPINames(t *testing.T) {
 	host, err := os.Hostname()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg := config.Config{Advertise: "10.0.0.1:7400"}
 	cfg.Node.Name, cfg.Certificates.Names = "coord-1", []string{"db.example.com"}
 	cfg.API.Advertise, cfg.API.Names = "[2001:db8::1]:8008", []string{"balancer"}
@@ -73,9 +69,7 @@ func TestAPICredentials(t *testing.T) {
 	}
 	const token, next = "a-token-of-twenty-characters", "another-of-twenty-characters"
 	a, err := apiAccess(config.Config{API: cfg})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, tc := range []struct {
 		name, token, password string
 		want                  rest.Credentials
@@ -89,26 +83,18 @@ func TestAPICredentials(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			for file, text := range map[string]string{cfg.TokenFile: tc.token, cfg.PasswordFile: tc.password} {
-				if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 			}
 			got, err := a.Credentials()
 			if tc.wantErr != "" {
-				if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
-					t.Fatalf("error %v, want %q", err, tc.wantErr)
-				}
+				require.ErrorContains(t, err, tc.wantErr)
 				return
 			}
-			if err != nil || got != tc.want {
-				t.Errorf("%+v, %v; want %+v", got, err, tc.want)
-			}
+			require.NoError(t, err)
+			require.Equal(t, tc.want, got)
 		})
 	}
-	if err := os.Remove(cfg.TokenFile); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := a.Credentials(); err == nil {
-		t.Error("a missing token file caused no error")
-	}
+	require.NoError(t, os.Remove(cfg.TokenFile))
+	_, err = a.Credentials()
+	require.Error(t, err, "a missing token file caused no error")
 }

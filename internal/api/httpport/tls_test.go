@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/pki"
@@ -20,15 +22,11 @@ import (
 // valid certificate, and logs each invalid file once.
 func TestTLSFilesAreReloaded(t *testing.T) {
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	issue := func(at time.Time) (cert, key []byte) {
 		t.Helper()
 		cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "n", Hosts: []string{"10.0.0.1"}}, at)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return cert, key
 	}
 	first, firstKey := issue(time.Now())
@@ -65,12 +63,8 @@ func TestTLSFilesAreReloaded(t *testing.T) {
 			at = at.Add(time.Second)
 			files := map[string][]byte{cfg.CertFile: r.cert, cfg.KeyFile: r.key, cfg.ClientCAFile: r.cas}
 			for path, data := range files {
-				if err := os.WriteFile(path, data, 0o600); err != nil {
-					t.Fatal(err)
-				}
-				if err := os.Chtimes(path, at, at); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, os.WriteFile(path, data, 0o600))
+				require.NoError(t, os.Chtimes(path, at, at))
 			}
 			if r.restart {
 				start()

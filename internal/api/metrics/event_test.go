@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -40,9 +41,7 @@ func TestEmitLogs(t *testing.T) {
 			var b bytes.Buffer
 			newEvents(&b).Emit(t.Context(), tc.event)
 			var got map[string]any
-			if err := json.Unmarshal(b.Bytes(), &got); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, json.Unmarshal(b.Bytes(), &got))
 			delete(got, "time")
 			if diff := cmp.Diff(tc.want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)

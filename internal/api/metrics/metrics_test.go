@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -250,9 +251,9 @@ func TestPostgresStateNumbers(t *testing.T) {
 			t.Errorf("state %d is %q, want %q", int(state), got, want)
 		}
 	}
-	if StateRunning != 5 || StateStarting != 6 || StateStopped != 12 {
-		t.Error("the numbers of the states differ from Patroni's")
-	}
+	require.EqualValues(t, 5, StateRunning, "the numbers of the states differ from Patroni's")
+	require.EqualValues(t, 6, StateStarting)
+	require.EqualValues(t, 12, StateStopped)
 }
 
 func TestScopeFollowsClusterName(t *testing.T) {

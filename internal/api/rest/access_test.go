@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/ops/admin"
@@ -301,20 +303,14 @@ func TestRateLimits(t *testing.T) {
 func TestClientCertificates(t *testing.T) {
 	ca, foreign := newCA(t), newCA(t)
 	other, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000002", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	node := "n"
 	pair := func(ca *pki.CA, role string, now time.Time) tls.Certificate {
 		cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: node, Role: role, Hosts: []string{"127.0.0.1"}},
 			now)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		p, err := tls.X509KeyPair(cert, key)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return p
 	}
 	pool := x509.NewCertPool()
@@ -328,9 +324,7 @@ func TestClientCertificates(t *testing.T) {
 		ClientAuth: tls.VerifyClientCertIfGiven, MinVersion: tls.VersionTLS12,
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close() })
 	year := 400 * 24 * time.Hour
@@ -379,9 +373,7 @@ func TestClientCertificates(t *testing.T) {
 func newCA(t *testing.T) *pki.CA {
 	t.Helper()
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return ca
 }
 
@@ -391,9 +383,7 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 	s, _ := newTestServer(Access{Writes: true})
 	s.http.ReadHeaderTimeout, s.http.ReadTimeout = 200*time.Millisecond, 200*time.Millisecond
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close() })
 	for name, text := range map[string]string{
@@ -409,9 +399,7 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := net.Dial("tcp", l.Addr().String())
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer func() { _ = c.Close() }()
 			_ = c.SetDeadline(time.Now().Add(20 * time.Second))
 			_, _ = c.Write([]byte(text))

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/settings"
@@ -45,9 +46,9 @@ func TestConfigKeepsConcurrentChange(t *testing.T) {
 		got := sendRequest(t, s, "10.0.0.1", method, "/config", `{"ttl":30}`, "Authorization", basicAdmin)
 		settings := w.st.State.Cluster.Settings
 		changed := settings.TTL == 30*time.Second
-		if got.Code != want || settings.DegradeAfter != 9*time.Second || changed != (want == http.StatusOK) {
-			t.Errorf("%s: status %d %s, settings %+v", method, got.Code, got.Body, settings)
-		}
+		require.Equal(t, want, got.Code, "%s: %s", method, got.Body)
+		require.Equal(t, 9*time.Second, settings.DegradeAfter, "%s: %s: %+v", method, got.Body, settings)
+		require.Equal(t, want == http.StatusOK, changed, "%s: %s", method, got.Body)
 	}
 }
 
@@ -89,9 +90,9 @@ func TestConfigExplainsFailedValidation(t *testing.T) {
 		w.validate = func(context.Context, fsm.Node, fsm.Parameters) ([]settings.Change, error) { return nil, answer }
 		const body = `{"postgresql":{"parameters":{"work_mem":"8MB"}}}`
 		got := sendRequest(t, s, "10.0.0.1", "PATCH", "/config", body, "Authorization", basicAdmin)
-		if got.Code != want || strings.Contains(got.Body.String(), "--force") || len(w.commands) > 0 {
-			t.Errorf("status %d %s, want %d; commands %v", got.Code, got.Body, want, w.commands)
-		}
+		require.Equal(t, want, got.Code)
+		require.NotContains(t, got.Body.String(), "--force", got.Body)
+		require.Empty(t, w.commands)
 	}
 }
 
@@ -258,9 +259,9 @@ func TestConfigUpdatesInPatroniFormat(t *testing.T) {
 			fsm.Parameters{Values: map[string]string{"work_mem": "1MB"}, HBA: []string{"host all all all reject"}})
 		shown := sendRequest(t, s, "192.0.2.1", "GET", "/config", "", "Authorization", basicAdmin).Body.String()
 		got := sendRequest(t, s, "192.0.2.1", "PUT", "/config", shown, "Authorization", basicAdmin)
-		if got.Code != http.StatusOK || len(w.commands) > 0 || got.Body.String() != shown {
-			t.Errorf("%d %v\n%s\n%s", got.Code, w.commands, shown, got.Body)
-		}
+		require.Equal(t, http.StatusOK, got.Code)
+		require.Empty(t, w.commands)
+		require.Equal(t, shown, got.Body.String(), got.Body)
 	})
 }
 

@@ -14,6 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/transport/pki"
 )
@@ -21,13 +23,9 @@ import (
 func newCertificate(t *testing.T) tls.Certificate {
 	t.Helper()
 	cert, key, err := newCA(t).IssuePostgres(pki.PostgresCert{NodeID: "n", Hosts: []string{"127.0.0.1"}}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	pair, err := tls.X509KeyPair(cert, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return pair
 }
 
@@ -73,27 +71,23 @@ func TestHTTPAndHTTPSOnOnePort(t *testing.T) {
 			scheduleOperation(fsm.Switchover)(w)
 			s.cfg.TLS = &tls.Config{Certificates: []tls.Certificate{newCertificate(t)}, MinVersion: tls.VersionTLS12}
 			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			go func() { _ = s.Serve(l) }()
 			defer func() { _ = s.Close() }()
 			c, err := net.Dial("tcp", l.Addr().String())
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if tc.secure {
 				c = tls.Client(c, &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // a test of the server
 			}
 			defer func() { _ = c.Close() }()
-			if _, err := io.WriteString(c, tc.request+"Connection: close\r\n\r\n"); err != nil {
-				t.Fatal(err)
-			}
+			_, err = io.WriteString(c, tc.request+"Connection: close\r\n\r\n")
+			require.NoError(t, err)
 			answer, err := io.ReadAll(c)
-			if _, rest, _ := strings.Cut(string(answer), " "); err != nil || !strings.HasPrefix(rest, tc.want) ||
-				!strings.Contains(rest, tc.wantText) || len(w.commands) != tc.wantCommands {
-				t.Errorf("%v, %d commands\n%s", err, len(w.commands), answer)
-			}
+			_, rest, _ := strings.Cut(string(answer), " ")
+			require.NoError(t, err, "%s", answer)
+			require.True(t, strings.HasPrefix(rest, tc.want), "%s", answer)
+			require.Contains(t, rest, tc.wantText, "%s", answer)
+			require.Len(t, w.commands, tc.wantCommands, "%s", answer)
 		})
 	}
 }
@@ -116,14 +110,10 @@ func TestSlowResponseOutlastsReadTimeout(t *testing.T) {
 		const body = `{"leader":"coord-1"}`
 		_, err := io.WriteString(c,
 			"POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 20\r\nAuthorization: "+basicAdmin+"\r\n\r\n"+body)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		began := time.Now()
 		res, err := http.ReadResponse(bufio.NewReader(c), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer func() { _ = res.Body.Close() }()
 		if took := time.Since(began); res.StatusCode != http.StatusServiceUnavailable || took < switchoverTimeout {
 			t.Errorf("%s after %s", res.Status, took)
@@ -201,9 +191,8 @@ func TestIdleClientsAreDropped(t *testing.T) {
 				time.AfterFunc(5*time.Minute, func() { _ = client.Close() })
 				p.accept <- server
 				began := time.Now()
-				if _, err := client.Write([]byte(tc.text)); err != nil {
-					t.Fatal(err)
-				}
+				_, err := client.Write([]byte(tc.text))
+				require.NoError(t, err)
 				tc.then(client)
 				// net/http closes up to half a second after its last write.
 				if took := time.Since(began); took < tc.want || took > tc.want+time.Second {

@@ -6,15 +6,15 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestLimitListener checks that an address with too many connections loses its oldest connection, and that other
 // addresses lose none.
 func TestLimitListener(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	l := limitConnections(tcp)
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -33,9 +33,7 @@ func TestLimitListener(t *testing.T) {
 		t.Helper()
 		dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 		c, err := dialer.DialContext(t.Context(), "tcp", tcp.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_ = c.SetDeadline(time.Now().Add(time.Minute))
 		return c
 	}
@@ -48,9 +46,11 @@ func TestLimitListener(t *testing.T) {
 	for range maxConnsPerSource + 1 {
 		conns = append(conns, dial("127.0.0.1"))
 	}
-	if !answers(conns[len(conns)-1]) || answers(conns[1]) || !answers(conns[2]) || !answers(conns[0]) {
-		t.Error("only the oldest connection of the address over the limit should have been closed")
-	}
+	require.True(t, answers(conns[len(conns)-1]),
+		"only the oldest connection of the address over the limit should have been closed")
+	require.False(t, answers(conns[1]))
+	require.True(t, answers(conns[2]))
+	require.True(t, answers(conns[0]))
 	for _, c := range conns {
 		_ = c.Close()
 	}

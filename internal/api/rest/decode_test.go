@@ -1,6 +1,10 @@
 package rest
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
 
 func TestDecodeErrorsNameNoGoTypes(t *testing.T) {
 	for body, want := range map[string]string{
@@ -16,8 +20,8 @@ func TestDecodeErrorsNameNoGoTypes(t *testing.T) {
 			Size int64             `json:"size"`
 			Tags map[string]string `json:"tags"`
 		}
-		if err := decodeBody([]byte(body), &into); err == nil || err.Error() != want {
-			t.Errorf("%s: got %v, want %q", body, err, want)
-		}
+		err := decodeBody([]byte(body), &into)
+		require.Error(t, err, body)
+		require.Equal(t, want, err.Error(), body)
 	}
 }

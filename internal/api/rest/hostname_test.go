@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/viewtest"
 )
 
@@ -63,9 +65,7 @@ func TestForeignHostHeaderIsRejected(t *testing.T) {
 func TestHostHeaderInRawRequests(t *testing.T) {
 	s := newServerWithMetrics(viewtest.Status(viewtest.Coord1))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close() })
 	for request, want := range map[string]int{
@@ -95,16 +95,11 @@ func TestHostHeaderInRawRequests(t *testing.T) {
 		"GET http://localhost/primary HTTP/1.1\r\nHost: localhost.evil.example\r\n\r\n": 200,
 	} {
 		c, err := net.Dial("tcp", l.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := c.Write([]byte(request)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
+		_, err = c.Write([]byte(request))
+		require.NoError(t, err)
 		res, err := http.ReadResponse(bufio.NewReader(c), nil)
-		if err != nil {
-			t.Fatalf("%q: %v", request, err)
-		}
+		require.NoError(t, err, request)
 		if _ = res.Body.Close(); res.StatusCode != want {
 			t.Errorf("%q: %d, want %d", request, res.StatusCode, want)
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
@@ -440,10 +441,8 @@ func TestNewBackupToolCreatesNoRepository(t *testing.T) {
 		t.Errorf("%d %s", got.Code, got.Body)
 	}
 	client, other := s.newRunner(request{}, false).Client, w.st.State.Nodes[viewtest.Coord2]
-	if _, err := admin.CreateRepository.Send(t.Context(), client, other, fsm.Backups{}); err == nil {
-		t.Error("the API may create a repository")
-	}
-	if _, err := admin.RestartStandby.Send(t.Context(), client, other, admin.RestartRequest{}); err == nil {
-		t.Error("the API may restart another node")
-	}
+	_, err := admin.CreateRepository.Send(t.Context(), client, other, fsm.Backups{})
+	require.Error(t, err, "the API may create a repository")
+	_, err = admin.RestartStandby.Send(t.Context(), client, other, admin.RestartRequest{})
+	require.Error(t, err, "the API may restart another node")
 }

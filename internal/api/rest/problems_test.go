@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -14,9 +15,7 @@ import (
 
 func TestProblemsMatchClusterView(t *testing.T) {
 	read := func(st view.Status) (out problemList) {
-		if err := json.Unmarshal(requestWithToken(t, st, http.MethodGet, "/problems").Body.Bytes(), &out); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, json.Unmarshal(requestWithToken(t, st, http.MethodGet, "/problems").Body.Bytes(), &out))
 		return out
 	}
 	notInJSON := cmp.Options{ // JSON has Step as one string, which is compared.
@@ -30,8 +29,9 @@ func TestProblemsMatchClusterView(t *testing.T) {
 			t.Errorf("%s: complete %v\n%s", name, got.Complete, diff)
 		}
 	}
-	if got := read(viewtest.Status(viewtest.Coord2)); got.Complete || got.Leader != "10.0.0.1:8008" ||
-		got.Summary != nil || len(got.Problems) > 0 {
-		t.Errorf("a follower of a healthy cluster: %+v", got)
-	}
+	got := read(viewtest.Status(viewtest.Coord2))
+	require.False(t, got.Complete, "a follower of a healthy cluster: %+v", got)
+	require.Equal(t, "10.0.0.1:8008", got.Leader)
+	require.Nil(t, got.Summary)
+	require.Empty(t, got.Problems)
 }

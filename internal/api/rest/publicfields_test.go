@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/agent"
@@ -70,9 +71,7 @@ func TestEveryFieldIsPublicOrPrivate(t *testing.T) {
 // resource.
 func TestSecurityPageListsPublicFields(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/internals/security.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for path, v := range resources {
 		var listed, public []string
 		if row := regexp.MustCompile("(?m)^\\| `" + path + "` \\|(.*)\\|$").FindSubmatch(page); row != nil {
@@ -156,21 +155,19 @@ func TestMonitoringFieldsArePublic(t *testing.T) {
 	s, _ := newTestServer(Access{})
 	s.cfg.Source = statusSource{st: statusWith(viewtest.Coord1, func(st *view.Status) { st.Self.Report.Replay = far })}
 	var n nodeStatus
-	if err := json.Unmarshal(sendRequest(t, s, "192.0.2.1", http.MethodGet, "/patroni", "").Body.Bytes(),
-		&n); err != nil {
-		t.Fatal(err)
-	}
-	if n.State != "running" || n.Role != "primary" || n.Timeline != 2 || *n.Xlog.Location != far ||
-		len(n.Replication) != 1 || n.Patroni.Name != "coord-1" {
-		t.Errorf("/patroni: %+v", n)
-	}
+	require.NoError(t, json.Unmarshal(sendRequest(t, s, "192.0.2.1", http.MethodGet, "/patroni", "").Body.Bytes(),
+		&n))
+	require.Equal(t, "running", n.State, "/patroni: %+v", n)
+	require.Equal(t, "primary", n.Role, "/patroni")
+	require.EqualValues(t, 2, n.Timeline, "/patroni")
+	require.Equal(t, far, *n.Xlog.Location, "/patroni")
+	require.Len(t, n.Replication, 1, "/patroni")
+	require.Equal(t, "coord-1", n.Patroni.Name, "/patroni")
 	var c cluster
-	if err := json.Unmarshal(sendRequest(t, s, "192.0.2.1", http.MethodGet, "/cluster", "").Body.Bytes(),
-		&c); err != nil {
-		t.Fatal(err)
-	}
-	if len(c.Members) != 3 || c.Members[0].Role != "leader" || c.Members[2].Lag != 16777216.0 ||
-		c.Members[2].Timeline != 2 {
-		t.Errorf("/cluster: %+v", c)
-	}
+	require.NoError(t, json.Unmarshal(sendRequest(t, s, "192.0.2.1", http.MethodGet, "/cluster", "").Body.Bytes(),
+		&c))
+	require.Len(t, c.Members, 3, "/cluster: %+v", c)
+	require.Equal(t, "leader", c.Members[0].Role, "/cluster")
+	require.Equal(t, 16777216.0, c.Members[2].Lag, "/cluster")
+	require.EqualValues(t, 2, c.Members[2].Timeline, "/cluster")
 }

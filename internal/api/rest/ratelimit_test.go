@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/pki"
@@ -94,21 +96,15 @@ func TestFullLimiterForgetsNoAddress(t *testing.T) {
 
 func TestHTTPSHandshakeBytesAreBounded(t *testing.T) {
 	certPEM, keyPEM, err := newCA(t).IssuePostgres(pki.PostgresCert{NodeID: "n", Role: "x"}, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cert, err := tls.X509KeyPair(certPEM, keyPEM)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s := New(Config{
 		Source: &fakeNode{st: viewtest.Status(viewtest.Coord1)}, Log: slog.New(slog.DiscardHandler),
 		TLS: &tls.Config{Certificates: []tls.Certificate{cert}, ClientAuth: tls.RequestClientCert},
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { _ = s.Close() })
 

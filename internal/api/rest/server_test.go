@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -182,9 +183,7 @@ func TestWritesAreRefusedByDefault(t *testing.T) {
 func getJSON(t *testing.T, st view.Status, path string) any {
 	t.Helper()
 	var v any
-	if err := json.Unmarshal(requestWithToken(t, st, http.MethodGet, path).Body.Bytes(), &v); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.Unmarshal(requestWithToken(t, st, http.MethodGet, path).Body.Bytes(), &v))
 	return v
 }
 
@@ -194,10 +193,9 @@ func TestHistoryAndConfig(t *testing.T) {
 		t.Error(diff)
 	}
 	conf := getJSON(t, viewtest.Status(viewtest.Coord2), "/config").(map[string]any)
-	if conf["ttl"] != 5.0 || conf["synchronous_mode"] != "quorum" ||
-		conf["matriarch"].(map[string]any)["degrade_after"] != "1s" {
-		t.Errorf("%v", conf)
-	}
+	require.Equal(t, 5.0, conf["ttl"], conf)
+	require.Equal(t, "quorum", conf["synchronous_mode"])
+	require.Equal(t, "1s", conf["matriarch"].(map[string]any)["degrade_after"])
 }
 
 func TestMetricsReflectCurrentStatus(t *testing.T) {
@@ -244,29 +242,21 @@ func TestNoSecretLeaks(t *testing.T) {
 
 func TestServeAndClose(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s := newServerWithMetrics(viewtest.Status(viewtest.Coord1))
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(l) }()
 	res, err := http.Get("http://" + l.Addr().String() + "/health")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	_, _ = io.Copy(io.Discard, res.Body)
 	res.Body.Close()
 	if res.StatusCode != http.StatusOK {
 		t.Errorf("status %d", res.StatusCode)
 	}
 	for range 2 {
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, s.Close())
 	}
-	if err := <-ended; err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, <-ended)
 }
 
 func TestOnlyRaftLeaderExportsClusterMetrics(t *testing.T) {

@@ -2,13 +2,14 @@ package ui
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/view"
 )
@@ -27,12 +28,10 @@ func TestFetchCacheHandlesHangsAndPanics(t *testing.T) {
 		if a := get(hang); a.value != 7 || time.Since(a.at) != time.Second+collectTimeout {
 			t.Errorf("while the leader is slow: %+v, want the last answer with its age", a)
 		}
-		if a := get(hang); !errors.Is(a.err, context.DeadlineExceeded) {
-			t.Errorf("while the leader hangs: got %+v, want a timeout", a)
-		}
-		if a := get(func(context.Context) (int, error) { panic("bug") }); a.err == nil {
-			t.Error("a panic in the fetch was not returned as an error")
-		}
+		a := get(hang)
+		require.ErrorIs(t, a.err, context.DeadlineExceeded, "while the leader hangs")
+		a = get(func(context.Context) (int, error) { panic("bug") })
+		require.Error(t, a.err, "a panic in the fetch was not returned as an error")
 	})
 }
 

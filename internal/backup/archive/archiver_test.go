@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
@@ -486,9 +487,9 @@ func TestGet(t *testing.T) {
 				}
 				start := time.Now()
 				a := r.get(t.Context(), tc.r)
-				if a.Code != tc.code || queried != tc.wantsQuery || time.Since(start) != tc.duration {
-					t.Errorf("got response %+v, store queried: %v, after %s", a, queried, time.Since(start))
-				}
+				require.Equal(t, tc.code, a.Code, a)
+				require.Equal(t, tc.wantsQuery, queried)
+				require.Equal(t, tc.duration, time.Since(start))
 			})
 		})
 	}
@@ -656,9 +657,9 @@ func TestHoleStopsTheArchivedPosition(t *testing.T) {
 			t.Error(d)
 		}
 		at, problem := a.Report()
-		if !slices.Equal(codes, []int{0, exitFailure, exitFailure}) || at.LSN != 5*size || problem.Code == "" {
-			t.Errorf("exit codes %v, archived up to %s, problem %q", codes, at.LSN, problem)
-		}
+		require.Equal(t, []int{0, exitFailure, exitFailure}, codes)
+		require.EqualValues(t, 5*size, at.LSN)
+		require.NotEmpty(t, problem.Code, problem)
 	})
 }
 
@@ -688,8 +689,8 @@ func TestFormerPrimaryEndsAllUploads(t *testing.T) {
 		a.changeGroup(func(g *fsm.Group) { g.Lease = fsm.Lease{} })
 		synctest.Wait()
 		a.wantNoResponse(got)
-		if a.widest != 4 || a.running != 0 || len(a.stored) != 0 {
-			t.Errorf("%d of %d uploads still run, and %v are stored", a.running, a.widest, a.stored)
-		}
+		require.Equal(t, 4, a.widest)
+		require.Zero(t, a.running)
+		require.Empty(t, a.stored)
 	})
 }

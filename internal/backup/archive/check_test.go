@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/pgmanager/pgformat"
@@ -82,14 +84,12 @@ func TestFindForeignTimelines(t *testing.T) {
 			}
 			return nil
 		})
-		if err != nil || !slices.Equal(got, tc.want) {
-			t.Errorf("%s: %v, %v", what, got, err)
-		}
+		require.NoError(t, err, what)
+		require.True(t, slices.Equal(got, tc.want), "%s: %+v", what, got)
 	}
 	unreachable := func(context.Context, string) error { return errors.New("no route") }
-	if _, err := FindForeignTimelines(t.Context(), g, unreachable); err == nil {
-		t.Error("an unreachable archive caused no error")
-	}
+	_, err := FindForeignTimelines(t.Context(), g, unreachable)
+	require.Error(t, err, "an unreachable archive caused no error")
 }
 
 func TestParseDamagedNames(t *testing.T) {

@@ -2,12 +2,13 @@ package archive
 
 import (
 	"context"
-	"errors"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -18,9 +19,7 @@ func fakePostmaster(t *testing.T) (stop func()) {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	write := func(status string) {
-		if err := os.WriteFile(pidFile, []byte("7\n/data\n1\n5432\n/run\n*\n 1 2\n"+status+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(pidFile, []byte("7\n/data\n1\n5432\n/run\n*\n 1 2\n"+status+"\n"), 0o600))
 	}
 	write("ready   ")
 	return func() { write("stopping") }
@@ -31,9 +30,7 @@ func serveAgent(t *testing.T, r *fixture) (socket string, end func()) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "s")
 	l, err := r.pg.Listen(socket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); _ = r.serve(ctx, l) }()
@@ -49,9 +46,10 @@ func TestCallAgent(t *testing.T) {
 	r.store.push = func(_ context.Context, name string) error { got = append(got, name); return nil }
 	socket, _ := serveAgent(t, r)
 	code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)})
-	if code != 0 || text != "" || len(got) != 1 || got[0] != name(2, 4) {
-		t.Errorf("code %d, message %q, uploaded %q", code, text, got)
-	}
+	require.Zero(t, code)
+	require.Empty(t, text)
+	require.Len(t, got, 1)
+	require.Equal(t, name(2, 4), got[0])
 	for _, tc := range []struct {
 		args []string
 		want string
@@ -142,16 +140,10 @@ func TestServeSurvivesInvalidRequests(t *testing.T) {
 	socket, _ := serveAgent(t, r)
 	for _, text := range []string{"", "nonsense\n", `{"do":"drop"}` + "\n"} {
 		c, err := net.Dial("unix", socket)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		_, err = c.Write([]byte(text))
-		if err := c.Close(); err != nil {
-			t.Error(err)
-		}
-		if err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, c.Close())
+		require.NoError(t, err)
 	}
 	if code, text := CallAgent(t.Context(), socket, []string{opPush, name(2, 4)}); code != 0 {
 		t.Errorf("code %d, message %q", code, text)
@@ -171,9 +163,7 @@ func TestRemovedSocketIsRecreated(t *testing.T) {
 	for problem := (fsm.Condition{}); problem.Code == ""; { // A missing directory is only reported.
 		_, problem = r.Report()
 	}
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Mkdir(dir, 0o700))
 	awaitSuccess := func() {
 		for code := -1; code != 0; { // Each failed call waits for a second.
 			code, _ = CallAgent(t.Context(), r.cfg.Socket, []string{opPush, name(2, 4)})
@@ -183,12 +173,8 @@ func TestRemovedSocketIsRecreated(t *testing.T) {
 	if _, problem := r.Report(); problem.Code != "" {
 		t.Errorf("a problem is reported although the socket exists: %s", problem)
 	}
-	if err := os.Remove(r.cfg.Socket); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(r.cfg.Socket))
 	awaitSuccess()
 	cancel()
-	if err := <-done; !errors.Is(err, context.Canceled) {
-		t.Error(err)
-	}
+	require.ErrorIs(t, <-done, context.Canceled)
 }

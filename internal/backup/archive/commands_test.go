@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/backup"
 )
@@ -24,14 +25,10 @@ func (runner) RunProgram(ctx context.Context, argv, _ []string, _ func(line stri
 func TestCommands(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "it's here")
 	archiveDir := filepath.Join(dir, "archive")
-	if err := os.MkdirAll(archiveDir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.MkdirAll(archiveDir, 0o755))
 	file := func(name, text string) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
 	both := Commands{
@@ -64,18 +61,15 @@ func TestCommands(t *testing.T) {
 			t.Errorf("%s: %s (%v), want %s", tc.name, got, err, tc.want)
 		}
 	}
-	if err := both.Get(t.Context(), "F", filepath.Join(dir, "back")); err != nil {
-		t.Error(err)
-	}
-	if err := both.Get(t.Context(), "G", filepath.Join(dir, "back")); !errors.Is(err, backup.ErrMissing) {
-		t.Errorf("fetching a missing file: %v", err)
-	}
+	require.NoError(t, both.Get(t.Context(), "F", filepath.Join(dir, "back")))
+	err := both.Get(t.Context(), "G", filepath.Join(dir, "back"))
+	require.ErrorIs(t, err, backup.ErrMissing, "fetching a missing file")
 	var left []string
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
 		left = append(left, e.Name())
 	}
-	if d := cmp.Diff([]string{"archive", "back", "one", "other"}, left); err != nil || d != "" {
-		t.Errorf("%v, left behind: %s", err, d)
-	}
+	d := cmp.Diff([]string{"archive", "back", "one", "other"}, left)
+	require.NoError(t, err)
+	require.Empty(t, d)
 }

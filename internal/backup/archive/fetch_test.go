@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 )
@@ -82,8 +84,8 @@ func TestFetchErrorIsVisibleWhileFetchIsRetried(t *testing.T) {
 			return nil
 		}
 		got := r.getForRestore(t.Context(), request{Operation: opRestore, Name: name(2, 4), Path: "x"})
-		if got.Code != 0 || attempts != 2 || r.FetchError() != nil {
-			t.Errorf("got %+v after %d attempts, with FetchError() = %v", got, attempts, r.FetchError())
-		}
+		require.Zero(t, got.Code, got)
+		require.Equal(t, 2, attempts)
+		require.NoError(t, r.FetchError())
 	})
 }

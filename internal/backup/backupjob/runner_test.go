@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 )
@@ -18,9 +20,9 @@ func TestCheckOfNamedToolIsAudited(t *testing.T) {
 		return fsm.Result{}, noLeader
 	}
 	check := admin.RepositoryCheck{By: fsm.UserAuthor("anna")}
-	if err := auditCheck(t.Context(), submit, check); err != nil || got != nil {
-		t.Errorf("the check of the configured tool: %v, recorded %v", err, got)
-	}
+	err := auditCheck(t.Context(), submit, check)
+	require.NoError(t, err, "the check of the configured tool")
+	require.Nil(t, got)
 	check.Tool = "/tmp/x"
 	want := []fsm.Command{fsm.RecordRequest{What: fsm.AuditRepositoryCheck, By: check.By}}
 	if err := auditCheck(t.Context(), submit, check); !errors.Is(err, noLeader) || !slices.Equal(got, want) {

@@ -3,6 +3,8 @@ package backupjob
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
@@ -19,9 +21,7 @@ func TestToolCacheFollowsSettings(t *testing.T) {
 		t.Helper()
 		s.Cluster.Settings.Backups.Tool = tool
 		got, err := k.Tool(s)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		same, err := k.Tool(s)
 		if err != nil || same != got {
 			t.Errorf("%q: the tool is not cached, %v", tool, err)
@@ -37,7 +37,6 @@ func TestToolCacheFollowsSettings(t *testing.T) {
 		}
 	}
 	s.Cluster.Settings.Backups.Tool = "barman"
-	if got, err := k.Tool(s); err == nil {
-		t.Errorf("an unknown tool was accepted: %v", got)
-	}
+	got, err := k.Tool(s)
+	require.Error(t, err, "an unknown tool was accepted: %v", got)
 }

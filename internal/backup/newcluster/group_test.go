@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/pgmanager/pgformat"
@@ -125,9 +127,7 @@ func TestCommonPoint(t *testing.T) {
 		var groups []*groupArchive
 		for i, r := range []*repository{newRepository(1, 2, 4, 5, 6).point(1, 3, release), tc.worker} {
 			g := &groupArchive{Reader: r, name: fmt.Sprint("g", i), fetch: r.fetch, points: map[string]fsm.Backup{}}
-			if err := g.chooseHistory(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to); err != nil {
-				t.Fatalf("%s: %v", name, err)
-			}
+			require.NoError(t, g.chooseHistory(t.Context(), []fsm.Timeline{0, tc.timeline}[i], tc.to), name)
 			groups = append(groups, g)
 		}
 		point, err := findCommonPoint(t.Context(), groups, tc.to)
@@ -193,9 +193,7 @@ func TestChoosingOlderTimelineWarns(t *testing.T) {
 	r := newRepository(1, 2).fork(3, 3).minutes(3, 3)
 	for tl, warns := range map[fsm.Timeline]bool{1: true, 3: false} {
 		g := &groupArchive{Reader: r, id: 7, fetch: r.fetch}
-		if err := g.chooseHistory(t.Context(), tl, Target{}); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, g.chooseHistory(t.Context(), tl, Target{}))
 		if got := g.warnIfSuperseded(t.Context()); strings.HasSuffix(got, "--timeline 7=3") != warns {
 			t.Errorf("timeline %d: %q", tl, got)
 		}

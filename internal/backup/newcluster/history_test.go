@@ -5,6 +5,8 @@ import (
 	"math"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 )
@@ -13,7 +15,7 @@ import (
 // for a backup. Callers rely on getting at least one history.
 func TestHistoriesOfTheHighestTimeline(t *testing.T) {
 	g := &groupArchive{fetch: func(context.Context, string) ([]byte, error) { return nil, backup.ErrMissing }}
-	if all, err := g.listHistories(t.Context(), []fsm.Backup{{Timeline: math.MaxUint32}}); err != nil || len(all) != 1 {
-		t.Errorf("histories: %v, %v", all, err)
-	}
+	all, err := g.listHistories(t.Context(), []fsm.Backup{{Timeline: math.MaxUint32}})
+	require.NoError(t, err, "histories")
+	require.Len(t, all, 1, "histories")
 }

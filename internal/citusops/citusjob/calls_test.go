@@ -2,10 +2,10 @@ package citusjob
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus/plan"
 	"matriarch/internal/citusops"
@@ -21,7 +21,7 @@ func TestAnswerExplainsLeaderChange(t *testing.T) {
 			}
 			return fmt.Errorf("drain: %w", &pgconn.PgError{Code: adminShutdown, Message: "terminating connection"})
 		})
-	if len(out) != 2 || !strings.Contains(out[0].Error, "because the Raft leader changed") || out[1].Error != "" {
-		t.Errorf("%+v", out)
-	}
+	require.Len(t, out, 2)
+	require.Contains(t, out[0].Error, "because the Raft leader changed")
+	require.Empty(t, out[1].Error)
 }

@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/local/statedir"
@@ -69,9 +71,7 @@ func newKeyedCluster(t *testing.T) *keyedCluster {
 
 func (k *keyedCluster) must(err error) {
 	k.t.Helper()
-	if err != nil {
-		k.t.Fatal(err)
-	}
+	require.NoError(k.t, err)
 }
 
 func (k *keyedCluster) newCA() certificates.KeysRequest {
@@ -325,9 +325,8 @@ func TestUnfinishedCARotationIsReplaced(t *testing.T) {
 			clitest.WantPhrases(t, got.Err, "An unfinished rotation to the CA "+k.planted.CA)
 			k.wantFreshCA(second.CA)
 			trusted, err := k.dirs[viewtest.Coord1].TrustedCAs()
-			if err != nil || bytes.Contains(trusted, second.Cert) {
-				t.Errorf("the second CA is still trusted: %v", err)
-			}
+			require.NoError(t, err, "the second CA is still trusted")
+			require.False(t, bytes.Contains(trusted, second.Cert))
 		})
 	}
 }
@@ -335,9 +334,7 @@ func TestUnfinishedCARotationIsReplaced(t *testing.T) {
 func TestCARotationRevokesCredentials(t *testing.T) {
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	key, keyPEM, err := transport.NewUserKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	saved := &cmdutil.UserContext{Name: "prod", User: "eve", Nodes: []string{"10.0.0.1:7400"}, Key: string(keyPEM)}
 	saved.SaveCAs(nil)
 	for name, tc := range map[string]struct{ args, remaining []string }{
@@ -361,9 +358,9 @@ func TestCARotationRevokesCredentials(t *testing.T) {
 					return s.Users[name].Token != nil
 				})
 				remaining := slices.Sorted(maps.Keys(s.Users))
-				if !slices.Equal(remaining, tc.remaining) || hasToken || len(s.Tokens) > 0 {
-					t.Fatalf("at step %s there are the users %+v and the tokens %v", r.Do, s.Users, s.Tokens)
-				}
+				require.True(t, slices.Equal(remaining, tc.remaining), "%s: %+v", r.Do, s.Users)
+				require.False(t, hasToken, "%s: %+v", r.Do, s.Users)
+				require.Empty(t, s.Tokens, "%s: %+v", r.Do, s.Users)
 			}
 			got := k.run(0, tc.args...)
 			clitest.WantPhrases(t, got.Err,
@@ -470,13 +467,11 @@ func TestStageCAAdmitsOneCertificateWithANewKey(t *testing.T) {
 	dir := k.dirs[viewtest.Coord1]
 	signing := k.exportSecrets(dir, k.firstCA)
 	same := k.reissue(certificates.KeysRequest{Cert: signing.Cert, Key: signing.Key})
-	if dir.StageCA(same.Cert, same.Key) == nil {
-		t.Fatal("a CA with the signing key was staged")
-	}
+	require.Error(t, dir.StageCA(same.Cert, same.Key), "a CA with the signing key was staged")
 	k.must(dir.StageCA(append(bytes.Clone(k.planted.Cert), k.newCA().Cert...), k.planted.Key))
-	if staged, err := os.ReadFile(dir.NextCAFile()); err != nil || !bytes.Equal(staged, k.planted.Cert) {
-		t.Errorf("more than the first certificate was staged: %v", err)
-	}
+	staged, err := os.ReadFile(dir.NextCAFile())
+	require.NoError(t, err, "more than the first certificate was staged")
+	require.True(t, bytes.Equal(staged, k.planted.Cert))
 }
 
 // TestReissuedCAsDoNotBlockRotation gives each node its own certificate for the attacker's key, and runs some steps of

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 	"matriarch/transport"
@@ -18,9 +20,7 @@ func TestContexts(t *testing.T) {
 	t.Setenv("HOME", home)
 	t.Setenv("XDG_CONFIG_HOME", "")
 	_, key, err := transport.NewUserKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	a := cmdutil.UserContext{
 		Name: "prod", ClusterID: "c", User: "anna", Nodes: []string{"10.0.0.1:7400"}, Key: string(key),
 	}
@@ -28,9 +28,7 @@ func TestContexts(t *testing.T) {
 	if err == nil {
 		err = a.Commit(f)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, tt := range []struct {
 		args []string
 		code int
@@ -53,24 +51,18 @@ func TestContexts(t *testing.T) {
 			t.Errorf("%q: %+v", tt.args, got)
 		}
 	}
-	if text, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "prod" ||
-		!strings.Contains(text, "prod stays in use") {
-		t.Errorf("login to a second cluster: %q, error %v, current context %q", text, err, cmdutil.CurrentContext())
-	}
+	text, err := useIfNoneInUse("test")
+	require.NoError(t, err, "login to a second cluster")
+	require.Equal(t, "prod", cmdutil.CurrentContext(), "login to a second cluster")
+	require.Contains(t, text, "prod stays in use", "login to a second cluster")
 	file := filepath.Join(home, ".config", "matriarch", "prod.json")
-	if err := os.Chmod(file, 0o640); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chmod(file, 0o640))
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 ||
 		!strings.Contains(got.Err, "chmod 600") {
 		t.Errorf("%+v", got)
 	}
-	if err := os.Chmod(file, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(file, []byte("{"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Chmod(file, 0o600))
+	require.NoError(t, os.WriteFile(file, []byte("{"), 0o600))
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 ||
 		!strings.Contains(got.Err, "log in again") {
 		t.Errorf("%+v", got)
@@ -83,7 +75,7 @@ func TestContexts(t *testing.T) {
 		cmdutil.CurrentContext() != "" {
 		t.Errorf("%+v, current context %q", got, cmdutil.CurrentContext())
 	}
-	if _, err := useIfNoneInUse("test"); err != nil || cmdutil.CurrentContext() != "test" {
-		t.Errorf("login to the first cluster: error %v, current context %q", err, cmdutil.CurrentContext())
-	}
+	_, err = useIfNoneInUse("test")
+	require.NoError(t, err, "login to the first cluster")
+	require.Equal(t, "test", cmdutil.CurrentContext(), "login to the first cluster")
 }

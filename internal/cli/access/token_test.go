@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 	"matriarch/test/harness/clitest"
@@ -23,18 +25,14 @@ func TestTokenCreate(t *testing.T) {
 		t.Fatal(got)
 	}
 	var created createdToken
-	if err := json.Unmarshal([]byte(got.Out), &created); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.Unmarshal([]byte(got.Out), &created))
 	token, err := pki.ParseToken(created.Token)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	put := f.Submitted[0].(fsm.TokenPut).Token
-	if !pki.SecretMatches(token.Secret, put.Hash) || put.ID != token.ID || put.Uses != 3 ||
-		!put.Expires.Equal(viewtest.Now.Add(2*time.Hour)) {
-		t.Errorf("token %+v was stored as %+v", token, put)
-	}
+	require.True(t, pki.SecretMatches(token.Secret, put.Hash), "%+v: %+v", token, put)
+	require.Equal(t, token.ID, put.ID)
+	require.Equal(t, 3, put.Uses)
+	require.True(t, put.Expires.Equal(viewtest.Now.Add(2*time.Hour)), put)
 	if strings.Contains(put.Hash, token.Secret) {
 		t.Error("the secret is stored in the cluster state")
 	}

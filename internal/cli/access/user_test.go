@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -15,18 +17,15 @@ func TestUserAdd(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "user", "add", "anna", "--role", "operator", "--for", "90d", "--output", "json")
 	var added addedUser
-	if err := json.Unmarshal([]byte(got.Out), &added); err != nil {
-		t.Fatal(err, got)
-	}
+	require.NoError(t, json.Unmarshal([]byte(got.Out), &added), got)
 	token, err := pki.ParseToken(added.Token)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	put := f.Submitted[0].(fsm.UserPut).User
-	if !pki.SecretMatches(token.Secret, put.Token.Hash) || put.Token.ID != token.ID || put.Role != fsm.Operator ||
-		!put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)) || !put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)) {
-		t.Errorf("%+v with token %+v", put, put.Token)
-	}
+	require.True(t, pki.SecretMatches(token.Secret, put.Token.Hash), "%+v: %+v", put, put.Token)
+	require.Equal(t, token.ID, put.Token.ID)
+	require.Equal(t, fsm.Operator, put.Role)
+	require.True(t, put.Expires.Equal(viewtest.Now.Add(90*24*time.Hour)), put)
+	require.True(t, put.Token.Expires.Equal(viewtest.Now.Add(time.Hour)), "%+v: %+v", put, put.Token)
 	if added.Login != "matriarch login 10.0.0.1:7400 --token "+added.Token {
 		t.Errorf("login line %q", added.Login)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
@@ -136,9 +137,9 @@ func TestBackupVerify(t *testing.T) {
 	}
 	f.BackupProblems = []string{"20260228-020000F is missing a file"}
 	got = clitest.Invoke(t, f, "", "backup", "verify", "-g", "0")
-	if got.Code != 1 || got.Out != "group 0: 20260228-020000F is missing a file\n" || got.Err != "" {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Equal(t, "group 0: 20260228-020000F is missing a file\n", got.Out)
+	require.Empty(t, got.Err)
 	f.BackupErr = errors.New("no route")
 	got = clitest.Invoke(t, f, "", "backup", "verify", "-g", "0")
 	if got.Code != 1 || !strings.Contains(got.Err, "group 0: no route") {

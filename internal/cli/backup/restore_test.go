@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/util/progress"
@@ -69,10 +71,9 @@ func TestRestoreContinuesAfterInterrupt(t *testing.T) {
 	}
 	to := viewtest.Now.Add(-time.Hour).Format(time.RFC3339)
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", to, "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "the restore continues in the background") ||
-		!strings.Contains(got.Err, "--abort") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "the restore continues in the background")
+	require.Contains(t, got.Err, "--abort")
 }
 
 func TestRestoreShowsProgress(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
@@ -48,10 +49,9 @@ func TestDrainAndRemove(t *testing.T) {
 			return []citusops.Answer{{Database: "app", Job: 5}}, c.err
 		}
 		got := clitest.Invoke(t, f, c.typed, append([]string{"citus"}, strings.Fields(c.args)...)...)
-		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.wantText) ||
-			!slices.Equal(f.CitusWrites, c.wantCalls) {
-			t.Errorf("%s: calls %v, %+v", name, f.CitusWrites, got)
-		}
+		require.Equal(t, c.code, got.Code, "%s: %+v", name, got)
+		require.Contains(t, got.Out+got.Err, c.wantText, name)
+		require.True(t, slices.Equal(f.CitusWrites, c.wantCalls), "%s: %+v", name, f.CitusWrites)
 	}
 }
 
@@ -65,18 +65,18 @@ func TestAddGroup(t *testing.T) {
 		}
 		return statusAnswers(d), nil
 	}
-	if got := clitest.Invoke(t, f, "", "citus", "add-group", "1"); got.Code != 1 ||
-		!strings.Contains(got.Err, "was not removed") || len(f.Submitted) != 0 {
-		t.Errorf("%+v", got)
-	}
+	got := clitest.Invoke(t, f, "", "citus", "add-group", "1")
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "was not removed")
+	require.Empty(t, f.Submitted)
 	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })
 	if got := clitest.Invoke(t, f, "", "list"); got.Code != 0 || !strings.Contains(got.Out, "group 1 is retired") {
 		t.Errorf("%+v", got)
 	}
-	got := clitest.Invoke(t, f, "", "citus", "add-group", "1")
-	if got.Code != 0 || polls != 2 || !strings.Contains(got.Out, "group 1 is registered again") {
-		t.Errorf("%+v after %d polls", got, polls)
-	}
+	got = clitest.Invoke(t, f, "", "citus", "add-group", "1")
+	require.Zero(t, got.Code, got)
+	require.Equal(t, 2, polls)
+	require.Contains(t, got.Out, "group 1 is registered again")
 	if diff := cmp.Diff(fsm.GroupSet{Group: 1, Retired: new(bool), By: cmdutil.Operator()},
 		f.Submitted[0].(fsm.GroupSet)); diff != "" {
 		t.Error(diff)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
@@ -31,10 +33,10 @@ func TestRemoveLostGroupsNamesTheShards(t *testing.T) {
 		}
 		got := clitest.Invoke(t, f, c.typed, strings.Fields("citus remove-group 1 2 --accept-data-loss "+c.flag)...)
 		text := got.Out + got.Err
-		if got.Code != c.code || len(f.CitusWrites) != c.writes || !strings.Contains(text, "table public.d") ||
-			!strings.Contains(text, "102009 102011") {
-			t.Errorf("%+v: calls %v, %+v", c, f.CitusWrites, got)
-		}
+		require.Equal(t, c.code, got.Code, "%+v: %+v", c, got)
+		require.Len(t, f.CitusWrites, c.writes, c)
+		require.Contains(t, text, "table public.d", c)
+		require.Contains(t, text, "102009 102011", c)
 		if c.flag != "--yes" && !strings.Contains(text, "nor repaired: old.") {
 			t.Errorf("%+v: the unmanaged database is not named: %s", c, text)
 		}

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
@@ -114,10 +116,9 @@ func TestRebalance(t *testing.T) {
 			return []citusops.Answer{{Database: "app", Job: c.job}}, nil
 		}
 		got := clitest.Invoke(t, f, "", append([]string{"citus", "rebalance"}, strings.Fields(c.args)...)...)
-		if got.Code != c.code || !strings.Contains(got.Out+got.Err, c.wantText) ||
-			!slices.Equal(f.CitusWrites, c.wantCalls) {
-			t.Errorf("%s: calls %v, %+v", name, f.CitusWrites, got)
-		}
+		require.Equal(t, c.code, got.Code, "%s: %+v", name, got)
+		require.Contains(t, got.Out+got.Err, c.wantText, name)
+		require.True(t, slices.Equal(f.CitusWrites, c.wantCalls), "%s: %+v", name, f.CitusWrites)
 	}
 }
 
@@ -125,10 +126,9 @@ func TestMovesShowRateAndTimeLeft(t *testing.T) {
 	ms := moveMeters{}
 	ms.progressLines(viewtest.Now, jobProgress("running", 0, 2, newMove("moving", 10<<20)))
 	got := ms.progressLines(viewtest.Now.Add(10*time.Second), jobProgress("running", 0, 2, newMove("moving", 30<<20)))
-	if len(got) != 2 || got[0].Left == 0 ||
-		!strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left") {
-		t.Error(got)
-	}
+	require.Len(t, got, 2)
+	require.NotZero(t, got[0].Left)
+	require.True(t, strings.HasSuffix(got[1].String(), "75 %, 30.0 of 40.0 MB, 2.0 MB/s, 5 s left"), got)
 }
 
 func TestFailingMovesShowNoTimeLeft(t *testing.T) {
@@ -137,7 +137,7 @@ func TestFailingMovesShowNoTimeLeft(t *testing.T) {
 	failing := jobProgress("running", 0, 2, newMove("moving", 40<<20))
 	failing[0].Progress.Job.Errors = []plan.Finding{plan.TaskFailed.With(3, 2, "no such host")}
 	got := ms.progressLines(viewtest.Now.Add(10*time.Second), failing)
-	if len(got) != 3 || got[0].Left != 0 || strings.Contains(got[1].String(), "100 %") {
-		t.Error(got)
-	}
+	require.Len(t, got, 3)
+	require.Zero(t, got[0].Left)
+	require.NotContains(t, got[1].String(), "100 %")
 }

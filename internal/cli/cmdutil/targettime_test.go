@@ -6,6 +6,8 @@ import (
 	"time"
 	_ "time/tzdata"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/view"
 )
 
@@ -37,9 +39,7 @@ func TestParsePastTime(t *testing.T) {
 		{"UTC", "2027-02-01 02:30", "is in the future"},
 	} {
 		local, err := time.LoadLocation(tc.local)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		at, err := ParsePastTime(tc.text, time.Date(2027, 1, 1, 0, 0, 0, 0, local))
 		got := at.UTC().Format(time.RFC3339Nano)
 		if err != nil {
@@ -53,9 +53,7 @@ func TestParsePastTime(t *testing.T) {
 
 func TestParseSchedule(t *testing.T) {
 	paris, err := time.LoadLocation("Europe/Paris")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, tc := range []struct{ now, text, want string }{ // want is a time in UTC, or part of the error.
 		{"2026-07-01T10:00:00Z", "12:01", "2026-07-01T10:01:00Z"},
 		{"2026-07-01T10:00:00Z", "12:00", "2026-07-02T10:00:00Z"},
@@ -86,16 +84,14 @@ func TestPrintedTimesCanBeParsed(t *testing.T) {
 	twice := time.Date(2026, 10, 25, 0, 30, 0, 0, time.UTC) // In Berlin, 02:30 occurs again an hour later.
 	for _, name := range []string{"Europe/Berlin", "Europe/Istanbul", "Asia/Kathmandu", "America/New_York", "UTC"} {
 		zone, err := time.LoadLocation(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		for _, at := range []time.Time{twice, twice.Add(time.Hour)} {
 			if got, err := parseTimestamp("--at", view.Time(at, zone), zone); err != nil || !got.Equal(at) {
 				t.Errorf("%s is read as %s, %v", view.Time(at, zone), got, err)
 			}
 		}
-		if got, err := parseTimestamp("--at", "2026-10-25 09:30:00 JST", zone); err != nil || !got.Equal(twice) {
-			t.Errorf("%s: a foreign zone is read as %s, %v", name, got, err)
-		}
+		got, err := parseTimestamp("--at", "2026-10-25 09:30:00 JST", zone)
+		require.NoError(t, err, name)
+		require.True(t, got.Equal(twice), "%s: %+v", name, got)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
@@ -75,10 +76,9 @@ func TestGroupSettingRequiresGroupFlag(t *testing.T) {
 func TestBackupToolIsCheckedFirst(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest")
-	if got.Code != 0 || len(f.Submitted) != 1 ||
-		f.Submitted[0].(fsm.SettingsPut).Settings.Backups.Tool != fsm.PgBackRest {
-		t.Errorf("%+v, submitted %+v", got, f.Submitted)
-	}
+	require.Zero(t, got.Code, got)
+	require.Len(t, f.Submitted, 1)
+	require.Equal(t, fsm.PgBackRest, f.Submitted[0].(fsm.SettingsPut).Settings.Backups.Tool)
 	slices.Sort(f.BackupCalls)
 	want := []string{
 		"coord-1 check", "coord-1 prepare", "coord-2 check", "coord-3 check", "work1-1 check", "work1-2 check",
@@ -90,10 +90,9 @@ func TestBackupToolIsCheckedFirst(t *testing.T) {
 	f = clitest.NewFake()
 	f.BackupErr = errors.New("pgbackrest is not installed")
 	got = clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest")
-	if got.Code != 1 || !strings.Contains(got.Err, "nothing was changed: pgbackrest is not installed") ||
-		len(f.Submitted) != 0 {
-		t.Errorf("%+v, submitted %+v", got, f.Submitted)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "nothing was changed: pgbackrest is not installed")
+	require.Empty(t, f.Submitted)
 	if got := clitest.Invoke(t, f, "", "config", "set", "ttl=30s"); got.Code != 0 {
 		t.Errorf("another setting: %+v", got)
 	}
@@ -103,9 +102,9 @@ func TestBackupToolIsCheckedFirst(t *testing.T) {
 func TestSettingsAreSimulatedFirst(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "config", "set", "backup=pgbackrest", "ttl=1s")
-	if got.Code == 0 || !strings.Contains(got.Err, "ttl") || len(f.BackupCalls)+len(f.Submitted) > 0 {
-		t.Errorf("%+v, calls %v, submitted %v", got, f.BackupCalls, f.Submitted)
-	}
+	require.NotZero(t, got.Code, got)
+	require.Contains(t, got.Err, "ttl")
+	require.LessOrEqual(t, len(f.BackupCalls)+len(f.Submitted), 0, "%+v: %+v", f.BackupCalls, f.Submitted)
 }
 
 func TestConfigSetExplainsInvalidArguments(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/pgmanager/settings"
@@ -22,9 +23,7 @@ func newParameterFake(t *testing.T, set ...fsm.ParametersPut) *clitest.Fake {
 	f := clitest.NewFake()
 	put := func(p fsm.Command) fsm.Result {
 		data, err := fsm.Encode(p, "", viewtest.Now)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		s, res := fsm.Apply(f.Leader.State, f.Leader.State.Index+1, data)
 		f.Leader.State = s
 		for _, id := range s.NodeIDs() {
@@ -96,9 +95,9 @@ func TestSetParameters(t *testing.T) {
 		{[]string{"--drop-hba", "host x"}, "does not exist"},
 	} {
 		got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, c.args...)...)
-		if got.Code == 0 || !strings.Contains(got.Err, c.want) || f.Leader.State.Cluster.Parameters.Revision != 1 {
-			t.Errorf("%v: %+v", c.args, got)
-		}
+		require.NotZero(t, got.Code, "%v: %+v", c.args, got)
+		require.Contains(t, got.Err, c.want, c.args)
+		require.EqualValues(t, 1, f.Leader.State.Cluster.Parameters.Revision, c.args)
 	}
 	got = clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba",
 		"host app app 10.0.0.0/8 scram-sha-256")
@@ -124,9 +123,9 @@ func TestUnreachableNodeBlocksParameterChange(t *testing.T) {
 	}
 	args := []string{"config", "set", "-p", "work_mem=1MB"}
 	got := clitest.Invoke(t, f, "", args...)
-	if got.Code == 0 || !strings.Contains(got.Err, "(--force skips them): ask coord-2") || len(f.Submitted) != 0 {
-		t.Errorf("%+v", got)
-	}
+	require.NotZero(t, got.Code, got)
+	require.Contains(t, got.Err, "(--force skips them): ask coord-2")
+	require.Empty(t, f.Submitted)
 	got = clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...)
 	if got.Code != 0 || !strings.Contains(got.Out, "not yet applied on coord-2") {
 		t.Errorf("%+v", got)
@@ -163,16 +162,14 @@ func TestOverriddenParametersAreValidated(t *testing.T) {
 	}
 	for _, args := range [][]string{{"-p", "work_mem=21XB"}, {"--add-hba", "host all all 10.0.0.0 md5"}} {
 		got := clitest.Invoke(t, f, "", append([]string{"config", "set"}, args...)...)
-		if got.Code == 0 || !strings.Contains(got.Err, "invalid") ||
-			f.Leader.State.Cluster.Parameters.Revision != before {
-			t.Errorf("%+v", got)
-		}
+		require.NotZero(t, got.Code, got)
+		require.Contains(t, got.Err, "invalid")
+		require.Equal(t, before, f.Leader.State.Cluster.Parameters.Revision)
 	}
 	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=2MB", "--force")
-	if got.Code != 0 || strings.Contains(got.Out, settings.AtOnce) ||
-		!strings.Contains(got.Out, "overridden by a more specific setting: work_mem for group 0") {
-		t.Errorf("%+v", got)
-	}
+	require.Zero(t, got.Code, got)
+	require.NotContains(t, got.Out, settings.AtOnce)
+	require.Contains(t, got.Out, "overridden by a more specific setting: work_mem for group 0")
 }
 
 // TestRemovingDefaultAccessRulesNeedsConfirmation checks that the operator must confirm a pg_hba.conf without the
@@ -180,17 +177,15 @@ func TestOverriddenParametersAreValidated(t *testing.T) {
 func TestRemovingDefaultAccessRulesNeedsConfirmation(t *testing.T) {
 	f := newParameterFake(t)
 	file := filepath.Join(t.TempDir(), "p.yml")
-	if err := os.WriteFile(file, []byte("hba: ['host app app 10.0.0.0/8 scram-sha-256']\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, []byte("hba: ['host app app 10.0.0.0/8 scram-sha-256']\n"), 0o600))
 	got := clitest.Invoke(t, f, "", "config", "apply", file, "--dry-run")
 	if got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf without the default lines") {
 		t.Errorf("%+v", got)
 	}
 	got = clitest.Invoke(t, f, "", "config", "apply", file)
-	if got.Code == 0 || !strings.Contains(got.Err, "not confirmed") || f.Leader.State.Cluster.Parameters.Revision != 0 {
-		t.Errorf("%+v", got)
-	}
+	require.NotZero(t, got.Code, got)
+	require.Contains(t, got.Err, "not confirmed")
+	require.Zero(t, f.Leader.State.Cluster.Parameters.Revision)
 	got = clitest.Invoke(t, f, "", "config", "apply", file, "--yes")
 	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 1 {
 		t.Errorf("%+v", got)
@@ -237,9 +232,7 @@ func TestConcurrentParameterChanges(t *testing.T) {
 	}
 	hasConflict = true
 	file := filepath.Join(t.TempDir(), "p.yml")
-	if err := os.WriteFile(file, []byte("parameters: {work_mem: 2MB}\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, []byte("parameters: {work_mem: 2MB}\n"), 0o600))
 	got := clitest.Invoke(t, f, "", "config", "apply", file, "--replace")
 	if got.Code == 0 || !strings.Contains(got.Err, "anna made a concurrent change") {
 		t.Errorf("%+v", got)
@@ -269,9 +262,10 @@ func TestConfigEdit(t *testing.T) {
 	t.Setenv("EDITOR", `echo 'work_mem: 1MB' >`)
 	got = clitest.Invoke(t, f, "", "config", "edit")
 	_, file, _ := strings.Cut(strings.TrimSpace(got.Err), "your edits are saved in ")
-	if text, err := os.ReadFile(file); got.Code == 0 || err != nil || string(text) != "work_mem: 1MB\n" {
-		t.Errorf("%+v: %q %v", got, text, err)
-	}
+	text, err := os.ReadFile(file)
+	require.NotZero(t, got.Code, got)
+	require.NoError(t, err)
+	require.Equal(t, "work_mem: 1MB\n", string(text))
 	_ = os.Remove(file)
 }
 
@@ -297,10 +291,9 @@ func TestParametersHistory(t *testing.T) {
 		t.Fatal(got)
 	}
 	s := f.Leader.State.Cluster.Parameters
-	if s.Revision != 5 || s.Scopes[fsm.ClusterScope].Values["work_mem"] != "1MB" ||
-		len(s.Scopes[fsm.GroupScope(1)].Values) != 0 {
-		t.Errorf("%+v", s.Scopes)
-	}
+	require.EqualValues(t, 5, s.Revision)
+	require.Equal(t, "1MB", s.Scopes[fsm.ClusterScope].Values["work_mem"], s.Scopes)
+	require.Empty(t, s.Scopes[fsm.GroupScope(1)].Values)
 	f = newParameterFake(t, set(0, "1MB", fsm.ClusterScope), set(1, "2MB", fsm.ClusterScope),
 		set(2, "3MB", fsm.ClusterScope))
 	f.OnValidate = func(fsm.Node, fsm.Parameters) ([]settings.Change, error) { return nil, errors.New("no answer") }
@@ -361,9 +354,9 @@ func TestSetFailsIfOverriddenInConfigurationFile(t *testing.T) {
 		return []settings.Change{{Name: "work_mem", Current: "8MB", New: "32MB", NodeValue: "8MB"}}, nil
 	}
 	got := clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB")
-	if got.Code != 1 || len(f.Submitted) > 0 || !strings.Contains(got.Err, "would have no effect on coord-1") {
-		t.Errorf("exit %d, submitted %v: %s", got.Code, f.Submitted, got.Err)
-	}
+	require.Equal(t, 1, got.Code)
+	require.Empty(t, f.Submitted)
+	require.Contains(t, got.Err, "would have no effect on coord-1")
 	got = clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=32MB", "--force")
 	clitest.WantPhrases(t, got.Out, "warning: the new value is not in effect", "work_mem on coord-1",
 		"'matriarch config import'")
@@ -376,9 +369,9 @@ func TestDryRunOfEditAndRollbackSubmitsNothing(t *testing.T) {
 	t.Setenv("VISUAL", "sed -i s/32MB/48MB/")
 	for _, command := range []string{"edit", "rollback"} {
 		got := clitest.Invoke(t, f, "", "config", command, "--dry-run", "--yes")
-		if got.Code != 0 || !strings.Contains(got.Out, "nothing was changed") || len(f.Submitted) != 1 {
-			t.Errorf("%s: %+v, submitted %v", command, got, f.Submitted)
-		}
+		require.Zero(t, got.Code, "%s: %+v", command, got)
+		require.Contains(t, got.Out, "nothing was changed", command)
+		require.Len(t, f.Submitted, 1, command)
 	}
 }
 
@@ -386,9 +379,9 @@ func TestDryRunOfEmptyEditSuggestsNothing(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	t.Setenv("VISUAL", "sed -i d")
 	got := clitest.Invoke(t, newParameterFake(t), "", "config", "edit", "--dry-run")
-	if got.Code != 0 || !strings.Contains(got.Out, "the file is empty") || strings.Contains(got.Err, "--replace") {
-		t.Errorf("%+v", got)
-	}
+	require.Zero(t, got.Code, got)
+	require.Contains(t, got.Out, "the file is empty")
+	require.NotContains(t, got.Err, "--replace")
 }
 
 func TestSetWarnsOfRuleThatRejectsEveryClient(t *testing.T) {
@@ -423,9 +416,9 @@ func TestChangesOfAdoptedParametersHaveNoSilentEffects(t *testing.T) {
 			fsm.ParametersPut{Scope: fsm.WorkersScope, Parameters: adopted})
 		f.Leader.State.Cluster.Settings.ClosedByDefault = false
 		got := clitest.Invoke(t, f, "", append([]string{"config", "set", "--yes"}, args...)...)
-		if got.Code != 1 || len(f.Submitted) > 0 || !strings.Contains(got.Err, want) {
-			t.Errorf("%v: %+v", args, got)
-		}
+		require.Equal(t, 1, got.Code, "%v: %+v", args, got)
+		require.Empty(t, f.Submitted, args)
+		require.Contains(t, got.Err, want, args)
 	}
 }
 

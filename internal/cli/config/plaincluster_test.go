@@ -1,19 +1,18 @@
 package config
 
 import (
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 )
 
 func TestShowWithoutCitusOmitsGroupSettings(t *testing.T) {
 	text, err := formatNodeConfig(config.Default(), false)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	got := string(text)
-	if strings.Contains(got, "group") || strings.Contains(got, "worker") || !strings.Contains(got, "max_lag_bytes") {
-		t.Errorf("want all settings except those for groups and workers, got:\n%s", got)
-	}
+	require.NotContains(t, got, "group", "want all settings except those for groups and workers, got")
+	require.NotContains(t, got, "worker")
+	require.Contains(t, got, "max_lag_bytes")
 }

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -175,7 +177,7 @@ func TestChangeOfSeveralScopesIsOneCommand(t *testing.T) {
 	}
 	f := newParameterFake(t, workMem(fsm.ClusterScope), workMem(fsm.GroupScope(1)))
 	got := clitest.Invoke(t, f, "", "config", "rollback", "0")
-	if got.Code != 0 || len(f.Submitted) != 1 || len(fsm.Parts(f.Submitted[0])) != 2 {
-		t.Errorf("%+v, submitted %+v", got, f.Submitted)
-	}
+	require.Zero(t, got.Code, got)
+	require.Len(t, f.Submitted, 1)
+	require.Len(t, fsm.Parts(f.Submitted[0]), 2)
 }

@@ -1,10 +1,11 @@
 package config
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
@@ -31,18 +32,17 @@ func TestTryParameters(t *testing.T) {
 		{[]string{"config", "try", "-p", "wrk_mem=1MB", "--node", "coord-2"}, "no such parameter"},
 	} {
 		got := clitest.Invoke(t, f, "", c.args...)
-		if got.Code == 0 || !strings.Contains(got.Err, c.want) || len(f.Actions) > 0 ||
-			f.Leader.State.Cluster.Parameters.Revision != 0 {
-			t.Errorf("%v: %+v", c.args, got)
-		}
+		require.NotZero(t, got.Code, "%v: %+v", c.args, got)
+		require.Contains(t, got.Err, c.want, c.args)
+		require.Empty(t, f.Actions, c.args)
+		require.Zero(t, f.Leader.State.Cluster.Parameters.Revision, c.args)
 	}
 	got := clitest.Invoke(t, f, "", append(args, "--yes")...)
 	now := f.Leader.State.Cluster.Parameters.Scopes[scope]
-	if got.Code != 0 || now.Values["max_connections"] != "300" ||
-		!now.Until.Equal(viewtest.Now.Add(2*time.Hour).Truncate(time.Second)) ||
-		!slices.Equal(f.Actions, []string{"coord-2"}) {
-		t.Errorf("%+v: %+v, restarted %v", got, now, f.Actions)
-	}
+	require.Zero(t, got.Code, got)
+	require.Equal(t, "300", now.Values["max_connections"], now)
+	require.True(t, now.Until.Equal(viewtest.Now.Add(2*time.Hour).Truncate(time.Second)), now)
+	require.Equal(t, []string{"coord-2"}, f.Actions)
 	got = clitest.Invoke(t, f, "", "list")
 	if !strings.Contains(got.Out, "is testing new values of max_connections for another") {
 		t.Errorf("%+v", got)
@@ -52,16 +52,16 @@ func TestTryParameters(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	got = clitest.Invoke(t, f, "", "config", "rollback")
-	if got.Code != 0 || f.Leader.State.HasTrial(viewtest.Coord2) || !strings.Contains(got.Out, "nothing to change") {
-		t.Errorf("%+v", got)
-	}
+	require.Zero(t, got.Code, got)
+	require.False(t, f.Leader.State.HasTrial(viewtest.Coord2))
+	require.Contains(t, got.Out, "nothing to change")
 	f.OnRestart = func(n fsm.Node) {
 		f.EditNode(n.ID, func(n *fsm.Node) {
 			n.Report.Conditions.Add(fsm.SettingsReverted.With("max_connections", 0, ""))
 		})
 	}
 	got = clitest.Invoke(t, f, "", append(args, "--yes")...)
-	if got.Code == 0 || !strings.Contains(got.Err, "the trial has ended") || f.Leader.State.HasTrial(viewtest.Coord2) {
-		t.Errorf("%+v", got)
-	}
+	require.NotZero(t, got.Code, got)
+	require.Contains(t, got.Err, "the trial has ended")
+	require.False(t, f.Leader.State.HasTrial(viewtest.Coord2))
 }

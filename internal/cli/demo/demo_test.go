@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/view"
@@ -85,16 +86,12 @@ func TestKillAll(t *testing.T) {
 	d := newQuietDemo(t.TempDir())
 	n := d.Nodes()[0]
 	for _, dir := range []string{n.dataDir(), n.dir} {
-		if err := os.MkdirAll(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.MkdirAll(dir, 0o755))
 	}
 	start := func(dir string) (*exec.Cmd, chan error) {
 		cmd := exec.Command("sleep", "600")
 		cmd.Dir = dir
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, cmd.Start())
 		ended := make(chan error, 1)
 		go func() { ended <- cmd.Wait() }()
 		t.Cleanup(func() { _ = cmd.Process.Kill() })
@@ -102,9 +99,7 @@ func TestKillAll(t *testing.T) {
 	}
 	_, inside := start(n.dataDir())
 	_, outside := start(n.dir)
-	if err := d.Kill(n.Name, ""); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, d.Kill(n.Name, ""))
 	select {
 	case <-inside:
 	case <-time.After(10 * time.Second):
@@ -115,9 +110,7 @@ func TestKillAll(t *testing.T) {
 		t.Error("a process elsewhere was killed")
 	default:
 	}
-	if err := d.Kill(n.Name, "postmaster"); err == nil || !strings.Contains(err.Error(), "is not running") {
-		t.Error(err)
-	}
+	require.ErrorContains(t, d.Kill(n.Name, "postmaster"), "is not running")
 }
 
 func TestFormatProgress(t *testing.T) {
@@ -143,26 +136,19 @@ func TestProgressWithoutTerminal(t *testing.T) {
 func TestForeignDirectory(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "precious")
-	if err := os.WriteFile(file, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(file, []byte("x"), 0o600))
 	d := newQuietDemo(dir)
-	if _, err := d.Up(t.Context(), false); err == nil || !strings.Contains(err.Error(), "does not contain a demo") {
-		t.Errorf("up: %v", err)
-	}
-	if err := d.Down(t.Context(), false); err == nil {
-		t.Error("Down succeeded in a directory that does not contain a demo")
-	}
-	if _, err := os.Stat(file); err != nil {
-		t.Error(err)
-	}
+	_, err := d.Up(t.Context(), false)
+	require.ErrorContains(t, err, "does not contain a demo", "up")
+	require.Error(t, d.Down(t.Context(), false), "Down succeeded in a directory that does not contain a demo")
+	_, err = os.Stat(file)
+	require.NoError(t, err)
 }
 
 func TestFailedShowLeavesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "demo")
-	if err := newQuietDemo(dir).Show(context.WithoutCancel(t.Context()), true); err == nil {
-		t.Fatal("Show succeeded with an executable that always fails")
-	}
+	err := newQuietDemo(dir).Show(context.WithoutCancel(t.Context()), true)
+	require.Error(t, err, "Show succeeded with an executable that always fails")
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("%s still exists: %v", dir, err)
 	}

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/config"
 )
@@ -36,12 +38,9 @@ func TestAdoptionOfPatroniServerPointsToTakeover(t *testing.T) {
 	cfg := config.Default()
 	cfg.StateDir, cfg.PostgreSQL.DataDir, cfg.API.Listen = t.TempDir(), t.TempDir(), patroni.Listener.Addr().String()
 	for _, file := range []string{"other.json", "patroni.dynamic.json"} {
-		if err := os.WriteFile(filepath.Join(cfg.PostgreSQL.DataDir, file), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(filepath.Join(cfg.PostgreSQL.DataDir, file), nil, 0o600))
 		_, err := checkHost(t.Context(), cfg, true)
-		if err == nil || strings.Contains(err.Error(), "matriarch takeover") == (file == "other.json") {
-			t.Errorf("with %s: %v", file, err)
-		}
+		require.Error(t, err, "with %s", file)
+		require.NotEqual(t, file == "other.json", strings.Contains(err.Error(), "matriarch takeover"), "with %s", file)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/datadir"
 	"matriarch/test/harness/clitest"
 )
@@ -39,16 +41,12 @@ func TestBootstrapRefusesInvalidDatabaseNames(t *testing.T) {
 func TestMountPointAsDataDirectory(t *testing.T) {
 	dir := t.TempDir()
 	me, err := user.Current()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if me.Uid == "0" {
 		me.Username = "nobody"
 	}
-	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755),
-		os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755),
+		os.Mkdir(filepath.Join(dir, "lost+found"), 0o700)))
 	_, join := datadir.DataSystemID(me.Username, dir)
 	for _, err := range []error{join, checkDataForBootstrap(me.Username, dir, false)} {
 		clitest.WantPhrases(t, fmt.Sprint(err), "is a mount point", "--data-dir "+dir+"/data")

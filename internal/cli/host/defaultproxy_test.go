@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
@@ -25,8 +26,8 @@ func TestProxyDefaults(t *testing.T) {
 			app.Flags = append(app.Flags, cmdutil.BoolFlag(name, ""))
 		}
 		err := app.Run(strings.Fields("join " + args))
-		if got := cfg.Proxy.Mode + " " + cfg.Proxy.Primary.Listen; err != nil || got != want {
-			t.Errorf("%q: got %q, %v, want %q", args, got, err, want)
-		}
+		got := cfg.Proxy.Mode + " " + cfg.Proxy.Primary.Listen
+		require.NoError(t, err, args)
+		require.Equal(t, want, got, args)
 	}
 }

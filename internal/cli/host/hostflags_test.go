@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 )
 
@@ -13,10 +15,8 @@ func TestSaveConfigCreatesDirectory(t *testing.T) {
 	cfg := config.Default()
 	cfg.Node.ID, cfg.Node.Name, cfg.Advertise = "c0cb7855-7407-426b-81e9-aef2d03105ab", "coord-1", "10.0.0.11:7400"
 	path := filepath.Join(t.TempDir(), "etc", "matriarch", "matriarch.yml")
-	if err := saveConfig(cfg, path); err != nil {
-		t.Fatal(err)
-	}
-	if st, err := os.Stat(path); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("%v %v", st, err)
-	}
+	require.NoError(t, saveConfig(cfg, path))
+	st, err := os.Stat(path)
+	require.NoError(t, err)
+	require.EqualValues(t, 0o600, st.Mode().Perm(), st)
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
@@ -17,39 +19,31 @@ func TestOldRaftLogIsRenamed(t *testing.T) {
 	dir := statedir.Dir(t.TempDir())
 	raft := filepath.Join(string(dir), "raft")
 	write := func() {
-		if err := os.MkdirAll(raft, 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(raft, "raft.db"), []byte("log"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.MkdirAll(raft, 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(raft, "raft.db"), []byte("log"), 0o600))
 	}
 	listRenamed := func() []string {
 		found, err := filepath.Glob(raft + "/incarnation-*/raft.db")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return found
 	}
 	write()
-	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(listRenamed()) != 0 {
-		t.Fatalf("a host that belongs to no cluster: %v %v", err, listRenamed())
-	}
-	if err := dir.Save(statedir.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "a"}); err != nil {
-		t.Fatal(err)
-	}
-	if err := setOldRaftLogAside(dir, raft, 1); err != nil || len(listRenamed()) != 0 {
-		t.Fatalf("a repeated join: %v %v", err, listRenamed())
-	}
-	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(listRenamed()) != 1 {
-		t.Fatalf("a join into incarnation 2: %v %v", err, listRenamed())
-	}
+	err := setOldRaftLogAside(dir, raft, 1)
+	require.NoError(t, err, "a host that belongs to no cluster")
+	require.Empty(t, listRenamed())
+	require.NoError(t, dir.Save(statedir.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "a"}))
+	err = setOldRaftLogAside(dir, raft, 1)
+	require.NoError(t, err, "a repeated join")
+	require.Empty(t, listRenamed(), "a repeated join")
+	err = setOldRaftLogAside(dir, raft, 2)
+	require.NoError(t, err, "a join into incarnation 2")
+	require.Len(t, listRenamed(), 1, "a join into incarnation 2")
 	if _, err := os.Stat(raft + "/raft.db"); !os.IsNotExist(err) {
 		t.Errorf("the old log is still in place: %v", err)
 	}
-	if err := setOldRaftLogAside(dir, raft, 2); err != nil || len(listRenamed()) != 1 {
-		t.Errorf("the same join again: %v %v", err, listRenamed())
-	}
+	err = setOldRaftLogAside(dir, raft, 2)
+	require.NoError(t, err, "the same join again")
+	require.Len(t, listRenamed(), 1, "the same join again")
 }
 
 func TestJoinAsArbiterRefusesServerFlags(t *testing.T) {
@@ -74,13 +68,9 @@ func TestRefusedJoinDiscardsOnlyItsOwnPendingFile(t *testing.T) {
 	dir := statedir.Dir(filepath.Join(root, "a", "state"))
 	attempt := func() (pendingJoin, func()) {
 		pending, err := loadPendingJoin(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		discard, err := pending.save(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return pending, discard
 	}
 	_, discard := attempt()

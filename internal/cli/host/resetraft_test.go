@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
@@ -19,9 +21,7 @@ func TestResetRaft(t *testing.T) {
 	cfg.Node.ID, cfg.Node.Name, cfg.StateDir = id, "coord-2", filepath.Join(t.TempDir(), "state")
 	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "10.0.0.2:7400", "10.0.0.2:8008", "10.0.0.2:5432"
 	path, store := filepath.Join(t.TempDir(), "matriarch.yml"), filepath.Join(cfg.StateDir, "raft", "raft.db")
-	if err := cfg.Save(path); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cfg.Save(path))
 	file := writeSnapshot(t, viewtest.Coord2, id)
 	if got := runRestore(t, cfg.StateDir, id, cfg.Node.Name, file, "coord-2\n"); got.Code != 0 {
 		t.Fatalf("%+v", got)
@@ -34,18 +34,14 @@ func TestResetRaft(t *testing.T) {
 		}
 	}
 	damage := func() {
-		if err := os.WriteFile(store, []byte("garbage"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(store, []byte("garbage"), 0o600))
 	}
 	expect("reset-raft --yes", 1, "is not damaged: nothing was changed")
 	damage()
 	expect("recover --confirm coord-2", 1, "reset-raft")
 	expect("reset-raft --yes --dry-run", 0, store)
 	expect("reset-raft", 1, "not confirmed")
-	if err := statedir.Dir(cfg.StateDir).SavePeers([]statedir.Peer{{ID: fsm.NodeID(id)}}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, statedir.Dir(cfg.StateDir).SavePeers([]statedir.Peer{{ID: fsm.NodeID(id)}}))
 	expect("reset-raft --yes", 0, "This is the only node")
 	expect("recover --confirm coord-2", 0, "cluster state rebuilt")
 	damage()

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
@@ -25,22 +27,14 @@ func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 	t.Helper()
 	dir := statedir.Dir(filepath.Join(t.TempDir(), "state"))
 	ca, err := pki.NewCA(clitest.NewFake().Leader.State.Cluster.ID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	key, err := ca.KeyPEM()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := dir.SaveMaterial(statedir.Material{CA: ca.CertPEM(), CAKey: key}); err != nil {
-		t.Fatal(err)
-	}
-	if err := dir.SaveSecrets(map[string]string{
+	require.NoError(t, err)
+	require.NoError(t, dir.SaveMaterial(statedir.Material{CA: ca.CertPEM(), CAKey: key}))
+	require.NoError(t, dir.SaveSecrets(map[string]string{
 		statedir.Superuser:   "s3cret",
 		statedir.Replication: "r3plication",
-	}); err != nil {
-		t.Fatal(err)
-	}
+	}))
 	s := clitest.NewFake().Leader.State
 	if len(rename) == 2 { // A configuration file accepts only a UUID.
 		n := s.Nodes[rename[0]]
@@ -49,49 +43,34 @@ func writeSnapshot(t *testing.T, rename ...fsm.NodeID) string {
 		s.Nodes[n.ID] = n
 	}
 	var state bytes.Buffer
-	if err := fsm.WriteSnapshot(&state, s); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, fsm.WriteSnapshot(&state, s))
 	v, err := readClusterSecrets(t.Context(), nil, cmdutil.Target{Node: config.Config{StateDir: string(dir)}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	b, _, err := newSnapshotFile(state.Bytes(), v, viewtest.Now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "snapshot")
-	if err := b.write(file); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, b.write(file))
 	return file
 }
 
 func TestSnapshotFile(t *testing.T) {
 	file := writeSnapshot(t)
-	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("mode %v, %v", info.Mode(), err)
-	}
+	info, err := os.Stat(file)
+	require.NoError(t, err)
+	require.EqualValues(t, 0o600, info.Mode().Perm())
 	b, s, err := readSnapshotFile(file)
-	if err != nil || b.Secrets[statedir.Superuser] != "s3cret" ||
-		len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
-		t.Fatalf("read back: %v, %d nodes", err, len(s.Nodes))
-	}
+	require.NoError(t, err, "read back")
+	require.Equal(t, "s3cret", b.Secrets[statedir.Superuser], "read back")
+	require.Len(t, s.Nodes, len(clitest.NewFake().Leader.State.Nodes), "read back")
 	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	write := func(text []byte) string {
 		f := filepath.Join(t.TempDir(), "x")
-		if err := os.WriteFile(f, text, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(f, text, 0o600))
 		return f
 	}
 	newer, err := json.Marshal(snapshotFile{Format: fsm.Format + 1, Version: "9.0"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for want, f := range map[string]string{
 		"no such file":            "/nonexistent",
 		"is not a snapshot":       write([]byte("hello")),
@@ -99,9 +78,8 @@ func TestSnapshotFile(t *testing.T) {
 		"install a newer version": write(newer),
 		"unexpected end of JSON":  write(text[:len(text)/2]),
 	} {
-		if _, _, err := readSnapshotFile(f); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("error %v, want %q", err, want)
-		}
+		_, _, err := readSnapshotFile(f)
+		require.ErrorContains(t, err, want)
 	}
 }
 
@@ -111,9 +89,8 @@ func TestSnapshotsOfReleasesAreRead(t *testing.T) {
 		t.Fatal("found no snapshot")
 	}
 	for _, file := range files {
-		if _, _, err := readSnapshotFile(file); err != nil {
-			t.Error(err)
-		}
+		_, _, err := readSnapshotFile(file)
+		require.NoError(t, err)
 	}
 }
 
@@ -121,9 +98,9 @@ func TestSnapshotInspectShowsNoSecrets(t *testing.T) {
 	file := writeSnapshot(t)
 	for _, o := range []string{"table", "json", "yaml"} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", "snapshot", "inspect", file, "--output", o)
-		if got.Code != 0 || !strings.Contains(got.Out, "coord-2") || !strings.Contains(got.Out, "coord-3") {
-			t.Errorf("exit %d %s%s", got.Code, got.Out, got.Err)
-		}
+		require.Zero(t, got.Code, got.Err)
+		require.Contains(t, got.Out, "coord-2", got.Err)
+		require.Contains(t, got.Out, "coord-3", got.Err)
 		for _, secret := range []string{"s3cret", "r3plication", "PRIVATE", "hash-of-a-secret"} {
 			if strings.Contains(got.Out, secret) {
 				t.Errorf("%s shows %q", o, secret)
@@ -139,9 +116,7 @@ func runRestore(t *testing.T, state, id, name, file, typed string, flags ...stri
 	cfg.Node.ID, cfg.Node.Name, cfg.StateDir = id, name, state
 	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "10.0.0.2:7400", "10.0.0.2:8008", "10.0.0.2:5432"
 	path := filepath.Join(t.TempDir(), "matriarch.yml")
-	if err := cfg.Save(path); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cfg.Save(path))
 	return clitest.Capture(t, nil, typed, append([]string{"--config", path, "snapshot", "restore", file}, flags...))
 }
 
@@ -170,9 +145,8 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Errorf("%v replaced the node's name: %+v", flags, got)
 		}
 	}
-	if _, err := os.Stat(dir); err == nil {
-		t.Error("an unconfirmed restore or a dry run wrote something")
-	}
+	_, err := os.Stat(dir)
+	require.Error(t, err, "an unconfirmed restore or a dry run wrote something")
 	// The first round restores on an empty host, and the second on the result.
 	for round, wantInc := range []uint64{2, 3} {
 		got := runRestore(t, dir, uuids[1], "coord-2", file, "coord-2\n")
@@ -183,19 +157,17 @@ func TestSnapshotRestore(t *testing.T) {
 			t.Errorf("round %d: old state renamed: %v\n%s", round, isRenamed, got.Out)
 		}
 		id, err := statedir.Dir(dir).Load()
-		if err != nil || id.Incarnation != wantInc || string(id.NodeID) != uuids[1] {
-			t.Errorf("round %d: identity %+v, %v", round, id, err)
-		}
+		require.NoError(t, err, "round %d", round)
+		require.Equal(t, wantInc, id.Incarnation, "round %d: %+v", round, id)
+		require.Equal(t, uuids[1], string(id.NodeID), "round %d", round)
 		s, index, _, err := consensus.Inspect(filepath.Join(dir, "raft"))
-		if err != nil || index != clitest.NewFake().Leader.State.Index ||
-			len(s.Nodes) != len(clitest.NewFake().Leader.State.Nodes) {
-			t.Errorf("round %d: index %d, %v", round, index, err)
-		}
+		require.NoError(t, err, "round %d", round)
+		require.Equal(t, clitest.NewFake().Leader.State.Index, index, "round %d", round)
+		require.Len(t, s.Nodes, len(clitest.NewFake().Leader.State.Nodes), "round %d", round)
 	}
-	if _, err := statedir.Dir(dir).TLS(); err != nil {
-		t.Errorf("certificate: %v", err)
-	}
-	if secret, err := statedir.Dir(dir).Secret(statedir.Replication); err != nil || secret != "r3plication" {
-		t.Errorf("secret %q, %v", secret, err)
-	}
+	_, err = statedir.Dir(dir).TLS()
+	require.NoError(t, err, "certificate")
+	secret, err := statedir.Dir(dir).Secret(statedir.Replication)
+	require.NoError(t, err)
+	require.Equal(t, "r3plication", secret)
 }

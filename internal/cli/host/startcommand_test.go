@@ -4,14 +4,14 @@ import (
 	"os"
 	"testing"
 	"testing/fstest"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestHasUnitForConfig(t *testing.T) {
 	const configFile = "/etc/matriarch/matriarch.yml"
 	unit, err := os.ReadFile("../../../deploy/systemd/matriarch.service")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	root := fstest.MapFS{"lib/systemd/system/matriarch.service": {Data: unit}}
 	if hasUnitForConfig(root, configFile) {
 		t.Error("the unit counts although systemd is not running")

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/clitest"
 )
 
@@ -48,13 +50,11 @@ func TestStopCommand(t *testing.T) {
 	if err == nil {
 		err = cmd.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer cmd.Process.Kill()
-	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil { // Wait until the trap is set.
-		t.Fatal(err)
-	}
+	// Wait until the trap is set.
+	_, err = bufio.NewReader(out).ReadString('\n')
+	require.NoError(t, err)
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	if code, stderr := stop("--pid", strconv.Itoa(cmd.Process.Pid)); code != 0 {

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 )
@@ -18,32 +20,20 @@ func TestInterruptedTakeoverGivesHint(t *testing.T) {
 	f := &cmdutil.Factory{Ops: &ops.Runner{}}
 	defer signal.Reset(syscall.SIGINT, syscall.SIGTERM)
 	err := runInterruptibly(t.Context(), f, errBeginInterrupted, func(ctx context.Context, r *ops.Runner) error {
-		if err := errors.Join(r.Confirmf("Begin?"), syscall.Kill(os.Getpid(), syscall.SIGINT)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(r.Confirmf("Begin?"), syscall.Kill(os.Getpid(), syscall.SIGINT)))
 		<-ctx.Done()
 		return ctx.Err()
 	})
-	if !errors.Is(err, errBeginInterrupted) {
-		t.Errorf("after SIGINT: got %v", err)
-	}
+	require.ErrorIs(t, err, errBeginInterrupted, "after SIGINT")
 	err = runInterruptibly(t.Context(), f, errBeginInterrupted, func(context.Context, *ops.Runner) error {
 		return io.EOF
 	})
-	if !errors.Is(err, io.EOF) {
-		t.Errorf("without a signal: got %v", err)
-	}
+	require.ErrorIs(t, err, io.EOF, "without a signal")
 }
 
 func TestCheckConfigDigest(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "digest")
-	if checkConfigDigest(file, "a") == nil {
-		t.Error("a missing file was accepted")
-	}
-	if err := errors.Join(saveConfigDigest(file, "a"), checkConfigDigest(file, "a")); err != nil {
-		t.Error(err)
-	}
-	if checkConfigDigest(file, "b") == nil {
-		t.Error("a changed configuration was accepted")
-	}
+	require.Error(t, checkConfigDigest(file, "a"), "a missing file was accepted")
+	require.NoError(t, errors.Join(saveConfigDigest(file, "a"), checkConfigDigest(file, "a")))
+	require.Error(t, checkConfigDigest(file, "b"), "a changed configuration was accepted")
 }

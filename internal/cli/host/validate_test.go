@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/internal/config"
@@ -36,9 +37,7 @@ func newLocalNode(t *testing.T) config.Config {
 		}
 	}
 	id := statedir.Identity{ClusterID: "c", Incarnation: 1, NodeID: "n", Name: "n1", Fixed: statedir.FixedKeysOf(cfg)}
-	if err := statedir.Dir(cfg.StateDir).Save(id); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, statedir.Dir(cfg.StateDir).Save(id))
 	return cfg
 }
 
@@ -50,9 +49,7 @@ func writeUnchecked(t *testing.T, cfg config.Config) string {
 	if err == nil {
 		err = os.WriteFile(file, text, 0o600)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return file
 }
 
@@ -142,10 +139,8 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 			t.Errorf("reload: %v, want %q", err, tc.want)
 		}
 		inAgent := doctor.Request{Config: good.Complete(), ConfigFile: file, Configured: true, IsInAgent: true}
-		if err := (doctor.Local{}).ValidateConfig(t.Context(), inAgent).Err(); err == nil ||
-			!strings.Contains(err.Error(), tc.want) {
-			t.Errorf("doctor in the agent: %v, want %q", err, tc.want)
-		}
+		err := (doctor.Local{}).ValidateConfig(t.Context(), inAgent).Err()
+		require.ErrorContains(t, err, tc.want, "doctor in the agent")
 		if tc.isFatal {
 			if code, out := runReal(t, "--config", file, "run"); code != 1 || !strings.Contains(out, tc.want) {
 				t.Errorf("run: exit %d, want %q: %s", code, tc.want, out)
@@ -157,9 +152,7 @@ func TestValidateReloadAndRunAgree(t *testing.T) {
 	if code, out := runReal(t, "config", "validate", file); code != 0 {
 		t.Errorf("a valid file: exit %d: %s", code, out)
 	}
-	if err := process.CheckReloadable(t.Context(), good, file); err != nil {
-		t.Errorf("the reload of a valid file: %v", err)
-	}
+	require.NoError(t, process.CheckReloadable(t.Context(), good, file), "the reload of a valid file")
 	if entries, _ := os.ReadDir(good.StateDir); len(entries) != 1 {
 		t.Errorf("the checks have changed the state directory: %v", entries)
 	}
@@ -183,9 +176,7 @@ func TestDoctorChecksTheDataDirectory(t *testing.T) {
 		dir := cfg.PostgreSQL.DataDir
 		//nolint:gosec // PostgreSQL refuses this mode.
 		err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, file), []byte("13\n"), 0o644))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		err = doctor.Local{}.ValidateConfig(t.Context(), doctor.Request{Config: cfg}).Err()
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("with the file %s: got %v, want %q", file, err, want)
@@ -197,23 +188,19 @@ func TestDoctorAcceptsTheDefaultsOfANewHost(t *testing.T) {
 	cfg := config.Default()
 	cfg.StateDir = filepath.Join(newLocalNode(t).StateDir, "new")
 	res := doctor.Local{}.ValidateConfig(t.Context(), doctor.Request{Config: cfg.Complete()})
-	if res.Err() != nil || res.Tools.Dir == "" {
-		t.Errorf("error %v, programs in %q", res.Err(), res.Tools.Dir)
-	}
+	require.NoError(t, res.Err())
+	require.NotEmpty(t, res.Tools.Dir)
 }
 
 func TestReloadRefusesPortInUse(t *testing.T) {
 	running := newLocalNode(t)
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer ln.Close()
 	next := running
 	next.API.Listen = ln.Addr().String()
-	if err := process.CheckReloadable(t.Context(), running, writeUnchecked(t, next)); err == nil {
-		t.Error("a port that is in use was accepted")
-	}
+	err = process.CheckReloadable(t.Context(), running, writeUnchecked(t, next))
+	require.Error(t, err, "a port that is in use was accepted")
 }
 
 func TestValidateSaysWhatItHasNotChecked(t *testing.T) {
@@ -236,9 +223,10 @@ func TestBootstrapWithUnknownFlagChangesNothing(t *testing.T) {
 	code, out := runReal(t, "bootstrap", "--name", "n1", "--no-citus", "--state-dir", filepath.Join(dir, "s"),
 		"--config", filepath.Join(dir, "m.yml"), "--listen", "127.99.0.1:17400", "--api", "127.99.0.1:18008",
 		"--pg-listen", "127.99.0.1:15432", "--bogus")
-	if entries, _ := os.ReadDir(dir); code != 2 || len(entries) != 1 || !strings.Contains(out, "--bogus") {
-		t.Errorf("exit code %d, entries %v: %s", code, entries, out)
-	}
+	entries, _ := os.ReadDir(dir)
+	require.Equal(t, 2, code)
+	require.Len(t, entries, 1)
+	require.Contains(t, out, "--bogus")
 }
 
 func TestHostCommandsListAllErrors(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/doctor"
@@ -34,11 +36,12 @@ func TestDoctor(t *testing.T) {
 		t.Errorf("exit code %d, stderr %q", got.Code, got.Err)
 	}
 	clitest.Golden(t, "doctor", got.Out)
-	if request.Config.PostgreSQL.BinDir != "/opt/bin" || request.Endpoints[0].Addr != "10.9.9.9:7400" ||
-		len(request.Endpoints) != 1+2*4 || len(request.PeerClocks) != 4 || request.AgentPID == 0 ||
-		!request.Configured {
-		t.Errorf("unexpected request %+v", request)
-	}
+	require.Equal(t, "/opt/bin", request.Config.PostgreSQL.BinDir, request)
+	require.Equal(t, "10.9.9.9:7400", request.Endpoints[0].Addr)
+	require.Len(t, request.Endpoints, 1+2*4)
+	require.Len(t, request.PeerClocks, 4)
+	require.NotZero(t, request.AgentPID)
+	require.True(t, request.Configured, request)
 	facts.Validation.Fatal = nil
 	facts.Config.Citus.Enabled = false
 	got, _ = invokeDoctor(t, facts, "-o", "json")
@@ -46,10 +49,11 @@ func TestDoctor(t *testing.T) {
 		Worst    doctor.Level
 		Findings []doctor.Finding
 	}
-	if err := json.Unmarshal([]byte(got.Out), &v); err != nil || got.Code != 0 || v.Worst != doctor.Warn ||
-		len(v.Findings) < len(doctor.Checks()) {
-		t.Errorf("%+v, %v", got, err)
-	}
+	err := json.Unmarshal([]byte(got.Out), &v)
+	require.NoError(t, err)
+	require.Zero(t, got.Code, got)
+	require.Equal(t, doctor.Warn, v.Worst)
+	require.GreaterOrEqual(t, len(v.Findings), len(doctor.Checks()))
 	if got, _ := invokeDoctor(t, facts, "extra"); got.Code != 2 {
 		t.Errorf("%+v", got)
 	}

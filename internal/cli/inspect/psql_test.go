@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -76,9 +78,7 @@ func TestRootSkipsPsqlWritableByOthers(t *testing.T) {
 	clitest.SkipUnlessRoot(t)
 	safe, owned, writable := t.TempDir(), t.TempDir(), t.TempDir()
 	for _, dir := range []string{safe, owned, writable} {
-		if err := os.Symlink("program", filepath.Join(dir, "psql")); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Symlink("program", filepath.Join(dir, "psql")))
 		if err := os.WriteFile(filepath.Join(dir, "program"), nil, 0o700); err != nil { //nolint:gosec // a program
 			t.Fatal(err)
 		}
@@ -86,9 +86,7 @@ func TestRootSkipsPsqlWritableByOthers(t *testing.T) {
 	program := filepath.Join(writable, "program")
 	err := errors.Join(os.Chown(owned, clitest.OtherUID, 0), os.Chown(program, 0, clitest.OtherUID),
 		os.Chmod(program, 0o775)) //nolint:gosec // the mode under test
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, tc := range []struct{ binDir, path, want string }{
 		{safe, owned, safe}, {owned, safe, safe}, {owned, owned, "."}, {"", owned, "."}, {writable, writable, "."},
 	} {

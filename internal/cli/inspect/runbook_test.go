@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/docs/runbooks"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
@@ -18,10 +20,10 @@ func TestRunbookNeedsNoCluster(t *testing.T) {
 	}
 	list, _ := read()
 	for _, name := range runbooks.Names() {
-		if out, code := read(name); code != 0 || !strings.HasPrefix(out, runbooks.Title(name)+"\n===") ||
-			!strings.Contains(list, name) {
-			t.Errorf("%s: exit %d\n%s", name, code, out)
-		}
+		out, code := read(name)
+		require.Zero(t, code, name)
+		require.True(t, strings.HasPrefix(out, runbooks.Title(name)+"\n==="), "%s: %+v", name, out)
+		require.Contains(t, list, name, name)
 	}
 	for _, k := range view.ProblemKinds {
 		if out, code := read(string(k.Code)); code != 0 || !strings.HasPrefix(out, runbooks.Title(k.Runbook)) {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
@@ -33,9 +35,7 @@ func setUpHostWithSecrets(t *testing.T) (file string, cfg config.Config) {
 	t.Helper()
 	file = clitest.NodeConfig(t)
 	cfg, err := config.Load(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg.PostgreSQL.Parameters = map[string]string{
 		"archive_command": "AWS_SECRET_ACCESS_KEY=hunter22-aws push %p", "work_mem": "4MB",
 	}
@@ -44,7 +44,7 @@ func setUpHostWithSecrets(t *testing.T) (file string, cfg config.Config) {
 	createServerLog(t, cfg)
 	log := "LOG:  statement: ALTER ROLE app PASSWORD 'hunter22-in-sql'\n" +
 		"FATAL: host=h password=hunter22-conninfo user=r\nLOG: checkpoint complete, superuser has hunter22-superuser\n"
-	if err := errors.Join(
+	require.NoError(t, errors.Join(
 		cfg.Save(file), dir.SaveSecrets(map[string]string{
 			statedir.Superuser: "hunter22-superuser", statedir.Replication: "hunter22-replication",
 		}),
@@ -54,9 +54,7 @@ func setUpHostWithSecrets(t *testing.T) (file string, cfg config.Config) {
 		}),
 		os.WriteFile(cfg.PostgreSQL.LogFile, []byte(log), 0o600),
 		os.WriteFile(filepath.Join(cfg.StateDir, "sentinel.log"), []byte(`{"password":"hunter22-replication"}`), 0o600),
-	); err != nil {
-		t.Fatal(err)
-	}
+	))
 	return file, cfg
 }
 
@@ -71,9 +69,7 @@ func createServerLog(t *testing.T, cfg config.Config) {
 	base := filepath.Dir(cfg.StateDir)
 	err = errors.Join(os.Chmod(filepath.Dir(base), 0o755), os.Chmod(base, 0o755), os.Chmod(cfg.StateDir, 0o755),
 		os.WriteFile(cfg.PostgreSQL.LogFile, nil, 0o600), os.Chown(cfg.PostgreSQL.LogFile, int(server.UID), -1))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 func createBundle(t *testing.T, f *clitest.Fake, args ...string) (clitest.Result, map[string]string, string) {
@@ -86,9 +82,7 @@ func createBundle(t *testing.T, f *clitest.Fake, args ...string) (clitest.Result
 		factory.OpenAsNode = func(config.Config) (cmdutil.Client, error) { return f, f.ClusterErr }
 	})
 	files, err := harness.Unpack(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return got, files, file
 }
 
@@ -97,13 +91,12 @@ func TestSupportBundle(t *testing.T) {
 	f.Journals = map[string]string{"coord-1": "a line\npassword=hunter22-journal\n", "work1-1": "b", "work1-2": "c"}
 	f.Leader.State.Tokens = map[string]fsm.Token{"t1": {Hash: "hunter22-hash"}}
 	got, files, file := createBundle(t, f)
-	if got.Code != 0 || !strings.Contains(got.Err, "could not collect files from coord-3") ||
-		!strings.Contains(got.Out, file) {
-		t.Errorf("%+v", got)
-	}
-	if st, err := os.Stat(file); err != nil || st.Mode().Perm() != 0o600 {
-		t.Errorf("%v, %v", st, err)
-	}
+	require.Zero(t, got.Code, got)
+	require.Contains(t, got.Err, "could not collect files from coord-3")
+	require.Contains(t, got.Out, file)
+	st, err := os.Stat(file)
+	require.NoError(t, err)
+	require.EqualValues(t, 0o600, st.Mode().Perm(), st)
 	for name, text := range files {
 		for _, s := range planted {
 			if strings.Contains(text, s) {
@@ -138,10 +131,9 @@ func TestSupportBundleOfThisHostOnly(t *testing.T) {
 	broken := clitest.NewFake()
 	broken.ClusterErr = errors.New("no node of the cluster answered")
 	got, files, file := createBundle(t, broken)
-	if got.Code != 0 || !strings.Contains(files["missing.txt"], "no node of the cluster answered") ||
-		files["nodes/coord-2/matriarch.yml"] == "" {
-		t.Errorf("%+v, %v", got, files["missing.txt"])
-	}
+	require.Zero(t, got.Code, got)
+	require.Contains(t, files["missing.txt"], "no node of the cluster answered")
+	require.NotEmpty(t, files["nodes/coord-2/matriarch.yml"])
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "support-bundle", file); got.Code != 1 ||
 		!strings.Contains(got.Err, "exists") {
 		t.Errorf("an existing file was not refused: %+v", got)
@@ -180,9 +172,9 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 		args := []string{"--config", configFile, "support-bundle", file}
 		code := clitest.Capture(t, hostileNode{clitest.NewFake(), sent}, "", args).Code
 		files, err := harness.Unpack(file)
-		if code != 0 || err != nil || !strings.Contains(files["missing.txt"], "skipped the files of node coord-1") {
-			t.Fatalf("exit %d, %v: %s", code, err, files["missing.txt"])
-		}
+		require.Zero(t, code)
+		require.NoError(t, err)
+		require.Contains(t, files["missing.txt"], "skipped the files of node coord-1")
 		for name, text := range files {
 			if text == "forged" {
 				t.Errorf("the archive has %.80q", name)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/version"
 	"matriarch/test/harness/clitest"
 )
@@ -12,9 +14,9 @@ import (
 func TestVersionInEveryFormat(t *testing.T) {
 	var v map[string]any
 	asJSON := clitest.Invoke(t, clitest.NewFake(), "", "version", "--output", "json").Out
-	if err := json.Unmarshal([]byte(asJSON), &v); err != nil || v["version"] != version.Number {
-		t.Errorf("%v, %v", v, err)
-	}
+	err := json.Unmarshal([]byte(asJSON), &v)
+	require.NoError(t, err)
+	require.True(t, v["version"] == version.Number, v)
 	got := clitest.Invoke(t, clitest.NewFake(), "", "--output", "yaml", "version")
 	if !strings.HasPrefix(got.Out, "version: "+version.Number+"\n") {
 		t.Error(got.Out)

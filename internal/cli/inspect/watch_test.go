@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -91,9 +93,7 @@ func (s *session) Write(b []byte) (int, error) {
 
 func (s *session) must(err error) {
 	s.t.Helper()
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	require.NoError(s.t, err)
 }
 
 func (s *session) setBehaviour(behaviour string) {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
@@ -51,17 +53,20 @@ func TestFailover(t *testing.T) {
 	})
 	got := clitest.Invoke(t, f, "yes\n", "failover", "--group", "1", "-o", "json")
 	var v map[string]any
-	if err := json.Unmarshal([]byte(got.Out), &v); err != nil || got.Code != 0 {
-		t.Fatal(err, got)
-	}
-	if v["primary"] != "work1-1" || v["from"] != "work1-2" || v["epoch"] != "1.3" || v["timeline"] != 3.0 {
-		t.Errorf("%v", v)
-	}
+	err := json.Unmarshal([]byte(got.Out), &v)
+	require.NoError(t, err)
+	require.Zero(t, got.Code, got)
+	require.Equal(t, "work1-1", v["primary"], v)
+	require.Equal(t, "work1-2", v["from"])
+	require.Equal(t, "1.3", v["epoch"])
+	require.Equal(t, 3.0, v["timeline"])
 	op := f.Submitted[0].(fsm.OperationPut).Operation
-	if op.To != viewtest.Work1 || op.Kind != "failover" || op.ID == "" || op.By.Kind != fsm.AuthorAccount ||
-		op.By.Host == "" {
-		t.Errorf("the best standby was not chosen as the candidate, or the operation is incomplete: %+v", op)
-	}
+	require.Equal(t, viewtest.Work1, op.To,
+		"the best standby was not chosen as the candidate, or the operation is incomplete: %+v", op)
+	require.EqualValues(t, "failover", op.Kind)
+	require.NotEmpty(t, op.ID)
+	require.Equal(t, fsm.AuthorAccount, op.By.Kind)
+	require.NotEmpty(t, op.By.Host)
 	if f.ClusterCalls < 3 {
 		t.Errorf("success was reported after %d polls, before the primary accepted writes", f.ClusterCalls)
 	}
@@ -113,16 +118,15 @@ func TestFailoverChoosesHealthyStandby(t *testing.T) {
 	f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32)) })
 	runner := &ops.Runner{Client: f, Now: time.Now}
 	plan, err := runner.PlanFailover(t.Context(), f.Leader, f.Leader.State.Groups[0], ops.FailoverOptions{})
-	if err != nil || plan.Operation.To != viewtest.Coord3 {
-		t.Errorf("%+v, %v", plan, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, viewtest.Coord3, plan.Operation.To, plan)
 	f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.State = "starting" })
 	got := clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes")
 	want := "coord-2: it is unhealthy: " + fsm.FaultDiskFull.With("/data", 32).String() +
 		"; coord-3: it is not streaming"
-	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, want) {
-		t.Errorf("%+v, %d requests", got, len(f.Submitted))
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Empty(t, f.Submitted)
+	require.Contains(t, got.Err, want)
 	// No standby streams from a dead primary, so any standby that has all commits may be elected.
 	f.Leader.SinceKeepalive[viewtest.Coord1] = time.Minute
 	got = clitest.Invoke(t, f, "", "failover", "--group", "0", "--yes", "--wait", "50ms")
@@ -138,10 +142,9 @@ func TestFailoverReportsDataLoss(t *testing.T) {
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1000, 900 })
 	f.EditNode(viewtest.Work2, func(n *fsm.Node) { n.Report.Receive, n.Report.Replay = 1500, 1500 })
 	got := clitest.Invoke(t, f, "no\n", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss")
-	if got.Code == 0 || len(f.Submitted) != 0 ||
-		!strings.Contains(got.Out+got.Err, "work1-1 is missing 500 bytes of WAL that work1-2 has") {
-		t.Errorf("%+v, %d requests", got, len(f.Submitted))
-	}
+	require.NotZero(t, got.Code, got)
+	require.Empty(t, f.Submitted)
+	require.Contains(t, got.Out+got.Err, "work1-1 is missing 500 bytes of WAL that work1-2 has")
 	for _, args := range [][]string{
 		{"--accept-data-loss"},
 		{"--accept-data-loss", "--trust", "--candidate", "work1-1"},
@@ -177,18 +180,18 @@ func TestFailoverToADeadNode(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
 	got := clitest.Invoke(t, f, "", "failover", "--yes", "--group", "1", "--candidate", "work1-1")
-	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "work1-1 is unreachable") {
-		t.Errorf("%+v, %d requests", got, len(f.Submitted))
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Empty(t, f.Submitted)
+	require.Contains(t, got.Err, "work1-1 is unreachable")
 }
 
 func TestFailoverRefusesCandidateWithoutData(t *testing.T) {
 	f := clitest.NewFake()
 	f.Nodes[viewtest.Work1].Self.HasNoUsableData = true
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--candidate", "work1-1", "--accept-data-loss", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "no complete data directory") || len(f.Submitted) > 0 {
-		t.Errorf("%+v, submitted %v", got, f.Submitted)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "no complete data directory")
+	require.Empty(t, f.Submitted)
 	if !strings.Contains(got.Err, "matriarch reinit work1-1") || strings.Contains(got.Err, "matriarch restore") {
 		t.Errorf("another member has data: %s", got.Err)
 	}

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
 )
@@ -20,10 +22,9 @@ func TestMaintenanceModeRefusesRestartAndRemove(t *testing.T) {
 		f := clitest.NewFake()
 		f.EditGroup(0, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
 		got := clitest.Invoke(t, f, "", append(args, "--yes")...)
-		if got.Code != 1 || !strings.Contains(got.Err, "'matriarch maintenance end --group 0'") ||
-			len(f.Submitted)+len(f.Actions) != 0 {
-			t.Errorf("%v: %+v", args, got)
-		}
+		require.Equal(t, 1, got.Code, "%v: %+v", args, got)
+		require.Contains(t, got.Err, "'matriarch maintenance end --group 0'", args)
+		require.Zero(t, len(f.Submitted)+len(f.Actions), args)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -120,10 +122,9 @@ func TestReinitWaits(t *testing.T) {
 		if !cloned { // The clone was aborted, because an election needed the old data.
 			wantText = "was aborted, and the node is streaming with its old data: invalid page; if the source"
 		}
-		if (got.Code == 0) != cloned || !strings.Contains(got.Out+got.Err, wantText) ||
-			!strings.Contains(got.Err, "coord-2: streaming") {
-			t.Errorf("cloned %v: %+v", cloned, got)
-		}
+		require.Equal(t, cloned, got.Code == 0, "cloned %v: %+v", cloned, got)
+		require.Contains(t, got.Out+got.Err, wantText, "cloned %v", cloned)
+		require.Contains(t, got.Err, "coord-2: streaming", "cloned %v", cloned)
 	}
 }
 
@@ -134,10 +135,9 @@ func TestReinitStopsWaitingAfterRemoval(t *testing.T) {
 		f.StatusOfErr = &transport.Error{Code: transport.CodeNoAccess, Message: "the user was removed"}
 	}
 	got := clitest.Invoke(t, f, "", "reinit", "coord-2", "--wait", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "continues in the background") ||
-		strings.Count(got.Err, "the user was removed") != 1 {
-		t.Errorf("removed user: %+v", got)
-	}
+	require.Equal(t, 1, got.Code, "removed user: %+v", got)
+	require.Contains(t, got.Err, "continues in the background", "removed user")
+	require.Equal(t, 1, strings.Count(got.Err, "the user was removed"), "removed user")
 	f = clitest.NewFake()
 	f.OnReinit = func() {
 		delete(f.Nodes, viewtest.Coord2)

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/test/harness/clitest"
@@ -14,9 +16,9 @@ import (
 func TestRemoveConfirmsAndLeavesSynchronousSet(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "coord\n", "remove", "coord-2")
-	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "nothing was changed") {
-		t.Fatalf("a mistyped name: %+v, %d requests", got, len(f.Submitted))
-	}
+	require.Equal(t, 1, got.Code, "a mistyped name: %+v", got)
+	require.Empty(t, f.Submitted, "a mistyped name")
+	require.Contains(t, got.Err, "nothing was changed", "a mistyped name")
 	// The primary removes coord-2 from the synchronous set once coord-2 is tagged.
 	f.OnSubmit = func(r fsm.Command) (fsm.Result, error) {
 		if clitest.Is[fsm.NodeTagsSet](r) && *r.(fsm.NodeTagsSet).NoSync {
@@ -28,10 +30,10 @@ func TestRemoveConfirmsAndLeavesSynchronousSet(t *testing.T) {
 	if got.Code != 0 || !strings.Contains(got.Out, "removed node coord-2") {
 		t.Fatal(got)
 	}
-	if len(f.Submitted) != 2 || !clitest.Is[fsm.NodeTagsSet](f.Submitted[0]) ||
-		!clitest.Is[fsm.NodeRemove](f.Submitted[1]) || f.Submitted[1].(fsm.NodeRemove).Node != viewtest.Coord2 {
-		t.Errorf("%+v", f.Submitted)
-	}
+	require.Len(t, f.Submitted, 2)
+	require.True(t, clitest.Is[fsm.NodeTagsSet](f.Submitted[0]), f.Submitted)
+	require.True(t, clitest.Is[fsm.NodeRemove](f.Submitted[1]), f.Submitted)
+	require.Equal(t, viewtest.Coord2, f.Submitted[1].(fsm.NodeRemove).Node)
 }
 
 func TestRemoveFromAStrictGroup(t *testing.T) {
@@ -44,9 +46,9 @@ func TestRemoveFromAStrictGroup(t *testing.T) {
 			args = []string{"leave", "--yes"}
 		}
 		got := clitest.Invoke(t, f, "", args...)
-		if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "strict=false") {
-			t.Errorf("%v: %+v, %d requests", args, got, len(f.Submitted))
-		}
+		require.Equal(t, 1, got.Code, "%v: %+v", args, got)
+		require.Empty(t, f.Submitted, args)
+		require.Contains(t, got.Err, "strict=false", args)
 	}
 	if got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes"); got.Code != 0 {
 		t.Errorf("removing an asynchronous standby: %+v", got)
@@ -78,19 +80,18 @@ func TestRefusedRemovalRestoresTags(t *testing.T) {
 	if got.Code != 1 || !strings.Contains(got.Err, "leave refused: not today") {
 		t.Fatal(got)
 	}
-	if len(f.Submitted) != 3 || !clitest.Is[fsm.NodeTagsSet](f.Submitted[2]) ||
-		*f.Submitted[2].(fsm.NodeTagsSet).NoSync {
-		t.Errorf("%+v", f.Submitted)
-	}
+	require.Len(t, f.Submitted, 3)
+	require.True(t, clitest.Is[fsm.NodeTagsSet](f.Submitted[2]), f.Submitted)
+	require.False(t, *f.Submitted[2].(fsm.NodeTagsSet).NoSync, f.Submitted)
 }
 
 // TestRemoveAsynchronousStandby checks that a node outside the synchronous set is removed without being tagged first.
 func TestRemoveAsynchronousStandby(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "remove", "coord-3", "--yes")
-	if got.Code != 0 || len(f.Submitted) != 1 || !clitest.Is[fsm.NodeRemove](f.Submitted[0]) {
-		t.Errorf("%+v, %+v", got, f.Submitted)
-	}
+	require.Zero(t, got.Code, got)
+	require.Len(t, f.Submitted, 1)
+	require.True(t, clitest.Is[fsm.NodeRemove](f.Submitted[0]), f.Submitted)
 }
 
 // TestRemoveLeavesAMajority checks that a voter cannot be removed while another of three voters is down.
@@ -102,9 +103,9 @@ func TestRemoveLeavesAMajority(t *testing.T) {
 	}
 	f.Leader.SinceKeepalive[viewtest.Work1] = time.Minute
 	got := clitest.Invoke(t, f, "", "remove", "--yes", "coord-2")
-	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "first start work1-1") {
-		t.Errorf("%+v, %d requests", got, len(f.Submitted))
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Empty(t, f.Submitted)
+	require.Contains(t, got.Err, "first start work1-1")
 }
 
 // TestRemoveTheLastNode checks that a group's last node is removed only after the group has left the Citus metadata.
@@ -113,15 +114,15 @@ func TestRemoveTheLastNode(t *testing.T) {
 	delete(f.Leader.State.Nodes, viewtest.Work1)
 	f.EditGroup(1, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
 	got := clitest.Invoke(t, f, "", "remove", "work1-2", "--yes")
-	if got.Code != 1 || len(f.Submitted) != 0 || !strings.Contains(got.Err, "matriarch citus remove-group 1") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Empty(t, f.Submitted)
+	require.Contains(t, got.Err, "matriarch citus remove-group 1")
 	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })
 	got = clitest.Invoke(t, f, "work1-2\n", "remove", "work1-2")
-	if got.Code != 0 || len(f.Submitted) != 1 || !clitest.Is[fsm.NodeRemove](f.Submitted[0]) ||
-		!strings.Contains(got.Err, "last node of group 1") {
-		t.Errorf("%+v, %+v", got, f.Submitted)
-	}
+	require.Zero(t, got.Code, got)
+	require.Len(t, f.Submitted, 1)
+	require.True(t, clitest.Is[fsm.NodeRemove](f.Submitted[0]), f.Submitted)
+	require.Contains(t, got.Err, "last node of group 1")
 }
 
 func TestRemoveKeepsUnreadSlots(t *testing.T) {
@@ -154,8 +155,8 @@ func TestRemoveKeepsUnreadSlots(t *testing.T) {
 		}
 		got := clitest.Invoke(t, f, "", "remove", "work1-2", "--yes")
 		refused := tt.refusal != ""
-		if (got.Code != 0) != refused || (len(f.Submitted) == 0) != refused || !strings.Contains(got.Err, tt.refusal) {
-			t.Errorf("%s: %+v, submitted %+v", name, got, f.Submitted)
-		}
+		require.Equal(t, refused, got.Code != 0, "%s: %+v", name, got)
+		require.Equal(t, refused, len(f.Submitted) == 0, "%s: %+v", name, f.Submitted)
+		require.Contains(t, got.Err, tt.refusal, name)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
@@ -45,9 +47,9 @@ func TestRestartOrder(t *testing.T) {
 			for _, r := range f.Submitted {
 				groups = append(groups, r.(fsm.OperationPut).Group)
 			}
-			if got.Code != 0 || !slices.Equal(f.Actions, tc.standbys) || !slices.Equal(groups, tc.groups) {
-				t.Errorf("%+v: standbys %v, groups %v", got, f.Actions, groups)
-			}
+			require.Zero(t, got.Code, got)
+			require.True(t, slices.Equal(f.Actions, tc.standbys), f.Actions)
+			require.True(t, slices.Equal(groups, tc.groups), groups)
 		})
 	}
 	// If parameters such as max_connections are lowered, the primary restarts first. A standby needs values that are
@@ -62,9 +64,9 @@ func TestRestartOrder(t *testing.T) {
 		})
 		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, args...)...)
-		if got.Code != 0 || len(f.Submitted) != 1 || !slices.Equal(f.Actions, []string{"coord-2", "coord-3"}) {
-			t.Errorf("%v: %+v: standbys %v", args, got, f.Actions)
-		}
+		require.Zero(t, got.Code, "%v: %+v", args, got)
+		require.Len(t, f.Submitted, 1, args)
+		require.Equal(t, []string{"coord-2", "coord-3"}, f.Actions, args)
 	}
 	for _, args := range [][]string{
 		{},
@@ -96,16 +98,16 @@ func TestStandbysRestartWithTheLowerLimits(t *testing.T) {
 		f.EditNode(viewtest.Coord2, func(n *fsm.Node) { n.Report.Replay, n.Report.Delay = 100, "1h" })
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 4999 })
 		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
-		if got.Code != 1 || !strings.Contains(got.Err, "coord-3 has not caught up") || len(f.Actions) > 0 {
-			t.Errorf("%+v, restarted %v", got, f.Actions)
-		}
+		require.Equal(t, 1, got.Code, got)
+		require.Contains(t, got.Err, "coord-3 has not caught up")
+		require.Empty(t, f.Actions)
 		f.EditNode(viewtest.Coord3, func(n *fsm.Node) { n.Report.Replay = 5000 })
 		got = clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
 		const want = "standby coord-2 still runs with the former, higher limits (such as max_connections): " +
 			"it replays 1h late"
-		if got.Code != 0 || !slices.Equal(f.Actions, []string{"coord-3"}) || !strings.Contains(got.Out, want) {
-			t.Errorf("%+v, restarted %v", got, f.Actions)
-		}
+		require.Zero(t, got.Code, got)
+		require.Equal(t, []string{"coord-3"}, f.Actions)
+		require.Contains(t, got.Out, want)
 	})
 }
 
@@ -117,9 +119,9 @@ func TestRestartRefusedIfAServerCannotStart(t *testing.T) {
 		self.Report.Conditions.Add(fsm.PreloadLibraryMissing.With("pg_cron"))
 		f.Nodes[id] = view.Status{Self: &self}
 		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "1")
-		if got.Code != 1 || !strings.Contains(got.Err, "install it") || len(f.Actions)+len(f.Submitted) > 0 {
-			t.Errorf("%+v, restarted %v", got, f.Actions)
-		}
+		require.Equal(t, 1, got.Code, got)
+		require.Contains(t, got.Err, "install it")
+		require.LessOrEqual(t, len(f.Actions)+len(f.Submitted), 0, f.Actions)
 	}
 }
 
@@ -133,10 +135,10 @@ func TestRollingRestartStopsAtFailedStart(t *testing.T) {
 		})
 	}
 	got := clitest.Invoke(t, f, "", "restart", "--yes", "--all")
-	if got.Code != 1 || !strings.Contains(got.Err, "could not map memory") || len(f.Actions) != 1 ||
-		len(f.Submitted) > 0 {
-		t.Errorf("%+v, restarted %v", got, f.Actions)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "could not map memory")
+	require.Len(t, f.Actions, 1)
+	require.Empty(t, f.Submitted)
 }
 
 // TestRollingRestartStopsAtRevertedParameters checks that no other server is restarted after one could not start with
@@ -147,16 +149,15 @@ func TestRollingRestartStopsAtRevertedParameters(t *testing.T) {
 		f.EditNode(n.ID, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.SettingsReverted.With("huge_pages", 0, "")) })
 	}
 	got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0")
-	if got.Code != 1 ||
-		!strings.Contains(got.Err, "is running again, but PostgreSQL failed to start with huge_pages") ||
-		len(f.Actions) != 1 || len(f.Submitted) > 0 {
-		t.Errorf("%+v, restarted %v", got, f.Actions)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "is running again, but PostgreSQL failed to start with huge_pages")
+	require.Len(t, f.Actions, 1)
+	require.Empty(t, f.Submitted)
 	f.OnRestart = nil
 	got = clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0")
-	if got.Code != 1 || !strings.Contains(got.Err, "nothing was restarted") || len(f.Actions) != 1 {
-		t.Errorf("%+v, restarted %v", got, f.Actions)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "nothing was restarted")
+	require.Len(t, f.Actions, 1)
 	if got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "coord-3"); got.Code != 0 || len(f.Actions) != 2 {
 		t.Errorf("%+v, restarted %v", got, f.Actions)
 	}
@@ -170,9 +171,9 @@ func TestLastRunningServerIsNotRestarted(t *testing.T) {
 		n.Report.Conditions = fsm.Conditions{fsm.StartFails.With(), fsm.ActionFailed.With("no such group")}
 	})
 	got := clitest.Invoke(t, f, "", "restart", "--yes", "--node", "work1-2")
-	if got.Code != 1 || !strings.Contains(got.Err, "work1-1 does not start (no such group)") || len(f.Submitted) > 0 {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "work1-1 does not start (no such group)")
+	require.Empty(t, f.Submitted)
 	got = clitest.Invoke(t, f, "", "restart", "--yes", "--force", "--node", "work1-2")
 	if got.Code != 0 || len(f.Submitted) != 1 {
 		t.Errorf("%+v", got)
@@ -199,10 +200,10 @@ func TestRestartAllOrNothing(t *testing.T) {
 			tc.edit(&g)
 			f.Leader.State.Groups[1] = g
 			got := clitest.Invoke(t, f, "", append([]string{"restart", "--yes"}, tc.args...)...)
-			if refused := got.Code != 0; refused != (tc.wantErr != "") || !strings.Contains(got.Err, tc.wantErr) ||
-				refused && len(f.Actions)+len(f.Submitted) > 0 {
-				t.Errorf("%+v, restarted %v", got, f.Actions)
-			}
+			refused := got.Code != 0
+			require.Equal(t, tc.wantErr != "", refused)
+			require.Contains(t, got.Err, tc.wantErr, got)
+			require.False(t, refused && len(f.Actions)+len(f.Submitted) > 0, f.Actions)
 		})
 	}
 }
@@ -213,9 +214,9 @@ func TestNoStandbyRestartsDuringASwitchover(t *testing.T) {
 	f.EditGroup(1, func(g *fsm.Group) { g.Op = &fsm.Operation{Kind: fsm.Switchover} })
 	args := []string{"restart", "--yes", "--node", "work1-1"}
 	got := clitest.Invoke(t, f, "", args...)
-	if got.Code != 1 || !strings.Contains(got.Err, "a switchover of group 1 is in progress") || len(f.Actions) > 0 {
-		t.Errorf("%+v, restarted %v", got, f.Actions)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "a switchover of group 1 is in progress")
+	require.Empty(t, f.Actions)
 	if got := clitest.Invoke(t, f, "", append(args, "--force")...); got.Code != 0 || len(f.Actions) != 1 {
 		t.Errorf("with --force: %+v, restarted %v", got, f.Actions)
 	}

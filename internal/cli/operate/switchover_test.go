@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
@@ -72,10 +73,9 @@ func TestWaitingForRaftLeaderIsReported(t *testing.T) {
 				return fsm.Result{}, errors.New("no leader")
 			}
 			got := clitest.Invoke(t, f, "", command, "--group", "1", "--yes")
-			if got.Code != 1 || !strings.Contains(got.Err, command+": still waiting: changes require a Raft leader") ||
-				!strings.Contains(got.Err, "no leader") {
-				t.Errorf("%+v", got)
-			}
+			require.Equal(t, 1, got.Code, got)
+			require.Contains(t, got.Err, command+": still waiting: changes require a Raft leader")
+			require.Contains(t, got.Err, "no leader")
 		})
 	}
 }
@@ -119,9 +119,9 @@ func TestSwitchoverValidatesArguments(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 			got := clitest.Invoke(t, f, tc.in, append([]string{"switchover"}, tc.args...)...)
-			if got.Code != tc.code || !strings.Contains(got.Err, tc.want) || (len(f.Submitted) > 0) != tc.put {
-				t.Errorf("%+v, %d requests", got, len(f.Submitted))
-			}
+			require.Equal(t, tc.code, got.Code, got)
+			require.Contains(t, got.Err, tc.want)
+			require.Equal(t, tc.put, len(f.Submitted) > 0)
 		})
 	}
 }
@@ -153,24 +153,22 @@ func TestScheduledSwitchover(t *testing.T) {
 	}
 	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
 	drop := f.Submitted[1].(fsm.OperationDrop)
-	if got.Code != 0 || drop.ID != op.ID || !drop.Cancel {
-		t.Errorf("%+v %+v", got, drop)
-	}
+	require.Zero(t, got.Code, got)
+	require.Equal(t, op.ID, drop.ID, drop)
+	require.True(t, drop.Cancel, drop)
 }
 
 func TestSwitchoverDryRun(t *testing.T) {
 	f := clitest.NewFake()
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
-	if got.Code != 0 || !strings.Contains(got.Out, "would switch over from work1-2 to work1-1; nothing was changed") ||
-		len(f.Submitted) != 0 {
-		t.Errorf("%+v", got)
-	}
+	require.Zero(t, got.Code, got)
+	require.Contains(t, got.Out, "would switch over from work1-2 to work1-1; nothing was changed")
+	require.Empty(t, f.Submitted)
 	f.ActionErr = errors.New("work1-1: it is tagged nofailover")
 	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
-	if got.Code != 1 || !strings.Contains(got.Err, "would be refused: work1-1: it is tagged nofailover") ||
-		len(f.Submitted) != 0 {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "would be refused: work1-1: it is tagged nofailover")
+	require.Empty(t, f.Submitted)
 }
 
 func TestSwitchoverDryRunListsInterruptedWork(t *testing.T) {
@@ -192,10 +190,9 @@ func TestGroupFlagIsOptionalWithOneGroup(t *testing.T) {
 	f := clitest.NewFake()
 	for _, command := range []string{"switchover", "failover", "restart"} {
 		got := clitest.Invoke(t, f, "", command, "--yes")
-		if got.Code != 2 || !strings.Contains(got.Err, "--group is missing (groups are 0, 1)") ||
-			len(f.Submitted) != 0 {
-			t.Errorf("%s: %+v", command, got)
-		}
+		require.Equal(t, 2, got.Code, "%s: %+v", command, got)
+		require.Contains(t, got.Err, "--group is missing (groups are 0, 1)", command)
+		require.Empty(t, f.Submitted, command)
 	}
 	for id, n := range f.Leader.State.Nodes {
 		if n.Group != 0 {
@@ -213,9 +210,9 @@ func TestCancelAppliesOnlyToTheNamedOperation(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(1, func(g *fsm.Group) { g.Scheduled = &fsm.Operation{ID: "r", Kind: fsm.Restart, Due: viewtest.Now} })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--cancel")
-	if got.Code != 1 || !strings.Contains(got.Err, "'matriarch restart --group 1 --cancel'") || len(f.Submitted) > 0 {
-		t.Errorf("switchover --cancel: %+v, submitted %v", got, f.Submitted)
-	}
+	require.Equal(t, 1, got.Code, "switchover --cancel: %+v", got)
+	require.Contains(t, got.Err, "'matriarch restart --group 1 --cancel'", "switchover --cancel")
+	require.Empty(t, f.Submitted, "switchover --cancel")
 	if got := clitest.Invoke(t, f, "", "restart", "--group", "1", "--cancel"); got.Code != 0 || len(f.Submitted) != 1 {
 		t.Errorf("restart --cancel: %+v, submitted %v", got, f.Submitted)
 	}
@@ -225,7 +222,7 @@ func TestDryRunOfScheduledSwitchoverPassesInMaintenanceMode(t *testing.T) {
 	f := clitest.NewFake()
 	f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--at", "03:00", "--dry-run")
-	if got.Code != 0 || !strings.Contains(got.Out, "would be scheduled") || len(f.Submitted) > 0 {
-		t.Errorf("%+v, submitted %v", got, f.Submitted)
-	}
+	require.Zero(t, got.Code, got)
+	require.Contains(t, got.Out, "would be scheduled")
+	require.Empty(t, f.Submitted)
 }

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
@@ -11,10 +13,10 @@ import (
 
 func TestUpgradeFinish(t *testing.T) {
 	f := clitest.NewFake()
-	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 ||
-		!strings.Contains(got.Out, "nothing to finish") || len(f.Submitted) != 0 {
-		t.Errorf("exit %d %s%s", got.Code, got.Out, got.Err)
-	}
+	got := clitest.Invoke(t, f, "", "upgrade", "finish")
+	require.Zero(t, got.Code, got.Err)
+	require.Contains(t, got.Out, "nothing to finish", got.Err)
+	require.Empty(t, f.Submitted, got.Err)
 	for _, id := range f.Leader.State.NodeIDs() {
 		f.EditNode(id, func(n *fsm.Node) { n.Protocol = fsm.Protocol + 1 })
 	}
@@ -22,10 +24,10 @@ func TestUpgradeFinish(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "list"); !strings.Contains(got.Out, "the upgrade is not finished") {
 		t.Errorf("list does not mention the unfinished upgrade: %s", got.Out)
 	}
-	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 0 || len(f.Submitted) != 1 ||
-		f.Submitted[0].(fsm.ProtocolSet).Version != fsm.Protocol+1 {
-		t.Errorf("exit %d %s%s, submitted %+v", got.Code, got.Out, got.Err, f.Submitted)
-	}
+	got = clitest.Invoke(t, f, "", "upgrade", "finish")
+	require.Zero(t, got.Code, "%s: %s", got.Out, got.Err)
+	require.Len(t, f.Submitted, 1, "%s: %s", got.Out, got.Err)
+	require.Equal(t, fsm.Protocol+1, f.Submitted[0].(fsm.ProtocolSet).Version, "%s: %s", got.Out, got.Err)
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.LinkRoleHasMembers.With("shop")) })
 	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 1 || len(f.Submitted) != 1 {
 		t.Errorf("with a member of matriarch_links: %+v", got)

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
@@ -58,9 +60,9 @@ func TestUpgradeCitusFinishesWithoutActions(t *testing.T) {
 		f := clitest.BackedUp()
 		f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) { return nil, nil }
 		got := clitest.Invoke(t, f, "no\n", "upgrade", "citus", flag)
-		if got.Code != want.code || len(f.CitusWrites) != want.calls || !strings.Contains(got.Out+got.Err, want.text) {
-			t.Errorf("%s: calls %v, %+v", flag, f.CitusWrites, got)
-		}
+		require.Equal(t, want.code, got.Code, "%s: %+v", flag, got)
+		require.Len(t, f.CitusWrites, want.calls, flag)
+		require.Contains(t, got.Out+got.Err, want.text, flag)
 	}
 }
 
@@ -68,7 +70,7 @@ func TestUpgradeCitusIsRefusedInMaintenanceMode(t *testing.T) {
 	f := clitest.NewFake()
 	f.Leader = viewtest.Maintenance()
 	got := clitest.Invoke(t, f, "", "upgrade", "citus", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "group 1 is in maintenance mode") || len(f.CitusWrites) > 0 {
-		t.Errorf("calls %v, %+v", f.CitusWrites, got)
-	}
+	require.Equal(t, 1, got.Code, got)
+	require.Contains(t, got.Err, "group 1 is in maintenance mode")
+	require.Empty(t, f.CitusWrites)
 }

@@ -1,8 +1,9 @@
 package operate
 
 import (
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
@@ -16,8 +17,8 @@ func TestAbortSparesConvertingStandby(t *testing.T) {
 			ID: "u", Phase: phase, OfStandby: true, Groups: map[fsm.GroupID]fsm.Conversion{1: {Node: viewtest.Work1}},
 		}
 		got := clitest.Invoke(t, f, "", "upgrade", "postgres", "--abort", "--yes")
-		if got.Code != 1 || !strings.Contains(got.Err, "destroy the data of work1-1") || len(f.Submitted) > 0 {
-			t.Errorf("phase %s: got %+v, and submitted %v", phase, got, f.Submitted)
-		}
+		require.Equal(t, 1, got.Code, "phase %s: %+v", phase, got)
+		require.Contains(t, got.Err, "destroy the data of work1-1", "phase %s", phase)
+		require.Empty(t, f.Submitted, "phase %s", phase)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
@@ -27,9 +28,9 @@ func TestArgumentsOfEveryHookAreHidden(t *testing.T) {
 	}
 	fill(reflect.ValueOf(&cfg.Hooks).Elem())
 	text, err := yaml.Marshal(redactConfig(cfg))
-	if err != nil || strings.Contains(string(text), "hunter22") || !strings.Contains(string(text), "/bin/hook") {
-		t.Errorf("%v\n%s", err, text)
-	}
+	require.NoError(t, err)
+	require.NotContains(t, string(text), "hunter22")
+	require.Contains(t, string(text), "/bin/hook")
 	if cfg.Hooks.PrePromote[1] != "hunter22" {
 		t.Error("the agent's own configuration was changed")
 	}
@@ -60,9 +61,9 @@ func TestServerLogHasNoQuotedValues(t *testing.T) {
 	} {
 		const next = stamp + " LOG:  checkpoint complete\n"
 		got := redactServerLog(tc.entry+"\n"+next, tc.format, false)
-		if strings.Contains(got, "SECRET") || !strings.Contains(got, tc.kept) || !strings.HasSuffix(got, "\n"+next) {
-			t.Errorf("%q became %q", tc.entry, got)
-		}
+		require.NotContains(t, got, "SECRET", tc.entry)
+		require.Contains(t, got, tc.kept, tc.entry)
+		require.True(t, strings.HasSuffix(got, "\n"+next), "%q: %+v", tc.entry, got)
 	}
 	for format, tail := range map[string]string{"stderr": "CRET\n\tSECRET'\n", "csvlog": "CRET\nSECRET'\",,\n"} {
 		if got := redactServerLog(tail+stamp+" ok\n", format, true); got != stamp+" ok\n" {

@@ -8,35 +8,31 @@ import (
 	"io"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestArchive(t *testing.T) {
 	var b bytes.Buffer
 	now := time.Unix(1700000000, 0)
 	w := NewWriter(&b, "support", NewRedactor(Secrets{credentials: []string{"hunter22"}}, nil), now)
-	if err := errors.Join(w.Add("a/b.txt", "x hunter22"), w.Add("../../etc/passwd", "y"), w.Close()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(w.Add("a/b.txt", "x hunter22"), w.Add("../../etc/passwd", "y"), w.Close()))
 	gz, err := gzip.NewReader(&b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	got := map[string]string{}
 	for tr := tar.NewReader(gz); ; {
 		h, err := tr.Next()
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		data, err := io.ReadAll(tr)
-		if err != nil || h.Mode != 0o600 || !h.ModTime.Equal(now) {
-			t.Errorf("%+v, %v", h, err)
-		}
+		require.NoError(t, err)
+		require.EqualValues(t, 0o600, h.Mode, h)
+		require.True(t, h.ModTime.Equal(now), h)
 		got[h.Name] = string(data)
 	}
-	if len(got) != 2 || got["support/a/b.txt"] != "x [removed]" || got["support/etc/passwd"] != "y" {
-		t.Errorf("got %v", got)
-	}
+	require.Len(t, got, 2)
+	require.Equal(t, "x [removed]", got["support/a/b.txt"])
+	require.Equal(t, "y", got["support/etc/passwd"])
 }

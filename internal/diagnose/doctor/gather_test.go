@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
@@ -22,20 +23,14 @@ func TestGather(t *testing.T) {
 	cfg.Listen, cfg.Advertise, cfg.Peers = "10.0.0.1:7400", "n1.example:7400", []string{"n2.example:7400"}
 	cfg = cfg.Complete()
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	dir := statedir.Dir(cfg.StateDir)
-	if err := errors.Join(
+	require.NoError(t, errors.Join(
 		dir.SaveMaterial(statedir.Material{CA: ca.CertPEM()}),
 		dir.SaveSecrets(map[string]string{"superuser": "x"}),
 		dir.Save(statedir.Identity{ClusterID: "c", NodeID: "n", Name: "n1"}),
-	); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chmod(dir.SecretFile("superuser"), 0o640); err != nil {
-		t.Fatal(err)
-	}
+	))
+	require.NoError(t, os.Chmod(dir.SecretFile("superuser"), 0o640))
 	m := fakeMachine{
 		files: map[string]string{
 			"/lib/citus.so":                  "",
@@ -61,46 +56,46 @@ func TestGather(t *testing.T) {
 		Config: cfg, AgentPID: 9,
 		Endpoints: []Endpoint{{Node: "n2", Addr: "10.0.0.2:7400"}, {Node: "n3", Addr: "10.0.0.3:7400"}},
 	})
-	if f.PostgreSQL.Versions["postgres"] != "15.18" ||
-		f.PostgreSQL.Preload != "citus" || f.PostgreSQL.Versions["pg_rewind"] != "exit status 1" {
-		t.Errorf("PostgreSQL: %+v", f.PostgreSQL)
-	}
+	require.Equal(t, "15.18", f.PostgreSQL.Versions["postgres"], "PostgreSQL: %+v", f.PostgreSQL)
+	require.Equal(t, "citus", f.PostgreSQL.Preload, "PostgreSQL")
+	require.Equal(t, "exit status 1", f.PostgreSQL.Versions["pg_rewind"], "PostgreSQL")
 	wantCitus := Citus{Library: "/lib/citus.so", Control: "/share/extension/citus.control", Version: "13.2-1"}
 	if diff := cmp.Diff(wantCitus, f.Citus); diff != "" {
 		t.Error(diff)
 	}
-	if !f.IsMember || !f.SentinelUp || !f.Ports[0].InUse || f.Ports[1].InUse {
-		t.Errorf("member %v, sentinel %v, ports %+v", f.IsMember, f.SentinelUp, f.Ports)
-	}
+	require.True(t, f.IsMember)
+	require.True(t, f.SentinelUp)
+	require.True(t, f.Ports[0].InUse, f.Ports)
+	require.False(t, f.Ports[1].InUse, f.Ports)
 	if f.Endpoints[0].Err != "" || f.Endpoints[1].Err == "" {
 		t.Errorf("endpoints %+v", f.Endpoints)
 	}
-	if f.Kernel["vm/swappiness"] != "60" || f.MemoryBytes != 1<<30 ||
-		f.Limits["Max open files"] != (ResourceLimit{1024, 524288}) ||
-		f.Limits["Max locked memory"] != (ResourceLimit{-1, -1}) {
-		t.Errorf("kernel %v, memory %d, limits %v", f.Kernel, f.MemoryBytes, f.Limits)
-	}
-	if f.Units["matriarch"] != "enabled" || f.Units["postgresql"] != "not-found" || f.Clock.Source != "tsc" {
-		t.Errorf("units %v, clock %+v", f.Units, f.Clock)
-	}
+	require.Equal(t, "60", f.Kernel["vm/swappiness"], f.Kernel)
+	require.EqualValues(t, 1<<30, f.MemoryBytes)
+	require.Equal(t, ResourceLimit{1024, 524288}, f.Limits["Max open files"], f.Limits)
+	require.Equal(t, ResourceLimit{-1, -1}, f.Limits["Max locked memory"])
+	require.Equal(t, "enabled", f.Units["matriarch"], f.Units)
+	require.Equal(t, "not-found", f.Units["postgresql"])
+	require.Equal(t, "tsc", f.Clock.Source, f.Clock)
 	seen := map[string]NameLookup{}
 	for _, n := range f.Lookups {
 		seen[n.Name] = n
 	}
-	if !seen["n1.example"].IsLocal || seen["n1.example"].Err != "" || seen["n2.example"].Err == "" {
-		t.Errorf("names %+v", f.Lookups)
-	}
+	require.True(t, seen["n1.example"].IsLocal, f.Lookups)
+	require.Empty(t, seen["n1.example"].Err, f.Lookups)
+	require.NotEmpty(t, seen["n2.example"].Err, f.Lookups)
 	for _, d := range f.Disks {
-		if d.Err != "" || d.Syncs == 0 || d.Total == 0 || d.FS == "" {
-			t.Errorf("disk %+v", d)
-		}
+		require.Empty(t, d.Err, d)
+		require.NotZero(t, d.Syncs, d)
+		require.NotZero(t, d.Total, d)
+		require.NotEmpty(t, d.FS, d)
 	}
 	if left, _ := filepath.Glob(filepath.Join(cfg.StateDir, ".matriarch-doctor-*")); left != nil {
 		t.Errorf("temporary files were left behind: %v", left)
 	}
-	if len(f.Certs) != 2 || f.Certs[1].Err != "" || f.Certs[1].NotAfter.Before(f.Now) {
-		t.Errorf("certificates %+v", f.Certs)
-	}
+	require.Len(t, f.Certs, 2)
+	require.Empty(t, f.Certs[1].Err)
+	require.False(t, f.Certs[1].NotAfter.Before(f.Now), f.Certs)
 	if !slices.ContainsFunc(Examine(f), func(x Finding) bool {
 		return x.Check == "permissions" && strings.Contains(x.Message, "superuser has mode 0640")
 	}) {

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -19,9 +20,7 @@ func TestCheckWatchdogAccess(t *testing.T) {
 		mode     os.FileMode
 		isUsable bool
 	}{{0, 0, 0o600, true}, {7, 0, 0o600, false}, {7, 7, 0o660, false}, {7, 0, 0o620, true}, {7, 7, 0o666, true}} {
-		if err := errors.Join(os.Chown(device, tc.uid, tc.gid), os.Chmod(device, tc.mode)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(os.Chown(device, tc.uid, tc.gid), os.Chmod(device, tc.mode)))
 		if err := CheckWatchdogAccess(device); (err == nil) != tc.isUsable {
 			t.Errorf("%+v: got %v", tc, err)
 		}

@@ -2,10 +2,11 @@ package logs
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestFollowerResumesAfterFailures(t *testing.T) {
@@ -26,7 +27,7 @@ func TestFollowerResumesAfterFailures(t *testing.T) {
 		},
 		OnFailure: func(error) { got += "!" },
 	}
-	if err := f.FollowLog(t.Context(), Agent, Cursor{{Offset: 5}}); !errors.Is(err, io.ErrClosedPipe) || got != "5!67" {
-		t.Errorf("got %q, %v", got, err)
-	}
+	err := f.FollowLog(t.Context(), Agent, Cursor{{Offset: 5}})
+	require.ErrorIs(t, err, io.ErrClosedPipe)
+	require.Equal(t, "5!67", got)
 }

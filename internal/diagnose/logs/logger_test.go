@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -25,9 +27,7 @@ func TestNewLogger(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var b bytes.Buffer
 			log, err := NewLogger(&b, tc.options.level, tc.options.format)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			log.Warn("disk is slow", "node", "n1")
 			var line map[string]any
 			isJSON := json.Unmarshal(b.Bytes(), &line) == nil
@@ -47,9 +47,7 @@ func TestNewLogger(t *testing.T) {
 func TestLevelHidesLesserMessages(t *testing.T) {
 	var b bytes.Buffer
 	log, err := NewLogger(&b, "error", "text")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	log.Warn("hidden")
 	log.Error("shown")
 	if got := b.String(); strings.Contains(got, "hidden") || !strings.Contains(got, "shown") {
@@ -62,9 +60,8 @@ func TestNewLoggerRejectsInvalidOptions(t *testing.T) {
 		{"", "json"}, {"trace", "json"}, {"INFO", "json"}, {"info+1", "json"}, {"info", ""}, {"info", "xml"},
 	} {
 		_, err := NewLogger(os.Stderr, o.level, o.format)
-		if err == nil || !strings.HasPrefix(err.Error(), "invalid log ") {
-			t.Errorf("%+v: %v", o, err)
-		}
+		require.Error(t, err, o)
+		require.True(t, strings.HasPrefix(err.Error(), "invalid log "), o)
 	}
 }
 
@@ -72,9 +69,7 @@ func TestLogWithoutCitusDoesNotMentionGroups(t *testing.T) {
 	for _, format := range []string{"json", "text"} {
 		var b bytes.Buffer
 		log, err := NewLogger(&b, "info", format)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		log = WithoutCitusTerms(log)
 		log.Info("session started", "group", 0, "node", "n1")
 		log.With("group", fsm.GroupID(0), "node", "n1").WithGroup("raft").Info("lease expired", "group", 0)

@@ -8,15 +8,15 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/util/osuser"
 )
 
 func failOn(t *testing.T, errs ...error) {
 	t.Helper()
-	if err := errors.Join(errs...); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(errs...))
 }
 
 // enterNodeDir changes to a new directory that serves as the state directory and the data directory.
@@ -44,9 +44,8 @@ func appendText(t *testing.T, path, text string) {
 func expectText(t *testing.T, cfg config.Config, r Request, want string) Excerpt {
 	t.Helper()
 	e, err := ReadExcerpt(cfg, r)
-	if err != nil || string(e.Text) != want {
-		t.Fatalf("got %.80q, want %.80q: %v", e.Text, want, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, want, string(e.Text))
 	return e
 }
 
@@ -95,9 +94,8 @@ func TestReadsAreBounded(t *testing.T) {
 	}
 	expectText(t, cfg, Request{Source: Agent, After: &e.Next}, "y\nz\n")
 	for _, r := range []Request{{Source: "../x"}, {Source: Agent, Lines: -1}, {Source: Agent, Lines: maxLines + 1}} {
-		if _, err := ReadExcerpt(cfg, r); err == nil {
-			t.Errorf("%+v was accepted", r)
-		}
+		_, err := ReadExcerpt(cfg, r)
+		require.Error(t, err, r)
 	}
 }
 

@@ -2,11 +2,12 @@ package probe
 
 import (
 	"context"
-	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestCheckPrimary checks that a primary is reported dead only if both tests fail, and never by a host that stalled
@@ -71,9 +72,9 @@ func TestCheckPrimary(t *testing.T) {
 				if err != nil {
 					text = err.Error()
 				}
-				if p.Dead != c.dead || !strings.Contains(text, c.text) || took != c.took {
-					t.Errorf("dead %t after %s: %q; want %t after %s: %q", p.Dead, took, text, c.dead, c.took, c.text)
-				}
+				require.Equal(t, c.dead, p.Dead)
+				require.Contains(t, text, c.text)
+				require.Equal(t, c.took, took)
 			})
 		})
 	}
@@ -91,9 +92,8 @@ func TestSecondAttemptOutlastsShortOutage(t *testing.T) {
 				return ctx.Err()
 			})
 			got, err := checkPrimary(t.Context(), port, func(context.Context) (time.Duration, bool) { return 0, false })
-			if err != nil || got.Dead != wantDead {
-				t.Errorf("an outage of %s: %+v, %v", outage, got, err)
-			}
+			require.NoError(t, err, "an outage of %s", outage)
+			require.Equal(t, wantDead, got.Dead, "an outage of %s: %+v", outage, got)
 		})
 	}
 }

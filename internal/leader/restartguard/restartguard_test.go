@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness/viewtest"
 )
@@ -63,9 +65,9 @@ func TestStandbyDoesNotRestartTogetherWithPrimary(t *testing.T) {
 	g := s.Groups[0]
 	g.Op = &fsm.Operation{Kind: fsm.Restart, Phase: fsm.Check}
 	s.Groups[0] = g
-	if own, other := CheckStandby(s, 0), CheckStandby(s, 1); own == nil || other != nil {
-		t.Errorf("the restarting group: %v; another group: %v", own, other)
-	}
+	own, other := CheckStandby(s, 0), CheckStandby(s, 1)
+	require.Error(t, own, "the restarting group")
+	require.NoError(t, other, "the restarting group")
 }
 
 func TestRefusalOfDamagedServerNamesRemedy(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 )
 
@@ -54,9 +56,8 @@ func TestAddInterfaceAddresses(t *testing.T) {
 		{"127.0.1.1", "127.0.1.1", "[127.0.1.1]"},
 	} {
 		got, err := addInterfaceAddresses(c.host, []netip.Addr{netip.MustParseAddr(c.resolved)}, list)
-		if err != nil || fmt.Sprint(got) != c.want {
-			t.Errorf("%+v: %v, %v", c, got, err)
-		}
+		require.NoError(t, err, c)
+		require.Equal(t, c.want, fmt.Sprint(got), "%+v: %+v", c, got)
 	}
 }
 

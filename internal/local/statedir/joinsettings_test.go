@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
 )
@@ -15,14 +16,10 @@ func TestJoiningNodeInheritsSettings(t *testing.T) {
 	first.PostgreSQL.HBA = []string{"local all all peer"}
 	first.PostgreSQL.Parameters = map[string]string{"archive_mode": "on", "shared_buffers": "8GB"}
 	sent, err := EncodeJoinSettings(first)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	joining := config.Default()
 	joining.PostgreSQL.Parameters = map[string]string{"shared_buffers": "1GB"}
-	if err := ApplyJoinSettings(&joining, sent); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, ApplyJoinSettings(&joining, sent))
 	want := map[string]string{"archive_mode": "on", "shared_buffers": "1GB"}
 	if diff := cmp.Diff(want, joining.PostgreSQL.Parameters); diff != "" {
 		t.Error(diff)
@@ -33,16 +30,17 @@ func TestJoiningNodeInheritsSettings(t *testing.T) {
 	a, key := DigestSettings(first.PostgreSQL, "secret")
 	b, _ := DigestSettings(joining.PostgreSQL, "secret")
 	guess, otherKey := DigestSettings(first.PostgreSQL, "")
-	if guess["archive_mode"] == a["archive_mode"] || key == otherKey || Member(first, "a").Settings != nil {
-		t.Errorf("a digest can be computed without the secret: %v", guess)
-	}
-	if a["archive_mode"] != b["archive_mode"] || a["shared_buffers"] == b["shared_buffers"] ||
-		a[HBASetting] != b[HBASetting] || a["archive_mode"] == "on" {
-		t.Errorf("digests must hide the values, and be equal only for equal settings: %v and %v", a, b)
-	}
+	require.NotEqual(t, a["archive_mode"], guess["archive_mode"], "a digest can be computed without the secret: %+v",
+		guess)
+	require.NotEqual(t, otherKey, key)
+	require.Nil(t, Member(first, "a").Settings)
+	require.Equal(t, b["archive_mode"], a["archive_mode"],
+		"digests must hide the values, and be equal only for equal settings: %+v: %+v", a, b)
+	require.NotEqual(t, b["shared_buffers"], a["shared_buffers"])
+	require.Equal(t, b[HBASetting], a[HBASetting])
+	require.NotEqual(t, "on", a["archive_mode"])
 	plain := config.Default()
-	if err := ApplyJoinSettings(&plain, []byte(`{"superuser":"s","replication_user":"r","citus":true}`)); err != nil ||
-		plain.PostgreSQL.Parameters != nil {
-		t.Errorf("%v %v", plain.PostgreSQL.Parameters, err)
-	}
+	err = ApplyJoinSettings(&plain, []byte(`{"superuser":"s","replication_user":"r","citus":true}`))
+	require.NoError(t, err)
+	require.Nil(t, plain.PostgreSQL.Parameters)
 }

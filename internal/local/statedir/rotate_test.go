@@ -6,9 +6,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/transporttest"
 	"matriarch/transport/pki"
@@ -20,31 +21,21 @@ func newRotatingDir(t *testing.T) (d Dir, first, next string) {
 	t.Helper()
 	d, _ = newFilledDir(t)
 	ca, err := pki.NewCA(cluster, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	key, err := ca.KeyPEM()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if first, err = d.CAFingerprint(); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.StageCA(ca.CertPEM(), key); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	first, err = d.CAFingerprint()
+	require.NoError(t, err)
+	require.NoError(t, d.StageCA(ca.CertPEM(), key))
 	return d, first, ca.Fingerprint()
 }
 
 func (d Dir) trustedFingerprints(t *testing.T) (all []string) {
 	t.Helper()
 	bundle, err := d.TrustedCAs()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if all, err = transporttest.Fingerprints(bundle); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	all, err = transporttest.Fingerprints(bundle)
+	require.NoError(t, err)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
@@ -74,9 +65,7 @@ func TestPowerCutInRotation(t *testing.T) {
 			t.Helper()
 			d, first, next := newRotatingDir(t)
 			for _, f := range copies[:cut] {
-				if err := copyFile(f[0](d), f[1](d)); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, copyFile(f[0](d), f[1](d)))
 			}
 			return d, first, next
 		}
@@ -84,24 +73,22 @@ func TestPowerCutInRotation(t *testing.T) {
 		t.Run("resume after write "+name, func(t *testing.T) {
 			d, first, next := prepare(t)
 			ca, err := d.CA()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if want := map[bool]string{false: first, true: next}[cut >= signs]; ca.Fingerprint() != want {
 				t.Fatalf("%s signs, want %s", ca.Fingerprint(), want)
 			}
 			if all := d.trustedFingerprints(t); len(all) != 2 {
 				t.Fatalf("trusts %v", all)
 			}
-			if cas, err := d.CAs(); err != nil || len(cas) != 2 {
-				t.Fatalf("%d CAs have a key: %v", len(cas), err)
-			}
+			cas, err := d.CAs()
+			require.NoError(t, err)
+			require.Len(t, cas, 2)
 			old, err1 := d.OldCA()
 			cert, err2 := os.ReadFile(map[bool]string{false: d.NextCAFile(), true: d.CAFile()}[cut >= signs])
 			key, err3 := os.ReadFile(map[bool]string{false: d.NextCAKeyFile(), true: d.CAKeyFile()}[cut >= signs])
-			if err := errors.Join(err1, err2, err3); err != nil || (old != "") != (cut >= signs) {
-				t.Fatalf("old %q: %v", old, err)
-			}
+			err = errors.Join(err1, err2, err3)
+			require.NoError(t, err)
+			require.Equal(t, cut >= signs, old != "", old)
 			// These are the steps that 'matriarch ca rotate' requests when it is run again.
 			for _, step := range []func() error{
 				func() error { return d.StageCA(cert, key) },
@@ -109,9 +96,7 @@ func TestPowerCutInRotation(t *testing.T) {
 				func() error { return d.DropOldCA(next) },
 				func() error { return d.DropOldCA(next) },
 			} {
-				if err := step(); err != nil {
-					t.Fatal(err)
-				}
+				require.NoError(t, step())
 			}
 			if all := d.trustedFingerprints(t); len(all) != 1 || all[0] != next {
 				t.Errorf("trusts %v, want %s", all, next)
@@ -122,35 +107,26 @@ func TestPowerCutInRotation(t *testing.T) {
 			d, first, next := prepare(t)
 			err := d.ForgetCA(next)
 			if cut >= signs {
-				if err == nil || !strings.Contains(err.Error(), "continue with 'matriarch ca rotate'") {
-					t.Fatalf("ForgetCA must refuse the signing CA: %v", err)
-				}
+				require.ErrorContains(t, err, "continue with 'matriarch ca rotate'",
+					"ForgetCA must refuse the signing CA")
 				return
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if all := d.trustedFingerprints(t); len(all) != 1 || all[0] != first {
 				t.Errorf("trusts %v, want %s", all, first)
 			}
 			checkRemoved(t, d.NextCAFile(), d.NextCAKeyFile())
 			other, otherKey := newCAKeyPair(t)
-			if err := d.StageCA(other, otherKey); err != nil {
-				t.Errorf("another rotation: %v", err)
-			}
+			require.NoError(t, d.StageCA(other, otherKey), "another rotation")
 		})
 	}
 	t.Run("while the old CA is dropped", func(t *testing.T) {
 		d, _, next := newRotatingDir(t)
-		if err := errors.Join(d.AdvanceCA(next), remove(d.OldCAKeyFile())); err != nil {
-			t.Fatal(err)
-		}
-		if old, err := d.OldCA(); err != nil || old == "" {
-			t.Fatalf("the unfinished rotation is not detected: old CA %q: %v", old, err)
-		}
-		if err := d.DropOldCA(next); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(d.AdvanceCA(next), remove(d.OldCAKeyFile())))
+		old, err := d.OldCA()
+		require.NoError(t, err, "the unfinished rotation is not detected")
+		require.NotEmpty(t, old)
+		require.NoError(t, d.DropOldCA(next))
 		checkRemoved(t, d.OldCAFile(), d.OldCAKeyFile())
 	})
 }
@@ -158,13 +134,9 @@ func TestPowerCutInRotation(t *testing.T) {
 // blockRemoval replaces a file with a non-empty directory, so that removing it fails until unblock is called.
 func blockRemoval(t *testing.T, path string) (unblock func()) {
 	t.Helper()
-	if err := errors.Join(remove(path), os.MkdirAll(filepath.Join(path, "x"), 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(remove(path), os.MkdirAll(filepath.Join(path, "x"), 0o700)))
 	return func() {
-		if err := os.RemoveAll(path); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.RemoveAll(path))
 	}
 }
 
@@ -174,47 +146,34 @@ func blockRemoval(t *testing.T, path string) (unblock func()) {
 func TestInterruptedCARemoval(t *testing.T) {
 	t.Run("replaced", func(t *testing.T) {
 		d, first, next := newRotatingDir(t)
-		if err := d.AdvanceCA(next); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, d.AdvanceCA(next))
 		unblock := blockRemoval(t, d.OldCAKeyFile())
-		if err := d.DropOldCA(next); err == nil {
-			t.Fatal("dropped a CA whose key cannot be removed")
-		}
-		if old, err := d.OldCA(); err != nil || old != first {
-			t.Fatalf("the unfinished rotation is not detected: old CA %q, want %q: %v", old, first, err)
-		}
+		require.Error(t, d.DropOldCA(next), "dropped a CA whose key cannot be removed")
+		old, err := d.OldCA()
+		require.NoError(t, err, "the unfinished rotation is not detected")
+		require.Equal(t, first, old)
 		unblock()
-		if err := d.DropOldCA(next); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, d.DropOldCA(next))
 		checkRemoved(t, d.OldCAFile(), d.OldCAKeyFile())
 	})
 	t.Run("staged", func(t *testing.T) {
 		d, first, next := newRotatingDir(t)
 		unblock := blockRemoval(t, d.NextCAKeyFile())
-		if err := d.ForgetCA(next); err == nil {
-			t.Fatal("forgot a CA whose key cannot be removed")
-		}
+		require.Error(t, d.ForgetCA(next), "forgot a CA whose key cannot be removed")
 		if all := d.trustedFingerprints(t); !slices.Equal(all, []string{first}) {
 			t.Fatalf("trusts %v, want %s", all, first)
 		}
 		unblock()
-		if err := d.StageCA(newCAKeyPair(t)); err != nil {
-			t.Errorf("another rotation: %v", err)
-		}
+		require.NoError(t, d.StageCA(newCAKeyPair(t)), "another rotation")
 	})
 }
 
 func newCAKeyPair(t *testing.T) (cert, key []byte) {
 	t.Helper()
 	ca, err := pki.NewCA(cluster, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if key, err = ca.KeyPEM(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	key, err = ca.KeyPEM()
+	require.NoError(t, err)
 	return ca.CertPEM(), key
 }
 
@@ -223,18 +182,12 @@ func newCAKeyPair(t *testing.T) (cert, key []byte) {
 func TestSecondRotationIsRefused(t *testing.T) {
 	d, _, next := newRotatingDir(t)
 	cert, key := newCAKeyPair(t)
-	if err := d.StageCA(cert, key); err == nil || !strings.Contains(err.Error(), "--abandon") {
-		t.Fatal(err)
-	}
-	if err := d.ForgetCA("sha256:another"); err != nil {
-		t.Fatal(err)
-	}
+	require.ErrorContains(t, d.StageCA(cert, key), "--abandon")
+	require.NoError(t, d.ForgetCA("sha256:another"))
 	if staged, err := d.NextCA(); err != nil || staged != next {
 		t.Fatalf("the next CA is %q after ForgetCA with another fingerprint, want %q: %v", staged, next, err)
 	}
-	if err := errors.Join(d.ForgetCA(next), d.ForgetCA(next), d.StageCA(cert, key)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(d.ForgetCA(next), d.ForgetCA(next), d.StageCA(cert, key)))
 }
 
 // TestJoiningNodeReceivesRotationState checks that a node that joins during a CA rotation ends up at the same step as
@@ -243,24 +196,18 @@ func TestJoiningNodeReceivesRotationState(t *testing.T) {
 	for _, signs := range []bool{false, true} {
 		from, _, next := newRotatingDir(t)
 		if signs {
-			if err := from.AdvanceCA(next); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, from.AdvanceCA(next))
 		}
 		to, _, _ := newRotatingDir(t)
 		ca, err1 := os.ReadFile(from.CAFile())
 		key, err2 := os.ReadFile(from.CAKeyFile())
 		r, err3 := from.Rotation()
 		err := errors.Join(err1, err2, err3, to.SaveMaterial(Material{CA: ca, CAKey: key}), to.SaveRotation(r))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if want, got := from.trustedFingerprints(t), to.trustedFingerprints(t); !slices.Equal(want, got) {
 			t.Errorf("trusts %v, want %v", got, want)
 		}
-		if err := errors.Join(to.AdvanceCA(next), to.DropOldCA(next)); err != nil {
-			t.Error(err)
-		}
+		require.NoError(t, errors.Join(to.AdvanceCA(next), to.DropOldCA(next)))
 		if all := to.trustedFingerprints(t); len(all) != 1 || all[0] != next {
 			t.Errorf("trusts %v at the end", all)
 		}

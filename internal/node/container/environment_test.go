@@ -7,14 +7,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/errlist"
 )
 
 func must(t *testing.T, err error) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 }
 
 func writeFile(t *testing.T, path, text string) {
@@ -37,9 +37,11 @@ func TestParseEnvironment(t *testing.T) {
 	}
 	e, err := parse("PEERS= PEERS_FILE=peers GROUP=2 APP_USER=shop APP_PASSWORD_FILE=app-password ZONE=" +
 		strings.Repeat("z", 200))
-	if err != nil || e.Host != "b.svc" || e.Group != 2 || len(e.AppPassword) != 26 || len(e.Zone) != 63 {
-		t.Errorf("got %+v, %v", e, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, "b.svc", e.Host)
+	require.EqualValues(t, 2, e.Group)
+	require.Len(t, e.AppPassword, 26)
+	require.Len(t, e.Zone, 63)
 	for variables, want := range map[string]string{
 		"PEERS=":                           "PEERS: is not set",
 		"PEERS=a,bb":                       "does not list this node",

@@ -3,6 +3,8 @@ package container
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -11,8 +13,6 @@ func TestClusterIsNotFormedBeforeItsPrimaryIsOpen(t *testing.T) {
 	epoch := fsm.Epoch{Inc: 1, N: 1}
 	s.Groups[0] = fsm.Group{Epoch: epoch, Lease: fsm.Lease{Holder: "a", Epoch: epoch}}
 	for _, host := range []string{"a", "b", "missing"} {
-		if checkClusterFormed(s, []string{host}) == nil {
-			t.Errorf("%s counts as running", host)
-		}
+		require.Error(t, checkClusterFormed(s, []string{host}), host)
 	}
 }

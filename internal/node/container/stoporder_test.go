@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/node/container/discovery"
 )
@@ -65,9 +67,7 @@ func TestWaitEndsIfAllNodesStop(t *testing.T) {
 			"b": terminating, "c": terminating, "d": terminating, "e": tc.e, "f": tc.f,
 		}
 		survey := stopSurvey{status, status.State.Nodes["a"], answers}
-		if survey.checkMayStop(0) == nil {
-			t.Errorf("%s: the primary did not wait for a replacement", name)
-		}
+		require.Error(t, survey.checkMayStop(0), name)
 		if err := survey.checkMayStop(replacementTime); (err == nil) != tc.mayStop {
 			t.Errorf("%s: got %v", name, err)
 		}

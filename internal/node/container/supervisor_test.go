@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/poll"
 )
 
@@ -35,7 +37,5 @@ func TestSupervisorRestartsReapsAndStops(t *testing.T) {
 func TestSupervisorEndsWithARemovedNode(t *testing.T) {
 	want := errors.New("removed")
 	o := supervisorOptions{command: []string{"/bin/true"}, log: discardLog, onCleanExit: func() error { return want }}
-	if err := new(supervisor).run(o); !errors.Is(err, want) {
-		t.Errorf("got %v", err)
-	}
+	require.ErrorIs(t, new(supervisor).run(o), want)
 }

@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 var discardLog = slog.New(slog.DiscardHandler)
@@ -29,9 +31,8 @@ func TestVolumeHasOneUser(t *testing.T) {
 	must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), retryInterval/10)
 	defer cancel()
-	if _, err := v.lock(ctx, discardLog); err == nil {
-		t.Fatal("the volume was locked twice")
-	}
+	_, err = v.lock(ctx, discardLog)
+	require.Error(t, err, "the volume was locked twice")
 	first.Close()
 	second, err := v.lock(t.Context(), discardLog)
 	must(t, err)

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 )
 
@@ -19,9 +21,7 @@ func TestRootAccessExcludesUntrustedPaths(t *testing.T) {
 	home := filepath.Join(dir, "home")
 	err := errors.Join(os.Mkdir(home, 0o755), os.Symlink("/", filepath.Join(home, "15")),
 		os.Symlink("/etc/passwd", filepath.Join(home, "server.key")), os.Chown(home, 4711, 4711))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg := config.Default()
 	cfg.StateDir, cfg.Sentinel.Socket = filepath.Join(dir, "state"), "/run/sentinel.sock"
 	cfg.PostgreSQL.SocketDir, cfg.PostgreSQL.LogFile = "/run/postgresql", "/var/log/postgresql/server.log"
@@ -43,9 +43,7 @@ func TestReloadRefusesFileThatOthersCanChange(t *testing.T) {
 		t.Skip("only root has rights to protect")
 	}
 	file := filepath.Join(t.TempDir(), "matriarch.yml")
-	if err := errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 4711, 0)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.WriteFile(file, nil, 0o600), os.Chown(file, 4711, 0)))
 	if err := CheckReloadable(t.Context(), config.Default(), file); err == nil ||
 		!strings.Contains(err.Error(), "modified by uid 4711") {
 		t.Errorf("got %v, want an error about the file's owner", err)

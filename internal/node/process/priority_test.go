@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -18,9 +19,7 @@ func TestChildrenDoNotInheritThePriority(t *testing.T) {
 	if errors.Is(err, fs.ErrPermission) {
 		t.Skipf("needs the right to raise the priority: %v", err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if attr, err := unix.SchedGetAttr(0, 0); err != nil || attr.Nice != niceValue {
 		t.Errorf("this thread has the attributes %+v: %v", attr, err)
 	}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/test/harness/pgtest"
 )
@@ -30,18 +32,12 @@ func TestCheckReloadable(t *testing.T) {
 	} {
 		next := current
 		tc.change(&next)
-		if err := next.Save(file); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, next.Save(file))
 		err := CheckReloadable(t.Context(), current, file)
 		if tc.want == "" && err != nil || tc.want != "" && (err == nil || !strings.Contains(err.Error(), tc.want)) {
 			t.Errorf("%s: %v, want %q", name, err, tc.want)
 		}
 	}
-	if err := os.WriteFile(file, []byte("nothing: known\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := CheckReloadable(t.Context(), current, file); err == nil {
-		t.Error("an invalid file was accepted for a reload")
-	}
+	require.NoError(t, os.WriteFile(file, []byte("nothing: known\n"), 0o600))
+	require.Error(t, CheckReloadable(t.Context(), current, file), "an invalid file was accepted for a reload")
 }

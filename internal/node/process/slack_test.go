@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestSetTimerSlack(t *testing.T) {
@@ -13,13 +15,9 @@ func TestSetTimerSlack(t *testing.T) {
 	if errors.Is(err, fs.ErrPermission) {
 		t.Skipf("needs the right to set the timer slack: %v", err)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	tasks, err := os.ReadDir("/proc/self/task")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, task := range tasks {
 		b, err := os.ReadFile("/proc/" + task.Name() + "/timerslack_ns")
 		if err == nil && strings.TrimSpace(string(b)) != "1000000" {

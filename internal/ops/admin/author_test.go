@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/transport/rpc"
 )
@@ -22,13 +24,11 @@ func TestSetAuthorReplacesForgedNames(t *testing.T) {
 		fsm.UserDrop{By: fsm.UserAuthor(forged)},
 	} {
 		body, err := fsm.Encode(r, "", time.Time{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		got, err := rpc.Lookup(Submit.Name).SetAuthor("anna", body)
-		if err != nil || strings.Contains(string(got), forged) || !strings.Contains(string(got), "anna") {
-			t.Errorf("got %s and %v", got, err)
-		}
+		require.NoError(t, err)
+		require.NotContains(t, string(got), forged, got)
+		require.Contains(t, string(got), "anna")
 	}
 }
 
@@ -73,21 +73,16 @@ func TestNoCommandKeepsForgedAuthor(t *testing.T) {
 	total := 0
 	for _, kind := range fsm.CommandKinds() {
 		empty, err := fsm.Envelope{Type: kind, Body: []byte("{}")}.Command()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		c := reflect.New(reflect.TypeOf(empty)).Elem()
 		count := forgeAuthors(t, c)
 		total += count
 		body, err := fsm.Encode(c.Interface().(fsm.Command), "", time.Time{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		got, err := rpc.Lookup(Submit.Name).SetAuthor("anna", body)
-		if err != nil || strings.Contains(string(got), "forged") ||
-			strings.Count(string(got), `{"kind":"user","name":"anna"}`) < count {
-			t.Errorf("%s has %d authors: got %s and %v", kind, count, got, err)
-		}
+		require.NoError(t, err, kind)
+		require.NotContains(t, string(got), "forged", "%s: %+v", kind, got)
+		require.GreaterOrEqual(t, strings.Count(string(got), `{"kind":"user","name":"anna"}`), count, kind)
 	}
 	if total == 0 {
 		t.Error("no command has an author")

@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
@@ -74,22 +75,16 @@ const clusterID = "0aaaaaaa-0000-4000-8000-000000000001"
 func newHostConfig(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
 	t.Helper()
 	key, csr, err := pki.NewKeyAndCSR()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cert, err := ca.SignCSR(csr, string(id), string(id), time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	dir := filepath.Join(t.TempDir(), "state")
 	d := statedir.Dir(dir)
 	err = errors.Join(
 		d.SaveMaterial(statedir.Material{Cert: cert, Key: key, CA: ca.CertPEM()}),
 		d.Save(statedir.Identity{ClusterID: clusterID, Incarnation: 1, NodeID: id, Name: string(id)}),
 	)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return config.Config{StateDir: dir, Advertise: "127.0.0.1:1"} // No server listens there.
 }
 
@@ -97,13 +92,9 @@ func newHostConfig(t *testing.T, ca *pki.CA, id fsm.NodeID) config.Config {
 func serveNode(t *testing.T, cfg config.Config, n *fakeNode) string {
 	t.Helper()
 	tls, err := statedir.Dir(cfg.StateDir).TLS()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0", transport.ServerConfig{Identity: tls})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server := transport.NewRPCServer(slog.New(slog.DiscardHandler))
 	server.Guard(func(_ transport.Peer, _ string, _ []byte, handle func() (any, error)) (any, error) {
 		if n.refuseErr != nil {
@@ -137,9 +128,7 @@ func serveNode(t *testing.T, cfg config.Config, n *fakeNode) string {
 
 func TestClient(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	local, leader := newHostConfig(t, ca, "n1"), &fakeNode{
 		st:        viewtest.Status(viewtest.Coord1),
 		submitted: make(chan fsm.Command, 1),
@@ -154,53 +143,43 @@ func TestClient(t *testing.T) {
 
 	// A silent listener and a dead address come before the node that answers.
 	hung, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer hung.Close()
 	err = statedir.Dir(local.StateDir).SavePeers([]statedir.Peer{
 		{ID: "hung", Name: "hung", Addr: hung.Addr().String()},
 		{ID: viewtest.Work1, Name: "work1-1", Addr: otherAddr},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c, err := admin.Open(local)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.Close()
 
 	st, err := c.Status(t.Context())
-	if err != nil || st.Name != "work1-1" {
-		t.Fatalf("%s, %v", st.Name, err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, "work1-1", st.Name)
 	if st.State.Tokens["a1b2c3d4"].Hash != "" || st.State.Tokens["a1b2c3d4"].Uses != 3 {
 		t.Errorf("the token must arrive without its hash and with 3 uses, got %+v", st.State.Tokens["a1b2c3d4"])
 	}
-	if st, err = c.Cluster(t.Context()); err != nil || !st.Raft.Leads {
-		t.Errorf("the cluster's status comes from %s, want the Raft leader; error: %v", st.Name, err)
-	}
+	st, err = c.Cluster(t.Context())
+	require.NoError(t, err, "the cluster's status comes from %s, want the Raft leader; error", st.Name)
+	require.True(t, st.Raft.Leads, st.Name)
 	checkSubmit(t, c, other)
 	ans, err := citusops.ReadProgress.Send(t.Context(), c, rpc.Nearest, citusops.Request{Database: "app"})
-	if err != nil || len(ans) != 1 || ans[0].Database != "app" || ans[0].Error != "work1-1" {
-		t.Errorf("reading the Citus progress: %+v, %v", ans, err)
-	}
+	require.NoError(t, err, "reading the Citus progress")
+	require.Len(t, ans, 1, "reading the Citus progress")
+	require.Equal(t, "app", ans[0].Database, "reading the Citus progress")
+	require.Equal(t, "work1-1", ans[0].Error, "reading the Citus progress")
 	_, err = citusops.RemoveGroup.Send(t.Context(), c, n, citusops.Request{Group: 1})
-	if err == nil || err.Error() != "group 1 holds the only copy of shards" {
-		t.Errorf("a refused removal returned the wrong error: %v", err)
-	}
-	if _, err := admin.TransferLeader.Send(t.Context(), c, n, ""); err == nil ||
-		!strings.HasSuffix(err.Error(), "no other voter answers") {
-		t.Errorf("a refused transfer returned the wrong error: %v", err)
-	}
+	require.Error(t, err, "a refused removal returned the wrong error")
+	require.Equal(t, "group 1 holds the only copy of shards", err.Error())
+	_, err = admin.TransferLeader.Send(t.Context(), c, n, "")
+	require.Error(t, err, "a refused transfer returned the wrong error")
+	require.True(t, strings.HasSuffix(err.Error(), "no other voter answers"))
 }
 
 func TestClusterIgnoresARestartedLeader(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	follower := &fakeNode{st: viewtest.Status(viewtest.Work1)}
 	leader := follower.st.State.Nodes[viewtest.Coord1]
 	leader.Peer = serveNode(t, newHostConfig(t, ca, leader.ID), &fakeNode{st: view.Status{State: fsm.NewState()}})
@@ -208,9 +187,7 @@ func TestClusterIgnoresARestartedLeader(t *testing.T) {
 	local := newHostConfig(t, ca, "n1")
 	local.Peers = []string{serveNode(t, newHostConfig(t, ca, viewtest.Work1), follower)}
 	c, err := admin.Open(local)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.Close()
 	if st, err := c.Cluster(t.Context()); err != nil || st.Name != "work1-1" {
 		t.Errorf("got the status of %q, %v; want the follower's", st.Name, err)
@@ -219,9 +196,7 @@ func TestClusterIgnoresARestartedLeader(t *testing.T) {
 
 func TestClusterWaitsForFirstKeepalives(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	status := func(leadingFor time.Duration, silent fsm.NodeID) view.Status {
 		st := viewtest.Status(viewtest.Coord1)
 		st.Raft.LeadingFor, st.SinceKeepalive = leadingFor, map[fsm.NodeID]time.Duration{}
@@ -244,12 +219,10 @@ func TestClusterWaitsForFirstKeepalives(t *testing.T) {
 		local := newHostConfig(t, ca, "n1")
 		local.Peers = []string{serveNode(t, newHostConfig(t, ca, viewtest.Coord1), leader)}
 		c, err := admin.Open(local)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if st, err := c.Cluster(t.Context()); err != nil || st.Raft.LeadingFor != last.Raft.LeadingFor {
-			t.Errorf("%s: got the status after %s, want %s: %v", name, st.Raft.LeadingFor, last.Raft.LeadingFor, err)
-		}
+		require.NoError(t, err)
+		st, err := c.Cluster(t.Context())
+		require.NoError(t, err, name)
+		require.Equal(t, last.Raft.LeadingFor, st.Raft.LeadingFor, name)
 		c.Close()
 	}
 }
@@ -299,75 +272,54 @@ func checkSubmit(t *testing.T, c *admin.Client, n *fakeNode) {
 // does not resolve.
 func TestLocalNodeAnswersWithoutDNS(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg := newHostConfig(t, ca, viewtest.Coord1)
 	addr := serveNode(t, cfg, &fakeNode{st: viewtest.Status(viewtest.Coord1)})
 	_, port, _ := net.SplitHostPort(addr)
 	for _, listen := range []string{addr, ":" + port, "0.0.0.0:" + port, "[::]:" + port} {
 		cfg.Listen, cfg.Advertise = listen, "db1.invalid:"+port
 		c, err := admin.Open(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if st, err := c.Status(t.Context()); err != nil || st.Name != "coord-1" {
-			t.Errorf("%s: %q, %v", listen, st.Name, err)
-		}
-		if _, err := c.StatusOf(t.Context(), fsm.Node{ID: viewtest.Coord1, Peer: cfg.Advertise}); err != nil {
-			t.Errorf("%s: %v", listen, err)
-		}
+		require.NoError(t, err)
+		st, err := c.Status(t.Context())
+		require.NoError(t, err, listen)
+		require.Equal(t, "coord-1", st.Name, listen)
+		_, err = c.StatusOf(t.Context(), fsm.Node{ID: viewtest.Coord1, Peer: cfg.Advertise})
+		require.NoError(t, err, listen)
 		c.Close()
 	}
 }
 
 func TestStatusErrorNamesUnreachableNodes(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cfg := newHostConfig(t, ca, "n1")
 	c, err := admin.Open(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer c.Close()
 	_, err = c.Status(t.Context())
 	for _, want := range []string{"no node of the cluster answered", "n1 127.0.0.1:1", "systemctl status matriarch"} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q not in %v", want, err)
-		}
+		require.ErrorContains(t, err, want)
 	}
 	addr := serveNode(t, newHostConfig(t, ca, viewtest.Work1),
 		&fakeNode{refuseErr: errors.New("this node was removed from the cluster permanently")})
 	peers := []statedir.Peer{{ID: viewtest.Work1, Name: "work1-1", Addr: addr}}
-	if err := statedir.Dir(cfg.StateDir).SavePeers(peers); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, statedir.Dir(cfg.StateDir).SavePeers(peers))
 	removed, err := admin.Open(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer removed.Close()
-	if _, err := removed.Status(t.Context()); err == nil || !strings.Contains(err.Error(), "was removed") ||
-		strings.Contains(err.Error(), "no node") {
-		t.Errorf("a removed node got the wrong error: %v", err)
-	}
-	if _, err := admin.Open(config.Config{StateDir: t.TempDir()}); !errors.Is(err, statedir.ErrNotMember) {
-		t.Error(err)
-	}
+	_, err = removed.Status(t.Context())
+	require.ErrorContains(t, err, "was removed", "a removed node got the wrong error")
+	require.NotContains(t, err.Error(), "no node")
+	_, err = admin.Open(config.Config{StateDir: t.TempDir()})
+	require.ErrorIs(t, err, statedir.ErrNotMember)
 }
 
 func TestStatusJSONRoundTrip(t *testing.T) {
 	want := viewtest.Status(viewtest.Coord1).WithoutSecrets()
 	b, err := json.Marshal(want)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	var got view.Status
-	if err := json.Unmarshal(b, &got); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, json.Unmarshal(b, &got))
 	want.State.Requests = nil
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreUnexported(fsm.State{}, leader.Decision{})); diff != "" {
 		t.Error(diff)
@@ -378,18 +330,12 @@ func TestStatusJSONRoundTrip(t *testing.T) {
 // whichever node they are for. The addresses of the other nodes are unreachable.
 func TestUserCallsGoThroughOneRelay(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	tls, err := statedir.Dir(newHostConfig(t, ca, viewtest.Coord2).StateDir).TLS()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	mux, err := transport.Listen(transport.TCP{}, "127.0.0.1:0",
 		transport.ServerConfig{Identity: tls, Allow: func(transport.Kind, transport.Peer) error { return nil }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer mux.Close()
 	var mu sync.Mutex
 	var got []string
@@ -410,14 +356,10 @@ func TestUserCallsGoThroughOneRelay(t *testing.T) {
 	go func() { _ = relay.Serve(mux.Listener(transport.KindUser)) }()
 
 	hung, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer hung.Close()
 	key, _, err := transport.NewUserKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	dialer := &transport.UserDialer{Network: transport.TCP{}, ClusterID: clusterID, Key: key, CAs: ca.CertPEM()}
 	c := admin.NewUserClient(dialer, []string{hung.Addr().String(), mux.Addr().String()})
 	defer c.Close()
@@ -426,12 +368,11 @@ func TestUserCallsGoThroughOneRelay(t *testing.T) {
 		t.Fatalf("the leader's status comes from %q: %v", st.Name, err)
 	}
 	standby := st.State.Nodes[viewtest.Work1]
-	if _, err := admin.RestartStandby.Send(t.Context(), c, standby, admin.RestartRequest{}); err != nil {
-		t.Error(err)
-	}
-	if res, err := c.Submit(t.Context(), fsm.TokenDrop{}); err != nil || !res.OK {
-		t.Error(res, err)
-	}
+	_, err = admin.RestartStandby.Send(t.Context(), c, standby, admin.RestartRequest{})
+	require.NoError(t, err)
+	res, err := c.Submit(t.Context(), fsm.TokenDrop{})
+	require.NoError(t, err)
+	require.True(t, res.OK, res)
 	mu.Lock()
 	defer mu.Unlock()
 	want := []string{"status ", "status id-coord-1", "restart_standby id-work1-1", "status ", "admin "}
@@ -451,7 +392,7 @@ func TestCheckOperatorRoleReportsTheCauseOfARefusal(t *testing.T) {
 		Detail: "cancel an operation", Hint: "use another host",
 	}
 	const want = "permission denied: an arbiter may not make this request: use another host"
-	if err := admin.CheckOperatorRole(t.Context(), refusingSender{refusal}); err == nil || err.Error() != want {
-		t.Errorf("got %v, want %q", err, want)
-	}
+	err := admin.CheckOperatorRole(t.Context(), refusingSender{refusal})
+	require.Error(t, err)
+	require.Equal(t, want, err.Error())
 }

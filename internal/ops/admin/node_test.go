@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/local/statedir"
@@ -16,17 +17,16 @@ import (
 func TestDecodeCommand(t *testing.T) {
 	want := fsm.Command(fsm.GroupSet{Group: 1})
 	env, _ := fsm.Wrap(want)
-	if cmd, err := admin.Submit.Command(env); err != nil || !cmp.Equal(want, cmd) {
-		t.Errorf("got %+v and %v", cmd, err)
-	}
+	cmd, err := admin.Submit.Command(env)
+	require.NoError(t, err)
+	require.True(t, cmp.Equal(want, cmd), cmd)
 	for name, bad := range map[string]fsm.Envelope{
 		"none":    {},
 		"unknown": {Type: "future", Body: env.Body},
 		"newer":   {V: fsm.Protocol + 1, Type: env.Type, Body: env.Body},
 	} {
-		if cmd, err := admin.Submit.Command(bad); err == nil {
-			t.Errorf("%s: %v", name, cmd)
-		}
+		cmd, err := admin.Submit.Command(bad)
+		require.Error(t, err, "%s: %v", name, cmd)
 	}
 }
 
@@ -34,9 +34,7 @@ func TestDecodeCommand(t *testing.T) {
 // operation has left the group without a primary.
 func TestFailoverReplacesStuckOperation(t *testing.T) {
 	ca, err := pki.NewCA(clusterID, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for name, tc := range map[string]struct {
 		kind        fsm.OperationKind
 		phase       fsm.OperationPhase
@@ -66,22 +64,17 @@ func TestFailoverReplacesStuckOperation(t *testing.T) {
 				ID:   viewtest.Coord1,
 				Addr: serveNode(t, newHostConfig(t, ca, viewtest.Coord1), n),
 			}}
-			if err := statedir.Dir(local.StateDir).SavePeers(peers); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, statedir.Dir(local.StateDir).SavePeers(peers))
 			cl, err := admin.Open(local)
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			defer cl.Close()
 			failover := fsm.Operation{ID: "new", Kind: fsm.Failover, To: viewtest.Coord2, By: fsm.UserAuthor("bob")}
 			if tc.leaseIsFree && tc.want == "old" {
 				failover.To = "unknown"
 			}
 			res, err := cl.Submit(t.Context(), fsm.OperationPut{Operation: failover})
-			if err != nil || res.OK != (tc.want == "new") {
-				t.Fatalf("%+v, %v", res, err)
-			}
+			require.NoError(t, err)
+			require.Equal(t, tc.want == "new", res.OK, res)
 			if op := n.st.State.Groups[0].Op; op == nil || op.ID != tc.want {
 				t.Errorf("%+v", op)
 			}

@@ -7,6 +7,8 @@ import (
 	"net"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 const echo method[string, string] = "echo"
@@ -34,15 +36,13 @@ func TestLinkServesCallsWhileOneIsBlocked(t *testing.T) {
 	blocked := make(chan error, 1)
 	go func() { _, err := echo.call(ctx, l, "block"); blocked <- err }()
 	<-began
-	if _, err := retire.call(ctx, l, none{}); err == nil {
-		t.Error("an unknown method succeeded")
-	}
-	if _, err := method[int, string](echo).call(ctx, l, 1); err == nil {
-		t.Error("a request of the wrong type succeeded")
-	}
-	if got, err := echo.call(ctx, l, "two\nlines"); got != "two\nlines" || err != nil {
-		t.Errorf("got %q, %v", got, err)
-	}
+	_, err := retire.call(ctx, l, none{})
+	require.Error(t, err, "an unknown method succeeded")
+	_, err = method[int, string](echo).call(ctx, l, 1)
+	require.Error(t, err, "a request of the wrong type succeeded")
+	got, err := echo.call(ctx, l, "two\nlines")
+	require.Equal(t, "two\nlines", got)
+	require.NoError(t, err)
 	_ = l.conn.Close()
 	<-canceled
 	if err := <-blocked; !errors.Is(err, errLinkClosed) {
@@ -54,8 +54,7 @@ func TestLinkClosesOnMalformedMessage(t *testing.T) {
 	for _, line := range []string{"no JSON", `{"error":"` + strings.Repeat("x", maxMessageSize) + `"}`} {
 		conn := serveEcho(t, nil)
 		_, _ = io.WriteString(conn, line+"\n"+`{"method":"other"}`+"\n")
-		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-			t.Errorf("the link is open after %.20s: %v", line, err)
-		}
+		_, err := conn.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF, "the link is open after %.20s", line)
 	}
 }

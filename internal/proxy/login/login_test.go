@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/proxy/wire"
 )
@@ -26,9 +27,9 @@ func TestClientKeyIsRecoveredFromRFCExample(t *testing.T) {
 	salted, _ := pbkdf2.Key(sha256.New, "pencil", salt, 4096, sha256.Size)
 	clientKey, serverKey := transcript("Client Key").sign(Key(salted)), transcript("Server Key").sign(Key(salted))
 	proof, err := example.acceptClientFinal("c=biws,r=" + example.nonce + exampleProof)
-	if err != nil || example.buildTranscript().xorWithSignature(proof, sha256.Sum256(clientKey)) != Key(clientKey) {
-		t.Errorf("the ClientKey is wrong: %v", err)
-	}
+	require.NoError(t, err, "the ClientKey is wrong")
+	require.Equal(t, Key(clientKey), example.buildTranscript().xorWithSignature(proof, sha256.Sum256(clientKey)),
+		"the ClientKey is wrong")
 	final := string(example.buildTranscript().buildServerFinal(Key(serverKey)))
 	if final != "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=" {
 		t.Errorf("got the signature %s", final)
@@ -40,9 +41,8 @@ func TestTamperedClientMessagesAreRefused(t *testing.T) {
 		"stripped -PLUS": {mechanism, headerNotOffered}, "binding without -PLUS": {mechanism, headerWithBinding},
 		"-PLUS without binding": {mechanismWithBinding, headerNoBinding}, "authzid": {mechanism, "n,a=postgres,"},
 	} {
-		if _, err := acceptClientFirst(first[0], first[1]+"n=,r=abc", []byte("proxy")); err == nil {
-			t.Errorf("%s was accepted", name)
-		}
+		_, err := acceptClientFirst(first[0], first[1]+"n=,r=abc", []byte("proxy"))
+		require.Error(t, err, name)
 	}
 	e, _ := acceptClientFirst(mechanismWithBinding, headerWithBinding+"n=,r=abc", []byte("proxy"))
 	for _, c := range []struct {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -18,9 +20,7 @@ func TestJoinChecksCertificateThatCitusVerifies(t *testing.T) {
 		if err == nil {
 			cert, _, err = issuer.IssuePostgres(pki.PostgresCert{NodeID: "n", Hosts: []string{host}}, now)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		return issuer.CertPEM(), cert
 	}
 	ca, cert := issue("db9")

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/util/version"
@@ -86,16 +88,16 @@ func TestRedirectToLeaderRequiresToken(t *testing.T) {
 	} {
 		raft := consensus.Status{LeaderAddr: leader}
 		err := checkJoin(s, raft, transport.JoinRequest{TokenID: "good", Secret: "s"}, now, false)
-		if e, ok := errors.AsType[*transport.Error](err); !ok || e.Leader != leader ||
-			!strings.Contains(e.Message, want) {
-			t.Errorf("with the secret, leader %q: %v", leader, err)
-		}
+		e, ok := errors.AsType[*transport.Error](err)
+		require.True(t, ok, "with the secret, leader %q", leader)
+		require.Equal(t, leader, e.Leader, "with the secret, leader %q", leader)
+		require.Contains(t, e.Message, want, "with the secret, leader %q", leader)
 		for _, r := range []transport.JoinRequest{{TokenID: "good"}, {TokenID: "good", Secret: "x"}, {Secret: "s"}} {
 			err := checkJoin(s, raft, r, now, false)
-			if e, ok := errors.AsType[*transport.Error](err); !ok || e.Leader != "" ||
-				!strings.Contains(e.Message, "not known") {
-				t.Errorf("%s, leader %q: %v", r, leader, err)
-			}
+			e, ok := errors.AsType[*transport.Error](err)
+			require.True(t, ok, "%s, leader %q", r, leader)
+			require.Empty(t, e.Leader, "%s, leader %q", r, leader)
+			require.Contains(t, e.Message, "not known", "%s, leader %q", r, leader)
 		}
 	}
 }
@@ -112,14 +114,14 @@ func TestSimulatedJoinListsDuplicateName(t *testing.T) {
 		Commands:  fsm.Protocol,
 		Addresses: transport.Addresses{Peer: "10.0.0.2:7400", PG: "10.0.0.2:5432", API: "10.0.0.2:8008"},
 	}
-	if err := simulateJoin(s, raft, r, now, false); err != nil || len(s.Nodes) != 1 || s.Tokens["good"].Uses != 1 {
-		t.Errorf("a valid request: %v, nodes %v, tokens %v", err, s.Nodes, s.Tokens)
-	}
-	r.Name, r.Now = "n1", now.Add(time.Hour)
 	err := simulateJoin(s, raft, r, now, false)
-	if err == nil || !strings.Contains(err.Error(), "clock") || !strings.Contains(err.Error(), "n1 is already used") {
-		t.Errorf("a wrong clock and a duplicate name: %v", err)
-	}
+	require.NoError(t, err, "a valid request")
+	require.Len(t, s.Nodes, 1, "a valid request")
+	require.Equal(t, 1, s.Tokens["good"].Uses, "a valid request")
+	r.Name, r.Now = "n1", now.Add(time.Hour)
+	err = simulateJoin(s, raft, r, now, false)
+	require.ErrorContains(t, err, "clock", "a wrong clock and a duplicate name")
+	require.ErrorContains(t, err, "n1 is already used")
 	s.Nodes["member"] = fsm.Node{ID: "member", Name: "n1", Peer: r.Addresses.Peer}
 	r.SystemID = "222"
 	for _, want := range []string{"clock", "system identifier 222", "node name n1", "peer address"} {
@@ -128,9 +130,9 @@ func TestSimulatedJoinListsDuplicateName(t *testing.T) {
 		}
 	}
 	r.Secret = "x"
-	if err := simulateJoin(s, raft, r, now, false); err == nil || strings.Contains(err.Error(), "n1") {
-		t.Errorf("without the secret: %v", err)
-	}
+	err = simulateJoin(s, raft, r, now, false)
+	require.Error(t, err, "without the secret")
+	require.NotContains(t, err.Error(), "n1", "without the secret")
 }
 
 func TestTagsSurviveAJoin(t *testing.T) {

@@ -6,9 +6,10 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/transport/pki"
 )
@@ -18,9 +19,7 @@ import (
 func TestRenewalWithoutCAKey(t *testing.T) {
 	b := newFixture(t, time.Hour, OperatorFiles{})
 	dir := b.cfg.Dir
-	if err := os.Remove(dir.CAKeyFile()); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.Remove(dir.CAKeyFile()))
 	signing, trusted := b.ca, b.ca.CertPEM()
 	var issueErr error
 	requests := 0
@@ -35,13 +34,11 @@ func TestRenewalWithoutCAKey(t *testing.T) {
 			return cert, trusted, err
 		},
 	})
-	if err := k.Ensure(t.Context()); err != nil || requests != 0 {
-		t.Fatalf("a new certificate was renewed: %d signing requests, %v", requests, err)
-	}
+	err := k.Ensure(t.Context())
+	require.NoError(t, err, "a new certificate was renewed")
+	require.Zero(t, requests)
 	next, err := pki.NewCA(cluster, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	for _, step := range []struct {
 		what    string
 		signs   *pki.CA
@@ -52,30 +49,26 @@ func TestRenewalWithoutCAKey(t *testing.T) {
 		{"only the next CA is trusted", next, next.CertPEM()},
 	} {
 		signing, trusted = step.signs, step.trusted
-		if err := k.Renew(t.Context()); err != nil {
-			t.Fatalf("%s: %v", step.what, err)
-		}
+		require.NoError(t, k.Renew(t.Context()), step.what)
 		m, err := dir.Material()
 		r, err2 := k.Show()
-		if err := errors.Join(err, err2); err != nil || !bytes.Equal(m.CA, step.trusted) ||
-			r.Signing != step.signs.Fingerprint() || !r.UsesSigningCA() || pki.CheckKeyPair(m.Cert, m.Key) != nil {
-			t.Errorf("%s: %+v %v", step.what, r, err)
-		}
+		err = errors.Join(err, err2)
+		require.NoError(t, err, step.what)
+		require.True(t, bytes.Equal(m.CA, step.trusted), step.what)
+		require.Equal(t, step.signs.Fingerprint(), r.Signing, step.what)
+		require.True(t, r.UsesSigningCA(), "%s: %+v", step.what, r)
+		require.NoError(t, pki.CheckKeyPair(m.Cert, m.Key), step.what)
 	}
 	if _, err := os.Stat(dir.CAKeyFile()); !os.IsNotExist(err) {
 		t.Errorf("the node must not have the CA's key: %v", err)
 	}
 	issueErr = errors.New("no node answers")
-	if err := k.renewThroughPeer(t.Context(), time.Now().Add(300*24*time.Hour), false); err == nil ||
-		strings.Contains(err.Error(), "'matriarch join' again") {
-		t.Errorf("wrong error for a certificate that is due for renewal: %v", err)
-	}
-	if err := k.renewThroughPeer(t.Context(), time.Now().Add(400*24*time.Hour), false); err == nil ||
-		!strings.Contains(err.Error(), "'matriarch join' again") {
-		t.Errorf("wrong error for an expired certificate: %v", err)
-	}
+	err = k.renewThroughPeer(t.Context(), time.Now().Add(300*24*time.Hour), false)
+	require.Error(t, err, "wrong error for a certificate that is due for renewal")
+	require.NotContains(t, err.Error(), "'matriarch join' again")
+	err = k.renewThroughPeer(t.Context(), time.Now().Add(400*24*time.Hour), false)
+	require.ErrorContains(t, err, "'matriarch join' again", "wrong error for an expired certificate")
 	m, err := dir.Material()
-	if err != nil || pki.CheckKeyPair(m.Cert, m.Key) != nil {
-		t.Errorf("a failed renewal has damaged the installed certificate or key: %v", err)
-	}
+	require.NoError(t, err, "a failed renewal has damaged the installed certificate or key")
+	require.NoError(t, pki.CheckKeyPair(m.Cert, m.Key))
 }

@@ -20,6 +20,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/local/statedir"
 	pghost "matriarch/pgmanager/host"
@@ -94,22 +96,17 @@ func newFixture(t *testing.T, lifetime time.Duration, own OperatorFiles) *fixtur
 	t.Helper()
 	b := &fixture{t: t, server: &fakePostgres{}, log: &bytes.Buffer{}}
 	var err error
-	if b.ca, err = pki.NewCA(cluster, time.Now()); err != nil {
-		t.Fatal(err)
-	}
+	b.ca, err = pki.NewCA(cluster, time.Now())
+	require.NoError(t, err)
 	caKey, err1 := b.ca.KeyPEM()
 	key, csr, err2 := pki.NewKeyAndCSR()
 	cert, err3 := b.ca.SignCSR(csr, self, "n1", time.Now())
 	dir := statedir.Dir(t.TempDir())
 	id := statedir.Identity{ClusterID: cluster, Incarnation: 1, NodeID: self, Name: "n1"}
 	err4 := dir.SaveMaterial(statedir.Material{Cert: cert, Key: key, CA: b.ca.CertPEM(), CAKey: caKey})
-	if err := errors.Join(err1, err2, err3, err4, dir.Save(id)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(err1, err2, err3, err4, dir.Save(id)))
 	tls, err := dir.TLS()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	b.Keeper = New(Config{
 		Dir: dir, Self: id, TLS: tls, Postgres: b.server, Reload: b.server.Reload,
 		Host: host, Hosts: []string{host, "n1"}, Superuser: "boss", ReplicationUser: "repl", OperatorFiles: own,
@@ -121,9 +118,7 @@ func newFixture(t *testing.T, lifetime time.Duration, own OperatorFiles) *fixtur
 
 func (b *fixture) mustEnsure() {
 	b.t.Helper()
-	if err := b.Ensure(b.t.Context()); err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, b.Ensure(b.t.Context()))
 }
 
 // checkIssuedByClusterCA fails the test unless the certificate is from the cluster's CA and is currently valid for
@@ -136,9 +131,7 @@ func (b *fixture) checkIssuedByClusterCA(certPEM []byte, host string) {
 		b.t.Fatalf("no certificate: %q", certPEM)
 	}
 	c, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(b.ca.CertPEM())
 	opts := x509.VerifyOptions{
@@ -168,9 +161,9 @@ func TestRenewal(t *testing.T) {
 				t.Fatalf("the peer port's certificate has %s left", left)
 			}
 			r, err := b.Show()
-			if err != nil || len(r.Certs) != 4 || !r.UsesSigningCA() {
-				t.Fatalf("%+v: %v", r, err)
-			}
+			require.NoError(t, err)
+			require.Len(t, r.Certs, 4)
+			require.True(t, r.UsesSigningCA(), r)
 			for _, c := range r.Certs {
 				if left := time.Until(c.NotAfter); left < lifetime/3-checkInterval || left > lifetime {
 					t.Fatalf("the certificate for %s has %s left", c.Use, left)
@@ -204,9 +197,7 @@ func TestExpiredCertificatesAreRenewedAtStartup(t *testing.T) {
 		b.mustEnsure()
 		time.Sleep(1000 * time.Hour)
 		tls, err := b.cfg.Dir.TLS()
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		if time.Until(tls.Expires()) > 0 {
 			t.Fatal("the certificate has not expired")
 		}
@@ -230,26 +221,18 @@ func TestMismatchedKeyIsReplaced(t *testing.T) {
 	b := newFixture(t, time.Hour, OperatorFiles{})
 	b.mustEnsure()
 	key, _, err := pki.NewKeyAndCSR()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	b.server.files.ServerKey, b.server.files.ReplicationKey = key, key
-	if err := b.cfg.Dir.SaveMaterial(statedir.Material{Key: key}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, b.cfg.Dir.SaveMaterial(statedir.Material{Key: key}))
 	b.mustEnsure()
 	m, err := b.cfg.Dir.Material()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	f := b.server.loaded
 	for use, pair := range map[string][2][]byte{
 		"node": {m.Cert, m.Key}, "server": {f.ServerCert, f.ServerKey},
 		"superuser": {f.SuperuserCert, f.SuperuserKey}, "replication": {f.ReplicationCert, f.ReplicationKey},
 	} {
-		if err := pki.CheckKeyPair(pair[0], pair[1]); err != nil {
-			t.Errorf("%s: %v", use, err)
-		}
+		require.NoError(t, pki.CheckKeyPair(pair[0], pair[1]), use)
 	}
 }
 
@@ -257,9 +240,7 @@ func TestMismatchedKeyIsReplaced(t *testing.T) {
 func TestFailedReloadIsRetried(t *testing.T) {
 	b := newFixture(t, time.Hour, OperatorFiles{})
 	b.server.reloadErr = errors.New("it does not listen")
-	if err := b.Ensure(t.Context()); err == nil {
-		t.Fatal("a failed reload returned no error")
-	}
+	require.Error(t, b.Ensure(t.Context()), "a failed reload returned no error")
 	b.server.reloadErr = nil
 	b.mustEnsure()
 	if b.server.reloads != 1 {
@@ -281,21 +262,16 @@ type operatorCA struct {
 func newOperatorCA(t *testing.T, name string) operatorCA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	a := operatorCA{t: t, key: key, cert: &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name}, NotBefore: time.Now().Add(-time.Hour),
 		NotAfter: time.Now().Add(1000 * time.Hour),
 		IsCA:     true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}}
 	der, err := x509.CreateCertificate(rand.Reader, a.cert, a.cert, key.Public(), key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if a.cert, err = x509.ParseCertificate(der); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	a.cert, err = x509.ParseCertificate(der)
+	require.NoError(t, err)
 	return a
 }
 
@@ -307,21 +283,15 @@ func (a operatorCA) pem() []byte {
 func (a operatorCA) issue(host string, from, to time.Time, more ...string) (certPEM, keyPEM []byte) {
 	a.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, err)
 	x := &x509.Certificate{
 		SerialNumber: big.NewInt(2), Subject: pkix.Name{CommonName: "db"},
 		DNSNames: append(more, host), NotBefore: from, NotAfter: to,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, x, a.cert, key.Public(), a.key)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, err)
 	raw, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	require.NoError(a.t, err)
 	certPEM = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	keyPEM = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw})
 	return certPEM, keyPEM
@@ -341,9 +311,7 @@ func TestOperatorFilesAreValidated(t *testing.T) {
 	write := func(cert, key, ca []byte) {
 		t.Helper()
 		for path, data := range map[string][]byte{own.CertFile: cert, own.KeyFile: key, own.CAFile: ca} {
-			if err := os.WriteFile(path, data, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.WriteFile(path, data, 0o600))
 		}
 	}
 	good, goodKey := opCA.issue(host, past, soon)
@@ -396,9 +364,7 @@ func TestOperatorFilesAreValidated(t *testing.T) {
 			b.t = t
 			b.mustEnsure()
 			report, err := b.Show()
-			if err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, err)
 			if (report.Refused != "") != (r.wantErr != "") || !strings.Contains(report.Refused, r.wantErr) {
 				t.Errorf("refused %q, want %q", report.Refused, r.wantErr)
 			}
@@ -411,9 +377,7 @@ func TestOperatorFilesAreValidated(t *testing.T) {
 			} else if !bytes.Equal(f.ServerCert, r.wantCert) {
 				t.Errorf("the wrong server certificate is installed")
 			}
-			if err := pki.CheckKeyPair(f.ServerCert, f.ServerKey); err != nil {
-				t.Error(err)
-			}
+			require.NoError(t, pki.CheckKeyPair(f.ServerCert, f.ServerKey))
 			if want := append(b.ca.CertPEM(), r.cas...); !bytes.Equal(f.CA, want) {
 				t.Error("the wrong CAs are trusted")
 			}
@@ -429,9 +393,7 @@ func TestOperatorFilesAreValidated(t *testing.T) {
 func TestNewCAWaitsForServerSettings(t *testing.T) {
 	own := OperatorFiles{CAFile: filepath.Join(t.TempDir(), "ca.crt")}
 	ca := newOperatorCA(t, "operator").pem()
-	if err := os.WriteFile(own.CAFile, ca, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, os.WriteFile(own.CAFile, ca, 0o600))
 	b := newFixture(t, time.Hour, own)
 	for _, step := range []struct{ admitsAllCAs, wantTrusted bool }{
 		{admitsAllCAs: true, wantTrusted: false},
@@ -442,9 +404,9 @@ func TestNewCAWaitsForServerSettings(t *testing.T) {
 		b.mustEnsure()
 		report, err := b.Show()
 		isTrusted := bytes.Contains(b.server.files.CA, ca)
-		if err != nil || isTrusted != step.wantTrusted || isTrusted != (report.Refused == "") {
-			t.Errorf("%+v: trusted: %t, refused: %q, error: %v", step, isTrusted, report.Refused, err)
-		}
+		require.NoError(t, err, step)
+		require.Equal(t, step.wantTrusted, isTrusted, step)
+		require.Equal(t, report.Refused == "", isTrusted, "%+v: %+v", step, report.Refused)
 	}
 }
 
@@ -468,14 +430,12 @@ func TestExpiringRevocationListIsReported(t *testing.T) {
 		}, ca.cert, ca.key)
 		list := pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
 		err = errors.Join(err, os.WriteFile(own.CAFile, ca.pem(), 0o600), os.WriteFile(own.CRLFile, list, 0o600))
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		b.mustEnsure()
 		report, err := b.Show()
-		if err != nil || (report.Refused != "") != (c.wantErr != "") || !strings.Contains(report.Refused, c.wantErr) {
-			t.Errorf("%s left: got %q and %v, want %q", c.left, report.Refused, err, c.wantErr)
-		}
+		require.NoError(t, err, "%s left", c.left)
+		require.Equal(t, c.wantErr != "", report.Refused != "", "%s left: %+v: %+v", c.left, report.Refused, c.wantErr)
+		require.Contains(t, report.Refused, c.wantErr, "%s left", c.left)
 		if !bytes.Contains(b.server.loaded.CRL, list) {
 			t.Errorf("%s left: the list is not in use", c.left)
 		}
@@ -495,9 +455,7 @@ func TestRemovingOperatorFilesRestoresClusterCertificate(t *testing.T) {
 	// This certificate differs from one of the cluster's CA only in its issuer.
 	cert, key := opCA.issue(host, time.Now().Add(-time.Minute), time.Now().Add(time.Hour), "n1")
 	for path, data := range map[string][]byte{own.CertFile: cert, own.KeyFile: key, own.CAFile: opCA.pem()} {
-		if err := os.WriteFile(path, data, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(path, data, 0o600))
 	}
 	b.mustEnsure()
 	if !bytes.Equal(b.server.loaded.ServerCert, cert) {
@@ -506,9 +464,7 @@ func TestRemovingOperatorFilesRestoresClusterCertificate(t *testing.T) {
 	b.cfg.OperatorFiles = OperatorFiles{}
 	b.mustEnsure()
 	b.checkIssuedByClusterCA(b.server.loaded.ServerCert, host)
-	if err := pki.CheckKeyPair(b.server.loaded.ServerCert, b.server.loaded.ServerKey); err != nil {
-		t.Error(err)
-	}
+	require.NoError(t, pki.CheckKeyPair(b.server.loaded.ServerCert, b.server.loaded.ServerKey))
 	if !bytes.Equal(b.server.loaded.CA, b.ca.CertPEM()) {
 		t.Error("the operator's CA is still trusted")
 	}
@@ -517,9 +473,7 @@ func TestRemovingOperatorFilesRestoresClusterCertificate(t *testing.T) {
 func TestUnverifiableCertificateIsKeptWhileLinksUsePasswords(t *testing.T) {
 	own := OperatorFiles{CertFile: filepath.Join(t.TempDir(), "db.crt"), KeyFile: filepath.Join(t.TempDir(), "db.key")}
 	cert, key := newOperatorCA(t, "unknown").issue("10.9.9.9", time.Now().Add(-time.Hour), time.Now().Add(time.Hour))
-	if err := errors.Join(os.WriteFile(own.CertFile, cert, 0o600), os.WriteFile(own.KeyFile, key, 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, errors.Join(os.WriteFile(own.CertFile, cert, 0o600), os.WriteFile(own.KeyFile, key, 0o600)))
 	b := newFixture(t, time.Hour, own)
 	for i, step := range []struct {
 		security fsm.LinkSecurity
@@ -527,10 +481,10 @@ func TestUnverifiableCertificateIsKeptWhileLinksUsePasswords(t *testing.T) {
 	}{{"", true}, {fsm.LinksOff, true}, {fsm.LinksOn, false}, {"", false}, {fsm.LinksOff, true}} {
 		b.cfg.LinkSecurity = func() fsm.LinkSecurity { return step.security }
 		b.mustEnsure()
-		if bytes.Equal(b.server.loaded.ServerCert, cert) != step.isKept || (b.refused == nil) != step.isKept ||
-			(b.DescribeOrigin() == fsm.OperatorCertificate.With(true)) != step.isKept ||
-			(own.Check(b.ca.CertPEM(), host, b.cfg.Dir.RequiresVerification(), time.Now()) == nil) != step.isKept {
-			t.Errorf("step %d: origin %v, refusal %v", i, b.DescribeOrigin(), b.refused)
-		}
+		require.Equal(t, step.isKept, bytes.Equal(b.server.loaded.ServerCert, cert), "step %d", i)
+		require.Equal(t, step.isKept, b.refused == nil, "step %d: %+v", i, b.refused)
+		require.Equal(t, step.isKept, b.DescribeOrigin() == fsm.OperatorCertificate.With(true), "step %d", i)
+		require.Equal(t, step.isKept, own.Check(b.ca.CertPEM(), host, b.cfg.Dir.RequiresVerification(),
+			time.Now()) == nil, "step %d", i)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -24,12 +26,9 @@ func TestCheckSwitchoverOutlastsChangeOfRaftLeader(t *testing.T) {
 		follower, site := leader, leader.State.Cluster.Sites.Active
 		follower.Raft.Leads = false
 		st, err := CheckSwitchover(t.Context(), &ops.Runner{Client: fixedClient{status: leader}}, follower, site)
-		if err != nil || !st.Raft.Leads {
-			t.Errorf("after an election: the leader's status: %t, error: %v", st.Raft.Leads, err)
-		}
+		require.NoError(t, err, "after an election")
+		require.True(t, st.Raft.Leads, "after an election")
 		_, err = CheckSwitchover(t.Context(), &ops.Runner{Client: fixedClient{status: follower}}, follower, site)
-		if err == nil {
-			t.Error("a cluster without a Raft leader was accepted")
-		}
+		require.Error(t, err, "a cluster without a Raft leader was accepted")
 	})
 }

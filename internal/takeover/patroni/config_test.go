@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/osuser"
 )
@@ -46,9 +47,8 @@ func TestParseConfigRefusesAliasBombs(t *testing.T) {
 	}
 	wideCycle := []byte("a: &x [*x" + strings.Repeat(",b", maxDocumentSize/4) + "]")
 	for _, text := range [][]byte{exponential, wideCycle} {
-		if _, err := ParseConfig(text); err == nil || !strings.Contains(err.Error(), "expands") {
-			t.Errorf("%.30q: %v", text, err)
-		}
+		_, err := ParseConfig(text)
+		require.ErrorContains(t, err, "expands", "%.30q", text)
 	}
 }
 
@@ -72,9 +72,7 @@ func TestReadConfigAppliesFilesAndThenEnvironment(t *testing.T) {
 	for name, text := range map[string]string{"1.yml": "{name: db1, scope: a}", "2.yaml": "scope: b", "3.bak": "{"} {
 		err = errors.Join(err, os.WriteFile(s.ConfigPath+"/"+name, []byte(text), 0o600))
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	got, err := s.ReadConfig(as)
 	if diff := cmp.Diff(Config{
 		"name": "db3", "scope": "b", "postgresql.data_dir": "/srv/data", "postgresql.bin_dir": "/bin",

@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestPauseStateCountsOnceSaved(t *testing.T) {
@@ -26,9 +28,7 @@ func TestPauseStateCountsOnceSaved(t *testing.T) {
 		{PauseConfirmed, `{"pause": true, "matriarch_pause_confirmed": true}`},
 		{Resumed, `{"pause": null, "matriarch_pause_confirmed": null}`},
 	} {
-		if err := c.SetPauseState(t.Context(), step.state); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.SetPauseState(t.Context(), step.state))
 		if patch, got := string(<-patches), c.ReadSavedPauseState(); patch != step.patch || got != previous {
 			t.Errorf("%s: sent %s, and read %q before Patroni saved the patch", step.state, patch, got)
 		}

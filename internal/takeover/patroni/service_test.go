@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/osuser"
 )
 
@@ -26,10 +28,6 @@ func TestLaunchNoticesImmediateExit(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	self, err := osuser.Current()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := (Service{Args: []string{"/bin/false"}}).Launch(ctx, self, filepath.Join(t.TempDir(), "log")); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, (Service{Args: []string{"/bin/false"}}).Launch(ctx, self, filepath.Join(t.TempDir(), "log")))
 }

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestCoalescerSharesOnlyFreshResults(t *testing.T) {
@@ -39,8 +41,8 @@ func TestCoalescerSharesOnlyFreshResults(t *testing.T) {
 		}
 		close(finish)
 		wg.Wait()
-		if queries != 2 || len(c.next) != 0 || len(c.running.byKey) != 0 {
-			t.Errorf("%d queries, %d batches, %d semaphores", queries, len(c.next), len(c.running.byKey))
-		}
+		require.Equal(t, 2, queries)
+		require.Empty(t, c.next)
+		require.Empty(t, c.running.byKey)
 	})
 }

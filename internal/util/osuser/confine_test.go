@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestConfineSurvivesStackGrowth calls Confine in child processes at many stack depths, so that in some of them the
@@ -27,9 +29,8 @@ func TestConfineSurvivesStackGrowth(t *testing.T) {
 	for depth := 0; depth < 300; depth += 2 {
 		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
 		child.Env = append(os.Environ(), variable+"="+strconv.Itoa(depth), "GODEBUG=efence=1")
-		if out, err := child.CombinedOutput(); err != nil {
-			t.Fatalf("depth %d: %v\n%s", depth, err, out)
-		}
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "depth %d: %s", depth, out)
 	}
 }
 

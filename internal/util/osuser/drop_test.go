@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -14,22 +15,18 @@ func TestConfinedProcessReachesOnlyTheNetwork(t *testing.T) {
 	if os.Getenv("MATRIARCH_TEST_FILTER") == "" { // The filter is permanent, so it needs a process of its own.
 		child := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 		child.Env = append(os.Environ(), "MATRIARCH_TEST_FILTER=1")
-		if out, err := child.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
+		out, err := child.CombinedOutput()
+		require.NoError(t, err, "%s", out)
 		return
 	}
 	parent := os.Getppid()
 	_, _, _ = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0)
 	hasLandlock := !errors.Is(restrictAllThreads(resolverPaths), errors.ErrUnsupported)
-	if err := filterSystemCalls(); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, filterSystemCalls())
 	tcp, tcpErr := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
 	_, hostsErr := os.ReadFile("/etc/hosts")
-	if tcpErr != nil || errors.Is(hostsErr, os.ErrPermission) {
-		t.Errorf("TCP socket: %v, /etc/hosts: %v", tcpErr, hostsErr)
-	}
+	require.NoError(t, tcpErr, "TCP socket")
+	require.NotErrorIs(t, hostsErr, os.ErrPermission, "TCP socket")
 	denied := map[string]error{
 		"kill": unix.Kill(parent, 0), "tgkill": unix.Tgkill(parent, parent, 0),
 		"prlimit":  unix.Prlimit(parent, unix.RLIMIT_CPU, nil, new(unix.Rlimit)),
@@ -41,8 +38,6 @@ func TestConfinedProcessReachesOnlyTheNetwork(t *testing.T) {
 		_, denied["another file in /etc"] = os.ReadFile("/etc/passwd")
 	}
 	for name, err := range denied {
-		if !errors.Is(err, os.ErrPermission) {
-			t.Errorf("%s: got %v, want a permission error", name, err)
-		}
+		require.ErrorIs(t, err, os.ErrPermission, name)
 	}
 }

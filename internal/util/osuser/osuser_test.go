@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -40,9 +41,7 @@ func makeTestDirs(t *testing.T) (dir, userDir string) {
 		t.Skip("switching accounts needs root")
 	}
 	dir, err := os.MkdirTemp("/tmp", "account-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	userDir = filepath.Join(dir, "user")
 	if err := errors.Join(
@@ -72,13 +71,11 @@ func TestDo(t *testing.T) {
 		during.Wait()
 		return os.WriteFile(created, nil, 0o640)
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	st, err := os.Stat(created)
-	if err != nil || Owner(st) != testUser.UID || Group(st) != testUser.GID {
-		t.Errorf("the new file has uid %d, gid %d: %v", Owner(st), Group(st), err)
-	}
+	require.NoError(t, err)
+	require.Equal(t, testUser.UID, Owner(st))
+	require.Equal(t, testUser.GID, Group(st))
 	var all sync.WaitGroup
 	for range 50 { // The goroutines run on arbitrary threads.
 		all.Go(func() {
@@ -100,9 +97,7 @@ func TestReadFile(t *testing.T) {
 	dir, userDir := makeTestDirs(t)
 	secret, place := filepath.Join(dir, "secret"), filepath.Join(userDir, "place")
 	held, err := os.Open(secret)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer held.Close()
 	link := func(to string) func() error { return func() error { return os.Symlink(to, place) } }
 	for _, tc := range []struct {
@@ -129,14 +124,11 @@ func TestReadFile(t *testing.T) {
 		}, ErrTooLarge},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if err := testUser.Do(tc.put); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, testUser.Do(tc.put))
 			defer os.RemoveAll(place)
 			b, err := testUser.ReadFile(place, 1<<10)
-			if !errors.Is(err, tc.want) || (tc.want == nil && string(b) != "user") {
-				t.Errorf("%q, %v", b, err)
-			}
+			require.ErrorIs(t, err, tc.want)
+			require.False(t, tc.want == nil && string(b) != "user")
 			by, err := ReadConfigured(place, 1<<10)
 			if !errors.Is(err, tc.want) && !strings.Contains(fmt.Sprint(err), "unknown userid") {
 				t.Errorf("ReadConfigured returned %q, %v", by, err)
@@ -155,9 +147,7 @@ func TestControllingUID(t *testing.T) {
 		os.Mkdir(filepath.Join(sticky, "roots"), 0o755),
 		os.Symlink(userDir, out), os.Symlink(dir, in), os.Mkdir(listed, 0o700),
 	)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	wantWithACL := MultipleAccounts
 	err = unix.Setxattr(listed, "system.posix_acl_access", writableACL(testUser.UID), 0)
 	if errors.Is(err, unix.ENOTSUP) {
@@ -188,9 +178,9 @@ func TestControllingUID(t *testing.T) {
 		listed:                              wantWithACL,
 		filepath.Join(listed, "x"):          wantWithACL,
 	} {
-		if got, err := ControllingUID(path); got != want || err != nil {
-			t.Errorf("%s: uid %d, want %d: %v", path, got, want, err)
-		}
+		got, err := ControllingUID(path)
+		require.Equal(t, want, got, path)
+		require.NoError(t, err, path)
 		if err := CheckOnlyRootCanChange(path); (err == nil) != (want == 0) {
 			t.Errorf("%s: %v", path, err)
 		}
@@ -209,9 +199,7 @@ func TestWriteBitsOfFileCount(t *testing.T) {
 		gid     int
 		refused bool
 	}{{0o640, 4711, false}, {0o660, 0, false}, {0o660, 4711, true}, {0o602, 0, true}} {
-		if err := errors.Join(os.Chown(file, 0, tc.gid), os.Chmod(file, tc.mode)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, errors.Join(os.Chown(file, 0, tc.gid), os.Chmod(file, tc.mode)))
 		if err := CheckOnlyRootCanChange(file); (err != nil) != tc.refused {
 			t.Errorf("mode %o, group %d: %v", tc.mode, tc.gid, err)
 		}
@@ -241,27 +229,20 @@ func TestConfine(t *testing.T) {
 			os.Mkdir(filepath.Join(dir, d), 0o700),
 			os.WriteFile(filepath.Join(dir, d, "file"), []byte(d), 0o600),
 		)
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 	}
 	writeFile := func() error { return os.WriteFile(filepath.Join(userDir, "file"), []byte("user"), 0o600) }
-	if err := testUser.Do(writeFile); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, testUser.Do(writeFile))
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cmd := exec.Command(self)
 	cmd.Env = append(os.Environ(), envConfinedDir+"="+dir)
 	out, err := cmd.CombinedOutput()
 	if strings.HasPrefix(string(out), "SKIP") {
 		t.Skip(string(out))
 	}
-	if err != nil || string(out) != "confined\n" {
-		t.Errorf("%v\n%s", err, out)
-	}
+	require.NoError(t, err)
+	require.Equal(t, "confined\n", string(out))
 	t.Logf("%s", out)
 }
 
@@ -337,15 +318,13 @@ func reportConfinedAccess(dir string) {
 func TestCheckControlsBelowOwnDirectory(t *testing.T) {
 	dir, userDir := makeTestDirs(t)
 	t.Chdir(userDir)
-	if err := errors.Join(
+	require.NoError(t, errors.Join(
 		os.WriteFile("own", nil, 0o600), os.Chown("own", int(testUser.UID), -1),
 		os.WriteFile("foreign", nil, 0o600), os.Chown("foreign", int(testUser.UID)+1, -1),
 		os.WriteFile("writable", nil, 0o600), unix.Chmod("writable", 0o666),
 		os.Mkdir("shared", 0o700), unix.Chmod("shared", 0o777),
 		os.Symlink(dir, "safe"), os.Symlink("shared", "unsafe"),
-	); err != nil {
-		t.Fatal(err)
-	}
+	))
 	for path, isAccepted := range map[string]bool{
 		".": true, "own": true, "safe/secret": true,
 		"foreign": false, "writable": false, "shared/x": false, "unsafe/x": false,

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -17,16 +18,12 @@ const timeout = 5 * time.Second
 func connect(t *testing.T) (watched, peer net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
-	if watched, err = Dial(t.Context(), l.Addr().String(), timeout); err != nil {
-		t.Fatal(err)
-	}
-	if peer, err = l.Accept(); err != nil {
-		t.Fatal(err)
-	}
+	watched, err = Dial(t.Context(), l.Addr().String(), timeout)
+	require.NoError(t, err)
+	peer, err = l.Accept()
+	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = watched.Close(), peer.Close() })
 	_ = watched.SetDeadline(time.Now().Add(time.Minute))
 	return watched, peer
@@ -65,9 +62,9 @@ func TestVanishedPeerEndsConnection(t *testing.T) {
 	fillWindow(blocked)
 	vanish(t, peer)
 	for name, conn := range map[string]net.Conn{"idle": idle, "unacknowledged": sending, "closed window": blocked} {
-		if _, err := conn.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%s: the connection has not ended: %v", name, err)
-		}
+		_, err := conn.Read(make([]byte, 1))
+		require.Error(t, err, name)
+		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, name)
 	}
 }
 
@@ -76,7 +73,6 @@ func TestPeerMayPauseItsReading(t *testing.T) {
 	watched, peer := connect(t)
 	size := fillWindow(watched)
 	time.Sleep(3 * timeout) // By now, the window probes are more than one timeout apart.
-	if _, err := io.CopyN(io.Discard, peer, size); err != nil {
-		t.Error(err)
-	}
+	_, err := io.CopyN(io.Discard, peer, size)
+	require.NoError(t, err)
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
 )
 
 const timeout = 2 * time.Minute
@@ -52,9 +53,7 @@ func RequireChromium(t *testing.T) (path string) {
 func Open(t *testing.T, addr string) *Tab {
 	path := RequireChromium(t)
 	conn, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	key := sha256.Sum256(conn.ConnectionState().PeerCertificates[0].RawSubjectPublicKeyInfo)
 	_ = conn.Close()
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(chromedp.DefaultExecAllocatorOptions[:],
@@ -113,9 +112,7 @@ func (b *Tab) describeFault(ev any) string {
 
 func (b *Tab) must(_ any, err error) {
 	b.t.Helper()
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	require.NoError(b.t, err)
 }
 
 func run[T any](b *Tab, a chromedp.Action[T]) (T, error) {

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -183,9 +184,8 @@ func (f *Cluster) PrepareTransaction(g fsm.GroupID, gid, sql string) *pgx.Conn {
 	f.T.Helper()
 	c := f.Servers[g].Session(AppDB)
 	for _, s := range []string{"BEGIN", sql, "PREPARE TRANSACTION '" + gid + "'"} {
-		if _, err := c.Exec(f.T.Context(), s); err != nil {
-			f.T.Fatalf("%s: %v", s, err)
-		}
+		_, err := c.Exec(f.T.Context(), s)
+		require.NoError(f.T, err, s)
 	}
 	return c
 }
@@ -271,9 +271,7 @@ func (f *Cluster) WantsWith(databases ...string) []plan.Wanted {
 func (f *Cluster) PreparePause(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
 	f.T.Helper()
 	h, err := pause.Prepare(f.T.Context(), f.Pool, f.Term, f.WantsWith(databases...), group, opts)
-	if err != nil {
-		f.T.Fatal(err)
-	}
+	require.NoError(f.T, err)
 	f.T.Cleanup(h.Cancel)
 	return h
 }
@@ -282,9 +280,7 @@ func (f *Cluster) PreparePause(group fsm.GroupID, opts pause.Options, databases 
 func (f *Cluster) PauseClients(group fsm.GroupID, opts pause.Options, databases ...string) *pause.Pause {
 	f.T.Helper()
 	h := f.PreparePause(group, opts, databases...)
-	if err := h.Hold(f.T.Context()); err != nil {
-		f.T.Fatal(err)
-	}
+	require.NoError(f.T, h.Hold(f.T.Context()))
 	return h
 }
 
@@ -325,9 +321,7 @@ func (f *Cluster) OpenClients(database string, on ...fsm.GroupID) func(n int) []
 		for _, w := range []bool{true, false} {
 			c := f.Servers[g].Session(database)
 			var n int
-			if err := c.QueryRow(f.T.Context(), "SELECT count(*) FROM items").Scan(&n); err != nil {
-				f.T.Fatal(err)
-			}
+			require.NoError(f.T, c.QueryRow(f.T.Context(), "SELECT count(*) FROM items").Scan(&n))
 			clients = append(clients, client{c, g, w})
 		}
 	}
@@ -367,9 +361,8 @@ func (f *Cluster) OpenIdleTransaction(g fsm.GroupID) (*pgx.Conn, int) {
 	f.T.Helper()
 	c := f.Servers[g].Session(AppDB)
 	for _, sql := range []string{"BEGIN", "SELECT count(*) FROM items"} {
-		if _, err := c.Exec(f.T.Context(), sql); err != nil {
-			f.T.Fatal(err)
-		}
+		_, err := c.Exec(f.T.Context(), sql)
+		require.NoError(f.T, err)
 	}
 	return c, int(c.PgConn().PID())
 }
@@ -378,9 +371,8 @@ func (f *Cluster) OpenIdleTransaction(g fsm.GroupID) (*pgx.Conn, int) {
 // timeout of 300 ms.
 func (f *Cluster) StartReads() (end func()) {
 	c := f.Servers[0].Session(AppDB)
-	if _, err := c.Exec(f.T.Context(), "SET lock_timeout = '300ms'"); err != nil {
-		f.T.Fatal(err)
-	}
+	_, err := c.Exec(f.T.Context(), "SET lock_timeout = '300ms'")
+	require.NoError(f.T, err)
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -410,9 +402,7 @@ func (f *Cluster) CountLockRequests() (n int) {
 	f.T.Helper()
 	for _, s := range f.Servers {
 		log, err := os.ReadFile(filepath.Join(s.Dir, "log"))
-		if err != nil {
-			f.T.Fatal(err)
-		}
+		require.NoError(f.T, err)
 		n += strings.Count(string(log), ": LOCK TABLE pg_catalog.pg_dist_node IN ACCESS EXCLUSIVE MODE")
 	}
 	return n
@@ -448,24 +438,15 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 	to.Exec("postgres", "CHECKPOINT")
 	control := to.Session("postgres")
 	h := f.PreparePause(g, pause.Options{})
-	if err := h.Warm(ctx, to.Addr); err != nil {
-		f.T.Fatal(err)
-	}
-	if err := h.Hold(ctx); err != nil {
-		f.T.Fatal(err)
-	}
-	if err := h.Stage(f.WantsWith(), to.Addr); err != nil {
-		f.T.Fatal(err)
-	}
+	require.NoError(f.T, h.Warm(ctx, to.Addr))
+	require.NoError(f.T, h.Hold(ctx))
+	require.NoError(f.T, h.Stage(f.WantsWith(), to.Addr))
 	start := time.Now()
 	old.Stop(syscall.SIGINT)
-	if _, err := control.Exec(ctx, "SELECT pg_promote(false)"); err != nil {
-		f.T.Fatal(err)
-	}
+	_, err := control.Exec(ctx, "SELECT pg_promote(false)")
+	require.NoError(f.T, err)
 	for in := true; in; poll.Sleep(ctx, time.Millisecond) {
-		if err := control.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&in); err != nil {
-			f.T.Fatal(err)
-		}
+		require.NoError(f.T, control.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&in))
 	}
 	took := time.Since(start)
 	f.Servers[g] = to
@@ -474,9 +455,7 @@ func (f *Cluster) SwitchOver(g fsm.GroupID, to *Server) (pause.Timings, time.Dur
 	p.Timeline = 0 // The leader does not know the timeline yet while clients wait.
 	want.Primaries[g] = p
 	tm, err := h.Resume(ctx, []plan.Wanted{want})
-	if err != nil {
-		f.T.Fatal(err)
-	}
+	require.NoError(f.T, err)
 	return tm, took
 }
 
@@ -519,9 +498,8 @@ func (f *Cluster) LeaveUnfinishedCommit(g fsm.GroupID) *Server {
 	const gid = "citus_0_999999_1_1"
 	c := f.Servers[g].Session(AppDB)
 	for _, sql := range []string{"BEGIN", "INSERT INTO held VALUES (2)", "PREPARE TRANSACTION '" + gid + "'"} {
-		if _, err := c.Exec(f.T.Context(), sql); err != nil {
-			f.T.Fatal(err)
-		}
+		_, err := c.Exec(f.T.Context(), sql)
+		require.NoError(f.T, err)
 	}
 	f.Servers[0].Exec(AppDB,
 		"INSERT INTO pg_dist_transaction (groupid, gid) VALUES ("+strconv.Itoa(int(g))+", '"+gid+"')")

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
@@ -106,23 +107,18 @@ func (s *Server) Query(ctx context.Context, database string, into any, sql strin
 // Get runs a query in a new session and scans its single value. It fails the test on an error.
 func (s *Server) Get(database string, into any, sql string, args ...any) {
 	s.T.Helper()
-	if err := s.Query(s.T.Context(), database, into, sql, args...); err != nil {
-		s.T.Fatalf("%s: %v", sql, err)
-	}
+	require.NoError(s.T, s.Query(s.T.Context(), database, into, sql, args...), sql)
 }
 
 // Exec runs statements in one new session. It fails the test on an error.
 func (s *Server) Exec(database string, statements ...string) {
 	s.T.Helper()
 	c, err := s.Connect(s.T.Context(), database)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	defer func() { _ = c.Close(context.Background()) }()
 	for _, sql := range statements {
-		if _, err := c.Exec(s.T.Context(), sql); err != nil {
-			s.T.Fatalf("%s: %v", sql, err)
-		}
+		_, err := c.Exec(s.T.Context(), sql)
+		require.NoError(s.T, err, sql)
 	}
 }
 
@@ -132,9 +128,7 @@ func (s *Server) NodeAddresses() map[int]string {
 	c := s.Session(AppDB)
 	a, err := metadata.Observe(s.T.Context(), c)
 	_ = c.Close(s.T.Context())
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	out := map[int]string{}
 	for _, r := range a.Rows {
 		out[r.NodeID] = r.Addr.String()
@@ -146,9 +140,7 @@ func (s *Server) NodeAddresses() map[int]string {
 // environment.
 func (s *Server) Follow(primary *Server) {
 	s.T.Helper()
-	if err := os.WriteFile(filepath.Join(s.Data(), "standby.signal"), nil, 0o644); err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, os.WriteFile(filepath.Join(s.Data(), "standby.signal"), nil, 0o644))
 	s.Append("postgresql.auto.conf",
 		fmt.Sprintf("primary_conninfo = 'host=%s port=%d user=%s'", primary.Addr.Host, primary.Addr.Port, Superuser))
 	s.Start()
@@ -166,15 +158,11 @@ func (s *Server) CountRowsAndPrepared() (rows, prepared int) {
 func (s *Server) OpenSecondarySession() *pgx.Conn {
 	s.T.Helper()
 	cfg, err := pgx.ParseConfig(fmt.Sprintf("host=%s port=%d sslmode=disable", s.Addr.Host, s.Addr.Port))
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	cfg.User, cfg.Password, cfg.Database = Superuser, Password, AppDB
 	cfg.RuntimeParams["citus.use_secondary_nodes"] = "always"
 	c, err := pgx.ConnectConfig(s.T.Context(), cfg)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	s.T.Cleanup(func() { _ = c.Close(context.Background()) })
 	return c
 }
@@ -185,8 +173,6 @@ func (s *Server) PoolInfo(database string) map[int]string {
 	c := s.Session(database)
 	a, err := metadata.Observe(s.T.Context(), c)
 	_ = c.Close(s.T.Context())
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	return a.Pool
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
@@ -35,16 +36,10 @@ func NodeConfig(t *testing.T) string {
 	cfg.Listen, cfg.API.Listen, cfg.PostgreSQL.Listen = "10.0.0.2:7400", "10.0.0.2:8008", "10.0.0.2:5432"
 	cfg.StateDir = filepath.Join(dir, "state")
 	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := statedir.Dir(cfg.StateDir).SaveMaterial(statedir.Material{CA: ca.CertPEM()}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
+	require.NoError(t, statedir.Dir(cfg.StateDir).SaveMaterial(statedir.Material{CA: ca.CertPEM()}))
 	file := filepath.Join(dir, "matriarch.yml")
-	if err := cfg.Save(file); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, cfg.Save(file))
 	return file
 }
 
@@ -59,14 +54,10 @@ func Golden(t *testing.T, name, got string) {
 	t.Helper()
 	file := filepath.Join("testdata", name+".golden")
 	if *update {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.WriteFile(file, []byte(got), 0o644))
 	}
 	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	if diff := cmp.Diff(string(want), got); diff != "" {
 		t.Errorf("%s (go test -update rewrites it): %s", file, diff)
 	}
@@ -86,9 +77,7 @@ func WantPhrases(t *testing.T, text string, phrases ...string) {
 func OpenPty(t *testing.T, width int) (master, slave *os.File) {
 	t.Helper()
 	master, slave, err := harness.OpenTerminal(uint16(width), 24)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { master.Close(); slave.Close() })
 	return master, slave
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/process"
 	"matriarch/test/harness"
@@ -65,9 +67,7 @@ func New(t *testing.T) *Cluster {
 	if c.Dir, err = os.MkdirTemp(root, "c-"); err == nil {
 		err = os.Chmod(c.Dir, 0o755) //nolint:gosec // PostgreSQL's account must traverse it.
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	c.lock, c.net = reserveNetwork(t)
 	return c
 }
@@ -94,9 +94,7 @@ func (c *Cluster) OverrideProgram(name, script string) {
 	path := filepath.Join(c.programDir(), name)
 	err := errors.Join(os.MkdirAll(c.programDir(), 0o755),
 		os.WriteFile(path+".new", []byte("#!/bin/sh\n"+script), 0o755), os.Rename(path+".new", path))
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	require.NoError(c.T, err)
 }
 
 func (c *Cluster) programDir() string { return filepath.Join(c.Dir, "programs") }
@@ -208,9 +206,7 @@ func (n *Node) BootstrapOnly(extra ...string) Result {
 func ParseToken(t testing.TB, out string) string {
 	t.Helper()
 	token, err := driver.ParseToken([]byte(out), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return token
 }
 
@@ -268,9 +264,7 @@ func (n *Node) NewToken(args ...string) string {
 // Eventually calls check until it returns nil. After three minutes, it fails the test with the last error.
 func (c *Cluster) Eventually(what string, check func() error) {
 	c.T.Helper()
-	if err := driver.Retry(c.T.Context(), waitLimit, waitPoll, check); err != nil {
-		c.T.Fatalf("%s: %v", what, err)
-	}
+	require.NoError(c.T, driver.Retry(c.T.Context(), waitLimit, waitPoll, check), what)
 }
 
 const (

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/test/harness"
 	"matriarch/test/harness/full"
@@ -84,9 +86,7 @@ func InNamespaces(t *testing.T) bool {
 	run := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
 	cmd, err := harness.Namespaces("true", "-test.run="+run, "-test.v", "-test.timeout=30m", "-test.artifacts",
 		"-test.outputdir="+t.ArtifactDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	cmd.Env = append(os.Environ(), insideVar+"=1", "MATRIARCH_BIN="+Program(t),
 		fmt.Sprintf("MATRIARCH_SEED=%d", full.Seed()))
 	var out strings.Builder

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/local/statedir"
@@ -185,9 +187,7 @@ func (n *Node) Signal(p Component, sig syscall.Signal) {
 	if pid == 0 {
 		n.c.T.Fatalf("%s to the %s of %s: the process is not running", sig, p, n.Name)
 	}
-	if err := process.Signal(pid, sig); err != nil {
-		n.c.T.Fatal(err)
-	}
+	require.NoError(n.c.T, process.Signal(pid, sig))
 }
 
 // Kill9 kills a component with SIGKILL and waits until the process is gone. It returns the time of the kill.
@@ -278,9 +278,7 @@ func (n *Node) freeze(kind string) {
 	for _, p := range n.inDataDir() {
 		if strings.Contains(p.String(), kind) {
 			found++
-			if err := process.Signal(p.PID, syscall.SIGSTOP); err != nil {
-				n.c.T.Fatal(err)
-			}
+			require.NoError(n.c.T, process.Signal(p.PID, syscall.SIGSTOP))
 		}
 	}
 	if found == 0 {

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
 )
@@ -114,9 +116,8 @@ func Build(t testing.TB, version string, flags ...string) string {
 		"-ldflags=-s -w -X matriarch/internal/util/version.Number="+version)
 	cmd := exec.Command("go", slices.Concat([]string{"build"}, flags, []string{"matriarch/cmd/matriarch"})...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("build the program: %v\n%s", err, out)
-	}
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "build the program: %s", out)
 	built[version] = path
 	return path
 }
@@ -176,17 +177,13 @@ func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result
 func BuildNextProtocol(t testing.TB, version string) string {
 	t.Helper()
 	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "matriarch/fsm").Output()
-	if err != nil {
-		t.Fatalf("find the sources: %v", err)
-	}
+	require.NoError(t, err, "find the sources")
 	original := filepath.Join(strings.TrimSpace(string(dir)), "protocol.go")
 	changed, overlay := filepath.Join(t.TempDir(), "protocol.go"), filepath.Join(t.TempDir(), "overlay.json")
 	source, err := os.ReadFile(original)
 	source = bytes.Replace(source, []byte("const Protocol = "), []byte("const Protocol = 1 + "), 1)
 	err = errors.Join(err, os.WriteFile(changed, source, 0o600),
 		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, original, changed), 0o600))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return Build(t, version, "-overlay", overlay)
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 )
 
@@ -39,9 +40,7 @@ func NewSiteLink(t *testing.T, roundTrip time.Duration) *SiteLink {
 	}
 	request, _ := unix.NewIfreq("link0") // The name is short enough.
 	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
-	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, unix.IoctlIfreq(fd, unix.TUNSETIFF, request))
 	device := os.NewFile(uintptr(fd), "link0")
 	t.Cleanup(func() { _ = device.Close() })
 	l.run(`mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns
@@ -72,9 +71,8 @@ func (l *SiteLink) Cut(port int32) { l.cutPort.Store(port) }
 func (l *SiteLink) Throttle(rate int64) { l.rate.Store(rate) }
 
 func (l *SiteLink) run(script string) {
-	if out, err := exec.Command("bash", "-ec", script).CombinedOutput(); err != nil {
-		l.t.Fatalf("%s: %v\n%s", script, err, out)
-	}
+	out, err := exec.Command("bash", "-ec", script).CombinedOutput()
+	require.NoError(l.t, err, "%s: %s", script, out)
 }
 
 func (l *SiteLink) forward(device *os.File, delay time.Duration) {

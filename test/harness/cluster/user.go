@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // AsPostgres returns the attributes that run a child process as PostgreSQL's account, because PostgreSQL refuses to run
@@ -26,9 +28,7 @@ func As(t testing.TB, name string) *syscall.SysProcAttr {
 func IDs(t testing.TB, name string) (uid, gid uint32) {
 	t.Helper()
 	u, err := user.Lookup(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	a, err1 := strconv.ParseUint(u.Uid, 10, 32)
 	b, err2 := strconv.ParseUint(u.Gid, 10, 32)
 	if err1 != nil || err2 != nil {

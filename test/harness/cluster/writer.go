@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/cli/demo/workload"
 	"matriarch/internal/config"
@@ -185,9 +186,7 @@ func (c *Cluster) startWriter(group int, dsn string, limit time.Duration) *Write
 func (n *Node) WriteTo(table string) *workload.Writer {
 	n.c.T.Helper()
 	dsn, err := n.dsn(n.PG(), Database)
-	if err != nil {
-		n.c.T.Fatal(err)
-	}
+	require.NoError(n.c.T, err)
 	w := workload.StartWriter(context.WithoutCancel(n.c.T.Context()), &workload.Ledger{}, workload.Options{
 		DSN: dsn, Interval: writeInterval, Timeout: proxyTimeout, ReconnectDelay: reconnectDelay,
 		Insert: func(ctx context.Context, conn *pgx.Conn, i int64) error {

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 )
 
 // Host describes the PostgreSQL installation, and the OS user that runs its programs.
@@ -117,9 +118,7 @@ func New(t testing.TB, login Login) *Server {
 		t.Skipf("needs PostgreSQL: %v", err)
 	}
 	dir, err := os.MkdirTemp("/tmp", "mserver")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s := &Server{Host: h, Login: login, T: t, Dir: dir}
 	t.Cleanup(func() {
 		s.Kill()
@@ -129,9 +128,7 @@ func New(t testing.TB, login Login) *Server {
 		_ = os.RemoveAll(dir)
 	})
 	if h.Cred != nil {
-		if err := os.Chown(dir, int(h.Cred.Uid), int(h.Cred.Gid)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, os.Chown(dir, int(h.Cred.Uid), int(h.Cred.Gid)))
 	}
 	freeIP.Lock()
 	freeIP.n++
@@ -139,9 +136,7 @@ func New(t testing.TB, login Login) *Server {
 	s.IP = fmt.Sprintf("127.%d.%d.%d", 32+os.Getpid()%64, os.Getpid()>>6%256, 1+(freeIP.n-1)%254)
 	freeIP.Unlock()
 	l, err := net.Listen("tcp", s.IP+":0") //nolint:noctx // listening does not block
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	s.Port = l.Addr().(*net.TCPAddr).Port
 	_ = l.Close()
 	return s
@@ -170,9 +165,8 @@ func (s *Server) Command(name string, args ...string) *exec.Cmd {
 // Must runs a program, and fails the test if the program fails.
 func (s *Server) Must(name string, args ...string) {
 	s.T.Helper()
-	if out, err := s.Command(name, args...).CombinedOutput(); err != nil {
-		s.T.Fatalf("%s: %v\n%s", name, err, out)
-	}
+	out, err := s.Command(name, args...).CombinedOutput()
+	require.NoError(s.T, err, "%s: %s", name, out)
 }
 
 // Append adds lines to a file of the data directory.
@@ -183,9 +177,7 @@ func (s *Server) Append(file string, lines ...string) {
 		_, err = f.WriteString(strings.Join(append(lines, ""), "\n"))
 		err = errors.Join(err, f.Close())
 	}
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 }
 
 // templates holds one initialized data directory for each Login. Copying it is ten times faster than initdb.
@@ -211,9 +203,7 @@ func (s *Server) Copy(prepare func(*Server)) {
 	defer templates.Unlock()
 	if templates.of[s.Login] == "" {
 		dir, err := os.MkdirTemp("/tmp", "mserver-template")
-		if err != nil {
-			s.T.Fatal(err)
-		}
+		require.NoError(s.T, err)
 		args := []string{"-D", s.Data(), "-U", s.User, "-E", "UTF8", "--no-sync", "--locale=C", "--data-checksums"}
 		if s.Password == "" {
 			args = append(args, "-A", "trust")
@@ -245,16 +235,12 @@ func (s *Server) Start() {
 	s.T.Helper()
 	//nolint:gosec // the log of a test is not secret
 	log, err := os.OpenFile(filepath.Join(s.Dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	defer log.Close()
 	s.Cmd = s.Command("postgres", "-D", s.Data(), "-c", "listen_addresses="+cmp.Or(s.Listen, s.IP),
 		"-c", "port="+strconv.Itoa(s.Port), "-c", "citus.local_hostname="+s.IP)
 	s.Cmd.Stdout, s.Cmd.Stderr = log, log
-	if err := s.Cmd.Start(); err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, s.Cmd.Start())
 	s.Eventually("accepts connections", func(ctx context.Context) bool {
 		c, err := s.Connect(ctx, "postgres")
 		if err == nil {
@@ -300,9 +286,7 @@ func (s *Server) Connect(ctx context.Context, database string, options ...string
 func (s *Server) Session(database string, options ...string) *pgx.Conn {
 	s.T.Helper()
 	c, err := s.Connect(s.T.Context(), database, options...)
-	if err != nil {
-		s.T.Fatal(err)
-	}
+	require.NoError(s.T, err)
 	s.T.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()

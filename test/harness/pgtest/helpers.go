@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
@@ -132,18 +134,14 @@ var Archiving = settings.Desired{
 func ToolsWith(t *testing.T, from host.Tools, name, script string) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/tmp", "mpgbin")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // postgres has to traverse it
 		t.Fatal(err)
 	}
 	for _, n := range host.RequiredPrograms {
 		if n != name {
-			if err := os.Symlink(from.Path(n), filepath.Join(dir, n)); err != nil {
-				t.Fatal(err)
-			}
+			require.NoError(t, os.Symlink(from.Path(n), filepath.Join(dir, n)))
 		}
 	}
 	if err := os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755); err != nil { //nolint:gosec // a program
@@ -158,9 +156,8 @@ func CopyFromCheckout(t *testing.T, path string) string {
 	t.Helper()
 	dir := OpenDir(t)
 	// A child process writes the copy, because a file that is open for writing during a fork cannot be executed.
-	if out, err := exec.CommandContext(t.Context(), "cp", "-R", path, dir).CombinedOutput(); err != nil {
-		t.Fatalf("could not copy %s: %v: %s", path, err, out)
-	}
+	out, err := exec.CommandContext(t.Context(), "cp", "-R", path, dir).CombinedOutput()
+	require.NoError(t, err, "could not copy %s: %s", path, out)
 	return filepath.Join(dir, filepath.Base(path))
 }
 
@@ -211,9 +208,7 @@ func (h *FakeNode) Path(name string) string { return filepath.Join(h.Base, name)
 // Must fails the test if err is not nil.
 func (h *FakeNode) Must(err error) {
 	h.T.Helper()
-	if err != nil {
-		h.T.Fatal(err)
-	}
+	require.NoError(h.T, err)
 }
 
 func (h *FakeNode) file(name, text string) {
@@ -250,9 +245,7 @@ const ClusterID = "0aaaaaaa-0000-4000-8000-000000000001"
 func NewCA(t *testing.T, cluster string) *pki.CA {
 	t.Helper()
 	ca, err := pki.NewCA(cluster, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return ca
 }
 
@@ -260,9 +253,7 @@ func NewCA(t *testing.T, cluster string) *pki.CA {
 func IssueCertificate(t *testing.T, ca *pki.CA, p pki.PostgresCert, now time.Time) (cert, key []byte) {
 	t.Helper()
 	cert, key, err := ca.IssuePostgres(p, now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return cert, key
 }
 

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
@@ -62,9 +63,7 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 	// Addresses repeat after 254 servers. By then, the earlier server has almost always ended.
 	address := fmt.Sprintf("127.%d.%d.%d", 64+os.Getpid()%128, (os.Getpid()>>7)%256, 1+(n-1)%254)
 	l, err := net.Listen("tcp", address+":0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	port := l.Addr().(*net.TCPAddr).Port
 	_ = l.Close()
 	cfg := host.Config{
@@ -81,9 +80,7 @@ func NewNode(t *testing.T, edit ...func(*host.Config)) *Node {
 		f(&cfg)
 	}
 	m, err := pgmanager.New(cfg, slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	id := fsm.NodeID(fmt.Sprintf("%08x-aaaa-bbbb-cccc-%012d", n, n))
 	return &Node{Instance: m, T: t, ID: id, Dir: dir}
 }
@@ -98,9 +95,7 @@ func OpenDir(t *testing.T) string {
 	if err == nil {
 		err = os.Chmod(dir, 0o755) //nolint:gosec // see above
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	return dir
 }
@@ -118,9 +113,7 @@ func (n *Node) Ctx() context.Context {
 // Must fails the test if err is not nil.
 func (n *Node) Must(err error) {
 	n.T.Helper()
-	if err != nil {
-		n.T.Fatal(err)
-	}
+	require.NoError(n.T, err)
 }
 
 // Start runs the postmaster and waits until it answers.
@@ -324,9 +317,7 @@ func (n *Node) SQL(q string, args ...any) {
 	n.Must(err)
 	defer pgxutil.Close(c)
 	_, err = c.Exec(n.Ctx(), q, args...)
-	if err != nil {
-		n.T.Fatalf("%s: %v", q, err)
-	}
+	require.NoError(n.T, err, q)
 }
 
 // Value runs a query in a new session, and returns its single value.
@@ -336,9 +327,7 @@ func Value[T any](n *Node, q string, args ...any) T {
 	n.Must(err)
 	defer pgxutil.Close(c)
 	var v T
-	if err := c.QueryRow(n.Ctx(), q, args...).Scan(&v); err != nil {
-		n.T.Fatalf("%s: %v", q, err)
-	}
+	require.NoError(n.T, c.QueryRow(n.Ctx(), q, args...).Scan(&v), q)
 	return v
 }
 

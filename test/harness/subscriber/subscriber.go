@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/util/poll"
 	"matriarch/test/harness/cluster"
@@ -49,9 +50,8 @@ func Start(c *cluster.Cluster, database string, members ...*cluster.Node) *Subsc
 	if as := cluster.AsPostgres(c.T); as != nil {
 		s.must(os.Chown(s.dir, int(as.Credential.Uid), int(as.Credential.Gid)))
 	}
-	if out, err := s.newCommand("initdb", "-U", "postgres", "-A", "trust", "--no-sync").CombinedOutput(); err != nil {
-		c.T.Fatalf("initdb: %v\n%s", err, out)
-	}
+	out, err := s.newCommand("initdb", "-U", "postgres", "-A", "trust", "--no-sync").CombinedOutput()
+	require.NoError(c.T, err, "initdb: %s", out)
 	server := s.newCommand("postgres", "-k", s.dir, "-c", "listen_addresses=", "-c", "fsync=off",
 		"-c", "shared_buffers=8MB", "-c", "wal_retrieve_retry_interval=500ms", "-c", "wal_receiver_timeout=10s",
 		"-c", "wal_receiver_status_interval=1s", "-c", "max_logical_replication_workers=6")

@@ -10,58 +10,49 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 // connectPair connects n1 to n2 and returns both ends.
 func connectPair(t *testing.T, n *FakeNet) (client, server net.Conn) {
 	t.Helper()
 	l, err := n.Host("n2:1").Listen("n2:1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	defer l.Close()
 	client, err = n.Host("n1").Dial(t.Context(), "n2:1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	server, err = l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return client, server
 }
 
 func mustWrite(t *testing.T, c net.Conn, s string) {
 	t.Helper()
-	if _, err := c.Write([]byte(s)); err != nil {
-		t.Fatal(err)
-	}
+	_, err := c.Write([]byte(s))
+	require.NoError(t, err)
 }
 
 func wantRead(t *testing.T, c net.Conn, want string) {
 	t.Helper()
 	b := make([]byte, len(want))
-	if _, err := io.ReadFull(c, b); err != nil || string(b) != want {
-		t.Fatalf("read %q, %v; want %q", b, err, want)
-	}
+	_, err := io.ReadFull(c, b)
+	require.NoError(t, err)
+	require.Equal(t, want, string(b))
 }
 
 func wantSilence(t *testing.T, c net.Conn, d time.Duration) {
 	t.Helper()
-	if err := c.SetReadDeadline(time.Now().Add(d)); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.SetReadDeadline(time.Now().Add(d)))
 	start := time.Now()
 	n, err := c.Read(make([]byte, 1))
-	if n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != d {
-		t.Fatalf("read %d bytes, %v after %v; want a timeout after %v", n, err, time.Since(start), d)
-	}
+	require.Zero(t, n)
+	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+	require.Equal(t, d, time.Since(start))
 	if ne, ok := errors.AsType[net.Error](err); !ok || !ne.Timeout() {
 		t.Fatalf("%v is not a net.Error with Timeout set", err)
 	}
-	if err := c.SetReadDeadline(time.Time{}); err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, c.SetReadDeadline(time.Time{}))
 }
 
 func TestFakeNetCutHoldsAndHealDelivers(t *testing.T) {
@@ -88,18 +79,15 @@ func TestFakeNetCutWriterBlocksUntilDeadline(t *testing.T) {
 		n := NewFakeNet()
 		c, s := connectPair(t, n)
 		n.Isolate("n2")
-		if err := c.SetWriteDeadline(time.Now().Add(3 * time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.SetWriteDeadline(time.Now().Add(3*time.Second)))
 		start := time.Now()
 		k, err := c.Write(make([]byte, 1<<20))
-		if k != fakeWindow || !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != 3*time.Second {
-			t.Fatalf("wrote %d, %v after %v", k, err, time.Since(start))
-		}
+		require.Equal(t, fakeWindow, k)
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+		require.Equal(t, 3*time.Second, time.Since(start))
 		n.HealAll()
-		if got, err := io.ReadFull(s, make([]byte, fakeWindow)); err != nil {
-			t.Fatalf("read %d of the buffered bytes: %v", got, err)
-		}
+		got, err := io.ReadFull(s, make([]byte, fakeWindow))
+		require.NoError(t, err, "read %d of the buffered bytes", got)
 	})
 }
 
@@ -177,27 +165,22 @@ func TestFakeNetCloseDeliversThenEOF(t *testing.T) {
 		c, s := connectPair(t, NewFakeNet())
 		mustWrite(t, c, "last")
 		c.Close()
-		if _, err := c.Read(nil); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("read after close: %v", err)
-		}
-		if _, err := s.Write([]byte("x")); !errors.Is(err, syscall.EPIPE) {
-			t.Fatalf("write to closed peer: %v", err)
-		}
-		if b, err := io.ReadAll(s); string(b) != "last" || err != nil {
-			t.Fatalf("read %q, %v", b, err)
-		}
+		_, err := c.Read(nil)
+		require.ErrorIs(t, err, net.ErrClosed, "read after close")
+		_, err = s.Write([]byte("x"))
+		require.ErrorIs(t, err, syscall.EPIPE, "write to closed peer")
+		b, err := io.ReadAll(s)
+		require.Equal(t, "last", string(b))
+		require.NoError(t, err)
 	})
 }
 
 func TestFakeNetHalfClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, s := connectPair(t, NewFakeNet())
-		if err := c.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-			t.Fatal(err)
-		}
+		require.NoError(t, c.(interface{ CloseWrite() error }).CloseWrite())
+		_, err := s.Read(make([]byte, 1))
+		require.ErrorIs(t, err, io.EOF)
 		mustWrite(t, s, "still")
 		wantRead(t, c, "still")
 	})
@@ -211,21 +194,16 @@ func TestFakeNetKillAndRestart(t *testing.T) {
 		mustWrite(t, s, "sent")
 		n.Kill("n2")
 		wantRead(t, c, "sent") // Data that was sent before the kill still arrives.
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatalf("after the kill: %v", err)
-		}
-		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("at the killed host: %v", err)
-		}
-		if _, err := old.Listen("n2:1"); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("Listen on a killed host: %v", err)
-		}
-		if _, err := old.Dial(t.Context(), "n1:1"); !errors.Is(err, net.ErrClosed) {
-			t.Fatalf("Dial from a killed host: %v", err)
-		}
-		if _, err := n.Host("n1").Dial(t.Context(), "n2:1"); !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Fatalf("dial of a dead process: %v", err)
-		}
+		_, err := c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, syscall.ECONNRESET, "after the kill")
+		_, err = s.Read(make([]byte, 1))
+		require.ErrorIs(t, err, net.ErrClosed, "at the killed host")
+		_, err = old.Listen("n2:1")
+		require.ErrorIs(t, err, net.ErrClosed, "Listen on a killed host")
+		_, err = old.Dial(t.Context(), "n1:1")
+		require.ErrorIs(t, err, net.ErrClosed, "Dial from a killed host")
+		_, err = n.Host("n1").Dial(t.Context(), "n2:1")
+		require.ErrorIs(t, err, syscall.ECONNREFUSED, "dial of a dead process")
 		c, s = connectPair(t, n) // a new handle of the same host
 		mustWrite(t, c, "again")
 		wantRead(t, s, "again")
@@ -240,9 +218,8 @@ func TestFakeNetPowerCutIsSilentUntilBack(t *testing.T) {
 		n.Kill("n2")
 		wantSilence(t, c, time.Hour)
 		n.Rejoin("n2")
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatalf("after the reboot: %v", err)
-		}
+		_, err := c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, syscall.ECONNRESET, "after the reboot")
 	})
 }
 
@@ -253,19 +230,16 @@ func TestFakeNetDropAndResets(t *testing.T) {
 		n.Cut("n1", "n2")
 		n.Drop("n2", "n1")
 		for _, e := range []net.Conn{c, s} {
-			if _, err := e.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-				t.Fatalf("dropped connection: %v", err)
-			}
+			_, err := e.Read(make([]byte, 1))
+			require.ErrorIs(t, err, syscall.ECONNRESET, "dropped connection")
 		}
 		n.HealAll()
 		c, s = connectPair(t, n)
 		n.SetResets(1)
-		if _, err := c.Write([]byte("x")); !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatalf("write with certain reset: %v", err)
-		}
-		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Fatalf("read at the other end: %v", err)
-		}
+		_, err := c.Write([]byte("x"))
+		require.ErrorIs(t, err, syscall.ECONNRESET, "write with certain reset")
+		_, err = s.Read(make([]byte, 1))
+		require.ErrorIs(t, err, syscall.ECONNRESET, "read at the other end")
 	})
 }
 
@@ -274,18 +248,15 @@ func TestFakeNetFreeze(t *testing.T) {
 		n := NewFakeNet()
 		c, s := connectPair(t, n)
 		l, err := n.Host("n2").Listen(":2")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer l.Close()
 		n.Freeze("n2")
 		mustWrite(t, c, "hello")
 		mustWrite(t, s, "held")
 		wantSilence(t, s, time.Minute)
 		wantSilence(t, c, time.Minute)
-		if _, err := n.Host("n1").Dial(t.Context(), "n2:2"); err != nil {
-			t.Fatalf("a stopped process's kernel still connects: %v", err)
-		}
+		_, err = n.Host("n1").Dial(t.Context(), "n2:2")
+		require.NoError(t, err, "a stopped process's kernel still connects")
 		accepted := make(chan time.Time)
 		go func() { _, _ = l.Accept(); accepted <- time.Now() }()
 		time.Sleep(time.Minute)
@@ -303,33 +274,25 @@ func TestFakeNetDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := NewFakeNet()
 		h1, h2 := n.Host("n1"), n.Host("n2")
-		if _, err := h1.Dial(t.Context(), "nowhere:1"); !errors.Is(err, errNoHost) {
-			t.Fatalf("unknown host: %v", err)
-		}
-		if _, err := h2.Listen("n1:1"); !errors.Is(err, syscall.EADDRNOTAVAIL) {
-			t.Fatalf("foreign address: %v", err)
-		}
+		_, err := h1.Dial(t.Context(), "nowhere:1")
+		require.ErrorIs(t, err, errNoHost, "unknown host")
+		_, err = h2.Listen("n1:1")
+		require.ErrorIs(t, err, syscall.EADDRNOTAVAIL, "foreign address")
 		l, err := h2.Listen("n2:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		require.NoError(t, err)
 		defer l.Close()
-		if _, err := h2.Listen(l.Addr().String()); !errors.Is(err, syscall.EADDRINUSE) {
-			t.Fatalf("used address: %v", err)
-		}
+		_, err = h2.Listen(l.Addr().String())
+		require.ErrorIs(t, err, syscall.EADDRINUSE, "used address")
 		n.Cut("n2", "n1") // Losing only the reply also prevents the connection.
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		start := time.Now()
 		_, err = h1.Dial(ctx, l.Addr().String())
-		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != 2*time.Second {
-			t.Fatalf("dial over a cut link: %v after %v", err, time.Since(start))
-		}
+		require.ErrorIs(t, err, context.DeadlineExceeded, "dial over a cut link")
+		require.Equal(t, 2*time.Second, time.Since(start), "dial over a cut link")
 		time.AfterFunc(time.Second, n.HealAll)
 		c, err := h1.Dial(t.Context(), l.Addr().String())
-		if err != nil {
-			t.Fatalf("dial while the link is healed: %v", err)
-		}
+		require.NoError(t, err, "dial while the link is healed")
 		if got := hostOf(c.LocalAddr().String()); got != "n1" {
 			t.Fatalf("source host %q", got)
 		}
@@ -340,8 +303,7 @@ func TestFakeNetReadDeadlineFromOutsideInterrupts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := connectPair(t, NewFakeNet())
 		time.AfterFunc(time.Second, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
-		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatal(err)
-		}
+		_, err := c.Read(make([]byte, 1))
+		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // CreateSlotSQL creates the slot "old". Without that slot, autovacuum would cure the wraparound within seconds.
@@ -32,7 +34,6 @@ func resetWAL(t *testing.T, binDir, dataDir string, account *syscall.SysProcAttr
 		"$0/postgres" --single -D . postgres </dev/null`
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, binDir, options, segment)
 	cmd.Dir, cmd.SysProcAttr = dataDir, account
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("could not advance the ID: %v\n%s", err, out)
-	}
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "could not advance the ID: %s", out)
 }

@@ -2,9 +2,10 @@ package declaration
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops"
@@ -26,18 +27,16 @@ func TestParseRefusals(t *testing.T) {
 		"{backup: {enabled: true, name: a}, restore: {from: a}}":      "new name",
 		"{backup: {enabled: true, name: a}, settings: {backup: off}}": "cannot contain backup",
 	} {
-		if _, err := Parse(text, "app", "app"); !ops.IsError[FailedError](err) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want %q", text, err, want)
-		}
+		_, err := Parse(text, "app", "app")
+		require.True(t, ops.IsError[FailedError](err), text)
+		require.ErrorContains(t, err, want, text)
 	}
 }
 
 func mustParse(t *testing.T, text string) Declaration {
 	t.Helper()
 	d, err := Parse(text, "app", "app")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return d
 }
 
@@ -71,9 +70,8 @@ func TestChangeResetsOnlyWhatWasDeclared(t *testing.T) {
 		s.Cluster.Declaration = d.newRecord(s)
 		set, p := s.Cluster.Settings, s.Cluster.Parameters.Scopes[fsm.ClusterScope]
 		got := fmt.Sprint(set.TTL, set.DegradeAfter, set.Databases, groupValues, p.Values, p.HBA)
-		if err != nil || got != step.want {
-			t.Errorf("%s:\n got %s, %v\nwant %s", step.text, got, err, step.want)
-		}
+		require.NoError(t, err, step.text)
+		require.Equal(t, step.want, got, step.text)
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"net"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 type fakeMember struct{}
@@ -19,17 +21,13 @@ func (fakeMember) Invite(_ context.Context, r InvitationRequest) (Invitation, er
 
 func newKey(t *testing.T, letter string) *Key {
 	key, err := DeriveKey(strings.Repeat(letter, MinSecretLength))
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	return key
 }
 
 func startMember(t *testing.T) (port string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	require.NoError(t, err)
 	go Serve(t.Context(), l, newKey(t, "a"), fakeMember{})
 	_, port, _ = net.SplitHostPort(l.Addr().String())
 	return port
@@ -38,9 +36,9 @@ func startMember(t *testing.T) (port string) {
 func TestClientWithTheSecret(t *testing.T) {
 	c := NewClient(newKey(t, "a"), startMember(t))
 	answers := c.FetchStatuses(t.Context(), []string{"127.0.0.1", "localhost"})
-	if answers[0].ClusterID != "one" || answers[1].Err == nil || answers[1].ClusterID != "" {
-		t.Errorf("want an answer only under the container's own name, got %+v", answers)
-	}
+	require.Equal(t, "one", answers[0].ClusterID, answers)
+	require.Error(t, answers[1].Err)
+	require.Empty(t, answers[1].ClusterID)
 	for _, name := range []string{"good", "wrong", "early"} {
 		got, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{Member: Member{Name: name}})
 		_, isRefused := errors.AsType[*RefusedError](err)
@@ -53,16 +51,14 @@ func TestClientWithTheSecret(t *testing.T) {
 func TestClientWithoutTheSecret(t *testing.T) {
 	port := startMember(t)
 	c := NewClient(newKey(t, "b"), port)
-	if err := c.FetchStatuses(t.Context(), []string{"127.0.0.1"})[0].Err; !errors.Is(err, ErrSecretMismatch) {
-		t.Errorf("the client accepted a server with another secret: %v", err)
-	}
+	err := c.FetchStatuses(t.Context(), []string{"127.0.0.1"})[0].Err
+	require.ErrorIs(t, err, ErrSecretMismatch, "the client accepted a server with another secret")
 	stolenCertificate := newKey(t, "a")
 	stolenCertificate.certificate.PrivateKey = newKey(t, "b").certificate.PrivateKey
 	for name, key := range map[string]*Key{"another key": newKey(t, "b"), "none": {}, "stolen": stolenCertificate} {
 		c := NewClient(key, port)
 		c.transport.TLSClientConfig.VerifyConnection = nil
-		if _, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{}); err == nil {
-			t.Errorf("%s: the server issued a token", name)
-		}
+		_, err := c.RequestInvitation(t.Context(), "127.0.0.1", InvitationRequest{})
+		require.Error(t, err, name)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 var (
@@ -52,12 +54,9 @@ func TestDecideFirstStart(t *testing.T) {
 }
 
 func TestCheckSameCluster(t *testing.T) {
-	if err := CheckSameCluster("one", []Answer{foreign, down}); err != nil {
-		t.Errorf("one wrong volume elsewhere: %v", err)
-	}
-	if CheckSameCluster("two", []Answer{member, member, down}) == nil {
-		t.Error("a volume of another cluster was accepted")
-	}
+	require.NoError(t, CheckSameCluster("one", []Answer{foreign, down}), "one wrong volume elsewhere")
+	require.Error(t, CheckSameCluster("two", []Answer{member, member, down}),
+		"a volume of another cluster was accepted")
 }
 
 func TestCheckNoMemberOmitted(t *testing.T) {
