@@ -39,6 +39,9 @@ STEPS ?=
 DIST   ?= dist
 VERIFY ?= 1
 
+# deploy/deps.sh chooses the PostgreSQL installation of the demo and the tests.
+WITH_PG := MATRIARCH_PG_BIN=$$(cat .cache/pg-bin)
+
 LINT      := .cache/golangci-lint
 GOTESTSUM := .cache/gotestsum
 NFPM      := .cache/nfpm
@@ -46,7 +49,7 @@ GITLEAKS  := .cache/gitleaks
 CYCLONEDX := .cache/cyclonedx-gomod
 TREE      := .cache/trees/bookworm
 
-.PHONY: help demo test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
+.PHONY: help demo test-unit test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
 	fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
 	model docs screenshot deps-demo deps-full
 
@@ -54,13 +57,16 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: deps-demo build ## start seven nodes on this machine, kill two primaries, switch over, and count the rows
-	@bin/matriarch demo
+	@$(WITH_PG) bin/matriarch demo
+
+test-unit: ## run the tests that need only Go, and install nothing
+	@go test -short ./...
 
 test: deps $(GOTESTSUM) ## run the tests that every change must pass
-	@MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
+	@$(WITH_PG) MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
 
 test-full: deps-full $(GOTESTSUM) ## run every Go test with all its cases, as root, before a feature or fix is finished
-	@MATRIARCH_FULL=1 MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
+	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
 
 test-deploy: ## test the packages, all rollouts, Compose and Kubernetes, as root
 	@$(MAKE) packages-test
@@ -69,7 +75,7 @@ test-deploy: ## test the packages, all rollouts, Compose and Kubernetes, as root
 	@$(MAKE) kubernetes-test
 
 soak: deps ## repeat the randomized tests, as root: make soak MINUTES=60
-	@test/soak.sh $(SOAK_MINUTES)
+	@$(WITH_PG) test/soak.sh $(SOAK_MINUTES)
 
 check: lint secrets ## run the linters and the search for committed secrets
 
@@ -113,13 +119,13 @@ docs: ## build the manual as a searchable site in site/, and check all links
 screenshot: deps ## replace docs/page.png with the web page of a real cluster after a failover
 	@command -v chromium >/dev/null || { echo "the screenshot needs Chromium" >&2; exit 1; }
 	@rm -rf .cache/shots && mkdir -p .cache/shots
-	@MATRIARCH_FULL=1 MATRIARCH_SHOTS=$(abspath .cache/shots) test/tmpfs.sh \
+	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SHOTS=$(abspath .cache/shots) test/tmpfs.sh \
 		go test -count=1 -run '^TestPageActions$$' ./test/e2e
 	@cp .cache/shots/readme.png docs/page.png
 	@echo "replaced docs/page.png"
 
 field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real clusters, and print a table of the results
-	@MATRIARCH_FULL=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
+	@$(WITH_PG) MATRIARCH_FULL=1 $(GOTESTSUM) --format pkgname-and-test-fails --hide-summary skipped \
 		--jsonfile .cache/test-field.json -- -count=1 -timeout 2h -p 1 \
 		-run "$$(go run ./test/field -tests)" $$(go run ./test/field -packages) || status=1; \
 	go run ./test/field .cache/test-field.json; exit $${status:-0}
@@ -133,7 +139,7 @@ model: ## check the model of the failover protocol with Spin: make model ELECTIO
 
 chaos: deps build ## inject faults into five real nodes, as root: make chaos MINUTES=n SEED=s, or SCENARIO=list
 	@go build -o bin/chaos ./test/chaos
-	@bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out
+	@$(WITH_PG) bin/chaos -minutes $(MINUTES) -seed $(SEED) -scenario '$(SCENARIO)' -out chaos-out
 
 fuzz: ## fuzz every parser of external input: make fuzz FUZZTIME=20s
 	@test/fuzz.sh $(FUZZTIME)
@@ -142,7 +148,7 @@ rollout: deps ## test the Ansible playbooks in containers, as root: make rollout
 	@deploy/deps-rollout.sh
 	@[ $(FORM) != full ] || $(MAKE) packages DIST=dist
 	@go build -o bin/rollout ./test/rollout
-	@bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) \
+	@$(WITH_PG) bin/rollout -out rollout-out $(if $(filter reduced arbiter,$(FORM)),-reduced) \
 		$(if $(filter arbiter takeover,$(FORM)),-$(FORM)) $(if $(STEPS),-only '$(STEPS)')
 
 compose-test: deps ## test the image and the Compose file with Podman, and lint the Helm chart, as root
@@ -157,11 +163,11 @@ bench: deps build ## measure client outages: make bench [RUNS=n SCENARIOS=a,b | 
 	@[ -z "$(PEER)" ] || test/bench/peer.sh
 ifneq ($(FAILURES),)
 	@go build -o bin/chaos ./test/chaos
-	@bin/chaos -failures '$(value FAILURES)' -jobs $(JOBS) -peer '$(PEER)' -out $(OUT)
+	@$(WITH_PG) bin/chaos -failures '$(value FAILURES)' -jobs $(JOBS) -peer '$(PEER)' -out $(OUT)
 else
 	@go build -o bin/bench ./test/bench
-	@bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -coordinator '$(COORDINATOR)' -out $(OUT) \
-		$(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) \
+	@$(WITH_PG) bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -out $(OUT) \
+		-coordinator '$(COORDINATOR)' $(if $(FLOOR),-floor) $(if $(MEMBERS),-members $(MEMBERS)) $(if $(BACKUP),-backup $(BACKUP)) \
 		$(if $(IDLE),-idle) $(if $(LOAD),-load) $(if $(STARVED),-starved $(STARVED)) \
 		$(if $(PROXY),-proxy) $(if $(PROXY_MODE),-proxy-mode $(PROXY_MODE)) $(if $(STEADY),-steady) \
 		$(if $(DATABASES),-databases $(DATABASES)) $(if $(SHARDS),-shards $(SHARDS))
@@ -187,7 +193,7 @@ release: $(NFPM) $(CYCLONEDX) ## build the binaries, packages, bills of material
 	@VERIFY=$(VERIFY) deploy/release/release.sh "$(VERSION)" $(DIST)/release
 
 clean: ## remove the build output and the downloaded tools
-	@rm -rf bin dist site .cache
+	@rm -rf bin dist site .cache /var/tmp/matriarch-standin-$$UID
 	@$(MAKE) -s -C test/citus-standin clean >/dev/null 2>&1 || true
 
 # The tools are pinned in their own go.mod files and built from source, so they need only the Go module proxy.

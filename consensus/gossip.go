@@ -85,7 +85,7 @@ func (n *Node) startGossip(ctx context.Context) (*gossip, error) {
 	c.EnableCompression = false
 	c.DNSConfigPath = ""
 	c.Delegate, c.Events = g, g
-	c.Logger = log.New(memberlistLog{newLibraryLogger(n.cfg.Log, "memberlist")}, "", 0)
+	c.Logger = log.New(memberlistLog{newLibraryLogger(n.cfg.Log, "memberlist", n.machine.State)}, "", 0)
 	var err error
 	g.list, err = memberlist.Create(c)
 	if err != nil {

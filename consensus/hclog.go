@@ -3,11 +3,13 @@ package consensus
 import (
 	"fmt"
 	"log/slog"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-hclog"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/limit"
 )
 
@@ -18,19 +20,32 @@ type libraryLogger struct {
 	hclog.Logger // A null logger supplies the methods that Raft never calls.
 
 	log      *slog.Logger
+	state    func() *fsm.State // has the nodes' names
 	with     []any
 	warnings *limit.LogRate
 }
 
-func newLibraryLogger(l *slog.Logger, name string) *libraryLogger {
-	return &libraryLogger{Logger: hclog.NewNullLogger(), log: l.With("library", name), warnings: &limit.LogRate{}}
+func newLibraryLogger(l *slog.Logger, name string, state func() *fsm.State) *libraryLogger {
+	return &libraryLogger{
+		Logger: hclog.NewNullLogger(), log: l.With("library", name), state: state, warnings: &limit.LogRate{},
+	}
+}
+
+// nodeID matches the IDs by which the libraries know the nodes.
+var nodeID = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+
+func (l *libraryLogger) nameNodes(text string) string {
+	return nodeID.ReplaceAllStringFunc(text, func(id string) string { return l.state().Name(fsm.NodeID(id)) })
 }
 
 // Log implements hclog.Logger.
 func (l *libraryLogger) Log(level hclog.Level, msg string, args ...any) {
 	args = toSlogArgs(slices.Concat(l.with, args))
 	if level >= hclog.Warn && l.warnings.Allow(msg) {
-		l.log.Warn(msg, args...) //nolint:sloglint // the library's message
+		for i, arg := range args {
+			args[i] = l.nameNodes(fmt.Sprint(arg))
+		}
+		l.log.Warn(l.nameNodes(msg), args...) //nolint:sloglint // the library's message
 		return
 	}
 	l.log.Debug(msg, args...) //nolint:sloglint // the library's message

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"matriarch/fsm"
 )
 
 // TestLibraryLog checks that the library's informational messages are logged at debug level, and that a repeated
@@ -15,10 +17,12 @@ import (
 func TestLibraryLog(t *testing.T) {
 	runInBubble(t, func(t *testing.T, _ *harness) {
 		var out bytes.Buffer
-		var l hclog.Logger = newLibraryLogger(slog.New(slog.NewTextHandler(&out, nil)), "raft")
+		const id = "0aaaaaaa-0000-4000-8000-000000000001"
+		state := func() *fsm.State { return &fsm.State{Nodes: map[fsm.NodeID]fsm.Node{id: {Name: "b"}}} }
+		var l hclog.Logger = newLibraryLogger(slog.New(slog.NewTextHandler(&out, nil)), "raft", state)
 		l.Info("entering follower state")
 		for range 5 {
-			l.With("peer-id", "b").Error("failed to heartbeat", "backoff time", hclog.Fmt("%d ms", 5))
+			l.With("peer-id", id).Error("failed to heartbeat", "backoff time", hclog.Fmt("%d ms", 5))
 		}
 		l.Warn("something else")
 		if n := strings.Count(out.String(), "\n"); n != 2 || strings.Contains(out.String(), "entering") {

@@ -33,7 +33,7 @@ func TestHeartbeatsUseTheMainLoop(t *testing.T) {
 		peers := newStreams(t.Context(), p.mux.Listener(transport.KindRaft), transport.KindRaft, "a", p.book)
 		inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream: peers, MaxPool: 1,
-			Timeout: time.Second, Logger: newLibraryLogger(h.log, "raft"),
+			Timeout: time.Second, Logger: newLibraryLogger(h.log, "raft", fsm.NewState),
 		})
 		n := &network{
 			NetworkTransport: inner, isStalled: func() bool { return false },

@@ -137,7 +137,7 @@ func Open(cfg Config) (*Node, error) {
 	n := &Node{cfg: cfg, store: st, cancel: func() {}}
 	n.machine = fsm.NewMachine(cfg.Apply, n.publish, n.fatal)
 	n.book = newAddressBook(cfg, n.State)
-	n.snaps, err = openSnapshots(cfg.Dir, newLibraryLogger(cfg.Log, "raft"))
+	n.snaps, err = openSnapshots(cfg.Dir, newLibraryLogger(cfg.Log, "raft", n.machine.State))
 	if err != nil {
 		return nil, errors.Join(storeError(cfg.Dir, err), st.Close())
 	}
@@ -242,7 +242,7 @@ func (n *Node) Run(ctx context.Context) error {
 // start starts Raft. It recovers from the panic with which the library reports a failed write.
 func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	t := n.cfg.Timing
-	log := newLibraryLogger(n.cfg.Log, "raft")
+	log := newLibraryLogger(n.cfg.Log, "raft", n.machine.State)
 	n.net = &network{
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Logger: log, Stream: peers, MaxPool: pooledConnections, MaxRPCsInFlight: 1, Timeout: t.Transport,

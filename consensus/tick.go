@@ -62,6 +62,7 @@ type ReceivedKeepalive struct {
 	At       time.Time
 	Instance string
 	Report   fsm.Report
+	Lags     map[fsm.NodeID]lease.Lag
 }
 
 type pendingKeepalive struct {
@@ -304,7 +305,7 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	}
 	t.mu.Lock()
 	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
-	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report}
+	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report, Lags: k.Lags}
 	t.mu.Unlock()
 	schedule := scheduleOf(s, k.Group)
 	isRenewalTime := schedule.HasComeDue(lease.RenewalInterval(schedule.TTL), sincePrevious)

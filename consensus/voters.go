@@ -102,7 +102,7 @@ func (n *Node) manageMembership(ctx context.Context, t *term) {
 func (n *Node) transferFromArbiter(t *term, s *fsm.State) {
 	if to, ok := decide.ChooseNextLeader(n.describePeers(t, s, t.servers())); ok {
 		n.cfg.Log.Info("transferring Raft leadership",
-			"to", to.ID, "name", to.Name, "reason", "this node is an arbiter")
+			"to", to.Name, "reason", "this node is an arbiter")
 		n.tryTransfer(t.transferTo(to.ID))
 	}
 }
@@ -182,7 +182,7 @@ func (n *Node) awaitMembershipChange(t *term, what string, id fsm.NodeID, reason
 		n.cfg.Log.Debug("could not change the Raft membership", "change", what, "node", id, "error", err)
 		return false // The caller must read the configuration again.
 	}
-	n.cfg.Log.Info("Raft membership changed", "change", what, "node", id, "name", n.State().Name(id), "reason", reason)
+	n.cfg.Log.Info("Raft membership changed", "change", what, "node", n.State().Name(id), "reason", reason)
 	return true
 }
 
@@ -294,7 +294,7 @@ func (n *Node) transferToBest(t *term, electors []decide.RaftPeer, reason string
 	}
 	defer n.transferMu.Unlock()
 	n.lastTransfer = time.Now()
-	n.cfg.Log.Info("transferring Raft leadership", "to", to.ID, "name", to.Name, "reason", reason)
+	n.cfg.Log.Info("transferring Raft leadership", "to", to.Name, "reason", reason)
 	n.tryTransfer(t.transferTo(to.ID))
 	return true
 }

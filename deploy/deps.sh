@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs the missing programs that the demo, the tests or the manual need, and prints their names first.
 #
-#   deps.sh demo    PostgreSQL, and the Citus stand-in unless Citus is installed
+#   deps.sh demo    PostgreSQL, and a copy of it with the Citus stand-in unless Citus is installed
 #   deps.sh test    also what `make test` needs (the default)
 #   deps.sh full    also PgBouncer, drivers, PostGIS, Barman, zsh and fish, for `make test-full` and `make field`
 #   deps.sh docs    only MkDocs, for `make docs`
@@ -166,43 +166,26 @@ install_missing() {
   done
 }
 
-# run_standin_make [as_root] TARGET runs make in the stand-in's directory, and prints the output only after an error.
-run_standin_make() {
-  local output
-  output=$("${@:1:$#-1}" make -s -C test/citus-standin PG_CONFIG="$PG_BIN/pg_config" "${!#}" 2>&1) ||
-    die "'make ${!#}' failed for the Citus stand-in:"$'\n'"$output"
-}
-
-is_standin_current() {
-  local file extension_dir
-  extension_dir=$(dirname "$(citus_control_file)")
-  cmp -s test/citus-standin/citus.so "$("$PG_BIN/pg_config" --pkglibdir)/citus.so" || return 1
-  for file in test/citus-standin/citus.control test/citus-standin/citus--*.sql; do
-    cmp -s "$file" "$extension_dir/$(basename "$file")" || return 1
-  done
-}
-
-install_citus_standin() {
-  local extension_dir
+# select_installation writes the value of MATRIARCH_PG_BIN for the demo and the tests to .cache/pg-bin. Without Citus,
+# that is a private copy of PostgreSQL with the stand-in, so that no real server finds a false extension named citus.
+# The copy is not in the checkout, which PostgreSQL's account may be unable to read. PostgreSQL finds its files relative
+# to its programs.
+select_installation() {
+  local copy=/var/tmp/matriarch-standin-$UID pg_config=$PG_BIN/pg_config output
+  mkdir -p .cache
   if has_real_citus; then
     say "Citus $(sed -n "s/^default_version *= *'\(.*\)'.*/\1/p" "$(citus_control_file)"), the real extension"
+    echo "${MATRIARCH_PG_BIN:-}" >.cache/pg-bin
     return
   fi
-  extension_dir=$(dirname "$(citus_control_file)")
-  run_standin_make all # The build runs as the user, so that the source tree has no files of root.
-  if ! is_standin_current; then
-    say "installing the Citus stand-in from test/citus-standin into $extension_dir"
-    if [ -w "$extension_dir" ]; then
-      run_standin_make install
-    elif can_be_root; then
-      run_standin_make as_root install
-    elif [ -f "$(citus_control_file)" ]; then
-      say "could not update the stand-in without root or sudo; using the installed version"
-    else
-      die "installing the Citus stand-in requires root or sudo: run 'sudo $0 $PURPOSE'"
-    fi
-  fi
-  say "Citus is not installed: using the stand-in, which is only for tests and the demo"
+  mkdir -m 755 "$copy" 2>/dev/null || true
+  [ -O "$copy" ] && [ ! -L "$copy" ] || die "$copy belongs to another user: remove it"
+  (umask 022 && "$pg_config" --bindir --pkglibdir --sharedir --includedir-server |
+    xargs cp --archive --update --remove-destination --parents -t "$copy")
+  output=$(umask 022 && make -s -C test/citus-standin PG_CONFIG="$pg_config" DESTDIR="$copy" install 2>&1) ||
+    die "could not build the Citus stand-in:"$'\n'"$output"
+  echo "$copy$("$pg_config" --bindir)" >.cache/pg-bin
+  say "Citus is not installed: using a stand-in, in a copy of PostgreSQL in $copy that 'make clean' removes"
 }
 
 # unpack DIRECTORY PACKAGE... extracts Debian packages without installing them, so that no service is started.
@@ -271,14 +254,14 @@ fetch_node_postgres() {
 # The release of the distribution fixes the versions. Only the C library must be that of the system.
 fetch_mkdocs() {
   local dir=$PWD/.cache/mkdocs output packages
-  [ ! -x "$dir/mkdocs" ] || return 0
+  [ ! -x "$dir/mkdocs" ] || [ ! -d "$dir/usr/lib/python3/dist-packages/material" ] || return 0
   is_debian_or_ubuntu || die "MkDocs comes from the packages of Debian or Ubuntu, and this system is neither"
   say "downloading MkDocs into .cache, to build the manual"
   if can_be_root; then
     as_root apt-get update -qq || die "apt-get update failed: check the network and /etc/apt/sources.list.d"
   fi
   mapfile -t packages < <(apt-get install --simulate --no-install-recommends -o Dir::State::status=/dev/null \
-    mkdocs python3-pymdownx | awk '$1 == "Inst" && $2 != "libc6" && $2 !~ /perl/ {print $2}')
+    mkdocs mkdocs-material python3-pymdownx | awk '$1 == "Inst" && $2 != "libc6" && $2 !~ /perl/ {print $2}')
   ((${#packages[@]} > 0)) || die "apt offers no MkDocs: run 'sudo apt-get update'"
   rm -rf "$dir" && mkdir -p "$dir"
   output=$(unpack "$dir" "${packages[@]}" 2>&1) || die "could not get MkDocs: $(first_error "$output")"
@@ -352,9 +335,8 @@ if ((${#MISSING[@]} > 0)); then
   ((${#MISSING[@]} == 0)) || die "still missing after the installation: ${MISSING[*]}"
 fi
 say "PostgreSQL $("$PG_BIN/postgres" --version | awk '{print $3}') in $PG_BIN"
-install_citus_standin
+select_installation
 if [ "$PURPOSE" != demo ]; then
-  mkdir -p .cache
   fetch_promtool
   install_chromium
   fetch_axe

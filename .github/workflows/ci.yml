@@ -27,8 +27,12 @@ jobs:
           go-version: 1.26.x # go.mod names the oldest patch release.
           check-latest: true
       - uses: mamba-org/setup-micromamba@v2 # It provides Compose and Helm.
+      - uses: ./.github/actions/install-citus
+        with:
+          postgres: "17"
+          citus: "14.0"
       - name: Run the tests, the linters, the demo, a rollout and the Compose test
         # Several tests and the rollout need root. Git trusts the checkout, because sudo sets SUDO_UID to its owner.
-        run: sudo env "PATH=$PATH" .ci/run
+        run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" .ci/run
       - name: Check Go and the dependencies for known vulnerabilities
         run: sudo env "PATH=$PATH" make vuln

@@ -45,12 +45,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include: # These are the oldest and the newest supported PostgreSQL.
-          - { postgres: "14", citus: "12.1" }
+        include:
+          - { postgres: "14", citus: stand-in } # No tested Citus supports this version.
+          - { postgres: "15", citus: "13.2" }
           - { postgres: "18", citus: "14.0" }
           - { postgres: "19", citus: stand-in } # This version is not supported until the job passes.
-    env:
-      MATRIARCH_PG_BIN: /usr/lib/postgresql/${{ matrix.postgres }}/bin
     steps:
       - uses: actions/checkout@v4
         with:
@@ -59,21 +58,11 @@ jobs:
         with:
           go-version: 1.26.x # go.mod names the oldest patch release.
           check-latest: true
-      - name: Install PostgreSQL and Citus from their makers' repositories
-        env:
-          POSTGRES: ${{ matrix.postgres }}
-          CITUS: ${{ matrix.citus }}
-          REPOSITORY: https://packagecloud.io/citusdata/community
-          KEY: /etc/apt/keyrings/citus.asc
-        run: |
-          sudo apt-get purge -y '~i~n^postgresql-[0-9]' # Some tests use the newest installed server.
-          sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
-          echo "create_main_cluster = false" | sudo tee -a /etc/postgresql-common/createcluster.conf
-          sudo curl -fsSL -o "$KEY" "$REPOSITORY/gpgkey"
-          echo "deb [signed-by=$KEY] $REPOSITORY/ubuntu/ noble main" | sudo tee /etc/apt/sources.list.d/citus.list
-          sudo apt-get update
-          sudo apt-get install -y "postgresql-$POSTGRES" "postgresql-server-dev-$POSTGRES"
-          [ "$CITUS" = stand-in ] || sudo apt-get install -y "postgresql-$POSTGRES-citus-$CITUS"
+      - uses: mamba-org/setup-micromamba@v2 # It provides the old PostgreSQL of the major upgrades.
+      - uses: ./.github/actions/install-citus
+        with:
+          postgres: ${{ matrix.postgres }}
+          citus: ${{ matrix.citus }}
       - name: Run every Go test
         run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" make test-full
       - name: Run the randomized tests

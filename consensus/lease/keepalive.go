@@ -14,6 +14,15 @@ type Keepalive struct {
 	Group    fsm.GroupID `json:"group"`
 	Epoch    fsm.Epoch   `json:"epoch"` // the epoch of the lease to renew; zero if no renewal is due
 	Report   fsm.Report  `json:"report"`
+	// Lags has a primary's view of the standbys that stream from it. It is for display, and is not replicated.
+	Lags map[fsm.NodeID]Lag `json:"lags,omitempty"`
+}
+
+// Lag is how many bytes of the primary's WAL a standby has not flushed and not replayed, according to
+// pg_stat_replication. The reports of two nodes would give a false lag, because they are from different moments.
+type Lag struct {
+	Flush  int64 `json:"flush,omitempty"`
+	Replay int64 `json:"replay,omitempty"`
 }
 
 // KeepaliveAnswer is the Raft leader's answer to a keepalive. If the keepalive names a lease, the leader commits a

@@ -7,7 +7,7 @@ matriarch:
     ansible_become: true
     matriarch_binary: /root/matriarch # on the Ansible control node
     matriarch_postgresql_version: 17
-    matriarch_citus_version: "13.0"
+    matriarch_citus_version: "14.0"
   children:
     coordinators:
       vars:

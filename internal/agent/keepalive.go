@@ -92,6 +92,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	k := lease.Keepalive{Node: r.self, Instance: instance, Group: n.Group, Report: n.Report}
 	if snap := r.snapshot.Load(); snap != nil {
 		k.Report = r.health.AddToReport(snap.Report) // The snapshot's health is stale if the main loop hangs on a disk.
+		k.Lags = measureLags(snap.View.PG.Senders)
 	}
 	k.Report.Clients = r.clients.Result()
 	// A lease that no sentinel could enforce must expire, so it is not renewed while the sentinel is silent.

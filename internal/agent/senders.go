@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -126,4 +127,15 @@ func (t *senderTracker) detectRemoteApply(waitingCommit string, sync fsm.SyncSta
 	lacksCommit := func(id fsm.NodeID) bool { return t.standbys[id].flush < t.waitBegan.lsn }
 	return !sync.IsJoint() && t.flushes.newest().at.Sub(t.waitBegan.at) >= idleInterval &&
 		!slices.ContainsFunc(sync.Target().S, lacksCommit)
+}
+
+// measureLags returns the lag of each standby that streams and has reported its positions.
+func measureLags(senders []decide.Sender) map[fsm.NodeID]lease.Lag {
+	lags := map[fsm.NodeID]lease.Lag{}
+	for _, s := range senders {
+		if s.Streaming && s.Flush != 0 && s.Replay != 0 {
+			lags[s.Node] = lease.Lag{Flush: s.Lag, Replay: s.Lag + max(int64(s.Flush)-int64(s.Replay), 0)}
+		}
+	}
+	return lags
 }

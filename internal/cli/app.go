@@ -27,7 +27,7 @@ const defaultConfigFile = "/etc/matriarch/matriarch.yml"
 
 const globalHelp = `
 GLOBAL OPTIONS:
-   --config FILE             the node's configuration file (default: "` + defaultConfigFile + `") [$MATRIARCH_CONFIG]
+   --config FILE, -c FILE    the node's configuration file (default: "` + defaultConfigFile + `") [$MATRIARCH_CONFIG]
    --context NAME            connect with a login context that 'matriarch login' saved
    --output table|json|yaml  how to print the result (default: "table")
    --color WHEN              highlight problems in color: auto, always or never (default: "auto")
@@ -40,15 +40,15 @@ var (
 
 // ownEffects classifies the commands of this package.
 var ownEffects = cmdutil.Effects{
-	"completion":   cmdutil.ReadOnly,
-	"demo down":    cmdutil.Dangerous,
-	"demo kill":    cmdutil.Disruptive,
-	"demo start":   cmdutil.Changing,
-	"demo status":  cmdutil.ReadOnly,
-	"demo stop":    cmdutil.Disruptive,
-	"demo up":      cmdutil.Changing,
-	"demo":         cmdutil.Changing,
-	"manpage":      cmdutil.Internal,
+	"completion":  cmdutil.ReadOnly,
+	"demo down":   cmdutil.Dangerous,
+	"demo kill":   cmdutil.Disruptive,
+	"demo start":  cmdutil.Changing,
+	"demo status": cmdutil.ReadOnly,
+	"demo stop":   cmdutil.Disruptive,
+	"demo up":     cmdutil.Changing,
+	"demo":        cmdutil.Changing,
+	"manpage":     cmdutil.Internal,
 }
 
 // effectOf returns the class of a command such as "slots drop": whether it only reads, or how dangerous its changes
@@ -94,6 +94,9 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 		if n := len(args); n > 2 && args[n-1] == completionFlag {
 			return app.RunContext(ctx, prepareCompletion(f, app, args[:n-2], args[n-2]))
 		}
+		if len(args) > 1 && args[1] == "--version" {
+			args = slices.Concat(args[:1], []string{"version"}, args[2:])
+		}
 		// dropInvalidFlags modifies the app's flags, so it gets a second app, which is discarded.
 		line := parseCommandLine(newApp(f), args)
 		flagErrs, isAmbiguous := line.dropInvalidFlags()
@@ -121,8 +124,8 @@ func newApp(f *cmdutil.Factory) *cli.App {
 		Name: "matriarch", HelpName: "matriarch", Usage: "high availability for PostgreSQL and Citus",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "config", Usage: "the node's configuration `FILE`", Value: defaultConfigFile,
-				EnvVars: []string{"MATRIARCH_CONFIG"},
+				Name: "config", Aliases: []string{"c"}, Usage: "the node's configuration `FILE`",
+				Value: defaultConfigFile, EnvVars: []string{"MATRIARCH_CONFIG"},
 			},
 			cmdutil.StringFlag("context", "connect with the login context `NAME` that 'matriarch login' saved"),
 			&cli.StringFlag{

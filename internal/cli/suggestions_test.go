@@ -34,7 +34,8 @@ func checkCommand(app *cli.App, line string) error {
 		word := strings.TrimRight(words[0], ".,:")
 		key, _, hasValue := strings.Cut(word, "=")
 		switch {
-		case word == "--", word == "", len(command.Subcommands) > 0 && placeholder.MatchString(key):
+		case word == "--", word == "--version", word == "", len(command.Subcommands) > 0 &&
+			placeholder.MatchString(key):
 			return nil
 		case word[0] == '-' && word != "-":
 			key, _, _ = strings.Cut(key, "%")

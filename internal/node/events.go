@@ -69,7 +69,7 @@ func (n *node) onGroupDecision(_ fsm.GroupID, p decide.ClusterPlan) { n.metrics.
 
 // historyEvents maps the kind of an entry in a group's history to the kind of event that the node logs and counts.
 var historyEvents = map[fsm.EventKind]metrics.Kind{
-	fsm.EventGranted: metrics.Granted, fsm.EventPromoted: metrics.Promoted, fsm.EventOpened: metrics.FailoverDone,
+	fsm.EventGranted: metrics.Granted, fsm.EventPromoted: metrics.Promoted, fsm.EventOpened: metrics.Opened,
 	fsm.EventReleased: metrics.Released, fsm.EventExpired: metrics.Expired,
 	fsm.EventSyncProposed: metrics.SyncChanged, fsm.EventSyncOverridden: metrics.SyncChanged,
 	fsm.EventOperationPlanned: metrics.OperatorAsked, fsm.EventOperationUnplanned: metrics.OperatorAsked,
@@ -89,13 +89,16 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 			if !ok || h.Index <= prev.Index || h.At.Before(n.startedAt) || time.Since(h.At) > maxEventAge {
 				continue
 			}
+			if kind == metrics.Opened {
+				n.metrics.CountFailover(id)
+				if changes := view.ChangesOf(next, id); len(changes) > 0 && changes[len(changes)-1].IsFailover() {
+					kind = metrics.FailoverDone
+				}
+			}
 			n.events.Emit(context.Background(), metrics.Event{
 				Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch,
 				Message: view.EventText(next, id, h.Event, nil),
 			})
-			if kind == metrics.FailoverDone {
-				n.metrics.CountFailover(id)
-			}
 		}
 	}
 }

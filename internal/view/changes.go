@@ -69,6 +69,11 @@ func (c Change) Gap() string {
 	return text
 }
 
+// IsFailover reports whether another member has replaced a primary that failed, or that an operator has failed over.
+func (c Change) IsFailover() bool {
+	return (c.Kind == Unplanned || c.Kind == fsm.Failover) && c.From != c.To
+}
+
 // Origin returns a short text that names the kind of the change of primary, such as a switchover, and the user who
 // requested it.
 func (c Change) Origin() string {

@@ -131,6 +131,9 @@ func newMember(st Status, n fsm.Node) Member {
 	if end := st.State.Nodes[g.Lease.Holder].Report.Replay; end != 0 && !isLeaderless && m.Role != RolePrimary {
 		m.ReceiveLag, m.ReplayLag = lagBehind(end, r.Receive), lagBehind(end, r.Replay)
 	}
+	if lag, ok := st.Lags[n.ID]; ok {
+		m.ReceiveLag, m.ReplayLag = &lag.Flush, &lag.Replay
+	}
 	return m
 }
 

@@ -178,7 +178,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"bring the standbys back", "matriarch list" + group.Flag()},
 		},
 		{
-			"node-silent", Risk, "node-down", "rejoins " + node + " when it responds again",
+			"node-silent", Risk, "node-down", "brings " + node + " back as a standby when it responds again",
 			NextStep{"on " + node, "systemctl status matriarch"},
 		},
 		{
@@ -300,7 +300,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"wait, or cancel it", "matriarch restore --abort"},
 		},
 		{
-			problemPrimaryChanged, Note, "after-failover", "rejoins the former primary as a standby",
+			problemPrimaryChanged, Note, "after-failover", "brings the former primary back as a standby",
 			NextStep{"find the cause", "matriarch history" + group.Flag()},
 		},
 		{

@@ -164,6 +164,25 @@ func findProblems(st Status, c Cluster) []Problem {
 	return out
 }
 
+// MergeProblems returns the problems for display. If several nodes have the same problem, only the first is returned,
+// and its text names the others. A problem that stops writes is never merged.
+func MergeProblems(all []Problem) (merged []Problem) {
+	positions, others := map[string]int{}, map[int][]string{}
+	for _, p := range all {
+		key := string(p.Code) + strings.ReplaceAll(p.Text, p.Node, "")
+		if at, isRepeated := positions[key]; isRepeated && p.Node != "" && p.Grade != Down {
+			others[at] = append(others[at], p.Node)
+			continue
+		}
+		positions[key] = len(merged)
+		merged = append(merged, p)
+	}
+	for at, nodes := range others {
+		merged[at].Text += " (also " + strings.Join(nodes, ", ") + ")"
+	}
+	return merged
+}
+
 func (f *problemFinder) isDown(g fsm.GroupID) bool {
 	return slices.ContainsFunc(f.found, func(p *Problem) bool {
 		return p.Grade == Down && (p.Group == g || p.Group == fsm.NoGroup)

@@ -121,7 +121,7 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 	case m.State == fsm.StateRunning && m.Failure == "" && f.hasNoUpstream(g): // The primary has the problem.
 	case m.State == fsm.StateRunning && n.Report.Role == fsm.RolePrimary: // The report predates the failover.
 		f.addForMember(m, "not-streaming", "former primary %s has not rejoined as a standby yet", m.Name).
-			withDetail(m.Failure).Reaction = "rejoins " + m.Name + " as a standby as soon as it can"
+			withDetail(m.Failure).Reaction = "brings " + m.Name + " back as a standby as soon as it can"
 	case m.State == fsm.StateUnknown:
 		p := f.addForMember(m, "not-streaming", "node %s may not be streaming", m.Name).withDetail(m.Failure)
 		if n.Report.Conditions.Has(fsm.DataDamaged) && g.HasHolder() && g.Maintenance == nil {

@@ -67,7 +67,7 @@ func (f *problemFinder) checkZones() {
 
 func (f *problemFinder) checkSuperseded() {
 	if by := f.st.Superseded; by != nil {
-		f.addForCluster("superseded", "%s belongs to a cluster that %s has replaced by incarnation %d", f.st.Name,
-			f.st.describeReplacer(), by.Incarnation).Step = RejoinHint(*by)
+		f.addForCluster("superseded", "%s belongs to a cluster that %s has replaced", f.st.Name,
+			f.st.describeReplacer()).Step = RejoinHint(*by)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
@@ -28,6 +29,8 @@ type Status struct {
 	Self         *Self      `json:"self,omitempty"` // nil until the agent's loop has run once
 	// SinceKeepalive has the time since each node's last keepalive. Only the Raft leader sets it.
 	SinceKeepalive map[fsm.NodeID]time.Duration `json:"since_keepalive_ns,omitempty"`
+	// Lags has the lag of each standby that streams from its primary. Only the Raft leader sets it.
+	Lags map[fsm.NodeID]lease.Lag `json:"lags,omitempty"`
 	// RestorePointError says why the last scheduled restore point was skipped. Only the Raft leader sets it.
 	RestorePointError string `json:"restore_point_error,omitempty"`
 	// ProblemStarts has the start times of problems, by Problem.Key. Only voters set it.

@@ -54,8 +54,7 @@ func newSummary(st Status, c Cluster) Summary {
 	})
 	switch {
 	case st.Superseded != nil:
-		s.Headline = fmt.Sprintf("Superseded: %s has replaced this cluster with a new one (incarnation %d)",
-			st.describeReplacer(), st.Superseded.Incarnation)
+		s.Headline = fmt.Sprintf("Superseded: %s has replaced this cluster with a new one", st.describeReplacer())
 	case p.Code == problemNotManaging || p.Code == problemTakeoverIncomplete:
 		s.Headline = strings.ToUpper(p.Headline[:1]) + p.Headline[1:]
 	case p.Code == ProblemSiteUnreachable:

@@ -71,6 +71,11 @@ func (t Tools) MissingLibraries(parameter, libraries string) (missing []string) 
 	return missing
 }
 
+// LacksCitus reports whether the library of Citus is certainly not installed.
+func (t Tools) LacksCitus() bool {
+	return len(t.MissingLibraries("shared_preload_libraries", "citus")) > 0
+}
+
 // LibraryDir returns the server's $libdir, or "" if that directory is not beside the programs.
 func (t Tools) LibraryDir() string {
 	for _, dir := range []string{"lib", filepath.Join("lib", "postgresql")} {

@@ -25,7 +25,7 @@ var milestones = []struct {
 	{"recovery ended", regexp.MustCompile(`msg="PostgreSQL is now a primary"`)},
 	{"timeline recorded", regexp.MustCompile(`"event":"promoted"`)},
 	{"standbys admitted", regexp.MustCompile(`"rule":"R220"`)},
-	{"open", regexp.MustCompile(`"event":"failover"`)},
+	{"open", regexp.MustCompile(`"event":"(failover|opened)"`)},
 }
 
 var logTime = regexp.MustCompile(`\d{4}-\d\d-\d\dT[^" ]+`)

@@ -32,7 +32,7 @@ func needsCitus(t *testing.T) {
 		_, err = os.Stat(filepath.Join(strings.TrimSpace(string(lib)), "citus.so"))
 	}
 	if err != nil {
-		t.Skip("no Citus: make -C test/citus-standin install: ", err)
+		t.Skip("needs Citus, or the stand-in of `make test`")
 	}
 }
 

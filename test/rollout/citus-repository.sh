@@ -2,7 +2,7 @@
 # Builds a signed APT repository with two packages of the test machine's Citus 13.2, which may be the stand-in. The
 # second package imitates Citus 14.0 by changing the version in the files. Like Citus' own packages, the two conflict.
 #
-#   citus-repository.sh DIR
+#   citus-repository.sh DIR CITUS_ROOT
 set -euo pipefail
 umask 022
 
@@ -15,8 +15,8 @@ mkdir -p "dists/bookworm/${index%/*}"
 
 for version in 13.2 14.0; do
   mkdir -p $version/{DEBIAN,$lib,$extension}
-  cp -r /$lib/*citus* $version/$lib
-  cp -r /$extension/*citus* $version/$extension
+  cp -r "$2$lib"/*citus* $version/$lib
+  cp -r "$2$extension"/*citus* $version/$extension
   if [ $version = 14.0 ]; then
     for control in "$version/$extension"/citus*.control; do
       name=$(basename "$control" .control)

@@ -6,22 +6,28 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
+	"strings"
 	"time"
 )
 
 // repositoryAddr is the address on the bridge at which the hosts find the packages of Citus.
 const repositoryAddr = "10.77.0.254:8080"
 
+// citusRoot is the directory below which the test machine has Citus or the stand-in, in Debian's layout. It is empty
+// for the system's own installation.
+var citusRoot = strings.TrimSuffix(os.Getenv("MATRIARCH_PG_BIN"), "/usr/lib/postgresql/15/bin")
+
 // upgradeCitus runs the playbook that replaces the package of Citus 13.2 with that of 14.0. Every server must then have
 // the new extension, and a second run must change nothing. The hosts have only Citus 14.0 afterwards, so no later step
 // may add a node.
 func (s *session) upgradeCitus(ctx context.Context) (string, error) {
 	if !s.citus {
-		return "", errors.New("the test machine has no Citus: run 'make -C test/citus-standin install'")
+		return "", errors.New("the test machine has no Citus for PostgreSQL 15")
 	}
 	dir := filepath.Join(s.dir, "repository")
-	if err := sh("test/rollout/citus-repository.sh %s", dir); err != nil {
+	if err := sh("test/rollout/citus-repository.sh %s %s/", dir, citusRoot); err != nil {
 		return "", err
 	}
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", repositoryAddr)

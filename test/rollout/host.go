@@ -57,7 +57,7 @@ func (h *host) citusCopyScript() string {
 		return ""
 	}
 	return `for d in lib/postgresql/15/lib share/postgresql/15/extension; do
-mkdir -p $u/usr/$d; cp -r /usr/$d/*citus* $u/usr/$d/
+mkdir -p $u/usr/$d; cp -r ` + citusRoot + `/usr/$d/*citus* $u/usr/$d/
 done`
 }
 

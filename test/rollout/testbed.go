@@ -22,7 +22,7 @@ type testbed struct {
 
 func newTestbed(o options) (*testbed, error) {
 	b := &testbed{dir: o.dir, out: o.out, cgroup: filepath.Join("/sys/fs/cgroup", filepath.Base(o.dir))}
-	_, err := os.Stat("/usr/share/postgresql/15/extension/citus.control")
+	_, err := os.Stat(citusRoot + "/usr/share/postgresql/15/extension/citus.control")
 	b.citus = err == nil
 	return b, sh(`rm -rf %[1]s; mkdir -p %[1]s %[2]s/hosts; ssh-keygen -q -t ed25519 -N "" -f %[2]s/key
 ip link add br0 type bridge; ip addr add 10.77.0.254/24 dev br0; ip link set br0 up`, o.out, o.dir)

@@ -17,7 +17,8 @@ const (
 	Released      Kind = "released"     // A primary released its lease.
 	Expired       Kind = "expired"      // A lease expired.
 	SyncChanged   Kind = "sync_changed" // The synchronous set changed.
-	FailoverDone  Kind = "failover"     // A new primary accepts clients.
+	FailoverDone  Kind = "failover"     // Another member accepts clients after a failover.
+	Opened        Kind = "opened"       // A primary accepts clients after any other change, such as a switchover.
 	OperatorAsked Kind = "operation"    // An operation was scheduled, has begun or has ended.
 )
 

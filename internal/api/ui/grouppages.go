@@ -29,11 +29,11 @@ type groupBody struct {
 
 type memberDetails struct {
 	memberRow
-	Host, Flush, Tags string
-	Timeline          fsm.Timeline
-	Done, Total       int64
-	Progress          string
-	Chart             *chart
+	Flush, Tags string
+	Timeline    fsm.Timeline
+	Done, Total int64
+	Progress    string
+	Chart       *chart
 }
 
 func (p *pageData) fillGroup() {
@@ -65,21 +65,19 @@ func (p *pageData) fillGroup() {
 	}
 	for _, m := range p.cluster.Members {
 		if m.Group == p.Group {
-			b.Members = append(b.Members, p.newMemberDetails(m, primary))
+			b.Members = append(b.Members, p.newMemberDetails(m))
 		}
 	}
-	b.Problems = slices.DeleteFunc(slices.Clone(p.cluster.Problems), func(t view.Problem) bool {
-		return t.Group != p.Group
-	})
+	isElsewhere := func(t view.Problem) bool { return t.Group != p.Group }
+	b.Problems = view.MergeProblems(slices.DeleteFunc(slices.Clone(p.cluster.Problems), isElsewhere))
 	b.Actions = p.offeredActions(g)
 	p.Title, p.Body = p.GroupTitle(p.Group, "Cluster"), b
 }
 
-// newMemberDetails builds a member's row on the group page. It prefers the lag in the primary's own status, because the
-// lag in the replicated state is up to 5 s old.
-func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDetails {
+// newMemberDetails builds a member's row on the group page.
+func (p *pageData) newMemberDetails(m view.Member) memberDetails {
 	out := memberDetails{
-		memberRow: p.newMemberRow(m), Host: m.Host, Timeline: m.Timeline, Done: m.Progress.Done,
+		memberRow: p.newMemberRow(m), Timeline: m.Timeline, Done: m.Progress.Done,
 		Total: m.Progress.Total,
 	}
 	out.Progress = m.Progress.Line(1) // The width 1 omits the text progress bar.
@@ -89,11 +87,6 @@ func (p *pageData) newMemberDetails(m view.Member, primary *view.Self) memberDet
 	}
 	if m.ReceiveLag != nil && !m.Silent {
 		out.Flush = progress.Size(*m.ReceiveLag)
-	}
-	for _, x := range cmp.Or(primary, &view.Self{}).Postgres.Senders {
-		if x.Node == m.ID && x.Streaming {
-			out.Flush = progress.Size(x.Lag)
-		}
 	}
 	var tags []string
 	for k, v := range m.Tags {

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/citusops"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/pgformat"
 )
 
 // pageData holds the request and the data for rendering one web page. Templates see only the exported fields. If the
@@ -168,19 +169,21 @@ func (p *pageData) grade(g fsm.GroupID) view.Grade {
 	return ""
 }
 
-// groupCard is the box that summarizes one group on the overview page. It must hold only data that /cluster and
-// /metrics already show to an unauthenticated client.
+// groupCard is the box that summarizes one group on the overview page. For an unauthenticated client, it must hold
+// only data that /cluster and /metrics already show.
 type groupCard struct {
 	ID                fsm.GroupID
 	Kind, State, Tone string
 	Marks             []string
 	Open              bool
 	Members           []memberRow
+	LastBackup        string
 }
 
 type memberRow struct {
-	Name, Role, State, Lag string
-	Primary, HasProblem    bool
+	Name, Role, State, Lag      string
+	Primary, HasProblem, IsDown bool
+	Host, Versions              string // empty for an unauthenticated client
 }
 
 func (p *pageData) newMemberRow(m view.Member) memberRow {
@@ -190,13 +193,27 @@ func (p *pageData) newMemberRow(m view.Member) memberRow {
 	if lag := lagOf(m); lag >= 0 {
 		s.Lag = progress.Size(lag)
 	}
+	if p.Who != nil {
+		s.Host, s.Versions = m.Host, describeVersions(p.st.State.Nodes[m.ID])
+	}
 	if p.st.IsStale() {
 		s.Role = "was " + s.Role
 		return s
 	}
 	isSevere := func(t view.Problem) bool { return t.Node == m.Name && t.Grade != view.Note }
-	s.HasProblem = m.Silent || slices.ContainsFunc(p.cluster.Problems, isSevere)
+	s.HasProblem, s.IsDown = slices.ContainsFunc(p.cluster.Problems, isSevere), m.Silent
 	return s
+}
+
+func describeVersions(n fsm.Node) string {
+	text := "Matriarch " + n.Version
+	if n.Report.PGVersion != 0 {
+		text += ", PostgreSQL " + pgformat.Version(n.Report.PGVersion).String()
+	}
+	if citus := n.Report.Citus.Library; citus != "" {
+		text += ", Citus " + string(citus)
+	}
+	return text
 }
 
 const noWrites = "X no writes"
@@ -234,6 +251,12 @@ func (p *pageData) newCard(g view.Group) groupCard {
 			c.Members = append(c.Members, p.newMemberRow(m))
 		}
 	}
+	if p.Who != nil {
+		c.LastBackup = either(p.st.State.Cluster.Settings.Backups.Tool == "", "backups are off", "none")
+		if usable := p.st.State.Groups[g.ID].UsableBackups(); len(usable) > 0 {
+			c.LastBackup = p.formatWithAge(usable[len(usable)-1].Ended)
+		}
+	}
 	c.Open = c.Tone != "fine" || len(c.Marks) > 0 || len(p.cluster.Groups) <= 6
 	return c
 }
@@ -265,7 +288,7 @@ func (p *pageData) buildOverview() (o overview) {
 
 func (p *pageData) fillOverview() {
 	o := p.buildOverview()
-	o.Problems, o.Last = p.cluster.Problems, p.buildChangeCharts(view.Changes(p.st.State), 1)
+	o.Problems, o.Last = view.MergeProblems(p.cluster.Problems), p.buildChangeCharts(view.Changes(p.st.State), 1)
 	o.Sites = p.cluster.Sites
 	if o.Sites != nil && o.Sites.Err() == nil {
 		o.SiteLoss = o.Sites.DescribeLoss(p.st.At.UTC())

@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"os/user"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -23,6 +25,7 @@ import (
 	"matriarch/internal/node/container"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
 	"matriarch/transport"
 )
@@ -113,8 +116,24 @@ func (f *Factory) Execute(ctx context.Context, command func(context.Context) err
 		tty.Of(f.Err).Linef("matriarch: %v: see '%s --help'", err, f.CommandPath)
 		return 2
 	}
+	if f.hasConfig {
+		err = cmp.Or(RefusePatroniFile(f.ConfigFile), err)
+	}
 	tty.Of(f.Err).Linef("matriarch: %v", err)
 	return 1
+}
+
+// patroniScope matches the key that every configuration file of Patroni has, and none of Matriarch.
+var patroniScope = regexp.MustCompile(`(?m)^scope:`)
+
+// RefusePatroniFile returns an error if a file is Patroni's configuration, and nil otherwise.
+func RefusePatroniFile(file string) error {
+	self, _ := osuser.Current() // The file is optional, like the account.
+	if content, _ := self.ReadFile(file, 1<<20); !patroniScope.Match(content) {
+		return nil
+	}
+	return fmt.Errorf("%s is a configuration file of Patroni: to take over its cluster, run 'matriarch takeover "+
+		"check %[1]s'; Matriarch's own file is written by 'matriarch bootstrap' or 'matriarch join'", file)
 }
 
 // ExitCode is an error that makes the program exit with the given code and print nothing. A command returns it after it

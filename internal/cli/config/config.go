@@ -88,7 +88,7 @@ func validateFile(c *cli.Context, f *cmdutil.Factory) error {
 	o := preflight.Options{IsUntrusted: c.Args().Present(), MayBeElsewhere: true}
 	cfg, err := load(file)
 	if err != nil {
-		return preflight.CheckRemainingKeys(c.Context, err, o).Err()
+		return cmp.Or(cmdutil.RefusePatroniFile(file), preflight.CheckRemainingKeys(c.Context, err, o).Err())
 	}
 	res := preflight.Check(c.Context, cfg, o)
 	for _, what := range res.Unchecked {
@@ -259,6 +259,21 @@ func checkGroupExists(c *cli.Context, f *cmdutil.Factory) (err error) {
 	return err
 }
 
+// patroniEquivalents says what takes the place of each setting that has another name in Patroni.
+var patroniEquivalents = map[string]string{
+	"synchronous_mode":        "use mode=on, mode=quorum or mode=off",
+	"synchronous_mode_strict": "use strict",
+	"failsafe_mode":           "use failsafe",
+	"maximum_lag_on_failover": "use maximum_lag",
+	"primary_start_timeout":   "use restart_wait and on_crash",
+	"master_start_timeout":    "use restart_wait and on_crash",
+	"loop_wait":               "Matriarch reacts to events; tolerated_silence says when a primary counts as lost",
+	"retry_timeout":           "Matriarch has no external store; ttl limits how long a primary runs without Raft",
+	"pause":                   "use automatic_failover=false, or 'matriarch maintenance begin'",
+	"slots":                   "use 'matriarch slots add'",
+	"standby_cluster":         "see docs/guide/second-site.md and docs/guide/moving-in.md",
+}
+
 // checkAssignments returns a usage error that lists the KEY=VALUE arguments that name no setting, have an invalid
 // value, or mix cluster settings with group settings or with --group.
 func checkAssignments(args []string, hasGroupFlag bool) error {
@@ -274,6 +289,10 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 			errs = append(errs, new(fsm.GroupSet).Assign(a))
 		case settings.Has(settingKey(a)):
 			errs = append(errs, settings.Assign(a))
+		case patroniEquivalents[settingKey(a)] != "":
+			errs = append(errs, fmt.Errorf("%s is a setting of Patroni: %s", settingKey(a),
+				patroniEquivalents[settingKey(a)]))
+			continue
 		default:
 			errs = append(errs,
 				fmt.Errorf("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a))

@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/host"
 )
 
 // NodeStatus describes a node's addresses, files and processes, for scripts.
@@ -71,6 +72,16 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	return out, nil
 }
 
+// checkPrograms returns an error if PostgreSQL or Citus is missing.
+func (d *Demo) checkPrograms() error {
+	tools, err := host.FindTools(d.cfg.PGBin)
+	if err == nil && !d.cfg.IsPlain && tools.LacksCitus() {
+		return fmt.Errorf("the demo needs Citus, and the PostgreSQL in %s has none: install Citus as in "+
+			"docs/guide/install.md#citus, or run 'make demo' in Matriarch's source tree", tools.Dir)
+	}
+	return err
+}
+
 // ErrExists means that the directory already contains a demo.
 var ErrExists = errors.New("a demo already exists")
 
@@ -82,6 +93,9 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	if d.Exists() && nodes[0].isConfigured() && !keep {
 		return 0, fmt.Errorf("%w in %s: remove it with 'matriarch demo down', or start it again with --keep",
 			ErrExists, d.cfg.Dir)
+	}
+	if err := d.checkPrograms(); err != nil {
+		return 0, err
 	}
 	if err := d.createDirs(); err != nil {
 		return 0, err

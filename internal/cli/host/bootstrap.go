@@ -131,6 +131,10 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	if opts.proxy.isPortTaken(opts.cfg) {
 		hostErr = errlist.Join(hostErr, config.NewProxyPortError(opts.proxy.listen))
 	}
+	if opts.cfg.Citus.Enabled && !opts.adopt && opts.fromBackup == nil && tools.LacksCitus() {
+		hostErr = errlist.Join(hostErr, fmt.Errorf("the PostgreSQL in %s has no Citus: add --no-citus for plain "+
+			"PostgreSQL, or install Citus as in docs/guide/install.md#citus", tools.Dir))
+	}
 	pg := opts.cfg.Complete().PostgreSQL
 	return errlist.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
 		checkInitOptions(ctx, pg, tools, opts.init))

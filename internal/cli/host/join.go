@@ -138,13 +138,13 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		if previousErr != nil || pendingErr != nil { // The node's ID is unknown.
 			return err
 		}
-		return errlist.Join(err, fetchClusterObjections(ctx, opts, cfg, pending, tools.Version.Major()))
+		return errlist.Join(err, fetchClusterObjections(ctx, opts, cfg, pending, tools))
 	}
 	discard, err := pending.save(dir)
 	if err != nil {
 		return err
 	}
-	res, mayBeAdmitted, err := requestMembership(ctx, f, opts, &cfg, pending, tools.Version.Major())
+	res, mayBeAdmitted, err := requestMembership(ctx, f, opts, &cfg, pending, tools)
 	if err != nil {
 		if !mayBeAdmitted {
 			discard()
@@ -178,12 +178,13 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 // token nor changes anything. The cluster is not asked if the request would be incomplete: --adopt and --from-backup
 // take parts of the request from data that is not prepared yet.
 func fetchClusterObjections(
-	ctx context.Context, opts joinOptions, cfg config.Config, pending pendingJoin, pgMajor int,
+	ctx context.Context, opts joinOptions, cfg config.Config, pending pendingJoin, tools pghost.Tools,
 ) error {
 	if opts.token.ID == "" || opts.addr == "" || opts.adopt || opts.fromBackup || cfg.Validate() != nil {
 		return nil
 	}
-	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
+	req, err := newJoinRequest(cfg.Complete(), pending, tools.Version.Major())
+	req.LacksCitus = tools.LacksCitus()
 	if opts.proxy.isPortTaken(cfg) {
 		req.TakenProxyAddress = opts.proxy.listen
 	}
@@ -197,13 +198,15 @@ func fetchClusterObjections(
 // changes an existing data directory only after the cluster has accepted the node. mayBeAdmitted is false only if this
 // attempt has certainly not added the node to the cluster.
 func requestMembership(
-	ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config, pending pendingJoin, pgMajor int,
+	ctx context.Context, f *cmdutil.Factory, opts joinOptions, cfg *config.Config, pending pendingJoin,
+	tools pghost.Tools,
 ) (res transport.JoinResponse, mayBeAdmitted bool, err error) {
 	data, err := prepareInitialData(ctx, f, opts, cfg)
 	if err != nil {
 		return res, false, err
 	}
-	req, err := newJoinRequest(cfg.Complete(), pending, pgMajor)
+	req, err := newJoinRequest(cfg.Complete(), pending, tools.Version.Major())
+	req.LacksCitus = tools.LacksCitus()
 	if opts.proxy.isPortTaken(*cfg) {
 		req.TakenProxyAddress = opts.proxy.listen
 	}

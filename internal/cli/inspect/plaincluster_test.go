@@ -62,7 +62,7 @@ func TestPendingParametersAreListedOnce(t *testing.T) {
 		})
 	}
 	got := renderText(func(w tty.Stream) { render.Problems(w, view.NewCluster(st), false) })
-	if strings.Count(got, "huge_pages") != 1 || !strings.Contains(got, "the same parameters as on work1-2") {
+	if strings.Count(got, "huge_pages") != 1 || !strings.Contains(got, "(also work1-1)") {
 		t.Error(got)
 	}
 }

@@ -126,10 +126,10 @@ func groupColumns(cluster view.Cluster) tty.Columns[view.Group] {
 			}
 			return cmp.Or(g.Primary, "none")
 		}},
-		{Header: "Epoch", MinWidth: 120, Cell: func(g view.Group) string { return g.Epoch }},
+		{Header: "Epoch", MinWidth: tty.OnRequest, Cell: func(g view.Group) string { return g.Epoch }},
 		{Header: "Commits wait for", Cell: commitsText},
 		{Header: "Automatic failover", Cell: render.AutoFailoverText},
-		{Header: "Rule", MinWidth: 200, Cell: func(g view.Group) string { return g.Rule }},
+		{Header: "Rule", MinWidth: tty.OnRequest, Cell: func(g view.Group) string { return g.Rule }},
 	}
 }
 
@@ -147,8 +147,7 @@ func renderStatus(w tty.Stream, cluster view.Cluster, s *fsm.State) {
 	render.Activity(w, cluster)
 	fmt.Fprintln(w)
 	render.ControlPlane(w, cluster)
-	w.PlainItem("Cluster: ", fmt.Sprintf("%s, incarnation %d, lease %s", cluster.FormatTitle(), cluster.Incarnation,
-		view.Span(s.Cluster.Settings.TTL)))
+	w.PlainItem("Cluster: ", cluster.FormatTitle()+", lease "+view.Span(s.Cluster.Settings.TTL))
 	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
 		w.PlainItem("Note: ", "postgresql_tls is off, so the servers do not verify each other; set it to both, then on")
 	}

@@ -88,11 +88,9 @@ func chooseParent(all []view.Member, m view.Member) string {
 }
 
 func groupText(g view.Group) string {
-	text := "epoch " + g.Epoch
+	text := "commits wait for " + g.Sync
 	if g.Mode == fsm.Off {
-		text += ", asynchronous"
-	} else {
-		text += ", commits wait for " + g.Sync
+		text = "asynchronous"
 	}
 	if g.Strict {
 		text += ", strict"

@@ -136,8 +136,8 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		TookMS   int64        `json:"took_ms"`
 	}{g.ID, s.Name(before.Lease.Holder), s.Name(g.Lease.Holder), g.Epoch.String(), last.Timeline, took.Milliseconds()}
 	err := f.Print(v, func(w tty.Stream) {
-		fmt.Fprintf(w, "%s%s is now the primary (epoch %s, timeline %d); the failover took %d ms",
-			s.Label(g.ID).Prefix(), v.Primary, v.Epoch, v.Timeline, v.TookMS)
+		fmt.Fprintf(w, "%s%s is now the primary (timeline %d); the failover took %d ms",
+			s.Label(g.ID).Prefix(), v.Primary, v.Timeline, v.TookMS)
 		if v.From != "" {
 			fmt.Fprintf(w, "; the previous primary was %s", v.From)
 		}

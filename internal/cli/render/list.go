@@ -165,8 +165,11 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 			if grade == "" && m.Role == view.RolePrimary {
 				r.Style = tty.Bold
 			}
-			if grade == "" && m.Silent {
+			switch {
+			case m.Silent && cluster.Summary.Stale:
 				r.Sign, r.Style = "  ?", tty.Yellow
+			case m.Silent:
+				r.Sign, r.Style = "  X", tty.Red
 			}
 			t.Rows = append(t.Rows, r, tty.Row{Sign: "      ", Text: m.Progress.Line(width - 6)})
 		}

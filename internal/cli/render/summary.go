@@ -27,15 +27,21 @@ func Summary(w tty.Stream, cluster view.Cluster) {
 		seen += ", whose last contact with the Raft leader was " + view.Span(s.Age) + " earlier"
 	}
 	w.PlainItem("  Seen  ", seen)
-	w.PlainItem("  Now   ", s.Reaction)
+	printReaction(w, s.Reaction)
 	NextStep(w, s.Next, s.Help)
 	w.PlainItem("  Last  ", s.LastChange)
+}
+
+func printReaction(w tty.Stream, reaction string) {
+	if reaction != "" {
+		w.PlainItem("  Now   ", "Matriarch "+reaction)
+	}
 }
 
 // NextStep prints next, which advises the operator what to do about a problem, and help, which is a command that gives
 // more information. Either may be empty.
 func NextStep(w tty.Stream, next, help string) {
-	w.PlainItem("  You   ", next)
+	w.PlainItem("  Next  ", next)
 	w.PlainItem("  Help  ", help)
 }
 
@@ -43,23 +49,14 @@ func NextStep(w tty.Stream, next, help string) {
 // of the output already shows. If verbose is true, it also prints when the problem started, what Matriarch is doing
 // about it, and its runbook, except for problems of the lowest severity.
 func Problems(w tty.Stream, cluster view.Cluster, verbose bool) {
-	firstNode := map[string]string{} // maps a list of parameters that need a restart to the first node with that list
-	for _, t := range cluster.Problems {
-		if t.Code == view.ProblemRestartPending {
-			parameters := strings.TrimPrefix(t.Text, t.Headline)
-			if first := firstNode[parameters]; first == "" {
-				firstNode[parameters] = t.Node
-			} else if strings.Contains(parameters, "; ") {
-				t.Text = t.Headline + ": the same parameters as on " + first
-			}
-		}
+	for _, t := range view.MergeProblems(cluster.Problems) {
 		w.Item(GradeStyle(t.Grade), t.Grade.Sign()+" ", t.Text)
 		verbose := verbose && t.Grade != view.Note
 		if verbose && !t.Since.IsZero() {
 			w.PlainItem("  Since ", Time(t.Since))
 		}
 		if verbose && t.Reaction != cluster.Summary.Reaction {
-			w.PlainItem("  Now   ", t.Reaction)
+			printReaction(w, t.Reaction)
 		}
 		switch {
 		case t.Next == cluster.Summary.Next:

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"matriarch/consensus"
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
@@ -95,6 +96,22 @@ func (e *Env) LastSeen(s *fsm.State) map[fsm.NodeID]time.Duration {
 	for id := range s.Nodes {
 		if ago, ok := l.SinceKeepalive(id); ok {
 			out[id] = ago
+		}
+	}
+	return out
+}
+
+// Lags returns the standbys' lags from the last keepalive of each primary. It returns nil unless this node leads.
+func (e *Env) Lags(s *fsm.State) map[fsm.NodeID]lease.Lag {
+	l := e.Leading.Load()
+	if l == nil {
+		return nil
+	}
+	out := map[fsm.NodeID]lease.Lag{}
+	for id, n := range s.Nodes {
+		last, _ := l.LastKeepalive(s.Groups[n.Group].Lease.Holder)
+		if lag, ok := last.Lags[id]; ok {
+			out[id] = lag
 		}
 	}
 	return out

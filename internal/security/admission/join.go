@@ -242,6 +242,10 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	if r.TakenProxyAddress != "" && hasProxyInMoveMode(s) {
 		errs = append(errs, rpc.Refusef("%v", config.NewProxyPortError(r.TakenProxyAddress)))
 	}
+	if r.LacksCitus && s.Cluster.Settings.Citus {
+		errs = append(errs, rpc.Refusef("the cluster uses Citus, but the PostgreSQL of the new host has none: "+
+			"install Citus as in docs/guide/install.md#citus"))
+	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
 	if local != joining && local != "" && joining != "" {
 		errs = append(errs, rpc.Refusef("the new host runs matriarch %s, but the cluster runs %s: install the "+

@@ -2,6 +2,7 @@ package tty
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strings"
 )
@@ -46,6 +47,9 @@ func (cs Columns[T]) Pick(names []string, width int) (out Columns[T]) {
 	}
 	return out
 }
+
+// OnRequest is the MinWidth of a column that appears only if the user names it.
+const OnRequest = math.MaxInt
 
 // For returns the columns to print on a stream: the columns that the user selected, or else the default columns for the
 // stream's width.

@@ -3,7 +3,6 @@ package cluster
 import (
 	"bytes"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -19,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/pgmanager/host"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -34,7 +34,7 @@ func Main(m *testing.M) int {
 		guard(dir)
 		return 0
 	}
-	flag.Parse()
+	full.SkipInPlainRun("whole clusters")
 	if testing.Short() {
 		return m.Run()
 	}

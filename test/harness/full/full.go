@@ -5,8 +5,11 @@
 package full
 
 import (
+	"flag"
+	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"strconv"
 	"sync"
 	"testing"
@@ -41,3 +44,19 @@ var Seed = sync.OnceValue(func() uint64 {
 	}
 	return rand.Uint64N(100_000)
 })
+
+// SkipInPlainRun turns on -short if the package runs whole and with the default timeout, as in `go test ./...`, because
+// its tests would take longer. It says what is skipped. Call it from TestMain.
+func SkipInPlainRun(what string) {
+	flag.Parse()
+	if testing.Short() || flag.Lookup("test.run").Value.String() != "" ||
+		flag.Lookup("test.timeout").Value.String() != "10m0s" {
+		return
+	}
+	_ = flag.Set("test.short", "true")
+	out, err := os.OpenFile("/dev/tty", os.O_WRONLY, 0) // go test hides the output of a package that passes.
+	if err != nil {
+		out = os.Stdout
+	}
+	fmt.Fprintf(out, "%s skips %s: run `make test`, or select tests with -run\n", filepath.Base(os.Args[0]), what)
+}

@@ -33,7 +33,7 @@ type Host struct {
 	Real bool                // Citus itself, not the stand-in
 }
 
-// ThisHost returns this machine's newest PostgreSQL, after making sure that Citus or the stand-in is installed.
+// ThisHost returns the PostgreSQL under test. It fails if that has neither Citus nor the stand-in.
 var ThisHost = sync.OnceValues(func() (Host, error) {
 	h := Host{Bin: os.Getenv("MATRIARCH_PG_BIN")}
 	if h.Bin == "" {
@@ -55,7 +55,8 @@ var ThisHost = sync.OnceValues(func() (Host, error) {
 			return h, errors.New("no user postgres to run PostgreSQL as")
 		}
 	}
-	return h, h.install()
+	err := h.findCitus()
+	return h, err
 })
 
 func major(bin string) int {
@@ -63,25 +64,16 @@ func major(bin string) int {
 	return n
 }
 
-// install installs the stand-in unless the real Citus is present. It locks the extension directory, because the tests
-// of several packages or checkouts may call it concurrently.
-func (h *Host) install() error {
-	top, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output() //nolint:noctx // takes milliseconds
-	if err != nil {
-		return fmt.Errorf("find the sources: %w", err)
-	}
+// findCitus sets h.Real. It fails if neither Citus nor the stand-in is installed.
+func (h *Host) findCitus() error {
 	//nolint:noctx // takes milliseconds
 	share, err := exec.Command(filepath.Join(h.Bin, "pg_config"), "--sharedir").Output()
 	if err != nil {
 		return fmt.Errorf("find the extension directory of %s: %w", h.Bin, err)
 	}
-	extensions := filepath.Join(strings.TrimSpace(string(share)), "extension")
-	out, err := exec.Command("flock", extensions, //nolint:noctx // ends with the compiler
-		"make", "-s", "-C", filepath.Join(strings.TrimSpace(string(top)), "test/citus-standin"),
-		"install", "PG_CONFIG="+filepath.Join(h.Bin, "pg_config")).CombinedOutput()
-	control, rerr := os.ReadFile(filepath.Join(extensions, "citus.control"))
-	if rerr != nil {
-		return fmt.Errorf("neither Citus nor the stand-in for %s: make: %w: %s", h.Bin, err, out)
+	control, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(share)), "extension", "citus.control"))
+	if err != nil {
+		return fmt.Errorf("%s has no Citus; `make test` provides a stand-in", h.Bin)
 	}
 	h.Real = !strings.Contains(string(control), "Matriarch test stand-in")
 	return nil

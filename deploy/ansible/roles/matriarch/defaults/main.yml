@@ -33,7 +33,7 @@ matriarch_postgresql_source: pgdg
 matriarch_postgresql_version: 17
 matriarch_upgrade_flags: "" # for upgrade-postgres-major.yml, such as "--dry-run --trust-owners"
 matriarch_citus_source: citus
-matriarch_citus_version: "13.0"
+matriarch_citus_version: "14.0"
 matriarch_pgdg_apt_url: https://apt.postgresql.org/pub/repos/apt
 matriarch_pgdg_apt_key: https://www.postgresql.org/media/keys/ACCC4CF8.asc
 matriarch_pgdg_yum_url: "https://download.postgresql.org/pub/repos/yum/{{ matriarch_postgresql_version }}\
