@@ -158,6 +158,7 @@ linters:
           files: ["**/transport/*.go", "**/transport/pki/*.go", "!$test"]
           allow:
             - $gostd
+            - golang.org/x/sys
             - matriarch/transport/pki$
             - matriarch/internal/util/audit$
             - matriarch/internal/util/dnscache$
@@ -191,6 +192,7 @@ linters:
             - matriarch/citus$
             - matriarch/citus/plan$
             - matriarch/docs/runbooks$
+            - matriarch/pgmanager/pgformat$
             - matriarch/transport/rpc$
             - matriarch/internal/ops/admin$
             - matriarch/internal/authz$
@@ -398,7 +400,7 @@ linters:
     govet:
       enable: [nilness, copylocks, lostcancel]
     exhaustive:
-      explicit-exhaustive-switch: true
+      explicit-exhaustive: true
     errorlint:
       errorf: true
     godot:

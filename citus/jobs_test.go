@@ -22,7 +22,7 @@ func TestFailingJob(t *testing.T) {
 	f.Pool.CloseUnlistedDatabases(nil) // The pool forgets its last search for failing jobs.
 	report, err := f.Pool.Reconcile(t.Context(), f.Term, f.Want())
 	jobs := report.FailingJobs
-	require.Len(t, jobs, 1)
+	require.Len(t, jobs, 1, err)
 	require.Equal(t, 3, jobs[0].Failures)
 	require.Equal(t, "ERROR: no luck", jobs[0].Error)
 	require.False(t, jobs[0].Aborted, jobs)

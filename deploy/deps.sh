@@ -171,20 +171,29 @@ install_missing() {
 # The copy is not in the checkout, which PostgreSQL's account may be unable to read. PostgreSQL finds its files relative
 # to its programs.
 select_installation() {
-  local copy=/var/tmp/matriarch-standin-$UID pg_config=$PG_BIN/pg_config output
+  local copy=/var/tmp/matriarch-standin-$UID pg_config=$PG_BIN/pg_config bin dir output
   mkdir -p .cache
   if has_real_citus; then
     say "Citus $(sed -n "s/^default_version *= *'\(.*\)'.*/\1/p" "$(citus_control_file)"), the real extension"
     echo "${MATRIARCH_PG_BIN:-}" >.cache/pg-bin
     return
   fi
+  bin=$("$pg_config" --bindir)
   mkdir -m 755 "$copy" 2>/dev/null || true
-  [ -O "$copy" ] && [ ! -L "$copy" ] || die "$copy belongs to another user: remove it"
-  (umask 022 && "$pg_config" --bindir --pkglibdir --sharedir --includedir-server |
+  [ "$(LC_ALL=C stat -c %u:%F "$copy")" = "$UID:directory" ] || die "$copy belongs to another user: remove it"
+  (umask 022 && cd / && "$pg_config" --bindir --pkglibdir --sharedir --includedir-server | cut -c2- |
     xargs cp --archive --update --remove-destination --parents -t "$copy")
-  output=$(umask 022 && make -s -C test/citus-standin PG_CONFIG="$pg_config" DESTDIR="$copy" install 2>&1) ||
+  # The builds of conda-forge use only their compiled-in directories, which are followed by room for longer ones.
+  if [[ $("$copy$bin/pg_config" --sharedir) != "$copy"/* ]]; then
+    for dir in $("$pg_config" --pkglibdir --sharedir); do
+      COPY=$copy DIR=$dir perl -0777 -pi -e '$room = "\0" x length $ENV{COPY};
+        s/\Q$ENV{DIR}\E$room\0/$ENV{COPY}$ENV{DIR}\0/g' "$copy$bin"/{postgres,pg_config}
+    done
+  fi
+  [[ $("$copy$bin/pg_config" --sharedir) = "$copy"/* ]] || die "a copy of $PG_BIN does not work: install Citus there"
+  output=$(umask 022 && make -s -C test/citus-standin CC=gcc PG_CONFIG="$pg_config" DESTDIR="$copy" install 2>&1) ||
     die "could not build the Citus stand-in:"$'\n'"$output"
-  echo "$copy$("$pg_config" --bindir)" >.cache/pg-bin
+  echo "$copy$bin" >.cache/pg-bin
   say "Citus is not installed: using a stand-in, in a copy of PostgreSQL in $copy that 'make clean' removes"
 }
 
@@ -254,7 +263,7 @@ fetch_node_postgres() {
 # The release of the distribution fixes the versions. Only the C library must be that of the system.
 fetch_mkdocs() {
   local dir=$PWD/.cache/mkdocs output packages
-  [ ! -x "$dir/mkdocs" ] || [ ! -d "$dir/usr/lib/python3/dist-packages/material" ] || return 0
+  ! grep -qs mkdocs/themes "$dir/mkdocs" || return 0 # An older download has no theme.
   is_debian_or_ubuntu || die "MkDocs comes from the packages of Debian or Ubuntu, and this system is neither"
   say "downloading MkDocs into .cache, to build the manual"
   if can_be_root; then
@@ -270,7 +279,7 @@ fetch_mkdocs() {
 #!/bin/sh
 root=$(cd "$(dirname "$0")" && pwd) arch=$(uname -m)-linux-gnu
 export LD_LIBRARY_PATH="$root/usr/lib/$arch:$root/lib/$arch"
-export PYTHONHOME="$root/usr" PYTHONPATH="$root/usr/lib/python3/dist-packages"
+export PYTHONHOME="$root/usr" PYTHONPATH="$root/usr/lib/python3/dist-packages:$root/usr/share/mkdocs/themes"
 exec "$root/usr/bin/python3" -s -m mkdocs "$@"
 END
   chmod 755 "$dir/mkdocs"

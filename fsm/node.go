@@ -198,14 +198,13 @@ func (c Join) apply(e transition) Result {
 // checkNotLost refuses a new member of a group whose data was abandoned. The member would wait for a primary forever,
 // and would keep the group's number from being reused.
 func checkNotLost(e transition, id GroupID) Result {
-	const reason = "cannot join group %d, because its data was abandoned: join another group, or first "
 	switch g := e.Groups[id]; {
 	case g.Lost && g.Retired:
 		return refuse("cannot join group %d, because its data was abandoned: join another group, or first remove all "+
 			"of its nodes with 'matriarch remove NODE'", id)
 	case g.Lost:
 		return refuse("cannot join group %d, because its data was abandoned: join another group, or first finish its "+
-			"removal; if the group is lost permanently, run 'matriarch citus remove-group %s --accept-data-loss'", id,
+			"removal; if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'", id,
 			id)
 	}
 	return done
@@ -344,19 +343,19 @@ func (c NodeRemove) apply(e transition) Result {
 	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.Lost:
 		return refuse("node %s is the only node of group %d, whose removal from the Citus metadata is not finished; "+
-			"if the group is lost permanently, run 'matriarch citus remove-group %s --accept-data-loss'", n.Name,
+			"if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'", n.Name,
 			n.Group, n.Group)
 	case g.Lost: // No election will need the member.
 	case only && g.SystemID != "" && n.Group != 0:
 		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first "+
-			"(matriarch citus remove-group %s)", n.Name, n.Group, n.Group)
+			"(matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
 	case only && g.SystemID != "":
 		return refuse("node %s is the only database node%s, whose data would be lost", n.Name, e.Label(n.Group).Of())
 	case g.Lease.Holder == c.Node:
 		return refuse("node %s is the primary%s: switch over to another node first", n.Name, e.Label(n.Group).Of())
 	case n.Group != 0 && !g.HasHolder() && g.SystemID != "" && g.mayHaveOnlyCopy(c.Node):
 		return refuse("node %s may have the only copy of commits of group %d, which has no primary; if the group is "+
-			"lost permanently, run 'matriarch citus remove-group %s --accept-data-loss'", n.Name, n.Group, n.Group)
+			"lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'", n.Name, n.Group, n.Group)
 	case slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(c.Node) }):
 		return refuse("node %s is a synchronous standby%s: stop it and wait until the primary has removed it from "+
 			"synchronous_standby_names", n.Name, e.Label(n.Group).Of())

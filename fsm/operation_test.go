@@ -234,7 +234,7 @@ func TestScheduledOperation(t *testing.T) {
 	require.True(t, res.OK, res)
 	require.Nil(t, g.Op)
 	require.Nil(t, g.Scheduled)
-	require.Contains(t, g.LastOp.Reason.Args[0].Value, "no primary that accepts writes", g.LastOp)
+	require.Contains(t, g.LastOp.Reason.String(), "no primary that accepts writes")
 }
 
 // TestPrimaryOpensEarlyAfterCleanShutdown checks that a new primary with all WAL of its cleanly stopped predecessor

@@ -55,12 +55,12 @@ func TestRestore(t *testing.T) {
 			"the future",
 			backedUp, with(begin, func(c *RestoreBegin) { c.To = testTime.Add(time.Hour) }), "is in the future",
 		},
-		{"twice", seq(backedUp, begin), begin, "{abort_"},
+		{"twice", seq(backedUp, begin), begin, "restore --abort"},
 		{"no primary", seq(backedUp, stop), begin, "no running primary"},
 		{
 			"too many retained data directories",
 			seq(backedUp, Tick{map[NodeID]Report{"a": {Conditions: Conditions{AsideLimitReached.With()}}}}), begin,
-			"{delete_aside n-a}",
+			"'matriarch status n-a' lists the directories",
 		},
 		{
 			"under maintenance",
@@ -89,7 +89,7 @@ func TestRestore(t *testing.T) {
 			seq(backedUp, Tick{map[NodeID]Report{"a": {Conditions: Conditions{ArchiveFailing.With("no disk")}}}}),
 			begin, "no disk",
 		},
-		{"a switchover meanwhile", seq(backedUp, begin), requestOp(Switchover, ""), "{abort_"},
+		{"a switchover meanwhile", seq(backedUp, begin), requestOp(Switchover, ""), "restore --abort"},
 
 		{"one of several groups", citusBackedUp, begin, "restore all groups"},
 		{

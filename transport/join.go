@@ -66,8 +66,8 @@ type JoinRequest struct {
 	Point         string          `json:"point,omitempty"`          // the restore point of the host's restored backup
 	From          string          `json:"-"`                        // remote address as the server sees it
 
-	// LacksCitus means that the host's PostgreSQL has no Citus.
-	LacksCitus bool `json:"lacks_citus,omitempty"`
+	// IsCitusMissing means that the host's PostgreSQL has no Citus.
+	IsCitusMissing bool `json:"citus_missing,omitempty"`
 	// JoinsActiveSite means that the operator has named no site. A member then keeps its site.
 	JoinsActiveSite bool `json:"joins_active_site,omitempty"`
 	// Incarnation is the newest incarnation of the cluster that the host has entered, or 0 for a new host.

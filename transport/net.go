@@ -34,8 +34,8 @@ const unackedTimeout = 15 * time.Second
 
 var tcpKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 3 * time.Second, Count: 3}
 
-// Listen implements Network. The kernel reports a new connection only when data arrives, or after a second. The attempts
-// with which other nodes check this host therefore do not wake the process.
+// Listen implements Network. The kernel reports a new connection only when data arrives, or after a second. The
+// attempts with which other nodes check this host therefore do not wake the process.
 func (t TCP) Listen(addr string) (net.Listener, error) {
 	lc := net.ListenConfig{KeepAliveConfig: tcpKeepAlive, Control: func(network, addr string, c syscall.RawConn) error {
 		return cmp.Or(tuneSocket(network, addr, c), setTCPOption(c, unix.TCP_DEFER_ACCEPT, 1))

@@ -53,6 +53,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
+          fetch-depth: 0 # A test builds the previous release.
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:

@@ -37,7 +37,7 @@ func alertsFor(all []monitoring.Alert, code string) (names []string) {
 
 func TestAlertsMatchProblemKinds(t *testing.T) {
 	alerts := mustAlerts(t)
-	name := regexp.MustCompile(`\{\{ \$labels\.\w+ \}\}|\{group\}|\{node\}|\bG\b`)
+	name := regexp.MustCompile(`\{\{ \$labels\.\w+ \}\}|\bNODE\b|\bG\b`)
 	seen := map[string]bool{}
 	for _, a := range alerts {
 		k, ok := view.KindOf(view.ProblemCode(a.Labels["code"]))
@@ -50,9 +50,8 @@ func TestAlertsMatchProblemKinds(t *testing.T) {
 		if k.Grade == view.Note {
 			severity = "ticket"
 		}
-		wantNext := strings.ReplaceAll(nextStep(k), "{runbook}", "matriarch runbook "+k.Runbook)
 		want := []string{
-			string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(wantNext, "_"),
+			string(k.Grade), severity, "matriarch runbook " + k.Runbook, name.ReplaceAllString(nextStep(k), "_"),
 		}
 		gotNext := name.ReplaceAllString(a.Annotations["next"], "_")
 		got := []string{a.Labels["grade"], a.Labels["severity"], a.Annotations["runbook"], gotNext}

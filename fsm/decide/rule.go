@@ -17,7 +17,8 @@ type Rule[F, A any] struct {
 	Why  string
 	When func(F) bool
 	Then func(F) (action A, reason fsm.Reason)
-	// Action and Reason replace Then in a rule whose decision does not depend on the facts.
+	// Action and Reason replace Then in a rule whose decision does not depend on the facts. They are ignored if
+	// Then is set.
 	Action A
 	Reason fsm.Reason
 

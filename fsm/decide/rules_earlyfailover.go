@@ -177,7 +177,7 @@ func (f GroupFacts) earlyFailoverObstacle() fsm.Reason {
 	}
 	standbys := f.liveStandbys()
 	if !slices.ContainsFunc(standbys, func(id fsm.NodeID) bool { return f.mayWin(f.State.Nodes[id]) }) {
-		return f.explainShortfall(standbys).Or(becausef("no standby can take over%s", fsm.Reason{}))
+		return f.explainShortfall(standbys).Or(becausef("no standby can take over"))
 	}
 	return f.explainShortfall(standbys)
 }

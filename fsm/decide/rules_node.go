@@ -175,7 +175,7 @@ var startingRules = []NodeRule{
 	{
 		ID: "R126", Name: "waiting to retry a failed action",
 		Why:  "a failed action is retried after a delay",
-		When: func(f Facts) bool { return f.Backoff > 0 && !f.Primary },
+		When: func(f Facts) bool { return f.Backoff > 0 && !f.Primary }, // A primary's other rules must still apply.
 		Then: func(f Facts) (Action, fsm.Reason) {
 			return nil, becausef("retrying in %s after this error: %s", formatRounded(f.Backoff), f.LastFailure)
 		},

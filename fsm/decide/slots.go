@@ -114,7 +114,8 @@ type slotCase struct {
 }
 
 // slotRules decide what a server does about one permanent slot. The first matching rule applies, and one without an
-// action does nothing. In order, the rules cover dropped slots and name conflicts, a primary's slots, and a standby's slots.
+// action does nothing. In order, the rules cover dropped slots and name conflicts, a primary's slots, and a standby's
+// slots.
 var slotRules = []Rule[slotCase, SlotStep]{
 	{ID: "S090", When: func(c slotCase) bool { return c.Primary && c.Slot.Gone }},
 	{

@@ -125,7 +125,7 @@ func TestReleaseAfterRestartRecordsCleanShutdown(t *testing.T) {
 	}, func(b *fixture) {
 		synctest.Wait()
 		require.NoError(b.t, b.agent.releaser.release(b.t.Context(), 0, epochN(1), fsm.Quote("why")))
-		b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code: Args:[] Value:why} Timeline:0 LSN:0/0 " +
+		b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:why Timeline:0 LSN:0/0 " +
 			"StoppedCleanly:true}")
 	})
 }

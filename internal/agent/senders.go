@@ -134,7 +134,8 @@ func measureLags(senders []decide.Sender) map[fsm.NodeID]lease.Lag {
 	lags := map[fsm.NodeID]lease.Lag{}
 	for _, s := range senders {
 		if s.Streaming && s.Flush != 0 && s.Replay != 0 {
-			lags[s.Node] = lease.Lag{Flush: s.Lag, Replay: s.Lag + max(int64(s.Flush)-int64(s.Replay), 0)}
+			flush := max(s.Lag, 0) // The primary's own position was read first.
+			lags[s.Node] = lease.Lag{Flush: flush, Replay: flush + max(int64(s.Flush)-int64(s.Replay), 0)}
 		}
 	}
 	return lags

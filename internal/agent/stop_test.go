@@ -88,7 +88,7 @@ func TestStepDown(t *testing.T) {
 				b.t.Errorf("calls %v", b.calls)
 			}
 			b.assertOrder("stop immediate=false", "ended",
-				"submit-release {Group:0 Epoch:1.1 Reason:{Code:stopped_cleanly Args:[] Value:} Timeline:2 LSN:0/63 "+
+				"submit-release {Group:0 Epoch:1.1 Reason:PostgreSQL was shut down cleanly Timeline:2 LSN:0/63 "+
 					"StoppedCleanly:true}")
 		})
 	})
@@ -105,7 +105,7 @@ func TestStepDown(t *testing.T) {
 		}, func(b *fixture) {
 			demote(b)
 			time.Sleep(200 * time.Millisecond)
-			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} " +
+			b.assertOrder("submit-release {Group:0 Epoch:1.1 Reason:PostgreSQL has exited " +
 				"Timeline:0 LSN:0/0 StoppedCleanly:false}")
 		})
 	})
@@ -184,7 +184,7 @@ func TestStepDown(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			b.assertOrder("stop immediate=false", "end senders", "stop immediate=true",
-				"submit-release {Group:0 Epoch:1.1 Reason:{Code:server_ended Args:[] Value:} Timeline:0 LSN:0/0 "+
+				"submit-release {Group:0 Epoch:1.1 Reason:PostgreSQL has exited Timeline:0 LSN:0/0 "+
 					"StoppedCleanly:false}")
 		})
 	})

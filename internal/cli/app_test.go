@@ -21,7 +21,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/view"
+	"matriarch/pgmanager/host"
 	"matriarch/test/harness/clitest"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -67,42 +69,44 @@ func TestGolden(t *testing.T) {
 
 func TestUsageErrors(t *testing.T) {
 	for args, want := range map[string]string{
-		"":                              "no command given",
-		"maintenance start":             `unknown command "start" ('matriarch maintenance begin')`,
-		"maintenance stop":              `unknown command "stop" ('matriarch maintenance end')`,
-		"lst":                           `unknown command "lst" (did you mean list?)`,
-		"resume":                        "config set automatic_failover=true",
-		"pause":                         "config set automatic_failover=false",
-		"frobnicate":                    `unknown command "frobnicate": see 'matriarch --help'`,
-		"list --foo":                    "unknown flag --foo: see 'matriarch list --help'",
-		"failover --bogus --help":       "unknown flag --bogus",
-		"-h --bogus":                    "unknown flag --bogus",
-		"list -x":                       "unknown flag -x",
-		"list extra":                    `unexpected argument "extra"`,
-		"list --output xml":             `output "xml" must be table, json or yaml`,
-		"list --interval 0":             "interval",
-		"list --group one":              "invalid value",
-		"list --config":                 "flag --config needs a value",
-		"token":                         "a subcommand is required: list, create, revoke",
-		"token mint":                    `unknown command "mint"`,
-		"token revoke":                  "ID is missing: see 'matriarch token revoke --help'",
-		"token create --ttl 1s":         "ttl",
-		"token create --uses 0":         "uses 0",
-		"transfer-leader a b":           `unexpected argument "b"`,
-		"remove":                        "NODE is missing",
-		"failover":                      "--group is missing",
-		"failover --group 1 --trust":    "--trust requires --candidate",
-		"explain coord-1 --group 0":     "cannot use both",
-		"config set":                    "KEY=VALUE is missing",
-		"config set ttl=1s":             "ttl: 1s must be between 4s and 1m",
-		"config set nope=1":             `unknown setting "nope"`,
-		"join":                          "--token is missing",
-		"sentinel":                      "--socket is missing",
-		"citus":                         "a subcommand is required: status, rebalance, drain, set-password",
-		"citus drain":                   "GROUP is missing",
-		"citus drain two":               `GROUP "two" must be a number`,
-		"citus rebalance --mode x":      `mode "x" must be auto`,
-		"citus rebalance --plan --stop": "cannot be used together",
+		"":                                 "no command given",
+		"maintenance start":                `unknown command "start" ('matriarch maintenance begin')`,
+		"maintenance stop":                 `unknown command "stop" ('matriarch maintenance end')`,
+		"lst":                              `unknown command "lst" (did you mean list?)`,
+		"resume":                           "config set automatic_failover=true",
+		"pause":                            "config set automatic_failover=false",
+		"frobnicate":                       `unknown command "frobnicate": see 'matriarch --help'`,
+		"list --foo":                       "unknown flag --foo: see 'matriarch list --help'",
+		"failover --bogus --help":          "unknown flag --bogus",
+		"-h --bogus":                       "unknown flag --bogus",
+		"list -x":                          "unknown flag -x",
+		"list extra":                       `unexpected argument "extra"`,
+		"list --output xml":                `output "xml" must be table, json or yaml`,
+		"list --interval 0":                "interval",
+		"list --group one":                 "invalid value",
+		"list --config":                    "flag --config needs a value",
+		"token":                            "a subcommand is required: list, create, revoke",
+		"token mint":                       `unknown command "mint"`,
+		"token revoke":                     "ID is missing: see 'matriarch token revoke --help'",
+		"token create --ttl 1s":            "ttl",
+		"token create --uses 0":            "uses 0",
+		"transfer-leader a b":              `unexpected argument "b"`,
+		"remove":                           "NODE is missing",
+		"failover":                         "--group is missing",
+		"failover --group 1 --trust":       "--trust requires --candidate",
+		"explain coord-1 --group 0":        "cannot use both",
+		"config set":                       "KEY=VALUE is missing",
+		"config set ttl=1s":                "ttl: 1s must be between 4s and 1m",
+		"config set synchronous_mode=true": "is a setting of Patroni: use mode=on",
+		"psql -c CHECKPOINT":               "psql's own -c must follow --",
+		"config set nope=1":                `unknown setting "nope"`,
+		"join":                             "--token is missing",
+		"sentinel":                         "--socket is missing",
+		"citus":                            "a subcommand is required: status, rebalance, drain, set-password",
+		"citus drain":                      "GROUP is missing",
+		"citus drain two":                  `GROUP "two" must be a number`,
+		"citus rebalance --mode x":         `mode "x" must be auto`,
+		"citus rebalance --plan --stop":    "cannot be used together",
 		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 2d must be",
 		"demo fly":  `unknown command "fly"`,
 		"demo kill": "NODE is missing",
@@ -251,6 +255,55 @@ func TestRootRefusesConfigurationWritableByOthers(t *testing.T) {
 	code, out := run(file, "bootstrap", "--state-dir", t.TempDir())
 	if code != 1 || !strings.Contains(out, file+" can be modified by") {
 		t.Errorf("bootstrap: exit %d: %s", code, out)
+	}
+}
+
+func TestVersionFlag(t *testing.T) {
+	got := clitest.Invoke(t, clitest.NewFake(), "", "--version")
+	require.Zero(t, got.Code, got.Err)
+	require.Equal(t, clitest.Invoke(t, clitest.NewFake(), "", "version").Out, got.Out)
+}
+
+func TestPatroniFileIsRecognized(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "patroni.yml")
+	require.NoError(t, os.WriteFile(file, []byte("scope: shop\nname: db1\nrestapi:\n  listen: :8008\n"), 0o600))
+	for _, args := range [][]string{
+		{"-c", file, "list"},
+		{"run", "-c", file},
+		{"--config", file, "bootstrap", "--state-dir", t.TempDir()},
+		{"config", "validate", file},
+	} {
+		var out strings.Builder
+		code := clitest.RunReal(t.Context(), append([]string{"matriarch"}, args...), nil, &out, &out)
+		require.Equal(t, 1, code, args)
+		require.Contains(t, out.String(), "'matriarch takeover check "+file+"'", args)
+	}
+}
+
+// TestMissingCitusChangesNothing uses programs that only print their version, beside a library directory without Citus.
+func TestMissingCitusChangesNothing(t *testing.T) {
+	installation, dir := pgtest.OpenDir(t), filepath.Join(t.TempDir(), "new")
+	bin, lib := filepath.Join(installation, "bin"), filepath.Join(installation, "lib")
+	require.NoError(t, errors.Join(os.Mkdir(bin, 0o755), os.Mkdir(lib, 0o755)))
+	require.NoError(t, os.WriteFile(filepath.Join(lib, "plpgsql.so"), nil, 0o644))
+	for _, name := range host.RequiredPrograms {
+		const script = "#!/bin/sh\necho 'postgres (PostgreSQL) 17.2'\n"
+		require.NoError(t, os.WriteFile(filepath.Join(bin, name), []byte(script), 0o755))
+	}
+	if _, err := host.AccountFor("", dir); err != nil {
+		t.Skipf("needs PostgreSQL's account: %v", err)
+	}
+	for want, args := range map[string][]string{
+		"add --no-citus": {"bootstrap", "--config", dir +
+			"/m.yml", "--state-dir", dir, "--advertise", "127.0.0.1:7400"},
+		"the demo needs Citus": {"demo", "up", "--dir", dir},
+	} {
+		var out strings.Builder
+		code := clitest.RunReal(t.Context(), slices.Concat([]string{"matriarch"}, args, []string{"--pg-bin", bin}), nil,
+			&out, &out)
+		require.Equal(t, 1, code, args)
+		require.Contains(t, out.String(), want)
+		require.NoDirExists(t, dir)
 	}
 }
 

@@ -22,6 +22,9 @@ var (
 	continuation = regexp.MustCompile(`" *\+\s*"|\\\n`)
 	// suggestion matches a command line that is quoted, or that starts a line or a hint.
 	suggestion = regexp.MustCompile("(?m)(?:^ *|\\\\n *|['`\"]|[$:&|] |sudo )(matriarch(?: +[^\\s'`\"\\\\#|;&<>()]+)+)")
+	// otherName matches the application names of Matriarch's sessions, and similar names that are no commands.
+	otherName = regexp.MustCompile(`^matriarch (settings|client probe|conductor term=|rewind|pool check|probe|` +
+		`first commit|try|clone|node|discovery)$`)
 	// placeholder matches a word that is not meant literally.
 	placeholder = regexp.MustCompile(`%|\$|\{|\.\.\.|^\[|^[A-Z]`)
 )
@@ -93,7 +96,7 @@ func TestSuggestedCommandsExist(t *testing.T) {
 	for where, text := range texts {
 		for _, match := range suggestion.FindAllStringSubmatch(text, -1) {
 			checked++
-			if err := checkCommand(app, match[1]); err != nil {
+			if err := checkCommand(app, match[1]); err != nil && !otherName.MatchString(match[1]) {
 				t.Errorf("%s: %s: %v", where, match[1], err)
 			}
 		}

@@ -232,7 +232,9 @@ func (t *term) decideAllGroups(ctx context.Context) (busy bool) {
 			room--
 		}
 		t.stopwatch.setSignsOfLife(id, t.lastSignsOfLife(g))
-		d := Decision{At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason.String(), Class: p.Class, Index: p.Index}
+		d := Decision{
+			At: time.Now(), Rule: p.Rule, Name: p.Name, Reason: p.Reason.String(), Class: p.Class, Index: p.Index,
+		}
 		past := before[id].Past
 		if len(past) == 0 || before[id].Index != p.Index {
 			past = appendDecision(past, d)

@@ -67,12 +67,12 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 
 // Cluster returns the cluster's status as the local node knows it, and not the Raft leader's status. A client that has
 // made a change through this node therefore sees that change in its next request. Only the times of the nodes' last
-// keepalives are fetched from the leader.
+// keepalives, and the standbys' lags, are fetched from the leader.
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
 	st = l.Node.Status(ctx)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
 		leaderStatus, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
-		st.SinceKeepalive = leaderStatus.SinceKeepalive
+		st.SinceKeepalive, st.Lags = leaderStatus.SinceKeepalive, leaderStatus.Lags
 	}
 	if l.Linearizable {
 		ctx, cancel := context.WithTimeout(ctx, admin.Snapshot.Timeout)

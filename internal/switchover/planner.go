@@ -124,7 +124,7 @@ func limitIfRefused(ctx context.Context, err error) (context.Context, context.Ca
 // than as text.
 type refusal struct{ fsm.Reason }
 
-func (r refusal) Error() string { return r.Reason.String() }
+func (r refusal) Error() string { return r.String() }
 
 // checkSlotsCopied returns an error if a switchover candidate does not yet have a copy of each of the primary's logical
 // replication slots.

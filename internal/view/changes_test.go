@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/api/rest"
@@ -32,6 +33,14 @@ func TestChanges(t *testing.T) {
 	}, got); d != "" {
 		t.Error(d)
 	}
+}
+
+func TestOnlyAReplacedPrimaryIsAFailover(t *testing.T) {
+	require.True(t, view.Change{Kind: view.Unplanned, From: "a", To: "b"}.IsFailover())
+	require.True(t, view.Change{Kind: fsm.Failover, From: "a", To: "b"}.IsFailover())
+	require.False(t, view.Change{Kind: view.Unplanned, From: "a", To: "a"}.IsFailover())
+	require.False(t, view.Change{Kind: fsm.Switchover, From: "a", To: "b"}.IsFailover())
+	require.False(t, view.Change{Kind: view.FirstPrimary, To: "a"}.IsFailover())
 }
 
 func TestSwitchoverThatFailsHalfway(t *testing.T) {

@@ -95,14 +95,20 @@ func TestRulesExplainAFault(t *testing.T) {
 	}
 }
 
+func TestOverriddenSettingIsExplained(t *testing.T) {
+	got := view.SettingWarnings(fsm.Conditions{fsm.SettingOverridden.With("f", 3, "fsync", "'off'")})
+	require.Len(t, got, 1)
+	require.Contains(t, got[0], "has no effect: with fsync off")
+}
+
 func TestConditionsAreWordedFromPlainArguments(t *testing.T) {
 	for want, c := range map[string]fsm.Condition{
-		"f line 3: fsync = 'off' has no effect: with fsync off": fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
-		"(set in f line 3); install":                            fsm.SessionLibraryMissing.With("x", "f", 3),
-		"by ALTER ROLE ALL); ":                                  fsm.RoleLibraryMissing.With("x", "", ""),
-		"by ALTER DATABASE d); ":                                fsm.RoleLibraryMissing.With("x", "", "d"),
-		"by ALTER ROLE r DATABASE d); ":                         fsm.RoleLibraryMissing.With("x", "r", "d"),
-		"the required watchdog has failed: the sentinel has":    fsm.CannotPromote.With("", true, true),
+		"f line 3: fsync = 'off' has no effect":              fsm.SettingOverridden.With("f", 3, "fsync", "'off'"),
+		"(set in f line 3); install":                         fsm.SessionLibraryMissing.With("x", "f", 3),
+		"by ALTER ROLE ALL); ":                               fsm.RoleLibraryMissing.With("x", "", ""),
+		"by ALTER DATABASE d); ":                             fsm.RoleLibraryMissing.With("x", "", "d"),
+		"by ALTER ROLE r DATABASE d); ":                      fsm.RoleLibraryMissing.With("x", "r", "d"),
+		"the required watchdog has failed: the sentinel has": fsm.CannotPromote.With("", true, true),
 		"automatic, armed: the watchdog cannot be disarmed": fsm.WatchdogEnabled.With(
 			"automatic", "armed", "", true),
 	} {

@@ -111,6 +111,8 @@ func EndingText(e fsm.Ending) string {
 
 // EventText returns the message for one event in a group's history. Times are shown in the given zone, or in UTC if
 // zone is nil.
+//
+//nolint:revive // The function is a table.
 func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) string {
 	node, by := s.Name(e.Node), when(e.By.String() != "", ", requested by "+e.By.String())
 	repo := wording.RepositoryName(e.Repo)

@@ -1,12 +1,15 @@
 package view_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
+	"matriarch/consensus/lease"
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -39,6 +42,15 @@ func TestLag(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestLagComesFromThePrimary(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord1) // The report of coord-3 is 16 MB older than its primary's.
+	st.Lags = map[fsm.NodeID]lease.Lag{viewtest.Coord3: {Replay: 8}}
+	members := view.Members(st)
+	m := members[slices.IndexFunc(members, func(m view.Member) bool { return m.ID == viewtest.Coord3 })]
+	require.EqualValues(t, 0, *m.ReceiveLag)
+	require.EqualValues(t, 8, *m.ReplayLag)
 }
 
 // TestWithoutLeader checks that a node without a Raft leader shows its own state, and every other node's as unknown.

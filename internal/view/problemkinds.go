@@ -68,6 +68,8 @@ func (s NextStep) String() string {
 var ProblemKinds = ListProblemKinds("", "G", "NODE")
 
 // ListProblemKinds returns ProblemKinds with the texts for one group and node.
+//
+//nolint:revive // The function is a table.
 func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemKind {
 	return []ProblemKind{
 		{

@@ -90,7 +90,12 @@ func (f *problemFinder) addAboutGroup(code ProblemCode, group fsm.GroupID, forma
 // addForGroup records a problem in a group. The problem's full text gets the prefix "group N: ". The problem's
 // headline, a short form for the status summary, does not.
 func (f *problemFinder) addForGroup(code ProblemCode, group fsm.GroupID, format string, args ...any) *Problem {
-	p := f.add(code, group, "", format, args...)
+	return f.addForGroupOn(code, group, "", format, args...)
+}
+
+// addForGroupOn is addForGroup for a problem whose advice names a node.
+func (f *problemFinder) addForGroupOn(code ProblemCode, group fsm.GroupID, node, format string, args ...any) *Problem {
+	p := f.add(code, group, node, format, args...)
 	p.Text = f.st.State.Label(group).Prefix() + p.Text
 	return p
 }
@@ -168,17 +173,24 @@ func findProblems(st Status, c Cluster) []Problem {
 // and its text names the others. A problem that stops writes is never merged.
 func MergeProblems(all []Problem) (merged []Problem) {
 	positions, others := map[string]int{}, map[int][]string{}
+	differs := map[int]bool{} // The next step names a node or a group.
 	for _, p := range all {
 		key := string(p.Code) + strings.ReplaceAll(p.Text, p.Node, "")
 		if at, isRepeated := positions[key]; isRepeated && p.Node != "" && p.Grade != Down {
 			others[at] = append(others[at], p.Node)
+			differs[at] = differs[at] || p.Next != merged[at].Next
 			continue
 		}
 		positions[key] = len(merged)
 		merged = append(merged, p)
 	}
 	for at, nodes := range others {
-		merged[at].Text += " (also " + strings.Join(nodes, ", ") + ")"
+		p := &merged[at]
+		p.Text += " (also " + strings.Join(nodes, ", ") + ")"
+		if differs[at] {
+			p.Step.Advice = strings.TrimSuffix("for each of them, as for "+p.Node+", "+p.Step.Advice, ", ")
+			p.Next = p.Step.String()
+		}
 	}
 	return merged
 }

@@ -84,8 +84,8 @@ func (f *problemFinder) checkBackups(g fsm.Group) {
 	switch b := g.Backups.Last; {
 	case b == nil || b.Succeeded():
 	case b.ChecksumErrors:
-		p := f.addForGroup("checksum-errors", g.ID, "the last backup failed").withDetail(b.Reason.String())
-		p.Node, p.Since = f.st.State.Name(b.Node), b.Ended
+		p := f.addForGroupOn("checksum-errors", g.ID, f.st.State.Name(b.Node), "the last backup failed")
+		p.withDetail(b.Reason.String()).Since = b.Ended
 	case !b.Interrupted():
 		p := f.addForGroup("backup-failed", g.ID, "the last backup failed").withDetail(b.Reason.String())
 		p.Since = b.Ended

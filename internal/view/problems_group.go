@@ -94,11 +94,10 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 		f.addAboutGroup("commits-wait", g.ID, "is in strict mode and waiting for a standby: commits on %s need %s",
 			g.Primary, g.Sync)
 	case !g.Open:
-		p := f.addForGroup(problemPrimaryOpening, g.ID, "writes are unavailable while %s becomes primary", g.Primary)
-		p.Node, p.Since = g.Primary, lost
+		f.addForGroupOn(problemPrimaryOpening, g.ID, g.Primary, "writes are unavailable while %s becomes primary",
+			g.Primary).Since = lost
 	case !raw.Sync.Unknown && !raw.IsSyncEstablished() && k > 0:
-		p := f.addForGroup(problemPrimaryOpening, g.ID, "commits on %s wait for its first standby", g.Primary)
-		p.Node = g.Primary
+		f.addForGroupOn(problemPrimaryOpening, g.ID, g.Primary, "commits on %s wait for its first standby", g.Primary)
 	default:
 		return true
 	}
@@ -161,24 +160,23 @@ func (f *problemFinder) explainElection(p *Problem, g fsm.Group) {
 		p.Reaction = "waits for the members to answer: an election is in progress"
 		p.Step = NextStep{Advice: "wait: an election usually takes a few seconds"}
 	case plan.Class == decide.ClassNoQuorum && len(missing) > 0:
-		p.Reaction = fmt.Sprintf("waits for %s, which may have newer commits (%s)", strings.Join(missing, " or "),
-			plan.Rule)
+		p.Reaction = fmt.Sprintf("waits for %s, which may have newer commits", strings.Join(missing, " or "))
 		p.Step = NextStep{Advice: "start " + strings.Join(missing, " and ")}
 	case plan.Class == decide.ClassNoQuorum && (!allRespond || waited < electionStuckAfter):
-		p.Reaction = "waits until enough members have answered for a safe election (" + plan.Rule + ")"
+		p.Reaction = "waits until enough members have answered for a safe election"
 		p.Step = NextStep{"if this persists", "matriarch explain" + f.st.State.Label(g.ID).Flag()}
 	case plan.Class == decide.ClassNoQuorum:
-		p.Reaction = "promotes no member, because each may be missing acknowledged commits (" + plan.Rule + ")"
+		p.Reaction = "promotes no member, because each may be missing acknowledged commits"
 		p.Step = NextStep{
 			"if the data or WAL of every member is lost, use 'matriarch restore'; for each member's state",
 			"matriarch explain" + f.st.State.Label(g.ID).Flag(),
 		}
 	case plan.Class == decide.ClassNoCandidate:
-		p.Reaction = "has found no member that is eligible for promotion (" + plan.Rule + ")"
+		p.Reaction = "has found no member that is eligible for promotion"
 		p.Step = NextStep{Command: "matriarch explain" + f.st.State.Label(g.ID).Flag()}
 	case plan.Class == decide.ClassAwaitingLeaseEnd:
-		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to expire (%s)", Span(g.Lease.TTL),
-			s.Name(g.Lease.Holder), plan.Rule)
+		p.Reaction = fmt.Sprintf("waits up to %s for the lease of %s to expire", Span(g.Lease.TTL),
+			s.Name(g.Lease.Holder))
 	case g.Op != nil:
 		p.Reaction = describeOperation(s, g)
 	}
@@ -228,8 +226,8 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 		p := f.addForGroup("sync-unknown", g.ID, "the synchronous standbys are unknown after 'matriarch recover'")
 		p.Since = f.st.lastEvent(g.ID, fsm.EventRecovered, "").At
 	case raw.Sync.Overridden:
-		f.addForGroup(problemSyncOverridden, g.ID, "synchronous_standby_names on %s was changed outside "+
-			"Matriarch, so its standbys may be missing commits", g.Primary).Node = g.Primary
+		f.addForGroupOn(problemSyncOverridden, g.ID, g.Primary, "synchronous_standby_names on %s was changed outside "+
+			"Matriarch, so its standbys may be missing commits", g.Primary)
 	case g.Degraded && k > 0:
 		p := f.addForGroup("degraded", g.ID, "commits wait for %s instead of %d", Pluralize(k, "standby", "standbys"),
 			g.SyncCount)
@@ -238,9 +236,8 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 		p := f.addForGroup("degraded", g.ID, "commits are not replicated: %s has no synchronous standby", g.Primary)
 		p.Since, p.Step = f.unreplicatedSince(raw), f.degradedHint(g.ID)
 	case len(g.Joint) > 0:
-		p := f.addForGroup("sync-changing", g.ID, "the synchronous standbys are changing from %s",
+		f.addForGroupOn("sync-changing", g.ID, g.Primary, "the synchronous standbys are changing from %s",
 			strings.Join(g.Joint, " to "))
-		p.Node = g.Primary
 	}
 }
 

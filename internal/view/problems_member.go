@@ -184,7 +184,7 @@ func (f *problemFinder) addUnhealthyMember(m Member, n fsm.Node) {
 	switch plan := f.st.LeaderDecisions[m.Group]; plan.Class {
 	case decide.ClassUnhealthyStays: // Only the Raft leader's decision has the reason.
 		p.Text = plan.Reason
-		p.Reaction = "keeps " + m.Name + " as the primary (" + plan.Rule + ")"
+		p.Reaction = "keeps " + m.Name + " as the primary"
 		if g := f.st.State.Groups[m.Group]; decide.RestartMayCure(n.Report) && !g.KeepUnhealthy && !g.AutoFailoverOff {
 			p.Reaction = "restarts PostgreSQL on " + m.Name + " if it stays hung"
 			return

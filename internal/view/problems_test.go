@@ -127,7 +127,7 @@ var problemCases = []struct {
 		}),
 	},
 	{
-		"superseded", "coord-1 belongs to a cluster that 'matriarch recover' has replaced by incarnation 2", 0,
+		"superseded", "coord-1 belongs to a cluster that 'matriarch recover' has replaced", 0,
 		statusWith(func(st *view.Status) {
 			st.Superseded = &fsm.Superseded{Incarnation: 2, Node: "n", Address: "n:7400"}
 		}),
@@ -832,7 +832,7 @@ func TestHeadlines(t *testing.T) {
 func TestSummaryFields(t *testing.T) {
 	want := view.Summary{
 		Grade: view.Down, Sign: "X", Headline: "Group 1 is not accepting writes (for 12 s)",
-		Reaction: "waits for work1-1 or work1-2, which may have newer commits (C310)",
+		Reaction: "waits for work1-1 or work1-2, which may have newer commits",
 		Next:     "start work1-1 and work1-2", Runbook: "no-primary",
 		LastChange: "7 s ago in group 1: work1-2 stopped being primary (unplanned)",
 		Help:       "matriarch runbook no-primary", Key: "Group 1 is not accepting writes",
@@ -949,4 +949,21 @@ func TestPotentialStandbyIsNoProblem(t *testing.T) {
 			t.Errorf("%+v", p)
 		}
 	}
+}
+
+func TestMergeProblems(t *testing.T) {
+	problem := func(code view.ProblemCode, grade view.Grade, node, text string) view.Problem {
+		return view.Problem{Code: code, Grade: grade, Node: node, Text: node + text}
+	}
+	var got []string
+	for _, p := range view.MergeProblems([]view.Problem{
+		problem("clients-fail", view.Down, "db1", " fails"), problem("clients-fail", view.Down, "db2", " fails"),
+		problem("node-silent", view.Risk, "db1", " is down"), problem("node-silent", view.Risk, "db10", " is down"),
+		problem("bad-setting", view.Note, "db1", ": a"), problem("bad-setting", view.Note, "db2", ": b"),
+		problem("bad-setting", view.Note, "db3", ": a"), problem("bad-setting", view.Note, "db4", ": a"),
+	}) {
+		got = append(got, p.Text)
+	}
+	want := []string{"db1 fails", "db2 fails", "db1 is down (also db10)", "db1: a (also db3, db4)", "db2: b"}
+	require.Equal(t, want, got)
 }

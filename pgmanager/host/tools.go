@@ -71,8 +71,8 @@ func (t Tools) MissingLibraries(parameter, libraries string) (missing []string) 
 	return missing
 }
 
-// LacksCitus reports whether the library of Citus is certainly not installed.
-func (t Tools) LacksCitus() bool {
+// IsCitusMissing reports whether the library of Citus is certainly not installed.
+func (t Tools) IsCitusMissing() bool {
 	return len(t.MissingLibraries("shared_preload_libraries", "citus")) > 0
 }
 

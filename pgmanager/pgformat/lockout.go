@@ -18,9 +18,10 @@ var (
 // the zero Condition. The client probe cannot detect this situation, because a separate pg_hba.conf line admits the
 // probe's role. Without databases, a login to any database is sufficient.
 //
-// The function finds the two usual mistakes: no line admits the clients, or one earlier line rejects all roles. There
-// is no lockout if all lines that admit clients are for the Unix socket. A column that cannot be evaluated, such as a
-// host name, an @file or a group, is assumed to admit a client.
+// The function finds the two usual errors: no line admits the clients, or one earlier line rejects all roles. There
+// is no lockout if all lines that admit clients are for the Unix socket, or for the other IP family than that of the
+// server's address. A column that cannot be evaluated, such as a host name, an @file or a group, is assumed to admit a
+// client.
 func (h HBA) FindLockout(databases []string) fsm.Condition {
 	if !h.ExpectsClients {
 		return fsm.Condition{}
@@ -46,7 +47,7 @@ func (h HBA) FindLockout(databases []string) fsm.Condition {
 func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 	var rejecting []Rule
 	var cause string // the first reject line that makes a later line ineffective
-	var admitsSocket, hasTCPLine bool
+	var admitsSocket, admitsOtherFamily, hasTCPLine bool
 	for _, rule := range rules {
 		line := rule.Line
 		switch {
@@ -54,14 +55,19 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 		case line.Word(line.MethodColumn()) == "reject":
 			rejecting = append(rejecting, rule)
 		case line.Word(typeColumn) == "local":
-			admitsSocket = true
+			admitsSocket = admitsSocket || h.mayAdmitOrdinaryClient(line, database)
 		case h.mayAdmitOrdinaryClient(line, ""):
 			hasTCPLine = true
 			if !h.mayAdmitOrdinaryClient(line, database) || h.NoTLS && line.Word(typeColumn) == "hostssl" {
 				continue
 			}
-			for _, sources := range h.listClientNetworks(line) {
-				at := slices.IndexFunc(rejecting, func(r Rule) bool { return rejectsAll(r.Line, line, database, sources) })
+			networks := h.listClientNetworks(line)
+			admitsOtherFamily = admitsOtherFamily || len(networks) == 0
+			for _, sources := range networks {
+				at := slices.IndexFunc(rejecting, func(r Rule) bool {
+					return rejectsAll(r.Line, line, database,
+						sources)
+				})
 				if at < 0 {
 					return fsm.Condition{}
 				}
@@ -69,7 +75,7 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 			}
 		}
 	}
-	if admitsSocket && !hasTCPLine {
+	if admitsSocket && !hasTCPLine || admitsOtherFamily && cause == "" {
 		return fsm.Condition{}
 	}
 	return fsm.ClientsLockedOut.With(cause, database)
@@ -106,12 +112,8 @@ func isLiteralName(t fsm.AuthToken) bool {
 	return !isIndirect(t) && (t.Quoted || !strings.HasPrefix(t.Text, "+") && !slices.Contains(keywords, t.Text))
 }
 
-// listClientNetworks returns the networks from which a TCP line may admit clients. For the address "all", these are
-// the IP family of the server's address, or both families if that address is a host name.
-func (h HBA) listClientNetworks(line fsm.AuthLine) []netip.Prefix {
-	if network, ok := ruleNetwork(line); ok {
-		return []netip.Prefix{network.Masked()}
-	}
+// listFamilies returns the IP family of the server's address, or both families if that address is a host name.
+func (h HBA) listFamilies() []netip.Prefix {
 	switch address, err := netip.ParseAddr(h.Address); {
 	case err != nil:
 		return []netip.Prefix{allIPv4, allIPv6}
@@ -119,4 +121,18 @@ func (h HBA) listClientNetworks(line fsm.AuthLine) []netip.Prefix {
 		return []netip.Prefix{allIPv4}
 	}
 	return []netip.Prefix{allIPv6}
+}
+
+// listClientNetworks returns the networks from which a TCP line may admit clients that can reach the server.
+func (h HBA) listClientNetworks(line fsm.AuthLine) []netip.Prefix {
+	network, ok := ruleNetwork(line)
+	switch {
+	case line[addressColumn][0].IsKeyword("all"):
+		return h.listFamilies()
+	case !ok:
+		return []netip.Prefix{allIPv4, allIPv6}
+	case network.Masked().Addr().IsLoopback() || slices.ContainsFunc(h.listFamilies(), network.Overlaps):
+		return []netip.Prefix{network.Masked()}
+	}
+	return nil
 }

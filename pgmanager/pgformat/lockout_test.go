@@ -56,7 +56,9 @@ func TestFindLockoutOfManagedDatabases(t *testing.T) {
 		// No line matches.
 		{ipv4, "local all all peer;host app all all md5", true},
 		{ipv4, "host replication all all md5", true},
+		{ipv4, "local all postgres peer;host replication all all md5", true},
 		// Only local clients are intended.
+		{ipv4, "host all all 0.0.0.0/0 reject;host all all localhost md5", false},
 		{ipv4, "local all all peer", false},
 		{ipv4, "host all all 127.0.0.1/32 md5;host all all all reject;default", false},
 		{ipv4, "host all all ::1/128 md5;host all all all reject;default", false},

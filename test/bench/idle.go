@@ -64,7 +64,8 @@ func reportIdle(ctx context.Context, o options, name string, s system, out io.Wr
 	if !isMatriarch {
 		return reportTotalCPU(out, &contender{name: name + " with one database", cluster: s}, sleep)
 	}
-	managed, unmanaged := &contender{name: name, cluster: m}, &contender{name: "no manager", cluster: m, isUnmanaged: true}
+	managed := &contender{name: name, cluster: m}
+	unmanaged := &contender{name: "no manager", cluster: m, isUnmanaged: true}
 	err = reportTotalCPU(out, managed, func() error {
 		nodes, took, err := measureIdle(ctx, m)
 		if err == nil {
@@ -98,7 +99,8 @@ func enlargeCluster(ctx context.Context, o options, s system) error {
 	const shardsPerTable = 500
 	for done := 0; done < o.shards; done += shardsPerTable {
 		sql := fmt.Sprintf("CREATE TABLE t%d (id int PRIMARY KEY); "+
-			"SELECT create_distributed_table('t%[1]d', 'id', shard_count => %d)", done, min(shardsPerTable, o.shards-done))
+			"SELECT create_distributed_table('t%[1]d', 'id', shard_count => %d)", done, min(shardsPerTable,
+			o.shards-done))
 		if err := o.runSQL(ctx, s, sql); err != nil {
 			return err
 		}

@@ -47,7 +47,8 @@ func measurePauses(ctx context.Context, o options, m *matriarch, out io.Writer) 
 			medians, longest = append(medians, spreadOf(waits).Median), append(longest, slices.Max(waits))
 		}
 		s := spreadOf(longest)
-		fmt.Fprintf(out, "%d of %d sessions busy, no error: median wait %.0f ms, longest %.0f ms (%.0f-%.0f) in %d runs\n",
+		fmt.Fprintf(out,
+			"%d of %d sessions busy, no error: median wait %.0f ms, longest %.0f ms (%.0f-%.0f) in %d runs\n",
 			count.busy, count.all, spreadOf(medians).Median, s.Median, s.Min, s.Max, s.N)
 	}
 	return nil

@@ -25,7 +25,8 @@ const (
 	steadySettleTime = 3 * time.Second
 	// steadyWarmUp is the beginning of each run of pgbench, in which Citus connects to the workers. It is not counted.
 	steadyWarmUp = time.Second
-	// suspendedTTL is a lease that outlasts the turns of the other contenders. It changes no interval of either manager.
+	// suspendedTTL is a lease that outlasts the turns of the other contenders. It changes no interval of either
+	// manager.
 	suspendedTTL = 60
 
 	steadyTableSQL = `CREATE TABLE accounts (id int PRIMARY KEY, balance int) WITH (fillfactor = 50);

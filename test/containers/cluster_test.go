@@ -66,7 +66,8 @@ func eventually(t *testing.T, check func() error) {
 	defer cancel()
 	var last error
 	require.NoError(t, poll.Until(ctx, 300*time.Millisecond, func() (bool,
-		error) {
+		error,
+	) {
 		last = check()
 		return last == nil, nil
 	}))

@@ -66,6 +66,13 @@ func TestCompose(t *testing.T) {
 
 	c.checkSwitchoversKeepSessions(t)
 
+	c.runStep(t, "file modes changed by fsGroup", func(t *testing.T) {
+		const state = "/var/lib/matriarch/node"
+		// The kubelet changes a directory after its contents.
+		runCommand(t, c.command("work1-2", "chmod", "g+rwx", state+"/pgdata", state)...)
+		awaitOutput(t, "mode 700", c.command("work1-2", "stat", "-c", "mode %a", state+"/pgdata")...)
+	})
+
 	c.runStep(t, "crashed agent", func(t *testing.T) {
 		node := c.findPrimary(t, 2)
 		readPostmaster := c.command(node, "head", "-3", "/var/lib/matriarch/node/pgdata/postmaster.pid")

@@ -2,9 +2,12 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,7 +16,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
+	clusterdriver "matriarch/test/harness/driver"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
 )
 
 // TestMixedVersions runs the current binary together with a binary of the next protocol version, through a failover,
@@ -87,6 +92,63 @@ func TestMixedVersions(t *testing.T) {
 	})
 	w.Check()
 	waitSameTimeline(t, c)
+}
+
+// TestUpgradeFromFirstRelease upgrades a Citus cluster of release 0.1.0 as the guide says, while a client writes.
+func TestUpgradeFromFirstRelease(t *testing.T) {
+	full.Only(t)
+	needsCitus(t)
+	t.Parallel()
+	c := cluster.New(t)
+	c.Bin = cluster.BuildRelease(t, "0.1.0", "0b6dcc21")
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	c.UsesDefaultProxy = true
+	first := c.Bootstrap("c1", longLease)
+	c.Join(0, "c2")
+	c.Join(1, "w1", "w2")
+	awaitSettled := func(n *cluster.Node) {
+		c.Eventually(n.Name+" lists no problem", func() error {
+			list, err := clusterdriver.Parse[view.Cluster]([]byte(n.CLI("list", "--output", "json").Out), nil)
+			return errors.Join(err, clusterdriver.CheckSettled(list, len(c.Nodes)))
+		})
+	}
+	awaitSettled(first)
+	first.Exec("app", "CREATE TABLE numbers (n bigint)", "SELECT create_distributed_table('numbers', 'n')")
+	w := first.WriteTo("numbers")
+	epochs := []fsm.Epoch{c.GroupState(0).Epoch, c.GroupState(1).Epoch}
+
+	leader := c.Leader()
+	for _, n := range append(others(c.Nodes, leader), leader) {
+		n.Stop()
+		n.UseBinary(cluster.Program(t))
+		n.Start()
+		c.WaitState(n.Name+" runs the new version", func(st view.Status) error {
+			if is := st.State.Nodes[n.ID()].Protocol; is != fsm.Protocol {
+				return fmt.Errorf("it reports protocol version %d", is)
+			}
+			return nil
+		})
+		awaitSettled(n)
+	}
+	mustRun(t, first, "upgrade", "finish")
+	c.WaitHealthy()
+	require.Equal(t, epochs, []fsm.Epoch{c.GroupState(0).Epoch, c.GroupState(1).Epoch}, "a primary has changed")
+
+	lost := c.WaitPrimary(1)
+	lost.PowerOff()
+	c.WaitPrimary(1, lost)
+	c.Eventually("status passes after a failover", func() error {
+		if r := first.CLI("status", "--check"); r.Code != 0 {
+			return errors.New(r.Out)
+		}
+		return nil
+	})
+	w.Stop()
+	present, err := first.Numbers("numbers")
+	require.NoError(t, err)
+	tally := w.Tally(slices.Collect(maps.Keys(present)))
+	require.NotZero(t, tally.Acknowledged)
+	require.Zero(t, tally.Lost)
 }
 
 // TestSnapshotRestore restores the cluster state from a snapshot file, on a host that has lost everything except

@@ -12,14 +12,18 @@ readonly ATTACHMENTS=(
   deploy/ansible/roles/matriarch/defaults/main.yml
   deploy/compose/config/declaration.yaml
   deploy/helm/matriarch/values.yaml
+  docs/architecture.svg
+  docs/outages.svg
   docs/page.png
+  internal/api/ui/static/icon.svg
 )
 
 rm -rf .cache/pages
 mkdir -p .cache/pages
 find . \( -path './.*' -o -path ./bin -o -path ./dist -o -path ./site -o -path './*-out' \) -prune -o \
   -name '*.md' -exec cp --parents -t .cache/pages "${ATTACHMENTS[@]}" {} +
-grep -ohP '\]\(\.\./\.\./\K[^)]+\.go(?=\))' docs/*/*.md | sort -u | xargs cp --parents -t .cache/pages
+# A Go file gets the suffix .txt, so that browsers show it, and the go command finds no packages in site/.
+grep -ohP '\]\(\.\./\.\./\K[^)]+\.go(?=\))' docs/*/*.md | xargs -I{} install -D -m 644 {} .cache/pages/{}.txt
 
 .cache/mkdocs/mkdocs build --config-file tools/docs/mkdocs.yml
 echo "built site/; to read and search it, run: python3 -m http.server --bind 127.0.0.1 --directory site"

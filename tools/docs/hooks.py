@@ -24,6 +24,7 @@ def on_config(config):
 
 def on_page_markdown(markdown, **_):
     """Indents the contents of list items by four columns, which MkDocs requires and GitHub does not."""
+    markdown = re.sub(r"(\]\(\.\./[^)]+\.go)\)", r"\1.txt)", markdown)  # See build.sh.
     lines = []
     margins = []  # These are the columns at which the contents of the open items start.
     is_in_code = False

@@ -8,9 +8,12 @@ hooks: [hooks.py]
 plugins: [search]
 
 theme:
-  name: mkdocs # In Debian 12, the theme readthedocs is missing some of its scripts.
-  highlightjs: false # It would be loaded from another site.
-  navigation_depth: 3
+  name: material
+  font: false # The fonts would be loaded from another site.
+  logo: internal/api/ui/static/icon.svg
+  favicon: internal/api/ui/static/icon.svg
+  palette: { primary: blue grey, accent: indigo }
+  features: [navigation.top, search.highlight, search.suggest]
 
 markdown_extensions:
   - pymdownx.superfences # It allows code blocks in lists.
@@ -36,6 +39,8 @@ nav:
       - docs/guide/replication.md
       - docs/guide/backup.md
       - docs/guide/citus.md
+      - docs/guide/major-upgrade.md
+      - docs/guide/second-site.md
       - docs/guide/access.md
       - docs/guide/monitoring.md
       - docs/guide/containers.md
@@ -47,6 +52,8 @@ nav:
   - Deployment: [deploy/README.md, deploy/*/README.md]
   - Internals:
       - docs/internals/design.md
+      - docs/internals/failover.md
+      - docs/internals/switchover.md
       - docs/internals/*.md
       - docs/internals/adr/README.md
       - CONTRIBUTING.md

@@ -10,7 +10,6 @@ import (
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
-	citusplan "matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
 	"matriarch/internal/authz"
@@ -83,7 +82,7 @@ func metadataSection(d view.CitusStatus, age time.Duration) section {
 		}
 		for _, n := range d.Nodes {
 			if i := slices.IndexFunc(n.Rows, isWanted); i >= 0 {
-				if copies++; n.Group == 0 && want.Role == citusplan.RolePrimary {
+				if copies++; n.Group == 0 && want.Role == plan.RolePrimary {
 					shards = either(n.Rows[i].TakesShards, "yes", "no")
 				}
 			}

@@ -90,8 +90,8 @@ func jobsAction(
 		return run(f.CancelOnInterrupt(c.Context), f.Ops, backupops.BackupOptions{
 			Settings: st.State.Cluster.Settings.Backups, Groups: groups, Full: c.Bool("full"),
 			OnDone: func(g fsm.GroupID, title string, took time.Duration) {
-				_ = f.Done("%s", fmt.Sprintf("%s%s done in %s", st.State.Label(g).Prefix(), title,
-					fsm.FormatDuration(took.Round(time.Second))))
+				_ = f.Done("%s%s done in %s", st.State.Label(g).Prefix(), title,
+					fsm.FormatDuration(took.Round(time.Second)))
 			},
 		})
 	})

@@ -75,7 +75,7 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 // checkPrograms returns an error if PostgreSQL or Citus is missing.
 func (d *Demo) checkPrograms() error {
 	tools, err := host.FindTools(d.cfg.PGBin)
-	if err == nil && !d.cfg.IsPlain && tools.LacksCitus() {
+	if err == nil && !d.cfg.IsPlain && tools.IsCitusMissing() {
 		return fmt.Errorf("the demo needs Citus, and the PostgreSQL in %s has none: install Citus as in "+
 			"docs/guide/install.md#citus, or run 'make demo' in Matriarch's source tree", tools.Dir)
 	}

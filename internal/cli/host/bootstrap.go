@@ -131,7 +131,7 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	if opts.proxy.isPortTaken(opts.cfg) {
 		hostErr = errlist.Join(hostErr, config.NewProxyPortError(opts.proxy.listen))
 	}
-	if opts.cfg.Citus.Enabled && !opts.adopt && opts.fromBackup == nil && tools.LacksCitus() {
+	if opts.cfg.Citus.Enabled && !opts.adopt && opts.fromBackup == nil && tools.IsCitusMissing() {
 		hostErr = errlist.Join(hostErr, fmt.Errorf("the PostgreSQL in %s has no Citus: add --no-citus for plain "+
 			"PostgreSQL, or install Citus as in docs/guide/install.md#citus", tools.Dir))
 	}

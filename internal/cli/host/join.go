@@ -184,7 +184,7 @@ func fetchClusterObjections(
 		return nil
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, tools.Version.Major())
-	req.LacksCitus = tools.LacksCitus()
+	req.IsCitusMissing = tools.IsCitusMissing()
 	if opts.proxy.isPortTaken(cfg) {
 		req.TakenProxyAddress = opts.proxy.listen
 	}
@@ -206,7 +206,7 @@ func requestMembership(
 		return res, false, err
 	}
 	req, err := newJoinRequest(cfg.Complete(), pending, tools.Version.Major())
-	req.LacksCitus = tools.LacksCitus()
+	req.IsCitusMissing = tools.IsCitusMissing()
 	if opts.proxy.isPortTaken(*cfg) {
 		req.TakenProxyAddress = opts.proxy.listen
 	}

@@ -186,6 +186,9 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		database, args = args[0], args[1:]
 	}
+	if _, err := os.Stat(f.ConfigFile); err != nil && c.IsSet("c") && f.ConfigFile != os.Getenv("MATRIARCH_CONFIG") {
+		return cmdutil.Usagef("there is no configuration file %q: psql's own -c must follow --", f.ConfigFile)
+	}
 	target, err := f.Target()
 	if err != nil {
 		return err

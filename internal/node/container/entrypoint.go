@@ -25,6 +25,7 @@ import (
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
 
@@ -138,11 +139,24 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 		}
 		jobs.Go(func() { file.forward(background, out) })
 	}
+	jobs.Go(func() { e.keepPermissions(background) })
 	provisionCtx, endProvisioning := context.WithCancel(ctx)
 	defer endProvisioning()
 	e.startup.recordWait(provisionStep, errNotApplied)
 	jobs.Go(func() { e.provision(provisionCtx) })
 	return e.superviseAgent(ctx)
+}
+
+// keepPermissions keeps PostgreSQL able to start, until ctx ends. Kubernetes can apply fsGroup again to the volumes of
+// a running container.
+func (e *entryPoint) keepPermissions(ctx context.Context) {
+	for pause := retryInterval; poll.Sleep(ctx, pause); {
+		pause = retryInterval
+		if err := errors.Join(e.volume.restorePermissions(), e.env.WALVolume.restorePermissions()); err != nil {
+			e.log.Warn("PostgreSQL may be unable to start", "error", err)
+			pause = time.Minute
+		}
+	}
 }
 
 // startServer opens a port, and serves it in the background until ctx ends.

@@ -88,7 +88,7 @@ func listOwnAddresses() (addresses []string, err error) {
 // checkImage returns an error if the image's PostgreSQL does not fit the node's configuration or its data directory.
 func checkImage(tools host.Tools, cfg config.Config) error {
 	var errs []error
-	if cfg.Citus.Enabled && tools.LacksCitus() {
+	if cfg.Citus.Enabled && tools.IsCitusMissing() {
 		errs = append(errs, errors.New("the image has no Citus: use another base image, or set MATRIARCH_CITUS=false"))
 	}
 	data, err := readDataVersion(cfg.PostgreSQL.DataDir) // The agent reports a damaged file.

@@ -163,18 +163,21 @@ func (v Volume) lock(ctx context.Context, log *slog.Logger) (*os.File, error) {
 func (v Volume) restorePermissions() error {
 	root := string(v.stateDir())
 	info, err := os.Stat(root)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode()&0o020 == 0 {
+	if v == "" || errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode()&0o020 == 0 {
 		return nil
 	}
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-		if err != nil || path == root || entry.Type() == fs.ModeSymlink {
-			return err
+		var info fs.FileInfo
+		if err == nil {
+			info, err = entry.Info()
 		}
-		info, err := entry.Info()
-		if err != nil {
-			return err
+		if err == nil && path != root && entry.Type() != fs.ModeSymlink {
+			err = os.Chmod(path, info.Mode()&0o700)
 		}
-		return os.Chmod(path, info.Mode()&0o700)
+		if errors.Is(err, fs.ErrNotExist) { // A running server removes files.
+			return nil
+		}
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf("could not restore the permissions on the volume: %w", err)

@@ -242,7 +242,7 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	if r.TakenProxyAddress != "" && hasProxyInMoveMode(s) {
 		errs = append(errs, rpc.Refusef("%v", config.NewProxyPortError(r.TakenProxyAddress)))
 	}
-	if r.LacksCitus && s.Cluster.Settings.Citus {
+	if r.IsCitusMissing && s.Cluster.Settings.Citus {
 		errs = append(errs, rpc.Refusef("the cluster uses Citus, but the PostgreSQL of the new host has none: "+
 			"install Citus as in docs/guide/install.md#citus"))
 	}
@@ -273,13 +273,13 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	case g != fsm.NoGroup && (r.PatroniScope != "" || !known && !s.Cluster.Takeover.Stage.ManagesAllServers()):
 		return checkJoinsTakeover(s.Cluster.Takeover, r)
 	case r.WALDigest != nil && id == "":
-		return rpc.Refusef("%s", label.String()+" has no primary yet, and the server is a standby: start the group's "+
-			"first node, or add --promote to make this server that node")
+		return rpc.Refusef("%s has no primary yet, and the server is a standby: start the group's "+
+			"first node, or add --promote to make this server that node", label)
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":
-		return rpc.Refusef("%s", fmt.Sprintf("%s already has data: join additional hosts with an empty data "+
-			"directory, and they will clone it: matriarch join%s", label, label.Flag()))
+		return rpc.Refusef("%s already has data: join additional hosts with an empty data "+
+			"directory, and they will clone it: matriarch join%s", label, label.Flag())
 	case r.CitusTopology != nil:
 		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
 			"coordinator: it belongs to another Citus cluster", r.Name, g)

@@ -76,6 +76,13 @@ func TestCheckJoin(t *testing.T) {
 	}
 }
 
+func TestHostNeedsCitusOnlyInACitusCluster(t *testing.T) {
+	s, r := fsm.NewState(), transport.JoinRequest{IsCitusMissing: true}
+	require.NoError(t, checkHost(s, r, r.Now))
+	s.Cluster.Settings.Citus = true
+	require.ErrorContains(t, checkHost(s, r, r.Now), "install Citus")
+}
+
 // TestRedirectToLeaderRequiresToken checks that a Raft follower reveals the leader's address only to a host that has
 // the token's secret.
 func TestRedirectToLeaderRequiresToken(t *testing.T) {

@@ -187,3 +187,18 @@ func BuildNextProtocol(t testing.TB, version string) string {
 	require.NoError(t, err)
 	return Build(t, version, "-overlay", overlay)
 }
+
+// BuildRelease builds the commit of an earlier release. It skips the test in a checkout without that commit.
+func BuildRelease(t testing.TB, version, commit string) string {
+	t.Helper()
+	if err := exec.Command("git", "cat-file", "-e", commit).Run(); err != nil {
+		t.Skipf("needs the commit %s: %v", commit, err)
+	}
+	const script = `git -C "$(git rev-parse --show-toplevel)" archive "$1" | tar -xC "$2" && cd "$2" &&
+		CGO_ENABLED=0 go build -buildvcs=false -trimpath -o "$3" \
+			-ldflags "-s -w -X matriarch/internal/util/version.Number=$4" ./cmd/matriarch`
+	path := filepath.Join(root, "matriarch-"+version)
+	out, err := exec.Command("sh", "-c", script, "-", commit, t.TempDir(), path, version).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	return path
+}

@@ -21,7 +21,6 @@ type Process struct {
 	PID, Parent int
 	Args        []string // never empty
 	Cwd         string
-	RSS         int64 // resident memory in kB
 	CPU         time.Duration
 	ReapedCPU   time.Duration // of the children that the process has waited for
 }
@@ -42,7 +41,7 @@ func List(match func(Process) bool) ([]Process, error) {
 			continue
 		}
 		p := Process{
-			PID: proc.PID, Parent: stat.PPID, RSS: int64(stat.ResidentMemory()) / 1024,
+			PID: proc.PID, Parent: stat.PPID,
 			CPU:       time.Duration(stat.CPUTime() * float64(time.Second)),
 			ReapedCPU: time.Duration(stat.CUTime+stat.CSTime) * clockTick,
 		}

@@ -64,4 +64,6 @@
     update_cache: true
     cache_valid_time: "{{ 0 if matriarch_packages_state | default('present') == 'latest' else 3600 }}"
     install_recommends: false
+    # Each Citus release conflicts with the others, and only upgrade-citus.yml may replace it.
+    fail_on_autoremove: "{{ not matriarch_packages_replace | default(false) }}"
   when: matriarch_postgresql_source != 'installed' or matriarch_citus_source == 'citus'
