@@ -91,9 +91,9 @@ func TestWaitForStandbysEndsForAnotherAction(t *testing.T) {
 		time.Sleep(2 * minConfirmWait) // The first wait ends, because commits have begun to wait.
 		waits := b.count("barrier")
 		time.Sleep(5 * minConfirmWait)
-		require.NotZero(b.t, waits, "the wait has not gone on: %v", b.calls)
-		require.Equal(b.t, waits, b.count("barrier"), "the wait has not gone on: %v", b.calls)
-		require.LessOrEqual(b.t, b.count("slots"), 0, "the wait has not gone on: %v", b.calls)
+		require.NotZero(b.t, waits, "the wait has not gone on")
+		require.Equal(b.t, waits, b.count("barrier"), "the wait has not gone on")
+		require.Zero(b.t, b.count("slots"), "the wait has not gone on")
 		b.update(func() { b.obs.PG.Senders, b.obs.PG.SlotsOutdated = nil, true })
 		time.Sleep(minConfirmWait)
 		if b.count("slots") == 0 {
