@@ -99,17 +99,19 @@ func TestUsageErrors(t *testing.T) {
 		"config set ttl=1s":                "ttl: 1s must be between 4s and 1m",
 		"config set synchronous_mode=true": "is a setting of Patroni: use mode=on",
 		"psql -c CHECKPOINT":               "psql's own -c must follow --",
-		"config set nope=1":                `unknown setting "nope"`,
-		"join":                             "--token is missing",
-		"sentinel":                         "--socket is missing",
-		"citus":                            "a subcommand is required: status, rebalance, drain, set-password",
-		"citus drain":                      "GROUP is missing",
-		"citus drain two":                  `GROUP "two" must be a number`,
-		"citus rebalance --mode x":         `mode "x" must be auto`,
-		"citus rebalance --plan --stop":    "cannot be used together",
+		"config set postgresql.parameters.work_mem=8MB": "with -p NAME=VALUE",
+		"config set nope=1":                             `unknown setting "nope"`,
+		"join":                                          "--token is missing",
+		"sentinel":                                      "--socket is missing",
+		"citus": "a subcommand is required: status, rebalance, drain, " +
+			"set-password",
+		"citus drain":                                   "GROUP is missing",
+		"citus drain two":                               `GROUP "two" must be a number`,
+		"citus rebalance --mode x":                      `mode "x" must be auto`,
+		"citus rebalance --plan --stop":                 "cannot be used together",
 		"switchover --group 1 --force --wait-moves 48h": "--wait-moves 2d must be",
-		"demo fly":  `unknown command "fly"`,
-		"demo kill": "NODE is missing",
+		"demo fly":                                      `unknown command "fly"`,
+		"demo kill":                                     "NODE is missing",
 	} {
 		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(args)...)
 		require.Equal(t, 2, got.Code, args)
@@ -271,7 +273,7 @@ func TestPatroniFileIsRecognized(t *testing.T) {
 		{"-c", file, "list"},
 		{"run", "-c", file},
 		{"--config", file, "bootstrap", "--state-dir", t.TempDir()},
-		{"config", "validate", file},
+		{"config", "validate", file}, {"-c", file, "doctor"},
 	} {
 		var out strings.Builder
 		code := clitest.RunReal(t.Context(), append([]string{"matriarch"}, args...), nil, &out, &out)

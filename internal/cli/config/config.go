@@ -293,6 +293,11 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 			errs = append(errs, fmt.Errorf("%s is a setting of Patroni: %s", settingKey(a),
 				patroniEquivalents[settingKey(a)]))
 			continue
+		case strings.HasPrefix(a, "postgresql."):
+			errs = append(errs,
+				fmt.Errorf("%s is a setting of Patroni: set PostgreSQL's parameters with -p NAME=VALUE, "+
+					"and access rules with --add-hba; see also docs/reference/takeover.md", settingKey(a)))
+			continue
 		default:
 			errs = append(errs,
 				fmt.Errorf("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a))

@@ -94,9 +94,6 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 		return 0, fmt.Errorf("%w in %s: remove it with 'matriarch demo down', or start it again with --keep",
 			ErrExists, d.cfg.Dir)
 	}
-	if err := d.checkPrograms(); err != nil {
-		return 0, err
-	}
 	if err := d.createDirs(); err != nil {
 		return 0, err
 	}

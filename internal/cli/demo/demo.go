@@ -137,7 +137,7 @@ func (d *Demo) Exists() bool {
 }
 
 // createDirs creates the directories of the demo and its nodes, and the marker file. It refuses a non-empty directory
-// without the marker file, because Down would later delete the directory.
+// without the marker file, because Down would later delete the directory. It creates nothing if a program is missing.
 func (d *Demo) createDirs() error {
 	entries, err := os.ReadDir(d.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -145,6 +145,9 @@ func (d *Demo) createDirs() error {
 	}
 	if len(entries) > 0 && !d.Exists() {
 		return fmt.Errorf("directory %s is not empty and does not contain a demo: choose another with --dir", d.cfg.Dir)
+	}
+	if err := d.checkPrograms(); err != nil {
+		return err
 	}
 	for _, n := range d.Nodes() {
 		if err := os.MkdirAll(n.dir, 0o755); err != nil { //nolint:gosec // PostgreSQL's user must traverse it

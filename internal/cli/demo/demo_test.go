@@ -16,11 +16,15 @@ import (
 
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/view"
+	"matriarch/test/harness/pgtest"
 	"matriarch/test/harness/viewtest"
 )
 
 func newQuietDemo(dir string) *Demo {
-	return New(Config{Dir: dir, Exe: "/bin/false", Out: io.Discard, PrintCluster: func(io.Writer, view.Cluster) {}})
+	return New(Config{
+		Dir: dir, Exe: "/bin/false", PGBin: pgtest.Bin(), Out: io.Discard,
+		PrintCluster: func(io.Writer, view.Cluster) {},
+	})
 }
 
 func TestNodes(t *testing.T) {

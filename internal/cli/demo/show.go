@@ -26,6 +26,9 @@ const (
 // no acknowledged row was lost. A switchover follows. Show then removes the cluster, unless the argument keep is true
 // and the demonstration succeeded.
 func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
+	if err := d.checkPrograms(); err != nil {
+		return err
+	}
 	d.printf("Starting seven nodes in %s: a coordinator group of three, and two worker groups of two.", d.cfg.Dir)
 	// Show removes its own cluster even after an interrupt, but never an existing one.
 	if d.Exists() {

@@ -50,6 +50,9 @@ type doctorOptions struct {
 }
 
 func runDoctor(c *cli.Context, f *cmdutil.Factory) error {
+	if err := cmdutil.RefusePatroniFile(f.ConfigFile); err != nil {
+		return err
+	}
 	opts := doctorOptions{
 		peers: c.StringSlice("peer"), binDir: c.String("pg-bin"), dataDir: c.String("data-dir"),
 		stateDir: c.String("state-dir"),

@@ -112,6 +112,9 @@ func groupText(g view.Group) string {
 
 func memberText(m view.Member) string {
 	out := fmt.Sprintf("%s  %s  %s, %s", m.Name, m.Host, strings.ToLower(m.Role), render.StateText(m))
+	if m.Silent {
+		return "X " + out
+	}
 	if m.Timeline != 0 {
 		out += fmt.Sprintf(", timeline %d", m.Timeline)
 	}
