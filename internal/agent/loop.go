@@ -8,7 +8,6 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
-	"matriarch/internal/util/poll"
 )
 
 const (
@@ -88,7 +87,8 @@ func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration
 	if v.Sentinel.Primary && (v.PG.LSN > lastLSN+maxIdleWAL || !v.PG.Reachable || awaitsStandby) {
 		interval = busyInterval
 	}
-	wait := cmp.Or(plan.Interval, poll.UntilMultiple(interval))
+	// All members observe at the same instant, so that their WAL positions can be compared.
+	wait := cmp.Or(plan.Interval, interval-time.Duration(time.Now().UnixNano())%interval)
 	if v.Backoff > 0 {
 		wait = min(wait, v.Backoff)
 	}

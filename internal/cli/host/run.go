@@ -7,6 +7,7 @@ import (
 	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/diagnose/preflight"
 	"matriarch/internal/node"
+	"matriarch/internal/util/poll"
 )
 
 func runCommand(f *cmdutil.Factory) *cli.Command {
@@ -37,5 +38,6 @@ func runNode(c *cli.Context, f *cmdutil.Factory) error {
 	if !cfg.Citus.Enabled {
 		log = logs.WithoutCitusTerms(log)
 	}
+	poll.RandomizePhase()
 	return node.Run(c.Context, cfg, f.ConfigFile, log)
 }

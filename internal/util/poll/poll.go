@@ -4,6 +4,8 @@ package poll
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
+	"sync/atomic"
 	"time"
 )
 
@@ -47,11 +49,18 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// phase shifts the clock of UntilMultiple.
+var phase atomic.Int64
+
+// RandomizePhase makes UntilMultiple follow a clock with a random offset. Otherwise all nodes would do their periodic
+// work at the same instant, which delays the clients of nodes that share a machine or a disk.
+func RandomizePhase() { phase.Store(int64(rand.N(time.Hour))) }
+
 // UntilMultiple returns the time until the clock next shows a multiple of the interval. The result is positive, and at
 // most the interval. Periodic loops wait for this long so that they run together: waking an idle process costs more CPU
 // time than the work of most loops.
 func UntilMultiple(interval time.Duration) time.Duration {
-	return interval - time.Duration(time.Now().UnixNano())%interval
+	return interval - time.Duration(time.Now().UnixNano()+phase.Load())%interval
 }
 
 // Tick waits until the clock next shows a multiple of the interval, and returns true. It returns false as soon as ctx

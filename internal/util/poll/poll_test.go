@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestEveryRunsAtMultiplesOfItsInterval(t *testing.T) {
@@ -22,5 +24,15 @@ func TestEveryRunsAtMultiplesOfItsInterval(t *testing.T) {
 		if want := []int64{300, 1000, 2000, 3000}; err == nil || !slices.Equal(calls, want) {
 			t.Errorf("calls at %v ms and error %v, want %v and the context's error", calls, err, want)
 		}
+	})
+}
+
+func TestRandomPhaseKeepsLoopsTogether(t *testing.T) {
+	defer phase.Store(0)
+	synctest.Test(t, func(t *testing.T) {
+		RandomizePhase()
+		require.True(t, Tick(t.Context(), 2*time.Second))
+		require.NotZero(t, time.Now().Nanosecond(), "the loop runs on the full second")
+		require.Equal(t, time.Second, UntilMultiple(time.Second))
 	})
 }
