@@ -273,7 +273,8 @@ func TestPatroniFileIsRecognized(t *testing.T) {
 		{"-c", file, "list"},
 		{"run", "-c", file},
 		{"--config", file, "bootstrap", "--state-dir", t.TempDir()},
-		{"config", "validate", file}, {"-c", file, "doctor"},
+		{"config", "validate", file},
+		{"-c", file, "doctor"},
 	} {
 		var out strings.Builder
 		code := clitest.RunReal(t.Context(), append([]string{"matriarch"}, args...), nil, &out, &out)
