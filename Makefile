@@ -207,6 +207,8 @@ $(LINT): tools/go.mod tools/go.sum
 $(NFPM): tools/nfpm/go.mod tools/nfpm/go.sum
 	@$(call build_tool,tools/nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm)
 
+# A bill of materials has the checksum of the tool, which must therefore not depend on the machine's paths.
+$(CYCLONEDX): GOFLAGS += -trimpath
 $(CYCLONEDX): tools/cyclonedx/go.mod tools/cyclonedx/go.sum
 	@$(call build_tool,tools/cyclonedx,github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod)
 
