@@ -216,7 +216,7 @@ func (s *Session) probe(h *Hold) (saved state, err error) {
 	if s.observed.parameters.IsIncomplete {
 		return saved, Obstacle("it " + unknownName)
 	}
-	names, err := h.names.get(b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
+	names, err := h.names.get(h.Context, b, nameKey{s.database, s.user}, s.lastReadyAt, parkedAt)
 	if err != nil {
 		return saved, err
 	}

@@ -2,6 +2,7 @@ package session
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -68,12 +69,15 @@ type nameRead struct {
 
 // get returns the custom parameters that a session may have without naming them. A read that began before idleSince is
 // repeated, because it could miss a function that the session has called. So is a failed read, unless it has met a lock
-// since parkedAt: any other error may concern only the session that has met it.
-func (c *nameCache) get(b backend, key nameKey, idleSince, parkedAt time.Time) ([]string, error) {
+// since parkedAt: any other error may concern only the session that has met it. No read begins after ctx has ended.
+func (c *nameCache) get(ctx context.Context, b backend, key nameKey, idleSince, parkedAt time.Time) ([]string, error) {
 	entry, _ := c.reads.LoadOrStore(key, new(nameRead))
 	read := entry.(*nameRead)
 	read.mu.Lock()
 	defer read.mu.Unlock()
+	if ctx.Err() != nil {
+		return nil, SlowProbeObstacle
+	}
 	isLocked := errors.Is(read.err, LockObstacle) && read.ended.After(parkedAt)
 	if read.began.Before(idleSince) || read.err != nil && !isLocked {
 		read.began = time.Now()

@@ -3,14 +3,17 @@ package session
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"io"
 	"net"
 	"runtime"
 	"strings"
 	"testing"
 	"testing/iotest"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/proxy/wire"
 )
@@ -94,4 +97,14 @@ func TestSpareBackendMustHaveSeenThePromotion(t *testing.T) {
 			t.Errorf("wrong result for %+v", c)
 		}
 	}
+}
+
+// Sessions queue for the names. If each repeated a slow read after the hold, clients would wait for minutes.
+func TestNamesAreNotReadAfterHold(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	var names nameCache
+	server := backend{in: bufio.NewReader(strings.NewReader("")), out: io.Discard}
+	_, err := names.get(ctx, server, nameKey{"shop", "anna"}, time.Now(), time.Now())
+	require.ErrorIs(t, err, SlowProbeObstacle)
 }
