@@ -274,8 +274,7 @@ func (st Status) IsOpenPrimary() (bool, string) {
 	case !self.Writable || !self.Postgres.Reachable || self.Postgres.InRecovery:
 		return false, "PostgreSQL is not writable yet"
 	case self.Epoch != g.Epoch || !g.IsOpen():
-		return false, fmt.Sprintf("the new primary has not completed its first synchronous commit yet "+
-			"(lease epoch %s)", g.Epoch)
+		return false, "the new primary has not completed its first synchronous commit yet"
 	}
 	return true, ""
 }

@@ -141,7 +141,7 @@ var changeColumns = tty.Columns[view.Change]{
 	{Header: "TL", MinWidth: 120, Right: true, Cell: func(c view.Change) string {
 		return render.UnlessZero(c.Timeline)
 	}},
-	{Header: "Epoch", MinWidth: 120, Cell: func(c view.Change) string { return c.Epoch }},
+	{Header: "Epoch", MinWidth: tty.OnRequest, Cell: func(c view.Change) string { return c.Epoch }},
 	{Header: "Steps", MinWidth: 200, Cell: stepsText},
 }
 
