@@ -84,10 +84,12 @@ func TestGapAtFindsTheLongestGap(t *testing.T) {
 }
 
 func TestClientResult(t *testing.T) {
-	c := &client{kind: kind{name: "insert", rows: 2}, acked: []int64{1, 3}, samples: []sample{
+	c := &client{kind: kind{name: "insert", rows: 2}, samples: []sample{
 		op(-2500, -2400, "57P01"), op(-2300, -1990, ""), op(-1900, -1700, ""), op(-1700, -1500, ""), op(-1500, -50, ""),
 		op(-20, 400, ""), op(400, 410, "57P01"), op(410, 1000, ""),
 	}}
+	c.recordRows(1, true, nil)
+	c.recordRows(3, true, nil)
 	want := clientResult{
 		Client: "insert", GapMS: 600, SlowestMS: 590, CalmMS: 1450, Done: 6,
 		Errors: map[string]int{"57P01": 1}, Acked: 4,
@@ -98,11 +100,14 @@ func TestClientResult(t *testing.T) {
 }
 
 func TestCountsLostAndTornRows(t *testing.T) {
-	c := &client{kind: kind{rows: 2}, acked: []int64{10, 20, 30}, unknown: []int64{40, 50, 60}}
-	there := map[int64]bool{10: true, 11: true, 20: true, 50: true, 51: true, 61: true}
-	if lost, torn := c.missing(there); lost != 3 || torn != 1 {
-		t.Errorf("lost %d, torn %d, want 3 and 1", lost, torn)
+	c := &client{kind: kind{rows: 2}}
+	for _, first := range []int64{10, 20, 30} {
+		c.recordRows(first, true, nil)
+		c.recordRows(first+30, true, io.EOF)
 	}
+	lost, torn := c.missing([]int64{10, 11, 20, 50, 51, 61})
+	require.Equal(t, 3, lost)
+	require.Equal(t, 1, torn)
 }
 
 func TestSpread(t *testing.T) {

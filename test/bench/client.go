@@ -43,9 +43,9 @@ type client struct {
 
 	mu      sync.Mutex
 	samples []sample
-	streak  int     // successes since the last error
-	acked   []int64 // first row number of each acknowledged write
-	unknown []int64 // first row number of each write with an unknown outcome
+	streak  int // successes since the last error
+
+	ledger workload.Ledger // has every row of each write
 
 	cancel context.CancelFunc
 	ended  chan struct{}
@@ -100,24 +100,24 @@ func (c *client) attempt(ctx context.Context, slot int, n int64) bool {
 			s.code = "connection lost"
 		}
 	}
-	c.record(s, n, sent)
+	c.record(s)
+	c.recordRows(n, sent, err)
 	return err == nil
 }
 
-func (c *client) record(s sample, n int64, sent bool) {
+func (c *client) recordRows(first int64, sent bool, err error) {
+	for i := range int64(c.rows) {
+		c.ledger.Record(first+i, "", sent, err)
+	}
+}
+
+func (c *client) record(s sample) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.samples = append(c.samples, s)
 	c.streak++
 	if s.code != "" {
 		c.streak = 0
-	}
-	switch {
-	case !sent || c.rows == 0:
-	case s.code == "":
-		c.acked = append(c.acked, n)
-	default:
-		c.unknown = append(c.unknown, n)
 	}
 }
 

@@ -61,7 +61,7 @@ func slowest(samples []sample, from, to time.Time) time.Duration {
 func (c *client) result(event, until time.Time) clientResult {
 	r := clientResult{
 		Client: c.name, GapMS: ms(longestGap(c.samples, event, until)), SlowestMS: ms(slowest(c.samples, event, until)),
-		Errors: map[string]int{}, Acked: len(c.acked) * c.rows,
+		Errors: map[string]int{}, Acked: len(c.ledger.Acks()),
 	}
 	before := slices.DeleteFunc(slices.Clone(c.samples), func(s sample) bool { return s.to.After(event) })
 	r.CalmMS = ms(longestGap(before, event.Add(-calmBefore), event))
@@ -77,24 +77,16 @@ func (c *client) result(event, until time.Time) clientResult {
 }
 
 // missing counts the acknowledged rows that are absent, and the unacknowledged writes that are only partly present.
-func (c *client) missing(there map[int64]bool) (lost, torn int) {
-	present := func(n int64) (count int) {
-		for i := range c.rows {
-			if there[n+int64(i)] {
-				count++
-			}
-		}
-		return count
-	}
-	for _, n := range c.acked {
-		lost += c.rows - present(n)
-	}
-	for _, n := range c.unknown {
-		if p := present(n); p != 0 && p != c.rows {
+// The numbers of the present rows must be sorted.
+func (c *client) missing(present []int64) (lost, torn int) {
+	for write := range slices.Chunk(c.ledger.Unknown(), max(c.rows, 1)) {
+		from, _ := slices.BinarySearch(present, write[0])
+		to, _ := slices.BinarySearch(present, write[0]+int64(c.rows))
+		if to > from && to-from < c.rows {
 			torn++
 		}
 	}
-	return lost, torn
+	return c.ledger.Tally(present).Lost, torn
 }
 
 // lateLimit is how long the rows of a prepared but uncommitted transaction may take to appear. Citus runs its own
@@ -133,14 +125,14 @@ func countLost(
 	}
 }
 
-// rowsFrom reads the numbers of one run's rows.
-func rowsFrom(ctx context.Context, dsn string, first int64) (map[int64]bool, error) {
+// rowsFrom returns the sorted numbers of one run's rows.
+func rowsFrom(ctx context.Context, dsn string, first int64) ([]int64, error) {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {
 		return nil, fmt.Errorf("count rows: %w", err)
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
-	there := map[int64]bool{}
+	var there []int64
 	for _, table := range []string{"bench_rows", "bench_reference"} {
 		rows, err := conn.Query(ctx, "SELECT n FROM "+table+" WHERE n >= $1", first)
 		if err != nil {
@@ -150,11 +142,10 @@ func rowsFrom(ctx context.Context, dsn string, first int64) (map[int64]bool, err
 		if err != nil {
 			return nil, fmt.Errorf("count rows: %w", err)
 		}
-		for _, n := range numbers {
-			there[n] = true
-		}
+		there = append(there, numbers...)
 	}
-	return there, nil
+	slices.Sort(there)
+	return slices.Compact(there), nil
 }
 
 // spread is the median, minimum and maximum of N values.

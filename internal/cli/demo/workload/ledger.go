@@ -61,7 +61,8 @@ func (l *Ledger) nextNumber() int64 {
 	return l.tried
 }
 
-func (l *Ledger) record(number int64, host string, sent bool, err error) {
+// Record adds the outcome of an attempt to write a number. The argument sent is false if the client could not connect.
+func (l *Ledger) Record(number int64, host string, sent bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {
@@ -79,6 +80,13 @@ func (l *Ledger) Acks() []Ack {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.acks)
+}
+
+// Unknown returns the numbers that were sent but not acknowledged, oldest first.
+func (l *Ledger) Unknown() []int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.unknown)
 }
 
 // countAcksAfter counts the acknowledged numbers that are greater than number.

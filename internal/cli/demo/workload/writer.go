@@ -57,7 +57,7 @@ func (w *Writer) run(ctx context.Context, opts Options) {
 			host, _, _ = net.SplitHostPort(c.PgConn().Conn().RemoteAddr().String())
 			return opts.Insert(ctx, c, n)
 		})
-		w.record(n, host, sent, err)
+		w.Record(n, host, sent, err)
 		wait = opts.Interval
 		if !sent {
 			wait = max(opts.ReconnectDelay, opts.Interval)
