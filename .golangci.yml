@@ -400,6 +400,7 @@ linters:
     govet:
       enable: [nilness, copylocks, lostcancel]
     exhaustive:
+      check: [switch, map]
       explicit-exhaustive: true
     errorlint:
       errorf: true

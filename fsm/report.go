@@ -36,7 +36,7 @@ const (
 )
 
 // These states name the other actions of an agent. Decisions do not distinguish between them.
-// wording.NodeState returns their phrases.
+// NodeState.Phrase returns their phrases.
 const (
 	StateFencing              NodeState = "fencing"
 	StateKilling              NodeState = "killing"

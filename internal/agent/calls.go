@@ -12,7 +12,7 @@ import (
 
 // Reinit is the RPC that makes a standby start to replace its data directory with a new clone.
 var Reinit = rpc.Declare(rpc.Call[ReinitRequest, rpc.None]{
-	Name: "reinit", Timeout: 20 * time.Second, ErrorFormat: "%s: %w",
+	Name: "reinit", Timeout: 20 * time.Second, WrapError: rpc.NameNode,
 	Purpose: "clone a standby again", Allowed: rpc.OperatorLevel, Audit: fsm.AuditReinit, AuditNamesNode: true,
 })
 

@@ -9,27 +9,42 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// TestRelayFailed checks when a cascading standby avoids its upstream standby. Each character is one observation per
-// second: s streams, - receives no WAL, w waits in replay, and p follows the primary. In the result, F means that the
-// upstream counts as failed.
+// TestRelayFailed checks when a cascading standby avoids its upstream standby. It makes one observation a second.
 func TestRelayFailed(t *testing.T) {
-	for name, tc := range map[string][2]string{
-		"short breaks":          {"ss----ss----ss", ".............."},
-		"refused immediately":   {"--s-s-p", ".....FF"},
-		"replay waits":          {"wwwwwwww--", ".........."},
-		"dead, and tried again": {"------pppppppppppppppp", ".....FFFFFFFFFFFFFFF.."},
+	var streams, receivesNothing, waitsInReplay, followsPrimary decide.View
+	followsPrimary.PG.Reachable = true
+	receivesNothing = followsPrimary
+	receivesNothing.Conf.Via = "b"
+	streams, waitsInReplay = receivesNothing, receivesNothing
+	streams.PG.Streaming, waitsInReplay.PG.ReplayObstacle = true, "a delay"
+
+	type period struct {
+		view      decide.View
+		seconds   int
+		hasFailed bool
+	}
+	for name, periods := range map[string][]period{
+		"short breaks": {
+			{streams, 2, false}, {receivesNothing, 4, false}, {streams, 2, false}, {receivesNothing, 4, false},
+			{streams, 2, false},
+		},
+		"refused immediately": {
+			{receivesNothing, 2, false}, {streams, 1, false}, {receivesNothing, 1, false}, {streams, 1, false},
+			{receivesNothing, 1, true}, {followsPrimary, 1, true},
+		},
+		"replay waits": {{waitsInReplay, 8, false}, {receivesNothing, 2, false}},
+		"dead, and tried again": {
+			{receivesNothing, 5, false}, {receivesNothing, 1, true}, {followsPrimary, 14, true},
+			{followsPrimary, 2, false},
+		},
 	} {
 		var w routeTracker
-		for i, observed := range tc[0] {
-			v := decide.View{PG: decide.Postgres{Reachable: true, Streaming: observed == 's'}}
-			if observed != 'p' {
-				v.Conf.Via = "b"
-			}
-			if observed == 'w' {
-				v.PG.ReplayObstacle = "a delay"
-			}
-			if got := w.hasRelayFailed(v, time.Unix(int64(i), 0)); got != (tc[1][i] == 'F') {
-				t.Errorf("%s: after observation %d, failed is %t", name, i, got)
+		var second int64
+		for _, p := range periods {
+			for range p.seconds {
+				hasFailed := w.hasRelayFailed(p.view, time.Unix(second, 0))
+				require.Equal(t, p.hasFailed, hasFailed, "%s, at second %d", name, second)
+				second++
 			}
 		}
 	}

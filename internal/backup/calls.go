@@ -10,12 +10,12 @@ import (
 // VerifyBackups is the RPC that makes the backup tool verify the whole repository. The answer lists the problems that
 // the tool found.
 var VerifyBackups = rpc.Declare(rpc.Call[rpc.None, []string]{
-	Name: "backup_verify", Timeout: 24 * time.Hour, ErrorFormat: "%s: %w",
+	Name: "backup_verify", Timeout: 24 * time.Hour, WrapError: rpc.NameNode,
 	Purpose: "verify backups", Allowed: rpc.OperatorLevel,
 })
 
 // CreateRestorePoint is the RPC that makes the Raft leader create a restore point with the given name in all groups.
 var CreateRestorePoint = rpc.Declare(rpc.Call[string, fsm.RestorePoint]{
-	Name: "backup_point", Timeout: 20 * time.Second, ErrorFormat: "%s: %w",
+	Name: "backup_point", Timeout: 20 * time.Second, WrapError: rpc.NameNode,
 	Purpose: "create a restore point", Allowed: rpc.OperatorLevel, IsChange: true,
 })

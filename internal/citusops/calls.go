@@ -100,14 +100,14 @@ type Answer struct {
 
 // ReadVersions is the RPC that reads the versions of Citus on a node's server, and on a primary in every database.
 var ReadVersions = rpc.Declare(rpc.Call[rpc.None, upgrade.Installation]{
-	Name: "citus_versions", Timeout: time.Minute, ErrorFormat: "%s: %w",
+	Name: "citus_versions", Timeout: time.Minute, WrapError: rpc.NameNode,
 	Purpose: "read the versions of Citus for an upgrade", Allowed: rpc.AdminLevel,
 })
 
 // UpdateExtensions is the RPC that makes a primary update the extensions of Citus to the installed package's version,
 // in every database. The request is the version that the package must have.
 var UpdateExtensions = rpc.Declare(rpc.Call[fsm.CitusVersion, rpc.None]{
-	Name: "citus_update", Timeout: 30 * time.Minute, ErrorFormat: "%s: %w",
+	Name: "citus_update", Timeout: 30 * time.Minute, WrapError: rpc.NameNode,
 	NoAnswerHint: "'matriarch upgrade citus --dry-run'",
 	Purpose:      "update the Citus extension", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditCitusUpdate, AuditNamesNode: true,
@@ -115,6 +115,6 @@ var UpdateExtensions = rpc.Declare(rpc.Call[fsm.CitusVersion, rpc.None]{
 
 // FinishUpgrade is the RPC that makes the coordinator's primary call citus_finish_citus_upgrade in every database.
 var FinishUpgrade = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
-	Name: "citus_finish_upgrade", Timeout: 30 * time.Minute, ErrorFormat: "%s: %w",
+	Name: "citus_finish_upgrade", Timeout: 30 * time.Minute, WrapError: rpc.NameNode,
 	Purpose: "finish an upgrade of Citus", Allowed: rpc.AdminLevel, Audit: fsm.AuditCitusUpdate, AuditNamesNode: true,
 })

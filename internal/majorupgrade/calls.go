@@ -13,14 +13,14 @@ import (
 
 // Check is the RPC that finds what would keep a node from being upgraded. It changes no data.
 var Check = rpc.Declare(rpc.Call[CheckRequest, CheckResult]{
-	Name: "upgrade_check", Timeout: 6 * time.Hour, ErrorFormat: "%s: %w",
+	Name: "upgrade_check", Timeout: 6 * time.Hour, WrapError: rpc.NameNode,
 	Purpose: "check a node for a major upgrade of PostgreSQL", Allowed: rpc.AdminLevel,
 })
 
 // Unregister is the RPC that keeps the removal of older versions from deleting a node's data. Its request is the new
 // major version.
 var Unregister = rpc.Declare(rpc.Call[int, rpc.None]{
-	Name: "upgrade_unregister", Timeout: time.Minute, ErrorFormat: "%s: %w",
+	Name: "upgrade_unregister", Timeout: time.Minute, WrapError: rpc.NameNode,
 	Purpose: "remove a server from Debian's list of clusters", Allowed: rpc.AdminLevel,
 })
 

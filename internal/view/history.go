@@ -17,6 +17,8 @@ const (
 )
 
 // eventLabels holds one word for the category of each kind of history event.
+//
+//exhaustive:enforce
 var eventLabels = map[fsm.EventKind]string{
 	fsm.EventInitialised: "initialised", fsm.EventGranted: "granted", fsm.EventPromoted: "promoted",
 	fsm.EventOpened: "opened", fsm.EventRevoked: "revoked", fsm.EventReleased: "released",
@@ -47,6 +49,8 @@ var eventLabels = map[fsm.EventKind]string{
 }
 
 // auditWording holds the name of each kind of audited user request.
+//
+//exhaustive:enforce
 var auditWording = map[fsm.AuditKind]string{
 	fsm.AuditRestart:            "restart",
 	fsm.AuditReinit:             "reinit",

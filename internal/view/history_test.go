@@ -1,57 +1,14 @@
 package view_test
 
 import (
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 )
-
-func TestEveryEventKindHasWording(t *testing.T) {
-	source, err := os.ReadFile("../../fsm/history.go")
-	require.NoError(t, err)
-	s := fsm.NewState()
-	for _, m := range regexp.MustCompile(`EventKind = "(\w+)"`).FindAllSubmatch(source, -1) {
-		for _, failure := range []string{"", "why"} {
-			e := fsm.Event{Kind: fsm.EventKind(m[1]), Detail: "detail", Ending: fsm.EndingOf(fsm.Quote(failure))}
-			e.Ending.Reason, e.Reason, e.Rule = fsm.Quote("why"), fsm.Quote("why"), "C310"
-			if e.Kind == fsm.EventRequest {
-				e.Audit = fsm.AuditReload
-			}
-			s.History[0] = append(s.History[0], fsm.HistoryEntry{Event: e})
-		}
-	}
-	entries := view.History(s, 0, nil)
-	if len(entries) == 0 {
-		t.Fatal("found no kinds of events")
-	}
-	for _, h := range entries {
-		require.NotEmpty(t, h.Label, h.Kind)
-		require.NotEmpty(t, h.Text, h.Kind)
-		require.NotContains(t, h.Text, "{", h.Kind)
-	}
-}
-
-func TestEveryAuditKindHasWording(t *testing.T) {
-	source, err := os.ReadFile("../../fsm/audit.go")
-	kinds := regexp.MustCompile(`AuditKind = "(\w+)"`).FindAllSubmatch(source, -1)
-	if len(kinds) == 0 {
-		t.Fatal("found no kinds of requests:", err)
-	}
-	for _, m := range kinds {
-		e := fsm.Event{Kind: fsm.EventRequest, Audit: fsm.AuditKind(m[1])}
-		if text := view.EventText(fsm.NewState(), 0, e, nil); text == "" || strings.Contains(text, "{") {
-			t.Errorf("%s has the text %q", e.Audit, text)
-		}
-	}
-}
 
 func TestEventText(t *testing.T) {
 	s, node, at := viewtest.Healthy().State, viewtest.Work1, time.Date(2026, 3, 2, 2, 0, 0, 0, time.UTC)

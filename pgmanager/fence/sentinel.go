@@ -329,7 +329,7 @@ func (s *sentinel) fence(now Stamp) {
 }
 
 // setReason records why the server is being stopped or has exited. The formatted sentence is for the sentinel's own
-// log, and the code is reported to the agent.
+// log. The code and the arguments are reported to the agent, which words them as fsm/reasoncodes.go says.
 func (s *sentinel) setReason(code, format string, args ...any) {
 	s.reason, s.cause = fmt.Sprintf(format, args...), Cause{Code: code}
 	for i, arg := range args {

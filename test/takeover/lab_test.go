@@ -466,6 +466,7 @@ func (l *lab) switchOver(to *cluster.Node) {
 	l.Eventually("a switchover to "+to.Name, func() error {
 		r := to.CLI("switchover", "--group", fmt.Sprint(to.Group), "--candidate", to.Name, "--yes")
 		if r.Code != 0 && !strings.Contains(r.Err, "is already the primary") {
+			l.T.Logf("the switchover was refused: %s", strings.TrimSpace(r.Err))
 			return fmt.Errorf("%s%s", r.Out, r.Err)
 		}
 		return nil

@@ -8,6 +8,7 @@ package rpc
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"time"
 
@@ -56,13 +57,20 @@ type Call[Req, Resp any] struct {
 	// Redact removes sensitive data from the answer, unless the caller is an admin or a database node.
 	Redact func(Resp) Resp
 
-	// ErrorFormat is the format string with which the command line wraps an error. Its arguments are the node's name
-	// and the error.
-	ErrorFormat string
+	// WrapError words the error of a call to the named node for the command line. It may be nil.
+	WrapError func(node string, err error) error
 	// NoAnswerHint explains to an operator how to find out whether a call that got no answer was carried out.
 	NoAnswerHint string
 
 	method *Method
+}
+
+// NameNode is a value for Call.WrapError that puts the node's name before the error.
+func NameNode(node string, err error) error { return fmt.Errorf("%s: %w", node, err) }
+
+// SayFailed returns a value for Call.WrapError that says "could not", the action, and the node's name.
+func SayFailed(action string) func(node string, err error) error {
+	return func(node string, err error) error { return fmt.Errorf("could not %s %s: %w", action, node, err) }
 }
 
 // Exception is a permission rule for some requests of an RPC. If the function If returns true for a request, the
@@ -80,7 +88,8 @@ type Method struct {
 	ToArbiter, SkipAudit, IsChange bool
 	ProceedIfAuditFails            bool
 	ViewersAskLeader               bool
-	ErrorFormat, NoAnswerHint      string
+	WrapError                      func(node string, err error) error
+	NoAnswerHint                   string
 	Rules                          []Rule // in the order in which they apply
 
 	// Each function is nil if the Call's function of the same name is nil.
@@ -105,7 +114,7 @@ func Declare[Req, Resp any](c Call[Req, Resp]) *Call[Req, Resp] {
 	}
 	m := &Method{
 		Name: c.Name, ToArbiter: c.ToArbiter, SkipAudit: c.SkipAudit,
-		ErrorFormat: c.ErrorFormat, NoAnswerHint: c.NoAnswerHint, ProceedIfAuditFails: c.ProceedIfAuditFails,
+		WrapError: c.WrapError, NoAnswerHint: c.NoAnswerHint, ProceedIfAuditFails: c.ProceedIfAuditFails,
 		ViewersAskLeader: c.ViewersAskLeader, IsChange: c.IsChange,
 	}
 	m.Decode = func(body json.RawMessage) (any, error) {

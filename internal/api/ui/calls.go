@@ -8,7 +8,7 @@ import (
 
 // GetLoginCode is the RPC that returns a single-use code for logging in to the node's web page.
 var GetLoginCode = rpc.Declare(rpc.Call[PageRequest, PageLink]{
-	Name: "page", Timeout: 5 * time.Second, ToArbiter: true, ErrorFormat: "could not get a login code from %s: %w",
+	Name: "page", Timeout: 5 * time.Second, ToArbiter: true, WrapError: rpc.SayFailed("get a login code from"),
 	Purpose: "log in to the web page", Allowed: rpc.ViewerLevel &^ rpc.Arbiter,
 	SetAuthor: func(user string, _ PageRequest) (PageRequest, error) { return PageRequest{By: user, User: true}, nil },
 })

@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"fmt"
 	"time"
 
 	"matriarch/transport/rpc"
@@ -10,6 +11,9 @@ import (
 // file name, without secrets.
 var CollectFiles = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 	Name: "support", Timeout: 40 * time.Second, ToArbiter: true,
-	ErrorFormat: "could not collect files from %s: %w; run 'matriarch support-bundle --local' on that node",
-	Purpose:     "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
+	WrapError: func(node string, err error) error {
+		return fmt.Errorf("could not collect files from %s: %w; run 'matriarch support-bundle --local' on that node",
+			node, err)
+	},
+	Purpose: "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 })

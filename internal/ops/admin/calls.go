@@ -2,6 +2,7 @@ package admin
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"time"
 
@@ -41,8 +42,10 @@ var CheckCommand = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
 
 // Status is the RPC that returns a node's status, including its copy of the replicated state.
 var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
-	Name: "status", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not query node %s: %w; " +
-		"check that matriarch is running on that node",
+	Name: "status", Timeout: shortTimeout, ToArbiter: true,
+	WrapError: func(node string, err error) error {
+		return fmt.Errorf("could not query node %s: %w; check that matriarch is running on that node", node, err)
+	},
 	Purpose: "read the cluster state and the node's status", Allowed: rpc.ViewerLevel,
 	Redact: authz.RedactStatus,
 })
@@ -60,7 +63,7 @@ var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 
 // RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.
 var RestartStandby = rpc.Declare(rpc.Call[RestartRequest, rpc.None]{
-	Name: "restart_standby", Timeout: shortTimeout, ErrorFormat: "%s: %w",
+	Name: "restart_standby", Timeout: shortTimeout, WrapError: rpc.NameNode,
 	Purpose: "restart a standby", Allowed: rpc.OperatorLevel, Audit: fsm.AuditRestart, AuditNamesNode: true,
 })
 
@@ -71,7 +74,7 @@ type RestartRequest struct {
 
 // Reload is the RPC that makes a node start to reload its configuration file, if the file is valid.
 var Reload = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
-	Name: "reload", Timeout: shortTimeout, ToArbiter: true, ErrorFormat: "could not reload %s: %w",
+	Name: "reload", Timeout: shortTimeout, ToArbiter: true, WrapError: rpc.SayFailed("reload"),
 	Purpose: "reload the node's configuration file", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditReload, AuditNamesNode: true,
 	// The reload proceeds even if it cannot be recorded in the history, because it only reads the node's own file. It
@@ -90,7 +93,7 @@ var TransferLeader = rpc.Declare(rpc.Call[fsm.NodeID, fsm.NodeID]{
 // ValidateParameters is the RPC that validates PostgreSQL parameters on a node without applying them. The answer lists
 // the settings that would change.
 var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]{
-	Name: authz.ValidationCall, Timeout: longTimeout, ErrorFormat: "could not validate parameters on %s: %w",
+	Name: authz.ValidationCall, Timeout: longTimeout, WrapError: rpc.SayFailed("validate parameters on"),
 	Purpose: "validate other parameters or access rules", Allowed: rpc.AdminLevel,
 	Exceptions: []rpc.Exception[fsm.Parameters]{{
 		Purpose: "validate a change of allow-listed parameters", Allowed: rpc.OperatorLevel,
@@ -106,14 +109,14 @@ var ValidateParameters = rpc.Declare(rpc.Call[fsm.Parameters, []settings.Change]
 // LocalParameters is the RPC that returns the PostgreSQL parameters in a node's configuration file, except the
 // parameters whose values are file names.
 var LocalParameters = rpc.Declare(rpc.Call[rpc.None, fsm.Parameters]{
-	Name: "local_parameters", Timeout: shortTimeout, ErrorFormat: "could not read parameters from %s: %w",
+	Name: "local_parameters", Timeout: shortTimeout, WrapError: rpc.SayFailed("read parameters from"),
 	Purpose: "read the parameters in the node's configuration file", Allowed: rpc.AdminLevel,
 })
 
 // Snapshot is the RPC that returns the newest committed replicated state, including the hashes of secrets, in the
 // format of fsm.WriteSnapshot.
 var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
-	Name: "snapshot", Timeout: longTimeout, ErrorFormat: "could not read the cluster state from %s: %w",
+	Name: "snapshot", Timeout: longTimeout, WrapError: rpc.SayFailed("read the cluster state from"),
 	Purpose: "save a snapshot of the cluster state", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditSnapshot, AuditNamesNode: true,
 })
@@ -122,7 +125,7 @@ var Snapshot = rpc.Declare(rpc.Call[rpc.None, json.RawMessage]{
 // the node's group. The request may carry new backup settings, which name a program for the node to run. The handler
 // therefore records such a request in the history before it runs the program.
 var CheckRepository = rpc.Declare(rpc.Call[RepositoryCheck, rpc.None]{
-	Name: "backup_check", Timeout: longTimeout, ErrorFormat: "%s: %w",
+	Name: "backup_check", Timeout: longTimeout, WrapError: rpc.NameNode,
 	Purpose: "check a backup program or backup settings other than the configured ones", Allowed: rpc.AdminLevel,
 	Exceptions: []rpc.Exception[RepositoryCheck]{{
 		Purpose: "check the configured backup repository", Allowed: rpc.OperatorLevel,
@@ -146,7 +149,7 @@ type RepositoryCheck struct {
 // CreateRepository is the RPC that makes a primary initialize each backup repository that is not yet set up for its
 // group. The request holds the backup settings to use; the zero value selects the current settings.
 var CreateRepository = rpc.Declare(rpc.Call[fsm.Backups, rpc.None]{
-	Name: "backup_prepare", Timeout: longTimeout, ErrorFormat: "%s: %w",
+	Name: "backup_prepare", Timeout: longTimeout, WrapError: rpc.NameNode,
 	Purpose: "create a backup repository", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditRepositoryCreation, AuditNamesNode: true,
 })

@@ -48,8 +48,8 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	err := c.send(ctx, fsm.Node{ID: to.ID, Peer: c.addr(to)}, *m, req, resp)
 	_, isAnswer := errors.AsType[*transport.Error](err)
 	switch {
-	case err != nil && m.ErrorFormat != "":
-		return fmt.Errorf(m.ErrorFormat, to.Name, err)
+	case err != nil && m.WrapError != nil:
+		return m.WrapError(to.Name, err)
 	case err != nil && !isAnswer && m.NoAnswerHint != "":
 		return fmt.Errorf("%w: the request may or may not have been carried out; check with %s", err, m.NoAnswerHint)
 	}

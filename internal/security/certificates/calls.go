@@ -10,7 +10,7 @@ import (
 // Inspect is the RPC that describes a node's certificates, and optionally renews them first. Neither the request
 // nor the answer holds a secret.
 var Inspect = rpc.Declare(rpc.Call[InspectRequest, Report]{
-	Name: "certificates", Timeout: 20 * time.Second, ToArbiter: true, ErrorFormat: "%s: %w",
+	Name: "certificates", Timeout: 20 * time.Second, ToArbiter: true, WrapError: rpc.NameNode,
 	Purpose: "renew the node's certificates", Allowed: rpc.AdminLevel | rpc.LocalArbiter,
 	Audit: fsm.AuditCertificateRenewal,
 	Exceptions: []rpc.Exception[InspectRequest]{{
@@ -28,7 +28,7 @@ type InspectRequest struct {
 
 // Keys is the RPC that carries out one step of a rotation of the CA or of the database passwords.
 var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
-	Name: "keys", Timeout: 20 * time.Second, ErrorFormat: "%s: %w",
+	Name: "keys", Timeout: 20 * time.Second, WrapError: rpc.NameNode,
 	Purpose: "read or replace the CA's key and the passwords", Allowed: rpc.AdminLevel,
 	Audit: fsm.AuditKeyRotation,
 	Exceptions: []rpc.Exception[KeysRequest]{{
@@ -40,7 +40,7 @@ var Keys = rpc.Declare(rpc.Call[KeysRequest, KeysAnswer]{
 // CheckPooler is the RPC that tests whether a node's connection pooler is ready for the next step of a CA
 // rotation. It succeeds if the cluster has no poolers.
 var CheckPooler = rpc.Declare(rpc.Call[PoolerRequest, rpc.None]{
-	Name: "citus_check_pooler", Timeout: 15 * time.Second, ErrorFormat: "%s: %w",
+	Name: "citus_check_pooler", Timeout: 15 * time.Second, WrapError: rpc.NameNode,
 	Purpose: "test the connection pool with a new CA", Allowed: rpc.AdminLevel,
 })
 
