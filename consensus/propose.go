@@ -87,7 +87,7 @@ func (n *Node) retry(ctx context.Context, attempt func(context.Context) error) e
 }
 
 func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error) {
-	if t := n.term.Load(); t != nil {
+	if t := n.workingTerm(); t != nil {
 		a, err := t.propose(ctx, data)
 		if err != nil {
 			return fsm.Result{}, err
@@ -144,7 +144,7 @@ func checkProposal(data []byte, clusterProtocol int) error {
 // from the time of this one attempt. After any error, the caller must treat the lease as not renewed. Keepalive stops
 // waiting when a new leader is elected.
 func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
-	if t := n.term.Load(); t != nil && !n.isLogStalled() {
+	if t := n.workingTerm(); t != nil {
 		return t.keepalive(ctx, k)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -172,7 +172,7 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 func (n *Node) Read(ctx context.Context) (*fsm.State, error) {
 	var s *fsm.State
 	err := n.retry(ctx, func(ctx context.Context) error {
-		if t := n.term.Load(); t != nil {
+		if t := n.workingTerm(); t != nil {
 			a, err := t.read(ctx)
 			s = a.State
 			return err
@@ -225,6 +225,14 @@ func askLeader[Req, Resp any](ctx context.Context, n *Node, call *rpc.Call[Req, 
 		err = fromWire(n.cfg.Client.CallDatabaseNode(ctx, e.Leader, "", call.Name, req, &resp))
 	}
 	return resp, err
+}
+
+// workingTerm returns the term in which this node leads, or nil if its requests must go to another node.
+func (n *Node) workingTerm() *term {
+	if n.isLogStalled() {
+		return nil
+	}
+	return n.term.Load()
 }
 
 // isLogStalled reports whether a write to the Raft log hangs, or the application of an entry does. A leader is then

@@ -465,6 +465,7 @@ func TestMaxCommitTime(t *testing.T) {
 }
 
 // TestHungLogWriteChangesLeader checks that a leader with a hung disk is replaced, although it could send heartbeats.
+// Its commands must then reach the new leader, because its keepalives do: otherwise it could never release a lease.
 func TestHungLogWriteChangesLeader(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		all := h.startCluster(0, 1, 2)
@@ -472,8 +473,10 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 		holder := others(all, l)[0]
 		g := l.State().Nodes[holder.id].Group
 		e := h.grant(holder, g, "i")
-		release := make(chan struct{})
-		l.hang.Store(&release)
+		hang := make(chan struct{})
+		release := sync.OnceFunc(func() { close(hang) })
+		defer release()
+		l.hang.Store(&hang)
 		defer holder.startKeepalives(g, "i", e)()
 		rest := others(all, l)
 		began := time.Now()
@@ -482,8 +485,8 @@ func TestHungLogWriteChangesLeader(t *testing.T) {
 		if took := time.Since(began); took > 5*time.Second {
 			t.Errorf("another leader after %s", took)
 		}
-		h.submit(rest[0], fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
-		close(release)
+		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
+		release()
 		h.eventually(10*time.Second, "the old leader follows",
 			func() bool { return l.hasToken("new") && !l.isLeading() })
 		if !l.State().Groups[g].HasHolder() {
