@@ -39,7 +39,9 @@ func TestDriversKeepSessionsWithCitus(t *testing.T) {
 		worker.Exec("app", createShopRole)
 	}
 	for _, n := range []*cluster.Node{coordinator, worker} {
-		n.Exec("app", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password="+proxyPassword+"')")
+		// The Raft leader may already have copied the coordinator's row to the worker.
+		n.Exec("app", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password="+proxyPassword+"') "+
+			"ON CONFLICT DO NOTHING")
 		// The stand-in does not keep the grants of a table that it distributes.
 		n.Exec("postgres", "GRANT pg_read_all_data, pg_write_all_data TO shop")
 	}

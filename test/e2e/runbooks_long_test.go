@@ -64,9 +64,7 @@ func TestRunbooksForWarnings(t *testing.T) {
 	followRunbook(c, "restart-pending", func(t *testing.T, o *operator) {
 		began := time.Now()
 		mustRun(t, at, "config", "set", "-p", "max_files_per_process=900", "--yes")
-		for _, n := range nodes {
-			waitListContains(c, at, n.Name+" needs a restart")
-		}
+		waitListContains(c, at, "n1 needs a restart of PostgreSQL: max_files_per_process (also n2, n3)")
 		// The start time is unknown after a change of Raft leader.
 		if since := o.waitProblem("restart-pending").Since; !since.IsZero() && since.Before(began) {
 			t.Errorf("the problem started at %s, not at %s", began, since)
