@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
@@ -30,16 +29,7 @@ func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
 	// The Citus daemon syncs the workers' metadata shortly after each switchover.
 	c.Run("two switchovers in a row", func(t *testing.T) {
 		for range 2 {
-			c.Eventually("group 2 switches over", func() error {
-				r, _ := trySwitchover(c, a1, "--group", "2", "--force", "--yes")
-				if strings.Contains(r.Err, "not in sync") {
-					t.Fatalf("the switchover did not wait for the metadata sync: %s", r.Err)
-				}
-				if r.Code != 0 {
-					return errors.New(r.Err)
-				}
-				return nil
-			})
+			mustRun(t, a1, "switchover", "--group", "2", "--force", "--yes")
 		}
 		c.WaitHealthy()
 	})

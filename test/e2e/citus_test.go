@@ -292,12 +292,7 @@ func copyAcrossSwitchovers(t *testing.T, c *cluster.Cluster, from *cluster.Node)
 		if i == 2 {
 			break
 		}
-		c.Eventually("group 2 switches over", func() error { // A busy machine can cause a refusal.
-			if r, _ := trySwitchover(c, from, "--group", "2", "--force", "--yes"); r.Code != 0 {
-				return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-			}
-			return nil
-		})
+		mustRun(t, from, "switchover", "--group", "2", "--force", "--yes")
 		c.WaitHealthy()
 		waitMetadataInSync(c, from) // Citus has updated the workers.
 		wantPrimaryInMetadata(t, c, 2)

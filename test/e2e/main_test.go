@@ -158,46 +158,15 @@ func killPostmasterUntilFailover(c *cluster.Cluster, old *cluster.Node) (p *clus
 	return nil, at
 }
 
-// switchOver performs a switchover in group 0, and retries if it is refused, which can happen on a busy machine. It
-// returns the result and the start time of the last attempt.
+// switchOver performs a switchover in group 0, and returns the command's result and its start time.
 func switchOver(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluster.Result, at time.Time) {
 	c.T.Helper()
-	c.Eventually("a switchover succeeds", func() error {
-		r, at = trySwitchover(c, via, append([]string{"--group", "0"}, args...)...)
-		if r.Code != 0 && !strings.Contains(r.Err, "is already the primary") {
-			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
-		}
-		return nil
-	})
-	return r, at
-}
-
-// trySwitchover runs the switchover command once, and returns its result and its start time. It fails the test if the
-// command fails after the primary was ordered to stop. Any other failure has changed nothing, so the caller may retry.
-func trySwitchover(c *cluster.Cluster, via *cluster.Node, args ...string) (r cluster.Result, at time.Time) {
-	c.T.Helper()
 	at = time.Now()
-	r = via.CLI(append([]string{"switchover"}, args...)...)
-	if r.Code != 0 {
-		wantSwitchoverRefused(c, at, r)
+	r = via.CLI(append([]string{"switchover", "--group", "0"}, args...)...)
+	if !strings.Contains(r.Err, "is already the primary") {
+		wantExitZero(c.T, r)
 	}
 	return r, at
-}
-
-// wantSwitchoverRefused fails the test if a switchover that was requested since the given time got as far as stopping
-// the primary. The argument r is the result of the failed command.
-func wantSwitchoverRefused(c *cluster.Cluster, since time.Time, r cluster.Result) {
-	c.T.Helper()
-	since = since.Truncate(time.Millisecond) // The times of operations have this precision.
-	for _, g := range c.State().Groups {
-		for _, op := range []*fsm.Operation{g.Op, g.LastOp} {
-			isRequested := op != nil && op.Kind == fsm.Switchover && !op.At.Before(since)
-			if isRequested && op.Phase != fsm.Check && op.Phase != fsm.Pause {
-				c.T.Fatalf("the switchover failed in phase %s: exit %d\n%s%s", op.Phase, r.Code, r.Out, r.Err)
-			}
-		}
-	}
-	c.T.Logf("the switchover was refused: %s", strings.TrimSpace(r.Err))
 }
 
 // waitNoOperation waits until a group has no operation that is in progress or scheduled.

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -10,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -30,20 +31,10 @@ func TestSwitchover(t *testing.T) {
 		old := c.WaitPrimary(0)
 		to := others(nodes, old)[1]
 		identity := inode(t, old.DataDir())
-		var log string
-		var at time.Time
+		log := old.Log()
+		r, at := switchOver(c, others(nodes, old)[0], "--output", "json", "--candidate", to.Name, "--yes")
 		var op fsm.Operation
-		// A busy machine can cause a refusal, so the test retries.
-		c.Eventually("the candidate takes over", func() error {
-			var r cluster.Result
-			log = old.Log()
-			r, at = trySwitchover(c, others(nodes, old)[0], "--output", "json", "--group", "0", "--candidate", to.Name,
-				"--yes")
-			if err := json.Unmarshal([]byte(r.Out), &op); err != nil || r.Code != 0 {
-				return fmt.Errorf("exit %d: %w\n%s%s", r.Code, err, r.Out, r.Err)
-			}
-			return nil
-		})
+		require.NoError(t, json.Unmarshal([]byte(r.Out), &op), r.Out)
 		var phases []string
 		for _, s := range op.Steps {
 			phases = append(phases, string(s.Phase))
@@ -319,16 +310,10 @@ func interruptSwitchover(
 		})
 		return isReached
 	}
-	c.Eventually("the switchover is not refused", func() error {
-		at := time.Now()
-		go func() { result <- via.CLI(args...) }()
-		if waitPhase(first) {
-			return nil
-		}
-		r := <-result
-		wantSwitchoverRefused(c, at, r)
-		return errors.New(r.Err)
-	})
+	go func() { result <- via.CLI(args...) }()
+	if !waitPhase(first) {
+		c.T.Fatalf("the switchover did not reach phase %s: %+v", first, <-result)
+	}
 	if phase == fsm.Promote {
 		resumeBackend := resume
 		resume = suspendProcess(c, startup)

@@ -85,12 +85,7 @@ func TestUsers(t *testing.T) {
 		}
 		c.WaitHealthy()
 		old := c.WaitPrimary(0)
-		c.Eventually("a switchover succeeds", func() error {
-			if r := anna("switchover", "--yes"); r.Code != 0 {
-				return fmt.Errorf("exit %d %s%s", r.Code, r.Out, r.Err)
-			}
-			return nil
-		})
+		wantSuccess(anna("switchover", "--yes"))
 		c.WaitPrimary(0, old)
 		c.WaitHealthy()
 		wantSuccess(anna("restart", "--node", old.Name, "--yes"))

@@ -463,14 +463,10 @@ func wasCloned(n *cluster.Node) bool {
 
 func (l *lab) switchOver(to *cluster.Node) {
 	l.T.Helper()
-	l.Eventually("a switchover to "+to.Name, func() error {
-		r := to.CLI("switchover", "--group", fmt.Sprint(to.Group), "--candidate", to.Name, "--yes")
-		if r.Code != 0 && !strings.Contains(r.Err, "is already the primary") {
-			l.T.Logf("the switchover was refused: %s", strings.TrimSpace(r.Err))
-			return fmt.Errorf("%s%s", r.Out, r.Err)
-		}
-		return nil
-	})
+	r := to.CLI("switchover", "--group", fmt.Sprint(to.Group), "--candidate", to.Name, "--yes")
+	if !strings.Contains(r.Err, "is already the primary") {
+		require.Zero(l.T, r.Code, r.Out+r.Err)
+	}
 	l.awaitHealthy()
 }
 
