@@ -400,7 +400,7 @@ linters:
     govet:
       enable: [nilness, copylocks, lostcancel]
     exhaustive:
-      check: [switch, map]
+      check: [switch, mapliteral]
       explicit-exhaustive: true
     errorlint:
       errorf: true

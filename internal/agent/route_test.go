@@ -25,16 +25,25 @@ func TestRelayFailed(t *testing.T) {
 	}
 	for name, periods := range map[string][]period{
 		"short breaks": {
-			{streams, 2, false}, {receivesNothing, 4, false}, {streams, 2, false}, {receivesNothing, 4, false},
+			{streams, 2, false},
+			{receivesNothing, 4, false},
+			{streams, 2, false},
+			{receivesNothing, 4, false},
 			{streams, 2, false},
 		},
 		"refused immediately": {
-			{receivesNothing, 2, false}, {streams, 1, false}, {receivesNothing, 1, false}, {streams, 1, false},
-			{receivesNothing, 1, true}, {followsPrimary, 1, true},
+			{receivesNothing, 2, false},
+			{streams, 1, false},
+			{receivesNothing, 1, false},
+			{streams, 1, false},
+			{receivesNothing, 1, true},
+			{followsPrimary, 1, true},
 		},
 		"replay waits": {{waitsInReplay, 8, false}, {receivesNothing, 2, false}},
 		"dead, and tried again": {
-			{receivesNothing, 5, false}, {receivesNothing, 1, true}, {followsPrimary, 14, true},
+			{receivesNothing, 5, false},
+			{receivesNothing, 1, true},
+			{followsPrimary, 14, true},
 			{followsPrimary, 2, false},
 		},
 	} {
