@@ -11,7 +11,6 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
-	"matriarch/internal/util/poll"
 )
 
 const (
@@ -81,7 +80,7 @@ func (c *Checker) Run(ctx context.Context) {
 	for {
 		c.startDueChecks(ctx)
 		// A standby may be promoted before its next check, and is then checked as soon as any other primary.
-		wait := max(min(time.Until(c.nextCheck), poll.UntilMultiple(primaryProbeInterval)), time.Millisecond)
+		wait := max(min(time.Until(c.nextCheck), primaryProbeInterval), time.Millisecond)
 		if c.tracker.IsChanging() || len(c.probes) > 0 || !c.diskCheckBegan.IsZero() {
 			wait = recheckInterval
 		}

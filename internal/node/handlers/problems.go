@@ -19,8 +19,8 @@ func (n *DatabaseNode) TrackProblems(ctx context.Context) error {
 	var tracker view.ProblemTracker
 	for poll.Tick(ctx, trackInterval) {
 		var began map[string]time.Time
-		if st := n.Status(ctx); st.Raft.Suffrage[st.Node] == fsm.Voter {
-			began = tracker.Observe(st)
+		if n.Env.Consensus.Status().Suffrage[n.Env.Self.NodeID] == fsm.Voter {
+			began = tracker.Observe(n.Status(ctx))
 		}
 		n.problemStarts.Store(&began)
 	}
