@@ -69,12 +69,9 @@ func (r *Runner) validateParameters(
 	old := st.State.Cluster.Parameters.Scopes[put.Scope]
 	next := put.Parameters
 	newHBA := addedLines(old.HBA, next.HBA)
-	badLines := errlist.Join(
-		pgformat.ValidateHBALines("", newHBA),
-		pgformat.ValidateIdentLines("", addedLines(old.Ident, next.Ident)),
-	)
+	badLines := pgformat.ValidateHBALines("", newHBA)
 	if badLines != nil { // The servers still validate the values.
-		next.HBA, next.Ident = old.HBA, old.Ident
+		next.HBA = old.HBA
 		if next.Equal(old) {
 			return nil, &InvalidError{badLines}
 		}

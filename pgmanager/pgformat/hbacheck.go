@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -99,37 +98,11 @@ func ValidateHBALines(configKey string, lines []string) error {
 	var errs []error
 	for i, line := range lines {
 		if why := findHBALineError(line); why != "" {
-			where := locateLine("pg_hba.conf", configKey, i)
-			errs = append(errs, fmt.Errorf("%s %q: %s", where, fsm.ParseAuthLine(line).WithoutOptions(), why))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// locateLine returns the beginning of the error message for an invalid line of the given file.
-func locateLine(file, configKey string, index int) string {
-	if configKey == "" {
-		return "invalid " + file + " line"
-	}
-	return fmt.Sprintf("%s[%d]:", configKey, index)
-}
-
-// ValidateIdentLines returns an error for each line of pg_ident.conf that PostgreSQL would refuse. One such line makes
-// PostgreSQL ignore the whole file.
-func ValidateIdentLines(configKey string, lines []string) error {
-	var errs []error
-	for i, line := range lines {
-		text, _, _ := strings.Cut(line, "#")
-		f, where := strings.Fields(text), locateLine("pg_ident.conf", configKey, i)
-		switch {
-		case strings.Contains(text, `"`) || len(f) > 0 && strings.HasPrefix(f[0], "include"):
-		case len(f) != 3:
-			errs = append(errs,
-				fmt.Errorf("%s %q must have three columns: map, system user, database user", where, line))
-		case strings.HasPrefix(f[1], "/"):
-			if _, err := regexp.Compile(f[1][1:]); err != nil {
-				errs = append(errs, fmt.Errorf("%s %q: %w", where, line, err))
+			where := "invalid pg_hba.conf line"
+			if configKey != "" {
+				where = fmt.Sprintf("%s[%d]:", configKey, i)
 			}
+			errs = append(errs, fmt.Errorf("%s %q: %s", where, fsm.ParseAuthLine(line).WithoutOptions(), why))
 		}
 	}
 	return errors.Join(errs...)

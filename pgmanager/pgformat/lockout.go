@@ -18,7 +18,7 @@ var (
 // the zero Condition. The client probe cannot detect this situation, because a separate pg_hba.conf line admits the
 // probe's role. Without databases, a login to any database is sufficient.
 //
-// The function finds the two usual errors: no line admits the clients, or one earlier line rejects all roles. There
+// The function finds the two usual errors: no line admits the clients, or one earlier line rejects them all. There
 // is no lockout if all lines that admit clients are for the Unix socket, or for the other IP family than that of the
 // server's address. A column that cannot be evaluated, such as a host name, an @file or a group, is assumed to admit a
 // client.
@@ -65,8 +65,7 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 			admitsOtherFamily = admitsOtherFamily || len(networks) == 0
 			for _, sources := range networks {
 				at := slices.IndexFunc(rejecting, func(r Rule) bool {
-					return rejectsAll(r.Line, line, database,
-						sources)
+					return rejectsAll(r.Line, line, database, sources)
 				})
 				if at < 0 {
 					return fsm.Condition{}
@@ -92,8 +91,8 @@ func (h HBA) mayAdmitOrdinaryClient(line fsm.AuthLine, database string) bool {
 	return slices.ContainsFunc(line[userColumn], isOrdinary) && slices.ContainsFunc(line[databaseColumn], mayMatch)
 }
 
-// rejectsAll reports whether a reject line for all roles certainly matches every client that the line admitting would
-// admit to a database from the given addresses.
+// rejectsAll reports whether a reject line certainly matches every client that the line admitting would admit to a
+// database from the given addresses.
 func rejectsAll(reject, admitting fsm.AuthLine, database string, sources netip.Prefix) bool {
 	matchesDatabase := slices.ContainsFunc(reject[databaseColumn], func(d fsm.AuthToken) bool {
 		return d.IsKeyword("all") || isLiteralName(d) && d.Text == database
@@ -101,9 +100,9 @@ func rejectsAll(reject, admitting fsm.AuthLine, database string, sources netip.P
 	network, ok := ruleNetwork(reject)
 	matchesSources := reject[addressColumn][0].IsKeyword("all") ||
 		ok && network.Overlaps(sources) && network.Bits() <= sources.Bits()
+	matchesRoles := reject[userColumn][0].IsKeyword("all") || slices.Equal(reject[userColumn], admitting[userColumn])
 	kind := reject.Word(typeColumn)
-	return (kind == "host" || kind == admitting.Word(typeColumn)) && reject[userColumn][0].IsKeyword("all") &&
-		matchesDatabase && matchesSources
+	return (kind == "host" || kind == admitting.Word(typeColumn)) && matchesRoles && matchesDatabase && matchesSources
 }
 
 // isLiteralName reports whether a token of the database or user column matches only the name that it spells.

@@ -53,6 +53,7 @@ func TestFindLockoutOfManagedDatabases(t *testing.T) {
 		{ipv4, "host all postgres all md5;" + others, true},
 		{ipv4, "hostssl all all all reject;host all all all md5", false},
 		{ipv4, "host all a all reject;host all a,b all md5", false},
+		{ipv4, "host all a all reject;host all a all md5", true},
 		// No line matches.
 		{ipv4, "local all all peer;host app all all md5", true},
 		{ipv4, "host replication all all md5", true},

@@ -70,19 +70,46 @@ func expandMap(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
 // checkPatterns returns an error if a mapping has a regular expression that PostgreSQL has failed to compile. It queues
 // the expressions that have not been tested yet in a.newPatterns.
 func (a *AccessRules) checkPatterns(mappings []fsm.AuthLine) error {
-	for _, l := range mappings {
-		for _, name := range []string{l.Word(1), l.Word(2)} {
-			pattern, isPattern := strings.CutPrefix(name, "/")
-			switch compiles, known := a.patterns[pattern]; {
-			case !isPattern:
-			case !known:
-				a.newPatterns = append(a.newPatterns, pattern)
-			case !compiles:
-				return errors.New("invalid regular expression")
-			}
+	for _, pattern := range listPatterns(mappings) {
+		switch compiles, known := a.patterns[pattern]; {
+		case !known:
+			a.newPatterns = append(a.newPatterns, pattern)
+		case !compiles:
+			return errInvalidPattern
 		}
 	}
 	return nil
+}
+
+var errInvalidPattern = errors.New("invalid regular expression")
+
+// listPatterns returns the regular expressions in the user columns of mappings.
+func listPatterns(mappings []fsm.AuthLine) (patterns []string) {
+	for _, l := range mappings {
+		for _, name := range []string{l.Word(1), l.Word(2)} {
+			if pattern, isPattern := strings.CutPrefix(name, "/"); isPattern {
+				patterns = append(patterns, pattern)
+			}
+		}
+	}
+	return patterns
+}
+
+// validateMappings returns a refusal for each pg_ident.conf line that would newly fail to load if newLines replaced
+// oldLines.
+func validateMappings(ctx context.Context, c *pgx.Conn, h *host.Host, oldLines, newLines []string) []Change {
+	expand := func(reader *authReader, text, dir string) ([]fsm.AuthLine, error) {
+		mappings, formErr := expandMap(reader, text, dir)
+		compiles, err := compilePatterns(ctx, c, listPatterns(mappings))
+		for _, isValid := range compiles {
+			if !isValid {
+				return nil, errInvalidPattern
+			}
+		}
+		return mappings, cmp.Or(formErr, err)
+	}
+	_, refused := checkNamedFiles(h, "pg_ident.conf", oldLines, newLines, expand)
+	return refused
 }
 
 // compilePatterns reports for each regular expression whether PostgreSQL can compile it.

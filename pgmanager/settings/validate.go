@@ -74,6 +74,7 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	names := maps.Collect(maps.All(next.Parameters))
 	maps.Copy(names, now.Parameters)
 	out := []Change{}
+	var mappings []Change
 	err = v.sessions.WithConn(ctx, "validate the parameters", func(c *pgx.Conn) error {
 		for _, name := range slices.Sorted(maps.Keys(names)) {
 			was, had := now.Parameters[name]
@@ -87,6 +88,7 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 			}
 			out = append(out, ch)
 		}
+		mappings = validateMappings(ctx, c, v.host, now.Ident, next.Ident)
 		if err := v.validateMemory(ctx, c, out, next); err != nil {
 			return err
 		}
@@ -99,7 +101,6 @@ func (v *Validator) ValidateParameters(ctx context.Context, next ClusterParamete
 	if err == nil && len(rules) == 0 && !slices.Equal(now.HBA, next.HBA) {
 		rules, err = v.describeRuleChange(next.HBA)
 	}
-	_, mappings := checkNamedFiles(v.host, "pg_ident.conf", now.Ident, next.Ident, expandMap)
 	return slices.Concat(out, rules, mappings), err
 }
 

@@ -315,6 +315,21 @@ func TestValidationRevealsNoFile(t *testing.T) {
 	require.Empty(t, changes, "a list of roles is refused")
 }
 
+func TestPostgreSQLValidatesMappings(t *testing.T) {
+	p := pgtest.Primary(t)
+	for line, wantRefused := range map[string]bool{
+		"staff anna app":           false,
+		`staff /^(?!root)(.*)$ \1`: false, // Go's regular expressions have no lookahead.
+		`staff /^(?P<name>.*) app`: true,  // PostgreSQL's have no named groups.
+		`staff "/^(a b" app`:       true,
+		"staff anna":               true,
+	} {
+		changes, err := p.Validator.ValidateParameters(p.Ctx(), settings.ClusterParameters{Ident: []string{line}})
+		require.NoError(t, err, line)
+		require.Equal(t, wantRefused, len(changes) > 0, "refusals of %s: %v", line, changes)
+	}
+}
+
 // TestValidationsQueue checks that concurrent validations use only one session, and that callers are refused when the
 // queue is full.
 func TestValidationsQueue(t *testing.T) {

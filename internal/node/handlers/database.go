@@ -22,7 +22,6 @@ import (
 	"matriarch/internal/proxy/routing"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
-	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/transport/rpc"
@@ -162,9 +161,6 @@ func (n *DatabaseNode) listUnloggedTables(ctx context.Context) ([]unlogged.Table
 func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]settings.Change, error) {
 	if !n.IsManaging() {
 		return nil, errNotManaging
-	}
-	if err := pgformat.ValidateIdentLines("ident", p.Ident); err != nil {
-		return nil, err
 	}
 	return n.PG.Validator.ValidateParameters(ctx, serverconfig.ClusterParameters(p))
 }
