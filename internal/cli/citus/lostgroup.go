@@ -54,14 +54,14 @@ func describeLoss(answers citusops.Answers) string {
 		if a.Loss == nil {
 			continue
 		}
-		describe := func(tables []citus.TableShards, format string) {
+		describe := func(tables []citus.TableShards, loss string) {
 			for _, t := range tables {
 				ids := strings.Trim(fmt.Sprint(t.Shards), "[]")
-				lines = append(lines, fmt.Sprintf(format, a.Database, t.Table, ids))
+				lines = append(lines, fmt.Sprintf("database %s: table %s loses %s: %s", a.Database, t.Table, loss, ids))
 			}
 		}
-		describe(a.Loss.Shards, "database %s: table %s loses all rows of these shards, which start again empty: %s")
-		describe(a.Loss.Replicas, "database %s: table %s loses no rows, but one copy of these shards: %s")
+		describe(a.Loss.Shards, "all rows of these shards, which start again empty")
+		describe(a.Loss.Replicas, "no rows, but one copy of these shards")
 		if n := a.Loss.Prepared; n > 0 {
 			lines = append(lines, fmt.Sprintf("database %s: prepared transactions to roll back, which other groups "+
 				"may have committed: %d", a.Database, n))

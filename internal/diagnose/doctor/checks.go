@@ -492,9 +492,9 @@ func checkResourceLimits(f Facts, r *report) {
 
 func checkWatchdog(f Facts, r *report) {
 	w, mode := f.Watchdog, f.Config.Sentinel.Watchdog
-	need := r.warn
+	level := Warn
 	if mode == "required" {
-		need = r.fail
+		level = Fail
 	}
 	switch {
 	case mode == "off" && w.Exists:
@@ -504,14 +504,14 @@ func checkWatchdog(f Facts, r *report) {
 	case mode == "off":
 		r.ok("the watchdog is off: nothing stops a primary whose agent and sentinel both hang")
 	case !w.Exists:
-		need("load the hardware's watchdog driver or run 'modprobe softdog', or set sentinel.watchdog: off",
+		r.add(level, "load the hardware's watchdog driver or run 'modprobe softdog', or set sentinel.watchdog: off",
 			"sentinel.watchdog is %s, but device %s does not exist", mode, f.Config.Sentinel.WatchdogDevice)
 	case w.NoWayOut:
-		need("load the driver with nowayout=0: otherwise a clean stop of PostgreSQL would reset the machine",
+		r.add(level, "load the driver with nowayout=0: otherwise a clean stop of PostgreSQL would reset the machine",
 			"the watchdog driver %s cannot be disarmed (nowayout)", w.Identity)
 	case w.IsDeniedToUnit && f.Units["matriarch"] == "enabled":
 		device := f.Config.Sentinel.WatchdogDevice
-		need(fmt.Sprintf(watchdogDeniedRemedy, device), watchdogDeniedMessage, device)
+		r.add(level, fmt.Sprintf(watchdogDeniedRemedy, device), watchdogDeniedMessage, device)
 	default:
 		r.ok("%s: %s, %s", mode, f.Config.Sentinel.WatchdogDevice, w.Identity)
 	}
