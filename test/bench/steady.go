@@ -49,6 +49,7 @@ type contender struct {
 	// isUnmanaged means that only the cluster's PostgreSQL servers run.
 	isUnmanaged bool
 	turns       [][]float64 // the values of steadyMetrics in each turn
+	primaries   []string    // by group, as of the first turn
 }
 
 func (c *contender) runs(p process.Process) bool {
@@ -122,7 +123,7 @@ func (c *contender) takeTurn(ctx context.Context, o options, all []*contender) (
 		return nil, err
 	}
 	if !c.isUnmanaged {
-		if err := c.cluster.waitHealthy(ctx); err != nil {
+		if err := errors.Join(c.cluster.waitHealthy(ctx), c.checkSamePrimaries(ctx)); err != nil {
 			return nil, err
 		}
 	}
@@ -145,6 +146,23 @@ func (c *contender) takeTurn(ctx context.Context, o options, all []*contender) (
 		findQuantile(paced, 0.5), findQuantile(paced, 0.99), ms(after-before) / pacedUpdates,
 		float64(len(updates)) / saturatedTime.Seconds(), float64(len(reads)) / saturatedTime.Seconds(),
 	}, nil
+}
+
+// checkSamePrimaries returns an error if a suspension has caused a failover, which would distort the results.
+func (c *contender) checkSamePrimaries(ctx context.Context) error {
+	const groups = 3
+	for group := range groups {
+		name, err := c.cluster.primary(ctx, group)
+		switch {
+		case err != nil:
+			return err
+		case len(c.turns) == 0:
+			c.primaries = append(c.primaries, name)
+		case name != c.primaries[group]:
+			return fmt.Errorf("group %d has failed over from %s to %s", group, c.primaries[group], name)
+		}
+	}
+	return nil
 }
 
 // runAlone resumes the processes of c, and suspends those of the other contenders. It repeats the search, because a
