@@ -287,5 +287,5 @@ func unknownCommandError(c *cli.Context) error {
 			return cmdutil.Usagef("unknown command %q (did you mean %s?)", name, other.Name)
 		}
 	}
-	return cmdutil.Usagef("unknown command %q", name)
+	return cmp.Or(cmdutil.RefusePatroniFile(name), cmdutil.Usagef("unknown command %q", name))
 }

@@ -275,6 +275,7 @@ func TestPatroniFileIsRecognized(t *testing.T) {
 		{"--config", file, "bootstrap", "--state-dir", t.TempDir()},
 		{"config", "validate", file},
 		{"-c", file, "doctor"},
+		{file},
 	} {
 		var out strings.Builder
 		code := clitest.RunReal(t.Context(), append([]string{"matriarch"}, args...), nil, &out, &out)
@@ -308,6 +309,21 @@ func TestMissingCitusChangesNothing(t *testing.T) {
 		require.Contains(t, out.String(), want)
 		require.NoDirExists(t, dir)
 	}
+	var out strings.Builder // The host's errors are reported together with the missing token.
+	clitest.RunReal(t.Context(), []string{
+		"matriarch", "join", "127.0.0.1:1", "--from-backup", "--group", "1", "--config", dir + "/m.yml",
+		"--state-dir", dir, "--pg-bin", bin,
+	}, nil, &out, &out)
+	require.Contains(t, out.String(), "no Citus, which a worker's backup needs")
+	require.NoDirExists(t, dir)
+}
+
+func TestLostArbiterIsNoStandby(t *testing.T) {
+	f := newFakeWithArbiter()
+	f.Leader.SinceKeepalive["third"] = time.Minute
+	require.Contains(t, clitest.Invoke(t, f, "", "topology").Out, "X third  arbiter")
+	problems := clitest.Invoke(t, f, "", "list", "-o", "json").Out
+	require.Contains(t, problems, "waits for third to respond again")
 }
 
 func newFakeWithArbiter() *clitest.Fake {

@@ -73,6 +73,9 @@ func (f *problemFinder) addSilentMember(m Member, n fsm.Node, g fsm.Group) {
 		}
 	default:
 		p = f.addForMember(m, "node-silent", "node %s is not responding", m.Name)
+		if n.IsArbiter() {
+			p.Reaction = "waits for " + m.Name + " to respond again"
+		}
 	}
 	p.Since = f.timeAgo(ago)
 }

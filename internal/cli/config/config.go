@@ -272,6 +272,14 @@ var patroniEquivalents = map[string]string{
 	"pause":                   "use automatic_failover=false, or 'matriarch maintenance begin'",
 	"slots":                   "use 'matriarch slots add'",
 	"standby_cluster":         "see docs/guide/second-site.md and docs/guide/moving-in.md",
+	"primary_stop_timeout":    "the sentinel ends a primary that does not stop; see unhealthy_after and ttl",
+	"ignore_slots":            "Matriarch leaves the slots that it has not created alone",
+	"max_timelines_history":   "Matriarch limits the length of 'matriarch history' by itself",
+	"check_timeline":          "Matriarch always checks a candidate's timeline",
+	"nofailover":              "set the tag under node.tags in the node's configuration file",
+
+	"postgresql.use_pg_rewind": "a diverged server is always rewound; see rewind_failure",
+	"postgresql.use_slots":     "every standby has a replication slot; see member_slots_ttl",
 }
 
 // checkAssignments returns a usage error that lists the KEY=VALUE arguments that name no setting, have an invalid

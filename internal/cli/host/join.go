@@ -132,6 +132,10 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	} else if !cfg.Node.Arbiter {
 		tools, err = pghost.FindTools(cfg.PostgreSQL.BinDir)
 	}
+	if opts.fromBackup && tools.IsCitusMissing() { // The cluster would object only after the restore.
+		err = errlist.Join(err, fmt.Errorf("the PostgreSQL in %s has no Citus, which a worker's backup needs: "+
+			"install it as in docs/guide/install.md#citus", tools.Dir))
+	}
 	pending, pendingErr := loadPendingJoin(dir)
 	cfg.Node.ID = cmp.Or(knownID, string(opts.nodeID), pending.NodeID)
 	if err := errlist.Join(flagErr, previousErr, err, pendingErr); err != nil {

@@ -48,25 +48,25 @@ func renderTopology(w tty.Stream, cluster view.Cluster) {
 		}
 		members := slices.DeleteFunc(slices.Clone(cluster.Members), func(m view.Member) bool { return m.Group != g.ID })
 		if len(members) > 0 && members[0].Role == view.RolePrimary {
-			fmt.Fprintf(w, "%s`-- %s\n", indent, memberText(members[0]))
+			fmt.Fprintf(w, "%s`-- %s\n", indent, memberText(cluster, members[0]))
 			members, indent = members[1:], indent+"    "
 		}
-		renderStandbys(w, indent, members, "")
+		renderStandbys(w, cluster, indent, members, "")
 	}
 	for _, m := range cluster.Members {
 		if m.Role == view.RoleArbiter {
-			fmt.Fprintf(w, "%s  arbiter, %s\n", m.Name, render.StateText(m))
+			fmt.Fprintf(w, "%s%s  arbiter, %s\n", silenceSign(cluster, m), m.Name, render.StateText(m))
 		}
 	}
 }
 
 // renderStandbys prints the tree of standbys that stream from upstream. An empty upstream means the primary.
-func renderStandbys(w tty.Stream, indent string, all []view.Member, upstream string) {
+func renderStandbys(w tty.Stream, cluster view.Cluster, indent string, all []view.Member, upstream string) {
 	below := slices.DeleteFunc(slices.Clone(all), func(m view.Member) bool { return chooseParent(all, m) != upstream })
 	for i, m := range below {
 		branch, trunk := treeLines(i == len(below)-1)
-		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(m))
-		renderStandbys(w, indent+trunk, all, m.Name)
+		fmt.Fprintf(w, "%s%s%s\n", indent, branch, memberText(cluster, m))
+		renderStandbys(w, cluster, indent+trunk, all, m.Name)
 	}
 }
 
@@ -110,10 +110,21 @@ func groupText(g view.Group) string {
 	return text
 }
 
-func memberText(m view.Member) string {
+// silenceSign returns the prefix of a member that is down, or whose state is unknown for want of a Raft leader.
+func silenceSign(cluster view.Cluster, m view.Member) string {
+	switch {
+	case !m.Silent:
+		return ""
+	case cluster.Summary.Stale:
+		return "? "
+	}
+	return "X "
+}
+
+func memberText(cluster view.Cluster, m view.Member) string {
 	out := fmt.Sprintf("%s  %s  %s, %s", m.Name, m.Host, strings.ToLower(m.Role), render.StateText(m))
 	if m.Silent {
-		return "X " + out
+		return silenceSign(cluster, m) + out
 	}
 	if m.Timeline != 0 {
 		out += fmt.Sprintf(", timeline %d", m.Timeline)
