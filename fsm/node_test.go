@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 )
 
 // TestArbiter checks that an arbiter joins and leaves without affecting any group.
@@ -15,9 +16,8 @@ func TestArbiter(t *testing.T) {
 	before := openGroup(t)
 	z := Node{ID: "z", Name: "third", Group: NoGroup, Peer: "z:7400", Protocol: Protocol}
 	s, res := applyAll(t, before, TokenPut{Token{ID: "u", Uses: 1}}, Join{Node: z, Token: "u"})
-	if !res.OK || !s.Nodes["z"].IsArbiter() {
-		t.Fatalf("%+v", res)
-	}
+	require.True(t, res.OK, "result: %+v", res)
+	require.True(t, s.Nodes["z"].IsArbiter(), "IsArbiter")
 	if d := cmp.Diff(before.Groups, s.Groups); d != "" {
 		t.Errorf("the arbiter's join changed a group:\n%s", d)
 	}

@@ -201,9 +201,9 @@ func TestOnlyOneGroupPausesClients(t *testing.T) {
 		requestOp(Switchover, "b"))...)
 	put := requestOp(Restart, "")
 	put.Group, put.Operation.ID = 1, "second"
-	if _, res := applyAll(t, s, put); res.OK || !strings.Contains(res.Reason, "is in progress") {
-		t.Errorf("%+v", res)
-	}
+	_, res := applyAll(t, s, put)
+	require.False(t, res.OK, "result: %+v", res)
+	require.Contains(t, res.Reason, "is in progress")
 	fail := put
 	fail.Operation.Kind = Failover // The group has no standby, so the failover waits, but is accepted.
 	if _, res := applyAll(t, s, fail); !res.OK {

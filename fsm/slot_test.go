@@ -54,18 +54,18 @@ func TestSlotCommands(t *testing.T) {
 func TestSlotsAreRemembered(t *testing.T) {
 	logical := Slot{Name: "cdc", Type: Logical, Database: "app", Plugin: "pgoutput"}
 	s, _ := applyAll(t, NewState(), boot, SlotPut{Group: 0, Slot: logical}, SlotCreated{0, "cdc"})
-	if got := s.Groups[0].Slots; len(got) != 1 || !got[0].Created || !s.Groups[0].HasCopiedSlots() {
-		t.Fatalf("%+v", got)
-	}
+	got := s.Groups[0].Slots
+	require.Len(t, got, 1)
+	require.True(t, got[0].Created, "Created of %+v", got)
+	require.True(t, s.Groups[0].HasCopiedSlots(), "HasCopiedSlots")
 	before := s
 	s, _ = applyAll(t, s, SlotPut{Group: 0, Slot: logical, Reset: true})
 	if s.Groups[0].Slots[0].Created || !before.Groups[0].Slots[0].Created {
 		t.Errorf("%+v, and the state before %+v", s.Groups[0].Slots, before.Groups[0].Slots)
 	}
 	s, _ = applyAll(t, s, SlotDrop{0, "cdc"})
-	if got := s.Groups[0]; !got.Slots[0].Dropped || got.HasCopiedSlots() {
-		t.Errorf("%+v", got.Slots)
-	}
+	require.True(t, s.Groups[0].Slots[0].Dropped, "Dropped")
+	require.False(t, s.Groups[0].HasCopiedSlots(), "HasCopiedSlots")
 	for range 2 * MaxSlots { // The oldest dropped slots are forgotten first.
 		name := "s" + strings.Repeat("x", len(s.Groups[0].Slots)) + string(rune('a'+s.Index%26))
 		s, _ = applyAll(t, s, SlotPut{Group: 0, Slot: Slot{Name: name, Type: Physical}}, SlotDrop{0, name})

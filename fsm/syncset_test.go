@@ -2,10 +2,11 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestSyncSetChangeCoversEveryCommit checks that during a change, a recorded synchronous set covers every commit that
@@ -48,10 +49,9 @@ func TestSyncSetChangeCoversEveryCommit(t *testing.T) {
 func TestSyncSetChangeNeedsIntermediateSet(t *testing.T) {
 	s, _ := applyAll(t, NewState(),
 		seq(opened, proposeSync(1, NewSyncSet(1, "b")), confirmSync(1, NewSyncSet(1, "b")))...)
-	if _, res := applyAll(t, s, proposeSync(1, NewSyncSet(2, "b", "c"))); res.OK ||
-		!strings.Contains(res.Reason, "must be 1 of 2 first") {
-		t.Errorf("%+v", res)
-	}
+	_, res := applyAll(t, s, proposeSync(1, NewSyncSet(2, "b", "c")))
+	require.False(t, res.OK, "result: %+v", res)
+	require.Contains(t, res.Reason, "must be 1 of 2 first")
 }
 
 // TestLateConfirmation checks that a delayed confirmation does not count for a later proposal of the same set.
@@ -63,13 +63,12 @@ func TestLateConfirmation(t *testing.T) {
 		ProposalIndex: s.Groups[0].Sync.ProposalIndex,
 	}
 	s, _ = applyAll(t, s, propose("b", "c"), propose("b"))
-	if _, res := applyAll(t, s, late); res.OK || !strings.Contains(res.Reason, "proposed again") {
-		t.Errorf("%+v", res)
-	}
+	_, res := applyAll(t, s, late)
+	require.False(t, res.OK, "result: %+v", res)
+	require.Contains(t, res.Reason, "proposed again")
 	late.ProposalIndex = s.Groups[0].Sync.ProposalIndex
-	if _, res := applyAll(t, s, late); !res.OK {
-		t.Errorf("%+v", res)
-	}
+	_, res = applyAll(t, s, late)
+	require.True(t, res.OK, "result: %+v", res)
 }
 
 func TestOverrideDistrustsStandbysUntilConfirmed(t *testing.T) {

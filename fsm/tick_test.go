@@ -3,6 +3,8 @@ package fsm
 import (
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 // TestHealthChangesAreRecorded checks that the state records when a node was last unhealthy, and that the history has
@@ -33,9 +35,8 @@ func TestHealthChangesAreRecorded(t *testing.T) {
 		t.Errorf("report %+v", r)
 	}
 	s, res := applyAll(t, s, setGroup("failover_on_unhealthy", "false"))
-	if !res.OK || !s.Groups[0].KeepUnhealthy {
-		t.Errorf("%+v", res)
-	}
+	require.True(t, res.OK, "result: %+v", res)
+	require.True(t, s.Groups[0].KeepUnhealthy, "KeepUnhealthy")
 }
 
 func TestArbiterCannotWriteToHistory(t *testing.T) {

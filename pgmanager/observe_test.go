@@ -100,9 +100,7 @@ func TestTimelineOfAStandby(t *testing.T) {
 	c.Eventually("settles", func(o pgmanager.Observation) bool {
 		return o.Settled && o.Receiver == nil && o.Position == want.Position
 	})
-	if want.Timeline != 2 {
-		t.Fatalf("%+v", want)
-	}
+	require.EqualValues(t, 2, want.Timeline)
 	c.SQL("SELECT pg_wal_replay_pause()")
 	b.Must(b.Applier.ClearUpstream(b.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
 	b.Promote()

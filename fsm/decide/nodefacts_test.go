@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -48,9 +50,8 @@ func TestDetached(t *testing.T) {
 		Phase:  Open,
 		Access: "x", ReconnectGeneration: 7, DatabaseCount: 2, HasLogicalSlots: true, Security: "on", Revision: 9,
 	}
-	if got := c.Detached(); !got.Equal(want) {
-		t.Errorf("%+v", got)
-	}
+	got := c.Detached()
+	require.True(t, got.Equal(want), "got %+v, want %+v", got, want)
 	s := fsm.NewState()
 	s.Groups[0] = fsm.Group{Lease: fsm.Lease{Holder: "a"}}
 	s.Nodes["a"] = fsm.Node{ID: "a"}

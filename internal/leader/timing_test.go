@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 )
@@ -165,7 +167,6 @@ func TestProbesDoNotFloodTheDecisions(t *testing.T) {
 	for class := range strings.FieldsSeq(strings.Repeat("held probing ", 80) + "holder_dead") {
 		past = appendDecision(past, Decision{Class: fsm.RuleClass(class)})
 	}
-	if len(past) != 4 || past[3].Class != decide.ClassHolderDead {
-		t.Errorf("%+v", past)
-	}
+	require.Len(t, past, 4)
+	require.Equal(t, decide.ClassHolderDead, past[3].Class)
 }

@@ -54,9 +54,9 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
 	const wantCause = "the switchover by anna was aborted: coord-1 lost the lease in phase demote: it crashed"
-	if got := all[len(all)-1]; got.Origin() != "unplanned" || got.Cause != wantCause {
-		t.Errorf("%+v", got)
-	}
+	got := all[len(all)-1]
+	require.Equal(t, "unplanned", got.Origin())
+	require.Equal(t, wantCause, got.Cause)
 }
 
 func TestOldestSwitchoverStaysPlanned(t *testing.T) {

@@ -838,9 +838,8 @@ func TestSummaryFields(t *testing.T) {
 		Help:       "matriarch runbook no-primary", Key: "Group 1 is not accepting writes",
 		Step: view.NextStep{Advice: "start work1-1 and work1-2"},
 	}
-	if got := view.NewCluster(viewtest.NoPrimary()).Summary; got != want {
-		t.Errorf("%+v", got)
-	}
+	got := view.NewCluster(viewtest.NoPrimary()).Summary
+	require.Equal(t, want, got)
 	st := statusWith(changedPrimary(1, true))
 	viewtest.AppendEvent(&st, 1, 55*time.Second, fsm.Event{
 		Kind: fsm.EventSyncProposed, Node: viewtest.Work2, Reason: fsm.Quote("work1-1 is back"),
@@ -945,9 +944,7 @@ func TestPotentialStandbyIsNoProblem(t *testing.T) {
 		t.Fatalf("the second standby has the role %s", role)
 	}
 	for _, p := range view.NewCluster(st).Problems {
-		if p.Code == "not-synchronous" {
-			t.Errorf("%+v", p)
-		}
+		require.NotEqualValues(t, "not-synchronous", p.Code)
 	}
 }
 

@@ -75,7 +75,6 @@ func TestNewSelfAgesTheLease(t *testing.T) {
 func TestClientProbeMakesPrimaryReadOnly(t *testing.T) {
 	probe := fsm.ClientProbe{AllDatabasesAreReadOnly: true}
 	snap := &agent.Snapshot{At: viewtest.Now, Report: fsm.Report{Clients: probe}}
-	if s := view.NewSelf(snap, viewtest.Now, view.Processes{}); !s.Postgres.ReadOnly {
-		t.Errorf("%+v", s.Postgres)
-	}
+	s := view.NewSelf(snap, viewtest.Now, view.Processes{})
+	require.True(t, s.Postgres.ReadOnly, "ReadOnly of %+v", s.Postgres)
 }

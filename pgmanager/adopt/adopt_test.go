@@ -218,9 +218,8 @@ func TestAdoptConfigurationElsewhere(t *testing.T) {
 	n.SQLAsOwner(applicationSQL)
 	n.Stop(syscall.SIGINT)
 	a := n.Adopt()
-	if a.ConfigFile != filepath.Join(etc, "postgresql.conf") || a.HBAFile != filepath.Join(etc, "pg_hba.conf") {
-		t.Fatalf("%+v", a)
-	}
+	require.Equal(t, filepath.Join(etc, "postgresql.conf"), a.ConfigFile)
+	require.Equal(t, filepath.Join(etc, "pg_hba.conf"), a.HBAFile)
 	want := map[string]string{
 		"archive_mode":        "on",
 		"archive_command":     "true %p",

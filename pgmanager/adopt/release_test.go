@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	"matriarch/pgmanager/host"
@@ -36,9 +38,7 @@ func TestRelease(t *testing.T) {
 		p, err = n.Adopter.Release(n.Ctx())
 		n.Must(err)
 	}
-	if p.Standby {
-		t.Fatalf("%+v", p)
-	}
+	require.False(t, p.Standby, "Standby of %+v", p)
 	run := func(args []string) {
 		t.Helper()
 		cmd := exec.CommandContext(n.Ctx(), args[0], args[1:]...)

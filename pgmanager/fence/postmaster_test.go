@@ -110,9 +110,8 @@ func TestAdoptedStandby(t *testing.T) {
 	must(t, unix.Kill(pid, unix.SIGKILL))
 	e := r.awaitEvent(Exited)
 	r.expectNoProcesses()
-	if e.Status.ProcessCount != 0 || e.Status.LastExit.Fenced {
-		t.Errorf("%+v", e.Status)
-	}
+	require.Zero(t, e.Status.ProcessCount, "ProcessCount")
+	require.False(t, e.Status.LastExit.Fenced, "Fenced of %+v", e.Status)
 }
 
 func TestAdoptedStop(t *testing.T) {

@@ -237,9 +237,7 @@ func TestStopTimeout(t *testing.T) {
 	must(t, unix.Kill(st.Postmaster, unix.SIGSTOP))
 	st, err := r.c.Stop(t.Context(), StopRequest{Mode: Fast, TimeoutMS: 200})
 	must(t, err)
-	if st.LastExit.Signal != int(unix.SIGKILL) {
-		t.Errorf("%+v", st.LastExit)
-	}
+	require.Equal(t, int(unix.SIGKILL), st.LastExit.Signal)
 	r.expectNoProcesses()
 }
 
@@ -348,9 +346,9 @@ func TestSuspendFencing(t *testing.T) {
 		t.Fatalf("after its deadline: %v: %s", err, out)
 	}
 	must(t, unix.Kill(st.Postmaster, unix.SIGINT)) // as pg_ctl stop does
-	if e := r.awaitEvent(Exited); e.Status.LastExit.Fenced || !e.Status.FencingSuspended {
-		t.Errorf("%+v", e.Status)
-	}
+	e := r.awaitEvent(Exited)
+	require.False(t, e.Status.LastExit.Fenced, "Fenced of %+v", e.Status)
+	require.True(t, e.Status.FencingSuspended, "FencingSuspended of %+v", e.Status)
 	for range 2 { // An adopted server can be restarted too.
 		r.write("standby.signal", "")
 		pid := r.startExternalServer(false)
@@ -393,9 +391,8 @@ func TestResumeFencingStopsPrimaryWithoutLease(t *testing.T) {
 	r.awaitEvent(RoleChange)
 	_, err = r.c.ResumeFencing(t.Context(), nil)
 	must(t, err)
-	if e := r.awaitEvent(Exited); !e.Status.LastExit.Fenced {
-		t.Errorf("%+v", e.Status.LastExit)
-	}
+	e := r.awaitEvent(Exited)
+	require.True(t, e.Status.LastExit.Fenced, "Fenced of %+v", e.Status.LastExit)
 	r.expectNoProcesses()
 }
 
@@ -457,9 +454,8 @@ func TestSentinelFrozen(t *testing.T) {
 	require.Error(t, r.c.Ping(ctx), "a frozen sentinel answered")
 	r.killAll()
 	must(t, r.cmd.Process.Signal(unix.SIGCONT))
-	if e := r.awaitEvent(Exited); e.Status.ProcessCount != 0 {
-		t.Errorf("%+v", e.Status)
-	}
+	e := r.awaitEvent(Exited)
+	require.Zero(t, e.Status.ProcessCount, "ProcessCount")
 }
 
 func (r *rig) killAll() {

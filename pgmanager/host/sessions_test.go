@@ -104,9 +104,8 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 				return o.Reachable
 			})
 			p.Close() // This simulates a restart of the agent.
-			if o := p.Observe(); o.InRecovery {
-				t.Errorf("%+v", o)
-			}
+			o := p.Observe()
+			require.False(t, o.InRecovery, "InRecovery of %+v", o)
 			if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
 				t.Errorf("a new session: %+v", check)
 			}
@@ -170,9 +169,9 @@ func TestAllRolesAreLocked(t *testing.T) {
 	p.Stop(syscall.SIGINT)
 	p.Must(p.Roles.Repair(p.Ctx()))
 	p.Start()
-	if o := p.Observe(); !o.InRecovery || o.Timeline != 2 {
-		t.Errorf("%+v", o)
-	}
+	o := p.Observe()
+	require.True(t, o.InRecovery, "InRecovery of %+v", o)
+	require.EqualValues(t, 2, o.Timeline)
 	p.Promote()
 	if got := pgtest.Value[int](p, "SELECT a FROM public.kept"); got != 1 {
 		t.Errorf("the row is %d", got)
@@ -235,9 +234,8 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	require.False(t, o.InRecovery, o)
 	require.Empty(t, o.Senders)
 	require.NotEmpty(t, o.SystemID)
-	if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
-		t.Errorf("%+v", check)
-	}
+	check := p.Monitor.Probe(p.Ctx(), true, func() {})
+	require.False(t, check.Failed, "Failed of %+v", check)
 	var all sync.WaitGroup
 	for range 3 {
 		all.Go(func() {
@@ -461,9 +459,9 @@ func TestHostileDatabase(t *testing.T) {
 
 	p.Close() // Close the sessions that were opened before the attack.
 	p.Must(checkSessionSettings(p, sessionSettings))
-	if o := p.Monitor.Observe(p.Ctx()); !o.Reachable || o.InRecovery {
-		t.Fatalf("%+v", o)
-	}
+	o := p.Monitor.Observe(p.Ctx())
+	require.True(t, o.Reachable, "Reachable of %+v", o)
+	require.False(t, o.InRecovery, "InRecovery of %+v", o)
 	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: ""})
 	slot := fsm.Slot{Name: "user_slot", Type: fsm.Logical, Database: "postgres", Plugin: "test_decoding"}
 	for what, f := range map[string]func(context.Context) error{

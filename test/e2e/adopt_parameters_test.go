@@ -141,9 +141,8 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 	c.WaitPrimary(0)
 	mustRun(t, l.Node, "slots", "add", "dr_site")
 	n2 := c.NewNode("n2", 0)
-	if r := n2.JoinOnly(c.Token, l.Peer(), "--cert-file", certFile, "--key-file", keyFile); r.Code != 0 {
-		t.Fatalf("%+v", r)
-	}
+	r := n2.JoinOnly(c.Token, l.Peer(), "--cert-file", certFile, "--key-file", keyFile)
+	require.Equal(t, 0, r.Code, "exit code of %+v", r)
 	n2.Start()
 	c.WaitHealthy()
 	switchOver(c, l.Node, "--yes")
@@ -172,10 +171,8 @@ func TestAdoptionSurvivesSwitchover(t *testing.T) {
 	awaitOutput(`"db2"`, false, "slots", "list", "--output", "json")
 
 	n3 := c.NewNode("n3", 0)
-	r := n3.JoinOnly(c.Token, l.Peer(), "--tag", "nostream=true")
-	if !strings.Contains(r.Err, "n3 has no certificate of your own") {
-		t.Errorf("%+v", r)
-	}
+	r = n3.JoinOnly(c.Token, l.Peer(), "--tag", "nostream=true")
+	require.Contains(t, r.Err, "n3 has no certificate of your own")
 	n3.Start()
 	awaitOutput("n3 has no certificate of your own", true, "status")
 	c.Eventually("the restore_command has run, and the new primary has the slot", func() error {

@@ -97,9 +97,8 @@ func TestCitusClientsOutlastFailedSwitchover(t *testing.T) {
 		}()
 	})
 	require.NoError(t, <-written, "a write during the failed switchover")
-	if r.Code == 0 || !strings.Contains(r.Err, old.Name+" is the primary now") {
-		t.Errorf("%+v", r)
-	}
+	require.NotZero(t, r.Code, "exit code of %+v", r)
+	require.Contains(t, r.Err, old.Name+" is the primary now")
 	to.Start()
 	c.WaitHealthy()
 	waitMetadataInSync(c, a1)

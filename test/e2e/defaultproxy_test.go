@@ -39,9 +39,8 @@ func TestDefaultProxyRefusesTakenPort(t *testing.T) {
 	}
 	n := occupyProxyPort(t, c, "db2")
 	for _, r := range []cluster.Result{n.BootstrapOnly("--no-citus"), n.JoinOnly(c.Token, first.Peer())} {
-		if r.Code != 1 || !strings.Contains(r.Out+r.Err, "--proxy-primary off") {
-			t.Fatalf("%+v", r)
-		}
+		require.Equal(t, 1, r.Code, "exit code of %+v", r)
+		require.Contains(t, r.Out+r.Err, "--proxy-primary off")
 	}
 	_, err := os.Stat(n.Config())
 	require.Error(t, err, "a refused command has written the file")

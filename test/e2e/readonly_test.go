@@ -2,8 +2,9 @@ package e2e
 
 import (
 	"net/http"
-	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/test/harness/full"
 )
@@ -20,9 +21,9 @@ func TestReadOnlyServers(t *testing.T) {
 	const name, reload = "default_transaction_read_only", "SELECT pg_reload_conf()"
 	mustRun(t, p, "psql", "--node", standby.Name, "--", "-c", "ALTER SYSTEM SET "+name+" = on", "-c", reload)
 	waitListContains(c, p, standby.Name+" would be read-only as primary")
-	if r := p.CLI("switchover", "--candidate", standby.Name, "--yes"); r.Code == 0 || !strings.Contains(r.Err, name) {
-		t.Fatalf("%+v", r)
-	}
+	r := p.CLI("switchover", "--candidate", standby.Name, "--yes")
+	require.NotZero(t, r.Code, "exit code of %+v", r)
+	require.Contains(t, r.Err, name)
 	execOnSocket(t, p, "ALTER SYSTEM SET "+name+" = on", "ALTER DATABASE app SET "+name+" = on", reload)
 	waitListContains(c, p, "X The cluster is not accepting writes")
 	for path, want := range map[string]int{"/primary": http.StatusServiceUnavailable, "/read-only": http.StatusOK} {

@@ -3,7 +3,6 @@ package e2e
 import (
 	"errors"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -47,9 +46,8 @@ func TestSlotsAndUnloggedTables(t *testing.T) {
 		// A standby's copy of the slot may become complete only when the consumer advances.
 		consumeChanges(t, primary, 1)
 		waitSlots(t, c, nodes)
-		if r := primary.CLI("switchover", "--dry-run"); !strings.Contains(r.Out+r.Err, "cache") {
-			t.Errorf("%+v", r)
-		}
+		r := primary.CLI("switchover", "--dry-run")
+		require.Contains(t, r.Out+r.Err, "cache")
 	})
 
 	c.Run("a clone gets no copy of a slot that starts before its WAL", func(t *testing.T) {

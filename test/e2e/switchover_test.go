@@ -39,9 +39,8 @@ func TestSwitchover(t *testing.T) {
 		for _, s := range op.Steps {
 			phases = append(phases, string(s.Phase))
 		}
-		if !op.Succeeded() || op.To != to.ID() {
-			t.Errorf("%+v", op)
-		}
+		require.True(t, op.Succeeded(), "Succeeded of %+v", op)
+		require.Equal(t, to.ID(), op.To)
 		got := strings.Join(phases, " ")
 		if got != "check pause demote promote resume" {
 			t.Errorf("phases %q", got)

@@ -57,20 +57,17 @@ func TestContexts(t *testing.T) {
 	require.Contains(t, text, "prod stays in use", "login to a second cluster")
 	file := filepath.Join(home, ".config", "matriarch", "prod.json")
 	require.NoError(t, os.Chmod(file, 0o640))
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 ||
-		!strings.Contains(got.Err, "chmod 600") {
-		t.Errorf("%+v", got)
-	}
+	got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list")
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "chmod 600")
 	require.NoError(t, os.Chmod(file, 0o600))
 	require.NoError(t, os.WriteFile(file, []byte("{"), 0o600))
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list"); got.Code != 1 ||
-		!strings.Contains(got.Err, "log in again") {
-		t.Errorf("%+v", got)
-	}
-	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "../prod"); got.Code != 1 ||
-		!strings.Contains(got.Err, "there is no context") {
-		t.Errorf("%+v", got)
-	}
+	got = clitest.Invoke(t, clitest.NewFake(), "", "--context", "prod", "list")
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "log in again")
+	got = clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "../prod")
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "there is no context")
 	if got := clitest.Invoke(t, clitest.NewFake(), "", "context", "remove", "prod"); got.Code != 0 ||
 		cmdutil.CurrentContext() != "" {
 		t.Errorf("%+v, current context %q", got, cmdutil.CurrentContext())

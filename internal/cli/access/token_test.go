@@ -44,10 +44,9 @@ func TestTokenCreate(t *testing.T) {
 func TestTokenCreateWarnsDuringCARotation(t *testing.T) {
 	f := clitest.NewFake()
 	f.KeysAnswer.Report.Next = "aa"
-	if got := clitest.Invoke(t, f, "", "token", "create"); got.Code != 0 ||
-		!strings.Contains(got.Err, "This token will be revoked") {
-		t.Errorf("%+v", got)
-	}
+	got := clitest.Invoke(t, f, "", "token", "create")
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "This token will be revoked")
 }
 
 func TestTokenCreateCountsOneHost(t *testing.T) {

@@ -129,9 +129,8 @@ func TestBackupCreate(t *testing.T) {
 func TestBackupVerify(t *testing.T) {
 	f := clitest.BackedUp()
 	got := clitest.Invoke(t, f, "", "backup", "verify")
-	if got.Code != 0 || !strings.Contains(got.Out, "group 1: all backups") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, "group 1: all backups")
 	if d := cmp.Diff([]string{"coord-1 verify", "work1-2 verify"}, f.BackupCalls); d != "" {
 		t.Errorf("calls (-want +got): %s", d)
 	}
@@ -142,14 +141,12 @@ func TestBackupVerify(t *testing.T) {
 	require.Empty(t, got.Err)
 	f.BackupErr = errors.New("no route")
 	got = clitest.Invoke(t, f, "", "backup", "verify", "-g", "0")
-	if got.Code != 1 || !strings.Contains(got.Err, "group 0: no route") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "group 0: no route")
 	f.EditGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
 	got = clitest.Invoke(t, f, "", "backup", "verify")
-	if got.Code != 1 || !strings.Contains(got.Err, "has no primary") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "has no primary")
 }
 
 func TestBackupListBeginsAtARestorePoint(t *testing.T) {

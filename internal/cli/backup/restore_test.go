@@ -91,9 +91,7 @@ func TestRestoreShowsProgress(t *testing.T) {
 		return fsm.Result{OK: true}, syscall.Kill(os.Getpid(), syscall.SIGINT)
 	}
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
-	if !strings.Contains(got.Err, "group 1: replaying WAL [##........] 25 %, 1.0 of 4.0 GB, 50.0 MB/s, 60 s left\n") {
-		t.Errorf("%+v", got)
-	}
+	require.Contains(t, got.Err, "group 1: replaying WAL [##........] 25 %, 1.0 of 4.0 GB, 50.0 MB/s, 60 s left\n")
 }
 
 func TestRestoreNamesEveryNodeAtSetAsideLimit(t *testing.T) {
@@ -102,9 +100,8 @@ func TestRestoreNamesEveryNodeAtSetAsideLimit(t *testing.T) {
 		f.EditNode(id, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.Condition{Code: fsm.AsideLimitReached}) })
 	}
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--dry-run")
-	if got.Code != 1 || !strings.Contains(got.Err, "is reached on work1-1, work1-2") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "is reached on work1-1, work1-2")
 }
 
 func TestRestoreWarnsOfPreparedTransactions(t *testing.T) {
@@ -116,9 +113,8 @@ func TestRestoreWarnsOfPreparedTransactions(t *testing.T) {
 		return fsm.Result{OK: true}, nil
 	}
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
-	if got.Code != 0 || !strings.Contains(got.Err, "contains prepared transactions (20)") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "contains prepared transactions (20)")
 }
 
 func TestMergeDiscardedPeriods(t *testing.T) {
@@ -134,9 +130,8 @@ func TestMergeDiscardedPeriods(t *testing.T) {
 func TestRestorePlanShowsFractionOfSecond(t *testing.T) {
 	to := viewtest.Now.Add(-time.Hour).UTC().Format(time.DateTime) + ".123 UTC"
 	got := clitest.Invoke(t, newRestorableFake(), "", "restore", "--group", "1", "--to", to, "--dry-run")
-	if got.Code != 0 || !strings.Contains(got.Out, ".123 ") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, ".123 ")
 }
 
 // A scheduled restore point is written shortly before its nominal time.

@@ -70,9 +70,9 @@ func TestAddGroup(t *testing.T) {
 	require.Contains(t, got.Err, "was not removed")
 	require.Empty(t, f.Submitted)
 	f.EditGroup(1, func(g *fsm.Group) { g.Retired = true })
-	if got := clitest.Invoke(t, f, "", "list"); got.Code != 0 || !strings.Contains(got.Out, "group 1 is retired") {
-		t.Errorf("%+v", got)
-	}
+	got = clitest.Invoke(t, f, "", "list")
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, "group 1 is retired")
 	got = clitest.Invoke(t, f, "", "citus", "add-group", "1")
 	require.Zero(t, got.Code, got)
 	require.Equal(t, 2, polls)
@@ -81,10 +81,9 @@ func TestAddGroup(t *testing.T) {
 		f.Submitted[0].(fsm.GroupSet)); diff != "" {
 		t.Error(diff)
 	}
-	if got := clitest.Invoke(t, f, "", "citus", "add-group", "9"); got.Code != 1 ||
-		!strings.Contains(got.Err, "matriarch join --group 9") {
-		t.Errorf("%+v", got)
-	}
+	got = clitest.Invoke(t, f, "", "citus", "add-group", "9")
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "matriarch join --group 9")
 }
 
 func TestRemoveGroupDropsCopiesOnlyIfAsked(t *testing.T) {

@@ -66,9 +66,8 @@ func TestRebalanceWatchSurvivesFailover(t *testing.T) {
 		return jobProgress("finished", 2, 2), nil
 	}
 	got := clitest.Invoke(t, f, "", "citus", "rebalance", "--watch", "--interval", "0.05", "--strategy", "by_disk_size")
-	if got.Code != 0 || got.Err != "" {
-		t.Fatalf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Empty(t, got.Err)
 	clitest.Golden(t, "citus-rebalance", got.Out)
 }
 

@@ -2,10 +2,10 @@ package config
 
 import (
 	"strconv"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/test/harness/clitest"
@@ -28,9 +28,8 @@ func TestImportParameters(t *testing.T) {
 		}
 	}
 	got := clitest.Invoke(t, f, "", "config", "import", "--dry-run")
-	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 0 {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Zero(t, f.Leader.State.Cluster.Parameters.Revision, "Revision")
 	got = clitest.Invoke(t, f, "", "config", "import")
 	clitest.Golden(t, "config-import", got.Out)
 	set := map[fsm.Scope]fsm.Parameters{}
@@ -49,7 +48,6 @@ func TestImportParameters(t *testing.T) {
 	}
 	delete(f.FileParameters, viewtest.Work1)
 	got = clitest.Invoke(t, f, "", "config", "import")
-	if got.Code == 0 || !strings.Contains(got.Err, "ask work1-1: no answer") {
-		t.Errorf("%+v", got)
-	}
+	require.NotZero(t, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "ask work1-1: no answer")
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
@@ -75,10 +74,8 @@ func TestSetParameters(t *testing.T) {
 		t.Fatal(got)
 	}
 	current := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
-	if !cmp.Equal(current.Values, map[string]string{"work_mem": "64MB", "max_connections": "300", "geqo": "off"}) ||
-		!cmp.Equal(current.HBA, []string{"host app app 10.0.0.0/8 scram-sha-256", "default"}) {
-		t.Errorf("%+v", current)
-	}
+	require.Equal(t, map[string]string{"work_mem": "64MB", "max_connections": "300", "geqo": "off"}, current.Values)
+	require.Equal(t, []string{"host app app 10.0.0.0/8 scram-sha-256", "default"}, current.HBA)
 	for _, c := range []struct {
 		args []string
 		want string
@@ -105,9 +102,8 @@ func TestSetParameters(t *testing.T) {
 		t.Fatal(got)
 	}
 	current = f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
-	if len(current.Values) != 2 || current.HBA != nil {
-		t.Errorf("%+v", current)
-	}
+	require.Len(t, current.Values, 2)
+	require.Nil(t, current.HBA)
 }
 
 // TestUnreachableNodeBlocksParameterChange checks that a node that cannot validate a change blocks it, unless the
@@ -127,14 +123,11 @@ func TestUnreachableNodeBlocksParameterChange(t *testing.T) {
 	require.Contains(t, got.Err, "(--force skips them): ask coord-2")
 	require.Empty(t, f.Submitted)
 	got = clitest.Invoke(t, f, "", append(args, "--force", "--add-hba", "host app app 10.0.0.0/8 md5")...)
-	if got.Code != 0 || !strings.Contains(got.Out, "not yet applied on coord-2") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, "not yet applied on coord-2")
 	// A removal needs no validation.
 	got = clitest.Invoke(t, f, "", "config", "set", "-p", "work_mem=null", "--drop-hba", "host app app 10.0.0.0/8 md5")
-	if got.Code != 0 {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
 }
 
 // TestOverriddenParametersAreValidated checks that a value is validated even if narrower scopes override it on all
@@ -179,21 +172,18 @@ func TestRemovingDefaultAccessRulesNeedsConfirmation(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "p.yml")
 	require.NoError(t, os.WriteFile(file, []byte("hba: ['host app app 10.0.0.0/8 scram-sha-256']\n"), 0o600))
 	got := clitest.Invoke(t, f, "", "config", "apply", file, "--dry-run")
-	if got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf without the default lines") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, "pg_hba.conf without the default lines")
 	got = clitest.Invoke(t, f, "", "config", "apply", file)
 	require.NotZero(t, got.Code, got)
 	require.Contains(t, got.Err, "not confirmed")
 	require.Zero(t, f.Leader.State.Cluster.Parameters.Revision)
 	got = clitest.Invoke(t, f, "", "config", "apply", file, "--yes")
-	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 1 {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.EqualValues(t, 1, f.Leader.State.Cluster.Parameters.Revision)
 	got = clitest.Invoke(t, f, "", "config", "rollback")
-	if got.Code != 0 || !strings.Contains(got.Out, "pg_hba.conf with the default lines") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, "pg_hba.conf with the default lines")
 	got = clitest.Invoke(t, f, "", "config", "set", "-p", "log_line_prefix=", "-p", "work_mem=1MB")
 	if got.Code != 0 || strings.Contains(got.Out, "the default") {
 		t.Errorf("an empty value: %+v", got)
@@ -227,16 +217,13 @@ func TestConcurrentParameterChanges(t *testing.T) {
 		t.Fatal(got)
 	}
 	current := f.Leader.State.Cluster.Parameters.Scopes[fsm.ClusterScope]
-	if !cmp.Equal(current.Values, map[string]string{"work_mem": "1MB", "geqo": "off"}) {
-		t.Errorf("%+v", current)
-	}
+	require.Equal(t, map[string]string{"work_mem": "1MB", "geqo": "off"}, current.Values)
 	hasConflict = true
 	file := filepath.Join(t.TempDir(), "p.yml")
 	require.NoError(t, os.WriteFile(file, []byte("parameters: {work_mem: 2MB}\n"), 0o600))
 	got := clitest.Invoke(t, f, "", "config", "apply", file, "--replace")
-	if got.Code == 0 || !strings.Contains(got.Err, "anna made a concurrent change") {
-		t.Errorf("%+v", got)
-	}
+	require.NotZero(t, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "anna made a concurrent change")
 }
 
 func TestConfigEdit(t *testing.T) {
@@ -251,9 +238,7 @@ func TestConfigEdit(t *testing.T) {
 		t.Fatal(got)
 	}
 	current := f.Leader.State.Cluster.Parameters.Scopes[fsm.WorkersScope]
-	if !cmp.Equal(current.Values, map[string]string{"work_mem": "0600"}) {
-		t.Errorf("%+v", current)
-	}
+	require.Equal(t, map[string]string{"work_mem": "0600"}, current.Values)
 	t.Setenv("EDITOR", "truncate -s 0")
 	got := clitest.Invoke(t, f, "", "config", "edit", "--workers")
 	if got.Code != 0 || f.Leader.State.Cluster.Parameters.Revision != 2 {
@@ -283,10 +268,8 @@ func TestParametersHistory(t *testing.T) {
 	t.Setenv("TZ", "UTC")
 	clitest.Golden(t, "config-history", clitest.Invoke(t, f, "", "config", "history").Out)
 	got := clitest.Invoke(t, f, "", "config", "diff", "1")
-	if got.Code != 0 ||
-		!strings.Contains(got.Out, "revision 1 -> 3\n  work_mem: 1MB -> 2MB\n  work_mem: not set -> 3MB") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, "revision 1 -> 3\n  work_mem: 1MB -> 2MB\n  work_mem: not set -> 3MB")
 	if got := clitest.Invoke(t, f, "", "config", "rollback", "1"); got.Code != 0 {
 		t.Fatal(got)
 	}
@@ -305,9 +288,8 @@ func TestParametersHistory(t *testing.T) {
 		}
 	}
 	got = clitest.Invoke(t, f, "", "config", "rollback", "77")
-	if got.Code == 0 || !strings.Contains(got.Err, "revision 77 is not in the history") {
-		t.Errorf("%+v", got)
-	}
+	require.NotZero(t, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "revision 77 is not in the history")
 }
 
 func TestRollbackAsksBeforeRestoringAProgram(t *testing.T) {

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -44,13 +43,10 @@ func TestTryParameters(t *testing.T) {
 	require.True(t, now.Until.Equal(viewtest.Now.Add(2*time.Hour).Truncate(time.Second)), now)
 	require.Equal(t, []string{"coord-2"}, f.Actions)
 	got = clitest.Invoke(t, f, "", "list")
-	if !strings.Contains(got.Out, "is testing new values of max_connections for another") {
-		t.Errorf("%+v", got)
-	}
+	require.Contains(t, got.Out, "is testing new values of max_connections for another")
 	got = clitest.Invoke(t, f, "", "config", "try", "--end", "--node", "coord-2")
-	if got.Code != 0 || f.Leader.State.HasTrial(viewtest.Coord2) {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.False(t, f.Leader.State.HasTrial(viewtest.Coord2), "HasTrial")
 	got = clitest.Invoke(t, f, "", "config", "rollback")
 	require.Zero(t, got.Code, got)
 	require.False(t, f.Leader.State.HasTrial(viewtest.Coord2))

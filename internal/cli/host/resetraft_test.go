@@ -23,9 +23,8 @@ func TestResetRaft(t *testing.T) {
 	path, store := filepath.Join(t.TempDir(), "matriarch.yml"), filepath.Join(cfg.StateDir, "raft", "raft.db")
 	require.NoError(t, cfg.Save(path))
 	file := writeSnapshot(t, viewtest.Coord2, id)
-	if got := runRestore(t, cfg.StateDir, id, cfg.Node.Name, file, "coord-2\n"); got.Code != 0 {
-		t.Fatalf("%+v", got)
-	}
+	got := runRestore(t, cfg.StateDir, id, cfg.Node.Name, file, "coord-2\n")
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
 	expect := func(command string, code int, want string) {
 		t.Helper()
 		got := clitest.Capture(t, nil, "", append([]string{"--config", path}, strings.Fields(command)...))

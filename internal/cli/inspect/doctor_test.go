@@ -54,7 +54,6 @@ func TestDoctor(t *testing.T) {
 	require.Zero(t, got.Code, got)
 	require.Equal(t, doctor.Warn, v.Worst)
 	require.GreaterOrEqual(t, len(v.Findings), len(doctor.Checks()))
-	if got, _ := invokeDoctor(t, facts, "extra"); got.Code != 2 {
-		t.Errorf("%+v", got)
-	}
+	got, _ = invokeDoctor(t, facts, "extra")
+	require.Equal(t, 2, got.Code, "exit code of %+v", got)
 }

@@ -24,10 +24,9 @@ func TestDSN(t *testing.T) {
 		"sslmode='require' target_session_attrs='read-write' tcp_user_timeout='5000'\n"; got.Out != want {
 		t.Errorf("%+v\nwant %s", got, want)
 	}
-	if got := clitest.Invoke(t, f, "", "dsn", "--standby", "web"); !strings.Contains(got.Out, "dbname='web'") ||
-		!strings.Contains(got.Out, "prefer-standby") {
-		t.Errorf("%+v", got)
-	}
+	got = clitest.Invoke(t, f, "", "dsn", "--standby", "web")
+	require.Contains(t, got.Out, "dbname='web'")
+	require.Contains(t, got.Out, "prefer-standby")
 	t.Setenv("PGSSLMODE", "verify-full")
 	if got := clitest.Invoke(t, f, "", "dsn"); !strings.Contains(got.Out, "sslmode='verify-full'") {
 		t.Errorf("the connection string overrides PGSSLMODE: %+v", got)
@@ -39,10 +38,9 @@ func TestDSN(t *testing.T) {
 	if got := clitest.Invoke(t, f, "", "dsn", "--group", "1"); !strings.Contains(got.Out, "host='10.0.0.5' ") {
 		t.Errorf("a former primary that may still accept writes: %+v", got)
 	}
-	if got := clitest.Invoke(t, f, "", "dsn", "--group", "9"); got.Code == 0 ||
-		!strings.Contains(got.Err, "groups are 0, 1") {
-		t.Errorf("%+v", got)
-	}
+	got = clitest.Invoke(t, f, "", "dsn", "--group", "9")
+	require.NotZero(t, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "groups are 0, 1")
 }
 
 func TestDSNNamesProxies(t *testing.T) {

@@ -186,7 +186,7 @@ func TestSupportBundleRefusesHostileFiles(t *testing.T) {
 func TestSupportBundleContinuesIfANodeDeniesAccess(t *testing.T) {
 	f := clitest.NewFake()
 	f.StatusOfErr = &transport.Error{Code: transport.CodeNoAccess}
-	if got, files, _ := createBundle(t, f); got.Code != 0 || files["cluster/list.txt"] == "" {
-		t.Errorf("%+v", got)
-	}
+	got, files, _ := createBundle(t, f)
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.NotEmpty(t, files["cluster/list.txt"], "%+v", got)
 }

@@ -62,9 +62,8 @@ func TestRemoveFromAStrictGroupCountsNoUnreachableStandby(t *testing.T) {
 	other.Tags = fsm.Tags{FailoverPriority: 1}
 	f.Leader.State.Nodes[other.ID] = other
 	f.Leader.SinceKeepalive[other.ID] = time.Minute
-	if got := clitest.Invoke(t, f, "", "remove", "coord-2", "--yes"); !strings.Contains(got.Err, "strict=false") {
-		t.Errorf("%+v", got)
-	}
+	got := clitest.Invoke(t, f, "", "remove", "coord-2", "--yes")
+	require.Contains(t, got.Err, "strict=false")
 }
 
 func TestRefusedRemovalRestoresTags(t *testing.T) {

@@ -81,9 +81,8 @@ func TestRestartOrder(t *testing.T) {
 		}
 	}
 	got := clitest.Invoke(t, clitest.NewFake(), "", "restart", "--group", "0", "--node", "work1-1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "belongs to group 1") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "belongs to group 1")
 }
 
 // TestStandbysRestartWithTheLowerLimits checks that a standby restarts only after it has replayed the WAL that lowers
@@ -175,9 +174,8 @@ func TestLastRunningServerIsNotRestarted(t *testing.T) {
 	require.Contains(t, got.Err, "work1-1 does not start (no such group)")
 	require.Empty(t, f.Submitted)
 	got = clitest.Invoke(t, f, "", "restart", "--yes", "--force", "--node", "work1-2")
-	if got.Code != 0 || len(f.Submitted) != 1 {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Len(t, f.Submitted, 1)
 }
 
 // TestRestartAllOrNothing checks that no standby is restarted if a later step of the restart would be refused.
@@ -230,9 +228,8 @@ func TestRestartWithLowerLimitsDoesNotWaitForStoppedStandby(t *testing.T) {
 		f.EditNode(viewtest.Coord1, func(n *fsm.Node) { n.Report.PendingRestart, n.Report.LowersLimits = true, true })
 		f.Leader.SinceKeepalive[viewtest.Coord2] = time.Hour
 		got := clitest.Invoke(t, f, "", "restart", "--yes", "--group", "0", "--pending")
-		if got.Code != 1 || !strings.Contains(got.Err, "cannot restart coord-2, because the node is down") {
-			t.Errorf("%+v", got)
-		}
+		require.Equal(t, 1, got.Code, "exit code of %+v", got)
+		require.Contains(t, got.Err, "cannot restart coord-2, because the node is down")
 	})
 }
 

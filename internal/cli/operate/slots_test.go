@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
@@ -78,9 +79,8 @@ func TestSlotsAddWaitsForSlot(t *testing.T) {
 	})
 	got := clitest.Invoke(t, f, "", "slots", "add", "cdc", "--wait", "1ms")
 	const want = "does not exist on the primary yet: slot cdc: creation is waiting for open transactions"
-	if got.Code != 1 || !strings.Contains(got.Err, want) {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, want)
 }
 
 func TestSlotsList(t *testing.T) {

@@ -88,9 +88,8 @@ func TestSwitchoverContinuesAfterInterrupt(t *testing.T) {
 	}
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	const want = "'matriarch list' shows it, and 'matriarch switchover --group 1 --cancel' aborts it"
-	if got.Code != 1 || !strings.Contains(got.Err, want) {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, want)
 }
 
 func TestSwitchoverValidatesArguments(t *testing.T) {
@@ -131,9 +130,8 @@ func TestSwitchoverAborted(t *testing.T) {
 		op.Ending = fsm.EndingOf(fsm.Quote("work1-1: its agent is not responding"))
 	})
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
-	if got.Code != 1 || !strings.Contains(got.Err, "aborted: work1-1: its agent is not responding") {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 1, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Err, "aborted: work1-1: its agent is not responding")
 }
 
 func TestScheduledSwitchover(t *testing.T) {
@@ -180,9 +178,8 @@ func TestSwitchoverDryRunListsInterruptedWork(t *testing.T) {
 func TestSwitchoverWaitsForMoves(t *testing.T) {
 	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", "--wait-moves", "10m")
-	if got.Code != 0 || f.Submitted[0].(fsm.OperationPut).Operation.ShardMoveWait.String() != "10m0s" {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Equal(t, "10m0s", f.Submitted[0].(fsm.OperationPut).Operation.ShardMoveWait.String())
 }
 
 // TestGroupFlagIsOptionalWithOneGroup checks that --group is required only if the cluster has several groups.
@@ -201,9 +198,8 @@ func TestGroupFlagIsOptionalWithOneGroup(t *testing.T) {
 	}
 	f.Leader.State.Groups = map[fsm.GroupID]fsm.Group{0: f.Leader.State.Groups[0]}
 	got := clitest.Invoke(t, f, "", "switchover", "--dry-run", "--candidate", "coord-2")
-	if got.Code != 0 || !strings.Contains(got.Out, f.Leader.State.Name(viewtest.Coord2)) {
-		t.Errorf("%+v", got)
-	}
+	require.Equal(t, 0, got.Code, "exit code of %+v", got)
+	require.Contains(t, got.Out, f.Leader.State.Name(viewtest.Coord2))
 }
 
 func TestCancelAppliesOnlyToTheNamedOperation(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/preflight"
 	"matriarch/pgmanager/host"
@@ -75,17 +77,13 @@ func TestArbiterNeedsNoPostgreSQL(t *testing.T) {
 	f.Config.Node.Arbiter = true
 	f.PostgreSQL, f.Citus, f.User, f.Kernel, f.Watchdog = PostgreSQL{}, Citus{}, "", nil, Watchdog{}
 	for _, x := range Examine(f) {
-		if x.Level != OK {
-			t.Errorf("%+v", x)
-		}
+		require.Equal(t, OK, x.Level, "%+v", x)
 	}
 }
 
 func TestHealthyHostIsOK(t *testing.T) {
 	for _, f := range Examine(healthyFacts()) {
-		if f.Level != OK {
-			t.Errorf("%+v", f)
-		}
+		require.Equal(t, OK, f.Level, "%+v", f)
 	}
 }
 
@@ -264,9 +262,8 @@ func TestEveryCheckHasAFailingCase(t *testing.T) {
 			t.Errorf("check %s has no description", c.Name)
 		}
 		for _, x := range Examine(Facts{}) {
-			if x.Check == "" || x.Message == "" {
-				t.Errorf("%+v", x)
-			}
+			require.NotEmpty(t, x.Check, "%+v", x)
+			require.NotEmpty(t, x.Message, "%+v", x)
 		}
 		bad := false
 		for _, f := range faults {

@@ -75,9 +75,9 @@ func TestFailoverReplacesStuckOperation(t *testing.T) {
 			res, err := cl.Submit(t.Context(), fsm.OperationPut{Operation: failover})
 			require.NoError(t, err)
 			require.Equal(t, tc.want == "new", res.OK, res)
-			if op := n.st.State.Groups[0].Op; op == nil || op.ID != tc.want {
-				t.Errorf("%+v", op)
-			}
+			op := n.st.State.Groups[0].Op
+			require.NotNil(t, op)
+			require.Equal(t, tc.want, op.ID)
 		})
 	}
 }
