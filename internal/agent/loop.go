@@ -87,8 +87,7 @@ func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration
 	if v.Sentinel.Primary && (v.PG.LSN > lastLSN+maxIdleWAL || !v.PG.Reachable || awaitsStandby) {
 		interval = busyInterval
 	}
-	// All members observe at the same instant, so that their WAL positions can be compared.
-	wait := cmp.Or(plan.Interval, interval-time.Duration(time.Now().UnixNano())%interval)
+	wait := cmp.Or(plan.Interval, interval-(time.Duration(time.Now().UnixNano())+observationLead(v))%interval)
 	if v.Backoff > 0 {
 		wait = min(wait, v.Backoff)
 	}
@@ -99,6 +98,16 @@ func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration
 		wait = min(wait, max(v.LeaseLeft, 10*time.Millisecond))
 	}
 	return wait
+}
+
+// observationLead returns how long before the full second a node observes its server. Nodes take turns, because those
+// that share a machine would otherwise occupy all its cores at once. The turns of a group's members are adjacent, so
+// that their WAL positions can be compared.
+func observationLead(v decide.View) time.Duration {
+	const turns, turnTime = 3, 10 * time.Millisecond
+	group := v.State.Nodes[v.Self].Group
+	member := slices.Index(v.State.MemberIDs(group), v.Self)
+	return time.Duration(max(int(group)%turns*turns+member%turns, 0)) * turnTime
 }
 
 // publish stores a decision as the new Snapshot, and logs the decision if its rule has changed. It also queues the

@@ -123,10 +123,31 @@ func TestBusyPrimaryIsObservedMoreOften(t *testing.T) {
 			"not answering":   {decide.Postgres{}, busyInterval},
 			"missing standby": {decide.Postgres{Reachable: true, Senders: []decide.Sender{{}}}, busyInterval},
 		} {
-			v := decide.View{PG: tc.pg, Sentinel: decide.Sentinel{Primary: true}}
+			v := decide.View{State: fsm.NewState(), PG: tc.pg, Sentinel: decide.Sentinel{Primary: true}}
 			if got := nextRoundIn(v, decide.Plan{}, 0); got != tc.want {
 				t.Errorf("%s: the next observation is in %s, want %s", name, got, tc.want)
 			}
+		}
+	})
+}
+
+func TestNodesObserveInTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := fsm.NewState()
+		for id, group := range map[fsm.NodeID]fsm.GroupID{"a": 0, "b": 1, "c": 2, "d": 0, "e": 1, "f": 2, "g": 0} {
+			s.Nodes[id] = fsm.Node{ID: id, Group: group}
+		}
+		groups := map[time.Duration]fsm.GroupID{}
+		for id, n := range s.Nodes {
+			wait := nextRoundIn(decide.View{Self: id, State: s}, decide.Plan{}, 0)
+			require.NotContains(t, groups, wait, "%s observes together with another node", id)
+			require.Greater(t, wait, 900*time.Millisecond, "the keepalive of %s has an old observation", id)
+			for other, group := range groups {
+				if group == n.Group {
+					require.LessOrEqual(t, (wait - other).Abs(), 20*time.Millisecond, "within group %d", group)
+				}
+			}
+			groups[wait] = n.Group
 		}
 	})
 }
