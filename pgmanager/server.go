@@ -70,30 +70,30 @@ func (s *Server) PromotionPoint(o Observation) (tl, parent fsm.Timeline, fork fs
 	return o.Timeline, p.Timeline, p.End, nil
 }
 
-// FirstCommit runs the first synchronous commit of a new primary, and returns an LSN at or after the commit. Before the
-// commit, it records in the node's local state that the current timeline belongs to the given epoch. Recording this at
-// promotion would not be enough, because a primary that Matriarch took over while it was running is never promoted.
+// FirstCommit runs the first synchronous commit of a new primary. Before the commit, it records in the node's local
+// state that the current timeline belongs to the given epoch. Recording this at promotion would not be enough, because
+// a primary that Matriarch took over while it was running is never promoted.
 //
 // FirstCommit waits for the synchronous standbys until ctx ends. If the wait is interrupted after the local commit, the
 // error wraps ErrNotConfirmed. If the server cannot commit at all, the error wraps ErrNoTransactionIDs, and the
 // timeline has been recorded.
-func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN, err error) {
+func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (err error) {
 	defer errutil.WrapResult(&err, "the first commit after the promotion (epoch %s) failed", epoch)
 	c, release, err := s.sessions.Borrow(ctx)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	defer func() { release(err) }()
 	var timeline fsm.Timeline
 	if err := c.QueryRow(ctx, "SELECT "+host.CurrentTimelineSQL).Scan(&timeline); err != nil {
-		return 0, err
+		return err
 	}
 	if err := s.state.SetLineage(map[fsm.Timeline]fsm.Epoch{timeline: epoch}); err != nil {
-		return 0, err
+		return err
 	}
 	tx, err := c.Begin(ctx)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	const mark = `SELECT pg_logical_emit_message(true, 'matriarch', $1::text),
 		set_config('synchronous_commit', 'on', true), set_config('application_name', 'matriarch first commit', true)`
@@ -101,19 +101,15 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (lsn fsm.LSN,
 		if pgxutil.State(err) == programLimitExceeded {
 			err = fmt.Errorf("%w: %w", ErrNoTransactionIDs, err)
 		}
-		return 0, errors.Join(err, tx.Rollback(ctx))
+		return errors.Join(err, tx.Rollback(ctx))
 	}
 	delete(c.PgConn().CustomData(), host.WarnedKey) // A session may begin with a warning, such as one about collations.
 	err = tx.Commit(ctx)
 	// An interrupted wait still commits, and PostgreSQL only sends a warning.
 	if ctx.Err() != nil || (err == nil && c.PgConn().CustomData()[host.WarnedKey] != nil) {
-		return 0, fmt.Errorf("%w: %w", ErrNotConfirmed, errors.Join(err, context.Cause(ctx)))
+		return fmt.Errorf("%w: %w", ErrNotConfirmed, errors.Join(err, context.Cause(ctx)))
 	}
-	if err != nil {
-		return 0, err
-	}
-	err = c.QueryRow(ctx, currentLSNSQL).Scan(&lsn)
-	return lsn, err
+	return err
 }
 
 const currentLSNSQL = "SELECT (pg_current_wal_lsn() - '0/0')::int8"

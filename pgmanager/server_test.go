@@ -57,48 +57,38 @@ func TestFirstCommitIgnoresCollationWarning(t *testing.T) {
 		t.Skip("this version does not record a database's collation version")
 	}
 	p.SQL("UPDATE pg_database SET datcollversion = 'of an old system'")
-	_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+	err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 	require.NoError(t, err)
 }
 
 func TestFirstCommitWaitsForTheStandby(t *testing.T) {
 	p := pgtest.Primary(t)
-	alone, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
-	p.Must(err)
+	p.Must(p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)))
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	s.Stop(3) // SIGQUIT
 	syncNames := pgformat.SyncNames(1, []string{pgformat.AppName(s.Member(), pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	require.ErrorIs(t, p.InterruptFirstCommit(pgtest.Epoch(1)), pgmanager.ErrNotConfirmed, "without a standby")
-	type result struct {
-		lsn fsm.LSN
-		err error
-	}
-	done := make(chan result, 1)
-	go func() {
-		lsn, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
-		done <- result{lsn, err}
-	}()
+	before, err := p.Server.MarkWAL(p.Ctx())
+	p.Must(err)
+	done := make(chan error, 1)
+	commit := func() { done <- p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1)) }
+	go commit()
 	s.Follow(p, pgtest.Epoch(1))
-	r := <-done
-	require.NoError(t, r.err, "with the standby back")
-	require.Greater(t, r.lsn, alone, "with the standby back")
+	require.NoError(t, <-done, "with the standby back")
 	s.Eventually("has the commit that it acknowledged", func(o pgmanager.Observation) bool {
-		return o.Position >= r.lsn
+		return o.Position > before
 	})
 
 	// If an operator cancels the waiting backend, it commits with a warning. That is not an acknowledgement either.
 	s.Stop(3)
-	go func() {
-		_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
-		done <- result{err: err}
-	}()
+	go commit()
 	for {
 		p.SQL("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
 		select {
-		case r := <-done:
-			require.ErrorIs(t, r.err, pgmanager.ErrNotConfirmed, "cancelled wait")
+		case err := <-done:
+			require.ErrorIs(t, err, pgmanager.ErrNotConfirmed, "cancelled wait")
 			return
 		case <-time.After(20 * time.Millisecond):
 		}
@@ -127,7 +117,7 @@ func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 	p.Start()
 	p.Promote()
 
-	_, err = p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(2))
+	err = p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(2))
 	require.ErrorIs(t, err, pgmanager.ErrNoTransactionIDs, "first commit")
 	before := p.Observe().Flushed.LSN
 	if at, err := p.Server.MarkWAL(p.Ctx()); err != nil || at < before {

@@ -148,7 +148,7 @@ func TestAdoptRunning(t *testing.T) {
 		}
 	}
 	n.Apply(settings.Desired{Phase: pgformat.Open, Nodes: pgtest.Everyone})
-	_, err = n.Server.FirstCommit(n.Ctx(), pgtest.Epoch(4))
+	err = n.Server.FirstCommit(n.Ctx(), pgtest.Epoch(4))
 	require.NoError(t, err)
 	if l, err := n.State.Read(); err != nil || !cmp.Equal(l.Lineage, map[fsm.Timeline]fsm.Epoch{1: pgtest.Epoch(4)}) {
 		t.Errorf("the timeline epochs are %v, want timeline 1 in the epoch of the adoption (%v)", l.Lineage, err)

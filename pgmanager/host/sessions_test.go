@@ -109,7 +109,7 @@ func TestUserChangesDoNotLockOutAgent(t *testing.T) {
 			if check := p.Monitor.Probe(p.Ctx(), true, func() {}); check.Failed {
 				t.Errorf("a new session: %+v", check)
 			}
-			_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+			err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 			require.NoError(t, err)
 			problem, err := p.Server.Maintain(p.Ctx(), true)
 			require.Empty(t, problem.Code, problem)
@@ -249,7 +249,7 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	syncNames := pgformat.SyncNames(1, []string{pgformat.AppName(s.Member(), pgtest.Epoch(1))})
 	p.Apply(settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone, SyncNames: syncNames})
-	_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+	err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 	require.NoError(t, err)
 	_, err = p.Server.Maintain(p.Ctx(), true)
 	require.NoError(t, err)
@@ -472,7 +472,7 @@ func TestHostileDatabase(t *testing.T) {
 		"mark":       func(ctx context.Context) error { _, err := p.Server.MarkWAL(ctx); return err },
 		"databases":  func(ctx context.Context) error { _, err := p.Roles.ListDatabases(ctx); return err },
 		"commit": func(ctx context.Context) error {
-			_, err := p.Server.FirstCommit(ctx, pgtest.Epoch(1))
+			err := p.Server.FirstCommit(ctx, pgtest.Epoch(1))
 			return err
 		},
 	} {

@@ -29,7 +29,7 @@ func TestClearUpstreamStopsAcknowledgementsWhileReplayIsPaused(t *testing.T) {
 	p.Apply(withSyncStandby(pgformat.AppName(s.Member(), pgtest.Epoch(1))))
 	p.Must(p.Server.ArmSynchronousCommit(p.Ctx()))
 	p.SQL("CREATE TABLE public.t (a int)")
-	_, err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
+	err := p.Server.FirstCommit(p.Ctx(), pgtest.Epoch(1))
 	require.NoError(t, err, "with the standby streaming")
 	s.SQL("SELECT pg_wal_replay_pause()")
 	s.Eventually("pauses", func(o pgmanager.Observation) bool { return o.ReplayPaused && !o.Settled })

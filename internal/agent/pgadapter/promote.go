@@ -167,7 +167,7 @@ func countFlushed(t agent.Topology, standbys []fsm.NodeID, o pgmanager.Observati
 // A server that cannot assign transaction IDs makes no commit. It must open nevertheless, to serve reads and to be
 // vacuumed. That is safe, because the barrier has shown that the standbys have every commit that the server can show.
 func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
-	_, err := p.pg.Server.FirstCommit(ctx, e)
+	err := p.pg.Server.FirstCommit(ctx, e)
 	if errors.Is(err, pgmanager.ErrNoTransactionIDs) {
 		p.log.Warn("opening the primary without a first commit: see 'matriarch runbook wraparound'", "reason", err)
 		return nil

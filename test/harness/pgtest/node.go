@@ -254,7 +254,7 @@ func (n *Node) InterruptFirstCommit(e fsm.Epoch) error {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		_, err := n.Server.FirstCommit(ctx, e)
+		err := n.Server.FirstCommit(ctx, e)
 		done <- err
 	}()
 	const waits = `SELECT EXISTS (SELECT FROM pg_stat_activity
