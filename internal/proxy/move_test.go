@@ -535,8 +535,11 @@ func TestGrantedPlaceholderEndsTheSession(t *testing.T) {
 	}
 	l.runAsSuperuser("GRANT SET ON PARAMETER my.granted TO app")
 	granted, other := l.connect("", "SET my.granted = 1"), l.connect("", "SET my.other = 1")
+	late := l.connect("", "SET my.late = 1")
 	l.park()
+	l.runAsSuperuser("GRANT SET ON PARAMETER my.late TO app")
 	l.switchOver()
+	l.expect("a grant after the state was read", l.query(late, "SELECT 1"), notMoved+"its user has the privilege SET")
 	l.expect("the granted parameter", l.query(granted, "SELECT 1"), notMoved+"its user has the privilege SET")
 	l.expect("another parameter", l.query(other, "SHOW my.other"), "1")
 }

@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/pgserver"
 )
 
@@ -91,7 +93,12 @@ func TestPauseDoesNotProbeSessionsThatStayedIdle(t *testing.T) {
 		})) == 2
 	})
 	l.beginOperation()
-	l.hold(OpenSpares)
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	result, err := l.proxy.Hold(expired, HoldRequest{Action: OpenSpares, Operation: l.target.Operation})
+	require.NoError(t, err)
+	require.True(t, result.IsUnprepared, "after a request without time")
+	require.False(t, l.hold(OpenSpares).IsUnprepared, "after its repetition")
 	l.query(woken, "SET my.value = 2")
 	const lastActivity = "SELECT state_change FROM pg_stat_activity WHERE application_name = 'idle'"
 	before := l.runAsSuperuser(lastActivity)

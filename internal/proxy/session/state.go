@@ -24,6 +24,7 @@ SELECT CASE WHEN source [=] 'session' THEN 'set' ELSE 'inherited' END, name, set
 	AND NOT name [=] ANY ('{transaction_isolation,transaction_read_only,transaction_deferrable}')
 UNION ALL SELECT 'hidden', n, @current_setting(n, true) FROM @unnest(@string_to_array($1, ' ')) n
 	WHERE @current_setting(n, true) IS NOT NULL AND NOT n [=] ANY (SELECT @lower(name) FROM listed)
+UNION ALL SELECT 'parameter grants', '', '' WHERE @pg_relation_size(@to_regclass('@pg_parameter_acl')) [>] 0
 UNION ALL SELECT 'identity', 'identity', @concat_ws(' ', @quote_ident(session_user)::@regrole::@oid,
 	@quote_ident(current_user)::@regrole::@oid)`)
 
@@ -33,7 +34,6 @@ UNION ALL SELECT 'identity', 'identity', @concat_ws(' ', @quote_ident(session_us
 var stateSQL = settingsSQL + qualify(`
 UNION ALL SELECT 'parse', name, statement FROM @pg_prepared_statement() WHERE NOT from_sql
 UNION ALL SELECT 'obstacle', 'it has used the SQL command PREPARE', '' FROM @pg_prepared_statement() WHERE from_sql
-UNION ALL SELECT 'parameter grants', '', '' WHERE @pg_relation_size(@to_regclass('@pg_parameter_acl')) [>] 0
 UNION ALL SELECT 'temporary schema', '', '' WHERE @pg_my_temp_schema() [>] 0
 UNION ALL SELECT 'obstacle', 'the extension set_user may have changed its privileges', ''
 	FROM @pg_extension WHERE extname [=] 'set_user'
@@ -54,6 +54,15 @@ var temporaryObjectSQL = qualify(`SELECT FROM @pg_depend
 var grantedPlaceholderSQL = qualify(`SELECT parname FROM @pg_parameter_acl
 	WHERE parname [=] ANY (@string_to_array($1, ' ')) AND @has_parameter_privilege(session_user, parname, 'SET')
 	AND @current_setting(parname, true) IS NOT NULL AND NOT parname [=] ANY (SELECT @lower(name) FROM @pg_settings)`)
+
+// checkNoGrantedPlaceholder returns an obstacle if grantedPlaceholderSQL finds one of the space-separated names.
+func checkNoGrantedPlaceholder(b backend, names string) error {
+	granted, err := b.query(newQuery(grantedPlaceholderSQL, names))
+	if err == nil && len(granted) > 0 {
+		return Obstacle("its user has the privilege SET on one of its custom parameters")
+	}
+	return err
+}
 
 // state is everything that moves with a session.
 type state struct {
@@ -84,8 +93,8 @@ func readState(b backend, r *observedState, otherNames []string) (s state, _ err
 		case kind == "obstacle":
 			return s, Obstacle(name)
 		case kind == "parameter grants":
-			if granted, err := b.query(newQuery(grantedPlaceholderSQL, s.hiddenNames)); err != nil || len(granted) > 0 {
-				return s, cmp.Or[error](err, Obstacle("its user has the privilege SET on one of its custom parameters"))
+			if err := checkNoGrantedPlaceholder(b, s.hiddenNames); err != nil {
+				return s, err
 			}
 		case kind == "temporary schema":
 			if objects, err := b.query(newQuery(temporaryObjectSQL)); err != nil || len(objects) > 0 {
@@ -194,7 +203,7 @@ func (s state) restore(b backend) error {
 		return cmp.Compare(restoreOrder[a.name], restoreOrder[b.name])
 	})
 	var requests []request
-	wanted := map[string]string{}
+	wanted, placeholders := map[string]string{}, ""
 	for _, p := range s.settings {
 		wanted[p.name] = p.value
 		switch {
@@ -203,6 +212,7 @@ func (s state) restore(b backend) error {
 		case p.kind == "hidden" && strings.Contains(p.name, "."):
 			// This placeholder may belong to a library that is not loaded. Any role can set it, and PostgreSQL checks
 			// that role's privileges only when it loads the library. The proxy does not know the role.
+			placeholders += " " + p.name
 			requests = append(requests,
 				append(newQuery(dropPrivilegesSQL), newQuery(setIfDifferentSQL, p.name, p.value)...))
 		case p.kind == "hidden":
@@ -222,7 +232,11 @@ func (s state) restore(b backend) error {
 	}
 	restored := map[string]string{}
 	for _, row := range responses[len(requests)].rows {
-		restored[row[1]] = row[2]
+		if row[0] != "parameter grants" {
+			restored[row[1]] = row[2]
+		} else if err := checkNoGrantedPlaceholder(b, placeholders); err != nil { // A grant may be newer than the state.
+			return err
+		}
 	}
 	if wanted["identity"] != restored["identity"] {
 		return Obstacle("another role has taken the name of its role")
