@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// steadySettleTime lets the periodic jobs that came due while a cluster was suspended finish.
-	steadySettleTime = 3 * time.Second
+	// steadySettleTime lets a manager finish the work that its suspension has caused.
+	steadySettleTime = 7 * time.Second
 	// steadyWarmUp is the beginning of each run of pgbench, in which Citus connects to the workers. It is not counted.
 	steadyWarmUp = time.Second
 	// suspendedTTL is a lease that outlasts the turns of the other contenders. It changes no interval of either
@@ -126,8 +126,8 @@ func (c *contender) takeTurn(ctx context.Context, o options, all []*contender) (
 		if err := errors.Join(c.cluster.waitHealthy(ctx), c.checkSamePrimaries(ctx)); err != nil {
 			return nil, err
 		}
+		poll.Sleep(ctx, steadySettleTime+rand.N(2*time.Second)) // A manager's loop may meet any part of the turn.
 	}
-	poll.Sleep(ctx, steadySettleTime+rand.N(2*time.Second)) // A manager's loop may meet any part of the turn.
 	dsn, err := c.cluster.dsn(c.cluster.hosts(coordinator))
 	if err != nil {
 		return nil, err
