@@ -17,6 +17,9 @@ const (
 	countTimeout = time.Second
 	// holdRetryDelay is how long sessions run freely after an attempt to hold them has failed.
 	holdRetryDelay = 500 * time.Millisecond
+	// preparationBudget is for how long the proxies are asked again to prepare their sessions. Together with
+	// checkpointBudget, it stays within the time limit of the check phase.
+	preparationBudget = 30 * time.Second
 )
 
 // holdSessions makes all proxies park the sessions of the group's primary. For up to pause_lock_timeout it looks for a
@@ -102,7 +105,10 @@ func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group
 	} else if s.Cluster.ActiveProtocol < 2 { // Release 0.1.0 refuses a request without a candidate.
 		return
 	}
-	pl.askProxies(ctx, answered, request)
+	result := proxy.HoldResult{IsUnprepared: true}
+	for deadline := time.Now().Add(preparationBudget); result.IsUnprepared && time.Now().Before(deadline); {
+		answered, result = pl.askProxies(ctx, answered, request)
+	}
 }
 
 // countBusySessions asks the proxies that move the group's sessions, and also returns those that have answered.
