@@ -112,8 +112,6 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (err error) {
 	return err
 }
 
-const currentLSNSQL = "SELECT (pg_current_wal_lsn() - '0/0')::int8"
-
 // Checkpoint runs a checkpoint, or a restartpoint on a standby, and waits for its end.
 func (s *Server) Checkpoint(ctx context.Context) error {
 	return s.sessions.Exec(ctx, "run a checkpoint", "CHECKPOINT")
@@ -145,7 +143,7 @@ func (s *Server) MarkWAL(ctx context.Context) (lsn fsm.LSN, err error) {
 		if err := writeMark(ctx, c, "barrier"); err != nil {
 			return err
 		}
-		return c.QueryRow(ctx, currentLSNSQL).Scan(&lsn)
+		return c.QueryRow(ctx, "SELECT (pg_current_wal_lsn() - '0/0')::int8").Scan(&lsn)
 	})
 	return lsn, err
 }

@@ -102,12 +102,16 @@ func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration
 
 // observationLead returns how long before the full second a node observes its server. Nodes take turns, because those
 // that share a machine would otherwise occupy all its cores at once. The turns of a group's members are adjacent, so
-// that their WAL positions can be compared.
+// that their WAL positions can be compared. The primary comes first, so that no standby appears to lag.
 func observationLead(v decide.View) time.Duration {
 	const turns, turnTime = 3, 10 * time.Millisecond
-	group := v.State.Nodes[v.Self].Group
-	member := slices.Index(v.State.MemberIDs(group), v.Self)
-	return time.Duration(max(int(group)%turns*turns+member%turns, 0)) * turnTime
+	g := v.State.Groups[v.State.Nodes[v.Self].Group]
+	members := v.State.MemberIDs(g.ID)
+	afterPrimary := slices.Index(members, v.Self) - slices.Index(members, g.Lease.Holder)
+	if afterPrimary < 0 {
+		afterPrimary += len(members)
+	}
+	return time.Duration((int(g.ID)%turns+1)*turns-1-afterPrimary%turns) * turnTime
 }
 
 // publish stores a decision as the new Snapshot, and logs the decision if its rule has changed. It also queues the

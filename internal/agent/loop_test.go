@@ -124,7 +124,7 @@ func TestBusyPrimaryIsObservedMoreOften(t *testing.T) {
 			"missing standby": {decide.Postgres{Reachable: true, Senders: []decide.Sender{{}}}, busyInterval},
 		} {
 			v := decide.View{State: fsm.NewState(), PG: tc.pg, Sentinel: decide.Sentinel{Primary: true}}
-			if got := nextRoundIn(v, decide.Plan{}, 0); got != tc.want {
+			if got := nextRoundIn(v, decide.Plan{}, 0); got+observationLead(v) != tc.want {
 				t.Errorf("%s: the next observation is in %s, want %s", name, got, tc.want)
 			}
 		}
@@ -137,17 +137,20 @@ func TestNodesObserveInTurns(t *testing.T) {
 		for id, group := range map[fsm.NodeID]fsm.GroupID{"a": 0, "b": 1, "c": 2, "d": 0, "e": 1, "f": 2, "g": 0} {
 			s.Nodes[id] = fsm.Node{ID: id, Group: group}
 		}
-		groups := map[time.Duration]fsm.GroupID{}
+		for group, holder := range map[fsm.GroupID]fsm.NodeID{0: "d", 1: "b", 2: "f"} {
+			s.Groups[group] = fsm.Group{ID: group, Lease: fsm.Lease{Holder: holder}}
+		}
+		waitOf := func(id fsm.NodeID) time.Duration {
+			return nextRoundIn(decide.View{Self: id, State: s}, decide.Plan{}, 0)
+		}
+		var waits []time.Duration
 		for id, n := range s.Nodes {
-			wait := nextRoundIn(decide.View{Self: id, State: s}, decide.Plan{}, 0)
-			require.NotContains(t, groups, wait, "%s observes together with another node", id)
+			wait, primary := waitOf(id), waitOf(s.Groups[n.Group].Lease.Holder)
+			require.NotContains(t, waits, wait, "%s observes together with another node", id)
 			require.Greater(t, wait, 900*time.Millisecond, "the keepalive of %s has an old observation", id)
-			for other, group := range groups {
-				if group == n.Group {
-					require.LessOrEqual(t, (wait - other).Abs(), 20*time.Millisecond, "within group %d", group)
-				}
-			}
-			groups[wait] = n.Group
+			require.GreaterOrEqual(t, wait, primary, "%s observes before its primary", id)
+			require.LessOrEqual(t, wait-primary, 20*time.Millisecond, "%s observes long after its primary", id)
+			waits = append(waits, wait)
 		}
 	})
 }

@@ -67,8 +67,8 @@ type HoldResult struct {
 	Unlisted  int                `json:"unlisted,omitempty"` // further unmovable sessions, also those that pass through
 	// HeldMS is how long new transactions have waited for the open ones, in milliseconds. It is 0 after a brief wait.
 	HeldMS int64 `json:"held_ms,omitempty"`
-	// IsUnprepared means that OpenSpares has run out of time, and that repeating it would shorten the pause.
-	IsUnprepared bool `json:"unprepared,omitempty"`
+	// HasUnread means that OpenSpares has run out of time, so some idle sessions may not have been read.
+	HasUnread bool `json:"has_unread,omitempty"`
 }
 
 // Add merges another result into r.
@@ -78,7 +78,7 @@ func (r *HoldResult) Add(other HoldResult) {
 	r.Finishing += other.Finishing
 	r.Moving += other.Moving
 	r.HeldMS = max(r.HeldMS, other.HeldMS)
-	r.IsUnprepared = r.IsUnprepared || other.IsUnprepared
+	r.HasUnread = r.HasUnread || other.HasUnread
 	r.Unlisted += other.Unlisted + len(other.Unmovable) - listed
 	r.Unmovable = append(r.Unmovable, other.Unmovable[:listed]...)
 }
@@ -259,7 +259,8 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 	isOwn := func(h hold) bool { return h.Operation == r.Operation }
 	switch r.Action {
 	case OpenSpares:
-		return l.prepareSessions(ctx, t, r.CandidateAddr), nil
+		l.prepareSessions(ctx, t, r.CandidateAddr)
+		return HoldResult{HasUnread: ctx.Err() != nil}, nil
 	case CountBusy:
 		return HoldResult{Busy: l.holds.countLongBusy(t.key())}, nil
 	case Release:
@@ -299,9 +300,8 @@ func (l *listener) hold(ctx context.Context, r HoldRequest) (result HoldResult, 
 
 // prepareSessions does the work of a move that need not wait for the pause, until ctx ends. The most useful work comes
 // first: the sessions in use log in to the candidate, the states of the idle ones are read, and then these log in too.
-// A restart has no candidate. The spare backends that are left at the end of the operation are closed. A repeated
-// call skips the work that is done.
-func (l *listener) prepareSessions(ctx context.Context, primary Target, candidateAddr string) HoldResult {
+// Without a candidate there are no logins. The spare backends that are left at the end of the operation are closed.
+func (l *listener) prepareSessions(ctx context.Context, primary Target, candidateAddr string) {
 	sessions := l.holds.listSessions(primary.key())
 	var inUse, idle []*movableConn
 	for _, c := range sessions {
@@ -330,7 +330,6 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, candidat
 	h.ReadsAhead = true
 	startEach(inUse, openSpare)
 	startEach(idle, func(c *movableConn) { c.session.ReadAhead(h) })
-	result := HoldResult{IsUnprepared: ctx.Err() != nil} // No client waits for the logins of idle sessions.
 	startEach(idle, openSpare)
 	calls.Wait()
 	go func() {
@@ -343,7 +342,6 @@ func (l *listener) prepareSessions(ctx context.Context, primary Target, candidat
 			c.session.DiscardPreparations()
 		}
 	}()
-	return result
 }
 
 // resetOutcome begins the record of a primary's operation with what is known before the primary stops.

@@ -97,8 +97,8 @@ func TestPauseDoesNotProbeSessionsThatStayedIdle(t *testing.T) {
 	cancel()
 	result, err := l.proxy.Hold(expired, HoldRequest{Action: OpenSpares, Operation: l.target.Operation})
 	require.NoError(t, err)
-	require.True(t, result.IsUnprepared, "after a request without time")
-	require.False(t, l.hold(OpenSpares).IsUnprepared, "after its repetition")
+	require.True(t, result.HasUnread, "after a request without time")
+	require.False(t, l.hold(OpenSpares).HasUnread, "after its repetition")
 	l.query(woken, "SET my.value = 2")
 	const lastActivity = "SELECT state_change FROM pg_stat_activity WHERE application_name = 'idle'"
 	before := l.runAsSuperuser(lastActivity)

@@ -17,9 +17,8 @@ const (
 	countTimeout = time.Second
 	// holdRetryDelay is how long sessions run freely after an attempt to hold them has failed.
 	holdRetryDelay = 500 * time.Millisecond
-	// preparationBudget is for how long the proxies are asked again to prepare their sessions. Together with
-	// checkpointBudget, it stays within the time limit of the check phase.
-	preparationBudget = 30 * time.Second
+	// readAheadBudget is for how long the proxies are asked again to read their idle sessions.
+	readAheadBudget = 15 * time.Second
 )
 
 // holdSessions makes all proxies park the sessions of the group's primary. For up to pause_lock_timeout it looks for a
@@ -100,14 +99,14 @@ func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
 func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
+	// A request without a candidate only reads. Release 0.1.0 refuses it.
+	result := proxy.HoldResult{HasUnread: s.Cluster.ActiveProtocol > 1}
+	for deadline := time.Now().Add(readAheadBudget); result.HasUnread && time.Now().Before(deadline); {
+		answered, result = pl.askProxies(ctx, answered, request)
+	}
 	if g.Op.Kind == fsm.Switchover {
 		request.Candidate = candidate
-	} else if s.Cluster.ActiveProtocol < 2 { // Release 0.1.0 refuses a request without a candidate.
-		return
-	}
-	result := proxy.HoldResult{IsUnprepared: true}
-	for deadline := time.Now().Add(preparationBudget); result.IsUnprepared && time.Now().Before(deadline); {
-		answered, result = pl.askProxies(ctx, answered, request)
+		pl.askProxies(ctx, answered, request)
 	}
 }
 

@@ -16,26 +16,28 @@ import (
 	"matriarch/transport/rpc"
 )
 
-func TestPreparationContinuesUntilTheProxyIsReady(t *testing.T) {
+func TestIdleSessionsAreReadBeforeOneRoundOfLogins(t *testing.T) {
 	const requestTime = 5 * time.Second
-	for needed, want := range map[int]int{1: 1, 3: 3, 100: int(preparationBudget / requestTime)} {
+	for needed, want := range map[int]int{1: 1, 2: 2, 100: int(readAheadBudget / requestTime)} {
 		synctest.Test(t, func(t *testing.T) {
 			s := viewtest.State()
+			s.Cluster.ActiveProtocol = fsm.Protocol
 			g := s.Groups[0]
 			g.Op = &fsm.Operation{Kind: fsm.Switchover}
 			self := s.Nodes[g.Lease.Holder]
 			self.Proxy = fsm.Proxy{RoutesToCoordinator: true, MovesSessions: true}
 			s.Nodes[self.ID] = self
-			router, requests := rpc.NewRouter(self.ID, transport.NewRPCServer(nil), nil), 0
+			router := rpc.NewRouter(self.ID, transport.NewRPCServer(nil), nil)
+			var candidates []fsm.NodeID
 			proxy.HoldSessions.Handle(router, func(_ context.Context, r proxy.HoldRequest) (proxy.HoldResult, error) {
 				if r.Action == proxy.OpenSpares {
 					time.Sleep(requestTime)
-					requests++
+					candidates = append(candidates, r.Candidate)
 				}
-				return proxy.HoldResult{IsUnprepared: requests < needed}, nil
+				return proxy.HoldResult{HasUnread: len(candidates) < needed}, nil
 			})
 			Planner{Env: &env.Env{Router: router}}.prepareSessions(t.Context(), s, g, "candidate")
-			require.Equal(t, want, requests, "the proxy needs %d requests", needed)
+			require.Equal(t, append(make([]fsm.NodeID, want), "candidate"), candidates, "%d reads are needed", needed)
 		})
 	}
 }

@@ -17,7 +17,8 @@ var qualify = strings.NewReplacer("@", "pg_catalog.", "[=]", "OPERATOR(pg_catalo
 	"[>]", "OPERATOR(pg_catalog.>)").Replace
 
 // settingsSQL returns rows of a kind, a name and a value. Its argument lists the names that pg_settings may hide. The
-// last row has the OIDs of the session's roles, because another role may have taken a name.
+// last row has the OIDs of the session's roles, because another role may have taken a name. A row of the kind
+// "parameter grants" calls for checkNoGrantedPlaceholder.
 var settingsSQL = qualify(`WITH listed AS (SELECT name, setting, source FROM @pg_show_all_settings())
 SELECT CASE WHEN source [=] 'session' THEN 'set' ELSE 'inherited' END, name, setting FROM listed
 	WHERE source [=] ANY ('{session,client,user,database,"database user",global}')

@@ -254,8 +254,7 @@ func (n *Node) InterruptFirstCommit(e fsm.Epoch) error {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		err := n.Server.FirstCommit(ctx, e)
-		done <- err
+		done <- n.Server.FirstCommit(ctx, e)
 	}()
 	const waits = `SELECT EXISTS (SELECT FROM pg_stat_activity
 		WHERE application_name = 'matriarch first commit' AND wait_event = 'SyncRep')`
