@@ -98,7 +98,8 @@ func reportTotalCPU(out io.Writer, c *contender, wait func() error) error {
 func enlargeCluster(ctx context.Context, o options, s system) error {
 	const shardsPerTable = 500
 	for done := 0; done < o.shards; done += shardsPerTable {
-		sql := fmt.Sprintf("CREATE TABLE t%d (id int PRIMARY KEY); "+
+		// By default, Citus would open one connection for each shard.
+		sql := fmt.Sprintf("SET citus.multi_shard_modify_mode = sequential; CREATE TABLE t%d (id int PRIMARY KEY); "+
 			"SELECT create_distributed_table('t%[1]d', 'id', shard_count => %d)", done, min(shardsPerTable,
 			o.shards-done))
 		if err := o.runSQL(ctx, s, sql); err != nil {
