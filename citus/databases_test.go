@@ -154,6 +154,16 @@ func TestDroppedExtensionIsNotRecreated(t *testing.T) {
 	f.CheckItemCount(worker, 10)
 }
 
+// TestOwnerCheckDoesNotScanShards guards the cost of an idle worker, whose pg_class has rows for every shard.
+func TestOwnerCheckDoesNotScanShards(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	f.CreateItems(10)
+	var queryPlan string
+	f.Servers[1].Get(citustest.AppDB, &queryPlan, "EXPLAIN (FORMAT YAML) "+citus.OwnersSQL, "postgres")
+	require.Contains(t, queryPlan, "pg_class_oid_index")
+}
+
 // TestStatusReportsOwnersWhoCannotConnect checks that the status names a table owner who cannot log in between nodes.
 // Citus creates and copies tables as their owner.
 func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 // The external tests use these internals.
 var (
 	ErrUndecided       = errUndecided
+	OwnersSQL          = ownersSQL
 	ErrUnproven        = errUnproven
 	SequenceRangeStart = sequenceRangeStart
 	SequenceTriggerSQL = sequenceTriggerSQL

@@ -103,16 +103,18 @@ func (adm *Admin) findRefusedOwners(
 	return problems, errors.Join(listErr, err)
 }
 
+// ownersSQL reads pg_class in a subquery, because a join could scan the rows of all shards.
+const ownersSQL = `SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
+	FROM pg_dist_partition t JOIN pg_roles r ON r.oid = (SELECT relowner FROM pg_class WHERE oid = t.logicalrelid)
+	WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (r.rolname = $1
+		OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname AND i.nodeid = 0)))
+	GROUP BY r.rolname, r.rolcanlogin`
+
 // listOwnersWithoutCredentials lists the owners of distributed tables that cannot log in, or that have no password for
 // all nodes in pg_dist_authinfo. Matriarch itself maintains the credentials of the operator's superuser.
 func (adm *Admin) listOwnersWithoutCredentials(
 	ctx context.Context, at plan.Endpoint, open sessionOpener,
 ) ([]tableOwner, error) {
-	const sql = `SELECT r.rolname::text, min(t.logicalrelid::text), r.rolcanlogin
-		FROM pg_dist_partition t JOIN pg_class c ON c.oid = t.logicalrelid JOIN pg_roles r ON r.oid = c.relowner
-		WHERE r.rolname <> current_user AND NOT (r.rolcanlogin AND (r.rolname = $1
-			OR EXISTS (SELECT FROM pg_dist_authinfo i WHERE i.rolename = r.rolname AND i.nodeid = 0)))
-		GROUP BY r.rolname, r.rolcanlogin`
 	ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(metadata.ObserveTimeout))
 	defer cancel()
 	q, closeSession, err := open(ctx, at)
@@ -122,7 +124,7 @@ func (adm *Admin) listOwnersWithoutCredentials(
 	defer closeSession()
 	return metadata.Collect(ctx, q, func(o *tableOwner) []any {
 		return []any{&o.name, &o.table, &o.canLogin}
-	}, sql, adm.Dialer.Superuser())
+	}, ownersSQL, adm.Dialer.Superuser())
 }
 
 // findFailedLogins makes Citus connect from the coordinator to the given groups as each table owner, and returns each
