@@ -235,7 +235,7 @@ func (s state) restore(b backend) error {
 	for _, row := range responses[len(requests)].rows {
 		if row[0] != "parameter grants" {
 			restored[row[1]] = row[2]
-		} else if err := checkNoGrantedPlaceholder(b, placeholders); err != nil { // A grant may be newer than the state.
+		} else if err := checkNoGrantedPlaceholder(b, placeholders); err != nil { // The grant may be new.
 			return err
 		}
 	}
