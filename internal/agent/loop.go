@@ -111,7 +111,8 @@ func observationLead(v decide.View) time.Duration {
 	if afterPrimary < 0 {
 		afterPrimary += len(members)
 	}
-	return time.Duration((int(g.ID)%turns+1)*turns-1-afterPrimary%turns) * turnTime
+	turnsOfLaterGroups, laterTurnsInGroup := (int(g.ID)%turns)*turns, turns-1-afterPrimary%turns
+	return time.Duration(turnsOfLaterGroups+laterTurnsInGroup) * turnTime
 }
 
 // publish stores a decision as the new Snapshot, and logs the decision if its rule has changed. It also queues the
