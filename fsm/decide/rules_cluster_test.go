@@ -341,6 +341,19 @@ var clusterExamples = []struct {
 	},
 	{"unhealthy after the longest backoff", "C136", election(held, walHangs, failedOver(99, maxBackoff)), "Revoke"},
 	{"unhealthy during a switchover", "C136", election(held, walHangs, switchover(fsm.Check, Work{})), "Revoke"},
+	{"hung before its shutdown", "C136", election(held, walHangs, switchover(fsm.Demote, Work{})), "Revoke"},
+	{
+		"hung before its shutdown, and a standby is lost",
+		"C139", election(held, hungForAMinute, lostB, switchover(fsm.Demote, Work{})), "Revoke",
+	},
+	{
+		"shutting down as requested",
+		"C190", election(held, withFault("a", fsm.FaultShuttingDown), switchover(fsm.Demote, Work{})), "",
+	},
+	{
+		"shutting down because its disk is full",
+		"C190", election(held, withFault("a", fsm.FaultDiskFull.Code()), switchover(fsm.Demote, Work{})), "",
+	},
 	{"unhealthy like one standby", "C136", election(held, walHangs, withFault("b", fsm.FaultNoSpace)), "Revoke"},
 	{
 		"unhealthy, and both standbys recently were",

@@ -66,10 +66,10 @@ func (f GroupFacts) holderFault() fsm.ConditionCode {
 	return f.State.Nodes[f.Group.Lease.Holder].Report.Fault().Code
 }
 
-// holderIsUnhealthy reports whether the primary's agent is alive and reports a fault. The result is false if the
-// primary is being stopped already, unless a hung disk keeps that shutdown from ending.
+// holderIsUnhealthy reports whether the primary's agent is alive and reports a fault. A shutdown that a
+// switchover or restart has requested is no fault. Any other fault may keep that shutdown from beginning or ending.
 func (f GroupFacts) holderIsUnhealthy() bool {
-	isStopping := f.Group.Op.IsDemoting(f.Group.Epoch) && f.holderFault() != fsm.FaultDiskHangs.Code()
+	isStopping := f.Group.Op.IsDemoting(f.Group.Epoch) && f.holderFault() == fsm.FaultShuttingDown
 	return f.Group.HasHolder() && !f.Group.Lease.Revoked && !isStopping &&
 		f.isAlive(f.Group.Lease.Holder) && f.holderFault() != ""
 }

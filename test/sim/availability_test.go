@@ -161,6 +161,25 @@ func TestDiskHangsDuringSwitchover(t *testing.T) {
 	})
 }
 
+// TestPrimaryHangsAsRestartBegins hangs the primary while a new agent checks the roles, so that the shutdown cannot
+// begin. The extra time for a restart's checkpoint must not delay the failover.
+func TestPrimaryHangsAsRestartBegins(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		if why := s.moveLeaderOffPrimary(); why != "" {
+			return why
+		}
+		s.startDiskHang(s.primary, false)
+		defer s.endDiskHang(s.primary)
+		s.primary.agent.kill()
+		s.restart(s.primary)
+		_ = sleep(s.ctx, time.Second)
+		if err := s.submit(s.candidate, 0, s.operation(fsm.Restart, true)); err != nil {
+			return "refused: " + err.Error()
+		}
+		return s.awaitWrite()
+	})
+}
+
 func TestDiskHangsDuringLongestBackoff(t *testing.T) {
 	runAvailabilityScenario(t, func(s *scenario) string {
 		for range 5 {
