@@ -55,6 +55,7 @@ type proc struct {
 	blockedOnDisk   bool            // A process is in uninterruptible sleep on a hung disk.
 	pendingWrites   []*pendingWrite // the writes of such processes
 	suspended       bool            // All processes have received SIGSTOP.
+	maxReserved     fsm.Timeline    // A promotion chooses a higher number.
 	ready           bool            // answers connections
 	primary         bool
 	epoch           fsm.Epoch // the epoch of the promotion
@@ -429,7 +430,7 @@ func (p *proc) promote(e fsm.Epoch) {
 		}
 		d.history = append(d.history, fork{d.tl, len(d.wal)})
 		p.visibleUpTo = len(d.wal)
-		d.tl = d.maxTimeline + 1
+		d.tl = max(d.maxTimeline, p.maxReserved) + 1
 		d.maxTimeline = d.tl
 		p.w.lastID++
 		d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})

@@ -54,7 +54,6 @@ func (h executor) Configure(ctx context.Context, t agent.Topology, c decide.Conf
 		}
 		s.credentials[c.Epoch] = true
 	}
-	s.reserveTimelines(t, c)
 	before := s.conf
 	s.conf = c
 	p := s.proc
@@ -63,6 +62,11 @@ func (h executor) Configure(ctx context.Context, t agent.Topology, c decide.Conf
 	}
 	if err := p.query(ctx, p.m.dataDiskResponds); err != nil {
 		return err
+	}
+	if c.Upstream == "" && !c.Epoch.IsZero() { // Package pgadapter writes placeholder history files before a promotion.
+		for _, timeline := range decide.ReservedTimelines(t.Group) {
+			p.maxReserved = max(p.maxReserved, timeline)
+		}
 	}
 	p.endRelaying(c.Epoch)
 	opening := p.primary && c.Phase == decide.Open && p.conf.Phase != decide.Open
@@ -100,7 +104,7 @@ func (h executor) endReceiver(ctx context.Context, p *proc, before decide.Conf) 
 	return nil
 }
 
-func (h executor) PrepareStart(ctx context.Context, t agent.Topology, c decide.Conf) error {
+func (h executor) PrepareStart(ctx context.Context, _ agent.Topology, c decide.Conf) error {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return err
 	}
@@ -114,18 +118,8 @@ func (h executor) PrepareStart(ctx context.Context, t agent.Topology, c decide.C
 			p.reload(c)
 		}
 	}
-	h.s.reserveTimelines(t, c)
 	h.s.conf, h.s.primaryEpoch = c, fsm.Epoch{}
 	return nil
-}
-
-// reserveTimelines models the placeholder history files that pgadapter writes before a promotion. The mutex is held.
-func (s *server) reserveTimelines(t agent.Topology, c decide.Conf) {
-	if c.Upstream == "" && !c.Epoch.IsZero() {
-		for _, timeline := range decide.ReservedTimelines(t.Group) {
-			s.dir.maxTimeline = max(s.dir.maxTimeline, timeline)
-		}
-	}
 }
 
 // RepairRoles does nothing, because the model has no roles.
