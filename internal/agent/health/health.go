@@ -193,7 +193,11 @@ func (c *Checker) evaluate(began time.Time) {
 		signs.DisksHang, began = true, c.diskCheckBegan
 	}
 	before := c.tracker.Fault
-	c.tracker = c.tracker.Observe(decide.Diagnose(signs, before.Code), began, now, limit)
+	observed := decide.Diagnose(signs, before.Code)
+	if observed.Code == fsm.FaultDiskFull.Code() && !signs.Primary {
+		limit = 0 // A group's disks often fill together, and the primary must not switch over to another full disk.
+	}
+	c.tracker = c.tracker.Observe(observed, began, now, limit)
 	if c.tracker.Fault != before {
 		c.publish(before, c.tracker.Fault)
 	}

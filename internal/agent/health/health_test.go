@@ -21,6 +21,7 @@ type fixture struct {
 	t      *testing.T
 	probe  atomic.Pointer[probeFunc] // If it is nil, probes succeed.
 	probes atomic.Int32
+	used   atomic.Int64 // the used bytes of a disk of 1 GB
 }
 
 func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
@@ -35,7 +36,7 @@ func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
 				}
 				return fsm.HealthCheck{Connected: true}
 			},
-			CheckDisks:   func() []fsm.Disk { return nil },
+			CheckDisks:   func() []fsm.Disk { return []fsm.Disk{{Path: "/", Free: 1<<30 - f.used.Load(), Inodes: 1}} },
 			ServerStatus: func() decide.Sentinel { return decide.Sentinel{Postmaster: 1, Primary: isPrimary} },
 			IsFrozen:     func() bool { return false },
 			State:        func() *fsm.State { return state },
@@ -123,6 +124,17 @@ func TestBriefFailuresAreNoFault(t *testing.T) {
 			f.expectNoFaultFor(3 * time.Second)
 		}
 	})
+}
+
+// TestStandbyReportsFullDiskBeforePrimary fills the disk just after a check, which is the worst moment for a standby.
+func TestStandbyReportsFullDiskBeforePrimary(t *testing.T) {
+	for isPrimary, least := range map[bool]time.Duration{false: 0, true: 6 * time.Second} {
+		withChecker(t, isPrimary, func(f *fixture) {
+			synctest.Wait()
+			f.used.Store(1 << 30)
+			f.expectFault(fsm.FaultDiskFull.Code(), least, least+6*time.Second)
+		})
+	}
 }
 
 func TestTooManyClientsAreNoFault(t *testing.T) {
