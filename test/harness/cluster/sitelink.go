@@ -50,8 +50,21 @@ for s in 1 2; do
 	ip link set site$s mtu 65000 up; ip rule add iif site$s lookup 9
 done
 echo 0 | tee /proc/sys/net/ipv4/conf/*/rp_filter; echo 1 >/proc/sys/net/ipv4/ip_forward`)
+	raiseSessionPriority(t)
 	go l.forward(device, roundTrip/2)
 	return l
+}
+
+// raiseSessionPriority keeps the link forwarding on a busy machine. The kernel first divides the CPU time between
+// sessions ("autogroup" in sched(7)), so all tests' links together would otherwise get as much as one backend.
+func raiseSessionPriority(t *testing.T) {
+	_, err := unix.Setsid()
+	if err == nil {
+		err = os.WriteFile("/proc/self/autogroup", []byte("-15"), 0)
+	}
+	if err != nil {
+		t.Log("the link may stall, because its priority could not be raised: ", err)
+	}
 }
 
 // NewHost creates a host at site 1 or 2.
