@@ -359,7 +359,9 @@ func (l *siteLab) interruptFailovers(t *testing.T) {
 		return count
 	}
 	for _, n := range []*cluster.Node{a1, a2} {
-		go func() { _ = n.Command("site", "failover", "--yes", "--wait", "1s").Run() }()
+		command := n.Command("site", "failover", "--yes", "--wait", "1s")
+		command.Stderr = os.Stderr // If no failover becomes final, the test's output has the reasons.
+		go func() { _ = command.Run() }()
 	}
 	l.Eventually("a failover is final", func() error { return checkAbove(countFounders(), 0) })
 	l.powerOff("main")
