@@ -349,7 +349,7 @@ func (l *siteLab) interruptFailovers(t *testing.T) {
 	l.waitOutput(a1, "takes part in another site failover", "site", "failover", "--yes")
 	wantRefusal(t, a1.CLI("site", "failover", "--abort", "--yes"), "may have made the failover final")
 	a2.Start()
-	l.waitOutput(a1, "is withdrawn", "site", "failover", "--abort", "--yes")
+	l.waitOutput(a1, "the site failover is withdrawn", "site", "failover", "--abort", "--yes")
 	countFounders := func() (count float64) {
 		for _, n := range l.nodes["main"] {
 			if r, _ := statedir.Dir(n.Dir).LoadSiteRecord(); r.Failover.Incarnation > promised {
