@@ -228,7 +228,7 @@ func finishSiteFailover(c *cli.Context, f *cmdutil.Factory, res site.FailoverRes
 }
 
 func abortSiteFailover(ctx context.Context, f *cmdutil.Factory, self fsm.Node) error {
-	if err := f.Confirm("yes", "The interrupted site failover is withdrawn."); err != nil {
+	if err := f.Confirm("yes", "The interrupted site failover will be withdrawn."); err != nil {
 		return err
 	}
 	if _, err := site.AbortFailover.Send(ctx, f.Client, self, rpc.None{}); err != nil {
