@@ -83,6 +83,7 @@ func TestReasonsForNotStreaming(t *testing.T) {
 		"former primary work1-1 has not rejoined": func(r *fsm.Report) {
 			r.State, r.Role = fsm.StateRunning, fsm.RolePrimary
 		},
+		"work1-1 is not ready for clients": func(r *fsm.Report) { r.Open = false },
 		"WAL replay is paused": func(r *fsm.Report) {
 			r.State, r.Conditions = fsm.StateRunning, fsm.Conditions{fsm.ReplayPaused.With()}
 		},

@@ -152,6 +152,8 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case m.isRebuilding():
 			p.Step = m.rebuildHint()
 		}
+	case !n.Report.Open && g.Maintenance == nil: // The proxy sends no client to this standby.
+		f.addForMember(m, "not-streaming", "standby %s is not ready for clients yet", m.Name).withDetail(m.Failure)
 	case n.Report.Cascades || m.Delay != "": // The standby is not meant to be synchronous.
 	// The standby is synchronous only if other zones have too few standbys.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n):

@@ -79,7 +79,7 @@ func (c *Cluster) Elect(to fsm.NodeID) {
 		if n.ID != to {
 			at := r.Replay - fsm.LSN(len(syncSet.S))*1200<<10
 			r = fsm.Report{
-				State: fsm.StateStreaming, Role: fsm.RoleStandby, Rule: "R340",
+				State: fsm.StateStreaming, Role: fsm.RoleStandby, Rule: "R340", Open: true,
 				Epoch: e, Timeline: tl, Receive: at, Replay: at,
 			}
 			syncSet.S = append(syncSet.S, n.ID)

@@ -55,7 +55,7 @@ func State() *fsm.State {
 		host := "10.0.0." + string(rune('1'+i))
 		r := fsm.Report{
 			At: Now, State: fsm.StateStreaming, Role: n.role, Timeline: 2, Receive: n.lsn, Replay: n.lsn, Epoch: Epoch,
-			PGVersion: 150020, Rule: "R400",
+			PGVersion: 150020, Rule: "R400", Open: true,
 		}
 		if n.role == fsm.RolePrimary {
 			r.State, r.Receive, r.Clients = fsm.StateRunning, 0, fsm.ClientProbe{Epoch: Epoch}
