@@ -17,7 +17,7 @@ var (
 )
 
 // quickStart runs the README's commands for three hosts, with the package that `make packages` has built. It replaces
-// only the address and the token.
+// only the address and the token, and waits until `status` is healthy, as a reader would.
 func (s *session) quickStart(ctx context.Context) (string, error) {
 	hosts := []*host{s.addHost("db1", "bookworm", 0), s.addHost("db2", "bookworm", 0), s.addHost("db3", "bookworm", 0)}
 	readme, err := os.ReadFile("README.md")
@@ -33,6 +33,9 @@ func (s *session) quickStart(ctx context.Context) (string, error) {
 		for _, h := range hostsOfPrompt[line[1]] {
 			command := strings.NewReplacer("10.0.0.11", hosts[0].ip(), "mt1....", token, "db2", h.name).Replace(line[2])
 			out, err := h.ssh(ctx, command)
+			if err == nil && strings.HasPrefix(command, "matriarch status") {
+				err = s.waitForStandbys(ctx, h, "quorum,quorum")
+			}
 			if err != nil {
 				return "", err
 			}
@@ -41,7 +44,8 @@ func (s *session) quickStart(ctx context.Context) (string, error) {
 			}
 		}
 	}
-	return "a primary and two standbys", s.waitForStandbys(ctx, hosts[0], "quorum,quorum")
+	_, err = hosts[2].ssh(ctx, `psql "$(matriarch dsn) user=shop password=a-long-one" -c 'CREATE TABLE orders ()'`)
+	return "a primary, two standbys, and an application's table", err
 }
 
 // waitForStandbys waits until the cluster is healthy, and its standbys have the given list of sync_state values.
