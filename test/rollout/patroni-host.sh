@@ -34,12 +34,15 @@ sudo -n /usr/bin/ip address replace 10.77.0.100/32 dev "$interface" || exit
 [ "$2" = primary ] || [ "$2" = master ] || sudo -n /usr/bin/ip address delete 10.77.0.100/32 dev "$interface"
 END
 
-# The member's name differs from the host's name, which the playbooks must tolerate.
+# The member's name differs from the host's name, which the playbooks must tolerate. Debian's template has no login
+# for pg_rewind, which Patroni needs if it promotes the standby after both hosts have rebooted.
 sed -e "s/@HOSTNAME@/pg-$HOSTNAME/; s/@HOSTIP@/10.77.0.${HOSTNAME#db}/; s/@API_PORT@/8008/; s/@PORT@/5432/" \
   -e 's/@VERSION@/15/; s/@CLUSTER@/main/; s,@DATADIR_BASE@,/var/lib/postgresql,; s,@NETWORK@,10.77.0.0/24,' \
   -e 's/@DCS_CONFIG@/etcd3: {host: "10.77.0.3:2379"}/' \
   -e 's/^    loop_wait: .*/    loop_wait: 2\n    synchronous_mode: true/' \
   -e 's,^      pg_hba:,&\n      - host app rollout 10.77.0.0/24 md5,' \
+  -e 's,^      pg_hba:,&\n      - host postgres rewinder 10.77.0.0/24 md5,' \
+  -e 's/^  authentication:/&\n    rewind: {username: rewinder, password: rewind-pass}/' \
   -e 's,^postgresql:,&\n  callbacks: {on_start: /usr/local/bin/float\, on_role_change: /usr/local/bin/float},' \
   /etc/patroni/config.yml.in >/etc/patroni/config.yml
 cat >>/etc/patroni/config.yml <<'END'
