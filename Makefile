@@ -59,8 +59,9 @@ help: ## list the targets
 demo: deps-demo build ## start seven nodes on this machine, kill two primaries, switch over, and count the rows
 	@$(WITH_PG) bin/matriarch demo
 
-test-unit: ## run the tests that need only Go, and install nothing
-	@go test -short ./...
+# Some of these tests mostly wait, so more packages run at once than there are cores.
+test-unit: ## run the quick tests that need only Go, and install nothing
+	@go test -short -vet=off -p $$(($$(nproc) + 3)) $$(go list ./... | grep -vx matriarch/test/sim)
 
 test: deps $(GOTESTSUM) ## run the tests that every change must pass
 	@$(WITH_PG) MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh

@@ -66,6 +66,9 @@ func addHugeFreeList(store []byte) []byte {
 // TestDamageIsReportedAndSetAside checks that every reader of a damaged directory names the file and the remedy, and
 // that the remedy works without deleting anything.
 func TestDamageIsReportedAndSetAside(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has too many cases for -short")
+	}
 	page := os.Getpagesize()
 	editStore := func(edit func([]byte) []byte) func(string, []byte) (string, error) {
 		return func(dir string, content []byte) (string, error) {
@@ -142,6 +145,9 @@ func TestSetAsideRefusals(t *testing.T) {
 // TestVerifiedStoreNeverPanics changes random bytes, mostly in the headers of pages. bbolt must be able to open and
 // read every store that passes the verification.
 func TestVerifiedStoreNeverPanics(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has too many cases for -short")
+	}
 	dir, intact := writeRaftDir(t)
 	random, page := rand.New(rand.NewPCG(1, 1)), os.Getpagesize()
 	used, detected := len(bytes.TrimRight(intact, "\x00"))/page+1, 0

@@ -66,6 +66,9 @@ func (h *harness) expectNoLeader(nodes ...*peer) {
 // TestVoterWithLostLogAbstains commits an entry on two of three voters. One of the two then loses the entry and meets
 // the third, which never had it.
 func TestVoterWithLostLogAbstains(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has too many cases for -short")
+	}
 	victims := map[string]int{"first node": 0, "joined node": 1, "arbiter": 2}
 	for _, damage := range logDamages {
 		for name, i := range victims {

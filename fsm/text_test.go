@@ -81,6 +81,9 @@ func appendToString(v reflect.Value, suffix string, remaining *int) {
 
 // TestNoCommandStoresHostileText puts hostile text into each string of each command, in states that accept the command.
 func TestNoCommandStoresHostileText(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has too many cases for -short")
+	}
 	open, _ := applyAll(t, NewState(), withSyncSet...)
 	open, _ = applyAll(t, open,
 		SettingsPut{Settings: with(goldenSettings(), func(s *Settings) { s.Backups.Tool = PgBackRest })})

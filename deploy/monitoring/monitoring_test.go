@@ -137,6 +137,9 @@ func TestAlertTextsUseOnlyRetainedLabels(t *testing.T) {
 }
 
 func TestPromtool(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs promtool")
+	}
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {
 		if promtool, err = filepath.Abs("../../.cache/promtool"); err == nil {

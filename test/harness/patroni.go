@@ -41,9 +41,12 @@ var patroniCA = sync.OnceValues(func() (*pki.CA, error) { return pki.NewCA("benc
 // saveCertificates writes ca.crt, and the certificates and keys of the server and the roles postgres and replicator.
 func (c PatroniConfig) saveCertificates() error {
 	ca, err := patroniCA()
-	owner, lookupErr := osuser.LookupName("postgres")
-	if err := errors.Join(err, lookupErr); err != nil {
+	if err != nil {
 		return err
+	}
+	uid, gid := os.Getuid(), os.Getgid()
+	if owner, err := osuser.LookupName("postgres"); err == nil && uid == 0 {
+		uid, gid = int(owner.UID), int(owner.GID)
 	}
 	files := map[string][]byte{"ca.crt": ca.CertPEM()}
 	for name, role := range map[string]string{"server": "", "postgres": "postgres", "replicator": "replicator"} {
@@ -54,7 +57,7 @@ func (c PatroniConfig) saveCertificates() error {
 	}
 	for name, content := range files {
 		path := filepath.Join(c.Dir, name)
-		err = errors.Join(err, os.WriteFile(path, content, 0o600), os.Chown(path, int(owner.UID), int(owner.GID)))
+		err = errors.Join(err, os.WriteFile(path, content, 0o600), os.Chown(path, uid, gid))
 	}
 	return err
 }

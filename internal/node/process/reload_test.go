@@ -13,10 +13,12 @@ import (
 )
 
 func TestCheckReloadable(t *testing.T) {
+	binDir := pgtest.Tools(t).Dir
 	file := filepath.Join(t.TempDir(), "m.yml")
 	current := config.Default()
 	current.Node.ID, current.Node.Name = "0aaaaaaa-0000-4000-8000-000000000001", "n1"
 	current.StateDir, current.Advertise = pgtest.OpenDir(t), "10.0.0.1:7400"
+	current.PostgreSQL.BinDir = binDir
 	for name, tc := range map[string]struct {
 		change func(*config.Config)
 		want   string
