@@ -94,8 +94,8 @@ func Run(ctx context.Context, f *cmdutil.Factory, args []string) int {
 		if n := len(args); n > 2 && args[n-1] == completionFlag {
 			return app.RunContext(ctx, prepareCompletion(f, app, args[:n-2], args[n-2]))
 		}
-		if len(args) > 1 && args[1] == "--version" {
-			args = slices.Concat(args[:1], []string{"version"}, args[2:])
+		if i := slices.Index(args, "--version"); i > 0 && len(parseCommandLine(app, args).levels) == 1 {
+			args = slices.Concat(args[:i], []string{"version"}, args[i+1:])
 		}
 		// dropInvalidFlags modifies the app's flags, so it gets a second app, which is discarded.
 		line := parseCommandLine(newApp(f), args)

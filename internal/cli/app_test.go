@@ -261,9 +261,18 @@ func TestRootRefusesConfigurationWritableByOthers(t *testing.T) {
 }
 
 func TestVersionFlag(t *testing.T) {
-	got := clitest.Invoke(t, clitest.NewFake(), "", "--version")
-	require.Zero(t, got.Code, got.Err)
-	require.Equal(t, clitest.Invoke(t, clitest.NewFake(), "", "version").Out, got.Out)
+	for withFlag, withCommand := range map[string]string{
+		"--version":          "version",
+		"-c m.yml --version": "version",
+		"--version -o json":  "version -o json",
+		"-o json --version":  "version -o json",
+	} {
+		got := clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(withFlag)...)
+		require.Zero(t, got.Code, got.Err)
+		require.Equal(t, clitest.Invoke(t, clitest.NewFake(), "", strings.Fields(withCommand)...).Out, got.Out)
+	}
+	got := clitest.Invoke(t, clitest.NewFake(), "", "list", "--version")
+	require.Contains(t, got.Err, "unknown flag --version")
 }
 
 func TestPatroniFileIsRecognized(t *testing.T) {

@@ -195,6 +195,17 @@ func TestFromBackupBranches(t *testing.T) {
 	}
 }
 
+// hideCitus returns the bin directory of a PostgreSQL installation in which Matriarch finds no Citus.
+func hideCitus(t *testing.T) string {
+	t.Helper()
+	dir := pgtest.OpenDir(t)
+	bin, lib := filepath.Join(dir, "bin"), filepath.Join(dir, "lib")
+	require.NoError(t, os.Mkdir(lib, 0o755))
+	require.NoError(t, os.WriteFile(filepath.Join(lib, "plpgsql.so"), nil, 0o644))
+	require.NoError(t, os.Symlink(pgtest.Tools(t).Dir, bin))
+	return bin
+}
+
 // TestCopyBesideProduction restores a copy from a backup that was taken during a shard move. The copy must not change
 // production, or even try to connect to it.
 func TestCopyBesideProduction(t *testing.T) {
@@ -250,6 +261,11 @@ func TestCopyBesideProduction(t *testing.T) {
 		return out
 	}
 	before := describeProduction()
+
+	refused := cluster.New(t).NewNode("x", 0)
+	wantRefusal(t, refused.BootstrapOnly("--from-backup", prod.State().RepositoryName(0), "--pg-bin", hideCitus(t)),
+		"the backup uses Citus, and the PostgreSQL in")
+	require.NoFileExists(t, refused.Config())
 
 	c, s := fromBackup(t, prod.State().RepositoryName(0), fsm.Latest)
 	waitQueryResult(c, s, "app", "SELECT count(*) FROM pg_dist_node WHERE nodename LIKE '/detached/%' AND groupid > 0",

@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
+	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -115,8 +116,8 @@ func restoreCoordinator(
 	if err == nil && opts.check != nil {
 		err = opts.check(made)
 	}
-	if err == nil && made.Topology != nil && !cfg.Citus.Enabled {
-		err = errors.New("the backup uses Citus: omit --no-citus")
+	if err == nil && made.Topology != nil { // Only the restored data shows whether the backup uses Citus.
+		err = checkCanRunCitus(cfg.Citus.Enabled, copier.PG.Host.Tools())
 	}
 	if err != nil {
 		return data, errors.Join(fmt.Errorf("could not restore %s: %w",
@@ -131,6 +132,18 @@ func restoreCoordinator(
 		databases: append(made.Databases, made.Topology.Databases()...),
 		install:   installCopy(ctx),
 	}, nil
+}
+
+// checkCanRunCitus returns an error unless this host can run a restored backup that uses Citus.
+func checkCanRunCitus(isEnabled bool, tools pghost.Tools) error {
+	switch {
+	case tools.IsCitusMissing():
+		return fmt.Errorf("the backup uses Citus, and the PostgreSQL in %s has none: "+
+			"install it as in docs/guide/install.md#citus", tools.Dir)
+	case !isEnabled:
+		return errors.New("the backup uses Citus: omit --no-citus")
+	}
+	return nil
 }
 
 // restoreWorker restores a worker group of another cluster from its backups, as the data of that group's first node in
