@@ -94,6 +94,19 @@ func TestReasonsForNotStreaming(t *testing.T) {
 	}
 }
 
+func TestStandbyIsNeitherReadyNorSynchronous(t *testing.T) {
+	st := statusWith(editStandby(func(r *fsm.Report) { r.Open = false }),
+		editGroup1(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} }))
+	for code, want := range map[string]string{
+		"not-streaming":   "work1-1 is not ready for clients",
+		"not-synchronous": "work1-1 is streaming but is not synchronous",
+	} {
+		if got := problemOf(st, code).Text; !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", code, got, want)
+		}
+	}
+}
+
 func TestNoFailoverForecastDuringAFailover(t *testing.T) {
 	st := statusWith(editGroup1(func(g *fsm.Group) {
 		g.Sync.Confirmed, g.Sync.Sets = fsm.Epoch{}, []fsm.SyncSet{fsm.NewSyncSet(1, viewtest.Work2)}

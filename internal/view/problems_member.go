@@ -152,13 +152,15 @@ func (f *problemFinder) checkStandby(m Member, n fsm.Node, g fsm.Group) {
 		case m.isRebuilding():
 			p.Step = m.rebuildHint()
 		}
-	case !n.Report.Open && g.Maintenance == nil: // The proxy sends no client to this standby.
-		f.addForMember(m, "not-streaming", "standby %s is not ready for clients yet", m.Name).withDetail(m.Failure)
 	case n.Report.Cascades || m.Delay != "": // The standby is not meant to be synchronous.
 	// The standby is synchronous only if other zones have too few standbys.
 	case decide.InPrimaryZone(f.st.State, g.Lease.Holder, n):
 	case m.isOutsideSyncSet(g) && !f.st.State.EffectiveTags(n).NoSync && g.Mode != fsm.Off:
 		f.addForMember(m, "not-synchronous", "standby %s is streaming but is not synchronous yet", m.Name)
+	}
+	if m.State == fsm.StateStreaming && !n.Report.Open && g.Maintenance == nil { // The proxy sends it no client.
+		p := f.addForMember(m, "not-streaming", "standby %s is not ready for clients yet", m.Name).withDetail(m.Failure)
+		p.Reaction = "admits clients on " + m.Name + " as soon as it can"
 	}
 	if m.Fallback != "" {
 		f.addForMember(m, "upstream-unused", "%s streams from the primary, not from %s: %s", m.Name,
