@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -298,15 +299,13 @@ func interruptSwitchover(
 		op := st.State.Groups[fsm.GroupID(group)].Op
 		return op != nil && op.Phase == phase
 	}
-	// waitPhase returns false if the command has ended instead.
+	// waitPhase returns false if the command has ended instead. It does not use Eventually, whose pauses on a busy
+	// machine can be longer than the 2 s for which an election waits for a suspended candidate.
 	waitPhase := func(phase fsm.OperationPhase) (isReached bool) {
-		c.Eventually("the switchover is in phase "+string(phase), func() error {
+		failOn(c.T, poll.Until(c.T.Context(), 20*time.Millisecond, func() (bool, error) {
 			isReached = isIn(phase)
-			if !isReached && len(result) == 0 {
-				return errNotYet
-			}
-			return nil
-		})
+			return isReached || len(result) > 0, nil
+		}))
 		return isReached
 	}
 	go func() { result <- via.CLI(args...) }()
