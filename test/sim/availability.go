@@ -80,12 +80,13 @@ func (w *World) findSafePrimary(state *fsm.State, g fsm.Group) *machine {
 	if g.Maintenance != nil || g.AutoFailoverOff || g.KeepUnhealthy || state.Cluster.Upgrade.IsRunning() {
 		return nil
 	}
-	for _, majority := range w.listWorkingMajorities() {
-		if holder := w.byID(g.Lease.Holder); slices.Contains(majority, holder) {
-			if _, isCut := w.net.cut.Load(link{holder.pgHost, fmt.Sprint("c", int(g.ID))}); isCut {
-				return nil // No node can notice that only the clients cannot reach the primary.
-			}
+	majorities, holder := w.listWorkingMajorities(), w.byID(g.Lease.Holder)
+	if slices.Contains(slices.Concat(majorities...), holder) {
+		if _, isCut := w.net.cut.Load(link{holder.pgHost, fmt.Sprint("c", int(g.ID))}); isCut {
+			return nil // No node can notice that only the clients cannot reach the primary.
 		}
+	}
+	for _, majority := range majorities {
 		members := slices.DeleteFunc(majority, func(m *machine) bool { return m.group != g.ID || !m.isHealthy(g) })
 		for _, m := range members {
 			if m.isEligible(g, members) && m.provablyHasAllCommits(g, members) {

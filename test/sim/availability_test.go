@@ -303,3 +303,27 @@ func (s *scenario) setDiskUsage(usage diskUsage) {
 		m.diskUsage = usage
 	}
 }
+
+// TestOracleExcusesPrimaryThatOnlyClientsCannotReach checks the exception of the availability rule while some working
+// majorities do not include the primary.
+func TestOracleExcusesPrimaryThatOnlyClientsCannotReach(t *testing.T) {
+	runScenario(t, 0, []int{3}, func(s *scenario) string {
+		if why := s.assignRoles(); why != "" {
+			return why
+		}
+		state := s.w.latestState()
+		s.w.mu.Lock()
+		defer s.w.mu.Unlock()
+		for _, m := range s.w.machines {
+			g := state.Groups[0]
+			g.Lease.Holder = m.id
+			s.w.net.Cut(m.pgHost, "c0")
+			safe := s.w.findSafePrimary(state, g)
+			s.w.net.Heal(m.pgHost, "c0")
+			if safe != nil {
+				return fmt.Sprintf("the oracle expects %s to replace %s", safe.name, m.name)
+			}
+		}
+		return ""
+	})
+}
