@@ -13,6 +13,9 @@ import (
 )
 
 func TestCommandsWithoutCitusDoNotMentionGroups(t *testing.T) {
+	if testing.Short() {
+		t.Skip("has too many cases for -short")
+	}
 	commands := []string{
 		"status", "status work1-1", "list", "topology", "history", "history --all", "explain", "explain work1-2", "dsn",
 		"slots list", "slots add cdc --type physical --wait 0", "maintenance status", "maintenance begin",
