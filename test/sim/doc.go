@@ -16,8 +16,9 @@
 //
 // A mutation test removes one safety rule from a World (see rules.go) and expects a check to fail.
 //
-// A seed determines the cluster and the plan of faults (see plan.go), but not Raft's timers or the scheduling of
-// goroutines. A failure that depends on those may need several runs of its seed, so it logs its whole trace.
+// A seed determines the cluster and the plan of faults (see plan.go). Through package seeded, it also determines Raft's
+// timers and the order of goroutines, so that a run replays exactly. The model must therefore not read the real clock,
+// or wait for anything outside the bubble.
 //
 // The simulation must not help the agents, and must use no knowledge of PostgreSQL beyond what the model exposes.
 //

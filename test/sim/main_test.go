@@ -9,7 +9,11 @@ import (
 	"testing"
 
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/seeded"
 )
+
+// replayable runs a test so that a failure can be replayed.
+var replayable = seeded.Binary{Package: "matriarch/test/sim"}
 
 // TestMain makes garbage collection less frequent, because a simulation allocates much memory and retains little.
 func TestMain(m *testing.M) {
@@ -17,5 +21,6 @@ func TestMain(m *testing.M) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(800)
 	}
-	os.Exit(m.Run())
+	defer replayable.Remove()
+	m.Run()
 }

@@ -2,12 +2,12 @@ package sim
 
 import (
 	"context"
-	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"matriarch/test/harness/seeded"
 )
 
 // mutation describes the removal of one safety rule, and a schedule of faults that must then cause a failure. Except
@@ -19,7 +19,7 @@ type mutation struct {
 	sizes     []int
 	configure func(w *World)
 	schedule  func(s *scenario) string
-	// Seeds 1 to this number are tried. A seed does not fail in every run, because Raft's timeouts are random.
+	// Seeds 1 to this number are tried. Which of them fail changes with the code.
 	seeds uint64
 }
 
@@ -240,27 +240,30 @@ func TestMutations(t *testing.T) {
 	}
 	for _, m := range mutations {
 		t.Run(string(m.rule), func(t *testing.T) {
-			t.Parallel()
-			for seed := uint64(1); seed <= m.seeds; seed++ {
-				why := m.run(t, seed, m.rule)
-				t.Logf("seed %d without %q (%s): %s", seed, m.rule, m.removal, why)
-				if why == "" {
-					continue
-				}
-				if why := m.run(t, seed, ""); why != "" {
-					t.Errorf("seed %d also fails with the rule in place: %s", seed, why)
-				}
-				return
-			}
-			t.Errorf("no seed failed without the rule: %s", m.removal)
+			replayable.Run(t, func() { m.checkRuleIsNeeded(t) })
 		})
 	}
+}
+
+func (m mutation) checkRuleIsNeeded(t *testing.T) {
+	for seed := uint64(1); seed <= m.seeds; seed++ {
+		why := m.run(t, seed, m.rule)
+		t.Logf("seed %d without %q (%s): %s", seed, m.rule, m.removal, why)
+		if why == "" {
+			continue
+		}
+		if why := m.run(t, seed, ""); why != "" {
+			t.Errorf("seed %d also fails with the rule in place: %s", seed, why)
+		}
+		return
+	}
+	t.Errorf("no seed failed without the rule: %s", m.removal)
 }
 
 // run runs the schedule in a synctest bubble and returns the failure, or "" if there is none.
 func (m mutation) run(t *testing.T, seed uint64, without rule) (why string) {
 	dir := scratchDir(t)
-	synctest.Test(t, func(t *testing.T) {
+	seeded.Bubble(t, seed, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		w, err := newWorld(ctx, seed, dir)
@@ -270,7 +273,7 @@ func (m mutation) run(t *testing.T, seed uint64, without rule) (why string) {
 			m.configure(w)
 		}
 		why = w.runMutation(ctx, cancel, m)
-		if os.Getenv("MATRIARCH_SIM_TRACE") != "" || why != "" && without == "" {
+		if wantsTrace() || why != "" && without == "" {
 			logTrace(t, w)
 		}
 	})

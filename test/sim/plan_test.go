@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestSeedDeterminesPlan checks that two runs of a seed inject the same faults, and that another seed plans others.
+// TestSeedDeterminesPlan checks that two runs of a seed inject the same faults even on the ordinary runtime, and that
+// another seed plans others.
 func TestSeedDeterminesPlan(t *testing.T) {
 	t.Parallel()
 	listInjected := func(w *World) (faults []string) {
@@ -17,8 +18,8 @@ func TestSeedDeterminesPlan(t *testing.T) {
 		}
 		return faults
 	}
-	w := runSeed(t, 1, false)
-	first, second := listInjected(w), listInjected(runSeed(t, 1, false))
+	w := runSeed(t, 1)
+	first, second := listInjected(w), listInjected(runSeed(t, 1))
 	if len(first) == 0 || !slices.Equal(first, second) {
 		t.Errorf("the first run injected\n%q\nand the second\n%q", first, second)
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/full"
+	"matriarch/test/harness/seeded"
 )
 
 // scenario is a healthy cluster with clients, on which a test runs a schedule of faults or operations.
@@ -27,9 +27,12 @@ type scenario struct {
 // runScenario creates a scenario in a synctest bubble and runs the schedule. It then checks that the cluster converges,
 // accepts writes and has lost no data.
 func runScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenario) string, set ...func(*World)) {
-	t.Parallel()
+	replayable.Run(t, func() { simulateScenario(t, seed, sizes, schedule, set) })
+}
+
+func simulateScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenario) string, set []func(*World)) {
 	dir := scratchDir(t)
-	synctest.Test(t, func(t *testing.T) {
+	seeded.Bubble(t, seed, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		w, err := newWorld(ctx, seed, dir)
@@ -75,7 +78,7 @@ func runScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *scenar
 			}
 			return w.checkFinalState()
 		}()
-		if why != "" || os.Getenv("MATRIARCH_SIM_TRACE") != "" {
+		if why != "" || wantsTrace() {
 			logTrace(t, w)
 		}
 		if why != "" {

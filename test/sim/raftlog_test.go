@@ -2,14 +2,15 @@ package sim
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/test/harness/seeded"
 )
 
 // voteWithoutLog lets the primary acknowledge commits alone, while only the primary and one other voter know that the
@@ -44,18 +45,23 @@ func (s *scenario) voteWithoutLog() string {
 // TestVoterWithoutLog runs the schedule with each kind of damage.
 func TestVoterWithoutLog(t *testing.T) {
 	for seed := range uint64(3) {
-		if why := (mutation{sizes: []int{3}, schedule: (*scenario).voteWithoutLog}).run(t, seed, ""); why != "" {
-			t.Errorf("seed %d: %s", seed, why)
-		}
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			replayable.Run(t, func() {
+				require.Empty(t, mutation{sizes: []int{3}, schedule: (*scenario).voteWithoutLog}.run(t, seed, ""))
+			})
+		})
 	}
 }
 
 // TestNemesisSparesLogThatAbsentVoterNeeds checks that the leader's log is not destroyed while the second voter has
 // missed the addition of the third. Those two could never elect a leader (decision record 15).
 func TestNemesisSparesLogThatAbsentVoterNeeds(t *testing.T) {
-	t.Parallel()
+	replayable.Run(t, func() { checkNemesisSparesLog(t) })
+}
+
+func checkNemesisSparesLog(t *testing.T) {
 	dir := scratchDir(t)
-	synctest.Test(t, func(t *testing.T) {
+	seeded.Bubble(t, 0, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		w, err := newWorld(ctx, 0, dir)

@@ -10,58 +10,68 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/test/harness/seeded"
 )
 
-// TestSeeds runs one simulation with random faults for each seed. MATRIARCH_SIM_SEEDS sets the number of seeds (200 by
-// default, 20 with -short), and MATRIARCH_SIM_FROM sets the first seed (0 by default). MATRIARCH_SIM_SEED runs a single
-// seed and logs its whole trace.
+// TestSeeds runs one simulation with random faults for each seed.
 func TestSeeds(t *testing.T) {
-	if one := os.Getenv("MATRIARCH_SIM_SEED"); one != "" {
-		seed, err := strconv.ParseUint(one, 10, 64)
-		require.NoError(t, err)
-		runSeed(t, seed, true)
-		return
-	}
-	seeds := 200
-	if testing.Short() {
-		seeds = 20
-	}
-	if s := os.Getenv("MATRIARCH_SIM_SEEDS"); s != "" {
-		n, err := strconv.Atoi(s)
-		require.NoError(t, err)
-		seeds = n
-	}
-	from := 0
-	if s := os.Getenv("MATRIARCH_SIM_FROM"); s != "" {
-		n, err := strconv.Atoi(s)
-		require.NoError(t, err)
-		from = n
-	}
-	for seed := from; seed < from+seeds; seed++ {
+	for _, seed := range listSeeds(t) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			runSeed(t, uint64(seed), false)
+			replayable.Run(t, func() { runSeed(t, seed) })
 		})
 	}
 }
 
-func runSeed(t *testing.T, seed uint64, verbose bool) (w *World) {
+// TestSeedsWithPreemption repeats a tenth of the seeds on the ordinary runtime, which can interrupt a goroutine between
+// any two statements. These runs do not replay.
+func TestSeedsWithPreemption(t *testing.T) {
+	seeds := listSeeds(t)
+	for _, seed := range seeds[:len(seeds)/10] {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			runSeed(t, seed)
+		})
+	}
+}
+
+// listSeeds returns MATRIARCH_SIM_SEEDS seeds (200 by default, 20 with -short), which start at MATRIARCH_SIM_FROM (0 by
+// default). MATRIARCH_SIM_SEED selects a single seed instead.
+func listSeeds(t *testing.T) (seeds []uint64) {
+	readNumber := func(variable string, fallback uint64) uint64 {
+		n, err := strconv.ParseUint(cmp.Or(os.Getenv(variable), fmt.Sprint(fallback)), 10, 64)
+		require.NoError(t, err, variable)
+		return n
+	}
+	if os.Getenv("MATRIARCH_SIM_SEED") != "" {
+		return []uint64{readNumber("MATRIARCH_SIM_SEED", 0)}
+	}
+	count := uint64(200)
+	if testing.Short() {
+		count = 20
+	}
+	first := readNumber("MATRIARCH_SIM_FROM", 0)
+	for i := range readNumber("MATRIARCH_SIM_SEEDS", count) {
+		seeds = append(seeds, first+i)
+	}
+	return seeds
+}
+
+func runSeed(t *testing.T, seed uint64) (w *World) {
 	dir := scratchDir(t)
-	synctest.Test(t, func(t *testing.T) {
+	seeded.Bubble(t, seed, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		var err error
 		w, err = newWorld(ctx, seed, dir)
 		require.NoError(t, err)
 		why := w.simulate(ctx, cancel)
-		if why != "" || verbose {
+		if why != "" || wantsTrace() {
 			logTrace(t, w)
 		}
 		if why != "" {
@@ -82,11 +92,16 @@ func scratchDir(t *testing.T) string {
 	return dir
 }
 
-// logTrace logs the whole trace. Another run of the seed has the same plan, but may take another course.
+// wantsTrace reports whether runs that pass also log their traces.
+func wantsTrace() bool {
+	return os.Getenv("MATRIARCH_SIM_TRACE") != "" || os.Getenv("MATRIARCH_SIM_SEED") != ""
+}
+
+// logTrace logs the whole trace, without the name of the temporary directory, which differs between runs.
 func logTrace(t *testing.T, w *World) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t.Log(strings.Join(w.trace, "\n"))
+	t.Log(strings.ReplaceAll(strings.Join(w.trace, "\n"), w.dir, "DIR"))
 }
 
 // simulate creates a cluster, and twice injects and repairs faults. It returns the failure, or "" if there is none.

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/test/harness/fsmtest"
+	"matriarch/test/harness/seeded"
 )
 
 // This file simulates two sites with transactions across groups. It is coarser than World: the state machine and the
@@ -464,19 +465,22 @@ func (w *siteWorld) run() error {
 
 // TestSeedsOfSites takes its seeds from MATRIARCH_SIM_SEEDS and MATRIARCH_SIM_FROM, like TestSeeds.
 func TestSeedsOfSites(t *testing.T) {
-	t.Parallel()
 	seeds, _ := strconv.ParseUint(os.Getenv("MATRIARCH_SIM_SEEDS"), 10, 64)
 	first, _ := strconv.ParseUint(os.Getenv("MATRIARCH_SIM_FROM"), 10, 64)
-	failovers := 0
-	for seed := first; seed < first+max(seeds, 50); seed++ {
-		w := newSiteWorld(seed, "")
-		require.NoError(t, w.run(), "seed %d", seed)
-		failovers += w.failovers
-	}
-	t.Logf("%d site failovers", failovers)
-	if failovers == 0 {
-		t.Error("no seed has reached a site failover")
-	}
+	replayable.Run(t, func() {
+		failovers := 0
+		for seed := first; seed < first+max(seeds, 50); seed++ {
+			seeded.Bubble(t, seed, func(t *testing.T) {
+				w := newSiteWorld(seed, "")
+				require.NoError(t, w.run(), "seed %d", seed)
+				failovers += w.failovers
+			})
+		}
+		t.Logf("%d site failovers", failovers)
+		if failovers == 0 {
+			t.Error("no seed has reached a site failover")
+		}
+	})
 }
 
 func TestMutationsOfSites(t *testing.T) {

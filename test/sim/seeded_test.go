@@ -1,0 +1,35 @@
+package sim
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
+)
+
+// TestSeedsReplay runs a fifth of the seeds twice, and compares their traces. It does the same with a mutation, whose
+// trace ends in a lost write.
+func TestSeedsReplay(t *testing.T) {
+	if obstacle := replayable.Obstacle(t); obstacle != nil {
+		t.Skip(obstacle)
+	}
+	wantByTest := map[string]string{"TestMutations/" + string(ruleJoint): " VIOLATION "}
+	seeds := listSeeds(t)
+	for _, seed := range seeds[:len(seeds)/5] {
+		wantByTest[fmt.Sprint("TestSeeds/", seed)] = " FAULT "
+	}
+	for test, want := range wantByTest {
+		t.Run(test, func(t *testing.T) {
+			t.Parallel()
+			// Whether the runs pass is the concern of their own tests. The padding changes the addresses of objects.
+			first, _ := replayable.Output(t, test, "MATRIARCH_SIM_TRACE=1")
+			second, _ := replayable.Output(t, test, "MATRIARCH_SIM_TRACE=1", "PADDING="+strings.Repeat("x", 50_000))
+			require.Contains(t, string(first), want)
+			if diff := cmp.Diff(string(first), string(second)); diff != "" {
+				t.Errorf("the second run differs from the first:\n%s", diff)
+			}
+		})
+	}
+}
