@@ -13,6 +13,8 @@ VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 
 # The number of simulation seeds in `make test`, `make test-full` and `make sim`.
 SEEDS ?= 20
+# The features whose tests `make test` and `make test-full` run, separated by commas; see CONTRIBUTING.md.
+FEATURE ?=
 # The duration of `make chaos` and its seed. SCENARIO runs a published incident instead of random faults.
 MINUTES  ?= 2
 SEED     ?= 1
@@ -44,14 +46,15 @@ WITH_PG := MATRIARCH_PG_BIN=$$(cat .cache/pg-bin)
 
 LINT      := .cache/golangci-lint
 GOTESTSUM := .cache/gotestsum
+RUNNER    := .cache/test-runner
 NFPM      := .cache/nfpm
 GITLEAKS  := .cache/gitleaks
 CYCLONEDX := .cache/cyclonedx-gomod
 TREE      := .cache/trees/bookworm
 
-.PHONY: help demo test-unit test test-full test-deploy soak check build deps fmt lint secrets vuln generate field sim chaos \
-	fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
-	model docs screenshot deps-demo deps-full
+.PHONY: help demo test-unit test test-full test-failed test-deploy soak check build deps fmt lint secrets vuln generate \
+	field sim chaos fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
+	model docs screenshot deps-demo deps-full $(RUNNER)
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -63,11 +66,14 @@ demo: deps-demo build ## start seven nodes on this machine, kill two primaries, 
 test-unit: ## run the quick tests that need only Go, and install nothing
 	@go test -short -vet=off -p $$(($$(nproc) + 3)) $$(go list ./... | grep -vx matriarch/test/sim)
 
-test: deps $(GOTESTSUM) ## run the tests that every change must pass
-	@$(WITH_PG) MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
+test: deps $(GOTESTSUM) $(RUNNER) ## run the tests that every change must pass
+	@$(WITH_PG) MATRIARCH_SIM_SEEDS=$(SEEDS) test/sandbox.sh $(RUNNER) -feature '$(FEATURE)'
 
-test-full: deps-full $(GOTESTSUM) ## run every Go test with all its cases, as root, before a feature or fix is finished
-	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SIM_SEEDS=$(SEEDS) test/tmpfs.sh test/run.sh
+test-full: deps-full $(GOTESTSUM) $(RUNNER) ## run the Go tests with all their cases, as root: make test-full [FEATURE=citus]
+	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SIM_SEEDS=$(SEEDS) test/sandbox.sh $(RUNNER) -feature '$(FEATURE)'
+
+test-failed: $(GOTESTSUM) $(RUNNER) ## run only the tests that failed or were not reached in the last make test or test-full
+	@test/sandbox.sh $(RUNNER) -failed
 
 test-deploy: ## test the packages, all rollouts, Compose and Kubernetes, as root
 	@$(MAKE) packages-test
@@ -120,7 +126,7 @@ docs: ## build the manual as a searchable site in site/, and check all links
 screenshot: deps ## replace docs/page.png with the web page of a real cluster after a failover
 	@command -v chromium >/dev/null || { echo "the screenshot needs Chromium" >&2; exit 1; }
 	@rm -rf .cache/shots && mkdir -p .cache/shots
-	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SHOTS=$(abspath .cache/shots) test/tmpfs.sh \
+	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SHOTS=$(abspath .cache/shots) test/sandbox.sh \
 		go test -count=1 -run '^TestPageActions$$' ./test/e2e
 	@cp .cache/shots/readme.png docs/page.png
 	@echo "replaced docs/page.png"
@@ -212,6 +218,9 @@ $(NFPM): tools/nfpm/go.mod tools/nfpm/go.sum
 $(CYCLONEDX): GOFLAGS += -trimpath
 $(CYCLONEDX): tools/cyclonedx/go.mod tools/cyclonedx/go.sum
 	@$(call build_tool,tools/cyclonedx,github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod)
+
+$(RUNNER):
+	@go build -o $@ ./test/runner
 
 $(GOTESTSUM): tools/gotestsum/go.mod tools/gotestsum/go.sum
 	@$(call build_tool,tools/gotestsum,gotest.tools/gotestsum)

@@ -38,6 +38,7 @@ type situation struct {
 func main() {
 	tests := flag.Bool("tests", false, "print a pattern for the tests that cover the cases")
 	packages := flag.Bool("packages", false, "print the packages of those tests")
+	isBrief := flag.Bool("brief", false, "omit the cases whose tests have all passed")
 	flag.Parse()
 	cases, err := parse(table)
 	switch {
@@ -49,7 +50,7 @@ func main() {
 		fmt.Fprintln(os.Stdout, strings.Join(uniqueNames(cases, packagePath), " "))
 		return
 	default:
-		err = report(cases, flag.Args())
+		err = report(cases, flag.Args(), *isBrief)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "field:", err)
@@ -97,7 +98,7 @@ func uniqueNames(cases []situation, of func(test string) string) (out []string) 
 
 // report prints the result of each case, from files with the output of `go test -json`. It returns an error if a test
 // failed or did not run.
-func report(cases []situation, files []string) error {
+func report(cases []situation, files []string, isBrief bool) error {
 	results := map[string]string{}
 	for _, file := range files {
 		if err := readResults(file, results); err != nil {
@@ -120,7 +121,9 @@ func report(cases []situation, files []string) error {
 		} else if len(remarks) > 0 {
 			skipped++
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", c.id, c.description, cmp.Or(strings.Join(remarks, ", "), "pass"))
+		if !isBrief || len(remarks) > 0 {
+			fmt.Fprintf(w, "%s\t%s\t%s\n", c.id, c.description, cmp.Or(strings.Join(remarks, ", "), "pass"))
+		}
 	}
 	if err := w.Flush(); err != nil {
 		return err

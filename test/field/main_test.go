@@ -26,7 +26,7 @@ func TestReport(t *testing.T) {
 	}
 	for tests, want := range wantPass {
 		cases := []situation{{"X1", "an example", strings.Fields(tests)}}
-		if err := report(cases, []string{file}); (err == nil) != want {
+		if err := report(cases, []string{file}, false); (err == nil) != want {
 			t.Errorf("%s: got error %v, want success: %t", tests, err, want)
 		}
 	}

@@ -1,0 +1,97 @@
+// Command runner runs the Go tests of `make test`, `make test-full` and `make test-failed`, and reports their cost. It
+// must be started in the root of the repository.
+//
+// The runner selects tests (plan.go, features.go), passes them to `go test` through gotestsum in a few stages
+// (stages.go), and summarizes the results (results.go). It never repeats a test by itself.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"syscall"
+	"time"
+)
+
+const (
+	// runDir has the plan of the last run, the output of each of its stages, and the logs of its failed clusters.
+	runDir      = ".cache/test-run"
+	planFile    = runDir + "/plan.json"
+	resultsFile = runDir + "/results.tsv"
+)
+
+func main() {
+	feature := flag.String("feature", "", "run only the tests of these features, separated by commas")
+	isRepeat := flag.Bool("failed", false, "run only the tests that failed or were not reached in the last run")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+	err := run(ctx, os.Stdout, *feature, *isRepeat)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1) //nolint:forbidigo // a program's main
+	}
+}
+
+func run(ctx context.Context, out io.Writer, feature string, isRepeat bool) error {
+	began := time.Now()
+	var p *plan
+	var err error
+	if isRepeat {
+		p, err = resumePlan()
+	} else {
+		p, err = startPlan(ctx, feature)
+	}
+	if err != nil {
+		return err
+	}
+	earlier, err := readResults()
+	if err != nil {
+		return err
+	}
+	selected := earlier.listUnfinished(p.Packages)
+	if len(selected) == 0 {
+		fmt.Fprintln(out, "No test of the last run has failed or is missing.")
+		return nil
+	}
+	costs, runErr := runStages(ctx, selected, p.isFull())
+	all, err := readResults()
+	if err != nil {
+		return errors.Join(runErr, err)
+	}
+	all.addMissing(p.Packages)
+	if p.isFull() && p.Feature == "" && ctx.Err() == nil {
+		runErr = errors.Join(runErr, checkFieldCases(ctx, out))
+	}
+	runErr = errors.Join(runErr, os.WriteFile(resultsFile, all.formatTable(), 0o644)) //nolint:gosec // not secret
+	fmt.Fprint(out, formatCosts(costs, time.Since(began)))
+	fmt.Fprintf(out, "Each test's time and result is in %s.\n", resultsFile)
+	fmt.Fprint(out, all.filter(selected).formatSummary())
+	if len(all.listUnfinished(p.Packages)) > 0 {
+		return fmt.Errorf("the tests' output and the nodes' logs are in %s\n"+
+			"HINT: `make test-failed` repeats the tests that failed or were not reached", runDir)
+	}
+	return runErr
+}
+
+// listEventFiles returns the files with the output of `go test -json`, the oldest first.
+func listEventFiles() []string {
+	files, _ := filepath.Glob(runDir + "/[0-9]*.json") // The pattern is valid.
+	return files
+}
+
+// checkFieldCases returns an error unless each test that test/field/cases.tsv names has run.
+func checkFieldCases(ctx context.Context, out io.Writer) error {
+	cmd := exec.CommandContext(ctx, "go", append([]string{"run", "./test/field", "-brief"}, listEventFiles()...)...)
+	cmd.Stdout, cmd.Stderr = out, out
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("a test in test/field/cases.tsv failed or did not run: %w", err)
+	}
+	return nil
+}
