@@ -41,7 +41,7 @@ func archivedInState(c *cluster.Cluster) (name string, f fsm.WALFile) {
 	c.T.Helper()
 	c.WaitPrimary(0).Exec("postgres", "SELECT pg_logical_emit_message(false, 'x', 'x')")
 	name = archiveCurrentSegment(c)
-	f, err := pgformat.ParseWALFileName(name, 16<<20)
+	f, err := pgformat.ParseWALFileName(name, cluster.SmallWALSegmentMB<<20)
 	require.NoError(c.T, err)
 	c.WaitState(name+" is archived", func(st view.Status) error {
 		if a := st.State.Groups[0].Archived; !a.Has(f.Timeline, f.End) {
@@ -188,7 +188,7 @@ func TestDamagedSegment(t *testing.T) {
 		if r := p.CLI("backup", "verify"); r.Code == 0 || !strings.Contains(r.Out, name) {
 			t.Fatalf("backup verify without the newest segment, %s: %+v", name, r)
 		}
-		segment, err := pgformat.ParseWALFileName(name, 16<<20)
+		segment, err := pgformat.ParseWALFileName(name, cluster.SmallWALSegmentMB<<20)
 		failOn(t, err)
 		if !c.GroupState(0).Archived.Has(segment.Timeline, segment.End) {
 			return
@@ -449,7 +449,8 @@ func TestParallelRestoreEqualsSerial(t *testing.T) {
 	needsPgBackRest(t)
 	t.Parallel()
 	c := cluster.New(t)
-	n := c.Bootstrap("n1", "--initdb", "wal-segsize=64")
+	c.WALSegmentMB = 64
+	n := c.Bootstrap("n1")
 	c.WaitHealthy()
 	mustRun(t, n, "config", "set", "backup=pgbackrest", "restore_test_every=off")
 	waitBackups(c, 1)

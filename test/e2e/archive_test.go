@@ -49,7 +49,7 @@ func (f archiveDir) setBlocked(on bool) {
 // checkComplete returns an error if the archive is missing a segment between two LSNs in the history of the group's
 // newest timeline.
 func (f archiveDir) checkComplete(from, to fsm.LSN) error {
-	const size = 16 << 20
+	const size = cluster.SmallWALSegmentMB << 20
 	g := f.c.GroupState(0)
 	for at := from - from%size; at+size <= to; at += size {
 		found := false

@@ -17,7 +17,7 @@ import (
 func TestCitusSwitchoverSurvivesNodeLoss(t *testing.T) {
 	full.Only(t)
 	needsCitus(t)
-	c := withWorkers(t)
+	c := withWorkers(t, installPromotionHold)
 	a1 := c.Named("a1")
 	coord := c.WaitPrimary(0)
 	waitMetadataInSync(c, a1)

@@ -37,11 +37,14 @@ func needsCitus(t *testing.T) {
 }
 
 // withWorkers starts a Citus cluster with two coordinator nodes, a worker group of one node, and a worker group of two.
-func withWorkers(t *testing.T) *cluster.Cluster {
+func withWorkers(t *testing.T, prepare ...func(*cluster.Cluster)) *cluster.Cluster {
 	t.Helper()
 	t.Parallel()
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	for _, f := range prepare {
+		f(c)
+	}
 	c.Bootstrap("c1")
 	c.Join(0, "c2")
 	c.Join(1, "a1")

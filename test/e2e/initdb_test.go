@@ -72,7 +72,8 @@ func TestLargeWALSegments(t *testing.T) {
 	t.Parallel()
 	needsPgBackRest(t)
 	c := cluster.New(t)
-	c.Bootstrap("db1", "--initdb", "wal-segsize=64")
+	c.WALSegmentMB = 64
+	c.Bootstrap("db1")
 	old := c.WaitPrimary(0)
 	c.Join(0, "db2", "db3")
 	c.WaitHealthy()

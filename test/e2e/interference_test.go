@@ -84,7 +84,8 @@ func startCPULoad(t *testing.T, loops int) {
 // TestAllAgentsRestartOnBusyHost runs alone, because its CPU load would starve the clusters of other tests.
 func TestAllAgentsRestartOnBusyHost(t *testing.T) {
 	full.Only(t)
-	c, nodes := startThreeNodesAlone(t)
+	c := cluster.New(t)
+	nodes := addThreeNodes(c)
 	mustRun(t, nodes[0], "config", "set", "ttl=20s") // This is the default. The tests normally use a shorter lease.
 	switchOver(c, nodes[0], "--yes")
 	c.WaitHealthy()

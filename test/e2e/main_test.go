@@ -45,17 +45,17 @@ const longLease = "--ttl=20s"
 func startThreeNodes(t *testing.T, bootstrapFlags ...string) (c *cluster.Cluster, nodes []*cluster.Node) {
 	t.Helper()
 	t.Parallel()
-	return startThreeNodesAlone(t, bootstrapFlags...)
+	c = cluster.New(t)
+	return c, addThreeNodes(c, bootstrapFlags...)
 }
 
-// startThreeNodesAlone is startThreeNodes for a test that must not share the CPU with other tests.
-func startThreeNodesAlone(t *testing.T, bootstrapFlags ...string) (c *cluster.Cluster, nodes []*cluster.Node) {
-	t.Helper()
-	c = cluster.New(t)
+// addThreeNodes starts a group of three nodes in a new cluster, and waits until the group is healthy.
+func addThreeNodes(c *cluster.Cluster, bootstrapFlags ...string) []*cluster.Node {
+	c.T.Helper()
 	c.Bootstrap("n1", bootstrapFlags...)
 	c.Join(0, "n2", "n3")
 	c.WaitHealthy()
-	return c, c.Nodes
+	return c.Nodes
 }
 
 // others returns all nodes except the given ones.

@@ -51,7 +51,7 @@ func (l *siteLab) add(group fsm.GroupID, names ...string) {
 		l.Flags = append(slices.Clone(flags), "--site", site)
 		switch {
 		case len(l.Nodes) == 0:
-			l.Bootstrap(name, "--ttl=10s", "--initdb", "wal-segsize=4") // The link costs CPU time.
+			l.Bootstrap(name, "--ttl=10s")
 		case group == fsm.NoGroup:
 			l.JoinArbiter(name, "--site", site)
 		default:

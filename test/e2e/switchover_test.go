@@ -1,8 +1,11 @@
 package e2e
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -13,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
-	"matriarch/internal/util/poll"
+	"matriarch/internal/config"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -211,7 +214,10 @@ func TestSwitchover(t *testing.T) {
 // TestSwitchoverPhases in test/sim covers every phase.
 func TestSwitchoverInterrupted(t *testing.T) {
 	full.Only(t)
-	c, nodes := startThreeNodes(t)
+	t.Parallel()
+	c := cluster.New(t)
+	installPromotionHold(c)
+	nodes := addThreeNodes(c)
 	w := c.Write(0)
 	for _, phase := range []fsm.OperationPhase{fsm.Demote, fsm.Promote} {
 		for _, v := range []struct {
@@ -268,60 +274,64 @@ func TestSwitchoverInterrupted(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// interruptSwitchover starts a switchover of a group to a candidate, and calls fault while the switchover is held in
-// the Check, Demote or Promote phase. It returns the result of the command, which receives the additional flags.
+// promotionHoldFile returns the path of the file whose existence holds every promotion.
+func promotionHoldFile(c *cluster.Cluster) string { return filepath.Join(c.Dir, "hold-promotion") }
+
+// installPromotionHold gives the nodes of a new cluster a pre_promote hook that waits while promotionHoldFile exists.
+func installPromotionHold(c *cluster.Cluster) {
+	c.EditConfig = func(cfg *config.Config) {
+		// The node's directory in the command line makes the hook part of the node when that is powered off.
+		cfg.Hooks.PrePromote = []string{
+			"/bin/sh", "-c", `while test -e "$1"; do sleep 0.1; done`, cfg.StateDir, promotionHoldFile(c),
+		}
+		cfg.Hooks.Timeout = time.Minute
+	}
+}
+
+// holdPhase keeps the next switchover of a group from leaving the Check, Demote or Promote phase until release is
+// called. The Promote phase needs installPromotionHold.
+func holdPhase(c *cluster.Cluster, group int, phase fsm.OperationPhase) (release func()) {
+	c.T.Helper()
+	switch primary := c.WaitPrimary(group); phase {
+	case fsm.Check: // This phase waits for a checkpoint.
+		return suspendProcess(c, auxiliaryPID(c, primary, "checkpointer"))
+	case fsm.Demote: // This phase waits for every backend to exit.
+		return suspendNewBackend(c, primary)
+	default:
+		failOn(c.T, os.WriteFile(promotionHoldFile(c), nil, 0o600))
+		return func() { failOn(c.T, os.Remove(promotionHoldFile(c))) }
+	}
+}
+
+// interruptSwitchover starts a switchover of a group to a candidate, and calls fault while holdPhase holds it. It
+// returns the result of the command, which receives the additional flags.
 func interruptSwitchover(
 	c *cluster.Cluster, via *cluster.Node, group int, to *cluster.Node, phase fsm.OperationPhase, fault func(),
 	flags ...string,
 ) cluster.Result {
 	c.T.Helper()
-	old := c.WaitPrimary(group)
-	// The Check phase waits for a checkpoint, the Demote phase for every backend to exit, and the Promote phase for the
-	// candidate's startup process.
-	startup := auxiliaryPID(c, to, "startup")
-	var resume func()
-	if phase == fsm.Check {
-		resume = suspendProcess(c, auxiliaryPID(c, old, "checkpointer"))
-	} else {
-		resume = suspendNewBackend(c, old)
-	}
-	first := phase
-	if phase == fsm.Promote {
-		first = fsm.Demote // The Check phase would refuse a candidate that replays nothing.
-	}
+	release := holdPhase(c, group, phase)
 	args := append([]string{"switchover", "--group", strconv.Itoa(group), "--candidate", to.Name, "--yes"}, flags...)
 	result := make(chan cluster.Result, 1)
-	isIn := func(phase fsm.OperationPhase) bool {
-		st, err := via.Status()
-		if err != nil || st.State == nil {
-			return false
-		}
-		op := st.State.Groups[fsm.GroupID(group)].Op
-		return op != nil && op.Phase == phase
-	}
-	// waitPhase returns false if the command has ended instead. It does not use Eventually, whose pauses on a busy
-	// machine can be longer than the 2 s for which an election waits for a suspended candidate.
-	waitPhase := func(phase fsm.OperationPhase) (isReached bool) {
-		failOn(c.T, poll.Until(c.T.Context(), 20*time.Millisecond, func() (bool, error) {
-			isReached = isIn(phase)
-			return isReached || len(result) > 0, nil
-		}))
-		return isReached
-	}
-	go func() { result <- via.CLI(args...) }()
-	if !waitPhase(first) {
-		c.T.Fatalf("the switchover did not reach phase %s: %+v", first, <-result)
-	}
-	if phase == fsm.Promote {
-		resumeBackend := resume
-		resume = suspendProcess(c, startup)
-		resumeBackend()
-		if !waitPhase(phase) {
+	go func() {
+		defer close(result)
+		result <- via.CLI(args...)
+	}()
+	c.Eventually("the switchover is held in phase "+string(phase), func() error {
+		if len(result) > 0 {
 			c.T.Fatalf("the switchover was not held in phase %s: %+v", phase, <-result)
 		}
-	}
+		st, err := via.Status()
+		if err != nil || st.State == nil {
+			return cmp.Or(err, errNotYet)
+		}
+		if op := st.State.Groups[fsm.GroupID(group)].Op; op == nil || op.Phase != phase {
+			return fmt.Errorf("the operation is %+v", op)
+		}
+		return nil
+	})
 	fault()
-	resume()
+	release()
 	return <-result
 }
 

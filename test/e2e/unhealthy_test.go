@@ -259,7 +259,10 @@ func TestUnhealthyDisk(t *testing.T) {
 			t.Skipf("needs the program %s: %v", tool, err)
 		}
 	}
-	c, nodes := startThreeNodes(t)
+	t.Parallel()
+	c := cluster.New(t)
+	c.WALSegmentMB = 0 // The free space that a server needs depends on the size of a segment.
+	nodes := addThreeNodes(c)
 	d := mountWALDisk(t, c, nodes[1])
 	faulty, other := nodes[1], nodes[0]
 	setSettings(t, c, "unhealthy_after=3s")

@@ -102,7 +102,7 @@ func TestUpgradeFromFirstRelease(t *testing.T) {
 	c := cluster.New(t)
 	c.Bin = cluster.BuildRelease(t, "0.1.0", "0b6dcc21")
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
-	c.UsesDefaultProxy = true
+	c.UsesDefaultProxy, c.WALSegmentMB = true, 0
 	first := c.Bootstrap("c1", longLease)
 	c.Join(0, "c2")
 	c.Join(1, "w1", "w2")

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -75,7 +76,7 @@ etcd: {host: "{etcd}", use_proxies: true}
 restapi: {listen: "{api}", connect_address: "{api}", authentication: {username: admin, password: api-secret}}
 watchdog: {mode: "off"}
 bootstrap:
-  initdb: [data-checksums, no-sync, {encoding: UTF8}]
+  initdb: [data-checksums, no-sync, {encoding: UTF8}, {wal-segsize: 2}]
   dcs:
     ttl: 20
     loop_wait: 2
@@ -153,6 +154,8 @@ func (l *lab) spawn(logFile string, cmd *exec.Cmd) <-chan struct{} {
 	l.must(err)
 	defer log.Close()
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, l.Dir
+	cmd.SysProcAttr = cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{})
+	cmd.SysProcAttr.Setsid = true // The program gets its own share of the CPU, as an agent does.
 	l.must(cmd.Start())
 	exited := make(chan struct{})
 	go func() { _ = cmd.Wait(); close(exited) }()
@@ -347,7 +350,7 @@ func (l *lab) startClient(usesCitus bool, checks string) {
 	}
 	l.writer = workload.StartWriter(context.Background(), &workload.Ledger{}, workload.Options{
 		DSN:      "postgres://postgres:super-secret@" + l.haproxy + "/postgres?target_session_attrs=read-write",
-		Interval: 20 * time.Millisecond, Timeout: 30 * time.Second, ReconnectDelay: 100 * time.Millisecond,
+		Interval: 50 * time.Millisecond, Timeout: 30 * time.Second, ReconnectDelay: 100 * time.Millisecond,
 		Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, insert, n)
 			return err

@@ -17,6 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/process"
+	"matriarch/internal/config"
 	"matriarch/test/harness"
 	"matriarch/test/harness/driver"
 	"matriarch/test/harness/pgtest"
@@ -31,6 +32,10 @@ const (
 	coordinatorPort, workerPort, standbyPort = 6433, 6434, 6435
 )
 
+// SmallWALSegmentMB is the usual size of WAL segments in tests. Servers spend less time on creating, copying and
+// archiving them than with PostgreSQL's 16 MB.
+const SmallWALSegmentMB = 2
+
 // Cluster is one cluster under test.
 type Cluster struct {
 	T     *testing.T
@@ -42,6 +47,10 @@ type Cluster struct {
 	Proxy bool     // whether new nodes run client proxies, in the mode pass unless a flag says otherwise
 	// UsesDefaultProxy leaves the proxy to the defaults of bootstrap and join. Other clusters save that process.
 	UsesDefaultProxy bool
+	// WALSegmentMB is the size of the WAL segments that Bootstrap asks for. 0 leaves it to PostgreSQL.
+	WALSegmentMB int
+	// EditConfig changes the configuration file of each node of Bootstrap and Join before its start. It may be nil.
+	EditConfig func(*config.Config)
 	// DataSubdir is the parent of each data directory, relative to the node's directory. It may be empty.
 	DataSubdir string
 	// Hosts are the network namespaces of the nodes, in order of creation. A node without a host runs in the test's
@@ -51,7 +60,8 @@ type Cluster struct {
 	net  string // 127.x.y
 	lock net.Listener
 
-	broken bool // a subtest was aborted
+	broken   bool // a subtest was aborted
+	watchdog *watchdog
 }
 
 // New reserves a directory and a loopback network for a cluster without nodes. The cluster does not use Citus unless
@@ -61,7 +71,9 @@ func New(t *testing.T) *Cluster {
 	if testing.Short() {
 		t.Skip("runs real clusters")
 	}
-	c := &Cluster{T: t, Bin: Program(t), Flags: []string{"--no-citus", "--pg-bin", pgtest.Bin()}}
+	c := &Cluster{
+		T: t, Bin: Program(t), Flags: []string{"--no-citus", "--pg-bin", pgtest.Bin()}, WALSegmentMB: SmallWALSegmentMB,
+	}
 	t.Cleanup(c.cleanUp)
 	var err error
 	if c.Dir, err = os.MkdirTemp(root, "c-"); err == nil {
@@ -69,6 +81,7 @@ func New(t *testing.T) *Cluster {
 	}
 	require.NoError(t, err)
 	c.lock, c.net = reserveNetwork(t)
+	c.watchdog = startWatchdog(t, c.Dir, hangLimit)
 	return c
 }
 
@@ -82,6 +95,7 @@ func (c *Cluster) Run(name string, f func(t *testing.T)) {
 			t.Skip("an earlier subtest was aborted")
 		}
 		c.T, c.broken = t, true
+		c.watchdog.reset()
 		defer func() { c.broken = c.broken && !t.Skipped() }()
 		f(t)
 		c.broken = false
@@ -172,13 +186,28 @@ func (n *Node) HostFlags() []string {
 func (c *Cluster) Bootstrap(name string, extra ...string) *Node {
 	c.T.Helper()
 	n := c.node(name, 0)
+	if c.WALSegmentMB != 0 {
+		extra = append([]string{"--initdb", fmt.Sprint("wal-segsize=", c.WALSegmentMB)}, extra...)
+	}
 	r := n.BootstrapOnly(extra...)
 	if r.Code != 0 {
 		c.T.Fatalf("bootstrap %s: exit %d\n%s%s", name, r.Code, r.Out, r.Err)
 	}
 	c.Token = ParseToken(c.T, r.Out)
+	n.editConfig()
 	n.Start()
 	return n
+}
+
+func (n *Node) editConfig() {
+	n.c.T.Helper()
+	if n.c.EditConfig == nil {
+		return
+	}
+	cfg, err := config.Load(n.Config())
+	require.NoError(n.c.T, err)
+	n.c.EditConfig(&cfg)
+	require.NoError(n.c.T, cfg.Save(n.Config()))
 }
 
 // Adopt bootstraps the cluster from the node's existing database, and starts the node.
@@ -222,6 +251,7 @@ func (c *Cluster) Join(group int, names ...string) []*Node {
 			}
 			return nil
 		})
+		n.editConfig()
 		n.Start()
 		out = append(out, n)
 	}
@@ -264,6 +294,7 @@ func (n *Node) NewToken(args ...string) string {
 // Eventually calls check until it returns nil. After three minutes, it fails the test with the last error.
 func (c *Cluster) Eventually(what string, check func() error) {
 	c.T.Helper()
+	c.watchdog.reset()
 	require.NoError(c.T, driver.Retry(c.T.Context(), waitLimit, waitPoll, check), what)
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -203,7 +204,7 @@ func (n *Node) Kill9(p Component) time.Time {
 		return err
 	})
 	if p == Agent {
-		<-n.exited
+		n.WaitExit()
 	}
 	return at
 }
@@ -217,11 +218,7 @@ func (n *Node) PowerOff() time.Time {
 }
 
 // PowerOff kills all processes of the given nodes together.
-func PowerOff(t interface {
-	Helper()
-	Errorf(string, ...any)
-}, nodes ...*Node,
-) {
+func PowerOff(t testing.TB, nodes ...*Node) {
 	t.Helper()
 	err := process.KillAll(func() (all []process.Process, err error) {
 		for _, n := range nodes {
@@ -229,12 +226,11 @@ func PowerOff(t interface {
 		}
 		return all, nil
 	})
-	if err != nil {
-		t.Errorf("%v", err)
-	}
+	require.NoError(t, err)
 	for _, n := range nodes {
 		if n.cmd != nil {
-			<-n.exited
+			_ = n.cmd.Process.Kill() // The scan misses an agent whose shell is just executing it.
+			n.WaitExit()
 		}
 	}
 }

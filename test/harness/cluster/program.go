@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -156,17 +157,25 @@ func restrictedShellArgs(service bool, bin string, args ...string) []string {
 
 func (n *Node) cli(stdin string, args ...string) Result {
 	n.c.T.Helper()
+	n.c.watchdog.reset()
 	return cli(n.c.T, n.commandPrefix(), n.bin, stdin, args...)
 }
 
 func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result {
 	t.Helper()
 	line := slices.Concat(enter, []string{"/bin/sh"}, restrictedShellArgs(false, bin, args...))
-	cmd := exec.CommandContext(t.Context(), line[0], line[1:]...)
+	ctx, cancel := context.WithTimeout(t.Context(), hangLimit)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // The command does not use up the tests' share of the CPU.
+	cmd.WaitDelay = waitLimit                            // A child of the command may keep its output open.
 	var out, errs strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &out, &errs
 	err := cmd.Run()
 	var exit *exec.ExitError
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		t.Fatalf("%s has not ended after %s\n%s%s", strings.Join(args, " "), hangLimit, &out, &errs)
+	}
 	if err != nil && !errors.As(err, &exit) {
 		t.Fatalf("run %s %s: %v", bin, strings.Join(args, " "), err)
 	}

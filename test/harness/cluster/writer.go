@@ -32,7 +32,8 @@ const (
 
 // These are the intervals and timeouts of the test clients.
 const (
-	writeInterval      = 25 * time.Millisecond
+	writeInterval      = 100 * time.Millisecond
+	localWriteInterval = 25 * time.Millisecond
 	writeTimeout       = 2 * time.Second
 	writerLoginTimeout = time.Second
 	proxyTimeout       = 15 * time.Second
@@ -330,7 +331,7 @@ func (n *Node) WriteLocally() *LocalWriter {
 func (s *LocalWriter) run(ctx context.Context, conn *pgx.Conn) {
 	defer close(s.done)
 	defer func() { _ = conn.PgConn().Conn().Close() }()
-	tick := time.NewTicker(writeInterval)
+	tick := time.NewTicker(localWriteInterval)
 	defer tick.Stop()
 	for {
 		select {

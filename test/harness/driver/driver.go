@@ -87,17 +87,23 @@ func CheckSettled(c view.Cluster, members int) error {
 	return nil
 }
 
-// Retry calls check until it returns nil. It pauses for the interval between calls, or longer after a slow call, to
-// leave CPU time for the cluster. After the limit, it returns the last error.
+// maxBackoff is the longest pause that Retry makes merely because it has waited for long.
+const maxBackoff = 500 * time.Millisecond
+
+// Retry calls check until it returns nil. After the limit, it returns the last error. The pause between calls is at
+// least the interval. It is longer after a slow call or a long wait, because steady polling takes several times as much
+// CPU time as an idle cluster. Retry can therefore miss a state that does not last.
 func Retry(ctx context.Context, limit, interval time.Duration, check func() error) error {
-	deadline := time.Now().Add(limit)
+	start := time.Now()
+	deadline := start.Add(limit)
 	for {
 		began := time.Now()
 		err := check()
 		if err == nil {
 			return nil
 		}
-		pause := min(max(interval, 3*time.Since(began)), time.Until(deadline))
+		backoff := min(time.Since(start)/6, maxBackoff)
+		pause := min(max(interval, 3*time.Since(began), backoff), time.Until(deadline))
 		if began.After(deadline) || !poll.Sleep(ctx, pause) {
 			return fmt.Errorf("waited %s: %w", limit, err)
 		}
