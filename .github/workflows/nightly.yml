@@ -81,7 +81,6 @@ jobs:
           name: results-postgresql-${{ matrix.postgres }}
           include-hidden-files: true
           path: |
-            .cache/test-*.json
-            .cache/_artifacts
+            .cache/test-run
             chaos-out
             soak-out
