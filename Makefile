@@ -73,7 +73,7 @@ test-full: deps-full $(GOTESTSUM) $(RUNNER) ## run the Go tests with all their c
 	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_SIM_SEEDS=$(SEEDS) test/sandbox.sh $(RUNNER) -feature '$(FEATURE)'
 
 test-failed: $(GOTESTSUM) $(RUNNER) ## run only the tests that failed or were not reached in the last make test or test-full
-	@test/sandbox.sh $(RUNNER) -failed
+	@$(WITH_PG) test/sandbox.sh $(RUNNER) -failed
 
 test-deploy: ## test the packages, all rollouts, Compose and Kubernetes, as root
 	@$(MAKE) packages-test
@@ -138,7 +138,7 @@ field: deps-full $(GOTESTSUM) ## run the scenarios that have broken real cluster
 	go run ./test/field .cache/test-field.json; exit $${status:-0}
 
 sim: ## simulate whole clusters with seeded faults: make sim SEEDS=n
-	@MATRIARCH_SIM_SEEDS=$(SEEDS) go test -count=1 -timeout 0 -run TestSeeds ./test/sim
+	@MATRIARCH_SIM_SEEDS=$(SEEDS) go test -count=1 -timeout 0 -run '^TestSeeds(WithPreemption|OfSites)?$$' ./test/sim
 
 model: ## check the model of the failover protocol with Spin: make model ELECTIONS=3 COMMITS=1
 	@deploy/deps.sh model

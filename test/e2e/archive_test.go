@@ -87,7 +87,7 @@ func writeSegments(n *cluster.Node, segments int) {
 }
 
 // waitStandbysCaughtUp waits until both standbys of the primary have replayed its WAL. A switchover is refused while
-// its candidate is more than one WAL segment behind.
+// its candidate is more than 16 MB behind.
 func waitStandbysCaughtUp(c *cluster.Cluster, primary *cluster.Node) {
 	c.T.Helper()
 	waitNumber(c, primary, "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn >= pg_current_wal_flush_lsn()", 2)

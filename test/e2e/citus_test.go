@@ -325,12 +325,9 @@ func rebalanceAcrossFailover(t *testing.T, c *cluster.Cluster, from *cluster.Nod
 	before := query[int](t, old, jobs)
 	end := make(chan cluster.Result, 1)
 	go func() { end <- from.CLI("citus", "rebalance", "--watch", "--interval", "0.2") }()
-	c.Eventually("shards move", func() error {
+	c.Catch("shards move", func() bool {
 		const moving = "SELECT count(*)::int FROM get_rebalance_progress() WHERE progress = 1"
-		if query[int](t, old, jobs) > before && query[int](t, old, moving) > 0 {
-			return nil
-		}
-		return errNotYet
+		return query[int](t, old, jobs) > before && query[int](t, old, moving) > 0
 	})
 	if r := from.CLI("switchover", "--group", "1", "--dry-run"); r.Code != 1 {
 		t.Errorf("a switchover while shards move: exit %d\n%s%s", r.Code, r.Out, r.Err)

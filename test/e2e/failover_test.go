@@ -18,6 +18,7 @@ import (
 // TestFailover kills a group's primary in every way that a process or a host can die, while a client writes.
 func TestFailover(t *testing.T) {
 	c, nodes := startThreeNodes(t)
+	c.WriteInterval = cluster.BusyWriteInterval
 
 	c.Run("set up", func(t *testing.T) {
 		p := c.WaitPrimary(0)

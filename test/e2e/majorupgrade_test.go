@@ -632,7 +632,6 @@ func TestUninstallAndAdoptAgain(t *testing.T) {
 	}
 	mustRun(t, p, "uninstall", "--yes")
 	again := cluster.New(t)
-	again.WALSegmentMB = 0
 	n := again.Bootstrap("again", "--adopt", "--data-dir", p.DataDir())
 	again.WaitPrimary(0)
 	wantNumber(t, n, "SELECT n FROM kept", 1)

@@ -289,7 +289,10 @@ func TestRaisedLimits(t *testing.T) {
 // power at each step of its restart.
 func TestLoweredLimits(t *testing.T) {
 	full.Only(t)
-	c, nodes := startThreeNodes(t)
+	t.Parallel()
+	c := cluster.New(t)
+	installPromotionHold(c)
+	nodes := addThreeNodes(c)
 	w := c.Write(0)
 	var epoch fsm.Epoch // of the primary before its restart
 	for i, lost := range []struct {
@@ -315,9 +318,12 @@ func TestLoweredLimits(t *testing.T) {
 			mustRun(t, p, "config", "set", "-p", "max_connections="+want)
 			other, postmaster := others(nodes, p)[0], p.PID(cluster.Postmaster)
 			var frozen []*cluster.Node
+			release := func() {}
 			if lost.freezesStandbys {
 				mustRun(t, p, "config", "set", "degrade_after=30s")
 				frozen = others(nodes, p)
+			} else {
+				release = holdPhase(c, 0, fsm.Promote)
 			}
 			epoch = c.GroupState(0).Epoch
 			for _, n := range frozen {
@@ -329,13 +335,9 @@ func TestLoweredLimits(t *testing.T) {
 				// The command may fail when the node loses power.
 				other.CLI("restart", "--node", p.Name, "--yes")
 			}()
-			c.Eventually(lost.when, func() error {
-				if !lost.now(p, postmaster) {
-					return errors.New("not yet")
-				}
-				return nil
-			})
+			c.Catch(lost.when, func() bool { return lost.now(p, postmaster) })
 			p.PowerOff()
+			release()
 			for _, n := range frozen {
 				n.Thaw(cluster.Postmaster)
 			}

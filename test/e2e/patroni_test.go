@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/test/harness/cluster"
 )
@@ -120,6 +121,7 @@ func TestPatroniClients(t *testing.T) {
 	c.WaitHealthy()
 
 	// A switchover continues after its client disconnects.
+	release := holdPhase(c, 0, fsm.Check)
 	clientCtx, hangUp := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -128,13 +130,14 @@ func TestPatroniClients(t *testing.T) {
 		_, _, _ = send(clientCtx, next, "POST https:/switchover", body)
 	}()
 	c.Eventually("the switchover has started", func() error {
-		if g := c.GroupState(0); g.Op == nil && g.Lease.Holder == next.ID() {
+		if c.GroupState(0).Op == nil {
 			return errors.New("not yet")
 		}
 		return nil
 	})
 	hangUp()
 	<-done
+	release()
 	c.Eventually("the switchover completes", func() error {
 		if p := c.WaitPrimary(0); p != old {
 			return fmt.Errorf("%s is primary", p.Name)

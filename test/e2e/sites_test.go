@@ -251,12 +251,10 @@ func (l *siteLab) abandonSwitchover(to string, isDue func(*fsm.State) bool) {
 	var exit sync.WaitGroup
 	exit.Go(func() { hasFailed.Store(command.Wait() != nil) })
 	isReached := false
-	l.WaitState("the step is reached", func(st view.Status) error {
-		isReached = isDue(st.State) || st.State.Cluster.Sites.Active.String() == to
-		if !isReached && !hasFailed.Load() {
-			return errors.New("not yet")
-		}
-		return nil
+	l.Catch("the step is reached", func() bool {
+		s := l.State()
+		isReached = isDue(s) || s.Cluster.Sites.Active.String() == to
+		return isReached || hasFailed.Load()
 	})
 	_ = command.Process.Kill()
 	exit.Wait()
@@ -363,7 +361,7 @@ func (l *siteLab) interruptFailovers(t *testing.T) {
 		command.Stderr = os.Stderr // If no failover becomes final, the test's output has the reasons.
 		go func() { _ = command.Run() }()
 	}
-	l.Eventually("a failover is final", func() error { return checkAbove(countFounders(), 0) })
+	l.Catch("a failover is final", func() bool { return countFounders() > 0 })
 	l.powerOff("main")
 	l.start("main")
 	l.WaitPrimary(0)

@@ -216,6 +216,7 @@ func TestSwitchoverInterrupted(t *testing.T) {
 	full.Only(t)
 	t.Parallel()
 	c := cluster.New(t)
+	c.WriteInterval = cluster.BusyWriteInterval
 	installPromotionHold(c)
 	nodes := addThreeNodes(c)
 	w := c.Write(0)
@@ -288,8 +289,8 @@ func installPromotionHold(c *cluster.Cluster) {
 	}
 }
 
-// holdPhase keeps the next switchover of a group from leaving the Check, Demote or Promote phase until release is
-// called. The Promote phase needs installPromotionHold.
+// holdPhase keeps the next switchover or restart of a group from leaving the Check, Demote or Promote phase until
+// release is called. The Promote phase needs installPromotionHold.
 func holdPhase(c *cluster.Cluster, group int, phase fsm.OperationPhase) (release func()) {
 	c.T.Helper()
 	switch primary := c.WaitPrimary(group); phase {
@@ -299,7 +300,9 @@ func holdPhase(c *cluster.Cluster, group int, phase fsm.OperationPhase) (release
 		return suspendNewBackend(c, primary)
 	default:
 		failOn(c.T, os.WriteFile(promotionHoldFile(c), nil, 0o600))
-		return func() { failOn(c.T, os.Remove(promotionHoldFile(c))) }
+		release = func() { _ = os.Remove(promotionHoldFile(c)) }
+		c.T.Cleanup(release)
+		return release
 	}
 }
 
@@ -327,6 +330,9 @@ func interruptSwitchover(
 		}
 		if op := st.State.Groups[fsm.GroupID(group)].Op; op == nil || op.Phase != phase {
 			return fmt.Errorf("the operation is %+v", op)
+		}
+		if phase == fsm.Promote && !strings.Contains(strings.Join(to.Processes(), " "), promotionHoldFile(c)) {
+			return fmt.Errorf("%s has not started pre_promote", to.Name)
 		}
 		return nil
 	})

@@ -17,6 +17,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"matriarch/test/harness/full"
 )
 
 const (
@@ -33,6 +35,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	err := run(ctx, os.Stdout, *feature, *isRepeat)
 	stop()
+	returnFilesToOwner()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1) //nolint:forbidigo // a program's main
@@ -51,33 +54,47 @@ func run(ctx context.Context, out io.Writer, feature string, isRepeat bool) erro
 	if err != nil {
 		return err
 	}
-	earlier, err := readResults()
+	earlierFiles := listEventFiles()
+	earlier, err := readResults(earlierFiles)
 	if err != nil {
 		return err
 	}
 	selected := earlier.listUnfinished(p.Packages)
 	if len(selected) == 0 {
 		fmt.Fprintln(out, "No test of the last run has failed or is missing.")
-		return nil
 	}
-	costs, runErr := runStages(ctx, selected, p.isFull())
-	all, err := readResults()
+	costs, runErr := runStages(ctx, selected)
+	if full.Enabled() && p.Feature == "" && ctx.Err() == nil {
+		runErr = errors.Join(runErr, checkFieldCases(ctx, out))
+	}
+	all, err := readResults(listEventFiles())
 	if err != nil {
 		return errors.Join(runErr, err)
 	}
 	all.addMissing(p.Packages)
-	if p.isFull() && p.Feature == "" && ctx.Err() == nil {
-		runErr = errors.Join(runErr, checkFieldCases(ctx, out))
-	}
 	runErr = errors.Join(runErr, os.WriteFile(resultsFile, all.formatTable(), 0o644)) //nolint:gosec // not secret
-	fmt.Fprint(out, formatCosts(costs, time.Since(began)))
-	fmt.Fprintf(out, "Each test's time and result is in %s.\n", resultsFile)
-	fmt.Fprint(out, all.filter(selected).formatSummary())
+	if len(selected) > 0 {
+		latest, err := readResults(listEventFiles()[len(earlierFiles):])
+		if err != nil {
+			return errors.Join(runErr, err)
+		}
+		latest.addMissing(selected)
+		fmt.Fprint(out, formatCosts(costs, time.Since(began)))
+		fmt.Fprintf(out, "Each test's time and result is in %s.\n", resultsFile)
+		fmt.Fprint(out, latest.formatSummary())
+	}
 	if len(all.listUnfinished(p.Packages)) > 0 {
 		return fmt.Errorf("the tests' output and the nodes' logs are in %s\n"+
 			"HINT: `make test-failed` repeats the tests that failed or were not reached", runDir)
 	}
 	return runErr
+}
+
+// returnFilesToOwner gives the run's files to the owner of the checkout, who could not replace them after a run as root.
+func returnFilesToOwner() {
+	if os.Geteuid() == 0 {
+		_ = exec.CommandContext(context.Background(), "chown", "-R", "-h", "--reference=.", runDir).Run()
+	}
 }
 
 // listEventFiles returns the files with the output of `go test -json`, the oldest first.

@@ -25,7 +25,7 @@ const modulePrefix = "matriarch/"
 // plan is what a run has set out to do. It is saved first, so that an interrupted run can be continued.
 type plan struct {
 	Feature     string   // empty for all tests
-	Environment []string // the variables that begin with MATRIARCH_, as NAME=VALUE
+	Environment []string // the variables that select cases and programs, as NAME=VALUE
 	Packages    []testPackage
 }
 
@@ -46,7 +46,8 @@ func (f testFunc) String() string { return f.file + ":" + f.name }
 var deploymentTests = regexp.MustCompile(
 	`^test/containers/|^deploy/packages/.*:Test(DebInstalledAndRemoved|RPMMatchesDeb|NoSecretIsShipped)$`)
 
-func (p *plan) isFull() bool { return slices.Contains(p.Environment, "MATRIARCH_FULL=1") }
+// savedVariable matches the environment variables that a repetition takes from the plan.
+var savedVariable = regexp.MustCompile(`^MATRIARCH_(FULL|PG_BIN|PG_BIN_OLD|PATRONI|SEED|BACKUP_STEPS|SIM_\w+)=`)
 
 // startPlan selects the tests of the given features, or all tests, and replaces the files of the last run.
 func startPlan(ctx context.Context, feature string) (*plan, error) {
@@ -58,7 +59,8 @@ func startPlan(ctx context.Context, feature string) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &plan{Feature: feature, Environment: listOwnVariables(), Packages: selectTests(tests, pattern)}
+	saved := slices.DeleteFunc(os.Environ(), func(v string) bool { return !savedVariable.MatchString(v) })
+	p := &plan{Feature: feature, Environment: saved, Packages: selectTests(tests, pattern)}
 	text, err := json.Marshal(p)
 	return p, errors.Join(err, os.RemoveAll(runDir), os.MkdirAll(runDir, 0o755), //nolint:gosec // not secret
 		os.WriteFile(planFile, text, 0o644)) //nolint:gosec // not secret
@@ -79,10 +81,6 @@ func resumePlan() (*plan, error) {
 		err = errors.Join(err, os.Setenv(name, value))
 	}
 	return &p, err
-}
-
-func listOwnVariables() []string {
-	return slices.DeleteFunc(os.Environ(), func(v string) bool { return !strings.HasPrefix(v, "MATRIARCH_") })
 }
 
 // selectTests groups the tests that match the pattern by package. The tests of a package must be adjacent.

@@ -10,14 +10,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"matriarch/test/harness/driver"
 )
 
 const (
 	slowestCount = 10
 	// maxSkippedNames is how many tests are named for each reason.
 	maxSkippedNames = 5
-	// starvedAttribute is the attribute with which package cluster marks a test that failed on a starved machine.
-	starvedAttribute = "starved"
 )
 
 // event is one line of `go test -json`. Test is empty if the event is about a whole package.
@@ -58,10 +58,10 @@ type result struct {
 // results has the latest result of each test.
 type results map[testID]*result
 
-// readResults reads the output of the last run and of its repetitions.
-func readResults() (results, error) {
+// readResults reads files with the output of `go test -json`, the oldest first.
+func readResults(files []string) (results, error) {
 	r := results{}
-	for _, file := range listEventFiles() {
+	for _, file := range files {
 		events, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
@@ -97,7 +97,7 @@ func (r *result) addEvent(e event) {
 	switch action := outcome(e.Action); {
 	case action == passed || action == failed || action == skipped:
 		r.outcome, r.elapsed = action, e.Elapsed
-	case e.Key == starvedAttribute:
+	case e.Key == driver.StarvedAttribute:
 		r.starvation = e.Value
 	default:
 		if match := logMessage.FindStringSubmatch(e.Output); match != nil {
@@ -121,30 +121,23 @@ func (r results) isDone(id testID) bool {
 	return r[id] != nil && (r[id].outcome == passed || r[id].outcome == skipped)
 }
 
-// listUnfinished returns the planned tests that have neither passed nor been skipped. If a package has failed although
-// none of its tests did, it returns all of them.
+// listUnfinished returns the tests that have neither passed nor been skipped. If a package has failed although none of
+// its tests did, it returns all its planned tests.
 func (r results) listUnfinished(planned []testPackage) (out []testPackage) {
 	for _, p := range planned {
-		left := slices.DeleteFunc(slices.Clone(p.Tests), func(test string) bool { return r.isDone(testID{p.Dir, test}) })
+		tests := slices.Clone(p.Tests)
+		for id := range r { // A test also runs if a planned test of another package has its name.
+			if id.dir == p.Dir && id.test != "" && id == id.topLevel() && !slices.Contains(tests, id.test) {
+				tests = append(tests, id.test)
+			}
+		}
+		left := slices.DeleteFunc(tests, func(test string) bool { return r.isDone(testID{p.Dir, test}) })
 		if len(left) > 0 {
 			out = append(out, testPackage{p.Dir, left, p.IsPartial || len(left) < len(p.Tests)})
 		} else if !r.isDone(testID{dir: p.Dir}) {
 			out = append(out, p)
 		}
 	}
-	return out
-}
-
-// filter returns the results of the selected tests, of their subtests and of their packages.
-func (r results) filter(selected []testPackage) results {
-	isSelected := map[testID]bool{}
-	for _, p := range selected {
-		for _, test := range append([]string{""}, p.Tests...) {
-			isSelected[testID{p.Dir, test}] = true
-		}
-	}
-	out := maps.Clone(r)
-	maps.DeleteFunc(out, func(id testID, _ *result) bool { return !isSelected[id.topLevel()] })
 	return out
 }
 

@@ -90,12 +90,13 @@ func TestRepetitionRunsOnlyUnfinishedTests(t *testing.T) {
 {"Action":"pass","Package":"matriarch/a","Test":"TestStarved"}
 {"Action":"pass","Package":"matriarch/a","Test":"TestHangs"}
 {"Action":"fail","Package":"matriarch/a","Test":"TestLate"}
+{"Action":"fail","Package":"matriarch/a","Test":"TestNamesake"}
 {"Action":"fail","Package":"matriarch/a"}
 {"Action":"pass","Package":"matriarch/broken","Test":"TestNotBuilt"}
 {"Action":"pass","Package":"matriarch/broken"}
 {"Action":"pass","Package":"matriarch/main","Test":"TestBeforeCleanup"}
 {"Action":"pass","Package":"matriarch/main"}`))
-	require.Equal(t, []testPackage{{Dir: "a", Tests: []string{"TestLate"}, IsPartial: true}},
-		r.listUnfinished(examplePlan))
-	require.Contains(t, r.filter(selected).formatSummary(), "\nFailed: a TestLate\n5 passed, 1 failed, 0 skipped\n")
+	require.Empty(t, cmp.Diff([]testPackage{{Dir: "a", Tests: []string{"TestLate", "TestNamesake"}, IsPartial: true}},
+		r.listUnfinished(examplePlan)))
+	require.NotContains(t, string(r.formatTable()), "old_name")
 }

@@ -17,12 +17,15 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"matriarch/test/harness/full"
 )
 
 // stage is a set of packages that `go test` runs with the same flags.
 type stage struct {
 	name     string
 	packages *regexp.Regexp // matches directories; nil stands for the packages that no other stage has
+	timeout  time.Duration  // for each package; a last resort for tests that hang
 	flags    []string
 	env      []string
 	// isCacheable says that `make test` may use Go's test cache. That cache does not notice changes of the scripts and
@@ -44,31 +47,34 @@ const (
 // plainPackages run without the race detector, which would make them several times slower. They run PostgreSQL or a
 // browser, or have little concurrency. Package osuser fails with cgo.
 const plainPackages = `^(citus|cmd|deploy|docs|fsm|pgmanager|internal/cli)(/|$)` +
-	`|^test/(bench|citus-standin|field|formats|page|rollout|runner|scale)$` +
+	`|^test/(bench|citus-standin|field|formats|page|policy|rollout|runner|scale)$` +
 	`|^internal/(backup|config|diagnose/(bundle|doctor)|local/(serverconfig|statedir)|util/(osuser|redact)|view)$`
 
 // listStages returns the stages. The first runs beside the others, because the simulation's clocks are virtual. The
 // others run one after another, because whole clusters miss their timeouts when they compete with other servers.
-func listStages(isFull bool) []stage {
+func listStages() []stage {
 	// These tests spend much of their time waiting for servers, so one more of them runs at once than there are cores.
 	jobs := strconv.Itoa(runtime.NumCPU() + 1)
 	clusters := jobs // `make test` often runs on shared machines.
-	if isFull {
+	if full.Enabled() {
 		clusters = strconv.Itoa(2 * runtime.NumCPU())
 	}
 	clusterStage := func(name string) stage {
 		return stage{
-			name: name, packages: regexp.MustCompile("^test/" + name + "$"), nice: harnessNice,
+			name: name, packages: regexp.MustCompile("^test/" + name + "$"), nice: harnessNice, timeout: 3 * time.Hour,
 			flags: []string{"-parallel", clusters, "-artifacts"},
 		}
 	}
 	return []stage{
-		{name: "sim", packages: regexp.MustCompile("^" + simulationDir + "$"), isCacheable: true, nice: idleNice},
 		{
-			name: "race", isCacheable: true, flags: []string{"-race", "-p", jobs},
+			name: "sim", packages: regexp.MustCompile("^" + simulationDir + "$"), isCacheable: true, nice: idleNice,
+			timeout: 6 * time.Hour,
+		},
+		{
+			name: "race", isCacheable: true, timeout: 20 * time.Minute, flags: []string{"-race", "-p", jobs},
 			env: []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"},
 		},
-		{name: "plain", packages: regexp.MustCompile(plainPackages), flags: []string{"-p", jobs}},
+		{name: "plain", packages: regexp.MustCompile(plainPackages), timeout: 20 * time.Minute, flags: []string{"-p", jobs}},
 		clusterStage("e2e"),
 		clusterStage("takeover"),
 		clusterStage("chaos"),
@@ -92,8 +98,8 @@ type stageCost struct {
 }
 
 // runStages runs the selected tests. It returns the cost of each stage that had any, and an error for each that failed.
-func runStages(ctx context.Context, selected []testPackage, isFull bool) (costs []stageCost, err error) {
-	stages := listStages(isFull)
+func runStages(ctx context.Context, selected []testPackage) (costs []stageCost, err error) {
+	stages := listStages()
 	byStage := make([][]testPackage, len(stages))
 	for _, p := range selected {
 		i := findStage(stages, p.Dir)
@@ -103,7 +109,7 @@ func runStages(ctx context.Context, selected []testPackage, isFull bool) (costs 
 	prefix := fmt.Sprintf("%s/%03d", runDir, len(listEventFiles())) // The files of a repetition sort after the others.
 	runStage := func(i int) {
 		if len(byStage[i]) > 0 && ctx.Err() == nil {
-			costs[i], errs[i] = stages[i].run(ctx, byStage[i], isFull, prefix)
+			costs[i], errs[i] = stages[i].run(ctx, byStage[i], prefix)
 		}
 	}
 	var simulation sync.WaitGroup
@@ -117,7 +123,7 @@ func runStages(ctx context.Context, selected []testPackage, isFull bool) (costs 
 
 // run runs the whole packages with one command, and the partial ones with another. Their output goes to files whose
 // paths begin with prefix.
-func (s stage) run(ctx context.Context, packages []testPackage, isFull bool, prefix string) (stageCost, error) {
+func (s stage) run(ctx context.Context, packages []testPackage, prefix string) (stageCost, error) {
 	began := time.Now()
 	busyBefore, totalBefore := readCPUTimes()
 	var whole, partial, names []string
@@ -131,34 +137,44 @@ func (s stage) run(ctx context.Context, packages []testPackage, isFull bool, pre
 	}
 	var err error
 	if len(whole) > 0 {
-		err = s.runGoTest(ctx, prefix+"-"+s.name+".json", isFull, whole)
+		err = s.runGoTest(ctx, prefix+"-"+s.name+".json", whole)
 	}
 	if len(partial) > 0 && ctx.Err() == nil {
 		args := append([]string{"-run", "^(" + strings.Join(names, "|") + ")$"}, partial...)
-		err = errors.Join(err, s.runGoTest(ctx, prefix+"-"+s.name+"-partial.json", isFull, args))
+		err = errors.Join(err, s.runGoTest(ctx, prefix+"-"+s.name+"-partial.json", args))
 	}
 	busy, total := readCPUTimes()
 	return stageCost{s.name, time.Since(began), (busy - busyBefore) / max(total-totalBefore, 0.01)}, err
 }
 
-// runGoTest runs `go test` in a session of its own, and kills it when ctx ends. It omits go vet, which `make check`
-// runs. The timeout is a last resort, because the harness limits each of its waits.
-func (s stage) runGoTest(ctx context.Context, eventFile string, isFull bool, selection []string) error {
+// endWithInput is a shell script that runs its arguments, and ends its process group when its standard input is closed.
+// The tests thus end even if the runner is killed. SIGINT lets `go test` remove its temporary files.
+const endWithInput = `exec 3<&0
+{ cat <&3; kill -INT 0; sleep 5; kill -KILL 0; } >/dev/null 2>&1 &
+exec "$@" 3<&- </dev/null`
+
+// runGoTest runs `go test` in a session of its own, until ctx ends. It omits go vet, which `make check` runs.
+func (s stage) runGoTest(ctx context.Context, eventFile string, selection []string) error {
 	outputDir, err := filepath.Abs(runDir)
 	if err != nil {
 		return err
 	}
 	args := slices.Concat([]string{
+		"-c", endWithInput, "-", ".cache/gotestsum",
 		"--format", "pkgname-and-test-fails", "--hide-summary", "all", "--jsonfile", eventFile, "--",
-		"-vet=off", "-ldflags=-s -w", "-timeout=3h", "-outputdir", outputDir,
+		"-vet=off", "-ldflags=-s -w", "-timeout", s.timeout.String(), "-outputdir", outputDir,
 	}, s.flags)
-	if isFull || !s.isCacheable {
+	if full.Enabled() || !s.isCacheable {
 		args = append(args, "-count=1")
 	}
-	cmd := exec.CommandContext(ctx, ".cache/gotestsum", append(args, selection...)...)
+	cmd := exec.CommandContext(ctx, "sh", append(args, selection...)...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), s.env...), os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	input, err := cmd.StdinPipe()
+	if err != nil {
+		return err
+	}
+	cmd.Cancel = input.Close
 	if err := cmd.Start(); err != nil {
 		return err
 	}

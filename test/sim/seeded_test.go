@@ -12,7 +12,7 @@ import (
 // TestSeedsReplay runs a fifth of the seeds twice, and compares their traces. It does the same with a mutation, whose
 // trace ends in a lost write.
 func TestSeedsReplay(t *testing.T) {
-	if obstacle := replayable.Obstacle(t); obstacle != nil {
+	if obstacle := replayable.Prepare(t); obstacle != nil {
 		t.Skip(obstacle)
 	}
 	wantByTest := map[string]string{"TestMutations/" + string(ruleJoint): " VIOLATION "}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -18,6 +19,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/process"
 	"matriarch/internal/config"
+	"matriarch/internal/util/poll"
 	"matriarch/test/harness"
 	"matriarch/test/harness/driver"
 	"matriarch/test/harness/pgtest"
@@ -49,6 +51,8 @@ type Cluster struct {
 	UsesDefaultProxy bool
 	// WALSegmentMB is the size of the WAL segments that Bootstrap asks for. 0 leaves it to PostgreSQL.
 	WALSegmentMB int
+	// WriteInterval is the pause between the inserts of the writers that Write and WriteVia start.
+	WriteInterval time.Duration
 	// EditConfig changes the configuration file of each node of Bootstrap and Join before its start. It may be nil.
 	EditConfig func(*config.Config)
 	// DataSubdir is the parent of each data directory, relative to the node's directory. It may be empty.
@@ -73,6 +77,7 @@ func New(t *testing.T) *Cluster {
 	}
 	c := &Cluster{
 		T: t, Bin: Program(t), Flags: []string{"--no-citus", "--pg-bin", pgtest.Bin()}, WALSegmentMB: SmallWALSegmentMB,
+		WriteInterval: writeInterval,
 	}
 	t.Cleanup(c.cleanUp)
 	var err error
@@ -186,7 +191,7 @@ func (n *Node) HostFlags() []string {
 func (c *Cluster) Bootstrap(name string, extra ...string) *Node {
 	c.T.Helper()
 	n := c.node(name, 0)
-	if c.WALSegmentMB != 0 {
+	if c.WALSegmentMB != 0 && !slices.Contains(extra, "--adopt") && !slices.Contains(extra, "--from-backup") {
 		extra = append([]string{"--initdb", fmt.Sprint("wal-segsize=", c.WALSegmentMB)}, extra...)
 	}
 	r := n.BootstrapOnly(extra...)
@@ -298,10 +303,20 @@ func (c *Cluster) Eventually(what string, check func() error) {
 	require.NoError(c.T, driver.Retry(c.T.Context(), waitLimit, waitPoll, check), what)
 }
 
+// Catch is Eventually for a state that passes quickly and cannot be held. It polls steadily, which costs CPU time.
+func (c *Cluster) Catch(what string, isReached func() bool) {
+	c.T.Helper()
+	c.watchdog.reset()
+	ctx, cancel := context.WithTimeout(c.T.Context(), waitLimit)
+	defer cancel()
+	require.NoError(c.T, poll.Until(ctx, catchPoll, func() (bool, error) { return isReached(), nil }), what)
+}
+
 const (
 	// waitLimit is the timeout for steps that take seconds on an idle machine.
 	waitLimit = 3 * time.Minute
 	waitPoll  = 50 * time.Millisecond
+	catchPoll = 20 * time.Millisecond
 )
 
 // cleanUp kills the remaining processes and removes the cluster's directory. It saves the logs of a failed test first.

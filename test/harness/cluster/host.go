@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -91,6 +92,7 @@ func InNamespaces(t *testing.T) bool {
 		fmt.Sprintf("MATRIARCH_SEED=%d", full.Seed()))
 	var out strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = nil, &out, &out
+	startWatchdog(t, t.TempDir(), time.Hour) // The summary does not see the attributes of the inner test.
 	err = cmd.Run()
 	t.Log(out.String())
 	switch {

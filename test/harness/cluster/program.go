@@ -15,6 +15,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -164,7 +165,7 @@ func (n *Node) cli(stdin string, args ...string) Result {
 func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result {
 	t.Helper()
 	line := slices.Concat(enter, []string{"/bin/sh"}, restrictedShellArgs(false, bin, args...))
-	ctx, cancel := context.WithTimeout(t.Context(), hangLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), hangLimit-time.Minute) // This error is clearer than the watchdog's.
 	defer cancel()
 	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // The command does not use up the tests' share of the CPU.
@@ -174,7 +175,7 @@ func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		t.Fatalf("%s has not ended after %s\n%s%s", strings.Join(args, " "), hangLimit, &out, &errs)
+		t.Fatalf("%s does not end\n%s%s", strings.Join(args, " "), &out, &errs)
 	}
 	if err != nil && !errors.As(err, &exit) {
 		t.Fatalf("run %s %s: %v", bin, strings.Join(args, " "), err)

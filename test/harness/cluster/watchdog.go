@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"matriarch/test/harness/driver"
 )
 
 const (
@@ -32,14 +34,14 @@ type watchdog struct {
 }
 
 // startWatchdog watches a test until it ends. If the test makes no progress within limit, the watchdog fails it and
-// kills all processes below dir, which ends every wait for them.
+// kills all processes below dir, which ends every wait for them. If the test hangs again, the watchdog panics.
 func startWatchdog(t reporter, dir string, limit time.Duration) *watchdog {
 	w := &watchdog{lastProgress: time.Now()}
 	done := make(chan struct{})
 	var watching sync.WaitGroup
 	var longest stall
 	watching.Go(func() {
-		for {
+		for hasKilled := false; ; {
 			due := time.Now().Add(watchInterval)
 			select {
 			case <-done:
@@ -50,6 +52,10 @@ func startWatchdog(t reporter, dir string, limit time.Duration) *watchdog {
 				longest = stall{due, delay}
 			}
 			if w.sinceProgress() > limit {
+				if hasKilled {
+					panic("a test still hangs after its processes were killed: " + dir)
+				}
+				hasKilled = true
 				stacks := make([]byte, 1<<20)
 				t.Errorf("the test has made no progress for %s, so its processes are killed (error: %v)\n%s", limit,
 					killBelow(dir), stacks[:runtime.Stack(stacks, true)])
@@ -91,9 +97,9 @@ func (s stall) explainFailure(t reporter) {
 		return
 	}
 	if s.length < stallLimit {
-		t.Logf("the test was not starved: it waited at most %s for the CPU", s.length.Round(time.Millisecond))
+		t.Logf("the test's own process stood still for at most %s", s.length.Round(time.Millisecond))
 		return
 	}
-	t.Attr("starved", fmt.Sprintf("the test stood still for %s at %s", s.length.Round(100*time.Millisecond),
-		s.start.UTC().Format(time.TimeOnly)))
+	t.Attr(driver.StarvedAttribute, fmt.Sprintf("the test stood still for %s at %s",
+		s.length.Round(100*time.Millisecond), s.start.UTC().Format(time.TimeOnly)))
 }

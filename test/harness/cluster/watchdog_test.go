@@ -33,12 +33,16 @@ func TestWatchdogEndsWaitForProcess(t *testing.T) {
 	cmd := exec.Command("sleep", "600")
 	cmd.Dir = t.TempDir()
 	require.NoError(t, cmd.Start())
-	test := &fakeTest{}
-	startWatchdog(test, cmd.Dir, time.Nanosecond)
+	synctest.Test(t, func(t *testing.T) {
+		test := &fakeTest{}
+		startWatchdog(test, cmd.Dir, hangLimit)
+		time.Sleep(hangLimit + time.Minute)
+		test.cleanUp()
+		require.Len(t, test.errors, 1)
+		require.Contains(t, test.errors[0], "no progress")
+		require.Contains(t, test.errors[0], "goroutine ")
+	})
 	require.ErrorContains(t, cmd.Wait(), "killed")
-	test.cleanUp()
-	require.Contains(t, test.errors[0], "no progress")
-	require.Contains(t, test.errors[0], "goroutine ")
 }
 
 func TestWatchdogSparesSlowTest(t *testing.T) {
@@ -64,5 +68,5 @@ func TestOnlyLongStallExplainsFailure(t *testing.T) {
 	require.Empty(t, passed.attributes)
 	require.Equal(t, map[string]string{"starved": "the test stood still for 3s at 12:30:05"}, starved.attributes)
 	require.Empty(t, failed.attributes)
-	require.Contains(t, failed.log[0], "not starved")
+	require.Contains(t, failed.log[0], "at most 500ms")
 }

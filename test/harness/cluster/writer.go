@@ -30,10 +30,12 @@ const (
 	clientPassword = "client"
 )
 
+// BusyWriteInterval is the pause between inserts in tests whose faults should meet a commit that is in progress.
+const BusyWriteInterval = 25 * time.Millisecond
+
 // These are the intervals and timeouts of the test clients.
 const (
 	writeInterval      = 100 * time.Millisecond
-	localWriteInterval = 25 * time.Millisecond
 	writeTimeout       = 2 * time.Second
 	writerLoginTimeout = time.Second
 	proxyTimeout       = 15 * time.Second
@@ -164,7 +166,7 @@ func (c *Cluster) startWriter(group int, dsn string, limit time.Duration) *Write
 		"GRANT ALL ON numbers, local_numbers TO "+clientName)
 	w := &Writer{c: c, group: group}
 	w.Writer = workload.StartWriter(context.WithoutCancel(c.T.Context()), &workload.Ledger{}, workload.Options{
-		DSN: dsn, Interval: writeInterval, Timeout: limit, ReconnectDelay: reconnectDelay,
+		DSN: dsn, Interval: c.WriteInterval, Timeout: limit, ReconnectDelay: reconnectDelay,
 		Insert: func(ctx context.Context, conn *pgx.Conn, n int64) error {
 			_, err := conn.Exec(ctx, "INSERT INTO numbers VALUES ($1)", n)
 			return err
@@ -331,7 +333,7 @@ func (n *Node) WriteLocally() *LocalWriter {
 func (s *LocalWriter) run(ctx context.Context, conn *pgx.Conn) {
 	defer close(s.done)
 	defer func() { _ = conn.PgConn().Conn().Close() }()
-	tick := time.NewTicker(localWriteInterval)
+	tick := time.NewTicker(BusyWriteInterval)
 	defer tick.Stop()
 	for {
 		select {

@@ -17,6 +17,9 @@ import (
 	"matriarch/internal/view"
 )
 
+// StarvedAttribute is the key of testing.T.Attr that marks a test that has failed on a starved machine.
+const StarvedAttribute = "starved"
+
 // Output runs a command and returns its standard output. An error includes the command line and the standard error.
 func Output(cmd *exec.Cmd) ([]byte, error) {
 	var stderr strings.Builder

@@ -4,18 +4,21 @@
 // package therefore builds the test binary again with a patched runtime (see overlay.go), and runs each test in a
 // process of its own, with one processor and without garbage collection. The product is never built with that runtime.
 //
-// Tests run in their own binary, on the ordinary runtime, with -short, with MATRIARCH_SIM_ORDINARY=1, or if the patches
-// do not fit the installed Go. They then check the same things, but do not replay.
+// Tests run in their own binary, on the ordinary runtime, with -short, -race, -cover or
+// MATRIARCH_SIM_ORDINARY=1, or if the patches do not fit the installed Go. They then do not replay.
 package seeded
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -30,6 +33,9 @@ import (
 
 // seedRuntime seeds the patched runtime. The overlay sets it, so it is nil on the ordinary runtime.
 var seedRuntime func(seed uint64)
+
+// childVariable is set in the environment of the patched binary.
+const childVariable = "MATRIARCH_SEEDED_CHILD"
 
 // Binary is the test binary of a package, built with the patched runtime on first use.
 type Binary struct {
@@ -47,12 +53,14 @@ func (b *Binary) Remove() { _ = os.RemoveAll(b.dir) }
 
 func (b *Binary) path() string { return filepath.Join(b.dir, "seeded.test") }
 
-// Obstacle returns the reason why tests do not replay, or nil if they do. It fails the test if the build fails.
-func (b *Binary) Obstacle(t *testing.T) error {
+// Prepare builds the binary once, and fails the test if the build fails. It returns the reason why tests do not
+// replay, or nil if they do.
+func (b *Binary) Prepare(t *testing.T) (obstacle error) {
 	t.Helper()
 	b.once.Do(func() {
-		if testing.Short() || os.Getenv("MATRIARCH_SIM_ORDINARY") != "" {
-			b.obstacle = errors.New("-short or MATRIARCH_SIM_ORDINARY selects the ordinary runtime")
+		require.Empty(t, os.Getenv(childVariable), "the overlay has not set seedRuntime")
+		if testing.Short() || isInstrumented() || os.Getenv("MATRIARCH_SIM_ORDINARY") != "" {
+			b.obstacle = errors.New("-short, -race, -cover or MATRIARCH_SIM_ORDINARY selects the ordinary runtime")
 			return
 		}
 		b.buildError = b.build()
@@ -63,6 +71,13 @@ func (b *Binary) Obstacle(t *testing.T) error {
 	})
 	require.NoError(t, b.buildError)
 	return b.obstacle
+}
+
+// isInstrumented reports whether this binary was built with -race or -cover, which the other binary would lack.
+func isInstrumented() bool {
+	info, ok := debug.ReadBuildInfo()
+	isRace := ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
+	return isRace || testing.CoverMode() != ""
 }
 
 func (b *Binary) build() (err error) {
@@ -88,10 +103,14 @@ func (b *Binary) Run(t *testing.T, test func()) {
 	t.Helper()
 	if seedRuntime != nil {
 		test()
+		var memory runtime.MemStats
+		if runtime.ReadMemStats(&memory); memory.NumGC > 0 {
+			t.Log("this run may not replay, because it has reached the memory limit and was garbage collected")
+		}
 		return
 	}
 	t.Parallel()
-	if obstacle := b.Obstacle(t); obstacle != nil {
+	if obstacle := b.Prepare(t); obstacle != nil {
 		t.Cleanup(func() {
 			if t.Failed() {
 				t.Log("this run cannot be replayed:", obstacle)
@@ -110,10 +129,17 @@ func (b *Binary) Run(t *testing.T, test func()) {
 // Output runs the named test in a new process with additional environment variables, and returns what it has logged.
 // It returns an error unless that test has run and passed.
 func (b *Binary) Output(t *testing.T, name string, env ...string) ([]byte, error) {
-	cmd := exec.CommandContext(t.Context(), b.path(), "-test.v", "-test.run="+quoteName(name),
-		"-test.timeout="+hangTimeout.String())
-	// A test that exceeds the memory limit is garbage collected after all, and may then not replay.
-	cmd.Env = slices.Concat(os.Environ(), env, []string{"GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=4GiB"})
+	limit := hangTimeout
+	if deadline, ok := t.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)*9/10)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	defer cancel()
+	// The process gets no timeout of its own, whose timer would keep the runtime from reporting a deadlock.
+	cmd := exec.CommandContext(ctx, b.path(), "-test.v", "-test.run="+quoteName(name))
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGQUIT) } // This prints the goroutines' stacks.
+	cmd.Env = slices.Concat(os.Environ(), env,
+		[]string{childVariable + "=1", "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=4GiB"})
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()
 	if err == nil && !bytes.Contains(out, []byte("--- PASS: "+name+" (")) {
@@ -122,7 +148,7 @@ func (b *Binary) Output(t *testing.T, name string, env ...string) ([]byte, error
 	return statusLine.ReplaceAll(out, nil), err
 }
 
-// hangTimeout ends a test that is deadlocked. A test needs seconds of CPU time, but may have to wait for them.
+// hangTimeout ends a test that loops forever. A test needs seconds of CPU time, but may have to wait for them.
 const hangTimeout = time.Hour
 
 // statusLine matches the lines with which the testing package reports the start and the result of a test.

@@ -58,35 +58,31 @@ func List(match func(Process) bool) ([]Process, error) {
 	return out, nil
 }
 
-// killTimeout is how long a process may take to exit after SIGKILL.
+// killTimeout is how long processes may take to exit after SIGKILL.
 const killTimeout = 10 * time.Second
 
 // KillAll kills the processes that list returns, and repeats until list returns none. To simulate a power failure, it
-// sends SIGSTOP to all processes before SIGKILL, so that no process can react to the death of another. It fails if a
-// process is still there ten seconds after its SIGKILL. The time that list takes does not count.
+// sends SIGSTOP to all processes before SIGKILL, so that no process can react to the death of another. It fails if
+// processes remain after ten seconds. The time that list takes on a busy machine does not count.
 func KillAll(list func() ([]Process, error)) error {
-	killedAt := map[int]time.Time{}
-	for ; ; time.Sleep(2 * time.Millisecond) { //nolint:forbidigo // polls /proc
-		listedAt := time.Now()
+	for waited := time.Duration(0); ; {
 		left, err := list()
 		if err != nil || len(left) == 0 {
 			return err
 		}
+		if waited > killTimeout {
+			return fmt.Errorf("some processes have not exited (%d), including %s", len(left), left[0])
+		}
 		for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
 			for _, p := range left {
-				err = errors.Join(err, Signal(p.PID, s))
+				if err := Signal(p.PID, s); err != nil {
+					return err
+				}
 			}
 		}
-		if err != nil {
-			return err
-		}
-		for _, p := range left {
-			if at, ok := killedAt[p.PID]; !ok {
-				killedAt[p.PID] = time.Now()
-			} else if listedAt.Sub(at) > killTimeout {
-				return fmt.Errorf("some processes have not exited (%d), including %s", len(left), p)
-			}
-		}
+		pause := max(2*time.Millisecond, waited/4)
+		time.Sleep(pause) //nolint:forbidigo // polls /proc
+		waited += pause
 	}
 }
 
