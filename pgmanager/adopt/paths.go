@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
@@ -23,6 +24,9 @@ func (ad *Adopter) adoptSocketDir(dir string) (string, error) {
 		return "", err
 	}
 	dir = filepath.Clean(host.ResolvePath(dataDir, dir))
+	if strings.HasPrefix(dir, "/proc/") {
+		return "", fmt.Errorf("%s depends on a process, and may be another directory after a reboot", dir)
+	}
 	target, err := ad.resolveLinks(dir)
 	if err != nil {
 		return "", err
