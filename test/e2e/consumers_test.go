@@ -35,6 +35,7 @@ type consumerLab struct {
 // must end with the primary's rows, unless the operation returns its slot as one that 'status --check' must report.
 // TestConsumersSurviveTakeoverAndUndo in test/takeover has the remaining rows.
 func TestConsumersContinueOrAreReported(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name    string
 		start   func(*testing.T) *consumerLab

@@ -117,11 +117,17 @@ func Build(t testing.TB, version string, flags ...string) string {
 	flags = append(flags, "-buildvcs=false", "-o", path,
 		"-ldflags=-s -w -X matriarch/internal/util/version.Number="+version)
 	cmd := exec.Command("go", slices.Concat([]string{"build"}, flags, []string{"matriarch/cmd/matriarch"})...)
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "build the program: %s", out)
+	runCompiler(t, cmd)
 	built[version] = path
 	return path
+}
+
+// runCompiler runs a build in a session of its own, so that it does not use up the tests' share of the CPU.
+func runCompiler(t testing.TB, cmd *exec.Cmd) {
+	t.Helper()
+	cmd.Env, cmd.SysProcAttr = append(os.Environ(), "CGO_ENABLED=0"), &syscall.SysProcAttr{Setsid: true}
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "build the program: %s", out)
 }
 
 // Result is the exit code and the output of a command.
@@ -204,11 +210,12 @@ func BuildRelease(t testing.TB, version, commit string) string {
 	if err := exec.Command("git", "cat-file", "-e", commit).Run(); err != nil {
 		t.Skipf("needs the commit %s: %v", commit, err)
 	}
-	const script = `git -C "$(git rev-parse --show-toplevel)" archive "$1" | tar -xC "$2" && cd "$2" &&
-		CGO_ENABLED=0 go build -buildvcs=false -trimpath -o "$3" \
-			-ldflags "-s -w -X matriarch/internal/util/version.Number=$4" ./cmd/matriarch`
+	// The sources always have the same path, because Go's build cache depends on it. -trimpath would avoid that, but
+	// would compile the standard library and all dependencies once more.
+	const script = `cd "$(git rev-parse --show-toplevel)" && mkdir -p ".cache/release-$1" &&
+		git archive "$1" | tar -xC ".cache/release-$1" && cd ".cache/release-$1" &&
+		go build -buildvcs=false -o "$2" -ldflags "-s -w -X matriarch/internal/util/version.Number=$3" ./cmd/matriarch`
 	path := filepath.Join(root, "matriarch-"+version)
-	out, err := exec.Command("sh", "-c", script, "-", commit, t.TempDir(), path, version).CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	runCompiler(t, exec.Command("sh", "-c", script, "-", commit, path, version))
 	return path
 }
