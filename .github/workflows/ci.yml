@@ -31,8 +31,11 @@ jobs:
         with:
           postgres: "17"
           citus: "14.0"
-      - name: Run the tests, the linters, the demo, a rollout and the Compose test
+      - name: Run the tests, the linters, the demo, and if necessary a rollout and the Compose test
+        env:
+          # A release and the nightly workflow have no base, so they run everything.
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.ref_type == 'branch' && github.event.before || 'none' }}
         # Several tests and the rollout need root. Git trusts the checkout, because sudo sets SUDO_UID to its owner.
-        run: sudo --preserve-env=MATRIARCH_PG_BIN env "PATH=$PATH" .ci/run
+        run: sudo --preserve-env=MATRIARCH_PG_BIN,CI_BASE env "PATH=$PATH" .ci/run
       - name: Check Go and the dependencies for known vulnerabilities
         run: sudo env "PATH=$PATH" make vuln

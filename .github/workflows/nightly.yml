@@ -13,6 +13,10 @@ defaults:
     shell: bash # This turns on pipefail.
 
 jobs:
+  ci:
+    name: CI with the rollout and the Compose test
+    uses: ./.github/workflows/ci.yml
+
   model:
     name: Protocol model
     runs-on: ubuntu-24.04
