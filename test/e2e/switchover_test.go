@@ -285,7 +285,7 @@ func installPromotionHold(c *cluster.Cluster) {
 		cfg.Hooks.PrePromote = []string{
 			"/bin/sh", "-c", `while test -e "$1"; do sleep 0.1; done`, cfg.StateDir, promotionHoldFile(c),
 		}
-		cfg.Hooks.Timeout = time.Minute
+		cfg.Hooks.Timeout = 45 * time.Second // This is the maximum.
 	}
 }
 

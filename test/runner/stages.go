@@ -28,9 +28,8 @@ type stage struct {
 	timeout  time.Duration  // for each package; a last resort for tests that hang
 	flags    []string
 	env      []string
-	// isCacheable says that `make test` may use Go's test cache. That cache does not notice changes of the scripts and
-	// programs that a test runs.
-	isCacheable bool
+	// buildsProduct says that the tests compile the binary, so that Go's test cache does not know what they depend on.
+	buildsProduct bool
 	// nice is the priority of the stage's session. Many kernels first divide the CPU time between sessions ("autogroup"
 	// in sched(7)), and each agent and each process of PostgreSQL has a session of its own.
 	nice int
@@ -62,16 +61,16 @@ func listStages() []stage {
 	clusterStage := func(name string) stage {
 		return stage{
 			name: name, packages: regexp.MustCompile("^test/" + name + "$"), nice: harnessNice, timeout: 3 * time.Hour,
-			flags: []string{"-parallel", clusters, "-artifacts"},
+			flags: []string{"-parallel", clusters, "-artifacts"}, buildsProduct: true,
 		}
 	}
 	return []stage{
 		{
-			name: "sim", packages: regexp.MustCompile("^" + simulationDir + "$"), isCacheable: true, nice: idleNice,
+			name: "sim", packages: regexp.MustCompile("^" + simulationDir + "$"), nice: idleNice,
 			timeout: 6 * time.Hour,
 		},
 		{
-			name: "race", isCacheable: true, timeout: 20 * time.Minute, flags: []string{"-race", "-p", jobs},
+			name: "race", timeout: 20 * time.Minute, flags: []string{"-race", "-p", jobs},
 			env: []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"},
 		},
 		{name: "plain", packages: regexp.MustCompile(plainPackages), timeout: 20 * time.Minute, flags: []string{"-p", jobs}},
@@ -164,9 +163,7 @@ func (s stage) runGoTest(ctx context.Context, eventFile string, selection []stri
 		"--format", "pkgname-and-test-fails", "--hide-summary", "all", "--jsonfile", eventFile, "--",
 		"-vet=off", "-ldflags=-s -w", "-timeout", s.timeout.String(), "-outputdir", outputDir,
 	}, s.flags)
-	if full.Enabled() || !s.isCacheable {
-		args = append(args, "-count=1")
-	}
+	args = append(args, s.chooseCacheFlag(ctx))
 	cmd := exec.CommandContext(ctx, "sh", append(args, selection...)...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), s.env...), os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -187,6 +184,28 @@ func (s stage) runGoTest(ctx context.Context, eventFile string, selection []stri
 		return fmt.Errorf("stage %s has failed: %w", s.name, err)
 	}
 	return nil
+}
+
+// hashOtherInputs is a script that prints a checksum of what tests depend on without Go's knowledge: the user, the
+// installed programs, the names of the repository's files, and the scripts and other files that child processes read.
+const hashOtherInputs = `set -eo pipefail
+{
+	id -u
+	ls -lL --full-time /var/lib/dpkg/status ${MATRIARCH_PG_BIN:+"$MATRIARCH_PG_BIN/postgres"}
+	git ls-files --cached --others --exclude-standard | sort
+	git ls-files --cached --others --exclude-standard -z ':!*.go' ':!*.md' | sort -z | xargs -0 cat
+} | sha256sum | cut -c1-16`
+
+// chooseCacheFlag returns a flag that disables Go's test cache, or one that adds the other inputs to its key.
+func (s stage) chooseCacheFlag(ctx context.Context) string {
+	if full.Enabled() || s.buildsProduct {
+		return "-count=1"
+	}
+	checksum, err := exec.CommandContext(ctx, "bash", "-c", hashOtherInputs).Output()
+	if err != nil {
+		return "-count=1"
+	}
+	return "-exec=env TEST_INPUTS=" + strings.TrimSpace(string(checksum))
 }
 
 // readCPUTimes returns the machine's CPU time since its start, in seconds. It returns zeros if /proc is unreadable.

@@ -91,10 +91,13 @@ func guard(dir string) {
 	}
 }
 
-var (
-	building sync.Mutex
-	built    = map[string]string{}
-)
+// builds has a *build for each version. A slow build does not hold up the tests that need another version.
+var builds sync.Map
+
+type build struct {
+	sync.Mutex
+	isDone bool
+}
 
 // Program returns the path of the Matriarch binary under test. It builds the binary on first use.
 func Program(t testing.TB) string {
@@ -108,17 +111,18 @@ func Program(t testing.TB) string {
 // Build builds Matriarch with the given version number, and returns the path of the binary.
 func Build(t testing.TB, version string, flags ...string) string {
 	t.Helper()
-	building.Lock()
-	defer building.Unlock()
-	if path, ok := built[version]; ok {
+	entry, _ := builds.LoadOrStore(version, &build{})
+	b, path := entry.(*build), filepath.Join(root, "matriarch-"+version)
+	b.Lock()
+	defer b.Unlock()
+	if b.isDone {
 		return path
 	}
-	path := filepath.Join(root, "matriarch-"+version)
 	flags = append(flags, "-buildvcs=false", "-o", path,
 		"-ldflags=-s -w -X matriarch/internal/util/version.Number="+version)
 	cmd := exec.Command("go", slices.Concat([]string{"build"}, flags, []string{"matriarch/cmd/matriarch"})...)
 	runCompiler(t, cmd)
-	built[version] = path
+	b.isDone = true
 	return path
 }
 
