@@ -424,3 +424,13 @@ func TestRecoveryWithLargeSegments(t *testing.T) {
 	b.wantRestored(rebuild.RestoreSpec{}, host.MaintenanceDB,
 		"SELECT current_setting('wal_segment_size') FROM public.t", "64MB")
 }
+
+// TestRestoredCopyKeepsItsWAL completes a segment of the new timeline in the copy, which does not archive. Without that
+// segment, the archive would have a gap at the fork.
+func TestRestoredCopyKeepsItsWAL(t *testing.T) {
+	b := newBackedUp(t, nil)
+	b.SQL("CREATE TABLE public.t ()")
+	segment, err := b.restore(rebuild.RestoreSpec{}, host.MaintenanceDB, "pg_walfile_name(pg_switch_wal())")
+	require.NoError(t, err)
+	require.FileExists(t, filepath.Join(b.Host.DataDir+datadir.RestoreSuffix, host.WALDirName, segment))
+}

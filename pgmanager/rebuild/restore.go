@@ -137,6 +137,8 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		return err
 	}
 	args := r.Staging.recoveryArgs(dir, p, plan, walForRestore, "promote")
+	// This server does not archive, so its checkpoints must keep the segments that it writes after the promotion.
+	args = append(args, "-c", "wal_keep_size=1GB")
 	ended := make(chan error, 1)
 	rctx, cancel := context.WithCancel(ctx)
 	defer cancel()
