@@ -73,7 +73,10 @@ func listStages() []stage {
 			name: "race", timeout: 20 * time.Minute, flags: []string{"-race", "-p", jobs},
 			env: []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"},
 		},
-		{name: "plain", packages: regexp.MustCompile(plainPackages), timeout: 20 * time.Minute, flags: []string{"-p", jobs}},
+		{
+			name: "plain", packages: regexp.MustCompile(plainPackages), timeout: 20 * time.Minute,
+			flags: []string{"-p", jobs},
+		},
 		clusterStage("e2e"),
 		clusterStage("takeover"),
 		clusterStage("chaos"),
