@@ -90,7 +90,7 @@ func run(ctx context.Context, out io.Writer, feature string, isRepeat bool) erro
 	return runErr
 }
 
-// returnFilesToOwner gives the run's files to the owner of the checkout, who could not replace them after a run as root.
+// returnFilesToOwner gives the run's files to the checkout's owner, who could not replace those of root.
 func returnFilesToOwner() {
 	if os.Geteuid() == 0 {
 		_ = exec.CommandContext(context.Background(), "chown", "-R", "-h", "--reference=.", runDir).Run()

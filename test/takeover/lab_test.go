@@ -76,7 +76,7 @@ etcd: {host: "{etcd}", use_proxies: true}
 restapi: {listen: "{api}", connect_address: "{api}", authentication: {username: admin, password: api-secret}}
 watchdog: {mode: "off"}
 bootstrap:
-  initdb: [data-checksums, no-sync, {encoding: UTF8}, {wal-segsize: 2}]
+  initdb: [data-checksums, no-sync, {encoding: UTF8}]
   dcs:
     ttl: 20
     loop_wait: 2

@@ -22,6 +22,7 @@ func TestUnknownRuntimeIsNotPatched(t *testing.T) {
 func TestReplayCommand(t *testing.T) {
 	b := Binary{Package: "matriarch/test/sim"}
 	require.Equal(t,
-		`MATRIARCH_FULL=1 MATRIARCH_SIM_FROM=7 go test -count=1 -v -run '^TestA$/^\[2_1\]$/^it'\''s$' matriarch/test/sim`,
+		`MATRIARCH_FULL=1 MATRIARCH_SIM_FROM=7 go test -count=1 -v -run `+
+			`'^TestA$/^\[2_1\]$/^it'\''s$' matriarch/test/sim`,
 		b.formatReplayCommand("TestA/[2_1]/it's", []string{"HOME=/", "MATRIARCH_FULL=1", "MATRIARCH_SIM_FROM=7"}))
 }
