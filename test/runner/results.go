@@ -97,6 +97,10 @@ func (r *result) addEvent(e event) {
 	switch action := outcome(e.Action); {
 	case action == passed || action == failed || action == skipped:
 		r.outcome, r.elapsed = action, e.Elapsed
+	case e.Action == "pause": // A parallel test waits for its turn.
+		r.outcome = notReached
+	case e.Action == "cont":
+		r.outcome = unfinished
 	case e.Key == driver.StarvedAttribute:
 		r.starvation = e.Value
 	default:

@@ -27,6 +27,9 @@ const exampleEvents = `
 {"Action":"attr","Package":"matriarch/a","Test":"TestStarved","Key":"starved","Value":"for 3s"}
 {"Action":"fail","Package":"matriarch/a","Test":"TestStarved","Elapsed":3}
 {"Action":"run","Package":"matriarch/a","Test":"TestHangs"}
+{"Action":"pause","Package":"matriarch/a","Test":"TestHangs"}
+{"Action":"pause","Package":"matriarch/a","Test":"TestLate"}
+{"Action":"cont","Package":"matriarch/a","Test":"TestHangs"}
 {"Action":"fail","Package":"matriarch/a","Elapsed":9}
 {"Action":"build-fail","ImportPath":"matriarch/broken"}
 {"Action":"fail","Package":"matriarch/broken"}
