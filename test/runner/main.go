@@ -62,6 +62,8 @@ func run(ctx context.Context, out io.Writer, feature string, isRepeat bool) erro
 	selected := earlier.listUnfinished(p.Packages)
 	if len(selected) == 0 {
 		fmt.Fprintln(out, "No test of the last run has failed or is missing.")
+	} else {
+		fmt.Fprintln(out, "If this run is interrupted, `make test-failed` continues it.")
 	}
 	costs, runErr := runStages(ctx, selected)
 	if full.Enabled() && p.Feature == "" && ctx.Err() == nil {

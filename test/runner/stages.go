@@ -107,6 +107,9 @@ func runStages(ctx context.Context, selected []testPackage) (costs []stageCost, 
 		i := findStage(stages, p.Dir)
 		byStage[i] = append(byStage[i], p)
 	}
+	if len(byStage[0]) == len(selected) { // No other stage needs the CPU.
+		stages[0].nice = 0
+	}
 	costs, errs := make([]stageCost, len(stages)), make([]error, len(stages))
 	prefix := fmt.Sprintf("%s/%03d", runDir, len(listEventFiles())) // The files of a repetition sort after the others.
 	runStage := func(i int) {
@@ -126,6 +129,7 @@ func runStages(ctx context.Context, selected []testPackage) (costs []stageCost, 
 // run runs the whole packages with one command, and the partial ones with another. Their output goes to files whose
 // paths begin with prefix.
 func (s stage) run(ctx context.Context, packages []testPackage, prefix string) (stageCost, error) {
+	fmt.Fprintf(os.Stdout, "Stage %s: compiling and testing, packages: %d\n", s.name, len(packages))
 	began := time.Now()
 	busyBefore, totalBefore := readCPUTimes()
 	var whole, partial, names []string
