@@ -54,6 +54,7 @@ func run(ctx context.Context, out io.Writer, feature string, isRepeat bool) erro
 	if err != nil {
 		return err
 	}
+	returnFilesToOwner() // The run may be killed before its end.
 	earlierFiles := listEventFiles()
 	earlier, err := readResults(earlierFiles)
 	if err != nil {

@@ -25,6 +25,7 @@ const modulePrefix = "matriarch/"
 // plan is what a run has set out to do. It is saved first, so that an interrupted run can be continued.
 type plan struct {
 	Feature     string   // empty for all tests
+	UID         int      // Another user would skip tests that have failed for root.
 	Environment []string // the variables that select cases and programs, as NAME=VALUE
 	Packages    []testPackage
 }
@@ -60,7 +61,7 @@ func startPlan(ctx context.Context, feature string) (*plan, error) {
 		return nil, err
 	}
 	saved := slices.DeleteFunc(os.Environ(), func(v string) bool { return !savedVariable.MatchString(v) })
-	p := &plan{Feature: feature, Environment: saved, Packages: selectTests(tests, pattern)}
+	p := &plan{Feature: feature, UID: os.Geteuid(), Environment: saved, Packages: selectTests(tests, pattern)}
 	text, err := json.Marshal(p)
 	return p, errors.Join(err, os.RemoveAll(runDir), os.MkdirAll(runDir, 0o755), //nolint:gosec // not secret
 		os.WriteFile(planFile, text, 0o644)) //nolint:gosec // not secret
@@ -75,6 +76,9 @@ func resumePlan() (*plan, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("could not read the plan of the last run: %w\nHINT: run `make test` first", err)
+	}
+	if p.UID != os.Geteuid() {
+		return nil, fmt.Errorf("the last run was started by the user %d\nHINT: repeat it as that user", p.UID)
 	}
 	for _, variable := range p.Environment {
 		name, value, _ := strings.Cut(variable, "=")

@@ -212,7 +212,7 @@ func (s stage) chooseCacheFlag(ctx context.Context) string {
 	if err != nil {
 		return "-count=1"
 	}
-	return "-exec=env TEST_INPUTS=" + strings.TrimSpace(string(checksum))
+	return "-skip=inputs_" + strings.TrimSpace(string(checksum)) // This flag is part of the key, and matches no test.
 }
 
 // readCPUTimes returns the machine's CPU time since its start, in seconds. It returns zeros if /proc is unreadable.

@@ -216,8 +216,8 @@ func BuildRelease(t testing.TB, version, commit string) string {
 	}
 	// The sources always have the same path, because Go's build cache depends on it. -trimpath would avoid that, but
 	// would compile the standard library and all dependencies once more.
-	const script = `cd "$(git rev-parse --show-toplevel)" && mkdir -p ".cache/release-$1" &&
-		git archive "$1" | tar -xC ".cache/release-$1" && cd ".cache/release-$1" &&
+	const script = `cd "$(git rev-parse --show-toplevel)" && dir=".cache/release-$1-$(id -u)" && mkdir -p "$dir" &&
+		git archive "$1" | tar -xC "$dir" && cd "$dir" &&
 		go build -buildvcs=false -o "$2" -ldflags "-s -w -X matriarch/internal/util/version.Number=$3" ./cmd/matriarch`
 	path := filepath.Join(root, "matriarch-"+version)
 	runCompiler(t, exec.Command("sh", "-c", script, "-", commit, path, version))
