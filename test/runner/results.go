@@ -208,11 +208,12 @@ func (r results) formatSlowest() string {
 		return id.test == "" || id.dir == simulationDir || isPartOfParent || r[id].outcome == notReached
 	})
 	slices.SortStableFunc(ids, func(a, b testID) int { return cmp.Compare(r[b].elapsed, r[a].elapsed) })
-	text := "The slowest tests:\n"
+	var b strings.Builder
+	b.WriteString("The slowest tests:\n")
 	for _, id := range ids[:min(len(ids), slowestCount)] {
-		text += fmt.Sprintf("  %4.0f s  %s\n", r[id].elapsed, id)
+		fmt.Fprintf(&b, "  %4.0f s  %s\n", r[id].elapsed, id)
 	}
-	return text
+	return b.String()
 }
 
 func formatSkipped(byReason map[string][]testID) string {
