@@ -1,4 +1,5 @@
-// Package poll waits for a condition by checking it repeatedly, or when a Signal says that it may have changed.
+// Package poll waits for a condition by checking it repeatedly, or when a Signal says that it may have changed. It also
+// limits the time for which work may make no progress.
 package poll
 
 import (

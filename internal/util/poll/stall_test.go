@@ -1,0 +1,45 @@
+package poll
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestWhileAdvancing(t *testing.T) {
+	const limit, workTime = time.Minute, time.Hour
+	errWork := errors.New("the work has failed")
+	for name, c := range map[string]struct {
+		stallsAfter, canceledAfter time.Duration
+		result, want               error
+	}{
+		"slow work succeeds":        {stallsAfter: workTime},
+		"its own error is returned": {stallsAfter: workTime, result: errWork, want: errWork},
+		"work that never advances":  {want: &StalledError{limit}},
+		"work that stalls later":    {stallsAfter: workTime / 2, want: &StalledError{limit}},
+		"a cancellation":            {stallsAfter: workTime, canceledAfter: workTime / 2, want: context.Canceled},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				if c.canceledAfter > 0 {
+					time.AfterFunc(c.canceledAfter, cancel)
+				}
+				began := time.Now()
+				readProgress := func() time.Duration { return min(time.Since(began), c.stallsAfter) / (limit / 2) }
+				err := WhileAdvancing(ctx, limit, readProgress, func(ctx context.Context) error {
+					if !Sleep(ctx, workTime) {
+						return ctx.Err()
+					}
+					return c.result
+				})
+				require.Equal(t, c.want, err)
+			})
+		})
+	}
+}
