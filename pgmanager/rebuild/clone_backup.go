@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -15,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -29,13 +31,15 @@ type CloneBackup struct {
 	Spec RestoreSpec // only Timeline, Size, Tablespaces and Unpack are used
 	// Archived returns how far the group's WAL is archived. An error means that archiving will not advance.
 	Archived     func() (fsm.Archived, error)
-	StallTimeout time.Duration // the clone fails after so long without progress
+	StallTimeout time.Duration // how long the unpacking or the archiving may make no progress
 }
 
 // fillFromBackup restores a backup into the directories in l. It then makes the primary write a checkpoint, waits until
 // that WAL is archived, and replays the archived WAL up to that point. Replaying so far ensures that the clone has
 // every commit that this node acknowledged as a synchronous standby before it was cloned. All WAL in the clone is also
 // in the archive.
+//
+// The checkpoint and the replay have no time limit. The restore_command limits the time for fetching each WAL file.
 func (c *Cloner) fillFromBackup(
 	ctx context.Context, primary host.Upstream, b CloneBackup, l datadir.Layout, progress ProgressFunc,
 ) error {
@@ -44,8 +48,15 @@ func (c *Cloner) fillFromBackup(
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	u := c.Staging.newUnpackedBackup(l)
-	watching.Go(func() { cancel(c.watchBackup(ctx, primary, b, u, progress)) })
-	if err := u.unpack(ctx, b.Spec); err != nil {
+	var size atomic.Int64
+	watching.Go(func() { cancel(c.watchBackup(ctx, primary, b, &size, progress)) })
+	err := poll.WhileAdvancing(ctx, b.StallTimeout, size.Load, func(ctx context.Context) error {
+		return u.unpack(ctx, b.Spec)
+	})
+	if _, hasStalled := errors.AsType[*poll.StalledError](err); hasStalled {
+		return fmt.Errorf("the clone made %w: check that the backup repository is reachable", err)
+	}
+	if err != nil {
 		return err
 	}
 	p := b.Spec
@@ -54,17 +65,27 @@ func (c *Cloner) fillFromBackup(
 	if err != nil {
 		return fmt.Errorf("could not create a restore point on the primary: %w", err)
 	}
-	err = poll(ctx, func() (bool, error) {
-		at, err := b.Archived()
-		return at.Has(p.Timeline, end), err
-	})
-	if err != nil {
+	if err := b.awaitArchived(ctx, end); err != nil {
 		return fmt.Errorf("stopped waiting for the WAL up to %s to be archived: %w", end, err)
 	}
 	if err := u.replay(func() (fsm.LSN, error) { return end, c.replayClone(ctx, u, p, checkpoint) }); err != nil {
 		return fmt.Errorf("replay of the archived WAL failed: %w", err)
 	}
 	return errutil.Wrap(c.copyConfiguration(ctx, primary, l.Dir), "could not copy the primary's configuration files")
+}
+
+// awaitArchived waits until the WAL up to end is archived, for as long as archiving advances.
+func (b CloneBackup) awaitArchived(ctx context.Context, end fsm.LSN) error {
+	readPosition := func() fsm.LSN {
+		at, _ := b.Archived() // An error ends the wait below.
+		return at.LSN
+	}
+	return poll.WhileAdvancing(ctx, b.StallTimeout, readPosition, func(ctx context.Context) error {
+		return poll.Until(ctx, poll.Interval, func() (bool, error) {
+			at, err := b.Archived()
+			return at.Has(b.Spec.Timeline, end), err
+		})
+	})
 }
 
 // writeRestorePoint makes the primary write a checkpoint, create the restore point p.RestorePoint, and switch to a new
@@ -148,14 +169,13 @@ func (c *Cloner) copyConfiguration(ctx context.Context, server host.Upstream, di
 	return err
 }
 
-// watchBackup reports the progress of a clone from a backup, and returns an error if the clone stalls. It also advances
+// watchBackup reports the progress of a clone from a backup, and stores its bytes in size. It also advances
 // this node's slot on the primary, so that the slot does not fill the primary's disk with WAL that is already archived.
 func (c *Cloner) watchBackup(
-	ctx context.Context, primary host.Upstream, b CloneBackup, u *unpackedBackup, progress ProgressFunc,
+	ctx context.Context, primary host.Upstream, b CloneBackup, size *atomic.Int64, progress ProgressFunc,
 ) error {
-	var bytes, segments int64
 	var slot fsm.LSN
-	for moved := time.Now(); time.Since(moved) < b.StallTimeout; {
+	for ctx.Err() == nil {
 		if at, err := b.Archived(); err == nil && at.Timeline == b.Spec.Timeline && at.LSN > slot {
 			slot = at.LSN
 			if err := c.advanceOwnSlot(ctx, primary, slot); err != nil && ctx.Err() == nil {
@@ -168,22 +188,13 @@ func (c *Cloner) watchBackup(
 		if err != nil {
 			return err
 		}
-		if size, n := c.Data.SizeOf(ctx, rec.IncompleteDirs...), u.segments.Load(); size != bytes || n != segments {
-			bytes = size
-			segments = n
-			moved = time.Now()
-		}
+		size.Store(c.Data.SizeOf(ctx, rec.IncompleteDirs...))
 		if progress != nil {
-			progress(min(bytes, b.Spec.Size), b.Spec.Size)
+			progress(min(size.Load(), b.Spec.Size), b.Spec.Size)
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(min(time.Second+10*time.Since(began), b.StallTimeout/4)): // Measuring many files is slow.
-		}
+		poll.Sleep(ctx, min(time.Second+10*time.Since(began), b.StallTimeout/4)) // Measuring many files is slow.
 	}
-	return fmt.Errorf("the clone made no progress for %s: check that the backup repository is reachable",
-		fsm.FormatDuration(b.StallTimeout))
+	return nil
 }
 
 func (c *Cloner) advanceOwnSlot(ctx context.Context, primary host.Upstream, to fsm.LSN) error {

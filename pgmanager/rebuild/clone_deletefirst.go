@@ -5,23 +5,22 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
 
-// otherStandbyTimeout is how long a clone that deletes the old data first waits for another standby to catch up.
+// otherStandbyTimeout is how long a clone that deletes the old data first waits while no other standby advances.
 const otherStandbyTimeout = time.Minute
 
 // awaitOtherStandby waits until another standby has flushed the primary's current WAL, or until no other standby is
 // connected. It runs before the local data is deleted, because this node may be the only standby that has a commit.
 func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, otherStandbyTimeout,
-		errors.New("all other standbys are lagging: try again when one has caught up"))
-	defer cancel()
 	conn, err := c.Sessions.ConnectTo(ctx, primary)
 	if err != nil {
 		return err
@@ -32,12 +31,22 @@ func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) e
 	if err := conn.QueryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text").Scan(&end); err != nil {
 		return err
 	}
-	return poll(ctx, func() (has bool, err error) {
-		err = conn.QueryRow(ctx, `SELECT coalesce(bool_or(coalesce(flush_lsn >= $1::pg_lsn, false)), true)
-			FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
-			WHERE starts_with(slot_name, $2) AND slot_name <> $3`, end, pgformat.SlotPrefix, primary.Slot).Scan(&has)
-		return has, err
+	const sql = `SELECT coalesce(bool_or(coalesce(flush_lsn >= $1::pg_lsn, false)), true),
+		coalesce(sum(flush_lsn - '0/0'), 0)::int8 FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
+		WHERE starts_with(slot_name, $2) AND slot_name <> $3`
+	var flushed atomic.Int64
+	err = poll.WhileAdvancing(ctx, otherStandbyTimeout, flushed.Load, func(ctx context.Context) error {
+		return poll.Until(ctx, poll.Interval, func() (has bool, err error) {
+			var bytes int64
+			err = conn.QueryRow(ctx, sql, end, pgformat.SlotPrefix, primary.Slot).Scan(&has, &bytes)
+			flushed.Store(bytes)
+			return has, err
+		})
 	})
+	if _, hasStalled := errors.AsType[*poll.StalledError](err); hasStalled {
+		return fmt.Errorf("all other standbys are lagging, and made %w: try again when one has caught up", err)
+	}
+	return err
 }
 
 // deleteOldDataDir deletes the data directory to make room for the clone. It first records the deletion in the local

@@ -4,7 +4,6 @@ package rebuild
 
 var (
 	CheckSourceReadable = (*Cloner).checkSourceReadable
-	Poll                = poll
 	RetryDelays         = retryDelays
 	SetWALAside         = (*Rewinder).setWALAside
 )

@@ -10,14 +10,13 @@ import (
 	"strconv"
 	"time"
 
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
 
-const (
-	postInitTimeout     = 10 * time.Minute
-	postInitStopTimeout = 2 * time.Minute // for the shutdown checkpoint
-)
+// postInitStopTimeout is how long the shutdown checkpoint may take. The script may have loaded any amount of data.
+const postInitStopTimeout = time.Hour
 
 // runPostInit runs the post-init script against a temporary server in the new data directory dir, and then shuts that
 // server down. Only PostgreSQL's OS account and root can connect to the server.
@@ -65,10 +64,8 @@ func (i *Initializer) runPostInit(ctx context.Context, dir, script string, serve
 // runScriptWhenReady waits for the server in dir, and runs the script. As in Patroni, the script's argument is a
 // superuser's connection string.
 func (i *Initializer) runScriptWhenReady(ctx context.Context, dir, script string) error {
-	ctx, cancel := context.WithTimeout(ctx, postInitTimeout)
-	defer cancel()
 	h, port := i.Host, strconv.Itoa(copyPort)
-	err := poll(ctx, func() (bool, error) {
+	err := poll.Until(ctx, poll.Interval, func() (bool, error) {
 		content, _ := h.ReadSmallFile(filepath.Join(dir, "postmaster.pid")) // The file appears during the start.
 		pidFile, _ := pgformat.ParsePidFile(content)
 		return pidFile.Status == "ready", nil

@@ -18,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -265,7 +266,7 @@ func TestRestoreWithinDropDatabase(t *testing.T) {
 	defer pgxutil.Close(c)
 	dropped := make(chan error)
 	go func() { _, err := c.Exec(b.Ctx(), "DROP DATABASE shop"); dropped <- err }()
-	b.Must(rebuild.Poll(b.Ctx(), func() (bool, error) {
+	b.Must(poll.Until(b.Ctx(), poll.Interval, func() (bool, error) {
 		const waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event ~ '^Checkpoint(Start|Done)'"
 		return pgtest.Value[bool](b.Node, waits), nil
 	}))

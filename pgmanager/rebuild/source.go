@@ -8,7 +8,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -117,18 +116,4 @@ func ParseProgress(line string) (done, total int64, ok bool) {
 	done, err1 := strconv.ParseInt(f[1], 10, 50)
 	total, err2 := strconv.ParseInt(f[2], 10, 50)
 	return done << 10, total << 10, err1 == nil && err2 == nil
-}
-
-// poll calls check every 100 ms until it returns true or an error, or until ctx ends.
-func poll(ctx context.Context, check func() (bool, error)) error {
-	for {
-		if done, err := check(); done || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
 }

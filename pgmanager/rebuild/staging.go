@@ -82,7 +82,6 @@ type unpackedBackup struct {
 	staging            *Staging
 	layout             datadir.Layout
 	isFromOtherCluster bool          // see RestoreSpec.IsFromOtherCluster
-	segments           atomic.Int64  // the number of segments fetched
 	fetched            atomic.Uint64 // the start LSN of the last fetched segment
 	scanning           atomic.Bool   // the segments are fetched for planRecovery, not for PostgreSQL
 	prefetcher         *prefetcher
@@ -207,7 +206,6 @@ func (s *Staging) RedirectTablespaces(segmentStart fsm.LSN, path string) error {
 	if u == nil {
 		return errors.New("no restore is in progress on this node")
 	}
-	u.segments.Add(1)
 	if u.scanning.Load() {
 		u.fetched.CompareAndSwap(0, uint64(segmentStart)) // The replay will begin with the first segment.
 		return nil
