@@ -6,13 +6,14 @@ import (
 	"strconv"
 	"time"
 
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
 )
 
-// singleUserTimeout bounds a run in single-user mode, including its crash recovery.
-const singleUserTimeout = 5 * time.Minute
+// singleUserGrace is how long RunSingleUserToEnd continues after it was cancelled.
+const singleUserGrace = 5 * time.Minute
 
 // RunSingleUser runs PostgreSQL in single-user mode, and executes one line of SQL, which may be empty. PostgreSQL first
 // performs crash recovery if necessary. The server writes WAL that a standby can replay, preloads no libraries, and
@@ -38,12 +39,16 @@ func (f *Files) RaiseMinimalWALLevel(ctx context.Context) error {
 	return errutil.Wrap(f.RunSingleUserToEnd(ctx, ""), "could not raise wal_level")
 }
 
-// RunSingleUserToEnd runs one line of SQL, or none, in single-user mode. It ignores the cancellation of ctx and uses
-// its own timeout, because an interrupted server would need crash recovery.
+// RunSingleUserToEnd runs one line of SQL, or none, in single-user mode. The run has no time limit, because it may
+// include crash recovery. It outlasts ctx by singleUserGrace, because an interrupted server would need crash recovery.
 func (f *Files) RunSingleUserToEnd(ctx context.Context, sql string) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), singleUserTimeout)
+	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	return f.RunSingleUser(ctx, sql)
+	defer context.AfterFunc(ctx, func() {
+		poll.Sleep(running, singleUserGrace)
+		cancel()
+	})()
+	return f.RunSingleUser(running, sql)
 }
 
 // RunSingleUserIn runs SQL in the given database in single-user mode, and returns the output. It is meant for a data
