@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"matriarch/internal/util/poll"
@@ -22,16 +24,20 @@ func (ad *Adopter) DigestWAL(ctx context.Context) (pgwal.Digest, error) {
 	return ad.WAL.DigestUpTo(ctx, wal.End)
 }
 
-// catchUpTimeout limits how long a standby may take to replay the WAL that has Matriarch's roles.
+// catchUpTimeout is how long a standby's replay may stand still before it reaches the WAL that has Matriarch's roles.
 const catchUpTimeout = 2 * time.Minute
 
 // AdoptStandby lets the agent manage a running standby without a clone. The caller must have proved that the standby
 // has the history of the given primary, which needs an address, an epoch and a lineage. The call can be repeated.
 func (ad *Adopter) AdoptStandby(ctx context.Context, a Adoption, primary host.Upstream) error {
+	var replayed atomic.Value // The value is an LSN as text.
 	// The agent needs its role to log in, and clones a standby on a timeline from before the group's first lease.
 	hasCaughtUp := func(ctx context.Context) (bool, error) {
-		hasRole, err := ad.runStatement(ctx, a, host.MaintenanceDB,
-			"SELECT count(*) FROM pg_roles WHERE rolcanlogin AND rolname = "+pgformat.QuoteLiteral(ad.Host.Superuser))
+		row, err := ad.runStatement(ctx, a, host.MaintenanceDB,
+			"SELECT concat(count(*), ' ', pg_last_wal_replay_lsn()) FROM pg_roles WHERE rolcanlogin AND rolname = "+
+				pgformat.QuoteLiteral(ad.Host.Superuser))
+		hasRole, lsn, _ := strings.Cut(row, " ")
+		replayed.Store(lsn)
 		if err != nil || hasRole != "1" {
 			return false, err
 		}
@@ -41,7 +47,9 @@ func (ad *Adopter) AdoptStandby(ctx context.Context, a Adoption, primary host.Up
 	isReady, err := hasCaughtUp(ctx)
 	if err == nil && !isReady {
 		if err = ad.followPrimary(ctx, a, primary); err == nil {
-			err = poll.Within(ctx, catchUpTimeout, hasCaughtUp)
+			err = poll.WhileAdvancing(ctx, catchUpTimeout, replayed.Load, func(ctx context.Context) error {
+				return poll.Until(ctx, poll.Interval, func() (bool, error) { return hasCaughtUp(ctx) })
+			})
 		}
 	}
 	if err != nil {
