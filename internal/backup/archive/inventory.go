@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
@@ -14,6 +15,9 @@ import (
 // maxGaps limits the WAL gaps that the replicated state lists for each repository. The newest are kept, because they
 // determine which times can be restored.
 const maxGaps = 10
+
+// CheckTimeout limits the check of one repository, so that a repository that hangs is reported.
+const CheckTimeout = 10 * time.Minute
 
 // Inspector lists the backups and the WAL in a group's backup repositories. It runs on the group's primary.
 type Inspector struct {
@@ -36,6 +40,7 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 	inv := fsm.Inventory{Created: newLabels}
 	segments := map[int][]string{}
 	for _, r := range in.listRepositories(ctx, g) {
+		ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
 		repo := fsm.Repository{ID: r.ID, Damaged: g.Backups.Repository(r.ID).Damaged}
 		tool, err := in.Tool.Select(r.ID), r.Err
 		var backups []fsm.Backup
@@ -49,6 +54,7 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 			backups, segments[r.ID] = in.omitAbandoned(g, backups, segments[r.ID])
 			repo.MissingHistory, err = in.ensureHistory(ctx, tool, g, backups)
 		}
+		cancel()
 		if err != nil {
 			repo.Unavailable, backups = err.Error(), nil
 		}
@@ -78,6 +84,8 @@ func (in Inspector) omitAbandoned(g fsm.Group, backups []fsm.Backup, segments []
 // listRepositories returns the backup tool's repositories. If the tool fails, it returns the previously known
 // repositories, or one placeholder, each with the tool's error.
 func (in Inspector) listRepositories(ctx context.Context, g fsm.Group) []backup.Repository {
+	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
+	defer cancel()
 	repos, err := in.Tool.Repositories(ctx)
 	if err == nil {
 		return repos

@@ -1,10 +1,15 @@
 package archive
 
 import (
+	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -22,4 +27,34 @@ func TestOmitAbandoned(t *testing.T) {
 		!slices.Equal(segments, []string{name(1, 1), name(3, 2)}) {
 		t.Errorf("got %+v and %v", backups, segments)
 	}
+}
+
+// hangingTool has two empty repositories. The listing of the first one hangs.
+type hangingTool struct {
+	backup.Tool
+
+	selected int
+}
+
+func (hangingTool) Repositories(context.Context) ([]backup.Repository, error) {
+	return []backup.Repository{{ID: 1}, {ID: 2}}, nil
+}
+
+func (hangingTool) Select(repo int) backup.Tool { return hangingTool{selected: repo} }
+
+func (hangingTool) List(ctx context.Context) ([]fsm.Backup, error) { return nil, ctx.Err() }
+
+func (h hangingTool) Segments(ctx context.Context) ([]string, error) {
+	if h.selected == 1 {
+		<-ctx.Done()
+	}
+	return nil, ctx.Err()
+}
+
+func TestInspectLimitsEachRepository(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		inv := Inspector{Tool: hangingTool{}, SegmentSize: size}.Inspect(t.Context(), fsm.Group{}, nil)
+		require.NotEmpty(t, inv.Repositories[0].Unavailable)
+		require.Empty(t, inv.Repositories[1].Unavailable)
+	})
 }

@@ -20,7 +20,6 @@ import (
 const (
 	foreignCheckInterval = time.Minute // The check for foreign timelines fetches one small file.
 	gapCheckInterval     = time.Hour   // The check for gaps lists the whole archive.
-	archiveCheckTimeout  = 10 * time.Minute
 )
 
 // WatchArchive checks the WAL archive while this node is the primary, until ctx ends. It looks for missing WAL
@@ -159,7 +158,7 @@ func (c *toolCache) findForeignTimelines(ctx context.Context, s *fsm.State, g fs
 	if err != nil || !canFetch {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, archive.CheckTimeout)
 	defer cancel()
 	return archive.FindForeignTimelines(ctx, g, func(ctx context.Context, name string) error {
 		_, err := c.fetchHistory(ctx, store, name)
@@ -208,9 +207,7 @@ func (c *toolCache) inspect(ctx context.Context, s *fsm.State, g fsm.Group, newL
 		path, written := c.pg.WAL.FilePath(name)
 		return path, !written.IsZero()
 	}
-	limited, cancel := context.WithTimeout(ctx, archiveCheckTimeout)
-	defer cancel()
-	return inspector.Inspect(limited, g, newLabels), context.Cause(ctx)
+	return inspector.Inspect(ctx, g, newLabels), context.Cause(ctx)
 }
 
 // verifyBackups makes the backup tool verify each repository. It records the results in the cluster state, and returns
