@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -179,7 +180,25 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 	if err := j.Backups.PrepareUpgrade(ctx, u.RepositoryPrefix(), dir); err != nil {
 		return err
 	}
-	return errors.Join(append(j.Converter.FindObstacles(ctx, u.UpgradeOptions), j.PG.Server.Checkpoint(ctx))...)
+	if err := errors.Join(j.Converter.FindObstacles(ctx, u.UpgradeOptions)...); err != nil {
+		return err
+	}
+	return repeatCheckpoints(ctx, j.PG.Server.Checkpoint)
+}
+
+// repeatCheckpoints runs checkpoints for as long as they become clearly shorter. Clients dirty many pages during a long
+// checkpoint, and the server would otherwise have to write these during the outage, whose steps have deadlines.
+func repeatCheckpoints(ctx context.Context, runCheckpoint func(context.Context) error) error {
+	previous := time.Duration(math.MaxInt64)
+	for {
+		began := time.Now()
+		err := runCheckpoint(ctx)
+		took := time.Since(began)
+		if err != nil || took < time.Second || took > previous/4*3 {
+			return err
+		}
+		previous = took
+	}
 }
 
 // pauseUntilStopped blocks distributed transactions until all primaries have stopped, so that none stays prepared.

@@ -27,6 +27,8 @@ func (w *workspace) runPgUpgrade(ctx context.Context) error {
 		},
 		Env: append(host.ServerVariables(), sessionEnvironment(w.old)...), Dir: w.dir, CancelSignal: syscall.SIGKILL,
 	}
+	// pg_upgrade starts and stops both servers with pg_ctl, which by default gives up after a minute.
+	command.Env = append(command.Env, "PGCTLTIMEOUT=3600")
 	tail := &host.TailWriter{}
 	out, err := w.next.Execute(ctx, w.next.Tools().Path("pg_upgrade"), command, host.CancelGrace, tail)
 	if err == nil {

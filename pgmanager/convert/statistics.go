@@ -5,17 +5,20 @@ import (
 	"errors"
 	"runtime"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
 
 // keepsStatisticsSince is the first version whose pg_upgrade carries most statistics over.
 const keepsStatisticsSince = 18
 
-// foreignTablesTimeout keeps a foreign server that never answers from blocking the end of an upgrade.
+// foreignTablesTimeout is how long the analysis of foreign tables continues without a success. It keeps a foreign
+// server that never answers from blocking the end of an upgrade.
 const foreignTablesTimeout = 10 * time.Minute
 
 // These queries return the statements that analyze the tables which vacuumdb omits. The analysis of a partitioned table
@@ -38,30 +41,36 @@ func (c *Converter) Analyze(ctx context.Context) error {
 	jobs := "--jobs=" + strconv.Itoa(min(runtime.NumCPU(), 4))
 	errs := []error{c.runClient(ctx, c.Host, "vacuumdb", "--all", mode, jobs, "-q")}
 	databases, err := c.query(ctx, host.MaintenanceDB, databasesSQL)
+	var analyzed atomic.Int64
 	for _, database := range databases {
-		errs = append(errs, c.runGenerated(ctx, database, analyzePartitionedSQL))
+		errs = append(errs, c.runGenerated(ctx, database, analyzePartitionedSQL, &analyzed))
 	}
-	ctx, cancel := context.WithTimeout(ctx, foreignTablesTimeout)
-	defer cancel()
-	for _, database := range databases {
-		if hasStatistics {
-			break
-		}
-		if err := c.runGenerated(ctx, database, analyzeForeignSQL); err != nil { // Its server may be long gone.
-			c.Host.Log.Warn("could not collect the statistics of a foreign table", "error", err)
-		}
+	if !hasStatistics {
+		_ = poll.WhileAdvancing(ctx, foreignTablesTimeout, analyzed.Load, func(ctx context.Context) error {
+			for _, database := range databases {
+				if err := c.runGenerated(ctx, database, analyzeForeignSQL, &analyzed); err != nil {
+					// The table's server may be long gone.
+					c.Host.Log.Warn("could not collect the statistics of a foreign table", "error", err)
+				}
+			}
+			return nil
+		})
 	}
 	return errors.Join(append(errs, err)...)
 }
 
 // runGenerated runs each statement that a query returns, even if an earlier one has failed. The query sees shards.
-func (c *Converter) runGenerated(ctx context.Context, database, query string) error {
+// It adds the successful statements to count.
+func (c *Converter) runGenerated(ctx context.Context, database, query string, count *atomic.Int64) error {
 	return c.Sessions.InDatabase(ctx, "analyze database "+database, database, func(conn *pgx.Conn) error {
 		_, setErr := conn.Exec(ctx, "SET citus.override_table_visibility = off")
 		rows, _ := conn.Query(ctx, query) // CollectRows returns the error.
 		statements, errs := pgx.CollectRows(rows, pgx.RowTo[string])
 		for _, statement := range statements {
 			_, err := conn.Exec(ctx, statement)
+			if err == nil {
+				count.Add(1)
+			}
 			errs = errors.Join(errs, err)
 		}
 		return errors.Join(setErr, errs)

@@ -281,12 +281,15 @@ func (jobs *Runner) PrepareUpgrade(ctx context.Context, prefix, dataDir string) 
 	if next.Cluster.Settings.Backups.Tool == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
-	defer cancel()
+	const timeout = 5 * time.Minute
 	defer jobs.progress.Store(nil)
-	if err := jobs.waitUntilArchived(ctx); err != nil { // This also proves that the repository is mounted.
-		return err
+	// The wait also proves that the repository is mounted.
+	readPosition := func() fsm.LSN { return jobs.Env.GroupState().Archived.LSN }
+	if err := poll.WhileAdvancing(ctx, timeout, readPosition, jobs.waitUntilArchived); err != nil {
+		return fmt.Errorf("could not archive the old version's WAL: %w", err)
 	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	next.Cluster.RepositoryPrefix = prefix
 	server := jobs.tools.describeServer(next.RepositoryName(jobs.Env.Group()))
 	server.DataDir = dataDir
