@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -212,12 +213,13 @@ func (m *SlotManager) isFeedbackRelayed(ctx context.Context, t agent.Topology, r
 
 // executeSlotSteps plans the operations that bring the replication slots in v to their desired state, and runs them. It
 // returns the Raft commands that record the results. A failure on one slot does not stop the work on other slots.
-// Creating a logical slot can take long, so it runs in the background under agentCtx instead of ctx.
+// Creating or advancing a logical slot can take long, so it runs under agentCtx instead of ctx.
 func (m *SlotManager) executeSlotSteps(
 	ctx, agentCtx context.Context, g fsm.Group, v decide.SlotView,
 ) (commands []fsm.Command, _ error) {
 	var errs []error
 	var missing []string
+	var logicalAdvances []decide.SlotStep
 	remaining := decide.ListForeignSlots(v.Local, pgformat.SlotPrefix)
 	for _, s := range decide.PlanSlots(v) {
 		var err error
@@ -233,6 +235,10 @@ func (m *SlotManager) executeSlotSteps(
 				remaining = slices.DeleteFunc(remaining, func(x fsm.Slot) bool { return x.Name == s.Slot.Name })
 			}
 		case decide.SlotAdvance:
+			if s.Slot.Type == fsm.Logical {
+				logicalAdvances = append(logicalAdvances, s)
+				continue
+			}
 			err = m.pg.Slots.Advance(ctx, s.Slot, s.To)
 		case decide.SlotReady:
 			v.Ready = append(v.Ready, s.Slot.Name)
@@ -251,11 +257,27 @@ func (m *SlotManager) executeSlotSteps(
 		errs = append(errs, err)
 	}
 	m.setMissing(missing)
+	for _, s := range logicalAdvances { // They come last, because the other steps would be outdated after a long one.
+		errs = append(errs, m.advanceLogicalSlot(agentCtx, g.Epoch, s))
+	}
 	observed := fsm.SlotsObserved{Group: g.ID, Epoch: g.Epoch, Slots: remaining}
 	if v.Primary && v.Protocol > 1 && observed.Changes(g) {
 		commands = append(commands, observed)
 	}
 	return commands, errors.Join(errs...)
+}
+
+// advanceLogicalSlot advances a standby's logical slot, without a timeout. PostgreSQL reads all WAL that the slot
+// retains, and would start over if it were interrupted. The work ends when the standby stops following the primary of
+// the given epoch, because a promotion needs the slot.
+func (m *SlotManager) advanceLogicalSlot(ctx context.Context, epoch fsm.Epoch, s decide.SlotStep) error {
+	ctx, cancel := poll.While(ctx, func() bool {
+		m.conf.mu.Lock()
+		defer m.conf.mu.Unlock()
+		return m.conf.written.Upstream != "" && m.conf.written.Epoch == epoch
+	})
+	defer cancel()
+	return m.pg.Slots.Advance(ctx, s.Slot, s.To)
 }
 
 func (m *SlotManager) logStep(s decide.SlotStep) {
