@@ -12,8 +12,12 @@ import (
 	"matriarch/transport/rpc"
 )
 
-// walTimeout allows a node to read all WAL since its last restartpoint.
-const walTimeout = 2 * time.Minute
+const (
+	// stepTimeout limits a step whose work does not grow with the WAL, and the time without progress of any other.
+	stepTimeout = 2 * time.Minute
+	// walTimeout allows a node to read all WAL since its last restartpoint. The node itself notices a disk that hangs.
+	walTimeout = time.Hour
+)
 
 // Failover is the RPC that plans or carries out a site failover. The receiver forwards it to the database node of its
 // site that has the newest cluster state. Only that node, the founder, acts.
@@ -44,7 +48,7 @@ type FailoverResult struct {
 
 // AbortFailover is the RPC that withdraws the promises of an interrupted site failover from all nodes that answer.
 var AbortFailover = rpc.Declare(rpc.Call[rpc.None, rpc.None]{
-	Name: "site_abort", Timeout: walTimeout, Purpose: "abort an interrupted site failover", Allowed: rpc.DatabaseNode,
+	Name: "site_abort", Timeout: stepTimeout, Purpose: "abort an interrupted site failover", Allowed: rpc.DatabaseNode,
 	IsChange: true,
 })
 
@@ -74,7 +78,7 @@ var (
 		Purpose: "find the WAL that a node has for a site failover", Allowed: rpc.DatabaseNode,
 	})
 	archiveCall = rpc.Declare(rpc.Call[fsm.WALPosition, archiveExcess]{
-		Name: "site_archive", Timeout: walTimeout,
+		Name: "site_archive", Timeout: stepTimeout,
 		Purpose: "find the archived WAL that a site failover would not use", Allowed: rpc.DatabaseNode,
 	})
 	releaseCall = rpc.Declare(rpc.Call[fsm.LSN, rpc.None]{

@@ -87,9 +87,16 @@ func (m *Member) HandleCalls() {
 	Failover.Handle(r, m.failOver)
 	AbortFailover.Handle(r, rpc.NoAnswer(m.abort))
 	inspectCall.Handle(r, rpc.NoRequest(func(ctx context.Context) (fsm.StoredWAL, error) {
-		stored, _, err := m.Standby.inspect(ctx, m.group())
+		var stored fsm.StoredWAL
+		err := runUnlessStalled(ctx, m.Standby.PG.WAL.CountAccesses, func(ctx context.Context) (err error) {
+			stored, _, err = m.Standby.inspect(ctx, m.group())
+			return err
+		})
+		if err != nil {
+			return fsm.StoredWAL{}, err
+		}
 		stored.LastCommit = m.Standby.observe(ctx).Replayed
-		return stored, err
+		return stored, nil
 	}))
 	archiveCall.Handle(r, func(ctx context.Context, from fsm.WALPosition) (archiveExcess, error) {
 		return m.Standby.findArchiveExcess(ctx, m.state(), from)
@@ -98,13 +105,30 @@ func (m *Member) HandleCalls() {
 		return m.Standby.isLinkTooSlow(ctx, m.state(), m.group())
 	}))
 	releaseCall.Handle(r, rpc.NoAnswer(func(ctx context.Context, end fsm.LSN) error {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		if !m.isPromised() {
-			return rpc.Refusef("the site failover was withdrawn")
-		}
-		return m.Standby.releaseExactly(ctx, m.group(), end)
+		return runUnlessStalled(ctx, m.Standby.PG.WAL.CountAccesses, func(ctx context.Context) error {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			if !m.isPromised() {
+				return rpc.Refusef("the site failover was withdrawn")
+			}
+			return m.Standby.releaseExactly(ctx, m.group(), end)
+		})
 	}))
+}
+
+// runUnlessStalled runs work for as long as it advances. Work on a disk that hangs cannot be cancelled, so it may still
+// be running after an error.
+func runUnlessStalled(ctx context.Context, readProgress func() int64, work func(context.Context) error) error {
+	return poll.WhileAdvancing(ctx, stepTimeout, readProgress, func(ctx context.Context) error {
+		result := make(chan error, 1)
+		go func() { result <- work(ctx) }()
+		select {
+		case err := <-result:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
 }
 
 // state returns the newest known state. After a restart without a Raft leader, the applied state is old or empty.

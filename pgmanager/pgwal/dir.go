@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"matriarch/fsm"
@@ -21,7 +22,13 @@ type Dir struct {
 	Host     *host.Host
 	State    *host.StateStore
 	Sessions *host.Sessions
+
+	accesses atomic.Int64
 }
+
+// CountAccesses returns how many files have been opened for a scan of the WAL, or released from the spool. The number
+// grows while such work advances.
+func (d *Dir) CountAccesses() int64 { return d.accesses.Load() }
 
 // MaxSegmentSize is the largest size of a WAL segment in bytes.
 const MaxSegmentSize = 1 << 30

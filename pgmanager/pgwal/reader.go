@@ -97,6 +97,7 @@ func (d *Dir) openReader(known fsm.Timeline, segmentSize uint64) (*timelineReade
 func (d *Dir) openTimeline(timeline fsm.Timeline, segmentSize uint64) (*timelineReader, error) {
 	h, err := d.ReadHistory(timeline)
 	open := func(start fsm.LSN) (*os.File, error) {
+		d.accesses.Add(1)
 		for _, tl := range h.TimelinesBefore(start + fsm.LSN(segmentSize)) {
 			file, err := d.Host.Account.Open(d.Host.WALPath(pgformat.SegmentName(tl, start, segmentSize)))
 			if !errors.Is(err, fs.ErrNotExist) {

@@ -68,6 +68,7 @@ func (s Spool) Peek(fetch func(path string) error) ([]byte, error) {
 
 // Release lets PostgreSQL replay a file, and replaces a partial or recycled file of that name. The call is idempotent.
 func (s Spool) Release(name string) error {
+	s.accesses.Add(1)
 	stored, target, link := s.path(name), s.Host.WALPath(name), s.path(name+".link")
 	return s.Host.Account.Do(func() error {
 		from, err := os.Stat(stored)

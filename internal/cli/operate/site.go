@@ -23,7 +23,7 @@ import (
 
 func siteCommand(f *cmdutil.Factory) *cli.Command {
 	waitFlag := func() cli.Flag {
-		return cmdutil.DurationFlag("wait", "how long to wait for the result", 15*time.Minute)
+		return cmdutil.DurationFlag("wait", "how long to wait for each step", 15*time.Minute)
 	}
 	return &cli.Command{
 		Name: "site", Usage: "check the standby site, or move the cluster there",
@@ -130,9 +130,8 @@ func switchSiteOver(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := f.ConfirmChange(c.Context, question, fsm.SiteMoveBegin{By: f.Ops.By}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(f.CancelOnInterrupt(c.Context), c.Duration("wait"))
-	defer cancel()
-	if err := siteops.SwitchOver(ctx, f.Ops, st.State, to); err != nil {
+	ctx := f.CancelOnInterrupt(c.Context)
+	if err := siteops.SwitchOver(ctx, f.Ops, st.State, to, c.Duration("wait")); err != nil {
 		return err
 	}
 	if err := siteops.AwaitReady(ctx, f.Ops, st.State); err != nil {

@@ -25,11 +25,8 @@ import (
 	"matriarch/transport/rpc"
 )
 
-const (
-	switchoverTimeout = 3 * time.Minute
-	// readyTimeout is how long the new standby site may take to become ready, in addition to two restore points.
-	readyTimeout = time.Minute
-)
+// readyTimeout is how long the new standby site may take to become ready, in addition to two restore points.
+const readyTimeout = time.Minute
 
 // CheckSwitchover returns all reasons why the cluster cannot move to a site, and the status that it has checked. That
 // status can be newer than st, because the Raft leader changes by itself after a switchover. It changes nothing.
@@ -116,27 +113,28 @@ func listGroupsToMove(s *fsm.State, to fsm.Site) (groups []fsm.Group) {
 	return groups
 }
 
-// SwitchOver moves all primaries to a site, and waits until the cluster no longer depends on the other site.
-func SwitchOver(ctx context.Context, r *ops.Runner, s *fsm.State, to fsm.Site) error {
+// SwitchOver moves all primaries to a site, and waits until the cluster no longer depends on the other site. The
+// timeout applies to each wait and to each switchover.
+func SwitchOver(ctx context.Context, r *ops.Runner, s *fsm.State, to fsm.Site, timeout time.Duration) error {
 	if sites := s.Cluster.Sites; sites.Moving || sites.Active != to {
 		if err := r.Submit(ctx, fsm.SiteMoveBegin{By: r.By}); err != nil {
 			return err
 		}
-		if err := movePrimaries(ctx, r, to); err != nil {
+		if err := movePrimaries(ctx, r, to, timeout); err != nil {
 			return fmt.Errorf("%w; the site switchover is unfinished: repeat the command, or name the other site "+
 				"with --to", err)
 		}
 	}
-	err := await(ctx, r, func(st view.Status) error { return checkIndependent(st, to) })
+	err := await(ctx, r, timeout, func(st view.Status) error { return checkIndependent(st, to) })
 	return cmp.Or(err, ops.AwaitWrites(ctx, r, readyTimeout))
 }
 
-func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site) error {
+func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site, timeout time.Duration) error {
 	for {
 		var s *fsm.State
 		var next fsm.Node
 		// All groups must be ready before the first one moves, so that queries cross the link only briefly.
-		err := await(ctx, r, func(st view.Status) (err error) {
+		err := await(ctx, r, timeout, func(st view.Status) (err error) {
 			s, next = st.State, fsm.Node{}
 			if s.PausesClients() {
 				return errors.New("a switchover or restart is in progress")
@@ -154,7 +152,7 @@ func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site) error {
 		if next.ID == "" {
 			return r.Submit(ctx, fsm.SiteMoveEnd{Site: to, By: r.By})
 		}
-		options := ops.SwitchoverOptions{Candidate: next.ID, Timeout: switchoverTimeout}
+		options := ops.SwitchoverOptions{Candidate: next.ID, Timeout: timeout}
 		plan, err := r.PlanSwitchover(s.Groups[next.Group], options)
 		if err != nil {
 			return err
@@ -197,9 +195,7 @@ func checkIndependent(st view.Status, active fsm.Site) error {
 
 // AwaitReady waits until the standby site could take over. It gives up at once if waiting cannot help.
 func AwaitReady(ctx context.Context, r *ops.Runner, s *fsm.State) (notReady error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*s.Cluster.Settings.Backups.PointEvery+readyTimeout)
-	defer cancel()
-	err := await(ctx, r, func(st view.Status) error {
+	err := await(ctx, r, 2*s.Cluster.Settings.Backups.PointEvery+readyTimeout, func(st view.Status) error {
 		sites := view.NewSites(st)
 		notReady = sites.Err()
 		if len(sites.Warnings) > 0 || slices.ContainsFunc(st.State.StandbyNodes(), st.IsKnownSilent) {
@@ -233,8 +229,10 @@ func RemoveOmittedGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupI
 	return cmp.Or(last, err)
 }
 
-// await shows the error of check as progress, until check accepts the Raft leader's status or ctx ends.
-func await(ctx context.Context, r *ops.Runner, check func(view.Status) error) error {
+// await shows the error of check as progress, until check accepts the Raft leader's status or the timeout expires.
+func await(ctx context.Context, r *ops.Runner, timeout time.Duration, check func(view.Status) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	obstacle := errors.New("no Raft leader answers")
 	err := r.WatchCluster(ctx, func(st view.Status) (bool, error) {
 		if st.Raft.Leads {
