@@ -129,7 +129,9 @@ func (r stepRunner) cloneServer(ctx context.Context) error {
 // stopServer stops PostgreSQL if it runs. It uses pg_ctl, because the server may not have Matriarch's roles.
 func (r stepRunner) stopServer(ctx context.Context) (err error) {
 	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning {
-		_, err = r.pg.Host.RunTool(ctx, "pg_ctl", "stop", "-m", "fast", "-D", r.pg.Host.DataDir)
+		seconds := fmt.Sprint(checkpointTimeout.Seconds()) // This limit replaces that of the step.
+		_, err = r.pg.Host.RunTool(context.WithoutCancel(ctx), "pg_ctl", "stop", "-m", "fast", "-t", seconds,
+			"-D", r.pg.Host.DataDir)
 	}
 	return err
 }

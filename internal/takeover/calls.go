@@ -13,9 +13,16 @@ var SurveyHost = rpc.Declare(rpc.Call[SurveyRequest, Survey]{
 	Purpose: "read Patroni's configuration and status", Allowed: rpc.AdminLevel,
 })
 
+const (
+	// stepTimeout limits a step, except for its checkpoint.
+	stepTimeout = 2 * time.Minute
+	// checkpointTimeout limits the shutdown or the promotion of a server, which includes a checkpoint.
+	checkpointTimeout = time.Hour
+)
+
 // RunStep is the RPC that carries out one step of a takeover from Patroni, or of its undo.
 var RunStep = rpc.Declare(rpc.Call[StepRequest, rpc.None]{
-	Name: "takeover_step", Timeout: 2 * time.Minute, WrapError: rpc.NameNode,
+	Name: "takeover_step", Timeout: stepTimeout + checkpointTimeout, WrapError: rpc.NameNode,
 	Purpose: "stop or start Patroni, and hand its server over", Allowed: rpc.AdminLevel, Audit: fsm.AuditTakeoverStep,
 })
 

@@ -222,7 +222,7 @@ func (j *Job) runStep(ctx context.Context, r StepRequest) error {
 	if stage := state.Cluster.Takeover.Stage; !slices.Contains(steps[r.Step].stages, stage) {
 		return rpc.Refusef("cannot %s, because the takeover is in stage %q", r.Step, stage)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), RunStep.Timeout*9/10)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stepTimeout)
 	defer cancel()
 	h, err := j.openHost(ctx)
 	if err == nil {

@@ -79,9 +79,12 @@ func (r stepRunner) promoteServer(ctx context.Context) error {
 	if err := r.pinSync(ctx); err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkpointTimeout)
+	defer cancel()
 	// Without the checkpoint, pg_rewind would not notice the new timeline.
-	isPromoted, err := r.host.RunSQL(ctx,
-		"SELECT NOT pg_is_in_recovery() OR pg_reload_conf() AND pg_promote();\nCHECKPOINT;\n")
+	isPromoted, err := r.host.RunSQL(ctx, fmt.Sprintf(
+		"SELECT NOT pg_is_in_recovery() OR pg_reload_conf() AND pg_promote(true, %.0f);\nCHECKPOINT;\n",
+		checkpointTimeout.Seconds()))
 	if err == nil && isPromoted != "t" {
 		return errors.New("the server is still in recovery: see its log")
 	}
