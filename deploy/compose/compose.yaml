@@ -12,7 +12,7 @@ x-container: &container
 x-node: &node
   <<: *container
   restart: unless-stopped
-  stop_grace_period: 3m # A primary switches over, and then PostgreSQL shuts down cleanly.
+  stop_grace_period: 30m # A switchover and a clean shutdown wait for checkpoints, which can take long.
   shm_size: 1gb # Parallel queries need more than the default of 64 MB.
   tmpfs: ["/tmp:mode=1777"]
   depends_on:

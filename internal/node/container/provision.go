@@ -25,7 +25,6 @@ import (
 
 const (
 	prepareTimeout = 30 * time.Second // for one attempt to prepare the application's role
-	applyTimeout   = 30 * time.Minute // for one attempt to apply the declaration, including a rolling restart
 	// recheckInterval is the longest time between two comparisons of the cluster with the container's files.
 	recheckInterval = 10 * time.Second
 	// pendingInterval replaces recheckInterval while the files are not in effect.
@@ -133,8 +132,6 @@ func (p *provisioner) applyDeclaration(ctx context.Context, r *ops.Runner, statu
 	if p.failure != nil && time.Now().Before(p.retryAt) {
 		return p.failure
 	}
-	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
-	defer cancel()
 	err = p.applier.Apply(ctx, r, status, d)
 	if err == nil {
 		p.log.Info("applied the declaration")

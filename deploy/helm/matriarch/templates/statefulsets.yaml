@@ -32,7 +32,7 @@ spec:
     spec:
       {{- include "matriarch.pod" $ | nindent 6 }}
       serviceAccountName: {{ include "matriarch.serviceAccountName" $ | quote }}
-      terminationGracePeriodSeconds: {{ add $.Values.stopWaitSeconds 180 }}
+      terminationGracePeriodSeconds: {{ add $.Values.stopWaitSeconds 1800 }} # Checkpoints can take long.
       priorityClassName: {{ $.Values.priorityClassName | quote }}
       nodeSelector: {{ toJson $values.nodeSelector }}
       tolerations: {{ toJson $values.tolerations }}
