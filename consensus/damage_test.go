@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/test/harness/full"
 )
 
 const damageMarker = "marker"
@@ -151,7 +152,11 @@ func TestVerifiedStoreNeverPanics(t *testing.T) {
 	dir, intact := writeRaftDir(t)
 	random, page := rand.New(rand.NewPCG(1, 1)), os.Getpagesize()
 	used, detected := len(bytes.TrimRight(intact, "\x00"))/page+1, 0
-	for range 400 {
+	changes := 60
+	if full.Enabled() {
+		changes = 400
+	}
+	for range changes {
 		content := slices.Clone(intact)
 		for range 1 + random.IntN(3) {
 			content[random.IntN(used)*page+random.IntN(16<<random.IntN(9))] ^= 1 << random.IntN(8)
@@ -163,10 +168,12 @@ func TestVerifiedStoreNeverPanics(t *testing.T) {
 			continue
 		}
 		must(t, err)
-		must(t, reopen(t, nil, dir).Close())
+		s, err := openStore(dir)
+		must(t, err)
+		must(t, s.Close())
 	}
-	if detected == 0 || detected == 400 {
-		t.Errorf("%d of 400 changes were detected", detected)
+	if detected == 0 || detected == changes {
+		t.Errorf("%d of %d changes were detected", detected, changes)
 	}
 }
 

@@ -13,17 +13,18 @@ import (
 	"pgregory.net/rapid"
 )
 
+// reopen closes s, if there is one, and opens the store without the child process that verifies it.
 func reopen(t interface{ Fatal(...any) }, s *store, dir string) *store {
 	if s != nil {
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	s, err := openStore(dir)
+	b, err := openBolt(dir, false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s
+	return newStore(b)
 }
 
 func readVote(t interface{ Fatal(...any) }, s *store) (uint64, string) {

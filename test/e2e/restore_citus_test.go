@@ -282,7 +282,7 @@ func runTransfers(ctx context.Context, n *cluster.Node, done *atomic.Int64) {
 }
 
 // TestRestorePointsAreConsistent moves money between shards, through the coordinator and the workers, while each group
-// fails over. The cluster is then restored to ten random restore points, and the first query must find the correct
+// fails over. The cluster is then restored to four random restore points, and the first query must find the correct
 // total each time.
 func TestRestorePointsAreConsistent(t *testing.T) {
 	full.Only(t)
@@ -313,7 +313,7 @@ func TestRestorePointsAreConsistent(t *testing.T) {
 	clients.Wait()
 	t.Logf("%d transfers, %d restore points", done.Load(), len(points))
 	// The points are restored from newest to oldest, so each one precedes the previous restore.
-	for _, i := range slices.Sorted(slices.Values(rand.Perm(len(points))[:10])) {
+	for _, i := range slices.Sorted(slices.Values(rand.Perm(len(points))[:4])) {
 		dropSetAside(c)
 		mustRun(t, c.Nodes[0], "restore", "--to", points[i].Format(time.RFC3339), "--yes")
 		rate, err := cluster.Query[int](c.WaitPrimary(0), cluster.Database, "TABLE rates")

@@ -27,7 +27,7 @@ type reporter interface {
 	Logf(format string, args ...any)
 }
 
-// watchdog ends a test that hangs, and tells whether a test that has failed was short of CPU time.
+// watchdog ends a test that hangs, and reports whether a test that has failed was short of CPU time.
 type watchdog struct {
 	mu           sync.Mutex
 	lastProgress time.Time
@@ -90,7 +90,7 @@ type stall struct {
 	length time.Duration
 }
 
-// explainFailure tells the reader of a failed test whether the stall may be the cause. The test still fails. The
+// explainFailure adds to the log of a failed test whether the stall may be the cause. The test still fails. The
 // summary of test/runner shows the attribute.
 func (s stall) explainFailure(t reporter) {
 	if !t.Failed() {

@@ -73,7 +73,7 @@ func (b *Binary) Prepare(t *testing.T) (obstacle error) {
 	return b.obstacle
 }
 
-// isInstrumented reports whether this binary was built with -race or -cover, which the other binary would lack.
+// isInstrumented reports whether this binary was built with -race or -cover, unlike the other binary.
 func isInstrumented() bool {
 	info, ok := debug.ReadBuildInfo()
 	isRace := ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
