@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
@@ -14,30 +15,52 @@ import (
 // one retransmission by TCP (200 ms) on a link with a round trip of 100 ms.
 func heartbeatInterval(leaderLease time.Duration) time.Duration { return leaderLease * 2 / 5 }
 
-// heartbeatPacer delays the leader's heartbeats to voters. The library sends one every 50 to 100 ms, even right after
-// another message. These heartbeats would be the largest cost of an idle cluster.
+// heartbeatPacer records which messages of the leader its peers have accepted, and delays its heartbeats to voters. The
+// library sends one every 50 to 100 ms, even right after another message. These heartbeats would be the largest cost of
+// an idle cluster.
 type heartbeatPacer struct {
 	interval time.Duration // the longest time between two messages to a voter; 0 disables pacing
-	sentAt   sync.Map      // by raft.ServerID: when the last message that the peer accepted was sent
 	// leadsIn reports whether this node is the Raft leader in the given term.
 	leadsIn func(term uint64) bool
+
+	mu       sync.Mutex
+	accepted map[raft.ServerID]acceptedMessage
+}
+
+// acceptedMessage describes the newest message that a peer has accepted.
+type acceptedMessage struct {
+	term   uint64
+	sentAt time.Time
 }
 
 // recordAccepted notes that a peer has accepted a message. Such a message has the effect of a heartbeat: it restarts
 // the peer's election timeout, and counts for the leader lease.
-func (p *heartbeatPacer) recordAccepted(id raft.ServerID, sentAt time.Time) {
-	p.sentAt.Store(id, sentAt)
+func (p *heartbeatPacer) recordAccepted(id raft.ServerID, term uint64, sentAt time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.accepted == nil {
+		p.accepted = map[raft.ServerID]acceptedMessage{}
+	}
+	if sentAt.After(p.accepted[id].sentAt) { // On a slow disk, entries are answered after later heartbeats.
+		p.accepted[id] = acceptedMessage{term, sentAt}
+	}
+}
+
+func (p *heartbeatPacer) getLastAccepted(id raft.ServerID) acceptedMessage {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.accepted[id]
 }
 
 // awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errLeadershipEnded if the leadership
 // of the given term has ended during the wait, because the heartbeat would then only delay the next election.
 func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term uint64) error {
 	for {
-		sentAt, ok := p.sentAt.Load(id)
-		if !ok {
+		sentAt := p.getLastAccepted(id).sentAt
+		if sentAt.IsZero() {
 			return nil
 		}
-		delay := untilRoundedDown(sentAt.(time.Time).Add(p.interval), p.interval)
+		delay := untilRoundedDown(sentAt.Add(p.interval), p.interval)
 		if delay <= 0 || !poll.Sleep(ctx, delay) {
 			return nil
 		}
@@ -51,4 +74,68 @@ func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term u
 // similar times are thus sent together, and the leader wakes up only once for them.
 func untilRoundedDown(latest time.Time, step time.Duration) time.Duration {
 	return time.Until(latest) - latest.Sub(latest.Truncate(step))
+}
+
+// confirmLeadership waits until a majority of the voters has accepted a message of this term that was sent after the
+// call. Any leader of a later term is then elected after the call began. This is the ReadIndex check in section 6.4 of
+// Ongaro's dissertation, and it needs no disk. The error wraps errNotLeading.
+func (t *term) confirmLeadership(ctx context.Context) error {
+	for since := time.Now(); ; {
+		accepted := t.n.net.voterAccepted.wait()
+		hasMajority := t.hasMajorityAcceptedAfter(since)
+		if !t.n.leadsIn(t.number) || t.n.isLogStalled() { // The leader counts itself, so this check comes second.
+			return errNotLeading
+		}
+		if hasMajority {
+			return nil
+		}
+		select {
+		case <-accepted:
+		case <-t.done:
+			return errNotLeading
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", errNotLeading, ctx.Err())
+		}
+	}
+}
+
+func (t *term) hasMajorityAcceptedAfter(since time.Time) bool {
+	voters, confirmed := 0, 0
+	for _, server := range t.servers() {
+		if server.Suffrage != raft.Voter {
+			continue
+		}
+		voters++
+		last := t.n.net.heartbeats.getLastAccepted(server.ID)
+		if server.ID == raft.ServerID(t.n.cfg.ID) || last.term == t.number && last.sentAt.After(since) {
+			confirmed++
+		}
+	}
+	return confirmed > voters/2
+}
+
+// heartbeatPatience is how long a heartbeat waits for a follower's write to its Raft log.
+const heartbeatPatience = 20 * time.Millisecond
+
+// handleHeartbeat passes an incoming heartbeat to Raft's main goroutine. If that goroutine waits for the disk,
+// handleHeartbeat accepts a heartbeat of the current term itself, so that a slow disk does not depose the leader.
+func (n *Node) handleHeartbeat(ctx context.Context, rpc raft.RPC) {
+	if !n.logCheck.admit(rpc) {
+		return
+	}
+	term := rpc.Command.(*raft.AppendEntriesRequest).Term
+	for {
+		select {
+		case n.net.admitted <- rpc:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(heartbeatPatience):
+		}
+		// Raft raises its term before it grants a vote, so this node has voted in no later term.
+		if rf := n.raft.Load(); rf != nil && n.store.writes.isWriting() && rf.CurrentTerm() == term {
+			rpc.Respond(&raft.AppendEntriesResponse{Term: term, Success: true}, nil)
+			return
+		}
+	}
 }

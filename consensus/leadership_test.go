@@ -115,12 +115,14 @@ func TestOpenPrimariesShareAnEntry(t *testing.T) {
 		for id, g := range s.Groups {
 			wg.Go(func() {
 				k := lease.Keepalive{Node: g.Lease.Holder, Instance: "i", Group: id, Epoch: g.Epoch}
-				if a, err := l.Keepalive(t.Context(), k); !a.Held || a.Index != s.Index+1 {
-					t.Errorf("group %d after entry %d: %+v, %v", id, s.Index, a, err)
+				if a, err := l.Keepalive(t.Context(), k); !a.Held {
+					t.Errorf("group %d: %+v, %v", id, a, err)
 				}
 			})
 		}
 		wg.Wait()
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, s.Index+1, l.State().Index)
 	})
 }
 

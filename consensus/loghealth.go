@@ -61,7 +61,7 @@ func (n *Node) LogCondition() fsm.Condition {
 	switch {
 	case h.writeError != nil && time.Since(h.failedSince) >= unwritableAfter:
 		return fsm.RaftLogUnwritable.With(n.cfg.Dir, h.writeError)
-	case n.store.writes.exceeds(unwritableAfter):
+	case n.store.writes.isStalledFor(unwritableAfter):
 		return fsm.RaftLogHangs.With(n.cfg.Dir)
 	case n.State().Index < h.awaitedIndex && h.lateAnswers >= behindAnswers &&
 		time.Since(h.awaitedSince) >= behindAfter:

@@ -185,11 +185,7 @@ func (c *logCheck) filterMessages(ctx context.Context, in <-chan raft.RPC, out c
 		case <-ctx.Done():
 			return
 		}
-		if err := c.admitMessage(rpc.Command); err != nil {
-			if m, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
-				c.sender.Store(fsm.NodeID(m.ID))
-			}
-			go refuseMessage(rpc, err)
+		if !c.admit(rpc) {
 			continue
 		}
 		select {
@@ -198,6 +194,19 @@ func (c *logCheck) filterMessages(ctx context.Context, in <-chan raft.RPC, out c
 			return
 		}
 	}
+}
+
+// admit reports whether Raft may handle an incoming message. If not, it answers the message with an error.
+func (c *logCheck) admit(rpc raft.RPC) bool {
+	err := c.admitMessage(rpc.Command)
+	if err == nil {
+		return true
+	}
+	if m, ok := rpc.Command.(*raft.AppendEntriesRequest); ok {
+		c.sender.Store(fsm.NodeID(m.ID))
+	}
+	go refuseMessage(rpc, err)
+	return false
 }
 
 func refuseMessage(rpc raft.RPC, err error) {

@@ -43,6 +43,7 @@ type network struct {
 	isAddingVoter bool                                       // voters must stay nil until the change has ended
 	sendLocks     sync.Map                                   // by raft.ServerID: a channel used as a mutex
 	transferTerms sync.Map                                   // by raft.ServerID: the term of the last transfer to it
+	voterAccepted signal                                     // fires when a voter has accepted a message
 	wakeAll       signal                                     // ends the delay of all messages to non-voters
 
 	admitted chan raft.RPC // incoming messages after filterMessages; nil if nothing is filtered
@@ -66,8 +67,8 @@ func (t *network) Consumer() <-chan raft.RPC {
 	return t.admitted
 }
 
-// SetHeartbeatHandler does nothing, so that Raft's main goroutine handles heartbeats too. The library's fast path
-// changes the state and the term concurrently with that goroutine (hashicorp/raft#695).
+// SetHeartbeatHandler ignores the library's fast path for heartbeats, which changes the state and the term concurrently
+// with Raft's main goroutine (hashicorp/raft#695). Node.handleHeartbeat takes its place.
 func (*network) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // EncodePeer implements raft.Transport. It returns the node's UUID, which serves as the node's Raft address. Raft
@@ -110,7 +111,10 @@ func (t *network) AppendEntries(
 	}
 	t.contacts.recordAnswer(id, req, resp)
 	if resp.Success {
-		t.heartbeats.recordAccepted(id, sentAt)
+		t.heartbeats.recordAccepted(id, req.Term, sentAt)
+		if t.hasVote(id) {
+			t.voterAccepted.fire()
+		}
 	}
 	return nil
 }

@@ -52,19 +52,21 @@ type Config struct {
 	OnChange func(prev, next *fsm.State)
 	// OnTick is called on the leader with the commit latency of each log entry. It must not block.
 	OnTick func(time.Duration)
+	// CountDiskWrites returns the number of writes that the disk of Dir has completed. It must not block.
+	CountDiskWrites func() uint64
 	// OnWrite is called before entries are written to the log. Tests block in it to simulate a hanging disk.
 	OnWrite func()
 	// Lead runs while this node leads, and must return when ctx ends.
 	Lead func(ctx context.Context, l Leadership)
 }
 
-// Timing holds Raft's timeouts and snapshot settings, which tests and hosts with slow disks may change. A zero field
-// means the default that its comment gives.
+// Timing holds Raft's timeouts and snapshot settings, which tests may change. A zero field means the default that its
+// comment gives.
 type Timing struct {
 	Heartbeat, Election, Lease time.Duration // Raft's timeouts, 500 ms each; Lease is the leader lease
 	Commit                     time.Duration // 1 s: the commit index is resent after once to twice this time
 	Transport                  time.Duration // 2 s: for one message between peers
-	LogWrite                   time.Duration // 1 s: a leader whose log write takes longer stops sending
+	LogWrite                   time.Duration // 3 s: a leader whose log write stalls for longer stops sending
 	SnapshotEvery              time.Duration // 2 min: between checks of SnapshotThreshold
 	SnapshotThreshold          uint64        // 1024 new entries cause a snapshot
 	TrailingLogs               uint64        // 2048 entries are kept after a snapshot
@@ -76,7 +78,7 @@ func (t Timing) withDefaults() Timing {
 	t.Lease = cmp.Or(t.Lease, t.Heartbeat)
 	t.Commit = cmp.Or(t.Commit, time.Second)
 	t.Transport = cmp.Or(t.Transport, 2*time.Second)
-	t.LogWrite = cmp.Or(t.LogWrite, time.Second)
+	t.LogWrite = cmp.Or(t.LogWrite, 3*time.Second)
 	t.SnapshotEvery = cmp.Or(t.SnapshotEvery, 2*time.Minute)
 	t.SnapshotThreshold = cmp.Or(t.SnapshotThreshold, 1024)
 	t.TrailingLogs = cmp.Or(t.TrailingLogs, 2048)
@@ -111,6 +113,7 @@ type Node struct {
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 	transferMu   sync.RWMutex               // write-locked by automatic transfers, read-locked by Leadership.Pin
 
+	lastLeaderTerm atomic.Uint64             // the last term in which this node knew a leader, or else its term at the start
 	hasKnownLeader atomic.Bool               // This node has followed a leader, or has led, since it started.
 	leaderLostAt   atomic.Pointer[time.Time] // nil while this node follows or leads
 	outageEndedAt  atomic.Pointer[time.Time] // when this node saw its first leader, or the first after a lease TTL
@@ -130,6 +133,7 @@ func Open(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	st.writes.countDiskWrites = cfg.CountDiskWrites
 	if cfg.OnWrite != nil {
 		write := st.write
 		st.write = func(logs []*raft.Log) error { cfg.OnWrite(); return write(logs) }
@@ -213,6 +217,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, peers.Close())
 	}
+	n.lastLeaderTerm.Store(rf.CurrentTerm())
 	n.raft.Store(rf)
 	g, err := n.startGossip(base)
 	if err != nil {
@@ -254,9 +259,10 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	}
 	n.net.admitted = make(chan raft.RPC)
 	go n.logCheck.filterMessages(peers.ctx, n.net.NetworkTransport.Consumer(), n.net.admitted)
+	n.net.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) { n.handleHeartbeat(peers.ctx, rpc) })
 	peers.extraTimeout = func(to raft.ServerID) time.Duration {
 		if n.net.hasVote(to) || !n.State().IsLarge() {
-			return 0
+			return n.electionTimeout() - t.Election
 		}
 		// No commit waits for a non-voter, and each timeout costs a busy leader a new TLS handshake.
 		return 4 * t.Transport

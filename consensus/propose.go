@@ -31,7 +31,7 @@ var (
 )
 
 const (
-	attemptTimeout = 3 * time.Second // for one try through one node
+	attemptTimeout = 3 * time.Second // for one try through one node, unless commits are slow
 	firstWait      = 20 * time.Millisecond
 	longestWait    = 250 * time.Millisecond
 	codeUnknown    = "unknown_outcome"
@@ -61,10 +61,13 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 
 // retry calls attempt, with backoff, until it succeeds, fails permanently, or ctx ends.
 func (n *Node) retry(ctx context.Context, attempt func(context.Context) error) error {
-	mayBeApplied := false
+	mayBeApplied, timeout := false, attemptTimeout
 	for wait := firstWait; ; wait = min(2*wait, longestWait) {
-		actx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		actx, cancel := n.untilElection(ctx, timeout)
 		err := attempt(actx)
+		if errors.Is(actx.Err(), context.DeadlineExceeded) { // The commit may need longer, on slow disks.
+			timeout = min(2*timeout, maxWriteTime)
+		}
 		cancel()
 		switch {
 		case err == nil:
@@ -84,6 +87,21 @@ func (n *Node) retry(ctx context.Context, attempt func(context.Context) error) e
 		}
 		return fmt.Errorf("%w (%w)", ErrNoLeader, err)
 	}
+}
+
+// untilElection returns a context for a request to the present leader. The context ends when another leader becomes
+// known, or after the timeout. The caller must call cancel.
+func (n *Node) untilElection(ctx context.Context, timeout time.Duration) (_ context.Context, cancel func()) {
+	ctx, cancel = context.WithTimeout(ctx, timeout)
+	elected := n.elected.wait()
+	go func() {
+		select {
+		case <-elected:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
 }
 
 func (n *Node) proposeOnce(ctx context.Context, data []byte) (fsm.Result, error) {
@@ -147,16 +165,8 @@ func (n *Node) Keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	if t := n.workingTerm(); t != nil {
 		return t.keepalive(ctx, k)
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := n.untilElection(ctx, maxWriteTime)
 	defer cancel()
-	elected := n.elected.wait()
-	go func() {
-		select {
-		case <-elected:
-			cancel()
-		case <-ctx.Done():
-		}
-	}()
 	answer, err := askLeader(ctx, n, keepaliveCall, k)
 	if err == nil {
 		n.store.health.recordAnswer(n.State().Index, answer.Index)
@@ -238,7 +248,7 @@ func (n *Node) workingTerm() *term {
 // isLogStalled reports whether a write to the Raft log hangs, or the application of an entry does. A leader is then
 // replaced, but may not learn of that.
 func (n *Node) isLogStalled() bool {
-	return n.store.writes.exceeds(n.cfg.Timing.LogWrite) || n.applies.exceeds(n.cfg.Timing.LogWrite)
+	return n.store.writes.isStalledFor(n.cfg.Timing.LogWrite) || n.applies.isStalledFor(n.cfg.Timing.LogWrite)
 }
 
 // leader returns the leader that Raft knows, or "".

@@ -169,18 +169,3 @@ func (s *store) exitOnError(err error) error {
 	}
 	return err
 }
-
-// writeTimer tracks the duration of the current write.
-type writeTimer struct{ since atomic.Pointer[time.Time] }
-
-func (b *writeTimer) begin() (end func()) {
-	now := time.Now()
-	b.since.Store(&now)
-	return func() { b.since.Store(nil) }
-}
-
-// exceeds reports whether a write has been in progress for more than d.
-func (b *writeTimer) exceeds(d time.Duration) bool {
-	t := b.since.Load()
-	return t != nil && time.Since(*t) > d
-}

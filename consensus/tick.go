@@ -13,13 +13,14 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/util/poll"
 )
 
 const (
 	tickWindow        = 5 * time.Millisecond  // keepalives this close together share an entry
 	tickPerNode       = 50 * time.Microsecond // widens tickWindow per node, as all nodes store every entry
 	nodesPerTurn      = 256                   // nodes that send their keepalives at the same moment
-	enqueueTimeout    = time.Second           // for Raft's main goroutine to take an entry
+	enqueueTimeout    = maxWriteTime          // for Raft's main goroutine to take an entry
 	lsnReportInterval = 4 * time.Second       // how often a node's mere WAL progress is replicated
 	lsnReportSpacing  = 50 * time.Millisecond // widens lsnReportInterval per node, for large clusters
 	observationTime   = 10 * time.Millisecond // for an agent to observe its server
@@ -27,8 +28,8 @@ const (
 )
 
 // term is the Raft leader's state for one term. It is created once the new leader has applied all earlier log entries.
-// Its event loop (the method run) is the only goroutine that appends commands to the log and tracks the lease
-// deadlines.
+// Its event loop (the method run) is the only goroutine that appends commands to the log and expires leases. No
+// keepalive waits for that loop, because the loop waits for the disk.
 type term struct {
 	n           *Node
 	number      uint64
@@ -39,22 +40,24 @@ type term struct {
 	formerLeader        *fsm.NodeID // the leader before this one, if known
 	formerLeaderContact time.Time   // the time of that leader's last message, or later
 
-	keepalives  chan pendingKeepalive
+	batchGrown  poll.Signal
 	proposals   chan proposal
 	entriesDone chan entryDone
 	done        chan struct{} // closed when the loop has ended and every entry's outcome is known
 
 	// Only the event loop uses the following fields.
-	lessor              *lease.Lessor
-	batch               []pendingKeepalive
-	seq                 uint64                    // the number of entries appended in this term
-	isCommitUnannounced bool                      // no entry has been appended since the commit of a change
-	expiring            map[fsm.GroupID]time.Time // zero while an Expire is pending; after a failure, when to retry
-	firstKeepalives     map[fsm.GroupID]fsm.Epoch // the epochs whose first keepalive has arrived
-	lsnAt               map[fsm.NodeID]time.Time  // when each node's report was last replicated
+	seq                 uint64                   // the number of entries appended in this term
+	isTickDue           bool                     // the timer for the next tick is running
+	isCommitUnannounced bool                     // no entry has been appended since the commit of a change
+	lsnAt               map[fsm.NodeID]time.Time // when each node's report was last replicated
 
-	mu             sync.Mutex
-	lastKeepalives map[fsm.NodeID]ReceivedKeepalive
+	mu              sync.Mutex
+	lessor          *lease.Lessor
+	expiring        map[fsm.GroupID]time.Time      // zero while an Expire is pending; after a failure, when to retry
+	batch           map[fsm.NodeID]lease.Keepalive // the keepalives for the next tick
+	firstKeepalives map[fsm.GroupID]fsm.Epoch      // the epochs whose first keepalive has arrived
+	newlyGranted    []fsm.GroupID                  // the groups whose first keepalive is in the batch
+	lastKeepalives  map[fsm.NodeID]ReceivedKeepalive
 }
 
 // ReceivedKeepalive is a node's keepalive as the Raft leader received it, with its time of arrival.
@@ -63,12 +66,6 @@ type ReceivedKeepalive struct {
 	Instance string
 	Report   fsm.Report
 	Lags     map[fsm.NodeID]lease.Lag
-}
-
-type pendingKeepalive struct {
-	lease.Keepalive
-	received lease.Stamp
-	reply    chan outcome
 }
 
 type proposal struct {
@@ -95,11 +92,11 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 	return &term{
 		n: n, number: number, rf: rf, ready: time.Now(), formerLeader: n.formerLeader.Swap(nil),
 		formerLeaderContact: rf.LastContact(),
-		keepalives:          make(chan pendingKeepalive), proposals: make(chan proposal),
+		batchGrown:          poll.NewSignal(), proposals: make(chan proposal),
 		entriesDone: make(chan entryDone), done: make(chan struct{}),
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
-		firstKeepalives: map[fsm.GroupID]fsm.Epoch{},
-		lsnAt:           map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
+		firstKeepalives: map[fsm.GroupID]fsm.Epoch{}, batch: map[fsm.NodeID]lease.Keepalive{},
+		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
 	}
 }
 
@@ -118,32 +115,28 @@ func (t *term) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case b := <-t.keepalives:
-			t.batch = append(t.batch, b)
+		case <-t.batchGrown:
 			switch {
-			case t.isFirstKeepalive(b): // A new primary is waiting for the answer.
-				t.tick(ctx, &wg, b.Group)
-			case len(t.batch) == 1:
+			case t.hasFirstKeepalive(): // A new primary is waiting for the log.
+				t.tick(ctx, &wg)
+			case !t.isTickDue:
+				t.isTickDue = true
 				window.Reset(max(tickWindow, time.Duration(len(t.n.State().Nodes))*tickPerNode))
 			}
 			continue // A keepalive shortens no lease, and checking all leases for each one would take quadratic time.
 		case <-window.C:
-			if len(t.batch) > 0 {
-				t.tick(ctx, &wg)
-			}
+			t.isTickDue = false
+			t.tick(ctx, &wg)
 		case p := <-t.proposals:
 			t.append(ctx, &wg, p.data, entryDone{isUrgent: true, changed: p.changed}, func(o outcome) { p.reply <- o })
 		case s := <-t.entriesDone:
-			switch {
-			case s.expire != nil && s.failed: // Raft refuses every entry during a leadership transfer.
-				t.expiring[*s.expire] = time.Now().Add(expireRetryDelay)
-			case s.expire != nil:
-				delete(t.expiring, *s.expire)
+			if s.expire != nil {
+				t.onExpireDone(*s.expire, s.failed)
 			}
 			// Followers learn the commit index from the next entry. Send an empty tick, unless a tick is due anyway.
 			// If later entries are pending, one empty tick follows the last of them.
 			t.isCommitUnannounced = t.isCommitUnannounced || s.isUrgent || len(s.changed) > 0
-			if t.isCommitUnannounced && s.seq == t.seq && len(t.batch) == 0 {
+			if t.isCommitUnannounced && s.seq == t.seq && !t.isTickDue {
 				t.announceCommit(ctx, &wg)
 			}
 		case <-expiry.C:
@@ -157,17 +150,23 @@ func (t *term) announceCommit(ctx context.Context, wg *sync.WaitGroup) {
 	t.append(ctx, wg, encode(fsm.Tick{}), entryDone{}, func(outcome) {})
 }
 
-// isFirstKeepalive reports whether b is the first keepalive that this leader has received for a newly granted lease.
-// Such a keepalive is urgent, because the new primary cannot accept writes until it has the answer. The function
-// returns true only once for each epoch.
-func (t *term) isFirstKeepalive(b pendingKeepalive) bool {
-	g, ok := t.n.State().Groups[b.Group]
-	if !ok || g.IsOpen() || b.Epoch.IsZero() || g.Lease.Epoch != b.Epoch || g.Lease.Holder != b.Node ||
-		t.firstKeepalives[b.Group] == b.Epoch {
+// isFirstKeepalive reports whether k is the first keepalive that this leader has received for a newly granted lease.
+// Its tick is urgent, because the new primary cannot accept writes until its state is as new as the answer. The function
+// returns true only once for each epoch. The caller holds t.mu.
+func (t *term) isFirstKeepalive(s *fsm.State, k lease.Keepalive) bool {
+	g, ok := s.Groups[k.Group]
+	if !ok || g.IsOpen() || k.Epoch.IsZero() || g.Lease.Epoch != k.Epoch || g.Lease.Holder != k.Node ||
+		t.firstKeepalives[k.Group] == k.Epoch {
 		return false
 	}
-	t.firstKeepalives[b.Group] = b.Epoch
+	t.firstKeepalives[k.Group] = k.Epoch
 	return true
+}
+
+func (t *term) hasFirstKeepalive() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.newlyGranted) > 0
 }
 
 // append submits an entry to Raft without waiting for the commit. When the entry is committed or has failed, another
@@ -220,31 +219,27 @@ func awaitOutcome(f raft.ApplyFuture) outcome {
 		ErrUnknownOutcome)}
 }
 
-// tick appends one Raft log entry for all keepalives in the current batch. It extends their leases without waiting for
-// the commit, because expiring a lease too late is always safe. The last argument lists the groups whose members should
-// receive the entry without delay.
-func (t *term) tick(ctx context.Context, wg *sync.WaitGroup, changed ...fsm.GroupID) {
-	s, batch := t.n.State(), t.batch
-	t.batch = nil
-	t.lessor.SyncWithState(t.n.cfg.Clock(), s)
-	reports := map[fsm.NodeID]fsm.Report{}
-	for _, b := range batch {
-		if g, ok := s.Groups[b.Group]; ok && g.Lease.Holder == b.Node {
-			t.lessor.Renew(b.received, g, b.Epoch, b.Instance)
-		}
-		if isReportUrgent(s, b.Keepalive) || t.isProgressDue(s, b.Keepalive) {
-			if !b.Report.EqualIgnoringProgress(s.Nodes[b.Node].Report) {
-				changed = append(changed, b.Group)
+// tick appends one Raft log entry with the reports of the batched keepalives. The entry also shows the other nodes that
+// their state is current, and which earlier entries are committed.
+func (t *term) tick(ctx context.Context, wg *sync.WaitGroup) {
+	t.mu.Lock()
+	batch, changed := t.batch, t.newlyGranted
+	t.batch, t.newlyGranted = map[fsm.NodeID]lease.Keepalive{}, nil
+	t.mu.Unlock()
+	if len(batch) == 0 && !t.isCommitUnannounced {
+		return
+	}
+	s, reports := t.n.State(), map[fsm.NodeID]fsm.Report{}
+	for id, k := range batch {
+		if isReportUrgent(s, k) || t.isProgressDue(s, k) {
+			if !k.Report.EqualIgnoringProgress(s.Nodes[id].Report) {
+				changed = append(changed, k.Group)
 			}
-			reports[b.Node] = b.Report
-			t.lsnAt[b.Node] = time.Now()
+			reports[id] = k.Report
+			t.lsnAt[id] = time.Now()
 		}
 	}
-	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{changed: changed}, func(o outcome) {
-		for _, b := range batch {
-			b.reply <- o
-		}
-	})
+	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{changed: changed}, func(outcome) {})
 }
 
 // isReportUrgent reports whether the status report in a keepalive must be written to the Raft log immediately.
@@ -269,66 +264,102 @@ func (t *term) isProgressDue(s *fsm.State, k lease.Keepalive) bool {
 
 // expire proposes an Expire for every lease whose deadline has passed, and returns the time until the next check.
 func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
+	expired, wait := t.beginExpiries()
+	for _, e := range expired {
+		t.n.cfg.Log.Warn("expiring the primary's lease: the primary did not renew it in time",
+			"group", e.Group, "epoch", e.Epoch.String())
+		s := entryDone{changed: []fsm.GroupID{e.Group}, expire: &e.Group}
+		t.append(ctx, wg, encode(e), s, func(outcome) {})
+	}
+	return wait
+}
+
+// beginExpiries returns the commands for the leases whose deadline has passed, and the time until the next check. These
+// leases cannot be renewed from now on, unless their commands fail.
+func (t *term) beginExpiries() (expired []fsm.Expire, wait time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	now := t.n.cfg.Clock()
 	t.lessor.SyncWithState(now, t.n.State())
 	maps.DeleteFunc(t.expiring, func(_ fsm.GroupID, again time.Time) bool {
 		return !again.IsZero() && time.Until(again) <= 0
 	})
 	for _, e := range t.lessor.Expired(now) {
-		if _, waits := t.expiring[e.Group]; waits {
-			continue
+		if _, waits := t.expiring[e.Group]; !waits {
+			t.expiring[e.Group] = time.Time{}
+			expired = append(expired, e)
 		}
-		t.expiring[e.Group] = time.Time{}
-		t.n.cfg.Log.Warn("expiring the primary's lease: the primary did not renew it in time",
-			"group", e.Group, "epoch", e.Epoch.String())
-		s := entryDone{changed: []fsm.GroupID{e.Group}, expire: &e.Group}
-		t.append(ctx, wg, encode(e), s, func(outcome) {})
 	}
 	wait, ok := t.lessor.Next(now)
 	switch {
 	case !ok:
-		return time.Second
+		return expired, time.Second
 	case len(t.expiring) > 0:
-		return max(wait, expireRetryDelay)
+		return expired, max(wait, expireRetryDelay)
 	}
-	return max(wait, time.Millisecond)
+	return expired, max(wait, time.Millisecond)
 }
 
-// keepalive returns the answer to k. It first adds k to the next tick and waits for that tick's commit if k renews a
-// lease, has an urgent report, or is its node's first keepalive in a renewal interval.
+func (t *term) onExpireDone(g fsm.GroupID, hasFailed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if hasFailed { // Raft refuses every entry during a leadership transfer.
+		t.expiring[g] = time.Now().Add(expireRetryDelay)
+	} else {
+		delete(t.expiring, g)
+	}
+}
+
+// keepalive returns the answer to k, and never waits for a disk. If k renews a lease, has an urgent report, or is its
+// node's first keepalive in a renewal interval, it joins the next tick, and the voters must confirm the leadership.
 func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	k.Report = k.Report.Sanitized() // A report that differs from the state's copy is replicated again and again.
-	b := pendingKeepalive{Keepalive: k, received: t.n.cfg.Clock(), reply: make(chan outcome, 1)}
 	s := t.n.State()
-	if active := s.Cluster.ActiveProtocol; active < fsm.Protocol {
-		b.Report = fsm.WithoutNewerFields(k.Report, active)
-	}
 	t.mu.Lock()
 	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
 	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report, Lags: k.Lags}
 	t.mu.Unlock()
+	if active := s.Cluster.ActiveProtocol; active < fsm.Protocol {
+		k.Report = fsm.WithoutNewerFields(k.Report, active)
+	}
 	schedule := scheduleOf(s, k.Group)
 	isRenewalTime := schedule.HasComeDue(lease.RenewalInterval(schedule.TTL), sincePrevious)
-	if k.Epoch.IsZero() && !isRenewalTime && !isReportUrgent(s, b.Keepalive) {
-		return t.answer(b, s), nil
+	if k.Epoch.IsZero() && !isRenewalTime && !isReportUrgent(s, k) {
+		return t.answer(k, s, false), nil
 	}
-	o, err := sendAndWait(ctx, t, t.keepalives, b, b.reply)
-	if err != nil {
+	committed := t.rf.CommitIndex() // A follower may have applied more entries than this node.
+	s, isRenewed := t.acceptKeepalive(k)
+	if err := t.confirmLeadership(ctx); err != nil {
 		return lease.KeepaliveAnswer{}, err
 	}
-	return t.answer(b, o.State), nil
+	answer := t.answer(k, s, isRenewed)
+	answer.Index = max(answer.Index, committed)
+	return answer, nil
 }
 
-// answer builds the answer to a keepalive. If the keepalive names a lease, the state s must be the one right after the
-// keepalive's own log entry.
-func (t *term) answer(b pendingKeepalive, s *fsm.State) lease.KeepaliveAnswer {
-	l, held := lease.Answer(s, b.Group, b.Node, b.Instance, b.Epoch)
-	_, removed := s.Removed[b.Node]
-	schedule := scheduleOf(s, b.Group)
+// acceptKeepalive adds k to the next tick, and renews the lease that k names. It returns the state in which it has
+// judged the lease. Expiring a lease too late is always safe, so the renewal need not be undone if k gets no answer.
+func (t *term) acceptKeepalive(k lease.Keepalive) (s *fsm.State, isRenewed bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s = t.n.State() // This state includes every Expire that is no longer listed in t.expiring.
+	t.batch[k.Node] = k
+	if t.isFirstKeepalive(s, k) {
+		t.newlyGranted = append(t.newlyGranted, k.Group)
+	}
+	t.batchGrown.Notify()
+	_, isExpiring := t.expiring[k.Group]
+	return s, !isExpiring && t.lessor.Renew(t.n.cfg.Clock(), s.Groups[k.Group], k)
+}
+
+func (t *term) answer(k lease.Keepalive, s *fsm.State, isRenewed bool) lease.KeepaliveAnswer {
+	l := s.Groups[k.Group].Lease
+	_, removed := s.Removed[k.Node]
+	schedule := scheduleOf(s, k.Group)
 	return lease.KeepaliveAnswer{
-		Held: held, Lease: l, Index: s.Index, Removed: removed,
-		NextIn: schedule.UntilKeepalive(l.Holder == b.Node), RenewIn: schedule.UntilRenewal(),
-		Term: t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, b.Group),
+		Held: isRenewed, Lease: l, Index: s.Index, Removed: removed,
+		NextIn: schedule.UntilKeepalive(l.Holder == k.Node), RenewIn: schedule.UntilRenewal(),
+		Term: t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, k.Group),
 	}
 }
 
@@ -375,33 +406,21 @@ func (t *term) read(ctx context.Context) (fsm.Applied, error) {
 	return t.enqueue(ctx, proposal{data: encode(fsm.Tick{})})
 }
 
+// enqueue sends p to the leader's event loop, and waits for the outcome.
 func (t *term) enqueue(ctx context.Context, p proposal) (fsm.Applied, error) {
 	p.reply = make(chan outcome, 1)
-	o, err := sendAndWait(ctx, t, t.proposals, p, p.reply)
-	return o.Applied, err
-}
-
-// sendAndWait sends v to the leader's event loop through queue, and waits for the outcome on reply.
-func sendAndWait[T any](ctx context.Context, t *term, queue chan T, v T, reply chan outcome) (outcome, error) {
 	select {
-	case queue <- v:
+	case t.proposals <- p:
 	case <-t.done:
-		return outcome{}, errNotLeading
+		return fsm.Applied{}, errNotLeading
 	case <-ctx.Done():
-		return outcome{}, fmt.Errorf("%w: %w", errNotLeading, ctx.Err())
+		return fsm.Applied{}, fmt.Errorf("%w: %w", errNotLeading, ctx.Err())
 	}
 	select {
-	case o := <-reply:
-		return o, o.err
-	case <-t.done:
+	case o := <-p.reply: // The event loop answers every proposal that it has received.
+		return o.Applied, o.err
 	case <-ctx.Done():
-		return outcome{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
-	}
-	select {
-	case o := <-reply: // The outcome arrived just before the event loop ended.
-		return o, o.err
-	default:
-		return outcome{}, errNotLeading // The entry was never appended.
+		return fsm.Applied{}, fmt.Errorf("%w: %w", ErrUnknownOutcome, ctx.Err())
 	}
 }
 

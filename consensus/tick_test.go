@@ -192,8 +192,8 @@ func TestNonVotersCannotConfirmLeadership(t *testing.T) {
 	})
 }
 
-// TestKeepaliveWaitsForCommit checks that a keepalive is answered only after its log entry has been committed.
-func TestKeepaliveWaitsForCommit(t *testing.T) {
+// TestRenewalWaitsForMajority checks that a renewal is answered only after a majority has confirmed the leader.
+func TestRenewalWaitsForMajority(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		// Long timeouts keep the leader from stepping down during the test.
 		h.timing.Lease, h.timing.Heartbeat, h.timing.Election = 4*time.Second, 4*time.Second, 4*time.Second
@@ -217,7 +217,7 @@ func TestKeepaliveWaitsForCommit(t *testing.T) {
 		}()
 		select {
 		case a := <-got:
-			t.Fatalf("answered without a commit: %+v", a)
+			t.Fatalf("answered without a majority: %+v", a)
 		case <-time.After(time.Second):
 		}
 		h.fake.HealAll()
@@ -375,6 +375,7 @@ func TestReports(t *testing.T) {
 			t.Helper()
 			_, err := p.Keepalive(t.Context(), lease.Keepalive{Node: p.id, Report: r})
 			require.NoError(t, err)
+			time.Sleep(2 * tickWindow)
 			got := p.State().Nodes[p.id].Report
 			got.At = time.Time{}
 			return got

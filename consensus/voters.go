@@ -19,6 +19,9 @@ const (
 	changeTimeout  = 5 * time.Second
 	maxCaughtUpLag = 250 // entries by which a node may be behind and still count as caught up
 
+	// maxCommitTimeForTransfer is the longest recent commit with which a leader moves away from a primary's host.
+	maxCommitTimeForTransfer = time.Second
+
 	// An idle leader contacts a non-voter once in idleBeats heartbeat timeouts. The non-voter considers the leader lost
 	// after idleMisses heartbeat timeouts.
 	idleBeats  = 2
@@ -31,6 +34,9 @@ func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 	for {
 		// A new leader must not throttle a voter that was added since the last pass, or it would lose its leadership.
 		refilled, elected := n.refilled.wait(), n.elected.wait()
+		if n.leader() != "" {
+			n.lastLeaderTerm.Store(rf.CurrentTerm())
+		}
 		n.net.votersMu.Lock()
 		if f := rf.GetConfiguration(); f.Error() == nil && !n.net.isAddingVoter {
 			votes := map[raft.ServerID]struct{}{}
@@ -57,20 +63,39 @@ func (n *Node) maintainElectionTimeouts(ctx context.Context, rf *raft.Raft) {
 
 func (n *Node) setElectionTimeouts(rf *raft.Raft, isVoter bool) {
 	c, t := rf.ReloadableConfig(), n.cfg.Timing
-	heartbeat, election := t.Heartbeat, t.Election
+	heartbeat, election := t.Heartbeat, n.electionTimeout()
 	switch {
 	case n.logCheck.currentLoss() != "":
 		heartbeat, election = noElectionTimeout, noElectionTimeout
 	case !isVoter:
 		heartbeat, election = idleMisses*t.Heartbeat, max(idleMisses*t.Heartbeat, t.Election)
 	}
-	if c.HeartbeatTimeout == heartbeat {
+	if c.HeartbeatTimeout == heartbeat && c.ElectionTimeout == election {
 		return
 	}
 	c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election
 	if err := rf.ReloadConfig(c); err != nil {
 		n.cfg.Log.Warn("could not change the Raft election timeouts", "error", err)
 	}
+}
+
+const (
+	// writesPerElection is the number of writes for which an election must leave time. The candidate and then a voter
+	// each write the term and the vote, and the voter may first have to finish another write.
+	writesPerElection  = 5
+	maxElectionTimeout = 15 * time.Second
+)
+
+// electionTimeout returns how long this node waits for votes. It allows for the speed of the node's own disk. The
+// voters' disks may be slower, so the timeout also doubles when several elections in a row have no winner.
+func (n *Node) electionTimeout() time.Duration {
+	const ordinaryFailures, maxDoublings = 1, 5 // A single failure is usually a split vote.
+	timeout := n.cfg.Timing.Election
+	if rf := n.raft.Load(); rf != nil && n.leader() == "" {
+		failures := int(rf.CurrentTerm() - n.lastLeaderTerm.Load())
+		timeout <<= min(max(failures-ordinaryFailures, 0), maxDoublings)
+	}
+	return min(max(timeout, writesPerElection*n.store.writes.getLastDuration()), maxElectionTimeout)
 }
 
 // manageMembership runs on the leader until ctx ends. It keeps the Raft configuration equal to the cluster's member
@@ -225,8 +250,12 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 
 // isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful during a
 // switchover, because it would end the pause of the clients. It is also harmful while a primary is unreachable or its
-// lease is revoked: the new leader would give the lease a full TTL again, which delays the failover.
+// lease is revoked: the new leader would give the lease a full TTL again, which delays the failover. On slow disks, an
+// election could outlast a lease.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
+	if t.commitTimes.get() > maxCommitTimeForTransfer {
+		return false
+	}
 	for _, g := range s.Groups {
 		ago, _ := Leadership{Term: t.number, t: t}.SinceKeepalive(g.Lease.Holder)
 		isExpiring := g.Lease.Revoked || ago > decide.RevokeAfter

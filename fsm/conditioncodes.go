@@ -171,6 +171,13 @@ var (
 			"stop), and Matriarch will repair the roles. If there is no primary, start the host of the last primary",
 			message, superuser)
 	})
+	LoginsBlocked = Code3[int, string, bool]("logins_blocked").declare("logins-blocked",
+		func(pid, title, wasTerminated string) string {
+			blocker := choose(pid, fmt.Sprintf("the session with process ID %s (%s)", pid, title),
+				"a prepared transaction")
+			return blocker + choose(wasTerminated, " blocked logins with its locks, and was terminated",
+				" blocks logins with its locks")
+		})
 	SocketRemoved = Code1[string]("socket_removed").declare("login", func(path string) string {
 		return fmt.Sprintf("the Unix socket %s was removed: local programs cannot connect through it until "+
 			"PostgreSQL is restarted", path)
@@ -403,6 +410,15 @@ var (
 	})
 )
 
+// These conditions name a host that delays commits, although it makes progress.
+var (
+	DiskSlow = ConditionCode("disk_slow").declare("slow-disk", "flushing WAL takes more than half a second")
+	// StandbySlow is reported by a primary. The argument is the standby's name.
+	StandbySlow = Code1[string]("standby_slow").declare("slow-standby", func(standby string) string {
+		return fmt.Sprintf("commits wait more than a second for standby %s", standby)
+	})
+)
+
 // Faults are the conditions that make a node unhealthy. A report has at most one of them. Metrics and the REST API
 // show these codes.
 var (
@@ -418,9 +434,9 @@ var (
 	FaultStopped = ConditionCode("stopped").declare("node-unhealthy", "the postmaster is stopped (by SIGSTOP or "+
 		"a debugger) and accepts no new connections; send SIGCONT to resume it")
 	FaultSessionsHang = ConditionCode("hangs").declare("node-unhealthy",
-		"new connections hang; check for a hung postmaster, a hung disk, or a lock on pg_authid or pg_database")
+		"new connections hang; check for a hung postmaster or a hung disk")
 	FaultWALHangs = ConditionCode("wal_hangs").declare("node-unhealthy",
-		"a WAL write is not completing: the disk of pg_wal is hung or overloaded")
+		"a WAL write is not completing: the disk of pg_wal is hung")
 	FaultNoSpace = ConditionCode("no_space").declare("node-unhealthy",
 		"PostgreSQL has run out of disk space; free some space on the disks of the data directory and pg_wal")
 	FaultIOError = Code1[string]("io_error").declare("node-unhealthy", func(path string) string {

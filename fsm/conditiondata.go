@@ -22,6 +22,9 @@ func (c Condition) subjectOf(codes ...AnyCode) string {
 // Slot returns the replication slot that the condition concerns, or "".
 func (c Condition) Slot() string { return c.subjectOf(slotConditions...) }
 
+// SlowStandby returns the standby's name of the condition StandbySlow, and "" for other conditions.
+func (c Condition) SlowStandby() string { return c.subjectOf(StandbySlow) }
+
 // ReadOnlyDatabase returns the database of the condition ReadOnlyByDatabase, and "" for other conditions.
 func (c Condition) ReadOnlyDatabase() string { return c.subjectOf(ReadOnlyByDatabase) }
 

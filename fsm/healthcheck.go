@@ -9,6 +9,17 @@ type HealthCheck struct {
 	Errno     string // Errno names a system error, such as ENOSPC or ECONNREFUSED.
 	// Text is the error message of a failed check.
 	Text string
+	// IsLockTableFull means that the check has failed because other sessions hold too many locks.
+	IsLockTableFull bool
+}
+
+// ServerActivity holds the signs that distinguish a slow health check from a hung one.
+type ServerActivity struct {
+	Flushed           LSN    // how far the server has flushed its WAL, or 0
+	WALDiskWrites     uint64 // the number of writes that the disk of pg_wal has completed
+	CheckedDiskWrites uint64 // the same for the disk whose file system is being checked
+	IsWaitingForDisk  bool   // A process of the server waits for a disk.
+	IsWaitingForLock  bool   // The health check waits for another session's lock.
 }
 
 // Disk is the result of checking one file system.

@@ -181,7 +181,7 @@ var (
 		return fmt.Sprintf("it is %s bytes behind, which exceeds maximum_lag_on_syncnode (%s)", a[0], a[1])
 	})
 	ReasonStandbyBehind = declareReason("standby_behind", func(a arguments) string { // duration
-		return fmt.Sprintf("it has not flushed (or, for remote_apply, replayed) WAL that was written %s ago", a[0])
+		return fmt.Sprintf("it has flushed (or, for remote_apply, replayed) no further WAL for %s", a[0])
 	})
 	ReasonNoSyncTag = declareFixedReason("no_sync_tag", "it is shutting down, tagged nosync, or at the standby site")
 	ReasonCascades  = declareReason("cascades", func(a arguments) string { // upstream

@@ -21,6 +21,7 @@ import (
 type ClientProbe struct {
 	host     *host.Host
 	sessions *host.Sessions
+	logins   *LoginGuard
 }
 
 // statementLimit is the time after which the statements of a client probe are cancelled. The login has no limit,
@@ -66,9 +67,11 @@ func (p *ClientProbe) runSteps(
 ) error {
 	onStep(fsm.ProbeLogin)
 	var warning string
+	stopWatching := p.logins.watch(ctx)
 	c, err := p.sessions.ConnectAsClient(ctx, database, security, func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		warning = n.Message
 	})
+	stopWatching()
 	if err != nil {
 		return err
 	}

@@ -39,7 +39,9 @@ type Instance struct {
 	Rewinder     *rebuild.Rewinder
 	Adopter      *adopt.Adopter
 	loss         *lossDetector
+	Logins       *LoginGuard
 	Monitor      *Monitor
+	Checkpointer *Checkpointer
 	ClientProbe  *ClientProbe
 	Starter      *Starter
 	Roles        *Roles
@@ -89,10 +91,13 @@ func Assemble(h *host.Host) *Instance {
 	pg.loss = &lossDetector{
 		host: h, state: pg.State, checkpointWrite: make(chan struct{}, 1), flushWrite: make(chan struct{}, 1),
 	}
+	pg.Logins = &LoginGuard{host: h, sessions: pg.Sessions}
+	pg.Checkpointer = &Checkpointer{host: h, sessions: pg.Sessions, data: pg.Data}
 	pg.Monitor = &Monitor{
 		host: h, sessions: pg.Sessions, wal: pg.WAL, auditor: pg.Auditor, staging: pg.Staging, loss: pg.loss,
+		data: pg.Data, logins: pg.Logins,
 	}
-	pg.ClientProbe = &ClientProbe{host: h, sessions: pg.Sessions}
+	pg.ClientProbe = &ClientProbe{host: h, sessions: pg.Sessions, logins: pg.Logins}
 	pg.Starter = &Starter{
 		host: h, state: pg.State, wal: pg.WAL, data: pg.Data, unlogged: pg.Unlogged, files: pg.Settings,
 		startup: pg.Startup, applier: pg.Applier, rewinder: pg.Rewinder, loss: pg.loss,

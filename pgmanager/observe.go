@@ -10,6 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
@@ -25,6 +27,8 @@ type Monitor struct {
 	auditor  *settings.Auditor
 	staging  *rebuild.Staging
 	loss     *lossDetector
+	data     *datadir.Dir
+	logins   *LoginGuard
 
 	recovery recoveryWatch
 }
@@ -78,6 +82,8 @@ type Observation struct {
 
 	newestTimeline fsm.Timeline // standby: the newest timeline that the server knows
 	segmentSize    uint64       // bytes
+
+	maxSenders, maxConnections int
 }
 
 // Receiver describes the walreceiver of a standby, as pg_stat_wal_receiver shows it.
@@ -169,7 +175,9 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 		defer cancel()
 		s, err := m.query(ctx)
 		if err != nil {
-			session.Drop()
+			if code := pgxutil.State(err); code != lockNotAvailable && code != outOfMemory {
+				session.Drop() // While locks block this query, they may also block a new login.
+			}
 			failed <- err
 			return
 		}
@@ -192,6 +200,9 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	}
 	return o
 }
+
+// lockNotAvailable is the SQLSTATE of a lock timeout.
+const lockNotAvailable = "55P03"
 
 // describeFailure returns a short explanation of why the server did not answer.
 func describeFailure(err error) string {
@@ -223,12 +234,15 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		session.Drop()
 	}
 	if session.Conn == nil || session.Conn.IsClosed() {
-		c, err := m.sessions.Connect(ctx, host.KeepOnCancel)
+		c, err := m.sessions.Connect(ctx, host.KeepOnCancel, limitLockWaits)
 		if err != nil {
 			return Observation{}, err
 		}
 		session.Conn = c
 		m.auditor.OnNewSession()
+		if _, err := listCatalogLocks(ctx, c); err != nil { // The query must be prepared while no catalog is locked.
+			return Observation{}, err
+		}
 	}
 	var o Observation
 	var r observedRow
@@ -237,7 +251,8 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&o.OldestWaitingCommit, &r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles)
+		&o.OldestWaitingCommit, &r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles, &o.maxSenders,
+		&o.maxConnections)
 	if err != nil {
 		return o, err
 	}

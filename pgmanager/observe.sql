@@ -51,5 +51,7 @@ SELECT
   pg_conf_load_time(),
   -- Only a superuser can write this row. The other rows can be made huge by database owners and ordinary roles.
   (SELECT x FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x
-   WHERE starts_with(x, 'default_transaction_read_only=') LIMIT 1) ~* '=(on|[ty1])'
+   WHERE starts_with(x, 'default_transaction_read_only=') LIMIT 1) ~* '=(on|[ty1])',
+  current_setting('max_wal_senders')::int4,
+  current_setting('max_connections')::int4
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 )
@@ -17,24 +20,51 @@ import (
 // primary the statement commits a WAL record without waiting for standbys. Probe calls onConnected once the session is
 // open. Only ctx limits its duration.
 func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func()) fsm.HealthCheck {
-	c, err := m.sessions.Connect(ctx, func(cfg *pgx.ConnConfig) {
+	defer m.logins.watch(ctx)()
+	result := m.openTestSession(ctx, isPrimary, onConnected)
+	for result.Errno == "EAGAIN" && poll.Sleep(ctx, poll.Interval) { // The socket's queue is full, so the login waits.
+		result = m.openTestSession(ctx, isPrimary, onConnected)
+	}
+	if result.IsLockTableFull {
+		m.logins.inspect(ctx, m.logins.handleFullLockTable)
+	}
+	return result
+}
+
+// ReadActivity returns the signs that a slow health check makes progress, except for the WAL position. It accesses
+// neither the server nor a disk.
+func (m *Monitor) ReadActivity() fsm.ServerActivity {
+	children, _ := host.ListChildren(m.host.Postmaster.LastPID()) // Without /proc, there is no sign of progress.
+	return fsm.ServerActivity{
+		WALDiskWrites: m.data.WALDisk().CountWrites(), CheckedDiskWrites: m.data.CheckedDisk().CountWrites(),
+		IsWaitingForDisk: slices.ContainsFunc(children, func(p host.Process) bool { return p.IsWaitingForDisk }),
+		IsWaitingForLock: m.logins.isOwnLoginWaiting(),
+	}
+}
+
+// limitLockWaits makes a session's statements fail instead of waiting for a locked catalog.
+func limitLockWaits(cfg *pgx.ConnConfig) { cfg.RuntimeParams["lock_timeout"] = "1s" }
+
+func (m *Monitor) openTestSession(ctx context.Context, isPrimary bool, onConnected func()) fsm.HealthCheck {
+	c, err := m.sessions.Connect(ctx, limitLockWaits, func(cfg *pgx.ConnConfig) {
 		cfg.ConnectTimeout = 0
 		cfg.RuntimeParams["application_name"] = "matriarch probe"
 	})
 	if err != nil {
 		return newHealthCheck(err, false)
 	}
+	defer pgxutil.Close(c)
 	onConnected()
 	statement := "SELECT 1"
 	if isPrimary {
 		statement = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')"
 	}
 	_, err = c.Exec(ctx, statement)
-	if err == nil {
-		err = c.Close(ctx)
-	}
 	return newHealthCheck(err, true)
 }
+
+// outOfMemory is the SQLSTATE for a shortage of both the host's memory and PostgreSQL's shared memory.
+const outOfMemory = "53200"
 
 // newHealthCheck converts a probe's error, which may be nil, into a result with the message, SQLSTATE and errno.
 func newHealthCheck(err error, connected bool) fsm.HealthCheck {
@@ -44,6 +74,7 @@ func newHealthCheck(err error, connected bool) fsm.HealthCheck {
 	t := fsm.HealthCheck{Failed: true, Connected: connected, Text: err.Error(), Errno: datadir.ErrnoName(err)}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		t.Code, t.Text = pg.Code, fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
+		t.IsLockTableFull = pg.Code == outOfMemory && pg.File == "lock.c"
 	}
 	if host.IsFileAccessDenied(err) {
 		t.Errno = "EACCES"

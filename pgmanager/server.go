@@ -112,11 +112,6 @@ func (s *Server) FirstCommit(ctx context.Context, epoch fsm.Epoch) (err error) {
 	return err
 }
 
-// Checkpoint runs a checkpoint, or a restartpoint on a standby, and waits for its end.
-func (s *Server) Checkpoint(ctx context.Context) error {
-	return s.sessions.Exec(ctx, "run a checkpoint", "CHECKPOINT")
-}
-
 // ArmSynchronousCommit blocks until a reloaded synchronous_standby_names applies to every commit. Backends wait for
 // standbys only after the checkpointer process has seen the new value. The method therefore runs CHECKPOINT, because
 // the checkpointer handles a pending reload before each checkpoint. The command runs in a new session: once the

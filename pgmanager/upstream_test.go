@@ -41,7 +41,7 @@ func TestKeepsWAL(t *testing.T) {
 	for range 4 {
 		p.SQL("SELECT pg_logical_emit_message(false, 'x', 'x')")
 		p.SQL("SELECT pg_switch_wal()")
-		p.Must(p.Server.Checkpoint(p.Ctx()))
+		p.Must(p.Checkpointer.Run(p.Ctx()))
 	}
 	expectRetained("removed segments", before, false)
 	expectRetained("the new current LSN", p.Observe().CurrentLSN, true)

@@ -23,8 +23,8 @@ const (
 	MaxAnswer = 16 << 20
 
 	defaultCallTimeout = 10 * time.Second
-	// maxCallTimeout is the longest timeout that a client may request for a call.
-	maxCallTimeout = 10 * time.Minute
+	// MaxCallTimeout is the longest timeout that a client may request for a call. A call also ends with its connection.
+	MaxCallTimeout = 365 * 24 * time.Hour
 	// timeoutHeader is the HTTP header with the caller's remaining time in milliseconds. It carries a duration and not
 	// a deadline, because the nodes' clocks may differ.
 	timeoutHeader = "Matriarch-Timeout-Ms"
@@ -107,7 +107,7 @@ func callTimeout(header string) time.Duration {
 	if err != nil || ms <= 0 {
 		return defaultCallTimeout
 	}
-	return time.Duration(min(ms, maxCallTimeout.Milliseconds())) * time.Millisecond
+	return time.Duration(min(ms, MaxCallTimeout.Milliseconds())) * time.Millisecond
 }
 
 // Serve answers calls on l, which is normally Mux.Listener(KindRPC). It returns nil when the server or the listener is

@@ -25,8 +25,8 @@ type Lag struct {
 	Replay int64 `json:"replay,omitempty"`
 }
 
-// KeepaliveAnswer is the Raft leader's answer to a keepalive. If the keepalive names a lease, the leader commits a
-// log entry for it, and takes the answer from the state right after that entry.
+// KeepaliveAnswer is the Raft leader's answer to a keepalive. If the keepalive names a lease, a majority of the voters
+// has confirmed the leadership since the keepalive arrived, and Index includes every entry committed before that.
 type KeepaliveAnswer struct {
 	Held    bool          `json:"held"`  // the sender holds the lease that it named, unrevoked
 	Lease   fsm.Lease     `json:"lease"` // the group's lease; deadlines must use its TTL

@@ -112,8 +112,8 @@ func (h *Holder) Left(epoch fsm.Epoch, now Stamp) time.Duration {
 // has been no lease yet.
 func (h *Holder) Until() (fsm.Epoch, Stamp, bool) { return h.epoch, h.until, h.valid }
 
-// Lessor tracks, on the Raft leader, when each group's lease expires. Only the goroutine that appends entries to the
-// Raft log may use it. A Lessor serves one Raft term; a new leader creates a new Lessor.
+// Lessor tracks, on the Raft leader, when each group's lease expires. It is not safe for concurrent use. A Lessor serves
+// one Raft term; a new leader creates a new Lessor.
 type Lessor struct {
 	deadlines map[fsm.GroupID]deadline
 }
@@ -151,16 +151,19 @@ func (l *Lessor) SyncWithState(now Stamp, s *fsm.State) {
 	}
 }
 
-// Renew moves a lease's deadline to one TTL after receivedAt, the arrival time of the holder's keepalive. The caller
-// need not wait until the keepalive's log entry commits, because expiring a lease too late is always safe. Renew does
-// nothing if the lease is revoked or belongs to another epoch or sentinel instance.
-func (l *Lessor) Renew(receivedAt Stamp, g fsm.Group, epoch fsm.Epoch, instance string) {
-	d, ok := l.deadlines[g.ID]
-	if !ok || d.epoch != epoch || g.Lease.Epoch != epoch || g.Lease.Instance != instance || g.Lease.Revoked {
-		return
+// Renew reports whether the sender of k holds the lease of g that k names, unrevoked. If so, it moves the lease's
+// deadline to one TTL after receivedAt, the arrival time of k.
+func (l *Lessor) Renew(receivedAt Stamp, g fsm.Group, k Keepalive) bool {
+	held := g.Lease
+	if k.Epoch.IsZero() || held.Epoch != k.Epoch || held.Holder != k.Node || held.Instance != k.Instance ||
+		held.Revoked {
+		return false
 	}
-	d.at = d.at.later(receivedAt.Add(g.Lease.TTL))
-	l.deadlines[g.ID] = d
+	if d, ok := l.deadlines[g.ID]; ok && d.epoch == k.Epoch { // Otherwise SyncWithState will give it a full TTL.
+		d.at = d.at.later(receivedAt.Add(held.TTL))
+		l.deadlines[g.ID] = d
+	}
+	return true
 }
 
 // Expired returns an Expire command for each lease whose deadline has passed on both clocks.
@@ -184,14 +187,6 @@ func (l *Lessor) Next(now Stamp) (wait time.Duration, ok bool) {
 		}
 	}
 	return max(wait, 0), ok
-}
-
-// Answer returns the lease of group g, and whether the sender of a keepalive holds that lease. The state s must be the
-// one right after the log entry that the leader appended for this keepalive. A keepalive without an epoch needs no log
-// entry, because it never confirms a lease.
-func Answer(s *fsm.State, g fsm.GroupID, node fsm.NodeID, instance string, epoch fsm.Epoch) (fsm.Lease, bool) {
-	l := s.Groups[g].Lease
-	return l, !epoch.IsZero() && l.Holder == node && l.Instance == instance && l.Epoch == epoch && !l.Revoked
 }
 
 // Pledge is a group member's promise to the lease holder not to become primary for some time. Such promises let the

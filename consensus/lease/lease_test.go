@@ -125,22 +125,26 @@ func TestLessor(t *testing.T) {
 	if len(l.Expired(slow)) != 0 {
 		t.Fatal("the later of the two clocks must count")
 	}
-	l.Renew(at(104), s.Groups[0], ep(1), "i")
+	k := Keepalive{Node: "a", Instance: "i", Epoch: ep(1)}
+	require.True(t, l.Renew(at(104), s.Groups[0], k))
 	if len(l.Expired(at(108.9))) != 0 || len(l.Expired(at(109.1))) != 1 {
 		t.Fatal("the deadline is not receipt + ttl")
 	}
-	l.Renew(at(101), s.Groups[0], ep(1), "i")
+	l.Renew(at(101), s.Groups[0], k)
 	if len(l.Expired(at(108.9))) != 0 {
 		t.Fatal("an older keepalive moved the deadline back")
 	}
-	for name, f := range map[string]func(*fsm.Group) (fsm.Epoch, string){
-		"another epoch":    func(*fsm.Group) (fsm.Epoch, string) { return ep(2), "i" },
-		"another instance": func(*fsm.Group) (fsm.Epoch, string) { return ep(1), "j" },
-		"a revoked lease":  func(g *fsm.Group) (fsm.Epoch, string) { g.Lease.Revoked = true; return ep(1), "i" },
+	for name, change := range map[string]func(*fsm.Group, *Keepalive){
+		"another node":     func(_ *fsm.Group, k *Keepalive) { k.Node = "b" },
+		"another epoch":    func(_ *fsm.Group, k *Keepalive) { k.Epoch = ep(2) },
+		"no epoch":         func(_ *fsm.Group, k *Keepalive) { k.Epoch = fsm.Epoch{} },
+		"another instance": func(_ *fsm.Group, k *Keepalive) { k.Instance = "j" },
+		"a revoked lease":  func(g *fsm.Group, _ *Keepalive) { g.Lease.Revoked = true },
+		"an unknown group": func(g *fsm.Group, _ *Keepalive) { *g = fsm.Group{} },
 	} {
-		g := s.Groups[0]
-		e, i := f(&g)
-		l.Renew(at(108), g, e, i)
+		g, k := s.Groups[0], k
+		change(&g, &k)
+		require.False(t, l.Renew(at(108), g, k), name)
 		if len(l.Expired(at(109.1))) != 1 {
 			t.Errorf("%s moved the deadline", name)
 		}
@@ -158,35 +162,6 @@ func TestLessor(t *testing.T) {
 	l.SyncWithState(at(121), fsm.NewState())
 	if _, ok := l.Next(at(130)); ok || len(l.Expired(at(999))) != 0 {
 		t.Fatal("a free lease has a deadline")
-	}
-}
-
-func TestAnswer(t *testing.T) {
-	s := stateWithLease("a", 1, time.Second)
-	for _, tc := range []struct {
-		node     fsm.NodeID
-		instance string
-		e        fsm.Epoch
-		want     bool
-	}{
-		{"a", "i", ep(1), true},
-		{"b", "i", ep(1), false},
-		{"a", "j", ep(1), false},
-		{"a", "i", ep(2), false},
-		{"a", "i", fsm.Epoch{}, false},
-	} {
-		if _, got := Answer(s, 0, tc.node, tc.instance, tc.e); got != tc.want {
-			t.Errorf("%+v: %v", tc, got)
-		}
-	}
-	g := s.Groups[0]
-	g.Lease.Revoked = true
-	s.Groups[0] = g
-	if _, got := Answer(s, 0, "a", "i", ep(1)); got {
-		t.Error("a revoked lease is renewed")
-	}
-	if _, got := Answer(s, 7, "a", "i", ep(1)); got {
-		t.Error("an unknown group's lease is renewed")
 	}
 }
 
@@ -232,10 +207,10 @@ func TestNeverTwoValidLeases(t *testing.T) {
 // TestModelDetectsBrokenRules checks the simulation: if a safety rule is broken, some seed must show two valid holders.
 func TestModelDetectsBrokenRules(t *testing.T) {
 	for name, breaks := range map[string]func(*model){
-		"the deadline moves when the answer leaves": func(m *model) { m.lateMove = true },
-		"a new leader expires leases immediately":   func(m *model) { m.noFullTTL = true },
-		"answers are counted from their arrival":    func(m *model) { m.countFromArrival = true },
-		"answered before committed":                 func(m *model) { m.answerEarly = true },
+		"a lease is renewed while it is expiring": func(m *model) { m.renewsExpiring = true },
+		"a new leader expires leases immediately": func(m *model) { m.noFullTTL = true },
+		"answers are counted from their arrival":  func(m *model) { m.countFromArrival = true },
+		"a former leader answers unconfirmed":     func(m *model) { m.skipsConfirmation = true },
 	} {
 		found := false
 		for seed := range uint64(3000) {
@@ -270,12 +245,12 @@ type keepalive struct {
 	sent    Stamp
 	epoch   fsm.Epoch
 	lease   fsm.Lease
+	term    int // of the leader that has renewed the lease
 	deliver time.Duration
 }
 
 type logEntry struct {
-	term   int
-	cmd    any // fsm.GrantLease, fsm.Expire or []keepalive
+	cmd    any // fsm.GrantLease or fsm.Expire
 	commit time.Duration
 }
 
@@ -287,6 +262,7 @@ type model struct {
 
 	holders  [modelNodes]*Holder
 	requests []keepalive // in transit to the leader
+	renewals []keepalive // waiting for a majority of the voters to confirm the leader
 	answers  []keepalive // answers in transit to the holders
 
 	term     int
@@ -300,7 +276,9 @@ type model struct {
 	grants   int
 	isolated fsm.Epoch // the epoch whose holder is permanently isolated
 
-	lateMove, noFullTTL, countFromArrival, answerEarly bool
+	formerLease fsm.Lease // what the previous leader knows; it may not have learned that it was replaced
+
+	renewsExpiring, noFullTTL, countFromArrival, skipsConfirmation bool
 }
 
 func newModel(seed uint64) *model {
@@ -354,6 +332,7 @@ func (m *model) step() {
 	m.sendKeepalives()
 	m.runLeader()
 	m.commit()
+	m.confirmRenewals()
 	m.answers = slices.DeleteFunc(m.answers, func(k keepalive) bool {
 		if k.deliver > m.now || m.paused[k.node] > m.now {
 			return false
@@ -380,20 +359,19 @@ func (m *model) sendKeepalives() {
 			m.requests = append(m.requests,
 				keepalive{node: i, sent: m.stamp(i), epoch: l.Epoch, deliver: m.now + m.delay()})
 		}
+		if former := m.formerLease; former.Holder == fsm.NodeID(fmt.Sprint(i)) && m.chance(0.02) {
+			m.renewals = append(m.renewals, keepalive{node: i, sent: m.stamp(i), lease: former, term: m.term - 1})
+		}
 	}
 }
 
-// runLeader simulates the leader. It appends keepalives to the log, expires overdue leases and grants free leases.
+// runLeader simulates the leader. It renews leases, expires overdue ones and grants free ones.
 func (m *model) runLeader() {
 	if m.chance(0.003) { // A new leader is elected, and may keep some pending entries.
 		m.term++
 		keep := m.rng.IntN(len(m.pending) + 1)
 		m.pending = m.pending[:keep]
-		for i := range m.pending {
-			if batch, ok := m.pending[i].cmd.([]keepalive); ok { // These keepalives are never answered.
-				m.pending[i].cmd = batch[:0]
-			}
-		}
+		m.formerLease = m.state.Groups[0].Lease
 		m.leader, m.ready = m.rng.IntN(modelNodes), false
 		m.readyAt = m.now + time.Duration(m.rng.Int64N(int64(2*time.Second)))
 	}
@@ -412,23 +390,22 @@ func (m *model) runLeader() {
 	}
 	m.lessor.SyncWithState(now, m.state)
 	g := m.state.Groups[0]
-	var batch []keepalive
+	isExpiring := !m.renewsExpiring && slices.ContainsFunc(m.pending, func(e logEntry) bool {
+		_, isExpire := e.cmd.(fsm.Expire)
+		return isExpire
+	})
 	m.requests = slices.DeleteFunc(m.requests, func(k keepalive) bool {
 		if k.deliver > m.now {
 			return false
 		}
-		if !m.lateMove {
-			m.lessor.Renew(now, g, k.epoch, fmt.Sprint("i", k.node))
+		sent := Keepalive{Node: fsm.NodeID(fmt.Sprint(k.node)), Instance: fmt.Sprint("i", k.node), Epoch: k.epoch}
+		if !isExpiring && m.lessor.Renew(now, g, sent) {
+			k.lease, k.term = g.Lease, m.term
+			k.deliver = m.now + m.delay()
+			m.renewals = append(m.renewals, k)
 		}
-		batch = append(batch, k)
 		return true
 	})
-	if len(batch) > 0 {
-		if m.answerEarly {
-			m.answer(batch)
-		}
-		m.propose(batch)
-	}
 	for _, e := range m.lessor.Expired(now) {
 		m.propose(e)
 	}
@@ -449,10 +426,10 @@ func (m *model) propose(cmd any) {
 	if n := len(m.pending); n > 0 {
 		at = max(at, m.pending[n-1].commit)
 	}
-	m.pending = append(m.pending, logEntry{m.term, cmd, at})
+	m.pending = append(m.pending, logEntry{cmd, at})
 }
 
-// commit applies entries in order. A keepalive is answered only in the term in which it was appended.
+// commit applies entries in order.
 func (m *model) commit() {
 	for len(m.pending) > 0 && m.pending[0].commit <= m.now {
 		e := m.pending[0]
@@ -469,10 +446,6 @@ func (m *model) commit() {
 			if g.HasHolder() && g.Epoch == c.Epoch {
 				g.Lease = fsm.Lease{}
 			}
-		case []keepalive:
-			if e.term == m.term && !m.answerEarly {
-				m.answer(c)
-			}
 		}
 		s := *m.state
 		s.Groups = map[fsm.GroupID]fsm.Group{0: g}
@@ -480,20 +453,17 @@ func (m *model) commit() {
 	}
 }
 
-func (m *model) answer(batch []keepalive) {
-	for _, k := range batch {
-		id, instance := fsm.NodeID(fmt.Sprint(k.node)), fmt.Sprint("i", k.node)
-		l, ok := Answer(m.state, 0, id, instance, k.epoch)
-		if !ok {
-			continue
+// confirmRenewals answers the renewals whose leader has not been replaced when its message reaches the voters. Some
+// answers are lost.
+func (m *model) confirmRenewals() {
+	m.renewals = slices.DeleteFunc(m.renewals, func(k keepalive) bool {
+		if k.deliver > m.now {
+			return false
 		}
-		if m.lateMove && m.ready {
-			m.lessor.Renew(m.stamp(m.leader), m.state.Groups[0], k.epoch, instance)
+		if (k.term == m.term || m.skipsConfirmation) && !m.chance(0.2) {
+			k.deliver = m.now + m.delay()
+			m.answers = append(m.answers, k)
 		}
-		if m.chance(0.2) {
-			continue // lost
-		}
-		k.lease, k.deliver = l, m.now+m.delay()
-		m.answers = append(m.answers, k)
-	}
+		return true
+	})
 }

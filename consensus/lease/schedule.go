@@ -15,7 +15,8 @@ const (
 func Interval(ttl time.Duration) time.Duration { return min(ttl/10, maxInterval) }
 
 // RenewalInterval returns the time between two renewals of a lease with the given TTL. It is a multiple of Interval.
-// Every renewal costs each node a write to its Raft log, so the keepalives in between only show that the node is alive.
+// Every renewal causes a tick, which each node writes to its Raft log,
+// so the keepalives in between only show that the node is alive.
 func RenewalInterval(ttl time.Duration) time.Duration {
 	return min(ttl/10, MaxRenewalInterval).Truncate(Interval(ttl))
 }

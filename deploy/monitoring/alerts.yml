@@ -40,7 +40,7 @@ groups:
         annotations:
           summary: "{{ $labels.scope }} has no Raft leader"
           description: "The cluster state cannot change, and primaries stop when their leases expire."
-          next: "start the voters that are down, or repair the network between them"
+          next: "start the voters that are down, or repair their network or disks"
           runbook: matriarch runbook lost-majority
           page: *group_page
       - alert: MatriarchNoPrimary
@@ -225,13 +225,33 @@ groups:
           next: "on {{ $labels.member }}: matriarch doctor"
           runbook: matriarch runbook standby-lags
           page: *group_page
+      - alert: MatriarchSlowDisk
+        expr: max by (scope, group, member) (matriarch_problem{code="slow-disk"}) == 1
+        for: 2m
+        labels: { severity: page, code: slow-disk, grade: risk }
+        annotations:
+          summary: "{{ $labels.member }} has a slow disk"
+          description: "Flushing WAL takes more than half a second. Matriarch replaces no server that makes progress."
+          next: "reduce the load on the disk of {{ $labels.member }}, or repair it: matriarch runbook slow-disk"
+          runbook: matriarch runbook slow-disk
+          page: *group_page
+      - alert: MatriarchSlowStandby
+        expr: max by (scope, group, member) (matriarch_problem{code="slow-standby"}) == 1
+        for: 2m
+        labels: { severity: page, code: slow-standby, grade: risk }
+        annotations:
+          summary: "Standby {{ $labels.member }} slows down commits"
+          description: "Commits wait more than a second for the standby. It stays synchronous while it makes progress."
+          next: "check the disk and the network of {{ $labels.member }}: matriarch runbook slow-disk"
+          runbook: matriarch runbook slow-disk
+          page: *group_page
       - alert: MatriarchSlowTick
         expr: matriarch_raft_slowest_tick_seconds > 1
         for: 1m
         labels: { severity: page, code: slow-raft, grade: risk }
         annotations:
           summary: "Raft commits take {{ $value | humanizeDuration }}"
-          description: "If Raft commits take as long as the lease TTL, leases expire and every primary stops."
+          description: "The voters' disks or links are slow. Primaries keep running, but a failover would take longer."
           next: "on each voter: matriarch doctor"
           runbook: matriarch runbook slow-disk
           page: *group_page

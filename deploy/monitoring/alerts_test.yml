@@ -28,7 +28,7 @@ tests:
             exp_annotations:
               summary: c has no Raft leader
               description: "The cluster state cannot change, and primaries stop when their leases expire."
-              next: "start the voters that are down, or repair the network between them"
+              next: "start the voters that are down, or repair their network or disks"
               runbook: matriarch runbook lost-majority
               page: http://a:8008/ui/
   - name: the Raft leader and the primary change

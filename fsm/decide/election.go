@@ -236,7 +236,7 @@ func (f GroupFacts) isAlive(id fsm.NodeID) bool {
 // aborted. A candidate whose agent is alive gets more time, because it may have much WAL to replay.
 func (f GroupFacts) outageLimit() time.Duration {
 	if f.isAlive(f.Group.Op.To) {
-		return checkLimit
+		return maxCandidateReplay
 	}
 	return RestartGrace
 }

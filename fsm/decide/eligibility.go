@@ -8,8 +8,8 @@ import (
 	"matriarch/fsm"
 )
 
-// MaxPlannedLag is the most replication lag, in bytes, that a switchover candidate may have when clients are paused.
-const MaxPlannedLag = 16 << 20
+// maxPreferredBacklog is the most WAL, in bytes, that a candidate may have left to replay, and still be preferred.
+const maxPreferredBacklog = 16 << 20
 
 // SwitchoverObstacle says why a member cannot be the candidate of a switchover. The result is zero if nothing prevents
 // it. The map sinceKeepalive has the time since each node's last keepalive.

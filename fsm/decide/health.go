@@ -13,7 +13,7 @@ type HealthSigns struct {
 	Primary        bool            // The server is writable.
 	ChildrenRemain bool            // The postmaster has exited, but some of its children survive SIGKILL.
 	Stopped        bool            // The postmaster is stopped by SIGSTOP or a debugger.
-	Hangs          bool            // A health check has timed out. Check.Connected says in which step.
+	Hangs          bool            // A health check makes no progress. Check.Connected says in which step.
 	Check          fsm.HealthCheck // Check is the latest health check. The zero value is a success.
 	DisksHang      bool            // The file systems do not answer.
 	Disks          []fsm.Disk      // Disks are the file systems of the data directory and the WAL.
@@ -22,6 +22,10 @@ type HealthSigns struct {
 // StillAcceptsWrites reports whether a primary with this fault still accepts writes, so that a switchover can replace
 // it instead of a failover.
 func StillAcceptsWrites(fault fsm.ConditionCode) bool { return fault == fsm.FaultDiskFull.Code() }
+
+// SlownessLifetime is for how long a node reports that a disk or a standby was slow. Each change of a report is written
+// to the Raft log, which may be on the same slow disk.
+const SlownessLifetime = 30 * time.Second
 
 const (
 	// DiskLow is the free space, in bytes, below which a disk counts as full. It is the size of two WAL segments,
@@ -83,7 +87,7 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		return fsm.FaultIOError.With(s.findDisk(hasIOError))
 	case s.Hangs && s.Stopped:
 		return fsm.FaultStopped.With()
-	case s.Hangs && (!s.Check.Connected || !s.Primary) || s.Check.Errno == "EAGAIN":
+	case s.Hangs && (!s.Check.Connected || !s.Primary):
 		return fsm.FaultSessionsHang.With()
 	case s.Hangs:
 		return fsm.FaultWALHangs.With()
@@ -95,7 +99,7 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 		return fsm.FaultIOError.With("")
 	case s.cannotReadFiles():
 		return fsm.FaultUnreadable.With(s.Check.Text)
-	case s.checkFailedWith("53200", "ENOMEM", "could not fork"):
+	case s.checkFailedWith("53200", "ENOMEM", "could not fork") && !s.Check.IsLockTableFull:
 		return fsm.FaultOutOfMemory.With()
 	case s.Primary && s.Check.Failed && s.Check.Code == "57P03":
 		return fsm.FaultShuttingDown.With()

@@ -121,9 +121,11 @@ type Postgres struct {
 type Sender struct {
 	Node          fsm.NodeID
 	Streaming     bool
+	CatchingUp    bool          // The standby is connected, but its walsender has not reached the end of the WAL yet.
 	Lag           int64         // Lag is the number of bytes that the standby has not flushed yet.
-	MissingFor    time.Duration // MissingFor is the time since a disconnected standby last streamed and had all WAL.
+	MissingFor    time.Duration // MissingFor is the time since a standby that does not stream last kept up or advanced.
 	BehindFor     time.Duration // BehindFor is how long a streaming standby has left some WAL unacknowledged.
+	StalledFor    time.Duration // StalledFor is how long a connected standby has been behind without advancing.
 	Flush, Replay fsm.LSN       // Flush and Replay are the positions in the standby's last reply, or 0.
 	// UsesPatroniName means that the standby streams under its name in Group.InheritedSync, so it is not missing.
 	UsesPatroniName bool `json:",omitempty"`

@@ -67,7 +67,7 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 		n.Report.Delay == "",
 		!v.failedSoonAfterElection(n.ID),
 		!MissesSlotCopies(n),
-		!r.ReplayBlocked && r.Backlog <= MaxPlannedLag,
+		!r.ReplayBlocked && r.Backlog <= maxPreferredBacklog,
 		!v.wasRecentlyUnhealthy(n.ID),
 		!v.State.HasTrial(n.ID),
 	}

@@ -85,7 +85,7 @@ func (f GroupFacts) isSilentForTooLong() bool {
 			silence = min(silence, f.SinceReached)
 		}
 		return silence >= f.State.Cluster.Settings.ToleratedSilence()+silenceMargin
-	case f.Group.StayOnCrash || f.Group.Op.BlocksClients() || len(f.Probes) < len(f.liveStandbys()):
+	case f.Group.StayOnCrash || f.Group.Op.IsIrreversible() || len(f.Probes) < len(f.liveStandbys()):
 		return silence >= RevokeAfter
 	}
 	return silence >= ProbeAfter

@@ -20,14 +20,16 @@ type Work struct {
 }
 
 const (
-	// checkLimit is the timeout of the Check and Pause phases of a switchover or restart. It leaves time for two
-	// checkpoints on busy servers.
-	checkLimit = 2 * time.Minute
+	// pausePhaseLimit is the timeout of the Pause phase of a switchover or restart. The Check phase has none, because
+	// no client waits for it. Its work fails when it makes no progress.
+	pausePhaseLimit = 2 * time.Minute
+	// maxCandidateReplay is how long the election of a switchover or restart waits for a candidate that is alive.
+	maxCandidateReplay = 2 * time.Minute
 	// demoteLimit is how long a primary may take to shut down for a switchover before its lease is revoked. It leaves
 	// the agent time to terminate walsenders and backends that delay the shutdown.
 	demoteLimit = 15 * time.Second
 	// RestartCheckpointLimit is the extra time for the shutdown checkpoint of a restart, which is the only checkpoint
-	// that writes the dirty pages of unlogged tables. The sentinel ends any fast shutdown after 30 s.
+	// that writes the dirty pages of unlogged tables.
 	RestartCheckpointLimit = 24 * time.Second
 	// MaxScheduleDelay is how long after its scheduled time a switchover or restart may still begin.
 	MaxScheduleDelay = 10 * time.Minute
@@ -69,11 +71,11 @@ var plannedRules = []ClusterRule{
 		ID: "C160", Name: "switchover or restart was refused",
 		Why: "nothing has changed yet, so clients keep using the current primary",
 		When: func(f GroupFacts) bool {
-			return f.canRollBack() && (!f.Work.Refusal.IsZero() || f.Work.Elapsed > phaseLimit(f.Group.Op))
+			return f.canRollBack() &&
+				(!f.Work.Refusal.IsZero() || f.Group.Op.Phase == fsm.Pause && f.Work.Elapsed > pausePhaseLimit)
 		},
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			op := f.Group.Op
-			why := f.Work.Refusal.Or(fsm.ReasonPhaseTimeout.With(op.Phase, phaseLimit(op)))
+			why := f.Work.Refusal.Or(fsm.ReasonPhaseTimeout.With(fsm.Pause, pausePhaseLimit))
 			return f.dropOperation(f.Group.Op, why)
 		},
 	},
@@ -194,15 +196,6 @@ func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 
 func (f GroupFacts) canRollBack() bool {
 	return f.Group.Op.BlocksClients() && !f.Group.Op.IsIrreversible()
-}
-
-// phaseLimit returns the timeout for the first two phases of a switchover or restart: checking the preconditions, and
-// pausing clients. The check also gets the time that the operator has allowed for Citus shard moves to finish.
-func phaseLimit(op *fsm.Operation) time.Duration {
-	if op.Phase == fsm.Check {
-		return checkLimit + op.ShardMoveWait
-	}
-	return checkLimit
 }
 
 // demoteLimitFor returns how long the primary may take to shut down during an operation. A restart gets extra time for

@@ -19,8 +19,8 @@ const (
 	maxSyncLag = 16 << 20
 )
 
-// MaxSyncDelay returns for how long a connected standby may leave WAL unacknowledged before it stops being synchronous.
-// Such a standby is hung or slow, so it gets as much time as a hung primary.
+// MaxSyncDelay returns for how long a connected standby may acknowledge no further WAL before it stops being
+// synchronous. Such a standby is probably hung, so it gets as much time as a hung primary.
 func MaxSyncDelay(s fsm.Settings) time.Duration {
 	return max(s.UnhealthyAfter, s.DegradeAfter, s.ToleratedSilence()+silenceMargin)
 }
@@ -151,7 +151,7 @@ func (f Facts) syncSetOf(standbys []fsm.NodeID) fsm.SyncSet {
 // removalReason says why a member should leave the synchronous standby set. The result is zero if the member may stay.
 func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	timeout := f.Settings.DegradeAfter
-	if f.Group.Op.BlocksClients() || f.Group.IsOpen() && !f.Group.IsSyncEstablished() {
+	if f.Group.Op.IsIrreversible() || f.Group.IsOpen() && !f.Group.IsSyncEstablished() {
 		timeout = min(timeout, AttachTimeout) // Clients are waiting for this standby.
 	} else if !f.Group.IsOpen() {
 		timeout = max(timeout, minFollowTimeout)
@@ -166,12 +166,17 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	case i < 0:
 		return fsm.Reason{}
 	}
-	switch s := f.PG.Senders[i]; {
-	case !s.Streaming && s.MissingFor >= timeout:
+	s := f.PG.Senders[i]
+	// A new primary does not wait for a standby to catch up, because the group would be unavailable meanwhile.
+	isConnected := s.Streaming || s.CatchingUp && f.Group.IsSyncEstablished()
+	// One flush can take longer than MaxSyncDelay. Only the standby's own node can see that its disk still works.
+	isWaitingForDisk := n.Report.Conditions.Has(fsm.DiskSlow) && !n.Report.IsUnhealthy()
+	switch {
+	case !isConnected && s.MissingFor >= timeout:
 		return fsm.ReasonStandbyMissing.With(s.MissingFor.Round(100 * time.Millisecond))
-	case s.BehindFor >= MaxSyncDelay(f.Settings):
-		return fsm.ReasonStandbyBehind.With(s.BehindFor.Round(100 * time.Millisecond))
-	case s.Streaming && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
+	case s.StalledFor >= MaxSyncDelay(f.Settings) && !isWaitingForDisk:
+		return fsm.ReasonStandbyBehind.With(s.StalledFor.Round(100 * time.Millisecond))
+	case isConnected && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
 		return fsm.ReasonStandbyLags.With(s.Lag, f.Group.SyncLag)
 	}
 	return fsm.Reason{}

@@ -46,9 +46,9 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 	case decide.KillAll:
 		return job{fsm.StateKilling, priorityKill, actionTimeout, a.stopper.killAll}
 	case decide.StopPG:
-		return job{fsm.StateStopping, priorityFence, slowActionTimeout, a.stopper.stopUnplanned}
+		return job{fsm.StateStopping, priorityFence, noTimeout, a.stopper.stopUnplanned}
 	case decide.RepairRoles:
-		return job{fsm.StateRepairingRoles, priorityFence, slowActionTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
+		return job{fsm.StateRepairingRoles, priorityFence, noTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
 		isSwitchover := t.Group.Op != nil && t.Group.Op.Kind == fsm.Switchover
 		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, !isSwitchover)
@@ -75,27 +75,27 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 		return newShortJob(fsm.StateReconcilingSlots, bind1(a.cfg.Slots.EnsureMemberSlots, t))
 
 	case decide.InitDB:
-		return job{fsm.StateInitializing, priorityRoutine, dataDirTimeout, bind1(a.rebuilder.initDB, t)}
+		return job{fsm.StateInitializing, priorityRoutine, noTimeout, bind1(a.rebuilder.initDB, t)}
 	case decide.RecordSystemID:
 		return newShortJob(fsm.StateRecordingSystemID, bind1(a.rebuilder.announceSystemID, t))
 	case decide.Clone:
-		return job{fsm.StateCloning, priorityRoutine, copyTimeout, func(ctx context.Context) error {
+		return job{fsm.StateCloning, priorityRoutine, noTimeout, func(ctx context.Context) error {
 			return a.rebuilder.clone(ctx, v, x, plan.Reason)
 		}}
 	case decide.Rewind:
-		return job{fsm.StateRewinding, priorityRoutine, copyTimeout, bind(a.rebuilder.rewind, v, x)}
+		return job{fsm.StateRewinding, priorityRoutine, noTimeout, bind(a.rebuilder.rewind, v, x)}
 	case decide.TrimWAL:
-		return job{fsm.StateTrimmingWAL, priorityRoutine, dataDirTimeout, bind(a.rebuilder.trimWAL, t, x)}
+		return job{fsm.StateTrimmingWAL, priorityRoutine, noTimeout, bind(a.rebuilder.trimWAL, t, x)}
 	case decide.InstallRestoredCopy:
 		return job{
-			fsm.StateInstallingRestore, priorityRoutine, dataDirTimeout, bind(a.rebuilder.installRestore, t, x.ID),
+			fsm.StateInstallingRestore, priorityRoutine, noTimeout, bind(a.rebuilder.installRestore, t, x.ID),
 		}
 
 	case decide.RunUpgradePhase:
-		return job{fsm.StateUpgrading, priorityRoutine, copyTimeout, bind(a.runUpgradePhase, v, x)}
+		return job{fsm.StateUpgrading, priorityRoutine, noTimeout, bind(a.runUpgradePhase, v, x)}
 	case decide.InstallUpgrade:
 		run := bind1(a.cfg.Converter.Install, t.Group.TimelineEpochs())
-		return job{fsm.StateUpgrading, priorityRoutine, dataDirTimeout, run}
+		return job{fsm.StateUpgrading, priorityRoutine, noTimeout, run}
 	case decide.Promote:
 		return job{fsm.StatePromoting, priorityRoutine, slowActionTimeout, bind(a.promoter.promote, t, x)}
 	case decide.Adopt:
@@ -104,7 +104,7 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 		return newShortJob(fsm.StateRecordingTimeline,
 			bind(a.promoter.recordPromotion, t, decide.Promote{Epoch: x.Epoch}))
 	case decide.ConfirmSync:
-		return job{fsm.StateConfirmingSync, priorityRoutine, slowActionTimeout, bind(a.promoter.confirmSyncSet, t, x)}
+		return job{fsm.StateConfirmingSync, priorityRoutine, noTimeout, bind(a.promoter.confirmSyncSet, t, x)}
 	case decide.EnsureRolesAndDatabases:
 		return job{fsm.StateProvisioning, priorityRoutine, slowActionTimeout, bind(a.promoter.provision, t, x.Epoch)}
 	case decide.ProposeSync:

@@ -52,6 +52,8 @@ type Config struct {
 	// directory and of pg_wal. The health checker calls both.
 	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	CheckDisks func() []fsm.Disk
+	// ReadActivity returns the signs that a slow health check makes progress. The agent adds the WAL position.
+	ReadActivity func() fsm.ServerActivity
 	// ProbeAsClient uses one database of a primary as an application would. If it is nil, no client probe runs.
 	ProbeAsClient health.ClientProbeFunc
 
@@ -128,6 +130,13 @@ func New(cfg Config) *Agent {
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
+		ReadActivity: func() fsm.ServerActivity {
+			activity := cfg.ReadActivity()
+			if snap := e.snapshot.Load(); snap != nil {
+				activity.Flushed = snap.Observed.Flushed.LSN
+			}
+			return activity
+		},
 	}
 	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), urgentReport: poll.NewSignal()}
 	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, renewer.urgentReport.Notify, cfg.Log)
@@ -162,7 +171,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.control.presence.update(nil)
 	a.pledge.syncWithStore(a.clock, a.store)
 	a.awaitSentinel(ctx)
-	wg.Go(func() { a.renewer.run(ctx) })
+	wg.Go(func() {
+		a.renewer.run(ctx)
+		a.renewer.renewBeforeExit(context.WithoutCancel(ctx))
+	})
 	wg.Go(func() { a.sentinel.run(ctx, a.wakeLoop) })
 	wg.Go(func() { a.failsafe.run(ctx) })
 	wg.Go(func() { a.health.Run(ctx) })
@@ -195,16 +207,14 @@ func (a *Agent) awaitSentinel(ctx context.Context) {
 // releaseTimeout is how long after its last contact with a Raft leader a stopping node tries to release its lease.
 const releaseTimeout = 5 * time.Second
 
-// Stop shuts PostgreSQL down and releases the lease. The shutdown becomes immediate if the fast shutdown fails, or
-// takes longer than fastTimeout. Run must have returned.
-func (a *Agent) Stop(ctx context.Context, fastTimeout time.Duration) error {
+// Stop shuts PostgreSQL down and releases the lease. The shutdown becomes immediate if the fast shutdown fails. Run
+// must have returned.
+func (a *Agent) Stop(ctx context.Context) error {
 	if err := a.sentinel.refresh(ctx); err != nil {
 		return fmt.Errorf("could not get the status of the sentinel (PostgreSQL's supervisor process): %w", err)
 	}
 	if a.sentinel.status().Postmaster != 0 {
-		fastCtx, cancel := context.WithTimeout(ctx, fastTimeout)
-		err := a.shutDown(fastCtx)
-		cancel()
+		err := a.shutDown(ctx)
 		if err != nil {
 			err = a.stopper.stopImmediately(ctx)
 		}
@@ -231,6 +241,14 @@ func (a *Agent) shutDown(ctx context.Context) error {
 	g := a.control.group(a.control.State())
 	if a.sentinel.status().Primary && g.Sync.Target().K > 0 && !g.IsPaused() {
 		return a.stopper.stepDown(ctx, a.observed.ConsumerPIDs, true)
+	}
+	if a.sentinel.status().Primary { // The sentinel would end a shutdown checkpoint that outlasts the lease.
+		var renewals sync.WaitGroup
+		defer renewals.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		renewals.Go(func() { a.sentinel.run(ctx, a.wakeLoop) })
+		renewals.Go(func() { a.renewer.run(ctx) })
 	}
 	return a.stopper.stopAfterHook(ctx)
 }

@@ -177,7 +177,7 @@ type Sentinel interface {
 	SetDeadline(ctx context.Context, e fsm.Epoch, until lease.Stamp) error
 	// Start starts PostgreSQL as a standby.
 	Start(ctx context.Context) error
-	// Stop returns when no process of PostgreSQL is left.
+	// Stop returns when no process of PostgreSQL is left. A fast shutdown becomes immediate if it makes no progress.
 	Stop(ctx context.Context, immediate bool) error
 	// Promote makes PostgreSQL writable. It may return ErrIneligible or ErrEpochRefused.
 	Promote(ctx context.Context, e fsm.Epoch) error

@@ -10,11 +10,12 @@ import (
 )
 
 const (
-	// These are the timeouts of jobs. A clone or a rewind has no practical timeout, and reports its progress instead.
+	// These are the timeouts of jobs. A job that times out is chosen again, and continues its work with twice the time.
 	actionTimeout     = 10 * time.Second
 	slowActionTimeout = time.Minute
-	dataDirTimeout    = 5 * time.Minute
-	copyTimeout       = 30 * 24 * time.Hour
+	maxTimeoutFactor  = 8
+	// noTimeout applies to jobs that cannot continue after an interruption, and whose work grows with the data.
+	noTimeout = 365 * 24 * time.Hour
 
 	// These are the longest delays before a failed job is retried. The second applies to jobs that stop or kill
 	// PostgreSQL.
@@ -50,14 +51,19 @@ type jobRunner struct {
 	cancel  context.CancelFunc
 	done    chan error // The main loop receives the current job's result here, and passes it to finish.
 
-	failures  int           // consecutive failures
-	failedJob fsm.NodeState // the name of the job that failed last
-	lastError string
-	retryAt   time.Time
+	failures      int           // consecutive failures
+	failedJob     fsm.NodeState // the name of the job that failed last
+	lastError     string
+	timedOutJob   fsm.NodeState // the name of the job whose last attempt timed out
+	timeoutFactor time.Duration // multiplies that job's timeout
+	retryAt       time.Time
 }
 
 // start runs j in a new goroutine. No other job may be running.
 func (r *jobRunner) start(ctx context.Context, j job) {
+	if j.name == r.timedOutJob && j.priority == priorityRoutine {
+		j.timeout *= r.timeoutFactor
+	}
 	jobCtx, cancel := context.WithTimeout(ctx, j.timeout)
 	r.current, r.cancel = &j, cancel
 	go func() {
@@ -80,6 +86,14 @@ func (r *jobRunner) abort() {
 func (r *jobRunner) finish(err error) {
 	j := r.current
 	r.current = nil
+	switch {
+	case errors.Is(err, context.DeadlineExceeded) && j.name == r.timedOutJob:
+		r.timeoutFactor = min(2*r.timeoutFactor, maxTimeoutFactor)
+	case errors.Is(err, context.DeadlineExceeded):
+		r.timedOutJob, r.timeoutFactor = j.name, 2
+	case j.name == r.timedOutJob:
+		r.timedOutJob = ""
+	}
 	switch {
 	case err == nil:
 		r.failures = 0

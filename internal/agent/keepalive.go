@@ -41,7 +41,6 @@ func (r *leaseRenewer) run(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
-			r.renewBeforeExit(context.WithoutCancel(ctx))
 			return
 		case <-r.stateChanged:
 			if !r.hasUnconfirmedGrant() {

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// A wait for the synchronous standbys lasts between these times, unless it succeeds. It needs several round trips
-	// and loses its progress when it ends, so it goes on for as long as the agent has nothing better to do.
-	minConfirmWait, maxConfirmWait = time.Second, 30 * time.Second
+	// minConfirmWait is the shortest wait for the synchronous standbys, unless it succeeds. The wait needs several
+	// round trips and loses its progress when it ends, so it goes on for as long as the agent has nothing better to do.
+	minConfirmWait = time.Second
 
 	openPollInterval = 2 * time.Millisecond
 )
@@ -151,15 +151,16 @@ func (p *promoter) adopt(ctx context.Context, t Topology, e fsm.Epoch) error {
 // until the new standbys confirm WAL, and records in the Raft log that the old set no longer counts. A new primary also
 // makes its first synchronous commit, and then admits connections.
 func (p *promoter) confirmSyncSet(ctx context.Context, t Topology, x decide.ConfirmSync) error {
-	if err := p.configurator.Configure(ctx, t, x.Conf); err != nil {
+	configureCtx, cancelConfigure := context.WithTimeout(ctx, slowActionTimeout)
+	defer cancelConfigure()
+	if err := p.configurator.Configure(configureCtx, t, x.Conf); err != nil {
 		return fmt.Errorf("could not set synchronous_standby_names: %w", err)
 	}
 	began := time.Now()
 	waitCtx, cancel := poll.While(ctx, func() bool {
 		view := p.snapshot.Load().View
 		view.Job = ""
-		waited := time.Since(began)
-		return waited < minConfirmWait || waited < maxConfirmWait && reflect.DeepEqual(decide.Node(view).Action, x)
+		return time.Since(began) < minConfirmWait || reflect.DeepEqual(decide.Node(view).Action, x)
 	})
 	defer cancel()
 	if err := p.awaitSyncStandbys(waitCtx, t, x); err != nil {

@@ -89,6 +89,12 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
+	if v.Sentinel.Primary {
+		found.Add(a.health.Slowness())
+	}
+	if id := a.senders.slowStandby; id != "" {
+		found.Add(fsm.StandbySlow.With(v.State.Name(id)))
+	}
 	if a.cfg.ListConditions != nil {
 		found.Add(a.cfg.ListConditions()...)
 	}

@@ -78,7 +78,7 @@ func (a *Agent) Restart(ctx context.Context) error {
 			return job{}, errors.New("PostgreSQL is not running on this node")
 		}
 		a.callbacks.isRestartRequested = true
-		return job{fsm.StateRestarting, priorityRoutine, slowActionTimeout, a.stopper.stopAfterHook}, nil
+		return job{fsm.StateRestarting, priorityRoutine, noTimeout, a.stopper.stopAfterHook}, nil
 	})
 }
 
@@ -141,7 +141,7 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 		return job{}, errors.New("the node is not following the primary, so its data directory may have commits that " +
 			"no other node has; stop Matriarch on it, move or delete the directory manually, and start Matriarch again")
 	}
-	return job{fsm.StateCloning, priorityRoutine, copyTimeout, func(ctx context.Context) error {
+	return job{fsm.StateCloning, priorityRoutine, noTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
 			return err
 		}

@@ -24,12 +24,28 @@ type senderTracker struct {
 	waitingCommit   string    // identifies the oldest commit that waits for a standby; empty if there is none
 	waitBegan       walFlush  // the newest flush when that commit was first seen
 	replayAwaitedAt time.Time // when a commit last waited for a standby's replay
+
+	slowStandby fsm.NodeID // the standby that has recently delayed commits, if any
+	slowAt      time.Time
 }
 
 // standbyProgress is what a primary remembers of one standby.
 type standbyProgress struct {
-	upToDateAt    time.Time // when the standby last streamed and had all WAL
+	upToDateAt    time.Time // when the standby last streamed, and had all WAL or advanced
 	flush, replay fsm.LSN   // A new walsender shows no positions at first.
+
+	flushAdvancedAt, replayAdvancedAt time.Time
+}
+
+// observe records the positions of the standby's walsender.
+func (p *standbyProgress) observe(s decide.Sender, now time.Time) {
+	if s.Flush > p.flush {
+		p.flushAdvancedAt = now
+	}
+	if s.Replay > p.replay {
+		p.replayAdvancedAt = now
+	}
+	p.flush, p.replay = cmp.Or(s.Flush, p.flush), cmp.Or(s.Replay, p.replay)
 }
 
 // walFlush is a position up to which the primary has flushed its WAL, with the time of its first observation.
@@ -68,8 +84,13 @@ func (h flushHistory) lagOf(lsn fsm.LSN) time.Duration {
 	return h.newest().at.Sub(cmp.Or(h.firstFlushAfter(lsn), h.newest().at))
 }
 
-// update returns the observed walsenders, with MissingFor and BehindFor filled in. It adds an entry for every
-// synchronous standby without a walsender. It returns nil unless the server is a primary.
+// stallOf returns the part of the lag of lsn that has passed since the standby last advanced.
+func (h flushHistory) stallOf(lsn fsm.LSN, advancedAt time.Time) time.Duration {
+	return max(min(h.lagOf(lsn), h.newest().at.Sub(advancedAt)), 0)
+}
+
+// update returns the observed walsenders, with their durations filled in. It adds an entry for every synchronous
+// standby without a walsender. It returns nil unless the server is a primary.
 func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []decide.Sender {
 	isUnmanagedPrimary := v.Local.Unmanaged && v.PG.Reachable && !v.PG.InRecovery
 	if !v.Sentinel.Primary && !isUnmanagedPrimary {
@@ -92,29 +113,62 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 	}
 	for i, s := range senders {
 		p := t.standbys[s.Node]
-		p.flush, p.replay = cmp.Or(s.Flush, p.flush), cmp.Or(s.Replay, p.replay)
+		p.observe(s, now)
 		wasUpToDate := !p.upToDateAt.IsZero() && p.upToDateAt.Equal(t.updatedAt)
 		switch {
 		case s.UsesPatroniName:
 			p.upToDateAt = now
 		case s.Streaming:
 			p.upToDateAt = cmp.Or(t.flushes.firstFlushAfter(p.flush), now)
+			if p.flushAdvancedAt.After(p.upToDateAt) {
+				p.upToDateAt = p.flushAdvancedAt
+			}
 		case wasUpToDate && now.Sub(t.updatedAt) > busyInterval:
 			// The standby left at an unknown time since the last observation. It must not be evicted too early.
 			p.upToDateAt = now.Add(-busyInterval)
 		}
-		switch {
-		case !s.Streaming:
+		position, advancedAt := p.flush, p.flushAdvancedAt
+		if s.Streaming && now.Sub(t.replayAwaitedAt) < replayCountsFor {
+			position, advancedAt = p.replay, p.replayAdvancedAt
+		}
+		if s.Streaming {
+			senders[i].BehindFor = t.flushes.lagOf(position)
+		} else {
 			senders[i].MissingFor = now.Sub(cmp.Or(p.upToDateAt, t.primarySince))
-		case now.Sub(t.replayAwaitedAt) < replayCountsFor:
-			senders[i].BehindFor = t.flushes.lagOf(p.replay)
-		default:
-			senders[i].BehindFor = t.flushes.lagOf(p.flush)
+		}
+		if s.Streaming || s.CatchingUp {
+			senders[i].StalledFor = t.flushes.stallOf(position, advancedAt)
 		}
 		t.standbys[s.Node] = p
 	}
 	t.updatedAt = now
+	t.trackSlowStandby(senders, g.Sync.Target(), now)
 	return senders
+}
+
+// slowCommit is the wait for a standby from which commits count as slow.
+const slowCommit = time.Second
+
+// trackSlowStandby notes the standby that commits wait for, if it is slow but advances. With k required
+// acknowledgments, that is the k-th fastest member of the set.
+func (t *senderTracker) trackSlowStandby(senders []decide.Sender, set fsm.SyncSet, now time.Time) {
+	members := slices.DeleteFunc(slices.Clone(senders), func(s decide.Sender) bool {
+		return !s.Streaming || !set.Has(s.Node)
+	})
+	slices.SortFunc(members, func(a, b decide.Sender) int { return cmp.Compare(a.BehindFor, b.BehindFor) })
+	if !set.Has(t.slowStandby) || now.Sub(t.slowAt) > decide.SlownessLifetime {
+		t.slowStandby = ""
+	}
+	if set.K == 0 || len(members) < set.K {
+		return
+	}
+	for _, s := range members[set.K-1:] {
+		// Equally slow standbys take turns, and the report must not change each time.
+		isSame := t.slowStandby == "" || t.slowStandby == s.Node
+		if members[set.K-1].BehindFor >= slowCommit && s.StalledFor < s.BehindFor && isSame {
+			t.slowStandby, t.slowAt = s.Node, now
+		}
+	}
 }
 
 // detectRemoteApply reports whether a commit still waits although all synchronous standbys had flushed it at the

@@ -254,7 +254,7 @@ func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
 					}
 					return ctx.Err()
 				}
-				require.NoError(b.t, b.agent.Stop(b.t.Context(), time.Hour))
+				require.NoError(b.t, b.agent.Stop(b.t.Context()))
 				if tc.wantSecond != "" {
 					b.assertOrder("stop immediate=false", "end senders", tc.wantSecond, "submit-release")
 				} else if b.count("stop") != 1 || b.count("end") != 0 {
@@ -279,7 +279,7 @@ func TestStopDoesNotWaitLongForMissingLeader(t *testing.T) {
 			timeout = time.Until(deadline)
 			return nil
 		}
-		if err := b.agent.Stop(b.t.Context(), time.Hour); err != nil || timeout != time.Second {
+		if err := b.agent.Stop(b.t.Context()); err != nil || timeout != time.Second {
 			b.t.Errorf("the release may take %s, want 1s: %v", timeout, err)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 // VerifyBackups is the RPC that makes the backup tool verify the whole repository. The answer lists the problems that
 // the tool found. A call must have a timeout, so this one is longer than any verification.
 var VerifyBackups = rpc.Declare(rpc.Call[rpc.None, []string]{
-	Name: "backup_verify", Timeout: 365 * 24 * time.Hour, WrapError: rpc.NameNode,
+	Name: "backup_verify", Timeout: rpc.NoTimeout, WrapError: rpc.NameNode,
 	Purpose: "verify backups", Allowed: rpc.OperatorLevel,
 })
 

@@ -143,7 +143,7 @@ func stableEpochs(s *fsm.State) (map[fsm.GroupID]fsm.Epoch, error) {
 	epochs := map[fsm.GroupID]fsm.Epoch{}
 	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]
-		if !g.IsOpen() || g.Lease.Revoked || g.Op.BlocksClients() {
+		if !g.IsOpen() || g.Lease.Revoked || g.Op.BlocksClients() && g.Op.Phase != fsm.Check {
 			return nil, fmt.Errorf("group %d has no primary, or its primary is about to change", id)
 		}
 		epochs[id] = g.Epoch

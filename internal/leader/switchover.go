@@ -13,14 +13,15 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
 )
 
 // Planner does the parts of a switchover or restart that involve PostgreSQL. The leader calls its methods in background
 // goroutines, and they must return when ctx ends.
 type Planner interface {
-	// Check verifies that the switchover or restart can run, and makes the old and the new primary write a checkpoint.
-	// It returns the requested candidate, or else the best candidate. An error refuses the operation, and its text is
-	// shown to the operator.
+	// Check verifies that the switchover or restart can run, and makes the primary write a checkpoint, which may take any
+	// time. It returns the requested candidate, or else the best candidate. An error refuses the operation, and
+	// its text is shown to the operator.
 	Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error)
 	// Pause makes the cluster's clients wait. It returns nil if there is nothing to pause.
 	Pause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (Pause, error)
@@ -38,10 +39,7 @@ type Pause interface {
 	Ended() []metadata.Blocker
 }
 
-const (
-	phaseTimeout  = 3 * time.Minute // The leader's rules abort a phase before phaseTimeout.
-	resumeTimeout = 5 * time.Second
-)
+const resumeTimeout = 5 * time.Second
 
 // operationState is what the leader knows about a running switchover or restart.
 type operationState struct {
@@ -142,7 +140,10 @@ func (t *term) startPhase(ctx context.Context, s *fsm.State, g fsm.Group, phase 
 	}
 	w.Busy = true
 	t.wg.Go(func() {
-		workCtx, cancel := context.WithTimeout(ctx, phaseTimeout+g.Op.ShardMoveWait)
+		workCtx, cancel := poll.While(ctx, func() bool { // Clients must be resumed even if the operation has ended.
+			op := t.leadership.State().Groups[g.ID].Op
+			return phase == fsm.Resume || op != nil && op.ID == g.Op.ID
+		})
 		defer cancel()
 		var candidate fsm.NodeID
 		var pause Pause

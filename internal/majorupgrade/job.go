@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -183,22 +182,7 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 	if err := errors.Join(j.Converter.FindObstacles(ctx, u.UpgradeOptions)...); err != nil {
 		return err
 	}
-	return repeatCheckpoints(ctx, j.PG.Server.Checkpoint)
-}
-
-// repeatCheckpoints runs checkpoints for as long as they become clearly shorter. Clients dirty many pages during a long
-// checkpoint, and the server would otherwise have to write these during the outage, whose steps have deadlines.
-func repeatCheckpoints(ctx context.Context, runCheckpoint func(context.Context) error) error {
-	previous := time.Duration(math.MaxInt64)
-	for {
-		began := time.Now()
-		err := runCheckpoint(ctx)
-		took := time.Since(began)
-		if err != nil || took < time.Second || took > previous/4*3 {
-			return err
-		}
-		previous = took
-	}
+	return j.PG.Checkpointer.PrepareShutdown(ctx)
 }
 
 // pauseUntilStopped blocks distributed transactions until all primaries have stopped, so that none stays prepared.

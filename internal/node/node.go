@@ -46,7 +46,9 @@ import (
 	"matriarch/internal/site"
 	"matriarch/internal/switchover"
 	"matriarch/internal/takeover"
+	"matriarch/internal/util/blockdev"
 	"matriarch/internal/util/dnscache"
+	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager"
@@ -335,12 +337,15 @@ func (n *node) openPeerPort() (err error) {
 	n.rpc.Guard(guard.AuthorizeCall)
 	e.Router = rpc.NewRouter(e.Self.NodeID, n.rpc, e.Client)
 	n.users = guard.NewUserServer()
+	var raftDisk blockdev.Device
+	_ = osuser.WithOwnRights(func() error { raftDisk = blockdev.Find(e.Config.RaftDir); return nil })
 	e.Consensus, err = consensus.Open(consensus.Config{
 		ID: e.Self.NodeID, Name: e.Self.Name, Advertise: e.Config.Advertise, Dir: e.Config.RaftDir,
 		Seeds: e.KnownPeers(), Contacts: e.Config.Peers,
 		Mux: e.Mux, Dialer: e.Dialer, RPC: n.rpc, Client: e.Client, Clock: clock, Log: e.Log,
 		OnChange: n.onStateChange, OnTick: n.metrics.ObserveTick, Lead: n.lead,
 		WatermarkFile: e.Dir.WatermarkFile(), Jobs: &e.Jobs, SiteFailover: n.site.FoundedBy(),
+		CountDiskWrites: raftDisk.CountWrites,
 	})
 	e.IsRaftOpen.Store(err == nil)
 	e.Mux.Recheck() // Until now, the removed nodes were unknown.
@@ -396,8 +401,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,
 		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
-		ProbeAsClient: pg.Observer.ProbeAsClient,
-		Rebuilder:     shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
+		ProbeAsClient: pg.Observer.ProbeAsClient, ReadActivity: n.pg.Monitor.ReadActivity,
+		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusjob.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},
@@ -529,12 +534,18 @@ const releaseMemoryAfter = 15 * time.Second
 
 // stopPostgres stops PostgreSQL cleanly, releases the lease and shuts the sentinel down.
 func (n *node) stopPostgres() error {
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
-	defer cancel()
+	return poll.WhileAdvancing(context.Background(), stopStallLimit, n.pg.Checkpointer.ReadProgress, n.stopServer)
+}
+
+// stopStallLimit is for how long the stop of PostgreSQL may make no progress. TimeoutStopSec in the systemd unit is
+// longer than this limit and stop.handover_timeout together.
+const stopStallLimit = 90 * time.Second
+
+func (n *node) stopServer(ctx context.Context) error {
 	if !n.takeover.IsManaging() { // The server belongs to Patroni.
 		return n.sentinel.Dismiss(ctx)
 	}
-	if err := n.agent.Stop(ctx, cleanShutdownTimeout); err != nil {
+	if err := n.agent.Stop(ctx); err != nil {
 		n.Env.Log.Warn("could not complete every step of the shutdown", "error", err)
 	}
 	return n.sentinel.Shutdown(ctx)

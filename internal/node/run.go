@@ -21,15 +21,10 @@ import (
 	"matriarch/internal/node/process"
 	"matriarch/internal/site"
 	"matriarch/internal/switchover"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/util/version"
+	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
-)
-
-// These timeouts apply when the node stops PostgreSQL, after any switchover. TimeoutStopSec in the systemd unit is
-// longer than all of them together.
-const (
-	stopTimeout          = 90 * time.Second
-	cleanShutdownTimeout = 75 * time.Second // After this time, PostgreSQL gets an immediate shutdown.
 )
 
 // Run runs the node until a signal arrives. SIGTERM leaves PostgreSQL running, and SIGINT stops it too. On SIGHUP the
@@ -156,7 +151,7 @@ func reexec(variables ...string) error {
 }
 
 // handleSignals waits for a signal, and cancels ctx with that signal as the cause. After SIGINT it first hands this
-// node's role over to other members, until the handover finishes, times out or is interrupted by another signal. It
+// node's role over to other members, until the handover finishes, stalls or is interrupted by another signal. It
 // ignores a SIGHUP if the configuration file cannot be reloaded.
 func (n *node) handleSignals(
 	ctx context.Context, cancelNode context.CancelCauseFunc, signals <-chan os.Signal, file string,
@@ -181,7 +176,10 @@ func (n *node) handleSignals(
 	}
 	if first == syscall.SIGINT && (n.takeover == nil || n.takeover.IsManaging()) {
 		n.systemd.Stopping("shutting down; a primary switches over first")
-		hctx, cancel := context.WithTimeout(ctx, n.Env.Config.Stop.HandoverTimeout)
+		if n.pg != nil {
+			go n.extendStopTimeout()
+		}
+		hctx, cancel := context.WithCancel(ctx)
 		go func() {
 			select {
 			case <-signals:
@@ -196,6 +194,18 @@ func (n *node) handleSignals(
 	cancelNode(signalError{first})
 }
 
+// extendStopTimeout keeps systemd from killing a node that is stopping, while a checkpoint advances. It never returns.
+func (n *node) extendStopTimeout() {
+	var last pgmanager.CheckpointProgress
+	for range time.Tick(5 * time.Second) {
+		if now := n.pg.Checkpointer.ReadProgress(); now != last {
+			written := max(last.Written, now.Written) // The progress is zero once the checkpoint has ended.
+			n.systemd.ExtendTimeout("shutting down; a checkpoint has written " + progress.Size(written))
+			last = now
+		}
+	}
+}
+
 // signalError is the cause with which a signal cancels the node's context.
 type signalError struct{ os.Signal }
 
@@ -205,7 +215,7 @@ func (s signalError) Error() string { return fmt.Sprintf("signal %s", s.Signal) 
 // acknowledge commits under the name of the original node. No lease is released, because a lease in this node's name
 // belongs to the original.
 func (n *node) stopDuplicate(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopStallLimit)
 	defer cancel()
 	return errors.Join(n.sentinel.Stop(ctx, false), n.sentinel.Shutdown(ctx))
 }

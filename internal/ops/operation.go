@@ -47,6 +47,7 @@ func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time
 
 // Run submits the operation and waits for its end. It does not wait for a scheduled operation. If a switchover or
 // restart is aborted after the primary has stopped, Run also waits for the next primary, so that the error can name it.
+// The plan's timeout does not count the time in which the primary's checkpoint advances.
 func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 	if err := p.r.Submit(ctx, p.OperationPut); err != nil || !p.Operation.Due.IsZero() {
 		if IsError[*RefusedError](err) {
@@ -55,10 +56,27 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		}
 		return OperationResult{Operation: p.Operation}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, p.timeout)
-	defer cancel()
+	var res OperationResult
+	primary := p.r.watchServer()
+	err := primary.await(ctx, p.timeout, func(ctx context.Context) (err error) {
+		res, err = p.awaitEnd(ctx, primary)
+		return err
+	})
+	return res, err
+}
+
+// awaitEnd waits for the end of the submitted operation, and shows the primary's checkpoint meanwhile.
+func (p *OperationPlan) awaitEnd(ctx context.Context, primary *serverWatch) (OperationResult, error) {
 	read := func() (view.Status, error) {
 		st, _ := ReadCluster(ctx, p.r) // Nodes may be unreachable for a moment.
+		if st.State == nil {
+			return st, nil
+		}
+		if op := st.State.Groups[p.Group].Op; op.BlocksClients() && op.Phase == fsm.Check {
+			primary.refresh(ctx, st.State.Nodes[op.From])
+		} else {
+			p.r.ShowProgress()
+		}
 		return st, nil
 	}
 	res, err := AwaitOperation(ctx, read, p.before, p.Operation, p.OnStep)
@@ -75,14 +93,14 @@ func (p *OperationPlan) Run(ctx context.Context) (OperationResult, error) {
 		}
 		res.Abort = abort
 	}
-	switch primary := res.Group.Lease.Holder; {
-	case primary == "":
-	case p.Operation.Kind == fsm.Failover && primary == p.Operation.To:
+	switch holder := res.Group.Lease.Holder; {
+	case holder == "":
+	case p.Operation.Kind == fsm.Failover && holder == p.Operation.To:
 		// The candidate may be the former primary, if its lease has ended since the plan was made.
 		res.PrimaryAfter = RequestedPrimary
-	case primary == p.before.Lease.Holder:
+	case holder == p.before.Lease.Holder:
 		res.PrimaryAfter = SamePrimary
-	case p.Operation.To == "" || primary == p.Operation.To:
+	case p.Operation.To == "" || holder == p.Operation.To:
 		res.PrimaryAfter = RequestedPrimary
 	default:
 		res.PrimaryAfter = OtherPrimary

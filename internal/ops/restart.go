@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
@@ -32,7 +33,7 @@ type RestartOptions struct {
 	// Force terminates blocking transactions. It also restarts a server even if another server has failed to start, and
 	// overrides the rules of package restartguard.
 	Force   bool
-	Timeout time.Duration // for each server
+	Timeout time.Duration // for each server, without the progress of a checkpoint or of WAL replay
 	// NoWait makes Run return without waiting until the standby streams again. It is meant for the restart of a single
 	// standby.
 	NoWait bool
@@ -361,6 +362,22 @@ func (r *Runner) beginStandbyRestart(ctx context.Context, n fsm.Node, force bool
 	return err
 }
 
+// prepareStandbyShutdown lets a standby write its dirty pages while it still streams and serves reads. A failure does
+// not matter, because the shutdown writes the rest, and the restart may be meant to repair the standby.
+func (r *Runner) prepareStandbyShutdown(ctx context.Context, n fsm.Node, timeout time.Duration) {
+	server := r.watchServer()
+	_ = server.await(ctx, min(timeout, standbyCheckpointStallLimit), func(ctx context.Context) error {
+		waitCtx, endWait := context.WithCancel(ctx)
+		go func() {
+			defer endWait()
+			_, _ = admin.Checkpoint.Send(ctx, r.Client, n, rpc.None{})
+		}()
+		return poll.Every(waitCtx, poll.Interval, func() { server.refresh(waitCtx, n) })
+	})
+}
+
+const standbyCheckpointStallLimit = 10 * time.Second
+
 // restartStandby asks a standby's agent to restart PostgreSQL, and waits until the standby streams again.
 func (r *Runner) restartStandby(
 	ctx context.Context, n fsm.Node, force bool, timeout time.Duration,
@@ -368,6 +385,7 @@ func (r *Runner) restartStandby(
 	began := time.Now()
 	before, err := r.FetchStatus(ctx, n)
 	if err == nil {
+		r.prepareStandbyShutdown(ctx, n, timeout)
 		err = r.beginStandbyRestart(ctx, n, force)
 	}
 	if err != nil {

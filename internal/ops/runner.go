@@ -145,16 +145,20 @@ func (r *Runner) WatchCluster(ctx context.Context, isDone func(view.Status) (boo
 	})
 }
 
-// awaitNode reads a database node's status until done returns true or an error, or until the timeout expires. It
-// ignores failed reads.
+// awaitNode reads a database node's status until done returns true or an error, or until its server has made no
+// progress for the timeout. It ignores failed reads.
 func (r *Runner) awaitNode(
 	ctx context.Context, n fsm.Node, timeout time.Duration, done func(*view.Self) (bool, error),
 ) error {
-	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
-		if self := r.fetchSelf(ctx, n); self != nil {
-			return done(self)
-		}
-		return false, nil
+	server := r.watchServer()
+	return server.await(ctx, timeout, func(ctx context.Context) error {
+		return poll.Until(ctx, poll.Interval, func() (bool, error) {
+			server.refresh(ctx, n)
+			if self := r.fetchSelf(ctx, n); self != nil {
+				return done(self)
+			}
+			return false, nil
+		})
 	})
 }
 

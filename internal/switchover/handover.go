@@ -1,6 +1,7 @@
 package switchover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,27 +32,22 @@ const (
 	drainTimeout = 3 * time.Second
 	// probeTimeout limits the test of whether another standby has stopped.
 	probeTimeout = 200 * time.Millisecond
-	// requestTimeout limits one request of a stopping node. Without a Raft majority, waiting longer is useless.
+	// requestTimeout limits one query of a stopping node. Without a Raft majority, waiting longer is useless.
 	requestTimeout = 3 * time.Second
 	// retryDelay is the time between two switchovers of a stopping primary. Clients and the switchovers of other groups
 	// proceed meanwhile.
 	retryDelay = 2 * time.Second
 )
 
-// Run hands over this node's role before the node stops. On a primary, it requests a switchover. On a standby, it has
-// the node removed from the synchronous standbys, so that no commit waits for it. A step that fails is logged and
-// skipped, because the stop loses no data either way. Run returns early if ctx ends.
+// Run hands over this node's role before the node stops. On a primary, it requests a switchover. A server that remains
+// then writes its dirty pages while it still serves. A standby finally has itself removed from the synchronous
+// standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop loses no data
+// either way. Run returns early if ctx ends, or after stop.handover_timeout without the progress of a checkpoint.
 func (h *Handover) Run(ctx context.Context) {
 	e := h.Env
-	if s := e.State(); e.IsPrimary(s) && len(s.Members(e.Group())) > 1 {
-		h.warnOfUnloggedTables(ctx)
-		began := time.Now()
-		if err := h.retryWhileAborted(ctx, h.switchOver); err != nil {
-			e.Log.Warn("could not switch over before shutdown: stopping PostgreSQL without a switchover",
-				"group", e.Config.Node.Group, "error", err)
-		} else {
-			e.Log.Info("switched over to another node before shutdown",
-				"group", e.Config.Node.Group, "duration", fsm.FormatDuration(time.Since(began)))
+	if h.PG != nil && e.Config.Stop.HandoverTimeout > 0 && !h.trySwitchover(ctx) {
+		if err := h.whileCheckpointAdvances(ctx, h.PG.Checkpointer.PrepareShutdown); err != nil {
+			e.Log.Info("shutting down without a checkpoint in advance", "error", err)
 		}
 	}
 	if err := h.leaveSyncStandbys(ctx); err != nil {
@@ -59,6 +55,31 @@ func (h *Handover) Run(ctx context.Context) {
 			"this node is down",
 			"error", err)
 	}
+}
+
+// trySwitchover reports whether this node was a primary, and has switched over.
+func (h *Handover) trySwitchover(ctx context.Context) bool {
+	e := h.Env
+	if s := e.State(); !e.IsPrimary(s) || len(s.Members(e.Group())) == 1 {
+		return false
+	}
+	h.warnOfUnloggedTables(ctx)
+	began := time.Now()
+	err := h.whileCheckpointAdvances(ctx, func(ctx context.Context) error {
+		return h.retryWhileAborted(ctx, h.switchOver)
+	})
+	if err != nil {
+		e.Log.Warn("could not switch over before shutdown: stopping PostgreSQL without a switchover",
+			"group", e.Config.Node.Group, "error", err)
+		return false
+	}
+	e.Log.Info("switched over to another node before shutdown",
+		"group", e.Config.Node.Group, "duration", fsm.FormatDuration(time.Since(began)))
+	return true
+}
+
+func (h *Handover) whileCheckpointAdvances(ctx context.Context, work func(context.Context) error) error {
+	return poll.WhileAdvancing(ctx, h.Env.Config.Stop.HandoverTimeout, h.PG.Checkpointer.ReadProgress, work)
 }
 
 // warnOfUnloggedTables logs the unlogged tables, which will be empty after a switchover.
@@ -73,14 +94,18 @@ func (h *Handover) warnOfUnloggedTables(ctx context.Context) {
 	}
 }
 
-// retryWhileAborted calls switchOver until it succeeds, another attempt is useless, or ctx ends. Most causes of an
-// abort pass, such as a lock or a failover in another group. It returns the error of the last attempt.
+// retryWhileAborted calls switchOver until it succeeds, another attempt is useless, or stop.handover_timeout has passed
+// since the first abort. Most causes of an abort pass, such as a lock or a failover in another group. It returns the
+// error of the last attempt.
 func (h *Handover) retryWhileAborted(ctx context.Context, switchOver func(context.Context) error) error {
+	var firstAbort time.Time // Each attempt runs a checkpoint, so the time without progress is no limit.
 	for {
 		err := switchOver(ctx)
+		firstAbort = cmp.Or(firstAbort, time.Now())
 		aborted, isAborted := errors.AsType[*ops.AbortedError](err)
 		if !isAborted || aborted.Primary != h.Env.Self.Name || aborted.Operation.Outcome == fsm.Cancelled ||
-			aborted.Operation.Reason.Has(fsm.ReasonNoSuccessor) {
+			aborted.Operation.Reason.Has(fsm.ReasonNoSuccessor) ||
+			time.Since(firstAbort)+retryDelay >= h.Env.Config.Stop.HandoverTimeout {
 			return err
 		}
 		h.Env.Log.Info("could not switch over before shutdown, will try again", "error", err)
@@ -103,9 +128,11 @@ func (h *Handover) switchOver(ctx context.Context) error {
 			return false, nil
 		}
 		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: e.Self.Name}, time.Now())
-		actx, cancel := context.WithTimeout(ctx, requestTimeout)
+		submitCtx, cancel := poll.While(ctx, func() bool { // A commit can take long on slow disks.
+			return e.Consensus.Status().LastContact < requestTimeout
+		})
 		defer cancel()
-		res, err := e.Consensus.Submit(actx, fsm.OperationPut{Group: e.Group(), Operation: op})
+		res, err := e.Consensus.Submit(submitCtx, fsm.OperationPut{Group: e.Group(), Operation: op})
 		switch {
 		case err != nil:
 			return false, fmt.Errorf("could not request a switchover: %w", err)

@@ -141,16 +141,12 @@ var errAbortedDuringMoves = errors.New("the operation was aborted while waiting 
 const movesInterval = 500 * time.Millisecond
 
 // awaitMoves waits until no Citus shard move is running in any database. It returns an error if that takes longer than
-// ShardMoveWait, or if the group's switchover or restart is no longer in progress.
+// ShardMoveWait.
 func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
 	ctx, cancel := context.WithTimeout(ctx, g.Op.ShardMoveWait)
 	defer cancel()
 	for {
-		s := pl.Env.State()
-		if op := s.Groups[g.ID].Op; op == nil || op.ID != g.Op.ID {
-			return errAbortedDuringMoves
-		}
-		moving, err := pl.listMoves(ctx, s)
+		moving, err := pl.listMoves(ctx, pl.Env.State())
 		if err == nil && len(moving) == 0 {
 			return nil
 		}

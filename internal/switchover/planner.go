@@ -8,14 +8,13 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"matriarch/citus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
@@ -30,8 +29,8 @@ type Planner struct {
 	ListSlots func(context.Context, fsm.Node) ([]fsm.Slot, error)
 }
 
-// Check verifies that the group's switchover or restart can run, and makes the old and the new primary write a
-// checkpoint. It returns the node that will be the primary. An error refuses the operation.
+// Check verifies that the group's switchover or restart can run, and makes the primary write a checkpoint. It returns
+// the node that will be the primary. An error refuses the operation.
 func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error) {
 	if g.Op.ShardMoveWait > 0 && pl.Citus != nil {
 		if err := pl.awaitMoves(ctx, g); err != nil {
@@ -50,7 +49,7 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	}
 	ctx, cancel := limitIfRefused(ctx, err)
 	defer cancel()
-	return to, errlist.Join(err, pl.checkPause(ctx, term, s, g))
+	return to, errlist.Join(err, pl.checkPause(ctx, term, pl.Env.State(), g)) // The checkpoints may have taken long.
 }
 
 // checkServers is the part of Check that concerns the group's own servers.
@@ -79,35 +78,22 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 			return "", err
 		}
 	}
-	checkpoint := func() error { return pl.checkpointBoth(ctx, s, g.Lease.Holder, to) }
+	began := time.Now()
 	if g.Op.ReplacesFailingPrimary() {
-		return to, checkpoint()
+		return to, pl.prepareServers(ctx, s, g, to)
 	}
 	pl.prepareSessions(ctx, s, g, to) // The checkpoints come last, because clients keep dirtying buffers.
-	return to, repeatCheckpoint(checkpoint)
-}
-
-const (
-	// shortCheckpoint is the duration below which another checkpoint would gain little.
-	shortCheckpoint = 150 * time.Millisecond
-	// checkpointBudget keeps the repeated checkpoints well within the time limit of the check phase.
-	checkpointBudget = time.Minute
-)
-
-// repeatCheckpoint runs checkpoints for as long as each is clearly shorter than the one before. The shutdown must write
-// the buffers that clients have dirtied during the last checkpoint, so that checkpoint should be short.
-func repeatCheckpoint(checkpoint func() error) error {
-	deadline, previous := time.Now().Add(checkpointBudget), checkpointBudget
-	for {
-		began := time.Now()
-		err := checkpoint()
-		took := time.Since(began)
-		if err != nil || took < shortCheckpoint || took > previous*3/4 || took > time.Until(deadline) {
-			return err
-		}
-		previous = took
+	err = pl.prepareServers(ctx, s, g, to)
+	if err == nil && time.Since(began) > maxPreparationAge {
+		s = pl.Env.State()
+		pl.prepareSessions(ctx, s, g, to)
+		err = pl.prepareServers(ctx, s, g, to)
 	}
+	return to, err
 }
+
+// maxPreparationAge is the time after which many sessions may have begun or changed, so that they are prepared again.
+const maxPreparationAge = 10 * time.Second
 
 // refusedTimeout limits the remaining checks of an operation that is refused anyway. They only add objections.
 const refusedTimeout = 2 * time.Second
@@ -187,47 +173,53 @@ func (pl Planner) chooseCandidate(
 	}
 }
 
-// checkpointBoth runs a checkpoint on the primary and on the switchover candidate, so that the shutdown and the
-// promotion have little left to write. It returns an error if the candidate does not stream or is too far behind.
-func (pl Planner) checkpointBoth(ctx context.Context, s *fsm.State, holder, to fsm.NodeID) error {
-	var from, cand Position
+// maxCatchUp is how long the candidate may need to replay the primary's newest WAL. Clients will wait as long.
+const maxCatchUp = 5 * time.Second
+
+// prepareServers runs checkpoints on the primary, so that its shutdown has little left to write. It then waits until
+// the switchover candidate has caught up. Both may take any time, as long as they make progress.
+func (pl Planner) prepareServers(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	go pl.cancelOnSilence(ctx, cancel, s, holder, to)
-	g, gctx := errgroup.WithContext(ctx)
-	request := func(id fsm.NodeID, at *Position) (err error) {
-		*at, err = Checkpoint.Send(gctx, pl.Env.Router, s.Nodes[id], rpc.None{})
-		if err != nil {
-			return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
-				"few seconds", s.Nodes[id].Name, err)
+	go pl.cancelOnSilence(ctx, cancel, s, g.Lease.Holder, to)
+	defer func() {
+		if cause := context.Cause(ctx); errors.Is(cause, errSilent) {
+			err = cause
 		}
+	}()
+	primary := s.Nodes[g.Lease.Holder]
+	from, err := admin.Checkpoint.Send(ctx, pl.Env.Router, primary, rpc.None{})
+	switch {
+	case err != nil:
+		return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
+			"few seconds", primary.Name, err)
+	case from.Standby:
+		return fmt.Errorf("primary %s does not accept writes: it is in recovery", primary.Name)
+	case primary.ID == to:
 		return nil
 	}
-	g.Go(func() error { return request(holder, &from) })
-	g.Go(func() error { return request(to, &cand) })
-	if err := g.Wait(); err != nil {
-		if cause := context.Cause(ctx); errors.Is(cause, errSilent) {
-			return cause
-		}
-		return err
+	took, err := poll.RepeatWhileFaster(maxCatchUp, func() error {
+		return pl.checkCandidateReplay(ctx, s.Nodes[to], max(from.LSN, pl.getReportedLSN(primary.ID)))
+	})
+	if err == nil && took >= maxCatchUp {
+		return fmt.Errorf("node %s does not catch up with %s, and clients would wait %s for it: try again when less "+
+			"is written", s.Name(to), primary.Name, fsm.FormatDuration(took.Round(time.Second)))
 	}
-	switch lag := int64(from.LSN) - int64(cand.LSN); {
-	case from.Standby:
-		return fmt.Errorf("primary %s does not accept writes: it is in recovery", s.Name(holder))
-	case holder != to && !cand.Streaming:
-		return fmt.Errorf("node %s is not streaming", s.Name(to))
-	case cand.Replay != "":
-		return fmt.Errorf("node %s has not replayed all the WAL that it received: %s", s.Name(to), cand.Replay)
-	case lag > decide.MaxPlannedLag:
-		return fmt.Errorf("node %s is %d MB behind %s: wait until it has caught up",
-			s.Name(to), lag>>20, s.Name(holder))
-	case holder != to:
-		return pl.checkCandidateReplay(ctx, s.Nodes[to], from.LSN)
-	}
-	return nil
+	return err
 }
 
-// checkCandidateReplay returns an error unless the switchover candidate n soon replays the WAL up to targetLSN. The
+// getReportedLSN returns the WAL position in a primary's last keepalive. The result is 0 on a new Raft leader that has
+// no keepalive yet, and on a node that no longer leads.
+func (pl Planner) getReportedLSN(primary fsm.NodeID) fsm.LSN {
+	l := pl.Env.Leading.Load()
+	if l == nil {
+		return 0
+	}
+	last, _ := l.LastKeepalive(primary)
+	return last.Report.Replay
+}
+
+// checkCandidateReplay returns an error unless the switchover candidate n replays the WAL up to targetLSN. The
 // candidate's status alone is not enough, because a hung walreceiver still appears to be streaming.
 func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLSN fsm.LSN) error {
 	switch why, err := WaitReplay.Send(ctx, pl.Env.Router, n, targetLSN); {
@@ -239,19 +231,16 @@ func (pl Planner) checkCandidateReplay(ctx context.Context, n fsm.Node, targetLS
 	return nil
 }
 
-// checkReportedReplay returns an error unless the candidate soon replays the WAL up to the LSN in the primary's last
-// keepalive. A dry run and a refused switchover use it instead of checkpointBoth, because they must not cause
-// checkpoints.
+// checkReportedReplay returns an error unless the candidate advances towards the LSN in the primary's last keepalive. A
+// dry run and a refused switchover use it instead of prepareServers, because they must not cause checkpoints.
 func (pl Planner) checkReportedReplay(ctx context.Context, s *fsm.State, g fsm.Group, to fsm.NodeID) error {
-	l := pl.Env.Leading.Load()
-	if l == nil {
-		return env.ErrNotLeader
-	}
-	// A new Raft leader may have no keepalive yet. The candidate then checks the WAL that it has received.
-	last, _ := l.LastKeepalive(g.Lease.Holder)
-	ctx, cancel := context.WithTimeout(ctx, 2*receiveTimeout) // A frozen node never answers.
+	ctx, cancel := context.WithTimeout(ctx, 2*replayStallLimit)
 	defer cancel()
-	return pl.checkCandidateReplay(ctx, s.Nodes[to], last.Report.Replay)
+	err := pl.checkCandidateReplay(ctx, s.Nodes[to], pl.getReportedLSN(g.Lease.Holder))
+	if ago, isSeen := pl.Env.LastSeen(s)[to]; ctx.Err() != nil && isSeen && ago < decide.AliveWithin {
+		return nil // The candidate is still catching up, and a switchover would wait for that.
+	}
+	return err
 }
 
 // maxSilence is how long a node may go without a keepalive while it runs the checkpoint before a switchover. The

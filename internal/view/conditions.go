@@ -20,6 +20,7 @@ var problemPredicates = map[ProblemCode]string{
 	"wraparound-near":     " is approaching a wraparound, at which PostgreSQL refuses writes",
 	problemWraparound:     " refuses writes to prevent a wraparound",
 	"damaged-data":        " would not be able to restart PostgreSQL",
+	problemSlowDisk:       " has a slow disk",
 	"raft-log":            " cannot keep its Raft log up to date",
 }
 
@@ -103,6 +104,11 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 		predicate, detail := problemPredicates[problem], describeCondition(c)
 		switch {
 		case isListed[problem], c.Is(fsm.SlotCopiesMissing) && f.st.State.IsPassive(f.st.State.Nodes[m.ID]):
+			continue
+		case problem == problemSlowStandby:
+			if !m.Silent {
+				f.add(problem, m.Group, c.SlowStandby(), "%s slows down %s", c.SlowStandby(), m.Name).withDetail(detail)
+			}
 			continue
 		case (problem == problemWraparound || problem == problemClientsFail || problem == problemSlotUnsafe) &&
 			(m.Role != RolePrimary || m.Silent):

@@ -28,6 +28,8 @@ const (
 	problemWraparound         ProblemCode = "wraparound"
 	problemForeignData        ProblemCode = "foreign-data"
 	problemSlowRaft           ProblemCode = "slow-raft"
+	problemSlowDisk           ProblemCode = "slow-disk"
+	problemSlowStandby        ProblemCode = "slow-standby"
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
 	problemSyncOverridden     ProblemCode = "sync-overridden"
 	problemSlotUnsafe         ProblemCode = "slot-unsafe"
@@ -78,7 +80,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		},
 		{
 			ProblemNoLeader, Down, "lost-majority", "keeps trying to elect a Raft leader",
-			NextStep{Advice: "start the voters that are down, or repair the network between them"},
+			NextStep{Advice: "start the voters that are down, or repair their network or disks"},
 		},
 		{
 			ProblemSiteUnreachable, Down, "site-lost", "never makes the standby site active by itself",
@@ -273,7 +275,15 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"if this persists", "matriarch status " + node},
 		},
 		{
-			problemSlowRaft, Risk, "slow-disk", "stops a primary whose lease cannot be renewed in time",
+			problemSlowDisk, Risk, "slow-disk", "keeps using " + node + " while its disk makes progress",
+			NextStep{"reduce the load on the disk of " + node + ", or repair it", "matriarch runbook slow-disk"},
+		},
+		{
+			problemSlowStandby, Risk, "slow-disk", "keeps " + node + " synchronous while it makes progress",
+			NextStep{"check the disk and the network of " + node, "matriarch runbook slow-disk"},
+		},
+		{
+			problemSlowRaft, Risk, "slow-disk", "keeps the primaries running, but a failover would take longer",
 			NextStep{"on each voter", "matriarch doctor"},
 		},
 		{
@@ -385,6 +395,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Command: "matriarch status " + node},
 		},
 		{
+			"logins-blocked", Note, "clients-fail", "terminates a session that blocks its logins without permission",
+			NextStep{"find out what the session's role is doing", "matriarch runbook clients-fail"},
+		},
+		{
 			"prepared-restored", Note, "node-warning", "does not commit or roll back an application's transactions",
 			NextStep{"list them", "matriarch psql --node " + node + " -- -c 'TABLE pg_prepared_xacts'"},
 		},
@@ -478,12 +492,14 @@ func problemKindIndex(code ProblemCode) int {
 
 // affectsHealth reports whether the problem makes the cluster count as unhealthy. Automation waits for a healthy
 // cluster, so these problems are excluded in order not to delay it needlessly: problems of the lowest severity (notes);
-// slow Raft commits and repeated failovers, which stay listed for a while after their cause is gone; and parameters
-// that differ between members, which is normal during a rolling configuration change. A standby site is not ready while
-// it is being built.
+// slow disks and commits, and repeated failovers, which stay listed for a while after their cause is gone; and
+// parameters that differ between members, which is normal during a rolling configuration change. A standby site is not
+// ready while it is being built.
 func (p Problem) affectsHealth() bool {
-	return p.Grade != Note && p.Code != problemSlowRaft && p.Code != problemPrimaryFlaps &&
-		p.Code != problemDurabilityDiffers && p.Code != problemSiteNotReady
+	return p.Grade != Note && !slices.Contains([]ProblemCode{
+		problemSlowDisk, problemSlowStandby, problemSlowRaft, problemPrimaryFlaps, problemDurabilityDiffers,
+		problemSiteNotReady,
+	}, p.Code)
 }
 
 // FailsCheck reports whether the problem makes 'matriarch status --check' exit with status 1. That is the case if

@@ -229,7 +229,8 @@ func (f *problemFinder) checkRaft() {
 		others := slices.DeleteFunc(slices.Clone(r.Voters), func(name string) bool { return name == st.Name })
 		if len(others) > 0 { // Only a leader knows which voters are down.
 			p.Step = NextStep{
-				"repair the network, or on each voter that is down (check " + strings.Join(others, ", ") + ")",
+				"repair the voters' network or disks, or on each voter that is down (check " +
+					strings.Join(others, ", ") + ")",
 				"systemctl start matriarch",
 			}
 		}

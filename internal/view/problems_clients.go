@@ -23,6 +23,8 @@ func (f *problemFinder) checkClients() {
 			f.add(ProblemHealthUnknown, g.ID, g.Primary, "%s has no recent result of a test client", g.Primary)
 		case probe.Failure.Step == fsm.ProbeWorkers && g.ID == 0:
 			workerFailure = probe.Failure
+		case probe.Failure.Step == fsm.ProbeWrite && probe.Failure.Error == "" &&
+			f.st.reportOf(primary).Conditions.Has(fsm.DiskSlow, fsm.StandbySlow): // The commit is only slow.
 		case !probe.Failure.IsZero():
 			f.addProbeFailure(g.ID, probe.Failure)
 		}

@@ -242,9 +242,11 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 }
 
 // degradedHint returns advice for the operator of a group with too few synchronous standbys. The advice is about the
-// member in the worst state. From worst to best, the states are: down, not streaming, lagging, and being rebuilt.
+// member in the worst state. From worst to best, the states are: down, not streaming, lagging, and being rebuilt. If
+// several standbys run and none is synchronous, the advice is about what they have in common.
 func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 	var down, stuck, lagging, rebuilding NextStep
+	stalled := 0
 	for _, m := range f.cluster.Members {
 		switch n := f.st.State.Nodes[m.ID]; {
 		case m.Group != g || f.st.hasNoRaftLeader():
@@ -257,12 +259,22 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 		case m.isRebuilding():
 			rebuilding = m.rebuildHint()
 		case m.State == fsm.StateStreaming:
+			stalled++
 			lagging = NextStep{
 				m.Name + " is connected, but lags or hangs; if this persists, check its walreceiver process, " +
 					"disk and network", "matriarch status " + m.Name,
 			}
 		default:
 			stuck = NextStep{"if this persists", "matriarch explain " + m.Name}
+			if m.State == fsm.StateRunning {
+				stalled++
+			}
+		}
+	}
+	if s, raw := f.st.State, f.st.State.Groups[g]; stalled >= 2 && raw.Sync.Target().K == 0 && down == (NextStep{}) {
+		return NextStep{
+			"all standbys have stalled although their agents answer; if this persists, check the network of " +
+				s.Name(raw.Lease.Holder) + " for packet loss and its MTU, or", "matriarch explain" + s.Label(g).Flag(),
 		}
 	}
 	return cmp.Or(down, stuck, lagging, rebuilding, newProblem(f.st.State, "degraded", g, "").Step)

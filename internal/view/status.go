@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/progress"
+	"matriarch/pgmanager"
 )
 
 // Status is one node's answer to a status request. It holds the node's copy of the replicated state, the node's view of
@@ -46,6 +47,8 @@ type Status struct {
 	Backup   string         `json:"backup,omitempty"`
 	Progress progress.Stats `json:"progress,omitzero"` // the progress of that backup or restore, as numbers
 	Backlog  ArchiveBacklog `json:"archive_backlog,omitzero"`
+	// Checkpoint is the progress of the checkpoint that the node is waiting for.
+	Checkpoint pgmanager.CheckpointProgress `json:"checkpoint,omitzero"`
 
 	// Superseded is set if the node has learned that 'matriarch recover' has replaced its cluster with a rebuilt
 	// cluster.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"matriarch/pgmanager/host"
 )
@@ -15,6 +16,8 @@ type Dir struct {
 	State *host.StateStore
 
 	cleanupMu sync.Mutex // held while the remains of an interrupted clone are removed
+
+	dataDisk, walDisk, checkedDisk atomic.Uint64 // Disks stores a blockdev.Device in each.
 }
 
 // DataSystemID returns the system identifier of the cluster in a data directory, or "" if the directory is empty or

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/blockdev"
 	"matriarch/internal/util/durable"
 )
 
@@ -16,7 +17,11 @@ import (
 func (d *Dir) Disks() (out []fsm.Disk) {
 	_ = d.Host.Account.Do(func() error { // The function never fails.
 		var before unix.Fsid
+		d.dataDisk.Store(uint64(blockdev.Find(d.Host.DataDir)))
+		d.walDisk.Store(uint64(blockdev.Find(d.Host.WALPath())))
+		defer d.checkedDisk.Store(0)
 		for _, path := range []string{d.Host.DataDir, d.Host.WALPath()} {
+			d.checkedDisk.Store(uint64(blockdev.Find(path)))
 			var fs unix.Statfs_t
 			err := unix.Statfs(path, &fs)
 			switch {
@@ -46,6 +51,15 @@ func (d *Dir) Disks() (out []fsm.Disk) {
 	})
 	return out
 }
+
+// DataDisk returns the device on which the last call of Disks has found the data directory. It never blocks.
+func (d *Dir) DataDisk() blockdev.Device { return blockdev.Device(d.dataDisk.Load()) }
+
+// WALDisk is like DataDisk, for pg_wal.
+func (d *Dir) WALDisk() blockdev.Device { return blockdev.Device(d.walDisk.Load()) }
+
+// CheckedDisk returns the device that a running call of Disks is examining, or 0. It never blocks.
+func (d *Dir) CheckedDisk() blockdev.Device { return blockdev.Device(d.checkedDisk.Load()) }
 
 // ErrnoName returns the name of the errno that err wraps, such as "ENOSPC", or "" if there is none.
 func ErrnoName(err error) string {

@@ -167,9 +167,9 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 	ci := pgformat.Conninfo{
 		"host": u.Host, "port": fmt.Sprint(u.Port), "user": c.ReplicationUser, "application_name": u.AppName,
 		"sslmode": "prefer", "connect_timeout": "3", "target_session_attrs": "primary",
-		// Only this connection gets a short timeout. Subscribers and backups keep the server's wal_sender_timeout. The
-		// walreceiver sends a message every second, so TCP notices a dead peer.
-		"options": pgformat.Options(map[string]string{"wal_sender_timeout": "5s"}), "tcp_user_timeout": "3000",
+		// The timeout must outlast a slow flush, during which the walreceiver sends nothing, whatever value the server
+		// has for other clients. The walreceiver otherwise sends a message every second, so TCP notices a dead peer.
+		"options": pgformat.Options(map[string]string{"wal_sender_timeout": "30s"}), "tcp_user_timeout": "3000",
 	}.WithKeepalives()
 	if c.UsesCertificates(u.Security) {
 		maps.Copy(ci, c.TLSFilePaths().ClientConninfo(keyPairAt(u.PassFile)))

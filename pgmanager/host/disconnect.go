@@ -36,7 +36,7 @@ func disconnect(parent int, remoteAddrs []netip.AddrPort) (n int, err error) {
 	}
 	all, err := procfs.AllProcs()
 	for _, p := range all {
-		if !isLivingChild(p.PID, parent) {
+		if child, isAlive := ReadProcess(p.PID); !isAlive || child.parent != parent {
 			continue
 		}
 		fds, _ := p.FileDescriptors() // The process may have exited.

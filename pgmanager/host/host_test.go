@@ -56,7 +56,7 @@ func TestTitleHasKind(t *testing.T) {
 		{"vim walreceiver", false},
 		{"postgres: n1: walreceivers db", false},
 	} {
-		if got := titleHasKind(tc.title, "walreceiver"); got != tc.want {
+		if got := TitleHasKind(tc.title, "walreceiver"); got != tc.want {
 			t.Errorf("%q: %v", tc.title, got)
 		}
 	}

@@ -203,29 +203,35 @@ func (pm *Postmaster) FindChildren(kind string) ([]int, error) {
 	if !ok {
 		return nil, nil
 	}
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil, err
-	}
+	children, err := ListChildren(parent)
 	var out []int
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err == nil && isLivingChild(pid, parent) && isProcessOfKind(pid, kind) {
-			out = append(out, pid)
+	for _, child := range children {
+		if isProcessOfKind(child.PID, kind) {
+			out = append(out, child.PID)
 		}
 	}
-	return out, nil
+	return out, err
 }
 
-// isLivingChild reports whether pid is a child of parent and is not a zombie.
-func isLivingChild(pid, parent int) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // The process name may contain any character.
-	return err == nil && len(f) > 1 && f[0] != "Z" && f[0] != "X" && f[1] == strconv.Itoa(parent)
+// LastPID returns the PID of the postmaster that was last seen running, or 0. Unlike Running, it accesses no disk.
+func (pm *Postmaster) LastPID() int { return int(pm.lastPID.Load()) }
+
+// TerminateSession sends SIGTERM to a child of the postmaster, as pg_terminate_backend does, but needs no catalog. It
+// spares the startup process, whose end would stop a standby. It reports whether it has sent the signal.
+func (pm *Postmaster) TerminateSession(pid int) bool {
+	p, err := os.FindProcess(pid) // The handle stays with the process if the PID is reused.
+	if err != nil {
+		return false
+	}
+	defer p.Release() //nolint:errcheck // nothing to lose
+	parent, isRunning := pm.Running()
+	child, isAlive := ReadProcess(pid)
+	return isRunning && isAlive && child.parent == parent && !isProcessOfKind(pid, "startup") &&
+		p.Signal(syscall.SIGTERM) == nil
 }
 
 // isProcessOfKind reports whether the title of a process has the form "postgres: <cluster_name>: <kind> ...".
-func isProcessOfKind(pid int, kind string) bool { return titleHasKind(ReadProcessTitle(pid), kind) }
+func isProcessOfKind(pid int, kind string) bool { return TitleHasKind(ReadProcessTitle(pid), kind) }
 
 // ReadProcessTitle returns the command line of a process, or "" if the process has ended.
 func ReadProcessTitle(pid int) string {
@@ -233,9 +239,9 @@ func ReadProcessTitle(pid int) string {
 	return strings.TrimRight(strings.ReplaceAll(string(b), "\x00", " "), " ")
 }
 
-// titleHasKind reports whether a PostgreSQL process title names the given kind of process. It accepts any cluster_name,
+// TitleHasKind reports whether a PostgreSQL process title names the given kind of process. It accepts any cluster_name,
 // because an adopted server keeps its old name until it is restarted.
-func titleHasKind(title, kind string) bool {
+func TitleHasKind(title, kind string) bool {
 	rest, ok := strings.CutPrefix(title, "postgres: ")
 	return ok && (strings.HasPrefix(rest+" ", kind+" ") || strings.Contains(rest+" ", ": "+kind+" "))
 }

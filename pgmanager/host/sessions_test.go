@@ -239,7 +239,7 @@ func TestAgentWorksWithoutFreeConnections(t *testing.T) {
 	var all sync.WaitGroup
 	for range 3 {
 		all.Go(func() {
-			if err := p.Server.Checkpoint(p.Ctx()); err != nil {
+			if err := p.Checkpointer.Run(p.Ctx()); err != nil {
 				t.Error(err)
 			}
 		})
@@ -335,7 +335,7 @@ func TestCertificateAdmitsMemberFromAnyAddress(t *testing.T) {
 func TestSpareSession(t *testing.T) {
 	p := pgtest.Primary(t)
 	cachedSession := func() *pgx.Conn {
-		p.Must(p.Server.Checkpoint(p.Ctx()))
+		p.Must(p.Checkpointer.Run(p.Ctx()))
 		s := <-p.Sessions.Spare()
 		p.Sessions.Spare() <- s
 		return s.Conn
@@ -352,7 +352,7 @@ func TestSpareSession(t *testing.T) {
 	}
 	p.SQL(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 		WHERE application_name = 'matriarch' AND pid <> pg_backend_pid()`)
-	p.Must(p.Server.Checkpoint(p.Ctx()))
+	p.Must(p.Checkpointer.Run(p.Ctx()))
 }
 
 // hostileSettings are parameter values that would change the behaviour of Matriarch's sessions, or prevent their start.

@@ -19,6 +19,9 @@ import (
 // None is the request or answer type of an RPC that sends or returns no data.
 type None = struct{}
 
+// NoTimeout is the Timeout of a call whose work grows with the data. Its handler limits the time without progress.
+const NoTimeout = transport.MaxCallTimeout
+
 // Call describes an RPC with a request of type Req and an answer of type Resp: its name, timeout and permission rules.
 // Create it with Declare.
 type Call[Req, Resp any] struct {

@@ -2,6 +2,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -23,14 +24,16 @@ const (
 	// maxProbes limits the probes that may hang at once. A probe that hangs is not canceled: its backend would stay
 	// behind, and its success would show that the server has recovered.
 	maxProbes = 2
+	// slowFlush is the duration from which a check counts as slow.
+	slowFlush = 500 * time.Millisecond
 )
 
 // probe is one attempt to open a test session with PostgreSQL.
 type probe struct {
 	began       time.Time
 	cancel      context.CancelFunc
-	isConnected atomic.Bool
-	result      fsm.HealthCheck // valid once the probe was sent on Checker.endedProbes
+	connectedAt atomic.Pointer[time.Time] // nil until the session is open
+	result      fsm.HealthCheck           // valid once the probe was sent on Checker.endedProbes
 }
 
 // probeTarget identifies the server that is probed. When it changes, earlier results no longer count.
@@ -47,6 +50,8 @@ type Checker struct {
 	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	// CheckDisks examines the file systems of the data directory and of pg_wal. It blocks if a file system hangs.
 	CheckDisks func() []fsm.Disk
+	// ReadActivity returns the signs that a slow check makes progress. It must not block.
+	ReadActivity func() fsm.ServerActivity
 	// ServerStatus returns the status of the server that is to be probed.
 	ServerStatus func() decide.Sentinel
 	// IsFrozen reports whether the postmaster is stopped by a signal.
@@ -57,6 +62,7 @@ type Checker struct {
 	Log      *slog.Logger
 
 	published atomic.Pointer[fsm.Condition]
+	slowAt    atomic.Pointer[time.Time] // when the disk of a primary's WAL was last found to be slow
 
 	// Only the goroutine of Run uses the remaining fields.
 	target      probeTarget
@@ -69,6 +75,8 @@ type Checker struct {
 	diskResults    chan []fsm.Disk
 	diskCheckBegan time.Time // zero unless a check of the disks is in progress
 
+	progress    progressTracker
+	slowFlushes int // the number of consecutive probes whose flush was slow
 	tracker     decide.HealthTracker
 	lastWarning string
 }
@@ -149,7 +157,7 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 }
 
 func (c *Checker) runProbe(ctx context.Context, p *probe, isPrimary bool) {
-	p.result = c.Probe(ctx, isPrimary, func() { p.isConnected.Store(true) })
+	p.result = c.Probe(ctx, isPrimary, func() { p.connectedAt.Store(new(time.Now())) })
 	select {
 	case c.endedProbes <- p:
 	case <-ctx.Done():
@@ -173,8 +181,48 @@ func (c *Checker) onProbeEnded(p *probe) {
 	c.lastResult = p.result
 	if !p.result.Failed {
 		c.cancelProbes() // After a success, a probe that still hangs proves nothing.
+		c.recordFlushTime(p)
 	}
 	c.evaluate(p.began)
+}
+
+// recordFlushTime notes that a primary's disk is slow if two successful probes in a row have waited for it.
+func (c *Checker) recordFlushTime(p *probe) {
+	c.slowFlushes++
+	if at := p.connectedAt.Load(); !c.target.isPrimary || at == nil || time.Since(*at) < slowFlush {
+		c.slowFlushes = 0
+	}
+	if c.slowFlushes >= 2 {
+		c.slowAt.Store(new(time.Now()))
+	}
+}
+
+// addHangs adds to signs whether a probe or the check of the disks hangs. It returns since when that check has made no
+// progress, or the zero time if none hangs.
+func (c *Checker) addHangs(signs *decide.HealthSigns, now time.Time, limit time.Duration) (since time.Time) {
+	isProbeSlow := len(c.probes) > 0 && now.Sub(c.probes[0].began) >= slowFlush
+	isDiskCheckSlow := !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= slowFlush
+	if !isProbeSlow && !isDiskCheckSlow {
+		c.progress = progressTracker{}
+		return since
+	}
+	c.progress.observe(now, c.ReadActivity())
+	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
+		stalledSince, isFrozen := c.probes[0].began, c.IsFrozen()
+		if !isFrozen { // The other processes keep working, but no client can log in.
+			stalledSince = c.progress.probeStalledSince(stalledSince)
+		}
+		if now.Sub(stalledSince) >= limit {
+			signs.Hangs, signs.Stopped = true, isFrozen
+			signs.Check.Connected = c.probes[n-1].connectedAt.Load() != nil
+			since = stalledSince
+		}
+	}
+	if stalledSince := c.progress.diskCheckStalledSince(c.diskCheckBegan); isDiskCheckSlow &&
+		now.Sub(stalledSince) >= limit/2 {
+		signs.DisksHang, since = true, stalledSince
+	}
+	return since
 }
 
 // evaluate recomputes the server's health from the latest probes and disk checks. The argument began is the start time
@@ -185,13 +233,7 @@ func (c *Checker) evaluate(began time.Time) {
 		Running: c.target.postmaster != 0, Primary: c.target.isPrimary, ChildrenRemain: c.target.hasOrphanedChildren,
 		Check: c.lastResult, Disks: c.disks,
 	}
-	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
-		signs.Hangs, signs.Check.Connected = true, c.probes[n-1].isConnected.Load()
-		signs.Stopped, began = c.IsFrozen(), c.probes[0].began
-	}
-	if !c.diskCheckBegan.IsZero() && now.Sub(c.diskCheckBegan) >= limit/2 {
-		signs.DisksHang, began = true, c.diskCheckBegan
-	}
+	began = cmp.Or(c.addHangs(&signs, now, limit), began)
 	before := c.tracker.Fault
 	observed := decide.Diagnose(signs, before.Code)
 	if observed.Code == fsm.FaultDiskFull.Code() && !signs.Primary {
@@ -223,6 +265,14 @@ func (c *Checker) publish(before, now fsm.Condition) {
 func (c *Checker) Fault() fsm.Condition {
 	if fault := c.published.Load(); fault != nil {
 		return *fault
+	}
+	return fsm.Condition{}
+}
+
+// Slowness returns the condition fsm.DiskSlow if a primary's WAL flushes were recently slow, or the zero Condition.
+func (c *Checker) Slowness() fsm.Condition {
+	if at := c.slowAt.Load(); at != nil && time.Since(*at) < decide.SlownessLifetime {
+		return fsm.DiskSlow.With()
 	}
 	return fsm.Condition{}
 }

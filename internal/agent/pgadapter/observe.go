@@ -26,6 +26,7 @@ type Observer struct {
 	slots    *SlotManager
 	access   *AccessKeeper
 	stall    stallDetector
+	slowDisk slowDiskDetector
 	forecast *forecast.Sampler
 	walEnd   atomic.Pointer[cachedWALEnd]
 	identity atomic.Pointer[host.DataIdentity] // from the last successful read of the data directory
@@ -97,6 +98,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	}
 	out.Conditions.Add(ob.access.checkLogin(o), pgformat.FindExposure(o.Rules, t.Self, t.Proxies))
 	out.Conditions.Add(pgformat.FindBypass(o.ClientRules, t.Self, t.Proxies))
+	out.Conditions.Add(ob.pg.Logins.Condition())
 	out.Conditions.Add(checkReplicationLimits(ob.pg.Host.Config, t)...)
 	if len(setAside) > 0 && ob.pg.Data.IsSetAsideLimitReached() {
 		out.Conditions.Add(fsm.AsideLimitReached.With())
@@ -118,6 +120,9 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 		ob.addStandbyFacts(ctx, t, o, &out)
 		return out
 	}
+	if slices.ContainsFunc(t.Members, isTryingToStream) {
+		ob.pg.Logins.MakeRoomForStandbys(ctx, o)
+	}
 	archived, failing := ob.archive.Report()
 	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
@@ -127,6 +132,10 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), checkRestoredPrepared(t.Group, o), failing)
 	return out
+}
+
+func isTryingToStream(n fsm.Node) bool {
+	return n.Report.Role == fsm.RoleStandby && n.Report.State == fsm.StateRunning
 }
 
 // ProbeAsClient uses one database of the local primary as an application would. It is a health.ClientProbeFunc.
@@ -148,6 +157,10 @@ func (ob *Observer) addStandbyFacts(
 	pg.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, relaySlots(t)), o)
 	if pg.Delayed && out.Conf.Upstream == "" && o.Receiver == nil {
 		pg.EndTimeline, pg.End = ob.findDelayedWALEnd(t.Group.Epoch, o)
+	}
+	if o.Receiver != nil {
+		receiver, _ := host.ReadProcess(o.Receiver.PID)
+		out.Conditions.Add(ob.slowDisk.check(time.Now(), receiver, o.ReceiveLSN, ob.pg.Data.WALDisk().CountWrites))
 	}
 	pg.CopySlots = ob.slots.needsRestart(t)
 	out.Conditions.Add(ob.slots.checkSlotCopies(t, o))
@@ -237,7 +250,8 @@ func memberSenders(t agent.Topology, o pgmanager.Observation) []decide.Sender {
 		}
 		s := decide.Sender{Node: n.ID}
 		if found, ok := findSender(n, t.Group.Epoch, o); ok {
-			s.Streaming, s.Lag = true, int64(o.CurrentLSN)-int64(found.FlushLSN)
+			s.Streaming, s.CatchingUp = found.State == "streaming", found.State == "catchup"
+			s.Lag = int64(o.CurrentLSN) - int64(found.FlushLSN)
 			s.Flush, s.Replay = found.FlushLSN, found.ReplayLSN
 		}
 		if inherited := t.Group.InheritedSync; inherited != nil && inherited.Names[n.ID] != "" {
@@ -260,12 +274,12 @@ func listConsumerPIDs(t agent.Topology, o pgmanager.Observation) (pids []int) {
 	return pids
 }
 
-// findSender returns the walsender that streams to the member n. The walsender must have the member's application name
-// for epoch e, and use the member's slot. Only one walsender can use a slot, so no member counts twice.
+// findSender returns the walsender that sends WAL to the member n. The walsender must have the member's application
+// name for epoch e, and use the member's slot. Only one walsender can use a slot, so no member counts twice.
 func findSender(n fsm.Node, e fsm.Epoch, o pgmanager.Observation) (pgmanager.Sender, bool) {
 	app, slot := pgformat.AppName(n, e), pgformat.SlotName(n)
 	for _, s := range o.Senders {
-		if s.AppName == app && s.SlotName == slot && s.State == "streaming" {
+		if s.AppName == app && s.SlotName == slot && (s.State == "streaming" || s.State == "catchup") {
 			return s, true
 		}
 	}

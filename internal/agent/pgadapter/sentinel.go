@@ -287,17 +287,44 @@ func (s *Sentinel) Start(ctx context.Context) error {
 }
 
 const (
-	fastStopTimeout      = 30 * time.Second
+	// fastStopStallLimit is for how long a fast shutdown may make no progress before it becomes immediate.
+	fastStopStallLimit = 30 * time.Second
+	// immediateStopTimeout is the time after which the sentinel kills the processes that an immediate shutdown has left.
 	immediateStopTimeout = time.Second
 )
 
-// Stop makes the sentinel perform a fast or an immediate shutdown. It returns when no process of PostgreSQL is left.
+// Stop shuts PostgreSQL down, and returns when none of its processes is left. A fast shutdown may take any time, and
+// becomes immediate if its checkpoint makes no progress. That also happens after ctx has ended.
 func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
-	r := fence.StopRequest{Mode: fence.Fast, TimeoutMS: fastStopTimeout.Milliseconds()}
+	conn := s.conn()
+	immediately := fence.StopRequest{Mode: fence.Immediate, TimeoutMS: immediateStopTimeout.Milliseconds()}
 	if immediate {
-		r = fence.StopRequest{Mode: fence.Immediate, TimeoutMS: immediateStopTimeout.Milliseconds()}
+		return s.requestStop(ctx, conn, immediately)
 	}
-	_, err := s.conn().Stop(ctx, r)
+	done := make(chan error, 1)
+	go func() {
+		ctx := context.WithoutCancel(ctx)
+		err := s.pg.Checkpointer.Await(ctx, fastStopStallLimit, func(ctx context.Context) error {
+			return s.requestStop(ctx, conn, fence.StopRequest{Mode: fence.Fast})
+		})
+		if poll.IsStalled(err) {
+			s.pg.Host.Log.Warn("the fast shutdown of PostgreSQL hangs: stopping it immediately", "reason", err)
+			ctx, cancel := context.WithTimeout(ctx, fastStopStallLimit)
+			defer cancel()
+			err = s.requestStop(ctx, conn, immediately)
+		}
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (s *Sentinel) requestStop(ctx context.Context, conn *fence.Client, r fence.StopRequest) error {
+	_, err := conn.Stop(ctx, r)
 	if errors.Is(err, fence.ErrNotRunning) {
 		return nil
 	}

@@ -90,7 +90,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 			"empty repository instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
 	}
 	// pgBackRest refuses a backup while pg_control still has the timeline from before a promotion.
-	if err := j.runner.pg.Server.Checkpoint(ctx); err != nil {
+	if err := j.runner.pg.Checkpointer.Run(ctx); err != nil {
 		return err
 	}
 	var failures []error

@@ -38,7 +38,7 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("cancel", "cancel a scheduled restart"),
 			cmdutil.BoolFlag("force", "terminate blocking transactions, and continue even if another server failed "+
 				"to start, or no standby has started with new parameters"),
-			cmdutil.DurationFlag("wait", "how long to wait for each server", 3*time.Minute),
+			cmdutil.DurationFlag("wait", "how long to wait for each server without progress", 3*time.Minute),
 		},
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {

@@ -42,7 +42,7 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 					"have would be lost"),
 			cmdutil.DurationFlag("wait-moves",
 				"wait up to this `TIME` for shard moves to finish (default: refuse while shards are moving)", 0),
-			cmdutil.DurationFlag("wait", "how long to wait for the result", 3*time.Minute),
+			cmdutil.DurationFlag("wait", "how long to wait without progress", 3*time.Minute),
 		},
 		Action: f.ProcedureAction(switchover),
 	}

@@ -85,6 +85,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	if b := n.Backups.Progress(); b != nil {
 		st.Backup, st.Progress = b.String(), *b
 	}
+	st.Checkpoint = n.PG.Checkpointer.ReadProgress()
 	if began := n.problemStarts.Load(); began != nil {
 		st.ProblemStarts = *began
 	}

@@ -33,6 +33,12 @@ func (n Notifier) Status(text string) { n.notify("STATUS=" + text) }
 // Stopping reports that the node stops, which starts the unit's TimeoutStopSec.
 func (n Notifier) Stopping(what string) { n.notify(daemon.SdNotifyStopping + "\nSTATUS=" + what) }
 
+// ExtendTimeout reports that a stop makes progress. systemd then waits for at least three more minutes, which is the
+// unit's TimeoutStopSec.
+func (n Notifier) ExtendTimeout(what string) {
+	n.notify("EXTEND_TIMEOUT_USEC=180000000\nSTATUS=" + what)
+}
+
 // ResetWatchdog resets systemd's watchdog timer. The agent calls it in every iteration of its main loop. If that loop
 // hangs, systemd restarts the agent, while PostgreSQL and its sentinel keep running.
 func (n Notifier) ResetWatchdog() {

@@ -61,6 +61,20 @@ var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 	Name: "unlogged_tables", Purpose: "list the unlogged tables", Allowed: rpc.OperatorLevel,
 })
 
+// Checkpoint is the RPC that prepares a server's shutdown with checkpoints, or with restartpoints on a standby. It lasts
+// for as long as they make progress.
+var Checkpoint = rpc.Declare(rpc.Call[rpc.None, Position]{
+	Name: "checkpoint", Timeout: rpc.NoTimeout, Purpose: "run a checkpoint before a switchover or restart",
+	Allowed: rpc.DatabaseNode | rpc.OperatorLevel,
+})
+
+// Position is a server's WAL position and replication state. It is the answer to the RPC Checkpoint.
+type Position struct {
+	LSN       fsm.LSN `json:"lsn"`
+	Standby   bool    `json:"standby"`
+	Streaming bool    `json:"streaming"` // A Raft leader of release 0.2.0 needs this field.
+}
+
 // RestartStandby is the RPC that begins a restart of a node's PostgreSQL, which must be a standby.
 var RestartStandby = rpc.Declare(rpc.Call[RestartRequest, rpc.None]{
 	Name: "restart_standby", Timeout: shortTimeout, WrapError: rpc.NameNode,

@@ -3,6 +3,7 @@ package poll
 import (
 	"context"
 	"errors"
+	"math"
 	"time"
 
 	"matriarch/fsm"
@@ -31,6 +32,12 @@ func (e *StalledError) Error() string { return "no progress for " + fsm.FormatDu
 
 func (e *StalledError) Unwrap() error { return context.DeadlineExceeded }
 
+// IsStalled reports whether err is or wraps a StalledError.
+func IsStalled(err error) bool {
+	_, isStalled := errors.AsType[*StalledError](err)
+	return isStalled
+}
+
 // WhileAdvancing runs work, which may take any time, and cancels it once readProgress has returned the same value for
 // the duration limit. It then returns a StalledError, and otherwise the result of work. Use it instead of a timeout for
 // all work that grows with the data, the load or the distance.
@@ -55,4 +62,18 @@ func WhileAdvancing[P comparable](
 		return stalled
 	}
 	return err
+}
+
+// RepeatWhileFaster repeats a step that works off a backlog, to which other work keeps adding. It stops once a step has
+// failed, has taken less than shortEnough, or was not clearly faster than the one before. It returns the duration and
+// the error of the last step.
+func RepeatWhileFaster(shortEnough time.Duration, step func() error) (took time.Duration, err error) {
+	for previous := time.Duration(math.MaxInt64); ; previous = took {
+		began := time.Now()
+		err = step()
+		took = time.Since(began)
+		if err != nil || took < shortEnough || took > previous/4*3 {
+			return took, err
+		}
+	}
 }

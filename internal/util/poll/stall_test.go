@@ -43,3 +43,24 @@ func TestWhileAdvancing(t *testing.T) {
 		})
 	}
 }
+
+func TestRepeatWhileFaster(t *testing.T) {
+	for name, durations := range map[string][]time.Duration{
+		"no backlog":        {time.Millisecond},
+		"shrinking backlog": {10 * time.Minute, time.Minute, 5 * time.Second, time.Millisecond},
+		"constant load":     {10 * time.Minute, 3 * time.Minute, 170 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			count := 0
+			took, err := RepeatWhileFaster(time.Second, func() error {
+				require.Less(t, count, len(durations), name)
+				time.Sleep(durations[count])
+				count++
+				return nil
+			})
+			require.NoError(t, err, name)
+			require.Equal(t, len(durations), count, name)
+			require.Equal(t, durations[count-1], took, name)
+		})
+	}
+}

@@ -1,0 +1,54 @@
+package health
+
+import (
+	"time"
+
+	"matriarch/fsm"
+)
+
+// maxSlowCheck is for how long the progress of other work excuses a check that does not end. A server whose sessions
+// commit may still be unable to accept a client, and a disk may complete some writes and never others.
+const maxSlowCheck = time.Minute
+
+// progressTracker remembers when the server last showed that it works, while a health check is slow.
+type progressTracker struct {
+	last *fsm.ServerActivity
+
+	serverAdvancedAt time.Time // when WAL was last flushed, or its disk completed writes while a process waited
+	diskAdvancedAt   time.Time // when the disk that is being checked last completed writes
+	lockSeenAt       time.Time // when the health check last waited for a lock
+}
+
+func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
+	if last := t.last; last != nil {
+		// Other programs write to the disk too, so its progress counts only if PostgreSQL is waiting for it.
+		if last.Flushed != 0 && a.Flushed > last.Flushed || a.IsWaitingForDisk && a.WALDiskWrites > last.WALDiskWrites {
+			t.serverAdvancedAt = now
+		}
+		if a.CheckedDiskWrites > last.CheckedDiskWrites {
+			t.diskAdvancedAt = now
+		}
+	}
+	if a.IsWaitingForLock {
+		t.lockSeenAt = now
+	}
+	t.last = &a
+}
+
+// probeStalledSince returns since when a probe that began at the given time has made no progress. A probe that waits
+// for a lock has found a working server, however long it waits.
+func (t *progressTracker) probeStalledSince(began time.Time) time.Time {
+	if t.lockSeenAt.After(began) {
+		began = t.lockSeenAt
+	}
+	return clampProgress(began, t.serverAdvancedAt)
+}
+
+// diskCheckStalledSince is like probeStalledSince, for a check of the file systems.
+func (t *progressTracker) diskCheckStalledSince(began time.Time) time.Time {
+	return clampProgress(began, t.diskAdvancedAt)
+}
+
+func clampProgress(began, advancedAt time.Time) time.Time {
+	return began.Add(min(max(advancedAt.Sub(began), 0), maxSlowCheck))
+}

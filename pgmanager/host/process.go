@@ -1,0 +1,60 @@
+package host
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Process describes a live process according to /proc.
+type Process struct {
+	PID int
+	// IsWaitingForDisk means that the process is in an uninterruptible sleep, which ps shows as state D.
+	IsWaitingForDisk bool
+
+	parent    int
+	startTime uint64 // in clock ticks since the boot
+}
+
+// ReadProcess describes a process. It returns false if the process does not exist or is a zombie. It accesses no disk.
+func ReadProcess(pid int) (Process, bool) {
+	const state, parent, startTime = 0, 1, 19 // These fields follow the name, which may contain any character.
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	if len(fields) <= startTime || fields[state] == "Z" || fields[state] == "X" {
+		return Process{}, false
+	}
+	p := Process{PID: pid, IsWaitingForDisk: fields[state] == "D"}
+	p.parent, _ = strconv.Atoi(fields[parent])
+	p.startTime, _ = strconv.ParseUint(fields[startTime], 10, 64)
+	return p, true
+}
+
+// ListChildren returns the live children of a process, oldest first. It accesses no disk.
+func ListChildren(parent int) (children []Process, err error) {
+	entries, err := os.ReadDir("/proc")
+	for _, entry := range entries {
+		pid, _ := strconv.Atoi(entry.Name())
+		if p, isAlive := ReadProcess(pid); isAlive && parent != 0 && p.parent == parent {
+			children = append(children, p)
+		}
+	}
+	slices.SortFunc(children, func(a, b Process) int { return cmp.Compare(a.startTime, b.startTime) })
+	return children, err
+}
+
+// CountWrittenBytes returns how many bytes one of PostgreSQL's processes has written, or 0 if that is unknown.
+func (h *Host) CountWrittenBytes(pid int) (written int64) {
+	_ = h.Account.Do(func() error { // Only a process's owner may read its counters.
+		counters, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+		if err == nil {
+			_, err = fmt.Sscanf(string(counters), "rchar: %d\nwchar: %d", new(int64), &written)
+		}
+		return err
+	})
+	return written
+}

@@ -1,0 +1,261 @@
+package pgmanager
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/fsm"
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager/host"
+)
+
+const (
+	// slowLogin is the time after which a login is examined, and the time between two examinations.
+	slowLogin = 500 * time.Millisecond
+	// blockerLifetime is for how long a finding counts. It exceeds the time between two probes.
+	blockerLifetime = 6 * time.Second
+	// terminationLifetime is for how long the termination of a session is reported.
+	terminationLifetime = time.Minute
+)
+
+// LoginGuard finds the sessions whose locks block logins. Any role can block all logins, including those of standbys
+// and of Matriarch: it can queue for an exclusive lock on a catalog, because PostgreSQL checks the permission only
+// afterwards, and it can fill the lock table. The guard terminates such sessions. A session that holds an exclusive
+// lock had the permission, and is only reported.
+type LoginGuard struct {
+	host     *host.Host
+	sessions *host.Sessions
+
+	inspecting sync.Mutex
+	suspects   map[int]time.Time // when each session that may be terminated was first seen; guarded by inspecting
+
+	ownLoginWaitedAt atomic.Pointer[time.Time]
+	finding          atomic.Pointer[loginFinding]
+	isMakingRoom     atomic.Bool
+}
+
+type loginFinding struct {
+	condition fsm.Condition
+	expiresAt time.Time
+}
+
+// Condition returns the condition that names the session which blocks logins or recently did, or the zero Condition.
+func (g *LoginGuard) Condition() fsm.Condition {
+	if f := g.finding.Load(); f != nil && time.Now().Before(f.expiresAt) {
+		return f.condition
+	}
+	return fsm.Condition{}
+}
+
+// isOwnLoginWaiting reports whether a login of Matriarch waits for a lock.
+func (g *LoginGuard) isOwnLoginWaiting() bool {
+	at := g.ownLoginWaitedAt.Load()
+	return at != nil && time.Since(*at) < 4*slowLogin
+}
+
+// watch looks for blocking sessions for as long as a probe is slow. The probe must call stop when it ends.
+func (g *LoginGuard) watch(ctx context.Context) (stop func()) {
+	ctx, stop = context.WithCancel(ctx)
+	go func() {
+		for poll.Sleep(ctx, slowLogin) {
+			if slices.ContainsFunc(g.listSessions(), isOwnLoginWaiting) {
+				g.ownLoginWaitedAt.Store(new(time.Now()))
+			}
+			g.inspect(ctx, g.handleCatalogLocks)
+		}
+	}()
+	return stop
+}
+
+// isOwnLoginWaiting reports whether a process is a local login to Matriarch's database that waits for a lock. Process
+// titles show that even if no session is open, or if the lock also blocks the query for locks.
+func isOwnLoginWaiting(s session) bool {
+	_, activity, _ := strings.Cut(s.title, " "+host.MaintenanceDB+" [local] ")
+	return slices.Contains([]string{"initializing waiting", "authentication waiting", "startup waiting"}, activity)
+}
+
+// inspect calls examine with the monitoring session, which needs no login. It does nothing if that session is not open,
+// or if another inspection is running.
+func (g *LoginGuard) inspect(ctx context.Context, examine func(context.Context, *pgx.Conn) error) {
+	if !g.inspecting.TryLock() {
+		return
+	}
+	defer g.inspecting.Unlock()
+	monitoring := &g.sessions.Monitoring
+	if !monitoring.Lock(ctx) {
+		return
+	}
+	defer monitoring.Unlock()
+	if monitoring.Conn == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), queryTimeout) // A cancellation may end the session.
+	defer cancel()
+	if err := examine(ctx, monitoring.Conn); err != nil {
+		g.host.Log.Debug("could not look for sessions that block logins", "error", err)
+	}
+}
+
+// catalogLocksSQL lists the locks that can block a login, and the waits for them: those on system catalogs, whose OIDs
+// are below 16384, and those on databases. It reads no catalog, once the session has prepared it.
+const catalogLocksSQL = `SELECT coalesce(pid, 0), granted, mode IN ('AccessShareLock', 'RowExclusiveLock'),
+		coalesce(objid, database), coalesce(relation, 0),
+		coalesce(objid, database) IN (0, (SELECT datid FROM pg_stat_get_activity(pg_backend_pid())))
+	FROM pg_lock_status()
+	WHERE locktype = 'relation' AND relation < 16384
+			AND (mode = 'AccessExclusiveLock' OR mode = 'AccessShareLock' AND NOT granted)
+		OR locktype = 'object' AND classid = 1262
+			AND (mode IN ('AccessExclusiveLock', 'ShareLock') OR mode = 'RowExclusiveLock' AND NOT granted)`
+
+// catalogLock is a row of catalogLocksSQL.
+type catalogLock struct {
+	PID                int // 0 for a prepared transaction
+	IsGranted          bool
+	IsBlockedReader    bool   // The row is a wait for the kind of lock that a login takes.
+	Database, Relation uint32 // Database is 0 for a shared catalog, and Relation is 0 for a lock on a database.
+	AffectsMatriarch   bool   // The object is shared, or belongs to Matriarch's database.
+}
+
+func listCatalogLocks(ctx context.Context, c *pgx.Conn) ([]catalogLock, error) {
+	rows, _ := c.Query(ctx, catalogLocksSQL)
+	return pgx.CollectRows(rows, pgx.RowToStructByPos[catalogLock])
+}
+
+// selectBlockers returns the exclusive locks, granted or queued, behind which a reader waits.
+func selectBlockers(locks []catalogLock) []catalogLock {
+	return slices.DeleteFunc(slices.Clone(locks), func(l catalogLock) bool {
+		return l.IsBlockedReader || !slices.ContainsFunc(locks, func(reader catalogLock) bool {
+			return reader.IsBlockedReader && reader.Database == l.Database && reader.Relation == l.Relation
+		})
+	})
+}
+
+func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error {
+	locks, err := listCatalogLocks(ctx, c)
+	var queued []int
+	for _, l := range selectBlockers(locks) {
+		if l.AffectsMatriarch {
+			g.ownLoginWaitedAt.Store(new(time.Now()))
+		}
+		if l.AffectsMatriarch && !l.IsGranted {
+			queued = append(queued, l.PID)
+		} else {
+			g.report(l.PID, describeSession(l.PID), false)
+		}
+	}
+	g.terminateIfPersistent(queued)
+	return err
+}
+
+// handleFullLockTable terminates the session with the most locks.
+func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error {
+	var pid int
+	err := c.QueryRow(ctx, `SELECT pid FROM pg_lock_status() WHERE pid IS NOT NULL
+		GROUP BY pid ORDER BY count(*) DESC LIMIT 1`).Scan(&pid)
+	if err == nil {
+		g.terminateIfPersistent([]int{pid})
+	}
+	return err
+}
+
+// terminateIfPersistent terminates those of the sessions that were already seen to block logins a moment ago.
+func (g *LoginGuard) terminateIfPersistent(pids []int) {
+	before := g.suspects
+	g.suspects = map[int]time.Time{}
+	for _, pid := range pids {
+		blockedFor, title := time.Since(before[pid]), describeSession(pid)
+		switch {
+		case blockedFor > blockerLifetime:
+			g.suspects[pid] = time.Now()
+		case blockedFor < slowLogin/2:
+			g.suspects[pid] = before[pid]
+		case g.host.Postmaster.TerminateSession(pid):
+			g.host.Log.Warn("terminated a session whose locks blocked logins", "pid", pid, "session", title)
+			g.report(pid, title, true)
+		}
+	}
+}
+
+func (g *LoginGuard) report(pid int, title string, wasTerminated bool) {
+	lifetime := blockerLifetime
+	if wasTerminated {
+		lifetime = terminationLifetime
+	}
+	g.finding.Store(&loginFinding{fsm.LoginsBlocked.With(pid, title, wasTerminated), time.Now().Add(lifetime)})
+}
+
+// describeSession returns a session's role, database, client and kind of statement, from its process title. Looking up
+// these names would need the catalogs that may be locked.
+func describeSession(pid int) string {
+	return strings.TrimPrefix(host.ReadProcessTitle(pid), "postgres: ")
+}
+
+// session is a child process of the postmaster.
+type session struct {
+	pid   int
+	title string
+}
+
+// listSessions returns the postmaster's children, oldest first.
+func (g *LoginGuard) listSessions() (sessions []session) {
+	children, _ := host.ListChildren(g.host.Postmaster.LastPID()) // Without /proc, no session can be examined.
+	for _, child := range children {
+		sessions = append(sessions, session{child.PID, host.ReadProcessTitle(child.PID)})
+	}
+	return sessions
+}
+
+// MakeRoomForStandbys ends unauthenticated connections while they use up the server's walsenders or processes. Call it
+// while a standby tries to connect. It works in the background, for up to a second.
+func (g *LoginGuard) MakeRoomForStandbys(ctx context.Context, o Observation) {
+	if !g.isMakingRoom.CompareAndSwap(false, true) {
+		return
+	}
+	go func() {
+		defer g.isMakingRoom.Store(false)
+		ended := 0
+		_ = poll.Within(context.WithoutCancel(ctx), time.Second, func(context.Context) (bool, error) {
+			for _, s := range selectExcessLogins(g.listSessions(), o.maxSenders, o.maxConnections) {
+				if g.host.Postmaster.TerminateSession(s.pid) {
+					ended++
+				}
+			}
+			return ended == 0, nil
+		})
+		if ended > 0 {
+			g.host.Log.Warn("ended unauthenticated connections that kept a standby from connecting", "count", ended)
+		}
+	}()
+}
+
+// selectExcessLogins returns the older half of the unauthenticated walsenders if all walsenders are in use. It adds the
+// older half of the connections that have sent nothing, if there are maxConnections of them. The login of a real
+// standby is short, and so among the newer ones.
+func selectExcessLogins(sessions []session, maxSenders, maxConnections int) (excess []session) {
+	var senders int
+	var unauthenticated, silent []session
+	for _, s := range sessions {
+		switch {
+		case !strings.HasPrefix(s.title, "postgres: "): // The process still has the postmaster's command line.
+			silent = append(silent, s)
+		case host.TitleHasKind(s.title, "walsender"):
+			senders++
+			if strings.HasSuffix(s.title, " authentication") {
+				unauthenticated = append(unauthenticated, s)
+			}
+		}
+	}
+	if senders >= maxSenders {
+		excess = unauthenticated[:(len(unauthenticated)+1)/2]
+	}
+	if len(silent) >= maxConnections {
+		excess = append(excess, silent[:len(silent)/2]...)
+	}
+	return excess
+}
