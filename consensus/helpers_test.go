@@ -56,6 +56,8 @@ type peer struct {
 	done   chan error
 	skew   atomic.Int64                  // nanoseconds added to the lease clock
 	hang   atomic.Pointer[chan struct{}] // If set, log writes block until the channel is closed.
+
+	writeTime atomic.Int64 // how long each write to the store takes, in nanoseconds
 }
 
 // runInBubble runs f in a synctest bubble, with a harness on a simulated network.
@@ -132,7 +134,13 @@ func (h *harness) open(id fsm.NodeID, addr string) *peer {
 			return lease.Stamp{Raw: e, Boot: e}
 		},
 		Log: h.log.With("on", string(id)), Timing: h.timing, Lead: h.lead,
-		WatermarkFile: p.dir + ".applied",
+		WatermarkFile: p.dir + ".applied", OnWrite: func() { time.Sleep(time.Duration(p.writeTime.Load())) },
+		CountDiskWrites: func() uint64 {
+			if p.writeTime.Load() == 0 {
+				return 0
+			}
+			return uint64(time.Since(h.started) / time.Second)
+		},
 	})
 	require.NoError(h.t, err)
 	p.store.write = func(logs []*raft.Log) error {

@@ -54,7 +54,7 @@ type Config struct {
 	OnTick func(time.Duration)
 	// CountDiskWrites returns the number of writes that the disk of Dir has completed. It must not block.
 	CountDiskWrites func() uint64
-	// OnWrite is called before entries are written to the log. Tests block in it to simulate a hanging disk.
+	// OnWrite is called before each write to the store. Tests block in it to simulate a slow or hung disk.
 	OnWrite func()
 	// Lead runs while this node leads, and must return when ctx ends.
 	Lead func(ctx context.Context, l Leadership)
@@ -134,10 +134,7 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	st.writes.countDiskWrites = cfg.CountDiskWrites
-	if cfg.OnWrite != nil {
-		write := st.write
-		st.write = func(logs []*raft.Log) error { cfg.OnWrite(); return write(logs) }
-	}
+	st.onWrite = cfg.OnWrite
 	n := &Node{cfg: cfg, store: st, cancel: func() {}}
 	n.machine = fsm.NewMachine(cfg.Apply, n.publish, n.fatal)
 	n.book = newAddressBook(cfg, n.State)

@@ -44,9 +44,10 @@ var (
 // term back, and writes it with the candidate under one key.
 type store struct {
 	*raftboltdb.BoltStore
-	write  func([]*raft.Log) error // writes to the log; tests replace it to simulate a slow disk
-	writes writeTimer
-	health logHealth
+	write   func([]*raft.Log) error // writes to the log; tests replace it to simulate a slow disk
+	writes  writeTimer
+	onWrite func() // Config.OnWrite
+	health  logHealth
 
 	heldTerm uint64 // the term of a vote whose candidate is not stored yet; only Raft's main goroutine writes it
 	// fatal, once set, receives the error of a failed write of the term or vote. exitOnError then ends Raft's main
@@ -102,12 +103,20 @@ func storeError(dir string, err error) error {
 	return fmt.Errorf("could not open Raft store in %s: %w%s", dir, err, remedy)
 }
 
+func (s *store) beginWrite() (end func()) {
+	end = s.writes.begin()
+	if s.onWrite != nil {
+		s.onWrite()
+	}
+	return end
+}
+
 // StoreLog implements raft.LogStore.
 func (s *store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements raft.LogStore.
 func (s *store) StoreLogs(logs []*raft.Log) error {
-	defer s.writes.begin()()
+	defer s.beginWrite()()
 	err := s.write(logs)
 	s.health.recordWrite(err)
 	return err
@@ -119,13 +128,13 @@ func (s *store) SetUint64(key []byte, v uint64) error {
 		s.heldTerm = v
 		return nil
 	}
-	defer s.writes.begin()()
+	defer s.beginWrite()()
 	return s.exitOnError(s.BoltStore.SetUint64(key, v))
 }
 
 // Set implements raft.StableStore.
 func (s *store) Set(key, val []byte) error {
-	defer s.writes.begin()()
+	defer s.beginWrite()()
 	if string(key) == string(keyVoteCand) {
 		return s.exitOnError(s.BoltStore.Set(keyVote, append(binary.BigEndian.AppendUint64(nil, s.heldTerm), val...)))
 	}

@@ -47,7 +47,8 @@ type term struct {
 
 	// Only the event loop uses the following fields.
 	seq                 uint64                   // the number of entries appended in this term
-	isTickDue           bool                     // the timer for the next tick is running
+	pendingTicks        int                      // the ticks that are not committed yet
+	isTickDue           bool                     // the next tick waits for its timer, or for the pending ticks
 	isCommitUnannounced bool                     // no entry has been appended since the commit of a change
 	lsnAt               map[fsm.NodeID]time.Time // when each node's report was last replicated
 
@@ -85,6 +86,7 @@ type entryDone struct {
 	changed  []fsm.GroupID // the groups that the entry changed, for announce
 	isUrgent bool          // the voters should learn of the commit immediately, even if no group has changed
 	expire   *fsm.GroupID  // set if the entry was the expiry of this group's lease
+	isTick   bool          // the entry had a batch of keepalives
 	failed   bool
 }
 
@@ -121,7 +123,7 @@ func (t *term) run(ctx context.Context) {
 				t.tick(ctx, &wg)
 			case !t.isTickDue:
 				t.isTickDue = true
-				window.Reset(max(tickWindow, time.Duration(len(t.n.State().Nodes))*tickPerNode))
+				t.scheduleTick(window)
 			}
 			continue // A keepalive shortens no lease, and checking all leases for each one would take quadratic time.
 		case <-window.C:
@@ -133,6 +135,10 @@ func (t *term) run(ctx context.Context) {
 			if s.expire != nil {
 				t.onExpireDone(*s.expire, s.failed)
 			}
+			if s.isTick {
+				t.pendingTicks--
+				t.scheduleTick(window)
+			}
 			// Followers learn the commit index from the next entry. Send an empty tick, unless a tick is due anyway.
 			// If later entries are pending, one empty tick follows the last of them.
 			t.isCommitUnannounced = t.isCommitUnannounced || s.isUrgent || len(s.changed) > 0
@@ -142,6 +148,14 @@ func (t *term) run(ctx context.Context) {
 		case <-expiry.C:
 		}
 		expiry.Reset(t.expire(ctx, &wg))
+	}
+}
+
+// scheduleTick starts the timer of a tick that is due, unless an earlier tick is not committed yet. On a slow disk,
+// ticks would otherwise queue up, and delay all commands.
+func (t *term) scheduleTick(window *time.Timer) {
+	if t.isTickDue && t.pendingTicks == 0 {
+		window.Reset(max(tickWindow, time.Duration(len(t.n.State().Nodes))*tickPerNode))
 	}
 }
 
@@ -239,7 +253,8 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup) {
 			t.lsnAt[id] = time.Now()
 		}
 	}
-	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{changed: changed}, func(outcome) {})
+	t.pendingTicks++
+	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{isTick: true, changed: changed}, func(outcome) {})
 }
 
 // isReportUrgent reports whether the status report in a keepalive must be written to the Raft log immediately.

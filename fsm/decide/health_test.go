@@ -79,8 +79,8 @@ func TestDiagnose(t *testing.T) {
 		{"suspended, but sessions succeed", up(func(s *HealthSigns) { s.Stopped = true }), "", ""},
 		{"no new session", up(hangs), "", fsm.FaultSessionsHang},
 		{
-			"no new session, the backlog is full",
-			up(checked(failedWith("", "EAGAIN", "resource temporarily unavailable"))), "", fsm.FaultSessionsHang,
+			"the lock table is full",
+			up(checked(fsm.HealthCheck{Failed: true, Code: "53200", IsLockTableFull: true})), "", "",
 		},
 		{"no new session on a standby", up(standby, hangs), "", fsm.FaultSessionsHang},
 		{"no answer on a standby", up(standby, hangs, connected), "", fsm.FaultSessionsHang},

@@ -555,8 +555,12 @@ var clusterExamples = []struct {
 		"DropOperation{ID:o Reason:lag}",
 	},
 	{
-		"the check times out",
-		"C160", election(held, switchover(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "DropOperation",
+		"the checkpoint takes long",
+		"C165", election(held, switchover(fsm.Check, Work{Busy: true, Elapsed: time.Hour})), "",
+	},
+	{
+		"the pause times out",
+		"C160", election(held, switchover(fsm.Pause, Work{Busy: true, Elapsed: time.Hour})), "DropOperation",
 	},
 	{
 		"clients are paused",

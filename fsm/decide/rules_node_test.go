@@ -664,9 +664,26 @@ var nodeExamples = []nodeExample{
 		"a standby is missing briefly",
 		"R250", primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: time.Second / 2} }), nil,
 	},
-	{"a standby lags briefly", "R250", primary(func(v *View) { v.PG.Senders[1].BehindFor = 4 * time.Second }), nil},
+	{"a standby lags briefly", "R250", primary(func(v *View) { v.PG.Senders[1].StalledFor = 4 * time.Second }), nil},
 	{
-		"a standby stays behind", "R215", primary(func(v *View) { v.PG.Senders[1].BehindFor = 5 * time.Second }),
+		"a standby is far behind, but advances", "R250",
+		primary(func(v *View) { v.PG.Senders[1].BehindFor, v.PG.Senders[1].Lag = time.Hour, 1<<40 }), nil,
+	},
+	{
+		"a standby catches up after it has reconnected", "R250",
+		primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", CatchingUp: true, MissingFor: time.Hour} }), nil,
+	},
+	{"a standby waits for a slow disk", "R250", primary(stallStandby(fsm.DiskSlow.With())), nil},
+	{
+		"a standby's slow disk hangs", "R215",
+		primary(stallStandby(fsm.DiskSlow.With(), fsm.FaultDiskHangs.With(false))),
+		ProposeSync{
+			Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"),
+			Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyBehind.With(5*time.Second)),
+		},
+	},
+	{
+		"a standby stands still", "R215", primary(stallStandby()),
 		ProposeSync{
 			Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"),
 			Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyBehind.With(5*time.Second)),
@@ -679,7 +696,7 @@ var nodeExamples = []nodeExample{
 	},
 	{
 		"all standbys of a strict group stay behind", "R250", primary(group(func(g *fsm.Group) { g.Strict = true }),
-			func(v *View) { v.PG.Senders[0].BehindFor, v.PG.Senders[1].BehindFor = time.Hour, time.Hour }), nil,
+			func(v *View) { v.PG.Senders[0].StalledFor, v.PG.Senders[1].StalledFor = time.Hour, time.Hour }), nil,
 	},
 	{
 		"the last standby is missing", "R215",
@@ -1015,4 +1032,14 @@ func cIsMissingFor(duration string) fsm.Reason {
 
 func damageControlFile(v *View) {
 	v.Local.Damage, v.Local.SystemID, v.Sentinel.Postmaster = "pg_control is damaged", "", 0
+}
+
+// stallStandby lets the standby c stand still for 5 s, and report the conditions.
+func stallStandby(conditions ...fsm.Condition) func(*View) {
+	return func(v *View) {
+		n := v.State.Nodes["c"]
+		n.Report.Conditions = conditions
+		v.State.Nodes["c"] = n
+		v.PG.Senders[1].StalledFor = 5 * time.Second
+	}
 }

@@ -52,8 +52,6 @@ type Config struct {
 	// directory and of pg_wal. The health checker calls both.
 	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
 	CheckDisks func() []fsm.Disk
-	// ReadActivity returns the signs that a slow health check makes progress. The agent adds the WAL position.
-	ReadActivity func() fsm.ServerActivity
 	// ProbeAsClient uses one database of a primary as an application would. If it is nil, no client probe runs.
 	ProbeAsClient health.ClientProbeFunc
 
@@ -65,6 +63,8 @@ type Config struct {
 	// OnRound is called in every iteration of the agent's main loop. That is at least every two seconds, unless the
 	// loop hangs.
 	OnRound func()
+	// ReadActivity returns the signs that a slow health check makes progress. The agent adds the WAL position.
+	ReadActivity func() fsm.ServerActivity
 	// ListConditions returns the conditions of the node's certificates and hooks.
 	ListConditions func() fsm.Conditions
 	// CitusVersions returns the versions of Citus that were last read from the given postmaster, without waiting. It
@@ -130,8 +130,10 @@ func New(cfg Config) *Agent {
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
 		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
-		ReadActivity: func() fsm.ServerActivity {
-			activity := cfg.ReadActivity()
+		ReadActivity: func() (activity fsm.ServerActivity) {
+			if cfg.ReadActivity != nil {
+				activity = cfg.ReadActivity()
+			}
 			if snap := e.snapshot.Load(); snap != nil {
 				activity.Flushed = snap.Observed.Flushed.LSN
 			}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"matriarch/internal/util/poll"
 )
 
 // TestFencingCancelsRoutineJob checks that a hung job does not delay fencing when the lease ends.
@@ -60,6 +62,24 @@ func TestFailedFencingIsRetriedWithShortDelay(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		if n := b.count("reset"); n < 50 || n > 150 {
 			b.t.Errorf("%d attempts in 10 s", n)
+		}
+	})
+}
+
+func TestJobGetsMoreTimeAfterTimeout(t *testing.T) {
+	withAgent(t, "b", func(b *fixture) {
+		asStandby(b)
+		b.sentinel.Postmaster = 0
+		b.hooks["start"] = func(ctx context.Context) error {
+			poll.Sleep(ctx, 3*actionTimeout)
+			return ctx.Err()
+		}
+	}, func(b *fixture) {
+		time.Sleep(10 * time.Minute)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if at := b.callTimes["start"]; len(at) != 3 {
+			b.t.Errorf("attempts at %v, want two that time out and one that succeeds", at)
 		}
 	})
 }

@@ -22,7 +22,7 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 			result <- err
 			return
 		}
-		a.jobs.start(loopCtx, newShortJob(fsm.StatePromising, func(jobCtx context.Context) (err error) {
+		promise := func(jobCtx context.Context) (err error) {
 			jobCtx, cancel := context.WithCancel(jobCtx)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
@@ -32,7 +32,8 @@ func (a *Agent) Recruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error
 				return errRetry // The leader gets the error, and no backoff is needed.
 			}
 			return nil
-		}))
+		}
+		a.jobs.start(loopCtx, job{fsm.StatePromising, priorityRoutine, slowActionTimeout, promise})
 	}); err != nil {
 		return decide.Recruit{}, err
 	}

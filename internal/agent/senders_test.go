@@ -43,31 +43,36 @@ func TestSenderDelays(t *testing.T) {
 		}
 	}
 	for name, tc := range map[string]struct {
-		change          func(*round)
-		missing, behind int // in seconds
+		change                   func(*round)
+		missing, behind, stalled int // in seconds
 	}{
-		"keeps up":              {func(*round) {}, 0, 0},
-		"has WAL in flight":     {func(r *round) { r.Flush-- }, 0, 0},
-		"hangs":                 {func(r *round) { r.Flush = min(r.n, 4) }, 0, 5},
-		"is slow":               {func(r *round) { r.Flush = r.n / 2 }, 0, 4},
-		"loses power":           {func(r *round) { r.Flush, r.Streaming = min(r.n, 6), r.n < last }, 3, 0},
-		"has a new walsender":   {func(r *round) { r.Flush %= last }, 0, 0},
-		"the primary hangs":     {func(r *round) { r.Flush, r.primary = min(r.n, 2), min(r.n, 3) }, 0, 0},
-		"replay is not awaited": {func(r *round) { stopReplay(r); r.commit = r.n }, 0, 0},
-		"replay is awaited":     {func(r *round) { stopReplay(r); waitUntil(r, last) }, 0, 5},
-		"replay was awaited":    {func(r *round) { stopReplay(r); waitUntil(r, 7) }, 0, 5},
+		"keeps up":                {func(*round) {}, 0, 0, 0},
+		"has WAL in flight":       {func(r *round) { r.Flush-- }, 0, 0, 0},
+		"hangs":                   {func(r *round) { r.Flush = min(r.n, 4) }, 0, 5, 5},
+		"is slow":                 {func(r *round) { r.Flush = r.n / 2 }, 0, 4, 0},
+		"is slow, and then hangs": {func(r *round) { r.Flush = min(r.n, 8) / 2 }, 0, 5, 2},
+		"is slow, and reconnects": {func(r *round) { r.Flush, r.Streaming = r.n/3, r.n < last }, 1, 0, 0},
+		"hangs while catching up": {
+			func(r *round) { r.Flush, r.Streaming, r.CatchingUp = min(r.n, 4), false, true }, 9, 0, 5,
+		},
+		"loses power":           {func(r *round) { r.Flush, r.Streaming = min(r.n, 6), r.n < last }, 3, 0, 0},
+		"has a new walsender":   {func(r *round) { r.Flush %= last }, 0, 0, 0},
+		"the primary hangs":     {func(r *round) { r.Flush, r.primary = min(r.n, 2), min(r.n, 3) }, 0, 0, 0},
+		"replay is not awaited": {func(r *round) { stopReplay(r); r.commit = r.n }, 0, 0, 0},
+		"replay is awaited":     {func(r *round) { stopReplay(r); waitUntil(r, last) }, 0, 5, 5},
+		"replay was awaited":    {func(r *round) { stopReplay(r); waitUntil(r, 7) }, 0, 5, 5},
 		"only the flush was awaited": {func(r *round) {
 			stopReplay(r)
 			if waitUntil(r, 8); r.n < 8 {
 				r.Flush = r.Replay
 			}
-		}, 0, 0},
+		}, 0, 0, 0},
 		"replay was awaited long ago": {func(r *round) {
 			stopReplay(r)
 			if waitUntil(r, 6); r.n == 8 {
 				time.Sleep(replayCountsFor)
 			}
-		}, 0, 0},
+		}, 0, 0, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var tracker senderTracker
@@ -86,9 +91,38 @@ func TestSenderDelays(t *testing.T) {
 				}
 				got = tracker.update(v, g, o)[0]
 			}
-			if int(got.MissingFor.Seconds()) != tc.missing || int(got.BehindFor.Seconds()) != tc.behind {
-				t.Errorf("%s: missing for %s, behind for %s", name, got.MissingFor, got.BehindFor)
+			if int(got.MissingFor.Seconds()) != tc.missing || int(got.BehindFor.Seconds()) != tc.behind ||
+				int(got.StalledFor.Seconds()) != tc.stalled {
+				t.Errorf("%s: %+v", name, got)
 			}
 		})
+	}
+}
+
+func TestSlowStandbyIsTheOneThatCommitsWaitFor(t *testing.T) {
+	fast := decide.Sender{Node: "a", Streaming: true}
+	slow := decide.Sender{Node: "b", Streaming: true, BehindFor: 3 * time.Second}
+	slower := decide.Sender{Node: "c", Streaming: true, BehindFor: time.Minute}
+	hung := decide.Sender{Node: "c", Streaming: true, BehindFor: 4 * time.Second, StalledFor: 4 * time.Second}
+	for name, tc := range map[string]struct {
+		required int
+		senders  []decide.Sender
+		want     fsm.NodeID
+	}{
+		"a fast standby acknowledges": {1, []decide.Sender{slow, fast}, ""},
+		"two are required":            {2, []decide.Sender{slower, slow, fast}, "b"},
+		"all are slow":                {1, []decide.Sender{slower, slow}, "b"},
+		"a hung standby is not slow":  {1, []decide.Sender{hung}, ""},
+	} {
+		var tracker senderTracker
+		set, now := fsm.NewSyncSet(tc.required, "a", "b", "c"), time.Now()
+		tracker.trackSlowStandby(tc.senders, set, now)
+		if tracker.slowStandby != tc.want {
+			t.Errorf("%s: got %q, want %q", name, tracker.slowStandby, tc.want)
+		}
+		tracker.trackSlowStandby(nil, set, now.Add(2*decide.SlownessLifetime))
+		if tracker.slowStandby != "" {
+			t.Errorf("%s: the standby stays slow", name)
+		}
 	}
 }

@@ -17,6 +17,7 @@ type election struct {
 	refusals      map[fsm.NodeID]string
 	inFlight      map[fsm.NodeID]bool
 	retryAt       map[fsm.NodeID]time.Time
+	timeouts      map[fsm.NodeID]time.Duration // longer than recruitTimeout for the members that are slow
 }
 
 // recruitAll asks the group's members to detach from the old primary and to report their WAL positions for the next
@@ -28,6 +29,7 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 		e = &election{
 			previousEpoch: g.Epoch, began: time.Now(), recruits: map[fsm.NodeID]decide.Recruit{},
 			refusals: map[fsm.NodeID]string{}, inFlight: map[fsm.NodeID]bool{}, retryAt: map[fsm.NodeID]time.Time{},
+			timeouts: map[fsm.NodeID]time.Duration{},
 		}
 		t.elections[g.ID] = e
 	}
@@ -46,11 +48,21 @@ func (t *term) recruitAll(ctx context.Context, s *fsm.State, g fsm.Group) {
 			continue
 		}
 		e.inFlight[n.ID] = true
+		timeout := max(e.timeouts[n.ID], recruitTimeout)
 		t.wg.Go(func() {
-			callCtx, cancel := context.WithTimeout(ctx, recruitTimeout)
+			callCtx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
+			began := time.Now()
 			recruit, err := t.cfg.Recruiter.Recruit(callCtx, n, next)
-			t.runInLoop(ctx, func() { t.onRecruitAnswer(g, n, recruit, err) })
+			silence, _ := t.leadership.SinceKeepalive(n.ID)
+			// A member's promise takes several flushes, and must not be cut short again and again on a slow disk.
+			isSlow := time.Since(began) > timeout/2 && silence < decide.AliveWithin
+			t.runInLoop(ctx, func() {
+				if isSlow {
+					e.timeouts[n.ID] = min(4*timeout, maxRecruitTimeout)
+				}
+				t.onRecruitAnswer(g, n, recruit, err)
+			})
 		})
 	}
 }

@@ -122,6 +122,7 @@ const (
 	// primary at present.
 	ineligibleRetryDelay = time.Second
 	recruitTimeout       = 3 * time.Second
+	maxRecruitTimeout    = time.Minute
 	commitTimeout        = 5 * time.Second
 )
 

@@ -23,6 +23,15 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 		want []view.ProblemCode // the problems that fail the check
 	}{
 		"a recent success": {viewtest.Healthy(), nil},
+		"a slow disk explains a late commit": {
+			statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, ""),
+				editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.DiskSlow.With()) })), nil,
+		},
+		"a slow disk explains no error": {
+			statusWith(failProbe(viewtest.Work2, fsm.ProbeWrite, "refused"),
+				editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.DiskSlow.With()) })),
+			[]view.ProblemCode{"clients-fail"},
+		},
 		"the success of an earlier primary": {
 			statusWith(editPrimary(func(r *fsm.Report) { r.Clients.Epoch.N-- })), []view.ProblemCode{"health-unknown"},
 		},

@@ -191,6 +191,18 @@ var problemCases = []struct {
 		})),
 	},
 	{
+		"slow-disk", "work1-2 has a slow disk: flushing WAL takes more than half a second", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.DiskSlow.With()) })),
+	},
+	{
+		"slow-standby", "work1-1 slows down work1-2: commits wait more than a second for standby work1-1", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.StandbySlow.With("work1-1")) })),
+	},
+	{
+		"logins-blocked", "work1-2: the session with process ID 7 (guest app) blocks logins with its locks", 0,
+		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.LoginsBlocked.With(7, "guest app", false)) })),
+	},
+	{
 		"health-unknown", "work1-2 has no recent result of a test client", 0,
 		statusWith(editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} })),
 	},

@@ -467,7 +467,7 @@ func TestHostileDatabase(t *testing.T) {
 	for what, f := range map[string]func(context.Context) error{
 		"passwords":  func(ctx context.Context) error { return p.Roles.SetPasswords(ctx, "another", "other") },
 		"database":   func(ctx context.Context) error { return p.Roles.EnsureDatabase(ctx, "more") },
-		"checkpoint": p.Server.Checkpoint,
+		"checkpoint": p.Checkpointer.Run,
 		"slot":       func(ctx context.Context) error { return p.Slots.Create(ctx, slot) },
 		"mark":       func(ctx context.Context) error { _, err := p.Server.MarkWAL(ctx); return err },
 		"databases":  func(ctx context.Context) error { _, err := p.Roles.ListDatabases(ctx); return err },

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // diskHang is the state of a disk that accepts writes but does not complete them.
@@ -65,6 +67,13 @@ func (p *proc) canFlush() bool { return p.m.hung == nil }
 // awaitFlush waits until WAL can be flushed. Canceling ctx releases the caller, but the simulated process remains in
 // uninterruptible sleep. The mutex is held.
 func (p *proc) awaitFlush(ctx context.Context) error {
+	if d := time.Duration(p.m.flushTime.Load()); d > 0 {
+		p.slowFlushes++
+		p.w.mu.Unlock()
+		_ = sleep(ctx, d) // The wait below returns the error.
+		p.w.mu.Lock()
+		p.slowFlushes--
+	}
 	return p.await(ctx, func() bool {
 		p.blockedOnDisk = p.blockedOnDisk || !p.canFlush()
 		return p.canFlush()
@@ -82,6 +91,34 @@ func (p *proc) write(ctx context.Context, land func()) error {
 	p.cond.Broadcast()
 	land()
 	return nil
+}
+
+// countDiskWrites models the counter of a disk. A slow disk completes a write every 500 ms, however long a flush takes.
+func (m *machine) countDiskWrites(isHung bool) uint64 {
+	if isHung || m.flushTime.Load() == 0 {
+		return 0
+	}
+	return uint64(time.Since(m.w.startTime) / (500 * time.Millisecond))
+}
+
+// writeRaftLog waits for one write to the Raft log, which needs two flushes.
+func (p *process) writeRaftLog() {
+	p.diskGate.pass()
+	if d := time.Duration(p.m.flushTime.Load()); d > 0 {
+		_ = sleep(p.m.w.ctx, 2*d)
+	}
+}
+
+func (p *process) countRaftDiskWrites() uint64 { return p.m.countDiskWrites(!p.diskGate.isOpen()) }
+
+func (h executor) ReadActivity() fsm.ServerActivity {
+	h.s.w.mu.Lock()
+	defer h.s.w.mu.Unlock()
+	p := h.s.proc
+	return fsm.ServerActivity{
+		WALDiskWrites:    h.s.m.countDiskWrites(h.s.m.hung != nil),
+		IsWaitingForDisk: p != nil && (p.slowFlushes > 0 || p.blockedOnDisk),
+	}
 }
 
 // hangRaftDisk blocks writes to one node's Raft log.

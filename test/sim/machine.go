@@ -47,6 +47,8 @@ type machine struct {
 	frozen           bool      // The whole machine is suspended.
 	hung             *diskHang // nil while PostgreSQL's disk responds
 	diskUsage        diskUsage
+	flushTime        atomic.Int64 // the nanoseconds that each flush takes on a slow disk
+	walRate          int          // if not 0, the number of WAL records that the machine can receive in a second
 	missedTime       atomic.Int64 // the nanoseconds that the clocks missed while they were stopped
 	tags             fsm.Tags
 	lastReceiverExit string
@@ -189,8 +191,9 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	p.node, err = consensus.Open(consensus.Config{
 		ID: m.id, Name: m.name, Advertise: m.host + ":7400", Dir: m.raftDir(), Seeds: seeds,
 		Mux: mux, Dialer: dialer, RPC: rpc,
-		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.onStateChange, OnWrite: p.diskGate.pass,
-		WatermarkFile: m.watermarkFile(),
+		Client: p.client, Clock: p.leaderClock, Log: log, OnChange: p.onStateChange, OnWrite: p.writeRaftLog,
+		CountDiskWrites: p.countRaftDiskWrites,
+		WatermarkFile:   m.watermarkFile(),
 		Lead: func(ctx context.Context, l consensus.Leadership) {
 			if m.group == fsm.NoGroup {
 				return
@@ -223,7 +226,7 @@ func (m *machine) startAgent(first *fsm.Bootstrap) error {
 	p.agent = agent.New(agent.Config{
 		Observer: pg, Recorder: pg, Configurator: pg, Rebuilder: pg, Replayer: pg, Promoter: pg, Slots: pg,
 		Shutdown: pg, TerminateWALSenders: pg.EndSenders, RepairRoles: pg.RepairRoles,
-		Probe: pg.Probe, CheckDisks: pg.Disks, Converter: pg,
+		Probe: pg.Probe, CheckDisks: pg.Disks, Converter: pg, ReadActivity: pg.ReadActivity,
 		Self: m.id, Control: control{p}, Sentinel: sentinelClient{m, &p.gate}, Peers: control{p},
 		Clock: func() lease.Stamp { p.gate.pass(); return m.clock() }, Log: log, Hooks: &hooks.Runner{},
 	})

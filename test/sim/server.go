@@ -53,6 +53,7 @@ type proc struct {
 	gone            chan struct{}   // closed when the last process has exited
 	exitReason      string          // why the run ended
 	blockedOnDisk   bool            // A process is in uninterruptible sleep on a hung disk.
+	slowFlushes     int             // the number of flushes that wait for a slow disk
 	pendingWrites   []*pendingWrite // the writes of such processes
 	suspended       bool            // All processes have received SIGSTOP.
 	maxReserved     fsm.Timeline    // A promotion chooses a higher number.

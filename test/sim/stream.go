@@ -40,7 +40,7 @@ type reply struct{ flushed int }
 const (
 	statusEvery     = time.Second
 	receiverTimeout = 3 * time.Second
-	senderTimeout   = 5 * time.Second
+	senderTimeout   = 30 * time.Second
 )
 
 // walsender serves one standby through its slot.
@@ -90,6 +90,10 @@ func (p *proc) walsender(c net.Conn, h hello) {
 			history: append(slices.Clone(p.s.dir.history), fork{p.s.dir.tl, 0}),
 			epoch:   p.epoch,
 		}
+		rate := p.w.byID(h.node).walRate
+		if rate > 0 {
+			b.recs = b.recs[:min(len(b.recs), rate)]
+		}
 		if relayed && len(b.recs) > 0 && h.epoch.Less(p.conf.Epoch) && ctx.Err() == nil {
 			p.w.violate("group %d: %s, in epoch %s, relays WAL to a standby of epoch %s",
 				p.m.group, p.m.name, p.conf.Epoch, h.epoch)
@@ -101,6 +105,9 @@ func (p *proc) walsender(c net.Conn, h hello) {
 		p.w.mu.Unlock()
 		if p.w.send(c, b) != nil {
 			cancel()
+		}
+		if rate > 0 {
+			_ = sleep(ctx, time.Duration(len(b.recs))*time.Second/time.Duration(rate))
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/poll"
 )
 
 type probeFunc = func(ctx context.Context, onConnect func()) fsm.HealthCheck
@@ -22,6 +23,10 @@ type fixture struct {
 	probe  atomic.Pointer[probeFunc] // If it is nil, probes succeed.
 	probes atomic.Int32
 	used   atomic.Int64 // the used bytes of a disk of 1 GB
+
+	activity  atomic.Pointer[func(ticks uint64) fsm.ServerActivity] // The argument ticks grows with the time.
+	isFrozen  atomic.Bool
+	checkTime atomic.Int64 // how long the check of the disks takes, in nanoseconds
 }
 
 func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
@@ -36,9 +41,18 @@ func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
 				}
 				return fsm.HealthCheck{Connected: true}
 			},
-			CheckDisks:   func() []fsm.Disk { return []fsm.Disk{{Path: "/", Free: 1<<30 - f.used.Load(), Inodes: 1}} },
+			CheckDisks: func() []fsm.Disk {
+				poll.Sleep(t.Context(), time.Duration(f.checkTime.Load()))
+				return []fsm.Disk{{Path: "/", Free: 1<<30 - f.used.Load(), Inodes: 1}}
+			},
+			ReadActivity: func() fsm.ServerActivity {
+				if activity := f.activity.Load(); activity != nil {
+					return (*activity)(uint64(time.Now().Unix()))
+				}
+				return fsm.ServerActivity{}
+			},
 			ServerStatus: func() decide.Sentinel { return decide.Sentinel{Postmaster: 1, Primary: isPrimary} },
-			IsFrozen:     func() bool { return false },
+			IsFrozen:     f.isFrozen.Load,
 			State:        func() *fsm.State { return state },
 			OnChange:     func() {},
 			Log:          slog.New(slog.DiscardHandler),

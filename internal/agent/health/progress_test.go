@@ -1,0 +1,87 @@
+package health
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/internal/util/poll"
+)
+
+type activity = fsm.ServerActivity
+
+// delayProbes makes every probe connect at once, and then take the given time.
+func (f *fixture) delayProbes(d time.Duration) {
+	f.setProbe(func(ctx context.Context, onConnect func()) fsm.HealthCheck {
+		onConnect()
+		return fsm.HealthCheck{Connected: true, Failed: !poll.Sleep(ctx, d)}
+	})
+}
+
+func TestProbeHangsOnlyWithoutProgress(t *testing.T) {
+	const soon, never = 5 * time.Second, time.Hour
+	for name, c := range map[string]struct {
+		activity   func(ticks uint64) activity
+		faultAfter time.Duration
+	}{
+		"clients commit": {func(n uint64) activity { return activity{Flushed: fsm.LSN(n)} }, maxSlowCheck},
+		"the server waits for a disk that works": {
+			func(n uint64) activity { return activity{WALDiskWrites: n, IsWaitingForDisk: true} }, maxSlowCheck,
+		},
+		"the server waits for a hung disk": {func(uint64) activity { return activity{IsWaitingForDisk: true} }, soon},
+		"only other programs write":        {func(n uint64) activity { return activity{WALDiskWrites: n} }, soon},
+		"only another disk works": {
+			func(n uint64) activity { return activity{CheckedDiskWrites: n, IsWaitingForDisk: true} }, soon,
+		},
+		"the probe waits for a lock": {func(uint64) activity { return activity{IsWaitingForLock: true} }, never},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withChecker(t, true, func(f *fixture) {
+				f.activity.Store(&c.activity)
+				f.delayProbes(2 * never)
+				if c.faultAfter == never {
+					f.expectNoFaultFor(10 * maxSlowCheck)
+					f.activity.Store(nil)
+					c.faultAfter = soon - time.Second
+				}
+				f.expectFault(fsm.FaultWALHangs, c.faultAfter, c.faultAfter+2*soon)
+			})
+		})
+	}
+}
+
+func TestProgressDoesNotExcuseFrozenPostmaster(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.activity.Store(new(func(n uint64) activity { return activity{Flushed: fsm.LSN(n), IsWaitingForLock: true} }))
+		f.isFrozen.Store(true)
+		f.delayProbes(time.Hour)
+		f.expectFault(fsm.FaultStopped, 5*time.Second, 9*time.Second)
+	})
+}
+
+func TestDiskCheckHangsOnlyWithoutProgress(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.activity.Store(new(func(n uint64) activity { return activity{CheckedDiskWrites: n} }))
+		f.checkTime.Store(int64(40 * time.Second))
+		f.expectNoFaultFor(90 * time.Second)
+		f.activity.Store(new(func(n uint64) activity { return activity{WALDiskWrites: n, IsWaitingForDisk: true} }))
+		f.expectFault(fsm.FaultDiskHangs.Code(), 4*time.Second, 9*time.Second)
+	})
+}
+
+func TestSlowFlushesAreReported(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.delayProbes(slowFlush / 2)
+		f.expectNoFaultFor(time.Minute)
+		require.Zero(t, f.Slowness())
+		f.delayProbes(3 * time.Second)
+		f.expectNoFaultFor(time.Minute)
+		require.Equal(t, fsm.DiskSlow.With(), f.Slowness())
+		f.delayProbes(0)
+		f.expectNoFaultFor(time.Minute)
+		require.Zero(t, f.Slowness())
+	})
+}

@@ -1,0 +1,36 @@
+package pgadapter
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+	"matriarch/pgmanager/host"
+)
+
+func TestSlowDiskDetector(t *testing.T) {
+	for name, c := range map[string]struct{ isWaiting, hasFlushed, hasDiskWritten, isSlow bool }{
+		"one flush lasts, and the disk works": {isWaiting: true, hasDiskWritten: true, isSlow: true},
+		"many short flushes":                  {isWaiting: true, hasFlushed: true, hasDiskWritten: true},
+		"the disk hangs":                      {isWaiting: true},
+		"the walreceiver is suspended":        {hasDiskWritten: true},
+	} {
+		var d slowDiskDetector
+		var flushed fsm.LSN
+		var writes uint64
+		now, countWrites := time.Now(), func() uint64 { return writes }
+		receiver := host.Process{IsWaitingForDisk: c.isWaiting}
+		require.Zero(t, d.check(now, receiver, flushed, countWrites), name)
+		if c.hasFlushed {
+			flushed++
+		}
+		if c.hasDiskWritten {
+			writes++
+		}
+		require.Equal(t, c.isSlow, d.check(now.Add(time.Second), receiver, flushed, countWrites).Is(fsm.DiskSlow), name)
+		require.Zero(t, d.check(now.Add(2*decide.SlownessLifetime), receiver, flushed, countWrites), name)
+	}
+}

@@ -1,0 +1,117 @@
+package pgmanager_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"strconv"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
+	"matriarch/pgmanager"
+	"matriarch/test/harness/pgtest"
+)
+
+// connectAs opens a session with the rights of a role, and runs a statement in it.
+func connectAs(n *pgtest.Node, role, statement string) *pgx.Conn {
+	c, err := n.Sessions.Connect(n.Ctx())
+	n.Must(err)
+	n.T.Cleanup(func() { pgxutil.Close(c) })
+	_, err = c.Exec(n.Ctx(), "SET SESSION AUTHORIZATION "+role+"; SET lock_timeout = 0; "+statement)
+	n.Must(err)
+	return c
+}
+
+// probeUntil runs health checks, one after the other, until isDone returns true.
+func probeUntil(n *pgtest.Node, what string, isDone func() bool) {
+	n.T.Helper()
+	ctx, cancel := context.WithCancel(n.Ctx())
+	done := make(chan struct{})
+	defer func() { cancel(); <-done }()
+	go func() {
+		defer close(done)
+		for poll.Sleep(ctx, poll.Interval) {
+			n.Monitor.Probe(ctx, true, func() {})
+		}
+	}()
+	require.NoError(n.T, poll.Until(ctx, poll.Interval, func() (bool, error) { return isDone(), nil }), what)
+}
+
+func isTerminationReported(n *pgtest.Node, c *pgx.Conn) bool {
+	found := n.Logins.Condition()
+	return found.Args[0] == fmt.Sprint(c.PgConn().PID()) && found.Args[2] != ""
+}
+
+func TestLocksDoNotBlockLogins(t *testing.T) {
+	n := pgtest.Primary(t)
+	n.SQL("CREATE ROLE guest")
+	n.Observe()
+	for _, catalog := range []string{"pg_class", "pg_database", "pg_db_role_setting", "pg_proc"} {
+		reader, locker := connectAs(n, "guest", "BEGIN; SELECT FROM "+catalog), connectAs(n, "guest", "")
+		failed := make(chan error)
+		go func() {
+			_, err := locker.Exec(n.Ctx(), "CREATE RULE r AS ON INSERT TO "+catalog+" DO NOTHING")
+			failed <- err
+		}()
+		probeUntil(n, "terminated the locker of "+catalog, func() bool { return isTerminationReported(n, locker) })
+		require.Equal(t, "57P01", pgxutil.State(<-failed))
+		require.Contains(t, n.Logins.Condition().String(), "CREATE RULE")
+		require.NoError(t, reader.Ping(n.Ctx()), "the reader must be spared")
+		pgxutil.Close(reader)
+	}
+
+	hog := connectAs(n, "guest", "")
+	_, err := hog.Exec(n.Ctx(), "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, 1000000) i")
+	require.Equal(t, "53200", pgxutil.State(err))
+	probeUntil(n, "terminated the session with all locks", func() bool { return isTerminationReported(n, hog) })
+
+	holder := connectAs(n, n.Host.Superuser, "BEGIN; LOCK pg_authid")
+	probeUntil(n, "named the holder", func() bool {
+		return n.Logins.Condition().Args[0] == fmt.Sprint(holder.PgConn().PID()) &&
+			n.Monitor.ReadActivity().IsWaitingForLock
+	})
+	_, err = holder.Exec(n.Ctx(), "COMMIT")
+	require.NoError(t, err, "a session that may hold the lock must be spared")
+}
+
+func TestLoginWaitIsSeenWithoutMonitoringSession(t *testing.T) {
+	n := pgtest.Primary(t)
+	connectAs(n, n.Host.Superuser, "BEGIN; LOCK pg_authid")
+	n.Sessions.Close()
+	probeUntil(n, "saw the wait", func() bool { return n.Monitor.ReadActivity().IsWaitingForLock })
+	require.Equal(t, fsm.Condition{}, n.Logins.Condition())
+}
+
+func TestStrangersDoNotKeepAllWALSenders(t *testing.T) {
+	n := pgtest.Primary(t)
+	// beginLogin asks for a walsender, and reports whether the server then waits for the password.
+	beginLogin := func() bool {
+		c, err := net.Dial("tcp", net.JoinHostPort(n.Host.Address, strconv.Itoa(n.Host.Port)))
+		n.Must(err)
+		t.Cleanup(func() { _ = c.Close() })
+		client := pgproto3.NewFrontend(c, c)
+		client.Send(&pgproto3.StartupMessage{
+			ProtocolVersion: pgproto3.ProtocolVersion30,
+			Parameters:      map[string]string{"user": n.Host.ReplicationUser, "replication": "true"},
+		})
+		n.Must(client.Flush())
+		answer, err := client.Receive()
+		n.Must(err)
+		_, isAsked := answer.(*pgproto3.AuthenticationSASL)
+		return isAsked
+	}
+	for range pgtest.Value[int](n, "SELECT current_setting('max_wal_senders')::int") {
+		require.True(t, beginLogin())
+	}
+	require.False(t, beginLogin())
+	n.Eventually("has a free walsender", func(o pgmanager.Observation) bool {
+		n.Logins.MakeRoomForStandbys(n.Ctx(), o)
+		return beginLogin()
+	})
+}
