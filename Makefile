@@ -29,8 +29,9 @@ SCENARIOS   ?=
 PEER        ?=
 COORDINATOR ?=
 OUT         ?= bench-out
-# FAILURES runs the failure matrix instead, as root: all, list, or a regular expression. JOBS cases run at a time.
+# FAILURES or LOADS runs that matrix instead, as root: all, list, or a regular expression. JOBS cases run at a time.
 FAILURES ?=
+LOADS    ?=
 JOBS     ?= 1
 # The cluster sizes of `make scale`.
 NODES ?= 100,300,1000
@@ -166,11 +167,14 @@ kubernetes-test: deps ## test the Helm chart on a Kubernetes node of its own, as
 	@deploy/deps-containers.sh kubernetes
 	@test/containers/run.sh kubernetes
 
-bench: deps build ## measure client outages: make bench [RUNS=n SCENARIOS=a,b | FAILURES=all] PEER=patroni
+bench: deps build ## measure client outages: make bench [RUNS=n SCENARIOS=a,b | FAILURES=all | LOADS=all] PEER=patroni
 	@[ -z "$(PEER)" ] || test/bench/peer.sh
 ifneq ($(FAILURES),)
 	@go build -o bin/chaos ./test/chaos
 	@$(WITH_PG) bin/chaos -failures '$(value FAILURES)' -jobs $(JOBS) -peer '$(PEER)' -out $(OUT)
+else ifneq ($(LOADS),)
+	@go build -o bin/chaos ./test/chaos
+	@$(WITH_PG) bin/chaos -loads '$(value LOADS)' -jobs $(JOBS) -peer '$(PEER)' -out $(OUT)
 else
 	@go build -o bin/bench ./test/bench
 	@$(WITH_PG) bin/bench -runs $(RUNS) -scenarios '$(SCENARIOS)' -peer '$(PEER)' -out $(OUT) \

@@ -17,5 +17,6 @@
 // 'status --check' on every host with the experience of an ordinary client.
 //
 // With -failures, the program runs the failure matrix of `make bench` instead. Each case injects one fault into a new
-// cluster with default settings, and measures how long libpq clients on another host cannot commit.
+// cluster with default settings, and measures how long libpq clients on another host cannot commit. With
+// -loads, it runs the load matrix, whose cases make the same cluster busy and break nothing.
 package main

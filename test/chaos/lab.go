@@ -80,6 +80,7 @@ type lab struct {
 	exe, pgBin, password string
 	citus                bool
 	shape                shape
+	parameters           map[string]string // parameters are PostgreSQL parameters for all servers.
 	nodes                []*node
 	trace                *trace
 }
@@ -210,7 +211,22 @@ func (n *node) allowController() error {
 	return cfg.Save(n.config())
 }
 
+// setParameters writes PostgreSQL parameters into the node's configuration file.
+func (n *node) setParameters(parameters map[string]string) error {
+	cfg, err := config.Load(n.config())
+	if err != nil {
+		return err
+	}
+	cfg.PostgreSQL.Parameters = parameters
+	return cfg.Save(n.config())
+}
+
 func (f *lab) runAgent(n *node) error {
+	if f.parameters != nil {
+		if err := n.setParameters(f.parameters); err != nil {
+			return err
+		}
+	}
 	if !f.shape.usesDefaults {
 		if err := n.allowController(); err != nil {
 			return err

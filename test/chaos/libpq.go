@@ -41,11 +41,12 @@ type libpqClient struct{ route, workload, conninfo string }
 
 func (c libpqClient) name() string { return c.route + "-" + c.workload }
 
-// libpqLoad records the commits of running libpq clients.
+// libpqLoad records the commits and errors of running libpq clients.
 type libpqLoad struct {
-	clients []libpqClient
-	mu      sync.Mutex
-	acks    map[string][]workload.Ack // The key is the client's name.
+	clients    []libpqClient
+	mu         sync.Mutex
+	acks       map[string][]workload.Ack // The key is the client's name.
+	errorTimes []time.Time
 }
 
 // startLibpqLoad runs the clients on a host until ctx ends, or on the controller if the host is nil.
@@ -73,13 +74,13 @@ func startLibpqLoad(ctx context.Context, on *node, logDir string, clients ...lib
 	l := &libpqLoad{clients: clients, acks: map[string][]workload.Ack{}}
 	go func() {
 		defer log.Close()
-		l.recordCommits(io.TeeReader(stdout, log))
+		l.recordOutcomes(io.TeeReader(stdout, log))
 		_ = cmd.Wait()
 	}()
 	return l, l.awaitCommits(ctx)
 }
 
-func (l *libpqLoad) recordCommits(r io.Reader) {
+func (l *libpqLoad) recordOutcomes(r io.Reader) {
 	for lines := bufio.NewScanner(r); lines.Scan(); {
 		var clock, name string
 		var nanos, number int64
@@ -87,8 +88,24 @@ func (l *libpqLoad) recordCommits(r io.Reader) {
 			l.mu.Lock()
 			l.acks[name] = append(l.acks[name], workload.Ack{N: number, At: time.Unix(0, nanos)})
 			l.mu.Unlock()
+		} else if _, err := fmt.Sscanf(lines.Text(), "%s %d %s failed", &clock, &nanos, &name); err == nil {
+			l.mu.Lock()
+			l.errorTimes = append(l.errorTimes, time.Unix(0, nanos))
+			l.mu.Unlock()
 		}
 	}
+}
+
+// countErrors returns how many logins and transactions have failed after the given time.
+func (l *libpqLoad) countErrors(since time.Time) (count int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, at := range l.errorTimes {
+		if at.After(since) {
+			count++
+		}
+	}
+	return count
 }
 
 func (l *libpqLoad) listAcks(c libpqClient) []workload.Ack {

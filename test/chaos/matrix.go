@@ -21,10 +21,13 @@ const (
 	matriarchSystem, patroniSystem = "matriarch", "patroni"
 	// A client connects either to a proxy on a surviving host, or with a string that lists all hosts.
 	proxyRoute, stringRoute = "proxy", "string"
+	// A matrix's name is also that of its flag, its report and its directory.
+	failureMatrix, loadMatrix = "failures", "loads"
 )
 
-// matrixOptions are the flags of the failure matrix.
+// matrixOptions are the flags of the failure matrix and the load matrix.
 type matrixOptions struct {
+	name                string // name is failureMatrix or loadMatrix.
 	filter, peer        string
 	jobs                int
 	hold, giveUp        time.Duration
@@ -32,15 +35,22 @@ type matrixOptions struct {
 }
 
 func (o *matrixOptions) addFlags(f *flag.FlagSet) {
-	f.StringVar(&o.filter, "failures", "",
-		`run the cases of the failure matrix that match this regular expression, or "all"; "list" lists them`)
-	f.StringVar(&o.peer, "peer", "", `with -failures, also measure this system: "patroni"`)
+	for name, title := range map[string]string{failureMatrix: "failure matrix", loadMatrix: "load matrix"} {
+		usage := `run the cases of the ` + title + ` that match this regular expression, or "all"; "list" lists them`
+		f.Func(name, usage, func(filter string) error {
+			o.name = name
+			o.filter = filter
+			return nil
+		})
+	}
+	f.StringVar(&o.peer, "peer", "", `with a matrix, also measure this system: "patroni"`)
 	f.BoolVar(&o.onlyPeer, "only-peer", false, "with -peer, do not measure Matriarch")
-	f.IntVar(&o.jobs, "jobs", 1, "with -failures, the number of cases that run at a time")
-	f.DurationVar(&o.hold, "hold", 0, "with -failures, watch the clients for at least this long after the fault")
+	f.IntVar(&o.jobs, "jobs", 1, "with a matrix, the number of cases that run at a time")
+	f.DurationVar(&o.hold, "hold", 0, "with -failures, watch the clients for at least this long after the fault; "+
+		"with -loads, the duration of a load that has no natural end (default: 45s)")
 	f.DurationVar(&o.giveUp, "give-up", 0,
 		"with -failures, stop waiting for blocked clients after this long (default: 25s, or 45s for Patroni)")
-	f.BoolVar(&o.keepsLogs, "keep-logs", false, "with -failures, also keep the nodes' logs of cases that pass")
+	f.BoolVar(&o.keepsLogs, "keep-logs", false, "with a matrix, also keep the nodes' logs of cases that pass")
 }
 
 // limits are the longest gaps between commits that Matriarch promises for each route.
@@ -106,18 +116,42 @@ var victims = []victim{
 
 const omittedWithCitus = "crash-agent crash-proxy crash-all freeze drop-in drop-out"
 
-// matrixCase is one failure of one host under one system.
+// matrixCase is one failure of one host, or one load, under one system.
 type matrixCase struct {
 	system  string
 	victim  victim
 	failure failure
+	load    *loadCase // load is nil in the failure matrix.
 }
 
-func (c matrixCase) name() string { return c.victim.name + "/" + c.failure.name }
+func (c matrixCase) name() string {
+	if c.load != nil {
+		return c.load.name
+	}
+	return c.victim.name + "/" + c.failure.name
+}
+
+// listCases returns all cases of the selected matrix, without a system.
+func (o matrixOptions) listCases() (cases []matrixCase) {
+	if o.name == loadMatrix {
+		for i := range loads {
+			cases = append(cases, matrixCase{victim: loadVictim, load: &loads[i]})
+		}
+		return cases
+	}
+	for _, v := range victims {
+		for _, f := range failures {
+			if !slices.Contains(strings.Fields(v.omitted), f.name) {
+				cases = append(cases, matrixCase{victim: v, failure: f})
+			}
+		}
+	}
+	return cases
+}
 
 // outDir returns the directory of the case's result and logs.
 func (c matrixCase) outDir(o options) string {
-	return filepath.Join(o.out, "failures", c.system, strings.ReplaceAll(c.name(), "/", "_"))
+	return filepath.Join(o.out, o.matrix.name, c.system, strings.ReplaceAll(c.name(), "/", "_"))
 }
 
 func (o matrixOptions) selectCases() ([]matrixCase, error) {
@@ -126,26 +160,24 @@ func (o matrixOptions) selectCases() ([]matrixCase, error) {
 	}
 	filter, err := regexp.Compile(o.filter)
 	if err != nil {
-		return nil, fmt.Errorf("-failures: %w", err)
+		return nil, fmt.Errorf("-%s: %w", o.name, err)
 	}
 	var cases []matrixCase
-	for _, v := range victims {
-		for _, f := range failures {
-			c := matrixCase{matriarchSystem, v, f}
-			matches := o.filter == "all" || o.filter == "list" || filter.MatchString(c.name())
-			if !matches || slices.Contains(strings.Fields(v.omitted), f.name) {
-				continue
-			}
-			if !o.onlyPeer {
-				cases = append(cases, c)
-			}
-			if o.peer != "" && f.name != "crash-proxy" { // Patroni's hosts have no proxy.
-				cases = append(cases, matrixCase{o.peer, v, f})
-			}
+	for _, c := range o.listCases() {
+		if o.filter != "all" && o.filter != "list" && !filter.MatchString(c.name()) {
+			continue
+		}
+		if !o.onlyPeer {
+			c.system = matriarchSystem
+			cases = append(cases, c)
+		}
+		if o.peer != "" && c.failure.name != "crash-proxy" { // Patroni's hosts have no proxy.
+			c.system = o.peer
+			cases = append(cases, c)
 		}
 	}
 	if len(cases) == 0 {
-		return nil, fmt.Errorf("no case matches %q: use -failures list", o.filter)
+		return nil, fmt.Errorf("no case matches %q: use -%s list", o.filter, o.name)
 	}
 	return cases, nil
 }
@@ -165,11 +197,11 @@ func runMatrix(o options, args []string) error {
 		return nil
 	}
 	results := runCases(o, args, cases)
-	report := formatMatrix(results)
+	report := formatMatrix(o.matrix.name, results)
 	fmt.Fprint(os.Stdout, "\n"+report)
-	err = os.WriteFile(filepath.Join(o.out, "failures.md"), []byte(report), 0o600)
+	err = os.WriteFile(filepath.Join(o.out, o.matrix.name+".md"), []byte(report), 0o600)
 	if slices.ContainsFunc(results, caseResult.failsRun) {
-		return errors.Join(err, fmt.Errorf("some cases failed: see %s", filepath.Join(o.out, "failures")))
+		return errors.Join(err, fmt.Errorf("some cases failed: see %s", filepath.Join(o.out, o.matrix.name)))
 	}
 	return err
 }
@@ -182,6 +214,10 @@ func runCases(o options, args []string, cases []matrixCase) []caseResult {
 	slots := make(chan struct{}, max(o.matrix.jobs, 1))
 	var wg sync.WaitGroup
 	for i, c := range cases {
+		runsAlone := c.load != nil && c.load.usesAllCPUs
+		if runsAlone {
+			wg.Wait()
+		}
 		slots <- struct{}{}
 		r := &results[i]
 		r.matrixCase = c
@@ -196,6 +232,9 @@ func runCases(o options, args []string, cases []matrixCase) []caseResult {
 			}
 			fmt.Fprintln(os.Stdout, r.formatLine())
 		})
+		if runsAlone {
+			wg.Wait()
+		}
 	}
 	wg.Wait()
 	return results
@@ -206,7 +245,7 @@ func (c matrixCase) runInSandbox(o options, args []string, r *caseResult) error 
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o750)); err != nil {
 		return err
 	}
-	selection := []string{"-failures", "^" + c.name() + "$", "-only-peer"}
+	selection := []string{"-" + o.matrix.name, "^" + c.name() + "$", "-only-peer"}
 	if c.system == matriarchSystem {
 		selection[2] = "-peer="
 	}

@@ -70,7 +70,7 @@ func (c matrixCase) runAndSave(o options) error {
 	tr := &trace{began: time.Now(), out: file}
 	m := thisMachine(o.dir)
 	if m.cgroups == "" || !m.loops {
-		return errors.New("the failure matrix requires cgroup v2 and loop devices")
+		return errors.New("a matrix requires cgroup v2 and loop devices")
 	}
 	// Killed servers leave their dynamic shared memory behind.
 	if err := sh("mount -t tmpfs tmpfs /dev/shm"); err != nil {
@@ -89,7 +89,11 @@ func (c matrixCase) runAndSave(o options) error {
 		return err
 	}
 	r := caseResult{matrixCase: c}
-	if err := c.measure(ctx, o, newNemesis(f, net), &r); err != nil {
+	measure := c.measureFailure
+	if c.load != nil {
+		measure = c.measureLoad
+	}
+	if err := measure(ctx, o, newNemesis(f, net), &r); err != nil {
 		r.Error = err.Error()
 	}
 	tr.logf("%s", r.formatLine())
@@ -103,19 +107,26 @@ func (c matrixCase) runAndSave(o options) error {
 	return os.WriteFile(filepath.Join(c.outDir(o), resultFile), saved, 0o600)
 }
 
-// measure starts the cluster and the clients, injects the failure, and fills in the result.
-func (c matrixCase) measure(ctx context.Context, o options, n *nemesis, r *caseResult) error {
-	setUp := n.f.setUpMatriarch
+func (c matrixCase) startCluster(ctx context.Context, f *lab) (routes, error) {
 	if c.system == patroniSystem {
-		setUp = n.f.setUpPatroni
+		return f.setUpPatroni(ctx, c.victim)
 	}
-	via, err := setUp(ctx, c.victim)
+	return f.setUpMatriarch(ctx, c.victim)
+}
+
+func (c matrixCase) startClients(ctx context.Context, o options, f *lab, via routes) (*libpqLoad, error) {
+	via.viaString = rotateHosts(via.viaString, ip(c.victim.host))
+	f.trace.logf("the clients use %q and %q", via.viaProxy, via.viaString)
+	return startLibpqLoad(ctx, &node{i: clientHost}, c.outDir(o), via.listClients()...)
+}
+
+// measureFailure starts the cluster and the clients, injects the failure, and fills in the result.
+func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r *caseResult) error {
+	via, err := c.startCluster(ctx, n.f)
 	if err != nil {
 		return err
 	}
-	via.viaString = rotateHosts(via.viaString, ip(c.victim.host))
-	n.trace.logf("the clients use %q and %q", via.viaProxy, via.viaString)
-	clients, err := startLibpqLoad(ctx, &node{i: clientHost}, c.outDir(o), via.listClients()...)
+	clients, err := c.startClients(ctx, o, n.f, via)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/internal/cli/demo/workload"
 )
 
@@ -17,9 +19,33 @@ func TestRotateHosts(t *testing.T) {
 	}
 }
 
+func TestCountErrors(t *testing.T) {
+	l := &libpqLoad{acks: map[string][]workload.Ack{}}
+	l.recordOutcomes(strings.NewReader(`00:00:01 1000000000 proxy-lock failed connection refused
+00:00:03 3000000000 proxy-lock connected 10.77.0.2
+00:00:04 4000000000 proxy-lock committed 1
+00:00:05 5000000000 proxy-lock failed server closed the connection`))
+	require.Equal(t, 1, l.countErrors(time.Unix(2, 0)))
+}
+
+func TestLoadMissesFailOnlyMatriarch(t *testing.T) {
+	r := caseResult{matrixCase: matrixCase{system: matriarchSystem, load: &loads[0]}}
+	r.ViaProxy.Took = time.Minute
+	require.False(t, r.failsRun(), "slow commits are no miss")
+	for _, miss := range []loadResult{
+		{Failovers: 1}, {WithoutStandby: time.Second}, {ClientErrors: 1}, {IsBlocked: true}, {WorkError: "refused"},
+	} {
+		r.Load = miss
+		r.system = matriarchSystem
+		require.True(t, r.failsRun(), r.formatLine())
+		r.system = patroniSystem
+		require.False(t, r.failsRun(), r.formatLine())
+	}
+}
+
 func TestFindLongestGap(t *testing.T) {
 	l := &libpqLoad{clients: []libpqClient{{proxyRoute, "lock", ""}}, acks: map[string][]workload.Ack{}}
-	l.recordCommits(strings.NewReader(`00:00:01 1000000000 proxy-lock committed 1
+	l.recordOutcomes(strings.NewReader(`00:00:01 1000000000 proxy-lock committed 1
 00:00:10 10000000000 proxy-lock committed 2
 00:00:12 12000000000 proxy-lock failed 3
 00:00:14 14000000000 proxy-lock committed 4`))

@@ -27,11 +27,42 @@ func (g routeGap) String() string {
 	return fmt.Sprintf("%.1f s (%s)", g.Took.Seconds(), g.Workload)
 }
 
+// loadResult is the part of a result that only the load matrix measures.
+type loadResult struct {
+	Failovers      int           // Failovers counts the unplanned changes and stops of the primary.
+	WithoutStandby time.Duration // WithoutStandby is the time for which a primary had no synchronous standby.
+	ClientErrors   int
+	IsBlocked      bool // A client did not commit again after the work.
+	WorkTook       time.Duration
+	WorkError      string
+}
+
+func (r loadResult) listMisses() []string {
+	var out []string
+	if r.Failovers != 0 {
+		out = append(out, "failover")
+	}
+	if r.WithoutStandby > 0 {
+		out = append(out, "no synchronous standby")
+	}
+	if r.ClientErrors > 0 {
+		out = append(out, "client errors")
+	}
+	if r.IsBlocked {
+		out = append(out, "blocked clients")
+	}
+	if r.WorkError != "" {
+		out = append(out, "work failed: "+r.WorkError)
+	}
+	return out
+}
+
 // caseResult is what the clients of a case experienced.
 type caseResult struct {
 	matrixCase
 
 	ViaProxy, ViaString routeGap
+	Load                loadResult
 	Lost                int
 	HasNeedlessFailover bool
 	Stall               time.Duration // Stall is the longest stall of the test machine.
@@ -40,11 +71,12 @@ type caseResult struct {
 
 // listMisses returns the promises of Matriarch that the result does not meet.
 func (r caseResult) listMisses() []string {
-	var out []string
-	if r.ViaProxy.IsBlocked || r.ViaProxy.Took > r.failure.limits.viaProxy {
+	out := r.Load.listMisses()
+	hasLimits := r.load == nil // Under load, commits may be slow.
+	if hasLimits && (r.ViaProxy.IsBlocked || r.ViaProxy.Took > r.failure.limits.viaProxy) {
 		out = append(out, "proxy over limit")
 	}
-	if r.ViaString.IsBlocked || r.ViaString.Took > r.failure.limits.viaString {
+	if hasLimits && (r.ViaString.IsBlocked || r.ViaString.Took > r.failure.limits.viaString) {
 		out = append(out, "string over limit")
 	}
 	if r.Lost > 0 {
@@ -73,22 +105,39 @@ func (r caseResult) listCells() []any {
 	if r.Stall >= excusableStall {
 		result += fmt.Sprintf(" (the machine stalled for %.1f s)", r.Stall.Seconds())
 	}
+	if r.load != nil {
+		return []any{
+			r.name(), r.system, r.Load.Failovers, r.Load.WithoutStandby.Seconds(), r.Load.ClientErrors,
+			max(r.ViaProxy.Took, r.ViaString.Took).Seconds(), r.Load.WorkTook.Seconds(), lost, result,
+		}
+	}
 	limit := fmt.Sprintf("%g / %g s", r.failure.limits.viaProxy.Seconds(), r.failure.limits.viaString.Seconds())
 	return []any{r.name(), r.system, r.ViaProxy, r.ViaString, limit, lost, result}
 }
 
 func (r caseResult) formatLine() string {
+	if r.load != nil {
+		return fmt.Sprintf("%-11s %-9s failovers %d  no standby %4.1f s  errors %-3d wait %4.1f s  work %3.0f s  "+
+			"lost %s  %s", r.listCells()...)
+	}
 	return fmt.Sprintf("%-37s %-9s proxy %-15s string %-15s limits %-9s lost %s  %s", r.listCells()...)
 }
 
 // formatMatrix returns the results as a Markdown table.
-func formatMatrix(results []caseResult) string {
-	var b strings.Builder
-	b.WriteString("Each time is the longest gap between two commits, with the workload that had it.\n\n" +
+func formatMatrix(matrix string, results []caseResult) string {
+	header := "Each time is the longest gap between two commits, with the workload that had it.\n\n" +
 		"| Case | System | Surviving proxy | Connection string | Limits | Lost rows | Result |\n" +
-		"|---|---|---|---|---|---|---|\n")
+		"|---|---|---|---|---|---|---|\n"
+	row := "| %s | %s | %s | %s | %s | %s | %s |\n"
+	if matrix == loadMatrix {
+		header = "| Case | System | Failovers | Without a synchronous standby | Client errors | Longest commit wait " +
+			"| Work | Lost rows | Result |\n|---|---|---|---|---|---|---|---|---|\n"
+		row = "| %s | %s | %d | %.1f s | %d | %.1f s | %.0f s | %s | %s |\n"
+	}
+	var b strings.Builder
+	b.WriteString(header)
 	for _, r := range results {
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s |\n", r.listCells()...)
+		fmt.Fprintf(&b, row, r.listCells()...)
 	}
 	return b.String()
 }

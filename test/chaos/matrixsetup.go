@@ -152,12 +152,21 @@ func (n *node) checkCondition(ctx context.Context, condition string) error {
 
 func (n *node) socketDir() string { return filepath.Join(n.state(), "run") }
 
+// connectLocally logs in as the superuser through the node's Unix socket.
+func (n *node) connectLocally(ctx context.Context, database string) (*pgx.Conn, error) {
+	return pgx.Connect(ctx, fmt.Sprintf("host=%s port=%d user=postgres dbname=%s", n.socketDir(), pgPort, database))
+}
+
 // queryLocally runs statements as the superuser through the node's Unix socket, and returns the last value selected.
-func (n *node) queryLocally(ctx context.Context, database string, statements ...string) (value string, err error) {
+func (n *node) queryLocally(ctx context.Context, database string, statements ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectLimit)
 	defer cancel()
-	dsn := fmt.Sprintf("host=%s port=%d user=postgres dbname=%s", n.socketDir(), pgPort, database)
-	conn, err := pgx.Connect(ctx, dsn)
+	return n.queryWithoutLimit(ctx, database, statements...)
+}
+
+// queryWithoutLimit is queryLocally for statements that may take long.
+func (n *node) queryWithoutLimit(ctx context.Context, database string, statements ...string) (value string, err error) {
+	conn, err := n.connectLocally(ctx, database)
 	if err != nil {
 		return "", err
 	}

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	pghost "matriarch/pgmanager/host"
@@ -82,12 +81,16 @@ func (f *lab) setUpPatroni(ctx context.Context, v victim) (routes, error) {
 	return routes{proxyDSN(clientHost), direct}, f.startHAProxy(ctx, servers)
 }
 
+// wrapAsPostgres returns a command line that runs args as the user postgres.
+func wrapAsPostgres(args ...string) []string {
+	return append([]string{
+		"setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "env", "-i", "PATH=" + os.Getenv("PATH"),
+	}, args...)
+}
+
 // startAsPostgres keeps a program running on a host, as the user postgres.
 func (f *lab) startAsPostgres(ctx context.Context, n *node, program string, args ...string) {
-	command := slices.Concat([]string{
-		"setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "env", "-i", "PATH=" + os.Getenv("PATH"),
-		program,
-	}, args)
+	command := append(wrapAsPostgres(program), args...)
 	log := filepath.Join(n.dir, program+".log")
 	go f.keepRunning(ctx, n, program, func() error { return n.runService(log, command...) })
 }
@@ -152,7 +155,7 @@ func (f *lab) startPatroni(ctx context.Context, n *node) error {
 		Name: n.name(), IP: ip(n.i), Port: pgPort, Group: n.group, HasCitus: f.citus,
 		Data: n.pgdata(), Dir: n.socketDir(), Bin: tools.Dir, Network: "10.77.0.0/24",
 		Database: "app", Password: "bench", Timeouts: harness.ShortestPatroniTimeouts, SynchronousMode: "quorum",
-		SuperuserMethod: "scram-sha-256",
+		SuperuserMethod: "scram-sha-256", Parameters: f.parameters,
 	}
 	for i := range etcdMembers {
 		cfg.Etcd = append(cfg.Etcd, etcdAddress(i))
