@@ -7,8 +7,8 @@ import (
 
 func init() { register(sanitizeText, Tick{}) }
 
-// Tick is the command that stores the nodes' changed status reports. The Raft leader also renews leases by committing a
-// Tick, because the commit proves that the leader still has a majority.
+// Tick is the command that stores the nodes' changed status reports. An empty Tick shows the nodes that their state
+// is current, and serves as a linearizable read.
 type Tick struct {
 	Reports map[NodeID]Report `json:"reports,omitempty"`
 }

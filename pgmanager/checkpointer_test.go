@@ -14,7 +14,7 @@ import (
 
 func TestCheckpointProgress(t *testing.T) {
 	n := pgtest.Primary(t)
-	n.SQL("CREATE TABLE dirty AS SELECT generate_series(1, 100000)")
+	n.SQL("CREATE TABLE public.dirty AS SELECT generate_series(1, 100000)")
 	n.Must(n.Checkpointer.Await(n.Ctx(), time.Hour, func(ctx context.Context) error {
 		require.Zero(t, n.Checkpointer.ReadProgress().Written)
 		err := n.Checkpointer.PrepareShutdown(ctx)

@@ -306,13 +306,13 @@ var clusterExamples = []struct {
 	{
 		"unhealthy", "C136", election(held, walHangs),
 		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
-			"the disk of pg_wal is hung or overloaded Early:true}",
+			"the disk of pg_wal is hung Early:true}",
 	},
 	{
 		"unhealthy, early failover is off", "C136",
 		election(held, walHangs, edit(func(g *fsm.Group) { g.EarlyFailoverOff = true })),
 		"RevokeLease{Epoch:1.1 Reason:n-a is unhealthy: a WAL write is not completing: " +
-			"the disk of pg_wal is hung or overloaded Early:false}",
+			"the disk of pg_wal is hung Early:false}",
 	},
 	{
 		"unhealthy and silent",

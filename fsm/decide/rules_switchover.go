@@ -25,9 +25,12 @@ const (
 	pausePhaseLimit = 2 * time.Minute
 	// maxCandidateReplay is how long the election of a switchover or restart waits for a candidate that is alive.
 	maxCandidateReplay = 2 * time.Minute
-	// demoteLimit is how long a primary may take to shut down for a switchover before its lease is revoked. It leaves
-	// the agent time to terminate walsenders and backends that delay the shutdown.
+	// demoteLimit is how long a primary may take to shut down for a switchover before its lease is revoked, apart
+	// from its checkpoint. It leaves the agent time to terminate walsenders and backends that delay the shutdown.
 	demoteLimit = 15 * time.Second
+	// SwitchoverCheckpointLimit is the extra time for a shutdown checkpoint that has begun. With it, clients still wait
+	// less than MaxPause, and the former primary needs no rewind.
+	SwitchoverCheckpointLimit = 10 * time.Second
 	// RestartCheckpointLimit is the extra time for the shutdown checkpoint of a restart, which is the only checkpoint
 	// that writes the dirty pages of unlogged tables.
 	RestartCheckpointLimit = 24 * time.Second
@@ -198,13 +201,12 @@ func (f GroupFacts) canRollBack() bool {
 	return f.Group.Op.BlocksClients() && !f.Group.Op.IsIrreversible()
 }
 
-// demoteLimitFor returns how long the primary may take to shut down during an operation. A restart gets extra time for
-// its shutdown checkpoint.
+// demoteLimitFor returns how long the primary may take to shut down during an operation.
 func demoteLimitFor(op *fsm.Operation) time.Duration {
 	if op.Kind == fsm.Restart {
 		return demoteLimit + RestartCheckpointLimit
 	}
-	return demoteLimit
+	return demoteLimit + SwitchoverCheckpointLimit
 }
 
 // startPhaseWork returns the action that starts the work of the operation's current phase. The action is nil if that

@@ -50,8 +50,11 @@ func (a *Agent) jobFor(v decide.View, plan decide.Plan) job {
 	case decide.RepairRoles:
 		return job{fsm.StateRepairingRoles, priorityFence, noTimeout, bind(a.stopper.repairRoles, t, x.Epoch)}
 	case decide.StepDown:
-		isSwitchover := t.Group.Op != nil && t.Group.Op.Kind == fsm.Switchover
-		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, !isSwitchover)
+		checkpointLimit := decide.RestartCheckpointLimit
+		if t.Group.Op != nil && t.Group.Op.Kind == fsm.Switchover {
+			checkpointLimit = decide.SwitchoverCheckpointLimit
+		}
+		run := bind(a.stopper.stepDown, a.observed.ConsumerPIDs, checkpointLimit)
 		return job{fsm.StateSteppingDown, priorityRoutine, slowActionTimeout, run}
 	case decide.StartPG:
 		return newShortJob(fsm.StateStarting, bind1(a.starter.start, t))

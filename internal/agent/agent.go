@@ -242,7 +242,7 @@ func (a *Agent) Stop(ctx context.Context) error {
 func (a *Agent) shutDown(ctx context.Context) error {
 	g := a.control.group(a.control.State())
 	if a.sentinel.status().Primary && g.Sync.Target().K > 0 && !g.IsPaused() {
-		return a.stopper.stepDown(ctx, a.observed.ConsumerPIDs, true)
+		return a.stopper.stepDown(ctx, a.observed.ConsumerPIDs, decide.RestartCheckpointLimit)
 	}
 	if a.sentinel.status().Primary { // The sentinel would end a shutdown checkpoint that outlasts the lease.
 		var renewals sync.WaitGroup

@@ -506,9 +506,9 @@ func (m *protocol) sendKeepalive(n *member) {
 		if m.lessor == nil || !n.reachesLeader || n.losesKeepalives {
 			return
 		}
-		m.lessor.Renew(m.read(m.nodes[m.leader]), m.state().Groups[0], l.Epoch, "i-"+string(n.id))
-		got, held := lease.Answer(m.state(), 0, n.id, "i-"+string(n.id), l.Epoch)
-		index := m.state().Index
+		k := lease.Keepalive{Node: n.id, Instance: "i-" + string(n.id), Epoch: l.Epoch}
+		held := m.lessor.Renew(m.read(m.nodes[m.leader]), m.state().Groups[0], k)
+		got, index := m.state().Groups[0].Lease, m.state().Index
 		m.post(func() {
 			if !held || n.generation != run {
 				return

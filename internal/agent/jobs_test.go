@@ -3,9 +3,12 @@ package agent
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/util/poll"
 )
 
@@ -67,19 +70,19 @@ func TestFailedFencingIsRetriedWithShortDelay(t *testing.T) {
 }
 
 func TestJobGetsMoreTimeAfterTimeout(t *testing.T) {
-	withAgent(t, "b", func(b *fixture) {
-		asStandby(b)
-		b.sentinel.Postmaster = 0
-		b.hooks["start"] = func(ctx context.Context) error {
+	synctest.Test(t, func(t *testing.T) {
+		r := jobRunner{env: &env{log: slog.New(slog.DiscardHandler)}, done: make(chan error, 1)}
+		slow := newShortJob(fsm.StateConfiguring, func(ctx context.Context) error {
 			poll.Sleep(ctx, 3*actionTimeout)
 			return ctx.Err()
-		}
-	}, func(b *fixture) {
-		time.Sleep(10 * time.Minute)
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if at := b.callTimes["start"]; len(at) != 3 {
-			b.t.Errorf("attempts at %v, want two that time out and one that succeeds", at)
+		})
+		for attempt, succeeds := range []bool{false, false, true, false} {
+			r.start(t.Context(), slow)
+			err := <-r.done
+			r.finish(err)
+			if succeeds != (err == nil) {
+				t.Errorf("attempt %d: %v", attempt, err)
+			}
 		}
 	})
 }

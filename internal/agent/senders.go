@@ -17,6 +17,7 @@ const replayCountsFor = time.Minute
 // senderTracker measures for how long each standby has not streamed from this primary, or has left WAL unacknowledged.
 type senderTracker struct {
 	primarySince time.Time
+	expectedAt   time.Time // from when a standby that has never streamed counts as missing; zero until it can follow
 	updatedAt    time.Time
 	standbys     map[fsm.NodeID]standbyProgress
 	flushes      flushHistory
@@ -101,6 +102,9 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 	if t.primarySince.IsZero() {
 		*t = senderTracker{primarySince: now, standbys: map[fsm.NodeID]standbyProgress{}}
 	}
+	if t.expectedAt.IsZero() && g.LastPromotion().Epoch == g.Epoch {
+		t.expectedAt = expectStandbysAt(t.primarySince, now)
+	}
 	t.flushes = t.flushes.add(walFlush{o.Flushed.LSN, now}, decide.MaxSyncDelay(v.State.Cluster.Settings))
 	senders := slices.Clone(v.PG.Senders)
 	for _, id := range g.Sync.Target().S {
@@ -134,7 +138,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 		if s.Streaming {
 			senders[i].BehindFor = t.flushes.lagOf(position)
 		} else {
-			senders[i].MissingFor = now.Sub(cmp.Or(p.upToDateAt, t.primarySince))
+			senders[i].MissingFor = max(now.Sub(cmp.Or(p.upToDateAt, t.expectedAt, t.primarySince)), 0)
 		}
 		if s.Streaming || s.CatchingUp {
 			senders[i].StalledFor = t.flushes.stallOf(position, advancedAt)
@@ -144,6 +148,14 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 	t.updatedAt = now
 	t.trackSlowStandby(senders, g.Sync.Target(), now)
 	return senders
+}
+
+// expectStandbysAt returns from when a new primary counts its standbys as missing. They can follow it only once its
+// promotion is recorded. If that has taken unusually long, their disks are probably slow too, and they get more time.
+func expectStandbysAt(promotionBegan, recordedAt time.Time) time.Time {
+	const usualPromotion, maxExtraTime = time.Second, 30 * time.Second
+	slowness := max(recordedAt.Sub(promotionBegan)-usualPromotion, 0)
+	return promotionBegan.Add(slowness + min(slowness, maxExtraTime))
 }
 
 // slowCommit is the wait for a standby from which commits count as slow.

@@ -51,7 +51,7 @@ func TestSenderDelays(t *testing.T) {
 		"hangs":                   {func(r *round) { r.Flush = min(r.n, 4) }, 0, 5, 5},
 		"is slow":                 {func(r *round) { r.Flush = r.n / 2 }, 0, 4, 0},
 		"is slow, and then hangs": {func(r *round) { r.Flush = min(r.n, 8) / 2 }, 0, 5, 2},
-		"is slow, and reconnects": {func(r *round) { r.Flush, r.Streaming = r.n/3, r.n < last }, 1, 0, 0},
+		"is slow, and reconnects": {func(r *round) { r.Flush, r.Streaming = r.n/4, r.n < last }, 2, 0, 0},
 		"hangs while catching up": {
 			func(r *round) { r.Flush, r.Streaming, r.CatchingUp = min(r.n, 4), false, true }, 9, 0, 5,
 		},
@@ -123,6 +123,17 @@ func TestSlowStandbyIsTheOneThatCommitsWaitFor(t *testing.T) {
 		tracker.trackSlowStandby(nil, set, now.Add(2*decide.SlownessLifetime))
 		if tracker.slowStandby != "" {
 			t.Errorf("%s: the standby stays slow", name)
+		}
+	}
+}
+
+func TestStandbysGetMoreTimeAfterSlowPromotion(t *testing.T) {
+	began := time.Now()
+	for promotion, want := range map[time.Duration]time.Duration{
+		time.Second: 0, 11 * time.Second: 20 * time.Second, 101 * time.Second: 130 * time.Second,
+	} {
+		if got := expectStandbysAt(began, began.Add(promotion)).Sub(began); got != want {
+			t.Errorf("after a promotion of %s, standbys are missing from %s on, want %s", promotion, got, want)
 		}
 	}
 }

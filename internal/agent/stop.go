@@ -18,8 +18,8 @@ const (
 	consumerGrace = 100 * time.Millisecond
 	// senderGrace is how long walsenders may wait for their standbys to confirm the shutdown checkpoint.
 	senderGrace = time.Second
-	// senderTimeout is when walsenders are terminated even though the shutdown checkpoint is not written yet. A
-	// walsender may be what blocks the checkpoint.
+	// senderTimeout is when walsenders are terminated if the shutdown checkpoint has not begun yet. A walsender
+	// may be what blocks the checkpoint.
 	senderTimeout = 3 * time.Second
 	// fastShutdownTimeout is the time after which the shutdown becomes immediate.
 	fastShutdownTimeout = 5 * time.Second
@@ -105,9 +105,9 @@ func (s *stopper) killAll(ctx context.Context) error {
 }
 
 // stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint. The
-// argument consumers lists the walsenders that serve no member. If mayReturn is true, the same server may be the next
-// primary, so its shutdown checkpoint gets more time.
-func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool) error {
+// argument consumers lists the walsenders that serve no member. A shutdown checkpoint that has begun gets
+// checkpointLimit in addition to fastShutdownTimeout.
+func (s *stopper) stepDown(ctx context.Context, consumers []int, checkpointLimit time.Duration) error {
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
 	s.runBeforeStopHook(hookCtx)
 	cancelHook()
@@ -125,7 +125,7 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, mayReturn bool)
 	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
 		return err
 	}
-	if mayReturn && s.awaitCleanShutdown(ctx) {
+	if s.awaitCleanShutdown(ctx, checkpointLimit) {
 		return nil
 	}
 	return s.stopImmediately(ctx)
@@ -139,17 +139,16 @@ func (s *stopper) linkGrace() time.Duration {
 }
 
 // awaitCleanShutdown gives a primary more time if it is writing its shutdown checkpoint, or if there is no Raft leader
-// to elect another primary. An immediate shutdown would empty the unlogged tables. It reports whether PostgreSQL has
-// stopped.
-func (s *stopper) awaitCleanShutdown(ctx context.Context) bool {
+// to elect another primary. An immediate shutdown would empty the unlogged tables, or make a rewind necessary. It
+// reports whether PostgreSQL has stopped.
+func (s *stopper) awaitCleanShutdown(ctx context.Context, limit time.Duration) bool {
 	silence := s.control.SinceLeaderContact()
 	hasLeader := silence >= 0 && silence < decide.AliveWithin
 	if hasLeader && !s.pg.WritesShutdownCheckpoint(ctx) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, decide.RestartCheckpointLimit)
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	go s.terminateSlowSenders(ctx)
 	return s.stop(ctx, false) == nil
 }
 
@@ -170,7 +169,9 @@ func (s *stopper) terminateSlowConsumers(ctx context.Context, pids []int) {
 // rewound.
 func (s *stopper) terminateSlowSenders(ctx context.Context) {
 	deadline := time.Now().Add(senderTimeout + s.linkGrace())
-	for time.Now().Before(deadline) && poll.Sleep(ctx, shutdownPollInterval) {
+	isWriting := false // No walsender blocks a checkpoint that has begun.
+	for (isWriting || time.Now().Before(deadline)) && poll.Sleep(ctx, shutdownPollInterval) {
+		isWriting = !time.Now().Before(deadline) && s.pg.WritesShutdownCheckpoint(ctx)
 		if _, _, isWritten, err := s.pg.ReadShutdownState(ctx); err == nil && isWritten {
 			poll.Sleep(ctx, senderGrace+s.linkGrace())
 			break

@@ -200,7 +200,8 @@ func TestSlowShutdownBecomesImmediate(t *testing.T) {
 	}{
 		{fsm.Restart, true, "stop immediate=false"},
 		{fsm.Restart, false, "stop immediate=true"},
-		{fsm.Switchover, true, "stop immediate=true"},
+		{fsm.Switchover, true, "stop immediate=false"},
+		{fsm.Switchover, false, "stop immediate=true"},
 	} {
 		withAgent(t, "a", func(b *fixture) {
 			asPrimary(b)
@@ -256,7 +257,8 @@ func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {
 				}
 				require.NoError(b.t, b.agent.Stop(b.t.Context()))
 				if tc.wantSecond != "" {
-					b.assertOrder("stop immediate=false", "end senders", tc.wantSecond, "submit-release")
+					b.assertOrder("stop immediate=false", tc.wantSecond, "submit-release")
+					require.Equal(b.t, !tc.checkpointing, b.count("end") > 0, "walsenders were terminated")
 				} else if b.count("stop") != 1 || b.count("end") != 0 {
 					b.t.Errorf("the shutdown was cut short: %v", b.calls)
 				}

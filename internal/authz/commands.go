@@ -103,7 +103,7 @@ var commandRules = []rpc.Rule{
 	denyAll[fsm.Bootstrap]("initialize the Raft log"),
 	denyAll[fsm.Recovered]("record a recovery of the cluster state"),
 	denyAll[fsm.ColdStart]("record a start of the whole cluster"),
-	denyAll[fsm.Tick]("renew leases and record status reports"),
+	denyAll[fsm.Tick]("record status reports"),
 	denyAll[fsm.Expire]("expire a lease"),
 }
 

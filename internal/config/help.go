@@ -8,8 +8,8 @@ var helpTexts = map[string]string{
 	"advertise": "Address and port that other nodes use to connect to this node.",
 	"state_dir": "Directory for Matriarch's files on this host. The subdirectory secrets contains the keys and " +
 		"passwords (mode 0600).",
-	"raft_dir": "Directory for the Raft log. Avoid the disk of data_dir, because a slow fsync here delays the " +
-		"renewal of leases.",
+	"raft_dir": "Directory for the Raft log. Avoid the disk of data_dir, because a slow fsync here delays " +
+		"failovers and switchovers.",
 	"source_addresses": "IP addresses from which this node connects to other nodes. If set, pg_hba.conf identifies " +
 		"the node by them instead of the host of postgresql.advertise, so that it needs no reverse DNS.",
 	"peers": "Addresses of other nodes. This node asks them for the addresses of nodes that it cannot reach, so " +

@@ -81,8 +81,8 @@ api:
 # Directory for Matriarch's files on this host. The subdirectory secrets contains the keys and passwords (mode
 # 0600).
 state_dir: /var/lib/matriarch
-# Directory for the Raft log. Avoid the disk of data_dir, because a slow fsync here delays the renewal of
-# leases.
+# Directory for the Raft log. Avoid the disk of data_dir, because a slow fsync here delays failovers and
+# switchovers.
 raft_dir: /var/lib/matriarch/raft
 postgresql:
   # Directory that contains postgres, initdb and all other PostgreSQL binaries that Matriarch runs.
@@ -222,8 +222,8 @@ hooks:
   timeout: 10s
 stop:
   # When a primary's node is stopped, how long it first tries to switch over to a standby, which shortens the
-  # outage. 0 disables the switchover. After the timeout, or if no standby is eligible, PostgreSQL is stopped and
-  # the lease is released.
+  # outage. The time in which a checkpoint advances does not count. 0 disables the switchover. After the timeout,
+  # or if no standby is eligible, PostgreSQL is stopped and the lease is released.
   handover_timeout: 30s
 # Addresses of other nodes. This node asks them for the addresses of nodes that it cannot reach, so that nodes
 # find each other even if all addresses have changed. The cluster state remains authoritative.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -26,6 +27,7 @@ func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
 		isTimeOver bool
 	}{
 		"the cause passes":          {results: []error{locked, locked, nil}},
+		"the cause persists":        {results: []error{locked, locked, locked, locked, locked}},
 		"the time is over":          {results: []error{locked}, isTimeOver: true},
 		"no standby remains":        {results: []error{locked, abort("a", fsm.Failed, fsm.ReasonNoSuccessor.With(""))}},
 		"an operator cancels":       {results: []error{abort("a", fsm.Cancelled, fsm.Reason{})}},
@@ -39,6 +41,7 @@ func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
 				cancel()
 			}
 			h := Handover{Env: &env.Env{Self: statedir.Identity{Name: "a"}, Log: slog.New(slog.DiscardHandler)}}
+			h.Env.Config.Stop.HandoverTimeout = 4*retryDelay + time.Second
 			attempts := 0
 			err := h.retryWhileAborted(ctx, func(context.Context) error {
 				if attempts == len(tc.results) {

@@ -47,9 +47,12 @@ func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Gr
 	if err != nil && g.Op.ReplacesFailingPrimary() {
 		return "", err
 	}
+	if err == nil { // The checkpoints may have taken long.
+		s = pl.Env.State()
+	}
 	ctx, cancel := limitIfRefused(ctx, err)
 	defer cancel()
-	return to, errlist.Join(err, pl.checkPause(ctx, term, pl.Env.State(), g)) // The checkpoints may have taken long.
+	return to, errlist.Join(err, pl.checkPause(ctx, term, s, g))
 }
 
 // checkServers is the part of Check that concerns the group's own servers.

@@ -80,8 +80,8 @@ type Raft struct {
 	// LastContact is the time since the last contact with the Raft leader. It is 0 on the leader, and negative before
 	// the first contact.
 	LastContact time.Duration `json:"last_contact_ns"`
-	// SlowestTick is the longest time, within the last minute, that the Raft leader took to commit one of its periodic
-	// lease renewals. Only the leader sets it.
+	// SlowestTick is the longest time, within the last minute, that the Raft leader took to commit a log entry.
+	// Only the leader sets it.
 	SlowestTick time.Duration `json:"slowest_tick_ns"`
 	// LeadingFor is how long this database node has been the leader.
 	LeadingFor time.Duration `json:"leading_for_ns,omitzero"`

@@ -1,24 +1,24 @@
 #!/bin/bash
-# Checks failover.pml with Spin; see docs/internals/testing.md. ELECTIONS and COMMITS set the bounds of the model.
+# Checks the models with Spin; see docs/internals/testing.md. ELECTIONS and COMMITS set the bounds of failover.pml.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-readonly MODEL=test/model/failover.pml OUT=.cache/model
+readonly OUT=.cache/model
 readonly ELECTIONS=${ELECTIONS:-3} COMMITS=${COMMITS:-1}
 
 die() { echo "model: $*" >&2; exit 1; }
 
-# search NAME OPTIMIZATION DEFINITION... writes the verifier's output to $OUT/NAME/result. If the verifier finds a
+# search NAME OPTIMIZATION DEFINITION... checks $MODEL, and writes the output to $OUT/NAME/result. If Spin finds a
 # counterexample, its steps are written to $OUT/NAME/trace.
 search() (
   mkdir -p "$OUT/$1"
-  cp "$MODEL" "$OUT/$1"
+  cp "$MODEL" "$OUT/$1/model.pml"
   cd "$OUT/$1"
-  spin "${@:3}" -a failover.pml
+  spin "${@:3}" -a model.pml
   gcc -w "$2" -DSAFETY -DNOREDUCE -DPRINTF -DMEMLIM=4096 -o pan pan.c
   # -E permits a run to end at the bounds, and -b makes it an error to exceed the search depth.
   ./pan -E -b -n >result
-  [ ! -f failover.pml.trail ] || spin "${@:3}" -t -p -g failover.pml >trace || true
+  [ ! -f model.pml.trail ] || spin "${@:3}" -t -p -g model.pml >trace || true
 )
 
 check_protocol() {
@@ -39,8 +39,23 @@ check_mutation() {
   echo "$1 loses a commit, as expected: see $OUT/$1/trace"
 }
 
+check_lease() {
+  search lease -O1
+  grep -q 'errors: 0$' "$OUT/lease/result" || die "Spin found an error: see $OUT/lease"
+  ! grep -q 'Search not completed' "$OUT/lease/result" || die "the search is incomplete: see $OUT/lease/result"
+  echo "no lease outlives its expiry in $(awk '/states, stored/ {print $1}' "$OUT/lease/result") states"
+  for mutation in NO_FULL_TTL NO_EXPIRY_CHECK NO_FRESH_MESSAGE NO_TERM_CHECK; do
+    search $mutation -O0 -D$mutation
+    grep -q 'assertion violated' "$OUT/$mutation/result" || die "$mutation does no harm: see $OUT/$mutation/result"
+    echo "$mutation lets a lease outlive its expiry, as expected: see $OUT/$mutation/trace"
+  done
+}
+
 [[ $ELECTIONS == [2-4] ]] || die "invalid value '$ELECTIONS' for ELECTIONS: use 2, 3 or 4"
 rm -rf "$OUT"
+MODEL=test/model/lease.pml
+check_lease
+MODEL=test/model/failover.pml
 check_protocol
 for mutation in NO_PROMISE NO_BARRIER NO_OLDER_SETS NO_HOLDER_PROMISE NO_REVOKED_CHECK; do
   check_mutation "$mutation"

@@ -8,6 +8,7 @@
 //   - No standby streams from a server with a different timeline history.
 //   - fsmtest.CheckInvariants passes on every node after every Raft log entry.
 //   - A group that has a safe primary accepts writes in time (see availability.go).
+//   - Disks and links that are only slow cost no primary and no synchronous standby (see slowness_test.go).
 //
 // At the end, all faults are repaired and the cluster must converge.
 //

@@ -29,7 +29,7 @@ type Metrics struct {
 	decisions, events, failovers *prometheus.CounterVec
 }
 
-// tickBuckets are the histogram buckets, in seconds, for the time that the Raft leader takes to commit a lease renewal.
+// tickBuckets are the histogram buckets, in seconds, for the time that the Raft leader takes to commit a log entry.
 // They range from a commit on a fast disk to a stall in which leases expire.
 var tickBuckets = []float64{.002, .005, .01, .02, .05, .1, .2, .5, 1, 2, 5}
 
@@ -56,7 +56,7 @@ func New(scope, name, version string) *Metrics {
 		WithLabelValues()
 	m.tick = m.factory.NewHistogram(prometheus.HistogramOpts{
 		Name: "matriarch_tick_duration_seconds", Buckets: tickBuckets,
-		Help: "Time that the Raft leader took to commit a periodic lease renewal.",
+		Help: "Time that the Raft leader took to commit a log entry.",
 	})
 	m.factory.NewGauge(prometheus.GaugeOpts{
 		Name: "matriarch_build_info", Help: "Always 1. The version label has Matriarch's version.",
@@ -99,7 +99,7 @@ func (m *Metrics) CountDecision(rule string) { m.decisions.WithLabelValues(rule)
 // CountElection increments the counter of the Raft elections that this node has won.
 func (m *Metrics) CountElection() { m.elections.Inc() }
 
-// ObserveTick records how long one of the Raft leader's periodic lease renewals took from proposal to commit.
+// ObserveTick records how long one of the Raft leader's log entries took from proposal to commit.
 func (m *Metrics) ObserveTick(d time.Duration) { m.tick.Observe(d.Seconds()) }
 
 // CountFailover increments the group's failover counter. The node calls it whenever a primary starts to accept writes

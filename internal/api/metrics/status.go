@@ -105,7 +105,7 @@ func collectCluster(e emitter, st view.Status) {
 		"1 if 'matriarch status' reports the cluster as healthy, else 0.")
 	e.gauge("matriarch_raft_voters", float64(len(c.Raft.Voters)), "Number of Raft voters.")
 	e.gauge("matriarch_raft_slowest_tick_seconds", st.Raft.SlowestTick.Seconds(),
-		"Longest time to commit a periodic lease renewal in the last minute.")
+		"Longest time to commit a Raft log entry in the last minute.")
 	e.boolGauge("matriarch_citus_metadata_synced", st.Metadata == nil || st.Metadata.Synced && st.Metadata.Error == "",
 		"1 if pg_dist_node is up to date on every node, else 0.")
 	if v := c.Sites; v != nil {

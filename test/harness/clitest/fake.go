@@ -228,6 +228,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 			return rpctest.Answer(resp, own, nil)
 		}
 		return errors.New("ask " + n.Name + ": no answer")
+	case admin.Checkpoint.Name:
+		return rpctest.Answer(resp, admin.Position{Standby: true}, nil)
 	case admin.CheckDataDir.Name:
 		return rpctest.Answer(resp, f.DataDirFaults[n.ID], nil)
 	case admin.UnloggedTables.Name:
