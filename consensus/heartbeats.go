@@ -15,10 +15,10 @@ import (
 // one retransmission by TCP (200 ms) on a link with a round trip of 100 ms.
 func heartbeatInterval(leaderLease time.Duration) time.Duration { return leaderLease * 2 / 5 }
 
-// heartbeatPacer records which messages of the leader its peers have accepted, and delays its heartbeats to voters. The
+// messageTracker records which messages of the leader its peers have accepted, and delays its heartbeats to voters. The
 // library sends one every 50 to 100 ms, even right after another message. These heartbeats would be the largest cost of
 // an idle cluster.
-type heartbeatPacer struct {
+type messageTracker struct {
 	interval time.Duration // the longest time between two messages to a voter; 0 disables pacing
 	// leadsIn reports whether this node is the Raft leader in the given term.
 	leadsIn func(term uint64) bool
@@ -35,7 +35,7 @@ type acceptedMessage struct {
 
 // recordAccepted notes that a peer has accepted a message. Such a message has the effect of a heartbeat: it restarts
 // the peer's election timeout, and counts for the leader lease.
-func (p *heartbeatPacer) recordAccepted(id raft.ServerID, term uint64, sentAt time.Time) {
+func (p *messageTracker) recordAccepted(id raft.ServerID, term uint64, sentAt time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.accepted == nil {
@@ -46,7 +46,7 @@ func (p *heartbeatPacer) recordAccepted(id raft.ServerID, term uint64, sentAt ti
 	}
 }
 
-func (p *heartbeatPacer) getLastAccepted(id raft.ServerID) acceptedMessage {
+func (p *messageTracker) getLastAccepted(id raft.ServerID) acceptedMessage {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.accepted[id]
@@ -54,7 +54,7 @@ func (p *heartbeatPacer) getLastAccepted(id raft.ServerID) acceptedMessage {
 
 // awaitTurn waits until a voter needs a heartbeat, or until ctx ends. It returns errLeadershipEnded if the leadership
 // of the given term has ended during the wait, because the heartbeat would then only delay the next election.
-func (p *heartbeatPacer) awaitTurn(ctx context.Context, id raft.ServerID, term uint64) error {
+func (p *messageTracker) awaitTurn(ctx context.Context, id raft.ServerID, term uint64) error {
 	for {
 		sentAt := p.getLastAccepted(id).sentAt
 		if sentAt.IsZero() {
@@ -106,7 +106,7 @@ func (t *term) hasMajorityAcceptedAfter(since time.Time) bool {
 			continue
 		}
 		voters++
-		last := t.n.net.heartbeats.getLastAccepted(server.ID)
+		last := t.n.net.messages.getLastAccepted(server.ID)
 		if server.ID == raft.ServerID(t.n.cfg.ID) || last.term == t.number && last.sentAt.After(since) {
 			confirmed++
 		}
@@ -118,7 +118,8 @@ func (t *term) hasMajorityAcceptedAfter(since time.Time) bool {
 const heartbeatPatience = 20 * time.Millisecond
 
 // handleHeartbeat passes an incoming heartbeat to Raft's main goroutine. If that goroutine waits for the disk,
-// handleHeartbeat accepts a heartbeat of the current term itself, so that a slow disk does not depose the leader.
+// handleHeartbeat accepts a heartbeat of the current term itself, so that a slow disk does not depose the leader. A
+// voter whose disk hangs stays silent, so that the leader can replace it.
 func (n *Node) handleHeartbeat(ctx context.Context, rpc raft.RPC) {
 	if !n.logCheck.admit(rpc) {
 		return
@@ -133,7 +134,8 @@ func (n *Node) handleHeartbeat(ctx context.Context, rpc raft.RPC) {
 		case <-time.After(heartbeatPatience):
 		}
 		// Raft raises its term before it grants a vote, so this node has voted in no later term.
-		if rf := n.raft.Load(); rf != nil && n.store.writes.isWriting() && rf.CurrentTerm() == term {
+		if rf := n.raft.Load(); rf != nil && n.store.writes.isWriting() && !n.isLogStalled() &&
+			rf.CurrentTerm() == term {
 			rpc.Respond(&raft.AppendEntriesResponse{Term: term, Success: true}, nil)
 			return
 		}

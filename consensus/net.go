@@ -35,7 +35,7 @@ type network struct {
 	*raft.NetworkTransport
 	isStalled     func() bool // see Node.isLogStalled
 	contacts      *contacts
-	heartbeats    heartbeatPacer
+	messages      messageTracker
 	ctx           context.Context                            // ends when the node stops
 	idleInterval  time.Duration                              // between messages to a non-voter; 0 disables throttling
 	voters        atomic.Pointer[map[raft.ServerID]struct{}] // nil if not known yet
@@ -82,7 +82,7 @@ func (t *network) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	if isHeartbeat(req) && t.hasVote(id) {
-		if err := t.heartbeats.awaitTurn(t.ctx, id, req.Term); err != nil {
+		if err := t.messages.awaitTurn(t.ctx, id, req.Term); err != nil {
 			return err
 		}
 	}
@@ -111,7 +111,7 @@ func (t *network) AppendEntries(
 	}
 	t.contacts.recordAnswer(id, req, resp)
 	if resp.Success {
-		t.heartbeats.recordAccepted(id, req.Term, sentAt)
+		t.messages.recordAccepted(id, req.Term, sentAt)
 		if t.hasVote(id) {
 			t.voterAccepted.fire()
 		}
@@ -124,7 +124,7 @@ func (t *network) AppendEntries(
 // the goroutine that sends this message.
 func (t *network) mayResend(id raft.ServerID, req *raft.AppendEntriesRequest) bool {
 	transferTerm, _ := t.transferTerms.Load(id)
-	return !isHeartbeat(req) && t.hasVote(id) && transferTerm != req.Term && t.heartbeats.leadsIn(req.Term) &&
+	return !isHeartbeat(req) && t.hasVote(id) && transferTerm != req.Term && t.messages.leadsIn(req.Term) &&
 		!t.isStalled()
 }
 

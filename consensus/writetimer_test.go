@@ -101,3 +101,17 @@ func TestLeaseIsNotRenewedWhileItExpires(t *testing.T) {
 		require.False(t, a.Held)
 	})
 }
+
+func TestVoterWithHungDiskFallsSilent(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		all := h.startCluster(0, 1, 2)
+		l := h.leader()
+		voter, hang := others(all, l)[0], make(chan struct{})
+		defer close(hang)
+		voter.hang.Store(&hang)
+		h.submit(l, fsm.TokenPut{Token: fsm.Token{ID: "new", Uses: 1}})
+		time.Sleep(time.Minute)
+		answeredAt, _ := l.net.contacts.lastAnswer(voter.id, l.Status().Term)
+		require.Greater(t, time.Since(answeredAt), time.Minute/2)
+	})
+}

@@ -17,4 +17,7 @@ var (
 	ReserveWALSender  = (*Server).reserveWALSender
 )
 
-const TerminateSQL = terminateSQL
+const (
+	TerminateSQL     = terminateSQL
+	LargestLockerSQL = largestLockerSQL
+)

@@ -27,7 +27,7 @@ const (
 // LoginGuard finds the sessions whose locks block logins. Any role can block all logins, including those of standbys
 // and of Matriarch: it can queue for an exclusive lock on a catalog, because PostgreSQL checks the permission only
 // afterwards, and it can fill the lock table. The guard terminates such sessions. A session that holds an exclusive
-// lock had the permission, and is only reported.
+// lock had the permission, and is only reported. A client chooses parts of its process title, so no title protects it.
 type LoginGuard struct {
 	host     *host.Host
 	sessions *host.Sessions
@@ -64,7 +64,7 @@ func (g *LoginGuard) watch(ctx context.Context) (stop func()) {
 	ctx, stop = context.WithCancel(ctx)
 	go func() {
 		for poll.Sleep(ctx, slowLogin) {
-			if slices.ContainsFunc(g.listSessions(), isOwnLoginWaiting) {
+			if slices.ContainsFunc(g.listSessions(), session.isBlockedOwnLogin) {
 				g.ownLoginWaitedAt.Store(new(time.Now()))
 			}
 			g.inspect(ctx, g.handleCatalogLocks)
@@ -73,9 +73,9 @@ func (g *LoginGuard) watch(ctx context.Context) (stop func()) {
 	return stop
 }
 
-// isOwnLoginWaiting reports whether a process is a local login to Matriarch's database that waits for a lock. Process
+// isBlockedOwnLogin reports whether a process is a local login to Matriarch's database that waits for a lock. Process
 // titles show that even if no session is open, or if the lock also blocks the query for locks.
-func isOwnLoginWaiting(s session) bool {
+func (s session) isBlockedOwnLogin() bool {
 	_, activity, _ := strings.Cut(s.title, " "+host.MaintenanceDB+" [local] ")
 	return slices.Contains([]string{"initializing waiting", "authentication waiting", "startup waiting"}, activity)
 }
@@ -102,22 +102,25 @@ func (g *LoginGuard) inspect(ctx context.Context, examine func(context.Context, 
 	}
 }
 
-// catalogLocksSQL lists the locks that can block a login, and the waits for them: those on system catalogs, whose OIDs
-// are below 16384, and those on databases. It reads no catalog, once the session has prepared it.
-const catalogLocksSQL = `SELECT coalesce(pid, 0), granted, mode IN ('AccessShareLock', 'RowExclusiveLock'),
+// catalogLocksSQL lists the exclusive locks that can block a login: those on system catalogs, whose OIDs are below
+// 16384, and those on databases. It also lists the waits of logins and of Matriarch's sessions for these objects. It
+// uses no view or table, and so needs a catalog only if PostgreSQL has to plan it again.
+const catalogLocksSQL = `WITH sessions AS MATERIALIZED (
+		SELECT pid, datid, usesysid, state, application_name FROM pg_stat_get_activity(NULL))
+	SELECT coalesce(l.pid, 0), NOT granted AND usesysid IS NOT NULL, mode IN ('AccessShareLock', 'RowExclusiveLock'),
 		coalesce(objid, database), coalesce(relation, 0),
-		coalesce(objid, database) IN (0, (SELECT datid FROM pg_stat_get_activity(pg_backend_pid())))
-	FROM pg_lock_status()
-	WHERE locktype = 'relation' AND relation < 16384
-			AND (mode = 'AccessExclusiveLock' OR mode = 'AccessShareLock' AND NOT granted)
-		OR locktype = 'object' AND classid = 1262
-			AND (mode IN ('AccessExclusiveLock', 'ShareLock') OR mode = 'RowExclusiveLock' AND NOT granted)`
+		coalesce(objid, database) IN (0, (SELECT datid FROM sessions WHERE pid = pg_backend_pid()))
+	FROM pg_lock_status() l LEFT JOIN sessions s ON s.pid = l.pid
+	WHERE (locktype = 'relation' AND relation < 16384 OR locktype = 'object' AND classid = 1262)
+		AND (mode = 'AccessExclusiveLock' OR locktype = 'object' AND mode = 'ShareLock'
+			OR NOT granted AND mode = CASE locktype WHEN 'object' THEN 'RowExclusiveLock' ELSE 'AccessShareLock' END
+				AND (coalesce(state, 'starting') = 'starting' OR starts_with(application_name, 'matriarch')))`
 
 // catalogLock is a row of catalogLocksSQL.
 type catalogLock struct {
-	PID                int // 0 for a prepared transaction
-	IsGranted          bool
-	IsBlockedReader    bool   // The row is a wait for the kind of lock that a login takes.
+	PID                int    // 0 for a prepared transaction
+	IsQueuedClient     bool   // A client's session waits for the lock. The startup process is no client.
+	IsBlockedReader    bool   // The row is a wait of a login or of Matriarch, and not an exclusive lock.
 	Database, Relation uint32 // Database is 0 for a shared catalog, and Relation is 0 for a lock on a database.
 	AffectsMatriarch   bool   // The object is shared, or belongs to Matriarch's database.
 }
@@ -143,7 +146,7 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 		if l.AffectsMatriarch {
 			g.ownLoginWaitedAt.Store(new(time.Now()))
 		}
-		if l.AffectsMatriarch && !l.IsGranted {
+		if l.AffectsMatriarch && l.IsQueuedClient {
 			queued = append(queued, l.PID)
 		} else {
 			g.report(l.PID, describeSession(l.PID), false)
@@ -153,13 +156,23 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 	return err
 }
 
-// handleFullLockTable terminates the session with the most locks.
+// largestLockerSQL finds the role that takes the most room in the lock table, and returns its session with the most
+// locks. Prepared transactions and the startup process have no role.
+const largestLockerSQL = `SELECT coalesce(pid, 0), usesysid IS NOT NULL
+	FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
+	WHERE NOT fastpath AND mode <> 'SIReadLock'
+	GROUP BY pid, usesysid ORDER BY sum(count(*)) OVER (PARTITION BY usesysid) DESC, count(*) DESC LIMIT 1`
+
 func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error {
 	var pid int
-	err := c.QueryRow(ctx, `SELECT pid FROM pg_lock_status() WHERE pid IS NOT NULL
-		GROUP BY pid ORDER BY count(*) DESC LIMIT 1`).Scan(&pid)
-	if err == nil {
+	var isClient bool
+	err := c.QueryRow(ctx, largestLockerSQL).Scan(&pid, &isClient)
+	switch {
+	case err != nil:
+	case isClient:
 		g.terminateIfPersistent([]int{pid})
+	default:
+		g.report(pid, describeSession(pid), false)
 	}
 	return err
 }
@@ -252,7 +265,7 @@ func selectExcessLogins(sessions []session, maxSenders, maxConnections int) (exc
 		}
 	}
 	if senders >= maxSenders {
-		excess = unauthenticated[:(len(unauthenticated)+1)/2]
+		excess = unauthenticated[:len(unauthenticated)/2]
 	}
 	if len(silent) >= maxConnections {
 		excess = append(excess, silent[:len(silent)/2]...)

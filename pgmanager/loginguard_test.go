@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/test/harness/pgtest"
 )
 
@@ -49,7 +50,7 @@ func isTerminationReported(n *pgtest.Node, c *pgx.Conn) bool {
 }
 
 func TestLocksDoNotBlockLogins(t *testing.T) {
-	n := pgtest.Primary(t)
+	n := pgtest.Primary(t, func(c *host.Config) { c.Parameters["max_prepared_transactions"] = "1" })
 	n.SQL("CREATE ROLE guest")
 	n.Observe()
 	for _, catalog := range []string{"pg_class", "pg_database", "pg_db_role_setting", "pg_proc"} {
@@ -70,6 +71,14 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 	_, err := hog.Exec(n.Ctx(), "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, 1000000) i")
 	require.Equal(t, "53200", pgxutil.State(err))
 	probeUntil(n, "terminated the session with all locks", func() bool { return isTerminationReported(n, hog) })
+
+	preparer := connectAs(n, "guest", `BEGIN; SELECT pg_advisory_xact_lock(i) FROM generate_series(1, 1000) i;
+		PREPARE TRANSACTION 'p'`)
+	_, err = preparer.Exec(n.Ctx(), "SELECT pg_advisory_lock(0)")
+	n.Must(err)
+	var pid int
+	n.Must(preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil))
+	require.Zero(t, pid, "a session is blamed for the locks of a prepared transaction")
 
 	holder := connectAs(n, n.Host.Superuser, "BEGIN; LOCK pg_authid")
 	probeUntil(n, "named the holder", func() bool {

@@ -8,7 +8,7 @@ import (
 )
 
 // VerifyBackups is the RPC that makes the backup tool verify the whole repository. The answer lists the problems that
-// the tool found. A call must have a timeout, so this one is longer than any verification.
+// the tool found.
 var VerifyBackups = rpc.Declare(rpc.Call[rpc.None, []string]{
 	Name: "backup_verify", Timeout: rpc.NoTimeout, WrapError: rpc.NameNode,
 	Purpose: "verify backups", Allowed: rpc.OperatorLevel,

@@ -451,7 +451,7 @@ func (ps *validationErrors) checkExtraDirectories(c Config) {
 const (
 	minHookTimeout     = 100 * time.Millisecond
 	maxHookTimeout     = 45 * time.Second // A promotion is aborted after a minute.
-	maxHandoverTimeout = time.Minute      // The systemd unit's TimeoutStopSec allows no more.
+	maxHandoverTimeout = time.Minute      // A stop without progress must end within the unit's TimeoutStopSec.
 )
 
 // HookCommand is the command of one hook, with the hook's key in the configuration file.

@@ -23,7 +23,6 @@ import (
 	"matriarch/internal/switchover"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/version"
-	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -176,8 +175,9 @@ func (n *node) handleSignals(
 	}
 	if first == syscall.SIGINT && (n.takeover == nil || n.takeover.IsManaging()) {
 		n.systemd.Stopping("shutting down; a primary switches over first")
+		handover := &switchover.Handover{Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving}
 		if n.pg != nil {
-			go n.extendStopTimeout()
+			go n.extendStopTimeout(handover.ReadProgress)
 		}
 		hctx, cancel := context.WithCancel(ctx)
 		go func() {
@@ -187,19 +187,18 @@ func (n *node) handleSignals(
 			case <-hctx.Done():
 			}
 		}()
-		handover := switchover.Handover{Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving}
 		handover.Run(hctx)
 		cancel()
 	}
 	cancelNode(signalError{first})
 }
 
-// extendStopTimeout keeps systemd from killing a node that is stopping, while a checkpoint advances. It never returns.
-func (n *node) extendStopTimeout() {
-	var last pgmanager.CheckpointProgress
+// extendStopTimeout keeps systemd from killing a node whose stop advances. It never returns.
+func (n *node) extendStopTimeout(readProgress func() switchover.Progress) {
+	var last switchover.Progress
 	for range time.Tick(5 * time.Second) {
-		if now := n.pg.Checkpointer.ReadProgress(); now != last {
-			written := max(last.Written, now.Written) // The progress is zero once the checkpoint has ended.
+		if now := readProgress(); now != last {
+			written := max(last.Checkpoint.Written, now.Checkpoint.Written) // It is 0 once the checkpoint has ended.
 			n.systemd.ExtendTimeout("shutting down; a checkpoint has written " + progress.Size(written))
 			last = now
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // serverWatch shows the progress of one server's checkpoint or WAL replay, and lets a procedure wait for as long as
-// that work advances.
+// that work advances. For a primary, the replay is that of its switchover candidate.
 type serverWatch struct {
 	r         *Runner
 	fetchedAt time.Time
@@ -58,20 +58,39 @@ func (w *serverWatch) refresh(ctx context.Context, n fsm.Node) {
 
 func (w *serverWatch) show(st view.Status) {
 	now := serverProgress{checkpoint: st.Checkpoint}
-	var stats progress.Stats
+	replayer, _ := st.OwnNode()
 	if st.Self != nil {
-		now.replayed, stats = st.Self.Report.Replayed, progress.OfReport(st.Self.Report)
+		replayer.Report = st.Self.Report
 	}
-	if st.Checkpoint.IsAwaited {
-		stats = progress.Stats{Activity: "writing a checkpoint", Done: st.Checkpoint.Written}
-		stats = w.meter.Measure(time.Now(), stats)
+	if st.State != nil && st.State.Groups[replayer.Group].Lease.Holder == st.Node {
+		replayer, _ = FindLaggingCandidate(st.State, replayer.Group)
 	}
-	if stats.Activity == "" {
+	now.replayed = replayer.Report.Replayed
+	switch {
+	case st.Checkpoint.IsAwaited:
+		stats := progress.Stats{Activity: "writing a checkpoint", Done: st.Checkpoint.Written}
+		w.r.ShowProgress(progress.Task{Name: st.Name, Stats: w.meter.Measure(time.Now(), stats)})
+	case replayer.Report.ToReplay > 0:
+		w.r.ShowProgress(progress.Task{Name: replayer.Name, Stats: progress.OfReport(replayer.Report)})
+	default:
 		w.r.ShowProgress()
-	} else {
-		w.r.ShowProgress(progress.Task{Name: st.Name, Stats: stats})
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.latest = now
+}
+
+// FindLaggingCandidate returns the standby whose long WAL replay a switchover of the group may be waiting for. If the
+// switchover names no candidate, that is the lagging standby that has replayed the most.
+func FindLaggingCandidate(s *fsm.State, g fsm.GroupID) (candidate fsm.Node, isFound bool) {
+	op := s.Groups[g].Op
+	if op == nil || op.Kind != fsm.Switchover || op.Phase != fsm.Check {
+		return candidate, false
+	}
+	for _, n := range s.Members(g) {
+		if n.Report.ToReplay > 0 && (op.To == "" || op.To == n.ID) && n.Report.Replay >= candidate.Report.Replay {
+			candidate, isFound = n, true
+		}
+	}
+	return candidate, isFound
 }

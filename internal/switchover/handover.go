@@ -42,11 +42,11 @@ const (
 // Run hands over this node's role before the node stops. On a primary, it requests a switchover. A server that remains
 // then writes its dirty pages while it still serves. A standby finally has itself removed from the synchronous
 // standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop loses no data
-// either way. Run returns early if ctx ends, or after stop.handover_timeout without the progress of a checkpoint.
+// either way. Run returns early if ctx ends, or after stop.handover_timeout without progress.
 func (h *Handover) Run(ctx context.Context) {
 	e := h.Env
 	if h.PG != nil && e.Config.Stop.HandoverTimeout > 0 && !h.trySwitchover(ctx) {
-		if err := h.whileCheckpointAdvances(ctx, h.PG.Checkpointer.PrepareShutdown); err != nil {
+		if err := h.whileAdvancing(ctx, h.PG.Checkpointer.PrepareShutdown); err != nil {
 			e.Log.Info("shutting down without a checkpoint in advance", "error", err)
 		}
 	}
@@ -65,7 +65,7 @@ func (h *Handover) trySwitchover(ctx context.Context) bool {
 	}
 	h.warnOfUnloggedTables(ctx)
 	began := time.Now()
-	err := h.whileCheckpointAdvances(ctx, func(ctx context.Context) error {
+	err := h.whileAdvancing(ctx, func(ctx context.Context) error {
 		return h.retryWhileAborted(ctx, h.switchOver)
 	})
 	if err != nil {
@@ -78,8 +78,23 @@ func (h *Handover) trySwitchover(ctx context.Context) bool {
 	return true
 }
 
-func (h *Handover) whileCheckpointAdvances(ctx context.Context, work func(context.Context) error) error {
-	return poll.WhileAdvancing(ctx, h.Env.Config.Stop.HandoverTimeout, h.PG.Checkpointer.ReadProgress, work)
+func (h *Handover) whileAdvancing(ctx context.Context, work func(context.Context) error) error {
+	return poll.WhileAdvancing(ctx, h.Env.Config.Stop.HandoverTimeout, h.ReadProgress, work)
+}
+
+// Progress changes while the stop of a node advances.
+type Progress struct {
+	Checkpoint pgmanager.CheckpointProgress
+	Replayed   int64 // the bytes that a switchover's lagging candidate has replayed
+}
+
+// ReadProgress returns the progress of the handover, or of the shutdown that follows. It accesses no disk.
+func (h *Handover) ReadProgress() Progress {
+	p := Progress{Checkpoint: h.PG.Checkpointer.ReadProgress()}
+	if candidate, isBehind := ops.FindLaggingCandidate(h.Env.State(), h.Env.Group()); isBehind {
+		p.Replayed = candidate.Report.Replayed
+	}
+	return p
 }
 
 // warnOfUnloggedTables logs the unlogged tables, which will be empty after a switchover.

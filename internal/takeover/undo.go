@@ -37,6 +37,9 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 		if err := r.stopServer(ctx); err != nil {
 			return err
 		}
+		var cancel func()
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stepTimeout) // The stop may have taken long.
+		defer cancel()
 	} else if mustStart && isRunning && h.Record.Role.IsPrimary {
 		if err := r.pinSync(ctx); err != nil {
 			return err

@@ -395,7 +395,8 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Command: "matriarch status " + node},
 		},
 		{
-			"logins-blocked", Note, "clients-fail", "terminates a session that blocks its logins without permission",
+			"logins-blocked", Note, "clients-fail",
+			"terminates a session that queues for a catalog's lock, or fills the lock table",
 			NextStep{"find out what the session's role is doing", "matriarch runbook clients-fail"},
 		},
 		{

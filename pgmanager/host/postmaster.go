@@ -216,8 +216,8 @@ func (pm *Postmaster) FindChildren(kind string) ([]int, error) {
 // LastPID returns the PID of the postmaster that was last seen running, or 0. Unlike Running, it accesses no disk.
 func (pm *Postmaster) LastPID() int { return int(pm.lastPID.Load()) }
 
-// TerminateSession sends SIGTERM to a child of the postmaster, as pg_terminate_backend does, but needs no catalog. It
-// spares the startup process, whose end would stop a standby. It reports whether it has sent the signal.
+// TerminateSession sends SIGTERM to a child of the postmaster, as pg_terminate_backend does, but needs no catalog. The
+// caller must know that the process serves a client. TerminateSession reports whether it has sent the signal.
 func (pm *Postmaster) TerminateSession(pid int) bool {
 	p, err := os.FindProcess(pid) // The handle stays with the process if the PID is reused.
 	if err != nil {
@@ -226,8 +226,7 @@ func (pm *Postmaster) TerminateSession(pid int) bool {
 	defer p.Release() //nolint:errcheck // nothing to lose
 	parent, isRunning := pm.Running()
 	child, isAlive := ReadProcess(pid)
-	return isRunning && isAlive && child.parent == parent && !isProcessOfKind(pid, "startup") &&
-		p.Signal(syscall.SIGTERM) == nil
+	return isRunning && isAlive && child.parent == parent && p.Signal(syscall.SIGTERM) == nil
 }
 
 // isProcessOfKind reports whether the title of a process has the form "postgres: <cluster_name>: <kind> ...".

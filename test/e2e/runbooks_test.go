@@ -181,14 +181,11 @@ func followSlowDiskRunbook(t *testing.T, c *cluster.Cluster, o *operator) {
 		}
 		return nil
 	})
+	o.runNext(n, "a Raft commit took")
 	o.runNext(n, "disk-fsync")
 	c.WaitHealthy()
 	o.runNext(n)
 	c.WaitHealthy()
-	c.Eventually("the lease is longer", func() error {
-		left, _ := readMetric(t, c.WaitPrimary(0), "matriarch_lease_remaining_seconds")
-		return checkAbove(left, 5)
-	})
 	waitSameTimeline(t, c)
 }
 

@@ -23,7 +23,6 @@ func (s *scenario) slowDown() string {
 	const walRate, importTime = 100, 30 * time.Second
 	w := s.w
 	before, ackedBefore := w.latestState(), s.countAckedBy(s.primary)
-	w.mu.Lock()
 	for _, m := range w.machines {
 		longestFlush := 4 * time.Second
 		if m == s.primary { // This is longer than unhealthy_after.
@@ -31,8 +30,11 @@ func (s *scenario) slowDown() string {
 		}
 		flushTime := s.randDuration(longestFlush/8, longestFlush)
 		m.flushTime.Store(int64(flushTime))
+		w.logf("%s: a flush takes %s", m.name, flushTime)
+	}
+	w.mu.Lock()
+	for _, m := range w.machines {
 		m.walRate = walRate
-		w.logfLocked("%s: a flush takes %s", m.name, flushTime)
 	}
 	d := s.primary.server.dir
 	for range walRate * importTime / time.Second {

@@ -19,7 +19,7 @@ import (
 // None is the request or answer type of an RPC that sends or returns no data.
 type None = struct{}
 
-// NoTimeout is the Timeout of a call whose work grows with the data. Its handler limits the time without progress.
+// NoTimeout is the Timeout of a call whose work grows with the data. The caller can still cancel it.
 const NoTimeout = transport.MaxCallTimeout
 
 // Call describes an RPC with a request of type Req and an answer of type Resp: its name, timeout and permission rules.

@@ -206,7 +206,11 @@ func (c *Checker) addHangs(signs *decide.HealthSigns, now time.Time, limit time.
 		c.progress = progressTracker{}
 		return since
 	}
-	c.progress.observe(now, c.ReadActivity())
+	activity := c.ReadActivity()
+	// After its login, a probe does not wait long for a lock.
+	activity.IsWaitingForLock = activity.IsWaitingForLock &&
+		slices.ContainsFunc(c.probes, func(p *probe) bool { return p.connectedAt.Load() == nil })
+	c.progress.observe(now, activity)
 	if n := len(c.probes); n == maxProbes && now.Sub(c.probes[n-1].began) >= limit/2 {
 		stalledSince, isFrozen := c.probes[0].began, c.IsFrozen()
 		if !isFrozen { // The other processes keep working, but no client can log in.

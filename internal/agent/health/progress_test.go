@@ -22,7 +22,7 @@ func (f *fixture) delayProbes(d time.Duration) {
 }
 
 func TestProbeHangsOnlyWithoutProgress(t *testing.T) {
-	const soon, never = 5 * time.Second, time.Hour
+	const soon = 5 * time.Second
 	for name, c := range map[string]struct {
 		activity   func(ticks uint64) activity
 		faultAfter time.Duration
@@ -36,21 +36,29 @@ func TestProbeHangsOnlyWithoutProgress(t *testing.T) {
 		"only another disk works": {
 			func(n uint64) activity { return activity{CheckedDiskWrites: n, IsWaitingForDisk: true} }, soon,
 		},
-		"the probe waits for a lock": {func(uint64) activity { return activity{IsWaitingForLock: true} }, never},
+		"only a login waits for a lock": {func(uint64) activity { return activity{IsWaitingForLock: true} }, soon},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withChecker(t, true, func(f *fixture) {
 				f.activity.Store(&c.activity)
-				f.delayProbes(2 * never)
-				if c.faultAfter == never {
-					f.expectNoFaultFor(10 * maxSlowCheck)
-					f.activity.Store(nil)
-					c.faultAfter = soon - time.Second
-				}
+				f.delayProbes(time.Hour)
 				f.expectFault(fsm.FaultWALHangs, c.faultAfter, c.faultAfter+2*soon)
 			})
 		})
 	}
+}
+
+func TestLoginThatWaitsForLockIsNoFault(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.activity.Store(new(func(uint64) activity { return activity{IsWaitingForLock: true} }))
+		f.setProbe(func(ctx context.Context, _ func()) fsm.HealthCheck {
+			<-ctx.Done()
+			return fsm.HealthCheck{Failed: true}
+		})
+		f.expectNoFaultFor(10 * maxSlowCheck)
+		f.activity.Store(nil)
+		f.expectFault(fsm.FaultSessionsHang, 4*time.Second, 7*time.Second)
+	})
 }
 
 func TestProgressDoesNotExcuseFrozenPostmaster(t *testing.T) {

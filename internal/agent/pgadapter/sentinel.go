@@ -289,7 +289,9 @@ func (s *Sentinel) Start(ctx context.Context) error {
 const (
 	// fastStopStallLimit is for how long a fast shutdown may make no progress before it becomes immediate.
 	fastStopStallLimit = 30 * time.Second
-	// immediateStopTimeout is the time after which the sentinel kills the processes that an immediate shutdown has left.
+	// maxFastStop is the sentinel's own limit. It matters only if the agent exits while a fast shutdown hangs.
+	maxFastStop = time.Hour
+	// immediateStopTimeout is when the sentinel kills the processes that an immediate shutdown has left.
 	immediateStopTimeout = time.Second
 )
 
@@ -305,7 +307,7 @@ func (s *Sentinel) Stop(ctx context.Context, immediate bool) error {
 	go func() {
 		ctx := context.WithoutCancel(ctx)
 		err := s.pg.Checkpointer.Await(ctx, fastStopStallLimit, func(ctx context.Context) error {
-			return s.requestStop(ctx, conn, fence.StopRequest{Mode: fence.Fast})
+			return s.requestStop(ctx, conn, fence.StopRequest{Mode: fence.Fast, TimeoutMS: maxFastStop.Milliseconds()})
 		})
 		if poll.IsStalled(err) {
 			s.pg.Host.Log.Warn("the fast shutdown of PostgreSQL hangs: stopping it immediately", "reason", err)

@@ -50,6 +50,8 @@ type targets struct {
 	routes  daemon.Routes
 	changed chan struct{} // closed when the routes change
 
+	checkTimer poll.StallTimer[string] // by the ID of a switchover or restart; guarded by mu
+
 	reading sync.Mutex // lets concurrent connections share one read
 	readAt  time.Time  // when the last read began
 
@@ -99,11 +101,20 @@ func (ts *targets) Stopping(ctx context.Context, t proxy.Target) bool {
 		return false
 	}
 	group := ts.state().Nodes[t.Node].Group
-	if ts.state().Groups[group].Op.BlocksClients() {
+	if op := ts.state().Groups[group].Op; op.BlocksClients() && !ts.isInLongCheck(op) {
 		ts.catchUp(ctx)
 	}
 	g := ts.state().Groups[group]
 	return g.Op.IsDemoting(t.Epoch) || !g.HasHolder() || g.Epoch != t.Epoch
+}
+
+// isInLongCheck reports whether an operation has been waiting for a checkpoint for some time. It may wait for many more
+// minutes, during which logins must not each need a Raft commit on a busy disk.
+func (ts *targets) isInLongCheck(op *fsm.Operation) bool {
+	const usualCheck = 10 * time.Second
+	ts.mu.Lock()
+	defer ts.mu.Unlock()
+	return op.Phase == fsm.Check && ts.checkTimer.Observe(time.Now(), op.ID) > usualCheck
 }
 
 // catchUp waits until this node has every entry that was committed before the call, if the leader answers in time.
