@@ -20,7 +20,7 @@ func TestSlowIsNotDead(t *testing.T) {
 }
 
 func (s *scenario) slowDown() string {
-	const walRate, importTime = 100, 30 * time.Second
+	const walRate, importTime = 100, 15 * time.Second
 	w := s.w
 	before, ackedBefore := w.latestState(), s.countAckedBy(s.primary)
 	for _, m := range w.machines {
@@ -44,7 +44,7 @@ func (s *scenario) slowDown() string {
 	s.primary.server.proc.cond.Broadcast()
 	w.mu.Unlock()
 	s.slowLink(s.primary, s.candidate)
-	_ = sleep(s.ctx, 5*importTime)
+	_ = sleep(s.ctx, 8*importTime)
 	ackedWhileSlow := s.countAckedBy(s.primary) - ackedBefore
 	w.mu.Lock()
 	for _, m := range w.machines {
@@ -52,7 +52,7 @@ func (s *scenario) slowDown() string {
 		m.walRate = 0
 	}
 	w.mu.Unlock()
-	_ = sleep(s.ctx, importTime) // The Raft log now shows everything that was decided meanwhile.
+	_ = sleep(s.ctx, 2*importTime) // The Raft log now shows everything that was decided meanwhile.
 	if ackedWhileSlow < 2 {
 		return "the primary acknowledged no write while it was slow"
 	}

@@ -305,6 +305,9 @@ func (p *proc) flush(ctx context.Context, r *receiver, b batch) error {
 			p.m.group, p.m.name, r.conf.Upstream, d.tl, len(d.wal))
 		return errGone
 	}
+	if len(b.recs) == 0 && p.m.flushTime.Load() > 0 { // A keepalive needs no flush.
+		return nil
+	}
 	err := p.write(p.ctx, func() {
 		d.append(b.recs, b.history)
 		p.s.isOlderCopy = false // A batch extends to the end of the upstream's WAL.
