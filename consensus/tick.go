@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -31,11 +32,12 @@ const (
 // Its event loop (the method run) is the only goroutine that appends commands to the log and expires leases. No
 // keepalive waits for that loop, because the loop waits for the disk.
 type term struct {
-	n           *Node
-	number      uint64
-	rf          *raft.Raft
-	ready       time.Time
-	commitTimes maxCommitTime
+	n            *Node
+	number       uint64
+	rf           *raft.Raft
+	ready        time.Time
+	commitTimes  maxCommitTime
+	pendingSince atomic.Pointer[time.Time] // when the oldest uncommitted tick was appended; nil if there is none
 
 	formerLeader        *fsm.NodeID // the leader before this one, if known
 	formerLeaderContact time.Time   // the time of that leader's last message, or later
@@ -136,7 +138,7 @@ func (t *term) run(ctx context.Context) {
 				t.onExpireDone(*s.expire, s.failed)
 			}
 			if s.isTick {
-				t.pendingTicks--
+				t.onTickDone()
 				t.scheduleTick(window)
 			}
 			// Followers learn the commit index from the next entry. Send an empty tick, unless a tick is due anyway.
@@ -254,7 +256,21 @@ func (t *term) tick(ctx context.Context, wg *sync.WaitGroup) {
 		}
 	}
 	t.pendingTicks++
+	t.pendingSince.CompareAndSwap(nil, new(time.Now()))
 	t.append(ctx, wg, encode(fsm.Tick{Reports: reports}), entryDone{isTick: true, changed: changed}, func(outcome) {})
+}
+
+func (t *term) onTickDone() {
+	t.pendingTicks--
+	if t.pendingTicks == 0 {
+		t.pendingSince.Store(nil)
+	}
+}
+
+// areCommitsSlow reports whether a recent or a pending commit has taken longer than limit.
+func (t *term) areCommitsSlow(limit time.Duration) bool {
+	since := t.pendingSince.Load()
+	return t.commitTimes.get() > limit || since != nil && time.Since(*since) > limit
 }
 
 // isReportUrgent reports whether the status report in a keepalive must be written to the Raft log immediately.

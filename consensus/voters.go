@@ -253,7 +253,7 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 // lease is revoked: the new leader would give the lease a full TTL again, which delays the failover. On slow disks, an
 // election could outlast a lease.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
-	if t.commitTimes.get() > maxCommitTimeForTransfer {
+	if t.areCommitsSlow(maxCommitTimeForTransfer) {
 		return false
 	}
 	for _, g := range s.Groups {

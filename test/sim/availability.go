@@ -147,7 +147,8 @@ func (m *machine) isHealthy(g fsm.Group) bool {
 	s := m.server
 	isSuspendedStandby := s.proc != nil && s.proc.suspended && (!s.proc.primary || m.id != g.LastHolder)
 	isIntact := s.dir != nil && s.unfinished == "" && !s.hasLostWAL && !s.isOlderCopy
-	return isIntact && !isSuspendedStandby && m.hung == nil && m.diskUsage != diskFull && m.sentinel.frozen == nil
+	hasGoodDisk := m.hung == nil && m.diskUsage != diskFull && m.flushTime.Load() == 0
+	return isIntact && !isSuspendedStandby && hasGoodDisk && m.sentinel.frozen == nil
 }
 
 // isEligible reports whether the operator's settings let the machine accept writes, given the healthy members.
