@@ -38,13 +38,13 @@ type standbyProgress struct {
 	flushAdvancedAt, replayAdvancedAt time.Time
 }
 
-// observe records the positions of the standby's walsender.
-func (p *standbyProgress) observe(s decide.Sender, now time.Time) {
+// observe records the positions of the standby's walsender. An advance counts as having happened at the given time.
+func (p *standbyProgress) observe(s decide.Sender, at time.Time) {
 	if s.Flush > p.flush {
-		p.flushAdvancedAt = now
+		p.flushAdvancedAt = at
 	}
 	if s.Replay > p.replay {
-		p.replayAdvancedAt = now
+		p.replayAdvancedAt = at
 	}
 	p.flush, p.replay = cmp.Or(s.Flush, p.flush), cmp.Or(s.Replay, p.replay)
 }
@@ -117,7 +117,7 @@ func (t *senderTracker) update(v decide.View, g fsm.Group, o Observation) []deci
 	}
 	for i, s := range senders {
 		p := t.standbys[s.Node]
-		p.observe(s, now)
+		p.observe(s, now.Add(-busyInterval)) // It has advanced at some time since the previous observation.
 		wasUpToDate := !p.upToDateAt.IsZero() && p.upToDateAt.Equal(t.updatedAt)
 		switch {
 		case s.UsesPatroniName:
