@@ -184,6 +184,7 @@ func (g *LoginGuard) terminateIfPersistent(pids []int) {
 	for _, pid := range pids {
 		blockedFor, title := time.Since(before[pid]), describeSession(pid)
 		switch {
+		case title == "": // The process is exiting.
 		case blockedFor > blockerLifetime:
 			g.suspects[pid] = time.Now()
 		case blockedFor < slowLogin/2:

@@ -175,8 +175,11 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 		defer cancel()
 		s, err := m.query(ctx)
 		if err != nil {
-			if code := pgxutil.State(err); code != lockNotAvailable && code != outOfMemory {
-				session.Drop() // While locks block this query, they may also block a new login.
+			switch { // The session is kept while locks block this query, because they may also block a new login.
+			case isLockTableFull(err):
+				go m.logins.inspect(context.WithoutCancel(ctx), m.logins.handleFullLockTable)
+			case pgxutil.State(err) != lockNotAvailable:
+				session.Drop()
 			}
 			failed <- err
 			return

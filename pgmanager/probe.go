@@ -63,8 +63,12 @@ func (m *Monitor) openTestSession(ctx context.Context, isPrimary bool, onConnect
 	return newHealthCheck(err, true)
 }
 
-// outOfMemory is the SQLSTATE for a shortage of both the host's memory and PostgreSQL's shared memory.
-const outOfMemory = "53200"
+// isLockTableFull reports whether PostgreSQL had no room for another lock. The SQLSTATE alone can also mean that the
+// host is out of memory.
+func isLockTableFull(err error) bool {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && pg.Code == "53200" && pg.File == "lock.c"
+}
 
 // newHealthCheck converts a probe's error, which may be nil, into a result with the message, SQLSTATE and errno.
 func newHealthCheck(err error, connected bool) fsm.HealthCheck {
@@ -74,7 +78,7 @@ func newHealthCheck(err error, connected bool) fsm.HealthCheck {
 	t := fsm.HealthCheck{Failed: true, Connected: connected, Text: err.Error(), Errno: datadir.ErrnoName(err)}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
 		t.Code, t.Text = pg.Code, fmt.Sprintf("%s (%s)", pg.Message, pg.Code)
-		t.IsLockTableFull = pg.Code == outOfMemory && pg.File == "lock.c"
+		t.IsLockTableFull = isLockTableFull(err)
 	}
 	if host.IsFileAccessDenied(err) {
 		t.Errno = "EACCES"

@@ -193,13 +193,16 @@ func (n *node) handleSignals(
 	cancelNode(signalError{first})
 }
 
-// extendStopTimeout keeps systemd from killing a node whose stop advances. It never returns.
+// extendStopTimeout logs the progress of the node's stop, and keeps systemd from killing the node meanwhile. It never
+// returns.
 func (n *node) extendStopTimeout(readProgress func() switchover.Progress) {
 	var last switchover.Progress
 	for range time.Tick(5 * time.Second) {
 		if now := readProgress(); now != last {
 			written := max(last.Checkpoint.Written, now.Checkpoint.Written) // It is 0 once the checkpoint has ended.
-			n.systemd.ExtendTimeout("shutting down; a checkpoint has written " + progress.Size(written))
+			status := "shutting down; a checkpoint has written " + progress.Size(written)
+			n.systemd.ExtendTimeout(status)
+			n.Env.Log.Info("the node is stopping", "status", status)
 			last = now
 		}
 	}

@@ -217,7 +217,7 @@ func TestExternalInterference(t *testing.T) {
 		p.Exec(cluster.Database, "TRUNCATE read_often")
 		w.WaitAck()
 		if r := p.CLI("switchover", "--group", "0", "--yes"); r.Code == 0 ||
-			!strings.Contains(r.Out+r.Err, "has not replayed") {
+			!strings.Contains(r.Out+r.Err, "is behind in WAL replay") {
 			t.Errorf("a switchover to a standby that cannot replay: exit %d %s%s", r.Code, r.Out, r.Err)
 		}
 		if now := c.WaitPrimary(0); now != p {

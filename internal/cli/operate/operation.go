@@ -36,6 +36,9 @@ func cancelOperation(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
+	if op.By.Kind == fsm.AuthorNodeStop {
+		f.Ops.Notifyf("%s is still being stopped, now without a switchover, so its clients will see errors", op.By.Name)
+	}
 	return f.Done("cancelled the %s%s", op.Kind, st.State.Label(g.ID).Of())
 }
 

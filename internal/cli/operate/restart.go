@@ -35,7 +35,7 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 				"restart only servers that run a PostgreSQL older than this `VERSION`, as after a package upgrade"),
 			cmdutil.StringFlag("at",
 				"restart the primary at this `TIME`, as 2026-03-01T03:00:00Z or 03:00 (today or tomorrow, local time)"),
-			cmdutil.BoolFlag("cancel", "cancel a scheduled restart"),
+			cmdutil.BoolFlag("cancel", "cancel a scheduled restart, or abort a running one before the primary stops"),
 			cmdutil.BoolFlag("force", "terminate blocking transactions, and continue even if another server failed "+
 				"to start, or no standby has started with new parameters"),
 			cmdutil.DurationFlag("wait", "how long to wait for each server without progress", 3*time.Minute),

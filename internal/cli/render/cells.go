@@ -40,6 +40,9 @@ func OperationText(op view.OperationView, now time.Time) string {
 	if op.Phase != "" {
 		out += ", phase " + string(op.Phase)
 	}
+	if op.Phase == fsm.Check {
+		out += " (the primary writes a checkpoint, and keeps serving)"
+	}
 	if op.Trust {
 		out += ", trusting the candidate's data"
 	}
