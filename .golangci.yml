@@ -120,6 +120,7 @@ linters:
             - matriarch/pgmanager/
             - matriarch/internal/util/poll$
             - matriarch/internal/util/pgxutil$
+            - matriarch/internal/util/blockdev$
             - matriarch/internal/util/durable$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/osuser$

@@ -113,7 +113,7 @@ type Node struct {
 	lastTransfer time.Time                  // when this node last transferred leadership; owned by manageMembership
 	transferMu   sync.RWMutex               // write-locked by automatic transfers, read-locked by Leadership.Pin
 
-	lastLeaderTerm atomic.Uint64             // the last term in which this node knew a leader, or else its term at the start
+	lastLeaderTerm atomic.Uint64             // the last term in which this node knew a leader, or its first term
 	hasKnownLeader atomic.Bool               // This node has followed a leader, or has led, since it started.
 	leaderLostAt   atomic.Pointer[time.Time] // nil while this node follows or leads
 	outageEndedAt  atomic.Pointer[time.Time] // when this node saw its first leader, or the first after a lease TTL

@@ -167,8 +167,8 @@ func (t *term) announceCommit(ctx context.Context, wg *sync.WaitGroup) {
 }
 
 // isFirstKeepalive reports whether k is the first keepalive that this leader has received for a newly granted lease.
-// Its tick is urgent, because the new primary cannot accept writes until its state is as new as the answer. The function
-// returns true only once for each epoch. The caller holds t.mu.
+// Its tick is urgent, because the new primary cannot accept writes until its state is as new as the answer. The
+// function returns true only once for each epoch. The caller holds t.mu.
 func (t *term) isFirstKeepalive(s *fsm.State, k lease.Keepalive) bool {
 	g, ok := s.Groups[k.Group]
 	if !ok || g.IsOpen() || k.Epoch.IsZero() || g.Lease.Epoch != k.Epoch || g.Lease.Holder != k.Node ||

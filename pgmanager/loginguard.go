@@ -33,7 +33,8 @@ type LoginGuard struct {
 	sessions *host.Sessions
 
 	inspecting sync.Mutex
-	suspects   map[int]time.Time // when each session that may be terminated was first seen; guarded by inspecting
+	// These maps say when each session that may be terminated was first seen. They are guarded by inspecting.
+	queuers, lockHogs map[int]time.Time
 
 	ownLoginWaitedAt atomic.Pointer[time.Time]
 	finding          atomic.Pointer[loginFinding]
@@ -152,16 +153,18 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 			g.report(l.PID, describeSession(l.PID), false)
 		}
 	}
-	g.terminateIfPersistent(queued)
+	g.terminateIfPersistent(&g.queuers, queued)
 	return err
 }
 
-// largestLockerSQL finds the role that takes the most room in the lock table, and returns its session with the most
-// locks. Prepared transactions and the startup process have no role.
+// largestLockerSQL finds a role that alone holds as many locks as the lock table has for all connections, and returns
+// its session with the most locks. Prepared transactions and the startup process have no role.
 const largestLockerSQL = `SELECT coalesce(pid, 0), usesysid IS NOT NULL
-	FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
-	WHERE NOT fastpath AND mode <> 'SIReadLock'
-	GROUP BY pid, usesysid ORDER BY sum(count(*)) OVER (PARTITION BY usesysid) DESC, count(*) DESC LIMIT 1`
+	FROM (SELECT pid, usesysid, count(*) AS of_session, sum(count(*)) OVER (PARTITION BY usesysid) AS of_role
+		FROM pg_lock_status() LEFT JOIN pg_stat_get_activity(NULL) USING (pid)
+		WHERE NOT fastpath AND mode <> 'SIReadLock' GROUP BY pid, usesysid) locks
+	WHERE of_role >= current_setting('max_locks_per_transaction')::int8 * current_setting('max_connections')::int8
+	ORDER BY of_role DESC, of_session DESC LIMIT 1`
 
 func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error {
 	var pid int
@@ -170,7 +173,7 @@ func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error
 	switch {
 	case err != nil:
 	case isClient:
-		g.terminateIfPersistent([]int{pid})
+		g.terminateIfPersistent(&g.lockHogs, []int{pid})
 	default:
 		g.report(pid, describeSession(pid), false)
 	}
@@ -178,17 +181,17 @@ func (g *LoginGuard) handleFullLockTable(ctx context.Context, c *pgx.Conn) error
 }
 
 // terminateIfPersistent terminates those of the sessions that were already seen to block logins a moment ago.
-func (g *LoginGuard) terminateIfPersistent(pids []int) {
-	before := g.suspects
-	g.suspects = map[int]time.Time{}
+func (g *LoginGuard) terminateIfPersistent(suspects *map[int]time.Time, pids []int) {
+	before, now := *suspects, map[int]time.Time{}
+	*suspects = now
 	for _, pid := range pids {
 		blockedFor, title := time.Since(before[pid]), describeSession(pid)
 		switch {
 		case title == "": // The process is exiting.
 		case blockedFor > blockerLifetime:
-			g.suspects[pid] = time.Now()
+			now[pid] = time.Now()
 		case blockedFor < slowLogin/2:
-			g.suspects[pid] = before[pid]
+			now[pid] = before[pid]
 		case g.host.Postmaster.TerminateSession(pid):
 			g.host.Log.Warn("terminated a session whose locks blocked logins", "pid", pid, "session", title)
 			g.report(pid, title, true)

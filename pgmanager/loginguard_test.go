@@ -2,6 +2,7 @@ package pgmanager_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"strconv"
@@ -72,11 +73,15 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 	require.Equal(t, "53200", pgxutil.State(err))
 	probeUntil(n, "terminated the session with all locks", func() bool { return isTerminationReported(n, hog) })
 
-	preparer := connectAs(n, "guest", `BEGIN; SELECT pg_advisory_xact_lock(i) FROM generate_series(1, 1000) i;
-		PREPARE TRANSACTION 'p'`)
-	_, err = preparer.Exec(n.Ctx(), "SELECT pg_advisory_lock(0)")
-	n.Must(err)
 	var pid int
+	preparer := connectAs(n, "guest", "SELECT pg_advisory_lock(-i) FROM generate_series(1, 100) i")
+	require.NoError(t, poll.Until(n.Ctx(), poll.Interval, func() (bool, error) {
+		return errors.Is(preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil), pgx.ErrNoRows), nil
+	}), "a session with few locks is blamed after the lock table was emptied")
+	_, err = preparer.Exec(n.Ctx(), `BEGIN; SELECT pg_advisory_xact_lock(i) FROM generate_series(1,
+		current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int) i;
+		PREPARE TRANSACTION 'p'`)
+	n.Must(err)
 	n.Must(preparer.QueryRow(n.Ctx(), pgmanager.LargestLockerSQL).Scan(&pid, nil))
 	require.Zero(t, pid, "a session is blamed for the locks of a prepared transaction")
 
@@ -87,6 +92,39 @@ func TestLocksDoNotBlockLogins(t *testing.T) {
 	})
 	_, err = holder.Exec(n.Ctx(), "COMMIT")
 	require.NoError(t, err, "a session that may hold the lock must be spared")
+}
+
+func TestLockedViewsDoNotHideServerFromAgent(t *testing.T) {
+	n := pgtest.Primary(t)
+	n.SQL("CREATE ROLE guest")
+	n.SQL("SELECT pg_create_physical_replication_slot('s')")
+	n.Observe()
+	lockers := map[string]*pgx.Conn{}
+	for _, view := range []string{"pg_stat_replication", "pg_stat_wal_receiver", "pg_replication_slots", "pg_settings"} {
+		connectAs(n, "guest", "BEGIN; SELECT FROM "+view)
+		lockers[view] = connectAs(n, "guest", "")
+		lockers[view].PgConn().Frontend().Send(
+			&pgproto3.Query{String: "CREATE RULE r AS ON INSERT TO " + view + " DO NOTHING"})
+		n.Must(lockers[view].PgConn().Frontend().Flush())
+	}
+	require.NoError(t, poll.Until(n.Ctx(), poll.Interval, func() (bool, error) {
+		return pgtest.Value[int](n, "SELECT count(*) FROM pg_locks WHERE NOT granted") == len(lockers), nil
+	}))
+	for range 21 { // One of so many observations includes an audit.
+		o := n.Monitor.Observe(n.Ctx())
+		require.True(t, o.Reachable, o.Reason)
+		require.Len(t, o.Slots, 1)
+	}
+
+	reader, read := connectAs(n, n.Host.Superuser, ""), make(chan error)
+	go func() {
+		_, err := reader.Exec(n.Ctx(), "SELECT FROM pg_replication_slots")
+		read <- err
+	}()
+	probeUntil(n, "terminated the session that blocks Matriarch's work", func() bool {
+		return isTerminationReported(n, lockers["pg_replication_slots"])
+	})
+	require.NoError(t, <-read)
 }
 
 func TestLoginWaitIsSeenWithoutMonitoringSession(t *testing.T) {

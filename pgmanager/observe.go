@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
-	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -178,7 +177,7 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 			switch { // The session is kept while locks block this query, because they may also block a new login.
 			case isLockTableFull(err):
 				go m.logins.inspect(context.WithoutCancel(ctx), m.logins.handleFullLockTable)
-			case pgxutil.State(err) != lockNotAvailable:
+			case !host.IsLockTimeout(err):
 				session.Drop()
 			}
 			failed <- err
@@ -204,9 +203,6 @@ func (m *Monitor) Observe(ctx context.Context) Observation {
 	return o
 }
 
-// lockNotAvailable is the SQLSTATE of a lock timeout.
-const lockNotAvailable = "55P03"
-
 // describeFailure returns a short explanation of why the server did not answer.
 func describeFailure(err error) string {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
@@ -228,7 +224,7 @@ type observedRow struct {
 	minRecovery   fsm.Timeline
 	flush         fsm.LSN
 	segmentSize   uint64
-	sources       settings.Sources
+	loadedAt      time.Time // when the session last loaded the configuration files
 }
 
 func (m *Monitor) query(ctx context.Context) (Observation, error) {
@@ -254,12 +250,11 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&o.OldestWaitingCommit, &r.sources.LoadedAt, &r.sources.ReadOnlyForAllRoles, &o.maxSenders,
-		&o.maxConnections)
+		&o.OldestWaitingCommit, &r.loadedAt, &o.maxSenders, &o.maxConnections)
 	if err != nil {
 		return o, err
 	}
-	o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.sources, o.InRecovery, o.Conninfo != "")
+	o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.loadedAt, o.InRecovery, o.Conninfo != "")
 	if err != nil {
 		return o, err
 	}

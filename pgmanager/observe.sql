@@ -1,3 +1,4 @@
+-- This query reads no table or view, because any role could block it by queueing for a lock on one.
 SELECT
   pg_is_in_recovery(),
   coalesce((pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::int8, 0),
@@ -26,16 +27,18 @@ SELECT
      'age_ns', coalesce((extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000000)::int8 * 1000, 0),
      'has_message', w.last_msg_send_time <> w.last_msg_receipt_time, /* Both begin as its start time. */
      'slot', coalesce(w.slot_name, ''))
-   FROM pg_stat_wal_receiver w WHERE w.pid IS NOT NULL),
-  (SELECT json_agg(json_build_object('pid', p.pid, 'app', p.application_name,
+   FROM pg_stat_get_wal_receiver() w WHERE w.pid IS NOT NULL),
+  (SELECT json_agg(json_build_object('pid', p.pid, 'app', a.application_name,
      'state', p.state, 'sync', p.sync_state,
      'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0),
      'replay', coalesce((p.replay_lsn - '0/0'::pg_lsn)::int8, 0),
      'reply', p.reply_time,
      'slot', coalesce((SELECT l.slot_name FROM pg_get_replication_slots() l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)
-   FROM pg_stat_replication p WHERE NOT starts_with(p.application_name, 'matriarch')),
-  (SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type, 'database', coalesce(l.database, ''),
+   FROM pg_stat_get_wal_senders() p JOIN pg_stat_get_activity(NULL) a USING (pid)
+   WHERE NOT starts_with(a.application_name, 'matriarch')),
+  (SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type,
+     'database', coalesce((pg_identify_object_as_address('pg_database'::regclass, l.datoid, 0)).object_names[1], ''),
      'plugin', coalesce(l.plugin, ''), 'active', l.active, 'temporary', l.temporary,
      'failover', coalesce((j ->> 'failover')::bool, false),
      'synced', pg_is_in_recovery() AND coalesce((j ->> 'synced')::bool, false),
@@ -44,14 +47,11 @@ SELECT
      'retained', coalesce((CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - l.restart_lsn)::int8, 0),
      'wal', CASE WHEN j ->> 'invalidation_reason' IS NOT NULL OR (j ->> 'conflicting')::bool THEN 'lost'
        ELSE coalesce(l.wal_status, '') END) ORDER BY l.slot_name)
-   FROM pg_replication_slots l, to_jsonb(l) j), -- Some columns exist only in newer versions.
+   FROM pg_get_replication_slots() l, to_jsonb(l) j), -- Some columns exist only in newer versions.
   (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
   coalesce(CASE WHEN NOT pg_is_in_recovery() THEN (SELECT min(concat_ws(' ', extract(epoch FROM xact_start), pid, backend_xid))
     FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END, ''),
   pg_conf_load_time(),
-  -- Only a superuser can write this row. The other rows can be made huge by database owners and ordinary roles.
-  (SELECT x FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x
-   WHERE starts_with(x, 'default_transaction_read_only=') LIMIT 1) ~* '=(on|[ty1])',
   current_setting('max_wal_senders')::int4,
   current_setting('max_connections')::int4
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

@@ -25,9 +25,11 @@ func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func())
 	for result.Errno == "EAGAIN" && poll.Sleep(ctx, poll.Interval) { // The socket's queue is full, so the login waits.
 		result = m.openTestSession(ctx, isPrimary, onConnected)
 	}
+	examine := m.logins.handleCatalogLocks // Matriarch's other sessions read more catalogs than a login does.
 	if result.IsLockTableFull {
-		m.logins.inspect(ctx, m.logins.handleFullLockTable)
+		examine = m.logins.handleFullLockTable
 	}
+	go m.logins.inspect(context.WithoutCancel(ctx), examine)
 	return result
 }
 

@@ -112,8 +112,8 @@ func (h *Holder) Left(epoch fsm.Epoch, now Stamp) time.Duration {
 // has been no lease yet.
 func (h *Holder) Until() (fsm.Epoch, Stamp, bool) { return h.epoch, h.until, h.valid }
 
-// Lessor tracks, on the Raft leader, when each group's lease expires. It is not safe for concurrent use. A Lessor serves
-// one Raft term; a new leader creates a new Lessor.
+// Lessor tracks, on the Raft leader, when each group's lease expires. It is not safe for concurrent use. A Lessor
+// serves one Raft term; a new leader creates a new Lessor.
 type Lessor struct {
 	deadlines map[fsm.GroupID]deadline
 }

@@ -129,6 +129,8 @@ type Sender struct {
 	Flush, Replay fsm.LSN       // Flush and Replay are the positions in the standby's last reply, or 0.
 	// UsesPatroniName means that the standby streams under its name in Group.InheritedSync, so it is not missing.
 	UsesPatroniName bool `json:",omitempty"`
+	// IsNodeMissing means that the Raft leader no longer gets keepalives from the standby's node, so its report is old.
+	IsNodeMissing bool `json:",omitempty"`
 }
 
 // Local holds a node's local facts: what is in its data directory, and the durable records that the agent keeps outside

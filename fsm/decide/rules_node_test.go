@@ -683,6 +683,17 @@ var nodeExamples = []nodeExample{
 		},
 	},
 	{
+		"a standby with a slow disk loses power", "R215",
+		primary(func(v *View) {
+			stallStandby(fsm.DiskSlow.With())(v)
+			v.PG.Senders[1].IsNodeMissing = true
+		}),
+		ProposeSync{
+			Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"),
+			Reason: fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyBehind.With(5*time.Second)),
+		},
+	},
+	{
 		"a standby stands still", "R215", primary(stallStandby()),
 		ProposeSync{
 			Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"),

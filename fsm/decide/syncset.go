@@ -170,7 +170,7 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	// A new primary does not wait for a standby to catch up, because the group would be unavailable meanwhile.
 	isConnected := s.Streaming || s.CatchingUp && f.Group.IsSyncEstablished()
 	// One flush can take longer than MaxSyncDelay. Only the standby's own node can see that its disk still works.
-	isWaitingForDisk := n.Report.Conditions.Has(fsm.DiskSlow) && !n.Report.IsUnhealthy()
+	isWaitingForDisk := n.Report.Conditions.Has(fsm.DiskSlow) && !n.Report.IsUnhealthy() && !s.IsNodeMissing
 	switch {
 	case !isConnected && s.MissingFor >= timeout:
 		return fsm.ReasonStandbyMissing.With(s.MissingFor.Round(100 * time.Millisecond))

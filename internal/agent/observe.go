@@ -90,6 +90,10 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v.PG, v.Conf = a.observed.PG, a.observed.Conf
 	v.RunsExpiredTrial = a.trial.needsRestart(v, a.observed)
 	v.PG.Senders = a.senders.update(v, g, a.observed)
+	missing := a.MissingMembers()
+	for i, sender := range v.PG.Senders {
+		_, v.PG.Senders[i].IsNodeMissing = missing[sender.Node]
+	}
 
 	epoch := g.Lease.Epoch
 	if v.Sentinel.Primary {

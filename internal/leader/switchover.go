@@ -19,8 +19,8 @@ import (
 // Planner does the parts of a switchover or restart that involve PostgreSQL. The leader calls its methods in background
 // goroutines, and they must return when ctx ends.
 type Planner interface {
-	// Check verifies that the switchover or restart can run, and makes the primary write a checkpoint, which may take any
-	// time. It returns the requested candidate, or else the best candidate. An error refuses the operation, and
+	// Check verifies that the switchover or restart can run, and makes the primary write a checkpoint, which may take
+	// any time. It returns the requested candidate, or else the best candidate. An error refuses the operation, and
 	// its text is shown to the operator.
 	Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error)
 	// Pause makes the cluster's clients wait. It returns nil if there is nothing to pause.

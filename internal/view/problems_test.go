@@ -200,7 +200,9 @@ var problemCases = []struct {
 	},
 	{
 		"logins-blocked", "work1-2: the session with process ID 7 (guest app) blocks logins with its locks", 0,
-		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.LoginsBlocked.With(7, "guest app", false)) })),
+		statusWith(editPrimary(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.LoginsBlocked.With(7, "guest app", false))
+		})),
 	},
 	{
 		"health-unknown", "work1-2 has no recent result of a test client", 0,

@@ -205,7 +205,11 @@ const (
 	noDatabase         = "3D000"
 	closedDatabase     = "55000"
 	tooManyConnections = "53300"
+	lockNotAvailable   = "55P03"
 )
+
+// IsLockTimeout reports whether a statement has failed because it waited for a lock for longer than lock_timeout.
+func IsLockTimeout(err error) bool { return pgxutil.State(err) == lockNotAvailable }
 
 // IsLoginRefused reports whether a server has refused the role or its password.
 func IsLoginRefused(err error) bool {

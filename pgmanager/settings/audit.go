@@ -31,7 +31,7 @@ type Auditor struct {
 	polls       int
 	hadUpstream bool      // the server had an upstream at the last observation
 	detachedAt  time.Time // when the current session saw the server lose its upstream
-	sources     Sources   // from the last observation
+	sources     sources   // from the last observation
 	hasChanged  bool      // sources has changed since the last audit
 	readOnly    readOnlyWatch
 
@@ -59,7 +59,7 @@ const auditSQL = `SELECT
         AND pg_get_userbyid(u.subowner) = replace(u.subname, '_subscription_', '_subscription_role_')))`
 
 // isDue reports whether the server's settings should be checked now. It is called once for each poll of the server. A
-// check is due periodically, and after each reload or other change of the Sources. The check after a change is
+// check is due periodically, and after each reload or other change of the sources. The check after a change is
 // postponed until the server accepts writes, so that it does not prolong a failover. For the same reason, no check is
 // due just after a standby has lost its upstream.
 func (a *Auditor) isDue(hasUpstream bool, now time.Time) bool {
@@ -94,9 +94,11 @@ type Findings struct {
 }
 
 // Audit returns the results of the latest check of the server's settings, and first repeats the check if one is due.
-// The agent calls it at each poll of the server, and passes its monitoring session as conn.
+// The agent calls it at each poll of the server, and passes its monitoring session as conn, with the time at which that
+// session last loaded the configuration files. While a lock keeps the check from reading a catalog, Audit returns the
+// earlier results, so that no role can hide the server's state from the agent.
 func (a *Auditor) Audit(
-	ctx context.Context, conn *pgx.Conn, sources Sources, inRecovery, hasUpstream bool,
+	ctx context.Context, conn *pgx.Conn, loadedAt time.Time, inRecovery, hasUpstream bool,
 ) (Findings, error) {
 	if a.Startup.startUnconfirmed.Swap(false) || a.Startup.lastGood.Load() == nil {
 		if len(a.last.PendingRestart) > 0 { // The primary's restart may be waiting for the audit of this start.
@@ -107,20 +109,11 @@ func (a *Auditor) Audit(
 				"back to these values if a later start fails", "error", err)
 		}
 	}
-	a.sources, a.hasChanged = sources, a.hasChanged || !sources.equal(a.sources)
-	if a.isDue(hasUpstream, time.Now()) {
-		if err := a.refresh(ctx, conn, inRecovery); err != nil {
-			return Findings{}, err
-		}
-		a.hasChanged = false
+	if err := a.readCatalogs(ctx, conn, loadedAt, inRecovery, hasUpstream); err != nil && !host.IsLockTimeout(err) {
+		return Findings{}, err
 	}
 	found := a.last
-	if !inRecovery {
-		if err := a.readOnly.update(ctx, conn, sources.LoadedAt); err != nil {
-			return Findings{}, err
-		}
-		found.ReadOnly.ServerWide = *cmp.Or(sources.ReadOnlyForAllRoles, &a.readOnly.isOn)
-	}
+	found.ReadOnly.ServerWide = !inRecovery && *cmp.Or(a.sources.readOnlyForAllRoles, &a.readOnly.isOn)
 	found.Stale, found.SyncResets = a.Applier.reloaded.Load(), a.Applier.syncResets.Load()
 	found.Conditions = slices.Clone(found.Conditions)
 	found.Conditions.Add(a.Startup.lastGood.Load().revertedSettings(a.Host.Config))
@@ -133,6 +126,30 @@ func (a *Auditor) Audit(
 		found.Rules, found.ClientRules = report.rules, report.clientRules
 	}
 	return found, nil
+}
+
+// readCatalogs reads the sources, and checks the settings if that is due.
+func (a *Auditor) readCatalogs(
+	ctx context.Context, conn *pgx.Conn, loadedAt time.Time, inRecovery, hasUpstream bool,
+) error {
+	current := sources{loadedAt: loadedAt}
+	if err := conn.QueryRow(ctx, readOnlyForAllRolesSQL).Scan(&current.readOnlyForAllRoles); err != nil {
+		return err
+	}
+	a.hasChanged = a.hasChanged || !current.equal(a.sources)
+	a.sources = current
+	wasStale := a.Applier.reloaded.Load()
+	if a.isDue(hasUpstream, time.Now()) {
+		if err := a.refresh(ctx, conn, inRecovery); err != nil {
+			a.Applier.reloaded.CompareAndSwap(false, wasStale)
+			return err
+		}
+		a.hasChanged = false
+	}
+	if inRecovery {
+		return nil
+	}
+	return a.readOnly.update(ctx, conn, loadedAt)
 }
 
 // OnNewSession clears the auditor's record of when the standby lost its upstream, which postpones checks for a short

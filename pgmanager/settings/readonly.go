@@ -9,17 +9,23 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Sources holds the facts about a server's settings that are cheap enough to read at every observation. A change of
+// sources holds the facts about a server's settings that are cheap enough to read at every observation. A change of
 // these facts triggers the expensive checks, so only a superuser may be able to change them.
-type Sources struct {
-	LoadedAt time.Time // when the monitoring session last loaded the configuration files
-	// ReadOnlyForAllRoles is the value of default_transaction_read_only from ALTER ROLE ALL, or nil if there is none.
-	ReadOnlyForAllRoles *bool
+type sources struct {
+	loadedAt time.Time // when the monitoring session last loaded the configuration files
+	// readOnlyForAllRoles is the value of default_transaction_read_only from ALTER ROLE ALL, or nil if there is none.
+	readOnlyForAllRoles *bool
 }
 
-func (s Sources) equal(o Sources) bool {
-	return s.LoadedAt.Equal(o.LoadedAt) && reflect.DeepEqual(s.ReadOnlyForAllRoles, o.ReadOnlyForAllRoles)
+func (s sources) equal(o sources) bool {
+	return s.loadedAt.Equal(o.loadedAt) && reflect.DeepEqual(s.readOnlyForAllRoles, o.readOnlyForAllRoles)
 }
+
+// readOnlyForAllRolesSQL reads a row that only a superuser can write. Database owners and ordinary roles can make the
+// other rows huge.
+const readOnlyForAllRolesSQL = `SELECT (SELECT x
+	FROM unnest((SELECT setconfig FROM pg_db_role_setting WHERE setdatabase = 0 AND setrole = 0)) x
+	WHERE starts_with(x, 'default_transaction_read_only=') LIMIT 1) ~* '=(on|[ty1])'`
 
 // ReadOnly describes the value of default_transaction_read_only that a new session gets, unless its role has a value of
 // its own. The agent cannot ask its own sessions, because they override the parameter.

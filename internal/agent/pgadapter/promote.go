@@ -154,7 +154,8 @@ func haveSendersReloaded(senders []pgmanager.Sender, lastReply map[int]time.Time
 // countFlushed returns how many of the standbys have flushed the WAL up to target.
 func countFlushed(t agent.Topology, standbys []fsm.NodeID, o pgmanager.Observation, target fsm.LSN) (n int) {
 	for _, id := range standbys {
-		if s, ok := findSender(t.ResolveNode(id), t.Group.Epoch, o); ok && s.State == "streaming" && s.FlushLSN >= target {
+		s, ok := findSender(t.ResolveNode(id), t.Group.Epoch, o)
+		if ok && s.State == "streaming" && s.FlushLSN >= target {
 			n++
 		}
 	}

@@ -61,8 +61,8 @@ var UnloggedTables = rpc.Declare(rpc.Call[rpc.None, []unlogged.Table]{
 	Name: "unlogged_tables", Purpose: "list the unlogged tables", Allowed: rpc.OperatorLevel,
 })
 
-// Checkpoint is the RPC that prepares a server's shutdown with checkpoints, or with restartpoints on a standby. It lasts
-// for as long as they make progress.
+// Checkpoint is the RPC that prepares a server's shutdown with checkpoints, or with restartpoints on a standby. It
+// lasts for as long as they make progress.
 var Checkpoint = rpc.Declare(rpc.Call[rpc.None, Position]{
 	Name: "checkpoint", Timeout: rpc.NoTimeout, Purpose: "run a checkpoint before a switchover or restart",
 	Allowed: rpc.DatabaseNode | rpc.OperatorLevel,
