@@ -308,9 +308,9 @@ func (t *term) expire(ctx context.Context, wg *sync.WaitGroup) time.Duration {
 // beginExpiries returns the commands for the leases whose deadline has passed, and the time until the next check. These
 // leases cannot be renewed from now on, unless their commands fail.
 func (t *term) beginExpiries() (expired []fsm.Expire, wait time.Duration) {
+	now := t.n.cfg.Clock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := t.n.cfg.Clock()
 	t.lessor.SyncWithState(now, t.n.State())
 	maps.DeleteFunc(t.expiring, func(_ fsm.GroupID, again time.Time) bool {
 		return !again.IsZero() && time.Until(again) <= 0
@@ -371,6 +371,7 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 // acceptKeepalive adds k to the next tick, and renews the lease that k names. It returns the state in which it has
 // judged the lease. Expiring a lease too late is always safe, so the renewal need not be undone if k gets no answer.
 func (t *term) acceptKeepalive(k lease.Keepalive) (s *fsm.State, isRenewed bool) {
+	receivedAt := t.n.cfg.Clock()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s = t.n.State() // This state includes every Expire that is no longer listed in t.expiring.
@@ -380,7 +381,7 @@ func (t *term) acceptKeepalive(k lease.Keepalive) (s *fsm.State, isRenewed bool)
 	}
 	t.batchGrown.Notify()
 	_, isExpiring := t.expiring[k.Group]
-	return s, !isExpiring && t.lessor.Renew(t.n.cfg.Clock(), s.Groups[k.Group], k)
+	return s, !isExpiring && t.lessor.Renew(receivedAt, s.Groups[k.Group], k)
 }
 
 func (t *term) answer(k lease.Keepalive, s *fsm.State, isRenewed bool) lease.KeepaliveAnswer {

@@ -159,10 +159,7 @@ func (l *Lessor) Renew(receivedAt Stamp, g fsm.Group, k Keepalive) bool {
 		held.Revoked {
 		return false
 	}
-	if d, ok := l.deadlines[g.ID]; ok && d.epoch == k.Epoch { // Otherwise SyncWithState will give it a full TTL.
-		d.at = d.at.later(receivedAt.Add(held.TTL))
-		l.deadlines[g.ID] = d
-	}
+	l.deadlines[g.ID] = deadline{epoch: k.Epoch, at: l.deadlines[g.ID].at.later(receivedAt.Add(held.TTL))}
 	return true
 }
 

@@ -111,6 +111,15 @@ func TestFailsafePledges(t *testing.T) {
 	require.True(t, w.Left(at(15)) <= 0)
 }
 
+func TestRenewalCountsBeforeLeaseIsTracked(t *testing.T) {
+	s := stateWithLease("a", 1, 5*time.Second)
+	l := NewLessor(at(100), &fsm.State{})
+	require.True(t, l.Renew(at(104), s.Groups[0], Keepalive{Node: "a", Instance: "i", Epoch: ep(1)}))
+	l.SyncWithState(at(101), s) // The leader was paused after it had read its clock.
+	require.Empty(t, l.Expired(at(108.9)))
+	require.Len(t, l.Expired(at(109.1)), 1)
+}
+
 func TestLessor(t *testing.T) {
 	s := stateWithLease("a", 1, 5*time.Second)
 	l := NewLessor(at(100), s)

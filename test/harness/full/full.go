@@ -1,6 +1,6 @@
 // Package full separates the tests of `make test` from those that only `make test-full` runs.
 //
-// `make test` runs the same tests on every commit. They cover every feature, and must finish within 15 minutes on two
+// `make test` runs the same tests on every commit. They cover every feature, and must finish within 20 minutes on two
 // cores. `make test-full` sets MATRIARCH_FULL, and then every test runs with all its cases.
 package full
 
