@@ -296,6 +296,9 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		return nil, fmt.Errorf("could not start Raft in %s: %w", n.cfg.Dir, err)
 	}
 	rf.RegisterObserver(raft.NewObserver(nil, false, n.observeLeader))
+	if _, leader := rf.LeaderWithID(); leader != "" { // A heartbeat can arrive before the observer is registered.
+		n.observeLeader(&raft.Observation{Data: raft.LeaderObservation{LeaderID: leader}})
+	}
 	fatal := n.fatal
 	n.store.fatal.Store(&fatal)
 	return rf, nil
