@@ -100,7 +100,8 @@ func TestLockedViewsDoNotHideServerFromAgent(t *testing.T) {
 	n.SQL("SELECT pg_create_physical_replication_slot('s')")
 	n.Observe()
 	lockers := map[string]*pgx.Conn{}
-	for _, view := range []string{"pg_stat_replication", "pg_stat_wal_receiver", "pg_replication_slots", "pg_settings"} {
+	views := []string{"pg_stat_replication", "pg_stat_wal_receiver", "pg_replication_slots", "pg_settings"}
+	for _, view := range views {
 		connectAs(n, "guest", "BEGIN; SELECT FROM "+view)
 		lockers[view] = connectAs(n, "guest", "")
 		lockers[view].PgConn().Frontend().Send(
