@@ -55,7 +55,11 @@ func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []pl
 	if r.seen[0].Extension == "" {
 		return nil
 	}
-	if time.Since(last.at) < r.OwnerCheckInterval || len(r.seen) < len(r.want.PrimaryEndpoints()) {
+	interval := r.OwnerCheckInterval
+	if len(last.refused) > 0 { // An operator is waiting for the effect of a repair.
+		interval /= 6
+	}
+	if time.Since(last.at) < interval || len(r.seen) < len(r.want.PrimaryEndpoints()) {
 		return last.refused
 	}
 	ctx, done := r.Gate.yieldToPause(ctx)

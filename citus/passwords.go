@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -72,6 +73,9 @@ func (r *round) copyPasswords(ctx context.Context, from, to plan.Endpoint) error
 		Scan(&infos)
 	if err != nil {
 		return fmt.Errorf("could not read pg_dist_authinfo in database %s: %w", from.Database, err)
+	}
+	if err := pgxutil.ResumeLogging(ctx, target.Conn); err != nil {
+		return err
 	}
 	return pgx.BeginFunc(ctx, target, func(tx pgx.Tx) error {
 		roles, err := metadata.Collect(ctx, tx, func(name *string) []any { return []any{name} },

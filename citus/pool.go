@@ -53,7 +53,7 @@ func NewPool(cfg metadata.Config) *Pool {
 		Dialer: dialer, Admin: Admin{Dialer: dialer, RecoverEvery: time.Minute},
 		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]lastRecovery{},
 		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
-		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: 10 * time.Second,
+		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: time.Minute,
 	}
 }
 

@@ -28,6 +28,9 @@ var errUnproven = errors.New("could not verify that the addresses in pg_dist_nod
 // not a verified primary as inactive, which makes Citus skip the server. It commits only if every server that Citus
 // asked is afterwards still a primary on the same timeline.
 func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) error {
+	if r.hasNothingToRecover(ctx, g) {
+		return nil
+	}
 	err := r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
@@ -59,6 +62,24 @@ func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) error {
 		return fmt.Errorf("could not recover the prepared transactions of group %d: %w", g, err)
 	}
 	return nil
+}
+
+// hasNothingToRecover reports whether no primary has a prepared transaction, and the primary of group g has no commit
+// record to delete. A recovery would then only write WAL.
+func (r *round) hasNothingToRecover(ctx context.Context, g fsm.GroupID) bool {
+	for _, a := range r.seen {
+		if len(a.Prepared) > 0 {
+			return false
+		}
+	}
+	s := r.existingSession(r.want.PrimaryEndpoints()[g])
+	if s == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.Dialer.Scale(metadata.ObserveTimeout))
+	defer cancel()
+	records, err := s.Exec(ctx, "SELECT FROM pg_dist_transaction LIMIT 1")
+	return err == nil && records.RowsAffected() == 0
 }
 
 // recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.

@@ -56,6 +56,43 @@ func (p *Pool) CreateRestorePoint(
 	return p.waitForStandbys(ctx, all)
 }
 
+// TransactionsPerRestorePoint returns the number of transaction IDs that CreateRestorePoint uses on each primary: one
+// in each database, and one to wait for the standbys.
+func TransactionsPerRestorePoint(databases int) int64 { return int64(databases) + 1 }
+
+// finishedTransactionsSQL returns a number that grows whenever a transaction with an ID commits or aborts.
+const finishedTransactionsSQL = `SELECT pg_snapshot_xmax(s)::text::int8 - (SELECT count(*) FROM pg_snapshot_xip(s))
+	FROM pg_current_snapshot() s`
+
+// CountFinishedTransactions returns, for the primary of each group, a number that grows by at least one with every
+// transaction that ends in any of its databases after a change. It returns nil unless all primaries answer promptly.
+func (p *Pool) CountFinishedTransactions(ctx context.Context, term uint64, want plan.Wanted) map[fsm.GroupID]int64 {
+	if p.beginRound(term) != nil {
+		return nil
+	}
+	defer p.Gate.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, p.Dialer.Scale(fsm.RestorePointTimeout/3))
+	defer cancel()
+	all, err := p.openParticipants(ctx, []plan.Wanted{want})
+	if err != nil {
+		return nil
+	}
+	var mu sync.Mutex
+	counts := map[fsm.GroupID]int64{}
+	err = inParallel(all, func(x participant) error {
+		var count int64
+		err := x.QueryRow(ctx, finishedTransactionsSQL).Scan(&count)
+		mu.Lock()
+		defer mu.Unlock()
+		counts[x.group] = count
+		return err
+	})
+	if err != nil {
+		return nil
+	}
+	return counts
+}
+
 // CreatePlainRestorePoint writes a named restore point into the WAL of every primary, and waits until the synchronous
 // standbys have it. It is for groups that share no transactions, so it locks nothing and does not need Citus.
 func (p *Pool) CreatePlainRestorePoint(ctx context.Context, term uint64, want plan.Wanted, name string) error {

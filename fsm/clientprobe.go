@@ -1,11 +1,11 @@
 package fsm
 
-// ClientProbe is the result of a primary's latest client probe. In that probe, an ordinary role logs in to every
-// managed database and commits a transaction. On a Citus coordinator it also queries every worker. The zero value means
-// that there is no recent result. No failover depends on the result, because a database's owner can make a probe fail.
+// ClientProbe is the result of a primary's latest client probe. In that probe, an ordinary role logs in to one managed
+// database and checks that it may write. On a Citus coordinator it also queries every worker. The zero value means that
+// there is no recent result. No failover depends on the result, because a database's owner can make a probe fail.
 type ClientProbe struct {
 	Epoch   Epoch        `json:"epoch"`            // the epoch of the primary that was probed
-	Failure ProbeFailure `json:"failure,omitzero"` // zero if every step succeeded
+	Failure ProbeFailure `json:"failure,omitzero"` // zero if any database works
 	// AllDatabasesAreReadOnly is set if there are managed databases, and each has failed with IsDatabaseReadOnly.
 	AllDatabasesAreReadOnly bool `json:"read_only,omitempty"`
 }

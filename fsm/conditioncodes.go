@@ -197,6 +197,11 @@ var (
 			return fmt.Sprintf("the line %q of pg_hba.conf rejects every TCP client that a later line would admit%s",
 				line, target)
 		})
+	DatabaseFails = Code2[string, string]("database_fails").declare("database-fails",
+		func(_, reason string) string { return reason })
+	MoreDatabasesFail = Code1[int]("more_databases_fail").declare("database-fails", func(count string) string {
+		return "further databases that fail: " + count
+	})
 )
 
 // Conditions of replication slots and subscriptions.

@@ -25,8 +25,8 @@ func (c Condition) Slot() string { return c.subjectOf(slotConditions...) }
 // SlowStandby returns the standby's name of the condition StandbySlow, and "" for other conditions.
 func (c Condition) SlowStandby() string { return c.subjectOf(StandbySlow) }
 
-// ReadOnlyDatabase returns the database of the condition ReadOnlyByDatabase, and "" for other conditions.
-func (c Condition) ReadOnlyDatabase() string { return c.subjectOf(ReadOnlyByDatabase) }
+// Database returns the database of the conditions ReadOnlyByDatabase and DatabaseFails, and "" for other conditions.
+func (c Condition) Database() string { return c.subjectOf(ReadOnlyByDatabase, DatabaseFails) }
 
 // RejectingLine returns the line of pg_hba.conf that causes the condition ClientsLockedOut. It returns "" if the cause
 // is a missing line, and for other conditions.

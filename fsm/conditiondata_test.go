@@ -16,7 +16,7 @@ func TestConditionDataDependsOnCode(t *testing.T) {
 	if got := cs.AboutSlot(name); !slices.Equal(got, Conditions{slot}) {
 		t.Errorf("about the slot: %v", got)
 	}
-	if database.ReadOnlyDatabase() != name || slot.ReadOnlyDatabase() != "" {
+	if database.Database() != name || slot.Database() != "" {
 		t.Error("ReadOnlyDatabase ignores the code")
 	}
 	want := []PendingChange{{Parameter: name}, {"port", true, "1", "2"}}

@@ -210,6 +210,21 @@ func (c RestorePointCreated) apply(e transition) Result {
 // maxPoints limits the number of named restore points in the state, and also the number of series of scheduled points.
 const maxPoints = 1000
 
+// MaxMissedPoints is the number of scheduled restore points in a row that may fail before that is a problem. A
+// switchover or high load can cause one or two failures.
+const MaxMissedPoints = 3
+
+// MaySkipPointAfter reports whether an idle cluster may skip a scheduled restore point, given the time of the last one
+// that the Raft leader has written. A standby site needs new points even without commits. Each pause also begins a new
+// series of points, and must not displace a series that a backup can still reach.
+func (s *State) MaySkipPointAfter(last time.Time) bool {
+	runs := s.ScheduledPoints
+	if _, hasStandbySite := s.StandbySite(); hasStandbySite || len(runs) == 0 || !runs[len(runs)-1].To.Equal(last) {
+		return false
+	}
+	return len(s.PointsAfter(s.firstUsablePoint(Group.firstBackupEnd))) < maxPoints/2
+}
+
 // ActiveGroups lists the groups that have data and are not retired.
 func (s *State) ActiveGroups() []GroupID {
 	return slices.DeleteFunc(s.GroupIDs(), func(id GroupID) bool {

@@ -28,14 +28,15 @@ type ClientProbe struct {
 // because the server process would keep waiting, and hold its connection slot.
 const statementLimit = 30 * time.Second
 
-// Run logs in to a database over TCP and commits a transaction. On a Citus coordinator it then queries every worker.
-// Run calls onStep before each step, and returns the zero value if all steps succeed. The argument security is how
-// nodes authenticate to each other. If the probe's own access is incomplete, Run repairs it for the next call.
+// Run logs in to a database over TCP, and checks that the session may write. If commits is set, it also commits a
+// transaction. On a Citus coordinator it then queries every worker. Run calls onStep before each step, and returns the
+// zero value if all steps succeed. The argument security is how nodes authenticate to each other. If the probe's own
+// access is incomplete, Run repairs it for the next call.
 func (p *ClientProbe) Run(
-	ctx context.Context, database string, security pgformat.Security, onStep func(fsm.ProbeStep),
+	ctx context.Context, database string, commits bool, security pgformat.Security, onStep func(fsm.ProbeStep),
 ) fsm.ProbeFailure {
 	failure := fsm.ProbeFailure{Database: database}
-	err := p.runSteps(ctx, database, security, func(step fsm.ProbeStep) {
+	err := p.runSteps(ctx, database, commits, security, func(step fsm.ProbeStep) {
 		failure.Step = step
 		onStep(step)
 	})
@@ -63,7 +64,7 @@ func (p *ClientProbe) Run(
 }
 
 func (p *ClientProbe) runSteps(
-	ctx context.Context, database string, security pgformat.Security, onStep func(fsm.ProbeStep),
+	ctx context.Context, database string, commits bool, security pgformat.Security, onStep func(fsm.ProbeStep),
 ) error {
 	onStep(fsm.ProbeLogin)
 	var warning string
@@ -82,9 +83,10 @@ func (p *ClientProbe) runSteps(
 	if err := p.checkWritable(ctx, c); err != nil {
 		return err
 	}
-	// A commit whose wait for the standbys is cancelled still reports success.
-	if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil {
-		return cmp.Or(err, ctx.Err())
+	if commits { // A commit whose wait for the standbys is cancelled still reports success.
+		if _, err := c.Exec(ctx, writeSQL); err != nil || ctx.Err() != nil {
+			return cmp.Or(err, ctx.Err())
+		}
 	}
 	if !p.host.Citus {
 		return nil
@@ -125,7 +127,7 @@ const writeSQL = `BEGIN; SELECT ` + emitMessage + `
 	WHERE coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) <> 'logical';
 	SAVEPOINT probe; SELECT ` + emitMessage + `; ROLLBACK TO probe; COMMIT`
 
-const emitMessage = "pg_logical_emit_message(true, 'matriarch', 'client probe'::text)"
+const emitMessage = "pg_logical_emit_message(true, 'matriarch', 'probe'::text)"
 
 const readOnlyParameter = "transaction_read_only"
 

@@ -19,7 +19,7 @@ import (
 )
 
 func probeAsClient(ctx context.Context, p *pgtest.Node) fsm.ProbeFailure {
-	return p.ClientProbe.Run(ctx, "app", pgformat.Passwords, func(fsm.ProbeStep) {})
+	return p.ClientProbe.Run(ctx, "app", true, pgformat.Passwords, func(fsm.ProbeStep) {})
 }
 
 func TestClientProbe(t *testing.T) {

@@ -14,10 +14,10 @@ import (
 	"matriarch/pgmanager/settings"
 )
 
-// endNewestSenderSQL terminates the newest third-party walsender if max_wal_senders is reached and the replication slot
-// of a cluster member is inactive. It spares base backups, because only a program that streams WAL can reconnect and
+// newestSenderSQL finds the newest third-party walsender if max_wal_senders is reached and the replication slot of a
+// cluster member is inactive. It spares base backups, because only a program that streams WAL can reconnect and
 // continue.
-const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) FROM (
+const newestSenderSQL = `SELECT application_name, pid FROM (
 		SELECT pid, application_name FROM pg_stat_replication r
 		WHERE state <> 'backup' AND NOT starts_with(application_name, 'matriarch')
 			AND NOT EXISTS (SELECT FROM pg_replication_slots s
@@ -31,20 +31,23 @@ const endNewestSenderSQL = `SELECT application_name, pg_terminate_backend(pid) F
 // reserveWALSender terminates one third-party walsender if max_wal_senders is reached and a cluster member is not
 // streaming, so that the member can connect.
 func (s *Server) reserveWALSender(ctx context.Context) error {
-	return s.sessions.WithConn(ctx, "free a walsender for a standby", func(c *pgx.Conn) error {
-		var ended string
-		var done bool
-		err := c.QueryRow(ctx, endNewestSenderSQL, pgformat.SlotPrefix, pgformat.RetentionSlot).Scan(&ended, &done)
-		if errors.Is(err, pgx.ErrNoRows) {
-			return nil
-		}
-		if err == nil {
-			s.host.Log.Warn("a standby could not connect because all walsenders were in use: "+
-				"terminated the newest replication connection of another application; raise max_wal_senders",
-				"application", ended)
-		}
-		return err
+	var application string
+	var pid int
+	err := s.sessions.WithQuietConn(ctx, "count the walsenders", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, newestSenderSQL, pgformat.SlotPrefix, pgformat.RetentionSlot).Scan(&application, &pid)
 	})
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil
+	}
+	if err == nil {
+		err = s.sessions.Exec(ctx, "free a walsender for a standby", "SELECT pg_terminate_backend($1)", pid)
+	}
+	if err == nil {
+		s.host.Log.Warn("a standby could not connect because all walsenders were in use: "+
+			"terminated the newest replication connection of another application; raise max_wal_senders",
+			"application", application)
+	}
+	return err
 }
 
 // Maintain reverts user changes that would take the running server out of Matriarch's control. It removes overrides of
@@ -53,7 +56,7 @@ func (s *Server) reserveWALSender(ctx context.Context) error {
 func (s *Server) Maintain(ctx context.Context, isPrimary bool) (condition fsm.Condition, err error) {
 	changed := false
 	err = errors.Join(settings.RestoreInclude(s.host),
-		s.sessions.WithConn(ctx, "check PostgreSQL's parameters", func(c *pgx.Conn) error {
+		s.sessions.WithQuietConn(ctx, "check PostgreSQL's parameters", func(c *pgx.Conn) error {
 			condition = s.checkSocket(ctx, c)
 			removed, err := s.applier.ResetAlterSystem(ctx, c)
 			changed = len(removed) > 0

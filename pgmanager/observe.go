@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -47,6 +48,7 @@ type Observation struct {
 	ReceiveLSN   fsm.LSN      // standby: received and flushed; 0 before the first stream
 	ReplayLSN    fsm.LSN      // standby: replayed
 	CurrentLSN   fsm.LSN      // primary: written
+	InsertLSN    fsm.LSN      // primary: the end of the last record, which may be only in the WAL buffers
 	Position     fsm.LSN      // the end of the local WAL; final only if Settled
 	Settled      bool         // standby: replay has consumed all local WAL and waits for more
 	ReplayPaused bool
@@ -225,6 +227,7 @@ type observedRow struct {
 	flush         fsm.LSN
 	segmentSize   uint64
 	loadedAt      time.Time // when the session last loaded the configuration files
+	isBlocked     bool      // another session of Matriarch waits for a lock
 }
 
 func (m *Monitor) query(ctx context.Context) (Observation, error) {
@@ -243,6 +246,9 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 			return Observation{}, err
 		}
 	}
+	if err := pgxutil.SuspendLogging(ctx, session.Conn); err != nil {
+		return Observation{}, err
+	}
 	var o Observation
 	var r observedRow
 	err := session.Conn.QueryRow(ctx, observeSQL).Scan(
@@ -250,9 +256,12 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&o.OldestWaitingCommit, &r.loadedAt, &o.maxSenders, &o.maxConnections)
+		&o.OldestWaitingCommit, &o.InsertLSN, &r.isBlocked, &r.loadedAt, &o.maxSenders, &o.maxConnections)
 	if err != nil {
 		return o, err
+	}
+	if r.isBlocked { // These sessions read more catalogs than a login does.
+		go m.logins.inspect(context.WithoutCancel(ctx), m.logins.handleCatalogLocks)
 	}
 	o.Findings, err = m.auditor.Audit(ctx, session.Conn, r.loadedAt, o.InRecovery, o.Conninfo != "")
 	if err != nil {

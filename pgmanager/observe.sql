@@ -1,4 +1,7 @@
 -- This query reads no table or view, because any role could block it by queueing for a lock on one.
+WITH activity AS MATERIALIZED (
+  SELECT pid, application_name, backend_type, wait_event_type, wait_event, xact_start, backend_xid
+  FROM pg_stat_get_activity(NULL))
 SELECT
   pg_is_in_recovery(),
   coalesce((pg_last_wal_receive_lsn() - '0/0'::pg_lsn)::int8, 0),
@@ -10,7 +13,7 @@ SELECT
   CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
   pg_last_xact_replay_timestamp(),
   coalesce(CASE WHEN pg_is_in_recovery() THEN (SELECT wait_event_type || ' ' || wait_event
-    FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' LIMIT 1) END, ''),
+    FROM activity WHERE backend_type = 'startup' LIMIT 1) END, ''),
   CASE WHEN pg_is_in_recovery() THEN nullif(current_setting('recovery_min_apply_delay'), '0') END,
   c.timeline_id,
   (c.checkpoint_lsn - '0/0'::pg_lsn)::int8,
@@ -35,7 +38,7 @@ SELECT
      'reply', p.reply_time,
      'slot', coalesce((SELECT l.slot_name FROM pg_get_replication_slots() l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)
-   FROM pg_stat_get_wal_senders() p JOIN pg_stat_get_activity(NULL) a USING (pid)
+   FROM pg_stat_get_wal_senders() p JOIN activity a USING (pid)
    WHERE NOT starts_with(a.application_name, 'matriarch')),
   (SELECT json_agg(json_build_object('name', l.slot_name, 'type', l.slot_type,
      'database', coalesce((pg_identify_object_as_address('pg_database'::regclass, l.datoid, 0)).object_names[1], ''),
@@ -50,7 +53,9 @@ SELECT
    FROM pg_get_replication_slots() l, to_jsonb(l) j), -- Some columns exist only in newer versions.
   (SELECT min(x.prepared) FROM pg_prepared_xact() x WHERE x.gid !~ '^citus(_[0-9]+){4}$'),
   coalesce(CASE WHEN NOT pg_is_in_recovery() THEN (SELECT min(concat_ws(' ', extract(epoch FROM xact_start), pid, backend_xid))
-    FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') END, ''),
+    FROM activity WHERE wait_event = 'SyncRep') END, ''),
+  CASE WHEN pg_is_in_recovery() THEN 0 ELSE (pg_current_wal_insert_lsn() - '0/0'::pg_lsn)::int8 END,
+  EXISTS (SELECT FROM activity WHERE wait_event_type = 'Lock' AND starts_with(application_name, 'matriarch')),
   pg_conf_load_time(),
   current_setting('max_wal_senders')::int4,
   current_setting('max_connections')::int4

@@ -11,6 +11,10 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	if !o.InRecovery {
 		o.Position, o.Settled = o.CurrentLSN, true
 		o.Flushed = fsm.WALPosition{Timeline: o.Timeline, LSN: r.flush}
+		const pageSize, longHeaderSize = 8192, 40 // The insert position skips the header of a page without records.
+		if r.flush%pageSize == 0 && o.InsertLSN <= r.flush+longHeaderSize {
+			o.InsertLSN = r.flush
+		}
 		return nil
 	}
 	// ReceiveLSN starts at the beginning of a segment, which may be before ReplayLSN.

@@ -16,20 +16,18 @@ import (
 	"matriarch/pgmanager/host"
 )
 
-// Probe runs a health check: it opens a new superuser session on the Unix socket, and runs a statement. On a
-// primary the statement commits a WAL record without waiting for standbys. Probe calls onConnected once the session is
+// Probe runs a health check: it opens a new superuser session on the Unix socket, and runs a statement. If flushesWAL
+// is set, the statement commits a WAL record without waiting for standbys. Probe calls onConnected once the session is
 // open. Only ctx limits its duration.
-func (m *Monitor) Probe(ctx context.Context, isPrimary bool, onConnected func()) fsm.HealthCheck {
+func (m *Monitor) Probe(ctx context.Context, flushesWAL bool, onConnected func()) fsm.HealthCheck {
 	defer m.logins.watch(ctx)()
-	result := m.openTestSession(ctx, isPrimary, onConnected)
+	result := m.openTestSession(ctx, flushesWAL, onConnected)
 	for result.Errno == "EAGAIN" && poll.Sleep(ctx, poll.Interval) { // The socket's queue is full, so the login waits.
-		result = m.openTestSession(ctx, isPrimary, onConnected)
+		result = m.openTestSession(ctx, flushesWAL, onConnected)
 	}
-	examine := m.logins.handleCatalogLocks // Matriarch's other sessions read more catalogs than a login does.
 	if result.IsLockTableFull {
-		examine = m.logins.handleFullLockTable
+		go m.logins.inspect(context.WithoutCancel(ctx), m.logins.handleFullLockTable)
 	}
-	go m.logins.inspect(context.WithoutCancel(ctx), examine)
 	return result
 }
 
@@ -47,8 +45,8 @@ func (m *Monitor) ReadActivity() fsm.ServerActivity {
 // limitLockWaits makes a session's statements fail instead of waiting for a locked catalog.
 func limitLockWaits(cfg *pgx.ConnConfig) { cfg.RuntimeParams["lock_timeout"] = "1s" }
 
-func (m *Monitor) openTestSession(ctx context.Context, isPrimary bool, onConnected func()) fsm.HealthCheck {
-	c, err := m.sessions.Connect(ctx, limitLockWaits, func(cfg *pgx.ConnConfig) {
+func (m *Monitor) openTestSession(ctx context.Context, flushesWAL bool, onConnected func()) fsm.HealthCheck {
+	c, err := m.sessions.Connect(ctx, host.Quiet, limitLockWaits, func(cfg *pgx.ConnConfig) {
 		cfg.ConnectTimeout = 0
 		cfg.RuntimeParams["application_name"] = "matriarch probe"
 	})
@@ -58,8 +56,8 @@ func (m *Monitor) openTestSession(ctx context.Context, isPrimary bool, onConnect
 	defer pgxutil.Close(c)
 	onConnected()
 	statement := "SELECT 1"
-	if isPrimary {
-		statement = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')"
+	if flushesWAL {
+		statement = writeSQL
 	}
 	_, err = c.Exec(ctx, statement)
 	return newHealthCheck(err, true)

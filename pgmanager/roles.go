@@ -82,7 +82,7 @@ func (r *Roles) SetPasswords(ctx context.Context, superuserPassword, replication
 }
 
 func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, keepOthers bool) error {
-	return r.sessions.WithConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
+	return r.sessions.WithQuietConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
 		var errs []error
 		for _, want := range r.host.ListRoles(pw) {
 			keepsPassword := keepOthers || keepSuper && want.Name == r.host.Superuser
@@ -111,6 +111,9 @@ func (r *Roles) resetProbeSettings(ctx context.Context, c *pgx.Conn, wanted []st
 	if err != nil || found.RowsAffected() == 0 {
 		return err
 	}
+	if err := pgxutil.ResumeLogging(ctx, c); err != nil {
+		return err
+	}
 	// ALTER ROLE RESET would need each database's name, and would wait for a user's open transaction.
 	reset, err := c.Exec(ctx,
 		"UPDATE pg_db_role_setting SET setconfig = $1 WHERE ctid IN ("+rows+" FOR UPDATE SKIP LOCKED)", wanted)
@@ -130,6 +133,9 @@ func (r *Roles) ensureMaintenanceDB(ctx context.Context, c *pgx.Conn) error {
 		sql = "CREATE DATABASE " + host.MaintenanceDB + " TEMPLATE template0 OWNER " +
 			pgformat.QuoteIdent(r.host.Superuser)
 	case err != nil || open:
+		return err
+	}
+	if err := pgxutil.ResumeLogging(ctx, c); err != nil {
 		return err
 	}
 	if _, err := c.Exec(ctx, sql); err != nil {
@@ -168,6 +174,9 @@ func (r *Roles) ensureRole(
 		defects = strings.TrimPrefix(defects+", wrong password", ", ")
 	case defects == "":
 		return "", nil
+	}
+	if err := pgxutil.ResumeLogging(ctx, c); err != nil {
+		return "", err
 	}
 	return defects, pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, want.EnsureSQL()); err != nil || !setsPassword {
@@ -215,7 +224,7 @@ func (r *Roles) EnsureDatabase(ctx context.Context, name string) error {
 
 // ListDatabases lists the databases that allow connections.
 func (r *Roles) ListDatabases(ctx context.Context) (names []string, err error) {
-	err = r.sessions.WithConn(ctx, "list databases", func(c *pgx.Conn) error {
+	err = r.sessions.WithQuietConn(ctx, "list databases", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, "SELECT array_agg(datname::text ORDER BY datname) FROM pg_database WHERE datallowconn").
 			Scan(&names)
 	})

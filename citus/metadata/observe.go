@@ -172,6 +172,9 @@ func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual,
 	err = d.withBlockersInError(ctx, s.Conn, func() (err error) {
 		ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
 		defer cancel()
+		if err := pgxutil.SuspendLogging(ctx, s.Conn); err != nil {
+			return err
+		}
 		a, err = observe(ctx, s, &s.nodes)
 		return err
 	})

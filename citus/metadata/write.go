@@ -324,6 +324,9 @@ func (d *Dialer) WithMembersFixed(ctx context.Context, s *Session, f func(pgx.Tx
 
 // transaction runs f in a transaction that has locked pg_dist_node and recorded the session's Raft term, and commits.
 func (d *Dialer) transaction(ctx context.Context, s *Session, mode lockMode, f func(pgx.Tx) error) error {
+	if err := pgxutil.ResumeLogging(ctx, s.Conn); err != nil {
+		return fmt.Errorf("starting a transaction: %w", err)
+	}
 	tx, err := s.Begin(ctx)
 	if err != nil {
 		return fmt.Errorf("starting a transaction: %w", err)

@@ -736,6 +736,16 @@ groups:
           next: "remove the cause of the error: matriarch runbook clients-fail"
           runbook: matriarch runbook clients-fail
           page: *group_page
+      - alert: MatriarchDatabaseFails
+        expr: max by (scope, group, member) (matriarch_problem{code="database-fails"}) == 1
+        for: 2m
+        labels: { severity: ticket, code: database-fails, grade: note }
+        annotations:
+          summary: "A database fails on {{ $labels.member }}"
+          description: "Clients cannot write to one of the managed databases. Other databases work."
+          next: "remove the cause of the error: matriarch runbook clients-fail"
+          runbook: matriarch runbook clients-fail
+          page: *group_page
       - alert: MatriarchHealthUnknown
         expr: max by (scope, group, member) (matriarch_problem{code="health-unknown"}) == 1
         for: 30s

@@ -48,10 +48,9 @@ type Config struct {
 	// RepairRoles restores the login of Matriarch's superuser roles. The server must be stopped. The repair writes WAL
 	// that no other server has.
 	RepairRoles func(context.Context) error
-	// Probe opens a test session, and on a primary also writes WAL. CheckDisks examines the file systems of the data
-	// directory and of pg_wal. The health checker calls both.
-	Probe      func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
-	CheckDisks func() []fsm.Disk
+	// Probe and CheckDisks are the fields of health.Checker with these names.
+	Probe      func(ctx context.Context, flushesWAL bool, onConnect func()) fsm.HealthCheck
+	CheckDisks func(writes bool) []fsm.Disk
 	// ProbeAsClient uses one database of a primary as an application would. If it is nil, no client probe runs.
 	ProbeAsClient health.ClientProbeFunc
 
@@ -128,7 +127,7 @@ func New(cfg Config) *Agent {
 	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
-		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State,
+		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State, DoubtsCommits: e.doubtsCommits.Load,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 		ReadActivity: func() (activity fsm.ServerActivity) {
 			if cfg.ReadActivity != nil {
@@ -141,7 +140,7 @@ func New(cfg Config) *Agent {
 		},
 	}
 	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), urgentReport: poll.NewSignal()}
-	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, renewer.urgentReport.Notify, cfg.Log)
+	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, e.doubtsCommits.Load, renewer.urgentReport.Notify, cfg.Log)
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{

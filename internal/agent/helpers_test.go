@@ -404,7 +404,7 @@ func (p fakePostgres) Probe(ctx context.Context, primary bool, connected func())
 	return try(ctx, primary, connected)
 }
 
-func (p fakePostgres) Disks() []fsm.Disk {
+func (p fakePostgres) Disks(bool) []fsm.Disk {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.disks

@@ -16,8 +16,6 @@ const (
 	// busyInterval replaces idleInterval on a primary that writes WAL, does not answer, or awaits a standby. Commits
 	// may then depend on the agent to repair the synchronous set.
 	busyInterval = 500 * time.Millisecond
-	// maxIdleWAL is the number of bytes of WAL that the health probes alone write between two iterations.
-	maxIdleWAL = 512
 	// observeTimeout limits the status query on the lease holder, so that a hung PostgreSQL cannot delay fencing.
 	observeTimeout = 500 * time.Millisecond
 	// standbyObserveTimeout limits the status query on a node without the lease. It is longer, because a healthy server
@@ -84,7 +82,7 @@ func (a *Agent) loop(ctx context.Context) error {
 func nextRoundIn(v decide.View, plan decide.Plan, lastLSN fsm.LSN) time.Duration {
 	interval := idleInterval
 	awaitsStandby := slices.ContainsFunc(v.PG.Senders, func(s decide.Sender) bool { return !s.Streaming || s.Lag > 0 })
-	if v.Sentinel.Primary && (v.PG.LSN > lastLSN+maxIdleWAL || !v.PG.Reachable || awaitsStandby) {
+	if v.Sentinel.Primary && (v.PG.LSN > lastLSN || !v.PG.Reachable || awaitsStandby) {
 		interval = busyInterval
 	}
 	wait := cmp.Or(plan.Interval, interval-(time.Duration(time.Now().UnixNano())+observationLead(v))%interval)

@@ -118,7 +118,7 @@ func TestBusyPrimaryIsObservedMoreOften(t *testing.T) {
 			pg   decide.Postgres
 			want time.Duration
 		}{
-			"idle":            {decide.Postgres{Reachable: true, LSN: 200}, idleInterval},
+			"idle":            {decide.Postgres{Reachable: true}, idleInterval},
 			"writing":         {decide.Postgres{Reachable: true, LSN: 4096}, busyInterval},
 			"not answering":   {decide.Postgres{}, busyInterval},
 			"missing standby": {decide.Postgres{Reachable: true, Senders: []decide.Sender{{}}}, busyInterval},

@@ -28,6 +28,7 @@ type Observation struct {
 	OldestWaitingCommit string
 
 	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
+	Inserted   fsm.LSN         // the end of a primary's last WAL record, which may not be flushed yet
 	Archived   fsm.Archived    // how much of a primary's WAL is archived
 	ReceiveLSN fsm.LSN
 	ApplyDelay string // a standby's recovery_min_apply_delay, or empty
@@ -122,8 +123,10 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	previous := a.observed
 	a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s))
 	a.observed.At = time.Now()
+	a.doubtsCommits.Store(mayCommitsHang(previous, a.observed) || hasUnhealthySyncStandby(s, a.control.group(s)))
 	if a.observed.PG.Reachable {
 		a.starter.onServerReachable()
 	}

@@ -89,9 +89,10 @@ func clientTarget(v decide.View, g fsm.Group, r fsm.Report) health.ClientTarget 
 func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	found := slices.Clone(a.observed.Conditions)
 	found.Add(v.Sentinel.Watchdog, a.releaser.promotionObstacle())
-	if v.Sentinel.Primary {
+	if !found.Has(fsm.DiskSlow) {
 		found.Add(a.health.Slowness())
 	}
+	found.Add(a.clients.ListFailingDatabases()...)
 	if id := a.senders.slowStandby; id != "" {
 		found.Add(fsm.StandbySlow.With(v.State.Name(id)))
 	}

@@ -34,8 +34,8 @@ type MetadataReport struct {
 }
 
 const (
-	// metadataInterval is the time between two checks of the Citus metadata. Manual changes are reverted within two
-	// seconds.
+	// metadataInterval is the time between two checks of the Citus metadata. A manual change is reverted when it is its
+	// database's turn.
 	metadataInterval   = 1500 * time.Millisecond
 	metadataRetryDelay = 250 * time.Millisecond
 	// metadataRetryWindow is for how long after a change of primary a failed check of the metadata is repeated quickly.
@@ -48,6 +48,7 @@ const (
 // to accept clients, and otherwise every metadataInterval.
 func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 	var seen []string
+	var schedule metadataSchedule
 	next, tookOver := time.Now(), false
 	var changed time.Time
 	for {
@@ -71,7 +72,7 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 			l.endEarlierSessions(rctx, lead.Term(), s)
 			tookOver = true
 		}
-		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead)
+		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead, &schedule)
 		cancel()
 		if errors.Is(err, errPrimaryChanging) {
 			l.prewriteNewPrimary(ctx, lead)
@@ -98,13 +99,15 @@ var errPrimaryChanging = errors.New("the primary of a group is changing")
 
 // reconcileUntilPrimaryChanges checks and repairs the Citus metadata once. It returns errPrimaryChanging as soon as a
 // group is about to get a new primary, because the check may be waiting for the old primary.
-func (l *Leader) reconcileUntilPrimaryChanges(ctx context.Context, lead Leadership) (rep MetadataReport, err error) {
+func (l *Leader) reconcileUntilPrimaryChanges(
+	ctx context.Context, lead Leadership, schedule *metadataSchedule,
+) (rep MetadataReport, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		rep, err = l.reconcileMetadata(ctx, lead)
+		rep, err = l.reconcileMetadata(ctx, lead, schedule)
 	}()
 	for {
 		select {
@@ -135,27 +138,36 @@ func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.Sta
 	}
 }
 
-// reconcileMetadata checks and repairs the Citus metadata of every database. It reads the replicated state again for
-// each database, because the checks can take seconds. The only error that it returns is citus.ErrPaused; other errors
-// are in the report.
-func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (MetadataReport, error) {
+// reconcileMetadata checks and repairs the Citus metadata of the databases that are due. It reads the replicated state
+// again for each database, because the checks can take seconds. The only error that it returns is citus.ErrPaused;
+// other errors are in the report.
+func (l *Leader) reconcileMetadata(
+	ctx context.Context, lead Leadership, schedule *metadataSchedule,
+) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
 	databases := lead.State().Cluster.Settings.Databases
-	out.UnlistedDatabases = l.closeUnlistedDatabases(databases)
+	_, _ = l.updateSchedule(lead, schedule) // The first database that is due reports an error.
+	if last := l.metadataReport.Load(); last != nil {
+		schedule.advance(databases, last.Prepared)
+	}
 	var errs []error
 	for _, db := range databases {
-		s := lead.State()
-		want, err := plan.Want(s, db, silentNodes(s, lead)...)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		rep, err := l.cfg.Citus.Reconcile(ctx, lead.Term(), want)
-		if errors.Is(err, citus.ErrPaused) {
-			return out, err
-		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf("database %s: %w", db, err))
+		rep, isSettled := schedule.settled[db]
+		if !isSettled {
+			want, err := l.updateSchedule(lead, schedule)
+			if err != nil {
+				errs = append(errs, err)
+				break
+			}
+			want.Database = db
+			rep, err = l.cfg.Citus.Reconcile(ctx, lead.Term(), want)
+			if errors.Is(err, citus.ErrPaused) {
+				return out, err
+			}
+			if err != nil {
+				errs = append(errs, fmt.Errorf("database %s: %w", db, err))
+			}
+			schedule.record(rep)
 		}
 		out.Differences = append(out.Differences, plan.InDatabase(db, rep.Differences)...)
 		out.Problems = append(out.Problems, plan.InDatabase(db, rep.Problems)...)
@@ -167,7 +179,18 @@ func (l *Leader) reconcileMetadata(ctx context.Context, lead Leadership) (Metada
 	if err := errors.Join(errs...); err != nil {
 		out.Error, out.Synced = err.Error(), false
 	}
+	out.UnlistedDatabases = slices.Clone(l.unlistedDatabases)
 	return out, nil
+}
+
+// updateSchedule returns the desired metadata, without the name of a database, and passes it to the schedule.
+func (l *Leader) updateSchedule(lead Leadership, schedule *metadataSchedule) (plan.Wanted, error) {
+	s := lead.State()
+	want, err := plan.Want(s, "", silentNodes(s, lead)...)
+	if schedule.update(metadataInputs{want, l.cfg.Citus.Dialer.Authinfo()}) {
+		l.closeUnlistedDatabases(s.Cluster.Settings.Databases)
+	}
+	return want, err
 }
 
 // silentNodes lists the nodes that send no keepalives to this leader.
@@ -181,15 +204,14 @@ func silentNodes(s *fsm.State, lead Leadership) []fsm.NodeID {
 	return plan.SilentNodes(s, since)
 }
 
-// closeUnlistedDatabases closes the sessions with databases that are no longer in the settings. It returns all such
-// databases, for the report.
-func (l *Leader) closeUnlistedDatabases(databases []string) []string {
+// closeUnlistedDatabases closes the sessions with databases that are no longer in the settings, and records their
+// names for the report.
+func (l *Leader) closeUnlistedDatabases(databases []string) {
 	l.unlistedDatabases = append(l.unlistedDatabases, l.cfg.Citus.CloseUnlistedDatabases(databases)...)
 	slices.Sort(l.unlistedDatabases)
 	l.unlistedDatabases = slices.DeleteFunc(slices.Compact(l.unlistedDatabases), func(db string) bool {
 		return slices.Contains(databases, db)
 	})
-	return slices.Clone(l.unlistedDatabases)
 }
 
 func (l *Leader) publishMetadataReport(rep MetadataReport) {

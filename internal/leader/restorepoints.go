@@ -18,11 +18,12 @@ import (
 const maxClockSkew = 30 * time.Second
 
 // writeScheduledRestorePoints writes the scheduled restore points of a Citus cluster. It skips a point that cannot be
-// written in time.
+// written in time, and one that would equal the previous point.
 func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadership) {
 	defer l.restorePointError.Store(nil)
 	began := time.Now()
 	var last time.Time
+	var idle idleTracker
 	for wait := decideInterval; poll.Sleep(ctx, wait); {
 		s, now := lead.State(), time.Now()
 		wait = poll.UntilMultiple(idleDecideInterval)
@@ -42,13 +43,59 @@ func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 			continue
 		}
 		last, wait = p.At, decideInterval
+		finished := countFinishedTransactions(ctx, lead, l.cfg.Citus)
+		if idle.isLastPointCurrent(s, finished) {
+			idle.skippedAt = now
+			continue
+		}
 		why := ""
-		if _, err := WriteRestorePoint(ctx, lead, l.cfg.Citus, p); err != nil && ctx.Err() == nil {
-			why = err.Error()
+		if _, err := WriteRestorePoint(ctx, lead, l.cfg.Citus, p); err == nil {
+			idle.recordPoint(s, p, finished)
+		} else if ctx.Err() == nil {
 			l.cfg.Log.Warn("could not create the scheduled restore point", "at", p.At, "error", err)
+			if now.Sub(idle.skippedAt) > fsm.MaxMissedPoints*every { // The last point's age alone is no problem.
+				why = err.Error()
+			}
 		}
 		l.restorePointError.Store(&why)
 	}
+}
+
+// countFinishedTransactions returns citus.Pool.CountFinishedTransactions, or nil if that is unknown.
+func countFinishedTransactions(ctx context.Context, lead Leadership, pool *citus.Pool) map[fsm.GroupID]int64 {
+	s := lead.State()
+	if len(s.Cluster.Settings.Databases) == 0 {
+		return nil
+	}
+	want, err := plan.Want(s, s.Cluster.Settings.Databases[0])
+	if err != nil {
+		return nil
+	}
+	return pool.CountFinishedTransactions(ctx, lead.Term(), want)
+}
+
+// idleTracker finds out whether any transaction has finished since the last scheduled restore point.
+type idleTracker struct {
+	pointAt   time.Time
+	epochs    map[fsm.GroupID]fsm.Epoch
+	expected  map[fsm.GroupID]int64 // the finished transactions, if only the point's own have followed it
+	skippedAt time.Time             // when a point was last skipped because nothing had changed
+}
+
+// recordPoint notes that the point p was written. The other arguments are from just before that.
+func (t *idleTracker) recordPoint(s *fsm.State, p fsm.RestorePoint, finished map[fsm.GroupID]int64) {
+	t.pointAt, t.expected = p.At, finished
+	t.epochs, _ = stableEpochs(s) // Without epochs, no point is skipped.
+	for id := range finished {
+		t.expected[id] += citus.TransactionsPerRestorePoint(len(s.Cluster.Settings.Databases))
+	}
+}
+
+// isLastPointCurrent reports whether the last scheduled point has every commit, so that the next one can be skipped.
+func (t *idleTracker) isLastPointCurrent(s *fsm.State, finished map[fsm.GroupID]int64) bool {
+	epochs, err := stableEpochs(s)
+	return err == nil && maps.Equal(epochs, t.epochs) && len(finished) > 0 && maps.Equal(finished, t.expected) &&
+		s.MaySkipPointAfter(t.pointAt)
 }
 
 // RestorePointError returns why the last scheduled restore point was skipped, or an empty string.

@@ -400,7 +400,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Observer: pg.Observer, Configurator: pg.Configurator, Replayer: pg.Replayer, Slots: pg.Slots,
 		Recorder: n.pg.State, Shutdown: n.pg.Host, TerminateWALSenders: n.pg.Host.Postmaster.TerminateWALSenders,
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,
-		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.Disks,
+		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.CheckDisks,
 		ProbeAsClient: pg.Observer.ProbeAsClient, ReadActivity: n.pg.Monitor.ReadActivity,
 		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusjob.AddressInvalidator{

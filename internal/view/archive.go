@@ -10,7 +10,7 @@ import (
 // Archive is the state of a group's WAL archive.
 type Archive struct {
 	Behind  *int64    `json:"behind,omitempty"` // bytes of WAL that are not archived; nil: unknown
-	Until   time.Time `json:"until,omitzero"`   // when its newest WAL was written
+	Until   time.Time `json:"until,omitzero"`   // the time of its last transaction
 	Backups bool      `json:"backups"`          // Matriarch takes the backups, so From and To are known.
 	From    time.Time `json:"recoverable_from,omitzero"`
 	To      time.Time `json:"recoverable_to,omitzero"` // zero until WAL after From is archived

@@ -42,10 +42,21 @@ func (m Metadata) Verdict() string {
 	return "in sync"
 }
 
-// failsQueries reports whether the Raft leader has found a defect that makes the distributed queries of clients fail.
-func (m Metadata) failsQueries() bool {
-	return slices.ContainsFunc(m.Problems, plan.Finding.FailsQueries) ||
-		slices.ContainsFunc(m.Rows, func(r citus.Report) bool { return r.Misroutes })
+// listFailingDatabases returns the databases in which the Raft leader has found a defect that makes the distributed
+// queries of clients fail.
+func (m Metadata) listFailingDatabases() (names []string) {
+	for _, problem := range m.Problems {
+		if problem.FailsQueries() {
+			names = append(names, problem.Database)
+		}
+	}
+	for _, report := range m.Rows {
+		if report.Misroutes {
+			names = append(names, report.Database)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // ContradictsMetadata reports whether queries fail although the Raft leader has found the Citus metadata in sync. The

@@ -117,13 +117,16 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 			isListed[problem], predicate = true, " refuses shared row locks to prevent a wraparound"
 		case c.Is(fsm.UnmanagedSlotIdle) && isEndangering(r, c.Slot()):
 			continue
+		case problem == problemDatabaseFails || f.isOnlyDatabaseReadOnly(m, r, c):
+			f.addDatabaseFault(m, r, c)
+			continue
 		case problem == ProblemReadOnly && !c.Is(fsm.ReadOnlyByDatabase) && f.hasProvedWrites(m, r):
-			problem, predicate = "bad-setting", " is read-only by default, but its managed databases accept writes"
+			problem, predicate = "bad-setting", " is read-only by default, but a managed database accepts writes"
 		case problem == ProblemReadOnly && m.Role == RolePrimary:
 			detail = readOnlyEffect + detail
 			// A database that Matriarch does not manage may be read-only on purpose.
 			databases := f.st.State.Cluster.Settings.Databases
-			if m.Silent || c.Is(fsm.ReadOnlyByDatabase) && !slices.Contains(databases, c.ReadOnlyDatabase()) {
+			if m.Silent || c.Is(fsm.ReadOnlyByDatabase) && !slices.Contains(databases, c.Database()) {
 				problem = "bad-setting"
 			}
 		case c.Is(fsm.ReadOnlyByDatabase) || c.Code == fsm.ReadOnlyByRole:
@@ -141,7 +144,7 @@ func (f *problemFinder) checkConditions(m Member, r fsm.Report) {
 	}
 }
 
-// hasProvedWrites reports whether m is a primary whose latest client probe has written to every managed database. It is
+// hasProvedWrites reports whether m is a primary whose latest client probe has found a writable managed database. It is
 // false if no database is managed, because the probe then does not know the databases of the applications.
 func (f *problemFinder) hasProvedWrites(m Member, r fsm.Report) bool {
 	s, failure := f.st.State, r.Clients.Failure

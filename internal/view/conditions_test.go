@@ -126,7 +126,7 @@ func TestReadOnlyDefaultIsAWarningIfDatabasesAcceptWrites(t *testing.T) {
 		st := statusWith(set)
 		text := problemOf(st, "bad-setting").Text
 		require.False(t, slices.ContainsFunc(view.NewCluster(st).Problems, view.Problem.FailsCheck), source)
-		require.Contains(t, text, "accept writes", source)
+		require.Contains(t, text, "accepts writes", source)
 		require.NotContains(t, text, "cannot write", source)
 		for name, removeProof := range map[string]edit{
 			"no probe":            editPrimary(func(r *fsm.Report) { r.Clients = fsm.ClientProbe{} }),
@@ -157,4 +157,17 @@ func TestUnknownStateMakesNoClaimAboutStreaming(t *testing.T) {
 	require.Contains(t, got.Text, "may not be streaming", got)
 	require.Contains(t, got.Text, "wrong CRC")
 	require.Contains(t, got.Next, "matriarch reinit work1-1")
+}
+
+func TestReadOnlyDatabaseStopsTheGroupOnlyIfItIsTheLast(t *testing.T) {
+	readOnly := editPrimary(func(r *fsm.Report) {
+		r.Conditions.Add(fsm.ReadOnlyByDatabase.With("app"), fsm.DatabaseFails.With("app", "could not write"))
+	})
+	addDatabase := func(st *view.Status) { st.State.Cluster.Settings.Databases = []string{"app", "shop"} }
+	problems := view.NewCluster(statusWith(readOnly, addDatabase)).Problems
+	require.Len(t, problems, 1)
+	require.Contains(t, problems[0].Text, "database app fails")
+	require.Contains(t, problems[0].Next, `ALTER DATABASE "app" RESET`)
+	require.False(t, problems[0].FailsCheck())
+	require.True(t, problemOf(statusWith(readOnly), "read-only").FailsCheck())
 }

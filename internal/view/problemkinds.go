@@ -23,6 +23,7 @@ const (
 	problemPrimaryUnhealthy   ProblemCode = "primary-unhealthy"
 	problemPrimaryOpening     ProblemCode = "primary-opening"
 	problemClientsFail        ProblemCode = "clients-fail"
+	problemDatabaseFails      ProblemCode = "database-fails"
 	problemCitusVersion       ProblemCode = "citus-version"
 	problemTwoPrimaries       ProblemCode = "two-primaries"
 	problemWraparound         ProblemCode = "wraparound"
@@ -393,6 +394,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		{
 			"login", Note, "node-warning", "repairs its own roles, and restarts nothing",
 			NextStep{Command: "matriarch status " + node},
+		},
+		{
+			problemDatabaseFails, Note, "clients-fail", "serves the other databases, and keeps probing this one",
+			NextStep{"remove the cause of the error", "matriarch runbook clients-fail"},
 		},
 		{
 			"logins-blocked", Note, "clients-fail",

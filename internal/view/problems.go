@@ -262,7 +262,11 @@ func (f *problemFinder) checkCitus() {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:
 		f.addForCluster("citus-metadata", "Citus metadata has not been checked yet")
-	case md.failsQueries() && hasCoordinator:
+	case len(md.listFailingDatabases()) > 0 && len(md.listFailingDatabases()) < len(md.Rows) && hasCoordinator:
+		p := f.add(problemDatabaseFails, 0, coordinator.Name, "distributed queries fail in %s",
+			strings.Join(md.listFailingDatabases(), ", ")).withDetail(md.Error)
+		p.Step = NextStep{Command: "matriarch citus status"}
+	case len(md.listFailingDatabases()) > 0 && hasCoordinator:
 		p := f.add(problemClientsFail, 0, coordinator.Name, "distributed queries fail").
 			withDetail(strings.Join(append(slices.Clone(md.Differences), md.Error), "; "))
 		p.Reaction = "keeps checking the Citus metadata, and does not fail over"

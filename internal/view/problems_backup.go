@@ -13,8 +13,7 @@ import (
 )
 
 const (
-	maxBackupAge    = 36 * time.Hour // as in the alert MatriarchNoBackup
-	maxMissedPoints = 3              // A switchover or high load can cause one or two restore points to be skipped.
+	maxBackupAge = 36 * time.Hour // as in the alert MatriarchNoBackup
 )
 
 // checkArchive adds the problems of a group's WAL archive: unusable repositories, missing segments, and timelines that
@@ -150,7 +149,7 @@ func (f *problemFinder) checkRestorePoints() {
 			since = r.Ended
 		}
 	}
-	if age := f.st.At.Sub(since); age > maxMissedPoints*every {
+	if age := f.st.At.Sub(since); age > fsm.MaxMissedPoints*every {
 		p := f.addForCluster("no-restore-point", "no restore point for %s, so %s: %s", Span(age), effect,
 			f.st.RestorePointError)
 		p.Since = since

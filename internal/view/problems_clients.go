@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"slices"
 
 	"matriarch/fsm"
@@ -43,4 +44,29 @@ func (f *problemFinder) addProbeFailure(g fsm.GroupID, failure fsm.ProbeFailure)
 	primary := f.st.State.Name(f.st.State.Groups[g].Lease.Holder)
 	f.add(problemClientsFail, g, primary, "a test client fails on %s", primary).
 		withDetail(wording.ProbeFailure(failure))
+}
+
+// isOnlyDatabaseReadOnly reports whether c says that a managed database of the primary m is read-only, although others
+// accept writes.
+func (f *problemFinder) isOnlyDatabaseReadOnly(m Member, r fsm.Report, c fsm.Condition) bool {
+	databases := f.st.State.Cluster.Settings.Databases
+	return c.Is(fsm.ReadOnlyByDatabase) && slices.Contains(databases, c.Database()) && f.hasProvedWrites(m, r) &&
+		slices.ContainsFunc(databases, func(database string) bool {
+			return !slices.Contains(r.Conditions, fsm.ReadOnlyByDatabase.With(database))
+		})
+}
+
+// addDatabaseFault adds the problem for a primary's condition that concerns a single database. The condition
+// ReadOnlyByDatabase has the better advice, so it replaces the client probe's failure in that database.
+func (f *problemFinder) addDatabaseFault(m Member, r fsm.Report, c fsm.Condition) {
+	isRepeated := c.Is(fsm.DatabaseFails) && slices.Contains(r.Conditions, fsm.ReadOnlyByDatabase.With(c.Database()))
+	if m.Role != RolePrimary || m.Silent || isRepeated {
+		return
+	}
+	subject := "several databases fail"
+	if c.Database() != "" {
+		subject = "database " + c.Database() + " fails"
+	}
+	p := f.addForMember(m, problemDatabaseFails, "%s on %s", subject, m.Name).withDetail(c.String())
+	p.Step = cmp.Or(NextStep{Advice: c.Advise(m.Name)}, p.Step)
 }

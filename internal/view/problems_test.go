@@ -199,6 +199,12 @@ var problemCases = []struct {
 		statusWith(editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.StandbySlow.With("work1-1")) })),
 	},
 	{
+		"database-fails", "database shop fails on work1-2: could not log in", 0,
+		statusWith(editPrimary(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.DatabaseFails.With("shop", "could not log in"))
+		})),
+	},
+	{
 		"logins-blocked", "work1-2: the session with process ID 7 (guest app) blocks logins with its locks", 0,
 		statusWith(editPrimary(func(r *fsm.Report) {
 			r.Conditions.Add(fsm.LoginsBlocked.With(7, "guest app", false))

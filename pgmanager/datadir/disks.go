@@ -52,13 +52,41 @@ func (d *Dir) Disks() (out []fsm.Disk) {
 	return out
 }
 
+// testFile is the file in pg_wal that CheckDisks overwrites. Its dot hides it from pg_ls_waldir.
+const testFile = ".matriarch-disk-check"
+
+// CheckDisks is like Disks. If writes is set, it also flushes one block to the disk of pg_wal, as a commit would.
+func (d *Dir) CheckDisks(writes bool) []fsm.Disk {
+	disks := d.Disks()
+	if !writes || len(disks) == 0 {
+		return disks
+	}
+	d.checkedDisk.Store(d.walDisk.Load())
+	defer d.checkedDisk.Store(0)
+	err := d.Host.Account.Do(func() error { return overwriteBlock(d.Host.WALPath(testFile)) })
+	if errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS) { // Other errors may concern only this file.
+		disks[len(disks)-1].Errno = ErrnoName(err)
+	}
+	return disks
+}
+
+func overwriteBlock(path string) error {
+	const flags = unix.O_WRONLY | unix.O_CREAT | unix.O_DSYNC | unix.O_NOFOLLOW | unix.O_NONBLOCK | unix.O_CLOEXEC
+	fd, err := unix.Open(path, flags, 0o640) // A backup may read the data directory through its group.
+	if err != nil {
+		return err
+	}
+	_, err = unix.Pwrite(fd, make([]byte, os.Getpagesize()), 0)
+	return errors.Join(err, unix.Close(fd))
+}
+
 // DataDisk returns the device on which the last call of Disks has found the data directory. It never blocks.
 func (d *Dir) DataDisk() blockdev.Device { return blockdev.Device(d.dataDisk.Load()) }
 
 // WALDisk is like DataDisk, for pg_wal.
 func (d *Dir) WALDisk() blockdev.Device { return blockdev.Device(d.walDisk.Load()) }
 
-// CheckedDisk returns the device that a running call of Disks is examining, or 0. It never blocks.
+// CheckedDisk returns the device that a running call of Disks or CheckDisks is examining, or 0. It never blocks.
 func (d *Dir) CheckedDisk() blockdev.Device { return blockdev.Device(d.checkedDisk.Load()) }
 
 // ErrnoName returns the name of the errno that err wraps, such as "ENOSPC", or "" if there is none.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"slices"
 	"strconv"
@@ -96,8 +97,11 @@ func (s *Sessions) ConnectTo(ctx context.Context, server Upstream, edits ...func
 //
 // The session logs in as pgformat.ManagerRole. Citus connects to other nodes as the session's role and sends none of
 // the session's settings, and only that role has a safe search_path of its own.
-func (s *Sessions) ConnectToDatabase(ctx context.Context, database string) (*pgx.Conn, error) {
-	return s.Connect(ctx, func(cfg *pgx.ConnConfig) { cfg.User, cfg.Database = pgformat.ManagerRole, database })
+func (s *Sessions) ConnectToDatabase(
+	ctx context.Context, database string, edits ...func(*pgx.ConnConfig),
+) (*pgx.Conn, error) {
+	asManager := func(cfg *pgx.ConnConfig) { cfg.User, cfg.Database = pgformat.ManagerRole, database }
+	return s.Connect(ctx, append(slices.Clip(edits), asManager)...)
 }
 
 // ConnectAsClient opens a session of pgformat.ProbeRole in a database of the local server, over TCP. The session gets
@@ -326,6 +330,20 @@ func (s *Sessions) WithConn(ctx context.Context, action string, f func(*pgx.Conn
 	return errutil.Wrap(err, "could not %s", action)
 }
 
+// WithQuietConn is like WithConn, for periodic checks, whose statements are not logged. The function f must call
+// pgxutil.ResumeLogging before it changes anything.
+func (s *Sessions) WithQuietConn(ctx context.Context, action string, f func(*pgx.Conn) error) error {
+	c, release, err := s.borrowAnd(ctx, pgxutil.SuspendLogging)
+	if err == nil {
+		err = f(c)
+		release(err)
+	}
+	return errutil.Wrap(err, "could not %s", action)
+}
+
+// Quiet configures a session that changes nothing, so that its statements are not logged.
+func Quiet(cfg *pgx.ConnConfig) { maps.Copy(cfg.RuntimeParams, pgxutil.QuietSettings) }
+
 // Exec runs one SQL statement as superuser on the local server and discards its result. An error is prefixed with
 // "could not" and action.
 func (s *Sessions) Exec(ctx context.Context, action, sql string, args ...any) error {
@@ -345,6 +363,24 @@ type spareSession struct {
 // Borrow returns a superuser session on the local server, reusing the cached idle session if there is one. The caller
 // must release the session by calling the returned function with its last error, or with nil.
 func (s *Sessions) Borrow(ctx context.Context) (*pgx.Conn, func(error), error) {
+	return s.borrowAnd(ctx, pgxutil.ResumeLogging)
+}
+
+func (s *Sessions) borrowAnd(
+	ctx context.Context, setLogging func(context.Context, *pgx.Conn) error,
+) (*pgx.Conn, func(error), error) {
+	c, release, err := s.takeSession(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := setLogging(ctx, c); err != nil {
+		release(err)
+		return nil, nil, err
+	}
+	return c, release, nil
+}
+
+func (s *Sessions) takeSession(ctx context.Context) (*pgx.Conn, func(error), error) {
 	pid, _ := s.Host.Postmaster.Running()
 	select {
 	case idle := <-s.spare:
@@ -472,8 +508,10 @@ func (s *MonitoringSession) Drop() {
 }
 
 // InDatabase runs f in a new superuser session in the given local database. An error is prefixed with action.
-func (s *Sessions) InDatabase(ctx context.Context, action, database string, f func(*pgx.Conn) error) error {
-	c, err := s.ConnectToDatabase(ctx, database)
+func (s *Sessions) InDatabase(
+	ctx context.Context, action, database string, f func(*pgx.Conn) error, edits ...func(*pgx.ConnConfig),
+) error {
+	c, err := s.ConnectToDatabase(ctx, database, edits...)
 	if err == nil {
 		defer pgxutil.Close(c)
 		err = f(c)

@@ -43,6 +43,16 @@ func (h HBA) FindLockout(databases []string) fsm.Condition {
 	return fsm.Condition{}
 }
 
+// DescribeLockout is like FindLockout, but reports the fault of a single database if another one admits clients.
+func (h HBA) DescribeLockout(databases []string) fsm.Condition {
+	lockout := h.FindLockout(databases)
+	isLockedOut := func(database string) bool { return h.FindLockout([]string{database}).Code != "" }
+	if lockout.Code == "" || !slices.ContainsFunc(databases, func(d string) bool { return !isLockedOut(d) }) {
+		return lockout
+	}
+	return fsm.DatabaseFails.With(databases[slices.IndexFunc(databases, isLockedOut)], lockout.String())
+}
+
 // findDatabaseLockout is FindLockout for one database, or for any database if the name is empty.
 func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 	var rejecting []Rule

@@ -166,7 +166,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 		_, err := p.Server.MarkWAL(p.Ctx())
 		p.Must(err)
 		p.Monitor.Probe(p.Ctx(), true, func() {})
-		if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
+		if f := p.ClientProbe.Run(p.Ctx(), "postgres", true, pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
 			t.Fatalf("the client probe failed: %+v", f)
 		}
 		s, err := p.WAL.Summarize(p.Ctx())
@@ -186,7 +186,7 @@ func TestSummarizeWALFindsLastCommit(t *testing.T) {
 	p.StartUnmanaged("-c", "wal_level=replica", "-c", "hba_file="+hba)
 	p.SQL("INSERT INTO public.t VALUES (3)")
 	after := p.Observe().Position
-	if f := p.ClientProbe.Run(p.Ctx(), "postgres", pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
+	if f := p.ClientProbe.Run(p.Ctx(), "postgres", true, pgformat.Passwords, func(fsm.ProbeStep) {}); !f.IsZero() {
 		t.Fatalf("the client probe failed: %+v", f)
 	}
 	s, err = p.WAL.Summarize(p.Ctx())

@@ -115,7 +115,7 @@ func (a *AccessRules) write(template *pgformat.HBA, policy failurePolicy) (chang
 	ident := pgformat.RenderIdent(a.host.Superuser, a.host.ReplicationUser, accounts, identMaps)
 	identChanged, identErr := a.host.UpdateRunFile(a.host.IdentFile(), ident, host.PostgresReadable)
 
-	lockout := hba.FindLockout(*cmp.Or(a.databases.Load(), new([]string)))
+	lockout := hba.DescribeLockout(*cmp.Or(a.databases.Load(), new([]string)))
 	if adopted.HBAFile != "" { // The server does not read the generated files before its next start.
 		mapProblems = nil
 		changed, adoptedErr = a.files.writeAdoptedBlock(adopted, hba, keepsOriginal)
@@ -301,14 +301,14 @@ func (a *AccessRules) Maintain(ctx context.Context) error {
 	if changed {
 		err = errors.Join(err, a.host.Postmaster.SendSIGHUP(pid))
 	}
-	return errors.Join(retryErr, err, a.sessions.WithConn(ctx, "check the access rules", func(c *pgx.Conn) error {
-		err := a.check(ctx, c, pid, policy)
-		if errors.Is(err, errRuleFailing) {
-			a.failedLastCheck.Store(true)
-			return nil
-		}
-		return err
-	}))
+	checkErr := a.sessions.WithQuietConn(ctx, "check the access rules", func(c *pgx.Conn) error {
+		return a.check(ctx, c, pid, policy)
+	})
+	if errors.Is(checkErr, errRuleFailing) {
+		a.failedLastCheck.Store(true)
+		checkErr = nil
+	}
+	return errors.Join(retryErr, err, checkErr)
 }
 
 // retryRefusedRules retests each pg_hba.conf line that PostgreSQL has refused, by starting a temporary server with the

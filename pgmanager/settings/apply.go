@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -236,6 +237,9 @@ func ResetParameters(ctx context.Context, h *host.Host, c *pgx.Conn, names []str
 		return nil
 	}
 	h.Log.Warn("resetting parameters that were set with ALTER SYSTEM", "settings", names, "reason", why)
+	if err := pgxutil.ResumeLogging(ctx, c); err != nil {
+		return err
+	}
 	for _, name := range names {
 		if _, err := c.Exec(ctx, "ALTER SYSTEM RESET "+name); err != nil {
 			return fmt.Errorf("could not reset parameter %s: %w", name, err)

@@ -34,12 +34,17 @@ type Auditor struct {
 	sources     sources   // from the last observation
 	hasChanged  bool      // sources has changed since the last audit
 	readOnly    readOnlyWatch
+	audited     auditInputs // as of the last periodic audit
+	auditedAt   time.Time
 
 	dataDirFault atomic.Pointer[fsm.Condition] // the last result of RecheckDataDir
 }
 
 const (
 	auditEvery = 20 // observations
+	// maxAuditAge is the time after which an audit is repeated although its inputs have not changed. It finds what
+	// PostgreSQL does not show, such as a library that was removed.
+	maxAuditAge = 5 * time.Minute
 	// auditDelay is how long audits pause after a standby has lost its upstream. An audit would slow down the failover
 	// for which clients are waiting.
 	auditDelay = 2 * time.Second
@@ -139,17 +144,36 @@ func (a *Auditor) readCatalogs(
 	a.hasChanged = a.hasChanged || !current.equal(a.sources)
 	a.sources = current
 	wasStale := a.Applier.reloaded.Load()
-	if a.isDue(hasUpstream, time.Now()) {
+	if a.isDue(hasUpstream, time.Now()) && (wasStale || a.hasChanged || a.mayHaveNewFindings(ctx, conn)) {
 		if err := a.refresh(ctx, conn, inRecovery); err != nil {
 			a.Applier.reloaded.CompareAndSwap(false, wasStale)
+			a.audited = auditInputs{}
 			return err
 		}
-		a.hasChanged = false
+		a.hasChanged, a.auditedAt = false, time.Now()
 	}
 	if inRecovery {
 		return nil
 	}
 	return a.readOnly.update(ctx, conn, loadedAt)
+}
+
+// auditInputs changes whenever a catalog or a configuration file may have changed.
+type auditInputs struct {
+	snapshot string // Every commit changes it, also on a standby.
+	files    string // a digest of all settings in the files
+}
+
+const auditInputsSQL = `SELECT pg_current_snapshot()::text,
+	(SELECT sha256(string_agg(textsend(f::text), ''))::text FROM pg_show_all_file_settings() f)`
+
+// mayHaveNewFindings reports whether a periodic audit is worth its cost, which grows with the databases and roles. A
+// server with findings is always audited, because an operator is waiting for the effect of a repair.
+func (a *Auditor) mayHaveNewFindings(ctx context.Context, conn *pgx.Conn) bool {
+	previous := a.audited
+	err := conn.QueryRow(ctx, auditInputsSQL).Scan(&a.audited.snapshot, &a.audited.files)
+	a.RecheckDataDir()
+	return err != nil || a.audited != previous || len(a.last.Conditions) > 0 || time.Since(a.auditedAt) > maxAuditAge
 }
 
 // OnNewSession clears the auditor's record of when the standby lost its upstream, which postpones checks for a short

@@ -200,9 +200,9 @@ func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (baseBa
 	return msg, nil
 }
 
-// Probe simulates the health check, which flushes WAL on a primary. The WAL record itself is omitted, because it
+// Probe simulates the health check, which may flush WAL. The WAL record itself is omitted, because it
 // affects no check.
-func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm.HealthCheck {
+func (h executor) Probe(ctx context.Context, flushesWAL bool, connected func()) fsm.HealthCheck {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return fsm.HealthCheck{Failed: true, Text: err.Error()}
 	}
@@ -215,7 +215,7 @@ func (h executor) Probe(ctx context.Context, primary bool, connected func()) fsm
 	connected()
 	h.g.pass()
 	h.s.w.mu.Lock()
-	if primary {
+	if flushesWAL {
 		err = p.awaitFlush(ctx) // The backend remains blocked after the caller times out.
 	}
 	if err != nil {
@@ -241,12 +241,12 @@ func (h executor) awaitDisk(ctx context.Context) error {
 }
 
 // Disks reports only a disk that is short of space. It blocks while the data disk hangs.
-func (h executor) Disks() []fsm.Disk {
+func (h executor) Disks(writes bool) []fsm.Disk {
 	h.g.pass()
 	h.s.w.mu.Lock()
 	hung, usage := h.s.m.hung, h.s.m.diskUsage
 	h.s.w.mu.Unlock()
-	if hung != nil && hung.allFiles {
+	if hung != nil && (hung.allFiles || writes) {
 		<-hung.done
 	}
 	h.g.pass()

@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 )
 
 const (
@@ -27,7 +28,7 @@ var sampleSQL string
 // Measure takes a sample of a running primary or standby. It needs no transaction ID, and may block if a disk hangs.
 func Measure(ctx context.Context, pg *pgmanager.Instance) (s Sample, err error) {
 	// A promotion may be waiting for the cached session, so the query gets a session of its own.
-	c, err := pg.Sessions.Connect(ctx)
+	c, err := pg.Sessions.Connect(ctx, host.Quiet)
 	if err != nil {
 		return s, err
 	}

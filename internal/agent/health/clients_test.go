@@ -2,11 +2,15 @@ package health
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 )
@@ -17,11 +21,13 @@ var (
 	probeSuccess = fsm.ClientProbe{Epoch: firstEpoch}
 )
 
+type fakeProbe = func(ctx context.Context, database string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure
+
 // clientFixture is a running ClientProber whose probes are fake.
 type clientFixture struct {
 	*ClientProber
 	t      *testing.T
-	probe  atomic.Pointer[ClientProbeFunc] // If it is nil, probes succeed.
+	probe  atomic.Pointer[fakeProbe] // If it is nil, probes succeed.
 	probes atomic.Int32
 }
 
@@ -30,13 +36,13 @@ func withClientProber(t *testing.T, body func(*clientFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &clientFixture{t: t}
 		f.ClientProber = NewClientProber(
-			func(ctx context.Context, database string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
+			func(ctx context.Context, database string, _ bool, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
 				f.probes.Add(1)
 				if probe := f.probe.Load(); probe != nil {
 					return (*probe)(ctx, database, onStep)
 				}
 				return fsm.ProbeFailure{}
-			}, func() {}, slog.New(slog.DiscardHandler))
+			}, func() bool { return false }, func() {}, slog.New(slog.DiscardHandler))
 		go f.Run(t.Context())
 		f.expectAfter(time.Minute, fsm.ClientProbe{})
 		f.SetTarget(firstTarget)
@@ -45,7 +51,7 @@ func withClientProber(t *testing.T, body func(*clientFixture)) {
 	})
 }
 
-func (f *clientFixture) setProbe(probe ClientProbeFunc) { f.probe.Store(&probe) }
+func (f *clientFixture) setProbe(probe fakeProbe) { f.probe.Store(&probe) }
 
 // failWith makes the probes of the failures' databases fail.
 func (f *clientFixture) failWith(failures ...fsm.ProbeFailure) {
@@ -68,48 +74,135 @@ func (f *clientFixture) expectAfter(d time.Duration, want fsm.ClientProbe) {
 	}
 }
 
-func TestLastingProbeFailureIsReported(t *testing.T) {
-	withClientProber(t, func(f *clientFixture) {
-		worker := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWorkers, Worker: 2, Error: "no route"}
-		local := fsm.ProbeFailure{Database: "web", Step: fsm.ProbeLogin, Error: "an error that is in no list"}
-		f.failWith(worker)
-		f.expectAfter(clientProbeInterval+failureDelay/2, probeSuccess)
-		f.expectAfter(failureDelay, fsm.ClientProbe{Epoch: firstEpoch, Failure: worker})
-		f.failWith(worker, local)
-		f.expectAfter(time.Hour, fsm.ClientProbe{Epoch: firstEpoch, Failure: local})
-		f.failWith()
-		f.expectAfter(clientProbeInterval, probeSuccess)
-	})
+// setDatabases gives the prober a target with the databases db0, db1 and so on.
+func (f *clientFixture) setDatabases(count int) {
+	target := ClientTarget{Epoch: firstEpoch, Postmaster: 1}
+	for i := range count {
+		target.Databases = append(target.Databases, fmt.Sprint("db", i))
+	}
+	f.SetTarget(target)
 }
 
-func TestHangingClientProbeIsReportedAndNotRepeated(t *testing.T) {
-	withClientProber(t, func(f *clientFixture) {
-		release, before := make(chan struct{}), f.probes.Load()
-		f.setProbe(func(_ context.Context, _ string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
-			onStep(fsm.ProbeWrite)
-			<-release
+// failUnless makes the probes of all databases but the working ones fail at a step.
+func (f *clientFixture) failUnless(step fsm.ProbeStep, working ...string) {
+	f.setProbe(func(_ context.Context, database string, _ func(fsm.ProbeStep)) fsm.ProbeFailure {
+		if slices.Contains(working, database) {
 			return fsm.ProbeFailure{}
-		})
-		hangs := fsm.ClientProbe{Epoch: firstEpoch, Failure: fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWrite}}
-		f.expectAfter(clientProbeInterval+clientProbeTimeout, hangs)
-		f.expectAfter(time.Hour, hangs)
-		if n := f.probes.Load() - before; n != 1 {
-			t.Errorf("%d probes were started, want 1", n)
 		}
-		close(release)
-		f.expectAfter(0, probeSuccess)
+		return fsm.ProbeFailure{Database: database, Step: step, Error: "refused"}
 	})
 }
 
-func TestOldSuccessProvesNothing(t *testing.T) {
-	withClientProber(t, func(f *clientFixture) {
-		// No single database reaches its timeout, but the first slow round ends after maxSuccessAge.
-		f.setProbe(func(context.Context, string, func(fsm.ProbeStep)) fsm.ProbeFailure {
-			time.Sleep(clientProbeTimeout - time.Second)
-			return fsm.ProbeFailure{}
+// hangIn makes the probes of some databases hang until release is called.
+func (f *clientFixture) hangIn(hangs func(database string) bool) (hanging *atomic.Int32, release func()) {
+	ctx, release := context.WithCancel(f.t.Context())
+	hanging = new(atomic.Int32)
+	f.setProbe(func(_ context.Context, database string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
+		if hangs(database) && ctx.Err() == nil {
+			onStep(fsm.ProbeWrite)
+			hanging.Add(1)
+			<-ctx.Done()
+		}
+		return fsm.ProbeFailure{}
+	})
+	return hanging, release
+}
+
+func (f *clientFixture) expectSuccessFor(d time.Duration) {
+	f.t.Helper()
+	for range d / (250 * time.Millisecond) {
+		f.expectAfter(250*time.Millisecond, probeSuccess)
+	}
+}
+
+func (f *clientFixture) listFailing() (databases []string) {
+	for _, c := range f.ListFailingDatabases() {
+		databases = append(databases, c.Database())
+	}
+	return databases
+}
+
+func TestProbesDoNotGrowWithDatabases(t *testing.T) {
+	for _, count := range []int{1, 300} {
+		withClientProber(t, func(f *clientFixture) {
+			f.setDatabases(count)
+			f.expectAfter(0, probeSuccess)
+			before := f.probes.Load()
+			f.expectSuccessFor(10 * clientProbeInterval)
+			require.EqualValues(t, 10, f.probes.Load()-before, "%d databases", count)
 		})
-		f.expectAfter(maxSuccessAge+time.Millisecond, fsm.ClientProbe{})
-		f.expectAfter(time.Second, probeSuccess)
+	}
+}
+
+// TestFaultOfAllDatabasesShowsInTime begins each fault just after a success, which is the worst moment.
+func TestFaultOfAllDatabasesShowsInTime(t *testing.T) {
+	for _, count := range []int{1, 2, 300} {
+		for _, step := range []fsm.ProbeStep{fsm.ProbeLogin, fsm.ProbeWorkers, fsm.ProbeWrite} {
+			withClientProber(t, func(f *clientFixture) {
+				f.setDatabases(count)
+				f.expectAfter(0, probeSuccess)
+				f.failUnless(step)
+				hanging, repair := new(atomic.Int32), func() { f.failWith() }
+				if step == fsm.ProbeWrite {
+					hanging, repair = f.hangIn(func(string) bool { return true })
+				}
+				f.expectSuccessFor(clientProbeInterval + failureDelay/2)
+				time.Sleep(15*time.Second - clientProbeInterval - failureDelay/2)
+				failed := f.Result()
+				require.Equal(t, step, failed.Failure.Step, "%d databases", count)
+				f.expectAfter(time.Hour, failed)
+				require.LessOrEqual(t, int(hanging.Load()), maxHangingProbes+1)
+				repair()
+				f.expectAfter(maxRetryDelay, probeSuccess)
+				require.Empty(t, f.listFailing())
+			})
+		}
+	}
+}
+
+func TestFaultOfOneDatabaseIsItsOwn(t *testing.T) {
+	for _, faulty := range []string{"db0", "db1", "db29"} {
+		for _, hangs := range []bool{false, true} {
+			withClientProber(t, func(f *clientFixture) {
+				f.setDatabases(30)
+				f.expectAfter(0, probeSuccess)
+				f.failWith(fsm.ProbeFailure{Database: faulty, Step: fsm.ProbeLogin, Error: "closed"})
+				hanging, repair := new(atomic.Int32), func() { f.failWith() }
+				if hangs {
+					hanging, repair = f.hangIn(func(database string) bool { return database == faulty })
+				}
+				f.expectSuccessFor(70 * clientProbeInterval)
+				require.Equal(t, []string{faulty}, f.listFailing())
+				require.LessOrEqual(t, int(hanging.Load()), 1)
+				repair()
+				f.expectSuccessFor(clientProbeInterval)
+				require.Empty(t, f.listFailing())
+			})
+		}
+	}
+}
+
+func TestOneWorkingDatabaseProvesTheServer(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		f.failUnless(fsm.ProbeWrite, "db250")
+		f.setDatabases(300)
+		f.expectSuccessFor(time.Hour)
+		conditions := f.ListFailingDatabases()
+		require.Len(t, conditions, maxReportedDatabases+1)
+		require.Equal(t, fsm.MoreDatabasesFail.With(299-maxReportedDatabases), conditions[maxReportedDatabases])
+		f.failWith()
+		f.expectSuccessFor(clientProbeInterval)
+		require.Empty(t, f.listFailing())
+	})
+}
+
+func TestDatabasesThatHangDoNotStopTheProof(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		f.setDatabases(30)
+		f.expectAfter(0, probeSuccess)
+		hanging, _ := f.hangIn(func(database string) bool { return database != "db0" })
+		f.expectSuccessFor(time.Hour)
+		require.EqualValues(t, maxHangingProbes, hanging.Load())
 	})
 }
 
@@ -122,7 +215,7 @@ func TestNewTargetNeedsNewProof(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withClientProber(t, func(f *clientFixture) {
-				f.failWith(fsm.ProbeFailure{Database: "app", Step: fsm.ProbeLogin, Error: "starting"})
+				f.failUnless(fsm.ProbeLogin)
 				f.SetTarget(target)
 				f.expectAfter(failureDelay/2, fsm.ClientProbe{})
 				f.failWith()
@@ -137,21 +230,15 @@ func TestClientProberReportsWhetherAllDatabasesAreReadOnly(t *testing.T) {
 		app := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeWrite, Error: "read-only", IsDatabaseReadOnly: true}
 		web := fsm.ProbeFailure{Database: "web", Step: fsm.ProbeWrite, Error: "read-only", IsDatabaseReadOnly: true}
 		f.failWith(app)
-		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app})
-		f.failWith(web)
-		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: web})
+		f.expectAfter(time.Minute, probeSuccess)
 		f.failWith(app, web)
-		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: app, AllDatabasesAreReadOnly: true})
+		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: web, AllDatabasesAreReadOnly: true})
 
 		// A probe that hangs does not show that the databases are still read-only.
-		release := make(chan struct{})
-		f.setProbe(func(context.Context, string, func(fsm.ProbeStep)) fsm.ProbeFailure {
-			<-release
-			return fsm.ProbeFailure{}
-		})
-		timedOut := fsm.ProbeFailure{Database: "app", Step: fsm.ProbeLogin}
+		_, release := f.hangIn(func(string) bool { return true })
+		timedOut := fsm.ProbeFailure{Database: "web", Step: fsm.ProbeWrite}
 		f.expectAfter(time.Minute, fsm.ClientProbe{Epoch: firstEpoch, Failure: timedOut})
-		close(release)
+		release()
 		f.expectAfter(time.Minute, probeSuccess)
 
 		unmanaged := app

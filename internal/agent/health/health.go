@@ -45,11 +45,14 @@ type probeTarget struct {
 
 // Checker finds out whether PostgreSQL is unhealthy. All exported fields must be set.
 type Checker struct {
-	// Probe opens a new session, and calls onConnect once it is open. On a primary it then writes WAL and flushes it
-	// locally.
-	Probe func(ctx context.Context, isPrimary bool, onConnect func()) fsm.HealthCheck
-	// CheckDisks examines the file systems of the data directory and of pg_wal. It blocks if a file system hangs.
-	CheckDisks func() []fsm.Disk
+	// Probe opens a new session, and calls onConnect once it is open. If flushesWAL is set, it then writes WAL and
+	// flushes it locally.
+	Probe func(ctx context.Context, flushesWAL bool, onConnect func()) fsm.HealthCheck
+	// CheckDisks examines the file systems of the data directory and of pg_wal. If writes is set, it also flushes a
+	// block to the latter. It blocks if a file system hangs.
+	CheckDisks func(writes bool) []fsm.Disk
+	// DoubtsCommits reports whether the primary may be unable to commit. Only then does a probe write WAL.
+	DoubtsCommits func() bool
 	// ReadActivity returns the signs that a slow check makes progress. It must not block.
 	ReadActivity func() fsm.ServerActivity
 	// ServerStatus returns the status of the server that is to be probed.
@@ -62,7 +65,7 @@ type Checker struct {
 	Log      *slog.Logger
 
 	published atomic.Pointer[fsm.Condition]
-	slowAt    atomic.Pointer[time.Time] // when the disk of a primary's WAL was last found to be slow
+	slowAt    atomic.Pointer[time.Time] // when the disk was last found to be slow
 
 	// Only the goroutine of Run uses the remaining fields.
 	target      probeTarget
@@ -76,7 +79,7 @@ type Checker struct {
 	diskCheckBegan time.Time // zero unless a check of the disks is in progress
 
 	progress    progressTracker
-	slowFlushes int // the number of consecutive probes whose flush was slow
+	slowFlushes int // the number of consecutive checks of the disks that were slow
 	tracker     decide.HealthTracker
 	lastWarning string
 }
@@ -100,6 +103,7 @@ func (c *Checker) Run(ctx context.Context) {
 		case c.disks = <-c.diskResults:
 			began := c.diskCheckBegan
 			c.diskCheckBegan = time.Time{}
+			c.recordFlushTime(time.Since(began))
 			c.evaluate(began)
 		case <-time.After(wait):
 			c.evaluate(time.Now())
@@ -139,7 +143,8 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	}
 	if c.diskCheckBegan.IsZero() {
 		c.diskCheckBegan = now
-		go func() { c.diskResults <- c.CheckDisks() }()
+		isRunning := c.target.postmaster != 0 // Otherwise pg_wal may be replaced meanwhile.
+		go func() { c.diskResults <- c.CheckDisks(isRunning) }()
 	}
 	if c.target.postmaster == 0 || c.target.hasOrphanedChildren || len(c.probes) >= maxProbes {
 		return
@@ -153,11 +158,11 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	p := &probe{began: now, cancel: cancel}
 	c.probes = append(c.probes, p)
-	go c.runProbe(ctx, p, c.target.isPrimary)
+	go c.runProbe(ctx, p, c.target.isPrimary && c.DoubtsCommits())
 }
 
-func (c *Checker) runProbe(ctx context.Context, p *probe, isPrimary bool) {
-	p.result = c.Probe(ctx, isPrimary, func() { p.connectedAt.Store(new(time.Now())) })
+func (c *Checker) runProbe(ctx context.Context, p *probe, flushesWAL bool) {
+	p.result = c.Probe(ctx, flushesWAL, func() { p.connectedAt.Store(new(time.Now())) })
 	select {
 	case c.endedProbes <- p:
 	case <-ctx.Done():
@@ -181,15 +186,14 @@ func (c *Checker) onProbeEnded(p *probe) {
 	c.lastResult = p.result
 	if !p.result.Failed {
 		c.cancelProbes() // After a success, a probe that still hangs proves nothing.
-		c.recordFlushTime(p)
 	}
 	c.evaluate(p.began)
 }
 
-// recordFlushTime notes that a primary's disk is slow if two successful probes in a row have waited for it.
-func (c *Checker) recordFlushTime(p *probe) {
+// recordFlushTime notes that the disk is slow if two checks in a row have waited for it.
+func (c *Checker) recordFlushTime(took time.Duration) {
 	c.slowFlushes++
-	if at := p.connectedAt.Load(); !c.target.isPrimary || at == nil || time.Since(*at) < slowFlush {
+	if took < slowFlush {
 		c.slowFlushes = 0
 	}
 	if c.slowFlushes >= 2 {
@@ -273,7 +277,7 @@ func (c *Checker) Fault() fsm.Condition {
 	return fsm.Condition{}
 }
 
-// Slowness returns the condition fsm.DiskSlow if a primary's WAL flushes were recently slow, or the zero Condition.
+// Slowness returns the condition fsm.DiskSlow if flushes were recently slow, or the zero Condition.
 func (c *Checker) Slowness() fsm.Condition {
 	if at := c.slowAt.Load(); at != nil && time.Since(*at) < decide.SlownessLifetime {
 		return fsm.DiskSlow.With()

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/poll"
@@ -24,6 +26,8 @@ type fixture struct {
 	probes atomic.Int32
 	used   atomic.Int64 // the used bytes of a disk of 1 GB
 
+	isInDoubt atomic.Bool
+	flushes   atomic.Int32                                          // the probes that have written WAL
 	activity  atomic.Pointer[func(ticks uint64) fsm.ServerActivity] // The argument ticks grows with the time.
 	isFrozen  atomic.Bool
 	checkTime atomic.Int64 // how long the check of the disks takes, in nanoseconds
@@ -34,14 +38,18 @@ func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f, state := &fixture{t: t}, fsm.NewState()
 		f.Checker = &Checker{
-			Probe: func(ctx context.Context, _ bool, onConnect func()) fsm.HealthCheck {
+			Probe: func(ctx context.Context, flushesWAL bool, onConnect func()) fsm.HealthCheck {
 				f.probes.Add(1)
+				if flushesWAL {
+					f.flushes.Add(1)
+				}
 				if probe := f.probe.Load(); probe != nil {
 					return (*probe)(ctx, onConnect)
 				}
 				return fsm.HealthCheck{Connected: true}
 			},
-			CheckDisks: func() []fsm.Disk {
+			DoubtsCommits: f.isInDoubt.Load,
+			CheckDisks: func(bool) []fsm.Disk {
 				poll.Sleep(t.Context(), time.Duration(f.checkTime.Load()))
 				return []fsm.Disk{{Path: "/", Free: 1<<30 - f.used.Load(), Inodes: 1}}
 			},
@@ -176,5 +184,17 @@ func TestLogDescribesTheFault(t *testing.T) {
 	c.publish(fsm.FaultWALHangs.With(), fsm.Condition{})
 	if strings.Count(log.String(), "a WAL write is not completing") != 2 {
 		t.Error(log.String())
+	}
+}
+
+func TestOnlyAPrimaryInDoubtWritesWAL(t *testing.T) {
+	for _, isPrimary := range []bool{true, false} {
+		withChecker(t, isPrimary, func(f *fixture) {
+			time.Sleep(time.Minute)
+			require.Zero(t, f.flushes.Load())
+			f.isInDoubt.Store(true)
+			time.Sleep(time.Minute)
+			require.Equal(t, isPrimary, f.flushes.Load() > 0)
+		})
 	}
 }

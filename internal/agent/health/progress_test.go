@@ -82,13 +82,13 @@ func TestDiskCheckHangsOnlyWithoutProgress(t *testing.T) {
 
 func TestSlowFlushesAreReported(t *testing.T) {
 	withChecker(t, true, func(f *fixture) {
-		f.delayProbes(slowFlush / 2)
+		f.checkTime.Store(int64(slowFlush / 2))
 		f.expectNoFaultFor(time.Minute)
 		require.Zero(t, f.Slowness())
-		f.delayProbes(3 * time.Second)
+		f.checkTime.Store(int64(2 * slowFlush))
 		f.expectNoFaultFor(time.Minute)
 		require.Equal(t, fsm.DiskSlow.With(), f.Slowness())
-		f.delayProbes(0)
+		f.checkTime.Store(0)
 		f.expectNoFaultFor(time.Minute)
 		require.Zero(t, f.Slowness())
 	})

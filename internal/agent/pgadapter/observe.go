@@ -126,7 +126,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	archived, failing := ob.archive.Report()
 	out.Archived, out.IsReadOnly = archived, o.ReadOnly.AppliesToAll(t.Databases)
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
-	out.OldestWaitingCommit = o.OldestWaitingCommit
+	out.OldestWaitingCommit, out.Inserted = o.OldestWaitingCommit, o.InsertLSN
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
 	out.PG.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, memberSlots(t)), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
@@ -139,8 +139,10 @@ func isTryingToStream(n fsm.Node) bool {
 }
 
 // ProbeAsClient uses one database of the local primary as an application would. It is a health.ClientProbeFunc.
-func (ob *Observer) ProbeAsClient(ctx context.Context, database string, onStep func(fsm.ProbeStep)) fsm.ProbeFailure {
-	return ob.pg.ClientProbe.Run(ctx, database, pgformat.Security(ob.linkSecurity()), onStep)
+func (ob *Observer) ProbeAsClient(
+	ctx context.Context, database string, commits bool, onStep func(fsm.ProbeStep),
+) fsm.ProbeFailure {
+	return ob.pg.ClientProbe.Run(ctx, database, commits, pgformat.Security(ob.linkSecurity()), onStep)
 }
 
 func (ob *Observer) addStandbyFacts(

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/transport/rpc"
 )
 
@@ -32,13 +33,14 @@ const (
 const noDatabase = "3D000"
 
 // Monitor keeps the versions of Citus on the local server up to date. It reads them after each start and promotion, for
-// each request of an operator, when clients begin to fail, and otherwise once a minute.
+// each request of an operator, when clients begin to fail, and otherwise once a minute, in one database at a time.
 type Monitor struct {
 	env  *env.Env
 	pg   *pgmanager.Instance
 	wake poll.Signal
 
 	reading sync.Mutex // keeps an older result from replacing a newer one
+	turns   int        // the number of periodic reads; guarded by reading
 
 	mu        sync.Mutex
 	server    server // as the agent last saw it
@@ -87,13 +89,17 @@ func (m *Monitor) Versions(postmaster int, r fsm.Report, g fsm.Group) fsm.CitusV
 // Run reads the versions until ctx ends.
 func (m *Monitor) Run(ctx context.Context) error {
 	for wait := readInterval; m.pg.Host.Citus; {
+		scope := usedDatabases
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-m.wake:
 		case <-time.After(wait):
+			if wait == readInterval {
+				scope = nextDatabase
+			}
 		}
-		in, err := m.refresh(ctx, false)
+		in, err := m.refresh(ctx, scope)
 		if wait = readInterval; err != nil || in.IsMismatched() {
 			wait = retryInterval
 		}
@@ -105,8 +111,17 @@ func (m *Monitor) Run(ctx context.Context) error {
 }
 
 func (m *Monitor) readAll(ctx context.Context) (upgrade.Installation, error) {
-	return m.refresh(ctx, true)
+	return m.refresh(ctx, allDatabases)
 }
+
+// readScope selects the databases in which the extensions are read.
+type readScope int
+
+const (
+	allDatabases  readScope = iota // An operator has requested them.
+	usedDatabases                  // These are managed, or had the extension.
+	nextDatabase                   // The used databases take turns.
+)
 
 // serverSQL reads the versions of the library and the package, and the databases that accept connections. Linux marks
 // a mapped file as deleted once it has been replaced. A connection limit of -2 marks a partly dropped database.
@@ -120,7 +135,7 @@ const serverSQL = `SELECT coalesce(current_setting('citus.version', true), ''),
 // refresh reads the versions, and stores them for the report. It reads extensions only on a primary, and unless an
 // operator has requested it, only on a settled one. A session in a database starts Citus' maintenance daemon, which on
 // a future or new coordinator must not run before the Raft leader has corrected pg_dist_node.
-func (m *Monitor) refresh(ctx context.Context, isRequested bool) (in upgrade.Installation, err error) {
+func (m *Monitor) refresh(ctx context.Context, scope readScope) (in upgrade.Installation, err error) {
 	m.reading.Lock()
 	defer m.reading.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, versionReadTimeout)
@@ -132,24 +147,23 @@ func (m *Monitor) refresh(ctx context.Context, isRequested bool) (in upgrade.Ins
 	}
 	m.mu.Lock()
 	isSettled, isSearched := m.server.postmaster == pid && m.server.isSettled, m.searchPID == pid
+	isSamePackage := in.Package == m.last.Package
 	if m.lastPID == pid && databases != nil {
 		in.Extensions = m.last.Extensions
 	}
 	m.mu.Unlock()
 
-	readsExtensions := databases != nil && (isRequested || isSettled)
+	readsExtensions := databases != nil && (scope == allDatabases || isSettled)
 	if readsExtensions {
-		if managed := m.env.State().Cluster.Settings.Databases; isSearched && !isRequested {
-			databases = slices.DeleteFunc(databases, func(name string) bool {
-				return !slices.Contains(managed, name) &&
-					!slices.ContainsFunc(in.Extensions, func(e fsm.CitusExtension) bool { return e.Database == name })
-			})
+		if isSearched && scope != allDatabases {
+			databases = m.selectUsed(databases, in.Extensions)
 		}
-		in.Extensions = nil
-		for _, name := range databases { // One database that fails must not hide a mismatch in another.
-			found, readErr := m.readExtensions(ctx, name)
-			in.Extensions, err = append(in.Extensions, found...), errors.Join(err, readErr)
+		due := databases
+		if isSearched && scope == nextDatabase && isSamePackage && len(databases) > 0 {
+			m.turns++
+			due = []string{databases[m.turns%len(databases)]}
 		}
+		in.Extensions, err = m.rereadExtensions(ctx, databases, due, in.Extensions)
 	}
 	in.CitusVersions = in.WithExtensions(in.Extensions...)
 
@@ -162,11 +176,37 @@ func (m *Monitor) refresh(ctx context.Context, isRequested bool) (in upgrade.Ins
 	return in, err
 }
 
+// rereadExtensions returns the extensions of the databases, in their order. It reads those of the databases that are
+// due, and takes the others from known. One database that fails does not hide a mismatch in another.
+func (m *Monitor) rereadExtensions(
+	ctx context.Context, databases, due []string, known []fsm.CitusExtension,
+) (all []fsm.CitusExtension, err error) {
+	for _, name := range databases {
+		found := slices.DeleteFunc(slices.Clone(known), func(e fsm.CitusExtension) bool { return e.Database != name })
+		if slices.Contains(due, name) {
+			var readErr error
+			found, readErr = m.readExtensions(ctx, name)
+			err = errors.Join(err, readErr)
+		}
+		all = append(all, found...)
+	}
+	return all, err
+}
+
+// selectUsed returns those of the databases that are managed, or that have one of the extensions.
+func (m *Monitor) selectUsed(databases []string, extensions []fsm.CitusExtension) []string {
+	managed := m.env.State().Cluster.Settings.Databases
+	return slices.DeleteFunc(databases, func(name string) bool {
+		return !slices.Contains(managed, name) &&
+			!slices.ContainsFunc(extensions, func(e fsm.CitusExtension) bool { return e.Database == name })
+	})
+}
+
 // readServer returns the versions of the library and the package. On a primary it also returns the databases, the
 // managed ones first.
 func (m *Monitor) readServer(ctx context.Context) (in upgrade.Installation, databases []string, err error) {
 	var isStandby bool
-	err = m.pg.Sessions.WithConn(ctx, "read the versions of Citus", func(c *pgx.Conn) error {
+	err = m.pg.Sessions.WithQuietConn(ctx, "read the versions of Citus", func(c *pgx.Conn) error {
 		return c.QueryRow(ctx, serverSQL).Scan(&in.Library, &in.Package, &in.IsLibraryReplaced, &isStandby, &databases)
 	})
 	switch {
@@ -196,13 +236,15 @@ func (m *Monitor) readExtensions(ctx context.Context, database string) (found []
 			return []any{&e.Database, &e.Name, &e.Version, &e.Available}
 		}, sql)
 		return err
-	})
+	}, host.Quiet)
 	if pgxutil.State(err) == noDatabase { // The database has just been dropped.
 		return nil, nil
 	}
 	return found, err
 }
 
-func (m *Monitor) inDatabase(ctx context.Context, action, database string, f func(*pgx.Conn) error) error {
-	return m.pg.Sessions.InDatabase(ctx, fmt.Sprintf("%s in database %s", action, database), database, f)
+func (m *Monitor) inDatabase(
+	ctx context.Context, action, database string, f func(*pgx.Conn) error, edits ...func(*pgx.ConnConfig),
+) error {
+	return m.pg.Sessions.InDatabase(ctx, fmt.Sprintf("%s in database %s", action, database), database, f, edits...)
 }

@@ -93,7 +93,7 @@ func renderMemberGrid(w tty.Stream, cluster view.Cluster) {
 // progress of work on each member, such as a clone.
 func Activity(w tty.Stream, cluster view.Cluster) {
 	for _, g := range cluster.Groups {
-		for _, text := range append(describeArchive(cluster, g), DescribeOperations(cluster, g)...) {
+		for _, text := range append(describeArchive(g), DescribeOperations(cluster, g)...) {
 			w.PlainItem(cluster.Label(g.ID).TitlePrefix(), text)
 		}
 	}
@@ -105,7 +105,7 @@ func Activity(w tty.Stream, cluster view.Cluster) {
 }
 
 // describeArchive says how far a group's WAL archive is behind, and to which times the group can be restored.
-func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
+func describeArchive(g view.Group) (lines []string) {
 	a := g.Archive
 	switch {
 	case a == nil:
@@ -114,10 +114,10 @@ func describeArchive(cluster view.Cluster, g view.Group) (lines []string) {
 	case a.Until.IsZero():
 		lines = append(lines, "no WAL is archived yet")
 	case a.Behind == nil:
-		lines = append(lines, fmt.Sprintf("the newest archived WAL is %s old", Age(cluster.At, a.Until)))
+		lines = append(lines, "the last archived transaction is from "+Time(a.Until))
 	default:
-		lines = append(lines, fmt.Sprintf("the archive is %s behind, its newest WAL is %s old",
-			progress.Size(*a.Behind), Age(cluster.At, a.Until)))
+		lines = append(lines, fmt.Sprintf("the archive is %s behind, its last transaction is from %s",
+			progress.Size(*a.Behind), Time(a.Until)))
 	}
 	if !a.From.IsZero() && a.To.IsZero() {
 		lines = append(lines, "recoverable to the end of the archive only, with --to latest")
@@ -184,7 +184,7 @@ func memberTable(cluster view.Cluster, columns tty.Columns[view.Member], width i
 		}
 		t.Rows = append(t.Rows, tty.Row{Sign: heading, Text: strings.Join(lines, "\n"), Style: style})
 		members(g.ID)
-		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(describeArchive(cluster, g), "\n")})
+		t.Rows = append(t.Rows, tty.Row{Sign: "    ", Text: strings.Join(describeArchive(g), "\n")})
 	}
 	if slices.ContainsFunc(cluster.Members, func(m view.Member) bool { return m.Role == view.RoleArbiter }) {
 		t.Rows = append(t.Rows, tty.Row{Text: "Arbiters:"})

@@ -1,0 +1,27 @@
+package agent
+
+import (
+	"slices"
+
+	"matriarch/fsm"
+	"matriarch/fsm/decide"
+)
+
+// mayCommitsHang reports whether two consecutive observations of a primary leave a doubt that it can commit. The probes
+// write WAL only while there is a doubt (decision 129). An idle server raises none, and neither does one whose clients
+// commit promptly.
+func mayCommitsHang(previous, now Observation) bool {
+	lacksEarlierWAL := func(s decide.Sender) bool {
+		return (s.Streaming || s.CatchingUp) && s.Flush < previous.Flushed.LSN
+	}
+	return !now.PG.Reachable ||
+		now.Flushed.LSN < previous.Inserted ||
+		slices.ContainsFunc(now.PG.Senders, lacksEarlierWAL) ||
+		now.OldestWaitingCommit != "" && now.OldestWaitingCommit == previous.OldestWaitingCommit
+}
+
+// hasUnhealthySyncStandby reports whether a member of the synchronous set has reported a fault. Only new WAL shows
+// whether such a standby can still acknowledge commits.
+func hasUnhealthySyncStandby(s *fsm.State, g fsm.Group) bool {
+	return slices.ContainsFunc(g.Sync.Target().S, func(id fsm.NodeID) bool { return s.Nodes[id].Report.IsUnhealthy() })
+}

@@ -1,0 +1,210 @@
+package health
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/fsm/wording"
+	"matriarch/internal/util/poll"
+)
+
+const (
+	// failureDelay is for how long client probes must fail before the failure is reported. A client would retry, too.
+	failureDelay = 2 * time.Second
+	// While all probes fail, the pause between two rounds grows from minRetryDelay to maxRetryDelay.
+	minRetryDelay = 100 * time.Millisecond
+	maxRetryDelay = 3 * time.Second
+	// maxHangingProbes limits the sessions that hang in other databases than the reference. A probe that hangs is not
+	// abandoned, because its backend would stay behind and keep its connection slot.
+	maxHangingProbes = 3
+	// fallbackDatabase is probed if no database is managed. Applications may use other databases, so it proves nothing
+	// if this database is read-only.
+	fallbackDatabase = "postgres"
+)
+
+// rotation probes one database of a target in each round, so that its cost does not depend on their number. Any success
+// proves that the server works. A failure is the database's own if another database works (decision 129).
+type rotation struct {
+	prober    *ClientProber
+	target    ClientTarget
+	databases []string
+
+	position  int                      // the index of the next database
+	reference string                   // the database that has succeeded last, or else the first one
+	faults    []fsm.ProbeFailure       // of single databases; the one that was probed longest ago comes first
+	running   map[string]*runningProbe // by database
+
+	// These fields are zero unless every probe since the last success has failed.
+	failingSince time.Time
+	failures     map[string]fsm.ProbeFailure // the latest one of each database
+}
+
+// runningProbe is a probe of one database that may not have ended yet.
+type runningProbe struct {
+	step   atomic.Value // the current fsm.ProbeStep
+	done   chan struct{}
+	result fsm.ProbeFailure // valid once done is closed
+}
+
+func newRotation(prober *ClientProber, target ClientTarget) *rotation {
+	databases := target.Databases
+	if len(databases) == 0 {
+		databases = []string{fallbackDatabase}
+	}
+	return &rotation{
+		prober: prober, target: target, databases: databases, reference: databases[0],
+		running: map[string]*runningProbe{}, failures: map[string]fsm.ProbeFailure{},
+	}
+}
+
+func (r *rotation) run(ctx context.Context) {
+	for pause := time.Duration(0); poll.Sleep(ctx, pause); {
+		began, database := time.Now(), r.chooseNext()
+		switch {
+		case r.proveServerWith(ctx, database):
+			r.recheckFaults(ctx)
+		case r.proveServerWithout(ctx, database):
+			r.checkDatabase(ctx, database) // The first failure may have been the server's.
+		default:
+			pause = min(max(time.Since(r.failingSince)/4, minRetryDelay), maxRetryDelay)
+			continue
+		}
+		pause = clientProbeInterval - time.Since(began)
+	}
+}
+
+// chooseNext returns the next database that is not known to fail.
+func (r *rotation) chooseNext() string {
+	for range r.databases {
+		database := r.databases[r.position]
+		r.position = (r.position + 1) % len(r.databases)
+		if !slices.ContainsFunc(r.faults, isOfDatabase(database)) && r.mayProbe(database) {
+			return database
+		}
+	}
+	return r.reference
+}
+
+func isOfDatabase(database string) func(fsm.ProbeFailure) bool {
+	return func(f fsm.ProbeFailure) bool { return f.Database == database }
+}
+
+// proveServerWith probes a database, and reports whether that has succeeded. It publishes a success at once. It
+// publishes a failure once probes have failed for failureDelay, that of the reference among them.
+func (r *rotation) proveServerWith(ctx context.Context, database string) bool {
+	began := time.Now()
+	failure := r.probe(ctx, database)
+	if ctx.Err() != nil {
+		return false
+	}
+	if failure.IsZero() {
+		r.reference, r.failingSince = database, time.Time{}
+		clear(r.failures)
+		r.prober.publish(r.target, fsm.ClientProbe{}, r.faults)
+		return true
+	}
+	if len(r.failures) == 0 {
+		r.failingSince = began
+	}
+	r.failures[database] = failure
+	ofReference, hasReferenceFailed := r.failures[r.reference]
+	if hasReferenceFailed && len(r.failures) >= min(2, len(r.databases)) && time.Since(r.failingSince) >= failureDelay {
+		r.faults = nil
+		r.prober.publish(r.target, fsm.ClientProbe{Failure: ofReference, AllDatabasesAreReadOnly: r.areAllReadOnly()}, nil)
+	}
+	return false
+}
+
+// proveServerWithout looks for a working database after one has failed. It tries the reference, and then each database
+// that has not failed since the last success. A worker's outage concerns all databases, so it ends the search.
+func (r *rotation) proveServerWithout(ctx context.Context, failed string) bool {
+	if failed != r.reference && r.proveServerWith(ctx, r.reference) {
+		return true
+	}
+	for _, database := range r.databases {
+		if ctx.Err() != nil || len(r.failures) > 1 && r.failures[r.reference].Step == fsm.ProbeWorkers {
+			break
+		}
+		if r.failures[database].IsZero() && r.mayProbe(database) && r.proveServerWith(ctx, database) {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *rotation) areAllReadOnly() bool {
+	return len(r.target.Databases) > 0 &&
+		!slices.ContainsFunc(r.databases, func(database string) bool { return !r.failures[database].IsDatabaseReadOnly })
+}
+
+// recheckFaults probes the failing databases again, until one of them still fails.
+func (r *rotation) recheckFaults(ctx context.Context) {
+	for len(r.faults) > 0 && r.checkDatabase(ctx, r.faults[0].Database) {
+	}
+}
+
+// checkDatabase probes a database just after another one has succeeded. It records the result as the database's own,
+// and reports whether the database works.
+func (r *rotation) checkDatabase(ctx context.Context, database string) bool {
+	if !r.mayProbe(database) {
+		r.faults = slices.DeleteFunc(r.faults, isOfDatabase(database))
+		return false
+	}
+	failure := r.probe(ctx, database)
+	if ctx.Err() != nil {
+		return false
+	}
+	if !failure.IsZero() && !slices.ContainsFunc(r.faults, isOfDatabase(database)) {
+		r.prober.log.Warn("a database fails for clients", "reason", wording.ProbeFailure(failure))
+	}
+	r.faults = slices.DeleteFunc(r.faults, isOfDatabase(database))
+	if !failure.IsZero() {
+		r.faults = append(r.faults, failure)
+	}
+	r.prober.publish(r.target, fsm.ClientProbe{}, r.faults)
+	return failure.IsZero()
+}
+
+// mayProbe reports whether a probe of the database stays within maxHangingProbes.
+func (r *rotation) mayProbe(database string) bool {
+	r.forgetEndedProbes()
+	return database == r.reference || r.running[database] != nil || len(r.running) < maxHangingProbes
+}
+
+func (r *rotation) forgetEndedProbes() {
+	maps.DeleteFunc(r.running, func(_ string, p *runningProbe) bool {
+		select {
+		case <-p.done:
+			return true
+		default:
+			return false
+		}
+	})
+}
+
+// probe probes a database, or waits for its earlier probe if that still runs. It returns a failure without an error
+// message if the probe does not end within clientProbeTimeout.
+func (r *rotation) probe(ctx context.Context, database string) fsm.ProbeFailure {
+	r.forgetEndedProbes()
+	p := r.running[database]
+	if p == nil {
+		p = &runningProbe{done: make(chan struct{})}
+		p.step.Store(fsm.ProbeLogin)
+		r.running[database] = p
+		go func() {
+			defer close(p.done)
+			p.result = r.prober.probe(ctx, database, r.prober.doubtsCommits(), func(s fsm.ProbeStep) { p.step.Store(s) })
+		}()
+	}
+	select {
+	case <-p.done:
+		return p.result
+	case <-time.After(clientProbeTimeout):
+	case <-ctx.Done():
+	}
+	return fsm.ProbeFailure{Database: database, Step: p.step.Load().(fsm.ProbeStep)}
+}

@@ -1,0 +1,52 @@
+package leader
+
+import (
+	"reflect"
+
+	"matriarch/citus"
+	"matriarch/citus/plan"
+)
+
+// metadataSchedule chooses the databases whose Citus metadata is checked in a round. While nothing changes, that is one
+// database after another, so that the cost does not depend on their number. It serves one Raft term.
+type metadataSchedule struct {
+	inputs   metadataInputs
+	settled  map[string]citus.Report // by database: a report that has left nothing to do, for the present inputs
+	position int                     // the index of the next database in the rotation
+}
+
+// metadataInputs is all that determines the desired metadata. It is the same in every database.
+type metadataInputs struct {
+	want     plan.Wanted
+	authinfo string
+}
+
+// update records the present inputs, and reports whether they have changed. All databases are then due.
+func (m *metadataSchedule) update(inputs metadataInputs) bool {
+	if m.settled != nil && reflect.DeepEqual(inputs, m.inputs) {
+		return false
+	}
+	m.inputs, m.settled = inputs, map[string]citus.Report{}
+	return true
+}
+
+// advance makes the next database in the rotation due, and those that have old prepared transactions.
+func (m *metadataSchedule) advance(databases []string, prepared []plan.Prepared) {
+	if len(databases) > 0 {
+		m.position = (m.position + 1) % len(databases)
+		delete(m.settled, databases[m.position])
+	}
+	for _, x := range prepared {
+		if plan.InitiatorOf(x.GID) != "" {
+			delete(m.settled, x.Database)
+		}
+	}
+}
+
+// record stores the result of a check. A database that is not settled stays due.
+func (m *metadataSchedule) record(rep citus.Report) {
+	if rep.Synced && !rep.AwaitsStandby && len(rep.FailingJobs) == 0 {
+		rep.Prepared = nil // Each round lists these anew, for all databases.
+		m.settled[rep.Database] = rep
+	}
+}
