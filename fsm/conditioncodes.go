@@ -413,6 +413,9 @@ var (
 	HookFailed = Code1[string]("hook_failed").declare("hook-failed", func(hook string) string {
 		return fmt.Sprintf("the hook %s failed at its last run", hook)
 	})
+	LogNotRotated = Code2[string, error]("log_not_rotated").declare("log-not-rotated", func(file, err string) string {
+		return fmt.Sprintf("could not rotate %s: %s", file, err)
+	})
 )
 
 // These conditions name a host that delays commits, although it makes progress.

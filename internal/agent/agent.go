@@ -64,7 +64,7 @@ type Config struct {
 	OnRound func()
 	// ReadActivity returns the signs that a slow health check makes progress. The agent adds the WAL position.
 	ReadActivity func() fsm.ServerActivity
-	// ListConditions returns the conditions of the node's certificates and hooks.
+	// ListConditions returns the conditions of the node's certificates, hooks and logs.
 	ListConditions func() fsm.Conditions
 	// CitusVersions returns the versions of Citus that were last read from the given postmaster, without waiting. It
 	// also gets the rest of the node's report, and the node's group.

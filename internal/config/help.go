@@ -88,7 +88,7 @@ var helpTexts = map[string]string{
 		"0 means no limit. At the limit, the oldest is deleted if all of its data came from a primary; otherwise " +
 		"the clone is refused.",
 	"postgresql.log_file": "File for PostgreSQL's output. It contains the server log, unless log_destination or " +
-		"logging_collector redirects the log.",
+		"logging_collector redirects the log. Matriarch rotates the file only if it is directly in state_dir.",
 
 	"certificates.lifetime": "Validity period of this node's new certificates. A certificate is renewed after two " +
 		"thirds of this period.",

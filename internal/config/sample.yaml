@@ -117,7 +117,7 @@ postgresql:
   # limit, the oldest is deleted if all of its data came from a primary; otherwise the clone is refused.
   set_aside_limit: 2
   # File for PostgreSQL's output. It contains the server log, unless log_destination or logging_collector
-  # redirects the log.
+  # redirects the log. Matriarch rotates the file only if it is directly in state_dir.
   log_file: /var/lib/matriarch/postgresql.log
 certificates:
   # Validity period of this node's new certificates. A certificate is renewed after two thirds of this period.

@@ -29,6 +29,7 @@ import (
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/citusops/citusjob"
 	"matriarch/internal/config"
+	"matriarch/internal/diagnose/logs"
 	"matriarch/internal/leader"
 	"matriarch/internal/leader/probe"
 	"matriarch/internal/local/env"
@@ -92,6 +93,7 @@ type node struct {
 	leader       *leader.Leader
 	admin        *handlers.DatabaseNode
 	hosts        *losthost.Watcher
+	logRotator   *logs.Rotator
 	disconnector *citusjob.Disconnector
 	versions     *citusjob.Monitor
 	citus        *citus.Pool    // also nil without Citus
@@ -178,6 +180,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 		Self: e.Self.NodeID, State: e.State, Dial: e.Dialer.Network.Dial, Log: e.Log,
 		Disconnect: n.pg.Server.Disconnect,
 	}
+	n.logRotator = &logs.Rotator{StateDir: e.Config.StateDir, ServerLog: pgcfg.ServerLogFile, Server: n.pg.Host.Account}
 	n.versions = citusjob.NewMonitor(e, n.pg)
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
@@ -411,7 +414,7 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		Log:          e.Log, OnDecision: n.onNodeDecision, OnRound: n.systemd.ResetWatchdog, AfterReload: reloaded,
 		RecoveryProgress: n.pg.Monitor.RecoveryProgress, CitusVersions: n.versions.Versions, Converter: n.upgrade,
 		ListConditions: func() fsm.Conditions {
-			return slices.Concat(n.credentials.ListConditions(), hookRunner.ListFailures())
+			return slices.Concat(n.credentials.ListConditions(), hookRunner.ListFailures(), n.logRotator.ListFailures())
 		},
 	})
 	return nil
@@ -445,6 +448,7 @@ func (n *node) run(ctx context.Context) error {
 	} {
 		startLoops(ctx, g, n.takeover.WhileManaging(loop))
 	}
+	go n.logRotator.Run(ctx) // The group does not wait for it, because a slow disk must not delay the agent's exit.
 	if n.proxy != nil {
 		n.proxy.Start(ctx, g)
 	}

@@ -424,6 +424,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Advice: "drop the database, or add it to the setting databases"},
 		},
 		{
+			"log-not-rotated", Note, "disk-full", "leaves the log as it is, and tries again every minute",
+			NextStep{"save the lines that you need, and then empty the log", "truncate -s 0 FILE"},
+		},
+		{
 			"bad-setting", Note, "settings", "does not correct this automatically",
 			NextStep{"correct the setting where it was made", "matriarch runbook settings"},
 		},

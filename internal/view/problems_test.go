@@ -2,6 +2,7 @@ package view_test
 
 import (
 	"errors"
+	"io/fs"
 	"regexp"
 	"slices"
 	"strings"
@@ -561,6 +562,12 @@ var problemCases = []struct {
 	{
 		"hook-failed", "work1-1: the hook patroni.on_start failed at its last run", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.HookFailed.With("patroni.on_start")) })),
+	},
+	{
+		"log-not-rotated", "work1-1: could not rotate /log: permission denied", 0,
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.LogNotRotated.With("/log", fs.ErrPermission))
+		})),
 	},
 	{
 		"damaged-data", "work1-1 would not be able to restart PostgreSQL: PG_VERSION is empty",

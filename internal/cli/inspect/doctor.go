@@ -184,8 +184,8 @@ func addClusterFacts(ctx context.Context, f *cmdutil.Factory, q *doctor.Request)
 	}
 }
 
-// addNodeWarnings adds one node's warnings about its PostgreSQL parameters and its pg_hba.conf rules to the doctor's
-// request q.
+// addNodeWarnings adds one node's warnings about its PostgreSQL parameters, its pg_hba.conf rules and its logs to the
+// doctor's request q.
 func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	if st.Self == nil {
 		return
@@ -195,6 +195,11 @@ func addNodeWarnings(q *doctor.Request, name string, st view.Status) {
 	}
 	for _, text := range view.AccessProblems(st.Self.Report.Conditions) {
 		q.AccessProblems = append(q.AccessProblems, name+": "+text)
+	}
+	for _, c := range st.Self.Report.Conditions {
+		if c.Is(fsm.LogNotRotated) {
+			q.RotationFailures = append(q.RotationFailures, name+": "+c.String())
+		}
 	}
 }
 

@@ -374,6 +374,9 @@ func checkDiskSpace(f Facts, r *report) {
 				"%s is on %s: fsync on this file system may hang, or may not survive a crash", d.Key, d.FS)
 		}
 	}
+	for _, failure := range f.RotationFailures {
+		r.warn("save the lines that you need, and then empty the log with 'truncate -s 0'", "%s", failure)
+	}
 	r.okIfEmpty("all directories (%d) have enough free space", len(f.Disks))
 }
 

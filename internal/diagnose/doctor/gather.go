@@ -43,7 +43,8 @@ type Request struct {
 	IsRemoved       bool           // Another node says that this node was removed from the cluster.
 	SettingWarnings []string       // warnings about the nodes' settings and hosts, each with its node's name
 
-	AccessProblems []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
+	AccessProblems   []string // problems with pg_hba.conf rules that fail to load or that a proxy exposes
+	RotationFailures []string // the nodes' reasons for not rotating a log
 
 	CameFromPatroni  bool
 	IsPatroniRunning bool // The Patroni from which the agent took over the server is running again.

@@ -70,7 +70,8 @@ func (l logFile) readAfter(p Position) (chunk, error) {
 	if p.isIn(f, info) {
 		return readChunk(f, info, p.Offset)
 	}
-	if c := l.readRotated(p); len(c.text) > 0 {
+	wasTruncated := p.Inode == inodeOf(info)
+	if c := l.readRotated(p, wasTruncated); len(c.text) > 0 {
 		c.hasMore = true
 		return c, nil
 	}
@@ -78,8 +79,8 @@ func (l logFile) readAfter(p Position) (chunk, error) {
 }
 
 // readRotated reads the lines that follow a position in a former file. The chunk is empty if that file was deleted or
-// cannot be read.
-func (l logFile) readRotated(p Position) chunk {
+// cannot be read. If the position's file was truncated, its lines are looked for in a copy, which has another inode.
+func (l logFile) readRotated(p Position, wasTruncated bool) chunk {
 	paths, dir := []string{l.path + rotatedSuffix}, filepath.Dir(l.path)
 	if l.readDir != nil {
 		entries, _ := l.readDir(dir)
@@ -91,6 +92,9 @@ func (l logFile) readRotated(p Position) chunk {
 		f, info, err := l.openWithInfo(path)
 		if err != nil {
 			continue
+		}
+		if wasTruncated && path == l.path+rotatedSuffix {
+			p.Inode = inodeOf(info)
 		}
 		if p.isIn(f, info) {
 			c, _ := readChunk(f, info, p.Offset)
@@ -136,5 +140,7 @@ func (p Position) isIn(f *os.File, info fs.FileInfo) bool {
 func computePosition(f *os.File, info fs.FileInfo, offset int64) Position {
 	before := make([]byte, min(offset, checksumBytes))
 	_, _ = f.ReadAt(before, offset-int64(len(before))) // After an error, the checksum does not match.
-	return Position{Inode: info.Sys().(*syscall.Stat_t).Ino, Offset: offset, Checksum: crc32.ChecksumIEEE(before)}
+	return Position{Inode: inodeOf(info), Offset: offset, Checksum: crc32.ChecksumIEEE(before)}
 }
+
+func inodeOf(info fs.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }

@@ -1,5 +1,5 @@
-// Package logs keeps a copy of the agent's log in the state directory, and reads the logs of the agent and of
-// PostgreSQL for 'matriarch logs'.
+// Package logs keeps a copy of the agent's log in the state directory, rotates the logs of PostgreSQL and the sentinel,
+// and reads the logs of the agent and of PostgreSQL for 'matriarch logs'.
 package logs
 
 import (

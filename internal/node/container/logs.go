@@ -45,6 +45,8 @@ func openLogFile(path string) (*logFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("could not create a log file: %w", err)
 	}
+	// The lock keeps the agent from rotating the file, which would remove lines before they are forwarded.
+	_ = unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	return &logFile{file: file, prefix: filepath.Base(path) + ": ", buffer: make([]byte, logBufferBytes)}, nil
 }
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
@@ -17,6 +19,8 @@ func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
 	server, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
 	must(t, err)
 	defer server.Close()
+	require.ErrorIs(t, syscall.Flock(int(server.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK,
+		"the lock against the agent's rotation")
 	expect := func(written, want string) {
 		t.Helper()
 		var out strings.Builder
