@@ -12,7 +12,7 @@ func init() { register(sanitizeText, ProtocolSet{}) }
 
 // Protocol is the highest protocol version that this binary understands. The version covers the commands in the Raft
 // log and their fields.
-const Protocol = 2
+const Protocol = 3
 
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (decision 31).
 //

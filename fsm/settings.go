@@ -199,8 +199,8 @@ func ClusterSettings(s *Settings) SettingTable {
 		},
 		{
 			"databases", "app", databasesValue(&s.Databases),
-			"databases to create, separated by commas; each is created once, and is not dropped when it is removed " +
-				"from the list",
+			"databases to create, separated by commas; a name with a comma, a double quote or outer spaces needs " +
+				"double quotes; each is created once, and is not dropped when it is removed from the list",
 		},
 		{
 			"default_mode", "quorum", choiceValue(&s.DefaultMode, Quorum, On, Off),
@@ -438,7 +438,16 @@ func (c SettingsPut) apply(e transition) Result {
 			e.recordAuthor(setting.Key, c.By)
 		}
 	}
-	// An invalid field can have a valid text: the database "a,b" reads as two databases, and the tool "off" as none.
+	if from, to := old.Databases, c.Settings.Databases; !slices.Equal(from, to) {
+		list := FormatDatabases(to...)
+		if strings.Join(from, ",") == list { // Protocol 2 refuses to replace an adopted database "a,b" with a and b.
+			list = FormatDatabases(from...)
+		}
+		if res := e.checkProtocolAllowsDatabases(list); !res.OK {
+			return res
+		}
+	}
+	// An invalid field can have a valid text: the tool "off" reads as none.
 	if len(c.Settings.Databases)+len(parsed.Databases) == 0 {
 		parsed.Databases = c.Settings.Databases // A nil list equals an empty one.
 	}

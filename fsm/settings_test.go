@@ -86,7 +86,7 @@ func TestInvalidSettingsAreRefused(t *testing.T) {
 	for _, bad := range []string{
 		"ttl", "ttl=3s", "ttl=5", "ttl=", "tll=5s", "maximum_lag=-1", "maximum_lag=1.5MB", "maximum_lag=99999999999TB",
 		"leader_avoid=perhaps", "databases=,", "databases=a,a",
-		"databases=template1", "databases=a;b", "default_mode=sync", "degrade_after=1ms",
+		"databases=template1", `databases=a"b`, "default_mode=sync", "degrade_after=1ms",
 		"backup=barman", "backup=backup.sh", "backup=", "backup_name=a,a", "backup_name=a,,b", "backup_name=%x-%g",
 		"backup_name=..", "backup_name=a1,a%g",
 		"backup_name=a/%g", "backup_at=25:00", "backup_at=1", "backup_at=",
@@ -208,13 +208,12 @@ func TestSettingsPutValidatesFieldsAndNotOnlyTheirText(t *testing.T) {
 		change func(*Settings)
 		want   bool
 	}{
-		"comma, with unchanged text": {func(s *Settings) { s.Databases = []string{"a,b"} }, false},
-		"comma":                      {func(s *Settings) { s.Databases = []string{"c,d"} }, false},
-		"space":                      {func(s *Settings) { s.Databases = []string{" c"} }, false},
-		"empty name":                 {func(s *Settings) { s.Databases = []string{""} }, false},
-		"tool named off":             {func(s *Settings) { s.Backups.Tool = "off" }, false},
-		"empty list":                 {func(s *Settings) { s.Databases = []string{} }, true},
-		"tool":                       {func(s *Settings) { s.Backups.Tool = PgBackRest }, true},
+		"comma":          {func(s *Settings) { s.Databases = []string{"a,b"} }, true},
+		"space":          {func(s *Settings) { s.Databases = []string{" c"} }, true},
+		"empty name":     {func(s *Settings) { s.Databases = []string{""} }, false},
+		"tool named off": {func(s *Settings) { s.Backups.Tool = "off" }, false},
+		"empty list":     {func(s *Settings) { s.Databases = []string{} }, true},
+		"tool":           {func(s *Settings) { s.Backups.Tool = PgBackRest }, true},
 	} {
 		_, res := applyAll(t, s, s.Cluster.ReplaceSettings(with(s.Cluster.Settings, tc.change), UserAuthor("anna")))
 		if res.OK != tc.want {

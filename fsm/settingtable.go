@@ -245,43 +245,13 @@ func restoreTestValue(b *Backups) settingValue {
 	}
 }
 
-var (
-	repositoryName = regexp.MustCompile(`^[\w-][\w.-]*$`)
-	databaseName   = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
-)
+var repositoryName = regexp.MustCompile(`^[\w-][\w.-]*$`)
 
 func isBackupTool(text string) bool { return text == PgBackRest || path.IsAbs(text) }
 
 func isBackupTime(text string) bool {
 	_, err := time.Parse("15:04", text)
 	return err == nil || text == Never
-}
-
-func databasesValue(field *[]string) settingValue {
-	v := newValue(field, parseDatabases)
-	v.Get = func() string { return strings.Join(*field, ",") }
-	return v
-}
-
-func parseDatabases(v string) ([]string, error) {
-	if v == "" {
-		return nil, nil
-	}
-	var out []string
-	for name := range strings.SplitSeq(v, ",") {
-		name = strings.TrimSpace(name)
-		switch {
-		case !databaseName.MatchString(name):
-			return nil, fmt.Errorf("database name %q must have 1 to 63 lower-case letters, digits and underscores, "+
-				"and not start with a digit", name)
-		case name == "template0" || name == "template1":
-			return nil, fmt.Errorf("database %s is reserved by PostgreSQL: choose another name", name)
-		case slices.Contains(out, name):
-			return nil, fmt.Errorf("database %s is listed twice", name)
-		}
-		out = append(out, name)
-	}
-	return out, nil
 }
 
 var byteUnits = []struct {

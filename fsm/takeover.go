@@ -102,6 +102,9 @@ func (c TakeoverMove) apply(e transition) Result {
 }
 
 func (p TakeoverPlan) apply(e transition) Result {
+	if res := e.checkProtocolAllowsDatabases(p.Settings["databases"]); !res.OK {
+		return res
+	}
 	for _, key := range slices.Sorted(maps.Keys(p.Settings)) {
 		if err := ClusterSettings(&e.Cluster.Settings).Set(key, p.Settings[key]); err != nil {
 			return refuse("%v", err)

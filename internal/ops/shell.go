@@ -2,7 +2,6 @@ package ops
 
 import (
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 	"unicode"
@@ -31,16 +30,11 @@ func JoinForShell(args []string) string {
 	return strings.Join(words, " ")
 }
 
-var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_./:-][A-Za-z0-9_./:=-]*$`)
-
 // quoteForShell quotes s as a single shell word. If s has control characters, it uses the $'...' form of POSIX.1-2024
 // and bash.
 func quoteForShell(s string) string {
-	switch {
-	case plainShellWord.MatchString(s):
-		return s
-	case !HasUnprintable(s):
-		return pgformat.QuoteForShell(s)
+	if !HasUnprintable(s) {
+		return pgformat.QuoteForShellIfNeeded(s)
 	}
 	var b strings.Builder
 	for _, c := range []byte(s) {

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net"
 	"slices"
-	"strings"
 
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
@@ -134,7 +133,7 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 		}
 		plan.Settings = maps.Clone(primary.Policy.Cluster)
 		if len(primary.Databases) > 0 {
-			plan.Settings["databases"] = strings.Join(primary.Databases, ",")
+			plan.Settings["databases"] = fsm.FormatDatabases(primary.Databases...)
 		}
 		if joined := s.GroupIDs()[1:]; !slices.Equal(joined, primary.WorkerGroups) {
 			errs = append(errs, fmt.Errorf("pg_dist_node has the worker groups %v, but the groups %v are prepared: "+

@@ -90,7 +90,8 @@ func MissingSlotWarnings(s *fsm.State, id fsm.GroupID) []string {
 			seen[slot.Name] = true
 			add := fmt.Sprintf("matriarch slots add %s --group %d --type %s", slot.Name, id, slot.Type)
 			if slot.Type == fsm.Logical {
-				add += fmt.Sprintf(" --database %s --plugin %s", slot.Database, slot.Plugin)
+				database := pgformat.QuoteForShellIfNeeded(slot.Database)
+				add += fmt.Sprintf(" --database %s --plugin %s", database, slot.Plugin)
 			}
 			warnings = append(warnings, fmt.Sprintf("group %d has no slot %s, which group %d has: its consumer "+
 				"would miss the changes of shards on group %[1]d; add it first with '%[4]s'",

@@ -1,6 +1,9 @@
 package pgformat
 
-import "strings"
+import (
+	"regexp"
+	"strings"
+)
 
 // QuoteSetting quotes a value for postgresql.conf. It escapes quotes, backslashes and line breaks.
 func QuoteSetting(v string) string {
@@ -13,6 +16,16 @@ func QuoteCommandArg(s string) string { return QuoteForShell(strings.ReplaceAll(
 
 // QuoteForShell returns s in single quotes, as one word of a POSIX shell.
 func QuoteForShell(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
+var plainShellWord = regexp.MustCompile(`^[A-Za-z0-9_./:-][A-Za-z0-9_./:=-]*$`)
+
+// QuoteForShellIfNeeded is like QuoteForShell, but leaves a word without special characters unchanged.
+func QuoteForShellIfNeeded(s string) string {
+	if plainShellWord.MatchString(s) {
+		return s
+	}
+	return QuoteForShell(s)
+}
 
 // QuoteIdent renders an SQL identifier; pg_hba.conf and synchronous_standby_names use the same form.
 func QuoteIdent(s string) string { return `"` + strings.ReplaceAll(s, `"`, `""`) + `"` }

@@ -37,7 +37,7 @@ func TestChart(t *testing.T) {
 		"existingSecret=":                         "set existingSecret",
 		"restore.from=old":                        "backup.configSecret",
 		"restore.to=latest":                       "need restore.from",
-		"databases={Shop}":                        "databases",
+		"databases={shop,shop}":                   "databases",
 		"hba={all all trust}":                     "hba",
 		"coordinator.storage.size=":               "size",
 

@@ -14,7 +14,8 @@ var features = map[string][]string{
 	"adoption": {"adopt"},
 	"backups":  {"backup", "archive", "restore", "repository", "replica_sources", "recover_table"},
 	"citus": {
-		"citus", "shard", "e2e/(groups|frozen|secondaries|pgbouncer|hostile_owner|recover_table|initdb)_test",
+		"citus", "shard", "e2e/databasenames_test",
+		"e2e/(groups|frozen|secondaries|pgbouncer|hostile_owner|recover_table|initdb)_test",
 		"TestRestoreAllGroups",
 	},
 	"configuration": {

@@ -48,8 +48,10 @@ func bootstrapCommand(f *cmdutil.Factory) *cli.Command {
 		Flags: append(slices.Concat(hostFlags(&cfg), promoteFlags(), fromBackupFlags(), initFlags()),
 			cmdutil.StringFlag("cluster-name", "`NAME` of the cluster in status, metrics and callbacks"),
 			&cli.StringSliceFlag{
-				Name: "database", Usage: "`NAME` of a database to create (with Citus, in every group); repeatable",
-				Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
+				Name: "database", Value: cli.NewStringSlice(fsm.DefaultSettings().Databases...),
+				Usage: "`NAME` of a database to create (with Citus, in every group), quoted as in the setting " +
+					"databases; repeatable",
+				KeepSpace: true, // The flag also splits a quoted name at commas, and the parts are joined again.
 			},
 			cmdutil.DurationFlag("ttl", "`TIME` after which a primary's lease expires unless it is renewed",
 				fsm.DefaultSettings().TTL),

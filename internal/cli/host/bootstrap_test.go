@@ -19,8 +19,8 @@ import (
 // TestBootstrapRefusesInvalidDatabaseNames checks that bootstrap refuses such names before it writes anything.
 func TestBootstrapRefusesInvalidDatabaseNames(t *testing.T) {
 	for name, want := range map[string]string{
-		"My-App": "must have 1 to 63 lower-case letters", "template1": "reserved by PostgreSQL",
-		"a,a": "is listed twice",
+		`My"App`: "misplaced double quote", "template1": "reserved by PostgreSQL",
+		"a,a": "is listed twice", `"a, b","a, b"`: "database a, b is listed twice",
 	} {
 		dir := t.TempDir()
 		var out, errs bytes.Buffer

@@ -53,7 +53,7 @@ func psqlCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "psql", Usage: "open psql on the primary", ArgsUsage: "[DATABASE] [-- PSQL'S OPTIONS]",
 		Description: "Run by root on a node, it connects as the superuser, or with --user as that role, " +
 			"with the role's own password. From elsewhere it connects as psql itself would, " +
-			"and needs network access to PostgreSQL.\n" +
+			"and needs network access to PostgreSQL. Write a name that begins with a hyphen as -- NAME --.\n" +
 			"Example:\n   matriarch psql\n" +
 			"   matriarch psql --standby app -- -c 'SELECT count(*) FROM orders'",
 		Flags: append(connectionFlags(),
@@ -183,7 +183,9 @@ func targetSessionAttrs(c *cli.Context, s *fsm.State, id fsm.GroupID) string {
 // superuser unless --user is given.
 func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 	database, args := "", c.Args().Slice()
-	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+	if len(args) > 1 && args[1] == "--" { // The parser has removed the first "--" of "-- NAME --".
+		database, args = args[0], args[2:]
+	} else if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		database, args = args[0], args[1:]
 	}
 	if _, err := os.Stat(f.ConfigFile); err != nil && c.IsSet("c") && f.ConfigFile != os.Getenv("MATRIARCH_CONFIG") {

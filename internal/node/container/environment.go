@@ -237,9 +237,7 @@ func (v *variables) readGroup(e Environment) fsm.GroupID {
 }
 
 func (v *variables) checkDatabase(name string) {
-	if v.require(sqlNamePattern.MatchString(name), "DATABASE", "%q must consist of a-z, 0-9 and _", name) {
-		v.addError("DATABASE", fsm.ClusterSettings(&fsm.Settings{}).Set("databases", name))
-	}
+	v.addError("DATABASE", fsm.ClusterSettings(&fsm.Settings{}).Set("databases", fsm.FormatDatabases(name)))
 }
 
 func (v *variables) readDeclaration() string {

@@ -60,7 +60,7 @@ func TestParseEnvironment(t *testing.T) {
 		"CITUS=yes":                        "true, false",
 		"APP_USER=shop":                    "APP_PASSWORD_FILE",
 		"DECLARATION_FILE=blank":           "is empty",
-		"DATABASE=a,b":                     "DATABASE",
+		"DATABASE=a\x1bb":                  "control characters",
 		"DATABASE=template0":               "reserved",
 		"STOP_WAIT=90":                     "not a duration",
 		"GRUOP=1":                          "unknown variable",

@@ -65,7 +65,7 @@ postgresql://{{ .Values.appUser }}@{{ .Release.Name }}-primary.{{ .Release.Names
 {{- range slice (include "matriarch.peers" . | trim | splitList "\n") 0 (int .Values.coordinator.replicas) -}}
 ,{{ . }}:6432
 {{- end -}}
-/{{ .Values.database }}?sslmode=require&connect_timeout=2
+/{{ .Values.database | urlquery | replace "+" "%20" }}?sslmode=require&connect_timeout=2
 {{- "&keepalives_idle=1&keepalives_interval=1&keepalives_count=4&tcp_user_timeout=5000" }}
 {{- end }}
 

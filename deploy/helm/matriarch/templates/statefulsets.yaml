@@ -52,7 +52,8 @@ spec:
             # The Kubernetes node is the failure zone, so that the Raft votes are spread over the nodes.
             - {name: MATRIARCH_ZONE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             {{- include "matriarch.fileVariables" $ | nindent 12 }}
-            - {name: MATRIARCH_DATABASE, value: {{ $.Values.database | quote }}}
+            {{- /* Kubernetes would expand $(NAME), and reads $$ as $. */}}
+            - {name: MATRIARCH_DATABASE, value: {{ $.Values.database | replace "$" "$$" | quote }}}
             - {name: MATRIARCH_CLIENT_NAMES, value: {{ include "matriarch.clientNames" $ | quote }}}
             - {name: MATRIARCH_STOP_WAIT, value: {{ $.Values.stopWaitSeconds }}s}
             - {name: MATRIARCH_DNS_CACHE_TIME, value: {{ $.Values.dnsCacheSeconds }}s}

@@ -129,7 +129,8 @@ func (d Declaration) PlanSettings(s fsm.Settings, formerKeys []string) (fsm.Sett
 		}
 	}
 	maps.Copy(values, d.Settings)
-	values["databases"] = strings.Join(slices.Concat(s.Databases, ops.Subtract(d.ListDatabases(), s.Databases)), ",")
+	added := ops.Subtract(d.ListDatabases(), s.Databases)
+	values["databases"] = fsm.FormatDatabases(slices.Concat(s.Databases, added)...)
 	var errs []error
 	for _, key := range listKeys(values) {
 		errs = append(errs, all.Set(key, values[key]))

@@ -56,6 +56,7 @@ matriarch_config_file: /etc/matriarch/matriarch.yml
 
 # These apply only to the first node, which creates the cluster.
 matriarch_cluster_name: ""
+# A name with a comma, a double quote or outer spaces needs double quotes of its own, as in ['"a,b"'].
 matriarch_databases: [app]
 matriarch_ttl: 20s
 # Options of initdb, for example { locale: en_US.UTF-8, wal-segsize: 64 }. The locale must exist on all hosts.
