@@ -104,7 +104,7 @@ func (p *Pool) session(ctx context.Context, at plan.Endpoint) (*metadata.Session
 	if err != nil {
 		return nil, err
 	}
-	s := &metadata.Session{Conn: c, Term: p.term, Fresh: true}
+	s := &metadata.Session{Conn: c, Term: p.term, Fresh: true, IsPeriodic: true}
 	p.sessionsMu.Lock()
 	p.sessions[at] = s
 	p.sessionsMu.Unlock()

@@ -14,6 +14,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/pgxutil"
 )
 
 // standbyConfirmTimeout bounds the wait for the standbys of all groups to confirm a restore point.
@@ -80,6 +81,9 @@ func (p *Pool) CountFinishedTransactions(ctx context.Context, term uint64, want 
 	var mu sync.Mutex
 	counts := map[fsm.GroupID]int64{}
 	err = inParallel(all, func(x participant) error {
+		if err := pgxutil.SuspendLogging(ctx, x.Conn); err != nil {
+			return err
+		}
 		var count int64
 		err := x.QueryRow(ctx, finishedTransactionsSQL).Scan(&count)
 		mu.Lock()

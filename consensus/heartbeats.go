@@ -114,8 +114,8 @@ func (t *term) hasMajorityAcceptedAfter(since time.Time) bool {
 	return confirmed > voters/2
 }
 
-// heartbeatPatience is how long a heartbeat waits for a follower's write to its Raft log.
-const heartbeatPatience = 20 * time.Millisecond
+// busyFollowerTimeout is how long a heartbeat waits for a follower's write to its Raft log.
+const busyFollowerTimeout = 20 * time.Millisecond
 
 // handleHeartbeat passes an incoming heartbeat to Raft's main goroutine. If that goroutine waits for the disk,
 // handleHeartbeat accepts a heartbeat of the current term itself, so that a slow disk does not depose the leader. A
@@ -131,7 +131,7 @@ func (n *Node) handleHeartbeat(ctx context.Context, rpc raft.RPC) {
 			return
 		case <-ctx.Done():
 			return
-		case <-time.After(heartbeatPatience):
+		case <-time.After(busyFollowerTimeout):
 		}
 		// Raft raises its term before it grants a vote, so this node has voted in no later term.
 		if rf := n.raft.Load(); rf != nil && n.store.writes.isWriting() && !n.isLogStalled() &&

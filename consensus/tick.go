@@ -369,7 +369,7 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 }
 
 // acceptKeepalive adds k to the next tick, and renews the lease that k names. It returns the state in which it has
-// judged the lease. Expiring a lease too late is always safe, so the renewal need not be undone if k gets no answer.
+// checked the lease. Expiring a lease too late is always safe, so the renewal need not be undone if k gets no answer.
 func (t *term) acceptKeepalive(k lease.Keepalive) (s *fsm.State, isRenewed bool) {
 	receivedAt := t.n.cfg.Clock()
 	t.mu.Lock()

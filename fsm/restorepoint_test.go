@@ -100,3 +100,20 @@ func TestReinstatedGroupLacksRestorePoints(t *testing.T) {
 		t.Errorf("the restore does not use the point from before the retirement: %+v, %v", plan, res)
 	}
 }
+
+func TestPausesInRestorePointsDisplaceNoUsablePoint(t *testing.T) {
+	s, last := NewState(), testTime
+	for range maxPoints {
+		last = last.Add(2 * time.Minute)
+		s.ScheduledPoints = append(s.ScheduledPoints, RestorePointRun{last, last, time.Minute})
+		if !s.MaySkipPointAfter(last) {
+			break
+		}
+		if s.MaySkipPointAfter(last.Add(time.Minute)) {
+			t.Fatal("a point is skipped although the cluster state does not have the last one")
+		}
+	}
+	if got := len(s.ScheduledPoints); got != maxPoints/2 {
+		t.Errorf("points are skipped until there are %d series", got)
+	}
+}

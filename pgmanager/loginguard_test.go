@@ -136,7 +136,7 @@ func TestLoginWaitIsSeenWithoutMonitoringSession(t *testing.T) {
 	require.Equal(t, fsm.Condition{}, n.Logins.Condition())
 }
 
-func TestStrangersDoNotKeepAllWALSenders(t *testing.T) {
+func TestUnauthenticatedClientsDoNotKeepAllWALSenders(t *testing.T) {
 	n := pgtest.Primary(t)
 	// beginLogin asks for a walsender, and reports whether the server then waits for the password.
 	beginLogin := func() bool {

@@ -62,6 +62,9 @@ type Session struct {
 	*pgx.Conn
 	Term  uint64 // the Raft term; a write fails if the database has seen a higher term
 	Fresh bool   // true until the session's first write transaction has committed
+	// IsPeriodic means that the session's statements are not logged from an observation until the next write.
+	IsPeriodic bool
+
 	nodes nodeCache
 }
 

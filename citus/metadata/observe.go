@@ -172,10 +172,12 @@ func (d *Dialer) ObserveSession(ctx context.Context, s *Session) (a plan.Actual,
 	err = d.withBlockersInError(ctx, s.Conn, func() (err error) {
 		ctx, cancel := context.WithTimeout(ctx, d.Scale(ObserveTimeout))
 		defer cancel()
-		if err := pgxutil.SuspendLogging(ctx, s.Conn); err != nil {
-			return err
+		if s.IsPeriodic {
+			err = pgxutil.SuspendLogging(ctx, s.Conn)
 		}
-		a, err = observe(ctx, s, &s.nodes)
+		if err == nil {
+			a, err = observe(ctx, s, &s.nodes)
+		}
 		return err
 	})
 	return a, err

@@ -64,6 +64,8 @@ type Config struct {
 	OnRound func()
 	// ReadActivity returns the signs that a slow health check makes progress. The agent adds the WAL position.
 	ReadActivity func() fsm.ServerActivity
+	// IsAwaitingClients reports whether a postmaster is idle, and would accept a connection at once.
+	IsAwaitingClients func(postmaster int) bool
 	// ListConditions returns the conditions of the node's certificates, hooks and logs.
 	ListConditions func() fsm.Conditions
 	// CitusVersions returns the versions of Citus that were last read from the given postmaster, without waiting. It
@@ -127,7 +129,7 @@ func New(cfg Config) *Agent {
 	}
 	checker := &health.Checker{
 		Probe: cfg.Probe, CheckDisks: cfg.CheckDisks, ServerStatus: stop.statusUnlessStopping, Log: cfg.Log,
-		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State, DoubtsCommits: e.doubtsCommits.Load,
+		IsFrozen: cfg.Sentinel.IsPostmasterFrozen, State: cfg.Control.State, CommitsMayHang: e.commitsMayHang.Load,
 		OnChange: func() { e.wakeLoop.Notify(); e.reportChanged.Notify() },
 		ReadActivity: func() (activity fsm.ServerActivity) {
 			if cfg.ReadActivity != nil {
@@ -140,7 +142,11 @@ func New(cfg Config) *Agent {
 		},
 	}
 	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), urgentReport: poll.NewSignal()}
-	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, e.doubtsCommits.Load, renewer.urgentReport.Notify, cfg.Log)
+	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, e.commitsMayHang.Load, renewer.urgentReport.Notify, cfg.Log)
+	checker.SeemsReady = func(postmaster int) bool {
+		return cfg.IsAwaitingClients != nil && renewer.clients.Result().Failure.IsZero() &&
+			cfg.IsAwaitingClients(postmaster)
+	}
 	overrides := &syncOverrideTracker{env: e, pg: cfg.Configurator}
 	release := &releaser{env: e, pg: cfg.Shutdown, replayer: cfg.Replayer, overrides: overrides}
 	return &Agent{

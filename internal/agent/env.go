@@ -21,8 +21,8 @@ type env struct {
 	lease    leaseTracker
 	pledge   *pledgeGuard
 	snapshot atomic.Pointer[Snapshot] // written by the main loop only
-	// doubtsCommits is set while the primary may be unable to commit. Only the main loop writes it.
-	doubtsCommits atomic.Bool
+	// commitsMayHang is set while the primary may be unable to commit. Only the main loop writes it.
+	commitsMayHang atomic.Bool
 
 	wakeLoop      poll.Signal
 	reportChanged poll.Signal // asks for an early keepalive

@@ -80,7 +80,7 @@ func (h flushHistory) firstFlushAfter(lsn fsm.LSN) time.Time {
 }
 
 // lagOf returns for how long the primary has flushed WAL beyond lsn. The time ends at the newest flush, so a primary
-// whose own disk hangs does not blame the standbys that must replace it. While a standby lacks WAL, the health check
+// whose own disk hangs does not blame the standbys that must replace it. While a standby is behind, the health check
 // flushes more every 2 s.
 func (h flushHistory) lagOf(lsn fsm.LSN) time.Duration {
 	return h.newest().at.Sub(cmp.Or(h.firstFlushAfter(lsn), h.newest().at))

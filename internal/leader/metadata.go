@@ -234,7 +234,7 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 // address and epoch of each group's primary. If a group's primary does not accept clients yet, there is no new address
 // to write, so the group's entry is copied from the previous fingerprint.
 func primaryFingerprint(s *fsm.State, previous []string) []string {
-	out := []string{strings.Join(s.Cluster.Settings.Databases, ",")}
+	out := []string{fsm.FormatDatabases(s.Cluster.Settings.Databases...)}
 	for i, id := range s.GroupIDs() {
 		text := fmt.Sprint(id, " ")
 		n, open := s.Primary(id)

@@ -46,7 +46,7 @@ func (m *metadataSchedule) advance(databases []string, prepared []plan.Prepared)
 // record stores the result of a check. A database that is not settled stays due.
 func (m *metadataSchedule) record(rep citus.Report) {
 	if rep.Synced && !rep.AwaitsStandby && len(rep.FailingJobs) == 0 {
-		rep.Prepared = nil // Each round lists these anew, for all databases.
+		rep.Prepared = nil // Each round lists these again, for all databases.
 		m.settled[rep.Database] = rep
 	}
 }

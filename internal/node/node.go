@@ -405,7 +405,8 @@ func (n *node) wireAgent(ctx context.Context) (err error) {
 		TerminateConsumers: n.pg.Host.Postmaster.TerminateWALSendersByPID,
 		RepairRoles:        n.pg.Roles.Repair, Probe: n.pg.Monitor.Probe, CheckDisks: n.pg.Data.CheckDisks,
 		ProbeAsClient: pg.Observer.ProbeAsClient, ReadActivity: n.pg.Monitor.ReadActivity,
-		Rebuilder: shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
+		IsAwaitingClients: n.pg.Host.IsWaitingForEvents,
+		Rebuilder:         shardguard.Rebuilder{Rebuilder: pg.Rebuilder, Guard: n.shards},
 		Promoter: &citusjob.AddressInvalidator{
 			Promoter: pg.Promoter, Self: e.Self.NodeID, State: e.State, PG: n.pg,
 		},

@@ -34,6 +34,20 @@ func ReadProcess(pid int) (Process, bool) {
 	return p, true
 }
 
+// IsWaitingForEvents reports whether one of PostgreSQL's processes sleeps in epoll_wait or select, as a postmaster does
+// while it is ready for a connection. It returns false if the kernel does not show that. It accesses no disk.
+func (h *Host) IsWaitingForEvents(pid int) bool {
+	var kernelFunction []byte
+	_ = h.Account.Do(func() (err error) { // Only a process's owner may read this file.
+		kernelFunction, err = os.ReadFile(fmt.Sprintf("/proc/%d/wchan", pid))
+		return err
+	})
+	name, _, _ := strings.Cut(string(kernelFunction), ".") // A compiler may add a suffix.
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	isSleeping := bytes.HasPrefix(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" S ")) // A frozen process is not.
+	return isSleeping && slices.Contains([]string{"ep_poll", "do_epoll_wait", "do_select", "poll_schedule_timeout"}, name)
+}
+
 // ListChildren returns the live children of a process, oldest first. It accesses no disk.
 func ListChildren(parent int) (children []Process, err error) {
 	entries, err := os.ReadDir("/proc")

@@ -94,3 +94,13 @@ func TestHostsslLinesAdmitNobodyWithoutTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestLockoutOfOneDatabaseIsItsOwn(t *testing.T) {
+	h := HBA{ExpectsClients: true, Lines: []string{"host shop all all reject", "host all all all scram-sha-256"}}
+	if got := h.DescribeLockout([]string{"app", "shop"}); !got.Is(fsm.DatabaseFails) || got.Database() != "shop" {
+		t.Errorf("with another database: %v", got)
+	}
+	if got := h.DescribeLockout([]string{"shop"}); !got.Is(fsm.ClientsLockedOut) {
+		t.Errorf("without another database: %v", got)
+	}
+}

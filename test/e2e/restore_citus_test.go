@@ -65,6 +65,9 @@ func waitRestorePoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
 		p, _ := st.State.PointBefore(time.Now())
 		if at = p.At; !p.From.After(after) {
+			if coordinator, ok := st.State.Primary(0); ok { // An idle cluster creates no restore point.
+				_, _ = cluster.Query[string](c.Named(coordinator.Name), "postgres", "SELECT txid_current()::text")
+			}
 			return fmt.Errorf("none after %s: %s %+v", after, st.RestorePointError, st.State.ScheduledPoints)
 		}
 		return nil

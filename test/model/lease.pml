@@ -13,7 +13,7 @@
 #define CAN_COMMIT(t)  ((term[0] <= (t)) + (term[1] <= (t)) + (term[2] <= (t)) >= 2)
 #define TTL            2
 #define END_OF_TIME    6
-#define NOBODY         3
+#define NO_TERM         3
 
 byte now;
 byte term[3];       /* This is each voter's current term. */
@@ -32,7 +32,7 @@ byte everAccepted[3];
 /* The holder has one keepalive in flight. */
 bool isSent;
 byte sentAt;
-byte renewedBy = NOBODY;
+byte renewedBy = NO_TERM;
 byte accepted;      /* These voters have accepted a message that the leader sent after it received the keepalive. */
 
 #define leaseOutlivesExpiry (isExpired && now < validUntil)
@@ -40,7 +40,7 @@ byte accepted;      /* These voters have accepted a message that the leader sent
 inline forgetKeepalive() {
 	isSent = false;
 	sentAt = 0;
-	renewedBy = NOBODY;
+	renewedBy = NO_TERM;
 	accepted = 0
 }
 
@@ -84,9 +84,9 @@ inline commitExpiry(t) {
 /* This is acceptKeepalive. */
 inline renew(t) {
 #ifdef NO_EXPIRY_CHECK
-	isSent && renewedBy == NOBODY && isReady[t] && !seesExpiry[t] ->
+	isSent && renewedBy == NO_TERM && isReady[t] && !seesExpiry[t] ->
 #else
-	isSent && renewedBy == NOBODY && isReady[t] && !seesExpiry[t] && !isExpiring[t] ->
+	isSent && renewedBy == NO_TERM && isReady[t] && !seesExpiry[t] && !isExpiring[t] ->
 #endif
 	deadline[t] = now + TTL;
 #ifdef NO_FRESH_MESSAGE
@@ -98,9 +98,9 @@ inline renew(t) {
 /* This is handleHeartbeat, and for the leader itself leadsIn. It needs no disk. */
 inline accept(v) {
 #ifdef NO_TERM_CHECK
-	renewedBy != NOBODY ->
+	renewedBy != NO_TERM ->
 #else
-	renewedBy != NOBODY && term[v] <= renewedBy ->
+	renewedBy != NO_TERM && term[v] <= renewedBy ->
 #endif
 #ifdef NO_FRESH_MESSAGE
 	everAccepted[renewedBy] = everAccepted[renewedBy] | BIT(v);

@@ -33,7 +33,7 @@ var features = map[string][]string{
 	},
 	"monitoring": {
 		"monitoring", "runbook", "^internal/(api|diagnose|view)/", "^test/page/",
-		"e2e/(bundle_secrets|logs|page|patroni|reloadchecks)_test",
+		"e2e/(bundle_secrets|idle|logs|page|patroni|reloadchecks)_test",
 	},
 	"proxy": {"proxy", "e2e/(clients|pgbouncer|recipes|slow_peers)_test"},
 	"security": {

@@ -45,11 +45,11 @@ type ClientProbeFunc func(
 
 // ClientProber proves repeatedly that ordinary clients can use the local primary.
 type ClientProber struct {
-	probe         ClientProbeFunc
-	doubtsCommits func() bool
-	onChange      func()
-	log           *slog.Logger
-	targetChanged poll.Signal
+	probe          ClientProbeFunc
+	commitsMayHang func() bool
+	onChange       func()
+	log            *slog.Logger
+	targetChanged  poll.Signal
 
 	mu       sync.Mutex
 	target   ClientTarget
@@ -58,11 +58,11 @@ type ClientProber struct {
 	faults   []fsm.ProbeFailure // of the databases that fail while another one works, by name
 }
 
-// NewClientProber returns a prober without a target. Its probes commit only while doubtsCommits returns true. The
+// NewClientProber returns a prober without a target. Its probes commit only while commitsMayHang returns true. The
 // prober calls onChange when it has a different result.
-func NewClientProber(probe ClientProbeFunc, doubtsCommits func() bool, onChange func(), log *slog.Logger) *ClientProber {
+func NewClientProber(probe ClientProbeFunc, commitsMayHang func() bool, onChange func(), log *slog.Logger) *ClientProber {
 	return &ClientProber{
-		probe: probe, doubtsCommits: doubtsCommits, onChange: onChange, log: log, targetChanged: poll.NewSignal(),
+		probe: probe, commitsMayHang: commitsMayHang, onChange: onChange, log: log, targetChanged: poll.NewSignal(),
 	}
 }
 

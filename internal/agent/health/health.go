@@ -15,10 +15,12 @@ import (
 )
 
 const (
-	// A standby is probed less often than a primary. A new session costs ten milliseconds of CPU time, and a standby's
-	// health does not matter until the next election.
+	// A standby is checked less often than a primary, because its health does not matter until the next election.
 	primaryProbeInterval = 2 * time.Second
 	standbyProbeInterval = 5 * time.Second
+	// calmProbeInterval is the time between two test sessions while nothing suggests a fault. A new session costs ten
+	// milliseconds of CPU time, and the other checks far less.
+	calmProbeInterval = 10 * time.Second
 	// recheckInterval applies while the latest results contradict the reported health.
 	recheckInterval = 500 * time.Millisecond
 	// maxProbes limits the probes that may hang at once. A probe that hangs is not canceled: its backend would stay
@@ -51,8 +53,10 @@ type Checker struct {
 	// CheckDisks examines the file systems of the data directory and of pg_wal. If writes is set, it also flushes a
 	// block to the latter. It blocks if a file system hangs.
 	CheckDisks func(writes bool) []fsm.Disk
-	// DoubtsCommits reports whether the primary may be unable to commit. Only then does a probe write WAL.
-	DoubtsCommits func() bool
+	// CommitsMayHang reports whether the server may be unable to commit. Only then does a primary's probe write WAL.
+	CommitsMayHang func() bool
+	// SeemsReady reports whether the server with this postmaster seems to accept sessions, without opening one.
+	SeemsReady func(postmaster int) bool
 	// ReadActivity returns the signs that a slow check makes progress. It must not block.
 	ReadActivity func() fsm.ServerActivity
 	// ServerStatus returns the status of the server that is to be probed.
@@ -73,6 +77,7 @@ type Checker struct {
 	endedProbes chan *probe
 	lastResult  fsm.HealthCheck
 	nextCheck   time.Time
+	provedAt    time.Time // when the last probe began, if it has succeeded
 
 	disks          []fsm.Disk
 	diskResults    chan []fsm.Disk
@@ -127,7 +132,7 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 		c.cancelProbes()
 		c.target = target
 		c.lastResult = fsm.HealthCheck{}
-		c.nextCheck = time.Time{}
+		c.nextCheck, c.provedAt = time.Time{}, time.Time{}
 	}
 	now := time.Now()
 	if now.Before(c.nextCheck) {
@@ -155,10 +160,14 @@ func (c *Checker) startDueChecks(ctx context.Context) {
 			return
 		}
 	}
+	mayHang := c.CommitsMayHang()
+	if now.Sub(c.provedAt) < calmProbeInterval && !mayHang && c.SeemsReady(c.target.postmaster) {
+		return
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	p := &probe{began: now, cancel: cancel}
-	c.probes = append(c.probes, p)
-	go c.runProbe(ctx, p, c.target.isPrimary && c.DoubtsCommits())
+	c.probes, c.provedAt = append(c.probes, p), time.Time{}
+	go c.runProbe(ctx, p, c.target.isPrimary && mayHang)
 }
 
 func (c *Checker) runProbe(ctx context.Context, p *probe, flushesWAL bool) {
@@ -186,6 +195,7 @@ func (c *Checker) onProbeEnded(p *probe) {
 	c.lastResult = p.result
 	if !p.result.Failed {
 		c.cancelProbes() // After a success, a probe that still hangs proves nothing.
+		c.provedAt = p.began
 	}
 	c.evaluate(p.began)
 }

@@ -26,11 +26,12 @@ type fixture struct {
 	probes atomic.Int32
 	used   atomic.Int64 // the used bytes of a disk of 1 GB
 
-	isInDoubt atomic.Bool
-	flushes   atomic.Int32                                          // the probes that have written WAL
-	activity  atomic.Pointer[func(ticks uint64) fsm.ServerActivity] // The argument ticks grows with the time.
-	isFrozen  atomic.Bool
-	checkTime atomic.Int64 // how long the check of the disks takes, in nanoseconds
+	mayHang    atomic.Bool
+	seemsReady atomic.Bool
+	flushes    atomic.Int32                                          // the probes that have written WAL
+	activity   atomic.Pointer[func(ticks uint64) fsm.ServerActivity] // The argument ticks grows with the time.
+	isFrozen   atomic.Bool
+	checkTime  atomic.Int64 // how long the check of the disks takes, in nanoseconds
 }
 
 func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
@@ -48,7 +49,8 @@ func withChecker(t *testing.T, isPrimary bool, body func(*fixture)) {
 				}
 				return fsm.HealthCheck{Connected: true}
 			},
-			DoubtsCommits: f.isInDoubt.Load,
+			CommitsMayHang: f.mayHang.Load,
+			SeemsReady:     func(int) bool { return f.seemsReady.Load() },
 			CheckDisks: func(bool) []fsm.Disk {
 				poll.Sleep(t.Context(), time.Duration(f.checkTime.Load()))
 				return []fsm.Disk{{Path: "/", Free: 1<<30 - f.used.Load(), Inodes: 1}}
@@ -187,14 +189,25 @@ func TestLogDescribesTheFault(t *testing.T) {
 	}
 }
 
-func TestOnlyAPrimaryInDoubtWritesWAL(t *testing.T) {
+func TestWALIsWrittenOnlyIfCommitsMayHang(t *testing.T) {
 	for _, isPrimary := range []bool{true, false} {
 		withChecker(t, isPrimary, func(f *fixture) {
 			time.Sleep(time.Minute)
 			require.Zero(t, f.flushes.Load())
-			f.isInDoubt.Store(true)
+			f.mayHang.Store(true)
 			time.Sleep(time.Minute)
 			require.Equal(t, isPrimary, f.flushes.Load() > 0)
 		})
 	}
+}
+
+func TestCalmServerGetsFewSessionsButIsWatchedAsClosely(t *testing.T) {
+	withChecker(t, true, func(f *fixture) {
+		f.seemsReady.Store(true)
+		time.Sleep(10*calmProbeInterval + time.Millisecond)
+		require.EqualValues(t, 11, f.probes.Load())
+		f.seemsReady.Store(false)
+		f.delayProbes(time.Hour)
+		f.expectFault(fsm.FaultWALHangs, 5*time.Second, 5*time.Second+primaryProbeInterval+recheckInterval)
+	})
 }

@@ -197,7 +197,7 @@ func (r *rotation) probe(ctx context.Context, database string) fsm.ProbeFailure 
 		r.running[database] = p
 		go func() {
 			defer close(p.done)
-			p.result = r.prober.probe(ctx, database, r.prober.doubtsCommits(), func(s fsm.ProbeStep) { p.step.Store(s) })
+			p.result = r.prober.probe(ctx, database, r.prober.commitsMayHang(), func(s fsm.ProbeStep) { p.step.Store(s) })
 		}()
 	}
 	select {

@@ -9,7 +9,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-func TestMayCommitsHang(t *testing.T) {
+func TestShowsStall(t *testing.T) {
 	observe := func(inserted, flushed, ofStandby fsm.LSN, waitingCommit string) Observation {
 		senders := []decide.Sender{{Node: "b", Streaming: true, Flush: ofStandby}, {Node: "gone"}}
 		return Observation{
@@ -32,6 +32,6 @@ func TestMayCommitsHang(t *testing.T) {
 		"a standby shows no position":   {idle, observe(10, 10, 0, ""), true},
 		"a commit waits for the replay": {busy, observe(30, 30, 30, "x"), true},
 	} {
-		require.Equal(t, tc.want, mayCommitsHang(tc.previous, tc.now), name)
+		require.Equal(t, tc.want, showsStall(tc.previous, tc.now), name)
 	}
 }

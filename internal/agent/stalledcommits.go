@@ -7,16 +7,15 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// mayCommitsHang reports whether two consecutive observations of a primary leave a doubt that it can commit. The probes
-// write WAL only while there is a doubt (decision 129). An idle server raises none, and neither does one whose clients
-// commit promptly.
-func mayCommitsHang(previous, now Observation) bool {
-	lacksEarlierWAL := func(s decide.Sender) bool {
+// showsStall reports whether two consecutive observations of a server suggest that commits hang. The probes write WAL
+// only then (decision 129). An idle server shows no stall, and neither does one whose clients commit promptly.
+func showsStall(previous, now Observation) bool {
+	isBehind := func(s decide.Sender) bool {
 		return (s.Streaming || s.CatchingUp) && s.Flush < previous.Flushed.LSN
 	}
 	return !now.PG.Reachable ||
 		now.Flushed.LSN < previous.Inserted ||
-		slices.ContainsFunc(now.PG.Senders, lacksEarlierWAL) ||
+		slices.ContainsFunc(now.PG.Senders, isBehind) ||
 		now.OldestWaitingCommit != "" && now.OldestWaitingCommit == previous.OldestWaitingCommit
 }
 

@@ -1,0 +1,143 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/internal/view"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
+)
+
+// idleWindow covers every check that a node repeats more often than once a minute.
+const idleWindow = 21 * time.Second
+
+// footprint is what a server has accumulated so far.
+type footprint struct {
+	WAL, TransactionIDs, Sessions int64
+	Log                           string
+}
+
+func readFootprint(t *testing.T, n *cluster.Node) footprint {
+	t.Helper()
+	f, err := cluster.Query[footprint](n, "postgres", `/* footprint */ SELECT json_build_object(`+
+		`'WAL', pg_current_wal_insert_lsn() - '0/0', 'TransactionIDs', txid_snapshot_xmax(txid_current_snapshot()), `+
+		`'Sessions', sum(sessions)) FROM pg_stat_database`)
+	require.NoError(t, err)
+	log, err := os.ReadFile(filepath.Join(n.Dir, "postgresql.log"))
+	require.NoError(t, err)
+	f.Log = string(log)
+	return f
+}
+
+// measureIdleSessions waits until the primaries have written no WAL and logged no statement for a whole idleWindow. It
+// returns the number of sessions that they have accepted in that window.
+func measureIdleSessions(c *cluster.Cluster, primaries ...*cluster.Node) (sessions int64) {
+	c.T.Helper()
+	const maxWindows = 6 // PostgreSQL itself logs its running transactions up to 15 s after the last change.
+	var changes []string
+	for range maxWindows {
+		var before []footprint
+		for _, p := range primaries {
+			before = append(before, readFootprint(c.T, p))
+		}
+		time.Sleep(idleWindow)
+		sessions, changes = 0, nil
+		for i, p := range primaries {
+			now := readFootprint(c.T, p)
+			sessions += now.Sessions - before[i].Sessions
+			if wal, ids := now.WAL-before[i].WAL, now.TransactionIDs-before[i].TransactionIDs; wal != 0 || ids != 0 {
+				changes = append(changes, fmt.Sprintf("%s: %d bytes of WAL, %d transaction IDs", p.Name, wal, ids))
+			}
+			for line := range strings.Lines(now.Log[len(before[i].Log):]) {
+				isStatement := strings.Contains(line, "statement: ") || strings.Contains(line, "execute ")
+				if isStatement && !strings.Contains(line, "footprint") {
+					changes = append(changes, p.Name+": "+line)
+				}
+			}
+		}
+		if len(changes) == 0 {
+			return sessions
+		}
+	}
+	c.T.Fatalf("the cluster does not settle:\n%s", strings.Join(changes, "\n"))
+	return 0
+}
+
+// listDatabases makes the cluster manage this many databases.
+func listDatabases(c *cluster.Cluster, count int) {
+	c.T.Helper()
+	names := []string{cluster.Database}
+	for i := 1; i < count; i++ {
+		names = append(names, fmt.Sprint("tenant", i))
+	}
+	mustRun(c.T, c.Nodes[0], "config", "set", "databases="+strings.Join(names, ","), "--yes")
+}
+
+// TestIdleClusterWritesNothing also checks that the periodic reads are not logged, while a repair is.
+func TestIdleClusterWritesNothing(t *testing.T) {
+	t.Parallel()
+	c := cluster.New(t)
+	n1 := c.Bootstrap("n1", "--no-citus")
+	c.Join(0, "n2")
+	c.WaitHealthy()
+	mustRun(t, n1, "config", "set", "-p", "log_statement=all", "-p", "archive_timeout=2s", "--yes")
+	withOne := measureIdleSessions(c, n1)
+	if !full.Enabled() {
+		return
+	}
+	listDatabases(c, 30)
+	require.LessOrEqual(t, measureIdleSessions(c, n1), withOne+3)
+
+	n1.Exec("postgres", "ALTER ROLE matriarch_probe CONNECTION LIMIT 7")
+	c.Eventually("the repair is logged", func() error {
+		if !strings.Contains(readFootprint(t, n1).Log, `ALTER ROLE "matriarch_probe" LOGIN`) {
+			return os.ErrNotExist
+		}
+		return nil
+	})
+}
+
+func TestIdleCitusClusterWritesNothing(t *testing.T) {
+	full.Only(t)
+	needsCitus(t)
+	t.Parallel()
+	c := cluster.New(t)
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	c1 := c.Bootstrap("c1")
+	w1 := c.Join(1, "w1")[0]
+	c.WaitHealthy()
+	mustRun(t, c1, "config", "set", "-p", "log_statement=all", "-p", "max_worker_processes=100", "--yes")
+	mustRun(t, c1, "restart", "--pending", "--yes")
+	c1.Exec(cluster.Database, "CREATE TABLE facts (id int)", "SELECT create_distributed_table('facts', 'id')",
+		"INSERT INTO facts SELECT generate_series(1, 100)")
+	withOne := measureIdleSessions(c, c1, w1)
+	listDatabases(c, 30)
+	waitMetadataInSync(c, c1)
+	require.LessOrEqual(t, measureIdleSessions(c, c1, w1), withOne+8)
+}
+
+// TestIdleCitusClusterNeedsNoRestorePoint checks that a restore to the present has every commit, although no further
+// restore point was created for a while.
+func TestIdleCitusClusterNeedsNoRestorePoint(t *testing.T) {
+	full.Only(t)
+	needsCitus(t)
+	c := startGroupsWithBackups(t, []string{"w1"})
+	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)
+	measureIdleSessions(c, coordinator, worker)
+	worker.Exec("postgres", "CREATE TABLE last_commit AS SELECT 42")
+	measureIdleSessions(c, coordinator, worker)
+	require.Empty(t, view.NewCluster(c.Status()).Problems)
+
+	mustRun(t, coordinator, "restore", "--to", "latest", "--yes")
+	answer, err := cluster.Query[int](c.WaitPrimary(1), "postgres", "TABLE last_commit")
+	require.NoError(t, err)
+	require.Equal(t, 42, answer)
+}
