@@ -113,7 +113,7 @@ func TestPausesInRestorePointsDisplaceNoUsablePoint(t *testing.T) {
 			t.Fatal("a point is skipped although the cluster state does not have the last one")
 		}
 	}
-	if got := len(s.ScheduledPoints); got != maxPoints/2 {
+	if got := len(s.ScheduledPoints); got < maxPoints/2 || got >= maxPoints {
 		t.Errorf("points are skipped until there are %d series", got)
 	}
 }

@@ -123,6 +123,7 @@ func TestLockedViewsDoNotHideServerFromAgent(t *testing.T) {
 		read <- err
 	}()
 	probeUntil(n, "terminated the session that blocks Matriarch's work", func() bool {
+		n.Monitor.Observe(n.Ctx())
 		return isTerminationReported(n, lockers["pg_replication_slots"])
 	})
 	require.NoError(t, <-read)

@@ -41,7 +41,7 @@ func readFootprint(t *testing.T, n *cluster.Node) footprint {
 // returns the number of sessions that they have accepted in that window.
 func measureIdleSessions(c *cluster.Cluster, primaries ...*cluster.Node) (sessions int64) {
 	c.T.Helper()
-	const maxWindows = 6 // PostgreSQL itself logs its running transactions up to 15 s after the last change.
+	const maxWindows = 8 // PostgreSQL itself writes for a while after a change, for example to analyze tables.
 	var changes []string
 	for range maxWindows {
 		var before []footprint
@@ -115,7 +115,9 @@ func TestIdleCitusClusterWritesNothing(t *testing.T) {
 	w1 := c.Join(1, "w1")[0]
 	c.WaitHealthy()
 	mustRun(t, c1, "config", "set", "-p", "log_statement=all", "-p", "max_worker_processes=100", "--yes")
-	mustRun(t, c1, "restart", "--pending", "--yes")
+	for _, group := range []string{"0", "1"} {
+		mustRun(t, c1, "restart", "--group", group, "--yes")
+	}
 	c1.Exec(cluster.Database, "CREATE TABLE facts (id int)", "SELECT create_distributed_table('facts', 'id')",
 		"INSERT INTO facts SELECT generate_series(1, 100)")
 	withOne := measureIdleSessions(c, c1, w1)
@@ -131,6 +133,7 @@ func TestIdleCitusClusterNeedsNoRestorePoint(t *testing.T) {
 	needsCitus(t)
 	c := startGroupsWithBackups(t, []string{"w1"})
 	coordinator, worker := c.WaitPrimary(0), c.WaitPrimary(1)
+	mustRun(t, coordinator, "config", "set", "-p", "archive_timeout=2s", "-p", "autovacuum_naptime=2s", "--yes")
 	measureIdleSessions(c, coordinator, worker)
 	worker.Exec("postgres", "CREATE TABLE last_commit AS SELECT 42")
 	measureIdleSessions(c, coordinator, worker)

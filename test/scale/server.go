@@ -256,7 +256,7 @@ func (*server) WritesShutdownCheckpoint(context.Context) bool          { return 
 
 func (*server) ActivateSyncCommit(context.Context) error                      { return nil }
 func (*server) MakeFirstCommit(context.Context, fsm.Epoch) error              { return nil }
-func (*server) Disks(bool) []fsm.Disk                                             { return nil }
+func (*server) Disks(bool) []fsm.Disk                                         { return nil }
 func (*server) EnsureRolesAndDatabases(context.Context, agent.Topology) error { return nil }
 func (*server) Probe(_ context.Context, _ bool, connected func()) fsm.HealthCheck {
 	connected()
