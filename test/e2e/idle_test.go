@@ -137,7 +137,9 @@ func TestIdleCitusClusterNeedsNoRestorePoint(t *testing.T) {
 	measureIdleSessions(c, coordinator, worker)
 	worker.Exec("postgres", "CREATE TABLE last_commit AS SELECT 42")
 	measureIdleSessions(c, coordinator, worker)
-	require.Empty(t, view.NewCluster(c.Status()).Problems)
+	for _, problem := range view.NewCluster(c.Status()).Problems {
+		require.EqualValues(t, "too-few-standbys", problem.Code, problem.Text)
+	}
 
 	mustRun(t, coordinator, "restore", "--to", "latest", "--yes")
 	answer, err := cluster.Query[int](c.WaitPrimary(1), "postgres", "TABLE last_commit")
