@@ -31,8 +31,10 @@ type Report struct {
 	Error       string          `json:"error,omitempty"` // the text of the error that Reconcile returned
 	// Misroutes means that a primary's row in pg_dist_node is wrong, and could not be corrected.
 	Misroutes bool `json:"misroutes,omitempty"`
-	// AwaitsStandby means that an unavailable standby keeps its row for a grace period.
-	AwaitsStandby bool `json:"-"`
+	// NeedsRecheck means that a standby's grace period is running, or that a check was left to the next round.
+	NeedsRecheck bool `json:"-"`
+	// UndecidedIn lists the databases, of all, in which a prepared transaction of Citus may need recovery.
+	UndecidedIn []string `json:"-"`
 }
 
 // RowStatus compares the wanted address of one server with its row in the coordinator's pg_dist_node.
@@ -71,7 +73,8 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if c, ok := r.seen[0]; ok {
 		r.want = p.absences.ApplyGrace(r.want, c.Rows, time.Now())
 	}
-	r.report.AwaitsStandby = len(p.absences[want.Database]) > 0
+	r.report.NeedsRecheck = len(p.absences[want.Database]) > 0 || havePrimariesChanged
+	r.report.UndecidedIn = listUndecided(r.seen)
 	r.want.Recover = want.Recover || r.recoveryDue()
 	steps := plan.Diff(r.want, r.seen)
 	r.report.Problems = plan.Problems(r.want, r.seen)

@@ -82,6 +82,19 @@ func (r *round) hasNothingToRecover(ctx context.Context, g fsm.GroupID) bool {
 	return err == nil && records.RowsAffected() == 0
 }
 
+// listUndecided returns the databases in which a transaction of Citus has been prepared for longer than a commit takes.
+func listUndecided(seen map[fsm.GroupID]plan.Actual) (databases []string) {
+	const minSeconds = 3
+	for _, a := range seen {
+		for _, x := range a.Prepared {
+			if x.Seconds >= minSeconds && plan.InitiatorOf(x.GID) != "" {
+				databases = append(databases, x.Database)
+			}
+		}
+	}
+	return databases
+}
+
 // recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.
 func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.GroupID) error {
 	const active = "UPDATE pg_dist_node SET isactive = $2 WHERE nodeid = ANY ($1::int[])"

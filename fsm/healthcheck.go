@@ -1,7 +1,7 @@
 package fsm
 
-// HealthCheck is the result of one health check. The check opens a new session. On a primary it also writes and flushes
-// a WAL record, without waiting for a standby.
+// HealthCheck is the result of one health check. The check opens a new session. If a primary's commits may hang, it also
+// flushes a WAL record, without waiting for a standby.
 type HealthCheck struct {
 	Failed    bool
 	Connected bool   // Connected means that the session was established.
@@ -19,6 +19,7 @@ type ServerActivity struct {
 	WALDiskWrites     uint64 // the number of writes that the disk of pg_wal has completed
 	CheckedDiskWrites uint64 // the same for the disk whose file system is being checked
 	IsWaitingForDisk  bool   // A process of the server waits for a disk.
+	IsCheckingWALDisk bool   // The check of the file systems is flushing a block beside the WAL.
 	IsWaitingForLock  bool   // The health check waits for another session's lock.
 }
 

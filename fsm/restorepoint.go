@@ -215,12 +215,19 @@ const maxPoints = 1000
 const MaxMissedPoints = 3
 
 // MaySkipPointAfter reports whether an idle cluster may skip a scheduled restore point, given the time of the last one
-// that the Raft leader has written. A standby site needs new points even without commits. Each pause also begins a new
-// series of points, and must not displace a series that a backup can still reach.
+// that the Raft leader has written. A standby site needs new points even without commits, and a new backup needs two.
+// Each pause also begins a new series of points, and must not displace a series that a backup can still reach.
 func (s *State) MaySkipPointAfter(last time.Time) bool {
 	runs := s.ScheduledPoints
 	if _, hasStandbySite := s.StandbySite(); hasStandbySite || len(runs) == 0 || !runs[len(runs)-1].To.Equal(last) {
 		return false
+	}
+	every := runs[len(runs)-1].Every
+	secondLast := ScheduledPoint(last.Add(-every), every)
+	for _, g := range s.Groups {
+		if slices.ContainsFunc(g.Backups.Catalog, func(b Backup) bool { return b.Ended.After(secondLast.From) }) {
+			return false
+		}
 	}
 	return len(s.PointsAfter(s.firstUsablePoint(Group.firstBackupEnd))) < maxPoints/2
 }

@@ -117,3 +117,14 @@ func TestPausesInRestorePointsDisplaceNoUsablePoint(t *testing.T) {
 		t.Errorf("points are skipped until there are %d series", got)
 	}
 }
+
+func TestNewBackupNeedsRestorePoints(t *testing.T) {
+	s := NewState()
+	s.ScheduledPoints = []RestorePointRun{{testTime.Add(-time.Hour), testTime, time.Minute}}
+	for age, want := range map[time.Duration]bool{-time.Hour: false, time.Minute: false, 2 * time.Minute: true} {
+		s.Groups[0] = Group{Backups: GroupBackups{Catalog: []Backup{{Ended: testTime.Add(-age)}}}}
+		if got := s.MaySkipPointAfter(testTime); got != want {
+			t.Errorf("with a backup that has ended %s before the last point: %t", age, got)
+		}
+	}
+}

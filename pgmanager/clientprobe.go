@@ -143,20 +143,23 @@ func (e *settingError) Error() string {
 
 // checkWritable returns an error if the session's settings forbid writes to tables. They do not affect writeSQL.
 func (p *ClientProbe) checkWritable(ctx context.Context, c *pgx.Conn) error {
-	required := [][2]string{{readOnlyParameter, "off"}}
-	if p.host.Citus {
-		required = append(required, [][2]string{
-			{"citus.use_secondary_nodes", "never"}, {"citus.cluster_name", "default"},
-		}...)
+	// The server reports these two parameters at the login, so no statement has to appear in its log.
+	if c.PgConn().ParameterStatus("in_hot_standby") == "on" {
+		return &settingError{name: readOnlyParameter, value: "on", required: "off"}
 	}
-	for _, setting := range required {
+	if value := c.PgConn().ParameterStatus("default_" + readOnlyParameter); value != "off" {
+		return &settingError{readOnlyParameter, value, "off", isReadOnlyForAllRoles(ctx, c)}
+	}
+	if !p.host.Citus {
+		return nil
+	}
+	for _, setting := range [][2]string{{"citus.use_secondary_nodes", "never"}, {"citus.cluster_name", "default"}} {
 		var value string
 		if err := c.QueryRow(ctx, "SHOW "+setting[0]).Scan(&value); err != nil {
 			return err
 		}
 		if value != setting[1] {
-			isDatabaseReadOnly := setting[0] == readOnlyParameter && isReadOnlyForAllRoles(ctx, c)
-			return &settingError{setting[0], value, setting[1], isDatabaseReadOnly}
+			return &settingError{name: setting[0], value: value, required: setting[1]}
 		}
 	}
 	return nil

@@ -18,8 +18,8 @@ import (
 const (
 	// slowLogin is the time after which a login is examined, and the time between two examinations.
 	slowLogin = 500 * time.Millisecond
-	// blockerLifetime is for how long a finding counts. It exceeds the time between two probes.
-	blockerLifetime = 6 * time.Second
+	// blockerLifetime is for how long a finding counts. It exceeds the time between two client probes.
+	blockerLifetime = 8 * time.Second
 	// terminationLifetime is for how long the termination of a session is reported.
 	terminationLifetime = time.Minute
 )
@@ -149,7 +149,7 @@ func (g *LoginGuard) handleCatalogLocks(ctx context.Context, c *pgx.Conn) error 
 		}
 		if l.AffectsMatriarch && l.IsQueuedClient {
 			queued = append(queued, l.PID)
-		} else {
+		} else if !host.TitleHasKind(host.ReadProcessTitle(l.PID), "startup") { // The primary names a replayed lock.
 			g.report(l.PID, describeSession(l.PID), false)
 		}
 	}

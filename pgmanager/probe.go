@@ -38,7 +38,7 @@ func (m *Monitor) ReadActivity() fsm.ServerActivity {
 	return fsm.ServerActivity{
 		WALDiskWrites: m.data.WALDisk().CountWrites(), CheckedDiskWrites: m.data.CheckedDisk().CountWrites(),
 		IsWaitingForDisk: slices.ContainsFunc(children, func(p host.Process) bool { return p.IsWaitingForDisk }),
-		IsWaitingForLock: m.logins.isOwnLoginWaiting(),
+		IsWaitingForLock: m.logins.isOwnLoginWaiting(), IsCheckingWALDisk: m.data.IsWritingTestFile(),
 	}
 }
 

@@ -85,6 +85,8 @@ func (r *Roles) ensureRoles(ctx context.Context, pw host.Passwords, keepSuper, k
 	return r.sessions.WithQuietConn(ctx, "create or update Matriarch's database roles", func(c *pgx.Conn) error {
 		var errs []error
 		for _, want := range r.host.ListRoles(pw) {
+			// Before PostgreSQL 16, any role with CREATEROLE could take over the probe's role, and evade the audit.
+			want.IsQuiet = want.Name == pgformat.ProbeRole && r.host.Tools().Version.Major() >= 16
 			keepsPassword := keepOthers || keepSuper && want.Name == r.host.Superuser
 			was, err := r.ensureRole(ctx, c, want, keepsPassword)
 			if err == nil && was != "" {

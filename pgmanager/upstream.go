@@ -119,7 +119,7 @@ func QuerySlots(
 	ctx context.Context, s *host.Sessions, upstream host.Upstream, memberSlot string,
 ) (UpstreamSlots, error) {
 	var out UpstreamSlots
-	c, err := s.ConnectTo(ctx, upstream)
+	c, err := s.ConnectTo(ctx, upstream, host.Quiet)
 	if err != nil {
 		return out, err
 	}

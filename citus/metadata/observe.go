@@ -41,7 +41,7 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	coalesce(` + pgformat.SchemaObstacleSQL + `, ''),
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
-		FROM pg_prepared_xacts ORDER BY prepared LIMIT 20) x), '[]')`
+		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC, prepared LIMIT 20) x), '[]')`
 
 const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, noderole::text, nodecluster::text, isactive,
 	hasmetadata,

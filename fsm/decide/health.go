@@ -80,7 +80,7 @@ func Diagnose(s HealthSigns, previous fsm.ConditionCode) fsm.Condition {
 	full := func(d fsm.Disk) bool { return d.Errno == "" && (d.Free < low || d.Inodes == 0) }
 	switch {
 	case s.DisksHang || s.ChildrenRemain:
-		return fsm.FaultDiskHangs.With(!s.DisksHang)
+		return fsm.FaultDiskHangs.With(s.ChildrenRemain)
 	case s.findDisk(isReadOnly) != "":
 		return fsm.FaultReadOnly.With(s.findDisk(isReadOnly))
 	case s.findDisk(hasIOError) != "":

@@ -147,9 +147,7 @@ func (l *Leader) reconcileMetadata(
 	out := MetadataReport{At: time.Now(), Synced: true}
 	databases := lead.State().Cluster.Settings.Databases
 	_, _ = l.updateSchedule(lead, schedule) // The first database that is due reports an error.
-	if last := l.metadataReport.Load(); last != nil {
-		schedule.advance(databases, last.Prepared)
-	}
+	schedule.advance(databases)
 	var errs []error
 	for _, db := range databases {
 		rep, isSettled := schedule.settled[db]

@@ -13,6 +13,7 @@ type metadataSchedule struct {
 	inputs   metadataInputs
 	settled  map[string]citus.Report // by database: a report that has left nothing to do, for the present inputs
 	position int                     // the index of the next database in the rotation
+	inTurn   string                  // the settled database that this round checks again, if any
 }
 
 // metadataInputs is all that determines the desired metadata. It is the same in every database.
@@ -30,23 +31,30 @@ func (m *metadataSchedule) update(inputs metadataInputs) bool {
 	return true
 }
 
-// advance makes the next database in the rotation due, and those that have old prepared transactions.
-func (m *metadataSchedule) advance(databases []string, prepared []plan.Prepared) {
-	if len(databases) > 0 {
-		m.position = (m.position + 1) % len(databases)
-		delete(m.settled, databases[m.position])
+// advance makes the next database in the rotation due.
+func (m *metadataSchedule) advance(databases []string) {
+	m.inTurn = ""
+	if len(databases) == 0 {
+		return
 	}
-	for _, x := range prepared {
-		if plan.InitiatorOf(x.GID) != "" {
-			delete(m.settled, x.Database)
-		}
+	m.position = (m.position + 1) % len(databases)
+	if _, isSettled := m.settled[databases[m.position]]; isSettled {
+		m.inTurn = databases[m.position]
+		delete(m.settled, m.inTurn)
 	}
 }
 
-// record stores the result of a check. A database that is not settled stays due.
+// record stores the result of a check. A database that is not settled stays due. A new fault may concern the other
+// databases too, so it makes all of them due.
 func (m *metadataSchedule) record(rep citus.Report) {
-	if rep.Synced && !rep.AwaitsStandby && len(rep.FailingJobs) == 0 {
+	switch {
+	case !rep.Synced && rep.Database == m.inTurn:
+		clear(m.settled)
+	case rep.Synced && !rep.NeedsRecheck && len(rep.FailingJobs) == 0:
 		rep.Prepared = nil // Each round lists these again, for all databases.
 		m.settled[rep.Database] = rep
+	}
+	for _, database := range rep.UndecidedIn {
+		delete(m.settled, database)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/citus"
-	"matriarch/citus/plan"
 )
 
 func TestMetadataSchedule(t *testing.T) {
@@ -14,9 +13,9 @@ func TestMetadataSchedule(t *testing.T) {
 	var schedule metadataSchedule
 	inputs, reports := metadataInputs{}, map[string]citus.Report{}
 	// runRound returns the databases that are checked. They are in sync unless reports has an entry.
-	runRound := func(prepared ...plan.Prepared) (checked string) {
+	runRound := func() (checked string) {
 		schedule.update(inputs)
-		schedule.advance(databases, prepared)
+		schedule.advance(databases)
 		for _, database := range databases {
 			if _, isSettled := schedule.settled[database]; isSettled {
 				continue
@@ -31,11 +30,14 @@ func TestMetadataSchedule(t *testing.T) {
 	require.Equal(t, []string{"abc", "c", "a", "b"}, []string{runRound(), runRound(), runRound(), runRound()})
 
 	inputs.want.PoolPort = 6432
-	reports["a"], reports["b"] = citus.Report{}, citus.Report{Synced: true, AwaitsStandby: true}
+	reports["a"], reports["b"] = citus.Report{}, citus.Report{Synced: true, NeedsRecheck: true}
 	require.Equal(t, []string{"abc", "ab", "ab"}, []string{runRound(), runRound(), runRound()})
 	clear(reports)
 	require.Equal(t, []string{"abc", "a"}, []string{runRound(), runRound()})
-	require.Equal(t, "bc", runRound(plan.Prepared{Database: "c", GID: "citus_0_1_2_3"}, plan.Prepared{Database: "a"}))
+	reports["b"] = citus.Report{Synced: true, UndecidedIn: []string{"c"}}
+	require.Equal(t, "bc", runRound(), "a prepared transaction")
+	reports["b"], reports["c"] = citus.Report{Synced: true}, citus.Report{}
+	require.Equal(t, []string{"c", "abc"}, []string{runRound(), runRound()}, "a new fault")
 	inputs.authinfo = "password=new"
 	require.Equal(t, "abc", runRound())
 }

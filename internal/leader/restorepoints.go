@@ -46,6 +46,7 @@ func (l *Leader) writeScheduledRestorePoints(ctx context.Context, lead Leadershi
 		finished := countFinishedTransactions(ctx, lead, l.cfg.Citus)
 		if idle.isLastPointCurrent(s, finished) {
 			idle.skippedAt = now
+			l.restorePointError.Store(nil)
 			continue
 		}
 		why := ""
@@ -76,14 +77,18 @@ func countFinishedTransactions(ctx context.Context, lead Leadership, pool *citus
 
 // idleTracker finds out whether any transaction has finished since the last scheduled restore point.
 type idleTracker struct {
-	pointAt   time.Time
-	epochs    map[fsm.GroupID]fsm.Epoch
-	expected  map[fsm.GroupID]int64 // the finished transactions, if only the point's own have followed it
-	skippedAt time.Time             // when a point was last skipped because nothing had changed
+	pointAt  time.Time
+	epochs   map[fsm.GroupID]fsm.Epoch
+	expected map[fsm.GroupID]int64 // the finished transactions, if only the point's own have followed it
+	// isRepeated means that the last point equals the one before. A restore without primaries needs that: it reaches only
+	// a point whose time precedes the last archived transaction.
+	isRepeated bool
+	skippedAt  time.Time // when a point was last skipped because nothing had changed
 }
 
 // recordPoint notes that the point p was written. The other arguments are from just before that.
 func (t *idleTracker) recordPoint(s *fsm.State, p fsm.RestorePoint, finished map[fsm.GroupID]int64) {
+	t.isRepeated = t.isUnchanged(s, finished)
 	t.pointAt, t.expected = p.At, finished
 	t.epochs, _ = stableEpochs(s) // Without epochs, no point is skipped.
 	for id := range finished {
@@ -93,9 +98,12 @@ func (t *idleTracker) recordPoint(s *fsm.State, p fsm.RestorePoint, finished map
 
 // isLastPointCurrent reports whether the last scheduled point has every commit, so that the next one can be skipped.
 func (t *idleTracker) isLastPointCurrent(s *fsm.State, finished map[fsm.GroupID]int64) bool {
+	return t.isRepeated && t.isUnchanged(s, finished) && s.MaySkipPointAfter(t.pointAt)
+}
+
+func (t *idleTracker) isUnchanged(s *fsm.State, finished map[fsm.GroupID]int64) bool {
 	epochs, err := stableEpochs(s)
-	return err == nil && maps.Equal(epochs, t.epochs) && len(finished) > 0 && maps.Equal(finished, t.expected) &&
-		s.MaySkipPointAfter(t.pointAt)
+	return err == nil && maps.Equal(epochs, t.epochs) && len(finished) > 0 && maps.Equal(finished, t.expected)
 }
 
 // RestorePointError returns why the last scheduled restore point was skipped, or an empty string.

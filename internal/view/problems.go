@@ -258,14 +258,13 @@ func (st Status) failsafeActive() bool {
 func (f *problemFinder) checkCitus() {
 	md := f.cluster.Metadata
 	coordinator, hasCoordinator := f.st.State.Primary(0)
+	if md != nil && hasCoordinator && f.st.Raft.Leads {
+		md = f.separateFailingDatabases(md, coordinator)
+	}
 	switch {
 	case !f.st.State.Cluster.Settings.Citus || !f.st.Raft.Leads:
 	case md == nil:
 		f.addForCluster("citus-metadata", "Citus metadata has not been checked yet")
-	case len(md.listFailingDatabases()) > 0 && len(md.listFailingDatabases()) < len(md.Rows) && hasCoordinator:
-		p := f.add(problemDatabaseFails, 0, coordinator.Name, "distributed queries fail in %s",
-			strings.Join(md.listFailingDatabases(), ", ")).withDetail(md.Error)
-		p.Step = NextStep{Command: "matriarch citus status"}
 	case len(md.listFailingDatabases()) > 0 && hasCoordinator:
 		p := f.add(problemClientsFail, 0, coordinator.Name, "distributed queries fail").
 			withDetail(strings.Join(append(slices.Clone(md.Differences), md.Error), "; "))
@@ -277,7 +276,7 @@ func (f *problemFinder) checkCitus() {
 		f.addForCluster("citus-metadata", "Citus metadata is not in sync").
 			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
 	}
-	if md == nil {
+	if md = f.cluster.Metadata; md == nil {
 		return
 	}
 	for _, x := range md.Prepared {

@@ -3,7 +3,10 @@ package view
 import (
 	"cmp"
 	"slices"
+	"strings"
 
+	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
 )
@@ -69,4 +72,22 @@ func (f *problemFinder) addDatabaseFault(m Member, r fsm.Report, c fsm.Condition
 	}
 	p := f.addForMember(m, problemDatabaseFails, "%s on %s", subject, m.Name).withDetail(c.String())
 	p.Step = cmp.Or(NextStep{Advice: c.Advise(m.Name)}, p.Step)
+}
+
+// separateFailingDatabases adds a problem for the databases whose distributed queries fail, provided that others work.
+// It then returns the state of the metadata without these failures, and otherwise md.
+func (f *problemFinder) separateFailingDatabases(md *Metadata, coordinator fsm.Node) *Metadata {
+	failing := md.listFailingDatabases()
+	if len(failing) == 0 || len(failing) >= len(md.Rows) {
+		return md
+	}
+	p := f.add(problemDatabaseFails, 0, coordinator.Name, "distributed queries fail in %s", strings.Join(failing, ", "))
+	p.withDetail(md.Error).Step = NextStep{Command: "matriarch citus status"}
+	rest := md.MetadataReport
+	rest.Problems = slices.DeleteFunc(slices.Clone(rest.Problems), plan.Finding.FailsQueries)
+	rest.Rows = slices.DeleteFunc(slices.Clone(rest.Rows), func(r citus.Report) bool {
+		return slices.Contains(failing, r.Database)
+	})
+	rest.Synced = !slices.ContainsFunc(rest.Rows, func(r citus.Report) bool { return !r.Synced })
+	return newMetadata(&rest)
 }

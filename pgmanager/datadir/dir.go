@@ -18,6 +18,7 @@ type Dir struct {
 	cleanupMu sync.Mutex // held while the remains of an interrupted clone are removed
 
 	dataDisk, walDisk, checkedDisk atomic.Uint64 // Disks stores a blockdev.Device in each.
+	isWritingTestFile              atomic.Bool
 }
 
 // DataSystemID returns the system identifier of the cluster in a data directory, or "" if the directory is empty or

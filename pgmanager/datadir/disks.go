@@ -63,8 +63,17 @@ func (d *Dir) CheckDisks(writes bool) []fsm.Disk {
 	}
 	d.checkedDisk.Store(d.walDisk.Load())
 	defer d.checkedDisk.Store(0)
-	err := d.Host.Account.Do(func() error { return overwriteBlock(d.Host.WALPath(testFile)) })
-	if errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS) { // Other errors may concern only this file.
+	d.isWritingTestFile.Store(true)
+	defer d.isWritingTestFile.Store(false)
+	err := d.Host.Account.Do(func() error {
+		path := d.Host.WALPath(testFile)
+		err := overwriteBlock(path)
+		if err != nil && !errors.Is(err, unix.EIO) && os.Remove(path) == nil { // A copy may have another owner.
+			err = overwriteBlock(path)
+		}
+		return err
+	})
+	if errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS) { // Disks has measured the free space.
 		disks[len(disks)-1].Errno = ErrnoName(err)
 	}
 	return disks
@@ -88,6 +97,9 @@ func (d *Dir) WALDisk() blockdev.Device { return blockdev.Device(d.walDisk.Load(
 
 // CheckedDisk returns the device that a running call of Disks or CheckDisks is examining, or 0. It never blocks.
 func (d *Dir) CheckedDisk() blockdev.Device { return blockdev.Device(d.checkedDisk.Load()) }
+
+// IsWritingTestFile reports whether CheckDisks is waiting for its flush. It never blocks.
+func (d *Dir) IsWritingTestFile() bool { return d.isWritingTestFile.Load() }
 
 // ErrnoName returns the name of the errno that err wraps, such as "ENOSPC", or "" if there is none.
 func ErrnoName(err error) string {

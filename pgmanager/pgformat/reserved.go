@@ -74,6 +74,7 @@ const roleObstacleSQL = `'role ' || r.oid::regrole || CASE
 type Role struct {
 	Name       string
 	Attributes string // options of ALTER ROLE
+	IsQuiet    bool   // The role's statements are not logged.
 }
 
 // Settings returns the parameters that are attached to the role, each as name=value, as in pg_roles.rolconfig.
@@ -89,7 +90,8 @@ func (r Role) Settings() []string {
 		return append(settings, "search_path=pg_catalog", "role=none", "standard_conforming_strings=on",
 			"check_function_bodies=off", "log_statement=none", "log_min_duration_statement=-1",
 			"log_min_duration_sample=-1", "log_transaction_sample_rate=0", "log_min_error_statement=panic")
-	case ProbeRole: // The client probe changes no data, and would fill the log.
+	}
+	if r.IsQuiet {
 		return append(settings, "log_statement=none", "log_duration=off", "log_min_duration_statement=-1",
 			"pgaudit.log=none", "pg_stat_statements.track=none")
 	}

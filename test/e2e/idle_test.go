@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -41,7 +42,7 @@ func readFootprint(t *testing.T, n *cluster.Node) footprint {
 // returns the number of sessions that they have accepted in that window.
 func measureIdleSessions(c *cluster.Cluster, primaries ...*cluster.Node) (sessions int64) {
 	c.T.Helper()
-	const maxWindows = 8 // PostgreSQL itself writes for a while after a change, for example to analyze tables.
+	const maxWindows = 20 // PostgreSQL itself writes for a while, for example to analyze and prune new catalogs.
 	var changes []string
 	for range maxWindows {
 		var before []footprint
@@ -114,7 +115,10 @@ func TestIdleCitusClusterWritesNothing(t *testing.T) {
 	c1 := c.Bootstrap("c1")
 	w1 := c.Join(1, "w1")[0]
 	c.WaitHealthy()
-	mustRun(t, c1, "config", "set", "-p", "log_statement=all", "-p", "max_worker_processes=100", "--yes")
+	mustRun(t, c1, "config", "set", "-p", "max_worker_processes=100", "--yes")
+	if pgtest.Tools(t).Version.Major() >= 16 { // Earlier versions log the client probe's queries of Citus.
+		mustRun(t, c1, "config", "set", "-p", "log_statement=all", "--yes")
+	}
 	for _, group := range []string{"0", "1"} {
 		mustRun(t, c1, "restart", "--group", group, "--yes")
 	}
@@ -127,7 +131,7 @@ func TestIdleCitusClusterWritesNothing(t *testing.T) {
 }
 
 // TestIdleCitusClusterNeedsNoRestorePoint checks that a restore to the present has every commit, although no further
-// restore point was created for a while.
+// restore point was created for a while, and a group is down.
 func TestIdleCitusClusterNeedsNoRestorePoint(t *testing.T) {
 	full.Only(t)
 	needsCitus(t)
@@ -141,6 +145,21 @@ func TestIdleCitusClusterNeedsNoRestorePoint(t *testing.T) {
 		require.EqualValues(t, "too-few-standbys", problem.Code, problem.Text)
 	}
 
+	worker.PowerOff()
+	c.WaitState("the worker has no primary", func(st view.Status) error {
+		if st.State.Groups[1].IsOpen() {
+			return os.ErrExist
+		}
+		return nil
+	})
+	require.NoError(t, os.Truncate(filepath.Join(worker.DataDir(), "global", "pg_control"), 0))
+	worker.Start()
+	c.Eventually("the status names the damage", func() error {
+		if r := coordinator.CLI("status"); !strings.Contains(r.Out, "is damaged") {
+			return errors.New(r.Out)
+		}
+		return nil
+	})
 	mustRun(t, coordinator, "restore", "--to", "latest", "--yes")
 	answer, err := cluster.Query[int](c.WaitPrimary(1), "postgres", "TABLE last_commit")
 	require.NoError(t, err)

@@ -182,6 +182,21 @@ func TestFaultOfOneDatabaseIsItsOwn(t *testing.T) {
 	}
 }
 
+func TestFaultOfOneDatabaseOutlastsAnOutage(t *testing.T) {
+	withClientProber(t, func(f *clientFixture) {
+		f.setDatabases(300)
+		closed := fsm.ProbeFailure{Database: "db1", Step: fsm.ProbeLogin, Error: "closed"}
+		f.failWith(closed)
+		f.expectSuccessFor(time.Minute)
+		f.failUnless(fsm.ProbeLogin)
+		time.Sleep(time.Minute)
+		require.Empty(t, f.listFailing())
+		f.failWith(closed)
+		f.expectAfter(maxRetryDelay, probeSuccess)
+		require.Equal(t, []string{"db1"}, f.listFailing())
+	})
+}
+
 func TestOneWorkingDatabaseProvesTheServer(t *testing.T) {
 	withClientProber(t, func(f *clientFixture) {
 		f.failUnless(fsm.ProbeWrite, "db250")

@@ -21,11 +21,12 @@ type progressTracker struct {
 
 func (t *progressTracker) observe(now time.Time, a fsm.ServerActivity) {
 	if last := t.last; last != nil {
+		hasFlushed := last.Flushed != 0 && a.Flushed > last.Flushed
 		// Other programs write to the disk too, so its progress counts only if PostgreSQL is waiting for it.
-		if last.Flushed != 0 && a.Flushed > last.Flushed || a.IsWaitingForDisk && a.WALDiskWrites > last.WALDiskWrites {
+		if hasFlushed || a.IsWaitingForDisk && a.WALDiskWrites > last.WALDiskWrites {
 			t.serverAdvancedAt = now
 		}
-		if a.CheckedDiskWrites > last.CheckedDiskWrites {
+		if a.CheckedDiskWrites > last.CheckedDiskWrites || hasFlushed && a.IsCheckingWALDisk {
 			t.diskAdvancedAt = now
 		}
 	}

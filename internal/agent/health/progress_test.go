@@ -75,6 +75,8 @@ func TestDiskCheckHangsOnlyWithoutProgress(t *testing.T) {
 		f.activity.Store(new(func(n uint64) activity { return activity{CheckedDiskWrites: n} }))
 		f.checkTime.Store(int64(40 * time.Second))
 		f.expectNoFaultFor(90 * time.Second)
+		f.activity.Store(new(func(n uint64) activity { return activity{Flushed: fsm.LSN(n), IsCheckingWALDisk: true} }))
+		f.expectNoFaultFor(90 * time.Second)
 		f.activity.Store(new(func(n uint64) activity { return activity{WALDiskWrites: n, IsWaitingForDisk: true} }))
 		f.expectFault(fsm.FaultDiskHangs.Code(), 4*time.Second, 9*time.Second)
 	})

@@ -77,12 +77,12 @@ func (r *rotation) run(ctx context.Context) {
 	}
 }
 
-// chooseNext returns the next database that is not known to fail.
+// chooseNext returns the next database. It skips those that are known to fail, unless none works.
 func (r *rotation) chooseNext() string {
 	for range r.databases {
 		database := r.databases[r.position]
 		r.position = (r.position + 1) % len(r.databases)
-		if !slices.ContainsFunc(r.faults, isOfDatabase(database)) && r.mayProbe(database) {
+		if (len(r.failures) > 0 || !slices.ContainsFunc(r.faults, isOfDatabase(database))) && r.mayProbe(database) {
 			return database
 		}
 	}
@@ -103,6 +103,7 @@ func (r *rotation) proveServerWith(ctx context.Context, database string) bool {
 	}
 	if failure.IsZero() {
 		r.reference, r.failingSince = database, time.Time{}
+		r.faults = slices.DeleteFunc(r.faults, isOfDatabase(database))
 		clear(r.failures)
 		r.prober.publish(r.target, fsm.ClientProbe{}, r.faults)
 		return true
@@ -113,8 +114,8 @@ func (r *rotation) proveServerWith(ctx context.Context, database string) bool {
 	r.failures[database] = failure
 	ofReference, hasReferenceFailed := r.failures[r.reference]
 	if hasReferenceFailed && len(r.failures) >= min(2, len(r.databases)) && time.Since(r.failingSince) >= failureDelay {
-		r.faults = nil
-		r.prober.publish(r.target, fsm.ClientProbe{Failure: ofReference, AllDatabasesAreReadOnly: r.areAllReadOnly()}, nil)
+		result := fsm.ClientProbe{Failure: ofReference, AllDatabasesAreReadOnly: r.areAllReadOnly()}
+		r.prober.publish(r.target, result, nil) // The faults of single databases return with the next success.
 	}
 	return false
 }
@@ -143,7 +144,10 @@ func (r *rotation) areAllReadOnly() bool {
 
 // recheckFaults probes the failing databases again, until one of them still fails.
 func (r *rotation) recheckFaults(ctx context.Context) {
-	for len(r.faults) > 0 && r.checkDatabase(ctx, r.faults[0].Database) {
+	for _, fault := range slices.Clone(r.faults) {
+		if r.mayProbe(fault.Database) && !r.checkDatabase(ctx, fault.Database) {
+			return
+		}
 	}
 }
 
@@ -151,7 +155,6 @@ func (r *rotation) recheckFaults(ctx context.Context) {
 // and reports whether the database works.
 func (r *rotation) checkDatabase(ctx context.Context, database string) bool {
 	if !r.mayProbe(database) {
-		r.faults = slices.DeleteFunc(r.faults, isOfDatabase(database))
 		return false
 	}
 	failure := r.probe(ctx, database)

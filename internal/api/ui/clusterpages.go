@@ -171,7 +171,7 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 	for _, h := range b.Gaps {
 		s.Faults = append(s.Faults, wording.GapIn(b, h))
 	}
-	s.addFact("WAL archived", "%s", either(g.Archived.To.IsZero(), "none yet", "up to "+p.formatWithAge(g.Archived.To)))
+	s.addFact("Last archived commit", "%s", either(g.Archived.To.IsZero(), "none yet", p.formatWithAge(g.Archived.To)))
 	switch from, to := p.st.State.RecoverableRange(g); {
 	case g.Retired:
 	case len(g.UsableBackups()) == 0:

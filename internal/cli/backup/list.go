@@ -126,6 +126,9 @@ func (b groupBackups) render(w tty.Stream) {
 	default:
 		w.Linef("%s can be restored to any time from %s to %s.", b.label.Title(), render.Time(b.From),
 			render.Time(b.To))
+		if !b.needsPoint && b.group.IsOpen() {
+			w.Linef("That is its last archived commit. While its primary runs, later targets work too.")
+		}
 	}
 	for _, r := range b.Repositories {
 		if !r.IsUsable() {
