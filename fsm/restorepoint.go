@@ -222,8 +222,11 @@ func (s *State) MaySkipPointAfter(last time.Time) bool {
 	if _, hasStandbySite := s.StandbySite(); hasStandbySite || len(runs) == 0 || !runs[len(runs)-1].To.Equal(last) {
 		return false
 	}
-	every := runs[len(runs)-1].Every
-	secondLast := ScheduledPoint(last.Add(-every), every)
+	run := runs[len(runs)-1]
+	if run.From.Equal(last) {
+		return false
+	}
+	secondLast := ScheduledPoint(last.Add(-run.Every), run.Every)
 	for _, g := range s.Groups {
 		if slices.ContainsFunc(g.Backups.Catalog, func(b Backup) bool { return b.Ended.After(secondLast.From) }) {
 			return false

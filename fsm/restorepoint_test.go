@@ -104,8 +104,8 @@ func TestReinstatedGroupLacksRestorePoints(t *testing.T) {
 func TestPausesInRestorePointsDisplaceNoUsablePoint(t *testing.T) {
 	s, last := NewState(), testTime
 	for range maxPoints {
-		last = last.Add(2 * time.Minute)
-		s.ScheduledPoints = append(s.ScheduledPoints, RestorePointRun{last, last, time.Minute})
+		last = last.Add(3 * time.Minute)
+		s.ScheduledPoints = append(s.ScheduledPoints, RestorePointRun{last.Add(-time.Minute), last, time.Minute})
 		if !s.MaySkipPointAfter(last) {
 			break
 		}
@@ -126,5 +126,9 @@ func TestNewBackupNeedsRestorePoints(t *testing.T) {
 		if got := s.MaySkipPointAfter(testTime); got != want {
 			t.Errorf("with a backup that has ended %s before the last point: %t", age, got)
 		}
+	}
+	s.Groups[0], s.ScheduledPoints[0].From = Group{}, testTime
+	if s.MaySkipPointAfter(testTime) {
+		t.Error("a point is skipped after a single one that followed a pause")
 	}
 }
