@@ -70,6 +70,11 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		delete(p.jobChecks, at.Database)
 		delete(p.ownerChecks, at.Database)
 		delete(p.absences, at.Database)
+		delete(p.activations, at.Database)
+		if t := p.tasks[at.Database]; t != nil {
+			t.cancel()
+			delete(p.tasks, at.Database)
+		}
 		left = append(left, at.Database)
 	}
 	slices.Sort(left)

@@ -11,9 +11,9 @@ import (
 // rounds run one at a time. A pause cancels the slow steps of the running round, and no round starts until the pause
 // has ended.
 type Gate struct {
-	mu             sync.Mutex   // held during a reconciliation round
-	pausing        atomic.Int32 // pauses that are taking or holding their locks
-	cancelSlowWork atomic.Pointer[context.CancelFunc]
+	mu       sync.Mutex   // held during a reconciliation round
+	pausing  atomic.Int32 // pauses that are taking or holding their locks
+	slowWork sync.Map     // The keys are the *context.CancelFunc of work that yields to a pause.
 }
 
 // IsPaused reports whether a switchover is taking or holding the locks that make clients wait.
@@ -35,12 +35,12 @@ func (g *Gate) IsIdle() bool {
 // can be repeated later.
 func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	g.cancelSlowWork.Store(&cancel)
+	g.slowWork.Store(&cancel, nil)
 	if g.IsPaused() {
 		cancel()
 	}
 	return ctx, func() {
-		g.cancelSlowWork.Store(nil)
+		g.slowWork.Delete(&cancel)
 		cancel()
 	}
 }
@@ -49,8 +49,13 @@ func (g *Gate) yieldToPause(ctx context.Context) (context.Context, context.Cance
 // round, and keeps new rounds from starting until EndPause is called.
 func (g *Gate) BeginPause() {
 	g.pausing.Add(1)
-	if end := g.cancelSlowWork.Load(); end != nil {
-		(*end)()
+	g.CancelSlowWork()
+}
+
+// CancelSlowWork cancels the work that yields to a pause, including that in the background. It does not wait.
+func (g *Gate) CancelSlowWork() {
+	for cancel := range g.slowWork.Range {
+		(*cancel.(*context.CancelFunc))()
 	}
 }
 

@@ -26,10 +26,12 @@ type Pool struct {
 	Gate Gate // Its lock guards the fields below.
 
 	term        uint64
-	recovery    map[string]lastRecovery // by database
-	published   map[string]string       // by database: the primaries whose addresses were last written
-	jobChecks   map[string]jobCheck     // by database
-	ownerChecks map[string]ownerCheck   // by database
+	recovery    map[string]lastRecovery      // by database
+	published   map[string]string            // by database: the primaries whose addresses were last written
+	jobChecks   map[string]jobCheck          // by database
+	ownerChecks map[string]ownerCheck        // by database
+	tasks       map[string]*task             // by database
+	activations map[string]failedActivations // by database
 	absences    plan.Absences
 	sessionsMu  sync.Mutex // guards sessions among the goroutines of a round, and against Interrupt
 	sessions    map[plan.Endpoint]*metadata.Session
@@ -54,6 +56,7 @@ func NewPool(cfg metadata.Config) *Pool {
 		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]lastRecovery{},
 		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
 		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: time.Minute,
+		tasks: map[string]*task{}, activations: map[string]failedActivations{},
 	}
 }
 
@@ -65,6 +68,8 @@ func (p *Pool) Close() {
 }
 
 func (p *Pool) closeAll() {
+	p.Gate.CancelSlowWork()
+	clear(p.tasks)
 	p.sessionsMu.Lock()
 	defer p.sessionsMu.Unlock()
 	for at, s := range p.sessions {

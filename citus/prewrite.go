@@ -3,6 +3,7 @@ package citus
 import (
 	"context"
 	"errors"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 
@@ -26,6 +27,7 @@ func (p *Pool) PrewriteAddress(
 		return err
 	}
 	defer p.Gate.mu.Unlock()
+	p.Gate.CancelSlowWork()
 	ctx, done := p.Gate.yieldToPause(ctx)
 	defer done()
 	var all metadata.Parallel
@@ -47,6 +49,31 @@ func (p *Pool) PrewriteAddress(
 	return errors.Join(all.Wait()...)
 }
 
+// PublishAddresses corrects the addresses of primaries after a change of primary, in all databases and on all servers
+// at once. Reconcile does the rest, and reports the errors.
+// The error is ErrPaused during a switchover.
+func (p *Pool) PublishAddresses(ctx context.Context, term uint64, wants []plan.Wanted) error {
+	if err := p.beginRound(term); err != nil {
+		return err
+	}
+	defer p.Gate.mu.Unlock()
+	p.Gate.CancelSlowWork()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, w := range wants {
+		w.Secondaries = nil // The grace periods of standbys are not safe for concurrent use.
+		r := &round{Pool: p, want: w, stepTimeout: stepTimeout}
+		for g, at := range w.PrimaryEndpoints() {
+			wg.Go(func() {
+				if g != 0 || r.correctNewCoordinator(ctx, at) == nil {
+					_ = r.publishTo(ctx, g, at)
+				}
+			})
+		}
+	}
+	return nil
+}
+
 func (p *Pool) prewriteOn(
 	ctx context.Context, s *metadata.Session, want plan.Wanted, onGroup fsm.GroupID, primaryReady <-chan struct{},
 ) error {
@@ -58,7 +85,7 @@ func (p *Pool) prewriteOn(
 	if len(steps) == 0 {
 		return nil
 	}
-	return p.Dialer.Write(ctx, s, false, func(tx pgx.Tx) error {
+	return p.Dialer.Transact(ctx, s, metadata.ChangeRows, metadata.Urgent, func(tx pgx.Tx) error {
 		if err := metadata.Apply(ctx, tx, true, steps...); err != nil {
 			return err
 		}

@@ -15,7 +15,8 @@ import (
 	"matriarch/fsm"
 )
 
-// stepTimeout bounds one step of a reconciliation. It is long because Citus may contact all nodes during a step.
+// stepTimeout bounds one step of a reconciliation, except in a task. It is long because Citus may contact all nodes
+// during a step.
 const stepTimeout = 15 * time.Second
 
 // Report is the result of reconciling the Citus metadata of one database once.
@@ -35,6 +36,9 @@ type Report struct {
 	NeedsRecheck bool `json:"-"`
 	// UndecidedIn lists the databases, of all, in which a prepared transaction of Citus may need recovery.
 	UndecidedIn []string `json:"-"`
+	// UnderWay describes the slow work that runs in the background. The rest of the report is from its beginning.
+	UnderWay   plan.Finding `json:"under_way,omitzero"`
+	UnderWayAt time.Time    `json:"under_way_since,omitzero"`
 }
 
 // RowStatus compares the wanted address of one server with its row in the coordinator's pg_dist_node.
@@ -59,7 +63,13 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 		return Report{Database: want.Database}, err
 	}
 	defer p.Gate.mu.Unlock()
-	r := round{Pool: p, want: want, report: Report{Database: want.Database}, timedOut: map[fsm.GroupID]error{}}
+	r := round{
+		Pool: p, want: want, stepTimeout: stepTimeout, report: Report{Database: want.Database},
+		timedOut: map[fsm.GroupID]error{},
+	}
+	if !r.collectTask() {
+		return p.tasks[want.Database].report, nil
+	}
 	primaries := fingerprint(want)
 	havePrimariesChanged := p.published[want.Database] != primaries
 	if havePrimariesChanged {
@@ -75,11 +85,18 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	}
 	r.report.NeedsRecheck = len(p.absences[want.Database]) > 0 || havePrimariesChanged
 	r.report.UndecidedIn = listUndecided(r.seen)
+	r.recordRecovery()
 	r.want.Recover = want.Recover || r.recoveryDue()
 	steps := plan.Diff(r.want, r.seen)
 	r.report.Problems = plan.Problems(r.want, r.seen)
 	if !r.apply(ctx, steps) {
 		return r.report, ErrPaused
+	}
+	if t := p.tasks[want.Database]; t != nil { // The task may have locked what the remaining checks read.
+		r.fillRows()
+		r.report.UnderWay, r.report.UnderWayAt = t.describe(), t.began
+		t.report = r.report
+		return r.report, errors.Join(r.errs...)
 	}
 	r.copyPasswordsToWorkers(ctx)
 	orphans := r.Admin.findOrphanedShards(ctx, r.want, r.seen, r.borrowSession)
@@ -103,6 +120,9 @@ type round struct {
 	report     Report
 	mu         sync.Mutex // guards timedOut, earlySteps and report.Misroutes
 	errs       []error    // may contain nil
+
+	stepTimeout  time.Duration // 0 in a task
+	hasRecovered bool          // A recovery has succeeded, and is not recorded yet.
 }
 
 // publishAddresses corrects the addresses in pg_dist_node as quickly as possible after a change of primary, because
@@ -142,7 +162,7 @@ func (r *round) publishTo(ctx context.Context, g fsm.GroupID, at plan.Endpoint) 
 	if len(steps) == 0 {
 		return nil
 	}
-	if err := r.applyInTransaction(ctx, g, false, steps...); err != nil {
+	if err := r.applyRowSteps(ctx, g, map[fsm.GroupID]plan.Actual{g: a}, steps); err != nil {
 		return err
 	}
 	r.mu.Lock()
@@ -189,9 +209,9 @@ func (r *round) correctNewCoordinator(ctx context.Context, at plan.Endpoint) err
 }
 
 // apply executes the planned changes of the Citus metadata. It first creates extensions and changes metadata rows, on
-// all nodes concurrently. Then it adds and removes nodes and recovers prepared transactions, one step at a time. If a
-// switchover begins to pause clients meanwhile, the quick row changes still finish, the other steps are cancelled, and
-// apply returns false.
+// all nodes concurrently. Then it recovers prepared transactions, and adds and removes nodes, until one of these steps
+// continues in the background. If a switchover begins to pause clients meanwhile, the quick row changes still finish,
+// the other steps are cancelled, and apply returns false.
 func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	slowCtx, done := r.Gate.yieldToPause(ctx)
 	defer done()
@@ -211,34 +231,41 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		}
 	}
 	for g, steps := range rows {
-		all.Go(func() error { return r.noteMisrouting(r.applyInTransaction(ctx, g, false, steps...), steps...) })
+		all.Go(func() error { r.noteResult(r.applyRowSteps(ctx, g, r.seen, steps), steps...); return nil })
 	}
-	r.errs = append(r.errs, all.Wait()...)
-	for _, s := range members {
-		r.errs = append(r.errs, r.noteMisrouting(r.applyMemberStep(slowCtx, s), s))
+	for _, err := range all.Wait() {
+		r.noteResult(err)
 	}
-	succeeded := 0
-	for _, s := range recoveries {
-		err := r.recoverPrepared(slowCtx, s.RunsOn())
-		r.errs = append(r.errs, err)
-		if err == nil {
-			succeeded++
-		}
+	if r.recoverAll(slowCtx, recoveries) {
+		r.changeMembers(slowCtx, members)
 	}
-	if succeeded > 0 && succeeded == len(r.recoverable()) {
-		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
-	}
-	return slowCtx.Err() == nil || ctx.Err() != nil
+	return !r.Gate.IsPaused() && slowCtx.Err() == nil || ctx.Err() != nil
 }
 
-// noteMisrouting records in the report if steps that queries depend on have failed with err. It returns err.
-func (r *round) noteMisrouting(err error, steps ...plan.Step) error {
+// changeMembers adds and removes nodes, one at a time, until an activation continues in the background.
+func (r *round) changeMembers(ctx context.Context, steps []plan.Step) {
+	for _, s := range steps {
+		if !isActivation(s) {
+			r.noteResult(r.applyMemberStep(ctx, s), s)
+		} else if !r.runTask(ctx, r.withoutDelayedActivations([]plan.Step{s})) {
+			return
+		}
+	}
+}
+
+// noteResult records in the report that steps have ended with err, which may be nil.
+func (r *round) noteResult(err error, steps ...plan.Step) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	busy, isBusy := errors.AsType[*metadata.BusyError](err)
+	if !isBusy {
+		r.errs = append(r.errs, err)
+	} else if waits := (plan.Finding{Code: plan.UpkeepWaits, Holder: busy.Holder}); len(r.report.Waits) == 0 {
+		r.report.Waits = []plan.Finding{waits}
+	}
 	if err != nil && slices.ContainsFunc(steps, func(s plan.Step) bool { return plan.CorrectsRouting(s, r.seen) }) {
-		r.mu.Lock()
-		defer r.mu.Unlock()
 		r.report.Misroutes = true
 	}
-	return err
 }
 
 func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {
@@ -251,23 +278,46 @@ func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) err
 	return err
 }
 
-// write runs f in a transaction on a group's primary, with pg_dist_node locked. It fails if a leader of a higher Raft
-// term has written there. See metadata.Dialer.Write for changesMembers.
+// write runs f in a transaction on a group's primary. See metadata.Dialer.Transact.
 func (r *round) write(
-	ctx context.Context, g fsm.GroupID, changesMembers bool, f func(context.Context, pgx.Tx) error,
+	ctx context.Context, g fsm.GroupID, mode metadata.LockMode, urgency metadata.Urgency,
+	f func(context.Context, pgx.Tx) error,
 ) error {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := r.limitStep(ctx)
 	defer cancel()
 	s, err := r.session(ctx, r.want.PrimaryEndpoints()[g])
 	if err != nil {
 		return err
 	}
-	return r.Dialer.Write(ctx, s, changesMembers, func(tx pgx.Tx) error { return f(ctx, tx) })
+	return r.Dialer.Transact(ctx, s, mode, urgency, func(tx pgx.Tx) error { return f(ctx, tx) })
+}
+
+// limitStep returns the context for one step.
+func (r *round) limitStep(ctx context.Context) (context.Context, context.CancelFunc) {
+	if r.stepTimeout == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, r.stepTimeout)
+}
+
+// applyRowSteps changes rows on a group's primary. That is urgent if clients cannot reach a primary without it.
+func (r *round) applyRowSteps(
+	ctx context.Context, g fsm.GroupID, seen map[fsm.GroupID]plan.Actual, steps []plan.Step,
+) error {
+	urgency := metadata.Routine
+	if slices.ContainsFunc(steps, func(s plan.Step) bool { return plan.CorrectsRouting(s, seen) }) {
+		urgency = metadata.Urgent
+	} else {
+		steps = plan.AsRowUpdates(slices.Clone(steps)) // citus_update_node would lock the shards of a standby's group.
+	}
+	return r.applyInTransaction(ctx, g, metadata.ChangeRows, urgency, steps...)
 }
 
 // applyInTransaction applies steps on a group's primary, in one transaction.
-func (r *round) applyInTransaction(ctx context.Context, g fsm.GroupID, changesMembers bool, steps ...plan.Step) error {
-	err := r.write(ctx, g, changesMembers, func(ctx context.Context, tx pgx.Tx) error {
+func (r *round) applyInTransaction(
+	ctx context.Context, g fsm.GroupID, mode metadata.LockMode, urgency metadata.Urgency, steps ...plan.Step,
+) error {
+	err := r.write(ctx, g, mode, urgency, func(ctx context.Context, tx pgx.Tx) error {
 		return metadata.Apply(ctx, tx, true, steps...)
 	})
 	return metadata.Wrap(err, "could not update the Citus metadata on group %d", g)
@@ -280,15 +330,15 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 		}
 	}
 	r.report.Prepared = r.Admin.listOldPrepared(r.want, r.seen)
-	if len(r.report.Differences) == 0 {
-		r.report.Waits = plan.Waits(r.want, r.seen)
-	}
-	if len(r.report.Waits) > 0 {
-		lockers := metadata.FindMetadataLockers(ctx, r.want, r.seen, r.borrowSession)
-		r.report.Waits = append(r.report.Waits, lockers...)
+	if waits := plan.Waits(r.want, r.seen); len(r.report.Differences) == 0 && len(waits) > 0 {
+		r.report.Waits = append(waits, metadata.FindMetadataLockers(ctx, r.want, r.seen, r.borrowSession)...)
 	}
 	r.report.Synced = errors.Join(r.errs...) == nil &&
 		len(r.report.Differences)+len(r.report.Problems)+len(r.report.Waits) == 0
+	r.fillRows()
+}
+
+func (r *round) fillRows() {
 	for _, g := range r.want.Groups() {
 		if r.want.IsRetired(g) {
 			continue

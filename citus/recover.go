@@ -19,6 +19,25 @@ import (
 // recovery is then rolled back.
 var errUnproven = errors.New("could not verify that the addresses in pg_dist_node point to primaries, not to standbys")
 
+// recoverAll runs the recoveries that have work, and reports whether they have ended.
+func (r *round) recoverAll(ctx context.Context, steps []plan.Step) (hasEnded bool) {
+	isComplete := len(steps) > 0 && len(steps) == len(r.recoverable())
+	steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.hasNothingToRecover(ctx, s.RunsOn()) })
+	r.hasRecovered = len(steps) == 0
+	hasEnded = r.runTask(ctx, steps)
+	if isComplete {
+		r.recordRecovery()
+	}
+	return hasEnded
+}
+
+// recordRecovery postpones the next recovery, if one has just succeeded.
+func (r *round) recordRecovery() {
+	if r.hasRecovered {
+		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
+	}
+}
+
 // recoverPrepared makes the primary of group g commit or roll back the distributed transactions that it left prepared
 // on other nodes.
 //
@@ -28,10 +47,11 @@ var errUnproven = errors.New("could not verify that the addresses in pg_dist_nod
 // not a verified primary as inactive, which makes Citus skip the server. It commits only if every server that Citus
 // asked is afterwards still a primary on the same timeline.
 func (r *round) recoverPrepared(ctx context.Context, g fsm.GroupID) error {
-	if r.hasNothingToRecover(ctx, g) {
-		return nil
+	mode := metadata.KeepRows // Unlike ChangeRows, this mode does not wait for the copy of a reference table.
+	if rows := r.seen[g].Rows; len(listPassedOver(rows, plan.VerifiedGroups(r.want, rows, r.seen))) > 0 {
+		mode = metadata.ChangeRows
 	}
-	err := r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
+	err := r.write(ctx, g, mode, metadata.Routine, func(ctx context.Context, tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
 		if err != nil {
 			return err
@@ -98,12 +118,7 @@ func listUndecided(seen map[fsm.GroupID]plan.Actual) (databases []string) {
 // recoverFrom runs recover_prepared_transactions against the primaries of the given groups only.
 func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.GroupID) error {
 	const active = "UPDATE pg_dist_node SET isactive = $2 WHERE nodeid = ANY ($1::int[])"
-	var passedOver []int32
-	for _, r := range rows {
-		if r.IsPrimary() && r.Active && !slices.Contains(groups, r.Group) {
-			passedOver = append(passedOver, int32(r.NodeID))
-		}
-	}
+	passedOver := listPassedOver(rows, groups)
 	if len(passedOver) > 0 {
 		if _, err := tx.Exec(ctx, active, passedOver, false); err != nil {
 			return fmt.Errorf("temporarily deactivating the pg_dist_node rows of unverified primaries: %w", err)
@@ -118,6 +133,16 @@ func recoverFrom(ctx context.Context, tx pgx.Tx, rows []plan.Row, groups []fsm.G
 		}
 	}
 	return nil
+}
+
+// listPassedOver returns the nodeids of the active primaries that belong to none of the groups.
+func listPassedOver(rows []plan.Row, groups []fsm.GroupID) (nodeIDs []int32) {
+	for _, r := range rows {
+		if r.IsPrimary() && r.Active && !slices.Contains(groups, r.Group) {
+			nodeIDs = append(nodeIDs, int32(r.NodeID))
+		}
+	}
+	return nodeIDs
 }
 
 // observe reads the state and the Citus metadata of one primary through the pool's session.

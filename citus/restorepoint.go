@@ -147,14 +147,14 @@ func inParallel(all []participant, f func(participant) error) error {
 	return g.Wait()
 }
 
-// withTablesLocked calls f while no node or distributed table can be added or removed. It may wait for slow DDL, but
-// does not block clients' commits.
+// withTablesLocked calls f while no node or distributed table can be added or removed. It fails during slow DDL,
+// and does not block clients' commits.
 func (p *Pool) withTablesLocked(ctx context.Context, remaining []participant, f func() error) error {
 	if len(remaining) == 0 {
 		return f()
 	}
-	return p.Dialer.WithMembersFixed(ctx, remaining[0].Session, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, "LOCK TABLE pg_dist_partition IN EXCLUSIVE MODE"); err != nil {
+	return p.Dialer.Transact(ctx, remaining[0].Session, metadata.KeepMembers, metadata.Routine, func(tx pgx.Tx) error {
+		if err := metadata.LockIfFree(ctx, tx, "pg_dist_partition", metadata.ChangeMembers); err != nil {
 			return fmt.Errorf("could not lock pg_dist_partition on group %d (a transaction may be distributing or "+
 				"dropping a table): %w",
 				remaining[0].group, err)

@@ -124,9 +124,9 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 		return r.activateWorker(ctx, s.Row.Group, step)
 	case plan.RemoveNode:
 		record := stepsToRecordReachedBlocks(ctx, r.Dialer, r.want.Database, s.Row)
-		return r.applyInTransaction(ctx, 0, true, append(record, step)...)
+		return r.applyInTransaction(ctx, 0, metadata.ChangeMembers, metadata.Routine, append(record, step)...)
 	}
-	return r.applyInTransaction(ctx, step.RunsOn(), true, step)
+	return r.applyInTransaction(ctx, step.RunsOn(), metadata.ChangeMembers, metadata.Routine, step)
 }
 
 // activateWorker executes a step that registers or activates the primary of worker group g in Citus. During that step,
@@ -145,14 +145,12 @@ func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Ste
 		return fmt.Errorf("could not prepare the sequences of group %d: %w", g, err)
 	}
 	record := plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}
-	err = r.applyInTransaction(ctx, 0, true, record, step)
+	err = r.applyInTransaction(ctx, 0, metadata.ChangeMembers, metadata.Requested, record, step)
 	// A trigger that stays behind only moves sequences forward, and the next activation replaces it.
 	return errors.Join(err, r.execOnPrimary(ctx, g, dropSequenceTrigger))
 }
 
 func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, reached plan.SequenceBlocks, err error) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
 	places := r.want.PrimaryEndpoints()
 	coordinator, err := r.session(ctx, places[0])
 	if err != nil {
@@ -172,7 +170,7 @@ func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, re
 // execOnPrimary runs SQL statements in one transaction on a group's primary. It fails if a leader of a higher Raft term
 // has written there.
 func (r *round) execOnPrimary(ctx context.Context, g fsm.GroupID, statements string) error {
-	return r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
+	return r.write(ctx, g, metadata.ChangeRows, metadata.Requested, func(ctx context.Context, tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, statements, pgx.QueryExecModeSimpleProtocol)
 		return err
 	})

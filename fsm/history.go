@@ -6,7 +6,9 @@ import (
 	"time"
 )
 
-func init() { register(sanitizeText, RecordTiming{}, RecordSessions{}, RecordClone{}) }
+func init() {
+	register(sanitizeText, RecordTiming{}, RecordSessions{}, RecordClone{}, RecordTermination{})
+}
 
 // EventKind is the type of an event in a group's history. Package view has the message for each kind, which shows the
 // fields of Event that the kind uses.
@@ -25,6 +27,7 @@ const (
 	EventHealthy     EventKind = "healthy"
 	EventRecovered   EventKind = "recovered"
 	EventSuperseded  EventKind = "superseded"
+	EventTerminated  EventKind = "terminated" // Subject is the database, and Detail describes the transaction.
 )
 
 // These events concern replication and settings.
@@ -259,6 +262,26 @@ func (RecordClone) Kind() string { return "record_clone" }
 func (c RecordClone) apply(e transition) Result {
 	if n, isMember := e.Nodes[c.Node]; isMember && !n.IsArbiter() {
 		e.record(e.Groups[n.Group], Event{Kind: EventCloning, Node: c.Node, Reason: c.Reason})
+	}
+	return done
+}
+
+// RecordTermination is the command that records a transaction which was terminated, because it kept pg_dist_node from
+// pointing to a new primary.
+type RecordTermination struct {
+	Node        NodeID `json:"node"` // Node is the primary that had the transaction.
+	Database    string `json:"database"`
+	Transaction string `json:"transaction"` // Transaction is only for display.
+}
+
+// Kind implements Command.
+func (RecordTermination) Kind() string { return "record_termination" }
+
+func (RecordTermination) since() int { return 3 }
+
+func (c RecordTermination) apply(e transition) Result {
+	if n, isMember := e.Nodes[c.Node]; isMember && !n.IsArbiter() {
+		e.record(e.Groups[n.Group], Event{Kind: EventTerminated, Node: n.ID, Subject: c.Database, Detail: c.Transaction})
 	}
 	return done
 }

@@ -150,7 +150,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 		var found []Blocker
 		// f may reach the blocked statement only later.
 		for len(found) == 0 && poll.Sleep(ctx, blockerCheckInterval) {
-			found = d.findBlockersOf(ctx, c)
+			d.inspectBlockersOf(ctx, c, func(_ context.Context, b Blocker) { found = append(found, b) })
 		}
 		seen <- found
 	}()
@@ -170,17 +170,38 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	return fmt.Errorf("blocked by %s: %w", strings.Join(list, "; "), err)
 }
 
-// findBlockersOf lists the transactions that block c. It connects to the database postgres, because a lock on
-// pg_dist_node blocks the first statement of every session in a Citus database.
-func (d *Dialer) findBlockersOf(ctx context.Context, c *pgx.Conn) []Blocker {
+// withBlockersTerminated runs f, which uses the connection c. It terminates each transaction that blocks f at one of the
+// periodic checks, and passes it to d.OnTerminated.
+func (d *Dialer) withBlockersTerminated(ctx context.Context, c *pgx.Conn, f func() error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		for poll.Sleep(ctx, blockerCheckInterval) {
+			// The end of f must not keep a termination from being reported.
+			d.inspectBlockersOf(context.WithoutCancel(ctx), c, func(ctx context.Context, b Blocker) {
+				if hasEnded, _ := b.Terminate(ctx); hasEnded && !b.IsBackground() && d.OnTerminated != nil {
+					d.OnTerminated(b.LockHolder)
+				}
+			})
+		}
+	}()
+	return f()
+}
+
+// inspectBlockersOf calls visit for each transaction that blocks c. It connects to the database postgres, because a lock
+// on pg_dist_node blocks the first statement of every session in a Citus database.
+func (d *Dialer) inspectBlockersOf(ctx context.Context, c *pgx.Conn, visit func(context.Context, Blocker)) {
 	ctx, cancel := context.WithTimeout(ctx, d.Scale(ConnectTimeout))
 	defer cancel()
-	at := c.Config()
-	o, err := d.Dial(ctx, 0, plan.Addr{Host: at.Host, Port: int(at.Port)}, "postgres", CancelGrace)
+	addr := plan.Addr{Host: c.Config().Host, Port: int(c.Config().Port)}
+	o, err := d.Dial(ctx, 0, addr, "postgres", CancelGrace)
 	if err != nil {
-		return nil
+		return
 	}
 	defer pgxutil.Close(o)
 	found, _ := ListLockHolders(ctx, o, locksOfWaiter, int64(c.PgConn().PID())) // It is nil after an error.
-	return found
+	for _, b := range found {
+		b.Node, b.Session = addr, o
+		visit(ctx, b)
+	}
 }

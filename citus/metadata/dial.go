@@ -99,6 +99,9 @@ type Dialer struct {
 	TimeoutFactor time.Duration
 	// LockWait is the lock_timeout of new sessions.
 	LockWait time.Duration
+	// OnTerminated is called for each transaction that urgent work has terminated. The holder has no group. The function
+	// may be nil, and must not block.
+	OnTerminated func(plan.LockHolder)
 }
 
 // Superuser returns the name of the operator's superuser role, which is also the name in the client certificate.

@@ -72,58 +72,6 @@ func queue(b *pgx.Batch, description string, checkRows func(rows int64) error, s
 	}
 }
 
-// lockMode is the mode in which a transaction locks pg_dist_node. A transaction never waits for a stronger mode later,
-// because Citus' DDL first takes ROW SHARE and then SHARE, and the two would deadlock (decision record 107).
-type lockMode string
-
-const (
-	// keepMembers only prevents that nodes are added or removed. It blocks no client.
-	keepMembers lockMode = "ROW SHARE"
-	// changeRows allows direct changes of rows. It blocks the creation of reference tables and functions.
-	changeRows lockMode = "SHARE ROW EXCLUSIVE"
-	// changeMembers is the mode that Citus' node management functions need. It also blocks other DDL, and writes to
-	// reference tables.
-	changeMembers lockMode = "EXCLUSIVE"
-)
-
-func (m lockMode) statement() string {
-	return "LOCK TABLE pg_catalog.pg_dist_node IN " + string(m) + " MODE"
-}
-
-// LockRows locks pg_dist_node against changes by other transactions. If the lock is not granted quickly, LockRows
-// terminates Citus' metadata sync daemon, which restarts after the commit. That is necessary because the daemon holds a
-// conflicting lock almost continuously (5 s of every 5.5 s) while it retries an unreachable node.
-func LockRows(ctx context.Context, tx pgx.Tx) error { return lockNodes(ctx, tx, changeRows) }
-
-func lockNodes(ctx context.Context, tx pgx.Tx, mode lockMode) error {
-	const endDaemon = `SELECT pg_cancel_backend(pid), pg_terminate_backend(pid) FROM pg_locks
-		JOIN pg_stat_activity USING (pid)
-		WHERE locktype = 'relation' AND relation = 'pg_catalog.pg_dist_node'::regclass AND granted
-		AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-		AND application_name = 'Citus Metadata Sync Daemon' AND backend_type <> 'client backend'`
-	err := tryLock(ctx, tx, mode)
-	if pgxutil.State(err) != lockNotAvailable {
-		return err
-	}
-	if _, err := tx.Exec(ctx, endDaemon); err != nil {
-		return err
-	}
-	_, err = tx.Exec(ctx, mode.statement())
-	return err
-}
-
-// tryLock waits 300 ms for the lock on pg_dist_node. The transaction stays usable after a failure.
-func tryLock(ctx context.Context, tx pgx.Tx, mode lockMode) error {
-	try := "SAVEPOINT try; SET LOCAL lock_timeout = '300ms'; " + mode.statement() +
-		"; SET LOCAL lock_timeout TO DEFAULT; RELEASE SAVEPOINT try"
-	_, err := tx.Exec(ctx, try, pgx.QueryExecModeSimpleProtocol)
-	if err != nil {
-		_, back := tx.Exec(ctx, "ROLLBACK TO SAVEPOINT try", pgx.QueryExecModeSimpleProtocol)
-		err = errors.Join(err, back)
-	}
-	return err
-}
-
 // Apply executes changes of the Citus metadata in the transaction tx, as one batch. It does not support the steps
 // CreateExtension and RecoverPrepared, and returns an error for them.
 //
@@ -149,7 +97,7 @@ func Apply(ctx context.Context, tx pgx.Tx, force bool, steps ...plan.Step) error
 		// on purpose: ROLLBACK TO returns to the latest one that was reached, so it undoes only the step that failed.
 		// If the shards were locked, they stay locked.
 		queue(b, "locking pg_dist_node", nil, "SAVEPOINT before_lock")
-		queue(b, "locking pg_dist_node", nil, changeMembers.statement()+" NOWAIT")
+		queue(b, "locking pg_dist_node", nil, ChangeMembers.statement(nodeTable)+" NOWAIT")
 	}
 	for _, s := range steps {
 		if err := queueStep(b, s, force); err != nil {
@@ -308,22 +256,32 @@ func queueSequenceBlocks(b *pgx.Batch, s plan.RecordSequenceBlocks) {
 // takes the lock that Citus needs for that, and the commit waits for synchronous standbys. Address changes need no
 // durability, because every reconciliation derives the addresses from the replicated state again.
 func (d *Dialer) Write(ctx context.Context, s *Session, changesMembers bool, f func(pgx.Tx) error) error {
-	mode := changeRows
+	mode := ChangeRows
 	if changesMembers {
-		mode = changeMembers
+		mode = ChangeMembers
 	}
-	return d.withBlockersInError(ctx, s.Conn, func() error { return d.transaction(ctx, s, mode, f) })
+	return d.Transact(ctx, s, mode, Requested, f)
 }
 
-// WithMembersFixed runs f in a transaction during which no node can be added or removed, and no other leader can write
-// metadata. It returns ErrNewerTerm if a leader of a higher Raft term than the session's has written to the database.
-// Unlike Write, it blocks no client, and does not look for blocking transactions to name in the error.
-func (d *Dialer) WithMembersFixed(ctx context.Context, s *Session, f func(pgx.Tx) error) error {
-	return d.transaction(ctx, s, keepMembers, f)
+// Transact runs f in a transaction that has locked pg_dist_node in the given mode, and during which no other leader can
+// write metadata. It returns ErrNewerTerm if a leader of a higher Raft term than the session's has written to the
+// database. The error of routine work is a *BusyError if a long transaction is in the way.
+func (d *Dialer) Transact(ctx context.Context, s *Session, mode LockMode, urgency Urgency, f func(pgx.Tx) error) error {
+	run := func() error { return d.transaction(ctx, s, mode, urgency, f) }
+	switch urgency {
+	case Urgent:
+		return d.withBlockersTerminated(ctx, s.Conn, run)
+	case Requested:
+		return d.withBlockersInError(ctx, s.Conn, run)
+	default:
+		return run()
+	}
 }
 
 // transaction runs f in a transaction that has locked pg_dist_node and recorded the session's Raft term, and commits.
-func (d *Dialer) transaction(ctx context.Context, s *Session, mode lockMode, f func(pgx.Tx) error) error {
+func (d *Dialer) transaction(
+	ctx context.Context, s *Session, mode LockMode, urgency Urgency, f func(pgx.Tx) error,
+) error {
 	if err := pgxutil.ResumeLogging(ctx, s.Conn); err != nil {
 		return fmt.Errorf("starting a transaction: %w", err)
 	}
@@ -339,16 +297,16 @@ func (d *Dialer) transaction(ctx context.Context, s *Session, mode lockMode, f f
 	if s.Fresh {
 		// The lock must be the first statement: a query wakes the maintenance daemon, which must find pg_dist_node
 		// locked. If a former leader holds the lock, its session is terminated next.
-		_ = tryLock(ctx, tx, mode)
+		_ = tryLock(ctx, tx, mode.statement(nodeTable)+" NOWAIT")
 		if _, err := EndOlderSessions(ctx, tx, s.Term); err != nil {
 			return err
 		}
 	}
-	if err := lockNodes(ctx, tx, mode); err != nil {
+	if err := lockNodes(ctx, tx, mode, urgency); err != nil {
 		return fmt.Errorf("locking pg_dist_node: %w", err)
 	}
 	level := "local"
-	if mode == changeMembers {
+	if mode == ChangeMembers {
 		level = "on"
 	}
 	b := &pgx.Batch{}
@@ -370,19 +328,23 @@ func (d *Dialer) transaction(ctx context.Context, s *Session, mode lockMode, f f
 // CorrectCoordinator corrects outdated addresses in the pg_dist_node of a newly promoted coordinator, and returns the
 // steps that it applied. The caller must run no other transaction in the database before this one, so that the old
 // addresses are replaced before Citus uses them. CorrectCoordinator does nothing if the Citus extension or Matriarch's
-// tables are missing, or if the server is read-only.
+// tables are missing, if the server is read-only, or if a client has locked pg_dist_node.
 func (d *Dialer) CorrectCoordinator(
 	ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences,
 ) ([]plan.Step, error) {
 	var done []plan.Step
-	err := d.Write(ctx, s, false, func(tx pgx.Tx) error {
+	err := d.Transact(ctx, s, ChangeRows, Routine, func(tx pgx.Tx) error {
 		a, err := Observe(ctx, tx)
 		if err != nil {
 			return err
 		}
 		done = plan.DiffAddresses(absences.ApplyGrace(want, a.Rows, time.Now()), 0, a)
-		return Apply(ctx, tx, true, done...)
+		return d.withBlockersTerminated(ctx, s.Conn, func() error { return Apply(ctx, tx, true, done...) })
 	})
+	if _, isBusy := errors.AsType[*BusyError](err); isBusy { // Clients are using the server, so its daemon runs already.
+		s.Fresh = false
+		return nil, nil
+	}
 	const undefinedTable, invalidSchema, readOnly, inRecovery = "42P01", "3F000", "25006", "55000"
 	switch pgxutil.State(err) {
 	case undefinedTable, invalidSchema, readOnly, inRecovery:

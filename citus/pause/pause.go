@@ -140,6 +140,7 @@ func Prepare(
 	slices.SortFunc(h.participants, func(a, b *participant) int {
 		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.group, b.group))
 	})
+	pool.Gate.CancelSlowWork() // Open transactions may be waiting for an activation, and must end before the pause.
 	err := TakeOver(ctx, pool, term, wants, group)
 	if err == nil {
 		err = errors.Join(h.forEachParticipant(func(s *participant) error { return h.open(ctx, s) })...)

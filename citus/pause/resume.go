@@ -164,5 +164,5 @@ func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error)
 		return err
 	}
 	apply := func(tx pgx.Tx) error { return metadata.Apply(ctx, tx, true, steps...) }
-	return p.pool.Dialer.Write(ctx, s, false, apply)
+	return p.pool.Dialer.Transact(ctx, s, metadata.ChangeRows, metadata.Urgent, apply)
 }

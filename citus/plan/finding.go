@@ -16,7 +16,7 @@ type Finding struct {
 	Args     []string    `json:"args,omitempty"`
 	Database string      `json:"database,omitempty"` // set only in a list that covers several databases
 	Rows     []Row       `json:"rows,omitempty"`     // for the code RowWrong: the actual and the wanted row
-	Holder   LockHolder  `json:"holder,omitzero"`    // for the code RowsLocked: the blocking transaction
+	Holder   LockHolder  `json:"holder,omitzero"`    // for RowsLocked and UpkeepWaits: the blocking transaction
 }
 
 // FindingCode identifies the kind of a diagnostic about the Citus metadata. The comment of each code lists its

@@ -174,6 +174,16 @@ var (
 	RowsLocked = declare("rows_locked", func(f Finding) string {
 		return fmt.Sprintf("pg_dist_node is locked in %s: %s", DescribeHolder(f.Holder), DescribeRemedy(f.Holder))
 	})
+	UpkeepWaits = declare("upkeep_waits", func(f Finding) string {
+		return "Matriarch continues when this transaction has ended: " + DescribeTransaction(f.Holder)
+	})
+	ActivationRuns = declare("activation_runs", func(f Finding) string { // group
+		return fmt.Sprintf("Citus is copying its metadata to group %s; DDL, writes to reference tables, restore points "+
+			"and rebalances wait for that", f.arg(0))
+	})
+	RecoveryRuns = declare("recovery_runs", func(Finding) string {
+		return "Citus is recovering prepared transactions; new nodes and restore points wait for that"
+	})
 )
 
 // These codes say why a server's metadata could not be read.

@@ -311,8 +311,8 @@ func LinkSecurity(s *fsm.State) string {
 // sessions drop their cached connections to other groups. Otherwise a session could keep a dead connection to a stopped
 // server, and its COPY would fail once that server is primary again.
 //
-// The agent normally applies a new value a few seconds after the change of primary. A restarted primary is back too
-// soon for that, so in a restart the counter changes while the server is down.
+// The agent decides when it applies a new value. A restarted primary is back at once, so in a restart the counter
+// changes while the server is down.
 //
 // A group's first primary does not change the counter. Reconnecting can fail a session's next DDL statement, and users
 // usually create their tables just then.
@@ -332,17 +332,6 @@ func ReconnectGeneration(s *fsm.State) uint64 {
 		}
 	}
 	return n
-}
-
-// ShouldReconnect reports whether Citus sessions should now drop their connections to other groups after a change of
-// primary. The argument stableFor is the time since the change.
-//
-// Reconnecting every session is expensive, so it normally waits five seconds. But the old connections must be gone
-// before a stopped server is primary again. A switchover or restart can make that happen within five seconds, so there
-// is no wait while either is running.
-func ShouldReconnect(s *fsm.State, stableFor time.Duration) bool {
-	const delay = 5 * time.Second
-	return s.PausesClients() || stableFor >= delay
 }
 
 // WantedRevision returns the revision of the cluster's PostgreSQL parameters that the given node should apply. The

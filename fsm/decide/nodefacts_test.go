@@ -127,12 +127,6 @@ func TestReconnectGeneration(t *testing.T) {
 		}
 	}
 	s := newState()
-	if ShouldReconnect(s, time.Second) || !ShouldReconnect(s, 5*time.Second) {
-		t.Error("sessions reconnect immediately after a failover, or never")
-	}
-	if !ShouldReconnect(newState(func(g *fsm.Group) { g.Op = op(fsm.Switchover, fsm.Check) }), 0) {
-		t.Error("sessions do not reconnect immediately during a switchover")
-	}
 	s.Cluster.Settings.Citus = false
 	if ReconnectGeneration(s) != 0 {
 		t.Error("a cluster without Citus has a reconnect generation")

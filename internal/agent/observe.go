@@ -65,7 +65,7 @@ func (a *Agent) observe(ctx context.Context) decide.View {
 	v := decide.View{
 		Self: a.self, State: s, Instance: a.sentinel.Instance(), Sentinel: a.sentinel.status(),
 		LastFailure: a.jobs.lastError, Removed: a.renewer.isRemoved.Load(),
-		ReconnectGeneration: a.reconnect.update(s), Revision: a.control.revision.update(s, a.self),
+		ReconnectGeneration: a.reconnect.update(s, time.Now()), Revision: a.control.revision.update(s, a.self),
 		Superseded: a.cfg.IsSuperseded != nil && a.cfg.IsSuperseded(), Backoff: max(time.Until(a.jobs.retryAt), 0),
 	}
 	var err error

@@ -12,28 +12,6 @@ import (
 
 // The types in this file decide when a change in the replicated state reaches this node's PostgreSQL.
 
-// reconnectTracker decides when this server's Citus sessions drop their connections to other groups after a change of
-// primary. A new generation number triggers the reconnection. The tracker delays the new number, because reconnecting
-// is too expensive right after the change.
-type reconnectTracker struct {
-	applied, latest uint64
-	latestSince     time.Time
-}
-
-// update returns the counter that makes Citus sessions reconnect to the other groups whenever it changes in
-// PostgreSQL's configuration. The cluster state advances the counter when a group gets a new primary, and update passes
-// a new value on once decide.ShouldReconnect allows it.
-func (l *reconnectTracker) update(s *fsm.State) uint64 {
-	isFirst := l.latestSince.IsZero()
-	if latest := decide.ReconnectGeneration(s); isFirst || latest != l.latest {
-		l.latest, l.latestSince = latest, time.Now()
-	}
-	if isFirst || l.applied != l.latest && decide.ShouldReconnect(s, time.Since(l.latestSince)) {
-		l.applied = l.latest
-	}
-	return l.applied
-}
-
 // revisionTracker chooses which revision of the cluster-wide PostgreSQL parameters this node applies. A primary waits
 // for a standby to apply a new revision first, so that a bad value shows where no client writes.
 type revisionTracker struct {

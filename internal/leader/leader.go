@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/citus"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/poll"
@@ -56,6 +57,7 @@ type Leader struct {
 	cfg               Config
 	wake              poll.Signal
 	wakeMetadata      poll.Signal
+	terminated        chan plan.LockHolder // see recordTermination
 	decisions         atomic.Pointer[map[fsm.GroupID]Decision]
 	metadataReport    atomic.Pointer[MetadataReport]
 	restorePointError atomic.Pointer[string]
@@ -83,7 +85,15 @@ type Decision struct {
 
 // New returns a Leader, which is idle until Run is called.
 func New(cfg Config) *Leader {
-	return &Leader{cfg: cfg, wake: poll.NewSignal(), wakeMetadata: poll.NewSignal()}
+	const queuedTerminations = 10 // More would displace the failover itself from the history.
+	l := &Leader{
+		cfg: cfg, wake: poll.NewSignal(), wakeMetadata: poll.NewSignal(),
+		terminated: make(chan plan.LockHolder, queuedTerminations),
+	}
+	if cfg.Citus != nil {
+		cfg.Citus.Dialer.OnTerminated = l.recordTermination
+	}
+	return l
 }
 
 // StateChanged must be called for every applied Raft entry. It never blocks. It wakes the leader's decision loop only
@@ -133,6 +143,7 @@ func (l *Leader) Run(ctx context.Context, lead Leadership) {
 	defer wg.Wait()
 	if l.cfg.Citus != nil {
 		wg.Go(func() { l.maintainMetadata(ctx, lead) })
+		wg.Go(func() { l.submitTerminations(ctx, lead) })
 		wg.Go(func() { l.writeScheduledRestorePoints(ctx, lead) })
 	}
 	t := &term{

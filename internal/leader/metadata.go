@@ -47,7 +47,8 @@ const (
 // maintainMetadata reconciles the Citus metadata until ctx ends. It does so at once when a group's new primary begins
 // to accept clients, and otherwise every metadataInterval.
 func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
-	var seen []string
+	defer l.cfg.Citus.Gate.CancelSlowWork()
+	var seen, published []string
 	var schedule metadataSchedule
 	next, tookOver := time.Now(), false
 	var changed time.Time
@@ -72,7 +73,17 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 			l.endEarlierSessions(rctx, lead.Term(), s)
 			tookOver = true
 		}
-		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead, &schedule)
+		var wants []plan.Wanted
+		if now := primaryFingerprint(s, published); !slices.Equal(now, published) {
+			wants, _ = plan.WantAll(s) // The check reports an error.
+			published = now
+		}
+		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead, published, func(ctx context.Context) (MetadataReport, error) {
+			return l.reconcileMetadata(ctx, lead, &schedule, wants)
+		})
+		if err != nil && wants != nil {
+			published = nil
+		}
 		cancel()
 		if errors.Is(err, errPrimaryChanging) {
 			l.prewriteNewPrimary(ctx, lead)
@@ -97,17 +108,17 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 // primary.
 var errPrimaryChanging = errors.New("the primary of a group is changing")
 
-// reconcileUntilPrimaryChanges checks and repairs the Citus metadata once. It returns errPrimaryChanging as soon as a
-// group is about to get a new primary, because the check may be waiting for the old primary.
+// reconcileUntilPrimaryChanges calls reconcile for the primaries with the given fingerprint. It returns
+// errPrimaryChanging as soon as a group has a new primary or is about to get one, because clients are then waiting.
 func (l *Leader) reconcileUntilPrimaryChanges(
-	ctx context.Context, lead Leadership, schedule *metadataSchedule,
+	ctx context.Context, lead Leadership, primaries []string, reconcile func(context.Context) (MetadataReport, error),
 ) (rep MetadataReport, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		rep, err = l.reconcileMetadata(ctx, lead, schedule)
+		rep, err = reconcile(ctx)
 	}()
 	for {
 		select {
@@ -118,6 +129,11 @@ func (l *Leader) reconcileUntilPrimaryChanges(
 		if g, ok := openingGroup(lead.State()); ok && g.Epoch != l.prewrittenEpoch {
 			cancel()
 			l.cfg.Citus.Interrupt(lead.State().Members(g.ID))
+			<-done
+			return rep, errPrimaryChanging
+		}
+		if !slices.Equal(primaryFingerprint(lead.State(), primaries), primaries) {
+			cancel()
 			<-done
 			return rep, errPrimaryChanging
 		}
@@ -138,13 +154,18 @@ func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.Sta
 	}
 }
 
-// reconcileMetadata checks and repairs the Citus metadata of the databases that are due. It reads the replicated state
-// again for each database, because the checks can take seconds. The only error that it returns is citus.ErrPaused;
-// other errors are in the report.
+// reconcileMetadata checks and repairs the Citus metadata of the databases that are due. It first corrects the addresses
+// in all databases of moved. It reads the replicated state again for each database, because the checks can take
+// seconds. The only error that it returns is citus.ErrPaused; other errors are in the report.
 func (l *Leader) reconcileMetadata(
-	ctx context.Context, lead Leadership, schedule *metadataSchedule,
+	ctx context.Context, lead Leadership, schedule *metadataSchedule, moved []plan.Wanted,
 ) (MetadataReport, error) {
 	out := MetadataReport{At: time.Now(), Synced: true}
+	if len(moved) > 1 { // For a single database, Reconcile is as fast.
+		if err := l.cfg.Citus.PublishAddresses(ctx, lead.Term(), moved); err != nil {
+			return out, err
+		}
+	}
 	databases := lead.State().Cluster.Settings.Databases
 	_, _ = l.updateSchedule(lead, schedule) // The first database that is due reports an error.
 	schedule.advance(databases)
@@ -315,4 +336,33 @@ func openingGroup(s *fsm.State) (found fsm.Group, ok bool) {
 		found, ok = g, true
 	}
 	return found, ok
+}
+
+// recordTermination logs that an urgent change of the Citus metadata has terminated a transaction, and queues that for
+// the history. It never blocks.
+func (l *Leader) recordTermination(holder plan.LockHolder) {
+	select {
+	case l.terminated <- holder:
+	default:
+	}
+	l.cfg.Log.Warn("terminated a transaction that blocked the update of pg_dist_node", "server", holder.Node.String(),
+		"database", holder.Database, "transaction", plan.DescribeTransaction(holder))
+}
+
+// submitTerminations writes the transactions from recordTermination to the history, until ctx ends.
+func (l *Leader) submitTerminations(ctx context.Context, lead Leadership) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case holder := <-l.terminated:
+			c := fsm.RecordTermination{Database: holder.Database, Transaction: plan.DescribeTransaction(holder)}
+			for _, n := range lead.State().Servers() {
+				if n.Postgres == holder.Node.String() {
+					c.Node = n.ID
+				}
+			}
+			_, _ = lead.Submit(ctx, c) // The log has it too, and a cluster of protocol 2 refuses the command.
+		}
+	}
 }

@@ -122,3 +122,5 @@ func NewCitusStatus(d citus.DatabaseStatus) CitusStatus {
 	}
 	return s
 }
+
+func isUnderWay(r citus.Report) bool { return r.UnderWay.Code != "" }

@@ -45,7 +45,7 @@ var eventLabels = map[fsm.EventKind]string{
 	fsm.EventRestoreEnded: "restore", fsm.EventLastKeepalive: "silent", fsm.EventLastProbe: "silent",
 	fsm.EventLastLeaderContact: "silent", fsm.EventLeaderElected: "leader", fsm.EventFenced: "fenced",
 	fsm.EventClientsPaused: "paused", fsm.EventClientsResumed: "resumed", fsm.EventRecruiting: "election",
-	fsm.EventElectionWaiting: "waiting", fsm.EventStandbysAttached: "attached",
+	fsm.EventElectionWaiting: "waiting", fsm.EventStandbysAttached: "attached", fsm.EventTerminated: "terminated",
 }
 
 // auditWording holds the name of each kind of audited user request.
@@ -155,6 +155,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 			"unknown", e.Number)
 	case fsm.EventSuperseded:
 		return fmt.Sprintf("a new cluster (incarnation %d) has replaced this one: no primary is elected here", e.Number)
+	case fsm.EventTerminated:
+		return fmt.Sprintf("a transaction in database %s on %s kept pg_dist_node from pointing to a new primary, and "+
+			"was terminated: %s", e.Subject, node, e.Detail)
 	case fsm.EventSyncProposed:
 		return e.Reason.String()
 	case fsm.EventSyncOverridden:

@@ -420,6 +420,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Command: "matriarch citus status"},
 		},
 		{
+			"citus-work", Note, "citus-metadata", "waits for as long as Citus needs, and starts again after a failover",
+			NextStep{Advice: "wait, and postpone switchovers until it has finished"},
+		},
+		{
 			"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover",
 			NextStep{Advice: "drop the database, or add it to the setting databases"},
 		},

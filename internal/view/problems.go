@@ -272,7 +272,7 @@ func (f *problemFinder) checkCitus() {
 		p.Step = NextStep{Command: "matriarch citus status"}
 	case md.Error != "":
 		f.addForCluster("citus-metadata", "could not update the Citus metadata").withDetail(md.Error)
-	case !md.Synced:
+	case !md.Synced && (len(md.Differences)+len(md.Waits) > 0 || !slices.ContainsFunc(md.Rows, isUnderWay)):
 		f.addForCluster("citus-metadata", "Citus metadata is not in sync").
 			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
 	}
@@ -284,6 +284,10 @@ func (f *problemFinder) checkCitus() {
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
 	for _, database := range md.Rows {
+		if isUnderWay(database) {
+			f.addForCluster("citus-work", "in database %s, %s", database.Database, database.UnderWay).
+				Since = database.UnderWayAt
+		}
 		for _, job := range database.FailingJobs {
 			p := f.addForCluster("citus-job-fails", "a task of Citus job %d in database %s has failed %d times",
 				job.ID, database.Database, job.Failures).withDetail(strings.Join(strings.Fields(job.Error), " "))
