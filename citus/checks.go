@@ -33,9 +33,9 @@ func (adm *Admin) checkEachDatabase(
 	deadline := time.Now().Add(MetadataSyncTimeout)
 	for _, want := range wants {
 		checkDatabase := func(ctx context.Context, s *metadata.Session) error { return check(ctx, want, s) }
-		err := adm.onCoordinator(ctx, 0, want, checkDatabase)
+		err := adm.planOnCoordinator(ctx, 0, want, checkDatabase)
 		for errors.Is(err, errNotInSync) && time.Now().Before(deadline) && poll.Sleep(ctx, time.Second) {
-			err = adm.onCoordinator(ctx, 0, want, checkDatabase)
+			err = adm.planOnCoordinator(ctx, 0, want, checkDatabase)
 		}
 		errs = append(errs, metadata.Wrap(err, "database %s", want.Database))
 	}
@@ -63,52 +63,66 @@ func noPrimaryError(g fsm.GroupID) error {
 		"'matriarch citus remove-group %[1]d --accept-data-loss'", g)
 }
 
-// checkRowsCanChange returns an error unless group g is registered and Citus can change its pg_dist_node rows now.
-func checkRowsCanChange(ctx context.Context, q metadata.Querier, want plan.Wanted, g fsm.GroupID) error {
+func checkRegistered(coordinator plan.Actual, groups []fsm.GroupID) error {
+	for _, g := range groups {
+		if _, ok := coordinator.PrimaryRow(g); !ok {
+			return fmt.Errorf("group %d is not registered in pg_dist_node", g)
+		}
+	}
+	return nil
+}
+
+// checkRowsCanChange returns an error unless the groups are registered and Citus can change their pg_dist_node rows
+// now.
+func checkRowsCanChange(ctx context.Context, q metadata.Querier, want plan.Wanted, groups []fsm.GroupID) error {
 	a, err := metadata.Observe(ctx, q)
+	if err == nil {
+		err = checkRegistered(a, groups)
+	}
 	if err != nil {
 		return err
-	}
-	if _, ok := a.PrimaryRow(g); !ok {
-		return fmt.Errorf("group %d is not registered in pg_dist_node", g)
 	}
 	return checkGroupsInSync(want, a, fsm.NoGroup)
 }
 
 // CheckUndrain returns the errors with which Undrain would fail in the given databases.
-func (adm *Admin) CheckUndrain(ctx context.Context, wants []plan.Wanted, g fsm.GroupID) error {
+func (adm *Admin) CheckUndrain(ctx context.Context, wants []plan.Wanted, groups []fsm.GroupID) error {
 	err := adm.checkEachDatabase(ctx, wants, func(ctx context.Context, want plan.Wanted, s *metadata.Session) error {
-		return checkRowsCanChange(ctx, s, want, g)
+		return checkRowsCanChange(ctx, s, want, groups)
 	})
-	return metadata.Wrap(err, "cannot allow new shards on group %d", g)
+	return metadata.Wrap(err, "cannot allow new shards on %s", NameGroups(groups))
 }
 
 // CheckDrain returns the errors with which Drain would fail in the given databases. It starts each drain in a
-// transaction that it rolls back.
-func (adm *Admin) CheckDrain(ctx context.Context, wants []plan.Wanted, g fsm.GroupID, o RebalanceOptions) error {
+// transaction that it rolls back. A trial that exceeds drainTrialTimeout is no objection, because Drain plans without
+// a lock on pg_dist_node, and so can take longer.
+func (adm *Admin) CheckDrain(ctx context.Context, wants []plan.Wanted, groups []fsm.GroupID, o RebalanceOptions) error {
 	o.Strategy = "by_shard_count" // A drain moves the same shards with any strategy, and this one queries no worker.
 	err := adm.checkEachDatabase(ctx, wants, func(ctx context.Context, want plan.Wanted, s *metadata.Session) error {
-		if err := checkRowsCanChange(ctx, s, want, g); err != nil {
+		if err := checkRowsCanChange(ctx, s, want, groups); err != nil {
 			return err
 		}
 		if err := adm.checkTableFunctions(ctx, want); err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(drainTrialTimeout))
+		trialCtx, cancel := context.WithTimeout(ctx, adm.Dialer.Scale(drainTrialTimeout))
 		defer cancel()
-		tx, err := s.Begin(ctx)
+		tx, err := s.Begin(trialCtx)
 		if err != nil {
 			return err
 		}
-		defer tx.Rollback(ctx) //nolint:errcheck // The session is closed next.
-		const closeGroup = "UPDATE pg_dist_node SET shouldhaveshards = false WHERE groupid = $1::int"
-		if _, err := tx.Exec(ctx, closeGroup, int(g)); err != nil {
+		defer tx.Rollback(trialCtx) //nolint:errcheck // The session is closed next.
+		const closeGroups = "UPDATE pg_dist_node SET shouldhaveshards = false WHERE groupid = ANY ($1::text::int[])"
+		if _, err := tx.Exec(trialCtx, closeGroups, "{"+joinGroups(groups, ",")+"}"); err != nil {
 			return err
 		}
-		_, err = startDrain(ctx, tx, g, o)
+		_, err = startDrain(trialCtx, tx, groups, o)
+		if trialCtx.Err() != nil {
+			return ctx.Err()
+		}
 		return err
 	})
-	return metadata.Wrap(err, "cannot drain group %d", g)
+	return metadata.Wrap(err, "cannot drain %s", NameGroups(groups))
 }
 
 // CheckRebalance returns the errors with which Rebalance would fail in the given databases. It starts each rebalance in

@@ -78,7 +78,7 @@ func TestDrainNamesReplicasThatStay(t *testing.T) {
 	f.Servers[0].Exec(citustest.AppDB, "SET citus.shard_replication_factor = 2",
 		"CREATE TABLE twice (id int PRIMARY KEY)",
 		"SELECT create_distributed_table('twice', 'id', shard_count => 4)")
-	job, err := f.Pool.Admin.Drain(t.Context(), f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	job, err := f.Pool.Admin.Drain(t.Context(), f.Term, f.Want(), []fsm.GroupID{2}, citus.RebalanceOptions{})
 	if !errors.Is(err, citus.ErrHasReplicas) {
 		t.Errorf("job %d, error %v; want ErrHasReplicas", job, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -17,8 +18,7 @@ import (
 	"matriarch/internal/util/pgxutil"
 )
 
-// adminRequestTimeout bounds an operator's request. It is long because Citus queries all nodes for their shard sizes to
-// plan a rebalance.
+// adminRequestTimeout bounds an operator's request, unless the request plans shard moves.
 const adminRequestTimeout = time.Minute
 
 // ErrHasShards means that a group cannot be removed, because it has the only placement of some shard.
@@ -31,14 +31,18 @@ type RebalanceOptions struct {
 	// neither a primary key nor a replica identity. A logical move fails through a connection pooler that does not
 	// support the replication protocol.
 	Mode string `json:"mode,omitempty"`
+	// Parallel lets Citus copy several reference tables, and move several shards of a colocation group, at once. It
+	// needs protocol 3.
+	Parallel bool `json:"parallel,omitempty"`
 }
 
 func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions, drainOnly bool) (int64, error) {
 	const sql = `SELECT citus_rebalance_start(rebalance_strategy := nullif($1, '')::name, drain_only := $2,
-		shard_transfer_mode := $3::citus.shard_transfer_mode)`
+		shard_transfer_mode := $3::citus.shard_transfer_mode,
+		parallel_transfer_reference_tables := $4, parallel_transfer_colocated_shards := $4)`
 	var job *int64
 	mode := cmp.Or(o.Mode, "auto")
-	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode).Scan(&job)
+	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode, o.Parallel).Scan(&job)
 	const featureNotSupported = "0A000" // A table has no replica identity.
 	if mode == "auto" && pgxutil.State(err) == featureNotSupported {
 		return 0, fmt.Errorf("%w; use --mode block_writes, or --mode force_logical, with which UPDATE and DELETE "+
@@ -50,13 +54,34 @@ func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions,
 	return *job, nil
 }
 
-// startDrain starts the job that moves the shards away from group g, which must no longer accept shards.
-func startDrain(ctx context.Context, q metadata.Querier, g fsm.GroupID, o RebalanceOptions) (int64, error) {
+// startDrain starts the job that moves the shards away from the groups, which must no longer accept shards.
+func startDrain(ctx context.Context, q metadata.Querier, groups []fsm.GroupID, o RebalanceOptions) (int64, error) {
 	job, err := startRebalance(ctx, q, o, true)
-	if err == nil && job == 0 {
-		err = checkNoReplicasLeft(ctx, q, g)
+	if err != nil || job != 0 {
+		return job, err
 	}
-	return job, err
+	for _, g := range groups {
+		if err := checkNoReplicasLeft(ctx, q, g); err != nil {
+			return 0, err
+		}
+	}
+	return 0, nil
+}
+
+// NameGroups returns a phrase such as "group 2" or "groups 2, 3".
+func NameGroups(groups []fsm.GroupID) string {
+	if len(groups) == 1 {
+		return "group " + joinGroups(groups, "")
+	}
+	return "groups " + joinGroups(groups, ", ")
+}
+
+func joinGroups(groups []fsm.GroupID, separator string) string {
+	var numbers []string
+	for _, g := range groups {
+		numbers = append(numbers, strconv.Itoa(int(g)))
+	}
+	return strings.Join(numbers, separator)
 }
 
 // listSoleShards lists the shards that only group g stores, as one line of text for each table.
@@ -98,7 +123,7 @@ func listShards(ctx context.Context, q metadata.Querier, sql string, g fsm.Group
 func (adm *Admin) Rebalance(
 	ctx context.Context, term uint64, want plan.Wanted, o RebalanceOptions,
 ) (job int64, err error) {
-	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+	err = adm.planOnCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		// Check the Raft term in a separate, empty transaction, so that pg_dist_node is not locked while Citus plans.
 		err := adm.Dialer.Write(ctx, s, false, func(pgx.Tx) error { return nil })
 		if err == nil {
@@ -129,59 +154,62 @@ func (adm *Admin) StopRebalance(ctx context.Context, term uint64, want plan.Want
 	return job, metadata.Wrap(err, "could not stop the rebalance in database %s", want.Database)
 }
 
-// Drain stops Citus from placing shards of one database on a group, and starts a job that moves the group's shards
-// away. It returns the job's id, or 0 if no shard has to move. If the job cannot start, Drain restores the group's
+// Drain stops Citus from placing shards of one database on the groups, and starts one job that moves their shards
+// away. It returns the job's id, or 0 if no shard has to move. If the job cannot start, Drain restores each group's
 // previous setting.
 func (adm *Admin) Drain(
-	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, o RebalanceOptions,
+	ctx context.Context, term uint64, want plan.Wanted, groups []fsm.GroupID, o RebalanceOptions,
 ) (job int64, err error) {
-	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+	var closed []fsm.GroupID // These groups accepted shards before the drain.
+	err = adm.planOnCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
 		before, err := metadata.Observe(ctx, s)
 		if err == nil {
 			err = adm.checkTableFunctions(ctx, want)
 		}
 		if err == nil {
-			err = adm.setShouldHaveShards(ctx, s, g, false)
+			err = adm.setShouldHaveShards(ctx, s, groups, false)
 		}
 		if err != nil {
 			return err
 		}
-		job, err = startDrain(ctx, s, g, o)
-		if row, _ := before.PrimaryRow(g); err == nil || !row.TakesShards {
-			return err
+		for _, g := range groups {
+			if row, _ := before.PrimaryRow(g); row.TakesShards {
+				closed = append(closed, g)
+			}
 		}
-		if undoErr := adm.Undrain(context.WithoutCancel(ctx), term, want, g); undoErr != nil {
-			return fmt.Errorf("%w; the group no longer receives new shards: run 'matriarch citus drain %d --undo'",
-				err, g)
-		}
+		job, err = startDrain(ctx, s, groups, o)
 		return err
 	})
-	return job, metadata.Wrap(err, "could not drain group %d in database %s", g, want.Database)
+	if err != nil && len(closed) > 0 && adm.Undrain(context.WithoutCancel(ctx), term, want, closed) != nil {
+		err = fmt.Errorf("%w; new shards are no longer placed on %s: run 'matriarch citus drain %s --undo'",
+			err, NameGroups(closed), joinGroups(closed, " "))
+	}
+	return job, metadata.Wrap(err, "could not drain %s in database %s", NameGroups(groups), want.Database)
 }
 
-// Undrain allows Citus to place shards of one database on group g again. No shard moves before the next rebalance.
-func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID) error {
+// Undrain allows Citus to place shards of one database on the groups again. No shard moves before the next rebalance.
+func (adm *Admin) Undrain(ctx context.Context, term uint64, want plan.Wanted, groups []fsm.GroupID) error {
 	err := adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
-		return adm.setShouldHaveShards(ctx, s, g, true)
+		return adm.setShouldHaveShards(ctx, s, groups, true)
 	})
-	return metadata.Wrap(err, "could not allow new shards on group %d in database %s", g, want.Database)
+	return metadata.Wrap(err, "could not allow new shards on %s in database %s", NameGroups(groups), want.Database)
 }
 
-// setShouldHaveShards sets the column shouldhaveshards in all pg_dist_node rows of group g. It includes the rows of
+// setShouldHaveShards sets the column shouldhaveshards in all pg_dist_node rows of the groups. It includes the rows of
 // standbys, because the noderole of such a row can later change to primary.
 func (adm *Admin) setShouldHaveShards(
-	ctx context.Context, s *metadata.Session, g fsm.GroupID, shouldHaveShards bool,
+	ctx context.Context, s *metadata.Session, groups []fsm.GroupID, shouldHaveShards bool,
 ) error {
 	return adm.Dialer.Write(ctx, s, true, func(tx pgx.Tx) error {
 		a, err := metadata.Observe(ctx, tx)
+		if err == nil {
+			err = checkRegistered(a, groups)
+		}
 		if err != nil {
 			return err
 		}
-		if _, ok := a.PrimaryRow(g); !ok {
-			return fmt.Errorf("group %d is not registered in pg_dist_node", g)
-		}
 		for _, r := range a.Rows {
-			if r.Group != g || r.Clone || r.TakesShards == shouldHaveShards {
+			if !slices.Contains(groups, r.Group) || r.Clone || r.TakesShards == shouldHaveShards {
 				continue
 			}
 			const set = "SELECT citus_set_node_property($1, $2::int, 'shouldhaveshards', $3)"
@@ -284,19 +312,35 @@ func (adm *Admin) removeRows(ctx context.Context, s *metadata.Session, database 
 func (adm *Admin) onCoordinator(
 	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
 ) error {
+	ctx, cancel := context.WithTimeout(ctx, adminRequestTimeout)
+	defer cancel()
+	return adm.planOnCoordinator(ctx, term, want, f)
+}
+
+// planOnCoordinator is like onCoordinator, but has no time limit, because the planning of shard moves grows with the
+// number of shards. The caller must end ctx if the coordinator's primary changes.
+func (adm *Admin) planOnCoordinator(
+	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
+) error {
 	if want.Primaries[0].Addr.IsZero() {
 		return errors.New("the coordinator has no primary: try again after the failover")
 	}
-	return adm.onPrimary(ctx, term, want, 0, f)
+	return adm.withSession(ctx, term, want, 0, f)
 }
 
 // onPrimary is like onCoordinator, for the primary of any group.
 func (adm *Admin) onPrimary(
 	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, f func(context.Context, *metadata.Session) error,
 ) error {
-	at := want.Primaries[g]
 	ctx, cancel := context.WithTimeout(ctx, adminRequestTimeout)
 	defer cancel()
+	return adm.withSession(ctx, term, want, g, f)
+}
+
+func (adm *Admin) withSession(
+	ctx context.Context, term uint64, want plan.Wanted, g fsm.GroupID, f func(context.Context, *metadata.Session) error,
+) error {
+	at := want.Primaries[g]
 	c, err := adm.Dialer.Dial(ctx, term, at.Addr, want.Database, time.Second)
 	if err != nil {
 		return err

@@ -135,8 +135,8 @@ func TestDrain(t *testing.T) {
 		_, err := writer.Exec(ctx, sql)
 		require.NoError(t, err)
 	}
-	require.NoError(t, f.Pool.Admin.CheckDrain(ctx, f.Wants(), 2, citus.RebalanceOptions{}))
-	job, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	require.NoError(t, f.Pool.Admin.CheckDrain(ctx, f.Wants(), []fsm.GroupID{2}, citus.RebalanceOptions{}))
+	job, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), []fsm.GroupID{2}, citus.RebalanceOptions{})
 	require.NoError(t, err)
 	require.NotZero(t, job)
 	f.Servers[0].Eventually("moves shards", func(ctx context.Context) bool {
@@ -152,13 +152,13 @@ func TestDrain(t *testing.T) {
 	moves, err := f.Pool.Admin.MovesRunning(ctx, f.Want())
 	require.NoError(t, err)
 	require.Empty(t, moves)
-	job, err = f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	job, err = f.Pool.Admin.Drain(ctx, f.Term, f.Want(), []fsm.GroupID{2}, citus.RebalanceOptions{})
 	require.NoError(t, err, "drained twice")
 	require.Zero(t, job, "drained twice")
 	f.ReconcileUntilSynced()
 	f.CheckItemCount(f.Servers[1], 200)
 
-	require.NoError(t, f.Pool.Admin.Undrain(ctx, f.Term, f.Want(), 2))
+	require.NoError(t, f.Pool.Admin.Undrain(ctx, f.Term, f.Want(), []fsm.GroupID{2}))
 	plan, err := f.Pool.Admin.Plan(ctx, f.Want(), citus.RebalanceOptions{Strategy: "by_shard_count"})
 	require.NoError(t, err)
 	require.Len(t, plan, 4)
@@ -223,10 +223,36 @@ func TestStopRebalanceReturnsCancelledJob(t *testing.T) {
 		_, err := writer.Exec(ctx, sql)
 		require.NoError(t, err)
 	}
-	started, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), 2, citus.RebalanceOptions{})
+	started, err := f.Pool.Admin.Drain(ctx, f.Term, f.Want(), []fsm.GroupID{2}, citus.RebalanceOptions{})
 	require.NotZero(t, started)
 	require.NoError(t, err)
 	if job, err := f.Pool.Admin.StopRebalance(ctx, f.Term, f.Want()); job != started || err != nil {
 		t.Errorf("cancelled job %d, error %v; want job %d", job, err, started)
 	}
+}
+
+func TestDrainSeveralGroups(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 3)
+	f.CreateItems(200)
+	ctx, adm, groups := t.Context(), &f.Pool.Admin, []fsm.GroupID{2, 3}
+	countClosed := func() (n int) {
+		f.Servers[0].Get(citustest.AppDB, &n,
+			"SELECT count(*) FROM pg_dist_node WHERE groupid > 0 AND NOT shouldhaveshards")
+		return n
+	}
+	o := citus.RebalanceOptions{Mode: "block_writes", Parallel: true}
+	require.ErrorContains(t, adm.CheckDrain(ctx, f.Wants(), []fsm.GroupID{2, 9}, o), "group 9 is not registered")
+	_, err := adm.Drain(ctx, f.Term, f.Want(), groups, citus.RebalanceOptions{Strategy: "unknown"})
+	require.ErrorContains(t, err, "could not drain groups 2, 3")
+	require.NoError(t, adm.CheckDrain(ctx, f.Wants(), groups, o))
+	require.Zero(t, countClosed(), "after a failed drain and a trial")
+
+	job, err := adm.Drain(ctx, f.Term, f.Want(), groups, o)
+	require.NoError(t, err)
+	f.WaitForJob(job, 2*time.Minute)
+	require.Equal(t, 8, f.CountShards(1))
+	require.Equal(t, 2, countClosed())
+	require.NoError(t, adm.Undrain(ctx, f.Term, f.Want(), groups))
+	require.Zero(t, countClosed())
 }

@@ -60,7 +60,7 @@ func TestRemoveLostGroups(t *testing.T) {
 
 	const wayOut = "remove-group 1 --accept-data-loss"
 	for name, err := range map[string]error{
-		"drain":  adm.CheckDrain(ctx, f.Wants(), 1, citus.RebalanceOptions{}),
+		"drain":  adm.CheckDrain(ctx, f.Wants(), []fsm.GroupID{1}, citus.RebalanceOptions{}),
 		"remove": adm.CheckRemovable(ctx, f.Wants(), 1),
 	} {
 		if !strings.Contains(fmt.Sprint(err), wayOut) {

@@ -36,7 +36,8 @@ type Job struct {
 	Finished    *time.Time     `json:"finished,omitempty"`
 	Tasks       map[string]int `json:"tasks"`            // the number of tasks by state: blocked, running, done, ...
 	Errors      []plan.Finding `json:"errors,omitempty"` // of failed or retried tasks
-	// AwaitsRetry means that no task is running, and that each runnable task has failed and waits for its next attempt.
+	// AwaitsRetry means that no task is running, and that each runnable task waits: for its next attempt after a
+	// failure, or because of DeferMoves.
 	AwaitsRetry bool `json:"awaits_retry,omitempty"`
 }
 
@@ -125,7 +126,7 @@ func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions
 	const sql = `SELECT table_name::text, shardid, coalesce(shard_size, 0), 0::bigint,
 			sourcename, sourceport, targetname, targetport, 'planned', ''
 		FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)`
-	err = adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
+	err = adm.planOnCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
 		if err := adm.checkTableFunctions(ctx, want); err != nil {
 			return err
 		}
@@ -150,6 +151,28 @@ func (adm *Admin) Progress(ctx context.Context, want plan.Wanted) (Progress, err
 		return Progress{}, fmt.Errorf("could not read the rebalance progress in database %s: %w", want.Database, err)
 	}
 	return out, nil
+}
+
+// deferMovesSQL includes blocked tasks, which become runnable when a running task ends, and running tasks, which a
+// restarted queue monitor repeats. It rewrites a row only every 15 s, and never shortens the delay of a retry.
+const deferMovesSQL = `WITH unfinished AS (
+		SELECT task_id FROM pg_dist_background_task JOIN pg_dist_background_job USING (job_id)
+		WHERE job_type = 'rebalance' AND status IN ('blocked', 'runnable', 'running')
+	), deferred AS (
+		UPDATE pg_dist_background_task SET not_before = now() + interval '60 s'
+		WHERE task_id IN (TABLE unfinished) AND coalesce(not_before, now()) < now() + interval '45 s')
+	SELECT EXISTS (TABLE unfinished)`
+
+// DeferMoves keeps Citus from starting another task of a database's rebalance job for 45 to 60 seconds. Running moves
+// continue. The result reports whether the job has unfinished tasks.
+//
+// The delay is stored in the tasks, so it survives a switchover of the coordinator. It expires unless DeferMoves is
+// called again, so the job continues whatever happens to the caller.
+func (adm *Admin) DeferMoves(ctx context.Context, term uint64, want plan.Wanted) (hasTasks bool, err error) {
+	err = adm.onCoordinator(ctx, term, want, func(ctx context.Context, s *metadata.Session) error {
+		return s.QueryRow(ctx, deferMovesSQL).Scan(&hasTasks)
+	})
+	return hasTasks, metadata.Wrap(err, "could not defer the shard moves in database %s", want.Database)
 }
 
 // MovesRunning returns one diagnostic for each unfinished shard move in a database, and one for an active rebalance

@@ -41,8 +41,8 @@ type Operation struct {
 	OverridesFailoverOff bool `json:"overrides_failover_off,omitempty"`
 	FromUnhealthy        bool `json:"from_unhealthy,omitempty"` // Matriarch replaces an unhealthy primary.
 
-	// ShardMoveWait is how long the Check phase waits for Citus shard moves to end. With 0, a running move fails the
-	// check.
+	// ShardMoveWait is how long the Check phase waits for the running Citus shard moves to end, while it defers further
+	// moves. With 0, a running move fails the check.
 	ShardMoveWait time.Duration `json:"wait_moves,omitempty"`
 }
 

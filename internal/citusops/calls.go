@@ -7,6 +7,7 @@ import (
 	"matriarch/citus"
 	"matriarch/citus/upgrade"
 	"matriarch/fsm"
+	"matriarch/internal/ops"
 	"matriarch/transport/rpc"
 )
 
@@ -14,8 +15,8 @@ import (
 // database.
 type Call = rpc.Call[Request, []Answer]
 
-// citusWorkTimeout limits the RPCs that plan or start shard moves. It is long, because planning queries the shard sizes
-// on every node, for one database after another.
+// citusWorkTimeout limits the RPCs that change the Citus metadata in one database after another. Those that plan shard
+// moves have no limit.
 const citusWorkTimeout = 3 * time.Minute
 
 const citusDrainName, citusUndrainName = "citus_drain", "citus_undrain"
@@ -31,7 +32,7 @@ var (
 		Purpose: "read the progress of a rebalance", Allowed: rpc.ViewerLevel, ViewersAskLeader: true,
 	})
 	PlanMoves = rpc.Declare(Call{
-		Name: "citus_plan", Timeout: citusWorkTimeout,
+		Name: "citus_plan", Timeout: rpc.NoTimeout,
 		Purpose: "dry run of a worker group's removal", Allowed: rpc.AdminLevel,
 		Exceptions: []rpc.Exception[Request]{{
 			Purpose: "dry run of a rebalance", Allowed: rpc.OperatorLevel,
@@ -47,21 +48,22 @@ var (
 // fenced by the leader's Raft term.
 var (
 	StartRebalance = declareCitusChange("citus_rebalance", "start a rebalance", rpc.OperatorLevel,
-		fsm.AuditCitusRebalance)
-	StopMoves    = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop)
-	DrainGroup   = declareCitusChange(citusDrainName, "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain)
+		fsm.AuditCitusRebalance, rpc.NoTimeout)
+	StopMoves = declareCitusChange("citus_stop", "stop a rebalance", rpc.OperatorLevel, fsm.AuditCitusStop,
+		citusWorkTimeout)
+	DrainGroup = declareCitusChange(citusDrainName, "drain a worker group", rpc.OperatorLevel, fsm.AuditCitusDrain,
+		rpc.NoTimeout)
 	UndrainGroup = declareCitusChange(citusUndrainName, "allow shards on a drained worker group again",
-		rpc.OperatorLevel,
-		fsm.AuditCitusUndrain)
+		rpc.OperatorLevel, fsm.AuditCitusUndrain, citusWorkTimeout)
 	RemoveGroup = declareCitusChange("citus_remove_group", "remove a worker group", rpc.AdminLevel,
-		fsm.AuditCitusRemove)
+		fsm.AuditCitusRemove, citusWorkTimeout)
 	StorePassword = declareCitusChange("citus_set_password", "store a role's password for Citus", rpc.AdminLevel,
-		fsm.AuditCitusPassword)
+		fsm.AuditCitusPassword, citusWorkTimeout)
 )
 
-func declareCitusChange(name, purpose string, allowed rpc.Caller, audit fsm.AuditKind) *Call {
+func declareCitusChange(name, purpose string, allowed rpc.Caller, audit fsm.AuditKind, timeout time.Duration) *Call {
 	return rpc.Declare(Call{
-		Name: name, Timeout: citusWorkTimeout, Purpose: purpose, Allowed: allowed, Audit: audit,
+		Name: name, Timeout: timeout, Purpose: purpose, Allowed: allowed, Audit: audit,
 		NoAnswerHint: "'matriarch citus status' and 'matriarch citus rebalance --watch'",
 		HasFailed: func(answers []Answer) bool {
 			return slices.ContainsFunc(answers, func(a Answer) bool { return a.Error != "" })
@@ -74,6 +76,8 @@ type Request struct {
 	Database string                 `json:"database,omitempty"` // empty: all managed databases
 	Group    fsm.GroupID            `json:"group,omitempty"`
 	Options  citus.RebalanceOptions `json:"options,omitzero"`
+	// OtherGroups are drained together with Group, or accept shards again with it. They need protocol 3.
+	OtherGroups []fsm.GroupID `json:"other_groups,omitempty"`
 	// DropCopies allows the removal of a group to drop those of its shard placements that have a replica in another
 	// group.
 	DropCopies bool `json:"drop_copies,omitempty"`
@@ -85,6 +89,26 @@ type Request struct {
 
 	Role     string `json:"role,omitempty"` // only for StorePassword
 	Password string `json:"password,omitempty"`
+}
+
+// ListGroups returns Group and OtherGroups.
+func (r Request) ListGroups() []fsm.GroupID { return append([]fsm.GroupID{r.Group}, r.OtherGroups...) }
+
+// checkProtocol refuses a request with a field that the nodes of an earlier release would ignore.
+func (r Request) checkProtocol(s *fsm.State) error {
+	const since = 3
+	tooNew := fsm.ProtocolError{Required: since, Active: s.Cluster.ActiveProtocol}
+	switch {
+	case tooNew.Active >= since:
+		return nil
+	case r.Options.Parallel:
+		tooNew.Kind = "--parallel"
+	case len(r.OtherGroups) > 0:
+		tooNew.Kind = "several groups in one drain"
+	default:
+		return nil
+	}
+	return &ops.RefusedError{Reason: tooNew.Refusal().Reason}
 }
 
 // Answer is the result of an RPC for Citus in one database. Each RPC sets only the fields that apply to it.

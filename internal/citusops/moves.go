@@ -16,6 +16,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/poll"
+	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -77,12 +78,12 @@ type MoveOptions struct {
 	AttachToActive bool
 }
 
-// MovePlan describes Citus shard moves that have not begun: a rebalance, or the drain of a worker group.
+// MovePlan describes Citus shard moves that have not begun: a rebalance, or the drain of worker groups.
 type MovePlan struct {
 	// Active lists jobs that are running already. If there are any, the rest of the plan is empty.
 	Active Jobs
 	Moves  Answers // only for a rebalance
-	// UnreadSlots lists the drained group's replication slots that have unread changes. Such changes do not move with a
+	// UnreadSlots lists the drained groups' replication slots that have unread changes. Such changes do not move with a
 	// shard.
 	UnreadSlots []ops.UnreadSlot
 	// MissingSlots has warnings about permanent replication slots that are missing in groups which may receive shards.
@@ -104,41 +105,63 @@ func PlanRebalance(ctx context.Context, r *ops.Runner, o MoveOptions) (p MovePla
 			return MovePlan{Active: jobs}, nil
 		}
 	}
-	p = MovePlan{r: r, call: StartRebalance, request: request}
-	p.Moves, err = PlanMoves.Send(ctx, r.Client, rpc.Nearest, request)
-	if err := cmp.Or(err, p.Moves.err()); err != nil {
-		return p, err
-	}
 	st, err := r.Client.Cluster(ctx)
 	if err == nil {
-		p.MissingSlots = listMissingSlots(st.State, fsm.NoGroup)
-		p.Unprotected = listUnprotected(st.State, fsm.NoGroup)
+		err = request.checkProtocol(st.State)
 	}
-	return p, err
+	if err != nil {
+		return p, err
+	}
+	p = MovePlan{
+		MissingSlots: listMissingSlots(st.State, nil), Unprotected: listUnprotected(st.State, nil),
+
+		r: r, call: StartRebalance, request: request,
+	}
+	defer notifyOfPlanning(r)()
+	p.Moves, err = PlanMoves.Send(ctx, r.Client, rpc.Nearest, request)
+	return p, cmp.Or(err, p.Moves.err())
 }
 
-// PlanDrain prepares to move all shards away from a worker group. After the drain, Citus places no new shards there.
-func PlanDrain(ctx context.Context, r *ops.Runner, s *fsm.State, id fsm.GroupID, o MoveOptions) MovePlan {
-	return MovePlan{
-		UnreadSlots: r.FetchUnreadSlots(ctx, s, id), MissingSlots: listMissingSlots(s, id),
-		Unprotected: listUnprotected(s, id),
-
-		r: r, call: DrainGroup, request: Request{Database: o.Database, Group: id, Options: o.Transfer},
-	}
+// notifyOfPlanning shows that Citus is planning shard moves, until the returned function is called.
+func notifyOfPlanning(r *ops.Runner) (done func()) {
+	r.ShowProgress(progress.Task{Name: "planning", Stats: progress.Stats{
+		Activity: "Citus is choosing the shards to move; Ctrl-C cancels",
+	}})
+	return func() { r.ShowProgress() }
 }
 
-func listUnprotected(s *fsm.State, drainedID fsm.GroupID) (warnings []string) {
-	for _, id := range ops.Subtract(decide.ListUnprotectedGroups(s), []fsm.GroupID{drainedID}) {
+// PlanDrain prepares to move all shards away from the worker groups, of which there must be at least one. After the
+// drain, Citus places no new shards there.
+func PlanDrain(
+	ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions,
+) (MovePlan, error) {
+	p := MovePlan{
+		MissingSlots: listMissingSlots(s, groups), Unprotected: listUnprotected(s, groups),
+
+		r: r, call: DrainGroup, request: newDrainRequest(groups, o),
+	}
+	for _, id := range groups {
+		p.UnreadSlots = append(p.UnreadSlots, r.FetchUnreadSlots(ctx, s, id)...)
+	}
+	return p, p.request.checkProtocol(s)
+}
+
+func newDrainRequest(groups []fsm.GroupID, o MoveOptions) Request {
+	return Request{Database: o.Database, Group: groups[0], OtherGroups: groups[1:], Options: o.Transfer}
+}
+
+func listUnprotected(s *fsm.State, drained []fsm.GroupID) (warnings []string) {
+	for _, id := range ops.Subtract(decide.ListUnprotectedGroups(s), drained) {
 		warnings = append(warnings, view.DescribeUnprotectedGroup(s, id))
 	}
 	return warnings
 }
 
 // listMissingSlots returns a warning for each permanent replication slot that a worker group is missing. It checks only
-// the groups that can receive shards, and so skips removed groups and drainedID, the group that is being drained.
-func listMissingSlots(s *fsm.State, drainedID fsm.GroupID) (warnings []string) {
-	for _, id := range s.GroupIDs() {
-		if id != 0 && id != drainedID && !s.Groups[id].Retired {
+// the groups that can receive shards, and so skips removed groups and those that are being drained.
+func listMissingSlots(s *fsm.State, drained []fsm.GroupID) (warnings []string) {
+	for _, id := range ops.Subtract(s.GroupIDs(), drained) {
+		if id != 0 && !s.Groups[id].Retired {
 			warnings = append(warnings, view.MissingSlotWarnings(s, id)...)
 		}
 	}
@@ -148,23 +171,36 @@ func listMissingSlots(s *fsm.State, drainedID fsm.GroupID) (warnings []string) {
 // Run starts a Citus background job in each database in which a shard has to move. If that fails in some databases, Run
 // returns DatabaseErrors together with the answers, because jobs may have begun in the other databases.
 func (p MovePlan) Run(ctx context.Context) (Answers, error) {
+	defer notifyOfPlanning(p.r)()
 	return callLeader(ctx, p.r, p.call, p.request)
 }
 
-// CheckDrain is the dry run of draining a worker group's shards, or of undoing a drain if undo is set. It returns an
+// CheckDrain is the dry run of draining the worker groups' shards, or of undoing a drain if undo is set. It returns an
 // error if the request would be refused, and changes nothing.
-func CheckDrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions, undo bool) error {
-	request := Request{Database: o.Database, Group: id, Options: o.Transfer, DryRunOf: DrainGroup.Name}
+func CheckDrain(
+	ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions, undo bool,
+) error {
+	request := newDrainRequest(groups, o)
+	if err := request.checkProtocol(s); err != nil {
+		return err
+	}
+	request.DryRunOf = DrainGroup.Name
 	if undo {
 		request.DryRunOf = UndrainGroup.Name
+	} else {
+		defer notifyOfPlanning(r)()
 	}
 	_, err := callLeader(ctx, r, PlanMoves, request)
 	return err
 }
 
-// Undrain allows Citus to place shards on a drained worker group again.
-func Undrain(ctx context.Context, r *ops.Runner, id fsm.GroupID, o MoveOptions) error {
-	_, err := callLeader(ctx, r, UndrainGroup, Request{Database: o.Database, Group: id})
+// Undrain allows Citus to place shards on drained worker groups again.
+func Undrain(ctx context.Context, r *ops.Runner, s *fsm.State, groups []fsm.GroupID, o MoveOptions) error {
+	request := newDrainRequest(groups, o)
+	if err := request.checkProtocol(s); err != nil {
+		return err
+	}
+	_, err := callLeader(ctx, r, UndrainGroup, request)
 	return err
 }
 

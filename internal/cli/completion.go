@@ -113,7 +113,7 @@ func listValues(f *cmdutil.Factory, placeholder string) (values []string) {
 		switch {
 		case placeholder == "NODE":
 			values = append(values, peer.Name)
-		case (placeholder == "G" || placeholder == "GROUP") && peer.Group != fsm.NoGroup:
+		case slices.Contains([]string{"G", "GROUP", "GROUP..."}, placeholder) && peer.Group != fsm.NoGroup:
 			values = append(values, fmt.Sprint(peer.Group))
 		}
 	}

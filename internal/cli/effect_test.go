@@ -122,8 +122,8 @@ func TestDryRunChangesNothing(t *testing.T) {
 		prepare             func(*clitest.Fake)
 	}{
 		{"ca rotate", "", "all tokens are revoked", nil},
-		{"citus drain", "1", "Group 1 accepts no new shards", nil},
-		{"citus drain", "1 --undo", "Group 1 accepts new shards again", nil},
+		{"citus drain", "1", "The shards of group 1 move", nil},
+		{"citus drain", "1 --undo", "are placed on group 1 again", nil},
 		{"citus rebalance", "", "app", nil},
 		{"citus rebalance", "--stop", "no shards are moving", nil},
 		{"citus remove-group", "1", "Citus metadata", nil},

@@ -34,6 +34,8 @@ type RestartOptions struct {
 	// overrides the rules of package restartguard.
 	Force   bool
 	Timeout time.Duration // for each server, without the progress of a checkpoint or of WAL replay
+	// WaitMoves is how long each primary's restart waits for the running Citus shard moves, in addition to Timeout.
+	WaitMoves time.Duration
 	// NoWait makes Run return without waiting until the standby streams again. It is meant for the restart of a single
 	// standby.
 	NoWait bool
@@ -85,6 +87,9 @@ type RestartPlan struct {
 // PlanRestart selects and orders the servers for a rolling restart. It refuses a restart that would stop halfway, or
 // after which a server would not start. The plan has no servers if no server matches the options.
 func (r *Runner) PlanRestart(ctx context.Context, s *fsm.State, o RestartOptions) (*RestartPlan, error) {
+	if err := checkWaitMoves(o.WaitMoves); err != nil {
+		return nil, err
+	}
 	p := &RestartPlan{r: r, o: o, state: s}
 	var members, primaries []fsm.Node
 	for _, id := range o.Groups {
@@ -266,7 +271,8 @@ func (p *RestartPlan) Run(ctx context.Context) (err error) {
 }
 
 func (p *RestartPlan) planPrimaryRestart(n fsm.Node) *OperationPlan {
-	op := p.r.planOperation(p.state.Groups[n.Group], fsm.Restart, p.o.Timeout)
+	op := p.r.planOperation(p.state.Groups[n.Group], fsm.Restart, p.o.Timeout+p.o.WaitMoves)
+	op.Operation.ShardMoveWait = p.o.WaitMoves
 	op.Operation.Force = p.o.Force
 	op.Operation.Due = p.o.At
 	op.OnStep = p.o.OnStep

@@ -32,10 +32,12 @@ type SwitchoverOptions struct {
 const maxWaitMoves = 24 * time.Hour
 
 // Validate returns an OptionError for options that no cluster would accept.
-func (o SwitchoverOptions) Validate() error {
-	if o.WaitMoves < 0 || o.WaitMoves > maxWaitMoves {
+func (o SwitchoverOptions) Validate() error { return checkWaitMoves(o.WaitMoves) }
+
+func checkWaitMoves(wait time.Duration) error {
+	if wait < 0 || wait > maxWaitMoves {
 		return BadOptionf("--wait-moves %s must be between 0s and %s",
-			fsm.FormatDuration(o.WaitMoves), fsm.FormatDuration(maxWaitMoves))
+			fsm.FormatDuration(wait), fsm.FormatDuration(maxWaitMoves))
 	}
 	return nil
 }

@@ -143,6 +143,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 			return false, nil
 		}
 		op := ops.NewOperation(fsm.Switchover, fsm.Author{Kind: fsm.AuthorNodeStop, Name: e.Self.Name}, time.Now())
+		op.ShardMoveWait = e.Config.Stop.HandoverTimeout
 		submitCtx, cancel := poll.While(ctx, func() bool { // A commit can take long on slow disks.
 			return e.Consensus.Status().LastContact < requestTimeout
 		})

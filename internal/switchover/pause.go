@@ -51,6 +51,10 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	for _, r := range refusals {
 		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, plan.JoinFindings(r.Findings)))
 	}
+	isMove := func(r pause.Refusal) bool { return r.Kind == pause.RefusalMove }
+	if slices.ContainsFunc(refusals, isMove) && (g.Op == nil || g.Op.ShardMoveWait == 0) {
+		texts = append(texts, "use --wait-moves TIME to wait only for the running moves")
+	}
 	return errors.New(strings.Join(texts, "; "))
 }
 
@@ -140,40 +144,54 @@ var errAbortedDuringMoves = errors.New("the operation was aborted while waiting 
 // movesInterval is how often awaitMoves checks for shard moves. Each check opens a session.
 const movesInterval = 500 * time.Millisecond
 
+// deferMoves keeps Citus from starting further shard moves until ctx ends. The last delay then outlasts the pause of
+// the clients, and lets the next primary of a rolling restart follow without waiting for another move.
+func (pl Planner) deferMoves(ctx context.Context, term uint64) {
+	isIdle := map[string]bool{} // Matriarch starts no rebalance during a switchover or restart.
+	_ = poll.Every(ctx, movesInterval, func() {
+		ws, _ := plan.WantAll(pl.Env.State()) // checkPause reports the error.
+		for _, w := range ws {
+			if isIdle[w.Database] {
+				continue
+			}
+			hasTasks, err := pl.Citus.Admin.DeferMoves(ctx, term, w)
+			if err != nil {
+				pl.Env.Log.Debug("could not defer the shard moves, retrying", "error", err)
+			}
+			isIdle[w.Database] = err == nil && !hasTasks
+		}
+	})
+}
+
 // awaitMoves waits until no Citus shard move is running in any database. It returns an error if that takes longer than
-// ShardMoveWait.
-func (pl Planner) awaitMoves(ctx context.Context, g fsm.Group) error {
-	ctx, cancel := context.WithTimeout(ctx, g.Op.ShardMoveWait)
+// limit. If list fails, the moves that it found last still count. A failure alone is left to checkPause, which knows
+// when it does not matter.
+func awaitMoves(ctx context.Context, limit time.Duration, list func(context.Context) ([]plan.Finding, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	var moving []plan.Finding
 	for {
-		moving, err := pl.listMoves(ctx, pl.Env.State())
-		if err == nil && len(moving) == 0 {
+		found, err := list(ctx)
+		if err == nil || len(found) > 0 {
+			moving = found
+		}
+		if len(moving) == 0 {
 			return nil
 		}
-		if poll.Sleep(ctx, movesInterval) {
-			continue
+		if !poll.Sleep(ctx, movesInterval) {
+			return fmt.Errorf("shards are still moving after %s: %s", fsm.FormatDuration(limit),
+				plan.JoinFindings(moving))
 		}
-		if err != nil {
-			return fmt.Errorf("could not determine within %s whether shards are moving: %w",
-				fsm.FormatDuration(g.Op.ShardMoveWait), err)
-		}
-		return fmt.Errorf("shards are still moving after %s: %s",
-			fsm.FormatDuration(g.Op.ShardMoveWait), plan.JoinFindings(moving))
 	}
 }
 
-func (pl Planner) listMoves(ctx context.Context, s *fsm.State) ([]plan.Finding, error) {
-	ws, err := plan.WantAll(s)
-	if err != nil {
-		return nil, err
-	}
-	var out []plan.Finding
+// listMoves returns the running shard moves of all databases that answer, and the errors of the others.
+func (pl Planner) listMoves(ctx context.Context) (moving []plan.Finding, _ error) {
+	ws, err := plan.WantAll(pl.Env.State())
 	for _, w := range ws {
-		moves, err := pl.Citus.Admin.MovesRunning(ctx, w)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, moves...)
+		moves, movesErr := pl.Citus.Admin.MovesRunning(ctx, w)
+		moving = append(moving, moves...)
+		err = errors.Join(err, movesErr)
 	}
-	return out, nil
+	return moving, err
 }

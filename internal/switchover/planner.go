@@ -32,8 +32,11 @@ type Planner struct {
 // Check verifies that the group's switchover or restart can run, and makes the primary write a checkpoint. It returns
 // the node that will be the primary. An error refuses the operation.
 func (pl Planner) Check(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) (fsm.NodeID, error) {
-	if g.Op.ShardMoveWait > 0 && pl.Citus != nil {
-		if err := pl.awaitMoves(ctx, g); err != nil {
+	if g.Op.ShardMoveWait > 0 && pl.usesCitus(s) {
+		deferCtx, stopDeferring := context.WithCancel(ctx)
+		defer stopDeferring() // No move may start during the checkpoints either.
+		go pl.deferMoves(deferCtx, term)
+		if err := awaitMoves(ctx, g.Op.ShardMoveWait, pl.listMoves); err != nil {
 			return "", err
 		}
 		s = pl.Env.State()

@@ -15,7 +15,7 @@ var features = map[string][]string{
 	"backups":  {"backup", "archive", "restore", "repository", "replica_sources", "recover_table"},
 	"citus": {
 		"citus", "shard", "e2e/databasenames_test",
-		"e2e/(groups|frozen|secondaries|pgbouncer|hostile_owner|recover_table|initdb)_test",
+		"e2e/(groups|growth|frozen|secondaries|pgbouncer|hostile_owner|recover_table|initdb)_test",
 		"TestRestoreAllGroups",
 	},
 	"configuration": {

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/limit"
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
@@ -55,9 +56,35 @@ func (adm *Admin) HandleCalls() {
 		citusops.StorePassword,
 	} {
 		call.Handle(adm.Env.Router, func(ctx context.Context, r citusops.Request) ([]citusops.Answer, error) {
-			return adm.handleCall(ctx, call, r)
+			if call.Timeout != rpc.NoTimeout {
+				return adm.handleCall(ctx, call, r)
+			}
+			return whileCoordinatorStays(ctx, adm.Env.State, func(ctx context.Context) ([]citusops.Answer, error) {
+				return adm.handleCall(ctx, call, r)
+			})
 		})
 	}
+}
+
+// whileCoordinatorStays runs a request that has no time limit, and cancels it if the coordinator's primary changes. A
+// frozen server would never end the request.
+func whileCoordinatorStays(
+	ctx context.Context, readState func() *fsm.State, handle func(context.Context) ([]citusops.Answer, error),
+) ([]citusops.Answer, error) {
+	holder := readState().Groups[0].Lease.Holder
+	ctx, cancel := poll.While(ctx, func() bool { return readState().Groups[0].Lease.Holder == holder })
+	defer cancel()
+	answers, err := handle(ctx)
+	if !errors.Is(context.Cause(ctx), poll.ErrObsolete) {
+		return answers, err
+	}
+	const reason = "the planning was interrupted because the coordinator's primary changed: run the command again"
+	for i, a := range answers {
+		if a.Error != "" {
+			answers[i].Error = reason + "; " + a.Error
+		}
+	}
+	return answers, metadata.Wrap(err, reason)
 }
 
 // handleCall executes one of the operators' Citus RPCs. Any node may read the Citus metadata, but only the Raft leader
@@ -97,8 +124,10 @@ func (adm *Admin) handleCall(
 		return nil, env.ErrNotLeader
 	}
 	defer l.Unpin()
-	if _, ok := state.Groups[r.Group]; !ok {
-		return nil, fmt.Errorf("there is no group %d", r.Group)
+	for _, id := range r.ListGroups() {
+		if _, ok := state.Groups[id]; !ok {
+			return nil, fmt.Errorf("there is no group %d", id)
+		}
 	}
 	switch {
 	case call == citusops.PlanMoves && len(r.LostGroups) > 0:
@@ -121,9 +150,9 @@ func (adm *Admin) handleCall(
 		case citusops.StopMoves:
 			a.Job, err = adm.Citus.Admin.StopRebalance(ctx, l.Term(), w)
 		case citusops.DrainGroup:
-			a.Job, err = adm.Citus.Admin.Drain(ctx, l.Term(), w, r.Group, r.Options)
+			a.Job, err = adm.Citus.Admin.Drain(ctx, l.Term(), w, r.ListGroups(), r.Options)
 		case citusops.UndrainGroup:
-			err = adm.Citus.Admin.Undrain(ctx, l.Term(), w, r.Group)
+			err = adm.Citus.Admin.Undrain(ctx, l.Term(), w, r.ListGroups())
 		case citusops.StorePassword:
 			err = adm.Citus.Admin.SetPassword(ctx, w, r.Role, r.Password)
 		}
@@ -224,9 +253,9 @@ func (adm *Admin) checkRequest(ctx context.Context, ws []plan.Wanted, name strin
 	case citusops.RemoveGroup.Name:
 		return adm.checkRemoval(ctx, ws, r.Group, r.DropCopies)
 	case citusops.DrainGroup.Name:
-		return errlist.Join(adm.checkMayMoveShards(), adm.Citus.Admin.CheckDrain(ctx, ws, r.Group, r.Options))
+		return errlist.Join(adm.checkMayMoveShards(), adm.Citus.Admin.CheckDrain(ctx, ws, r.ListGroups(), r.Options))
 	case citusops.UndrainGroup.Name:
-		return adm.Citus.Admin.CheckUndrain(ctx, ws, r.Group)
+		return adm.Citus.Admin.CheckUndrain(ctx, ws, r.ListGroups())
 	case citusops.StartRebalance.Name:
 		return errlist.Join(adm.checkMayMoveShards(), adm.Citus.Admin.CheckRebalance(ctx, ws, r.Options))
 	}

@@ -1,13 +1,16 @@
 package citusjob
 
 import (
+	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 	"matriarch/internal/citusops"
 )
 
@@ -24,4 +27,17 @@ func TestAnswerExplainsLeaderChange(t *testing.T) {
 	require.Len(t, out, 2)
 	require.Contains(t, out[0].Error, "because the Raft leader changed")
 	require.Empty(t, out[1].Error)
+}
+
+func TestPlanningEndsWithCoordinator(t *testing.T) {
+	var state atomic.Pointer[fsm.State]
+	state.Store(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{0: {Lease: fsm.Lease{Holder: "c1"}}}})
+	out, err := whileCoordinatorStays(t.Context(), state.Load, func(ctx context.Context) ([]citusops.Answer, error) {
+		state.Store(&fsm.State{Groups: map[fsm.GroupID]fsm.Group{0: {}}})
+		<-ctx.Done()
+		return []citusops.Answer{{Database: "app", Job: 1}, {Database: "other", Error: ctx.Err().Error()}}, nil
+	})
+	require.NoError(t, err)
+	require.Equal(t, citusops.Answer{Database: "app", Job: 1}, out[0])
+	require.Contains(t, out[1].Error, "the coordinator's primary changed")
 }

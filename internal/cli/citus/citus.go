@@ -53,12 +53,12 @@ func citusCommand(f *cmdutil.Factory) *cli.Command {
 				Action: f.Action(rebalance),
 			},
 			{
-				Name: "drain", Usage: "move all shards away from a worker group", ArgsUsage: "GROUP",
-				Description: "The group also stops receiving new shards. It remains part of the cluster.\nExample:\n" +
-					"   matriarch citus drain 2 --watch\n   matriarch citus drain 2 --undo",
+				Name: "drain", Usage: "move all shards away from worker groups", ArgsUsage: "GROUP...",
+				Description: "The groups also stop receiving new shards. They remain part of the cluster.\nExample:\n" +
+					"   matriarch citus drain 2 3 --watch\n   matriarch citus drain 2 --undo",
 				Flags: append(moveFlags(), cmdutil.BoolFlag("undo",
-					"allow shards on the group again; no shards move until the next rebalance")),
-				Action: f.Action(drainGroup),
+					"allow shards on the groups again; no shards move until the next rebalance")),
+				Action: f.Action(drainGroups),
 			},
 			setPasswordCommand(f),
 			removeGroupCommand(f),
@@ -112,6 +112,8 @@ func moveFlags() []cli.Flag {
 			Usage: "shard transfer mode: auto (refuses tables without a primary key or replica identity), " +
 				"force_logical or block_writes", Value: "auto",
 		},
+		cmdutil.BoolFlag("parallel", "transfer several reference tables and colocated shards at once, if the "+
+			"parameters citus.max_background_task_* allow it"),
 		&cli.BoolFlag{Name: "watch", Aliases: []string{"W"}, Usage: "show the progress until all shards have moved"},
 		&cli.Float64Flag{
 			Name: "interval", Aliases: []string{"w"}, Usage: "refresh interval for --watch, in `SECONDS`",
@@ -144,7 +146,7 @@ func readMoveFlags(c *cli.Context) (moveOptions, error) {
 	if c.Bool("plan") && c.Bool("stop") {
 		errs = append(errs, cmdutil.Usagef("--plan and --stop cannot be used together"))
 	}
-	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode}
+	transfer := citus.RebalanceOptions{Strategy: c.String("strategy"), Mode: mode, Parallel: c.Bool("parallel")}
 	request := citusops.MoveOptions{Database: c.String("database"), Transfer: transfer, AttachToActive: c.Bool("watch")}
 	return moveOptions{request, c.Bool("watch"), time.Duration(seconds * float64(time.Second))}, errlist.Join(errs...)
 }
@@ -167,7 +169,7 @@ func wrapCitusError(f *cmdutil.Factory, err error) error {
 	return f.WrapOpsError(err)
 }
 
-// parseGroups returns the valid arguments of "citus remove-group", and an error for the others.
+// parseGroups returns the valid arguments of a command that takes GROUP..., and an error for the others.
 func parseGroups(c *cli.Context) (groups []fsm.GroupID, _ error) {
 	var errs []error
 	for _, arg := range c.Args().Slice() {
@@ -178,9 +180,6 @@ func parseGroups(c *cli.Context) (groups []fsm.GroupID, _ error) {
 	}
 	if c.NArg() == 0 {
 		errs = append(errs, cmdutil.Usagef("GROUP is missing"))
-	} else if c.NArg() > 1 && !c.Bool("accept-data-loss") {
-		errs = append(errs,
-			cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1)))
 	}
 	return groups, errlist.Join(errs...)
 }
@@ -189,6 +188,10 @@ func parseGroups(c *cli.Context) (groups []fsm.GroupID, _ error) {
 // metadata on every other group.
 func removeGroups(c *cli.Context, f *cmdutil.Factory) error {
 	groups, err := parseGroups(c)
+	if c.NArg() > 1 && !c.Bool("accept-data-loss") {
+		err = errlist.Join(err,
+			cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1)))
+	}
 	switch {
 	case err != nil:
 		return withGroupErrors(c, f, err, groups...)

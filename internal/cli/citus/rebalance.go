@@ -78,42 +78,43 @@ func stopRebalance(ctx context.Context, f *cmdutil.Factory, opts moveOptions) er
 	return f.Done("the rebalance was cancelled; completed shard moves are not undone")
 }
 
-func drainGroup(c *cli.Context, f *cmdutil.Factory) error {
-	group, groupErr := parseGroup(c.Args().First())
-	opts, err := readMoveFlags(c)
-	if groupErr != nil {
-		return errlist.Join(groupErr, err)
-	}
-	if err != nil {
-		return withGroupErrors(c, f, err, group)
+func drainGroups(c *cli.Context, f *cmdutil.Factory) error {
+	groups, groupErr := parseGroups(c)
+	opts, flagErr := readMoveFlags(c)
+	if err := errlist.Join(groupErr, flagErr); err != nil {
+		return withGroupErrors(c, f, err, groups...)
 	}
 	st, err := f.LeaderStatus(c.Context)
 	if err != nil {
 		return err
 	}
 	if f.DryRun {
-		if err := citusops.CheckDrain(c.Context, f.Ops, group, opts.MoveOptions, c.Bool("undo")); err != nil {
+		err := citusops.CheckDrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions, c.Bool("undo"))
+		if err != nil {
 			return wrapCitusError(f, err)
 		}
 	}
+	names := citus.NameGroups(groups)
 	if c.Bool("undo") {
-		if err := f.StopIfDryRun(c.Context, fmt.Sprintf("Group %d accepts new shards again.", group)); err != nil {
+		if err := f.StopIfDryRun(c.Context, fmt.Sprintf("New shards are placed on %s again.", names)); err != nil {
 			return err
 		}
-		if err := citusops.Undrain(c.Context, f.Ops, group, opts.MoveOptions); err != nil {
+		if err := citusops.Undrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions); err != nil {
 			return wrapCitusError(f, err)
 		}
-		return f.Done("group %d can receive shards again; no shards move until the next 'matriarch citus rebalance'",
-			group)
+		return f.Done("%s can receive shards again; no shards move until the next 'matriarch citus rebalance'", names)
 	}
-	plan := citusops.PlanDrain(c.Context, f.Ops, st.State, group, opts.MoveOptions)
+	plan, err := citusops.PlanDrain(c.Context, f.Ops, st.State, groups, opts.MoveOptions)
+	if err != nil {
+		return wrapCitusError(f, err)
+	}
 	warnOfUnreadSlots(f, plan.UnreadSlots)
 	f.Warn(append(plan.MissingSlots, plan.Unprotected...)...)
-	effect := fmt.Sprintf("Group %d accepts no new shards, and its shards move to other groups.", group)
+	effect := fmt.Sprintf("The shards of %s move to other groups, and no new shards are placed there.", names)
 	if err := f.StopIfDryRun(c.Context, effect); err != nil {
 		return err
 	}
-	return startMoves(c.Context, f, plan, opts, fmt.Sprintf("group %d has no shards", group))
+	return startMoves(c.Context, f, plan, opts, "there are no shards on "+names)
 }
 
 // startMoves starts the planned shard moves, and prints the ID of each background job. With --watch it then follows

@@ -67,7 +67,7 @@ func TestRebalanceWatchSurvivesFailover(t *testing.T) {
 	}
 	got := clitest.Invoke(t, f, "", "citus", "rebalance", "--watch", "--interval", "0.05", "--strategy", "by_disk_size")
 	require.Equal(t, 0, got.Code, "exit code of %+v", got)
-	require.Empty(t, got.Err)
+	require.Regexp(t, `^(planning: .*\n)+$`, got.Err)
 	clitest.Golden(t, "citus-rebalance", got.Out)
 }
 

@@ -38,6 +38,7 @@ func restartCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("cancel", "cancel a scheduled restart, or abort a running one before the primary stops"),
 			cmdutil.BoolFlag("force", "terminate blocking transactions, and continue even if another server failed "+
 				"to start, or no standby has started with new parameters"),
+			waitMovesFlag(),
 			cmdutil.DurationFlag("wait", "how long to wait for each server without progress", 3*time.Minute),
 		},
 		Before: func(c *cli.Context) error {
@@ -112,7 +113,7 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 	o := ops.RestartOptions{
 		Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),
-		OnStep: printer.printStep, OnStandby: f.PrintRestart,
+		WaitMoves: c.Duration("wait-moves"), OnStep: printer.printStep, OnStandby: f.PrintRestart,
 		OnPrimary: func(g fsm.GroupID, op fsm.Operation) { printer.printOperation(c.Context, g, op) },
 	}
 	errs := []error{err}

@@ -271,3 +271,13 @@ func TestRestartRechecksDataDirectory(t *testing.T) {
 		t.Errorf("before the audit has found the repair: %+v", got)
 	}
 }
+
+func TestRestartWaitsForMoves(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	got := clitest.Invoke(t, f, "", "restart", "--all", "--role", "primary", "--yes", "--wait-moves", "10m")
+	require.Zero(t, got.Code, got)
+	require.Greater(t, len(f.Submitted), 1)
+	for _, c := range f.Submitted {
+		require.Equal(t, "10m0s", c.(fsm.OperationPut).Operation.ShardMoveWait.String())
+	}
+}

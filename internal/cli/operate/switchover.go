@@ -40,12 +40,16 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 			cmdutil.BoolFlag("force",
 				"terminate blocking transactions, and continue even if logical slots that the candidate does not "+
 					"have would be lost"),
-			cmdutil.DurationFlag("wait-moves",
-				"wait up to this `TIME` for shard moves to finish (default: refuse while shards are moving)", 0),
+			waitMovesFlag(),
 			cmdutil.DurationFlag("wait", "how long to wait without progress", 3*time.Minute),
 		},
 		Action: f.ProcedureAction(switchover),
 	}
+}
+
+func waitMovesFlag() cli.Flag {
+	return cmdutil.DurationFlag("wait-moves", "wait up to this `TIME` for the running shard moves; the rebalance "+
+		"continues afterwards (default: refuse while shards are moving)", 0)
 }
 
 func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
