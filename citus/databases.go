@@ -18,8 +18,10 @@ import (
 // database, the Citus extension, the schema matriarch, and the stored password for connections between nodes. A
 // database that a user has dropped is not created again. The error is ErrNewerTerm if a Raft leader of a higher term
 // has written to the database. If changesOwner is true, the pool's role becomes the owner of the extension.
-func (p *Pool) ensureDatabase(ctx context.Context, addr plan.Addr, database string, changesOwner bool) error {
-	if err := p.createDatabase(ctx, addr, database); err != nil {
+func (p *Pool) ensureDatabase(
+	ctx context.Context, addr plan.Addr, database string, locale map[string]string, changesOwner bool,
+) error {
+	if err := p.createDatabase(ctx, addr, database, locale); err != nil {
 		return fmt.Errorf("could not create database %s on %s: %w", database, addr, err)
 	}
 	c, err := p.dial(ctx, addr, database)
@@ -81,16 +83,19 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 	return slices.Compact(left)
 }
 
-// createDatabase creates a database unless it has existed before: a database that a user dropped stays dropped.
-func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database string) error {
+// createDatabase creates a database unless it has existed before: a database that a user dropped stays dropped. The
+// argument locale is a plan.Database.Locale, or nil for the server's default.
+func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database string, locale map[string]string) error {
 	c, err := p.dial(ctx, addr, "postgres")
 	if err != nil {
 		return err
 	}
 	defer pgxutil.Close(c)
 	var there bool
-	err = c.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1)", database).Scan(&there)
-	if err != nil {
+	var template plan.Database
+	const query = `SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1),
+		(SELECT ` + metadata.LocaleSQL + ` FROM pg_database d WHERE datname = 'template1')`
+	if err := c.QueryRow(ctx, query, database).Scan(&there, &template.Locale); err != nil {
 		return err
 	}
 	if made, err := metadata.WasDatabaseCreated(ctx, c, database); err != nil || made {
@@ -101,8 +106,8 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 		return err
 	}
 	if !there {
-		_, err = c.Exec(ctx,
-			"CREATE DATABASE "+pgformat.QuoteIdent(database)+" OWNER "+pgformat.QuoteIdent(p.Dialer.Superuser()))
+		_, err = c.Exec(ctx, "CREATE DATABASE "+pgformat.QuoteIdent(database)+
+			" OWNER "+pgformat.QuoteIdent(p.Dialer.Superuser())+formatLocaleOptions(locale, template))
 		const duplicate, alsoDuplicate = "42P04", "23505" // another session was quicker
 		if code := pgxutil.State(err); err != nil && code != duplicate && code != alsoDuplicate {
 			return err
@@ -112,6 +117,21 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 		_, err = c.Exec(ctx, pgformat.RecordDatabaseSQL, database)
 	}
 	return err
+}
+
+// formatLocaleOptions returns the options of CREATE DATABASE for a locale, or "" if the default template has it.
+func formatLocaleOptions(locale map[string]string, template plan.Database) string {
+	if locale == nil || template.HasLocale(locale) {
+		return ""
+	}
+	options := " TEMPLATE template0"
+	for name, value := range locale {
+		options += " " + pgformat.QuoteIdent(name) + " " + pgformat.QuoteLiteral(value)
+	}
+	if locale["locale_provider"] == "" && template.Locale["locale_provider"] != "" {
+		options += " LOCALE_PROVIDER libc"
+	}
+	return options
 }
 
 func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bool) error {

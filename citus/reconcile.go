@@ -39,6 +39,8 @@ type Report struct {
 	// UnderWay describes the slow work that runs in the background. The rest of the report is from its beginning.
 	UnderWay   plan.Finding `json:"under_way,omitzero"`
 	UnderWayAt time.Time    `json:"under_way_since,omitzero"`
+	// Inequalities says how the workers' databases differ from the coordinator's. It does not affect Synced.
+	Inequalities []plan.Finding `json:"inequalities,omitempty"`
 }
 
 // RowStatus compares the wanted address of one server with its row in the coordinator's pg_dist_node.
@@ -222,6 +224,8 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 		switch s := s.(type) {
 		case plan.CreateExtension:
 			all.Go(func() error { return r.createExtension(slowCtx, s) })
+		case plan.CopyAccess:
+			r.errs = append(r.errs, r.copyAccess(slowCtx, s.Group))
 		case plan.UpdateNode, plan.UpdateRow, plan.FixRow, plan.CopyRow, plan.DropRow, plan.SetPool, plan.DropPool:
 			rows[s.RunsOn()] = append(rows[s.RunsOn()], s)
 		case plan.RecoverPrepared:
@@ -271,7 +275,11 @@ func (r *round) noteResult(err error, steps ...plan.Step) {
 func (r *round) createExtension(ctx context.Context, s plan.CreateExtension) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	err := r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, s.ChangesOwner)
+	locale := r.seen[0].Database.Locale
+	if s.Group != 0 && r.seen[s.Group].Missing && locale == nil { // The coordinator's database must exist first.
+		return nil
+	}
+	err := r.ensureDatabase(ctx, r.want.Primaries[s.Group].Addr, r.want.Database, locale, s.ChangesOwner)
 	if err == nil && s.Group == 0 && r.seen[0].Extension == "" {
 		return r.copyPasswordsFromOtherDatabases(ctx)
 	}
@@ -329,6 +337,7 @@ func (r *round) fillReport(ctx context.Context, steps []plan.Step) {
 			r.report.Differences = append(r.report.Differences, s.Difference())
 		}
 	}
+	r.report.Inequalities = plan.CompareDatabases(r.want, r.seen)
 	r.report.Prepared = r.Admin.listOldPrepared(r.want, r.seen)
 	if waits := plan.Waits(r.want, r.seen); len(r.report.Differences) == 0 && len(waits) > 0 {
 		r.report.Waits = append(waits, metadata.FindMetadataLockers(ctx, r.want, r.seen, r.borrowSession)...)

@@ -31,6 +31,26 @@ func Collect[T any](ctx context.Context, q Querier, scanTargets func(*T) []any, 
 	})
 }
 
+// LocaleSQL is an expression on the row d of pg_database, whose value is a plan.Database.Locale in JSON. The columns
+// of that table depend on the version of PostgreSQL.
+const LocaleSQL = `(SELECT json_strip_nulls(json_build_object(
+		'encoding', pg_encoding_to_char(d.encoding), 'lc_collate', d.datcollate, 'lc_ctype', d.datctype,
+		'locale_provider', provider, coalesce(provider, 'icu') || '_locale', coalesce(datlocale, daticulocale),
+		'icu_rules', daticurules))
+	FROM jsonb_to_record(to_jsonb(d)) v (datlocprovider text, datlocale text, daticulocale text, daticurules text),
+		LATERAL (SELECT CASE datlocprovider WHEN 'i' THEN 'icu' WHEN 'b' THEN 'builtin' END) p (provider))`
+
+// databaseSQL is an expression whose value is a plan.Database in JSON. It does not convert the names of roles, which
+// may be invalid in the database's encoding.
+const databaseSQL = `(SELECT json_build_object('locale', ` + LocaleSQL + `, 'connection_limit', datconnlimit,
+	'access_digest', (
+		SELECT sha256(replace(concat(datdba::regrole, ' ', string_agg(item, ' ' ORDER BY item)), '\', '\\')::bytea)
+		FROM (SELECT concat_ws(' ', grantee::regrole, privilege_type, bool_or(is_grantable)) COLLATE "C"
+			FROM aclexplode(coalesce(datacl, acldefault('d', datdba)))
+			WHERE grantee IS DISTINCT FROM to_regrole('` + pgformat.ProbeRole + `')
+			GROUP BY grantee, privilege_type) acl (item)))
+	FROM pg_database d WHERE datname = current_database())`
+
 const observeServer = `SELECT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1,
 		8))::bit(32)::bigint END,
@@ -41,7 +61,7 @@ const observeServer = `SELECT pg_is_in_recovery(),
 	coalesce(` + pgformat.SchemaObstacleSQL + `, ''),
 	coalesce((SELECT json_agg(x) FROM (SELECT gid, database, owner AS user, extract(epoch
 		FROM clock_timestamp() - prepared)::bigint AS seconds
-		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC, prepared LIMIT 20) x), '[]')`
+		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC, prepared LIMIT 20) x), '[]'), ` + databaseSQL
 
 const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, noderole::text, nodecluster::text, isactive,
 	hasmetadata,
@@ -70,7 +90,7 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	var tl int64
 	var obstacle string
 	err := q.QueryRow(ctx, observeServer, prepared).Scan(
-		&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.HasOtherOwner, &obstacle, &a.Prepared)
+		&a.InRecovery, &tl, &a.Extension, &a.Library, &a.Ready, &a.HasOtherOwner, &obstacle, &a.Prepared, &a.Database)
 	if err != nil {
 		return plan.Actual{}, fmt.Errorf("reading the server's recovery state and extensions: %w", err)
 	}

@@ -300,7 +300,7 @@ func (d *differ) diffMembers() {
 			continue
 		}
 		if a, ok := d.usable(g); ok && (a.LocalGroup == 0 || a.LocalGroup == g) && d.isFree(d.want.Primaries[g].Addr) {
-			d.add(AddNode{Group: g, Addr: d.want.Primaries[g].Addr})
+			d.addWorker(g)
 		}
 	}
 	d.addSecondaries()

@@ -16,6 +16,9 @@ var (
 	PrimaryRowMissing = declare("primary_row_missing", func(f Finding) string { // group, wanted address
 		return fmt.Sprintf("group %s has no row in pg_dist_node; expected %s", f.arg(0), f.arg(1))
 	})
+	AccessPending = declare("access_pending", func(f Finding) string { // group
+		return fmt.Sprintf("group %s does not have the coordinator's privileges on the database yet", f.arg(0))
+	})
 	StandbyRowMissing = declare("standby_row_missing", func(f Finding) string { // group, wanted address
 		return fmt.Sprintf("standby %s of group %s has no row in pg_dist_node", f.arg(1), f.arg(0))
 	})
@@ -144,6 +147,20 @@ var (
 	})
 	TaskFailed = declare("task_failed", func(f Finding) string { // task, retries, message
 		return fmt.Sprintf("rebalance task %s failed (retries: %s): %s", f.arg(0), f.arg(1), f.arg(2))
+	})
+)
+
+// These codes say how a worker's database differs from the coordinator's.
+var (
+	AccessDiffers = declare("access_differs", func(f Finding) string { // group
+		return fmt.Sprintf("group %s has another owner or other privileges", f.arg(0))
+	})
+	// The arguments of ConnectionLimitDiffers are: group, its limit, the coordinator's limit.
+	ConnectionLimitDiffers = declare("connection_limit_differs", func(f Finding) string {
+		return fmt.Sprintf("group %s has the connection limit %s instead of %s", f.arg(0), f.arg(1), f.arg(2))
+	})
+	LocaleDiffers = declare("locale_differs", func(f Finding) string { // group
+		return fmt.Sprintf("group %s has another encoding or locale", f.arg(0))
 	})
 )
 

@@ -47,6 +47,7 @@ type Actual struct {
 	Pool             map[int]string // pg_dist_poolinfo, by nodeid
 	Prepared         []Prepared     // the oldest prepared transactions of the whole server
 	AuthinfoHash     string         // hash of the superuser's entry in pg_dist_authinfo; empty if none
+	Database         Database
 
 	// RolesWithPassword lists the roles that have a row for all nodes in pg_dist_authinfo, except Matriarch's.
 	RolesWithPassword []string

@@ -424,6 +424,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{Advice: "wait, and postpone switchovers until it has finished"},
 		},
 		{
+			"database-differs", Note, "citus-metadata", "copies privileges only to a group that is not registered yet",
+			NextStep{"compare the output of \\l in each group, and see", "matriarch runbook citus-metadata"},
+		},
+		{
 			"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover",
 			NextStep{Advice: "drop the database, or add it to the setting databases"},
 		},

@@ -288,6 +288,10 @@ func (f *problemFinder) checkCitus() {
 			f.addForCluster("citus-work", "in database %s, %s", database.Database, database.UnderWay).
 				Since = database.UnderWayAt
 		}
+		if len(database.Inequalities) > 0 {
+			f.addForCluster("database-differs", "database %s differs between the coordinator and a worker",
+				database.Database).withDetail(plan.JoinFindings(database.Inequalities))
+		}
 		for _, job := range database.FailingJobs {
 			p := f.addForCluster("citus-job-fails", "a task of Citus job %d in database %s has failed %d times",
 				job.ID, database.Database, job.Failures).withDetail(strings.Join(strings.Fields(job.Error), " "))

@@ -607,6 +607,14 @@ var problemCases = []struct {
 		statusWith(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} }),
 	},
 	{
+		"database-differs",
+		"database app differs between the coordinator and a worker: group 1 has another encoding or locale", 0,
+		statusWith(func(st *view.Status) {
+			found := []plan.Finding{plan.LocaleDiffers.With(1)}
+			st.Metadata.Rows = []citus.Report{{Database: "app", Inequalities: found}}
+		}),
+	},
+	{
 		"database-unlisted",
 		"database old is no longer listed in the setting \"databases\"", 0,
 		statusWith(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} }),

@@ -177,11 +177,15 @@ func (p *Promoter) MakeFirstCommit(ctx context.Context, e fsm.Epoch) error {
 }
 
 // EnsureRolesAndDatabases creates Matriarch's database roles, and the databases that the topology t lists. It skips the
-// roles and databases that already exist.
+// roles and databases that already exist. The Raft leader creates the databases of Citus workers, because they need the
+// coordinator's encoding and locale.
 func (p *Promoter) EnsureRolesAndDatabases(ctx context.Context, t agent.Topology) error {
 	// The AccessKeeper reports a role that someone else controls.
 	if err := p.pg.Roles.Ensure(ctx); err != nil && pgxutil.State(err) != pgformat.ReservedName {
 		return err
+	}
+	if t.Group.ID != 0 {
+		return nil
 	}
 	for _, name := range t.Databases {
 		if err := p.pg.Roles.EnsureDatabase(ctx, name); err != nil {

@@ -1,0 +1,92 @@
+package citus
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"matriarch/citus/metadata"
+	"matriarch/fsm"
+	"matriarch/pgmanager/pgformat"
+)
+
+// readAccessSQL returns the roles that own the session's database or have privileges on it, and the statements that
+// give another server's database the same owner, connection limit and privileges. Each grantor grants its own
+// privileges, so that a later REVOKE has the same effect on all nodes. The client probe's role is listed separately.
+const readAccessSQL = `WITH d AS (SELECT * FROM pg_database WHERE datname = current_database()),
+	acl AS (SELECT a.* FROM d, aclexplode(coalesce(datacl, acldefault('d', datdba))) WITH ORDINALITY a
+		WHERE grantee IS DISTINCT FROM to_regrole('` + pgformat.ProbeRole + `'))
+	SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid = datdba OR oid IN (SELECT grantee FROM acl)),
+		format('ALTER DATABASE %I OWNER TO %s; ALTER DATABASE %1$I CONNECTION LIMIT %3$s',
+			datname, datdba::regrole, datconnlimit),
+		ARRAY(SELECT format('SET LOCAL ROLE %s; GRANT %s ON DATABASE %I TO %s %s; SET LOCAL ROLE NONE',
+			grantor::regrole, privilege_type, datname, coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC'),
+			CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END) FROM acl ORDER BY grantor <> datdba, ordinality),
+		EXISTS (SELECT FROM aclexplode(datacl) WHERE grantee = to_regrole('` + pgformat.ProbeRole + `'))
+	FROM d`
+
+// createRolesSQL returns the statements that create those of the roles $1 that are missing. These roles cannot log in
+// until Citus sends their attributes.
+const createRolesSQL = `SELECT format('CREATE ROLE %I', name) FROM unnest($1::text[]) name
+	WHERE name NOT IN (SELECT rolname FROM pg_roles)`
+
+// revokeAllSQL returns the statements that revoke all privileges on the session's database.
+const revokeAllSQL = `SELECT DISTINCT format('REVOKE ALL ON DATABASE %I FROM %s CASCADE',
+		datname, coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC'))
+	FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba))) WHERE datname = current_database()`
+
+// admitProbeSQL returns the statement that lets the client probe connect, unless another role controls the probe's.
+var admitProbeSQL = `SELECT format('GRANT CONNECT ON DATABASE %I TO %I', current_database(), rolname) FROM pg_roles
+	WHERE rolname = '` + pgformat.ProbeRole + `' AND ` + pgformat.Role{Name: pgformat.ProbeRole}.ObstacleSQL() +
+	` IS NULL`
+
+// copyAccess carries out the step plan.CopyAccess. The worker is not registered yet, so Citus sends it no GRANT.
+func (r *round) copyAccess(ctx context.Context, g fsm.GroupID) error {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	coordinator, err := r.session(ctx, r.want.PrimaryEndpoints()[0])
+	if err != nil {
+		return err
+	}
+	var roles, grants []string
+	var alter string
+	var admitsProbe bool
+	if err := coordinator.QueryRow(ctx, readAccessSQL).Scan(&roles, &alter, &grants, &admitsProbe); err != nil {
+		return fmt.Errorf("could not read the privileges on the coordinator's database: %w", err)
+	}
+	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
+		if err := execAll(ctx, tx, "SET LOCAL citus.enable_ddl_propagation = off"); err != nil {
+			return err
+		}
+		if err := execGenerated(ctx, tx, createRolesSQL, roles); err != nil {
+			return err
+		}
+		if err := execGenerated(ctx, tx, revokeAllSQL); err != nil {
+			return err
+		}
+		if err := execAll(ctx, tx, append([]string{alter}, grants...)...); err != nil || !admitsProbe {
+			return err
+		}
+		return execGenerated(ctx, tx, admitProbeSQL)
+	})
+	return metadata.Wrap(err, "could not copy the privileges on the database to group %d", g)
+}
+
+// execGenerated runs the statements that a query returns.
+func execGenerated(ctx context.Context, tx pgx.Tx, query string, args ...any) error {
+	statements, err := metadata.Collect(ctx, tx, func(s *string) []any { return []any{s} }, query, args...)
+	if err != nil {
+		return err
+	}
+	return execAll(ctx, tx, statements...)
+}
+
+func execAll(ctx context.Context, tx pgx.Tx, statements ...string) error {
+	for _, sql := range statements {
+		if _, err := tx.Exec(ctx, sql); err != nil {
+			return err
+		}
+	}
+	return nil
+}
