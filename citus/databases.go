@@ -52,6 +52,32 @@ func (adm *Admin) CheckReservedNames(ctx context.Context, want plan.Wanted) erro
 	return errors.Join(all.Wait()...)
 }
 
+// otherConnections is the least room that the sessions in the databases must leave for clients and the agent.
+const otherConnections = 20
+
+// CheckConnections returns an error if a primary runs with a max_connections that is too low for the given number of
+// databases. It ignores a primary that does not answer.
+func (adm *Admin) CheckConnections(ctx context.Context, want plan.Wanted, databases int) error {
+	// In each database, a primary has a session of the Raft leader, and one of each group's Citus maintenance daemon.
+	groups := slices.DeleteFunc(want.Groups(), want.IsRetired)
+	required := (1+len(groups))*databases + otherConnections
+	var all metadata.Parallel
+	for g, at := range want.PrimaryEndpoints() {
+		all.Go(func() error {
+			var limit int
+			err := adm.Dialer.Inspect(ctx, at.Addr, "postgres", func(ctx context.Context, c *pgx.Conn) error {
+				return c.QueryRow(ctx, "SELECT current_setting('max_connections')::int").Scan(&limit)
+			})
+			if err == nil && limit < required {
+				return fmt.Errorf("max_connections = %d in group %d is too low for %d Citus databases: first set it "+
+					"to at least %d, and run 'matriarch restart --all'", limit, g, databases, required)
+			}
+			return nil
+		})
+	}
+	return errors.Join(all.Wait()...)
+}
+
 // CloseUnlistedDatabases closes the pool's sessions in all databases except the given ones, and returns the names of
 // the databases in which it closed sessions. Matriarch no longer maintains the Citus metadata of those databases, but
 // does not drop them.

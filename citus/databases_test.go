@@ -266,3 +266,12 @@ func TestCheckPoolers(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckConnections(t *testing.T) {
+	t.Parallel()
+	f := citustest.NewCluster(t, 0, "max_connections = 200")
+	f.Servers[1], f.Servers[2], f.Servers[3], f.Servers[4] = nil, nil, nil, nil
+	require.NoError(t, f.Pool.Admin.CheckConnections(t.Context(), f.Want(), 30))
+	require.ErrorContains(t, f.Pool.Admin.CheckConnections(t.Context(), f.Want(), 31),
+		"max_connections = 200 in group 0 is too low for 31 Citus databases: first set it to at least 206")
+}

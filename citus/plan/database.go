@@ -2,6 +2,7 @@ package plan
 
 import (
 	"maps"
+	"slices"
 	"strings"
 
 	"matriarch/fsm"
@@ -66,4 +67,14 @@ func CompareDatabases(want Wanted, actual map[fsm.GroupID]Actual) (out []Finding
 		}
 	}
 	return out
+}
+
+// HasNoPlaceForShards reports whether Citus refuses to create distributed tables, because every group is registered and
+// none takes shards. That is the initial state of a cluster without workers.
+func HasNoPlaceForShards(want Wanted, coordinator Actual) bool {
+	mayTakeShards := func(g fsm.GroupID) bool {
+		row, isRegistered := coordinator.PrimaryRow(g)
+		return !want.IsRetired(g) && (!isRegistered || row.TakesShards)
+	}
+	return len(want.Origin.Awaited) == 0 && !slices.ContainsFunc(want.Groups(), mayTakeShards)
 }

@@ -18,3 +18,16 @@ func TestCompareDatabasesIgnoresTheSpellingOfLocales(t *testing.T) {
 	}
 	require.Equal(t, []Finding{LocaleDiffers.With(2)}, CompareDatabases(want, actual))
 }
+
+func TestHasNoPlaceForShards(t *testing.T) {
+	want := Wanted{Primaries: map[fsm.GroupID]Primary{0: {}}}
+	require.False(t, HasNoPlaceForShards(want, Actual{}), "the coordinator did not answer")
+	coordinator := Actual{Rows: []Row{{Role: RolePrimary}}}
+	require.True(t, HasNoPlaceForShards(want, coordinator))
+	want.Primaries[1] = Primary{}
+	require.False(t, HasNoPlaceForShards(want, coordinator), "a worker is about to be registered")
+	want.Retired = []fsm.GroupID{1}
+	require.True(t, HasNoPlaceForShards(want, coordinator))
+	coordinator.Rows[0].TakesShards = true
+	require.False(t, HasNoPlaceForShards(want, coordinator))
+}

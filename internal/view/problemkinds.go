@@ -428,6 +428,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"compare the output of \\l in each group, and see", "matriarch runbook citus-metadata"},
 		},
 		{
+			"no-place-for-shards", Note, "citus-metadata", "places no shards on the coordinator by default",
+			NextStep{"join a worker group, or allow shards on the coordinator", "matriarch citus drain 0 --undo"},
+		},
+		{
 			"database-unlisted", Note, "citus-metadata", "does not update its pg_dist_node after a failover",
 			NextStep{Advice: "drop the database, or add it to the setting databases"},
 		},

@@ -283,10 +283,14 @@ func (f *problemFinder) checkCitus() {
 		f.add("prepared-transaction", x.Group, "", "%s", plan.DescribePrepared(x)).
 			Since = md.At.Add(-time.Duration(x.Seconds) * time.Second)
 	}
+	var withoutShards []string
 	for _, database := range md.Rows {
 		if isUnderWay(database) {
 			f.addForCluster("citus-work", "in database %s, %s", database.Database, database.UnderWay).
 				Since = database.UnderWayAt
+		}
+		if database.HasNoPlaceForShards {
+			withoutShards = append(withoutShards, database.Database)
 		}
 		if len(database.Inequalities) > 0 {
 			f.addForCluster("database-differs", "database %s differs between the coordinator and a worker",
@@ -300,6 +304,10 @@ func (f *problemFinder) checkCitus() {
 				p.Step = NextStep{"correct the cause or choose another --mode, then start the job again", p.Help}
 			}
 		}
+	}
+	if len(withoutShards) > 0 {
+		f.addForCluster("no-place-for-shards", "no group takes shards, so tables cannot be distributed in %s",
+			strings.Join(withoutShards, ", "))
 	}
 	for _, db := range md.UnlistedDatabases {
 		f.addForCluster("database-unlisted", "database %s is no longer listed in the setting \"databases\"", db)

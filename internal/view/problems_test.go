@@ -615,6 +615,12 @@ var problemCases = []struct {
 		}),
 	},
 	{
+		"no-place-for-shards", "no group takes shards, so tables cannot be distributed in app", 0,
+		statusWith(func(st *view.Status) {
+			st.Metadata.Rows = []citus.Report{{Database: "app", HasNoPlaceForShards: true}, {Database: "web"}}
+		}),
+	},
+	{
 		"database-unlisted",
 		"database old is no longer listed in the setting \"databases\"", 0,
 		statusWith(func(st *view.Status) { st.Metadata.UnlistedDatabases = []string{"old"} }),

@@ -126,16 +126,25 @@ func (c *Converter) drain(ctx context.Context, result *drainedSlots) error {
 	if err != nil || len(slots) == 0 {
 		return err
 	}
+	// In a Citus database, the upgrade's pause blocks every new session. The session that terminates the others,
+	// including the pause, must therefore not be one of those below.
+	control, release, err := c.Sessions.Borrow(ctx)
+	if err != nil {
+		return err
+	}
+	defer release(nil)
+	defer pgxutil.Close(control)
+	d := drainSession{conn: control, ownPIDs: []uint32{control.PgConn().PID()}}
 	sessions := map[string]*pgx.Conn{}
-	var d drainSession
 	for _, s := range slots {
 		if sessions[s.Database] == nil {
-			if d.conn, err = c.Sessions.ConnectToDatabase(ctx, s.Database); err != nil {
+			conn, err := c.Sessions.ConnectToDatabase(ctx, s.Database)
+			if err != nil {
 				return err
 			}
-			defer pgxutil.Close(d.conn)
-			sessions[s.Database] = d.conn
-			d.ownPIDs = append(d.ownPIDs, d.conn.PgConn().PID())
+			defer pgxutil.Close(conn)
+			sessions[s.Database] = conn
+			d.ownPIDs = append(d.ownPIDs, conn.PgConn().PID())
 		}
 	}
 	if err := c.Host.Postmaster.BeginSmartShutdown(); err != nil {
