@@ -37,6 +37,9 @@ func formatJDBC(conninfo pgformat.Conninfo) string {
 		"targetServerType": {serverTypes[conninfo["target_session_attrs"]]},
 		"tcpKeepAlive":     {"true"},
 	}
+	if conninfo["load_balance_hosts"] != "" {
+		options.Set("loadBalanceHosts", "true")
+	}
 	database := escapeDatabase(conninfo["dbname"])
 	return "jdbc:postgresql://" + joinAddresses(conninfo) + "/" + database + "?" + options.Encode()
 }

@@ -43,6 +43,7 @@ func dsnCommand(f *cmdutil.Factory) *cli.Command {
 			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn app) user=anna\"",
 		Flags: append(connectionFlags(),
 			cmdutil.StringFlag("format", "print the string in this `FORMAT`: keywords (the default), uri or jdbc"),
+			cmdutil.BoolFlag("any-group", "with Citus, connect directly to a random primary (needs libpq 16)"),
 			cmdutil.BoolFlag("direct", "bypass the proxies, for client certificates or access rules by address")),
 		Action: f.ClusterAction(printDSN),
 	}
@@ -68,10 +69,17 @@ func printDSN(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if !isURL && format != "keywords" {
 		return cmdutil.Usagef("invalid value %q for --format: use keywords, uri or jdbc", format)
 	}
-	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == ""
+	anyGroup := c.Bool("any-group")
+	if anyGroup && (c.IsSet("group") || c.IsSet("node") || c.Bool("standby")) {
+		return cmdutil.Usagef("cannot use --any-group with --group, --node or --standby")
+	}
+	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == "" && !anyGroup
 	conninfo, err := buildConninfo(c, f, st, c.Args().First(), usesProxies)
 	if err != nil {
 		return err
+	}
+	if anyGroup {
+		conninfo["load_balance_hosts"] = "random"
 	}
 	conninfo["sslmode"] = chooseSSLMode(st.State.Cluster.Settings)
 	// The kernel sends no keepalives while data is unacknowledged, so a query sent to a lost host needs this timeout.
@@ -107,8 +115,14 @@ func buildConninfo(
 	if st.Superseded != nil && len(st.State.StandbyNodes()) > 0 {
 		return nil, fmt.Errorf("this node's cluster has been replaced: run the command on %s", st.Superseded.Node)
 	}
+	servers := st.State.Members(id)
+	if c.Bool("any-group") {
+		servers = slices.DeleteFunc(st.State.Servers(), func(n fsm.Node) bool {
+			return st.State.Groups[n.Group].Retired || st.State.Groups[n.Group].Lost
+		})
+	}
 	// After a site failover, the addresses of both sites could lead to two primaries.
-	servers := slices.DeleteFunc(st.State.Members(id), func(n fsm.Node) bool {
+	servers = slices.DeleteFunc(servers, func(n fsm.Node) bool {
 		if c.IsSet("site") {
 			return st.IsUnfenced(n) || n.Site.String() != c.String("site")
 		}

@@ -61,6 +61,20 @@ func TestDSNNamesProxies(t *testing.T) {
 	}
 }
 
+func TestDSNOfAnyGroup(t *testing.T) {
+	f := clitest.NewFake()
+	got := clitest.Invoke(t, f, "", "dsn", "--any-group")
+	require.Contains(t, got.Out, "load_balance_hosts='random' port='5432,5432,5432,5432,5432'")
+	require.Contains(t, got.Out, "target_session_attrs='read-write'")
+	require.Contains(t, clitest.Invoke(t, f, "", "dsn", "--any-group", "--format", "jdbc").Out, "loadBalanceHosts=true")
+	require.Contains(t, clitest.Invoke(t, f, "", "dsn", "--any-group", "--standby").Err, "cannot use --any-group")
+
+	g := f.Leader.State.Groups[1]
+	g.Retired = true
+	f.Leader.State.Groups[1] = g
+	require.Contains(t, clitest.Invoke(t, f, "", "dsn", "--any-group").Out, "port='5432,5432,5432'")
+}
+
 // TestPsqlRefusesDbname checks that -d is refused, because psql would use it instead of the connection string.
 func TestPsqlRefusesDbname(t *testing.T) {
 	t.Setenv("PATH", "") // Otherwise psql could replace the test process.
