@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus/metadata"
+	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/pgmanager/pgformat"
 )
@@ -55,7 +56,7 @@ func (r *round) copyAccess(ctx context.Context, g fsm.GroupID) error {
 	if err := coordinator.QueryRow(ctx, readAccessSQL).Scan(&roles, &alter, &grants, &admitsProbe); err != nil {
 		return fmt.Errorf("could not read the privileges on the coordinator's database: %w", err)
 	}
-	err = r.write(ctx, g, false, func(ctx context.Context, tx pgx.Tx) error {
+	err = r.write(ctx, g, metadata.KeepMembers, metadata.Routine, func(ctx context.Context, tx pgx.Tx) error {
 		if err := execAll(ctx, tx, "SET LOCAL citus.enable_ddl_propagation = off"); err != nil {
 			return err
 		}
@@ -71,6 +72,21 @@ func (r *round) copyAccess(ctx context.Context, g fsm.GroupID) error {
 		return execGenerated(ctx, tx, admitProbeSQL)
 	})
 	return metadata.Wrap(err, "could not copy the privileges on the database to group %d", g)
+}
+
+// checkAccessCopied returns an error if step adds a worker, and the privileges on the coordinator's database have
+// changed since they were copied. The transaction must have locked pg_dist_node, so that a later REVOKE waits, and
+// reaches the worker through Citus.
+func (r *round) checkAccessCopied(ctx context.Context, tx pgx.Tx, step plan.Step) error {
+	add, isAdd := step.(plan.AddNode)
+	if !isAdd {
+		return nil
+	}
+	current, err := metadata.ObserveDatabase(ctx, tx)
+	if err == nil && current.AccessDigest != r.seen[add.Group].Database.AccessDigest {
+		return fmt.Errorf("the privileges on the database changed while group %d was being added", add.Group)
+	}
+	return err
 }
 
 // execGenerated runs the statements that a query returns.

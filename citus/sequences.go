@@ -145,7 +145,13 @@ func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Ste
 		return fmt.Errorf("could not prepare the sequences of group %d: %w", g, err)
 	}
 	record := plan.RecordSequenceBlocks{Group: g, Blocks: nextSequenceBlocks(recorded, reached)}
-	err = r.applyInTransaction(ctx, 0, metadata.ChangeMembers, metadata.Requested, record, step)
+	err = r.write(ctx, 0, metadata.ChangeMembers, metadata.Requested, func(ctx context.Context, tx pgx.Tx) error {
+		if err := r.checkAccessCopied(ctx, tx, step); err != nil {
+			return err
+		}
+		return metadata.Apply(ctx, tx, true, record, step)
+	})
+	err = metadata.Wrap(err, "could not update the Citus metadata on group 0")
 	// A trigger that stays behind only moves sequences forward, and the next activation replaces it.
 	return errors.Join(err, r.execOnPrimary(ctx, g, dropSequenceTrigger))
 }

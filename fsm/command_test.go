@@ -188,6 +188,7 @@ func everyCommand() []Command {
 		RecordSessions{Group: 0, Epoch: ep(2), Reason: ReasonSessionsEnded.With(1)},
 		NodeTagsSet{Node: "a", NoSync: new(true), NeverVoter: new(false)},
 		RecordClone{Node: "a", Reason: Quote("unfinished rewind")},
+		RecordTermination{Node: "a", Database: "app", Transaction: "pid 7"},
 		ColdStart{},
 		DeclarationPut{DeclarationRecord{
 			Digest: "d", Settings: []string{"ttl"}, Parameters: []string{"work_mem"}, WorkerParameters: []string{"jit"},

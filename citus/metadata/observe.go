@@ -51,6 +51,12 @@ const databaseSQL = `(SELECT json_build_object('locale', ` + LocaleSQL + `, 'con
 			GROUP BY grantee, privilege_type) acl (item)))
 	FROM pg_database d WHERE datname = current_database())`
 
+// ObserveDatabase reads the properties of the session's database.
+func ObserveDatabase(ctx context.Context, q Querier) (database plan.Database, err error) {
+	err = q.QueryRow(ctx, "SELECT "+databaseSQL).Scan(&database)
+	return database, err
+}
+
 const observeServer = `SELECT pg_is_in_recovery(),
 	CASE WHEN pg_is_in_recovery() THEN 0 ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1,
 		8))::bit(32)::bigint END,
