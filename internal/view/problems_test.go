@@ -607,6 +607,12 @@ var problemCases = []struct {
 		statusWith(func(st *view.Status) { st.Metadata.Prepared = []plan.Prepared{{Seconds: 200}} }),
 	},
 	{
+		"citus-work", "in database app, " + plan.ActivationRuns.With(2).String(), 0,
+		statusWith(func(st *view.Status) {
+			st.Metadata.Rows = []citus.Report{{Database: "app", UnderWay: plan.ActivationRuns.With(2)}}
+		}),
+	},
+	{
 		"database-differs",
 		"database app differs between the coordinator and a worker: group 1 has another encoding or locale", 0,
 		statusWith(func(st *view.Status) {
