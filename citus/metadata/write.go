@@ -270,7 +270,8 @@ func (d *Dialer) Transact(ctx context.Context, s *Session, mode LockMode, urgenc
 	run := func() error { return d.transaction(ctx, s, mode, urgency, f) }
 	switch urgency {
 	case Urgent:
-		return d.withBlockersTerminated(ctx, s.Conn, run)
+		// A prepared transaction cannot be terminated, so the error must name it.
+		return d.withBlockersInError(ctx, s.Conn, func() error { return d.withBlockersTerminated(ctx, s.Conn, run) })
 	case Requested:
 		return d.withBlockersInError(ctx, s.Conn, run)
 	default:
