@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"matriarch/citus/metadata"
@@ -24,14 +25,16 @@ const (
 type task struct {
 	steps     []plan.Step
 	primaries string // their fingerprint when the task began
+	recovered string // the fingerprint of the primaries that a recovery covers, if it covers all that it can
 	began     time.Time
 	cancel    context.CancelFunc
 
 	done chan struct{} // closed when the following fields are valid
-	err  error
+	errs []error       // by step
 	took time.Duration
 
-	report Report // of the round that has started the task
+	report   Report // of the round that has started the task
+	roundErr error
 }
 
 // failedActivations delays the next activation in a database.
@@ -51,6 +54,15 @@ func isActivation(step plan.Step) bool {
 	return false
 }
 
+func (t *task) isRunning() bool {
+	select {
+	case <-t.done:
+		return false
+	default:
+		return true
+	}
+}
+
 func (t *task) describe() plan.Finding {
 	switch step := t.steps[0].(type) {
 	case plan.AddNode:
@@ -61,24 +73,31 @@ func (t *task) describe() plan.Finding {
 	return plan.RecoveryRuns.With()
 }
 
-// runTask runs steps of one kind, and reports whether they have ended. If not, they continue in the background.
-func (r *round) runTask(ctx context.Context, steps []plan.Step) (hasEnded bool) {
-	if len(steps) == 0 {
-		return true
+// runTask runs steps of one kind concurrently, and reports whether they have ended. If not, they continue in the
+// background.
+func (r *round) runTask(ctx context.Context, t *task) (hasEnded bool) {
+	var taskCtx context.Context
+	taskCtx, t.cancel = r.Gate.yieldToPause(context.WithoutCancel(ctx))
+	t.primaries, t.began = fingerprint(r.want), time.Now()
+	t.done, t.errs = make(chan struct{}), make([]error, len(t.steps))
+	var wg sync.WaitGroup
+	for i, step := range t.steps {
+		own := &round{want: r.want, seen: r.seen, Pool: &Pool{
+			Dialer: r.Dialer, BeforeRecovery: r.BeforeRecovery, term: r.term,
+			sessions: map[plan.Endpoint]*metadata.Session{},
+		}}
+		wg.Go(func() {
+			defer own.closeAll()
+			if err := own.applySlowStep(taskCtx, step); err != nil {
+				t.errs[i] = errors.Join(err, taskCtx.Err())
+			}
+		})
 	}
-	taskCtx, cancel := r.Gate.yieldToPause(context.WithoutCancel(ctx))
-	t := &task{steps: steps, primaries: fingerprint(r.want), began: time.Now(), cancel: cancel, done: make(chan struct{})}
-	own := &round{want: r.want, seen: r.seen, Pool: &Pool{
-		Dialer: r.Dialer, BeforeRecovery: r.BeforeRecovery, term: r.term, sessions: map[plan.Endpoint]*metadata.Session{},
-	}}
 	go func() {
-		defer close(t.done)
-		defer own.closeAll()
-		defer cancel()
-		for _, step := range steps {
-			t.err = errors.Join(t.err, own.applySlowStep(taskCtx, step))
-		}
-		t.err, t.took = errors.Join(t.err, taskCtx.Err()), time.Since(t.began)
+		wg.Wait()
+		t.took = time.Since(t.began)
+		t.cancel()
+		close(t.done)
 	}()
 	r.tasks[r.want.Database] = t
 	select {
@@ -118,39 +137,47 @@ func (r *round) collectTask() bool {
 		delete(r.tasks, r.want.Database) // An urgent change terminates its session, if the cancellation is slow.
 		return true
 	}
-	select {
-	case <-t.done:
-		r.finishTask(t)
-		return true
-	default:
+	if t.isRunning() {
 		return false
 	}
+	r.finishTask(t)
+	return true
 }
 
 // finishTask records the result of a task that has ended.
 func (r *round) finishTask(t *task) {
-	database := r.want.Database
+	database, err := r.want.Database, errors.Join(t.errs...)
 	delete(r.tasks, database)
-	_, isBusy := errors.AsType[*metadata.BusyError](t.err)
+	_, isBusy := errors.AsType[*metadata.BusyError](err)
 	switch {
 	case !isActivation(t.steps[0]):
-		r.hasRecovered = t.err == nil
-	case t.err == nil:
+		if err == nil {
+			r.recordRecovery(t.recovered)
+		}
+	case err == nil:
 		delete(r.activations, database)
-	case !isBusy:
+	case !isBusy && !errors.Is(err, context.Canceled):
 		backoff := min(max(2*r.activations[database].backoff, minBackoff), maxBackoff)
-		r.activations[database] = failedActivations{t.primaries, t.err, backoff, time.Now().Add(max(backoff, t.took))}
+		r.activations[database] = failedActivations{t.primaries, err, backoff, time.Now().Add(max(backoff, t.took))}
 	}
-	r.noteResult(t.err, t.steps...)
+	for i, step := range t.steps {
+		r.noteResult(t.errs[i], step)
+	}
 }
 
-// withoutDelayedActivations returns the activations, or none while the last failure delays them.
-func (r *round) withoutDelayedActivations(steps []plan.Step) []plan.Step {
-	last := r.activations[r.want.Database]
-	if len(steps) == 0 || last.primaries != fingerprint(r.want) || !time.Now().Before(last.retryAt) {
-		return steps
+// activate runs an activation, and reports whether it has ended. It does nothing after a recent failure, or while
+// another database is activating: both would change the worker's roles, and one would wait with its locks.
+func (r *round) activate(ctx context.Context, step plan.Step) (hasEnded bool) {
+	for _, t := range r.tasks {
+		if isActivation(t.steps[0]) && t.isRunning() {
+			return false
+		}
 	}
-	r.noteResult(fmt.Errorf("%w; the next attempt is at %s", last.err, last.retryAt.UTC().Format("15:04:05 UTC")),
-		steps...)
-	return nil
+	last := r.activations[r.want.Database]
+	if last.primaries == fingerprint(r.want) && time.Now().Before(last.retryAt) {
+		retryAt := last.retryAt.UTC().Format("15:04:05 UTC")
+		r.noteResult(fmt.Errorf("%w; the next attempt is at %s", last.err, retryAt), step)
+		return true
+	}
+	return r.runTask(ctx, &task{steps: []plan.Step{step}})
 }

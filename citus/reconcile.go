@@ -72,7 +72,7 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 		timedOut: map[fsm.GroupID]error{},
 	}
 	if !r.collectTask() {
-		return p.tasks[want.Database].report, nil
+		return p.tasks[want.Database].report, p.tasks[want.Database].roundErr
 	}
 	primaries := fingerprint(want)
 	havePrimariesChanged := p.published[want.Database] != primaries
@@ -89,7 +89,6 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	}
 	r.report.NeedsRecheck = len(p.absences[want.Database]) > 0 || havePrimariesChanged
 	r.report.UndecidedIn = listUndecided(r.seen)
-	r.recordRecovery()
 	r.want.Recover = want.Recover || r.recoveryDue()
 	steps := plan.Diff(r.want, r.seen)
 	r.report.Problems = plan.Problems(r.want, r.seen)
@@ -99,14 +98,18 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if t := p.tasks[want.Database]; t != nil { // The task may have locked what the remaining checks read.
 		r.fillRows()
 		r.report.UnderWay, r.report.UnderWayAt = t.describe(), t.began
-		t.report = r.report
-		return r.report, errors.Join(r.errs...)
+		t.report, t.roundErr = r.result()
+		return t.report, t.roundErr
 	}
 	r.copyPasswordsToWorkers(ctx)
 	orphans := r.Admin.findOrphanedShards(ctx, r.want, r.seen, r.borrowSession)
 	r.report.Problems = slices.Concat(r.report.Problems, orphans, r.checkOwners(ctx, havePrimariesChanged))
 	r.fillReport(ctx, steps)
 	r.report.FailingJobs = r.findFailingJobs(ctx)
+	return r.result()
+}
+
+func (r *round) result() (Report, error) {
 	err := errors.Join(r.errs...)
 	if err != nil {
 		r.report.Error = err.Error()
@@ -125,8 +128,7 @@ type round struct {
 	mu         sync.Mutex // guards timedOut, earlySteps and report.Misroutes
 	errs       []error    // may contain nil
 
-	stepTimeout  time.Duration // 0 in a task
-	hasRecovered bool          // A recovery has succeeded, and is not recorded yet.
+	stepTimeout time.Duration // 0 in a task
 }
 
 // publishAddresses corrects the addresses in pg_dist_node as quickly as possible after a change of primary, because
@@ -253,7 +255,7 @@ func (r *round) changeMembers(ctx context.Context, steps []plan.Step) {
 	for _, s := range steps {
 		if !isActivation(s) {
 			r.noteResult(r.applyMemberStep(ctx, s), s)
-		} else if !r.runTask(ctx, r.withoutDelayedActivations([]plan.Step{s})) {
+		} else if !r.activate(ctx, s) {
 			return
 		}
 	}

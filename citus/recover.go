@@ -21,20 +21,22 @@ var errUnproven = errors.New("could not verify that the addresses in pg_dist_nod
 
 // recoverAll runs the recoveries that have work, and reports whether they have ended.
 func (r *round) recoverAll(ctx context.Context, steps []plan.Step) (hasEnded bool) {
-	isComplete := len(steps) > 0 && len(steps) == len(r.recoverable())
-	steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.hasNothingToRecover(ctx, s.RunsOn()) })
-	r.hasRecovered = len(steps) == 0
-	hasEnded = r.runTask(ctx, steps)
-	if isComplete {
-		r.recordRecovery()
+	t := &task{}
+	if len(steps) > 0 && len(steps) == len(r.recoverable()) {
+		t.recovered = r.recoverableFingerprint()
 	}
-	return hasEnded
+	t.steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.hasNothingToRecover(ctx, s.RunsOn()) })
+	if len(t.steps) > 0 {
+		return r.runTask(ctx, t)
+	}
+	r.recordRecovery(t.recovered)
+	return true
 }
 
-// recordRecovery postpones the next recovery, if one has just succeeded.
-func (r *round) recordRecovery() {
-	if r.hasRecovered {
-		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
+// recordRecovery postpones the next recovery among the primaries with this fingerprint, unless that is empty.
+func (r *round) recordRecovery(primaries string) {
+	if primaries != "" {
+		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: primaries}
 	}
 }
 

@@ -70,10 +70,10 @@ func TestUpkeepYieldsToLongTransaction(t *testing.T) {
 // onActivation makes each activation run a statement of PL/pgSQL while it holds its locks.
 func onActivation(f *citustest.Cluster, statement string) {
 	f.Servers[0].Exec(citustest.AppDB, "SET citus.enable_ddl_propagation = off",
-		"CREATE OR REPLACE FUNCTION public.hook() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "+statement+
-			"; RETURN NULL; END $$",
-		`DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgname = 'hook') THEN
-			CREATE TRIGGER hook BEFORE INSERT ON matriarch.sequence_blocks EXECUTE FUNCTION public.hook();
+		"CREATE OR REPLACE FUNCTION public.hook() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN "+statement+
+			"; RETURN true; END $$",
+		`DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_constraint WHERE conname = 'hook') THEN
+			ALTER TABLE matriarch.sequence_blocks ADD CONSTRAINT hook CHECK (public.hook()) NOT VALID;
 		END IF; END $$`)
 }
 
@@ -89,6 +89,8 @@ func TestFailoverInterruptsEndlessActivation(t *testing.T) {
 	t.Parallel()
 	f := citustest.NewCluster(t, 1)
 	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
+	f.ExtraDatabases = []string{"second"}
+	f.ReconcileUntilSynced()
 	standby := f.Servers[1].StartStandby()
 	f.Servers[1].WaitForReplay(standby)
 	onActivation(f, "PERFORM pg_sleep(3600)")
@@ -96,6 +98,13 @@ func TestFailoverInterruptsEndlessActivation(t *testing.T) {
 	reconcileUntil(f, "the activation is under way", func(r citus.Report, _ error) bool {
 		return r.UnderWay.Code == plan.ActivationRuns
 	})
+	for range 3 { // These rounds would create the database, and activate the worker.
+		_, err := f.Pool.Reconcile(t.Context(), f.Term, f.Wants()[1])
+		require.NoError(t, err)
+	}
+	var rows int
+	f.Servers[0].Get("second", &rows, "SELECT count(*) FROM pg_dist_node WHERE groupid = 2")
+	require.Zero(t, rows, "two activations overlap")
 
 	onActivation(f, "NULL")
 	f.ChangePrimary(1, standby)

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/pgformat"
 )
@@ -329,20 +330,27 @@ func (d *Dialer) transaction(
 // CorrectCoordinator corrects outdated addresses in the pg_dist_node of a newly promoted coordinator, and returns the
 // steps that it applied. The caller must run no other transaction in the database before this one, so that the old
 // addresses are replaced before Citus uses them. CorrectCoordinator does nothing if the Citus extension or Matriarch's
-// tables are missing, if the server is read-only, or if a client has locked pg_dist_node.
+// tables are missing, if the server is read-only, or if another session has locked pg_dist_node.
 func (d *Dialer) CorrectCoordinator(
 	ctx context.Context, s *Session, want plan.Wanted, absences plan.Absences,
 ) ([]plan.Step, error) {
 	var done []plan.Step
+	hasLock := false
 	err := d.Transact(ctx, s, ChangeRows, Routine, func(tx pgx.Tx) error {
+		hasLock = true
 		a, err := Observe(ctx, tx)
 		if err != nil {
 			return err
 		}
 		done = plan.DiffAddresses(absences.ApplyGrace(want, a.Rows, time.Now()), 0, a)
+		isUrgent := func(step plan.Step) bool { return plan.CorrectsRouting(step, map[fsm.GroupID]plan.Actual{0: a}) }
+		if !slices.ContainsFunc(done, isUrgent) {
+			return Apply(ctx, tx, true, plan.AsRowUpdates(slices.Clone(done))...)
+		}
 		return d.withBlockersTerminated(ctx, s.Conn, func() error { return Apply(ctx, tx, true, done...) })
 	})
-	if _, isBusy := errors.AsType[*BusyError](err); isBusy { // Clients are using the server, so its daemon runs already.
+	_, isBusy := errors.AsType[*BusyError](err)
+	if isBusy || !hasLock && pgxutil.State(err) == lockNotAvailable { // The server is in use, so its daemon runs already.
 		s.Fresh = false
 		return nil, nil
 	}
