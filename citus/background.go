@@ -125,8 +125,8 @@ func (r *round) applySlowStep(ctx context.Context, step plan.Step) error {
 	return r.applyMemberStep(ctx, step)
 }
 
-// collectTask reports whether the database has no running task, and may be reconciled. It cancels a task that began with
-// other primaries.
+// collectTask reports whether the database has no running task, and may be reconciled. It cancels a task that began
+// with other primaries.
 func (r *round) collectTask() bool {
 	t := r.tasks[r.want.Database]
 	if t == nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -150,14 +151,14 @@ func formatLocaleOptions(locale map[string]string, template plan.Database) strin
 	if locale == nil || template.HasLocale(locale) {
 		return ""
 	}
-	options := " TEMPLATE template0"
+	options := []string{" TEMPLATE template0"}
 	for name, value := range locale {
-		options += " " + pgformat.QuoteIdent(name) + " " + pgformat.QuoteLiteral(value)
+		options = append(options, pgformat.QuoteIdent(name), pgformat.QuoteLiteral(value))
 	}
 	if locale["locale_provider"] == "" && template.Locale["locale_provider"] != "" {
-		options += " LOCALE_PROVIDER libc"
+		options = append(options, "LOCALE_PROVIDER libc")
 	}
-	return options
+	return strings.Join(options, " ")
 }
 
 func (p *Pool) prepareDatabase(ctx context.Context, c *pgx.Conn, changesOwner bool) error {

@@ -1,7 +1,7 @@
 package fsm
 
-// HealthCheck is the result of one health check. The check opens a new session. If a primary's commits may hang, it also
-// flushes a WAL record, without waiting for a standby.
+// HealthCheck is the result of one health check. The check opens a new session. If a primary's commits may hang, it
+// also flushes a WAL record, without waiting for a standby.
 type HealthCheck struct {
 	Failed    bool
 	Connected bool   // Connected means that the session was established.

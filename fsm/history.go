@@ -281,7 +281,8 @@ func (RecordTermination) since() int { return 3 }
 
 func (c RecordTermination) apply(e transition) Result {
 	if n, isMember := e.Nodes[c.Node]; isMember && !n.IsArbiter() {
-		e.record(e.Groups[n.Group], Event{Kind: EventTerminated, Node: n.ID, Subject: c.Database, Detail: c.Transaction})
+		event := Event{Kind: EventTerminated, Node: n.ID, Subject: c.Database, Detail: c.Transaction}
+		e.record(e.Groups[n.Group], event)
 	}
 	return done
 }

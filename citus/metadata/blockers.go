@@ -170,8 +170,8 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	return fmt.Errorf("blocked by %s: %w", strings.Join(list, "; "), err)
 }
 
-// withBlockersTerminated runs f, which uses the connection c. It terminates each transaction that blocks f at one of the
-// periodic checks, and passes it to d.OnTerminated.
+// withBlockersTerminated runs f, which uses the connection c. It terminates each transaction that blocks f at one of
+// the periodic checks, and passes it to d.OnTerminated.
 func (d *Dialer) withBlockersTerminated(ctx context.Context, c *pgx.Conn, f func() error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -188,8 +188,8 @@ func (d *Dialer) withBlockersTerminated(ctx context.Context, c *pgx.Conn, f func
 	return f()
 }
 
-// inspectBlockersOf calls visit for each transaction that blocks c. It connects to the database postgres, because a lock
-// on pg_dist_node blocks the first statement of every session in a Citus database.
+// inspectBlockersOf calls visit for each transaction that blocks c. It connects to the database postgres, because a
+// lock on pg_dist_node blocks the first statement of every session in a Citus database.
 func (d *Dialer) inspectBlockersOf(ctx context.Context, c *pgx.Conn, visit func(context.Context, Blocker)) {
 	ctx, cancel := context.WithTimeout(ctx, d.Scale(ConnectTimeout))
 	defer cancel()

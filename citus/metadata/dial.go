@@ -99,8 +99,8 @@ type Dialer struct {
 	TimeoutFactor time.Duration
 	// LockWait is the lock_timeout of new sessions.
 	LockWait time.Duration
-	// OnTerminated is called for each transaction that urgent work has terminated. The holder has no group. The function
-	// may be nil, and must not block.
+	// OnTerminated is called for each transaction that urgent work has terminated. The holder has no group. The
+	// function may be nil, and must not block.
 	OnTerminated func(plan.LockHolder)
 }
 

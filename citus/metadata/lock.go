@@ -49,7 +49,8 @@ func (m LockMode) statement(table string) string {
 type Urgency int
 
 const (
-	// Routine work waits only briefly, and not at all behind a long transaction. Clients would queue behind its request.
+	// Routine work waits only briefly, and not at all behind a long transaction. Clients would queue behind its
+	// request.
 	Routine Urgency = iota
 	// Requested work waits for Dialer.LockWait.
 	Requested

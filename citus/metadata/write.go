@@ -350,8 +350,8 @@ func (d *Dialer) CorrectCoordinator(
 		return d.withBlockersTerminated(ctx, s.Conn, func() error { return Apply(ctx, tx, true, done...) })
 	})
 	_, isBusy := errors.AsType[*BusyError](err)
-	if isBusy || !hasLock && pgxutil.State(err) == lockNotAvailable { // The server is in use, so its daemon runs already.
-		s.Fresh = false
+	if isBusy || !hasLock && pgxutil.State(err) == lockNotAvailable {
+		s.Fresh = false // The server is in use, so its daemon runs already.
 		return nil, nil
 	}
 	const undefinedTable, invalidSchema, readOnly, inRecovery = "42P01", "3F000", "25006", "55000"

@@ -195,8 +195,8 @@ var (
 		return "Matriarch continues when this transaction has ended: " + DescribeTransaction(f.Holder)
 	})
 	ActivationRuns = declare("activation_runs", func(f Finding) string { // group
-		return fmt.Sprintf("Citus is copying its metadata to group %s; DDL, writes to reference tables, restore points "+
-			"and rebalances wait for that", f.arg(0))
+		return fmt.Sprintf("Citus is copying its metadata to group %s; DDL, writes to reference tables, restore "+
+			"points and rebalances wait for that", f.arg(0))
 	})
 	RecoveryRuns = declare("recovery_runs", func(Finding) string {
 		return "Citus is recovering prepared transactions; new nodes and restore points wait for that"

@@ -142,7 +142,8 @@ func New(cfg Config) *Agent {
 		},
 	}
 	renewer := &leaseRenewer{env: e, health: checker, stateChanged: poll.NewSignal(), urgentReport: poll.NewSignal()}
-	renewer.clients = health.NewClientProber(cfg.ProbeAsClient, e.commitsMayHang.Load, renewer.urgentReport.Notify, cfg.Log)
+	renewer.clients = health.NewClientProber(
+		cfg.ProbeAsClient, e.commitsMayHang.Load, renewer.urgentReport.Notify, cfg.Log)
 	checker.SeemsReady = func(postmaster int) bool {
 		return cfg.IsAwaitingClients != nil && renewer.clients.Result().Failure.IsZero() &&
 			cfg.IsAwaitingClients(postmaster)

@@ -10,8 +10,8 @@ import (
 const (
 	// reconnectDelay is the time from a failover until sessions reconnect, which would slow the failover down.
 	reconnectDelay = 5 * time.Second
-	// staleConnectionLifetime is for how long sessions are assumed to keep a connection to a former primary. Citus closes
-	// it with a session's first distributed transaction after citus.max_cached_connection_lifetime (10 minutes).
+	// staleConnectionLifetime is for how long sessions are assumed to keep a connection to a former primary. Citus
+	// closes it with a session's first distributed transaction after citus.max_cached_connection_lifetime (10 minutes).
 	staleConnectionLifetime = time.Hour
 )
 

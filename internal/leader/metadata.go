@@ -78,9 +78,10 @@ func (l *Leader) maintainMetadata(ctx context.Context, lead Leadership) {
 			wants, _ = plan.WantAll(s) // The check reports an error.
 			published = now
 		}
-		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead, published, func(ctx context.Context) (MetadataReport, error) {
+		reconcile := func(ctx context.Context) (MetadataReport, error) {
 			return l.reconcileMetadata(ctx, lead, &schedule, wants)
-		})
+		}
+		rep, err := l.reconcileUntilPrimaryChanges(rctx, lead, published, reconcile)
 		if err != nil && wants != nil {
 			published = nil
 		}
@@ -154,9 +155,9 @@ func (l *Leader) endEarlierSessions(ctx context.Context, term uint64, s *fsm.Sta
 	}
 }
 
-// reconcileMetadata checks and repairs the Citus metadata of the databases that are due. It first corrects the addresses
-// in all databases of moved. It reads the replicated state again for each database, because the checks can take
-// seconds. The only error that it returns is citus.ErrPaused; other errors are in the report.
+// reconcileMetadata checks and repairs the Citus metadata of the databases that are due. It first corrects the
+// addresses in all databases of moved. It reads the replicated state again for each database, because the checks can
+// take seconds. The only error that it returns is citus.ErrPaused; other errors are in the report.
 func (l *Leader) reconcileMetadata(
 	ctx context.Context, lead Leadership, schedule *metadataSchedule, moved []plan.Wanted,
 ) (MetadataReport, error) {

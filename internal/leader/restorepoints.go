@@ -80,8 +80,8 @@ type idleTracker struct {
 	pointAt  time.Time
 	epochs   map[fsm.GroupID]fsm.Epoch
 	expected map[fsm.GroupID]int64 // the finished transactions, if only the point's own have followed it
-	// isRepeated means that the last point equals the one before. A restore without primaries needs that: it reaches only
-	// a point whose time precedes the last archived transaction.
+	// isRepeated means that the last point equals the one before. A restore without primaries needs that: it reaches
+	// only a point whose time precedes the last archived transaction.
 	isRepeated bool
 	skippedAt  time.Time // when a point was last skipped because nothing had changed
 }

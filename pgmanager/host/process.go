@@ -45,7 +45,8 @@ func (h *Host) IsWaitingForEvents(pid int) bool {
 	name, _, _ := strings.Cut(string(kernelFunction), ".") // A compiler may add a suffix.
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	isSleeping := bytes.HasPrefix(stat[bytes.LastIndexByte(stat, ')')+1:], []byte(" S ")) // A frozen process is not.
-	return isSleeping && slices.Contains([]string{"ep_poll", "do_epoll_wait", "do_select", "poll_schedule_timeout"}, name)
+	eventWaits := []string{"ep_poll", "do_epoll_wait", "do_select", "poll_schedule_timeout"}
+	return isSleeping && slices.Contains(eventWaits, name)
 }
 
 // ListChildren returns the live children of a process, oldest first. It accesses no disk.

@@ -60,7 +60,9 @@ type ClientProber struct {
 
 // NewClientProber returns a prober without a target. Its probes commit only while commitsMayHang returns true. The
 // prober calls onChange when it has a different result.
-func NewClientProber(probe ClientProbeFunc, commitsMayHang func() bool, onChange func(), log *slog.Logger) *ClientProber {
+func NewClientProber(
+	probe ClientProbeFunc, commitsMayHang func() bool, onChange func(), log *slog.Logger,
+) *ClientProber {
 	return &ClientProber{
 		probe: probe, commitsMayHang: commitsMayHang, onChange: onChange, log: log, targetChanged: poll.NewSignal(),
 	}

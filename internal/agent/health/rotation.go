@@ -139,7 +139,7 @@ func (r *rotation) proveServerWithout(ctx context.Context, failed string) bool {
 
 func (r *rotation) areAllReadOnly() bool {
 	return len(r.target.Databases) > 0 &&
-		!slices.ContainsFunc(r.databases, func(database string) bool { return !r.failures[database].IsDatabaseReadOnly })
+		!slices.ContainsFunc(r.databases, func(name string) bool { return !r.failures[name].IsDatabaseReadOnly })
 }
 
 // recheckFaults probes the failing databases again, until one of them still fails.
@@ -200,7 +200,8 @@ func (r *rotation) probe(ctx context.Context, database string) fsm.ProbeFailure 
 		r.running[database] = p
 		go func() {
 			defer close(p.done)
-			p.result = r.prober.probe(ctx, database, r.prober.commitsMayHang(), func(s fsm.ProbeStep) { p.step.Store(s) })
+			onStep := func(s fsm.ProbeStep) { p.step.Store(s) }
+			p.result = r.prober.probe(ctx, database, r.prober.commitsMayHang(), onStep)
 		}()
 	}
 	select {
