@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/fsm"
 )
 
 const (
@@ -20,25 +20,30 @@ const (
 	maxBackoff = 10 * time.Minute
 )
 
-// task runs the steps of one database whose duration grows with its data: activations, and recoveries of prepared
-// transactions. It has its own sessions and no deadline. A change of primary and a pause cancel it (decision 130).
+// task runs a step whose duration grows with the data: an activation, or a recovery of prepared transactions. It has
+// its own sessions and no deadline. A change of primary and a pause cancel it (decision 130).
 type task struct {
-	steps     []plan.Step
+	step      plan.Step
 	primaries string // their fingerprint when the task began
-	recovered string // the fingerprint of the primaries that a recovery covers, if it covers all that it can
 	began     time.Time
 	cancel    context.CancelFunc
 
 	done chan struct{} // closed when the following fields are valid
-	errs []error       // by step
+	err  error
 	took time.Duration
-
-	report   Report // of the round that has started the task
-	roundErr error
 }
 
-// failedActivations delays the next activation in a database.
-type failedActivations struct {
+// taskKey identifies a task by the primary on which it runs.
+type taskKey struct {
+	database string
+	group    fsm.GroupID
+}
+
+// activation is what the rounds of a database remember about its last activation.
+type activation struct {
+	report   Report // of the round that has started it
+	roundErr error
+
 	primaries string // their fingerprint at the last failure
 	err       error
 	backoff   time.Duration
@@ -64,7 +69,7 @@ func (t *task) isRunning() bool {
 }
 
 func (t *task) describe() plan.Finding {
-	switch step := t.steps[0].(type) {
+	switch step := t.step.(type) {
 	case plan.AddNode:
 		return plan.ActivationRuns.With(step.Group)
 	case plan.ActivateNode:
@@ -73,42 +78,46 @@ func (t *task) describe() plan.Finding {
 	return plan.RecoveryRuns.With()
 }
 
-// runTask runs steps of one kind concurrently, and reports whether they have ended. If not, they continue in the
-// background.
-func (r *round) runTask(ctx context.Context, t *task) (hasEnded bool) {
-	var taskCtx context.Context
-	taskCtx, t.cancel = r.Gate.yieldToPause(context.WithoutCancel(ctx))
-	t.primaries, t.began = fingerprint(r.want), time.Now()
-	t.done, t.errs = make(chan struct{}), make([]error, len(t.steps))
-	var wg sync.WaitGroup
-	for i, step := range t.steps {
-		own := &round{want: r.want, seen: r.seen, Pool: &Pool{
-			Dialer: r.Dialer, BeforeRecovery: r.BeforeRecovery, term: r.term,
-			sessions: map[plan.Endpoint]*metadata.Session{},
-		}}
-		wg.Go(func() {
-			defer own.closeAll()
-			if err := own.applySlowStep(taskCtx, step); err != nil {
-				t.errs[i] = errors.Join(err, taskCtx.Err())
-			}
-		})
+// runTasks starts a task for each step, and waits briefly for them. It reports whether all have succeeded by then.
+func (r *round) runTasks(ctx context.Context, steps ...plan.Step) (haveSucceeded bool) {
+	ctx, cancel := context.WithTimeout(ctx, r.Dialer.Scale(foregroundTime))
+	defer cancel()
+	var started []*task
+	for _, step := range steps {
+		started = append(started, r.startTask(ctx, step))
 	}
-	go func() {
-		wg.Wait()
-		t.took = time.Since(t.began)
-		t.cancel()
-		close(t.done)
-	}()
-	r.tasks[r.want.Database] = t
-	select {
-	case <-t.done:
-		r.finishTask(t)
-		return true
-	case <-ctx.Done():
-	case <-time.After(r.Dialer.Scale(foregroundTime)):
+	haveSucceeded = true
+	for _, t := range started {
+		select {
+		case <-t.done:
+		case <-ctx.Done():
+		}
+		haveSucceeded = r.collectTask(t) && t.err == nil && haveSucceeded
 	}
-	return false
+	return haveSucceeded
 }
+
+func (r *round) startTask(ctx context.Context, step plan.Step) *task {
+	ctx, cancel := r.Gate.yieldToPause(context.WithoutCancel(ctx))
+	t := &task{step: step, primaries: fingerprint(r.want), began: time.Now(), cancel: cancel, done: make(chan struct{})}
+	own := &round{want: r.want, seen: r.seen, Pool: &Pool{
+		Dialer: r.Dialer, BeforeRecovery: r.BeforeRecovery, term: r.term,
+		sessions: map[plan.Endpoint]*metadata.Session{},
+	}}
+	go func() {
+		defer close(t.done)
+		defer own.closeAll()
+		defer cancel()
+		if err := own.applySlowStep(ctx, step); err != nil {
+			t.err = errors.Join(err, ctx.Err())
+		}
+		t.took = time.Since(t.began)
+	}()
+	r.tasks[r.taskKey(step)] = t
+	return t
+}
+
+func (r *round) taskKey(step plan.Step) taskKey { return taskKey{r.want.Database, step.RunsOn()} }
 
 func (r *round) applySlowStep(ctx context.Context, step plan.Step) error {
 	if !isActivation(step) {
@@ -125,59 +134,62 @@ func (r *round) applySlowStep(ctx context.Context, step plan.Step) error {
 	return r.applyMemberStep(ctx, step)
 }
 
-// collectTask reports whether the database has no running task, and may be reconciled. It cancels a task that began
-// with other primaries.
-func (r *round) collectTask() bool {
-	t := r.tasks[r.want.Database]
-	if t == nil {
-		return true
+// collectTasks collects the database's tasks that have ended, and reports whether there were any. It cancels tasks that
+// began with other primaries.
+func (r *round) collectTasks() (haveEnded bool) {
+	for key, t := range r.tasks {
+		switch {
+		case key.database != r.want.Database:
+		case t.primaries != fingerprint(r.want):
+			t.cancel()
+			delete(r.tasks, key) // An urgent change terminates its session, if the cancellation is slow.
+		case r.collectTask(t):
+			haveEnded = true
+		}
 	}
-	if t.primaries != fingerprint(r.want) {
-		t.cancel()
-		delete(r.tasks, r.want.Database) // An urgent change terminates its session, if the cancellation is slow.
-		return true
-	}
+	return haveEnded
+}
+
+// collectTask records the result of a task, or that it is under way. It reports whether the task has ended.
+func (r *round) collectTask(t *task) (hasEnded bool) {
 	if t.isRunning() {
+		r.report.UnderWay, r.report.UnderWayAt, r.report.NeedsRecheck = t.describe(), t.began, true
 		return false
 	}
-	r.finishTask(t)
+	delete(r.tasks, r.taskKey(t.step))
+	r.noteResult(t.err, t.step)
+	_, isBusy := errors.AsType[*metadata.BusyError](t.err)
+	switch database := r.want.Database; {
+	case !isActivation(t.step):
+	case t.err == nil:
+		delete(r.activations, database)
+	case !isBusy && !errors.Is(t.err, context.Canceled):
+		backoff := min(max(2*r.activations[database].backoff, minBackoff), maxBackoff)
+		r.activations[database] = activation{
+			primaries: t.primaries, err: t.err, backoff: backoff, retryAt: time.Now().Add(max(backoff, t.took)),
+		}
+	}
 	return true
 }
 
-// finishTask records the result of a task that has ended.
-func (r *round) finishTask(t *task) {
-	database, err := r.want.Database, errors.Join(t.errs...)
-	delete(r.tasks, database)
-	_, isBusy := errors.AsType[*metadata.BusyError](err)
-	switch {
-	case !isActivation(t.steps[0]):
-		if err == nil {
-			r.recordRecovery(t.recovered)
-		}
-	case err == nil:
-		delete(r.activations, database)
-	case !isBusy && !errors.Is(err, context.Canceled):
-		backoff := min(max(2*r.activations[database].backoff, minBackoff), maxBackoff)
-		r.activations[database] = failedActivations{t.primaries, err, backoff, time.Now().Add(max(backoff, t.took))}
-	}
-	for i, step := range t.steps {
-		r.noteResult(t.errs[i], step)
-	}
-}
+func (r *round) isActivating() bool { return r.report.UnderWay.Code == plan.ActivationRuns }
 
-// activate runs an activation, and reports whether it has ended. It does nothing after a recent failure, or while
-// another database is activating: both would change the worker's roles, and one would wait with its locks.
-func (r *round) activate(ctx context.Context, step plan.Step) (hasEnded bool) {
-	for _, t := range r.tasks {
-		if isActivation(t.steps[0]) && t.isRunning() {
-			return false
+// activate starts an activation. It does nothing after a recent failure, or while another database is activating: both
+// would change the worker's roles, and one would wait with its locks.
+func (r *round) activate(ctx context.Context, step plan.Step) {
+	for key, t := range r.tasks {
+		if isActivation(t.step) && t.isRunning() {
+			r.report.Waits = []plan.Finding{plan.ActivationQueued.With(key.database)}
+			return
 		}
 	}
 	last := r.activations[r.want.Database]
 	if last.primaries == fingerprint(r.want) && time.Now().Before(last.retryAt) {
 		retryAt := last.retryAt.UTC().Format("15:04:05 UTC")
 		r.noteResult(fmt.Errorf("%w; the next attempt is at %s", last.err, retryAt), step)
-		return true
+		return
 	}
-	return r.runTask(ctx, &task{steps: []plan.Step{step}})
+	last.report, last.roundErr = r.report, nil // A pause can end the round before it stores its final report.
+	r.activations[r.want.Database] = last
+	r.runTasks(ctx, step)
 }

@@ -100,9 +100,11 @@ func (p *Pool) CloseUnlistedDatabases(databases []string) []string {
 		delete(p.ownerChecks, at.Database)
 		delete(p.absences, at.Database)
 		delete(p.activations, at.Database)
-		if t := p.tasks[at.Database]; t != nil {
-			t.cancel()
-			delete(p.tasks, at.Database)
+		for key, t := range p.tasks {
+			if key.database == at.Database {
+				t.cancel()
+				delete(p.tasks, key)
+			}
 		}
 		left = append(left, at.Database)
 	}

@@ -26,12 +26,12 @@ type Pool struct {
 	Gate Gate // Its lock guards the fields below.
 
 	term        uint64
-	recovery    map[string]lastRecovery      // by database
-	published   map[string]string            // by database: the primaries whose addresses were last written
-	jobChecks   map[string]jobCheck          // by database
-	ownerChecks map[string]ownerCheck        // by database
-	tasks       map[string]*task             // by database
-	activations map[string]failedActivations // by database
+	recovery    map[string]lastRecovery // by database
+	published   map[string]string       // by database: the primaries whose addresses were last written
+	jobChecks   map[string]jobCheck     // by database
+	ownerChecks map[string]ownerCheck   // by database
+	tasks       map[taskKey]*task
+	activations map[string]activation // by database
 	absences    plan.Absences
 	sessionsMu  sync.Mutex // guards sessions among the goroutines of a round, and against Interrupt
 	sessions    map[plan.Endpoint]*metadata.Session
@@ -56,7 +56,7 @@ func NewPool(cfg metadata.Config) *Pool {
 		sessions: map[plan.Endpoint]*metadata.Session{}, recovery: map[string]lastRecovery{},
 		published: map[string]string{}, absences: plan.Absences{}, jobChecks: map[string]jobCheck{},
 		ownerChecks: map[string]ownerCheck{}, OwnerCheckInterval: time.Minute,
-		tasks: map[string]*task{}, activations: map[string]failedActivations{},
+		tasks: map[taskKey]*task{}, activations: map[string]activation{},
 	}
 }
 

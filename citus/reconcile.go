@@ -36,7 +36,7 @@ type Report struct {
 	NeedsRecheck bool `json:"-"`
 	// UndecidedIn lists the databases, of all, in which a prepared transaction of Citus may need recovery.
 	UndecidedIn []string `json:"-"`
-	// UnderWay describes the slow work that runs in the background. The rest of the report is from its beginning.
+	// UnderWay describes slow work in the background. During an activation, the report is from its beginning.
 	UnderWay   plan.Finding `json:"under_way,omitzero"`
 	UnderWayAt time.Time    `json:"under_way_since,omitzero"`
 	// Inequalities says how the workers' databases differ from the coordinator's. It does not affect Synced.
@@ -71,8 +71,9 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 		Pool: p, want: want, stepTimeout: stepTimeout, report: Report{Database: want.Database},
 		timedOut: map[fsm.GroupID]error{},
 	}
-	if !r.collectTask() {
-		return p.tasks[want.Database].report, p.tasks[want.Database].roundErr
+	haveTasksEnded := r.collectTasks()
+	if last := p.activations[want.Database]; r.isActivating() { // It has locked what a round reads.
+		return last.report, last.roundErr
 	}
 	primaries := fingerprint(want)
 	havePrimariesChanged := p.published[want.Database] != primaries
@@ -87,19 +88,21 @@ func (p *Pool) Reconcile(ctx context.Context, term uint64, want plan.Wanted) (Re
 	if c, ok := r.seen[0]; ok {
 		r.want = p.absences.ApplyGrace(r.want, c.Rows, time.Now())
 	}
-	r.report.NeedsRecheck = len(p.absences[want.Database]) > 0 || havePrimariesChanged
+	if len(p.absences[want.Database]) > 0 || havePrimariesChanged || haveTasksEnded {
+		r.report.NeedsRecheck = true
+	}
 	r.report.UndecidedIn = listUndecided(r.seen)
-	r.want.Recover = want.Recover || r.recoveryDue()
+	r.want.Recover = want.Recover || r.recoveryDue() && !haveTasksEnded // Slow recoveries must not starve activations.
 	steps := plan.Diff(r.want, r.seen)
 	r.report.Problems = plan.Problems(r.want, r.seen)
 	if !r.apply(ctx, steps) {
 		return r.report, ErrPaused
 	}
-	if t := p.tasks[want.Database]; t != nil { // The task may have locked what the remaining checks read.
+	if last := p.activations[want.Database]; r.isActivating() {
 		r.fillRows()
-		r.report.UnderWay, r.report.UnderWayAt = t.describe(), t.began
-		t.report, t.roundErr = r.result()
-		return t.report, t.roundErr
+		last.report, last.roundErr = r.result()
+		p.activations[want.Database] = last
+		return last.report, last.roundErr
 	}
 	r.copyPasswordsToWorkers(ctx)
 	orphans := r.Admin.findOrphanedShards(ctx, r.want, r.seen, r.borrowSession)
@@ -244,19 +247,22 @@ func (r *round) apply(ctx context.Context, steps []plan.Step) bool {
 	for _, err := range all.Wait() {
 		r.noteResult(err)
 	}
-	if r.recoverAll(slowCtx, recoveries) {
-		r.changeMembers(slowCtx, members)
-	}
+	r.recoverAll(slowCtx, recoveries)
+	r.changeMembers(slowCtx, members)
 	return !r.Gate.IsPaused() && slowCtx.Err() == nil || ctx.Err() != nil
 }
 
-// changeMembers adds and removes nodes, one at a time, until an activation continues in the background.
+// changeMembers adds and removes nodes, one at a time, while no task of the database is running.
 func (r *round) changeMembers(ctx context.Context, steps []plan.Step) {
 	for _, s := range steps {
-		if !isActivation(s) {
+		switch {
+		case r.isActivating():
+		case r.report.UnderWay.Code != "":
+			r.report.Waits = []plan.Finding{r.report.UnderWay}
+		case isActivation(s):
+			r.activate(ctx, s)
+		default:
 			r.noteResult(r.applyMemberStep(ctx, s), s)
-		} else if !r.activate(ctx, s) {
-			return
 		}
 	}
 }
@@ -317,10 +323,9 @@ func (r *round) applyRowSteps(
 	ctx context.Context, g fsm.GroupID, seen map[fsm.GroupID]plan.Actual, steps []plan.Step,
 ) error {
 	urgency := metadata.Routine
-	if slices.ContainsFunc(steps, func(s plan.Step) bool { return plan.CorrectsRouting(s, seen) }) {
+	steps, isUrgent := plan.LimitLocks(steps, seen)
+	if isUrgent {
 		urgency = metadata.Urgent
-	} else {
-		steps = plan.AsRowUpdates(slices.Clone(steps)) // citus_update_node would lock the shards of a standby's group.
 	}
 	return r.applyInTransaction(ctx, g, metadata.ChangeRows, urgency, steps...)
 }

@@ -19,24 +19,14 @@ import (
 // recovery is then rolled back.
 var errUnproven = errors.New("could not verify that the addresses in pg_dist_node point to primaries, not to standbys")
 
-// recoverAll runs the recoveries that have work, and reports whether they have ended.
-func (r *round) recoverAll(ctx context.Context, steps []plan.Step) (hasEnded bool) {
-	t := &task{}
-	if len(steps) > 0 && len(steps) == len(r.recoverable()) {
-		t.recovered = r.recoverableFingerprint()
-	}
-	t.steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.hasNothingToRecover(ctx, s.RunsOn()) })
-	if len(t.steps) > 0 {
-		return r.runTask(ctx, t)
-	}
-	r.recordRecovery(t.recovered)
-	return true
-}
-
-// recordRecovery postpones the next recovery among the primaries with this fingerprint, unless that is empty.
-func (r *round) recordRecovery(primaries string) {
-	if primaries != "" {
-		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: primaries}
+// recoverAll starts the recoveries that have work and are not running. If all succeed at once, it postpones the next
+// ones. After a slow recovery, that is left to a later round, which finds little to do.
+func (r *round) recoverAll(ctx context.Context, steps []plan.Step) {
+	steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.tasks[r.taskKey(s)] != nil })
+	isComplete := len(steps) > 0 && len(steps) == len(r.recoverable())
+	steps = slices.DeleteFunc(steps, func(s plan.Step) bool { return r.hasNothingToRecover(ctx, s.RunsOn()) })
+	if r.runTasks(ctx, steps...) && isComplete {
+		r.recovery[r.want.Database] = lastRecovery{at: time.Now(), fingerprint: r.recoverableFingerprint()}
 	}
 }
 

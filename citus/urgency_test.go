@@ -123,3 +123,27 @@ func TestFailedActivationBacksOff(t *testing.T) {
 	onActivation(f, "NULL")
 	f.ReconcileUntilSynced()
 }
+
+func TestStuckRecoveryHoldsUpNoRound(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	f := citustest.NewCluster(t, 1)
+	f.Pool.Dialer.TimeoutFactor = citustest.ShortTimeoutFactor
+	release := make(chan struct{})
+	f.Pool.BeforeRecovery = func(context.Context) { <-release }
+	standby := f.LeaveUnfinishedCommit(1)
+	f.ChangePrimary(1, standby)
+	reconcileUntil(f, "the recovery is under way", func(r citus.Report, _ error) bool {
+		return r.UnderWay.Code == plan.RecoveryRuns
+	})
+
+	standby.Exec("postgres", "ALTER DATABASE "+citustest.AppDB+" CONNECTION LIMIT 50")
+	reconcileUntil(f, "a later round sees a change", func(r citus.Report, _ error) bool {
+		return r.UnderWay.Code == plan.RecoveryRuns && len(r.Inequalities) > 0
+	})
+	close(release)
+	reconcileUntil(f, "the transaction is committed", func(citus.Report, error) bool {
+		rows, prepared := standby.CountRowsAndPrepared()
+		return rows == 2 && prepared == 0
+	})
+}

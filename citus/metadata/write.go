@@ -343,11 +343,11 @@ func (d *Dialer) CorrectCoordinator(
 			return err
 		}
 		done = plan.DiffAddresses(absences.ApplyGrace(want, a.Rows, time.Now()), 0, a)
-		isUrgent := func(step plan.Step) bool { return plan.CorrectsRouting(step, map[fsm.GroupID]plan.Actual{0: a}) }
-		if !slices.ContainsFunc(done, isUrgent) {
-			return Apply(ctx, tx, true, plan.AsRowUpdates(slices.Clone(done))...)
+		steps, isUrgent := plan.LimitLocks(done, map[fsm.GroupID]plan.Actual{0: a})
+		if !isUrgent {
+			return Apply(ctx, tx, true, steps...)
 		}
-		return d.withBlockersTerminated(ctx, s.Conn, func() error { return Apply(ctx, tx, true, done...) })
+		return d.withBlockersTerminated(ctx, s.Conn, func() error { return Apply(ctx, tx, true, steps...) })
 	})
 	_, isBusy := errors.AsType[*BusyError](err)
 	if isBusy || !hasLock && pgxutil.State(err) == lockNotAvailable {

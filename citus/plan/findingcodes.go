@@ -198,6 +198,9 @@ var (
 		return fmt.Sprintf("Citus is copying its metadata to group %s; DDL, writes to reference tables, restore "+
 			"points and rebalances wait for that", f.arg(0))
 	})
+	ActivationQueued = declare("activation_queued", func(f Finding) string { // database
+		return fmt.Sprintf("Matriarch continues when Citus has copied the metadata of database %s", f.arg(0))
+	})
 	RecoveryRuns = declare("recovery_runs", func(Finding) string {
 		return "Citus is recovering prepared transactions; new nodes and restore points wait for that"
 	})

@@ -1,6 +1,10 @@
 package plan
 
-import "matriarch/fsm"
+import (
+	"slices"
+
+	"matriarch/fsm"
+)
 
 // Step is one change of the Citus metadata, and is safe to repeat. Only the types of this package implement it.
 type Step interface {
@@ -214,6 +218,20 @@ func AsRowUpdates(steps []Step) []Step {
 		}
 	}
 	return steps
+}
+
+// LimitLocks returns the steps with plain updates for the rows of standbys, because citus_update_node would lock the
+// shards of their groups. It also reports whether clients cannot reach a primary without one of the steps.
+func LimitLocks(steps []Step, actual map[fsm.GroupID]Actual) (out []Step, isUrgent bool) {
+	out = slices.Clone(steps)
+	for i, step := range steps {
+		if CorrectsRouting(step, actual) {
+			isUrgent = true
+		} else {
+			AsRowUpdates(out[i : i+1])
+		}
+	}
+	return out, isUrgent
 }
 
 // RecordSequenceBlocks is the step that stores on the coordinator how far a worker group's sequences have advanced.

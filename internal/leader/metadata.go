@@ -241,10 +241,10 @@ func (l *Leader) publishMetadataReport(rep MetadataReport) {
 		l.cfg.Log.Warn("could not repair Citus metadata", "error", failures)
 	}
 	for _, d := range rep.Differences {
-		if rep.Error == "" {
-			l.cfg.Log.Info("repaired Citus metadata", "difference", d.String())
-		} else {
+		if rep.Error != "" {
 			l.cfg.Log.Info("tried to repair Citus metadata", "difference", d.String())
+		} else if len(rep.Waits) == 0 {
+			l.cfg.Log.Info("repaired Citus metadata", "difference", d.String())
 		}
 	}
 	l.metadataReport.Store(&rep)
