@@ -118,15 +118,17 @@ type Proxy struct {
 	MovesSessions       bool     `json:"moves_sessions,omitempty"`
 	// Address is the host:port at which clients reach the primary of group 0. It may be empty.
 	Address string `json:"address,omitempty"`
+	// StandbyAddress is the host:port at which clients reach the standbys of group 0, and no others. It may be empty.
+	StandbyAddress string `json:"standby_address,omitempty" since:"3"`
 }
 
 // proxyAddressPattern excludes socket directories and lists of hosts, which libpq would accept as a host.
 var proxyAddressPattern = regexp.MustCompile(`^(?:[\w.-]+|\[[\w.:%-]+\]):([1-9]\d*)$`)
 
-func (p Proxy) hasValidAddress() bool {
-	match := proxyAddressPattern.FindStringSubmatch(p.Address)
+func isValidProxyAddress(address string) bool {
+	match := proxyAddressPattern.FindStringSubmatch(address)
 	if match == nil {
-		return p.Address == ""
+		return address == ""
 	}
 	_, err := strconv.ParseUint(match[1], 10, 16)
 	return err == nil
@@ -268,8 +270,10 @@ func putNode(e transition, n Node) Result {
 	if n.Group < 0 && !n.IsArbiter() {
 		return refuse("invalid group number %d: groups are numbered from 0 (the coordinator)", n.Group)
 	}
-	if !n.Proxy.hasValidAddress() {
-		return refuse("invalid proxy address %q of node %s: use HOST:PORT", n.Proxy.Address, n.Name)
+	for _, address := range []string{n.Proxy.Address, n.Proxy.StandbyAddress} {
+		if !isValidProxyAddress(address) {
+			return refuse("invalid proxy address %q of node %s: use HOST:PORT", address, n.Name)
+		}
 	}
 	if res := e.checkNodeSite(n); !res.OK {
 		return res

@@ -236,3 +236,17 @@ func (s *Server) ReinstateUnlogged(ctx context.Context) error {
 		return o.InRecovery, o.ReplayLSN, nil
 	})
 }
+
+// HasActiveClients reports whether a session other than Matriarch's is in a transaction, or was within the last second.
+func (s *Server) HasActiveClients(ctx context.Context) (isInUse bool, err error) {
+	const sql = `SELECT count(*) > 0 FROM pg_stat_activity
+		WHERE backend_type = 'client backend' AND NOT starts_with(application_name, 'matriarch')
+			AND (xact_start IS NOT NULL OR state_change > now() - interval '1 s')`
+	if _, isRunning := s.host.Postmaster.Running(); !isRunning {
+		return false, nil
+	}
+	err = s.sessions.WithQuietConn(ctx, "look for active clients", func(c *pgx.Conn) error {
+		return c.QueryRow(ctx, sql).Scan(&isInUse)
+	})
+	return isInUse, err
+}

@@ -13,7 +13,7 @@ var helpSections = []struct {
 	commands []string
 }{
 	{"Inspect the cluster", []string{"status", "list", "topology", "history", "explain", "ui"}},
-	{"Connect to PostgreSQL", []string{"psql", "dsn", "sessions"}},
+	{"Connect to PostgreSQL", []string{"psql", "dsn", "gateway", "sessions"}},
 	{
 		"Change the primary and restart",
 		[]string{"switchover", "failover", "restart", "maintenance", "transfer-leader", "site"},

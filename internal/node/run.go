@@ -175,7 +175,12 @@ func (n *node) handleSignals(
 	}
 	if first == syscall.SIGINT && (n.takeover == nil || n.takeover.IsManaging()) {
 		n.systemd.Stopping("shutting down; a primary switches over first")
-		handover := &switchover.Handover{Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving}
+		handover := &switchover.Handover{
+			Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,
+		}
+		if n.proxy != nil {
+			handover.DrainProxy = n.proxy.Drain
+		}
 		if n.pg != nil {
 			go n.extendStopTimeout(handover.ReadProgress)
 		}

@@ -146,7 +146,7 @@ func (v *clientConn) forwardStartup(s *assignment, server *net.TCPConn, waitDead
 			return fmt.Errorf("could not send the startup packet to the server: %w", err)
 		}
 		switch v.packet.packetKind {
-		case wantTLS:
+		case wantTLS, wantStatus: // The server refuses a status request that follows another packet.
 			return nil
 		case wantSession:
 			a, err := readResponse(server)

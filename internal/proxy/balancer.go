@@ -40,6 +40,8 @@ type assignment struct {
 
 	ctx           context.Context
 	cancel        context.CancelCauseFunc
+	unwanted      context.Context // ends when the session should give way to one on a better server
+	markUnwanted  context.CancelFunc
 	listedAt      time.Time
 	balancer      *balancer
 	passesThrough atomic.Bool  // The proxy only copies the session's bytes, so the session cannot move.
@@ -84,9 +86,31 @@ func (r *balancer) setTargets(targets []Target) map[Target]int {
 		delete(r.listedAt, p)
 	}
 	r.targets = slices.Clone(targets)
+	r.markUnwantedSessions()
 	close(r.changed)
 	r.changed = make(chan struct{})
 	return ended
+}
+
+// markUnwantedSessions marks the sessions of each last resort for which there is a better server. It runs only when the
+// targets change, so that a listed standby that refuses connections does not end sessions again and again.
+func (r *balancer) markUnwantedSessions() {
+	for _, t := range r.targets {
+		isBetter := func(other Target) bool { return !other.Draining && (t.Draining || !other.IsLastResort) }
+		if t.IsLastResort && slices.ContainsFunc(r.targets, isBetter) {
+			for s := range r.assignments[t.key()] {
+				s.markUnwanted()
+			}
+		}
+	}
+}
+
+// isPreferred reports whether a new session should go to a rather than to b.
+func (r *balancer) isPreferred(a, b Target) bool {
+	if a.IsLastResort != b.IsLastResort {
+		return b.IsLastResort
+	}
+	return len(r.assignments[a.key()]) < len(r.assignments[b.key()])
 }
 
 // assign chooses a server for a new session: the one with the fewest sessions. It skips the servers in the map avoid,
@@ -106,7 +130,7 @@ func (r *balancer) assignExcept(ctx context.Context, avoid func(Target) bool) (*
 		if t.Draining || avoid(t) {
 			continue
 		}
-		if best < 0 || len(r.assignments[t.key()]) < len(r.assignments[r.targets[best].key()]) {
+		if best < 0 || r.isPreferred(t, r.targets[best]) {
 			best = i
 		}
 	}
@@ -117,6 +141,7 @@ func (r *balancer) assignExcept(ctx context.Context, avoid func(Target) bool) (*
 	t := r.targets[best]
 	s := &assignment{Target: t, listedAt: r.listedAt[t.key()], balancer: r}
 	s.ctx, s.cancel = context.WithCancelCause(ctx)
+	s.unwanted, s.markUnwanted = context.WithCancel(context.WithoutCancel(ctx))
 	if r.assignments[t.key()] == nil {
 		r.assignments[t.key()] = map[*assignment]struct{}{}
 	}

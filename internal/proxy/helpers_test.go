@@ -67,6 +67,8 @@ func (s *source) Changed() <-chan struct{} {
 	return s.changed
 }
 
+func (s *source) ToleratedSilence() time.Duration { return 2 * time.Second }
+
 func (s *source) Stopping(_ context.Context, t Target) bool { return t.Node == s.stopping }
 
 // backend is a fake PostgreSQL server that accepts every session and echoes its data.

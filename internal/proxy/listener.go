@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -44,6 +45,7 @@ type listener struct {
 	clients  *clientCounter
 	cancels  limit.Semaphores // limits concurrent cancel requests, by server address
 	count    counters
+	stopping context.Context // ends when the node begins to stop
 
 	moveSource MoveSource
 	holds      *holds
@@ -77,7 +79,6 @@ func (l *listener) run(ctx context.Context) error {
 			continue
 		}
 		pause = 0
-		l.count.accepted.Add(1)
 		open := int(l.count.open.Add(1))
 		if open > l.MaxConns+maxExcessConns {
 			l.count.open.Add(-1)
@@ -152,7 +153,12 @@ func (v *clientConn) run(overLimit bool) error {
 		v.l.count.addRefusal(RefusedClientLimit)
 		return v.client.Close()
 	}
-	if err := v.readNextPacket(); err != nil {
+	err := v.readNextPacket()
+	if v.packet.packetKind == wantStatus {
+		return json.NewEncoder(v.client).Encode(v.l.readStatus())
+	}
+	v.l.count.accepted.Add(1)
+	if err != nil {
 		return v.countStartupFailure(err)
 	}
 	serve := v.passThrough
@@ -205,7 +211,7 @@ func (v *clientConn) passThrough() error {
 	s.markAsPassingThrough(v.clientAddr, server)
 	v.l.count.active.Add(1)
 	defer v.l.count.active.Add(-1)
-	err = relaySession(s.ctx, v.client, server, &v.l.count)
+	err = relaySession(s.ctx, v.client, server, &v.l.count.toServer, &v.l.count.toClient)
 	if errors.Is(err, errRoleLost) {
 		v.l.count.roleLost.Add(1)
 	}
@@ -246,7 +252,7 @@ func (v *clientConn) refuse(reason Reason, sqlState, message, hint string) error
 			v.l.count.addRefusal(reason)
 			_, err := v.stream.Write(errorResponse(sqlState, message, hint))
 			return err
-		case wantTLS:
+		case wantTLS, wantStatus:
 			v.l.count.addRefusal(reason)
 			return nil
 		case wantEncryption:

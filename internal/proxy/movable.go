@@ -113,6 +113,8 @@ func (c *movableConn) run() (err error) {
 	}
 	c.assigned.describe.Store(func() SessionInfo { return c.describe(c.session.Status()) })
 	first := session.Server{Conn: server, Address: c.assigned.Addr, Lifetime: c.assigned.ctx}
+	defer c.dismissAfter(c.l.stopping, "The proxy's node is stopping. Connect again.")()
+	defer c.dismissAfter(c.assigned.unwanted, "Another server takes this port's sessions now. Connect again.")()
 	err = c.session.Run(c.ctx, first, c)
 	status := c.session.Status()
 	if status.LoginFailure != nil {
@@ -127,6 +129,11 @@ func (c *movableConn) run() (err error) {
 		c.l.count.roleLost.Add(1)
 	}
 	return err
+}
+
+// dismissAfter makes the session end between two transactions once trigger has ended, unless stop is called before.
+func (c *movableConn) dismissAfter(trigger context.Context, detail string) (stop func() bool) {
+	return context.AfterFunc(trigger, func() { c.session.Dismiss(c.ctx, detail) })
 }
 
 // tryServer sends the startup packet to a server. If the server's sessions are held, it first waits for the outcome.
@@ -183,7 +190,7 @@ func (c *movableConn) logIn(server *login.Server) (err error) {
 	defer cancel()
 	go func() {
 		defer cancel()
-		_ = poll.Until(ctx, time.Second, func() (bool, error) { return hasPeerClosed(server.Conn) })
+		_ = poll.Until(ctx, time.Second, func() (bool, error) { return HasPeerClosed(server.Conn) })
 		poll.Sleep(ctx, lingerTime) // The server's refusal may still be unread.
 	}()
 	_ = server.SetDeadline(time.Time{})

@@ -52,12 +52,16 @@ type Target struct {
 	// Draining means that the server keeps its sessions but gets no new sessions. A server drains when it is about to
 	// stop, lags too far behind, or has the tag noloadbalance.
 	Draining bool
+	// IsLastResort means that the server gets new sessions only if no other server accepts them. Its sessions end
+	// between two transactions once a better server is listed.
+	IsLastResort bool
 
 	// The following fields are set only for a primary.
 	Group      fsm.GroupID
 	Operation  string // the ID of the group's running switchover or restart
 	PromotedBy string // the ID of the switchover or restart that has promoted the server; empty after a failover
 	IsOpening  bool   // The server may still be read-only.
+	IsLocal    bool   // The server is on the proxy's own node.
 }
 
 // Source supplies the proxy with the PostgreSQL servers that currently have each role.
@@ -69,6 +73,8 @@ type Source interface {
 	// Stopping reports whether the server t has been ordered to stop since Targets listed it. The proxy calls Stopping
 	// before each attempt to attach a session. The call may block briefly.
 	Stopping(ctx context.Context, t Target) bool
+	// ToleratedSilence returns the cluster's setting of that name, or 0 if it is unknown.
+	ToleratedSilence() time.Duration
 }
 
 // Listener configures one listening port of the proxy. An optional field that is zero takes its default.
@@ -105,6 +111,7 @@ type Proxy struct {
 	listeners []*listener
 	names     *dnscache.Cache
 	isRetired atomic.Bool
+	beginStop context.CancelFunc
 }
 
 // New validates the configuration and opens the listening ports. Clients are not served until Run is called.
@@ -116,6 +123,8 @@ func New(cfg Config) (*Proxy, error) {
 		}
 	}
 	p := &Proxy{cfg: cfg, names: names}
+	var stopping context.Context
+	stopping, p.beginStop = context.WithCancel(context.Background()) //nolint:forbidigo // only an event
 	for i, c := range cfg.Listeners {
 		listen := c.withDefaults().listen
 		if cfg.Ports != nil {
@@ -126,6 +135,7 @@ func New(cfg Config) (*Proxy, error) {
 			p.closeListeners()
 			return nil, err
 		}
+		l.stopping = stopping
 		p.listeners = append(p.listeners, l)
 	}
 	return p, nil
@@ -196,6 +206,10 @@ func (c Listener) OpenPort() (*os.File, error) {
 	}
 	return os.NewFile(uintptr(fd), c.Addr), nil
 }
+
+// Drain makes gateways choose another node, and ends each session between two transactions. A session that passes
+// through continues, because the proxy cannot see its transactions.
+func (p *Proxy) Drain() { p.beginStop() }
 
 // Retire closes the ports. Run returns when the last session has ended.
 func (p *Proxy) Retire() {

@@ -84,12 +84,17 @@ func (c *rawConn) Write(p []byte) (written int, _ error) {
 	return written, nil
 }
 
-// hasPeerClosed reports whether the other side has closed a rawConn, which may be wrapped in TLS. It reads no data.
-func hasPeerClosed(conn net.Conn) (isClosed bool, err error) {
+// HasPeerClosed reports whether the other side has closed a TCP connection, which may be wrapped in TLS. It reads no
+// data.
+func HasPeerClosed(conn net.Conn) (isClosed bool, err error) {
 	if encrypted, ok := conn.(*tls.Conn); ok {
 		conn = encrypted.NetConn()
 	}
-	err = conn.(*rawConn).raw.Control(func(fd uintptr) {
+	if wrapper, ok := conn.(*rawConn); ok {
+		conn = wrapper.Conn
+	}
+	raw, _ := conn.(*net.TCPConn).SyscallConn() // This fails only for a nil connection.
+	err = raw.Control(func(fd uintptr) {
 		ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
 		isClosed = ready > 0
 	})

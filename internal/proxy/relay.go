@@ -18,10 +18,20 @@ import (
 // lingerTime is how long the proxy waits, after shutting down its sending side, for the peer to close the connection.
 const lingerTime = time.Second
 
+// Relay copies data between client and server until the session or ctx ends, and closes both connections. It adds the
+// number of bytes from the server to received.
+func Relay(ctx context.Context, client, server *net.TCPConn, received *atomic.Uint64) {
+	if relaySession(ctx, client, server, new(atomic.Uint64), received) != nil {
+		_ = server.SetLinger(0) // A host that returns must not receive a statement that the client has given up.
+	}
+	_ = server.Close()
+	closeGracefully(client)
+}
+
 // relaySession copies data between client and server until the session ends. A client that has shut down its sending
 // side still receives the server's responses. Both directions end at once if the server closes its side, a connection
 // fails or ctx ends. The caller closes the connections.
-func relaySession(ctx context.Context, client, server *net.TCPConn, n *counters) error {
+func relaySession(ctx context.Context, client, server *net.TCPConn, toServer, toClient *atomic.Uint64) error {
 	_ = client.SetDeadline(time.Time{})
 	_ = server.SetDeadline(time.Time{})
 	type end struct {
@@ -29,8 +39,8 @@ func relaySession(ctx context.Context, client, server *net.TCPConn, n *counters)
 		err      error
 	}
 	ends := make(chan end, 2)
-	go func() { ends <- end{false, relay(server, client, &n.toServer)} }()
-	go func() { ends <- end{true, relay(client, server, &n.toClient)} }()
+	go func() { ends <- end{false, relay(server, client, toServer)} }()
+	go func() { ends <- end{true, relay(client, server, toClient)} }()
 	var cause error
 	done := ctx.Done()
 	stop := func(err error) {

@@ -20,6 +20,7 @@ const (
 	wantEncryption                   // an SSLRequest or GSSENCRequest, to which the server responds with one byte
 	wantCancel                       // a CancelRequest
 	wantTLS                          // a TLS handshake without an SSLRequest (sslnegotiation=direct)
+	wantStatus                       // a gateway's request for the PortStatus
 )
 
 // packet is one startup packet, or the first bytes of a TLS handshake, as received.
@@ -32,6 +33,7 @@ const (
 	codeCancel = 80877102
 	codeSSL    = 80877103
 	codeGSS    = 80877104
+	codeStatus = 1234<<16 | 6433 // Matriarch's own, in the range that PostgreSQL reserves for special requests
 
 	packetHeaderLen = 8     // bytes of the length and the request code, both big-endian
 	maxPacketLen    = 10000 // PostgreSQL's MAX_STARTUP_PACKET_LENGTH
@@ -57,6 +59,8 @@ func readPacket(r io.Reader) (packet, error) {
 	switch code {
 	case codeSSL, codeGSS:
 		p.packetKind, most = wantEncryption, packetHeaderLen
+	case codeStatus:
+		p.packetKind, most = wantStatus, packetHeaderLen
 	case codeCancel:
 		p.packetKind = wantCancel
 		least = minCancelLen

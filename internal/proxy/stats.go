@@ -23,7 +23,7 @@ const (
 type ListenerStats struct {
 	Kind     Kind              `json:"kind"`
 	Addr     string            `json:"addr"`              // the listening address
-	Accepted uint64            `json:"accepted"`          // connections accepted
+	Accepted uint64            `json:"accepted"`          // connections within the limits, except status requests
 	Active   int               `json:"active"`            // sessions attached to a server now
 	Waiting  int               `json:"waiting"`           // clients that wait for a server now
 	Refused  map[Reason]uint64 `json:"refused,omitempty"` // refused clients; unused reasons are absent

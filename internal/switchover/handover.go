@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync"
 	"syscall"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/local/env"
 	"matriarch/internal/ops"
+	"matriarch/internal/proxy/session"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager"
@@ -24,6 +26,10 @@ type Handover struct {
 	PG  *pgmanager.Instance // nil on an arbiter
 	// AnnounceLeaving asks the primary to remove this node from its synchronous standbys.
 	AnnounceLeaving func()
+	// RefuseReaders asks all proxies to take their sessions away from this node's standby.
+	RefuseReaders func()
+	// DrainProxy closes the ports of this node's proxy, and waits until its sessions have ended. It may be nil.
+	DrainProxy func(context.Context)
 }
 
 const (
@@ -40,9 +46,10 @@ const (
 )
 
 // Run hands over this node's role before the node stops. On a primary, it requests a switchover. A server that remains
-// then writes its dirty pages while it still serves. A standby finally has itself removed from the synchronous
-// standbys, so that no commit waits for it. A step that fails is logged and skipped, because the stop loses no data
-// either way. Run returns early if ctx ends, or after stop.handover_timeout without progress.
+// then writes its dirty pages while it still serves. Next, the clients get time to finish their transactions. A standby
+// finally has itself removed from the synchronous standbys, so that no commit waits for it. A step that fails is logged
+// and skipped, because the stop loses no data either way. Run returns early if ctx ends, or after
+// stop.handover_timeout without progress.
 func (h *Handover) Run(ctx context.Context) {
 	e := h.Env
 	if h.PG != nil && e.Config.Stop.HandoverTimeout > 0 && !h.trySwitchover(ctx) {
@@ -50,11 +57,42 @@ func (h *Handover) Run(ctx context.Context) {
 			e.Log.Info("shutting down without a checkpoint in advance", "error", err)
 		}
 	}
+	h.drainClients(ctx)
 	if err := h.leaveSyncStandbys(ctx); err != nil {
 		e.Log.Info("shutting down while still a synchronous standby: commits may wait until the cluster detects that "+
 			"this node is down",
 			"error", err)
 	}
+}
+
+// drainClients lets the open transactions of this node's proxy and of its server finish, for up to pause_lock_timeout
+// after the proxies have stopped admitting new ones.
+func (h *Handover) drainClients(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, session.DismissalGrace+h.Env.State().Cluster.Settings.PauseLockTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	if h.DrainProxy != nil {
+		wg.Go(func() { h.DrainProxy(ctx) })
+	}
+	if h.PG != nil {
+		wg.Go(func() { h.awaitIdleServer(ctx) })
+	}
+	wg.Wait()
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		h.Env.Log.Warn("shutting down although clients may still be in a transaction, because pause_lock_timeout is over")
+	}
+}
+
+// awaitIdleServer waits until no client uses the local server.
+func (h *Handover) awaitIdleServer(ctx context.Context) {
+	refuseReaders := sync.OnceFunc(h.RefuseReaders)
+	_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // A server that does not answer has no clients to spare.
+		isInUse, err := h.PG.Server.HasActiveClients(ctx)
+		if isInUse && !h.Env.IsPrimary(h.Env.State()) {
+			refuseReaders()
+		}
+		return !isInUse, err
+	})
 }
 
 // trySwitchover reports whether this node was a primary, and has switched over.

@@ -13,9 +13,9 @@ var Effects = cmdutil.Effects{
 	"container check-peers":    cmdutil.ReadOnly,
 	"container check-ready":    cmdutil.ReadOnly,
 	"container create-secrets": cmdutil.Changing,
-	"container gateway":        cmdutil.ReadOnly,
 	"container wait":           cmdutil.ReadOnly,
 	"container run":            cmdutil.Changing,
+	"gateway":                  cmdutil.ReadOnly,
 	"join":                     cmdutil.Changing,
 	"proxy":                    cmdutil.Internal,
 	"recover":                  cmdutil.Dangerous,
@@ -40,6 +40,7 @@ func Commands(f *cmdutil.Factory) []*cli.Command {
 	return []*cli.Command{
 		bootstrapCommand(f),
 		containerCommand(f),
+		gatewayCommand(f),
 		joinCommand(f),
 		proxyCommand(f),
 		recoverCommand(f),

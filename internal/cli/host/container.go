@@ -57,10 +57,6 @@ func containerCommand(f *cmdutil.Factory) *cli.Command {
 			subcommand("create-secrets", "DIR", "generate the secret files that are missing in a directory",
 				" /etc/matriarch/secrets",
 				func(_ context.Context, args []string) error { return container.CreateSecrets(args[0]) }),
-			subcommand("gateway", "HOST...", "forward the ports for clients to any running node", " db1 db2 db3",
-				func(ctx context.Context, hosts []string) error {
-					return container.RunGateway(ctx, hosts, slog.New(slog.NewTextHandler(f.Out, nil)))
-				}),
 		},
 	}
 }

@@ -3,19 +3,17 @@ package inspect
 import (
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 
 	"matriarch/pgmanager/pgformat"
 )
 
-// jdbcSocketTimeout is in seconds. No other option of the JDBC driver detects a lost host within seconds. The value
-// is longer than the default pause_lock_timeout, for which a switchover may hold a query.
-const jdbcSocketTimeout = "7"
-
 // urlFormats maps the values of --format, except for "keywords", to their functions.
 var urlFormats = map[string]func(pgformat.Conninfo) string{"uri": formatURI, "jdbc": formatJDBC}
 
-// formatURI returns the URI that means the same to libpq as conninfo.
+// formatURI returns the URI that means the same to libpq as conninfo. General URL parsers accept only one port, so a
+// port that several hosts share becomes an option.
 func formatURI(conninfo pgformat.Conninfo) string {
 	options := url.Values{}
 	for key, value := range conninfo {
@@ -24,18 +22,29 @@ func formatURI(conninfo pgformat.Conninfo) string {
 		}
 	}
 	addresses := strings.ReplaceAll(joinAddresses(conninfo), "%", "%25") // An IPv6 address may have a zone.
-	return "postgresql://" + addresses + "/" + escapeDatabase(conninfo["dbname"]) + "?" + options.Encode()
+	if hosts := conninfo["host"]; strings.Contains(hosts, ",") {
+		ports := slices.Compact(strings.Split(conninfo["port"], ","))
+		if len(ports) == 1 && !strings.Contains(hosts, ":") {
+			addresses = hosts
+			options.Set("port", ports[0])
+		} else { // No list of IPv6 addresses, or of different ports, fits a URL's authority.
+			addresses = ""
+			options.Set("host", hosts)
+			options.Set("port", conninfo["port"])
+		}
+	}
+	query := strings.ReplaceAll(options.Encode(), "%2C", ",")
+	return "postgresql://" + addresses + "/" + escapeDatabase(conninfo["dbname"]) + "?" + query
 }
 
 // formatJDBC translates conninfo into a URL for PostgreSQL's JDBC driver.
 func formatJDBC(conninfo pgformat.Conninfo) string {
 	serverTypes := map[string]string{"read-write": "primary", "prefer-standby": "preferSecondary", "any": "any"}
-	options := url.Values{
-		"connectTimeout":   {conninfo["connect_timeout"]},
-		"socketTimeout":    {jdbcSocketTimeout},
-		"sslmode":          {conninfo["sslmode"]},
-		"targetServerType": {serverTypes[conninfo["target_session_attrs"]]},
-		"tcpKeepAlive":     {"true"},
+	options := url.Values{"sslmode": {conninfo["sslmode"]}}
+	if attrs := conninfo["target_session_attrs"]; attrs != "" {
+		options.Set("targetServerType", serverTypes[attrs])
+		options.Set("connectTimeout", "2") // Unlike libpq's, this limits only the TCP handshake.
+		options.Set("tcpKeepAlive", "true")
 	}
 	if conninfo["load_balance_hosts"] != "" {
 		options.Set("loadBalanceHosts", "true")

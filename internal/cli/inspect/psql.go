@@ -36,13 +36,14 @@ func connectionFlags() []cli.Flag {
 func dsnCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "dsn", Usage: "print the connection string of the primary", ArgsUsage: "[DATABASE]",
-		Description: "The string lists the primary and its standbys, so it stays valid after a failover. " +
-			"It names their proxies, if they have any. --standby, --node and --direct name PostgreSQL itself. " +
-			"Any program that uses libpq accepts it; the manual's page \"Drivers\" covers the others. " +
+		Description: "With --gateway, the string is for any driver on a host that runs 'matriarch gateway'. " +
+			"Otherwise it is for libpq, and lists the primary and its standbys, so it stays valid after a failover. " +
+			"It names their proxies, if they have any. --node and --direct name PostgreSQL itself. " +
 			"For bulk loads, append tcp_user_timeout=0.\n" +
-			"Example:\n   matriarch dsn app\n   psql \"$(matriarch dsn app) user=anna\"",
+			"Example:\n   matriarch dsn --gateway --format uri app\n   psql \"$(matriarch dsn app) user=anna\"",
 		Flags: append(connectionFlags(),
 			cmdutil.StringFlag("format", "print the string in this `FORMAT`: keywords (the default), uri or jdbc"),
+			cmdutil.BoolFlag("gateway", "connect through 'matriarch gateway' on the application's host"),
 			cmdutil.BoolFlag("any-group", "with Citus, connect directly to a random primary (needs libpq 16)"),
 			cmdutil.BoolFlag("direct", "bypass the proxies, for client certificates or access rules by address")),
 		Action: f.ClusterAction(printDSN),
@@ -69,31 +70,75 @@ func printDSN(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if !isURL && format != "keywords" {
 		return cmdutil.Usagef("invalid value %q for --format: use keywords, uri or jdbc", format)
 	}
-	anyGroup := c.Bool("any-group")
-	if anyGroup && (c.IsSet("group") || c.IsSet("node") || c.Bool("standby")) {
+	if c.Bool("any-group") && (c.IsSet("group") || c.IsSet("node") || c.Bool("standby")) {
 		return cmdutil.Usagef("cannot use --any-group with --group, --node or --standby")
 	}
-	usesProxies := !c.Bool("direct") && !c.Bool("standby") && c.String("node") == "" && !anyGroup
-	conninfo, err := buildConninfo(c, f, st, c.Args().First(), usesProxies)
+	build := buildMultiHostConninfo
+	if c.Bool("gateway") {
+		build = buildGatewayConninfo
+	}
+	conninfo, err := build(c, f, st)
 	if err != nil {
 		return err
 	}
-	if anyGroup {
-		conninfo["load_balance_hosts"] = "random"
-	}
 	conninfo["sslmode"] = chooseSSLMode(st.State.Cluster.Settings)
-	// The kernel sends no keepalives while data is unacknowledged, so a query sent to a lost host needs this timeout.
-	// "matriarch psql" omits it, because it also ends a COPY whose server does not read for that long.
-	conninfo["tcp_user_timeout"] = "5000"
 	if !isURL {
 		return f.Print(conninfo, func(w tty.Stream) { fmt.Fprintln(w, conninfo) })
 	}
-	if format == "jdbc" {
-		fmt.Fprintf(f.Err, "socketTimeout detects a lost host, but also ends any query that is silent for %s s.\n"+
-			"For longer queries, see the manual's page \"Drivers\".\n", jdbcSocketTimeout)
+	if format == "jdbc" && !c.Bool("gateway") {
+		fmt.Fprintln(f.Err, "With this URL, sessions hang if their host loses power. "+
+			"To prevent that, run 'matriarch gateway' and use --gateway.")
 	}
 	url := formatURL(conninfo)
 	return f.Print(map[string]string{"url": url}, func(w tty.Stream) { fmt.Fprintln(w, url) })
+}
+
+// buildMultiHostConninfo returns a connection string with which libpq finds a server, and notices a lost host.
+func buildMultiHostConninfo(c *cli.Context, f *cmdutil.Factory, st view.Status) (pgformat.Conninfo, error) {
+	usesProxies := !c.Bool("direct") && c.String("node") == "" && !c.Bool("any-group")
+	conninfo, err := buildConninfo(c, f, st, c.Args().First(), usesProxies)
+	if err != nil {
+		return nil, err
+	}
+	if c.Bool("any-group") {
+		conninfo["load_balance_hosts"] = "random"
+	}
+	// The kernel sends no keepalives while data is unacknowledged, so a query sent to a lost host needs this timeout.
+	// "matriarch psql" omits it, because it also ends a COPY whose server does not read for that long.
+	conninfo["tcp_user_timeout"] = "5000"
+	return conninfo, nil
+}
+
+// buildGatewayConninfo returns the connection string of a gateway that offers the proxies' port under the same number.
+// It has only options that every driver knows.
+func buildGatewayConninfo(c *cli.Context, _ *cmdutil.Factory, st view.Status) (pgformat.Conninfo, error) {
+	if slices.ContainsFunc([]string{"group", "node", "site", "any-group", "direct"}, c.IsSet) {
+		return nil, cmdutil.Usagef("cannot use --gateway with --group, --node, --site, --any-group or --direct")
+	}
+	for _, n := range st.State.Servers() {
+		if _, port, err := net.SplitHostPort(findProxyAddress(c, n)); err == nil && !st.State.IsPassive(n) {
+			return pgformat.Conninfo{
+				"host": "localhost", "port": port, "dbname": chooseDatabase(st.State, c.Args().First()),
+			}, nil
+		}
+	}
+	key := "primary"
+	if c.Bool("standby") {
+		key = "standby"
+	}
+	return nil, fmt.Errorf("no node has a %s port that a gateway can use: set proxy.%[1]s.listen on the nodes", key)
+}
+
+// findProxyAddress returns the address of the node's port for the primary, or with --standby for the standbys.
+func findProxyAddress(c *cli.Context, n fsm.Node) string {
+	if c.Bool("standby") {
+		return n.Proxy.StandbyAddress
+	}
+	return n.Proxy.Address
+}
+
+func chooseDatabase(s *fsm.State, requested string) string {
+	return cmp.Or(requested, cmp.Or(s.Cluster.Settings.Databases...), "postgres")
 }
 
 // chooseSSLMode requires TLS if the servers are known to offer it. The mode in a connection string overrides PGSSLMODE,
@@ -145,8 +190,16 @@ func buildConninfo(
 	if i := slices.IndexFunc(servers, isPrimary); i > 0 {
 		servers = slices.Concat(servers[i:i+1], servers[:i], servers[i+1:])
 	}
-	var hosts, ports []string
-	for _, address := range listAddresses(servers, usesProxies && id == 0) {
+	// A server without a proxy stays in the list, because it may be the primary when all nodes with a proxy have failed.
+	var proxies, direct, hosts, ports []string
+	for _, n := range servers {
+		if address := findProxyAddress(c, n); usesProxies && id == 0 && address != "" {
+			proxies = append(proxies, address)
+		} else {
+			direct = append(direct, n.Postgres)
+		}
+	}
+	for _, address := range slices.Concat(proxies, direct) {
 		host, port, err := net.SplitHostPort(address)
 		if err == nil {
 			hosts, ports = append(hosts, host), append(ports, port)
@@ -160,22 +213,11 @@ func buildConninfo(
 		"target_session_attrs": targetSessionAttrs(c, st.State, id), "connect_timeout": "2",
 		"keepalives_idle": "1", "keepalives_interval": "1", "keepalives_count": "4",
 	}
-	conninfo["dbname"] = cmp.Or(database, cmp.Or(st.State.Cluster.Settings.Databases...), "postgres")
-	return conninfo, nil
-}
-
-// listAddresses returns one address for each server, with the proxies first. A server without a proxy stays in the
-// list, because it may be the primary when all nodes with a proxy have failed.
-func listAddresses(servers []fsm.Node, usesProxies bool) []string {
-	var proxies, direct []string
-	for _, n := range servers {
-		if usesProxies && n.Proxy.Address != "" {
-			proxies = append(proxies, n.Proxy.Address)
-		} else {
-			direct = append(direct, n.Postgres)
-		}
+	conninfo["dbname"] = chooseDatabase(st.State, database)
+	if len(proxies) > 0 { // A proxy holds new clients in a switchover, and two attempts outlast the usual pause.
+		conninfo["connect_timeout"] = "4"
 	}
-	return append(proxies, direct...)
+	return conninfo, nil
 }
 
 // targetSessionAttrs returns the value of libpq's target_session_attrs that the command's flags ask for. For "matriarch

@@ -32,7 +32,10 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	if !p.RoutesToCoordinator && !p.RoutesToWorkers {
 		return p
 	}
-	p.MovesSessions, p.Address = cfg.Proxy.MovesSessions(), chooseProxyAddress(cfg)
+	p.MovesSessions, p.Address = cfg.Proxy.MovesSessions(), chooseProxyAddress(cfg, cfg.Proxy.Primary.Listen)
+	if groups == "coordinator" || !cfg.Citus.Enabled {
+		p.StandbyAddress = chooseProxyAddress(cfg, cfg.Proxy.Standby.Listen)
+	}
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 	for _, advertised := range []string{cfg.Advertise, cfg.PostgreSQL.Advertise} {
@@ -58,10 +61,10 @@ func DescribeProxy(ctx context.Context, cfg config.Config) fsm.Proxy {
 	return p
 }
 
-// chooseProxyAddress returns the address at which clients reach the proxy's port for the primary. It is empty if the
-// port is closed, or serves only a load balancer or this host.
-func chooseProxyAddress(cfg config.Config) string {
-	host, port, err := net.SplitHostPort(cfg.Proxy.Primary.Listen)
+// chooseProxyAddress returns the address at which clients reach a port of the proxy. It is empty if the port is closed,
+// or serves only a load balancer or this host.
+func chooseProxyAddress(cfg config.Config, listen string) string {
+	host, port, err := net.SplitHostPort(listen)
 	serverHost, _, _ := net.SplitHostPort(cfg.PostgreSQL.Listen)
 	advertisedHost, _, _ := net.SplitHostPort(cfg.PostgreSQL.Advertise)
 	switch ip := net.ParseIP(host); {
@@ -72,7 +75,7 @@ func chooseProxyAddress(cfg config.Config) string {
 	case ip.IsLoopback() || host == "localhost":
 		return ""
 	}
-	return cfg.Proxy.Primary.Listen
+	return listen
 }
 
 // addInterfaceAddresses appends the addresses of this host's network interfaces to the resolved addresses, if the host

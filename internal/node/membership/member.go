@@ -22,8 +22,9 @@ type Member struct {
 	// Follow reports whether the node enters a newer incarnation by itself. It must not block, and may be nil.
 	Follow func(incarnation uint64) bool
 
-	changed poll.Signal // wakes MaintainRecords
-	leaving atomic.Bool // The node is about to stop, so no commit should wait for it.
+	changed        poll.Signal // wakes MaintainRecords
+	leaving        atomic.Bool // The node is about to stop, so no commit should wait for it.
+	refusesReaders atomic.Bool // The node is about to stop, so readers should use another server.
 
 	superseded    atomic.Pointer[fsm.Superseded]
 	supersededSet chan struct{} // closed when superseded is set
@@ -44,6 +45,12 @@ func (m *Member) HandleCalls() {
 // synchronous standbys.
 func (m *Member) AnnounceLeaving() {
 	m.leaving.Store(true)
+	m.Refresh()
+}
+
+// RefuseReaders gives this node the tag noloadbalance until its next start.
+func (m *Member) RefuseReaders() {
+	m.refusesReaders.Store(true)
 	m.Refresh()
 }
 
@@ -110,6 +117,7 @@ func (m *Member) announceSelf(ctx context.Context, s *fsm.State) bool {
 	want.Report = have.Report
 	want.OriginalName = have.OriginalName
 	want.Tags.NoSync = want.Tags.NoSync || m.leaving.Load()
+	want.Tags.NoLoadBalance = want.Tags.NoLoadBalance || m.refusesReaders.Load()
 	if isSameNode(have, want) {
 		return true
 	}

@@ -16,6 +16,7 @@ import (
 const (
 	describe  method[none, Config] = "describe" // A retired process has no listeners.
 	setRoutes method[Routes, none] = "set_routes"
+	drain     method[none, none]   = "drain" // since 0.3.0
 	retire    method[none, none]   = "retire"
 	shutDown  method[none, none]   = "shut_down"
 
@@ -48,7 +49,8 @@ type Routes struct {
 	Index       uint64                        `json:"index"`
 	Targets     map[proxy.Kind][]proxy.Target `json:"targets"`
 	// TTL is how long the proxy accepts new clients without an agent.
-	TTL time.Duration `json:"ttl"`
+	TTL              time.Duration `json:"ttl"`
+	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
 	// Certificates is empty if all sessions pass through.
 	Certificates proxy.CertificateFiles `json:"certificates,omitzero"`
 }

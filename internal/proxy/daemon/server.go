@@ -121,6 +121,7 @@ func (s *server) buildHandlers(stop func()) handlers {
 		s.closePorts()
 		return none{}, nil
 	})
+	drain.handle(all, func(context.Context, none) (none, error) { s.proxy.Drain(); return none{}, nil })
 	holdSessions.handle(all, s.proxy.Hold)
 	listSessions.handle(all, func(context.Context, none) (proxy.SessionList, error) {
 		return s.proxy.ListSessions(), nil
@@ -210,6 +211,12 @@ func (s *server) Targets(k proxy.Kind) []proxy.Target {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.routes.Targets[k])
+}
+
+func (s *server) ToleratedSilence() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.routes.ToleratedSilence
 }
 
 func (s *server) Changed() <-chan struct{} {

@@ -35,6 +35,9 @@ const (
 	pingInterval = 2 * time.Second
 	pingTimeout  = 5 * time.Second
 	respawnDelay = 200 * time.Millisecond
+	// gatewayNotice is how long the ports of a stopping node stay open, so that gateways turn away first. Closing a
+	// port resets the connections that have not been accepted yet.
+	gatewayNotice = 500 * time.Millisecond
 )
 
 // Agent answers the questions of the proxy processes.
@@ -407,6 +410,26 @@ func (s *Supervisor) listProcesses() []*process {
 
 // HasProcesses reports whether a port is configured, or a retired process still has sessions.
 func (s *Supervisor) HasProcesses() bool { return len(s.ports)+len(s.listProcesses()) > 0 }
+
+// Drain closes the ports, and waits until the sessions have ended between their transactions, or until ctx ends. Run
+// must have returned.
+func (s *Supervisor) Drain(ctx context.Context) {
+	processes := s.listProcesses()
+	for _, p := range processes {
+		_, _ = drain.call(ctx, p.link, none{}) // The sessions of a 0.2.0 process continue until Shutdown.
+	}
+	poll.Sleep(ctx, gatewayNotice)
+	closeFiles(s.ports)
+	for _, p := range processes {
+		_, _ = retire.call(ctx, p.link, none{}) // A process without sessions exits before it answers.
+	}
+	for _, p := range processes {
+		select {
+		case <-p.closed:
+		case <-ctx.Done():
+		}
+	}
+}
 
 // Shutdown ends all proxy processes and their sessions. Run must have returned.
 func (s *Supervisor) Shutdown(ctx context.Context) {

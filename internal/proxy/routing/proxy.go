@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/local/env"
 	"matriarch/internal/proxy"
 	"matriarch/internal/proxy/daemon"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 )
 
@@ -24,7 +25,9 @@ type Proxy struct {
 	targets      *targets
 	certificates *certificateReader
 	env          *env.Env
-	refusals     sync.Map // maps a proxy.Kind to the error for which its port refuses clients, or to nil
+	drainRequest poll.Signal
+	unsupervised chan struct{} // closed when an exiting process is no longer replaced
+	refusals     sync.Map      // maps a proxy.Kind to the error for which its port refuses clients, or to nil
 }
 
 // Open takes over or starts the proxy process, which gets its routes after Start. It returns nil if there is no such
@@ -33,6 +36,7 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 	r := newTargets(e.State, e.Consensus.Read, e.Consensus.Status, e.Config.Proxy.Standby)
 	r.withdrawal = &withdrawal{isLost: isLost, confirm: proxyAgent{r, e}.confirmPrimary}
 	r.listeners = proxyListeners(e.Config.Proxy)
+	r.self = e.Self.NodeID
 	r.site = fsm.SiteNamed(e.Config.Node.Site)
 	certificates := &certificateReader{env: e, pg: pg}
 	r.readCertificates = certificates.read
@@ -43,7 +47,10 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 	if err != nil || !p.HasProcesses() {
 		return nil, err
 	}
-	supervised := &Proxy{Supervisor: p, targets: r, certificates: certificates, env: e}
+	supervised := &Proxy{
+		Supervisor: p, targets: r, certificates: certificates, env: e,
+		drainRequest: poll.NewSignal(), unsupervised: make(chan struct{}),
+	}
 	r.setRefusals = supervised.setRefusals
 	return supervised, nil
 }
@@ -67,7 +74,30 @@ func (p *Proxy) setRefusals(reasons map[proxy.Kind]error) {
 // Start supervises the proxy process in goroutines of g until ctx ends.
 func (p *Proxy) Start(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return p.targets.run(ctx) })
-	g.Go(func() error { p.Run(ctx); return nil })
+	runCtx, endRun := context.WithCancel(ctx)
+	g.Go(func() error {
+		defer close(p.unsupervised)
+		p.Run(runCtx)
+		return nil
+	})
+	go func() {
+		defer endRun()
+		select {
+		case <-p.drainRequest:
+		case <-ctx.Done():
+		}
+	}()
+}
+
+// Drain closes the ports for good, and waits until the sessions have ended between their transactions, or until ctx
+// ends. The sessions keep following the cluster state meanwhile.
+func (p *Proxy) Drain(ctx context.Context) {
+	p.drainRequest.Notify()
+	select {
+	case <-p.unsupervised:
+		p.Supervisor.Drain(ctx)
+	case <-ctx.Done():
+	}
 }
 
 // Stats returns the statistics of each port.
@@ -77,9 +107,7 @@ func (p *Proxy) Stats() []proxy.ListenerStats {
 		if reason, _ := p.refusals.Load(all[i].Kind); reason != nil {
 			all[i].RefusalReason = fmt.Sprint(reason)
 		}
-		if all[i].Kind != proxy.Standby {
-			all[i].PassThroughReason, _ = p.certificates.lastReason.Load().(string)
-		}
+		all[i].PassThroughReason, _ = p.certificates.lastReason.Load().(string)
 	}
 	return all
 }
@@ -95,7 +123,7 @@ func proxyListeners(p config.Proxy) []proxy.Listener {
 			out = append(out, proxy.Listener{
 				Kind: kind, Addr: addr, Setting: fmt.Sprintf("proxy.%s.listen", kind),
 				MaxConns: p.MaxConnections, MaxPerClient: cmp.Or(p.MaxPerClient, (p.MaxConnections+1)/2),
-				MovesSessions: p.MovesSessions() && kind != proxy.Standby,
+				MovesSessions: p.MovesSessions(),
 				WaitLimit:     p.WaitLimit, ConnectTimeout: p.ConnectTimeout, ProxyProtocol: p.ProxyProtocol,
 				CustomParameters: p.CustomParameters,
 			})

@@ -43,6 +43,7 @@ type targets struct {
 	setRefusals      func(map[proxy.Kind]error) // gets the reason why each port cannot serve, or nil
 	readCertificates func(*fsm.State) proxy.CertificateFiles
 	standby          config.ProxyStandby
+	self             fsm.NodeID
 	site             fsm.Site // Readers go to the standby site only from there.
 	wake             chan struct{}
 
@@ -148,7 +149,7 @@ func (ts *targets) run(ctx context.Context) error {
 			}
 			ts.publish(daemon.Routes{
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,
-				Certificates: certificates,
+				Certificates: certificates, ToleratedSilence: s.Cluster.Settings.ToleratedSilence(),
 			})
 		} else if ts.withdrawal.isStale {
 			ts.withdrawUnusable(ctx, map[proxy.Kind][]proxy.Target{}) // This node cannot learn of any server.
@@ -207,7 +208,7 @@ func (ts *targets) computeTargets(s *fsm.State, now time.Time) map[proxy.Kind][]
 			running, promotedBy := findOperations(g)
 			lists[kind] = append(lists[kind], proxy.Target{
 				Node: n.ID, Name: n.Name, Addr: n.Postgres, Epoch: g.Epoch,
-				Group: id, Operation: running, PromotedBy: promotedBy, IsOpening: isOpening,
+				Group: id, Operation: running, PromotedBy: promotedBy, IsOpening: isOpening, IsLocal: n.ID == ts.self,
 				Draining: isOpening && wait > 0 || g.Op.IsDemoting(g.Epoch) || n.Report.HasForeignData(),
 			})
 		}
@@ -233,9 +234,9 @@ func findOperations(g fsm.Group) (running, promotedBy string) {
 	return running, promotedBy
 }
 
-// readerTargets lists a group's running servers for the read-only listener. Only standbys that stream and do not lag
-// get new sessions. Every other running server keeps its existing sessions, even a standby that has been promoted.
-// The primary stands in while a major upgrade has left the group without standbys, which may take hours.
+// readerTargets lists a group's running servers for the read-only listener. Standbys that stream and do not lag get the
+// new sessions, and the primary is the last resort. A standby that falls behind keeps its sessions, but one with the tag
+// noloadbalance gives them up, as does the primary.
 func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
@@ -244,15 +245,16 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 			continue
 		}
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])
-		standsIn := g.Former.AwaitsClone && n.ID == g.Lease.Holder && g.IsOpen()
-		fit := (standsIn || n.ID != g.Lease.Holder && n.Report.StreamsIn(g.Epoch)) && n.Report.Open &&
-			!s.EffectiveTags(n).NoLoadBalance && n.Report.Delay == "" && !ts.lagging[n.ID] &&
-			!s.HasCitusMismatch(g.ID, n.Report) && (!s.IsPassive(n) || n.Site == ts.site)
-		target := proxy.Target{Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit}
-		if standsIn { // These writable sessions end as soon as the target loses its epoch again.
-			target.Epoch = g.Epoch
+		isPrimary, isExcluded := n.ID == g.Lease.Holder, s.EffectiveTags(n).NoLoadBalance
+		isCurrent := n.Report.StreamsIn(g.Epoch) && n.Report.Delay == "" && !ts.lagging[n.ID]
+		if isPrimary {
+			isCurrent = g.IsOpen() && !g.Op.IsDemoting(g.Epoch) && !n.Report.HasForeignData()
 		}
-		out = append(out, target)
+		fit := isCurrent && n.Report.Open && !isExcluded && !s.HasCitusMismatch(g.ID, n.Report) &&
+			(!s.IsPassive(n) || n.Site == ts.site)
+		out = append(out, proxy.Target{
+			Node: n.ID, Name: n.Name, Addr: n.Postgres, Draining: !fit, IsLastResort: isPrimary || isExcluded,
+		})
 	}
 	return out
 }

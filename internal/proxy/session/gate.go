@@ -84,7 +84,7 @@ func (s *Session) admit(messageType byte) error {
 		s.clientIsWaiting.Notify()
 		s.changed.Wait()
 	}
-	if s.hasEnded {
+	if s.hasEnded || s.progress.isIdle() && s.endIfDismissed(DismissalGrace) {
 		return net.ErrClosed
 	}
 	s.isSending = true

@@ -6,6 +6,7 @@ type progress struct {
 	unanswered      int  // requests that will get a ReadyForQuery
 	isInBatch       bool // Messages of the extended protocol have not been followed by a Sync.
 	isInTransaction bool
+	statements      int // Query, FunctionCall and Execute messages since the session was idle
 
 	isCopyingIn bool
 	// lastWasExecute and syncsAfterExecute find the Sync that libpq sends before it knows of a COPY. The server ignores
@@ -22,6 +23,10 @@ type progress struct {
 
 func (p *progress) isIdle() bool { return p.unanswered == 0 && !p.isInBatch && !p.isInTransaction }
 
+// isOnlyStatement reports whether a response belongs to the only statement that the client has sent since the session
+// was idle.
+func (p *progress) isOnlyStatement() bool { return p.statements == 1 && !p.isInTransaction }
+
 // mayDelay reports whether a client's message can wait without keeping the session from becoming idle.
 func (p *progress) mayDelay(messageType byte) bool {
 	if p.isInBatch || p.unanswered == 0 {
@@ -33,8 +38,12 @@ func (p *progress) mayDelay(messageType byte) bool {
 }
 
 func (p *progress) onClientMessage(messageType byte) {
+	if p.isIdle() {
+		p.statements = 0
+	}
 	switch messageType {
 	case 'Q', 'F': // Query, FunctionCall
+		p.statements++
 		p.unanswered = p.unanswered + 1
 		p.isInBatch = false
 		p.lastWasExecute = false
@@ -43,6 +52,7 @@ func (p *progress) onClientMessage(messageType byte) {
 		p.isInBatch = false
 		p.syncsAfterExecute = p.syncsAfterExecute + 1
 	case 'E': // Execute
+		p.statements++
 		p.isInBatch = true
 		p.lastWasExecute = true
 		p.syncsAfterExecute = 0

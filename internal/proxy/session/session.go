@@ -90,6 +90,7 @@ type Session struct {
 	obstacle                            Obstacle // from the last hold
 	moveFailure                         Obstacle // why a switchover or restart has ended the session
 	loginFailure                        *pgconn.PgError
+	dismissal                           dismissal
 	hasSentTerminate                    bool
 	hasEnded                            bool
 }
@@ -247,7 +248,7 @@ func (s *Session) forwardResponse(header []byte) error {
 		return err
 	}
 	switch messageType {
-	case 'Z', '1', '3', 'G', 'K', 'E':
+	case 'Z', '1', '3', 'G', 'I', 'K', 'E':
 		m, err := s.fromServer.Peek(min(size, bufferSize))
 		if err == nil {
 			err = s.recordResponse(m)
@@ -279,6 +280,10 @@ func (s *Session) recordResponse(m wire.Message) error {
 		s.progress.unconfirmed--
 	case 'G':
 		s.progress.isCopyingIn = true
+	case 'I': // EmptyQueryResponse
+		if s.progress.isOnlyStatement() && s.endIfDismissed(0) {
+			return io.EOF
+		}
 	case 'K':
 		s.originalCancelKey, s.backendCancelKey = slices.Clone(m.Body()), slices.Clone(m.Body())
 	case 'E':
@@ -316,6 +321,8 @@ func (s *Session) sendFinalError(cause error) {
 	var detail string
 	switch {
 	case s.mustOmitFinalError:
+	case s.dismissal.isDone:
+		detail = s.dismissal.detail
 	case s.phase != Running:
 		detail = fmt.Sprintf("The session could not move to the new primary: %v.", cause)
 	case s.isInSwitchover():

@@ -104,9 +104,10 @@ func (m *Manager) readLinkSecurity() fsm.LinkSecurity {
 	return m.Env.CommittedState().Cluster.Settings.PostgresTLS
 }
 
-// ServerNames returns the names and addresses under which clients reach this node's PostgreSQL.
+// ServerNames returns the names and addresses under which clients reach this node's PostgreSQL. The clients of a
+// gateway reach it as localhost.
 func ServerNames(cfg config.Config) []string {
-	names := append([]string{cfg.Node.Name}, cfg.Certificates.Names...)
+	names := append([]string{cfg.Node.Name, "localhost", "127.0.0.1"}, cfg.Certificates.Names...)
 	for _, addr := range []string{cfg.PostgreSQL.Advertise, cfg.Advertise} {
 		if host, _, err := net.SplitHostPort(addr); err == nil {
 			names = append(names, host)

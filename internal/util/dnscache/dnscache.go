@@ -58,7 +58,8 @@ func (c *Cache) refresh(ctx context.Context, host string) <-chan singleflight.Re
 	})
 }
 
-func (c *Cache) resolve(ctx context.Context, host string) (_ []string, err error) {
+// Resolve returns the IP addresses of a host. If DNS fails or is slow, it returns the last known ones.
+func (c *Cache) Resolve(ctx context.Context, host string) (_ []string, err error) {
 	var timeout <-chan time.Time
 	e, isKnown := c.known.Load(host)
 	if isKnown {
@@ -85,7 +86,7 @@ func (c *Cache) Dial(ctx context.Context, dialer net.Dialer, address string) (ne
 	if c == nil || host == "" || net.ParseIP(host) != nil {
 		return dialer.DialContext(ctx, "tcp", address)
 	}
-	ips, firstErr := c.resolve(ctx, host)
+	ips, firstErr := c.Resolve(ctx, host)
 	for i, ip := range ips {
 		if deadline, ok := ctx.Deadline(); ok {
 			dialer.Timeout = time.Until(deadline) / time.Duration(len(ips)-i)

@@ -1,0 +1,102 @@
+package host
+
+import (
+	"log/slog"
+	"net/netip"
+	"os/signal"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/urfave/cli/v2"
+
+	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/proxy/gateway"
+	"matriarch/internal/util/errlist"
+)
+
+func gatewayCommand(f *cmdutil.Factory) *cli.Command {
+	return &cli.Command{
+		Name: "gateway", Usage: "offer the cluster on localhost, on an application's host", ArgsUsage: "HOST...",
+		Description: "The gateway forwards connections to the proxy of a node that can serve them, and closes the " +
+			"sessions of a lost node within seconds. Any driver then needs only localhost, and no timeouts. " +
+			"Name every node of one site that has a proxy. The gateway needs no root, configuration file or secret.\n" +
+			"Example:\n   matriarch gateway db1 db2 db3\n" +
+			"   matriarch gateway --port 5432:6433 --port 6435 db1 db2 db3",
+		Flags: []cli.Flag{
+			&cli.StringSliceFlag{
+				Name: "port", Value: cli.NewStringSlice("6433"),
+				Usage: "offer the proxies' port `[LOCAL:]PORT`; repeat it for the standbys' or the workers' port",
+			},
+			&cli.StringSliceFlag{
+				Name: "listen", Usage: "listen on this IP `ADDRESS`; may be repeated", DefaultText: "127.0.0.1 and ::1",
+			},
+			cmdutil.StringFlag("web-port", "also offer the web page of one node, on `[LOCAL:]PORT`"),
+		},
+		Before: cmdutil.RefuseContext,
+		Action: func(c *cli.Context) error {
+			cfg, err := parseGatewayConfig(c)
+			if err != nil {
+				return err
+			}
+			cfg.Log = slog.New(slog.NewTextHandler(f.Err, nil))
+			ctx, stop := signal.NotifyContext(c.Context, syscall.SIGTERM, syscall.SIGINT)
+			defer stop()
+			return gateway.Run(ctx, cfg)
+		},
+	}
+}
+
+// hostNamePattern requires a letter in the last label, so that a mistyped IP address is no name.
+var hostNamePattern = regexp.MustCompile(`^(\w[\w-]*\.)*[\w-]*[a-zA-Z][\w-]*\.?$`)
+
+func parseGatewayConfig(c *cli.Context) (gateway.Config, error) {
+	cfg := gateway.Config{Hosts: c.Args().Slice(), Listen: c.StringSlice("listen")}
+	var errs []error
+	if len(cfg.Hosts) == 0 {
+		errs = append(errs, cmdutil.Usagef("missing HOST: name the cluster's nodes, as in db1 db2 db3"))
+	}
+	for _, host := range cfg.Hosts {
+		if _, err := netip.ParseAddr(host); err != nil && !hostNamePattern.MatchString(host) {
+			errs = append(errs, cmdutil.Usagef("invalid host %q: give each name or IP address as an argument of its "+
+				"own, and the port with --port", host))
+		}
+	}
+	for _, address := range cfg.Listen {
+		if _, err := netip.ParseAddr(address); err != nil {
+			errs = append(errs, cmdutil.Usagef("invalid value %q for --listen: use an IP address", address))
+		}
+	}
+	addPort := func(flag, text string) {
+		port, isValid := parseGatewayPort(text)
+		if !isValid {
+			errs = append(errs, cmdutil.Usagef("invalid value %q for --%s: use PORT or LOCAL:PORT, "+
+				"with numbers from 1 to 65535", text, flag))
+		} else if slices.ContainsFunc(cfg.Ports, func(other gateway.Port) bool { return other.Local == port.Local }) {
+			errs = append(errs, cmdutil.Usagef("local port %d is given twice", port.Local))
+		}
+		port.IsWebPage = flag == "web-port"
+		cfg.Ports = append(cfg.Ports, port)
+	}
+	for _, text := range c.StringSlice("port") {
+		addPort("port", text)
+	}
+	if c.IsSet("web-port") {
+		addPort("web-port", c.String("web-port"))
+	}
+	return cfg, errlist.Join(errs...)
+}
+
+// parseGatewayPort parses PORT or LOCAL:PORT.
+func parseGatewayPort(text string) (_ gateway.Port, isValid bool) {
+	localText, remoteText, hasBoth := strings.Cut(text, ":")
+	if !hasBoth {
+		remoteText = localText
+	}
+	local, localErr := strconv.ParseUint(localText, 10, 16)
+	remote, remoteErr := strconv.ParseUint(remoteText, 10, 16)
+	isValid = localErr == nil && remoteErr == nil && local > 0 && remote > 0
+	return gateway.Port{Local: uint16(local), Remote: uint16(remote)}, isValid
+}

@@ -1,0 +1,185 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/proxy"
+)
+
+const (
+	// probeInterval is the time between two probes of a node. Each probe is a new connection, so that the end of a
+	// network pause shows at once, and not after TCP's backoff.
+	probeInterval = 250 * time.Millisecond
+	probeTimeout  = 5 * time.Second
+
+	// slowAnswer is the time without an answer after which a node gets no new connections.
+	slowAnswer = time.Second
+	// A host is lost after silentHostMargin more than the tolerated silence, and a proxy after hungProxyMargin more.
+	silentHostMargin, hungProxyMargin = time.Second, 6 * time.Second
+	// defaultToleratedSilence applies until a node has reported the cluster's setting.
+	defaultToleratedSilence = 2 * time.Second
+	// failoverGrace lets a node answer one more probe after another node has reported a failover.
+	failoverGrace = 2 * probeInterval
+)
+
+// problem says why a node gets no new connections. It is empty if there is none.
+type problem string
+
+const (
+	hostIsSilent   problem = "its host does not answer"
+	proxyIsSilent  problem = "its proxy does not answer"
+	portIsClosed   problem = "its port refuses connections"
+	hasNoStatus    problem = "its port is full, or is not a proxy of Matriarch 0.3.0 or later without proxy_protocol"
+	cannotServe    problem = "its proxy has no server at the moment, or is stopping"
+	isOutdated     problem = "it does not know the newest primary"
+	isNotResolved  problem = "its name no longer has this address"
+	hasLocalFailed problem = "this host could not open a connection"
+)
+
+// node is what the gateway knows about one port at one IP address. The router's lock guards all but the atomic fields.
+type node struct {
+	host, address string // the name as it was given, and ip:port
+	isListed      bool   // The name still has this address.
+
+	status  proxy.PortStatus // of the last probe
+	failure problem          // of the last probe
+	// epoch and toleratedSilence are the last values that the node has reported.
+	epoch            fsm.Epoch
+	toleratedSilence time.Duration
+
+	// These durations grow by one probeInterval at a time, and only while another node answers. A stall of the gateway
+	// or of its own network therefore counts against no node.
+	hostSilence, proxySilence, sinceMissedFailover time.Duration
+	hasAnswered                                    bool // A status has arrived since the last interval.
+
+	sessions     atomic.Pointer[sessionSet]
+	received     atomic.Uint64 // bytes that the sessions have received from the node
+	lastReceived uint64
+}
+
+// sessionSet is the sessions of a node that the gateway closes together.
+type sessionSet struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	count  atomic.Int64
+}
+
+func newNode(ctx context.Context, host, address string) *node {
+	n := &node{host: host, address: address, failure: hostIsSilent, toleratedSilence: defaultToleratedSilence}
+	n.closeSessions(ctx)
+	return n
+}
+
+// closeSessions closes the node's sessions, and returns their number. Later sessions last until ctx ends.
+func (n *node) closeSessions(ctx context.Context) int64 {
+	next := new(sessionSet)
+	next.ctx, next.cancel = context.WithCancel(ctx)
+	former := n.sessions.Swap(next)
+	if former == nil {
+		return 0
+	}
+	defer former.cancel()
+	return former.count.Load()
+}
+
+// recordAnswer records the outcome of a probe that has not timed out.
+func (n *node) recordAnswer(status proxy.PortStatus, failure problem) {
+	n.status, n.failure = status, failure
+	n.epoch = cmp.Or(status.Epoch, n.epoch)
+	n.toleratedSilence = cmp.Or(status.ToleratedSilence, n.toleratedSilence)
+	n.hostSilence, n.proxySilence = 0, 0
+	n.hasAnswered = n.hasAnswered || failure == ""
+}
+
+// addInterval accounts for a probeInterval in which some node has answered. The argument is the status with the newest
+// epoch.
+func (n *node) addInterval(newest proxy.PortStatus) {
+	n.hostSilence += probeInterval
+	n.proxySilence += probeInterval
+	if received := n.received.Load(); received != n.lastReceived { // A firewall may drop only new connections.
+		n.lastReceived = received
+		n.hostSilence, n.proxySilence = 0, 0
+	}
+	n.sinceMissedFailover += probeInterval
+	if !newest.IsAfterFailover || !n.epoch.Less(newest.Epoch) {
+		n.sinceMissedFailover = 0
+	}
+}
+
+// findLoss returns the reason why the node's sessions cannot continue, if there is one.
+func (n *node) findLoss() problem {
+	switch {
+	case n.hostSilence > n.toleratedSilence+silentHostMargin:
+		return hostIsSilent
+	case n.proxySilence > n.toleratedSilence+hungProxyMargin:
+		return proxyIsSilent
+	case n.sinceMissedFailover >= failoverGrace:
+		return isOutdated
+	}
+	return ""
+}
+
+// findProblem returns the reason why the node gets no new connections, if there is one.
+func (n *node) findProblem(newest fsm.Epoch) problem {
+	switch {
+	case !n.isListed:
+		return isNotResolved
+	case n.hostSilence > slowAnswer:
+		return hostIsSilent
+	case n.proxySilence > slowAnswer:
+		return proxyIsSilent
+	case n.failure != "":
+		return n.failure
+	case !n.status.CanServe:
+		return cannotServe
+	case n.status.Epoch.Less(newest):
+		return isOutdated
+	}
+	return ""
+}
+
+// probe asks a node for its status, and records what it learns.
+func (r *router) probe(ctx context.Context, n *node) {
+	deadline := time.Now().Add(probeTimeout)
+	conn, err := (&net.Dialer{Deadline: deadline, KeepAlive: -1}).DialContext(ctx, "tcp", n.address)
+	if err != nil {
+		if failure := classifyDialError(err); failure != hostIsSilent {
+			r.update(ctx, func() { n.recordAnswer(proxy.PortStatus{}, failure) })
+		}
+		return
+	}
+	defer conn.Close()
+	_ = conn.(*net.TCPConn).SetLinger(0) // The probes must not fill a firewall's table with closed connections.
+	_ = conn.SetDeadline(deadline)
+	status := proxy.PortStatus{CanServe: true}
+	if !r.port.IsWebPage {
+		r.update(ctx, func() { n.hostSilence = 0 })
+		status, err = proxy.RequestStatus(conn)
+	}
+	if err == nil {
+		r.update(ctx, func() { n.recordAnswer(status, "") })
+	} else if !errors.Is(err, os.ErrDeadlineExceeded) {
+		r.update(ctx, func() { n.recordAnswer(proxy.PortStatus{}, hasNoStatus) })
+	}
+}
+
+// classifyDialError separates silence from a refusal, which shows that the host is alive, and from a shortage on this
+// host, which shows nothing about the node.
+func classifyDialError(err error) problem {
+	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
+	case syscall.ECONNREFUSED, syscall.ECONNRESET:
+		return portIsClosed
+	case syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM:
+		return hasLocalFailed
+	default:
+		return hostIsSilent
+	}
+}

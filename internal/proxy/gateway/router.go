@@ -1,0 +1,168 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"matriarch/internal/proxy"
+	"matriarch/internal/util/poll"
+)
+
+// router chooses the node for the new connections to one port, and closes the sessions of lost nodes.
+type router struct {
+	port Port
+	log  *slog.Logger
+
+	mu     sync.Mutex
+	nodes  []*node
+	choice choice
+	// loggedProblems is the last logged reason why no node can serve.
+	loggedProblems string
+}
+
+// choice is the node that gets the new connections.
+type choice struct {
+	node     *node           // nil if no node can serve
+	validity context.Context // ends when the choice changes
+	revoke   context.CancelFunc
+}
+
+func newRouter(ctx context.Context, port Port, log *slog.Logger) *router {
+	r := &router{port: port, log: log.With("port", port.Remote)}
+	r.choice.validity, r.choice.revoke = context.WithCancel(ctx)
+	return r
+}
+
+func (r *router) currentChoice() choice {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.choice
+}
+
+// run probes the nodes until ctx ends.
+func (r *router) run(ctx context.Context) {
+	for poll.Tick(ctx, probeInterval) {
+		r.update(ctx, func() {
+			r.closeLostSessions(ctx)
+			r.logProblems()
+			r.nodes = slices.DeleteFunc(r.nodes, func(n *node) bool {
+				return !n.isListed && n != r.choice.node && n.sessions.Load().count.Load() == 0
+			})
+			for _, n := range r.nodes {
+				go r.probe(ctx, n)
+			}
+		})
+	}
+}
+
+// setAddresses records the current IP addresses of a host. A former address keeps its sessions.
+func (r *router) setAddresses(ctx context.Context, host string, ips []string) {
+	r.update(ctx, func() {
+		for _, n := range r.nodes {
+			n.isListed = n.isListed && n.host != host
+		}
+		for _, ip := range ips {
+			address := net.JoinHostPort(ip, strconv.Itoa(int(r.port.Remote)))
+			i := slices.IndexFunc(r.nodes, func(n *node) bool { return n.host == host && n.address == address })
+			if i < 0 {
+				i = len(r.nodes)
+				r.nodes = append(r.nodes, newNode(ctx, host, address))
+				go r.probe(ctx, r.nodes[i])
+			}
+			r.nodes[i].isListed = true
+		}
+	})
+}
+
+// update changes the nodes under the lock, and then chooses a node again.
+func (r *router) update(ctx context.Context, change func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	change()
+	former, next := r.choice.node, r.chooseNode()
+	if next == former {
+		return
+	}
+	r.choice.revoke()
+	r.choice.node = next
+	r.choice.validity, r.choice.revoke = context.WithCancel(ctx)
+	if next == nil {
+		return
+	}
+	r.loggedProblems = ""
+	log := r.log.With("node", next.host, "address", next.address)
+	if former == nil {
+		log.Info("new connections go to a node")
+	} else if p := former.findProblem(r.findNewest().Epoch); p != "" {
+		log.Info("new connections go to another node", "reason", fmt.Sprintf("%s: %s", former.host, p))
+	} else {
+		log.Info("new connections go to another node", "reason", "it is the primary's host")
+	}
+}
+
+// chooseNode prefers the primary's host, whose loss interrupts the clients anyway, and then the current node. It returns
+// nil if no node can serve.
+func (r *router) chooseNode() (best *node) {
+	newest := r.findNewest().Epoch
+	for _, n := range r.nodes {
+		switch {
+		case n.findProblem(newest) != "":
+		case n.status.IsPrimaryHost && (best == nil || !best.status.IsPrimaryHost):
+			best = n
+		case best == nil, n == r.choice.node && n.status.IsPrimaryHost == best.status.IsPrimaryHost:
+			best = n
+		}
+	}
+	return best
+}
+
+// findNewest returns the status with the newest epoch among the nodes that answer.
+func (r *router) findNewest() (newest proxy.PortStatus) {
+	for _, n := range r.nodes {
+		if n.isListed && n.proxySilence <= slowAnswer && newest.Epoch.Less(n.status.Epoch) {
+			newest = n.status
+		}
+	}
+	return newest
+}
+
+// closeLostSessions ends a probeInterval, and closes the sessions of the nodes that are lost now.
+func (r *router) closeLostSessions(ctx context.Context) {
+	if !slices.ContainsFunc(r.nodes, func(n *node) bool { return n.hasAnswered }) {
+		return
+	}
+	newest := r.findNewest()
+	for _, n := range r.nodes {
+		n.hasAnswered = false
+		n.addInterval(newest)
+		loss := n.findLoss()
+		if loss == "" {
+			continue
+		}
+		if count := n.closeSessions(ctx); count > 0 {
+			r.log.Warn("closed the sessions of a node", "node", n.host, "sessions", count, "reason", loss)
+		}
+	}
+}
+
+// logProblems logs why no node can serve, whenever the reasons change.
+func (r *router) logProblems() {
+	if r.choice.node != nil {
+		return
+	}
+	var all []string
+	newest := r.findNewest().Epoch
+	for _, n := range r.nodes {
+		all = append(all, fmt.Sprintf("%s: %s", n.host, n.findProblem(newest)))
+	}
+	if text := strings.Join(all, "; "); text != r.loggedProblems {
+		r.loggedProblems = text
+		r.log.Warn("no node can serve, so new connections wait", "reason", text)
+	}
+}

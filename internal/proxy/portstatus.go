@@ -1,0 +1,47 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"io"
+	"time"
+
+	"matriarch/fsm"
+)
+
+// PortStatus is what a port of the proxy tells a gateway, which needs no login for that (decision 131). Gateways are
+// upgraded separately from the nodes, so fields may be added but must not change.
+type PortStatus struct {
+	CanServe bool `json:"can_serve"` // The port has a server for new sessions, and its node is not stopping.
+	// ToleratedSilence is the cluster's setting tolerated_silence.
+	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
+
+	// Only the port for the primary sets the following fields, and only while it knows a primary.
+	Epoch           fsm.Epoch `json:"epoch,omitzero"`
+	IsPrimaryHost   bool      `json:"is_primary_host,omitempty"`
+	IsAfterFailover bool      `json:"is_after_failover,omitempty"` // No session has survived from an earlier epoch.
+}
+
+// RequestStatus asks the port at the other end of a new connection for its status.
+func RequestStatus(conn io.ReadWriter) (status PortStatus, err error) {
+	const maxStatusLen = 4 << 10
+	request := binary.BigEndian.AppendUint32(nil, packetHeaderLen)
+	if _, err := conn.Write(binary.BigEndian.AppendUint32(request, codeStatus)); err != nil {
+		return status, err
+	}
+	err = json.NewDecoder(io.LimitReader(conn, maxStatusLen)).Decode(&status)
+	return status, err
+}
+
+func (l *listener) readStatus() PortStatus {
+	status := PortStatus{ToleratedSilence: l.source.ToleratedSilence()}
+	for _, t := range l.balancer.listTargets() {
+		status.CanServe = status.CanServe || !t.Draining && l.stopping.Err() == nil
+		if l.Kind == Primary {
+			status.Epoch = t.Epoch
+			status.IsPrimaryHost = t.IsLocal
+			status.IsAfterFailover = t.PromotedBy == "" && t.Operation == ""
+		}
+	}
+	return status
+}
