@@ -15,7 +15,8 @@ description: |
 license: ${LICENSE}
 mtime: ${MTIME}
 umask: 0o022
-# PostgreSQL is suggested, not recommended: its package would create and start a server on the port that Matriarch uses.
+# PostgreSQL is suggested, not recommended: its package would create and start a server on the port that Matriarch uses,
+# and an application's host needs none.
 suggests: [postgresql]
 
 scripts:
@@ -27,6 +28,12 @@ contents:
   - { src: "${STAGE}/matriarch", dst: /usr/bin/matriarch, file_info: { mode: 0755 } }
   - { src: "${STAGE}/matriarch.service", dst: /usr/lib/systemd/system/matriarch.service, packager: rpm }
   - { src: "${STAGE}/matriarch.service", dst: /lib/systemd/system/matriarch.service, packager: deb }
+  - src: deploy/systemd/matriarch-gateway.service
+    dst: /usr/lib/systemd/system/matriarch-gateway.service
+    packager: rpm
+  - src: deploy/systemd/matriarch-gateway.service
+    dst: /lib/systemd/system/matriarch-gateway.service
+    packager: deb
   - { src: deploy/packages/sysusers-deb.conf, dst: /usr/lib/sysusers.d/matriarch.conf, packager: deb }
   - { src: deploy/packages/sysusers-rpm.conf, dst: /usr/lib/sysusers.d/matriarch.conf, packager: rpm }
   - src: deploy/packages/matriarch.yml

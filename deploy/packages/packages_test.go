@@ -108,16 +108,20 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 	tr.mustRun("id postgres; stat -c %a /etc/matriarch/matriarch.yml", "postgres", "600")
 	tr.mustRun("bash -n /usr/share/bash-completion/completions/matriarch")
 	tr.mustRun("grep ExecStart= /lib/systemd/system/matriarch.service", "/usr/bin/matriarch run")
+	tr.mustRun("systemd-analyze verify --man=no matriarch-gateway.service")
+	// An application's host must not get PostgreSQL with the package.
+	tr.mustRun(`test -z "$(dpkg-deb --field /tmp/m.deb Pre-Depends Depends Recommends)"`)
 
-	// Simulate a bootstrapped node: it has a configuration file and a data directory, and its service is active.
+	// Simulate a bootstrapped node: it has a configuration file and a data directory, and its services are active.
 	tr.mustRun("echo 'listen: 10.0.0.1:7400' >/etc/matriarch/matriarch.yml; mkdir -p /var/lib/matriarch/pgdata; " +
 		"echo 15 >/var/lib/matriarch/pgdata/PG_VERSION; touch /tmp/active")
 	tr.mustRun("dpkg -i /tmp/m.deb; cat /etc/matriarch/matriarch.yml", "keeps using the old version",
-		"listen: 10.0.0.1:7400")
+		"The gateway keeps the old version", "listen: 10.0.0.1:7400")
 	out, err := tr.run("dpkg -r matriarch")
 	require.Error(t, err, "removing the package of a running node was not refused")
 	require.Contains(t, out, "this node is running")
 	tr.mustRun("matriarch version")
+	tr.mustRun("! grep -v -e ^daemon-reload -e ^is-active /tmp/asked") // Nothing has touched a service yet.
 
 	tr.mustRun("rm /tmp/active; dpkg -r matriarch", "/var/lib/matriarch was not removed")
 	tr.mustRun("! command -v matriarch; cat /etc/matriarch/matriarch.yml /var/lib/matriarch/pgdata/PG_VERSION",
@@ -128,6 +132,7 @@ func TestDebInstalledAndRemoved(t *testing.T) {
 	require.NotContains(t, out, "start")
 	require.NotContains(t, out, "stop")
 	require.Contains(t, out, "daemon-reload")
+	require.Contains(t, out, "disable --now matriarch-gateway\n")
 }
 
 func TestRPMMatchesDeb(t *testing.T) {
@@ -147,6 +152,9 @@ func TestRPMMatchesDeb(t *testing.T) {
 	}
 	if got := list("rpm -qcp '" + rpm + "'"); got != "/etc/matriarch/matriarch.yml\n" {
 		t.Errorf("configuration files: %s", got)
+	}
+	if got := list("rpm -qp --requires --recommends '" + rpm + "'"); strings.Contains(got, "postgres") {
+		t.Errorf("the .rpm pulls in PostgreSQL: %s", got)
 	}
 	scripts := list("rpm -qp --scripts '" + rpm + "'")
 	for _, want := range []string{"postinstall scriptlet", "preuninstall scriptlet", "postuninstall scriptlet"} {
@@ -168,13 +176,17 @@ func TestConfigurationNeverChanges(t *testing.T) {
 	}
 }
 
-// TestScriptsDoNotStartStopOrDelete checks that no maintainer script starts, stops or deletes anything.
+// TestScriptsDoNotStartStopOrDelete checks that no maintainer script starts, stops or deletes anything, except that
+// a removal stops the gateway.
 func TestScriptsDoNotStartStopOrDelete(t *testing.T) {
 	for _, name := range []string{"postinst.sh", "prerm.sh", "postrm.sh"} {
 		data, err := os.ReadFile(name)
 		require.NoError(t, err)
 		for line := range strings.Lines(string(data)) {
 			line = strings.TrimSpace(line)
+			if name == "prerm.sh" && line == "systemctl disable --now matriarch-gateway || :" {
+				continue
+			}
 			for _, word := range []string{
 				"rm ", "kill", "systemctl start", "systemctl stop", "systemctl restart", "systemctl disable",
 				"systemctl mask", "deluser", "userdel",

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Runs after the files are installed. It starts and stops nothing, because this host may run a primary.
+# Runs after the files are installed. It starts and stops nothing, because this host may run a primary, or
+# a gateway with open sessions.
 set -e
 
 upgrade=
@@ -24,7 +25,12 @@ fi
 if [ -n "$upgrade" ]; then
   echo "matriarch: a running node keeps using the old version until you run 'systemctl restart matriarch'."
   echo "PostgreSQL stays up during that restart."
+  if [ -d /run/systemd/system ] && systemctl is-active --quiet matriarch-gateway; then
+    echo "The gateway keeps the old version until 'systemctl restart matriarch-gateway', which ends its sessions."
+  fi
 else
-  echo "matriarch: to set up this host, run 'matriarch doctor', then 'matriarch bootstrap' or 'matriarch join',"
+  echo "matriarch: to set up a node, run 'matriarch doctor', then 'matriarch bootstrap' or 'matriarch join',"
   echo "then 'systemctl enable --now matriarch'."
+  echo "On an application's host, write GATEWAY_ARGS=\"HOST...\" to /etc/default/matriarch-gateway instead,"
+  echo "then run 'systemctl enable --now matriarch-gateway'."
 fi
