@@ -1,11 +1,14 @@
 ---
-# Three coordinator nodes and two worker groups of two nodes each. Each inventory name must be the machine's host name;
-# every playbook checks this.
-matriarch:
+# Three coordinator nodes and two worker groups of two nodes each, and two application hosts. Each inventory name must
+# be the machine's host name; every playbook checks this.
+all:
   vars:
     ansible_user: admin
     ansible_become: true
     matriarch_binary: /root/matriarch # on the Ansible control node
+
+matriarch:
+  vars:
     matriarch_postgresql_version: 17
     matriarch_citus_version: "14.0"
   children:
@@ -42,3 +45,11 @@ matriarch:
         work2-2:
           ansible_host: 10.0.0.32
           matriarch_zone: rack-c
+
+# These hosts get only a gateway. Their applications connect to localhost:6433.
+matriarch_gateways:
+  hosts:
+    app-1:
+      ansible_host: 10.0.1.11
+    app-2:
+      ansible_host: 10.0.1.12

@@ -1,5 +1,5 @@
 ---
-# Sets up every host of the inventory as a node of one cluster. The playbook is idempotent.
+# Sets up the hosts of the group matriarch as nodes of one cluster, and then the gateways. The playbook is idempotent.
 - name: Set up the hosts as nodes of one cluster
   hosts: matriarch
   become: true
@@ -32,3 +32,6 @@
         - inventory_hostname == (ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server')
           | map(attribute='inventory_hostname') | first | default(''))
         - matriarch_member or not ansible_check_mode
+
+- name: Set up the application hosts
+  ansible.builtin.import_playbook: gateways.yml

@@ -1,7 +1,7 @@
 ---
 # Stops the cluster and removes Matriarch from the hosts. Data directories, configuration files and secrets are kept.
 - name: Ask for confirmation
-  hosts: matriarch
+  hosts: matriarch:matriarch_gateways
   become: true
   any_errors_fatal: true
   vars_prompt:
@@ -22,7 +22,7 @@
         tasks_from: check
 
 - name: Remove Matriarch
-  hosts: matriarch
+  hosts: matriarch:matriarch_gateways
   become: true
   gather_facts: false
   tasks:

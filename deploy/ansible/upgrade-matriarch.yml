@@ -42,3 +42,20 @@
   serial: 1
   any_errors_fatal: true
   tasks: *upgrade
+
+# A restart would end a gateway's sessions, so it runs the old version until the operator restarts it.
+- name: Install the new version on the application hosts
+  hosts: matriarch_gateways:!matriarch
+  become: true
+  tasks:
+    - name: Check the host
+      ansible.builtin.include_role:
+        name: matriarch
+        tasks_from: check
+
+    - name: Install the new version
+      ansible.builtin.include_role:
+        name: matriarch
+        tasks_from: program
+      vars:
+        matriarch_replace: true

@@ -38,7 +38,7 @@ const (
     matriarch_postgresql_source: installed
     matriarch_config:
       postgresql:
-        hba: ["host all all 10.77.0.254/32 scram-sha-256"]
+        hba: ["host all all 10.77.0.254/32 scram-sha-256", "host app rollout all scram-sha-256"]
 `
 	inventoryHost = `    %s:
       ansible_host: %s
@@ -66,6 +66,9 @@ func (b *testbed) inventory(name string, hosts []*host, extra ...string) (string
 			citus = "installed"
 		}
 		fmt.Fprintf(&t, inventoryHost, h.name, h.ip(), h.group, h.n%3, major, citus, h.arbiter)
+	}
+	if hosts[0].gateway {
+		fmt.Fprintf(&t, inventoryGateway, hosts[0].name)
 	}
 	path := filepath.Join(b.dir, name+".yml")
 	return path, os.WriteFile(path, []byte(t.String()), 0o600)

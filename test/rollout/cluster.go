@@ -155,6 +155,7 @@ func (s *session) uninstall(ctx context.Context) (string, error) {
 	}
 	if err := inParallel(s.nodes, func(h *host) error {
 		_, err := h.ssh(ctx, noProcessesScript+" && test ! -e /usr/bin/matriarch"+
+			" && ! systemctl is-active -q matriarch-gateway"+
 			" && test -f /var/lib/matriarch/pgdata/PG_VERSION && test -f /etc/matriarch/matriarch.yml")
 		return err
 	}); err != nil {

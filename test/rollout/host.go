@@ -19,6 +19,7 @@ type host struct {
 	suite   string
 	group   int
 	arbiter bool
+	gateway bool
 	ended   chan struct{} // closed when the container has exited
 }
 

@@ -28,8 +28,9 @@ type session struct {
 }
 
 // noProcessesScript fails if a Matriarch or PostgreSQL process is running on the host, and lists such processes. It
-// ignores a process that has exited, but that systemd has not reaped yet.
-const noProcessesScript = `{ pgrep --list-full --exact --runstates R,S,D,T 'postgres|matriarch' >&2; test $? = 1; }`
+// ignores the gateway, and a process that has exited, but that systemd has not reaped yet.
+const noProcessesScript = `{ pgrep --list-full --exact --runstates R,S,D,T 'postgres|matriarch'` +
+	` | grep -v 'matriarch gateway ' >&2; [[ ${PIPESTATUS[*]} = [01]' 1' ]]; }`
 
 // step is one test step, and one row of the summary table.
 type step struct {
@@ -57,6 +58,7 @@ func (b *testbed) run(ctx context.Context, o options) error {
 		{"check mode again", named, s.checkAgain},
 		{"hardening", full, s.hardening},
 		{"writers", always, s.startWriters},
+		{"gateway", always, s.checkGateway},
 		{"upgrade to no program", full, s.upgradeBroken},
 		{"upgrade-matriarch", always, s.upgrade},
 		{"upgrade again", named, s.upgradeAgain},
@@ -69,6 +71,7 @@ func (b *testbed) run(ctx context.Context, o options) error {
 		{"stop primary", always, s.stopPrimary},
 		{"reboot primary", full, s.reboot},
 		{"power cut primary", always, s.powerCut},
+		{"gateway again", always, s.checkGateway},
 		{"hung agent of a standby", full, s.hungStandby},
 		{"hung agent of a primary", full, s.hungPrimary},
 		{"stop all in any order", full, s.stopAll},
@@ -118,6 +121,7 @@ func (s *session) bootAll(ctx context.Context) (string, error) {
 	for _, n := range names {
 		s.nodes = append(s.nodes, s.addHost(n, "bookworm", groups[n]))
 	}
+	s.nodes[0].gateway = true
 	s.nodes[2].arbiter = s.o.arbiter
 	if err := inParallel(s.nodes, (*host).provision); err != nil {
 		return "", err
@@ -297,6 +301,7 @@ func (s *session) upgrade(ctx context.Context) (string, error) {
 			err = errors.Join(err, fmt.Errorf("%s runs %s", m.Name, m.Version))
 		}
 	}
+	err = errors.Join(err, s.checkGatewayNotRestarted(ctx))
 	if failed > 0 {
 		err = errors.Join(err, errors.New(summary))
 	}

@@ -25,6 +25,7 @@ matriarch_proxy_port: ""
 matriarch_binary: "{{ playbook_dir }}/../../bin/matriarch"
 matriarch_package: ""
 matriarch_unit: "{{ playbook_dir }}/../systemd/matriarch.service"
+matriarch_gateway_unit: "{{ matriarch_unit | dirname }}/matriarch-gateway.service"
 
 # The sources of the PostgreSQL and Citus packages. With "installed", the role installs nothing.
 #   matriarch_postgresql_source: pgdg (the PostgreSQL project's repository), distribution, or installed
@@ -81,6 +82,15 @@ matriarch_sysctl:
   vm.swappiness: "1"
 # The content of a systemd drop-in file, such as resource limits. For example: "[Service]\nMemoryMax=64G".
 matriarch_unit_drop_in: ""
+
+# These apply only to the hosts of the group matriarch_gateways. The first is the active site, which is at first the
+# site of the first coordinator. Set it after a site switchover or failover.
+matriarch_gateway_site: "{{ matriarch_proxies | map(attribute='site') | first | default('main') }}"
+# The names or addresses of that site's nodes that have a proxy. With Citus, these are the coordinator's nodes.
+matriarch_gateway_nodes: "{{ matriarch_gateway_proxies | map(attribute='address') | list }}"
+# The ports of their proxies, as PORT or "LOCAL:PORT". A host that is also a node needs other local ports, such as
+# ["7433:6433"]. The default includes the workers' and the standbys' ports if matriarch_config enables them.
+matriarch_gateway_ports: "{{ matriarch_gateway_proxies | map(attribute='ports') | flatten | unique }}"
 
 # How long to wait for a node to become healthy, in seconds.
 matriarch_wait: 300

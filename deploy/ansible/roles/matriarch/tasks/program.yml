@@ -66,6 +66,16 @@
     - matriarch_package | length == 0
     - not matriarch_program.stat.exists or matriarch_replace | default(false)
 
+- name: Install the gateway's systemd unit
+  ansible.builtin.copy:
+    src: "{{ matriarch_gateway_unit }}"
+    dest: /etc/systemd/system/matriarch-gateway.service
+    owner: root
+    group: root
+    mode: "0644"
+  register: matriarch_gateway_unit_file
+  when: matriarch_package | length == 0 and 'matriarch_gateways' in group_names
+
 - name: Create the unit's drop-in directory
   ansible.builtin.file:
     path: /etc/systemd/system/matriarch.service.d
@@ -88,4 +98,5 @@
 - name: Reload systemd
   ansible.builtin.systemd:
     daemon_reload: true
-  when: (matriarch_unit_file is changed or matriarch_unit_drop_in_file is changed) and not ansible_check_mode
+  when: (matriarch_unit_file is changed or matriarch_gateway_unit_file is changed
+    or matriarch_unit_drop_in_file is changed) and not ansible_check_mode

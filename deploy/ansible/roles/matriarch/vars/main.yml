@@ -43,3 +43,7 @@ matriarch_takeover_candidates: "{{ (matriarch_database_hosts | map('extract', ho
   | map(attribute='inventory_hostname') | list) }}"
 matriarch_database_hosts: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('matriarch_server')
   | map(attribute='inventory_hostname') | list }}"
+
+# The address, the site and the ports of each proxy that a gateway could use.
+matriarch_proxies: "{{ lookup('ansible.builtin.template', 'proxies.yml.j2') | from_yaml or [] }}"
+matriarch_gateway_proxies: "{{ matriarch_proxies | selectattr('site', 'eq', matriarch_gateway_site) | list }}"
