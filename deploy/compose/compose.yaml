@@ -49,7 +49,7 @@ services:
   # The gateway keeps the host's ports open whichever node fails. It has no state and no secrets.
   gateway:
     <<: *container
-    command: [container, gateway, coord-1, coord-2, coord-3]
+    command: gateway --listen 0.0.0.0 --port 6432 --port 6433 --port 6434 --web-port 8008 coord-1 coord-2 coord-3
     restart: unless-stopped
     healthcheck: {disable: true}
     ports:

@@ -1,8 +1,13 @@
 package containers
 
 import (
+	"encoding/base64"
+	"net/url"
+	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 const chart = "deploy/helm/matriarch"
@@ -44,5 +49,26 @@ func TestChart(t *testing.T) {
 		"backup.enabled=true,backup.configSecret=s,restore.from=shop": "set backup.name to a new name",
 	} {
 		expectRefusal(t, want, render(values)...)
+	}
+}
+
+func TestChartURIs(t *testing.T) {
+	requirePlatform(t, "compose")
+	manifests := runCommand(t, "helm", "template", "shop", chart, "--set",
+		"existingSecret=s,database=my shop,coordinator.replicas=2")
+	const domain = ".shop-nodes.default.svc.cluster.local"
+	for key, want := range map[string]string{
+		"gateway-uri": "postgresql://app@localhost:6432/my%20shop?sslmode=require",
+		"uri": "postgresql://app@shop-primary.default,shop-coord-0" + domain + ",shop-coord-1" + domain +
+			"/my%20shop?port=6432&sslmode=require&connect_timeout=4" +
+			"&keepalives_idle=1&keepalives_interval=1&keepalives_count=4&tcp_user_timeout=5000",
+	} {
+		match := regexp.MustCompile(` ` + key + `: "(.*)"`).FindStringSubmatch(manifests)
+		require.NotNil(t, match, key)
+		uri, err := base64.StdEncoding.DecodeString(match[1])
+		require.NoError(t, err, key)
+		require.Equal(t, want, string(uri))
+		_, err = url.Parse(string(uri))
+		require.NoError(t, err, key)
 	}
 }

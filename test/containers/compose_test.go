@@ -50,6 +50,7 @@ func TestCompose(t *testing.T) {
 		r, err := http.Get("http://127.0.0.1:8008/ui/")
 		require.NoError(t, err, "the web page")
 		require.Equal(t, http.StatusOK, r.StatusCode, "the web page")
+		awaitOutput(t, "new connections go to a node", c.logsCommand("gateway")...)
 		awaitOutput(t, "database system is ready", "podman", "logs", containerName("coord-1"))
 		runCommand(t, "podman", "healthcheck", "run", containerName("coord-2"))
 		status := runCommand(t, c.command("coord-1", "cat", "/proc/1/status")...)

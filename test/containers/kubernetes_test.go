@@ -31,6 +31,36 @@ metadata: {name: backup}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 `
 
+// sidecarPod is an application with the sidecar of docs/guide/containers.md. It verifies the server, and exits.
+const sidecarPod = `
+apiVersion: v1
+kind: Pod
+metadata: {name: application}
+spec:
+  restartPolicy: OnFailure
+  initContainers:
+    - name: gateway
+      image: ` + image + `
+      args: [gateway, --port, "6432", shop-proxies]
+      restartPolicy: Always
+      securityContext: &restricted
+        runAsNonRoot: true
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: {drop: [ALL]}
+        seccompProfile: {type: RuntimeDefault}
+  containers:
+    - name: app
+      image: ` + image + `
+      command: [psql, -c, SELECT count(*) FROM numbers, "$(DATABASE_URL)&sslmode=verify-full&sslrootcert=/ca/ca.crt"]
+      env:
+        - {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: shop-connection, key: gateway-uri}}}
+        - {name: PGPASSWORD, valueFrom: {secretKeyRef: {name: shop-secrets, key: app-password}}}
+      securityContext: *restricted
+      volumeMounts: [{name: ca, mountPath: /ca}]
+  volumes: [{name: ca, configMap: {name: shop-ca}}]
+`
+
 // prepareBackups creates a backup repository, and returns the chart's values that use it.
 func prepareBackups(t *testing.T) string {
 	runCommand(t, "sh", "-c", `printf %s "$0" | kubectl apply -f -`, backupObjects)
@@ -136,6 +166,14 @@ func TestKubernetes(t *testing.T) {
 			runCommand(t, c.command(c.nodes[3], "psql", "-c", "SELECT count(*) FROM numbers", uri)...)
 		}
 		expectRefusal(t, "No such file", c.command(c.nodes[0], "ls", "/var/run/secrets/kubernetes.io")...)
+	})
+
+	c.runStep(t, "sidecar", func(t *testing.T) {
+		ca := runCommand(t, c.command(c.nodes[0], "cat", "/var/lib/matriarch/node/pg/tls/ca.crt")...)
+		runCommand(t, kubectl("create", "configmap", "shop-ca", "--from-literal", "ca.crt="+ca+"\n")...)
+		runCommand(t, "sh", "-c", `printf %s "$0" | kubectl apply -f -`, sidecarPod)
+		awaitOutput(t, "Succeeded", kubectl("get", "pod", "application", "-o", "jsonpath={.status.phase}")...)
+		runCommand(t, kubectl("delete", "pod/application", "configmap/shop-ca")...)
 	})
 
 	c.checkSwitchoversKeepSessions(t)

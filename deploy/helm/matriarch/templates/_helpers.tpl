@@ -56,16 +56,25 @@ localhost
 {{- toYaml $declaration }}
 {{- end }}
 
+{{- define "matriarch.databasePath" -}}
+/{{ .Values.database | urlquery | replace "+" "%20" }}
+{{- end }}
+
+{{/* The URI for a pod with the gateway. The URIs have no password, so that they cannot disagree with app-password. */}}
+{{- define "matriarch.gatewayURI" -}}
+postgresql://{{ .Values.appUser }}@localhost:6432{{ include "matriarch.databasePath" . }}?sslmode=require
+{{- end }}
+
 {{/*
-The application's connection URI. It names the coordinators' pods after the Service, because the Service leads to the
-pods of a lost node for up to a minute. It has no password, so that it cannot disagree with app-password.
+The URI for libpq without the gateway. It names the coordinators' pods after the Service, because the Service leads to
+the pods of a lost node for up to a minute. The port is an option, because URL parsers reject host:port,host:port.
 */}}
 {{- define "matriarch.uri" -}}
-postgresql://{{ .Values.appUser }}@{{ .Release.Name }}-primary.{{ .Release.Namespace }}:5432
+postgresql://{{ .Values.appUser }}@{{ .Release.Name }}-primary.{{ .Release.Namespace }}
 {{- range slice (include "matriarch.peers" . | trim | splitList "\n") 0 (int .Values.coordinator.replicas) -}}
-,{{ . }}:6432
+,{{ . }}
 {{- end -}}
-/{{ .Values.database | urlquery | replace "+" "%20" }}?sslmode=require&connect_timeout=2
+{{ include "matriarch.databasePath" . }}?port=6432&sslmode=require&connect_timeout=4
 {{- "&keepalives_idle=1&keepalives_interval=1&keepalives_count=4&tcp_user_timeout=5000" }}
 {{- end }}
 

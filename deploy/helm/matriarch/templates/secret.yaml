@@ -21,3 +21,4 @@ metadata:
   labels: {{- include "matriarch.labels" . | nindent 4 }}
 data:
   uri: {{ include "matriarch.uri" . | b64enc | quote }}
+  gateway-uri: {{ include "matriarch.gatewayURI" . | b64enc | quote }}

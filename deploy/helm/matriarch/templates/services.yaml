@@ -12,6 +12,20 @@ spec:
   selector: {{- include "matriarch.selector" . | nindent 4 }}
   ports: [{name: http, port: 8008, targetPort: http}]
 ---
+# This Service gives gateways the addresses of the coordinator's pods. A gateway checks each pod itself.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-proxies
+  labels: {{- include "matriarch.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "matriarch.selector" . | nindent 4 }}
+    app.kubernetes.io/component: coordinator
+  ports: [{name: primary, port: 6432}, {name: workers, port: 6433}, {name: standbys, port: 6434}]
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,6 +50,10 @@ spec:
   selector:
     {{- include "matriarch.selector" $ | nindent 4 }}
     app.kubernetes.io/component: {{ $component }}
-  ports: [{name: postgresql, port: 5432, targetPort: {{ $port }}}]
+  ports:
+    - {name: postgresql, port: 5432, targetPort: {{ $port }}}
+    {{- if eq $port "primary" }}
+    - {name: primary, port: 6432, targetPort: primary} # The connection URI has one port for this Service and the pods.
+    {{- end }}
 {{- end }}
 {{- end }}
