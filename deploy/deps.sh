@@ -114,6 +114,10 @@ find_missing() {
   has javac || need "a JDK, for the driver tests" default-jdk-headless
   [ -f /usr/share/java/postgresql.jar ] || need "the JDBC driver, for the driver tests" libpostgresql-jdbc-java
   /usr/bin/python3 -c 'import psycopg' 2>/dev/null || need "psycopg 3, for the driver tests" python3-psycopg
+  /usr/bin/python3 -c 'import psycopg_pool' 2>/dev/null ||
+    need "psycopg's pool, for the driver tests" python3-psycopg-pool
+  [ -f /usr/share/java/HikariCP.jar ] || need "HikariCP, for the driver tests" libhikaricp-java libslf4j-java
+  php --ri pdo_pgsql >/dev/null 2>&1 || need "PHP with PDO, for the driver tests" php-cli php-pgsql
   /usr/bin/python3 -c 'import asyncpg' 2>/dev/null || need "asyncpg, for the driver tests" python3-asyncpg
   has node && has npm || need "Node.js and npm, for the driver tests" nodejs npm
   [[ $PG_BIN != /usr/lib/postgresql/* ]] || [ -f "$PG_BIN/../lib/postgis-3.so" ] ||
@@ -256,7 +260,13 @@ fetch_node_postgres() {
   [ ! -d "$dir/node_modules/pg" ] || return 0
   say "downloading node-postgres $version into .cache, for the driver tests"
   timeout 120 npm install --silent --ignore-scripts --prefix "$dir" "pg@$version" ||
-    say "could not get node-postgres; the test of the drivers' recipes will be skipped"
+    say "could not get node-postgres; the test of pools through the gateway will be skipped"
+}
+
+# The test that builds these clients has no network.
+fetch_go_drivers() {
+  go mod download -C test/e2e/testdata/pools ||
+    say "could not get pgxpool and lib/pq; the test of pools through the gateway will be skipped"
 }
 
 # fetch_mkdocs unpacks MkDocs with a Python and libraries of its own, so that it does not depend on what is installed.
@@ -354,4 +364,5 @@ fi
 if [ "$PURPOSE" = full ]; then
   fetch_pgbouncer
   fetch_node_postgres
+  fetch_go_drivers
 fi

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,14 +19,11 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-const nodeModules = "../../.cache/node-postgres/node_modules"
-
-// TestDriverRecipes checks that each client of docs/guide/drivers.md commits again after the silent loss of its host,
-// both with a query in flight and with a query that it sends after the loss.
+// TestDriverRecipes checks that each recipe of docs/guide/drivers.md that does without the gateway commits again after
+// the silent loss of its host, both with a query in flight and with a query that it sends after the loss.
 func TestDriverRecipes(t *testing.T) {
 	full.Only(t)
-	const probe = "type javac node haproxy nft; /usr/bin/python3 -c 'import asyncpg, psycopg2'; " +
-		"ls /usr/share/java/postgresql.jar " + nodeModules
+	const probe = "type haproxy nft; /usr/bin/python3 -c 'import psycopg2'"
 	if out, err := exec.Command("bash", "-ec", probe).CombinedOutput(); err != nil {
 		t.Skipf("needs the drivers that `deploy/deps.sh full` installs: %s", out)
 	}
@@ -37,7 +35,7 @@ func TestDriverRecipes(t *testing.T) {
 	c := startGuideCluster(t)
 	first := c.Nodes[0]
 	first.Exec(cluster.Database, "CREATE TABLE commits (client name)", "GRANT ALL ON commits TO PUBLIC")
-	dir := writeRecipes(t, first)
+	dir := writeRecipes(t)
 	busy, idle := startRecipeClients(c, dir, bouncer)
 	for i := range busy {
 		busy[i].insert(t)
@@ -66,10 +64,7 @@ func TestDriverRecipes(t *testing.T) {
 	t.Log("clients of other hosts:", query[[]string](t, first, "SELECT array_agg(usename::text) FROM pg_stat_activity "+
 		"WHERE usename ~ '_(busy|idle)$' AND client_addr IN ('10.0.0.12', '10.0.0.13')"))
 
-	runShell(t, `ip netns exec h1 nft 'table inet lost {
-		chain in { type filter hook input priority 0; policy drop; }
-		chain out { type filter hook output priority 0; policy drop; }
-	}'`)
+	silenceHost(c, first)
 	lost := time.Now()
 	for _, x := range idle {
 		x.insert(t)
@@ -85,12 +80,15 @@ func TestDriverRecipes(t *testing.T) {
 	}
 }
 
-// startGuideCluster starts three hosts with the addresses of the guide's examples, and with the default lease.
+// startGuideCluster starts three hosts with the addresses of the guide's examples, and with the default lease. The
+// clients' host has fixed ARP entries, because a failed ARP request would tell it that a host is lost.
 func startGuideCluster(t *testing.T) *cluster.Cluster {
 	t.Helper()
 	runShell(t, network{
 		bridgeScript: "ip addr add 10.0.0.254/24 dev br0",
-		hostScript:   formatWithHostNumber("h addr add 10.0.0.1%d/24 dev eth0"),
+		hostScript: formatWithHostNumber(`h addr add 10.0.0.1%[1]d/24 dev eth0
+			h link set eth0 address 02:00:00:00:00:0%[1]d
+			ip neigh replace 10.0.0.1%[1]d lladdr 02:00:00:00:00:0%[1]d dev br0 nud permanent`),
 	}.script())
 	c := cluster.New(t)
 	c.UsesDefaultProxy = true
@@ -103,15 +101,25 @@ func startGuideCluster(t *testing.T) *cluster.Cluster {
 	return c
 }
 
-// writeRecipes builds programs and configuration files from the guide's code blocks, and returns their directory.
-func writeRecipes(t *testing.T, n *cluster.Node) string {
+// silenceHost drops all packets of a node's host.
+func silenceHost(c *cluster.Cluster, n *cluster.Node) {
+	runShell(c.T, "ip netns exec "+findHostName(c, n)+` nft 'table inet lost {
+		chain in { type filter hook input priority 0; policy drop; }
+		chain out { type filter hook output priority 0; policy drop; }
+	}'`)
+}
+
+func findHostName(c *cluster.Cluster, n *cluster.Node) string {
+	return c.Hosts[slices.Index(c.Nodes, n)].Name
+}
+
+// writeRecipes writes configuration files from the guide's code blocks, and returns their directory.
+func writeRecipes(t *testing.T) string {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/guide/drivers.md")
 	require.NoError(t, err)
 	dir := pgtest.CopyFromCheckout(t, "testdata/recipes")
-	for language, name := range map[string]string{
-		"go": "pgx.go", "js": "node.js", "python": "async.py", "haproxy": "haproxy.cfg", "ini": "pgbouncer.ini",
-	} {
+	for language, name := range map[string]string{"haproxy": "haproxy.cfg", "ini": "pgbouncer.ini"} {
 		_, rest, _ := strings.Cut(string(page), "```"+language+"\n")
 		recipe, _, ok := strings.Cut(rest, "```")
 		template, err := os.ReadFile(filepath.Join(dir, name))
@@ -120,8 +128,6 @@ func writeRecipes(t *testing.T, n *cluster.Node) string {
 		text := strings.Replace(string(template), "The test inserts the recipe here.", "\n"+recipe, 1)
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
-	runShell(t, fmt.Sprintf(`go build -o %[1]s/pgx %[1]s/pgx.go; javac %[1]s/Jdbc.java
-		cp -r %[2]s %[3]s/pg/tls/ca.crt %[1]s`, dir, nodeModules, n.Dir))
 	return dir
 }
 
@@ -129,20 +135,16 @@ func writeRecipes(t *testing.T, n *cluster.Node) string {
 func startRecipeClients(c *cluster.Cluster, dir, bouncer string) (busy, idle []*recipeClient) {
 	pool := exec.Command(bouncer, "pgbouncer.ini")
 	pool.SysProcAttr = cluster.AsPostgres(c.T)
-	startRecipeProgram(c.T, dir, pool)
-	startRecipeProgram(c.T, dir, exec.Command("haproxy", "-n", "100", "-f", "haproxy.cfg"))
+	startClientProgram(c.T, dir, pool)
+	startClientProgram(c.T, dir, exec.Command("haproxy", "-n", "100", "-f", "haproxy.cfg"))
 	dsn := func(format string) string {
 		return strings.TrimSpace(c.Nodes[0].CLI("dsn", "--format", format, cluster.Database).Out)
 	}
-	const python, classPath = "/usr/bin/python3", "/usr/share/java/postgresql.jar:."
+	const python = "/usr/bin/python3"
 	for name, command := range map[string][]string{
 		"keywords":  {python, "libpq.py", dsn("keywords")},
 		"uri":       {python, "libpq.py", dsn("uri")},
-		"pgx":       {"./pgx", dsn("uri")},
-		"jdbc":      {"java", "-cp", classPath, "Jdbc", dsn("jdbc")},
-		"node":      {"node", "node.js"},
-		"asyncpg":   {python, "async.py"},
-		"haproxy":   {"java", "-cp", classPath, "Jdbc", "jdbc:postgresql://127.0.0.1:5000/app?sslmode=require"},
+		"haproxy":   {python, "libpq.py", "host=127.0.0.1 port=5000 sslmode=require"},
 		"pgbouncer": {python, "libpq.py", "host=127.0.0.1 port=6432"},
 	} {
 		busy = append(busy, startRecipeClient(c, dir, name+"_busy", command))
@@ -151,8 +153,16 @@ func startRecipeClients(c *cluster.Cluster, dir, bouncer string) (busy, idle []*
 	return busy, idle
 }
 
-// startRecipeProgram runs a program in dir until the test ends.
-func startRecipeProgram(t *testing.T, dir string, cmd *exec.Cmd) {
+// createClientCommand creates a role, and returns a command that has the role's credentials in its environment.
+func createClientCommand(c *cluster.Cluster, role string, command []string) *exec.Cmd {
+	c.Nodes[0].Exec(cluster.Database, "CREATE USER "+role+" PASSWORD 'client'")
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Env = append(os.Environ(), "PGUSER="+role, "PGPASSWORD=client", "PGDATABASE="+cluster.Database)
+	return cmd
+}
+
+// startClientProgram runs a program in dir until the test ends.
+func startClientProgram(t *testing.T, dir string, cmd *exec.Cmd) {
 	t.Helper()
 	cmd.Dir = dir
 	cmd.Stderr = os.Stderr
@@ -172,14 +182,12 @@ type recipeClient struct {
 }
 
 func startRecipeClient(c *cluster.Cluster, dir, role string, command []string) *recipeClient {
-	c.Nodes[0].Exec(cluster.Database, "CREATE USER "+role+" PASSWORD 'client'")
-	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Env = append(os.Environ(), "PGUSER="+role, "PGPASSWORD=client", "PGDATABASE="+cluster.Database)
+	cmd := createClientCommand(c, role, command)
 	input, err := cmd.StdinPipe()
 	require.NoError(c.T, err)
 	output, err := cmd.StdoutPipe()
 	require.NoError(c.T, err)
-	startRecipeProgram(c.T, dir, cmd)
+	startClientProgram(c.T, dir, cmd)
 	x := &recipeClient{role: role, input: input, commits: make(chan time.Time, 1)}
 	go func() {
 		var lastError string

@@ -35,7 +35,7 @@ var features = map[string][]string{
 		"monitoring", "runbook", "^internal/(api|diagnose|view)/", "^test/page/",
 		"e2e/(bundle_secrets|idle|logs|page|patroni|reloadchecks)_test",
 	},
-	"proxy": {"proxy", "e2e/(clients|pgbouncer|recipes|slow_peers)_test"},
+	"proxy": {"proxy", "gateway", "e2e/(clients|pgbouncer|recipes|slow_peers)_test"},
 	"security": {
 		"security", "attacker", "certificates", "^internal/authz/", "^transport/", "^test/policy/",
 		"e2e/(accessrules|bounds|bundle_secrets|citus_roles|escalation|hostile_owner|logins)_test",

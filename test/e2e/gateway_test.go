@@ -1,0 +1,354 @@
+package e2e
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
+	"matriarch/test/harness/pgtest"
+)
+
+const (
+	nodeModules    = "../../.cache/node-postgres/node_modules"
+	poolJars       = "/usr/share/java/{HikariCP,postgresql,slf4j-api,slf4j-nop}.jar"
+	gatewayAddress = "localhost:6433"
+)
+
+// TestPoolsThroughGateway takes real pools through planned work and power losses. They all connect through one gateway,
+// verify the server's certificate, and have no timeout options.
+func TestPoolsThroughGateway(t *testing.T) {
+	full.Only(t)
+	const probe = "type javac node nft; /usr/bin/python3 -c 'import psycopg_pool'; php --ri pdo_pgsql; " +
+		"ls " + poolJars + " " + nodeModules + "; GOPROXY=off go list -C testdata/pools -deps >/dev/null"
+	if out, err := exec.Command("bash", "-ec", probe).CombinedOutput(); err != nil {
+		t.Skipf("needs the drivers that `deploy/deps.sh full` installs: %s", out)
+	}
+	t.Parallel()
+	if !cluster.InNamespaces(t) {
+		return
+	}
+	dir := pgtest.CopyFromCheckout(t, "testdata/pools")
+	runShell(t, fmt.Sprintf(`cp -r %[2]s %[1]s; cd %[1]s; go build -buildvcs=false -o pools
+		cp %[3]s .; javac -cp '*' Hikari.java`, dir, nodeModules, poolJars))
+	c := startGuideCluster(t)
+	first := c.Nodes[0]
+	first.Exec(cluster.Database, "CREATE TABLE commits (id uuid DEFAULT gen_random_uuid())",
+		"GRANT ALL ON commits TO PUBLIC")
+	startGateway(c)
+	pools := startPools(c, dir)
+
+	c.Run("COPY waits for a lock", func(t *testing.T) {
+		pools.observe(c, func() { copyBehindLock(c, first) }).wantNoErrors(t)
+	})
+	c.Run("network pause", func(t *testing.T) {
+		pools.observe(c, func() { pauseClientNetwork(t) }).wantNoErrors(t)
+	})
+	c.Run("switchover", func(t *testing.T) {
+		pools.observe(c, func() {
+			switchOver(c, first, "--yes")
+			c.WaitHealthy()
+		}).wantNoErrors(t)
+	})
+	c.Run("power loss of the standby that has the sessions", func(*testing.T) { pools.losePower(c, first) })
+	c.Run("rolling reboot", func(t *testing.T) {
+		for _, r := range pools.observe(c, func() { pools.rebootAll(c) }) {
+			if len(r.aborted) > 0 {
+				t.Errorf("%s got errors in open transactions: %v", r.role, r.aborted)
+			}
+			if r.validates && len(r.failed) > 0 {
+				t.Errorf("%s got errors although it validates its connections: %v", r.role, r.failed)
+			}
+		}
+	})
+	c.Run("power loss of the primary", func(*testing.T) { pools.losePower(c, c.WaitPrimary(0)) })
+	c.Run("power loss of another standby", func(*testing.T) {
+		pools.losePower(c, others(c.Nodes, c.WaitPrimary(0))[0])
+	})
+	c.Run("no acknowledged row is missing", func(t *testing.T) {
+		const missing = "SELECT array(SELECT unnest($1::text[]) EXCEPT SELECT id::text FROM commits)"
+		primary := c.WaitPrimary(0)
+		for _, p := range pools {
+			ids := p.listCommittedIDs()
+			lost, err := cluster.Query[[]string](primary, cluster.Database, missing, ids)
+			require.NoError(t, err)
+			require.Empty(t, lost, p.role)
+			t.Logf("%s has committed %d rows", p.role, len(ids))
+		}
+	})
+}
+
+// startGateway runs a gateway on the clients' host, without privileges, and waits until it listens.
+func startGateway(c *cluster.Cluster) {
+	cmd := exec.Command(c.Bin, "gateway")
+	for _, n := range c.Nodes {
+		cmd.Args = append(cmd.Args, n.IP)
+	}
+	cmd.SysProcAttr = cluster.As(c.T, "nobody")
+	startClientProgram(c.T, "/", cmd)
+	c.Eventually("the gateway listens", func() error {
+		conn, err := net.Dial("tcp", gatewayAddress)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+}
+
+// copyBehindLock sends a COPY through the gateway, and keeps it waiting for a lock for longer than any of the gateway's
+// limits. Its data fills all buffers on the way to the server.
+func copyBehindLock(c *cluster.Cluster, primary *cluster.Node) {
+	t, ctx := c.T, c.T.Context()
+	primary.Exec(cluster.Database, "CREATE TABLE bulk (line text)", "GRANT ALL ON bulk TO PUBLIC",
+		"CREATE USER loader PASSWORD 'client'")
+	holder, err := primary.Connect(ctx, cluster.Database)
+	require.NoError(t, err)
+	defer holder.Close(ctx)
+	_, err = holder.Exec(ctx, "BEGIN; LOCK bulk")
+	require.NoError(t, err)
+
+	const rows = 1000
+	var load errgroup.Group
+	load.Go(func() error {
+		conn, err := pgx.Connect(ctx, "postgresql://loader:client@"+gatewayAddress+"/app?sslmode=require")
+		if err != nil {
+			return err
+		}
+		defer conn.Close(ctx)
+		data := strings.Repeat(strings.Repeat("x", 64<<10)+"\n", rows)
+		_, err = conn.PgConn().CopyFrom(ctx, strings.NewReader(data), "COPY bulk FROM STDIN")
+		return err
+	})
+	c.Eventually("COPY has waited for 10 s", func() error {
+		const waiting = "SELECT count(*) > 0 FROM pg_locks " +
+			"WHERE relation = 'bulk'::regclass AND waitstart < now() - interval '10 s'"
+		if !query[bool](t, primary, waiting) {
+			return errNotYet
+		}
+		return nil
+	})
+	_, err = holder.Exec(ctx, "COMMIT")
+	require.NoError(t, err)
+	require.NoError(t, load.Wait())
+	require.Equal(t, rows, query[int](t, primary, "SELECT count(*)::int FROM bulk"))
+}
+
+// pauseClientNetwork drops the packets between the clients' host and the nodes for the next 2 s. The kernel ends the
+// pause, so that a busy machine does not lengthen it.
+func pauseClientNetwork(t *testing.T) {
+	runShell(t, `nft 'table ip pause {
+		set hosts { type ipv4_addr; timeout 2s; elements = { 10.0.0.11, 10.0.0.12, 10.0.0.13 }; }
+		chain in { type filter hook input priority 0; ip saddr @hosts drop; }
+		chain out { type filter hook output priority 0; ip daddr @hosts drop; }
+	}'`)
+}
+
+// poolClient is a running program of testdata/pools. It has the workers 0 and 1, which commit one row after another.
+// For each transaction, it prints the worker and one of these outcomes:
+//
+//	committed ID
+//	failed ERROR     (before the transaction had begun)
+//	aborted ERROR    (in the open transaction)
+type poolClient struct {
+	role string
+	// validates is true if the client never uses a connection without first testing it or opening it.
+	validates bool
+	command   []string
+
+	mu       sync.Mutex
+	outcomes []poolOutcome
+}
+
+type poolOutcome struct {
+	at                   time.Time
+	worker, kind, detail string
+}
+
+type poolClients []*poolClient
+
+// startPools starts all clients with the strings that `matriarch dsn --gateway` prints, and waits until they commit.
+func startPools(c *cluster.Cluster, dir string) poolClients {
+	first := c.Nodes[0]
+	runShell(c.T, fmt.Sprintf("cp %s/pg/tls/ca.crt %s", first.Dir, dir))
+	dsn := func(format string) string {
+		r := first.CLI("dsn", "--gateway", "--format", format, cluster.Database)
+		wantExitZero(c.T, r)
+		require.Contains(c.T, r.Out, "sslmode=require")
+		require.NotContains(c.T, strings.ToLower(r.Out), "timeout")
+		return strings.Replace(strings.TrimSpace(r.Out), "sslmode=require", "sslmode=verify-full&sslrootcert=ca.crt", 1)
+	}
+	uri, jdbc := dsn("uri"), dsn("jdbc")
+	const (
+		pdo            = "pgsql:host=localhost;port=6433;dbname=app;sslmode=verify-full;sslrootcert=ca.crt"
+		alwaysValidate = "-Dcom.zaxxer.hikari.aliveBypassWindowMs=0"
+	)
+	pools := poolClients{
+		{role: "hikari", command: []string{"java", "-cp", "*:.", "Hikari", jdbc}},
+		{role: "pgxpool", command: []string{"./pools", uri, "pgx"}},
+		{role: "lib_pq", command: []string{"./pools", uri, "pq"}},
+		{role: "node_postgres", command: []string{"node", "node.js", uri}},
+		{role: "psycopg", command: []string{"/usr/bin/python3", "pool.py", uri}},
+	}
+	for _, p := range []*poolClient{
+		{role: "pdo", command: []string{"php", "pdo.php", pdo}},
+		{role: "hikari_validating", command: []string{"java", "-cp", "*:.", alwaysValidate, "Hikari", jdbc}},
+		{role: "pgxpool_validating", command: []string{"./pools", uri, "pgx-validating"}},
+		{role: "psycopg_validating", command: []string{"/usr/bin/python3", "pool.py", uri, "validating"}},
+	} {
+		p.validates = true
+		pools = append(pools, p)
+	}
+	for _, p := range pools {
+		cmd := createClientCommand(c, p.role, p.command)
+		output, err := cmd.StdoutPipe()
+		require.NoError(c.T, err)
+		startClientProgram(c.T, dir, cmd)
+		go p.recordOutcomes(output)
+	}
+	pools.waitCommits(c)
+	return pools
+}
+
+func (p *poolClient) recordOutcomes(output io.Reader) {
+	var lastError string
+	for lines := bufio.NewScanner(output); lines.Scan(); {
+		o := poolOutcome{at: time.Now()}
+		worker, rest, _ := strings.Cut(lines.Text(), " ")
+		o.worker = worker
+		o.kind, o.detail, _ = strings.Cut(rest, " ")
+		if o.kind != "committed" && rest != lastError {
+			lastError = rest
+			fmt.Fprintln(os.Stderr, o.at.Format("15:04:05.000"), p.role, lines.Text())
+		}
+		p.mu.Lock()
+		p.outcomes = append(p.outcomes, o)
+		p.mu.Unlock()
+	}
+}
+
+func (p *poolClient) listOutcomes() []poolOutcome {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.outcomes)
+}
+
+func (p *poolClient) listCommittedIDs() (ids []string) {
+	for _, o := range p.listOutcomes() {
+		if o.kind == "committed" {
+			ids = append(ids, o.detail)
+		}
+	}
+	return ids
+}
+
+// poolReport is what a client has experienced since some time.
+type poolReport struct {
+	*poolClient
+	commits         map[string]int // The key is the worker.
+	longestGap      time.Duration  // longestGap is the longest time between two commits of one worker.
+	failed, aborted []string
+}
+
+type poolReports []poolReport
+
+func (p *poolClient) summarize(since time.Time) poolReport {
+	r := poolReport{poolClient: p, commits: map[string]int{}}
+	lastCommit := map[string]time.Time{}
+	for _, o := range p.listOutcomes() {
+		switch {
+		case o.kind == "committed":
+			if last, ok := lastCommit[o.worker]; ok && o.at.After(since) {
+				r.commits[o.worker]++
+				r.longestGap = max(r.longestGap, o.at.Sub(last))
+			}
+			lastCommit[o.worker] = o.at
+		case o.at.Before(since):
+		case o.kind == "aborted":
+			r.aborted = append(r.aborted, o.detail)
+		default:
+			r.failed = append(r.failed, o.detail)
+		}
+	}
+	return r
+}
+
+func (reports poolReports) wantNoErrors(t *testing.T) {
+	t.Helper()
+	for _, r := range reports {
+		if errs := slices.Concat(r.failed, r.aborted); len(errs) > 0 {
+			t.Errorf("%s got errors: %v", r.role, errs)
+		}
+	}
+}
+
+// waitCommits waits until every worker has committed several times. Its first commit may have preceded the call.
+func (pools poolClients) waitCommits(c *cluster.Cluster) {
+	c.T.Helper()
+	since := time.Now()
+	for _, p := range pools {
+		c.Eventually("both workers of "+p.role+" commit", func() error {
+			if r := p.summarize(since); min(r.commits["0"], r.commits["1"]) < 5 {
+				return fmt.Errorf("the workers have these numbers of commits: %v", r.commits)
+			}
+			return nil
+		})
+	}
+}
+
+// observe runs the action, waits until all clients commit again, and logs and returns what they have experienced.
+func (pools poolClients) observe(c *cluster.Cluster, action func()) (reports poolReports) {
+	c.T.Helper()
+	since := time.Now()
+	action()
+	pools.waitCommits(c)
+	for _, p := range pools {
+		r := p.summarize(since)
+		c.T.Logf("%-18s longest gap %4.1f s, %d errors before a transaction, %d in one", r.role,
+			r.longestGap.Seconds(), len(r.failed), len(r.aborted))
+		reports = append(reports, r)
+	}
+	return reports
+}
+
+// losePower cuts the power of a host. It restores the power when the cluster has adapted and all clients commit again.
+func (pools poolClients) losePower(c *cluster.Cluster, n *cluster.Node) {
+	pools.observe(c, func() {
+		silenceHost(c, n)
+		n.PowerOff()
+		c.WaitPrimary(0, n)
+		c.WaitHealthy()
+	})
+	bootHost(c, n)
+}
+
+// rebootAll reboots one host after another. It starts with the primary, so that the sessions move more than once.
+func (pools poolClients) rebootAll(c *cluster.Cluster) {
+	primary := c.WaitPrimary(0)
+	for _, n := range append([]*cluster.Node{primary}, others(c.Nodes, primary)...) {
+		n.Interrupt()
+		waitNoProcesses(c, n)
+		silenceHost(c, n)
+		pools.waitCommits(c)
+		bootHost(c, n)
+	}
+}
+
+// bootHost ends the effect of silenceHost, starts the node, and waits until the cluster is healthy.
+func bootHost(c *cluster.Cluster, n *cluster.Node) {
+	runShell(c.T, "ip netns exec "+findHostName(c, n)+" nft delete table inet lost")
+	n.Start()
+	c.WaitHealthy()
+}

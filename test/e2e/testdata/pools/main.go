@@ -1,0 +1,92 @@
+// This client of TestPoolsThroughGateway uses pgxpool, or database/sql with lib/pq. Its arguments are a URI and the
+// kind of pool: pgx, pgx-validating or pq. The type poolClient describes its output.
+package main
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/lib/pq"
+)
+
+const (
+	insert = "INSERT INTO commits DEFAULT VALUES RETURNING id::text"
+	pause  = 100 * time.Millisecond
+)
+
+// transaction commits one row. It reports whether the transaction had begun, also after an error.
+type transaction func() (id string, hasBegun bool, err error)
+
+func main() {
+	uri, kind := os.Args[1], os.Args[2]
+	var commit transaction
+	if kind == "pq" {
+		commit = openPQ(uri)
+	} else {
+		commit = openPgx(uri, kind == "pgx-validating")
+	}
+	go work(0, commit)
+	work(1, commit)
+}
+
+func work(worker int, commit transaction) {
+	for {
+		switch id, hasBegun, err := commit(); {
+		case err == nil:
+			fmt.Println(worker, "committed", id)
+		case hasBegun:
+			fmt.Printf("%d aborted %q\n", worker, err)
+		default:
+			fmt.Printf("%d failed %q\n", worker, err)
+		}
+		time.Sleep(pause)
+	}
+}
+
+func openPgx(uri string, validates bool) transaction {
+	ctx := context.Background()
+	config, err := pgxpool.ParseConfig(uri)
+	if err != nil {
+		log.Fatal(err)
+	}
+	if validates {
+		config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return true }
+	}
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return func() (id string, hasBegun bool, err error) {
+		err = pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+			hasBegun = true
+			defer time.Sleep(pause)
+			return tx.QueryRow(ctx, insert).Scan(&id)
+		})
+		return id, hasBegun, err
+	}
+}
+
+func openPQ(uri string) transaction {
+	pool, err := sql.Open("postgres", uri)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return func() (id string, hasBegun bool, err error) {
+		tx, err := pool.Begin()
+		if err != nil {
+			return "", false, err
+		}
+		defer tx.Rollback()
+		if err := tx.QueryRow(insert).Scan(&id); err != nil {
+			return "", true, err
+		}
+		time.Sleep(pause)
+		return id, true, tx.Commit()
+	}
+}

@@ -1,0 +1,20 @@
+<?php
+// This client of TestPoolsThroughGateway takes a data source name, and opens a connection for each request. The type
+// poolClient describes its output.
+$worker = pcntl_fork() === 0 ? 1 : 0;
+while (true) {
+    $failure = "failed";
+    try {
+        $conn = new PDO($argv[1]);
+        $conn->beginTransaction();
+        $failure = "aborted";
+        $id = $conn->query("INSERT INTO commits DEFAULT VALUES RETURNING id")->fetchColumn();
+        usleep(100_000);
+        $conn->commit();
+        echo "$worker committed $id\n";
+    } catch (PDOException $error) {
+        echo "$worker $failure " . json_encode($error->getMessage()) . "\n";
+    }
+    $conn = null;
+    usleep(100_000);
+}
