@@ -72,7 +72,7 @@ func parse(args []string) (options, error) {
 	f.IntVar(&o.shards, "shards", 0, "with -idle, the number of additional shards")
 	f.BoolVar(&o.steady, "steady", false, "instead of the scenarios, compare the speed of healthy clusters")
 	f.BoolVar(&o.load, "load", false, "instead of the scenarios, measure a cluster without Citus under pgbench")
-	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy with HAProxy and PgBouncer")
+	f.BoolVar(&o.proxy, "proxy", false, "instead of the scenarios, compare the proxy and the gateway with HAProxy")
 	f.IntVar(&o.busyLoops, "starved", 0,
 		"instead of the scenarios, count the failovers beside this many busy loops per core")
 	f.StringVar(&o.proxyMode, "proxy-mode", "move", "with -load, the mode of the proxies: move or pass")

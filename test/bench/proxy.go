@@ -34,6 +34,9 @@ const haproxyConfig = `defaults
 listen primary
  bind 127.0.77.1:5000
  server primary 127.0.77.11:6432
+listen proxy
+ bind 127.0.77.1:5002
+ server proxy 127.0.77.11:6433
 `
 
 const pgbouncerConfig = `[databases]
@@ -50,7 +53,8 @@ client_tls_cert_file = matriarch/coord-1/state/pg/tls/server.crt
 client_tls_key_file = matriarch/coord-1/state/pg/tls/server.key
 `
 
-// benchProxy compares the proxy's throughput with HAProxy's and PgBouncer's. All connections use TLS and SCRAM.
+// benchProxy compares the proxy's throughput with HAProxy's and PgBouncer's, and the gateway's with HAProxy's in front
+// of the same proxy. All connections use TLS and SCRAM.
 func benchProxy(ctx context.Context, o options) (err error) {
 	m := newMatriarch(o)
 	defer func() { err = errors.Join(err, m.down(context.WithoutCancel(ctx))) }()
@@ -68,7 +72,7 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	if err := m.prepareProxies(ctx, o, "move", "move", "pass"); err != nil {
 		return err
 	}
-	if err := startPeerProxies(ctx, o.dir); err != nil {
+	if err := startForwarders(ctx, o); err != nil {
 		return err
 	}
 	if _, err := o.runTool(ctx, "pgbench", "-i", "-s", "5", buildBenchDSN(routes[2].address)); err != nil {
@@ -90,7 +94,22 @@ func benchProxy(ctx context.Context, o options) (err error) {
 	if err := compareRoutes(ctx, o, routes, out, "connections/s", o.measureConnections); err != nil {
 		return err
 	}
+	if err := compareGateway(ctx, o, out); err != nil {
+		return err
+	}
 	return measurePauses(ctx, o, m, out)
+}
+
+// compareGateway compares the gateway with HAProxy. Both forward to the proxy on the primary's host.
+func compareGateway(ctx context.Context, o options, out io.Writer) error {
+	routes := []route{{"HAProxy to proxy", "127.0.77.1:5002"}, {"gateway to proxy", "127.0.77.1:5003"}}
+	if err := compareRoutes(ctx, o, routes, out, "queries/s", o.measureQueries); err != nil {
+		return err
+	}
+	if err := compareRoutes(ctx, o, routes, out, "MB/s of COPY", o.measureCopy); err != nil {
+		return err
+	}
+	return compareRoutes(ctx, o, routes, out, "connections/s", o.measureConnections)
 }
 
 // prepareProxies sets the mode of each node's proxy, and creates the role and the database of buildBenchDSN.
@@ -121,22 +140,23 @@ func (o options) createBenchRole(ctx context.Context, s system) error {
 		o.runSQL(ctx, s, "CREATE DATABASE bench OWNER bench"))
 }
 
-// startPeerProxies runs HAProxy and PgBouncer until ctx ends. Like Matriarch's processes, each has its own session,
-// because the kernel may divide CPU time between sessions.
-func startPeerProxies(ctx context.Context, dir string) error {
+// startForwarders runs HAProxy, PgBouncer and the gateway until ctx ends. Like Matriarch's processes, each has its own
+// session, because the kernel may divide CPU time between sessions.
+func startForwarders(ctx context.Context, o options) error {
 	var errs []error
 	for name, text := range map[string]string{
 		"haproxy.cfg": haproxyConfig, "pgbouncer.ini": pgbouncerConfig, "users.txt": `"bench" "bench"` + "\n",
 	} {
-		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+		errs = append(errs, os.WriteFile(filepath.Join(o.dir, name), []byte(text), 0o644))
 	}
 	pgbouncer := []string{"pgbouncer", "pgbouncer.ini"}
 	if os.Geteuid() == 0 {
 		pgbouncer = append(pgbouncer, "-u", "postgres")
 	}
-	for _, args := range [][]string{{"haproxy", "-db", "-n", "100", "-f", "haproxy.cfg"}, pgbouncer} {
+	gateway := []string{o.exe, "gateway", "--listen", "127.0.77.1", "--port", "5003:6433", "127.0.77.11"}
+	for _, args := range [][]string{{"haproxy", "-db", "-n", "100", "-f", "haproxy.cfg"}, pgbouncer, gateway} {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Setsid: true}
+		cmd.Dir, cmd.SysProcAttr = o.dir, &syscall.SysProcAttr{Setsid: true}
 		errs = append(errs, cmd.Start())
 		go func() { _ = cmd.Wait() }()
 	}

@@ -46,7 +46,11 @@ type libpqLoad struct {
 	clients    []libpqClient
 	mu         sync.Mutex
 	acks       map[string][]workload.Ack // The key is the client's name.
-	errorTimes []time.Time
+	errorTimes map[string][]time.Time    // The key is the route.
+}
+
+func newLibpqLoad(clients ...libpqClient) *libpqLoad {
+	return &libpqLoad{clients: clients, acks: map[string][]workload.Ack{}, errorTimes: map[string][]time.Time{}}
 }
 
 // startLibpqLoad runs the clients on a host until ctx ends, or on the controller if the host is nil.
@@ -71,7 +75,7 @@ func startLibpqLoad(ctx context.Context, on *node, logDir string, clients ...lib
 		_ = log.Close()
 		return nil, fmt.Errorf("could not start the libpq clients: %w", err)
 	}
-	l := &libpqLoad{clients: clients, acks: map[string][]workload.Ack{}}
+	l := newLibpqLoad(clients...)
 	go func() {
 		defer log.Close()
 		l.recordOutcomes(io.TeeReader(stdout, log))
@@ -89,20 +93,23 @@ func (l *libpqLoad) recordOutcomes(r io.Reader) {
 			l.acks[name] = append(l.acks[name], workload.Ack{N: number, At: time.Unix(0, nanos)})
 			l.mu.Unlock()
 		} else if _, err := fmt.Sscanf(lines.Text(), "%s %d %s failed", &clock, &nanos, &name); err == nil {
+			route, _, _ := strings.Cut(name, "-")
 			l.mu.Lock()
-			l.errorTimes = append(l.errorTimes, time.Unix(0, nanos))
+			l.errorTimes[route] = append(l.errorTimes[route], time.Unix(0, nanos))
 			l.mu.Unlock()
 		}
 	}
 }
 
-// countErrors returns how many logins and transactions have failed after the given time.
-func (l *libpqLoad) countErrors(since time.Time) (count int) {
+// countErrors returns how many logins and transactions have failed on the routes after the given time.
+func (l *libpqLoad) countErrors(since time.Time, onRoutes ...string) (count int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, at := range l.errorTimes {
-		if at.After(since) {
-			count++
+	for _, route := range onRoutes {
+		for _, at := range l.errorTimes[route] {
+			if at.After(since) {
+				count++
+			}
 		}
 	}
 	return count

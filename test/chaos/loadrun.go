@@ -67,9 +67,9 @@ func (c matrixCase) measureLoad(ctx context.Context, o options, n *nemesis, resu
 	stopWatch()
 
 	result.Stall = <-stall
-	result.ViaProxy = clients.findLongestGap(proxyRoute, began, time.Now())
-	result.ViaString = clients.findLongestGap(stringRoute, began, time.Now())
-	result.Load = loadResult{WorkTook: took, ClientErrors: clients.countErrors(began), IsBlocked: isBlocked}
+	result.routeGaps = clients.findLongestGaps(began, time.Now())
+	result.Load = loadResult{WorkTook: took, IsBlocked: isBlocked}
+	result.Load.ClientErrors = clients.countErrors(began, gatewayRoute, proxyRoute, stringRoute)
 	result.Load.Failovers, result.Load.WithoutStandby = primaries.summarize()
 	if workErr != nil {
 		text := workErr.Error() // A program prints its error last. The trace has the whole text.

@@ -19,8 +19,9 @@ import (
 
 const (
 	matriarchSystem, patroniSystem = "matriarch", "patroni"
-	// A client connects either to a proxy on a surviving host, or with a string that lists all hosts.
-	proxyRoute, stringRoute = "proxy", "string"
+	// A client connects to a gateway on its own host, to a proxy on a surviving host, or with a string that lists all
+	// hosts.
+	gatewayRoute, proxyRoute, stringRoute = "gateway", "proxy", "string"
 	// A matrix's name is also that of its flag, its report and its directory.
 	failureMatrix, loadMatrix = "failures", "loads"
 )
@@ -54,12 +55,12 @@ func (o *matrixOptions) addFlags(f *flag.FlagSet) {
 }
 
 // limits are the longest gaps between commits that Matriarch promises for each route.
-type limits struct{ viaProxy, viaString time.Duration }
+type limits struct{ viaGateway, viaProxy, viaString time.Duration }
 
 var (
-	crashLimits = limits{2 * time.Second, 2 * time.Second}
-	hostLimits  = limits{5 * time.Second, 10 * time.Second}
-	hangLimits  = limits{10 * time.Second, 12 * time.Second}
+	crashLimits = limits{2 * time.Second, 2 * time.Second, 2 * time.Second}
+	hostLimits  = limits{5 * time.Second, 5 * time.Second, 12 * time.Second}
+	hangLimits  = limits{10 * time.Second, 10 * time.Second, 14 * time.Second}
 )
 
 // failure is what happens to the victim of a case.
@@ -67,7 +68,8 @@ type failure struct {
 	name   string
 	kinds  []string // These faults are injected together.
 	limits limits
-	pause  time.Duration // If it is set, the failure ends after this time, and must not cause a failover.
+	// If pause is set, the failure ends after this time. It must cause no failover, and no error through the gateway.
+	pause time.Duration
 }
 
 var failures = []failure{

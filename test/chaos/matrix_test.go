@@ -35,7 +35,7 @@ func TestClientsCommitDuringFailure(t *testing.T) {
 	cases, err := o.matrix.selectCases()
 	require.NoError(t, err)
 	for _, r := range runCases(o, args, cases) {
-		if r.Error != "" || r.Lost > 0 || r.ViaProxy.IsBlocked || r.ViaString.IsBlocked {
+		if r.Error != "" || r.Lost > 0 || r.ViaGateway.IsBlocked || r.ViaProxy.IsBlocked || r.ViaString.IsBlocked {
 			t.Errorf("%s: its logs are in %s", r.formatLine(), r.outDir(o))
 		}
 	}

@@ -30,12 +30,15 @@ const (
 // maxWatch is the time after which a case gives up on blocked clients.
 var maxWatch = map[string]time.Duration{matriarchSystem: 25 * time.Second, patroniSystem: 45 * time.Second}
 
-// routes has the connection string of each route.
-type routes struct{ viaProxy, viaString string }
+// routes has the connection string of each route. Only Matriarch has a gateway.
+type routes struct{ viaGateway, viaProxy, viaString string }
 
 func (r routes) listClients() (out []libpqClient) {
 	for _, w := range libpqWorkloads {
 		out = append(out, libpqClient{proxyRoute, w, r.viaProxy}, libpqClient{stringRoute, w, r.viaString})
+		if r.viaGateway != "" {
+			out = append(out, libpqClient{gatewayRoute, w, r.viaGateway})
+		}
 	}
 	return out
 }
@@ -116,7 +119,7 @@ func (c matrixCase) startCluster(ctx context.Context, f *lab) (routes, error) {
 
 func (c matrixCase) startClients(ctx context.Context, o options, f *lab, via routes) (*libpqLoad, error) {
 	via.viaString = rotateHosts(via.viaString, ip(c.victim.host))
-	f.trace.logf("the clients use %q and %q", via.viaProxy, via.viaString)
+	f.trace.logf("the clients use %+v", via)
 	return startLibpqLoad(ctx, &node{i: clientHost}, c.outDir(o), via.listClients()...)
 }
 
@@ -150,13 +153,13 @@ func (c matrixCase) measureFailure(ctx context.Context, o options, n *nemesis, r
 	}
 	giveUp := cmp.Or(o.matrix.giveUp, maxWatch[c.system])
 	clients.watch(ctx, began, max(minWatch, c.failure.limits.viaString, o.matrix.hold), giveUp)
-	r.ViaProxy = clients.findLongestGap(proxyRoute, began, time.Now())
-	r.ViaString = clients.findLongestGap(stringRoute, began, time.Now())
+	r.routeGaps = clients.findLongestGaps(began, time.Now())
 	stopWatch()
 	r.Stall = <-stall
 	if c.failure.pause > 0 {
 		after, err := n.f.readTimelines(ctx)
 		r.HasNeedlessFailover = err != nil || !slices.Equal(timelines, after)
+		r.NeedlessErrors = clients.countErrors(began, gatewayRoute)
 	}
 	if r.ViaProxy.IsBlocked { // The rows may be unreadable until the fault ends.
 		repair()
@@ -198,11 +201,17 @@ func (l *libpqLoad) watch(ctx context.Context, began time.Time, atLeast, atMost 
 	poll.Sleep(ctx, atLeast-time.Since(began))
 	for poll.Sleep(ctx, sampleEvery) && time.Since(began) < atMost {
 		now := time.Now()
-		since := now.Add(-steadyTime)
-		viaProxy, viaString := l.findLongestGap(proxyRoute, since, now), l.findLongestGap(stringRoute, since, now)
-		if max(viaProxy.Took, viaString.Took) < steadyGap-sampleEvery {
+		if l.findLongestGaps(now.Add(-steadyTime), now).longest() < steadyGap-sampleEvery {
 			return
 		}
+	}
+}
+
+func (l *libpqLoad) findLongestGaps(since, now time.Time) routeGaps {
+	return routeGaps{
+		ViaGateway: l.findLongestGap(gatewayRoute, since, now),
+		ViaProxy:   l.findLongestGap(proxyRoute, since, now),
+		ViaString:  l.findLongestGap(stringRoute, since, now),
 	}
 }
 

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"matriarch/internal/cli/demo/workload"
 )
 
 func TestRotateHosts(t *testing.T) {
@@ -20,12 +18,28 @@ func TestRotateHosts(t *testing.T) {
 }
 
 func TestCountErrors(t *testing.T) {
-	l := &libpqLoad{acks: map[string][]workload.Ack{}}
+	l := newLibpqLoad()
 	l.recordOutcomes(strings.NewReader(`00:00:01 1000000000 proxy-lock failed connection refused
 00:00:03 3000000000 proxy-lock connected 10.77.0.2
 00:00:04 4000000000 proxy-lock committed 1
-00:00:05 5000000000 proxy-lock failed server closed the connection`))
-	require.Equal(t, 1, l.countErrors(time.Unix(2, 0)))
+00:00:05 5000000000 proxy-lock failed server closed the connection
+00:00:06 6000000000 gateway-lock failed server closed the connection`))
+	require.Equal(t, 1, l.countErrors(time.Unix(2, 0), gatewayRoute))
+	require.Equal(t, 2, l.countErrors(time.Unix(2, 0), gatewayRoute, proxyRoute))
+}
+
+func TestGatewayMisses(t *testing.T) {
+	r := caseResult{matrixCase: matrixCase{system: matriarchSystem, failure: failure{limits: hostLimits}}}
+	require.Empty(t, r.listMisses())
+	r.ViaGateway = routeGap{Took: 6 * time.Second, Workload: "lock"}
+	r.NeedlessErrors = 1
+	require.Contains(t, formatMatrix(failureMatrix, []caseResult{r}),
+		"| 6.0 s (lock) | - | - | 5 / 5 / 12 s | 0 | gateway over limit, needless errors through the gateway |")
+}
+
+func TestOnlyMatriarchHasGatewayClients(t *testing.T) {
+	require.Len(t, routes{viaGateway: "g", viaProxy: "p", viaString: "s"}.listClients(), 3*len(libpqWorkloads))
+	require.Len(t, routes{viaProxy: "p", viaString: "s"}.listClients(), 2*len(libpqWorkloads))
 }
 
 func TestLoadMissesFailOnlyMatriarch(t *testing.T) {
@@ -44,7 +58,7 @@ func TestLoadMissesFailOnlyMatriarch(t *testing.T) {
 }
 
 func TestFindLongestGap(t *testing.T) {
-	l := &libpqLoad{clients: []libpqClient{{proxyRoute, "lock", ""}}, acks: map[string][]workload.Ack{}}
+	l := newLibpqLoad(libpqClient{proxyRoute, "lock", ""})
 	l.recordOutcomes(strings.NewReader(`00:00:01 1000000000 proxy-lock committed 1
 00:00:10 10000000000 proxy-lock committed 2
 00:00:12 12000000000 proxy-lock failed 3

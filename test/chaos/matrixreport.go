@@ -27,6 +27,15 @@ func (g routeGap) String() string {
 	return fmt.Sprintf("%.1f s (%s)", g.Took.Seconds(), g.Workload)
 }
 
+func (g routeGap) exceeds(limit time.Duration) bool { return g.IsBlocked || g.Took > limit }
+
+// routeGaps has the longest gap of each route.
+type routeGaps struct{ ViaGateway, ViaProxy, ViaString routeGap }
+
+func (g routeGaps) longest() time.Duration {
+	return max(g.ViaGateway.Took, g.ViaProxy.Took, g.ViaString.Took)
+}
+
 // loadResult is the part of a result that only the load matrix measures.
 type loadResult struct {
 	Failovers      int           // Failovers counts the unplanned changes and stops of the primary.
@@ -60,11 +69,12 @@ func (r loadResult) listMisses() []string {
 // caseResult is what the clients of a case experienced.
 type caseResult struct {
 	matrixCase
+	routeGaps
 
-	ViaProxy, ViaString routeGap
 	Load                loadResult
 	Lost                int
 	HasNeedlessFailover bool
+	NeedlessErrors      int           // NeedlessErrors counts the errors that a pause has caused through the gateway.
 	Stall               time.Duration // Stall is the longest stall of the test machine.
 	Error               string        // Error says why the measurement is incomplete.
 }
@@ -73,10 +83,13 @@ type caseResult struct {
 func (r caseResult) listMisses() []string {
 	out := r.Load.listMisses()
 	hasLimits := r.load == nil // Under load, commits may be slow.
-	if hasLimits && (r.ViaProxy.IsBlocked || r.ViaProxy.Took > r.failure.limits.viaProxy) {
+	if hasLimits && r.ViaGateway.exceeds(r.failure.limits.viaGateway) {
+		out = append(out, "gateway over limit")
+	}
+	if hasLimits && r.ViaProxy.exceeds(r.failure.limits.viaProxy) {
 		out = append(out, "proxy over limit")
 	}
-	if hasLimits && (r.ViaString.IsBlocked || r.ViaString.Took > r.failure.limits.viaString) {
+	if hasLimits && r.ViaString.exceeds(r.failure.limits.viaString) {
 		out = append(out, "string over limit")
 	}
 	if r.Lost > 0 {
@@ -84,6 +97,9 @@ func (r caseResult) listMisses() []string {
 	}
 	if r.HasNeedlessFailover {
 		out = append(out, "needless failover")
+	}
+	if r.NeedlessErrors > 0 {
+		out = append(out, "needless errors through the gateway")
 	}
 	if r.Error != "" {
 		out = append(out, "error: "+strings.Join(strings.Fields(r.Error), " "))
@@ -108,11 +124,12 @@ func (r caseResult) listCells() []any {
 	if r.load != nil {
 		return []any{
 			r.name(), r.system, r.Load.Failovers, r.Load.WithoutStandby.Seconds(), r.Load.ClientErrors,
-			max(r.ViaProxy.Took, r.ViaString.Took).Seconds(), r.Load.WorkTook.Seconds(), lost, result,
+			r.longest().Seconds(), r.Load.WorkTook.Seconds(), lost, result,
 		}
 	}
-	limit := fmt.Sprintf("%g / %g s", r.failure.limits.viaProxy.Seconds(), r.failure.limits.viaString.Seconds())
-	return []any{r.name(), r.system, r.ViaProxy, r.ViaString, limit, lost, result}
+	l := r.failure.limits
+	limit := fmt.Sprintf("%g / %g / %g s", l.viaGateway.Seconds(), l.viaProxy.Seconds(), l.viaString.Seconds())
+	return []any{r.name(), r.system, r.ViaGateway, r.ViaProxy, r.ViaString, limit, lost, result}
 }
 
 func (r caseResult) formatLine() string {
@@ -120,15 +137,16 @@ func (r caseResult) formatLine() string {
 		return fmt.Sprintf("%-11s %-9s failovers %d  no standby %4.1f s  errors %-3d wait %4.1f s  work %3.0f s  "+
 			"lost %s  %s", r.listCells()...)
 	}
-	return fmt.Sprintf("%-37s %-9s proxy %-15s string %-15s limits %-9s lost %s  %s", r.listCells()...)
+	return fmt.Sprintf("%-37s %-9s gateway %-15s proxy %-15s string %-15s limits %-14s lost %s  %s",
+		r.listCells()...)
 }
 
 // formatMatrix returns the results as a Markdown table.
 func formatMatrix(matrix string, results []caseResult) string {
 	header := "Each time is the longest gap between two commits, with the workload that had it.\n\n" +
-		"| Case | System | Surviving proxy | Connection string | Limits | Lost rows | Result |\n" +
-		"|---|---|---|---|---|---|---|\n"
-	row := "| %s | %s | %s | %s | %s | %s | %s |\n"
+		"| Case | System | Gateway | Surviving proxy | Connection string | Limits | Lost rows | Result |\n" +
+		"|---|---|---|---|---|---|---|---|\n"
+	row := "| %s | %s | %s | %s | %s | %s | %s | %s |\n"
 	if matrix == loadMatrix {
 		header = "| Case | System | Failovers | Without a synchronous standby | Client errors | Longest commit wait " +
 			"| Work | Lost rows | Result |\n|---|---|---|---|---|---|---|---|---|\n"

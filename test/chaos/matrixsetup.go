@@ -37,7 +37,22 @@ func (f *lab) setUpMatriarch(ctx context.Context, v victim) (routes, error) {
 		return routes{}, err
 	}
 	printed, err := f.readPrintedDSN(ctx)
-	return routes{proxyDSN(v.survivor), printed}, err
+	return routes{viaGateway: f.startGateway(ctx, v.host), viaProxy: proxyDSN(v.survivor), viaString: printed}, err
+}
+
+// startGateway runs a gateway on the clients' host, which lists the given host first. It returns a connection string
+// without any timeout.
+func (f *lab) startGateway(ctx context.Context, first int) string {
+	command := []string{f.exe, "gateway", ip(first)}
+	for _, n := range f.nodes {
+		if n.i != first && n.group != arbiterGroup {
+			command = append(command, ip(n.i))
+		}
+	}
+	n := &node{i: clientHost}
+	log := filepath.Join(f.nodes[0].dir, "gateway.log") // The log is saved with those of the first node.
+	go f.keepRunning(ctx, n, "gateway", func() error { return n.runService(log, command...) })
+	return fmt.Sprintf("host=localhost port=%d dbname=app", proxyPort)
 }
 
 // storeCitusPassword lets the clients' role connect between nodes. It needs the Raft leader, which may still be moving.

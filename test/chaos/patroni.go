@@ -16,7 +16,8 @@ import (
 const (
 	patroniConfigFile = "patroni.yml"
 	etcdMembers       = 3
-	// patroniClientOptions give Patroni's direct clients the timeouts of the string that 'matriarch dsn' prints.
+	// patroniClientOptions give Patroni's direct clients the TCP timeouts of the string that 'matriarch dsn' prints.
+	// Their connect_timeout is shorter, because no proxy holds their logins.
 	patroniClientOptions = "target_session_attrs=read-write connect_timeout=2 keepalives_idle=1 " +
 		"keepalives_interval=1 keepalives_count=4 tcp_user_timeout=5000"
 	// haproxyConfig is Patroni's sample configuration with shorter checks, which still tolerate a pause of 2 s.
@@ -78,7 +79,7 @@ func (f *lab) setUpPatroni(ctx context.Context, v victim) (routes, error) {
 		}
 	}
 	direct := fmt.Sprintf("host=%s port=%d dbname=app %s", strings.Join(servers, ","), pgPort, patroniClientOptions)
-	return routes{proxyDSN(clientHost), direct}, f.startHAProxy(ctx, servers)
+	return routes{viaProxy: proxyDSN(clientHost), viaString: direct}, f.startHAProxy(ctx, servers)
 }
 
 // wrapAsPostgres returns a command line that runs args as the user postgres.
