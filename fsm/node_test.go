@@ -123,7 +123,7 @@ func TestProxyAddressIsValidated(t *testing.T) {
 		"": true, "db1:6433": true, "[::1]:6433": true,
 		"db1": false, ":6433": false, "a,b:1": false, "/tmp:1": false, "db1:0": false, "db1:65536": false,
 	} {
-		if got := (Proxy{Address: address}).hasValidAddress(); got != want {
+		if got := isValidProxyAddress(address); got != want {
 			t.Errorf("%q: got %t", address, got)
 		}
 	}

@@ -179,3 +179,33 @@ func TestNoConnectionStaysOnAnUnlistedServer(t *testing.T) {
 		require.NoError(t, err, "no session at the end")
 	})
 }
+
+func TestLastResortServesOnlyWithoutAnotherServer(t *testing.T) {
+	primary, standby := Target{Node: "primary", IsLastResort: true}, Target{Node: "standby"}
+	lagging := Target{Node: "standby", Draining: true}
+	excluded := Target{Node: "standby", Draining: true, IsLastResort: true}
+	r := newBalancer()
+	assign := func(want Target, avoid map[targetKey]bool) *assignment {
+		t.Helper()
+		s, _ := r.assign(t.Context(), avoid)
+		require.Equal(t, want.Node, s.Node)
+		return s
+	}
+	r.setTargets([]Target{primary, standby})
+	assign(standby, nil)
+	onStandby := assign(standby, nil)
+	afterRefusal := assign(primary, map[targetKey]bool{standby.key(): true})
+	require.NoError(t, afterRefusal.unwanted.Err(), "the session would return to the standby that has refused it")
+
+	r.setTargets([]Target{primary, lagging})
+	onPrimary := assign(primary, nil)
+	require.NoError(t, onStandby.unwanted.Err(), "a lagging standby keeps its sessions")
+
+	r.setTargets([]Target{primary, excluded})
+	require.Error(t, onStandby.unwanted.Err(), "a standby with the tag noloadbalance gives up its sessions")
+	require.NoError(t, onPrimary.unwanted.Err())
+
+	r.setTargets([]Target{primary, standby})
+	require.Error(t, onPrimary.unwanted.Err(), "readers return to the standby")
+	require.NoError(t, onPrimary.ctx.Err(), "a reader must be able to finish its transaction")
+}

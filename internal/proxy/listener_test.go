@@ -27,8 +27,9 @@ func TestSilentClientCannotExceedItsLimit(t *testing.T) {
 			dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.1")))
 		}
 		eventually(t, "the surplus connections are closed", func() bool {
-			count := &p.listeners[0].count
-			return int(count.accepted.Load()) == c.maxConns && int(count.open.Load()) == c.wantOpen
+			refused := p.Stats()[0].Refused
+			closed := int(refused[RefusedLimit] + refused[RefusedClientLimit])
+			return closed == c.maxConns-c.wantOpen && int(p.listeners[0].count.open.Load()) == c.wantOpen
 		})
 		if got := dial(t, p, 0).send(header(0x21, 0x11, tcp4("198.51.100.2"))).session(); got != "a" {
 			t.Errorf("another address got %s", got)

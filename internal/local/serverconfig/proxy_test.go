@@ -66,11 +66,11 @@ func TestChooseProxyAddress(t *testing.T) {
 		"": "", ":1": "db1:1", "[::]:1": "db1:1", "10.0.0.1:1": "db1:1", "10.9.0.1:1": "10.9.0.1:1", "127.0.0.1:1": "",
 	} {
 		cfg := config.Default()
-		cfg.PostgreSQL.Listen, cfg.PostgreSQL.Advertise, cfg.Proxy.Primary.Listen = "10.0.0.1:5432", "db1:5432", listen
-		if got := chooseProxyAddress(cfg); got != want {
+		cfg.PostgreSQL.Listen, cfg.PostgreSQL.Advertise = "10.0.0.1:5432", "db1:5432"
+		if got := chooseProxyAddress(cfg, listen); got != want {
 			t.Errorf("%q: got %q, want %q", listen, got, want)
 		}
-		if cfg.Proxy.ProxyProtocol = true; chooseProxyAddress(cfg) != "" {
+		if cfg.Proxy.ProxyProtocol = true; chooseProxyAddress(cfg, listen) != "" {
 			t.Errorf("%q is advertised although it needs a PROXY header", listen)
 		}
 	}

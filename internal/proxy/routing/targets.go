@@ -248,7 +248,7 @@ func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 		isPrimary, isExcluded := n.ID == g.Lease.Holder, s.EffectiveTags(n).NoLoadBalance
 		isCurrent := n.Report.StreamsIn(g.Epoch) && n.Report.Delay == "" && !ts.lagging[n.ID]
 		if isPrimary {
-			isCurrent = g.IsOpen() && !g.Op.IsDemoting(g.Epoch) && !n.Report.HasForeignData()
+			isCurrent = g.IsOpen() && !g.Lease.Revoked && !g.Op.IsDemoting(g.Epoch) && !n.Report.HasForeignData()
 		}
 		fit := isCurrent && n.Report.Open && !isExcluded && !s.HasCitusMismatch(g.ID, n.Report) &&
 			(!s.IsPassive(n) || n.Site == ts.site)

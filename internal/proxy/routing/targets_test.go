@@ -68,11 +68,14 @@ func newTestTargets(standby config.ProxyStandby) *targets {
 	return newTargets(nil, nil, nil, standby)
 }
 
-// formatTargets formats the target lists as text, with draining servers in parentheses.
+// formatTargets formats the target lists as text, with draining servers in parentheses. A last resort has a star.
 func formatTargets(lists map[proxy.Kind][]proxy.Target) string {
 	text := ""
 	for _, k := range []proxy.Kind{proxy.Primary, proxy.Worker, proxy.Standby} {
 		for _, t := range lists[k] {
+			if t.IsLastResort {
+				t.Name += "*"
+			}
 			if t.Draining {
 				text += "(" + t.Name + ") "
 			} else {
@@ -91,77 +94,83 @@ func TestComputeTargets(t *testing.T) {
 		standby config.ProxyStandby
 		want    string
 	}{
-		"all healthy":         {newCitusState(), limit, "c1 | w1 | (c1) c2 c3 | "},
-		"standbys of workers": {newCitusState(), config.ProxyStandby{Groups: "workers"}, "c1 | w1 | (w1) w2 | "},
+		"all healthy":         {newCitusState(), limit, "c1 | w1 | c1* c2 c3 | "},
+		"standbys of workers": {newCitusState(), config.ProxyStandby{Groups: "workers"}, "c1 | w1 | w1* w2 | "},
 		"standbys of all": {
-			newCitusState(), config.ProxyStandby{Groups: "all"}, "c1 | w1 | (c1) c2 c3 (w1) w2 | ",
+			newCitusState(), config.ProxyStandby{Groups: "all"}, "c1 | w1 | c1* c2 c3 w1* w2 | ",
 		},
 		"about to stop": {newCitusState(editGroup(0, func(g *fsm.Group) {
 			g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, From: "c1", To: "c2", Epoch: currentEpoch}
-		})), limit, "(c1) | w1 | (c1) c2 c3 | "},
+		})), limit, "(c1) | w1 | (c1*) c2 c3 | "},
 		"clients pause": {newCitusState(editGroup(0, func(g *fsm.Group) {
 			g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Pause, From: "c1", To: "c2", Epoch: currentEpoch}
-		})), limit, "c1 | w1 | (c1) c2 c3 | "},
+		})), limit, "c1 | w1 | c1* c2 c3 | "},
 		"switched over, clients resuming": {newCitusState(editGroup(0, func(g *fsm.Group) {
 			g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Resume, From: "c2", To: "c1", Epoch: currentEpoch}
-		})), limit, "c1 | w1 | (c1) c2 c3 | "},
+		})), limit, "c1 | w1 | c1* c2 c3 | "},
 		"lease free": {
 			newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })), limit, "| w1 | (c1) c2 c3 | ",
 		},
 		"lease revoked": {
-			newCitusState(editGroup(1, func(g *fsm.Group) { g.Lease.Revoked = true })), limit, "c1 | | (c1) c2 c3 | ",
+			newCitusState(editGroup(1, func(g *fsm.Group) { g.Lease.Revoked = true })), limit, "c1 | | c1* c2 c3 | ",
 		},
 		"epoch not acknowledged": {
 			newCitusState(editGroup(0, func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{Inc: 1, N: 1} })), limit,
-			"| w1 | (c1) c2 c3 | ",
+			"| w1 | (c1*) c2 c3 | ",
 		},
 		"primary not accepting clients yet": {
-			newCitusState(editReport("c1", func(r *fsm.Report) { r.Open = false })), limit, "(c1) | w1 | (c1) c2 c3 | ",
+			newCitusState(editReport("c1", func(r *fsm.Report) { r.Open = false })), limit,
+			"(c1) | w1 | (c1*) c2 c3 | ",
 		},
 		"primary's report from an earlier epoch": {
-			newCitusState(editReport("c1", func(r *fsm.Report) { r.Epoch.N-- })), limit, "(c1) | w1 | (c1) c2 c3 | ",
+			newCitusState(editReport("c1", func(r *fsm.Report) { r.Epoch.N-- })), limit, "(c1) | w1 | c1* c2 c3 | ",
 		},
 		"primary still reports as standby": {
 			newCitusState(editReport("w1", func(r *fsm.Report) { r.Role = "standby" })), limit,
-			"c1 | (w1) | (c1) c2 c3 | ",
+			"c1 | (w1) | c1* c2 c3 | ",
 		},
 		"standby in an earlier epoch": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Epoch.N-- })), limit, "c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Epoch.N-- })), limit, "c1 | w1 | c1* (c2) c3 | ",
 		},
 		"standby not streaming": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "running" })), limit,
-			"c1 | w1 | (c1) (c2) c3 | ",
+			"c1 | w1 | c1* (c2) c3 | ",
 		},
 		"standby not accepting clients": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Open = false })), limit, "c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Open = false })), limit, "c1 | w1 | c1* (c2) c3 | ",
 		},
 		"standby stopped": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "stopped" })), limit, "c1 | w1 | (c1) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "stopped" })), limit, "c1 | w1 | c1* c3 | ",
 		},
 		"standby without a report": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { *r = fsm.Report{} })), limit, "c1 | w1 | (c1) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { *r = fsm.Report{} })), limit, "c1 | w1 | c1* c3 | ",
 		},
 		"standby at the limit": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 900 })), limit, "c1 | w1 | (c1) c2 c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 900 })), limit, "c1 | w1 | c1* c2 c3 | ",
 		},
 		"standby lags": {
-			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 899 })), limit, "c1 | w1 | (c1) (c2) c3 | ",
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 899 })), limit, "c1 | w1 | c1* (c2) c3 | ",
 		},
 		"standby lags, no limit": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { r.Replay = 1 })),
 			config.ProxyStandby{Groups: "coordinator"},
-			"c1 | w1 | (c1) c2 c3 | ",
+			"c1 | w1 | c1* c2 c3 | ",
 		},
 		"tag noloadbalance": {newCitusState(func(s *fsm.State) {
 			n := s.Nodes["c3"]
 			n.Tags.NoLoadBalance = true
 			s.Nodes["c3"] = n
-		}), limit, "c1 | w1 | (c1) c2 (c3) | "},
+		}), limit, "c1 | w1 | c1* c2 (c3*) | "},
 		"standbys are cloned after an upgrade": {newCitusState(
 			editGroup(0, func(g *fsm.Group) { g.Former.AwaitsClone = true }),
 			editReport("c2", func(r *fsm.Report) { r.State = fsm.StateCloning }),
 			editReport("c3", func(r *fsm.Report) { r.State = fsm.StateStopped }),
-		), limit, "c1 | w1 | c1 (c2) | "},
+		), limit, "c1 | w1 | c1* (c2) | "},
+		"primary with the tag noloadbalance": {newCitusState(func(s *fsm.State) {
+			n := s.Nodes["c1"]
+			n.Tags.NoLoadBalance = true
+			s.Nodes["c1"] = n
+		}), limit, "c1 | w1 | (c1*) c2 c3 | "},
 		"node gone": {newCitusState(func(s *fsm.State) { delete(s.Nodes, "c1") }), limit, "| w1 | c2 c3 | "},
 		"empty":     {fsm.NewState(), limit, "| | | "},
 	} {
@@ -181,7 +190,7 @@ func TestTargetsHaveNodeAndAddress(t *testing.T) {
 		proxy.Primary: {{Node: "c1", Name: "c1", Addr: "c1:5432", Epoch: currentEpoch}},
 		proxy.Worker:  {{Node: "w1", Name: "w1", Addr: "w1:5432", Epoch: currentEpoch, Group: 1}},
 		proxy.Standby: {
-			{Node: "c1", Name: "c1", Addr: "c1:5432", Draining: true},
+			{Node: "c1", Name: "c1", Addr: "c1:5432", IsLastResort: true},
 			{Node: "c2", Name: "c2", Addr: "c2:5432"},
 			{Node: "c3", Name: "c3", Addr: "c3:5432"},
 		},

@@ -22,7 +22,8 @@ type situation struct {
 }
 
 func TestProxyThatCannotServeRefusesClients(t *testing.T) {
-	const all, noPrimary = "c1 | w1 | (c1) c2 c3 | ", "| w1 | (c1) c2 c3 | "
+	const all, noPrimary = "c1 | w1 | c1* c2 c3 | ", "| w1 | (c1*) c2 c3 | "
+	const onlyReaders = "| w1 | c1* c2 c3 | "
 	for name, tc := range map[string]struct {
 		situation
 		lasts   time.Duration
@@ -31,14 +32,14 @@ func TestProxyThatCannotServeRefusesClients(t *testing.T) {
 	}{
 		"healthy":                       {situation{}, time.Minute, all, false},
 		"pause":                         {situation{isLogStuck: true, cannotCommit: true}, 4 * time.Second, all, false},
-		"isolated":                      {situation{true, true, false, ""}, 8 * time.Second, noPrimary, true},
+		"isolated":                      {situation{true, true, false, ""}, 8 * time.Second, onlyReaders, true},
 		"stale, but the primary works":  {situation{isLogStuck: true}, time.Minute, all, false},
 		"strict group without standbys": {situation{cannotCommit: true}, time.Minute, all, false},
 		"election":                      {situation{hasNoPrimary: true}, time.Minute, noPrimary, false},
 		"isolated in an election":       {situation{true, false, true, ""}, 6 * time.Second, noPrimary, true},
 		"failover is about to begin":    {situation{lost: "c1"}, time.Second, all, false},
 		"link to the primary is cut":    {situation{lost: "c1"}, 3 * time.Second, "| w1 | c2 c3 | ", true},
-		"standby is lost":               {situation{lost: "c2"}, 3 * time.Second, "c1 | w1 | (c1) c3 | ", false},
+		"standby is lost":               {situation{lost: "c2"}, 3 * time.Second, "c1 | w1 | c1* c3 | ", false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var now atomic.Pointer[situation]

@@ -1,0 +1,120 @@
+package gateway
+
+import (
+	"context"
+	"log/slog"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"matriarch/fsm"
+	"matriarch/internal/proxy"
+)
+
+// behavior is how a node reacts to one probe.
+type behavior func(*node)
+
+func answer(status proxy.PortStatus) behavior { return func(n *node) { n.recordAnswer(status, "") } }
+
+func follow(epoch uint64) proxy.PortStatus {
+	return proxy.PortStatus{CanServe: true, Epoch: fsm.Epoch{Inc: 1, N: epoch}}
+}
+
+func lead(epoch uint64) proxy.PortStatus {
+	status := follow(epoch)
+	status.IsPrimaryHost = true
+	return status
+}
+
+func afterFailover(status proxy.PortStatus) proxy.PortStatus {
+	status.IsAfterFailover = true
+	return status
+}
+
+func silent(*node)    {}
+func hung(n *node)    { n.hostSilence = 0 }
+func sending(n *node) { n.received.Add(1) }
+
+func failWith(errno syscall.Errno) behavior {
+	return func(n *node) { n.recordAnswer(proxy.PortStatus{}, classifyDialError(errno)) }
+}
+
+// phase is a time in which the nodes a and b do not change their behavior.
+type phase struct {
+	lasts time.Duration
+	a, b  behavior
+}
+
+// TestRouter begins each case with sessions on node a, which is the primary's host.
+func TestRouter(t *testing.T) {
+	primary, standby, noServer := answer(lead(1)), answer(follow(1)), answer(proxy.PortStatus{})
+	patient := lead(1)
+	patient.ToleratedSilence = 10 * time.Second
+	const second, minute = time.Second, time.Minute
+	for name, tc := range map[string]struct {
+		phases       []phase
+		wantChoice   string
+		wantIsClosed bool
+	}{
+		"healthy":                   {[]phase{{minute, primary, standby}}, "a", false},
+		"standby is lost":           {[]phase{{minute, primary, silent}}, "a", false},
+		"network pause":             {[]phase{{2500 * time.Millisecond, silent, standby}}, "b", false},
+		"after a network pause":     {[]phase{{2 * second, silent, standby}, {second, primary, standby}}, "a", false},
+		"power loss":                {[]phase{{3 * second, silent, standby}}, "b", true},
+		"power loss in an election": {[]phase{{3 * second, silent, noServer}}, "", true},
+		"longer tolerated silence": {
+			[]phase{{second, answer(patient), standby}, {10 * second, silent, standby}}, "b", false,
+		},
+		"own network is down": {
+			[]phase{{minute, silent, silent}, {second, silent, standby}, {second, primary, standby}}, "a", false,
+		},
+		"only probes are dropped":     {[]phase{{minute, sending, standby}}, "a", false},
+		"slow proxy":                  {[]phase{{7 * second, hung, standby}}, "b", false},
+		"hung proxy":                  {[]phase{{8 * second, hung, standby}}, "b", true},
+		"node drains":                 {[]phase{{minute, failWith(syscall.ECONNREFUSED), standby}}, "b", false},
+		"no file descriptors":         {[]phase{{minute, failWith(syscall.EMFILE), standby}}, "b", false},
+		"no server":                   {[]phase{{minute, noServer, noServer}}, "", false},
+		"switchover":                  {[]phase{{minute, answer(follow(2)), answer(lead(2))}}, "b", false},
+		"switchover is learned late":  {[]phase{{minute, primary, answer(lead(2))}}, "b", false},
+		"switchover is learned first": {[]phase{{minute, noServer, answer(afterFailover(follow(1)))}}, "b", false},
+		"failover is missed":          {[]phase{{failoverGrace, primary, answer(afterFailover(lead(2)))}}, "b", true},
+		"failover is learned": {
+			[]phase{
+				{probeInterval, primary, answer(afterFailover(follow(2)))},
+				{minute, answer(afterFailover(follow(2))), answer(afterFailover(follow(2)))},
+			},
+			"b", false,
+		},
+		"cluster is rebuilt": {
+			[]phase{{second, answer(lead(9)), answer(follow(9))}, {2 * second, silent, answer(lead(1))}}, "b", false,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx := t.Context()
+			r := newRouter(ctx, Port{}, slog.New(slog.DiscardHandler))
+			a, b := newNode(ctx, "a", ""), newNode(ctx, "b", "")
+			a.isListed, b.isListed = true, true
+			r.nodes = []*node{b, a}
+			sessions := a.sessions.Load().ctx
+			for _, p := range append([]phase{{second, primary, standby}}, tc.phases...) {
+				play(ctx, r, a, b, p)
+			}
+			var choice string
+			if n := r.currentChoice().node; n != nil {
+				choice = n.host
+			}
+			require.Equal(t, tc.wantChoice, choice)
+			require.Equal(t, tc.wantIsClosed, sessions.Err() != nil, "whether the sessions are closed")
+		})
+	}
+}
+
+func play(ctx context.Context, r *router, a, b *node, p phase) {
+	for range p.lasts / probeInterval {
+		r.update(ctx, func() { p.a(a) })
+		r.update(ctx, func() { p.b(b) })
+		r.update(ctx, func() { r.closeLostSessions(ctx) })
+	}
+}

@@ -1,0 +1,39 @@
+package proxy
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestPortStatus(t *testing.T) {
+	src := newSource()
+	p := start(t, src, Listener{Kind: Primary, MaxConns: 1})
+	want := PortStatus{ToleratedSilence: 2 * time.Second}
+	expect := func(when string) {
+		t.Helper()
+		got, err := RequestStatus(dial(t, p, 0))
+		require.NoError(t, err, when)
+		require.Equal(t, want, got, when)
+	}
+	expect("without a primary")
+
+	primary := newBackend(t, "a").target(1)
+	primary.IsLocal = true
+	src.set(Primary, primary)
+	want.Epoch = primary.Epoch
+	want.CanServe, want.IsPrimaryHost, want.IsAfterFailover = true, true, true
+	expect("on the primary's host")
+	require.Zero(t, p.Stats()[0].Accepted, "status requests count as connections of clients")
+
+	primary.PromotedBy, primary.Draining = "switchover", true
+	src.set(Primary, primary)
+	want.CanServe, want.IsAfterFailover = false, false
+	expect("while a promoted primary opens")
+
+	primary.Draining = false
+	src.set(Primary, primary)
+	p.Drain()
+	expect("while the node stops")
+}
