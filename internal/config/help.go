@@ -27,7 +27,7 @@ var helpTexts = map[string]string{
 	"node.tags.nofailover": "Never promote this standby, except in a forced failover.",
 	"node.tags.nosync":     "Never use this node as a synchronous standby.",
 	"node.tags.noloadbalance": "Return 503 for GET /replica, so that load balancers send no reads to this node. " +
-		"Matriarch's proxies also skip the node.",
+		"Matriarch's proxies send no readers to the node either, and end those that it has.",
 	"node.tags.clonefrom": "Prefer this standby as the source when other nodes are cloned, to reduce the load on " +
 		"the primary.",
 	"node.tags.replicatefrom": "Name of the member to stream from instead of the primary (cascading replication). " +

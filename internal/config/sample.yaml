@@ -19,8 +19,8 @@ node:
     nofailover: false
     # Never use this node as a synchronous standby.
     nosync: false
-    # Return 503 for GET /replica, so that load balancers send no reads to this node. Matriarch's proxies also skip
-    # the node.
+    # Return 503 for GET /replica, so that load balancers send no reads to this node. Matriarch's proxies send no
+    # readers to the node either, and end those that it has.
     noloadbalance: false
     # Prefer this standby as the source when other nodes are cloned, to reduce the load on the primary.
     clonefrom: false

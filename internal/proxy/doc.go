@@ -5,6 +5,8 @@
 // from the Source: the proxy never queries a server for its role. The Source also decides when a node that is cut
 // off gives up a server. The agent then makes the port refuse connections (decision 121).
 //
+// Package gateway runs on an application's host, and chooses among the proxies by their PortStatus.
+//
 // A listener with MovesSessions terminates TLS, and uses the packages login and session. The following paragraphs
 // describe the sessions that pass through instead.
 //

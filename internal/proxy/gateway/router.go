@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/poll"
@@ -24,18 +25,26 @@ type router struct {
 	choice choice
 	// loggedProblems is the last logged reason why no node can serve.
 	loggedProblems string
+	logged         *node // the last node that the log has named
 }
 
 // choice is the node that gets the new connections.
 type choice struct {
-	node     *node           // nil if no node can serve
+	node     *node // nil if no node can serve
+	since    time.Time
 	validity context.Context // ends when the choice changes
 	revoke   context.CancelFunc
 }
 
+func newChoice(ctx context.Context, n *node) choice {
+	c := choice{node: n, since: time.Now()}
+	c.validity, c.revoke = context.WithCancel(ctx)
+	return c
+}
+
 func newRouter(ctx context.Context, port Port, log *slog.Logger) *router {
 	r := &router{port: port, log: log.With("port", port.Remote)}
-	r.choice.validity, r.choice.revoke = context.WithCancel(ctx)
+	r.choice = newChoice(ctx, nil)
 	return r
 }
 
@@ -50,7 +59,7 @@ func (r *router) run(ctx context.Context) {
 	for poll.Tick(ctx, probeInterval) {
 		r.update(ctx, func() {
 			r.closeLostSessions(ctx)
-			r.logProblems()
+			r.logChoice()
 			r.nodes = slices.DeleteFunc(r.nodes, func(n *node) bool {
 				return !n.isListed && n != r.choice.node && n.sessions.Load().count.Load() == 0
 			})
@@ -85,24 +94,9 @@ func (r *router) update(ctx context.Context, change func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	change()
-	former, next := r.choice.node, r.chooseNode()
-	if next == former {
-		return
-	}
-	r.choice.revoke()
-	r.choice.node = next
-	r.choice.validity, r.choice.revoke = context.WithCancel(ctx)
-	if next == nil {
-		return
-	}
-	r.loggedProblems = ""
-	log := r.log.With("node", next.host, "address", next.address)
-	if former == nil {
-		log.Info("new connections go to a node")
-	} else if p := former.findProblem(r.findNewest().Epoch); p != "" {
-		log.Info("new connections go to another node", "reason", fmt.Sprintf("%s: %s", former.host, p))
-	} else {
-		log.Info("new connections go to another node", "reason", "it is the primary's host")
+	if next := r.chooseNode(); next != r.choice.node {
+		r.choice.revoke()
+		r.choice = newChoice(ctx, next)
 	}
 }
 
@@ -151,18 +145,39 @@ func (r *router) closeLostSessions(ctx context.Context) {
 	}
 }
 
-// logProblems logs why no node can serve, whenever the reasons change.
-func (r *router) logProblems() {
-	if r.choice.node != nil {
+// logChoice logs a change of the node in use, or else why no node has been able to serve for a while.
+func (r *router) logChoice() {
+	former, next := r.logged, r.choice.node
+	if next == nil && time.Since(r.choice.since) > slowAnswer {
+		r.logProblems()
+	}
+	if next == nil || next == former {
 		return
 	}
+	r.logged, r.loggedProblems = next, ""
+	log := r.log.With("node", next.host, "address", next.address)
+	if former == nil {
+		log.Info("new connections go to a node")
+		return
+	}
+	reason := "it is the primary's host"
+	if p := former.findProblem(r.findNewest().Epoch); p != "" {
+		reason = fmt.Sprintf("%s: %s", former.host, p)
+	} else if !next.status.IsPrimaryHost {
+		reason = fmt.Sprintf("%s could not serve for a moment", former.host)
+	}
+	log.Info("new connections go to another node", "reason", reason)
+}
+
+// logProblems logs why no node can serve, unless the reasons are those of the last call.
+func (r *router) logProblems() {
 	var all []string
 	newest := r.findNewest().Epoch
 	for _, n := range r.nodes {
 		all = append(all, fmt.Sprintf("%s: %s", n.host, n.findProblem(newest)))
 	}
 	if text := strings.Join(all, "; "); text != r.loggedProblems {
-		r.loggedProblems = text
+		r.logged, r.loggedProblems = nil, text
 		r.log.Warn("no node can serve, so new connections wait", "reason", text)
 	}
 }
