@@ -155,7 +155,7 @@ func (v *clientConn) run(overLimit bool) error {
 	}
 	err := v.readNextPacket()
 	if v.packet.packetKind == wantStatus {
-		return json.NewEncoder(v.client).Encode(v.l.readStatus())
+		return json.NewEncoder(v.client).Encode(v.l.readStatus(overLimit || excess > 0))
 	}
 	v.l.count.accepted.Add(1)
 	if err != nil {

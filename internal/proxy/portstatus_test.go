@@ -9,7 +9,7 @@ import (
 
 func TestPortStatus(t *testing.T) {
 	src := newSource()
-	p := start(t, src, Listener{Kind: Primary, MaxConns: 1})
+	p := start(t, src, Listener{Kind: Primary})
 	want := PortStatus{ToleratedSilence: 2 * time.Second}
 	expect := func(when string) {
 		t.Helper()
@@ -36,4 +36,14 @@ func TestPortStatus(t *testing.T) {
 	src.set(Primary, primary)
 	p.Drain()
 	expect("while the node stops")
+}
+
+func TestFullPortStillReportsItsStatus(t *testing.T) {
+	src := newSource()
+	src.set(Primary, newBackend(t, "a").target(1))
+	p := start(t, src, Listener{Kind: Primary, MaxConns: 1})
+	require.Equal(t, "a", dial(t, p, 0).session())
+	status, err := RequestStatus(dial(t, p, 0))
+	require.NoError(t, err)
+	require.True(t, status.IsFull && status.CanServe, "%+v", status)
 }

@@ -53,7 +53,7 @@ type Target struct {
 	// stop, lags too far behind, or has the tag noloadbalance.
 	Draining bool
 	// IsLastResort means that the server gets new sessions only if no other server accepts them. Its sessions end
-	// between two transactions once a better server is listed.
+	// between two transactions once a better server is listed, unless they pass through.
 	IsLastResort bool
 
 	// The following fields are set only for a primary.

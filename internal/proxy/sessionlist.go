@@ -1,12 +1,8 @@
 package proxy
 
 import (
-	"context"
 	"net"
 	"net/netip"
-	"time"
-
-	"matriarch/internal/util/poll"
 )
 
 // maxListedSessions keeps a SessionList within the size of one message to the agent.
@@ -50,17 +46,9 @@ func (p *Proxy) ListSessions() (all SessionList) {
 	return all
 }
 
-// passThroughGrace is how long an unwanted session continues if the proxy cannot see its transactions. It is the
-// largest value of pause_lock_timeout.
-const passThroughGrace = 30 * time.Second
-
 // markAsPassingThrough records that the proxy only copies the session's bytes.
 func (s *assignment) markAsPassingThrough(client netip.AddrPort, server net.Conn) {
 	s.passesThrough.Store(true)
-	context.AfterFunc(s.unwanted, func() {
-		poll.Sleep(s.ctx, passThroughGrace)
-		s.cancel(errRoleLost)
-	})
 	s.describe.Store(func() SessionInfo {
 		return SessionInfo{Client: client.String(), Port: server.LocalAddr().(*net.TCPAddr).Port}
 	})

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 	"syscall"
 	"time"
 
@@ -57,7 +56,9 @@ func (h *Handover) Run(ctx context.Context) {
 			e.Log.Info("shutting down without a checkpoint in advance", "error", err)
 		}
 	}
-	h.drainClients(ctx)
+	if h.PG != nil {
+		h.drainClients(ctx)
+	}
 	if err := h.leaveSyncStandbys(ctx); err != nil {
 		e.Log.Info("shutting down while still a synchronous standby: commits may wait until the cluster detects that "+
 			"this node is down",
@@ -68,31 +69,35 @@ func (h *Handover) Run(ctx context.Context) {
 // drainClients lets the open transactions of this node's proxy and of its server finish, for up to pause_lock_timeout
 // after the proxies have stopped admitting new ones.
 func (h *Handover) drainClients(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, session.DismissalGrace+h.Env.State().Cluster.Settings.PauseLockTimeout)
+	e := h.Env
+	isPrimary := e.IsPrimary(e.State())
+	if !isPrimary {
+		h.RefuseReaders()
+	}
+	ctx, cancel := context.WithTimeout(ctx, session.DismissalGrace+e.State().Cluster.Settings.PauseLockTimeout)
 	defer cancel()
-	var wg sync.WaitGroup
-	if h.DrainProxy != nil {
-		wg.Go(func() { h.DrainProxy(ctx) })
-	}
-	if h.PG != nil {
-		wg.Go(func() { h.awaitIdleServer(ctx) })
-	}
-	wg.Wait()
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		h.Env.Log.Warn("shutting down although clients may still be in a transaction, because pause_lock_timeout is over")
-	}
-}
-
-// awaitIdleServer waits until no client uses the local server.
-func (h *Handover) awaitIdleServer(ctx context.Context) {
-	refuseReaders := sync.OnceFunc(h.RefuseReaders)
-	_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // A server that does not answer has no clients to spare.
-		isInUse, err := h.PG.Server.HasActiveClients(ctx)
-		if isInUse && !h.Env.IsPrimary(h.Env.State()) {
-			refuseReaders()
-		}
-		return !isInUse, err
+	ctx, stopWatching := poll.While(ctx, func() bool { // A primary needs the rest of its lease for a clean shutdown.
+		return !isPrimary || e.Consensus.Status().LastContact < requestTimeout
 	})
+	defer stopWatching()
+	drained := make(chan struct{})
+	go func() { // A hung disk can block this beyond the end of ctx.
+		defer close(drained)
+		if h.DrainProxy != nil {
+			h.DrainProxy(ctx)
+		}
+		_ = poll.Until(ctx, poll.Interval, func() (bool, error) { // A server that does not answer has no clients.
+			isInUse, err := h.PG.Server.HasActiveClients(ctx)
+			return !isInUse, err
+		})
+	}()
+	select {
+	case <-drained:
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil {
+		e.Log.Warn("shutting down although clients may still be in a transaction")
+	}
 }
 
 // trySwitchover reports whether this node was a primary, and has switched over.

@@ -48,7 +48,7 @@ func (m *Member) AnnounceLeaving() {
 	m.Refresh()
 }
 
-// RefuseReaders gives this node the tag noloadbalance until its next start.
+// RefuseReaders gives this node the tag noloadbalance until its next start, so that readers move to another server.
 func (m *Member) RefuseReaders() {
 	m.refusesReaders.Store(true)
 	m.Refresh()

@@ -121,7 +121,13 @@ func (s *server) buildHandlers(stop func()) handlers {
 		s.closePorts()
 		return none{}, nil
 	})
-	drain.handle(all, func(context.Context, none) (none, error) { s.proxy.Drain(); return none{}, nil })
+	drain.handle(all, func(context.Context, none) (none, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.config.Program = "" // If the agent dies now, the next one must retire this process.
+		s.proxy.Drain()
+		return none{}, nil
+	})
 	holdSessions.handle(all, s.proxy.Hold)
 	listSessions.handle(all, func(context.Context, none) (proxy.SessionList, error) {
 		return s.proxy.ListSessions(), nil

@@ -34,14 +34,15 @@ const (
 type problem string
 
 const (
-	hostIsSilent   problem = "its host does not answer"
-	proxyIsSilent  problem = "its proxy does not answer"
-	portIsClosed   problem = "its port refuses connections"
-	hasNoStatus    problem = "its port is full, or is not a proxy of Matriarch 0.3.0 or later without proxy_protocol"
-	cannotServe    problem = "its proxy has no server at the moment, or is stopping"
-	isOutdated     problem = "it does not know the newest primary"
-	isNotResolved  problem = "its name no longer has this address"
-	hasLocalFailed problem = "this host could not open a connection"
+	hostIsSilent      problem = "its host does not answer"
+	proxyIsSilent     problem = "its proxy does not answer"
+	portIsClosed      problem = "its port refuses connections"
+	hasNoStatus       problem = "its port is full, or is not a proxy of Matriarch 0.3.0 or later without proxy_protocol"
+	cannotServe       problem = "its proxy has no server at the moment, or is stopping"
+	hasOtherPrimary   problem = "it names another primary than the other nodes"
+	hasMissedFailover problem = "it has missed a failover"
+	isNotResolved     problem = "its name no longer has this address"
+	hasLocalShortage  problem = "this host could not open a connection"
 )
 
 // node is what the gateway knows about one port at one IP address. The router's lock guards all but the atomic fields.
@@ -58,7 +59,8 @@ type node struct {
 	// These durations grow by one probeInterval at a time, and only while another node answers. A stall of the gateway
 	// or of its own network therefore counts against no node.
 	hostSilence, proxySilence, sinceMissedFailover time.Duration
-	hasAnswered                                    bool // A status has arrived since the last interval.
+	sinceAnswer                                    time.Duration // Unlike the silences, this ignores the bytes of sessions.
+	hasAnswered                                    bool          // A status has arrived since the last interval.
 
 	sessions     atomic.Pointer[sessionSet]
 	received     atomic.Uint64 // bytes that the sessions have received from the node
@@ -95,13 +97,14 @@ func (n *node) recordAnswer(status proxy.PortStatus, failure problem) {
 	n.status, n.failure = status, failure
 	n.epoch = cmp.Or(status.Epoch, n.epoch)
 	n.toleratedSilence = cmp.Or(status.ToleratedSilence, n.toleratedSilence)
-	n.hostSilence, n.proxySilence = 0, 0
+	n.hostSilence, n.proxySilence, n.sinceAnswer = 0, 0, 0
 	n.hasAnswered = n.hasAnswered || failure == ""
 }
 
-// addInterval accounts for a probeInterval in which some node has answered. The argument is the status with the newest
+// addInterval accounts for a probeInterval in which some node has answered. The argument is a status with the current
 // epoch.
-func (n *node) addInterval(newest proxy.PortStatus) {
+func (n *node) addInterval(current proxy.PortStatus) {
+	n.sinceAnswer += probeInterval
 	n.hostSilence += probeInterval
 	n.proxySilence += probeInterval
 	if received := n.received.Load(); received != n.lastReceived { // A firewall may drop only new connections.
@@ -109,7 +112,7 @@ func (n *node) addInterval(newest proxy.PortStatus) {
 		n.hostSilence, n.proxySilence = 0, 0
 	}
 	n.sinceMissedFailover += probeInterval
-	if !newest.IsAfterFailover || !n.epoch.Less(newest.Epoch) {
+	if !current.IsAfterFailover || !n.epoch.Less(current.Epoch) {
 		n.sinceMissedFailover = 0
 	}
 }
@@ -122,26 +125,26 @@ func (n *node) findLoss() problem {
 	case n.proxySilence > n.toleratedSilence+hungProxyMargin:
 		return proxyIsSilent
 	case n.sinceMissedFailover >= failoverGrace:
-		return isOutdated
+		return hasMissedFailover
 	}
 	return ""
 }
 
 // findProblem returns the reason why the node gets no new connections, if there is one.
-func (n *node) findProblem(newest fsm.Epoch) problem {
+func (n *node) findProblem(current fsm.Epoch) problem {
 	switch {
 	case !n.isListed:
 		return isNotResolved
 	case n.hostSilence > slowAnswer:
 		return hostIsSilent
-	case n.proxySilence > slowAnswer:
+	case n.sinceAnswer > slowAnswer:
 		return proxyIsSilent
 	case n.failure != "":
 		return n.failure
 	case !n.status.CanServe:
 		return cannotServe
-	case n.status.Epoch.Less(newest):
-		return isOutdated
+	case n.status.Epoch != current:
+		return hasOtherPrimary
 	}
 	return ""
 }
@@ -178,7 +181,7 @@ func classifyDialError(err error) problem {
 	case syscall.ECONNREFUSED, syscall.ECONNRESET:
 		return portIsClosed
 	case syscall.EMFILE, syscall.ENFILE, syscall.EADDRNOTAVAIL, syscall.ENOBUFS, syscall.ENOMEM:
-		return hasLocalFailed
+		return hasLocalShortage
 	default:
 		return hostIsSilent
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/fsm"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/poll"
 )
@@ -100,30 +101,44 @@ func (r *router) update(ctx context.Context, change func()) {
 	}
 }
 
-// chooseNode prefers the primary's host, whose loss interrupts the clients anyway, and then the current node. It returns
-// nil if no node can serve.
+// chooseNode returns the best node that can serve, or nil.
 func (r *router) chooseNode() (best *node) {
-	newest := r.findNewest().Epoch
+	epoch := r.findCurrentStatus().Epoch
 	for _, n := range r.nodes {
-		switch {
-		case n.findProblem(newest) != "":
-		case n.status.IsPrimaryHost && (best == nil || !best.status.IsPrimaryHost):
-			best = n
-		case best == nil, n == r.choice.node && n.status.IsPrimaryHost == best.status.IsPrimaryHost:
+		if n.findProblem(epoch) == "" && (best == nil || r.rank(n) > r.rank(best)) {
 			best = n
 		}
 	}
 	return best
 }
 
-// findNewest returns the status with the newest epoch among the nodes that answer.
-func (r *router) findNewest() (newest proxy.PortStatus) {
-	for _, n := range r.nodes {
-		if n.isListed && n.proxySilence <= slowAnswer && newest.Epoch.Less(n.status.Epoch) {
-			newest = n.status
+// rank prefers a node that has room, then the primary's host, whose loss interrupts the clients anyway, and then the
+// node in use. A full node remains a choice, because it still takes cancel requests and explains its refusals.
+func (r *router) rank(n *node) (rank int) {
+	for _, isMerit := range []bool{!n.status.IsFull, n.status.IsPrimaryHost, n == r.choice.node} {
+		rank *= 2
+		if isMerit {
+			rank++
 		}
 	}
-	return newest
+	return rank
+}
+
+// findCurrentStatus returns a status with the epoch that most nodes report, and in a tie with the newer one. A single
+// host of another cluster therefore cannot displace the others.
+func (r *router) findCurrentStatus() (current proxy.PortStatus) {
+	votes := map[fsm.Epoch]int{}
+	for _, n := range r.nodes {
+		epoch := n.status.Epoch
+		if !n.isListed || n.sinceAnswer > slowAnswer || epoch.IsZero() {
+			continue
+		}
+		votes[epoch]++
+		if lead := votes[epoch] - votes[current.Epoch]; lead > 0 || lead == 0 && current.Epoch.Less(epoch) {
+			current = n.status
+		}
+	}
+	return current
 }
 
 // closeLostSessions ends a probeInterval, and closes the sessions of the nodes that are lost now.
@@ -131,10 +146,10 @@ func (r *router) closeLostSessions(ctx context.Context) {
 	if !slices.ContainsFunc(r.nodes, func(n *node) bool { return n.hasAnswered }) {
 		return
 	}
-	newest := r.findNewest()
+	current := r.findCurrentStatus()
 	for _, n := range r.nodes {
 		n.hasAnswered = false
-		n.addInterval(newest)
+		n.addInterval(current)
 		loss := n.findLoss()
 		if loss == "" {
 			continue
@@ -161,10 +176,10 @@ func (r *router) logChoice() {
 		return
 	}
 	reason := "it is the primary's host"
-	if p := former.findProblem(r.findNewest().Epoch); p != "" {
+	if p := former.findProblem(r.findCurrentStatus().Epoch); p != "" {
 		reason = fmt.Sprintf("%s: %s", former.host, p)
 	} else if !next.status.IsPrimaryHost {
-		reason = fmt.Sprintf("%s could not serve for a moment", former.host)
+		reason = fmt.Sprintf("%s was full, or could not serve for a moment", former.host)
 	}
 	log.Info("new connections go to another node", "reason", reason)
 }
@@ -172,9 +187,9 @@ func (r *router) logChoice() {
 // logProblems logs why no node can serve, unless the reasons are those of the last call.
 func (r *router) logProblems() {
 	var all []string
-	newest := r.findNewest().Epoch
+	epoch := r.findCurrentStatus().Epoch
 	for _, n := range r.nodes {
-		all = append(all, fmt.Sprintf("%s: %s", n.host, n.findProblem(newest)))
+		all = append(all, fmt.Sprintf("%s: %s", n.host, n.findProblem(epoch)))
 	}
 	if text := strings.Join(all, "; "); text != r.loggedProblems {
 		r.logged, r.loggedProblems = nil, text

@@ -52,6 +52,8 @@ func TestRouter(t *testing.T) {
 	primary, standby, noServer := answer(lead(1)), answer(follow(1)), answer(proxy.PortStatus{})
 	patient := lead(1)
 	patient.ToleratedSilence = 10 * time.Second
+	full := lead(1)
+	full.IsFull = true
 	const second, minute = time.Second, time.Minute
 	for name, tc := range map[string]struct {
 		phases       []phase
@@ -70,7 +72,9 @@ func TestRouter(t *testing.T) {
 		"own network is down": {
 			[]phase{{minute, silent, silent}, {second, silent, standby}, {second, primary, standby}}, "a", false,
 		},
-		"only probes are dropped":     {[]phase{{minute, sending, standby}}, "a", false},
+		"only probes are dropped":     {[]phase{{minute, sending, standby}}, "b", false},
+		"port is full":                {[]phase{{minute, answer(full), standby}}, "b", false},
+		"only port is full":           {[]phase{{minute, answer(full), noServer}}, "a", false},
 		"slow proxy":                  {[]phase{{7 * second, hung, standby}}, "b", false},
 		"hung proxy":                  {[]phase{{8 * second, hung, standby}}, "b", true},
 		"node drains":                 {[]phase{{minute, failWith(syscall.ECONNREFUSED), standby}}, "b", false},
@@ -109,6 +113,22 @@ func TestRouter(t *testing.T) {
 			require.Equal(t, tc.wantIsClosed, sessions.Err() != nil, "whether the sessions are closed")
 		})
 	}
+}
+
+func TestHostOfAnotherClusterIsOutvoted(t *testing.T) {
+	ctx := t.Context()
+	r := newRouter(ctx, Port{}, slog.New(slog.DiscardHandler))
+	for _, status := range []proxy.PortStatus{afterFailover(lead(9)), follow(1), lead(1)} {
+		n := newNode(ctx, "", "")
+		n.isListed = true
+		n.recordAnswer(status, "")
+		r.nodes = append(r.nodes, n)
+	}
+	primary := r.nodes[2]
+	sessions := primary.sessions.Load().ctx
+	play(ctx, r, r.nodes[0], r.nodes[1], phase{failoverGrace, answer(afterFailover(lead(9))), answer(follow(1))})
+	require.Same(t, primary, r.currentChoice().node)
+	require.NoError(t, sessions.Err())
 }
 
 func play(ctx context.Context, r *router, a, b *node, p phase) {

@@ -24,8 +24,9 @@ type withdrawal struct {
 	// confirm returns an error unless a primary can commit. The duration is the age of this node's state.
 	confirm func(context.Context, proxy.Target, time.Duration) error
 
-	index         uint64    // the Raft index of the newest state
-	advancedAt    time.Time // when that index was first seen
+	state         *fsm.State // the newest state
+	index         uint64     // the Raft index of the newest state
+	advancedAt    time.Time  // when that index was first seen
 	isStale       bool
 	unusableSince sync.Map // maps a primaryID to a time.Time
 }
@@ -33,6 +34,7 @@ type withdrawal struct {
 // observe records whether the state is stale. A Raft leader appends an entry at least once per renewal interval, so the
 // index stands still only if this node is cut off, cannot write its log, or has no leader.
 func (w *withdrawal) observe(s *fsm.State) {
+	w.state = s
 	if s.Index != w.index || w.advancedAt.IsZero() {
 		w.index, w.advancedAt = s.Index, time.Now()
 	}
@@ -64,6 +66,9 @@ func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []
 
 // check returns an error if a server has been unusable for withdrawAfter.
 func (w *withdrawal) check(ctx context.Context, t proxy.Target) (err error) {
+	if g := w.state.Groups[w.state.Nodes[t.Node].Group]; t.IsLastResort && g.Lease.Holder == t.Node {
+		t.Group, t.Epoch = g.ID, g.Epoch // A former primary must not keep the readers from another proxy.
+	}
 	id, began := primaryID{t.Node, t.Epoch}, time.Now()
 	switch {
 	case w.isLost(t.Node):

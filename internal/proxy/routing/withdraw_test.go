@@ -23,7 +23,7 @@ type situation struct {
 
 func TestProxyThatCannotServeRefusesClients(t *testing.T) {
 	const all, noPrimary = "c1 | w1 | c1* c2 c3 | ", "| w1 | (c1*) c2 c3 | "
-	const onlyReaders = "| w1 | c1* c2 c3 | "
+	const withdrawn = "| w1 | c2 c3 | "
 	for name, tc := range map[string]struct {
 		situation
 		lasts   time.Duration
@@ -32,13 +32,13 @@ func TestProxyThatCannotServeRefusesClients(t *testing.T) {
 	}{
 		"healthy":                       {situation{}, time.Minute, all, false},
 		"pause":                         {situation{isLogStuck: true, cannotCommit: true}, 4 * time.Second, all, false},
-		"isolated":                      {situation{true, true, false, ""}, 8 * time.Second, onlyReaders, true},
+		"isolated":                      {situation{true, true, false, ""}, 8 * time.Second, withdrawn, true},
 		"stale, but the primary works":  {situation{isLogStuck: true}, time.Minute, all, false},
 		"strict group without standbys": {situation{cannotCommit: true}, time.Minute, all, false},
 		"election":                      {situation{hasNoPrimary: true}, time.Minute, noPrimary, false},
 		"isolated in an election":       {situation{true, false, true, ""}, 6 * time.Second, noPrimary, true},
 		"failover is about to begin":    {situation{lost: "c1"}, time.Second, all, false},
-		"link to the primary is cut":    {situation{lost: "c1"}, 3 * time.Second, "| w1 | c2 c3 | ", true},
+		"link to the primary is cut":    {situation{lost: "c1"}, 3 * time.Second, withdrawn, true},
 		"standby is lost":               {situation{lost: "c2"}, 3 * time.Second, "c1 | w1 | c1* c3 | ", false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -95,7 +95,7 @@ func TestUndoneTakeoverClosesPorts(t *testing.T) {
 	s := newCitusState(func(s *fsm.State) { s.Cluster.Takeover.UndoneFrom = fsm.TakeoverBegun })
 	ts := newTargets(func() *fsm.State { return s }, nil, nil, config.ProxyStandby{Groups: "all"})
 	ts.listeners = []proxy.Listener{{Kind: proxy.Primary}, {Kind: proxy.Worker}, {Kind: proxy.Standby}}
-	ts.withdrawal = &withdrawal{isLost: func(fsm.NodeID) bool { return false }}
+	ts.withdrawal = &withdrawal{isLost: func(fsm.NodeID) bool { return false }, state: s}
 	var refusals map[proxy.Kind]error
 	ts.setRefusals = func(all map[proxy.Kind]error) { refusals = all }
 	lists := ts.computeTargets(s, time.Now())

@@ -61,7 +61,6 @@ type Session struct {
 	fromServer     *bufio.Reader
 
 	// Only the server's goroutine uses these fields.
-	lastReadyAt        time.Time // of the last ReadyForQuery that went to the client
 	isAwaitingHeader   bool
 	mustOmitFinalError bool // The client has received a fatal error, or half of a message.
 	stopWatching       func() bool
@@ -79,12 +78,13 @@ type Session struct {
 	originalCancelKey, backendCancelKey []byte
 	progress                            progress
 	busySince                           time.Time
-	isSending                           bool  // Part of what the client has sent may not have reached the server.
-	hasDelayedMessage                   bool  // A message of the client waits.
-	hasWaitingCancel                    bool  // A cancel request waits until that message is sent.
-	cancels                             int   // cancel requests that are on their way
-	hold                                *Hold // nil after an obstacle or a release
-	assignedHold                        *Hold // the argument of SetHold
+	lastReadyAt                         time.Time // of the last ReadyForQuery that went to the client
+	isSending                           bool      // Part of what the client has sent may not have reached the server.
+	hasDelayedMessage                   bool      // A message of the client waits.
+	hasWaitingCancel                    bool      // A cancel request waits until that message is sent.
+	cancels                             int       // cancel requests that are on their way
+	hold                                *Hold     // nil after an obstacle or a release
+	assignedHold                        *Hold     // the argument of SetHold
 	parkedBy                            *Hold
 	phase                               Phase
 	obstacle                            Obstacle // from the last hold
