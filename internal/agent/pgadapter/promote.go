@@ -184,7 +184,7 @@ func (p *Promoter) EnsureRolesAndDatabases(ctx context.Context, t agent.Topology
 	if err := p.pg.Roles.Ensure(ctx); err != nil && pgxutil.State(err) != pgformat.ReservedName {
 		return err
 	}
-	if t.Group.ID != 0 {
+	if t.Group.ID != 0 && p.pg.Host.Citus {
 		return nil
 	}
 	for _, name := range t.Databases {
