@@ -12,8 +12,9 @@ import (
 // PortStatus is what a port of the proxy tells a gateway, which needs no login for that (decision 131). Gateways are
 // upgraded separately from the nodes, so fields may be added but must not change.
 type PortStatus struct {
-	CanServe bool `json:"can_serve"`         // The port has a server for new sessions, and its node is not stopping.
-	IsFull   bool `json:"is_full,omitempty"` // A limit on connections would refuse this client a session.
+	CanServe   bool `json:"can_serve"` // The port has a server for new sessions.
+	IsStopping bool `json:"is_stopping,omitempty"`
+	IsFull     bool `json:"is_full,omitempty"` // A limit on connections would refuse this client a session.
 	// ToleratedSilence is the cluster's setting tolerated_silence.
 	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
 
@@ -35,9 +36,11 @@ func RequestStatus(conn io.ReadWriter) (status PortStatus, err error) {
 }
 
 func (l *listener) readStatus(isFull bool) PortStatus {
-	status := PortStatus{IsFull: isFull, ToleratedSilence: l.source.ToleratedSilence()}
+	status := PortStatus{
+		IsStopping: l.stopping.Err() != nil, IsFull: isFull, ToleratedSilence: l.source.ToleratedSilence(),
+	}
 	for _, t := range l.balancer.listTargets() {
-		status.CanServe = status.CanServe || !t.Draining && l.stopping.Err() == nil
+		status.CanServe = status.CanServe || !t.Draining
 		if l.Kind == Primary {
 			status.Epoch = t.Epoch
 			status.IsPrimaryHost = t.IsLocal

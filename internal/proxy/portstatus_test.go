@@ -35,6 +35,7 @@ func TestPortStatus(t *testing.T) {
 	primary.Draining = false
 	src.set(Primary, primary)
 	p.Drain()
+	want.CanServe, want.IsStopping = true, true
 	expect("while the node stops")
 }
 

@@ -74,7 +74,9 @@ func (h *Handover) drainClients(ctx context.Context) {
 	if !isPrimary {
 		h.RefuseReaders()
 	}
-	ctx, cancel := context.WithTimeout(ctx, session.DismissalGrace+e.State().Cluster.Settings.PauseLockTimeout)
+	limit := session.DismissalGrace + e.State().Cluster.Settings.PauseLockTimeout
+	e.Log.Info("the node is stopping: waiting for its clients' transactions", "limit", fsm.FormatDuration(limit))
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	ctx, stopWatching := poll.While(ctx, func() bool { // A primary needs the rest of its lease for a clean shutdown.
 		return !isPrimary || e.Consensus.Status().LastContact < requestTimeout

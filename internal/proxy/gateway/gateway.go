@@ -55,7 +55,7 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 	}
 	for l, r := range listeners {
-		r.log.Info("the gateway is listening", "address", l.Addr())
+		r.log.Info("the gateway is listening", "local_address", l.Addr())
 		wg.Go(func() { r.serve(ctx, l) })
 	}
 	for _, r := range routers {
@@ -65,6 +65,7 @@ func Run(ctx context.Context, cfg Config) error {
 		wg.Go(func() { watchName(ctx, host, routers, cfg.Log) })
 	}
 	<-ctx.Done()
+	cfg.Log.Info("the gateway is shutting down, which ends its sessions")
 	return nil
 }
 

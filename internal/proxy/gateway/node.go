@@ -37,8 +37,9 @@ const (
 	hostIsSilent      problem = "its host does not answer"
 	proxyIsSilent     problem = "its proxy does not answer"
 	portIsClosed      problem = "its port refuses connections"
-	hasNoStatus       problem = "its port is full, or is not a proxy of Matriarch 0.3.0 or later without proxy_protocol"
-	cannotServe       problem = "its proxy has no server at the moment, or is stopping"
+	hasNoStatus       problem = "its port gives no status, and may not be that of a proxy of Matriarch 0.3.0 or later"
+	hasNoServer       problem = "its proxy has no server at the moment"
+	isStopping        problem = "it is stopping"
 	hasOtherPrimary   problem = "it names another primary than the other nodes"
 	hasMissedFailover problem = "it has missed a failover"
 	isNotResolved     problem = "its name no longer has this address"
@@ -62,6 +63,8 @@ type node struct {
 	sinceAnswer                                    time.Duration // Unlike the silences, this ignores the bytes of sessions.
 	hasAnswered                                    bool          // A status has arrived since the last interval.
 
+	isLoggedAsAway bool
+
 	sessions     atomic.Pointer[sessionSet]
 	received     atomic.Uint64 // bytes that the sessions have received from the node
 	lastReceived uint64
@@ -80,6 +83,14 @@ func newNode(ctx context.Context, host, address string) *node {
 	return n
 }
 
+// String returns the node's name, with its IP address unless that is the name.
+func (n *node) String() string {
+	if ip, _, _ := net.SplitHostPort(n.address); ip != n.host {
+		return n.host + " (" + ip + ")"
+	}
+	return n.host
+}
+
 // closeSessions closes the node's sessions, and returns their number. Later sessions last until ctx ends.
 func (n *node) closeSessions(ctx context.Context) int64 {
 	next := new(sessionSet)
@@ -90,6 +101,14 @@ func (n *node) closeSessions(ctx context.Context) int64 {
 	}
 	defer former.cancel()
 	return former.count.Load()
+}
+
+// recordHandshake records that the node's host has accepted a connection.
+func (n *node) recordHandshake() {
+	n.hostSilence = 0
+	if n.failure == hostIsSilent {
+		n.failure = proxyIsSilent
+	}
 }
 
 // recordAnswer records the outcome of a probe that has not timed out.
@@ -141,8 +160,10 @@ func (n *node) findProblem(current fsm.Epoch) problem {
 		return proxyIsSilent
 	case n.failure != "":
 		return n.failure
+	case n.status.IsStopping:
+		return isStopping
 	case !n.status.CanServe:
-		return cannotServe
+		return hasNoServer
 	case n.status.Epoch != current:
 		return hasOtherPrimary
 	}
@@ -164,7 +185,7 @@ func (r *router) probe(ctx context.Context, n *node) {
 	_ = conn.SetDeadline(deadline)
 	status := proxy.PortStatus{CanServe: true}
 	if !r.port.IsWebPage {
-		r.update(ctx, func() { n.hostSilence = 0 })
+		r.update(ctx, n.recordHandshake)
 		status, err = proxy.RequestStatus(conn)
 	}
 	if err == nil {

@@ -60,6 +60,7 @@ func (r *router) run(ctx context.Context) {
 	for poll.Tick(ctx, probeInterval) {
 		r.update(ctx, func() {
 			r.closeLostSessions(ctx)
+			r.logAbsences()
 			r.logChoice()
 			r.nodes = slices.DeleteFunc(r.nodes, func(n *node) bool {
 				return !n.isListed && n != r.choice.node && n.sessions.Load().count.Load() == 0
@@ -155,8 +156,24 @@ func (r *router) closeLostSessions(ctx context.Context) {
 			continue
 		}
 		if count := n.closeSessions(ctx); count > 0 {
-			r.log.Warn("closed the sessions of a node", "node", n.host, "sessions", count, "reason", loss)
+			r.log.Warn("closed the sessions of a node", "node", n.String(), "sessions", count, "reason", loss)
 		}
+	}
+}
+
+// logAbsences logs once that a node gives no status, so that a mistyped address shows before it is needed.
+func (r *router) logAbsences() {
+	if r.choice.node == nil {
+		return // logProblems names all nodes.
+	}
+	for _, n := range r.nodes {
+		isAway := n.sinceAnswer > slowAnswer || n.failure == portIsClosed || n.failure == hasNoStatus
+		if isAway && !n.isLoggedAsAway {
+			r.log.Warn("a node is unavailable", "node", n.String(), "reason", n.findProblem(n.status.Epoch))
+		} else if !isAway && n.isLoggedAsAway {
+			r.log.Info("a node is available again", "node", n.String())
+		}
+		n.isLoggedAsAway = isAway
 	}
 }
 
@@ -170,16 +187,16 @@ func (r *router) logChoice() {
 		return
 	}
 	r.logged, r.loggedProblems = next, ""
-	log := r.log.With("node", next.host, "address", next.address)
+	log := r.log.With("node", next.host)
 	if former == nil {
 		log.Info("new connections go to a node")
 		return
 	}
 	reason := "it is the primary's host"
 	if p := former.findProblem(r.findCurrentStatus().Epoch); p != "" {
-		reason = fmt.Sprintf("%s: %s", former.host, p)
+		reason = fmt.Sprintf("%s: %s", former, p)
 	} else if !next.status.IsPrimaryHost {
-		reason = fmt.Sprintf("%s was full, or could not serve for a moment", former.host)
+		reason = fmt.Sprintf("%s: it was full, or had no server for a moment", former)
 	}
 	log.Info("new connections go to another node", "reason", reason)
 }
@@ -189,7 +206,7 @@ func (r *router) logProblems() {
 	var all []string
 	epoch := r.findCurrentStatus().Epoch
 	for _, n := range r.nodes {
-		all = append(all, fmt.Sprintf("%s: %s", n.host, n.findProblem(epoch)))
+		all = append(all, fmt.Sprintf("%s: %s", n, n.findProblem(epoch)))
 	}
 	if text := strings.Join(all, "; "); text != r.loggedProblems {
 		r.logged, r.loggedProblems = nil, text

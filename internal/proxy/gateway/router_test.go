@@ -34,7 +34,7 @@ func afterFailover(status proxy.PortStatus) proxy.PortStatus {
 }
 
 func silent(*node)    {}
-func hung(n *node)    { n.hostSilence = 0 }
+func hung(n *node)    { n.recordHandshake() }
 func sending(n *node) { n.received.Add(1) }
 
 func failWith(errno syscall.Errno) behavior {
@@ -52,8 +52,8 @@ func TestRouter(t *testing.T) {
 	primary, standby, noServer := answer(lead(1)), answer(follow(1)), answer(proxy.PortStatus{})
 	patient := lead(1)
 	patient.ToleratedSilence = 10 * time.Second
-	full := lead(1)
-	full.IsFull = true
+	full, stopping := lead(1), lead(1)
+	full.IsFull, stopping.IsStopping = true, true
 	const second, minute = time.Second, time.Minute
 	for name, tc := range map[string]struct {
 		phases       []phase
@@ -75,6 +75,7 @@ func TestRouter(t *testing.T) {
 		"only probes are dropped":     {[]phase{{minute, sending, standby}}, "b", false},
 		"port is full":                {[]phase{{minute, answer(full), standby}}, "b", false},
 		"only port is full":           {[]phase{{minute, answer(full), noServer}}, "a", false},
+		"node announces its stop":     {[]phase{{minute, answer(stopping), standby}}, "b", false},
 		"slow proxy":                  {[]phase{{7 * second, hung, standby}}, "b", false},
 		"hung proxy":                  {[]phase{{8 * second, hung, standby}}, "b", true},
 		"node drains":                 {[]phase{{minute, failWith(syscall.ECONNREFUSED), standby}}, "b", false},

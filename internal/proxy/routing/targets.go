@@ -234,14 +234,15 @@ func findOperations(g fsm.Group) (running, promotedBy string) {
 	return running, promotedBy
 }
 
-// readerTargets lists a group's running servers for the read-only listener. Standbys that stream and do not lag get the
-// new sessions, and the primary is the last resort. A standby that falls behind keeps its sessions, but one with the tag
-// noloadbalance gives them up, as does the primary.
+// readerTargets lists a group's servers for the read-only listener, except those that are stopped or hang. Standbys
+// that stream and do not lag get the new sessions, and the primary is the last resort. A standby that falls behind
+// keeps its sessions, but one with the tag noloadbalance gives them up, as does the primary.
 func (ts *targets) readerTargets(s *fsm.State, g fsm.Group) []proxy.Target {
 	var out []proxy.Target
 	primary := s.Nodes[g.Lease.Holder].Report
 	for _, n := range s.Members(g.ID) {
-		if n.Report.State == "" || n.Report.State == fsm.StateStopped {
+		hangs := n.Report.Conditions.Has(fsm.FaultDiskHangs, fsm.FaultStopped, fsm.FaultSessionsHang)
+		if n.Report.State == "" || n.Report.State == fsm.StateStopped || hangs {
 			continue
 		}
 		ts.lagging[n.ID] = isLagging(primary, n.Report, ts.standby.MaxLagBytes, ts.lagging[n.ID])

@@ -142,6 +142,10 @@ func TestComputeTargets(t *testing.T) {
 		"standby stopped": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { r.State = "stopped" })), limit, "c1 | w1 | c1* c3 | ",
 		},
+		"standby hangs": {
+			newCitusState(editReport("c2", func(r *fsm.Report) { r.Conditions.Add(fsm.FaultStopped.With()) })), limit,
+			"c1 | w1 | c1* c3 | ",
+		},
 		"standby without a report": {
 			newCitusState(editReport("c2", func(r *fsm.Report) { *r = fsm.Report{} })), limit, "c1 | w1 | c1* c3 | ",
 		},
