@@ -125,6 +125,7 @@ linters:
             - matriarch/internal/util/limit$
             - matriarch/internal/util/osuser$
             - matriarch/internal/util/tcpalive$
+            - matriarch/internal/util/tlspolicy$
         fence:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]
@@ -162,6 +163,7 @@ linters:
             - golang.org/x/sys
             - matriarch/transport/pki$
             - matriarch/internal/util/audit$
+            - matriarch/internal/util/tlspolicy$
             - matriarch/internal/util/dnscache$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$

@@ -58,8 +58,9 @@ var helpTexts = map[string]string{
 		"cert_file, or else the node's certificate from the cluster's CA.",
 	"api.cert_file": "Your own certificate for HTTPS, including its chain. Reloaded when the file changes.",
 	"api.key_file":  "Private key for api.cert_file.",
-	"api.client_ca_file": "CA certificate for client authentication: clients with a certificate from this CA are " +
-		"authenticated. Reloaded when the file changes.",
+	"api.client_ca_file": "CA of the clients' certificates. A password or token then counts only together with such " +
+		"a certificate, which certificates.crl_file can revoke. A certificate alone reads only what is public " +
+		"while api.reads is open. Reloaded when the file changes.",
 	"api.token_file": "File with a bearer token of at least 20 characters that authenticates clients. Reloaded when " +
 		"the file changes.",
 	"api.username":      "User name for HTTP basic authentication, as in Patroni. Requires password_file.",
@@ -98,11 +99,11 @@ var helpTexts = map[string]string{
 		"an invalid certificate is rejected, and the previous one stays in use.",
 	"certificates.key_file": "Private key for certificates.cert_file.",
 	"certificates.ca_file": "Your own CA for PostgreSQL's certificates, trusted in addition to the cluster's CA. " +
-		"Must be the same on all nodes. Its client certificates log in only where one of your own access rules " +
-		"admits them.",
+		"Must include the root, and be the same on all nodes. Its client certificates log in only where one of " +
+		"your own access rules admits them.",
 	"certificates.crl_file": "Revocation lists in PEM format, one for each root and intermediate CA of your client " +
-		"certificates. Reloaded when the file changes. If a CA's list is missing or has expired, its clients are " +
-		"refused.",
+		"and server certificates, including those of api.client_ca_file. Reloaded when the file changes. A file " +
+		"with a missing or expired list is rejected. If a list in use expires, its CA's clients are refused.",
 
 	"citus.enabled": "Load the Citus extension and maintain its metadata. Cannot be changed later.",
 

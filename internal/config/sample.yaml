@@ -69,8 +69,9 @@ api:
   cert_file: ""
   # Private key for api.cert_file.
   key_file: ""
-  # CA certificate for client authentication: clients with a certificate from this CA are authenticated. Reloaded
-  # when the file changes.
+  # CA of the clients' certificates. A password or token then counts only together with such a certificate, which
+  # certificates.crl_file can revoke. A certificate alone reads only what is public while api.reads is open.
+  # Reloaded when the file changes.
   client_ca_file: ""
   # File with a bearer token of at least 20 characters that authenticates clients. Reloaded when the file changes.
   token_file: ""
@@ -130,11 +131,13 @@ certificates:
   cert_file: ""
   # Private key for certificates.cert_file.
   key_file: ""
-  # Your own CA for PostgreSQL's certificates, trusted in addition to the cluster's CA. Must be the same on all
-  # nodes. Its client certificates log in only where one of your own access rules admits them.
+  # Your own CA for PostgreSQL's certificates, trusted in addition to the cluster's CA. Must include the root,
+  # and be the same on all nodes. Its client certificates log in only where one of your own access rules admits
+  # them.
   ca_file: ""
-  # Revocation lists in PEM format, one for each root and intermediate CA of your client certificates. Reloaded
-  # when the file changes. If a CA's list is missing or has expired, its clients are refused.
+  # Revocation lists in PEM format, one for each root and intermediate CA of your client and server certificates,
+  # including those of api.client_ca_file. Reloaded when the file changes. A file with a missing or expired list
+  # is rejected. If a list in use expires, its CA's clients are refused.
   crl_file: ""
 citus:
   # Load the Citus extension and maintain its metadata. Cannot be changed later.

@@ -72,7 +72,7 @@ func (c Config) collectErrors() validationErrors {
 	ps.checkPaths(c)
 	ps.checkPostgreSQL(c.PostgreSQL)
 	ps.checkProxy(c.Proxy)
-	ps.checkCertificates(c.Certificates)
+	ps.checkCertificates(c.Certificates, c.API)
 	ps.checkAPI(c.API)
 	ps.checkHooksAndLimits(c)
 	if c.Node.Arbiter {
@@ -110,8 +110,8 @@ func (ps *validationErrors) checkAPI(a API) {
 		{a.RateLimit < 0, "rate_limit", "must be 0 (no limit) or greater"},
 		{
 			(a.Writes == "on" || a.Reads == "closed") && !a.hasCredential(), "writes",
-			"a credential is required if api.writes is on or api.reads is closed: set client_ca_file, token_file, " +
-				"or username and password_file",
+			"a credential is required if api.writes is on or api.reads is closed: set token_file, or username " +
+				"and password_file",
 		},
 		{(a.CertFile == "") != (a.KeyFile == ""), "cert_file", "cert_file and key_file must be set together"},
 		{(a.Username == "") != (a.PasswordFile == ""), "username", "username and password_file must be set together"},
@@ -145,7 +145,7 @@ func (ps *validationErrors) checkAPI(a API) {
 // for clock skew between nodes.
 const minCertificateLifetime = 10 * time.Second
 
-func (ps *validationErrors) checkCertificates(c Certificates) {
+func (ps *validationErrors) checkCertificates(c Certificates, a API) {
 	if c.Lifetime < minCertificateLifetime {
 		ps.add("certificates.lifetime", "%s must be %s or longer, for example 365d",
 			fsm.FormatDuration(c.Lifetime), minCertificateLifetime)
@@ -158,8 +158,8 @@ func (ps *validationErrors) checkCertificates(c Certificates) {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		ps.add("certificates.cert_file", "cert_file and key_file must be set together")
 	}
-	if c.CRLFile != "" && c.CAFile == "" {
-		ps.add("certificates.crl_file", "requires ca_file")
+	if c.CRLFile != "" && c.CAFile == "" && a.ClientCAFile == "" {
+		ps.add("certificates.crl_file", "requires ca_file or api.client_ca_file")
 	}
 	for _, f := range []setting{
 		{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"ca_file", c.CAFile}, {"crl_file", c.CRLFile},

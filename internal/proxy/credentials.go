@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/proxy/login"
+	"matriarch/internal/util/tlspolicy"
 )
 
 // MoveSource supplies what the listeners with MovesSessions need.
@@ -33,19 +34,29 @@ type VerifierRequest struct {
 // Certificates holds the node's server certificate and the CAs of the other servers. It has no client certificate,
 // which would let any client log in as the node.
 type Certificates struct {
-	server tls.Certificate
-	cas    *x509.CertPool
+	server      tls.Certificate
+	cas         *x509.CertPool
+	revocations *tlspolicy.Revocations // nil if no list applies to the servers
 }
 
 // CertificateFiles is the PEM form of Certificates.
-type CertificateFiles struct{ Cert, Key, CAs string }
+type CertificateFiles struct {
+	Cert, Key, CAs string
+	CRLs           string `json:",omitempty"`
+}
 
 // Parse decodes the files.
 func (f CertificateFiles) Parse() (*Certificates, error) {
 	pair, err := tls.X509KeyPair([]byte(f.Cert), []byte(f.Key))
-	c := &Certificates{pair, x509.NewCertPool()}
+	c := &Certificates{server: pair, cas: x509.NewCertPool()}
 	if err != nil || !c.cas.AppendCertsFromPEM([]byte(f.CAs)) {
 		return nil, errors.Join(errors.New("invalid certificate files"), err)
+	}
+	if f.CRLs != "" {
+		c.revocations, err = tlspolicy.ParseRevocations([]byte(f.CAs), []byte(f.CRLs))
+	}
+	if err != nil {
+		return nil, err
 	}
 	return c, nil
 }
@@ -53,27 +64,22 @@ func (f CertificateFiles) Parse() (*Certificates, error) {
 // alpnProtocol must be negotiated in a TLS handshake that comes without an SSLRequest.
 const alpnProtocol = "postgresql"
 
-// tls12Suites has the only cipher that clients of TLS 1.2 can use, for both types of key.
-var tls12Suites = []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384}
-
 func (c *Certificates) buildConfigForClients() *tls.Config {
-	return &tls.Config{
-		Certificates: []tls.Certificate{c.server}, NextProtos: []string{alpnProtocol}, MinVersion: tls.VersionTLS12,
-		CipherSuites: tls12Suites, SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
-	}
+	return tlspolicy.Restrict(&tls.Config{
+		Certificates: []tls.Certificate{c.server}, NextProtos: []string{alpnProtocol},
+		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true,
+	})
 }
 
 // buildConfigForServer offers the server nothing better than the client's version and cipher. PostgreSQL thereby
 // applies its own ssl_min_protocol_version and ssl_ciphers to the client.
 func (c *Certificates) buildConfigForServer(address string, clientVersion uint16) *tls.Config {
 	host, _, _ := net.SplitHostPort(address)
-	config := &tls.Config{
-		RootCAs: c.cas, ServerName: host, MinVersion: tls.VersionTLS12, DynamicRecordSizingDisabled: true,
-	}
+	config := &tls.Config{RootCAs: c.cas, ServerName: host, DynamicRecordSizingDisabled: true}
 	if clientVersion == tls.VersionTLS12 {
-		config.MaxVersion, config.CipherSuites = clientVersion, tls12Suites
+		config.MaxVersion = clientVersion
 	}
-	return config
+	return tlspolicy.RestrictClient(config, c.revocations)
 }
 
 // verifierCache holds the verifiers of successful logins, so that these roles can log in while an agent restarts.

@@ -56,7 +56,7 @@ func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 	l.must(err)
 	cert, key, err := ca.IssuePostgres(pki.PostgresCert{NodeID: "a", Hosts: append(standbyIPs, s.IP)}, time.Now())
 	l.must(err)
-	certificates, err := CertificateFiles{string(cert), string(key), string(ca.CertPEM())}.Parse()
+	certificates, err := CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(ca.CertPEM())}.Parse()
 	l.must(err)
 	l.certificates.Store(certificates)
 	for name, content := range map[string][]byte{

@@ -51,7 +51,10 @@ var localRules = append([]keyRule{
 	{"tags.nofailover", Changed, "goes into node.tags; the last primary is still elected again as a last resort"},
 	{"tags", Kept, "node.tags"},
 	{"restapi.listen restapi.connect_address restapi.certfile restapi.keyfile", Kept, "api"},
-	{"restapi.cafile restapi.verify_client", Changed, "health checks need no client certificate"},
+	{
+		"restapi.cafile restapi.verify_client", Changed,
+		"health checks need no client certificate; reading secrets needs both a certificate and the password",
+	},
 	{"restapi.authentication", Changed, "allows only reads, over HTTPS; choose a new one for api.writes"},
 	{"restapi.allowlist restapi.allowlist_include_members", Dropped, "the API accepts no changes; see api.writes"},
 	{"restapi.keyfile_password", Refused, "use an unencrypted key"},

@@ -210,6 +210,10 @@ func (t *translator) translateAPI() {
 	if c["authentication.username"] != "" && c["authentication.password"] != "" {
 		api.Username, api.PasswordFile = c["authentication.username"], filepath.Join(t.Config.StateDir, "api-password")
 	}
+	if api.ClientCAFile != "" && api.Username == "" && api.TokenFile == "" {
+		t.setVerdict("restapi.verify_client", Changed, "a client certificate alone allows no changes, and does not "+
+			"read /config or /history: also set api.token_file, or api.username and password_file")
+	}
 }
 
 func (t *translator) translateTags() {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"matriarch/internal/util/tlspolicy"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 )
@@ -186,8 +187,8 @@ func (ad *Adopter) inspectTLS(a *Adoption, values map[string]string) {
 	}
 	if files.CAFile != "" && !ad.hasOnlyCAs(files.CAFile) {
 		files.CAFile = ""
-		a.Refusals["ssl_ca_file"] = "the file must contain only CA certificates, and one that has not expired; " +
-			"otherwise client certificates would be rejected"
+		a.Refusals["ssl_ca_file"] = "the file must contain only CA certificates, and one that has not expired, " +
+			"with their roots; otherwise client certificates would be rejected"
 	}
 	if files.CAFile == "" {
 		files.CRLFile = ""
@@ -216,6 +217,7 @@ func (ad *Adopter) checkKeyPair(files TLSFiles) error {
 func (ad *Adopter) hasOnlyCAs(path string) bool {
 	content, _ := ad.Host.ReadConfFile(path) // An unreadable file has no CA.
 	hasCurrent := false
+	var cas []*x509.Certificate
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != "CERTIFICATE" {
 			continue
@@ -225,6 +227,7 @@ func (ad *Adopter) hasOnlyCAs(path string) bool {
 			return false
 		}
 		hasCurrent = hasCurrent || time.Now().Before(cert.NotAfter)
+		cas = append(cas, cert)
 	}
-	return hasCurrent
+	return hasCurrent && tlspolicy.CheckRoots(cas, time.Now()) == nil
 }

@@ -267,7 +267,7 @@ func (s *Sessions) ConnConfigAs(
 	ci["dbname"] = MaintenanceDB
 	var cfg *pgx.ConnConfig
 	err := s.Host.Account.Do(func() (err error) { // ParseConfig reads the certificates.
-		cfg, err = pgx.ParseConfig(ci.String())
+		cfg, err = pgxutil.ParseConfig(ci.String(), ci["sslrootcert"])
 		return err
 	})
 	if err != nil {

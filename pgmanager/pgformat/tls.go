@@ -31,10 +31,16 @@ type TLS struct {
 	// ClientCAFile, if set, verifies clients instead of CAFile while the nodes log in by certificate. It keeps the
 	// operator's CA from certifying their subjects.
 	ClientCAFile string
+	// OutgoingCRLFile, if set, revokes servers. Clients check no list while the file is empty.
+	OutgoingCRLFile string
 }
 
 // ClientConninfo returns the libpq options with which a client presents the given certificate and verifies the server
 // (sslmode=verify-full). The host must then be a name or address in the server's certificate.
 func (t TLS) ClientConninfo(client KeyPair) Conninfo {
-	return Conninfo{"sslmode": "verify-full", "sslrootcert": t.CAFile, "sslcert": client.Cert, "sslkey": client.Key}
+	ci := Conninfo{"sslmode": "verify-full", "sslrootcert": t.CAFile, "sslcert": client.Cert, "sslkey": client.Key}
+	if t.OutgoingCRLFile != "" {
+		ci["sslcrl"] = t.OutgoingCRLFile
+	}
+	return ci
 }

@@ -68,11 +68,14 @@ func TestLogins(t *testing.T) {
 	l.Run("with crl_file", func(*testing.T) {
 		revoked := l.issue(revokedSerial, "", asn1.TagUTF8String, "alice")
 		l.awaitRoutes("alice", revoked, "direct, pass")
-		l.installRevocationList()
+		l.installRevocationList(l.primary)
+		l.installRevocationList(l.standby)
 		l.awaitRoutes("alice", revoked, "no")
 		l.awaitRoutes("alice", l.issue(validSerial, "", asn1.TagUTF8String, "alice"), "direct, pass")
 		l.compareWithManual()
 	})
+	l.Run("the HTTP port and outgoing connections", func(*testing.T) { l.compareCertificatesWithManual() })
+	l.Run("a revoked primary", func(*testing.T) { l.checkRevokedPrimary() })
 }
 
 func startLoginLab(t *testing.T) *loginLab {
@@ -83,9 +86,15 @@ func startLoginLab(t *testing.T) *loginLab {
 	}
 	caFile := filepath.Join(c.Dir, "company.crt")
 	l.must(os.WriteFile(caFile, l.company.pem(), 0o600))
+	passwordFile := filepath.Join(c.Dir, "api-password")
+	l.must(os.WriteFile(passwordFile, []byte(apiPassword), 0o600))
 	start := func(n *cluster.Node, mode string, rules ...string) {
 		l.configure(n, func(cfg *config.Config) {
 			cfg.Certificates.CAFile = caFile
+			cfg.API.ClientCAFile = caFile
+			cfg.API.Writes = "on"
+			cfg.API.Username = "admin"
+			cfg.API.PasswordFile = passwordFile
 			cfg.Proxy.Mode = mode
 			cfg.PostgreSQL.HBA = rules
 		})
@@ -255,19 +264,25 @@ func (l *loginLab) loadRemovedKey(role string) credential {
 	return credential{certificate: pair}
 }
 
-func (l *loginLab) installRevocationList() {
+func (l *loginLab) installRevocationList(n *cluster.Node) {
+	file := l.writeRevocationList(n, revokedSerial)
+	l.configure(n, func(cfg *config.Config) { cfg.Certificates.CRLFile = file })
+	mustRun(l.T, n, "reload", n.Name)
+}
+
+// writeRevocationList writes a node's list, which revokes one serial number, and returns its path.
+func (l *loginLab) writeRevocationList(n *cluster.Node, serial int64) string {
 	ca := l.company
 	der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
 		Number: big.NewInt(1), ThisUpdate: ca.cert.NotBefore, NextUpdate: ca.cert.NotAfter,
 		RevokedCertificateEntries: []x509.RevocationListEntry{
-			{SerialNumber: big.NewInt(revokedSerial), RevocationTime: time.Now()},
+			{SerialNumber: big.NewInt(serial), RevocationTime: time.Now()},
 		},
 	}, ca.cert, ca.key)
 	l.must(err)
-	file := filepath.Join(l.Dir, "company.crl")
+	file := filepath.Join(l.Dir, n.Name+".crl")
 	l.must(os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der}), 0o600))
-	l.configure(l.primary, func(cfg *config.Config) { cfg.Certificates.CRLFile = file })
-	mustRun(l.T, l.primary, "reload", l.primary.Name)
+	return file
 }
 
 func (l *loginLab) configure(n *cluster.Node, change func(*config.Config)) {

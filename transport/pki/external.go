@@ -9,6 +9,8 @@ import (
 	"net/url"
 	"slices"
 	"time"
+
+	"matriarch/internal/util/tlspolicy"
 )
 
 // ErrOtherHost means that a certificate is trusted, but does not name the host.
@@ -17,35 +19,60 @@ var ErrOtherHost = errors.New("the certificate is not valid")
 // VerifyServerCertificate checks a server's certificate as libpq does with sslmode=verify-full. certPEM contains the
 // server's certificate, followed by any intermediate certificates.
 func VerifyServerCertificate(certPEM, caPEM []byte, host string, now time.Time) error {
-	chain, err := ParseCertificates(certPEM)
+	chain, err := verifyServerChain(certPEM, caPEM, now)
+	if err == nil && !matchesHost(chain[0], host) {
+		return fmt.Errorf("%w for %s, the address at which the other nodes reach this server", ErrOtherHost, host)
+	}
+	return err
+}
+
+// CheckRevocations returns an error unless each CA has a current list, and the lists admit a server's certificate. It
+// ignores a certificate that is empty, or that the CAs cannot verify.
+func CheckRevocations(certPEM, caPEM, lists []byte, now time.Time) error {
+	r, err := tlspolicy.ParseRevocations(caPEM, lists)
 	if err != nil {
 		return err
+	}
+	if chain, err := verifyServerChain(certPEM, caPEM, now); err == nil {
+		if err := r.CheckChain(chain, now); err != nil {
+			return fmt.Errorf("the other nodes would refuse this server: %w", err)
+		}
+	}
+	return r.CheckComplete(now)
+}
+
+// verifyServerChain returns the chain from a server's certificate to a self-signed CA.
+func verifyServerChain(certPEM, caPEM []byte, now time.Time) ([]*x509.Certificate, error) {
+	chain, err := ParseCertificates(certPEM)
+	if err != nil {
+		return nil, err
 	}
 	leaf := chain[0]
 	if err := CheckValidity(leaf, now); err != nil {
-		return err
+		return nil, err
 	}
 	cas, err := ParseCertificates(caPEM)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	roots, intermediates := x509.NewCertPool(), x509.NewCertPool()
 	for _, ca := range cas {
-		roots.AddCert(ca)
+		if isRoot(ca) {
+			roots.AddCert(ca)
+		} else {
+			intermediates.AddCert(ca)
+		}
 	}
 	for _, c := range chain[1:] {
 		intermediates.AddCert(c)
 	}
 	// Verify requires the key usage of a TLS server by default.
-	_, err = leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now})
+	chains, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now})
 	if err != nil {
-		return fmt.Errorf("the certificate is not signed by a CA that the nodes trust (%w): "+
+		return nil, fmt.Errorf("the certificate is not signed by a CA that the nodes trust (%w): "+
 			"add its CA to certificates.ca_file on all nodes", err)
 	}
-	if !matchesHost(leaf, host) {
-		return fmt.Errorf("%w for %s, the address at which the other nodes reach this server", ErrOtherHost, host)
-	}
-	return nil
+	return chains[0], nil
 }
 
 // matchesHost compares names as libpq does: it accepts an IP address among the DNS names, and uses the common name if
@@ -97,8 +124,8 @@ func ExtractRevocationLists(file []byte) (lists []byte, _ error) {
 	return lists, nil
 }
 
-// CheckRevocationLists returns an error if a list has expired, or has less than a tenth of its lifetime left.
-func CheckRevocationLists(lists []byte, now time.Time) error {
+// CheckListLifetimes returns an error if a list has expired, or has less than a tenth of its lifetime left.
+func CheckListLifetimes(lists []byte, now time.Time) error {
 	for block, rest := pem.Decode(lists); block != nil; block, rest = pem.Decode(rest) {
 		signed, err := x509.ParseDERCRL(block.Bytes) //nolint:staticcheck // Only this one reads version 1.
 		if err != nil {
@@ -113,7 +140,8 @@ func CheckRevocationLists(lists []byte, now time.Time) error {
 	return nil
 }
 
-// CheckCAs returns an error unless the bundle contains only CA certificates, at least one of which is valid now.
+// CheckCAs returns an error unless the bundle contains only CA certificates, at least one of which is valid now,
+// and includes their roots.
 func CheckCAs(caPEM []byte, now time.Time) error {
 	cas, err := ParseCertificates(caPEM)
 	if err != nil {
@@ -129,7 +157,12 @@ func CheckCAs(caPEM []byte, now time.Time) error {
 	if !slices.Contains(errs, nil) { // An expired CA next to its successor is harmless.
 		return errors.Join(errs...)
 	}
-	return nil
+	return tlspolicy.CheckRoots(cas, now)
+}
+
+// IsClusterCA reports whether a Matriarch cluster created a CA.
+func IsClusterCA(ca *x509.Certificate) bool {
+	return slices.ContainsFunc(ca.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" })
 }
 
 // ExternalCAs returns the certificates in a PEM bundle that no Matriarch cluster created, that is, the CAs that an
@@ -138,7 +171,7 @@ func ExternalCAs(bundle []byte) []byte {
 	cas, _ := ParseCertificates(bundle) // It returns nil after an error.
 	var out []byte
 	for _, c := range cas {
-		if !slices.ContainsFunc(c.URIs, func(u *url.URL) bool { return u.Scheme == "matriarch" }) {
+		if !IsClusterCA(c) {
 			out = append(out, EncodeCertificate(c)...)
 		}
 	}

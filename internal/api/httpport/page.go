@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/api/ui"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/tlspolicy"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -36,7 +37,7 @@ func (p *Port) loginOnlyTLSConfig() *tls.Config {
 		}
 		return p.https.GetConfigForClient(hello)
 	}
-	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: getConfig}
+	return tlspolicy.Restrict(&tls.Config{GetConfigForClient: getConfig})
 }
 
 // issueLoginLink returns the URL and a login code with which the caller can log in to this node's web UI.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -12,10 +11,10 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"matriarch/fsm"
 	"matriarch/internal/api/metrics"
 	"matriarch/internal/api/rest"
 	"matriarch/internal/api/ui"
@@ -26,7 +25,6 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/pgformat"
-	"matriarch/transport/pki"
 )
 
 // Port is a node's HTTP listener, which serves the REST API and the web UI.
@@ -36,6 +34,8 @@ type Port struct {
 	api   *rest.Server
 	https *tls.Config
 	page  *ui.Server // nil if api.ui is off
+
+	revocations *revocationFile // nil without api.client_ca_file or certificates.crl_file
 
 	source    admin.Node
 	isResumed bool     // see Resume
@@ -56,7 +56,12 @@ func New(
 	if err != nil {
 		return nil, err
 	}
-	access.Revoked = p.isRevoked
+	if caFile := e.Config.API.ClientCAFile; caFile != "" {
+		access.CheckChain = p.checkClientCertificate
+		if listFile := e.Config.Certificates.CRLFile; listFile != "" {
+			p.revocations = &revocationFile{caFile: caFile, listFile: listFile, log: e.Log}
+		}
+	}
 	cfg := rest.Config{Source: s, Metrics: m, Log: e.Log, Access: access, InterimRole: interimRole}
 	p.https = newTLSConfig(e.Config.API, nodeCert, e.Log)
 	page := e.Config.API.UI != "off"
@@ -176,8 +181,8 @@ func apiNames(cfg config.Config) []string {
 }
 
 // CheckFiles reads the credentials and certificates that the API settings name, and returns an error for each that the
-// port could not use.
-func CheckFiles(a config.API) (errs []error) {
+// port could not use. The argument crlFile is the setting certificates.crl_file.
+func CheckFiles(a config.API, crlFile string) (errs []error) {
 	_, tokenErr := apiCredentials(config.API{TokenFile: a.TokenFile})
 	_, passwordErr := apiCredentials(config.API{PasswordFile: a.PasswordFile})
 	errs = []error{tokenErr, passwordErr}
@@ -189,7 +194,14 @@ func CheckFiles(a config.API) (errs []error) {
 	}
 	if a.ClientCAFile != "" {
 		_, err := loadClientCAs(a.ClientCAFile)
+		if err == nil && crlFile != "" {
+			_, err = loadRevocations(a.ClientCAFile, crlFile, time.Now())
+		}
 		errs = append(errs, err)
+		if a.Writes == "on" && a.TokenFile == "" && a.Username == "" {
+			errs = append(errs, errors.New("api.writes: all changes are refused, because a client certificate is not "+
+				"sufficient: also set api.token_file, or api.username and password_file"))
+		}
 	}
 	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 }
@@ -232,16 +244,4 @@ func readSecret(path string) (string, error) {
 		return "", errors.New("the file is empty")
 	}
 	return s, nil
-}
-
-// isRevoked reports whether the REST API refuses a client certificate although its signature is valid. It refuses the
-// certificates of removed nodes. It also refuses the certificates issued to PostgreSQL, whose operating system account
-// must not gain an operator's rights. The check matters if api.client_ca_file is the cluster's own CA, which signs both
-// kinds.
-func (p *Port) isRevoked(c *x509.Certificate) bool {
-	if pki.IsPostgresCertificate(c) {
-		return true
-	}
-	_, isRemoved := p.Env.CommittedState().Removed[fsm.NodeID(pki.NodeIDOf(c))]
-	return isRemoved
 }

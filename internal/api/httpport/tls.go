@@ -13,6 +13,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/tlspolicy"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/pki"
 )
@@ -24,7 +25,7 @@ func newTLSConfig(a config.API, nodeCert pgformat.KeyPair, log *slog.Logger) *tl
 		nodeCert = pgformat.KeyPair{Cert: a.CertFile, Key: a.KeyFile}
 	}
 	f := &tlsFiles{pair: nodeCert, ca: a.ClientCAFile, log: log}
-	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: f.current}
+	return tlspolicy.Restrict(&tls.Config{GetConfigForClient: f.current})
 }
 
 // tlsFiles holds the certificate files of the HTTP port, and checks them for changes in each handshake. If the new
@@ -81,9 +82,7 @@ func (f *tlsFiles) load() (cfg *tls.Config, expired, err error) {
 	if err := pki.CheckValidity(pair.Leaf, time.Now()); err != nil {
 		expired = fmt.Errorf("could not load the certificate of the HTTP port from %s: %w", f.pair.Cert, err)
 	}
-	cfg = &tls.Config{
-		MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{pair},
-	}
+	cfg = tlspolicy.Restrict(&tls.Config{NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{pair}})
 	if f.ca == "" {
 		return cfg, expired, nil
 	}

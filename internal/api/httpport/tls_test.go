@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"encoding/pem"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -17,6 +18,17 @@ import (
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/pki"
 )
+
+// TestCertificateAloneIsADefect checks that commands refuse a configuration with which no client could write.
+func TestCertificateAloneIsADefect(t *testing.T) {
+	ca, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000001", time.Now())
+	require.NoError(t, err)
+	a := config.API{ClientCAFile: filepath.Join(t.TempDir(), "ca.crt")}
+	require.NoError(t, os.WriteFile(a.ClientCAFile, ca.CertPEM(), 0o600))
+	require.Empty(t, CheckFiles(a, ""))
+	a.Writes = "on"
+	require.ErrorContains(t, errors.Join(CheckFiles(a, "")...), "a client certificate is not sufficient")
+}
 
 // TestTLSFilesAreReloaded replaces the certificate files of the HTTPS port. It checks that the port presents the newest
 // valid certificate, and logs each invalid file once.

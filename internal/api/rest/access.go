@@ -15,7 +15,7 @@ import (
 // needs, without a rate limit, and lets no client write.
 type Access struct {
 	Names       []string       // this server's names and addresses, in addition to a connection's local address
-	ReadsClosed bool           // Everything except the status code of a health check needs a credential.
+	ReadsClosed bool           // Everything except the status code of a health check needs a credential or certificate.
 	Writes      bool           // A client with a credential may make changes.
 	TLSOnly     bool           // Plain HTTP is refused, also for health checks.
 	Allow       []netip.Prefix // the permitted client addresses; all if empty
@@ -23,12 +23,13 @@ type Access struct {
 	// Credentials returns the current credentials. It is called for each request that needs authentication, so a
 	// changed token file or password file needs no restart.
 	Credentials func() (Credentials, error)
-	// Revoked reports whether a valid client certificate has been revoked. It may be nil.
-	Revoked func(*x509.Certificate) bool
+	// CheckChain returns an error if the verified chain of a client certificate is refused. If the function is set, a
+	// credential counts only together with a certificate that the function accepts.
+	CheckChain func([]*x509.Certificate) error
 }
 
-// Credentials are the token and the user name and password with which an HTTP client can authenticate instead of with a
-// certificate. An empty token or password never matches.
+// Credentials are the token and the user name and password with which an HTTP client can authenticate. An empty
+// token or password never matches.
 type Credentials struct {
 	Token    string // for bearer authentication
 	User     string // for basic authentication, which Patroni's clients use
@@ -43,10 +44,14 @@ func (a Access) readCredentials() (Credentials, error) {
 	return a.Credentials()
 }
 
-// hasCertificate reports whether the TLS handshake has verified a client certificate that is not revoked.
-func (a Access) hasCertificate(r *http.Request) bool {
-	return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 &&
-		(a.Revoked == nil || !a.Revoked(r.TLS.VerifiedChains[0][0]))
+// hasCertificate reports whether the port requires client certificates, and a request has a valid one.
+func (s *Server) hasCertificate(r *http.Request) bool {
+	return s.cfg.Access.CheckChain != nil && s.CheckClientCertificate(r) == nil
+}
+
+// mayReadPublicFields reports whether a request needs no credential for the fields that contain no secret.
+func (s *Server) mayReadPublicFields(r *http.Request) bool {
+	return !s.cfg.Access.ReadsClosed || s.hasCertificate(r)
 }
 
 // matchesRequest reports whether a request carries one of the credentials.
@@ -100,6 +105,7 @@ func (s *Server) checkClient(next http.Handler) http.Handler {
 // authenticate reports whether a request has a valid credential. If the request has none, authenticate writes the error
 // response.
 func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
+	certificateErr := s.CheckClientCertificate(r)
 	switch c, err := s.cfg.Access.readCredentials(); {
 	case err != nil:
 		writeError(w, http.StatusServiceUnavailable, "no_credentials",
@@ -111,8 +117,11 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 			"configure a credential (see api in docs/reference/configuration.md) and use https://; replace any "+
 				"secret that was sent unencrypted")
 		return false
-	case s.cfg.Access.hasCertificate(r):
-		return true
+	case certificateErr != nil: // A client without a certificate cannot guess passwords.
+		writeError(w, http.StatusForbidden, "certificate_required",
+			"this request requires a valid client certificate: "+certificateErr.Error(),
+			"present a certificate of the CA in api.client_ca_file, together with the password or token")
+		return false
 	case r.Header.Get("Authorization") != "":
 		switch s.AttemptLogin(r, func() bool { return c.matchesRequest(r) }) {
 		case http.StatusOK:
@@ -127,7 +136,7 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request) bool {
 	}
 	w.Header().Set("WWW-Authenticate", `Basic realm="matriarch"`)
 	writeError(w, http.StatusUnauthorized, "unauthorized",
-		"this request requires a client certificate, a bearer token, or a user name and password",
+		"this request requires a bearer token, or a user name and password; a client certificate is not sufficient",
 		"see api in docs/reference/configuration.md; on a node, the command line shows the same without a credential")
 	return false
 }

@@ -299,7 +299,7 @@ func TestRateLimits(t *testing.T) {
 }
 
 // TestClientCertificates checks on a real TLS listener that only a valid client certificate from the configured CA
-// authenticates a client.
+// opens closed reads, and that secrets and changes need both that certificate and the password.
 func TestClientCertificates(t *testing.T) {
 	ca, foreign := newCA(t), newCA(t)
 	other, err := pki.NewCA("0aaaaaaa-0000-4000-8000-000000000002", time.Now())
@@ -317,7 +317,12 @@ func TestClientCertificates(t *testing.T) {
 	pool.AppendCertsFromPEM(ca.CertPEM())
 	s, _ := newTestServer(Access{
 		Writes: true, ReadsClosed: true,
-		Revoked: func(c *x509.Certificate) bool { return pki.NodeIDOf(c) == "gone" },
+		CheckChain: func(chain []*x509.Certificate) error {
+			if pki.NodeIDOf(chain[0]) == "gone" {
+				return errors.New("revoked")
+			}
+			return nil
+		},
 	})
 	s.cfg.TLS = &tls.Config{
 		Certificates: []tls.Certificate{pair(ca, "", time.Now())}, ClientCAs: pool,
@@ -336,11 +341,11 @@ func TestClientCertificates(t *testing.T) {
 		cert *tls.Certificate
 		want int // 0 if the handshake must fail
 	}{
-		{"no certificate", nil, 401},
+		{"no certificate", nil, 403},
 		{"signed by the trusted CA", new(pair(ca, "ops", time.Now())), 200},
 		{"signed by an untrusted CA", new(pair(foreign, "ops", time.Now())), 0},
 		{"from another cluster", new(pair(other, "ops", time.Now())), 0},
-		{"from a removed node", &removed, 401},
+		{"from a removed node", &removed, 403},
 		{"expired", new(pair(ca, "ops", time.Now().Add(-year))), 0},
 		{"a server certificate", new(pair(ca, "", time.Now())), 0},
 	} {
@@ -355,16 +360,27 @@ func TestClientCertificates(t *testing.T) {
 				Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true},
 				Timeout:   5 * time.Second,
 			}
-			url := "https://" + l.Addr().String() + "/cluster"
-			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
-			res, err := client.Do(req)
-			code := 0
-			if err == nil {
-				code = res.StatusCode
-				_ = res.Body.Close()
+			send := func(method, path, authorization string) (code int, body string) {
+				req, _ := http.NewRequestWithContext(t.Context(), method, "https://"+l.Addr().String()+path, nil)
+				if authorization != "" {
+					req.Header.Set("Authorization", authorization)
+				}
+				res, err := client.Do(req)
+				if err != nil {
+					return 0, err.Error()
+				}
+				defer res.Body.Close()
+				text, _ := io.ReadAll(res.Body)
+				return res.StatusCode, string(text)
 			}
-			if code != tc.want {
-				t.Errorf("%d, want %d (%v)", code, tc.want, err)
+			code, body := send("GET", "/cluster", "")
+			require.Equal(t, tc.want, code, body)
+			require.NotContains(t, body, `"host"`)
+			code, body = send("GET", "/config", basicAdmin)
+			require.Equal(t, tc.want, code, body)
+			for path, method := range map[string]string{"/config": "GET", "/history": "GET", "/reload": "POST"} {
+				code, body = send(method, path, "")
+				require.Contains(t, []int{0, 401, 403}, code, "%s without the password: %s", path, body)
 			}
 		})
 	}

@@ -39,7 +39,7 @@ func patroniMetrics(st view.Status) metrics.Patroni {
 }
 
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
-	if s.cfg.Access.ReadsClosed && !s.authenticate(w, r) {
+	if !s.mayReadPublicFields(r) && !s.authenticate(w, r) {
 		return
 	}
 	st := s.cfg.Source.Status(r.Context())

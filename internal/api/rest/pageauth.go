@@ -2,6 +2,7 @@ package rest
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net/http"
 
@@ -15,10 +16,22 @@ func (s *Server) Mount(page http.Handler) {
 	s.http.Handler = s.Handler()
 }
 
+// CheckClientCertificate returns an error if the port requires a client certificate in addition to a credential, and
+// the request has no valid one.
+func (s *Server) CheckClientCertificate(r *http.Request) error {
+	switch {
+	case s.cfg.Access.CheckChain == nil:
+		return nil
+	case r.TLS == nil || len(r.TLS.VerifiedChains) == 0:
+		return errors.New("the client presented none")
+	}
+	return s.cfg.Access.CheckChain(r.TLS.VerifiedChains[0])
+}
+
 // ClientCertificateName returns the common name in a request's TLS client certificate. It reports false if the request
 // has no valid certificate.
 func (s *Server) ClientCertificateName(r *http.Request) (string, bool) {
-	if !s.cfg.Access.hasCertificate(r) {
+	if !s.hasCertificate(r) {
 		return "", false
 	}
 	return r.TLS.VerifiedChains[0][0].Subject.CommonName, true

@@ -158,8 +158,7 @@ func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 // client gets only the public fields. A wrong credential is refused and counts as a failed login.
 func (s *Server) serveResource(v resource) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		a := s.cfg.Access
-		whole := v.public == nil || a.ReadsClosed || r.Header.Get("Authorization") != "" || a.hasCertificate(r)
+		whole := v.public == nil || r.Header.Get("Authorization") != "" || !s.mayReadPublicFields(r)
 		if whole && !s.authenticate(w, r) {
 			return
 		}

@@ -3,12 +3,14 @@ package ui_test
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"net/http/httptest"
+	"errors"
+	"net/http"
 	"net/url"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/api/rest"
@@ -167,11 +169,6 @@ func TestLoginWithoutLeader(t *testing.T) {
 	v.advanceClock(61 * time.Second)
 	v.wantResponse(v.post("/ui/login", late), 403, "older than 60 s")
 
-	r, w := httptest.NewRequest("GET", v.base+"/ui/history", nil), httptest.NewRecorder()
-	r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: "carl"}}}}}
-	v.Handler.ServeHTTP(w, r)
-	v.wantResponse(w, 200, "as certificate carl")
-
 	right := url.Values{"user": {"admin"}, "password": {uitest.Secret}}
 	v.wantResponse(v.post("/ui/login", right), 303, "")
 	v.base = "http://coord-1"
@@ -182,6 +179,24 @@ func TestLoginWithoutLeader(t *testing.T) {
 			t.Fatal("passwords can be guessed without a limit")
 		}
 	}
+}
+
+func TestPasswordSessionNeedsCertificate(t *testing.T) {
+	var refusal error
+	v := newAnonymousClient(t, "healthy", rest.Access{CheckChain: func([]*x509.Certificate) error { return refusal }})
+	right := url.Values{"user": {"admin"}, "password": {uitest.Secret}}
+	v.wantResponse(v.post("/ui/login", right), 403, "also requires a valid client certificate")
+
+	port := v.Handler
+	v.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{}}}}
+		port.ServeHTTP(w, r)
+	})
+	require.Contains(t, v.get("/ui/history").Body.String(), "Log in")
+	v.wantResponse(v.post("/ui/login", right), 303, "")
+	v.wantResponse(v.get("/ui/history"), 200, "as admin")
+	refusal = errors.New("revoked")
+	require.Contains(t, v.get("/ui/history").Body.String(), "Log in")
 }
 
 func TestSessionsEnd(t *testing.T) {

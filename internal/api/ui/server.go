@@ -36,7 +36,7 @@ type Config struct {
 // Authenticator checks logins to the web page. rest.Server implements it, so that the web page and the REST API share
 // their credentials and their limit on failed logins.
 type Authenticator interface {
-	ClientCertificateName(*http.Request) (name string, ok bool)
+	CheckClientCertificate(*http.Request) error
 	AttemptLogin(r *http.Request, right func() bool) (status int)
 	IsValidPassword(user, password string) bool
 	HashCredentials() [sha256.Size]byte

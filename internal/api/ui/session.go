@@ -90,9 +90,9 @@ func (v *secretStore[V]) get(now time.Time, secret string, remove bool) (V, bool
 
 // visitor is a user who has logged in to the web page.
 type visitor struct {
-	Name      string
-	Certified bool // The login is a client certificate, so there is no logout.
+	Name string
 
+	usedPassword    bool   // The session counts only with a client certificate, if the port requires one.
 	isUser          bool   // The visitor is a user in the replicated state, which defines the role.
 	key             string // that user's key at the time of the login
 	requester       Requester
@@ -165,18 +165,17 @@ func (s *Server) MayHaveLogins() bool {
 	return at != nil && s.now().Sub(*at) < s.codes.lifetime+s.sessions.lifetime
 }
 
-// identifyVisitor identifies the client by its session cookie or its TLS certificate. It returns nil for an
-// unauthenticated client.
+// identifyVisitor identifies the client by its session cookie. It returns nil for an unauthenticated client.
 func (s *Server) identifyVisitor(r *http.Request, state *fsm.State) *visitor {
-	if c, err := r.Cookie(cookieName); err == nil && r.TLS != nil {
-		if v, ok := s.sessions.get(s.now(), c.Value, false); ok && s.isValid(v, state) {
-			return &v
-		}
+	c, err := r.Cookie(cookieName)
+	if err != nil || r.TLS == nil {
+		return nil
 	}
-	if name, ok := s.cfg.Auth.ClientCertificateName(r); ok {
-		return &visitor{Name: "certificate " + name, Certified: true}
+	v, ok := s.sessions.get(s.now(), c.Value, false)
+	if !ok || !s.isValid(v, state) || v.usedPassword && s.cfg.Auth.CheckClientCertificate(r) != nil {
+		return nil
 	}
-	return nil
+	return &v
 }
 
 // redirectTargets matches the paths to which a login may redirect.
@@ -211,7 +210,12 @@ func (s *Server) login(w http.ResponseWriter, r *http.Request) {
 			"If you sent a password without encryption, change it.")
 		return
 	}
-	v := visitor{Name: r.PostFormValue("user"), credentialsHash: s.hashCredentialsAndCAs()}
+	v := visitor{Name: r.PostFormValue("user"), usedPassword: true, credentialsHash: s.hashCredentialsAndCAs()}
+	if err := s.cfg.Auth.CheckClientCertificate(r); err != nil && v.Name != "" {
+		s.renderLoginForm(w, r, http.StatusForbidden,
+			"A login with a password also requires a valid client certificate: "+err.Error()+".")
+		return
+	}
 	status := s.cfg.Auth.AttemptLogin(r, func() (ok bool) {
 		if v.Name != "" {
 			return s.cfg.Auth.IsValidPassword(v.Name, r.PostFormValue("password"))

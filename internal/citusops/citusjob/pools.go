@@ -95,7 +95,13 @@ func (adm *Admin) checkPoolerWithCA(ctx context.Context, r certificates.PoolerRe
 	tester.Dialer = tester.Dialer.WithTLS(func(c *tls.Config) {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &client, nil }
 		if r.MustPresent {
-			c.VerifyConnection = func(state tls.ConnectionState) error { return checkIssuer(state, caPEM) }
+			checkRevocation := c.VerifyConnection
+			c.VerifyConnection = func(state tls.ConnectionState) error {
+				if err := checkIssuer(state, caPEM); err != nil || checkRevocation == nil {
+					return err
+				}
+				return checkRevocation(state)
+			}
 		}
 	})
 	err = tester.CheckPoolers(ctx, port, map[string]plan.Addr{self.Name: at}, s.Cluster.Settings.Databases)

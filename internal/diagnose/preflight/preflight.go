@@ -133,7 +133,7 @@ func (c *checker) run(ctx context.Context) Result {
 	c.checkAgentPaths()
 	c.addFatal(statedir.CheckDirectories(cfg))
 	c.checkAddresses()
-	c.addFileDefect(httpport.CheckFiles(cfg.API))
+	c.addFileDefect(httpport.CheckFiles(cfg.API, cfg.Certificates.CRLFile))
 	if hasServer {
 		c.checkCertificates(pg.Address)
 		c.checkWatchdog()

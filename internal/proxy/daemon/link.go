@@ -14,7 +14,7 @@ import (
 
 // These limits protect the agent, because the proxy process is exposed to unauthenticated clients.
 const (
-	maxMessageSize = 4 << 20
+	maxMessageSize = 8 << 20 // Routes may contain 4 MB of revocation lists.
 	maxHandlers    = 64
 	writeTimeout   = 5 * time.Second
 )

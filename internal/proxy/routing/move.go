@@ -135,8 +135,13 @@ func (r *certificateReader) read(s *fsm.State) (files proxy.CertificateFiles) {
 		cert, certErr := r.pg.Host.ReadConfFile(paths.Server.Cert)
 		key, keyErr := r.pg.Host.ReadConfFile(paths.Server.Key)
 		cas, caErr := r.pg.Host.ReadConfFile(paths.CAFile)
-		files = proxy.CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(cas)}
-		if err := errors.Join(certErr, keyErr, caErr); err != nil {
+		var lists []byte
+		var listErr error
+		if paths.OutgoingCRLFile != "" {
+			lists, listErr = r.pg.Host.ReadConfFile(paths.OutgoingCRLFile)
+		}
+		files = proxy.CertificateFiles{Cert: string(cert), Key: string(key), CAs: string(cas), CRLs: string(lists)}
+		if err := errors.Join(certErr, keyErr, caErr, listErr); err != nil {
 			reason = err.Error()
 		}
 	}

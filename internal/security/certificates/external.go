@@ -58,6 +58,44 @@ func (k *Keeper) loadExternal(
 	return externalFiles{before.cert, before.key, cas}, validationErr
 }
 
+// listSeparator precedes the operator's revocation lists in the installed file.
+const listSeparator = "# certificates.crl_file\n"
+
+// matchRevocationLists returns the certificates and the operator's lists to install. If the new lists and the
+// certificates in next would break a connection, it keeps the installed lists, the installed certificates, or both.
+func (k *Keeper) matchRevocationLists(
+	next externalFiles, installed pghost.TLSFiles, clusterCAs []byte, now time.Time,
+) (use externalFiles, lists []byte, validationErr error) {
+	if k.cfg.OperatorFiles.CRLFile == "" {
+		return next, nil, nil
+	}
+	_, previous, _ := bytes.Cut(installed.CRL, []byte(listSeparator))
+	lists, err := k.cfg.OperatorFiles.loadRevocationLists()
+	if err == nil {
+		err = pki.CheckRevocations(next.cert, next.cas, lists, now)
+	} else {
+		lists = previous
+	}
+	if err == nil {
+		return next, lists, nil
+	}
+	validationErr = fmt.Errorf("certificates.crl_file: %w; the previous files stay in use", err)
+	before := externalFiles{cas: pki.ExternalCAs(installed.CA)}
+	if c, err := pki.Describe(installed.ServerCert, clusterCAs); err == nil && c.Issuer == "" {
+		before.cert, before.key = installed.ServerCert, installed.ServerKey
+	}
+	for _, c := range []struct {
+		files externalFiles
+		lists []byte
+	}{{next, previous}, {before, lists}, {before, previous}} {
+		if pki.CheckRevocations(c.files.cert, c.files.cas, c.lists, now) == nil {
+			return c.files, c.lists, validationErr
+		}
+	}
+	// The installed lists are unusable too, which must not prevent the renewal of a certificate.
+	return next, previous, fmt.Errorf("%w, and this node's connections check no list", validationErr)
+}
+
 // acceptCertificate returns an error unless the operator's certificate may replace the installed one. If the nodes do
 // not verify it, its issuer and names concern only the operator's clients.
 func (k *Keeper) acceptCertificate(cert, installed, cas []byte, isVerified bool, now time.Time) error {
@@ -104,20 +142,25 @@ func (f OperatorFiles) Check(clusterCAs []byte, host string, isVerified bool, no
 	if err != nil { // The server certificate cannot be verified without its CA.
 		return []error{fmt.Errorf("certificates.ca_file: %w", err)}
 	}
-	if f.CRLFile != "" {
-		if _, err := f.loadRevocationLists(); err != nil {
-			return []error{fmt.Errorf("certificates.crl_file: %w", err)}
+	var cert []byte
+	if f.CertFile != "" {
+		cert, _, err = f.loadPair()
+		if err == nil && isVerified {
+			err = pki.VerifyServerCertificate(cert, bytes.Join([][]byte{clusterCAs, cas}, nil), host, now)
+		}
+		if err != nil {
+			return []error{fmt.Errorf("certificates.cert_file and key_file: %w", err)}
 		}
 	}
-	if f.CertFile == "" {
+	if f.CRLFile == "" {
 		return nil
 	}
-	cert, _, err := f.loadPair()
-	if err == nil && isVerified {
-		err = pki.VerifyServerCertificate(cert, bytes.Join([][]byte{clusterCAs, cas}, nil), host, now)
+	lists, err := f.loadRevocationLists()
+	if err == nil {
+		err = pki.CheckRevocations(cert, cas, lists, now)
 	}
 	if err != nil {
-		return []error{fmt.Errorf("certificates.cert_file and key_file: %w", err)}
+		return []error{fmt.Errorf("certificates.crl_file: %w", err)}
 	}
 	return nil
 }

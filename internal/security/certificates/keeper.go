@@ -278,12 +278,13 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	}
 	isVerified, markErr := k.recordVerification()
 	external, err := k.loadExternal(f, cluster, isVerified, now)
+	external, lists, listErr := k.matchRevocationLists(external, f, cluster, now)
 	if isVerified && len(external.cas) > 0 && len(pki.ExternalCAs(f.CA)) == 0 && k.cfg.AdmitsAllCAs() {
 		external = externalFiles{}
 		err = errors.Join(err,
 			errors.New("certificates.ca_file: the CA is not in use until the agent has updated the server's settings"))
 	}
-	k.refused = errors.Join(err, markErr)
+	k.refused = errors.Join(err, listErr, markErr)
 	f.CA = bytes.Join([][]byte{cluster, external.cas}, nil)
 	var origin fsm.Condition
 	if external.cert != nil {
@@ -314,7 +315,7 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 			}
 		}
 	}
-	if f.CRL, err = k.combineRevocationLists(f.CRL, now); err != nil {
+	if err := k.setRevocationLists(&f, external, lists, now); err != nil {
 		return false, err
 	}
 	f.ClientCA, err = pki.BuildClientCAs(cluster, f.CRL, external.cas, k.cfg.Superuser, k.cfg.ReplicationUser)
@@ -324,24 +325,24 @@ func (k *Keeper) ensurePostgresCertificates(ca *pki.CA, now time.Time, force boo
 	return k.cfg.Postgres.InstallTLS(f)
 }
 
-// combineRevocationLists returns the cluster's revocation lists, followed by the operator's. If the operator's file is
-// invalid, its installed lists stay in use.
-func (k *Keeper) combineRevocationLists(installed []byte, now time.Time) ([]byte, error) {
-	separator := []byte("# certificates.crl_file\n")
-	own, previous, _ := bytes.Cut(installed, separator)
+// setRevocationLists stores the cluster's revocation lists in f, followed by the operator's. Outgoing connections get
+// the lists only while they are usable: an expired list must not stop replication (decision record 132).
+func (k *Keeper) setRevocationLists(f *pghost.TLSFiles, external externalFiles, lists []byte, now time.Time) error {
+	own, _, _ := bytes.Cut(f.CRL, []byte(listSeparator))
 	own, err := k.revocationLists(own, now)
+	f.CRL, f.OutgoingCRL = own, nil
 	if err != nil || k.cfg.OperatorFiles.CRLFile == "" {
-		return own, err
+		return err
 	}
-	external, err := k.cfg.OperatorFiles.loadRevocationLists()
-	if err != nil {
-		external = previous
-		k.refused = errors.Join(k.refused, fmt.Errorf("certificates.crl_file: %w; the previous lists stay in use", err))
-	}
-	if err := pki.CheckRevocationLists(external, now); err != nil {
+	f.CRL = slices.Concat(own, []byte(listSeparator), lists)
+	if err := pki.CheckListLifetimes(lists, now); err != nil {
 		k.refused = errors.Join(k.refused, fmt.Errorf("certificates.crl_file: %w", err))
 	}
-	return slices.Concat(own, separator, external), nil
+	// The lists must outlast the next check.
+	if pki.CheckRevocations(external.cert, external.cas, lists, now.Add(checkInterval)) == nil {
+		f.OutgoingCRL = f.CRL
+	}
+	return nil
 }
 
 // revocationLists returns one certificate revocation list for each cluster CA. The lists revoke the certificates of

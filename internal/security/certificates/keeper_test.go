@@ -421,7 +421,7 @@ func TestExpiringRevocationListIsReported(t *testing.T) {
 	}{
 		{11 * time.Hour, ""},
 		{9 * time.Hour, `"CN=operator" is valid only`},
-		{-time.Hour, "valid only"},
+		{-time.Hour, "expired at"},
 		{99 * time.Hour, ""},
 	} {
 		end := time.Now().Add(c.left)
@@ -436,10 +436,70 @@ func TestExpiringRevocationListIsReported(t *testing.T) {
 		require.NoError(t, err, "%s left", c.left)
 		require.Equal(t, c.wantErr != "", report.Refused != "", "%s left: %+v: %+v", c.left, report.Refused, c.wantErr)
 		require.Contains(t, report.Refused, c.wantErr, "%s left", c.left)
-		if !bytes.Contains(b.server.loaded.CRL, list) {
-			t.Errorf("%s left: the list is not in use", c.left)
-		}
+		require.Equal(t, c.left > 0, bytes.Contains(b.server.loaded.CRL, list), "%s left", c.left)
 	}
+}
+
+// signList returns a revocation list that is valid for the next hour.
+func (a operatorCA) signList(serial int64) []byte {
+	der, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
+		Number: big.NewInt(1), ThisUpdate: time.Now().Add(-time.Minute), NextUpdate: time.Now().Add(time.Hour),
+		RevokedCertificateEntries: []x509.RevocationListEntry{
+			{SerialNumber: big.NewInt(serial), RevocationTime: time.Now()},
+		},
+	}, a.cert, a.key)
+	require.NoError(a.t, err)
+	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
+}
+
+func TestFilesThatWouldBreakConnectionsAreRefused(t *testing.T) {
+	dir := t.TempDir()
+	own := OperatorFiles{
+		CertFile: filepath.Join(dir, "db.crt"), KeyFile: filepath.Join(dir, "db.key"),
+		CAFile: filepath.Join(dir, "ca.crt"), CRLFile: filepath.Join(dir, "ca.crl"),
+	}
+	b := newFixture(t, time.Hour, own)
+	root, issuing, other := newOperatorCA(t, "root"), newOperatorCA(t, "issuing"), newOperatorCA(t, "other")
+	der, err := x509.CreateCertificate(rand.Reader, issuing.cert, root.cert, issuing.key.Public(), root.key)
+	require.NoError(t, err)
+	issuing.cert, err = x509.ParseCertificate(der)
+	require.NoError(t, err)
+	cert, key := issuing.issue(host, time.Now().Add(-time.Minute), time.Now().Add(9*time.Hour))
+	require.NoError(t, errors.Join(os.WriteFile(own.CertFile, cert, 0o600), os.WriteFile(own.KeyFile, key, 0o600)))
+	cas, lists := append(root.pem(), issuing.pem()...), append(root.signList(9), issuing.signList(9)...)
+	for _, c := range []struct {
+		cas, lists []byte
+		wantErr    string
+	}{
+		{cas, lists, ""},
+		{issuing.pem(), lists, `not its issuer "CN=root"`},
+		{cas, issuing.signList(9), `"CN=root" is missing`},
+		{append(other.pem(), cas...), lists, `"CN=other" is missing`},
+		{cas, append(root.signList(9), issuing.signList(2)...), `"CN=db" is revoked`},
+		{cas, append(root.signList(1), issuing.signList(9)...), `"CN=issuing" is revoked`},
+	} {
+		require.NoError(t, os.WriteFile(own.CAFile, c.cas, 0o600))
+		require.NoError(t, os.WriteFile(own.CRLFile, c.lists, 0o600))
+		b.mustEnsure()
+		for _, err := range []error{b.refused, errors.Join(own.Check(b.ca.CertPEM(), host, true, time.Now())...)} {
+			if c.wantErr == "" {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, c.wantErr)
+			}
+		}
+		f := b.server.files
+		require.Equal(t, cert, f.ServerCert, c.wantErr)
+		require.Equal(t, cas, pki.ExternalCAs(f.CA), c.wantErr)
+		require.True(t, bytes.HasSuffix(f.CRL, lists), c.wantErr)
+		require.Equal(t, f.CRL, f.OutgoingCRL, c.wantErr)
+	}
+
+	// Once the installed lists have expired, they refuse clients but do not stop replication.
+	require.NoError(t, b.ensure(t.Context(), time.Now().Add(2*time.Hour), false))
+	require.ErrorContains(t, b.refused, "check no list")
+	require.True(t, bytes.HasSuffix(b.server.files.CRL, lists))
+	require.Empty(t, b.server.files.OutgoingCRL)
 }
 
 // TestRemovingOperatorFilesRestoresClusterCertificate checks that PostgreSQL gets a certificate from the cluster's CA

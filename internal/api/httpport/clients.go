@@ -1,0 +1,101 @@
+package httpport
+
+import (
+	"cmp"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/tlspolicy"
+	"matriarch/transport/pki"
+)
+
+// checkClientCertificate returns an error if the port refuses a client certificate although its chain is verified.
+// If api.client_ca_file is the cluster's own CA, the port refuses removed nodes, and the certificates issued to
+// PostgreSQL, whose operating system account must not gain an operator's rights.
+func (p *Port) checkClientCertificate(chain []*x509.Certificate) error {
+	if pki.IsPostgresCertificate(chain[0]) {
+		return errors.New("the certificate belongs to a PostgreSQL server")
+	}
+	if _, isRemoved := p.Env.CommittedState().Removed[fsm.NodeID(pki.NodeIDOf(chain[0]))]; isRemoved {
+		return errors.New("the certificate belongs to a removed node")
+	}
+	if p.revocations == nil || pki.IsClusterCA(chain[len(chain)-1]) {
+		return nil
+	}
+	return p.revocations.check(chain)
+}
+
+// revocationFile holds certificates.crl_file, and checks it for changes in each request. If the new file is invalid,
+// the error is logged and the previous lists stay in use. Without previous lists, every certificate is refused.
+type revocationFile struct {
+	caFile, listFile string
+	log              *slog.Logger
+
+	mu       sync.Mutex
+	modTimes [2]time.Time // of the CA file and the list file
+	retryAt  time.Time    // when a refused file is read again, because a list may become valid later; or zero
+	inUse    *tlspolicy.Revocations
+}
+
+// refusedListRetryInterval is the time after which an unchanged file that was refused is read again.
+const refusedListRetryInterval = 10 * time.Second
+
+func (f *revocationFile) check(chain []*x509.Certificate) error {
+	now := time.Now()
+	r := f.refresh(now)
+	if r == nil {
+		return errors.New("this node could not load certificates.crl_file")
+	}
+	return r.CheckChain(chain, now)
+}
+
+// refresh returns the lists in use, or nil.
+func (f *revocationFile) refresh(now time.Time) *tlspolicy.Revocations {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var modTimes [2]time.Time
+	for i, path := range []string{f.caFile, f.listFile} {
+		if st, err := os.Stat(path); err == nil {
+			modTimes[i] = st.ModTime()
+		}
+	}
+	isChanged := modTimes != f.modTimes
+	if !isChanged && (f.retryAt.IsZero() || now.Before(f.retryAt)) {
+		return f.inUse
+	}
+	f.modTimes = modTimes
+	r, err := loadRevocations(f.caFile, f.listFile, now)
+	if err != nil {
+		if isChanged {
+			f.log.Warn("could not load the revocation lists of the HTTP port; any previous lists stay in use",
+				"error", err)
+		}
+		f.retryAt = now.Add(refusedListRetryInterval)
+		return f.inUse
+	}
+	f.inUse = r
+	f.retryAt = time.Time{}
+	return r
+}
+
+func loadRevocations(caFile, listFile string, now time.Time) (r *tlspolicy.Revocations, err error) {
+	cas, caErr := osuser.ReadConfigured(caFile, maxSecretBytes)
+	file, fileErr := osuser.ReadConfigured(listFile, maxSecretBytes)
+	lists, listErr := pki.ExtractRevocationLists(file)
+	r, err = tlspolicy.ParseRevocations(pki.ExternalCAs(pki.ExtractCertificates(cas)), lists)
+	err = cmp.Or(caErr, fileErr, listErr, err)
+	if err == nil {
+		err = r.CheckComplete(now)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("certificates.crl_file for api.client_ca_file: %w", err)
+	}
+	return r, nil
+}

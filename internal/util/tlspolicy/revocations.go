@@ -1,0 +1,130 @@
+package tlspolicy
+
+import (
+	"bytes"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// signedList is a revocation list. The newer type x509.RevocationList cannot hold version 1, which openssl writes.
+type signedList = pkix.CertificateList //nolint:staticcheck // see above
+
+// Revocations holds trusted CAs and their revocation lists. It is immutable.
+type Revocations struct {
+	cas   []*x509.Certificate
+	lists []*signedList
+}
+
+// ParseRevocations decodes CA certificates and revocation lists in PEM format.
+func ParseRevocations(caPEM, listPEM []byte) (*Revocations, error) {
+	r := &Revocations{}
+	for block, rest := pem.Decode(slices.Concat(caPEM, []byte("\n"), listPEM)); block != nil; {
+		switch block.Type {
+		case "CERTIFICATE":
+			ca, err := x509.ParseCertificate(block.Bytes)
+			if err != nil {
+				return nil, fmt.Errorf("invalid CA certificate: %w", err)
+			}
+			r.cas = append(r.cas, ca)
+		case "X509 CRL":
+			list, err := x509.ParseDERCRL(block.Bytes) //nolint:staticcheck // see signedList
+			if err != nil {
+				return nil, fmt.Errorf("invalid revocation list: %w", err)
+			}
+			r.lists = append(r.lists, list)
+		}
+		block, rest = pem.Decode(rest)
+	}
+	return r, nil
+}
+
+// CheckComplete returns an error unless each CA that has not expired has a current list.
+func (r *Revocations) CheckComplete(now time.Time) error {
+	for _, ca := range r.cas {
+		if ca.IsCA && now.Before(ca.NotAfter) {
+			if _, err := r.findLists(ca, now); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// CheckChain returns an error if a certificate or one of its issuers is revoked, or if an issuer has no current list.
+// The chain must be verified, and begin with that certificate. It may end in an intermediate CA that r trusts.
+func (r *Revocations) CheckChain(chain []*x509.Certificate, now time.Time) error {
+	if len(chain) == 0 {
+		return errors.New("the certificate was not verified")
+	}
+	cert, issuers := chain[0], slices.Concat(chain[1:], r.cas)
+	for {
+		i := slices.IndexFunc(issuers, func(ca *x509.Certificate) bool {
+			return bytes.Equal(ca.RawSubject, cert.RawIssuer) && cert.CheckSignatureFrom(ca) == nil
+		})
+		if i < 0 {
+			return nil
+		}
+		issuer := issuers[i]
+		if err := r.checkCertificate(cert, issuer, now); err != nil {
+			return err
+		}
+		cert, issuers = issuer, slices.DeleteFunc(issuers, issuer.Equal)
+	}
+}
+
+func (r *Revocations) checkCertificate(cert, issuer *x509.Certificate, now time.Time) error {
+	lists, err := r.findLists(issuer, now)
+	for _, list := range lists {
+		for _, entry := range list.TBSCertList.RevokedCertificates {
+			if entry.SerialNumber.Cmp(cert.SerialNumber) == 0 {
+				return fmt.Errorf("the certificate of %q is revoked", cert.Subject)
+			}
+		}
+	}
+	return err
+}
+
+// findLists returns the lists that a CA has signed. It also returns an error if OpenSSL could use none of them.
+func (r *Revocations) findLists(ca *x509.Certificate, now time.Time) (lists []*signedList, _ error) {
+	if ca.KeyUsage != 0 && ca.KeyUsage&x509.KeyUsageCRLSign == 0 {
+		return nil, fmt.Errorf("the CA %q cannot sign revocation lists, because it lacks that key usage", ca.Subject)
+	}
+	for _, list := range r.lists {
+		if ca.CheckCRLSignature(list) == nil { //nolint:staticcheck // see signedList
+			lists = append(lists, list)
+		}
+	}
+	err := errors.New("is missing")
+	for _, list := range lists {
+		err = checkUsable(list, now)
+		if err == nil {
+			return lists, nil
+		}
+	}
+	return lists, fmt.Errorf("the revocation list of the CA %q %w", ca.Subject, err)
+}
+
+// oidIssuingDistributionPoint identifies the only critical extension that OpenSSL accepts in a complete list.
+var oidIssuingDistributionPoint = asn1.ObjectIdentifier{2, 5, 29, 28}
+
+func checkUsable(signed *signedList, now time.Time) error {
+	list := &signed.TBSCertList
+	for _, e := range list.Extensions {
+		if e.Critical && !e.Id.Equal(oidIssuingDistributionPoint) {
+			return fmt.Errorf("has the unsupported critical extension %s", e.Id)
+		}
+	}
+	switch {
+	case now.Before(list.ThisUpdate):
+		return fmt.Errorf("is not valid before %s", list.ThisUpdate.Format(time.RFC3339))
+	case !list.NextUpdate.IsZero() && now.After(list.NextUpdate):
+		return fmt.Errorf("expired at %s", list.NextUpdate.Format(time.RFC3339))
+	}
+	return nil
+}
