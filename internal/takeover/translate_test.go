@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"slices"
@@ -74,6 +75,20 @@ func TestTranslateSamples(t *testing.T) {
 			require.NoError(t, got.Config.Complete().Validate())
 		})
 	}
+}
+
+func TestTranslateKeepsCertificateAndPassword(t *testing.T) {
+	isWarning := func(f Finding) bool { return strings.Contains(fmt.Sprint(f), "also set api.token_file") }
+	local := readSample(t, "pigsty")
+	got := Translate(config.Default(), local, nil, "")
+	require.NotEmpty(t, got.Config.API.ClientCAFile)
+	require.NotEmpty(t, got.Config.API.PasswordFile)
+	require.False(t, slices.ContainsFunc(got.Findings, isWarning))
+
+	delete(local, "restapi.authentication.password")
+	got = Translate(config.Default(), local, nil, "")
+	require.True(t, slices.ContainsFunc(got.Findings, isWarning))
+	require.Empty(t, joinRefusedKeys(got.Findings))
 }
 
 func TestTranslateRefusesValuesByKey(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/internal/config"
+	"matriarch/internal/util/tlspolicy"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/pki"
 )
@@ -86,6 +87,9 @@ func TestTLSFilesAreReloaded(t *testing.T) {
 				got, err := served.GetConfigForClient(nil)
 				if (err == nil) != (r.wantCert != nil) {
 					t.Fatal(err)
+				}
+				if err == nil {
+					require.Equal(t, tlspolicy.Restrict(&tls.Config{}).CipherSuites, got.CipherSuites)
 				}
 				if block, _ := pem.Decode(r.wantCert); err == nil &&
 					!bytes.Equal(got.Certificates[0].Certificate[0], block.Bytes) {
