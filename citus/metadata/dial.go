@@ -225,7 +225,7 @@ func (d *Dialer) ConnConfig(addr plan.Addr, database string) (*pgx.ConnConfig, e
 	ci["host"], ci["port"] = addr.Host, strconv.Itoa(addr.Port)
 	var cfg *pgx.ConnConfig
 	err := d.cfg.Files(func() (err error) { // ParseConfig reads the certificate files.
-		cfg, err = pgxutil.ParseConfig(ci.String(), ci["sslrootcert"])
+		cfg, err = pgxutil.ParseConfig(ci)
 		return err
 	})
 	if err != nil {

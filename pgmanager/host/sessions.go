@@ -267,7 +267,7 @@ func (s *Sessions) ConnConfigAs(
 	ci["dbname"] = MaintenanceDB
 	var cfg *pgx.ConnConfig
 	err := s.Host.Account.Do(func() (err error) { // ParseConfig reads the certificates.
-		cfg, err = pgxutil.ParseConfig(ci.String(), ci["sslrootcert"])
+		cfg, err = pgxutil.ParseConfig(ci)
 		return err
 	})
 	if err != nil {

@@ -147,7 +147,7 @@ func (l *loginLab) describeOutgoing(cert tls.Certificate) string {
 	psql := filepath.Join(cfg.PostgreSQL.BinDir, "psql")
 	keyFile := filepath.Join(l.T.TempDir(), "absent") // libpq refuses a key that another account owns.
 	out, _ := exec.CommandContext(l.T.Context(), psql, "-X", options.String()+" sslcert="+keyFile).CombinedOutput()
-	connConfig, err := pgxutil.ParseConfig(options.String(), options["sslrootcert"])
+	connConfig, err := pgxutil.ParseConfig(options)
 	l.must(err)
 	_, err = pgx.ConnectConfig(l.T.Context(), connConfig)
 	byLibpq, byPgx := strings.Contains(string(out), greeting), strings.Contains(err.Error(), greeting)

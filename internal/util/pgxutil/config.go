@@ -2,7 +2,9 @@ package pgxutil
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"sync/atomic"
@@ -12,15 +14,26 @@ import (
 	"matriarch/internal/util/tlspolicy"
 )
 
-// ParseConfig is like pgx.ParseConfig for a connection string with one host. If the connection verifies its server,
-// ParseConfig adds the TLS policy, and libpq's option sslcrl, which pgx lacks. The argument caFile repeats sslrootcert.
-// ParseConfig reads the files that the options name.
-func ParseConfig(conninfo, caFile string) (*pgx.ConnConfig, error) {
-	cfg, err := pgx.ParseConfig(conninfo)
+// conninfo is a set of libpq options that can be written as a connection string.
+type conninfo interface {
+	~map[string]string
+	String() string
+}
+
+// ParseConfig is like pgx.ParseConfig for options with one host. If the connection verifies its server, ParseConfig
+// adds the TLS policy, and libpq's option sslcrl, which pgx lacks. It reads all files before it returns, because the
+// caller may have the rights to them only that long. pgx would read the client's key during the handshake.
+func ParseConfig[C conninfo](options C) (*pgx.ConnConfig, error) {
+	cfg, err := pgx.ParseConfig(options.String())
 	if err != nil || cfg.TLSConfig == nil || cfg.TLSConfig.InsecureSkipVerify {
 		return cfg, err
 	}
-	revocations, err := loadRevocations(caFile, cfg.RuntimeParams["sslcrl"])
+	pair, err := tls.LoadX509KeyPair(options["sslcert"], options["sslkey"])
+	if err != nil {
+		return nil, fmt.Errorf("could not load the client certificate: %w", err)
+	}
+	cfg.TLSConfig.Certificates = []tls.Certificate{pair}
+	revocations, err := loadRevocations(options["sslrootcert"], options["sslcrl"])
 	if err != nil {
 		return nil, err
 	}
