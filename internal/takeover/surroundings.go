@@ -50,10 +50,6 @@ func (h *Host) classifySurroundings(ctx context.Context, s *Survey, roles []stri
 	s.Findings.add(ToDo, DynamicConfig, "leader key", "Patroni's keys and Consul services disappear after 'begin'. "+
 		"Check the other hosts too: stop confd and consul-template on every load balancer, and let vip-manager and "+
 		"Consul's DNS use the health check /primary.")
-	if h.HasHooks && h.Record.Service.Unit != "" {
-		s.Findings.add(ToDo, LocalFile, "sandbox", "Your hooks may use sudo, so 'prepare' turns most of the sandbox "+
-			"of Matriarch's unit off. If they do not, delete those lines in /etc/systemd/system/matriarch.service.d.")
-	}
 	if len(h.Effective.Section("postgresql.callbacks")) > 0 && h.Status != nil && h.Status.IsVersion3() {
 		s.Findings.add(ToDo, LocalFile, "callbacks", "Your callbacks get the role primary, where Patroni 3 gives them "+
 			"master. Make them accept both words.")

@@ -121,6 +121,8 @@ type Host struct {
 	Status  *patroni.Status // nil if Patroni is stopped
 	Dynamic patroni.Config
 	Adopter *adopt.Adopter
+
+	HookRights patroni.HookRights // Only the commands check and prepare determine it.
 }
 
 // OpenHost reads Patroni's configuration and status, and translates them on top of base. The argument adopter belongs

@@ -117,13 +117,22 @@ func checkPatroniHost(
 	if sentinel := h.Config.Sentinel; sentinel.Watchdog != "off" && record.Service.Unit != "" {
 		err = errlist.Join(err, doctor.CheckWatchdogAccess(sentinel.WatchdogDevice))
 	}
-	for _, name := range listPossibleSecrets(s.Parameters) {
-		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
-	}
+	noteExposures(c.Context, f, h, s.Parameters)
 	if err := errlist.Join(s.Findings.Err(), err, s.CheckPatroni()); err != nil {
 		return nil, s.Findings, fmt.Errorf("this host cannot be taken over: %w", err)
 	}
 	return h, s.Findings, nil
+}
+
+// noteExposures tells the operator which secrets and rights a takeover would expose. It sets h.HookRights.
+func noteExposures(ctx context.Context, f *cmdutil.Factory, h *takeover.Host, parameters fsm.Parameters) {
+	for _, name := range listPossibleSecrets(parameters) {
+		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")
+	}
+	if h.HasHooks && h.Record.Service.Unit != "" {
+		h.HookRights = patroni.FindHookRights(ctx, h.Account.Name)
+		f.Note(h.HookRights.Note)
+	}
 }
 
 func saveConfigDigest(file, digest string) error {
@@ -353,7 +362,7 @@ func saveTakeoverFiles(ctx context.Context, h *takeover.Host) error {
 		}
 	}
 	marker := takeover.MarkerFile(stateDir)
-	if err := h.Record.Service.InstallDropIns(ctx, marker, h.HasHooks, serverDirs...); err != nil {
+	if err := h.Record.Service.InstallDropIns(ctx, marker, h.HookRights, serverDirs...); err != nil {
 		return err
 	}
 	return h.Record.Save(stateDir)

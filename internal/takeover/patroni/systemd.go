@@ -94,23 +94,12 @@ func stopUnit(ctx context.Context, unit string) error {
 // plainPath matches the paths that need no quoting in a unit file.
 var plainPath = regexp.MustCompile(`^/[\w./+@-]+$`)
 
-// withoutSandbox lifts the restrictions of Matriarch's unit that would break a hook which uses sudo.
-const withoutSandbox = `# Patroni's hooks may use sudo. Delete the following lines if they do not.
-NoNewPrivileges=no
-CapabilityBoundingSet=~
-RestrictAddressFamilies=
-RestrictNamespaces=no
-RestrictSUIDSGID=no
-SystemCallFilter=
-ProtectSystem=no
-ProtectHome=no
-ProtectKernelTunables=no
-`
-
 // InstallDropIns adapts the systemd units, if Patroni has one. A stop of Patroni's unit then leaves PostgreSQL running,
-// and the unit does not start while markerFile exists. Matriarch's unit may write to serverDirs, even below /etc. If
-// the node has hooks, that unit lets them do what they could do under Patroni.
-func (s Service) InstallDropIns(ctx context.Context, markerFile string, hasHooks bool, serverDirs ...string) error {
+// and the unit does not start while markerFile exists. Matriarch's unit may write to serverDirs, even below /etc. It
+// also gets the exceptions from its sandbox that the hooks need.
+func (s Service) InstallDropIns(
+	ctx context.Context, markerFile string, hooks HookRights, serverDirs ...string,
+) error {
 	if s.Unit == "" {
 		return nil
 	}
@@ -124,9 +113,7 @@ func (s Service) InstallDropIns(ctx context.Context, markerFile string, hasHooks
 			lines = append(lines, "ReadWritePaths=-"+path+"\n")
 		}
 	}
-	if hasHooks {
-		lines = append(lines, withoutSandbox)
-	}
+	lines = append(lines, hooks.directives)
 	for unit, content := range map[string]string{
 		"matriarch.service": strings.Join(lines, ""),
 		s.Unit: "[Unit]\nConditionPathExists=!" + markerFile + "\n\n[Service]\nKillMode=process\n" +
