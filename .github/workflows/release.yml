@@ -47,11 +47,23 @@ jobs:
       - uses: actions/attest-build-provenance@v2
         with:
           subject-path: dist/release/*
-      - name: Publish the image and the files
+      - name: Publish the image
+        id: image
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$IMAGE:$VERSION"
+          reference=$(docker image inspect --format '{{index .RepoDigests 0}}' "$IMAGE:$VERSION")
+          printf '%s\n' "name=$IMAGE" "digest=${reference#*@}" >>"$GITHUB_OUTPUT"
+      - uses: actions/attest-build-provenance@v2
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
+          push-to-registry: true
+      - name: Publish the files
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
           gh release create "$GITHUB_REF_NAME" dist/release/* --verify-tag --title "Matriarch $VERSION" \
             --notes "See [the changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
