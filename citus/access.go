@@ -12,18 +12,48 @@ import (
 	"matriarch/pgmanager/pgformat"
 )
 
+// schemaDefaultsSQL lists the default privileges with which roles let other roles use their new schemas, each with the
+// statement that grants it. Citus creates a schema on the workers without the privileges that it has on the
+// coordinator, so each worker needs these defaults. Tables and sequences are copied with their privileges.
+const schemaDefaultsSQL = `SELECT defaclrole, grantee, format(
+		'ALTER DEFAULT PRIVILEGES FOR ROLE %s GRANT USAGE ON SCHEMAS TO %s',
+		defaclrole::regrole, coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC')) AS statement
+	FROM pg_default_acl, aclexplode(defaclacl)
+	WHERE defaclobjtype = 'n' AND privilege_type = 'USAGE' AND grantee <> defaclrole`
+
+// CopySchemaDefaults gives the registered workers the default privileges of a role on its new schemas. The session c is
+// on the coordinator. Without Citus, the function does nothing.
+func CopySchemaDefaults(ctx context.Context, c *pgx.Conn, role string) error {
+	found, err := c.Exec(ctx, "SELECT WHERE to_regproc('pg_catalog.run_command_on_workers') IS NOT NULL")
+	if err != nil || found.RowsAffected() == 0 {
+		return err
+	}
+	var failures string
+	err = c.QueryRow(ctx, `SELECT coalesce(string_agg(nodename || ': ' || result, '; '), '')
+		FROM (`+schemaDefaultsSQL+` AND pg_get_userbyid(defaclrole) = $1) d, run_command_on_workers(statement)
+		WHERE NOT success`, role).Scan(&failures)
+	if err == nil && failures != "" {
+		return fmt.Errorf("could not copy the default privileges of role %s: %s", role, failures)
+	}
+	return err
+}
+
 // readAccessSQL returns the roles that own the session's database or have privileges on it, and the statements that
 // give another server's database the same owner, connection limit and privileges. Each grantor grants its own
 // privileges, so that a later REVOKE has the same effect on all nodes. The client probe's role is listed separately.
+// The roles and the statements include those of schemaDefaultsSQL.
 const readAccessSQL = `WITH d AS (SELECT * FROM pg_database WHERE datname = current_database()),
 	acl AS (SELECT a.* FROM d, aclexplode(coalesce(datacl, acldefault('d', datdba))) WITH ORDINALITY a
-		WHERE grantee IS DISTINCT FROM to_regrole('` + pgformat.ProbeRole + `'))
-	SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid = datdba OR oid IN (SELECT grantee FROM acl)),
+		WHERE grantee IS DISTINCT FROM to_regrole('` + pgformat.ProbeRole + `')),
+	defaults AS (` + schemaDefaultsSQL + `)
+	SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid = datdba OR oid IN (SELECT grantee FROM acl)
+			OR oid IN (SELECT unnest(ARRAY[defaclrole, grantee]) FROM defaults)),
 		format('ALTER DATABASE %I OWNER TO %s; ALTER DATABASE %1$I CONNECTION LIMIT %3$s',
 			datname, datdba::regrole, datconnlimit),
 		ARRAY(SELECT format('SET LOCAL ROLE %s; GRANT %s ON DATABASE %I TO %s %s; SET LOCAL ROLE NONE',
 			grantor::regrole, privilege_type, datname, coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC'),
-			CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END) FROM acl ORDER BY grantor <> datdba, ordinality),
+			CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END) FROM acl ORDER BY grantor <> datdba, ordinality)
+			|| ARRAY(SELECT statement FROM defaults),
 		EXISTS (SELECT FROM aclexplode(datacl) WHERE grantee = to_regrole('` + pgformat.ProbeRole + `'))
 	FROM d`
 

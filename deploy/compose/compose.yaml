@@ -28,6 +28,8 @@ x-environment: &environment
   MATRIARCH_CLUSTER_SECRET_FILE: /etc/matriarch/secrets/cluster-secret
   MATRIARCH_APP_USER: app
   MATRIARCH_APP_PASSWORD_FILE: /etc/matriarch/secrets/app-password
+  MATRIARCH_MIGRATION_USER: migrator
+  MATRIARCH_MIGRATION_PASSWORD_FILE: /etc/matriarch/secrets/migration-password
   MATRIARCH_CLIENT_NAMES: gateway localhost 127.0.0.1
   MATRIARCH_LOG_FORMAT: text
   MATRIARCH_DECLARATION_FILE: /etc/matriarch/config/declaration.yaml

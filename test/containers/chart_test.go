@@ -27,6 +27,9 @@ func TestChart(t *testing.T) {
 		"workers.walStorage.size=2Gi":               "storage: 2Gi",
 		"serviceAccount.name=team":                  `serviceAccountName: "team"`,
 		"existingSecret=mine":                       `secretName: "mine"`,
+		"appUser=shop":                              `MATRIARCH_MIGRATION_USER, value: "migrator"`,
+		"migrationUser=":                            "MATRIARCH_APP_USER",
+		"migrationUser=null":                        "MATRIARCH_APP_USER", // as with --reuse-values after version 0.2.0
 	} {
 		runCommand(t, "helm", "lint", "--strict", chart, "--set", "existingSecret=s,"+values)
 		if !strings.Contains(runCommand(t, render(values)...), want) {
@@ -45,6 +48,8 @@ func TestChart(t *testing.T) {
 		"databases={shop,shop}":                   "databases",
 		"hba={all all trust}":                     "hba",
 		"coordinator.storage.size=":               "size",
+		"migrationUser=app":                       "must differ from appUser",
+		"migrationUser=postgres":                  "migrationUser: the role name postgres is reserved",
 
 		"backup.enabled=true,backup.configSecret=s,restore.from=shop": "set backup.name to a new name",
 	} {

@@ -155,18 +155,31 @@ func (c *cluster) query(t *testing.T, address, sql string) string {
 	return runCommand(t, "psql", "-XAt", dsn, "-c", sql)
 }
 
-// createTable creates the distributed table of the writer. With real Citus, the application's role does that itself.
+// migrate runs SQL in a database as the role for migrations.
+func (c *cluster) migrate(t *testing.T, database, sql string) {
+	t.Helper()
+	password := runCommand(t, c.command(c.nodes[0], "cat", "/etc/matriarch/secrets/migration-password")...)
+	uri := fmt.Sprintf("postgres://migrator:%s@%s/%s?sslmode=require", password, c.primary, database)
+	runCommand(t, "psql", "-X", uri, "-c", sql)
+}
+
+// createTable creates the distributed table of the writer. With real Citus, the role for migrations does that.
 func (c *cluster) createTable(t *testing.T) {
 	t.Helper()
 	const sql = "CREATE TABLE numbers (n bigint PRIMARY KEY); " +
 		"SELECT create_distributed_table('numbers', 'n', shard_count => 6)"
 	c.password = runCommand(t, c.command(c.nodes[0], "cat", "/etc/matriarch/secrets/app-password")...)
 	t.Log(c.query(t, c.primary, "SELECT citus_version()"))
+	c.migrate(t, "app", "CREATE SCHEMA own; CREATE TABLE own.notes (id serial)")
+	c.query(t, c.primary, "INSERT INTO own.notes DEFAULT VALUES")
+	dsn, _, _ := strings.Cut(c.dsn(c.primary), "&")
+	for _, create := range []string{"CREATE SCHEMA s", "CREATE TABLE t ()", "CREATE TEMPORARY TABLE t ()"} {
+		expectRefusal(t, "permission denied", "psql", "-X", dsn, "-c", create)
+	}
 	if c.grantAccessWithStandIn(t, 0, 1, 2) {
 		c.matriarch(t, "psql", "--", "-c", sql)
 	} else {
-		c.query(t, c.primary, sql)
-		c.query(t, c.primary, "CREATE SCHEMA own")
+		c.migrate(t, "app", sql)
 	}
 }
 

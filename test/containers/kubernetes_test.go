@@ -290,7 +290,8 @@ func (c *cluster) checkDeclaredValues(t *testing.T) {
 		for group, want := range []string{"120|4MB", "120|6MB", "120|6MB"} {
 			expectEqual(t, "parameters", c.psql(t, group, "app", show), want)
 		}
-		connect := withPrefix("psql", "-c", "CREATE TABLE calls AS SELECT calls FROM pg_stat_statements")
+		c.migrate(t, "reports", "CREATE TABLE calls AS SELECT calls FROM pg_stat_statements")
+		connect := withPrefix("psql", "-c", "DELETE FROM calls")
 		server := fmt.Sprintf("postgres://app:%s@%s/", c.password, c.primary)
 		runCommand(t, connect(server+"reports")...)
 		expectRefusal(t, "pg_hba.conf rejects", connect(server+"postgres")...)
@@ -337,7 +338,7 @@ func TestKubernetesWithoutCitus(t *testing.T) {
 	c := installChart(t, "plain", values, "plain-db-0", "plain-db-1", "plain-db-2")
 	expectEqual(t, "preloaded libraries", c.psql(t, 0, "app", "SHOW shared_preload_libraries"), "")
 	c.awaitBackups(t, "plain", 1)
-	c.query(t, c.primary, "CREATE TABLE numbers (n bigint PRIMARY KEY)")
+	c.migrate(t, "app", "CREATE TABLE numbers (n bigint PRIMARY KEY)")
 	c.runFaultStep(t, "kill the primary's container", func(t *testing.T) {
 		const path = "jsonpath={.status.containerStatuses[0].containerID}"
 		_, id, _ := strings.Cut(runCommand(t, kubectl("get", "pod", c.findPrimary(t, 0), "-o", path)...), "://")

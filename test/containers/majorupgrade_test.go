@@ -32,7 +32,7 @@ func buildUpgradeImages(t *testing.T) {
 // upgradeMajor follows the guide on a cluster that runs the image "old". One node loses its volume before the upgrade.
 func (c *cluster) upgradeMajor(t *testing.T, rollOut func(t *testing.T, tag string), loseVolume func(*testing.T)) {
 	const major = "SELECT current_setting('server_version_num')::int / 10000"
-	c.query(t, c.primary, "CREATE TABLE numbers (n bigint PRIMARY KEY)")
+	c.migrate(t, "app", "CREATE TABLE numbers (n bigint PRIMARY KEY)")
 	c.runFaultStep(t, "image with both versions", func(t *testing.T) { rollOut(t, "both") })
 	c.runFaultStep(t, "lost volume", loseVolume)
 	expectEqual(t, "the version", c.query(t, c.primary, major), "14")

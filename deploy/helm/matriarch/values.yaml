@@ -40,10 +40,11 @@ workers:
   tolerations: []
 
 database: app
-appUser: app
+appUser: app # It reads and writes rows, and can create nothing.
+migrationUser: migrator # It creates the tables. With "", appUser does, and can then become a superuser through Citus.
 
-# The name of a Secret with the keys cluster-secret and app-password. If it is empty, the chart generates one. It is
-# required if you render the chart without access to Kubernetes, as Argo CD and `helm template` do.
+# The name of a Secret with the keys cluster-secret, app-password and migration-password. If it is empty, the chart
+# generates one. It is required if you render the chart without access to Kubernetes, as Argo CD and `helm template` do.
 existingSecret: ""
 
 # The running cluster follows the next six values. Quote "on" and "off", which YAML would turn into true and false.
@@ -51,7 +52,7 @@ settings: {} # Matriarch's settings, of the cluster or of all groups, such as {t
 parameters: {} # PostgreSQL's parameters, such as {work_mem: 16MB}
 workerParameters: {} # parameters that differ on the workers
 hba: [] # lines of pg_hba.conf, which replace the default rules unless one line is "default"
-databases: [] # further databases, which appUser may also use
+databases: [] # further databases, which both roles may also use
 extensions: [] # extensions to create in all these databases
 
 initSQL: "" # SQL that a superuser runs once, in the main database of a new cluster

@@ -17,11 +17,13 @@ func TestMain(m *testing.M) { pgtest.Main(m) }
 
 func TestAppUserPasswordIsNotLogged(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_statement"] = "all" })
-	env, state := Environment{AppUser: "app", AppPassword: "first", Database: "postgres"}, fsm.NewState()
+	env := Environment{App: Login{"app", "first"}, Migration: Login{"migrator", "other"}, Database: "postgres"}
+	state := fsm.NewState()
+	p.SQL("CREATE ROLE migrator NOLOGIN")
 	provisioner := provisioner{entryPoint: &entryPoint{log: slog.New(slog.DiscardHandler)}}
 	ensure := func() (verifier string) {
 		p.Must(p.Sessions.WithConn(p.Ctx(), "create the role", func(c *pgx.Conn) error {
-			return provisioner.ensureAppUser(p.Ctx(), c, state, env)
+			return provisioner.ensureLogins(p.Ctx(), c, state, env)
 		}))
 		return pgtest.Value[string](p, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname = 'app'")
 	}
@@ -30,17 +32,21 @@ func TestAppUserPasswordIsNotLogged(t *testing.T) {
 	}
 	state.Cluster.Declaration.IsInitialized = true
 	var verifier string
-	for _, env.AppPassword = range []string{"first", "very secret"} {
-		if verifier = ensure(); !host.VerifierMatches(verifier, env.AppPassword) {
-			t.Errorf("the role does not have the password %q", env.AppPassword)
+	for _, env.App.Password = range []string{"first", "very secret"} {
+		if verifier = ensure(); !host.VerifierMatches(verifier, env.App.Password) {
+			t.Errorf("the role does not have the password %q", env.App.Password)
 		}
 	}
 	if ensure() != verifier {
 		t.Error("an unchanged password got a new verifier")
 	}
+	second := pgtest.Value[string](p, "SELECT rolpassword FROM pg_authid WHERE rolname = 'migrator' AND rolcanlogin")
+	if !host.VerifierMatches(second, env.Migration.Password) {
+		t.Error("the role for migrations does not have its password")
+	}
 	log, err := os.ReadFile(p.Host.ServerLogFile)
 	p.Must(err)
-	for text, want := range map[string]bool{`CREATE ROLE "app"`: true, verifier: false, env.AppPassword: false} {
+	for text, want := range map[string]bool{`CREATE ROLE "app"`: true, verifier: false, env.App.Password: false} {
 		if got := strings.Contains(string(log), text); got != want {
 			t.Errorf("the log contains %q: %t", text, got)
 		}

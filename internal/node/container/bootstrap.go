@@ -19,6 +19,9 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 	if err != nil {
 		return err
 	}
+	if err := checkRolesOfNewCluster(env, e.major); err != nil && d.Restore.From == "" {
+		return err
+	}
 	settings := fsm.DefaultSettings()
 	settings.Databases = nil
 	settings, _, _ = d.PlanSettings(settings, nil) // The declaration is valid.
@@ -30,6 +33,21 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 	e.log.Info("creating a new cluster, because the volumes of all peers are empty", "restore_from", d.Restore.From)
 	settings.Backups = fsm.DefaultSettings().Backups // Creating a repository needs a running server.
 	return enroller.Bootstrap(ctx, cfg, settings, d)
+}
+
+// checkRolesOfNewCluster returns an error if env names a role for migrations, but the application's role could still
+// create objects.
+func checkRolesOfNewCluster(env Environment, major int) error {
+	if env.lacksMigrationPassword() {
+		return fmt.Errorf("cannot create a cluster without a password for role %s: create the file that "+
+			"MATRIARCH_MIGRATION_PASSWORD_FILE names; with Helm, add the key migration-password to the Secret",
+			env.Migration.Name)
+	}
+	if env.Migration.Name != "" && env.UsesCitus && major < 15 {
+		return fmt.Errorf("cannot reserve CREATE for role %s, because PostgreSQL 14 grants it to every role on a new "+
+			"worker: use a later version, or no role for migrations", env.Migration.Name)
+	}
+	return nil
 }
 
 // checkBackupNameUnused returns an error unless every repository confirms that it has no stanza for group 0 of name.

@@ -57,6 +57,7 @@ type entryPoint struct {
 	discovery *discovery.Client
 	agent     supervisor
 	startup   *waitTracker
+	major     int // the version of PostgreSQL that the node runs
 
 	config         atomic.Pointer[config.Config]   // nil until the node is a member
 	files          atomic.Pointer[discovery.Files] // never nil
@@ -196,6 +197,7 @@ func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, err er
 	if len(result.Fatal) > 0 {
 		return cfg, result.Err()
 	}
+	e.major = result.Tools.Version.Major()
 	return cfg, checkImage(result.Tools, full)
 }
 

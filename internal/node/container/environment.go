@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io/fs"
 	"maps"
 	"net"
 	"os"
@@ -35,8 +36,8 @@ type Environment struct {
 	UsesCitus    bool
 	ClientNames  []string // further host names under which clients reach the node
 	Database     string
-	AppUser      string // empty if no role is created
-	AppPassword  string
+	App          Login  // The name is empty if no role is created.
+	Migration    Login  // The password is empty if its file is missing, as in a cluster of version 0.2.0.
 	Declaration  string // the text of the file, which may be invalid
 	WALVolume    Volume // empty if the WAL is on the main volume
 	StopWait     time.Duration
@@ -46,6 +47,9 @@ type Environment struct {
 
 	environ []string
 }
+
+// Login is a role that the containers create, and its password.
+type Login struct{ Name, Password string }
 
 // Peers is the part of the configuration with which containers find and authenticate each other.
 type Peers struct {
@@ -79,7 +83,7 @@ func ParseEnvironment(environ []string, hostname string) (Environment, error) {
 	}
 	e.Host = v.findOwnHost(e.Name, e.Hosts)
 	e.Group = v.readGroup(e)
-	e.AppUser, e.AppPassword = v.readAppUser()
+	e.App, e.Migration = v.readLogins()
 	for _, name := range e.ClientNames {
 		v.require(hostPattern.MatchString(name) || net.ParseIP(name) != nil, "CLIENT_NAMES",
 			"%q is neither a DNS name in lower case nor an IP address", name)
@@ -247,17 +251,55 @@ func (v *variables) readDeclaration() string {
 	return v.readFile("DECLARATION_FILE", "the declaration")
 }
 
-func (v *variables) readAppUser() (name, password string) {
-	if name = v.read("APP_USER"); name == "" {
-		v.require(v.read("APP_PASSWORD_FILE") == "", "APP_PASSWORD_FILE", "needs MATRIARCH_APP_USER")
-		return "", ""
+func (v *variables) readLogins() (app, migration Login) {
+	app = v.readLogin("APP", false)
+	migration = v.readLogin("MIGRATION", true)
+	if migration.Name != "" {
+		v.require(app.Name != "", "MIGRATION_USER", "needs MATRIARCH_APP_USER")
+		v.require(app.Name != migration.Name || migration.Password == "", "MIGRATION_USER",
+			"must differ from MATRIARCH_APP_USER")
 	}
-	v.require(sqlNamePattern.MatchString(name), "APP_USER", "%q must consist of a-z, 0-9 and _", name)
-	v.require(!reservedRoles.MatchString(name), "APP_USER", "role name %q is reserved", name)
-	password = v.readFile("APP_PASSWORD_FILE", "the password of MATRIARCH_APP_USER")
-	v.require(password == "" || passwordPattern.MatchString(password), "APP_PASSWORD_FILE",
+	return app, migration
+}
+
+// readLogin reads the variables PREFIX_USER and PREFIX_PASSWORD_FILE.
+func (v *variables) readLogin(prefix string, allowsMissingFile bool) Login {
+	user, file := prefix+"_USER", prefix+"_PASSWORD_FILE"
+	login := Login{Name: v.read(user)}
+	if login.Name == "" {
+		v.require(v.read(file) == "", file, "needs %s%s", variablePrefix, user)
+		return login
+	}
+	v.require(sqlNamePattern.MatchString(login.Name), user, "%q must consist of a-z, 0-9 and _", login.Name)
+	v.require(!reservedRoles.MatchString(login.Name), user, "role name %q is reserved", login.Name)
+	if path := v.unread[file]; allowsMissingFile && path != "" {
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+			v.read(file)
+			return login
+		}
+	}
+	login.Password = v.readFile(file, "the password of "+variablePrefix+user)
+	v.require(login.Password == "" || passwordPattern.MatchString(login.Password), file,
 		"the password must be one line of printable ASCII characters")
-	return name, password
+	return login
+}
+
+// lacksMigrationPassword reports whether the role for migrations is named, but ignored for lack of a password.
+func (e Environment) lacksMigrationPassword() bool {
+	return e.Migration.Name != "" && e.Migration.Password == ""
+}
+
+// roles returns the names of the roles that have a password.
+func (e Environment) roles() declaration.Roles {
+	if e.lacksMigrationPassword() {
+		return declaration.Roles{AppUser: e.App.Name}
+	}
+	return declaration.Roles{AppUser: e.App.Name, MigrationUser: e.Migration.Name}
+}
+
+// listLogins returns the roles that have a password.
+func (e Environment) listLogins() []Login {
+	return slices.DeleteFunc([]Login{e.App, e.Migration}, func(l Login) bool { return l.Password == "" })
 }
 
 func (e Environment) isFirstPeer() bool { return len(e.Hosts) > 0 && e.Hosts[0] == e.Host }
@@ -266,21 +308,25 @@ func (e Environment) listOtherHosts() []string {
 	return slices.DeleteFunc(slices.Clone(e.Hosts), func(host string) bool { return host == e.Host })
 }
 
-// reload returns a copy of e with the current list of peers, password and declaration.
+// reload returns a copy of e with the current list of peers, passwords and declaration.
 func (e Environment) reload() (Environment, error) {
 	v := newVariables(e.environ)
 	e.Hosts = v.readHosts()
-	e.AppUser, e.AppPassword = v.readAppUser()
+	e.App, e.Migration = v.readLogins()
 	e.Declaration = v.readDeclaration()
 	return e, errlist.Join(v.errs...)
 }
 
-// digestFiles returns a hash of the declaration, and of the application's role and password.
+// digestFiles returns a hash of the declaration, and of the roles and their passwords.
 func (e Environment) digestFiles() string {
-	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q%q%q", e.Declaration, e.AppUser, e.AppPassword)))
+	text := fmt.Appendf(nil, "%q", e.Declaration)
+	for _, login := range e.listLogins() {
+		text = fmt.Appendf(text, "%q%q", login.Name, login.Password)
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(text))
 }
 
-// awaitChange waits until the declaration or the password differs from that of e, but no longer than limit.
+// awaitChange waits until the declaration or a password differs from that of e, but no longer than limit.
 func (e Environment) awaitChange(ctx context.Context, limit time.Duration) {
 	for end := time.Now().Add(limit); poll.Sleep(ctx, retryInterval) && time.Now().Before(end); {
 		if current, _ := e.reload(); current.digestFiles() != e.digestFiles() {
@@ -290,7 +336,7 @@ func (e Environment) awaitChange(ctx context.Context, limit time.Duration) {
 }
 
 func (e Environment) parseDeclaration() (declaration.Declaration, error) {
-	d, err := declaration.Parse(e.Declaration, e.Database, e.AppUser)
+	d, err := declaration.Parse(e.Declaration, e.Database, e.roles())
 	if err != nil {
 		return d, fmt.Errorf("invalid declaration: %w", err)
 	}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/internal/config"
+	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/util/errlist"
 )
 
@@ -40,8 +42,9 @@ func TestParseEnvironment(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "b.svc", e.Host)
 	require.EqualValues(t, 2, e.Group)
-	require.Len(t, e.AppPassword, 26)
+	require.Len(t, e.App.Password, 26)
 	require.Len(t, e.Zone, 63)
+	const app = "APP_USER=shop APP_PASSWORD_FILE=app-password "
 	for variables, want := range map[string]string{
 		"PEERS=":                           "PEERS: is not set",
 		"PEERS=a,bb":                       "does not list this node",
@@ -67,13 +70,41 @@ func TestParseEnvironment(t *testing.T) {
 
 		"APP_USER=postgres APP_PASSWORD_FILE=app-password": "reserved",
 		"APP_USER=shop APP_PASSWORD_FILE=peers":            "one line",
+
+		"MIGRATION_USER=m MIGRATION_PASSWORD_FILE=migration-password": "needs MATRIARCH_APP_USER",
+		app + "MIGRATION_USER=m":                                               "is not set",
+		app + "MIGRATION_USER=m MIGRATION_PASSWORD_FILE=blank":                 "is empty",
+		app + "MIGRATION_USER=shop MIGRATION_PASSWORD_FILE=migration-password": "must differ",
 	} {
 		if _, err := parse(variables); !strings.Contains(fmt.Sprint(err), want) || errlist.Split(err) != nil {
 			t.Errorf("%s: got %v, want one error with %q", variables, err, want)
 		}
 	}
 	must(t, CreateSecrets("."))
-	if again, _ := parse("APP_USER=shop APP_PASSWORD_FILE=app-password"); again.AppPassword != e.AppPassword {
+	if again, _ := parse("APP_USER=shop APP_PASSWORD_FILE=app-password"); again.App.Password != e.App.Password {
 		t.Error("CreateSecrets has replaced an existing secret")
 	}
+}
+
+func TestSecretsWithoutMigrationPassword(t *testing.T) {
+	t.Chdir(t.TempDir())
+	parse := func(more ...string) Environment {
+		e, err := ParseEnvironment(append(more, "MATRIARCH_PEERS=a", "MATRIARCH_CLUSTER_SECRET_FILE=cluster-secret",
+			"MATRIARCH_APP_USER=app", "MATRIARCH_APP_PASSWORD_FILE=app-password"), "a")
+		require.NoError(t, err)
+		return e
+	}
+	second := []string{"MATRIARCH_MIGRATION_USER=migrator", "MATRIARCH_MIGRATION_PASSWORD_FILE=migration-password"}
+	must(t, CreateSecrets("."))
+	require.Equal(t, declaration.Roles{AppUser: "app", MigrationUser: "migrator"}, parse(second...).roles())
+	require.NotEqual(t, parse().digestFiles(), parse(second...).digestFiles())
+	require.NoError(t, checkRolesOfNewCluster(parse(second...), 15))
+	require.ErrorContains(t, checkRolesOfNewCluster(parse(second...), 14), "PostgreSQL 14")
+
+	must(t, os.Remove("migration-password"))
+	must(t, CreateSecrets("."))
+	e := parse(second...)
+	require.Equal(t, declaration.Roles{AppUser: "app"}, e.roles())
+	require.Equal(t, parse().digestFiles(), e.digestFiles())
+	require.ErrorContains(t, new(entryPoint).bootstrap(t.Context(), nil, config.Default(), e), "without a password")
 }

@@ -47,6 +47,10 @@ type provisioner struct {
 func (e *entryPoint) provision(ctx context.Context) {
 	p := &provisioner{entryPoint: e}
 	p.applier.InDatabase = p.inDatabase
+	if e.env.lacksMigrationPassword() {
+		e.log.Warn("the role for migrations is not used, because MATRIARCH_MIGRATION_PASSWORD_FILE does not exist",
+			"hint", "see 'Convert a cluster with one role' in docs/reference/containers.md")
+	}
 	waits := newWaitTracker(e.log)
 	for ctx.Err() == nil {
 		env, err := e.env.reload()
@@ -186,11 +190,11 @@ func (p *provisioner) prepareServer(ctx context.Context, s *fsm.State, env Envir
 	defer cancel()
 	return p.inDatabase(ctx, env.Database, func(conn *pgx.Conn) error {
 		err := declaration.CheckRegistered(ctx, conn, s, []fsm.GroupID{env.Group})
-		if err != nil || env.AppUser == "" {
+		if err != nil || env.App.Name == "" {
 			return err
 		}
-		if err := p.ensureAppUser(ctx, conn, s, env); err != nil {
-			return fmt.Errorf("could not prepare role %s: %w", env.AppUser, err)
+		if err := p.ensureLogins(ctx, conn, s, env); err != nil {
+			return fmt.Errorf("could not prepare the application's roles: %w", err)
 		}
 		return nil
 	})

@@ -180,11 +180,15 @@ var templates = struct {
 
 // Main runs the tests for TestMain, removes the template directories, and returns the exit code.
 func Main(m *testing.M) int {
-	code := m.Run()
+	defer RemoveTemplates()
+	return m.Run()
+}
+
+// RemoveTemplates removes the templates of data directories. It is for a TestMain that cannot call Main.
+func RemoveTemplates() {
 	for _, dir := range templates.of {
 		_ = os.RemoveAll(dir)
 	}
-	return code
 }
 
 // Copy creates the data directory from the template for the server's Login. If there is no template yet, Copy creates

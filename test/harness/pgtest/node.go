@@ -336,9 +336,12 @@ var template struct {
 	dir string
 }
 
-// Main runs the tests of a package, and removes their template afterwards.
-func Main(m *testing.M) {
+// Main runs the tests of a package, and removes their template afterwards. It then calls cleanups.
+func Main(m *testing.M, cleanups ...func()) {
 	code := m.Run()
+	for _, cleanup := range cleanups {
+		cleanup()
+	}
 	if template.dir != "" {
 		_ = os.RemoveAll(template.dir)
 	}

@@ -12,6 +12,10 @@ data:
   {{- range list "cluster-secret" "app-password" }}
   {{ . }}: {{ get $current . | default (randAlphaNum 43 | b64enc) | quote }}
   {{- end }}
+  {{- /* An existing cluster gets no such key, which could replace the password of one of its roles. */}}
+  {{- if or (not $current) (hasKey $current "migration-password") }}
+  migration-password: {{ get $current "migration-password" | default (randAlphaNum 43 | b64enc) | quote }}
+  {{- end }}
 {{- end }}
 ---
 apiVersion: v1

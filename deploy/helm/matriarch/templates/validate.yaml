@@ -11,8 +11,13 @@
 {{- if and .Values.backup.enabled (not .Values.backup.configSecret) }}
 {{- fail "backup.enabled needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
 {{- end }}
-{{- if regexMatch "^(postgres|public|none|pg_.*|matriarch(_.*)?)$" .Values.appUser }}
-{{- fail (printf "appUser: the role name %s is reserved" .Values.appUser) }}
+{{- range $key, $role := pick .Values "appUser" "migrationUser" }}
+{{- if regexMatch "^(postgres|public|none|pg_.*|matriarch(_.*)?)$" $role }}
+{{- fail (printf "%s: the role name %s is reserved" $key $role) }}
+{{- end }}
+{{- end }}
+{{- if eq .Values.appUser (.Values.migrationUser | default "") }}
+{{- fail "migrationUser must differ from appUser: for a single role, leave it empty" }}
 {{- end }}
 {{- if and .Values.restore.from (not .Values.backup.configSecret) }}
 {{- fail "restore.from needs backup.configSecret, the name of a Secret with the key pgbackrest.conf" }}
@@ -27,5 +32,6 @@
 {{- /* Without access to Kubernetes, lookup returns nothing, not even an empty list. */}}
 {{- if and (not .Values.existingSecret) (not (lookup "v1" "Secret" .Release.Namespace "")) }}
 {{- $problem := "cannot generate secrets without access to Kubernetes, because they would replace a running release's" }}
-{{- fail (printf "%s: set existingSecret to a Secret with the keys cluster-secret and app-password" $problem) }}
+{{- $keys := "cluster-secret, app-password and migration-password" }}
+{{- fail (printf "%s: set existingSecret to a Secret with the keys %s" $problem $keys) }}
 {{- end }}

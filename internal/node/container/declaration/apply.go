@@ -159,12 +159,7 @@ func (a *Applier) runAllSQL(ctx context.Context, s *fsm.State, d Declaration) er
 					return err
 				}
 			}
-			if d.AppUser != "" && database != d.MainDatabase {
-				if err := grantOnce(ctx, c, d.AppUser, database); err != nil {
-					return err
-				}
-			}
-			return repeatGrants(ctx, c, d.AppUser, database)
+			return d.prepareDatabase(ctx, c, database, database == d.MainDatabase)
 		})
 		if err != nil {
 			return fmt.Errorf("could not prepare database %s: %w", database, err)
@@ -217,17 +212,6 @@ func runSQL(ctx context.Context, c *pgx.Conn, sql string) error {
 	return err
 }
 
-// grantOnce runs FormatGrants if the database's privileges were never changed, so that revoked rights stay revoked.
-func grantOnce(ctx context.Context, c *pgx.Conn, role, database string) error {
-	unchanged, err := c.Exec(ctx, "SELECT FROM pg_database WHERE datname = $1 AND datacl IS NULL", database)
-	if err != nil || unchanged.RowsAffected() == 0 {
-		return err
-	}
-	// A major upgrade turns privileges that equal the defaults into NULL again. A grant to a superuser prevents that.
-	mark := "GRANT CONNECT ON DATABASE " + pgformat.QuoteIdent(database) + " TO " + pgformat.ManagerRole
-	return runSQL(ctx, c, FormatGrants(role, database)+mark)
-}
-
 // repeatGrants gives a role the rights on the workers' database that it has on the coordinator's. Citus copies the
 // privileges of schemas to a new worker, but not those of the database.
 func repeatGrants(ctx context.Context, c *pgx.Conn, role, database string) error {
@@ -240,10 +224,4 @@ func repeatGrants(ctx context.Context, c *pgx.Conn, role, database string) error
 		return err
 	}
 	return runSQL(ctx, c, sql)
-}
-
-// FormatGrants returns the statements that let a role create schemas and tables. They must run in the named database.
-func FormatGrants(role, database string) string {
-	return fmt.Sprintf("GRANT ALL ON DATABASE %s TO %s; GRANT ALL ON SCHEMA public TO %[2]s;",
-		pgformat.QuoteIdent(database), pgformat.QuoteIdent(role))
 }

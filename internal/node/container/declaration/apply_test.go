@@ -6,10 +6,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/internal/ops"
+	"matriarch/test/harness/pgserver"
 	"matriarch/test/harness/pgtest"
 )
 
-func TestMain(m *testing.M) { pgtest.Main(m) }
+func TestMain(m *testing.M) { pgtest.Main(m, pgserver.RemoveTemplates) }
 
 func TestExtensionScriptsAvoidTheApplicationsSchema(t *testing.T) {
 	p := pgtest.Primary(t)
@@ -37,10 +38,23 @@ func TestRevokedRightsStayRevoked(t *testing.T) {
 	p.SQL("CREATE ROLE shop")
 	for _, want := range []string{"true", "false"} {
 		p.Must(p.Sessions.WithConn(p.Ctx(), "grant privileges", func(c *pgx.Conn) error {
-			p.Must(grantOnce(p.Ctx(), c, "shop", "postgres"))
+			p.Must(Roles{AppUser: "shop"}.grantOnce(p.Ctx(), c, "postgres"))
 			return repeatGrants(p.Ctx(), c, "shop", "postgres")
 		}))
 		p.SQL("DO $$ BEGIN ASSERT has_database_privilege('shop', 'postgres', 'CREATE') = " + want + "; END $$")
 		p.SQL("REVOKE ALL ON DATABASE postgres FROM shop")
 	}
+}
+
+func TestFurtherDatabaseHasTheSameRights(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE ROLE app; CREATE ROLE migrator; GRANT CREATE ON SCHEMA public TO PUBLIC")
+	p.Must(p.Sessions.WithConn(p.Ctx(), "grant privileges", func(c *pgx.Conn) error {
+		return twoRoles.grantOnce(p.Ctx(), c, "postgres")
+	}))
+	p.SQL("SET ROLE migrator; CREATE TABLE public.t (); RESET ROLE")
+	p.SQL(`DO $$ BEGIN ASSERT has_table_privilege('app', 'public.t', 'INSERT');
+		ASSERT NOT has_table_privilege('app', 'public.t', 'TRIGGER');
+		ASSERT NOT has_database_privilege('app', 'postgres', 'CREATE, TEMPORARY');
+		ASSERT NOT has_schema_privilege('app', 'public', 'CREATE'); END $$`)
 }

@@ -34,8 +34,9 @@ type Declaration struct {
 	InitSQL          string            `json:"-" yaml:"initSQL"`
 	Restore          Restore           `json:"-" yaml:"restore"`
 
-	// These fields come from the container's variables. AppUser may be empty.
-	MainDatabase, AppUser string `yaml:"-"`
+	// These fields come from the container's variables.
+	MainDatabase string `yaml:"-"`
+	Roles        `yaml:"-"`
 }
 
 // Backup turns on backups with pgBackRest.
@@ -58,8 +59,8 @@ var backupNamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // Parse parses and validates a declaration in YAML, which may be empty. It translates the key backup into settings.
 // Only a running server can validate the parameters.
-func Parse(text, mainDatabase, appUser string) (Declaration, error) {
-	d := Declaration{MainDatabase: mainDatabase, AppUser: appUser}
+func Parse(text, mainDatabase string, roles Roles) (Declaration, error) {
+	d := Declaration{MainDatabase: mainDatabase, Roles: roles}
 	decoder := yaml.NewDecoder(strings.NewReader(text))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&d); err != nil && !errors.Is(err, io.EOF) {

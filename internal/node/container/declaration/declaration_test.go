@@ -27,7 +27,7 @@ func TestParseRefusals(t *testing.T) {
 		"{backup: {enabled: true, name: a}, restore: {from: a}}":      "new name",
 		"{backup: {enabled: true, name: a}, settings: {backup: off}}": "cannot contain backup",
 	} {
-		_, err := Parse(text, "app", "app")
+		_, err := Parse(text, "app", Roles{AppUser: "app"})
 		require.True(t, ops.IsError[FailedError](err), text)
 		require.ErrorContains(t, err, want, text)
 	}
@@ -35,7 +35,7 @@ func TestParseRefusals(t *testing.T) {
 
 func mustParse(t *testing.T, text string) Declaration {
 	t.Helper()
-	d, err := Parse(text, "app", "app")
+	d, err := Parse(text, "app", Roles{AppUser: "app"})
 	require.NoError(t, err)
 	return d
 }
