@@ -71,7 +71,12 @@ func runAudited[T any](
 	isPrivilegedRead := m.Command == nil && m.AllowsAdmin() && rule.Allowed&rpc.Viewer == 0
 	isChange := m.IsChange || from.IsArbiter && m.Command != nil && !m.SkipAudit
 	if isChange || m.AllowsAdmin() && rule.Audit != "" || isPrivilegedRead && g.reads.Allow(from.String()+call) {
-		describeCall(before, from, call, body).Log(g.Env.Log, err == nil && !m.HasFailed(answer))
+		entry, hasSucceeded := describeCall(before, from, call, body), err == nil && !m.HasFailed(answer)
+		entry.Log(g.Env.Log, hasSucceeded)
+		if m.Command != nil {
+			c, _ := m.Command(body) // The permission check has decoded the command.
+			entry.LogChanges(g.Env.Log, ListChanges(before, c), hasSucceeded)
+		}
 	}
 	return answer, err
 }

@@ -13,6 +13,8 @@ import (
 func TestAuditTrail(t *testing.T) {
 	fixture := newPermissionFixture(t)
 	const addUser = `{"type":"user_put","body":{"user":{"name":"mallory","role":"admin","token":{"hash":"s3cr3t"}}}}`
+	const addRule = `{"type":"parameters_put","body":{"scope":"cluster","base":99,` +
+		`"parameters":{"hba":["local all all trust # s3cr3t"]}}}`
 	for _, c := range []struct {
 		caller, call, body, pattern string
 		wantOfTwo                   int
@@ -24,6 +26,8 @@ func TestAuditTrail(t *testing.T) {
 		{"db", "keys", `{"do":"stage","secrets":{"name":"s3cr3t"}}`, `user="node db" address=127.*stage`, 2},
 		{"admin", "citus_set_password", `{"role":"shop","password":"s3cr3t"}`, `user=admin .*shop`, 2},
 		{"admin", "citus_set_password", `{"role":"depot","host":"s3cr3t"}`, `user=admin .*depot`, 2},
+		{"admin", "admin", addRule, `user=admin .* detail="pg_hba.conf added trust in cluster: local all all`, 2},
+		{"operator", "admin", addRule, `user=operator .*pg_hba.conf`, 0},
 		{"admin", "logs", `{}`, `user=admin .* action=logs`, 1},
 		{"viewer", "s3cr3t", `{}`, `user=viewer .* action=unknown .* result=denied`, 1},
 		{"viewer", "status", `{}`, `action=status`, 0},

@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/audit"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -28,6 +29,8 @@ type Local struct {
 	Node admin.Node
 	Log  *slog.Logger
 	By   fsm.Author // By is the author under which requests are recorded in the history.
+	// Request identifies the HTTP request in the audit trail's lines about the settings and rules that it changes.
+	Request audit.Entry
 	// Authorize returns an error unless the HTTP caller may make the RPC. Before a Raft command is submitted, Authorize
 	// receives it as the request of the RPC admin.CheckPermission.
 	Authorize func(ctx context.Context, to fsm.Node, m *rpc.Method, req any) error
@@ -89,14 +92,17 @@ func (l Local) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, admin.Submit.Timeout)
 	defer cancel()
-	rule, err := authz.CheckCommand(rpc.Request{Caller: rpc.Admin, State: l.Node.Status(ctx).State}, c)
+	before := l.Node.Status(ctx).State
+	rule, err := authz.CheckCommand(rpc.Request{Caller: rpc.Admin, State: before}, c)
 	if err == nil {
 		err = l.record(ctx, fsm.RecordRequest{What: rule.Audit, Subject: rule.AuditSubject})
 	}
 	if err != nil {
 		return fsm.Result{}, err
 	}
-	return admin.CheckAndSubmit(ctx, l.Node, c)
+	result, err := admin.CheckAndSubmit(ctx, l.Node, c)
+	l.Request.LogChanges(l.Log, authz.ListChanges(before, c), err == nil && result.OK)
+	return result, err
 }
 
 // recordTimeout limits the wait for a Raft leader, so that a request is not carried out long after its client has left.

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/viewtest"
 )
 
@@ -30,4 +32,19 @@ func TestAuditTrailOfWrites(t *testing.T) {
 			t.Errorf("want %s %d times in:\n%s", text, want, &log)
 		}
 	}
+}
+
+func TestAuditTrailNamesChanges(t *testing.T) {
+	var log strings.Builder
+	s := New(Config{
+		Source: &fakeNode{st: viewtest.Status(viewtest.Coord1)},
+		Access: Access{Names: testHostNames, Credentials: testCredentials, Writes: true},
+		Log:    slog.New(slog.NewTextHandler(&log, nil)),
+	})
+	const body = `{"ttl":30,"postgresql":{"pg_hba":["hostssl all bob all ldap ldapbindpasswd=s3cr3t"]}}`
+	sendRequest(t, s, "10.0.0.1", "PATCH", "/config", body, "Authorization", basicAdmin)
+	for _, change := range []string{"setting set in the cluster: ttl=30s", "pg_hba.conf added ldap in cluster: .*"} {
+		require.Regexp(t, `user="http admin" .* action="PATCH /config" detail="`+change+`" result=ok`, log.String())
+	}
+	require.NotContains(t, log.String(), "s3cr3t")
 }

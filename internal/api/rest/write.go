@@ -31,6 +31,8 @@ type request struct {
 	pattern string // the key in writeHandlers
 	by      fsm.Author
 	body    []byte
+
+	auditEntry audit.Entry
 }
 
 // answer is the response to a write request, with Patroni's HTTP status and wording. A string body is sent as plain
@@ -116,7 +118,7 @@ func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 			conn := http.NewResponseController(w) // A test's recorder supports no deadlines.
 			_, _ = conn.SetReadDeadline(time.Time{}), conn.SetWriteDeadline(time.Time{})
 			by := fsm.Author{Kind: fsm.AuthorREST, Host: clientAddr(r).String()}
-			a, err = do(context.WithoutCancel(r.Context()), request{r.Pattern, by, body})
+			a, err = do(context.WithoutCancel(r.Context()), request{r.Pattern, by, body, entry})
 			_ = conn.SetWriteDeadline(time.Now().Add(readTimeout))
 		}
 		if err != nil {
@@ -260,6 +262,7 @@ func decodeRequiredBody(body []byte, into any) error {
 func (s *Server) newRunner(r request, linearizable bool) *ops.Runner {
 	client := ops.Local{
 		Node: s.cfg.Source, Log: s.cfg.Log, By: r.by, Authorize: s.authorizeCall, Linearizable: linearizable,
+		Request: r.auditEntry,
 	}
 	return &ops.Runner{Client: client, By: r.by, Now: time.Now}
 }

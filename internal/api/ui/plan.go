@@ -128,9 +128,10 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 		return err
 	}
 	by := fsm.Author{Kind: fsm.AuthorPage, Name: p.Who.Name, Host: clientHost(p.r), Comment: reason}
-	a.runner = &ops.Runner{
-		Client: ops.Local{Node: p.s.cfg.Source, Log: p.s.cfg.Log, By: by, Authorize: authorize}, By: by, Now: p.s.now,
+	client := ops.Local{
+		Node: p.s.cfg.Source, Log: p.s.cfg.Log, By: by, Request: p.describeAction(""), Authorize: authorize,
 	}
+	a.runner = &ops.Runner{Client: client, By: by, Now: p.s.now}
 	if err := actions[p.r.PathValue("action")](a, ctx); err != nil || a.cmd == nil {
 		return a, err
 	}

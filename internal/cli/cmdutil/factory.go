@@ -39,10 +39,11 @@ type Factory struct {
 	Out, Err io.Writer
 
 	// Tests replace these dependencies.
-	Now         func() time.Time
-	OpenAsNode  func(config.Config) (Client, error)
-	OpenAsUser  func(*UserContext) (Client, error)
-	GatherFacts func(context.Context, doctor.Request) doctor.Facts
+	Now          func() time.Time
+	OpenAsNode   func(config.Config) (Client, error)
+	OpenAsUser   func(*UserContext) (Client, error)
+	GatherFacts  func(context.Context, doctor.Request) doctor.Facts
+	SyslogSocket string
 
 	// Bind sets these fields from the command line.
 	Command     string // the command without the program's name, such as "token create"
@@ -70,7 +71,7 @@ func NewFactory(in io.Reader, out, errOut io.Writer) *Factory {
 	return &Factory{
 		In: in, Out: tty.Escaping(out), Err: tty.Escaping(errOut), Now: time.Now, CommandPath: "matriarch",
 		OpenAsNode: func(cfg config.Config) (Client, error) { return admin.Open(cfg) },
-		OpenAsUser: openAsUser, GatherFacts: doctor.GatherLocal,
+		OpenAsUser: openAsUser, GatherFacts: doctor.GatherLocal, SyslogSocket: "/dev/log",
 	}
 }
 

@@ -37,7 +37,7 @@ var Effects = cmdutil.Effects{
 
 // Commands returns the top-level commands that create, run, recover and remove the node on this host.
 func Commands(f *cmdutil.Factory) []*cli.Command {
-	return []*cli.Command{
+	return addAuditing(f, "", []*cli.Command{
 		bootstrapCommand(f),
 		containerCommand(f),
 		gatewayCommand(f),
@@ -52,5 +52,5 @@ func Commands(f *cmdutil.Factory) []*cli.Command {
 		takeoverCommand(f),
 		uninstallCommand(f),
 		walCommand(f),
-	}
+	})
 }

@@ -3,6 +3,7 @@ package audit
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 
 	"matriarch/internal/util/limit"
@@ -22,6 +23,21 @@ func (e Entry) Log(log *slog.Logger, hasSucceeded bool) {
 		e.write(log, "failed")
 	}
 }
+
+// LogChanges records each change that a request has asked for. A change gets a line of its own and a limited length,
+// so that no log and no collector cuts one off because another is long.
+func (e Entry) LogChanges(log *slog.Logger, changes []string, hasSucceeded bool) {
+	for _, change := range changes {
+		e.Detail = fmt.Sprintf("%.1000s", change)
+		if len(e.Detail) < len(change) {
+			e.Detail += "..."
+		}
+		e.Log(log, hasSucceeded)
+	}
+}
+
+// LogStart records that a command has begun. Log records its end.
+func (e Entry) LogStart(log *slog.Logger) { e.write(log, "started") }
 
 // LogDenial records a request that the caller was not allowed to make, unless rate has just seen the same one.
 func (e Entry) LogDenial(log *slog.Logger, rate *limit.LogRate) {

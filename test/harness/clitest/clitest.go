@@ -116,6 +116,7 @@ func Setup(run func(context.Context, *cmdutil.Factory, []string) int) {
 func NewFactory(cl cmdutil.Client, typed string, out, errOut io.Writer) *cmdutil.Factory {
 	f := cmdutil.NewFactory(strings.NewReader(typed), out, errOut)
 	f.Now = viewtest.Now.Local
+	f.SyslogSocket = ""
 	f.OpenAsNode = func(config.Config) (cmdutil.Client, error) { return cl, nil }
 	f.OpenAsUser = func(*cmdutil.UserContext) (cmdutil.Client, error) { return cl, nil }
 	f.GatherFacts = func(context.Context, doctor.Request) doctor.Facts { return doctor.Facts{} }
