@@ -94,7 +94,7 @@ func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 	m := &credentials{self: self, leaf: pair, full: pair, roots: x509.NewCertPool()}
 	m.full.Certificate = [][]byte{pair.Leaf.Raw}
 	for _, ca := range cas {
-		m.roots.AddCert(ca)
+		m.roots.AddCert(pki.TrustAnchor(ca))
 		m.full.Certificate = append(m.full.Certificate, ca.Raw)
 		m.cas = append(m.cas, pki.EncodeCertificate(ca)...)
 		if pair.Leaf.CheckSignatureFrom(ca) == nil {

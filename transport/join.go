@@ -424,7 +424,7 @@ func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 	}
 	return fmt.Errorf("%w: the token expects CA %s, but the server presents %s; the address is wrong, "+
 		"the token belongs to another cluster, or the token was created before 'matriarch ca rotate' (finish the "+
-		"rotation first)",
+		"rotation first) or before the CA's certificate was extended",
 		ErrFingerprint, t.CAFingerprint, shown)
 }
 

@@ -96,7 +96,7 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	m := &credentials{self: Peer{ClusterID: d.ClusterID}, roots: x509.NewCertPool()}
 	for _, ca := range cas {
-		m.roots.AddCert(ca)
+		m.roots.AddCert(pki.TrustAnchor(ca))
 	}
 	var peer Peer
 	var shown []byte

@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"sync/atomic"
@@ -115,6 +116,33 @@ func TestUserLearnsTheCA(t *testing.T) {
 		err = dial(was.CertPEM())
 		require.ErrorIs(t, err, ErrOtherCA, "a user who missed the rotation")
 		require.ErrorContains(t, err, "user add")
+	})
+}
+
+// TestExpiredCopyOfCAIsStillTrusted covers a user and an arbiter that have missed the extension of the CA.
+func TestExpiredCopyOfCAIsStillTrusted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, anna := transporttest.NewFakeNet(), userKey(t)
+		expired, err := pki.NewCA(clusterA, time.Now().Add(-pki.CALifetime-time.Hour))
+		require.NoError(t, err)
+		extended, err := expired.Extend()
+		require.NoError(t, err)
+		server := identity(t, extended, nodeS, 1)
+		m := listen(t, n.Host("n1"), addrS, ServerConfig{Identity: server, Allow: allowOnlyUser(anna)})
+		go echo(m.Listener(KindUser))
+		var learned []byte
+		d := &UserDialer{
+			Network: n.Host("laptop"), ClusterID: clusterA, Key: anna, CAs: expired.CertPEM(),
+			OnNewCAs: func(b []byte) { learned = b },
+		}
+		c, err := d.Dial(t.Context(), addrS)
+		require.NoError(t, err)
+		defer c.Close()
+		require.Equal(t, extended.CertPEM(), learned)
+
+		shown := tls.ConnectionState{PeerCertificates: []*x509.Certificate{server.cur.Load().leaf.Leaf}}
+		_, err = identity(t, expired, "arbiter", 1).cur.Load().verify(shown)
+		require.NoError(t, err)
 	})
 }
 

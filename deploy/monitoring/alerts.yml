@@ -309,12 +309,13 @@ groups:
           page: *group_page
       - alert: MatriarchCertificateExpires
         expr: matriarch_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          or matriarch_certificate_expiry_timestamp_seconds{certificate="ca"} - time() < 180 * 86400
         for: 1h
         labels: { severity: ticket, code: certificate-expires, grade: note }
         annotations:
           summary: "The certificate {{ $labels.certificate }} of {{ $labels.name }} expires in
             {{ $value | humanizeDuration }}"
-          description: "After the certificate expires, the other nodes will reject it."
+          description: "After the certificate expires, other nodes or clients will reject it."
           next: "matriarch certificates show"
           runbook: matriarch runbook certificate-expires
           page: *node_page

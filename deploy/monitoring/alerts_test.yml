@@ -337,3 +337,14 @@ tests:
               runbook: matriarch runbook access-rules
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchAccessRuleInvalid, exp_alerts: [] }
+  - name: the CA is reported months before its expiry, and other certificates are not
+    interval: 1m
+    input_series:
+      - series: 'matriarch_certificate_expiry_timestamp_seconds{scope="c",name="n1",certificate="ca"}'
+        values: '14695200x130'
+      - series: 'matriarch_certificate_expiry_timestamp_seconds{scope="c",name="n1",certificate="node"}'
+        values: '14695200x130'
+    promql_expr_test:
+      - expr: count by (certificate) (ALERTS{alertname="MatriarchCertificateExpires",alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{ labels: '{certificate="ca"}', value: 1 }]

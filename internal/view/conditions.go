@@ -15,7 +15,7 @@ var problemPredicates = map[ProblemCode]string{
 	"weak-fence":          " may not be able to stop PostgreSQL in time during a failover (weak fencing)",
 	"cannot-promote":      " cannot become primary",
 	"watchdog-failed":     " cannot use its watchdog",
-	"certificate-expires": " has certificates that expire within 14 days",
+	"certificate-expires": " has certificates that expire soon",
 	"old-transaction-ids": " is falling behind in freezing old rows",
 	"wraparound-near":     " is approaching a wraparound, at which PostgreSQL refuses writes",
 	problemWraparound:     " refuses writes to prevent a wraparound",

@@ -346,7 +346,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		},
 		{
 			"certificate-expires", Note, "certificate-expires",
-			"renews the certificates that it issued, but not the CA",
+			"renews the certificates that it issued, but no client's copy of the CA",
 			NextStep{Command: "matriarch certificates show"},
 		},
 		{

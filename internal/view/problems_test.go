@@ -484,7 +484,7 @@ var problemCases = []struct {
 	},
 	{
 		"certificate-expires",
-		"work1-1 has certificates that expire within 14 days: node", 0,
+		"work1-1 has certificates that expire soon: node", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.CertificatesExpire.With("node")) })),
 	},
 	{

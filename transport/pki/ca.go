@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// CALifetime is how long a new CA is valid.
-	CALifetime = 10 * 365 * 24 * time.Hour
+	// CALifetime is how long a new CA is valid, and what CA.Extend adds. Version 0.2.0 created CAs for ten years.
+	CALifetime = 100 * 365 * 24 * time.Hour
 	// NodeLifetime is how long a node certificate is valid unless CA.NodeLifetime says otherwise.
 	NodeLifetime = 365 * 24 * time.Hour
 	// Backdate is how long before its creation a certificate becomes valid, so that a host whose clock is slightly
@@ -136,18 +136,15 @@ func (c *CA) signNode(csrPEM []byte, nodeID, name string, now time.Time, usage .
 }
 
 // newTemplate returns a certificate template with the fields that a node's certificate and its PostgreSQL certificates
-// share. The path of the certificate's URI is uriPath followed by the node ID. The certificate never outlives the CA.
+// share. The path of the certificate's URI is uriPath followed by the node ID. The certificate may outlive the CA's,
+// because the nodes extend that.
 func (c *CA) newTemplate(nodeID, uriPath string, now time.Time) *x509.Certificate {
-	notAfter := now.Add(cmp.Or(c.NodeLifetime, NodeLifetime))
-	if notAfter.After(c.cert.NotAfter) {
-		notAfter = c.cert.NotAfter
-	}
 	return &x509.Certificate{
 		SerialNumber: nodeSerial(nodeID),
 		Subject:      pkix.Name{CommonName: nodeID},
 		URIs:         []*url.URL{{Scheme: "matriarch", Host: c.clusterID, Path: uriPath + nodeID}},
 		NotBefore:    now.Add(-Backdate),
-		NotAfter:     notAfter,
+		NotAfter:     now.Add(cmp.Or(c.NodeLifetime, NodeLifetime)),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 	}
 }

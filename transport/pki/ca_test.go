@@ -79,8 +79,8 @@ func TestCALifetimes(t *testing.T) {
 	if got := end(time.Hour, now); !got.Equal(now.Add(time.Hour)) {
 		t.Errorf("a certificate with a custom lifetime expires at %v", got)
 	}
-	if got := end(0, now.Add(CALifetime-time.Hour)); !got.Equal(ca.cert.NotAfter) {
-		t.Errorf("a node certificate outlives its CA: %v", got)
+	if got := end(0, ca.Expires()); !got.Equal(ca.Expires().Add(NodeLifetime)) {
+		t.Errorf("a certificate from the CA's last moment expires at %v", got)
 	}
 }
 

@@ -92,7 +92,7 @@ func (c *CA) RevokePostgres(nodeIDs []string, now time.Time) ([]byte, error) {
 const pemCRL = "X509 CRL"
 
 // RevokesExactly reports whether crlPEM has one revocation list from each CA, in order, and whether each list revokes
-// exactly the given nodes.
+// exactly the given nodes for as long as its CA is valid.
 func RevokesExactly(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
 	want := ListSerials(nodeIDs)
 	slices.Sort(want)
@@ -103,7 +103,7 @@ func RevokesExactly(crlPEM []byte, nodeIDs []string, cas ...*CA) bool {
 		}
 		crlPEM = rest
 		list, err := x509.ParseRevocationList(block.Bytes)
-		if err != nil || list.CheckSignatureFrom(ca.cert) != nil {
+		if err != nil || list.CheckSignatureFrom(ca.cert) != nil || list.NextUpdate.Before(ca.cert.NotAfter) {
 			return false
 		}
 		var have []string

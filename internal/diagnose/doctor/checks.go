@@ -303,7 +303,7 @@ const renewThroughAgent = "start the agent, which renews it; if it is running, r
 // renewalRemedies explains, for each purpose of a certificate, how to replace an expiring certificate.
 var renewalRemedies = map[CertUse]string{
 	CertNode:     renewThroughAgent,
-	CertCA:       "matriarch ca rotate --keep-users",
+	CertCA:       renewThroughAgent + "; then give the clients that verify servers the new ca.crt",
 	CertPostgres: renewThroughAgent,
 	CertExternal: "replace the certificate files named in the configuration; they are reloaded within ten seconds, " +
 		"and 'matriarch certificates show' reports any error",

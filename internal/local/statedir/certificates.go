@@ -2,6 +2,7 @@ package statedir
 
 import (
 	"bytes"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -203,3 +204,21 @@ func readPair(certFile, keyFile string) (cert, key []byte, err error) {
 
 // CAFingerprint returns the fingerprint of the signing CA's certificate, which join tokens contain.
 func (d Dir) CAFingerprint() (string, error) { return readFingerprint(d.CAFile()) }
+
+// ExtendCA replaces the signing CA's certificate by one that expires later. It keeps the other CAs in the same file.
+func (d Dir) ExtendCA() (*pki.CA, error) {
+	ca, err := d.CA()
+	if err != nil {
+		return nil, err
+	}
+	extended, err := ca.Extend()
+	if err != nil {
+		return nil, err
+	}
+	bundle, err := readFile(d.CAFile())
+	if err == nil {
+		_, others := pem.Decode(bundle)
+		err = writeFile(d.CAFile(), append(extended.CertPEM(), others...))
+	}
+	return extended, wrap("could not save the CA's extended certificate", err)
+}

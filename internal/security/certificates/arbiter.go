@@ -14,18 +14,20 @@ import (
 // trusted CA certificates, beginning with the issuer, in PEM.
 type IssueFunc func(ctx context.Context, csr []byte) (cert, cas []byte, err error)
 
-// renewThroughPeer renews this node's certificate if it is due or force is set. It is for a node without the CA's key,
-// so another node signs the certificate. This node then trusts the same CAs as that node.
+// renewThroughPeer renews this node's certificate if it is due, if its copy of the CA's certificate has expired, or if
+// force is set. It is for a node without the CA's key, so another node signs the certificate. This node then trusts the
+// same CAs as that node.
 func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, force bool) error {
 	m, err := k.cfg.Dir.Material()
 	if err != nil {
 		return err
 	}
 	have, err := pki.Describe(m.Cert, m.CA)
-	switch {
+	ca, caErr := pki.Describe(m.CA, nil)
+	switch err := errors.Join(err, caErr); {
 	case err != nil:
 		return fmt.Errorf("could not read this node's certificate: %w", err)
-	case !force && now.Before(have.RenewAt()) && pki.CheckKeyPair(m.Cert, m.Key) == nil:
+	case !force && now.Before(have.RenewAt()) && now.Before(ca.NotAfter) && pki.CheckKeyPair(m.Cert, m.Key) == nil:
 		return k.swap(m)
 	}
 	key, csr, err := pki.NewKeyAndCSR()

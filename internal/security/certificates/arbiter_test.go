@@ -72,3 +72,25 @@ func TestRenewalWithoutCAKey(t *testing.T) {
 	require.NoError(t, err, "a failed renewal has damaged the installed certificate or key")
 	require.NoError(t, pki.CheckKeyPair(m.Cert, m.Key))
 }
+
+func TestArbiterFetchesExtendedCA(t *testing.T) {
+	b := newFixture(t, time.Hour, OperatorFiles{})
+	extended, err := b.ca.Extend()
+	require.NoError(t, err)
+	now := b.ca.Expires().Add(-time.Hour)
+	b.cfg.Issue = func(_ context.Context, csr []byte) (cert, cas []byte, err error) {
+		signer := b.ca
+		if now.After(signer.Expires()) {
+			signer = extended
+		}
+		cert, err = signer.SignArbiterCSR(csr, self, "n1", now)
+		return cert, signer.CertPEM(), err
+	}
+	b.cfg.TLS = nil // The fixture's identity is that of a database node.
+	require.NoError(t, b.ensure(t.Context(), now, false))
+	now = now.Add(2 * time.Hour)
+	require.NoError(t, b.ensure(t.Context(), now, false))
+	trusted, err := b.cfg.Dir.TrustedCAs()
+	require.NoError(t, err)
+	require.Equal(t, extended.CertPEM(), trusted)
+}

@@ -187,7 +187,7 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, force bool) error {
 	if k.cfg.Issue != nil {
 		return k.renewThroughPeer(ctx, now, force)
 	}
-	ca, err := k.cfg.Dir.CA()
+	ca, err := k.ensureCA(now, force)
 	if err != nil {
 		return err
 	}
@@ -212,6 +212,33 @@ func (k *Keeper) ensure(ctx context.Context, now time.Time, force bool) error {
 	}
 	k.needsReload = false
 	return nil
+}
+
+// caExtensionMargin is how long before its expiry the nodes extend the CA's certificate by themselves. It is short,
+// because the extension ends the warning, although the clients' copies of the certificate still expire.
+const caExtensionMargin = time.Hour
+
+// ensureCA returns the signing CA. It first extends the CA's certificate if that has expired or is about to, or if an
+// operator forces a renewal while the expiry is reported.
+func (k *Keeper) ensureCA(now time.Time, force bool) (*pki.CA, error) {
+	ca, err := k.cfg.Dir.CA()
+	if err != nil {
+		return nil, err
+	}
+	margin := caExtensionMargin
+	if force {
+		margin = caWarningPeriod
+	}
+	if ca.Expires().Sub(now) >= margin {
+		return ca, nil
+	}
+	extended, err := k.cfg.Dir.ExtendCA()
+	if err != nil {
+		return nil, err
+	}
+	k.cfg.Log.Warn("extended the certificate of the cluster's CA: give the clients that verify servers the new ca.crt",
+		"old_copies_expire", ca.Expires())
+	return extended, nil
 }
 
 // ensureNodeCertificate renews the certificate of the peer port if necessary.

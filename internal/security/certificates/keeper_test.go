@@ -215,6 +215,47 @@ func TestExpiredCertificatesAreRenewedAtStartup(t *testing.T) {
 	})
 }
 
+// TestCAIsReportedAndExtended lets a CA approach its expiry, and pass it while the node is down.
+func TestCAIsReportedAndExtended(t *testing.T) {
+	const day = 24 * time.Hour
+	for _, c := range []struct {
+		left                              time.Duration
+		isForced, isExtended, wantProblem bool
+	}{
+		{left: 200 * day, isForced: true},
+		{left: 170 * day, wantProblem: true},
+		{left: 170 * day, isForced: true, isExtended: true},
+		{left: day, wantProblem: true},
+		{left: time.Minute, isExtended: true},
+		{left: -400 * day, isExtended: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newFixture(t, 365*day, OperatorFiles{})
+			b.mustEnsure()
+			time.Sleep(pki.CALifetime - c.left)
+			if c.isForced {
+				require.NoError(t, b.Renew(t.Context()))
+			}
+			b.mustEnsure()
+			hasProblem := (&Manager{Keeper: b.Keeper}).ListConditions().Has(fsm.CertificatesExpire)
+			require.Equal(t, c.wantProblem, hasProblem, "%+v", c)
+			ca, err := b.cfg.Dir.CA()
+			require.NoError(t, err)
+			require.Equal(t, c.isExtended, ca.Expires().After(b.ca.Expires()), "%+v", c)
+			require.Equal(t, ca.CertPEM(), b.cfg.TLS.CAs())
+			require.Equal(t, ca.CertPEM(), b.server.loaded.CA)
+			block, _ := pem.Decode(b.server.loaded.CRL)
+			list, err := x509.ParseRevocationList(block.Bytes)
+			require.NoError(t, err)
+			require.Equal(t, ca.Expires(), list.NextUpdate)
+			if c.left < 0 { // Until then, a client's old copy of the CA must verify the server.
+				b.ca = ca
+			}
+			b.checkIssuedByClusterCA(b.server.loaded.ServerCert, host)
+		})
+	}
+}
+
 // TestMismatchedKeyIsReplaced checks that a key pair is reissued if the key does not match the certificate, as can
 // happen after a power cut.
 func TestMismatchedKeyIsReplaced(t *testing.T) {

@@ -79,16 +79,23 @@ func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isM
 	return m
 }
 
-// expiryWarningPeriod is how long before its expiry a certificate is reported. The alert MatriarchCertificateExpires
-// uses the same threshold.
-const expiryWarningPeriod = 14 * 24 * time.Hour
+// These periods say how long before its expiry a certificate is reported. The alert MatriarchCertificateExpires uses
+// the same thresholds. The CA's is longer, because operators have to replace the clients' copies.
+const (
+	expiryWarningPeriod = 14 * 24 * time.Hour
+	caWarningPeriod     = 180 * 24 * time.Hour
+)
 
-// ListConditions returns what the node reports about its certificates: those that expire within 14 days, and the origin
-// of the server certificate.
+// ListConditions returns what the node reports about its certificates: those that expire soon, and the origin of the
+// server certificate.
 func (m *Manager) ListConditions() (found fsm.Conditions) {
 	var soon []string
 	for _, use := range Uses(true) {
-		if end := m.Keeper.Expires(use); !end.IsZero() && time.Until(end) < expiryWarningPeriod {
+		period := expiryWarningPeriod
+		if use == useCA {
+			period = caWarningPeriod
+		}
+		if end := m.Keeper.Expires(use); !end.IsZero() && time.Until(end) < period {
 			soon = append(soon, use)
 		}
 	}

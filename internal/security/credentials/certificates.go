@@ -14,11 +14,12 @@ func FetchCertificates(
 	ctx context.Context, c ops.Client, s *fsm.State, req certificates.InspectRequest,
 ) (reports map[fsm.NodeID]certificates.Report, unanswered ops.NodeErrors) {
 	reports = map[fsm.NodeID]certificates.Report{}
-	for _, id := range s.NodeIDs() {
-		if report, err := certificates.Inspect.Send(ctx, c, s.Nodes[id], req); err != nil {
+	// The arbiters come last, because a renewal copies the CA's certificate from a database node.
+	for _, n := range append(s.Servers(), s.Members(fsm.NoGroup)...) {
+		if report, err := certificates.Inspect.Send(ctx, c, n, req); err != nil {
 			unanswered = append(unanswered, err)
 		} else {
-			reports[id] = report
+			reports[n.ID] = report
 		}
 	}
 	return reports, unanswered
