@@ -43,7 +43,7 @@ func TestAuditTrailNamesChanges(t *testing.T) {
 	})
 	const body = `{"ttl":30,"postgresql":{"pg_hba":["hostssl all bob all ldap ldapbindpasswd=s3cr3t"]}}`
 	sendRequest(t, s, "10.0.0.1", "PATCH", "/config", body, "Authorization", basicAdmin)
-	for _, change := range []string{"setting set in the cluster: ttl=30s", "pg_hba.conf added ldap in cluster: .*"} {
+	for _, change := range []string{"setting set in the cluster: ttl=30s", "pg_hba.conf added ldap in group/0: .*"} {
 		require.Regexp(t, `user="http admin" .* action="PATCH /config" detail="`+change+`" result=ok`, log.String())
 	}
 	require.NotContains(t, log.String(), "s3cr3t")

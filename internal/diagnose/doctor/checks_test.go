@@ -331,7 +331,7 @@ func TestRemediesOfCertificates(t *testing.T) {
 	for use, action := range map[CertUse]string{
 		CertNode:     "certificates renew",
 		CertPostgres: "certificates renew",
-		CertCA:       "ca rotate",
+		CertCA:       "certificates renew",
 		CertExternal: "replace the certificate files",
 	} {
 		f := healthyFacts()
