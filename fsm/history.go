@@ -34,6 +34,7 @@ const (
 const (
 	EventSyncProposed   EventKind = "sync_proposed"
 	EventSyncOverridden EventKind = "sync_overridden"
+	EventFalseStandby   EventKind = "false_standby" // Subject is its role, and Detail its address.
 	EventCloning        EventKind = "cloning"
 	EventReplication    EventKind = "replication"
 	EventParameters     EventKind = "parameters"

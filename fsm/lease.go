@@ -92,6 +92,10 @@ func (c GrantLease) apply(e transition) Result {
 	}
 	g.Epoch = Epoch{Inc: max(e.Cluster.Incarnation, g.Epoch.Inc), N: g.Epoch.N + 1}
 	g.Lease = Lease{Holder: c.Holder, Instance: c.Instance, Epoch: g.Epoch, TTL: c.TTL}
+	g.Sync.Sets = g.SyncSetsForElection()
+	if c.Adopt == 0 || c.Holder != g.LastHolder { // An adopted server may still be the same postmaster.
+		g.FalseStandby = nil
+	}
 	g.LastHolder = c.Holder
 	g.StoppedCleanly = false
 	g.ColdStartAt = time.Time{}
@@ -164,7 +168,7 @@ func (c Release) apply(e transition) Result {
 	last, _ := g.LastGrant()
 	var end *CleanShutdown
 	if c.LSN != 0 && last.Epoch == c.Epoch && last.Timeline == c.Timeline && !g.Sync.Unknown {
-		end = &CleanShutdown{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, SyncSets: slices.Clone(g.Sync.Sets)}
+		end = &CleanShutdown{Epoch: c.Epoch, Timeline: c.Timeline, LSN: c.LSN, SyncSets: g.SyncSetsForElection()}
 		if g.Shutdown != nil {
 			end.SyncSets = append(slices.Clone(g.Shutdown.SyncSets), end.SyncSets...)
 			end.VisibleSince = g.Shutdown.VisibleSince

@@ -218,12 +218,31 @@ func (c SyncConfirm) apply(e transition) Result {
 	return e.store(g)
 }
 
+// FalseStandby describes a replication client that is no member, but that the primary has counted as a synchronous
+// standby. PostgreSQL never forgets the WAL position that such a client has confirmed, so commits may not wait until
+// the primary restarts (decision 134). The fields are empty if only the effect was seen.
+type FalseStandby struct {
+	Role    string `json:"role,omitempty"`
+	Address string `json:"address,omitempty"`
+}
+
+// SyncSetsForElection returns the synchronous standby sets in force. After a false standby it adds the empty set, which
+// only the last primary satisfies.
+func (g Group) SyncSetsForElection() []SyncSet {
+	if g.FalseStandby == nil || slices.ContainsFunc(g.Sync.Sets, SyncSet{}.Equal) {
+		return slices.Clone(g.Sync.Sets)
+	}
+	return append([]SyncSet{{}}, g.Sync.Sets...)
+}
+
 // SyncOverridden is the command that reports that the primary ran with a value of synchronous_standby_names that
 // Matriarch had not set. Commits may then have been acknowledged without reaching the recorded synchronous standbys
 // (decision record 4).
 type SyncOverridden struct {
 	Group GroupID `json:"group"`
 	Epoch Epoch   `json:"epoch"` // the epoch under which the primary ran
+	// FalseStandby is set if the cause was a false standby instead of the parameter's value.
+	FalseStandby *FalseStandby `json:"false_standby,omitempty" since:"3"`
 }
 
 // Kind implements Command.
@@ -236,6 +255,9 @@ func (c SyncOverridden) apply(e transition) Result {
 	if !ok || c.Epoch.IsZero() || g.Epoch != c.Epoch {
 		return refuse("the current epoch%s is not %s", e.Label(c.Group).Of(), c.Epoch)
 	}
+	if c.FalseStandby != nil {
+		return recordFalseStandby(e, g, c.FalseStandby)
+	}
 	if g.Sync.Target().K == 0 {
 		return done
 	}
@@ -245,6 +267,20 @@ func (c SyncOverridden) apply(e transition) Result {
 	distrustStandbys(e, &g)
 	g.Sync.Overridden = true
 	return e.store(g)
+}
+
+// recordFalseStandby stores the first false standby of a primary. It replaces only one whose role is unknown.
+func recordFalseStandby(e transition, g Group, found *FalseStandby) Result {
+	if !found.IsNewTo(g) {
+		return done
+	}
+	g.FalseStandby = found
+	return e.store(g, Event{Kind: EventFalseStandby, Node: g.LastHolder, Subject: found.Role, Detail: found.Address})
+}
+
+// IsNewTo reports whether f adds anything to what the group has recorded. It returns false for a nil receiver.
+func (f *FalseStandby) IsNewTo(g Group) bool {
+	return f != nil && (g.FalseStandby == nil || g.FalseStandby.Role == "" && f.Role != "")
 }
 
 // distrustStandbys records that no standby is known to have every acknowledged commit, so that only the last primary

@@ -3,6 +3,7 @@ package fsm
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -91,4 +92,29 @@ func TestOverrideDistrustsStandbysUntilConfirmed(t *testing.T) {
 	if sync = s.Groups[0].Sync; sync.Overridden || sync.IsJoint() {
 		t.Errorf("after a new confirmation: %+v", sync)
 	}
+}
+
+func TestFalseStandbyLastsUntilAnotherPostmasterHasTheLease(t *testing.T) {
+	set, cdc := NewSyncSet(1, "b"), &FalseStandby{Role: "cdc", Address: "10.0.0.9"}
+	found := func(f *FalseStandby) Command { return SyncOverridden{Epoch: ep(1), FalseStandby: f} }
+	s, _ := applyAll(t, NewState(), opened...)
+	s, _ = applyAll(t, s, found(&FalseStandby{}), found(cdc), found(&FalseStandby{}),
+		proposeSync(1, set), confirmSync(1, set))
+	require.Equal(t, cdc, s.Groups[0].FalseStandby)
+	require.Equal(t, []SyncSet{{}, set}, s.Groups[0].SyncSetsForElection())
+	require.Equal(t, 3, RequiredProtocol(found(&FalseStandby{})))
+
+	last, _ := s.Groups[0].LastGrant()
+	stopped, _ := applyAll(t, s, Release{Epoch: ep(1), Timeline: last.Timeline, LSN: 100})
+	require.Equal(t, []SyncSet{{}, set}, stopped.Groups[0].Shutdown.SyncSets)
+
+	s, _ = applyAll(t, s, Expire{Epoch: ep(1)})
+	grant := GrantLease{Prev: ep(1), Holder: "a", Instance: "i", TTL: time.Second, SyncSet: set}
+	restarted, _ := applyAll(t, s, grant)
+	require.Nil(t, restarted.Groups[0].FalseStandby)
+	require.Equal(t, []SyncSet{{}, set}, restarted.Groups[0].Sync.Sets, "the standbys may still lack commits")
+	grant.Adopt = last.Timeline
+	adopted, _ := applyAll(t, s, grant)
+	require.Equal(t, ep(2), adopted.Groups[0].Epoch)
+	require.Equal(t, cdc, adopted.Groups[0].FalseStandby)
 }

@@ -74,6 +74,8 @@ type Observation struct {
 	OldestPrepared *time.Time
 	// OldestWaitingCommit is an opaque ID of the oldest transaction that waits for a standby, or empty.
 	OldestWaitingCommit string
+	// SnapshotXmax is the transaction ID after the highest one that has ended.
+	SnapshotXmax int64
 
 	SystemID        string
 	Version         pgformat.Version
@@ -108,7 +110,9 @@ type Sender struct {
 	SyncState string    `json:"sync"`
 	FlushLSN  fsm.LSN   `json:"flush"`
 	ReplayLSN fsm.LSN   `json:"replay"`
-	ReplyTime time.Time `json:"reply"` // by the standby's clock, so only changes are meaningful
+	ReplyTime time.Time `json:"reply"`   // by the standby's clock, so only changes are meaningful
+	Role      string    `json:"role"`    // set only if synchronous_standby_names lists the walsender
+	Address   string    `json:"address"` // empty for a Unix socket
 	SlotName  string    `json:"slot"`
 }
 
@@ -256,7 +260,8 @@ func (m *Monitor) query(ctx context.Context) (Observation, error) {
 		&o.Timeline, &r.segmentSize, &o.ReplayPaused, &r.replayed, &r.startup, &r.delay,
 		&r.checkpoint, &r.checkpointLSN, &r.minRecovery, &o.SystemID, &o.PostmasterStart, &o.Version,
 		&o.Conninfo, &o.SlotName, &o.SyncNames, &o.Receiver, &o.Senders, &o.Slots, &o.OldestPrepared,
-		&o.OldestWaitingCommit, &o.InsertLSN, &r.isBlocked, &r.loadedAt, &o.maxSenders, &o.maxConnections)
+		&o.OldestWaitingCommit, &o.InsertLSN, &r.isBlocked, &r.loadedAt, &o.maxSenders, &o.maxConnections,
+		&o.SnapshotXmax)
 	if err != nil {
 		return o, err
 	}

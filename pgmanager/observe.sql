@@ -1,6 +1,7 @@
 -- This query reads no table or view, because any role could block it by queueing for a lock on one.
 WITH activity AS MATERIALIZED (
-  SELECT pid, application_name, backend_type, wait_event_type, wait_event, xact_start, backend_xid
+  SELECT pid, application_name, backend_type, wait_event_type, wait_event, xact_start, backend_xid, usesysid,
+    client_addr
   FROM pg_stat_get_activity(NULL))
 SELECT
   pg_is_in_recovery(),
@@ -36,6 +37,7 @@ SELECT
      'flush', coalesce((p.flush_lsn - '0/0'::pg_lsn)::int8, 0),
      'replay', coalesce((p.replay_lsn - '0/0'::pg_lsn)::int8, 0),
      'reply', p.reply_time,
+     'role', CASE WHEN p.sync_priority > 0 THEN pg_get_userbyid(a.usesysid) END, 'address', host(a.client_addr),
      'slot', coalesce((SELECT l.slot_name FROM pg_get_replication_slots() l WHERE l.active_pid = p.pid LIMIT 1), ''))
      ORDER BY p.pid)
    FROM pg_stat_get_wal_senders() p JOIN activity a USING (pid)
@@ -58,5 +60,6 @@ SELECT
   EXISTS (SELECT FROM activity WHERE wait_event_type = 'Lock' AND starts_with(application_name, 'matriarch')),
   pg_conf_load_time(),
   current_setting('max_wal_senders')::int4,
-  current_setting('max_connections')::int4
+  current_setting('max_connections')::int4,
+  pg_snapshot_xmax(pg_current_snapshot())::text::int8
 FROM pg_control_checkpoint() c, pg_control_recovery() r, pg_control_system() s, pg_control_init() i

@@ -626,6 +626,16 @@ groups:
             (with Citus, add --group {{ $labels.group }})"
           runbook: matriarch runbook lost-majority
           page: *group_page
+      - alert: MatriarchFalseStandby
+        expr: max by (scope, group, member) (matriarch_problem{code="false-standby"}) == 1
+        labels: { severity: page, code: false-standby, grade: risk }
+        annotations:
+          summary: "A client has acted as a synchronous standby in {{ $labels.scope }}
+            {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }}"
+          description: "Until the primary restarts, commits may wait for no standby, and no failover is possible."
+          next: "lock the role out: matriarch runbook false-standby"
+          runbook: matriarch runbook false-standby
+          page: *group_page
       - alert: MatriarchSyncOverridden
         expr: max by (scope, group, member) (matriarch_problem{code="sync-overridden"}) == 1
         for: 1m

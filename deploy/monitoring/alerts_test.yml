@@ -242,6 +242,7 @@ tests:
       - { series: 'matriarch_problem{scope="c",code="proxy-exposes-trust",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="proxy-bypasses-rule",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="access-rule-invalid",group="1",member="n1"}', values: '1x10 0x10' }
+      - { series: 'matriarch_problem{scope="c",code="false-standby",group="1",member="n1"}', values: '1x10 0x10' }
       - { series: 'matriarch_problem{scope="c",code="sync-overridden",group="1",member="n1"}', values: '1x10 0x10' }
     alert_rule_test:
       - { eval_time: 30s, alertname: MatriarchRepositoryUnusable, exp_alerts: [] }
@@ -304,6 +305,17 @@ tests:
               runbook: matriarch runbook node-does-not-stream
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchSyncOverridden, exp_alerts: [] }
+      - eval_time: 30s
+        alertname: MatriarchFalseStandby
+        exp_alerts:
+          - exp_labels: { severity: page, code: false-standby, grade: risk, scope: c, group: "1", member: n1 }
+            exp_annotations:
+              summary: "A client has acted as a synchronous standby in c (group 1)"
+              description: "Until the primary restarts, commits may wait for no standby, and no failover is possible."
+              next: "lock the role out: matriarch runbook false-standby"
+              runbook: matriarch runbook false-standby
+              page: http://b:8008/ui/group/1
+      - { eval_time: 12m, alertname: MatriarchFalseStandby, exp_alerts: [] }
       - eval_time: 30s
         alertname: MatriarchProxyExposesTrust
         exp_alerts:

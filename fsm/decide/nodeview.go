@@ -99,7 +99,7 @@ type Postgres struct {
 	Senders       []Sender
 
 	// SyncOverridden is true if a primary's effective synchronous_standby_names matches none of the recorded
-	// synchronous standby sets. It stays true until the Raft log records the mismatch.
+	// synchronous standby sets, or if it had a false standby. It stays true until the Raft log records that.
 	SyncOverridden bool
 
 	// Stuck means that the standby has not streamed for several seconds, although the primary accepts its connection

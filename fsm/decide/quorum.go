@@ -75,13 +75,14 @@ func lastWriter(g fsm.Group) fsm.NodeID {
 // activeSyncSets returns all synchronous standby sets that an election must satisfy. The second result has only the
 // sets that came into force after the last recorded clean shutdown.
 func activeSyncSets(g fsm.Group) (all, afterShutdown []fsm.SyncSet) {
+	sets := g.SyncSetsForElection()
 	switch {
 	case g.Shutdown == nil:
-		return g.Sync.Sets, g.Sync.Sets
+		return sets, sets
 	case g.Shutdown.Epoch == g.Epoch: // No lease was granted since.
 		return g.Shutdown.SyncSets, nil
 	}
-	return slices.Concat(g.Shutdown.SyncSets, g.Sync.Sets), g.Sync.Sets
+	return slices.Concat(g.Shutdown.SyncSets, sets), sets
 }
 
 // hasShutdownRecord reports whether a member's WAL contains the shutdown checkpoint of the last primary that stopped

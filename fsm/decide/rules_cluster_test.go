@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -526,6 +528,19 @@ var clusterExamples = []struct {
 			withFault("c", fsm.FaultIOError.Code())),
 		"",
 	},
+	{
+		"a false standby", "C155", election(held, edit(hadFalseStandby)),
+		"BeginOperation{Operation:{ID:false-standby-0-1.1 Kind:restart",
+	},
+	{
+		"a false standby, and the restart was just refused", "C220",
+		election(held, edit(hadFalseStandby),
+			edit(func(g *fsm.Group) { g.LastOp = &fsm.Operation{ID: "false-standby-0-1.1"} })), "",
+	},
+	{
+		"a false standby, and automatic_failover is off", "C220",
+		election(held, edit(hadFalseStandby), edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), "",
+	},
 	{"scheduled and due", "C150", election(held, switchoverDue), "MoveOperation{ID:p From: To:check"},
 	{"scheduled and long overdue", "C145", election(held, func(v *GroupView) {
 		v.Due, v.Overdue, v.Group.Scheduled = true, time.Hour, &fsm.Operation{ID: "p", Kind: fsm.Switchover}
@@ -932,4 +947,18 @@ func switchoverDue(v *GroupView) {
 
 func maintenanceEnding(v *GroupView) {
 	v.Group.Maintenance = &fsm.Maintenance{By: fsm.UserAuthor("anna"), Ending: true}
+}
+
+func hadFalseStandby(g *fsm.Group) { g.FalseStandby = &fsm.FalseStandby{} }
+
+func TestElectionAfterFalseStandbyNeedsLastPrimary(t *testing.T) {
+	g := fsm.Group{LastHolder: "a", Sync: fsm.SyncState{Sets: []fsm.SyncSet{fsm.NewSyncSet(1, "b")}}}
+	hasQuorum := func(recruited fsm.NodeID) bool {
+		ok, _ := CheckElectionQuorum(fsm.NewState(), g, []fsm.NodeID{"a", "b"}, []fsm.NodeID{recruited}, false)
+		return ok
+	}
+	require.True(t, hasQuorum("b"))
+	hadFalseStandby(&g)
+	require.False(t, hasQuorum("b"))
+	require.True(t, hasQuorum("a"))
 }

@@ -386,7 +386,8 @@ var primaryRules = []NodeRule{
 		When: func(f Facts) bool { return f.Primary && f.PG.SyncOverridden && !f.hasAsyncSet() },
 		Then: func(f Facts) (Action, fsm.Reason) {
 			return RestoreSync{f.Epoch, f.wantPrimaryConf()},
-				becausef("synchronous_standby_names was changed outside Matriarch: restoring it")
+				becausef("commits may not have waited for the synchronous standbys: recording that, and restoring " +
+					"synchronous_standby_names")
 		},
 	},
 	{

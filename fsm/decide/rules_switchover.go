@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"fmt"
 	"time"
 
 	"matriarch/fsm"
@@ -68,6 +69,15 @@ var plannedRules = []ClusterRule{
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			p := f.Group.Scheduled
 			return MoveOperation{ID: p.ID, To: fsm.Check}, becausef("the %s scheduled by %s is due", p.Kind, p.By)
+		},
+	},
+	{
+		ID: "C155", Name: "restart the primary after a false standby",
+		Why:  "commits may wait for no standby until PostgreSQL restarts; a refused restart is repeated after 30 s",
+		When: GroupFacts.mayRestartAfterFalseStandby,
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return BeginOperation{f.restartAfterFalseStandby()},
+				becausef("restarting %s, because it has counted a false synchronous standby", f.holderName())
 		},
 	},
 	{
@@ -195,6 +205,25 @@ func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 		}
 	}
 	return !s.PausesClients()
+}
+
+// restartAfterFalseStandby returns the operation that makes commits wait for the standbys again.
+func (f GroupFacts) restartAfterFalseStandby() fsm.Operation {
+	return fsm.Operation{
+		ID: fmt.Sprintf("false-standby-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Restart,
+		By: fsm.Author{Kind: fsm.AuthorHealthCheck},
+	}
+}
+
+// mayRestartAfterFalseStandby reports whether the primary needs that operation, and whether it can begin now.
+func (f GroupFacts) mayRestartAfterFalseStandby() bool {
+	g := f.Group
+	if g.FalseStandby == nil || g.KeepUnhealthy || f.hasOperation() || !f.isAlive(g.Lease.Holder) {
+		return false
+	}
+	restart := f.restartAfterFalseStandby()
+	hasJustFailed := g.LastOp != nil && g.LastOp.ID == restart.ID && f.SinceLastOp < fsm.StablePeriod
+	return !hasJustFailed && len(f.State.Refusals(fsm.OperationPut{Group: g.ID, Operation: restart})) == 0
 }
 
 func (f GroupFacts) canRollBack() bool {

@@ -26,6 +26,8 @@ type Observation struct {
 	ConsumerPIDs []int
 	// OldestWaitingCommit is an opaque ID of the oldest transaction that waits for a standby, or empty.
 	OldestWaitingCommit string
+	// FalseStandby is set once for each finding that a primary has counted a client that is no member as synchronous.
+	FalseStandby *fsm.FalseStandby
 
 	Flushed    fsm.WALPosition // how far the WAL is durable, without the epoch; zero if unknown
 	Inserted   fsm.LSN         // the end of a primary's last WAL record, which may not be flushed yet
@@ -126,6 +128,7 @@ func (a *Agent) observeServer(ctx context.Context, s *fsm.State, leaseDependsOnI
 	previous := a.observed
 	a.observed = a.cfg.Observer.Observe(ctx, a.control.topology(s))
 	a.observed.At = time.Now()
+	a.overrides.noticeFalseStandby(s, a.control.group(s), a.observed.FalseStandby)
 	a.commitsMayHang.Store(showsStall(previous, a.observed) || hasUnhealthySyncStandby(s, a.control.group(s)))
 	if a.observed.PG.Reachable {
 		a.starter.onServerReachable()

@@ -72,6 +72,7 @@ var historyEvents = map[fsm.EventKind]metrics.Kind{
 	fsm.EventGranted: metrics.Granted, fsm.EventPromoted: metrics.Promoted, fsm.EventOpened: metrics.Opened,
 	fsm.EventReleased: metrics.Released, fsm.EventExpired: metrics.Expired,
 	fsm.EventSyncProposed: metrics.SyncChanged, fsm.EventSyncOverridden: metrics.SyncChanged,
+	fsm.EventFalseStandby:     metrics.SyncChanged,
 	fsm.EventOperationPlanned: metrics.OperatorAsked, fsm.EventOperationUnplanned: metrics.OperatorAsked,
 	fsm.EventOperationRefused: metrics.OperatorAsked, fsm.EventOperationBegun: metrics.OperatorAsked,
 	fsm.EventOperationEnded: metrics.OperatorAsked,

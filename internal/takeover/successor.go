@@ -56,7 +56,7 @@ func (all Surveys) HaveAllCommits(s *fsm.State, g fsm.Group) bool {
 	if g.Sync.Unknown || g.Sync.Overridden || g.Maintenance != nil && !isStrictUnderBoth {
 		return false // The primary may have stopped waiting for its standbys, without a record in the cluster state.
 	}
-	sets := g.Sync.Sets
+	sets := g.SyncSetsForElection()
 	if g.InheritedSync != nil && isStrictUnderBoth { // Otherwise Patroni may have run without a synchronous standby.
 		sets = []fsm.SyncSet{{K: g.InheritedSync.K, S: slices.Collect(maps.Keys(g.InheritedSync.Names))}}
 	}

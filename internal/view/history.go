@@ -25,7 +25,8 @@ var eventLabels = map[fsm.EventKind]string{
 	fsm.EventExpired: "expired", fsm.EventCloning: "clone", fsm.EventUnhealthy: "unhealthy",
 	fsm.EventHealthy: "healthy", fsm.EventRecovered: "recovered", fsm.EventSuperseded: "superseded",
 	fsm.EventSyncProposed: syncLabel, fsm.EventSyncOverridden: syncLabel, fsm.EventReplication: "replication",
-	fsm.EventParameters: "parameters", fsm.EventFailsafeOn: "failsafe", fsm.EventFailsafeOff: "failsafe",
+	fsm.EventFalseStandby: syncLabel,
+	fsm.EventParameters:   "parameters", fsm.EventFailsafeOn: "failsafe", fsm.EventFailsafeOff: "failsafe",
 	fsm.EventFailoverOn: "paused", fsm.EventFailoverOff: "paused", fsm.EventRetired: "retired",
 	fsm.EventDataAbandoned: "retired", fsm.EventReinstated: "retired", fsm.EventSlotAdded: "slot",
 	fsm.EventSlotReset: "slot", fsm.EventSlotDropped: "slot", fsm.EventSlotUnsafe: "slot", fsm.EventSlotLost: "slot",
@@ -162,6 +163,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return e.Reason.String()
 	case fsm.EventSyncOverridden:
 		return fmt.Sprintf("synchronous_standby_names on %s was changed outside Matriarch", node)
+	case fsm.EventFalseStandby:
+		return fmt.Sprintf("on %s, %s", node,
+			describeFalseStandby(fsm.FalseStandby{Role: e.Subject, Address: e.Detail}))
 	case fsm.EventReplication:
 		return fmt.Sprintf("replication is %s; it was %s%s", e.After, e.Before, by)
 	case fsm.EventParameters:

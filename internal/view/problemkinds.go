@@ -32,6 +32,7 @@ const (
 	problemSlowDisk           ProblemCode = "slow-disk"
 	problemSlowStandby        ProblemCode = "slow-standby"
 	problemPrimaryFlaps       ProblemCode = "primary-flaps"
+	problemFalseStandby       ProblemCode = "false-standby"
 	problemSyncOverridden     ProblemCode = "sync-overridden"
 	problemSlotUnsafe         ProblemCode = "slot-unsafe"
 	problemDurabilityDiffers  ProblemCode = "durability-differs"
@@ -172,6 +173,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		{
 			"sync-unknown", Risk, "lost-majority", "records a new synchronous set",
 			NextStep{"if this persists", "matriarch explain" + group.Flag()},
+		},
+		{
+			problemFalseStandby, Risk, "false-standby", "restarts the primary, and promotes no standby until then",
+			NextStep{"lock the role out", "matriarch runbook false-standby"},
 		},
 		{
 			problemSyncOverridden, Risk, "node-does-not-stream",
@@ -528,5 +533,6 @@ func (p Problem) affectsHealth() bool {
 // clients cannot write, if acknowledged commits may not have reached a synchronous standby, or if the consumer of a
 // logical slot may have missed commits.
 func (p Problem) FailsCheck() bool {
-	return p.Grade == Down || p.Code == problemSyncOverridden || p.Code == problemSlotUnsafe
+	return p.Grade == Down ||
+		slices.Contains([]ProblemCode{problemSyncOverridden, problemFalseStandby, problemSlotUnsafe}, p.Code)
 }

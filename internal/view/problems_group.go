@@ -21,6 +21,11 @@ func (f *problemFinder) checkGroup(g Group) {
 	if f.checkWrites(g, raw) {
 		f.checkDurability(g, raw)
 	}
+	if found := raw.FalseStandby; found != nil {
+		primary := f.st.State.Name(raw.LastHolder)
+		f.addForGroupOn(problemFalseStandby, g.ID, primary, "commits on %s may not wait for its standbys: %s", primary,
+			describeFalseStandby(*found))
+	}
 	f.checkPolicy(g, raw)
 	f.checkFailovers(g)
 	f.checkSlots(raw)
@@ -218,6 +223,14 @@ func describeOperation(s *fsm.State, g fsm.Group) string {
 		kind = Restored
 	}
 	return fmt.Sprintf("runs a %s%s, requested by %s", kind, s.Label(g.ID).Of(), g.Op.By.String())
+}
+
+func describeFalseStandby(found fsm.FalseStandby) string {
+	if found.Role == "" {
+		return "an unknown client has acted as a synchronous standby"
+	}
+	return fmt.Sprintf("role %q from %s has acted as a synchronous standby", found.Role,
+		cmp.Or(found.Address, "the Unix socket"))
 }
 
 func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {

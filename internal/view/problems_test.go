@@ -384,6 +384,14 @@ var problemCases = []struct {
 		0, statusWith(editGroup1(func(g *fsm.Group) { g.Sync.Overridden = true })),
 	},
 	{
+		"false-standby",
+		"group 1: commits on work1-2 may not wait for its standbys: " +
+			`role "cdc" from 10.0.0.9 has acted as a synchronous standby`,
+		0, statusWith(editGroup1(func(g *fsm.Group) {
+			g.LastHolder, g.FalseStandby = g.Lease.Holder, &fsm.FalseStandby{Role: "cdc", Address: "10.0.0.9"}
+		})),
+	},
+	{
 		"sync-changing",
 		"group 1: the synchronous standbys are changing from no standby to the first 1 of (work1-1)", 0,
 		statusWith(editGroup1(func(g *fsm.Group) {

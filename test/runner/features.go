@@ -24,7 +24,7 @@ var features = map[string][]string{
 	"failover": {
 		"failover", "failsafe", "arbiter", "^fsm/", "^consensus/", "^internal/(agent|leader)/", "^pgmanager/fence/",
 		"^test/(sim|chaos)/", "e2e/(agent|coldstart|damage|disks|diverged|frozen|interference|modes|networks)_test",
-		"e2e/(retired_epoch|slow_peers|syncoverride|unhealthy)_test",
+		"e2e/(falsestandby|retired_epoch|slow_peers|syncoverride|unhealthy)_test",
 	},
 	"major-upgrade": {"majorupgrade", "^pgmanager/convert/"},
 	"membership": {

@@ -27,6 +27,7 @@ type Observer struct {
 	access   *AccessKeeper
 	stall    stallDetector
 	slowDisk slowDiskDetector
+	commits  commitVerifier
 	forecast *forecast.Sampler
 	walEnd   atomic.Pointer[cachedWALEnd]
 	identity atomic.Pointer[host.DataIdentity] // from the last successful read of the data directory
@@ -128,6 +129,7 @@ func (ob *Observer) Observe(ctx context.Context, t agent.Topology) agent.Observa
 	out.PG.Senders, out.ConsumerPIDs = memberSenders(t, o), listConsumerPIDs(t, o)
 	out.OldestWaitingCommit, out.Inserted = o.OldestWaitingCommit, o.InsertLSN
 	out.PG.SyncOverridden = !matchesSyncSet(o.SyncNames, t)
+	out.FalseStandby = ob.findFalseStandby(ctx, t, o)
 	out.PG.SlotsOutdated = memberSlotsDiffer(withRetentionSlot(t, memberSlots(t)), o)
 	out.Conditions.Add(decide.CheckPrimarySlots(ob.slots.slotViewForReport(t, o), pgformat.SlotPrefix)...)
 	out.Conditions.Add(checkSubscriptions(t, o), checkRestoredPrepared(t.Group, o), failing)

@@ -132,7 +132,7 @@ func whyWritesMayBeMissing(s *fsm.State, nodeID fsm.NodeID) string {
 		return ""
 	case g.Maintenance != nil:
 		return "maintenance mode is on, so another server may have been promoted manually"
-	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.Sync.Sets, alone):
+	case g.Mode == fsm.Off, g.Sync.Unknown, !slices.ContainsFunc(g.SyncSetsForElection(), alone):
 		return "this node was the primary when it last had contact with the cluster, but another member may have " +
 			"taken over since (if none has, this is the right host)"
 	}

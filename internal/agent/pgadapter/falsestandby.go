@@ -1,0 +1,103 @@
+package pgadapter
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"matriarch/fsm"
+	"matriarch/internal/agent"
+	"matriarch/pgmanager"
+	"matriarch/pgmanager/pgformat"
+)
+
+// commitTestInterval is the shortest time between the starts of two tests of whether commits wait.
+const commitTestInterval = 2 * time.Second
+
+// findFalseStandby terminates the walsenders that a primary wrongly counts as synchronous standbys, and returns one of
+// them. Such a client can come and go between two observations, so findFalseStandby also tests in the background
+// whether commits wait (decision 134). The result is nil if there is no new finding.
+func (ob *Observer) findFalseStandby(
+	ctx context.Context, t agent.Topology, o pgmanager.Observation,
+) (found *fsm.FalseStandby) {
+	if t.Group.Lease.Holder != t.Self || t.Group.Maintenance != nil || t.Group.InheritedSync != nil {
+		return nil // An operator or Patroni may have chosen the standbys' names and roles.
+	}
+	for _, s := range selectFalseSenders(t, o.Senders, ob.pg.Host.ReplicationUser) {
+		found = &fsm.FalseStandby{Role: s.Role, Address: s.Address}
+		if ob.pg.Host.Postmaster.TerminateSession(s.PID) {
+			ob.log.Error("terminated a replication connection that used the name of a synchronous standby",
+				"role", s.Role, "address", s.Address, "application", s.AppName)
+		}
+	}
+	if found != nil || !mustCommitsWait(t, o) {
+		return found
+	}
+	conditions := commitConditions{t.Group.Sync.ProposalIndex, o.SyncResets}
+	if failed := ob.commits.failedUnder.Swap(nil); failed != nil && *failed == conditions {
+		ob.log.Error("commits do not wait for the synchronous standbys: a false standby has confirmed future WAL")
+		return &fsm.FalseStandby{}
+	}
+	set := t.Group.Sync.Target()
+	isReplicated := countFlushed(t, set.S, o, o.Flushed.LSN) >= set.K
+	if ob.commits.admitTest(time.Now(), o.SnapshotXmax, isReplicated) {
+		go ob.testCommits(context.WithoutCancel(ctx), set.K, conditions)
+	}
+	return nil
+}
+
+// selectFalseSenders returns the walsenders that synchronous_standby_names lists under one of Matriarch's names,
+// although they do not have the role of the members. A slot proves nothing, because any such client can use a free one.
+func selectFalseSenders(t agent.Topology, senders []pgmanager.Sender, memberRole string) []pgmanager.Sender {
+	return slices.DeleteFunc(slices.Clone(senders), func(s pgmanager.Sender) bool {
+		hasName := func(n fsm.Node) bool { return strings.EqualFold(s.AppName, pgformat.AppName(n, t.Group.Epoch)) }
+		hasListedName := strings.EqualFold(s.AppName, placeholderStandby) || slices.ContainsFunc(t.Members, hasName)
+		return s.Role == "" || s.Role == memberRole || !hasListedName
+	})
+}
+
+// mustCommitsWait reports whether only an unknown false standby could explain a commit that does not wait.
+func mustCommitsWait(t agent.Topology, o pgmanager.Observation) bool {
+	g := t.Group
+	return g.IsOpen() && g.Op == nil && g.FalseStandby == nil && g.Sync.Target().K > 0 && !g.Sync.IsJoint() &&
+		matchesSyncSet(o.SyncNames, t)
+}
+
+func (ob *Observer) testCommits(ctx context.Context, required int, conditions commitConditions) {
+	defer ob.commits.isTesting.Store(false)
+	areEarly, err := ob.pg.Server.DetectEarlyCommits(ctx, required)
+	if err != nil {
+		ob.log.Debug("could not test whether commits wait for the synchronous standbys", "error", err)
+	}
+	if areEarly {
+		ob.commits.failedUnder.Store(&conditions)
+	}
+}
+
+// commitConditions changes whenever synchronous_standby_names may have changed, which makes a test worthless.
+type commitConditions struct{ proposalIndex, syncResets uint64 }
+
+// commitVerifier schedules the tests of whether commits wait, and holds their result.
+type commitVerifier struct {
+	isTesting   atomic.Bool
+	failedUnder atomic.Pointer[commitConditions] // nil unless a test has found commits that did not wait
+
+	// Only the agent's main loop uses these fields.
+	testedAt     time.Time
+	verifiedXmax int64 // The transactions below this ID are on the standbys, or have already led to a test.
+}
+
+// admitTest reports whether a test must begin now. That is so only if a transaction has ended that the synchronous
+// standbys may not have, so an idle server is never tested. The argument isReplicated says that they have all WAL.
+func (v *commitVerifier) admitTest(now time.Time, xmax int64, isReplicated bool) bool {
+	if isReplicated {
+		v.verifiedXmax = xmax
+	}
+	if xmax == v.verifiedXmax || now.Sub(v.testedAt) < commitTestInterval || !v.isTesting.CompareAndSwap(false, true) {
+		return false
+	}
+	v.testedAt, v.verifiedXmax = now, xmax
+	return true
+}
