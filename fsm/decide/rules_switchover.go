@@ -218,7 +218,7 @@ func (f GroupFacts) restartAfterFalseStandby() fsm.Operation {
 // mayRestartAfterFalseStandby reports whether the primary needs that operation, and whether it can begin now.
 func (f GroupFacts) mayRestartAfterFalseStandby() bool {
 	g := f.Group
-	if g.FalseStandby == nil || g.KeepUnhealthy || f.hasOperation() || !f.isAlive(g.Lease.Holder) {
+	if g.FalseStandby == nil || g.KeepUnhealthy || g.AutoFailoverOff || f.hasOperation() || !f.isAlive(g.Lease.Holder) {
 		return false
 	}
 	restart := f.restartAfterFalseStandby()
