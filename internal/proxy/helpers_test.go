@@ -67,6 +67,8 @@ func (s *source) Changed() <-chan struct{} {
 	return s.changed
 }
 
+func (s *source) ClusterID() string { return "cluster" }
+
 func (s *source) ToleratedSilence() time.Duration { return 2 * time.Second }
 
 func (s *source) Stopping(_ context.Context, t Target) bool { return t.Node == s.stopping }

@@ -12,15 +12,16 @@ import (
 // PortStatus is what a port of the proxy tells a gateway, which needs no login for that (decision 131). Gateways are
 // upgraded separately from the nodes, so fields may be added but must not change.
 type PortStatus struct {
-	CanServe   bool `json:"can_serve"` // The port has a server for new sessions.
-	IsStopping bool `json:"is_stopping,omitempty"`
-	IsFull     bool `json:"is_full,omitempty"` // A limit on connections would refuse this client a session.
+	ClusterID  string `json:"cluster_id"`
+	CanServe   bool   `json:"can_serve"` // The port has a server for new sessions.
+	IsStopping bool   `json:"is_stopping,omitempty"`
+	IsFull     bool   `json:"is_full,omitempty"` // A limit on connections would refuse this client a session.
 	// ToleratedSilence is the cluster's setting tolerated_silence.
 	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
 
-	// Only the port for the primary sets the following fields, and only while it knows a primary.
+	// The following fields are set only while the node knows a primary, and never by the port for workers.
 	Epoch           fsm.Epoch `json:"epoch,omitzero"`
-	IsPrimaryHost   bool      `json:"is_primary_host,omitempty"`
+	IsPrimaryHost   bool      `json:"is_primary_host,omitempty"`   // The port for standbys omits this.
 	IsAfterFailover bool      `json:"is_after_failover,omitempty"` // No session has survived from an earlier epoch.
 }
 
@@ -37,15 +38,19 @@ func RequestStatus(conn io.ReadWriter) (status PortStatus, err error) {
 
 func (l *listener) readStatus(isFull bool) PortStatus {
 	status := PortStatus{
-		IsStopping: l.stopping.Err() != nil, IsFull: isFull, ToleratedSilence: l.source.ToleratedSilence(),
+		ClusterID: l.source.ClusterID(), ToleratedSilence: l.source.ToleratedSilence(),
+		IsStopping: l.stopping.Err() != nil, IsFull: isFull,
 	}
 	for _, t := range l.balancer.listTargets() {
 		status.CanServe = status.CanServe || !t.Draining
-		if l.Kind == Primary {
-			status.Epoch = t.Epoch
-			status.IsPrimaryHost = t.IsLocal
-			status.IsAfterFailover = t.PromotedBy == "" && t.Operation == ""
-		}
+	}
+	if l.Kind == Worker {
+		return status
+	}
+	for _, t := range l.source.Targets(Primary) {
+		status.Epoch = t.Epoch
+		status.IsPrimaryHost = t.IsLocal && l.Kind == Primary
+		status.IsAfterFailover = t.PromotedBy == "" && t.Operation == ""
 	}
 	return status
 }

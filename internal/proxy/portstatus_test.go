@@ -10,7 +10,7 @@ import (
 func TestPortStatus(t *testing.T) {
 	src := newSource()
 	p := start(t, src, Listener{Kind: Primary})
-	want := PortStatus{ToleratedSilence: 2 * time.Second}
+	want := PortStatus{ClusterID: "cluster", ToleratedSilence: 2 * time.Second}
 	expect := func(when string) {
 		t.Helper()
 		got, err := RequestStatus(dial(t, p, 0))
@@ -37,6 +37,17 @@ func TestPortStatus(t *testing.T) {
 	p.Drain()
 	want.CanServe, want.IsStopping = true, true
 	expect("while the node stops")
+}
+
+func TestStandbyPortReportsThePrimarysEpoch(t *testing.T) {
+	src := newSource()
+	primary := newBackend(t, "a").target(7)
+	primary.IsLocal = true
+	src.set(Primary, primary)
+	status, err := RequestStatus(dial(t, start(t, src, Listener{Kind: Standby}), 0))
+	require.NoError(t, err)
+	require.Equal(t, primary.Epoch, status.Epoch)
+	require.True(t, status.IsAfterFailover && !status.IsPrimaryHost && !status.CanServe, "%+v", status)
 }
 
 func TestFullPortStillReportsItsStatus(t *testing.T) {

@@ -75,6 +75,8 @@ type Source interface {
 	Stopping(ctx context.Context, t Target) bool
 	// ToleratedSilence returns the cluster's setting of that name, or 0 if it is unknown.
 	ToleratedSilence() time.Duration
+	// ClusterID identifies the node's cluster.
+	ClusterID() string
 }
 
 // Listener configures one listening port of the proxy. An optional field that is zero takes its default.

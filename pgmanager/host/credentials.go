@@ -144,8 +144,14 @@ func (c *Credentials) InstallTLS(f TLSFiles) (changed bool, err error) {
 		}
 		changed = changed || one
 	}
+	if changed {
+		c.Host.tlsVersion.Add(1)
+	}
 	return changed, c.refreshCredentials()
 }
+
+// TLSVersion returns a number that grows whenever InstallTLS has changed a file. It never blocks.
+func (h *Host) TLSVersion() uint64 { return h.tlsVersion.Load() }
 
 // DeleteLogins deletes the keys and password files with which this node logs in to other servers.
 func (c *Credentials) DeleteLogins() error {

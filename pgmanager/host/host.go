@@ -23,6 +23,7 @@ type Host struct {
 	externalConfig  atomic.Pointer[string] // see AdoptionRecord.ConfigFile
 	runningPrograms atomic.Int32           // the programs that RunProgram has started and that have not ended
 	cachedControl   atomic.Pointer[controlCache]
+	tlsVersion      atomic.Uint64 // see TLSVersion
 }
 
 // New returns the Host for a validated configuration, after looking up the OS account and PostgreSQL's programs. It

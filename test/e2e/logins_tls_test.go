@@ -107,7 +107,8 @@ func (l *loginLab) sendHTTPS(cert tls.Certificate, r *http.Request) (string, boo
 }
 
 func (l *loginLab) newRequest(method, path, body string) *http.Request {
-	r, err := http.NewRequestWithContext(l.T.Context(), method, "https://"+l.primary.API()+path, strings.NewReader(body))
+	address := "https://" + l.primary.API() + path
+	r, err := http.NewRequestWithContext(l.T.Context(), method, address, strings.NewReader(body))
 	l.must(err)
 	return r
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 )
 
 // inventoryGateway is the format string of an inventory's application host. That host is also a node, whose proxy has
@@ -23,12 +24,13 @@ const gatewayWriteScript = "timeout 60 psql 'host=localhost port=7433 dbname=app
 // checkGateway checks the account and the arguments of the gateway on the first host, and that a client commits through
 // it.
 func (s *session) checkGateway(ctx context.Context) (string, error) {
-	want := "/usr/bin/matriarch gateway --port 7433:6433"
+	words := []string{"/usr/bin/matriarch", "gateway", "--port", "7433:6433"}
 	for _, h := range s.nodes[:3] { // These are the coordinators at the time of site.yml.
 		if !h.arbiter {
-			want += " " + h.ip()
+			words = append(words, h.ip())
 		}
 	}
+	want := strings.Join(words, " ")
 	h := s.nodes[0]
 	got, err := h.ssh(ctx, "xargs -0 <"+gatewayProcess+"/cmdline")
 	if err == nil && got != want {

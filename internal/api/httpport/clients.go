@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"sync"
@@ -33,7 +32,7 @@ func (p *Port) checkClientCertificate(chain []*x509.Certificate) error {
 }
 
 // revocationFile holds certificates.crl_file, and checks it for changes in each request. If the new file is invalid,
-// the error is logged and the previous lists stay in use. Without previous lists, every certificate is refused.
+// the error is logged, and the previous lists stay in use while they are valid. A CA without a list admits no one.
 type revocationFile struct {
 	caFile, listFile string
 	log              *slog.Logger
@@ -74,10 +73,12 @@ func (f *revocationFile) refresh(now time.Time) *tlspolicy.Revocations {
 	r, err := loadRevocations(f.caFile, f.listFile, now)
 	if err != nil {
 		if isChanged {
-			f.log.Warn("could not load the revocation lists of the HTTP port; any previous lists stay in use",
-				"error", err)
+			f.log.Warn("the revocation lists of the HTTP port are invalid", "error", err)
 		}
 		f.retryAt = now.Add(refusedListRetryInterval)
+		if r != nil && (f.inUse == nil || f.inUse.CheckComplete(now) != nil) {
+			f.inUse = r
+		}
 		return f.inUse
 	}
 	f.inUse = r
@@ -85,17 +86,14 @@ func (f *revocationFile) refresh(now time.Time) *tlspolicy.Revocations {
 	return r
 }
 
+// loadRevocations returns both the lists and an error if the files are readable, but a list is missing or unusable.
 func loadRevocations(caFile, listFile string, now time.Time) (r *tlspolicy.Revocations, err error) {
 	cas, caErr := osuser.ReadConfigured(caFile, maxSecretBytes)
 	file, fileErr := osuser.ReadConfigured(listFile, maxSecretBytes)
 	lists, listErr := pki.ExtractRevocationLists(file)
 	r, err = tlspolicy.ParseRevocations(pki.ExternalCAs(pki.ExtractCertificates(cas)), lists)
-	err = cmp.Or(caErr, fileErr, listErr, err)
-	if err == nil {
-		err = r.CheckComplete(now)
+	if err := cmp.Or(caErr, fileErr, listErr, err); err != nil {
+		return nil, err
 	}
-	if err != nil {
-		return nil, fmt.Errorf("certificates.crl_file for api.client_ca_file: %w", err)
-	}
-	return r, nil
+	return r, r.CheckComplete(now)
 }

@@ -195,7 +195,9 @@ func CheckFiles(a config.API, crlFile string) (errs []error) {
 	if a.ClientCAFile != "" {
 		_, err := loadClientCAs(a.ClientCAFile)
 		if err == nil && crlFile != "" {
-			_, err = loadRevocations(a.ClientCAFile, crlFile, time.Now())
+			if _, err := loadRevocations(a.ClientCAFile, crlFile, time.Now()); err != nil {
+				errs = append(errs, fmt.Errorf("certificates.crl_file for api.client_ca_file: %w", err))
+			}
 		}
 		errs = append(errs, err)
 		if a.Writes == "on" && a.TokenFile == "" && a.Username == "" {

@@ -3,6 +3,7 @@ package access
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -29,7 +30,8 @@ func certificatesCommand(f *cmdutil.Factory) *cli.Command {
 			},
 			{
 				Name: "renew", Usage: "renew all certificates now",
-				Description: "Nothing is restarted, and no connection is closed.\n" +
+				Description: "Nothing is restarted, and no connection is closed. A CA that expires within 180 days\n" +
+					"is extended too, and clients then need its new certificate.\n" +
 					"Example:\n   matriarch certificates renew",
 				Action: f.ClusterAction(showCertificates),
 			},
@@ -67,6 +69,11 @@ func showCertificates(c *cli.Context, f *cmdutil.Factory, st view.Status) error 
 	}
 	if err := f.PrintGrid(reports, certificateHeader, rows); err != nil {
 		return err
+	}
+	if i := slices.IndexFunc(reports, func(r certificates.Report) bool { return !r.FormerExpiry.IsZero() }); i >= 0 {
+		f.Warn(fmt.Sprintf("the CA's certificate was extended, and earlier join tokens no longer work; give the "+
+			"clients that verify servers the new ca.crt before %s, when their copies expire",
+			render.Time(reports[i].FormerExpiry)))
 	}
 	if unanswered != nil {
 		return fmt.Errorf("%s: not all nodes answered: %w", f.Command, unanswered)

@@ -190,7 +190,7 @@ func buildConninfo(
 	if i := slices.IndexFunc(servers, isPrimary); i > 0 {
 		servers = slices.Concat(servers[i:i+1], servers[:i], servers[i+1:])
 	}
-	// A server without a proxy stays in the list, because it may be the primary when all nodes with a proxy have failed.
+	// A server without a proxy stays in the list, because it may be the primary after all the others have failed.
 	var proxies, direct, hosts, ports []string
 	for _, n := range servers {
 		if address := findProxyAddress(c, n); usesProxies && id == 0 && address != "" {

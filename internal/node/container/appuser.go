@@ -26,6 +26,7 @@ func (p *provisioner) ensureLogins(ctx context.Context, conn *pgx.Conn, s *fsm.S
 	if err != nil || !s.Cluster.Declaration.IsInitialized {
 		return err
 	}
+	p.warnOfAppRights(ctx, conn, env)
 	var errs []error // A password that must wait for other containers does not hold up a new role.
 	for _, login := range env.listLogins() {
 		err := p.ensurePassword(ctx, conn, env, login)
@@ -38,6 +39,21 @@ func (p *provisioner) ensureLogins(ctx context.Context, conn *pgx.Conn, s *fsm.S
 		errs = append(errs, err)
 	}
 	return cmp.Or(errs...)
+}
+
+// warnOfAppRights logs once if the application's role can create objects although a role for migrations is named. A
+// cluster of version 0.2.0 is like that, also after a restore.
+func (p *provisioner) warnOfAppRights(ctx context.Context, conn *pgx.Conn, env Environment) {
+	if p.hasCheckedRights || env.Migration.Name == "" {
+		return
+	}
+	found, err := conn.Exec(ctx, `SELECT WHERE has_database_privilege($1, current_database(), 'CREATE')
+		OR has_schema_privilege($1, to_regnamespace('public'), 'CREATE')`, env.App.Name)
+	p.hasCheckedRights = err == nil
+	if found.RowsAffected() > 0 {
+		p.log.Warn("the application's role can create objects, so with Citus it can become a superuser",
+			"role", env.App.Name, "hint", "see 'Convert a cluster with one role' in docs/reference/containers.md")
+	}
 }
 
 // ensurePassword gives a role its password. It replaces a password only when all containers have the new one, so that
@@ -54,7 +70,7 @@ func (p *provisioner) ensurePassword(ctx context.Context, conn *pgx.Conn, env En
 		return err
 	}
 	store := func(tx pgx.Tx) error {
-		if verifier == "" { // The registration of a worker creates roles without this attribute.
+		if verifier == "" && env.Group != 0 { // The registration of a worker creates roles without this attribute.
 			if _, err := tx.Exec(ctx, "ALTER ROLE "+pgformat.QuoteIdent(login.Name)+" LOGIN"); err != nil {
 				return err
 			}

@@ -18,8 +18,9 @@ func TestMain(m *testing.M) { pgtest.Main(m) }
 func TestAppUserPasswordIsNotLogged(t *testing.T) {
 	p := pgtest.Primary(t, func(c *host.Config) { c.Parameters["log_statement"] = "all" })
 	env := Environment{App: Login{"app", "first"}, Migration: Login{"migrator", "other"}, Database: "postgres"}
+	env.Group = 1
 	state := fsm.NewState()
-	p.SQL("CREATE ROLE migrator NOLOGIN")
+	p.SQL("CREATE ROLE migrator NOLOGIN") // The registration of a worker creates the role like this.
 	provisioner := provisioner{entryPoint: &entryPoint{log: slog.New(slog.DiscardHandler)}}
 	ensure := func() (verifier string) {
 		p.Must(p.Sessions.WithConn(p.Ctx(), "create the role", func(c *pgx.Conn) error {

@@ -284,15 +284,15 @@ func (v *variables) readLogin(prefix string, allowsMissingFile bool) Login {
 	return login
 }
 
-// lacksMigrationPassword reports whether the role for migrations is named, but ignored for lack of a password.
+// lacksMigrationPassword reports whether the role for migrations is named, but has no password.
 func (e Environment) lacksMigrationPassword() bool {
 	return e.Migration.Name != "" && e.Migration.Password == ""
 }
 
-// roles returns the names of the roles that have a password.
+// roles returns the names of the roles.
 func (e Environment) roles() declaration.Roles {
 	if e.lacksMigrationPassword() {
-		return declaration.Roles{AppUser: e.App.Name}
+		return declaration.Roles{AppUser: e.App.Name, OptionalMigrationUser: e.Migration.Name}
 	}
 	return declaration.Roles{AppUser: e.App.Name, MigrationUser: e.Migration.Name}
 }

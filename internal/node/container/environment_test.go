@@ -104,7 +104,7 @@ func TestSecretsWithoutMigrationPassword(t *testing.T) {
 	must(t, os.Remove("migration-password"))
 	must(t, CreateSecrets("."))
 	e := parse(second...)
-	require.Equal(t, declaration.Roles{AppUser: "app"}, e.roles())
+	require.Equal(t, declaration.Roles{AppUser: "app", OptionalMigrationUser: "migrator"}, e.roles())
 	require.Equal(t, parse().digestFiles(), e.digestFiles())
 	require.ErrorContains(t, new(entryPoint).bootstrap(t.Context(), nil, config.Default(), e), "without a password")
 }

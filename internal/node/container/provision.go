@@ -41,16 +41,14 @@ type provisioner struct {
 	applier declaration.Applier
 	failure error // why the current declaration has failed, or nil
 	retryAt time.Time
+
+	hasCheckedRights bool // see warnOfAppRights
 }
 
 // provision runs a provisioner until ctx ends.
 func (e *entryPoint) provision(ctx context.Context) {
 	p := &provisioner{entryPoint: e}
 	p.applier.InDatabase = p.inDatabase
-	if e.env.lacksMigrationPassword() {
-		e.log.Warn("the role for migrations is not used, because MATRIARCH_MIGRATION_PASSWORD_FILE does not exist",
-			"hint", "see 'Convert a cluster with one role' in docs/reference/containers.md")
-	}
 	waits := newWaitTracker(e.log)
 	for ctx.Err() == nil {
 		env, err := e.env.reload()

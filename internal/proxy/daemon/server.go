@@ -219,6 +219,8 @@ func (s *server) Targets(k proxy.Kind) []proxy.Target {
 	return slices.Clone(s.routes.Targets[k])
 }
 
+func (s *server) ClusterID() string { return s.config.ClusterID }
+
 func (s *server) ToleratedSilence() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

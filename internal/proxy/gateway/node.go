@@ -40,7 +40,8 @@ const (
 	hasNoStatus       problem = "its port gives no status, and may not be that of a proxy of Matriarch 0.3.0 or later"
 	hasNoServer       problem = "its proxy has no server at the moment"
 	isStopping        problem = "it is stopping"
-	hasOtherPrimary   problem = "it names another primary than the other nodes"
+	hasOtherCluster   problem = "it belongs to another cluster than the other nodes"
+	hasOldPrimary     problem = "it names a former primary"
 	hasMissedFailover problem = "it has missed a failover"
 	isNotResolved     problem = "its name no longer has this address"
 	hasLocalShortage  problem = "this host could not open a connection"
@@ -60,7 +61,7 @@ type node struct {
 	// These durations grow by one probeInterval at a time, and only while another node answers. A stall of the gateway
 	// or of its own network therefore counts against no node.
 	hostSilence, proxySilence, sinceMissedFailover time.Duration
-	sinceAnswer                                    time.Duration // Unlike the silences, this ignores the bytes of sessions.
+	sinceAnswer                                    time.Duration // Unlike the silences, this ignores sessions' bytes.
 	hasAnswered                                    bool          // A status has arrived since the last interval.
 
 	isLoggedAsAway bool
@@ -120,6 +121,11 @@ func (n *node) recordAnswer(status proxy.PortStatus, failure problem) {
 	n.hasAnswered = n.hasAnswered || failure == ""
 }
 
+// isAnswering reports whether the node's status is recent.
+func (n *node) isAnswering() bool {
+	return n.isListed && n.failure == "" && n.sinceAnswer <= slowAnswer
+}
+
 // addInterval accounts for a probeInterval in which some node has answered. The argument is a status with the current
 // epoch.
 func (n *node) addInterval(current proxy.PortStatus) {
@@ -150,7 +156,7 @@ func (n *node) findLoss() problem {
 }
 
 // findProblem returns the reason why the node gets no new connections, if there is one.
-func (n *node) findProblem(current fsm.Epoch) problem {
+func (n *node) findProblem(current proxy.PortStatus) problem {
 	switch {
 	case !n.isListed:
 		return isNotResolved
@@ -160,12 +166,14 @@ func (n *node) findProblem(current fsm.Epoch) problem {
 		return proxyIsSilent
 	case n.failure != "":
 		return n.failure
+	case n.status.ClusterID != current.ClusterID:
+		return hasOtherCluster
 	case n.status.IsStopping:
 		return isStopping
 	case !n.status.CanServe:
 		return hasNoServer
-	case n.status.Epoch != current:
-		return hasOtherPrimary
+	case n.epoch.Less(current.Epoch):
+		return hasOldPrimary
 	}
 	return ""
 }

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"matriarch/fsm"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/poll"
 )
@@ -21,9 +20,10 @@ type router struct {
 	port Port
 	log  *slog.Logger
 
-	mu     sync.Mutex
-	nodes  []*node
-	choice choice
+	mu        sync.Mutex
+	nodes     []*node
+	clusterID string
+	choice    choice
 	// loggedProblems is the last logged reason why no node can serve.
 	loggedProblems string
 	logged         *node // the last node that the log has named
@@ -96,6 +96,7 @@ func (r *router) update(ctx context.Context, change func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	change()
+	r.chooseCluster()
 	if next := r.chooseNode(); next != r.choice.node {
 		r.choice.revoke()
 		r.choice = newChoice(ctx, next)
@@ -104,9 +105,9 @@ func (r *router) update(ctx context.Context, change func()) {
 
 // chooseNode returns the best node that can serve, or nil.
 func (r *router) chooseNode() (best *node) {
-	epoch := r.findCurrentStatus().Epoch
+	current := r.findCurrentStatus()
 	for _, n := range r.nodes {
-		if n.findProblem(epoch) == "" && (best == nil || r.rank(n) > r.rank(best)) {
+		if n.findProblem(current) == "" && (best == nil || r.rank(n) > r.rank(best)) {
 			best = n
 		}
 	}
@@ -125,17 +126,27 @@ func (r *router) rank(n *node) (rank int) {
 	return rank
 }
 
-// findCurrentStatus returns a status with the epoch that most nodes report, and in a tie with the newer one. A single
-// host of another cluster therefore cannot displace the others.
-func (r *router) findCurrentStatus() (current proxy.PortStatus) {
-	votes := map[fsm.Epoch]int{}
+// chooseCluster changes the gateway's cluster if more nodes answer for another one. A single host of another cluster
+// therefore cannot displace the others.
+func (r *router) chooseCluster() {
+	counts := map[string]int{}
 	for _, n := range r.nodes {
-		epoch := n.status.Epoch
-		if !n.isListed || n.sinceAnswer > slowAnswer || epoch.IsZero() {
-			continue
+		if n.isAnswering() {
+			counts[n.status.ClusterID]++
 		}
-		votes[epoch]++
-		if lead := votes[epoch] - votes[current.Epoch]; lead > 0 || lead == 0 && current.Epoch.Less(epoch) {
+	}
+	for _, n := range r.nodes {
+		if id := n.status.ClusterID; counts[id] > counts[r.clusterID] {
+			r.clusterID = id
+		}
+	}
+}
+
+// findCurrentStatus returns a status with the newest epoch that a node of the gateway's cluster reports.
+func (r *router) findCurrentStatus() proxy.PortStatus {
+	current := proxy.PortStatus{ClusterID: r.clusterID}
+	for _, n := range r.nodes {
+		if n.isAnswering() && n.status.ClusterID == r.clusterID && current.Epoch.Less(n.status.Epoch) {
 			current = n.status
 		}
 	}
@@ -166,10 +177,13 @@ func (r *router) logAbsences() {
 	if r.choice.node == nil {
 		return // logProblems names all nodes.
 	}
+	current := r.findCurrentStatus()
 	for _, n := range r.nodes {
-		isAway := n.sinceAnswer > slowAnswer || n.failure == portIsClosed || n.failure == hasNoStatus
+		p := n.findProblem(current)
+		isAway := n.sinceAnswer > slowAnswer+probeInterval || // By then, a silent host differs from a silent proxy.
+			p == portIsClosed || p == hasNoStatus || p == hasOtherCluster
 		if isAway && !n.isLoggedAsAway {
-			r.log.Warn("a node is unavailable", "node", n.String(), "reason", n.findProblem(n.status.Epoch))
+			r.log.Warn("a node is unavailable", "node", n.String(), "reason", p)
 		} else if !isAway && n.isLoggedAsAway {
 			r.log.Info("a node is available again", "node", n.String())
 		}
@@ -193,7 +207,7 @@ func (r *router) logChoice() {
 		return
 	}
 	reason := "it is the primary's host"
-	if p := former.findProblem(r.findCurrentStatus().Epoch); p != "" {
+	if p := former.findProblem(r.findCurrentStatus()); p != "" {
 		reason = fmt.Sprintf("%s: %s", former, p)
 	} else if !next.status.IsPrimaryHost {
 		reason = fmt.Sprintf("%s: it was full, or had no server for a moment", former)
@@ -204,9 +218,9 @@ func (r *router) logChoice() {
 // logProblems logs why no node can serve, unless the reasons are those of the last call.
 func (r *router) logProblems() {
 	var all []string
-	epoch := r.findCurrentStatus().Epoch
+	current := r.findCurrentStatus()
 	for _, n := range r.nodes {
-		all = append(all, fmt.Sprintf("%s: %s", n, n.findProblem(epoch)))
+		all = append(all, fmt.Sprintf("%s: %s", n, n.findProblem(current)))
 	}
 	if text := strings.Join(all, "; "); text != r.loggedProblems {
 		r.logged, r.loggedProblems = nil, text

@@ -119,16 +119,22 @@ func TestRouter(t *testing.T) {
 func TestHostOfAnotherClusterIsOutvoted(t *testing.T) {
 	ctx := t.Context()
 	r := newRouter(ctx, Port{}, slog.New(slog.DiscardHandler))
-	for _, status := range []proxy.PortStatus{afterFailover(lead(9)), follow(1), lead(1)} {
+	foreign := afterFailover(lead(9))
+	foreign.ClusterID = "another cluster"
+	for _, status := range []proxy.PortStatus{foreign, follow(1), lead(1)} {
 		n := newNode(ctx, "", "")
 		n.isListed = true
-		n.recordAnswer(status, "")
 		r.nodes = append(r.nodes, n)
+		r.update(ctx, func() { n.recordAnswer(status, "") })
 	}
 	primary := r.nodes[2]
 	sessions := primary.sessions.Load().ctx
-	play(ctx, r, r.nodes[0], r.nodes[1], phase{failoverGrace, answer(afterFailover(lead(9))), answer(follow(1))})
 	require.Same(t, primary, r.currentChoice().node)
+
+	// During a restart, the cluster's nodes name no primary.
+	primary.recordAnswer(proxy.PortStatus{}, "")
+	play(ctx, r, r.nodes[0], r.nodes[1], phase{failoverGrace, answer(foreign), answer(proxy.PortStatus{})})
+	require.Nil(t, r.currentChoice().node)
 	require.NoError(t, sessions.Err())
 }
 

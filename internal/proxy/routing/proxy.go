@@ -40,6 +40,7 @@ func Open(ctx context.Context, e *env.Env, pg *pgmanager.Instance, isLost func(f
 	r.site = fsm.SiteNamed(e.Config.Node.Site)
 	certificates := &certificateReader{env: e, pg: pg}
 	r.readCertificates = certificates.read
+	r.tlsVersion = pg.Host.TLSVersion
 	p, err := daemon.Open(ctx, filepath.Join(e.Config.StateDir, "proxy"), daemon.Config{
 		Listeners: r.listeners, ClusterID: e.Self.ClusterID,
 		LogLevel: e.Config.Log.Level, LogFormat: e.Config.Log.Format,

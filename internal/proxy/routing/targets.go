@@ -42,6 +42,7 @@ type targets struct {
 	withdrawal       *withdrawal
 	setRefusals      func(map[proxy.Kind]error) // gets the reason why each port cannot serve, or nil
 	readCertificates func(*fsm.State) proxy.CertificateFiles
+	tlsVersion       func() uint64 // grows when the files of readCertificates change
 	standby          config.ProxyStandby
 	self             fsm.NodeID
 	site             fsm.Site // Readers go to the standby site only from there.
@@ -75,6 +76,7 @@ func newTargets(
 	return &targets{
 		state: state, read: read, status: status, standby: standby,
 		readCertificates: func(*fsm.State) (none proxy.CertificateFiles) { return none },
+		tlsVersion:       func() uint64 { return 0 },
 		wake:             make(chan struct{}, 1), changed: make(chan struct{}), lagging: map[fsm.NodeID]bool{},
 	}
 }
@@ -136,6 +138,7 @@ func (ts *targets) catchUp(ctx context.Context) {
 func (ts *targets) run(ctx context.Context) error {
 	var certificates proxy.CertificateFiles
 	var certificatesFor *fsm.State
+	var certificatesVersion uint64
 	for {
 		st := ts.status()
 		ts.isCaughtUp = ts.isCaughtUp || st.LastContact >= 0 && st.Applied >= st.Commit
@@ -144,8 +147,10 @@ func (ts *targets) run(ctx context.Context) error {
 		if ts.isCaughtUp { // Until then, the proxy process keeps the former agent's routes.
 			lists := ts.computeTargets(s, time.Now())
 			ts.withdrawUnusable(ctx, lists)
-			if s != certificatesFor { // A stale state may be due to a hung disk, which must not block this loop.
-				certificates, certificatesFor = ts.readCertificates(s), s
+			// The files are read only after a sign of life from the disk, because a hung disk must not block this loop.
+			if version := ts.tlsVersion(); s != certificatesFor || version != certificatesVersion {
+				certificates = ts.readCertificates(s)
+				certificatesFor, certificatesVersion = s, version
 			}
 			ts.publish(daemon.Routes{
 				Incarnation: s.Cluster.Incarnation, Index: s.Index, Targets: lists, TTL: s.Cluster.Settings.TTL,

@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -105,4 +106,27 @@ func TestUndoneTakeoverClosesPorts(t *testing.T) {
 			t.Errorf("port %s has the servers %v, and the refusal %v", l.Kind, lists[l.Kind], refusals[l.Kind])
 		}
 	}
+}
+
+func TestCertificatesAreReadAgainOnAnIdleCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newCitusState()
+		status := func() consensus.Status { return consensus.Status{} }
+		ts := newTargets(func() *fsm.State { return s }, nil, status, config.ProxyStandby{Groups: "all"})
+		ts.withdrawal = &withdrawal{isLost: func(fsm.NodeID) bool { return false }}
+		ts.setRefusals = func(map[proxy.Kind]error) {}
+		var version atomic.Uint64
+		ts.tlsVersion = version.Load
+		ts.readCertificates = func(*fsm.State) proxy.CertificateFiles {
+			return proxy.CertificateFiles{CRLs: fmt.Sprint("list ", version.Load())}
+		}
+		go func() { _ = ts.run(t.Context()) }()
+		synctest.Wait()
+		version.Add(1)
+		_, changed := ts.Routes()
+		time.Sleep(2 * recheckInterval)
+		if routes, next := ts.Routes(); routes.Certificates.CRLs != "list 1" || next == changed {
+			t.Errorf("the proxy has %q, and was notified: %t", routes.Certificates.CRLs, next != changed)
+		}
+	})
 }

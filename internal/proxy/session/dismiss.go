@@ -41,8 +41,8 @@ func (s *Session) Dismiss(ctx context.Context, detail string) {
 	})
 }
 
-// endIfDismissed ends the session if it was dismissed at least the given time ago, and reports whether it did. It leaves
-// a held session to its switchover. The caller holds s.mu, and has checked that no transaction is open.
+// endIfDismissed ends the session if it was dismissed at least the given time ago, and reports whether it did. It
+// leaves a held session to its switchover. The caller holds s.mu, and has checked that no transaction is open.
 func (s *Session) endIfDismissed(grace time.Duration) bool {
 	if s.dismissal.since.IsZero() || time.Since(s.dismissal.since) < grace || s.hold != nil || s.phase != Running {
 		return false

@@ -79,7 +79,6 @@ func (k *Keeper) matchRevocationLists(
 	if err == nil {
 		return next, lists, nil
 	}
-	validationErr = fmt.Errorf("certificates.crl_file: %w; the previous files stay in use", err)
 	before := externalFiles{cas: pki.ExternalCAs(installed.CA)}
 	if c, err := pki.Describe(installed.ServerCert, clusterCAs); err == nil && c.Issuer == "" {
 		before.cert, before.key = installed.ServerCert, installed.ServerKey
@@ -89,11 +88,11 @@ func (k *Keeper) matchRevocationLists(
 		lists []byte
 	}{{next, previous}, {before, lists}, {before, previous}} {
 		if pki.CheckRevocations(c.files.cert, c.files.cas, c.lists, now) == nil {
-			return c.files, c.lists, validationErr
+			return c.files, c.lists, fmt.Errorf("certificates.crl_file: %w; the previous files stay in use", err)
 		}
 	}
-	// The installed lists are unusable too, which must not prevent the renewal of a certificate.
-	return next, previous, fmt.Errorf("%w, and this node's connections check no list", validationErr)
+	// The installed lists are unusable too. That must prevent neither a renewal nor the revocation of a client.
+	return next, lists, fmt.Errorf("certificates.crl_file: %w; this node's own connections check no list", err)
 }
 
 // acceptCertificate returns an error unless the operator's certificate may replace the installed one. If the nodes do

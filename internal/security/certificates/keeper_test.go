@@ -539,6 +539,13 @@ func TestFilesThatWouldBreakConnectionsAreRefused(t *testing.T) {
 	// Once the installed lists have expired, they refuse clients but do not stop replication.
 	require.NoError(t, b.ensure(t.Context(), time.Now().Add(2*time.Hour), false))
 	require.ErrorContains(t, b.refused, "check no list")
+	require.Empty(t, b.server.files.OutgoingCRL)
+
+	// The lack of one list then does not keep the other lists from being updated.
+	lists = issuing.signList(7)
+	require.NoError(t, os.WriteFile(own.CRLFile, lists, 0o600))
+	b.mustEnsure()
+	require.ErrorContains(t, b.refused, "check no list")
 	require.True(t, bytes.HasSuffix(b.server.files.CRL, lists))
 	require.Empty(t, b.server.files.OutgoingCRL)
 }

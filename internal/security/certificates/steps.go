@@ -11,14 +11,20 @@ import (
 
 // describeCertificates returns a report on this node's certificates. It renews them first if the request asks for that.
 func (m *Manager) describeCertificates(ctx context.Context, r InspectRequest) (Report, error) {
-	if r.Renew {
-		err := m.Keeper.Renew(ctx)
-		m.Env.Mux.Recheck() // An arbiter may have stopped trusting a CA.
-		if err != nil {
-			return Report{}, err
-		}
+	if !r.Renew {
+		return m.Keeper.Show()
 	}
-	return m.Keeper.Show()
+	before, _ := m.Keeper.Show() // The renewal may repair an unreadable certificate.
+	err := m.Keeper.Renew(ctx)
+	m.Env.Mux.Recheck() // An arbiter may have stopped trusting a CA.
+	if err != nil {
+		return Report{}, err
+	}
+	report, err := m.Keeper.Show()
+	if report.Expires.After(before.Expires) {
+		report.FormerExpiry = before.Expires
+	}
+	return report, err
 }
 
 // runRotationStep performs the requested step of a CA or password rotation on this node, and returns the state of its

@@ -9,16 +9,19 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 )
 
 // signedList is a revocation list. The newer type x509.RevocationList cannot hold version 1, which openssl writes.
-type signedList = pkix.CertificateList //nolint:staticcheck // see above
+type signedList = pkix.CertificateList
 
-// Revocations holds trusted CAs and their revocation lists. It is immutable.
+// Revocations holds trusted CAs and their revocation lists. It is safe for concurrent use.
 type Revocations struct {
 	cas   []*x509.Certificate
 	lists []*signedList
+	// listsBySigner maps a CA's public key to its lists, because checking a signature reads megabytes.
+	listsBySigner sync.Map
 }
 
 // ParseRevocations decodes CA certificates and revocation lists in PEM format.
@@ -44,13 +47,19 @@ func ParseRevocations(caPEM, listPEM []byte) (*Revocations, error) {
 	return r, nil
 }
 
-// CheckComplete returns an error unless each CA that has not expired has a current list.
+// CheckComplete returns an error unless each CA that has not expired has a list, and all lists are current. That
+// includes the lists of intermediate CAs that only other servers present.
 func (r *Revocations) CheckComplete(now time.Time) error {
 	for _, ca := range r.cas {
 		if ca.IsCA && now.Before(ca.NotAfter) {
 			if _, err := r.findLists(ca, now); err != nil {
 				return err
 			}
+		}
+	}
+	for _, list := range r.lists {
+		if err := checkUsable(list, now); err != nil {
+			return fmt.Errorf("the revocation list of the CA %q %w", list.TBSCertList.Issuer, err)
 		}
 	}
 	return nil
@@ -95,11 +104,7 @@ func (r *Revocations) findLists(ca *x509.Certificate, now time.Time) (lists []*s
 	if ca.KeyUsage != 0 && ca.KeyUsage&x509.KeyUsageCRLSign == 0 {
 		return nil, fmt.Errorf("the CA %q cannot sign revocation lists, because it lacks that key usage", ca.Subject)
 	}
-	for _, list := range r.lists {
-		if ca.CheckCRLSignature(list) == nil { //nolint:staticcheck // see signedList
-			lists = append(lists, list)
-		}
-	}
+	lists = r.listSignedBy(ca)
 	err := errors.New("is missing")
 	for _, list := range lists {
 		err = checkUsable(list, now)
@@ -110,13 +115,31 @@ func (r *Revocations) findLists(ca *x509.Certificate, now time.Time) (lists []*s
 	return lists, fmt.Errorf("the revocation list of the CA %q %w", ca.Subject, err)
 }
 
-// oidIssuingDistributionPoint identifies the only critical extension that OpenSSL accepts in a complete list.
+func (r *Revocations) listSignedBy(ca *x509.Certificate) (lists []*signedList) {
+	key := string(ca.RawSubjectPublicKeyInfo)
+	if known, isKnown := r.listsBySigner.Load(key); isKnown {
+		return known.([]*signedList)
+	}
+	for _, list := range r.lists {
+		if ca.CheckCRLSignature(list) == nil { //nolint:staticcheck // see signedList
+			lists = append(lists, list)
+		}
+	}
+	r.listsBySigner.Store(key, lists)
+	return lists
+}
+
+// oidIssuingDistributionPoint identifies the extension that limits a list to some of a CA's certificates. OpenSSL
+// refuses the other certificates, and a node cannot know which ones the other servers have.
 var oidIssuingDistributionPoint = asn1.ObjectIdentifier{2, 5, 29, 28}
 
 func checkUsable(signed *signedList, now time.Time) error {
 	list := &signed.TBSCertList
 	for _, e := range list.Extensions {
-		if e.Critical && !e.Id.Equal(oidIssuingDistributionPoint) {
+		if e.Id.Equal(oidIssuingDistributionPoint) {
+			return errors.New("is not complete, because it has an issuing distribution point")
+		}
+		if e.Critical {
 			return fmt.Errorf("has the unsupported critical extension %s", e.Id)
 		}
 	}
