@@ -237,8 +237,8 @@ func TestWaitingClientsGetThrough(t *testing.T) {
 func TestWaitLimit(t *testing.T) {
 	// The long limit leaves time for a connection attempt, even on a slow machine.
 	const limit, longLimit = 50 * time.Millisecond, 2 * time.Second
-	stopped := newBackend(t, "stopped")
-	stopped.stop()
+	stopped := newBackend(t, "stopped").target(1)
+	stopped.Addr = "127.0.0.1:1" // The kernel could give the port of a stopped backend to the proxy itself.
 	for name, tc := range map[string]struct {
 		targets []Target
 		ssl     bool
@@ -249,7 +249,7 @@ func TestWaitLimit(t *testing.T) {
 			nil, false, limit, "waited 50ms for the primary, but none is available",
 		},
 		"no server, SSL request": {nil, true, limit, "but none is available"},
-		"does not listen":        {[]Target{stopped.target(1)}, false, longLimit, "connection refused"},
+		"does not listen":        {[]Target{stopped}, false, longLimit, "connection refused"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			src := newSource()
