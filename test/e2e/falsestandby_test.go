@@ -18,7 +18,8 @@ import (
 // TestFalseSynchronousStandby lets a role with REPLICATION confirm future WAL under the name of a standby.
 func TestFalseSynchronousStandby(t *testing.T) {
 	c, nodes := startThreeNodes(t)
-	mustRun(t, nodes[0], "config", "set", "degrade_after=1h", "failover_on_unhealthy=false", "--yes")
+	mustRun(t, nodes[0], "config", "set", "degrade_after=1h", "--yes")
+	mustRun(t, nodes[0], "config", "set", "failover_on_unhealthy=false", "--yes")
 	primary := c.WaitPrimary(0)
 	primary.Exec("postgres", "CREATE ROLE cdc LOGIN REPLICATION PASSWORD 'secret'", "CREATE TABLE acknowledged (n int)")
 	standbyName := func() string {

@@ -114,7 +114,7 @@ func (l *loginLab) newRequest(method, path, body string) *http.Request {
 }
 
 func (l *loginLab) mayUseAPI(cert tls.Certificate, password, method, path string) bool {
-	r := l.newRequest(method, path, "{}")
+	r := l.newRequest(method, path, `{"postgresql": {"parameters": {"work_mem": "5MB"}}}`)
 	if password != "" {
 		r.SetBasicAuth("admin", password)
 	}

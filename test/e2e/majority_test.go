@@ -147,7 +147,8 @@ func describeFiles(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
 	for _, path := range listFiles(t, dir) {
-		if strings.HasPrefix(path, filepath.Join(dir, "pgdata")+"/") || strings.HasSuffix(path, ".lock") {
+		isAuditTrail := filepath.Base(path) == "agent.log"
+		if strings.HasPrefix(path, filepath.Join(dir, "pgdata")+"/") || strings.HasSuffix(path, ".lock") || isAuditTrail {
 			continue
 		}
 		st, err := os.Stat(path)
