@@ -11,8 +11,9 @@ const (
 	// Name is a user of the web page, and Host is the client's address. Comment is optional.
 	AuthorPage AuthorKind = "page"
 	// Name is a primary's node that is stopping, and so requests a switchover.
-	AuthorNodeStop    AuthorKind = "node_stop"
-	AuthorMatriarch   AuthorKind = "matriarch"    // A schedule or a deadline has caused the change.
+	AuthorNodeStop AuthorKind = "node_stop"
+	// A schedule, a deadline or the finding in Comment has caused the change.
+	AuthorMatriarch   AuthorKind = "matriarch"
 	AuthorHealthCheck AuthorKind = "health_check" // The primary is unhealthy.
 )
 
@@ -46,6 +47,9 @@ func (a Author) String() string {
 	case AuthorNodeStop:
 		return "the shutdown of " + a.Name
 	case AuthorMatriarch:
+		if a.Comment != "" {
+			return "matriarch (" + a.Comment + ")"
+		}
 		return "matriarch"
 	case AuthorHealthCheck:
 		return "matriarch (the primary is unhealthy)"

@@ -211,7 +211,7 @@ func isNextScheduled(s *fsm.State, g fsm.Group) bool {
 func (f GroupFacts) restartAfterFalseStandby() fsm.Operation {
 	return fsm.Operation{
 		ID: fmt.Sprintf("false-standby-%d-%s", f.Group.ID, f.Group.Epoch), Kind: fsm.Restart,
-		By: fsm.Author{Kind: fsm.AuthorHealthCheck},
+		By: fsm.Author{Kind: fsm.AuthorMatriarch, Comment: "a client has acted as a synchronous standby"},
 	}
 }
 

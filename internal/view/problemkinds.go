@@ -175,8 +175,9 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 			NextStep{"if this persists", "matriarch explain" + group.Flag()},
 		},
 		{
-			problemFalseStandby, Risk, "false-standby", "restarts the primary, and promotes no standby until then",
-			NextStep{"lock the role out", "matriarch runbook false-standby"},
+			problemFalseStandby, Risk, "false-standby",
+			"promotes no standby until the primary has restarted, and restarts it if automatic failover is on",
+			NextStep{"lock the role out, and if this persists", "matriarch restart --node " + node},
 		},
 		{
 			problemSyncOverridden, Risk, "node-does-not-stream",

@@ -1,6 +1,9 @@
 package rest
 
 import (
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
 	"log/slog"
 	"net/http/httptest"
 	"strings"
@@ -47,4 +50,28 @@ func TestAuditTrailNamesChanges(t *testing.T) {
 		require.Regexp(t, `user="http admin" .* action="PATCH /config" detail="`+change+`" result=ok`, log.String())
 	}
 	require.NotContains(t, log.String(), "s3cr3t")
+}
+
+func TestAuditTrailNamesReadersAndRevokedCertificates(t *testing.T) {
+	var log strings.Builder
+	checkChain := func(chain []*x509.Certificate) error {
+		if chain[0].Subject.CommonName == "bob" {
+			return errors.New("revoked")
+		}
+		return nil
+	}
+	s := New(Config{
+		Source: &fakeNode{st: viewtest.Status(viewtest.Coord1)},
+		Access: Access{Names: testHostNames, Credentials: testCredentials, CheckChain: checkChain},
+		Log:    slog.New(slog.NewTextHandler(&log, nil)),
+	})
+	for _, name := range []string{"alice", "bob", "alice", "bob"} {
+		r := httptest.NewRequestWithContext(t.Context(), "GET", "https://x/config", nil)
+		r.Header.Set("Authorization", basicAdmin)
+		r.TLS.VerifiedChains = [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: name}}}}
+		s.Handler().ServeHTTP(httptest.NewRecorder(), r)
+	}
+	require.Regexp(t, `^.*user="http alice" .* action="GET /config" detail="" result=ok
+.*user="http bob" .* action=http_login detail=revoked result=denied
+$`, log.String())
 }

@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -17,7 +18,7 @@ func (s *Server) Mount(page http.Handler) {
 }
 
 // CheckClientCertificate returns an error if the port requires a client certificate in addition to a credential, and
-// the request has no valid one.
+// the request has no valid one. A refused certificate, such as a revoked one, is added to the audit trail.
 func (s *Server) CheckClientCertificate(r *http.Request) error {
 	switch {
 	case s.cfg.Access.CheckChain == nil:
@@ -25,7 +26,24 @@ func (s *Server) CheckClientCertificate(r *http.Request) error {
 	case r.TLS == nil || len(r.TLS.VerifiedChains) == 0:
 		return errors.New("the client presented none")
 	}
-	return s.cfg.Access.CheckChain(r.TLS.VerifiedChains[0])
+	chain := r.TLS.VerifiedChains[0]
+	err := s.cfg.Access.CheckChain(chain)
+	if err != nil {
+		entry := audit.Entry{
+			User: "http " + chain[0].Subject.CommonName, Address: r.RemoteAddr, Action: "http_login", Detail: err.Error(),
+		}
+		entry.LogDenial(s.cfg.Log, &s.denials)
+	}
+	return err
+}
+
+// describeRequest returns the audit trail's entry for an authenticated request.
+func (s *Server) describeRequest(r *http.Request) audit.Entry {
+	name, hasCertificate := s.ClientCertificateName(r)
+	if !hasCertificate {
+		name, _, _ = r.BasicAuth()
+	}
+	return audit.Entry{User: "http " + cmp.Or(name, "token"), Address: r.RemoteAddr, Action: r.Pattern}
 }
 
 // ClientCertificateName returns the common name in a request's TLS client certificate. It reports false if the request

@@ -46,7 +46,7 @@ type Server struct {
 
 	requests, failedLogins *rateLimiter
 	renders                limit.Semaphores
-	denials                limit.LogRate
+	denials, reads         limit.LogRate
 }
 
 // New returns a server that does not accept connections until Serve is called.
@@ -159,8 +159,15 @@ func (s *Server) serveCheck(check healthCheck) http.HandlerFunc {
 func (s *Server) serveResource(v resource) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		whole := v.public == nil || r.Header.Get("Authorization") != "" || !s.mayReadPublicFields(r)
-		if whole && !s.authenticate(w, r) {
-			return
+		if whole {
+			if !s.authenticate(w, r) {
+				return
+			}
+			entry := s.describeRequest(r)
+			entry.Action = r.Method + " " + r.Pattern
+			if s.reads.Allow(entry.User + " " + clientAddr(r).String() + " " + entry.Action) {
+				entry.Log(s.cfg.Log, true)
+			}
 		}
 		st := s.cfg.Source.Status(r.Context())
 		if v.needsState && (st.State == nil || st.State.Cluster.ID == "") { // The node has just started.

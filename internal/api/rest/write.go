@@ -98,16 +98,11 @@ func (s *Server) admitWrite(w http.ResponseWriter, r *http.Request) bool {
 // client disconnects.
 func (s *Server) guardWrite(do writeHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		entry := audit.Entry{Address: r.RemoteAddr, Action: r.Pattern}
 		if !s.admitWrite(w, r) {
-			entry.LogDenial(s.cfg.Log, &s.denials)
+			audit.Entry{Address: r.RemoteAddr, Action: r.Pattern}.LogDenial(s.cfg.Log, &s.denials)
 			return
 		}
-		name, hasCertificate := s.ClientCertificateName(r)
-		if !hasCertificate {
-			name, _, _ = r.BasicAuth()
-		}
-		entry.User = "http " + cmp.Or(name, "token")
+		entry := s.describeRequest(r)
 		var a answer
 		body, err := io.ReadAll(r.Body)
 		if ops.IsError[*http.MaxBytesError](err) {
