@@ -634,7 +634,7 @@ groups:
           summary: "A client has acted as a synchronous standby in {{ $labels.scope }}
             {{- if gt $labels.group `0` }} (group {{ $labels.group }}){{ end }}"
           description: "Until the primary restarts, commits may wait for no standby, and no failover is possible."
-          next: "lock the role out: matriarch runbook false-standby"
+          next: "lock the role out, and if this persists: matriarch restart --node {{ $labels.member }}"
           runbook: matriarch runbook false-standby
           page: *group_page
       - alert: MatriarchSyncOverridden

@@ -312,7 +312,7 @@ tests:
             exp_annotations:
               summary: "A client has acted as a synchronous standby in c (group 1)"
               description: "Until the primary restarts, commits may wait for no standby, and no failover is possible."
-              next: "lock the role out: matriarch runbook false-standby"
+              next: "lock the role out, and if this persists: matriarch restart --node n1"
               runbook: matriarch runbook false-standby
               page: http://b:8008/ui/group/1
       - { eval_time: 12m, alertname: MatriarchFalseStandby, exp_alerts: [] }
