@@ -116,6 +116,17 @@ func (f Facts) rejoinWithoutLogin() (a Action, how fsm.Reason) {
 	return nil, fsm.ReasonOtherHistory.With()
 }
 
+// cloneUnknownData replaces a data directory that has no lineage and refuses the agent's logins, such as one that a
+// host had before it joined. Its timeline may share only its number with one of the primary's.
+func (f Facts) cloneUnknownData() (Action, fsm.Reason) {
+	if !f.CanClone {
+		return nil, becausef("this node needs a clone; waiting for primary %s to accept connections", f.holderName())
+	}
+	from := f.cloneSource()
+	why := fsm.Quote("Matriarch has no record of this node's data, and cannot log in to check it")
+	return Clone{from, f.Epoch}, fsm.ReasonCloning.With(why, f.State.Name(from))
+}
+
 // canFollowWhileStarting reports whether this former primary can be configured to follow the new primary while it is
 // still starting. That is so if it shut down cleanly and the new primary has its shutdown checkpoint, because its WAL
 // then cannot have diverged.

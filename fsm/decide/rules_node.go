@@ -337,6 +337,9 @@ var startingRules = []NodeRule{
 		Why:  "the primary's WAL contains the repaired roles; a node that may have diverged gets them by a rewind",
 		When: func(f Facts) bool { return f.PG.RefusesLogins && f.CanFollow },
 		Then: func(f Facts) (Action, fsm.Reason) {
+			if len(f.Local.Lineage) == 0 {
+				return f.cloneUnknownData()
+			}
 			a, how := f.rejoinWithoutLogin()
 			return a, becausef("PostgreSQL rejects Matriarch's logins (%s), but the roles are intact on the primary: "+
 				"%s %s", f.PG.UnreachableReason, how, f.holderName())

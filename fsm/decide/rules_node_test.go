@@ -610,6 +610,17 @@ var nodeExamples = []nodeExample{
 		Rewind{"a", ep(1), 100},
 	},
 	{
+		"locked out, with data from before the join",
+		"R151", standby(detached, lockedOut, func(v *View) { v.Local.Lineage = nil }),
+		Clone{"a", ep(1)},
+	},
+	{
+		"locked out, with data from before the join, and the primary is not open",
+		"R151", standby(detached, lockedOut, func(v *View) { v.Local.Lineage = nil },
+			group(func(g *fsm.Group) { g.Sync.Confirmed = fsm.Epoch{} })),
+		nil,
+	},
+	{
 		"locked out, of another history",
 		"R151",
 		standby(detached, lockedOut, group(firstTimelineBy("b")),
