@@ -35,13 +35,23 @@ type RestorePlan struct {
 // PlanRestore checks the caller's permission, and chooses the backup and the node for each group.
 func PlanRestore(ctx context.Context, r *ops.Runner, st view.Status, o RestoreOptions) (*RestorePlan, error) {
 	begin := fsm.RestoreBegin{ID: uuid.NewString(), By: r.By, All: o.All, Group: o.Group, Name: o.Point, To: o.Time}
+	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
+		return nil, err
+	}
+	if name := findLostPrimary(st, o); name != "" {
+		r.Notifyf("primary %s is down: waiting until its lease has ended", name)
+		err := r.WatchCluster(ctx, func(now view.Status) (bool, error) {
+			st = now
+			return findLostPrimary(st, o) == "", nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
 	for _, m := range view.NewCluster(st).Members {
 		if m.Silent {
 			begin.Silent = append(begin.Silent, m.ID)
 		}
-	}
-	if err := admin.CheckMaySubmit(ctx, r.Client, begin); err != nil {
-		return nil, err
 	}
 	now := r.Now()
 	parts, res := st.State.PlanRestore(begin, now)
@@ -49,6 +59,21 @@ func PlanRestore(ctx context.Context, r *ops.Runner, st view.Status, o RestoreOp
 		return &RestorePlan{parts, r, begin}, nil
 	}
 	return nil, ops.JoinRefusals(st.State.RestoreRefusals(begin, now))
+}
+
+// findLostPrimary returns the name of a primary that is down but whose lease has yet to expire, or "". A restore that
+// began now would rely on that primary to archive its WAL and to build the copy.
+func findLostPrimary(st view.Status, o RestoreOptions) string {
+	for id, g := range st.State.Groups {
+		n, isOpen := st.State.Primary(id)
+		_, isSilent := st.Silence(n.ID)
+		mayRun := n.Report.Role == fsm.RolePrimary || n.Report.State == fsm.StateUnknown
+		canExpire := st.Raft.Leads && g.Maintenance == nil
+		if (o.All || id == o.Group) && isOpen && canExpire && (isSilent || !mayRun) {
+			return n.Name
+		}
+	}
+	return ""
 }
 
 // Run begins the restore, and waits until all restored groups accept writes again. It returns the restore as it was

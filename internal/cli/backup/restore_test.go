@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/util/progress"
+	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -74,6 +75,21 @@ func TestRestoreContinuesAfterInterrupt(t *testing.T) {
 	require.Equal(t, 1, got.Code, got)
 	require.Contains(t, got.Err, "the restore continues in the background")
 	require.Contains(t, got.Err, "--abort")
+}
+
+// TestRestoreWaitsForLeaseOfLostPrimary covers a primary whose host has come back without data.
+func TestRestoreWaitsForLeaseOfLostPrimary(t *testing.T) {
+	f := newRestorableFake()
+	f.EditNode(viewtest.Work2, func(n *fsm.Node) { n.Report = fsm.Report{State: fsm.StateStopped} })
+	f.OnCluster = func(call int) view.Status {
+		if call > 1 {
+			f.EditGroup(1, func(g *fsm.Group) { g.Lease = fsm.Lease{} })
+		}
+		return f.Leader
+	}
+	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--dry-run")
+	require.Contains(t, got.Err, "primary work1-2 is down: waiting until its lease has ended")
+	require.False(t, f.Leader.State.Groups[1].HasHolder())
 }
 
 func TestRestoreShowsProgress(t *testing.T) {
