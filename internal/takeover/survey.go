@@ -88,6 +88,8 @@ type Server struct {
 	Slots       []string `json:"slots"`
 	FreeSlots   int      `json:"free_slots"`
 	FreeSenders int      `json:"free_senders"`
+	// FailoverSlots names the slots that have the flag failover, and that PostgreSQL therefore copies to the standbys.
+	FailoverSlots []string `json:"failover_slots,omitempty"`
 	// UsesStateDir means that Matriarch started the server, which therefore reads files in the state directory.
 	UsesStateDir bool `json:"uses_state_dir"`
 }
@@ -103,6 +105,7 @@ const serverSQL = `SELECT json_build_object(
 	'sync_names', current_setting('synchronous_standby_names'),
 	'senders', (SELECT json_agg(application_name) FROM pg_stat_replication WHERE state = 'streaming'),
 	'slots', (SELECT json_agg(slot_name) FROM pg_replication_slots WHERE NOT temporary),
+	'failover_slots', (SELECT json_agg(slot_name) FROM pg_replication_slots s WHERE to_jsonb(s) -> 'failover' = 'true'),
 	'free_slots', current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
 	'free_senders', current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
 	'uses_state_dir', current_setting('hba_file') = %s)

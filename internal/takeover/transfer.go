@@ -190,6 +190,11 @@ func (t *transfer) addSettings(s *fsm.State, g fsm.Group) {
 	}
 }
 
+// usesSlots reports whether a Patroni with this dynamic configuration manages any slots.
+func usesSlots(dynamic patroni.Config) bool {
+	return dynamic["postgresql.use_slots"] == "" || dynamic.IsTrue("postgresql.use_slots")
+}
+
 // addSlots transfers the permanent slots that operators have added or dropped. Patroni drops a slot that it does not
 // know.
 func (t *transfer) addSlots(before, now []fsm.Slot) {
@@ -207,6 +212,9 @@ func (t *transfer) addSlots(before, now []fsm.Slot) {
 			return s.Name == slot.Name && s.Database == slot.Database && s.Plugin == slot.Plugin
 		}) {
 			t.patch.Set(keys, "slots", slot.Name)
+			if !usesSlots(t.dynamic) {
+				t.lost = append(t.lost, "slot "+slot.Name+" until you turn on its postgresql.use_slots")
+			}
 		}
 	}
 }

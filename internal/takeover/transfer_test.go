@@ -97,6 +97,11 @@ func TestTransferToPatroni(t *testing.T) {
 			add:     setSettings(fsm.Group{Mode: fsm.Quorum}, "0/mode"),
 			patch:   `{"synchronous_mode":"quorum"}`,
 		},
+		"a slot for a Patroni that uses none": {
+			dynamic: patroni.Config{"postgresql.use_slots": "false"},
+			add:     func(t *transfer) { t.addSlots(nil, []fsm.Slot{{Name: "s", Type: fsm.Physical}}) },
+			patch:   `{"slots":{"s":{"type":"physical"}}}`, lost: "slot s until you turn on its postgresql.use_slots",
+		},
 		"slots": {
 			add: func(t *transfer) {
 				t.addSlots([]fsm.Slot{{Name: "kept"}, {Name: "gone"}, {Name: "forgotten"}}, []fsm.Slot{

@@ -183,12 +183,11 @@ func (r stepRunner) buildSlotAndPinSQL() string {
 	}
 	var sql strings.Builder
 	var patroniNames, matriarchNames []string
-	usesSlots := r.host.Dynamic["postgresql.use_slots"] == "" || r.host.Dynamic.IsTrue("postgresql.use_slots")
 	for _, n := range r.state.Members(r.env.Group()) {
 		if n.ID == r.env.Self.NodeID || r.members[n.ID] == "" {
 			continue
 		}
-		if usesSlots {
+		if usesSlots(r.host.Dynamic) {
 			fmt.Fprintf(&sql, "SELECT pg_create_physical_replication_slot(%s, true) WHERE NOT EXISTS (SELECT FROM "+
 				"pg_replication_slots WHERE slot_name = %[1]s);\n",
 				pgformat.QuoteLiteral(patroni.SlotName(r.members[n.ID])))

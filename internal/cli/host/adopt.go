@@ -287,8 +287,9 @@ func describeSlots(cfg config.Config, slots []fsm.Slot) (notes []string) {
 		if cfg.Node.Group != 0 {
 			args += " --group " + strconv.Itoa(cfg.Node.Group)
 		}
-		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover: once the node runs, "+
-			"keep it with 'matriarch slots add %s', or remove it with 'matriarch slots drop %[2]s'", slot.Name, args))
+		notes = append(notes, fmt.Sprintf("replication slot %s would not survive a switchover, unless it has the flag "+
+			"failover: once the node runs, keep it with 'matriarch slots add %s', or remove it with 'matriarch slots "+
+			"drop %[2]s'", slot.Name, args))
 	}
 	return notes
 }

@@ -138,14 +138,15 @@ func checkVoters(st view.Status) error {
 		voters)
 }
 
-// warnOfUnknownSlots names the slots that are neither permanent nor a member's. Such a slot may be the only trace of a
-// member that is down.
+// warnOfUnknownSlots names the slots that are not permanent, not copied by PostgreSQL, and not a member's. Such a slot
+// may be the only trace of a member that is down.
 func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
 	for _, g := range plan.Groups {
 		primary := p.hosts.Find(g.Primary.Node)
 		for _, name := range primary.Server.Slots {
 			isPermanent := slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name })
-			if !isPermanent && !p.hosts.HasMemberWithSlot(name) {
+			isCopied := slices.Contains(primary.Server.FailoverSlots, name)
+			if !isPermanent && !isCopied && !p.hosts.HasMemberWithSlot(name) {
 				p.Notifyf("Warning: slot %s on %s will not survive a switchover. If it belongs to a member that is "+
 					"down, start and prepare that member first.", name, primary.Node.Name)
 			}

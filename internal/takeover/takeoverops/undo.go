@@ -68,6 +68,7 @@ func (p *procedure) beginUndo(ctx context.Context) error {
 		return err
 	}
 	p.warnOfLostChanges()
+	p.warnOfUnmanagedSlots()
 	err = p.Confirmf("Patroni will manage cluster %s, and Matriarch will no longer do so. No server restarts.%s",
 		p.state.Cluster.Takeover.Scope, successors)
 	if err != nil || p.stage() == fsm.TakeoverUndoing {
@@ -187,13 +188,6 @@ func (p *procedure) warnOfLostChanges() {
 		p.Notifyf("Warning: Patroni does not get your change of %s (on %s).", change,
 			strings.Join(hostsOf[change], ", "))
 	}
-	for _, id := range p.state.GroupIDs() {
-		for _, slot := range p.state.Groups[id].OtherSlots {
-			p.Notify(fmt.Sprintf("Warning: Patroni may drop logical slot %s%s, unless its ignore_slots matches it. "+
-				"To keep the slot, first run 'matriarch slots add %s%s'.", slot.Name, p.state.Label(id).Of(), slot.Name,
-				p.state.Label(id).Flag()))
-		}
-	}
 	if slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool { return len(n.Proxy.Sources) > 0 }) {
 		p.Notifyf("Warning: Matriarch's proxy cannot follow Patroni, so it ends its sessions and refuses new ones. " +
 			"First send its clients to your load balancer, or to the servers.")
@@ -204,6 +198,29 @@ func (p *procedure) warnOfLostChanges() {
 	if databases := p.state.Cluster.Settings.Databases; p.state.Cluster.Settings.Citus && len(databases) > 1 {
 		p.Notifyf("Warning: after a change of primary, Patroni updates pg_dist_node only in its citus.database, but "+
 			"these databases have Citus: %s.", strings.Join(databases, ", "))
+	}
+}
+
+// dropFormerSlotsSQL drops the failover slots that a standby has kept from its time as primary. PostgreSQL can
+// then copy the new primary's slots of the same names. The statement does nothing on a primary.
+const dropFormerSlotsSQL = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots " +
+	"WHERE failover AND NOT synced AND pg_is_in_recovery();"
+
+// warnOfUnmanagedSlots names the slots that Patroni will not look after, and says what the operator must do instead.
+func (p *procedure) warnOfUnmanagedSlots() {
+	for _, id := range p.state.GroupIDs() {
+		g, label := p.state.Groups[id], p.state.Label(id)
+		for _, slot := range g.OtherSlots {
+			p.Notifyf("Warning: Patroni may drop logical slot %s%s, unless its ignore_slots matches it. To keep the "+
+				"slot, first run 'matriarch slots add %s%s'.", slot.Name, label.Of(), slot.Name, label.Flag())
+		}
+		for _, slot := range g.ListSlots() {
+			if slot.Failover {
+				p.Notifyf("Warning: Patroni does not manage slot %s%s, which has the flag failover. After each "+
+					"change of primary, the slot retains WAL on the former primary until you run this there: %s",
+					slot.Name, label.Of(), dropFormerSlotsSQL)
+			}
+		}
 	}
 }
 
