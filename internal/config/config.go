@@ -115,6 +115,17 @@ type Certificates struct {
 	CRLFile  string        `yaml:"crl_file,omitempty"`
 }
 
+// ListCredentialFiles returns the paths of the operator's certificates, keys and secrets, by their keys in the
+// configuration file. The path of a key that is not set is empty.
+func (c Config) ListCredentialFiles() map[string]string {
+	return map[string]string{
+		"certificates.cert_file": c.Certificates.CertFile, "certificates.key_file": c.Certificates.KeyFile,
+		"certificates.ca_file": c.Certificates.CAFile, "certificates.crl_file": c.Certificates.CRLFile,
+		"api.cert_file": c.API.CertFile, "api.key_file": c.API.KeyFile, "api.client_ca_file": c.API.ClientCAFile,
+		"api.token_file": c.API.TokenFile, "api.password_file": c.API.PasswordFile,
+	}
+}
+
 // Citus says whether the cluster uses the Citus extension.
 type Citus struct {
 	Enabled bool `yaml:"enabled"`

@@ -75,6 +75,7 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 	res.DeletesOld = layout.DeletesOld
 	// A missing package comes first, because it causes other objections.
 	installation := j.Converter.CheckInstallation(ctx, req.To, req.Libraries)
+	j.Converter.WarnOfNodeFiles(&installation, j.Env.Config.ListCredentialFiles())
 	res.Objections = append(installation.Objections, res.Objections...)
 	res.Warnings = append(installation.Warnings, res.Warnings...)
 	return res, nil

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
@@ -138,6 +139,7 @@ func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Find
 	f.LogicalSlots = list(host.MaintenanceDB, logicalSlotsSQL)
 	libraries := list(host.MaintenanceDB, pluginsSQL)
 	f.Object(c.FindObstacles(ctx, o)...)
+	f.Object(c.checkRoomForWAL(ctx, &f))
 	var facts schemaFacts
 	for _, database := range list(host.MaintenanceDB, databasesSQL) {
 		libraries = append(libraries, list(database, librariesSQL)...)
@@ -156,6 +158,30 @@ func (c *Converter) CheckData(ctx context.Context, o fsm.UpgradeOptions) (f Find
 		}
 	}
 	return f
+}
+
+// checkRoomForWAL adds a warning if the primary's WAL may fill its disk. The upgraded server begins a new pg_wal, and
+// the old one stays in the old data directory.
+func (c *Converter) checkRoomForWAL(ctx context.Context, f *Findings) error {
+	var need, free int64
+	err := c.Sessions.WithConn(ctx, "read the limits of the WAL", func(conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, `SELECT pg_size_bytes(current_setting('max_wal_size')) +
+			pg_size_bytes(current_setting('wal_keep_size'))`).Scan(&need)
+	})
+	if err != nil {
+		return err
+	}
+	dir := c.Host.DataPath(host.WALDirName)
+	err = c.Host.Account.Do(func() (err error) {
+		free, err = datadir.FreeBytes(dir)
+		return err
+	})
+	if err == nil && free < need {
+		f.warnf("the disk of %s may fill while the standbys are cloned: %d MB are free, but the new WAL can reach "+
+			"%d MB (max_wal_size plus wal_keep_size), and the old WAL stays; free some space, or lower these "+
+			"parameters", dir, free>>20, need>>20)
+	}
+	return err
 }
 
 // runClient runs a client program of the installation tools against the running server. The program logs in as

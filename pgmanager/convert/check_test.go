@@ -3,10 +3,13 @@ package convert
 import (
 	"os"
 	"regexp"
+	"slices"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/pgtest"
 )
@@ -67,4 +70,22 @@ func TestSchemaIsDumpedByTheNewVersion(t *testing.T) {
 		t.Errorf("got %v and:\n%s", err, dump)
 	}
 	pgtest.Contains(t, c.dumpSchema(p.Ctx(), &workspace{old: p.Host, next: outdated.Host}, nil), "is unsafe")
+}
+
+func TestWarnsOfTooLittleRoomForWAL(t *testing.T) {
+	p := pgtest.Primary(t)
+	c := &Converter{Host: p.Host, Sessions: p.Sessions}
+	for size, want := range map[string]int{"0": 0, "1000TB": 1} {
+		p.SQL("ALTER SYSTEM SET max_wal_size = '32MB'")
+		p.SQL("ALTER SYSTEM SET wal_keep_size = '" + size + "'")
+		p.SQL("SELECT pg_reload_conf()")
+		p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) {
+			values, err := c.query(p.Ctx(), "postgres",
+				"SELECT current_setting('max_wal_size') || current_setting('wal_keep_size')")
+			return slices.Contains(values, "32MB"+size), err
+		}))
+		var f Findings
+		require.NoError(t, c.checkRoomForWAL(p.Ctx(), &f))
+		require.Len(t, f.Warnings, want, size)
+	}
 }

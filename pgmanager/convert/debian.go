@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -27,10 +28,12 @@ const (
 	unregisteredSuffix = ".unregistered" // is appended to the name of Debian's postgresql.conf
 )
 
+func findDebianRoot() string { return cmp.Or(os.Getenv("PG_CLUSTER_CONF_ROOT"), "/etc/postgresql") }
+
 // findRegistrations returns the files through which Debian's tools would delete this server's data or configuration.
 // It ignores the clusters of the given version and later ones.
 func (c *Converter) findRegistrations(major int) (files []string, err error) {
-	root := cmp.Or(os.Getenv("PG_CLUSTER_CONF_ROOT"), "/etc/postgresql")
+	root := findDebianRoot()
 	p, err := c.Data.Locate()
 	if err != nil {
 		return nil, err
@@ -105,6 +108,18 @@ func (c *Converter) checkLocation(f *Findings) {
 	}
 	if regexp.MustCompile(fmt.Sprintf(`\D%d(\D|$)`, old)).MatchString(p.Path) {
 		f.warnf("the upgraded data stays in %s: never delete that directory, although it names the old version", p.Path)
+	}
+}
+
+// WarnOfNodeFiles adds a warning for each file that is in Debian's configuration directory of the running version,
+// which operators delete after an upgrade. The argument maps keys of the node's configuration to their paths.
+func (c *Converter) WarnOfNodeFiles(f *Findings, files map[string]string) {
+	dir := filepath.Join(findDebianRoot(), strconv.Itoa(c.Host.Tools().Version.Major()))
+	for _, key := range slices.Sorted(maps.Keys(files)) {
+		if path := files[key]; strings.HasPrefix(path, dir+"/") || path != "" && c.contains(dir, path) {
+			f.warnf("%s is %s: before you delete %s, copy that file elsewhere, change the key in the node's "+
+				"configuration file, and run 'matriarch reload'", key, path, dir)
+		}
 	}
 }
 

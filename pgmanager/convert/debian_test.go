@@ -1,14 +1,26 @@
 package convert
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/test/harness/pgtest"
 )
+
+func TestWarnOfNodeFiles(t *testing.T) {
+	c := &Converter{Host: pgtest.NewNode(t).Host}
+	dir := fmt.Sprint(findDebianRoot(), "/", c.Host.Tools().Version.Major())
+	var f Findings
+	c.WarnOfNodeFiles(&f, map[string]string{"old": dir + "/main/a.crt", "other": dir + "0/main/a.crt", "unset": ""})
+	require.Len(t, f.Warnings, 1)
+	require.Contains(t, f.Warnings[0], "old is "+dir+"/main/a.crt")
+}
 
 // TestUnregister runs Debian's pg_dropcluster beside a running server.
 func TestUnregister(t *testing.T) {
