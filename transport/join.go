@@ -185,12 +185,12 @@ func NewJoinServer(log *slog.Logger, admitNode func(context.Context, JoinRequest
 }
 
 // logAdmission adds a join or a login to the audit trail. The line of a refused client has nothing that the client has
-// sent. A redirection to the Raft leader is not logged.
+// sent. A request that the client will repeat, at the Raft leader or later, is not logged.
 func (s *JoinServer) logAdmission(e audit.Entry, tokenID string, err error) {
 	if err == nil {
 		e.Detail = "token " + tokenID
 		e.Log(s.log, true)
-	} else if wireError(err).Code != CodeNotLeader {
+	} else if code := wireError(err).Code; code != CodeNotLeader && code != CodeNoPrimary {
 		e.User = ""
 		e.LogDenial(s.log, &s.denials)
 	}
@@ -252,7 +252,7 @@ func (e unsentError) Unwrap() error { return e.error }
 func ProvesNodeNotAdded(err error) bool {
 	_, isUnsent := errors.AsType[unsentError](err)
 	e, isAnswer := errors.AsType[*Error](err)
-	return isUnsent || isAnswer && e.Code == CodeRefused
+	return isUnsent || isAnswer && (e.Code == CodeRefused || e.Code == CodeNoPrimary)
 }
 
 // HandleJoinChecks registers the handler for a host that asks whether its join would be refused. The handler must check

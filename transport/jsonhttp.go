@@ -20,6 +20,7 @@ const (
 	CodeBadRequest = "bad_request"
 	CodeNotFound   = "not_found"
 	CodeNotLeader  = "not_leader"
+	CodeNoPrimary  = "no_primary" // a join was refused because it needs a primary, and may be repeated
 	CodeTimeout    = "timeout"
 	CodeTooLarge   = "too_large"
 	CodeRefused    = "refused"

@@ -8,8 +8,10 @@ import (
 	"maps"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"time"
 
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -69,10 +71,38 @@ func (ad *Adopter) checkNotPrimary(ctx context.Context, server pgformat.Conninfo
 	return nil
 }
 
+// replaySQL returns whether a standby's replay has ended, and its position. Replay never reaches the end of an
+// incomplete last record, and waiting does not help if it is delayed or paused.
+const replaySQL = `SELECT concat(pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn() OR EXISTS (
+	SELECT FROM pg_stat_activity WHERE backend_type = 'startup'
+	AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryApplyDelay', 'RecoveryPause')),
+	' ', pg_last_wal_replay_lsn());
+`
+
+// awaitReplay waits until a standby has replayed the WAL that it has received, or its replay stands still.
+func (ad *Adopter) awaitReplay(ctx context.Context, a Adoption) error {
+	var replayed atomic.Value // The value is an LSN as text.
+	err := poll.WhileAdvancing(ctx, catchUpTimeout, replayed.Load, func(ctx context.Context) error {
+		return poll.Until(ctx, poll.Interval, func() (bool, error) {
+			row, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"), replaySQL)
+			hasEnded, lsn, _ := strings.Cut(row, " ")
+			replayed.Store(lsn)
+			return hasEnded == "t", err
+		})
+	})
+	if _, isStalled := errors.AsType[*poll.StalledError](err); isStalled {
+		return nil
+	}
+	return err
+}
+
 // FindShutdown returns the time of the shutdown checkpoint with which a standby's WAL ends. The time is zero if the WAL
-// ends otherwise, or has not been replayed. The standby may then lack commits of its source.
+// ends otherwise, or is not being replayed. The standby may then lack commits of its source.
 func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, err error) {
 	defer errutil.WrapResult(&err, "could not find the standby's last checkpoint")
+	if err := ad.awaitReplay(ctx, a); err != nil { // A shutdown waits only until the standbys have flushed its WAL.
+		return at, err
+	}
 	// The restartpoint stores the last replayed checkpoint in pg_control.
 	text, err := ad.Psql(ctx, a, ad.Host.SessionSettings("psql"),
 		"CHECKPOINT;\nSELECT to_json(checkpoint_time) FROM pg_control_checkpoint();\n")

@@ -183,5 +183,6 @@ func (c Config) PrimaryConninfo(u Upstream) string {
 	if u.Database != "" {
 		ci["dbname"] = u.Database
 	}
-	return ci.String()
+	// An adopted server may have PGPASSWORD in its environment, which libpq would prefer to the password file.
+	return ci.String() + " password=''"
 }

@@ -31,6 +31,7 @@ type legacy struct {
 	tools host.Tools
 	sock  string
 	cmd   *exec.Cmd
+	env   []string // added to the server's environment
 }
 
 const shopPassword = "shop's own"
@@ -126,7 +127,7 @@ func (l *legacy) startServer() {
 	cmd := exec.Command(l.tools.Path("postgres"), "-D", l.DataDir())
 	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.SysProcAttr = log, log, "/", cluster.AsPostgres(l.t)
 	// The connections of Citus look for a certificate in the home directory, so it must be accessible.
-	cmd.Env = append(os.Environ(), "HOME="+l.Dir)
+	cmd.Env = append(append(os.Environ(), "HOME="+l.Dir), l.env...)
 	l.must(cmd.Start())
 	l.cmd = cmd
 	for deadline := time.Now().Add(30 * time.Second); ; <-time.After(20 * time.Millisecond) {

@@ -2,11 +2,15 @@ package e2e
 
 import (
 	"fmt"
+	"net"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/jackc/pgx/v5"
 
 	"matriarch/test/harness/cluster"
 	"matriarch/test/harness/full"
@@ -143,6 +147,14 @@ func TestJoinRefusesDivergedStandby(t *testing.T) {
 	if len(c.State().Nodes) != 1 {
 		t.Error("the refused standby is a member")
 	}
+
+	t.Log("a plain join clones the primary, as the refusal has promised")
+	diverged.stopServer(syscall.SIGINT)
+	if r := diverged.JoinOnly(c.Token, primary.Peer()); r.Code != 0 {
+		t.Fatalf("join: %+v", r)
+	}
+	diverged.Start()
+	waitQueryResult(c, diverged.Node, "shop", "SELECT max(n) FROM orders", len(primary.Name))
 }
 
 // TestPromoteRefusesIncompleteStandby tries each state of a source in which its standby may lack commits.
@@ -196,7 +208,41 @@ func TestPromoteRefusesIncompleteStandby(t *testing.T) {
 	waitQueryResult(c, c.WaitPrimary(0), "shop", "SELECT count(*) FROM orders", 2)
 }
 
-// TestMoveToNewHosts moves a source with an archive and a tablespace to two standbys, and fails over.
+// TestPromoteWaitsForReplay lets a reader hold up the replay of the source's shutdown, until PostgreSQL ends its
+// session.
+func TestPromoteWaitsForReplay(t *testing.T) {
+	full.Only(t)
+	t.Parallel()
+	c := cluster.New(t)
+	source := newSource(t, c, "max_standby_streaming_delay = 10s")
+	l := source.addStandby(c, "n1")
+	source.awaitStandbys(c, l)
+	reader, err := pgx.Connect(t.Context(), "postgres://"+url.UserPassword("shop", shopPassword).String()+"@"+l.PG())
+	l.must(err)
+	defer reader.Close(t.Context())
+	_, err = reader.Exec(t.Context(), "BEGIN; TABLE orders")
+	l.must(err)
+	source.psql("shop", "TRUNCATE orders")
+	source.stopServer(syscall.SIGINT)
+	if r := l.BootstrapOnly("--adopt", "--promote", "--dry-run"); r.Code != 0 {
+		t.Errorf("the dry run: %+v", r)
+	}
+}
+
+// awaitPeerPort waits until a started node listens, as 'systemctl start' does. Its server is not open yet.
+func (l *legacy) awaitPeerPort(c *cluster.Cluster) {
+	l.t.Helper()
+	c.Eventually(l.Name+" listens", func() error {
+		conn, err := new(net.Dialer).DialContext(l.t.Context(), "tcp", l.Peer())
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
+}
+
+// TestMoveToNewHosts moves a source with an archive and a tablespace to two standbys, and fails over. Like a script, it
+// joins the second host at once. That host's server has inherited the password of the source.
 func TestMoveToNewHosts(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
@@ -207,6 +253,9 @@ func TestMoveToNewHosts(t *testing.T) {
 	source.psql("shop", "CREATE TABLESPACE fast LOCATION '"+space("old")+"'", "ALTER TABLE orders SET TABLESPACE fast")
 	first := source.addStandby(c, "n1", "-T", space("old")+"="+space("n1"))
 	second := source.addStandby(c, "n2", "-T", space("old")+"="+space("n2"))
+	second.stopServer(syscall.SIGINT)
+	second.env = []string{"PGPASSWORD=of the source"}
+	second.startServer()
 	client := startShopClient(c, source.Node, first.Node, second.Node)
 	client.waitOrder()
 	source.shutDown(c, first, second)
@@ -220,10 +269,10 @@ func TestMoveToNewHosts(t *testing.T) {
 	c.Nodes = []*cluster.Node{first.Node, second.Node, source.Node} // The other nodes join through the first one.
 	first.adopt(c, "--promote", "--yes")
 	first.Start()
-	c.WaitPrimary(0)
-	client.waitOrder()
+	first.awaitPeerPort(c)
 	data := inode(t, second.DataDir())
 	second.adoptAsMember(c, first)
+	client.waitOrder()
 	c.JoinArbiter("vote")
 	c.Nodes = append(c.Nodes[:2], c.Nodes[3])
 	c.WaitHealthy()
@@ -260,12 +309,11 @@ func TestMoveCitus(t *testing.T) {
 
 	first.adopt(c, "--promote", "--yes")
 	first.Start()
-	c.WaitPrimary(0)
+	first.awaitPeerPort(c)
 	spare.wantUnchangedStandby(spare.JoinOnly(c.Token, first.Peer(), "--adopt"), "add --promote")
 	wantRefusal(t, w7.JoinOnly(c.Token, first.Peer(), "--adopt"), "the coordinator has moved")
 	for _, worker := range followers[1:] {
 		worker.adoptAsMember(c, first, "--promote", "--yes")
-		c.WaitPrimary(worker.Group)
 	}
 	data := inode(t, spare.DataDir())
 	spare.Group = 0 // The command reads the group from the metadata.

@@ -1,7 +1,6 @@
 package takeover
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -55,14 +54,11 @@ func TestMoveFromPatroni(t *testing.T) {
 	l.writer.Stop()
 	archived, _ := filepath.Glob(l.archiveDir(0) + "/*")
 
-	l.Eventually("the follower is promoted", func() error { // It may still be replaying.
-		r := first.BootstrapOnly("--adopt", "--promote", "--yes")
-		if r.Code != 0 {
-			return errors.New(r.Err)
-		}
-		l.Token = cluster.ParseToken(t, r.Out)
-		return nil
-	})
+	promoted := first.BootstrapOnly("--adopt", "--promote", "--yes")
+	if promoted.Code != 0 {
+		t.Fatalf("bootstrap --promote: %+v", promoted)
+	}
+	l.Token = cluster.ParseToken(t, promoted.Out)
 	l.Nodes = slices.Concat([]*cluster.Node{first, second}, l.members) // An arbiter joins through the first node.
 	first.Start()
 	l.WaitPrimary(0)

@@ -26,6 +26,7 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/osuser"
+	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/util/version"
 	"matriarch/pgmanager/datadir"
@@ -79,6 +80,9 @@ var serverOnlyFlags = []string{
 const (
 	joinTimeout      = 30 * time.Second
 	joinCheckTimeout = 5 * time.Second // for the cluster's objections to a join that the host has already refused
+
+	joinPrimaryTimeout = 2 * time.Minute // for the primary with which an adopted server is compared
+	joinRetryInterval  = 250 * time.Millisecond
 )
 
 type joinOptions struct {
@@ -227,10 +231,11 @@ func requestMembership(
 	if err != nil {
 		return res, false, err
 	}
-	joinCtx, cancel := context.WithTimeout(ctx, joinTimeout)
-	defer cancel()
-	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
-	if res, err = transport.Join(joinCtx, network, opts.addr, opts.token, req); err != nil {
+	res, err = repeatWithoutPrimary(ctx, f, func() (transport.JoinResponse, error) {
+		req.Now = time.Now()
+		return transport.Join(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, opts.addr, opts.token, req)
+	})
+	if err != nil {
 		return res, !transport.ProvesNodeNotAdded(err), err
 	}
 	if res.MovesSessions {
@@ -254,6 +259,27 @@ func requestMembership(
 		return res, true, fmt.Errorf("%w; then repeat this command", err)
 	}
 	return res, true, nil
+}
+
+// repeatWithoutPrimary calls send until the cluster has the primary that the join needs. In a script, a join begins
+// before the node that was started just before has opened its server.
+func repeatWithoutPrimary(
+	ctx context.Context, f *cmdutil.Factory, send func() (transport.JoinResponse, error),
+) (transport.JoinResponse, error) {
+	deadline := time.Now().Add(joinPrimaryTimeout)
+	for isFirst := true; ; isFirst = false {
+		res, err := send()
+		refusal, isAnswer := errors.AsType[*transport.Error](err)
+		if !isAnswer || refusal.Code != transport.CodeNoPrimary || time.Now().After(deadline) {
+			return res, err
+		}
+		if isFirst {
+			f.Note(refusal.Message + ": waiting for up to " + fsm.FormatDuration(joinPrimaryTimeout))
+		}
+		if !poll.Sleep(ctx, joinRetryInterval) {
+			return res, err
+		}
+	}
 }
 
 // prepareInitialData obtains the data with which a joining node starts: it inspects the existing data directory for

@@ -85,6 +85,9 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 	if err := checkCertificate(adm.Env.State(), r, adm.Postgres.ReadFile, time.Now()); err != nil {
 		return none, err
 	}
+	if err := checkPrimaryIsOpen(adm.Env.State(), r); err != nil {
+		return none, err
+	}
 	if err := adm.checkAdoptedWorker(ctx, adm.Env.State(), r); err != nil {
 		return none, err
 	}
@@ -272,9 +275,11 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	switch {
 	case g != fsm.NoGroup && (r.PatroniScope != "" || !known && !s.Cluster.Takeover.Stage.ManagesAllServers()):
 		return checkJoinsTakeover(s.Cluster.Takeover, r)
-	case r.WALDigest != nil && id == "":
-		return rpc.Refusef("%s has no primary yet, and the server is a standby: start the group's "+
-			"first node, or add --promote to make this server that node", label)
+	case r.WALDigest != nil && len(s.Members(g)) == 0:
+		return rpc.Refusef("%s has no node yet, and the server is a standby: join the group's primary first, or "+
+			"add --promote to make this server that primary", label)
+	case r.WALDigest != nil && id == "": // The standby waits for the group's first primary.
+		return nil
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":
@@ -295,6 +300,23 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 			label, r.SystemID)
 	}
 	return nil
+}
+
+// checkPrimaryIsOpen returns an error with transport.CodeNoPrimary while the host's data cannot be compared with the
+// cluster's. A standby needs its group's primary for that, and a Citus worker needs the coordinator's.
+func checkPrimaryIsOpen(s *fsm.State, r transport.JoinRequest) error {
+	g := fsm.GroupID(r.Group)
+	if r.CitusTopology != nil {
+		g = 0
+	}
+	if _, isOpen := s.Primary(g); isOpen || r.WALDigest == nil && r.CitusTopology == nil {
+		return nil
+	}
+	return &transport.Error{
+		Code:    transport.CodeNoPrimary,
+		Message: fmt.Sprintf("%s has no primary with which this server could be compared", s.Label(g)),
+		Hint:    "see 'matriarch status' on a node",
+	}
 }
 
 // majorVersion returns the text before the first dot. It is empty for a development version, which is compatible with

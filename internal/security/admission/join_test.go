@@ -152,3 +152,19 @@ func TestTagsSurviveAJoin(t *testing.T) {
 		t.Errorf("got %+v, %v, want %+v", got, err, want)
 	}
 }
+
+// TestAdoptedServerWaitsForFirstPrimary covers the moment between the start of a group's first node and its opening.
+func TestAdoptedServerWaitsForFirstPrimary(t *testing.T) {
+	s := fsm.NewState()
+	s.Nodes["first"] = fsm.Node{ID: "first"}
+	standby := transport.JoinRequest{SystemID: "7", WALDigest: []byte("{}")}
+	require.NoError(t, checkDataDir(s, standby))
+	for _, r := range []transport.JoinRequest{standby, {Group: 1, CitusTopology: []byte("{}")}} {
+		var e *transport.Error
+		require.ErrorAs(t, checkPrimaryIsOpen(s, r), &e)
+		require.Equal(t, transport.CodeNoPrimary, e.Code)
+	}
+	require.NoError(t, checkPrimaryIsOpen(s, transport.JoinRequest{}))
+	standby.Group = 1
+	require.ErrorContains(t, checkDataDir(s, standby), "add --promote")
+}

@@ -32,10 +32,9 @@ func (adm *Admitter) proveHistory(ctx context.Context, s *fsm.State, r transport
 	g := s.Groups[fsm.GroupID(r.Group)]
 	primary, isOpen := s.Primary(g.ID)
 	if !isOpen {
-		return nil, rpc.Refusef("%s has no primary whose history the standby could be "+
-			"compared with: try again when 'matriarch list' shows one", s.Label(g.ID))
+		return nil, checkPrimaryIsOpen(s, r)
 	}
-	const hint = "join without --adopt, and this host will set its data aside and clone the primary"
+	const hint = "stop the server and join without --adopt; this host then sets its data aside and clones the primary"
 	own, err := DigestWAL.Send(ctx, adm.Env.Router, primary, standby.End)
 	switch {
 	case err != nil:
