@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -227,13 +228,25 @@ func waitNumber(c *cluster.Cluster, n *cluster.Node, sql string, want int) {
 	c.Eventually(sql, func() error { return checkNumber(n, sql, want) })
 }
 
-func loseAllData(c *cluster.Cluster) {
+// restartWithoutData restarts all hosts without their data directories. The primary's lease may still be held.
+func restartWithoutData(c *cluster.Cluster) {
 	c.T.Helper()
 	cluster.PowerOff(c.T, c.Nodes...) // The remaining nodes would otherwise have time for a failover.
 	for _, n := range c.Nodes {
 		require.NoError(c.T, os.RemoveAll(n.DataDir()))
 		n.Start()
 	}
+	c.WaitState("no node reports a primary", func(st view.Status) error {
+		if slices.ContainsFunc(st.State.Members(0), func(n fsm.Node) bool { return n.Report.Role == fsm.RolePrimary }) {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+}
+
+func loseAllData(c *cluster.Cluster) {
+	c.T.Helper()
+	restartWithoutData(c)
 	c.WaitState("the lease has expired", func(st view.Status) error {
 		if st.State.Groups[0].HasHolder() {
 			return errors.New("not yet")
@@ -260,7 +273,7 @@ func TestLossAfterRestore(t *testing.T) {
 	mustRun(t, n, "backup", "create")
 	for i, to := range []string{"one", "latest", "one"} {
 		if i > 0 {
-			loseAllData(c)
+			restartWithoutData(c)
 		}
 		mustRun(t, n, "restore", "--to", to, "--yes")
 		wantNumber(t, n, "SELECT count(*) FROM marks", 1)

@@ -8,9 +8,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/test/harness/clitest"
+	"matriarch/transport"
 )
 
 // TestOldRaftLogIsRenamed checks that a node does not rejoin a recovered cluster with its old Raft log. Such nodes
@@ -84,4 +86,17 @@ func TestRefusedJoinDiscardsOnlyItsOwnPendingFile(t *testing.T) {
 	if next, _ := attempt(); next.NodeID != unanswered.NodeID {
 		t.Error("a refusal discarded the node ID of an earlier attempt, whose outcome is unknown")
 	}
+}
+
+func TestJoinIsRepeatedOnlyWithoutPrimary(t *testing.T) {
+	var notes strings.Builder
+	f := &cmdutil.Factory{Err: &notes}
+	codes := []string{transport.CodeNoPrimary, transport.CodeNoPrimary, transport.CodeRefused}
+	_, err := repeatWithoutPrimary(t.Context(), f, func() (transport.JoinResponse, error) {
+		answer := &transport.Error{Code: codes[0], Message: codes[0]}
+		codes = codes[1:]
+		return transport.JoinResponse{}, answer
+	})
+	require.EqualError(t, err, transport.CodeRefused)
+	require.Equal(t, 1, strings.Count(notes.String(), "waiting"))
 }
