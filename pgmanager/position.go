@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/host"
 )
 
 // fillPosition sets the fields of o that describe the end of the local WAL, its timeline, and the state of replay.
@@ -52,6 +53,9 @@ func (m *Monitor) fillPosition(o *Observation, r observedRow) error {
 	flushed := o.ReceiveLSN
 	if o.Receiver != nil { // The walreceiver's position and timeline were read together.
 		flushed = o.Receiver.FlushedLSN
+	} else {
+		// ReceiveLSN has no timeline. In a promotion, it can end in an incomplete record beyond the new fork point.
+		flushed = host.FlushRecord{Timeline: h.TimelineAt(o.ReplayLSN), LSN: flushed}.LimitTo(h)
 	}
 	if flushed != 0 {
 		o.Flushed = fsm.WALPosition{Timeline: h.TimelineAt(flushed), LSN: flushed}

@@ -42,3 +42,16 @@ func TestPositionNeverClaimsATimelineBeforeItsFork(t *testing.T) {
 		require.Equal(t, want, o.Timeline)
 	})
 }
+
+// TestFlushPositionStaysOnTheOldTimelineInAPromotion observes a standby that has received a part of a record, and has
+// just created its new timeline before that part. The part must not count as WAL of the new timeline.
+func TestFlushPositionStaysOnTheOldTimelineInAPromotion(t *testing.T) {
+	dir := t.TempDir()
+	m := Assemble(&host.Host{Config: host.Config{DataDir: dir}})
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700))
+	history := filepath.Join(dir, "pg_wal", pgformat.HistoryName(2))
+	require.NoError(t, os.WriteFile(history, []byte("1\t0/3000100\tx\n"), 0o600))
+	o := Observation{InRecovery: true, ReceiveLSN: 0x3008000, ReplayLSN: 0x3000100}
+	require.NoError(t, m.Monitor.fillPosition(&o, observedRow{checkpoint: 1, minRecovery: 2, segmentSize: 16 << 20}))
+	require.Equal(t, fsm.WALPosition{Timeline: 1, LSN: 0x3000100}, o.Flushed)
+}
