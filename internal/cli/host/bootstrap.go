@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
@@ -28,6 +27,7 @@ import (
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/durable"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -118,7 +118,8 @@ func readBootstrapFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (
 
 // checkBootstrap returns an error unless this host can become the first node. It changes nothing.
 func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOptions) error {
-	if err := checkNotMember(statedir.Dir(opts.cfg.StateDir)); err != nil {
+	err := checkNotMember(statedir.Dir(opts.cfg.StateDir))
+	if err != nil && !isBootstrapInterrupted(opts.cfg, configFile) {
 		return err
 	}
 	if err := checkWritable(opts.cfg.StateDir); err != nil { // Several other checks would fail for the same reason.
@@ -140,6 +141,14 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	pg := opts.cfg.Complete().PostgreSQL
 	return errlist.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
 		checkInitOptions(ctx, pg, tools, opts.init))
+}
+
+// isBootstrapInterrupted reports whether an earlier bootstrap has ended before its last step, which writes the
+// configuration file. That cluster has never run, so a new one can replace it.
+func isBootstrapInterrupted(cfg config.Config, configFile string) bool {
+	_, hasNeverRun, _ := statedir.Dir(cfg.StateDir).LoadBootstrap() // Both results are false after an error.
+	isUnconfigured, _ := config.IsUnconfigured(configFile)
+	return hasNeverRun && isUnconfigured
 }
 
 func checkTTL(ttl time.Duration) error {
@@ -175,6 +184,9 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 		return fmt.Errorf("cannot create the cluster: %w", err)
 	}
 	if err := f.StopIfDryRun(ctx, describeBootstrap(m.command, data.notes)); err != nil {
+		return err
+	}
+	if err := dir.DropIdentity(); err != nil { // That of an interrupted bootstrap does not match the new keys.
 		return err
 	}
 	if data.promote != nil { // After an interruption, the host must not be a member yet.
@@ -310,7 +322,7 @@ func (m firstNode) write(dir statedir.Dir) error {
 	if err != nil {
 		return fmt.Errorf("could not encode the initial cluster state: %w", err)
 	}
-	if err := renameio.WriteFile(dir.BootstrapFile(), b, 0o600); err != nil {
+	if err := durable.WritePrivateFile(dir.BootstrapFile(), b); err != nil {
 		return fmt.Errorf("could not write the initial cluster state: %w", err)
 	}
 	return dir.Save(m.id)

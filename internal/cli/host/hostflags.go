@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/diagnose/preflight"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -221,7 +222,7 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 	full := cfg.Complete()
 	full.Node.ID = "00000000-0000-4000-8000-000000000000" // The real id is generated later.
 	var res preflight.Result
-	o := preflight.Options{IsNewNode: true}
+	o := preflight.Options{IsNewNode: true, IgnoresFixedKeys: true} // An interrupted bootstrap has recorded some.
 	if err := full.Validate(); err != nil {
 		res = preflight.CheckRemainingKeys(ctx, err, o)
 	} else {
@@ -305,7 +306,7 @@ func checkNotMember(dir statedir.Dir) error {
 
 // saveConfig writes the node's configuration file, and creates its directory if necessary.
 func saveConfig(cfg config.Config, path string) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // the file itself is private
+	if err := osuser.MkdirAllTraversable(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("could not create the directory of the configuration file: %w", err)
 	}
 	return cfg.Save(path)

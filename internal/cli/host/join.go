@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
@@ -24,6 +23,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/durable"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
@@ -165,7 +165,7 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	}
 	f.Warn(append(res.Warnings, listCertificateWarnings(cfg.Complete(), res)...)...)
 	if opts.rebalance {
-		if err := os.WriteFile(dir.RebalanceFile(), nil, 0o600); err != nil {
+		if err := durable.WritePrivateFile(dir.RebalanceFile(), nil); err != nil {
 			return fmt.Errorf("the node has joined, but the rebalance request could not be saved: %w; run "+
 				"'matriarch citus rebalance' later", err)
 		}
@@ -269,6 +269,12 @@ func prepareInitialData(
 		return initialData{}, err
 	}
 	if opts.fromBackup {
+		pg := cfg.Complete().PostgreSQL
+		systemID, err := datadir.DataSystemID(pg.User, pg.DataDir)
+		// A join that was interrupted just before it wrote the configuration file has installed the data too.
+		if err != nil || systemID != "" && statedir.Dir(cfg.StateDir).Exists() {
+			return initialData{}, err
+		}
 		return restoreWorker(ctx, f, *cfg, opts.addr, opts.token)
 	}
 	return inspectAdoptedData(ctx, f, cfg, opts.hostOptions, true)
@@ -374,7 +380,7 @@ func (p pendingJoin) save(dir statedir.Dir) (discard func(), err error) {
 	if err := osuser.MkdirAllTraversable(string(dir)); err != nil {
 		return nil, fmt.Errorf("could not create the state directory: %w", err)
 	}
-	if err := renameio.WriteFile(dir.PendingJoinFile(), b, 0o600); err != nil {
+	if err := durable.WritePrivateFile(dir.PendingJoinFile(), b); err != nil {
 		return nil, fmt.Errorf("could not save the state of the join: %w", err)
 	}
 	return func() {
@@ -440,6 +446,9 @@ func applyJoinResponse(dir statedir.Dir, cfg *config.Config, pending pendingJoin
 	}
 	cfg.Node.Site = cmp.Or(cfg.Node.Site, res.Site)
 	if err := setOldRaftLogAside(dir, cfg.Complete().RaftDir, res.Incarnation); err != nil {
+		return err
+	}
+	if err := dir.DropBootstrap(); err != nil { // An interrupted bootstrap must not create a second cluster later.
 		return err
 	}
 	material := statedir.Material{Cert: res.CertPEM, Key: pending.Key, CA: res.CAPEM, CAKey: res.CAKeyPEM}

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/google/renameio/v2"
 	"github.com/google/uuid"
 	"github.com/urfave/cli/v2"
 
@@ -24,6 +23,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/durable"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/tty"
 	pghost "matriarch/pgmanager/host"
@@ -136,7 +136,7 @@ func noteExposures(ctx context.Context, f *cmdutil.Factory, h *takeover.Host, pa
 }
 
 func saveConfigDigest(file, digest string) error {
-	if err := renameio.WriteFile(file, []byte(digest+"\n"), 0o600); err != nil {
+	if err := durable.WritePrivateFile(file, []byte(digest+"\n")); err != nil {
 		return fmt.Errorf("--save-digest: %w", err)
 	}
 	return nil
@@ -357,7 +357,7 @@ func saveTakeoverFiles(ctx context.Context, h *takeover.Host) error {
 		return err
 	}
 	if password := h.Effective["restapi.authentication.password"]; password != "" && h.Config.API.PasswordFile != "" {
-		if err := renameio.WriteFile(h.Config.API.PasswordFile, []byte(password), 0o600); err != nil {
+		if err := durable.WritePrivateFile(h.Config.API.PasswordFile, []byte(password)); err != nil {
 			return fmt.Errorf("could not save the password of the REST API: %w", err)
 		}
 	}

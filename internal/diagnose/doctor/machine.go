@@ -57,7 +57,7 @@ func (Local) ValidateConfig(ctx context.Context, q Request) preflight.Result {
 	if err != nil {
 		return preflight.CheckRemainingKeys(ctx, err, o)
 	}
-	o.IsDefault = cfg.Node.Name == ""
+	o.IgnoresFixedKeys = cfg.Node.Name == ""
 	// The default configuration omits these two values, which bootstrap and join choose.
 	cfg.Node.Name = cmp.Or(cfg.Node.Name, "unused")
 	cfg.PostgreSQL.Advertise = cmp.Or(cfg.PostgreSQL.Advertise, "localhost:5432")

@@ -44,8 +44,8 @@ type Options struct {
 	// IsAgentStart skips wal_dir and tablespace_map, so that a hung mount there cannot delay the lease's renewal.
 	// IsAgentStart and IsNewNode both skip the trial start that checks postgresql.hba.
 	IsAgentStart bool
-	// IsDefault means that the configuration is the default one, so it is not compared with a member's fixed keys.
-	IsDefault bool
+	// IgnoresFixedKeys skips the comparison with a member's fixed keys, as for a default or a new configuration.
+	IgnoresFixedKeys bool
 	// CallerChecksPorts means that the caller finds out itself whether the ports are free.
 	CallerChecksPorts bool
 	// Running is the configuration of the agent that calls Check, as it does before a reload.
@@ -184,7 +184,7 @@ func (c *checker) addFileDefect(errs []error) {
 func (c *checker) checkFixedKeys() {
 	id, err := statedir.Dir(c.cfg.StateDir).Load()
 	switch {
-	case c.o.IsDefault, errors.Is(err, statedir.ErrNotMember):
+	case c.o.IgnoresFixedKeys, errors.Is(err, statedir.ErrNotMember):
 	case err != nil:
 		c.skip("the keys that a member must not change (%v)", err)
 	case !c.invalid.Concerns("node.group", "citus.enabled", "postgresql.superuser", "postgresql.replication_user"):

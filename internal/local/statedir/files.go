@@ -82,14 +82,20 @@ func ensurePrivateDir(dir string) error {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
-		return os.Chmod(dir, 0o700)
+		return errors.Join(os.Chmod(dir, 0o700), durable.SyncDir(filepath.Dir(dir)))
 	})
 }
 
-// remove removes the files in the given order. A missing file is no error.
+// remove durably removes the files in the given order. A missing file is no error.
 func remove(paths ...string) error {
 	for _, path := range paths {
-		if err := osuser.WithOwnRights(func() error { return os.Remove(path) }); ignoreMissing(err) != nil {
+		err := osuser.WithOwnRights(func() error {
+			if err := os.Remove(path); err != nil {
+				return err
+			}
+			return durable.SyncDir(filepath.Dir(path))
+		})
+		if ignoreMissing(err) != nil {
 			return err
 		}
 	}

@@ -160,8 +160,12 @@ func (d Dir) LoadBootstrap() (first fsm.Bootstrap, pending bool, err error) {
 
 // DropBootstrap deletes the saved command that creates a new cluster. Call it once the Raft log has the command.
 func (d Dir) DropBootstrap() error {
-	return wrap("could not remove the bootstrap file",
-		osuser.WithOwnRights(func() error { return os.Remove(d.BootstrapFile()) }))
+	return wrap("could not remove the bootstrap file", remove(d.BootstrapFile()))
+}
+
+// DropIdentity deletes the identity file, so that the host belongs to no cluster.
+func (d Dir) DropIdentity() error {
+	return wrap("could not remove the identity file", remove(d.File()))
 }
 
 // RebalanceFile returns the path of a marker file that requests a rebalance of shards. 'matriarch join --rebalance'

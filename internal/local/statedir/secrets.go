@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"matriarch/internal/util/durable"
 	"matriarch/internal/util/osuser"
 )
 
@@ -108,7 +109,10 @@ func (d Dir) StagedSecret(name string) (string, error) {
 func (d Dir) CommitSecrets(names ...string) error {
 	for _, name := range names {
 		err := osuser.WithOwnRights(func() error {
-			return os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name))
+			if err := os.Rename(d.SecretFile(name+nextSuffix), d.SecretFile(name)); ignoreMissing(err) != nil {
+				return err
+			}
+			return durable.SyncDir(d.secretsDir())
 		})
 		if ignoreMissing(err) != nil {
 			return fmt.Errorf("could not activate secret %s: %w", name, err)
@@ -124,7 +128,9 @@ func (d Dir) removedFile() string { return d.path("tls/removed") }
 func (d Dir) DeleteSecrets() error {
 	return wrap("could not delete the cluster's secrets", errors.Join(writeFile(d.removedFile(), nil),
 		remove(d.CAKeyFile(), d.NextCAKeyFile(), d.OldCAKeyFile()),
-		osuser.WithOwnRights(func() error { return os.RemoveAll(d.secretsDir()) })))
+		osuser.WithOwnRights(func() error {
+			return errors.Join(os.RemoveAll(d.secretsDir()), durable.SyncDir(string(d)))
+		})))
 }
 
 // IsRemoved reports whether DeleteSecrets was called since the node last joined.

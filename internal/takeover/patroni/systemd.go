@@ -14,6 +14,7 @@ import (
 	"github.com/google/renameio/v2"
 	"github.com/prometheus/procfs"
 
+	"matriarch/internal/util/durable"
 	"matriarch/internal/util/osuser"
 )
 
@@ -124,6 +125,9 @@ func (s Service) InstallDropIns(
 		if err == nil {
 			content = "# Written by 'matriarch takeover prepare'.\n" + content
 			err = renameio.WriteFile(filepath.Join(dir, dropInName), []byte(content), 0o644)
+		}
+		if err == nil {
+			err = durable.SyncDir(dir)
 		}
 		if err != nil {
 			return fmt.Errorf("could not write a drop-in for %s: %w", unit, err)

@@ -131,8 +131,8 @@ func (a Account) WithDirRights(dir string, f func() error) error {
 	return a.Do(f)
 }
 
-// MkdirAllTraversable creates a directory and its missing parents with mode 0755, regardless of the umask, so that all
-// accounts can traverse them.
+// MkdirAllTraversable durably creates a directory and its missing parents with mode 0755, regardless of the umask, so
+// that all accounts can traverse them.
 func MkdirAllTraversable(path string) error {
 	there := func() bool { st, err := os.Stat(path); return err == nil && st.IsDir() }
 	if there() {
@@ -147,7 +147,11 @@ func MkdirAllTraversable(path string) error {
 		}
 		return err
 	}
-	return os.Chmod(path, 0o755)
+	parent, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Chmod(path, 0o755), parent.Sync(), parent.Close())
 }
 
 // ReadConfigured reads a regular file of at most limit bytes, whose path comes from the node's configuration file. It
