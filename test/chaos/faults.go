@@ -64,6 +64,7 @@ var kinds = []struct {
 	{"Raft disk hangs", 1, false, "disks"},
 	{"disk dies", 1, false, "disks"},
 	{"power cut", 3, false, "disks"},
+	{"power cut everywhere", 1, false, "disks"},
 	{"switchover", 3, false, ""},
 	{"restart", 1, false, ""},
 	{"reinit", 1, false, ""},

@@ -127,6 +127,7 @@ func (f injectedFault) mayInterruptRewind(group int, name string, promotedAt tim
 	if (f.kind == "full disk" || f.kind == "full Raft disk") && host(f.host) == name {
 		return f.at.Add(f.lasts).After(promotedAt)
 	}
-	hitsGroup := groupOf[f.host] == group || f.group == group || cutRules(f.fault, f.host) != nil
+	hitsGroup := groupOf[f.host] == group || f.group == group || cutRules(f.fault, f.host) != nil ||
+		f.kind == "power cut everywhere"
 	return hitsGroup && f.at.After(promotedAt)
 }

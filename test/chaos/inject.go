@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -57,11 +58,12 @@ func (n *nemesis) hostInjectors() map[string]injector {
 		"full Raft disk": n.exclusive(func(f fault, t int) (func() error, error) {
 			return node(t).raft.fill(fmt.Sprintf("ballast-%d", f.id))
 		}),
-		"disk hangs":      n.exclusive(func(_ fault, t int) (func() error, error) { return node(t).data.hang() }),
-		"Raft disk hangs": n.exclusive(func(_ fault, t int) (func() error, error) { return node(t).raft.hang() }),
-		"disk dies":       n.exclusive(n.diskDies),
-		"power cut":       n.exclusive(n.powerCut),
-		"remove and add":  n.removeAndAdd,
+		"disk hangs":           n.exclusive(func(_ fault, t int) (func() error, error) { return node(t).data.hang() }),
+		"Raft disk hangs":      n.exclusive(func(_ fault, t int) (func() error, error) { return node(t).raft.hang() }),
+		"disk dies":            n.exclusive(n.diskDies),
+		"power cut":            n.exclusive(n.powerCut),
+		"power cut everywhere": n.powerCutEverywhere,
+		"remove and add":       n.removeAndAdd,
 		"switchover": n.operatorCommand(func(f fault) []string {
 			return []string{"switchover", "--group", fmt.Sprint(f.group), "--yes", "--wait", "30s"}
 		}),
@@ -165,28 +167,57 @@ func (n *nemesis) diskDies(_ fault, t int) (func() error, error) {
 // powerCut kills a host and discards its unsynced data.
 func (n *nemesis) powerCut(_ fault, t int) (func() error, error) {
 	node := n.f.nodes[t]
-	return func() error {
-		return errors.Join(node.data.remount(), node.raft.remount(), n.powerOn(t))
-	}, n.powerOff(t, node.data, node.raft)
+	return func() error { return n.boot(node) }, errors.Join(n.cutPower(node), killHost(node))
 }
 
-// powerOff kills a host. It takes the link down first, so that peers do not see the connections close. The given disks
-// lose their unsynced data.
-func (n *nemesis) powerOff(t int, lose ...*disk) error {
+// powerCutEverywhere kills all hosts and discards their unsynced data. No process is killed before all disks are off.
+func (n *nemesis) powerCutEverywhere(context.Context, fault, int) (func() error, error) {
+	for i, node := range n.f.nodes {
+		if !node.claim() {
+			for _, claimed := range n.f.nodes[:i] {
+				claimed.release()
+			}
+			return nil, errBusy
+		}
+	}
+	return func() error {
+		return n.onAllHosts(func(node *node) error { defer node.release(); return n.boot(node) })
+	}, errors.Join(n.onAllHosts(n.cutPower), n.onAllHosts(killHost))
+}
+
+// onAllHosts calls do for all hosts concurrently.
+func (n *nemesis) onAllHosts(do func(*node) error) error {
+	errs := make([]error, len(n.f.nodes))
+	var wg sync.WaitGroup
+	for i, node := range n.f.nodes {
+		wg.Go(func() { errs[i] = do(node) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// cutPower disconnects a host, and makes its disks drop all unsynced pages. The caller must then kill its processes.
+func (n *nemesis) cutPower(node *node) error {
+	return errors.Join(n.unplug(node.i), node.data.fail(), node.raft.fail())
+}
+
+// boot starts a host after cutPower, with the synced content of its disks and with a new boot ID.
+func (n *nemesis) boot(node *node) error {
+	return errors.Join(node.data.remount(), node.raft.remount(), node.changeBootID(), n.powerOn(node.i))
+}
+
+// powerOff kills a host. It takes the link down first, so that peers do not see the connections close.
+func (n *nemesis) powerOff(t int) error {
+	return errors.Join(n.unplug(t), killHost(n.f.nodes[t]))
+}
+
+// unplug takes a host's link down, and keeps its agent from restarting, until the matching call of powerOn.
+func (n *nemesis) unplug(t int) error {
 	n.disableRestart(t)
 	n.mu.Lock()
 	n.unplugged[t]++
 	n.mu.Unlock()
-	node := n.f.nodes[t]
-	if err := link(t, "down"); err != nil {
-		return err
-	}
-	for _, d := range lose {
-		if err := d.fail(); err != nil {
-			return err
-		}
-	}
-	return killHost(node)
+	return link(t, "down")
 }
 
 // killHost kills all processes of a host and waits for them to exit.

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/google/uuid"
+
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/poll"
@@ -42,6 +44,22 @@ func (n *node) config() string { return filepath.Join(n.dir, "matriarch.yml") }
 func (n *node) state() string  { return filepath.Join(n.raft.dir, "state") }
 func (n *node) pgdata() string { return filepath.Join(n.data.dir, "pgdata") }
 func (n *node) log() string    { return filepath.Join(n.dir, "matriarch.log") }
+
+func (n *node) bootIDFile() string { return filepath.Join(n.dir, "boot_id") }
+
+// changeBootID gives the host a new boot ID, which its services see from their next start on.
+func (n *node) changeBootID() error {
+	return os.WriteFile(n.bootIDFile(), []byte(uuid.NewString()+"\n"), 0o644) //nolint:gosec // as the kernel's file
+}
+
+// withBootID returns a command line that runs args with the host's own boot ID, if it has one.
+func (n *node) withBootID(args ...string) []string {
+	if _, err := os.Stat(n.bootIDFile()); err != nil {
+		return args
+	}
+	const script = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
+	return append([]string{"unshare", "--mount", "--propagation", "slave", "sh", "-c", script, n.bootIDFile()}, args...)
+}
 
 func (n *node) setOff(off bool) {
 	n.mu.Lock()
@@ -237,7 +255,7 @@ func (f *lab) runAgent(n *node) error {
 
 // runService runs a program on the host until it exits, and appends its output to a file.
 func (n *node) runService(logFile string, args ...string) error {
-	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(args...)...)
+	cmd := commandOnHost(context.Background(), n, n.cgroup.wrapCommand(n.withBootID(args...)...)...)
 	if err := driver.StartService(cmd, logFile); err != nil {
 		return err
 	}

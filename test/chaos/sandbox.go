@@ -59,8 +59,9 @@ func sandbox(args []string) (bool, error) {
 	root := cgroupRoot()
 	removeCgroups(root, "")
 	defer removeCgroups(root, run)
+	// The disks are shared mounts, so that unmounting one also removes it from the mount namespaces of other hosts.
 	cmd, err := harness.Namespaces("mkdir -p /run/netns && mount -t tmpfs -o size=1m tmpfs /run/netns && "+
-		"mount -t tmpfs -o size=10g,mode=755 tmpfs "+dir, args...)
+		"mount --make-shared -t tmpfs -o size=10g,mode=755 tmpfs "+dir, args...)
 	if err != nil {
 		return false, err
 	}

@@ -148,13 +148,11 @@ var scenarios = []scenario{
 	},
 	{
 		name: "everything-loses-power", early: false,
-		incident: "not a real incident: all hosts lose power, and their unsynced data, at the same time",
+		incident: "not a real incident: a primary loses power and its unsynced data, and then all hosts do, twice",
 		faults: []fault{
 			at(1*time.Second, 2*time.Second, "power cut", h1),
-			at(1*time.Second, 3*time.Second, "power cut", h2),
-			at(1*time.Second, 4*time.Second, "power cut", h3),
-			at(1*time.Second, 3*time.Second, "power cut", h4),
-			at(1*time.Second, 2*time.Second, "power cut", h5),
+			at(20*time.Second, 2*time.Second, "power cut everywhere", h1),
+			at(30*time.Second, 2*time.Second, "power cut everywhere", h1),
 		},
 	},
 }
