@@ -73,7 +73,7 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 		return err
 	}
 	if l.IsBroken() && !s.rewinder.IsCatchingUp() {
-		return fmt.Errorf("%w (%s, started at %s): the node must be cloned again",
+		return fmt.Errorf("%w (%s, started at %s): the node must be rewound or cloned first",
 			host.ErrUnfinished, l.Unfinished.Kind, l.Unfinished.Since.Format(time.RFC3339))
 	}
 	if pid, ok := s.host.Postmaster.Running(); ok {

@@ -199,6 +199,25 @@ func (f Facts) hasUnlistedMember() bool {
 // needsClone reports whether the node has no data directory that PostgreSQL can start.
 func (f Facts) needsClone() bool { return !f.Local.HasData || f.Local.Unfinished != "" }
 
+// mayContinueRewind reports whether the node has an interrupted rewind that no later primary has made obsolete. The
+// node's WAL can end with records of its own crash recovery, so it is not compared again. The fork point is still the
+// same if the primary descends from the rewind's source, through timelines whose numbers the node has not used.
+func (f Facts) mayContinueRewind() bool {
+	pending := f.Local.PendingRewind
+	if pending.Epoch.IsZero() || !f.Local.HasData {
+		return false
+	}
+	if !f.CanClone || pending.Epoch == f.Epoch {
+		return true
+	}
+	ancestry := f.Group.Ancestry(f.LastGrant)
+	source := slices.IndexFunc(ancestry, func(g fsm.Grant) bool { return g.Epoch == pending.Epoch })
+	return !pending.NeedsOnlyReplay && source >= 0 && !slices.ContainsFunc(ancestry[:source], func(g fsm.Grant) bool {
+		_, isUsed := f.Local.Lineage[g.Timeline]
+		return isUsed
+	})
+}
+
 // cloneReason says why the node needs a clone.
 func (f Facts) cloneReason() fsm.Reason {
 	if f.Local.CloneInterrupted {

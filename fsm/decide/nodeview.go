@@ -147,6 +147,7 @@ type Local struct {
 	RewindFailed     bool // Unfinished describes a rewind.
 	CloneInterrupted bool // A clone was interrupted before it changed the data directory.
 	SystemID         string
+	PendingRewind    PendingRewind // is zero unless Unfinished describes a rewind that can continue
 	// ConvertingTo is the system identifier of the directory into which a major upgrade has begun to move the data.
 	ConvertingTo string
 	// Pledge is the length of the longest failsafe promise not to become primary that may still be in force.
@@ -162,6 +163,13 @@ type Local struct {
 
 	// StoppedAsPrimary is set if the server has followed no other server since its clean shutdown as a primary.
 	StoppedAsPrimary bool
+}
+
+// PendingRewind describes an interrupted rewind whose remaining steps can be repeated.
+type PendingRewind struct {
+	Epoch           fsm.Epoch // Epoch is the epoch of the primary that was the source.
+	Fork            fsm.LSN
+	NeedsOnlyReplay bool // pg_rewind has finished, so the data depends on the WAL of that very primary.
 }
 
 // HasUsableData reports whether PostgreSQL can be started on the data directory.

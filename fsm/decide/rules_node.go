@@ -212,7 +212,8 @@ var startingRules = []NodeRule{
 		ID: "R136", Name: "rewind failed, waiting for an operator",
 		Why: "rewind_failure is set to stop",
 		When: func(f Facts) bool {
-			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed
+			return f.Settings.RewindFailure == RewindStop && !f.Running && f.Local.RewindFailed &&
+				!f.mayContinueRewind()
 		},
 		Then: func(f Facts) (Action, fsm.Reason) {
 			return nil, fsm.ReasonRewindStopped.With(f.Local.Unfinished, f.Node.Name)
@@ -240,6 +241,15 @@ var startingRules = []NodeRule{
 		When: func(f Facts) bool { return !f.Local.HasData && f.Group.SystemID == "" && f.Group.ClaimedBy == f.Self },
 		Then: func(f Facts) (Action, fsm.Reason) {
 			return InitDB{}, becausef("no member has a data directory yet: running initdb on this node")
+		},
+	},
+	{
+		ID: "R141", Name: "continue an interrupted rewind",
+		Why:  "a rewind can be repeated unless pg_rewind was interrupted while it changed files",
+		When: func(f Facts) bool { return f.CanClone && f.mayContinueRewind() && !f.Local.Unmanaged },
+		Then: func(f Facts) (Action, fsm.Reason) {
+			return Rewind{f.Group.Lease.Holder, f.Epoch, f.Local.PendingRewind.Fork},
+				becausef("a rewind was interrupted: continuing it from primary %s", f.holderName())
 		},
 	},
 	{
@@ -288,6 +298,9 @@ var startingRules = []NodeRule{
 		ID: "R146", Name: "waiting for a primary to clone",
 		When: func(f Facts) bool { return f.needsClone() && !f.Running },
 		Then: func(f Facts) (Action, fsm.Reason) {
+			if f.mayContinueRewind() {
+				return nil, becausef("a rewind was interrupted; waiting for a primary to continue it")
+			}
 			return nil, becausef("this node has no usable data (%s); waiting for a primary to clone from",
 				f.explainMissingData())
 		},

@@ -101,6 +101,23 @@ func group(f func(*fsm.Group)) func(*View) {
 
 func freeLease(g *fsm.Group) { g.Lease = fsm.Lease{} }
 
+// interruptedRewind gives the node a pending rewind from the primary of epoch 1.
+func interruptedRewind(v *View) {
+	v.Local.Lineage = map[fsm.Timeline]fsm.Epoch{1: {}}
+	v.Local.Unfinished, v.Local.RewindFailed = "unfinished rewind", true
+	v.Local.PendingRewind = PendingRewind{Epoch: ep(1), Fork: 100}
+}
+
+// promotedFrom makes node c the open primary of epoch 2, on a child of the given timeline.
+func promotedFrom(parent fsm.Timeline) func(*View) {
+	return group(func(g *fsm.Group) {
+		g.Epoch, g.LastHolder = ep(2), "c"
+		g.Lease = fsm.Lease{Holder: "c", Instance: "ic", Epoch: ep(2), TTL: 5 * time.Second}
+		g.Sync.Confirmed = ep(2)
+		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "c", Timeline: 3, Parent: parent, Fork: 150})
+	})
+}
+
 // grantedB grants the lease to node b, which is not promoted yet.
 func grantedB(g *fsm.Group) {
 	g.Epoch, g.LastHolder = ep(2), "b"
@@ -516,6 +533,31 @@ var nodeExamples = []nodeExample{
 		v.Sentinel = Sentinel{Connected: true}
 		v.Local.Unfinished, v.Local.RewindFailed = "unfinished rewind (no such file)", true
 	}), nil},
+	{"interrupted rewind", "R141", standby(notRunning, rewindStop, interruptedRewind), Rewind{"a", ep(1), 100}},
+	{
+		"interrupted rewind, no primary",
+		"R146", standby(notRunning, rewindStop, interruptedRewind, group(freeLease)), nil,
+	},
+	{
+		"interrupted rewind, and the source has a successor",
+		"R141", standby(notRunning, interruptedRewind, promotedFrom(2)), Rewind{"c", ep(2), 100},
+	},
+	{
+		"interrupted rewind, and the source's timeline was abandoned",
+		"R144", standby(notRunning, interruptedRewind, promotedFrom(1)), Clone{"c", ep(2)},
+	},
+	{
+		"interrupted rewind, and the successor's timeline number is used locally",
+		"R144", standby(notRunning, interruptedRewind, promotedFrom(2), func(v *View) { v.Local.Lineage[3] = ep(0) }),
+		Clone{"c", ep(2)},
+	},
+	{
+		"interrupted replay after a rewind, and the source has a successor",
+		"R144", standby(notRunning, interruptedRewind, promotedFrom(2), func(v *View) {
+			v.Local.PendingRewind.NeedsOnlyReplay = true
+		}),
+		Clone{"c", ep(2)},
+	},
 	{"restored data, and the server runs", "R138", standby(group(restored)), StopPG{}},
 	{"restored data", "R138", standby(group(restored), notRunning), InstallRestoredCopy{"r"}},
 	{

@@ -75,13 +75,18 @@ func (d *Dir) findSetAsideDirs() (out []string, err error) {
 // setAsideInfix separates the name of a data directory from the time at which it was set aside.
 const setAsideInfix = ".set-aside-"
 
+// PartialWALDir is the name that a directory of saved WAL has until it is complete. It sorts before the final names.
+const PartialWALDir = ".partial"
+
 // ListSetAsidePaths returns the paths of the old data directories that clones and restores have replaced, and of the
 // WAL that was saved before rewinds. It skips directories that it cannot read.
 func (d *Dir) ListSetAsidePaths() []string {
 	out, _ := d.findSetAsideDirs()
 	logs, _ := os.ReadDir(d.Host.SetAsideWALDir())
 	for _, e := range logs {
-		out = append(out, filepath.Join(d.Host.SetAsideWALDir(), e.Name()))
+		if e.Name() != PartialWALDir {
+			out = append(out, filepath.Join(d.Host.SetAsideWALDir(), e.Name()))
+		}
 	}
 	return out
 }
@@ -103,7 +108,8 @@ func (d *Dir) IsSetAsideLimitReached() bool {
 // CheckFits checks whether a clone with the given layout can be built now, and changes nothing. It returns ErrNoRoom,
 // ErrSetAsideLimit or ErrMountPoint if not. A clone retains the data directory that it replaces, and
 // postgresql.set_aside_limit limits the number of such old directories. On success, the result lists the old
-// directories that the caller must delete first to stay within that limit.
+// directories that the caller must delete first to stay within that limit. A half-rewound directory may exceed the
+// limit, and is kept only until the next clone.
 func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	if err := d.checkLayout(l); err != nil {
 		return nil, err
@@ -116,13 +122,22 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 	if err != nil {
 		return nil, err
 	}
+	local, err := d.State.Read()
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range all {
+		if a.Note.IsHalfRewound {
+			deletable = append(deletable, a.Path)
+		}
+	}
 	if over := len(all) + 1 - d.Host.SetAsideLimit; d.Host.SetAsideLimit > 0 && over > 0 && !empty && !l.DeletesOld {
 		for _, a := range all {
-			if a.Note.IsPrefix && len(deletable) < over {
+			if a.Note.IsPrefix && !a.Note.IsHalfRewound && len(deletable) < over {
 				deletable = append(deletable, a.Path)
 			}
 		}
-		if len(deletable) < over {
+		if len(deletable) < over && !local.IsHalfRewound() {
 			return nil, fmt.Errorf("%w: %d next to %s (limit: %d); they may contain writes that the primary does not "+
 				"have, so check them, then delete or move them, or raise postgresql.set_aside_limit",
 				ErrSetAsideLimit, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
@@ -161,7 +176,7 @@ func (d *Dir) MakeRoom(ctx context.Context, src Footprint, policy DeletePolicy) 
 	}
 	for _, path := range deletable {
 		d.Host.Log.Info("deleting an old data directory that was set aside: "+
-			"it contains only data replicated from a primary", "path", path)
+			"it is not the only copy of any commit", "path", path)
 		if err := d.Discard(l.Location, path); err != nil {
 			return l, fmt.Errorf("could not delete an old data directory that was set aside: %w", err)
 		}

@@ -229,7 +229,8 @@ func (d *Dir) AbandonClone() error {
 //
 // The caller sets isPrefix if the old directory's WAL is a prefix of the primary's WAL, so that the directory is safe
 // to delete later. If an earlier clone or rewind was interrupted, the argument is ignored. The value is then taken from
-// the interrupted clone if that ran in the same epoch, and is false otherwise.
+// the interrupted clone if that ran in the same epoch, and is false otherwise. A half-rewound directory is always safe
+// to delete.
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
 	n := host.SetAsideNote{At: now, ReplacedBy: up.Address(), IsPrefix: isPrefix}
@@ -238,10 +239,12 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool
 		if u != nil && u.ConvertingTo == "" {
 			n.IsPrefix = u.Kind == "clone" && u.IsPrefix && u.Epoch == up.Epoch
 		}
+		n.IsHalfRewound = rec.IsHalfRewound()
+		n.IsPrefix = n.IsPrefix || n.IsHalfRewound
 		n.Lineage = rec.Lineage
 		rec.Unfinished = &host.Unfinished{
 			Kind: "clone", Since: now, IsPrefix: n.IsPrefix, Epoch: up.Epoch, RequestedSource: requestedSource,
-			OldDataIntact: (u == nil || u.OldDataIntact) && d.Host.HasData(),
+			OldDataIntact: (u == nil || u.OldDataIntact) && d.Host.HasData(), IsHalfRewound: n.IsHalfRewound,
 		}
 		if u != nil {
 			rec.Unfinished.ExternalLocations = u.ExternalLocations

@@ -58,8 +58,22 @@ type Unfinished struct {
 	ExternalLocations map[string]string `json:"external_locations,omitempty"`
 	// ConvertingTo is the system identifier of the directory into which a major upgrade moves the data.
 	ConvertingTo string `json:"converting_to,omitempty"`
-	// Error is the error of a failed rewind. It is empty if the rewind was interrupted.
+	// Error is the error with which the last attempt to rewind has ended, if any.
 	Error string `json:"error,omitempty"`
+	// Rewind is set while a rewind can continue. Without it, an unfinished rewind has failed, and a clone is needed.
+	Rewind PendingRewind `json:"rewind,omitzero"`
+	// IsHalfRewound means that pg_rewind has changed the old data directory, after its diverged WAL was saved.
+	IsHalfRewound bool `json:"half_rewound,omitempty"`
+}
+
+// PendingRewind holds what is needed to continue an interrupted rewind. The diverged WAL is already saved.
+type PendingRewind struct {
+	Epoch fsm.Epoch `json:"epoch"` // of the primary that is the source
+	Fork  fsm.LSN   `json:"fork"`
+	// FilesDigest describes the data directory before pg_rewind was started. It is set while pg_rewind may be running.
+	FilesDigest string `json:"files_digest,omitempty"`
+	// NeedsOnlyReplay means that pg_rewind has finished, and that the server still has to replay the source's WAL.
+	NeedsOnlyReplay bool `json:"needs_only_replay,omitempty"`
 }
 
 // LocalState holds the node's durable facts about its data directory. It is stored outside the data directory, so that
@@ -102,6 +116,17 @@ type LocalState struct {
 
 // IsBroken reports whether an unfinished clone or rewind has left the data directory unsafe to start or to trust.
 func (l LocalState) IsBroken() bool { return l.Unfinished != nil && !l.Unfinished.OldDataIntact }
+
+// IsHalfRewound reports whether the data directory is the unusable result of an unfinished rewind.
+func (l LocalState) IsHalfRewound() bool { return l.Unfinished != nil && l.Unfinished.IsHalfRewound }
+
+// PendingRewind returns the record of a rewind that can continue, and reports whether there is one.
+func (l LocalState) PendingRewind() (PendingRewind, bool) {
+	if l.Unfinished == nil {
+		return PendingRewind{}, false
+	}
+	return l.Unfinished.Rewind, l.Unfinished.Rewind != PendingRewind{}
+}
 
 // ReadySlots lists the standby's copies of logical replication slots that are safe to keep if the standby is promoted.
 // The list was checked against the primary of Epoch, so it becomes invalid when the node follows a later primary.
@@ -299,6 +324,9 @@ type Swap struct {
 type SetAsideNote struct {
 	At         time.Time `json:"at"`
 	ReplacedBy string    `json:"replaced_by"` // for the operator: the clone's source, or the name of the procedure
+	// IsHalfRewound means that the directory is the unusable result of an unfinished rewind. IsPrefix is then set too,
+	// because the rewind has saved the diverged WAL elsewhere.
+	IsHalfRewound bool `json:"half_rewound,omitempty"`
 	// IsPrefix means that all WAL in the directory came from the primary of that time, so it holds no unique commits.
 	IsPrefix bool                       `json:"prefix"`
 	Lineage  map[fsm.Timeline]fsm.Epoch `json:"lineage,omitempty"` // the epoch that created each timeline

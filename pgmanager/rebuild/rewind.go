@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -47,8 +48,9 @@ type Rewinder struct {
 // primary's WAL up to the end of the rewind. The function catchUp must therefore start the server as a standby and
 // return once it accepts connections. catchUp may be nil if the primary accepts no writes.
 //
-// If a failure has changed the data directory or is permanent, the directory stays marked as unfinished, and must be
-// cloned. After any other failure, the server can be started and rewound again. progress may be nil, and counts bytes.
+// Once the data directory must no longer be started, the local state marks it as unfinished. If the state also has a
+// host.PendingRewind, another call continues the rewind. Otherwise the directory must be cloned. progress may be nil,
+// and counts bytes.
 func (r *Rewinder) Rewind(
 	ctx context.Context, primary host.Upstream, forkLSN fsm.LSN,
 	catchUp func(context.Context) error, progress ProgressFunc,
@@ -69,17 +71,21 @@ func (r *Rewinder) Rewind(
 func (r *Rewinder) rewind(
 	ctx context.Context, up host.Upstream, from fsm.LSN, catchUp func(context.Context) error, progress ProgressFunc,
 ) error {
-	if err := r.Host.CheckDataDir(); err != nil {
+	if err := r.Host.Postmaster.RequireStopped(); err != nil {
 		return err
 	}
-	if err := r.Host.Postmaster.RequireStopped(); err != nil {
+	if err := r.confirmFilesUnchanged(); err != nil {
+		return err
+	}
+	if err := r.Host.CheckDataDir(); err != nil {
 		return err
 	}
 	l, err := r.State.Read()
 	if err != nil {
 		return err
 	}
-	if l.IsBroken() {
+	pending, isPending := l.PendingRewind()
+	if l.IsBroken() && !isPending {
 		return fmt.Errorf("%w (%s since %s): the node must be cloned instead", host.ErrUnfinished, l.Unfinished.Kind,
 			l.Unfinished.Since.Format(time.RFC3339))
 	}
@@ -90,17 +96,18 @@ func (r *Rewinder) rewind(
 	if src.inRecovery {
 		return errors.New("the source server is a standby, but a rewind requires a primary")
 	}
-	if err := r.setWALAside(ctx, from); err != nil {
-		return err
+	if !isPending {
+		if err := r.setWALAside(ctx, from); err != nil {
+			return err
+		}
 	}
-	if err := r.Data.CheckExternalDirsNotShared(); err != nil {
-		return errors.Join(err, r.State.MarkUnfinished("rewind"))
-	}
-	if err := r.prepareWithRetries(ctx, up, src, from); err != nil {
-		return err
-	}
-	if err := r.rewindFiles(ctx, up, src, from, progress); err != nil {
-		return err
+	if !pending.NeedsOnlyReplay {
+		if err := r.Data.CheckExternalDirsNotShared(); err != nil {
+			return errors.Join(err, r.State.MarkUnfinished("rewind"))
+		}
+		if err := r.rewindFilesWithRetries(ctx, up, src, from, progress); err != nil {
+			return err
+		}
 	}
 	if err := settings.MakeStandby(r.Host, r.Host.DataDir); err != nil {
 		return err
@@ -109,6 +116,9 @@ func (r *Rewinder) rewind(
 		r.catchingUp.Store(true)
 		defer r.catchingUp.Store(false)
 		if err := catchUp(ctx); err != nil {
+			if ctx.Err() == nil {
+				err = errors.Join(err, r.markHalfRewound())
+			}
 			return fmt.Errorf("the rewound server did not catch up with the primary: %w", err)
 		}
 	}
@@ -119,13 +129,53 @@ func (r *Rewinder) rewind(
 	return nil
 }
 
-// retryDelays are the pauses between the attempts to prepare a rewind.
+// markPending records that the data directory must not be started, and how its rewind can continue.
+func (r *Rewinder) markPending(p host.PendingRewind) error {
+	return r.State.Update(func(l *host.LocalState) error {
+		l.Unfinished = &host.Unfinished{
+			Kind: "rewind", Since: time.Now().UTC(), Rewind: p, IsHalfRewound: p.NeedsOnlyReplay,
+		}
+		return nil
+	})
+}
+
+// markHalfRewound records that the rewind has failed after pg_rewind changed the data directory.
+func (r *Rewinder) markHalfRewound() error {
+	return r.State.Update(func(l *host.LocalState) error {
+		l.Unfinished = &host.Unfinished{Kind: "rewind", Since: time.Now().UTC(), IsHalfRewound: true}
+		return nil
+	})
+}
+
+// confirmFilesUnchanged marks the rewind as failed, and returns an error, if an unfinished run of pg_rewind has changed
+// the data directory. A second run could not repair that, because pg_rewind overwrites the WAL that tells it what to
+// copy.
+func (r *Rewinder) confirmFilesUnchanged() error {
+	l, err := r.State.Read()
+	pending, _ := l.PendingRewind()
+	if err != nil || pending.FilesDigest == "" {
+		return err
+	}
+	digest, err := r.Data.DigestFiles()
+	if err != nil {
+		return errors.Join(err, r.State.MarkUnfinished("rewind"))
+	}
+	if digest != pending.FilesDigest {
+		return errors.Join(errors.New("pg_rewind has changed files, but did not finish"), r.markHalfRewound())
+	}
+	pending.FilesDigest = ""
+	return r.markPending(pending)
+}
+
+// retryDelays are the pauses between the attempts to rewind the files.
 var retryDelays = []time.Duration{time.Second, 2 * time.Second, 4 * time.Second, 8 * time.Second, 15 * time.Second}
 
-// prepareWithRetries repeats the preparation of a rewind until it succeeds. pg_rewind does not say whether a failure is
-// permanent, so the rewind is marked as failed once all attempts have failed. If the source is unavailable and the data
-// directory is unchanged, the function returns at once, and the caller can rewind later.
-func (r *Rewinder) prepareWithRetries(ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN) error {
+// rewindFilesWithRetries prepares and runs pg_rewind, and repeats that for as long as pg_rewind has changed nothing.
+// pg_rewind does not say whether a failure is permanent, so the rewind is marked as failed once all attempts have
+// failed. If the source is unavailable, the function returns at once, and the caller can rewind later.
+func (r *Rewinder) rewindFilesWithRetries(
+	ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, progress ProgressFunc,
+) error {
 	free, err := r.freeWALBytes()
 	if err != nil {
 		return err
@@ -133,16 +183,21 @@ func (r *Rewinder) prepareWithRetries(ctx context.Context, up host.Upstream, src
 	for attempt := 0; ; attempt++ {
 		err := r.prepare(ctx, up, src, fork, free/2)
 		if err == nil {
+			err = r.rewindFiles(ctx, up, src, fork, progress)
+		}
+		if err == nil {
 			return nil
 		}
-		local, stateErr := r.State.Read()
-		if _, sourceErr := InspectSource(ctx, r.Sessions, up); sourceErr != nil && local.Unfinished == nil {
-			return errors.Join(err, stateErr, sourceErr)
+		if changeErr := r.confirmFilesUnchanged(); changeErr != nil {
+			return errors.Join(err, changeErr)
+		}
+		if _, sourceErr := InspectSource(ctx, r.Sessions, up); sourceErr != nil {
+			return errors.Join(err, sourceErr)
 		}
 		if attempt == len(retryDelays) {
 			return errors.Join(err, r.State.MarkUnfinished("rewind"))
 		}
-		r.Host.Log.Warn("could not prepare the rewind; retrying", "error", err)
+		r.Host.Log.Warn("could not begin the rewind; retrying", "error", err)
 		select {
 		case <-ctx.Done():
 			return errors.Join(err, context.Cause(ctx))
@@ -157,7 +212,7 @@ func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo
 	if err := r.fetchRemovedWAL(ctx, up, fork, reserve); err != nil {
 		return fmt.Errorf("could not fetch the WAL from before the divergence: %w", err)
 	}
-	if err := r.recoverSingleUser(ctx); err != nil {
+	if err := r.recoverSingleUser(ctx, host.PendingRewind{Epoch: up.Epoch, Fork: fork}); err != nil {
 		return err
 	}
 	// A dry run also transfers all changed data. It is stopped when the transfer begins, because it has passed by then.
@@ -175,7 +230,11 @@ func (r *Rewinder) prepare(ctx context.Context, up host.Upstream, src SourceInfo
 func (r *Rewinder) rewindFiles(
 	ctx context.Context, up host.Upstream, src SourceInfo, fork fsm.LSN, progress ProgressFunc,
 ) error {
-	if err := r.State.MarkUnfinished("rewind"); err != nil {
+	digest, err := r.Data.DigestFiles()
+	if err != nil {
+		return err
+	}
+	if err := r.markPending(host.PendingRewind{Epoch: up.Epoch, Fork: fork, FilesDigest: digest}); err != nil {
 		return err
 	}
 	held, err := r.holdWAL(ctx, fork)
@@ -186,7 +245,10 @@ func (r *Rewinder) rewindFiles(
 	if err := r.runPGRewind(ctx, up, src, progress); err != nil {
 		return err
 	}
-	return r.restoreHeldWAL(ctx, held)
+	if err := r.restoreHeldWAL(ctx, held); err != nil {
+		return err
+	}
+	return r.markPending(host.PendingRewind{Epoch: up.Epoch, Fork: fork, NeedsOnlyReplay: true})
 }
 
 func (r *Rewinder) runPGRewind(
@@ -299,13 +361,13 @@ func (r *Rewinder) restoreArgs(ctx context.Context) ([]string, error) {
 // A cleanly stopped standby also needs this step if it has no checkpoint on its newest timeline. Before PostgreSQL 16,
 // pg_rewind takes the server's timeline from its last checkpoint. On later versions, the step is harmless.
 //
-// The step writes WAL that the timeline's primary may never have had, so it marks the data directory as unfinished.
-func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
+// The step writes WAL that the timeline's primary may never have had, so from then on the server may only be rewound.
+func (r *Rewinder) recoverSingleUser(ctx context.Context, pending host.PendingRewind) error {
 	c, err := r.Host.ControlData(ctx)
 	if err != nil || c.Clean() && c.Timeline == c.LastTimeline() {
 		return err
 	}
-	if err := r.State.MarkUnfinished("rewind"); err != nil {
+	if err := r.markPending(pending); err != nil {
 		return err
 	}
 	if err := errors.Join(r.Data.CancelExclusiveBackup(), r.Host.Postmaster.ReleaseStaleLocks()); err != nil {
@@ -326,15 +388,20 @@ func (r *Rewinder) recoverSingleUser(ctx context.Context) error {
 const runDirReserve = 64 << 20
 
 // setWALAside copies the WAL from startLSN on, and all history files, to the run directory. It returns
-// datadir.ErrNoRoom without copying anything if the files do not fit.
+// datadir.ErrNoRoom without copying anything if the files do not fit. Interrupted attempts leave no additional copies.
 func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 	names, size, err := r.WAL.ListFrom(ctx, startLSN)
 	if err != nil {
 		return fmt.Errorf("could not save a copy of the diverged WAL: %w", err)
 	}
 	base := r.Host.SetAsideWALDir()
+	if r.isWALSaved(names) {
+		return nil
+	}
+	partial := filepath.Join(base, datadir.PartialWALDir) // The WAL of an incomplete copy is still in pg_wal.
 	var free int64
 	err = osuser.WithOwnRights(func() error {
+		_ = os.RemoveAll(partial) // A file that remains makes the copy fail.
 		free, err = datadir.FreeBytes(base)
 		return err
 	})
@@ -347,18 +414,48 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 			datadir.ErrNoRoom, base, size>>20, free>>20, runDirReserve>>20)
 	}
 	dir := filepath.Join(base, host.Timestamp(time.Now()))
-	if err := errors.Join(r.Host.MakeRunDirs(), r.Host.MakeRunDir(base), r.Host.MakeRunDir(dir)); err != nil {
+	if err := errors.Join(r.Host.MakeRunDirs(), r.Host.MakeRunDir(base), r.Host.MakeRunDir(partial)); err != nil {
 		return err
 	}
-	if err := r.copyWAL(ctx, names, dir); err != nil {
+	if err := r.copyWAL(ctx, names, partial); err != nil {
 		// A partial copy is useless, and the WAL is still in place.
 		return errors.Join(fmt.Errorf("could not save a copy of the diverged WAL: %w",
 			err), osuser.WithOwnRights(func() error {
-			return os.RemoveAll(dir)
+			return os.RemoveAll(partial)
 		}))
 	}
+	err = osuser.WithOwnRights(func() error {
+		if err := durable.SyncDir(partial); err != nil {
+			return err
+		}
+		return host.RenameDurably(partial, dir)
+	})
+	if err != nil {
+		return fmt.Errorf("could not save a copy of the diverged WAL: %w", err)
+	}
 	r.Host.Log.Info("saved a copy of the diverged WAL before the rewind", "path", dir, "from", startLSN)
-	return osuser.WithOwnRights(func() error { return errors.Join(durable.SyncDir(dir), durable.SyncDir(base)) })
+	return nil
+}
+
+// isWALSaved reports whether the newest directory of saved WAL has an identical copy of each named file of pg_wal.
+func (r *Rewinder) isWALSaved(names []string) bool {
+	base := r.Host.SetAsideWALDir()
+	dirs, err := os.ReadDir(base)
+	if err != nil || len(dirs) == 0 || dirs[len(dirs)-1].Name() == datadir.PartialWALDir {
+		return false
+	}
+	for _, name := range names {
+		var saved []byte
+		savedErr := osuser.WithOwnRights(func() (err error) {
+			saved, err = os.ReadFile(filepath.Join(base, dirs[len(dirs)-1].Name(), name))
+			return err
+		})
+		current, err := r.Host.Account.ReadFile(r.Host.WALPath(name), pgwal.MaxSegmentSize)
+		if savedErr != nil || err != nil || !bytes.Equal(saved, current) {
+			return false
+		}
+	}
+	return osuser.WithOwnRights(func() error { return durable.SyncDir(base) }) == nil
 }
 
 // copyWAL copies the named files of pg_wal into a directory in the run directory.

@@ -2,6 +2,7 @@ package rebuild_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -16,6 +17,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/pgxutil"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
@@ -326,7 +328,7 @@ func TestFailedRewindStaysUnfinished(t *testing.T) {
 	n := a.Host.Tools()
 	const failingScript = `#!/bin/sh
 case "$*" in *--dry-run*) exit 0 ;; esac
-rm -f "${1#--target-pgdata=}/standby.signal"
+rm "${1#--target-pgdata=}/postmaster.opts"
 echo broke in the middle >&2
 exit 1
 `
@@ -341,8 +343,81 @@ exit 1
 	}
 	_, err = a.Starter.Prepare(a.Ctx())
 	require.ErrorIs(t, err, host.ErrUnfinished, "start of a half rewound directory")
+	_, isPending := l.PendingRewind()
+	require.False(t, isPending)
+	require.True(t, l.IsHalfRewound())
 	a.Must(a.Cloner.Clone(a.Ctx(), rebuild.Source{Upstream: b.Upstream(a, pgtest.Epoch(2))}, false, nil))
 	a.Follow(b, pgtest.Epoch(2))
+}
+
+// TestInterruptedRewindContinues interrupts one rewind in each step that can be repeated.
+func TestInterruptedRewindContinues(t *testing.T) {
+	a := pgtest.Primary(t)
+	b := pgtest.Clone(t, a, pgtest.Epoch(1))
+	detachStandby(b, a)
+	a.SQL("CREATE TABLE public.lost AS SELECT 'only on a' AS who")
+	a.Stop(syscall.SIGKILL)
+	b.Promote()
+	_, _, fork := b.PromotionPoint()
+	source := b.Upstream(a, pgtest.Epoch(2))
+	a.Must(rebuild.SetWALAside(a.Rewinder, a.Ctx(), fork)) // The first attempt ends after this step.
+
+	tools := a.Host.Tools()
+	for _, step := range []struct{ program, condition string }{
+		{"postgres", `[ "$1" = --single ]`},
+		{"pg_rewind", `echo "$*" | grep -q dry-run`},
+		{"pg_rewind", `! echo "$*" | grep -q dry-run`},
+	} {
+		reached := a.Host.DataPath(".reached")
+		a.UseToolsIn(pgtest.ToolsWith(t, tools, step.program, "#!/bin/sh\nif "+step.condition+"; then touch "+reached+
+			"; exec sleep 600; fi\nexec "+tools.Path(step.program)+` "$@"`))
+		ctx, cancel := context.WithCancel(a.Ctx())
+		go func() {
+			defer cancel()
+			_ = poll.Until(ctx, poll.Interval, func() (bool, error) { return pgtest.Exists(reached), nil })
+		}()
+		err := a.Rewinder.Rewind(ctx, source, fork, nil, nil)
+		cancel()
+		a.Host.SetTools(tools)
+		require.NoError(t, os.Remove(reached), "%+v was not reached: %v", step, err)
+		_, err = a.Starter.Prepare(a.Ctx())
+		require.ErrorIs(t, err, host.ErrUnfinished, "start after %+v", step)
+	}
+	ctx, cancel := context.WithCancel(a.Ctx())
+	defer cancel()
+	err := a.Rewinder.Rewind(ctx, source, fork, func(context.Context) error { cancel(); return ctx.Err() }, nil)
+	require.ErrorIs(t, err, context.Canceled)
+
+	require.NoError(t, a.Rewinder.Rewind(a.Ctx(), source, fork, nil, nil))
+	require.Len(t, a.Data.ListSetAsidePaths(), 1)
+	require.True(t, savedWALContains(t, a, "only on a"))
+	a.Follow(b, pgtest.Epoch(2))
+	require.False(t, pgtest.Value[bool](a, "SELECT to_regclass('public.lost') IS NOT NULL"))
+}
+
+// TestCrashesInPGRewindDoNotExhaustTheLimit leaves the state of a crash while pg_rewind changes files, several times.
+func TestCrashesInPGRewindDoNotExhaustTheLimit(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.NewNode(t, func(c *host.Config) { c.SetAsideLimit = 1 })
+	source := sourceFor(p, s)
+	s.Must(s.Cloner.Clone(s.Ctx(), source, false, nil))
+	s.Must(s.Cloner.Clone(s.Ctx(), source, false, nil))
+	unique := s.Data.ListSetAsidePaths()[0]
+	for range 2 {
+		digest, err := s.Data.DigestFiles()
+		s.Must(err)
+		s.Must(s.State.Update(func(l *host.LocalState) error {
+			pending := host.PendingRewind{Epoch: pgtest.Epoch(1), FilesDigest: digest}
+			l.Unfinished = &host.Unfinished{Kind: "rewind", Rewind: pending}
+			return nil
+		}))
+		s.Must(os.Truncate(s.Host.DataPath("PG_VERSION"), 0))
+		require.ErrorContains(t, s.Rewinder.Rewind(s.Ctx(), source.Upstream, 0, nil, nil), "has changed files")
+		s.Must(s.Cloner.Clone(s.Ctx(), source, false, nil))
+		aside := s.Data.ListSetAsidePaths()
+		require.Len(t, aside, 2)
+		require.Equal(t, unique, aside[0])
+	}
 }
 
 // TestTrimWAL checks that a delayed standby with more WAL than the new primary follows that primary without a rewind,

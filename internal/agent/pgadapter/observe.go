@@ -67,6 +67,8 @@ func (ob *Observer) Local() (decide.Local, error) {
 		local.Unfinished = "unfinished " + l.Unfinished.Kind
 		local.ConvertingTo = l.Unfinished.ConvertingTo
 		local.RewindFailed = l.Unfinished.Kind == "rewind"
+		p := l.Unfinished.Rewind
+		local.PendingRewind = decide.PendingRewind{Epoch: p.Epoch, Fork: p.Fork, NeedsOnlyReplay: p.NeedsOnlyReplay}
 		if l.Unfinished.Error != "" {
 			local.Unfinished += " (" + l.Unfinished.Error + ")"
 		}
