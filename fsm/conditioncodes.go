@@ -79,13 +79,10 @@ var (
 				"set another value, or repair the host and retry with 'matriarch restart --node'", settings,
 				prefix(" of revision ", revision), choose(message, " ("+message+")", ""))
 		})
-	CollationMismatch = Code3[string, string, string]("collation_mismatch").declare("bad-setting",
+	CollationMismatch = Code3[string, string, string]("collation_mismatch").declare("collation-differs",
 		func(databases, oldVersion, newVersion string) string {
 			return fmt.Sprintf("indexes on text columns may be corrupt on this host: the collation in %s has version "+
-				"%s, but this host provides version %s. Install the same system libraries on all hosts. If they are "+
-				"already the same, run REINDEX DATABASE and then ALTER DATABASE ... REFRESH COLLATION VERSION on the "+
-				"primary",
-				databases, oldVersion, newVersion)
+				"%s, but this host provides version %s", databases, oldVersion, newVersion)
 		})
 	LogCollectorDisabled = Code3[string, string, error]("log_collector_disabled").declare("bad-setting",
 		func(file, account, err string) string {

@@ -474,7 +474,7 @@ groups:
         labels: { severity: ticket, code: restart-pending, grade: note }
         annotations:
           summary: "{{ $labels.name }} needs a restart of PostgreSQL"
-          description: "A changed parameter takes effect only after a restart."
+          description: "A changed parameter or an installed minor release takes effect only after a restart."
           next: "matriarch restart --pending
             (with Citus, add --group G)"
           runbook: matriarch runbook restart-pending
@@ -756,6 +756,16 @@ groups:
           description: "Clients cannot write to one of the managed databases. Other databases work."
           next: "remove the cause of the error: matriarch runbook clients-fail"
           runbook: matriarch runbook clients-fail
+          page: *group_page
+      - alert: MatriarchCollationDiffers
+        expr: max by (scope, group, member) (matriarch_problem{code="collation-differs"}) == 1
+        for: 5m
+        labels: { severity: ticket, code: collation-differs, grade: note }
+        annotations:
+          summary: "{{ $labels.member }} may sort text differently"
+          description: "Its C library or ICU is not the one that built the indexes, so queries can miss rows there."
+          next: "finish or undo the upgrade of the operating system: matriarch runbook collation"
+          runbook: matriarch runbook collation
           page: *group_page
       - alert: MatriarchHealthUnknown
         expr: max by (scope, group, member) (matriarch_problem{code="health-unknown"}) == 1

@@ -66,6 +66,7 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 		!v.State.EffectiveTags(n).NoFailover,
 		n.Report.Delay == "",
 		!v.failedSoonAfterElection(n.ID),
+		!hasOtherCollation(n),
 		!MissesSlotCopies(n),
 		!r.ReplayBlocked && r.Backlog <= maxPreferredBacklog,
 		!v.wasRecentlyUnhealthy(n.ID),
@@ -75,6 +76,10 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 
 // refusedPromotion reports whether a member's watchdog, hook or replay has recently prevented its promotion.
 func refusedPromotion(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.CannotPromote) }
+
+// hasOtherCollation reports whether a member's host has another collation version than a database has recorded. As
+// primary, the member could damage the indexes of the whole group.
+func hasOtherCollation(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.CollationMismatch) }
 
 // wasRecentlyUnhealthy reports whether a member's fault began or ended within unhealthy_cooldown.
 func (v GroupView) wasRecentlyUnhealthy(id fsm.NodeID) bool {
@@ -91,7 +96,9 @@ func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
 // isLastResort reports whether a candidate is so undesirable that an election should wait for other members' answers.
 func (f GroupFacts) isLastResort(r Recruit) bool {
 	n := f.State.Nodes[r.Node]
+	hasUsualCollation := func(other fsm.Node) bool { return !hasOtherCollation(other) }
 	return r.Fault != "" || refusedPromotion(n) || f.State.EffectiveTags(n).NoFailover ||
+		hasOtherCollation(n) && slices.ContainsFunc(f.Members, hasUsualCollation) ||
 		r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
 }
 

@@ -3,6 +3,8 @@ package decide
 import (
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -67,4 +69,25 @@ func TestMemberThatCannotRestartIsLastAmongEquals(t *testing.T) {
 			t.Errorf("with b at %s: %+v, want %s first", lsn, got, want)
 		}
 	}
+}
+
+// withOtherCollation makes members report that their hosts have another collation version.
+func withOtherCollation(ids ...fsm.NodeID) func(*GroupView) {
+	return func(v *GroupView) {
+		for _, id := range ids {
+			n := v.State.Nodes[id]
+			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", "2.36", "2.41"))
+			v.State.Nodes[id] = n
+		}
+	}
+}
+
+func TestCollationObstacleComparesWithThePrimary(t *testing.T) {
+	v := GroupView{State: newState()}
+	withOtherCollation("b")(&v)
+	require.NotZero(t, CollationObstacle(v.State, v.State.Nodes["b"]))
+	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["c"]))
+	withOtherCollation("a")(&v)
+	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["b"]), "a switchover changes nothing")
+	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["c"]), "a switchover returns to the recorded version")
 }

@@ -200,7 +200,8 @@ var electionRules = []ClusterRule{
 	},
 	{
 		ID: "C322", Name: "waiting for a better candidate",
-		Why: "a member that is unhealthy or tagged nofailover is elected only if no other can be",
+		Why: "a member that is unhealthy, is tagged nofailover or has another collation version is elected only if " +
+			"no other can be",
 		When: func(f GroupFacts) bool {
 			c := f.chooseWinner()
 			return c != nil && f.isLastResort(*c) && c.Node != f.opCandidate() && len(f.Pending) > 0 &&

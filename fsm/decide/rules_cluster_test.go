@@ -394,6 +394,14 @@ var clusterExamples = []struct {
 		"BeginOperation{Operation:{ID:unhealthy-0-1.1 Kind:switchover From: To:c",
 	},
 	{
+		"disk full, and the standbys have another collation version",
+		"C138", election(held, withFault("a", fsm.FaultDiskFull.Code()), withOtherCollation("b", "c")), "",
+	},
+	{
+		"hung, and the standbys have another collation version",
+		"C136", election(held, walHangs, withOtherCollation("b", "c")), "Revoke",
+	},
+	{
 		"disk full, and a switchover was already tried",
 		"C138",
 		election(held, withFault("a", fsm.FaultDiskFull.Code()),
@@ -449,6 +457,32 @@ var clusterExamples = []struct {
 		"C322",
 		election(recruits(unhealthyRecruit("b", 300), rec("c", 200)), func(v *GroupView) { v.QuorumFor = time.Second }),
 		"RecruitAll",
+	},
+	{
+		"another collation version is the last choice",
+		"C400", election(recruits(rec("a", 200), rec("b", 300), rec("c", 300)), withOtherCollation("a", "b")),
+		"GrantLease{To:c",
+	},
+	{
+		"so far only a member with another collation version has every commit",
+		"C322",
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"),
+			func(v *GroupView) { v.QuorumFor = time.Second }),
+		"RecruitAll",
+	},
+	{
+		"only a member with another collation version has every commit",
+		"C400",
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("b"),
+			func(v *GroupView) { v.QuorumFor = HealthyGrace }),
+		"GrantLease{To:b",
+	},
+	{
+		"all members have another collation version",
+		"C400",
+		election(recruits(rec("b", 300), rec("c", 200)), withOtherCollation("a", "b", "c"),
+			func(v *GroupView) { v.QuorumFor = time.Second }),
+		"GrantLease{To:b",
 	},
 	{
 		"all members are unhealthy",

@@ -170,7 +170,8 @@ func chooseSiteCandidates(
 				x = y
 			}
 			return cmp.Or(cmp.Compare(y.Timeline, x.Timeline), cmp.Compare(y.End, x.End),
-				compareBool(a.Report.Delay == "", b.Report.Delay == ""), compareFailoverPreference(s, g, a, b))
+				compareBool(a.Report.Delay == "", b.Report.Delay == ""),
+				compareBool(!hasOtherCollation(a), !hasOtherCollation(b)), compareFailoverPreference(s, g, a, b))
 		}).ID
 	}
 	return candidates

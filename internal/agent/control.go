@@ -39,7 +39,7 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 		Security: settings.PostgresTLS, Parameters: s.ParametersOf(c.self, c.revision.target.Load()),
 		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
 		Incarnation: s.Cluster.Incarnation, Index: s.Index, SlotsTTL: settings.MemberSlotsTTL,
-		Protocol: s.Cluster.ActiveProtocol,
+		Protocol: s.Cluster.ActiveProtocol, SiteFailover: s.Cluster.Sites.Failover.Incarnation,
 	}
 }
 
@@ -117,6 +117,9 @@ type Topology struct {
 	// ClosedByDefault makes the default pg_hba.conf rules require TLS, and excludes Matriarch's roles from rules for
 	// all users.
 	ClosedByDefault bool
+
+	// SiteFailover is the incarnation that the last site failover has begun, or 0.
+	SiteFailover uint64
 
 	// Incarnation and Index identify the version of the replicated state that these fields come from.
 	Incarnation, Index uint64

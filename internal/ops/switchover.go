@@ -14,7 +14,8 @@ import (
 type SwitchoverOptions struct {
 	Candidate fsm.NodeID // If empty, the best standby takes over.
 	At        time.Time  // If zero, the switchover starts immediately.
-	// Force terminates blocking transactions, and abandons the logical slots that the candidate does not have.
+	// Force terminates blocking transactions, abandons the logical slots that the candidate does not have, and accepts
+	// a candidate with another collation version.
 	Force     bool
 	WaitMoves time.Duration // how long the switchover waits for shard moves
 	Timeout   time.Duration // how long OperationPlan.Run waits, in addition to WaitMoves

@@ -59,6 +59,12 @@ var TestLink = rpc.Declare(rpc.Call[rpc.None, bool]{
 	Allowed: rpc.AdminLevel,
 })
 
+// ListHooks is the RPC that returns the keys of a node's hooks, without their commands, which may contain secrets.
+var ListHooks = rpc.Declare(rpc.Call[rpc.None, []string]{
+	Name: "site_list_hooks", Timeout: 2 * probeTimeout, Purpose: "name the hooks that a site move will run",
+	Allowed: rpc.AdminLevel,
+})
+
 // LinkTimeout is how long the last WAL segments of a switchover may need to cross the link. It leaves a margin to the
 // 10 seconds after which a primary's shutdown stops waiting for its standbys.
 const LinkTimeout = 8 * time.Second

@@ -29,8 +29,8 @@ type survey struct {
 	survivors []string // survivors names the database nodes of the active site that answer on either port.
 }
 
-// askAll calls ask for all nodes concurrently. It returns the successful answers, and the errors of the others.
-func askAll[T any](nodes []fsm.Node, ask func(fsm.Node) (T, error)) (map[fsm.NodeID]T, error) {
+// AskAll calls ask for all nodes concurrently. It returns the successful answers, and the errors of the others.
+func AskAll[T any](nodes []fsm.Node, ask func(fsm.Node) (T, error)) (map[fsm.NodeID]T, error) {
 	results, errs := make([]T, len(nodes)), make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
@@ -62,11 +62,11 @@ func (m *Member) survey(ctx context.Context, s *fsm.State, active ...fsm.Node) (
 	defer cancel()
 	var greetings sync.WaitGroup
 	greetings.Go(func() {
-		found.greetings, _ = askAll(append(s.StandbyNodes(), active...), func(n fsm.Node) (greeting, error) {
+		found.greetings, _ = AskAll(append(s.StandbyNodes(), active...), func(n fsm.Node) (greeting, error) {
 			return greetCall.Send(ctx, m.Env.Router, n, rpc.None{})
 		})
 	})
-	isServerUp, _ := askAll(active, func(n fsm.Node) (bool, error) {
+	isServerUp, _ := AskAll(active, func(n fsm.Node) (bool, error) {
 		return true, probe.SendSSLRequest(ctx, m.Env.Config.Listen, n.Postgres)
 	})
 	greetings.Wait()
@@ -131,7 +131,7 @@ func (m *Member) failOver(ctx context.Context, req FailoverRequest) (res Failove
 func (m *Member) plan(
 	ctx context.Context, s *fsm.State, found survey, req FailoverRequest,
 ) (fsm.SiteFailover, map[fsm.NodeID]fsm.StoredWAL, view.Sites) {
-	stored, _ := askAll(found.peers, func(n fsm.Node) (wal fsm.StoredWAL, _ error) {
+	stored, _ := AskAll(found.peers, func(n fsm.Node) (wal fsm.StoredWAL, _ error) {
 		if !n.IsArbiter() {
 			wal, _ = inspectCall.Send(ctx, m.Env.Router, n, rpc.None{}) // A node with unreadable data is no candidate.
 		}
@@ -169,7 +169,7 @@ func (m *Member) foundIncarnation(
 	if err := m.promise(ctx, promise); err != nil {
 		return res, rpc.Refusef("%s: %v", m.Env.Self.Name, err)
 	}
-	bound, refusals := askAll(found.peers, func(n fsm.Node) (rpc.None, error) {
+	bound, refusals := AskAll(found.peers, func(n fsm.Node) (rpc.None, error) {
 		if n.ID == promise.Founder {
 			return rpc.None{}, nil
 		}
@@ -197,7 +197,7 @@ func (m *Member) commit(
 		return plan, errors.New("the failover would now lose more than you have confirmed: repeat the command")
 	}
 	servers := slices.DeleteFunc(slices.Clone(found.peers), fsm.Node.IsArbiter)
-	_, err := askAll(servers, func(n fsm.Node) (rpc.None, error) {
+	_, err := AskAll(servers, func(n fsm.Node) (rpc.None, error) {
 		candidate := failover.Candidates[n.Group]
 		if candidate == "" || !s.NeedsCommonRestorePoint() { // A single group may still gain WAL from the archive.
 			return rpc.None{}, nil
@@ -231,7 +231,7 @@ func (m *Member) withdraw(ctx context.Context, nodes []fsm.Node, promise decide.
 	if _, err := ask(m.state().Nodes[promise.Founder]); err != nil {
 		return fmt.Errorf("node %s may have made the failover final: %w", m.state().Name(promise.Founder), err)
 	}
-	_, err := askAll(nodes, ask)
+	_, err := AskAll(nodes, ask)
 	return err
 }
 

@@ -84,6 +84,12 @@ func (m *Member) HandleCalls() {
 	if m.Standby == nil {
 		return
 	}
+	ListHooks.Handle(r, rpc.NoRequest(func(context.Context) (keys []string, _ error) {
+		for _, hook := range m.Env.Config.Hooks.Commands() {
+			keys = append(keys, hook.Key)
+		}
+		return keys, nil
+	}))
 	Failover.Handle(r, m.failOver)
 	AbortFailover.Handle(r, rpc.NoAnswer(m.abort))
 	inspectCall.Handle(r, rpc.NoRequest(func(ctx context.Context) (fsm.StoredWAL, error) {

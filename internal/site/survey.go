@@ -35,7 +35,7 @@ func (m *Member) checkArchive(
 	for _, id := range failover.Candidates {
 		candidates = append(candidates, s.Nodes[id])
 	}
-	found, err := askAll(candidates, func(n fsm.Node) (archiveExcess, error) {
+	found, err := AskAll(candidates, func(n fsm.Node) (archiveExcess, error) {
 		own := fsm.WALPosition{Timeline: stored[n.ID].Timeline, LSN: stored[n.ID].End}
 		return archiveCall.Send(ctx, m.Env.Router, n, cmp.Or(failover.Point.Ends[n.Group], own))
 	})

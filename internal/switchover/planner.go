@@ -71,8 +71,8 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		}
 		if !g.Op.Force && !g.Op.FromUnhealthy {
 			err = checkSlotsCopied(s.Nodes[to])
-			if g.Op.By.Kind != fsm.AuthorNodeStop { // The failover after a refusal would lose these slots too.
-				err = errlist.Join(err, pl.checkSlotsProtected(ctx, s, g))
+			if g.Op.By.Kind != fsm.AuthorNodeStop { // The failover after a refusal would have the same effects.
+				err = errlist.Join(err, pl.checkSlotsProtected(ctx, s, g), checkCollation(s, to))
 			}
 		}
 		if err != nil {
@@ -124,6 +124,15 @@ func checkSlotsCopied(candidate fsm.Node) error {
 	if decide.MissesSlotCopies(candidate) {
 		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name,
 			candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
+	}
+	return nil
+}
+
+// checkCollation returns an error if a switchover would change the primary's collation version.
+func checkCollation(s *fsm.State, candidate fsm.NodeID) error {
+	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
+		return fmt.Errorf("%s; accept that with 'matriarch switchover%s --force'", why,
+			s.Label(s.Nodes[candidate].Group).Flag())
 	}
 	return nil
 }
@@ -316,5 +325,5 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 		return to, cmp.Or(err, ctx.Err())
 	}
 	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),
-		pl.checkBlockers(ctx, s, g))
+		checkCollation(s, to), pl.checkBlockers(ctx, s, g))
 }

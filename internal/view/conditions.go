@@ -21,6 +21,7 @@ var problemPredicates = map[ProblemCode]string{
 	problemWraparound:     " refuses writes to prevent a wraparound",
 	"damaged-data":        " would not be able to restart PostgreSQL",
 	problemSlowDisk:       " has a slow disk",
+	problemCollation:      " may sort text differently",
 	"raft-log":            " cannot keep its Raft log up to date",
 }
 
@@ -69,7 +70,7 @@ func AccessProblems(conditions fsm.Conditions) (problems []string) {
 func SettingWarnings(conditions fsm.Conditions) (warnings []string) {
 	for _, c := range conditions {
 		switch ProblemCode(c.Problem()) {
-		case "bad-setting":
+		case "bad-setting", problemCollation:
 			warnings = append(warnings, describeCondition(c))
 		case ProblemReadOnly:
 			warnings = append(warnings, readOnlyEffect+c.String())

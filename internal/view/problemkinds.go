@@ -36,6 +36,7 @@ const (
 	problemSyncOverridden     ProblemCode = "sync-overridden"
 	problemSlotUnsafe         ProblemCode = "slot-unsafe"
 	problemDurabilityDiffers  ProblemCode = "durability-differs"
+	problemCollation          ProblemCode = "collation-differs"
 	problemNoBackup           ProblemCode = "no-backup"
 	problemNotManaging        ProblemCode = "not-managing"
 	problemTakeoverIncomplete ProblemCode = "takeover-incomplete"
@@ -443,6 +444,10 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		{
 			"log-not-rotated", Note, "disk-full", "leaves the log as it is, and tries again every minute",
 			NextStep{"save the lines that you need, and then empty the log", "truncate -s 0 FILE"},
+		},
+		{
+			problemCollation, Note, "collation", "prefers other members in a failover, and rebuilds no index",
+			NextStep{"finish or undo the upgrade of the operating system", "matriarch runbook collation"},
 		},
 		{
 			"bad-setting", Note, "settings", "does not correct this automatically",

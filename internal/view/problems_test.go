@@ -656,6 +656,14 @@ var problemCases = []struct {
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.MoreAccessRulesFail.With(2)) })),
 	},
 	{
+		"collation-differs",
+		"work1-1 may sort text differently: indexes on text columns may be corrupt on this host: the collation in " +
+			"app has version 2.36, but this host provides version 2.41", 0,
+		statusWith(editStandby(func(r *fsm.Report) {
+			r.Conditions.Add(fsm.CollationMismatch.With("app", "2.36", "2.41"))
+		})),
+	},
+	{
 		"bad-setting",
 		"work1-1: why", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.Conditions.Add(fsm.ConfigOutdated.With(errors.New("why"))) })),

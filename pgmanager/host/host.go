@@ -20,6 +20,7 @@ type Host struct {
 	Postmaster *Postmaster
 
 	tools           atomic.Pointer[Tools]
+	installed       atomic.Pointer[installedProgram]
 	externalConfig  atomic.Pointer[string] // see AdoptionRecord.ConfigFile
 	runningPrograms atomic.Int32           // the programs that RunProgram has started and that have not ended
 	cachedControl   atomic.Pointer[controlCache]

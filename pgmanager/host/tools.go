@@ -116,6 +116,31 @@ func ListVersions(binDir string) (majors []int) {
 	return majors
 }
 
+// installedProgram caches the version of the program postgres, with its file information.
+type installedProgram struct {
+	file    fs.FileInfo
+	version pgformat.Version
+}
+
+// ReadInstalledVersion returns the version that the server's next start would run, or 0 if that is unknown. It runs the
+// program only if its file has changed.
+func (h *Host) ReadInstalledVersion() pgformat.Version {
+	tools := h.Tools()
+	file, err := h.Account.Stat(tools.Path("postgres"))
+	if err != nil {
+		return 0
+	}
+	last := h.installed.Load()
+	if last != nil && os.SameFile(last.file, file) && last.file.ModTime().Equal(file.ModTime()) {
+		return last.version
+	}
+	if tools, err = inspectTools(h.Account, tools.Dir); err != nil {
+		return 0
+	}
+	h.installed.Store(&installedProgram{file, tools.Version})
+	return tools.Version
+}
+
 func accountToInspect(binDir string) osuser.Account {
 	as, err := AccountFor("", binDir)
 	if err != nil { // The account may not exist yet, and printing a version needs no rights.

@@ -50,6 +50,12 @@ const (
 	auditDelay = 2 * time.Second
 )
 
+// versionSetting is the parameter that counts as awaiting a restart while another minor release is installed.
+const versionSetting = "server_version"
+
+// valuesAreVisible is the last argument of a condition fsm.RestartPending that includes the values.
+const valuesAreVisible = true
+
 // auditSQL lists the settings that need a restart, and the subscriptions that commit without waiting for standbys. It
 // skips changes that were reverted, for which pg_settings still shows pending_restart. It also skips the
 // temporary subscriptions of Citus' shard moves and splits, which an operator cannot configure. Citus gives each of
@@ -158,10 +164,11 @@ func (a *Auditor) readCatalogs(
 	return a.readOnly.update(ctx, conn, loadedAt)
 }
 
-// auditInputs changes whenever a catalog or a configuration file may have changed.
+// auditInputs changes whenever a catalog, a configuration file or the server's program may have changed.
 type auditInputs struct {
-	snapshot string // Every commit changes it, also on a standby.
-	files    string // a digest of all settings in the files
+	snapshot  string // Every commit changes it, also on a standby.
+	files     string // a digest of all settings in the files
+	installed pgformat.Version
 }
 
 const auditInputsSQL = `SELECT pg_current_snapshot()::text,
@@ -172,6 +179,7 @@ const auditInputsSQL = `SELECT pg_current_snapshot()::text,
 func (a *Auditor) mayHaveNewFindings(ctx context.Context, conn *pgx.Conn) bool {
 	previous := a.audited
 	err := conn.QueryRow(ctx, auditInputsSQL).Scan(&a.audited.snapshot, &a.audited.files)
+	a.audited.installed = a.Host.ReadInstalledVersion()
 	a.RecheckDataDir()
 	return err != nil || a.audited != previous || len(a.last.Conditions) > 0 || time.Since(a.auditedAt) > maxAuditAge
 }
@@ -205,6 +213,11 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	}
 	a.Startup.lastPending.Store(&pending)
 	values := a.pendingValues(ctx, conn, pending)
+	running, _ := pgformat.ParseVersion(conn.PgConn().ParameterStatus(versionSetting))
+	if installed := a.Host.ReadInstalledVersion(); installed != running && installed.Major() == running.Major() {
+		pending = append(slices.Clone(pending), versionSetting)
+		values.Add(fsm.RestartPending.With(versionSetting, running.String(), installed.String(), valuesAreVisible))
+	}
 	if err := a.Startup.clearFailedSettings(ctx, conn); err != nil {
 		return err
 	}
@@ -266,7 +279,6 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 			a.Host.ReportableValue(strings.ToLower(name), current) != current {
 			found.Add(fsm.RestartPending.With(name, "", "", false))
 		} else {
-			const valuesAreVisible = true
 			found.Add(fsm.RestartPending.With(name, current, pending, valuesAreVisible))
 		}
 		return nil

@@ -1,11 +1,14 @@
 package settings_test
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/view"
@@ -70,6 +73,32 @@ func TestChangedCollationIsReported(t *testing.T) {
 			return strings.Contains(w, "sorted") && strings.Contains(w, "of another host")
 		})
 	})
+}
+
+// TestInstalledMinorReleaseAwaitsRestart replaces the program of an idle server. Only a new file may be run.
+func TestInstalledMinorReleaseAwaitsRestart(t *testing.T) {
+	p := pgtest.Primary(t)
+	tools := p.Host.Tools()
+	awaitChanges := func(want ...fsm.PendingChange) {
+		p.Eventually(fmt.Sprint("awaits a restart for ", want), func(o pgmanager.Observation) bool {
+			p.Auditor.AuditNext()
+			return o.Reachable && len(o.PendingRestart) == len(want) &&
+				slices.Equal(o.Conditions.PendingChanges(), want)
+		})
+	}
+	awaitChanges()
+	next, runs := tools.Version+1, p.Host.DataPath("runs")
+	script := fmt.Sprintf("#!/bin/sh\necho >>%s\necho 'postgres (PostgreSQL) %s'\n", runs, next)
+	p.UseToolsIn(pgtest.ToolsWith(t, tools, "postgres", script))
+	awaitChanges(fsm.PendingChange{
+		Parameter: "server_version", HasValues: true, Current: tools.Version.String(), Pending: next.String(),
+	})
+	require.Equal(t, next, p.Host.ReadInstalledVersion())
+	lines, err := os.ReadFile(runs)
+	require.NoError(t, err)
+	require.Len(t, lines, 1)
+	p.Host.SetTools(tools)
+	awaitChanges()
 }
 
 // TestProblemsOfNextStartAreReported checks that a running server reports settings that would prevent its next start,

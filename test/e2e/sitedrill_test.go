@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/config"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -67,6 +68,10 @@ func TestSiteDrill(t *testing.T) {
 	if l == nil {
 		return
 	}
+	l.EditConfig = func(cfg *config.Config) { // No power switch answers, so a fenced primary would have no successor.
+		cfg.Hooks.FenceCommand = []string{"/bin/false"}
+		cfg.Hooks.PrePromote = []string{"/bin/true"}
+	}
 	a1, b1 := l.startPlainSites()
 	l.WaitPrimary(0).Exec("app", "CREATE TABLE marks AS SELECT 1 AS n")
 	const sum = "SELECT sum(n) FROM marks"
@@ -82,6 +87,9 @@ func TestSiteDrill(t *testing.T) {
 		if r.Code != 0 || !strings.Contains(r.Out+r.Err, oldBackups) {
 			t.Errorf("exit %d, want the name of the backups in\n%s%s", r.Code, r.Out, r.Err)
 		}
+		require.Regexp(t, `Hooks at a promotion of b\d: hooks.pre_promote\.`, r.Out+r.Err)
+		l.waitOutput(a1, "Hooks at a promotion of b1, b2: hooks.pre_promote.", "site", "switchover", "--to", "b",
+			"--dry-run")
 		l.waitOutput(a1, "lose the commits after", "site", "status")
 		if list := a1.CLI("list").Out; !regexp.MustCompile(`(?m)\| b1 .*\| b +\|$`).MatchString(list) {
 			t.Errorf("no site in\n%s", list)

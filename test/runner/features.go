@@ -44,7 +44,7 @@ var features = map[string][]string{
 	"simulation": {"^test/sim/"},
 	"sites":      {"/site", ":Test.*Sites?([A-Z]|$)"},
 	"slots":      {"slot", "consumer"},
-	"switchover": {"switchover", "^citus/pause/", "e2e/(maintenance|proxy_move|restart)_test"},
+	"switchover": {"switchover", "^citus/pause/", "e2e/(collation|maintenance|proxy_move|restart)_test"},
 	"takeover":   {"takeover"},
 }
 

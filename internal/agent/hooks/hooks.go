@@ -175,7 +175,8 @@ func baseEnv(t agent.Topology, e fsm.Epoch) []string {
 }
 
 // formerPrimaryEnv returns the environment variables that describe the previous primary. It returns nil if that primary
-// needs no fencing, because it is this node or has released its lease.
+// needs no fencing, because it is this node or has released its lease. It also returns nil for a primary of the site
+// that a site failover has left: in a drill that primary serves production, and in a disaster its power switch is lost.
 func formerPrimaryEnv(t agent.Topology) []string {
 	for i, g := range slices.Backward(t.Group.Grants) {
 		if g.Epoch == t.Group.Epoch || g.Timeline == 0 && i > 0 {
@@ -187,6 +188,10 @@ func formerPrimaryEnv(t agent.Topology) []string {
 		}
 		epoch := "MATRIARCH_OLD_EPOCH=" + g.Epoch.String()
 		n, isMember := t.Member(g.Holder)
+		self, _ := t.Member(t.Self)
+		if g.Epoch.Inc < t.SiteFailover && (!isMember || n.Site != self.Site) {
+			break
+		}
 		if !isMember {
 			return []string{"MATRIARCH_OLD_PRIMARY=" + string(g.Holder), epoch}
 		}

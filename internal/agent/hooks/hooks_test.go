@@ -130,6 +130,34 @@ func TestPrePromote(t *testing.T) {
 	}
 }
 
+func TestSiteFailoverFencesOnlyItsOwnSite(t *testing.T) {
+	const siteFailover = 11
+	for _, c := range []struct {
+		name        string
+		holder      fsm.NodeID
+		incarnation uint64
+		isFenced    bool
+	}{
+		{"a primary of the former site", "a", 1, false},
+		{"a primary that was removed since", "removed", 1, false},
+		{"a primary of this site, in an unfinished site switchover", "c", 1, true},
+		{"a primary of the former site, after a move back", "a", siteFailover, true},
+	} {
+		current := fsm.Grant{Epoch: fsm.Epoch{Inc: siteFailover, N: 9}, Holder: "b"}
+		former := fsm.Grant{Epoch: fsm.Epoch{Inc: c.incarnation, N: 8}, Holder: c.holder, Timeline: 4}
+		topology := topologyWithGrants([]fsm.Grant{former, current}, false)
+		topology.SiteFailover = siteFailover
+		topology.Members[0].Site = "far"
+		r := &fakeExecutor{env: map[string][]string{}, fails: "fence_command"}
+		cfg := config.Hooks{FenceCommand: []string{"/f"}, FenceFailure: "refuse", Timeout: time.Second}
+		err := New(t.Context(), cfg, getScope, r, slog.New(slog.DiscardHandler)).PrePromote(t.Context(), topology,
+			current.Epoch)
+		if (err != nil) != c.isFenced {
+			t.Errorf("%s: ran %v, with the error %v", c.name, r.names, err)
+		}
+	}
+}
+
 // TestNotify checks that Matriarch's and Patroni-style callbacks run one at a time, and that Notify never blocks.
 func TestNotify(t *testing.T) {
 	r := &fakeExecutor{env: map[string][]string{}, calls: make(chan string)}

@@ -60,6 +60,7 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 	if to.ID != g.LastHolder {
 		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
 	}
+	warnOfCollation(f, st.State, plan.Operation.To)
 	question := failoverQuestion(st, g, plan.Operation)
 	if err := f.StopIfDryRun(c.Context, question, plan.OperationPut); err != nil {
 		return err

@@ -38,7 +38,12 @@ func siteCommand(f *cmdutil.Factory) *cli.Command {
 			Name: "switchover", Usage: "move the cluster to the other site, without losing a write",
 			Description: "Both sites must be up. After an interruption, repeat the command with either site.\n" +
 				"Example: matriarch site switchover --to b",
-			Flags:  []cli.Flag{cmdutil.StringFlag("to", "the `SITE` that becomes active"), waitFlag()},
+			Flags: []cli.Flag{
+				cmdutil.StringFlag("to", "the `SITE` that becomes active"),
+				cmdutil.BoolFlag("force", "accept new primaries with another collation version, and terminate "+
+					"blocking transactions"),
+				waitFlag(),
+			},
 			Action: f.ProcedureAction(switchSiteOver),
 		}, {
 			Name: "failover", Usage: "make this node's site active, after the active site is lost",
@@ -118,7 +123,8 @@ func switchSiteOver(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return ops.BadOptionf("specify the site with --to")
 	}
 	to := fsm.SiteNamed(c.String("to"))
-	st, err := siteops.CheckSwitchover(c.Context, f.Ops, st, to)
+	o := siteops.Options{To: to, AcceptCollation: c.Bool("force"), Timeout: c.Duration("wait")}
+	st, err := siteops.CheckSwitchover(c.Context, f.Ops, st, o)
 	if err != nil {
 		return err
 	}
@@ -127,11 +133,12 @@ func switchSiteOver(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	question := fmt.Sprintf("Site %s becomes the active site. Clients wait briefly for each switchover. Sessions "+
 		"through a proxy of the other site end when that site stops, so move the clients afterwards.", to)
+	question = siteops.DescribeSwitchoverHooks(c.Context, f.Ops, st, to) + question
 	if err := f.ConfirmChange(c.Context, question, fsm.SiteMoveBegin{By: f.Ops.By}); err != nil {
 		return err
 	}
 	ctx := f.CancelOnInterrupt(c.Context)
-	if err := siteops.SwitchOver(ctx, f.Ops, st.State, to, c.Duration("wait")); err != nil {
+	if err := siteops.SwitchOver(ctx, f.Ops, st.State, o); err != nil {
 		return err
 	}
 	if err := siteops.AwaitReady(ctx, f.Ops, st.State); err != nil {
@@ -160,10 +167,19 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	f.Warn(plan.Warnings...)
 	f.Warn(plan.SlotLoss...)
+	st, err := f.Ops.FetchStatus(c.Context, self)
+	if err != nil {
+		return err
+	}
+	candidates := siteops.ListFailoverCandidates(st.State, plan)
+	for _, n := range candidates {
+		warnOfCollation(f, st.State, n.ID)
+	}
+	question := describeSiteFailover(res, f.Now()) + siteops.DescribeFailoverHooks(c.Context, f.Ops, candidates)
 	cutLink := fmt.Sprintf("If site %s is only cut off, it stops as soon as it reaches this site again, and its "+
 		"writes since the cut are lost. Keep its clients away from it. To keep that site instead, as in a drill, "+
 		"leave the link cut, and see 'matriarch runbook site-lost'.", plan.Active)
-	if err := f.Confirm(plan.Standby, describeSiteFailover(res, f.Now())+cutLink); err != nil {
+	if err := f.Confirm(plan.Standby, question+cutLink); err != nil {
 		return err
 	}
 	req.Confirmed = &plan

@@ -38,8 +38,8 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 				"stops"),
 			cmdutil.BoolFlag("dry-run", "show which standby would take over, or why none can, and change nothing"),
 			cmdutil.BoolFlag("force",
-				"terminate blocking transactions, and continue even if logical slots that the candidate does not "+
-					"have would be lost"),
+				"terminate blocking transactions, and continue even if the candidate is missing logical slots or "+
+					"has another collation version"),
 			waitMovesFlag(),
 			cmdutil.DurationFlag("wait", "how long to wait without progress", 3*time.Minute),
 		},
@@ -96,11 +96,16 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		if err != nil {
 			return fmt.Errorf("the switchover would be refused: %w", err)
 		}
+		warnOfCollation(f, st.State, to)
 		proxies := f.Ops.FetchProxyReports(c.Context, st.State, proxy.SessionQuery{Group: g.ID})
 		return f.Done("%s would switch over from %s to %s; nothing was changed\n%s",
 			st.State.Label(g.ID).String(), cmp.Or(st.State.Name(g.Lease.Holder), "no primary"),
 			st.State.Name(to),
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
+	}
+	if o.Force { // The Raft leader otherwise refuses such a candidate.
+		likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
+		warnOfCollation(f, st.State, cmp.Or(o.Candidate, likely))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
@@ -111,6 +116,13 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		operationPrinter{f, st.State}.printOperation(c.Context, g.ID, res.Operation)
 	}
 	return err
+}
+
+// warnOfCollation prints a warning if the candidate's promotion would change the primary's collation version.
+func warnOfCollation(f *cmdutil.Factory, s *fsm.State, candidate fsm.NodeID) {
+	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
+		f.Warn(why.String())
+	}
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {

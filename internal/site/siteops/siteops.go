@@ -28,17 +28,26 @@ import (
 // readyTimeout is how long the new standby site may take to become ready, in addition to two restore points.
 const readyTimeout = time.Minute
 
+// Options describes a site switchover.
+type Options struct {
+	To fsm.Site
+	// AcceptCollation permits new primaries with another collation version. The switchovers are then forced, which also
+	// terminates blocking transactions.
+	AcceptCollation bool
+	Timeout         time.Duration // for each wait and each switchover
+}
+
 // CheckSwitchover returns all reasons why the cluster cannot move to a site, and the status that it has checked. That
 // status can be newer than st, because the Raft leader changes by itself after a switchover. It changes nothing.
-func CheckSwitchover(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) (view.Status, error) {
+func CheckSwitchover(ctx context.Context, r *ops.Runner, st view.Status, o Options) (view.Status, error) {
 	err := r.CheckWithRetries(ctx, st, func(newest view.Status) error {
 		st = newest
-		return checkMove(st, to)
+		return checkMove(st, o)
 	})
 	if err != nil || st.State.Cluster.Sites.Moving { // An interrupted move must be able to end, however slowly.
 		return st, err
 	}
-	return st, checkLink(ctx, r, st, to)
+	return st, checkLink(ctx, r, st, o.To)
 }
 
 // checkLink returns an error if the link is too slow for a switchover, in which clients wait until each standby has
@@ -74,15 +83,14 @@ func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) 
 	return tests.Wait()
 }
 
-func checkMove(st view.Status, to fsm.Site) error {
-	s := st.State
+func checkMove(st view.Status, o Options) error {
+	s, to := st.State, o.To
 	if standby, exists := s.StandbySite(); to != s.Cluster.Sites.Active && (!exists || to != standby) {
 		return ops.Refusef("the cluster has no site %s: see 'matriarch site status'", to)
 	}
 	if !st.Raft.Leads {
 		return ops.Refusef("no Raft leader answers: see 'matriarch site status'")
 	}
-	moved := s.WithActiveSite(to)
 	errs := decide.CheckStrictGroups(s, to)
 	for _, sentence := range view.ListLeftBehind(s) {
 		if to != s.Cluster.Sites.Active {
@@ -90,10 +98,12 @@ func checkMove(st view.Status, to fsm.Site) error {
 		}
 	}
 	for _, g := range listGroupsToMove(s, to) {
-		if !slices.ContainsFunc(s.Members(g.ID), func(n fsm.Node) bool {
-			return !st.IsKnownSilent(n) && n.Report.Role == fsm.RoleStandby && decide.CanBecomeCandidate(moved, g, n)
-		}) {
+		isAccepted := func(n fsm.Node) bool { return o.checkCollation(s, n) == nil }
+		switch candidates := listCandidates(st, g, to); {
+		case len(candidates) == 0:
 			errs = append(errs, fmt.Errorf("%s has no standby at site %s that can take over", s.Label(g.ID), to))
+		case !slices.ContainsFunc(candidates, isAccepted):
+			errs = append(errs, o.checkCollation(s, candidates[0]))
 		}
 		for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
 			errs = append(errs, fmt.Errorf("logical slot %s%s would be lost: keep it with 'matriarch slots add "+
@@ -101,6 +111,28 @@ func checkMove(st view.Status, to fsm.Site) error {
 		}
 	}
 	return errlist.Join(errs...)
+}
+
+// listCandidates returns the standbys of a group that could take over at a site, once they have caught up.
+func listCandidates(st view.Status, g fsm.Group, to fsm.Site) []fsm.Node {
+	moved := st.State.WithActiveSite(to)
+	return slices.DeleteFunc(st.State.Members(g.ID), func(n fsm.Node) bool {
+		return st.IsKnownSilent(n) || n.Report.Role != fsm.RoleStandby || !decide.CanBecomeCandidate(moved, g, n)
+	})
+}
+
+// ListFailoverCandidates returns the nodes that the plan of a site failover promotes.
+func ListFailoverCandidates(s *fsm.State, plan view.Sites) []fsm.Node {
+	return slices.DeleteFunc(s.StandbyNodes(), func(n fsm.Node) bool {
+		return !slices.ContainsFunc(plan.Candidates, func(c view.SiteCandidate) bool { return c.Name == n.Name })
+	})
+}
+
+func (o Options) checkCollation(s *fsm.State, candidate fsm.Node) error {
+	if why := decide.CollationObstacle(s, candidate); !why.IsZero() && !o.AcceptCollation {
+		return fmt.Errorf("%s; accept that with --force", why)
+	}
+	return nil
 }
 
 // listGroupsToMove returns the groups that have no primary at the site. The coordinator is last.
@@ -113,34 +145,33 @@ func listGroupsToMove(s *fsm.State, to fsm.Site) (groups []fsm.Group) {
 	return groups
 }
 
-// SwitchOver moves all primaries to a site, and waits until the cluster no longer depends on the other site. The
-// timeout applies to each wait and to each switchover.
-func SwitchOver(ctx context.Context, r *ops.Runner, s *fsm.State, to fsm.Site, timeout time.Duration) error {
-	if sites := s.Cluster.Sites; sites.Moving || sites.Active != to {
+// SwitchOver moves all primaries to a site, and waits until the cluster no longer depends on the other site.
+func SwitchOver(ctx context.Context, r *ops.Runner, s *fsm.State, o Options) error {
+	if sites := s.Cluster.Sites; sites.Moving || sites.Active != o.To {
 		if err := r.Submit(ctx, fsm.SiteMoveBegin{By: r.By}); err != nil {
 			return err
 		}
-		if err := movePrimaries(ctx, r, to, timeout); err != nil {
+		if err := movePrimaries(ctx, r, o); err != nil {
 			return fmt.Errorf("%w; the site switchover is unfinished: repeat the command, or name the other site "+
 				"with --to", err)
 		}
 	}
-	err := await(ctx, r, timeout, func(st view.Status) error { return checkIndependent(st, to) })
+	err := await(ctx, r, o.Timeout, func(st view.Status) error { return checkIndependent(st, o.To) })
 	return cmp.Or(err, ops.AwaitWrites(ctx, r, readyTimeout))
 }
 
-func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site, timeout time.Duration) error {
+func movePrimaries(ctx context.Context, r *ops.Runner, o Options) error {
 	for {
 		var s *fsm.State
 		var next fsm.Node
 		// All groups must be ready before the first one moves, so that queries cross the link only briefly.
-		err := await(ctx, r, timeout, func(st view.Status) (err error) {
+		err := await(ctx, r, o.Timeout, func(st view.Status) (err error) {
 			s, next = st.State, fsm.Node{}
 			if s.PausesClients() {
 				return errors.New("a switchover or restart is in progress")
 			}
-			for _, g := range slices.Backward(listGroupsToMove(s, to)) {
-				if next, err = chooseCandidate(st, g, to); err != nil {
+			for _, g := range slices.Backward(listGroupsToMove(s, o.To)) {
+				if next, err = chooseCandidate(st, g, o); err != nil {
 					return err
 				}
 			}
@@ -150,9 +181,9 @@ func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site, timeout time
 			return err
 		}
 		if next.ID == "" {
-			return r.Submit(ctx, fsm.SiteMoveEnd{Site: to, By: r.By})
+			return r.Submit(ctx, fsm.SiteMoveEnd{Site: o.To, By: r.By})
 		}
-		options := ops.SwitchoverOptions{Candidate: next.ID, Timeout: timeout}
+		options := ops.SwitchoverOptions{Candidate: next.ID, Force: o.AcceptCollation, Timeout: o.Timeout}
 		plan, err := r.PlanSwitchover(s.Groups[next.Group], options)
 		if err != nil {
 			return err
@@ -164,19 +195,19 @@ func movePrimaries(ctx context.Context, r *ops.Runner, to fsm.Site, timeout time
 	}
 }
 
-func chooseCandidate(st view.Status, g fsm.Group, to fsm.Site) (fsm.Node, error) {
+func chooseCandidate(st view.Status, g fsm.Group, o Options) (fsm.Node, error) {
 	if !g.IsSyncEstablished() || g.Sync.IsJoint() || g.Op != nil {
 		return fsm.Node{}, fmt.Errorf("%s has no primary, or is changing its standbys", st.State.Label(g.ID))
 	}
-	id, err := decide.ChooseSwitchoverCandidate(st.State.WithActiveSite(to), g, "", st.SinceKeepalive)
+	id, err := decide.ChooseSwitchoverCandidate(st.State.WithActiveSite(o.To), g, "", st.SinceKeepalive)
 	if err != nil {
-		return fsm.Node{}, fmt.Errorf("no standby at site %s can take over yet (%w)", to, err)
+		return fsm.Node{}, fmt.Errorf("no standby at site %s can take over yet (%w)", o.To, err)
 	}
 	n := st.State.Nodes[id]
 	if decide.MissesSlotCopies(n) {
-		err = fmt.Errorf("%s has not copied the logical replication slots yet", n.Name)
+		return n, fmt.Errorf("%s has not copied the logical replication slots yet", n.Name)
 	}
-	return n, err
+	return n, o.checkCollation(st.State, n)
 }
 
 // checkIndependent returns an error while a node outside the site votes or acknowledges commits.

@@ -2,11 +2,13 @@ package siteops
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -23,12 +25,23 @@ func (c fixedClient) Cluster(context.Context) (view.Status, error) { return c.st
 func TestCheckSwitchoverOutlastsChangeOfRaftLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader := viewtest.Status(viewtest.Coord1)
-		follower, site := leader, leader.State.Cluster.Sites.Active
+		follower, o := leader, Options{To: leader.State.Cluster.Sites.Active}
 		follower.Raft.Leads = false
-		st, err := CheckSwitchover(t.Context(), &ops.Runner{Client: fixedClient{status: leader}}, follower, site)
+		st, err := CheckSwitchover(t.Context(), &ops.Runner{Client: fixedClient{status: leader}}, follower, o)
 		require.NoError(t, err, "after an election")
 		require.True(t, st.Raft.Leads, "after an election")
-		_, err = CheckSwitchover(t.Context(), &ops.Runner{Client: fixedClient{status: follower}}, follower, site)
+		_, err = CheckSwitchover(t.Context(), &ops.Runner{Client: fixedClient{status: follower}}, follower, o)
 		require.Error(t, err, "a cluster without a Raft leader was accepted")
 	})
+}
+
+func TestMoveToOtherCollationNeedsConsent(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord1)
+	standby := st.State.Nodes[viewtest.Coord2]
+	standby.Site = "b"
+	standby.Report.Conditions.Add(fsm.CollationMismatch.With("app", "2.36", "2.41"))
+	st.State.Nodes[standby.ID] = standby
+	const refusal = "another collation version"
+	require.ErrorContains(t, checkMove(st, Options{To: "b"}), refusal)
+	require.NotContains(t, fmt.Sprint(checkMove(st, Options{To: "b", AcceptCollation: true})), refusal)
 }
