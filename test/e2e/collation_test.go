@@ -83,7 +83,7 @@ func TestOperatingSystemUpgrade(t *testing.T) {
 		refused := c1.CLI("switchover", "--group", group, "--yes")
 		wantRefusal(t, refused, "another collation version")
 		forced := runCommand(c, c1, "switchover", "--group", group, "--force", "--yes")
-		require.Contains(t, forced.Err, "another collation version")
+		require.Contains(t, forced.Out, "another collation version")
 		t.Log(refused.Err, forced.Err, forced.Out)
 		c.WaitHealthy()
 	}
