@@ -89,6 +89,21 @@ func (l Leadership) SinceKeepalive(id fsm.NodeID) (ago time.Duration, ok bool) {
 	return time.Since(l.t.ready), false
 }
 
+// HolderInstance returns the sentinel in the last keepalive that a group's lease holder has sent in this Raft term, or
+// "" if there is none. After a reboot, it differs from the sentinel that has the lease.
+func (l Leadership) HolderInstance(g fsm.Group) string {
+	last, _ := l.LastKeepalive(g.Lease.Holder)
+	return last.Instance
+}
+
+// LeaseSilence returns the time since the last keepalive from the sentinel that has a group's lease. If there was none
+// in this Raft term, the time counts from the start of the term.
+func (l Leadership) LeaseSilence(g fsm.GroupID) time.Duration {
+	l.t.mu.Lock()
+	defer l.t.mu.Unlock()
+	return time.Since(cmp.Or(l.t.leaseSeenAt[g], l.t.ready))
+}
+
 // FormerLeaderContact returns when this node last followed or led before this term, or last granted a vote. The time is
 // zero if none of that has happened since the node started.
 func (l Leadership) FormerLeaderContact() time.Time { return l.t.formerLeaderContact }

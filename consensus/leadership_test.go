@@ -171,6 +171,24 @@ func TestNoTransferDuringLeaseExpiryOrSwitchover(t *testing.T) {
 	})
 }
 
+// TestNoTransferFromRebootedHolder checks that keepalives from another sentinel do not make a lease count as renewed. A
+// new leader would start the wait for that lease again.
+func TestNoTransferFromRebootedHolder(t *testing.T) {
+	runInBubble(t, func(t *testing.T, h *harness) {
+		h.leaderAvoid, h.ttl = true, 2*leaseSettle
+		h.startCluster(0, 1, 2)
+		time.Sleep(time.Minute)
+		l := h.leader()
+		g := l.State().Nodes[l.id].Group
+		h.grant(l, g, "old-1")
+		defer l.startKeepalives(g, "new-1", fsm.Epoch{})()
+		time.Sleep(h.ttl + time.Second)
+		if h.leader() != l || l.State().Groups[g].HasHolder() {
+			t.Error("leadership moved, or the lease has not expired")
+		}
+	})
+}
+
 func TestPinPostponesTransfer(t *testing.T) {
 	runInBubble(t, func(t *testing.T, h *harness) {
 		h.leaderAvoid = true

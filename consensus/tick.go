@@ -61,6 +61,7 @@ type term struct {
 	firstKeepalives map[fsm.GroupID]fsm.Epoch      // the epochs whose first keepalive has arrived
 	newlyGranted    []fsm.GroupID                  // the groups whose first keepalive is in the batch
 	lastKeepalives  map[fsm.NodeID]ReceivedKeepalive
+	leaseSeenAt     map[fsm.GroupID]time.Time // the last keepalive from the sentinel that had the group's lease
 }
 
 // ReceivedKeepalive is a node's keepalive as the Raft leader received it, with its time of arrival.
@@ -101,6 +102,7 @@ func newTerm(n *Node, rf *raft.Raft, number uint64) *term {
 		lessor: lease.NewLessor(n.cfg.Clock(), n.State()), expiring: map[fsm.GroupID]time.Time{},
 		firstKeepalives: map[fsm.GroupID]fsm.Epoch{}, batch: map[fsm.NodeID]lease.Keepalive{},
 		lsnAt: map[fsm.NodeID]time.Time{}, lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{},
+		leaseSeenAt: map[fsm.GroupID]time.Time{},
 	}
 }
 
@@ -349,6 +351,9 @@ func (t *term) keepalive(ctx context.Context, k lease.Keepalive) (lease.Keepaliv
 	t.mu.Lock()
 	sincePrevious := time.Since(t.lastKeepalives[k.Node].At)
 	t.lastKeepalives[k.Node] = ReceivedKeepalive{At: time.Now(), Instance: k.Instance, Report: k.Report, Lags: k.Lags}
+	if l := s.Groups[k.Group].Lease; l.Holder == k.Node && l.Instance == k.Instance {
+		t.leaseSeenAt[k.Group] = time.Now()
+	}
 	t.mu.Unlock()
 	if active := s.Cluster.ActiveProtocol; active < fsm.Protocol {
 		k.Report = fsm.WithoutNewerFields(k.Report, active)

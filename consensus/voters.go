@@ -189,7 +189,7 @@ func (n *Node) reconcileServers(t *term, s *fsm.State) bool {
 		n.awaitMembershipChange(t, "make node a Raft voter", c.Node, c.Reason.String(), added)
 		return true
 	case c.Op == decide.DemoteVoter && c.Node == n.cfg.ID:
-		return n.transferToBest(t, electors, c.Reason.String())
+		return !t.isLeaseExpiring(s) && n.transferToBest(t, electors, c.Reason.String())
 	case c.Op == decide.DemoteVoter:
 		demoted := t.rf.DemoteVoter(id, f.Index(), changeTimeout)
 		n.awaitMembershipChange(t, "make node a non-voter", c.Node, c.Reason.String(), demoted)
@@ -249,21 +249,30 @@ func (n *Node) transferFromLeaseHolder(t *term, s *fsm.State) {
 }
 
 // isSafeToTransfer reports whether a change of the Raft leader is harmless now. A change is harmful during a
-// switchover, because it would end the pause of the clients. It is also harmful while a primary is unreachable or its
-// lease is revoked: the new leader would give the lease a full TTL again, which delays the failover. On slow disks, an
-// election could outlast a lease.
+// switchover, because it would end the pause of the clients, and while a lease is expiring. On slow disks, an election
+// could outlast a lease.
 func (t *term) isSafeToTransfer(s *fsm.State) bool {
-	if t.areCommitsSlow(maxCommitTimeForTransfer) {
+	if t.areCommitsSlow(maxCommitTimeForTransfer) || t.isLeaseExpiring(s) {
 		return false
 	}
 	for _, g := range s.Groups {
-		ago, _ := Leadership{Term: t.number, t: t}.SinceKeepalive(g.Lease.Holder)
-		isExpiring := g.Lease.Revoked || ago > decide.RevokeAfter
-		if g.Op.BlocksClients() || g.HasHolder() && g.Maintenance == nil && isExpiring {
+		if g.Op.BlocksClients() {
 			return false
 		}
 	}
 	return true
+}
+
+// isLeaseExpiring reports whether a lease is revoked, or its holder is unreachable or has rebooted. A new leader would
+// give that lease a full TTL again, which delays the failover.
+func (t *term) isLeaseExpiring(s *fsm.State) bool {
+	for id, g := range s.Groups {
+		silence := Leadership{Term: t.number, t: t}.LeaseSilence(id)
+		if g.HasHolder() && g.Maintenance == nil && (g.Lease.Revoked || silence > decide.RevokeAfter) {
+			return true
+		}
+	}
+	return false
 }
 
 // TransferLeader transfers Raft leadership to the voter targetID, and returns the new leader. If targetID is empty, it

@@ -28,6 +28,12 @@ func SameBoot(a, b string) bool {
 	return ok && also && boot == other
 }
 
+// IsFromBootOf reports whether the lease was granted to the given sentinel instance, or to another sentinel of the same
+// boot. Otherwise the instance's host has rebooted, or is a copy of a host that may still run the primary.
+func (l Lease) IsFromBootOf(instance string) bool {
+	return l.Instance == instance || SameBoot(l.Instance, instance)
+}
+
 // GrantLease is the command that gives a group's lease to the winner of an election, and begins a new epoch. It is
 // refused while the previous lease exists, unless that lease was revoked for an early failover (see Lease.Early).
 type GrantLease struct {
@@ -147,7 +153,7 @@ func (g *Group) countFailover(at time.Time) {
 }
 
 // Release is the command with which a primary returns its lease voluntarily. The node must propose it only after all of
-// its PostgreSQL processes have exited.
+// its PostgreSQL processes have exited. The Raft leader proposes it after a reboot of the cluster's only node.
 type Release struct {
 	Group  GroupID `json:"group"`
 	Epoch  Epoch   `json:"epoch"`

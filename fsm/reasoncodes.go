@@ -111,6 +111,9 @@ var (
 		return fmt.Sprintf("primary %s has not responded for %s, and its standbys cannot reach it (%s)", a[0], a[1],
 			a[2])
 	})
+	ReasonHolderRebooted = declareReason("holder_rebooted", func(a arguments) string { // node
+		return fmt.Sprintf("the host of %s has rebooted since that node became primary", a[0])
+	})
 	ReasonHolderUnhealthy = declareReason("holder_unhealthy", func(a arguments) string { // node, fault
 		return fmt.Sprintf("%s is unhealthy: %s", a[0], a[1])
 	})

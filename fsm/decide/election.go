@@ -210,7 +210,7 @@ func (f GroupFacts) awaitsCrashedPrimary() bool {
 // operator has requested another primary. The election prefers that server, because only it has the contents of the
 // unlogged tables and the original replication slots.
 //
-// A holder normally records its clean shutdown when it releases the lease. If the lease expired during a reboot, the
+// A holder normally records its clean shutdown when it releases the lease. If the lease outlasted a reboot, the
 // holder reports the clean shutdown in its answer to the election instead.
 func (f GroupFacts) lastPrimaryIsRestarting() bool {
 	g, last := f.Group, f.Group.LastHolder

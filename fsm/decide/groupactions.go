@@ -14,6 +14,11 @@ type (
 		Reason fsm.Reason
 		Early  bool // The next lease may be granted before this lease expires.
 	}
+	// ReleaseLease frees the lease of Epoch on behalf of its holder.
+	ReleaseLease struct {
+		Epoch  fsm.Epoch
+		Reason fsm.Reason
+	}
 	// ProbeHolder has the standbys in Witnesses check whether they can still reach the lease holder's PostgreSQL.
 	ProbeHolder struct{ Witnesses []fsm.NodeID }
 	// RecruitAll requests from every member the end of its WAL and the promise to follow no older epoch. Reason is set
@@ -46,6 +51,7 @@ type (
 
 func (ClaimGroup) clusterAction()     {}
 func (RevokeLease) clusterAction()    {}
+func (ReleaseLease) clusterAction()   {}
 func (ProbeHolder) clusterAction()    {}
 func (RecruitAll) clusterAction()     {}
 func (GrantLease) clusterAction()     {}

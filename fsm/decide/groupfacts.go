@@ -24,7 +24,11 @@ type GroupView struct {
 	SinceColdStart time.Duration
 	// HolderSilence is how long the lease holder has been silent, if SinceKeepalive omits it. It exceeds LeadingFor if
 	// the holder was the previous Raft leader.
-	HolderSilence   time.Duration
+	HolderSilence time.Duration
+	// HolderInstance is the sentinel in the last keepalive of the lease holder's node, if it has sent one in this term.
+	HolderInstance string
+	// LeaseSilence is how long the sentinel that has the lease is known to have sent no keepalive.
+	LeaseSilence    time.Duration
 	LastReportedLSN fsm.LSN // LastReportedLSN is the last position that the last holder reported.
 	// RecentLeaseEnds counts how often the last holder has lost its lease within CrashRestartWindow.
 	RecentLeaseEnds int

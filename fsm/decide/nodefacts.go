@@ -53,7 +53,7 @@ func nodeFacts(v View) Facts {
 	l := f.Group.Lease
 	f.NamedAsHolder = f.IsMember && l.Holder == v.Self
 	f.HoldsValidLease = f.NamedAsHolder && l.Instance == v.Instance && !l.Revoked && !l.Epoch.Less(v.Local.Promise)
-	f.MayRelease = f.NamedAsHolder && (l.Instance == v.Instance || fsm.SameBoot(l.Instance, v.Instance))
+	f.MayRelease = f.NamedAsHolder && l.IsFromBootOf(v.Instance)
 	f.Epoch = l.Epoch
 	f.LastGrant, f.HasGrant = f.Group.LastGrant()
 	f.StateIsStale = f.Group.Epoch.Less(f.newestKnownEpoch())

@@ -107,6 +107,9 @@ func RuleForEvent(e fsm.Event) string {
 	if e.Cause == fsm.CauseHasAllWAL { // The primary opened when it recorded its promotion.
 		e.Kind = fsm.EventPromoted
 	}
+	if e.Kind == fsm.EventReleased && e.Reason.Has(fsm.ReasonHolderRebooted) { // The Raft leader has released it.
+		return "C120"
+	}
 	return cmp.Or(e.Rule, eventRules[e.Kind])
 }
 

@@ -127,6 +127,11 @@ var electionRules = []ClusterRule{
 		ID: "C220", Name: "primary holds the lease",
 		When: func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			if f.hasHolderRebooted() {
+				return nil, becausef("the host of %s has rebooted or was copied: waiting for the lease of epoch %s "+
+					"to expire, because %s", f.holderName(), f.Group.Epoch,
+					f.earlyFailoverObstacle().Or(becausef("its PostgreSQL is not running yet")))
+			}
 			if _, seen := f.SinceKeepalive[f.Group.Lease.Holder]; !seen {
 				return nil, becausef("%s holds the lease of epoch %s; no heartbeat since this node became Raft "+
 					"leader %s ago", f.holderName(), f.Group.Epoch, formatRounded(f.LeadingFor))

@@ -132,6 +132,31 @@ func closedPort(v *GroupView) {
 
 func revokedEarly(g *fsm.Group) { g.Lease.Revoked, g.Lease.Early = true, true }
 
+// rebooted makes the lease holder a send its keepalives from another boot, with its server running as a standby.
+func rebooted(v *GroupView) {
+	v.HolderInstance, v.LeaseSilence = "o-ia", RevokeAfter
+	setRole("a", fsm.RoleStandby)(v)
+}
+
+func standbyDown(v *GroupView) { delete(v.SinceKeepalive, "c") }
+
+func onlyNode(v *GroupView) {
+	v.State.Nodes = map[fsm.NodeID]fsm.Node{"a": v.State.Nodes["a"]}
+	v.Group.Sync.Sets = []fsm.SyncSet{{}}
+}
+
+// answersUnderLease starts an early election, in which the lease holder a answers with the given sentinel and the most
+// WAL.
+func answersUnderLease(instance string, standbys ...Recruit) func(*GroupView) {
+	return func(v *GroupView) {
+		held(v)
+		revokedEarly(&v.Group)
+		holder := rec("a", 300)
+		holder.Instance = instance
+		v.Recruits, v.RecruitingFor = append(standbys, holder), time.Second
+	}
+}
+
 func afterAMinute(v *GroupView) { v.RecruitingFor, v.QuorumFor = time.Minute, time.Minute }
 
 // leaseAfterShutdown records that c got the lease after a's clean shutdown, and failed. Node a may have acknowledged
@@ -199,6 +224,32 @@ var clusterExamples = []struct {
 	{"failover requested", "C200", election(held, manualFailover("b", false)), "RevokeLease{Epoch:1.1"},
 	{"revoked", "C210", election(held, edit(func(g *fsm.Group) { g.Lease.Revoked = true })), ""},
 	{"held", "C220", election(held), ""},
+	{"the only node has rebooted", "C120", election(held, rebooted, onlyNode), "ReleaseLease{Epoch:1.1"},
+	{"the only node is running", "C220", election(held, onlyNode), ""},
+	{
+		"rebooted", "C125", election(held, rebooted),
+		"RevokeLease{Epoch:1.1 Reason:the host of n-a has rebooted since that node became primary Early:true}",
+	},
+	{"rebooted, and its server is starting", "C220", election(held, rebooted, setRole("a", "")), ""},
+	{"rebooted, and a standby is down", "C220", election(held, rebooted, standbyDown), ""},
+	{
+		"rebooted, and every commit needs the live standby",
+		"C125", election(held, rebooted, standbyDown, syncSet(2, "b", "c")), "RevokeLease",
+	},
+	{"rebooted after it continued alone", "C220", election(held, rebooted, syncSet(0)), ""},
+	{"rebooted, asynchronous", "C220", election(held, rebooted, edit(func(g *fsm.Group) { g.Mode = fsm.Off })), ""},
+	{"a copy beside the primary", "C220", election(held, rebooted, func(v *GroupView) { v.LeaseSilence = 0 }), ""},
+	{"a new sentinel", "C220", election(held, rebooted, func(v *GroupView) { v.HolderInstance = "h-new" }), ""},
+	{"the holder answers", "C400", election(answersUnderLease("h-new")), "GrantLease{To:a"},
+	{"a possible copy and one standby answer", "C310", election(answersUnderLease("o-ia", rec("b", 200))), "Recruit"},
+	{
+		"a possible copy has the WAL of both standbys",
+		"C400", election(answersUnderLease("o-ia", rec("b", 200), rec("c", 250))), "GrantLease{To:a",
+	},
+	{
+		"a possible copy is preferred, but behind a standby", "C400",
+		election(answersUnderLease("o-ia", rec("b", 200), rec("c", 400)), stoppedCleanly), "GrantLease{To:c",
+	},
 	{"silent", "C135", election(held, silent(700*time.Millisecond)), "ProbeHolder{Witnesses:[b c]}"},
 	{
 		"silent, and a probe is running",

@@ -34,6 +34,29 @@ const (
 // complete a commit, even if it runs until its sentinel stops it.
 var earlyRules = []ClusterRule{
 	{
+		ID: "C120", Name: "the only node has rebooted",
+		Why:  "a copy of its host would have its own Raft majority, so waiting for the lease would prove nothing",
+		When: func(f GroupFacts) bool { return len(f.State.Nodes) == 1 && f.hasHolderRebooted() },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			why := fsm.ReasonHolderRebooted.With(f.holderName())
+			return ReleaseLease{f.Group.Epoch, why}, why
+		},
+	},
+	{
+		ID: "C125", Name: "primary's host has rebooted",
+		Why: "an election starts early; it needs enough standbys to keep the original from committing, because the " +
+			"host may be a copy",
+		When: func(f GroupFacts) bool {
+			// The election should include that server, which has the most WAL and possibly the unlogged tables.
+			isServerUp := f.State.Nodes[f.Group.Lease.Holder].Report.Role == fsm.RoleStandby
+			return f.hasHolderRebooted() && isServerUp && f.earlyFailoverObstacle().IsZero()
+		},
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			why := fsm.ReasonHolderRebooted.With(f.holderName())
+			return RevokeLease{Epoch: f.Group.Epoch, Reason: why, Early: true}, why
+		},
+	},
+	{
 		ID: "C130", Name: "primary is down",
 		Why: "it sends no heartbeats and its standbys cannot reach it, so its lease is revoked and an election " +
 			"starts early",
@@ -64,6 +87,20 @@ var earlyRules = []ClusterRule{
 		},
 		Class: ClassProbing,
 	},
+}
+
+// hasHolderRebooted reports whether the lease holder's keepalives come only from another boot than that of its lease.
+// Their sender may also be a copy of a host that is cut off (decision 135).
+func (f GroupFacts) hasHolderRebooted() bool {
+	return f.Group.HasHolder() && f.HolderInstance != "" && !f.Group.Lease.IsFromBootOf(f.HolderInstance) &&
+		f.LeaseSilence >= RevokeAfter
+}
+
+// mayBeCopyOfHolder reports whether a member's answer in the election comes from another boot than that of its lease,
+// which has not ended yet. Such an answer does not show that the primary has stopped.
+func (f GroupFacts) mayBeCopyOfHolder(id fsm.NodeID) bool {
+	return id == f.Group.Lease.Holder && slices.ContainsFunc(f.Recruits,
+		func(r Recruit) bool { return r.Node == id && !f.Group.Lease.IsFromBootOf(r.Instance) })
 }
 
 // knownHolderSilence returns how long the lease holder is known to have sent no keepalive.

@@ -83,8 +83,8 @@ var startingRules = []NodeRule{
 	},
 	{
 		ID: "R115", Name: "release the lease after PostgreSQL has exited",
-		Why: "the lease is released as soon as the last process has exited; a lease from before a reboot must expire " +
-			"instead, because this host may be a copy of the primary's host",
+		Why: "the lease is released as soon as the last process has exited; a lease from before a reboot is left " +
+			"to the Raft leader, because this host may be a copy of the primary's host",
 		When: func(f Facts) bool {
 			return f.MayRelease && !f.Removed && !f.Running && !f.Local.Unmanaged && f.Sentinel.Connected &&
 				!f.isSentinelSilent()

@@ -40,6 +40,8 @@ func (r Recruit) HasLostWAL(s *fsm.State, g fsm.Group) bool { return !r.describe
 //
 // An elected member may discover damage to its WAL only during replay, and then releases the lease without a promotion.
 // Such a member has accepted no writes, so the previous lease holder counts as the last primary.
+//
+// A rebooted lease holder does not count until its lease has ended, because it may be a copy (decision 135).
 func (f GroupFacts) checkQuorum(recruited []fsm.NodeID, hasShutdownCheckpoint bool) (bool, fsm.Reason) {
 	g := f.Group
 	for i := len(g.Grants) - 1; i > 0 && g.Grants[i].Timeline == 0; i-- {
@@ -49,6 +51,7 @@ func (f GroupFacts) checkQuorum(recruited []fsm.NodeID, hasShutdownCheckpoint bo
 		}
 		g.LastHolder = g.Grants[i-1].Holder
 	}
+	recruited = slices.DeleteFunc(slices.Clone(recruited), f.mayBeCopyOfHolder)
 	return CheckElectionQuorum(f.State, g, f.State.MemberIDs(g.ID), recruited, hasShutdownCheckpoint)
 }
 

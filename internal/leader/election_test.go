@@ -27,6 +27,10 @@ func (b *fakeCluster) Term() uint64 { return 1 }
 
 func (b *fakeCluster) State() *fsm.State { return b.state }
 
+func (*fakeCluster) HolderInstance(fsm.Group) string { return "" }
+
+func (*fakeCluster) LeaseSilence(fsm.GroupID) time.Duration { return 0 }
+
 func (*fakeCluster) FormerLeaderContact() time.Time { return time.Time{} }
 
 func (b *fakeCluster) SinceKeepalive(fsm.NodeID) (time.Duration, bool) { return 0, true }

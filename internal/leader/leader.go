@@ -25,6 +25,10 @@ type Leadership interface {
 	// SinceKeepalive returns the time since a node's last keepalive. The boolean is false if the node has sent none in
 	// this term; the time then counts from the Raft barrier that began the term.
 	SinceKeepalive(n fsm.NodeID) (time.Duration, bool)
+	// HolderInstance returns the sentinel in the last keepalive of a group's lease holder, or "" if there is none.
+	HolderInstance(g fsm.Group) string
+	// LeaseSilence returns for how long in this term the sentinel that has a group's lease has sent no keepalive.
+	LeaseSilence(g fsm.GroupID) time.Duration
 	// FormerLeaderContact returns when this node last followed or led before this term, or last granted a vote.
 	FormerLeaderContact() time.Time
 }
@@ -341,6 +345,7 @@ func (t *term) groupView(s *fsm.State, g fsm.Group, e *election) decide.GroupVie
 		State: s, Group: g, SinceKeepalive: map[fsm.NodeID]time.Duration{}, LeadingFor: time.Since(t.began),
 		LastReportedLSN: s.Nodes[g.LastHolder].Report.Replay, SinceColdStart: timeSince(g.ColdStartAt),
 		SinceFailover: timeSince(g.FailoverAt), SinceUnhealthy: map[fsm.NodeID]time.Duration{},
+		HolderInstance: t.leadership.HolderInstance(g), LeaseSilence: t.leadership.LeaseSilence(g.ID),
 	}
 	for _, n := range s.Members(g.ID) {
 		if at := n.Report.UnhealthyAt; !at.IsZero() {
@@ -396,6 +401,8 @@ func (t *term) execute(ctx context.Context, s *fsm.State, g fsm.Group, p decide.
 			Group: g.ID, Epoch: a.Epoch, Reason: a.Reason, Early: a.Early,
 			Rule: p.Rule, Class: p.Class, SinceKeepalive: silent,
 		})
+	case decide.ReleaseLease:
+		t.commit(ctx, fsm.Release{Group: g.ID, Epoch: a.Epoch, Reason: a.Reason})
 	case decide.DropOperation:
 		t.commit(ctx, fsm.OperationDrop{Group: g.ID, ID: a.ID, Reason: a.Reason})
 	case decide.BeginOperation:

@@ -19,6 +19,10 @@ type silentPrimaries struct {
 	probed chan fsm.GroupID
 }
 
+func (*silentPrimaries) HolderInstance(fsm.Group) string { return "" }
+
+func (*silentPrimaries) LeaseSilence(fsm.GroupID) time.Duration { return 0 }
+
 func (*silentPrimaries) FormerLeaderContact() time.Time { return time.Time{} }
 
 func (l *silentPrimaries) SinceKeepalive(n fsm.NodeID) (time.Duration, bool) {

@@ -157,7 +157,8 @@ func (w *stopwatch) addFirstSteps(now time.Time, change *primaryChange, was fsm.
 		add(w.previousLeaderEntry.Add(was.Lease.TTL-fenceMargin), fsm.EventFenced)
 		add(w.leadingSince, fsm.EventLeaderElected)
 	default: // An unhealthy primary refuses writes before it reports the fault, and a release waits for a Raft leader.
-		change.isLowerBound = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased
+		change.isLowerBound = h.Class == decide.ClassHolderUnhealthy || newLeader && h.Kind == fsm.EventReleased ||
+			h.Reason.Has(fsm.ReasonHolderRebooted)
 	}
 	first := now
 	if len(change.steps) > 0 {

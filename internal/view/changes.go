@@ -103,7 +103,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 	wasStopped := false        // Matriarch itself stopped the former primary.
 	hasRebooted := false       // The former primary stopped cleanly, and was elected again.
 	var stoppedNode fsm.NodeID // the former primary, if its whole node was stopped
-	var previous fsm.EventKind // the kind of the last step
+	var previous fsm.Event     // the last step
 	for _, h := range s.History[g] {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
@@ -144,9 +144,10 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		c := &out[len(out)-1]
 		if h.Kind == fsm.EventGranted {
 			isLastPrimary := h.Reason.Has(fsm.ReasonLastPrimary) || h.Node == stoppedNode
-			hasRebooted = isLastPrimary && (wasStopped || previous == fsm.EventExpired)
+			hasLeftLease := previous.Kind == fsm.EventExpired || previous.Reason.Has(fsm.ReasonHolderRebooted)
+			hasRebooted = isLastPrimary && (wasStopped || hasLeftLease)
 		}
-		previous = h.Kind
+		previous = h.Event
 		c.Steps = append(c.Steps, newStep(s, g, h.Event))
 		c.To = ""
 		if !h.Kind.EndsLease() {

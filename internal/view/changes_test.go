@@ -81,14 +81,20 @@ func TestRebootOfAllHostsIsAShutdown(t *testing.T) {
 	for choice, want := range map[fsm.ReasonCode]fsm.OperationKind{
 		fsm.ReasonLastPrimary: view.CleanShutdown, fsm.ReasonBestRecruit: view.Unplanned,
 	} {
-		st := viewtest.Healthy()
 		why := fsm.ReasonElected.With("work1-1", "0/3000000", 2, choice.With(), 2, 1, 1)
-		viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{Kind: fsm.EventExpired, Node: viewtest.Work1})
-		viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work1, Reason: why})
-		viewtest.AppendEvent(&st, 1, time.Minute, fsm.Event{Kind: fsm.EventOpened, Node: viewtest.Work1})
-		changes := view.ChangesOf(st.State, 1)
-		if got := changes[len(changes)-1].Kind; got != want {
-			t.Errorf("%s: the change is %s, want %s", choice, got, want)
+		for _, end := range []fsm.Event{
+			{Kind: fsm.EventExpired},
+			{Kind: fsm.EventRevoked, Reason: fsm.ReasonHolderRebooted.With("work1-1")},
+		} {
+			st := viewtest.Healthy()
+			for _, e := range []fsm.Event{end, {Kind: fsm.EventGranted, Reason: why}, {Kind: fsm.EventOpened}} {
+				e.Node = viewtest.Work1
+				viewtest.AppendEvent(&st, 1, time.Minute, e)
+			}
+			changes := view.ChangesOf(st.State, 1)
+			if got := changes[len(changes)-1].Kind; got != want {
+				t.Errorf("%s, %s: the change is %s, want %s", end.Kind, choice, got, want)
+			}
 		}
 	}
 }

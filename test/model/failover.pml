@@ -64,6 +64,9 @@ byte answer[3];
 /* The leader has proposed a GrantLease for these values, unless winnerLineage is 0. */
 byte winner, winnerLineage;
 
+/* A copy of the holder's host has won an election with this WAL, unless the value is 0. No election follows. */
+byte electedCopy;
+
 /* These variables describe the clients. */
 byte commits;
 byte acknowledged;
@@ -87,7 +90,7 @@ hidden byte isReached[8];
 hidden byte commitLost;
 
 inline checkCommits() {
-	commitLost = !CONTAINS(wal[holder], acknowledged);
+	commitLost = !CONTAINS(wal[holder], acknowledged) || electedCopy && !CONTAINS(electedCopy, acknowledged);
 	assert(!commitLost)
 }
 
@@ -176,7 +179,7 @@ inline appendSet(set) {
  * steps, so a lost answer permits nothing that a lost request does not.
  */
 inline recruit(m) {
-	!isLeaseValid && !winnerLineage && !primary[m] && answer[m] != wal[m] ->
+	!isLeaseValid && !winnerLineage && !electedCopy && !primary[m] && answer[m] != wal[m] ->
 #ifndef NO_PROMISE
 	for (i : 0 .. 2) {
 		promisedAgainst[i] = promisedAgainst[i] | BIT(m)
@@ -194,11 +197,14 @@ inline recruit(m) {
 #define COUNTS(m)                (answer[m] && HAS(recorded, LINEAGE(answer[m])))
 #define INTERSECTS(members, set) (K(set) > 0 && COUNT((members) & S(set)) >= COUNT(S(set)) - K(set) + 1)
 
-/* This is GroupFacts.hasAllCommits with CheckElectionQuorum and lastWriter. The result is in isAllowed. */
-inline checkCandidate(w) {
+/*
+ * This is GroupFacts.hasAllCommits with CheckElectionQuorum and lastWriter, for candidate w. The members in the mask
+ * "ignored" do not count. The result is in isAllowed.
+ */
+inline checkCandidate(w, ignored) {
 	behind = 0;
 	for (i : 0 .. 2) {
-		behind = behind | (COUNTS(i) && answer[i] <= answer[w] -> BIT(i) : 0)
+		behind = behind | (COUNTS(i) && answer[i] <= answer[w] && !HAS(ignored, i) -> BIT(i) : 0)
 	}
 	isAllowed = true;
 	for (i : 0 .. LAST_SET) {
@@ -210,7 +216,7 @@ inline checkCandidate(w) {
 /* This is rule C400, for any safe candidate. Other commands can enter the log before the grant does. */
 inline elect(w) {
 	COUNTS(w) ->
-	checkCandidate(w);
+	checkCandidate(w, 0);
 	if
 	:: isAllowed ->
 		winner = w;
@@ -219,6 +225,32 @@ inline elect(w) {
 			answer[i] = 0
 		}
 	:: else
+	fi
+}
+
+/* This is GroupFacts.mayBeCopyOfHolder. The mutation trusts the copy as soon as one standby has answered too. */
+#ifdef NO_COPY_CHECK
+#define COPIES (answer[(holder + 1) % 3] || answer[(holder + 2) % 3] -> 0 : BIT(holder))
+#else
+#define COPIES BIT(holder)
+#endif
+
+/*
+ * A copy of the holder's host answers with the given WAL before the lease has ended, and wins (decision 135). The
+ * original promises nothing, and keeps running. If another member wins, the copy's answer has had no effect.
+ */
+inline electCopy(copiedWAL) {
+	!isLeaseValid && !winnerLineage && !electedCopy && !answer[holder] ->
+	answer[holder] = copiedWAL;
+	checkCandidate(holder, COPIES);
+	if
+	:: isAllowed && COUNTS(holder) ->
+		electedCopy = answer[holder];
+		GOAL(7, "reached the election of a copy while its original is primary\n", primary[holder] && acknowledged);
+		for (i : 0 .. 2) {
+			answer[i] = 0
+		}
+	:: else -> answer[holder] = 0
 	fi
 }
 
@@ -381,6 +413,8 @@ init {
 	}
 	do
 	:: STEP(endLease())
+	:: STEP(electCopy(wal[holder]))
+	:: STEP(electCopy(wal[holder] & ~COMMIT(epoch)))
 	:: STEP(recordPromotion())
 	:: STEP(beginBarrier())
 	:: STEP(confirmSet())

@@ -57,6 +57,6 @@ MODEL=test/model/lease.pml
 check_lease
 MODEL=test/model/failover.pml
 check_protocol
-for mutation in NO_PROMISE NO_BARRIER NO_OLDER_SETS NO_HOLDER_PROMISE NO_REVOKED_CHECK; do
+for mutation in NO_PROMISE NO_BARRIER NO_OLDER_SETS NO_HOLDER_PROMISE NO_REVOKED_CHECK NO_COPY_CHECK; do
   check_mutation "$mutation"
 done

@@ -36,6 +36,7 @@ type machine struct {
 	bootRate float64
 	boots    int // power cuts so far
 	identity *transport.NodeTLS
+	impostor atomic.Pointer[hostCopy] // nil unless a copy of the host has taken the machine's place
 
 	raftCopy      []byte   // raft.db as copyRaftLog found it
 	raftLogLostBy *process // the last agent before the Raft log was lost; nil once the log has been seen complete
@@ -340,6 +341,9 @@ func (c control) Read(ctx context.Context) (*fsm.State, error) {
 func (c control) Keepalive(ctx context.Context, b lease.Keepalive) (lease.KeepaliveAnswer, error) {
 	c.p.gate.pass()
 	defer c.p.gate.pass()
+	if impostor := c.p.m.impostor.Load(); impostor != nil {
+		b = impostor.replaceKeepalive(b)
+	}
 	b = c.p.mutateKeepalive(b)
 	a, err := c.p.node.Keepalive(ctx, b)
 	return c.p.mutateKeepaliveAnswer(b, a), err
@@ -379,6 +383,9 @@ type recruiter struct{ p *process }
 func (r recruiter) Recruit(ctx context.Context, to fsm.Node, e fsm.Epoch) (rec decide.Recruit, err error) {
 	r.p.gate.pass()
 	defer r.p.gate.pass()
+	if answer, isCopy := r.p.m.w.answerAsCopy(to, r.p.node.State()); isCopy {
+		return answer, nil
+	}
 	if to.ID == r.p.m.id {
 		return r.p.agent.Recruit(ctx, e)
 	}

@@ -218,6 +218,14 @@ var mutations = []mutation{
 		schedule: (*scenario).endWithSilentPrimary,
 		seeds:    8,
 	},
+	{
+		rule:      ruleHostCopy,
+		removal:   "a copy of the primary's host counts as the last primary before the lease has ended",
+		sizes:     []int{3, 2},
+		configure: earlyFailoverWithDefaultTTL,
+		schedule:  (*scenario).bootCopyOfPrimary,
+		seeds:     8,
+	},
 }
 
 // slowFencing makes fencing as slow as is permitted, and promotion immediate.

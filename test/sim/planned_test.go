@@ -60,7 +60,10 @@ func simulateScenario(t *testing.T, seed uint64, sizes []int, schedule func(s *s
 			}
 			_ = sleep(ctx, 3*time.Second)
 			p, standbys := s.primaryAndStandbys(0)
-			s.primary, s.candidate = p, standbys[0]
+			s.primary = p
+			if len(standbys) > 0 {
+				s.candidate = standbys[0]
+			}
 			// Raft leadership moves off the primary's host after a while.
 			for i := 0; seed%2 == 1 && w.leader() == s.primary && i < 90; i++ {
 				_ = sleep(ctx, time.Second)

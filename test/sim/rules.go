@@ -45,6 +45,7 @@ const (
 	ruleDamagedWAL     rule = "evidence of damaged WAL"
 	ruleFlushed        rule = "highest reported flush position"
 	ruleUnknownWAL     rule = "unknown WAL at the end of maintenance"
+	ruleHostCopy       rule = "boot of the holder's answer"
 )
 
 // isRemoved reports whether this world runs without the rule. The result never changes during a simulation.
