@@ -110,7 +110,7 @@ func TestRebootOfAllHosts(t *testing.T) {
 }
 
 // rebootAllHosts returns the time from the first Raft leader after a power cut until every group has acknowledged a
-// write.
+// write. The replay of a newly elected primary does not count.
 func (s *scenario) rebootAllHosts() (outage time.Duration, why string) {
 	for _, m := range s.w.machines {
 		s.powerOffFor(m, 3*time.Second)
@@ -121,10 +121,23 @@ func (s *scenario) rebootAllHosts() (outage time.Duration, why string) {
 		return 0, "no Raft leader was elected"
 	}
 	elected := time.Now()
-	for _, c := range s.clients {
-		if !s.eventually(time.Minute, func() bool { return s.w.group(c.group).lastAck.After(elected) }) {
-			return 0, "no write was acknowledged"
+	const step = 50 * time.Millisecond
+	for outage < time.Minute && sleep(s.ctx, step) == nil {
+		state := s.w.latestState()
+		isDown := func(id fsm.GroupID) bool { return s.w.group(id).lastAck.Before(elected) }
+		isWaiting := func(id fsm.GroupID) bool {
+			g := state.Groups[id]
+			return isDown(id) && (g.IsOpen() || !s.w.isHolderReplaying(g))
+		}
+		s.w.mu.Lock()
+		isAnyDown := slices.ContainsFunc(state.GroupIDs(), isDown)
+		if slices.ContainsFunc(state.GroupIDs(), isWaiting) {
+			outage += step
+		}
+		s.w.mu.Unlock()
+		if !isAnyDown {
+			return outage, ""
 		}
 	}
-	return time.Since(elected), ""
+	return 0, "no write was acknowledged"
 }
