@@ -147,8 +147,8 @@ func describeFiles(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
 	for _, path := range listFiles(t, dir) {
-		isAuditTrail := filepath.Base(path) == "agent.log"
-		if strings.HasPrefix(path, filepath.Join(dir, "pgdata")+"/") || strings.HasSuffix(path, ".lock") || isAuditTrail {
+		isData, isAuditTrail := strings.HasPrefix(path, dir+"/pgdata/"), filepath.Base(path) == "agent.log"
+		if isData || isAuditTrail || strings.HasSuffix(path, ".lock") {
 			continue
 		}
 		st, err := os.Stat(path)

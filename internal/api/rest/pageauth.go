@@ -30,7 +30,8 @@ func (s *Server) CheckClientCertificate(r *http.Request) error {
 	err := s.cfg.Access.CheckChain(chain)
 	if err != nil {
 		entry := audit.Entry{
-			User: "http " + chain[0].Subject.CommonName, Address: r.RemoteAddr, Action: "http_login", Detail: err.Error(),
+			User: "http " + chain[0].Subject.CommonName, Address: r.RemoteAddr,
+			Action: "http_login", Detail: err.Error(),
 		}
 		entry.LogDenial(s.cfg.Log, &s.denials)
 	}

@@ -17,7 +17,7 @@ type Report struct {
 	Old     string                 `json:"old,omitempty"`  // fingerprint of the replaced CA, while it is trusted
 	Certs   []InstalledCertificate `json:"certificates"`
 	Refused string                 `json:"refused,omitempty"` // what is wrong with the operator's own files
-	// FormerExpiry is set if the request has extended the CA. It says when the earlier copies of its certificate expire.
+	// FormerExpiry is set if the request has extended the CA. It says when earlier copies of its certificate expire.
 	FormerExpiry time.Time `json:"former_ca_not_after,omitzero"`
 }
 

@@ -78,7 +78,7 @@ func TestRevocations(t *testing.T) {
 		{"future list", ofRoot, issuing.signList(t, time.Minute, 9), false, "not valid before"},
 		{"delta list", ofRoot, issuing.signList(t, -time.Hour, 9, delta), false, "critical extension"},
 		{"partial list", root.signList(t, -time.Hour, 9, scope), ofIssuing, false, "is not complete"},
-		{"expired list of another CA", ofRoot, slices.Concat(ofIssuing, unknown.signList(t, -3*time.Hour, 9)), false, ""},
+		{"another expired list", ofRoot, slices.Concat(ofIssuing, unknown.signList(t, -3*time.Hour, 9)), false, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r, err := ParseRevocations(slices.Concat(root.encode(), issuing.encode()),
