@@ -40,7 +40,7 @@ func (p *ClientProbe) Run(
 		failure.Step = step
 		onStep(step)
 	})
-	if err == nil {
+	if err == nil || pgxutil.State(err) == tooManyConnections && p.isWorkerWithoutClients(ctx, database) {
 		return fsm.ProbeFailure{}
 	}
 	failure.Error = describeFailure(err)
@@ -61,6 +61,18 @@ func (p *ClientProbe) Run(
 		p.host.Log.Debug("could not repair the access of the client probe", "error", repairErr)
 	}
 	return failure
+}
+
+const tooManyConnections = "53300"
+
+// isWorkerWithoutClients reports whether the server is a Citus worker that is configured to refuse every ordinary
+// client. The coordinator's probe covers such a worker.
+func (p *ClientProbe) isWorkerWithoutClients(ctx context.Context, database string) (refusesClients bool) {
+	const sql = `SELECT groupid > 0 AND current_setting('citus.max_client_connections') = '0'
+		FROM pg_catalog.pg_dist_local_group`
+	read := func(c *pgx.Conn) error { return c.QueryRow(ctx, sql).Scan(&refusesClients) }
+	return p.host.Citus && p.sessions.InDatabase(ctx, "read the limit on clients", database, read) == nil &&
+		refusesClients
 }
 
 func (p *ClientProbe) runSteps(

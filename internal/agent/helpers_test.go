@@ -50,6 +50,7 @@ type fixture struct {
 	diskBlocked        chan struct{} // If not nil, Local blocks until it is closed.
 	createdSlots       []string      // The slots that ReconcileSlots reports as created.
 
+	listBackends  func() []int // nil if the server has no backends
 	checkpointing bool         // the answer of WritesShutdownCheckpoint
 	present       []fsm.NodeID // the members that the leader sees
 }
@@ -288,6 +289,13 @@ func (p fakePostgres) PreparePromotion(ctx context.Context, _ Topology) error {
 }
 
 func (p fakePostgres) WritesShutdownCheckpoint(context.Context) bool { return p.checkpointing }
+
+func (p fakePostgres) ListBackends() []int {
+	if p.listBackends == nil {
+		return nil
+	}
+	return p.listBackends()
+}
 
 func (p fakePostgres) CopyProgress() (copied, size int64) { return 0, 0 }
 

@@ -146,6 +146,8 @@ type ShutdownReader interface {
 	ReadShutdownState(ctx context.Context) (tl fsm.Timeline, last fsm.LSN, ok bool, err error)
 	// WritesShutdownCheckpoint reports whether a stopping primary has ended all sessions and is writing dirty pages.
 	WritesShutdownCheckpoint(ctx context.Context) bool
+	// ListBackends returns the PIDs of the processes that must exit before the shutdown checkpoint can begin.
+	ListBackends() []int
 }
 
 // The methods of Sentinel return these errors.

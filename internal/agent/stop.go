@@ -18,13 +18,15 @@ const (
 	consumerGrace = 100 * time.Millisecond
 	// senderGrace is how long walsenders may wait for their standbys to confirm the shutdown checkpoint.
 	senderGrace = time.Second
-	// senderTimeout is when walsenders are terminated if the shutdown checkpoint has not begun yet. A walsender
-	// may be what blocks the checkpoint.
+	// senderTimeout is when walsenders are terminated if the backends have exited, but the shutdown checkpoint has not
+	// begun yet. A walsender may be what blocks the checkpoint.
 	senderTimeout = 3 * time.Second
 	// fastShutdownTimeout is the time after which the shutdown becomes immediate.
 	fastShutdownTimeout = 5 * time.Second
-	// siteLinkGrace extends the three limits above in a site switchover. A shutdown ends a WAL segment, and the whole
-	// segment crosses the link before the checkpoint record does.
+	// backendExitInterval is for how long the exit of a backend shows that a shutdown advances.
+	backendExitInterval = 2 * time.Second
+	// siteLinkGrace extends the limits for walsenders and for the shutdown in a site switchover. A shutdown ends a WAL
+	// segment, and the whole segment crosses the link before the checkpoint record does.
 	siteLinkGrace = 10 * time.Second
 )
 
@@ -105,7 +107,7 @@ func (s *stopper) killAll(ctx context.Context) error {
 }
 
 // stepDown shuts a primary down cleanly, so that its standbys receive all WAL up to the shutdown checkpoint. The
-// argument consumers lists the walsenders that serve no member. A shutdown checkpoint that has begun gets
+// argument consumers lists the walsenders that serve no member. A shutdown that still advances gets
 // checkpointLimit in addition to fastShutdownTimeout.
 func (s *stopper) stepDown(ctx context.Context, consumers []int, checkpointLimit time.Duration) error {
 	hookCtx, cancelHook := context.WithTimeout(ctx, beforeStopHookTimeout)
@@ -119,13 +121,14 @@ func (s *stopper) stepDown(ctx context.Context, consumers []int, checkpointLimit
 	sendersCtx, cancelSenders := context.WithCancel(ctx)
 	defer cancelSenders()
 	go s.terminateSlowConsumers(sendersCtx, consumers)
-	go s.terminateSlowSenders(sendersCtx)
+	backends := &backendWatch{list: s.pg.ListBackends}
+	go s.terminateSlowSenders(sendersCtx, backends)
 	fastCtx, cancel := context.WithTimeout(ctx, fastShutdownTimeout+s.linkGrace())
 	defer cancel()
 	if err := s.stop(fastCtx, false); err == nil || fastCtx.Err() == nil || ctx.Err() != nil {
 		return err
 	}
-	if s.awaitCleanShutdown(ctx, checkpointLimit) {
+	if s.awaitCleanShutdown(ctx, backends, checkpointLimit) {
 		return nil
 	}
 	return s.stopImmediately(ctx)
@@ -138,13 +141,42 @@ func (s *stopper) linkGrace() time.Duration {
 	return 0
 }
 
-// awaitCleanShutdown gives a primary more time if it is writing its shutdown checkpoint, or if there is no Raft leader
-// to elect another primary. An immediate shutdown would empty the unlogged tables, or make a rewind necessary. It
-// reports whether PostgreSQL has stopped.
-func (s *stopper) awaitCleanShutdown(ctx context.Context, limit time.Duration) bool {
+// backendWatch follows the exits of a stopping primary's backends.
+type backendWatch struct {
+	list     func() []int
+	left     map[int]bool // nil until the first poll
+	lastExit atomic.Pointer[time.Time]
+}
+
+// poll reports whether backends are left, or were at the previous poll. It ignores the processes that have started
+// after the first poll, because they only refuse connections.
+func (w *backendWatch) poll() (wereLeft bool) {
+	left := map[int]bool{}
+	for _, pid := range w.list() {
+		if w.left == nil || w.left[pid] {
+			left[pid] = true
+		}
+	}
+	if len(left) < len(w.left) {
+		w.lastExit.Store(new(time.Now()))
+	}
+	wereLeft = len(left)+len(w.left) > 0
+	w.left = left
+	return wereLeft
+}
+
+func (w *backendWatch) hasSeenRecentExit() bool {
+	at := w.lastExit.Load()
+	return at != nil && time.Since(*at) < backendExitInterval
+}
+
+// awaitCleanShutdown gives a primary more time if its backends are exiting, if it is writing its shutdown checkpoint,
+// or if there is no Raft leader to elect another primary. An immediate shutdown would empty the unlogged tables, or
+// make a rewind necessary. It reports whether PostgreSQL has stopped.
+func (s *stopper) awaitCleanShutdown(ctx context.Context, backends *backendWatch, limit time.Duration) bool {
 	silence := s.control.SinceLeaderContact()
 	hasLeader := silence >= 0 && silence < decide.AliveWithin
-	if hasLeader && !s.pg.WritesShutdownCheckpoint(ctx) {
+	if hasLeader && !backends.hasSeenRecentExit() && !s.pg.WritesShutdownCheckpoint(ctx) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -167,10 +199,14 @@ func (s *stopper) terminateSlowConsumers(ctx context.Context, pids []int) {
 // terminateSlowSenders terminates the walsenders that delay a shutdown. It first waits for the shutdown checkpoint,
 // which is slow on a busy host. If the standbys missed the checkpoint record, the former primary would have to be
 // rewound.
-func (s *stopper) terminateSlowSenders(ctx context.Context) {
+func (s *stopper) terminateSlowSenders(ctx context.Context, backends *backendWatch) {
 	deadline := time.Now().Add(senderTimeout + s.linkGrace())
 	isWriting := false // No walsender blocks a checkpoint that has begun.
 	for (isWriting || time.Now().Before(deadline)) && poll.Sleep(ctx, shutdownPollInterval) {
+		// No walsender delays a backend's exit.
+		if graceEnd := time.Now().Add(senderGrace); backends.poll() && graceEnd.After(deadline) {
+			deadline = graceEnd
+		}
 		isWriting = !time.Now().Before(deadline) && s.pg.WritesShutdownCheckpoint(ctx)
 		if _, _, isWritten, err := s.pg.ReadShutdownState(ctx); err == nil && isWritten {
 			poll.Sleep(ctx, senderGrace+s.linkGrace())

@@ -3,6 +3,8 @@ package agent
 import (
 	"context"
 	"errors"
+	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -222,6 +224,49 @@ func TestSlowShutdownBecomesImmediate(t *testing.T) {
 			if b.count("stop") != 2 {
 				t.Errorf("%+v: %d requests to stop", tc, b.count("stop"))
 			}
+		})
+	}
+}
+
+// TestSlowBackendsCauseNoRewind checks that the walsenders outlive the backends, and that the shutdown stays clean
+// while backends exit. The standbys would otherwise miss the last WAL.
+func TestSlowBackendsCauseNoRewind(t *testing.T) {
+	const s = time.Second
+	for name, tc := range map[string]struct {
+		exits      []time.Duration // of each backend
+		wantSecond string
+	}{
+		"one slow backend": {[]time.Duration{4500 * time.Millisecond}, "stop immediate=false"},
+		"many backends":    {[]time.Duration{s, 2 * s, 4 * s, 5 * s, 7 * s}, "stop immediate=false"},
+		"a hung backend":   {[]time.Duration{s, time.Hour}, "stop immediate=true"},
+	} {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			began := sync.OnceValue(time.Now) // The first call comes with the request to stop.
+			b.listBackends = func() []int {
+				pids := []int{1000 + int(time.Since(began()).Milliseconds())} // This process refuses a connection.
+				for pid, exit := range tc.exits {
+					if time.Since(began()) < exit {
+						pids = append(pids, pid)
+					}
+				}
+				return pids
+			}
+			b.hooks["stop"] = func(ctx context.Context) error {
+				if b.count("stop") == 1 || tc.wantSecond == "stop immediate=false" {
+					poll.Sleep(ctx, time.Until(began().Add(slices.Max(tc.exits)+3*shutdownPollInterval)))
+				}
+				return ctx.Err()
+			}
+			b.updateGroup(func(g *fsm.Group) {
+				g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: epochN(1)}
+			})
+		}, func(b *fixture) {
+			time.Sleep(2 * fastShutdownTimeout)
+			synctest.Wait()
+			b.assertOrder("stop immediate=false", tc.wantSecond)
+			require.Equal(b.t, 2, b.count("stop"), name)
+			require.Zero(b.t, b.count("end"), "%s: walsenders were terminated", name)
 		})
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"time"
 
@@ -157,16 +158,26 @@ type Reader interface {
 // NewReader returns read-only access to the backups of a group in another cluster. The result systemID is the group's
 // PostgreSQL system identifier if the tool is pgBackRest, and 0 otherwise. pgBackRest reads that identifier from
 // pg_control to locate the archive. Before calling Get, the caller must therefore put a pg_control file with that
-// identifier into s.DataDir.
-func NewReader(ctx context.Context, kind string, s Server, run Runner) (r Reader, systemID uint64, err error) {
+// identifier into s.DataDir. NewReader refuses pgBackRest's backups of another major version than the given one.
+func NewReader(
+	ctx context.Context, kind string, s Server, major int, run Runner,
+) (r Reader, systemID uint64, err error) {
 	if r, err = New(kind, s, run); err != nil || kind != fsm.PgBackRest {
 		return r, 0, err
 	}
 	i, err := pgBackRest{Server: s, run: run}.readStanzaInfo(ctx)
+	if err != nil {
+		return nil, 0, err
+	}
+	var version string
 	for _, db := range i.DB {
-		if err == nil && db.Repo == i.readableRepos()[0] {
-			systemID = db.SystemID
+		if db.Repo == i.readableRepos()[0] {
+			systemID, version = db.SystemID, db.Version
 		}
 	}
-	return r, systemID, err
+	if version != strconv.Itoa(major) {
+		return nil, 0, fmt.Errorf("the backups are of PostgreSQL %s, but the programs have version %d: "+
+			"install PostgreSQL %[1]s, and set postgresql.bin_dir to its programs", version, major)
+	}
+	return r, systemID, nil
 }

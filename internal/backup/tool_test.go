@@ -595,3 +595,21 @@ func TestEndOfBackupIsRoundedUp(t *testing.T) {
 		require.True(t, all[0].Ended.Equal(want), "ended at %s: %+v: %+v", ended, all, want)
 	}
 }
+
+// fixedOutput is a Runner whose programs all print the same text.
+type fixedOutput string
+
+func (o fixedOutput) RunProgram(context.Context, []string, []string, func(string)) ([]byte, error) {
+	return []byte(o), nil
+}
+
+func TestReaderRefusesAnotherMajorVersion(t *testing.T) {
+	const info = fixedOutput(`[{"name": "shop", "repo": [{"key": 1}], "db": [
+		{"id": 1, "repo-key": 1, "system-id": 5, "version": "15"},
+		{"id": 2, "repo-key": 1, "system-id": 7, "version": "17"}]}]`)
+	_, _, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 15, info)
+	require.ErrorContains(t, err, "the backups are of PostgreSQL 17, but the programs have version 15")
+	_, systemID, err := NewReader(t.Context(), fsm.PgBackRest, Server{Name: "shop"}, 17, info)
+	require.NoError(t, err)
+	require.EqualValues(t, 7, systemID)
+}

@@ -72,9 +72,9 @@ func (l Local) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp a
 // made a change through this node therefore sees that change in its next request. Only the times of the nodes' last
 // keepalives, and the standbys' lags, are fetched from the leader.
 func (l Local) Cluster(ctx context.Context) (st view.Status, err error) {
-	st = l.Node.Status(ctx)
+	st = admin.ReadSettledStatus(ctx, l.Node)
 	if leader, ok := st.State.Nodes[st.Raft.Leader]; ok && !st.Raft.Leads && !leader.IsArbiter() {
-		leaderStatus, _ := admin.Status.Send(ctx, l, leader, rpc.None{}) // Without an answer, no node counts as alive.
+		leaderStatus, _ := admin.FetchSettledStatus(ctx, l, leader) // Without an answer, no node counts as alive.
 		st.SinceKeepalive, st.Lags = leaderStatus.SinceKeepalive, leaderStatus.Lags
 	}
 	if l.Linearizable {

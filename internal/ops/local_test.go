@@ -8,12 +8,14 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
+	"matriarch/test/harness/rpctest"
 	"matriarch/test/harness/viewtest"
 	"matriarch/transport/rpc"
 )
@@ -86,6 +88,46 @@ func TestLocalWithoutRaftLeaderOnlyReloads(t *testing.T) {
 		require.True(t, reflect.DeepEqual(node.events, []any{admin.Reload.Name}), "restart: %+v", node.events)
 		if !strings.Contains(log.String(), "not recorded in the history") {
 			t.Errorf("the unrecorded reload is not in the log: %q", log.String())
+		}
+	})
+}
+
+// newLeader is a Raft leader that receives the first keepalive of one node after a second.
+type newLeader struct {
+	admin.Node
+	elected time.Time
+}
+
+func (n newLeader) Status(context.Context) view.Status {
+	st := viewtest.Healthy()
+	st.Raft.LeadingFor = time.Since(n.elected) + time.Millisecond
+	if st.Raft.LeadingFor < time.Second {
+		delete(st.SinceKeepalive, viewtest.Coord2)
+	}
+	return st
+}
+
+func (n newLeader) Send(ctx context.Context, _ fsm.Node, _ *rpc.Method, _, resp any) error {
+	return rpctest.Answer(resp, n.Status(ctx), nil)
+}
+
+// followerOf is a Raft follower that sends all calls to its leader.
+type followerOf struct{ newLeader }
+
+func (followerOf) Status(context.Context) view.Status { return viewtest.Status(viewtest.Coord3) }
+
+func TestLocalWaitsForFirstKeepalives(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := Local{Authorize: func(context.Context, fsm.Node, *rpc.Method, any) error { return nil }}
+		for _, isLeader := range []bool{true, false} {
+			leader := newLeader{elected: time.Now()}
+			l.Node = followerOf{leader}
+			if isLeader {
+				l.Node = leader
+			}
+			st, err := l.Cluster(t.Context())
+			require.NoError(t, err)
+			require.Contains(t, st.SinceKeepalive, viewtest.Coord2)
 		}
 	})
 }

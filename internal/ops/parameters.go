@@ -145,7 +145,7 @@ func (r *Runner) awaitParameters(
 	ctx context.Context, scope fsm.Scope, baseRevision uint64, report *ParameterReport,
 ) error {
 	err := r.awaitCluster(ctx, applyTimeout, func(st view.Status) bool {
-		revision := st.State.Cluster.Parameters.Scopes[scope].Revision
+		revision := findFirstRevision(st.State.Cluster.Parameters, scope, baseRevision)
 		if revision <= baseRevision {
 			return false
 		}
@@ -162,6 +162,17 @@ func (r *Runner) awaitParameters(
 	}
 	return OrUnfinished(err, "the change was saved, but no node has reported applying it yet: see 'matriarch config "+
 		"history'")
+}
+
+// findFirstRevision returns the first revision of a scope after base, or else its newest. The former belongs to the
+// accepted change that was derived from base, because the state machine refuses any later one.
+func findFirstRevision(all fsm.ClusterParameters, scope fsm.Scope, base uint64) uint64 {
+	for _, change := range all.Changes {
+		if change.Scope == scope && change.Revision > base {
+			return change.Revision
+		}
+	}
+	return all.Scopes[scope].Revision
 }
 
 // RollbackPlan is a rollback of the PostgreSQL parameters to an earlier revision. It has not been committed yet.

@@ -59,6 +59,7 @@ func (p *ReinitPlan) Run(ctx context.Context) error {
 		return err
 	}
 	p.before = st.Self
+	p.r.recordRequest(ctx, fsm.RecordRequest{What: fsm.AuditReinit, Node: p.node.ID})
 	_, err = agent.Reinit.Send(ctx, p.r.Client, p.node, p.request)
 	return err
 }

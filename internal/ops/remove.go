@@ -212,6 +212,7 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	if isEssentialVoter(st, n.ID) {
 		return Refusef("the Raft voters have changed, and %s is now needed as one: repeat the command", n.Name)
 	}
+	r.recordRequest(ctx, fsm.RecordRequest{What: fsm.AuditNodeRemoval, Subject: n.Name})
 	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})
 }
 

@@ -11,7 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/agent"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 	"matriarch/test/harness/rpctest"
@@ -34,8 +36,13 @@ func (c *votersClient) Submit(_ context.Context, command fsm.Command) (fsm.Resul
 	return fsm.Result{OK: true}, nil
 }
 
-func (c *votersClient) Send(_ context.Context, to fsm.Node, m *rpc.Method, _, resp any) error {
-	if m.Name == admin.CheckDataDir.Name {
+func (c *votersClient) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, resp any) error {
+	if proposal, ok := req.(consensus.ProposeRequest); ok {
+		command, err := fsm.Decode(proposal.Data)
+		c.submitted = append(c.submitted, command)
+		return rpctest.Answer(resp, fsm.Result{OK: true}, err)
+	}
+	if m.Name == admin.CheckDataDir.Name || m.Name == agent.Reinit.Name {
 		return nil
 	}
 	switch to.ID {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
@@ -37,6 +38,8 @@ type Runner struct {
 	Client Client
 	By     fsm.Author
 	Now    func() time.Time
+	// RecordsRequests is set if Client acts as a database node. No node then adds the requests to the history.
+	RecordsRequests bool
 
 	// Confirm asks the operator a question. An error stops the procedure. If Confirm is nil, the answer is yes.
 	Confirm  func(question string) error
@@ -51,6 +54,22 @@ func (r *Runner) Submit(ctx context.Context, c fsm.Command) error {
 	res, err := r.Client.Submit(ctx, c)
 	r.minStateIndex = max(r.minStateIndex, res.Index)
 	return AsError(res, err)
+}
+
+// recordRequest adds a request to the history, unless the node that receives it does so. A failure does not stop the
+// request. The entry goes directly to the Raft leader, because Submit accepts only the commands of users.
+func (r *Runner) recordRequest(ctx context.Context, request fsm.RecordRequest) {
+	if !r.RecordsRequests {
+		return
+	}
+	request.By = r.By
+	data, err := fsm.Encode(request, "", r.Now())
+	if err == nil {
+		err = AsError(CallLeader(ctx, r.Client, consensus.Propose, consensus.ProposeRequest{Data: data}))
+	}
+	if err != nil {
+		r.Notifyf("could not record the request in the history: %v", err)
+	}
 }
 
 // catchUpTimeout is how long a node may take to apply a committed command.

@@ -81,3 +81,25 @@ func TestNoReadReturnsAStateOlderThanASubmission(t *testing.T) {
 		require.NoError(t, err, "after the node has caught up")
 	})
 }
+
+func TestRemovalAndReinitOnANodeAreRecorded(t *testing.T) {
+	st, root := viewtest.Status(viewtest.Coord1), fsm.Author{Kind: fsm.AuthorAccount, Name: "root"}
+	n := st.State.Nodes[viewtest.Coord3]
+	st.Raft.Suffrage = map[fsm.NodeID]fsm.Suffrage{viewtest.Coord1: fsm.Voter}
+	viewtest.ChangeGroup(&st, 0, func(g *fsm.Group) { g.Sync.Sets = nil })
+	removal := fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))}
+	for isOnNode, want := range map[bool][]fsm.Command{
+		false: {removal},
+		true: {
+			fsm.RecordRequest{What: fsm.AuditReinit, Node: n.ID, By: root},
+			fsm.RecordRequest{What: fsm.AuditNodeRemoval, Subject: n.Name, By: root},
+			removal,
+		},
+	} {
+		client := &votersClient{status: st}
+		r := &Runner{Client: client, By: root, Now: time.Now, RecordsRequests: isOnNode}
+		require.NoError(t, (&ReinitPlan{r: r, node: n}).Run(t.Context()))
+		require.NoError(t, (&RemovalPlan{r, n}).Run(t.Context()))
+		require.Equal(t, want, client.submitted)
+	}
+}

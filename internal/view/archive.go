@@ -15,6 +15,7 @@ type Archive struct {
 	From    time.Time `json:"recoverable_from,omitzero"`
 	To      time.Time `json:"recoverable_to,omitzero"` // zero until WAL after From is archived
 
+	Discarded   []Period            `json:"discarded,omitempty"`            // the exceptions from the range From to To
 	PassedTests []PassedRestoreTest `json:"passed_restore_tests,omitempty"` // one for each repository
 }
 
@@ -38,10 +39,36 @@ func newArchive(s *fsm.State, g fsm.Group) *Archive {
 	if a.To.Before(a.From) {
 		a.To = time.Time{}
 	}
+	a.Discarded = ListDiscardedPeriods(g.PastRestores, a.From)
 	for _, r := range g.Backups.Repositories {
 		a.PassedTests = append(a.PassedTests, PassedRestoreTest{r.ID, r.TestPassedAt})
 	}
 	return &a
+}
+
+// Period is the time between two moments.
+type Period struct {
+	From time.Time `json:"from"`
+	To   time.Time `json:"to"`
+}
+
+// ListDiscardedPeriods returns the periods that point-in-time restores have discarded, and that end after the earliest
+// recoverable time. It merges overlapping periods. The restores must be sorted by their end.
+func ListDiscardedPeriods(restores []fsm.PastRestore, earliest time.Time) (periods []Period) {
+	for _, r := range restores {
+		// The end is rounded up to a whole second, so that the printed time is a valid recovery target.
+		p := Period{From: r.To, To: r.From.Add(time.Second - 1).Truncate(time.Second)}
+		for len(periods) > 0 && p.From.Before(periods[len(periods)-1].To) {
+			if previous := periods[len(periods)-1]; previous.From.Before(p.From) {
+				p.From = previous.From
+			}
+			periods = periods[:len(periods)-1]
+		}
+		if !earliest.IsZero() && r.From.After(earliest) {
+			periods = append(periods, p)
+		}
+	}
+	return periods
 }
 
 // DescribeDefect says why a backup is not usable. It returns an empty string for a usable backup.

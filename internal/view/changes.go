@@ -16,6 +16,7 @@ const (
 	Restored     fsm.OperationKind = "restore"
 	Upgraded     fsm.OperationKind = "upgrade" // The primary stopped for a major upgrade.
 	FirstPrimary fsm.OperationKind = "start"   // The group got its first primary.
+	SiteFailover fsm.OperationKind = "site failover"
 	// CleanShutdown means that the former primary's node was stopped in an orderly way, and did not fail.
 	CleanShutdown fsm.OperationKind = "shutdown"
 )
@@ -71,7 +72,7 @@ func (c Change) Gap() string {
 
 // IsFailover reports whether another member has replaced a primary that failed, or that an operator has failed over.
 func (c Change) IsFailover() bool {
-	return (c.Kind == Unplanned || c.Kind == fsm.Failover) && c.From != c.To
+	return (c.Kind == Unplanned || c.Kind == fsm.Failover || c.Kind == SiteFailover) && c.From != c.To
 }
 
 // Origin returns a short text that names the kind of the change of primary, such as a switchover, and the user who
@@ -108,13 +109,15 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		switch {
 		case h.Kind == fsm.EventRestoreFinal:
 			kind, by = Restored, h.By.String()
+		case h.Kind == fsm.EventSiteFailover:
+			kind, by = SiteFailover, h.By.String()
 		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeStopping):
 			kind, by = Upgraded, h.By.String()
 		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeAborted):
 			kind, by = Unplanned, ""
 		case h.Kind == fsm.EventOperationBegun:
-			// A restore ends with a failover, which promotes the restored data.
-			if by = h.By.String(); kind != Restored {
+			// A restore and a site failover each end with a failover.
+			if by = h.By.String(); kind != Restored && kind != SiteFailover {
 				kind = h.Operation
 			}
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():
@@ -156,7 +159,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 			c.Done = h.Kind == fsm.EventOpened
 		}
 		if c.Done {
-			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored) {
+			if c.Kind == Unplanned && (kind == fsm.Failover || kind == Restored || kind == SiteFailover) {
 				c.Then, c.By = kind, by
 			} else if c.Kind == Unplanned && (hasRebooted || wasStopped && h.Cause == fsm.CauseHasAllWAL) {
 				c.Kind, c.Cause = CleanShutdown, ""

@@ -117,3 +117,24 @@ func TestStoppedPrimaryThatReturnsIsAShutdown(t *testing.T) {
 		}
 	}
 }
+
+func TestSiteFailoverIsNamed(t *testing.T) {
+	anna := fsm.UserAuthor("anna")
+	for want, st := range map[string]view.Status{
+		"site failover by anna":                 viewtest.Healthy(),
+		"unplanned, then site failover by anna": viewtest.NoPrimary(),
+	} {
+		for _, e := range []fsm.Event{
+			{Kind: fsm.EventRecovered},
+			{Kind: fsm.EventSiteFailover, By: anna},
+			{Kind: fsm.EventOperationBegun, Operation: fsm.Failover, By: anna},
+			{Kind: fsm.EventExpired, Node: viewtest.Work2},
+			{Kind: fsm.EventOpened, Node: viewtest.Work1},
+		} {
+			viewtest.AppendEvent(&st, 1, time.Second, e)
+		}
+		changes := view.ChangesOf(st.State, 1)
+		require.Equal(t, want, changes[len(changes)-1].Origin())
+		require.True(t, changes[len(changes)-1].IsFailover())
+	}
+}

@@ -17,8 +17,9 @@ const (
 	RoleSyncStandby   = "Sync Standby"   // In the mode on, commits wait for it.
 	RoleQuorumStandby = "Quorum Standby" // In the mode quorum, it is in the synchronous set.
 	RoleStandby       = "Standby"
-	RoleArbiter       = "Arbiter"   // it has no PostgreSQL, and no group
-	RoleUnmanaged     = "Unmanaged" // Patroni manages the server.
+	RoleFormerPrimary = "Former Primary" // It has lost the lease, and is not known to run as a standby.
+	RoleArbiter       = "Arbiter"        // it has no PostgreSQL, and no group
+	RoleUnmanaged     = "Unmanaged"      // Patroni manages the server.
 )
 
 // silentAfter is how long a node may send no keepalive before it is shown as silent.
@@ -77,7 +78,10 @@ func Members(st Status) []Member {
 		out = append(out, newMember(st, s.Nodes[id]))
 	}
 	arbitersLast := map[string]int{RoleArbiter: 1}
-	byRole := map[string]int{RolePrimary: 0, RoleSyncStandby: 1, RoleQuorumStandby: 1, RoleStandby: 2, RoleUnmanaged: 3}
+	byRole := map[string]int{
+		RolePrimary: 0, RoleSyncStandby: 1, RoleQuorumStandby: 1, RoleStandby: 2, RoleFormerPrimary: 2,
+		RoleUnmanaged: 3,
+	}
 	slices.SortFunc(out, func(a, b Member) int {
 		return cmp.Or(arbitersLast[a.Role]-arbitersLast[b.Role], cmp.Compare(a.Group, b.Group),
 			byRole[a.Role]-byRole[b.Role], cmp.Compare(a.Name, b.Name))
@@ -195,8 +199,8 @@ func (st Status) Silence(n fsm.NodeID) (time.Duration, bool) {
 // keepalives, and its last report showed that the sentinel could not be relied on to stop PostgreSQL.
 func (st Status) IsUnfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
-	isFormerPrimary := n.Report.Role == fsm.RolePrimary && st.State.Groups[n.Group].Lease.Holder != n.ID
-	return silent && isFormerPrimary && FenceOf(n.Report) != ""
+	hasLostLease := n.Report.Role == fsm.RolePrimary && st.State.Groups[n.Group].Lease.Holder != n.ID
+	return silent && hasLostLease && FenceOf(n.Report) != ""
 }
 
 func roleOf(s *fsm.State, n fsm.Node) string {
@@ -207,8 +211,24 @@ func roleOf(s *fsm.State, n fsm.Node) string {
 		return RoleUnmanaged
 	case s.Groups[n.Group].Lease.Holder == n.ID:
 		return RolePrimary
+	case isFormerPrimary(s.Groups[n.Group], n):
+		return RoleFormerPrimary
 	}
 	return StandbyRole(s, n)
+}
+
+// isFormerPrimary reports whether a member without the lease has yet to return as a standby. The report of a stopped
+// server has no role, so such a member counts if it was the previous primary and is no synchronous standby now.
+func isFormerPrimary(g fsm.Group, n fsm.Node) bool {
+	if n.Report.Role != "" { // A server that was promoted outside Matriarch has no epoch.
+		return n.Report.Role == fsm.RolePrimary && !n.Report.Epoch.IsZero()
+	}
+	for _, grant := range slices.Backward(g.Grants) {
+		if grant.Holder != g.Lease.Holder && grant.Timeline != 0 {
+			return grant.Holder == n.ID && (!g.IsOpen() || !g.Sync.Has(n.ID))
+		}
+	}
+	return false
 }
 
 // StandbyRole returns RoleSyncStandby, RoleQuorumStandby or RoleStandby, with the meanings that these have in Patroni.
@@ -235,7 +255,8 @@ func StandbyRole(s *fsm.State, n fsm.Node) string {
 
 // isOutsideSyncSet reports whether m is a standby that commits cannot wait for. That excludes a potential standby.
 func (m Member) isOutsideSyncSet(g fsm.Group) bool {
-	return m.Role == RoleStandby && (g.Sync.Unknown || !g.Sync.Target().Has(m.ID))
+	isStandby := m.Role == RoleStandby || m.Role == RoleFormerPrimary
+	return isStandby && (g.Sync.Unknown || !g.Sync.Target().Has(m.ID))
 }
 
 // lagBehind returns the number of bytes by which a position is behind the primary, or nil if the position is unknown.

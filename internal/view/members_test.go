@@ -11,7 +11,9 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/api/rest"
 	"matriarch/internal/view"
+	"matriarch/test/harness/uitest"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -83,5 +85,27 @@ func TestFollowerShowsDeadMemberAsSilent(t *testing.T) {
 		if dead := m.ID == viewtest.Coord1; dead != m.Silent || dead && m.State != "silent for 42s" {
 			t.Errorf("%s is %q", m.Name, m.State)
 		}
+	}
+}
+
+func TestFormerPrimaryIsNoStandby(t *testing.T) {
+	epoch := fsm.Epoch{Inc: 1, N: 1}
+	for name, tc := range map[string]struct {
+		node   fsm.NodeID
+		report fsm.Report
+		want   string
+	}{
+		"died":     {"work1-1", fsm.Report{Role: fsm.RolePrimary, Epoch: epoch}, view.RoleFormerPrimary},
+		"stopped":  {"work1-1", fsm.Report{State: fsm.StateStopped}, view.RoleFormerPrimary},
+		"rejoined": {"work1-1", fsm.Report{Role: fsm.RoleStandby}, view.RoleStandby},
+		"standby":  {"coord-2", fsm.Report{State: fsm.StateStopped}, view.RoleStandby},
+	} {
+		c := uitest.New(t, "healthy", rest.Access{}) // The node work1-2 has replaced work1-1.
+		st := c.Status(t.Context())
+		viewtest.ChangeNode(&st, tc.node, func(n *fsm.Node) { n.Report = tc.report })
+		viewtest.ChangeGroup(&st, st.State.Nodes[tc.node].Group, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
+		members := view.Members(st)
+		m := members[slices.IndexFunc(members, func(m view.Member) bool { return m.ID == tc.node })]
+		require.Equal(t, tc.want, m.Role, name)
 	}
 }

@@ -155,7 +155,9 @@ func findProblems(st Status, c Cluster) []Problem {
 			p.Help = ""
 		}
 		p.Next = p.Step.String()
-		if p.Since.IsZero() {
+		// Only keepalives can date a silence. A new Raft leader has noticed it late, while it was still a follower.
+		isSilence := p.Code == "node-silent" || p.Code == problemPrimarySilent || p.Code == "unfenced"
+		if p.Since.IsZero() && !isSilence {
 			p.Since = st.ProblemStarts[p.Key()]
 		}
 		if p.Since.After(st.At) { // The time comes from another host's clock.

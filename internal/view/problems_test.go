@@ -1019,3 +1019,20 @@ func TestMergeProblems(t *testing.T) {
 	want := []string{"db1 fails", "db2 fails", "db1 is down (also db10)", "db1: a (also db3, db4)", "db2: b"}
 	require.Equal(t, want, got)
 }
+
+func TestNewRaftLeaderDoesNotDateAnEarlierSilence(t *testing.T) {
+	for code, lost := range map[view.ProblemCode]fsm.NodeID{
+		"node-silent": viewtest.Coord2, "primary-silent": viewtest.Work2,
+	} {
+		st := viewtest.Healthy()
+		st.SinceKeepalive[lost] = time.Minute
+		p := problemOf(st, string(code))
+		require.Equal(t, st.At.Add(-time.Minute), p.Since, code)
+
+		delete(st.SinceKeepalive, lost)
+		st.ProblemStarts = map[string]time.Time{p.Key(): st.At.Add(-time.Second)}
+		p = problemOf(st, string(code))
+		require.Equal(t, code, p.Code)
+		require.Zero(t, p.Since, code)
+	}
+}

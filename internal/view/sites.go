@@ -253,10 +253,20 @@ func (f *problemFinder) checkSites() {
 			p.Reaction = "refuses the nodes of the former site until they have joined again"
 			p.Step = NextStep{"when " + p.Node + " is back, join it with a new token", "matriarch token create"}
 			p.Runbook, p.Help = "site-lost", "matriarch runbook site-lost"
+		case p.Code == ProblemStaleState:
+			f.st.adviseOnStaleSite(p)
 		case p.Code == "superseded":
 			p.Reaction += "; a join gives up this site's last writes, and the runbook says how to keep them instead"
 			p.Runbook, p.Help = "site-lost", "matriarch runbook site-lost"
 		}
+	}
+}
+
+// adviseOnStaleSite gives a stale status from the standby site the runbook for a lost site. The Raft leader may have
+// been lost with its site a moment ago, and 'recover' would then be harmful.
+func (st Status) adviseOnStaleSite(p *Problem) {
+	if n, isMember := st.OwnNode(); isMember && st.State.IsPassive(n) {
+		p.Runbook, p.Help = "site-lost", "matriarch runbook site-lost"
 	}
 }
 

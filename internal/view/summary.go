@@ -65,6 +65,7 @@ func newSummary(st Status, c Cluster) Summary {
 		s.Headline = noMajorityHeadline(st)
 	case s.Stale:
 		p = newProblem(st.State, ProblemStaleState, fsm.NoGroup, "")
+		st.adviseOnStaleSite(&p)
 		s.Sign = "?"
 		s.Headline = fmt.Sprintf("Stale status: %s last reached the Raft leader %s ago", st.Name, Span(s.Age))
 		if st.Raft.LastContact < 0 {
@@ -280,7 +281,24 @@ func lastChange(st Status, groups []Group) string {
 			}
 		}
 	}
+	text += when(hasProblemEnded(st.State, group, last.Event), " (resolved since)")
 	return fmt.Sprintf("%s ago%s: %s", Span(st.At.Sub(last.At)), st.State.Label(group).In(), text)
+}
+
+// hasProblemEnded reports whether an event describes a problem that no longer exists. The history does not always have
+// an event for that end.
+func hasProblemEnded(s *fsm.State, g fsm.GroupID, e fsm.Event) bool {
+	n, isMember := s.Nodes[e.Node]
+	switch e.Kind {
+	case fsm.EventUnhealthy:
+		return !n.Report.IsUnhealthy()
+	case fsm.EventCloning:
+		return !isMember || n.Report.IsFollowing()
+	case fsm.EventFalseStandby:
+		return s.Groups[g].FalseStandby == nil
+	default:
+		return false
+	}
 }
 
 func changeText(c Change) string {

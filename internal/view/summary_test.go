@@ -1,6 +1,7 @@
 package view_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -177,4 +178,37 @@ func TestStateOfSupersededClusterIsStale(t *testing.T) {
 	require.True(t, st.Raft.Leads)
 	require.True(t, s.Stale, s)
 	require.True(t, strings.HasPrefix(s.Headline, "Superseded"), s)
+}
+
+func TestLastChangeSaysThatAProblemHasEnded(t *testing.T) {
+	for kind, makeCurrent := range map[fsm.EventKind]func(*view.Status){
+		fsm.EventCloning: func(st *view.Status) {
+			viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) { n.Report = fsm.Report{} })
+		},
+		fsm.EventUnhealthy: func(st *view.Status) {
+			viewtest.ChangeNode(st, viewtest.Work1, func(n *fsm.Node) {
+				n.Report.Conditions.Add(fsm.FaultDiskFull.With("/data", 32))
+			})
+		},
+		fsm.EventFalseStandby: func(st *view.Status) {
+			viewtest.ChangeGroup(st, 1, func(g *fsm.Group) { g.FalseStandby = &fsm.FalseStandby{} })
+		},
+	} {
+		st := viewtest.Healthy()
+		viewtest.AppendEvent(&st, 1, time.Second, fsm.Event{Kind: kind, Node: viewtest.Work1})
+		require.Contains(t, view.NewCluster(st).Summary.LastChange, "(resolved since)", kind)
+		makeCurrent(&st)
+		require.NotContains(t, view.NewCluster(st).Summary.LastChange, "(resolved since)", kind)
+	}
+}
+
+func TestStandbySiteNeverSuggestsARecovery(t *testing.T) {
+	for _, silence := range []time.Duration{time.Second, time.Minute} {
+		st := viewtest.Status(viewtest.Coord3)
+		st.Raft.LastContact = silence
+		viewtest.ChangeNode(&st, viewtest.Coord3, func(n *fsm.Node) { n.Site = "b" })
+		c := view.NewCluster(st)
+		require.Equal(t, "site-lost", c.Summary.Runbook, silence)
+		require.NotContains(t, fmt.Sprint(c.Summary, c.Problems), "lost-majority", silence)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -209,6 +210,20 @@ func (h *Host) ReadShutdownState(ctx context.Context) (fsm.Timeline, fsm.LSN, bo
 func (h *Host) WritesShutdownCheckpoint(ctx context.Context) bool {
 	c, err := h.ControlData(ctx)
 	return err == nil && c.State == "shutting down"
+}
+
+// ListBackends returns the PIDs of the processes that must exit before the shutdown checkpoint can begin.
+func (h *Host) ListBackends() (pids []int) {
+	outlastCheckpoint := []string{"checkpointer", "walsender", "archiver", "logger", "io worker", "stats collector"}
+	postmaster, _ := h.Postmaster.Running()
+	children, _ := ListChildren(postmaster) // Without /proc, no backend extends a shutdown.
+	for _, child := range children {
+		title := ReadProcessTitle(child.PID)
+		if !slices.ContainsFunc(outlastCheckpoint, func(kind string) bool { return TitleHasKind(title, kind) }) {
+			pids = append(pids, child.PID)
+		}
+	}
+	return pids
 }
 
 // ReadBackupLabel returns one value from the backup_label of the data directory dir.

@@ -31,6 +31,7 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 		p.SQL("SELECT pg_reload_conf(), pg_sleep(0.01)")
 	}
 	p.Close()
+	require.NotEmpty(t, p.Host.ListBackends())
 	p.Must(p.Cmd.Process.Signal(syscall.SIGINT))
 	p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) { // The walwriter exits before the last checkpoint.
 		left, err := p.Host.Postmaster.FindChildren("walwriter")
@@ -39,6 +40,7 @@ func TestTerminateWALSendersUnblocksShutdown(t *testing.T) {
 	if _, ok := p.Host.Postmaster.Running(); !ok {
 		t.Fatal("the shutdown did not wait for the frozen standby")
 	}
+	p.Must(poll.Until(p.Ctx(), poll.Interval, func() (bool, error) { return len(p.Host.ListBackends()) == 0, nil }))
 	p.Must(p.Host.Postmaster.TerminateWALSendersByPID(p.Ctx(), []int{rec.PID})) // This is not a walsender.
 	left, err := p.Host.Postmaster.FindChildren("walsender")
 	require.NoError(t, err, "a walsender that was not listed has exited")

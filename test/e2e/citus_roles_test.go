@@ -17,6 +17,7 @@ import (
 
 	"matriarch/pgmanager/host"
 	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
 	"matriarch/test/harness/pgtest"
 	"matriarch/transport/pki"
 )
@@ -214,4 +215,20 @@ func tryLogin(t *testing.T, n *cluster.Node, user, password string, as *tlsClien
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	return pgx.ConnectConfig(ctx, cfg)
+}
+
+// TestWorkerMayRefuseOrdinaryClients checks that the client probe accepts a worker that only Citus may connect to.
+func TestWorkerMayRefuseOrdinaryClients(t *testing.T) {
+	full.Only(t)
+	needsRealCitus(t)
+	t.Parallel()
+	c := cluster.New(t)
+	c.Flags = []string{"--pg-bin", pgtest.Bin()}
+	coord := c.Bootstrap("c1")
+	c.Join(1, "a1")
+	c.WaitHealthy()
+	waitMetadataInSync(c, coord)
+	mustRun(t, coord, "config", "set", "--group", "1", "-p", "citus.max_client_connections=0")
+	mustRun(t, coord, "restart", "--group", "1", "--yes") // The restart discards the earlier result of the probe.
+	waitStatusCheck(c, coord, 0, "")
 }

@@ -52,6 +52,7 @@ func TestReinit(t *testing.T) {
 				t.Errorf("%d directories set aside after clone %d", n, i+1)
 			}
 		}
+		require.Contains(t, p.CLI("history", "--all").Out, "reinit, requested by")
 		if !progress {
 			t.Error("none of the clones reported progress")
 		}

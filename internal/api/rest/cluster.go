@@ -97,6 +97,10 @@ func memberView(st view.Status, m view.Member) member {
 		v.LSN = m.ReplayLSN
 		v.Epoch = g.Epoch.String()
 		return v
+	case view.RoleFormerPrimary: // Patroni has no such role.
+		m.Role = view.StandbyRole(st.State, st.State.Nodes[m.ID])
+	}
+	switch m.Role {
 	case view.RoleQuorumStandby:
 		v.Role = "quorum_standby"
 	case view.RoleSyncStandby:

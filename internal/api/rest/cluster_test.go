@@ -5,7 +5,10 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/stretchr/testify/require"
 
+	"matriarch/fsm"
+	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
 )
 
@@ -44,5 +47,12 @@ func TestClusterBody(t *testing.T) {
 	}
 	if rows["coord-2"]["role"] != "quorum_standby" {
 		t.Errorf("coord-2: %v", rows["coord-2"]["role"])
+	}
+}
+
+func TestFormerPrimaryIsAReplica(t *testing.T) {
+	st := viewtest.Status(viewtest.Coord1)
+	for id, want := range map[fsm.NodeID]string{viewtest.Coord2: "quorum_standby", viewtest.Coord3: "replica"} {
+		require.Equal(t, want, memberView(st, view.Member{ID: id, Role: view.RoleFormerPrimary}).Role)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"matriarch/internal/api/metrics"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/view"
 )
 
@@ -42,7 +43,7 @@ func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	if !s.mayReadPublicFields(r) && !s.authenticate(w, r) {
 		return
 	}
-	st := s.cfg.Source.Status(r.Context())
+	st := admin.ReadSettledStatus(r.Context(), s.cfg.Source)
 	m := s.cfg.Metrics
 	if n, _ := st.OwnNode(); !n.IsArbiter() { // An arbiter has no PostgreSQL.
 		m.SetPatroni(patroniMetrics(st))

@@ -163,6 +163,9 @@ func (s *Server) serveResource(v resource) http.HandlerFunc {
 			return
 		}
 		st := s.cfg.Source.Status(r.Context())
+		if v.needsState && st.AwaitsFirstKeepalives() {
+			st = admin.ReadSettledStatus(r.Context(), s.cfg.Source)
+		}
 		if v.needsState && (st.State == nil || st.State.Cluster.ID == "") { // The node has just started.
 			writeError(w, http.StatusServiceUnavailable, "no_state", "this node has not received the cluster state yet",
 				"send the request to another node, or wait until this node has contact with the Raft leader")

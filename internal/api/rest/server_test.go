@@ -112,6 +112,35 @@ func sampleStatuses() map[string]view.Status {
 
 // TestUncleanPathsAreNotRedirected checks that a path with extra slashes or dots gets the health check's real answer.
 // Load balancers would count a redirect as a success.
+// newLeaderSource is a Raft leader that has no keepalive from one node in its first two statuses.
+type newLeaderSource struct {
+	statusSource
+	reads int
+}
+
+func (s *newLeaderSource) Status(context.Context) view.Status {
+	st := viewtest.Healthy()
+	st.Raft.LeadingFor = time.Millisecond
+	s.reads++
+	if s.reads <= 2 {
+		delete(st.SinceKeepalive, viewtest.Coord2)
+	}
+	return st
+}
+
+func TestNewRaftLeaderShowsNoHealthyNodeAsSilent(t *testing.T) {
+	for path, silence := range map[string]string{"/cluster": "silent", "/metrics": "} +Inf"} {
+		s := newServerWithMetrics(viewtest.Healthy())
+		s.cfg.Source = &newLeaderSource{}
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil)
+		r.Header.Set("Authorization", "Bearer "+goodToken)
+		r.TLS = &tls.ConnectionState{}
+		s.Handler().ServeHTTP(w, r)
+		require.Equal(t, http.StatusOK, w.Code, path)
+		require.NotContains(t, w.Body.String(), silence, path)
+	}
+}
+
 func TestUncleanPathsAreNotRedirected(t *testing.T) {
 	statuses := sampleStatuses()
 	for _, p := range []string{"/primary/", "//primary", "/primary//", "/./primary", "/x/../primary", "/%70rimary/"} {

@@ -181,6 +181,9 @@ func (p *pageData) backupsSection(g fsm.Group) section {
 			"not yet: no restore point follows a backup of every group", "not yet"))
 	default:
 		s.addFact("Can be restored", "from %s to %s", formatTime(from), formatTime(to))
+		for _, d := range view.ListDiscardedPeriods(g.PastRestores, from) {
+			s.addFact("Discarded by a restore", "from %s to %s", formatTime(d.From), formatTime(d.To))
+		}
 	}
 	if b.Run != nil {
 		s.addFact("Backup in progress", "on %s since %s", p.st.State.Name(b.Run.Node), p.formatWithAge(b.Run.At))

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/citusops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -59,7 +60,7 @@ func (t *table) add(cells ...string) { t.Rows = append(t.Rows, cells) }
 
 func (s *Server) newPageData(r *http.Request) *pageData {
 	p := &pageData{Path: r.URL.Path, Group: fsm.NoGroup, DownGroup: fsm.NoGroup, s: s, r: r}
-	p.st = s.cfg.Source.Status(r.Context())
+	p.st = admin.ReadSettledStatus(r.Context(), s.cfg.Source)
 	p.Who = s.identifyVisitor(r, p.st.State)
 	if p.Who != nil || !s.cfg.ReadsClosed {
 		p.Node = p.st.Name

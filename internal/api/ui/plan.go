@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/authz"
 	"matriarch/internal/ops"
+	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/audit"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -117,7 +118,7 @@ func (p *pageData) buildPlan(ctx context.Context, options url.Values, reason str
 	if !known {
 		return a, errors.New("the group was removed")
 	}
-	a.st = p.s.cfg.Source.Status(ctx)
+	a.st = admin.ReadSettledStatus(ctx, p.s.cfg.Source)
 	a.st.State, a.state = state, state
 	caller := rpc.CallerWithRole(p.Who.role(state, p.s.now()))
 	authorize := func(_ context.Context, to fsm.Node, m *rpc.Method, request any) error {

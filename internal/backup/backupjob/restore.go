@@ -255,6 +255,15 @@ func (jobs *Runner) restoreFromBackup(
 	if err := setSource(ctx, &p, t, from, g.UpToLastPromotion()); err != nil {
 		return err
 	}
+	if isTest && g.Archived.Timeline < p.Timeline {
+		jobs.reportStep(stepPrefix + "waiting until the new timeline is archived")
+		awaitHistoryFile(ctx, p.Timeline, func(ctx context.Context, name string) error {
+			jobs.tools.checking.Lock()
+			defer jobs.tools.checking.Unlock()
+			_, err := jobs.tools.fetchHistory(ctx, t, name)
+			return err
+		})
+	}
 	jobs.reportStep(stepPrefix + "restoring backup " + from.Label)
 	defer jobs.trackRestoreProgress(&p, from, g.Archived.LSN, stepPrefix)()
 	jobs.Archiver.TakeMissedSegment()

@@ -7,7 +7,10 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup"
+	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
+	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/rebuild"
 )
 
@@ -66,4 +69,16 @@ func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) err
 	}
 	jobs.reportStep(stepPrefix + "verifying data checksums")
 	return jobs.pg.Restorer.VerifyChecksums(ctx)
+}
+
+// historyFileTimeout is how long a restore test waits until a new primary has archived its timeline's history file.
+const historyFileTimeout = time.Minute
+
+// awaitHistoryFile waits while fetch reports that a timeline's history file is missing. It reports no failure, because
+// the restore needs the same file.
+func awaitHistoryFile(ctx context.Context, tl fsm.Timeline, fetch func(ctx context.Context, name string) error) {
+	deadline := time.Now().Add(historyFileTimeout)
+	_ = poll.Until(ctx, time.Second, func() (bool, error) {
+		return !errors.Is(fetch(ctx, pgformat.HistoryName(tl)), backup.ErrMissing) || time.Now().After(deadline), nil
+	})
 }

@@ -150,7 +150,7 @@ const maxSegmentSize = 1 << 30
 func (c *Copier) openGroup(ctx context.Context, id fsm.GroupID) (*groupArchive, error) {
 	dir, as := filepath.Join(c.scratch, fmt.Sprint("group-", id)), c.PG.Host.Account
 	r, systemID, err := backup.NewReader(ctx, c.From.Tool,
-		backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host)
+		backup.Server{Name: c.From.NameOf(id), DataDir: dir}, c.PG.Host.Tools().Version.Major(), c.PG.Host)
 	if err != nil {
 		return nil, err
 	}

@@ -138,13 +138,9 @@ func (b groupBackups) render(w tty.Stream) {
 	for _, h := range b.Gaps {
 		fmt.Fprintf(w, "%s: older backups can be restored only up to this gap.\n", wording.GapIn(b.group.Backups, h))
 	}
-	for _, r := range mergeDiscardedPeriods(b.PastRestores) {
-		if !b.From.IsZero() && r.From.After(b.From) {
-			// Round up to a whole second, so that the printed time is a valid recovery target.
-			resumed := r.From.Add(time.Second - 1).Truncate(time.Second)
-			w.Linef("Times between %s and %s cannot be restored: an earlier restore discarded that period.",
-				render.Time(r.To), render.Time(resumed))
-		}
+	for _, p := range view.ListDiscardedPeriods(b.PastRestores, b.From) {
+		w.Linef("Times between %s and %s cannot be restored: an earlier restore discarded that period.",
+			render.Time(p.From), render.Time(p.To))
 	}
 	if b.ArchiveError != "" {
 		w.Linef("WAL archiving is failing: %s", b.ArchiveError)
@@ -165,21 +161,6 @@ func (b groupBackups) render(w tty.Stream) {
 	if len(b.Backups) > 0 {
 		b.renderTable(w)
 	}
-}
-
-// mergeDiscardedPeriods returns the periods of time whose changes were undone by earlier point-in-time restores.
-// Overlapping periods are merged. The caller must sort restores by the time at which each restore finished.
-func mergeDiscardedPeriods(restores []fsm.PastRestore) (merged []fsm.PastRestore) {
-	for _, r := range restores {
-		for len(merged) > 0 && r.To.Before(merged[len(merged)-1].From) {
-			if previous := merged[len(merged)-1]; previous.To.Before(r.To) {
-				r.To = previous.To
-			}
-			merged = merged[:len(merged)-1]
-		}
-		merged = append(merged, r)
-	}
-	return merged
 }
 
 func (b groupBackups) renderTable(w tty.Stream) {

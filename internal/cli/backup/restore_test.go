@@ -2,7 +2,6 @@ package backup
 
 import (
 	"os"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -115,16 +114,6 @@ func TestRestoreWarnsOfPreparedTransactions(t *testing.T) {
 	got := clitest.Invoke(t, f, "", "restore", "--group", "1", "--to", "latest", "--yes")
 	require.Equal(t, 0, got.Code, "exit code of %+v", got)
 	require.Contains(t, got.Err, "contains prepared transactions (20)")
-}
-
-func TestMergeDiscardedPeriods(t *testing.T) {
-	period := func(start, end int64) fsm.PastRestore {
-		return fsm.PastRestore{To: time.Unix(start, 0), From: time.Unix(end, 0)}
-	}
-	got := mergeDiscardedPeriods([]fsm.PastRestore{period(1, 2), period(5, 6), period(7, 8), period(4, 9)})
-	if want := []fsm.PastRestore{period(1, 2), period(4, 9)}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
-	}
 }
 
 func TestRestorePlanShowsFractionOfSecond(t *testing.T) {

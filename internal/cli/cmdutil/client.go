@@ -85,6 +85,7 @@ func (f *Factory) Connect() error {
 	if err == nil {
 		f.Client = sharedClient{cl, f}
 		f.Ops = f.NewRunner(f.Client)
+		f.Ops.RecordsRequests = target.User == nil && !target.Node.Node.Arbiter
 	}
 	return err
 }

@@ -123,6 +123,10 @@ func describeArchive(g view.Group) (lines []string) {
 		lines = append(lines, "recoverable to the end of the archive only, with --to latest")
 	} else if !a.From.IsZero() {
 		lines = append(lines, fmt.Sprintf("recoverable from %s to %s", Time(a.From), Time(a.To)))
+		for _, p := range a.Discarded {
+			lines = append(lines, fmt.Sprintf("except from %s to %s, which a restore has discarded",
+				Time(p.From), Time(p.To)))
+		}
 	} else if a.Backups {
 		lines = append(lines, "not recoverable to the present; 'matriarch backup list' says why")
 	}

@@ -237,8 +237,14 @@ func (c *Client) StatusOf(ctx context.Context, n fsm.Node) (view.Status, error) 
 // of the first node that answers. Just after an election, Cluster waits for up to view.FirstKeepaliveWithin, so that
 // healthy nodes do not appear to be down.
 func (c *Client) Cluster(ctx context.Context) (view.Status, error) {
+	return AwaitFirstKeepalives(ctx, c.readLeaderStatus)
+}
+
+// AwaitFirstKeepalives returns the status that read returns. It repeats the read while that status comes from a new
+// Raft leader which cannot yet distinguish healthy nodes from dead ones.
+func AwaitFirstKeepalives(ctx context.Context, read func(context.Context) (view.Status, error)) (view.Status, error) {
 	for deadline := time.Now().Add(view.FirstKeepaliveWithin); ; {
-		st, err := c.readLeaderStatus(ctx)
+		st, err := read(ctx)
 		if err != nil || !st.AwaitsFirstKeepalives() || time.Now().After(deadline) || !poll.Sleep(ctx, poll.Interval) {
 			return st, err
 		}

@@ -22,6 +22,19 @@ type Node interface {
 	Snapshot(ctx context.Context) (*fsm.State, error)
 }
 
+// ReadSettledStatus returns the node's status, for a caller that judges other nodes by it. See AwaitFirstKeepalives.
+func ReadSettledStatus(ctx context.Context, n Node) view.Status {
+	st, _ := AwaitFirstKeepalives(ctx, func(ctx context.Context) (view.Status, error) { return n.Status(ctx), nil })
+	return st
+}
+
+// FetchSettledStatus is ReadSettledStatus for another node.
+func FetchSettledStatus(ctx context.Context, via rpc.Sender, n fsm.Node) (view.Status, error) {
+	return AwaitFirstKeepalives(ctx, func(ctx context.Context) (view.Status, error) {
+		return Status.Send(ctx, via, n, rpc.None{})
+	})
+}
+
 // decodeCommand decodes the Raft command that a client has sent. It uses only the envelope's type, version and body,
 // because the node that proposes the command creates a new envelope.
 func decodeCommand(env fsm.Envelope) (fsm.Command, error) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/citus/upgrade"
+	"matriarch/consensus"
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
@@ -129,6 +130,8 @@ func (f *Fake) Send(ctx context.Context, n fsm.Node, m *rpc.Method, req, resp an
 	switch m.Name {
 	case admin.CheckPermission.Name:
 		return f.PermissionErr
+	case consensus.Propose.Name:
+		return rpctest.Answer(resp, fsm.Result{OK: true}, nil)
 	case admin.CheckCommand.Name:
 		return f.CheckErr
 	case site.Failover.Name:
