@@ -540,11 +540,13 @@ var nodeExamples = []nodeExample{
 	},
 	{
 		"interrupted rewind, and the source has a successor",
-		"R141", standby(notRunning, interruptedRewind, promotedFrom(2)), Rewind{"c", ep(2), 100},
+		"R141", standby(notRunning, interruptedRewind, promotedFrom(2)),
+		Rewind{"c", ep(2), 100},
 	},
 	{
 		"interrupted rewind, and the source's timeline was abandoned",
-		"R144", standby(notRunning, interruptedRewind, promotedFrom(1)), Clone{"c", ep(2)},
+		"R144", standby(notRunning, interruptedRewind, promotedFrom(1)),
+		Clone{"c", ep(2)},
 	},
 	{
 		"interrupted rewind, and the successor's timeline number is used locally",
