@@ -63,6 +63,9 @@ type PendingChange struct {
 	Pending   string // empty for the default
 }
 
+// VersionParameter is the parameter that counts as awaiting a restart while another minor release is installed.
+const VersionParameter = "server_version"
+
 // PendingChanges returns the changes that the conditions RestartPending describe.
 func (cs Conditions) PendingChanges() (changes []PendingChange) {
 	for _, c := range cs {

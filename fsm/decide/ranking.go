@@ -66,6 +66,7 @@ func (v GroupView) listMerits(n fsm.Node, r Recruit) []bool {
 		!v.State.EffectiveTags(n).NoFailover,
 		n.Report.Delay == "",
 		!v.failedSoonAfterElection(n.ID),
+		CollationObstacle(v.State, n).IsZero(),
 		!hasOtherCollation(n),
 		!MissesSlotCopies(n),
 		!r.ReplayBlocked && r.Backlog <= maxPreferredBacklog,
@@ -96,10 +97,8 @@ func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
 // isLastResort reports whether a candidate is so undesirable that an election should wait for other members' answers.
 func (f GroupFacts) isLastResort(r Recruit) bool {
 	n := f.State.Nodes[r.Node]
-	hasUsualCollation := func(other fsm.Node) bool { return !hasOtherCollation(other) }
 	return r.Fault != "" || refusedPromotion(n) || f.State.EffectiveTags(n).NoFailover ||
-		hasOtherCollation(n) && slices.ContainsFunc(f.Members, hasUsualCollation) ||
-		r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
+		!CollationObstacle(f.State, n).IsZero() || r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
 }
 
 // isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited.

@@ -82,6 +82,14 @@ func withOtherCollation(ids ...fsm.NodeID) func(*GroupView) {
 	}
 }
 
+func TestStaleCollationOfAllHostsHidesNoUpgradedHost(t *testing.T) {
+	v := election(held, withOtherCollation("a", "b", "c"))
+	upgraded := v.State.Nodes["b"]
+	upgraded.Report.Conditions = fsm.Conditions{fsm.CollationMismatch.With("app", "2.36", "2.42")}
+	v.State.Nodes["b"] = upgraded
+	require.NotEqual(t, v.listMerits(v.State.Nodes["c"], Recruit{}), v.listMerits(upgraded, Recruit{}))
+}
+
 func TestCollationObstacleComparesWithThePrimary(t *testing.T) {
 	v := GroupView{State: newState()}
 	withOtherCollation("b")(&v)

@@ -171,7 +171,8 @@ func chooseSiteCandidates(
 			}
 			return cmp.Or(cmp.Compare(y.Timeline, x.Timeline), cmp.Compare(y.End, x.End),
 				compareBool(a.Report.Delay == "", b.Report.Delay == ""),
-				compareBool(!hasOtherCollation(a), !hasOtherCollation(b)), compareFailoverPreference(s, g, a, b))
+				compareBool(CollationObstacle(s, a).IsZero(), CollationObstacle(s, b).IsZero()),
+				compareFailoverPreference(s, g, a, b))
 		}).ID
 	}
 	return candidates

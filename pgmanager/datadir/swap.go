@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"matriarch/pgmanager/host"
@@ -229,8 +231,8 @@ func (d *Dir) AbandonClone() error {
 //
 // The caller sets isPrefix if the old directory's WAL is a prefix of the primary's WAL, so that the directory is safe
 // to delete later. If an earlier clone or rewind was interrupted, the argument is ignored. The value is then taken from
-// the interrupted clone if that ran in the same epoch, and is false otherwise. A half-rewound directory is always safe
-// to delete.
+// the interrupted clone if that ran in the same epoch, and is false otherwise. A half-rewound directory is safe to
+// delete if the primary descends from the rewind's source. Otherwise it may have the only WAL from before the fork.
 func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool, l Layout) (host.SetAsideNote, error) {
 	now := time.Now().UTC()
 	n := host.SetAsideNote{At: now, ReplacedBy: up.Address(), IsPrefix: isPrefix}
@@ -239,16 +241,20 @@ func (d *Dir) BeginClone(up host.Upstream, requestedSource string, isPrefix bool
 		if u != nil && u.ConvertingTo == "" {
 			n.IsPrefix = u.Kind == "clone" && u.IsPrefix && u.Epoch == up.Epoch
 		}
-		n.IsHalfRewound = rec.IsHalfRewound()
+		if rec.IsHalfRewound() {
+			ancestors := slices.Collect(maps.Values(up.Lineage))
+			n.IsHalfRewound = u.HalfRewoundFrom == up.Epoch || slices.Contains(ancestors, u.HalfRewoundFrom)
+		}
 		n.IsPrefix = n.IsPrefix || n.IsHalfRewound
 		n.Lineage = rec.Lineage
 		rec.Unfinished = &host.Unfinished{
 			Kind: "clone", Since: now, IsPrefix: n.IsPrefix, Epoch: up.Epoch, RequestedSource: requestedSource,
-			OldDataIntact: (u == nil || u.OldDataIntact) && d.Host.HasData(), IsHalfRewound: n.IsHalfRewound,
+			OldDataIntact: (u == nil || u.OldDataIntact) && d.Host.HasData(),
 		}
 		if u != nil {
 			rec.Unfinished.ExternalLocations = u.ExternalLocations
 			rec.Unfinished.ConvertingTo = u.ConvertingTo
+			rec.Unfinished.HalfRewoundFrom = u.HalfRewoundFrom
 		}
 		rec.IncompleteDirs = l.Dirs()
 		return nil

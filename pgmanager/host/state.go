@@ -62,8 +62,8 @@ type Unfinished struct {
 	Error string `json:"error,omitempty"`
 	// Rewind is set while a rewind can continue. Without it, an unfinished rewind has failed, and a clone is needed.
 	Rewind PendingRewind `json:"rewind,omitzero"`
-	// IsHalfRewound means that pg_rewind has changed the old data directory, after its diverged WAL was saved.
-	IsHalfRewound bool `json:"half_rewound,omitempty"`
+	// HalfRewoundFrom is the source's epoch if pg_rewind has changed the old data directory. Its diverged WAL is saved.
+	HalfRewoundFrom fsm.Epoch `json:"half_rewound_from,omitzero"`
 }
 
 // PendingRewind holds what is needed to continue an interrupted rewind. The diverged WAL is already saved.
@@ -118,7 +118,9 @@ type LocalState struct {
 func (l LocalState) IsBroken() bool { return l.Unfinished != nil && !l.Unfinished.OldDataIntact }
 
 // IsHalfRewound reports whether the data directory is the unusable result of an unfinished rewind.
-func (l LocalState) IsHalfRewound() bool { return l.Unfinished != nil && l.Unfinished.IsHalfRewound }
+func (l LocalState) IsHalfRewound() bool {
+	return l.Unfinished != nil && !l.Unfinished.HalfRewoundFrom.IsZero()
+}
 
 // PendingRewind returns the record of a rewind that can continue, and reports whether there is one.
 func (l LocalState) PendingRewind() (PendingRewind, bool) {
@@ -324,8 +326,8 @@ type Swap struct {
 type SetAsideNote struct {
 	At         time.Time `json:"at"`
 	ReplacedBy string    `json:"replaced_by"` // for the operator: the clone's source, or the name of the procedure
-	// IsHalfRewound means that the directory is the unusable result of an unfinished rewind. IsPrefix is then set too,
-	// because the rewind has saved the diverged WAL elsewhere.
+	// IsHalfRewound means that the directory is the unusable result of an unfinished rewind, from an ancestor of the
+	// clone's source. IsPrefix is then set too, because the rewind has saved the diverged WAL elsewhere.
 	IsHalfRewound bool `json:"half_rewound,omitempty"`
 	// IsPrefix means that all WAL in the directory came from the primary of that time, so it holds no unique commits.
 	IsPrefix bool                       `json:"prefix"`

@@ -117,7 +117,7 @@ func (r *Rewinder) rewind(
 		defer r.catchingUp.Store(false)
 		if err := catchUp(ctx); err != nil {
 			if ctx.Err() == nil {
-				err = errors.Join(err, r.markHalfRewound())
+				err = errors.Join(err, r.markHalfRewound(up.Epoch))
 			}
 			return fmt.Errorf("the rewound server did not catch up with the primary: %w", err)
 		}
@@ -132,17 +132,18 @@ func (r *Rewinder) rewind(
 // markPending records that the data directory must not be started, and how its rewind can continue.
 func (r *Rewinder) markPending(p host.PendingRewind) error {
 	return r.State.Update(func(l *host.LocalState) error {
-		l.Unfinished = &host.Unfinished{
-			Kind: "rewind", Since: time.Now().UTC(), Rewind: p, IsHalfRewound: p.NeedsOnlyReplay,
+		l.Unfinished = &host.Unfinished{Kind: "rewind", Since: time.Now().UTC(), Rewind: p}
+		if p.NeedsOnlyReplay {
+			l.Unfinished.HalfRewoundFrom = p.Epoch
 		}
 		return nil
 	})
 }
 
 // markHalfRewound records that the rewind has failed after pg_rewind changed the data directory.
-func (r *Rewinder) markHalfRewound() error {
+func (r *Rewinder) markHalfRewound(source fsm.Epoch) error {
 	return r.State.Update(func(l *host.LocalState) error {
-		l.Unfinished = &host.Unfinished{Kind: "rewind", Since: time.Now().UTC(), IsHalfRewound: true}
+		l.Unfinished = &host.Unfinished{Kind: "rewind", Since: time.Now().UTC(), HalfRewoundFrom: source}
 		return nil
 	})
 }
@@ -161,7 +162,8 @@ func (r *Rewinder) confirmFilesUnchanged() error {
 		return errors.Join(err, r.State.MarkUnfinished("rewind"))
 	}
 	if digest != pending.FilesDigest {
-		return errors.Join(errors.New("pg_rewind has changed files, but did not finish"), r.markHalfRewound())
+		markErr := r.markHalfRewound(pending.Epoch)
+		return errors.Join(errors.New("pg_rewind has changed files, but did not finish"), markErr)
 	}
 	pending.FilesDigest = ""
 	return r.markPending(pending)

@@ -420,6 +420,21 @@ func TestCrashesInPGRewindDoNotExhaustTheLimit(t *testing.T) {
 	}
 }
 
+// TestHalfRewoundDirectoryOfALostSourceIsKept clones a primary that does not descend from the rewind's source.
+func TestHalfRewoundDirectoryOfALostSourceIsKept(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.NewNode(t)
+	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil))
+	s.Must(s.State.Update(func(l *host.LocalState) error {
+		l.Unfinished = &host.Unfinished{Kind: "rewind", HalfRewoundFrom: pgtest.Epoch(7)}
+		return nil
+	}))
+	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil))
+	halfRewound := s.Data.ListSetAsidePaths()[0]
+	s.Must(s.Cloner.Clone(s.Ctx(), sourceFor(p, s), false, nil))
+	require.DirExists(t, halfRewound)
+}
+
 // TestTrimWAL checks that a delayed standby with more WAL than the new primary follows that primary without a rewind,
 // and never replays the extra WAL.
 func TestTrimWAL(t *testing.T) {

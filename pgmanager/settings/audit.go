@@ -50,9 +50,6 @@ const (
 	auditDelay = 2 * time.Second
 )
 
-// versionSetting is the parameter that counts as awaiting a restart while another minor release is installed.
-const versionSetting = "server_version"
-
 // valuesAreVisible is the last argument of a condition fsm.RestartPending that includes the values.
 const valuesAreVisible = true
 
@@ -213,10 +210,11 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	}
 	a.Startup.lastPending.Store(&pending)
 	values := a.pendingValues(ctx, conn, pending)
-	running, _ := pgformat.ParseVersion(conn.PgConn().ParameterStatus(versionSetting))
+	running, _ := pgformat.ParseVersion(conn.PgConn().ParameterStatus(fsm.VersionParameter))
 	if installed := a.Host.ReadInstalledVersion(); installed != running && installed.Major() == running.Major() {
-		pending = append(slices.Clone(pending), versionSetting)
-		values.Add(fsm.RestartPending.With(versionSetting, running.String(), installed.String(), valuesAreVisible))
+		pending = append(slices.Clone(pending), fsm.VersionParameter)
+		upgrade := fsm.RestartPending.With(fsm.VersionParameter, running.String(), installed.String(), valuesAreVisible)
+		values.Add(upgrade)
 	}
 	if err := a.Startup.clearFailedSettings(ctx, conn); err != nil {
 		return err

@@ -183,6 +183,10 @@ func bootstrap(ctx context.Context, f *cmdutil.Factory, opts bootstrapOptions) e
 	if err := ops.AsError(fsm.NewState().Simulate(f.Now(), m.command)); err != nil {
 		return fmt.Errorf("cannot create the cluster: %w", err)
 	}
+	if former, err := dir.Load(); err == nil {
+		f.Warn(fmt.Sprintf("this replaces cluster %s in %s, which was bootstrapped but has never run",
+			former.ClusterID, dir))
+	}
 	if err := f.StopIfDryRun(ctx, describeBootstrap(m.command, data.notes)); err != nil {
 		return err
 	}

@@ -118,7 +118,9 @@ func FindUntried(primary fsm.Report, standbys []fsm.Report) []string {
 
 func listPending(r fsm.Report) (names []string) {
 	for _, change := range r.Conditions.PendingChanges() {
-		names = append(names, change.Parameter)
+		if change.Parameter != fsm.VersionParameter { // A minor release cannot be a mistyped value.
+			names = append(names, change.Parameter)
+		}
 	}
 	return names
 }
