@@ -101,9 +101,10 @@ func (f GroupFacts) isLastResort(r Recruit) bool {
 		!CollationObstacle(f.State, n).IsZero() || r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
 }
 
-// isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited.
+// isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited. After
+// a reboot, the other members may not have reported yet what speaks against them, such as a collation version.
 func (f GroupFacts) isReturningPrimary(r Recruit) bool {
-	isAwaited := f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting()
+	isAwaited := f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting() || f.mayBeCopyOfHolder(r.Node)
 	return isAwaited && r.Node == f.Group.LastHolder && !f.isLastResort(r)
 }
 

@@ -124,14 +124,20 @@ var electionRules = []ClusterRule{
 		Class: ClassAwaitingLeaseEnd,
 	},
 	{
+		ID: "C215", Name: "waiting for the lease of a rebooted primary",
+		Why:  "its host may be a copy, whose original accepts writes until the lease expires",
+		When: func(f GroupFacts) bool { return f.hasHolderRebooted() && !f.Group.Lease.Early },
+		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
+			return nil, becausef("the host of %s has rebooted or was copied: waiting for the lease of epoch %s to "+
+				"expire, because %s", f.holderName(), f.Group.Epoch,
+				f.earlyFailoverObstacle().Or(becausef("its PostgreSQL is not running yet")))
+		},
+		Class: ClassAwaitingLeaseEnd,
+	},
+	{
 		ID: "C220", Name: "primary holds the lease",
 		When: func(f GroupFacts) bool { return f.Group.HasHolder() && !f.Group.Lease.Early },
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			if f.hasHolderRebooted() {
-				return nil, becausef("the host of %s has rebooted or was copied: waiting for the lease of epoch %s "+
-					"to expire, because %s", f.holderName(), f.Group.Epoch,
-					f.earlyFailoverObstacle().Or(becausef("its PostgreSQL is not running yet")))
-			}
 			if _, seen := f.SinceKeepalive[f.Group.Lease.Holder]; !seen {
 				return nil, becausef("%s holds the lease of epoch %s; no heartbeat since this node became Raft "+
 					"leader %s ago", f.holderName(), f.Group.Epoch, formatRounded(f.LeadingFor))

@@ -98,6 +98,9 @@ func (p *holderProbes) record(witness fsm.NodeID, probe decide.Probe, err error)
 
 func (t *term) lastSignsOfLife(g fsm.Group) (s signsOfLife) {
 	if ago, ok := t.leadership.SinceKeepalive(g.Lease.Holder); ok {
+		if !g.Lease.IsFromBootOf(t.leadership.HolderInstance(g)) { // The keepalives of a rebooted host do not count.
+			ago = t.leadership.LeaseSilence(g.ID)
+		}
 		s.keepalive = time.Now().Add(-ago)
 	}
 	if pr := t.probes[g.ID]; pr != nil {

@@ -117,6 +117,9 @@ func newMember(st Status, n fsm.Node) Member {
 			m.State = fsm.NodeState("silent for " + fsm.FormatDuration(ago.Round(time.Second)))
 		}
 	}
+	if m.Role == RolePrimary && st.hasRebootedHolder(g) {
+		m.Role = RoleFormerPrimary
+	}
 	if isLeaderless && n.ID != st.Node {
 		m.Silent, m.State = true, "unknown" // Only a leader gets keepalives.
 	}
@@ -125,6 +128,9 @@ func newMember(st Status, n fsm.Node) Member {
 	}
 	if m.State == fsm.StateStreaming {
 		m.Upstream, m.Fallback = st.State.Name(r.Via), describeProblem(r.Conditions, "upstream-unused")
+	}
+	if r.Receive != 0 { // After a start, PostgreSQL reports the beginning of the current segment.
+		r.Receive = max(r.Receive, r.Replay)
 	}
 	if r.Receive != 0 && m.Role != RolePrimary { // A promoted standby still reports this position.
 		m.ReceiveLSN = r.Receive.String()
@@ -201,6 +207,11 @@ func (st Status) IsUnfenced(n fsm.Node) bool {
 	_, silent := st.Silence(n.ID)
 	hasLostLease := n.Report.Role == fsm.RolePrimary && st.State.Groups[n.Group].Lease.Holder != n.ID
 	return silent && hasLostLease && FenceOf(n.Report) != ""
+}
+
+// hasRebootedHolder reports whether a group's lease belongs to a primary that has ended with its host's previous boot.
+func (st Status) hasRebootedHolder(g fsm.Group) bool {
+	return g.HasHolder() && !g.Lease.Revoked && st.LeaderDecisions[g.ID].Class == decide.ClassAwaitingLeaseEnd
 }
 
 func roleOf(s *fsm.State, n fsm.Node) string {

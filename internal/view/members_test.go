@@ -11,7 +11,9 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/api/rest"
+	"matriarch/internal/leader"
 	"matriarch/internal/view"
 	"matriarch/test/harness/uitest"
 	"matriarch/test/harness/viewtest"
@@ -86,6 +88,15 @@ func TestFollowerShowsDeadMemberAsSilent(t *testing.T) {
 			t.Errorf("%s is %q", m.Name, m.State)
 		}
 	}
+}
+
+func TestRebootedHolderIsNoPrimary(t *testing.T) {
+	st := uitest.New(t, "healthy", rest.Access{}).Status(t.Context())
+	st.LeaderDecisions = map[fsm.GroupID]leader.Decision{0: {Class: decide.ClassAwaitingLeaseEnd}}
+	c := view.NewCluster(st)
+	holder := slices.IndexFunc(c.Members, func(m view.Member) bool { return m.ID == st.State.Groups[0].Lease.Holder })
+	require.Equal(t, view.RoleFormerPrimary, c.Members[holder].Role)
+	require.True(t, slices.ContainsFunc(c.Problems, func(p view.Problem) bool { return p.Code == "no-primary" }))
 }
 
 func TestFormerPrimaryIsNoStandby(t *testing.T) {

@@ -78,6 +78,10 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	switch k := raw.Sync.Target().K; {
 	case raw.SystemID == "":
 		f.addAboutGroup("not-initialised", g.ID, "is not initialised")
+	case f.st.hasRebootedHolder(raw):
+		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
+		p.withDetail("the host of " + g.Primary + " has rebooted")
+		f.explainElection(p, raw)
 	case g.Primary == "" || raw.Lease.Revoked:
 		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
 		p.Since = lost

@@ -214,7 +214,7 @@ func (f *problemFinder) checkWarnings(m Member, r fsm.Report) {
 			strings.Join(slices.Sorted(maps.Keys(p.Values)), ", "), Span(p.Until.Sub(f.st.At)))
 	}
 	if r.SetAsideCount > 0 {
-		f.addForMember(m, "set-aside", "%s has set aside (renamed, not deleted) %s of its former data", m.Name,
+		f.addForMember(m, "set-aside", "%s has set aside %s of its former data or WAL", m.Name,
 			Pluralize(r.SetAsideCount, "copy", "copies"))
 	}
 }

@@ -713,7 +713,7 @@ var problemCases = []struct {
 	},
 	{
 		"set-aside",
-		"work1-1 has set aside (renamed, not deleted) 2 copies of its former data", 0,
+		"work1-1 has set aside 2 copies of its former data or WAL", 0,
 		statusWith(editStandby(func(r *fsm.Report) { r.SetAsideCount = 2 })),
 	},
 	{"trial", "work1-1 is testing new values of jit for another 5 min", 0, statusWith(func(st *view.Status) {

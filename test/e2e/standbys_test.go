@@ -114,7 +114,7 @@ func TestKindsOfStandbys(t *testing.T) {
 	next := c.WaitPrimary(0, p)
 	w.WaitAck()
 	p.Start()
-	waitListed("n5 has set aside (renamed, not deleted) 1 copy")
+	waitListed("n5 has set aside 1 copy")
 	waitListed("replaying, delayed by 1h")
 	c.WaitState("the former primary is a synchronous standby", func(st view.Status) error {
 		if sync := st.State.Groups[0].Sync; !sync.Target().Has(p.ID()) || sync.IsJoint() {
