@@ -37,6 +37,11 @@ func CheckRevocations(certPEM, caPEM, lists []byte, now time.Time) error {
 		if err := r.CheckChain(chain, now); err != nil {
 			return fmt.Errorf("the other nodes would refuse this server: %w", err)
 		}
+		for _, ca := range chain[1:] { // The other nodes require only the lists of the CAs in their file.
+			if !bytes.Contains(caPEM, EncodeCertificate(ca)) {
+				return fmt.Errorf("the intermediate CA %q must be in certificates.ca_file on all nodes", ca.Subject)
+			}
+		}
 	}
 	return r.CheckComplete(now)
 }

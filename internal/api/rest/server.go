@@ -46,7 +46,7 @@ type Server struct {
 
 	requests, failedLogins *rateLimiter
 	renders                limit.Semaphores
-	denials, reads         limit.LogRate
+	denials, knownClients  limit.LogRate
 }
 
 // New returns a server that does not accept connections until Serve is called.
@@ -165,7 +165,7 @@ func (s *Server) serveResource(v resource) http.HandlerFunc {
 			}
 			entry := s.describeRequest(r)
 			entry.Action = r.Method + " " + r.Pattern
-			if s.reads.Allow(entry.User + " " + clientAddr(r).String() + " " + entry.Action) {
+			if s.knownClients.Allow(entry.User + " " + clientAddr(r).String() + " " + entry.Action) {
 				entry.Log(s.cfg.Log, true)
 			}
 		}

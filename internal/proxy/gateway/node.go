@@ -54,7 +54,8 @@ type node struct {
 
 	status  proxy.PortStatus // of the last probe
 	failure problem          // of the last probe
-	// epoch and toleratedSilence are the last values that the node has reported.
+	// These are the last values that the node has reported.
+	clusterID        string
 	epoch            fsm.Epoch
 	toleratedSilence time.Duration
 
@@ -115,6 +116,7 @@ func (n *node) recordHandshake() {
 // recordAnswer records the outcome of a probe that has not timed out.
 func (n *node) recordAnswer(status proxy.PortStatus, failure problem) {
 	n.status, n.failure = status, failure
+	n.clusterID = cmp.Or(status.ClusterID, n.clusterID)
 	n.epoch = cmp.Or(status.Epoch, n.epoch)
 	n.toleratedSilence = cmp.Or(status.ToleratedSilence, n.toleratedSilence)
 	n.hostSilence, n.proxySilence, n.sinceAnswer = 0, 0, 0
@@ -166,7 +168,7 @@ func (n *node) findProblem(current proxy.PortStatus) problem {
 		return proxyIsSilent
 	case n.failure != "":
 		return n.failure
-	case n.status.ClusterID != current.ClusterID:
+	case n.clusterID != current.ClusterID:
 		return hasOtherCluster
 	case n.status.IsStopping:
 		return isStopping

@@ -126,17 +126,17 @@ func (r *router) rank(n *node) (rank int) {
 	return rank
 }
 
-// chooseCluster changes the gateway's cluster if more nodes answer for another one. A single host of another cluster
-// therefore cannot displace the others.
+// chooseCluster changes the gateway's cluster if more nodes belong to another one. A node counts also while it is down,
+// so a single host of another cluster cannot displace the others.
 func (r *router) chooseCluster() {
 	counts := map[string]int{}
 	for _, n := range r.nodes {
-		if n.isAnswering() {
-			counts[n.status.ClusterID]++
+		if n.isListed && n.clusterID != "" {
+			counts[n.clusterID]++
 		}
 	}
-	for _, n := range r.nodes {
-		if id := n.status.ClusterID; counts[id] > counts[r.clusterID] {
+	for id, count := range counts {
+		if count > counts[r.clusterID] {
 			r.clusterID = id
 		}
 	}
@@ -146,7 +146,7 @@ func (r *router) chooseCluster() {
 func (r *router) findCurrentStatus() proxy.PortStatus {
 	current := proxy.PortStatus{ClusterID: r.clusterID}
 	for _, n := range r.nodes {
-		if n.isAnswering() && n.status.ClusterID == r.clusterID && current.Epoch.Less(n.status.Epoch) {
+		if n.isAnswering() && n.clusterID == r.clusterID && current.Epoch.Less(n.status.Epoch) {
 			current = n.status
 		}
 	}

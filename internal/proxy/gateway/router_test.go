@@ -19,7 +19,7 @@ type behavior func(*node)
 func answer(status proxy.PortStatus) behavior { return func(n *node) { n.recordAnswer(status, "") } }
 
 func follow(epoch uint64) proxy.PortStatus {
-	return proxy.PortStatus{CanServe: true, Epoch: fsm.Epoch{Inc: 1, N: epoch}}
+	return proxy.PortStatus{ClusterID: "ours", CanServe: true, Epoch: fsm.Epoch{Inc: 1, N: epoch}}
 }
 
 func lead(epoch uint64) proxy.PortStatus {
@@ -131,9 +131,9 @@ func TestHostOfAnotherClusterIsOutvoted(t *testing.T) {
 	sessions := primary.sessions.Load().ctx
 	require.Same(t, primary, r.currentChoice().node)
 
-	// During a restart, the cluster's nodes name no primary.
-	primary.recordAnswer(proxy.PortStatus{}, "")
-	play(ctx, r, r.nodes[0], r.nodes[1], phase{failoverGrace, answer(foreign), answer(proxy.PortStatus{})})
+	// One of the cluster's nodes is down, and the other names no primary.
+	primary.recordAnswer(proxy.PortStatus{ClusterID: "ours"}, "")
+	play(ctx, r, r.nodes[0], r.nodes[1], phase{failoverGrace, answer(foreign), failWith(syscall.ECONNREFUSED)})
 	require.Nil(t, r.currentChoice().node)
 	require.NoError(t, sessions.Err())
 }

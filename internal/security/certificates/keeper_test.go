@@ -536,6 +536,9 @@ func TestFilesThatWouldBreakConnectionsAreRefused(t *testing.T) {
 		require.Equal(t, f.CRL, f.OutgoingCRL, c.wantErr)
 	}
 
+	require.ErrorContains(t, pki.CheckRevocations(append(cert, issuing.pem()...), root.pem(), lists, time.Now()),
+		"must be in certificates.ca_file")
+
 	// Once the installed lists have expired, they refuse clients but do not stop replication.
 	require.NoError(t, b.ensure(t.Context(), time.Now().Add(2*time.Hour), false))
 	require.ErrorContains(t, b.refused, "check no list")

@@ -47,19 +47,13 @@ func ParseRevocations(caPEM, listPEM []byte) (*Revocations, error) {
 	return r, nil
 }
 
-// CheckComplete returns an error unless each CA that has not expired has a list, and all lists are current. That
-// includes the lists of intermediate CAs that only other servers present.
+// CheckComplete returns an error unless each CA that has not expired has a current list.
 func (r *Revocations) CheckComplete(now time.Time) error {
 	for _, ca := range r.cas {
 		if ca.IsCA && now.Before(ca.NotAfter) {
 			if _, err := r.findLists(ca, now); err != nil {
 				return err
 			}
-		}
-	}
-	for _, list := range r.lists {
-		if err := checkUsable(list, now); err != nil {
-			return fmt.Errorf("the revocation list of the CA %q %w", list.TBSCertList.Issuer, err)
 		}
 	}
 	return nil

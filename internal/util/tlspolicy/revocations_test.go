@@ -61,7 +61,6 @@ func TestRevocations(t *testing.T) {
 	ofRoot, ofIssuing := root.signList(t, -time.Hour, 9), issuing.signList(t, -time.Hour, 9)
 	delta := pkix.Extension{Id: []int{2, 5, 29, 27}, Critical: true, Value: []byte{2, 1, 1}}
 	scope := pkix.Extension{Id: oidIssuingDistributionPoint, Critical: true, Value: []byte{0x30, 3, 0x81, 1, 0xff}}
-	unknown := issue(t, "another issuing CA", 4, root)
 	for _, c := range []struct {
 		name              string
 		ofRoot, ofIssuing []byte
@@ -78,7 +77,6 @@ func TestRevocations(t *testing.T) {
 		{"future list", ofRoot, issuing.signList(t, time.Minute, 9), false, "not valid before"},
 		{"delta list", ofRoot, issuing.signList(t, -time.Hour, 9, delta), false, "critical extension"},
 		{"partial list", root.signList(t, -time.Hour, 9, scope), ofIssuing, false, "is not complete"},
-		{"another expired list", ofRoot, slices.Concat(ofIssuing, unknown.signList(t, -3*time.Hour, 9)), false, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r, err := ParseRevocations(slices.Concat(root.encode(), issuing.encode()),
