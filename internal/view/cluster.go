@@ -175,6 +175,9 @@ func newGroup(st Status, g fsm.Group) Group {
 		HasNoSuccessor: len(s.Members(g.ID)) < 2 ||
 			g.Mode != fsm.Off && g.IsOpen() && !g.Sync.Unknown && g.Sync.Target().K == 0,
 	}
+	if st.hasRebootedHolder(g) {
+		v.Primary, v.Open = "", false
+	}
 	switch {
 	case g.Failsafe && g.Eligible == nil:
 		v.Failsafe = "on, but the primary has not applied it yet"

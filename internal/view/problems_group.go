@@ -78,15 +78,14 @@ func (f *problemFinder) checkWrites(g Group, raw fsm.Group) bool {
 	switch k := raw.Sync.Target().K; {
 	case raw.SystemID == "":
 		f.addAboutGroup("not-initialised", g.ID, "is not initialised")
-	case f.st.hasRebootedHolder(raw):
-		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
-		p.withDetail("the host of " + g.Primary + " has rebooted")
-		f.explainElection(p, raw)
 	case g.Primary == "" || raw.Lease.Revoked:
 		p := f.addAboutGroup("no-primary", g.ID, "has no primary")
 		p.Since = lost
 		if g.Primary != "" { // The list of members shows the node as the primary until its lease has ended.
 			p.withDetail(g.Primary + " is being replaced, because its lease was revoked")
+		}
+		if f.st.hasRebootedHolder(raw) {
+			p.withDetail("the host of " + f.st.State.Name(raw.Lease.Holder) + " has rebooted")
 		}
 		f.explainElection(p, raw)
 		f.offerLostGroupRemoval(p, raw)

@@ -29,6 +29,7 @@ func (f *problemFinder) checkMember(m Member) {
 		f.addSilentMember(m, n, g)
 	case m.Role == RoleUnmanaged && !f.st.State.Cluster.Takeover.Stage.ManagesAllServers():
 	case !g.HasHolder() && m.ID == g.LastHolder && isAwaitingAdoption(f.st, g): // The node is not a former primary.
+	case f.st.hasRebootedHolder(g): // There is no primary to stream from.
 	case m.Role == RolePrimary:
 		f.checkPrimary(m, n, g)
 	case n.Postgres != "":
