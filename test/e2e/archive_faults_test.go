@@ -377,7 +377,8 @@ func freezeLoop(t *testing.T, dir string) (thaw func()) {
 // holeMaker is a pgbackrest whose push of a segment hangs while a file with the segment's name exists in a directory.
 // Its arguments are that directory and the real program.
 const holeMaker = `for path; do :; done
-case "$*" in *archive-push*) while [ -e %[1]s/"${path##*/}" ]; do sleep 0.1; done ;; esac
+file=%[1]s/"${path##*/}"
+case "$*" in *archive-push*) while [ -e "$file" ]; do : >"$file.waiting"; sleep 0.1; done ;; esac
 exec %[2]s "$@"
 `
 
@@ -399,6 +400,11 @@ func makeHole(c *cluster.Cluster, p *cluster.Node) (hole string, release func())
 			failOn(t, os.WriteFile(filepath.Join(held, name), nil, 0o600))
 		}
 		p.Exec(cluster.Database, "SELECT pg_switch_wal()")
+		// The first upload must begin alone, so that the other two segments form the next batch.
+		c.Eventually("the first upload has begun", func() error {
+			_, err := os.Stat(filepath.Join(held, names[0]+".waiting"))
+			return err
+		})
 	}
 	failOn(t, os.Remove(filepath.Join(held, names[0])))
 	pattern := filepath.Join(os.Getenv("PGBACKREST_REPO1_PATH"), "archive", c.State().RepositoryName(0), "*", "*")
