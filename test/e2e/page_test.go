@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -190,8 +191,14 @@ func TestOutagesAreTimed(t *testing.T) {
 				to := map[bool]*cluster.Node{true: p, false: others(nodes, p)[0]}[x.leads]
 				return fmt.Errorf("%+v", p.CLI("transfer-leader", to.Name))
 			})
-			// A node that has just started does not measure outages.
+			// A node that has just started does not measure outages, and a new Raft leader gives only a lower bound.
 			waitLeaseRenewals(c, p, 4)
+			c.WaitState("the Raft leader is not new", func(st view.Status) error {
+				if st.Raft.LeadingFor < 4*time.Second {
+					return errNotYet
+				}
+				return nil
+			})
 			epoch := c.GroupState(0).Epoch
 			w.WaitAck()
 			x.fault(p)
