@@ -296,6 +296,15 @@ func (l *consumerLab) switchSiteOver() []string {
 
 func (l *consumerLab) failSiteOver() []string {
 	l.sites.waitReady("main")
+	for _, name := range []string{"b1", "b2"} { // The cluster state crosses the link asynchronously.
+		l.Eventually(name+" knows all slots", func() error {
+			st, err := l.Named(name).Status()
+			if err == nil && len(st.State.Groups[0].ListLogicalSlots()) < len(l.slots) {
+				return errNotYet
+			}
+			return err
+		})
+	}
 	l.sites.powerOff("main")
 	l.wantNamed(l.sites.failOver("b"), l.slots...)
 	return l.slots
