@@ -18,7 +18,9 @@ func TestChangeReportsItsOwnRevision(t *testing.T) {
 		st.State.Cluster.Parameters = fsm.ClusterParameters{
 			Revision: 7, Scopes: map[fsm.Scope]fsm.Parameters{scope: {Revision: 7}, other: {Revision: 5}},
 			Changes: []fsm.ParametersChange{
-				{Revision: 4, Scope: scope}, {Revision: 5, Scope: other}, {Revision: 6, Scope: scope},
+				{Revision: 4, Scope: scope},
+				{Revision: 5, Scope: other},
+				{Revision: 6, Scope: scope},
 				{Revision: 7, Scope: scope},
 			},
 		}
