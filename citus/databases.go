@@ -142,7 +142,8 @@ func (p *Pool) createDatabase(ctx context.Context, addr plan.Addr, database stri
 			return err
 		}
 	}
-	if _, err = c.Exec(ctx, pgformat.CreateDatabasesTableSQL); err == nil {
+	_, err = c.Exec(ctx, pgformat.CreateDatabasesTableSQL)
+	if err == nil {
 		_, err = c.Exec(ctx, pgformat.RecordDatabaseSQL, database)
 	}
 	return err

@@ -115,7 +115,8 @@ func TestDroppedExtensionIsNotRecreated(t *testing.T) {
 			t.Errorf("problems %q, want the extension of group %d and the shards of group 1", got, g)
 		}
 		var exists bool
-		if f.Servers[g].Get(db, &exists, "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')"); exists {
+		f.Servers[g].Get(db, &exists, "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')")
+		if exists {
 			t.Fatalf("the extension was created again on group %d", g)
 		}
 		if got := describeProblems(f, f.Wants()[1]); got != "" {

@@ -82,7 +82,8 @@ func (adm *Admin) ShardHolders(ctx context.Context, servers []plan.Addr, databas
 		var err error
 		for _, database := range databases {
 			var holders []ShardHolder
-			if holders, err = adm.readShardHolders(ctx, server, database); err != nil {
+			holders, err = adm.readShardHolders(ctx, server, database)
+			if err != nil {
 				break
 			}
 			all = append(all, holders...)

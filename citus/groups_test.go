@@ -28,7 +28,8 @@ func TestTwoDatabases(t *testing.T) {
 	f.ReconcileUntilSynced()
 	for g, s := range f.Servers {
 		var n int
-		if s.Get("second", &n, "SELECT count(*) FROM pg_dist_node"); n != 3 {
+		s.Get("second", &n, "SELECT count(*) FROM pg_dist_node")
+		if n != 3 {
 			t.Errorf("group %d has %d rows in the second database, want 3", g, n)
 		}
 	}
@@ -49,7 +50,8 @@ func TestTwoDatabases(t *testing.T) {
 		}
 	}
 	var n int
-	if f.Servers[0].Get("second", &n, "SELECT count(*) FROM t"); n != 20 {
+	f.Servers[0].Get("second", &n, "SELECT count(*) FROM t")
+	if n != 20 {
 		t.Errorf("%d rows, want 20", n)
 	}
 	status := f.Pool.Admin.Status(t.Context(), f.Wants())
@@ -116,7 +118,8 @@ func TestRemoveGroup(t *testing.T) {
 	for _, w := range f.Wants() {
 		for _, g := range []fsm.GroupID{0, 1} {
 			var n int
-			if f.Servers[g].Get(w.Database, &n, "SELECT count(*) FROM pg_dist_node WHERE groupid = 2"); n != 0 {
+			f.Servers[g].Get(w.Database, &n, "SELECT count(*) FROM pg_dist_node WHERE groupid = 2")
+			if n != 0 {
 				t.Errorf("group %d still has %d rows of group 2 in %s", g, n, w.Database)
 			}
 		}

@@ -96,7 +96,8 @@ func TestRemoveLostGroups(t *testing.T) {
 	}
 
 	f.CheckItemCount(coordinator, kept)
-	if survivor.Get(db, &n, reload); n != 300-kept {
+	survivor.Get(db, &n, reload)
+	if n != 300-kept {
 		t.Errorf("reloaded %d rows, want %d", n, 300-kept)
 	}
 	f.CheckItemCount(coordinator, 300)
@@ -104,7 +105,8 @@ func TestRemoveLostGroups(t *testing.T) {
 		s.Exec(db, "UPDATE ref SET id = id", `INSERT INTO "Parts" (id, r) SELECT generate_series(1, 300), 1`,
 			"INSERT INTO "+longName+" SELECT generate_series(1, 50)", "INSERT INTO twice SELECT generate_series(1, 50)",
 			"INSERT INTO a.t VALUES (1)", "INSERT INTO b.t VALUES (1)", "INSERT INTO c.t VALUES (1)")
-		if s.Get(db, &n, "SELECT count(*) FROM pg_prepared_xacts WHERE gid = 'citus_3_1_1_0'"); n != 0 {
+		s.Get(db, &n, "SELECT count(*) FROM pg_prepared_xacts WHERE gid = 'citus_3_1_1_0'")
+		if n != 0 {
 			t.Error("the lost group's prepared transaction remains")
 		}
 	}

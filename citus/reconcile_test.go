@@ -266,7 +266,8 @@ func TestHostileDatabase(t *testing.T) {
 		t.Errorf("rows %v", rows)
 	}
 	var caught bool
-	if c.Get(citustest.AppDB, &caught, "SELECT is_called FROM public.caught"); caught {
+	c.Get(citustest.AppDB, &caught, "SELECT is_called FROM public.caught")
+	if caught {
 		t.Error("a statement of Matriarch used an object that shadows the catalog")
 	}
 }

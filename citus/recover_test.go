@@ -56,7 +56,8 @@ func TestRecoveryWithoutOneGroup(t *testing.T) {
 		t.Fatalf("%d records of acknowledged commits, want that of group 2", n)
 	}
 	var active int
-	if f.Servers[0].Get(citustest.AppDB, &active, "SELECT count(*) FROM pg_dist_node WHERE isactive"); active != 3 {
+	f.Servers[0].Get(citustest.AppDB, &active, "SELECT count(*) FROM pg_dist_node WHERE isactive")
+	if active != 3 {
 		t.Errorf("%d active rows, want 3", active)
 	}
 	b.Promote()

@@ -162,7 +162,8 @@ func (r *round) readUsedBlocks(ctx context.Context, g fsm.GroupID) (recorded, re
 	if err != nil {
 		return nil, nil, err
 	}
-	if recorded, err = readRecordedBlocks(ctx, coordinator, g); err != nil {
+	recorded, err = readRecordedBlocks(ctx, coordinator, g)
+	if err != nil {
 		return nil, nil, err
 	}
 	worker, err := r.session(ctx, places[g])

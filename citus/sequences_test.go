@@ -35,7 +35,8 @@ func TestSequenceTrigger(t *testing.T) {
 	}
 	for name, want := range draws {
 		var got int64
-		if worker.Get(citustest.AppDB, &got, "SELECT nextval($1::text)", name); got != want {
+		worker.Get(citustest.AppDB, &got, "SELECT nextval($1::text)", name)
+		if got != want {
 			t.Errorf("sequence %s drew %d, want %d", name, got, want)
 		}
 	}
@@ -56,7 +57,8 @@ func TestSequenceTrigger(t *testing.T) {
 			"BEGIN", "ALTER SEQUENCE ranged OWNER TO CURRENT_USER", "ROLLBACK", "SELECT nextval('ranged')")
 	}
 	var next int
-	if f.Servers[0].Get(citustest.AppDB, &next, "SELECT nextval('pg_dist_groupid_seq')"); next != 2 {
+	f.Servers[0].Get(citustest.AppDB, &next, "SELECT nextval('pg_dist_groupid_seq')")
+	if next != 2 {
 		t.Errorf("Citus would give the next group the number %d, want 2", next)
 	}
 }

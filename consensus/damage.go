@@ -54,7 +54,8 @@ func Verify(dir string) error {
 func verifyDir(dir string) (isInitialized bool, err error) {
 	err = withLockedStore(dir, syscall.LOCK_SH, func(file *os.File) error {
 		c, err := checkDir(dir, file)
-		if isInitialized = c.isInitialized; err == nil && c.damage != nil {
+		isInitialized = c.isInitialized
+		if err == nil && c.damage != nil {
 			return c.damage
 		}
 		return err
@@ -162,7 +163,8 @@ func checkDir(dir string, file *os.File) (c dirCheck, err error) {
 	}
 	var store storeCheck
 	if file != nil {
-		if store, err = checkStoreFile(file); err != nil {
+		store, err = checkStoreFile(file)
+		if err != nil {
 			return c, fmt.Errorf("could not verify the Raft store in %s: %w", dir, err)
 		}
 	}

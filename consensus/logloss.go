@@ -135,7 +135,8 @@ func (n *Node) fetchRequiredEntry(ctx context.Context) (entryID, error) {
 		if known && n.book.call(ctx, n.cfg.Client.Call, id, readCall.Name, rpc.None{}, &ans) == nil {
 			return nil
 		}
-		if ans, err = askLeader(ctx, n, readCall, rpc.None{}); err != nil {
+		ans, err = askLeader(ctx, n, readCall, rpc.None{})
+		if err != nil {
 			// A refusal is retried too: nothing else can refill the log.
 			return fmt.Errorf("%w: %w", errNotLeading, err)
 		}

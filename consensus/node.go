@@ -267,8 +267,11 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 	var logs raft.LogStore
 	if n.cfg.Volatile {
 		logs = raft.NewInmemStore()
-	} else if logs, err = raft.NewLogCache(1024, n.store); err != nil {
-		return nil, fmt.Errorf("could not start Raft: %w", err)
+	} else {
+		logs, err = raft.NewLogCache(1024, n.store)
+		if err != nil {
+			return nil, fmt.Errorf("could not start Raft: %w", err)
+		}
 	}
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.cfg.ID)
@@ -292,7 +295,8 @@ func (n *Node) start(peers *streams) (rf *raft.Raft, err error) {
 		}
 	}()
 	snaps := watchedSnapshots{n.snaps, n.cfg.Jobs}
-	if rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, snaps, n.net); err != nil {
+	rf, err = raft.NewRaft(c, termGuard{n.machine}, logs, n.store, snaps, n.net)
+	if err != nil {
 		return nil, fmt.Errorf("could not start Raft in %s: %w", n.cfg.Dir, err)
 	}
 	rf.RegisterObserver(raft.NewObserver(nil, false, n.observeLeader))

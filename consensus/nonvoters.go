@@ -158,7 +158,8 @@ func (c *contacts) allowedDelay(
 		req.PrevLogEntry+uint64(len(req.Entries)) < req.LeaderCommitIndex:
 		return 0, nil
 	}
-	if delay = untilRoundedDown(p.replicatedAt.Add(interval), step); delay <= 0 {
+	delay = untilRoundedDown(p.replicatedAt.Add(interval), step)
+	if delay <= 0 {
 		// This message was built before its delay, so newer entries may be missing from it.
 		p.awaited = max(p.awaited, c.lastChange)
 	}

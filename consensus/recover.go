@@ -61,7 +61,8 @@ func Recover(dir string, id fsm.NodeID) (s *fsm.State, err error) {
 	c := raft.DefaultConfig()
 	c.LocalID, c.Logger = raft.ServerID(id), hclog.NewNullLogger()
 	_, unused := raft.NewInmemTransport(raft.ServerAddress(id))
-	if err = raft.RecoverCluster(c, termGuard{m}, b, b, snaps, unused, soleVoter(id)); err == nil {
+	err = raft.RecoverCluster(c, termGuard{m}, b, b, snaps, unused, soleVoter(id))
+	if err == nil {
 		err = broken
 	}
 	if err == nil {
@@ -113,14 +114,16 @@ func markLogComplete(b *store, snaps raft.SnapshotStore) error {
 // openStopped verifies a stopped node's directory, and opens its snapshots. hasStore is false if the directory has only
 // snapshots, as it does after SetAsideDamaged.
 func openStopped(dir string) (snaps raft.SnapshotStore, hasStore bool, err error) {
-	if hasStore, err = verifyDir(dir); err != nil {
+	hasStore, err = verifyDir(dir)
+	if err != nil {
 		return nil, false, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, snapshotDir)); err != nil && !hasStore {
 		return nil, false, fmt.Errorf("%w: there is no Raft state in %s: specify the state directory of a node that "+
 			"was a member of the cluster", err, dir)
 	}
-	if snaps, err = openSnapshots(dir, hclog.NewNullLogger()); err != nil {
+	snaps, err = openSnapshots(dir, hclog.NewNullLogger())
+	if err != nil {
 		return nil, false, storeError(dir, err)
 	}
 	return snaps, hasStore, nil

@@ -300,7 +300,8 @@ func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 		return "", fmt.Errorf("cannot transfer Raft leadership to %s: the target must be another Raft voter that is "+
 			"reachable and has nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(targetID))
 	case !ok:
-		if best, ok = decide.ChooseNextLeader(all); !ok {
+		best, ok = decide.ChooseNextLeader(all)
+		if !ok {
 			return "", errors.New("cannot transfer Raft leadership: no other voter is reachable and has nearly all " +
 				"of the Raft log; 'matriarch list' shows the voters")
 		}

@@ -26,7 +26,8 @@ func TestContributingQuotesRealCode(t *testing.T) {
 		}
 		for _, m := range example.FindAllStringSubmatch(section, -1) {
 			for line := range strings.Lines(m[1]) {
-				if checked++; !strings.Contains(source.String(), squeeze(line)) {
+				checked++
+				if !strings.Contains(source.String(), squeeze(line)) {
 					t.Errorf("no file of the section has the line %q", squeeze(line))
 				}
 			}

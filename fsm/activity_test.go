@@ -140,7 +140,8 @@ func TestAllPairsOfActivities(t *testing.T) {
 					running.run(s, 0)
 				} else if running.begin != nil {
 					var res Result
-					if s, res = applyAll(t, s, running.begin("first", 0)); !res.OK {
+					s, res = applyAll(t, s, running.begin("first", 0))
+					if !res.OK {
 						t.Fatalf("%s: %s", first, res.Reason)
 					}
 				}

@@ -140,7 +140,8 @@ func (s *State) withIndex(index uint64) *State {
 
 // cloneWith returns a copy of m, which may be nil, in which the key has the value.
 func cloneWith[K comparable, V any](m map[K]V, key K, value V) map[K]V {
-	if m = maps.Clone(m); m == nil {
+	m = maps.Clone(m)
+	if m == nil {
 		m = map[K]V{}
 	}
 	m[key] = value

@@ -140,7 +140,8 @@ func (g Group) RecoverableRange() (from, to time.Time) {
 // such time. The groups of a Citus cluster can only be restored together, to a restore point that exists in all of
 // them. Their range therefore begins at the first such point at which every group has a completed backup.
 func (s *State) RecoverableRange(g Group) (from, to time.Time) {
-	switch from, to = g.RecoverableRange(); {
+	from, to = g.RecoverableRange()
+	switch {
 	case g.Retired || from.IsZero():
 		return time.Time{}, time.Time{}
 	case !s.NeedsCommonRestorePoint():

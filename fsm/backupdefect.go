@@ -108,7 +108,8 @@ func backupChain(catalog []Backup, backup Backup) (chain []Backup) {
 		if k.Full {
 			chain = nil
 		}
-		if chain = append(chain, k); k.Label == backup.Label {
+		chain = append(chain, k)
+		if k.Label == backup.Label {
 			return chain
 		}
 	}

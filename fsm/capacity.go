@@ -46,7 +46,8 @@ func (s *State) listShortages(n Node) (found []shortage) {
 		if slot.Dropped {
 			continue
 		}
-		if permanent++; slot.Type == Logical {
+		permanent++
+		if slot.Type == Logical {
 			logical++
 		}
 	}

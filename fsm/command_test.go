@@ -231,7 +231,8 @@ func TestLogReplays(t *testing.T) {
 		must(t, json.Unmarshal([]byte(line), &env))
 		kinds[env.Type] = true
 		var res Result
-		if s, res = Apply(s, uint64(i+1), []byte(line)); res.Fatal || strings.Contains(res.Reason, "decode") {
+		s, res = Apply(s, uint64(i+1), []byte(line))
+		if res.Fatal || strings.Contains(res.Reason, "decode") {
 			t.Errorf("entry %d: %s", i+1, res.Reason)
 		}
 		cmd, err := env.Command()

@@ -199,7 +199,8 @@ func (cs Conditions) countWithinLimits() int {
 	size := 0
 	for i, c := range cs {
 		data, _ := json.Marshal(c) // Strings always encode.
-		if size += len(data); size > maxConditionBytes || i == maxConditions {
+		size += len(data)
+		if size > maxConditionBytes || i == maxConditions {
 			return i
 		}
 	}

@@ -86,7 +86,8 @@ func TestMaintenanceEndsWithAnotherPrimary(t *testing.T) {
 	require.NotNil(t, g.Op)
 	require.EqualValues(t, "b", g.Op.To)
 	require.True(t, g.Op.Trust, g)
-	if _, res = applyAll(t, s, grantTo("b", 1, "c")); !res.OK {
+	_, res = applyAll(t, s, grantTo("b", 1, "c"))
+	if !res.OK {
 		t.Error(res.Reason)
 	}
 }

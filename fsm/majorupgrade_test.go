@@ -124,7 +124,8 @@ func TestEveryGroupCollectsStatistics(t *testing.T) {
 	} {
 		s := twoOldGroups()
 		s.Cluster.ActiveProtocol = tc.protocol
-		if s, _ = applyAll(t, s, seq(upgradeFinal, tc.reports...)...); s.Cluster.Upgrade.Phase != tc.want {
+		s, _ = applyAll(t, s, seq(upgradeFinal, tc.reports...)...)
+		if s.Cluster.Upgrade.Phase != tc.want {
 			t.Errorf("%s: phase %q, want %q", name, s.Cluster.Upgrade.Phase, tc.want)
 		}
 	}

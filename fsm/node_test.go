@@ -57,7 +57,8 @@ func TestLostGroupNumberIsReused(t *testing.T) {
 	accept := func(commands ...Command) {
 		t.Helper()
 		var res Result
-		if s, res = applyAll(t, s, commands...); !res.OK {
+		s, res = applyAll(t, s, commands...)
+		if !res.OK {
 			t.Fatal(res.Reason)
 		}
 	}

@@ -43,7 +43,8 @@ func TestSwitchoverThroughItsPhases(t *testing.T) {
 		{confirmSync(2, NewSyncSet(1, "a", "c")), Resume},
 	} {
 		var res Result
-		if s, res = applyAll(t, s, st.cmd); !res.OK {
+		s, res = applyAll(t, s, st.cmd)
+		if !res.OK {
 			t.Fatalf("step %d (%s) refused: %s", i, st.cmd.Kind(), res.Reason)
 		}
 		op := s.Groups[0].Op

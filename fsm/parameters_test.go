@@ -64,7 +64,8 @@ func TestParameters(t *testing.T) {
 	require.NotEmpty(t, h)
 	require.Equal(t, "work_mem", h[len(h)-1].Subject)
 	require.Equal(t, UserAuthor("anna"), h[len(h)-1].By)
-	if s, _ = applyAll(t, s, NodeRemove{Node: "w"}); len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
+	s, _ = applyAll(t, s, NodeRemove{Node: "w"})
+	if len(s.Cluster.Parameters.Scopes[NodeScope("w")].Values) != 0 {
 		t.Error("a removed node keeps its parameters")
 	}
 }

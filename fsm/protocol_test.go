@@ -167,7 +167,8 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 
 	s, _ = applyAsNewBinary(s, ProtocolSet{next})
-	if s, _ = applyAsNewBinary(s, ProtocolSet{Protocol}); s.Cluster.ActiveProtocol != next {
+	s, _ = applyAsNewBinary(s, ProtocolSet{Protocol})
+	if s.Cluster.ActiveProtocol != next {
 		t.Fatalf("the active protocol is %d, want %d", s.Cluster.ActiveProtocol, next)
 	}
 	for _, c := range additions {

@@ -56,7 +56,8 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 	}
 	groups := []GroupID{c.Group}
 	if s.NeedsCommonRestorePoint() {
-		if groups = s.ActiveGroups(); !c.All {
+		groups = s.ActiveGroups()
+		if !c.All {
 			check(refuse("cannot restore group %d alone: it would be inconsistent with the rest of this Citus "+
 				"cluster of %d groups; omit --group to restore all groups", c.Group, len(groups)))
 		}
@@ -97,7 +98,8 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	p, ok := s.PointBefore(to)
 	switch {
 	case c.Name != "" && c.Name != Latest:
-		if p, ok = s.PointNamed(c.Name); !ok {
+		p, ok = s.PointNamed(c.Name)
+		if !ok {
 			return Restore{}, refuse("there is no restore point %q; 'matriarch backup list' shows the restore "+
 				"points, and a time has the form 2026-12-21 02:10:30", c.Name)
 		}

@@ -77,7 +77,8 @@ func TestEverySettingHasItsAuthor(t *testing.T) {
 	}
 	put := SettingsPut{Settings: s.Cluster.Settings, By: UserAuthor("anna")}
 	put.Settings.TTL++
-	if s, _ = applyAll(t, s, put); len(s.Authors) != 1 || s.Authors["ttl"].By != UserAuthor("anna") {
+	s, _ = applyAll(t, s, put)
+	if len(s.Authors) != 1 || s.Authors["ttl"].By != UserAuthor("anna") {
 		t.Errorf("authors %v", s.Authors)
 	}
 }

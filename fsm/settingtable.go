@@ -43,7 +43,8 @@ func (t SettingTable) Has(key string) bool {
 func (t SettingTable) Set(key, value string) error {
 	var keys []string
 	for _, s := range t {
-		if keys = append(keys, s.Key); s.Key != key {
+		keys = append(keys, s.Key)
+		if s.Key != key {
 			continue
 		}
 		if err := s.set(value); err != nil {

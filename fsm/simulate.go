@@ -21,7 +21,8 @@ func (s *State) Simulate(at time.Time, commands ...Command) (Result, error) {
 			return Result{}, err
 		}
 		var res Result
-		if s, res = Apply(s, s.Index+1, data); !res.OK {
+		s, res = Apply(s, s.Index+1, data)
+		if !res.OK {
 			return res, nil
 		}
 	}

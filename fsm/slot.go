@@ -90,7 +90,8 @@ func (c SlotPut) apply(e transition) Result {
 		}
 		slots[i] = c.Slot
 	default:
-		if slots = makeRoomForSlot(slots); len(slots) >= MaxSlots {
+		slots = makeRoomForSlot(slots)
+		if len(slots) >= MaxSlots {
 			return refuse("%s already has the maximum of %d permanent slots: drop one first", e.Label(c.Group),
 				MaxSlots)
 		}

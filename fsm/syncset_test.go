@@ -89,7 +89,8 @@ func TestOverrideDistrustsStandbysUntilConfirmed(t *testing.T) {
 		t.Error("a confirmation from before the override was accepted")
 	}
 	s, _ = applyAll(t, s, SyncConfirm{Group: 0, Epoch: ep(1), SyncSet: set, ProposalIndex: sync.ProposalIndex})
-	if sync = s.Groups[0].Sync; sync.Overridden || sync.IsJoint() {
+	sync = s.Groups[0].Sync
+	if sync.Overridden || sync.IsJoint() {
 		t.Errorf("after a new confirmation: %+v", sync)
 	}
 }

@@ -49,7 +49,8 @@ func variants(t *testing.T, c Command, suffix string) (out []Command) {
 func appendToString(v reflect.Value, suffix string, remaining *int) {
 	switch v.Kind() {
 	case reflect.String:
-		if *remaining--; *remaining == -1 {
+		*remaining--
+		if *remaining == -1 {
 			v.SetString(v.String() + suffix)
 		}
 	case reflect.Pointer:

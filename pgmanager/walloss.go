@@ -92,7 +92,8 @@ func (d *lossDetector) detectHotCopy(ctx context.Context, l host.LocalState) err
 		if err != nil {
 			return err
 		}
-		if isHotCopy = !c.Clean(); !isHotCopy && c.Checkpoint < l.Checkpoint {
+		isHotCopy = !c.Clean()
+		if !isHotCopy && c.Checkpoint < l.Checkpoint {
 			return nil // trackCheckpoint will mark this directory. Keep the identity of the original directory.
 		}
 	}

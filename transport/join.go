@@ -438,7 +438,8 @@ func (s *JoinServer) HandleOrigins(handle func(JoinRequest) (any, error)) {
 
 // Origin asks the node at addr from which backup the cluster was created. It does not use up the token.
 func Origin(ctx context.Context, network Network, addr string, token pki.Token) (res json.RawMessage, err error) {
-	if err = checkNotExpired(token, "token create"); err == nil {
+	err = checkNotExpired(token, "token create")
+	if err == nil {
 		request := JoinRequest{TokenID: token.ID, Secret: token.Secret}
 		addr, err = sendWithToken(ctx, network, addr, token, "/origin", request, &res)
 	}

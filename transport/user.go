@@ -111,7 +111,8 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 					shown = append(shown, pki.EncodeCertificate(c)...)
 				}
 			}
-			if peer, err = m.verify(cs); err == nil && peer.IsArbiter {
+			peer, err = m.verify(cs)
+			if err == nil && peer.IsArbiter {
 				return ErrArbiter // It would see the user's requests and could forge the answers.
 			}
 			return err

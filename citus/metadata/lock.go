@@ -88,7 +88,8 @@ func LockIfFree(ctx context.Context, tx pgx.Tx, table string, mode LockMode) err
 	if err := CheckFree(ctx, tx, table, mode, briefWait); err != nil {
 		return err
 	}
-	if err = tryLock(ctx, tx, mode.statement(table)); pgxutil.State(err) != lockNotAvailable {
+	err = tryLock(ctx, tx, mode.statement(table))
+	if pgxutil.State(err) != lockNotAvailable {
 		return err
 	}
 	if busy := CheckFree(ctx, tx, table, mode, 0); busy != nil {

@@ -146,7 +146,8 @@ func nodeColumns(r *plan.Row) []any {
 // WasDatabaseCreated reports whether Matriarch has recorded that a database existed on the server, even if it was
 // dropped since. The session c must be connected to the database postgres, which holds the record.
 func WasDatabaseCreated(ctx context.Context, c *pgx.Conn, database string) (created bool, err error) {
-	if _, err = c.Exec(ctx, pgformat.GuardSchemaSQL); err == nil {
+	_, err = c.Exec(ctx, pgformat.GuardSchemaSQL)
+	if err == nil {
 		err = c.QueryRow(ctx, pgformat.IsDatabaseRecordedSQL, database).Scan(&created)
 	}
 	if pgxutil.State(err) == pgformat.UndefinedTable {

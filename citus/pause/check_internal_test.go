@@ -21,7 +21,8 @@ func TestCheckMovesDuringVersionMismatch(t *testing.T) {
 		"move runs during a mismatch":   {"14.0.1", moving, nil, 1},
 	} {
 		c := checker{seen: map[fsm.GroupID]plan.Actual{1: {Extension: "13.2-1", Library: tc.library}}}
-		if c.checkMoves(tc.running, tc.err); len(c.refusals) != tc.refusals {
+		c.checkMoves(tc.running, tc.err)
+		if len(c.refusals) != tc.refusals {
 			t.Errorf("%s: refusals %+v, want %d", name, c.refusals, tc.refusals)
 		}
 	}

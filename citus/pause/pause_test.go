@@ -177,7 +177,8 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 	f.CreateItems(100)
 	for deadline, synced := time.Now().Add(citustest.Timeout), false; !synced; {
 		rep, err := f.Pool.Reconcile(t.Context(), f.Term, f.WantsWith(second)[1])
-		if synced = rep.Synced; !synced && time.Now().After(deadline) {
+		synced = rep.Synced
+		if !synced && time.Now().After(deadline) {
 			t.Fatal(rep, err)
 		}
 	}
@@ -198,7 +199,8 @@ func TestPauseOfTwoDatabases(t *testing.T) {
 	for _, db := range []string{citustest.AppDB, second} {
 		for g, s := range f.Servers {
 			var name string
-			if s.Get(db, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 1"); name != b.Addr.Host {
+			s.Get(db, &name, "SELECT nodename FROM pg_dist_node WHERE groupid = 1")
+			if name != b.Addr.Host {
 				t.Errorf("database %s of group %d: %s", db, g, name)
 			}
 		}

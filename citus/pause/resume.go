@@ -149,7 +149,8 @@ func (p *Pause) updateNewPrimary(ctx context.Context, w plan.Wanted) (err error)
 	s := p.warm[at]
 	// The promotion may have closed the session. A ping does not wake Citus' daemon.
 	if s == nil || s.Ping(ctx) != nil {
-		if s, err = p.dial(ctx, at); err != nil {
+		s, err = p.dial(ctx, at)
+		if err != nil {
 			return err
 		}
 		defer pgxutil.Close(s.Conn)

@@ -130,7 +130,8 @@ func followToTheEnd(t *testing.T, servers string) {
 			for i := range c.Servers {
 				if s := &c.Servers[i]; slices.Contains(step.Names(), s.Name) {
 					s.Package, s.Extension.Available = "13.3-1", "13.3-1"
-					if s.Extensions = nil; s.Extension.Name == "" {
+					s.Extensions = nil
+					if s.Extension.Name == "" {
 						s.Extension = fsm.CitusExtension{}
 					}
 				}

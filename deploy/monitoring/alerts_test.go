@@ -107,7 +107,8 @@ func TestRunbooksNameTheirAlerts(t *testing.T) {
 		text, _ := runbooks.Text(book)
 		got := regexp.MustCompile(`Matriarch[A-Z]\w+`).FindAllString(text, -1)
 		slices.Sort(got)
-		if slices.Sort(want); !slices.Equal(got, want) {
+		slices.Sort(want)
+		if !slices.Equal(got, want) {
 			t.Errorf("runbook %s names the alerts %q, but the alerts that refer to it are %q", book, got, want)
 		}
 	}

@@ -82,7 +82,8 @@ func TestLabelsAreListed(t *testing.T) {
 	}
 	slices.Sort(listed)
 	slices.Sort(have)
-	if have = slices.Compact(have); !slices.Equal(listed, have) {
+	have = slices.Compact(have)
+	if !slices.Equal(listed, have) {
 		t.Errorf("listed %q, exported %q", listed, have)
 	}
 }
@@ -142,7 +143,8 @@ func TestPromtool(t *testing.T) {
 	}
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {
-		if promtool, err = filepath.Abs("../../.cache/promtool"); err == nil {
+		promtool, err = filepath.Abs("../../.cache/promtool")
+		if err == nil {
 			_, err = os.Stat(promtool)
 		}
 	}

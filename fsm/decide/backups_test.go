@@ -124,7 +124,8 @@ func TestBackupsDue(t *testing.T) {
 				}
 			})
 			set := &s.Cluster.Settings.Backups
-			if set.Tool = fsm.PgBackRest; tc.at != "" {
+			set.Tool = fsm.PgBackRest
+			if tc.at != "" {
 				set.At = tc.at
 			}
 			got := ""

@@ -58,7 +58,8 @@ func TestChooseCloneSource(t *testing.T) {
 		if r.Action == SourceMember {
 			b.Label = ""
 		}
-		if won[r.Rule] = true; r.Rule != tc.rule || b.Label != tc.label {
+		won[r.Rule] = true
+		if r.Rule != tc.rule || b.Label != tc.label {
 			t.Errorf("%s: rule %s, backup %q", name, r.Rule, b.Label)
 		}
 	}

@@ -187,7 +187,8 @@ func TestHealthTracker(t *testing.T) {
 	} {
 		var c HealthTracker
 		for i, l := range checks {
-			if c = c.Observe(l.found, at(l.began), at(l.at), delay); c.Fault.Code != l.want {
+			c = c.Observe(l.found, at(l.began), at(l.at), delay)
+			if c.Fault.Code != l.want {
 				t.Errorf("%s: after check %d the fault is %q, want %q", name, i, c.Fault.Code, l.want)
 			}
 		}

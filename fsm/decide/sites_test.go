@@ -69,7 +69,8 @@ func TestServersOfReplacedSiteAreDisconnected(t *testing.T) {
 	for _, n := range ReplacedPrimaries(s, "b0") {
 		got = append(got, n.ID)
 	}
-	if slices.Sort(got); !slices.Equal(got, []fsm.NodeID{"m1", "m2"}) {
+	slices.Sort(got)
+	if !slices.Equal(got, []fsm.NodeID{"m1", "m2"}) {
 		t.Errorf("got %v, want the former workers", got)
 	}
 }

@@ -478,11 +478,13 @@ func TestPlanSlotsAfterFailover(t *testing.T) {
 
 func TestStandbyExpectsNoCopyOfALostSlot(t *testing.T) {
 	v := SlotView{Version: 150004, Wanted: wants(created(cdc))}
-	if v.LostOnPrimary = SlotsLostOnPrimary(v); CheckSlotCopies(v).Code != "" {
+	v.LostOnPrimary = SlotsLostOnPrimary(v)
+	if CheckSlotCopies(v).Code != "" {
 		t.Error(CheckSlotCopies(v))
 	}
 	v.OnPrimary = observed(slot(cdc, 5))
-	if v.LostOnPrimary = SlotsLostOnPrimary(v); CheckSlotCopies(v).Code == "" {
+	v.LostOnPrimary = SlotsLostOnPrimary(v)
+	if CheckSlotCopies(v).Code == "" {
 		t.Error("the missing copy is not reported")
 	}
 }

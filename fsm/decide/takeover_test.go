@@ -64,7 +64,8 @@ func TestOnlyProvenStandbyKeepsStreamingUnderPatroniName(t *testing.T) {
 		f := newTakeoverFacts()
 		f.IsMember, f.CanFollow, f.PG.Streaming, f.PG.Timeline, f.Conf.Upstream = true, true, true, 3, "a"
 		f.Local.Lineage = map[fsm.Timeline]fsm.Epoch{3: f.Epoch}
-		if edit(&f); f.followsEndedEpoch() == (name == "proven") {
+		edit(&f)
+		if f.followsEndedEpoch() == (name == "proven") {
 			t.Errorf("%s: followsEndedEpoch is %t", name, f.followsEndedEpoch())
 		}
 	}

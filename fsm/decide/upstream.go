@@ -106,7 +106,8 @@ func (f Facts) isInRelayCycle() bool {
 		if !known || next.ID == f.Group.Lease.Holder {
 			return false
 		}
-		if n = next; n.ID == f.Self {
+		n = next
+		if n.ID == f.Self {
 			return true
 		}
 	}

@@ -122,7 +122,8 @@ func maxVoters(peers []RaftPeer) int {
 // exist to reach an odd number of voters, because two voters tolerate no more failures than one.
 func (e voterPlanner) addVoter() VoterChange {
 	within := min(e.wanted, maxVoters(slices.Concat(e.voters, e.candidates)))
-	if within -= 1 - within%2; len(e.voters) >= within || !e.mayAddVoter() {
+	within -= 1 - within%2
+	if len(e.voters) >= within || !e.mayAddVoter() {
 		return VoterChange{}
 	}
 	best := slices.MinFunc(e.candidates, func(a, b RaftPeer) int {

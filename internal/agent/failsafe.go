@@ -115,7 +115,8 @@ func (k *failsafeKeeper) requestPledges(
 	var mu sync.Mutex
 	refusals = map[fsm.NodeID]string{}
 	for _, n := range members {
-		if ids = append(ids, n.ID); n.ID == k.self {
+		ids = append(ids, n.ID)
+		if n.ID == k.self {
 			continue
 		}
 		wg.Go(func() {

@@ -69,7 +69,8 @@ func TestOnlyDueKeepalivesRenew(t *testing.T) {
 			time.Sleep(d)
 			b.update(func() {
 				for _, k := range b.keepalives {
-					if all++; !k.Epoch.IsZero() {
+					all++
+					if !k.Epoch.IsZero() {
 						renewals++
 					}
 				}

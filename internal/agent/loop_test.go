@@ -97,7 +97,8 @@ func TestAlternatingDecisionsDoNotDisplaceOlderOnes(t *testing.T) {
 	for i := range 3 * maxDecisions {
 		now = now.Add(10 * time.Millisecond)
 		d := Decision{At: now, Rule: []string{"R152", "R120"}[i%2]}
-		if history, isAlternating = appendDecision(history, d, isAlternating); !isAlternating {
+		history, isAlternating = appendDecision(history, d, isAlternating)
+		if !isAlternating {
 			logged++
 		}
 		require.Equal(t, "R150", history[0].Rule, "%d: %+v", i+1, history)
@@ -105,7 +106,8 @@ func TestAlternatingDecisionsDoNotDisplaceOlderOnes(t *testing.T) {
 		require.True(t, history[len(history)-1] == d, "%d: %+v", i+1, history)
 		require.LessOrEqual(t, logged, 3, i+1)
 	}
-	if _, isAlternating = appendDecision(history, Decision{At: now, Rule: "R340"}, isAlternating); isAlternating {
+	_, isAlternating = appendDecision(history, Decision{At: now, Rule: "R340"}, isAlternating)
+	if isAlternating {
 		t.Error("a new decision counts as a repetition")
 	}
 }

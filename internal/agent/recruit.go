@@ -158,7 +158,8 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	if err != nil {
 		return rec, fmt.Errorf("could not determine the end of its WAL: %w", err)
 	}
-	if local, err = r.store.Local(); err != nil { // IsOlderCopy is known only after the server was first observed.
+	local, err = r.store.Local() // IsOlderCopy is known only after the server was first observed.
+	if err != nil {
 		return rec, err
 	}
 	rec.Timeline = end.Timeline

@@ -63,13 +63,15 @@ func TestSenderDelays(t *testing.T) {
 		"replay was awaited":    {func(r *round) { stopReplay(r); waitUntil(r, 7) }, 0, 5, 5},
 		"only the flush was awaited": {func(r *round) {
 			stopReplay(r)
-			if waitUntil(r, 8); r.n < 8 {
+			waitUntil(r, 8)
+			if r.n < 8 {
 				r.Flush = r.Replay
 			}
 		}, 0, 0, 0},
 		"replay was awaited long ago": {func(r *round) {
 			stopReplay(r)
-			if waitUntil(r, 6); r.n == 8 {
+			waitUntil(r, 6)
+			if r.n == 8 {
 				time.Sleep(replayCountsFor)
 			}
 		}, 0, 0, 0},

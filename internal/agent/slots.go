@@ -81,7 +81,8 @@ func (k slotKeeper) reconcile(ctx context.Context) error {
 // submitPromotion records a promotion, with the logical slots that the server does not have. A later check could miss
 // a loss, because some consumers create a missing slot again by themselves.
 func (e *env) submitPromotion(ctx context.Context, slots SlotManager, t Topology, c fsm.Promoted) (err error) {
-	if c.MissingSlots, err = slots.ListMissingSlots(ctx, t); err != nil {
+	c.MissingSlots, err = slots.ListMissingSlots(ctx, t)
+	if err != nil {
 		return fmt.Errorf("could not check the logical replication slots: %w", err)
 	}
 	return e.control.submit(ctx, fsm.WithoutNewerFields(c, max(t.Protocol, 1)))

@@ -39,7 +39,8 @@ func TestFailedStartsAreDelayedAndReported(t *testing.T) {
 			time.AfterFunc(2*startupGrace, func() {
 				b.mu.Lock()
 				defer b.mu.Unlock()
-				if b.obs.PG.Reachable = !ends; ends {
+				b.obs.PG.Reachable = !ends
+				if ends {
 					b.sentinel.Postmaster = 0
 				}
 			})

@@ -42,7 +42,8 @@ func TestOverrideThatWasUndoneUnseenIsRecorded(t *testing.T) {
 		isPending bool
 	}{{0, false}, {1, true}, {1, false}, {0, false}, {1, false}, {2, true}} {
 		overrides.pending.Store(nil)
-		if overrides.noticeResets(step.resets, view.Sentinel); overrides.isPending(epochN(7)) != step.isPending {
+		overrides.noticeResets(step.resets, view.Sentinel)
+		if overrides.isPending(epochN(7)) != step.isPending {
 			t.Errorf("step %d, after %d resets: want pending %v", i, step.resets, step.isPending)
 		}
 	}

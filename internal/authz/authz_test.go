@@ -271,7 +271,8 @@ func TestEveryCommandHasARule(t *testing.T) {
 		listed = append(listed, rule.Name)
 	}
 	slices.Sort(listed)
-	if listed = slices.Compact(listed); !slices.Equal(listed, fsm.CommandKinds()) {
+	listed = slices.Compact(listed)
+	if !slices.Equal(listed, fsm.CommandKinds()) {
 		t.Errorf("commands.go lists\n%v\nbut the state machine has\n%v", listed, fsm.CommandKinds())
 	}
 }

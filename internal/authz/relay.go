@@ -74,7 +74,8 @@ func (g *Guard) forward(
 	}
 	method := rpc.Lookup(call) // The call is declared, because a rule has allowed it.
 	if method.SetAuthor != nil {
-		if body, err = method.SetAuthor(u.Name, body); err != nil {
+		body, err = method.SetAuthor(u.Name, body)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -110,7 +111,8 @@ func (g *Guard) authorizeUser(
 				g.Env.Self.Name, err)
 		}
 	}
-	if u, err = findUser(r.State, key); err != nil {
+	u, err = findUser(r.State, key)
+	if err != nil {
 		return u, rule, err
 	}
 	r.Caller = rpc.CallerWithRole(u.Role)

@@ -29,7 +29,8 @@ func runProgram(
 ) (out []byte, code int, err error) {
 	var errorLines []string
 	out, err = run.RunProgram(ctx, argv, env, func(line string) {
-		if line = strings.TrimSpace(line); line == "" {
+		line = strings.TrimSpace(line)
+		if line == "" {
 			return
 		}
 		if !infoLine.MatchString(line) {

@@ -354,7 +354,8 @@ func (p pgBackRest) Verify(ctx context.Context) ([]string, error) {
 		files = append(files[:maxNamedFiles],
 			fmt.Sprintf("%d more files are damaged or missing", len(files)-maxNamedFiles))
 	}
-	if problems = append(problems, files...); len(problems) == 0 && strings.Contains(string(report), "status: error") {
+	problems = append(problems, files...)
+	if len(problems) == 0 && strings.Contains(string(report), "status: error") {
 		problems = append(problems, strings.Join(strings.Fields(string(report)), " "))
 	}
 	return problems, nil

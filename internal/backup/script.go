@@ -151,7 +151,8 @@ func (s script) Segments(ctx context.Context) ([]string, error) {
 
 func splitLines(out []byte) (all []string) {
 	for line := range strings.Lines(string(out)) {
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			all = append(all, line)
 		}
 	}

@@ -162,7 +162,8 @@ type Reader interface {
 func NewReader(
 	ctx context.Context, kind string, s Server, major int, run Runner,
 ) (r Reader, systemID uint64, err error) {
-	if r, err = New(kind, s, run); err != nil || kind != fsm.PgBackRest {
+	r, err = New(kind, s, run)
+	if err != nil || kind != fsm.PgBackRest {
 		return r, 0, err
 	}
 	i, err := pgBackRest{Server: s, run: run}.readStanzaInfo(ctx)

@@ -284,7 +284,8 @@ func testCreateBackups(s *site) {
 	before := time.Now().Add(-time.Second)
 	var lines, done, total int64
 	s.must(s.Create(s.ctx(), true, func(line string) {
-		if lines++; strings.Contains(line, " kB (") {
+		lines++
+		if strings.Contains(line, " kB (") {
 			_, _ = fmt.Sscanf(line, "%d/%d kB", &done, &total)
 		}
 	}))

@@ -240,7 +240,8 @@ func (p *UpgradePlan) perform(ctx context.Context, s *fsm.State, step upgrade.St
 	case upgrade.RestartStandby, upgrade.RestartPrimary:
 		var plan *ops.RestartPlan
 		o := ops.RestartOptions{Groups: []fsm.GroupID{server.Group}, Node: server.ID, Timeout: p.o.Timeout}
-		if plan, err = p.r.PlanRestart(ctx, s, o); err == nil {
+		plan, err = p.r.PlanRestart(ctx, s, o)
+		if err == nil {
 			err = plan.Run(ctx)
 		}
 	case upgrade.Switchover:

@@ -412,7 +412,8 @@ func TestOutputFitsTerminalWidth(t *testing.T) {
 		var all strings.Builder
 		for _, args := range slices.Concat(goldenCommands, otherCommands) {
 			out := runOnTerminal(t, clitest.Eventful(), width, strings.Fields(args)...)
-			if clitest.WantFits(t, args, out, width); slices.Contains(goldenCommands, args) {
+			clitest.WantFits(t, args, out, width)
+			if slices.Contains(goldenCommands, args) {
 				fmt.Fprintf(&all, "$ matriarch %s\n%s\n", args, out)
 			}
 		}

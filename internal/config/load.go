@@ -135,7 +135,8 @@ func parse(data []byte, name string) (Config, *schemaChecker, error) {
 	}
 	if ck.convertedDays {
 		var err error
-		if data, err = yaml.Marshal(&doc); err != nil {
+		data, err = yaml.Marshal(&doc)
+		if err != nil {
 			return c, nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}

@@ -127,7 +127,8 @@ func (ck *schemaChecker) checkValue(n *yaml.Node, t reflect.Type, path string) {
 		for i, item := range n.Content {
 			at := fmt.Sprintf("%s[%d]", path, i)
 			ck.lines[at] = item.Line
-			if ck.checkValue(item, t.Elem(), at); ck.hasRejected(at) { // The later items must keep their indexes.
+			ck.checkValue(item, t.Elem(), at)
+			if ck.hasRejected(at) { // The later items must keep their indexes.
 				n.Content[i] = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str"}
 			}
 		}

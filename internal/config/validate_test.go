@@ -251,7 +251,8 @@ func TestTagValues(t *testing.T) {
 		"\u2028": 1, "\u202e": 1, "\u2066": 1, "\u2069": 1, "Größe\u202f7": 0,
 	} {
 		var found validationErrors
-		if found.checkUserTags(Tags{User: map[string]string{"location": value}}); len(found) != want {
+		found.checkUserTags(Tags{User: map[string]string{"location": value}})
+		if len(found) != want {
 			t.Errorf("%.20q: %v, want %d errors", value, found, want)
 		}
 	}

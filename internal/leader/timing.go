@@ -185,7 +185,8 @@ func (w *stopwatch) onTermBegin(now, lastMessageAt time.Time) {
 		if end.Sub(at) > longest {
 			w.previousLeaderContact, longest = at, end.Sub(at)
 		}
-		if end = at; now.Sub(end) > catchUpTime {
+		end = at
+		if now.Sub(end) > catchUpTime {
 			break
 		}
 	}

@@ -168,7 +168,8 @@ func (j *Job) prepare(ctx context.Context, report *fsm.UpgradeAdvance) (err erro
 	u := j.Env.State().Cluster.Upgrade
 	options := j.Env.GroupState().Former.InitDB
 	if !u.OfStandby {
-		if options, err = j.Converter.ReadInitOptions(ctx, u.To); err != nil {
+		options, err = j.Converter.ReadInitOptions(ctx, u.To)
+		if err != nil {
 			return err
 		}
 	}
@@ -197,7 +198,8 @@ func (j *Job) pauseUntilStopped(ctx context.Context, u fsm.MajorUpgrade, term ui
 		}
 		// The operator has agreed that all sessions end.
 		options := pause.Options{LockTimeout: s.Cluster.Settings.PauseLockTimeout, Force: true}
-		if held, err = pause.Prepare(ctx, j.Citus, term, wants, fsm.NoGroup, options); err != nil {
+		held, err = pause.Prepare(ctx, j.Citus, term, wants, fsm.NoGroup, options)
+		if err != nil {
 			return err
 		}
 		return held.Hold(ctx)

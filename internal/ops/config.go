@@ -57,7 +57,8 @@ func (r *Runner) Configure(ctx context.Context, st view.Status, o ConfigOptions)
 		if !isRefusal || !refusal.Conflict || !o.Merge || retries == maxConflictRetries {
 			return res, err
 		}
-		if st, err = ReadCluster(ctx, r); err != nil {
+		st, err = ReadCluster(ctx, r)
+		if err != nil {
 			return res, err
 		}
 	}
@@ -130,7 +131,8 @@ func (r *Runner) checkChange(
 		if put, ok := c.(fsm.ParametersPut); ok {
 			o.skipQuestions = o.skipQuestions || cmp.Or(objections...) != nil
 			report, err := r.validateParameters(ctx, edited, put, o)
-			if objections = append(objections, err); err != nil {
+			objections = append(objections, err)
+			if err != nil {
 				continue
 			}
 			// The servers compare with their running values, so their report repeats the changes of the scopes that

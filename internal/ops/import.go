@@ -35,7 +35,8 @@ func (r *Runner) ImportParameters(ctx context.Context, st view.Status, o Paramet
 	var missing error
 	for _, n := range s.Servers() {
 		own, err := admin.LocalParameters.Send(ctx, r.Client, n, rpc.None{})
-		if missing = errors.Join(missing, err); err == nil {
+		missing = errors.Join(missing, err)
+		if err == nil {
 			files[n.ID] = own
 		}
 	}

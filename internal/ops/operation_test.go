@@ -53,7 +53,8 @@ func TestAwaitOperation(t *testing.T) {
 				st.State.Groups[1] = after
 				reads := 0
 				read := func() (view.Status, error) {
-					if reads++; reads == 1 { // No node answers at first.
+					reads++
+					if reads == 1 { // No node answers at first.
 						return view.Status{}, nil
 					}
 					return st, nil
@@ -107,7 +108,8 @@ func TestAbortNamesTheNextPrimary(t *testing.T) {
 			read := func() (view.Status, error) {
 				st := viewtest.Status(viewtest.Coord1)
 				viewtest.ChangeGroup(&st, 0, func(g *fsm.Group) {
-					if g.Lease.Holder = ""; time.Since(began) > electedAfter {
+					g.Lease.Holder = ""
+					if time.Since(began) > electedAfter {
 						g.Lease.Holder = viewtest.Coord3
 					}
 				})

@@ -44,7 +44,8 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 		next.HBA, next.Ident = old.HBA, old.Ident
 	}
 	for name, v := range patch.Values {
-		if delete(next.Values, name); v != nil {
+		delete(next.Values, name)
+		if v != nil {
 			next.Values[name] = *v
 		}
 	}
@@ -112,7 +113,8 @@ func (r *Runner) putParameters(ctx context.Context, st view.Status, o ParameterO
 			t := s.Cluster.Parameters
 			for _, e := range edits {
 				next, err := e.apply(t.Scopes[e.scope])
-				if errs = append(errs, err); !next.Equal(t.Scopes[e.scope]) {
+				errs = append(errs, err)
+				if !next.Equal(t.Scopes[e.scope]) {
 					change.Parameters = append(change.Parameters, fsm.ParametersPut{
 						Scope: e.scope, Base: t.Revision, Undoes: e.undoes, Parameters: next, By: r.By,
 					})
@@ -261,7 +263,8 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		o.OnChange(report)
 		return nil
 	case report.NeedsRestart():
-		if err = restartguard.CheckStandby(st.State, n.Group); err == nil {
+		err = restartguard.CheckStandby(st.State, n.Group)
+		if err == nil {
 			err = r.Confirmf("PostgreSQL will restart on %s now, and again when the trial ends.", n.Name)
 		}
 	}
@@ -276,7 +279,8 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		o.OnRestart(restart)
 		return nil
 	}
-	if st, err = ReadCluster(ctx, r); err == nil {
+	st, err = ReadCluster(ctx, r)
+	if err == nil {
 		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {

@@ -206,7 +206,8 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 		return fmt.Errorf("node %s is still needed as a Raft voter after %s, because no other node has taken over "+
 			"its vote: see 'matriarch status'", n.Name, fsm.FormatDuration(voteTimeout))
 	}
-	if st, err = p.recheckMajority(ctx); err != nil {
+	st, err = p.recheckMajority(ctx)
+	if err != nil {
 		return err
 	}
 	if isEssentialVoter(st, n.ID) {

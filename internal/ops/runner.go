@@ -113,7 +113,10 @@ func (r *Runner) simulateEach(
 		refusal := AsError(st.State.Simulate(st.At, append(slices.Clip(accepted), c)...))
 		if refusal == nil {
 			accepted = append(accepted, c)
-		} else if refusals = append(refusals, WithRefusals(refusal, st.State, c)); len(refusals) == maxRefusals {
+			continue
+		}
+		refusals = append(refusals, WithRefusals(refusal, st.State, c))
+		if len(refusals) == maxRefusals {
 			break
 		}
 	}

@@ -28,7 +28,8 @@ func TestCheckIsRetriedAfterElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		full, calls := viewtest.Status(viewtest.Coord1), 0
 		r := &Runner{Client: statusClient{status: func() view.Status {
-			if calls++; calls > 3 {
+			calls++
+			if calls > 3 {
 				return full
 			}
 			return view.Status{}

@@ -302,7 +302,8 @@ func (l *listener) sendCancel(ctx context.Context, address string, request []byt
 	}
 	defer server.Close()
 	defer context.AfterFunc(ctx, func() { _ = server.SetDeadline(expiredDeadline) })()
-	if _, err = server.Write(request); err == nil {
+	_, err = server.Write(request)
+	if err == nil {
 		_, _ = io.CopyN(io.Discard, server, 1) // Wait until PostgreSQL closes the connection.
 	}
 }

@@ -89,7 +89,8 @@ func (c *movableConn) run() (err error) {
 	defer c.l.holds.unregister(c)
 	var server *login.Server
 	c.assigned, err = c.attach(func(s *assignment, waitDeadline time.Time) (err error) {
-		if server, err = c.tryServer(s, waitDeadline); err != nil {
+		server, err = c.tryServer(s, waitDeadline)
+		if err != nil {
 			c.l.holds.unregister(c)
 		}
 		return err

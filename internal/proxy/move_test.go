@@ -496,7 +496,8 @@ func TestProxySendsNoQueryOutsideAHold(t *testing.T) {
 	if got := countLogged(); got != len(statements)+1 {
 		t.Errorf("the server has logged %d statements, but the clients have sent %d", got, len(statements)+1)
 	}
-	if l.hold(Inspect); countLogged() == len(statements)+1 {
+	l.hold(Inspect)
+	if countLogged() == len(statements)+1 {
 		t.Error("the log does not show the queries of a dry run")
 	}
 }

@@ -87,7 +87,8 @@ func startMoveLab(t *testing.T, setup string, standbyIPs ...string) *moveLab {
 }
 
 func (l *moveLab) must(err error) {
-	if l.t.Helper(); err != nil {
+	l.t.Helper()
+	if err != nil {
 		l.t.Fatal(err)
 	}
 }
@@ -171,7 +172,8 @@ func (l *moveLab) queryLater(conn *pgconn.PgConn, sql string) <-chan string {
 
 // expect compares a value exactly, and an error by its beginning.
 func (l *moveLab) expect(what, got, want string) {
-	if l.t.Helper(); got != want && (!strings.HasPrefix(want, "SQLSTATE") || !strings.HasPrefix(got, want)) {
+	l.t.Helper()
+	if got != want && (!strings.HasPrefix(want, "SQLSTATE") || !strings.HasPrefix(got, want)) {
 		l.t.Errorf("%s: got %q, want %q", what, got, want)
 	}
 }

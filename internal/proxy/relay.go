@@ -84,7 +84,8 @@ func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 	var errno syscall.Errno
 	tryRead := func(fd uintptr) bool {
 		buffer = relayBuffers.Get().(*[64 << 10]byte)
-		if size, errno = callSocket(unix.SYS_RECVFROM, fd, buffer[:]); errno == unix.EAGAIN {
+		size, errno = callSocket(unix.SYS_RECVFROM, fd, buffer[:])
+		if errno == unix.EAGAIN {
 			relayBuffers.Put(buffer)
 		}
 		return errno != unix.EAGAIN
@@ -95,7 +96,8 @@ func relay(dst, src *net.TCPConn, n *atomic.Uint64) error {
 		}
 		written, err := to.Write(buffer[:size])
 		relayBuffers.Put(buffer)
-		if n.Add(uint64(written)); err != nil {
+		n.Add(uint64(written))
+		if err != nil {
 			return err
 		}
 	}

@@ -120,7 +120,8 @@ func (m *Member) failOver(ctx context.Context, req FailoverRequest) (res Failove
 		return m.foundIncarnation(context.WithoutCancel(ctx), s, found, req)
 	}
 	failover, stored, plan := m.plan(ctx, s, found, req)
-	if res.Plan = plan; s.Cluster.Settings.Backups.Tool != "" {
+	res.Plan = plan
+	if s.Cluster.Settings.Backups.Tool != "" {
 		res.CopyCommand = view.FormatCopyCommand(s)
 		res.Plan.Warnings = append(plan.Warnings, m.checkArchive(ctx, s, failover, stored)...)
 	}
@@ -176,7 +177,8 @@ func (m *Member) foundIncarnation(
 		return promiseCall.Send(ctx, m.Env.Router, n, promise)
 	})
 	found.peers = slices.DeleteFunc(found.peers, func(n fsm.Node) bool { _, ok := bound[n.ID]; return !ok })
-	if res.Plan, err = m.commit(ctx, s, found, req, promise); err != nil {
+	res.Plan, err = m.commit(ctx, s, found, req, promise)
+	if err != nil {
 		err = errors.Join(err, refusals, m.withdraw(ctx, found.peers, promise))
 		return res, rpc.Refusef("%v", err)
 	}

@@ -81,7 +81,8 @@ func (st *Standby) findArchiveExcess(
 	}
 	first := pgformat.SegmentName(from.Timeline, from.LSN, control.SegmentSize)
 	names = slices.DeleteFunc(slices.Sorted(slices.Values(names)), func(name string) bool { return name < first })
-	if excess.Segments = len(names); s.NeedsCommonRestorePoint() {
+	excess.Segments = len(names)
+	if s.NeedsCommonRestorePoint() {
 		excess.Point, err = st.findNewestPoint(ctx, tool, names)
 	}
 	return excess, err

@@ -36,7 +36,8 @@ func (pl Planner) holdSessions(ctx context.Context, s *fsm.State, g fsm.Group) {
 		}
 		delay := poll.Interval
 		if result.Busy == 0 {
-			if _, result = pl.askProxies(ctx, answered, newHoldRequest(g, proxy.Park)); result.Busy == 0 {
+			_, result = pl.askProxies(ctx, answered, newHoldRequest(g, proxy.Park))
+			if result.Busy == 0 {
 				return
 			}
 			delay = holdRetryDelay

@@ -321,7 +321,8 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	}
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
-	if err = errlist.Join(err, pl.checkPause(ctx, l.Term(), s, g)); q.Force || ctx.Err() != nil {
+	err = errlist.Join(err, pl.checkPause(ctx, l.Term(), s, g))
+	if q.Force || ctx.Err() != nil {
 		return to, cmp.Or(err, ctx.Err())
 	}
 	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),

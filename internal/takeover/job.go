@@ -46,7 +46,8 @@ func OpenJob(e *env.Env, pg *pgmanager.Instance) (*Job, error) {
 	j := &Job{env: e, pg: pg}
 	j.managingStarted, j.beginManaging = context.WithCancel(context.Background())
 	j.managingEnded, j.endManaging = context.WithCancel(context.Background())
-	if j.record.Store(&record); j.IsManaging() {
+	j.record.Store(&record)
+	if j.IsManaging() {
 		j.beginManaging()
 	}
 	return j, err

@@ -17,7 +17,8 @@ func TestKeptKeysAreListed(t *testing.T) {
 	}
 	slices.Sort(kept)
 	listed, err := os.ReadFile("testdata/kept-keys.txt")
-	if kept = slices.Compact(kept); !slices.Equal(kept, strings.Fields(string(listed))) {
+	kept = slices.Compact(kept)
+	if !slices.Equal(kept, strings.Fields(string(listed))) {
 		t.Errorf("the rules keep %v, but the list has %s (%v)", kept, listed, err)
 	}
 }

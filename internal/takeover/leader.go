@@ -31,7 +31,8 @@ func (g LeaderGate) Run(ctx context.Context, state func() *fsm.State, lead func(
 			}
 		}
 	}
-	if awaitStage(true); ctx.Err() != nil {
+	awaitStage(true)
+	if ctx.Err() != nil {
 		return
 	}
 	var leading sync.WaitGroup

@@ -26,7 +26,8 @@ func TestLeaderGateLeadsOnlyWithoutPatroni(t *testing.T) {
 					go gate.Run(t.Context(), state.Load, func(ctx context.Context) { _ = leader.run(ctx) })
 				}
 				want := slices.Contains(stages{"", "adopting", "begun", "finished"}, stage)
-				if synctest.Wait(); leader.isRunning.Load() != want {
+				synctest.Wait()
+				if leader.isRunning.Load() != want {
 					t.Errorf("stage %q: leading is %t", stage, !want)
 				}
 			}

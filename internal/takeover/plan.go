@@ -120,7 +120,8 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 		members := all.InGroup(id)
 		kept := members.Select(func(m Survey) bool { return !slices.Contains(clones, m.Node.Name) })
 		primary, err := findPrimary(kept)
-		if errs = append(errs, checkAllMembersJoined(members)); err != nil {
+		errs = append(errs, checkAllMembersJoined(members))
+		if err != nil {
 			errs = append(errs, fmt.Errorf("%s%w", s.Label(id).Prefix(), err))
 			continue
 		}

@@ -28,7 +28,8 @@ func TestChooseSuccessor(t *testing.T) {
 		}
 		c.edit(&standbys[0], &standbys[1])
 		got, err := standbys.ChooseSuccessor()
-		if expectError(t, err, c.wantError); err == nil && got.Member != c.want {
+		expectError(t, err, c.wantError)
+		if err == nil && got.Member != c.want {
 			t.Errorf("got %s, want %s", got.Member, c.want)
 		}
 	}

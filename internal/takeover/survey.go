@@ -145,7 +145,8 @@ func OpenHost(
 	}
 	h.Translation = Translate(base, local, h.Dynamic, record.PGListen)
 	if adopter == nil {
-		if adopter, err = newAdopter(h.Config); err != nil {
+		adopter, err = newAdopter(h.Config)
+		if err != nil {
 			return nil, cmp.Or(h.Findings.Err(), err)
 		}
 	}

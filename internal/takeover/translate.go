@@ -128,7 +128,8 @@ func (t *translator) addFindings(source Source, keys patroni.Config, rules []key
 
 // cutParameterName returns the PostgreSQL parameter that one of Patroni's keys sets.
 func cutParameterName(key string) (name string, isParameter bool) {
-	if name, isParameter = strings.CutPrefix(key, "postgresql.parameters."); !isParameter {
+	name, isParameter = strings.CutPrefix(key, "postgresql.parameters.")
+	if !isParameter {
 		name, isParameter = strings.CutPrefix(key, "postgresql.recovery_conf.")
 	}
 	return strings.ToLower(name), isParameter

@@ -281,7 +281,8 @@ func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	for range 2 {
 		launchCtx, cancel := context.WithTimeout(ctx, launchTimeout)
 		err = service.Launch(launchCtx, as, logFile)
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			break
 		}
 		r.Port.Unbind()

@@ -116,8 +116,8 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		case h.Kind == fsm.EventUpgrade && h.Subject == string(fsm.UpgradeAborted):
 			kind, by = Unplanned, ""
 		case h.Kind == fsm.EventOperationBegun:
-			// A restore and a site failover each end with a failover.
-			if by = h.By.String(); kind != Restored && kind != SiteFailover {
+			by = h.By.String()
+			if kind != Restored && kind != SiteFailover { // A restore and a site failover each end with a failover.
 				kind = h.Operation
 			}
 		case h.Kind == fsm.EventOperationEnded && h.Ending.Succeeded():

@@ -140,7 +140,8 @@ func findProblems(st Status, c Cluster) []Problem {
 	f.checkClients()
 	f.checkMajorUpgrade()
 	f.checkSites()
-	if f.checkTakeover(); !st.State.Cluster.Takeover.Stage.AllowsLeases() && st.Superseded == nil {
+	f.checkTakeover()
+	if !st.State.Cluster.Takeover.Stage.AllowsLeases() && st.Superseded == nil {
 		f.found = slices.DeleteFunc(f.found, func(p *Problem) bool { return !p.isRelevantWithoutServers() })
 	}
 	if st.Superseded != nil { // The other problems follow from this one, and their hints would mislead.
@@ -278,7 +279,8 @@ func (f *problemFinder) checkCitus() {
 		f.addForCluster("citus-metadata", "Citus metadata is not in sync").
 			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
 	}
-	if md = f.cluster.Metadata; md == nil {
+	md = f.cluster.Metadata
+	if md == nil {
 		return
 	}
 	for _, x := range md.Prepared {

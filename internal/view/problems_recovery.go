@@ -32,7 +32,8 @@ func ZoneWarnings(st Status) (warnings []ZoneWarning) {
 		hint := NextStep{}
 		switch risk.Cause {
 		case decide.ZoneHasRaftQuorum:
-			if why = "the Raft voters in other zones are not a majority"; st.State.ShowsGroups() {
+			why = "the Raft voters in other zones are not a majority"
+			if st.State.ShowsGroups() {
 				who = "every group"
 			}
 			hint = NextStep{

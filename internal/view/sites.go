@@ -55,7 +55,8 @@ func DescribeSites(s *fsm.State, stored map[fsm.NodeID]fsm.StoredWAL, plan fsm.S
 	v := listSites(s)
 	v.Point = plan.Point.At
 	v.KeptUntil = plan.Point.At
-	if v.NeedsPoint = s.NeedsCommonRestorePoint(); !v.NeedsPoint {
+	v.NeedsPoint = s.NeedsCommonRestorePoint()
+	if !v.NeedsPoint {
 		v.KeptUntil = stored[plan.Candidates[0]].LastCommit
 	}
 	if len(plan.Point.Ends) > 0 {

@@ -276,7 +276,8 @@ func lastChange(st Status, groups []Group) string {
 	if last.Kind.ChangesPrimary() { // The whole change of primary is more informative than its last step.
 		if changes := ChangesOf(st.State, group); len(changes) > 0 {
 			c := changes[len(changes)-1]
-			if text = changeText(c); !c.Done {
+			text = changeText(c)
+			if !c.Done {
 				last.At = c.At
 			}
 		}

@@ -76,7 +76,8 @@ func (f *problemFinder) checkCitusVersions() {
 		}
 	}
 	slices.SortFunc(packages, fsm.CitusVersion.Compare)
-	if packages = slices.Compact(packages); len(packages) > 1 {
+	packages = slices.Compact(packages)
+	if len(packages) > 1 {
 		details = append(details, fmt.Sprintf("the hosts have packages from %s to %s", packages[0],
 			packages[len(packages)-1]))
 	}

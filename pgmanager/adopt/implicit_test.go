@@ -14,7 +14,8 @@ func TestSSLModeIsNotLowered(t *testing.T) {
 		{"on", map[string]string{name: "sslmode=verify-ca gsslib=gssapi"}, "sslmode='verify-ca'"},
 	} {
 		kept := map[string]string{}
-		if keepSSLMode(kept, map[string]string{"ssl": tc.ssl}, tc.configured); kept[name] != tc.want {
+		keepSSLMode(kept, map[string]string{"ssl": tc.ssl}, tc.configured)
+		if kept[name] != tc.want {
 			t.Errorf("%+v: got %q", tc, kept[name])
 		}
 	}

@@ -221,7 +221,8 @@ func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]
 	a.HBAFile = s["hba_file"]
 	a.Port, _ = strconv.Atoi(s["port"])
 	first, _, _ := strings.Cut(s["unix_socket_directories"], ",")
-	if first = strings.Trim(strings.TrimSpace(first), `"`); first != "" {
+	first = strings.Trim(strings.TrimSpace(first), `"`)
+	if first != "" {
 		a.SocketDir, err = ad.adoptSocketDir(first)
 		if err != nil {
 			a.Notes = append(a.Notes, fmt.Sprintf("the server's socket directory %s cannot be reused: %v; "+
@@ -264,7 +265,8 @@ func (ad *Adopter) findConfigFile() string {
 		if dir {
 			path, ok = filepath.Join(word, "postgresql.conf"), true
 		}
-		if path = settings.ResolveUserConf(ad.Host, path); ok && ad.Host.Exists(path) {
+		path = settings.ResolveUserConf(ad.Host, path)
+		if ok && ad.Host.Exists(path) {
 			return path
 		}
 		dir = word == "-D"

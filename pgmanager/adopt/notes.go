@@ -88,7 +88,8 @@ func (ad *Adopter) findRestartReasons(values map[string]string) []string {
 func listensOn(addresses, host string) bool {
 	for a := range strings.SplitSeq(addresses, ",") {
 		ipv6 := strings.Contains(host, ":")
-		switch a = strings.Trim(a, `" `); {
+		a = strings.Trim(a, `" `)
+		switch {
 		case a == "*", a == host, a == "0.0.0.0" && !ipv6, a == "::" && ipv6:
 			return true
 		case a == "localhost" && (host == "127.0.0.1" || host == "::1"):

@@ -115,7 +115,8 @@ func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, 
 	}
 	end, err := ad.WAL.CheckpointEnd(control)
 	wal, walErr := ad.WAL.Summarize(ctx)
-	if err = cmp.Or(err, walErr); err == nil && wal.End == end {
+	err = cmp.Or(err, walErr)
+	if err == nil && wal.End == end {
 		err = at.UnmarshalJSON([]byte(text))
 	}
 	return at, err

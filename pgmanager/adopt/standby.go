@@ -46,7 +46,8 @@ func (ad *Adopter) AdoptStandby(ctx context.Context, a Adoption, primary host.Up
 	}
 	isReady, err := hasCaughtUp(ctx)
 	if err == nil && !isReady {
-		if err = ad.followPrimary(ctx, a, primary); err == nil {
+		err = ad.followPrimary(ctx, a, primary)
+		if err == nil {
 			err = poll.WhileAdvancing(ctx, catchUpTimeout, replayed.Load, func(ctx context.Context) error {
 				return poll.Until(ctx, poll.Interval, func() (bool, error) { return hasCaughtUp(ctx) })
 			})

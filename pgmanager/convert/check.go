@@ -102,7 +102,8 @@ func (c *Converter) ReadInitOptions(ctx context.Context, major int) ([]string, e
 // libraries is Findings.Libraries of the group's primary.
 func (c *Converter) CheckInstallation(ctx context.Context, major int, libraries map[string]string) (f Findings) {
 	next, err := c.Host.WithVersion(major)
-	if f.Object(err); err != nil {
+	f.Object(err)
+	if err != nil {
 		return f
 	}
 	next.Parameters = nil

@@ -180,7 +180,8 @@ func (w *workspace) loadSchema(ctx context.Context) (rejections []string, err er
 		},
 		OnLine: func(line string) {
 			if _, message, isError := strings.Cut(line, "ERROR:  "); isError && !slices.Contains(harmless, message) {
-				if rejections = append(rejections, message); len(rejections) == 1 {
+				rejections = append(rejections, message)
+				if len(rejections) == 1 {
 					_, _ = fmt.Sscanf(strings.TrimPrefix(line, "psql:"+w.old.DataPath(dumpFile)), ":%d", &firstLine)
 				}
 			}

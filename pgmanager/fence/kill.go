@@ -42,7 +42,8 @@ func KillAll(ctx context.Context, as osuser.Account, dataDir string) error {
 // otherwise the children would react to its death before they are killed.
 func killInDir(as osuser.Account, dir string) (found int, err error) {
 	ps, err := listProcessesInDir(as, dir)
-	if ps = withoutOtherContainers(ps); err != nil || len(ps) == 0 {
+	ps = withoutOtherContainers(ps)
+	if err != nil || len(ps) == 0 {
 		return 0, err
 	}
 	var errs []error

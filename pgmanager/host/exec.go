@@ -168,7 +168,8 @@ func (w *TailWriter) Write(p []byte) (int, error) {
 		if w.onLine != nil {
 			w.onLine(line)
 		}
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			w.lines = append(w.lines, line)
 			w.lines = w.lines[max(0, len(w.lines)-tailLines):]
 		}
@@ -287,10 +288,12 @@ func (h *Host) RunHook(ctx context.Context, name string, argv, env []string) err
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	lines := 0
 	out := &TailWriter{onLine: func(line string) {
-		if line = strings.TrimSpace(line); line == "" {
+		line = strings.TrimSpace(line)
+		if line == "" {
 			return
 		}
-		switch lines++; {
+		lines++
+		switch {
 		case lines <= maxHookLogLines:
 			h.Log.Info("hook output", "hook", name, "output", line)
 		case lines == maxHookLogLines+1:

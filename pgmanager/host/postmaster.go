@@ -163,7 +163,8 @@ func (pm *Postmaster) terminateChildren(ctx context.Context, kind string, isSpar
 	defer tick.Stop()
 	for {
 		pids, err := pm.FindChildren(kind)
-		if pids = slices.DeleteFunc(pids, isSpared); err != nil || len(pids) == 0 {
+		pids = slices.DeleteFunc(pids, isSpared)
+		if err != nil || len(pids) == 0 {
 			return err
 		}
 		for _, pid := range pids {

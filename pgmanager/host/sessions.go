@@ -144,7 +144,8 @@ func (s *Sessions) ConnectAsClient(
 // address if that entry is a wildcard. No other host can answer at this address.
 func (c Config) loopbackAddress() string {
 	first, _, _ := strings.Cut(c.ListenAddresses, ",")
-	switch first = strings.TrimSpace(first); first {
+	first = strings.TrimSpace(first)
+	switch first {
 	case "*", "0.0.0.0", "":
 		return "127.0.0.1"
 	case "::":

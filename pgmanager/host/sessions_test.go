@@ -667,7 +667,8 @@ func TestCertificateLoginsOfferNoPassword(t *testing.T) {
 	}
 	for name, login := range logins {
 		c, err := login()
-		if pgxutil.Close(c); err != nil {
+		pgxutil.Close(c)
+		if err != nil {
 			t.Fatalf("%s login by certificate: %v", name, err)
 		}
 	}
@@ -678,7 +679,8 @@ func TestCertificateLoginsOfferNoPassword(t *testing.T) {
 	}))
 	for name, login := range logins {
 		c, err := login()
-		if pgxutil.Close(c); err == nil {
+		pgxutil.Close(c)
+		if err == nil {
 			t.Errorf("the %s login has used its password", name)
 		}
 	}

@@ -134,7 +134,8 @@ func (h *Host) ReadInstalledVersion() pgformat.Version {
 	if last != nil && os.SameFile(last.file, file) && last.file.ModTime().Equal(file.ModTime()) {
 		return last.version
 	}
-	if tools, err = inspectTools(h.Account, tools.Dir); err != nil {
+	tools, err = inspectTools(h.Account, tools.Dir)
+	if err != nil {
 		return 0
 	}
 	h.installed.Store(&installedProgram{file, tools.Version})

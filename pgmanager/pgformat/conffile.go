@@ -135,7 +135,8 @@ func LineOfInclude(content []byte, dir, path string) (line int) {
 // SameValue compares two values of one setting, and treats the spellings of a boolean as equal.
 func SameValue(a, b string) bool {
 	plain := func(v string) string {
-		switch v = strings.ToLower(strings.TrimSpace(v)); v {
+		v = strings.ToLower(strings.TrimSpace(v))
+		switch v {
 		case "true", "yes", "1", "t", "y":
 			return "on"
 		case "false", "no", "0", "f", "n":

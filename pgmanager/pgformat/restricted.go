@@ -119,7 +119,8 @@ func ParseSocketDirs(value string) (dirs []string, err error) {
 		if len(dir) > 1 && dir[0] == '"' && dir[len(dir)-1] == '"' {
 			dir = dir[1 : len(dir)-1]
 		}
-		switch dir = filepath.Clean(dir); {
+		dir = filepath.Clean(dir)
+		switch {
 		case !filepath.IsAbs(dir) || strings.ContainsAny(dir, "\"\r\n\x00") || dir != strings.TrimSpace(dir):
 			return nil, fmt.Errorf("entry %d must be an absolute path without commas and quotes", i+1)
 		case len(dir) > maxSocketDir:

@@ -389,7 +389,8 @@ func (s Settings) Managed() map[string]string {
 func citusFirst(libs string) string {
 	out := []string{"citus"}
 	for l := range strings.SplitSeq(libs, ",") {
-		if l = strings.TrimSpace(l); l != "" && strings.Trim(l, `"`) != "citus" {
+		l = strings.TrimSpace(l)
+		if l != "" && strings.Trim(l, `"`) != "citus" {
 			out = append(out, l)
 		}
 	}

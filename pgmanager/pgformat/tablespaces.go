@@ -66,7 +66,8 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 			wanted := len(record) > 0
 			if left == 0 {
 				left, record = fsm.LSN(binary.NativeEndian.Uint32(segment[at-start:])), record[:0]
-				if wanted = left <= maxTablespaceRecord; left < recordHeader {
+				wanted = left <= maxTablespaceRecord
+				if left < recordHeader {
 					return found, changed, nil
 				}
 			}
@@ -79,7 +80,8 @@ func (f *TablespaceFilter) Hide(start fsm.LSN, segment []byte) (found []CreatedT
 				toggleNoop(segment[kind-start:])
 				f.hidden[kind], changed = [8]byte(segment[kind-start:]), true
 			}
-			if left -= n; left == 0 && createsTablespace(record) {
+			left -= n
+			if left == 0 && createsTablespace(record) {
 				t, ok := parseTablespace(record[recordHeader:])
 				t.At = at
 				if !ok {

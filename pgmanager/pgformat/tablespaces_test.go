@@ -51,7 +51,8 @@ func TestTablespaceFilter(t *testing.T) {
 					t.Errorf("%d bytes before %d: the record was not turned into a no-op", before, edge)
 				}
 				for range 2 {
-					if f.Reveal(l.from, l.bytes); !bytes.Equal(l.bytes, write(rmTablespace, 0).bytes) {
+					f.Reveal(l.from, l.bytes)
+					if !bytes.Equal(l.bytes, write(rmTablespace, 0).bytes) {
 						t.Errorf("%d bytes before %d: the original WAL was not restored", before, edge)
 					}
 				}

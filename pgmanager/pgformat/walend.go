@@ -207,7 +207,8 @@ func (w wal) record(at, prevStart fsm.LSN) (start, end fsm.LSN, ok bool) {
 			*p = append(*p, part[:min(len(part), cap(*p)-len(*p))]...)
 		}
 		n := copy(header[got:], part)
-		if got += n; got == recordHeader && n > 0 && !linksTo(header, start, prevStart) {
+		got += n
+		if got == recordHeader && n > 0 && !linksTo(header, start, prevStart) {
 			return 0, page, false
 		}
 		sum = crc32.Update(sum, castagnoli, part[n:])

@@ -97,7 +97,8 @@ func (s WALScanner) findLastCommitIn(from, to fsm.LSN) (commit fsm.LSN, ok bool)
 		if !ok {
 			return 0, false
 		}
-		if at = end; start == 0 {
+		at = end
+		if start == 0 {
 			continue
 		}
 		r := walRecord{prefix: *s.prefix}

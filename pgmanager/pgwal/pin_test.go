@@ -22,10 +22,12 @@ func TestPinnedFileIsFreedOnlyAtItsRelease(t *testing.T) {
 	p.Must(os.WriteFile(path, nil, 0o600))
 	defer p.WAL.PinRecycledSegments(1 << 62)() // This call must pin nothing, because no disk has so much room.
 	release := p.WAL.PinRecycledSegments(0)
-	if p.Must(os.Remove(path)); !isPinned() {
+	p.Must(os.Remove(path))
+	if !isPinned() {
 		t.Error("the removed file is not open")
 	}
-	if release(); isPinned() {
+	release()
+	if isPinned() {
 		t.Error("the released file is still open")
 	}
 }

@@ -191,7 +191,8 @@ func (i *Initializer) CreateScratchCluster(
 		return "", nil, nil, err
 	}
 	remove = func() error { return i.Data.RemoveSibling(p, dir) }
-	if _, err = i.Host.RunTool(ctx, "initdb", "--no-sync", "-D", dir); err == nil {
+	_, err = i.Host.RunTool(ctx, "initdb", "--no-sync", "-D", dir)
+	if err == nil {
 		control, err = i.Host.ReadSmallFile(filepath.Join(dir, "global", "pg_control"))
 	}
 	if err != nil {

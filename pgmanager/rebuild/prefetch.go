@@ -28,7 +28,8 @@ func (s *Staging) FetchWAL(ctx context.Context, name, path string, jobs int, get
 		return get(ctx, name, path)
 	}
 	tl, start, isSegment := pgformat.ParseSegmentName(name, u.size)
-	if jobs = min(jobs, int(maxPrefetchedBytes/u.size)); !isSegment || jobs < 2 {
+	jobs = min(jobs, int(maxPrefetchedBytes/u.size))
+	if !isSegment || jobs < 2 {
 		return get(ctx, name, path)
 	}
 	var next []string

@@ -228,7 +228,8 @@ func (s *Staging) findResourceManagerLibraries(dir string) []string {
 		if !filepath.IsAbs(path) {
 			path = filepath.Join(libDir, path)
 		}
-		if path = strings.TrimSuffix(path, ".so") + ".so"; !slices.Contains(configured, path) {
+		path = strings.TrimSuffix(path, ".so") + ".so"
+		if !slices.Contains(configured, path) {
 			configured = append(configured, path)
 		}
 	}

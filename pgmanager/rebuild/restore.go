@@ -89,9 +89,11 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 	}
 	u := r.Staging.newUnpackedBackup(l)
 	var plan recoveryPlan
-	if err = u.unpack(ctx, p); err == nil {
+	err = u.unpack(ctx, p)
+	if err == nil {
 		err = u.replay(func() (_ fsm.LSN, err error) {
-			if plan, err = u.planRecovery(ctx, p, walForRestore); err != nil {
+			plan, err = u.planRecovery(ctx, p, walForRestore)
+			if err != nil {
 				return 0, err
 			}
 			if err := r.recoverCopy(ctx, l.Dir, p, plan); err != nil {
@@ -239,7 +241,8 @@ func (r *Restorer) ReadFork(ctx context.Context) (*fsm.Fork, error) {
 }
 
 func (r *Restorer) inspectCopy(ctx context.Context) (dir string, now pgformat.ControlData, fork fsm.Fork, err error) {
-	if dir, err = r.Data.RestoreDir(); err == nil {
+	dir, err = r.Data.RestoreDir()
+	if err == nil {
 		now, err = r.Host.ControlDataOf(ctx, dir)
 	}
 	if err != nil {

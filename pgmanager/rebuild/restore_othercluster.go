@@ -58,7 +58,8 @@ func (r *Restorer) InstallOtherClusterCopy(ctx context.Context) error {
 		fmt.Fprintf(&sql, "UPDATE pg_authid SET rolpassword = %s WHERE rolname = %s;\n", pgformat.QuoteLiteral(v),
 			pgformat.QuoteLiteral(role))
 	}
-	if err = r.Host.RemoveFile(filepath.Join(dir, "standby.signal")); err == nil {
+	err = r.Host.RemoveFile(filepath.Join(dir, "standby.signal"))
+	if err == nil {
 		err = r.runSingleInCopy(ctx, dir, sql.String())
 	}
 	if err = errors.Join(err, r.Host.WriteStandbySignal(dir)); err != nil {

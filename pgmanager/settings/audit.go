@@ -199,7 +199,8 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	if err != nil {
 		return err
 	}
-	if pending, err = a.filterPending(ctx, conn, pending); err != nil {
+	pending, err = a.filterPending(ctx, conn, pending)
+	if err != nil {
 		return err
 	}
 	next, omitted := a.Files.planNextStart()

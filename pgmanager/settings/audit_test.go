@@ -22,7 +22,8 @@ func TestAuditWaitsForTheElection(t *testing.T) {
 		{"the election takes long", "", auditDelay / 2, false, true},
 		{"nothing new since", "", time.Second, false, false},
 	} {
-		if now = now.Add(step.after); step.reload {
+		now = now.Add(step.after)
+		if step.reload {
 			m.Applier.reloaded.Store(true)
 		}
 		if got := m.isDue(step.upstream != "", now); got != step.want {

@@ -114,7 +114,8 @@ func (f *Files) dropUnchangedLimits(
 	}
 	var control pgformat.ControlData // A primary is not bound by its WAL.
 	if standby {
-		if control, err = f.Host.ControlData(ctx); err != nil {
+		control, err = f.Host.ControlData(ctx)
+		if err != nil {
 			return nil, change, err
 		}
 	}

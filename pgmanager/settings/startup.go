@@ -156,7 +156,8 @@ func (s *Startup) clearFailedSettings(ctx context.Context, c *pgx.Conn) error {
 // changedAtNextStart returns the named settings whose value in the configuration files takes effect only at a restart.
 // It maps each such name to the value in the files.
 func changedAtNextStart(ctx context.Context, c *pgx.Conn, names []string) (later map[string]string, err error) {
-	if later, err = heldByCommandLine(ctx, c); err != nil {
+	later, err = heldByCommandLine(ctx, c)
+	if err != nil {
 		return nil, err
 	}
 	maps.DeleteFunc(later, func(name, _ string) bool { return !slices.Contains(names, name) })

@@ -121,7 +121,8 @@ func withTrialDirectory(h *host.Host, settings map[string]string, hba []string, 
 	var dir string
 	defer func() { err = errors.Join(err, h.RemoveAll(dir)) }()
 	err = h.Account.Do(func() error {
-		if dir, err = os.MkdirTemp(h.SocketDir, ".matriarch-trial-"); err != nil {
+		dir, err = os.MkdirTemp(h.SocketDir, ".matriarch-trial-")
+		if err != nil {
 			return err
 		}
 		err := os.Mkdir(filepath.Join(dir, "global"), 0o700)

@@ -35,7 +35,8 @@ func benchBackups(ctx context.Context, o options) (err error) {
 	}
 	b := backupBench{options: o, m: newMatriarch(o)}
 	defer func() { err = errors.Join(err, b.m.down(context.WithoutCancel(ctx))) }()
-	if b.cluster, err = newTestCluster(ctx, o, "matriarch", b.m); err != nil {
+	b.cluster, err = newTestCluster(ctx, o, "matriarch", b.m)
+	if err != nil {
 		return err
 	}
 	fmt.Fprintln(os.Stdout, b.cluster.citus)

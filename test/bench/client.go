@@ -96,7 +96,8 @@ func (c *client) attempt(ctx context.Context, slot int, n int64) bool {
 	case !sent:
 		s.code = "connect: " + errorCode(err)
 	default:
-		if s.code = errorCode(err); c.Closed() && strings.HasPrefix(s.code, "other") {
+		s.code = errorCode(err)
+		if c.Closed() && strings.HasPrefix(s.code, "other") {
 			s.code = "connection lost"
 		}
 	}

@@ -174,7 +174,8 @@ func (c *loadedCluster) measure(ctx context.Context, e loadEvent) (gap time.Dura
 		}
 	}
 	gap = writer.LongestGap(began).Took
-	if stopLoad(); err == nil && e.killsHost {
+	stopLoad()
+	if err == nil && e.killsHost {
 		err = c.start(ctx, victim)
 	}
 	return gap, result.Steps, err

@@ -87,7 +87,8 @@ func parse(args []string) (options, error) {
 		return o, err
 	}
 	var err error
-	if o.scenarios, err = selectScenarios(*names); err != nil {
+	o.scenarios, err = selectScenarios(*names)
+	if err != nil {
 		return o, err
 	}
 	if o.runs < 1 {
@@ -124,7 +125,8 @@ func parse(args []string) (options, error) {
 		o.pgBin = found[len(found)-1]
 	}
 	for _, path := range []*string{&o.exe, &o.dir, &o.out} {
-		if *path, err = filepath.Abs(*path); err != nil {
+		*path, err = filepath.Abs(*path)
+		if err != nil {
 			return o, err
 		}
 	}
@@ -211,7 +213,8 @@ func lockDirectory(dir string) (func(), error) {
 // replaced after a failed run.
 func runScenarios(ctx context.Context, o options, name string, f system, res *results) (err error) {
 	defer func() { err = errors.Join(err, f.down(context.WithoutCancel(ctx))) }()
-	if res.Systems[name], err = f.describe(ctx); err != nil {
+	res.Systems[name], err = f.describe(ctx)
+	if err != nil {
 		return err
 	}
 	var st *testCluster
@@ -221,7 +224,8 @@ func runScenarios(ctx context.Context, o options, name string, f system, res *re
 				continue
 			}
 			if st == nil {
-				if st, err = newTestCluster(ctx, o, name, f); err != nil {
+				st, err = newTestCluster(ctx, o, name, f)
+				if err != nil {
 					return err
 				}
 				res.setCitusVersion(st.citus)
@@ -263,7 +267,8 @@ func newTestCluster(ctx context.Context, o options, name string, f system) (*tes
 	if err != nil {
 		return nil, err
 	}
-	if st.slots, st.citus, err = createTables(ctx, dsn); err != nil {
+	st.slots, st.citus, err = createTables(ctx, dsn)
+	if err != nil {
 		return nil, err
 	}
 	fmt.Fprintf(o.log, "%s: all nodes are up after %.1f s\n", name, time.Since(began).Seconds())

@@ -94,12 +94,14 @@ func (b *manualSwitchover) prepare(ctx context.Context, group int) error {
 	if b.from.Name == "" || b.to.Name == "" {
 		return fmt.Errorf("group %d has no primary or no standby", group)
 	}
-	if b.next, err = b.open(ctx, b.to); err != nil {
+	b.next, err = b.open(ctx, b.to)
+	if err != nil {
 		return err
 	}
 	for _, n := range all {
 		if n.Role == view.RolePrimary && n.Group != group {
-			if b.others[n.Group], err = b.open(ctx, n); err != nil {
+			b.others[n.Group], err = b.open(ctx, n)
+			if err != nil {
 				return err
 			}
 		}

@@ -85,7 +85,8 @@ func newPatroni(o options, timeouts harness.PatroniTimeouts) (*patroni, error) {
 			ip := fmt.Sprintf("127.0.78.%d", (group+1)*10+i)
 			p.nodes = append(p.nodes, patroniNode{name, group, ip, filepath.Join(p.dir, name)})
 		}
-		if p.isLoaded = o.load; p.isLoaded {
+		p.isLoaded = o.load
+		if p.isLoaded {
 			break
 		}
 	}

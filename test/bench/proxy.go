@@ -117,7 +117,8 @@ func (m *matriarch) prepareProxies(ctx context.Context, o options, modes ...stri
 	for i, n := range m.Nodes() {
 		file := filepath.Join(m.dir, n.Name, "matriarch.yml")
 		cfg, err := config.Load(file)
-		if cfg.Proxy.Mode = modes[i]; err == nil {
+		cfg.Proxy.Mode = modes[i]
+		if err == nil {
 			err = cfg.Save(file)
 		}
 		if err != nil {

@@ -162,7 +162,8 @@ func (st *testCluster) runScenario(ctx context.Context, sc scenario, n int) (r r
 	if err := st.prepareRun(ctx, sc); err != nil {
 		return r, err
 	}
-	if r.Victim, err = st.primary(ctx, sc.group); err != nil {
+	r.Victim, err = st.primary(ctx, sc.group)
+	if err != nil {
 		return r, err
 	}
 	st.runs++
@@ -364,18 +365,21 @@ func (st *testCluster) finishRun(ctx context.Context, sc scenario, r *run, clien
 		return err
 	}
 	if sc.causesFailover() {
-		if r.WholeMS = ms(<-st.redundant); r.WholeMS == 0 {
+		r.WholeMS = ms(<-st.redundant)
+		if r.WholeMS == 0 {
 			return errors.New("the cluster is healthy, but its recovery time could not be measured")
 		}
 	}
 	var err error
 	if m, ok := st.system.(*matriarch); ok && sc.causesFailover() {
-		if r.Failover, err = m.failoverMilestones(r.At); err != nil {
+		r.Failover, err = m.failoverMilestones(r.At)
+		if err != nil {
 			return err
 		}
 	}
 	if sc.kill == "" {
-		if r.Switched.Pause, err = st.pauseParts(r.At); err != nil {
+		r.Switched.Pause, err = st.pauseParts(r.At)
+		if err != nil {
 			return err
 		}
 	}

@@ -34,7 +34,8 @@ func measurePauses(ctx context.Context, o options, m *matriarch, out io.Writer) 
 				_, err = conn.Prepare(ctx, fmt.Sprint("s", i),
 					"SELECT abalance, current_setting('app.tenant') FROM pgbench_accounts WHERE aid = $1")
 			}
-			if sessions = append(sessions, conn); err != nil {
+			sessions = append(sessions, conn)
+			if err != nil {
 				return err
 			}
 		}

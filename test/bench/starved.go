@@ -45,10 +45,12 @@ func benchStarved(ctx context.Context, o options) (err error) {
 		}
 		defer func() { err = errors.Join(err, s.down(context.WithoutCancel(ctx))) }()
 		c := &starvedCluster{}
-		if c.testCluster, err = newTestCluster(ctx, o, name, s); err != nil {
+		c.testCluster, err = newTestCluster(ctx, o, name, s)
+		if err != nil {
 			return err
 		}
-		if c.promotions, err = c.countPromotions(ctx); err != nil {
+		c.promotions, err = c.countPromotions(ctx)
+		if err != nil {
 			return err
 		}
 		clusters = append(clusters, c)

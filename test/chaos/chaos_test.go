@@ -219,7 +219,8 @@ func TestRunFailsIfEveryAttemptIsInconclusive(t *testing.T) {
 	for stalls, want := range map[int]error{0: nil, maxAttempts - 1: nil, maxAttempts: errStalled} {
 		attempts := 0
 		_, err := runWithRetries(func([]string) (bool, error) {
-			if attempts++; attempts <= stalls {
+			attempts++
+			if attempts <= stalls {
 				return true, stalled
 			}
 			return true, nil

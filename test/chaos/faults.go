@@ -106,7 +106,8 @@ func planFaults(seed uint64, total time.Duration, excluded map[string]bool) []fa
 		f.aim = []string{atPrimary, atPrimary, atNode, atNode, atLeader}[r.IntN(5)]
 		n := r.IntN(sum)
 		for _, k := range kinds {
-			if n -= k.weight; n < 0 {
+			n -= k.weight
+			if n < 0 {
 				f.kind = k.name
 				break
 			}

@@ -33,7 +33,8 @@ func TestCheckClones(t *testing.T) {
 		v := verdict{began: began, injected: []injectedFault{tc.fault}, history: history{
 			0: {event(2, fsm.EventGranted, ""), event(3, tc.step, ""), event(9, fsm.EventCloning, tc.code)},
 		}}
-		if v.checkClones(); len(v.violations) != tc.violations || v.countEvents(fsm.EventCloning) != 1 {
+		v.checkClones()
+		if len(v.violations) != tc.violations || v.countEvents(fsm.EventCloning) != 1 {
 			t.Errorf("%s: %q", name, v.violations)
 		}
 	}

@@ -191,7 +191,8 @@ func (f *lab) up(ctx context.Context) error {
 			}
 		}
 	}
-	if f.password, err = statedir.Dir(first.state()).Secret(statedir.Superuser); err != nil {
+	f.password, err = statedir.Dir(first.state()).Secret(statedir.Superuser)
+	if err != nil {
 		return err
 	}
 	_, err = f.converge(ctx, 2*time.Minute)

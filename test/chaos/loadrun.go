@@ -99,7 +99,8 @@ func (r *loadRun) setUp(ctx context.Context, c matrixCase) (err error) {
 	if c.system == patroniSystem && c.load.name == "backup" { // Matriarch's servers are always ready to archive.
 		r.parameters = map[string]string{"archive_mode": "'on'", "archive_command": "/bin/true"}
 	}
-	if r.via, err = c.startCluster(ctx, r.lab); err != nil || c.load.prepare == nil {
+	r.via, err = c.startCluster(ctx, r.lab)
+	if err != nil || c.load.prepare == nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, workLimit)

@@ -126,7 +126,8 @@ func parse(args []string) (options, error) {
 	}
 	var err error
 	for _, path := range []*string{&o.exe, &o.out} {
-		if *path, err = filepath.Abs(*path); err != nil {
+		*path, err = filepath.Abs(*path)
+		if err != nil {
 			return o, err
 		}
 	}

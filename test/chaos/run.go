@@ -140,7 +140,8 @@ func (f *lab) run(ctx context.Context, o options, net *network, faults []fault) 
 	v.injected = n.injected
 	f.trace.logf("all faults are repaired")
 	took, err := f.converge(ctx, convergeLimit)
-	if v.converged = took; err != nil {
+	v.converged = took
+	if err != nil {
 		v.addViolation("convergence: %v", err)
 	}
 	if err := health.awaitClient(ctx); err != nil {

@@ -396,7 +396,8 @@ func makeHole(c *cluster.Cluster, p *cluster.Node) (hole string, release func())
 	for range 3 {
 		p.Exec(cluster.Database, "INSERT INTO marks VALUES (1)")
 		name := query[string](t, p, "SELECT pg_walfile_name(pg_current_wal_lsn())")
-		if names = append(names, name); len(names) < 3 {
+		names = append(names, name)
+		if len(names) < 3 {
 			failOn(t, os.WriteFile(filepath.Join(held, name), nil, 0o600))
 		}
 		p.Exec(cluster.Database, "SELECT pg_switch_wal()")

@@ -24,7 +24,8 @@ func attackedGroup(t *testing.T) (*cluster.Cluster, *canaries, []*attackTarget) 
 		c.Eventually(name+" joins the cluster", func() error {
 			r := cluster.Result{}
 			if len(all) == 0 {
-				if r = a.BootstrapOnly(); r.Code == 0 {
+				r = a.BootstrapOnly()
+				if r.Code == 0 {
 					c.Token = cluster.ParseToken(t, r.Out)
 				}
 			} else {

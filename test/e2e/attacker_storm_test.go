@@ -95,7 +95,8 @@ func (s storm) swap(r *rand.Rand, path, kept string) (what string, back func()) 
 		err = os.Mkdir(path, 0o700)
 	case n == 7 && !strings.HasPrefix(path, s.Data):
 		what = "a huge file"
-		if err = os.WriteFile(path, nil, 0o600); err == nil {
+		err = os.WriteFile(path, nil, 0o600)
+		if err == nil {
 			err = os.Truncate(path, 1<<40)
 		}
 	default:

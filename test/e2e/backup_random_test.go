@@ -320,7 +320,8 @@ func (l *ledger) writeTo(ctx context.Context, n *cluster.Node) {
 		l.mu.Lock()
 		limited, cancel := context.WithTimeout(ctx, timeout)
 		w := ledgerWrite{sent: time.Now().Truncate(time.Microsecond)}
-		if _, err = conn.Exec(limited, "INSERT INTO ledger VALUES ($1)", len(l.writes)); err == nil {
+		_, err = conn.Exec(limited, "INSERT INTO ledger VALUES ($1)", len(l.writes))
+		if err == nil {
 			w.acknowledged = time.Now()
 		}
 		cancel()

@@ -117,7 +117,8 @@ func TestViewerIsBounded(t *testing.T) {
 		}
 		exec("ROLLBACK")
 		// Two connections are in use. The backends of closed connections may take a while to exit.
-		if t.Logf("at most %d connections", peak); peak > 6 {
+		t.Logf("at most %d connections", peak)
+		if peak > 6 {
 			t.Errorf("a viewer has held %d connections at once", peak)
 		}
 		if r := operatorCLI("citus", "status"); r.Code != 0 {

@@ -64,7 +64,8 @@ func TestBundleHasNoSecrets(t *testing.T) {
 		c.Eventually("the bundle is complete", func() (err error) {
 			file := filepath.Join(t.TempDir(), "s.tar.gz")
 			mustRun(t, from, "support-bundle", file)
-			if files, err = harness.Unpack(file); err == nil && files["nodes/n1/postgresql/settings.tsv"] == "" {
+			files, err = harness.Unpack(file)
+			if err == nil && files["nodes/n1/postgresql/settings.tsv"] == "" {
 				err = errNotYet
 			}
 			return err

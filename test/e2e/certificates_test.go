@@ -250,7 +250,8 @@ func servedCertificate(t *testing.T, addr, nodes string) *x509.Certificate {
 	if strings.HasSuffix(addr, ":6432") {
 		cfg.NextProtos = nil
 		answer := make([]byte, 1)
-		if _, err = raw.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}); err == nil { // SSLRequest
+		_, err = raw.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}) // SSLRequest
+		if err == nil {
 			_, err = io.ReadFull(raw, answer)
 		}
 		require.NoError(t, err, "%s has no TLS", addr)

@@ -195,7 +195,8 @@ func upgradeCitus(c *cluster.Cluster, wantFinished bool, wantNext ...string) []s
 	}
 	failOn(c.T, json.Unmarshal([]byte(r.Out), &got))
 	slices.Sort(got.NextHosts)
-	if slices.Sort(wantNext); got.Finished != wantFinished || !slices.Equal(got.NextHosts, wantNext) {
+	slices.Sort(wantNext)
+	if got.Finished != wantFinished || !slices.Equal(got.NextHosts, wantNext) {
 		c.T.Fatalf("want finished=%v and the next hosts %v, got %s", wantFinished, wantNext, r.Out)
 	}
 	return got.NextHosts
@@ -212,7 +213,8 @@ func waitForText(c *cluster.Cluster, want string, n *cluster.Node, database, sql
 		}
 		defer conn.Close(ctx)
 		var got string
-		if err = conn.QueryRow(ctx, sql).Scan(&got); err == nil && got != want {
+		err = conn.QueryRow(ctx, sql).Scan(&got)
+		if err == nil && got != want {
 			err = fmt.Errorf("got %s", got)
 		}
 		return err

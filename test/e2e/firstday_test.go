@@ -189,7 +189,8 @@ func (d *walkthrough) compare() {
 		if strings.HasPrefix(l, "  Last  ") { // The age and the event depend on the speed of the machine.
 			continue
 		}
-		if l = strings.TrimSpace(normalizeOutput(l)); !strings.Contains(got, l) &&
+		l = strings.TrimSpace(normalizeOutput(l))
+		if !strings.Contains(got, l) &&
 			os.Getenv("MATRIARCH_WRITE_DOC") == "" {
 			d.t.Errorf("%s: the document has %q, but the output is:\n%s", d.command, l, d.got)
 		}

@@ -293,7 +293,8 @@ func (l *loginLab) configure(n *cluster.Node, change func(*config.Config)) {
 }
 
 func (l *loginLab) must(err error) {
-	if l.T.Helper(); err != nil {
+	l.T.Helper()
+	if err != nil {
 		l.T.Fatal(err)
 	}
 }

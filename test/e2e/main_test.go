@@ -149,7 +149,8 @@ func killPostmasterUntilFailover(c *cluster.Cluster, old *cluster.Node) (p *clus
 	for range 3 {
 		epoch := c.GroupState(0).Epoch
 		at = old.Kill9(cluster.Postmaster)
-		if p = waitNextPrimary(c, epoch); p != old {
+		p = waitNextPrimary(c, epoch)
+		if p != old {
 			return p, at
 		}
 		c.WaitHealthy()

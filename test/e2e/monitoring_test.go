@@ -73,7 +73,8 @@ func TestMonitoring(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "s.tar.gz")
 			mustRun(t, w1, "support-bundle", file)
 			var err error
-			if files, err = harness.Unpack(file); err != nil {
+			files, err = harness.Unpack(file)
+			if err != nil {
 				return err
 			}
 			for _, name := range []string{
@@ -159,7 +160,8 @@ func checkGroupMetric(t *testing.T, c *cluster.Cluster, metric string, value int
 			if !strings.HasPrefix(line, metric+"{") || !strings.Contains(line, `group="0"`) {
 				continue
 			}
-			if last = strings.TrimSpace(line); strings.HasSuffix(last, fmt.Sprintf(" %d", value)) {
+			last = strings.TrimSpace(line)
+			if strings.HasSuffix(last, fmt.Sprintf(" %d", value)) {
 				return nil
 			}
 		}

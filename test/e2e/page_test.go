@@ -35,7 +35,8 @@ func requestPageLink(t *testing.T, n *cluster.Node) (link ui.PageLink) {
 func waitTimedChange(c *cluster.Cluster, g fsm.GroupID, after fsm.Epoch) (last view.Change) {
 	c.WaitState("the change of primary has a measured duration", func(st view.Status) error {
 		all := view.ChangesOf(st.State, g)
-		if last = all[len(all)-1]; !last.Timed || last.Epoch == after.String() {
+		last = all[len(all)-1]
+		if !last.Timed || last.Epoch == after.String() {
 			return fmt.Errorf("%+v", last)
 		}
 		return nil

@@ -128,7 +128,8 @@ func startPgx(t *testing.T, via *cluster.Node, name string) *driver {
 			for i := range 2 {
 				batch.Queue("INSERT INTO writes VALUES ($1, $2)", d.acknowledged+i, name)
 			}
-			if d.err = conn.SendBatch(ctx, &batch).Close(); d.err == nil {
+			d.err = conn.SendBatch(ctx, &batch).Close()
+			if d.err == nil {
 				_, d.err = conn.CopyFrom(ctx, pgx.Identifier{"writes"}, []string{"id", "client"},
 					pgx.CopyFromRows([][]any{{d.acknowledged, name}}))
 			}

@@ -179,7 +179,8 @@ func checkFrozenProxyIsReplaced(t *testing.T, c *cluster.Cluster) {
 	n := c.Nodes[1]
 	for _, reloads := range []bool{false, true} {
 		openShopSession(t, n, "SELECT pg_advisory_lock(7)")
-		if n.Signal(cluster.Proxy, syscall.SIGSTOP); reloads {
+		n.Signal(cluster.Proxy, syscall.SIGSTOP)
+		if reloads {
 			n.Signal(cluster.Agent, syscall.SIGHUP)
 		} else if r := n.CLI("switchover", "--dry-run"); !strings.Contains(r.Out+r.Err, "No report from the proxy") {
 			t.Errorf("the dry run does not mention the frozen proxy: %+v", r)

@@ -30,14 +30,18 @@ func TestReloadFailsNoHealthCheck(t *testing.T) {
 				response, err := client.Get(url)
 				if err != nil {
 					t.Errorf("%s: %v", n.Name, err)
-				} else if response.Body.Close(); response.StatusCode != http.StatusOK {
+					continue
+				}
+				response.Body.Close()
+				if response.StatusCode != http.StatusOK {
 					t.Errorf("%s: %s", n.Name, response.Status)
 				}
 			}
 		})
 		r := primary.CLI("reload", n.Name)
 		stop()
-		if polling.Wait(); r.Code != 0 {
+		polling.Wait()
+		if r.Code != 0 {
 			t.Fatalf("reload of %s: %+v", n.Name, r)
 		}
 	}

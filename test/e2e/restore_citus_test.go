@@ -64,7 +64,8 @@ func waitRestorePoint(c *cluster.Cluster, after time.Time) (at time.Time) {
 	c.T.Helper()
 	c.WaitState("a restore point of all groups", func(st view.Status) error {
 		p, _ := st.State.PointBefore(time.Now())
-		if at = p.At; !p.From.After(after) {
+		at = p.At
+		if !p.From.After(after) {
 			if coordinator, ok := st.State.Primary(0); ok { // An idle cluster creates no restore point.
 				_, _ = cluster.Query[string](c.Named(coordinator.Name), "postgres", "SELECT txid_current()::text")
 			}

@@ -99,7 +99,8 @@ func wantOnlyCA(t *testing.T, ca string, nodes ...*cluster.Node) {
 func (r rotation) wantReplaced(t *testing.T, nodes ...*cluster.Node) {
 	t.Helper()
 	ca := trustedCAs(t, nodes[0])[0]
-	if wantOnlyCA(t, ca, nodes...); ca == r.ca {
+	wantOnlyCA(t, ca, nodes...)
+	if ca == r.ca {
 		t.Errorf("the command ended with the CA %s, which it did not generate", ca)
 	}
 }

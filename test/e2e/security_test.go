@@ -168,7 +168,8 @@ func TestSecurity(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if crl, err = os.ReadFile(filepath.Join(p.Dir, "pg", "tls", "ca.crl")); err != nil {
+			crl, err = os.ReadFile(filepath.Join(p.Dir, "pg", "tls", "ca.crl"))
+			if err != nil {
 				return err
 			}
 			if !pki.RevokesExactly(crl, []string{string(oldIdentity.Self().NodeID)}, cas...) {

@@ -158,7 +158,8 @@ func TestSiteDrill(t *testing.T) {
 		l.waitReady("main")
 		w.WaitAck()
 	})
-	if slices.Sort(backupNames); len(slices.Compact(backupNames)) != 3 {
+	slices.Sort(backupNames)
+	if len(slices.Compact(backupNames)) != 3 {
 		t.Errorf("a failover has used the backups of an earlier one: %v", backupNames)
 	}
 	w.Check()

@@ -88,7 +88,8 @@ func (l *siteLab) waitReady(active string) {
 func (l *siteLab) waitOutput(n *cluster.Node, text string, args ...string) (r cluster.Result) {
 	l.T.Helper()
 	l.Eventually(fmt.Sprintf("%v on %s says %q", args, n.Name, text), func() error {
-		if r = n.CLI(args...); !strings.Contains(r.Out+r.Err, text) {
+		r = n.CLI(args...)
+		if !strings.Contains(r.Out+r.Err, text) {
 			return fmt.Errorf("exit %d\n%s%s", r.Code, r.Out, r.Err)
 		}
 		return nil

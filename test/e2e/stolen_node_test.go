@@ -121,7 +121,8 @@ func TestStolenNode(t *testing.T) {
 	c.Run("rotate", func(t *testing.T) {
 		for _, secret := range []string{"ca", "password"} {
 			r := primary.CLI(secret, "rotate", "--yes")
-			if wantExitZero(t, r); !strings.Contains(r.Err, "An unfinished") {
+			wantExitZero(t, r)
+			if !strings.Contains(r.Err, "An unfinished") {
 				t.Errorf("%s rotate does not report the unfinished rotation:\n%s", secret, r.Err)
 			}
 			t.Log(r.Err, r.Out)
@@ -141,7 +142,8 @@ func TestStolenNode(t *testing.T) {
 		}
 		for name, try := range x.backdoors {
 			err := try()
-			if t.Logf("%s: %v", name, err); err == nil {
+			t.Logf("%s: %v", name, err)
+			if err == nil {
 				t.Errorf("%s still works", name)
 			}
 		}
@@ -287,7 +289,8 @@ func (x *intruder) plantInState() {
 	x.must(err)
 	x.backdoors["a backup program"] = func() error {
 		st, err := x.target.Status()
-		if x.must(err); st.State.Cluster.Settings.Backups.Tool != program {
+		x.must(err)
+		if st.State.Cluster.Settings.Backups.Tool != program {
 			return fmt.Errorf("the setting is %q", st.State.Cluster.Settings.Backups.Tool)
 		}
 		return nil
@@ -297,7 +300,8 @@ func (x *intruder) plantInState() {
 // findPlanted returns nil if the target's answer to a query contains the word "planted".
 func (x *intruder) findPlanted(query string) error {
 	value, err := cluster.Query[string](x.target, cluster.Database, query)
-	if x.must(err); !strings.Contains(value, "planted") {
+	x.must(err)
+	if !strings.Contains(value, "planted") {
 		return fmt.Errorf("the value is %q", value)
 	}
 	return nil
@@ -346,7 +350,8 @@ func (x *intruder) tryPasswords() (err error) {
 		var conn *pgx.Conn
 		const format = "postgres://matriarch_manager:%s@/postgres?host=%s&port=6432"
 		dsn := fmt.Sprintf(format, password, filepath.Join(x.target.Dir, "run"))
-		if conn, err = pgx.Connect(x.c.T.Context(), dsn); err == nil {
+		conn, err = pgx.Connect(x.c.T.Context(), dsn)
+		if err == nil {
 			return conn.Close(x.c.T.Context())
 		}
 	}
@@ -369,7 +374,8 @@ func (x *intruder) plantWebSession(name string, as *cluster.Node) {
 	x.backdoors[name] = func() error {
 		res, err := web.Get("https://" + x.target.API() + "/ui/history")
 		x.must(err)
-		if res.Body.Close(); res.StatusCode != http.StatusOK {
+		res.Body.Close()
+		if res.StatusCode != http.StatusOK {
 			return fmt.Errorf("status %d", res.StatusCode)
 		}
 		return nil

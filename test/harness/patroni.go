@@ -51,7 +51,8 @@ func (c PatroniConfig) saveCertificates() error {
 	files := map[string][]byte{"ca.crt": ca.CertPEM()}
 	for name, role := range map[string]string{"server": "", "postgres": "postgres", "replicator": "replicator"} {
 		request := pki.PostgresCert{NodeID: c.Name, Role: role, Hosts: []string{c.IP}}
-		if files[name+".crt"], files[name+".key"], err = ca.IssuePostgres(request, time.Now()); err != nil {
+		files[name+".crt"], files[name+".key"], err = ca.IssuePostgres(request, time.Now())
+		if err != nil {
 			return err
 		}
 	}

@@ -11,7 +11,8 @@ import (
 // OpenTerminal opens a pseudo-terminal. It does not use creack/pty, whose version 1.1.24 passes stack addresses to the
 // kernel as integers, and so opens /dev/pts/0 if the stack has moved.
 func OpenTerminal(columns, rows uint16) (master, slave *os.File, err error) {
-	if master, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0); err != nil {
+	master, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
 		return nil, nil, fmt.Errorf("open a terminal: %w", err)
 	}
 	fd := int(master.Fd())

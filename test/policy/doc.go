@@ -1,2 +1,2 @@
-// Package policy tests the sources and the workflows for security rules that no compiler checks.
+// Package policy tests the sources and the workflows for rules that no compiler or linter checks.
 package policy

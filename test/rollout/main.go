@@ -50,7 +50,8 @@ func mainErr() error {
 		return err
 	}
 	var err error
-	if o.out, err = filepath.Abs(o.out); err != nil {
+	o.out, err = filepath.Abs(o.out)
+	if err != nil {
 		return err
 	}
 	if o.dir == "" {

@@ -127,7 +127,8 @@ func (s *session) bootAll(ctx context.Context) (string, error) {
 		return "", err
 	}
 	var err error
-	if s.inv, err = s.inventory("inventory", s.nodes); err != nil {
+	s.inv, err = s.inventory("inventory", s.nodes)
+	if err != nil {
 		return "", err
 	}
 	return fmt.Sprintf("%d hosts", len(s.nodes)), inParallel(s.nodes, func(h *host) error { return h.boot(ctx) })

@@ -109,7 +109,8 @@ func (s *patroniSession) startPatroni(ctx context.Context) (_ string, err error)
 	}
 	s.servers, s.proxy = s.nodes[:2], s.nodes[2]
 	s.proxy.arbiter = true
-	if s.inv, err = s.writePatroniInventory(); err != nil {
+	s.inv, err = s.writePatroniInventory()
+	if err != nil {
 		return "", err
 	}
 	leader := s.servers[0]

@@ -173,7 +173,8 @@ func measure(n int, window time.Duration, profile string) (f results, err error)
 		return f, err
 	}
 	f.One = one.Median
-	if f.Many, err = failPrimaries(leader, rest, rackSize); err != nil {
+	f.Many, err = failPrimaries(leader, rest, rackSize)
+	if err != nil {
 		return f, err
 	}
 	if err := errors.Join(leader.call("open", nil, nil), rest.call("collect", nil, nil)); err != nil {

@@ -143,7 +143,8 @@ func (h *host) add(i int, first *fsm.Bootstrap) (*node, error) {
 		c.Apply, c.Volatile, c.Timing.SnapshotEvery = h.cache.apply, true, time.Hour
 		n.borrowsPeer.Store(true)
 	}
-	if n.consensus, err = consensus.Open(c); err != nil {
+	n.consensus, err = consensus.Open(c)
+	if err != nil {
 		return nil, errors.Join(err, mux.Close())
 	}
 	if first != nil {

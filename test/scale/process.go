@@ -54,7 +54,8 @@ func startProcess(p plan, from, to int) (*process, error) {
 	c := &process{cmd: exec.Command(exe, "-child", fmt.Sprintf("%d-%d", from+1, to))}
 	c.cmd.Stderr = os.Stderr
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if c.in, err = c.cmd.StdinPipe(); err != nil {
+	c.in, err = c.cmd.StdinPipe()
+	if err != nil {
 		return nil, err
 	}
 	out, err := c.cmd.StdoutPipe()
@@ -147,8 +148,11 @@ func serve(name string) error {
 		var a answer
 		if err != nil {
 			a.Error = "nodes " + name + ": " + err.Error()
-		} else if a.Value, err = json.Marshal(v); err != nil {
-			return err
+		} else {
+			a.Value, err = json.Marshal(v)
+			if err != nil {
+				return err
+			}
 		}
 		if err := json.NewEncoder(os.Stdout).Encode(a); err != nil {
 			return err

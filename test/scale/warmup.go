@@ -93,7 +93,8 @@ func (c control) Submit(ctx context.Context, cmd fsm.Command) (fsm.Result, error
 func (c control) Keepalive(ctx context.Context, k lease.Keepalive) (ans lease.KeepaliveAnswer, err error) {
 	if !c.n.borrowsPeer.Load() {
 		sent := time.Since(startTime)
-		if ans, err = c.n.consensus.Keepalive(ctx, k); ans.Held {
+		ans, err = c.n.consensus.Keepalive(ctx, k)
+		if ans.Held {
 			c.n.renewal.Store(int64(sent))
 		}
 		return ans, err

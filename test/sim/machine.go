@@ -419,7 +419,8 @@ func (p *process) probe(ctx context.Context, req probeRequest) (decide.Probe, er
 	c, err := w.net.Host(p.m.pgHost).Dial(pctx, o.pgHost+":5432")
 	if err == nil {
 		defer func() { _ = c.Close() }()
-		if err = w.send(c, hello{kind: "probe"}); err == nil {
+		err = w.send(c, hello{kind: "probe"})
+		if err == nil {
 			_, err = w.receive(c, 500*time.Millisecond)
 		}
 	}

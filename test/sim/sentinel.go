@@ -246,7 +246,8 @@ func (c sentinelClient) Start(ctx context.Context) error {
 func (c sentinelClient) Stop(ctx context.Context, immediate bool) error {
 	var p *proc
 	err := c.call(ctx, func(s *sentinel) error {
-		if p = c.m.server.proc; p == nil || p.parent != s {
+		p = c.m.server.proc
+		if p == nil || p.parent != s {
 			p = nil
 			return nil
 		}

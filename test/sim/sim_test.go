@@ -219,7 +219,8 @@ func (w *World) createCluster(ctx context.Context, groups []int) error {
 func (w *World) converge(groups int, within time.Duration) (why string) {
 	for deadline := time.Now().Add(within); time.Now().Before(deadline); {
 		time.Sleep(200 * time.Millisecond)
-		if why = w.checkConverged(groups); why == "" || w.firstViolation() != "" {
+		why = w.checkConverged(groups)
+		if why == "" || w.firstViolation() != "" {
 			return ""
 		}
 	}

@@ -49,7 +49,8 @@ func (s *scenario) upgradeWithFault(phase fsm.UpgradePhase, inject func(*scenari
 	submit(fsm.UpgradeBegin{ID: "u", UpgradeOptions: fsm.UpgradeOptions{To: 17}})
 	u, isInjected := fsm.MajorUpgrade{Phase: fsm.UpgradePreparing}, false
 	for end := time.Now().Add(time.Minute); u.IsRunning() && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		if u = s.w.latestState().Cluster.Upgrade; u.Phase == phase && !isInjected {
+		u = s.w.latestState().Cluster.Upgrade
+		if u.Phase == phase && !isInjected {
 			isInjected = true
 			time.Sleep(s.w.randDuration(0, 200*time.Millisecond))
 			inject(s)

@@ -41,7 +41,8 @@ func (l *lab) interrupt(command, message string, flags ...string) {
 	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
 	var printed []string
 	for lines := bufio.NewScanner(stderr); lines.Scan(); {
-		if printed = append(printed, lines.Text()); strings.HasPrefix(lines.Text(), message) {
+		printed = append(printed, lines.Text())
+		if strings.HasPrefix(lines.Text(), message) {
 			return
 		}
 	}
@@ -118,7 +119,8 @@ func TestPrimaryKilledAtEachStep(t *testing.T) {
 				l.awaitWrite()
 			}
 			l.expectAtMostOnePrimary()
-			if l.startNode(old); hasLease {
+			l.startNode(old)
+			if hasLease {
 				l.takeover("begin")
 				l.awaitHealthy()
 			} else {
@@ -151,7 +153,8 @@ func TestUndoReplacesLostPrimary(t *testing.T) {
 	for _, step := range []string{"adopted the primary", "started Patroni on db1", "started Patroni on db3"} {
 		t.Run(step, func(t *testing.T) {
 			l := startLab(t, labOptions{dynamic: synchronous + "synchronous_mode_strict: true"})
-			if l.prepare(); slices.Contains(beginSteps, step) {
+			l.prepare()
+			if slices.Contains(beginSteps, step) {
 				l.interrupt("begin", step)
 			} else {
 				l.begin()

@@ -74,7 +74,8 @@ func TestOnlyListedParametersChange(t *testing.T) {
 	for _, n := range l.members {
 		before[n], findings[n] = l.readParameters(n), &takeover.Findings{}
 		out := l.run(n, hostArgs(n, "check")...)
-		if l.must(json.Unmarshal([]byte(out), findings[n])); strings.Contains(out, "-secret") {
+		l.must(json.Unmarshal([]byte(out), findings[n]))
+		if strings.Contains(out, "-secret") {
 			t.Errorf("check prints a password:\n%s", out)
 		}
 	}

@@ -118,7 +118,8 @@ func startLab(t *testing.T, o labOptions) *lab {
 		t.Parallel()
 	}
 	l := &lab{Cluster: cluster.New(t), tools: pgtest.Tools(t)}
-	if l.DataSubdir = "patroni"; o.groups == nil {
+	l.DataSubdir = "patroni"
+	if o.groups == nil {
 		o.groups = []int{0, 0, 0}
 	}
 	for i, group := range o.groups {
@@ -129,7 +130,8 @@ func startLab(t *testing.T, o labOptions) *lab {
 	l.startEtcd()
 	for i, n := range l.members {
 		l.writePatroniFile(n, o)
-		if l.startPatroni(n); slices.Index(o.groups, n.Group) == i {
+		l.startPatroni(n)
+		if slices.Index(o.groups, n.Group) == i {
 			l.awaitHTTP(n.API(), "/primary")
 		}
 	}
@@ -246,7 +248,8 @@ func checkHTTP(address, path string) error {
 	if err != nil {
 		return err
 	}
-	if response.Body.Close(); response.StatusCode != http.StatusOK {
+	response.Body.Close()
+	if response.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s%s: %s", address, path, response.Status)
 	}
 	return nil
@@ -283,7 +286,8 @@ func (l *lab) awaitPatroni(isSynchronous bool) {
 			}
 			l.awaitValue(upstream, "streaming", "SELECT state FROM pg_stat_replication WHERE application_name = $1",
 				n.Name)
-			if l.awaitHTTP(n.API(), "/readiness"); isSynchronous {
+			l.awaitHTTP(n.API(), "/readiness")
+			if isSynchronous {
 				l.awaitMember(n.Group, "/sync", "/quorum")
 			}
 		}

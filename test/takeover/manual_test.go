@@ -47,7 +47,8 @@ func TestManual(t *testing.T) {
 			l.startNode(first)
 		case line == "takeover undo --dry-run":
 			for _, row := range table {
-				if run(first, row[1]); strings.HasPrefix(row[1], "reinit") {
+				run(first, row[1])
+				if strings.HasPrefix(row[1], "reinit") {
 					l.awaitClone(l.members[2])
 				}
 				if row[1] != "maintenance begin" {

@@ -16,7 +16,8 @@ func TestRunbook(t *testing.T) {
 	text, _ := runbooks.Text("takeover")
 	runDry := func(args ...string) {
 		before := l.State().Cluster.Takeover
-		if l.takeover(append(args, "--dry-run")...); l.State().Cluster.Takeover != before {
+		l.takeover(append(args, "--dry-run")...)
+		if l.State().Cluster.Takeover != before {
 			t.Fatalf("the dry run of %s has changed the stage", args[0])
 		}
 	}

@@ -61,7 +61,8 @@ func (l *lab) checkHTTPS(n *cluster.Node, path string, sendsCertificate bool) er
 	pair, err := tls.LoadX509KeyPair(patroniDir(n)+"/server.crt", patroniDir(n)+"/server.key")
 	l.must(errors.Join(caErr, err))
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
-	if config.RootCAs.AppendCertsFromPEM(ca); sendsCertificate {
+	config.RootCAs.AppendCertsFromPEM(ca)
+	if sendsCertificate {
 		config.Certificates = []tls.Certificate{pair}
 	}
 	client := http.Client{
@@ -71,7 +72,8 @@ func (l *lab) checkHTTPS(n *cluster.Node, path string, sendsCertificate bool) er
 	if err != nil {
 		return err
 	}
-	if response.Body.Close(); response.StatusCode != http.StatusOK {
+	response.Body.Close()
+	if response.StatusCode != http.StatusOK {
 		return errors.New(response.Status)
 	}
 	return nil
@@ -90,7 +92,8 @@ func TestSamplesPassCheckOrAreRefusedByName(t *testing.T) {
 			require.NoError(t, json.NewDecoder(strings.NewReader(r.Out)).Decode(&findings), "%s: %s", r.Out, r.Err)
 			var listed, refused []string
 			for _, f := range findings {
-				if listed = append(listed, f.Key); f.Verdict == takeover.Refused {
+				listed = append(listed, f.Key)
+				if f.Verdict == takeover.Refused {
 					refused = append(refused, f.Key)
 				}
 			}
@@ -121,10 +124,12 @@ func TestAPIThatRequiresClientCertificates(t *testing.T) {
 	for _, command := range [][]string{{"begin", "--no-majority"}, {"undo"}} {
 		l.takeover(command...)
 		l.Eventually("/primary answers", func() error { return l.checkHTTPS(n, "/primary", true) })
-		if l.must(l.checkHTTPS(n, "/cluster", true)); l.checkHTTPS(n, "/cluster", false) == nil {
+		l.must(l.checkHTTPS(n, "/cluster", true))
+		if l.checkHTTPS(n, "/cluster", false) == nil {
 			t.Errorf("after %s, /cluster needs no client certificate", command[0])
 		}
-		if l.query(n, "CREATE TABLE after_"+command[0]+" ()"); n.PID(cluster.Postmaster) != postmaster {
+		l.query(n, "CREATE TABLE after_"+command[0]+" ()")
+		if n.PID(cluster.Postmaster) != postmaster {
 			t.Errorf("%s has restarted the server", command[0])
 		}
 	}

@@ -127,7 +127,8 @@ func TestQuorumOfTwo(t *testing.T) {
 	}
 	l := startLab(t, labOptions{dynamic: mode + "synchronous_node_count: 2"})
 	l.prepare()
-	if l.begin(); l.GroupState(0).Sync.Target().K != 2 {
+	l.begin()
+	if l.GroupState(0).Sync.Target().K != 2 {
 		t.Errorf("synchronous set: %+v", l.GroupState(0).Sync)
 	}
 	l.switchOver(l.members[2])
@@ -196,7 +197,8 @@ func TestPreparedNodesStandBy(t *testing.T) {
 	l.startPatroni(first)
 	l.startNode(first)
 	l.awaitPatroni(true)
-	if l.begin(); l.WaitPrimary(0) != leader {
+	l.begin()
+	if l.WaitPrimary(0) != leader {
 		t.Errorf("the primary is not Patroni's last leader %s", leader.Name)
 	}
 	l.expectNoLoss()
@@ -270,7 +272,8 @@ func TestUndoAfterFinishWithAnotherPrimary(t *testing.T) {
 	l.expectArchiving(unnamed)
 	for _, n := range l.members {
 		log, _ := os.ReadFile(filepath.Join(n.Dir, "postgresql.log"))
-		if l.must(l.connectVerified(n, "postgres")); len(log) == 0 ||
+		l.must(l.connectVerified(n, "postgres"))
+		if len(log) == 0 ||
 			strings.Contains(string(log), `parameter "ssl" `) {
 			t.Errorf("ssl was changed on %s:\n%s", n.Name, log)
 		}

@@ -252,7 +252,8 @@ func ParseCertificates(certPEM []byte) ([]*x509.Certificate, error) {
 	var certs []*x509.Certificate
 	for rest := certPEM; ; {
 		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
+		block, rest = pem.Decode(rest)
+		if block == nil {
 			if len(certs) == 0 || len(bytes.TrimSpace(rest)) > 0 {
 				return nil, errors.New("no certificate in the PEM text, or extra data after it")
 			}

@@ -49,7 +49,8 @@ func BuildClientCAs(clusterCAs, clusterCRLs, externalCAs []byte, roles ...string
 		}
 		der := ca.Raw
 		if isRoot(ca) && len(excluded) > 0 {
-			if der, err = excludeNames(ca, excluded); err != nil {
+			der, err = excludeNames(ca, excluded)
+			if err != nil {
 				return nil, fmt.Errorf("could not add name constraints to the CA %q: %w", ca.Subject, err)
 			}
 		}

@@ -91,7 +91,8 @@ func (cf *Configurator) Configure(ctx context.Context, t agent.Topology, c decid
 		err = cf.pg.Applier.ClearUpstream(ctx, settings)
 	} else {
 		var filesChanged bool
-		if filesChanged, err = cf.pg.Applier.Apply(settings); err == nil && (filesChanged || !isUnchanged) {
+		filesChanged, err = cf.pg.Applier.Apply(settings)
+		if err == nil && (filesChanged || !isUnchanged) {
 			err = cf.pg.Applier.Reload(ctx)
 		}
 	}

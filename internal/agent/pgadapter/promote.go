@@ -102,7 +102,8 @@ func (p *Promoter) PassSyncBarrier(ctx context.Context, t agent.Topology, c deci
 				target = lsn
 			}
 		}
-		if o, err = p.observeReachable(ctx); err != nil {
+		o, err = p.observeReachable(ctx)
+		if err != nil {
 			return err
 		}
 		if o.SyncNames != syncNames(t, c) {

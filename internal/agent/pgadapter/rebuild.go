@@ -225,7 +225,8 @@ func (r *Rebuilder) catchUpAfterRewind(
 		return err
 	}
 	// As with any start, the second attempt omits the settings and pg_hba.conf rules that may have caused the failure.
-	if err = r.awaitConsistency(ctx, up); errors.Is(err, errServerExited) && start() == nil {
+	err = r.awaitConsistency(ctx, up)
+	if errors.Is(err, errServerExited) && start() == nil {
 		err = r.awaitConsistency(ctx, up)
 	}
 	if err == nil {

@@ -91,7 +91,8 @@ func (s *Sentinel) dial(ctx context.Context) error {
 	}
 	st := c.InitialStatus()
 	if s.cfg.Watchdog.Mode != "" {
-		if st, err = c.SetWatchdog(ctx, s.cfg.Watchdog); err != nil {
+		st, err = c.SetWatchdog(ctx, s.cfg.Watchdog)
+		if err != nil {
 			_ = c.Close()
 			return err
 		}

@@ -231,7 +231,8 @@ func (m *SlotManager) executeSlotSteps(
 			}
 			err = m.pg.Slots.Create(ctx, s.Slot)
 		case decide.SlotDrop:
-			if err = m.pg.Slots.Drop(ctx, s.Slot.Name); err == nil {
+			err = m.pg.Slots.Drop(ctx, s.Slot.Name)
+			if err == nil {
 				remaining = slices.DeleteFunc(remaining, func(x fsm.Slot) bool { return x.Name == s.Slot.Name })
 			}
 		case decide.SlotAdvance:

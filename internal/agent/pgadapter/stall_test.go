@@ -44,19 +44,23 @@ func TestStall(t *testing.T) {
 			t.Errorf("%s: query is due: %v", x.name, isDue)
 		}
 	}
-	if g.recordAnswer(other, 10, true, "", at(8100)); g.isWALRemoved {
+	g.recordAnswer(other, 10, true, "", at(8100))
+	if g.isWALRemoved {
 		t.Error("the answer for an earlier position was recorded")
 	}
-	if g.recordAnswer(third, 20, true, "", at(8100)); g.isWALRemoved {
+	g.recordAnswer(third, 20, true, "", at(8100))
+	if g.isWALRemoved {
 		t.Error("another server's answer was recorded")
 	}
-	if g.recordAnswer(other, 20, true, "", at(8100)); !g.isWALRemoved {
+	g.recordAnswer(other, 20, true, "", at(8100))
+	if !g.isWALRemoved {
 		t.Error("the answer was not recorded")
 	}
 	require.False(t, g.update(other, 20, at(8200)), "the query is repeated too soon, or not at all")
 	require.True(t, g.isWALRemoved)
 	require.True(t, g.update(other, 20, at(9100)))
-	if g.update(third, 20, at(9200)); g.isWALRemoved {
+	g.update(third, 20, at(9200))
+	if g.isWALRemoved {
 		t.Error("the previous primary's answer was kept for the next primary")
 	}
 }

@@ -164,7 +164,8 @@ func metadataServers(s *fsm.State, g fsm.GroupID) []plan.Addr {
 		if !promoted || err != nil || s.Groups[id].Retired || slices.Contains(servers, addr) {
 			continue
 		}
-		if servers = append(servers, addr); len(servers) == maxMetadataServers {
+		servers = append(servers, addr)
+		if len(servers) == maxMetadataServers {
 			break
 		}
 	}

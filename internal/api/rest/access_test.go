@@ -68,7 +68,8 @@ func (w *fakeNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error
 		return fsm.Result{}, err
 	}
 	next, res := fsm.Apply(w.st.State, w.st.State.Index+1, b)
-	if w.st.State = next; !res.OK || w.hangs {
+	w.st.State = next
+	if !res.OK || w.hangs {
 		return res, nil
 	}
 	for id, g := range next.Groups {
@@ -83,7 +84,8 @@ func (w *fakeNode) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error
 func (w *fakeNode) finishOperation(g fsm.Group) fsm.Group {
 	op := *g.Op
 	g.Op, g.LastOp = nil, &op
-	if op.Ending = fsm.EndingOf(fsm.Quote(w.abortReason)); op.Succeeded() {
+	op.Ending = fsm.EndingOf(fsm.Quote(w.abortReason))
+	if op.Succeeded() {
 		g.Lease.Holder = cmp.Or(w.newPrimary, op.To, viewtest.Coord2)
 		g.Epoch.N++
 		g.Lease.Epoch, g.Sync.Confirmed = g.Epoch, g.Epoch

@@ -93,7 +93,8 @@ func buildParameterCommands(s *fsm.State, n fsm.Node, v any, by fsm.Author) ([]f
 		}
 		errs = append(errs, err)
 	}
-	if err = errlist.Join(errs...); next.Equal(old) {
+	err = errlist.Join(errs...)
+	if next.Equal(old) {
 		return nil, err
 	}
 	return []fsm.ParametersPut{{Scope: scope, Base: s.Cluster.Parameters.Revision, Parameters: next, By: by}}, err

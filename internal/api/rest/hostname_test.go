@@ -49,7 +49,8 @@ func TestForeignHostHeaderIsRejected(t *testing.T) {
 			for _, path := range []string{"/primary", "/metrics"} {
 				r, w := httptest.NewRequestWithContext(ctx, http.MethodGet, path, nil), httptest.NewRecorder()
 				r.Host = host
-				if h.ServeHTTP(w, r); w.Code != tc.want {
+				h.ServeHTTP(w, r)
+				if w.Code != tc.want {
 					t.Errorf("%s of %q at %s: %d, want %d", path, host, tc.localAddr, w.Code, tc.want)
 				}
 				if w.Code == http.StatusMisdirectedRequest && !strings.Contains(w.Body.String(), "api.names") {
@@ -100,7 +101,8 @@ func TestHostHeaderInRawRequests(t *testing.T) {
 		require.NoError(t, err)
 		res, err := http.ReadResponse(bufio.NewReader(c), nil)
 		require.NoError(t, err, request)
-		if _ = res.Body.Close(); res.StatusCode != want {
+		_ = res.Body.Close()
+		if res.StatusCode != want {
 			t.Errorf("%q: %d, want %d", request, res.StatusCode, want)
 		}
 		_ = c.Close()

@@ -125,7 +125,8 @@ func (s *Server) changePrimary(ctx context.Context, r request) (answer, error) {
 	if kind == fsm.Failover {
 		current, _ := runner.Client.Cluster(ctx) // Only a read through the Raft log can fail.
 		o := ops.FailoverOptions{Candidate: to.ID, Timeout: switchoverTimeout, AwaitElection: true}
-		if plan, err = runner.PlanFailover(ctx, current, g, o); err != nil {
+		plan, err = runner.PlanFailover(ctx, current, g, o)
+		if err != nil {
 			return answer{}, statusError{http.StatusPreconditionFailed, err}
 		}
 	}

@@ -44,7 +44,8 @@ func (l *rateLimiter) attempt(addr netip.Addr, now time.Time, try func() bool) (
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b := l.bucketOf(limit.ClientNetwork(addr), now)
-	if l.refill(b, now); b.used+1 > l.burst {
+	l.refill(b, now)
+	if b.used+1 > l.burst {
 		return false, false
 	}
 	if try() {

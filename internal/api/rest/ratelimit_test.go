@@ -147,7 +147,8 @@ func TestConcurrentRendersAreLimitedPerAddress(t *testing.T) {
 		}
 		go sendRequest(t, s, "[2001:db8::1]", "GET", "/primary", "")
 		go sendRequest(t, s, "192.0.2.1", "GET", "/cluster", "")
-		if synctest.Wait(); source.calls.Load() != 2+1+1 {
+		synctest.Wait()
+		if source.calls.Load() != 2+1+1 {
 			t.Errorf("%d requests run, want 2 of the flood, a health check and another client", source.calls.Load())
 		}
 	})

@@ -82,7 +82,8 @@ func metadataSection(d view.CitusStatus, age time.Duration) section {
 		}
 		for _, n := range d.Nodes {
 			if i := slices.IndexFunc(n.Rows, isWanted); i >= 0 {
-				if copies++; n.Group == 0 && want.Role == plan.RolePrimary {
+				copies++
+				if n.Group == 0 && want.Role == plan.RolePrimary {
 					shards = either(n.Rows[i].TakesShards, "yes", "no")
 				}
 			}

@@ -113,7 +113,8 @@ func (c *fetchCache[V]) invalidate() {
 }
 
 func (s *Server) fetchStatus(ctx context.Context, n fsm.Node) (st view.Status, err error) {
-	if st, err = admin.FetchSettledStatus(ctx, s.cfg.Source, n); err == nil && st.State == nil {
+	st, err = admin.FetchSettledStatus(ctx, s.cfg.Source, n)
+	if err == nil && st.State == nil {
 		err = errors.New("the node has no copy of the cluster state")
 	}
 	return st, err

@@ -41,7 +41,8 @@ func TestPageIsRefusedWithoutRenderSlot(t *testing.T) {
 		for range maxRendering {
 			s.renderSlots <- struct{}{}
 		}
-		if s.renderMessage(w, &pageData{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", ""); w.Code != 503 {
+		s.renderMessage(w, &pageData{r: httptest.NewRequest("GET", "/ui", nil)}, 200, "", "")
+		if w.Code != 503 {
 			t.Errorf("status %d", w.Code)
 		}
 	})
@@ -64,7 +65,8 @@ func TestOneViewerCannotTakeAllRenderSlots(t *testing.T) {
 		}
 		synctest.Wait()
 		go render("operator")
-		if synctest.Wait(); rendering.Load() != 2+1 {
+		synctest.Wait()
+		if rendering.Load() != 2+1 {
 			t.Errorf("%d pages are being rendered, want 2 of the viewer and 1 of the operator", rendering.Load())
 		}
 	})

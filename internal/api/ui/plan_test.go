@@ -143,7 +143,8 @@ func TestRefusalsChangeNothing(t *testing.T) {
 			form := v.dryRun(switchover, "switchover", "work1-2", "")
 			x.modify(v, form)
 			before := v.State
-			if v.wantResponse(v.post(x.path, form), x.status, ""); v.State != before {
+			v.wantResponse(v.post(x.path, form), x.status, "")
+			if v.State != before {
 				t.Error("the state changed")
 			}
 		})

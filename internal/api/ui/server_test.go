@@ -183,7 +183,8 @@ func checkPublicPages(t *testing.T) {
 	v = newAnonymousClient(t, "healthy", rest.Access{})
 	v.Superseded = &fsm.Superseded{Incarnation: 2}
 	w := v.get("/ui/")
-	if v.wantResponse(w, 200, "Superseded: "); strings.Contains(w.Body.String(), "accepts writes") {
+	v.wantResponse(w, 200, "Superseded: ")
+	if strings.Contains(w.Body.String(), "accepts writes") {
 		t.Error("the page says that a superseded cluster accepts writes")
 	}
 	v.wantResponse(w, 200, "was primary")

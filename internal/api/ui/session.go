@@ -49,7 +49,8 @@ func (v *secretStore[V]) put(now time.Time, owner string, value V) (secret strin
 	if v.entries == nil {
 		v.entries = map[[sha256.Size]byte]storedSecret[V]{}
 	}
-	if v.dropExpired(now); len(v.entries) >= maxSecrets {
+	v.dropExpired(now)
+	if len(v.entries) >= maxSecrets {
 		v.evict()
 	}
 	secret = rand.Text()
@@ -82,7 +83,8 @@ func (v *secretStore[V]) get(now time.Time, secret string, remove bool) (V, bool
 	v.dropExpired(now)
 	key := sha256.Sum256([]byte(secret))
 	k, ok := v.entries[key]
-	if delete(v.entries, key); ok && !remove {
+	delete(v.entries, key)
+	if ok && !remove {
 		v.entries[key] = storedSecret[V]{k.value, k.owner, k.created, now}
 	}
 	return k.value, ok

@@ -505,15 +505,18 @@ func TestIsMissingWAL(t *testing.T) {
 		ask := func(name string) { r.get(t.Context(), request{Operation: opGet, Name: name, Path: "pg_wal/x"}) }
 		at := fsm.LSN(2*size + 7)
 		for _, file := range []string{"00000002.history", name(2, 2), name(1, 2), "00000002.history"} {
-			if ask(file); r.IsMissingWAL(at) {
+			ask(file)
+			if r.IsMissingWAL(at) {
 				t.Errorf("the WAL counts as missing too early, after the request for %s", file)
 			}
 		}
-		if ask(name(2, 2)); !r.IsMissingWAL(at) || r.IsMissingWAL(at+size) || r.IsMissingWAL(at-size) {
+		ask(name(2, 2))
+		if !r.IsMissingWAL(at) || r.IsMissingWAL(at+size) || r.IsMissingWAL(at-size) {
 			t.Error("after a repeated request, exactly the requested segment should count as missing")
 		}
 		err = nil
-		if ask(name(1, 2)); r.IsMissingWAL(at) {
+		ask(name(1, 2))
+		if r.IsMissingWAL(at) {
 			t.Error("the segment still counts as missing after it was fetched")
 		}
 	})
@@ -568,7 +571,8 @@ func TestOldStateDropsNoWAL(t *testing.T) {
 			g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(2), Holder: "a", Timeline: 3, Parent: 2, Fork: 8 * size})
 		})
 		close(current)
-		if r.wantCode(got, 0); pushed != name(3, 9) {
+		r.wantCode(got, 0)
+		if pushed != name(3, 9) {
 			t.Errorf("archived %q", pushed)
 		}
 	})
@@ -608,7 +612,8 @@ func newSlowArchive(t *testing.T, tool string, last int) *slowArchive {
 		isComplete := poll.Sleep(ctx, time.Second)
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if a.running--; !isComplete || name == a.failing {
+		a.running--
+		if !isComplete || name == a.failing {
 			return errors.New("the upload failed")
 		}
 		a.stored = append(a.stored, name)

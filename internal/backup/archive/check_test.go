@@ -52,7 +52,8 @@ func TestFindGaps(t *testing.T) {
 		},
 	} {
 		g := newFixture(t, "a").state.Load().Groups[0]
-		if archivedUpTo(2, 6)(&g); tc.edit != nil {
+		archivedUpTo(2, 6)(&g)
+		if tc.edit != nil {
 			tc.edit(&g)
 		}
 		isLost := func(n string) bool { return slices.Contains(tc.lost, slices.Index(all, n)) }

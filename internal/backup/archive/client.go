@@ -105,7 +105,8 @@ func sendRequest(ctx context.Context, socket string, r request) response {
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	var a response
-	if err = json.NewEncoder(c).Encode(r); err == nil {
+	err = json.NewEncoder(c).Encode(r)
+	if err == nil {
 		err = json.NewDecoder(c).Decode(&a)
 	}
 	if err != nil {

@@ -56,7 +56,8 @@ func (c Commands) runShell(ctx context.Context, action, command string) error {
 	var lastLine string
 	argv := []string{"/bin/sh", "-c", "cd " + pgformat.QuoteForShell(c.DataDir) + " && " + command}
 	_, err := c.Runner.RunProgram(ctx, argv, nil, func(line string) {
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			lastLine = ": " + line
 		}
 	})

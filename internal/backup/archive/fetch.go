@@ -20,7 +20,8 @@ type missingSegment struct {
 
 // findStandbyStore returns the archive from which a standby fetches WAL.
 func (a *Archiver) findStandbyStore() (store Store, canFetch bool, err error) {
-	if store, canFetch, err = a.cfg.Store(a.cfg.State()); store != nil || err != nil || a.cfg.RestoreStore == nil {
+	store, canFetch, err = a.cfg.Store(a.cfg.State())
+	if store != nil || err != nil || a.cfg.RestoreStore == nil {
 		return store, canFetch, err
 	}
 	store = a.cfg.RestoreStore()

@@ -75,7 +75,8 @@ func TestFetchErrorIsVisibleWhileFetchIsRetried(t *testing.T) {
 		r := newFixture(t, "a")
 		unreadable, attempts := errors.New("permission denied"), 0
 		r.store.get = func(context.Context, string) error {
-			if attempts++; attempts == 1 {
+			attempts++
+			if attempts == 1 {
 				return unreadable
 			}
 			if err := r.FetchError(); !errors.Is(err, unreadable) {

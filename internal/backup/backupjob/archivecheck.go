@@ -55,7 +55,8 @@ func (jobs *Runner) WatchArchive(ctx context.Context) error {
 		list := time.Since(listed) >= gapCheckInterval
 		err := jobs.checkArchive(ctx, list, nil)
 		jobs.Env.Jobs.Record(fsm.JobArchiveCheck, err)
-		if checked = time.Now(); err == nil && list {
+		checked = time.Now()
+		if err == nil && list {
 			listed = checked
 		}
 		if err != nil && ctx.Err() == nil {

@@ -81,7 +81,8 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 	}
 	repos, err := requireRepositories(ctx, j.tool)
 	if err != nil && j.runner.mayCreateStanza(ctx, s) {
-		if err = j.tool.Prepare(ctx); err == nil {
+		err = j.tool.Prepare(ctx)
+		if err == nil {
 			repos, err = requireRepositories(ctx, j.tool)
 		}
 	}

@@ -115,7 +115,8 @@ func runJobs(
 		label := g.ID.Label(true)
 		err := r.WatchCluster(ctx, func(st view.Status) (bool, error) {
 			label = st.State.Label(g.ID)
-			switch j = findJob(st.State.Groups[g.ID].Backups, ids[g.ID]); {
+			j = findJob(st.State.Groups[g.ID].Backups, ids[g.ID])
+			switch {
 			case reflect.ValueOf(j).IsZero():
 				return false, errJobGone
 			case j.ending.Succeeded():

@@ -101,7 +101,8 @@ func (p *RestorePlan) Run(ctx context.Context) (performed fsm.Restore, err error
 				stats.Activity = "the restored copy is ready"
 			default:
 				own, err := p.r.FetchStatus(ctx, st.State.Nodes[g.Restore.Node])
-				if stats = cmp.Or(own.Progress, progress.Stats{Activity: own.Backup}); err != nil {
+				stats = cmp.Or(own.Progress, progress.Stats{Activity: own.Backup})
+				if err != nil {
 					stats.Activity = st.State.Name(g.Restore.Node) + ", which runs the restore, is not responding"
 				}
 			}

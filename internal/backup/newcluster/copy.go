@@ -79,7 +79,8 @@ func (c *Copier) CopyCoordinator(
 			return result, err
 		}
 		if before == "" || before != c.From.Point {
-			if result, err = c.buildCopy(ctx, groups[0], target.Time); err != nil {
+			result, err = c.buildCopy(ctx, groups[0], target.Time)
+			if err != nil {
 				return result, err
 			}
 		}
@@ -198,7 +199,8 @@ func (c *Copier) buildCopy(ctx context.Context, g *groupArchive, targetTime time
 				progress.Stats{Activity: "restoring backup", Done: size, Total: part.Size}))
 		})
 		err := g.Restore(ctx, part.Backup, backup.RestoreDirs{Dir: dir, WAL: wal, Tablespaces: spaces})
-		if stop(); err != nil {
+		stop()
+		if err != nil {
 			return err
 		}
 		removed, err := c.PG.Restorer.RemoveOriginSettings(dir)

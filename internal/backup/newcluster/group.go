@@ -111,7 +111,8 @@ func (g *groupArchive) listSegments(ctx context.Context) error {
 	const tries = 8 // Try several segments, because a damaged one may be irrelevant for the target.
 	for _, name := range names[max(0, len(names)-tries):] {
 		var file []byte
-		if file, err = g.fetch(ctx, name); err == nil && pgformat.ValidSegmentSize(uint64(len(file))) {
+		file, err = g.fetch(ctx, name)
+		if err == nil && pgformat.ValidSegmentSize(uint64(len(file))) {
 			g.size = uint64(len(file))
 			return nil
 		}

@@ -216,7 +216,8 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	if err != nil {
 		return err
 	}
-	if ws, err = plan.WantAll(adm.Env.State()); err == nil {
+	ws, err = plan.WantAll(adm.Env.State())
+	if err == nil {
 		err = adm.Citus.Admin.RemoveGroup(ctx, l.Term(), ws, g)
 	}
 	switch {

@@ -61,7 +61,8 @@ func (dc *Disconnector) Run(ctx context.Context) error {
 				replaced = append(replaced, d)
 			}
 		}
-		if since = next; len(addrs) > 0 {
+		since = next
+		if len(addrs) > 0 {
 			retry = time.After(dc.disconnect(addrs))
 		}
 		for _, former := range replaced {

@@ -32,7 +32,8 @@ type AddressInvalidator struct {
 // then invalidates the outdated addresses in pg_dist_node. It does so immediately, because the Raft leader would
 // otherwise copy the outdated rows to the workers.
 func (p *AddressInvalidator) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline, fork fsm.LSN, err error) {
-	if tl, parent, fork, err = p.Promoter.AwaitPromotion(ctx); err == nil {
+	tl, parent, fork, err = p.Promoter.AwaitPromotion(ctx)
+	if err == nil {
 		err = p.invalidateAddresses(ctx)
 	}
 	return tl, parent, fork, err

@@ -45,7 +45,8 @@ func (m *Monitor) updateDatabase(ctx context.Context, database string) error {
 	found, err := m.readExtensions(ctx, database)
 	for i := 0; err == nil && i < len(found); i++ {
 		if e := found[i]; e.IsOutdated() {
-			if err = m.alterExtension(ctx, e); err == nil {
+			err = m.alterExtension(ctx, e)
+			if err == nil {
 				found, err = m.readExtensions(ctx, database)
 			}
 		}

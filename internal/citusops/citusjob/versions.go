@@ -100,7 +100,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 			}
 		}
 		in, err := m.refresh(ctx, scope)
-		if wait = readInterval; err != nil || in.IsMismatched() {
+		wait = readInterval
+		if err != nil || in.IsMismatched() {
 			wait = retryInterval
 		}
 		if err != nil {

@@ -189,7 +189,8 @@ func (k *keyedCluster) exportSecrets(dir statedir.Dir, fingerprint string) (a ce
 	}
 	a.Secrets = map[string]string{}
 	for name := range plantedPasswords {
-		if a.Secrets[name], err = dir.StagedSecret(name); a.Secrets[name] == "" {
+		a.Secrets[name], err = dir.StagedSecret(name)
+		if a.Secrets[name] == "" {
 			a.Secrets[name], err = dir.Secret(name)
 		}
 		k.must(err)
@@ -199,7 +200,8 @@ func (k *keyedCluster) exportSecrets(dir statedir.Dir, fingerprint string) (a ce
 
 // sendStep sends one step of a rotation to the given nodes, or to all database nodes. The new CA is ca.
 func (k *keyedCluster) sendStep(ca certificates.KeysRequest, do string, ids ...fsm.NodeID) {
-	if ca.Do = do; ids == nil {
+	ca.Do = do
+	if ids == nil {
 		ids = slices.Collect(maps.Keys(k.dirs))
 	}
 	for _, id := range ids {
@@ -493,7 +495,8 @@ func TestReissuedCAsDoNotBlockRotation(t *testing.T) {
 			var known []string
 			for id := range k.dirs {
 				ca, count := k.reissue(k.planted), tc.others
-				if known = append(known, ca.CA); id == viewtest.Coord1 {
+				known = append(known, ca.CA)
+				if id == viewtest.Coord1 {
 					count = tc.first
 				}
 				for _, do := range steps[:count] {

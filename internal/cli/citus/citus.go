@@ -174,7 +174,8 @@ func parseGroups(c *cli.Context) (groups []fsm.GroupID, _ error) {
 	var errs []error
 	for _, arg := range c.Args().Slice() {
 		group, err := parseGroup(arg)
-		if errs = append(errs, err); err == nil {
+		errs = append(errs, err)
+		if err == nil {
 			groups = append(groups, group)
 		}
 	}

@@ -60,7 +60,8 @@ func TestAddGroup(t *testing.T) {
 	polls := 0
 	f.OnCitus = func(fsm.NodeID, string, citusops.Request) ([]citusops.Answer, error) {
 		d := databaseStatus()
-		if polls++; polls == 1 {
+		polls++
+		if polls == 1 {
 			d.Nodes[0].Rows = d.Nodes[0].Rows[:1]
 		}
 		return statusAnswers(d), nil

@@ -41,7 +41,8 @@ func TestRebalanceWatchSurvivesFailover(t *testing.T) {
 		case citusops.PlanMoves.Name:
 			return []citusops.Answer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
 		case citusops.StartRebalance.Name:
-			if attempts++; attempts == 1 {
+			attempts++
+			if attempts == 1 {
 				return nil, &transport.Error{Code: transport.CodeNotLeader, Message: "this node is not the Raft leader"}
 			}
 			if to != viewtest.Coord1 {
@@ -107,7 +108,8 @@ func TestRebalance(t *testing.T) {
 			case citusops.PlanMoves.Name:
 				return []citusops.Answer{{Database: "app", Moves: []citus.Move{newMove("planned", 0)}}}, nil
 			case citusops.ReadProgress.Name:
-				if polls++; polls == 1 {
+				polls++
+				if polls == 1 {
 					return c.progress, nil
 				}
 				return failed, nil

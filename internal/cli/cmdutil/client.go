@@ -48,7 +48,8 @@ func (f *Factory) Target() (Target, error) {
 		if f.hasConfig || !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
 			return Target{Node: cfg}, err
 		}
-		if name = CurrentContext(); name == "" {
+		name = CurrentContext()
+		if name == "" {
 			return Target{}, fmt.Errorf("%w; if this machine is not a node, connect it to a cluster with "+
 				"'matriarch login'",
 				err)

@@ -158,7 +158,8 @@ func showConfig(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	var text []byte
 	if at.User == nil {
-		if text, err = formatNodeConfig(at.Node, st.State.ShowsGroups()); err == nil {
+		text, err = formatNodeConfig(at.Node, st.State.ShowsGroups())
+		if err == nil {
 			err = yaml.Unmarshal(text, &v.Node)
 		}
 		if err != nil {
@@ -311,7 +312,8 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 				fmt.Errorf("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a))
 			continue
 		}
-		switch first = cmp.Or(first, a); {
+		first = cmp.Or(first, a)
+		switch {
 		case isGroupSetting(a) != isGroupSetting(first):
 			errs = append(errs, fmt.Errorf("cannot combine %s with %s: cluster settings and replication settings "+
 				"must be set in separate commands", a, first))

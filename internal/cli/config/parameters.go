@@ -152,7 +152,8 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 			continue
 		}
 		set[name] = nil
-		if value = strings.TrimSpace(value); value != "null" {
+		value = strings.TrimSpace(value)
+		if value != "null" {
 			set[name] = &value
 		}
 	}

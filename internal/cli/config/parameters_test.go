@@ -303,7 +303,8 @@ func TestRollbackAsksBeforeRestoringAProgram(t *testing.T) {
 			fsm.ParametersPut{Scope: fsm.WorkersScope, Base: 1},
 		)
 		got := clitest.Invoke(t, f, "", "config", "rollback")
-		if clitest.WantPhrases(t, got.Err, name, "not confirmed"); f.Leader.State.Cluster.Parameters.Revision != 2 {
+		clitest.WantPhrases(t, got.Err, name, "not confirmed")
+		if f.Leader.State.Cluster.Parameters.Revision != 2 {
 			t.Errorf("%s was restored without confirmation", name)
 			continue
 		}

@@ -52,7 +52,8 @@ func runTry(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) e
 	if c.Bool("end") {
 		return f.Ops.EndTrial(c.Context, st, n, o)
 	}
-	if err = f.Ops.BeginTrial(c.Context, st, n, trial); errors.Is(err, ops.ErrEmptyTrial) {
+	err = f.Ops.BeginTrial(c.Context, st, n, trial)
+	if errors.Is(err, ops.ErrEmptyTrial) {
 		return cmdutil.Usagef("%v: use --end to end the trial", err)
 	}
 	return err

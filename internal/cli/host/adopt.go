@@ -106,7 +106,8 @@ func inspectServer(
 	ctx context.Context, f *cmdutil.Factory, cfg *config.Config,
 ) (a adopt.Adoption, topology citus.Topology, err error) {
 	err = withAdopter(f, *cfg, func(ad *adopt.Adopter) (err error) {
-		if a, err = ad.Inspect(ctx); err != nil || cfg.Citus.Enabled && !a.LoadsCitus() {
+		a, err = ad.Inspect(ctx)
+		if err != nil || cfg.Citus.Enabled && !a.LoadsCitus() {
 			return err
 		}
 		if cfg.Citus.Enabled {

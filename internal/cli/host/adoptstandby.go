@@ -60,7 +60,8 @@ func planPromotion(
 ) (warnings []string, promote func() error, err error) {
 	var shutdown time.Time
 	checkSource := func(ad *adopt.Adopter) (err error) {
-		if err = ad.CheckSource(ctx, a); err == nil && !a.IsPromoting {
+		err = ad.CheckSource(ctx, a)
+		if err == nil && !a.IsPromoting {
 			shutdown, err = ad.FindShutdown(ctx, a)
 		}
 		switch {

@@ -227,7 +227,8 @@ func findRestoredIdentity(
 		fixed.Group, fixed.Citus = int(n.Group), s.Cluster.Settings.Citus
 		return statedir.Identity{ClusterID: snap.ClusterID, NodeID: n.ID, Name: n.Name, Fixed: fixed}, false, nil
 	}
-	if id, err = dir.Load(); err != nil {
+	id, err = dir.Load()
+	if err != nil {
 		return id, false, err
 	}
 	if id.ClusterID != snap.ClusterID {

@@ -312,7 +312,8 @@ func findPsql(binDir string) (string, error) {
 		if err != nil {
 			continue
 		}
-		if refusal = osuser.CheckOnlyRootCanChange(path); refusal == nil {
+		refusal = osuser.CheckOnlyRootCanChange(path)
+		if refusal == nil {
 			return path, nil
 		}
 	}

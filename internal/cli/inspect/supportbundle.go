@@ -50,7 +50,8 @@ func writeSupportBundle(c *cli.Context, f *cmdutil.Factory) error {
 	var secrets bundle.Secrets
 	switch {
 	case target.User == nil:
-		if secrets, err = bundle.HostSecrets(target.Node); err != nil {
+		secrets, err = bundle.HostSecrets(target.Node)
+		if err != nil {
 			return err
 		}
 	case localOnly:

@@ -80,7 +80,8 @@ func chooseParent(all []view.Member, m view.Member) string {
 		if i < 0 {
 			break
 		}
-		if next = all[i].Upstream; next == "" {
+		next = all[i].Upstream
+		if next == "" {
 			return m.Upstream
 		}
 	}

@@ -141,7 +141,8 @@ func (w *watch) printChanges(ctx context.Context, f *cmdutil.Factory) error {
 			return false, err
 		}
 		was := before
-		if before = updateFacts(was, cluster); was == nil || !table {
+		before = updateFacts(was, cluster)
+		if was == nil || !table {
 			return false, f.Print(cluster, func(out tty.Stream) { render.List(out, cluster) })
 		}
 		for _, text := range describeFactChanges(was, before) {

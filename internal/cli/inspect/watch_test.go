@@ -171,7 +171,8 @@ func TestWatchShowsAgeOfStaleStatus(t *testing.T) {
 	}
 	var b strings.Builder
 	out := tty.Stream{Writer: &b, Width: 80}
-	if w.draw(out); !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): accepts writes") {
+	w.draw(out)
+	if !strings.Contains(b.String(), "7 s old") || strings.Contains(b.String(), "): accepts writes") {
 		t.Error(b.String())
 	}
 }

@@ -85,7 +85,8 @@ func beginMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error 
 		done = fmt.Sprintf("%s was already in maintenance mode, started by %s: its expected end has moved %s",
 			st.State.Label(g.ID), m.By.String(), change)
 	}
-	if err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet); err == nil {
+	err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet)
+	if err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {
@@ -125,7 +126,8 @@ func endMaintenance(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 				"node, and only if the next primary reports its WAL position."
 		}
 	}
-	if err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet); err == nil {
+	err = f.ConfirmChange(c.Context, question, plan.MaintenanceSet)
+	if err == nil {
 		err = plan.Run(f.CancelOnInterrupt(c.Context))
 	}
 	if err != nil {

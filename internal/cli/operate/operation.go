@@ -67,7 +67,8 @@ func (p operationPrinter) printOperation(ctx context.Context, g fsm.GroupID, op 
 			fmt.Fprintln(w, view.EndingText(op.Ending)+describeUnmovableSessions("Ended", proxies))
 			var heldMS int64
 			for _, r := range proxies {
-				if heldMS = max(heldMS, r.HeldMS); r.Moving > 0 {
+				heldMS = max(heldMS, r.HeldMS)
+				if r.Moving > 0 {
 					fmt.Fprintf(w, "Still moving: %d through %s\n", r.Moving, r.Node)
 				}
 			}

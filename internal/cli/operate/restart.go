@@ -130,7 +130,8 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 		o.Groups = st.State.GroupIDs()
 	default:
 		g, groupErr := cmdutil.FindGroup(c, st)
-		if errs = append(errs, groupErr); err == nil && groupErr == nil {
+		errs = append(errs, groupErr)
+		if err == nil && groupErr == nil {
 			o.Groups = []fsm.GroupID{g.ID}
 		}
 	}

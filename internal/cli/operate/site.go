@@ -183,7 +183,8 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 		return err
 	}
 	req.Confirmed = &plan
-	if res, err = site.Failover.Send(c.Context, f.Client, self, req); err != nil {
+	res, err = site.Failover.Send(c.Context, f.Client, self, req)
+	if err != nil {
 		return site.Unwrap(err)
 	}
 	f.Ops.Notifyf("the site failover is final; waiting until clients can write")

@@ -53,7 +53,8 @@ func TestSlotsChange(t *testing.T) {
 				})
 				return fsm.Result{OK: true}, nil
 			}
-			if f.OnSubmit = createSlots; !strings.HasPrefix(tc.args, "add") {
+			f.OnSubmit = createSlots
+			if !strings.HasPrefix(tc.args, "add") {
 				_, _ = createSlots(nil)
 			}
 			got := clitest.Invoke(t, f, "", append([]string{"slots"}, strings.Fields(tc.args)...)...)

@@ -26,7 +26,8 @@ func transferLeaderCommand(f *cmdutil.Factory) *cli.Command {
 func transferLeader(c *cli.Context, f *cmdutil.Factory, st view.Status) (err error) {
 	var to fsm.Node
 	if name := c.Args().First(); name != "" {
-		if to, err = cmdutil.FindNode(st.State, name); err != nil {
+		to, err = cmdutil.FindNode(st.State, name)
+		if err != nil {
 			return err
 		}
 	}

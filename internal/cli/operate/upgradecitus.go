@@ -64,7 +64,8 @@ func upgradeCitus(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		}
 	}
 	if !f.DryRun {
-		if last, err = plan.Run(f.CancelOnInterrupt(c.Context)); err != nil {
+		last, err = plan.Run(f.CancelOnInterrupt(c.Context))
+		if err != nil {
 			return err
 		}
 	}

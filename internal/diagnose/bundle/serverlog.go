@@ -46,7 +46,8 @@ func redactServerLog(text, format string, isTail bool) string {
 				end = min(end, at[1])
 			}
 		}
-		if out.WriteString(entry[:end]); end < len(entry) {
+		out.WriteString(entry[:end])
+		if end < len(entry) {
 			out.WriteString(redact.Removed + "\n")
 		}
 	}

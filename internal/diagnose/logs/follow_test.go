@@ -13,14 +13,16 @@ func TestFollowerResumesAfterFailures(t *testing.T) {
 	reads, got := 0, ""
 	f := Follower{
 		Read: func(_ context.Context, r Request) (Excerpt, error) {
-			if reads++; reads == 2 || reads == 3 {
+			reads++
+			if reads == 2 || reads == 3 {
 				return Excerpt{}, io.EOF
 			}
 			offset := r.After[0].Offset
 			return Excerpt{Text: fmt.Append(nil, offset), Next: Cursor{{Offset: offset + 1}}}, nil
 		},
 		Print: func(e Excerpt) error {
-			if got += string(e.Text); reads >= 5 {
+			got += string(e.Text)
+			if reads >= 5 {
 				return io.ErrClosedPipe
 			}
 			return nil

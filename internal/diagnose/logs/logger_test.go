@@ -78,7 +78,8 @@ func TestLogWithoutCitusDoesNotMentionGroups(t *testing.T) {
 		if strings.Contains(got, "group") || strings.Count(got, "n1") != 3 {
 			t.Errorf("%s: want three lines with the node and without a group, got:\n%s", format, got)
 		}
-		if log.Info("lease expired", "group", fsm.GroupID(1)); !strings.Contains(b.String(), "group") {
+		log.Info("lease expired", "group", fsm.GroupID(1))
+		if !strings.Contains(b.String(), "group") {
 			t.Errorf("%s: group 1 is missing:\n%s", format, b.String())
 		}
 	}

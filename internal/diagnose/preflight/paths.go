@@ -71,7 +71,8 @@ func (c *checker) addPathError(key, path string, isFatal bool, err error) {
 		c.skip("%s, because the node belongs to another account (%v)", key, err)
 		return
 	}
-	if err = fmt.Errorf("%s: %w", key, err); isFatal {
+	err = fmt.Errorf("%s: %w", key, err)
+	if isFatal {
 		c.addFatal(err)
 	} else {
 		c.addDefect(err)
@@ -88,7 +89,8 @@ func (c *checker) isOwnedByOtherAccount() bool {
 // checkAgentDirectory is checkDirectory with the permissions of a starting agent. A running agent has dropped some of
 // root's permissions, and regains them in a reload, so a permission error is ignored if the process runs as root.
 func checkAgentDirectory(dir string) (exists bool, err error) {
-	if exists, err = checkDirectory(dir); os.Geteuid() == 0 && errors.Is(err, fs.ErrPermission) {
+	exists, err = checkDirectory(dir)
+	if os.Geteuid() == 0 && errors.Is(err, fs.ErrPermission) {
 		return exists, nil
 	}
 	return exists, err
@@ -126,7 +128,8 @@ func (c *checker) checkServerPaths(as osuser.Account) {
 		err = checkDirectoryAs(as, pg.SocketDir)
 	}
 	c.addPathError("postgresql.socket_dir", pg.SocketDir, !exists, err)
-	if exists, err = checkServerDirectory(as, filepath.Dir(pg.LogFile)); exists {
+	exists, err = checkServerDirectory(as, filepath.Dir(pg.LogFile))
+	if exists {
 		err = checkLogFile(as, pg.LogFile, err)
 	}
 	c.addPathError("postgresql.log_file", pg.LogFile, !exists, err)

@@ -283,7 +283,8 @@ func (c *checker) checkWatchdog() {
 
 func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 	as, err := host.AccountFor(pg.User, pg.DataDir)
-	if c.addFatal(err); err != nil {
+	c.addFatal(err)
+	if err != nil {
 		return
 	}
 	hasAccount := !c.invalid.Concerns("postgresql.user")
@@ -300,7 +301,8 @@ func (c *checker) checkPostgreSQL(ctx context.Context, pg host.Config) {
 		return
 	}
 	h, err := host.New(pg, slog.New(slog.DiscardHandler))
-	if c.addFatal(err); err != nil {
+	c.addFatal(err)
+	if err != nil {
 		return
 	}
 	c.Tools = h.Tools()

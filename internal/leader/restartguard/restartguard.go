@@ -84,7 +84,8 @@ func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
 			state == fsm.StateUnknown:
 			starting = append(starting, s.Name(m.Node))
 		case m.Report.IsFollowing():
-			if hasFollower = true; m.Report.Parameters >= s.RevisionOf(m.Node) {
+			hasFollower = true
+			if m.Report.Parameters >= s.RevisionOf(m.Node) {
 				following = append(following, m.Report)
 			}
 		}

@@ -70,7 +70,8 @@ func TestChooseProxyAddress(t *testing.T) {
 		if got := chooseProxyAddress(cfg, listen); got != want {
 			t.Errorf("%q: got %q, want %q", listen, got, want)
 		}
-		if cfg.Proxy.ProxyProtocol = true; chooseProxyAddress(cfg, listen) != "" {
+		cfg.Proxy.ProxyProtocol = true
+		if chooseProxyAddress(cfg, listen) != "" {
 			t.Errorf("%q is advertised although it needs a PROXY header", listen)
 		}
 	}

@@ -193,10 +193,12 @@ func loadCA(certFile, keyFile string) (*pki.CA, error) {
 
 // readPair reads a certificate and its key. It returns neither unless it can read both.
 func readPair(certFile, keyFile string) (cert, key []byte, err error) {
-	if cert, err = readFile(certFile); err != nil {
+	cert, err = readFile(certFile)
+	if err != nil {
 		return nil, nil, err
 	}
-	if key, err = readFile(keyFile); err != nil {
+	key, err = readFile(keyFile)
+	if err != nil {
 		return nil, nil, err
 	}
 	return cert, key, nil

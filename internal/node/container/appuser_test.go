@@ -34,7 +34,8 @@ func TestAppUserPasswordIsNotLogged(t *testing.T) {
 	state.Cluster.Declaration.IsInitialized = true
 	var verifier string
 	for _, env.App.Password = range []string{"first", "very secret"} {
-		if verifier = ensure(); !host.VerifierMatches(verifier, env.App.Password) {
+		verifier = ensure()
+		if !host.VerifierMatches(verifier, env.App.Password) {
 			t.Errorf("the role does not have the password %q", env.App.Password)
 		}
 	}

@@ -86,7 +86,8 @@ func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 		startedAt: time.Now(), startup: newWaitTracker(log),
 	}
 	e.reportFiles(env, errNotApplied)
-	if err = e.run(ctx, enroller, out); ctx.Err() != nil && errors.Is(err, context.Canceled) {
+	err = e.run(ctx, enroller, out)
+	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		return nil
 	}
 	return err
@@ -130,7 +131,8 @@ func (e *entryPoint) run(ctx context.Context, enroller Enroller, out io.Writer) 
 	if err := e.ensureMember(ctx, enroller, cfg); err != nil {
 		return err
 	}
-	if cfg, err = e.saveConfig(); err != nil {
+	cfg, err = e.saveConfig()
+	if err != nil {
 		return err
 	}
 	for _, path := range []string{cfg.PostgreSQL.LogFile, e.volume.path(stateDirName, "sentinel.log")} {
@@ -183,7 +185,8 @@ func (e *entryPoint) prepareNode(ctx context.Context) (cfg config.Config, err er
 	if err := errlist.Join(e.volume.checkContents(e.env), e.checkVolumeMatchesCluster(ctx)); err != nil {
 		return cfg, err
 	}
-	if cfg, err = buildConfig(e.env, e.volume); err != nil {
+	cfg, err = buildConfig(e.env, e.volume)
+	if err != nil {
 		return cfg, err
 	}
 	full := cfg.Complete()

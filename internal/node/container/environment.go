@@ -199,7 +199,8 @@ func (v *variables) readHosts() []string {
 	list := v.read("PEERS")
 	if _, hasFile := v.unread["PEERS_FILE"]; hasFile {
 		v.require(list == "", "PEERS", "cannot be set together with MATRIARCH_PEERS_FILE")
-		if list = v.readFile("PEERS_FILE", "the DNS names of all nodes"); list == "" {
+		list = v.readFile("PEERS_FILE", "the DNS names of all nodes")
+		if list == "" {
 			return nil
 		}
 	}

@@ -25,7 +25,8 @@ func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
 		t.Helper()
 		var out strings.Builder
 		server.WriteString(written)
-		if l.copyNewLines(&out); out.String() != want {
+		l.copyNewLines(&out)
+		if out.String() != want {
 			t.Fatalf("got %.40q, want %.40q", out.String(), want)
 		}
 	}
@@ -38,7 +39,8 @@ func TestLogFileCopiesWholeLinesAndStaysSmall(t *testing.T) {
 		expect(full+"rest\n", strings.Repeat("log: "+full[:maxLineBytes]+"\n", 16)+"log: rest\n")
 	}
 	var info syscall.Stat_t
-	if must(t, syscall.Stat(path, &info)); info.Blocks*512 >= 3*retainedLogBytes {
+	must(t, syscall.Stat(path, &info))
+	if info.Blocks*512 >= 3*retainedLogBytes {
 		t.Errorf("the file occupies %d bytes", info.Blocks*512)
 	}
 }

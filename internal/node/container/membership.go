@@ -56,7 +56,8 @@ func (e *entryPoint) ensureMember(ctx context.Context, enroller Enroller, cfg co
 			e.log.Error("could not create or restore the cluster", "error", err)
 			delay = failureBackoff
 		}
-		if env.awaitChange(ctx, delay); ctx.Err() != nil {
+		env.awaitChange(ctx, delay)
+		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}

@@ -32,7 +32,8 @@ func (e *entryPoint) superviseAgent(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("could not find the matriarch executable: %w", err)
 	}
-	if e.awaitFailover(ctx); ctx.Err() != nil {
+	e.awaitFailover(ctx)
+	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	stop := make(chan struct{})

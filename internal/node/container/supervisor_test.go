@@ -29,7 +29,8 @@ func TestSupervisorRestartsReapsAndStops(t *testing.T) {
 		return !exists("/proc/" + strings.TrimSpace(string(pid))), nil // A zombie would still be listed.
 	})
 	close(stop)
-	if must(t, errors.Join(err, <-result)); !exists("interrupted") {
+	must(t, errors.Join(err, <-result))
+	if !exists("interrupted") {
 		t.Error("the agent did not get SIGINT")
 	}
 }

@@ -49,7 +49,8 @@ func TestRestorePermissions(t *testing.T) {
 	must(t, v.restorePermissions())
 	for name, want := range map[string]os.FileMode{"node/pgdata": 0o700, "node/pgdata/key": 0o600, "outside": 0o660} {
 		info, err := os.Stat(v.path(name))
-		if must(t, err); info.Mode().Perm() != want {
+		must(t, err)
+		if info.Mode().Perm() != want {
 			t.Errorf("%s has mode %s, want %s", name, info.Mode(), want)
 		}
 	}

@@ -45,7 +45,8 @@ func (s *server) FetchVerifier(ctx context.Context, r proxy.VerifierRequest) (v 
 			return v, err
 		}
 		v, err = fetchVerifier.call(ctx, s.agent.Load(), r)
-		if release(); err == nil || !poll.Sleep(ctx, poll.Interval) {
+		release()
+		if err == nil || !poll.Sleep(ctx, poll.Interval) {
 			return v, err
 		}
 	}

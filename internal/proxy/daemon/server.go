@@ -162,7 +162,8 @@ func (s *server) serveAgents(ctx context.Context, control net.Listener, all hand
 		s.mu.Unlock()
 		agent.serve(ctx, all)
 		s.mu.Lock()
-		if s.agent.Store(nil); s.orphanedAt.IsZero() {
+		s.agent.Store(nil)
+		if s.orphanedAt.IsZero() {
 			s.orphanedAt = time.Now()
 		}
 		s.mu.Unlock()
@@ -195,7 +196,8 @@ func (s *server) expireRoutes() {
 			targets[i].Draining = true
 		}
 	}
-	if s.announceChange(); s.agent.Load() == nil {
+	s.announceChange()
+	if s.agent.Load() == nil {
 		s.closePorts()
 	}
 }

@@ -123,7 +123,8 @@ func (s *Supervisor) adoptProcess(ctx context.Context, socket string) error {
 			s.ports[i], ports[at] = ports[at], nil
 		}
 	}
-	switch closeFiles(ports); {
+	closeFiles(ports)
+	switch {
 	case s.current.Load() == nil && len(s.ports) > 0 && reflect.DeepEqual(p.config, s.config):
 		s.current.Store(p)
 	case p.config.ClusterID != s.config.ClusterID:
@@ -211,7 +212,8 @@ func (s *Supervisor) connect(ctx context.Context, socket string) (p *process, po
 		return nil, nil, err
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Now()) })()
-	if ports, err = receivePorts(conn); err != nil {
+	ports, err = receivePorts(conn)
+	if err != nil {
 		return nil, nil, errors.Join(err, conn.Close())
 	}
 	p = &process{link: newLink(conn), socket: socket}
@@ -299,7 +301,8 @@ func (s *Supervisor) startProcess(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	p, ports, err := s.connect(ctx, socket)
-	if closeFiles(ports); err != nil {
+	closeFiles(ports)
+	if err != nil {
 		_ = cmd.Process.Kill()
 		return cmp.Or(renameErr, err)
 	}
@@ -338,7 +341,8 @@ func (s *Supervisor) Run(ctx context.Context) {
 		}
 	}
 	for p := s.current.Load(); p != nil && poll.Sleep(ctx, respawnDelay); p = s.current.Load() {
-		if p = s.reconnectAfterFailure(ctx, p); p != nil && reflect.DeepEqual(p.config, s.config) {
+		p = s.reconnectAfterFailure(ctx, p)
+		if p != nil && reflect.DeepEqual(p.config, s.config) {
 			s.current.Store(p)
 			continue
 		}
@@ -396,7 +400,8 @@ func (p *process) awaitFailure(ctx context.Context) (isStalled bool) {
 		}
 		callCtx, cancel := context.WithTimeout(ctx, pingTimeout)
 		_, err := describe.call(callCtx, p.link, none{})
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return !errors.Is(err, errLinkClosed)
 		}
 	}
@@ -455,7 +460,8 @@ func (s *Supervisor) Stats() (all []proxy.ListenerStats) {
 				if stats.Kind != l.Kind {
 					continue
 				}
-				if active += stats.Active; p == s.current.Load() {
+				active += stats.Active
+				if p == s.current.Load() {
 					sum = stats
 				}
 			}

@@ -36,7 +36,8 @@ func startFakeProxy(t *testing.T, ip string, port uint16, status proxy.PortStatu
 			go func() {
 				defer conn.Close()
 				first := make([]byte, len(greeting))
-				if io.ReadFull(conn, first); string(first) != greeting {
+				io.ReadFull(conn, first)
+				if string(first) != greeting {
 					json.NewEncoder(conn).Encode(p.status.Load())
 					return
 				}

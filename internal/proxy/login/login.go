@@ -85,7 +85,8 @@ func (s *Server) readRequest() error {
 // including AuthenticationOk. The caller forwards the client's answers.
 func (s *Server) RelayRequests(client io.Writer) (err error) {
 	for err == nil && !s.hasRequested(pgproto3.AuthTypeOk) {
-		if err = s.readRequest(); err == nil {
+		err = s.readRequest()
+		if err == nil {
 			_, err = client.Write(s.request)
 		}
 	}

@@ -232,7 +232,8 @@ func findOperations(g fsm.Group) (running, promotedBy string) {
 		promotedBy = last.ID
 	}
 	if g.Op.BlocksClients() {
-		if running = g.Op.ID; g.Op.Epoch == g.Epoch && g.Op.IsIrreversible() && g.Op.Phase != fsm.Demote {
+		running = g.Op.ID
+		if g.Op.Epoch == g.Epoch && g.Op.IsIrreversible() && g.Op.Phase != fsm.Demote {
 			promotedBy = running
 		}
 	}

@@ -217,7 +217,8 @@ func TestPrimaryGetsClientsAfterGracePeriod(t *testing.T) {
 	if !lists[proxy.Primary][0].Draining {
 		t.Errorf("after 700 ms: %s", formatTargets(lists))
 	}
-	if lists = r.computeTargets(silent, at.Add(openGrace)); lists[proxy.Primary][0].Draining {
+	lists = r.computeTargets(silent, at.Add(openGrace))
+	if lists[proxy.Primary][0].Draining {
 		t.Errorf("after %s: %s", openGrace, formatTargets(lists))
 	}
 	r.computeTargets(newCitusState(editGroup(0, func(g *fsm.Group) { g.Lease = fsm.Lease{} })),
@@ -279,7 +280,8 @@ func TestStoppingAsksTheLeader(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			state, reads := tc.local, 0
 			r := newTargets(func() *fsm.State { return state }, func(ctx context.Context) (*fsm.State, error) {
-				if reads++; tc.leader == nil {
+				reads++
+				if tc.leader == nil {
 					<-ctx.Done()
 					return nil, ctx.Err()
 				}

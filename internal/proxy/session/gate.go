@@ -110,7 +110,8 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 	if _, err := io.ReadFull(from, head); err != nil {
 		return err
 	}
-	if size -= len(head); size == 0 {
+	size -= len(head)
+	if size == 0 {
 		s.recordRequest(head, nil)
 		_, err := s.toServer.Write(head)
 		return err
@@ -121,7 +122,8 @@ func (s *Session) examineAndForward(from *bufio.Reader, size int) error {
 		if err == nil {
 			part, err = from.Peek(min(size-1, max(1, from.Buffered())))
 		}
-		if size -= len(part); err == nil {
+		size -= len(part)
+		if err == nil {
 			err = copyBytes(s.toServer, from, len(part))
 		}
 		return part

@@ -169,7 +169,8 @@ func (s *Session) parkUntilReleasedOrMoved(ctx context.Context, h *Hold, route R
 	}
 	if err == nil && h.Operation != "" && !h.ReadsAhead {
 		s.update(func() { s.phase = Parked })
-		if err = s.awaitRelease(h); err != nil && mayBeShutdown(err) && route.IsStopping(ctx) {
+		err = s.awaitRelease(h)
+		if err != nil && mayBeShutdown(err) && route.IsStopping(ctx) {
 			err = s.move(ctx, h, saved, route)
 		}
 	}

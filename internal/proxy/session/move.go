@@ -131,7 +131,8 @@ func (s *Session) move(ctx context.Context, h *Hold, saved state, route Route) (
 	if next == nil || next.address != server.Address || next.runOrClose(ctx, saved.restore) != nil ||
 		!next.hasSeenPromotion(saved) {
 		next.close()
-		if next, err = openBackend(ctx, route, server.Address); err == nil {
+		next, err = openBackend(ctx, route, server.Address)
+		if err == nil {
 			err = next.runOrClose(ctx, saved.restore)
 		}
 		if err != nil {

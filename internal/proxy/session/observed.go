@@ -37,7 +37,8 @@ func (r *observedState) record(m wire.Message, readMore func() []byte) (replaces
 			r.parameters.IsIncomplete = true
 		}
 	case 'P':
-		if replacesUnnamed = len(first) == 0; replacesUnnamed {
+		replacesUnnamed = len(first) == 0
+		if replacesUnnamed {
 			sql, _ := cutString(rest)
 			r.unnamed = append(r.unnamed[:0], sql...)
 			r.hasUnnamed = true

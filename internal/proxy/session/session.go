@@ -130,7 +130,8 @@ func (s *Session) Run(ctx context.Context, first Server, route Route) (err error
 	forwarding.Go(func() {
 		defer func() {
 			// If a write to the server has failed, the session continues until the client has the server's error.
-			if panicked = recover(); panicked != nil || !s.isSending || s.toServer.Flush() == nil {
+			panicked = recover()
+			if panicked != nil || !s.isSending || s.toServer.Flush() == nil {
 				cancel()
 				s.update(func() { s.hasEnded = true })
 			}

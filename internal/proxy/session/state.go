@@ -159,7 +159,8 @@ func (s *state) describeStatements(b backend, isUnnamedUnknown bool) error {
 	describe := func(st statement) request { return request{&pgproto3.Describe{ObjectType: 'S', Name: st.name}} }
 	err := runForStatements(b, s.statements, describe, func(st *statement, r response) error {
 		st.described = r
-		switch size += len(r.columns) + 4*len(r.parameterTypes); {
+		size += len(r.columns) + 4*len(r.parameterTypes)
+		switch {
 		case r.err == nil && st.name == "" && isUnnamedUnknown:
 			return Obstacle("its unnamed statement is too long, or followed an error")
 		case size > maxStateSize:

@@ -129,7 +129,8 @@ func (l *lexer) readAfterSpace() byte {
 			}
 		case c == '/' && l.skipByte('*'):
 			for depth := 1; depth > 0 && c != 0; {
-				if c = l.readByte(); c == '/' && l.skipByte('*') {
+				c = l.readByte()
+				if c == '/' && l.skipByte('*') {
 					depth++
 				} else if c == '*' && l.skipByte('/') {
 					depth--
@@ -149,7 +150,8 @@ func (l *lexer) readWord(c byte) {
 		if len(l.text) < maxIdentifierLength {
 			l.text = append(l.text, c)
 		}
-		if c = l.peek(); !isLetter(c) && !isDigit(c) && c != '$' {
+		c = l.peek()
+		if !isLetter(c) && !isDigit(c) && c != '$' {
 			return
 		}
 	}

@@ -34,7 +34,8 @@ var (
 // Add records a name. It cannot record a name beyond ASCII, because the client's encoding may change.
 func (p *Parameters) Add(name string) {
 	isASCII := !strings.ContainsFunc(name, func(r rune) bool { return r >= utf8.RuneSelf })
-	switch name = strings.ToLower(name); {
+	name = strings.ToLower(name)
+	switch {
 	case p.Names[name] || !strings.Contains(name, ".") && !superuserOnlyNames[name] || !validName.MatchString(name):
 		// The name is recorded already, is listed in pg_settings, or cannot be a parameter.
 	case !isASCII || len(name) > maxNameLength || len(p.Names) >= maxNames:
@@ -134,7 +135,8 @@ func (s *scanner) scanSet() {
 func (s *scanner) readParameterName() (name string) {
 	for s.isAtIdentifier() && len(name) <= maxNameLength {
 		name += string(s.text[:min(len(s.text), maxIdentifierLength)])
-		if s.readToken(); !s.acceptToken(".") {
+		s.readToken()
+		if !s.acceptToken(".") {
 			break
 		}
 		name += "."
@@ -185,7 +187,8 @@ func (s *scanner) scanArguments() (arguments [3]token) {
 			s.acceptToken("text", "varchar", "bool", "boolean")
 		default:
 			var value token
-			if tokens++; tokens == 1 && !s.isInexact {
+			tokens++
+			if tokens == 1 && !s.isInexact {
 				value = token{s.kind, string(s.text)}
 			}
 			if position < len(arguments) {

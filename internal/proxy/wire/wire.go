@@ -65,7 +65,8 @@ func Read(r io.Reader, maxSize int) (Message, error) {
 func Write(w io.Writer, messages ...pgproto3.Message) (err error) {
 	var encoded []byte
 	for _, m := range messages {
-		if encoded, err = m.Encode(encoded); err != nil {
+		encoded, err = m.Encode(encoded)
+		if err != nil {
 			return err
 		}
 	}

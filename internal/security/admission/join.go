@@ -368,7 +368,8 @@ func (adm *Admitter) buildJoinResponse(r transport.JoinRequest) (transport.JoinR
 	var ca *pki.CA
 	var rot statedir.Rotation
 	err := adm.Credentials.Keeper.WithLock(func() (err error) {
-		if ca, err = adm.Env.Dir.CA(); err == nil {
+		ca, err = adm.Env.Dir.CA()
+		if err == nil {
 			rot, err = adm.Env.Dir.Rotation()
 		}
 		return err

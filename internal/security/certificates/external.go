@@ -124,7 +124,8 @@ func (k *Keeper) recordVerification() (isVerified bool, err error) {
 		return true, nil
 	}
 	security, was := k.cfg.LinkSecurity(), k.cfg.Dir.RequiresVerification()
-	if isVerified = security != fsm.LinksOff; security == "" || isVerified == was {
+	isVerified = security != fsm.LinksOff
+	if security == "" || isVerified == was {
 		return was, nil
 	}
 	return isVerified, k.cfg.Dir.SaveVerification(isVerified)
@@ -185,10 +186,12 @@ func (f OperatorFiles) loadRevocationLists() ([]byte, error) {
 }
 
 func (f OperatorFiles) loadPair() (cert, key []byte, err error) {
-	if cert, err = osuser.ReadConfigured(f.CertFile, maxPEMSize); err != nil {
+	cert, err = osuser.ReadConfigured(f.CertFile, maxPEMSize)
+	if err != nil {
 		return nil, nil, err
 	}
-	if key, err = osuser.ReadConfigured(f.KeyFile, maxPEMSize); err != nil {
+	key, err = osuser.ReadConfigured(f.KeyFile, maxPEMSize)
+	if err != nil {
 		return nil, nil, err
 	}
 	if err := pki.CheckKeyPair(cert, key); err != nil { // Perhaps only one of the two has been replaced so far.

@@ -149,7 +149,8 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 		c.r.Notifyf("RELOAD the connection pool on every node once more. Until then, the pools accept certificates " +
 			"from the old CA.")
 	}
-	if s, err = ReadNewestState(ctx, c.r.Client); err == nil {
+	s, err = ReadNewestState(ctx, c.r.Client)
+	if err == nil {
 		// A holder of the old CA's key was able to add users and tokens until the last step.
 		err = errors.Join(
 			c.revokeCredentials(ctx, s), checkAccessUnchanged(s, expected), c.checkRotated(ctx, s, ca.fingerprint))

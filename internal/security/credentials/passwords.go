@@ -51,7 +51,8 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	if staged >= 0 { // Some roles may have the staged passwords already, so all nodes must keep knowing them.
 		var a certificates.KeysAnswer
 		export := certificates.KeysRequest{Do: certificates.KeysExport}
-		if a, err = certificates.Keys.Send(ctx, r.Client, nodes[staged], export); err == nil {
+		a, err = certificates.Keys.Send(ctx, r.Client, nodes[staged], export)
+		if err == nil {
 			err = installPasswords(ctx, r.Client, a.Secrets)
 		}
 	}
@@ -73,11 +74,13 @@ func installPasswords(ctx context.Context, c ops.Client, passwords map[string]st
 	var s *fsm.State
 	var answers keysAnswers
 	ask := func(req certificates.KeysRequest) (err error) {
-		if s, err = ReadNewestState(ctx, c); err != nil { // A node may have joined since the last step.
+		s, err = ReadNewestState(ctx, c) // A node may have joined since the last step.
+		if err != nil {
 			return err
 		}
 		var failed ops.NodeErrors
-		if answers, failed = sendKeysRequest(ctx, c, s, req); failed != nil {
+		answers, failed = sendKeysRequest(ctx, c, s, req)
+		if failed != nil {
 			return failed
 		}
 		return nil

@@ -171,7 +171,8 @@ func movePrimaries(ctx context.Context, r *ops.Runner, o Options) error {
 				return errors.New("a switchover or restart is in progress")
 			}
 			for _, g := range slices.Backward(listGroupsToMove(s, o.To)) {
-				if next, err = chooseCandidate(st, g, o); err != nil {
+				next, err = chooseCandidate(st, g, o)
+				if err != nil {
 					return err
 				}
 			}

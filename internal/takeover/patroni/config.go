@@ -31,7 +31,8 @@ func ParseConfig(text []byte) (Config, error) {
 		return nil, err
 	}
 	c, budget := Config{}, 4*maxDocumentSize
-	if c.addNode("", &root, &budget); budget < 0 {
+	c.addNode("", &root, &budget)
+	if budget < 0 {
 		return nil, fmt.Errorf("the document expands to more than %d MB", 4*maxDocumentSize>>20)
 	}
 	delete(c, "")
@@ -59,7 +60,8 @@ func (c Config) addNode(key string, n *yaml.Node, budget *int) {
 	default:
 		var items []string
 		for _, item := range n.Content {
-			if c.addNode(key, item, budget); *budget >= 0 && item.Kind == yaml.ScalarNode {
+			c.addNode(key, item, budget)
+			if *budget >= 0 && item.Kind == yaml.ScalarNode {
 				items = append(items, item.Value)
 			}
 		}

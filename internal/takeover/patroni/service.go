@@ -56,7 +56,8 @@ func FindService(ctx context.Context, as osuser.Account, configPath string) (s S
 		return errors.Join(argsErr, envErr, dirErr)
 	})
 	stat, statErr := p.Stat()
-	if err = cmp.Or(err, statErr); err != nil || findProgram(s.Args) < 0 {
+	err = cmp.Or(err, statErr)
+	if err != nil || findProgram(s.Args) < 0 {
 		return s, fmt.Errorf("could not inspect Patroni's process %d: %w", p.PID, cmp.Or(err, os.ErrProcessDone))
 	}
 	parent, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", stat.PPID))
@@ -199,7 +200,8 @@ func (s Service) ReadStore(ctx context.Context, as osuser.Account, group int) (S
 	}
 	type member struct{ Group int }
 	var members []member
-	if text, err = s.runPatronictl(ctx, as, nil, "list", "--format", "json"); err == nil {
+	text, err = s.runPatronictl(ctx, as, nil, "list", "--format", "json")
+	if err == nil {
 		err = json.NewDecoder(bytes.NewReader(text)).Decode(&members)
 	}
 	members = slices.DeleteFunc(members, func(m member) bool { return m.Group != group })

@@ -56,7 +56,8 @@ func isWrappedBy(p procfs.Proc, pid string) bool {
 		if err != nil || strconv.Itoa(stat.PPID) == pid {
 			return err == nil
 		}
-		if p, err = procfs.NewProc(stat.PPID); err != nil {
+		p, err = procfs.NewProc(stat.PPID)
+		if err != nil {
 			return false
 		}
 		args, _ := p.CmdLine() // A script's first argument is its interpreter.

@@ -53,7 +53,8 @@ func (p *procedure) buildPlan(ctx context.Context) (plan fsm.TakeoverPlan, err e
 	if err != nil {
 		return plan, err
 	}
-	if plan, err = takeover.BuildPlan(p.state, p.hosts, p.Clones); err != nil {
+	plan, err = takeover.BuildPlan(p.state, p.hosts, p.Clones)
+	if err != nil {
 		return plan, err
 	}
 	stopping := *p.state
@@ -125,7 +126,8 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 		return err
 	}
 	p.Notifyf("stopped Patroni on all hosts")
-	if plan, err = p.buildPlan(ctx); err != nil { // Even a paused Patroni may have changed the servers.
+	plan, err = p.buildPlan(ctx) // Even a paused Patroni may have changed the servers.
+	if err != nil {
 		return err
 	}
 	return p.enterStage(ctx, fsm.TakeoverMove{To: fsm.TakeoverAdopting, Plan: plan})

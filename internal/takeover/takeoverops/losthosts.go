@@ -91,7 +91,8 @@ func (p *procedure) listCandidates(id fsm.GroupID) takeover.Surveys {
 // chooseSuccessor waits until the standbys of a lost primary have replayed their WAL, and returns the best one.
 func (p *procedure) chooseSuccessor(ctx context.Context, id fsm.GroupID) (successor takeover.Survey, _ error) {
 	err := p.retry(ctx, func() (err error) {
-		if err = p.refreshSurveys(ctx); err == nil {
+		err = p.refreshSurveys(ctx)
+		if err == nil {
 			successor, err = p.listCandidates(id).ChooseSuccessor()
 		}
 		return err

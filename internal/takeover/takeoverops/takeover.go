@@ -167,7 +167,8 @@ func (p *procedure) sendPauseState(ctx context.Context, state patroni.PauseState
 			hosts[0], hosts[i] = hosts[i], hosts[0]
 		}
 		for _, host := range hosts {
-			if err = p.runStep(ctx, step, host); err == nil {
+			err = p.runStep(ctx, step, host)
+			if err == nil {
 				break
 			}
 		}

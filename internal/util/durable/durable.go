@@ -32,7 +32,8 @@ func WritePrivateFile(path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.Write(data); err == nil {
+	_, err = f.Write(data)
+	if err == nil {
 		err = f.CloseAtomicallyReplace()
 	}
 	if err = errors.Join(err, f.Cleanup()); err != nil {

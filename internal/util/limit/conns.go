@@ -25,7 +25,8 @@ func ClientKey(hostPort string) string {
 // ClientNetwork returns the address that identifies a client for per-client limits. An IPv4 address is returned
 // unchanged. An IPv6 address is reduced to the first address of its /64 network.
 func ClientNetwork(addr netip.Addr) netip.Addr {
-	if addr = addr.Unmap(); addr.Is6() {
+	addr = addr.Unmap()
+	if addr.Is6() {
 		prefix, _ := addr.Prefix(64)
 		return prefix.Addr()
 	}

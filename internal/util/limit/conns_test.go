@@ -42,7 +42,8 @@ func TestConnsCloseTheOldestOfTheBusiestKey(t *testing.T) {
 	if s.TryAdd("g", namedConn{"g1", &closed}, 5) {
 		t.Error("TryAdd has displaced the only connection of a key")
 	}
-	if s.CloseAll(); s.Len() != 0 || len(s.counts) != 0 {
+	s.CloseAll()
+	if s.Len() != 0 || len(s.counts) != 0 {
 		t.Errorf("%d connections and %d keys remain", s.Len(), len(s.counts))
 	}
 }

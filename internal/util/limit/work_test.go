@@ -17,7 +17,8 @@ func TestCoalescerSharesOnlyFreshResults(t *testing.T) {
 		call := func(ctx context.Context, want int) {
 			got, _ := c.Do(ctx, "key", func(ctx context.Context) int {
 				queries++
-				if <-finish; ctx.Err() != nil {
+				<-finish
+				if ctx.Err() != nil {
 					t.Error("a caller has cancelled a shared query")
 				}
 				return queries

@@ -141,7 +141,8 @@ func (w *confinement) run(f func() error) error {
 		err := errors.New("the file operation was interrupted")
 		defer func() { done <- err }()
 		runtime.LockOSThread() // Never unlocked: Landlock rules are permanent, so the thread must exit.
-		if err = w.enter(); err == nil {
+		err = w.enter()
+		if err == nil {
 			err = f()
 		}
 	}()

@@ -312,7 +312,8 @@ func walkPath(path string, trustedUID uint32) (pathWalk, error) {
 		case st.Uid != 0 && st.Uid != trustedUID:
 			return pathWalk{uid: st.Uid, at: at, link: kind == unix.S_IFLNK, rest: rest}, nil
 		case kind == unix.S_IFLNK:
-			if links++; links > maxLinks {
+			links++
+			if links > maxLinks {
 				return pathWalk{}, &fs.PathError{Op: "stat", Path: path, Err: unix.ELOOP}
 			}
 			to, err := os.Readlink(at)

@@ -82,7 +82,8 @@ func New(secrets []string) *Redactor {
 	r := &Redactor{words: map[string]bool{}, rules: compileRules()}
 	var substrings, pairs []string
 	for _, s := range secrets {
-		switch s = strings.TrimSpace(s); {
+		s = strings.TrimSpace(s)
+		switch {
 		case len(s) < minSecretLength:
 		case plainWord.MatchString(s):
 			r.words[s] = true

@@ -39,7 +39,8 @@ func Fragments(value string) []string {
 	fragments := []string{value}
 	for _, segment := range placeholder.Split(value, -1) {
 		for _, piece := range append(escapable.Split(segment, -1), segment) {
-			if piece = strings.TrimSpace(piece); !absolutePath.MatchString(piece) {
+			piece = strings.TrimSpace(piece)
+			if !absolutePath.MatchString(piece) {
 				fragments = append(fragments, piece)
 			}
 		}

@@ -84,7 +84,8 @@ func (s Stream) fitToScreen(lines string) []string {
 // splitScreenRows splits text into the rows that it occupies on a terminal of the given width.
 func splitScreenRows(s string, width int) (out []string) {
 	for line := range strings.Lines(s) {
-		if line = strings.TrimSuffix(line, "\n"); displayWidth(line) > width {
+		line = strings.TrimSuffix(line, "\n")
+		if displayWidth(line) > width {
 			line = text.WrapText(line, width)
 		}
 		out = append(out, strings.Split(line, "\n")...)

@@ -30,7 +30,8 @@ func TestText(t *testing.T) {
 		},
 	} {
 		var b strings.Builder
-		if write(Stream{Writer: &b, Width: 30}); b.String() != want {
+		write(Stream{Writer: &b, Width: 30})
+		if b.String() != want {
 			t.Errorf("got %q, want %q", b.String(), want)
 		}
 	}

@@ -296,7 +296,8 @@ func (f *Cluster) CheckNoPauseLocks(when string) {
 		// A rollback may still be in progress.
 		for end := time.Now().Add(Timeout); ; <-time.After(20 * time.Millisecond) {
 			var n int
-			if s.Get(AppDB, &n, sql); n == 0 {
+			s.Get(AppDB, &n, sql)
+			if n == 0 {
 				break
 			}
 			if time.Now().After(end) {

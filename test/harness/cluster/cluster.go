@@ -81,7 +81,8 @@ func New(t *testing.T) *Cluster {
 	}
 	t.Cleanup(c.cleanUp)
 	var err error
-	if c.Dir, err = os.MkdirTemp(root, "c-"); err == nil {
+	c.Dir, err = os.MkdirTemp(root, "c-")
+	if err == nil {
 		err = os.Chmod(c.Dir, 0o755) //nolint:gosec // PostgreSQL's account must traverse it.
 	}
 	require.NoError(t, err)

@@ -321,13 +321,15 @@ func (n *Node) Status() (st view.Status, err error) {
 	n.clientMu.Lock()
 	defer n.clientMu.Unlock()
 	if n.client == nil {
-		if n.client, err = n.newAdminClient(); err != nil {
+		n.client, err = n.newAdminClient()
+		if err != nil {
 			return st, err
 		}
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	if st, err = n.client.Status(ctx); err != nil { // The node's certificate may have changed.
+	st, err = n.client.Status(ctx) // The node's certificate may have changed.
+	if err != nil {
 		n.client.Close()
 		n.client = nil
 	}

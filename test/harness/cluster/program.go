@@ -45,7 +45,8 @@ func Main(m *testing.M) int {
 		return 1
 	}
 	var err error
-	if root, err = os.MkdirTemp("/tmp", "matriarch-e2e-"); err == nil {
+	root, err = os.MkdirTemp("/tmp", "matriarch-e2e-")
+	if err == nil {
 		err = os.Chmod(root, 0o755) //nolint:gosec // PostgreSQL's account must traverse it.
 	}
 	var release func()

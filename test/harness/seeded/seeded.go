@@ -81,7 +81,8 @@ func isInstrumented() bool {
 }
 
 func (b *Binary) build() (err error) {
-	if b.dir, err = os.MkdirTemp("", "matriarch-seeded-"); err != nil {
+	b.dir, err = os.MkdirTemp("", "matriarch-seeded-")
+	if err != nil {
 		return err
 	}
 	overlay, err := writeOverlay(b.dir)
@@ -104,7 +105,8 @@ func (b *Binary) Run(t *testing.T, test func()) {
 	if seedRuntime != nil {
 		test()
 		var memory runtime.MemStats
-		if runtime.ReadMemStats(&memory); memory.NumGC > 0 {
+		runtime.ReadMemStats(&memory)
+		if memory.NumGC > 0 {
 			t.Log("this run may not replay, because it has reached the memory limit and was garbage collected")
 		}
 		return

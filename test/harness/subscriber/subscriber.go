@@ -79,7 +79,8 @@ func (s *Subscriber) newCommand(program string, args ...string) *exec.Cmd {
 }
 
 func (s *Subscriber) must(err error) {
-	if s.c.T.Helper(); err != nil {
+	s.c.T.Helper()
+	if err != nil {
 		s.c.T.Fatal(err)
 	}
 }

@@ -27,7 +27,8 @@ func TestSlowScansStillKill(t *testing.T) {
 		scans := 0
 		require.NoError(t, KillAll(func() ([]Process, error) {
 			time.Sleep(2 * killTimeout)
-			if scans++; scans > 2 { // The process takes a moment to exit.
+			scans++
+			if scans > 2 { // The process takes a moment to exit.
 				return nil, nil
 			}
 			return []Process{{PID: pid}}, nil

@@ -32,7 +32,8 @@ func (s *Session) Do(ctx context.Context, op func(context.Context, *pgx.Conn) er
 			return false, err
 		}
 	}
-	if err = op(ctx, s.conn); err != nil && !s.isUsableAfter(err) {
+	err = op(ctx, s.conn)
+	if err != nil && !s.isUsableAfter(err) {
 		s.Close()
 	}
 	return true, err

@@ -181,7 +181,8 @@ func (c *Client) post(ctx context.Context, host, path string, request, reply any
 		return err
 	}
 	defer response.Body.Close()
-	switch body, err = io.ReadAll(io.LimitReader(response.Body, maxBodyBytes)); {
+	body, err = io.ReadAll(io.LimitReader(response.Body, maxBodyBytes))
+	switch {
 	case err != nil:
 		return err
 	case response.StatusCode == http.StatusConflict:
