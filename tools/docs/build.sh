@@ -13,8 +13,11 @@ readonly ATTACHMENTS=(
   deploy/compose/config/declaration.yaml
   deploy/helm/matriarch/values.yaml
   docs/architecture.svg
+  docs/citus.svg
   docs/outages.svg
   docs/page.png
+  docs/route.svg
+  docs/sites.svg
   internal/api/ui/static/icon.svg
 )
 
