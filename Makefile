@@ -38,6 +38,8 @@ NODES ?= 100,300,1000
 # The cluster of `make rollout`, and its steps. An empty STEPS means all steps.
 FORM  ?= full
 STEPS ?=
+# The tests of `make transcripts`.
+TESTS ?= ^Test(Guide|FirstDay)
 # The output directory of packages and releases. VERIFY=0 skips the check that a release is reproducible.
 DIST   ?= dist
 VERIFY ?= 1
@@ -55,7 +57,7 @@ TREE      := .cache/trees/bookworm
 
 .PHONY: help demo test-unit test test-full test-failed test-deploy soak check build deps fmt lint secrets vuln generate \
 	field sim chaos fuzz rollout compose-test kubernetes-test bench scale gobench packages packages-test release clean \
-	model docs screenshot deps-demo deps-full $(RUNNER)
+	model docs transcripts screenshot deps-demo deps-full $(RUNNER)
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -119,6 +121,10 @@ generate: ## update the generated files and the golden files
 	@go generate ./...
 	@go test -short ./fsm/decide ./deploy/monitoring ./internal/api/ui ./internal/cli \
 		$(addprefix ./internal/cli/,access backup citus config inspect operate) -update
+
+transcripts: deps-full ## record the output of the guide's commands again, as root: make transcripts [TESTS=regexp]
+	@$(WITH_PG) MATRIARCH_FULL=1 MATRIARCH_WRITE_DOC=1 test/sandbox.sh \
+		go test -count=1 -timeout 1h -p 1 -parallel 1 -run '$(TESTS)' ./test/e2e ./test/takeover
 
 docs: ## build the manual as a searchable site in site/, and check all links
 	@deploy/deps.sh docs

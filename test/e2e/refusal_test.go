@@ -160,7 +160,7 @@ func TestJoinRefusals(t *testing.T) {
 				require.NoError(t, err)
 				req := transport.JoinRequest{
 					NodeID: "6b1e42a0-6f57-4d1c-9d6c-5b8f5f3f1a01", Name: "newcomer", CSR: csr,
-					Version: "v1.0.0-test", Commands: fsm.Protocol, Now: time.Now(),
+					Version: cluster.Version(t), Commands: fsm.Protocol, Now: time.Now(),
 					Addresses: transport.Addresses{Peer: "127.0.0.1:1", PG: "127.0.0.1:2", API: "127.0.0.1:3"},
 				}
 				bad.change(&req)

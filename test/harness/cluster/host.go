@@ -39,7 +39,13 @@ func (n *Node) commandPrefix() (prefix []string) {
 
 // Command returns a command that runs the program with the node's configuration.
 func (n *Node) Command(args ...string) *exec.Cmd {
-	line := slices.Concat(n.commandPrefix(), []string{n.bin, "--config", n.Config()}, args)
+	return n.CommandOnHost(append([]string{n.bin, "--config", n.Config()}, args...)...)
+}
+
+// CommandOnHost returns a command that runs any program on the node's host.
+func (n *Node) CommandOnHost(line ...string) *exec.Cmd {
+	n.c.watchdog.reset()
+	line = slices.Concat(n.commandPrefix(), line)
 	return exec.CommandContext(n.c.T.Context(), line[0], line[1:]...)
 }
 

@@ -106,7 +106,28 @@ func Program(t testing.TB) string {
 	if bin := os.Getenv("MATRIARCH_BIN"); bin != "" {
 		return bin
 	}
-	return Build(t, "v1.0.0-test")
+	return Build(t, Version(t))
+}
+
+// Version returns the version of the binary under test. It is that of the release, which the guide's transcripts show.
+func Version(t testing.TB) string {
+	t.Helper()
+	chart, err := os.ReadFile(filepath.Join(SourceDir(t), "deploy", "helm", "matriarch", "Chart.yaml"))
+	require.NoError(t, err)
+	_, rest, _ := strings.Cut(string(chart), "\nappVersion: ")
+	version, _, _ := strings.Cut(rest, "\n")
+	require.NotEmpty(t, version, "Chart.yaml has no appVersion")
+	return version
+}
+
+var findGoMod = sync.OnceValues(exec.Command("go", "env", "GOMOD").Output)
+
+// SourceDir returns the root of the checkout.
+func SourceDir(t testing.TB) string {
+	t.Helper()
+	goMod, err := findGoMod()
+	require.NoError(t, err, "find the sources")
+	return filepath.Dir(string(goMod))
 }
 
 // Build builds Matriarch with the given version number, and returns the path of the binary.
@@ -197,9 +218,7 @@ func cli(t testing.TB, enter []string, bin, stdin string, args ...string) Result
 // BuildNextProtocol builds the program as if a later release had raised fsm.Protocol.
 func BuildNextProtocol(t testing.TB, version string) string {
 	t.Helper()
-	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "matriarch/fsm").Output()
-	require.NoError(t, err, "find the sources")
-	original := filepath.Join(strings.TrimSpace(string(dir)), "protocol.go")
+	original := filepath.Join(SourceDir(t), "fsm", "protocol.go")
 	changed, overlay := filepath.Join(t.TempDir(), "protocol.go"), filepath.Join(t.TempDir(), "overlay.json")
 	source, err := os.ReadFile(original)
 	source = bytes.Replace(source, []byte("const Protocol = "), []byte("const Protocol = 1 + "), 1)
