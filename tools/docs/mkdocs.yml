@@ -35,6 +35,7 @@ nav:
       - docs/guide/clients.md
       - docs/guide/drivers.md
       - docs/guide/operations.md
+      - docs/guide/upgrades.md
       - docs/guide/settings.md
       - docs/guide/replication.md
       - docs/guide/backup.md
