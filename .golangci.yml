@@ -44,8 +44,8 @@ linters:
       rules:
         pure:
           list-mode: strict
-          files: ["**/fsm/*.go", "**/fsm/decide/*.go", "**/pgmanager/pgformat/*.go", "!**/fsm/machine.go", "!**/fsm/snapshot.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$]
+          files: ["**/fsm/*.go", "**/fsm/coded/*.go", "**/fsm/decide/*.go", "**/pgmanager/pgformat/*.go", "!**/fsm/machine.go", "!**/fsm/snapshot.go", "!$test"]
+          allow: [$gostd, matriarch/fsm$, matriarch/fsm/coded$]
           deny: &impure
             - { pkg: os$, desc: "pure package: no I/O" }
             - { pkg: os/exec$, desc: "pure package: no processes" }
@@ -65,6 +65,7 @@ linters:
           allow:
             - $gostd
             - matriarch/fsm$
+            - matriarch/fsm/coded$
             - matriarch/pgmanager/pgformat$
           deny: # Package net is allowed, because it formats and splits addresses.
             - { pkg: os, desc: "pure package: no I/O" }
@@ -117,6 +118,7 @@ linters:
             - golang.org/x/sync
             - golang.org/x/sys
             - matriarch/fsm$
+            - matriarch/fsm/coded$
             - matriarch/pgmanager/
             - matriarch/internal/util/poll$
             - matriarch/internal/util/pgxutil$
@@ -147,6 +149,7 @@ linters:
             - golang.org/x/sync
             - golang.org/x/sys
             - matriarch/fsm$
+            - matriarch/fsm/coded$
             - matriarch/citus
             - matriarch/pgmanager/pgformat$
             - matriarch/internal/util/poll$

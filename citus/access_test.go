@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/citus/plan"
+	"matriarch/fsm/coded"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/test/harness/citustest"
 )
@@ -55,6 +56,7 @@ func TestNewWorkerGetsTheCoordinatorsDatabase(t *testing.T) {
 	worker.Exec("postgres", "REVOKE CREATE ON DATABASE "+name+` FROM "My App"`,
 		"ALTER DATABASE "+name+" CONNECTION LIMIT 5")
 	changed := describe(worker)
-	require.Equal(t, []plan.Finding{plan.AccessDiffers.With(1), plan.ConnectionLimitDiffers.With(1, 5, 33)}, compare())
+	limitDiffers := plan.ConnectionLimitDiffers.With(1, 5, coded.AsExpected(33))
+	require.Equal(t, []plan.Finding{plan.AccessDiffers.With(1), limitDiffers}, compare())
 	require.Equal(t, changed, describe(worker))
 }

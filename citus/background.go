@@ -172,7 +172,7 @@ func (r *round) collectTask(t *task) (hasEnded bool) {
 	return true
 }
 
-func (r *round) isActivating() bool { return r.report.UnderWay.Code == plan.ActivationRuns }
+func (r *round) isActivating() bool { return r.report.UnderWay.Is(plan.ActivationRuns) }
 
 // activate starts an activation. It does nothing after a recent failure, or while another database is activating: both
 // would change the worker's roles, and one would wait with its locks.

@@ -85,7 +85,7 @@ func describeProblems(f *citustest.Cluster, want plan.Wanted) string {
 	rep, err := f.Pool.Reconcile(f.T.Context(), f.Term, want)
 	all := f.Pool.Admin.Status(f.T.Context(), []plan.Wanted{want})[0].Problems
 	problems := plan.JoinFindings(slices.DeleteFunc(slices.Clone(all), func(p plan.Finding) bool {
-		return p.Code == plan.OwnerCannotLogIn
+		return p.Is(plan.OwnerCannotLogIn)
 	}))
 	if found := plan.JoinFindings(rep.Problems); found != problems || problems != "" && rep.Synced {
 		f.T.Errorf("the status has the problems %q, but the leader has %q: %+v, %v", problems, found, rep, err)

@@ -12,6 +12,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/fsm/coded"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -114,7 +115,7 @@ func (j *Job) parseDetails(details []byte) error {
 	j.Tasks = d.Counts
 	for _, t := range d.Tasks {
 		if t.Message != "" {
-			j.Errors = append(j.Errors, plan.TaskFailed.With(t.ID, t.Retried, t.Message))
+			j.Errors = append(j.Errors, plan.TaskFailed.With(t.ID, coded.Count(t.Retried), t.Message))
 		}
 	}
 	return nil
@@ -194,11 +195,13 @@ func (adm *Admin) MovesRunning(ctx context.Context, want plan.Wanted) ([]plan.Fi
 	var out []plan.Finding
 	if g.Job != nil && g.Job.Active() && !g.Job.AwaitsRetry {
 		done, all := g.Job.Done()
-		out = append(out, plan.JobActive.With(g.Job.ID, want.Database, g.Job.State, done, all))
+		out = append(out, plan.JobActive.With(g.Job.ID, coded.Database(want.Database), coded.State(g.Job.State),
+			coded.Count(done), coded.Total(all)))
 	}
 	for _, m := range g.Moves {
 		if m.State != "done" {
-			out = append(out, plan.ShardMoving.With(m.Shard, m.Table, want.Database, m.From, m.To))
+			out = append(out, plan.ShardMoving.With(m.Shard, coded.Relation(m.Table), coded.Database(want.Database),
+				coded.AsFormer(m.From), m.To))
 		}
 	}
 	return out, nil

@@ -14,6 +14,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -31,7 +32,7 @@ func (o tableOwner) problem(g fsm.GroupID, addr plan.Addr) plan.Finding {
 	if !o.canLogin {
 		code = plan.OwnerCannotLogIn
 	}
-	return code.With(o.name, o.table, g, addr, pgformat.QuoteIdent(o.name))
+	return code.With(coded.Role(o.name), coded.Relation(o.table), g, addr, pgformat.QuoteIdent(o.name))
 }
 
 // ownerCheck is the result of the Raft leader's last search for refused table owners in one database.

@@ -84,7 +84,7 @@ func TestWorkerFailover(t *testing.T) {
 	rep, err := f.Reconcile()
 	// Citus' daemon may update the workers' rows before the round does.
 	moved := slices.ContainsFunc(rep.Differences, func(d plan.Finding) bool {
-		return d.Code != plan.CopyAddressWrong && d.Code != plan.CopyRowMissing && d.Code != plan.CopyRowSurplus
+		return !d.Is(plan.CopyAddressWrong) && !d.Is(plan.CopyRowMissing) && !d.Is(plan.CopyRowSurplus)
 	})
 	require.NoError(t, err, "first round")
 	require.True(t, moved, "first round")

@@ -9,6 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -120,13 +121,14 @@ func (adm *Admin) statusOf(ctx context.Context, want plan.Wanted) DatabaseStatus
 		d.Differences = append(d.Differences, s.Difference())
 		if add, ok := s.(plan.AddNode); ok { // The group waits for no other group, so only an error can delay it.
 			d.Waits = slices.DeleteFunc(d.Waits, func(f plan.Finding) bool {
-				return f.Code == plan.RowAwaitsSync && slices.Equal(f.Args, plan.RowAwaitsSync.With(add.Group).Args)
+				return f.Is(plan.RowAwaitsSync) && slices.Equal(f.Args, plan.RowAwaitsSync.With(add.Group).Args)
 			})
 		}
 	}
 	for _, g := range want.Groups() {
 		if a := seen[g]; a.HasVersionMismatch() {
-			d.Problems = append(d.Problems, plan.VersionMismatch.With(g, a.Library, a.Package, a.Extension))
+			d.Problems = append(d.Problems, plan.VersionMismatch.With(g, coded.Library(a.Library),
+				coded.Package(a.Package), a.Extension))
 		}
 		d.Nodes = append(d.Nodes, nodeStatus(g, want.Primaries[g].Addr, seen, failed[g]))
 		if want.IsRetired(g) {

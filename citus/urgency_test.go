@@ -96,7 +96,7 @@ func TestFailoverInterruptsEndlessActivation(t *testing.T) {
 	onActivation(f, "PERFORM pg_sleep(3600)")
 	f.Servers[2] = citustest.NewServer(t).Create()
 	reconcileUntil(f, "the activation is under way", func(r citus.Report, _ error) bool {
-		return r.UnderWay.Code == plan.ActivationRuns
+		return r.UnderWay.Is(plan.ActivationRuns)
 	})
 	for range 3 { // These rounds would create the database, and activate the worker.
 		_, err := f.Pool.Reconcile(t.Context(), f.Term, f.Wants()[1])

@@ -2,9 +2,10 @@ package fsm
 
 import (
 	"encoding/json"
-	"maps"
 	"reflect"
 	"slices"
+
+	"matriarch/fsm/coded"
 )
 
 // Condition is a fact that a node reports about itself, usually a problem that an operator should correct. The code
@@ -19,97 +20,32 @@ type Condition struct {
 	Args [4]string     `json:"args,omitzero"`
 }
 
-// ConditionCode identifies the kind of a Condition. A condition without arguments is declared with this type. The
-// others are declared with Code1 to Code4.
+// ConditionCode identifies the kind of a Condition. A condition without arguments is declared with this type.
 type ConditionCode string
 
-// Code1 is the code of a condition that has one argument, of the type A.
-type Code1[A any] ConditionCode
+// AnyCode is the code of a condition with any number of arguments. Compare it with Condition.Is.
+type AnyCode = coded.Any[ConditionCode]
 
-// Code2 is like Code1, for two arguments.
-type Code2[A, B any] ConditionCode
-
-// Code3 is like Code1, for three arguments.
-type Code3[A, B, C any] ConditionCode
-
-// Code4 is like Code1, for four arguments.
-type Code4[A, B, C, D any] ConditionCode
-
-// AnyCode is the code of a condition with any number of arguments. Compare it with Condition.Is, because it never
-// equals a ConditionCode if it has arguments.
-type AnyCode interface{ Code() ConditionCode }
-
-// conditionKind is the declaration of a ConditionCode.
-type conditionKind struct {
-	problem  string
-	describe func(args [4]string) string
-}
-
-var conditionKinds = map[ConditionCode]conditionKind{}
+var (
+	conditions        = coded.NewTable(newCondition)
+	conditionProblems = map[ConditionCode]string{}
+)
 
 // ListConditionCodes returns all codes, in alphabetical order.
-func ListConditionCodes() []ConditionCode { return slices.Sorted(maps.Keys(conditionKinds)) }
+func ListConditionCodes() []ConditionCode { return conditions.List() }
 
-// declare gives a code its sentence, and the view.ProblemCode under which 'matriarch status' lists it. The problem is
-// empty for a condition that is not listed.
-func (code ConditionCode) declare(problem, sentence string) ConditionCode {
-	conditionKinds[code] = conditionKind{problem, func([4]string) string { return sentence }}
-	return code
-}
-
-func (code Code1[A]) declare(problem string, describe func(a string) string) Code1[A] {
-	conditionKinds[code.Code()] = conditionKind{problem, func(a [4]string) string { return describe(a[0]) }}
-	return code
-}
-
-func (code Code2[A, B]) declare(problem string, describe func(a, b string) string) Code2[A, B] {
-	conditionKinds[code.Code()] = conditionKind{problem, func(a [4]string) string { return describe(a[0], a[1]) }}
-	return code
-}
-
-func (code Code3[A, B, C]) declare(problem string, describe func(a, b, c string) string) Code3[A, B, C] {
-	conditionKinds[code.Code()] = conditionKind{problem, func(a [4]string) string { return describe(a[0], a[1], a[2]) }}
-	return code
-}
-
-func (code Code4[A, B, C, D]) declare(problem string, describe func(a, b, c, d string) string) Code4[A, B, C, D] {
-	conditionKinds[code.Code()] = conditionKind{problem, func(a [4]string) string {
-		return describe(a[0], a[1], a[2], a[3])
-	}}
-	return code
+// conditionCode begins the declaration of a code. The problem is the view.ProblemCode under which 'matriarch status'
+// lists the condition. It is empty for a condition that is not listed.
+func conditionCode(code ConditionCode, problem string) coded.Entry[ConditionCode, Condition] {
+	conditionProblems[code] = problem
+	return conditions.Entry(code)
 }
 
 // Code implements AnyCode.
 func (code ConditionCode) Code() ConditionCode { return code }
 
-// Code implements AnyCode.
-func (code Code1[A]) Code() ConditionCode { return ConditionCode(code) }
-
-// Code implements AnyCode.
-func (code Code2[A, B]) Code() ConditionCode { return ConditionCode(code) }
-
-// Code implements AnyCode.
-func (code Code3[A, B, C]) Code() ConditionCode { return ConditionCode(code) }
-
-// Code implements AnyCode.
-func (code Code4[A, B, C, D]) Code() ConditionCode { return ConditionCode(code) }
-
-// With returns the condition, which has no arguments.
+// With returns the condition of a code that has no arguments.
 func (code ConditionCode) With() Condition { return Condition{Code: code} }
-
-// With returns the condition with its argument.
-func (code Code1[A]) With(a A) Condition { return newCondition(code.Code(), a) }
-
-// With returns the condition with its arguments.
-func (code Code2[A, B]) With(a A, b B) Condition { return newCondition(code.Code(), a, b) }
-
-// With returns the condition with its arguments.
-func (code Code3[A, B, C]) With(a A, b B, c C) Condition { return newCondition(code.Code(), a, b, c) }
-
-// With returns the condition with its arguments.
-func (code Code4[A, B, C, D]) With(a A, b B, c C, d D) Condition {
-	return newCondition(code.Code(), a, b, c, d)
-}
 
 // newCondition formats the arguments of a condition. A zero value, such as false or nil, becomes an empty argument.
 func newCondition(code ConditionCode, args ...any) Condition {
@@ -123,14 +59,12 @@ func newCondition(code ConditionCode, args ...any) Condition {
 }
 
 // Is reports whether the condition has one of the codes.
-func (c Condition) Is(codes ...AnyCode) bool {
-	return slices.ContainsFunc(codes, func(code AnyCode) bool { return code.Code() == c.Code })
-}
+func (c Condition) Is(codes ...AnyCode) bool { return coded.IsOneOf(c.Code, codes...) }
 
 // String returns the condition's sentence, or "" for the zero Condition.
 func (c Condition) String() string {
-	if kind, isKnown := conditionKinds[c.Code]; isKnown {
-		return kind.describe(c.Args)
+	if sentence, isKnown := conditions.Describe(c.Code, c.Args[:]); isKnown {
+		return sentence
 	}
 	return choose(string(c.Code), "the node reports the condition "+string(c.Code)+", which is unknown to this version",
 		"")
@@ -138,8 +72,8 @@ func (c Condition) String() string {
 
 // Problem returns the view.ProblemCode under which 'matriarch status' lists the condition, or "".
 func (c Condition) Problem() string {
-	if kind, isKnown := conditionKinds[c.Code]; isKnown {
-		return kind.problem
+	if problem, isKnown := conditionProblems[c.Code]; isKnown {
+		return problem
 	}
 	return "bad-setting" // The report comes from a newer or a compromised node.
 }

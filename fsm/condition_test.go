@@ -6,13 +6,17 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"matriarch/fsm/coded"
 )
 
 func TestConditionsAreBounded(t *testing.T) {
 	long := strings.Repeat("<", 1000) // JSON encodes each in six bytes.
 	for name, condition := range map[string]func(i int) Condition{
 		"many repetitions": func(i int) Condition { return LineDisabled.With("postgresql.conf", i) },
-		"long repetitions": func(int) Condition { return LineRefused.With(long, 1, long, long) },
+		"long repetitions": func(int) Condition {
+			return LineRefused.With(coded.File(long), 1, coded.Parameter(long), long)
+		},
 		"long warnings": func(i int) Condition {
 			return newCondition(ConditionCode(fmt.Sprint(i%60)), long, long, long, long)
 		},

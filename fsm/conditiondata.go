@@ -37,6 +37,9 @@ func (c Condition) OverriddenParameter() string {
 	return choose(c.subjectOf(SettingOverridden), c.Args[2], "")
 }
 
+// FailureMessage returns the error of the conditions ActionFailed and ServerExited, and "" for other conditions.
+func (c Condition) FailureMessage() string { return c.subjectOf(ActionFailed, ServerExited) }
+
 // AboutSlot returns the conditions that concern a replication slot.
 func (cs Conditions) AboutSlot(name string) Conditions {
 	return slices.DeleteFunc(slices.Clone(cs), func(c Condition) bool { return c.Slot() != name })

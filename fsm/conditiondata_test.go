@@ -4,6 +4,8 @@ import (
 	"errors"
 	"slices"
 	"testing"
+
+	"matriarch/fsm/coded"
 )
 
 // TestConditionDataDependsOnCode uses one name for different kinds of objects.
@@ -11,7 +13,8 @@ func TestConditionDataDependsOnCode(t *testing.T) {
 	const name = string(JobSlots)
 	slot, database := SlotLost.With(name), ReadOnlyByDatabase.With(name)
 	cs := Conditions{
-		slot, database, RestartPending.With(name, "", "", false), RestartPending.With("port", "1", "2", true),
+		slot, database, RestartPending.With(coded.Parameter(name), "", "", false),
+		RestartPending.With("port", "1", "2", true),
 	}
 	if got := cs.AboutSlot(name); !slices.Equal(got, Conditions{slot}) {
 		t.Errorf("about the slot: %v", got)

@@ -54,7 +54,7 @@ func formatArgument(arg any) string {
 }
 
 // FormatCount returns a number with a noun whose plural ends in s, such as "1 member" or "2 members".
-func FormatCount[N int | string](count N, noun string) string {
+func FormatCount[N ~int | ~string](count N, noun string) string {
 	if text := fmt.Sprint(count); text != "1" {
 		return text + " " + noun + "s"
 	}

@@ -2,13 +2,15 @@ package fsm
 
 import (
 	"encoding/json"
-	"maps"
 	"slices"
 	"strings"
+
+	"matriarch/fsm/coded"
 )
 
 // Reason says why a decision was made or why work has failed. It is either plain text, or a code with arguments. A
-// code is needed only for a reason that the history stores. No rule depends on the content of a reason.
+// code is needed only for a reason that the history stores. No rule depends on the content of a reason. Other code
+// may test for a code with Has, but reads no argument.
 type Reason struct {
 	Code ReasonCode `json:"code,omitempty"`
 	Args []Reason   `json:"args,omitempty"`
@@ -19,29 +21,43 @@ type Reason struct {
 // ReasonCode identifies the kind of a Reason. The file reasoncodes.go declares each code with its sentence.
 type ReasonCode string
 
-// arguments holds the texts of a reason's arguments. Missing ones are empty, because any node can store a reason.
-type arguments [10]string
+// arg is the stored text of an argument of a reason or a condition.
+type arg[T any] = coded.Text[T]
 
-var reasonSentences = map[ReasonCode]func(arguments) string{}
+var reasons = coded.NewTable(newReason)
 
-// ListReasonCodes returns all codes that have a sentence, in alphabetical order.
-func ListReasonCodes() []ReasonCode { return slices.Sorted(maps.Keys(reasonSentences)) }
+// reasonList is the code of the reasons that JoinReasons returns.
+const reasonList ReasonCode = "list"
 
-func declareReason(code ReasonCode, describe func(arguments) string) ReasonCode {
-	reasonSentences[code] = describe
-	return code
+func reasonCode(code ReasonCode) coded.Entry[ReasonCode, Reason] { return reasons.Entry(code) }
+
+// newReason formats the arguments of a reason. An argument that is not Describable becomes a plain value.
+func newReason(code ReasonCode, args ...any) Reason {
+	r := Reason{Code: code}
+	for _, arg := range args {
+		typed, ok := arg.(Describable)
+		if !ok {
+			typed = Quote(formatArgument(arg))
+		}
+		r.Args = append(r.Args, typed.AsReason())
+	}
+	return r
 }
 
-func declareFixedReason(code ReasonCode, sentence string) ReasonCode {
-	return declareReason(code, func(arguments) string { return sentence })
-}
+// Code implements coded.Any.
+func (code ReasonCode) Code() ReasonCode { return code }
+
+// With returns the reason of a code that has no arguments.
+func (code ReasonCode) With() Reason { return Reason{Code: code} }
+
+// JoinReasons returns a reason that shows the given reasons one after another.
+func JoinReasons(parts ...Reason) Reason { return Reason{Code: reasonList, Args: parts} }
 
 // String returns the reason's sentence, or "" for the zero Reason.
 func (r Reason) String() string {
-	describe, isKnown := reasonSentences[r.Code]
 	if r.Code == "" {
 		return r.Value
-	} else if !isKnown && r.Code != ReasonList {
+	} else if r.Code != reasonList && !reasons.Has(r.Code) {
 		// The code is that of a condition, whose arguments are plain text. Nested reasons are not expanded: a message
 		// may quote its argument, and the escaping would double the text at each level.
 		c := Condition{Code: ConditionCode(r.Code)}
@@ -54,12 +70,10 @@ func (r Reason) String() string {
 	for _, arg := range r.Args {
 		texts = append(texts, arg.String())
 	}
-	if r.Code == ReasonList {
-		return strings.Join(texts, "; ")
+	if sentence, isDeclared := reasons.Describe(r.Code, texts); isDeclared {
+		return sentence
 	}
-	var a arguments
-	copy(a[:], texts)
-	return describe(a)
+	return strings.Join(texts, "; ")
 }
 
 // Describable is a typed value that a Reason can store with its structure.
@@ -70,35 +84,24 @@ func (r Reason) AsReason() Reason { return r }
 
 // AsReason implements Describable.
 func (c Condition) AsReason() Reason {
-	return ReasonCode(c.Code).With(c.Args[0], c.Args[1], c.Args[2], c.Args[3])
+	return newReason(ReasonCode(c.Code), c.Args[0], c.Args[1], c.Args[2], c.Args[3])
 }
 
 // AsReason implements Describable.
-func (a Author) AsReason() Reason { return ReasonAuthor.With(a.Kind, a.Name, a.Host, a.Comment) }
+func (a Author) AsReason() Reason {
+	return ReasonAuthor.With(a.Kind, a.Name, coded.Host(a.Host), coded.Comment(a.Comment))
+}
 
 // Quote returns a Reason that is displayed as the given text, such as an error message. An empty text gives the zero
 // Reason.
 func Quote(message string) Reason { return Reason{Value: message} }
 
-// With returns a reason with the given arguments. An argument that is not Describable becomes a plain value.
-func (code ReasonCode) With(args ...any) Reason {
-	r := Reason{Code: code}
-	for _, arg := range args {
-		typed, ok := arg.(Describable)
-		if !ok {
-			typed = Quote(formatArgument(arg))
-		}
-		r.Args = append(r.Args, typed.AsReason())
-	}
-	return r
-}
-
 // IsZero reports whether the reason is empty.
 func (r Reason) IsZero() bool { return r.Code == "" && r.Value == "" }
 
 // Has reports whether the reason, or any reason within its arguments, has one of the codes.
-func (r Reason) Has(codes ...ReasonCode) bool {
-	return slices.Contains(codes, r.Code) ||
+func (r Reason) Has(codes ...coded.Any[ReasonCode]) bool {
+	return coded.IsOneOf(r.Code, codes...) ||
 		slices.ContainsFunc(r.Args, func(arg Reason) bool { return arg.Has(codes...) })
 }
 

@@ -17,8 +17,8 @@ func TestStoredReasonsAreBoundedAndPrintable(t *testing.T) {
 		reason Reason
 		args   int
 	}{
-		"long arguments": {ReasonAbout.With(long, ReasonAbout.With(long, long)), 2},
-		"many arguments": {ReasonList.With(slices.Repeat([]any{"\x1b"}, 5000)...), 0},
+		"long arguments": {ReasonAbout.With(long, ReasonAbout.With(long, Quote(long))), 2},
+		"many arguments": {JoinReasons(slices.Repeat([]Reason{Quote("\x1b")}, 5000)...), 0},
 		"deep":           {deep, 0},
 	} {
 		for _, c := range []Command{

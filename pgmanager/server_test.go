@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/agent/forecast"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
@@ -129,7 +130,7 @@ func TestPrimaryWithoutTransactionIDs(t *testing.T) {
 	p.Must(p.Roles.Ensure(p.Ctx()))
 
 	s, err = forecast.Measure(p.Ctx(), p.Instance)
-	want := fsm.Conditions{fsm.IDsExhausted.With(s.Transactions.Database, false, "slot", "old")}
+	want := fsm.Conditions{fsm.IDsExhausted.With(coded.Database(s.Transactions.Database), false, "slot", "old")}
 	require.NoError(t, err)
 	require.True(t, slices.Equal(s.CheckWraparound(), want), s)
 	require.Equal(t, []string{"old"}, s.OldSlots)

@@ -11,6 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // RefusalKind classifies the reasons why clients cannot be paused for a switchover.
@@ -110,7 +111,8 @@ func (c *checker) checkRows() {
 		for _, g := range c.want.Groups() {
 			row, ok := a.PrimaryRow(g)
 			if want := c.want.Primaries[g].Addr; ok && !want.IsZero() && row.Addr != want {
-				c.refuse(RefusalRows, on, plan.AddressStale.With(row.NodeID, g, row.Addr, on, want))
+				c.refuse(RefusalRows, on, plan.AddressStale.With(row.NodeID, g, row.Addr, plan.OnGroup(on),
+					coded.AsExpected(want)))
 			}
 			if ok && on == 0 && g != 0 && row.HasMetadata && !row.Synced && !c.hasVersionMismatch() {
 				c.refuse(RefusalUnsynced, g, plan.Unsynced.With(g))

@@ -6,10 +6,13 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 func TestCheckMovesDuringVersionMismatch(t *testing.T) {
-	moving, failure := []plan.Finding{plan.ShardMoving.With(1, "t", "app", "a", "b")}, errors.New("query failed")
+	from, to := plan.Addr{Host: "a"}, plan.Addr{Host: "b"}
+	moving := []plan.Finding{plan.ShardMoving.With(1, "t", "app", coded.AsFormer(from), to)}
+	failure := errors.New("query failed")
 	for name, tc := range map[string]struct {
 		library  fsm.CitusVersion
 		running  []plan.Finding

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Database holds the properties of a database that Citus does not send to a new worker.
@@ -60,7 +61,8 @@ func CompareDatabases(want Wanted, actual map[fsm.GroupID]Actual) (out []Finding
 			out = append(out, AccessDiffers.With(g))
 		}
 		if worker.ConnectionLimit != coordinator.ConnectionLimit {
-			out = append(out, ConnectionLimitDiffers.With(g, worker.ConnectionLimit, coordinator.ConnectionLimit))
+			out = append(out, ConnectionLimitDiffers.With(g, worker.ConnectionLimit,
+				coded.AsExpected(coordinator.ConnectionLimit)))
 		}
 		if !worker.HasLocale(coordinator.Locale) {
 			out = append(out, LocaleDiffers.With(g))

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Diff returns the steps that turn the observed Citus metadata into the wanted metadata, in execution order. The map
@@ -48,7 +49,7 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 	for _, g := range want.Groups() {
 		a, ok := actual[g]
 		if p := want.Primaries[g]; ok && IsWrongServer(p, a) {
-			out = append(out, WrongServer.With(g, p.Addr, a.InRecovery, a.Timeline, p.Timeline))
+			out = append(out, WrongServer.With(g, p.Addr, a.InRecovery, a.Timeline, coded.AsExpected(p.Timeline)))
 			continue
 		}
 		if a.Dropped {
@@ -59,7 +60,7 @@ func Problems(want Wanted, actual map[fsm.GroupID]Actual) []Finding {
 			out = append(out, ExtensionDropped.With(g, want.Primaries[g].Addr))
 		}
 		if ok && a.LocalGroup != 0 && a.LocalGroup != g {
-			out = append(out, WrongLocalGroup.With(g, a.LocalGroup))
+			out = append(out, WrongLocalGroup.With(g, OtherGroup(a.LocalGroup)))
 		}
 		row, has := actual[0].PrimaryRow(g)
 		if ok && has && g != 0 && row.HasMetadata && a.LocalGroup == 0 && a.Extension != "" {

@@ -408,7 +408,7 @@ func TestWaits(t *testing.T) {
 			w.Primaries[2], w.Primaries[3] = Primary{}, Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}
 			delete(a, 2)
-		}, []Finding{RowAwaitsPrimaries.With(3, 2)}},
+		}, []Finding{RowAwaitsPrimaries.With(3, "2")}},
 		"a new worker while another is out of sync": {func(w *Wanted, a map[fsm.GroupID]Actual) {
 			w.Primaries[3] = Primary{Addr: addr("w3")}
 			a[3] = Actual{Extension: "13.2-1", Ready: true}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Finding is one diagnostic about the Citus metadata: a difference from the wanted state, a problem, or a reason to
@@ -19,39 +20,23 @@ type Finding struct {
 	Holder   LockHolder  `json:"holder,omitzero"`    // for RowsLocked and UpkeepWaits: the blocking transaction
 }
 
-// FindingCode identifies the kind of a diagnostic about the Citus metadata. The comment of each code lists its
-// arguments. There, "read on" is the group on whose primary the table was read.
+// FindingCode identifies the kind of a diagnostic about the Citus metadata.
 type FindingCode string
 
-var sentences = map[FindingCode]func(Finding) string{}
+// OnGroup is the argument of a finding that names the group on whose primary a table was read.
+type OnGroup fsm.GroupID
 
-func declare(code FindingCode, describe func(Finding) string) FindingCode {
-	sentences[code] = describe
-	return code
-}
+// OtherGroup is the argument of a finding that names the group which Citus has recorded instead of the right one.
+type OtherGroup fsm.GroupID
 
-// arg returns an argument, or "" if the node that has sent the finding has omitted it.
-func (f Finding) arg(i int) string {
-	if i >= len(f.Args) {
-		return ""
-	}
-	return f.Args[i]
-}
+// arg is the text of an argument of a finding.
+type arg[T any] = coded.Text[T]
 
-// String returns the finding's sentence, after the database's name if it has one. It returns "" for the zero value.
-func (f Finding) String() string {
-	describe, isKnown := sentences[f.Code]
-	switch {
-	case !isKnown: // The value is empty, or comes from a newer or a compromised node.
-		return strings.Join(append([]string{string(f.Code)}, f.Args...), " ")
-	case f.Database != "":
-		return f.Database + ": " + describe(f)
-	}
-	return describe(f)
-}
+var findingTable = coded.NewTable(newFinding)
 
-// With returns a Finding that has this code and the given arguments, each formatted with fmt.Sprint.
-func (code FindingCode) With(args ...any) Finding {
+func findingCode(code FindingCode) coded.Entry[FindingCode, Finding] { return findingTable.Entry(code) }
+
+func newFinding(code FindingCode, args ...any) Finding {
 	f := Finding{Code: code}
 	for _, arg := range args {
 		f.Args = append(f.Args, fmt.Sprint(arg))
@@ -59,13 +44,30 @@ func (code FindingCode) With(args ...any) Finding {
 	return f
 }
 
+// Code implements coded.Any.
+func (code FindingCode) Code() FindingCode { return code }
+
+// With returns the finding of a code that has no arguments.
+func (code FindingCode) With() Finding { return Finding{Code: code} }
+
+// Is reports whether the finding has one of the codes.
+func (f Finding) Is(codes ...coded.Any[FindingCode]) bool { return coded.IsOneOf(f.Code, codes...) }
+
+// String returns the finding's sentence, after the database's name if it has one. It returns "" for the zero value.
+func (f Finding) String() string {
+	sentence, isKnown := findingTable.Describe(f.Code, f.Args)
+	if !isKnown { // The value is empty, or comes from a newer or a compromised node.
+		return strings.Join(append([]string{string(f.Code)}, f.Args...), " ")
+	}
+	if f.Database != "" {
+		sentence = f.Database + ": " + sentence
+	}
+	return sentence + f.describeAttachment()
+}
+
 // FailsQueries reports whether the finding is a problem that makes the distributed queries of clients fail.
 func (f Finding) FailsQueries() bool {
-	switch f.Code {
-	case DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutPassword:
-		return true
-	}
-	return false
+	return f.Is(DatabaseDropped, ExtensionDropped, MetadataLost, OwnerWithoutPassword)
 }
 
 // InDatabase returns a copy of findings with the Database field of each element set to database.

@@ -3,246 +3,315 @@ package plan
 import (
 	"fmt"
 	"strings"
+
+	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // These codes report differences between the observed and the wanted metadata, which Matriarch corrects by itself.
 var (
-	ExtensionMissing = declare("extension_missing", func(f Finding) string { // group
-		return "the database, the citus extension or schema matriarch is missing or out of date on group " + f.arg(0)
+	ExtensionMissing = coded.Declare1(findingCode("extension_missing"), func(group arg[fsm.GroupID]) string {
+		return "the database, the citus extension or schema matriarch is missing or out of date on group " +
+			string(group)
 	})
-	CoordinatorRowMissing = declare("coordinator_row_missing", func(f Finding) string { // wanted address
-		return "the coordinator has no row in pg_dist_node; expected " + f.arg(0)
+	CoordinatorRowMissing = coded.Declare1(findingCode("coordinator_row_missing"), func(address arg[Addr]) string {
+		return "the coordinator has no row in pg_dist_node; expected " + string(address)
 	})
-	PrimaryRowMissing = declare("primary_row_missing", func(f Finding) string { // group, wanted address
-		return fmt.Sprintf("group %s has no row in pg_dist_node; expected %s", f.arg(0), f.arg(1))
+	PrimaryRowMissing = coded.Declare2(findingCode("primary_row_missing"), func(
+		group arg[fsm.GroupID], address arg[Addr],
+	) string {
+		return fmt.Sprintf("group %s has no row in pg_dist_node; expected %s", group, address)
 	})
-	AccessPending = declare("access_pending", func(f Finding) string { // group
-		return fmt.Sprintf("group %s does not have the coordinator's privileges on the database yet", f.arg(0))
+	AccessPending = coded.Declare1(findingCode("access_pending"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("group %s does not have the coordinator's privileges on the database yet", group)
 	})
-	StandbyRowMissing = declare("standby_row_missing", func(f Finding) string { // group, wanted address
-		return fmt.Sprintf("standby %s of group %s has no row in pg_dist_node", f.arg(1), f.arg(0))
+	StandbyRowMissing = coded.Declare2(findingCode("standby_row_missing"), func(
+		group arg[fsm.GroupID], address arg[Addr],
+	) string {
+		return fmt.Sprintf("standby %s of group %s has no row in pg_dist_node", address, group)
 	})
-	GroupSequenceBehind = declare("group_sequence_behind", func(f Finding) string { // highest group
-		return "pg_dist_groupid_seq must be advanced past group number " + f.arg(0)
+	GroupSequenceBehind = coded.Declare1(findingCode("group_sequence_behind"), func(group arg[fsm.GroupID]) string {
+		return "pg_dist_groupid_seq must be advanced past group number " + string(group)
 	})
-	RowInactive = declare("row_inactive", func(f Finding) string { // nodeid, group, address
-		return fmt.Sprintf("pg_dist_node row %s of group %s at %s is inactive or has hasmetadata = false", f.arg(0),
-			f.arg(1), f.arg(2))
+	RowInactive = coded.Declare3(findingCode("row_inactive"), func(
+		nodeID arg[int], group arg[fsm.GroupID], address arg[Addr],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s of group %s at %s is inactive or has hasmetadata = false", nodeID,
+			group, address)
 	})
-	RowSurplus = declare("row_surplus", func(f Finding) string { // nodeid, group, address
-		return fmt.Sprintf("pg_dist_node row %s of group %s at %s must be removed", f.arg(0), f.arg(1), f.arg(2))
+	RowSurplus = coded.Declare3(findingCode("row_surplus"), func(
+		nodeID arg[int], group arg[fsm.GroupID], address arg[Addr],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s of group %s at %s must be removed", nodeID, group, address)
 	})
-	RowDeleted = declare("row_deleted", func(f Finding) string { // nodeid, address
-		return fmt.Sprintf("pg_dist_node row %s at %s is missing on the coordinator", f.arg(0), f.arg(1))
+	RowDeleted = coded.Declare2(findingCode("row_deleted"), func(nodeID arg[int], address arg[Addr]) string {
+		return fmt.Sprintf("pg_dist_node row %s at %s is missing on the coordinator", nodeID, address)
 	})
-	RowWrong = declare("row_wrong", func(f Finding) string { // nodeid
-		return fmt.Sprintf("pg_dist_node row %s has wrong attributes: %s", f.arg(0), describeRows(f.Rows))
+	// describeAttachment ends the sentence of RowWrong.
+	RowWrong = coded.Declare1(findingCode("row_wrong"), func(nodeID arg[int]) string {
+		return fmt.Sprintf("pg_dist_node row %s has wrong attributes: ", nodeID)
 	})
-	AddressWrong = declare("address_wrong", func(f Finding) string { // nodeid, group, address, wanted address
-		return fmt.Sprintf("pg_dist_node row %s of group %s points to %s; expected %s", f.arg(0), f.arg(1), f.arg(2),
-			f.arg(3))
+	AddressWrong = coded.Declare4(findingCode("address_wrong"), func(
+		nodeID arg[int], group arg[fsm.GroupID], address arg[Addr], wanted arg[coded.Expected[Addr]],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s of group %s points to %s; expected %s", nodeID, group, address, wanted)
 	})
-	// The arguments of CopyAddressWrong are: nodeid, read on, address, wanted address.
-	CopyAddressWrong = declare("copy_address_wrong", func(f Finding) string {
-		return fmt.Sprintf("pg_dist_node row %s points to %s on group %s; expected %s", f.arg(0), f.arg(2), f.arg(1),
-			f.arg(3))
+	CopyAddressWrong = coded.Declare4(findingCode("copy_address_wrong"), func(
+		nodeID arg[int], on arg[OnGroup], address arg[Addr], wanted arg[coded.Expected[Addr]],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s points to %s on group %s; expected %s", nodeID, address, on, wanted)
 	})
-	CopyRowMissing = declare("copy_row_missing", func(f Finding) string { // nodeid, read on, address
-		return fmt.Sprintf("pg_dist_node row %s at %s is missing on group %s", f.arg(0), f.arg(2), f.arg(1))
+	CopyRowMissing = coded.Declare3(findingCode("copy_row_missing"), func(
+		nodeID arg[int], on arg[OnGroup], address arg[Addr],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s at %s is missing on group %s", nodeID, address, on)
 	})
-	CopyRowSurplus = declare("copy_row_surplus", func(f Finding) string { // nodeid, read on, address
-		return fmt.Sprintf("pg_dist_node row %s at %s on group %s does not match the coordinator's metadata", f.arg(0),
-			f.arg(2), f.arg(1))
+	CopyRowSurplus = coded.Declare3(findingCode("copy_row_surplus"), func(
+		nodeID arg[int], on arg[OnGroup], address arg[Addr],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s at %s on group %s does not match the coordinator's metadata", nodeID,
+			address, on)
 	})
-	PoolEntryWrong = declare("pool_entry_wrong", func(f Finding) string { // nodeid, read on, wanted entry
+	PoolEntryWrong = coded.Declare3(findingCode("pool_entry_wrong"), func(
+		nodeID arg[int], on arg[OnGroup], entry arg[string],
+	) string {
 		return fmt.Sprintf("pg_dist_poolinfo entry for node ID %s is missing or wrong on group %s; expected %s",
-			f.arg(0), f.arg(1), f.arg(2))
+			nodeID, on, entry)
 	})
-	PoolEntrySurplus = declare("pool_entry_surplus", func(f Finding) string { // nodeid, read on
-		return fmt.Sprintf("pg_dist_poolinfo entry for node ID %s is no longer needed on group %s", f.arg(0), f.arg(1))
+	PoolEntrySurplus = coded.Declare2(findingCode("pool_entry_surplus"), func(nodeID arg[int], on arg[OnGroup]) string {
+		return fmt.Sprintf("pg_dist_poolinfo entry for node ID %s is no longer needed on group %s", nodeID, on)
 	})
-	RecoveryDue = declare("recovery_due", func(f Finding) string { // group
-		return fmt.Sprintf("prepared transactions of group %s are due for recovery", f.arg(0))
+	RecoveryDue = coded.Declare1(findingCode("recovery_due"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("prepared transactions of group %s are due for recovery", group)
 	})
-	BlocksUnrecorded = declare("blocks_unrecorded", func(f Finding) string { // group
-		return fmt.Sprintf("the sequence ranges that group %s has used must be recorded", f.arg(0))
+	BlocksUnrecorded = coded.Declare1(findingCode("blocks_unrecorded"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("the sequence ranges that group %s has used must be recorded", group)
 	})
 )
 
 // These codes report problems of the metadata that need an operator.
 var (
-	// The arguments of WrongServer are: group, address, in recovery, timeline, wanted timeline.
-	WrongServer = declare("wrong_server", func(f Finding) string {
+	WrongServer = coded.Declare5(findingCode("wrong_server"), func(
+		group arg[fsm.GroupID], address arg[Addr], inRecovery arg[bool], timeline arg[fsm.Timeline],
+		wanted arg[coded.Expected[fsm.Timeline]],
+	) string {
 		return fmt.Sprintf("the server of group %s at %s is not the expected primary (in recovery: %s, timeline %s, "+
-			"expected timeline %s)", f.arg(0), f.arg(1), f.arg(2), f.arg(3), f.arg(4))
+			"expected timeline %s)", group, address, inRecovery, timeline, wanted)
 	})
-	DatabaseDropped = declare("database_dropped", func(f Finding) string { // group, address, database
+	DatabaseDropped = coded.Declare3(findingCode("database_dropped"), func(
+		group arg[fsm.GroupID], address arg[Addr], database arg[string],
+	) string {
 		return fmt.Sprintf("database %s was dropped on group %s at %s, and Matriarch does not recreate dropped "+
 			"databases: create it there manually, or stop managing it with 'matriarch config set databases=...'",
-			f.arg(2), f.arg(0), f.arg(1))
+			database, group, address)
 	})
-	ExtensionDropped = declare("extension_dropped", func(f Finding) string { // group, address
+	ExtensionDropped = coded.Declare2(findingCode("extension_dropped"), func(
+		group arg[fsm.GroupID], address arg[Addr],
+	) string {
 		return fmt.Sprintf("extension citus was dropped on group %s at %s, and Matriarch does not recreate it: see "+
-			"'matriarch runbook citus-metadata' before you do", f.arg(0), f.arg(1))
+			"'matriarch runbook citus-metadata' before you do", group, address)
 	})
-	ShardsOrphaned = declare("shards_orphaned", func(f Finding) string { // group, number of shards, one of them
-		return fmt.Sprintf("the orphaned shards on group %s still contain their data: %s in all, such as %s", f.arg(0),
-			f.arg(1), f.arg(2))
+	ShardsOrphaned = coded.Declare3(findingCode("shards_orphaned"), func(
+		group arg[fsm.GroupID], count arg[int], example arg[string],
+	) string {
+		return fmt.Sprintf("the orphaned shards on group %s still contain their data: %s in all, such as %s", group,
+			count, example)
 	})
-	WrongLocalGroup = declare("wrong_local_group", func(f Finding) string { // group, the server's own group number
+	WrongLocalGroup = coded.Declare2(findingCode("wrong_local_group"), func(
+		group arg[fsm.GroupID], local arg[OtherGroup],
+	) string {
 		return fmt.Sprintf("the primary of group %s has group number %s in pg_dist_local_group: it was previously "+
-			"registered as another group", f.arg(0), f.arg(1))
+			"registered as another group", group, local)
 	})
-	MetadataLost = declare("metadata_lost", func(f Finding) string { // group, nodeid
+	MetadataLost = coded.Declare2(findingCode("metadata_lost"), func(group arg[fsm.GroupID], nodeID arg[int]) string {
 		// Activating the node manually would reset the worker's sequences to values that it has already used.
 		return fmt.Sprintf("the primary of group %s is registered in pg_dist_node but has no Citus metadata: restore "+
 			"it, or have Matriarch reactivate it by running UPDATE pg_dist_node SET isactive = false WHERE nodeid = "+
-			"%s on the coordinator", f.arg(0), f.arg(1))
+			"%s on the coordinator", group, nodeID)
 	})
-	VersionMismatch = declare("version_mismatch", func(f Finding) string { // group, library, package, extension
+	VersionMismatch = coded.Declare4(findingCode("version_mismatch"), func(
+		group arg[fsm.GroupID], library arg[coded.Library], installed arg[coded.Package], extension arg[string],
+	) string {
 		return fmt.Sprintf("distributed queries fail on the primary of group %s, which has Citus library %s, package "+
 			"%s and extension %s: 'matriarch upgrade citus' loads the package and runs ALTER EXTENSION citus UPDATE",
-			f.arg(0), f.arg(1), f.arg(2), f.arg(3))
+			group, library, installed, extension)
 	})
-	MemberIsClone = declare("member_is_clone", func(f Finding) string { // nodeid, member, its group, host, port
+	MemberIsClone = coded.Declare5(findingCode("member_is_clone"), func(
+		nodeID arg[int], member arg[string], group arg[fsm.GroupID], host arg[coded.Host], port arg[coded.Port],
+	) string {
 		return fmt.Sprintf("pg_dist_node row %s registers %s, a member of group %s, as a Citus clone: do not promote "+
-			"it; run SELECT citus_remove_clone_node('%s', %s) on the coordinator", f.arg(0), f.arg(1), f.arg(2),
-			f.arg(3), f.arg(4))
+			"it; run SELECT citus_remove_clone_node('%s', %s) on the coordinator", nodeID, member, group, host, port)
 	})
-	// The arguments of MemberHasShards are: nodeid, member, its group, the row's group.
-	MemberHasShards = declare("member_has_shards", func(f Finding) string {
+	MemberHasShards = coded.Declare4(findingCode("member_has_shards"), func(
+		nodeID arg[int], member arg[string], group arg[fsm.GroupID], rowGroup arg[OtherGroup],
+	) string {
 		return fmt.Sprintf("pg_dist_node row %s registers %s, a member of group %s, as the primary of group %s, so "+
-			"%s may have the only copy of shards: keep its data, and see 'matriarch runbook citus-metadata'", f.arg(0),
-			f.arg(1), f.arg(2), f.arg(3), f.arg(1))
+			"%s may have the only copy of shards: keep its data, and see 'matriarch runbook citus-metadata'", nodeID,
+			member, group, rowGroup, member)
 	})
-	ForeignClone = declare("foreign_clone", func(f Finding) string { // nodeid, address, group, host, port
+	ForeignClone = coded.Declare5(findingCode("foreign_clone"), func(
+		nodeID arg[int], address arg[Addr], group arg[fsm.GroupID], host arg[coded.Host], port arg[coded.Port],
+	) string {
 		return fmt.Sprintf("pg_dist_node row %s at %s belongs to group %s, which is not part of this cluster: it is "+
-			"a Citus clone; remove it with citus_remove_clone_node('%s', %s)", f.arg(0), f.arg(1), f.arg(2), f.arg(3),
-			f.arg(4))
+			"a Citus clone; remove it with citus_remove_clone_node('%s', %s)", nodeID, address, group, host, port)
 	})
-	ForeignPrimary = declare("foreign_primary", func(f Finding) string { // nodeid, address, group, host, port
+	ForeignPrimary = coded.Declare5(findingCode("foreign_primary"), func(
+		nodeID arg[int], address arg[Addr], group arg[fsm.GroupID], host arg[coded.Host], port arg[coded.Port],
+	) string {
 		return fmt.Sprintf("pg_dist_node row %s at %s belongs to group %s, which is not part of this cluster: move "+
 			"its shards away with citus_drain_node('%s', %s), then remove it with citus_remove_node('%s', %s)",
-			f.arg(0), f.arg(1), f.arg(2), f.arg(3), f.arg(4), f.arg(3), f.arg(4))
+			nodeID, address, group, host, port, host, port)
 	})
-	ForeignSecondary = declare("foreign_secondary", func(f Finding) string { // nodeid, address, group, host, port
+	ForeignSecondary = coded.Declare5(findingCode("foreign_secondary"), func(
+		nodeID arg[int], address arg[Addr], group arg[fsm.GroupID], host arg[coded.Host], port arg[coded.Port],
+	) string {
 		return fmt.Sprintf("pg_dist_node row %s at %s belongs to group %s, which is not part of this cluster: remove "+
-			"it with citus_remove_node('%s', %s)", f.arg(0), f.arg(1), f.arg(2), f.arg(3), f.arg(4))
+			"it with citus_remove_node('%s', %s)", nodeID, address, group, host, port)
 	})
-	// The arguments of OwnerCannotLogIn are: role, table, group, address, quoted role.
-	OwnerCannotLogIn = declare("owner_cannot_log_in", func(f Finding) string {
+	OwnerCannotLogIn = coded.Declare5(findingCode("owner_cannot_log_in"), func(
+		role arg[coded.Role], table arg[coded.Relation], group arg[fsm.GroupID], address arg[Addr],
+		quotedRole arg[string],
+	) string {
 		return fmt.Sprintf("role %s owns table %s, but Citus cannot log in as that role to group %s at %s, so "+
-			"creating, copying and moving shards fails for all roles; run ALTER ROLE %s LOGIN on every group", f.arg(0),
-			f.arg(1), f.arg(2), f.arg(3), f.arg(4))
+			"creating, copying and moving shards fails for all roles; run ALTER ROLE %s LOGIN on every group", role,
+			table, group, address, quotedRole)
 	})
-	// The arguments of OwnerWithoutPassword are: role, table, group, address, quoted role.
-	OwnerWithoutPassword = declare("owner_no_password", func(f Finding) string {
+	OwnerWithoutPassword = coded.Declare5(findingCode("owner_no_password"), func(
+		role arg[coded.Role], table arg[coded.Relation], group arg[fsm.GroupID], address arg[Addr],
+		quotedRole arg[string],
+	) string {
 		return fmt.Sprintf("role %s owns table %s, but Citus cannot log in as that role to group %s at %s, so "+
 			"creating, copying and moving shards fails for all roles; store its password in pg_dist_authinfo with "+
-			"'matriarch citus set-password %s'", f.arg(0), f.arg(1), f.arg(2), f.arg(3), f.arg(4))
+			"'matriarch citus set-password %s'", role, table, group, address, quotedRole)
 	})
-	PoolsFail = declare("pools_fail", func(f Finding) string { // errors, one line for each node
-		return "Citus cannot connect through the connection pool of " + strings.ReplaceAll(strings.Join(f.Args, "\n"),
+	PoolsFail = coded.Declare1(findingCode("pools_fail"), func(failures arg[error]) string {
+		return "Citus cannot connect through the connection pool of " + strings.ReplaceAll(string(failures),
 			"\n", ", nor of ")
 	})
-	TaskFailed = declare("task_failed", func(f Finding) string { // task, retries, message
-		return fmt.Sprintf("rebalance task %s failed (retries: %s): %s", f.arg(0), f.arg(1), f.arg(2))
+	TaskFailed = coded.Declare3(findingCode("task_failed"), func(
+		task arg[int64], retries arg[coded.Count], message arg[string],
+	) string {
+		return fmt.Sprintf("rebalance task %s failed (retries: %s): %s", task, retries, message)
 	})
 )
 
 // These codes say how a worker's database differs from the coordinator's.
 var (
-	AccessDiffers = declare("access_differs", func(f Finding) string { // group
-		return fmt.Sprintf("group %s has another owner or other privileges", f.arg(0))
+	AccessDiffers = coded.Declare1(findingCode("access_differs"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("group %s has another owner or other privileges", group)
 	})
-	// The arguments of ConnectionLimitDiffers are: group, its limit, the coordinator's limit.
-	ConnectionLimitDiffers = declare("connection_limit_differs", func(f Finding) string {
-		return fmt.Sprintf("group %s has the connection limit %s instead of %s", f.arg(0), f.arg(1), f.arg(2))
+	ConnectionLimitDiffers = coded.Declare3(findingCode("connection_limit_differs"), func(
+		group arg[fsm.GroupID], limit arg[int], wanted arg[coded.Expected[int]],
+	) string {
+		return fmt.Sprintf("group %s has the connection limit %s instead of %s", group, limit, wanted)
 	})
-	LocaleDiffers = declare("locale_differs", func(f Finding) string { // group
-		return fmt.Sprintf("group %s has another encoding or locale", f.arg(0))
+	LocaleDiffers = coded.Declare1(findingCode("locale_differs"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("group %s has another encoding or locale", group)
 	})
 )
 
 // These codes say what must happen before Matriarch can bring the metadata in sync.
 var (
-	NoCoordinator = declare("no_coordinator", func(Finding) string {
-		return "the coordinator has no primary, so pg_dist_node cannot be checked"
-	})
-	RowAwaitsPrimaries = declare("row_awaits_primaries", func(f Finding) string { // group, groups without a primary
+	NoCoordinator = coded.Declare0(findingCode("no_coordinator"),
+		"the coordinator has no primary, so pg_dist_node cannot be checked")
+	RowAwaitsPrimaries = coded.Declare2(findingCode("row_awaits_primaries"), func(
+		group arg[fsm.GroupID], others arg[string],
+	) string {
 		return fmt.Sprintf("group %s is not in pg_dist_node yet: Citus can add a group only while every registered "+
-			"group has a primary (groups without a primary: %s)", f.arg(0), f.arg(1))
+			"group has a primary (groups without a primary: %s)", group, others)
 	})
-	RowAwaitsSync = declare("row_awaits_sync", func(f Finding) string { // group
+	RowAwaitsSync = coded.Declare1(findingCode("row_awaits_sync"), func(group arg[fsm.GroupID]) string {
 		return fmt.Sprintf("group %s is not in pg_dist_node yet: Citus can add a group only when all other groups "+
-			"are reachable and in sync", f.arg(0))
+			"are reachable and in sync", group)
 	})
-	SyncPending = declare("sync_pending", func(f Finding) string { // group
-		return fmt.Sprintf("Citus has not synced the metadata of group %s yet", f.arg(0))
+	SyncPending = coded.Declare1(findingCode("sync_pending"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("Citus has not synced the metadata of group %s yet", group)
 	})
-	AdoptionAwaited = declare("adoption_awaited", func(f Finding) string { // group, address
+	AdoptionAwaited = coded.Declare2(findingCode("adoption_awaited"), func(
+		group arg[fsm.GroupID], address arg[Addr],
+	) string {
 		return fmt.Sprintf("group %s (%s) is not managed yet: run 'matriarch join --adopt' on the host of its "+
-			"primary, and start matriarch there", f.arg(0), f.arg(1))
+			"primary, and start matriarch there", group, address)
 	})
-	RestoreAwaited = declare("restore_awaited", func(f Finding) string { // group, address
+	RestoreAwaited = coded.Declare2(findingCode("restore_awaited"), func(
+		group arg[fsm.GroupID], address arg[Addr],
+	) string {
 		return fmt.Sprintf("group %s (%s) is not managed yet: run 'matriarch join --from-backup --group %s' on a new "+
-			"host, and start matriarch there", f.arg(0), f.arg(1), f.arg(0))
+			"host, and start matriarch there", group, address, group)
 	})
-	RowsLocked = declare("rows_locked", func(f Finding) string {
-		return fmt.Sprintf("pg_dist_node is locked in %s: %s", DescribeHolder(f.Holder), DescribeRemedy(f.Holder))
-	})
-	UpkeepWaits = declare("upkeep_waits", func(f Finding) string {
-		return "Matriarch continues when this transaction has ended: " + DescribeTransaction(f.Holder)
-	})
-	ActivationRuns = declare("activation_runs", func(f Finding) string { // group
+	// describeAttachment ends the sentences of RowsLocked and UpkeepWaits.
+	RowsLocked  = coded.Declare0(findingCode("rows_locked"), "pg_dist_node is locked in ")
+	UpkeepWaits = coded.Declare0(findingCode("upkeep_waits"),
+		"Matriarch continues when this transaction has ended: ")
+	ActivationRuns = coded.Declare1(findingCode("activation_runs"), func(group arg[fsm.GroupID]) string {
 		return fmt.Sprintf("Citus is copying its metadata to group %s; DDL, writes to reference tables, restore "+
-			"points and rebalances wait for that", f.arg(0))
+			"points and rebalances wait for that", group)
 	})
-	ActivationQueued = declare("activation_queued", func(f Finding) string { // database
-		return fmt.Sprintf("Matriarch continues when Citus has copied the metadata of database %s", f.arg(0))
+	ActivationQueued = coded.Declare1(findingCode("activation_queued"), func(database arg[string]) string {
+		return fmt.Sprintf("Matriarch continues when Citus has copied the metadata of database %s", database)
 	})
-	RecoveryRuns = declare("recovery_runs", func(Finding) string {
-		return "Citus is recovering prepared transactions; new nodes and restore points wait for that"
-	})
+	RecoveryRuns = coded.Declare0(findingCode("recovery_runs"),
+		"Citus is recovering prepared transactions; new nodes and restore points wait for that")
 )
 
 // These codes say why a server's metadata could not be read.
 var (
-	ReadFailed = declare("read_failed", func(f Finding) string { // error
-		return f.arg(0)
+	ReadFailed = coded.Declare1(findingCode("read_failed"), func(err arg[error]) string {
+		return string(err)
 	})
-	NoPrimary = declare("no_primary", func(f Finding) string { // group
-		return fmt.Sprintf("group %s has no primary", f.arg(0))
+	NoPrimary = coded.Declare1(findingCode("no_primary"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("group %s has no primary", group)
 	})
-	DatabaseGone = declare("database_gone", func(Finding) string {
-		return "the database was dropped on this server"
-	})
-	DatabasePending = declare("database_pending", func(Finding) string {
-		return "the database does not exist on this server yet"
-	})
+	DatabaseGone = coded.Declare0(findingCode("database_gone"),
+		"the database was dropped on this server")
+	DatabasePending = coded.Declare0(findingCode("database_pending"),
+		"the database does not exist on this server yet")
 )
 
 // These codes say why clients cannot be paused for a switchover.
 var (
-	UnexpectedPrimary = declare("unexpected_primary", func(f Finding) string { // group, address
-		return fmt.Sprintf("the server of group %s at %s is not the expected primary", f.arg(0), f.arg(1))
+	UnexpectedPrimary = coded.Declare2(findingCode("unexpected_primary"), func(
+		group arg[fsm.GroupID], address arg[Addr],
+	) string {
+		return fmt.Sprintf("the server of group %s at %s is not the expected primary", group, address)
 	})
-	AddressStale = declare("address_stale", func(f Finding) string { // nodeid, group, address, read on, wanted address
-		return fmt.Sprintf("pg_dist_node row %s of group %s points to %s on group %s; expected %s", f.arg(0), f.arg(1),
-			f.arg(2), f.arg(3), f.arg(4))
+	AddressStale = coded.Declare5(findingCode("address_stale"), func(
+		nodeID arg[int], group arg[fsm.GroupID], address arg[Addr], on arg[OnGroup], wanted arg[coded.Expected[Addr]],
+	) string {
+		return fmt.Sprintf("pg_dist_node row %s of group %s points to %s on group %s; expected %s", nodeID, group,
+			address, on, wanted)
 	})
-	Unsynced = declare("unsynced", func(f Finding) string { // group
-		return fmt.Sprintf("the Citus metadata of group %s is not in sync", f.arg(0))
+	Unsynced = coded.Declare1(findingCode("unsynced"), func(group arg[fsm.GroupID]) string {
+		return fmt.Sprintf("the Citus metadata of group %s is not in sync", group)
 	})
-	MovesUnknown = declare("moves_unknown", func(f Finding) string { // error
-		return "cannot determine whether shards are moving: " + f.arg(0)
+	MovesUnknown = coded.Declare1(findingCode("moves_unknown"), func(err arg[error]) string {
+		return "cannot determine whether shards are moving: " + string(err)
 	})
-	JobActive = declare("job_active", func(f Finding) string { // job, database, state, finished moves, all moves
+	JobActive = coded.Declare5(findingCode("job_active"), func(
+		job arg[int64], database arg[coded.Database], state arg[coded.State], done arg[coded.Count],
+		all arg[coded.Total],
+	) string {
 		return fmt.Sprintf("rebalance job %s of database %s is %s, %s of %s moves done ('matriarch citus rebalance "+
-			"--stop' cancels it)", f.arg(0), f.arg(1), f.arg(2), f.arg(3), f.arg(4))
+			"--stop' cancels it)", job, database, state, done, all)
 	})
-	ShardMoving = declare("shard_moving", func(f Finding) string { // shard, table, database, source, target
-		return fmt.Sprintf("shard %s of table %s in database %s is moving from %s to %s", f.arg(0), f.arg(1), f.arg(2),
-			f.arg(3), f.arg(4))
+	ShardMoving = coded.Declare5(findingCode("shard_moving"), func(
+		shard arg[int64], table arg[coded.Relation], database arg[coded.Database], source arg[coded.Former[Addr]],
+		target arg[Addr],
+	) string {
+		return fmt.Sprintf("shard %s of table %s in database %s is moving from %s to %s", shard, table, database,
+			source, target)
 	})
 )
+
+// describeAttachment returns the end of the sentence of a finding that has the field Rows or Holder.
+func (f Finding) describeAttachment() string {
+	switch f.Code {
+	case RowWrong.Code():
+		return describeRows(f.Rows)
+	case RowsLocked:
+		return DescribeHolder(f.Holder) + ": " + DescribeRemedy(f.Holder)
+	case UpkeepWaits:
+		return DescribeTransaction(f.Holder)
+	}
+	return ""
+}

@@ -1,16 +1,23 @@
 package plan
 
 import (
+	"errors"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 func TestFindingWithoutArgumentsHasASentence(t *testing.T) {
-	for code := range sentences {
+	for _, code := range findingTable.List() {
 		if got := code.With().String(); strings.Contains(got, "%") {
 			t.Errorf("%s without arguments: %s", code, got)
 		}
 	}
+}
+
+func TestArgumentsOfFindingsCannotBeSwapped(t *testing.T) {
+	require.Empty(t, findingTable.ListAmbiguous())
 }
 
 func TestDescribe(t *testing.T) {
@@ -22,8 +29,8 @@ func TestDescribe(t *testing.T) {
 		want    string
 	}{
 		{Finding{}, ""},
-		{FindingCode("future").With(1), "future 1"},
-		{ReadFailed.With("$1 $holder"), "$1 $holder"},
+		{Finding{Code: "future", Args: []string{"1"}}, "future 1"},
+		{ReadFailed.With(errors.New("$1 $holder")), "$1 $holder"},
 		{InDatabase("app", []Finding{AddNode{Group: 2, Addr: at}.Difference()})[0], "app: group 2 has " +
 			"no row in pg_dist_node; expected h:5432"},
 		{UpdateRow{NodeID: 3, To: at}.Difference(), "pg_dist_node row 3 points to none on group 0; expected " +
@@ -42,8 +49,10 @@ func TestDescribe(t *testing.T) {
 			"pg_dist_node is locked in database app of group 0 at h:5432: prepared transaction 'xa', user u, 0s old: " +
 				"run ROLLBACK PREPARED 'xa' or COMMIT PREPARED 'xa' on that server",
 		},
-		{PoolsFail.With("a: down\nb: down"), "Citus cannot connect through the connection pool of a: down, nor " +
-			"of b: down"},
+		{
+			PoolsFail.With(errors.New("a: down\nb: down")),
+			"Citus cannot connect through the connection pool of a: down, nor of b: down",
+		},
 		{
 			MemberIsClone.With(9, "standby", 1, "h", 5432),
 			"pg_dist_node row 9 registers standby, a member of group 1, as a Citus clone: do not promote it; " +

@@ -1,6 +1,9 @@
 package plan
 
-import "matriarch/fsm"
+import (
+	"matriarch/fsm"
+	"matriarch/fsm/coded"
+)
 
 // Member identifies a node of the cluster by its name and group.
 type Member struct {
@@ -38,15 +41,16 @@ func checkForeignRow(want Wanted, r Row) (Finding, bool) {
 	code := ForeignSecondary
 	switch {
 	case r.Clone && isMember:
-		return MemberIsClone.With(r.NodeID, member.Name, member.Group, r.Addr.Host, r.Addr.Port), true
+		return MemberIsClone.With(r.NodeID, member.Name, member.Group, coded.Host(r.Addr.Host),
+			coded.Port(r.Addr.Port)), true
 	case managed:
 		return Finding{}, false
 	case isMember && r.IsPrimary():
-		return MemberHasShards.With(r.NodeID, member.Name, member.Group, r.Group), true
+		return MemberHasShards.With(r.NodeID, member.Name, member.Group, OtherGroup(r.Group)), true
 	case r.Clone:
 		code = ForeignClone
 	case r.IsPrimary():
 		code = ForeignPrimary
 	}
-	return code.With(r.NodeID, r.Addr, r.Group, r.Addr.Host, r.Addr.Port), true
+	return code.With(r.NodeID, r.Addr, r.Group, coded.Host(r.Addr.Host), coded.Port(r.Addr.Port)), true
 }

@@ -18,8 +18,8 @@ func TestForeignRowProblems(t *testing.T) {
 		"a member as a clone":            {clone(3, "w1b"), MemberIsClone.With(9, "standby", 1, "w1b", 5432)},
 		"a clone under a group's number": {clone(1, "w1b"), MemberIsClone.With(9, "standby", 1, "w1b", 5432)},
 		"a promoted member":              {row(9, 3, "w1b"), MemberHasShards.With(9, "standby", 1, 3)},
-		"a clone elsewhere":              {clone(3, "x"), ForeignClone.With(9, "x:5432", 3, "x", 5432)},
-		"a primary elsewhere":            {row(9, 3, "x"), ForeignPrimary.With(9, "x:5432", 3, "x", 5432)},
+		"a clone elsewhere":              {clone(3, "x"), ForeignClone.With(9, Addr{"x", 5432}, 3, "x", 5432)},
+		"a primary elsewhere":            {row(9, 3, "x"), ForeignPrimary.With(9, Addr{"x", 5432}, 3, "x", 5432)},
 	} {
 		w, a := syncedCluster()
 		w.Standbys = map[Addr]Member{addr("w1b"): {Name: "standby", Group: 1}}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Step is one change of the Citus metadata, and is safe to repeat. Only the types of this package implement it.
@@ -167,21 +168,27 @@ func (s RemoveNode) Difference() Finding {
 }
 
 // Difference describes the metadata mismatch that the step corrects.
-func (s UpdateNode) Difference() Finding { return AddressWrong.With(s.NodeID, s.Group, s.From, s.To) }
+func (s UpdateNode) Difference() Finding {
+	return AddressWrong.With(s.NodeID, s.Group, s.From, coded.AsExpected(s.To))
+}
 
 // Difference describes the metadata mismatch that the step corrects.
-func (s UpdateRow) Difference() Finding { return CopyAddressWrong.With(s.NodeID, s.Node, s.From, s.To) }
+func (s UpdateRow) Difference() Finding {
+	return CopyAddressWrong.With(s.NodeID, OnGroup(s.Node), s.From, coded.AsExpected(s.To))
+}
 
 // Difference describes the metadata mismatch that the step corrects.
 func (s CopyRow) Difference() Finding {
 	if s.Node == 0 {
 		return RowDeleted.With(s.Row.NodeID, s.Row.Addr)
 	}
-	return CopyRowMissing.With(s.Row.NodeID, s.Node, s.Row.Addr)
+	return CopyRowMissing.With(s.Row.NodeID, OnGroup(s.Node), s.Row.Addr)
 }
 
 // Difference describes the metadata mismatch that the step corrects.
-func (s DropRow) Difference() Finding { return CopyRowSurplus.With(s.Row.NodeID, s.Node, s.Row.Addr) }
+func (s DropRow) Difference() Finding {
+	return CopyRowSurplus.With(s.Row.NodeID, OnGroup(s.Node), s.Row.Addr)
+}
 
 // Difference describes the metadata mismatch that the step corrects.
 func (s RecoverPrepared) Difference() Finding { return RecoveryDue.With(s.Node) }
@@ -202,10 +209,10 @@ func (s FixRow) Difference() Finding {
 }
 
 // Difference describes the metadata mismatch that the step corrects.
-func (s SetPool) Difference() Finding { return PoolEntryWrong.With(s.NodeID, s.Node, s.Info) }
+func (s SetPool) Difference() Finding { return PoolEntryWrong.With(s.NodeID, OnGroup(s.Node), s.Info) }
 
 // Difference describes the metadata mismatch that the step corrects.
-func (s DropPool) Difference() Finding { return PoolEntrySurplus.With(s.NodeID, s.Node) }
+func (s DropPool) Difference() Finding { return PoolEntrySurplus.With(s.NodeID, OnGroup(s.Node)) }
 
 // AsRowUpdates replaces each step that calls citus_update_node with a plain UPDATE of pg_dist_node. It modifies the
 // slice and returns it. A switchover uses plain updates while clients are paused, because it already holds the needed

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // opCandidate returns the node that the running switchover, restart or manual failover names as the next primary. The
@@ -139,7 +140,7 @@ func (f GroupFacts) manualFailoverHint() fsm.Reason {
 		hint = fsm.ReasonRecoverByHand
 	}
 	name := f.State.Name(best.Node)
-	advice := hint.With(f.groupLabel(), name, name)
+	advice := hint.With(f.groupLabel(), coded.Node(name), name)
 	for _, n := range f.Members {
 		mayBeAhead := func(r Recruit) bool { return r.Node == n.ID && r.Node != best.Node && !best.hasWALOf(r) }
 		// A node without usable data gets a warning too, because it may have had commits that can be rescued.
@@ -163,7 +164,7 @@ func (f GroupFacts) explainWinner(w Recruit) fsm.Reason {
 		lost := fsm.ReasonBytesLost.With(uint64(f.LastReportedLSN-w.LSN), f.lastHolderName())
 		return fsm.ReasonLossAccepted.With(op.By, fsm.ReasonRemark.With(lost))
 	}
-	return fsm.ReasonLossAccepted.With(op.By, "")
+	return fsm.ReasonLossAccepted.With(op.By, fsm.Reason{})
 }
 
 // recruitsHaveAllCommits reports whether every acknowledged commit is on at least one of the members that have answered

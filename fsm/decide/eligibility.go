@@ -156,7 +156,7 @@ func chooseEligible(
 	s *fsm.State, g fsm.Group, requested fsm.NodeID, obstacleOf func(fsm.Node) fsm.Reason,
 ) (fsm.NodeID, error) {
 	var eligible []fsm.Node
-	var obstacles []any
+	var obstacles []fsm.Reason
 	for _, n := range s.Members(g.ID) {
 		if n.ID == g.Lease.Holder && requested != n.ID || requested != "" && n.ID != requested {
 			continue
@@ -171,7 +171,7 @@ func chooseEligible(
 		if len(obstacles) == 0 {
 			return "", fmt.Errorf("%s has no standby", s.Label(g.ID))
 		}
-		return "", errors.New(fsm.ReasonList.With(obstacles...).String())
+		return "", errors.New(fsm.JoinReasons(obstacles...).String())
 	}
 	return GroupView{State: s, Group: g}.bestCandidate(eligible).ID, nil
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // GroupView holds all inputs of the Raft leader's decision about one group.
@@ -105,7 +106,8 @@ func (f GroupFacts) checkAsyncElection() (bool, fsm.Reason) {
 	}
 	if lag := int64(f.LastReportedLSN) - int64(f.Ranked[0].LSN); lag > settings.MaximumLag {
 		return false, fsm.ReasonCandidateLags.With(
-			f.State.Name(f.Ranked[0].Node), lag, f.lastHolderName(), settings.MaximumLag)
+			f.State.Name(f.Ranked[0].Node), lag, coded.AsFormer(f.lastHolderName()),
+			coded.AsExpected(settings.MaximumLag))
 	}
 	return true, fsm.Reason{}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // TimelineEnd is the position at which a server's history leaves a timeline.
@@ -61,7 +62,7 @@ func CheckMaintenanceEnd(
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w. %s", err, fsm.ReasonEndWithLoss.With(s.Name(next), s.Label(g.ID),
-			s.Name(next)))
+			coded.Node(s.Name(next))))
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // intersectsEveryQuorum reports whether every commit that a synchronous standby set has acknowledged is on at least one
@@ -96,5 +97,5 @@ func explainMissingStandbys(s *fsm.State, set fsm.SyncSet, present []fsm.NodeID)
 		return fsm.ReasonNoSyncStandby.With()
 	}
 	missing := slices.DeleteFunc(slices.Clone(set.S), func(id fsm.NodeID) bool { return slices.Contains(present, id) })
-	return fsm.ReasonStandbysMissing.With(set.K, len(set.S), s.JoinNames(missing))
+	return fsm.ReasonStandbysMissing.With(coded.Quorum(set.K), coded.Total(len(set.S)), s.JoinNames(missing))
 }

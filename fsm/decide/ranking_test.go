@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 func rank(s *fsm.State, g fsm.Group, recruits []Recruit) []Recruit {
@@ -76,7 +77,7 @@ func withOtherCollation(ids ...fsm.NodeID) func(*GroupView) {
 	return func(v *GroupView) {
 		for _, id := range ids {
 			n := v.State.Nodes[id]
-			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", "2.36", "2.41"))
+			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41"))
 			v.State.Nodes[id] = n
 		}
 	}
@@ -85,7 +86,7 @@ func withOtherCollation(ids ...fsm.NodeID) func(*GroupView) {
 func TestStaleCollationOfAllHostsHidesNoUpgradedHost(t *testing.T) {
 	v := election(held, withOtherCollation("a", "b", "c"))
 	upgraded := v.State.Nodes["b"]
-	upgraded.Report.Conditions = fsm.Conditions{fsm.CollationMismatch.With("app", "2.36", "2.42")}
+	upgraded.Report.Conditions = fsm.Conditions{fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.42")}
 	v.State.Nodes["b"] = upgraded
 	require.NotEqual(t, v.listMerits(v.State.Nodes["c"], Recruit{}), v.listMerits(upgraded, Recruit{}))
 }

@@ -86,11 +86,11 @@ func (f GroupFacts) listFollowers(winner Recruit) []fsm.NodeID {
 // listRefusals returns, for display, why each member has refused to take part in the election or cannot be elected. The
 // result is zero if there is no such member.
 func (f GroupFacts) listRefusals() fsm.Reason {
-	var parts []any
+	var parts []fsm.Reason
 	for _, n := range f.Members {
 		why := fsm.Quote(f.Refusals[n.ID])
 		if n.Report.Conditions.Has(fsm.StartFails) && !why.IsZero() {
-			why = fsm.Quote(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).Args[0]).Or(why)
+			why = fsm.Quote(n.Report.Conditions.Find(fsm.ServerExited, fsm.ActionFailed).FailureMessage()).Or(why)
 		}
 		for _, r := range f.Recruits {
 			switch {
@@ -113,5 +113,5 @@ func (f GroupFacts) listRefusals() fsm.Reason {
 	if len(parts) == 0 {
 		return fsm.Reason{}
 	}
-	return fsm.ReasonRemark.With(fsm.ReasonList.With(parts...))
+	return fsm.ReasonRemark.With(fsm.JoinReasons(parts...))
 }

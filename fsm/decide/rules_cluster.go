@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 const (
@@ -153,7 +154,7 @@ var electionRules = []ClusterRule{
 		Why:  "no other member is promoted automatically",
 		When: func(f GroupFacts) bool { return f.isFailoverOff() && !f.isAlive(f.Group.LastHolder) },
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			return nil, fsm.ReasonFailoverOff.With(f.groupLabel(), f.lastHolderName(), f.groupLabel())
+			return nil, fsm.ReasonFailoverOff.With(coded.AsSubject(f.groupLabel()), f.lastHolderName(), f.groupLabel())
 		},
 		Class: ClassFailoverOff,
 	},
@@ -181,7 +182,8 @@ var electionRules = []ClusterRule{
 			return f.Group.Op.BlocksClients() && !f.HasQuorum && f.RecruitingFor > f.outageLimit()
 		},
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			why := fsm.ReasonOutage.With(f.nameOperation(), round(f.RecruitingFor), f.Shortfall, f.listRefusals())
+			why := fsm.ReasonOutage.With(coded.AsSubject(f.nameOperation()), round(f.RecruitingFor), f.Shortfall,
+				coded.AsRemark(f.listRefusals()))
 			return f.dropOperation(f.Group.Op, why)
 		},
 		Class: ClassElectionDelayed,
@@ -261,7 +263,7 @@ var electionRules = []ClusterRule{
 		When: GroupFacts.awaitsRequestedCandidate,
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
 			why := fsm.ReasonCandidateBehind.With(
-				f.State.Name(f.opCandidate()), f.State.Name(f.Ranked[0].Node), f.listRefusals())
+				f.State.Name(f.opCandidate()), coded.AsExpected(f.State.Name(f.Ranked[0].Node)), f.listRefusals())
 			if !f.isRecruited(f.opCandidate()) {
 				why = fsm.ReasonCandidateSilent.With(f.State.Name(f.opCandidate()), f.listRefusals())
 			}
@@ -302,7 +304,7 @@ var electionRules = []ClusterRule{
 				p = f.syncSetAfterSwitchover(w.Node)
 			}
 			why := fsm.ReasonElected.With(f.State.Name(w.Node),
-				w.LSN, w.Timeline, f.explainWinner(w), len(f.Recruits), p.K, len(p.S))
+				w.LSN, w.Timeline, f.explainWinner(w), len(f.Recruits), coded.Quorum(p.K), coded.Total(len(p.S)))
 			return GrantLease{w, p, why}, why
 		},
 	},

@@ -1,6 +1,7 @@
 package decide
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"reflect"
@@ -119,7 +120,8 @@ func probes(dead ...bool) func(*GroupView) {
 	return func(v *GroupView) {
 		v.Probes = map[fsm.NodeID]Probe{}
 		for i, d := range dead {
-			v.Probes[[]fsm.NodeID{"b", "c"}[i]] = Probe{Dead: d, Finding: fsm.ReasonPortError.With("no answer")}
+			finding := fsm.ReasonPortError.With(errors.New("no answer"))
+			v.Probes[[]fsm.NodeID{"b", "c"}[i]] = Probe{Dead: d, Finding: finding}
 		}
 	}
 }

@@ -16,6 +16,9 @@ type Probe struct {
 	Finding fsm.Reason `json:"finding"`
 }
 
+// HasReachedPort reports whether the primary's port has answered the probe.
+func (p Probe) HasReachedPort() bool { return p.Finding.Code == fsm.ReasonPortAnswers }
+
 const (
 	// ProbeAfter is how long a lease holder's keepalives must be missing before its standbys probe its PostgreSQL.
 	ProbeAfter = 600 * time.Millisecond
@@ -177,19 +180,19 @@ func allProbesFoundDead(probes map[fsm.NodeID]Probe) bool {
 
 // listProbes returns the result of each standby's probe of the lease holder, for display.
 func (f GroupFacts) listProbes() fsm.Reason {
-	var parts []any
+	var parts []fsm.Reason
 	for _, n := range f.Members {
 		if p, ok := f.Probes[n.ID]; ok {
 			// A valid probe result has at most one plain argument. Further arguments from a malicious node are dropped,
 			// because they would displace the other standbys' results in the stored reason.
 			finding := p.Finding.Code.With()
 			if len(p.Finding.Args) > 0 {
-				finding = finding.Code.With(p.Finding.Args[0].Value)
+				finding.Args = []fsm.Reason{fsm.Quote(p.Finding.Args[0].Value)}
 			}
 			parts = append(parts, fsm.ReasonAbout.With(n.Name, finding))
 		}
 	}
-	return fsm.ReasonList.With(parts...)
+	return fsm.JoinReasons(parts...)
 }
 
 // earlyFailoverObstacle says why the group cannot fail over before its lease expires without risking data loss. The

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // underMaintenance reports whether the group is in maintenance mode. After a restart, the node's copy of the replicated
@@ -72,7 +73,8 @@ var maintenanceRules = onlyDuringMaintenance([]NodeRule{
 				return nil, becausef("%s; repair the file, or stop PostgreSQL and name another member with "+
 					"'matriarch maintenance end --primary NODE'", f.Local.Damage)
 			}
-			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.State.Label(f.Group.ID), f.Group.SystemID)
+			return nil, fsm.ReasonOtherSystemID.With(f.Local.SystemID, f.State.Label(f.Group.ID),
+				coded.AsExpected(f.Group.SystemID))
 		},
 	},
 	{

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Node decides what a node does about its PostgreSQL. It applies the first matching rule of NodeRules.
@@ -216,7 +217,7 @@ var startingRules = []NodeRule{
 				!f.mayContinueRewind()
 		},
 		Then: func(f Facts) (Action, fsm.Reason) {
-			return nil, fsm.ReasonRewindStopped.With(f.Local.Unfinished, f.Node.Name)
+			return nil, fsm.ReasonRewindStopped.With(f.Local.Unfinished, coded.Node(f.Node.Name))
 		},
 		Class: ClassNeedsOperator,
 	},

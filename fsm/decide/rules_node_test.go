@@ -708,12 +708,12 @@ var nodeExamples = []nodeExample{
 	{
 		"a standby is missing", "R215",
 		primary(func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: 3 * time.Second} }),
-		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: cIsMissingFor("3s")},
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: cIsMissingFor(3 * time.Second)},
 	},
 	{
 		"a standby is missing while clients wait", "R215", primary(inSwitchover(fsm.Promote),
 			func(v *View) { v.PG.Senders[1] = Sender{Node: "c", MissingFor: time.Second} }),
-		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: cIsMissingFor("1s")},
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(1, "b"), Reason: cIsMissingFor(time.Second)},
 	},
 	{
 		"a standby is missing briefly",
@@ -768,7 +768,7 @@ var nodeExamples = []nodeExample{
 		"the last standby is missing", "R215",
 		primary(group(func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{fsm.NewSyncSet(1, "c")} }),
 			func(v *View) { v.PG.Senders = []Sender{{Node: "c", MissingFor: 3 * time.Second}} }),
-		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(0), Reason: cIsMissingFor("3s")},
+		ProposeSync{Epoch: ep(1), SyncSet: fsm.NewSyncSet(0), Reason: cIsMissingFor(3 * time.Second)},
 	},
 	{
 		"a standby streams", "R215",
@@ -1092,7 +1092,7 @@ func primaryConf(phase Phase, standbys ...fsm.NodeID) Conf {
 }
 
 // cIsMissingFor returns the reason for removing node c from the synchronous set.
-func cIsMissingFor(duration string) fsm.Reason {
+func cIsMissingFor(duration time.Duration) fsm.Reason {
 	return fsm.ReasonSyncLeave.With("n-c", fsm.ReasonStandbyMissing.With(duration))
 }
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // standbyRules make a standby follow the current primary, after a rewind or a clone if necessary. If the standby cannot
@@ -138,7 +139,7 @@ var standbyRules = []NodeRule{
 		},
 		Then: func(f Facts) (Action, fsm.Reason) {
 			from := f.cloneSource()
-			return Clone{from, f.Epoch}, fsm.ReasonWALRemoved.With(f.holderName(), f.State.Name(from))
+			return Clone{from, f.Epoch}, fsm.ReasonWALRemoved.With(f.holderName(), coded.Node(f.State.Name(from)))
 		},
 	},
 	{
@@ -213,7 +214,7 @@ var standbyRules = []NodeRule{
 		Then: func(f Facts) (Action, fsm.Reason) {
 			why := becausef("connecting to %s, epoch %s, at %s", f.upstreamName(), f.Epoch, f.PG.LSN)
 			if f.PG.UpstreamRefusal != "" {
-				why = fsm.ReasonAbout.With(why, f.PG.UpstreamRefusal)
+				why = fsm.ReasonDetailed.With(why, f.PG.UpstreamRefusal)
 			}
 			if f.Conf.FetchFromArchive {
 				why = becausef("%s; reading the WAL that the upstream server does not send from the archive", why)

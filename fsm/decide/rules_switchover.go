@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Work is the Raft leader's progress in the current phase of a switchover or restart.
@@ -148,7 +149,7 @@ var plannedRules = []ClusterRule{
 				f.Work.Elapsed > MaxPause
 		},
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
-			why := fsm.ReasonList.With(fsm.ReasonPhaseTimeout.With(fsm.Resume, MaxPause), f.Work.NotOpen)
+			why := fsm.JoinReasons(fsm.ReasonPhaseTimeout.With(fsm.Resume, MaxPause), f.Work.NotOpen)
 			return f.dropOperation(f.Group.Op, why)
 		},
 	},
@@ -266,7 +267,7 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 		pause = fsm.ReasonWritesPaused.With(f.Work.Paused.Milliseconds())
 	}
 	from := f.State.Name(f.Group.Op.From)
-	parts := []any{fsm.ReasonSwitchedOver.With(f.groupLabel(), from, f.nameCandidate(), pause)}
+	parts := []fsm.Reason{fsm.ReasonSwitchedOver.With(f.groupLabel(), from, f.nameCandidate(), coded.AsRemark(pause))}
 	if f.Group.Op.Kind == fsm.Restart {
 		parts[0] = fsm.ReasonRestarted.With(from, f.groupLabel(), pause)
 	}
@@ -276,7 +277,7 @@ func (f GroupFacts) explainSuccess() fsm.Reason {
 	if !f.Work.Refusal.IsZero() {
 		parts = append(parts, fsm.ReasonMetadataPending.With(f.Work.Refusal))
 	}
-	return fsm.ReasonList.With(parts...)
+	return fsm.JoinReasons(parts...)
 }
 
 // maxListedTransactions is the number of terminated transactions that fit into a stored reason.
@@ -290,7 +291,7 @@ func listTerminated(transactions []fsm.Reason) fsm.Reason {
 		if i+1 == maxListedTransactions {
 			return fsm.ReasonAndMore.With(list, len(transactions)-maxListedTransactions)
 		}
-		list = fsm.ReasonPair.With(list, next)
+		list = fsm.ReasonPair.With(coded.AsFormer(list), next)
 	}
 	return list
 }

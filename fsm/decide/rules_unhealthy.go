@@ -139,7 +139,7 @@ func (f GroupFacts) replacementObstacle() fsm.Reason {
 // listSuccessors returns the standbys that could replace the unhealthy primary, and says why the others cannot. A
 // failover requires less than a switchover. In particular, a standby cannot be expected to stream from a hung primary.
 func (f GroupFacts) listSuccessors() (successors []fsm.Node, whyNot fsm.Reason) {
-	var parts []any
+	var parts []fsm.Reason
 	for _, n := range f.Members {
 		isHealthy := f.isAlive(n.ID) && n.Report.Role == fsm.RoleStandby && !n.Report.IsUnhealthy()
 		needsWatchdog := refusedPromotion(n) && n.Report.Conditions.Has(fsm.WatchdogFailed)
@@ -151,7 +151,7 @@ func (f GroupFacts) listSuccessors() (successors []fsm.Node, whyNot fsm.Reason) 
 			successors = append(successors, n)
 		default:
 			parts = append(parts, fsm.ReasonAbout.With(n.Name, why))
-			whyNot = fsm.ReasonRemark.With(fsm.ReasonList.With(parts...))
+			whyNot = fsm.ReasonRemark.With(fsm.JoinReasons(parts...))
 		}
 	}
 	return successors, whyNot

@@ -101,7 +101,7 @@ type SlotStep struct {
 	Slot      fsm.Slot
 	To        fsm.LSN
 	Reason    string
-	Condition fsm.Code1[string] // SlotReport reports this condition.
+	Condition func(slot string) fsm.Condition // SlotReport reports this condition.
 }
 
 // slotCase is the input of the slot rules for one permanent slot. Local and OnPrimary are the slot's
@@ -127,7 +127,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	{
 		ID:     "S120",
 		When:   func(c slotCase) bool { return c.Local != nil && !c.Local.matches(c.Slot) },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotNameTaken},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotNameTaken.With},
 	},
 
 	{
@@ -138,7 +138,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	{
 		ID:     "S185",
 		When:   func(c slotCase) bool { return c.mustReplaceUnsafeSlot() && c.Local.Active },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotResetBlocked},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotResetBlocked.With},
 	},
 	{
 		ID:     "S190",
@@ -149,12 +149,12 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	{
 		ID:     "S210",
 		When:   func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && !c.hasDatabase() },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotDatabaseMissing},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotDatabaseMissing.With},
 	},
 	{
 		ID:     "S200",
 		When:   func(c slotCase) bool { return c.Primary && c.Local == nil && c.isLogical() && c.Slot.Created },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotMissing},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotMissing.With},
 	},
 	{
 		ID:     "S220",
@@ -164,7 +164,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	{
 		ID:     "S230",
 		When:   func(c slotCase) bool { return c.Primary && c.Local.IsLost() && c.isLogical() && c.Slot.Created },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotLost},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotLost.With},
 	},
 	{
 		ID:   "S240",
@@ -176,7 +176,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	{
 		ID:     "S245",
 		When:   func(c slotCase) bool { return c.Primary && c.Local.isBeingCreated() },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotCreationWaits},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotCreationWaits.With},
 	},
 	{
 		ID:     "S250",
@@ -186,7 +186,7 @@ var slotRules = []Rule[slotCase, SlotStep]{
 	{
 		ID:     "S260",
 		When:   func(c slotCase) bool { return c.Primary && c.supportsFailoverSlots() && !c.Local.Failover },
-		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotWithoutFailover},
+		Action: SlotStep{Do: SlotReport, Condition: fsm.SlotWithoutFailover.With},
 	},
 	{ID: "S290", When: func(c slotCase) bool { return c.Primary }},
 
@@ -440,7 +440,7 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 func CheckPrimarySlots(v SlotView, memberPrefix string) (found fsm.Conditions) {
 	for _, s := range PlanSlots(v) {
 		if s.Do == SlotReport {
-			found.Add(s.Condition.With(s.Slot.Name))
+			found.Add(s.Condition(s.Slot.Name))
 		}
 	}
 	for _, s := range v.Local {

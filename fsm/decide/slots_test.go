@@ -258,7 +258,7 @@ func TestPlanSlots(t *testing.T) {
 				text += " to " + s.To.String()
 			}
 			got = append(got, text)
-			if s.Reason == "" && s.Condition == "" {
+			if s.Reason == "" && s.Condition == nil {
 				t.Errorf("%s: no reason", tc.name)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 const (
@@ -56,7 +57,7 @@ func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	isStandby := func(id fsm.NodeID) bool { return id != f.Self && f.State.IsMember(id, f.Group.ID) }
 	via := f.Group.NextSyncSetTowards(p, isStandby)
 	if !via.Equal(p) {
-		why = fsm.ReasonSyncStep.With(via.K, f.nameList(via.S), why)
+		why = fsm.ReasonSyncStep.With(coded.Quorum(via.K), f.nameList(via.S), why)
 	}
 	return via, why, !via.Equal(t)
 }
@@ -67,7 +68,7 @@ func (f Facts) nextSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 	target := f.Group.Sync.Target()
 	if f.Group.Mode == fsm.Off {
-		return fsm.SyncSet{}, fsm.ReasonSyncOff.With(target.K, f.nameList(target.S)), target.K > 0
+		return fsm.SyncSet{}, fsm.ReasonSyncOff.With(coded.Quorum(target.K), f.nameList(target.S)), target.K > 0
 	}
 	for _, id := range target.S {
 		if why := f.removalReason(id); !why.IsZero() && f.mayRemoveStandby(target, id) {
@@ -79,7 +80,8 @@ func (f Facts) targetSyncChange() (fsm.SyncSet, fsm.Reason, bool) {
 		return fsm.SyncSet{}, fsm.Reason{}, false // See commitsMayNotWait.
 	}
 	if p := f.syncSetOf(target.S); p.K != target.K {
-		return p, fsm.ReasonSyncCount.With(p.K, f.nameList(p.S), target.K, f.Group.Replication()), true
+		return p, fsm.ReasonSyncCount.With(coded.Quorum(p.K), f.nameList(p.S), coded.AsFormer(target.K),
+			f.Group.Replication()), true
 	}
 	waits := f.Group.IsStrict() && f.countUsableStandbys(target.S) < target.K
 	if !waits && (f.Group.Sync.IsJoint() || !f.Group.IsSyncEstablished()) {
@@ -177,7 +179,7 @@ func (f Facts) removalReason(id fsm.NodeID) fsm.Reason {
 	case s.StalledFor >= MaxSyncDelay(f.Settings) && !isWaitingForDisk:
 		return fsm.ReasonStandbyBehind.With(s.StalledFor.Round(100 * time.Millisecond))
 	case isConnected && f.Group.SyncLag > 0 && s.Lag > f.Group.SyncLag:
-		return fsm.ReasonStandbyLags.With(s.Lag, f.Group.SyncLag)
+		return fsm.ReasonStandbyLags.With(s.Lag, coded.AsExpected(f.Group.SyncLag))
 	}
 	return fsm.Reason{}
 }

@@ -1,6 +1,9 @@
 package decide
 
-import "matriarch/fsm"
+import (
+	"matriarch/fsm"
+	"matriarch/fsm/coded"
+)
 
 // replaceInheritedSync returns the first synchronous set of a group that was taken over from Patroni. The boolean is
 // false while commits still depend on standbys that stream under Patroni's names. A group that is not strict stops
@@ -23,7 +26,8 @@ func (f Facts) replaceInheritedSync() (fsm.SyncSet, fsm.Reason, bool) {
 	}
 	set := f.syncSetOf(adopted)
 	isDue := len(adopted) >= k || !f.Group.Strict && awaited == 0
-	return set, fsm.ReasonSyncInherited.With(set.K, f.nameList(set.S)), isDue && f.Group.IsSyncEstablished()
+	return set, fsm.ReasonSyncInherited.With(coded.Quorum(set.K), f.nameList(set.S)),
+		isDue && f.Group.IsSyncEstablished()
 }
 
 // streamsUnderPatroniName reports whether this standby streams from the current primary with Patroni's settings, and

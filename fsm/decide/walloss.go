@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // describeLoss explains why a member may have lost WAL that it once acknowledged. The result is zero if there is no
@@ -21,11 +22,12 @@ func (r Recruit) describeLoss(s *fsm.State, g fsm.Group) fsm.Reason {
 	case r.IsOlderCopy:
 		return fsm.ReasonOlderCopy.With()
 	case (isBehindEvidence || isBehindReport) && r.Extent.Unreplayed != 0: // The cause is unknown.
-		return fsm.ReasonReplayStalled.With(r.LSN, r.Extent.Unreplayed)
+		return fsm.ReasonReplayStalled.With(r.LSN, coded.AsExpected(r.Extent.Unreplayed))
 	case isBehindEvidence:
-		return fsm.ReasonWALDamaged.With(r.LSN, r.Extent.Expected)
+		return fsm.ReasonWALDamaged.With(r.LSN, coded.AsExpected(r.Extent.Expected))
 	case isBehindReport:
-		return fsm.ReasonWALBehindReport.With(r.LSN, r.Timeline, reported.LSN, reported.Timeline)
+		return fsm.ReasonWALBehindReport.With(r.LSN, r.Timeline, coded.AsFormer(reported.LSN),
+			coded.AsFormer(reported.Timeline))
 	}
 	return fsm.Reason{}
 }

@@ -107,7 +107,7 @@ func TestReleaseAfterRestartDescribesThePrimary(t *testing.T) {
 	}{
 		{"previous", true, fsm.ReasonStoppedCleanly},
 		{"previous", false, ""},
-		{"current", true, fsm.ReasonShutDown},
+		{"current", true, fsm.ReasonShutDown.Code()},
 	} {
 		var v decide.View
 		v.Instance, v.Sentinel.Exit, v.Local.StoppedAsPrimary = "current", immediate, tc.stoppedAsPrimary

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
 )
@@ -114,7 +115,7 @@ func (a *Agent) conditions(v decide.View) fsm.Conditions {
 	// Outside maintenance mode, the agent runs no server on such a directory.
 	own, wanted := v.Local.SystemID, a.control.group(v.State).SystemID
 	if v.Sentinel.InMaintenance && own != "" && wanted != "" && own != wanted {
-		found.Add(fsm.ForeignData.With(own, wanted))
+		found.Add(fsm.ForeignData.With(own, coded.AsExpected(wanted)))
 	}
 	return found
 }

@@ -45,7 +45,8 @@ func (a *Agent) runUpgradePhase(ctx context.Context, v decide.View, x decide.Run
 	case workCtx.Err() != nil:
 		return errRetry
 	case err != nil:
-		return a.control.submit(ctx, fsm.UpgradeFail{ID: x.ID, Reason: fsm.ReasonAbout.With(self.Name, err.Error())})
+		why := fsm.ReasonAbout.With(self.Name, fsm.Quote(err.Error()))
+		return a.control.submit(ctx, fsm.UpgradeFail{ID: x.ID, Reason: why})
 	}
 	return a.control.submit(ctx, fsm.UpgradeAdvance{ID: x.ID, Phase: x.Phase, Group: self.Group})
 }

@@ -90,7 +90,7 @@ func (p *holderProbes) record(witness fsm.NodeID, probe decide.Probe, err error)
 	p.inFlight--
 	if err == nil {
 		p.answers[witness] = timedProbe{probe, time.Now()}
-		if probe.Finding.Code == fsm.ReasonPortAnswers { // A walreceiver's last message may be a second old.
+		if probe.HasReachedPort() { // A walreceiver's last message may be a second old.
 			p.lastReached = time.Now()
 		}
 	}

@@ -14,9 +14,9 @@ type codedError struct{ fsm.Reason }
 func (e codedError) Error() string { return string(e.Code) }
 
 func TestListOfObjectionsRetainsReasonCodes(t *testing.T) {
-	coded := fsm.ReasonSlotsNotCopied.With("db2", "cdc")
+	coded := fsm.ReasonSlotsNotCopied.With("db2", fsm.SlotCopiesMissing.With("cdc"))
 	got := errorAsReason(errlist.Join(codedError{coded}, errors.New("no answer")))
-	if want := fsm.ReasonList.With(coded, "no answer"); !reflect.DeepEqual(got, want) {
+	if want := fsm.JoinReasons(coded, fsm.Quote("no answer")); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

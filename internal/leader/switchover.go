@@ -11,6 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/poll"
@@ -207,14 +208,14 @@ func errorAsReason(err error) fsm.Reason {
 	if typed, ok := err.(fsm.Describable); ok { // Unwrapping would lose the text of a wrapper.
 		return typed.AsReason()
 	}
-	var reasons []any
+	var reasons []fsm.Reason
 	for _, item := range errlist.Split(err) {
 		reasons = append(reasons, errorAsReason(item))
 	}
 	if reasons == nil {
 		return quoteError(err)
 	}
-	return fsm.ReasonList.With(reasons...)
+	return fsm.JoinReasons(reasons...)
 }
 
 // sessionReason describes, for the group's history, a session that was terminated because it held a lock.
@@ -224,10 +225,11 @@ func sessionReason(h plan.LockHolder) fsm.Reason {
 		move = fsm.ReasonShardMove.With()
 	}
 	if h.Command != "" {
-		command = fsm.ReasonRemark.With(h.Command)
+		command = fsm.ReasonRemark.With(fsm.Quote(h.Command))
 	}
-	return fsm.ReasonSession.With(h.Database, h.Group, h.Node, move, h.Pid, h.User, strconv.Quote(h.App), h.State,
-		h.Age.Round(time.Millisecond), command)
+	return fsm.ReasonSession.With(coded.Database(h.Database), h.Group, coded.Address(h.Node.String()), move, h.Pid,
+		coded.Role(h.User), strconv.Quote(h.App), coded.State(h.State), h.Age.Round(time.Millisecond),
+		coded.AsRemark(command))
 }
 
 // proposeNextPhase proposes the Raft command that moves a switchover or restart to its next phase. The command carries

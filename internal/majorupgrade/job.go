@@ -151,7 +151,7 @@ func (j *Job) runPhase(
 	case workCtx.Err() != nil:
 		return err
 	case err != nil:
-		why := fsm.ReasonAbout.With(j.Env.Self.Name, err.Error())
+		why := fsm.ReasonAbout.With(j.Env.Self.Name, fsm.Quote(err.Error()))
 		failure := fsm.UpgradeFail{ID: u.ID, Reason: why, InAnalyze: u.Phase == fsm.UpgradeAnalyzing}
 		failure.Group = j.Env.Group()
 		report = fsm.WithoutNewerFields(failure, j.Env.State().Cluster.ActiveProtocol)

@@ -2,6 +2,7 @@ package switchover
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"testing"
 	"testing/synctest"
@@ -26,10 +27,12 @@ func TestStoppingPrimaryRetriesAbortedSwitchover(t *testing.T) {
 		results    []error // of the attempts that must be made
 		isTimeOver bool
 	}{
-		"the cause passes":          {results: []error{locked, locked, nil}},
-		"the cause persists":        {results: []error{locked, locked, locked, locked, locked}},
-		"the time is over":          {results: []error{locked}, isTimeOver: true},
-		"no standby remains":        {results: []error{locked, abort("a", fsm.Failed, fsm.ReasonNoSuccessor.With(""))}},
+		"the cause passes":   {results: []error{locked, locked, nil}},
+		"the cause persists": {results: []error{locked, locked, locked, locked, locked}},
+		"the time is over":   {results: []error{locked}, isTimeOver: true},
+		"no standby remains": {
+			results: []error{locked, abort("a", fsm.Failed, fsm.ReasonNoSuccessor.With(errors.New("none")))},
+		},
 		"an operator cancels":       {results: []error{abort("a", fsm.Cancelled, fsm.Reason{})}},
 		"the lease is lost":         {results: []error{abort("", fsm.Failed, fsm.Reason{})}},
 		"the Raft majority is lost": {results: []error{locked, consensus.ErrNoLeader}},

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/poll"
@@ -75,7 +76,7 @@ func (pl Planner) DescribeSessions(ctx context.Context, s *fsm.State, g fsm.Grou
 	for deadline := time.Now().Add(2 * decide.MaxPause); sum.Moving > 0 && time.Now().Before(deadline); {
 		nodes, sum = pl.askProxies(ctx, nodes, request) // A proxy answers after 5 s if sessions are still moving.
 	}
-	var parts []any
+	var parts []fsm.Reason
 	if sum.HeldMS > 0 {
 		parts = append(parts, fsm.ReasonSessionsHeld.With(sum.HeldMS))
 	}
@@ -83,12 +84,13 @@ func (pl Planner) DescribeSessions(ctx context.Context, s *fsm.State, g fsm.Grou
 		parts = append(parts, fsm.ReasonSessionsEnded.With(count))
 	}
 	for _, u := range sum.Unmovable[:min(len(sum.Unmovable), maxRecordedSessions)] {
-		parts = append(parts, fsm.ReasonSessionEnded.With(u.PID, u.User, u.Database, u.Reason))
+		parts = append(parts, fsm.ReasonSessionEnded.With(u.PID, coded.Role(u.User), coded.Database(u.Database),
+			u.Reason))
 	}
 	if parts == nil {
 		return fsm.Reason{}
 	}
-	return fsm.ReasonList.With(parts...)
+	return fsm.JoinReasons(parts...)
 }
 
 func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {

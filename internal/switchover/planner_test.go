@@ -19,7 +19,7 @@ func TestCheckTellsStoppingPrimaryThatNoStandbyRemains(t *testing.T) {
 	s := fsm.NewState()
 	g := fsm.Group{Op: &fsm.Operation{Kind: fsm.Switchover, By: fsm.Author{Kind: fsm.AuthorNodeStop}}}
 	_, err := Planner{Env: &env.Env{}}.Check(t.Context(), 1, s, g)
-	if r, _ := errors.AsType[refusal](err); r.Code != fsm.ReasonNoSuccessor {
+	if r, _ := errors.AsType[refusal](err); r.Code != fsm.ReasonNoSuccessor.Code() {
 		t.Errorf("got %v", err)
 	}
 }

@@ -81,7 +81,7 @@ func TestRebootOfAllHostsIsAShutdown(t *testing.T) {
 	for choice, want := range map[fsm.ReasonCode]fsm.OperationKind{
 		fsm.ReasonLastPrimary: view.CleanShutdown, fsm.ReasonBestRecruit: view.Unplanned,
 	} {
-		why := fsm.ReasonElected.With("work1-1", "0/3000000", 2, choice.With(), 2, 1, 1)
+		why := fsm.ReasonElected.With("work1-1", 0x3000000, 2, choice.With(), 2, 1, 1)
 		for _, end := range []fsm.Event{
 			{Kind: fsm.EventExpired},
 			{Kind: fsm.EventRevoked, Reason: fsm.ReasonHolderRebooted.With("work1-1")},

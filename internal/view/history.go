@@ -131,7 +131,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventInitialised:
 		return fmt.Sprintf("%s created the first data directory", node)
 	case fsm.EventGranted:
-		if e.Reason.Code == fsm.ReasonElected { // This reason already says which node was elected.
+		if e.Reason.Code == fsm.ReasonElected.Code() { // This reason already says which node was elected.
 			return e.Reason.String()
 		}
 		return fmt.Sprintf("%s was elected primary: %s", node, e.Reason)

@@ -70,7 +70,7 @@ func TestEventText(t *testing.T) {
 }
 
 func TestGrantNamesTheElectedNodeOnce(t *testing.T) {
-	why := fsm.ReasonElected.With("work1-1", "0/3000000", 2, fsm.ReasonBestRecruit.With(), 2, 1, 1)
+	why := fsm.ReasonElected.With("work1-1", 0x3000000, 2, fsm.ReasonBestRecruit.With(), 2, 1, 1)
 	e := fsm.Event{Kind: fsm.EventGranted, Node: viewtest.Work1, Reason: why}
 	if got := view.EventText(viewtest.State(), 1, e, time.UTC); strings.Count(got, "work1-1 was elected") != 1 {
 		t.Error(got)

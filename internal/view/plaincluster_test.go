@@ -126,7 +126,7 @@ func TestCleanShutdownIsNotAnUnplannedFailover(t *testing.T) {
 		{fsm.ReasonRemark.With(fsm.ReasonShutDown.With("immediate")), fsm.CauseHasAllWAL, view.CleanShutdown},
 		{fsm.ReasonStoppedCleanly.With(), fsm.CauseHasAllWAL, view.CleanShutdown},
 		{fsm.ReasonShutDown.With("immediate"), fsm.CauseFirstCommit, view.Unplanned},
-		{fsm.ReasonLeaseEnds.With("1.2", "1s"), fsm.CauseHasAllWAL, view.Unplanned},
+		{fsm.ReasonLeaseEnds.With(fsm.Epoch{Inc: 1, N: 2}, time.Second), fsm.CauseHasAllWAL, view.Unplanned},
 	} {
 		st := viewtest.Healthy()
 		released := fsm.Event{Kind: fsm.EventReleased, Node: viewtest.Work1, Reason: c.reason}

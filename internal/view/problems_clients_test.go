@@ -71,8 +71,8 @@ func TestOnlyAClientProbeProvesHealth(t *testing.T) {
 
 func TestCitusProblemsThatClientsFeelFailTheCheck(t *testing.T) {
 	for code, isFelt := range map[plan.FindingCode]bool{
-		plan.OwnerWithoutPassword: true, plan.ExtensionDropped: true,
-		plan.DatabaseDropped: true, plan.MetadataLost: true, plan.OwnerCannotLogIn: false, plan.ForeignClone: false,
+		plan.OwnerWithoutPassword.Code(): true, plan.ExtensionDropped.Code(): true, plan.DatabaseDropped.Code(): true,
+		plan.MetadataLost.Code(): true, plan.OwnerCannotLogIn.Code(): false, plan.ForeignClone.Code(): false,
 	} {
 		c := view.NewCluster(statusWith(func(st *view.Status) {
 			st.Metadata.Synced = false

@@ -15,6 +15,7 @@ import (
 	"matriarch/citus/plan"
 	"matriarch/docs/runbooks"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/view"
@@ -220,7 +221,7 @@ var problemCases = []struct {
 		"work1-2, the primary of group 1: the data directory belongs to a different database cluster (system " +
 			"identifier 1 instead of 2)", 0,
 		statusWith(startFrom(viewtest.Maintenance),
-			editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.ForeignData.With("1", "2")) })),
+			editPrimary(func(r *fsm.Report) { r.Conditions.Add(fsm.ForeignData.With("1", coded.AsExpected("2"))) })),
 	},
 	{
 		"primary-stopped",
@@ -660,7 +661,7 @@ var problemCases = []struct {
 		"work1-1 may sort text differently: indexes on text columns may be corrupt on this host: the collation in " +
 			"app has version 2.36, but this host provides version 2.41", 0,
 		statusWith(editStandby(func(r *fsm.Report) {
-			r.Conditions.Add(fsm.CollationMismatch.With("app", "2.36", "2.41"))
+			r.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41"))
 		})),
 	},
 	{

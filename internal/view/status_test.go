@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/view"
@@ -37,7 +38,7 @@ func TestWritableRequiresAllPreconditions(t *testing.T) {
 			"readonly": func() { st.Self.Postgres.ReadOnly = true },
 			"stale":    func() { st.Self.Postgres.Age = time.Minute },
 			"demoting": func() { g.Op = &fsm.Operation{Kind: fsm.Restart, Phase: fsm.Demote, Epoch: g.Epoch} },
-			"foreign":  func() { st.Self.Report.Conditions.Add(fsm.ForeignData.With("1", "2")) },
+			"foreign":  func() { st.Self.Report.Conditions.Add(fsm.ForeignData.With("1", coded.AsExpected("2"))) },
 		}
 		names := rapid.SampledFrom(slices.Sorted(maps.Keys(broken)))
 		for _, name := range rapid.SliceOfNDistinct(names, 1, 4, rapid.ID).Draw(t, "broken") {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 // Rule is a line of pg_hba.conf.
@@ -59,7 +60,7 @@ func FindExposure(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Condi
 				matched, ok := matchedSources(rule.Line, source, proxy.ID == server)
 				matchesFirst := func(earlier Rule) bool { return shadows(earlier.Line, rule.Line, matched) }
 				if ok && !slices.ContainsFunc(rules[:i], matchesFirst) {
-					return fsm.ProxyExposesTrust.With(rule.Label, proxy.Name)
+					return fsm.ProxyExposesTrust.With(rule.Label, coded.Node(proxy.Name))
 				}
 			}
 		}
@@ -83,7 +84,7 @@ func FindBypass(rules []Rule, server fsm.NodeID, proxies []fsm.Node) fsm.Conditi
 				return isMatched
 			})
 			if admitsProxy || !rule.needsOnlyPassword() {
-				return fsm.ProxyBypassesRule.With(rule.Label, proxy.Name)
+				return fsm.ProxyBypassesRule.With(rule.Label, coded.Node(proxy.Name))
 			}
 		}
 	}

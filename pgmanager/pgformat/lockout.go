@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 )
 
 var (
@@ -50,7 +51,7 @@ func (h HBA) DescribeLockout(databases []string) fsm.Condition {
 	if lockout.Code == "" || !slices.ContainsFunc(databases, func(d string) bool { return !isLockedOut(d) }) {
 		return lockout
 	}
-	return fsm.DatabaseFails.With(databases[slices.IndexFunc(databases, isLockedOut)], lockout.String())
+	return fsm.DatabaseFails.With(coded.Database(databases[slices.IndexFunc(databases, isLockedOut)]), lockout.String())
 }
 
 // findDatabaseLockout is FindLockout for one database, or for any database if the name is empty.
@@ -87,7 +88,7 @@ func (h HBA) findDatabaseLockout(rules []Rule, database string) fsm.Condition {
 	if admitsSocket && !hasTCPLine || admitsOtherFamily && cause == "" {
 		return fsm.Condition{}
 	}
-	return fsm.ClientsLockedOut.With(cause, database)
+	return fsm.ClientsLockedOut.With(cause, coded.Database(database))
 }
 
 // mayAdmitOrdinaryClient reports whether the database and user columns of a line may match a role that is not

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -180,7 +181,7 @@ func (a *AccessRules) replaceInvalidRules() (lines []string, files map[string][]
 		}
 		rules, selector := pgformat.RejectInstead(line)
 		lines = append(lines, rules...)
-		problems.Add(fsm.HBALineInvalid.With(selector, fsm.ParseAuthLine(line).WithoutOptions(), err))
+		problems.Add(fsm.HBALineInvalid.With(coded.AsSubject(selector), fsm.ParseAuthLine(line).WithoutOptions(), err))
 	}
 	return lines, files, problems
 }

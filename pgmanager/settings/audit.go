@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -214,7 +215,8 @@ func (a *Auditor) refresh(ctx context.Context, conn *pgx.Conn, standby bool) err
 	running, _ := pgformat.ParseVersion(conn.PgConn().ParameterStatus(fsm.VersionParameter))
 	if installed := a.Host.ReadInstalledVersion(); installed != running && installed.Major() == running.Major() {
 		pending = append(slices.Clone(pending), fsm.VersionParameter)
-		upgrade := fsm.RestartPending.With(fsm.VersionParameter, running.String(), installed.String(), valuesAreVisible)
+		upgrade := fsm.RestartPending.With(fsm.VersionParameter, coded.Value(running.String()), installed.String(),
+			valuesAreVisible)
 		values.Add(upgrade)
 	}
 	if err := a.Startup.clearFailedSettings(ctx, conn); err != nil {
@@ -276,16 +278,16 @@ func (a *Auditor) pendingValues(ctx context.Context, c *pgx.Conn, names []string
 		// The agent's session has its own value of synchronous_commit.
 		if name == identSetting || name == syncCommitSetting ||
 			a.Host.ReportableValue(strings.ToLower(name), current) != current {
-			found.Add(fsm.RestartPending.With(name, "", "", false))
+			found.Add(fsm.RestartPending.With(coded.Parameter(name), "", "", false))
 		} else {
-			found.Add(fsm.RestartPending.With(name, current, pending, valuesAreVisible))
+			found.Add(fsm.RestartPending.With(coded.Parameter(name), coded.Value(current), pending, valuesAreVisible))
 		}
 		return nil
 	})
 	if err != nil {
 		found = nil
 		for _, name := range names {
-			found.Add(fsm.RestartPending.With(name, "", "", false))
+			found.Add(fsm.RestartPending.With(coded.Parameter(name), "", "", false))
 		}
 	}
 	return found

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -49,7 +50,8 @@ func (l *LogCollector) prepareStart() []string {
 	if err == nil {
 		return nil
 	}
-	disabled = new(fsm.LogCollectorDisabled.With(l.Host.ServerLogFile, l.Host.Account.Name, readFailure(err)))
+	disabled = new(fsm.LogCollectorDisabled.With(coded.File(l.Host.ServerLogFile), l.Host.Account.Name,
+		readFailure(err)))
 	l.Host.Log.Error("disabled logging_collector, because PostgreSQL cannot write to the log directory", "error", err)
 	return []string{"-c", "logging_collector=off"}
 }

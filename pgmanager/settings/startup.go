@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -60,7 +61,7 @@ func (b *goodStart) revertedSettings(cfg host.Config) fsm.Condition {
 	for _, name := range slices.Sorted(maps.Keys(b.Rejected)) {
 		names = append(names, name+" = "+cfg.ReportableValue(name, pgformat.QuoteSetting(b.Rejected[name])))
 	}
-	return fsm.SettingsReverted.With(strings.Join(names, ", "), b.Revision, host.OmitQuoted(b.Error))
+	return fsm.SettingsReverted.With(coded.Parameter(strings.Join(names, ", ")), b.Revision, host.OmitQuoted(b.Error))
 }
 
 // fallbackStart describes an attempt to start PostgreSQL with the last parameter values that worked, after a start with

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -25,14 +26,15 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 	}
 	for _, x := range found {
 		if x.file == a.Host.ManagedFile() { // An operator cannot correct it in that file.
-			out.Add(fsm.ParameterRefused.With(a.Files.isClusterParameter(x.name), x.name, x.text))
+			out.Add(fsm.ParameterRefused.With(a.Files.isClusterParameter(x.name), coded.Parameter(x.name), x.text))
 		} else {
-			out.Add(fsm.LineRefused.With(x.file, x.line, x.name, x.text))
+			out.Add(fsm.LineRefused.With(coded.File(x.file), x.line, coded.Parameter(x.name), x.text))
 		}
 	}
 	a.Files.refusedMu.Lock()
 	for _, name := range slices.Sorted(maps.Keys(a.Files.refused)) {
-		out.Add(fsm.ParameterOmitted.With(a.Files.isClusterParameter(name), name, a.Files.refused[name]))
+		out.Add(fsm.ParameterOmitted.With(a.Files.isClusterParameter(name), coded.Parameter(name),
+			a.Files.refused[name]))
 	}
 	a.Files.refusedMu.Unlock()
 	archiveCommand, _ := a.Files.UserArchiveCommands()
@@ -88,7 +90,7 @@ func (a *Auditor) checkOverridden(ctx context.Context, c *pgx.Conn) (out fsm.Con
 	_, err = pgx.ForEachRow(rows, []any{&file, &line, &name, &value}, func() error {
 		if !pgformat.SameValue(value, safe[name]) {
 			shown := a.Host.ReportableValue(name, pgformat.QuoteSetting(value))
-			out.Add(fsm.SettingOverridden.With(file, line, name, shown))
+			out.Add(fsm.SettingOverridden.With(coded.File(file), line, coded.Parameter(name), shown))
 		}
 		return nil
 	})
@@ -112,9 +114,9 @@ func (a *Auditor) checkSessionLibraries(ctx context.Context, c *pgx.Conn) (out f
 		if missing := a.Host.Tools().MissingLibraries("session_preload_libraries", value); len(missing) > 0 {
 			shown := a.Host.ReportableValue("session_preload_libraries", strings.Join(missing, ", "))
 			if file != "" {
-				out.Add(fsm.SessionLibraryMissing.With(shown, file, line))
+				out.Add(fsm.SessionLibraryMissing.With(shown, coded.File(file), line))
 			} else {
-				out.Add(fsm.RoleLibraryMissing.With(shown, role, database))
+				out.Add(fsm.RoleLibraryMissing.With(shown, coded.Role(role), coded.Database(database)))
 			}
 		}
 		return nil
@@ -142,9 +144,9 @@ func (a *Auditor) checkReadOnly(ctx context.Context, c *pgx.Conn) (out fsm.Condi
 		case file == "":
 			out.Add(fsm.ReadOnlyByRole.With())
 		case filepath.Base(file) == host.AutoConfName:
-			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line, ""))
+			out.Add(fsm.ReadOnlyByAlterSystem.With(coded.File(file), line, ""))
 		default:
-			out.Add(fsm.ReadOnlyByFile.With(file, line, ""))
+			out.Add(fsm.ReadOnlyByFile.With(coded.File(file), line, ""))
 		}
 		return nil
 	})
@@ -172,9 +174,9 @@ func (a *Auditor) checkStandbyOnly(ctx context.Context, c *pgx.Conn) (out fsm.Co
 		switch {
 		case !pgformat.IsStandbyOnly(name, value):
 		case filepath.Base(file) == host.AutoConfName:
-			out.Add(fsm.ReadOnlyByAlterSystem.With(file, line, name))
+			out.Add(fsm.ReadOnlyByAlterSystem.With(coded.File(file), line, name))
 		case managed[name] == "":
-			out.Add(fsm.ReadOnlyByFile.With(file, line, name))
+			out.Add(fsm.ReadOnlyByFile.With(coded.File(file), line, name))
 		}
 		return nil
 	})
@@ -193,7 +195,7 @@ func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Con
 		WHERE made <> here GROUP BY made, here ORDER BY made, here`)
 	var names, made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
-		out.Add(fsm.CollationMismatch.With(names, made, here))
+		out.Add(fsm.CollationMismatch.With(coded.Database(names), coded.AsFormer(made), here))
 		return nil
 	})
 	return out, err
@@ -244,7 +246,7 @@ func (a *Auditor) checkSharedBuffers(ctx context.Context, c *pgx.Conn) fsm.Condi
 	if err != nil || bytes <= hostMemory() {
 		return fsm.Condition{}
 	}
-	return fsm.SharedBuffersTooLarge.With(a.Host.ReportableValue("shared_buffers", buffers), file, line)
+	return fsm.SharedBuffersTooLarge.With(a.Host.ReportableValue("shared_buffers", buffers), coded.File(file), line)
 }
 
 // isClusterParameter reports whether a parameter comes from the cluster's settings, and not from this node's file.

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/pgmanager/pgformat"
 )
@@ -40,27 +41,31 @@ type Blocker struct {
 // exact age can be lower by the three reserved transaction IDs.
 const stopAge = 1<<31 - 1 - 3_000_000 - 3
 
-// classify returns the condition code for an age, or "" if the age is normal. The thresholds divide the range between
-// the forced autovacuum and the limit, so that they suit any autovacuum_freeze_max_age. With PostgreSQL's default, they
-// are 686 million and 1.5 billion. The argument exhausted is the code for an age at the limit.
-func (a IDAge) classify(exhausted fsm.WraparoundCode) fsm.WraparoundCode {
+// classify returns the condition code for an age, or false if the age is normal. The thresholds divide the range
+// between the forced autovacuum and the limit, so that they suit any autovacuum_freeze_max_age. With PostgreSQL's
+// default, they are 686 million and 1.5 billion. The argument exhausted is the code for an age at the limit.
+func (a IDAge) classify(exhausted fsm.WraparoundCode) (fsm.WraparoundCode, bool) {
 	used, reserve := a.Age-a.FreezeMaxAge, stopAge-a.FreezeMaxAge
 	switch {
 	case a.Age >= stopAge:
-		return exhausted
+		return exhausted, true
 	case used >= reserve*2/3:
-		return fsm.IDsNearLimit
+		return fsm.IDsNearLimit, true
 	case used >= reserve/4:
-		return fsm.IDsOld
+		return fsm.IDsOld, true
 	}
-	return ""
+	return fsm.WraparoundCode{}, false
 }
 
 // CheckWraparound returns a condition for each kind of ID that is too old.
 func (s Sample) CheckWraparound() (found fsm.Conditions) {
 	xids, multixacts := s.Transactions, s.Multixacts
-	found.Add(xids.classify(fsm.IDsExhausted).With(xids.Database, false, s.Blocker.Kind, s.Blocker.Name),
-		multixacts.classify(fsm.MultixactsExhausted).With(multixacts.Database, true, "", ""))
+	if code, isOld := xids.classify(fsm.IDsExhausted); isOld {
+		found.Add(code.With(coded.Database(xids.Database), false, coded.Kind(s.Blocker.Kind), s.Blocker.Name))
+	}
+	if code, isOld := multixacts.classify(fsm.MultixactsExhausted); isOld {
+		found.Add(code.With(coded.Database(multixacts.Database), true, "", ""))
+	}
 	return found
 }
 

@@ -11,16 +11,17 @@ import (
 
 func TestWraparoundThresholds(t *testing.T) {
 	const million = 1_000_000
+	var normal fsm.WraparoundCode
 	for _, tc := range []struct {
 		age, freezeMaxAge int64
 		want              fsm.WraparoundCode
 	}{
-		{1000, 100_000, ""},
-		{600 * million, 200 * million, ""}, // A long autovacuum is in progress on a busy server.
+		{1000, 100_000, normal},
+		{600 * million, 200 * million, normal}, // A long autovacuum is in progress on a busy server.
 		{700 * million, 200 * million, fsm.IDsOld},
 		{1500 * million, 200 * million, fsm.IDsNearLimit},
-		{1600 * million, 1500 * million, ""},
-		{2010 * million, 2000 * million, ""},
+		{1600 * million, 1500 * million, normal},
+		{2010 * million, 2000 * million, normal},
 		{2050 * million, 2000 * million, fsm.IDsOld},
 		{2_144_483_000, 2000 * million, fsm.IDsNearLimit},
 		{2_144_483_647, 200 * million, fsm.IDsExhausted},
@@ -28,10 +29,12 @@ func TestWraparoundThresholds(t *testing.T) {
 		age := IDAge{"app", tc.age, tc.freezeMaxAge}
 		var want fsm.Conditions
 		multixacts := tc.want
-		if tc.want == fsm.IDsExhausted {
+		if tc.want.Code() == fsm.IDsExhausted.Code() {
 			multixacts = fsm.MultixactsExhausted
 		}
-		want.Add(tc.want.With("app", false, "slot", "cdc"), multixacts.With("app", true, "", ""))
+		if tc.want.With != nil {
+			want.Add(tc.want.With("app", false, "slot", "cdc"), multixacts.With("app", true, "", ""))
+		}
 		got := Sample{Transactions: age, Multixacts: age, Blocker: Blocker{"slot", "cdc"}}.CheckWraparound()
 		if !slices.Equal(got, want) {
 			t.Errorf("%+v: got %q, want %q", age, got, want)

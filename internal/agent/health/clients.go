@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/wording"
 	"matriarch/internal/util/poll"
 )
@@ -91,7 +92,7 @@ func (p *ClientProber) ListFailingDatabases() (found fsm.Conditions) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, f := range p.faults[:min(len(p.faults), maxReportedDatabases)] {
-		found.Add(fsm.DatabaseFails.With(f.Database, wording.ProbeFailure(f)))
+		found.Add(fsm.DatabaseFails.With(coded.Database(f.Database), wording.ProbeFailure(f)))
 	}
 	if more := len(p.faults) - maxReportedDatabases; more > 0 {
 		found.Add(fsm.MoreDatabasesFail.With(more))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/util/jobwatch"
 	"matriarch/internal/util/poll"
@@ -68,7 +69,7 @@ func (k *AccessKeeper) checkAndRepair(ctx context.Context) (problem fsm.Conditio
 // Otherwise it returns the zero Condition.
 func (k *AccessKeeper) checkLogin(o pgmanager.Observation) fsm.Condition {
 	if o.Refused {
-		return fsm.LoginRefused.With(o.Reason, k.superuser)
+		return fsm.LoginRefused.With(o.Reason, coded.Role(k.superuser))
 	}
 	if problem := k.problem.Load(); problem != nil && o.Running {
 		return *problem

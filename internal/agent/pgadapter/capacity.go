@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager/host"
 )
@@ -25,7 +26,7 @@ func checkReplicationLimits(cfg host.Config, t agent.Topology) (found fsm.Condit
 				continue
 			}
 			if n, err := strconv.Atoi(value); err == nil && n < required {
-				found.Add(fsm.SenderLimitTooLow.With(limit, n, required))
+				found.Add(fsm.SenderLimitTooLow.With(limit, n, coded.AsExpected(required)))
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/agent"
 	"matriarch/pgmanager/host"
 )
@@ -12,7 +13,7 @@ import (
 func TestLowLimitInNodeFileIsReported(t *testing.T) {
 	cfg := host.Config{Parameters: map[string]string{"max_wal_senders": "3", "max_replication_slots": "5"}}
 	topology := agent.Topology{Members: make([]fsm.Node, 3), Group: fsm.Group{Slots: []fsm.Slot{{}, {Dropped: true}}}}
-	want := fsm.Conditions{fsm.SenderLimitTooLow.With("max_wal_senders", 3, 4)}
+	want := fsm.Conditions{fsm.SenderLimitTooLow.With("max_wal_senders", 3, coded.AsExpected(4))}
 	if got := checkReplicationLimits(cfg, topology); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/agent/forecast"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager"
@@ -45,7 +46,7 @@ func TestExhaustedMultixactsAreReported(t *testing.T) {
 		t.Errorf("PostgreSQL does not refuse a multixact: %v", err)
 	}
 	s, err := forecast.Measure(p.Ctx(), p.Instance)
-	want := fsm.Conditions{fsm.MultixactsExhausted.With(s.Multixacts.Database, true, "", "")}
+	want := fsm.Conditions{fsm.MultixactsExhausted.With(coded.Database(s.Multixacts.Database), true, "", "")}
 	got := s.CheckWraparound()
 	require.NoError(t, err)
 	require.NotEmpty(t, s.Multixacts.Database, s)

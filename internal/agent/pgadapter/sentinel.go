@@ -11,6 +11,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/util/osuser"
@@ -185,7 +186,7 @@ func (s *Sentinel) Ping(ctx context.Context) (decide.Sentinel, error) {
 	d := translateStatus(st, s.cfg.Watchdog.Mode)
 	if x := st.LastExit; x != nil && !x.Fenced {
 		if reason := s.findExitReason(x.At, x.Code > 0); reason != "" {
-			d.Exit = fsm.ReasonAbout.With(d.Exit, reason)
+			d.Exit = fsm.ReasonDetailed.With(d.Exit, reason)
 			d.ExitMessage = reason
 		}
 	}
@@ -249,7 +250,10 @@ func translateStatus(st fence.Status, mode fence.WatchdogMode) decide.Sentinel {
 		d.Postmaster, d.ChildrenRemain = st.SentinelPID, true // The server counts as running while any process is left.
 	}
 	if x := st.LastExit; x != nil {
-		d.Exit = fsm.ReasonCode(x.Cause.Code).With(x.Cause.Args[0], x.Cause.Args[1])
+		d.Exit = fsm.ReasonCode(x.Cause.Code).With()
+		for _, text := range x.Cause.Args {
+			d.Exit.Args = append(d.Exit.Args, fsm.Quote(text))
+		}
 	}
 	d.Watchdog, d.PromotionObstacle = checkWatchdog(st.Watchdog, mode)
 	return d
@@ -267,12 +271,12 @@ func checkWatchdog(w *fence.WatchdogStatus, mode fence.WatchdogMode) (found, obs
 		w = &fence.WatchdogStatus{State: fence.WatchdogFailed}
 	}
 	if w.State != fence.WatchdogFailed {
-		return fsm.WatchdogEnabled.With(string(mode), string(w.State), w.Problem, w.Unstoppable), obstacle
+		return fsm.WatchdogEnabled.With(coded.Kind(mode), coded.State(w.State), w.Problem, w.Unstoppable), obstacle
 	}
 	if mode == fence.WatchdogRequired {
-		obstacle = fsm.CannotPromote.With(w.Problem, true, isUnreported)
+		obstacle = fsm.CannotPromote.With(w.Problem, true, coded.Unknown(isUnreported))
 	}
-	return fsm.WatchdogFailed.With(string(mode), string(w.State), w.Problem, isUnreported), obstacle
+	return fsm.WatchdogFailed.With(coded.Kind(mode), coded.State(w.State), w.Problem, isUnreported), obstacle
 }
 
 // Start makes the sentinel start PostgreSQL as a standby.

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/api/metrics"
 	"matriarch/internal/ops/admin"
@@ -96,7 +97,7 @@ func sampleStatuses() map[string]view.Status {
 		}),
 		"read-only": statusWith(viewtest.Coord1, func(st *view.Status) { st.Self.Postgres.ReadOnly = true }),
 		"foreign data": statusWith(viewtest.Coord1,
-			func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.ForeignData.With("1", "2")) }),
+			func(st *view.Status) { st.Self.Report.Conditions.Add(fsm.ForeignData.With("1", coded.AsExpected("2"))) }),
 		"other epoch": statusWith(viewtest.Coord1, func(st *view.Status) { st.Self.Epoch.N-- }),
 		"primary dead": statusWith(viewtest.Coord1,
 			func(st *view.Status) { st.Self.Postgres.Reachable, st.Self.Postmaster = false, 0 }),

@@ -119,7 +119,7 @@ func renderDatabase(w tty.Stream, d view.CitusStatus) {
 
 func renderDifferences(w tty.Stream, d view.CitusStatus) {
 	for _, n := range d.Nodes {
-		if n.NodeStatus.Error.Code == plan.NoPrimary { // There is no address, and the message names the group.
+		if n.NodeStatus.Error.Is(plan.NoPrimary) { // There is no address, and the message names the group.
 			w.Item(tty.Yellow, "  ! ", n.Error)
 		} else if n.Error != "" {
 			w.Item(tty.Yellow, "  ! ", fmt.Sprintf("group %d at %s: %s", n.Group, n.Addr, n.Error))

@@ -1,12 +1,14 @@
 package citus
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/citusops"
 	"matriarch/test/harness/clitest"
 	"matriarch/transport/rpc"
@@ -65,10 +67,12 @@ func brokenStatus() citus.DatabaseStatus {
 	})
 	other := d.Nodes[1].Rows
 	other[0].Addr = "10.0.0.2:5432"
-	d.Nodes = append(d.Nodes,
-		citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: plan.ReadFailed.With("connection refused")})
-	d.Differences = []plan.Finding{plan.CopyAddressWrong.With(1, 1, "10.0.0.2:5432", "10.0.0.1:5432")}
-	d.Problems = []plan.Finding{plan.ForeignPrimary.With(9, "10.0.0.9:5432", 7, "10.0.0.9", 5432)}
+	refused := plan.ReadFailed.With(errors.New("connection refused"))
+	d.Nodes = append(d.Nodes, citus.NodeStatus{Group: 2, Addr: "10.0.0.6:5432", Error: refused})
+	d.Differences = []plan.Finding{plan.CopyAddressWrong.With(1, 1, plan.Addr{Host: "10.0.0.2", Port: 5432},
+		coded.AsExpected(plan.Addr{Host: "10.0.0.1", Port: 5432}))}
+	d.Problems = []plan.Finding{plan.ForeignPrimary.With(9, plan.Addr{Host: "10.0.0.9", Port: 5432}, 7, "10.0.0.9",
+		5432)}
 	return d
 }
 

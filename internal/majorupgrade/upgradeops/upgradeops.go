@@ -233,7 +233,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 			case n.Report.RuleClass == decide.ClassFormerData && !n.Report.Conditions.Has(fsm.ActionFailed):
 				add(n, "waiting to be cloned")
 			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:
-				add(n, cmp.Or(n.Report.Conditions.Find(fsm.ActionFailed).Args[0], "cloning"))
+				add(n, cmp.Or(n.Report.Conditions.Find(fsm.ActionFailed).FailureMessage(), "cloning"))
 			case awaitsSyncStandby(s, g, n):
 				add(n, "becoming synchronous")
 			}

@@ -16,8 +16,8 @@ func TestSetAuthorReplacesForgedNames(t *testing.T) {
 	const forged = "root@db1"
 	for _, r := range []fsm.Command{
 		fsm.OperationPut{Operation: fsm.Operation{By: fsm.UserAuthor(forged)}},
-		fsm.OperationDrop{Reason: fsm.ReasonCancelled.With(forged)},
-		fsm.RestoreMove{Failed: fsm.ReasonRestoreAborted.With(forged)},
+		fsm.OperationDrop{Reason: fsm.ReasonCancelled.With(fsm.UserAuthor(forged))},
+		fsm.RestoreMove{Failed: fsm.ReasonRestoreAborted.With(fsm.UserAuthor(forged))},
 		fsm.GroupSet{By: fsm.UserAuthor(forged)},
 		fsm.ParametersPut{By: fsm.UserAuthor(forged)},
 		fsm.UserPut{By: fsm.UserAuthor(forged)},

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/ops"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -39,7 +40,7 @@ func TestMoveToOtherCollationNeedsConsent(t *testing.T) {
 	st := viewtest.Status(viewtest.Coord1)
 	standby := st.State.Nodes[viewtest.Coord2]
 	standby.Site = "b"
-	standby.Report.Conditions.Add(fsm.CollationMismatch.With("app", "2.36", "2.41"))
+	standby.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41"))
 	st.State.Nodes[standby.ID] = standby
 	const refusal = "another collation version"
 	require.ErrorContains(t, checkMove(st, Options{To: "b"}), refusal)

@@ -1,11 +1,13 @@
 package clitest
 
 import (
+	"errors"
 	"time"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 	"matriarch/internal/citusops"
 	"matriarch/test/harness/viewtest"
@@ -65,9 +67,10 @@ func Eventful() *Fake {
 			Database: "app", Wanted: []citus.WantedRow{{Group: 1, Role: "primary", Addr: "10.0.0.5:5432"}},
 			Nodes: []citus.NodeStatus{
 				{Rows: []citus.NodeRow{row}},
-				{Group: 1, Addr: "10.0.0.5:5432", Error: plan.ReadFailed.With("connection refused")},
+				{Group: 1, Addr: "10.0.0.5:5432", Error: plan.ReadFailed.With(errors.New("connection refused"))},
 			},
-			Differences: []plan.Finding{plan.AddressWrong.With(2, 1, "10.0.0.4:5432", "10.0.0.5:5432")},
+			Differences: []plan.Finding{plan.AddressWrong.With(2, 1, plan.Addr{Host: "10.0.0.4", Port: 5432},
+				coded.AsExpected(plan.Addr{Host: "10.0.0.5", Port: 5432}))},
 		}}}, nil
 	}
 	return f

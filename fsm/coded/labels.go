@@ -1,0 +1,54 @@
+package coded
+
+// These types distinguish the strings and numbers among the parameters of one code. A caller converts its value, as in
+// coded.File(path), which also names the argument.
+type (
+	Address   string // Address is a host with a port.
+	Comment   string // Comment is a free text of a user.
+	Database  string // Database is the name of a database.
+	File      string // File is the path of a file.
+	Host      string // Host is a host name or an IP address.
+	Kind      string // Kind says what sort of thing another argument is.
+	Node      string // Node is the name of a node.
+	Package   string // Package is the version of an installed package.
+	Parameter string // Parameter is the name of a PostgreSQL parameter.
+	Role      string // Role is the name of a database role.
+	State     string // State is the state of a session, a job or a device.
+	Relation  string // Relation is the name of a table.
+	Value     string // Value is the value of a PostgreSQL parameter.
+	Library   string // Library is the version of a loaded library.
+	Count     int    // Count is a number of things.
+	Port      int    // Port is a TCP port.
+	Quorum    int    // Quorum is the number of standbys for which a commit waits.
+	Total     int    // Total is the size of a set.
+	Unknown   bool   // Unknown says that a state could not be determined.
+)
+
+// label wraps an argument of any type. Only the wrapped value is stored.
+type label[T any] struct{ value T }
+
+func (l label[T]) unlabeled() any { return l.value }
+
+// Expected is the value that another argument should have or reach.
+type Expected[T any] struct{ label[T] }
+
+// AsExpected labels an argument as Expected.
+func AsExpected[T any](value T) Expected[T] { return Expected[T]{label[T]{value}} }
+
+// Former is a value that precedes another argument.
+type Former[T any] struct{ label[T] }
+
+// AsFormer labels an argument as Former.
+func AsFormer[T any](value T) Former[T] { return Former[T]{label[T]{value}} }
+
+// Subject is the thing that a message is about.
+type Subject[T any] struct{ label[T] }
+
+// AsSubject labels an argument as Subject.
+func AsSubject[T any](value T) Subject[T] { return Subject[T]{label[T]{value}} }
+
+// Remark is an optional addition to a message.
+type Remark[T any] struct{ label[T] }
+
+// AsRemark labels an argument as Remark.
+func AsRemark[T any](value T) Remark[T] { return Remark[T]{label[T]{value}} }
