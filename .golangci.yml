@@ -453,7 +453,7 @@ linters:
       - { linters: [forbidigo], text: "sleep:|exit:|context:", path: ^test/harness/pgtest/ }
       - { linters: [forbidigo], text: "sleep:|context:", path: ^test/ }
       - { linters: [forbidigo], text: "exit:|context:|print:", path: ^(cmd|deploy|internal/cli)/ }
-      - { linters: [forbidigo], text: "context:", path: ^internal/(node/|api/httpport/|takeover/job\.go) }
+      - { linters: [forbidigo], text: "context:", path: ^internal/(node/|api/httpport/|local/env/management\.go) }
       - { linters: [errcheck, bodyclose, godot, revive], path: _test\.go$ }
       - { linters: [revive], text: "function-length|exported", path: ^test/ }
 

@@ -81,7 +81,7 @@ func (p peers) Probe(ctx context.Context, to, primary fsm.Node) (decide.Probe, e
 // answerRecruit reports every failure to take part in an election as a refusal, which the RPC server does not log. The
 // Raft leader repeats its request many times a second, and shows the reason in 'matriarch explain'.
 func (n *node) answerRecruit(ctx context.Context, e fsm.Epoch) (decide.Recruit, error) {
-	if !n.takeover.IsManaging() {
+	if !n.Env.Management.IsActive() {
 		return decide.Recruit{}, rpc.Refusef("it has not adopted its server from Patroni yet")
 	}
 	recruit, err := n.agent.Recruit(ctx, e)

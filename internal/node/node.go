@@ -108,6 +108,7 @@ func newNode(
 	log *slog.Logger,
 ) (n *node, err error) {
 	n = &node{Env: &env.Env{Config: cfg, Dir: statedir.Dir(cfg.StateDir), Log: log}, systemd: process.NewNotifier(log)}
+	n.Env.Management = env.NewManagement()
 	n.httpSocket = httpSocket
 	n.member = membership.New(n.Env)
 	n.leaderGate = takeover.NewLeaderGate()
@@ -174,7 +175,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	if err != nil {
 		return err
 	}
-	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg, IsManaging: n.takeover.IsManaging}
+	n.admin = &handlers.DatabaseNode{BaseNode: base, PG: n.pg}
 	n.disconnector = citusjob.NewDisconnector(e, n.pg)
 	n.hosts = &losthost.Watcher{
 		Self: e.Self.NodeID, State: e.State, Dial: e.Dialer.Network.Dial, Log: e.Log,
@@ -185,7 +186,7 @@ func (n *node) wireDatabaseNode(ctx context.Context, base handlers.BaseNode, pen
 	if err := n.openPorts(n.admin, n.pg.Host.TLSFilePaths().Server); err != nil {
 		return err
 	}
-	n.credentials = certificates.NewManager(e, n.pg, n.member.Refresh, n.takeover.IsManaging)
+	n.credentials = certificates.NewManager(e, n.pg, n.member.Refresh)
 	n.registerExpiryMetrics(certificates.Uses(pgcfg.TLS))
 	if err := n.credentials.Keeper.Ensure(ctx); err != nil {
 		return err
@@ -440,14 +441,14 @@ func (n *node) run(ctx context.Context) error {
 	}
 	markRemoved := func() { n.agent.MarkRemoved(); idleAgent.MarkRemoved() }
 	g.Go(func() error { return n.member.WatchForRemoval(ctx, markRemoved) })
-	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.WhileNotManaging(idleAgent.Run),
-		n.takeover.BindPortAfterPatroni)
-	for _, loop := range []takeover.Loop{
+	g.Go(func() error { return n.Env.Management.RunWhileInactive(ctx, idleAgent.Run) })
+	startLoops(ctx, g, n.admin.TrackProblems, n.watchSentinelTakeover, n.takeover.BindPortAfterPatroni)
+	for _, loop := range []func(context.Context) error{
 		n.disconnector.Run, n.admin.Citus.RebalanceAfterJoin, n.postgres.Access.Run, n.backups.Archiver.Run,
 		n.backups.WatchArchive, n.backups.RunBackups, n.backups.RunRestores, n.versions.Run, n.upgrade.Run,
 		n.site.SpoolWAL, n.site.MaintainSites, n.hosts.Run,
 	} {
-		startLoops(ctx, g, n.takeover.WhileManaging(loop))
+		g.Go(func() error { return n.Env.Management.RunWhileActive(ctx, loop) })
 	}
 	go n.logRotator.Run(ctx) // The group does not wait for it, because a slow disk must not delay the agent's exit.
 	if n.proxy != nil {
@@ -460,7 +461,7 @@ func (n *node) run(ctx context.Context) error {
 	})
 	g.Go(func() error {
 		defer endRaft() // Raft outlives the agent, so that the agent's last commands are still committed.
-		err := n.takeover.WhileManaging(n.agent.Run)(ctx)
+		err := n.Env.Management.RunWhileActive(ctx, n.agent.Run)
 		if s, ok := errors.AsType[signalError](context.Cause(ctx)); ok && s.Signal == syscall.SIGINT {
 			err = errors.Join(ignoreError(err, context.Canceled), n.stopPostgres())
 		}
@@ -547,7 +548,7 @@ func (n *node) stopPostgres() error {
 const stopStallLimit = 90 * time.Second
 
 func (n *node) stopServer(ctx context.Context) error {
-	if !n.takeover.IsManaging() { // The server belongs to Patroni.
+	if !n.Env.Management.IsActive() { // The server belongs to Patroni.
 		return n.sentinel.Dismiss(ctx)
 	}
 	if err := n.agent.Stop(ctx); err != nil {

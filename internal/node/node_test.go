@@ -215,7 +215,8 @@ func newPermissionFixture(t *testing.T) *permissionFixture {
 	server.admin = &handlers.DatabaseNode{BaseNode: handlers.BaseNode{Env: server.Env}}
 	pg := pgmanager.Assemble(&host.Host{})
 	server.pg = pg
-	server.credentials = certificates.NewManager(server.Env, pg, nil, func() bool { return true })
+	server.Env.Management = env.NewManagement()
+	server.credentials = certificates.NewManager(server.Env, pg, nil)
 	server.versions = citusjob.NewMonitor(server.Env, pg)
 	server.upgrade = majorupgrade.NewJob(server.Env, pg, nil, backupjob.New(server.Env, pg, nil))
 	server.Env.Config.StateDir = t.TempDir()

@@ -108,7 +108,7 @@ func (n *node) restartOrExit(ctx context.Context, err error, log *slog.Logger) e
 		err = errors.Join(err, n.stopDuplicate(ctx))
 	case n.arbiter != nil:
 		log.Info("arbiter is shutting down", "signal", cause.String())
-	case !n.takeover.IsManaging():
+	case !n.Env.Management.IsActive():
 		log.Info("node is shutting down; it does not manage PostgreSQL, and leaves it running")
 	case cause.Signal == syscall.SIGINT:
 		log.Info("shutting down the node and PostgreSQL")
@@ -173,7 +173,7 @@ func (n *node) handleSignals(
 	if first == syscall.SIGHUP {
 		n.http.Suspend(ctx)
 	}
-	if first == syscall.SIGINT && (n.takeover == nil || n.takeover.IsManaging()) {
+	if first == syscall.SIGINT && n.Env.Management.IsActive() {
 		n.systemd.Stopping("shutting down; a primary switches over first")
 		handover := &switchover.Handover{
 			Env: n.Env, PG: n.pg, AnnounceLeaving: n.member.AnnounceLeaving, RefuseReaders: n.member.RefuseReaders,

@@ -83,7 +83,7 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 // clone. A primary that has stopped is started by the agent.
 func (r stepRunner) adoptServer(ctx context.Context) error {
 	g := r.state.Groups[r.env.Group()]
-	if r.IsManaging() {
+	if r.isManaged() {
 		return nil
 	}
 	if _, isRunning := r.pg.Host.Postmaster.Running(); isRunning {
@@ -107,7 +107,7 @@ var unprovenEpoch = fsm.Epoch{N: 1}
 
 // cloneServer stops a standby with an unproven history, and lets the agent replace its data.
 func (r stepRunner) cloneServer(ctx context.Context) error {
-	if r.IsManaging() {
+	if r.isManaged() {
 		return nil
 	}
 	if r.state.Groups[r.env.Group()].LastHolder == r.env.Self.NodeID {
@@ -148,7 +148,7 @@ func (r stepRunner) startAgent(lineage map[fsm.Timeline]fsm.Epoch) error {
 	if err := r.enterPhase(Managed); err != nil {
 		return err
 	}
-	r.beginManaging()
+	r.env.Management.Begin()
 	return nil
 }
 

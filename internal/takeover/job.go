@@ -33,34 +33,27 @@ type Job struct {
 	record     atomic.Pointer[Record]
 	stepMu     sync.Mutex  // Steps run one at a time.
 	wasAdopted atomic.Bool // see isAdopting
-
-	// These contexts end when the node begins and ceases to manage its server.
-	managingStarted, managingEnded context.Context
-	beginManaging, endManaging     context.CancelFunc
-	managingLoops                  sync.RWMutex // Each loop that manages the server holds a read lock.
 }
 
-// OpenJob reads the node's record of the takeover.
+// OpenJob reads the node's record of the takeover. If the server belongs to Patroni, it postpones e.Management.
 func OpenJob(e *env.Env, pg *pgmanager.Instance) (*Job, error) {
 	record, err := ReadRecord(e.Config.StateDir)
 	j := &Job{env: e, pg: pg}
-	j.managingStarted, j.beginManaging = context.WithCancel(context.Background())
-	j.managingEnded, j.endManaging = context.WithCancel(context.Background())
 	j.record.Store(&record)
-	if j.IsManaging() {
-		j.beginManaging()
+	if !j.isManaged() {
+		e.Management.Postpone()
 	}
 	return j, err
 }
 
-// IsManaging reports whether the node manages its server.
-func (j *Job) IsManaging() bool { return j.record.Load().Phase == Managed }
+// isManaged reports whether the server belongs to Matriarch, according to the record.
+func (j *Job) isManaged() bool { return j.record.Load().Phase == Managed }
 
 // OwnsPort reports whether a starting node binds the HTTP port, instead of leaving it to Patroni.
 func (j *Job) OwnsPort() bool {
 	r := j.record.Load()
 	isBetweenManagers := r.Phase == PatroniStopped || r.Phase == Released
-	return j.IsManaging() || isBetweenManagers && !r.Service.IsRunning(j.pg.Host.Account)
+	return j.isManaged() || isBetweenManagers && !r.Service.IsRunning(j.pg.Host.Account)
 }
 
 // BindPortAfterPatroni binds the HTTP port once Patroni has exited. It serves a node that restarted while a step was
@@ -77,7 +70,7 @@ func (j *Job) BindPortAfterPatroni(ctx context.Context) error {
 // The boolean is false at other times, and if the server has stopped or changed its role.
 func (j *Job) InterimRole() (Role, bool) {
 	r := j.record.Load()
-	if r.Role.Postmaster == 0 || j.IsManaging() && !j.isAdopting() {
+	if r.Role.Postmaster == 0 || j.isManaged() && !j.isAdopting() {
 		return r.Role, false
 	}
 	pid, _ := j.pg.Host.Postmaster.Running()
@@ -92,55 +85,6 @@ func (j *Job) isAdopting() bool {
 		j.wasAdopted.Store(true)
 	}
 	return s.Cluster.Takeover.Stage == fsm.TakeoverAdopting && !j.wasAdopted.Load()
-}
-
-// Loop is a job of the node that runs until its context ends.
-type Loop = func(context.Context) error
-
-// WhileManaging returns a Loop that runs loop only while the node manages its server.
-func (j *Job) WhileManaging(loop Loop) Loop {
-	return func(ctx context.Context) error {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-j.managingStarted.Done():
-		}
-		j.managingLoops.RLock()
-		err := runUntil(ctx, j.managingEnded, loop)
-		j.managingLoops.RUnlock()
-		if j.managingEnded.Err() != nil {
-			<-ctx.Done() // The node stays in Raft.
-			return nil   //nolint:nilerr // The loop was cancelled on purpose.
-		}
-		return err
-	}
-}
-
-// WhileNotManaging returns a Loop that runs loop before the node manages its server, and again afterwards. The loop
-// must return nil when its context ends.
-func (j *Job) WhileNotManaging(loop Loop) Loop {
-	return func(ctx context.Context) error {
-		if err := runUntil(ctx, j.managingStarted, loop); err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-j.managingEnded.Done():
-			return loop(ctx)
-		}
-	}
-}
-
-// runUntil runs loop until one of two contexts ends.
-func runUntil(ctx, stop context.Context, loop Loop) error {
-	if stop.Err() != nil {
-		return nil
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(stop, cancel)()
-	return loop(ctx)
 }
 
 // HandleCalls registers the handlers of the takeover's RPCs.
@@ -166,7 +110,7 @@ func (j *Job) survey(ctx context.Context, r SurveyRequest) (Survey, error) {
 		return Survey{}, rpc.Refusef("%v", err)
 	}
 	s, err := h.Survey(ctx, r)
-	if j.IsManaging() {
+	if j.isManaged() {
 		t := stepRunner{Job: j, host: h, state: j.env.State()}.planTransfer()
 		s.LostChanges, s.LocksOutStandbys = t.lost, t.locksOutStandbys
 		s.BlocksSlotSync = t.blocksSlotSync

@@ -223,7 +223,7 @@ func (t *transfer) addSlots(before, now []fsm.Slot) {
 // The later steps follow the new dynamic configuration.
 func (r stepRunner) transferChanges(ctx context.Context) (err error) {
 	patch := r.planTransfer().patch
-	if !r.IsManaging() || len(patch) == 0 {
+	if !r.isManaged() || len(patch) == 0 {
 		return nil
 	}
 	r.host.Record.Dynamic, err = r.host.Record.Service.EditStore(ctx, r.host.Account, patch)

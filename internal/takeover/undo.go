@@ -107,7 +107,7 @@ func (r stepRunner) pinSync(ctx context.Context) error {
 // stopAgent ends all jobs that manage the server. Fencing is suspended first, or the sentinel would stop a primary
 // whose lease is no longer renewed. That is safe, because the state machine grants no lease during an undo.
 func (r stepRunner) stopAgent(ctx context.Context) error {
-	if !r.IsManaging() {
+	if !r.isManaged() {
 		return nil
 	}
 	g, self := r.state.Groups[r.env.Group()], r.env.Self.NodeID
@@ -126,9 +126,7 @@ func (r stepRunner) stopAgent(ctx context.Context) error {
 	if err := r.enterPhase(Released); err != nil {
 		return err
 	}
-	r.endManaging()
-	r.managingLoops.Lock()
-	defer r.managingLoops.Unlock()
+	r.env.Management.End()
 	return nil
 }
 

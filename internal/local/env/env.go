@@ -22,7 +22,7 @@ import (
 )
 
 // Env is the identity of a node and its access to the rest of the cluster. Package node fills it in while it starts,
-// and does not change it afterwards, except for Jobs and the atomic fields.
+// and does not change it afterwards, except for Management, Jobs and the atomic fields.
 type Env struct {
 	Config config.Config
 	Dir    statedir.Dir
@@ -35,6 +35,9 @@ type Env struct {
 	Client    *transport.Client
 	Router    *rpc.Router
 	Consensus *consensus.Node
+
+	// Management says when the node manages its server.
+	Management *Management
 
 	// Jobs receives the results of the node's background jobs.
 	Jobs jobwatch.Tracker

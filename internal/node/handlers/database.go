@@ -40,8 +40,6 @@ type DatabaseNode struct {
 	Citus    *citusjob.Admin
 	Shards   *shardguard.Guard
 	Proxy    *routing.Proxy // nil without a proxy
-	// IsManaging is false while Patroni manages the server.
-	IsManaging func() bool
 
 	problemStarts atomic.Pointer[map[string]time.Time] // when each problem began
 	restart       restartMark
@@ -101,7 +99,7 @@ func (n *DatabaseNode) Status(context.Context) view.Status {
 	} else {
 		st.SilentMembers = n.Agent.MissingMembers()
 	}
-	if !n.IsManaging() {
+	if !n.Env.Management.IsActive() {
 		return st
 	}
 	sentinel := n.Sentinel.Status()
@@ -160,7 +158,7 @@ func (n *DatabaseNode) listUnloggedTables(ctx context.Context) ([]unlogged.Table
 }
 
 func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters) ([]settings.Change, error) {
-	if !n.IsManaging() {
+	if !n.Env.Management.IsActive() {
 		return nil, errNotManaging
 	}
 	return n.PG.Validator.ValidateParameters(ctx, serverconfig.ClusterParameters(p))
@@ -169,7 +167,7 @@ func (n *DatabaseNode) validateParameters(ctx context.Context, p fsm.Parameters)
 // reinit handles an operator's request to clone this standby again. The slow checks run here, so that they do not block
 // the agent's main loop.
 func (n *DatabaseNode) reinit(ctx context.Context, r agent.ReinitRequest) error {
-	if !n.IsManaging() {
+	if !n.Env.Management.IsActive() {
 		return errNotManaging
 	}
 	src, err := agent.ResolveCloneSource(n.Env.State(), n.Env.Self.NodeID, r.From)

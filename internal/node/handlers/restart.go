@@ -37,7 +37,7 @@ func (m *restartMark) covers(pid int, now time.Time) bool {
 // state, and the Raft leader reads the mark after the primary's restart has entered that state. Of two simultaneous
 // requests, at least one therefore sees the other.
 func (n *DatabaseNode) restartStandby(ctx context.Context, r admin.RestartRequest) (err error) {
-	if !n.IsManaging() {
+	if !n.Env.Management.IsActive() {
 		return errNotManaging
 	}
 	n.restart.requests.Lock()

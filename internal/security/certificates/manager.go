@@ -46,8 +46,8 @@ func NewArbiterManager(e *env.Env) *Manager {
 
 // NewManager returns the Manager of a database node, and registers its RPC handlers. Before PostgreSQL starts, the
 // caller must call Ensure on the Manager's Keeper, which installs PostgreSQL's certificates. The server is reloaded
-// only while isManaging returns true.
-func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isManaging func() bool) *Manager {
+// only while the node manages it.
+func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func()) *Manager {
 	m := &Manager{Env: e, pg: pg, onPasswordChange: onPasswordChange}
 	c, server := e.Config.Certificates, pg.Host
 	cfg := Config{
@@ -63,7 +63,7 @@ func NewManager(e *env.Env, pg *pgmanager.Instance, onPasswordChange func(), isM
 			return isRunning && pg.Settings.LastApplied()["ssl_ca_file"] == server.TLSFilePaths().CAFile
 		}
 		cfg.Postgres, cfg.Reload = pg.Credentials, func(ctx context.Context) error {
-			if !isManaging() {
+			if !e.Management.IsActive() {
 				return nil
 			}
 			return pg.Applier.ReloadIfConfigured(ctx)
