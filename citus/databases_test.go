@@ -198,7 +198,7 @@ func TestStatusReportsOwnersWhoCannotConnect(t *testing.T) {
 	if !c.Real { // The stand-in checks connections only for superusers.
 		return
 	}
-	// Only the coordinator lacks the password, and it needs none to connect to itself.
+	// Only the coordinator has no password, and it needs none to connect to itself.
 	c.Exec(citustest.AppDB, `ALTER ROLE "The Shop" LOGIN`,
 		"DELETE FROM pg_dist_authinfo WHERE rolename = 'The Shop'")
 	c.Exec(citustest.AppDB, "INSERT INTO pg_dist_authinfo VALUES (999, 'The Shop', 'password=of_another_node')")

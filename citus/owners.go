@@ -45,7 +45,7 @@ type ownerCheck struct {
 // the last result is older than the pool's OwnerCheckInterval. Only a complete search of all primaries replaces that
 // result. A switchover that begins to pause clients cancels the search.
 //
-// A new primary may lack a password file that the old one had, so a change of primary makes the search due. It is left
+// A new primary may not have the old one's password file, so a change of primary makes the search due. It is left
 // to the next round, because clients may be waiting for the addresses in other databases.
 func (r *round) checkOwners(ctx context.Context, havePrimariesChanged bool) []plan.Finding {
 	last := r.ownerChecks[r.want.Database]

@@ -97,7 +97,7 @@ func (c GroupSet) apply(e transition) Result {
 	}
 	if c.Retired != nil && *c.Retired {
 		g.RetiredAt = e.at
-	} else if c.Retired != nil && g.Retired { // The group's WAL lacks the restore points since its retirement.
+	} else if c.Retired != nil && g.Retired { // The group's WAL has no restore points since its retirement.
 		dropAbandonedPoints(e, Restore{To: g.RetiredAt, Since: g.RetiredAt})
 		g.RetiredAt = time.Time{}
 	}

@@ -10,8 +10,8 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// replayCountsFor is how long the standbys are judged by their replay after a commit has waited for it. Afterwards, a
-// standby that only flushes protects the other commits again.
+// replayCountsFor is how long the standbys are evaluated by their replay after a commit has waited for it. Afterwards,
+// a standby that only flushes protects the other commits again.
 const replayCountsFor = time.Minute
 
 // senderTracker measures for how long each standby has not streamed from this primary, or has left WAL unacknowledged.

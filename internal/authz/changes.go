@@ -120,7 +120,7 @@ func compareLines(previous, next []string) (changes []lineChange) {
 	return changes
 }
 
-// subtractLines splits lines into those that others lacks, and those that it has too. Each duplicate counts.
+// subtractLines splits lines into those that are missing from others, and the rest. Each duplicate counts.
 func subtractLines(lines, others []string) (missing, shared []string) {
 	count := map[string]int{}
 	for _, text := range others {

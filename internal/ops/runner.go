@@ -147,7 +147,7 @@ func (r *Runner) ShowProgress(tasks ...progress.Task) {
 
 // awaitCluster reads the cluster's status until isDone returns true or the timeout expires. It ignores failed reads,
 // because nodes may be unreachable for a moment. It also ignores a read that the timeout has cut short, whose status
-// lacks what only the Raft leader knows.
+// omits what only the Raft leader knows.
 func (r *Runner) awaitCluster(ctx context.Context, timeout time.Duration, isDone func(view.Status) bool) error {
 	return poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
 		st, err := ReadCluster(ctx, r)

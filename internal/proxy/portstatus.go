@@ -9,8 +9,8 @@ import (
 	"matriarch/fsm"
 )
 
-// PortStatus is what a port of the proxy tells a gateway, which needs no login for that (decision 131). Gateways are
-// upgraded separately from the nodes, so fields may be added but must not change.
+// PortStatus is what a port of the proxy reports to a gateway, which needs no login for that (decision 131). Gateways
+// are upgraded separately from the nodes, so fields may be added but must not change.
 type PortStatus struct {
 	ClusterID  string `json:"cluster_id"`
 	CanServe   bool   `json:"can_serve"` // The port has a server for new sessions.

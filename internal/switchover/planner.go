@@ -63,7 +63,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 	to = g.Lease.Holder
 	if g.Op.Kind == fsm.Switchover {
 		to, err = pl.chooseCandidate(ctx, s, g, g.Op.To)
-		if err != nil && g.Op.By.Kind == fsm.AuthorNodeStop { // This reason tells the stopping node not to try again.
+		if err != nil && g.Op.By.Kind == fsm.AuthorNodeStop { // This reason keeps the stopping node from trying again.
 			return "", refusal{fsm.ReasonNoSuccessor.With(err)}
 		}
 		if err != nil {

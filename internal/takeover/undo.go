@@ -227,8 +227,8 @@ func (r stepRunner) writeAutoConf(ctx context.Context, t transfer) error {
 	return err
 }
 
-// listRemovedSettings returns the settings of a saved postgresql.auto.conf that Matriarch removes, and that the present
-// file lacks. It omits the parameters that operators have changed since, and the roleSettings.
+// listRemovedSettings returns the settings of a saved postgresql.auto.conf that Matriarch removes, and that are missing
+// from the present file. It omits the parameters that operators have changed since, and the roleSettings.
 func listRemovedSettings(saved, present []byte, changes map[string]*string) []pgformat.Setting {
 	_, managed := pgformat.StripManaged(saved)
 	return slices.DeleteFunc(pgformat.ParseFile(saved), func(s pgformat.Setting) bool {

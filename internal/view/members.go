@@ -258,7 +258,7 @@ func StandbyRole(s *fsm.State, n fsm.Node) string {
 		return RoleStandby
 	case g.Mode != fsm.On:
 		return RoleQuorumStandby
-	case slices.ContainsFunc(sync.Sets, doesNotWait): // A standby that is joining the set may still lack commits.
+	case slices.ContainsFunc(sync.Sets, doesNotWait): // A standby that is joining the set may still be behind.
 		return RoleStandby
 	}
 	return RoleSyncStandby

@@ -97,7 +97,7 @@ func (ad *Adopter) awaitReplay(ctx context.Context, a Adoption) error {
 }
 
 // FindShutdown returns the time of the shutdown checkpoint with which a standby's WAL ends. The time is zero if the WAL
-// ends otherwise, or is not being replayed. The standby may then lack commits of its source.
+// ends otherwise, or is not being replayed. The standby may then be missing commits of its source.
 func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, err error) {
 	defer errutil.WrapResult(&err, "could not find the standby's last checkpoint")
 	if err := ad.awaitReplay(ctx, a); err != nil { // A shutdown waits only until the standbys have flushed its WAL.
@@ -126,7 +126,7 @@ func (ad *Adopter) FindShutdown(ctx context.Context, a Adoption) (at time.Time, 
 const promotionMarker = "matriarch.promoting"
 
 // isolatingSettings let a standby end its recovery in single-user mode. Until Matriarch removes them, they keep the
-// server from writing to the source's archive, and from switching to a WAL segment that the other standbys lack.
+// server from writing to the source's archive, and from switching to a WAL segment that no other standby has.
 const isolatingSettings = `
 archive_mode = 'off'
 restore_command = 'exit 1'

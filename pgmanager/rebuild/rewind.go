@@ -149,8 +149,8 @@ func (r *Rewinder) markHalfRewound(source fsm.Epoch) error {
 }
 
 // confirmFilesUnchanged marks the rewind as failed, and returns an error, if an unfinished run of pg_rewind has changed
-// the data directory. A second run could not repair that, because pg_rewind overwrites the WAL that tells it what to
-// copy.
+// the data directory. A second run could not repair that, because pg_rewind overwrites the WAL from which it learns
+// what to copy.
 func (r *Rewinder) confirmFilesUnchanged() error {
 	l, err := r.State.Read()
 	pending, _ := l.PendingRewind()

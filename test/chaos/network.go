@@ -74,7 +74,7 @@ func newNetwork(hosts int) (*network, error) {
 	return n, n.load()
 }
 
-// pinNeighbours gives the hosts static ARP entries. A failed ARP request would otherwise tell a sender that its peer is
+// pinNeighbours gives the hosts static ARP entries. A failed ARP request would otherwise show a sender that its peer is
 // lost, which a routed network need not do.
 func pinNeighbours(hosts int) error {
 	mac := func(i int) string { return fmt.Sprintf("02:00:00:00:00:%02x", i+1) }

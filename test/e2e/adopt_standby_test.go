@@ -157,7 +157,7 @@ func TestJoinRefusesDivergedStandby(t *testing.T) {
 	waitQueryResult(c, diverged.Node, "shop", "SELECT max(n) FROM orders", len(primary.Name))
 }
 
-// TestPromoteRefusesIncompleteStandby tries each state of a source in which its standby may lack commits.
+// TestPromoteRefusesIncompleteStandby tries each state of a source in which its standby may be missing commits.
 func TestPromoteRefusesIncompleteStandby(t *testing.T) {
 	full.Only(t)
 	t.Parallel()

@@ -15,8 +15,8 @@ import (
 // These are the sets of the runbooks, and of the headings in the pages on backups, whose commands a test has run.
 var followedRunbooks, followedBackupSections sync.Map
 
-// hasRunAllTests reports whether no tests were excluded, by a flag or for lack of root or real Citus. The harness's
-// guardian process parses no flags, and runs no tests.
+// hasRunAllTests reports whether no tests were excluded, by a flag or because they need root or real Citus. The
+// harness's guardian process parses no flags, and runs no tests.
 func hasRunAllTests() bool {
 	for _, name := range []string{"test.run", "test.skip", "test.list"} {
 		if flag.Lookup(name).Value.String() != "" {

@@ -81,7 +81,7 @@ func TestDriverRecipes(t *testing.T) {
 }
 
 // startGuideCluster starts three hosts with the addresses of the guide's examples, and with the default lease. The
-// clients' host has fixed ARP entries, because a failed ARP request would tell it that a host is lost.
+// clients' host has fixed ARP entries, because a failed ARP request would show it that a host is lost.
 func startGuideCluster(t *testing.T) *cluster.Cluster {
 	t.Helper()
 	runShell(t, network{
@@ -203,7 +203,7 @@ func startRecipeClient(c *cluster.Cluster, dir, role string, command []string) *
 	return x
 }
 
-// insert tells the client to insert a row, and does not wait.
+// insert asks the client to insert a row, and does not wait.
 func (x *recipeClient) insert(t *testing.T) {
 	t.Helper()
 	if _, err := fmt.Fprintln(x.input, "INSERT INTO commits VALUES (current_user)"); err != nil {

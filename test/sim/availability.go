@@ -13,7 +13,7 @@ import (
 // eligible member has every acknowledged commit, then the group accepts writes within the lease TTL plus recoveryTime.
 // The time counts from the last fault, and excludes the new primary's replay.
 //
-// The check reads the model and the stored cluster state. It must not call fsm/decide, whose mistakes it would repeat.
+// The check reads the model and the stored cluster state. It must not call fsm/decide, whose bugs it would repeat.
 
 const (
 	recoveryTime       = 15 * time.Second
@@ -200,7 +200,7 @@ func (m *machine) provablyHasAllCommits(g fsm.Group, members []*machine) bool {
 }
 
 // hasRecordedTimeline reports whether the cluster state knows the machine's timeline. Only then can the members compare
-// its WAL with theirs. The mutex is held.
+// its WAL with their own. The mutex is held.
 func (m *machine) hasRecordedTimeline(g fsm.Group) bool {
 	timeline := m.server.dir.tl
 	return slices.ContainsFunc(g.Grants, func(grant fsm.Grant) bool {

@@ -6,7 +6,7 @@ import (
 	"matriarch/fsm/decide"
 )
 
-// hostCopy is a copy of a primary's host that has booted. The Raft leader hears the copy in place of the original,
+// hostCopy is a copy of a primary's host that has booted. The Raft leader sees the copy in place of the original,
 // whose PostgreSQL keeps running. The copy sends keepalives and answers in elections, and does nothing else.
 type hostCopy struct {
 	report fsm.Report

@@ -30,7 +30,7 @@ const (
 func (p *Port) Suspend(ctx context.Context) {
 	p.mu.Lock()
 	if l, isBound := p.listener.(*net.TCPListener); isBound {
-		p.suspended, _ = l.File() // After an error, the next program binds the port anew.
+		p.suspended, _ = l.File() // After an error, the next program binds the port again.
 	}
 	p.mu.Unlock()
 	p.Unbind()
@@ -61,7 +61,7 @@ func InheritSocket(address string) net.Listener {
 	if !hasSameAddress {
 		return nil
 	}
-	l, _ := net.FileListener(socket) // After an error, the port is bound anew.
+	l, _ := net.FileListener(socket) // After an error, the port is bound again.
 	return l
 }
 

@@ -33,7 +33,7 @@ func (s *Server) CheckClientCertificate(r *http.Request) error {
 			User: "http " + chain[0].Subject.CommonName, Address: r.RemoteAddr,
 			Action: "http_login", Detail: err.Error(),
 		}
-		entry.LogDenial(s.cfg.Log, &s.knownClients) // Strangers cannot displace this line.
+		entry.LogDenial(s.cfg.Log, &s.knownClients) // Unauthenticated clients cannot displace this line.
 	}
 	return err
 }

@@ -69,7 +69,8 @@ func (in Inspector) Inspect(ctx context.Context, g fsm.Group, newLabels []string
 }
 
 // omitAbandoned removes the backups and WAL segments that were abandoned before the group's first recorded timeline, as
-// by a failover or a restore under another manager. The cluster state cannot tell them from the group's ancestors.
+// by a failover or a restore under another manager. The cluster state cannot distinguish them from the group's
+// ancestors.
 func (in Inspector) omitAbandoned(g fsm.Group, backups []fsm.Backup, segments []string) ([]fsm.Backup, []string) {
 	isAbandoned := func(tl fsm.Timeline, end fsm.LSN) bool {
 		return in.History.Timeline != 0 && tl < g.Grants[0].Timeline && in.History.TimelineAt(end) != tl

@@ -102,7 +102,7 @@ func resolveCitusAddresses(ctx context.Context, server string, pool int) []netip
 }
 
 // terminateSessionsOf ends the sessions that Citus has opened from a former primary. If only its disk or its PostgreSQL
-// hangs, its host keeps them alive, with their locks. The sessions of nodes that share a host cannot be told apart.
+// hangs, its host keeps them alive, with their locks. The sessions of nodes that share a host are indistinguishable.
 func (dc *Disconnector) terminateSessionsOf(ctx context.Context, s *fsm.State, former fsm.Node) {
 	sharesHost := func(n fsm.Node) bool { return n.ID != former.ID && hostOf(n.Postgres) == hostOf(former.Postgres) }
 	if slices.ContainsFunc(s.Servers(), sharesHost) {

@@ -124,7 +124,7 @@ func checkPatroniHost(
 	return h, s.Findings, nil
 }
 
-// noteExposures tells the operator which secrets and rights a takeover would expose. It sets h.HookRights.
+// noteExposures shows the operator which secrets and rights a takeover would expose. It sets h.HookRights.
 func noteExposures(ctx context.Context, f *cmdutil.Factory, h *takeover.Host, parameters fsm.Parameters) {
 	for _, name := range listPossibleSecrets(parameters) {
 		f.Note(name + " seems to contain a password, which Matriarch's operators and arbiters will be able to read")

@@ -38,7 +38,7 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 // checkRolesOfNewCluster returns an error if env names a role for migrations, but the application's role could still
 // create objects.
 func checkRolesOfNewCluster(env Environment, major int) error {
-	if env.lacksMigrationPassword() {
+	if env.isMigrationPasswordMissing() {
 		return fmt.Errorf("cannot create a cluster without a password for role %s: create the file that "+
 			"MATRIARCH_MIGRATION_PASSWORD_FILE names; with Helm, add the key migration-password to the Secret",
 			env.Migration.Name)

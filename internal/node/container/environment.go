@@ -285,14 +285,14 @@ func (v *variables) readLogin(prefix string, allowsMissingFile bool) Login {
 	return login
 }
 
-// lacksMigrationPassword reports whether the role for migrations is named, but has no password.
-func (e Environment) lacksMigrationPassword() bool {
+// isMigrationPasswordMissing reports whether the role for migrations is named, but has no password.
+func (e Environment) isMigrationPasswordMissing() bool {
 	return e.Migration.Name != "" && e.Migration.Password == ""
 }
 
 // roles returns the names of the roles.
 func (e Environment) roles() declaration.Roles {
-	if e.lacksMigrationPassword() {
+	if e.isMigrationPasswordMissing() {
 		return declaration.Roles{AppUser: e.App.Name, OptionalMigrationUser: e.Migration.Name}
 	}
 	return declaration.Roles{AppUser: e.App.Name, MigrationUser: e.Migration.Name}

@@ -90,8 +90,8 @@ func (l *logFile) writeLine(out io.Writer, line []byte) {
 	}
 }
 
-// freeDiskSpace punches a hole into the copied part of the file. On a file system without holes it truncates the file,
-// which loses the lines that have not been copied yet.
+// freeDiskSpace punches a hole into the copied part of the file. Without support for sparse files it truncates the
+// file, which loses the lines that have not been copied yet.
 func (l *logFile) freeDiskSpace() {
 	if l.copied-l.freed < 2*retainedLogBytes {
 		return

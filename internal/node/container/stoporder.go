@@ -106,8 +106,8 @@ func (s stopSurvey) remainsAfterStop(n fsm.Node) bool {
 	return n.ID != s.self.ID && !isSilent && (cannotAnswer || answer.Err == nil && !answer.IsStopping)
 }
 
-// isClusterStopping reports whether every other database node has been told to stop, or is down. The Raft voters alone
-// do not show that, because a rolling update stops one container of each group, and these may be all the voters.
+// isClusterStopping reports whether every other database node has been asked to stop, or is down. The Raft voters
+// alone do not show that, because a rolling update stops one container of each group, and these may be all the voters.
 func (s stopSurvey) isClusterStopping() bool {
 	for id, n := range s.status.State.Nodes {
 		_, isSilent := s.status.Silence(id)

@@ -22,7 +22,7 @@ type Node interface {
 	Snapshot(ctx context.Context) (*fsm.State, error)
 }
 
-// ReadSettledStatus returns the node's status, for a caller that judges other nodes by it. See AwaitFirstKeepalives.
+// ReadSettledStatus returns the node's status, for a caller that checks other nodes by it. See AwaitFirstKeepalives.
 func ReadSettledStatus(ctx context.Context, n Node) view.Status {
 	st, _ := AwaitFirstKeepalives(ctx, func(ctx context.Context) (view.Status, error) { return n.Status(ctx), nil })
 	return st

@@ -544,7 +544,7 @@ func TestFilesThatWouldBreakConnectionsAreRefused(t *testing.T) {
 	require.ErrorContains(t, b.refused, "check no list")
 	require.Empty(t, b.server.files.OutgoingCRL)
 
-	// The lack of one list then does not keep the other lists from being updated.
+	// One missing list then does not keep the other lists from being updated.
 	lists = issuing.signList(7)
 	require.NoError(t, os.WriteFile(own.CRLFile, lists, 0o600))
 	b.mustEnsure()

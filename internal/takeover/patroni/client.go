@@ -76,7 +76,7 @@ func (s Status) Leader() string {
 }
 
 // IsVersion3 reports whether Patroni is older than version 4. It then keeps no rows for standbys in pg_dist_node, and
-// tells callbacks that a primary has the role master.
+// passes the role master to the callbacks of a primary.
 func (s Status) IsVersion3() bool { return strings.HasPrefix(s.Program.Version, "3.") }
 
 // FetchStatus combines the answers to GET /cluster and GET /patroni.

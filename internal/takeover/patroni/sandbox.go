@@ -9,7 +9,7 @@ import (
 // HookRights describes how far Matriarch's unit must lift its sandbox for Patroni's hooks. The zero value lifts
 // nothing.
 type HookRights struct {
-	Note string // tells the operator what is lifted, and why
+	Note string // explains to the operator what is lifted, and why
 
 	directives string
 }

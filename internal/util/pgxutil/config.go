@@ -21,8 +21,9 @@ type conninfo interface {
 }
 
 // ParseConfig is like pgx.ParseConfig for options with one host. If the connection verifies its server, ParseConfig
-// adds the TLS policy, and libpq's option sslcrl, which pgx lacks. It reads all files before it returns, because the
-// caller may have the rights to them only that long. pgx would read the client's key during the handshake.
+// adds the TLS policy, and libpq's option sslcrl, which pgx does not support. It reads all files before it returns,
+// because the caller may have the rights to them only that long. pgx would read the client's key during the
+// handshake.
 func ParseConfig[C conninfo](options C) (*pgx.ConnConfig, error) {
 	cfg, err := pgx.ParseConfig(options.String())
 	if err != nil || cfg.TLSConfig == nil || cfg.TLSConfig.InsecureSkipVerify {

@@ -30,7 +30,7 @@ type Status struct {
 	HasSeenCluster bool `json:"has_seen_cluster"`
 	// HasStartedRecently means that the container has started so recently that DNS caches may have its former address.
 	HasStartedRecently bool `json:"has_started_recently"`
-	// IsTerminating means that the container has been told to stop. It may still be waiting for its turn.
+	// IsTerminating means that the container has been asked to stop. It may still be waiting for its turn.
 	IsTerminating bool `json:"is_terminating"`
 	// IsStopping means that the container is about to stop its node.
 	IsStopping bool `json:"is_stopping"`
