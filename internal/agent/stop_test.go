@@ -271,6 +271,34 @@ func TestSlowBackendsCauseNoRewind(t *testing.T) {
 	}
 }
 
+// TestStuckBackendEndsExtraTime lets one backend exit just before the shutdown would become immediate. The extra time
+// must end early if another backend is stuck, but not if only the checkpoint and the walsenders are left.
+func TestStuckBackendEndsExtraTime(t *testing.T) {
+	for _, stuck := range [][]int{{2}, nil} {
+		withAgent(t, "a", func(b *fixture) {
+			asPrimary(b)
+			began := sync.OnceValue(time.Now)
+			b.listBackends = func() []int {
+				if time.Since(began()) < fastShutdownTimeout-time.Second {
+					return append([]int{1}, stuck...)
+				}
+				return stuck
+			}
+			b.hooks["stop"] = hang
+			b.updateGroup(func(g *fsm.Group) {
+				g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: epochN(1)}
+			})
+		}, func(b *fixture) {
+			time.Sleep(fastShutdownTimeout + backendExitInterval)
+			synctest.Wait()
+			require.Equal(b.t, 2+len(stuck), b.count("stop"))
+			if len(stuck) > 0 {
+				b.assertOrder("stop immediate=false", "stop immediate=false", "stop immediate=true")
+			}
+		})
+	}
+}
+
 // TestStoppingPrimaryDoesNotDelayFailover stops a node whose fast shutdown hangs. The shutdown must become immediate
 // without waiting for the node's own timeout, but only if a standby has every commit and may take over.
 func TestStoppingPrimaryDoesNotDelayFailover(t *testing.T) {

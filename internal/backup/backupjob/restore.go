@@ -257,7 +257,8 @@ func (jobs *Runner) restoreFromBackup(
 	}
 	if isTest && g.Archived.Timeline < p.Timeline {
 		jobs.reportStep(stepPrefix + "waiting until the new timeline is archived")
-		awaitHistoryFile(ctx, p.Timeline, func(ctx context.Context, name string) error {
+		isPending := func() bool { return isTimelinePending(jobs.Env.State(), g.ID, p.Timeline) }
+		awaitHistoryFile(ctx, p.Timeline, isPending, func(ctx context.Context, name string) error {
 			jobs.tools.checking.Lock()
 			defer jobs.tools.checking.Unlock()
 			_, err := jobs.tools.fetchHistory(ctx, t, name)

@@ -71,14 +71,27 @@ func (jobs *Runner) restoreAndVerify(ctx context.Context, t fsm.RestoreTest) err
 	return jobs.pg.Restorer.VerifyChecksums(ctx)
 }
 
-// historyFileTimeout is how long a restore test waits until a new primary has archived its timeline's history file.
-const historyFileTimeout = time.Minute
+// archiveStallLimit is how long a restore test waits for a history file that no primary is about to archive.
+const archiveStallLimit = time.Minute
 
 // awaitHistoryFile waits while fetch reports that a timeline's history file is missing. It reports no failure, because
 // the restore needs the same file.
-func awaitHistoryFile(ctx context.Context, tl fsm.Timeline, fetch func(ctx context.Context, name string) error) {
-	deadline := time.Now().Add(historyFileTimeout)
+func awaitHistoryFile(
+	ctx context.Context, tl fsm.Timeline, isPending func() bool, fetch func(ctx context.Context, name string) error,
+) {
+	lastPending := time.Now()
 	_ = poll.Until(ctx, time.Second, func() (bool, error) {
-		return !errors.Is(fetch(ctx, pgformat.HistoryName(tl)), backup.ErrMissing) || time.Now().After(deadline), nil
+		if isPending() {
+			lastPending = time.Now()
+		}
+		isMissing := errors.Is(fetch(ctx, pgformat.HistoryName(tl)), backup.ErrMissing)
+		return !isMissing || time.Since(lastPending) > archiveStallLimit, nil
 	})
+}
+
+// isTimelinePending reports whether a group's primary archives without errors, and has yet to reach timeline tl.
+func isTimelinePending(s *fsm.State, g fsm.GroupID, tl fsm.Timeline) bool {
+	primary, isOpen := s.Primary(g)
+	isArchiving := isOpen && s.Cluster.Settings.Backups.Tool != "" && !primary.Report.Conditions.Has(fsm.ArchiveFailing)
+	return isArchiving && s.Groups[g].Archived.Timeline < tl
 }

@@ -12,17 +12,25 @@ import (
 )
 
 func TestRestoreTestWaitsForTheNewTimeline(t *testing.T) {
-	for archivedAfter, want := range map[time.Duration]error{5 * time.Second: nil, time.Hour: backup.ErrMissing} {
+	for _, tc := range []struct {
+		archivedAfter time.Duration
+		isPending     bool
+		want          error
+	}{
+		{5 * time.Second, false, nil},
+		{time.Hour, true, nil},
+		{time.Hour, false, backup.ErrMissing},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			archivedAt := time.Now().Add(archivedAfter)
+			archivedAt := time.Now().Add(tc.archivedAfter)
 			fetch := func(_ context.Context, name string) error {
 				if name != "00000003.history" || time.Now().Before(archivedAt) {
 					return backup.ErrMissing
 				}
 				return nil
 			}
-			awaitHistoryFile(t.Context(), 3, fetch)
-			require.Equal(t, want, fetch(t.Context(), "00000003.history"))
+			awaitHistoryFile(t.Context(), 3, func() bool { return tc.isPending }, fetch)
+			require.Equal(t, tc.want, fetch(t.Context(), "00000003.history"))
 		})
 	}
 }

@@ -78,11 +78,9 @@ var serverOnlyFlags = []string{
 }
 
 const (
-	joinTimeout      = 30 * time.Second
-	joinCheckTimeout = 5 * time.Second // for the cluster's objections to a join that the host has already refused
-
-	joinPrimaryTimeout = 2 * time.Minute // for the primary with which an adopted server is compared
-	joinRetryInterval  = 250 * time.Millisecond
+	joinTimeout       = 30 * time.Second
+	joinCheckTimeout  = 5 * time.Second // for the cluster's objections to a join that the host has already refused
+	joinRetryInterval = 250 * time.Millisecond
 )
 
 type joinOptions struct {
@@ -262,19 +260,18 @@ func requestMembership(
 }
 
 // repeatWithoutPrimary calls send until the cluster has the primary that the join needs. In a script, a join begins
-// before the node that was started just before has opened its server.
+// before the node that was started just before has opened its server, which may need a recovery of any length.
 func repeatWithoutPrimary(
 	ctx context.Context, f *cmdutil.Factory, send func() (transport.JoinResponse, error),
 ) (transport.JoinResponse, error) {
-	deadline := time.Now().Add(joinPrimaryTimeout)
 	for isFirst := true; ; isFirst = false {
 		res, err := send()
 		refusal, isAnswer := errors.AsType[*transport.Error](err)
-		if !isAnswer || refusal.Code != transport.CodeNoPrimary || time.Now().After(deadline) {
+		if !isAnswer || refusal.Code != transport.CodeNoPrimary {
 			return res, err
 		}
 		if isFirst {
-			f.Note(refusal.Message + ": waiting for up to " + fsm.FormatDuration(joinPrimaryTimeout))
+			f.Note(refusal.Message + ": waiting for one; press Ctrl-C to cancel")
 		}
 		if !poll.Sleep(ctx, joinRetryInterval) {
 			return res, err

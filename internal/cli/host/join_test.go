@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -91,12 +93,16 @@ func TestRefusedJoinDiscardsOnlyItsOwnPendingFile(t *testing.T) {
 func TestJoinIsRepeatedOnlyWithoutPrimary(t *testing.T) {
 	var notes strings.Builder
 	f := &cmdutil.Factory{Err: &notes}
-	codes := []string{transport.CodeNoPrimary, transport.CodeNoPrimary, transport.CodeRefused}
-	_, err := repeatWithoutPrimary(t.Context(), f, func() (transport.JoinResponse, error) {
-		answer := &transport.Error{Code: codes[0], Message: codes[0]}
-		codes = codes[1:]
-		return transport.JoinResponse{}, answer
+	synctest.Test(t, func(t *testing.T) {
+		opensAt := time.Now().Add(time.Hour)
+		_, err := repeatWithoutPrimary(t.Context(), f, func() (transport.JoinResponse, error) {
+			code := transport.CodeRefused
+			if time.Now().Before(opensAt) {
+				code = transport.CodeNoPrimary
+			}
+			return transport.JoinResponse{}, &transport.Error{Code: code, Message: code}
+		})
+		require.EqualError(t, err, transport.CodeRefused)
 	})
-	require.EqualError(t, err, transport.CodeRefused)
 	require.Equal(t, 1, strings.Count(notes.String(), "waiting"))
 }
