@@ -10,6 +10,16 @@ import (
 	"matriarch/fsm"
 )
 
+// loopProbe is a loop that shows whether it runs.
+type loopProbe struct{ isRunning atomic.Bool }
+
+func (p *loopProbe) run(ctx context.Context) error {
+	p.isRunning.Store(true)
+	defer p.isRunning.Store(false)
+	<-ctx.Done()
+	return nil
+}
+
 func TestLeaderGateLeadsOnlyWithoutPatroni(t *testing.T) {
 	for _, sequence := range []stages{
 		{""}, {"prepared", "undoing"}, {"prepared", "stopping", "adopting", "begun", "finished", "undoing", "undone"},

@@ -271,7 +271,7 @@ func repeatWithoutPrimary(
 			return res, err
 		}
 		if isFirst {
-			f.Note(refusal.Message + ": waiting for one; press Ctrl-C to cancel")
+			f.Note(refusal.Message + ": waiting for one; Ctrl-C cancels")
 		}
 		if !poll.Sleep(ctx, joinRetryInterval) {
 			return res, err
