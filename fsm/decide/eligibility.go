@@ -90,7 +90,7 @@ func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.Slot
 func CollationObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 	primary := s.Nodes[s.Groups[n.Group].LastHolder]
 	for _, c := range n.Report.Conditions {
-		if c.Is(fsm.CollationMismatch) && !slices.Contains(primary.Report.Conditions, c) {
+		if c.Is(fsm.CollationMismatch) && n.ID != primary.ID && !slices.Contains(primary.Report.Conditions, c) {
 			return becausef("%s has another collation version, so its writes can corrupt indexes on text columns "+
 				"(see 'matriarch runbook collation')", n.Name)
 		}

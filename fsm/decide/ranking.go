@@ -39,7 +39,7 @@ func (f GroupFacts) lagsBehindRefusal(r Recruit) bool {
 // compareCandidates returns a negative number if an election prefers a to b. More WAL is an advantage, because the
 // other members can then follow without a rewind. In an asynchronous group it comes first, because it saves commits.
 func (f GroupFacts) compareCandidates(a, b Recruit) int {
-	na, nb := f.State.Nodes[a.Node], f.State.Nodes[b.Node]
+	na, nb := f.nodeOf(a), f.nodeOf(b)
 	if f.Group.Mode == fsm.Off && compareWAL(a, b) != 0 && refusedPromotion(na) == refusedPromotion(nb) {
 		return compareWAL(b, a)
 	}
@@ -53,6 +53,14 @@ func (f GroupFacts) compareCandidates(a, b Recruit) int {
 		compareBool(f.Group.Sync.Target().Has(a.Node), f.Group.Sync.Target().Has(b.Node)),
 		cmp.Compare(na.Name, nb.Name),
 	)
+}
+
+// nodeOf returns the member that has given an answer, with the answer's collation mismatch added to its report.
+func (f GroupFacts) nodeOf(r Recruit) fsm.Node {
+	n := f.State.Nodes[r.Node]
+	n.Report.Conditions = slices.Clip(n.Report.Conditions) // Other readers share the state's array.
+	n.Report.Conditions.Add(r.CollationMismatch)
+	return n
 }
 
 // listMerits returns which of the qualities of a good primary a member has, the most important first. The argument r is
@@ -96,13 +104,13 @@ func (v GroupView) failedSoonAfterElection(id fsm.NodeID) bool {
 
 // isLastResort reports whether a candidate is so undesirable that an election should wait for other members' answers.
 func (f GroupFacts) isLastResort(r Recruit) bool {
-	n := f.State.Nodes[r.Node]
+	n := f.nodeOf(r)
 	return r.Fault != "" || refusedPromotion(n) || f.State.EffectiveTags(n).NoFailover ||
 		!CollationObstacle(f.State, n).IsZero() || r.Node == f.Group.LastHolder && f.wasRecentlyUnhealthy(r.Node)
 }
 
 // isReturningPrimary reports whether a candidate is the last primary, for whose restart the election has waited. After
-// a reboot, the other members may not have reported yet what speaks against them, such as a collation version.
+// a reboot, the other members may not have reported yet what speaks against them, such as missing copies of slots.
 func (f GroupFacts) isReturningPrimary(r Recruit) bool {
 	isAwaited := f.awaitsCrashedPrimary() || f.lastPrimaryIsRestarting() || f.mayBeCopyOfHolder(r.Node)
 	return isAwaited && r.Node == f.Group.LastHolder && !f.isLastResort(r)

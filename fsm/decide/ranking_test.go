@@ -100,3 +100,17 @@ func TestCollationObstacleComparesWithThePrimary(t *testing.T) {
 	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["b"]), "a switchover changes nothing")
 	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["c"]), "a switchover returns to the recorded version")
 }
+
+func TestAnswerRevealsUnreportedCollation(t *testing.T) {
+	upgraded := rec("b", 300)
+	upgraded.CollationMismatch = fsm.CollationMismatch.With("app", "2.36", "2.41")
+	f := groupFacts(election(recruits(upgraded, rec("c", 300))))
+	require.Equal(t, fsm.NodeID("c"), f.chooseWinner().Node)
+	require.True(t, f.isLastResort(upgraded))
+
+	f = groupFacts(election(recruits(upgraded, rec("c", 200))))
+	require.Equal(t, fsm.NodeID("b"), f.chooseWinner().Node, "only b has every commit")
+
+	upgraded.Node = f.Group.LastHolder
+	require.False(t, f.isLastResort(upgraded), "a restarted primary keeps its role")
+}

@@ -28,6 +28,9 @@ type Recruit struct {
 	Extent            fsm.WALExtent     `json:"extent,omitzero"`
 
 	StoppedAsPrimary bool `json:"stopped_as_primary,omitempty"` // See Local.StoppedAsPrimary.
+	// CollationMismatch is the member's condition of that name. A member that has just started answers before its
+	// report has reached the cluster state.
+	CollationMismatch fsm.Condition `json:"collation_mismatch,omitzero"`
 }
 
 // compareWAL returns a positive number if a has more WAL than b, a negative number if it has less, and otherwise zero.

@@ -58,6 +58,9 @@ type WALEnd struct {
 	Extent        fsm.WALExtent
 	Backlog       int64  // the bytes of WAL that are not replayed yet
 	ReplayBlocker string // what blocks replay, for display; empty if nothing does
+
+	// CollationMismatch is from the same observation of the server, which may be the first since its start.
+	CollationMismatch fsm.Condition
 }
 
 // observe gathers all facts that the agent needs to choose its next action.

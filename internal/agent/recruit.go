@@ -167,6 +167,7 @@ func (r *recruiter) promise(ctx context.Context, t Topology, e fsm.Epoch) (decid
 	rec.Extent = end.Extent
 	rec.Backlog = end.Backlog
 	rec.ReplayBlocked = end.ReplayBlocker != ""
+	rec.CollationMismatch = end.CollationMismatch
 	rec.Lineage = local.LineageOf(end.Timeline)
 	rec.IsOlderCopy, rec.StoppedAsPrimary = local.IsOlderCopy, local.StoppedAsPrimary
 	if last, ok := t.Group.LastGrant(); ok && last.Holder == r.self && last.Timeline == 0 && rec.Lineage == last.Epoch {

@@ -37,6 +37,17 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 	})
 }
 
+func TestAnswerHasCollationMismatchBeforeItIsReported(t *testing.T) {
+	withAgent(t, "b", asStandby, func(b *fixture) {
+		time.Sleep(time.Second)
+		mismatch := fsm.CollationMismatch.With("app", "2.36", "2.41")
+		b.update(func() { b.obs.Conditions.Add(mismatch) })
+		r, err := b.agent.Recruit(context.Background(), epochN(2))
+		require.NoError(b.t, err)
+		require.Equal(b.t, mismatch, r.CollationMismatch)
+	})
+}
+
 func TestRunningStandbyWithDamagedVersionFile(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)

@@ -39,14 +39,14 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 				return agent.WALEnd{}, err
 			}
 			if !o.Settled || end == o.ReplayLSN {
-				return r.addExtent(o, agent.WALEnd{
+				return r.completeWALEnd(o, agent.WALEnd{
 					Timeline: tl, LSN: end, Backlog: int64(end - o.ReplayLSN), ReplayBlocker: o.ReplayWaits,
 				})
 			}
 			if o.ReplayLSN != replayed {
 				replayed, replayedSince = o.ReplayLSN, time.Now()
 			} else if time.Since(replayedSince) >= replayStableAfter {
-				stalled, err := r.addExtent(o, agent.WALEnd{Timeline: o.Timeline, LSN: o.ReplayLSN})
+				stalled, err := r.completeWALEnd(o, agent.WALEnd{Timeline: o.Timeline, LSN: o.ReplayLSN})
 				stalled.Extent.Unreplayed = end
 				return stalled, err
 			}
@@ -57,9 +57,10 @@ func (r *Replayer) FindWALEnd(ctx context.Context) (agent.WALEnd, error) {
 	}
 }
 
-// addExtent returns the argument end with its field Extent filled in. Extent records any evidence that the WAL once
-// continued beyond the last readable record, which would mean that WAL was lost or damaged.
-func (r *Replayer) addExtent(o pgmanager.Observation, end agent.WALEnd) (_ agent.WALEnd, err error) {
+// completeWALEnd returns the argument end with its fields CollationMismatch and Extent filled in. Extent records any
+// evidence that the WAL once continued beyond the last readable record, which would mean that WAL was lost or damaged.
+func (r *Replayer) completeWALEnd(o pgmanager.Observation, end agent.WALEnd) (_ agent.WALEnd, err error) {
+	end.CollationMismatch = o.Conditions.Find(fsm.CollationMismatch)
 	end.Extent, err = r.pg.WAL.FindExtent(o.WALProgress(), end.LSN)
 	return end, err
 }
