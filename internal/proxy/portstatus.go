@@ -19,9 +19,10 @@ type PortStatus struct {
 	// ToleratedSilence is the cluster's setting tolerated_silence.
 	ToleratedSilence time.Duration `json:"tolerated_silence,omitempty"`
 
-	// The following fields are set only while the node knows a primary, and never by the port for workers.
+	// The following fields are set only while the node knows a primary, and never by the port for workers. The port for
+	// standbys sets only Epoch, because its sessions survive a failover.
 	Epoch           fsm.Epoch `json:"epoch,omitzero"`
-	IsPrimaryHost   bool      `json:"is_primary_host,omitempty"`   // The port for standbys omits this.
+	IsPrimaryHost   bool      `json:"is_primary_host,omitempty"`
 	IsAfterFailover bool      `json:"is_after_failover,omitempty"` // No session has survived from an earlier epoch.
 }
 
@@ -49,8 +50,10 @@ func (l *listener) readStatus(isFull bool) PortStatus {
 	}
 	for _, t := range l.source.Targets(Primary) {
 		status.Epoch = t.Epoch
-		status.IsPrimaryHost = t.IsLocal && l.Kind == Primary
-		status.IsAfterFailover = t.PromotedBy == "" && t.Operation == ""
+		if l.Kind == Primary {
+			status.IsPrimaryHost = t.IsLocal
+			status.IsAfterFailover = t.PromotedBy == "" && t.Operation == ""
+		}
 	}
 	return status
 }

@@ -47,7 +47,9 @@ func TestStandbyPortReportsThePrimarysEpoch(t *testing.T) {
 	status, err := RequestStatus(dial(t, start(t, src, Listener{Kind: Standby}), 0))
 	require.NoError(t, err)
 	require.Equal(t, primary.Epoch, status.Epoch)
-	require.True(t, status.IsAfterFailover && !status.IsPrimaryHost && !status.CanServe, "%+v", status)
+	require.False(t, status.IsAfterFailover, "a gateway would end the readers of a node that learns of a failover late")
+	require.False(t, status.IsPrimaryHost)
+	require.False(t, status.CanServe)
 }
 
 func TestFullPortStillReportsItsStatus(t *testing.T) {
