@@ -393,27 +393,32 @@ func (t *term) answer(k lease.Keepalive, s *fsm.State, isRenewed bool) lease.Kee
 	l := s.Groups[k.Group].Lease
 	_, removed := s.Removed[k.Node]
 	schedule := scheduleOf(s, k.Group)
+	present, silences := t.listPresence(s, k.Group)
 	return lease.KeepaliveAnswer{
 		Held: isRenewed, Lease: l, Index: s.Index, Removed: removed,
 		NextIn: schedule.UntilKeepalive(l.Holder == k.Node), RenewIn: schedule.UntilRenewal(),
-		Term: t.number, Time: time.Now(), Present: t.recentlySeenMembers(s, k.Group),
+		Term: t.number, Time: time.Now(), Present: present, Silences: silences,
 	}
 }
 
 // presentWithin is how long after its last keepalive a node is still reported to its group as alive.
 const presentWithin = 10 * time.Second
 
-// recentlySeenMembers lists the members of a group that have sent a keepalive recently.
-func (t *term) recentlySeenMembers(s *fsm.State, g fsm.GroupID) (out []fsm.NodeID) {
+// listPresence lists the members of a group that have sent a keepalive recently. For those that have sent one earlier,
+// it returns how long ago that was.
+func (t *term) listPresence(s *fsm.State, g fsm.GroupID) (present []fsm.NodeID, silences map[fsm.NodeID]time.Duration) {
+	silences = map[fsm.NodeID]time.Duration{}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, id := range s.MemberIDs(g) {
 		if h, ok := t.lastKeepalives[id]; ok && time.Since(h.At) < presentWithin {
-			out = append(out, id)
+			present = append(present, id)
+		} else if ok {
+			silences[id] = time.Since(h.At)
 		}
 	}
-	slices.Sort(out)
-	return out
+	slices.Sort(present)
+	return present, silences
 }
 
 // scheduleOf returns the schedule of a group's keepalives. The groups renew their leases at the same moments, so that

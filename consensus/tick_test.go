@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -735,4 +736,19 @@ func injectRandomFaults(t *testing.T, h *harness, seed uint64) {
 	for _, stop := range stops {
 		stop()
 	}
+}
+
+func TestPresenceDatesTheSilenceOfAbsentMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := fsm.NewState()
+		for _, id := range []fsm.NodeID{"alive", "silent", "unknown"} {
+			s.Nodes[id] = fsm.Node{ID: id, Name: string(id), Postgres: "host:5432"}
+		}
+		leader := &term{lastKeepalives: map[fsm.NodeID]ReceivedKeepalive{
+			"alive": {At: time.Now()}, "silent": {At: time.Now().Add(-time.Minute)},
+		}}
+		present, silences := leader.listPresence(s, 0)
+		require.Equal(t, []fsm.NodeID{"alive"}, present)
+		require.Equal(t, map[fsm.NodeID]time.Duration{"silent": time.Minute}, silences)
+	})
 }

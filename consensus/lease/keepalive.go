@@ -37,6 +37,8 @@ type KeepaliveAnswer struct {
 	Present []fsm.NodeID  `json:"present,omitempty"` // group members that sent a keepalive recently
 	Term    uint64        `json:"term"`
 	Time    time.Time     `json:"time"` // the leader's wall clock, for diagnostics only
+	// Silences has the time since the last keepalive of each group member that is not Present, if the leader knows it.
+	Silences map[fsm.NodeID]time.Duration `json:"silences,omitempty"`
 }
 
 // UntilNextKeepalive returns NextIn. If NextIn is missing or implausibly long, it returns the given keepalive interval.

@@ -119,6 +119,7 @@ func (r *leaseRenewer) sendKeepalive(ctx context.Context) (wait time.Duration, a
 	}
 	r.firstIndex.CompareAndSwap(0, answer.Index)
 	r.control.presence.update(answer.Present)
+	r.control.presence.recordSilences(answer.Silences)
 	if answer.Held {
 		// Subtracting half an interval selects the keepalive that is nearest to the scheduled renewal.
 		r.renewAt = time.Now().Add(min(answer.RenewIn, lease.RenewalInterval(answer.Lease.TTL)) - interval/2)

@@ -16,6 +16,9 @@ type presenceTracker struct {
 	since      time.Time // when tracking began; a member's absence counts from this time at the earliest
 	lastAnswer time.Time
 	seen       map[fsm.NodeID]time.Time // It is cleared whenever since changes.
+	// silentSince has the last keepalive of each absent member, if a leader has reported it. That precedes the time in
+	// seen, because a leader lists a member for some seconds after its last keepalive.
+	silentSince map[fsm.NodeID]time.Time
 }
 
 // update records the members that the leader sees now. An empty list means that the leader does not report them.
@@ -33,6 +36,19 @@ func (p *presenceTracker) update(present []fsm.NodeID) {
 	}
 	for _, id := range present {
 		p.seen[id] = now
+		delete(p.silentSince, id)
+	}
+}
+
+// recordSilences records how long ago the leader has had the last keepalive of each absent member.
+func (p *presenceTracker) recordSilences(silences map[fsm.NodeID]time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.silentSince == nil {
+		p.silentSince = map[fsm.NodeID]time.Time{}
+	}
+	for id, ago := range silences {
+		p.silentSince[id] = time.Now().Add(-ago)
 	}
 }
 
@@ -48,7 +64,7 @@ func (p *presenceTracker) missing(members []fsm.Node) map[fsm.NodeID]time.Durati
 	missing := map[fsm.NodeID]time.Duration{}
 	for _, n := range members {
 		if seen := cmp.Or(p.seen[n.ID], p.since); p.lastAnswer.Sub(seen) > decide.AliveWithin {
-			missing[n.ID] = time.Since(seen)
+			missing[n.ID] = time.Since(cmp.Or(p.silentSince[n.ID], seen))
 		}
 	}
 	return missing

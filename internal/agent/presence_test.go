@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -71,5 +73,27 @@ func TestNewLeaderReportsNoMissingMembers(t *testing.T) {
 		if len(p.missing(members)) == 0 {
 			t.Error("b never counts as missing")
 		}
+	})
+}
+
+func TestSilenceCountsFromTheLastKeepalive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p presenceTracker
+		members := []fsm.Node{{ID: "b"}}
+		p.update([]fsm.NodeID{"a", "b"})
+		time.Sleep(3 * time.Second)
+		p.update([]fsm.NodeID{"a"})
+		p.recordSilences(map[fsm.NodeID]time.Duration{"b": 12 * time.Second})
+		require.Equal(t, 12*time.Second, p.missing(members)["b"])
+
+		time.Sleep(time.Second)
+		p.update([]fsm.NodeID{"a"}) // A new leader has never had a keepalive from b.
+		p.recordSilences(nil)
+		require.Equal(t, 13*time.Second, p.missing(members)["b"])
+
+		p.update([]fsm.NodeID{"a", "b"})
+		time.Sleep(3 * time.Second)
+		p.update([]fsm.NodeID{"a"})
+		require.Equal(t, 3*time.Second, p.missing(members)["b"], "the former silence has ended")
 	})
 }
