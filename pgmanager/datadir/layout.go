@@ -23,6 +23,7 @@ import (
 type Footprint struct {
 	Size        int64 // in bytes, without the WAL and the tablespaces
 	Tablespaces []Tablespace
+	WALSize     int64 `json:"-"` // the bytes of WAL that a restored copy retains, beyond backupHeadroom
 }
 
 // Tablespace is a tablespace outside of the data directory.
@@ -89,7 +90,7 @@ func (d *Dir) PlanLayout(src Footprint) (Layout, error) {
 	if dir := cmp.Or(d.Host.WALDir, at[host.WALDirName]); dir != "" {
 		l.WAL, walLocation = ManagedDirFor(dir, "wal", l.Stamp), dir
 	}
-	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupHeadroom})
+	l.Needs = append(l.Needs, SpaceNeed{walLocation, backupHeadroom + src.WALSize})
 	for _, s := range src.Tablespaces {
 		dir := l.TablespaceDir(s.OID, s.Path)
 		l.Tablespaces = append(l.Tablespaces, tablespaceMove{s.Path, dir})
@@ -243,13 +244,13 @@ func (d *Dir) SizeOf(ctx context.Context, dirs ...string) (size int64) {
 }
 
 // PlanRestore chooses the directories for restoring a backup of the given size in bytes, and returns ErrNoRoom if the
-// backup does not fit. It assumes that each tablespace in the backup is as large as it is now.
-func (d *Dir) PlanRestore(ctx context.Context, size int64) (Layout, error) {
+// backup and walSize bytes of WAL do not fit. It assumes that each tablespace in the backup is as large as it is now.
+func (d *Dir) PlanRestore(ctx context.Context, size, walSize int64) (Layout, error) {
 	old, err := d.ListExternalDirs(d.Host.DataDir)
 	if err != nil {
 		return Layout{}, err
 	}
-	now := Footprint{Size: size}
+	now := Footprint{Size: size, WALSize: walSize}
 	for _, o := range old {
 		if oid := filepath.Base(o.Link); oid != host.WALDirName {
 			t := Tablespace{OID: oid, Path: o.Dir, Size: min(now.Size, d.SizeOf(ctx, o.Dir))}

@@ -38,6 +38,7 @@ type RestoreSpec struct {
 	ArchiveEnd   fsm.LSN      // the position that the archived WAL must reach; 0 if unknown
 	Timeline     fsm.Timeline // the timeline to recover along
 	Size         int64        // the size of the backup's data in bytes
+	WALSize      int64        // the bytes of WAL from the backup's start to the end of the archive; 0 if unknown
 	// IsFromOtherCluster means that the backup is another cluster's, whose tablespace directories may be in use here.
 	IsFromOtherCluster bool
 	// ArchivedSegments, unless nil, names all segments in the archive. The scanned WAL must then reach the last
@@ -58,6 +59,18 @@ type RestoreSpec struct {
 	Tablespaces map[string]string
 }
 
+// copyWALKeepSize is the wal_keep_size, in bytes, of the server that recovers a restored copy. It also retains the
+// segments that the server has replayed.
+const copyWALKeepSize = 1 << 30
+
+// estimateRetainedWAL returns the bytes of WAL that the restored copy may retain.
+func (p RestoreSpec) estimateRetainedWAL() int64 {
+	if p.WALSize == 0 {
+		return copyWALKeepSize
+	}
+	return min(p.WALSize, copyWALKeepSize)
+}
+
 // HasCopy reports whether the given point-in-time restore has been built and is ready to replace the data directory.
 func (r *Restorer) HasCopy(restoreID string) bool {
 	l, err := r.State.Read()
@@ -73,7 +86,7 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 		return fmt.Errorf("could not remove the directory of an earlier restore: %w", err)
 	}
 	defer errutil.WrapResult(&err, "could not build the restored copy")
-	l, err := r.Data.PlanRestore(ctx, p.Size)
+	l, err := r.Data.PlanRestore(ctx, p.Size, p.estimateRetainedWAL())
 	if err != nil {
 		return err
 	}
@@ -120,7 +133,7 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 // CheckRoomForCopy returns datadir.ErrNoRoom unless a backup of the given size in bytes can be restored next to the
 // data directory.
 func (r *Restorer) CheckRoomForCopy(ctx context.Context, size int64) error {
-	_, err := r.Data.PlanRestore(ctx, size)
+	_, err := r.Data.PlanRestore(ctx, size, 0)
 	return err
 }
 
@@ -140,7 +153,7 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 	}
 	args := r.Staging.recoveryArgs(dir, p, plan, walForRestore, "promote")
 	// This server does not archive, so its checkpoints must keep the segments that it writes after the promotion.
-	args = append(args, "-c", "wal_keep_size=1GB")
+	args = append(args, "-c", fmt.Sprintf("wal_keep_size=%dMB", copyWALKeepSize>>20))
 	ended := make(chan error, 1)
 	rctx, cancel := context.WithCancel(ctx)
 	defer cancel()

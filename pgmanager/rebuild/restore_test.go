@@ -3,6 +3,7 @@ package rebuild_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,6 +33,16 @@ func TestRestoreRemovesEarlierCopy(t *testing.T) {
 	err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: 1 << 60})
 	require.ErrorIs(t, err, datadir.ErrNoRoom, "the earlier copy still exists")
 	require.False(t, h.Host.Exists(left))
+}
+
+// TestRestoreNeedsRoomForItsWAL reads the need from a refusal, because other tests change the disk's free space.
+func TestRestoreNeedsRoomForItsWAL(t *testing.T) {
+	const dataMB, headroomMB = 1 << 40, 64
+	h := pgtest.NewFakeNode(t)
+	for walMB, wantMB := range map[int64]int64{0: 1024, 100: 100, 5000: 1024} {
+		err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: dataMB << 20, WALSize: walMB << 20})
+		require.ErrorContains(t, err, fmt.Sprintf("needs %d MB", dataMB+headroomMB+wantMB))
+	}
 }
 
 // TestRestoreOfOtherClusterAvoidsUsedTablespaces checks that a restore of another cluster writes nothing to a location

@@ -255,6 +255,9 @@ func (jobs *Runner) restoreFromBackup(
 	if err := setSource(ctx, &p, t, from, g.UpToLastPromotion()); err != nil {
 		return err
 	}
+	if g.Archived.LSN > from.Start {
+		p.WALSize = int64(g.Archived.LSN - from.Start)
+	}
 	if isTest && g.Archived.Timeline < p.Timeline {
 		jobs.reportStep(stepPrefix + "waiting until the new timeline is archived")
 		isPending := func() bool { return isTimelinePending(jobs.Env.State(), g.ID, p.Timeline) }
