@@ -152,7 +152,7 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now()})
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was "+
-			"down, that node must join again (docs/guide/operations.md, certificates)", ErrUntrusted, ErrOtherCA, err)
+			"down, that node must join again (see docs/guide/certificates.md)", ErrUntrusted, ErrOtherCA, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w: check the address and both hosts' clocks", ErrUntrusted, err)

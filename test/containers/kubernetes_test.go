@@ -31,7 +31,7 @@ metadata: {name: backup}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 `
 
-// sidecarPod is an application with the sidecar of docs/guide/containers.md. It verifies the server, and exits.
+// sidecarPod is an application with the sidecar of docs/guide/kubernetes.md. It verifies the server, and exits.
 const sidecarPod = `
 apiVersion: v1
 kind: Pod

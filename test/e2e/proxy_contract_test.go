@@ -19,7 +19,7 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestDriversSeeTheProxysContract checks with each driver what docs/guide/clients.md promises for a switchover.
+// TestDriversSeeTheProxysContract checks with each driver what docs/guide/sessions.md promises for a switchover.
 func TestDriversSeeTheProxysContract(t *testing.T) {
 	full.Only(t)
 	t.Parallel()

@@ -19,7 +19,7 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestDriverRecipes checks that each recipe of docs/guide/drivers.md that does without the gateway commits again after
+// TestDriverRecipes checks that each recipe of docs/guide/without-gateway.md that does without the gateway commits again after
 // the silent loss of its host, both with a query in flight and with a query that it sends after the loss.
 func TestDriverRecipes(t *testing.T) {
 	full.Only(t)
@@ -116,7 +116,7 @@ func findHostName(c *cluster.Cluster, n *cluster.Node) string {
 // writeRecipes writes configuration files from the guide's code blocks, and returns their directory.
 func writeRecipes(t *testing.T) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/guide/drivers.md")
+	page, err := os.ReadFile("../../docs/guide/without-gateway.md")
 	require.NoError(t, err)
 	dir := pgtest.CopyFromCheckout(t, "testdata/recipes")
 	for language, name := range map[string]string{"haproxy": "haproxy.cfg", "ini": "pgbouncer.ini"} {

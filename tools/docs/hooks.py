@@ -13,13 +13,17 @@ LIST_MARKER = re.compile(r" *(?:[*-]|\d+\.) +")
 
 
 def on_config(config):
-    """Expands the patterns in the navigation."""
+    """Expands the patterns in the navigation, and warns of a page of the guide that it omits."""
     root = Path(config["docs_dir"])
+    unlisted = {str(page.relative_to(root)) for page in root.glob("docs/guide/*.md")}
     for section in config["nav"]:
         for title, patterns in section.items():
             if isinstance(patterns, list):
                 pages = [str(page.relative_to(root)) for pattern in patterns for page in sorted(root.glob(pattern))]
                 section[title] = list(dict.fromkeys(pages))
+                unlisted.difference_update(pages)
+    for page in sorted(unlisted):
+        log.warning("%s is missing from the navigation in tools/docs/mkdocs.yml", page)
 
 
 def on_page_markdown(markdown, **_):

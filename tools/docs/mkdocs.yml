@@ -28,26 +28,46 @@ markdown_extensions:
 nav:
   - Introduction: README.md
   - Contents: docs/README.md
-  - Guide:
+  - Get started:
       - docs/guide/overview.md
       - docs/guide/install.md
       - docs/guide/first-day.md
+      - docs/guide/production.md
+  - Connect:
       - docs/guide/clients.md
-      - docs/guide/drivers.md
+      - docs/guide/logins.md
+      - docs/guide/standby-reads.md
+      - docs/guide/sessions.md
+      - docs/guide/proxy.md
+      - docs/guide/without-gateway.md
+  - Operate:
+      - docs/guide/monitoring.md
       - docs/guide/operations.md
       - docs/guide/upgrades.md
+      - docs/guide/major-upgrade.md
+      - docs/guide/troubleshooting.md
+  - Configure:
       - docs/guide/settings.md
       - docs/guide/replication.md
-      - docs/guide/backup.md
-      - docs/guide/citus.md
-      - docs/guide/major-upgrade.md
-      - docs/guide/second-site.md
+      - docs/guide/failover-settings.md
+      - docs/guide/special-standbys.md
+      - docs/guide/slots.md
       - docs/guide/access.md
-      - docs/guide/monitoring.md
+      - docs/guide/certificates.md
+  - Back up and restore:
+      - docs/guide/backup.md
+  - Citus:
+      - docs/guide/citus.md
+  - Two sites:
+      - docs/guide/second-site.md
+  - Containers:
       - docs/guide/containers.md
+      - docs/guide/kubernetes.md
+      - docs/guide/kubernetes-operations.md
+  - Migrate:
+      - docs/guide/adopt.md
       - docs/guide/from-patroni.md
       - docs/guide/moving-in.md
-      - docs/guide/*.md
   - Runbooks: [docs/runbooks/*.md]
   - Reference: [docs/reference/*.md, CHANGELOG.md]
   - Deployment: [deploy/README.md, deploy/*/README.md]

@@ -1,4 +1,4 @@
-# See docs/guide/containers.md.
+# See docs/guide/kubernetes.md.
 # After the installation, citus, database, clusterDomain and the storage classes cannot change, and a WAL volume cannot
 # be added. The guide has a procedure for enlarging volumes.
 

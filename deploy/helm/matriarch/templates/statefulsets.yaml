@@ -10,7 +10,7 @@
 {{- $formerSizes := dig "metadata" "annotations" "matriarch/volume-sizes" $sizes $existing }}
 {{- if ne $sizes $formerSizes }}
 {{- $format := "cannot change the volumes of StatefulSet %s from %q to %q: see 'Enlarge a volume' in %s" }}
-{{- fail (printf $format $group.name $formerSizes $sizes "docs/guide/containers.md") }}
+{{- fail (printf $format $group.name $formerSizes $sizes "docs/guide/kubernetes-operations.md") }}
 {{- end }}
 ---
 apiVersion: apps/v1
