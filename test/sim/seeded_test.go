@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/stretchr/testify/require"
+
+	"matriarch/test/harness/seeded"
 )
 
 // TestSeedsReplay runs a fifth of the seeds twice, and compares their traces. It does the same with a mutation, whose
@@ -32,4 +35,29 @@ func TestSeedsReplay(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestSelectIgnoresAddresses checks that the seed alone decides between two timers that expire together. The addresses
+// of their channels differ between two runs of a seed.
+func TestSelectIgnoresAddresses(t *testing.T) {
+	if obstacle := replayable.Prepare(t); obstacle != nil {
+		t.Skip(obstacle)
+	}
+	replayable.Run(t, func() {
+		chooseCase := func(seed uint64, first, second int) (chosen int) {
+			seeded.Bubble(t, seed, func(*testing.T) {
+				timers := []<-chan time.Time{time.After(time.Second), time.After(time.Second)}
+				select {
+				case <-timers[first]:
+					chosen = 1
+				case <-timers[second]:
+					chosen = 2
+				}
+			})
+			return chosen
+		}
+		for seed := range uint64(10) {
+			require.Equal(t, chooseCase(seed, 0, 1), chooseCase(seed, 1, 0), "seed %d", seed)
+		}
+	})
 }

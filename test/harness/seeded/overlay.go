@@ -21,13 +21,18 @@ var errUnknownRuntime = errors.New("the patches in test/harness/seeded do not fi
 // patch replaces the only occurrence of a text in a file below GOROOT/src.
 type patch struct{ file, old, new string }
 
-// patches remove the runtime's sources of randomness. Each file has at most one.
+// patches remove the runtime's sources of randomness.
 var patches = []patch{
 	// In a bubble, math/rand and the first element of a map's iteration depend on the seed.
 	{"runtime/rand.go", "func rand() uint64 {", "func rand() uint64 { if getg().bubble != nil { return seededRand() }"},
 	// So do the choice among the ready cases of a select, and the order of simultaneous timers.
 	{"runtime/select.go", "cheaprandn(", "randn("},
 	{"runtime/time.go", "t.rand = cheaprand()", "t.rand = rand32()"},
+	// A select starts its timers in the seeded order of its cases, not in the order of their channels' addresses.
+	{
+		"runtime/select.go", "\tblockTimerChan(c)",
+		"}}; for _, i := range pollorder { if c := scases[i].c; c.timer != nil { blockTimerChan(c)",
+	},
 	// No goroutine is preempted, or loses its processor during a system call.
 	{"runtime/proc.go", "func retake(now int64) uint32 {", "func retake(now int64) uint32 { if true { return 0 }"},
 	// A mutex measures the time for which a goroutine has waited on the bubble's clock.
@@ -115,11 +120,14 @@ func patchSources(installed toolchain) (map[string]string, error) {
 	}
 	for _, p := range patches {
 		path := filepath.Join(installed.GOROOT, "src", p.file)
-		source, err := os.ReadFile(path)
-		if err != nil || strings.Count(string(source), p.old) != 1 {
+		if sources[path] == "" {
+			original, _ := os.ReadFile(path) // A missing file does not contain the text either.
+			sources[path] = string(original)
+		}
+		if strings.Count(sources[path], p.old) != 1 {
 			return nil, fmt.Errorf("%w: %s does not contain %q exactly once", errUnknownRuntime, path, p.old)
 		}
-		sources[path] = strings.Replace(string(source), p.old, p.new, 1)
+		sources[path] = strings.Replace(sources[path], p.old, p.new, 1)
 	}
 	return sources, nil
 }

@@ -57,6 +57,9 @@ func (b *Binary) path() string { return filepath.Join(b.dir, "seeded.test") }
 // replay, or nil if they do.
 func (b *Binary) Prepare(t *testing.T) (obstacle error) {
 	t.Helper()
+	if seedRuntime != nil {
+		return nil // This process is that binary.
+	}
 	b.once.Do(func() {
 		require.Empty(t, os.Getenv(childVariable), "the overlay has not set seedRuntime")
 		if testing.Short() || isInstrumented() || os.Getenv("MATRIARCH_SIM_ORDINARY") != "" {
