@@ -530,18 +530,22 @@ func TestUnprintableReportIsReplicatedOnce(t *testing.T) {
 		all := h.startCluster(0, 0, 0)
 		leader := h.leader()
 		sender := others(all, leader)[0]
-		send := func() fsm.Report {
+		stored := func() fsm.Report { return leader.State().Nodes[sender.id].Report }
+		send := func() {
 			message := "one\ntwo\x1b" + strings.Repeat("x", 100_000)
 			report := fsm.Report{Conditions: fsm.Conditions{fsm.ActionFailed.With(message)}}
 			_, err := sender.Keepalive(t.Context(), lease.Keepalive{Node: sender.id, Report: report})
 			require.NoError(t, err)
-			return leader.State().Nodes[sender.id].Report
 		}
-		first := send()
+		send() // The answer does not wait for the Raft log.
+		h.eventually(time.Second, "the report is replicated", func() bool { return len(stored().Conditions) > 0 })
+		first := stored()
 		if why := first.Conditions[0].Args[0]; !strings.HasPrefix(why, "one; two x") || len(why) > 4096 {
 			t.Errorf("the state has %d bytes: %.20q", len(why), why)
 		}
-		if second := send(); !second.At.Equal(first.At) {
+		send()
+		time.Sleep(100 * tickWindow) // On the bubble's clock, no entry takes this long.
+		if !stored().At.Equal(first.At) {
 			t.Error("the unchanged report was replicated again")
 		}
 	})
