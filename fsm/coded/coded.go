@@ -36,7 +36,7 @@ func IsOneOf[C ~string](stored C, codes ...Any[C]) bool {
 	return slices.ContainsFunc(codes, func(c Any[C]) bool { return c.Code() == stored })
 }
 
-// texts holds the arguments of a stored message. Those that the message lacks are empty.
+// texts holds the arguments of a stored message. Missing arguments are empty.
 type texts [10]string
 
 // Table holds the sentences for messages of the type M, whose codes have the type C.
