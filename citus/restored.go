@@ -102,9 +102,8 @@ func Detach(ctx context.Context, c *pgx.Conn, superuser string) (l *Layout, role
 		return nil, nil, fmt.Errorf("could not read pg_dist_node: %w", err)
 	}
 	err = c.QueryRow(ctx, `SELECT array_agg(rolname::text ORDER BY rolname) FROM pg_roles
-		WHERE rolname <> $1 AND NOT `+pgformat.IsOwnRoleSQL+` AND (rolname IN (SELECT rolename FROM pg_dist_authinfo)
-			OR oid IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole($2)))`,
-		superuser, pgformat.LinkRole).Scan(&roles)
+		WHERE rolname <> $1 AND NOT `+pgformat.IsOwnRoleSQL+` AND rolname IN (SELECT rolename FROM pg_dist_authinfo)`,
+		superuser).Scan(&roles)
 	if err != nil {
 		return nil, nil, fmt.Errorf("could not read pg_dist_authinfo: %w", err)
 	}

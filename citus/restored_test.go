@@ -12,14 +12,9 @@ import (
 func TestDetachListsRolesThatNeedPasswords(t *testing.T) {
 	t.Parallel()
 	s := citustest.NewCluster(t, 1).Servers[0]
-	s.Exec(citustest.AppDB, "CREATE ROLE shop", "CREATE ROLE linked", "CREATE ROLE matriarch_links ROLE linked",
+	s.Exec(citustest.AppDB, "CREATE ROLE shop", "CREATE ROLE report",
 		"DELETE FROM pg_dist_authinfo", "INSERT INTO pg_dist_authinfo VALUES (0, 'shop', 'password=secret')")
 	_, roles, err := citus.Detach(t.Context(), s.Session(citustest.AppDB), "postgres")
 	require.NoError(t, err)
-	require.Equal(t, []string{"linked", "shop"}, roles)
-	var isMember bool
-	s.Get(citustest.AppDB, &isMember, "SELECT pg_has_role('shop', 'matriarch_links', 'member')")
-	if isMember {
-		t.Error("the restore has granted matriarch_links")
-	}
+	require.Equal(t, []string{"shop"}, roles)
 }

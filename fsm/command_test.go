@@ -120,7 +120,7 @@ func everyCommand() []Command {
 				By: Author{Kind: AuthorMatriarch}, At: testTime,
 			},
 		},
-		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why"), Unhealthy: true},
+		Revoke{Group: 0, Epoch: ep(1), Reason: Quote("why")},
 		GrantLease{
 			Group: 0, Prev: ep(1), Holder: "a", Instance: "i", TTL: 5 * time.Second, SyncSet: NewSyncSet(0), LSN: 110,
 			Reason: Quote("why"), From: ep(1),

@@ -37,12 +37,6 @@ var (
 		return fmt.Sprintf("%s line %s was commented out because PostgreSQL rejects it; correct or remove that line",
 			file, line)
 	})
-	LinkRoleHasMembers = coded.Declare1(conditionCode("link_role_has_members", "bad-setting"), func(
-		roles arg[string],
-	) string {
-		return fmt.Sprintf("the obsolete role matriarch_links has members (%s), which need a password between nodes: "+
-			"for each, run 'matriarch citus set-password ROLE', then REVOKE matriarch_links FROM ROLE", roles)
-	})
 	SettingOverridden = coded.Declare4(conditionCode("setting_overridden", "bad-setting"), func(
 		file arg[coded.File], line arg[int], parameter arg[coded.Parameter], value arg[string],
 	) string {

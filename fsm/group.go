@@ -35,7 +35,7 @@ type Group struct {
 	// an unhealthy primary.
 	FailoverAt time.Time `json:"failover_at,omitzero"`
 	// RepeatedFailovers counts the failovers up to FailoverAt that each came within StablePeriod of the one before.
-	RepeatedFailovers int `json:"repeated_failovers,omitempty" since:"2"`
+	RepeatedFailovers int `json:"repeated_failovers,omitempty"`
 	// StoppedCleanly means that LastHolder has released the lease after a clean shutdown. The next grant clears it.
 	StoppedCleanly bool `json:"stopped_cleanly,omitempty"`
 	// ColdStartAt is the time of the last ColdStart. The next grant clears it.
@@ -74,7 +74,7 @@ type Group struct {
 	LastOp    *Operation     `json:"last_op,omitempty"`   // LastOp is the operation that ended last.
 	Slots     []Slot         `json:"slots,omitempty"`     // Slots are the permanent replication slots.
 	// OtherSlots are the logical slots of the primary that are not permanent, and the lost ones among them.
-	OtherSlots []Slot `json:"other_slots,omitempty" since:"2"`
+	OtherSlots []Slot `json:"other_slots,omitempty"`
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"` // Maintenance is nil while Matriarch manages the servers.
 	Archived    Archived     `json:"archived,omitzero"`

@@ -251,11 +251,10 @@ func endLease(e transition, id GroupID, epoch Epoch, kind EventKind, why Reason,
 // Revoke is the command that forbids any further renewal of a lease. It also forbids any change of the synchronous
 // standby set in the lease's epoch.
 type Revoke struct {
-	Group     GroupID `json:"group"`
-	Epoch     Epoch   `json:"epoch"`
-	Reason    Reason  `json:"reason,omitzero"`
-	Early     bool    `json:"early,omitempty"`     // Early allows the next lease grant before this lease expires.
-	Unhealthy bool    `json:"unhealthy,omitempty"` // Only release 0.1.0 sets and uses Unhealthy.
+	Group  GroupID `json:"group"`
+	Epoch  Epoch   `json:"epoch"`
+	Reason Reason  `json:"reason,omitzero"`
+	Early  bool    `json:"early,omitempty"` // Early allows the next lease grant before this lease expires.
 
 	Class RuleClass `json:"class,omitempty"`
 	Rule  string    `json:"rule,omitempty"` // Rule is the id of the deciding rule, for display.

@@ -34,7 +34,7 @@ type UpgradeOptions struct {
 	// TrustOwners accepts that restoring the schema may run the code of ordinary roles as the superuser.
 	TrustOwners bool `json:"trust_owners,omitempty"`
 	// OneCopy accepts that a node deletes its data from before the upgrade, if a clone would not fit beside that data.
-	OneCopy bool `json:"one_copy,omitempty" since:"2"`
+	OneCopy bool `json:"one_copy,omitempty"`
 }
 
 // MajorUpgrade is the running or last major upgrade of PostgreSQL.
@@ -81,7 +81,7 @@ type FormerData struct {
 	InitDB   []string       `json:"initdb"`   // See NewCluster.InitDB.
 	Timeline Timeline       `json:"timeline"` // Timeline is the highest number that the group had used.
 	// AwaitsClone means that no standby has followed the upgraded primary yet.
-	AwaitsClone bool `json:"awaits_clone,omitempty" since:"2"`
+	AwaitsClone bool `json:"awaits_clone,omitempty"`
 }
 
 // IsRunning reports whether the upgrade has begun, and is neither final nor aborted.
@@ -342,7 +342,7 @@ type UpgradeFail struct {
 	Reason Reason `json:"reason"`
 	// InAnalyze instead records that a final upgrade could not collect the statistics of Group.
 	InAnalyze bool    `json:"in_analyze,omitempty"`
-	Group     GroupID `json:"group,omitempty" since:"2"`
+	Group     GroupID `json:"group,omitempty"`
 }
 
 // Kind implements Command.

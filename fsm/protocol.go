@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -14,16 +15,25 @@ func init() { register(sanitizeText, ProtocolSet{}) }
 // log and their fields.
 const Protocol = 3
 
+// OldestProtocol is the oldest active protocol version with which this binary runs. The commands still apply as they
+// did under protocol 1, because the Raft log of an upgraded cluster may begin with entries of that time.
+const OldestProtocol = 2
+
+// ErrProtocolTooOld refuses a cluster whose active protocol version is below OldestProtocol.
+var ErrProtocolTooOld = errors.New("the cluster has not finished its upgrade from matriarch 0.1.0, which this " +
+	"release does not support: nothing was changed; run 0.2.0 on every node, and then 'matriarch upgrade finish'; " +
+	"the upgrade is finished when 'matriarch upgrade status' says that the cluster uses protocol version 2")
+
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (decision 31).
 //
 // A release that adds a command or a field raises Protocol and marks the addition. A new field gets a tag such as
-// `since:"2"`, and a new command implements the interface versioned. The zero value of a new field must mean what
+// `since:"3"`, and a new command implements the interface versioned. The zero value of a new field must mean what
 // earlier versions did, and must be omitted from JSON.
 //
 // Nothing newer than Cluster.ActiveProtocol enters the Raft log. The manual calls this version the gate. An operator
 // raises it once every node's binary knows the new version. Until then each node may return to its previous binary.
 
-// versioned is a command that was added after protocol version 1, or whose version depends on its content.
+// versioned is a command that was added after OldestProtocol, or whose version depends on its content.
 type versioned interface{ since() int }
 
 // ignorable marks a command that an older binary may skip instead of stopping. No decision may depend on such a

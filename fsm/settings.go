@@ -28,7 +28,7 @@ type Settings struct {
 	MaximumClockSkew time.Duration `json:"maximum_clock_skew"`
 
 	// CustomSilence is the setting tolerated_silence, or 0 for its default. Read it with ToleratedSilence.
-	CustomSilence time.Duration `json:"tolerated_silence,omitempty" since:"2"`
+	CustomSilence time.Duration `json:"tolerated_silence,omitempty"`
 
 	FailoverZone  string `json:"failover_zone_preference"`
 	SyncZone      string `json:"synchronous_zone_preference"`
@@ -55,7 +55,7 @@ type Settings struct {
 
 	Backups Backups `json:"backups"`
 	// CustomArchiveJobs is the setting archive_jobs, or 0 for its default. Read it with ArchiveJobs.
-	CustomArchiveJobs int `json:"archive_jobs,omitempty" since:"2"`
+	CustomArchiveJobs int `json:"archive_jobs,omitempty"`
 }
 
 // These are the default and the highest value of the setting archive_jobs.
@@ -78,8 +78,8 @@ const defaultSilence = 2 * time.Second
 // ToleratedSilence returns for how long a host may be unreachable without losing its role or its sessions.
 func (s Settings) ToleratedSilence() time.Duration { return cmp.Or(s.CustomSilence, defaultSilence) }
 
-// defaultAsZero makes a setting store its default as zero, which is also what a cluster of protocol 1 has. The function
-// define returns the setting's parser for a field.
+// defaultAsZero makes a setting store its default as zero, which is also what a cluster has that is older than the
+// setting. The function define returns the setting's parser for a field.
 func defaultAsZero[T comparable](field *T, standard T, define func(*T) settingValue) settingValue {
 	return settingValue{
 		Get: func() string { return define(new(cmp.Or(*field, standard))).Get() },

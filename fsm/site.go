@@ -65,7 +65,7 @@ type StoredWAL struct {
 	End      LSN      `json:"end"`      // The spool has the WAL from Released up to this position.
 	Timeline Timeline `json:"timeline"` // Timeline is the timeline at End.
 	// LastCommit is when the primary wrote the last commit that the standby has replayed. It is zero if unknown.
-	LastCommit time.Time `json:"last_commit,omitzero" since:"2"`
+	LastCommit time.Time `json:"last_commit,omitzero"`
 }
 
 // StandbyNodes returns the nodes outside the active site, including arbiters, ordered by id.

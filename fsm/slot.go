@@ -27,9 +27,9 @@ type Slot struct {
 	Created bool `json:"created,omitempty"`
 	Dropped bool `json:"dropped,omitempty"` // Every member drops the slot once it is inactive.
 	// Gone means that the primary has dropped the slot. A later slot of the same name is not dropped there.
-	Gone bool `json:"gone,omitempty" since:"2"`
+	Gone bool `json:"gone,omitempty"`
 	// Failover is the slot's flag on the primary. PostgreSQL itself copies such a slot to the standbys.
-	Failover bool `json:"failover,omitempty" since:"2"`
+	Failover bool `json:"failover,omitempty"`
 
 	// Unsafe is set while the consumer of a logical slot may have missed changes after a change of primary.
 	Unsafe *SlotFork `json:"unsafe,omitempty"`
@@ -296,8 +296,6 @@ type SlotsObserved struct {
 // Kind implements Command.
 func (SlotsObserved) Kind() string { return "slots_observed" }
 
-func (SlotsObserved) since() int { return 2 }
-
 func (c SlotsObserved) apply(e transition) Result {
 	g := e.Groups[c.Group]
 	if r := checkLeaseHolder(e, g, c.Epoch); !r.OK {
@@ -393,7 +391,7 @@ type SlotFork struct {
 	// the fork is unknown, because a running server was adopted.
 	LSN LSN `json:"lsn"`
 	// Lost means that a primary did not have the slot. It stays set if the consumer creates the slot again.
-	Lost bool `json:"lost,omitempty" since:"2"`
+	Lost bool `json:"lost,omitempty"`
 }
 
 // SlotClearUnsafe is the command that clears the warning that a logical slot's consumer may have skipped changes after

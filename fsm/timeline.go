@@ -114,7 +114,7 @@ type Promoted struct {
 	// Armed means that every commit on the new primary already waits for the new synchronous standby set.
 	Armed bool `json:"armed,omitempty"`
 	// MissingSlots names the group's logical slots that the new primary does not have.
-	MissingSlots []string `json:"missing_slots,omitempty" since:"2"`
+	MissingSlots []string `json:"missing_slots,omitempty"`
 }
 
 // Kind implements Command.

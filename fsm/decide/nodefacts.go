@@ -323,7 +323,6 @@ func (f Facts) withClusterSettings(c Conf) Conf {
 	c.Security = LinkSecurity(f.State)
 	c.Revision = f.Revision
 	c.ClosedByDefault = f.Settings.ClosedByDefault
-	c.KeepsLinkRole = f.Settings.Citus && c.Security != "" && f.State.Cluster.ActiveProtocol == 1
 	c.Archive = f.Settings.Backups.Tool
 	return c
 }

@@ -223,7 +223,6 @@ type Conf struct {
 	FetchFromArchive    bool       // The standby fetches WAL that its upstream has removed.
 
 	ClosedByDefault bool // ClosedByDefault is the cluster's setting of that name.
-	KeepsLinkRole   bool // Citus may still log in as the members of matriarch_links, as in release 0.1.0.
 
 	Via      fsm.NodeID // Via is the standby that relays the WAL of Upstream, if any.
 	NoStream bool       // The WAL arrives only through the archive.

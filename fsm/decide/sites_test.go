@@ -33,18 +33,15 @@ func TestSiteFailoverWithoutNewGroup(t *testing.T) {
 	at := fsm.WALPosition{Timeline: 1, LSN: 5}
 	wal := fsm.StoredWAL{Timeline: 1, Released: 5, End: 9}
 	for name, tc := range map[string]struct {
-		groups   []fsm.GroupID // the groups of the point
-		protocol int
-		want     []fsm.NodeID
+		groups []fsm.GroupID // the groups of the point
+		want   []fsm.NodeID
 	}{
-		"the new group is empty":   {[]fsm.GroupID{0, 1}, 2, []fsm.NodeID{"b0", "b1"}},
-		"no worker had shards":     {[]fsm.GroupID{0}, 2, []fsm.NodeID{"b0"}},
-		"the new group has shards": {[]fsm.GroupID{0, 1, 2}, 2, nil},
-		"a group has been removed": {[]fsm.GroupID{0, 1, 7}, 2, nil},
-		"older binaries take part": {[]fsm.GroupID{0, 1}, 1, nil},
+		"the new group is empty":   {[]fsm.GroupID{0, 1}, []fsm.NodeID{"b0", "b1"}},
+		"no worker had shards":     {[]fsm.GroupID{0}, []fsm.NodeID{"b0"}},
+		"the new group has shards": {[]fsm.GroupID{0, 1, 2}, nil},
+		"a group has been removed": {[]fsm.GroupID{0, 1, 7}, nil},
 	} {
 		s := newTwoSites()
-		s.Cluster.ActiveProtocol = tc.protocol
 		s.Cluster.Sites.Hold.Ends = map[fsm.GroupID]fsm.WALPosition{}
 		for _, id := range tc.groups {
 			s.Cluster.Sites.Hold.Ends[id] = at

@@ -62,7 +62,6 @@ func KeepsSlotCopies(s *fsm.State, g fsm.Group) bool {
 type SlotView struct {
 	Primary   bool
 	Version   int            // Version is server_version_num.
-	Protocol  int            // Protocol is the cluster's active protocol version.
 	Wanted    []fsm.Slot     // Wanted are the group's permanent slots, including the dropped ones.
 	Others    []fsm.Slot     // Others are the logical slots of the primary that are not permanent.
 	Local     []ObservedSlot // Local are the slots of this server.
@@ -278,7 +277,7 @@ func (v SlotView) orphanedSlots() (out []SlotStep) {
 	for _, s := range v.Local {
 		named := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Name })
 		isKnown := slices.ContainsFunc(v.Others, func(other fsm.Slot) bool { return other.Name == s.Name })
-		isObsolete := slotNamed(v.OnPrimary, s.Name) != nil || v.Protocol > 1 && !isKnown
+		isObsolete := slotNamed(v.OnPrimary, s.Name) != nil || !isKnown
 		if !v.Primary && s.Failover && !s.Synced && !s.Active && !named && isObsolete {
 			out = append(out, SlotStep{
 				Do: SlotDrop, Rule: "S400", Slot: fsm.Slot{Name: s.Name, Type: s.Type},
@@ -312,9 +311,8 @@ func (c slotCase) supportsFailoverSlots() bool {
 
 // isSyncedByPostgres reports whether PostgreSQL itself copies the slot to this standby. Matriarch copies a slot without
 // the flag failover, unless the primary got it by synchronization: PostgreSQL would drop a copy with that mark.
-// Under protocol 1, a failover would not report such a slot as unsafe, so it gets no copy either.
 func (c slotCase) isSyncedByPostgres() bool {
-	return c.supportsFailoverSlots() && (c.OnPrimary.Failover || c.OnPrimary.Synced || c.Protocol == 1)
+	return c.supportsFailoverSlots() && (c.OnPrimary.Failover || c.OnPrimary.Synced)
 }
 
 // mustReplaceUnsafeSlot reports whether this primary must drop and recreate the slot. An operator has reset the slot,
@@ -470,7 +468,7 @@ func CheckStandbySlots(v SlotView, memberPrefix string) fsm.Conditions {
 		return !c.Is(fsm.UnmanagedSlotIdle) && !c.Is(fsm.UnmanagedSlotLost)
 	})
 	hasCopy := slices.ContainsFunc(v.Local, func(s ObservedSlot) bool { return s.Synced })
-	if hasCopy && v.Protocol != 1 && !(fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}).HasCopiedSlots() {
+	if hasCopy && !(fsm.Group{Slots: v.Wanted, OtherSlots: v.Others}).HasCopiedSlots() {
 		found.Add(fsm.SlotCopyOutdated.With())
 	}
 	return found

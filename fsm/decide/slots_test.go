@@ -59,18 +59,15 @@ func TestPlanSlots(t *testing.T) {
 		{"17: a slot without the flag is copied", SlotView{
 			Version: pg17, Wanted: wants(created(cdc)), OnPrimary: observed(slot(cdc, 9)),
 		}, "S350 copy cdc"},
-		{"17: a slot without the flag is not copied under protocol 1", SlotView{
-			Version: pg17, Protocol: 1, Wanted: wants(created(cdc)), OnPrimary: observed(slot(cdc, 9)),
-		}, ""},
 		{"17: Patroni's copy of a slot without the flag is kept", SlotView{
 			Version: pg17, Wanted: wants(created(cdc)),
 			Local: observed(slot(cdc, 9)), OnPrimary: observed(slot(cdc, 9)),
 		}, ""},
 		{"a former primary's failover slot that its consumer has dropped", SlotView{
-			Version: pg17, Protocol: 2, Local: observed(slot(cdc, 9, failover)),
+			Version: pg17, Local: observed(slot(cdc, 9, failover)),
 		}, "S400 drop cdc"},
 		{"a former primary's failover slot that the new primary has lost", SlotView{
-			Version: pg17, Protocol: 2, Others: wants(cdc), Local: observed(slot(cdc, 9, failover)),
+			Version: pg17, Others: wants(cdc), Local: observed(slot(cdc, 9, failover)),
 		}, ""},
 		{"a later slot with the name of a dropped one", SlotView{
 			Primary: true, Wanted: wants(fsm.Slot{Name: "cdc", Dropped: true, Gone: true}),

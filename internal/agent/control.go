@@ -39,7 +39,7 @@ func (c *controlPlane) topology(s *fsm.State) Topology {
 		Security: settings.PostgresTLS, Parameters: s.ParametersOf(c.self, c.revision.target.Load()),
 		Backups: settings.Backups, ClosedByDefault: settings.ClosedByDefault,
 		Incarnation: s.Cluster.Incarnation, Index: s.Index, SlotsTTL: settings.MemberSlotsTTL,
-		Protocol: s.Cluster.ActiveProtocol, SiteFailover: s.Cluster.Sites.Failover.Incarnation,
+		SiteFailover: s.Cluster.Sites.Failover.Incarnation,
 	}
 }
 
@@ -123,7 +123,6 @@ type Topology struct {
 
 	// Incarnation and Index identify the version of the replicated state that these fields come from.
 	Incarnation, Index uint64
-	Protocol           int // the cluster's active protocol version
 }
 
 // Member returns the member of the group with the given ID.

@@ -85,5 +85,5 @@ func (e *env) submitPromotion(ctx context.Context, slots SlotManager, t Topology
 	if err != nil {
 		return fmt.Errorf("could not check the logical replication slots: %w", err)
 	}
-	return e.control.submit(ctx, fsm.WithoutNewerFields(c, max(t.Protocol, 1)))
+	return e.control.submit(ctx, c)
 }

@@ -165,7 +165,7 @@ func WriteRestorePoint(
 func listOmittedGroups(ctx context.Context, s *fsm.State, pool *citus.Pool) []fsm.GroupID {
 	groups := decide.ListUnprotectedGroups(s)
 	wants, err := plan.WantAll(s)
-	if len(groups) == 0 || err != nil || s.Cluster.ActiveProtocol == 1 {
+	if len(groups) == 0 || err != nil {
 		return nil
 	}
 	for _, w := range wants {

@@ -120,8 +120,8 @@ func (w *Watcher) staysSilent(ctx context.Context, addresses []netip.AddrPort, t
 	for i := range int(tolerated/attemptInterval) + extraAttempts {
 		go func() {
 			conn, err := w.Dial(ctx, addresses[i%len(addresses)].String())
-			// Unlike an orderly close, a reset does not wake the other agent. PostgreSQL and 0.1.0 would log it.
-			if tcp, ok := conn.(*net.TCPConn); ok && i == 0 && w.State().Cluster.ActiveProtocol > 1 {
+			// Unlike an orderly close, a reset does not wake the other agent. PostgreSQL would log it.
+			if tcp, ok := conn.(*net.TCPConn); ok && i == 0 {
 				_ = tcp.SetLinger(0)
 			}
 			if err == nil {

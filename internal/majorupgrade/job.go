@@ -152,9 +152,9 @@ func (j *Job) runPhase(
 		return err
 	case err != nil:
 		why := fsm.ReasonAbout.With(j.Env.Self.Name, fsm.Quote(err.Error()))
-		failure := fsm.UpgradeFail{ID: u.ID, Reason: why, InAnalyze: u.Phase == fsm.UpgradeAnalyzing}
-		failure.Group = j.Env.Group()
-		report = fsm.WithoutNewerFields(failure, j.Env.State().Cluster.ActiveProtocol)
+		report = fsm.UpgradeFail{
+			ID: u.ID, Reason: why, InAnalyze: u.Phase == fsm.UpgradeAnalyzing, Group: j.Env.Group(),
+		}
 	}
 	if _, err := j.Env.Consensus.Submit(ctx, report); err != nil {
 		return err

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/consensus"
+	"matriarch/fsm"
 	"matriarch/internal/agent"
 	"matriarch/internal/api/httpport"
 	"matriarch/internal/config"
@@ -43,6 +45,9 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 		log.Debug("could not set the timer slack", "error", err)
 	}
 	process.RaisePriority(ctx, log)
+	if hasTooOldProtocol(cfg) {
+		return fsm.ErrProtocolTooOld
+	}
 	checked := preflight.Check(ctx, cfg, preflight.Options{IsAgentStart: true})
 	if len(checked.Fatal) > 0 {
 		return fmt.Errorf("%s: %w", file, checked.Err())
@@ -77,6 +82,13 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	n.systemd.Ready()
 	go n.handleSignals(ctx, cancel, signals, file)
 	return n.restartOrExit(ctx, n.run(ctx), log)
+}
+
+// hasTooOldProtocol reports whether the node's state shows a protocol version that this release no longer supports.
+func hasTooOldProtocol(cfg config.Config) bool {
+	dir := statedir.Dir(cfg.StateDir)
+	id, err := dir.Load() // newNode reports the error.
+	return err == nil && consensus.HasTooOldProtocol(cfg.RaftDir, dir.WatermarkFile(), id.NodeID, id.Incarnation)
 }
 
 // restartOrExit closes a node whose jobs have ended with err, and starts the program again if that was requested.

@@ -94,7 +94,7 @@ func (st *Standby) advance(
 	defer func() { st.stored.Store(stored) }()
 	n, isMember := s.Nodes[self]
 	if !isMember || !s.IsHeld(n) {
-		if isMember && s.IsPassive(n) && s.Cluster.ActiveProtocol > 1 {
+		if isMember && s.IsPassive(n) {
 			stored = &fsm.StoredWAL{LastCommit: st.observe(ctx).Replayed.UTC()}
 		}
 		if isMember && !st.isSpoolEmpty {

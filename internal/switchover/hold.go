@@ -102,8 +102,8 @@ func listMovingProxies(s *fsm.State, g fsm.Group) []fsm.Node {
 func (pl Planner) prepareSessions(ctx context.Context, s *fsm.State, g fsm.Group, candidate fsm.NodeID) {
 	answered, _ := pl.countBusySessions(ctx, s, g)
 	request := newHoldRequest(g, proxy.OpenSpares)
-	// A request without a candidate only reads. Release 0.1.0 refuses it.
-	result := proxy.HoldResult{HasUnread: s.Cluster.ActiveProtocol > 1}
+	// A request without a candidate only reads.
+	result := proxy.HoldResult{HasUnread: true}
 	for deadline := time.Now().Add(readAheadBudget); result.HasUnread && time.Now().Before(deadline); {
 		answered, result = pl.askProxies(ctx, answered, request)
 	}

@@ -21,7 +21,6 @@ func TestIdleSessionsAreReadBeforeOneRoundOfLogins(t *testing.T) {
 	for needed, want := range map[int]int{1: 1, 2: 2, 100: int(readAheadBudget / requestTime)} {
 		synctest.Test(t, func(t *testing.T) {
 			s := viewtest.State()
-			s.Cluster.ActiveProtocol = fsm.Protocol
 			g := s.Groups[0]
 			g.Op = &fsm.Operation{Kind: fsm.Switchover}
 			self := s.Nodes[g.Lease.Holder]

@@ -46,7 +46,6 @@ type HBA struct {
 	Standbys        []string // addresses of the group's nodes, which replicate
 	Security        Security
 	CitusLinks      bool     // Citus connects from the other nodes
-	KeepsLinkRole   bool     // the upgrade from 0.1.0 is not finished; see LinkRole
 	ForeignCA       bool     // the operator's CA can issue client certificates
 	SlotDatabase    string   // the database that standbys use to synchronize slots, or empty
 	Lines           []string // the user's lines; if empty, all roles except Matriarch's may log in by password
@@ -67,10 +66,6 @@ const ManagerRole = "matriarch_manager"
 // ProbeRole is the role of the client probe. It has no privileges beyond those of PUBLIC, except to connect.
 const ProbeRole = "matriarch_probe"
 
-// LinkRole is a group role that only release 0.1.0 creates. Citus may connect between nodes as any of its members,
-// with only the node's certificate, until the upgrade from that release is finished.
-const LinkRole = "matriarch_links"
-
 // defaultLines returns the default client rules. They admit clients from any address by password, but do not open
 // Matriarch's superuser and replication roles to the network.
 func (h HBA) defaultLines() []string {
@@ -79,27 +74,13 @@ func (h HBA) defaultLines() []string {
 		if h.NoTLS {
 			how = "host"
 		}
-		out := []string{"local all all scram-sha-256", how + " all all all scram-sha-256"}
-		// Over TLS, a member of LinkRole that connects from a node's address needs a certificate. Clients of that
-		// node's proxy have none, so they are admitted without TLS.
-		if h.admitsLinkRole() {
-			for _, n := range h.Nodes {
-				out = append(out, "hostnossl all +"+LinkRole+" "+hbaAddress(n)+" scram-sha-256")
-			}
-		}
-		return out
+		return []string{"local all all scram-sha-256", how + " all all all scram-sha-256"}
 	}
 	return slices.Concat(rejectRole("all", h.Superuser)[1:], rejectRole("all", h.ReplicationUser), []string{
 		"local all all scram-sha-256",
 		"host all all 0.0.0.0/0 scram-sha-256",
 		"host all all ::/0 scram-sha-256",
 	})
-}
-
-// admitsLinkRole reports whether pg_hba.conf lets Citus connect from other nodes as any member of the role LinkRole,
-// with only the node's client certificate as authentication. The operator's CA could use that rule too.
-func (h HBA) admitsLinkRole() bool {
-	return h.Phase >= Open && h.CitusLinks && h.KeepsLinkRole && !h.ForeignCA && h.Security.UsesCertificates()
 }
 
 // formatCertMethod returns the method and options of a line that admits the nodes' certificates. The operator's CA can
@@ -225,11 +206,6 @@ func RenderHBA(h HBA) []byte {
 	}
 	if h.OmitClientRules {
 		return []byte(b.String())
-	}
-	if h.admitsLinkRole() {
-		for _, n := range h.Nodes { // Citus logs in as the session's user, whatever name the node's certificate bears
-			line("hostssl", "all", "+"+LinkRole, hbaAddress(n), "trust", "clientcert=verify-ca")
-		}
 	}
 	for _, l := range append(h.replicationRejectLines(), lines...) {
 		line(strings.NewReplacer("\n", " ", "\r", " ").Replace(l))

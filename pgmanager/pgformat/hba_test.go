@@ -141,46 +141,39 @@ func TestClosedByDefault(t *testing.T) {
 		rejectRepl      = "local all,replication \"repl\" reject\nhost all,replication \"repl\" all reject\n"
 	)
 	for _, tc := range []struct {
-		name         string
-		lines        []string
-		noTLS, links bool
-		want         string
+		name  string
+		lines []string
+		noTLS bool
+		want  string
 	}{
 		{
-			"an unfinished upgrade from 0.1.0", nil, false, true,
-			everywhere + "hostssl all +matriarch_links 10.0.0.1/32 trust clientcert=verify-ca\n" +
-				rejectSuperuser + rejectRepl +
-				"local all all scram-sha-256\nhostssl all all all scram-sha-256\n" +
-				"hostnossl all +matriarch_links 10.0.0.1/32 scram-sha-256\n",
-		},
-		{
 			"no lines",
-			nil, false, false,
+			nil, false,
 			everywhere + rejectSuperuser + rejectRepl +
 				"local all all scram-sha-256\nhostssl all all all scram-sha-256\n",
 		},
 		{
 			"a server without TLS",
-			nil, true, false,
+			nil, true,
 			everywhere + rejectSuperuser + rejectRepl + "local all all scram-sha-256\nhost all all all scram-sha-256\n",
 		},
 		{
 			"lines for all",
 			[]string{"host all all 10.0.0.0/8 scram-sha-256", "default"},
-			false, false,
+			false,
 			everywhere + rejectSuperuser + rejectRepl + "host all all 10.0.0.0/8 scram-sha-256\n" +
 				"local all all scram-sha-256\nhostssl all all all scram-sha-256\n",
 		},
 		{"a line that names the superuser", []string{
 			`host "a b" all all md5`, `hostssl "a b", c app, boss 10.0.0.9/32 scram-sha-256`,
-		}, false, false, nodes +
+		}, false, nodes +
 			"hostssl \"a b\",c \"boss\" 10.0.0.9/32 scram-sha-256\nhostssl all \"boss\" all cert\n" +
 			rejectSuperuser + rejectRepl +
 			"host \"a b\" all all md5\nhostssl \"a b\", c app, boss 10.0.0.9/32 scram-sha-256\n"},
 		{
 			"a line that names the replication user",
 			[]string{`host replication "repl" 10.0.0.9/32 scram-sha-256`},
-			false, false,
+			false,
 			everywhere + rejectSuperuser + "host replication \"repl\" 10.0.0.9/32 scram-sha-256\n" +
 				rejectRepl + "host replication \"repl\" 10.0.0.9/32 scram-sha-256\n",
 		},
@@ -189,7 +182,7 @@ func TestClosedByDefault(t *testing.T) {
 			_, got, _ := strings.Cut(string(RenderHBA(HBA{
 				Phase: Open, Superuser: "boss", ReplicationUser: "repl", Nodes: []string{"10.0.0.1"},
 				Standbys: []string{"10.0.0.1"}, Security: Required,
-				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS, CitusLinks: tc.links, KeepsLinkRole: true,
+				Lines: tc.lines, ClosedByDefault: true, NoTLS: tc.noTLS,
 			})), "\n")
 			if diff := cmp.Diff(tc.want, withoutProbeLines(got)); diff != "" {
 				t.Error(diff)
@@ -203,9 +196,9 @@ func TestForeignCAMatchesNoLineByCommonName(t *testing.T) {
 		for _, isClosed := range []bool{false, true} {
 			got := string(RenderHBA(HBA{
 				Phase: Open, Superuser: "boss", ReplicationUser: "repl", Nodes: []string{"10.0.0.1"}, Lines: lines,
-				Security: Required, CitusLinks: true, KeepsLinkRole: true, ForeignCA: true, ClosedByDefault: isClosed,
+				Security: Required, CitusLinks: true, ForeignCA: true, ClosedByDefault: isClosed,
 			}))
-			if strings.Contains(got, LinkRole) || strings.Count(got, " cert") != strings.Count(got, "clientname=DN") {
+			if strings.Count(got, " cert") != strings.Count(got, "clientname=DN") {
 				t.Error(got)
 			}
 		}

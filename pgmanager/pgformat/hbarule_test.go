@@ -100,7 +100,7 @@ func TestFindExposure(t *testing.T) {
 		"host all all 127.0.0.1/32 trust; host all all localhost trust":  false,
 		"host all all samehost trust":                                    false,
 		"local all all trust; default; host all; # host all all all a b": false,
-		"hostssl all +matriarch_links all trust clientcert=verify-ca":    false,
+		"hostssl all +staff all trust clientcert=verify-ca":              false,
 	} {
 		if got := FindExposure(ParseRules(strings.Split(lines, "; ")), "s", proxies); (got.Code != "") != exposed {
 			t.Errorf("%s: %q", lines, got)

@@ -48,7 +48,6 @@ type Desired struct {
 	NoStream       bool              // a standby fetches all WAL from the archive
 	ExpectsClients bool              // access rules that reject every client are a problem
 	LimitsPlugins  bool              // the server has pgformat.PluginsSetting
-	KeepsLinkRole  bool              // see pgformat.LinkRole
 }
 
 // FromConfig returns the PostgreSQL settings that Matriarch generates from a node's configuration and a desired state.
@@ -178,8 +177,7 @@ func (f *Files) memberRules(w Desired) pgformat.HBA {
 		Phase: w.Phase, Superuser: f.Host.Superuser, ReplicationUser: f.Host.ReplicationUser,
 		UsesManagedIdent: f.UsesManagedIdent(), Nodes: w.Nodes, Standbys: w.Standbys, CitusLinks: f.Host.Citus,
 		ClosedByDefault: f.ClusterParameters().ClosedByDefault, NoTLS: f.Host.RunsWithoutTLS(),
-		ExpectsClients: w.ExpectsClients, Address: f.Host.Address,
-		KeepsLinkRole: w.KeepsLinkRole, ForeignCA: f.Host.ForeignCA,
+		ExpectsClients: w.ExpectsClients, Address: f.Host.Address, ForeignCA: f.Host.ForeignCA,
 	}
 	if w.Standbys == nil {
 		h.Standbys = w.Nodes

@@ -54,7 +54,6 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		}
 	}
 	for _, check := range []func(context.Context, *pgx.Conn) (fsm.Conditions, error){
-		checkLinkRole,
 		a.checkSessionLibraries, a.checkReadOnly, a.checkStandbyOnly, a.checkOverridden, a.checkCollations,
 	} {
 		more, err := check(ctx, c)
@@ -64,17 +63,6 @@ func (a *Auditor) checkSettings(ctx context.Context, c *pgx.Conn) fsm.Conditions
 		out.Add(more...)
 	}
 	return out
-}
-
-// checkLinkRole returns a condition if roles still rely on pgformat.LinkRole.
-func checkLinkRole(ctx context.Context, c *pgx.Conn) (out fsm.Conditions, err error) {
-	var members string
-	err = c.QueryRow(ctx, `SELECT coalesce(string_agg(member::regrole::text, ', ' ORDER BY member), '')
-		FROM pg_auth_members WHERE roleid = to_regrole($1)`, pgformat.LinkRole).Scan(&members)
-	if members != "" {
-		out.Add(fsm.LinkRoleHasMembers.With(members))
-	}
-	return out, err
 }
 
 // checkOverridden returns a condition for each unsafe setting, such as fsync=off, that the user's files contain and

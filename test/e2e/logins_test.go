@@ -57,14 +57,6 @@ func TestLogins(t *testing.T) {
 	t.Parallel()
 	l := startLoginLab(t)
 	l.Run("without crl_file", func(*testing.T) { l.compareWithManual() })
-	l.Run("members of matriarch_links are reported", func(*testing.T) {
-		l.Eventually("status names them", func() error {
-			if r := l.primary.CLI("status"); !strings.Contains(r.Out, "matriarch_links") {
-				return errors.New(r.Out)
-			}
-			return nil
-		})
-	})
 	l.Run("with crl_file", func(*testing.T) {
 		revoked := l.issue(revokedSerial, "", asn1.TagUTF8String, "alice")
 		l.awaitRoutes("alice", revoked, "direct, pass")
@@ -111,8 +103,7 @@ func startLoginLab(t *testing.T) *loginLab {
 		start(n, "move")
 	}
 	c.WaitHealthy()
-	l.primary.Exec("app", createShopRole, "CREATE ROLE alice LOGIN PASSWORD '"+proxyPassword+"'",
-		"CREATE ROLE matriarch_links ROLE shop, alice") // As after an upgrade from 0.1.0, the role must grant nothing.
+	l.primary.Exec("app", createShopRole, "CREATE ROLE alice LOGIN PASSWORD '"+proxyPassword+"'")
 	l.removedKeys = copyTLSFiles(t, removed)
 	for _, role := range []string{"postgres", pgformat.ManagerRole, pgformat.ProbeRole, replicationRole} {
 		l.awaitRoutes(role, l.loadRemovedKey(role), "direct, pass")

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,10 +11,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/local/statedir"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
 	clusterdriver "matriarch/test/harness/driver"
@@ -34,18 +38,7 @@ func TestMixedVersions(t *testing.T) {
 	nodes := c.Nodes
 	w := c.Write(0)
 	run := func(n *cluster.Node, bin string) {
-		if n.Running() {
-			n.Stop()
-		}
-		n.UseBinary(bin)
-		n.Start()
-		protocol := map[string]int{older: fsm.Protocol, newer: fsm.Protocol + 1}[bin]
-		c.WaitState(fmt.Sprint(n.Name, " reports protocol version ", protocol), func(st view.Status) error {
-			if is := st.State.Nodes[n.ID()].Protocol; is != protocol {
-				return fmt.Errorf("it reports version %d", is)
-			}
-			return nil
-		})
+		restartWithBinary(c, n, bin, map[string]int{older: fsm.Protocol, newer: fsm.Protocol + 1}[bin])
 		c.WaitHealthy()
 	}
 
@@ -94,61 +87,157 @@ func TestMixedVersions(t *testing.T) {
 	waitSameTimeline(t, c)
 }
 
-// TestUpgradeFromFirstRelease upgrades a Citus cluster of release 0.1.0 as the guide says, while a client writes.
-func TestUpgradeFromFirstRelease(t *testing.T) {
+func TestUpgradeFromLastRelease(t *testing.T) {
 	full.Only(t)
-	needsCitus(t)
 	t.Parallel()
+	release := cluster.BuildRelease(t, "0.2.0", "097e4613")
+	t.Run("a Citus cluster under writes", func(t *testing.T) { upgradeCitusCluster(t, release) })
+	t.Run("an unfinished earlier upgrade", func(t *testing.T) { upgradeUnfinishedCluster(t, release) })
+}
+
+// upgradeCitusCluster upgrades a Citus cluster of the given binary as the guide says, while a client writes.
+func upgradeCitusCluster(t *testing.T, release string) {
+	needsCitus(t)
 	c := cluster.New(t)
-	c.Bin = cluster.BuildRelease(t, "0.1.0", "0b6dcc21")
+	c.Bin = release
 	c.Flags = []string{"--pg-bin", pgtest.Bin()}
-	c.UsesDefaultProxy, c.WALSegmentMB = true, 0
+	c.UsesDefaultProxy = true
 	first := c.Bootstrap("c1", longLease)
 	c.Join(0, "c2")
 	c.Join(1, "w1", "w2")
-	awaitSettled := func(n *cluster.Node) {
-		c.Eventually(n.Name+" lists no problem", func() error {
-			list, err := clusterdriver.Parse[view.Cluster]([]byte(n.CLI("list", "--output", "json").Out), nil)
-			return errors.Join(err, clusterdriver.CheckSettled(list, len(c.Nodes)))
+	awaitNoProblem(c, first)
+	first.Exec("app", createShopRole, "CREATE TABLE numbers (n bigint)",
+		"SELECT create_distributed_table('numbers', 'n')")
+	w := first.WriteTo("numbers")
+	awaitWrites := func() {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		require.NoError(t, w.WaitAck(ctx, 5))
+	}
+	var sessions []*pgx.Conn
+	for _, n := range c.Nodes {
+		c.Eventually("the proxy of "+n.Name+" serves", func() error {
+			session, err := pgx.Connect(t.Context(),
+				fmt.Sprintf("postgres://shop:%s@%s/app?sslmode=require", proxyPassword, n.ToCoordinator()))
+			if err == nil {
+				sessions = append(sessions, session)
+				t.Cleanup(func() { _ = session.Close(context.Background()) })
+			}
+			return err
 		})
 	}
-	awaitSettled(first)
-	first.Exec("app", "CREATE TABLE numbers (n bigint)", "SELECT create_distributed_table('numbers', 'n')")
-	w := first.WriteTo("numbers")
-	epochs := []fsm.Epoch{c.GroupState(0).Epoch, c.GroupState(1).Epoch}
+	describeServers := func() (out []string) {
+		for _, n := range c.Nodes {
+			out = append(out, fmt.Sprint(n.Name, " ", n.PID(cluster.Postmaster), " ", c.GroupState(n.Group).Epoch))
+		}
+		return out
+	}
+	before := describeServers()
 
 	leader := c.Leader()
 	for _, n := range append(others(c.Nodes, leader), leader) {
-		n.Stop()
-		n.UseBinary(cluster.Program(t))
-		n.Start()
-		c.WaitState(n.Name+" runs the new version", func(st view.Status) error {
-			if is := st.State.Nodes[n.ID()].Protocol; is != fsm.Protocol {
-				return fmt.Errorf("it reports protocol version %d", is)
+		restartWithBinary(c, n, cluster.Program(t), fsm.Protocol)
+		awaitNoProblem(c, n)
+		awaitWrites()
+	}
+	workerPrimary := c.WaitPrimary(1)
+	restartWithBinary(c, workerPrimary, release, fsm.OldestProtocol) // The guide promises the way back.
+	awaitNoProblem(c, workerPrimary)
+	awaitWrites()
+	restartWithBinary(c, workerPrimary, cluster.Program(t), fsm.Protocol)
+	awaitNoProblem(c, workerPrimary)
+
+	require.Equal(t, fsm.OldestProtocol, c.State().Cluster.ActiveProtocol)
+	mustRun(t, first, "upgrade", "finish")
+	require.Equal(t, fsm.Protocol, c.State().Cluster.ActiveProtocol)
+	awaitStatusCheck := func() {
+		c.Eventually("status --check passes", func() error {
+			if r := first.CLI("status", "--check"); r.Code != 0 {
+				return errors.New(r.Out)
 			}
 			return nil
 		})
-		awaitSettled(n)
+		awaitWrites()
 	}
-	mustRun(t, first, "upgrade", "finish")
 	c.WaitHealthy()
-	require.Equal(t, epochs, []fsm.Epoch{c.GroupState(0).Epoch, c.GroupState(1).Epoch}, "a primary has changed")
+	awaitStatusCheck()
+	require.Equal(t, before, describeServers(), "a server was restarted, or a primary has changed")
+	for _, session := range sessions {
+		require.NoError(t, session.Ping(t.Context()), "a session through a proxy has ended")
+	}
 
-	lost := c.WaitPrimary(1)
-	lost.PowerOff()
-	c.WaitPrimary(1, lost)
-	c.Eventually("status passes after a failover", func() error {
-		if r := first.CLI("status", "--check"); r.Code != 0 {
-			return errors.New(r.Out)
-		}
-		return nil
-	})
+	// The sentinels still run the old binary. The second switchover returns to the server that the client writes to.
+	for _, candidate := range []string{"c2", first.Name} {
+		switchOver(c, first, "--candidate", candidate, "--yes")
+		c.WaitHealthy()
+	}
+	awaitWrites()
+	workerPrimary.PowerOff()
+	c.WaitPrimary(1, workerPrimary)
+	awaitStatusCheck()
+
 	w.Stop()
 	present, err := first.Numbers("numbers")
 	require.NoError(t, err)
-	tally := w.Tally(slices.Collect(maps.Keys(present)))
-	require.NotZero(t, tally.Acknowledged)
-	require.Zero(t, tally.Lost)
+	require.Zero(t, w.Tally(slices.Collect(maps.Keys(present))).Lost)
+}
+
+// upgradeUnfinishedCluster lets the given binary run a cluster with the protocol before its own. The current binary
+// must refuse that cluster, and accept it once the operator has followed the advice.
+func upgradeUnfinishedCluster(t *testing.T, release string) {
+	c := cluster.New(t)
+	c.Bin = release
+	first := c.NewNode("n1", 0)
+	r := first.BootstrapOnly(longLease)
+	wantExitZero(t, r)
+	dir := statedir.Dir(first.Dir)
+	bootstrap, _, err := dir.LoadBootstrap()
+	require.NoError(t, err)
+	bootstrap.Node.Protocol = fsm.OldestProtocol - 1
+	text, err := json.Marshal(bootstrap)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(dir.BootstrapFile(), text, 0o600))
+	restartWithBinary(c, first, release, fsm.OldestProtocol)
+	c.WaitPrimary(0)
+
+	token := cluster.ParseToken(t, r.Out)
+	second := c.NewNode("n2", 0)
+	second.UseBinary(cluster.Program(t))
+	require.Contains(t, second.JoinOnly(token, first.Peer()).Err, "has not finished its upgrade")
+	require.Len(t, c.State().Nodes, 1)
+	require.NoFileExists(t, second.Config())
+
+	mustRun(t, first, "upgrade", "finish")
+	require.Contains(t, first.CLI("upgrade", "status").Out, "cluster uses protocol version 2")
+	wantExitZero(t, second.JoinOnly(token, first.Peer()))
+	second.Start()
+	restartWithBinary(c, first, cluster.Program(t), fsm.Protocol)
+	c.WaitHealthy()
+}
+
+// restartWithBinary restarts a node's agent like systemctl, and waits until the node reports the binary's protocol.
+func restartWithBinary(c *cluster.Cluster, n *cluster.Node, bin string, protocol int) {
+	c.T.Helper()
+	if n.Running() {
+		n.Stop()
+	}
+	n.UseBinary(bin)
+	n.Start()
+	c.WaitState(fmt.Sprint(n.Name, " reports protocol version ", protocol), func(st view.Status) error {
+		if is := st.State.Nodes[n.ID()].Protocol; is != protocol {
+			return fmt.Errorf("it reports version %d", is)
+		}
+		return nil
+	})
+}
+
+// awaitNoProblem waits until 'matriarch list' on the node shows a healthy cluster.
+func awaitNoProblem(c *cluster.Cluster, n *cluster.Node) {
+	c.T.Helper()
+	c.Eventually(n.Name+" lists no problem", func() error {
+		list, err := clusterdriver.Parse[view.Cluster]([]byte(n.CLI("list", "--output", "json").Out), nil)
+		return errors.Join(err, clusterdriver.CheckSettled(list, len(c.Nodes)))
+	})
 }
 
 // TestSnapshotRestore restores the cluster state from a snapshot file, on a host that has lost everything except

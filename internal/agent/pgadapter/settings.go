@@ -39,7 +39,7 @@ func (cf *Configurator) prepareSettings(t agent.Topology, c decide.Conf) (settin
 		Cluster: serverconfig.ClusterParameters(t.Parameters), Fetch: c.FetchFromArchive,
 		Parameters: logicalSlotParameters(t, c, major), SlotSync: c.HasLogicalSlots && hasFailoverSlots(major),
 		LinkGeneration: c.ReconnectGeneration, StaysStandby: staysStandby(t, c),
-		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID), KeepsLinkRole: c.KeepsLinkRole,
+		ExpectsClients: serverconfig.ExpectsClients(t.Group.ID),
 	}
 	// The running server may be older than its programs, and would reject a parameter that only they have.
 	version := cmp.Or(pgformat.Version(cf.runningVersion.Load()), cf.pg.Host.Tools().Version)

@@ -105,7 +105,7 @@ func (m *SlotManager) ListMissingSlots(ctx context.Context, t agent.Topology) ([
 func newSlotView(t agent.Topology, o pgmanager.Observation) decide.SlotView {
 	return decide.SlotView{
 		Primary: !o.InRecovery, Version: int(o.Version), Wanted: t.Group.Slots, Local: translateSlots(o.Slots),
-		Others: t.Group.OtherSlots, Replayed: o.ReplayLSN, Protocol: t.Protocol,
+		Others: t.Group.OtherSlots, Replayed: o.ReplayLSN,
 		// Citus keeps the replication connection that created the slots open and idle while it copies.
 		CitusIsCopying: slices.ContainsFunc(o.Senders, func(s pgmanager.Sender) bool {
 			return s.State == "startup" && strings.HasPrefix(s.AppName, "citus_")
@@ -262,7 +262,7 @@ func (m *SlotManager) executeSlotSteps(
 		errs = append(errs, m.advanceLogicalSlot(agentCtx, g.Epoch, s))
 	}
 	observed := fsm.SlotsObserved{Group: g.ID, Epoch: g.Epoch, Slots: remaining}
-	if v.Primary && v.Protocol > 1 && observed.Changes(g) {
+	if v.Primary && observed.Changes(g) {
 		commands = append(commands, observed)
 	}
 	return commands, errors.Join(errs...)

@@ -79,7 +79,7 @@ var serverOnlyFlags = []string{
 
 const (
 	joinTimeout       = 30 * time.Second
-	joinCheckTimeout  = 5 * time.Second // for the cluster's objections to a join that the host has already refused
+	joinCheckTimeout  = 5 * time.Second // for asking the cluster whether it would refuse a join
 	joinRetryInterval = 250 * time.Millisecond
 )
 
@@ -229,9 +229,13 @@ func requestMembership(
 	if err != nil {
 		return res, false, err
 	}
+	network := transport.TCP{Source: transport.SourceOf(cfg.Listen)}
+	if admitsTooOldProtocol(ctx, network, opts, req) {
+		return res, false, fmt.Errorf("cannot join: %w", fsm.ErrProtocolTooOld)
+	}
 	res, err = repeatWithoutPrimary(ctx, f, func() (transport.JoinResponse, error) {
 		req.Now = time.Now()
-		return transport.Join(ctx, transport.TCP{Source: transport.SourceOf(cfg.Listen)}, opts.addr, opts.token, req)
+		return transport.Join(ctx, network, opts.addr, opts.token, req)
 	})
 	if err != nil {
 		return res, !transport.ProvesNodeNotAdded(err), err
@@ -257,6 +261,17 @@ func requestMembership(
 		return res, true, fmt.Errorf("%w; then repeat this command", err)
 	}
 	return res, true, nil
+}
+
+// admitsTooOldProtocol reports whether the cluster's active protocol version is below fsm.OldestProtocol. The cluster
+// does not tell a new host that version, but it admits only hosts that support it.
+func admitsTooOldProtocol(
+	ctx context.Context, network transport.Network, opts joinOptions, req transport.JoinRequest,
+) bool {
+	ctx, cancel := context.WithTimeout(ctx, joinCheckTimeout)
+	defer cancel()
+	req.Commands = fsm.OldestProtocol - 1
+	return transport.WouldAdmit(ctx, network, opts.addr, opts.token, req)
 }
 
 // repeatWithoutPrimary calls send until the cluster has the primary that the join needs. In a script, a join begins
@@ -450,9 +465,6 @@ func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) er
 	id, err := dir.Load()
 	if err != nil || id.Incarnation == incarnation {
 		return err
-	}
-	if id.Incarnation > incarnation { // A Raft leader of 0.1.0 does not refuse this.
-		return errors.New("this host has replaced the cluster that it would join: see 'matriarch runbook site-lost'")
 	}
 	return consensus.SetAsideIncarnation(raftDir, id.Incarnation)
 }

@@ -158,6 +158,9 @@ func restoreSnapshot(c *cli.Context, f *cmdutil.Factory) error {
 	if err != nil {
 		return err
 	}
+	if s.Cluster.ActiveProtocol < fsm.OldestProtocol {
+		return fmt.Errorf("cannot restore snapshot %s with this release: in it, %w", file, fsm.ErrProtocolTooOld)
+	}
 	id, known, err := findRestoredIdentity(cfg, snap, s)
 	if err != nil {
 		return err

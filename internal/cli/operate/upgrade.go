@@ -77,12 +77,6 @@ func finishUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return f.Done("nothing to finish: the cluster uses protocol version %d, the newest that all nodes support",
 			u.ClusterVersion)
 	}
-	for _, n := range st.State.Servers() {
-		if n.Report.Conditions.Has(fsm.LinkRoleHasMembers) {
-			return fmt.Errorf("cannot finish the upgrade, because the members of role matriarch_links could no "+
-				"longer log in between nodes: see 'matriarch status %s'", n.Name)
-		}
-	}
 	set := fsm.ProtocolSet{Version: u.CommonVersion}
 	effect := fmt.Sprintf("The cluster switches from version %d to %d of Matriarch's node-to-node protocol. "+
 		"Nodes cannot be downgraded afterwards.", u.ClusterVersion, u.CommonVersion)

@@ -28,10 +28,6 @@ func TestUpgradeFinish(t *testing.T) {
 	require.Zero(t, got.Code, "%s: %s", got.Out, got.Err)
 	require.Len(t, f.Submitted, 1, "%s: %s", got.Out, got.Err)
 	require.Equal(t, fsm.Protocol+1, f.Submitted[0].(fsm.ProtocolSet).Version, "%s: %s", got.Out, got.Err)
-	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Report.Conditions.Add(fsm.LinkRoleHasMembers.With("shop")) })
-	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); got.Code != 1 || len(f.Submitted) != 1 {
-		t.Errorf("with a member of matriarch_links: %+v", got)
-	}
 	f.EditNode(viewtest.Work1, func(n *fsm.Node) { n.Protocol = f.Leader.State.Cluster.ActiveProtocol })
 	if got := clitest.Invoke(t, f, "", "upgrade", "finish"); !strings.Contains(got.Out, "nothing to finish") {
 		t.Errorf("with an older node: %s", got.Out)

@@ -185,7 +185,7 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 		case u.OfStandby:
 			return true, nil
 		}
-		// A node may have joined since Begin, and release 0.1.0 omitted this step.
+		// A node may have joined since Begin.
 		return true, unregister(ctx, r, st.State, u.To)
 	})
 	return ops.OrUnfinished(err, "stopped waiting; the upgrade continues: repeat the command to watch it")

@@ -439,7 +439,7 @@ func TestNewCAWaitsForServerSettings(t *testing.T) {
 	for _, step := range []struct{ admitsAllCAs, wantTrusted bool }{
 		{admitsAllCAs: true, wantTrusted: false},
 		{admitsAllCAs: false, wantTrusted: true},
-		{admitsAllCAs: true, wantTrusted: true}, // After an upgrade from 0.1.0, the standbys still need the CA.
+		{admitsAllCAs: true, wantTrusted: true}, // A CA that is in use stays, because the standbys need it.
 	} {
 		b.server.admitsAllCAs = step.admitsAllCAs
 		b.mustEnsure()

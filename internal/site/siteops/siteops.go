@@ -69,7 +69,7 @@ func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) 
 		tests.Go(func() error {
 			isTooSlow, err := site.TestLink.Send(ctx, r.Client, n, rpc.None{})
 			isTooSlow = isTooSlow || errors.Is(err, context.DeadlineExceeded)
-			if err != nil { // A node that cannot measure, such as one of 0.1.0, does not prevent the move.
+			if err != nil { // A node that cannot measure does not prevent the move.
 				r.Notifyf("could not measure the link to %s: %v", n.Name, err)
 			}
 			if !isTooSlow {

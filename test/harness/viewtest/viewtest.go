@@ -32,7 +32,7 @@ func State() *fsm.State {
 	s := fsm.NewState()
 	s.Index = 42
 	s.Cluster = fsm.Cluster{
-		ID: "0aaaaaaa-0000-4000-8000-000000000001", Incarnation: 1, ActiveProtocol: 1, Settings: fsm.DefaultSettings(),
+		ID: "0aaaaaaa-0000-4000-8000-000000000001", Incarnation: 1, ActiveProtocol: 2, Settings: fsm.DefaultSettings(),
 	}
 	s.Cluster.Settings.TTL = 5 * time.Second
 	for i, n := range []struct {
@@ -63,7 +63,7 @@ func State() *fsm.State {
 		s.Nodes[n.id] = fsm.Node{
 			ID: n.id, Name: string(n.id[3:]), Group: n.group, Peer: host + ":7400", Postgres: host + ":5432",
 			API: host + ":8008", Tags: n.tags,
-			Version: "0.1.0", Protocol: 1, Joined: uint64(i + 1), Report: r,
+			Version: "0.1.0", Protocol: 2, Joined: uint64(i + 1), Report: r,
 		}
 	}
 	s.Groups[0] = sampleGroup(0, Coord1, Coord2)
