@@ -62,7 +62,7 @@ func TestRebootOfAllHosts(t *testing.T) {
 		}
 	}
 	addArbiter := func(s *scenario) string { _, why := s.addArbiter(); return why }
-	keepStandbyOff := func(s *scenario) string { s.powerOffFor(s.candidate, time.Minute); return "" }
+	keepStandbyOff := func(s *scenario) string { s.powerOffFor(s.candidate, 90*time.Second); return "" }
 	for _, x := range []struct {
 		name         string
 		sizes        []int
@@ -90,7 +90,8 @@ func TestRebootOfAllHosts(t *testing.T) {
 						return why
 					}
 				}
-				_ = sleep(s.ctx, 30*time.Second)
+				// A standby that is off may leave the synchronous set only after its walsender has timed out.
+				_ = sleep(s.ctx, senderTimeout+10*time.Second)
 				if x.isStandbyOff {
 					keepStandbyOff(s)
 				}
