@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 // Result is the state machine's answer to one command. If OK is false, the command was refused: Reason explains why,
@@ -24,14 +26,34 @@ type Result struct {
 	// Conflict is true if the command was refused only because it was derived from an outdated revision. The proposer
 	// may read the state again and repeat its change.
 	Conflict bool `json:"conflict,omitempty"`
+
+	// Parts divides a Reason that has a detail or a hint. Results that are stored in the state have no parts.
+	Parts message.Parts `json:"parts,omitzero" since:"3"`
+}
+
+// Err returns the reason of a refusal as an error, with its detail and its hint. It returns nil after a success.
+func (r Result) Err() error {
+	if r.OK {
+		return nil
+	}
+	return message.Text{Line: r.Reason, Parts: []message.Parts{r.Parts}}.Err()
 }
 
 // refuse returns the Result of a refused command, with a formatted reason.
-func refuse(format string, args ...any) Result { return Result{Reason: fmt.Sprintf(format, args...)} }
+func refuse(format string, args ...any) Result {
+	text := message.Format(format, args...)
+	res := Result{Reason: text.Line}
+	if len(text.Parts) > 0 && len(text.Line) <= maxMessage { // A longer reason is truncated, and stays on one line.
+		res.Parts = text.Parts[0]
+	}
+	return res
+}
 
 // refuseConflict refuses a command that was derived from an outdated revision.
 func refuseConflict(format string, args ...any) Result {
-	return Result{Reason: fmt.Sprintf(format, args...), Conflict: true}
+	res := refuse(format, args...)
+	res.Conflict = true
+	return res
 }
 
 // done is the Result of a successful command.
@@ -164,5 +186,6 @@ func appendBounded[T any](list []T, limit int, item T) []T {
 // stored reason is truncated.
 func (s *State) storeResult(id string, res Result) {
 	res.Reason = storedResultRule.sanitize(res.Reason)
+	res.Parts = message.Parts{}
 	s.Requests = appendBounded(s.Requests, maxRequests, Request{ID: id, Result: res})
 }

@@ -75,6 +75,26 @@ const (
 	Resume  OperationPhase = "resume"
 )
 
+// Describe returns the name under which operators see the phase of an operation of the given kind.
+func (p OperationPhase) Describe(kind OperationKind) string {
+	switch p {
+	case Check:
+		return "run checks and a checkpoint"
+	case Pause:
+		return "pause writes"
+	case Demote:
+		return "shut down the primary"
+	case Promote:
+		if kind == Restart {
+			return "start the primary"
+		}
+		return "promote the standby"
+	case Resume:
+		return "resume writes"
+	}
+	return string(p)
+}
+
 // BlocksClients reports whether the operation is a switchover or a restart, which pause the cluster's clients. It
 // returns false for a nil operation.
 func (o *Operation) BlocksClients() bool {
@@ -329,8 +349,8 @@ func (c OperationDrop) apply(e transition) Result {
 	case g.Op == nil || g.Op.ID != c.ID:
 		return refuse("the operation is not in progress%s", e.Label(c.Group).In())
 	case c.Cancel && g.Op.IsIrreversible():
-		return refuse("the %s%s is in phase %s, and can no longer be cancelled", g.Op.Kind, e.Label(c.Group).Of(),
-			g.Op.Phase)
+		return refuse("the %s%s is at the step %q, and can no longer be cancelled", g.Op.Kind,
+			e.Label(c.Group).Of(), g.Op.Phase.Describe(g.Op.Kind))
 	default:
 		endOperation(e, &g, end)
 	}

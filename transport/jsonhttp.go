@@ -12,6 +12,8 @@ import (
 	"net/http"
 	"runtime/debug"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 // These are the values of Error.Code that this package uses. Handlers may use other codes.
@@ -37,6 +39,9 @@ type Error struct {
 	Detail  string `json:"detail,omitempty"` // secondary facts, such as the request that was refused
 	Hint    string `json:"hint,omitempty"`   // what the operator can do
 	Leader  string `json:"leader,omitempty"` // with CodeNotLeader: host:port of the leader's peer port
+
+	// Parts has the details and hints within Message. A caller that ignores it shows them in one line.
+	Parts []message.Parts `json:"parts,omitempty"`
 }
 
 // Error returns the message, the detail and the hint in one line.
@@ -51,15 +56,21 @@ func (e *Error) Error() string {
 	return text
 }
 
+// MessageParts returns the details and hints of the error, for a terminal.
+func (e *Error) MessageParts() []message.Parts {
+	own := message.Parts{Line: e.Error(), Primary: e.Message, Detail: e.Detail, Hint: e.Hint}
+	return append([]message.Parts{own}, e.Parts...)
+}
+
 // wireError converts err to the form in which the caller receives it.
 func wireError(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return &Error{Code: CodeTimeout, Message: err.Error()}
+		return &Error{Code: CodeTimeout, Message: err.Error(), Parts: message.PartsOf(err)}
 	}
-	return &Error{Code: CodeInternal, Message: err.Error()}
+	return &Error{Code: CodeInternal, Message: err.Error(), Parts: message.PartsOf(err)}
 }
 
 // statusByCode has the HTTP status for each error code whose status is not 409 Conflict.

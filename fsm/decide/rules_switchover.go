@@ -119,7 +119,8 @@ var plannedRules = []ClusterRule{
 			op := f.Group.Op
 			next := map[fsm.OperationPhase]fsm.OperationPhase{fsm.Check: fsm.Pause, fsm.Pause: fsm.Demote}[op.Phase]
 			return MoveOperation{ID: op.ID, From: op.Phase, To: next, Node: f.Work.Candidate},
-				becausef("%s: phase %s completed after %s", f.nameOperation(), op.Phase, formatRounded(f.Work.Elapsed))
+				becausef("%s: the step \"%s\" completed after %s", f.nameOperation(), op.Phase.Describe(op.Kind),
+					formatRounded(f.Work.Elapsed))
 		},
 	},
 	{
@@ -250,7 +251,8 @@ func (f GroupFacts) startPhaseWork() (ClusterAction, fsm.Reason) {
 
 func (f GroupFacts) explainPhase() fsm.Reason {
 	op := f.Group.Op
-	return becausef("%s: phase %s has been running for %s", f.nameOperation(), op.Phase, formatRounded(f.Work.Elapsed))
+	return becausef("%s: the step \"%s\" has been running for %s", f.nameOperation(), op.Phase.Describe(op.Kind),
+		formatRounded(f.Work.Elapsed))
 }
 
 func (f GroupFacts) nameOperation() fsm.Reason {

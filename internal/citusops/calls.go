@@ -108,7 +108,7 @@ func (r Request) checkProtocol(s *fsm.State) error {
 	default:
 		return nil
 	}
-	return &ops.RefusedError{Reason: tooNew.Refusal().Reason}
+	return ops.Refusef("%v", tooNew.Refusal().Err())
 }
 
 // Answer is the result of an RPC for Citus in one database. Each RPC sets only the fields that apply to it.

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport"
 )
@@ -17,22 +18,32 @@ import (
 // RefusedError reports that the cluster's state does not permit a request. Nothing was changed.
 type RefusedError struct {
 	Reason   string
-	Conflict bool // A concurrent change caused the refusal.
+	Conflict bool            // A concurrent change caused the refusal.
+	Parts    []message.Parts // Parts has the details and hints within Reason.
 }
 
 func (e *RefusedError) Error() string { return e.Reason }
 
+// MessageParts returns the details and hints of the reason.
+func (e *RefusedError) MessageParts() []message.Parts { return e.Parts }
+
 // Refusef returns a RefusedError with a formatted reason.
 func Refusef(format string, args ...any) error {
-	return &RefusedError{Reason: fmt.Sprintf(format, args...)}
+	text := message.Format(format, args...)
+	return &RefusedError{Reason: text.Line, Parts: text.Parts}
 }
 
 // OptionError reports options that are out of range or contradict each other. The error does not depend on the
 // cluster's state.
 type OptionError struct{ error }
 
+// MessageParts returns the details and hints of the error.
+func (e OptionError) MessageParts() []message.Parts { return message.PartsOf(e.error) }
+
 // BadOptionf returns an OptionError with a formatted text.
-func BadOptionf(format string, args ...any) error { return OptionError{fmt.Errorf(format, args...)} }
+func BadOptionf(format string, args ...any) error {
+	return OptionError{message.Errorf(format, args...)}
+}
 
 // ErrPaused is returned if the option RequireUnpaused is set and the group is under maintenance or has automatic
 // failover off.
@@ -70,15 +81,20 @@ func joinInvalid(objections []error) error {
 // continues in the cluster.
 type UnfinishedError struct {
 	Detail string // what was last seen, and how to follow the work
+	Parts  []message.Parts
 }
 
 func (e *UnfinishedError) Error() string { return e.Detail }
+
+// MessageParts returns the details and hints of the error.
+func (e *UnfinishedError) MessageParts() []message.Parts { return e.Parts }
 
 // OrUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
 // Otherwise it returns err unchanged.
 func OrUnfinished(err error, format string, args ...any) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return &UnfinishedError{fmt.Sprintf(format, args...)}
+		text := message.Format(format, args...)
+		return &UnfinishedError{text.Line, text.Parts}
 	}
 	return err
 }
@@ -135,7 +151,7 @@ func (e *AbortedError) Error() string {
 // machine has refused the command, and otherwise err.
 func AsError(res fsm.Result, err error) error {
 	if err == nil && !res.OK {
-		return &RefusedError{res.Reason, res.Conflict}
+		return &RefusedError{res.Reason, res.Conflict, message.PartsOf(res.Err())}
 	}
 	return err
 }

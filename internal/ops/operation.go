@@ -198,9 +198,9 @@ func AwaitOperation(
 			"no primary has opened so far, and the failover is still pending: %s; 'matriarch status' says what "+
 				"the election needs", reason)
 	}
-	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (phase %s): 'matriarch list' "+
-		"shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",
-		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check), group.Flag())
+	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (step: %s):\n"+
+		"HINT: 'matriarch list' shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",
+		op.Kind, cmp.Or(res.Operation.Phase, fsm.Check).Describe(op.Kind), group.Flag())
 }
 
 // PlanCancel returns the group's scheduled operation of the given kind, or else its running operation of that kind,

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -134,7 +135,7 @@ func (r *Runner) Confirmf(format string, args ...any) error {
 // Notifyf calls Notify, if it is set, with a formatted message.
 func (r *Runner) Notifyf(format string, args ...any) {
 	if r.Notify != nil {
-		r.Notify(fmt.Sprintf(format, args...))
+		r.Notify(message.Format(format, args...).Lines())
 	}
 }
 

@@ -200,7 +200,7 @@ func (h *Handover) switchOver(ctx context.Context) error {
 		case !res.OK && e.State().PausesClients():
 			return false, nil
 		case !res.OK:
-			return false, fmt.Errorf("switchover refused: %s", res.Reason)
+			return false, fmt.Errorf("switchover refused: %w", res.Err())
 		}
 		read := func() (view.Status, error) {
 			s, err := h.readState(ctx)

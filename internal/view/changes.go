@@ -49,6 +49,7 @@ type Change struct {
 type Step struct {
 	MS     int64  `json:"ms"`   // the milliseconds since the first step
 	Kind   string `json:"kind"` // the label of the event, such as "promoted"
+	Name   string `json:"-"`    // the event as operators see it
 	Rule   string `json:"rule,omitempty"`
 	Text   string `json:"text"`
 	TookMS int64  `json:"took_ms"` // the milliseconds until the next step
@@ -208,7 +209,9 @@ func newChange(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, kind fsm.Operati
 }
 
 func newStep(s *fsm.State, g fsm.GroupID, e fsm.Event) Step {
-	return Step{Kind: eventLabels[e.Kind], Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil)}
+	return Step{
+		Kind: eventLabels[e.Kind], Name: eventName(e.Kind), Rule: decide.RuleForEvent(e), Text: EventText(s, g, e, nil),
+	}
 }
 
 // applyTiming replaces the steps of the change with the measured steps in t, unless t is nil. Measured steps are better

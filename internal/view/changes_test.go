@@ -53,7 +53,7 @@ func TestSwitchoverThatFailsHalfway(t *testing.T) {
 	)
 	c.Elect("coord-1")
 	all := view.ChangesOf(c.State, 0)
-	const wantCause = "the switchover by anna was aborted: coord-1 lost the lease in phase demote: it crashed"
+	const wantCause = "the switchover by anna was aborted: coord-1 lost the lease during its shutdown: it crashed"
 	got := all[len(all)-1]
 	require.Equal(t, "unplanned", got.Origin())
 	require.Equal(t, wantCause, got.Cause)

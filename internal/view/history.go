@@ -49,6 +49,39 @@ var eventLabels = map[fsm.EventKind]string{
 	fsm.EventElectionWaiting: "waiting", fsm.EventStandbysAttached: "attached", fsm.EventTerminated: "terminated",
 }
 
+// eventNames holds the names of the events whose label would mean nothing to a DBA.
+var eventNames = map[fsm.EventKind]string{
+	fsm.EventInitialised: "initdb", fsm.EventGranted: "elected", fsm.EventOpened: "writable",
+	fsm.EventRevoked: "lease revoked", fsm.EventReleased: "stepped down", fsm.EventExpired: "lease expired",
+	fsm.EventRecovered: "state rebuilt", fsm.EventSuperseded: "replaced", fsm.EventFailoverOn: "failover on",
+	fsm.EventFailoverOff: "failover off", fsm.EventReinstated: "reinstated", fsm.EventLastKeepalive: "last contact",
+	fsm.EventLastProbe: "last contact", fsm.EventLastLeaderContact: "last contact",
+	fsm.EventLeaderElected: "Raft leader", fsm.EventFenced: "primary stops", fsm.EventClientsPaused: "writes paused",
+	fsm.EventClientsResumed: "writes resume", fsm.EventStandbysAttached: "replicating",
+	fsm.EventSyncProposed: "sync standbys", fsm.EventSyncOverridden: "sync standbys",
+	fsm.EventFalseStandby: "sync standbys",
+}
+
+// eventName returns the name under which operators see an event. Programs read its label, which never changes.
+func eventName(kind fsm.EventKind) string { return cmp.Or(eventNames[kind], eventLabels[kind]) }
+
+// phaseWording says at which point of a switchover or restart something happened.
+var phaseWording = map[fsm.OperationPhase]string{
+	fsm.Check: " during the checks", fsm.Pause: " while writes were being paused", fsm.Demote: " during its shutdown",
+	fsm.Promote: " during the promotion", fsm.Resume: " while writes were being resumed",
+}
+
+// takeoverWording says what it means that a takeover enters a stage.
+var takeoverWording = map[fsm.TakeoverStage]string{
+	fsm.TakeoverPrepared: "the takeover is prepared, and Patroni manages the servers",
+	fsm.TakeoverStopping: "the takeover is pausing and stopping Patroni",
+	fsm.TakeoverAdopting: "Patroni has stopped, and the nodes are adopting their servers",
+	fsm.TakeoverBegun:    "Matriarch has taken over all servers from Patroni",
+	fsm.TakeoverFinished: "the takeover from Patroni is finished",
+	fsm.TakeoverUndoing:  "the takeover from Patroni is being undone",
+	fsm.TakeoverUndone:   "the takeover is undone, and Patroni manages the servers again",
+}
+
 // auditWording holds the name of each kind of audited user request.
 //
 //exhaustive:enforce
@@ -105,9 +138,10 @@ func EndingText(e fsm.Ending) string {
 	case e.Cause == fsm.CauseOtherPrimary:
 		return e.Primary + " became primary instead"
 	case e.Cause == fsm.CauseLeaseReleased:
-		return fmt.Sprintf("%s lost the lease in phase %s: %s", e.Primary, e.InPhase, e.Reason)
+		return fmt.Sprintf("%s lost the lease%s: %s", e.Primary, phaseWording[e.InPhase], e.Reason)
 	case e.Cause == fsm.CauseLeaseExpired:
-		return fmt.Sprintf("%s lost the lease in phase %s: its lease expired without a keepalive", e.Primary, e.InPhase)
+		return fmt.Sprintf("%s lost the lease%s: its lease expired without a keepalive", e.Primary,
+			phaseWording[e.InPhase])
 	case e.Cause == fsm.CauseLeaseRevoked:
 		return "the lease was revoked: " + e.Reason.String()
 	}
@@ -213,8 +247,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		}
 		return fmt.Sprintf("%s%s", EndingText(e.Ending), when(!e.Reason.IsZero(), "; "+e.Reason.String()))
 	case fsm.EventUpgrade:
-		return fmt.Sprintf("upgrade to PostgreSQL %d%s: %s%s", e.Number, by, e.Subject, when(!e.Reason.IsZero(), "; "+
-			e.Reason.String()))
+		return fmt.Sprintf("the upgrade to PostgreSQL %d %s%s%s", e.Number,
+			cmp.Or(upgradePhases[fsm.UpgradePhase(e.Subject)], e.Subject), by,
+			when(!e.Reason.IsZero(), "; "+e.Reason.String()))
 	case fsm.EventSiteMoveBegun:
 		return fmt.Sprintf("a site switchover to %s began%s", e.Subject, by)
 	case fsm.EventSiteMoveEnded:
@@ -224,7 +259,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventSiteResumed:
 		return fmt.Sprintf("site %s was confirmed as active after an outage%s", e.Subject, by)
 	case fsm.EventTakeover:
-		return fmt.Sprintf("the takeover from Patroni entered the stage %s%s", e.Subject, by)
+		return cmp.Or(takeoverWording[fsm.TakeoverStage(e.Subject)], e.Subject) + by
 	case fsm.EventUndoSuccessor:
 		return fmt.Sprintf("the undo promotes %s, because the primary is lost%s", node, by)
 	case fsm.EventUndoLossAccepted:
@@ -313,6 +348,7 @@ type HistoryEntry struct {
 	fsm.HistoryEntry
 	By    string `json:"by,omitempty"`
 	Label string `json:"label"` // one word for the category of the event, such as "backup"
+	Name  string `json:"-"`     // the category as operators see it
 	Text  string `json:"text"`
 }
 
@@ -320,7 +356,7 @@ type HistoryEntry struct {
 func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
 		text := EventText(s, g, h.Event, zone)
-		out = append(out, HistoryEntry{h, h.By.String(), eventLabels[h.Kind], text})
+		out = append(out, HistoryEntry{h, h.By.String(), eventLabels[h.Kind], eventName(h.Kind), text})
 	}
 	return out
 }

@@ -43,9 +43,9 @@ func TestEventText(t *testing.T) {
 		"restart requested by ann": {
 			Kind: fsm.EventOperationBegun, Operation: fsm.Restart, Node: node, By: fsm.UserAuthor("ann"),
 		},
-		"aborted: db1 became primary instead":             ended(fsm.CauseOtherPrimary),
-		"aborted: db1 lost the lease in phase check: why": ended(fsm.CauseLeaseReleased),
-		"aborted: the lease was revoked: why":             ended(fsm.CauseLeaseRevoked),
+		"aborted: db1 became primary instead":                ended(fsm.CauseOtherPrimary),
+		"aborted: db1 lost the lease during the checks: why": ended(fsm.CauseLeaseReleased),
+		"aborted: the lease was revoked: why":                ended(fsm.CauseLeaseRevoked),
 		"user ben has the role viewer until 2026-03-02T02:00:00Z": {
 			Kind: fsm.EventUserSet, Subject: "ben", Role: fsm.Viewer, Time: at,
 		},

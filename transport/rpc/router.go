@@ -3,9 +3,9 @@ package rpc
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 )
 
@@ -111,7 +111,8 @@ func NoAnswer[Req any](f func(context.Context, Req) error) func(context.Context,
 
 // Refusef returns an RPC error with the code transport.CodeRefused and the formatted message.
 func Refusef(format string, args ...any) error {
-	return &transport.Error{Code: transport.CodeRefused, Message: fmt.Sprintf(format, args...)}
+	text := message.Format(format, args...)
+	return &transport.Error{Code: transport.CodeRefused, Message: text.Line, Parts: text.Parts}
 }
 
 // RefuseWithHint returns an RPC error with the code transport.CodeRefused, a message, and a hint about what the

@@ -103,7 +103,7 @@ func describeOperation(g fsm.Group) string {
 	switch {
 	case g.Op != nil:
 		return fmt.Sprintf("A %s requested by %s is in progress%s.", g.Op.Kind, g.Op.By.String(),
-			either(g.Op.Phase == "", "", ", in phase "+g.Op.Phase))
+			either(g.Op.Phase == "", "", "; its current step is to "+g.Op.Phase.Describe(g.Op.Kind)))
 	case g.Scheduled != nil:
 		return fmt.Sprintf("%s planned a %s for %s.", g.Scheduled.By.String(), g.Scheduled.Kind,
 			formatTime(g.Scheduled.Due))
@@ -235,7 +235,7 @@ func (p *pageData) fillHistory() {
 		}
 		for _, h := range view.History(s, id, nil) {
 			if show == "" {
-				lines = append(lines, line{h.Index, h.At, name, h.Label, h.Text})
+				lines = append(lines, line{h.Index, h.At, name, h.Name, h.Text})
 			}
 		}
 		for _, c := range view.ChangesOf(s, id) {

@@ -122,7 +122,7 @@ func (adm *Admin) removeLostGroups(
 func (adm *Admin) submit(ctx context.Context, c fsm.Command) error {
 	res, err := adm.Env.Consensus.Submit(ctx, c)
 	if err == nil && !res.OK {
-		err = errors.New(res.Reason)
+		err = res.Err()
 	}
 	return err
 }

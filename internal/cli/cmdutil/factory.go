@@ -25,6 +25,7 @@ import (
 	"matriarch/internal/node/container"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
 	"matriarch/transport"
@@ -114,14 +115,18 @@ func (f *Factory) Execute(ctx context.Context, command func(context.Context) err
 		return int(code)
 	}
 	if _, ok := errors.AsType[usageError](err); ok {
-		tty.Of(f.Err).Linef("matriarch: %v: see '%s --help'", err, f.CommandPath)
+		f.printError(message.Errorf("%w:\nHINT: see '%s --help'", err, f.CommandPath))
 		return 2
 	}
 	if f.hasConfig {
 		err = cmp.Or(RefusePatroniFile(f.ConfigFile), err)
 	}
-	tty.Of(f.Err).Linef("matriarch: %v", err)
+	f.printError(err)
 	return 1
+}
+
+func (f *Factory) printError(err error) {
+	tty.Of(f.Err).Linef("%s", message.Format("matriarch: %v", err).Lines())
 }
 
 // patroniScope matches the key that every configuration file of Patroni has, and none of Matriarch.
@@ -157,8 +162,10 @@ func (c ExitCode) Error() string { return fmt.Sprintf("exit code %d", int(c)) }
 
 type usageError struct{ error }
 
+func (e usageError) MessageParts() []message.Parts { return message.PartsOf(e.error) }
+
 // Usagef returns the error for a wrong command line. The program adds a pointer to the help, and exits with code 2.
-func Usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
+func Usagef(format string, args ...any) error { return usageError{message.Errorf(format, args...)} }
 
 // LoadConfig reads the node's configuration file.
 func (f *Factory) LoadConfig() (config.Config, error) {

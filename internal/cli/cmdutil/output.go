@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -52,8 +53,8 @@ func (f *Factory) PrintGrid(result any, header []string, rows [][]string, rightA
 // Done prints a formatted sentence as the command's result. In JSON and YAML, the sentence is the value of the key
 // "done".
 func (f *Factory) Done(format string, args ...any) error {
-	text := fmt.Sprintf(format, args...)
-	return f.Print(map[string]string{"done": text}, func(w tty.Stream) { w.Linef("%s", text) })
+	text := message.Format(format, args...)
+	return f.Print(map[string]string{"done": text.Line}, func(w tty.Stream) { w.Linef("%s", text.Lines()) })
 }
 
 // Note writes each note that is not empty to standard error.

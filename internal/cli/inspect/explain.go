@@ -190,7 +190,7 @@ func (e explanation) renderReasons(w tty.Stream) {
 	}
 	var earlier []historyLine
 	for _, d := range e.Decisions {
-		earlier = append(earlier, historyLine{At: d.At, Kind: d.Rule + " " + d.Name, Text: d.Reason})
+		earlier = append(earlier, historyLine{At: d.At, name: d.Rule + " " + d.Name, Text: d.Reason})
 	}
 	for _, h := range e.History {
 		earlier = append(earlier, newHistoryLine(h))
@@ -206,6 +206,6 @@ func (e explanation) renderReasons(w tty.Stream) {
 		return
 	}
 	for _, l := range earlier {
-		w.PlainItem(render.Time(l.At)+"  ", l.Kind+": "+l.Text)
+		w.PlainItem(render.Time(l.At)+"  ", l.name+": "+l.Text)
 	}
 }

@@ -88,11 +88,12 @@ type historyLine struct {
 	Timeline fsm.Timeline `json:"timeline,omitempty"`
 	LSN      string       `json:"lsn,omitempty"`
 	Text     string       `json:"text"`
+	name     string       // Kind as a table shows it
 	index    uint64
 }
 
 func newHistoryLine(h view.HistoryEntry) historyLine {
-	l := historyLine{At: h.At, Kind: h.Label, Timeline: h.Timeline, Text: h.Text, index: h.Index}
+	l := historyLine{At: h.At, Kind: h.Label, Timeline: h.Timeline, Text: h.Text, name: h.Name, index: h.Index}
 	if !h.Epoch.IsZero() {
 		l.Epoch = h.Epoch.String()
 	}
@@ -119,7 +120,7 @@ func listEvents(st view.Status, groups []view.Group) []historyLine {
 var eventColumns = tty.Columns[historyLine]{
 	{Header: "Time", Cell: func(l historyLine) string { return render.Time(l.At) }},
 	{Header: "Group", Right: true, Cell: func(l historyLine) string { return fmt.Sprint(l.Group) }},
-	{Header: "Event", Cell: func(l historyLine) string { return l.Kind }},
+	{Header: "Event", Cell: func(l historyLine) string { return l.name }},
 	{Header: "Node", MinWidth: 200, Cell: func(l historyLine) string { return l.Node }},
 	{Header: "Epoch", MinWidth: 120, Cell: func(l historyLine) string { return l.Epoch }},
 	{Header: "TL", MinWidth: 120, Right: true, Cell: func(l historyLine) string {
@@ -159,9 +160,9 @@ func stepsText(c view.Change) string {
 	var parts []string
 	for _, s := range c.Steps {
 		if c.Timed {
-			s.Kind += fmt.Sprintf(" %d ms", s.MS)
+			s.Name += fmt.Sprintf(" %d ms", s.MS)
 		}
-		parts = append(parts, s.Kind)
+		parts = append(parts, s.Name)
 	}
 	return strings.Join(parts, ", ")
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
@@ -274,5 +275,10 @@ func serverText(self *view.Self) string {
 		version = pgformat.Version(r.PGVersion).String()
 	}
 	return fmt.Sprintf("pid %d, version %s, %s, timeline %d, at %s, access: %s", self.Postmaster,
-		version, kind, r.Timeline, r.Replay, pg.Phase)
+		version, kind, r.Timeline, r.Replay, cmp.Or(accessWording[decide.Phase(pg.Phase)], pg.Phase))
+}
+
+// accessWording says who may connect to a server in each phase.
+var accessWording = map[decide.Phase]string{
+	decide.Closed: "readers only", decide.Members: "readers and the cluster's nodes", decide.Open: "all clients",
 }

@@ -46,11 +46,12 @@ func cancelOperation(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 type operationPrinter struct {
 	f     *cmdutil.Factory
 	state *fsm.State
+	kind  fsm.OperationKind
 }
 
 func (p operationPrinter) printStep(step fsm.Step) {
 	if p.f.IsTable() {
-		fmt.Fprintf(p.f.Out, "  %-8s %6d ms\n", step.Phase, step.DurationMS)
+		fmt.Fprintf(p.f.Out, "  %-27s %6d ms\n", step.Phase.Describe(p.kind), step.DurationMS)
 	}
 }
 

@@ -109,7 +109,7 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.RestartOptions, error) {
 	role, group := c.String("role"), cmdutil.Group(c)
 	n, err := cmdutil.FindOptionalServer(st.State, c.String("node"))
-	printer := operationPrinter{f, st.State}
+	printer := operationPrinter{f, st.State, fsm.Restart}
 	o := ops.RestartOptions{
 		Node: n.ID, SkipPrimaries: role == "standby", SkipStandbys: role == "primary",
 		OnlyPending: c.Bool("pending"), Force: c.Bool("force"), Timeout: c.Duration("wait"),

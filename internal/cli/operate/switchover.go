@@ -77,6 +77,15 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err != nil {
 		return err
 	}
+	likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
+	likely = cmp.Or(o.Candidate, likely)
+	hasOtherCollation := !decide.CollationObstacle(st.State, st.State.Nodes[likely]).IsZero()
+	if hasOtherCollation && !o.Force && o.At.IsZero() && !c.Bool("dry-run") {
+		// The Raft leader may prefer another candidate, so it decides. Its refusal must precede the plan.
+		if _, err := plan.FetchCandidate(c.Context); err != nil {
+			return ops.Refusef("%v", err)
+		}
+	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	if o.Force {
 		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
@@ -103,17 +112,16 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			st.State.Name(to),
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
 	}
-	if o.Force { // The Raft leader otherwise refuses such a candidate.
-		likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
-		warnOfCollation(f, st.State, cmp.Or(o.Candidate, likely))
+	if o.Force || !o.At.IsZero() {
+		warnOfCollation(f, st.State, likely)
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
 	}
-	plan.OnStep = operationPrinter{f, st.State}.printStep
+	plan.OnStep = operationPrinter{f, st.State, fsm.Switchover}.printStep
 	res, err := plan.Run(f.CancelOnInterrupt(c.Context))
 	if err == nil {
-		operationPrinter{f, st.State}.printOperation(c.Context, g.ID, res.Operation)
+		operationPrinter{f, st.State, fsm.Switchover}.printOperation(c.Context, g.ID, res.Operation)
 	}
 	return err
 }

@@ -38,10 +38,10 @@ func OperationText(op view.OperationView, now time.Time) string {
 	}
 	out := fmt.Sprintf("%s requested by %s %s ago", what, op.By, Age(now, op.At))
 	if op.Phase != "" {
-		out += ", phase " + string(op.Phase)
+		out += ", current step: " + op.Phase.Describe(op.Kind)
 	}
 	if op.Phase == fsm.Check {
-		out += " (the primary writes a checkpoint, and keeps serving)"
+		out += " (the primary keeps serving)"
 	}
 	if op.Trust {
 		out += ", trusting the candidate's data"

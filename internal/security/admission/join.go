@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -22,6 +21,7 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/version"
 	"matriarch/internal/view"
@@ -103,7 +103,7 @@ func (adm *Admitter) admit(ctx context.Context, r transport.JoinRequest) (none t
 		return none, fmt.Errorf("could not record the new node in the cluster state: %w", err)
 	}
 	if !res.OK {
-		return none, rpc.Refusef("%s", res.Reason)
+		return none, rpc.Refusef("%v", res.Err())
 	}
 	adm.admitted.add(r)
 	response, err := adm.buildJoinResponse(r)
@@ -145,7 +145,7 @@ func simulateJoin(s *fsm.State, raft consensus.Status, r transport.JoinRequest, 
 	objections := checkHost(s, r, now)
 	res, err := s.Simulate(now, newJoinCommand(resolveSite(s, r)))
 	if err == nil && !res.OK {
-		objections = errlist.Join(objections, errors.New(res.Reason))
+		objections = errlist.Join(objections, res.Err())
 	}
 	if objections != nil {
 		return rpc.Refusef("%v", objections)
@@ -411,7 +411,7 @@ func (adm *Admitter) redirectToLeader(context.Context, transport.JoinRequest) (t
 // signingError reports a failure to issue a joining node's certificate. It is not a refusal, because the node is
 // already recorded, and the host must keep its node ID for the next attempt.
 func signingError(err error) error {
-	return &transport.Error{Code: transport.CodeBadRequest, Message: err.Error()}
+	return &transport.Error{Code: transport.CodeBadRequest, Message: err.Error(), Parts: message.PartsOf(err)}
 }
 
 // hasProxyInMoveMode reports whether any node offers clients a proxy to the primary in the mode move.

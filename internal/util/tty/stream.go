@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strings"
 
 	"golang.org/x/term"
@@ -98,15 +99,19 @@ func (s Stream) Item(style Style, label, text string) {
 // PlainItem prints a label followed by wrapped text, without colour. It prints nothing if the text is empty.
 func (s Stream) PlainItem(label, text string) { s.Item(Plain, label, text) }
 
+// marginPattern matches the indentation of a line, and the label of a detail or a hint.
+var marginPattern = regexp.MustCompile(`^ *((DETAIL|HINT):  )?`)
+
 // Linef formats text and prints it wrapped to the terminal's width. A wrapped line keeps the indentation of its
-// original line.
+// original line, and a wrapped detail or hint stays to the right of its label.
 func (s Stream) Linef(format string, args ...any) {
 	for line := range strings.SplitSeq(fmt.Sprintf(format, args...), "\n") {
-		text := strings.TrimLeft(line, " ")
+		margin := marginPattern.FindString(line)
+		text := line[len(margin):]
 		if text == "" {
 			fmt.Fprintln(s)
 		}
-		s.Item(Plain, spaces(len(line)-len(text)), text)
+		s.Item(Plain, margin, text)
 	}
 }
 
