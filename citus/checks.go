@@ -9,6 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -59,8 +60,9 @@ func checkGroupsInSync(want plan.Wanted, coordinator plan.Actual, skipGroup fsm.
 }
 
 func noPrimaryError(g fsm.GroupID) error {
-	return fmt.Errorf("group %d has no primary: start its nodes, or if its data is lost permanently, run "+
-		"'matriarch citus remove-group %[1]d --accept-data-loss'", g)
+	return message.Errorf("group %d has no primary:"+
+		"\nHINT: start its nodes, or if its data is lost permanently, run 'matriarch citus remove-group %[1]d "+
+		"--accept-data-loss'", g)
 }
 
 func checkRegistered(coordinator plan.Actual, groups []fsm.GroupID) error {

@@ -11,6 +11,7 @@ import (
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/pgformat"
 )
@@ -70,8 +71,9 @@ func (adm *Admin) CheckConnections(ctx context.Context, want plan.Wanted, databa
 				return c.QueryRow(ctx, "SELECT current_setting('max_connections')::int").Scan(&limit)
 			})
 			if err == nil && limit < required {
-				return fmt.Errorf("max_connections = %d in group %d is too low for %d Citus databases: first set it "+
-					"to at least %d, and run 'matriarch restart --all'", limit, g, databases, required)
+				return message.Errorf("max_connections = %d in group %d is too low for %d Citus databases:"+
+					"\nHINT: first set it to at least %d, and run 'matriarch restart --all'",
+					limit, g, databases, required)
 			}
 			return nil
 		})

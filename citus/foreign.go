@@ -11,6 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -46,9 +47,9 @@ func CheckNoForeignShards(
 			}
 			_, managed := s.Groups[h.Group]
 			if h.Addr == addr || !managed && overlap(resolveHost(h.Addr.Host), resolveHost(addr.Host)) {
-				return fmt.Errorf("node %s is a member of group %d, but Citus stores %s of database %s on it as "+
-					"group %d, possibly the only copy: move the shards away first; see 'matriarch runbook "+
-					"citus-metadata'",
+				return message.Errorf("node %s is a member of group %d, but Citus stores %s of database %s on it as "+
+					"group %d, possibly the only copy:"+
+					"\nHINT: move the shards away first; see 'matriarch runbook citus-metadata'",
 					n.Name, n.Group, countShards(h.Shards), h.Database, h.Group)
 			}
 		}
@@ -65,8 +66,9 @@ func overlap(a, b []string) bool {
 func CheckGroupNumberFree(g fsm.GroupID, holders []ShardHolder) error {
 	for _, h := range holders {
 		if h.Group == g {
-			return fmt.Errorf("group number %d is in use: Citus stores %s of database %s under that number, on the "+
-				"unmanaged server %s; choose another number with --group", g, countShards(h.Shards), h.Database, h.Addr)
+			return message.Errorf("group number %d is in use:"+
+				"\nDETAIL: Citus stores %s of database %s under that number, on the unmanaged server %s;"+
+				"\nHINT: choose another number with --group", g, countShards(h.Shards), h.Database, h.Addr)
 		}
 	}
 	return nil

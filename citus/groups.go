@@ -15,6 +15,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -45,8 +46,9 @@ func startRebalance(ctx context.Context, q metadata.Querier, o RebalanceOptions,
 	err := q.QueryRow(ctx, sql, o.Strategy, drainOnly, mode, o.Parallel).Scan(&job)
 	const featureNotSupported = "0A000" // A table has no replica identity.
 	if mode == "auto" && pgxutil.State(err) == featureNotSupported {
-		return 0, fmt.Errorf("%w; use --mode block_writes, or --mode force_logical, with which UPDATE and DELETE "+
-			"fail on that table during the move", err)
+		return 0, message.Errorf("%w;"+
+			"\nHINT: use --mode block_writes, or --mode force_logical, with which UPDATE and DELETE fail on that "+
+			"table during the move", err)
 	}
 	if err != nil || job == nil {
 		return 0, err
@@ -181,7 +183,7 @@ func (adm *Admin) Drain(
 		return err
 	})
 	if err != nil && len(closed) > 0 && adm.Undrain(context.WithoutCancel(ctx), term, want, closed) != nil {
-		err = fmt.Errorf("%w; new shards are no longer placed on %s: run 'matriarch citus drain %s --undo'",
+		err = message.Errorf("%w; new shards are no longer placed on %s:\nHINT: run 'matriarch citus drain %s --undo'",
 			err, NameGroups(closed), joinGroups(closed, " "))
 	}
 	return job, metadata.Wrap(err, "could not drain %s in database %s", NameGroups(groups), want.Database)
@@ -257,7 +259,7 @@ func (adm *Admin) CheckRemovable(ctx context.Context, wants []plan.Wanted, g fsm
 	if wants[0].Primaries[g].Addr.IsZero() {
 		remedy = noPrimaryError(g).Error()
 	}
-	return fmt.Errorf("group %d %w: %s; %s", g, ErrHasShards, strings.Join(held, "; "), remedy)
+	return message.Errorf("group %d %w:\nDETAIL: %s;\nHINT: %s", g, ErrHasShards, message.Join(held, "; "), remedy)
 }
 
 // listInAllDatabases calls list for group g in each managed database on the coordinator, and prefixes each entry with
@@ -323,7 +325,7 @@ func (adm *Admin) planOnCoordinator(
 	ctx context.Context, term uint64, want plan.Wanted, f func(context.Context, *metadata.Session) error,
 ) error {
 	if want.Primaries[0].Addr.IsZero() {
-		return errors.New("the coordinator has no primary: try again after the failover")
+		return message.Errorf("the coordinator has no primary:\nHINT: try again after the failover")
 	}
 	return adm.withSession(ctx, term, want, 0, f)
 }
@@ -351,8 +353,9 @@ func (adm *Admin) withSession(
 		return err
 	}
 	if a.Extension == "" || plan.IsWrongServer(at, a) {
-		return fmt.Errorf("the server at %s is not the primary of group %d, or database %s does not have the citus "+
-			"extension yet: try again", at.Addr, g, want.Database)
+		return message.Errorf("the server at %s is not the primary of group %d, or database %s does not have the "+
+			"citus extension yet:"+
+			"\nHINT: try again", at.Addr, g, want.Database)
 	}
 	return f(ctx, &metadata.Session{Conn: c, Term: term})
 }

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -111,8 +112,8 @@ func (adm *Admin) onSurvivors(
 			continue
 		}
 		if want.Primaries[r.Group].Addr.IsZero() {
-			return fmt.Errorf("group %d has no primary either, so its metadata cannot be updated: wait for its "+
-				"primary, or name that group in the same command if it is lost too", r.Group)
+			return message.Errorf("group %d has no primary either, so its metadata cannot be updated:"+
+				"\nHINT: wait for its primary, or name that group in the same command if it is lost too", r.Group)
 		}
 		groups = append(groups, r.Group)
 	}
@@ -215,7 +216,7 @@ func (adm *Admin) RecreateLostShards(ctx context.Context, term uint64, want plan
 	const list = `SELECT shardid, colocationid
 		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) JOIN pg_dist_partition USING (logicalrelid)
 		WHERE ` + isPlaceholderSQL + ` ORDER BY shardid`
-	const listTables = `SELECT coalesce(string_agg(DISTINCT logicalrelid::text, ', '), '')
+	const listTables = `SELECT coalesce(array_agg(DISTINCT logicalrelid::text), '{}')
 		FROM pg_dist_placement p JOIN pg_dist_shard USING (shardid) WHERE ` + isPlaceholderSQL
 	columns := func(p *placeholder) []any { return []any{&p.shard, &p.colocation} }
 	var failures []error
@@ -250,7 +251,7 @@ func (adm *Admin) RecreateLostShards(ctx context.Context, term uint64, want plan
 			return err
 		})
 	}
-	var tables string
+	var tables []string
 	listErr := adm.onCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) error {
 		return s.QueryRow(ctx, listTables).Scan(&tables)
 	})
@@ -258,11 +259,11 @@ func (adm *Admin) RecreateLostShards(ctx context.Context, term uint64, want plan
 		return fmt.Errorf("could not recreate the lost shards of database %s: %w", want.Database,
 			errors.Join(err, listErr))
 	}
-	if tables == "" {
+	if len(tables) == 0 {
 		return nil
 	}
 	return fmt.Errorf("could not recreate the lost shards of %s in database %s, which reject writes for now: %w",
-		tables, want.Database, errors.Join(append(failures, err)...))
+		message.List(tables), want.Database, errors.Join(append(failures, err)...))
 }
 
 // awaitSettled waits until Citus can move shards: all workers are in sync, and no job is being cancelled.

@@ -12,6 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/pgformat"
 )
@@ -148,7 +149,8 @@ func checkOperatorRole(ctx context.Context, tx pgx.Tx, role string) error {
 	case errors.Is(err, pgx.ErrNoRows):
 		return fmt.Errorf("role %s does not exist", role)
 	case isOwn:
-		return fmt.Errorf("role %s is Matriarch's: change its password with 'matriarch password rotate'", role)
+		return message.Errorf("role %s is Matriarch's:\nHINT: change its password with 'matriarch password rotate'",
+			role)
 	}
 	return err
 }
@@ -161,8 +163,8 @@ func checkLogins(ctx context.Context, tx pgx.Tx, want plan.Wanted, groups []fsm.
 		at := want.Primaries[groups[i]].Addr
 		err = tx.QueryRow(ctx, checkConnectionSQL, at.Host, at.Port).Scan(&connects)
 		if err == nil && !connects {
-			err = fmt.Errorf("role %s cannot log in to %s with this password, so it was not stored: see that server's "+
-				"log; ALTER ROLE changes the password itself", role, at)
+			err = message.Errorf("role %s cannot log in to %s with this password, so it was not stored:"+
+				"\nHINT: see that server's PostgreSQL log; ALTER ROLE changes the password itself", role, at)
 		}
 	}
 	return err

@@ -4,20 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // ErrHasReplicas means that a group stores replicas of shards that other groups store too. Such shards belong to tables
 // that were distributed with citus.shard_replication_factor above 1. Removing the group would drop these replicas.
 var ErrHasReplicas = errors.New("holds copies of replicated shards")
-
-// replicasHint is the remedy when Citus has no group to which it can move a replica.
-const replicasHint = "add a worker group and drain again, " +
-	"or discard these copies with 'matriarch citus remove-group %d --drop-copies'"
 
 // listReplicas lists the shards of distributed tables that both group g and another group store, as one line of text
 // for each table.
@@ -37,8 +33,9 @@ func checkNoReplicasLeft(ctx context.Context, q metadata.Querier, g fsm.GroupID)
 	if err != nil || len(tables) == 0 {
 		return err
 	}
-	return fmt.Errorf("the group %w that cannot move to any other group: %s; "+replicasHint,
-		ErrHasReplicas, strings.Join(tables, "; "), g)
+	return message.Errorf("the group %w that cannot move to any other group:\nDETAIL: %s;\nHINT: add a worker group "+
+		"and drain again, or discard these copies with 'matriarch citus remove-group %d --drop-copies'",
+		ErrHasReplicas, message.Join(tables, "; "), g)
 }
 
 // CheckNoReplicas returns an ErrHasReplicas that names tables and shards if removing group g would leave a shard of a
@@ -51,6 +48,7 @@ func (adm *Admin) CheckNoReplicas(ctx context.Context, wants []plan.Wanted, g fs
 	if len(found) == 0 {
 		return nil
 	}
-	return fmt.Errorf("group %d %w: %s: move them with 'matriarch citus drain %[1]d', "+
-		"or discard this group's copies with --drop-copies", g, ErrHasReplicas, strings.Join(found, "; "))
+	return message.Errorf("group %d %w: %s:"+
+		"\nHINT: move them with 'matriarch citus drain %[1]d', or discard this group's copies with --drop-copies",
+		g, ErrHasReplicas, message.Join(found, "; "))
 }

@@ -9,6 +9,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -62,8 +63,8 @@ func Readdress(ctx context.Context, c *pgx.Conn, primaries map[fsm.GroupID]plan.
 	for _, g := range groups {
 		to, ok := primaries[g]
 		if !ok {
-			return fmt.Errorf("group %d existed at the restore target time but has since been removed: choose a "+
-				"later target, or create a new cluster with 'matriarch bootstrap --from-backup'", g)
+			return message.Errorf("group %d existed at the restore target time but has since been removed:"+
+				"\nHINT: choose a later target, or create a new cluster with 'matriarch bootstrap --from-backup'", g)
 		}
 		b.Queue("UPDATE pg_dist_node SET nodename = $2, nodeport = $3 WHERE groupid = $1", int(g), to.Host, to.Port)
 	}

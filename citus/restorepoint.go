@@ -14,14 +14,15 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 )
 
 // standbyConfirmTimeout bounds the wait for the standbys of all groups to confirm a restore point.
 const standbyConfirmTimeout = 5 * time.Second
 
-var errUndecided = errors.New("a distributed transaction is still prepared after a failure: " +
-	"see 'matriarch citus status'")
+var errUndecided = message.Errorf("a distributed transaction is still prepared after a failure:" +
+	"\nHINT: see 'matriarch citus status'")
 
 // CreateRestorePoint writes a named restore point into the WAL of every primary before the deadline, at a moment when
 // no distributed transaction is prepared. A restore to that point therefore gives all groups the same distributed

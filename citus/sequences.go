@@ -11,6 +11,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // Citus gives every bigint sequence on a worker the range that begins at (group << 48) + 1, and restarts the sequence
@@ -135,8 +136,8 @@ func (r *round) applyMemberStep(ctx context.Context, step plan.Step) error {
 func (r *round) activateWorker(ctx context.Context, g fsm.GroupID, step plan.Step) error {
 	recorded, reached, err := r.readUsedBlocks(ctx, g)
 	if err == nil && recorded[allSequences] >= lastSequenceBlock {
-		err = errors.New("the group has used up its range of sequence values and would generate duplicates: join its " +
-			"hosts with a different group number")
+		err = message.Errorf("the group has used up its range of sequence values and would generate duplicates:" +
+			"\nHINT: join its hosts with a different group number")
 	}
 	if err == nil {
 		err = r.execOnPrimary(ctx, g, sequenceTriggerSQL(g, recorded, reached))

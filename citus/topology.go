@@ -10,6 +10,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // Topology describes a Citus cluster as one server's metadata records it. It is keyed by database name, and has an
@@ -127,8 +128,9 @@ func (c Topology) CheckWorker(worker Topology, g fsm.GroupID) error {
 		case !ok || found[db].Group != g:
 			return fmt.Errorf("this server is not Citus group %d in database %s", g, db)
 		case want.isDetached() && !have.isDetached():
-			return errors.New("the coordinator has moved, so only --promote can show that this server has the " +
-				"worker's last commits; if the worker has not moved, first give its address to citus_update_node")
+			return message.Errorf("the coordinator has moved, so only --promote can show that this server has the " +
+				"worker's last commits;" +
+				"\nHINT: if the worker has not moved, first give its address to citus_update_node")
 		case have.NodeID != want.NodeID || have.Addr != want.Addr && !have.isDetached():
 			return fmt.Errorf("in database %s this server is Citus node %d at %s, but the coordinator lists group %d "+
 				"as node %d at %s",

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
+	"matriarch/internal/util/message"
 )
 
 // untrustedFunctionsSQL lists the calls in the stored expressions of domains, distributed tables and shards that are
@@ -51,8 +51,10 @@ func (adm *Admin) checkTableFunctions(ctx context.Context, want plan.Wanted) err
 			return fmt.Errorf("could not check the functions of the tables on group %d: %w", g, err)
 		}
 		if len(calls) > 0 {
-			return fmt.Errorf("copying the tables would run untrusted functions as a superuser: on group %d, %s; "+
-				`see "Functions in distributed tables" in docs/internals/security.md`, g, strings.Join(calls, ", "))
+			return message.Errorf("copying the tables would run untrusted functions as a superuser:"+
+				"\nDETAIL: on group %d, %s;"+
+				"\nHINT: see \"Functions in distributed tables\" in docs/internals/security.md",
+				g, message.List(calls))
 		}
 	}
 	return nil

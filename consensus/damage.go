@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 	berrors "go.etcd.io/bbolt/errors"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -38,8 +39,14 @@ func (e *DamageError) Describe() string {
 	return fmt.Sprintf("the Raft store is damaged: %s: %v", e.Path, e.Defect)
 }
 
-func (e *DamageError) Error() string {
-	return e.Describe() + "; run 'matriarch reset-raft' on this host, which keeps PostgreSQL's data"
+func (e *DamageError) Error() string { return e.text().Line }
+
+// MessageParts returns the hint of the error.
+func (e *DamageError) MessageParts() []message.Parts { return e.text().Parts }
+
+func (e *DamageError) text() message.Text {
+	return message.Format("%s;\nHINT: run 'matriarch reset-raft' on this host, which keeps PostgreSQL's data",
+		e.Describe())
 }
 
 // Verify returns a *DamageError if the Raft directory of a stopped node is damaged, and ErrRunning if the node is

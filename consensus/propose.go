@@ -13,6 +13,7 @@ import (
 
 	"matriarch/consensus/lease"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -24,8 +25,8 @@ var (
 	ErrNoLeader = errors.New(
 		"no Raft leader: a majority of the Raft voters must be running and able to reach each other")
 	// ErrUnknownOutcome means that the command may have been applied, or may still be.
-	ErrUnknownOutcome = errors.New(
-		"outcome unknown: the change may have been applied; check 'matriarch status' before you retry")
+	ErrUnknownOutcome = message.Errorf(
+		"outcome unknown:\nDETAIL: the change may have been applied;\nHINT: check 'matriarch status' before you retry")
 	// errNotLeading means that the command was not applied, and that another node may be the leader.
 	errNotLeading = errors.New("this node is not the Raft leader")
 )

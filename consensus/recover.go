@@ -16,6 +16,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 )
 
 // Inspect returns the state in a stopped node's directory, including uncommitted entries, and the last index and term
@@ -132,8 +133,8 @@ func openStopped(dir string) (snaps raft.SnapshotStore, hasStore bool, err error
 		return nil, false, err
 	}
 	if _, err := os.Stat(filepath.Join(dir, snapshotDir)); err != nil && !hasStore {
-		return nil, false, fmt.Errorf("%w: there is no Raft state in %s: specify the state directory of a node that "+
-			"was a member of the cluster", err, dir)
+		return nil, false, message.Errorf("%w: there is no Raft state in %s:"+
+			"\nHINT: specify the state directory of a node that was a member of the cluster", err, dir)
 	}
 	snaps, err = openSnapshots(dir, hclog.NewNullLogger())
 	if err != nil {

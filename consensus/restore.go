@@ -2,13 +2,13 @@ package consensus
 
 import (
 	"errors"
-	"fmt"
 	"os"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // Restore writes the state s as a snapshot into an empty Raft directory, with this node as the only voter. The caller
@@ -16,7 +16,7 @@ import (
 // again.
 func Restore(dir string, id fsm.NodeID, s *fsm.State) (err error) {
 	if entries, err := os.ReadDir(dir); err == nil && len(entries) > 0 {
-		return fmt.Errorf("cannot restore into directory %s: it is not empty; move it away first", dir)
+		return message.Errorf("cannot restore into directory %s: it is not empty;\nHINT: move it away first", dir)
 	}
 	st, err := openStore(dir)
 	if err != nil {

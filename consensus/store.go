@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -27,7 +28,7 @@ const (
 )
 
 // ErrRunning means that another process has locked the directory.
-var ErrRunning = errors.New("another matriarch process is using this directory: stop it first")
+var ErrRunning = message.Errorf("another matriarch process is using this directory:\nHINT: stop it first")
 
 // These are the keys of the stable store.
 var (
@@ -172,8 +173,9 @@ func (s *store) vote() (term uint64, candidate []byte, err error) {
 
 func (s *store) exitOnError(err error) error {
 	if fatal := s.fatal.Load(); err != nil && fatal != nil {
-		(*fatal)(fmt.Errorf("could not write the Raft term or vote: %w; the node cannot take part in Raft: "+
-			"check the disk of the state directory", err))
+		(*fatal)(message.Errorf("could not write the Raft term or vote: %w;"+
+			"\nDETAIL: the node cannot take part in Raft:"+
+			"\nHINT: check the disk of the state directory", err))
 		runtime.Goexit()
 	}
 	return err

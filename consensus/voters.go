@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -293,17 +294,18 @@ func (n *Node) TransferLeader(targetID fsm.NodeID) (fsm.NodeID, error) {
 	}))
 	switch {
 	case !ok && s.Nodes[targetID].IsArbiter():
-		return "", fmt.Errorf("cannot transfer Raft leadership: %s is an arbiter, which only votes; "+
-			"specify another voter, or omit the name",
-			s.Name(targetID))
+		return "", message.Errorf("cannot transfer Raft leadership: %s is an arbiter, which only votes;"+
+			"\nHINT: specify another voter, or omit the name", s.Name(targetID))
 	case !ok && targetID != "":
-		return "", fmt.Errorf("cannot transfer Raft leadership to %s: the target must be another Raft voter that is "+
-			"reachable and has nearly all of the Raft log; 'matriarch list' shows the voters", s.Name(targetID))
+		return "", message.Errorf("cannot transfer Raft leadership to %s:"+
+			"\nDETAIL: the target must be another Raft voter that is reachable and has nearly all of the Raft log;"+
+			"\nHINT: 'matriarch list' shows the voters", s.Name(targetID))
 	case !ok:
 		best, ok = decide.ChooseNextLeader(all)
 		if !ok {
-			return "", errors.New("cannot transfer Raft leadership: no other voter is reachable and has nearly all " +
-				"of the Raft log; 'matriarch list' shows the voters")
+			return "", message.Errorf("cannot transfer Raft leadership:" +
+				"\nDETAIL: no other voter is reachable and has nearly all of the Raft log;" +
+				"\nHINT: 'matriarch list' shows the voters")
 		}
 	}
 	n.cfg.Log.Info("transferring Raft leadership",

@@ -130,16 +130,18 @@ func (s *State) CheckStart(a Activity, group GroupID) (refusals []Result) {
 func (s *State) checkNotRunning(a Activity, g Group) Result {
 	switch {
 	case g.Op != nil && a == Activity(g.Op.Kind):
-		return refuse("a %s%s is in progress, requested by %s: wait until it finishes", a, s.Label(g.ID).Of(), g.Op.By)
+		return refuse("a %s%s is in progress, requested by %s:\nHINT: wait until it finishes",
+			a, s.Label(g.ID).Of(), g.Op.By)
 	case a == ActivitySchedule && g.Scheduled != nil:
-		return refuse("%s already has a %s scheduled for %s: cancel it first with 'matriarch %s --cancel%s'",
+		return refuse("%s already has a %s scheduled for %s:\nHINT: cancel it first with 'matriarch %s --cancel%s'",
 			s.Label(g.ID), g.Scheduled.Kind, g.Scheduled.Due.Format(time.RFC3339), g.Scheduled.Kind,
 			s.Label(g.ID).Flag())
 	case a == ActivityRestore && g.Restore != nil:
-		return refuse("a restore%s is in progress, requested by %s: wait, or cancel it with 'matriarch restore "+
-			"--abort'", s.Label(g.ID).Of(), g.Restore.By)
+		return refuse("a restore%s is in progress, requested by %s:"+
+			"\nHINT: wait, or cancel it with 'matriarch restore --abort'", s.Label(g.ID).Of(), g.Restore.By)
 	case a == ActivityMaintenance && g.Maintenance != nil:
-		return refuse("%s is in maintenance mode, started by %s: end it first (matriarch maintenance end%s)",
+		return refuse("%s is in maintenance mode, started by %s:"+
+			"\nHINT: end it first with 'matriarch maintenance end%s'",
 			s.Label(g.ID), g.Maintenance.By, s.Label(g.ID).Flag())
 	case a == ActivityTakeover && !s.Cluster.Takeover.Stage.AllowsLeases():
 		return refuse("Matriarch does not manage the servers, because the takeover from Patroni is in stage %q",
@@ -147,12 +149,12 @@ func (s *State) checkNotRunning(a Activity, g Group) Result {
 	case a == ActivityAdoption && s.Cluster.Takeover.Stage == TakeoverAdopting:
 		return refuse("the takeover from Patroni has not adopted all servers yet")
 	case a == ActivityMajorUpgrade && s.Cluster.Upgrade.IsRunning():
-		return refuse("a major upgrade is in progress, requested by %s: wait, or cancel it with 'matriarch upgrade "+
-			"postgres --abort'", s.Cluster.Upgrade.By)
+		return refuse("a major upgrade is in progress, requested by %s:"+
+			"\nHINT: wait, or cancel it with 'matriarch upgrade postgres --abort'", s.Cluster.Upgrade.By)
 	case a == ActivitySiteMove && s.Cluster.Sites.Moving:
 		return refuse("a site switchover is unfinished")
 	case a == ActivityCitusUpgrade && s.isUpgradingCitus(g):
-		return refuse("an upgrade of Citus is unfinished; finish it with 'matriarch upgrade citus'")
+		return refuse("an upgrade of Citus is unfinished;\nHINT: finish it with 'matriarch upgrade citus'")
 	}
 	return done
 }

@@ -182,7 +182,7 @@ func TestApplyRefusals(t *testing.T) {
 			"remove the only node of a group",
 			workerOpened,
 			NodeRemove{Node: "w"},
-			"retire the group first (matriarch citus remove-group 1)",
+			"retire the group first with 'matriarch citus remove-group 1'",
 		},
 		{
 			"remove the only node of the coordinator",

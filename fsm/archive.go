@@ -131,7 +131,8 @@ func (ArchiveChecked) Kind() string { return "archive_checked" }
 func (c ArchiveChecked) apply(e transition) Result {
 	g, ok := e.Groups[c.Group]
 	if !ok || g.Epoch != c.Epoch { // A timeline that looked foreign may be the new primary's.
-		return refuse("the primary%s changed during the check of the WAL archive: try again", e.Label(c.Group).Of())
+		return refuse("the primary%s changed during the check of the WAL archive:\nHINT: try again",
+			e.Label(c.Group).Of())
 	}
 	g.Backups.Foreign = c.Foreign
 	if len(c.Repositories) > 0 && g.Backups.HasInventory() {

@@ -182,7 +182,8 @@ func (c BackupBegin) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d does not exist", c.Group)
 	case e.Cluster.Settings.Backups.Tool == "":
-		return refuse("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")
+		return refuse("backups are off:" +
+			"\nHINT: choose a backup tool, for example with 'matriarch config set backup=pgbackrest'")
 	case run != nil:
 		return refuse("a backup%s, requested by %s, has been in progress since %s", e.Label(c.Group).Of(), run.By,
 			run.At.UTC().Format("15:04 UTC"))

@@ -1,9 +1,10 @@
 package fsm
 
 import (
-	"fmt"
 	"maps"
 	"slices"
+
+	"matriarch/internal/util/message"
 )
 
 func init() {
@@ -144,8 +145,9 @@ func (c Initialised) apply(e transition) Result {
 	case g.SystemID == c.SystemID && g.SystemID != "":
 		return done
 	case g.SystemID != "":
-		return refuse("%s has system identifier %s; the data directory of %s has %s and belongs to another database "+
-			"cluster", e.Label(c.Group), g.SystemID, e.Name(c.Node), c.SystemID)
+		return refuse("%s has system identifier %s;"+
+			"\nDETAIL: the data directory of %s has %s and belongs to another database cluster",
+			e.Label(c.Group), g.SystemID, e.Name(c.Node), c.SystemID)
 	case g.ClaimedBy != c.Node:
 		return refuse("%s can only be initialized by node %s", e.Label(c.Group), e.Name(g.ClaimedBy))
 	}
@@ -200,8 +202,8 @@ func (o Origin) CheckBackupName(settings Backups) error {
 	}
 	for _, g := range append(slices.Sorted(maps.Keys(o.Source.Parts)), 0) {
 		if name := o.Source.NameOf(g); expandBackupName(settings.Name, g) == name {
-			return fmt.Errorf("backup_name %s is used by the cluster that this one was restored from: choose another "+
-				"name, or leave it empty", name)
+			return message.Errorf("backup_name %s is used by the cluster that this one was restored from:"+
+				"\nHINT: choose another name, or leave it empty", name)
 		}
 	}
 	return nil
@@ -226,8 +228,9 @@ func checkAwaitedGroup(e transition, n Node) Result {
 	}
 	for _, first := range e.Members(n.Group) {
 		if first.ID != n.ID {
-			return refuse("%s is waiting for the data of node %s: start matriarch there, then join this host with an "+
-				"empty data directory", e.Label(n.Group), first.Name)
+			return refuse("%s is waiting for the data of node %s:"+
+				"\nHINT: start matriarch there, then join this host with an empty data directory",
+				e.Label(n.Group), first.Name)
 		}
 	}
 	return done

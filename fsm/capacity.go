@@ -91,8 +91,8 @@ func checkShortages(before *State, e transition, cmd Command) Result {
 			if !slices.ContainsFunc(before.listShortages(n), func(old shortage) bool {
 				return old.parameter == x.parameter && old.deficit >= x.deficit
 			}) {
-				return refuse("%s = %s on node %s is too low for the members and permanent slots that %s would have: "+
-					"set it to at least %s", x.parameter, x.value, n.Name, e.Label(n.Group), x.required)
+				return refuse("%s = %s on node %s is too low for the members and permanent slots that %s would have:"+
+					"\nHINT: set it to at least %s", x.parameter, x.value, n.Name, e.Label(n.Group), x.required)
 			}
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"matriarch/internal/util/message"
 )
 
 var (
@@ -48,7 +50,7 @@ func parseDatabases(list string) (names []string, err error) {
 		case !utf8.ValidString(name) || strings.ContainsFunc(name, nameRule.forbids):
 			return nil, fmt.Errorf("database name %q must be UTF-8 text without control characters", name)
 		case name == "template0" || name == "template1":
-			return nil, fmt.Errorf("database %s is reserved by PostgreSQL: choose another name", name)
+			return nil, message.Errorf("database %s is reserved by PostgreSQL:\nHINT: choose another name", name)
 		case slices.Contains(names, name):
 			return nil, fmt.Errorf("database %s is listed twice", name)
 		}

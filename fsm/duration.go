@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 // FormatDuration formats d like time.Duration.String, but counts whole days and omits units that are zero: "7d",
@@ -37,7 +39,8 @@ func ParseDuration(text string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(inHours)
 	if err != nil {
-		return 0, fmt.Errorf("invalid duration %q: use a number and a unit, such as 30s, 5m, 12h or 7d", text)
+		return 0, message.Errorf("invalid duration %q:\nHINT: use a number and a unit, such as 30s, 5m, 12h or 7d",
+			text)
 	}
 	return d, nil
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"matriarch/internal/util/message"
 )
 
 // NodeID is a random UUID that a host generates when it bootstraps or joins. It never changes and is never reused.
@@ -53,7 +55,8 @@ func ParseLSN(s string) (LSN, error) {
 	h, err1 := strconv.ParseUint(hi, 16, 32)
 	l, err2 := strconv.ParseUint(lo, 16, 32)
 	if !ok || err1 != nil || err2 != nil {
-		return 0, fmt.Errorf("invalid LSN %q: use two hexadecimal numbers with a slash, such as 0/3000060", s)
+		return 0, message.Errorf("invalid LSN %q:\nHINT: use two hexadecimal numbers with a slash, such as 0/3000060",
+			s)
 	}
 	return LSN(h<<32 | l), nil
 }

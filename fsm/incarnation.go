@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+
+	"matriarch/internal/util/message"
 )
 
 func init() { register(sanitizeText, Recovered{}, Superseded{}) }
@@ -161,14 +163,15 @@ func (s *State) CheckRejoin(name string, entered uint64, known []string) error {
 	isKnownAtActiveSite := func(n Node) bool { return n.Site == active && slices.Contains(known, string(n.ID)) }
 	switch {
 	case entered > s.Cluster.Incarnation:
-		return fmt.Errorf("%s has taken part in a site failover or a recovery that would stop this cluster. To keep "+
-			"this cluster, leave the host stopped, run 'matriarch remove %[1]s' in it, and erase the host before it "+
-			"joins: see 'matriarch runbook site-lost'", name)
+		return message.Errorf("%s has taken part in a site failover or a recovery that would stop this cluster;"+
+			"\nHINT: to keep this cluster, leave the host stopped, run 'matriarch remove %[1]s' in it, and erase "+
+			"the host before it joins: see 'matriarch runbook site-lost'", name)
 	case entered == 0 || entered >= s.Cluster.Sites.Failover.Incarnation || len(known) == 0:
 	case !slices.ContainsFunc(s.Servers(), isKnownAtActiveSite):
-		return fmt.Errorf("%s belongs to a cluster that has removed the nodes of site %s, as for a drill, and the "+
-			"join would stop that cluster. Only if that cluster is gone, run 'matriarch remove %[1]s' at site %[2]s, "+
-			"and erase this host before it joins", name, active)
+		return message.Errorf("%s belongs to a cluster that has removed the nodes of site %s, as for a drill, and "+
+			"the join would stop that cluster;"+
+			"\nHINT: only if that cluster is gone, run 'matriarch remove %[1]s' at site %[2]s, and erase this host "+
+			"before it joins", name, active)
 	}
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"matriarch/internal/util/message"
 )
 
 // InitOptions describes how each group creates its first data directory. The options never change after the bootstrap,
@@ -30,11 +32,13 @@ func (o InitOptions) Validate() error {
 		value := o.InitDB[name]
 		switch n, _ := strconv.Atoi(value); {
 		case !slices.Contains(InitDBOptionNames, name):
-			return fmt.Errorf("initdb option %q is not supported: use %s", name, strings.Join(InitDBOptionNames, ", "))
+			return message.Errorf("initdb option %q is not supported:\nHINT: use %s",
+				name, strings.Join(InitDBOptionNames, ", "))
 		case value == "":
-			return fmt.Errorf("initdb option %s needs a value: use %[1]s=VALUE", name)
+			return message.Errorf("initdb option %s needs a value:\nHINT: use %[1]s=VALUE", name)
 		case name == SegmentSizeOption && (n < 1 || n > 1024 || n&(n-1) != 0):
-			return fmt.Errorf("invalid initdb option %s=%s: use a power of two from 1 to 1024 (megabytes)", name, value)
+			return message.Errorf("invalid initdb option %s=%s:\nHINT: use a power of two from 1 to 1024 (megabytes)",
+				name, value)
 		}
 	}
 	if o.PostInit != "" && !strings.HasPrefix(o.PostInit, "/") {

@@ -69,8 +69,9 @@ func (c GrantLease) checkAllowed(e transition) Result {
 		return refuse("cannot grant the lease%s: node %s still holds it (epoch %s)", e.Label(c.Group).Of(),
 			e.Name(g.Lease.Holder), g.Lease.Epoch)
 	case !g.MayHoldLease(c.Holder):
-		return refuse("cannot grant the lease%s: the last primary may still be running in failsafe mode and does not "+
-			"know node %s, so only %s can be promoted", e.Label(c.Group).Of(), e.Name(c.Holder),
+		return refuse("cannot grant the lease%s:"+
+			"\nDETAIL: the last primary may still be running in failsafe mode and does not know node %s, so only %s "+
+			"can be promoted", e.Label(c.Group).Of(), e.Name(c.Holder),
 			e.JoinNames(g.Eligible))
 	case g.Epoch != c.Prev:
 		return refuse("cannot grant the lease%s: the current epoch is %s, not %s", e.Label(c.Group).Of(), g.Epoch,

@@ -73,7 +73,7 @@ func (c MaintenanceSet) apply(e transition) Result {
 	case len(refusals) > 0:
 		return refusals[0]
 	case !c.On && c.Number != 0 && c.Number != m.Number:
-		return refuse("maintenance mode%s was ended and started again in the meantime: repeat the command",
+		return refuse("maintenance mode%s was ended and started again in the meantime:\nHINT: repeat the command",
 			e.Label(c.Group).Of())
 	case !c.On:
 		return endMaintenance(e, g, c)
@@ -99,8 +99,10 @@ func (c MaintenanceSet) listRefusals(s *State, g Group) (all []Result) {
 		return nil
 	}
 	if !g.IsOpen() || g.Lease.Revoked {
-		all = append(all, refuse("cannot start maintenance mode: %s has no primary that accepts writes; to prevent "+
-			"an automatic failover, run 'matriarch config set%s automatic_failover=false'", s.Label(c.Group),
+		all = append(all, refuse("cannot start maintenance mode:"+
+			"\nDETAIL: %s has no primary that accepts writes;"+
+			"\nHINT: to prevent an automatic failover, run 'matriarch config set%s automatic_failover=false'",
+			s.Label(c.Group),
 			s.Label(c.Group).Flag()))
 	}
 	if g.Maintenance != nil { // A maintenance that is ending has excluded the other activities until now.

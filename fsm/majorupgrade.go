@@ -203,8 +203,8 @@ func (c UpgradeBegin) listRefusals(s *State) []Result {
 		case s.MajorVersion(id) >= c.To:
 			all = append(all, refuse("%s already runs PostgreSQL %d", s.Label(id), s.MajorVersion(id)))
 		case !slices.ContainsFunc(s.ElectableStandbys(g), func(n Node) bool { return n.Report.StreamsIn(g.Epoch) }):
-			all = append(all, refuse("%s has no streaming standby that could take over if the upgrade fails: add one",
-				s.Label(id)))
+			all = append(all, refuse("%s has no streaming standby that could take over if the upgrade fails:"+
+				"\nHINT: add one", s.Label(id)))
 		}
 	}
 	return all
@@ -226,7 +226,8 @@ func (c UpgradeBegin) checkStandby(s *State, n Node) Result {
 	case !slices.ContainsFunc(s.ElectableStandbys(g), func(m Node) bool { return m.ID == c.Standby }):
 		return refuse("node %s is not a standby that may become primary", s.Name(c.Standby))
 	case g.HasOpenedSinceUpgrade() && !c.AcceptLoss:
-		return refuse("%s would lose its writes since the upgrade: start %s, or use --accept-data-loss", s.Label(g.ID),
+		return refuse("%s would lose its writes since the upgrade:\nHINT: start %s, or use --accept-data-loss",
+			s.Label(g.ID),
 			s.Name(g.LastHolder))
 	}
 	return done

@@ -171,10 +171,10 @@ func (c Join) apply(e transition) Result {
 	_, known := e.Nodes[c.Node.ID]
 	switch {
 	case !ok:
-		return refuse("join token %s does not exist: it was revoked, or belongs to another cluster; create a token "+
-			"with 'matriarch token create'", c.Token)
+		return refuse("join token %s does not exist: it was revoked, or belongs to another cluster;"+
+			"\nHINT: create a token with 'matriarch token create'", c.Token)
 	case !known && t.Uses <= 0:
-		return refuse("join token %s is used up; create a new token with 'matriarch token create'", c.Token)
+		return refuse("join token %s is used up;\nHINT: create a new token with 'matriarch token create'", c.Token)
 	}
 	if res := checkAwaitedGroup(e, c.Node); !res.OK {
 		return res
@@ -202,11 +202,12 @@ func (c Join) apply(e transition) Result {
 func checkNotLost(e transition, id GroupID) Result {
 	switch g := e.Groups[id]; {
 	case g.Lost && g.Retired:
-		return refuse("cannot join group %d, because its data was abandoned: join another group, or first remove all "+
-			"of its nodes with 'matriarch remove NODE'", id)
+		return refuse("cannot join group %d, because its data was abandoned:"+
+			"\nHINT: join another group, or first remove all of its nodes with 'matriarch remove NODE'", id)
 	case g.Lost:
-		return refuse("cannot join group %d, because its data was abandoned: join another group, or first finish its "+
-			"removal; if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'", id,
+		return refuse("cannot join group %d, because its data was abandoned:"+
+			"\nHINT: join another group, or first finish its removal; if the group is lost permanently, run "+
+			"'matriarch citus remove-group %d --accept-data-loss'", id,
 			id)
 	}
 	return done
@@ -223,10 +224,10 @@ func (NodePut) Kind() string { return "node_put" }
 func (c NodePut) apply(e transition) Result {
 	old, ok := e.Nodes[c.Node.ID]
 	if !ok {
-		return refuse("node %s is not a member of this cluster: join it first", c.Node.ID)
+		return refuse("node %s is not a member of this cluster:\nHINT: join it first", c.Node.ID)
 	}
 	if old.Group != c.Node.Group {
-		return refuse("node %s belongs to group %d and cannot move to group %d: remove it and join again",
+		return refuse("node %s belongs to group %d and cannot move to group %d:\nHINT: remove it and join again",
 			old.Name, old.Group, c.Node.Group)
 	}
 	return putNode(e, c.Node)
@@ -257,22 +258,24 @@ func (c NodeTagsSet) apply(e transition) Result {
 // if the group does not exist.
 func putNode(e transition, n Node) Result {
 	if _, gone := e.Removed[n.ID]; gone {
-		return refuse("node %s was permanently removed from this cluster: move its state directory and its "+
-			"configuration file away, and join again as a new node", n.Name)
+		return refuse("node %s was permanently removed from this cluster:"+
+			"\nHINT: move its state directory and its configuration file away, and join again as a new node", n.Name)
 	}
 	if data, err := json.Marshal(n); err != nil || len(data) > maxNode {
 		return refuse("node %s has too many tags or parameters: the limit is %d kB in total", n.Name, maxNode>>10)
 	}
 	if n.Protocol < e.Cluster.ActiveProtocol {
 		return refuse("node %s runs matriarch %s, which supports protocol version %d, but this cluster uses version "+
-			"%d: install the release that the other nodes run", n.Name, n.Version, n.Protocol, e.Cluster.ActiveProtocol)
+			"%d:"+
+			"\nHINT: install the release that the other nodes run",
+			n.Name, n.Version, n.Protocol, e.Cluster.ActiveProtocol)
 	}
 	if n.Group < 0 && !n.IsArbiter() {
 		return refuse("invalid group number %d: groups are numbered from 0 (the coordinator)", n.Group)
 	}
 	for _, address := range []string{n.Proxy.Address, n.Proxy.StandbyAddress} {
 		if !isValidProxyAddress(address) {
-			return refuse("invalid proxy address %q of node %s: use HOST:PORT", address, n.Name)
+			return refuse("invalid proxy address %q of node %s:\nHINT: use HOST:PORT", address, n.Name)
 		}
 	}
 	if res := e.checkNodeSite(n); !res.OK {
@@ -284,7 +287,7 @@ func putNode(e transition, n Node) Result {
 	n.OriginalName = ""
 	if old, ok := e.Nodes[n.ID]; ok {
 		if old.Group != n.Group {
-			return refuse("node %s belongs to group %d: remove it before it joins group %d",
+			return refuse("node %s belongs to group %d:\nHINT: remove it before it joins group %d",
 				old.Name, old.Group, n.Group)
 		}
 		n.Joined, n.Report = old.Joined, old.Report
@@ -343,26 +346,30 @@ func (c NodeRemove) apply(e transition) Result {
 	only := len(e.Members(n.Group)) == 1
 	switch {
 	case c.ExpectedRemovedCount != nil && *c.ExpectedRemovedCount != len(e.Removed):
-		return refuseConflict("another node was removed at the same time: repeat the removal of %s", n.Name)
+		return refuseConflict("another node was removed at the same time:\nHINT: repeat the removal of %s", n.Name)
 	case only && g.Retired: // A retired group may lose its last member.
 	case only && g.Lost:
-		return refuse("node %s is the only node of group %d, whose removal from the Citus metadata is not finished; "+
-			"if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'", n.Name,
+		return refuse("node %s is the only node of group %d, whose removal from the Citus metadata is not finished;"+
+			"\nHINT: if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'",
+			n.Name,
 			n.Group, n.Group)
 	case g.Lost: // No election will need the member.
 	case only && g.SystemID != "" && n.Group != 0:
-		return refuse("node %s is the only node of group %d, whose data would be lost: retire the group first "+
-			"(matriarch citus remove-group %d)", n.Name, n.Group, n.Group)
+		return refuse("node %s is the only node of group %d, whose data would be lost:"+
+			"\nHINT: retire the group first with 'matriarch citus remove-group %d'", n.Name, n.Group, n.Group)
 	case only && g.SystemID != "":
 		return refuse("node %s is the only database node%s, whose data would be lost", n.Name, e.Label(n.Group).Of())
 	case g.Lease.Holder == c.Node:
-		return refuse("node %s is the primary%s: switch over to another node first", n.Name, e.Label(n.Group).Of())
+		return refuse("node %s is the primary%s:\nHINT: switch over to another node first",
+			n.Name, e.Label(n.Group).Of())
 	case n.Group != 0 && !g.HasHolder() && g.SystemID != "" && g.mayHaveOnlyCopy(c.Node):
-		return refuse("node %s may have the only copy of commits of group %d, which has no primary; if the group is "+
-			"lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'", n.Name, n.Group, n.Group)
+		return refuse("node %s may have the only copy of commits of group %d, which has no primary;"+
+			"\nHINT: if the group is lost permanently, run 'matriarch citus remove-group %d --accept-data-loss'",
+			n.Name, n.Group, n.Group)
 	case slices.ContainsFunc(g.allSyncSets(), func(p SyncSet) bool { return p.Has(c.Node) }):
-		return refuse("node %s is a synchronous standby%s: stop it and wait until the primary has removed it from "+
-			"synchronous_standby_names", n.Name, e.Label(n.Group).Of())
+		return refuse("node %s is a synchronous standby%s:"+
+			"\nHINT: stop it and wait until the primary has removed it from synchronous_standby_names",
+			n.Name, e.Label(n.Group).Of())
 	case g.LastHolder == c.Node && !g.HasHolder() && g.SystemID != "":
 		return refuse("node %s was the last primary%s and no standby has been promoted: its data may be the only copy",
 			n.Name, e.Label(n.Group).Of())

@@ -148,7 +148,7 @@ func (c OperationPut) apply(e transition) Result {
 	case !ok:
 		return refuse("group %d does not exist", c.Group)
 	case !slices.Contains([]OperationKind{Failover, Switchover, Restart}, op.Kind):
-		return refuse("invalid operation %q: use failover, switchover or restart", op.Kind)
+		return refuse("invalid operation %q:\nHINT: use failover, switchover or restart", op.Kind)
 	case g.Op != nil && g.Op.ID == op.ID || g.Scheduled != nil && g.Scheduled.ID == op.ID:
 		return done
 	}
@@ -249,10 +249,11 @@ func (s *State) operationRefusals(g Group, op Operation) []Result {
 func checkMayPauseClients(s *State, g Group, op Operation) Result {
 	switch {
 	case g.AutoFailoverOff && !op.OverridesFailoverOff:
-		return refuse("automatic_failover is off%s (matriarch config set%s automatic_failover=true)",
+		return refuse("automatic_failover is off%s:"+
+			"\nHINT: turn it on with 'matriarch config set%s automatic_failover=true'",
 			s.Label(g.ID).In(), s.Label(g.ID).Flag())
 	case !g.IsOpen():
-		return refuse("%s has no primary that accepts writes; use 'matriarch failover%s' instead", s.Label(g.ID),
+		return refuse("%s has no primary that accepts writes;\nHINT: use 'matriarch failover%s' instead", s.Label(g.ID),
 			s.Label(g.ID).Flag())
 	case g.Lease.Revoked:
 		return refuse("%s has a failover in progress: the lease of node %s is revoked", s.Label(g.ID),

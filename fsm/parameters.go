@@ -152,8 +152,9 @@ func (c ParametersPut) apply(e transition) Result {
 				who = change.By.String()
 			}
 		}
-		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and your change "+
-			"is based on revision %d; see 'matriarch config history', then edit again", who, was.Revision, c.Base)
+		return refuseConflict("%s made a concurrent change: revision %d changed the same parameters, and your "+
+			"change is based on revision %d;"+
+			"\nHINT: see 'matriarch config history', then edit again", who, was.Revision, c.Base)
 	}
 	if err := c.Parameters.Validate(); err != nil {
 		return refuse("%s", err)

@@ -69,7 +69,9 @@ func (n *ProtocolError) Error() string {
 }
 
 // Refusal converts the error to the Result of a refused command, with the hint to finish the upgrade.
-func (n *ProtocolError) Refusal() Result { return refuse("%v, then run 'matriarch upgrade finish'", n) }
+func (n *ProtocolError) Refusal() Result {
+	return refuse("%v;\nHINT: then run 'matriarch upgrade finish'", n)
+}
 
 // AdaptToProtocol returns the command in a form that the cluster's active protocol version allows. From a Join or
 // NodePut command it removes the fields that are too new, because these commands only describe a node. For any other
@@ -157,7 +159,7 @@ func (ProtocolSet) Kind() string { return "protocol_set" }
 
 func (c ProtocolSet) apply(e transition) Result {
 	if old := e.OutdatedNodes(c.Version); len(old) > 0 {
-		return refuse("protocol version %d is not supported by every node: upgrade matriarch on %s first",
+		return refuse("protocol version %d is not supported by every node:\nHINT: upgrade matriarch on %s first",
 			c.Version, strings.Join(old, ", "))
 	}
 	e.Cluster.ActiveProtocol = max(e.Cluster.ActiveProtocol, c.Version)

@@ -197,7 +197,7 @@ func markRestoreReady(e transition, g Group, f *Fork) Result {
 		case !x.Restore.Ready:
 			return done
 		case x.Epoch != x.Restore.Epoch:
-			return refuse("%s switched to a new timeline during the restore: run it again", e.Label(id))
+			return refuse("%s switched to a new timeline during the restore:\nHINT: run the restore again", e.Label(id))
 		case x.Op != nil && x.HasHolder(): // Only a failover can start during a restore.
 			return e.checkNotRunning(Activity(x.Op.Kind), x)
 		}

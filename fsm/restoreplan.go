@@ -50,7 +50,8 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 	case !known:
 		return nil, []Result{refuse("group %d does not exist", c.Group)}
 	case s.Cluster.Settings.Backups.Tool == "":
-		return nil, []Result{refuse("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")}
+		return nil, []Result{refuse("backups are off:" +
+			"\nHINT: choose a backup tool, for example with 'matriarch config set backup=pgbackrest'")}
 	case c.To.After(now):
 		check(refuse("restore target %s is in the future", s.formatTime(c.To)))
 	}
@@ -58,8 +59,9 @@ func (s restorePlanner) planRestore(c RestoreBegin, now time.Time) (plan []Resto
 	if s.NeedsCommonRestorePoint() {
 		groups = s.ActiveGroups()
 		if !c.All {
-			check(refuse("cannot restore group %d alone: it would be inconsistent with the rest of this Citus "+
-				"cluster of %d groups; omit --group to restore all groups", c.Group, len(groups)))
+			check(refuse("cannot restore group %d alone:"+
+				"\nDETAIL: it would be inconsistent with the rest of this Citus cluster of %d groups;"+
+				"\nHINT: omit --group to restore all groups", c.Group, len(groups)))
 		}
 	}
 	r, res := s.resolveRestoreTarget(c, groups, now)
@@ -100,8 +102,9 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 	case c.Name != "" && c.Name != Latest:
 		p, ok = s.PointNamed(c.Name)
 		if !ok {
-			return Restore{}, refuse("there is no restore point %q; 'matriarch backup list' shows the restore "+
-				"points, and a time has the form 2026-12-21 02:10:30", c.Name)
+			return Restore{}, refuse("there is no restore point %q;"+
+				"\nHINT: 'matriarch backup list' shows the restore points, and a time has the form 2026-12-21 "+
+				"02:10:30", c.Name)
 		}
 	case !s.NeedsCommonRestorePoint() && c.Name == Latest:
 		return Restore{To: to, Since: now, Latest: true}, done
@@ -117,9 +120,9 @@ func (s restorePlanner) resolveRestoreTarget(c RestoreBegin, groups []GroupID, n
 // checkAfterRetirement refuses a restore target from before the removal of a worker group.
 func (s restorePlanner) checkAfterRetirement(r Restore) Result {
 	if last := s.LastRetirement(); r.Since.Before(last) {
-		return refuse("cannot restore to %s, because a worker group was removed later, at %s: choose a target that "+
-			"'matriarch backup list' offers, or create a new cluster with 'matriarch bootstrap --from-backup'",
-			s.formatTime(r.To), s.formatTime(roundUpToSecond(last)))
+		return refuse("cannot restore to %s, because a worker group was removed later, at %s:"+
+			"\nHINT: choose a target that 'matriarch backup list' offers, or create a new cluster with 'matriarch "+
+			"bootstrap --from-backup'", s.formatTime(r.To), s.formatTime(roundUpToSecond(last)))
 	}
 	return done
 }
@@ -148,7 +151,7 @@ func (s restorePlanner) checkMayRestore(g Group, r Restore) Result {
 		return refuse("cannot restore group %d, because it is retired", g.ID)
 	}
 	if r.Node == "" {
-		return refuse("%s has no running node that may become primary: start or join a node", s.Label(g.ID))
+		return refuse("%s has no running node that may become primary:\nHINT: start or join a node", s.Label(g.ID))
 	}
 	return done
 }
@@ -162,8 +165,8 @@ func (s restorePlanner) checkTargetInArchive(g Group, r Restore, requestedTime t
 	case !s.checkNotUndone(g, r.To).OK && !r.Latest:
 		return s.checkNotUndone(g, r.To)
 	case r.GroupIsDown && r.To.After(g.archiveCoversUntil()):
-		return refuse("%s has no running primary, and its WAL archive ends at %s: choose an earlier target, or use "+
-			"--to latest", s.Label(g.ID), s.formatTime(g.Archived.To))
+		return refuse("%s has no running primary, and its WAL archive ends at %s:"+
+			"\nHINT: choose an earlier target, or use --to latest", s.Label(g.ID), s.formatTime(g.Archived.To))
 	case !r.GroupIsDown && archiving != "" && g.NeedsUnarchivedWAL(r):
 		return refuse("the restore needs WAL%s that is not archived yet, and archiving is failing: %s",
 			s.Label(g.ID).Of(), archiving)
@@ -184,9 +187,9 @@ func (s restorePlanner) checkSetAsideLimit(groups []GroupID) Result {
 		}
 	}
 	if len(names) > 0 {
-		return refuse("the limit on retained old data directories (postgresql.set_aside_limit) is reached on %s; "+
-			"'matriarch status %s' lists the directories: delete those that you do not need, then run the restore "+
-			"again", strings.Join(names, ", "), names[0])
+		return refuse("the limit on retained old data directories (postgresql.set_aside_limit) is reached on %s;"+
+			"\nHINT: 'matriarch status %s' lists the directories: delete those that you do not need, then run the "+
+			"restore again", strings.Join(names, ", "), names[0])
 	}
 	return done
 }
@@ -224,7 +227,7 @@ func (s restorePlanner) chooseRestoreBackup(g Group, r Restore) (Backup, Result)
 	case ok:
 		return b, done
 	case first.IsZero():
-		return b, refuse("%s has no backup to restore; create one with 'matriarch backup create'", s.Label(g.ID))
+		return b, refuse("%s has no backup to restore;\nHINT: create one with 'matriarch backup create'", s.Label(g.ID))
 	case s.NeedsCommonRestorePoint():
 		return b, s.refuseEarlyTarget("the target resolves to the restore point of %s, "+
 			"which was created before the first backup of group %d finished", s.formatTime(r.To), g.ID)
@@ -241,16 +244,17 @@ func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 	if first := s.firstUsablePoint(Group.firstBackupEnd); !first.IsZero() {
 		return refuse("%s: the first usable restore point is at %s", problem, s.formatTime(first))
 	}
-	return refuse("%s: no restore point has been created yet after a backup of every group; see 'matriarch backup "+
-		"list'", problem)
+	return refuse("%s: no restore point has been created yet after a backup of every group;"+
+		"\nHINT: see 'matriarch backup list'", problem)
 }
 
 // checkNotUndone refuses a restore target that lies in a period which an earlier point-in-time restore has discarded.
 func (s restorePlanner) checkNotUndone(g Group, target time.Time) Result {
 	for _, r := range slices.Backward(g.PastRestores) {
 		if target.After(r.To) && target.Before(r.From) {
-			return refuse("an earlier restore to %s, finished at %s, discarded the period that contains %s: that "+
-				"data remains in the renamed old data directories%s", s.formatTime(r.To), s.formatTime(r.From),
+			return refuse("an earlier restore to %s, finished at %s, discarded the period that contains %s:"+
+				"\nDETAIL: that data remains in the renamed old data directories%s",
+				s.formatTime(r.To), s.formatTime(r.From),
 				s.formatTime(target), s.Label(g.ID).Of())
 		}
 	}

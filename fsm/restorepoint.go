@@ -2,11 +2,12 @@ package fsm
 
 import (
 	"cmp"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 func init() { register(refuseBadText, RestorePointCreated{}) }
@@ -71,11 +72,12 @@ var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,37}$`)
 // CheckPointName returns an error if a new restore point cannot have the name.
 func (s *State) CheckPointName(name string) error {
 	if !pointName.MatchString(name) || name == Latest || name == "matriarch" {
-		return fmt.Errorf("invalid restore point name %q: use up to 38 letters, digits, '_', '.' and '-', "+
-			"starting with a letter; latest and matriarch are reserved", name)
+		return message.Errorf("invalid restore point name %q:"+
+			"\nHINT: use up to 38 letters, digits, '_', '.' and '-', starting with a letter; latest and matriarch "+
+			"are reserved", name)
 	}
 	if p, ok := s.PointNamed(name); ok {
-		return fmt.Errorf("restore point %s already exists (created at %s): choose another name",
+		return message.Errorf("restore point %s already exists (created at %s):\nHINT: choose another name",
 			name, p.At.UTC().Format(timeLayout))
 	}
 	return nil

@@ -59,9 +59,9 @@ func (c RestoreTestBegin) apply(e transition) Result {
 	case c.First && g.Backups.Run != nil:
 		return refuse("cannot start a restore test: a backup%s is in progress", e.Label(c.Group).Of())
 	case !hasBackup && len(g.Backups.Catalog) > 0:
-		return refuse("%s has no usable backup to test; 'matriarch backup list' shows why", e.Label(c.Group))
+		return refuse("%s has no usable backup to test;\nHINT: 'matriarch backup list' shows why", e.Label(c.Group))
 	case !hasBackup:
-		return refuse("%s has no backup to test; create one with 'matriarch backup create'", e.Label(c.Group))
+		return refuse("%s has no backup to test;\nHINT: create one with 'matriarch backup create'", e.Label(c.Group))
 	}
 	node := g.Lease.Holder
 	for _, n := range slices.Backward(e.Members(c.Group)) {

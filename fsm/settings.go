@@ -409,21 +409,23 @@ func (c SettingsPut) apply(e transition) Result {
 	old := e.Cluster.Settings
 	switch from, to := old.PostgresTLS, c.Settings.PostgresTLS; {
 	case c.Base != nil && *c.Base != e.Cluster.SettingsRevision:
-		return refuseConflict("the settings were changed concurrently (revision %d, not %d); repeat the change",
+		return refuseConflict("the settings were changed concurrently (revision %d, not %d);\nHINT: repeat the change",
 			e.Cluster.SettingsRevision, *c.Base)
 	case c.Settings.TTL < MinTTL:
 		return refuse("ttl %s is too short: with less than %s, a Raft leader election would stop every primary",
 			c.Settings.TTL, MinTTL)
 	case from != to && from != LinksBoth && to != LinksBoth:
-		return refuse("cannot change postgresql_tls directly from %s to %s: set it to both first, or the nodes that "+
-			"change first could not connect to the others; first set it to both, wait until 'matriarch list' shows "+
-			"all standbys streaming, and then set it to %s", from, to, to)
+		return refuse("cannot change postgresql_tls directly from %s to %s:"+
+			"\nDETAIL: the nodes that change first could not connect to the others;"+
+			"\nHINT: first set it to both, wait until 'matriarch list' shows all standbys streaming, and then set "+
+			"it to %s", from, to, to)
 	}
 	for _, id := range e.NodeIDs() {
 		if old.PostgresTLS == LinksOff && c.Settings.PostgresTLS != LinksOff &&
 			slices.Contains(e.Nodes[id].Report.Conditions, OperatorCertificate.With(true)) {
-			return refuse("cannot change postgresql_tls, because the nodes could not verify the certificate of %s: it "+
-				"must be valid, name the advertised host, and be signed by a CA in certificates.ca_file", e.Name(id))
+			return refuse("cannot change postgresql_tls, because the nodes could not verify the certificate of %s:"+
+				"\nDETAIL: it must be valid, name the advertised host, and be signed by a CA in certificates.ca_file",
+				e.Name(id))
 		}
 	}
 	if err := e.Cluster.Origin.CheckBackupName(c.Settings.Backups); err != nil {

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 // Setting defines one setting: its key, its default, the accessors of its field, and its help text.
@@ -59,7 +61,8 @@ func (t SettingTable) Set(key, value string) error {
 func (t SettingTable) Assign(assignment string) error {
 	key, value, ok := strings.Cut(assignment, "=")
 	if !ok {
-		return fmt.Errorf("invalid setting %q: use KEY=VALUE, such as %s=%s", assignment, t[0].Key, t[0].Default)
+		return message.Errorf("invalid setting %q:\nHINT: use KEY=VALUE, such as %s=%s",
+			assignment, t[0].Key, t[0].Default)
 	}
 	return t.Set(strings.TrimSpace(key), strings.TrimSpace(value))
 }
@@ -166,7 +169,8 @@ func durationValue(field *time.Duration, shortest, longest time.Duration) settin
 		d, err := ParseDuration(text)
 		switch {
 		case err != nil:
-			err = fmt.Errorf("%q is not a duration: use a number and a unit, such as 500ms, 5s, 1m or 7d", text)
+			err = message.Errorf("%q is not a duration:\nHINT: use a number and a unit, such as 500ms, 5s, 1m or 7d",
+				text)
 		case d < shortest || d > longest:
 			err = fmt.Errorf("%s must be between %s and %s",
 				FormatDuration(d), FormatDuration(shortest), FormatDuration(longest))
@@ -273,7 +277,7 @@ func ParseBytes(v string) (int64, error) {
 		}
 		return n * u.size, nil
 	}
-	return 0, fmt.Errorf("%q is not a size: use a number of bytes, or a unit as in 100kB, 16MB or 1GB", v)
+	return 0, message.Errorf("%q is not a size:\nHINT: use a number of bytes, or a unit as in 100kB, 16MB or 1GB", v)
 }
 
 // FormatBytes formats a size with the largest unit that divides it exactly, so that ParseBytes returns the same number.

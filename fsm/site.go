@@ -353,8 +353,8 @@ func (s *State) checkSiteAllows(c GrantLease) Result {
 
 func (s *State) checkNotPassive(n Node) Result {
 	if s.IsPassive(n) {
-		return refuse("node %s cannot become primary, because it is at the standby site %s: move the whole cluster "+
-			"with 'matriarch site switchover --to %s'", n.Name, n.Site, n.Site)
+		return refuse("node %s cannot become primary, because it is at the standby site %s:"+
+			"\nHINT: move the whole cluster with 'matriarch site switchover --to %s'", n.Name, n.Site, n.Site)
 	}
 	return done
 }
@@ -366,9 +366,9 @@ func (s *State) checkNodeSite(n Node) Result {
 	standby, hasStandby := s.StandbySite()
 	switch active := s.Cluster.Sites.Active; {
 	case isMember && old.Site != n.Site:
-		return refuse("node %s is at site %s: remove it before it joins site %s", old.Name, old.Site, n.Site)
+		return refuse("node %s is at site %s:\nHINT: remove it before it joins site %s", old.Name, old.Site, n.Site)
 	case !NodeNamePattern.MatchString(n.Site.String()) || n.Site == defaultSiteName:
-		return refuse("invalid site %q: use up to 40 lower-case letters, digits and hyphens", n.Site)
+		return refuse("invalid site %q:\nHINT: use up to 40 lower-case letters, digits and hyphens", n.Site)
 	case isMember || n.Site == active:
 	case hasStandby && n.Site != standby:
 		return refuse("cannot add site %s: the cluster already has the two sites %s and %s", n.Site, active, standby)

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"matriarch/internal/util/message"
 )
 
 func init() {
@@ -77,9 +79,9 @@ func (c SlotPut) apply(e transition) Result {
 	i := slices.IndexFunc(slots, func(s Slot) bool { return s.Name == c.Slot.Name })
 	switch {
 	case isOther && !other.hasSameDefinition(c.Slot):
-		return refuse("slot %s already exists with a different definition: give only its name", other)
+		return refuse("slot %s already exists with a different definition:\nHINT: give only its name", other)
 	case i >= 0 && !slots[i].Dropped && !slots[i].hasSameDefinition(c.Slot):
-		return refuse("permanent slot %s already exists with a different definition: drop it first", slots[i])
+		return refuse("permanent slot %s already exists with a different definition:\nHINT: drop it first", slots[i])
 	case i >= 0 && !slots[i].Dropped && !c.Reset:
 		return refuse("permanent slot %s already exists", slots[i])
 	case i < 0 && c.Reset && !isOther:
@@ -92,7 +94,7 @@ func (c SlotPut) apply(e transition) Result {
 	default:
 		slots = makeRoomForSlot(slots)
 		if len(slots) >= MaxSlots {
-			return refuse("%s already has the maximum of %d permanent slots: drop one first", e.Label(c.Group),
+			return refuse("%s already has the maximum of %d permanent slots:\nHINT: drop one first", e.Label(c.Group),
 				MaxSlots)
 		}
 		slots = append(slots, c.Slot)
@@ -121,7 +123,8 @@ func (c SlotDrop) apply(e transition) Result {
 		g.Slots = append(makeRoomForSlot(withoutSlot(g.Slots, c.Name)), slot)
 		g.OtherSlots = withoutSlot(g.OtherSlots, c.Name)
 		if len(g.Slots) > MaxSlots {
-			return refuse("%s has the maximum of %d permanent slots: drop slot %s with SQL", e.Label(c.Group), MaxSlots,
+			return refuse("%s has the maximum of %d permanent slots:\nHINT: drop slot %s with SQL",
+				e.Label(c.Group), MaxSlots,
 				c.Name)
 		}
 		return e.store(g, Event{Kind: EventSlotDropped, Slot: &slot})
@@ -179,7 +182,8 @@ func (s Slot) Check() error {
 
 func (s Slot) checkName() error {
 	if !slotName.MatchString(s.Name) {
-		return fmt.Errorf("invalid slot name %q: use 1 to 63 lower-case letters, digits and underscores", s.Name)
+		return message.Errorf("invalid slot name %q:\nHINT: use 1 to 63 lower-case letters, digits and underscores",
+			s.Name)
 	}
 	for prefix, whose := range reservedSlots {
 		if strings.HasPrefix(s.Name, prefix) {
@@ -205,8 +209,9 @@ func (s Slot) checkType() error {
 
 func (s Slot) checkPlugin() error {
 	if s.Type != Physical && s.Plugin != "" && !pluginName.MatchString(s.Plugin) {
-		return fmt.Errorf("slot %s: plugin %q is not a plain name: use up to 63 letters, digits, underscores and "+
-			"hyphens, without a directory or a suffix", s.Name, s.Plugin)
+		return message.Errorf("slot %s: plugin %q is not a plain name:"+
+			"\nHINT: use up to 63 letters, digits, underscores and hyphens, without a directory or a suffix",
+			s.Name, s.Plugin)
 	}
 	return nil
 }
@@ -410,8 +415,8 @@ func (SlotClearUnsafe) Kind() string { return "slot_safe" }
 func (c SlotClearUnsafe) apply(e transition) Result {
 	for _, s := range e.Groups[c.Group].ListSlots() {
 		if s.Name == c.Name && s.IsUnsafe() && s.Unsafe.Epoch != c.Epoch {
-			return refuse("slot %s was reported as unsafe again after another failover (lease epoch %s); see "+
-				"'matriarch slots list'", c.Name, s.Unsafe.Epoch)
+			return refuse("slot %s was reported as unsafe again after another failover (lease epoch %s);"+
+				"\nHINT: see 'matriarch slots list'", c.Name, s.Unsafe.Epoch)
 		}
 	}
 	return changeSlot(e, c.Group, c.Name, func(s *Slot) {

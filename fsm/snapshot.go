@@ -3,9 +3,10 @@ package fsm
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
+
+	"matriarch/internal/util/message"
 )
 
 // Format is the version of the layout of everything that a node stores: its state directory, its Raft log and its
@@ -20,12 +21,12 @@ const firstReleasedFormat = 2
 func CheckFormat(format int) error {
 	switch {
 	case format < firstReleasedFormat:
-		return errors.New("it was written by an unreleased build of matriarch, whose format is not supported: run " +
-			"'matriarch uninstall' with that build, and then 'matriarch bootstrap --adopt' with a new --state-dir " +
-			"and --config")
+		return message.Errorf("it was written by an unreleased build of matriarch, whose format is not supported:" +
+			"\nHINT: run 'matriarch uninstall' with that build, and then 'matriarch bootstrap --adopt' with a new " +
+			"--state-dir and --config")
 	case format > Format:
-		return fmt.Errorf("it has format %d, and this binary supports format %d: install a newer version of matriarch",
-			format, Format)
+		return message.Errorf("it has format %d, and this binary supports format %d:"+
+			"\nHINT: install a newer version of matriarch", format, Format)
 	}
 	return nil
 }
@@ -56,8 +57,9 @@ func ReadSnapshot(r io.Reader) (*State, error) {
 		return nil, fmt.Errorf("could not read the Raft snapshot: %w", err)
 	}
 	if f.MinReader > Protocol || f.State == nil {
-		return nil, fmt.Errorf("cannot read the Raft snapshot: it requires protocol version %d, and this binary "+
-			"supports version %d: install a newer matriarch", f.MinReader, Protocol)
+		return nil, message.Errorf("cannot read the Raft snapshot:"+
+			"\nDETAIL: it requires protocol version %d, and this binary supports version %d:"+
+			"\nHINT: install a newer matriarch", f.MinReader, Protocol)
 	}
 	f.State.lastChange, f.State.nodeIndex = f.State.Index, &nodeIndex{}
 	return f.State, nil

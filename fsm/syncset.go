@@ -133,8 +133,9 @@ func (c SyncPropose) apply(e transition) Result {
 	}
 	isStandby := func(id NodeID) bool { return e.IsMember(id, g.ID) && id != g.Lease.Holder }
 	if p := g.NextSyncSetTowards(c.SyncSet, isStandby); !p.Equal(c.SyncSet) {
-		return refuse("cannot change the synchronous set%s directly to %d of %d standbys: it must be %d of %d first, "+
-			"so that no acknowledged commit can be lost", e.Label(c.Group).Of(), c.SyncSet.K, len(c.SyncSet.S), p.K,
+		return refuse("cannot change the synchronous set%s directly to %d of %d standbys:"+
+			"\nDETAIL: it must be %d of %d first, so that no acknowledged commit can be lost",
+			e.Label(c.Group).Of(), c.SyncSet.K, len(c.SyncSet.S), p.K,
 			len(p.S))
 	}
 	g.Sync.Sets, g.Sync.ProposalIndex = appendSyncSet(g.Sync.Sets, c.SyncSet), e.index

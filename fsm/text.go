@@ -104,7 +104,7 @@ func (rule textRule) check(field, text string) Result {
 	if len(text) > rule.maxBytes {
 		return refuse("%s is too long: it has %d bytes, and the limit is %d kB", short, len(text), rule.maxBytes>>10)
 	}
-	return refuse("%s has a control character: use one line of printable text", long)
+	return refuse("%s has a control character:\nHINT: use one line of printable text", long)
 }
 
 // sanitize replaces forbidden characters and truncates a text that is too long. It removes the middle of the text,

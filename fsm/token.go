@@ -50,8 +50,8 @@ func (c TokenPut) apply(e transition) Result {
 		return res
 	}
 	if _, known := e.Tokens[c.Token.ID]; !known && len(e.Tokens) >= maxTokens {
-		return refuse("the cluster has %d join tokens already, including expired ones; revoke unused ones with "+
-			"'matriarch token revoke'", len(e.Tokens))
+		return refuse("the cluster has %d join tokens already, including expired ones;"+
+			"\nHINT: revoke unused ones with 'matriarch token revoke'", len(e.Tokens))
 	}
 	e.Tokens = cloneWith(e.Tokens, c.Token.ID, c.Token)
 	return done

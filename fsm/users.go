@@ -2,11 +2,12 @@ package fsm
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 func init() {
@@ -30,7 +31,7 @@ func Roles() []Role { return []Role{Viewer, Operator, Admin} }
 // Check returns an error for an unknown role.
 func (r Role) Check() error {
 	if !slices.Contains(Roles(), r) {
-		return fmt.Errorf("invalid role %q: use viewer, operator or admin", r)
+		return message.Errorf("invalid role %q:\nHINT: use viewer, operator or admin", r)
 	}
 	return nil
 }
@@ -52,7 +53,8 @@ type User struct {
 // CheckUserName returns an error unless a user may have the name.
 func CheckUserName(name string) error {
 	if !userName.MatchString(name) {
-		return fmt.Errorf("invalid user name %q: use 1 to 63 letters, digits, dots, hyphens and underscores", name)
+		return message.Errorf("invalid user name %q:\nHINT: use 1 to 63 letters, digits, dots, hyphens and underscores",
+			name)
 	}
 	return nil
 }
@@ -79,8 +81,8 @@ func (c UserPut) apply(e transition) Result {
 	case !known && u.Token == nil:
 		return refuse("user %s does not exist", u.Name)
 	case !known && len(e.Users) >= maxUsers:
-		return refuse("the cluster already has the maximum of %d users; remove unused ones with 'matriarch user "+
-			"remove'", len(e.Users))
+		return refuse("the cluster already has the maximum of %d users;"+
+			"\nHINT: remove unused ones with 'matriarch user remove'", len(e.Users))
 	case u.Token != nil:
 		if res := u.Token.checkIdentifiers(); !res.OK {
 			return res
@@ -109,7 +111,7 @@ func (c UserLogin) apply(e transition) Result {
 		return refuse("invalid key hash %.40q: %s", c.Key, plainIdentifierHint)
 	}
 	if u, taken := e.UserOf(c.Key); taken {
-		return refuse("this key already belongs to user %s: log in with a new key", u.Name)
+		return refuse("this key already belongs to user %s:\nHINT: log in with a new key", u.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Users)) { // Nothing keeps two users from having the same token.
 		if u := e.Users[name]; u.Token != nil && u.Token.ID == c.Token {
@@ -118,8 +120,8 @@ func (c UserLogin) apply(e transition) Result {
 			return e.recordForCluster(Event{Kind: EventUserLoggedIn, Subject: u.Name})
 		}
 	}
-	return refuse("login token %s was already used or was revoked; ask an admin to create a new token with "+
-		"'matriarch user add'", c.Token)
+	return refuse("login token %s was already used or was revoked;"+
+		"\nHINT: ask an admin to create a new token with 'matriarch user add'", c.Token)
 }
 
 // UserDrop is the command that removes a user.
@@ -136,7 +138,7 @@ func (c UserDrop) apply(e transition) Result {
 	case !ok:
 		return refuse("user %s does not exist", c.Name)
 	case c.By == UserAuthor(c.Name): // The user could not receive the answer.
-		return refuse("users cannot remove themselves: ask another admin, or root on a node")
+		return refuse("users cannot remove themselves:\nHINT: ask another admin, or root on a node")
 	}
 	e.Users = cloneWithout(e.Users, c.Name)
 	return e.recordForCluster(Event{Kind: EventUserRemoved, Subject: c.Name, By: c.By})

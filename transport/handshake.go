@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"matriarch/internal/util/message"
 )
 
 // Kind is the protocol spoken on a connection.
@@ -84,7 +86,8 @@ func readWelcome(r io.Reader) error {
 		}
 		return fmt.Errorf("%w: %s", ErrRefused, strings.ToValidUTF8(string(text), "?"))
 	}
-	return fmt.Errorf("%w: unexpected response; check that a matriarch node listens at this address", ErrRefused)
+	return message.Errorf("%w: unexpected response;\nHINT: check that a matriarch node listens at this address",
+		ErrRefused)
 }
 
 // admission is the server's state for one incoming TLS handshake. It records what the server has decided about the
@@ -203,20 +206,21 @@ func (m *credentials) explainHandshakeError(err error) error {
 	if !errors.As(err, &op) || op.Op != "remote error" {
 		for _, gone := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
 			if errors.Is(err, gone) {
-				return fmt.Errorf(
-					"%w: the connection was closed during the handshake (%w); see the peer's log for the reason",
-					ErrRefused, err)
+				return message.Errorf(
+					"%w: the connection was closed during the handshake (%w);"+
+						"\nHINT: see the log of Matriarch on the peer for the reason", ErrRefused, err)
 			}
 		}
 		return err
 	}
 	if isProtocolRefusal(err) {
-		return fmt.Errorf("%w, or is not a matriarch node: check the address (this is cluster %s)",
+		return message.Errorf("%w, or is not a matriarch node:\nHINT: check the address (this is cluster %s)",
 			ErrForeignCluster, m.self.ClusterID)
 	}
-	return fmt.Errorf(
-		"%w: %w: this node's certificate may have expired or belong to another cluster; see the peer's log",
-		ErrRefused, op.Err)
+	return message.Errorf(
+		"%w: %w:"+
+			"\nDETAIL: this node's certificate may have expired or belong to another cluster;"+
+			"\nHINT: see the log of Matriarch on the peer", ErrRefused, op.Err)
 }
 
 // tokenProof returns the ALPN offer by which a joining host proves that it knows a token's secret. An eavesdropper can

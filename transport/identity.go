@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"matriarch/internal/util/message"
 	"matriarch/transport/pki"
 )
 
@@ -21,7 +22,7 @@ var (
 	ErrUntrusted        = errors.New("certificate is not valid under this cluster's CA")
 	ErrOtherCA          = errors.New("the certificate was signed by another CA")
 	ErrRefused          = errors.New("peer refused the connection")
-	ErrArbiter          = errors.New("this node is an arbiter and has no PostgreSQL: use a database node")
+	ErrArbiter          = message.Errorf("this node is an arbiter and has no PostgreSQL:\nHINT: use a database node")
 )
 
 // Peer identifies the other end of a connection: a node, by its verified certificate, or a user, who has a Key and no
@@ -103,8 +104,8 @@ func (n *NodeTLS) Swap(certPEM, keyPEM, caPEM []byte) error {
 		}
 	}
 	if m.chain.Certificate == nil {
-		return errors.New("could not load node certificate: it is not signed by the given CA; " +
-			"both files must come from the same join")
+		return message.Errorf("could not load node certificate:" +
+			"\nDETAIL: it is not signed by the given CA; both files must come from the same join")
 	}
 	n.cur.Store(m)
 	return nil
@@ -135,8 +136,8 @@ func (m *credentials) verify(cs tls.ConnectionState) (Peer, error) {
 		return Peer{}, fmt.Errorf("%w: %w", ErrUntrusted, err)
 	}
 	if p.ClusterID != m.self.ClusterID {
-		return Peer{}, fmt.Errorf(
-			"%w: the peer's certificate is for cluster %s, but this is cluster %s; check the address",
+		return Peer{}, message.Errorf(
+			"%w: the peer's certificate is for cluster %s, but this is cluster %s;\nHINT: check the address",
 			ErrForeignCluster, p.ClusterID, m.self.ClusterID)
 	}
 	return p, nil
@@ -151,11 +152,12 @@ func verifyChain(certs []*x509.Certificate, roots *x509.CertPool) (*x509.Certifi
 	}
 	_, err := certs[0].Verify(x509.VerifyOptions{Roots: roots, CurrentTime: time.Now()})
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return nil, fmt.Errorf("%w: %w: %w: check the address; if the CA was replaced while one of the two nodes was "+
-			"down, that node must join again (see docs/guide/certificates.md)", ErrUntrusted, ErrOtherCA, err)
+		return nil, message.Errorf("%w: %w: %w:"+
+			"\nHINT: check the address; if the CA was replaced while one of the two nodes was down, that node must "+
+			"join again (see docs/guide/certificates.md)", ErrUntrusted, ErrOtherCA, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w: check the address and both hosts' clocks", ErrUntrusted, err)
+		return nil, message.Errorf("%w: %w:\nHINT: check the address and both hosts' clocks", ErrUntrusted, err)
 	}
 	return certs[0], nil
 }

@@ -16,6 +16,7 @@ import (
 
 	"matriarch/internal/util/audit"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/pki"
 )
@@ -301,8 +302,8 @@ func checkNotExpired(t pki.Token, createCommand string) error {
 	if !t.Expired(time.Now()) {
 		return nil
 	}
-	return fmt.Errorf(
-		"%w at %s (this host's clock shows %s): create a new token with 'matriarch %s', or correct the clock",
+	return message.Errorf(
+		"%w at %s (this host's clock shows %s):\nHINT: create a new token with 'matriarch %s', or correct the clock",
 		pki.ErrTokenExpired, time.Unix(t.Expires, 0).UTC().Format(time.RFC3339),
 		time.Now().UTC().Format(time.RFC3339), createCommand)
 }
@@ -407,10 +408,11 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 			m := &credentials{self: Peer{ClusterID: token.ClusterID}}
 			return nil, m.explainHandshakeError(err)
 		case !time.Now().Before(until):
-			return nil, fmt.Errorf("%w: the token is not known to the server: it was used, "+
-				"revoked or copied incorrectly, or the server is not a node of the token's cluster (%s); "+
-				"check the address (the peer port, usually 7400), or create another token on a node ('matriarch "+
-				"token create' for a host, 'matriarch user add' for a user)", ErrRefused, token.ClusterID)
+			return nil, message.Errorf("%w: the token is not known to the server:"+
+				"\nDETAIL: it was used, revoked or copied incorrectly, or the server is not a node of the token's "+
+				"cluster (%s);"+
+				"\nHINT: check the address (the peer port, usually 7400), or create another token on a node "+
+				"('matriarch token create' for a host, 'matriarch user add' for a user)", ErrRefused, token.ClusterID)
 		}
 		poll.Sleep(ctx, tokenRetry)
 	}
@@ -432,14 +434,15 @@ func verifyJoinServer(t pki.Token, cs tls.ConnectionState) error {
 				return err
 			}
 			if p, err := peerOfCert(leaf); err != nil || p.ClusterID != t.ClusterID {
-				return fmt.Errorf("%w: check the address", ErrForeignCluster)
+				return message.Errorf("%w:\nHINT: check the address", ErrForeignCluster)
 			}
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: the token expects CA %s, but the server presents %s; the address is wrong, "+
-		"the token belongs to another cluster, or the token was created before 'matriarch ca rotate' (finish the "+
-		"rotation first) or before the CA's certificate was extended",
+	return message.Errorf("%w: the token expects CA %s, but the server presents %s;"+
+		"\nDETAIL: the address is wrong, the token belongs to another cluster, or the token was created before "+
+		"'matriarch ca rotate' or before the CA's certificate was extended;"+
+		"\nHINT: check the address, finish any rotation, and create a new token",
 		ErrFingerprint, t.CAFingerprint, shown)
 }
 

@@ -29,7 +29,7 @@ const (
 	CodeNoAccess   = "no_access" // the caller's access was revoked, so a retry is pointless
 )
 
-const seeLogHint = "see the log of the node that handled the request"
+const seeLogHint = "see the log of Matriarch on the node that handled the request"
 
 // Error is an error that an RPC server sends to the caller. If a handler's error wraps an *Error, the caller receives
 // that *Error unchanged. Other errors arrive with CodeTimeout or CodeInternal.

@@ -17,6 +17,7 @@ import (
 
 	"matriarch/internal/util/audit"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 )
 
 const (
@@ -251,7 +252,7 @@ func (m *Mux) handshake(raw net.Conn) (*conn, Kind, error) {
 }
 
 var (
-	errTooManyJoins = errors.New("too many hosts are joining at once: try again in a minute")
+	errTooManyJoins = message.Errorf("too many hosts are joining at once:\nHINT: try again in a minute")
 	errClosing      = errors.New("node is stopping")
 	errNoUsers      = errors.New("this node does not accept user connections")
 )

@@ -3,7 +3,6 @@ package transport
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net"
 	"syscall"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/dnscache"
+	"matriarch/internal/util/message"
 )
 
 // Network opens connections. It is TCP in production, and a transporttest.Host in simulations.
@@ -42,7 +42,8 @@ func (t TCP) Listen(addr string) (net.Listener, error) {
 	}}
 	l, err := lc.Listen(context.Background(), "tcp", addr) //nolint:forbidigo // Listen does not block
 	if err != nil {
-		return nil, fmt.Errorf("%w: check that the port is free and that the address belongs to this host", err)
+		return nil, message.Errorf("%w:\nHINT: check that the port is free and that the address belongs to this host",
+			err)
 	}
 	return l, nil
 }

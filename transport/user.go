@@ -19,6 +19,7 @@ import (
 
 	"matriarch/internal/util/audit"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/transport/pki"
 )
 
@@ -121,9 +122,10 @@ func (d *UserDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	c, err := dialTLS(ctx, d.Network, addr, cfg, 0)
 	switch {
 	case errors.Is(err, ErrOtherCA):
-		return nil, fmt.Errorf("could not connect to %s: %w: the CA of cluster %s was replaced since this machine "+
-			"last connected, or this is another cluster; check the address, "+
-			"then ask an admin for a new token ('matriarch user add') and log in with it",
+		return nil, message.Errorf("could not connect to %s: %w:"+
+			"\nDETAIL: the CA of cluster %s was replaced since this machine last connected, or this is another "+
+			"cluster;"+
+			"\nHINT: check the address, then ask an admin for a new token ('matriarch user add') and log in with it",
 			addr, ErrOtherCA, d.ClusterID)
 	case err != nil:
 		return nil, fmt.Errorf("could not connect to %s: %w", addr, m.explainHandshakeError(err))

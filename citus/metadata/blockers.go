@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/pgformat"
@@ -167,7 +167,7 @@ func (d *Dialer) withBlockersInError(ctx context.Context, c *pgx.Conn, f func() 
 	if len(list) == 0 {
 		return err
 	}
-	return fmt.Errorf("blocked by %s: %w", strings.Join(list, "; "), err)
+	return fmt.Errorf("blocked by %s: %w", message.Join(list, "; "), err)
 }
 
 // withBlockersTerminated runs f, which uses the connection c. It terminates each transaction that blocks f at one of

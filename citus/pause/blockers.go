@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -135,10 +135,15 @@ type Blocked struct {
 	Blockers []metadata.Blocker // empty if many short transactions took turns
 }
 
-func (e *Blocked) Error() string {
+func (e *Blocked) Error() string { return e.text().Line }
+
+// MessageParts returns the detail and the hint of the error.
+func (e *Blocked) MessageParts() []message.Parts { return e.text().Parts }
+
+func (e *Blocked) text() message.Text {
 	if len(e.Blockers) == 0 {
-		return fmt.Sprintf("could not lock the Citus metadata within %s: try again when there is less traffic",
-			fsm.FormatDuration(e.Waited))
+		return message.Format("could not lock the Citus metadata within %s:"+
+			"\nHINT: try again when there is less traffic", fsm.FormatDuration(e.Waited))
 	}
 	var list []string
 	remedy := "--force does not roll back prepared transactions"
@@ -148,6 +153,6 @@ func (e *Blocked) Error() string {
 			remedy = "wait for these transactions, terminate them, or use --force"
 		}
 	}
-	return fmt.Sprintf("open transactions have blocked the Citus metadata lock for %s: %s; %s",
-		fsm.FormatDuration(e.Waited), strings.Join(list, "; "), remedy)
+	return message.Format("open transactions have blocked the Citus metadata lock for %s:\nDETAIL: %s;\nHINT: %s",
+		fsm.FormatDuration(e.Waited), message.Join(list, "; "), remedy)
 }

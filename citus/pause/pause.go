@@ -15,6 +15,7 @@ import (
 	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 )
 
@@ -216,7 +217,7 @@ func (p *Pause) open(ctx context.Context, s *participant) error {
 		return nil
 	}
 	if p.opts.Mode == ModeGroup && !canGroup {
-		return errors.New("citus_pause=group requires Citus 12.1 or later: use citus_pause=full")
+		return message.Errorf("citus_pause=group requires Citus 12.1 or later:\nHINT: use citus_pause=full")
 	}
 	if canGroup {
 		s.onlyReferenceTables, err = hasOnlyReferenceTables(ctx, c, p.group)

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
+	"matriarch/internal/util/message"
 )
 
 // Finding is one diagnostic about the Citus metadata: a difference from the wanted state, a problem, or a reason to
@@ -103,7 +104,7 @@ func DescribeEach(findings []Finding) (out []string) {
 }
 
 // JoinFindings returns the messages for several results of a Citus metadata check, separated by semicolons.
-func JoinFindings(findings []Finding) string { return strings.Join(DescribeEach(findings), "; ") }
+func JoinFindings(findings []Finding) string { return message.Join(DescribeEach(findings), "; ") }
 
 // DescribeFailures returns the error text of one reconciliation of the Citus metadata, followed by a line for each
 // problem that was found in a database.

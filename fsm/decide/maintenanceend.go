@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
+	"matriarch/internal/util/message"
 )
 
 // TimelineEnd is the position at which a server's history leaves a timeline.
@@ -86,8 +87,9 @@ func (e maintenanceEnd) checkNextPrimary() error {
 	name, wal := e.state.Name(e.next), e.summaries[e.next]
 	switch {
 	case wal.SystemID != "" && wal.SystemID != e.group.SystemID:
-		return fmt.Errorf("the data directory of %s belongs to a different database cluster: its system identifier "+
-			"is %s instead of %s. Restore the former directory, or choose another node with --primary",
+		return message.Errorf("the data directory of %s belongs to a different database cluster:"+
+			"\nDETAIL: its system identifier is %s instead of %s;"+
+			"\nHINT: restore the former directory, or choose another node with --primary",
 			name, wal.SystemID, e.group.SystemID)
 	case wal.SystemID == "" && !e.keepsPrimary():
 		return errors.New(name + " is not responding or has no usable data directory. Choose another node with " +
@@ -105,8 +107,8 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 	wal, answered := e.summaries[n.ID]
 	switch {
 	case !answered && (!e.keepsPrimary() || tookPart):
-		return fmt.Errorf("could not check the WAL of %s, which may have commits that %s does not have. Start "+
-			"Matriarch on %[1]s; its PostgreSQL can stay stopped", n.Name, next)
+		return message.Errorf("could not check the WAL of %s, which may have commits that %s does not have;"+
+			"\nHINT: start Matriarch on %[1]s; its PostgreSQL can stay stopped", n.Name, next)
 	case wal.SystemID != e.group.SystemID && wasPrimary:
 		return fmt.Errorf("%s was a primary and no longer has its data directory, which may have had commits that %s "+
 			"does not have", n.Name, next)
@@ -116,8 +118,9 @@ func (e maintenanceEnd) checkMember(n fsm.Node) error {
 		return fmt.Errorf("%s still accepts writes, so it may have commits that %s does not have. Stop its "+
 			"PostgreSQL first", n.Name, next)
 	case e.summaries[e.next].SystemID == "":
-		return fmt.Errorf("%s is not responding or has no usable data directory, so %s may have commits that %[1]s "+
-			"does not have. Start Matriarch on %[1]s; its PostgreSQL can stay stopped", next, n.Name)
+		return message.Errorf("%s is not responding or has no usable data directory, so %s may have commits that "+
+			"%[1]s does not have;"+
+			"\nHINT: start Matriarch on %[1]s; its PostgreSQL can stay stopped", next, n.Name)
 	}
 	if loss := e.describeLoss(n.ID); !loss.IsZero() && (wasPrimary || !wal.IsStandby) {
 		return fmt.Errorf("%s may have had commits that %s does not have: %s", n.Name, next, loss)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // ObservedSlot is a row of a server's pg_replication_slots.
@@ -430,7 +431,7 @@ func CheckSlotCopies(v SlotView) fsm.Condition {
 	if len(out) == 0 {
 		return fsm.Condition{}
 	}
-	return fsm.SlotCopiesMissing.With(strings.Join(out, ", "))
+	return fsm.SlotCopiesMissing.With(message.List(out))
 }
 
 // CheckPrimarySlots returns the problems with a primary's replication slots, such as lost slots or idle unmanaged

@@ -13,13 +13,15 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
 	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 )
 
 // ErrRemoved is returned by Run when the node was removed from the cluster permanently.
-var ErrRemoved = errors.New("this node was removed from the cluster permanently, and its data directory is " +
-	"unchanged; to join again, move its state directory and configuration file away, and use a new join token")
+var ErrRemoved = message.Errorf("this node was removed from the cluster permanently, and its data directory is " +
+	"unchanged;" +
+	"\nHINT: to join again, move its state directory and configuration file away, and use a new join token")
 
 // Config holds the dependencies of an Agent.
 type Config struct {

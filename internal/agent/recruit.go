@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent/health"
+	"matriarch/internal/util/message"
 )
 
 // Recruit handles the Raft leader's request to take part in the election of a primary. The node promises to follow no
@@ -186,7 +187,7 @@ func (r *recruiter) describeUnmanagedPrimary(
 		return rec, fmt.Errorf("the running server is not responding: %s", pg.UnreachableReason)
 	}
 	if pg.InRecovery {
-		return rec, errors.New("the running server is a standby; stop it, and Matriarch will start it again")
+		return rec, message.Errorf("the running server is a standby;\nHINT: stop it, and Matriarch will start it again")
 	}
 	local, err := r.store.Local() // The observation may have found that the server has lost WAL.
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
 )
 
 // ineligibleDuration is how long a node reports that it cannot become primary after its promotion was refused.
@@ -125,6 +126,7 @@ func (r *releaser) declineIfReplayIncomplete(ctx context.Context, t Topology, x 
 	if end.LSN >= x.ElectedLSN && local.LineageOf(end.Timeline) == x.From {
 		return errRetry
 	}
-	return r.decline(ctx, t.Group.ID, x.Epoch, fmt.Errorf("replay should have reached %s, but ended at %s on "+
-		"timeline %d: see PostgreSQL's log", x.ElectedLSN, end.LSN, end.Timeline))
+	return r.decline(ctx, t.Group.ID, x.Epoch, message.Errorf("replay should have reached %s, but ended at %s on "+
+		"timeline %d:"+
+		"\nHINT: see PostgreSQL's log", x.ElectedLSN, end.LSN, end.Timeline))
 }

@@ -9,6 +9,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -17,7 +18,8 @@ const busyRetryInterval = 50 * time.Millisecond
 
 var (
 	errBusy          = errors.New("is in progress on this node; try again later")
-	errInMaintenance = errors.New("maintenance mode is on; do this manually, or run 'matriarch maintenance end' first")
+	errInMaintenance = message.Errorf("maintenance mode is on;" +
+		"\nHINT: do this manually, or run 'matriarch maintenance end' first")
 )
 
 // runInLoop passes f to the goroutine of the agent's main loop, which calls f with its own context. runInLoop does not
@@ -73,7 +75,8 @@ func (a *Agent) Restart(ctx context.Context) error {
 		case err != nil:
 			return job{}, err
 		case status.Primary:
-			return job{}, errors.New("the node is the primary; restart it with 'matriarch restart' without --node")
+			return job{}, message.Errorf("the node is the primary;" +
+				"\nHINT: restart it with 'matriarch restart' without --node")
 		case status.Postmaster == 0:
 			return job{}, errors.New("PostgreSQL is not running on this node")
 		}
@@ -119,15 +122,15 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 		return job{}, err
 	}
 	if status.Primary {
-		return job{}, errors.New("the node is running as a primary; switch over first")
+		return job{}, message.Errorf("the node is running as a primary;\nHINT: switch over first")
 	}
 	local, err := a.store.Local()
 	switch {
 	case err != nil:
 		return job{}, err
 	case local.Unmanaged:
-		return job{}, errors.New("the node runs a PostgreSQL server that Matriarch did not start; stop that server " +
-			"first")
+		return job{}, message.Errorf("the node runs a PostgreSQL server that Matriarch did not start;" +
+			"\nHINT: stop that server first")
 	}
 	// The standby's WAL is a prefix of the primary's WAL in two cases: the standby streams on the current epoch's
 	// timeline, or it follows the current primary and that primary has removed the next WAL that it needs.
@@ -138,8 +141,9 @@ func (a *Agent) newReinitJob(req ReinitRequest) (job, error) {
 	opts.IsOldDataRedundant = decide.HasSupersededData(g, local) || conf.Epoch == g.Epoch &&
 		(pg.Streaming && local.LineageOf(pg.Timeline) == g.Epoch || pg.WALRemoved && conf.Upstream != "")
 	if opts.OneCopy && !opts.IsOldDataRedundant && local.HasData {
-		return job{}, errors.New("the node is not following the primary, so its data directory may have commits that " +
-			"no other node has; stop Matriarch on it, move or delete the directory manually, and start Matriarch again")
+		return job{}, message.Errorf("the node is not following the primary, so its data directory may have commits " +
+			"that no other node has;" +
+			"\nHINT: stop Matriarch on it, move or delete the directory manually, and start Matriarch again")
 	}
 	return job{fsm.StateCloning, priorityRoutine, noTimeout, func(ctx context.Context) error {
 		if err := a.rebuilder.confirmAndStop(ctx, g.ID, g.Epoch, status.Postmaster != 0); err != nil {
@@ -160,7 +164,7 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 	case g.Lease.Holder == targetID && len(s.Members(g.ID)) == 1:
 		return source, errors.New("the node is the primary, and has no standby from which it could be cloned")
 	case g.Lease.Holder == targetID:
-		return source, errors.New("the node is the primary; switch over first")
+		return source, message.Errorf("the node is the primary;\nHINT: switch over first")
 	case !mayCloneFromPrimary(s, g):
 		return source, errors.New("there is no primary that accepts clients, so this node may have the last copy of " +
 			"the data")
@@ -169,7 +173,7 @@ func ResolveCloneSource(s *fsm.State, targetID, sourceID fsm.NodeID) (fsm.Node, 
 	case sourceID == targetID:
 		return source, errors.New("a node cannot be cloned from itself")
 	case sourceID != g.Lease.Holder && !source.Report.StreamsIn(g.Epoch):
-		return source, fmt.Errorf("%s is not streaming from the primary; choose another source", source.Name)
+		return source, message.Errorf("%s is not streaming from the primary;\nHINT: choose another source", source.Name)
 	}
 	return source, nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -97,8 +98,8 @@ func (s *starter) start(ctx context.Context, t Topology) error {
 	}
 	status := s.sentinel.status()
 	if status.Postmaster == 0 {
-		return fmt.Errorf("PostgreSQL exited immediately after startup (%s); see its log for the reason",
-			status.Exit.String())
+		return message.Errorf("PostgreSQL exited immediately after startup (%s);"+
+			"\nHINT: see PostgreSQL's log for the reason", status.Exit.String())
 	}
 	if readErr == nil && wasClean {
 		s.cleanStart.Store(&cleanStart{decide.Shutdown{Timeline: tl, LSN: last}, status.Postmaster})

@@ -6,6 +6,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/local/env"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
@@ -54,9 +55,9 @@ func (g *Guard) classifyCaller(p transport.Peer) rpc.Caller {
 func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 	switch {
 	case k == transport.KindUser && g.Env.Config.Node.Arbiter:
-		return errors.New("an arbiter does not accept user connections: connect to a database node")
+		return message.Errorf("an arbiter does not accept user connections:\nHINT: connect to a database node")
 	case k == transport.KindUser && !g.Env.IsRaftOpen.Load():
-		return errors.New("the node is starting: try again in a moment")
+		return message.Errorf("the node is starting:\nHINT: try again in a moment")
 	case k == transport.KindUser:
 		_, err := findUser(g.Env.CommittedState(), p.Key)
 		return err
@@ -66,7 +67,7 @@ func (g *Guard) AuthorizeConnection(k transport.Kind, p transport.Peer) error {
 		return errors.New("this node was removed from the cluster permanently")
 	case p.IsArbiter && g.Env.CommittedState().Index == 0 && g.Env.KnownPeers()[fsm.NodeID(p.NodeID)] == "":
 		// An empty state, as after a site failover, lists no removed arbiter. Such an arbiter could send a snapshot.
-		return errors.New("the node does not know this arbiter yet: try again in a moment")
+		return message.Errorf("the node does not know this arbiter yet:\nHINT: try again in a moment")
 	}
 	return nil
 }

@@ -106,9 +106,9 @@ func (g *Guard) authorizeUser(
 		defer cancel()
 		r.State, err = g.Env.Consensus.Read(ctx)
 		if err != nil {
-			return u, rule, rpc.Refusef("nothing was done: node %s cannot reach a Raft leader, "+
-				"so it refuses changes by remote users (%v); connect to another node, or run the command on a node",
-				g.Env.Self.Name, err)
+			return u, rule, rpc.Refusef("nothing was done: node %s cannot reach a Raft leader, so it refuses "+
+				"changes by remote users (%v);"+
+				"\nHINT: connect to another node, or run the command on a node", g.Env.Self.Name, err)
 		}
 	}
 	u, err = findUser(r.State, key)

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"matriarch/internal/util/message"
 )
 
 // A backup tool's output is untrusted, because it comes from the repository, which other hosts can write. The checks in
@@ -31,8 +33,9 @@ func checkBackups(backups []Backup) error {
 	}
 	for i, b := range backups {
 		if !validLabel.MatchString(b.Label) {
-			return fmt.Errorf("backup label %.140q is invalid: a label must start with a letter or a digit, "+
-				"and contain at most 128 letters, digits and characters from _.:+@=-", b.Label)
+			return message.Errorf("backup label %.140q is invalid:"+
+				"\nDETAIL: a label must start with a letter or a digit, and contain at most 128 letters, digits and "+
+				"characters from _.:+@=-", b.Label)
 		}
 		backups[i].Failed = shortenMessage(b.Failed)
 	}

@@ -14,6 +14,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"matriarch/internal/util/message"
 )
 
 // pgBackRest implements Tool by running the program pgbackrest. The repositories are defined in the operator's
@@ -60,13 +62,14 @@ func (p pgBackRest) Prepare(ctx context.Context) error {
 	p.repo = 0
 	_, code, err := p.call(ctx, nil, p.withServerOptions("--no-online", "stanza-create")...)
 	if code == codeNotEmpty || code == codeFileMissing {
-		err = fmt.Errorf("%w; restore the files archive.info and backup.info, "+
-			"or create a new stanza with 'matriarch config set backup=pgbackrest backup_name=NAME-%%g'", err)
+		err = message.Errorf("%w;"+
+			"\nHINT: restore the files archive.info and backup.info, or create a new stanza with 'matriarch config "+
+			"set backup=pgbackrest backup_name=NAME-%%g'", err)
 	}
 	if code == codeForeign {
-		err = fmt.Errorf("%w; after pg_upgrade, run 'pgbackrest --stanza=%s --pg1-path=%s --no-online "+
-			"stanza-upgrade' once; otherwise the stanza belongs to another server: choose another backup_name",
-			err, p.Name, p.DataDir)
+		err = message.Errorf("%w;"+
+			"\nHINT: after pg_upgrade, run 'pgbackrest --stanza=%s --pg1-path=%s --no-online stanza-upgrade' once; "+
+			"otherwise the stanza belongs to another server: choose another backup_name", err, p.Name, p.DataDir)
 	}
 	return wrapError("prepare the repository", err)
 }
@@ -218,9 +221,9 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 		}, args...),
 		env, progress)
 	if errors.Is(err, exec.ErrNotFound) {
-		return nil, 0, fmt.Errorf("%w: install the package pgbackrest on this host "+
-			"(Debian, Ubuntu: apt-get install pgbackrest; RHEL, Fedora: dnf install pgbackrest)",
-			err)
+		return nil, 0, message.Errorf("%w:"+
+			"\nHINT: install the package pgbackrest on this host (Debian, Ubuntu: apt-get install pgbackrest; RHEL, "+
+			"Fedora: dnf install pgbackrest)", err)
 	}
 	return out, code, withHint(err, code)
 }
@@ -398,9 +401,8 @@ func (p pgBackRest) Tablespaces(ctx context.Context, label string) (map[string]s
 		return nil, wrapError(doing, err)
 	}
 	if len(all) != 1 || len(all[0].Backup) != 1 {
-		return nil, fmt.Errorf("could not %s: the backup is missing, or the repository cannot be read: "+
-			"run 'matriarch backup verify'",
-			doing)
+		return nil, message.Errorf("could not %s: the backup is missing, or the repository cannot be read:"+
+			"\nHINT: run 'matriarch backup verify'", doing)
 	}
 	spaces := map[string]string{}
 	for _, t := range all[0].Backup[0].Tablespace {

@@ -8,10 +8,10 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // stanzaInfo is the JSON output of "pgbackrest info" for one stanza.
@@ -119,17 +119,12 @@ func (i stanzaInfo) archivePath(repo int) (path string) {
 // filesWithBadPages lists up to five files in which a backup found page checksum errors. It returns "" if pgBackRest
 // does not report the files.
 func (p pgBackRest) filesWithBadPages(ctx context.Context, b Backup) string {
-	const maxFiles = 5
 	p.repo = b.Repo
 	i, err := p.runInfo(ctx, "--set="+b.Label)
 	if err != nil || len(i.Backup) != 1 {
 		return ""
 	}
-	files := i.Backup[0].ErrorList
-	if len(files) > maxFiles {
-		return fmt.Sprintf("%s and %d more files", strings.Join(files[:maxFiles], ", "), len(files)-maxFiles)
-	}
-	return strings.Join(files, ", ")
+	return message.List(i.Backup[0].ErrorList)
 }
 
 // backups returns the stanza's backups in all readable repositories, oldest first. It omits backups from before the

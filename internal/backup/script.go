@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // script is the Tool that runs an operator's own backup program. The program gets one of these commands as arguments:
@@ -190,8 +191,8 @@ func (s script) call(
 ) (out []byte, code int, err error) {
 	out, code, err = runProgram(ctx, s.run, append([]string{s.path}, args...), append(s.env(), env...), progress)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-		err = fmt.Errorf("%w: install the backup script and its interpreter on every host, "+
-			"executable by PostgreSQL's OS user",
+		err = message.Errorf("%w:"+
+			"\nHINT: install the backup script and its interpreter on every host, executable by PostgreSQL's OS user",
 			err)
 	}
 	return out, code, err

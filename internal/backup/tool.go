@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 var (
@@ -177,8 +178,8 @@ func NewReader(
 		}
 	}
 	if version != strconv.Itoa(major) {
-		return nil, 0, fmt.Errorf("the backups are of PostgreSQL %s, but the programs have version %d: "+
-			"install PostgreSQL %[1]s, and set postgresql.bin_dir to its programs", version, major)
+		return nil, 0, message.Errorf("the backups are of PostgreSQL %s, but the programs have version %d:"+
+			"\nHINT: install PostgreSQL %[1]s, and set postgresql.bin_dir to its programs", version, major)
 	}
 	return r, systemID, nil
 }

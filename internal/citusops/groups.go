@@ -2,7 +2,6 @@ package citusops
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -116,21 +115,21 @@ type ReturnPlan struct {
 // PlanReturnGroup prepares to add a worker group to the Citus metadata again. It returns an error unless the group
 // exists and was removed from the metadata earlier.
 func PlanReturnGroup(r *ops.Runner, st view.Status, o ReturnOptions) (ReturnPlan, error) {
-	var refusal string
+	var refusal error
 	switch g, ok := st.State.Groups[o.Group]; {
 	case !ok:
-		refusal = fmt.Sprintf("there is no group %d: %s; to create it, run 'matriarch join --group %[1]d'",
+		refusal = ops.Refusef("there is no group %d: %s;\nHINT: to create it, run 'matriarch join --group %[1]d'",
 			o.Group, view.GroupNames(view.NewCluster(st)))
 	case g.Lost:
-		refusal = fmt.Sprintf("cannot add group %d again, because its data was abandoned: remove its nodes with "+
-			"'matriarch remove NODE', then join new nodes", g.ID)
+		refusal = ops.Refusef("cannot add group %d again, because its data was abandoned:"+
+			"\nHINT: remove its nodes with 'matriarch remove NODE', then join new nodes", g.ID)
 	case !g.Retired:
-		refusal = fmt.Sprintf("group %d was not removed, so there is no need to add it back: Matriarch "+
-			"registers it automatically; see 'matriarch citus status'", g.ID)
+		refusal = ops.Refusef("group %d was not removed, so there is no need to add it back: Matriarch "+
+			"registers it automatically;\nHINT: see 'matriarch citus status'", g.ID)
 	default:
 		return ReturnPlan{view.MissingSlotWarnings(st.State, o.Group), r, o}, nil
 	}
-	return ReturnPlan{}, &ops.RefusedError{Reason: refusal}
+	return ReturnPlan{}, refusal
 }
 
 // Run marks the removed worker group as active again, and waits until the group is in the Citus metadata of every
@@ -145,9 +144,8 @@ func (p ReturnPlan) Run(ctx context.Context) error {
 		return err == nil && isRegistered(answers, id), nil
 	})
 	if err != nil {
-		return &ops.UnfinishedError{Detail: fmt.Sprintf(
-			"group %d was added back, but is still not in pg_dist_node after %s: see 'matriarch citus status'",
-			id, fsm.FormatDuration(p.o.Timeout))}
+		return ops.Unfinishedf("group %d was added back, but is still not in pg_dist_node after %s:"+
+			"\nHINT: see 'matriarch citus status'", id, fsm.FormatDuration(p.o.Timeout))
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -31,7 +32,7 @@ type Jobs map[string]int64
 // failed.
 type DatabaseErrors []string
 
-func (e DatabaseErrors) Error() string { return strings.Join(e, "; ") }
+func (e DatabaseErrors) Error() string { return message.Join(e, "; ") }
 
 // err returns the failures in the answers as DatabaseErrors, or nil if the request succeeded in every database.
 func (answers Answers) err() error {
@@ -232,10 +233,8 @@ func WatchJobs(ctx context.Context, r *ops.Runner, jobs Jobs, o WatchOptions) (A
 	for {
 		all, err := ReadProgress.Send(ctx, r.Client, rpc.Nearest, Request{Database: o.Database})
 		if ctx.Err() != nil {
-			return nil, &ops.UnfinishedError{
-				Detail: "the shard moves are not finished and continue in the background: follow them with " +
-					"'matriarch citus rebalance --watch'",
-			}
+			return nil, ops.Unfinishedf("the shard moves are not finished and continue in the background:" +
+				"\nHINT: follow them with 'matriarch citus rebalance --watch'")
 		}
 		answers := slices.DeleteFunc(Answers(all), func(a Answer) bool { return jobs[a.Database] == 0 })
 		err = cmp.Or(err, answers.err())
@@ -262,8 +261,10 @@ func checkJobsFinished(answers Answers) error {
 	for _, a := range answers {
 		if j := a.Progress.Job; j.State != citus.JobFinished {
 			state := fmt.Sprintf("database %s: rebalance job %d ended in state %s", a.Database, j.ID, j.State)
-			parts := slices.Insert(plan.DescribeEach(j.Errors), 0, state)
-			failures = append(failures, strings.Join(parts, ": "))
+			if len(j.Errors) > 0 {
+				state += ": " + message.Join(plan.DescribeEach(j.Errors), ": ")
+			}
+			failures = append(failures, state)
 		}
 	}
 	if failures == nil {

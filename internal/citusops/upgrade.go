@@ -15,6 +15,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )
@@ -104,8 +105,9 @@ func checkNoMoves(ctx context.Context, r *ops.Runner) error {
 	for _, a := range answers {
 		if p := a.Progress; p != nil && (p.Job != nil && p.Job.Active() ||
 			slices.ContainsFunc(p.Moves, func(m citus.Move) bool { return m.State != "done" })) {
-			return ops.Refusef("shards are moving in database %s: wait with 'matriarch citus rebalance --watch', or "+
-				"run 'matriarch citus rebalance --stop'", a.Database)
+			return ops.Refusef("shards are moving in database %s:"+
+				"\nHINT: wait with 'matriarch citus rebalance --watch', or run 'matriarch citus rebalance --stop'",
+				a.Database)
 		}
 	}
 	return nil
@@ -119,22 +121,26 @@ func (v survey) refusal(step upgrade.Step) error {
 	}
 	switch step.Kind {
 	case upgrade.Downgrade:
-		return ops.Refusef("cannot downgrade Citus: the package is older than the loaded library or the extension "+
-			"(%s); install the newer package there, and run the command again", strings.Join(packages, ", "))
+		return ops.Refusef("cannot downgrade Citus:"+
+			"\nDETAIL: the package is older than the loaded library or the extension (%s);"+
+			"\nHINT: install the newer package there, and run the command again", strings.Join(packages, ", "))
 	case upgrade.DifferentPackages:
-		return ops.Refusef("the hosts have different new packages of Citus: the newest is %s, but %s; install the "+
-			"same package, and run the command again", v.Target(), strings.Join(packages, ", "))
+		return ops.Refusef("the hosts have different new packages of Citus:"+
+			"\nDETAIL: the newest is %s, but %s;"+
+			"\nHINT: install the same package, and run the command again", v.Target(), strings.Join(packages, ", "))
 	case upgrade.Unreachable:
 		return ops.Refusef("could not read the versions of Citus on every server: %v", v.readErrors)
 	case upgrade.NoPrimary:
-		return ops.Refusef("group %d has no primary: see 'matriarch explain --group %[1]d'", step.Servers[0].Group)
+		return ops.Refusef("group %d has no primary:\nHINT: see 'matriarch explain --group %[1]d'",
+			step.Servers[0].Group)
 	case upgrade.ShardsMove:
 		return v.movesError
 	}
 	return nil
 }
 
-var errClusterChanged = errors.New("the cluster has changed since the steps were confirmed: run the command again")
+var errClusterChanged = message.Errorf("the cluster has changed since the steps were confirmed:" +
+	"\nHINT: run the command again")
 
 // Run carries out the actions. It reads the versions again after each action, and returns the step that follows the
 // last one: upgrade.Install or upgrade.Done. As soon as all primaries are upgraded, it calls Citus' idempotent
@@ -166,8 +172,9 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 		i := slices.IndexFunc(remaining, step.IsLike)
 		switch {
 		case i < 0 && step.IsLike(previous):
-			return step, fmt.Errorf("the versions of Citus on %s still differ: library %s is loaded, and package %s "+
-				"is installed; check that the package is complete", step.Servers[0].Name, step.Servers[0].Library,
+			return step, message.Errorf("the versions of Citus on %s still differ:"+
+				"\nDETAIL: library %s is loaded, and package %s is installed;"+
+				"\nHINT: check that the package is complete", step.Servers[0].Name, step.Servers[0].Library,
 				step.Servers[0].Package)
 		case i < 0 || v.Target() != p.Target:
 			return step, errClusterChanged
@@ -178,7 +185,7 @@ func (p *UpgradePlan) Run(ctx context.Context) (upgrade.Step, error) {
 			}
 		}
 		if err := p.perform(ctx, v.state, step); err != nil {
-			return step, fmt.Errorf("%w; to continue the upgrade, run 'matriarch upgrade citus' again", err)
+			return step, message.Errorf("%w;\nHINT: to continue the upgrade, run 'matriarch upgrade citus' again", err)
 		}
 		remaining, previous = slices.Delete(remaining, i, i+1), step
 		hasChangedPrimary = hasChangedPrimary || step.Kind != upgrade.RestartStandby
@@ -222,8 +229,8 @@ func (p *UpgradePlan) awaitCandidates(ctx context.Context, s *fsm.State, actions
 			return false, nil
 		})
 		if err != nil {
-			return fmt.Errorf("group %d cannot switch over: %w; correct that, and run 'matriarch upgrade citus' again",
-				g.ID, err)
+			return message.Errorf("group %d cannot switch over: %w;"+
+				"\nHINT: correct that, and run 'matriarch upgrade citus' again", g.ID, err)
 		}
 	}
 	return nil
@@ -275,7 +282,7 @@ func (p *UpgradePlan) switchOver(ctx context.Context, s *fsm.State, step upgrade
 func (p *UpgradePlan) finish(ctx context.Context, s *fsm.State) error {
 	coordinator, _ := s.Primary(0)
 	if _, err := FinishUpgrade.Send(ctx, p.r.Client, coordinator, rpc.None{}); err != nil {
-		return fmt.Errorf("%w; correct the cause, and run 'matriarch upgrade citus' again", err)
+		return message.Errorf("%w;\nHINT: correct the cause, and run 'matriarch upgrade citus' again", err)
 	}
 	return nil
 }

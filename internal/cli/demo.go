@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/demo"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -141,7 +142,7 @@ func dryRunDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo, effect string)
 	}
 	name := c.Args().First()
 	if name != "" && !slices.ContainsFunc(nodes, func(n demo.NodeStatus) bool { return n.Name == name }) {
-		return fmt.Errorf("the demo has no node %q: see 'matriarch demo status'", name)
+		return message.Errorf("the demo has no node %q:\nHINT: see 'matriarch demo status'", name)
 	}
 	return f.StopIfDryRun(c.Context, effect)
 }
@@ -152,7 +153,7 @@ func startDemo(c *cli.Context, f *cmdutil.Factory, d *demo.Demo) error {
 	case errors.Is(err, demo.ErrExists):
 		return err
 	case err != nil:
-		return fmt.Errorf("%w; run 'matriarch demo down' to remove the nodes that were started", err)
+		return message.Errorf("%w;\nHINT: run 'matriarch demo down' to remove the nodes that were started", err)
 	}
 	fmt.Fprintf(f.Err, "all nodes are healthy and registered after %.1f s\n", took.Seconds())
 	return nil

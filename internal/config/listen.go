@@ -2,11 +2,12 @@ package config
 
 import (
 	"errors"
-	"fmt"
 	"net"
 	"strconv"
 	"strings"
 	"syscall"
+
+	"matriarch/internal/util/message"
 )
 
 // ListenError explains an error from listening on addr. For a port in use or an address that the host does not have,
@@ -14,10 +15,10 @@ import (
 func ListenError(err error, key, addr string) error {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return fmt.Errorf("%s %s: the port is in use by another program ('ss -ltnp' shows which): stop that program, "+
-			"or change %s in the configuration file", key, addr, key)
+		return message.Errorf("%s %s: the port is in use by another program ('ss -ltnp' shows which):"+
+			"\nHINT: stop that program, or change %s in the configuration file", key, addr, key)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return fmt.Errorf("%s %s: this host does not have that address: change %s in the configuration file",
+		return message.Errorf("%s %s: this host does not have that address:\nHINT: change %s in the configuration file",
 			key, addr, key)
 	}
 	return err
@@ -25,8 +26,8 @@ func ListenError(err error, key, addr string) error {
 
 // NewProxyPortError returns the error of bootstrap and join if the proxy's default address is in use.
 func NewProxyPortError(addr string) error {
-	return fmt.Errorf("the proxy's default address %s is in use: choose another with --proxy-primary HOST:PORT, "+
-		"or use --proxy-primary off", addr)
+	return message.Errorf("the proxy's default address %s is in use:"+
+		"\nHINT: choose another with --proxy-primary HOST:PORT, or use --proxy-primary off", addr)
 }
 
 func isValidPort(port string) bool {

@@ -15,6 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 )
 
 // Load reads the configuration file, fills in defaults and derived values, and validates the result. The error has one
@@ -24,11 +25,12 @@ func Load(path string) (Config, error) {
 	data, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return Config{}, fmt.Errorf("could not read the configuration file: %w; "+
-			"create it with 'matriarch bootstrap' or 'matriarch join', or specify another file with --config", err)
-	case errors.Is(err, fs.ErrPermission):
-		return Config{}, fmt.Errorf("could not read the configuration file: %w; run this command as the file's owner",
+		return Config{}, message.Errorf("could not read the configuration file: %w;"+
+			"\nHINT: create it with 'matriarch bootstrap' or 'matriarch join', or specify another file with --config",
 			err)
+	case errors.Is(err, fs.ErrPermission):
+		return Config{}, message.Errorf("could not read the configuration file: %w;"+
+			"\nHINT: run this command as the file's owner", err)
 	case err != nil:
 		return Config{}, fmt.Errorf("could not read the configuration file: %w", err)
 	}
@@ -80,8 +82,8 @@ func (c Config) Save(path string) error {
 		return fmt.Errorf("could not save configuration file %s: %w", path, err)
 	}
 	if err := durable.WritePrivateFile(path, b.Bytes()); err != nil {
-		return fmt.Errorf("could not save the configuration file: %w; check that %s exists, "+
-			"is writable and has free space", err, filepath.Dir(path))
+		return message.Errorf("could not save the configuration file: %w;"+
+			"\nHINT: check that %s exists, is writable and has free space", err, filepath.Dir(path))
 	}
 	return nil
 }
@@ -125,8 +127,8 @@ func parse(data []byte, name string) (Config, *schemaChecker, error) {
 		return c, nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if err := dec.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return c, nil, fmt.Errorf("%s contains more than one YAML document: remove the '---' line and "+
-			"everything after it", name)
+		return c, nil, message.Errorf("%s contains more than one YAML document:"+
+			"\nHINT: remove the '---' line and everything after it", name)
 	}
 	ck.checkMapping(doc.Content[0], reflect.TypeFor[Config](), "")
 	if len(ck.errs) > 0 {

@@ -11,6 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // lineNumbers maps the dotted path of each YAML key to its line in the configuration file.
@@ -41,7 +42,7 @@ type schemaChecker struct {
 }
 
 func (ck *schemaChecker) addError(n *yaml.Node, format string, args ...any) {
-	ck.errs = append(ck.errs, fmt.Errorf("%s:%d: %s", ck.file, n.Line, fmt.Sprintf(format, args...)))
+	ck.errs = append(ck.errs, fmt.Errorf("%s:%d: %w", ck.file, n.Line, message.Errorf(format, args...)))
 }
 
 func (ck *schemaChecker) addTypeError(n *yaml.Node, path, expected string) {
@@ -65,7 +66,7 @@ func (ck *schemaChecker) dropDuplicateKeys(n *yaml.Node, path string) {
 	for pair := range slices.Chunk(n.Content, 2) {
 		key := pair[0]
 		if first, twice := seen[key.Value]; twice {
-			ck.addError(key, "%s: duplicate key, first defined on line %d: remove one of the two",
+			ck.addError(key, "%s: duplicate key, first defined on line %d:\nHINT: remove one of the two",
 				joinKeyPath(path, key.Value), first)
 			continue
 		}

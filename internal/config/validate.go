@@ -16,6 +16,7 @@ import (
 	"github.com/google/uuid"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // maxSocketPath is the kernel's limit on the path of a Unix socket, in bytes, without the terminating NUL.
@@ -38,11 +39,14 @@ var (
 // its remedy.
 type validationError struct {
 	path string
-	text string
+	text message.Text
 }
 
 // Error returns the YAML path of the key, followed by the message.
-func (p validationError) Error() string { return p.path + ": " + p.text }
+func (p validationError) Error() string { return p.path + ": " + p.text.Line }
+
+// MessageParts returns the remedy as a hint.
+func (p validationError) MessageParts() []message.Parts { return p.text.Parts }
 
 // setting is a YAML path and its value.
 type setting struct{ path, value string }
@@ -50,7 +54,7 @@ type setting struct{ path, value string }
 type validationErrors []validationError
 
 func (ps *validationErrors) add(path, format string, args ...any) {
-	*ps = append(*ps, validationError{path, fmt.Sprintf(format, args...)})
+	*ps = append(*ps, validationError{path, message.Format(format, args...)})
 }
 
 // Validate checks the configuration with its derived values filled in. It returns an *InvalidError that lists every
@@ -89,11 +93,11 @@ func (c Config) collectErrors() validationErrors {
 // checkArbiter rejects the settings that an arbiter cannot use, because it has no PostgreSQL and no server certificate.
 func (ps *validationErrors) checkArbiter(c Config) {
 	if c.Node.Group != 0 {
-		ps.add("node.group", "is set to %d, but an arbiter runs no PostgreSQL and belongs to no group: "+
-			"remove this setting", c.Node.Group)
+		ps.add("node.group", "is set to %d, but an arbiter runs no PostgreSQL and belongs to no group:"+
+			"\nHINT: remove this setting", c.Node.Group)
 	}
 	for kind := range c.Proxy.Listeners() {
-		ps.add("proxy."+kind+".listen", "an arbiter cannot run a proxy: remove this setting")
+		ps.add("proxy."+kind+".listen", "an arbiter cannot run a proxy:\nHINT: remove this setting")
 	}
 	if (c.API.TLS == "on" || c.API.Writes == "on") && c.API.CertFile == "" {
 		ps.add("api.cert_file",
@@ -172,14 +176,14 @@ func (ps *validationErrors) checkCertificates(c Certificates, a API) {
 
 func (ps *validationErrors) checkNode(n Node) {
 	if id, err := uuid.Parse(n.ID); n.ID == "" {
-		ps.add("node.id", "is missing: create this file with 'matriarch bootstrap' or 'matriarch join', "+
-			"which generate the node ID")
+		ps.add("node.id", "is missing:"+
+			"\nHINT: create this file with 'matriarch bootstrap' or 'matriarch join', which generate the node ID")
 	} else if err != nil || id.String() != n.ID {
-		ps.add("node.id", "%q is not a UUID in lower case with hyphens: restore the value that bootstrap or join "+
-			"generated", n.ID)
+		ps.add("node.id", "%q is not a UUID in lower case with hyphens:"+
+			"\nHINT: restore the value that bootstrap or join generated", n.ID)
 	}
 	if n.Name == "" {
-		ps.add("node.name", "is missing: set a node name of 1 to 40 characters (a-z, 0-9 and hyphen)")
+		ps.add("node.name", "is missing:\nHINT: set a node name of 1 to 40 characters (a-z, 0-9 and hyphen)")
 	} else if !fsm.NodeNamePattern.MatchString(n.Name) {
 		ps.add("node.name", "%q must be 1 to 40 characters long and contain only a-z, 0-9 and hyphens", n.Name)
 	}
@@ -204,8 +208,9 @@ func (ps *validationErrors) checkNode(n Node) {
 		ps.add("node.tags.replicatefrom", "%q must be the name of another member (with Citus, of this group)",
 			from)
 	case n.Tags.NoStream:
-		ps.add("node.tags.replicatefrom", "cannot be combined with the nostream tag, "+
-			"which disables streaming replication: remove one of the two tags")
+		ps.add("node.tags.replicatefrom", "cannot be combined with the nostream tag, which disables streaming "+
+			"replication:"+
+			"\nHINT: remove one of the two tags")
 	}
 	ps.checkUserTags(n.Tags)
 }
@@ -254,13 +259,13 @@ func (ps *validationErrors) checkAddresses(c Config) {
 		}
 		for _, other := range listens[:i] {
 			if addressesOverlap(l.value, other.value) {
-				ps.add(l.path, "%s is already used by %s: choose another port", l.value, other.path)
+				ps.add(l.path, "%s is already used by %s:\nHINT: choose another port", l.value, other.path)
 			}
 		}
 	}
 	if c.Advertise == "" {
-		ps.add("advertise", "is missing, and other nodes cannot connect to the listen address %q: "+
-			"set this node's host:port", c.Listen)
+		ps.add("advertise", "is missing, and other nodes cannot connect to the listen address %q:"+
+			"\nHINT: set this node's host:port", c.Listen)
 	} else {
 		ps.checkAddress("advertise", c.Advertise, false)
 	}
@@ -296,8 +301,8 @@ func (ps *validationErrors) checkAddress(path, value string, isListenAddress boo
 	}
 	switch {
 	case !isListenAddress && isWildcardAddress(value):
-		ps.add(path, "%q is a wildcard address that other hosts cannot connect to: set this host's IP address or name",
-			value)
+		ps.add(path, "%q is a wildcard address that other hosts cannot connect to:"+
+			"\nHINT: set this host's IP address or name", value)
 	case host != "" && !isValidHost(host):
 		ps.add(path, "%q in %q is neither an IP address nor a host name", host, value)
 	}
@@ -328,12 +333,12 @@ func (ps *validationErrors) checkPaths(c Config) {
 		}
 	}
 	if n := len(c.PostgreSQL.SocketDir); n > maxSocketPath-len(longestSocketName) {
-		ps.add("postgresql.socket_dir", "is %d bytes long, but the limit for a Unix socket directory is %d: "+
-			"choose a shorter path", n, maxSocketPath-len(longestSocketName))
+		ps.add("postgresql.socket_dir", "is %d bytes long, but the limit for a Unix socket directory is %d:"+
+			"\nHINT: choose a shorter path", n, maxSocketPath-len(longestSocketName))
 	}
 	if n := len(c.Sentinel.Socket); n > maxSocketPath {
-		ps.add("sentinel.socket", "is %d bytes long, but the limit for a Unix socket is %d: choose a shorter path",
-			n, maxSocketPath)
+		ps.add("sentinel.socket", "is %d bytes long, but the limit for a Unix socket is %d:"+
+			"\nHINT: choose a shorter path", n, maxSocketPath)
 	}
 	ps.checkNesting(c)
 	ps.checkExtraDirectories(c)
@@ -356,8 +361,8 @@ func (ps *validationErrors) checkNesting(c Config) {
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
 		if isInside(other.value, data) {
-			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which is replaced when the node is cloned: "+
-				"choose a path outside the data directory", other.value, data)
+			ps.add(other.path, "%s is inside postgresql.data_dir (%s), which is replaced when the node is cloned:"+
+				"\nHINT: choose a path outside the data directory", other.value, data)
 		}
 	}
 	for _, own := range []setting{
@@ -367,14 +372,15 @@ func (ps *validationErrors) checkNesting(c Config) {
 		{"sentinel.socket", c.Sentinel.Socket},
 	} {
 		if isInside(own.value, c.RaftDir) {
-			ps.add(own.path, "%s is inside raft_dir (%s): choose a path outside that directory", own.value, c.RaftDir)
+			ps.add(own.path, "%s is inside raft_dir (%s):\nHINT: choose a path outside that directory",
+				own.value, c.RaftDir)
 		}
 	}
 	for _, own := range []setting{
 		{"raft_dir", c.RaftDir}, {"postgresql.data_dir", data}, {"postgresql.socket_dir", c.PostgreSQL.SocketDir},
 	} {
 		if isInside(own.value, secrets) {
-			ps.add(own.path, "%s is inside the secrets directory %s: choose a path outside that directory",
+			ps.add(own.path, "%s is inside the secrets directory %s:\nHINT: choose a path outside that directory",
 				own.value, secrets)
 		}
 	}
@@ -399,8 +405,8 @@ var customParameterName = regexp.MustCompile(`^[a-z_][a-z_0-9$]*(\.[a-z_][a-z_0-
 
 func (ps *validationErrors) checkProxy(p Proxy) {
 	if p.MaxConnections < 1 || p.MaxConnections > 100_000 {
-		ps.add("proxy.max_connections", "%d must be between 1 and 100000; to disable a proxy port, "+
-			"leave its listen setting empty", p.MaxConnections)
+		ps.add("proxy.max_connections", "%d must be between 1 and 100000;"+
+			"\nHINT: to disable a proxy port, leave its listen setting empty", p.MaxConnections)
 	}
 	if p.MaxPerClient < 0 {
 		ps.add("proxy.max_per_client", "%d must be 0 (half of max_connections) or greater", p.MaxPerClient)
@@ -432,7 +438,7 @@ func (ps *validationErrors) checkExtraDirectories(c Config) {
 		}
 		for _, other := range []string{c.PostgreSQL.DataDir, c.RaftDir, c.SecretsDir()} {
 			if isInside(dir, other) {
-				ps.add(key, "%s is inside %s: choose a separate directory", dir, other)
+				ps.add(key, "%s is inside %s:\nHINT: choose a separate directory", dir, other)
 			}
 		}
 	}
@@ -501,7 +507,7 @@ func (ps *validationErrors) checkPostgreSQL(p PostgreSQL) {
 		ps.add("postgresql.user", "%q is not a valid operating system user name", p.User)
 	}
 	if p.User == "root" {
-		ps.add("postgresql.user", "PostgreSQL cannot run as root: set an unprivileged user such as postgres")
+		ps.add("postgresql.user", "PostgreSQL cannot run as root:\nHINT: set an unprivileged user such as postgres")
 	}
 	for _, r := range []setting{
 		{"postgresql.superuser", p.Superuser}, {"postgresql.replication_user", p.ReplicationUser},

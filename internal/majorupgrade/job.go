@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/backup/backupjob"
 	"matriarch/internal/local/env"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/convert"
@@ -256,7 +257,8 @@ func (j *Job) verifyFormerData(ctx context.Context, former fsm.FormerData) error
 	}
 	timeline := control.LastTimeline()
 	if wal.SystemID != former.SystemID || !former.Shutdown.IsContainedIn(timeline, local.Lineage[timeline], wal.End) {
-		return errors.New("the data directory does not have all writes from before the upgrade: choose another standby")
+		return message.Errorf("the data directory does not have all writes from before the upgrade:" +
+			"\nHINT: choose another standby")
 	}
 	return nil
 }

@@ -49,6 +49,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/blockdev"
 	"matriarch/internal/util/dnscache"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/version"
@@ -477,8 +478,9 @@ func (n *node) watchSentinelTakeover(ctx context.Context) error {
 	case <-ctx.Done():
 		return nil
 	case <-n.sentinel.Superseded():
-		return errors.New("another matriarch process on this host has taken over the sentinel (PostgreSQL's " +
-			"supervisor process): this process is exiting")
+		return message.Errorf("another matriarch process on this host has taken over the sentinel (PostgreSQL's " +
+			"supervisor process):" +
+			"\nDETAIL: this process is exiting")
 	}
 }
 

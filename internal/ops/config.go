@@ -263,8 +263,8 @@ func (r *Runner) awaitDatabases(ctx context.Context, oldState *fsm.State, databa
 			return slices.Equal(self.Databases, databases), nil
 		}); err != nil {
 			return OrUnfinished(err,
-				"the setting databases was changed, but node %s has not created the databases yet: see 'matriarch "+
-					"explain %[1]s'", n.Name)
+				"the setting databases was changed, but node %s has not created the databases yet:"+
+					"\nHINT: see 'matriarch explain %[1]s'", n.Name)
 		}
 	}
 	return nil

@@ -89,12 +89,17 @@ func (e *UnfinishedError) Error() string { return e.Detail }
 // MessageParts returns the details and hints of the error.
 func (e *UnfinishedError) MessageParts() []message.Parts { return e.Parts }
 
+// Unfinishedf returns an UnfinishedError with a formatted text.
+func Unfinishedf(format string, args ...any) error {
+	text := message.Format(format, args...)
+	return &UnfinishedError{text.Line, text.Parts}
+}
+
 // OrUnfinished returns an UnfinishedError with the formatted text if err is a context's timeout or cancellation.
 // Otherwise it returns err unchanged.
 func OrUnfinished(err error, format string, args ...any) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		text := message.Format(format, args...)
-		return &UnfinishedError{text.Line, text.Parts}
+		return Unfinishedf(format, args...)
 	}
 	return err
 }
@@ -105,6 +110,9 @@ type NodeErrors []error
 func (e NodeErrors) Error() string {
 	return strings.ReplaceAll(errors.Join(e...).Error(), "\n", "; ")
 }
+
+// MessageParts returns the details and hints of the nodes' errors.
+func (e NodeErrors) MessageParts() []message.Parts { return message.PartsOf(errors.Join(e...)) }
 
 // HasRefusal reports whether one of the nodes answered with a refusal.
 func (e NodeErrors) HasRefusal() bool {

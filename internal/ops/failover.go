@@ -28,7 +28,7 @@ type FailoverOptions struct {
 func (o FailoverOptions) Validate() error {
 	var errs []error
 	if o.Trust && o.Candidate == "" {
-		errs = append(errs, BadOptionf("--trust requires --candidate: name the node whose data to trust"))
+		errs = append(errs, BadOptionf("--trust requires --candidate:\nHINT: name the node whose data to trust"))
 	}
 	if o.AcceptLoss && (o.Candidate == "" || o.Trust) {
 		errs = append(errs, BadOptionf("--accept-data-loss requires --candidate, and cannot be combined with --trust"))

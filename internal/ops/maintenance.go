@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -152,11 +153,12 @@ func (r *Runner) PlanMaintenanceBegin(
 	for _, server := range servers {
 		switch {
 		case server.Primary && server.isAgentSilent():
-			errs = append(errs, fmt.Errorf("the Matriarch agent on the primary %s is unreachable: nothing was "+
-				"changed; start the agent first, or the primary would stop without a failover", server.Node))
+			errs = append(errs, message.Errorf("the Matriarch agent on the primary %s is unreachable:"+
+				"\nDETAIL: nothing was changed;"+
+				"\nHINT: start the agent first, or the primary would stop without a failover", server.Node))
 		case server.job != "":
-			errs = append(errs, fmt.Errorf("node %s is busy (%s): nothing was changed; wait until it has finished",
-				server.Node, server.job))
+			errs = append(errs, message.Errorf("node %s is busy (%s): nothing was changed;"+
+				"\nHINT: wait until it has finished", server.Node, server.job))
 		}
 	}
 	if err := errlist.Join(errs...); err != nil {
@@ -205,11 +207,12 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 	for _, s := range all {
 		switch {
 		case s.State != ServerWritable && s.State != ServerStandby:
-			errs = append(errs, fmt.Errorf("node %s or its PostgreSQL is not responding: start it, or run 'matriarch "+
-				"maintenance end' on the command line", s.Node))
+			errs = append(errs, message.Errorf("node %s or its PostgreSQL is not responding:"+
+				"\nHINT: start it, or run 'matriarch maintenance end' on the command line", s.Node))
 		case s.Primary != (s.State == ServerWritable) || s.Timeline > last.Timeline:
-			errs = append(errs, fmt.Errorf("the role of node %s was changed manually: run 'matriarch maintenance end' "+
-				"on the command line, where you can choose whose data to keep", s.Node))
+			errs = append(errs, message.Errorf("the role of node %s was changed manually:"+
+				"\nHINT: run 'matriarch maintenance end' on the command line, where you can choose whose data to "+
+				"keep", s.Node))
 		}
 	}
 	return errlist.Join(errs...)
@@ -220,21 +223,22 @@ func (all Servers) checkUnchanged(g fsm.Group) error {
 func (all Servers) checkNextPrimary(name string, isChosen bool) error {
 	var errs []error
 	if !slices.ContainsFunc(all, func(s Server) bool { return s.Node == name && !s.isAgentSilent() }) {
-		errs = append(errs, fmt.Errorf("the Matriarch agent on the primary %s is unreachable. Start it; if the host "+
-			"is lost, choose the new primary with --primary", name))
+		errs = append(errs, message.Errorf("the Matriarch agent on the primary %s is unreachable;"+
+			"\nHINT: start it; if the host is lost, choose the new primary with --primary", name))
 	}
 	for _, s := range all {
 		switch {
 		case s.Node == name:
 		case s.State == ServerWritable && !isChosen:
-			errs = append(errs, fmt.Errorf("node %s was promoted manually. Choose the node whose data to keep with "+
-				"--primary; writes that exist only on the other nodes will be set aside there, outside the database",
-				s.Node))
+			errs = append(errs, message.Errorf("node %s was promoted manually;"+
+				"\nHINT: choose the node whose data to keep with --primary; writes that exist only on the other "+
+				"nodes will be set aside there, outside the database", s.Node))
 		case s.Primary && s.State == ServerWritable:
 			errs = append(errs, fmt.Errorf("node %s still accepts writes. Stop its PostgreSQL first", s.Node))
 		case s.Primary && s.State == ServerUnmanaged:
-			errs = append(errs, fmt.Errorf("PostgreSQL is running on %s, and Matriarch cannot stop it because its "+
-				"agent is unreachable. Stop it first, or it would accept writes at the same time as %s", s.Node, name))
+			errs = append(errs, message.Errorf("PostgreSQL is running on %s, and Matriarch cannot stop it because "+
+				"its agent is unreachable;"+
+				"\nHINT: stop it first, or it would accept writes at the same time as %s", s.Node, name))
 		}
 	}
 	return errlist.Join(errs...)
@@ -276,7 +280,8 @@ func (p *MaintenancePlan) Run(ctx context.Context) error {
 			return self.Report.InMaintenance, nil
 		})
 		return OrUnfinished(err, "maintenance mode is on, but the primary %s has not entered it yet and would still "+
-			"stop PostgreSQL if its lease expired: see 'matriarch explain %[1]s', or undo with '%s'",
+			"stop PostgreSQL if its lease expired:"+
+			"\nHINT: see 'matriarch explain %[1]s', or undo with '%s'",
 			p.Holder.Name, "matriarch maintenance end"+group.Flag())
 	}
 	state := "its state is unknown"

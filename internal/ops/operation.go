@@ -195,8 +195,9 @@ func AwaitOperation(
 	})
 	if op.Kind == fsm.Failover {
 		return res, OrUnfinished(err,
-			"no primary has opened so far, and the failover is still pending: %s; 'matriarch status' says what "+
-				"the election needs", reason)
+			"no primary has opened so far, and the failover is still pending:"+
+				"\nDETAIL: %s;"+
+				"\nHINT: 'matriarch status' says what the election needs", reason)
 	}
 	return res, OrUnfinished(err, "stopped waiting, but the %s is still in progress (step: %s):\n"+
 		"HINT: 'matriarch list' shows it, and 'matriarch %[1]s%[3]s --cancel' aborts it until the primary stops",

@@ -7,6 +7,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -42,12 +43,13 @@ func (p *ParameterReport) checkNotOverriddenByFiles(names []string) error {
 		switch {
 		case c.Default || !slices.Contains(names, c.Name):
 		case c.AlterSystemValue != "" && !pgformat.SameValue(c.AlterSystemValue, c.New):
-			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because ALTER SYSTEM "+
-				"overrides it: run ALTER SYSTEM RESET %[1]s there",
-				c.Name, strings.Join(c.Nodes, ", ")))
+			errs = append(errs, message.Errorf("the change of %s would have no effect on %s, because ALTER SYSTEM "+
+				"overrides it:"+
+				"\nHINT: run ALTER SYSTEM RESET %[1]s there", c.Name, strings.Join(c.Nodes, ", ")))
 		case c.NodeValue != "" && !pgformat.SameValue(c.NodeValue, c.New):
-			errs = append(errs, fmt.Errorf("the change of %s would have no effect on %s, because the node's "+
-				"configuration file overrides it: remove the value from that file and run 'matriarch reload'",
+			errs = append(errs, message.Errorf("the change of %s would have no effect on %s, because the node's "+
+				"configuration file overrides it:"+
+				"\nHINT: remove the value from that file and run 'matriarch reload'",
 				c.Name, strings.Join(c.Nodes, ", ")))
 		}
 	}
@@ -67,8 +69,9 @@ func checkRulesNotOverridden(s *fsm.State, nodes []fsm.Node, newLines []string) 
 		return nil
 	}
 	slices.Sort(missed)
-	return fmt.Errorf("the new pg_hba.conf lines would have no effect on %s, because a more specific list replaces "+
-		"them: add them to the scope that 'matriarch config show' names", strings.Join(missed, ", "))
+	return message.Errorf("the new pg_hba.conf lines would have no effect on %s, because a more specific list "+
+		"replaces them:"+
+		"\nHINT: add them to the scope that 'matriarch config show' names", strings.Join(missed, ", "))
 }
 
 // checkValuesApply returns an error for each of the named parameters whose value in next would apply to none of the
@@ -83,8 +86,9 @@ func checkValuesApply(s *fsm.State, nodes []fsm.Node, names []string, next fsm.P
 			return effective.Values[name] == value || isOnTrial
 		}
 		if isSet && len(nodes) > 0 && !slices.ContainsFunc(nodes, applies) {
-			errs = append(errs, fmt.Errorf("the change of %s would have no effect, because every server has a more "+
-				"specific value: change the scope that 'matriarch config show' names", name))
+			errs = append(errs, message.Errorf("the change of %s would have no effect, because every server has a "+
+				"more specific value:"+
+				"\nHINT: change the scope that 'matriarch config show' names", name))
 		}
 	}
 	return errlist.Join(errs...)
@@ -97,8 +101,9 @@ func checkRulesNotDropped(before, after *fsm.State, nodes []fsm.Node) error {
 		old := before.ParametersOf(n.ID, before.RevisionOf(n.ID))
 		next := after.ParametersOf(n.ID, after.RevisionOf(n.ID))
 		if !before.Cluster.Settings.ClosedByDefault && !hasDefaultRules(old.HBA) && len(next.HBA) == 0 {
-			return fmt.Errorf("the change would replace the pg_hba.conf lines of %s by the default rules, which admit "+
-				"passwords from any address: include the current lines", n.Name)
+			return message.Errorf("the change would replace the pg_hba.conf lines of %s by the default rules, which "+
+				"admit passwords from any address:"+
+				"\nHINT: include the current lines", n.Name)
 		}
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm/wording"
 	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -67,7 +68,7 @@ func (patch ParameterPatch) apply(old fsm.Parameters) (fsm.Parameters, error) {
 	for _, line := range patch.DropHBA {
 		if !slices.Contains(next.HBA, line) {
 			missing = append(missing,
-				fmt.Errorf("access rule %q does not exist: 'matriarch config show' lists the rules", line))
+				message.Errorf("access rule %q does not exist:\nHINT: 'matriarch config show' lists the rules", line))
 		}
 		next.HBA = Subtract(next.HBA, []string{line})
 	}
@@ -162,8 +163,8 @@ func (r *Runner) awaitParameters(
 	if report.Revision != 0 {
 		return nil
 	}
-	return OrUnfinished(err, "the change was saved, but no node has reported applying it yet: see 'matriarch config "+
-		"history'")
+	return OrUnfinished(err, "the change was saved, but no node has reported applying it yet:"+
+		"\nHINT: see 'matriarch config history'")
 }
 
 // findFirstRevision returns the first revision of a scope after base, or else its newest. The former belongs to the

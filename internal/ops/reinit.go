@@ -9,6 +9,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -42,8 +43,8 @@ func (r *Runner) PlanReinit(ctx context.Context, s *fsm.State, n fsm.Node, o age
 	if choice.Action == decide.SourceBackup {
 		p.Source = "backup " + backup.Label
 	} else if o.FromBackup && o.From == "" {
-		errs = append(errs, fmt.Errorf("%s cannot be cloned from a backup: %s: see 'matriarch backup list', "+
-			"or omit --from-backup", n.Name, choice.Name))
+		errs = append(errs, message.Errorf("%s cannot be cloned from a backup: %s:"+
+			"\nHINT: see 'matriarch backup list', or omit --from-backup", n.Name, choice.Name))
 	}
 	_, err = r.FetchStatus(ctx, n)
 	if err := errlist.Join(append(errs, err)...); err != nil {
@@ -94,9 +95,10 @@ func (p *ReinitPlan) Await(ctx context.Context) (cloned agent.CloneResult, err e
 		case c != nil && (before.Cloned == nil || !c.At.Equal(before.Cloned.At)):
 			cloned = *c
 		case before.Postmaster != 0 && len(Subtract(self.SetAside, before.SetAside)) == 0:
-			return false, fmt.Errorf("the clone of %s was aborted, and the node is streaming with its old data: %s; "+
-				"if the source has damaged or unreadable files, choose another source with --from or --from-backup",
-				name, cmp.Or(failure, "see the node's log for the reason"))
+			return false, message.Errorf("the clone of %s was aborted, and the node is streaming with its old data:"+
+				"\nDETAIL: %s;"+
+				"\nHINT: if the source has damaged or unreadable files, choose another source with --from or "+
+				"--from-backup", name, cmp.Or(failure, "see the node's log for the reason"))
 		}
 		return true, nil
 	})

@@ -59,8 +59,8 @@ func reloadNode(ctx context.Context, r *Runner, n fsm.Node) error {
 		st, err := r.FetchStatus(ctx, n)
 		return err == nil && hasReloaded(before, st), nil
 	})
-	return OrUnfinished(err, "the agent on %s has not restarted and caught up with the cluster: see 'journalctl -u "+
-		"matriarch' there", n.Name)
+	return OrUnfinished(err, "the agent on %s has not restarted and caught up with the cluster:"+
+		"\nHINT: see 'journalctl -u matriarch' there", n.Name)
 }
 
 // hasReloaded reports whether a node's agent has restarted between the two statuses, and has caught up with the cluster

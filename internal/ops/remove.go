@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
 )
@@ -80,7 +81,8 @@ func checkMajority(ctx context.Context, r *Runner, st view.Status, n fsm.Node) e
 		}
 		slices.Sort(absent)
 		return Refusef("removing node %s would leave no running majority of the %d Raft voters, so primaries would "+
-			"stop: first start %s, or remove it with 'matriarch remove'",
+			"stop:"+
+			"\nHINT: first start %s, or remove it with 'matriarch remove'",
 			n.Name, len(voters), strings.Join(absent, ", "))
 	})
 }
@@ -111,8 +113,8 @@ func checkSuccessorVoter(st view.Status, n fsm.Node) error {
 			return nil
 		}
 	}
-	return Refusef("%s is needed as a Raft voter, and no other node can take over its vote: first start a database "+
-		"node that is not tagged never_voter", n.Name)
+	return Refusef("%s is needed as a Raft voter, and no other node can take over its vote:"+
+		"\nHINT: first start a database node that is not tagged never_voter", n.Name)
 }
 
 // hasRaftLeader asks a voter whether it is in contact with a Raft leader. The voter is asked directly, because the
@@ -147,7 +149,8 @@ func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.No
 		}
 		return Refusef("node %s is the only database node%s, whose data would be lost%s", n.Name, group.Of(), remedy)
 	case g.Lease.Holder == n.ID:
-		return Refusef("node %s is the primary%s: first run 'matriarch switchover%s'", n.Name, group.Of(), group.Flag())
+		return Refusef("node %s is the primary%s:\nHINT: first run 'matriarch switchover%s'",
+			n.Name, group.Of(), group.Flag())
 	}
 	candidates := slices.DeleteFunc(s.SyncCandidates(g.ID, g.Lease.Holder), func(id fsm.NodeID) bool {
 		_, isSilent := st.Silence(id)
@@ -155,12 +158,13 @@ func (r *Runner) checkGroupWithout(ctx context.Context, st view.Status, n fsm.No
 	})
 	switch left := len(candidates) - 1; {
 	case g.Maintenance != nil && g.Sync.Has(n.ID):
-		return Refusef("node %s is a synchronous standby, and cannot be removed in maintenance mode: first run "+
-			"'matriarch maintenance end%s'", n.Name, group.Flag())
+		return Refusef("node %s is a synchronous standby, and cannot be removed in maintenance mode:"+
+			"\nHINT: first run 'matriarch maintenance end%s'", n.Name, group.Flag())
 	case g.IsStrict() && slices.Contains(candidates, n.ID) && left < g.RequiredStandbys():
-		return Refusef("%s is in strict mode with synchronous_node_count %d: removing node %s would leave %d "+
-			"reachable, so commits would wait; first add a standby, lower synchronous_node_count, or run 'matriarch "+
-			"config set%s strict=false'", group, g.RequiredStandbys(), n.Name, left, group.Flag())
+		return Refusef("%s is in strict mode with synchronous_node_count %d:"+
+			"\nDETAIL: removing node %s would leave %d reachable, so commits would wait;"+
+			"\nHINT: first add a standby, lower synchronous_node_count, or run 'matriarch config set%s strict=false'",
+			group, g.RequiredStandbys(), n.Name, left, group.Flag())
 	}
 	return nil
 }
@@ -198,20 +202,22 @@ func (p *RemovalPlan) Run(ctx context.Context) (err error) {
 	}
 	hasLeft := func(st view.Status) bool { return !st.State.Groups[g.ID].Sync.Has(n.ID) }
 	if mustLeaveSyncSet && r.awaitCluster(ctx, drainTimeout, hasLeft) != nil {
-		return fmt.Errorf("node %s is still a synchronous standby after %s: see 'matriarch explain%s'", n.Name,
+		return message.Errorf("node %s is still a synchronous standby after %s:\nHINT: see 'matriarch explain%s'",
+			n.Name,
 			fsm.FormatDuration(drainTimeout), st.State.Label(g.ID).Flag())
 	}
 	hasGivenUpVote := func(st view.Status) bool { return st.Raft.Leader != "" && !isEssentialVoter(st, n.ID) }
 	if mustGiveUpVote && r.awaitCluster(ctx, voteTimeout, hasGivenUpVote) != nil {
-		return fmt.Errorf("node %s is still needed as a Raft voter after %s, because no other node has taken over "+
-			"its vote: see 'matriarch status'", n.Name, fsm.FormatDuration(voteTimeout))
+		return message.Errorf("node %s is still needed as a Raft voter after %s, because no other node has taken "+
+			"over its vote:"+
+			"\nHINT: see 'matriarch status'", n.Name, fsm.FormatDuration(voteTimeout))
 	}
 	st, err = p.recheckMajority(ctx)
 	if err != nil {
 		return err
 	}
 	if isEssentialVoter(st, n.ID) {
-		return Refusef("the Raft voters have changed, and %s is now needed as one: repeat the command", n.Name)
+		return Refusef("the Raft voters have changed, and %s is now needed as one:\nHINT: repeat the command", n.Name)
 	}
 	r.recordRequest(ctx, fsm.RecordRequest{What: fsm.AuditNodeRemoval, Subject: n.Name})
 	return r.Submit(ctx, fsm.NodeRemove{Node: n.ID, ExpectedRemovedCount: new(len(st.State.Removed))})

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/leader/restartguard"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -64,8 +65,8 @@ type StandbyRestart struct {
 
 // ErrStandbyScheduled is returned for a scheduled restart that includes a standby. Only the restart of a primary can be
 // scheduled.
-var ErrStandbyScheduled = errors.New("a restart can be scheduled only for the primary: restart a standby without a " +
-	"schedule")
+var ErrStandbyScheduled = message.Errorf("a restart can be scheduled only for the primary:" +
+	"\nHINT: restart a standby without a schedule")
 
 // ErrAlreadyScheduled is returned if RestartOptions.RequireUnscheduled is set and a group already has a scheduled
 // restart.
@@ -174,8 +175,8 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 	// The Raft leader restarts a primary, but a standby's agent must answer this client.
 	if !p.isPrimary(n) {
 		if _, err := p.r.FetchStatus(ctx, n); err != nil {
-			return fmt.Errorf("nothing was restarted, because node %s did not report its state (%w); if the "+
-				"node is down, start it, or name only the other servers with --node", n.Name, err)
+			return message.Errorf("nothing was restarted, because node %s did not report its state (%w);"+
+				"\nHINT: if the node is down, start it, or name only the other servers with --node", n.Name, err)
 		}
 	} else if len(p.Servers) > 1 { // The state machine's refusal would otherwise come after other restarts.
 		put := p.planPrimaryRestart(n).OperationPut
@@ -207,11 +208,15 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	g := p.state.Groups[n.Group]
 	switch {
 	case g.Maintenance != nil && p.o.At.IsZero():
-		return fmt.Errorf("%s is in maintenance mode: nothing was restarted; restart PostgreSQL on %s manually, or "+
-			"first run 'matriarch maintenance end%s'", p.state.Label(g.ID), n.Name, p.state.Label(g.ID).Flag())
+		return message.Errorf("%s is in maintenance mode:"+
+			"\nDETAIL: nothing was restarted;"+
+			"\nHINT: restart PostgreSQL on %s manually, or first run 'matriarch maintenance end%s'",
+			p.state.Label(g.ID), n.Name, p.state.Label(g.ID).Flag())
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
-		return fmt.Errorf("%s has no primary for restarted standbys to follow: nothing was restarted; see 'matriarch "+
-			"explain%s', or name a standby with --node", p.state.Label(g.ID), p.state.Label(g.ID).Flag())
+		return message.Errorf("%s has no primary for restarted standbys to follow:"+
+			"\nDETAIL: nothing was restarted;"+
+			"\nHINT: see 'matriarch explain%s', or name a standby with --node",
+			p.state.Label(g.ID), p.state.Label(g.ID).Flag())
 	case p.o.Force:
 		return nil
 	case !p.isPrimary(n):
@@ -226,11 +231,12 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 		switch c := m.Report.Conditions; {
 		// The primary may fail to start for the same reason as this standby.
 		case p.isPrimary(n) && m.ID != n.ID && c.Has(fsm.StartFails) && !hasStreamingStandby:
-			return fmt.Errorf("no standby is streaming from the primary %s, and PostgreSQL on %s does not start "+
-				"(%s): nothing was restarted; correct the cause first, or use --force",
-				n.Name, m.Name, describeStartFailure(m.Report))
+			return message.Errorf("no standby is streaming from the primary %s, and PostgreSQL on %s does not start "+
+				"(%s):"+
+				"\nDETAIL: nothing was restarted;"+
+				"\nHINT: correct the cause first, or use --force", n.Name, m.Name, describeStartFailure(m.Report))
 		case p.o.Node == "" && c.Has(fsm.SettingsReverted):
-			return fmt.Errorf("%s: %s; nothing was restarted; use --force to restart anyway", m.Name,
+			return message.Errorf("%s: %s; nothing was restarted;\nHINT: use --force to restart anyway", m.Name,
 				c.Find(fsm.SettingsReverted).String())
 		}
 	}
@@ -319,8 +325,8 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 		return err
 	}
 	if _, isDown := st.Silence(n.ID); isDown {
-		return fmt.Errorf("cannot restart %s, because the node is down: start it, "+
-			"then run 'matriarch restart --all --pending'", n.Name)
+		return message.Errorf("cannot restart %s, because the node is down:"+
+			"\nHINT: start it, then run 'matriarch restart --all --pending'", n.Name)
 	}
 	restart, _ := st.State.Groups[n.Group].LastGrant()
 	var heldBack string
@@ -338,8 +344,8 @@ func (p *RestartPlan) restartWithLowerLimits(ctx context.Context, n fsm.Node) er
 		return heldBack != "", nil
 	})
 	if err != nil {
-		return fmt.Errorf("standby %s has not caught up with the restarted primary: see 'matriarch explain %[1]s', "+
-			"then run 'matriarch restart --all --pending'", n.Name)
+		return message.Errorf("standby %s has not caught up with the restarted primary:"+
+			"\nHINT: see 'matriarch explain %[1]s', then run 'matriarch restart --all --pending'", n.Name)
 	}
 	if heldBack == "" || n.Report.PendingRestart || !p.o.OnlyPending {
 		err = p.restartStandby(ctx, n)
@@ -403,8 +409,9 @@ func (r *Runner) restartStandby(
 		case before.Self != nil && self.Postmaster == before.Self.Postmaster:
 			state = "PostgreSQL has not stopped"
 		case self.Report.Conditions.Has(fsm.StartFails):
-			return false, fmt.Errorf("PostgreSQL on %s no longer starts: %s; correct the cause, and if you edit the "+
-				"configuration file, run 'systemctl reload matriarch' there", n.Name, describeStartFailure(self.Report))
+			return false, message.Errorf("PostgreSQL on %s no longer starts: %s;"+
+				"\nHINT: correct the cause, and if you edit the configuration file, run 'systemctl reload "+
+				"matriarch' there", n.Name, describeStartFailure(self.Report))
 		case self.Report.IsFollowing():
 			return true, checkParametersApplied(n, self)
 		default:
@@ -413,5 +420,6 @@ func (r *Runner) restartStandby(
 		return false, nil
 	})
 	return StandbyRestart{Node: n, Duration: time.Since(began)},
-		OrUnfinished(err, "stopped waiting for the restart of %s: %s: see 'matriarch explain %[1]s'", n.Name, state)
+		OrUnfinished(err, "stopped waiting for the restart of %s: %s:\nHINT: see 'matriarch explain %[1]s'",
+			n.Name, state)
 }

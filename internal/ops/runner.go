@@ -228,7 +228,7 @@ const (
 	keepaliveTimeout = 3 * time.Second
 )
 
-var errNoLeader = errors.New("there is currently no Raft leader: see 'matriarch list'")
+var errNoLeader = message.Errorf("there is currently no Raft leader:\nHINT: see 'matriarch list'")
 
 // CallLeader sends an RPC to the Raft leader, and waits for an election if there is no leader. It repeats the RPC only
 // if the receiver answers that it is no longer the leader, because the receiver has then done nothing.
@@ -288,7 +288,7 @@ func AwaitWrites(ctx context.Context, r *Runner, timeout time.Duration) error {
 			return p.Grade != view.Down || g.Retired || g.Lost || g.ID > 0 && g.SystemID == ""
 		})
 		if len(problems) > 0 {
-			outage = fmt.Errorf("%s; see 'matriarch status'", problems[0].Text)
+			outage = message.Errorf("%s;\nHINT: see 'matriarch status'", problems[0].Text)
 		} else if st.Raft.Leads {
 			outage = nil
 			return true

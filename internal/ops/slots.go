@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
@@ -77,7 +77,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 	}
 	primary, ok := s.Primary(g)
 	if !ok {
-		return nil, fmt.Errorf("%s has no primary: nothing was changed; see 'matriarch status'", s.Label(g))
+		return nil, message.Errorf("%s has no primary: nothing was changed;\nHINT: see 'matriarch status'", s.Label(g))
 	}
 	var isInUse bool
 	err := r.awaitNode(ctx, primary, slotReleaseTimeout, func(self *view.Self) (bool, error) {
@@ -88,7 +88,7 @@ func PlanSlotReset(ctx context.Context, r *Runner, s *fsm.State, o SlotResetOpti
 	})
 	switch {
 	case isInUse:
-		return nil, fmt.Errorf("slot %s is in use on %s: nothing was changed; stop its consumer first",
+		return nil, message.Errorf("slot %s is in use on %s: nothing was changed;\nHINT: stop its consumer first",
 			slot.Name, primary.Name)
 	case err != nil:
 		return nil, fmt.Errorf("node %s is unreachable: nothing was changed", primary.Name)
@@ -165,6 +165,6 @@ func (r *Runner) checkSlotsRead(ctx context.Context, s *fsm.State, last fsm.Node
 	if len(details) == 0 {
 		return nil
 	}
-	return Refusef("%s is the last node of group %d, and %s: let the consumer finish, then run %s",
-		last.Name, last.Group, strings.Join(details, ", and "), strings.Join(commands, " and "))
+	return Refusef("%s is the last node of group %d, and %s:\nHINT: let the consumer finish, then run %s",
+		last.Name, last.Group, message.Join(details, ", and "), message.Join(commands, " and "))
 }

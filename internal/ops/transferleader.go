@@ -41,5 +41,5 @@ func ListLeaderCandidates(st view.Status, target fsm.NodeID) (names []string, er
 		return nil, Refusef("node %s cannot become the Raft leader: it must be a reachable Raft voter, and not an "+
 			"arbiter", st.State.Name(target))
 	}
-	return nil, Refusef("no other Raft voter is reachable: see 'matriarch list'")
+	return nil, Refusef("no other Raft voter is reachable:\nHINT: see 'matriarch list'")
 }

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/unlogged"
 	"matriarch/transport/rpc"
@@ -58,8 +58,13 @@ func describeEmptiedTables(group fsm.GroupLabel, reason string, tables []unlogge
 	for _, t := range tables {
 		names = append(names, t.String())
 	}
-	return fmt.Sprintf("These unlogged tables will be emptied%s%s: %s. To keep a table's rows, first run ALTER TABLE "+
-		"... SET LOGGED.", group.In(), reason, strings.Join(names, ", "))
+	warning := fmt.Sprintf("These unlogged tables will be emptied%s%s: %s. To keep a table's rows, first run ALTER "+
+		"TABLE ... SET LOGGED.", group.In(), reason, message.List(names))
+	if len(names) > message.MaxListed {
+		warning += " To list all, run this in each database: " +
+			"SELECT oid::regclass FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'"
+	}
+	return warning
 }
 
 // fetchUnloggedTables asks the members of a group for its unlogged tables. It reports false if no member answers.

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader/probe"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -93,9 +94,9 @@ func (m *Member) checkAtStandbySite() error {
 	s := m.state()
 	switch self, isMember := s.Nodes[m.Env.Self.NodeID]; {
 	case !isMember:
-		return rpc.Refusef("this node has no copy of the cluster state yet: wait, or use another node")
+		return rpc.Refusef("this node has no copy of the cluster state yet:\nHINT: wait, or use another node")
 	case self.Site == s.Cluster.Sites.Active:
-		return rpc.Refusef("this node is at the active site %s: see 'matriarch status'", self.Site)
+		return rpc.Refusef("this node is at the active site %s:\nHINT: see 'matriarch status'", self.Site)
 	}
 	return nil
 }
@@ -156,7 +157,7 @@ func (m *Member) foundIncarnation(
 	ctx context.Context, s *fsm.State, found survey, req FailoverRequest,
 ) (res FailoverResult, err error) {
 	if !m.founding.TryLock() {
-		return res, rpc.Refusef("another site failover is in progress: see 'matriarch site status'")
+		return res, rpc.Refusef("another site failover is in progress:\nHINT: see 'matriarch site status'")
 	}
 	defer m.founding.Unlock()
 	promise := decide.SitePromise{
@@ -196,7 +197,8 @@ func (m *Member) commit(
 		return plan, err
 	}
 	if plan.LosesMoreThan(*req.Confirmed) {
-		return plan, errors.New("the failover would now lose more than you have confirmed: repeat the command")
+		return plan, message.Errorf("the failover would now lose more than you have confirmed:" +
+			"\nHINT: repeat the command")
 	}
 	servers := slices.DeleteFunc(slices.Clone(found.peers), fsm.Node.IsArbiter)
 	_, err := AskAll(servers, func(n fsm.Node) (rpc.None, error) {

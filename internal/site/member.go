@@ -150,7 +150,7 @@ func (m *Member) updateRecord(change func(*statedir.SiteRecord) error) error {
 	defer m.mu.Unlock()
 	record := *m.record.Load()
 	if record.Enters > m.Env.Self.Incarnation {
-		return rpc.Refusef("a site failover has already taken effect: see 'matriarch site status'")
+		return rpc.Refusef("a site failover has already taken effect:\nHINT: see 'matriarch site status'")
 	}
 	if err := change(&record); err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"matriarch/citus"
@@ -14,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/env"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -53,9 +53,10 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	}
 	isMove := func(r pause.Refusal) bool { return r.Kind == pause.RefusalMove }
 	if slices.ContainsFunc(refusals, isMove) && (g.Op == nil || g.Op.ShardMoveWait == 0) {
-		texts = append(texts, "use --wait-moves TIME to wait only for the running moves")
+		return message.Errorf("%s;\nHINT: use --wait-moves TIME to wait only for the running moves",
+			message.Join(texts, "; "))
 	}
-	return errors.New(strings.Join(texts, "; "))
+	return errors.New(message.Join(texts, "; "))
 }
 
 // checkBlockers returns an error that names the sessions whose locks would keep a switchover in group g from pausing

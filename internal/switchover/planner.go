@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"matriarch/citus"
@@ -16,6 +15,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/transport/rpc"
 )
@@ -131,7 +131,7 @@ func checkSlotsCopied(candidate fsm.Node) error {
 // checkCollation returns an error if a switchover would change the primary's collation version.
 func checkCollation(s *fsm.State, candidate fsm.NodeID) error {
 	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
-		return fmt.Errorf("%s; accept that with 'matriarch switchover%s --force'", why,
+		return message.Errorf("%s;\nHINT: accept that with 'matriarch switchover%s --force'", why,
 			s.Label(s.Nodes[candidate].Group).Flag())
 	}
 	return nil
@@ -150,7 +150,7 @@ func (pl Planner) checkSlotsProtected(ctx context.Context, s *fsm.State, g fsm.G
 		slots = g.OtherSlots
 	}
 	if names := g.ListUnprotectedSlots(slots); len(names) > 0 {
-		return refusal{fsm.ReasonSlotsUnprotected.With(strings.Join(names, ", "))}
+		return refusal{fsm.ReasonSlotsUnprotected.With(message.List(names))}
 	}
 	return nil
 }
@@ -206,8 +206,9 @@ func (pl Planner) prepareServers(ctx context.Context, s *fsm.State, g fsm.Group,
 	from, err := admin.Checkpoint.Send(ctx, pl.Env.Router, primary, rpc.None{})
 	switch {
 	case err != nil:
-		return fmt.Errorf("could not run a checkpoint on node %s: %w; if the node is restarting, try again in a "+
-			"few seconds", primary.Name, err)
+		return message.Errorf("could not run a checkpoint on node %s:"+
+			"\nDETAIL: %w;"+
+			"\nHINT: if the node is restarting, try again in a few seconds", primary.Name, err)
 	case from.Standby:
 		return fmt.Errorf("primary %s does not accept writes: it is in recovery", primary.Name)
 	case primary.ID == to:
@@ -217,8 +218,9 @@ func (pl Planner) prepareServers(ctx context.Context, s *fsm.State, g fsm.Group,
 		return pl.checkCandidateReplay(ctx, s.Nodes[to], max(from.LSN, pl.getReportedLSN(primary.ID)))
 	})
 	if err == nil && took >= maxCatchUp {
-		return fmt.Errorf("node %s does not catch up with %s, and clients would wait %s for it: try again when less "+
-			"is written", s.Name(to), primary.Name, fsm.FormatDuration(took.Round(time.Second)))
+		return message.Errorf("node %s does not catch up with %s, and clients would wait %s for it:"+
+			"\nHINT: try again when less is written",
+			s.Name(to), primary.Name, fsm.FormatDuration(took.Round(time.Second)))
 	}
 	return err
 }

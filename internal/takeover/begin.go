@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -61,7 +62,7 @@ func (r stepRunner) stopPatroni(ctx context.Context) (err error) {
 			return err
 		}
 	} else if h.Record.Phase == StandingBy {
-		return errors.New("the Patroni process is not running: start it")
+		return message.Errorf("the Patroni process is not running:\nHINT: start it")
 	}
 	if err := server.WriteRunFile(MarkerFile(r.env.Config.StateDir), nil, host.AgentOnly); err != nil {
 		return err
@@ -138,7 +139,7 @@ func (r stepRunner) stopServer(ctx context.Context) (err error) {
 
 func (r stepRunner) startAgent(lineage map[fsm.Timeline]fsm.Epoch) error {
 	if r.host.Record.Phase != PatroniStopped || r.host.Status != nil {
-		return errors.New("the Patroni process was started again: stop it")
+		return message.Errorf("the Patroni process was started again:\nHINT: stop it")
 	}
 	r.host.Record.WasManaged = true
 	r.host.Record.Adopted = Baseline{r.host.Dynamic, r.readParameters(), r.state.Groups[r.env.Group()].Slots}

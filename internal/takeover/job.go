@@ -2,7 +2,6 @@ package takeover
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -11,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/agent/pgadapter"
 	"matriarch/internal/local/env"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
 	"matriarch/transport/rpc"
@@ -96,8 +96,9 @@ func (j *Job) HandleCalls() {
 
 func (j *Job) openHost(ctx context.Context) (*Host, error) {
 	if !j.record.Load().CameFromPatroni() {
-		return nil, errors.New("this node did not come from Patroni: remove it with 'matriarch remove'; for a " +
-			"new Citus group, run 'matriarch citus drain' and 'matriarch citus remove-group' first")
+		return nil, message.Errorf("this node did not come from Patroni:" +
+			"\nHINT: remove it with 'matriarch remove'; for a new Citus group, run 'matriarch citus drain' and " +
+			"'matriarch citus remove-group' first")
 	}
 	return OpenHost(ctx, j.pg.Host.Account, *j.record.Load(), j.env.Config, j.pg.Adopter)
 }
@@ -117,8 +118,9 @@ func (j *Job) survey(ctx context.Context, r SurveyRequest) (Survey, error) {
 	}
 	if err == nil && s.Phase == StandingBy && h.Status != nil &&
 		h.Record.ConfigDigest != j.record.Load().ConfigDigest {
-		err = rpc.Refusef("Patroni's configuration has changed: run 'matriarch takeover prepare %s' on this host "+
-			"again, and restart matriarch", h.Record.Service.ConfigPath)
+		err = rpc.Refusef("Patroni's configuration has changed:"+
+			"\nHINT: run 'matriarch takeover prepare %s' on this host again, and restart matriarch",
+			h.Record.Service.ConfigPath)
 	}
 	return s, err
 }

@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 )
 
 // Surveys holds the surveys of several hosts.
@@ -85,20 +86,22 @@ func (all Surveys) ProveHistory(standby, primary Survey) error {
 func (s Survey) CheckPatroni() error {
 	if s.Patroni == nil {
 		if s.Phase == StandingBy {
-			return errors.New("the Patroni process is not running: start it")
+			return message.Errorf("the Patroni process is not running:\nHINT: start it")
 		}
 		return nil
 	}
 	var errs []error
 	if s.Patroni.ScheduledRestart != nil || s.Patroni.ScheduledSwitchover != nil {
-		errs = append(errs, errors.New("a restart or a switchover is scheduled: cancel it with 'patronictl flush'"))
+		errs = append(errs, message.Errorf("a restart or a switchover is scheduled:"+
+			"\nHINT: cancel it with 'patronictl flush'"))
 	}
 	if s.Patroni.HasPendingRestart {
-		errs = append(errs, errors.New("a parameter change is pending_restart: run 'patronictl restart --pending'"))
+		errs = append(errs, message.Errorf("a parameter change is pending_restart:"+
+			"\nHINT: run 'patronictl restart --pending'"))
 	}
 	for _, m := range s.Patroni.Members {
 		if m.Name == s.Member && m.State == "creating replica" {
-			errs = append(errs, errors.New("a reinit is running: wait until it has ended"))
+			errs = append(errs, message.Errorf("a reinit is running:\nHINT: wait until it has ended"))
 		}
 	}
 	return errlist.Join(errs...)
@@ -137,8 +140,9 @@ func BuildPlan(s *fsm.State, all Surveys, clones []string) (plan fsm.TakeoverPla
 			plan.Settings["databases"] = fsm.FormatDatabases(primary.Databases...)
 		}
 		if joined := s.GroupIDs()[1:]; !slices.Equal(joined, primary.WorkerGroups) {
-			errs = append(errs, fmt.Errorf("pg_dist_node has the worker groups %v, but the groups %v are prepared: "+
-				"run 'matriarch takeover prepare' on every host", primary.WorkerGroups, joined))
+			errs = append(errs, message.Errorf("pg_dist_node has the worker groups %v, but the groups %v are "+
+				"prepared:"+
+				"\nHINT: run 'matriarch takeover prepare' on every host", primary.WorkerGroups, joined))
 		}
 	}
 	shareBetweenGroups(plan.Parameters, s.GroupIDs(), s.Cluster.Settings.Citus)
@@ -155,8 +159,9 @@ func checkClusterSettings(coordinator fsm.SettingValues, worker Survey) error {
 		{"replica_max_rate", "postgresql.basebackup.max-rate"},
 	} {
 		if setting, key := s[0], s[1]; coordinator != nil && coordinator[setting] != worker.Policy.Cluster[setting] {
-			errs = append(errs, fmt.Errorf("%s differs between %s and the coordinator, but Matriarch has one value "+
-				"for all groups: make the values equal", key, worker.Node.Name))
+			errs = append(errs, message.Errorf("%s differs between %s and the coordinator, but Matriarch has one "+
+				"value for all groups:"+
+				"\nHINT: make the values equal", key, worker.Node.Name))
 		}
 	}
 	return errlist.Join(errs...)
@@ -175,7 +180,7 @@ func findPrimary(members Surveys) (Survey, error) {
 			return candidate, nil
 		}
 	}
-	errs := []error{errors.New("no prepared host runs Patroni's leader as a primary: see 'patronictl list'")}
+	errs := []error{message.Errorf("no prepared host runs Patroni's leader as a primary:\nHINT: see 'patronictl list'")}
 	for _, m := range members {
 		if m.ServerError != "" {
 			errs = append(errs, fmt.Errorf("%s: %s", m.Node.Name, m.ServerError))
@@ -189,8 +194,8 @@ func checkAllMembersJoined(members Surveys) error {
 	for _, host := range members.Select(func(m Survey) bool { return m.Patroni != nil }) {
 		for _, m := range host.Patroni.Members {
 			if !slices.ContainsFunc(members, func(s Survey) bool { return s.Member == m.Name }) {
-				errs = append(errs, fmt.Errorf("member %s has no Matriarch node: run 'matriarch takeover prepare' "+
-					"with --join on its host", m.Name))
+				errs = append(errs, message.Errorf("member %s has no Matriarch node:"+
+					"\nHINT: run 'matriarch takeover prepare' with --join on its host", m.Name))
 			}
 		}
 	}
@@ -203,11 +208,13 @@ func checkStandbys(members, kept Surveys, primary Survey) error {
 	var errs []error
 	for _, m := range kept.Select(func(m Survey) bool { return m.Node.ID != primary.Node.ID }) {
 		if err := kept.ProveHistory(m, primary); err != nil {
-			errs = append(errs, fmt.Errorf("%w: repair the standby, or replace its data with --clone %s", err,
+			errs = append(errs, message.Errorf("%w:\nHINT: repair the standby, or replace its data with --clone %s",
+				err,
 				m.Node.Name))
 		} else if !haveSameRules(m.Parameters.HBA, primary.Parameters.HBA) {
-			errs = append(errs, fmt.Errorf("pg_hba.conf differs between %s and %s, but a group has one list of "+
-				"rules: make the files equal", m.Node.Name, primary.Node.Name))
+			errs = append(errs, message.Errorf("pg_hba.conf differs between %s and %s, but a group has one list of "+
+				"rules:"+
+				"\nHINT: make the files equal", m.Node.Name, primary.Node.Name))
 		}
 	}
 	needed := len(members) - 1

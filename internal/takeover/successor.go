@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // ChooseSuccessor returns the standby that has the most WAL. The receiver has the surveys of one group whose primary is
@@ -28,8 +29,8 @@ func (all Surveys) ChooseSuccessor() (Survey, error) {
 		case own.IsPrimary:
 			return s, fmt.Errorf("%s is already running as a primary", name)
 		case own.UpstreamHost != "" && all.indexOfUpstream(own) < 0:
-			return s, fmt.Errorf("%s is still connected to %s: stop that server, or wait for wal_receiver_timeout",
-				name, own.UpstreamHost)
+			return s, message.Errorf("%s is still connected to %s:"+
+				"\nHINT: stop that server, or wait for wal_receiver_timeout", name, own.UpstreamHost)
 		case !own.HasReplayedAllWAL:
 			return s, fmt.Errorf("%s has not replayed all its WAL", name)
 		case own.SystemID != first.SystemID || own.Timeline != first.Timeline || own.History != first.History:

@@ -14,6 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
@@ -27,7 +28,8 @@ func (r stepRunner) startPatroni(ctx context.Context) error {
 	mustStart := h.Status == nil && r.state.Cluster.Takeover.UndoneFrom != fsm.TakeoverPrepared
 	_, isRunning := r.pg.Host.Postmaster.Running()
 	if mustStart && !isRunning && r.isPrimaryToReturn() {
-		return errors.New("PostgreSQL is not running, and Patroni must find the primary running: start it with pg_ctl")
+		return message.Errorf("PostgreSQL is not running, and Patroni must find the primary running:" +
+			"\nHINT: start it with pg_ctl")
 	}
 	if err := r.stopAgent(ctx); err != nil {
 		return err
@@ -89,7 +91,7 @@ func (r stepRunner) promoteServer(ctx context.Context) error {
 		"SELECT NOT pg_is_in_recovery() OR pg_reload_conf() AND pg_promote(true, %.0f);\nCHECKPOINT;\n",
 		checkpointTimeout.Seconds()))
 	if err == nil && isPromoted != "t" {
-		return errors.New("the server is still in recovery: see its log")
+		return message.Errorf("the server is still in recovery:\nHINT: see PostgreSQL's log")
 	}
 	return err
 }

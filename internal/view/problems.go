@@ -10,6 +10,7 @@ import (
 
 	"matriarch/citus/plan"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // Grade is the severity of a problem. The empty grade means that there is no problem.
@@ -270,14 +271,14 @@ func (f *problemFinder) checkCitus() {
 		f.addForCluster("citus-metadata", "Citus metadata has not been checked yet")
 	case len(md.listFailingDatabases()) > 0 && hasCoordinator:
 		p := f.add(problemClientsFail, 0, coordinator.Name, "distributed queries fail").
-			withDetail(strings.Join(append(slices.Clone(md.Differences), md.Error), "; "))
+			withDetail(message.Join(md.Differences, "; ") + when(len(md.Differences) > 0, "; ") + md.Error)
 		p.Reaction = "keeps checking the Citus metadata, and does not fail over"
 		p.Step = NextStep{Command: "matriarch citus status"}
 	case md.Error != "":
 		f.addForCluster("citus-metadata", "could not update the Citus metadata").withDetail(md.Error)
 	case !md.Synced && (len(md.Differences)+len(md.Waits) > 0 || !slices.ContainsFunc(md.Rows, isUnderWay)):
 		f.addForCluster("citus-metadata", "Citus metadata is not in sync").
-			withDetail(strings.Join(slices.Concat(md.Differences, md.Waits), "; "))
+			withDetail(message.Join(slices.Concat(md.Differences, md.Waits), "; "))
 	}
 	md = f.cluster.Metadata
 	if md == nil {
@@ -311,7 +312,7 @@ func (f *problemFinder) checkCitus() {
 	}
 	if len(withoutShards) > 0 {
 		f.addForCluster("no-place-for-shards", "no group takes shards, so tables cannot be distributed in %s",
-			strings.Join(withoutShards, ", "))
+			message.List(withoutShards))
 	}
 	for _, db := range md.UnlistedDatabases {
 		f.addForCluster("database-unlisted", "database %s is no longer listed in the setting \"databases\"", db)

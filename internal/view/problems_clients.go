@@ -3,12 +3,12 @@ package view
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"matriarch/citus"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/fsm/wording"
+	"matriarch/internal/util/message"
 )
 
 // checkClients adds a problem for each group whose primary has not proved with a client probe that clients can work. It
@@ -81,7 +81,7 @@ func (f *problemFinder) separateFailingDatabases(md *Metadata, coordinator fsm.N
 	if len(failing) == 0 || len(failing) >= len(md.Rows) {
 		return md
 	}
-	p := f.add(problemDatabaseFails, 0, coordinator.Name, "distributed queries fail in %s", strings.Join(failing, ", "))
+	p := f.add(problemDatabaseFails, 0, coordinator.Name, "distributed queries fail in %s", message.List(failing))
 	p.withDetail(md.Error).Step = NextStep{Command: "matriarch citus status"}
 	rest := md.MetadataReport
 	rest.Problems = slices.DeleteFunc(slices.Clone(rest.Problems), plan.Finding.FailsQueries)

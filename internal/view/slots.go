@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -47,7 +48,7 @@ func DescribeSlotLoss(group fsm.GroupLabel, names []string) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("these logical slots%s will be lost, so their consumers must copy their data again: %s",
-		group.Of(), strings.Join(names, ", "))}
+		group.Of(), message.List(names))}
 }
 
 func (f *problemFinder) checkSlots(g fsm.Group) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
@@ -120,7 +121,8 @@ func (ad *Adopter) admitSuperuser(ctx context.Context, a Adoption) error {
 	defer cancel()
 	pid, ok := ad.Host.Postmaster.Running()
 	if !ok {
-		return errors.New("PostgreSQL stopped during the adoption: run the command again to adopt the stopped server")
+		return message.Errorf("PostgreSQL stopped during the adoption:" +
+			"\nHINT: run the command again to adopt the stopped server")
 	}
 	if err := ad.Files.WriteAgentRules(a.HBAFile); err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -98,8 +99,8 @@ var linkCredential = regexp.MustCompile(`\b(password|sslpassword|passfile|sslcer
 // that setting, after which Citus could not log in to the other nodes.
 func (a Adoption) CheckCitusNodeConninfo() error {
 	if found := linkCredential.FindStringSubmatch(a.configured["citus.node_conninfo"]); found != nil {
-		return fmt.Errorf("citus.node_conninfo contains %s, but Matriarch replaces this parameter: "+
-			"move the credentials to pg_dist_authinfo first", found[1])
+		return message.Errorf("citus.node_conninfo contains %s, but Matriarch replaces this parameter:"+
+			"\nHINT: move the credentials to pg_dist_authinfo first", found[1])
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -167,8 +168,9 @@ func (ad *Adopter) checkAdoptable(c pgformat.ControlData, a Adoption) error {
 	return nil
 }
 
-var errStandby = errors.New("the server is a standby: adopt its primary first, and start this server for " +
-	"'matriarch join --adopt'; --promote needs a running standby too")
+var errStandby = message.Errorf("the server is a standby:" +
+	"\nHINT: adopt its primary first, and start this server for 'matriarch join --adopt'; --promote needs a running " +
+	"standby too")
 
 // inspectedSettings lists the PostgreSQL settings that Inspect reads to find the server's files and to check whether
 // standbys can connect. Inspect also reads the settings that adjustableSettings returns.
@@ -196,8 +198,9 @@ func (ad *Adopter) adjustableSettings() []string {
 func (ad *Adopter) inspectStopped(ctx context.Context, a *Adoption) (map[string]string, error) {
 	a.ConfigFile = ad.findConfigFile()
 	if a.ConfigFile == "" {
-		return nil, fmt.Errorf("postgresql.conf was not found: start PostgreSQL once, "+
-			"or create a symbolic link to the file at %s", ad.Host.DataPath("postgresql.conf"))
+		return nil, message.Errorf("postgresql.conf was not found:"+
+			"\nHINT: start PostgreSQL once, or create a symbolic link to the file at %s",
+			ad.Host.DataPath("postgresql.conf"))
 	}
 	s, err := ad.readSettings(ctx, a.ConfigFile, append(ad.adjustableSettings(), inspectedSettings...))
 	if err != nil {
@@ -240,7 +243,7 @@ func (ad *Adopter) readSettings(ctx context.Context, file string, names []string
 		args := append([]string{"-D", ad.Host.DataDir}, host.ConfigArgs(ad.Host.DataDir, file)...)
 		out, err := ad.Host.RunTool(ctx, "postgres", append(args, "-C", name)...)
 		if err != nil {
-			return nil, fmt.Errorf("could not read parameter %s: %w; correct the file %s", name, err, file)
+			return nil, message.Errorf("could not read parameter %s: %w;\nHINT: correct the file %s", name, err, file)
 		}
 		s[name] = strings.TrimSuffix(string(out), "\n")
 	}
@@ -298,8 +301,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, err
 	}
 	if a.Port != ad.Host.Port {
-		return nil, fmt.Errorf("the running server listens on port %d, not %d: specify port %d in --pg-listen",
-			a.Port, ad.Host.Port, a.Port)
+		return nil, message.Errorf("the running server listens on port %d, not %d:"+
+			"\nHINT: specify port %d in --pg-listen", a.Port, ad.Host.Port, a.Port)
 	}
 	var ans struct {
 		InRecovery bool              `json:"in_recovery"`
@@ -317,8 +320,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, ad.loginError(err)
 	}
 	if super != "on" {
-		return nil, fmt.Errorf("role %s of the running server is not a superuser: "+
-			"run ALTER ROLE %s SUPERUSER as a superuser, or stop the server before adopting it",
+		return nil, message.Errorf("role %s of the running server is not a superuser:"+
+			"\nHINT: run ALTER ROLE %s SUPERUSER as a superuser, or stop the server before adopting it",
 			ad.loginRole(), pgformat.QuoteIdent(ad.loginRole()))
 	}
 	names := append(ad.adjustableSettings(), inspectedSettings...)
@@ -339,8 +342,8 @@ func (ad *Adopter) inspectRunning(ctx context.Context, a *Adoption) (map[string]
 		return nil, errStandby
 	}
 	if len(ans.BadLines) > 0 {
-		return nil, fmt.Errorf("%s has errors in lines %v, so PostgreSQL cannot reload it: correct these lines",
-			a.HBAFile, ans.BadLines)
+		return nil, message.Errorf("%s has errors in lines %v, so PostgreSQL cannot reload it:"+
+			"\nHINT: correct these lines", a.HBAFile, ans.BadLines)
 	}
 	if !a.IsStandby {
 		a.Timeline, a.timelineIsCurrent = ans.Timeline, a.Timeline == ans.Timeline
@@ -354,17 +357,19 @@ func (ad *Adopter) findSocket(a *Adoption) error {
 		return fmt.Errorf("could not check whether PostgreSQL is running: %w", err)
 	}
 	if p.Port == 0 {
-		return errors.New("PostgreSQL is still starting up: wait until it accepts connections, then try again")
+		return message.Errorf("PostgreSQL is still starting up:" +
+			"\nHINT: wait until it accepts connections, then try again")
 	}
 	if p.SocketDir == "" || strings.HasPrefix(p.SocketDir, "@") {
-		return errors.New("the running server has no Unix socket: set unix_socket_directories and restart the " +
-			"server, or stop the server before adopting it")
+		return message.Errorf("the running server has no Unix socket:" +
+			"\nHINT: set unix_socket_directories and restart the server, or stop the server before adopting it")
 	}
 	a.Port = p.Port
 	a.SocketDir, err = ad.adoptSocketDir(p.SocketDir)
 	if err != nil {
-		return fmt.Errorf("the first directory in unix_socket_directories is unusable: %w; change the parameter and "+
-			"restart the server, or stop the server before adopting it", err)
+		return message.Errorf("the first directory in unix_socket_directories is unusable:"+
+			"\nDETAIL: %w;"+
+			"\nHINT: change the parameter and restart the server, or stop the server before adopting it", err)
 	}
 	return nil
 }
@@ -376,11 +381,11 @@ func (ad *Adopter) loginError(err error) error {
 		return fmt.Errorf("could not log in to the running server as %s: %w; nothing was changed", ad.loginRole(), err)
 	}
 	role := pgformat.QuoteIdent(ad.Host.Account.Name)
-	return fmt.Errorf("could not log in to the running server as its OS user: %w; nothing was changed. Allow that "+
-		"user to log in (as a superuser on the primary, run CREATE ROLE %s SUPERUSER LOGIN; here, add 'local %s %s "+
-		"peer' at the top of pg_hba.conf, and run SELECT pg_reload_conf()), or, unless it is a standby, stop the "+
-		"server before adopting it",
-		err, role, host.MaintenanceDB, role)
+	err = message.Errorf("could not log in to the running server as its OS user:\nDETAIL: %w; nothing was changed;"+
+		"\nHINT: first, as a superuser on the primary, run CREATE ROLE %s SUPERUSER LOGIN", err, role)
+	err = message.Errorf("%w;\nHINT: then, on this server, add 'local %s %s peer' at the top of pg_hba.conf, and run "+
+		"SELECT pg_reload_conf()", err, host.MaintenanceDB, role)
+	return message.Errorf("%w;\nHINT: or, unless the server is a standby, stop the server before adopting it", err)
 }
 
 // Psql runs SQL with psql on the running server that is being adopted, logged in as ad.Login specifies. It stops at
@@ -393,7 +398,7 @@ func (ad *Adopter) psqlIn(
 	ctx context.Context, a Adoption, database string, settings map[string]string, sql string,
 ) (string, error) {
 	if !ad.Host.Exists(ad.Host.Tools().Path("psql")) {
-		return "", fmt.Errorf("%s is missing: install PostgreSQL's client package of the same version",
+		return "", message.Errorf("%s is missing:\nHINT: install PostgreSQL's client package of the same version",
 			ad.Host.Tools().Path("psql"))
 	}
 	env := []string{"PGOPTIONS=" + pgformat.Options(settings)}

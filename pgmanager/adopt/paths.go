@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
@@ -65,8 +66,9 @@ func (ad *Adopter) CheckFile(path string) error {
 	}
 	uid, err := osuser.ControllingUID(path)
 	if err == nil && uid != 0 && uid != ad.Host.Account.UID && os.Geteuid() == 0 {
-		err = fmt.Errorf("accounts other than root and %s can replace %s: to use the TLS files anyway, "+
-			"list them under certificates in the configuration file", ad.Host.Account.Name, path)
+		err = message.Errorf("accounts other than root and %s can replace %s:"+
+			"\nHINT: to use the TLS files anyway, list them under certificates in the configuration file",
+			ad.Host.Account.Name, path)
 	}
 	return err
 }

@@ -3,11 +3,11 @@ package adopt
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -54,8 +54,8 @@ func (ad *Adopter) AdoptStandby(ctx context.Context, a Adoption, primary host.Up
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("the standby has not caught up with the primary at %s: %w; see the standby's log",
-			primary.Address(), err)
+		return message.Errorf("the standby has not caught up with the primary at %s: %w;"+
+			"\nHINT: see the standby's PostgreSQL log", primary.Address(), err)
 	}
 	return errors.Join(ad.State.SetLineage(primary.Lineage), ad.AdmitAgent(ctx, a))
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -116,7 +117,7 @@ func (c *Converter) CheckInstallation(ctx context.Context, major int, libraries 
 	f.Object(append(errs, err)...)
 	if next.Parameters["dynamic_library_path"] == "" {
 		for _, name := range next.Tools().MissingLibraries("", strings.Join(slices.Sorted(maps.Keys(libraries)), ",")) {
-			f.Object(fmt.Errorf("library %s is not installed in %s: install it, or drop what needs it (%s)",
+			f.Object(message.Errorf("library %s is not installed in %s:\nHINT: install it, or drop what needs it (%s)",
 				name, next.Tools().LibraryDir(), libraries[name]))
 		}
 	}

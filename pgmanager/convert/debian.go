@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
@@ -79,16 +80,17 @@ func (c *Converter) contains(dir, path string) bool {
 func (c *Converter) checkRegistration(file string) error {
 	dir := filepath.Dir(file)
 	if c.contains(dir, c.Host.DataDir) {
-		return fmt.Errorf("%s leads to the data directory, which Debian would delete with the old version: remove "+
-			"that symbolic link, or move the data", dir)
+		return message.Errorf("%s leads to the data directory, which Debian would delete with the old version:"+
+			"\nHINT: remove that symbolic link, or move the data", dir)
 	}
 	if c.contains(dir, c.Host.ConfigFile()) && !c.Files.UsesManagedIdent() {
 		return errNotRestarted
 	}
 	if err := c.Host.CheckWritable(dir); err != nil {
-		return fmt.Errorf("could not rename %s, through which Debian would delete the upgraded data: %w; run "+
-			"'systemctl edit matriarch', add the lines [Service] and ReadWritePaths=-%s, and restart the service",
-			file, err, dir)
+		return message.Errorf("could not rename %s, through which Debian would delete the upgraded data:"+
+			"\nDETAIL: %w;"+
+			"\nHINT: run 'systemctl edit matriarch', add the lines [Service] and ReadWritePaths=-%s, and restart "+
+			"the service", file, err, dir)
 	}
 	return nil
 }
@@ -182,7 +184,8 @@ func (c *Converter) moveConfiguration() error {
 	}
 	moved := filepath.Join(to, filepath.Base(old))
 	if err == nil && len(c.readConfiguration(moved)) != len(c.readConfiguration(old)) {
-		err = errors.New("the copy has other settings: use absolute paths to include files from other directories")
+		err = message.Errorf("the copy has other settings:" +
+			"\nHINT: use absolute paths to include files from other directories")
 	}
 	if err != nil {
 		return err

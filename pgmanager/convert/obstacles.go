@@ -2,11 +2,11 @@ package convert
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 )
 
@@ -43,7 +43,7 @@ const (
 		) obstacles(v) WHERE extname = 'citus'`
 )
 
-var errNotRestarted = errors.New("the server has not restarted since its adoption: run 'matriarch restart'")
+var errNotRestarted = message.Errorf("the server has not restarted since its adoption:\nHINT: run 'matriarch restart'")
 
 // nullableChildrenSQL finds what pg_upgrade 18 refuses, but a rehearsal misses, because a dump repairs it.
 const nullableChildrenSQL = `SELECT format('column %I of %s allows NULL, unlike in its parent: use SET NOT NULL',

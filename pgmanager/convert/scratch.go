@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
@@ -70,8 +71,9 @@ func (w *workspace) checkCitusVersions(ctx context.Context, versions []string) e
 	installed, err := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", sql)
 	for _, version := range versions {
 		if err == nil && !slices.Contains(installed, version) {
-			return fmt.Errorf("a database has Citus %s, but PostgreSQL %s has %s: install the same version of Citus "+
-				"for both", version, w.next.Tools().Version, cmp.Or(strings.Join(installed, ""), "none"))
+			return message.Errorf("a database has Citus %s, but PostgreSQL %s has %s:"+
+				"\nHINT: install the same version of Citus for both",
+				version, w.next.Tools().Version, cmp.Or(strings.Join(installed, ""), "none"))
 		}
 	}
 	return err
@@ -87,7 +89,7 @@ func (w *workspace) compareICU(ctx context.Context, facts schemaFacts, f *Findin
 	next, nextErr := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", sql)
 	if !slices.Equal(old, next) {
 		f.warnf("the version of ICU's collations changes from %s to %s, so indexes on text may return wrong rows "+
-			"until you run REINDEX in these databases: %s", old, next, strings.Join(facts.withICUIndexes, ", "))
+			"until you run REINDEX in these databases: %s", old, next, message.List(facts.withICUIndexes))
 	}
 	return errors.Join(oldErr, nextErr)
 }
@@ -158,7 +160,8 @@ func (c *Converter) dumpSchema(ctx context.Context, w *workspace, trustedOwners 
 	case err != nil:
 		return err
 	case !restrictedDump.Match(text):
-		return fmt.Errorf("pg_dumpall %s is unsafe: install the newest minor release", w.next.Tools().Version)
+		return message.Errorf("pg_dumpall %s is unsafe:\nHINT: install the newest minor release",
+			w.next.Tools().Version)
 	case !hasOnlyTrustedCode(text, trustedOwners):
 		return errors.New("the schema is not checked without --trust-owners")
 	}

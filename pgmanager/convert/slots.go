@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/internal/errutil"
@@ -87,8 +88,8 @@ func (s logicalSlot) checkCaughtUp(ctx context.Context, conn *pgx.Conn) error {
 		err = errors.New("it has unread changes")
 	}
 	if err != nil {
-		return fmt.Errorf("logical slot %s would be lost (%w): let its consumer catch up, or use --drop-slots",
-			s.Name, err)
+		return message.Errorf("logical slot %s would be lost (%w):"+
+			"\nHINT: let its consumer catch up, or use --drop-slots", s.Name, err)
 	}
 	return nil
 }
@@ -218,7 +219,8 @@ func (c *Converter) verifySlots(ctx context.Context, o fsm.UpgradeOptions) ([]lo
 	}
 	control, err := c.Host.ControlData(ctx)
 	if err == nil && len(drained.caughtUp) > 0 && control.NextXID != drained.nextXID {
-		err = errors.New("a background process wrote after the consumers of logical slots had caught up: try again")
+		err = message.Errorf("a background process wrote after the consumers of logical slots had caught up:" +
+			"\nHINT: try again")
 	}
 	return drained.caughtUp, err
 }

@@ -1,11 +1,11 @@
 package datadir
 
 import (
-	"fmt"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 )
 
@@ -36,8 +36,8 @@ func DataSystemID(osUser, dataDir string) (string, error) {
 		return "", err
 	}
 	if _, err := as.Stat(filepath.Join(dataDir, "PG_VERSION")); err != nil {
-		return "", fmt.Errorf("data directory %s is not empty and contains no database cluster: "+
-			"move its contents away, or specify another directory with --data-dir", dataDir)
+		return "", message.Errorf("data directory %s is not empty and contains no database cluster:"+
+			"\nHINT: move its contents away, or specify another directory with --data-dir", dataDir)
 	}
 	return host.SystemIDOf(as, dataDir)
 }

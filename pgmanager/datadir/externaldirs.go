@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 )
@@ -211,8 +212,8 @@ func (d *Dir) CheckExternalDirsNotShared() error {
 			return fmt.Errorf("could not list the contents of a tablespace directory: %w", err)
 		}
 		if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return IsManagedDir(e.Name()) }) {
-			return fmt.Errorf("%s also contains files of other data directories, which pg_rewind would delete: "+
-				"the node must be cloned instead, into a separate directory", p.Dir)
+			return message.Errorf("%s also contains files of other data directories, which pg_rewind would delete:"+
+				"\nDETAIL: the node must be cloned instead, into a separate directory", p.Dir)
 		}
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/host"
 )
@@ -136,8 +137,8 @@ func (d *Dir) checkLayout(l Layout) error {
 	}
 	for _, dir := range l.Dirs()[1:] {
 		if err := d.Host.Account.Do(func() error { return probeWritable(filepath.Dir(dir)) }); err != nil {
-			return fmt.Errorf("could not create a directory for the clone in %s: %w; "+
-				"create or mount the parent directory, and make %s its owner",
+			return message.Errorf("could not create a directory for the clone in %s: %w;"+
+				"\nHINT: create or mount the parent directory, and make %s its owner",
 				filepath.Dir(dir), err, d.Host.Account.Name)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
@@ -65,10 +66,10 @@ func (d *Dir) CheckReplaceable(p RealLocation) error {
 	}
 	err := d.withParentDirRights(p, func() error { return probeWritable(filepath.Dir(p.Path)) })
 	if err != nil {
-		return fmt.Errorf("could not create a directory next to %s, where the new data directory is built: %w; "+
-			"give user %s write access to %s, or set data_dir to %s, "+
-			"avoiding symbolic links that non-root users can change",
-			p.Path, err, d.Host.Account.Name, filepath.Dir(p.Path), p.Path)
+		return message.Errorf("could not create a directory next to %s, where the new data directory is built:"+
+			"\nDETAIL: %w;"+
+			"\nHINT: give user %s write access to %s, or set data_dir to %s, avoiding symbolic links that non-root "+
+			"users can change", p.Path, err, d.Host.Account.Name, filepath.Dir(p.Path), p.Path)
 	}
 	return nil
 }

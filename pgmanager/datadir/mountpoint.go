@@ -3,12 +3,12 @@ package datadir
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"io/fs"
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 )
@@ -37,15 +37,17 @@ func CheckNotMountPoint(osUser, dataDir string) error {
 // renaming, which fails on a mount point.
 func CheckNoMounts(dir string) error {
 	if mounted, err := isMountPoint(dir); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: %s is a mount point; stop PostgreSQL, "+
-			"move the data into a subdirectory such as %s, and set data_dir to that subdirectory",
-			ErrMountPoint, dir, filepath.Join(dir, "data")))
+		return cmp.Or(err, message.Errorf("%w:"+
+			"\nDETAIL: %s is a mount point;"+
+			"\nHINT: stop PostgreSQL, move the data into a subdirectory such as %s, and set data_dir to that "+
+			"subdirectory", ErrMountPoint, dir, filepath.Join(dir, "data")))
 	}
 	wal := filepath.Join(dir, host.WALDirName)
 	if mounted, err := isMountPoint(wal); mounted || err != nil {
-		return cmp.Or(err, fmt.Errorf("%w: the WAL of a clone would not be on the disk mounted at %s; "+
-			"stop PostgreSQL, mount the disk elsewhere, and make %s a symbolic link to a directory on that disk",
-			ErrMountPoint, wal, wal))
+		return cmp.Or(err, message.Errorf("%w:"+
+			"\nDETAIL: the WAL of a clone would not be on the disk mounted at %s;"+
+			"\nHINT: stop PostgreSQL, mount the disk elsewhere, and make %s a symbolic link to a directory on that "+
+			"disk", ErrMountPoint, wal, wal))
 	}
 	return nil
 }
@@ -74,8 +76,8 @@ func isMountPoint(dir string) (bool, error) {
 func CheckNotOnlyLostAndFound(osAccount osuser.Account, dataDir string) error {
 	if entries, err := osAccount.ReadDir(dataDir); err == nil &&
 		len(entries) == 1 && entries[0].Name() == "lost+found" {
-		return fmt.Errorf("data directory %s contains only lost+found, so it is a mount point: use a subdirectory, "+
-			"for example --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
+		return message.Errorf("data directory %s contains only lost+found, so it is a mount point:"+
+			"\nHINT: use a subdirectory, for example --data-dir %s", dataDir, filepath.Join(dataDir, "data"))
 	}
 	return nil
 }

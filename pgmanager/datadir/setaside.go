@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 )
 
@@ -138,8 +139,9 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 			}
 		}
 		if len(deletable) < over && !local.IsHalfRewound() {
-			return nil, fmt.Errorf("%w: %d next to %s (limit: %d); they may contain writes that the primary does not "+
-				"have, so check them, then delete or move them, or raise postgresql.set_aside_limit",
+			return nil, message.Errorf("%w: %d next to %s (limit: %d);"+
+				"\nDETAIL: they may contain writes that the primary does not have;"+
+				"\nHINT: check them, then delete or move them, or raise postgresql.set_aside_limit",
 				ErrSetAsideLimit, len(all), d.Host.DataDir, d.Host.SetAsideLimit)
 		}
 	}
@@ -153,10 +155,11 @@ func (d *Dir) CheckFits(l Layout) (deletable []string, err error) {
 				"a clone needs %d MB more than is free", ErrNoRoom, usage.dir, (usage.Need-usage.Free)>>20+1)
 		}
 		if usage.Free < usage.Need && len(deletable) == 0 {
-			return nil, fmt.Errorf("%w on the disk of %s: a clone needs %d MB, but only %d MB are free, "+
-				"and the old data is retained until the clone completes; free some space, or see the option "+
-				"--one-copy of 'matriarch reinit' and 'matriarch upgrade postgres'",
-				ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
+			return nil, message.Errorf("%w on the disk of %s:"+
+				"\nDETAIL: a clone needs %d MB, but only %d MB are free, and the old data is retained until the "+
+				"clone completes;"+
+				"\nHINT: free some space, or see the option --one-copy of 'matriarch reinit' and 'matriarch upgrade "+
+				"postgres'", ErrNoRoom, usage.dir, usage.Need>>20, usage.Free>>20)
 		}
 	}
 	return deletable, nil

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -61,15 +62,17 @@ func (c Config) Validate() error {
 		}
 	}
 	if rel, err := filepath.Rel(c.DataDir, c.RunDir); err == nil && filepath.IsLocal(rel) {
-		errs = append(errs, fmt.Errorf("run_dir %s is inside data_dir, which is replaced when the node is cloned: "+
-			"choose another directory", c.RunDir))
+		errs = append(errs, message.Errorf("run_dir %s is inside data_dir, which is replaced when the node is "+
+			"cloned:"+
+			"\nHINT: choose another directory", c.RunDir))
 	}
 	if c.Port < 1 || c.Port > 65535 {
 		errs = append(errs, fmt.Errorf("port %d must be between 1 and 65535", c.Port))
 	}
 	if n := len(fmt.Sprintf("%s/.s.PGSQL.%d", c.SocketDir, c.Port)); n > maxSocketPath {
-		errs = append(errs, fmt.Errorf("socket_dir %s is too long: the socket path has %d bytes, "+
-			"and the limit is %d; choose a shorter path", c.SocketDir, n, maxSocketPath))
+		errs = append(errs, message.Errorf("socket_dir %s is too long: the socket path has %d bytes, and the limit "+
+			"is %d;"+
+			"\nHINT: choose a shorter path", c.SocketDir, n, maxSocketPath))
 	}
 	if c.Address == "" || c.Superuser == "" || c.ReplicationUser == "" || c.SuperuserPassword == "" ||
 		c.ReplicationPassword == "" {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -98,13 +99,13 @@ func (h *Host) CheckOwnerAndMode() error {
 		return fmt.Errorf("could not check the data directory: %w", err)
 	}
 	if uid := osuser.Owner(st); uid != h.Account.UID {
-		return fmt.Errorf("data directory %s is owned by uid %d, but PostgreSQL runs as %s (uid %d): "+
-			"run 'chown -R %s %s', or set postgresql.user to the owner",
+		return message.Errorf("data directory %s is owned by uid %d, but PostgreSQL runs as %s (uid %d):"+
+			"\nHINT: run 'chown -R %s %s', or set postgresql.user to the owner",
 			h.DataDir, uid, h.Account.Name, h.Account.UID, h.Account.Name, h.DataDir)
 	}
 	if perm := st.Mode().Perm(); perm&^0o750 != 0 {
-		return fmt.Errorf("data directory %s has mode %04o, but PostgreSQL requires 0700 or 0750: run 'chmod 0700 %s'",
-			h.DataDir, perm, h.DataDir)
+		return message.Errorf("data directory %s has mode %04o, but PostgreSQL requires 0700 or 0750:"+
+			"\nHINT: run 'chmod 0700 %s'", h.DataDir, perm, h.DataDir)
 	}
 	return nil
 }
@@ -118,8 +119,9 @@ func (h *Host) CheckDataDir() error {
 		return fmt.Errorf("data directory %s contains no PostgreSQL cluster: %w", h.DataDir, err)
 	}
 	if major := h.ReadMajorVersion(h.DataDir); major != h.Tools().Version.Major() {
-		return fmt.Errorf("data directory %s was created by PostgreSQL %d, but the binaries in %s are version %s: "+
-			"specify the matching directory with --pg-bin", h.DataDir, major, h.Tools().Dir, h.Tools().Version)
+		return message.Errorf("data directory %s was created by PostgreSQL %d, but the binaries in %s are version "+
+			"%s:"+
+			"\nHINT: specify the matching directory with --pg-bin", h.DataDir, major, h.Tools().Dir, h.Tools().Version)
 	}
 	return nil
 }
@@ -158,8 +160,8 @@ func SystemIDOf(osAccount osuser.Account, dir string) (_ string, err error) {
 		return "", err
 	}
 	if len(b) < 8 {
-		return "", fmt.Errorf("%s/global/pg_control is truncated (size: %d): restore or clone this data directory",
-			dir, len(b))
+		return "", message.Errorf("%s/global/pg_control is truncated (size: %d):"+
+			"\nHINT: restore or clone this data directory", dir, len(b))
 	}
 	return strconv.FormatUint(binary.NativeEndian.Uint64(b), 10), nil
 }

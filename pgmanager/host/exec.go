@@ -19,6 +19,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 )
 
 // CancelGrace is how long a cancelled tool may take to clean up after SIGINT.
@@ -209,8 +210,8 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 	name := filepath.Base(argv[0])
 	if h.runningPrograms.Add(1) > maxPrograms {
 		h.runningPrograms.Add(-1)
-		return nil, fmt.Errorf("cannot start %s: %d programs started earlier are still running; "+
-			"check what blocks them, for example a network file system", name, maxPrograms)
+		return nil, message.Errorf("cannot start %s: %d programs started earlier are still running;"+
+			"\nHINT: check what blocks them, for example a network file system", name, maxPrograms)
 	}
 	path := argv[0]
 	if own := h.Tools().Path(path); !strings.Contains(path, "/") && isFile(own) {
@@ -255,8 +256,9 @@ func (h *Host) RunProgram(ctx context.Context, argv, env []string, onLine func(l
 			mu.Lock()
 			left = true
 			mu.Unlock()
-			return nil, fmt.Errorf("%s: %w; the process could not be killed and is still running: "+
-				"check what blocks it, for example a network file system", name, context.Cause(ctx))
+			return nil, message.Errorf("%s: %w;"+
+				"\nDETAIL: the process could not be killed and is still running:"+
+				"\nHINT: check what blocks it, for example a network file system", name, context.Cause(ctx))
 		}
 	}
 	if err := cmp.Or(context.Cause(ctx), r.err); err != nil {

@@ -2,12 +2,11 @@ package host
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"sync/atomic"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -36,8 +35,9 @@ func New(cfg Config, log *slog.Logger) (*Host, error) {
 		return nil, err
 	}
 	if st, err := os.Lstat(cfg.RunDir); err == nil && os.Geteuid() == 0 && osuser.Owner(st) != 0 {
-		return nil, fmt.Errorf("directory %s is owned by uid %d, so it is unsafe for root to trust its files: "+
-			"check them and run 'chown -R root %[1]s', or start matriarch as the owner", cfg.RunDir, osuser.Owner(st))
+		return nil, message.Errorf("directory %s is owned by uid %d, so it is unsafe for root to trust its files:"+
+			"\nHINT: check them and run 'chown -R root %[1]s', or start matriarch as the owner",
+			cfg.RunDir, osuser.Owner(st))
 	}
 	record, err := ReadAdoptionRecord(cfg)
 	if err != nil {
@@ -122,15 +122,15 @@ func AccountFor(name, dataDir string) (a osuser.Account, err error) {
 		}
 	}
 	if err != nil {
-		return a, fmt.Errorf("could not find the OS user for PostgreSQL: %w; create the user, "+
-			"or set postgresql.user to another one", err)
+		return a, message.Errorf("could not find the OS user for PostgreSQL: %w;"+
+			"\nHINT: create the user, or set postgresql.user to another one", err)
 	}
 	if a.UID == 0 {
-		return a, errors.New("PostgreSQL cannot run as root: set postgresql.user to an unprivileged user")
+		return a, message.Errorf("PostgreSQL cannot run as root:\nHINT: set postgresql.user to an unprivileged user")
 	}
 	if me := os.Geteuid(); me != 0 && a.UID != uint32(me) {
-		return a, fmt.Errorf("cannot run PostgreSQL as %s, because matriarch runs as uid %d: "+
-			"start matriarch as root or as %s", a.Name, me, a.Name)
+		return a, message.Errorf("cannot run PostgreSQL as %s, because matriarch runs as uid %d:"+
+			"\nHINT: start matriarch as root or as %s", a.Name, me, a.Name)
 	}
 	return a, nil
 }

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
 )
@@ -249,7 +250,7 @@ func TitleHasKind(title, kind string) bool {
 // RequireStopped returns ErrRunning if a postmaster runs on the data directory.
 func (pm *Postmaster) RequireStopped() error {
 	if pid, ok := pm.Running(); ok {
-		return fmt.Errorf("%w (pid %d): stop it first", ErrRunning, pid)
+		return message.Errorf("%w (pid %d):\nHINT: stop it first", ErrRunning, pid)
 	}
 	return nil
 }

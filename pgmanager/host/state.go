@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -155,8 +156,9 @@ func (s *StateStore) Read() (LocalState, error) {
 	l, err := s.readFile()
 	isMissing := errors.Is(err, fs.ErrNotExist)
 	if err != nil && !isMissing {
-		return LocalState{}, fmt.Errorf("could not read the node's state file %s: %w; this node's data cannot be "+
-			"trusted without it: restore the file, or remove both the file and the data directory", s.Path(), err)
+		return LocalState{}, message.Errorf("could not read the node's state file %s: %w;"+
+			"\nDETAIL: this node's data cannot be trusted without it:"+
+			"\nHINT: restore the file, or remove both the file and the data directory", s.Path(), err)
 	}
 	if l.Lineage == nil {
 		l.Lineage = map[fsm.Timeline]fsm.Epoch{}

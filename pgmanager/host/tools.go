@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/pgformat"
 )
@@ -201,10 +202,11 @@ func searchTools(as osuser.Account, places []string, path string, major int) (To
 	if major != 0 {
 		want, example = fmt.Sprint(major), major
 	}
-	err := fmt.Errorf("%w: searched for version %s in %s and PATH; install PostgreSQL (Debian, Ubuntu: "+
-		"apt-get install postgresql-%d; RHEL, Fedora: dnf install postgresql%d-server), or add its binary "+
-		"directory to the agent's PATH (bootstrap and join also accept --pg-bin)",
-		ErrNoPostgres, want, strings.Join(places, ", "), example, example)
+	err := message.Errorf("%w:"+
+		"\nDETAIL: searched for version %s in %s and PATH;"+
+		"\nHINT: install PostgreSQL (Debian, Ubuntu: apt-get install postgresql-%d; RHEL, Fedora: dnf install "+
+		"postgresql%d-server), or add its binary directory to the agent's PATH (bootstrap and join also accept "+
+		"--pg-bin)", ErrNoPostgres, want, strings.Join(places, ", "), example, example)
 	return Tools{}, errors.Join(append([]error{err}, reasons...)...)
 }
 
@@ -216,8 +218,9 @@ func inspectTools(osAccount osuser.Account, dir string) (Tools, error) {
 		return err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0
 	})
 	if len(missing) > 0 {
-		return Tools{}, fmt.Errorf("%w: %s does not contain %s; install the server package of the same version, "+
-			"or specify another directory with --pg-bin", ErrNoPostgres, dir, strings.Join(missing, ", "))
+		return Tools{}, message.Errorf("%w: %s does not contain %s;"+
+			"\nHINT: install the server package of the same version, or specify another directory with --pg-bin",
+			ErrNoPostgres, dir, strings.Join(missing, ", "))
 	}
 	//nolint:forbidigo // The program only prints its version.
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 )
 
 // NodeNameSetting is a custom parameter that holds the name of a Citus node if cluster_name has another value.
@@ -79,8 +80,9 @@ func (s Settings) resolveNodeConninfo(value string) (string, error) {
 				return "", fmt.Errorf("%s must be a number", key)
 			}
 		default:
-			return "", fmt.Errorf("cannot contain %s: only sslmode, sslrootcert, sslcrl, timeouts and keepalives are "+
-				"allowed; credentials belong in pg_dist_authinfo", key)
+			return "", message.Errorf("cannot contain %s:"+
+				"\nDETAIL: only sslmode, sslrootcert, sslcrl, timeouts and keepalives are allowed;"+
+				"\nHINT: credentials belong in pg_dist_authinfo", key)
 		}
 	}
 	return s.buildNodeConninfo(options), nil

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"matriarch/internal/util/message"
 )
 
 // Settings holds the inputs from which Matriarch generates the managed file, the configuration file that
@@ -304,7 +306,7 @@ func (s Settings) ValidateParameter(name string) error {
 		return errors.New("the value contains a zero byte")
 	case forbidden[name].safe != nil && SameValue(*forbidden[name].safe, value):
 	case forbidden[name].why != "":
-		return fmt.Errorf("cannot be set: %s; omit this parameter", forbidden[name].why)
+		return message.Errorf("cannot be set: %s;\nHINT: omit this parameter", forbidden[name].why)
 	case isFixed && restrictedParameters[name] != nil:
 		_, err := restrictedParameters[name](s, value)
 		return err
@@ -313,7 +315,7 @@ func (s Settings) ValidateParameter(name string) error {
 		return errors.New("cannot be changed, because Matriarch manages this " +
 			"parameter")
 	case least > 0 && (err != nil || n < least):
-		return fmt.Errorf("%q is too low: use a number of at least %d, or omit this parameter", value, least)
+		return message.Errorf("%q is too low:\nHINT: use a number of at least %d, or omit this parameter", value, least)
 	case name == "max_connections" && value != "" && (err != nil || n < 20):
 		return fmt.Errorf("%q must be a number of at least 20", value)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -39,7 +40,8 @@ func (w *archivedWAL) readHistory(ctx context.Context, timeline fsm.Timeline) er
 	name := pgformat.HistoryName(timeline)
 	file, err := w.openFile(ctx, name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("timeline history file %s is missing from the archive: run 'matriarch backup verify'", name)
+		return message.Errorf("timeline history file %s is missing from the archive:"+
+			"\nHINT: run 'matriarch backup verify'", name)
 	} else if err != nil {
 		return err
 	}

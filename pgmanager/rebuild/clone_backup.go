@@ -15,6 +15,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
@@ -54,7 +55,7 @@ func (c *Cloner) fillFromBackup(
 		return u.unpack(ctx, b.Spec)
 	})
 	if _, hasStalled := errors.AsType[*poll.StalledError](err); hasStalled {
-		return fmt.Errorf("the clone made %w: check that the backup repository is reachable", err)
+		return message.Errorf("the clone made %w:\nHINT: check that the backup repository is reachable", err)
 	}
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/datadir"
@@ -44,7 +45,8 @@ func (c *Cloner) awaitOtherStandby(ctx context.Context, primary host.Upstream) e
 		})
 	})
 	if _, hasStalled := errors.AsType[*poll.StalledError](err); hasStalled {
-		return fmt.Errorf("all other standbys are lagging, and made %w: try again when one has caught up", err)
+		return message.Errorf("all other standbys are lagging, and made %w:\nHINT: try again when one has caught up",
+			err)
 	}
 	return err
 }
@@ -56,8 +58,9 @@ func (c *Cloner) deleteOldDataDir(
 	ctx context.Context, primary host.Upstream, l datadir.Layout, note host.SetAsideNote,
 ) error {
 	if !note.IsPrefix {
-		return fmt.Errorf("cannot delete data directory %s: it may contain writes that are missing on the primary: "+
-			"inspect it, then move or delete it manually", c.Host.DataDir)
+		return message.Errorf("cannot delete data directory %s:"+
+			"\nDETAIL: it may contain writes that are missing on the primary:"+
+			"\nHINT: inspect it, then move or delete it manually", c.Host.DataDir)
 	}
 	if err := c.awaitOtherStandby(ctx, primary); err != nil {
 		return fmt.Errorf("could not confirm that another standby has this node's WAL: %w", err)
@@ -98,8 +101,9 @@ func (c *Cloner) checkSourceReadable(ctx context.Context, up Source, src SourceI
 			"the check requires PostgreSQL 15")
 	}
 	if err != nil && (ctx.Err() != nil || !output.failedOnlyOnRecycledWAL()) {
-		return fmt.Errorf("the data directory was not deleted, because %s cannot be cloned: %w; "+
-			"if the source has damaged pages, switch over to this node", up.Address(), err)
+		return message.Errorf("the data directory was not deleted, because %s cannot be cloned:"+
+			"\nDETAIL: %w;"+
+			"\nHINT: if the source has damaged pages, switch over to this node", up.Address(), err)
 	}
 	return nil
 }

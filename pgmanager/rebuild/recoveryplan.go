@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -120,7 +121,7 @@ func (w *archivedWAL) checkReachesTarget(
 ) error {
 	if scan.ReachedTarget {
 		if !scan.Consistent {
-			return errors.New("the restore target is before the end of the backup: choose a later target")
+			return message.Errorf("the restore target is before the end of the backup:\nHINT: choose a later target")
 		}
 		return nil
 	}
@@ -160,9 +161,9 @@ func (s *Staging) recoverySettings(dir string, scan pgformat.WALScan) (map[strin
 	if len(scan.CustomResourceManagers) > 0 {
 		libraries := s.findResourceManagerLibraries(dir)
 		if len(libraries) == 0 {
-			return nil, fmt.Errorf("the WAL has records of the custom resource managers %v, "+
-				"but no library on this host registers a resource manager: "+
-				"install the extensions of the original server", scan.CustomResourceManagers)
+			return nil, message.Errorf("the WAL has records of the custom resource managers %v, but no library on "+
+				"this host registers a resource manager:"+
+				"\nHINT: install the extensions of the original server", scan.CustomResourceManagers)
 		}
 		settings["shared_preload_libraries"] = `"` + strings.Join(libraries, `","`) + `"`
 	}

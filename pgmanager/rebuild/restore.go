@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
@@ -162,8 +163,8 @@ func (r *Restorer) recoverCopy(ctx context.Context, dir string, p RestoreSpec, p
 		ended <- err
 	}()
 	if err := r.awaitPromotion(ctx, dir, ended); err != nil {
-		return fmt.Errorf("replay of the archived WAL failed: %w; run 'matriarch backup verify', "+
-			"or restore to an earlier target", err)
+		return message.Errorf("replay of the archived WAL failed: %w;"+
+			"\nHINT: run 'matriarch backup verify', or restore to an earlier target", err)
 	}
 	err = r.admitAgent(ctx)
 	if err == nil {
@@ -286,8 +287,8 @@ func (r *Restorer) InstallCopy(restoreID string) error {
 	case l.InstalledRestore == restoreID:
 		return nil
 	case l.RestoredCopy != restoreID:
-		return errors.New("cannot replace the data directory: the restored copy no longer exists: " +
-			"run 'matriarch restore --abort' to continue with the old data")
+		return message.Errorf("cannot replace the data directory: the restored copy no longer exists:" +
+			"\nHINT: run 'matriarch restore --abort' to continue with the old data")
 	}
 	p, err := r.Data.Locate()
 	if err != nil {
@@ -424,9 +425,9 @@ func (r *Restorer) checkDroppedObjects(ctx context.Context, p RestoreSpec, scan 
 		_, err := pgx.ForEachRow(rows, []any{&kind, &name, &xmax}, func() error {
 			before, inProgress := scan.CatalogChangeInProgress(uint32(xmax))
 			if inProgress && (p.RestorePoint != "" || !p.TargetTime.IsZero()) {
-				return fmt.Errorf("%s %q was being dropped at the restore target, "+
-					"and is unusable in the restored copy: restore to %s or earlier to keep it, "+
-					"or to a later time to drop it",
+				return message.Errorf("%s %q was being dropped at the restore target, and is unusable in the "+
+					"restored copy:"+
+					"\nHINT: restore to %s or earlier to keep it, or to a later time to drop it",
 					kind, name, before.Format(time.RFC3339))
 			}
 			r.Host.Log.Warn("the restored copy has an object whose DROP did not complete: drop it again manually",

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
@@ -20,8 +21,8 @@ import (
 // on it. It removes the settings that refer to the original cluster, and returns their names.
 func (r *Restorer) RemoveOriginSettings(dir string) (removed []string, err error) {
 	if major := r.Host.ReadMajorVersion(dir); major != r.Host.Tools().Version.Major() {
-		return nil, fmt.Errorf("the backup is from PostgreSQL %d, but the programs in %s are version %s: "+
-			"choose the matching directory with --pg-bin", major, r.Host.Tools().Dir, r.Host.Tools().Version)
+		return nil, message.Errorf("the backup is from PostgreSQL %d, but the programs in %s are version %s:"+
+			"\nHINT: choose the matching directory with --pg-bin", major, r.Host.Tools().Dir, r.Host.Tools().Version)
 	}
 	for _, name := range []string{"postgresql.conf", host.AutoConfName} {
 		path := filepath.Join(dir, name)

@@ -18,6 +18,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
@@ -411,8 +412,10 @@ func (r *Rewinder) setWALAside(ctx context.Context, startLSN fsm.LSN) error {
 		return err
 	}
 	if free < size+runDirReserve {
-		return fmt.Errorf("%w in %s: %d MB of diverged WAL must be saved before the rewind, %d MB are free, "+
-			"and %d MB must stay free: move or delete WAL saved by earlier rewinds, or free disk space",
+		return message.Errorf("%w in %s:"+
+			"\nDETAIL: %d MB of diverged WAL must be saved before the rewind, %d MB are free, and %d MB must stay "+
+			"free:"+
+			"\nHINT: move or delete WAL saved by earlier rewinds, or free disk space",
 			datadir.ErrNoRoom, base, size>>20, free>>20, runDirReserve>>20)
 	}
 	dir := filepath.Join(base, host.Timestamp(time.Now()))

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
@@ -61,7 +62,8 @@ func InspectSource(ctx context.Context, s *host.Sessions, source host.Upstream) 
 		return info, fmt.Errorf("could not query the source server: %w", err)
 	}
 	if want := cmp.Or(source.SystemID, s.Host.SystemID); want != "" && want != info.systemID {
-		return info, fmt.Errorf("%w: found %s, expected %s; check the address", ErrOtherSystem, info.systemID,
+		return info, message.Errorf("%w: found %s, expected %s;\nHINT: check the address",
+			ErrOtherSystem, info.systemID,
 			want)
 	}
 	rows, _ := c.Query(ctx, `SELECT oid::text, pg_tablespace_location(oid), coalesce(pg_tablespace_size(oid), 0)

@@ -16,6 +16,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -124,13 +125,14 @@ func (u *unpackedBackup) unpack(ctx context.Context, p RestoreSpec) error {
 	}
 	for _, x := range parts {
 		if x.Dir != l.WAL && x.Dir != u.tablespaceDirs[filepath.Base(x.Link)] {
-			return fmt.Errorf("the backup tool has linked %s to %s, which another server may use: "+
-				"fix how it lists and restores tablespaces", x.Link, x.Dir)
+			return message.Errorf("the backup tool has linked %s to %s, which another server may use:"+
+				"\nHINT: fix how it lists and restores tablespaces", x.Link, x.Dir)
 		}
 	}
 	for oid, dir := range u.tablespaceDirs {
 		if !s.Data.ContainsDir(parts, dir) {
-			return fmt.Errorf("the backup tool has not linked pg_tblspc/%s to %s: fix how it restores tablespaces", oid,
+			return message.Errorf("the backup tool has not linked pg_tblspc/%s to %s:"+
+				"\nHINT: fix how it restores tablespaces", oid,
 				dir)
 		}
 	}
@@ -148,8 +150,9 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 	s, dir := u.staging, u.layout.TablespaceDir(oid, location)
 	if place := datadir.ConfiguredLocation(location); u.isFromOtherCluster && u.layout.TablespaceMap[place] == "" &&
 		u.isLocationUsed(place) {
-		return fmt.Errorf("cannot restore tablespace %s: %s contains the files of another server: "+
-			"choose another directory with --tablespace-map %[2]s=DIRECTORY", oid, place)
+		return message.Errorf("cannot restore tablespace %s:"+
+			"\nDETAIL: %s contains the files of another server:"+
+			"\nHINT: choose another directory with --tablespace-map %[2]s=DIRECTORY", oid, place)
 	}
 	err := s.State.Update(func(rec *host.LocalState) error {
 		if !slices.Contains(rec.IncompleteDirs, dir) {
@@ -161,8 +164,9 @@ func (u *unpackedBackup) makeTablespaceDir(oid, location string) error {
 		return err
 	}
 	if err := s.Host.Account.Do(func() error { return os.MkdirAll(dir, 0o700) }); err != nil {
-		return fmt.Errorf("could not create a directory for tablespace %s: %w: create %s with owner %s, "+
-			"or choose another location in postgresql.tablespace_map", oid, err, filepath.Dir(dir), s.Host.Account.Name)
+		return message.Errorf("could not create a directory for tablespace %s: %w:"+
+			"\nHINT: create %s with owner %s, or choose another location in postgresql.tablespace_map",
+			oid, err, filepath.Dir(dir), s.Host.Account.Name)
 	}
 	u.tablespaceDirs[oid] = dir
 	return nil

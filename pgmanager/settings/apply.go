@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/internal/errutil"
@@ -189,11 +190,12 @@ func (a *Applier) checkEffective(ctx context.Context, c *pgx.Conn) error {
 // file arguments are pg_settings.source and pg_settings.sourcefile. The value is omitted because it may be a secret.
 func notEffectiveError(name, source, file string) error {
 	if source == "default" {
-		return fmt.Errorf("parameter %s still has its default value after a reload, not the value that Matriarch set: "+
-			"check that the last line of postgresql.conf includes Matriarch's file", name)
+		return message.Errorf("parameter %s still has its default value after a reload, not the value that "+
+			"Matriarch set:"+
+			"\nHINT: check that the last line of postgresql.conf includes Matriarch's file", name)
 	}
-	return fmt.Errorf("parameter %s is overridden by %s, so the value that Matriarch set has no effect: "+
-		"remove the override", name, strings.TrimSpace(source+" "+file))
+	return message.Errorf("parameter %s is overridden by %s, so the value that Matriarch set has no effect:"+
+		"\nHINT: remove the override", name, strings.TrimSpace(source+" "+file))
 }
 
 // ClearUpstream makes a standby stop streaming. It applies the desired configuration without primary_conninfo, verifies

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/internal/errutil"
 	"matriarch/pgmanager/pgformat"
 )
@@ -161,8 +162,9 @@ func (f *Files) LowerLimits(ctx context.Context) error {
 		return fmt.Errorf("could not lower max_connections or a related parameter: %w", err)
 	}
 	if n := next["max_prepared_transactions"]; len(prepared) > n {
-		return fmt.Errorf("cannot lower max_prepared_transactions: the number of prepared transactions (%d) exceeds "+
-			"the new value (%d); commit or roll them back first (see pg_prepared_xacts)", len(prepared), n)
+		return message.Errorf("cannot lower max_prepared_transactions:"+
+			"\nDETAIL: the number of prepared transactions (%d) exceeds the new value (%d);"+
+			"\nHINT: commit or roll them back first (see pg_prepared_xacts)", len(prepared), n)
 	}
 	f.Host.Log.Info("running PostgreSQL in single-user mode to apply lowered values of parameters such as "+
 		"max_connections", "path", f.Host.DataDir)

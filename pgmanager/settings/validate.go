@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -352,7 +353,7 @@ type validationQueue struct {
 func (q *validationQueue) acquire(ctx context.Context) (release func(), err error) {
 	if q.callers.Add(1) > maxValidations {
 		q.callers.Add(-1)
-		return nil, errors.New("too many parameter validations are queued on this node: try again later")
+		return nil, message.Errorf("too many parameter validations are queued on this node:\nHINT: try again later")
 	}
 	select {
 	case q.Running <- struct{}{}:

@@ -114,7 +114,7 @@ func TestAdoptCitus(t *testing.T) {
 		func() cluster.Result { return join(w3.Node, "--data-dir", w7.DataDir()) })
 	// The worker now looks like a data directory from before a shard move.
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid")
-	waitOutput(c, "a1 does not belong to this coordinator: in database shop this server's shards differ",
+	waitOutput(c, "a1 does not belong to this coordinator\nDETAIL:  in database shop this server's shards differ",
 		func() cluster.Result { return join(w3.Node) })
 	w3.psql("shop", "UPDATE pg_dist_placement SET groupid = 10 - groupid")
 	if n := w3.psql("postgres", "SELECT count(*) FROM pg_roles WHERE rolname LIKE 'matriarch%'"); n != "0" {

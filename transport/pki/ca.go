@@ -15,6 +15,8 @@ import (
 	"fmt"
 	"net/url"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 const (
@@ -80,14 +82,16 @@ func LoadCA(certPEM, keyPEM []byte) (*CA, error) {
 	}
 	cert := certs[0]
 	if !cert.IsCA || len(cert.URIs) != 1 || cert.URIs[0].Scheme != "matriarch" || cert.URIs[0].Path != "/ca" {
-		return nil, errors.New("the certificate is not the CA certificate of a Matriarch cluster: check the file")
+		return nil, message.Errorf("the certificate is not the CA certificate of a Matriarch cluster:" +
+			"\nHINT: check the file")
 	}
 	key, err := ParseKey(keyPEM)
 	if err != nil {
 		return nil, fmt.Errorf("could not load CA key: %w", err)
 	}
 	if !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, errors.New("the CA key does not match the CA certificate: copy both files from the same node")
+		return nil, message.Errorf("the CA key does not match the CA certificate:" +
+			"\nHINT: copy both files from the same node")
 	}
 	return &CA{clusterID: cert.URIs[0].Host, cert: cert, key: key}, nil
 }
@@ -212,7 +216,7 @@ func CheckID(label, s string) error {
 		switch {
 		case r >= 'a' && r <= 'z', r >= 'A' && r <= 'Z', r >= '0' && r <= '9', r == '-', r == '_', r == '.':
 		default:
-			return fmt.Errorf("%s %q: only letters, digits, dash, underscore and dot are allowed", label, s)
+			return message.Errorf("%s %q:\nHINT: only letters, digits, dash, underscore and dot are allowed", label, s)
 		}
 	}
 	return nil

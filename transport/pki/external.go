@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tlspolicy"
 )
 
@@ -74,8 +75,8 @@ func verifyServerChain(certPEM, caPEM []byte, now time.Time) ([]*x509.Certificat
 	// Verify requires the key usage of a TLS server by default.
 	chains, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, CurrentTime: now})
 	if err != nil {
-		return nil, fmt.Errorf("the certificate is not signed by a CA that the nodes trust (%w): "+
-			"add its CA to certificates.ca_file on all nodes", err)
+		return nil, message.Errorf("the certificate is not signed by a CA that the nodes trust (%w):"+
+			"\nHINT: add its CA to certificates.ca_file on all nodes", err)
 	}
 	return chains[0], nil
 }
@@ -138,8 +139,9 @@ func CheckListLifetimes(lists []byte, now time.Time) error {
 		}
 		list := signed.TBSCertList
 		if end := list.NextUpdate; !end.IsZero() && end.Sub(now) < end.Sub(list.ThisUpdate)/10 {
-			return fmt.Errorf("the list of %q is valid only until %s, after which PostgreSQL refuses all clients of "+
-				"that CA: replace the list", list.Issuer, end.Format(time.RFC3339))
+			return message.Errorf("the list of %q is valid only until %s, after which PostgreSQL refuses all "+
+				"clients of that CA:"+
+				"\nHINT: replace the list", list.Issuer, end.Format(time.RFC3339))
 		}
 	}
 	return nil

@@ -12,10 +12,12 @@ import (
 	"hash/crc32"
 	"strings"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 // ErrTokenDamaged means that a token was truncated or mistyped.
-var ErrTokenDamaged = errors.New("token is damaged: copy the complete token")
+var ErrTokenDamaged = message.Errorf("token is damaged:\nHINT: copy the complete token")
 
 // ErrTokenExpired means that a token has expired according to this host's clock.
 var ErrTokenExpired = errors.New("token expired")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
 	"matriarch/internal/agent/forecast"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -230,7 +230,7 @@ func checkSubscriptions(t agent.Topology, o pgmanager.Observation) fsm.Condition
 	if t.Group.Mode == fsm.Off || len(o.AsyncSubscriptions) == 0 {
 		return fsm.Condition{}
 	}
-	return fsm.SubscriptionsAsync.With(strings.Join(o.AsyncSubscriptions, ", "))
+	return fsm.SubscriptionsAsync.With(message.List(o.AsyncSubscriptions))
 }
 
 // checkRestoredPrepared returns a condition while the primary has a prepared transaction that the group's last restore

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
@@ -61,7 +62,8 @@ func (p *Promoter) AwaitPromotion(ctx context.Context) (tl, parent fsm.Timeline,
 			return p.pg.Server.PromotionPoint(o)
 		}
 		if !o.Running {
-			return 0, 0, 0, errors.New("PostgreSQL exited during the promotion: see the PostgreSQL log")
+			return 0, 0, 0, message.Errorf("PostgreSQL exited during the promotion:" +
+				"\nHINT: see PostgreSQL's log with 'matriarch logs'")
 		}
 		if !poll.Sleep(ctx, 2*time.Millisecond) {
 			return 0, 0, 0, fmt.Errorf("promotion has not finished: PostgreSQL is still replaying WAL at LSN %s: %w",

@@ -11,6 +11,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/agent"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/datadir"
 	"matriarch/pgmanager/host"
@@ -22,7 +23,7 @@ import (
 // repositoryTimeout is how long a clone waits for a backup repository that hangs.
 const repositoryTimeout = 10 * time.Minute
 
-var errServerExited = errors.New("PostgreSQL exited: see the PostgreSQL log")
+var errServerExited = message.Errorf("PostgreSQL exited:\nHINT: see PostgreSQL's log with 'matriarch logs'")
 
 // Rebuilder creates, replaces and rewinds the local data directory. It implements agent.Rebuilder. Only one clone or
 // rewind may run at a time.

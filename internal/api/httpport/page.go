@@ -45,12 +45,13 @@ func (p *Port) issueLoginLink(
 	ctx context.Context, from transport.Peer, r ui.PageRequest,
 ) (link ui.PageLink, err error) {
 	if p.page == nil {
-		return link, rpc.Refusef("the web page is disabled on this node: choose another node, or set api.ui to on")
+		return link, rpc.Refusef("the web page is disabled on this node:" +
+			"\nHINT: choose another node, or set api.ui to on")
 	}
 	cfg, err := p.https.GetConfigForClient(nil)
 	if err != nil {
-		return link, rpc.Refusef("logging in requires HTTPS, but this node has no certificate for HTTPS: "+
-			"choose another node, or set api.cert_file (%v)", err)
+		return link, rpc.Refusef("logging in requires HTTPS, but this node has no certificate for HTTPS:"+
+			"\nHINT: choose another node, or set api.cert_file (%v)", err)
 	}
 	code := p.page.IssueLoginCode(ctx, ui.Requester{Node: fsm.NodeID(from.NodeID), IsArbiter: from.IsArbiter}, r)
 	return ui.PageLink{

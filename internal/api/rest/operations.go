@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/agent"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
@@ -33,9 +34,11 @@ func (s *Server) localGroup(ctx context.Context) (_ view.Status, _ fsm.Group, er
 	n, ok := st.OwnNode()
 	switch {
 	case !ok:
-		err = fmt.Errorf("node %s has not received the cluster state yet: send the request to another node", st.Name)
+		err = message.Errorf("node %s has not received the cluster state yet:\nHINT: send the request to another node",
+			st.Name)
 	case n.IsArbiter():
-		err = fmt.Errorf("node %s is an arbiter and runs no PostgreSQL: send the request to another node", st.Name)
+		err = message.Errorf("node %s is an arbiter and runs no PostgreSQL:\nHINT: send the request to another node",
+			st.Name)
 	}
 	return st, ownGroup(st), err
 }

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
 	"matriarch/internal/util/jobwatch"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/pgwal"
@@ -360,8 +361,10 @@ func (a *Archiver) handleConflict(s *fsm.State, name string, f fsm.WALFile, err 
 	_, all := g.InHistory(f)
 	switch {
 	case f.Timeline == last.Timeline:
-		return fmt.Errorf("%w: another server is also archiving timeline %d to this repository: give each server its "+
-			"own archive, then run 'matriarch restart%s' to start a new timeline", err, f.Timeline,
+		return message.Errorf("%w:"+
+			"\nDETAIL: another server is also archiving timeline %d to this repository:"+
+			"\nHINT: give each server its own archive, then run 'matriarch restart%s' to start a new timeline",
+			err, f.Timeline,
 			s.Label(g.ID).Flag())
 	case f.Kind == fsm.Segment && all:
 		a.withLock(func() { a.archived.Gap = max(a.archived.Gap, f.End) })
@@ -433,8 +436,9 @@ func (a *Archiver) recordUpload(ctx context.Context, f fsm.WALFile) {
 // slowUploadThreshold is how long one upload may take before it is reported as hanging.
 const slowUploadThreshold = time.Minute
 
-var errToolHangs = errors.New(
-	"the backup tool has been archiving one WAL file for more than a minute: check that the repository is reachable")
+var errToolHangs = message.Errorf(
+	"the backup tool has been archiving one WAL file for more than a minute:" +
+		"\nHINT: check that the repository is reachable")
 
 // Report returns how far this primary has archived its WAL, and a condition if archiving fails.
 func (a *Archiver) Report() (archived fsm.Archived, failing fsm.Condition) {

@@ -8,6 +8,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/backup"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -154,8 +155,8 @@ const fetchTimeout = 10 * time.Minute
 // repository. A damaged file fails every attempt. A missing file is not retried.
 func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request, path string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchTimeout,
-		errors.New("the repository did not respond within "+
-			fsm.FormatDuration(fetchTimeout)+": check that it is reachable"))
+		message.Errorf("the repository did not respond within "+fsm.FormatDuration(fetchTimeout)+":"+
+			"\nHINT: check that it is reachable"))
 	defer cancel()
 	defer a.withLock(func() { a.fetchError = nil })
 	for try := 1; ; try++ {

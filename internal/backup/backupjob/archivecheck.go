@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm/wording"
 	"matriarch/internal/backup"
 	"matriarch/internal/backup/archive"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -118,7 +119,8 @@ func (jobs *Runner) checkArchive(ctx context.Context, mustList bool, damaged map
 	isForeignKnown := slices.Equal(c.Foreign, g.Backups.Foreign)
 	switch {
 	case !jobs.Env.IsPrimary(s) || !isPrimaryWithSameSettings():
-		return errors.New("the primary or the backup settings changed during the check of the WAL archive: try again")
+		return message.Errorf("the primary or the backup settings changed during the check of the WAL archive:" +
+			"\nHINT: try again")
 	case err != nil:
 		return err
 	case len(inv.Repositories) == 0 && isForeignKnown:
@@ -244,7 +246,7 @@ func (jobs *Runner) verifyBackups(ctx context.Context) (problems []string, err e
 		}
 	}
 	if now := jobs.Env.State().Cluster.Settings.Backups; was.Tool != now.Tool || was.Name != now.Name {
-		return nil, errors.New("the backup tool or backup_name changed during the verification: try again")
+		return nil, message.Errorf("the backup tool or backup_name changed during the verification:\nHINT: try again")
 	}
 	// The tool may have read for hours, so its results are returned even if they cannot be recorded.
 	if err := jobs.checkArchive(ctx, true, damaged); err != nil {

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/fsm/wording"
 	"matriarch/internal/backup"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager/rebuild"
 )
@@ -87,8 +88,9 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("%w; check that the repository is mounted and configured; to create a new, "+
-			"empty repository instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
+		return message.Errorf("%w;"+
+			"\nHINT: check that the repository is mounted and configured; to create a new, empty repository "+
+			"instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
 	}
 	// pgBackRest refuses a backup while pg_control still has the timeline from before a promotion.
 	if err := j.runner.pg.Checkpointer.Run(ctx); err != nil {
@@ -169,13 +171,14 @@ func (j *backupJob) checkAndExpire(ctx context.Context) error {
 		i := slices.IndexFunc(g.Backups.Catalog, func(b fsm.Backup) bool { return b.Label == label })
 		if i < 0 {
 			failures = append(failures,
-				fmt.Errorf("new backup %s is no longer listed in the repository: run 'matriarch backup verify'", label))
+				message.Errorf("new backup %s is no longer listed in the repository:"+
+					"\nHINT: run 'matriarch backup verify'", label))
 			continue
 		}
 		b := g.Backups.Catalog[i]
 		if defect := g.CheckBackup(b); defect != fsm.BackupUsable && defect != fsm.BackupChecksumErrors {
 			failures = append(failures,
-				fmt.Errorf("backup %s cannot be used: %s; run 'matriarch backup verify'", label,
+				message.Errorf("backup %s cannot be used: %s;\nHINT: run 'matriarch backup verify'", label,
 					wording.Defect(defect)))
 			continue
 		}

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/citusops/citusjob"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/env"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/pgmanager/rebuild"
@@ -94,7 +95,7 @@ func (jobs *Runner) isRestoreCurrent(r *fsm.Restore) bool {
 
 func (jobs *Runner) buildRestoredCopy(ctx context.Context, r fsm.Restore) error {
 	if !jobs.isRestoreCurrent(&r) {
-		return errors.New("the primary or the timeline changed during the restore: run the restore again")
+		return message.Errorf("the primary or the timeline changed during the restore:\nHINT: run the restore again")
 	}
 	if !r.GroupIsDown && jobs.Env.GroupState().NeedsUnarchivedWAL(r) {
 		if err := jobs.waitUntilArchived(ctx); err != nil {
@@ -239,7 +240,8 @@ func (jobs *Runner) restoreFromBackup(
 	if isTest {
 		i := slices.IndexFunc(all, func(b fsm.Backup) bool { return b.Label == test.Backup })
 		if i < 0 {
-			return fmt.Errorf("backup %s is not in the repository: run 'matriarch backup verify'", test.Backup)
+			return message.Errorf("backup %s is not in the repository:\nHINT: run 'matriarch backup verify'",
+				test.Backup)
 		}
 		from = all[i]
 	} else if !found {
@@ -277,8 +279,8 @@ func (jobs *Runner) restoreFromBackup(
 			if short, ok := errors.AsType[*rebuild.WALEndsEarlyError](err); ok && !short.LatestTime.IsZero() {
 				before += " (the latest is " + short.LatestTime.Format(time.RFC3339Nano) + ")"
 			}
-			return fmt.Errorf("WAL segment %s%s is missing from the archive: copy it back, or choose %s or a target "+
-				"after a later backup", name, s.Label(g.ID).Of(), before)
+			return message.Errorf("WAL segment %s%s is missing from the archive:"+
+				"\nHINT: copy it back, or choose %s or a target after a later backup", name, s.Label(g.ID).Of(), before)
 		}
 		return fmt.Errorf("%sbackup %s: %w", s.Label(g.ID).Prefix(), from.Label, err)
 	}

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/local/env"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/pgmanager"
@@ -99,7 +100,8 @@ func (jobs *Runner) openTool(settings fsm.Backups) (*fsm.State, backup.Tool, err
 	}
 	tool, err := jobs.tools.Tool(&state)
 	if err == nil && tool == nil {
-		err = errors.New("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")
+		err = message.Errorf("backups are off:" +
+			"\nHINT: choose a backup tool, for example with 'matriarch config set backup=pgbackrest'")
 	}
 	return &state, tool, err
 }
@@ -113,7 +115,7 @@ func (jobs *Runner) prepareRepositories(ctx context.Context, settings fsm.Backup
 		return err
 	}
 	if !jobs.Env.IsPrimary(s) {
-		return errors.New("could not prepare the repository: this node is no longer the primary: try again")
+		return message.Errorf("could not prepare the repository: this node is no longer the primary:\nHINT: try again")
 	}
 	if err := t.Prepare(ctx); err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 	"matriarch/fsm/wording"
 	"matriarch/internal/backup"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -83,7 +84,8 @@ func TestRestores(ctx context.Context, r *ops.Runner, o BackupOptions) (err erro
 
 // errJobGone is returned while waiting for a backup or a restore, if the replicated state shows it neither as running
 // nor as ended.
-var errJobGone = errors.New("the job is no longer running, and its result is unknown: see 'matriarch history --all'")
+var errJobGone = message.Errorf("the job is no longer running, and its result is unknown:" +
+	"\nHINT: see 'matriarch history --all'")
 
 // runJobs starts a backup or a restore test in every group of o, and waits until all have finished. The callback begin
 // returns the Raft command that starts the job in one group. The argument title names the kind of job in messages.
@@ -134,7 +136,9 @@ func runJobs(
 			o.OnDone(g.ID, title, j.took)
 		case ctx.Err() != nil:
 			return ops.OrUnfinished(err,
-				"stopped waiting; the job continues in the background: 'matriarch backup list' shows the result")
+				"stopped waiting;"+
+					"\nDETAIL: the job continues in the background:"+
+					"\nHINT: 'matriarch backup list' shows the result")
 		default:
 			failures = errors.Join(failures, fmt.Errorf("%s%s failed: %w", title, label.Of(), err))
 		}

@@ -114,8 +114,9 @@ func (p *RestorePlan) Run(ctx context.Context) (performed fsm.Restore, err error
 		}
 		return len(unfinished) == 0, nil
 	})
-	return performed, ops.OrUnfinished(err, "stopped waiting; the restore continues in the background: "+
-		"'matriarch list' shows its progress, and 'matriarch restore --abort' cancels it")
+	return performed, ops.OrUnfinished(err, "stopped waiting;"+
+		"\nDETAIL: the restore continues in the background:"+
+		"\nHINT: 'matriarch list' shows its progress, and 'matriarch restore --abort' cancels it")
 }
 
 // warnOfPreparedTransactions warns of the prepared transactions that a point-in-time restore has brought back. Their

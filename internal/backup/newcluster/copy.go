@@ -16,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/backup"
 	"matriarch/internal/backup/archive"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
@@ -244,7 +245,7 @@ func (g *groupArchive) explainShortWAL(err error, p rebuild.RestoreSpec, target 
 		short.LatestTime.IsZero() || p.ArchiveEnd != 0 {
 		return cmp.Or(gap, err)
 	}
-	return fmt.Errorf("the archive has no commit after %s: choose a time up to %s, or --to latest",
+	return message.Errorf("the archive has no commit after %s:\nHINT: choose a time up to %s, or --to latest",
 		target, short.LatestTime.Format(time.RFC3339Nano))
 }
 

@@ -3,12 +3,12 @@ package newcluster
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/citus"
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -25,7 +25,7 @@ type CopyResult struct {
 
 func (x *CopyResult) addNote(what string, names []string) {
 	if len(names) > 0 {
-		x.Notes = append(x.Notes, what+": "+strings.Join(names, ", "))
+		x.Notes = append(x.Notes, what+": "+message.List(names))
 	}
 }
 
@@ -67,8 +67,8 @@ func (x *CopyResult) detach(ctx context.Context, c *pgx.Conn) error {
 		roles)
 	if l != nil {
 		if len(l.Workers) > 0 && l.Group != x.group {
-			return fmt.Errorf("this backup contains group %d, not group %d: check the name given to --from-backup",
-				l.Group, x.group)
+			return message.Errorf("this backup contains group %d, not group %d:"+
+				"\nHINT: check the name given to --from-backup", l.Group, x.group)
 		}
 		if x.Topology == nil {
 			x.Topology = citus.Topology{}

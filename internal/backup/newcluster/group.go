@@ -12,6 +12,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -46,7 +47,7 @@ func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline,
 		return err
 	}
 	if len(all) == 0 {
-		return errors.New("the repository has no backup under this name: check the value of --from-backup")
+		return message.Errorf("the repository has no backup under this name:\nHINT: check the value of --from-backup")
 	}
 	if err := g.listSegments(ctx); err != nil {
 		return err
@@ -66,16 +67,17 @@ func (g *groupArchive) chooseHistory(ctx context.Context, timeline fsm.Timeline,
 		return late || facts.Check(b) != fsm.BackupUsable
 	})
 	if historyMissing {
-		return fmt.Errorf("no backup can be used: %s is missing from the repository: copy the file back, "+
-			"or run 'matriarch backup verify' on the original cluster",
+		return message.Errorf("no backup can be used: %s is missing from the repository:"+
+			"\nHINT: copy the file back, or run 'matriarch backup verify' on the original cluster",
 			pgformat.HistoryName(g.history.Timeline))
 	}
 	if len(g.backups) == 0 {
-		return fmt.Errorf("no backup in the history of timeline %d finished before the target: choose a later target",
-			g.history.Timeline)
+		return message.Errorf("no backup in the history of timeline %d finished before the target:"+
+			"\nHINT: choose a later target", g.history.Timeline)
 	}
 	if b := g.newestBackup(); !g.segments[pgformat.SegmentName(b.Timeline, b.Start, g.size)] {
-		return fmt.Errorf("the WAL of backup %s is missing from the archive: choose a time before this backup", b.Label)
+		return message.Errorf("the WAL of backup %s is missing from the archive:"+
+			"\nHINT: choose a time before this backup", b.Label)
 	}
 	return nil
 }
@@ -117,7 +119,7 @@ func (g *groupArchive) listSegments(ctx context.Context) error {
 			return nil
 		}
 	}
-	return cmp.Or(err, errors.New("the archive has no WAL segment: check the repository"))
+	return cmp.Or(err, message.Errorf("the archive has no WAL segment:\nHINT: check the repository"))
 }
 
 // segmentName returns the file name of WAL segment number n in the chosen timeline history.
@@ -148,9 +150,8 @@ func (g *groupArchive) checkNoGapFrom(n uint64) error {
 		n++
 	}
 	if uint64(g.historyEnd()) > n*g.size {
-		return fmt.Errorf("WAL segment %s of %s is missing from the archive: copy it back, "+
-			"or choose a target before this segment",
-			g.segmentName(n), g.name)
+		return message.Errorf("WAL segment %s of %s is missing from the archive:"+
+			"\nHINT: copy it back, or choose a target before this segment", g.segmentName(n), g.name)
 	}
 	return nil
 }
@@ -223,9 +224,8 @@ func findCommonPoint(ctx context.Context, groups []*groupArchive, target Target)
 	for _, g := range groups {
 		found = append(found, fmt.Sprintf("%s has %d", g.name, len(g.points)))
 	}
-	return "", fmt.Errorf("no restore point for this target is in the archive of every group (%s): "+
-		"choose another target, or wait until its WAL is archived",
-		strings.Join(found, ", "))
+	return "", message.Errorf("no restore point for this target is in the archive of every group (%s):"+
+		"\nHINT: choose another target, or wait until its WAL is archived", strings.Join(found, ", "))
 }
 
 func newestCommonPoint(groups []*groupArchive) (best string) {

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/backup"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -77,10 +78,10 @@ func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup
 	for _, h := range branches {
 		choices = append(choices, g.describeBranch(ctx, h, branches, backups[len(backups)-1]))
 	}
-	return only, fmt.Errorf("the archive has diverging timelines: choose %s; unless another server has archived to "+
-		"this repository, the original cluster continued on timeline %d, "+
-		"and a lower timeline contains data that a restore or failover discarded; "+
-		"'matriarch list --columns member,tl' on the original cluster shows its current timeline",
+	return only, message.Errorf("the archive has diverging timelines:"+
+		"\nHINT: choose %s; unless another server has archived to this repository, the original cluster continued "+
+		"on timeline %d, and a lower timeline contains data that a restore or failover discarded; 'matriarch list "+
+		"--columns member,tl' on the original cluster shows its current timeline",
 		strings.Join(choices, " or "), only.Timeline)
 }
 

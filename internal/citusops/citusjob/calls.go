@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"matriarch/citus"
 	"matriarch/citus/metadata"
@@ -17,6 +16,7 @@ import (
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/pgmanager"
@@ -94,8 +94,8 @@ func (adm *Admin) handleCall(
 ) ([]citusops.Answer, error) {
 	state := adm.Env.State()
 	if adm.Citus == nil || !state.Cluster.Settings.Citus {
-		return nil, errors.New("this cluster does not use Citus: see the settings citus and citus.enabled in " +
-			"'matriarch config show'")
+		return nil, message.Errorf("this cluster does not use Citus:" +
+			"\nHINT: see the settings citus and citus.enabled in 'matriarch config show'")
 	}
 	ws, err := selectDatabases(state, r.Database)
 	if err != nil {
@@ -183,7 +183,7 @@ func selectDatabases(s *fsm.State, database string) ([]plan.Wanted, error) {
 	i := slices.IndexFunc(ws, func(w plan.Wanted) bool { return w.Database == database })
 	if i < 0 {
 		return nil, fmt.Errorf("database %q is not managed by Matriarch (managed databases: %s)",
-			database, strings.Join(s.Cluster.Settings.Databases, ", "))
+			database, message.List(s.Cluster.Settings.Databases))
 	}
 	return ws[i : i+1], nil
 }
@@ -228,15 +228,15 @@ func (adm *Admin) removeGroup(ctx context.Context, l *env.Leadership, g fsm.Grou
 	case errors.Is(err, citus.ErrHasShards): // The group has received shards meanwhile.
 		return errors.Join(err, adm.setRetired(ctx, g, false))
 	}
-	return fmt.Errorf("%w; the group is marked for removal, and Matriarch keeps trying to remove it from "+
-		"pg_dist_node: see 'matriarch citus status'",
-		err)
+	return message.Errorf("%w;"+
+		"\nDETAIL: the group is marked for removal, and Matriarch keeps trying to remove it from pg_dist_node:"+
+		"\nHINT: see 'matriarch citus status'", err)
 }
 
 func (adm *Admin) checkRemoval(ctx context.Context, ws []plan.Wanted, g fsm.GroupID, dropCopies bool) error {
 	if adm.Env.State().Groups[g].Lost {
-		return fmt.Errorf("the data of group %d was abandoned: run 'matriarch citus remove-group %[1]d "+
-			"--accept-data-loss'", g)
+		return message.Errorf("the data of group %d was abandoned:"+
+			"\nHINT: run 'matriarch citus remove-group %[1]d --accept-data-loss'", g)
 	}
 	err := adm.Citus.Admin.CheckRemovable(ctx, ws, g)
 	if err == nil { // The remedy for shards, a drain, reports these objections itself.

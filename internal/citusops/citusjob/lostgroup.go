@@ -12,6 +12,7 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/citusops"
 	"matriarch/internal/local/env"
+	"matriarch/internal/util/message"
 )
 
 // checkGroupsLost returns an error unless each of the groups can be removed without its data. The function silence
@@ -28,16 +29,18 @@ func checkGroupsLost(s *fsm.State, groups []fsm.GroupID, silence func(fsm.NodeID
 			errs = append(errs, errors.New("group 0 is the coordinator and cannot be removed"))
 		case g.Lost: // An earlier attempt has decided this, and its members cannot become primary again.
 		case hasData && holder.Report.Conditions.Has(fsm.StartFails):
-			errs = append(errs, fmt.Errorf("group %d is not lost, because %s responds and may have data, although its "+
-				"PostgreSQL does not start: correct the cause, which PostgreSQL's log names; only if that data is "+
-				"unusable, stop the agent on %[2]s and repeat the command", id, holder.Name))
+			errs = append(errs, message.Errorf("group %d is not lost, because %s responds and may have data, "+
+				"although its PostgreSQL does not start:"+
+				"\nHINT: correct the cause, which PostgreSQL's log names; only if that data is unusable, stop the "+
+				"agent on %[2]s and repeat the command", id, holder.Name))
 		case hasData && g.Lease.Holder == holder.ID:
-			errs = append(errs, fmt.Errorf("group %d is not lost, because its primary %s responds: run 'matriarch "+
-				"citus drain %[1]d', then remove the group without --accept-data-loss", id, holder.Name))
-		case hasData:
-			errs = append(errs, fmt.Errorf("group %d is not lost, because %s responds and has data: make it the "+
-				"primary (see 'matriarch runbook no-primary'), then run 'matriarch citus drain %[1]d'",
+			errs = append(errs, message.Errorf("group %d is not lost, because its primary %s responds:"+
+				"\nHINT: run 'matriarch citus drain %[1]d', then remove the group without --accept-data-loss",
 				id, holder.Name))
+		case hasData:
+			errs = append(errs, message.Errorf("group %d is not lost, because %s responds and has data:"+
+				"\nHINT: make it the primary (see 'matriarch runbook no-primary'), then run 'matriarch citus drain "+
+				"%[1]d'", id, holder.Name))
 		default:
 			errs = append(errs, g.CheckCanBeLost())
 		}
@@ -91,7 +94,7 @@ func (adm *Admin) removeLostGroups(
 		}
 	}
 	unfinished := func(err error) error {
-		return fmt.Errorf("%w; the removal is not finished: repeat the command", explainLeaderChange(err))
+		return message.Errorf("%w; the removal is not finished:\nHINT: repeat the command", explainLeaderChange(err))
 	}
 	ws, err := plan.WantAll(adm.Env.State())
 	for _, w := range ws {
@@ -104,8 +107,10 @@ func (adm *Admin) removeLostGroups(
 		err = errors.Join(err, adm.Citus.Admin.RecreateLostShards(ctx, l.Term(), w))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the Citus metadata is repaired, but %w; the removal is not finished: correct the "+
-			"cause (add a worker group if none is left) or drop these tables, and then repeat the command", err)
+		return nil, message.Errorf("the Citus metadata is repaired, but %w;"+
+			"\nDETAIL: the removal is not finished:"+
+			"\nHINT: correct the cause (add a worker group if none is left) or drop these tables, and then repeat "+
+			"the command", err)
 	}
 	for _, g := range lost {
 		if adm.Env.State().Groups[g].Retired { // A repeated command must not move the time of the retirement.

@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/transport"
 )
@@ -65,7 +66,8 @@ func runCARotate(c *cli.Context, f *cmdutil.Factory) error {
 		if target.User != nil {
 			key, err := transport.LoadUserKey([]byte(target.User.Key))
 			if err != nil {
-				return fmt.Errorf("could not load the key of context %s: %w: log in again", target.User.Name, err)
+				return message.Errorf("could not load the key of context %s: %w:\nHINT: log in again",
+					target.User.Name, err)
 			}
 			o.CallerKey = key.Hash()
 		}

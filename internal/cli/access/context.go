@@ -11,6 +11,7 @@ import (
 
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 )
 
@@ -33,15 +34,17 @@ func login(c *cli.Context, f *cmdutil.Factory) error {
 	addr := cmp.Or(c.Args().First(), token.Server)
 	saved := &cmdutil.UserContext{Name: cmp.Or(f.ContextName, "default"), ClusterID: token.ClusterID}
 	if !cmdutil.ValidContextName.MatchString(saved.Name) {
-		err = errlist.Join(err, cmdutil.Usagef("invalid context name %q: use 1 to 63 letters, digits, dots, dashes "+
-			"and underscores", saved.Name))
+		err = errlist.Join(err, cmdutil.Usagef("invalid context name %q:"+
+			"\nHINT: use 1 to 63 letters, digits, dots, dashes and underscores", saved.Name))
 	}
 	if err != nil {
 		return err
 	}
 	if old, err := cmdutil.ReadContext(saved.Name); err == nil && old.ClusterID != saved.ClusterID {
-		return fmt.Errorf("login: context %s is for cluster %s, but the token is for cluster %s: choose another "+
-			"context name with 'matriarch --context NAME login ...'", saved.Name, old.ClusterID, saved.ClusterID)
+		return message.Errorf("login:"+
+			"\nDETAIL: context %s is for cluster %s, but the token is for cluster %s:"+
+			"\nHINT: choose another context name with 'matriarch --context NAME login ...'",
+			saved.Name, old.ClusterID, saved.ClusterID)
 	}
 	key, keyPEM, err := transport.NewUserKey()
 	if err != nil {

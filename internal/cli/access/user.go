@@ -84,8 +84,8 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	if lifetime != "" && lifetime != noExpiry {
 		d, err := fsm.ParseDuration(lifetime)
 		if err != nil || d < time.Minute {
-			lifetimeErr = cmdutil.Usagef("--for: %q is not a duration of at least 1m: use, for example, 90d or 12h",
-				lifetime)
+			lifetimeErr = cmdutil.Usagef("--for: %q is not a duration of at least 1m:"+
+				"\nHINT: use, for example, 90d or 12h", lifetime)
 		}
 		u.Expires = f.Now().UTC().Truncate(time.Second).Add(d)
 	}
@@ -99,8 +99,8 @@ func addUser(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	token, err := credentials.AddUser(c.Context, f.Ops, st, o)
 	if ended, ok := errors.AsType[credentials.AccessEndedError](err); ok {
-		return cmdutil.Usagef("the access of user %s expired at %s: set a new lifetime with --for, such as 90d or %s",
-			u.Name, render.Time(ended.At), noExpiry)
+		return cmdutil.Usagef("the access of user %s expired at %s:"+
+			"\nHINT: set a new lifetime with --for, such as 90d or %s", u.Name, render.Time(ended.At), noExpiry)
 	} else if err != nil {
 		return f.WrapOpsError(err)
 	}

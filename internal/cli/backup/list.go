@@ -2,7 +2,6 @@ package backup
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -55,7 +55,8 @@ func listBackups(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	if st.State.Cluster.Settings.Backups.Tool == "" {
-		return errors.New("backups are off: choose a backup tool (matriarch config set backup=pgbackrest)")
+		return message.Errorf("backups are off:" +
+			"\nHINT: choose a backup tool, for example with 'matriarch config set backup=pgbackrest'")
 	}
 	out := []groupBackups{}
 	for _, g := range groups {

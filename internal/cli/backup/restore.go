@@ -94,8 +94,8 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if performed.Point != "" {
 		to = fmt.Sprintf("a point between %s and %s", render.Time(performed.Since), to)
 	}
-	return f.Done("restored to %s; the old data directory was renamed on each host: "+
-		"'matriarch status NODE' shows its path", to)
+	return f.Done("restored to %s; the old data directory was renamed on each host:"+
+		"\nHINT: 'matriarch status NODE' shows its path", to)
 }
 
 func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {

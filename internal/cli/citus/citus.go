@@ -154,7 +154,7 @@ func readMoveFlags(c *cli.Context) (moveOptions, error) {
 func parseGroup(arg string) (fsm.GroupID, error) {
 	group, err := strconv.Atoi(arg)
 	if err != nil || group < 0 {
-		return 0, cmdutil.Usagef("GROUP %q must be a number: 'matriarch list' shows the group numbers", arg)
+		return 0, cmdutil.Usagef("GROUP %q must be a number:\nHINT: 'matriarch list' shows the group numbers", arg)
 	}
 	return fsm.GroupID(group), nil
 }
@@ -191,7 +191,8 @@ func removeGroups(c *cli.Context, f *cmdutil.Factory) error {
 	groups, err := parseGroups(c)
 	if c.NArg() > 1 && !c.Bool("accept-data-loss") {
 		err = errlist.Join(err,
-			cmdutil.Usagef("unexpected argument %q: only --accept-data-loss removes several groups", c.Args().Get(1)))
+			cmdutil.Usagef("unexpected argument %q:\nHINT: only --accept-data-loss removes several groups",
+				c.Args().Get(1)))
 	}
 	switch {
 	case err != nil:
@@ -244,8 +245,9 @@ func removeGroup(c *cli.Context, f *cmdutil.Factory, g fsm.GroupID) error {
 	if err := plan.Run(c.Context); err != nil {
 		return wrapCitusError(f, err)
 	}
-	return f.Done("group %d was removed from the Citus metadata; remove its nodes with 'matriarch remove NODE', or "+
-		"add the group back with 'matriarch citus add-group %d'", g, g)
+	return f.Done("group %d was removed from the Citus metadata;"+
+		"\nHINT: remove its nodes with 'matriarch remove NODE', or add the group back with 'matriarch citus "+
+		"add-group %d'", g, g)
 }
 
 func addGroup(c *cli.Context, f *cmdutil.Factory) error {
@@ -266,5 +268,5 @@ func addGroup(c *cli.Context, f *cmdutil.Factory) error {
 	if err := plan.Run(c.Context); err != nil {
 		return wrapCitusError(f, err)
 	}
-	return f.Done("group %d is registered again; run 'matriarch citus rebalance' to move shards to it", id)
+	return f.Done("group %d is registered again;\nHINT: run 'matriarch citus rebalance' to move shards to it", id)
 }

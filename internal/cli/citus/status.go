@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/urfave/cli/v2"
 
@@ -14,6 +13,7 @@ import (
 	"matriarch/internal/citusops"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/rpc"
@@ -207,5 +207,5 @@ func compareWithWorkers(d view.CitusStatus, row citus.NodeRow) string {
 	case len(others) == 0:
 		return fmt.Sprintf("%d identical", same)
 	}
-	return strings.Join(others, ", ")
+	return message.List(others)
 }

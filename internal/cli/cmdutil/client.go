@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -50,9 +51,8 @@ func (f *Factory) Target() (Target, error) {
 		}
 		name = CurrentContext()
 		if name == "" {
-			return Target{}, fmt.Errorf("%w; if this machine is not a node, connect it to a cluster with "+
-				"'matriarch login'",
-				err)
+			return Target{}, message.Errorf("%w;"+
+				"\nHINT: if this machine is not a node, connect it to a cluster with 'matriarch login'", err)
 		}
 	}
 	user, err := ReadContext(name)

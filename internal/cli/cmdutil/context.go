@@ -13,6 +13,7 @@ import (
 	"github.com/google/renameio/v2"
 
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 )
 
@@ -64,8 +65,8 @@ func SetCurrentContext(name string) error {
 }
 
 func unknownContextError(name string) error {
-	return fmt.Errorf("there is no context %q: list contexts with 'matriarch context list', or create one with "+
-		"'matriarch login'", name)
+	return message.Errorf("there is no context %q:"+
+		"\nHINT: list contexts with 'matriarch context list', or create one with 'matriarch login'", name)
 }
 
 // ReadContext loads the saved login context with the given name. It refuses a file that other accounts can read,
@@ -80,8 +81,8 @@ func ReadContext(name string) (*UserContext, error) {
 	case errors.Is(err, fs.ErrNotExist) || !ValidContextName.MatchString(name):
 		return nil, unknownContextError(name)
 	case err == nil && info.Mode().Perm()&0o077 != 0:
-		return nil, fmt.Errorf("cannot use context %s: other accounts can read its private key: run 'chmod 600 %s'",
-			name, file)
+		return nil, message.Errorf("cannot use context %s: other accounts can read its private key:"+
+			"\nHINT: run 'chmod 600 %s'", name, file)
 	}
 	u := &UserContext{Name: name}
 	b, err := os.ReadFile(file)
@@ -92,7 +93,7 @@ func ReadContext(name string) (*UserContext, error) {
 		err = errors.New("the file has no node addresses or no key")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("could not read context %s: %w: log in again", name, err)
+		return nil, message.Errorf("could not read context %s: %w:\nHINT: log in again", name, err)
 	}
 	return u, nil
 }
@@ -162,7 +163,7 @@ func (u UserContext) SaveCAs(cas []byte) {
 func openAsUser(u *UserContext) (Client, error) {
 	key, err := transport.LoadUserKey([]byte(u.Key))
 	if err != nil {
-		return nil, fmt.Errorf("could not load the key of context %s: %w: log in again", u.Name, err)
+		return nil, message.Errorf("could not load the key of context %s: %w:\nHINT: log in again", u.Name, err)
 	}
 	dialer := &transport.UserDialer{
 		Network: transport.TCP{}, ClusterID: u.ClusterID, Key: key, CAs: []byte(u.CAs), OnNewCAs: u.SaveCAs,

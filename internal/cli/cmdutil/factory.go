@@ -138,8 +138,9 @@ func RefusePatroniFile(file string) error {
 	if content, _ := self.ReadFile(file, 1<<20); !patroniScope.Match(content) {
 		return nil
 	}
-	return fmt.Errorf("%s is a configuration file of Patroni: to take over its cluster, run 'matriarch takeover "+
-		"check %[1]s'; Matriarch's own file is written by 'matriarch bootstrap' or 'matriarch join'", file)
+	return message.Errorf("%s is a configuration file of Patroni:"+
+		"\nHINT: to take over its cluster, run 'matriarch takeover check %[1]s'; Matriarch's own file is written by "+
+		"'matriarch bootstrap' or 'matriarch join'", file)
 }
 
 // ExitCode is an error that makes the program exit with the given code and print nothing. A command returns it after it
@@ -172,8 +173,8 @@ func (f *Factory) LoadConfig() (config.Config, error) {
 	cfg, err := statedir.LoadConfig(f.ConfigFile)
 	if errors.Is(err, os.ErrNotExist) && f.ConfigFile == container.ImageVolume.ConfigFile() {
 		// The usual advice, to bootstrap or join, could create a second cluster.
-		return cfg, fmt.Errorf("this container has not joined its cluster yet: see its log (%s: %w)",
-			f.ConfigFile, os.ErrNotExist)
+		return cfg, message.Errorf("this container has not joined its cluster yet:\nDETAIL: %s: %w;"+
+			"\nHINT: see the container's log", f.ConfigFile, os.ErrNotExist)
 	}
 	return cfg, err
 }
@@ -184,8 +185,9 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 	if !cfg.Node.Arbiter {
 		return nil
 	}
-	return fmt.Errorf("%s refused: this host is an arbiter, which has neither PostgreSQL nor the cluster's "+
-		"secrets: run the command on a database node", f.Command)
+	return message.Errorf("%s refused: this host is an arbiter, which has neither PostgreSQL nor the cluster's "+
+		"secrets:"+
+		"\nHINT: DETAIL: run the command on a database node", f.Command)
 }
 
 // Confirm returns nil if the command may go on to make its change: the operator has typed expectedAnswer in reply to
@@ -215,7 +217,8 @@ func (f *Factory) promptOperator(expectedAnswer, question string) error {
 		return nil
 	}
 	if in, ok := f.In.(*os.File); ok && !term.IsTerminal(int(in.Fd())) {
-		return errors.New("not confirmed: standard input is not a terminal; use --yes to skip the confirmation")
+		return message.Errorf("not confirmed: standard input is not a terminal;" +
+			"\nHINT: use --yes to skip the confirmation")
 	}
 	fmt.Fprintf(f.Err, "Type %q to confirm: ", expectedAnswer)
 	line, err := bufio.NewReader(f.In).ReadString('\n')

@@ -131,9 +131,8 @@ func (f *Factory) PrintRestart(res ops.StandbyRestart) {
 	if n := res.Node; res.HeldBack == "" {
 		_ = f.Done("restarted standby %s in %d ms", n.Name, res.Duration.Milliseconds())
 	} else {
-		_ = f.Done("standby %s still runs with the former, higher limits (such as max_connections): %s; once it "+
-			"has caught up, run 'matriarch restart --all --pending'",
-			n.Name, res.HeldBack)
+		_ = f.Done("standby %s still runs with the former, higher limits (such as max_connections): %s;"+
+			"\nHINT: once it has caught up, run 'matriarch restart --all --pending'", n.Name, res.HeldBack)
 	}
 }
 

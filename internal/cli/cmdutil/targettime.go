@@ -36,13 +36,14 @@ var zoneOffsets = map[string]string{
 // clock change repeats or skips.
 func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	if text == "" {
-		return now, Usagef("--to is missing: give a time, the name of a restore point, or latest")
+		return now, Usagef("--to is missing:\nHINT: give a time, the name of a restore point, or latest")
 	}
 	t, err := parseTimestamp("--to", text, now.Location())
 	switch {
 	case errors.Is(err, errNotTimestamp):
-		return now, Usagef("--to %q is not a time: write 2026-12-21 02:10:30, "+
-			"optionally followed by a time zone such as +01:00, CET or Europe/Paris", text)
+		return now, Usagef("--to %q is not a time:"+
+			"\nHINT: write 2026-12-21 02:10:30, optionally followed by a time zone such as +01:00, CET or "+
+			"Europe/Paris", text)
 	case err != nil:
 		return now, err
 	case t.After(now):
@@ -66,7 +67,7 @@ func ParseSchedule(text string, now time.Time) (time.Time, error) {
 	t, err := parseTimestamp("--at", text, now.Location())
 	switch {
 	case errors.Is(err, errNotTimestamp):
-		err = Usagef("--at %q is not a time: use 2026-03-01T03:00:00Z or 03:00", text)
+		err = Usagef("--at %q is not a time:\nHINT: use 2026-03-01T03:00:00Z or 03:00", text)
 	case err == nil && !t.After(now):
 		err = fmt.Errorf("--at %s is in the past: the current time is %s", text, render.Time(now))
 	}
@@ -101,8 +102,8 @@ func parseTimestamp(flag, text string, local *time.Location) (time.Time, error) 
 	}
 	zone, ok := findZone(m[4], local)
 	if !ok {
-		return time.Time{}, Usagef("%s %q has the unknown or ambiguous time zone %q: "+
-			"use a UTC offset such as -06:00, or a zone name such as America/Chicago", flag, text, m[4])
+		return time.Time{}, Usagef("%s %q has the unknown or ambiguous time zone %q:"+
+			"\nHINT: use a UTC offset such as -06:00, or a zone name such as America/Chicago", flag, text, m[4])
 	}
 	return requireUniqueInstant(flag, text, wall, zone)
 }
@@ -113,12 +114,12 @@ func requireUniqueInstant(flag, text string, wall time.Time, zone *time.Location
 	occurrences, candidates := resolveWallTime(wall, zone)
 	switch len(occurrences) {
 	case 0:
-		return time.Time{}, Usagef("%s %q does not exist, because the clocks are set forward at that time: write %s",
-			flag, text, joinAlternatives(candidates))
+		return time.Time{}, Usagef("%s %q does not exist, because the clocks are set forward at that time:"+
+			"\nHINT: write %s", flag, text, joinAlternatives(candidates))
 	case 1:
 		return occurrences[0], nil
 	}
-	return time.Time{}, Usagef("%s %q is ambiguous, because the clocks are set back at that time: write %s",
+	return time.Time{}, Usagef("%s %q is ambiguous, because the clocks are set back at that time:\nHINT: write %s",
 		flag, text, joinAlternatives(occurrences))
 }
 

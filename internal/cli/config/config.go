@@ -21,6 +21,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -292,7 +293,7 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 		settings := fsm.ClusterSettings(new(fsm.DefaultSettings()))
 		switch {
 		case !strings.Contains(a, "="):
-			errs = append(errs, fmt.Errorf("invalid setting %q: use KEY=VALUE, such as ttl=5s", a))
+			errs = append(errs, message.Errorf("invalid setting %q:\nHINT: use KEY=VALUE, such as ttl=5s", a))
 			continue
 		case isGroupSetting(a):
 			errs = append(errs, new(fsm.GroupSet).Assign(a))
@@ -304,12 +305,13 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 			continue
 		case strings.HasPrefix(a, "postgresql."):
 			errs = append(errs,
-				fmt.Errorf("%s is a setting of Patroni: set PostgreSQL's parameters with -p NAME=VALUE, "+
-					"and access rules with --add-hba; see also docs/reference/takeover.md", settingKey(a)))
+				message.Errorf("%s is a setting of Patroni:"+
+					"\nHINT: set PostgreSQL's parameters with -p NAME=VALUE, and access rules with --add-hba; see "+
+					"also docs/reference/takeover.md", settingKey(a)))
 			continue
 		default:
 			errs = append(errs,
-				fmt.Errorf("unknown setting %q: for a PostgreSQL parameter, use -p %s", settingKey(a), a))
+				message.Errorf("unknown setting %q:\nHINT: for a PostgreSQL parameter, use -p %s", settingKey(a), a))
 			continue
 		}
 		first = cmp.Or(first, a)
@@ -318,7 +320,7 @@ func checkAssignments(args []string, hasGroupFlag bool) error {
 			errs = append(errs, fmt.Errorf("cannot combine %s with %s: cluster settings and replication settings "+
 				"must be set in separate commands", a, first))
 		case hasGroupFlag && !isGroupSetting(a):
-			errs = append(errs, fmt.Errorf("%s is a cluster setting: omit --group", settingKey(a)))
+			errs = append(errs, message.Errorf("%s is a cluster setting:\nHINT: omit --group", settingKey(a)))
 		}
 	}
 	for i, err := range errs {
@@ -350,7 +352,7 @@ func setGroupSettings(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	return f.RunProcedure(c.Context, func(st view.Status) error {
 		if !c.IsSet("group") && len(st.State.Groups) > 1 {
-			return cmdutil.Usagef("%s is a per-group setting: select the group with --group", c.Args().First())
+			return cmdutil.Usagef("%s is a per-group setting:\nHINT: select the group with --group", c.Args().First())
 		}
 		set.Group = cmdutil.GroupOrFirst(c, st.State)
 		if f.DryRun { // Otherwise the node that receives the change makes this check.

@@ -18,6 +18,7 @@ import (
 	"matriarch/fsm/wording"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -123,8 +124,8 @@ func runEditor(ctx context.Context, f *cmdutil.Factory, text []byte) (edited []b
 		if edited, _ := os.ReadFile(temp.Name()); bytes.Equal(edited, text) {
 			_ = os.Remove(temp.Name())
 		}
-		return nil, temp.Name(), fmt.Errorf("could not run editor %s: %w: set VISUAL or EDITOR to another editor",
-			with, err)
+		return nil, temp.Name(), message.Errorf("could not run editor %s: %w:"+
+			"\nHINT: set VISUAL or EDITOR to another editor", with, err)
 	}
 	edited, err = os.ReadFile(temp.Name())
 	return edited, temp.Name(), err
@@ -143,8 +144,8 @@ func applyFile(c *cli.Context, f *cmdutil.Factory) (err error) {
 	}
 	d, err := readDocument(text)
 	if err == nil && d.isEmpty() {
-		err = fmt.Errorf("file %s is empty: nothing was changed; to remove all parameters, apply 'parameters: {}' "+
-			"with --replace", file)
+		err = message.Errorf("file %s is empty: nothing was changed;"+
+			"\nHINT: to remove all parameters, apply 'parameters: {}' with --replace", file)
 	}
 	if err != nil {
 		return f.WrapOpsError(err)

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -92,7 +93,7 @@ func parseRevision(c *cli.Context, t fsm.ClusterParameters, argIndex int, stepsB
 		n = v
 	}
 	if _, ok := t.ScopesAt(n); !ok {
-		return 0, fmt.Errorf("revision %d is not in the history: see 'matriarch config history'", n)
+		return 0, message.Errorf("revision %d is not in the history:\nHINT: see 'matriarch config history'", n)
 	}
 	return n, nil
 }

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -11,6 +9,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -112,7 +111,7 @@ func parseScope(c *cli.Context, s *fsm.State) (fsm.Scope, error) {
 	if name := c.String("node"); name != "" {
 		n, ok := s.NodeByName(name)
 		if !ok {
-			return "", fmt.Errorf("there is no node %s: see 'matriarch list'", name)
+			return "", message.Errorf("there is no node %s:\nHINT: see 'matriarch list'", name)
 		}
 		out = append(out, fsm.NodeScope(n.ID))
 	}
@@ -131,9 +130,9 @@ func checkScopeHasServers(c *cli.Context, s *fsm.State, scope fsm.Scope) error {
 	switch id := fsm.GroupID(c.Int("group")); {
 	case !s.Cluster.Parameters.Scopes[scope].Equal(fsm.Parameters{}):
 	case scope == fsm.WorkersScope && !s.ShowsGroups():
-		return errors.New("this cluster has no workers, because it does not use Citus: omit --workers")
+		return message.Errorf("this cluster has no workers, because it does not use Citus:\nHINT: omit --workers")
 	case c.IsSet("group") && len(s.Members(id)) == 0:
-		return fmt.Errorf("group %d does not exist: see 'matriarch list'", id)
+		return message.Errorf("group %d does not exist:\nHINT: see 'matriarch list'", id)
 	}
 	return nil
 }
@@ -148,7 +147,8 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 		name = strings.ToLower(strings.TrimSpace(name))
 		if !ok || name == "" {
 			errs = append(errs,
-				cmdutil.Usagef("invalid argument -p %q: use NAME=VALUE, or NAME=null to remove the parameter", a))
+				cmdutil.Usagef("invalid argument -p %q:\nHINT: use NAME=VALUE, or NAME=null to remove the parameter",
+					a))
 			continue
 		}
 		set[name] = nil
@@ -189,7 +189,8 @@ func checkParameterFlags(c *cli.Context) error {
 	_, err := parseAssignments(c)
 	if c.NArg() > 0 {
 		return errlist.Join(cmdutil.Usagef("cannot change cluster setting %q together with PostgreSQL parameters or "+
-			"access rules: use two commands", c.Args().First()), checkAssignments(c.Args().Slice(), false), err)
+			"access rules:"+
+			"\nHINT: use two commands", c.Args().First()), checkAssignments(c.Args().Slice(), false), err)
 	}
 	return err
 }

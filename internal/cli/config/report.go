@@ -75,7 +75,7 @@ func warnOfOverrides(w tty.Stream, changes []ops.ParameterChange) {
 	}
 	if len(items) > 0 {
 		w.Linef("warning: the new value is not in effect where a node's configuration file sets the parameter: %s\n"+
-			"hint: remove the parameter from those files, then run 'matriarch reload'. 'matriarch config import' "+
+			"HINT:  remove the parameter from those files, then run 'matriarch reload'. 'matriarch config import' "+
 			"moves the files' current values into the cluster state, and replaces values set here.",
 			strings.Join(items, "; "))
 	}

@@ -54,7 +54,7 @@ func runTry(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) e
 	}
 	err = f.Ops.BeginTrial(c.Context, st, n, trial)
 	if errors.Is(err, ops.ErrEmptyTrial) {
-		return cmdutil.Usagef("%v: use --end to end the trial", err)
+		return cmdutil.Usagef("%v:\nHINT: use --end to end the trial", err)
 	}
 	return err
 }

@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/process"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
@@ -49,7 +50,7 @@ type ProxyAddrs struct {
 // responds.
 func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 	if !d.Exists() {
-		return nil, fmt.Errorf("there is no demo in %s: start one with 'matriarch demo up'", d.cfg.Dir)
+		return nil, message.Errorf("there is no demo in %s:\nHINT: start one with 'matriarch demo up'", d.cfg.Dir)
 	}
 	all, err := listProcesses()
 	if err != nil {
@@ -76,8 +77,9 @@ func (d *Demo) Status(ctx context.Context) ([]NodeStatus, error) {
 func (d *Demo) checkPrograms() error {
 	tools, err := host.FindTools(d.cfg.PGBin)
 	if err == nil && !d.cfg.IsPlain && tools.IsCitusMissing() {
-		return fmt.Errorf("the demo needs Citus, and the PostgreSQL in %s has none: install Citus as in "+
-			"docs/guide/install.md#citus, or run 'make demo' in Matriarch's source tree", tools.Dir)
+		return message.Errorf("the demo needs Citus, and the PostgreSQL in %s has none:"+
+			"\nHINT: install Citus as in docs/guide/install.md#citus, or run 'make demo' in Matriarch's source tree",
+			tools.Dir)
 	}
 	return err
 }
@@ -91,7 +93,7 @@ func (d *Demo) Up(ctx context.Context, keep bool) (time.Duration, error) {
 	began := time.Now()
 	nodes := d.Nodes()
 	if d.Exists() && nodes[0].isConfigured() && !keep {
-		return 0, fmt.Errorf("%w in %s: remove it with 'matriarch demo down', or start it again with --keep",
+		return 0, message.Errorf("%w in %s:\nHINT: remove it with 'matriarch demo down', or start it again with --keep",
 			ErrExists, d.cfg.Dir)
 	}
 	if err := d.createDirs(); err != nil {
@@ -137,7 +139,7 @@ func (d *Demo) Start(name string) error {
 		return err
 	}
 	if !n.isConfigured() {
-		return fmt.Errorf("cannot start %s: there is no demo in %s: create one with 'matriarch demo up'",
+		return message.Errorf("cannot start %s: there is no demo in %s:\nHINT: create one with 'matriarch demo up'",
 			name, d.cfg.Dir)
 	}
 	if ids, err := n.currentPids(); err != nil || ids.Agent != 0 {
@@ -172,8 +174,8 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		if len(n.filterProcesses(all)) == 0 {
 			return nil
 		}
-		return fmt.Errorf("cannot stop %s cleanly, because its agent is not running: start the node first, or kill "+
-			"it", n.Name)
+		return message.Errorf("cannot stop %s cleanly, because its agent is not running:"+
+			"\nHINT: start the node first, or kill it", n.Name)
 	}
 	if err := process.Signal(ids.Agent, syscall.SIGINT); err != nil {
 		return err
@@ -185,7 +187,8 @@ func (d *Demo) stop(ctx context.Context, n Node, wait time.Duration) error {
 		return len(left) == 0, err
 	})
 	if err != nil {
-		return fmt.Errorf("node %s has not stopped after %s: see %s", n.Name, fsm.FormatDuration(wait), n.logFile())
+		return message.Errorf("node %s has not stopped after %s:\nHINT: see %s",
+			n.Name, fsm.FormatDuration(wait), n.logFile())
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 
 	"matriarch/internal/config"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -144,7 +145,8 @@ func (d *Demo) createDirs() error {
 		return fmt.Errorf("could not prepare the demo directory: %w", err)
 	}
 	if len(entries) > 0 && !d.Exists() {
-		return fmt.Errorf("directory %s is not empty and does not contain a demo: choose another with --dir", d.cfg.Dir)
+		return message.Errorf("directory %s is not empty and does not contain a demo:\nHINT: choose another with --dir",
+			d.cfg.Dir)
 	}
 	if err := d.checkPrograms(); err != nil {
 		return err
@@ -216,7 +218,7 @@ func (d *Demo) openClient() (*admin.Client, error) {
 		}
 		return admin.Open(cfg)
 	}
-	return nil, errors.New("the demo has no nodes: create them with 'matriarch demo up'")
+	return nil, message.Errorf("the demo has no nodes:\nHINT: create them with 'matriarch demo up'")
 }
 
 // fetchCluster returns the cluster's current status.

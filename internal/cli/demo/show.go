@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/cli/demo/workload"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
@@ -32,7 +33,7 @@ func (d *Demo) Show(ctx context.Context, keep bool) (err error) {
 	d.printf("Starting seven nodes in %s: a coordinator group of three, and two worker groups of two.", d.cfg.Dir)
 	// Show removes its own cluster even after an interrupt, but never an existing one.
 	if d.Exists() {
-		return fmt.Errorf("%w in %s: remove it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
+		return message.Errorf("%w in %s:\nHINT: remove it with 'matriarch demo down'", ErrExists, d.cfg.Dir)
 	}
 	defer func() {
 		if !d.Exists() || (keep && err == nil) {

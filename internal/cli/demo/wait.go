@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -83,7 +84,7 @@ func (d *Demo) waitFirstLeader(ctx context.Context, began time.Time) error {
 		return err == nil && st.Raft.Leads, d.checkAgentRuns(d.Nodes()[0])
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the first node does not answer after %s: %w: see %s",
+		return message.Errorf("the first node does not answer after %s: %w:\nHINT: see %s",
 			retryTimeout, last, d.Nodes()[0].logFile())
 	}
 	return err
@@ -134,7 +135,7 @@ func (d *Demo) waitHealthy(ctx context.Context, start time.Time) (time.Duration,
 		return healthy, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return 0, fmt.Errorf("the cluster is not healthy after %s: %s; logs are in %s/*/matriarch.log",
+		return 0, message.Errorf("the cluster is not healthy after %s: %s;\nHINT: logs are in %s/*/matriarch.log",
 			fsm.FormatDuration(healthyTimeout), last, d.cfg.Dir)
 	}
 	return time.Since(start), err

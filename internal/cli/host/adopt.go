@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -20,6 +19,7 @@ import (
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/redact"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
@@ -144,12 +144,14 @@ func inspectAdoptedData(
 	case a.IsStandby && !opts.promote && isJoin:
 		return inspectStandby(ctx, f, cfg, a, topology)
 	case a.IsStandby && !opts.promote:
-		return data, errors.New("the server is a standby: adopt its primary first, and then run 'matriarch join " +
-			"--adopt' here; to move away from that primary, add --promote")
+		return data, message.Errorf("the server is a standby:" +
+			"\nHINT: adopt its primary first, and then run 'matriarch join --adopt' here; to move away from that " +
+			"primary, add --promote")
 	case a.IsPromoting && !opts.promote:
-		return data, errors.New("the promotion of this server was interrupted: repeat that command, with --promote")
+		return data, message.Errorf("the promotion of this server was interrupted:"+
+			"\nHINT: run 'matriarch %s --adopt --promote' again, with the same options", f.Command)
 	case opts.promote && !a.IsStandby && !a.IsPromoting:
-		return data, errors.New("the server is not a standby: omit --promote")
+		return data, message.Errorf("the server is not a standby:\nHINT: omit --promote")
 	case opts.promote:
 		for _, name := range pgformat.AgentAppliedSettings { // Two clusters must not share an archive.
 			delete(a.Parameters, name)
@@ -316,18 +318,18 @@ func adoptGroup(cfg *config.Config, topology citus.Topology, wantGroup *fsm.Grou
 	case err != nil:
 		return err
 	case hasNoWorkers && isWorker:
-		return errors.New("the server has no Citus metadata that identifies it as a worker: if it is a worker, run " +
-			"SELECT start_metadata_sync_to_all_nodes() on its coordinator; otherwise use 'matriarch bootstrap " +
-			"--adopt'")
+		return message.Errorf("the server has no Citus metadata that identifies it as a worker:" +
+			"\nHINT: if it is a worker, run SELECT start_metadata_sync_to_all_nodes() on its coordinator; otherwise " +
+			"use 'matriarch bootstrap --adopt'")
 	case hasNoWorkers:
 		return nil
 	case g == 0 && isWorker:
-		return errors.New("the server is a coordinator: use 'matriarch bootstrap --adopt' instead")
+		return message.Errorf("the server is a coordinator:\nHINT: use 'matriarch bootstrap --adopt' instead")
 	case g != 0 && !isWorker:
-		return fmt.Errorf("the server is a worker, group %d: run 'matriarch bootstrap --adopt' on its coordinator, "+
-			"then 'matriarch join --adopt' here", g)
+		return message.Errorf("the server is a worker, group %d:"+
+			"\nHINT: run 'matriarch bootstrap --adopt' on its coordinator, then 'matriarch join --adopt' here", g)
 	case wantGroup != nil && *wantGroup != g:
-		return fmt.Errorf("the server belongs to group %d, not group %d: check --data-dir, or omit --group",
+		return message.Errorf("the server belongs to group %d, not group %d:\nHINT: check --data-dir, or omit --group",
 			g, *wantGroup)
 	}
 	cfg.Node.Group = int(g)

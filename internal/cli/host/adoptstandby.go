@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
@@ -11,6 +10,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/config"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/adopt"
 	pghost "matriarch/pgmanager/host"
@@ -28,7 +28,8 @@ func inspectStandby(
 	data.install = func(m *pgmanager.Instance, res transport.JoinResponse) error {
 		var primary pghost.Upstream
 		if json.Unmarshal(res.Primary, &primary) != nil {
-			return errors.New("the Raft leader has not checked the standby's history: upgrade matriarch on every node")
+			return message.Errorf("the Raft leader has not checked the standby's history:" +
+				"\nHINT: upgrade matriarch on every node")
 		}
 		if err := m.Adopter.AdoptStandby(ctx, a, primary); err != nil {
 			return err
@@ -69,15 +70,17 @@ func planPromotion(
 			return fmt.Errorf("cannot promote the standby: %w", err)
 		case acceptsDataLoss:
 		case a.IsPromoting:
-			return errors.New("the promotion was interrupted, and this server no longer follows its source: if the " +
-				"source has not run since, add --accept-data-loss; otherwise make a new standby")
+			return message.Errorf("the promotion was interrupted, and this server no longer follows its source:" +
+				"\nHINT: if the source has not run since, add --accept-data-loss; otherwise make a new standby")
 		case shutdown.IsZero():
-			return errors.New("cannot promote the standby: it may lack commits, because it has not replayed a clean " +
-				"shutdown of its source: start the source, let the standby catch up, and stop the source with " +
-				"'pg_ctl stop -m fast'; if the source is lost, add --accept-data-loss")
+			return message.Errorf("cannot promote the standby:" +
+				"\nDETAIL: it may lack commits, because it has not replayed a clean shutdown of its source:" +
+				"\nHINT: start the source, let the standby catch up, and stop the source with 'pg_ctl stop -m " +
+				"fast'; if the source is lost, add --accept-data-loss")
 		case f.Now().Sub(shutdown) > maxShutdownAge:
-			return fmt.Errorf("cannot promote the standby: its WAL ends with a shutdown at %s, and the source may "+
-				"have run since: if it has not, add --accept-data-loss", render.Time(shutdown))
+			return message.Errorf("cannot promote the standby:"+
+				"\nDETAIL: its WAL ends with a shutdown at %s, and the source may have run since:"+
+				"\nHINT: if it has not, add --accept-data-loss", render.Time(shutdown))
 		}
 		return nil
 	}

@@ -29,6 +29,7 @@ import (
 	"matriarch/internal/security/credentials"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/datadir"
@@ -127,16 +128,17 @@ func checkBootstrap(ctx context.Context, configFile string, opts bootstrapOption
 	}
 	free, fileErr := config.IsUnconfigured(configFile)
 	if fileErr == nil && !free {
-		fileErr = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
-			configFile)
+		fileErr = message.Errorf("configuration file %s already exists:"+
+			"\nHINT: move it away, or choose another path with --config", configFile)
 	}
 	tools, hostErr := checkHost(ctx, opts.cfg, opts.adopt)
 	if opts.proxy.isPortTaken(opts.cfg) {
 		hostErr = errlist.Join(hostErr, config.NewProxyPortError(opts.proxy.listen))
 	}
 	if opts.cfg.Citus.Enabled && !opts.adopt && opts.fromBackup == nil && tools.IsCitusMissing() {
-		hostErr = errlist.Join(hostErr, fmt.Errorf("the PostgreSQL in %s has no Citus: add --no-citus for plain "+
-			"PostgreSQL, or install Citus as in docs/guide/install.md#citus", tools.Dir))
+		hostErr = errlist.Join(hostErr, message.Errorf("the PostgreSQL in %s has no Citus:"+
+			"\nHINT: add --no-citus for plain PostgreSQL, or install Citus as in docs/guide/install.md#citus",
+			tools.Dir))
 	}
 	pg := opts.cfg.Complete().PostgreSQL
 	return errlist.Join(fileErr, hostErr, checkDataForBootstrap(pg.User, pg.DataDir, opts.adopt),
@@ -222,7 +224,7 @@ func describeBootstrap(c fsm.Bootstrap, notes []string) string {
 	}
 	lines := []string{
 		fmt.Sprintf("This host becomes node %s of a new %s.", c.Node.Name, kind),
-		"Managed databases: " + cmp.Or(strings.Join(c.Settings.Databases, ", "), "none"),
+		"Managed databases: " + cmp.Or(message.List(c.Settings.Databases), "none"),
 	}
 	if names := slices.Sorted(maps.Keys(c.Adopted.Values)); len(names) > 0 {
 		lines = append(lines, "Parameters that keep their values: "+strings.Join(names, ", "))
@@ -247,7 +249,8 @@ func checkDataForBootstrap(osUser, dataDir string, adopt bool) error {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return fmt.Errorf("could not read the data directory: %w", err)
 	case !adopt && len(entries) > 0:
-		return fmt.Errorf("data directory %s is not empty: take it over with --adopt, or move it away", dataDir)
+		return message.Errorf("data directory %s is not empty:\nHINT: take it over with --adopt, or move it away",
+			dataDir)
 	case adopt && len(entries) == 0:
 		return fmt.Errorf("data directory %s is empty: there is nothing to adopt", dataDir)
 	}

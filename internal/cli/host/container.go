@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/node/container"
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
+	"matriarch/internal/util/message"
 	"matriarch/transport/pki"
 )
 
@@ -105,7 +106,8 @@ func checkCopyFits(c newcluster.CopyResult, cfg config.Config, database string) 
 		return fmt.Errorf("the backup needs MATRIARCH_CITUS=%t", hasCitus)
 	}
 	if !slices.Contains(c.Databases, database) {
-		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the backup has the databases %v", database, c.Databases)
+		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the backup has the databases %s", database,
+			message.List(c.Databases))
 	}
 	return nil
 }

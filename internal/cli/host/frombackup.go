@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
@@ -66,8 +67,8 @@ func readFromBackupFlags(c *cli.Context) (*fromBackupOptions, error) {
 	from := fsm.Source{Tool: c.String("backup-tool"), Name: c.String("from-backup")}
 	opts, err := parseFromBackupOptions(from, c.String("to"), c.StringSlice("timeline"))
 	if c.Bool("adopt") || c.Int("group") != 0 {
-		err = errlist.Join(cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group: "+
-			"it creates the first node (with Citus, of group 0) in an empty data directory"), err)
+		err = errlist.Join(cmdutil.Usagef("--from-backup cannot be combined with --adopt or --group:"+
+			"\nDETAIL: it creates the first node (with Citus, of group 0) in an empty data directory"), err)
 	}
 	return opts, err
 }
@@ -79,9 +80,9 @@ func parseFromBackupOptions(from fsm.Source, to string, timelines []string) (opt
 		opts.from.Name = stem + "%g"
 	}
 	if opts.from.Name == "" || fsm.ClusterSettings(new(fsm.Settings)).Set("backup_name", opts.from.Name) != nil {
-		errs = append(errs, cmdutil.Usagef("invalid --from-backup %q: give a name such as "+
-			"matriarch-67bcb861-0, or the original cluster's backup_name; 'pgbackrest info' lists the names",
-			from.Name))
+		errs = append(errs, cmdutil.Usagef("invalid --from-backup %q:"+
+			"\nHINT: give a name such as matriarch-67bcb861-0, or the original cluster's backup_name; 'pgbackrest "+
+			"info' lists the names", from.Name))
 	}
 	for _, pair := range timelines {
 		var g fsm.GroupID
@@ -138,10 +139,10 @@ func restoreCoordinator(
 func checkCanRunCitus(isEnabled bool, tools pghost.Tools) error {
 	switch {
 	case tools.IsCitusMissing():
-		return fmt.Errorf("the backup uses Citus, and the PostgreSQL in %s has none: "+
-			"install it as in docs/guide/install.md#citus", tools.Dir)
+		return message.Errorf("the backup uses Citus, and the PostgreSQL in %s has none:"+
+			"\nHINT: install it as in docs/guide/install.md#citus", tools.Dir)
 	case !isEnabled:
-		return errors.New("the backup uses Citus: omit --no-citus")
+		return message.Errorf("the backup uses Citus:\nHINT: omit --no-citus")
 	}
 	return nil
 }
@@ -160,11 +161,13 @@ func restoreWorker(
 	case err != nil:
 		return data, err
 	case data.origin.Source == nil:
-		return data, errors.New("cannot use join --from-backup: this cluster was not created by 'matriarch bootstrap " +
-			"--from-backup': check the address and the token")
+		return data, message.Errorf("cannot use join --from-backup:" +
+			"\nDETAIL: this cluster was not created by 'matriarch bootstrap --from-backup':" +
+			"\nHINT: check the address and the token")
 	case !data.origin.AwaitsGroup(g):
-		return data, fmt.Errorf("cannot use join --from-backup: the cluster is waiting for the groups %v, "+
-			"not for group %d: choose one with --group; standbys join without --from-backup", data.origin.Awaited, g)
+		return data, message.Errorf("cannot use join --from-backup:"+
+			"\nDETAIL: the cluster is waiting for the groups %v, not for group %d:"+
+			"\nHINT: choose one with --group; standbys join without --from-backup", data.origin.Awaited, g)
 	}
 	copier, err := newCopier(f, cfg, *data.origin.Source)
 	if err != nil {
@@ -194,9 +197,8 @@ func newCopier(f *cmdutil.Factory, cfg config.Config, from fsm.Source) (*newclus
 	if id, err := datadir.DataSystemID(pgcfg.User, pgcfg.DataDir); err != nil {
 		return nil, err
 	} else if id != "" {
-		return nil, fmt.Errorf("data directory %s is not empty: move it away, "+
-			"or choose another directory with --data-dir",
-			pgcfg.DataDir)
+		return nil, message.Errorf("data directory %s is not empty:"+
+			"\nHINT: move it away, or choose another directory with --data-dir", pgcfg.DataDir)
 	}
 	if err := osuser.MkdirAllTraversable(cfg.StateDir); err != nil {
 		return nil, fmt.Errorf("could not create the state directory: %w", err)

@@ -56,24 +56,24 @@ func parseGatewayConfig(c *cli.Context) (gateway.Config, error) {
 	cfg := gateway.Config{Hosts: c.Args().Slice(), Listen: c.StringSlice("listen")}
 	var errs []error
 	if len(cfg.Hosts) == 0 {
-		errs = append(errs, cmdutil.Usagef("missing HOST: name the cluster's nodes, as in db1 db2 db3"))
+		errs = append(errs, cmdutil.Usagef("missing HOST:\nHINT: name the cluster's nodes, as in db1 db2 db3"))
 	}
 	for _, host := range cfg.Hosts {
 		if _, err := netip.ParseAddr(host); err != nil && !hostNamePattern.MatchString(host) {
-			errs = append(errs, cmdutil.Usagef("invalid host %q: give each name or IP address as an argument of its "+
-				"own, and the port with --port", host))
+			errs = append(errs, cmdutil.Usagef("invalid host %q:"+
+				"\nHINT: give each name or IP address as an argument of its own, and the port with --port", host))
 		}
 	}
 	for _, address := range cfg.Listen {
 		if _, err := netip.ParseAddr(address); err != nil {
-			errs = append(errs, cmdutil.Usagef("invalid value %q for --listen: use an IP address", address))
+			errs = append(errs, cmdutil.Usagef("invalid value %q for --listen:\nHINT: use an IP address", address))
 		}
 	}
 	addPort := func(flag, text string) {
 		port, isValid := parseGatewayPort(text)
 		if !isValid {
-			errs = append(errs, cmdutil.Usagef("invalid value %q for --%s: use PORT or LOCAL:PORT, "+
-				"with numbers from 1 to 65535", text, flag))
+			errs = append(errs, cmdutil.Usagef("invalid value %q for --%s:"+
+				"\nHINT: use PORT or LOCAL:PORT, with numbers from 1 to 65535", text, flag))
 		} else if slices.ContainsFunc(cfg.Ports, func(other gateway.Port) bool { return other.Local == port.Local }) {
 			errs = append(errs, cmdutil.Usagef("local port %d is given twice", port.Local))
 		}

@@ -20,6 +20,7 @@ import (
 	"matriarch/internal/diagnose/preflight"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/datadir"
 	pghost "matriarch/pgmanager/host"
@@ -121,7 +122,7 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 	if cfg.Node.Name == "" {
 		name, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("could not determine this host's name: %w: specify --name", err)
+			return message.Errorf("could not determine this host's name: %w:\nHINT: specify --name", err)
 		}
 		cfg.Node.Name, _, _ = strings.Cut(strings.ToLower(name), ".")
 	}
@@ -129,7 +130,7 @@ func completeConfig(c *cli.Context, cfg *config.Config) error {
 	for _, pair := range c.StringSlice("tablespace-map") {
 		from, to, ok := strings.Cut(pair, "=")
 		if !ok {
-			errs = append(errs, fmt.Errorf("invalid --tablespace-map %s: use OLD=NEW", pair))
+			errs = append(errs, message.Errorf("invalid --tablespace-map %s:\nHINT: use OLD=NEW", pair))
 			continue
 		}
 		if pg.TablespaceMap == nil {
@@ -167,7 +168,7 @@ func applyTags(t *config.Tags, tags []string) error {
 	for _, tag := range tags {
 		key, value, ok := strings.Cut(tag, "=")
 		if !ok || key == "" {
-			errs = append(errs, fmt.Errorf("invalid tag %q: use KEY=VALUE", tag))
+			errs = append(errs, message.Errorf("invalid tag %q:\nHINT: use KEY=VALUE", tag))
 			continue
 		}
 		switch field := known[key].(type) {
@@ -197,14 +198,14 @@ func applyTags(t *config.Tags, tags []string) error {
 func chooseAdvertise(cfg *config.Config) error {
 	host, port, err := net.SplitHostPort(cfg.Listen)
 	if err != nil {
-		return fmt.Errorf("invalid --listen %s: use HOST:PORT", cfg.Listen)
+		return message.Errorf("invalid --listen %s:\nHINT: use HOST:PORT", cfg.Listen)
 	}
 	if cfg.Advertise != "" || host != "" && !net.ParseIP(host).IsUnspecified() {
 		return nil
 	}
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
-		return fmt.Errorf("could not determine this host's address: %w: specify --advertise", err)
+		return message.Errorf("could not determine this host's address: %w:\nHINT: specify --advertise", err)
 	}
 	for _, a := range addrs {
 		if n, ok := a.(*net.IPNet); ok && n.IP.IsGlobalUnicast() {
@@ -212,7 +213,7 @@ func chooseAdvertise(cfg *config.Config) error {
 			return nil
 		}
 	}
-	return errors.New("this host has no address that other nodes could reach: specify --advertise HOST:PORT")
+	return message.Errorf("this host has no address that other nodes could reach:\nHINT: specify --advertise HOST:PORT")
 }
 
 // checkHost verifies that a node with the configuration cfg could run on this host, and returns PostgreSQL's programs.
@@ -241,8 +242,8 @@ func checkHost(ctx context.Context, cfg config.Config, adopt bool) (pghost.Tools
 	for _, l := range ports {
 		ln, err := net.Listen("tcp", l[1]) //nolint:noctx // only tests whether the port is free
 		if adopt && l[0] == "--api" && errors.Is(err, syscall.EADDRINUSE) && hasPatroniFile(full.PostgreSQL.DataDir) {
-			errs = append(errs, fmt.Errorf("the server is managed by Patroni, and %s is in use: leave Patroni "+
-				"running, and use 'matriarch takeover' instead of --adopt", l[1]))
+			errs = append(errs, message.Errorf("the server is managed by Patroni, and %s is in use:"+
+				"\nHINT: leave Patroni running, and use 'matriarch takeover' instead of --adopt", l[1]))
 			continue
 		}
 		if err != nil {
@@ -283,8 +284,8 @@ func checkWritable(dir string) error {
 		}
 		probe, err := os.CreateTemp(p, ".matriarch-probe-")
 		if err != nil {
-			return fmt.Errorf("cannot use state directory %s: %s is not writable: %w: run as root, or choose "+
-				"another directory with --state-dir", dir, p, err)
+			return message.Errorf("cannot use state directory %s: %s is not writable: %w:"+
+				"\nHINT: run as root, or choose another directory with --state-dir", dir, p, err)
 		}
 		return errors.Join(probe.Close(), os.Remove(probe.Name()))
 	}
@@ -299,8 +300,9 @@ func checkNotMember(dir statedir.Dir) error {
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("this host is already node %s of cluster %s (state directory %s): nothing was changed; start "+
-		"it with 'matriarch run', or choose another --state-dir and --config for a new cluster", id.Name,
+	return message.Errorf("this host is already node %s of cluster %s (state directory %s):"+
+		"\nDETAIL: nothing was changed;"+
+		"\nHINT: start it with 'matriarch run', or choose another --state-dir and --config for a new cluster", id.Name,
 		id.ClusterID, dir)
 }
 

@@ -25,6 +25,7 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tty"
@@ -103,8 +104,8 @@ func readJoinFlags(c *cli.Context, f *cmdutil.Factory, cfg config.Config) (opts 
 		}
 	}
 	if c.Bool("adopt") && opts.fromBackup {
-		errs = append(errs, cmdutil.Usagef("--adopt and --from-backup cannot be used together: --adopt takes "+
-			"existing data, and --from-backup needs an empty data directory"))
+		errs = append(errs, cmdutil.Usagef("--adopt and --from-backup cannot be used together:"+
+			"\nHINT: --adopt takes existing data, and --from-backup needs an empty data directory"))
 	}
 	opts.token, err = cmdutil.ReadToken(c)
 	opts.addr = cmp.Or(c.Args().First(), opts.token.Server)
@@ -135,8 +136,8 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 		tools, err = pghost.FindTools(cfg.PostgreSQL.BinDir)
 	}
 	if opts.fromBackup && tools.IsCitusMissing() { // The cluster would object only after the restore.
-		err = errlist.Join(err, fmt.Errorf("the PostgreSQL in %s has no Citus, which a worker's backup needs: "+
-			"install it as in docs/guide/install.md#citus", tools.Dir))
+		err = errlist.Join(err, message.Errorf("the PostgreSQL in %s has no Citus, which a worker's backup needs:"+
+			"\nHINT: install it as in docs/guide/install.md#citus", tools.Dir))
 	}
 	pending, pendingErr := loadPendingJoin(dir)
 	cfg.Node.ID = cmp.Or(knownID, string(opts.nodeID), pending.NodeID)
@@ -168,8 +169,8 @@ func join(ctx context.Context, f *cmdutil.Factory, opts joinOptions, flagErr err
 	f.Warn(append(res.Warnings, listCertificateWarnings(cfg.Complete(), res)...)...)
 	if opts.rebalance {
 		if err := durable.WritePrivateFile(dir.RebalanceFile(), nil); err != nil {
-			return fmt.Errorf("the node has joined, but the rebalance request could not be saved: %w; run "+
-				"'matriarch citus rebalance' later", err)
+			return message.Errorf("the node has joined, but the rebalance request could not be saved: %w;"+
+				"\nHINT: run 'matriarch citus rebalance' later", err)
 		}
 	}
 	result := map[string]string{"cluster_id": res.ClusterID, "node_id": cfg.Node.ID, "config": f.ConfigFile}
@@ -336,8 +337,8 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 	if !dir.Exists() {
 		free, err := config.IsUnconfigured(f.ConfigFile)
 		if err == nil && !free {
-			err = fmt.Errorf("configuration file %s exists, but the state directory %s belongs to no cluster: move "+
-				"the file away, or choose another path with --config", f.ConfigFile, dir)
+			err = message.Errorf("configuration file %s exists, but the state directory %s belongs to no cluster:"+
+				"\nHINT: move the file away, or choose another path with --config", f.ConfigFile, dir)
 		}
 		return "", err
 	}
@@ -353,14 +354,16 @@ func checkPreviousJoin(f *cmdutil.Factory, opts joinOptions, cfg *config.Config)
 		if opts.hasName && cfg.Node.Name != old.Node.Name || cfg.Node.Arbiter && !old.Node.Arbiter ||
 			opts.group != nil && (cfg.Node.Group != old.Node.Group || old.Node.Arbiter) {
 			showsGroups := old.Citus.Enabled || cfg.Node.Group != old.Node.Group
-			return "", fmt.Errorf("this host is already node %s and cannot become %s: nothing was changed; remove "+
-				"it with 'matriarch remove %s' first, then join with an empty state directory",
+			return "", message.Errorf("this host is already node %s and cannot become %s:"+
+				"\nDETAIL: nothing was changed;"+
+				"\nHINT: remove it with 'matriarch remove %s' first, then join with an empty state directory",
 				describeNode(old.Node, showsGroups),
 				strings.TrimSuffix(describeNode(cfg.Node, showsGroups), ","), old.Node.Name)
 		}
 		if cfg.Node.Site != "" && fsm.SiteNamed(cfg.Node.Site) != fsm.SiteNamed(old.Node.Site) {
-			return "", fmt.Errorf("this host is already a node of site %s: remove it with 'matriarch remove %s' "+
-				"first, then join with an empty state directory", fsm.SiteNamed(old.Node.Site), old.Node.Name)
+			return "", message.Errorf("this host is already a node of site %s:"+
+				"\nHINT: remove it with 'matriarch remove %s' first, then join with an empty state directory",
+				fsm.SiteNamed(old.Node.Site), old.Node.Name)
 		}
 		*cfg = old
 	}
@@ -383,7 +386,7 @@ func loadPendingJoin(dir statedir.Dir) (pending pendingJoin, err error) {
 	switch {
 	case err == nil:
 		if err := json.Unmarshal(b, &pending); err != nil {
-			return pending, fmt.Errorf("could not parse %s: %w: remove the file and join again",
+			return pending, message.Errorf("could not parse %s: %w:\nHINT: remove the file and join again",
 				dir.PendingJoinFile(), err)
 		}
 		return pending, nil
@@ -473,8 +476,9 @@ func setOldRaftLogAside(dir statedir.Dir, raftDir string, incarnation uint64) er
 // the state directory. It writes identity.json last, because that file makes the host a member.
 func applyJoinResponse(dir statedir.Dir, cfg *config.Config, pending pendingJoin, res transport.JoinResponse) error {
 	if cfg.Node.Arbiter && (len(res.CAKeyPEM) > 0 || len(res.Secrets) > 0) {
-		return errors.New("the cluster sent its secrets to this host, but an arbiter must not have them: " +
-			"nothing was written; upgrade matriarch on every node")
+		return message.Errorf("the cluster sent its secrets to this host, but an arbiter must not have them:" +
+			"\nDETAIL: nothing was written;" +
+			"\nHINT: upgrade matriarch on every node")
 	}
 	if err := statedir.ApplyJoinSettings(cfg, res.Settings); err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -51,15 +52,17 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	s, index, term, err := consensus.Inspect(cfg.RaftDir)
 	if damage := new(consensus.DamageError); errors.As(err, &damage) {
-		return fmt.Errorf("%s; nothing was changed; run 'matriarch recover' on another node, or run 'matriarch "+
-			"reset-raft' here first, which leaves only the last intact Raft snapshot", damage.Describe())
+		return message.Errorf("%s;"+
+			"\nDETAIL: nothing was changed;"+
+			"\nHINT: run 'matriarch recover' on another node, or run 'matriarch reset-raft' here first, which "+
+			"leaves only the last intact Raft snapshot", damage.Describe())
 	}
 	if err != nil {
 		return err
 	}
 	if s.Cluster.ID == "" {
-		return fmt.Errorf("the Raft log in %s is empty: nothing was changed; run 'matriarch recover' on another node, "+
-			"or use 'matriarch snapshot restore'", cfg.RaftDir)
+		return message.Errorf("the Raft log in %s is empty: nothing was changed;"+
+			"\nHINT: run 'matriarch recover' on another node, or use 'matriarch snapshot restore'", cfg.RaftDir)
 	}
 	if s.Cluster.ActiveProtocol < fsm.OldestProtocol {
 		return fmt.Errorf("cannot recover with this release: %w", fsm.ErrProtocolTooOld)
@@ -68,8 +71,8 @@ func recoverNode(c *cli.Context, f *cmdutil.Factory) error {
 		s.Cluster.ID, id.Name, term, index, s.Cluster.Incarnation)
 	printGroups(f.Out, summarizeGroups(s))
 	if own := s.Nodes[id.NodeID].Site; own != s.Cluster.Sites.Active && !c.Bool("activate-site") {
-		return fmt.Errorf("node %s is at the standby site %s: nothing was changed; use 'matriarch site failover', "+
-			"or see 'matriarch runbook site-lost'", id.Name, own)
+		return message.Errorf("node %s is at the standby site %s: nothing was changed;"+
+			"\nHINT: use 'matriarch site failover', or see 'matriarch runbook site-lost'", id.Name, own)
 	}
 	newest, err := findNewestIncarnation(f, dir, id, s)
 	if err == nil {
@@ -193,8 +196,8 @@ func confirmName(f *cmdutil.Factory, name, typed string) error {
 			name)
 		line, err := bufio.NewReader(f.In).ReadString('\n')
 		if err != nil && line == "" {
-			return f.AddCommandName(errors.New("no confirmation was given: nothing was changed; type the node's " +
-				"name, or use --confirm NAME (--yes does not replace it)"))
+			return f.AddCommandName(message.Errorf("no confirmation was given: nothing was changed;" +
+				"\nHINT: type the node's name, or use --confirm NAME (--yes does not replace it)"))
 		}
 		typed = strings.TrimSpace(line)
 	}

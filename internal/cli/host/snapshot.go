@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 	"matriarch/transport/pki"
@@ -222,8 +223,8 @@ func findRestoredIdentity(
 			return id, false, fmt.Errorf("snapshot restore: the snapshot has no node named %q (node.name in the "+
 				"configuration file): nothing was changed", cfg.Node.Name)
 		case string(n.ID) != cfg.Node.ID:
-			return id, false, fmt.Errorf("snapshot restore: node %s has the id %s in the snapshot, not %s: set "+
-				"node.id in the configuration file to the snapshot's value; nothing was changed",
+			return id, false, message.Errorf("snapshot restore: node %s has the id %s in the snapshot, not %s:"+
+				"\nHINT: set node.id in the configuration file to the snapshot's value; nothing was changed",
 				n.Name, n.ID, cfg.Node.ID)
 		}
 		fixed := statedir.FixedKeysOf(cfg)
@@ -239,8 +240,8 @@ func findRestoredIdentity(
 			"cluster %s: nothing was changed", id.ClusterID, snap.ClusterID)
 	}
 	if _, ok := s.Nodes[id.NodeID]; !ok {
-		return id, false, fmt.Errorf("snapshot restore: node %s is not in the snapshot: run the command on a node "+
-			"that 'matriarch snapshot inspect' lists; nothing was changed", id.Name)
+		return id, false, message.Errorf("snapshot restore: node %s is not in the snapshot:"+
+			"\nHINT: run the command on a node that 'matriarch snapshot inspect' lists; nothing was changed", id.Name)
 	}
 	return id, true, nil
 }

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/version"
 )
 
@@ -99,7 +100,7 @@ func newSnapshotFile(state []byte, v clusterSecrets, now time.Time) (snapshotFil
 // write saves the snapshot in a new file that only its owner can read. It refuses to replace an existing file.
 func (snap snapshotFile) write(path string) error {
 	if _, err := os.Lstat(path); err == nil {
-		return fmt.Errorf("file %s already exists: choose another name for the snapshot", path)
+		return message.Errorf("file %s already exists:\nHINT: choose another name for the snapshot", path)
 	}
 	text, err := json.Marshal(snap)
 	if err == nil {
@@ -124,8 +125,8 @@ func readSnapshotFile(path string) (snapshotFile, *fsm.State, error) {
 		return snap, nil, fmt.Errorf("could not read snapshot %s of matriarch %s: %w", path, snap.Version, err)
 	}
 	if sum, err := snap.checksum(); err != nil || sum != snap.Sum {
-		return snap, nil, fmt.Errorf("snapshot %s is damaged or was modified: its checksum does not match; use "+
-			"another snapshot file", path)
+		return snap, nil, message.Errorf("snapshot %s is damaged or was modified: its checksum does not match;"+
+			"\nHINT: use another snapshot file", path)
 	}
 	s, err := fsm.ReadSnapshot(bytes.NewReader(snap.State))
 	return snap, s, err

@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/takeoverops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -99,9 +99,9 @@ func runInterruptibly(
 }
 
 var (
-	errBeginInterrupted = errors.New("interrupted, and automatic failover may be off: repeat this command, or run " +
-		"'matriarch takeover undo'")
-	errUndoInterrupted = errors.New("interrupted, and automatic failover may be off: repeat this command")
+	errBeginInterrupted = message.Errorf("interrupted, and automatic failover may be off:" +
+		"\nHINT: repeat this command, or run 'matriarch takeover undo'")
+	errUndoInterrupted = message.Errorf("interrupted, and automatic failover may be off:\nHINT: repeat this command")
 )
 
 func beginTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
@@ -114,7 +114,7 @@ func beginTakeover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if st.State.Cluster.Takeover.Stage == fsm.TakeoverFinished {
 		return f.Done("The takeover is already finished.")
 	}
-	return f.Done("Matriarch manages cluster %s. When a restart is convenient, run: matriarch takeover finish",
+	return f.Done("Matriarch manages cluster %s;\nHINT: when a restart is convenient, run: matriarch takeover finish",
 		st.State.Cluster.Takeover.Scope)
 }
 

@@ -25,6 +25,7 @@ import (
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/durable"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	pghost "matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -171,13 +172,13 @@ func loadPreparedHost(f *cmdutil.Factory, cfg config.Config) (_ config.Config, r
 	switch {
 	case err != nil || record.Phase == takeover.StandingBy:
 	case record.Phase == takeover.Returned:
-		err = errors.New("this host still has the files of a takeover that was undone: see 'matriarch runbook " +
-			"takeover'")
+		err = message.Errorf("this host still has the files of a takeover that was undone:" +
+			"\nHINT: see 'matriarch runbook takeover'")
 	case record.CameFromPatroni():
-		err = errors.New("the takeover of this host has already begun: see 'matriarch status'")
+		err = message.Errorf("the takeover of this host has already begun:\nHINT: see 'matriarch status'")
 	case !isNew:
-		err = fmt.Errorf("configuration file %s already exists: move it away, or choose another path with --config",
-			f.ConfigFile)
+		err = message.Errorf("configuration file %s already exists:"+
+			"\nHINT: move it away, or choose another path with --config", f.ConfigFile)
 	default:
 		err = errlist.Join(checkNotMember(statedir.Dir(cfg.StateDir)), statedir.CheckNewConfigFile(f.ConfigFile))
 	}
@@ -251,8 +252,8 @@ func prepareHost(c *cli.Context, f *cmdutil.Factory, h *takeover.Host) (err erro
 		return err
 	}
 	if token, err := cmdutil.ReadToken(c); err == nil && token.ClusterID != id.ClusterID {
-		return fmt.Errorf("this host was prepared for another cluster than the token's: stop matriarch, and delete %s "+
-			"and %s", dir, f.ConfigFile)
+		return message.Errorf("this host was prepared for another cluster than the token's:"+
+			"\nHINT: stop matriarch, and delete %s and %s", dir, f.ConfigFile)
 	}
 	h.Config.Node.ID, result.Node = string(id.NodeID), id.Name
 	if err := saveConfig(h.Config, f.ConfigFile); err != nil {

@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/pgmanager"
 )
@@ -102,12 +103,14 @@ func checkHasAllWrites(ctx context.Context, cfg config.Config) error {
 		s, readErr = st.State, nil
 	}
 	if readErr != nil {
-		return fmt.Errorf("uninstall: could not verify that this host has all acknowledged writes: %w; nothing was "+
-			"changed; use --force to continue anyway", readErr)
+		return message.Errorf("uninstall: could not verify that this host has all acknowledged writes:"+
+			"\nDETAIL: %w; nothing was changed;"+
+			"\nHINT: use --force to continue anyway", readErr)
 	}
 	if why := whyWritesMayBeMissing(s, cl.Self().NodeID); why != "" {
-		return fmt.Errorf("uninstall: this host may be missing acknowledged writes: %s; nothing was changed; use "+
-			"--force to continue anyway", why)
+		return message.Errorf("uninstall: this host may be missing acknowledged writes:"+
+			"\nDETAIL: %s; nothing was changed;"+
+			"\nHINT: use --force to continue anyway", why)
 	}
 	return nil
 }

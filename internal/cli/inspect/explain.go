@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/leader"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -88,8 +89,9 @@ func explainNodeOrCluster(c *cli.Context, f *cmdutil.Factory, st view.Status) er
 func buildNodeExplanation(n fsm.Node, nodeStatus view.Status) (explanation, error) {
 	self := nodeStatus.Self
 	if self == nil {
-		return explanation{}, fmt.Errorf("the Matriarch agent on node %s has just started and has made no "+
-			"decision yet: try again shortly", n.Name)
+		return explanation{}, message.Errorf("the Matriarch agent on node %s has just started and has made no "+
+			"decision yet:"+
+			"\nHINT: try again shortly", n.Name)
 	}
 	return explanation{
 		Subject: n.Name, Answer: describeNode(n, nodeStatus), Rule: self.Rule, Name: self.Name,

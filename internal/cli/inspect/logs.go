@@ -71,7 +71,7 @@ func chooseLogReader(ctx context.Context, f *cmdutil.Factory, name string) (logR
 			return logs.ReadExcerpt(target.Node, r)
 		}, nil
 	case name == "":
-		return nil, cmdutil.Usagef("NODE is missing: 'matriarch list' shows the nodes")
+		return nil, cmdutil.Usagef("NODE is missing:\nHINT: 'matriarch list' shows the nodes")
 	}
 	st, err := f.NearestStatus(ctx)
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -68,7 +69,7 @@ func printDSN(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	format := cmp.Or(c.String("format"), "keywords")
 	formatURL, isURL := urlFormats[format]
 	if !isURL && format != "keywords" {
-		return cmdutil.Usagef("invalid value %q for --format: use keywords, uri or jdbc", format)
+		return cmdutil.Usagef("invalid value %q for --format:\nHINT: use keywords, uri or jdbc", format)
 	}
 	if c.Bool("any-group") && (c.IsSet("group") || c.IsSet("node") || c.Bool("standby")) {
 		return cmdutil.Usagef("cannot use --any-group with --group, --node or --standby")
@@ -126,7 +127,8 @@ func buildGatewayConninfo(c *cli.Context, _ *cmdutil.Factory, st view.Status) (p
 	if c.Bool("standby") {
 		key = "standby"
 	}
-	return nil, fmt.Errorf("no node has a %s port that a gateway can use: set proxy.%[1]s.listen on the nodes", key)
+	return nil, message.Errorf("no node has a %s port that a gateway can use:"+
+		"\nHINT: set proxy.%[1]s.listen on the nodes", key)
 }
 
 // findProxyAddress returns the address of the node's port for the primary, or with --standby for the standbys.
@@ -158,7 +160,8 @@ func buildConninfo(
 ) (pgformat.Conninfo, error) {
 	id := cmdutil.GroupOrFirst(c, st.State)
 	if st.Superseded != nil && len(st.State.StandbyNodes()) > 0 {
-		return nil, fmt.Errorf("this node's cluster has been replaced: run the command on %s", st.Superseded.Node)
+		return nil, message.Errorf("this node's cluster has been replaced:\nHINT: run the command on %s",
+			st.Superseded.Node)
 	}
 	servers := st.State.Members(id)
 	if c.Bool("any-group") {
@@ -253,8 +256,8 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	for _, arg := range args {
 		if strings.HasPrefix(arg, "-d") || strings.HasPrefix(arg, "--dbname") {
-			return cmdutil.Usagef("cannot pass -d to psql, as it would replace the connection string: " +
-				"name the database before --")
+			return cmdutil.Usagef("cannot pass -d to psql, as it would replace the connection string:" +
+				"\nHINT: name the database before --")
 		}
 	}
 	st, err := f.LeaderStatus(c.Context)
@@ -274,7 +277,7 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 		}
 		pg, err := serverconfig.Load(cfg, statedir.Dir(cfg.StateDir))
 		if err != nil {
-			return fmt.Errorf("psql: %w: only root connects as the superuser; name a role with --user", err)
+			return message.Errorf("psql: %w:\nHINT: only root connects as the superuser; name a role with --user", err)
 		}
 		options := pg.SuperuserTLSOptions()
 		if st.State.Cluster.Settings.PostgresTLS == fsm.LinksOff &&
@@ -320,5 +323,5 @@ func findPsql(binDir string) (string, error) {
 	if refusal != nil {
 		return "", fmt.Errorf("psql: %w", refusal)
 	}
-	return "", fmt.Errorf("psql: %w: install PostgreSQL's client programs", exec.ErrNotFound)
+	return "", message.Errorf("psql: %w:\nHINT: install PostgreSQL's client programs", exec.ErrNotFound)
 }

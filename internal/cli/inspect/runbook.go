@@ -49,7 +49,7 @@ func showRunbook(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	text, ok := runbooks.Text(name)
 	if !ok {
-		return cmdutil.Usagef("runbook: there is no runbook %q: 'matriarch runbook' lists them", name)
+		return cmdutil.Usagef("runbook: there is no runbook %q:\nHINT: 'matriarch runbook' lists them", name)
 	}
 	result := runbook{name, runbooks.Title(name), text}
 	return f.Print(result, func(w tty.Stream) { fmt.Fprint(w, runbooks.PlainText(text)) })

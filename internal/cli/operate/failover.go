@@ -10,6 +10,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
 )
@@ -145,7 +146,7 @@ func reportFailover(f *cmdutil.Factory, before fsm.Group, res ops.OperationResul
 		fmt.Fprintln(w)
 	})
 	if err == nil && res.PrimaryAfter == ops.SamePrimary {
-		return fmt.Errorf("the previous primary %s was elected again: see 'matriarch explain%s'", v.Primary,
+		return message.Errorf("the previous primary %s was elected again:\nHINT: see 'matriarch explain%s'", v.Primary,
 			s.Label(g.ID).Flag())
 	}
 	return err

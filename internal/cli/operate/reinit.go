@@ -70,7 +70,7 @@ func reinit(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return err
 	}
 	if !c.Bool("wait") {
-		return f.Done("%s is being cloned from %s: 'matriarch list' shows the progress", n.Name, plan.Source)
+		return f.Done("%s is being cloned from %s:\nHINT: 'matriarch list' shows the progress", n.Name, plan.Source)
 	}
 	began := time.Now()
 	cloned, err := plan.Await(f.CancelOnInterrupt(c.Context))

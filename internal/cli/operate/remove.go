@@ -37,7 +37,8 @@ func leave(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	self := f.Client.Self().NodeID
 	if self == "" {
-		return cmdutil.Usagef("this host is not a node of the cluster: use 'matriarch remove NODE' to remove a node")
+		return cmdutil.Usagef("this host is not a node of the cluster:" +
+			"\nHINT: use 'matriarch remove NODE' to remove a node")
 	}
 	return removeNode(c.Context, f, string(self))
 }

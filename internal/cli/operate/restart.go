@@ -66,8 +66,8 @@ func restart(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	o, parseErr := parseRestart(c, f, st)
 	plan, err := f.Ops.PlanRestart(c.Context, st.State, o)
 	if errors.Is(err, ops.ErrStandbyScheduled) {
-		err = cmdutil.Usagef("--at applies only to primaries: restart the standbys now with --role standby, then "+
-			"use --role primary --at %s", c.String("at"))
+		err = cmdutil.Usagef("--at applies only to primaries:"+
+			"\nHINT: restart the standbys now with --role standby, then use --role primary --at %s", c.String("at"))
 	}
 	if err := errlist.Join(flagErr, parseErr, err); err != nil {
 		return err
@@ -118,7 +118,7 @@ func parseRestart(c *cli.Context, f *cmdutil.Factory, st view.Status) (ops.Resta
 	}
 	errs := []error{err}
 	if role != "" && !o.SkipPrimaries && !o.SkipStandbys {
-		errs = append(errs, cmdutil.Usagef("invalid --role %s: use primary or standby", role))
+		errs = append(errs, cmdutil.Usagef("invalid --role %s:\nHINT: use primary or standby", role))
 	}
 	switch {
 	case err != nil && group == nil: // Without a valid node or --group, there is no group to check.

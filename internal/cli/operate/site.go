@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/site"
 	"matriarch/internal/site/siteops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -144,7 +145,7 @@ func switchSiteOver(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := siteops.AwaitReady(ctx, f.Ops, st.State); err != nil {
 		f.Warn("the standby site is not ready: " + err.Error())
 	}
-	return f.Done("site %s is active; 'matriarch dsn' prints its addresses", to)
+	return f.Done("site %s is active;\nHINT: 'matriarch dsn' prints its addresses", to)
 }
 
 func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
@@ -163,7 +164,7 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	}
 	plan := res.Plan
 	if err := plan.Err(); err != nil {
-		return ops.Refusef("%v; nothing was changed; 'matriarch runbook site-lost' has the alternatives", err)
+		return ops.Refusef("%v; nothing was changed;\nHINT: 'matriarch runbook site-lost' has the alternatives", err)
 	}
 	f.Warn(plan.Warnings...)
 	f.Warn(plan.SlotLoss...)
@@ -191,7 +192,7 @@ func failSiteOver(c *cli.Context, f *cmdutil.Factory) error {
 	if err := finishSiteFailover(c, f, res); err != nil {
 		return fmt.Errorf("the site failover is final, but: %w", err)
 	}
-	return f.Done("site %s accepts writes; 'matriarch dsn' prints its addresses\nLost: %s.\n%s", plan.Standby,
+	return f.Done("site %s accepts writes;\nHINT: 'matriarch dsn' prints its addresses\nLost: %s.\n%s", plan.Standby,
 		res.Plan.DescribeLoss(f.Now()), cutLink)
 }
 
@@ -221,7 +222,7 @@ func finishSiteFailover(c *cli.Context, f *cmdutil.Factory, res site.FailoverRes
 		return id.Incarnation >= res.Incarnation, err
 	})
 	if err != nil {
-		return ops.OrUnfinished(err, "this node has not restarted: see 'matriarch runbook site-lost'")
+		return ops.OrUnfinished(err, "this node has not restarted:\nHINT: see 'matriarch runbook site-lost'")
 	}
 	client, err := f.Open(target)
 	if err != nil {
@@ -231,7 +232,8 @@ func finishSiteFailover(c *cli.Context, f *cmdutil.Factory, res site.FailoverRes
 	r, omitted := f.NewRunner(client), res.Plan.Omitted
 	if len(omitted) > 0 {
 		if err := siteops.RemoveOmittedGroups(c.Context, r, omitted, c.Duration("wait")); err != nil {
-			return fmt.Errorf("could not remove group %d from Citus: %w; see 'matriarch status'", omitted[0], err)
+			return message.Errorf("could not remove group %d from Citus: %w;\nHINT: see 'matriarch status'",
+				omitted[0], err)
 		}
 	}
 	if err := ops.AwaitWrites(c.Context, r, c.Duration("wait")); err != nil || res.CopyCommand == "" {

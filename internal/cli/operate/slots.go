@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/util/tty"
 	"matriarch/internal/view"
@@ -97,8 +98,8 @@ func addSlot(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	p, _ := st.State.Primary(g)
 	isUnprotected := slices.Contains(st.State.Groups[g].ListUnprotectedSlots(st.State.Groups[g].OtherSlots), s.Name)
 	if s.Type == fsm.Logical && (p.Report.PGVersion < fsm.FailoverSlotsVersion || isUnprotected) {
-		f.Ops.Notifyf("each standby restarts to copy the slot, at most once a minute: " +
-			"'matriarch slots list' shows which standbys have it")
+		f.Ops.Notifyf("each standby restarts to copy the slot, at most once a minute:" +
+			"\nHINT: 'matriarch slots list' shows which standbys have it")
 	}
 	return f.Done("slot %s is now permanent%s", s, st.State.Label(g).In())
 }
@@ -125,8 +126,9 @@ func dropSlot(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if st.State.MayDropOtherSlot(id, s.Name) {
 		for _, row := range fetchSlots(c.Context, f.Client, st).Slots {
 			if row.Group == id && row.Name == s.Name && row.Active {
-				return fmt.Errorf("slot %s is in use on %s: stop its consumer first, or make the slot permanent with "+
-					"'matriarch slots add'", s.Name, row.Node)
+				return message.Errorf("slot %s is in use on %s:"+
+					"\nHINT: stop its consumer first, or make the slot permanent with 'matriarch slots add'",
+					s.Name, row.Node)
 			}
 		}
 	}
@@ -163,9 +165,9 @@ func findSlot(c *cli.Context, s *fsm.State, acceptsUnused bool) (g fsm.GroupID, 
 	}
 	switch {
 	case found > 1:
-		return g, slot, cmdutil.Usagef("slot %s exists in %d groups: choose one with --group", name, found)
+		return g, slot, cmdutil.Usagef("slot %s exists in %d groups:\nHINT: choose one with --group", name, found)
 	case found == 0:
-		return g, slot, fmt.Errorf("permanent slot %s does not exist: see 'matriarch slots list'", name)
+		return g, slot, message.Errorf("permanent slot %s does not exist:\nHINT: see 'matriarch slots list'", name)
 	}
 	return g, slot, nil
 }

@@ -11,6 +11,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/majorupgrade/upgradeops"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -111,8 +112,8 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 				otherwise = "the slot is lost, and its consumer must copy its data again"
 			}
 			f.Ops.Notify(fmt.Sprintf("Warning: each of these logical slots%s is kept if its consumer has read all "+
-				"changes when the primary stops; otherwise %s: %s", label.Of(), otherwise, strings.Join(p.LogicalSlots,
-				", ")))
+				"changes when the primary stops; otherwise %s: %s", label.Of(), otherwise,
+				message.List(p.LogicalSlots)))
 		}
 	}
 	return strings.Join(lines, "\n"), err
@@ -122,7 +123,7 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 func planConversion(st view.Status, name string, begin *fsm.UpgradeBegin) (string, error) {
 	n, exists := st.State.NodeByName(name)
 	if !exists {
-		return "", ops.Refusef("the cluster has no node %q: see 'matriarch list'", name)
+		return "", ops.Refusef("the cluster has no node %q:\nHINT: see 'matriarch list'", name)
 	}
 	begin.Standby = n.ID
 	begin.To = st.State.Cluster.UpgradedTo
@@ -155,7 +156,7 @@ func abortUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if err := f.Ops.Submit(c.Context, abort); err != nil {
 		return err
 	}
-	return f.Done("the upgrade is aborted; 'matriarch status' shows when writes resume")
+	return f.Done("the upgrade is aborted;\nHINT: 'matriarch status' shows when writes resume")
 }
 
 func awaitUpgrade(c *cli.Context, f *cmdutil.Factory, id string, major int) error {

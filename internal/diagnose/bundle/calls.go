@@ -1,9 +1,9 @@
 package bundle
 
 import (
-	"fmt"
 	"time"
 
+	"matriarch/internal/util/message"
 	"matriarch/transport/rpc"
 )
 
@@ -12,8 +12,8 @@ import (
 var CollectFiles = rpc.Declare(rpc.Call[rpc.None, map[string]string]{
 	Name: "support", Timeout: 40 * time.Second, ToArbiter: true,
 	WrapError: func(node string, err error) error {
-		return fmt.Errorf("could not collect files from %s: %w; run 'matriarch support-bundle --local' on that node",
-			node, err)
+		return message.Errorf("could not collect files from %s: %w;"+
+			"\nHINT: run 'matriarch support-bundle --local' on that node", node, err)
 	},
 	Purpose: "collect logs for a support bundle", Allowed: rpc.OperatorLevel | rpc.LocalArbiter,
 })

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"matriarch/internal/config"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/settings"
@@ -69,7 +70,7 @@ var runningReads atomic.Int32
 func ReadExcerpt(cfg config.Config, r Request) (Excerpt, error) {
 	defer runningReads.Add(-1)
 	if runningReads.Add(1) > maxConcurrentReads {
-		return Excerpt{}, errors.New("too many reads of the logs are in progress: try again later")
+		return Excerpt{}, message.Errorf("too many reads of the logs are in progress:\nHINT: try again later")
 	}
 	if err := r.Validate(); err != nil {
 		return Excerpt{}, err

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -112,7 +113,8 @@ func (c *checker) checkAgentPaths() {
 	exists, err = checkAgentDirectory(dir)
 	c.addPathError("sentinel.socket", socket, !exists, err)
 	if err == nil && !exists && dir != c.cfg.StateDir && dir != c.cfg.RaftDir {
-		c.addPathError("sentinel.socket", socket, false, fmt.Errorf("directory %s does not exist: create it", dir))
+		c.addPathError("sentinel.socket", socket, false, message.Errorf("directory %s does not exist:\nHINT: create it",
+			dir))
 	}
 	if st, err := os.Lstat(socket); err == nil && st.Mode()&fs.ModeSocket == 0 { // The sentinel would delete the file.
 		c.addPathError("sentinel.socket", socket, true, fmt.Errorf("%s exists and is not a socket", socket))

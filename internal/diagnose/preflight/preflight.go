@@ -25,6 +25,7 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/fence"
@@ -245,8 +246,9 @@ func (c *checker) chooseTrialAddress(key, address string) (string, error) {
 		case isWildcard(old.IP) || old.IP.Equal(wanted.IP):
 			return net.JoinHostPort(ip, "0"), nil
 		case isWildcard(wanted.IP):
-			return "", fmt.Errorf("%s: cannot check that %s is free while this node listens on %s: make sure that no "+
-				"other program uses the port, and run 'systemctl restart matriarch'", key, address, l[1])
+			return "", message.Errorf("%s: cannot check that %s is free while this node listens on %s:"+
+				"\nHINT: make sure that no other program uses the port, and run 'systemctl restart matriarch'",
+				key, address, l[1])
 		}
 	}
 	return address, nil
@@ -273,11 +275,13 @@ func (c *checker) checkWatchdog() {
 	}
 	switch st, err := os.Stat(s.WatchdogDevice); {
 	case err == nil && st.Mode()&fs.ModeCharDevice == 0:
-		c.addDefect(fmt.Errorf("sentinel.watchdog_device: %s is not a character device, so this node could never "+
-			"become primary: set a device such as /dev/watchdog", s.WatchdogDevice))
+		c.addDefect(message.Errorf("sentinel.watchdog_device: %s is not a character device, so this node could "+
+			"never become primary:"+
+			"\nHINT: set a device such as /dev/watchdog", s.WatchdogDevice))
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
-		c.addDefect(fmt.Errorf("sentinel.watchdog_device: %s does not exist, so this node could never become "+
-			"primary: load a watchdog driver, or change sentinel.watchdog", s.WatchdogDevice))
+		c.addDefect(message.Errorf("sentinel.watchdog_device: %s does not exist, so this node could never become "+
+			"primary:"+
+			"\nHINT: load a watchdog driver, or change sentinel.watchdog", s.WatchdogDevice))
 	}
 }
 

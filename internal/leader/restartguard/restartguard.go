@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 )
 
 // Server is what a member has just reported about its PostgreSQL. Report is zero if the member has not answered.
@@ -22,7 +23,7 @@ type Server struct {
 // CheckStandby returns an error if a standby of the group must not restart now.
 func CheckStandby(s *fsm.State, id fsm.GroupID) error {
 	if op := s.Groups[id].Op; op.BlocksClients() && op.Phase != fsm.Resume {
-		return fmt.Errorf("a %s%s is in progress: nothing was restarted; wait until it finishes", op.Kind,
+		return message.Errorf("a %s%s is in progress: nothing was restarted;\nHINT: wait until it finishes", op.Kind,
 			s.Label(id).Of())
 	}
 	return nil
@@ -94,13 +95,15 @@ func CheckPrimary(s *fsm.State, primary Server, standbys []Server) error {
 	switch untried := FindUntried(primary.Report, following); {
 	case len(standbys) == 0:
 	case !hasFollower && len(starting) > 0:
-		return fmt.Errorf("no server would be left running, because PostgreSQL does not answer yet on %s: wait, or "+
-			"use --force", strings.Join(starting, ", "))
+		return message.Errorf("no server would be left running, because PostgreSQL does not answer yet on %s:"+
+			"\nHINT: wait, or use --force", strings.Join(starting, ", "))
 	case primary.Report.State != "" && primary.Report.Parameters < s.RevisionOf(primary.Node):
-		return fmt.Errorf("the primary %s has not read the latest parameters yet: wait, or use --force", name)
+		return message.Errorf("the primary %s has not read the latest parameters yet:\nHINT: wait, or use --force",
+			name)
 	case len(untried) > 0:
-		return fmt.Errorf("no standby has started with the new value of %s, so the primary %s might not start "+
-			"either: first run 'matriarch restart%s --role standby', or use --force", strings.Join(untried, ", "), name,
+		return message.Errorf("no standby has started with the new value of %s, so the primary %s might not start "+
+			"either:"+
+			"\nHINT: first run 'matriarch restart%s --role standby', or use --force", strings.Join(untried, ", "), name,
 			label.Flag())
 	}
 	return nil

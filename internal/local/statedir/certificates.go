@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 	"matriarch/transport/pki"
 )
@@ -100,7 +101,8 @@ func (d Dir) finishKeyPair() error {
 	}
 	at := bytes.Index(both, []byte("-----BEGIN PRIVATE KEY-----"))
 	if at < 0 {
-		return fmt.Errorf("could not finish the certificate renewal: file %s is damaged; remove it", d.pendingFile())
+		return message.Errorf("could not finish the certificate renewal: file %s is damaged;\nHINT: remove it",
+			d.pendingFile())
 	}
 	return d.SaveKeyPair(both[:at], both[at:])
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -18,7 +19,8 @@ func readFile(path string) (b []byte, err error) {
 		return err
 	})
 	if errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("%w: run the command as the user that runs the node (root, or with sudo)", err)
+		return nil, message.Errorf("%w:\nHINT: run the command as the user that runs the node (root, or with sudo)",
+			err)
 	}
 	return b, err
 }

@@ -1,11 +1,10 @@
 package statedir
 
 import (
-	"fmt"
-
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 )
 
 // FixedKeys holds the values of the configuration keys that must not change while the node is a member. For example, a
@@ -37,8 +36,9 @@ func (k FixedKeys) CheckUnchanged(cfg config.Config) error {
 	var errs []error
 	compare := func(key string, recorded, configured any) {
 		if recorded != configured {
-			errs = append(errs, fmt.Errorf("%s: cannot change from %v to %v, because the node is already a member "+
-				"of a cluster: restore the former value", key, recorded, configured))
+			errs = append(errs, message.Errorf("%s: cannot change from %v to %v, because the node is already a "+
+				"member of a cluster:"+
+				"\nHINT: restore the former value", key, recorded, configured))
 		}
 	}
 	compare("node.arbiter", k.Arbiter, cfg.Node.Arbiter)

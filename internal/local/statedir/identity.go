@@ -9,13 +9,14 @@ import (
 	"path/filepath"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
 // ErrNotMember means that the state directory has no identity, because the host has not bootstrapped or joined a
 // cluster yet.
-var ErrNotMember = errors.New("this host does not belong to a cluster yet: " +
-	"create one with 'matriarch bootstrap' or join one with 'matriarch join'")
+var ErrNotMember = message.Errorf("this host does not belong to a cluster yet:" +
+	"\nHINT: create one with 'matriarch bootstrap' or join one with 'matriarch join'")
 
 // Identity names this node and its cluster. The node's certificate contains the same node ID and cluster ID.
 type Identity struct {
@@ -80,10 +81,9 @@ func (d Dir) Load() (Identity, error) {
 	case err != nil:
 		return Identity{}, fmt.Errorf("could not read the file with this node's name and cluster ID: %w", err)
 	case id.ClusterID == "" || id.NodeID == "" || id.Name == "" || id.Incarnation == 0:
-		return Identity{}, fmt.Errorf(
-			"file %s, which stores this node's name and cluster ID, is incomplete: restore it from a backup, or "+
-				"empty %s and join again",
-			d.File(), d)
+		return Identity{}, message.Errorf(
+			"file %s, which stores this node's name and cluster ID, is incomplete:"+
+				"\nHINT: restore it from a backup, or empty %s and join again", d.File(), d)
 	}
 	if err := fsm.CheckFormat(id.Format); err != nil {
 		return Identity{}, fmt.Errorf("cannot use state directory %s: %w", d, err)

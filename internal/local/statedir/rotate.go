@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"matriarch/internal/util/message"
 	"matriarch/transport/pki"
 )
 
@@ -59,17 +60,15 @@ func (d Dir) StageCA(cert, key []byte) error {
 	case signing == want || next == want:
 		return nil
 	case next != "":
-		return fmt.Errorf("another CA rotation, to %s, is in progress on this node: "+
-			"finish it with 'matriarch ca rotate', or, if no node uses certificates of that CA yet, "+
-			"cancel it with 'matriarch ca rotate --abandon'",
-			next)
+		return message.Errorf("another CA rotation, to %s, is in progress on this node:"+
+			"\nHINT: finish it with 'matriarch ca rotate', or, if no node uses certificates of that CA yet, cancel "+
+			"it with 'matriarch ca rotate --abandon'", next)
 	}
 	if old, err := d.OldCA(); err != nil {
 		return err
 	} else if old != "" {
-		return fmt.Errorf("the last CA rotation is not finished on this node, which still trusts the old CA %s: "+
-			"finish it with 'matriarch ca rotate'",
-			old)
+		return message.Errorf("the last CA rotation is not finished on this node, which still trusts the old CA %s:"+
+			"\nHINT: finish it with 'matriarch ca rotate'", old)
 	}
 	signingKey, err := readFile(d.CAKeyFile())
 	if err != nil {
@@ -100,7 +99,8 @@ func (d Dir) AdvanceCA(fingerprint string) error {
 		return err
 	}
 	if next != fingerprint {
-		return fmt.Errorf("this node does not trust the CA %s yet: run 'matriarch ca rotate' again", fingerprint)
+		return message.Errorf("this node does not trust the CA %s yet:\nHINT: run 'matriarch ca rotate' again",
+			fingerprint)
 	}
 	for _, f := range [][2]string{
 		{d.CAKeyFile(), d.OldCAKeyFile()}, {d.CAFile(), d.OldCAFile()}, {d.NextCAKeyFile(), d.CAKeyFile()},
@@ -132,8 +132,8 @@ func (d Dir) DropOldCA(fingerprint string) error {
 		return err
 	}
 	if ca.Fingerprint() != fingerprint {
-		return fmt.Errorf("this node does not sign certificates with the CA %s yet: run 'matriarch ca rotate' again",
-			fingerprint)
+		return message.Errorf("this node does not sign certificates with the CA %s yet:"+
+			"\nHINT: run 'matriarch ca rotate' again", fingerprint)
 	}
 	// If the node joined during the rotation, the file holds several CAs.
 	if err := writeFile(d.CAFile(), ca.CertPEM()); err != nil {
@@ -155,8 +155,8 @@ func (d Dir) ForgetCA(fingerprint string) error {
 	if signing, err := d.CAFingerprint(); err != nil {
 		return err
 	} else if signing == fingerprint {
-		return fmt.Errorf("cannot abandon the rotation: this node already signs certificates with the CA %s; "+
-			"continue with 'matriarch ca rotate'", fingerprint)
+		return message.Errorf("cannot abandon the rotation: this node already signs certificates with the CA %s;"+
+			"\nHINT: continue with 'matriarch ca rotate'", fingerprint)
 	}
 	if next != fingerprint {
 		return nil

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -59,7 +60,7 @@ func (d Dir) Secret(name string) (string, error) {
 	}
 	s := strings.TrimSpace(string(b))
 	if s == "" {
-		return "", fmt.Errorf("could not read secret %s: file %s is empty; copy it from another node",
+		return "", message.Errorf("could not read secret %s: file %s is empty;\nHINT: copy it from another node",
 			name, d.SecretFile(name))
 	}
 	return s, nil

@@ -18,6 +18,7 @@ import (
 	"matriarch/internal/majorupgrade"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
 )
@@ -43,7 +44,8 @@ type GroupPlan struct {
 // Check checks all nodes for an upgrade, and returns every objection in one error. It changes nothing.
 func Check(ctx context.Context, r *ops.Runner, s *fsm.State, begin fsm.UpgradeBegin) ([]GroupPlan, error) {
 	if s.Cluster.ActiveProtocol < fsm.Protocol {
-		return nil, ops.Refusef("the upgrade of Matriarch itself is not finished: see 'matriarch upgrade status'")
+		return nil, ops.Refusef("the upgrade of Matriarch itself is not finished:" +
+			"\nHINT: see 'matriarch upgrade status'")
 	}
 	plans := make([]GroupPlan, len(s.Groups))
 	var groups sync.WaitGroup
@@ -123,8 +125,8 @@ func CheckStandby(st view.Status, begin fsm.UpgradeBegin) error {
 		case n.ID == begin.Standby && (isSilent || n.Report.RuleClass != decide.ClassFormerData):
 			errs = append(errs, ops.Refusef("node %s is down, or has no data from before the upgrade", n.Name))
 		case !isSilent && decide.MayHaveCommits(n.Report):
-			errs = append(errs, ops.Refusef("node %s may have upgraded data: see '%s'; only if that data is "+
-				"unusable, stop the node's agent and retry", n.Name,
+			errs = append(errs, ops.Refusef("node %s may have upgraded data:"+
+				"\nHINT: see '%s'; only if that data is unusable, stop the node's agent and retry", n.Name,
 				"matriarch explain"+st.State.Label(n.Group).Flag()))
 		}
 	}
@@ -160,7 +162,7 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 	err := r.WatchCluster(ctx, func(st view.Status) (bool, error) {
 		u := st.State.Cluster.Upgrade
 		if u.ID != id {
-			return false, errors.New("another upgrade has begun: see 'matriarch history'")
+			return false, message.Errorf("another upgrade has begun:\nHINT: see 'matriarch history'")
 		}
 		if u.Phase != shown {
 			shown = u.Phase
@@ -188,7 +190,7 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 		// A node may have joined since Begin.
 		return true, unregister(ctx, r, st.State, u.To)
 	})
-	return ops.OrUnfinished(err, "stopped waiting; the upgrade continues: repeat the command to watch it")
+	return ops.OrUnfinished(err, "stopped waiting; the upgrade continues:\nHINT: repeat the command to watch it")
 }
 
 // listRemainingWork returns the tasks that the cluster is still working on, and an error for those that have failed.
@@ -201,7 +203,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 	}
 	var errs []error
 	if !u.Failure.IsZero() {
-		errs = append(errs, errors.New("statistics are missing: run ANALYZE in every database"))
+		errs = append(errs, message.Errorf("statistics are missing:\nHINT: run ANALYZE in every database"))
 	}
 	for _, id := range s.ActiveGroups() {
 		g := s.Groups[id]
@@ -229,7 +231,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 			case isSilent:
 				errs = append(errs, fmt.Errorf("node %s is down, and is cloned when it returns", n.Name))
 			case n.Report.RuleClass == decide.ClassNeedsOperator:
-				errs = append(errs, fmt.Errorf("node %s waits for you: see 'matriarch status'", n.Name))
+				errs = append(errs, message.Errorf("node %s waits for you:\nHINT: see 'matriarch status'", n.Name))
 			case n.Report.RuleClass == decide.ClassFormerData && !n.Report.Conditions.Has(fsm.ActionFailed):
 				add(n, "waiting to be cloned")
 			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:

@@ -10,6 +10,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/local/serverconfig"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 )
 
@@ -39,13 +40,14 @@ func (e *entryPoint) bootstrap(ctx context.Context, enroller Enroller, cfg confi
 // create objects.
 func checkRolesOfNewCluster(env Environment, major int) error {
 	if env.isMigrationPasswordMissing() {
-		return fmt.Errorf("cannot create a cluster without a password for role %s: create the file that "+
-			"MATRIARCH_MIGRATION_PASSWORD_FILE names; with Helm, add the key migration-password to the Secret",
-			env.Migration.Name)
+		return message.Errorf("cannot create a cluster without a password for role %s:"+
+			"\nHINT: create the file that MATRIARCH_MIGRATION_PASSWORD_FILE names; with Helm, add the key "+
+			"migration-password to the Secret", env.Migration.Name)
 	}
 	if env.Migration.Name != "" && env.UsesCitus && major < 15 {
-		return fmt.Errorf("cannot reserve CREATE for role %s, because PostgreSQL 14 grants it to every role on a new "+
-			"worker: use a later version, or no role for migrations", env.Migration.Name)
+		return message.Errorf("cannot reserve CREATE for role %s, because PostgreSQL 14 grants it to every role on "+
+			"a new worker:"+
+			"\nHINT: use a later version, or no role for migrations", env.Migration.Name)
 	}
 	return nil
 }
@@ -64,9 +66,9 @@ func (e *entryPoint) checkBackupNameUnused(ctx context.Context, cfg config.Confi
 	repositories, err := tool.Repositories(ctx)
 	for _, r := range repositories {
 		if r.Err == nil {
-			return fmt.Errorf("all volumes are empty, but the repository has backups named %s: to restore them, set "+
-				"restore.from to %[1]s and backup.name to a new name; for an empty cluster, change only backup.name",
-				name)
+			return message.Errorf("all volumes are empty, but the repository has backups named %s:"+
+				"\nHINT: to restore them, set restore.from to %[1]s and backup.name to a new name; for an empty "+
+				"cluster, change only backup.name", name)
 		}
 		if !errors.Is(r.Err, backup.ErrNoStanza) {
 			err = r.Err

@@ -24,6 +24,7 @@ import (
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
@@ -97,11 +98,12 @@ func Run(ctx context.Context, enroller Enroller, out io.Writer) error {
 func checkPlatform() error {
 	var errs []error
 	if _, err := osuser.LookupUID(uint32(os.Getuid())); err != nil || os.Getuid() == 0 {
-		errs = append(errs, fmt.Errorf("cannot run as user %d: run the container as the image's user postgres",
-			os.Getuid()))
+		errs = append(errs, message.Errorf("cannot run as user %d:"+
+			"\nHINT: run the container as the image's user postgres", os.Getuid()))
 	}
 	if err := unix.Access(os.TempDir(), unix.W_OK); err != nil {
-		errs = append(errs, fmt.Errorf("cannot write to %s: %w: mount a tmpfs or an emptyDir there", os.TempDir(), err))
+		errs = append(errs, message.Errorf("cannot write to %s: %w:\nHINT: mount a tmpfs or an emptyDir there",
+			os.TempDir(), err))
 	}
 	return errlist.Join(errs...)
 }

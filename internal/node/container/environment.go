@@ -21,6 +21,7 @@ import (
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -137,7 +138,7 @@ func (v *variables) addError(name string, err error) {
 // require records an error about a variable unless isValid is true. It returns isValid.
 func (v *variables) require(isValid bool, name, format string, args ...any) bool {
 	if !isValid {
-		v.addError(name, fmt.Errorf(format, args...))
+		v.addError(name, message.Errorf(format, args...))
 	}
 	return isValid
 }
@@ -161,7 +162,7 @@ func (v *variables) readDuration(name string) time.Duration {
 // empty exactly if an error was recorded.
 func (v *variables) readFile(name, description string) string {
 	path := v.read(name)
-	if !v.require(path != "", name, "is not set: name a file that contains %s", description) {
+	if !v.require(path != "", name, "is not set:\nHINT: name a file that contains %s", description) {
 		return ""
 	}
 	if info, err := os.Stat(path); !v.require(err != nil || info.Mode().IsRegular(), name, "%s is not a file", path) {
@@ -205,7 +206,8 @@ func (v *variables) readHosts() []string {
 		}
 	}
 	hosts, seen := splitList(list), map[string]bool{}
-	v.require(len(hosts) > 0, "PEERS", "is not set: list the DNS names of all nodes, in the same order on each node")
+	v.require(len(hosts) > 0, "PEERS", "is not set:"+
+		"\nHINT: list the DNS names of all nodes, in the same order on each node")
 	for _, host := range hosts {
 		name, _, _ := strings.Cut(host, ".")
 		if v.require(hostPattern.MatchString(host) && net.ParseIP(host) == nil, "PEERS",
@@ -227,7 +229,7 @@ func (v *variables) findOwnHost(name string, hosts []string) string {
 			return host
 		}
 	}
-	v.require(len(hosts) == 0, "PEERS", "does not list this node, %s: add it, or set MATRIARCH_NAME", name)
+	v.require(len(hosts) == 0, "PEERS", "does not list this node, %s:\nHINT: add it, or set MATRIARCH_NAME", name)
 	return ""
 }
 

@@ -17,6 +17,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/credentials"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -211,8 +212,8 @@ func (e *entryPoint) checkNotRemoved(ctx context.Context) error {
 		peer := fsm.Node{ID: p.ID, Peer: p.Addr}
 		isRemoved, _ := membership.WasRemoved.Send(ctx, client, peer, rpc.None{})
 		if isRemoved || e.volume.stateDir().IsRemoved() {
-			return fmt.Errorf("node %s was removed from the cluster, and its data remains on the volume: delete the "+
-				"container, or give it an empty volume to join as a new node", e.env.Name)
+			return message.Errorf("node %s was removed from the cluster, and its data remains on the volume:"+
+				"\nHINT: delete the container, or give it an empty volume to join as a new node", e.env.Name)
 		}
 	}
 	return err

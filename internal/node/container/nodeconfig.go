@@ -15,6 +15,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -89,12 +90,13 @@ func listOwnAddresses() (addresses []string, err error) {
 func checkImage(tools host.Tools, cfg config.Config) error {
 	var errs []error
 	if cfg.Citus.Enabled && tools.IsCitusMissing() {
-		errs = append(errs, errors.New("the image has no Citus: use another base image, or set MATRIARCH_CITUS=false"))
+		errs = append(errs, message.Errorf("the image has no Citus:"+
+			"\nHINT: use another base image, or set MATRIARCH_CITUS=false"))
 	}
 	data, err := readDataVersion(cfg.PostgreSQL.DataDir) // The agent reports a damaged file.
 	if err == nil && data.Major() != tools.Version.Major() {
-		errs = append(errs, fmt.Errorf("the volume has data of PostgreSQL %d, but the image has PostgreSQL %d: use "+
-			"an image with the former version", data.Major(), tools.Version.Major()))
+		errs = append(errs, message.Errorf("the volume has data of PostgreSQL %d, but the image has PostgreSQL %d:"+
+			"\nHINT: use an image with the former version", data.Major(), tools.Version.Major()))
 	}
 	return errlist.Join(errs...)
 }

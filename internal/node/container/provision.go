@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/node/container/declaration"
 	"matriarch/internal/node/container/discovery"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/pgxutil"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
@@ -154,7 +155,7 @@ func checkClusterFormed(s *fsm.State, hosts []string) error {
 		}
 	}
 	if awaited := s.Cluster.Origin.Awaited; len(awaited) > 0 {
-		return fmt.Errorf("the backup also has the worker groups %v: add containers for them", awaited)
+		return message.Errorf("the backup also has the worker groups %v:\nHINT: add containers for them", awaited)
 	}
 	return nil
 }
@@ -162,8 +163,9 @@ func checkClusterFormed(s *fsm.State, hosts []string) error {
 // checkDatabaseIsManaged returns an error unless the setting databases lists the given value of MATRIARCH_DATABASE.
 func checkDatabaseIsManaged(s *fsm.State, database string) error {
 	if managed := s.Cluster.Settings.Databases; !slices.Contains(managed, database) {
-		return fmt.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v: correct the variable, or add the "+
-			"database with 'matriarch config set databases=...'", database, managed)
+		return message.Errorf("MATRIARCH_DATABASE is %s, but the cluster manages %v:"+
+			"\nHINT: correct the variable, or add the database with 'matriarch config set databases=...'",
+			database, managed)
 	}
 	return nil
 }

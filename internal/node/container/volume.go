@@ -17,6 +17,7 @@ import (
 
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -59,12 +60,12 @@ func (v Volume) checkMounted() error {
 		return fmt.Errorf("could not list the container's mounts: %w", err)
 	}
 	if !slices.ContainsFunc(mounts, func(m *procfs.MountInfo) bool { return m.MountPoint == string(v) }) {
-		return fmt.Errorf("no volume is mounted at %s, so the data would be lost with the container: mount a "+
-			"persistent volume there", v)
+		return message.Errorf("no volume is mounted at %s, so the data would be lost with the container:"+
+			"\nHINT: mount a persistent volume there", v)
 	}
 	if err := unix.Access(string(v), unix.R_OK|unix.W_OK|unix.X_OK); err != nil {
-		return fmt.Errorf("user %d cannot write to the volume at %s: %w: mount it read-write, and change its owner "+
-			"or set fsGroup", os.Getuid(), v, err)
+		return message.Errorf("user %d cannot write to the volume at %s: %w:"+
+			"\nHINT: mount it read-write, and change its owner or set fsGroup", os.Getuid(), v, err)
 	}
 	return nil
 }
@@ -78,22 +79,24 @@ func (v Volume) checkContents(e Environment) error {
 	case err != nil:
 		return err
 	case id.Name != e.Name:
-		return fmt.Errorf("the volume at %s belongs to node %s, but this container is %s: mount this node's own "+
-			"volume, or correct MATRIARCH_NAME", v, id.Name, e.Name)
+		return message.Errorf("the volume at %s belongs to node %s, but this container is %s:"+
+			"\nHINT: mount this node's own volume, or correct MATRIARCH_NAME", v, id.Name, e.Name)
 	case id.Fixed.Group != int(e.Group) || id.Fixed.Citus != e.UsesCitus:
-		return fmt.Errorf("the volume at %s was created with MATRIARCH_GROUP=%d and MATRIARCH_CITUS=%t, which "+
-			"cannot change: restore these values", v, id.Fixed.Group, id.Fixed.Citus)
+		return message.Errorf("the volume at %s was created with MATRIARCH_GROUP=%d and MATRIARCH_CITUS=%t, which "+
+			"cannot change:"+
+			"\nHINT: restore these values", v, id.Fixed.Group, id.Fixed.Citus)
 	}
 	d, _ := e.parseDeclaration() // An invalid declaration must not stop a member.
 	// Bootstrap and join write the configuration file after they have moved the restored data into place.
 	if d.Restore.From != "" && !exists(v.ConfigFile()) && !exists(v.path(stateDirName, "raft")) {
-		return fmt.Errorf("the first start of node %s was interrupted, perhaps before it had its restored data: "+
-			"replace only this node's volume with an empty one", e.Name)
+		return message.Errorf("the first start of node %s was interrupted, perhaps before it had its restored data:"+
+			"\nHINT: replace only this node's volume with an empty one", e.Name)
 	}
 	former, err := os.ReadFile(v.path(stateDirName, databaseFileName))
 	if err == nil && string(former) != e.Database && !slices.Contains(d.Databases, e.Database) {
-		return fmt.Errorf("MATRIARCH_DATABASE has changed from %s to %s: restore the former value, or first add the "+
-			"new one to the declaration's databases", former, e.Database)
+		return message.Errorf("MATRIARCH_DATABASE has changed from %s to %s:"+
+			"\nHINT: restore the former value, or first add the new one to the declaration's databases",
+			former, e.Database)
 	}
 	return nil
 }
@@ -123,12 +126,14 @@ func (v Volume) checkEmpty() error {
 	permitted := []string{stateDirName, lockFileName, noAgentFileName, "lost+found"}
 	for _, entry := range entries {
 		if name := entry.Name(); !slices.Contains(permitted, name) && !strings.HasPrefix(name, ".") {
-			return fmt.Errorf("the volume at %s contains %s, but no Matriarch node: mount an empty volume", v, name)
+			return message.Errorf("the volume at %s contains %s, but no Matriarch node:\nHINT: mount an empty volume",
+				v, name)
 		}
 	}
 	for _, path := range []string{v.path(stateDirName, "pgdata"), v.path(stateDirName, "raft"), v.ConfigFile()} {
 		if exists(path) {
-			return fmt.Errorf("%s exists, but %s is missing: restore that file, or mount an empty volume", path,
+			return message.Errorf("%s exists, but %s is missing:\nHINT: restore that file, or mount an empty volume",
+				path,
 				v.stateDir().File())
 		}
 	}

@@ -45,7 +45,7 @@ type DatabaseNode struct {
 	restart       restartMark
 }
 
-var errNotManaging = rpc.Refusef("Matriarch does not manage this server: see 'matriarch runbook takeover'")
+var errNotManaging = rpc.Refusef("Matriarch does not manage this server:\nHINT: see 'matriarch runbook takeover'")
 
 // HandleCalls registers the handlers of the operators' RPCs. Components such as backups and Citus register their own.
 func (n *DatabaseNode) HandleCalls() {

@@ -26,23 +26,23 @@ func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) erro
 		return rpc.Refusef("nothing was changed: could not check whether output plugin %q is installed: %v",
 			put.Slot.Plugin, err)
 	case !installed:
-		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s: install its package on all "+
-			"members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
+		return rpc.Refusef("nothing was changed: output plugin %q is not installed on %s:"+
+			"\nHINT: install its package on all members of %s, or use pgoutput", put.Slot.Plugin, primary.Name,
 			n.Env.State().Label(put.Group).String())
 	}
 	switch level, err := n.Postgres.Slots.QuerySetting(ctx, primary, "wal_level"); {
 	case err != nil:
 		return rpc.Refusef("nothing was changed: %v", err)
 	case *level != "logical":
-		return rpc.Refusef("nothing was changed: %s is running with wal_level = %s: set it to logical, and run "+
-			"'matriarch restart --all --pending'", primary.Name, *level)
+		return rpc.Refusef("nothing was changed: %s is running with wal_level = %s:"+
+			"\nHINT: set it to logical, and run 'matriarch restart --all --pending'", primary.Name, *level)
 	}
 	switch allowed, err := n.Postgres.Slots.QuerySetting(ctx, primary, pgformat.PluginsSetting); {
 	case err != nil:
 		return rpc.Refusef("nothing was changed: %v", err)
 	case allowed != nil && !slices.Contains(host.SplitLibraries(*allowed), put.Slot.Plugin):
-		return rpc.Refusef("nothing was changed: PostgreSQL on %s allows only the output plugins %q: add %s to that "+
-			"list with 'matriarch config set -p %s=LIST'",
+		return rpc.Refusef("nothing was changed: PostgreSQL on %s allows only the output plugins %q:"+
+			"\nHINT: add %s to that list with 'matriarch config set -p %s=LIST'",
 			primary.Name, *allowed, put.Slot.Plugin, pgformat.PluginsSetting)
 	}
 	database := put.Slot.Database
@@ -53,8 +53,8 @@ func (n *DatabaseNode) checkLogicalSlot(ctx context.Context, c fsm.Command) erro
 	case err != nil:
 		return rpc.Refusef("nothing was changed: %v", err)
 	case !exists:
-		return rpc.Refusef("nothing was changed: database %q does not exist on %s, or does not allow connections: "+
-			"create the database first", database, primary.Name)
+		return rpc.Refusef("nothing was changed: database %q does not exist on %s, or does not allow connections:"+
+			"\nHINT: create the database first", database, primary.Name)
 	}
 	return nil
 }

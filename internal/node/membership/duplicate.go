@@ -4,9 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/transport"
 	"matriarch/transport/rpc"
@@ -37,9 +37,9 @@ func (m *Member) CheckNotDuplicate(ctx context.Context, addr string) error {
 		return nil
 	}
 	if answer, err := m.askIdentity(ctx, m.Env.Self.NodeID, addr); err == nil && answer.Process != processID {
-		return fmt.Errorf("%w: node %s (id %s) is already running at another address, %s. "+
-			"To add this host as a new node, move %s and the configuration file away, "+
-			"and run 'matriarch join' with another name. To move the node to this host, stop it at %[4]s first",
+		return message.Errorf("%w: node %s (id %s) is already running at another address, %s;"+
+			"\nHINT: to add this host as a new node, move %s and the configuration file away, and run 'matriarch "+
+			"join' with another name. To move the node to this host, stop it at %[4]s first",
 			ErrDuplicate, m.Env.Self.Name, m.Env.Self.NodeID, addr, m.Env.Dir)
 	}
 	return nil

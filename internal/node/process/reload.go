@@ -3,12 +3,12 @@ package process
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"matriarch/internal/config"
 	"matriarch/internal/diagnose/preflight"
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -40,8 +40,8 @@ func CheckReloadable(ctx context.Context, current config.Config, file string) er
 func PendingRestart(current, next config.Config) (errs []error) {
 	compare := func(key string, was, is any) {
 		if was != is {
-			errs = append(errs, fmt.Errorf("cannot change %s from %v to %v by a reload: "+
-				"stop the whole node (systemctl stop matriarch) and start it again", key, was, is))
+			errs = append(errs, message.Errorf("cannot change %s from %v to %v by a reload:"+
+				"\nHINT: stop the whole node (systemctl stop matriarch) and start it again", key, was, is))
 		}
 	}
 	compare("node.arbiter", current.Node.Arbiter, next.Node.Arbiter)

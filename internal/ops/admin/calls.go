@@ -2,12 +2,12 @@ package admin
 
 import (
 	"encoding/json"
-	"fmt"
 	"slices"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/authz"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/settings"
 	"matriarch/pgmanager/unlogged"
@@ -44,7 +44,8 @@ var CheckCommand = rpc.Declare(rpc.Call[fsm.Envelope, rpc.None]{
 var Status = rpc.Declare(rpc.Call[rpc.None, view.Status]{
 	Name: "status", Timeout: shortTimeout, ToArbiter: true,
 	WrapError: func(node string, err error) error {
-		return fmt.Errorf("could not query node %s: %w; check that matriarch is running on that node", node, err)
+		return message.Errorf("could not query node %s: %w;\nHINT: check that matriarch is running on that node",
+			node, err)
 	},
 	Purpose: "read the cluster state and the node's status", Allowed: rpc.ViewerLevel,
 	Redact: authz.RedactStatus,

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/config"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/transport"
@@ -51,7 +52,8 @@ func (c *Client) Send(ctx context.Context, to fsm.Node, m *rpc.Method, req, resp
 	case err != nil && m.WrapError != nil:
 		return m.WrapError(to.Name, err)
 	case err != nil && !isAnswer && m.NoAnswerHint != "":
-		return fmt.Errorf("%w: the request may or may not have been carried out; check with %s", err, m.NoAnswerHint)
+		return message.Errorf("%w: the request may or may not have been carried out;\nHINT: check with %s",
+			err, m.NoAnswerHint)
 	}
 	return err
 }
@@ -200,9 +202,9 @@ func checkHasState(p statedir.Peer, st view.Status) error {
 	case st.State != nil && (st.State.Cluster.ID != "" || st.Superseded != nil):
 		return nil
 	case len(st.LogLoss) > 0:
-		return fmt.Errorf("%s has no copy of the cluster state yet: %s, "+
-			"and no Raft leader has sent the missing entries; see: matriarch runbook lost-majority",
-			p.Addr, st.DescribeLogLoss())
+		return message.Errorf("%s has no copy of the cluster state yet: %s, and no Raft leader has sent the missing "+
+			"entries;"+
+			"\nHINT: see 'matriarch runbook lost-majority'", p.Addr, st.DescribeLogLoss())
 	}
 	return fmt.Errorf("%s has no copy of the cluster state yet: it has had no contact with a Raft leader", p.Addr)
 }

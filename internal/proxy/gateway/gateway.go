@@ -13,6 +13,7 @@ import (
 
 	"matriarch/internal/proxy"
 	"matriarch/internal/util/dnscache"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/tcpalive"
 )
@@ -80,8 +81,9 @@ func listen(ctx context.Context, addresses []string, port uint16) (listeners []*
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(int(port))))
 		switch {
 		case errors.Is(err, syscall.EADDRINUSE):
-			return nil, fmt.Errorf("port %d of %s is in use: stop the program that uses it, "+
-				"or choose another local port with --port LOCAL:PORT", port, address)
+			return nil, message.Errorf("port %d of %s is in use:"+
+				"\nHINT: stop the program that uses it, or choose another local port with --port LOCAL:PORT",
+				port, address)
 		case err != nil && isDefault && address == "::1": // The host has no IPv6.
 			continue
 		case err != nil:

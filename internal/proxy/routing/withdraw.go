@@ -45,7 +45,8 @@ func (w *withdrawal) observe(s *fsm.State) {
 // because it has no server for them and another node's proxy may have one.
 func (w *withdrawal) filter(ctx context.Context, listed []proxy.Target) (kept []proxy.Target, err error) {
 	if len(listed) == 0 && w.isStale {
-		return nil, errors.New("this node's cluster state is stale, and names no server")
+		return nil, errors.New("this node has lost contact with the Raft leader, and knows no PostgreSQL server for " +
+			"this port")
 	}
 	failures := make([]error, len(listed))
 	var wg sync.WaitGroup

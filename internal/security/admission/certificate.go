@@ -40,8 +40,9 @@ func checkCertificate(
 		err = errors.New("the host has no certificate of your own")
 	}
 	if err != nil && (options["sslmode"] == "verify-full" || !errors.Is(err, pki.ErrOtherHost)) {
-		return rpc.Refusef("Citus could not connect to the new host, because citus.node_conninfo has sslmode=%s: %v; "+
-			"join with --cert-file, --key-file and --ca-file, and a certificate for %s from the CA in %s",
+		return rpc.Refusef("Citus could not connect to the new host, because citus.node_conninfo has sslmode=%s:"+
+			"\nDETAIL: %v;"+
+			"\nHINT: join with --cert-file, --key-file and --ca-file, and a certificate for %s from the CA in %s",
 			options["sslmode"], err, host, options["sslrootcert"])
 	}
 	return nil

@@ -202,15 +202,16 @@ func checkTokenAndLeadership(
 	t, known := s.Tokens[r.TokenID]
 	switch {
 	case !known || !pki.SecretMatches(r.Secret, t.Hash):
-		return rpc.Refusef("the join token is not known to this cluster: it was revoked or copied incorrectly, " +
-			"or it is a token for 'matriarch login'; create a join token with `matriarch token create` on a node")
+		return rpc.Refusef("the join token is not known to this cluster:" +
+			"\nDETAIL: it was revoked or copied incorrectly, or it is a token for 'matriarch login';" +
+			"\nHINT: create a join token with `matriarch token create` on a node")
 	case !raft.Leading:
 		return notLeaderError(s, raft)
 	case now.After(t.Expires):
-		return rpc.Refusef("the join token expired at %s: create another with `matriarch token create` on a node",
-			t.Expires.Format(time.RFC3339))
+		return rpc.Refusef("the join token expired at %s:"+
+			"\nHINT: create another with `matriarch token create` on a node", t.Expires.Format(time.RFC3339))
 	case t.Uses <= 0 && !isRepeated:
-		return rpc.Refusef("the join token is used up: create another with `matriarch token create` on a node")
+		return rpc.Refusef("the join token is used up:\nHINT: create another with `matriarch token create` on a node")
 	}
 	return nil
 }
@@ -238,27 +239,29 @@ func checkHost(s *fsm.State, r transport.JoinRequest, now time.Time) error {
 	}
 	skew := now.Sub(r.Now).Abs()
 	if limit := s.Cluster.Settings.MaximumClockSkew; skew > limit {
-		errs = append(errs, rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s); "+
-			"at most %s is allowed: correct the clock (chrony, systemd-timesyncd) and join again",
+		errs = append(errs, rpc.Refusef("the clock of the new host is off by %s (cluster: %s, new host: %s);"+
+			"\nDETAIL: at most %s is allowed:"+
+			"\nHINT: correct the clock (chrony, systemd-timesyncd) and join again",
 			skew.Round(time.Millisecond), now.UTC().Format(time.RFC3339), r.Now.UTC().Format(time.RFC3339), limit))
 	}
 	if r.TakenProxyAddress != "" && hasProxyInMoveMode(s) {
 		errs = append(errs, rpc.Refusef("%v", config.NewProxyPortError(r.TakenProxyAddress)))
 	}
 	if r.IsCitusMissing && s.Cluster.Settings.Citus {
-		errs = append(errs, rpc.Refusef("the cluster uses Citus, but the PostgreSQL of the new host has none: "+
-			"install Citus as in docs/guide/install.md#citus"))
+		errs = append(errs, rpc.Refusef("the cluster uses Citus, but the PostgreSQL of the new host has none:"+
+			"\nHINT: install Citus as in docs/guide/install.md#citus"))
 	}
 	local, joining := majorVersion(version.Number), majorVersion(r.Version)
 	if local != joining && local != "" && joining != "" {
-		errs = append(errs, rpc.Refusef("the new host runs matriarch %s, but the cluster runs %s: install the "+
-			"same major version", r.Version, version.Number))
+		errs = append(errs, rpc.Refusef("the new host runs matriarch %s, but the cluster runs %s:"+
+			"\nHINT: install the same major version", r.Version, version.Number))
 	}
 	for _, m := range s.Members(fsm.GroupID(r.Group)) {
 		have := m.Report.PGVersion / 10000
 		if have != 0 && r.PGVersion != 0 && have != r.PGVersion && !slices.Contains(r.PGVersions, have) {
-			errs = append(errs, rpc.Refusef("the new host has PostgreSQL %d, but %s runs %d (on %s): all members "+
-				"need the same major version; select it with --pg-bin", r.PGVersion, s.Label(m.Group), have, m.Name))
+			errs = append(errs, rpc.Refusef("the new host has PostgreSQL %d, but %s runs %d (on %s):"+
+				"\nDETAIL: all members need the same major version;"+
+				"\nHINT: select it with --pg-bin", r.PGVersion, s.Label(m.Group), have, m.Name))
 			break
 		}
 	}
@@ -276,27 +279,30 @@ func checkDataDir(s *fsm.State, r transport.JoinRequest) error {
 	case g != fsm.NoGroup && (r.PatroniScope != "" || !known && !s.Cluster.Takeover.Stage.ManagesAllServers()):
 		return checkJoinsTakeover(s.Cluster.Takeover, r)
 	case r.WALDigest != nil && len(s.Members(g)) == 0:
-		return rpc.Refusef("%s has no node yet, and the server is a standby: join the group's primary first, or "+
-			"add --promote to make this server that primary", label)
+		return rpc.Refusef("%s has no node yet, and the server is a standby:"+
+			"\nHINT: join the group's primary first, or add --promote to make this server that primary", label)
 	case r.WALDigest != nil && id == "": // The standby waits for the group's first primary.
 		return nil
 	case s.Cluster.Origin.AwaitsGroup(g):
 		return checkBringsGroupData(s, r)
 	case (r.CitusTopology != nil || r.Point != "") && id != "":
-		return rpc.Refusef("%s already has data: join additional hosts with an empty data "+
-			"directory, and they will clone it: matriarch join%s", label, label.Flag())
+		return rpc.Refusef("%s already has data:"+
+			"\nHINT: join additional hosts with an empty data directory, and they will clone it: matriarch join%s",
+			label, label.Flag())
 	case r.CitusTopology != nil:
 		return rpc.Refusef("the data directory of %s holds group %d, which is not a worker of the adopted "+
-			"coordinator: it belongs to another Citus cluster", r.Name, g)
+			"coordinator:"+
+			"\nDETAIL: it belongs to another Citus cluster", r.Name, g)
 	case r.SystemID == "" || r.SystemID == id:
 		return nil
 	case id != "":
-		return rpc.Refusef("the new host's data directory has system identifier %s, but %s has %s: the directory "+
-			"belongs to another database cluster; move the directory away, and this host will clone the data",
-			r.SystemID, label, id)
+		return rpc.Refusef("the new host's data directory has system identifier %s, but %s has %s:"+
+			"\nDETAIL: the directory belongs to another database cluster;"+
+			"\nHINT: move the directory away, and this host will clone the data", r.SystemID, label, id)
 	case !known:
 		return rpc.Refusef("%s has no data yet, but the new host's data directory holds a database cluster (system "+
-			"identifier %s): move the directory away, or adopt it as a new cluster with `matriarch bootstrap --adopt`",
+			"identifier %s):"+
+			"\nHINT: move the directory away, or adopt it as a new cluster with `matriarch bootstrap --adopt`",
 			label, r.SystemID)
 	}
 	return nil

@@ -20,8 +20,8 @@ func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res t
 			continue
 		}
 		if time.Now().After(u.Token.Expires) {
-			return res, rpc.Refusef("the login token expired at %s: create another with 'matriarch user add' on a node",
-				u.Token.Expires.Format(time.RFC3339))
+			return res, rpc.Refusef("the login token expired at %s:"+
+				"\nHINT: create another with 'matriarch user add' on a node", u.Token.Expires.Format(time.RFC3339))
 		}
 		done, err := adm.Env.Consensus.Submit(ctx, fsm.UserLogin{Token: r.TokenID, Key: r.Key})
 		if err != nil {
@@ -36,5 +36,5 @@ func (adm *Admitter) login(ctx context.Context, r transport.LoginRequest) (res t
 		}
 		return res, nil
 	}
-	return res, rpc.Refusef("this is not a login token: use a host's join token with 'matriarch join'")
+	return res, rpc.Refusef("this is not a login token:\nHINT: use a host's join token with 'matriarch join'")
 }

@@ -21,8 +21,8 @@ import (
 func (adm *Admitter) describeOrigin(r transport.JoinRequest) (any, error) {
 	s := adm.Env.CommittedState()
 	if t, known := s.Tokens[r.TokenID]; !known || !pki.SecretMatches(r.Secret, t.Hash) || time.Now().After(t.Expires) {
-		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired: " +
-			"create one with `matriarch token create` on a node")
+		return nil, rpc.Refusef("the join token is not known to this cluster, or has expired:" +
+			"\nHINT: create one with `matriarch token create` on a node")
 	}
 	return s.Cluster.Origin, nil
 }
@@ -40,7 +40,8 @@ func checkBringsGroupData(s *fsm.State, r transport.JoinRequest) error {
 	case !known && len(s.Members(g)) > 0: // The state machine refuses the join, and names the awaited node.
 		return nil
 	}
-	return rpc.Refusef("group %d has data that is not in this cluster yet: first run %s", g, wording.JoinHint(o, g))
+	return rpc.Refusef("group %d has data that is not in this cluster yet:\nHINT: first run %s",
+		g, wording.JoinHint(o, g))
 }
 
 // checkAdoptedWorker checks a host that joins with the data directory of an existing Citus worker. It returns an error
@@ -63,13 +64,15 @@ func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r tra
 	}
 	coordinator, err := adm.Citus.Admin.Topology(ctx, wants)
 	if err != nil {
-		return rpc.Refusef("could not compare the Citus metadata of %s with the coordinator's: %v; "+
-			"try again when 'matriarch list' shows a primary of group 0", r.Name, err)
+		return rpc.Refusef("could not compare the Citus metadata of %s with the coordinator's:"+
+			"\nDETAIL: %v;"+
+			"\nHINT: try again when 'matriarch list' shows a primary of group 0", r.Name, err)
 	}
 	g := fsm.GroupID(r.Group)
 	if err := coordinator.CheckWorker(worker, g); err != nil {
-		return rpc.Refusef("the data directory of %s does not belong to this coordinator: %v; "+
-			"it comes from another cluster or another point in time, or shards are being moved", r.Name, err)
+		return rpc.Refusef("the data directory of %s does not belong to this coordinator:"+
+			"\nDETAIL: %v; it comes from another cluster or another point in time, or shards are being moved",
+			r.Name, err)
 	}
 	at, err := plan.ParseAddr(r.Addresses.PG)
 	if err != nil {
@@ -77,10 +80,10 @@ func (adm *Admitter) checkAdoptedWorker(ctx context.Context, s *fsm.State, r tra
 	}
 	for _, l := range coordinator.RestrictTo(g) {
 		if row := l.Workers[g].Addr; isServedElsewhere(ctx, row, at) {
-			return rpc.Refusef("the coordinator's pg_dist_node lists group %d at %s, where a server is running, "+
-				"but the joining node %s is at %s: run this command on the host of the listed server. If both "+
-				"addresses lead to one server, give the listed address with --pg-listen, or change the row with "+
-				"citus_update_node",
+			return rpc.Refusef("the coordinator's pg_dist_node lists group %d at %s, where a server is running, but "+
+				"the joining node %s is at %s:"+
+				"\nHINT: run this command on the host of the listed server. If both addresses lead to one server, "+
+				"give the listed address with --pg-listen, or change the row with citus_update_node",
 				g, row, r.Name, at)
 		}
 	}
@@ -110,8 +113,9 @@ func isServedElsewhere(ctx context.Context, workerAddr, joiningAddr plan.Addr) b
 func checkJoinsTakeover(t fsm.Takeover, r transport.JoinRequest) error {
 	switch {
 	case r.PatroniScope == "":
-		return rpc.Refusef("the cluster is taking over from Patroni: run 'matriarch takeover prepare' on a host of " +
-			"Patroni, and join a new host after 'matriarch takeover begin'")
+		return rpc.Refusef("the cluster is taking over from Patroni:" +
+			"\nHINT: run 'matriarch takeover prepare' on a host of Patroni, and join a new host after 'matriarch " +
+			"takeover begin'")
 	case t.Stage != fsm.TakeoverPrepared:
 		return rpc.Refusef("the cluster is not preparing a takeover from Patroni")
 	case r.PatroniScope != t.Scope:

@@ -38,14 +38,15 @@ func (adm *Admitter) proveHistory(ctx context.Context, s *fsm.State, r transport
 	own, err := DigestWAL.Send(ctx, adm.Env.Router, primary, standby.End)
 	switch {
 	case err != nil:
-		return nil, rpc.Refusef("could not compare the standby with the primary %s: %v; if the standby is far behind, "+
-			"let it catch up from an archive, or %s", primary.Name, err, hint)
+		return nil, rpc.Refusef("could not compare the standby with the primary %s:"+
+			"\nDETAIL: %v;"+
+			"\nHINT: if the standby is far behind, let it catch up from an archive, or %s", primary.Name, err, hint)
 	case own != standby:
 		return nil, rpc.Refusef("the standby's WAL, which ends at %s on timeline %d, is not in the history of the "+
 			"primary %s: %s", standby.End, standby.Timeline, primary.Name, hint)
 	case s.Cluster.Settings.PostgresTLS == fsm.LinksOn && g.TimelineEpochs()[standby.Timeline].IsZero():
-		return nil, rpc.Refusef("the standby must first stream from %s, but has no certificate for that: set "+
-			"postgresql_tls=both until it has joined", primary.Name)
+		return nil, rpc.Refusef("the standby must first stream from %s, but has no certificate for that:"+
+			"\nHINT: set postgresql_tls=both until it has joined", primary.Name)
 	}
 	at, err := plan.ParseAddr(primary.Postgres)
 	if err != nil {

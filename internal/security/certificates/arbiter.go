@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/transport/pki"
 )
 
@@ -37,8 +38,8 @@ func (k *Keeper) renewThroughPeer(ctx context.Context, now time.Time, force bool
 	cert, cas, err := k.cfg.Issue(ctx, csr)
 	switch {
 	case err != nil && !now.Before(have.NotAfter):
-		return fmt.Errorf("this node's certificate expired on %s, so other nodes refuse its connections: "+
-			"run 'matriarch join' again with a new token and the same state directory: %w",
+		return message.Errorf("this node's certificate expired on %s, so other nodes refuse its connections:"+
+			"\nHINT: run 'matriarch join' again with a new token and the same state directory: %w",
 			have.NotAfter.Format(time.DateOnly), err)
 	case err != nil:
 		return fmt.Errorf("could not renew this node's certificate through another node: %w", err)

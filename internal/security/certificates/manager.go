@@ -16,6 +16,7 @@ import (
 	"matriarch/internal/config"
 	"matriarch/internal/local/env"
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/pgmanager"
 	"matriarch/transport"
@@ -182,9 +183,10 @@ func CheckNoSecrets(dir statedir.Dir) error {
 		return err
 	})
 	if err == nil {
-		return fmt.Errorf("node.arbiter: this host has the cluster's secrets (%s), which an arbiter must not have: "+
-			"remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join with "+
-			"--arbiter", dir.CAKeyFile(), dir)
+		return message.Errorf("node.arbiter: this host has the cluster's secrets (%s), which an arbiter must not "+
+			"have:"+
+			"\nHINT: remove node.arbiter from the configuration, or 'matriarch remove' the node, empty %s and join "+
+			"with --arbiter", dir.CAKeyFile(), dir)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("could not check that this arbiter has none of the cluster's secrets: %w", err)
 	}

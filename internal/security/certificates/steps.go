@@ -3,10 +3,10 @@ package certificates
 import (
 	"context"
 	"errors"
-	"fmt"
 	"regexp"
 
 	"matriarch/internal/local/statedir"
+	"matriarch/internal/util/message"
 )
 
 // describeCertificates returns a report on this node's certificates. It renews them first if the request asks for that.
@@ -56,7 +56,8 @@ func (m *Manager) runRotationStep(ctx context.Context, r KeysRequest) (a KeysAns
 	case KeysCommit:
 		err = m.commitPasswords()
 	default:
-		err = fmt.Errorf("this version of matriarch does not support the key operation %q: upgrade this node", r.Do)
+		err = message.Errorf("this version of matriarch does not support the key operation %q:"+
+			"\nHINT: upgrade this node", r.Do)
 	}
 	if err != nil {
 		return KeysAnswer{}, err

@@ -14,6 +14,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/util/message"
 	"matriarch/transport/pki"
 )
 
@@ -81,8 +82,8 @@ func PlanCARotation(ctx context.Context, r *ops.Runner, o CARotationOptions) (*C
 		}
 	}
 	if missing != nil && !o.Force {
-		return nil, ops.Refusef("all nodes must be reachable: %v: start or remove the missing nodes, or use "+
-			"--force, after which they must join again", missing)
+		return nil, ops.Refusef("all nodes must be reachable: %v:"+
+			"\nHINT: start or remove the missing nodes, or use --force, after which they must join again", missing)
 	}
 	return &CARotation{s, missing, r, o, answers}, nil
 }
@@ -124,7 +125,7 @@ func (c *CARotation) Run(ctx context.Context) (string, error) {
 			item.Kind == ops.AccessUser && !c.KeepsUser(c.State.Users[item.Name])
 	})
 	if err := c.revokeCredentials(ctx, c.State); err != nil {
-		return "", fmt.Errorf("the CA was not replaced: %w: run the command again", err)
+		return "", message.Errorf("the CA was not replaced: %w:\nHINT: run 'matriarch ca rotate' again", err)
 	}
 	s, err := ReadNewestState(ctx, c.r.Client)
 	if err == nil {
@@ -201,9 +202,10 @@ func checkAccessUnchanged(s *fsm.State, reviewed []ops.AccessItem) error {
 	if changes == "" {
 		return nil
 	}
-	return fmt.Errorf("the following items changed after they were listed for your review, and they can grant "+
-		"access or run code:%s\nIf no operator changed them, an attacker still has access, and could steal "+
-		"a new CA's key too: see docs/reference/secrets.md#when-a-secret-leaks. Then run the command again", changes)
+	return message.Errorf("the following items changed after they were listed for your review, and they can grant "+
+		"access or run code:%s"+
+		"\nDETAIL: if no operator changed them, an attacker still has access, and could steal a new CA's key too:"+
+		"\nHINT: see docs/reference/secrets.md#when-a-secret-leaks. Then run the command again", changes)
 }
 
 // FindUnfinished looks for an earlier CA rotation that was not completed. It returns the fingerprint of that rotation's
@@ -222,8 +224,8 @@ func (c *CARotation) FindUnfinished() (string, fsm.Node, error) {
 		}
 	}
 	if len(staged) > 1 {
-		return "", fsm.Node{}, ops.Refusef("%d different CA rotations are unfinished: make sure that no operator "+
-			"is running one, then run 'matriarch ca rotate --abandon'", len(staged))
+		return "", fsm.Node{}, ops.Refusef("%d different CA rotations are unfinished:"+
+			"\nHINT: make sure that no operator is running one, then run 'matriarch ca rotate --abandon'", len(staged))
 	}
 	for fingerprint, n := range staged {
 		return fingerprint, n, nil
@@ -296,8 +298,10 @@ func (c *CARotation) rotateTo(ctx context.Context, ca caKeyPair, label string) e
 		{"trusts " + label + " only", certificates.KeysDrop},
 	} {
 		if err := c.runStep(ctx, ca, step.do, step.result); err != nil {
-			return fmt.Errorf("the CA rotation was interrupted, and the cluster keeps working: %w: run it again "+
-				"when all nodes answer, or with --force, after which the missing nodes must join again", err)
+			return message.Errorf("the CA rotation was interrupted, and the cluster keeps working:"+
+				"\nDETAIL: %w:"+
+				"\nHINT: run 'matriarch ca rotate' again when all nodes answer, or with --force, after which the "+
+				"missing nodes must join again", err)
 		}
 		if err := c.o.Reconnect(); err != nil {
 			return err
@@ -351,11 +355,12 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 	var errs []error
 	answers, failed := sendKeysRequest(ctx, c.r.Client, s, certificates.KeysRequest{Do: certificates.KeysShow})
 	if failed != nil && !c.o.Force {
-		errs = append(errs, fmt.Errorf("not all nodes answered: %w: run it again", failed))
+		errs = append(errs, message.Errorf("not all nodes answered: %w:\nHINT: run the command again", failed))
 	}
 	for _, n := range s.Servers() {
 		if a, ok := answers[n.ID]; ok && !isRotated(a.Report) {
-			errs = append(errs, fmt.Errorf("node %s missed some steps of the CA rotation: run it again", n.Name))
+			errs = append(errs, message.Errorf("node %s missed some steps of the CA rotation:"+
+				"\nHINT: run 'matriarch ca rotate' again", n.Name))
 		}
 	}
 	for _, n := range s.Members(fsm.NoGroup) {
@@ -363,8 +368,9 @@ func (c *CARotation) checkRotated(ctx context.Context, s *fsm.State, fingerprint
 		// only the signing CA.
 		report, err := fetchArbiterCertificates(ctx, c.r, n, true)
 		if err == nil && !isRotated(report) || err != nil && !c.o.Force {
-			errs = append(errs, fmt.Errorf("arbiter %s has not adopted the new CA: remove it with '%s', "+
-				"or join it again if you trust it", ops.EscapeUnprintable(n.Name), ops.FormatCommand(n.Name, "remove")))
+			errs = append(errs, message.Errorf("arbiter %s has not adopted the new CA:"+
+				"\nHINT: remove it with '%s', or join it again if you trust it",
+				ops.EscapeUnprintable(n.Name), ops.FormatCommand(n.Name, "remove")))
 		}
 	}
 	return errors.Join(errs...)
@@ -382,7 +388,8 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	for _, n := range c.State.Servers() {
 		if report := c.answers[n.ID].Report; report.Old != "" || staged[report.Signing] {
 			return false, ops.Refusef("node %s has already used certificates of the new CA, so the rotation cannot "+
-				"be abandoned: finish it with 'matriarch ca rotate'", n.Name)
+				"be abandoned:"+
+				"\nHINT: finish it with 'matriarch ca rotate'", n.Name)
 		}
 	}
 	if len(staged) == 0 {
@@ -395,8 +402,9 @@ func (c *CARotation) Abandon(ctx context.Context) (bool, error) {
 	for fingerprint := range staged {
 		result := "does not trust the CA " + ShortFingerprint(fingerprint)
 		if err := c.runStep(ctx, caKeyPair{fingerprint: fingerprint}, certificates.KeysForget, result); err != nil {
-			return false, fmt.Errorf("the CA rotation is not fully abandoned yet, and the cluster keeps working: "+
-				"%w: run it again", err)
+			return false, message.Errorf("the CA rotation is not fully abandoned yet, and the cluster keeps working:"+
+				"\nDETAIL: %w:"+
+				"\nHINT: run 'matriarch ca rotate --abandon' again", err)
 		}
 	}
 	return true, nil

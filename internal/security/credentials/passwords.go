@@ -10,6 +10,7 @@ import (
 	"matriarch/internal/local/statedir"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/util/message"
 )
 
 // RotatePasswords replaces the generated passwords of PostgreSQL's superuser and replication user in all groups.
@@ -29,15 +30,15 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 	}
 	if s.Cluster.Settings.PostgresTLS == fsm.LinksOff {
 		return ops.Refusef("postgresql_tls is off, so connections between nodes use the passwords and would fail " +
-			"during the rotation: first run 'matriarch config set postgresql_tls=both'")
+			"during the rotation:" +
+			"\nHINT: first run 'matriarch config set postgresql_tls=both'")
 	}
 	nodes := s.Servers()
 	staged := slices.IndexFunc(nodes, func(n fsm.Node) bool { return answers[n.ID].Staged })
 	if staged >= 0 {
 		r.Notifyf("An unfinished password rotation was found on %s. It is finished first, and its passwords are "+
-			"then replaced too. If no operator started it, an attacker did: see "+
-			"docs/reference/secrets.md#when-a-secret-leaks.",
-			ops.EscapeUnprintable(nodes[staged].Name))
+			"then replaced too. If no operator started it, an attacker did:"+
+			"\nHINT: see docs/reference/secrets.md#when-a-secret-leaks.", ops.EscapeUnprintable(nodes[staged].Name))
 	}
 	question := "The passwords of the superuser and of the replication user are replaced on every server."
 	if s.Cluster.Settings.CitusPoolPort != 0 {
@@ -62,7 +63,7 @@ func RotatePasswords(ctx context.Context, r *ops.Runner) error {
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("the rotation was interrupted: %w: run it again", err)
+		return message.Errorf("the rotation was interrupted: %w:\nHINT: run 'matriarch password rotate' again", err)
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package credentials
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/security/certificates"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
 
@@ -55,9 +55,9 @@ func (c *CARotation) awaitPoolers(ctx context.Context, ca caKeyPair, mustPresent
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("the CA rotation stopped before a step that would break the connection pool on %s (%s): "+
-		"run it again and RELOAD the pools when it asks, or first run 'matriarch config set citus_pool_port=0'",
-		joinNames(waiting), ops.EscapeUnprintable(cmp.Or(lastFailure, err).Error()))
+	return message.Errorf("the CA rotation stopped before a step that would break the connection pool on %s (%s):"+
+		"\nHINT: run 'matriarch ca rotate' again and RELOAD the pools when it asks, or first run 'matriarch config "+
+		"set citus_pool_port=0'", joinNames(waiting), ops.EscapeUnprintable(cmp.Or(lastFailure, err).Error()))
 }
 
 func joinNames(nodes []fsm.Node) string {

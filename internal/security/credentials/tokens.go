@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/security/certificates"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/transport"
 	"matriarch/transport/pki"
@@ -122,7 +123,7 @@ func (AccessEndedError) Error() string { return "the user's access has expired" 
 func (o UserOptions) Validate() error {
 	var errs []error
 	if o.User.Role.Check() != nil {
-		errs = append(errs, ops.BadOptionf("invalid --role %q: use viewer, operator or admin", o.User.Role))
+		errs = append(errs, ops.BadOptionf("invalid --role %q:\nHINT: use viewer, operator or admin", o.User.Role))
 	}
 	if err := fsm.CheckUserName(o.User.Name); err != nil {
 		errs = append(errs, ops.Refusef("%v", err))
@@ -161,7 +162,7 @@ func PlanRoleChange(r *ops.Runner, s *fsm.State, name string, role fsm.Role) (fs
 	var errs []error
 	u, isKnown := s.Users[name]
 	if !isKnown {
-		errs = append(errs, fmt.Errorf("there is no user %q: see 'matriarch user list'", name))
+		errs = append(errs, message.Errorf("there is no user %q:\nHINT: see 'matriarch user list'", name))
 	}
 	if err := role.Check(); err != nil {
 		errs = append(errs, ops.Refusef("%v", err))

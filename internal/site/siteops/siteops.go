@@ -19,6 +19,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/site"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
 	"matriarch/internal/view"
@@ -75,9 +76,11 @@ func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) 
 			if !isTooSlow {
 				return nil
 			}
-			return ops.Refusef("the link to site %s is too slow: clients would wait while one WAL segment crosses it "+
-				"for each standby there (%d), which takes more than %s; nothing was changed: free the link, or stop "+
-				"all but one standby of each group at that site", to, len(standbys), site.LinkTimeout)
+			return ops.Refusef("the link to site %s is too slow:"+
+				"\nDETAIL: clients would wait while one WAL segment crosses it for each standby there (%d), which "+
+				"takes more than %s; nothing was changed:"+
+				"\nHINT: free the link, or stop all but one standby of each group at that site",
+				to, len(standbys), site.LinkTimeout)
 		})
 	}
 	return tests.Wait()
@@ -86,10 +89,10 @@ func checkLink(ctx context.Context, r *ops.Runner, st view.Status, to fsm.Site) 
 func checkMove(st view.Status, o Options) error {
 	s, to := st.State, o.To
 	if standby, exists := s.StandbySite(); to != s.Cluster.Sites.Active && (!exists || to != standby) {
-		return ops.Refusef("the cluster has no site %s: see 'matriarch site status'", to)
+		return ops.Refusef("the cluster has no site %s:\nHINT: see 'matriarch site status'", to)
 	}
 	if !st.Raft.Leads {
-		return ops.Refusef("no Raft leader answers: see 'matriarch site status'")
+		return ops.Refusef("no Raft leader answers:\nHINT: see 'matriarch site status'")
 	}
 	errs := decide.CheckStrictGroups(s, to)
 	for _, sentence := range view.ListLeftBehind(s) {
@@ -106,8 +109,9 @@ func checkMove(st view.Status, o Options) error {
 			errs = append(errs, o.checkCollation(s, candidates[0]))
 		}
 		for _, name := range g.ListUnprotectedSlots(g.OtherSlots) {
-			errs = append(errs, fmt.Errorf("logical slot %s%s would be lost: keep it with 'matriarch slots add "+
-				"%s%s', or drop it", name, s.Label(g.ID).Of(), name, s.Label(g.ID).Flag()))
+			errs = append(errs, message.Errorf("logical slot %s%s would be lost:"+
+				"\nHINT: keep it with 'matriarch slots add %s%s', or drop it",
+				name, s.Label(g.ID).Of(), name, s.Label(g.ID).Flag()))
 		}
 	}
 	return errlist.Join(errs...)
@@ -152,8 +156,8 @@ func SwitchOver(ctx context.Context, r *ops.Runner, s *fsm.State, o Options) err
 			return err
 		}
 		if err := movePrimaries(ctx, r, o); err != nil {
-			return fmt.Errorf("%w; the site switchover is unfinished: repeat the command, or name the other site "+
-				"with --to", err)
+			return message.Errorf("%w; the site switchover is unfinished:"+
+				"\nHINT: repeat the command, or name the other site with --to", err)
 		}
 	}
 	err := await(ctx, r, o.Timeout, func(st view.Status) error { return checkIndependent(st, o.To) })
@@ -241,8 +245,9 @@ func AwaitReady(ctx context.Context, r *ops.Runner, s *fsm.State) (notReady erro
 // RemoveOmittedGroups removes the groups that a site failover has abandoned from the Citus metadata, unless a table
 // would lose rows. It tries until the timeout, because the metadata of the other groups is being updated too.
 func RemoveOmittedGroups(ctx context.Context, r *ops.Runner, groups []fsm.GroupID, timeout time.Duration) (last error) {
-	r.Notifyf("removing the empty groups; if this is interrupted, run 'matriarch citus remove-group %s "+
-		"--accept-data-loss'", strings.Trim(fmt.Sprint(groups), "[]"))
+	r.Notifyf("removing the empty groups;"+
+		"\nHINT: if this is interrupted, run 'matriarch citus remove-group %s --accept-data-loss'",
+		strings.Trim(fmt.Sprint(groups), "[]"))
 	defer r.ShowProgress()
 	err := poll.Within(ctx, timeout, func(ctx context.Context) (bool, error) {
 		var plan citusops.LostGroupsPlan

@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"matriarch/internal/config"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -194,7 +194,8 @@ func (c Client) buildTLSConfig() (*tls.Config, error) {
 		Certificates:       []tls.Certificate{client},
 		VerifyConnection: func(state tls.ConnectionState) error {
 			if !state.PeerCertificates[0].Equal(server.Leaf) {
-				return errors.New("the server does not present the certificate in restapi.certfile: reload Patroni")
+				return message.Errorf("the server does not present the certificate in restapi.certfile:" +
+					"\nHINT: reload Patroni")
 			}
 			return nil
 		},
@@ -204,7 +205,8 @@ func (c Client) buildTLSConfig() (*tls.Config, error) {
 func (c Client) loadKeyPair(section string) (tls.Certificate, error) {
 	files := c.Config.Section(section)
 	if files["keyfile_password"] != "" {
-		return tls.Certificate{}, fmt.Errorf("%s.keyfile_password is not supported: use an unencrypted key", section)
+		return tls.Certificate{}, message.Errorf("%s.keyfile_password is not supported:\nHINT: use an unencrypted key",
+			section)
 	}
 	cert, certErr := c.Account.ReadFile(files["certfile"], maxDocumentSize)
 	key, keyErr := c.Account.ReadFile(cmp.Or(files["keyfile"], files["certfile"]), maxDocumentSize)

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"matriarch/internal/util/limit"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 	"matriarch/internal/util/poll"
 )
@@ -45,8 +46,9 @@ func FindService(ctx context.Context, as osuser.Account, configPath string) (s S
 	}
 	p, isRunning := s.findProcess(as)
 	if !isRunning {
-		return s, fmt.Errorf("no process of user %s runs 'patroni %s': start Patroni, name the file on its command "+
-			"line, or name its user with --pg-user", as.Name, s.ConfigPath)
+		return s, message.Errorf("no process of user %s runs 'patroni %s':"+
+			"\nHINT: start Patroni, name the file on its command line, or name its user with --pg-user",
+			as.Name, s.ConfigPath)
 	}
 	err = as.Do(func() error {
 		var argsErr, envErr, dirErr error
@@ -62,8 +64,9 @@ func FindService(ctx context.Context, as osuser.Account, configPath string) (s S
 	}
 	parent, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", stat.PPID))
 	if name := strings.TrimSpace(string(parent)); p.PID == 1 || slices.Contains(otherSupervisors, name) {
-		return s, fmt.Errorf("cannot stop a Patroni that runs under %s, which would restart Patroni or stop "+
-			"PostgreSQL: run Patroni under systemd first", cmp.Or(name, "a container runtime, as process 1"))
+		return s, message.Errorf("cannot stop a Patroni that runs under %s, which would restart Patroni or stop "+
+			"PostgreSQL:"+
+			"\nHINT: run Patroni under systemd first", cmp.Or(name, "a container runtime, as process 1"))
 	}
 	s.Unit, err = findUnit(ctx, p)
 	return s, err

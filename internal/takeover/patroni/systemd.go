@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"matriarch/internal/util/durable"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/osuser"
 )
 
@@ -41,7 +42,8 @@ func findUnit(ctx context.Context, p procfs.Proc) (string, error) {
 		case mainPID == strconv.Itoa(p.PID):
 			return unit, checkNoStopCommand(ctx, unit)
 		case strings.Contains(unit, "patroni") || isWrappedBy(p, mainPID):
-			return "", fmt.Errorf("the main process of %s is not Patroni: let its start script use exec", unit)
+			return "", message.Errorf("the main process of %s is not Patroni:\nHINT: let its start script use exec",
+				unit)
 		}
 	}
 	return "", nil
@@ -72,8 +74,8 @@ func checkNoStopCommand(ctx context.Context, unit string) error {
 		if command, err := readUnitProperty(ctx, unit, property); err != nil {
 			return err
 		} else if command != "" {
-			return fmt.Errorf("unit %s sets %s, which might stop PostgreSQL: remove that line, and run 'systemctl "+
-				"daemon-reload'", unit, property)
+			return message.Errorf("unit %s sets %s, which might stop PostgreSQL:"+
+				"\nHINT: remove that line, and run 'systemctl daemon-reload'", unit, property)
 		}
 	}
 	return nil
@@ -86,7 +88,8 @@ func stopUnit(ctx context.Context, unit string) error {
 		return err
 	}
 	if mode != "process" {
-		return fmt.Errorf("unit %s has KillMode=%s, so its stop would kill PostgreSQL: set KillMode=process", unit,
+		return message.Errorf("unit %s has KillMode=%s, so its stop would kill PostgreSQL:\nHINT: set KillMode=process",
+			unit,
 			mode)
 	}
 	_, err = runSystemctl(ctx, "stop", "--", unit)

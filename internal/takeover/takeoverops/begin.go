@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/transport/rpc"
@@ -25,7 +26,7 @@ func Begin(ctx context.Context, r *ops.Runner, st view.Status, o Options) error 
 		return err
 	}
 	if p.state.Cluster.Takeover.UndoneFrom != "" {
-		return ops.Refusef("'matriarch takeover undo' has been started: see 'matriarch runbook takeover'")
+		return ops.Refusef("'matriarch takeover undo' has been started:\nHINT: see 'matriarch runbook takeover'")
 	}
 	for _, name := range o.Clones {
 		if n, exists := p.state.NodeByName(name); !exists || n.IsArbiter() {
@@ -41,8 +42,8 @@ func Begin(ctx context.Context, r *ops.Runner, st view.Status, o Options) error 
 		err = p.adoptServers(ctx)
 	}
 	if err != nil && p.stage() != fsm.TakeoverPrepared {
-		return fmt.Errorf("%w\nThe takeover is incomplete, and there is no automatic failover: repeat this command, "+
-			"or run 'matriarch takeover undo'", err)
+		return message.Errorf("%w\nThe takeover is incomplete, and there is no automatic failover:"+
+			"\nHINT: repeat this command, or run 'matriarch takeover undo'", err)
 	}
 	return err
 }
@@ -72,10 +73,10 @@ func (p *procedure) checkFirstAttempt(ctx context.Context) error {
 		return runsPatroni(s) && (s.Patroni.IsPaused || s.SavedPause != patroni.Resumed)
 	})
 	return errlist.Join(p.checkStoreReaders(ctx),
-		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance: run 'patronictl resume' first"),
+		errorUnless(!isPaused, "Patroni is paused, perhaps for maintenance:\nHINT: run 'patronictl resume' first"),
 		errorUnless(len(p.state.Nodes) >= 3 || p.AllowNoMajority,
-			"a failover needs three nodes, because Patroni's store no "+
-				"longer votes: add one with 'matriarch join --arbiter', or accept this with --no-majority"))
+			"a failover needs three nodes, because Patroni's store no longer votes:"+
+				"\nHINT: add one with 'matriarch join --arbiter', or accept this with --no-majority"))
 }
 
 // checkStoreReaders returns an error for each program that would be misled when Patroni's keys expire.
@@ -136,8 +137,8 @@ func (p *procedure) replacePatroni(ctx context.Context) error {
 // checkVoters returns an error while nodes that have just joined are not Raft voters yet.
 func checkVoters(st view.Status) error {
 	voters := len(st.Raft.Voters())
-	return errorUnless(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters: see 'matriarch list'",
-		voters)
+	return errorUnless(voters >= 3 || len(st.State.Nodes) < 3, "only %d nodes are Raft voters:"+
+		"\nHINT: see 'matriarch list'", voters)
 }
 
 // warnOfUnknownSlots names the slots that are not permanent, not copied by PostgreSQL, and not a member's. Such a slot
@@ -149,8 +150,9 @@ func (p *procedure) warnOfUnknownSlots(plan fsm.TakeoverPlan) {
 			isPermanent := slices.ContainsFunc(g.Slots, func(s fsm.Slot) bool { return s.Name == name })
 			isCopied := slices.Contains(primary.Server.FailoverSlots, name)
 			if !isPermanent && !isCopied && !p.hosts.HasMemberWithSlot(name) {
-				p.Notifyf("Warning: slot %s on %s will not survive a switchover. If it belongs to a member that is "+
-					"down, start and prepare that member first.", name, primary.Node.Name)
+				p.Notifyf("Warning: slot %s on %s will not survive a switchover;"+
+					"\nHINT: if it belongs to a member that is down, start and prepare that member first.",
+					name, primary.Node.Name)
 			}
 		}
 	}
@@ -276,8 +278,8 @@ func (p *procedure) adoptGroup(ctx context.Context, id fsm.GroupID) error {
 	return p.awaitState(ctx, func(view.Status) error {
 		g := p.state.Groups[id]
 		return errorUnless(g.InheritedSync == nil && !g.Sync.IsJoint(),
-			"%s has not confirmed its synchronous standbys, "+
-				"which needs a checkpoint: see 'matriarch explain %[1]s'", primary.Name)
+			"%s has not confirmed its synchronous standbys, which needs a checkpoint:"+
+				"\nHINT: see 'matriarch explain %[1]s'", primary.Name)
 	})
 }
 
@@ -287,7 +289,7 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 		var isOpen bool
 		primary, isOpen = p.state.Primary(id)
 		return errorUnless(isOpen && primary.Report.Open,
-			"the primary %s has not been adopted: see 'matriarch explain %[1]s'",
+			"the primary %s has not been adopted:\nHINT: see 'matriarch explain %[1]s'",
 			p.state.Name(p.state.Groups[id].LastHolder))
 	})
 	if err != nil {
@@ -297,8 +299,8 @@ func (p *procedure) awaitPrimary(ctx context.Context, id fsm.GroupID) (primary f
 		own := slices.DeleteFunc(s.Server.Slots, func(name string) bool {
 			return !isMatriarchSlot(name) || name == pgformat.RetentionSlot
 		})
-		return errorUnless(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots: see "+
-			"'matriarch explain %[1]s'", primary.Name)
+		return errorUnless(len(own) >= len(p.state.Members(id))-1, "%s has not created the standbys' slots:"+
+			"\nHINT: see 'matriarch explain %[1]s'", primary.Name)
 	}, p.hosts.Find(primary.ID))
 }
 
@@ -314,7 +316,7 @@ func (p *procedure) adoptStandby(ctx context.Context, standby takeover.Survey, p
 			return members.ProveHistory(members.Find(id), members.Find(primary.ID))
 		})
 		if err != nil {
-			return fmt.Errorf("%w: repair the standby, or replace its data with --clone %s", err, name)
+			return message.Errorf("%w:\nHINT: repair the standby, or replace its data with --clone %s", err, name)
 		}
 		if err := p.runStep(ctx, takeover.AdoptServer, standby); err != nil {
 			return err
@@ -322,6 +324,6 @@ func (p *procedure) adoptStandby(ctx context.Context, standby takeover.Survey, p
 	}
 	return p.awaitState(ctx, func(view.Status) error {
 		return errorUnless(p.state.Nodes[id].Report.StreamsIn(p.state.Groups[primary.Group].Epoch),
-			"standby %s is not streaming under Matriarch: see 'matriarch explain %[1]s'", name)
+			"standby %s is not streaming under Matriarch:\nHINT: see 'matriarch explain %[1]s'", name)
 	})
 }

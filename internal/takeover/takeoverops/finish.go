@@ -18,12 +18,12 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 		return err
 	}
 	if p.stage() != fsm.TakeoverBegun {
-		return ops.Refusef("the takeover is in stage %q: 'matriarch status' shows the next command", p.stage())
+		return ops.Refusef("the takeover is in stage %q:\nHINT: 'matriarch status' shows the next command", p.stage())
 	}
 	for _, id := range p.state.GroupIDs() {
 		if p.state.Groups[id].Backups.Run != nil {
-			return ops.Refusef("a restart would interrupt the running backup: wait until 'matriarch backup list' " +
-				"shows its end")
+			return ops.Refusef("a restart would interrupt the running backup:" +
+				"\nHINT: wait until 'matriarch backup list' shows its end")
 		}
 	}
 	plan, err := p.PlanRestart(ctx, p.state, ops.RestartOptions{
@@ -57,7 +57,7 @@ func Finish(ctx context.Context, r *ops.Runner, st view.Status, o Options) error
 			g := p.state.Groups[n.Group]
 			mustStream := g.Lease.Holder != n.ID && !g.IsArchiveOnly(n.ID, p.state.EffectiveTags(n))
 			return n.Report.Conditions.Has(fsm.WeakFence) || mustStream && !n.Report.StreamsIn(g.Epoch)
-		}), "a server has not been restarted, or is not streaming yet: see 'matriarch status'")
+		}), "a server has not been restarted, or is not streaming yet:\nHINT: see 'matriarch status'")
 	})
 	if err != nil {
 		return err

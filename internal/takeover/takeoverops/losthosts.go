@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/ops"
 	"matriarch/internal/takeover"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/pgformat"
@@ -43,12 +44,12 @@ func (p *procedure) surveyForUndo(ctx context.Context) error {
 		case s.WasPrimaryAtHandover && s.ServerError != "" && !s.IsServerStopped:
 			errs = append(errs, fmt.Errorf("%s: %s", n.Name, s.ServerError))
 		case s.Server.IsPrimary && g.HasHadLease() && n.ID != g.PrimaryForPatroni() && !runsResumedPatroni(s):
-			errs = append(errs, fmt.Errorf("%s accepts writes, but the undo expects the primary %s: see 'matriarch "+
-				"runbook takeover'", n.Name,
+			errs = append(errs, message.Errorf("%s accepts writes, but the undo expects the primary %s:"+
+				"\nHINT: see 'matriarch runbook takeover'", n.Name,
 				p.state.Name(g.PrimaryForPatroni())))
 		case s.Node.ID == "" && !slices.Contains(p.Fenced, n.Name):
-			errs = append(errs, fmt.Errorf("PostgreSQL on %s may still accept writes: start that node, or make sure "+
-				"that its host is powered off and add --fenced %[1]s", n.Name))
+			errs = append(errs, message.Errorf("PostgreSQL on %s may still accept writes:"+
+				"\nHINT: start that node, or make sure that its host is powered off and add --fenced %[1]s", n.Name))
 		}
 	}
 	if len(errs) == 0 {
@@ -115,8 +116,9 @@ func (p *procedure) checkDataLoss(id fsm.GroupID) (mayLoseCommits bool, _ error)
 		g.Maintenance = nil
 	}
 	mayLoseCommits = !p.listCandidates(id).HaveAllCommits(p.state, g)
-	return mayLoseCommits, errorUnless(!mayLoseCommits || p.AcceptDataLoss, "%s may have acknowledged commits that no "+
-		"remaining standby has: start the lost hosts, or add --accept-data-loss (see 'matriarch runbook takeover')",
+	return mayLoseCommits, errorUnless(!mayLoseCommits || p.AcceptDataLoss, "%s may have acknowledged commits that "+
+		"no remaining standby has:"+
+		"\nHINT: start the lost hosts, or add --accept-data-loss (see 'matriarch runbook takeover')",
 		p.state.Name(g.PrimaryForPatroni()))
 }
 
@@ -129,7 +131,7 @@ func (p *procedure) checkSuccessors(ctx context.Context) (string, error) {
 		}
 		lost := p.state.Name(p.state.Groups[id].PrimaryForPatroni())
 		if p.stage().ManagesAllServers() {
-			return "", fmt.Errorf("the primary %s has not been replaced yet: see 'matriarch status'", lost)
+			return "", message.Errorf("the primary %s has not been replaced yet:\nHINT: see 'matriarch status'", lost)
 		}
 		mayLoseCommits, err := p.checkDataLoss(id)
 		if err != nil {
@@ -264,7 +266,7 @@ func (p *procedure) returnSkippedHosts(ctx context.Context) error {
 	skipped = skipped.Select(func(s takeover.Survey) bool { return s.WasManaged || s.IsSyncPinned })
 	err := p.awaitHosts(ctx, func(s takeover.Survey) error {
 		return errorUnless(s.Server.UpstreamHost != "" || runsPatroni(s) && s.Patroni.Leader() == s.Member,
-			"Patroni manages %s, but its server is not streaming yet: see Patroni's log", s.Node.Name)
+			"Patroni manages %s, but its server is not streaming yet:\nHINT: see Patroni's log", s.Node.Name)
 	}, skipped...)
 	if err != nil {
 		return err
@@ -289,7 +291,7 @@ func (p *procedure) awaitLeaders(ctx context.Context) error {
 		for _, id := range p.state.GroupIDs() {
 			members := p.hosts.InGroup(id)
 			err = cmp.Or(err, errorUnless(len(members) == 0 || slices.ContainsFunc(members, isLeader),
-				"Patroni has no running leader%s: see 'patronictl list' and 'patronictl failover'",
+				"Patroni has no running leader%s:\nHINT: see 'patronictl list' and 'patronictl failover'",
 				p.state.Label(id).Of()))
 		}
 		return err

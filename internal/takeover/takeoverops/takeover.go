@@ -4,7 +4,6 @@ package takeoverops
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/view"
 )
@@ -199,7 +199,7 @@ func errorUnless(condition bool, format string, args ...any) error {
 	if condition {
 		return nil
 	}
-	return fmt.Errorf(format, args...)
+	return message.Errorf(format, args...)
 }
 
 func refuseIfError(err error) error {

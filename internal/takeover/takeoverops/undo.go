@@ -13,6 +13,7 @@ import (
 	"matriarch/internal/takeover"
 	"matriarch/internal/takeover/patroni"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -41,7 +42,7 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 		err = p.returnSkippedHosts(ctx)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w\nThe undo is incomplete: remove the cause, and repeat this command", err)
+		return nil, message.Errorf("%w\nThe undo is incomplete:\nHINT: remove the cause, and repeat this command", err)
 	}
 	for _, id := range p.listLostNodes() {
 		p.Notifyf("Warning: %s did not answer. If its host comes back, repeat this command.", p.state.Name(id))
@@ -101,7 +102,7 @@ func (p *procedure) awaitMemberExpiry(ctx context.Context) error {
 	return p.retry(ctx, func() error {
 		hasMemberEntries, err := p.checkStore(ctx)
 		return errors.Join(err,
-			errorUnless(!hasMemberEntries, "Patroni's store still lists members: stop every Patroni"))
+			errorUnless(!hasMemberEntries, "Patroni's store still lists members:\nHINT: stop every Patroni"))
 	})
 }
 
@@ -137,13 +138,15 @@ func (p *procedure) checkStore(ctx context.Context) (hasMemberEntries bool, _ er
 	}
 	surveys, err := p.survey(ctx, takeover.SurveyRequest{WithStore: true}, readers...)
 	if err != nil { // Some versions of patronictl fail on an empty store.
-		return false, fmt.Errorf("%w; if the store was resumed or emptied, see 'matriarch runbook takeover'", err)
+		return false, message.Errorf("%w;\nHINT: if the store was resumed or emptied, see 'matriarch runbook takeover'",
+			err)
 	}
 	for _, s := range surveys {
 		hasMemberEntries = hasMemberEntries || s.Store.MemberCount > 0
 		err = errlist.Join(err,
-			errorUnless(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of "+
-				"%s, so Patroni could promote the wrong server: see 'matriarch runbook takeover'", s.Node.Name))
+			errorUnless(s.Store.IsPaused, "Patroni's store was resumed or emptied for the group of %s, so Patroni "+
+				"could promote the wrong server:"+
+				"\nHINT: see 'matriarch runbook takeover'", s.Node.Name))
 	}
 	return hasMemberEntries, err
 }
@@ -154,7 +157,8 @@ func (p *procedure) checkServers() error {
 	for _, host := range p.hosts {
 		g := p.state.Groups[host.Node.Group]
 		errs = append(errs, errorUnless(!host.LocksOutStandbys, "the access rules of %s no longer admit Patroni's "+
-			"replication role: add its line again with 'matriarch config set --add-hba'", host.Node.Name))
+			"replication role:"+
+			"\nHINT: add its line again with 'matriarch config set --add-hba'", host.Node.Name))
 		errs = append(errs, errorUnless(!host.BlocksSlotSync, "the copies of failover slots on %s would retain WAL "+
 			"forever: admit Patroni's replication role to the database postgres with 'matriarch config set --add-hba'",
 			host.Node.Name))
@@ -189,15 +193,15 @@ func (p *procedure) warnOfLostChanges() {
 			strings.Join(hostsOf[change], ", "))
 	}
 	if slices.ContainsFunc(p.state.Servers(), func(n fsm.Node) bool { return len(n.Proxy.Sources) > 0 }) {
-		p.Notifyf("Warning: Matriarch's proxy cannot follow Patroni, so it ends its sessions and refuses new ones. " +
-			"First send its clients to your load balancer, or to the servers.")
+		p.Notifyf("Warning: Matriarch's proxy cannot follow Patroni, so it ends its sessions and refuses new ones;" +
+			"\nHINT: first send its clients to your load balancer, or to the servers.")
 	}
 	if p.state.Cluster.Settings.Backups.Tool != "" {
 		p.Notifyf("Warning: Matriarch's backups end. Enable your own backup jobs again after the undo.")
 	}
 	if databases := p.state.Cluster.Settings.Databases; p.state.Cluster.Settings.Citus && len(databases) > 1 {
 		p.Notifyf("Warning: after a change of primary, Patroni updates pg_dist_node only in its citus.database, but "+
-			"these databases have Citus: %s.", strings.Join(databases, ", "))
+			"these databases have Citus: %s.", message.List(databases))
 	}
 }
 
@@ -211,8 +215,9 @@ func (p *procedure) warnOfUnmanagedSlots() {
 	for _, id := range p.state.GroupIDs() {
 		g, label := p.state.Groups[id], p.state.Label(id)
 		for _, slot := range g.OtherSlots {
-			p.Notifyf("Warning: Patroni may drop logical slot %s%s, unless its ignore_slots matches it. To keep the "+
-				"slot, first run 'matriarch slots add %s%s'.", slot.Name, label.Of(), slot.Name, label.Flag())
+			p.Notifyf("Warning: Patroni may drop logical slot %s%s, unless its ignore_slots matches it;"+
+				"\nHINT: to keep the slot, first run 'matriarch slots add %s%s'.",
+				slot.Name, label.Of(), slot.Name, label.Flag())
 		}
 		for _, slot := range g.ListSlots() {
 			if slot.Failover {
@@ -342,9 +347,9 @@ func checkReturned(s, primary takeover.Survey) error {
 	case s.Patroni == nil || s.Patroni.Leader() != primary.Member:
 		return fmt.Errorf("the Patroni on %s does not name %s as its leader", s.Node.Name, primary.Member)
 	case s.Node.ID == primary.Node.ID:
-		return errorUnless(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary: start it with pg_ctl",
-			s.Node.Name)
+		return errorUnless(s.Server.IsPrimary, "PostgreSQL on %s is not running as a primary:"+
+			"\nHINT: start it with pg_ctl", s.Node.Name)
 	}
 	return errorUnless(s.Server.UpstreamHost != "" && !isMatriarchSlot(s.Server.SlotName),
-		"standby %s is not streaming with Patroni's settings: see Patroni's log", s.Node.Name)
+		"standby %s is not streaming with Patroni's settings:\nHINT: see Patroni's log", s.Node.Name)
 }

@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"matriarch/internal/util/message"
 )
 
 // ErrNotRegular means that a path refers to a pipe, a device or a directory where a regular file is expected.
@@ -210,8 +212,8 @@ func CheckOnlyRootCanChange(path string) error {
 	if w.uid != MultipleAccounts && !w.writableFile {
 		who = fmt.Sprintf("uid %d", w.uid)
 	}
-	return fmt.Errorf("%s can be modified by %s, which would allow gaining root privileges: "+
-		"choose a path in which every component is owned by root and not writable by others", path, who)
+	return message.Errorf("%s can be modified by %s, which would allow gaining root privileges:"+
+		"\nHINT: choose a path in which every component is owned by root and not writable by others", path, who)
 }
 
 // CheckOnlyRootCanChangeOnceCreated returns an error if an account other than root could redirect or modify a path that

@@ -6,10 +6,11 @@ package tlspolicy
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
+
+	"matriarch/internal/util/message"
 )
 
 // Restrict limits c to TLS 1.3, and to TLS 1.2 with ECDHE and AES-256-GCM. It returns c. The proxy depends on there
@@ -37,7 +38,7 @@ func CheckRoots(cas []*x509.Certificate, now time.Time) error {
 	for _, ca := range cas {
 		isIssuer := func(c *x509.Certificate) bool { return strings.EqualFold(c.Subject.String(), ca.Issuer.String()) }
 		if now.Before(ca.NotAfter) && !slices.ContainsFunc(cas, isIssuer) {
-			return fmt.Errorf("the file has the CA %q but not its issuer %q: add all CAs up to the root",
+			return message.Errorf("the file has the CA %q but not its issuer %q:\nHINT: add all CAs up to the root",
 				ca.Subject, ca.Issuer)
 		}
 	}

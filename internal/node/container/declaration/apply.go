@@ -11,6 +11,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
@@ -195,8 +196,9 @@ func createExtension(ctx context.Context, c *pgx.Conn, name string, isEmpty bool
 		return runSQL(ctx, c, fmt.Sprintf(`CREATE SCHEMA %[2]s; CREATE EXTENSION %[1]s SCHEMA %[2]s;
 			ALTER EXTENSION %[1]s SET SCHEMA public; DROP SCHEMA %[2]s`, pgformat.QuoteIdent(name), "new_"+rand.Text()))
 	}
-	return FailedError{fmt.Errorf("cannot add extension %s, because its script could run the application's functions "+
-		"as a superuser: review them, and run CREATE EXTENSION with 'matriarch psql'", name)}
+	return FailedError{message.Errorf("cannot add extension %s, because its script could run the application's "+
+		"functions as a superuser:"+
+		"\nHINT: review them, and run CREATE EXTENSION with 'matriarch psql'", name)}
 }
 
 // runSQL runs statements in one transaction, with public as the default schema. Citus propagates them to the workers.

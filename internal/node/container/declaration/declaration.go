@@ -18,6 +18,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/ops"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -100,14 +101,14 @@ func (d Declaration) validate() error {
 	}
 	switch {
 	case d.Settings["backup"] == fsm.PgBackRest:
-		errs = append(errs, errors.New("settings cannot turn on pgBackRest: use backup.enabled"))
+		errs = append(errs, message.Errorf("settings cannot turn on pgBackRest:\nHINT: use backup.enabled"))
 	case d.Restore.From == "" && (d.Restore.To != "" || len(d.Restore.Timelines) > 0):
 		errs = append(errs, errors.New("restore.to and restore.timelines need restore.from"))
 	case d.Backup.Enabled && !backupNamePattern.MatchString(d.Backup.Name):
 		errs = append(errs, fmt.Errorf("backup.name %q must consist of letters, digits, _, . and -", d.Backup.Name))
 	case d.Backup.Enabled && d.Backup.Name == d.Restore.From:
-		errs = append(errs, fmt.Errorf("a restored cluster cannot add to the backups of %s: set backup.name to a "+
-			"new name, such as %[1]s2", d.Restore.From))
+		errs = append(errs, message.Errorf("a restored cluster cannot add to the backups of %s:"+
+			"\nHINT: set backup.name to a new name, such as %[1]s2", d.Restore.From))
 	}
 	return errlist.Join(errs...)
 }

@@ -8,6 +8,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/internal/util/errlist"
+	"matriarch/internal/util/message"
 )
 
 // Action is what a container with an empty volume does next.
@@ -36,13 +37,14 @@ func DecideFirstStart(self Status, others []Answer) Decision {
 	mismatched := ListMismatchedHosts(others)
 	switch {
 	case len(countMembersByCluster(others)) > 1:
-		return Decision{Action: Fail, Reason: fmt.Errorf("the peers %s belong to more than one cluster: check the "+
-			"list of peers and their volumes", strings.Join(members, ", "))}
+		return Decision{Action: Fail, Reason: message.Errorf("the peers %s belong to more than one cluster:"+
+			"\nHINT: check the list of peers and their volumes", strings.Join(members, ", "))}
 	case len(members) > 0:
 		return Decision{Action: Join, Members: members}
 	case len(mismatched) > len(others)/2:
-		return Decision{Action: Fail, Reason: fmt.Errorf("this container's cluster secret differs from that of %s: "+
-			"give all containers the same secret", strings.Join(mismatched, ", "))}
+		return Decision{Action: Fail, Reason: message.Errorf("this container's cluster secret differs from that of "+
+			"%s:"+
+			"\nHINT: give all containers the same secret", strings.Join(mismatched, ", "))}
 	case self.HasSeenCluster:
 		return waitBecause("a cluster exists, but none of its members answers")
 	case self.Host != self.FirstPeer:
@@ -95,8 +97,8 @@ func countMembersByCluster(answers []Answer) map[string]int {
 func CheckSameCluster(clusterID string, others []Answer) error {
 	for id, count := range countMembersByCluster(others) {
 		if id != clusterID && count > len(others)/2 {
-			return fmt.Errorf("the volume belongs to cluster %s, but the peers belong to cluster %s: mount this "+
-				"node's own volume, or an empty one", clusterID, id)
+			return message.Errorf("the volume belongs to cluster %s, but the peers belong to cluster %s:"+
+				"\nHINT: mount this node's own volume, or an empty one", clusterID, id)
 		}
 	}
 	return nil
@@ -117,8 +119,9 @@ func CheckNoMemberOmitted(answers []Answer) error {
 	}
 	mayHaveCluster := slices.ContainsFunc(answers, func(a Answer) bool { return a.Err != nil || a.HasSeenCluster })
 	if len(members) == 0 && mayHaveCluster {
-		return errlist.Join(append(failures, errors.New("could not list the cluster's members, because none of "+
-			"them answers: if the change removes no node, skip this check (helm upgrade --no-hooks)"))...)
+		return errlist.Join(append(failures, message.Errorf("could not list the cluster's members, because none of "+
+			"them answers:"+
+			"\nHINT: if the change removes no node, skip this check (helm upgrade --no-hooks)"))...)
 	}
 	isListed := func(m Member) bool { return slices.Contains(hosts, m.Host) }
 	var errs []error
@@ -126,12 +129,12 @@ func CheckNoMemberOmitted(answers []Answer) error {
 		switch {
 		case isListed(m), m.Group == fsm.NoGroup:
 		case slices.ContainsFunc(members, func(other Member) bool { return other.Group == m.Group && isListed(other) }):
-			errs = append(errs, fmt.Errorf("cannot drop node %s, which is still a member: first run "+
-				"'matriarch remove %[1]s'", m.Name))
+			errs = append(errs, message.Errorf("cannot drop node %s, which is still a member:"+
+				"\nHINT: first run 'matriarch remove %[1]s'", m.Name))
 		default:
-			errs = append(errs, fmt.Errorf("cannot drop group %d, which may have shards: first run 'matriarch citus "+
-				"drain %[1]d --watch', 'matriarch citus remove-group %[1]d', and 'matriarch remove' for each of its "+
-				"nodes", m.Group))
+			errs = append(errs, message.Errorf("cannot drop group %d, which may have shards:"+
+				"\nHINT: first run 'matriarch citus drain %[1]d --watch', 'matriarch citus remove-group %[1]d', and "+
+				"'matriarch remove' for each of its nodes", m.Group))
 		}
 	}
 	return errlist.Join(errs...)
