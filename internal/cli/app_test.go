@@ -75,8 +75,8 @@ func TestUsageErrors(t *testing.T) {
 		"lst":                              `unknown command "lst" (did you mean list?)`,
 		"resume":                           "config set automatic_failover=true",
 		"pause":                            "config set automatic_failover=false",
-		"frobnicate":                       `unknown command "frobnicate": see 'matriarch --help'`,
-		"list --foo":                       "unknown flag --foo: see 'matriarch list --help'",
+		"frobnicate":                       "unknown command \"frobnicate\"\nHINT:  see 'matriarch --help'",
+		"list --foo":                       "unknown flag --foo\nHINT:  see 'matriarch list --help'",
 		"failover --bogus --help":          "unknown flag --bogus",
 		"-h --bogus":                       "unknown flag --bogus",
 		"list -x":                          "unknown flag -x",
@@ -87,7 +87,7 @@ func TestUsageErrors(t *testing.T) {
 		"list --config":                    "flag --config needs a value",
 		"token":                            "a subcommand is required: list, create, revoke",
 		"token mint":                       `unknown command "mint"`,
-		"token revoke":                     "ID is missing: see 'matriarch token revoke --help'",
+		"token revoke":                     "ID is missing\nHINT:  see 'matriarch token revoke --help'",
 		"token create --ttl 1s":            "ttl",
 		"token create --uses 0":            "uses 0",
 		"transfer-leader a b":              `unexpected argument "b"`,
@@ -117,8 +117,9 @@ func TestUsageErrors(t *testing.T) {
 		require.Equal(t, 2, got.Code, args)
 		require.Contains(t, got.Err, want, args)
 		require.Empty(t, got.Out, args)
-		if args != "" && args != "join" && strings.Count(got.Err, "\n") != 1 { // join also checks this host.
-			t.Errorf("%q: more than one line: %q", args, got.Err)
+		lines := strings.Count(got.Err, "\n") - strings.Count(got.Err, "\nHINT:")
+		if args != "" && args != "join" && lines != 1 { // join also checks this host.
+			t.Errorf("%q: more than one line besides the hints: %q", args, got.Err)
 		}
 	}
 }
@@ -150,7 +151,7 @@ func TestRefusals(t *testing.T) {
 		"remove a primary": {clitest.NewFake(), "remove work1-2 --yes", "first run 'matriarch switchover --group 1'"},
 		"leave as primary": {
 			primary, "leave --yes",
-			"leave refused: node coord-2 is the primary of group 0: first run 'matriarch switchover --group 0'",
+			"leave refused: node coord-2 is the primary of group 0\nHINT:  first run 'matriarch switchover --group 0'",
 		},
 		"failover refused": {
 			refusing(), "failover --group 1 --candidate work1-1 --yes", "failover refused: not today",
@@ -492,8 +493,8 @@ func TestColumnsAndCheck(t *testing.T) {
 		{clitest.NewFake(), "list --columns member,weight", 2, `unknown column "weight"`},
 		{clitest.NewFake(), "status --columns primary,group", 0, "\nPrimary  Group\ncoord-1      0\n"},
 		{clitest.NewFake(), "status --columns group coord-1", 2, "cannot use --columns with NODE"},
-		{clitest.NewFake(), "explain --group 1 --columns lsn,event", 0, "\n0/2000000  granted\n"},
-		{clitest.NewFake(), "history --all --columns lsn,event", 0, "\n0/2000000  granted\n"},
+		{clitest.NewFake(), "explain --group 1 --columns lsn,event", 0, "\n0/2000000  elected\n"},
+		{clitest.NewFake(), "history --all --columns lsn,event", 0, "\n0/2000000  elected\n"},
 		{clitest.NewFake(), "history --columns event", 2, `unknown column "event"`},
 		{clitest.NewFake(), "upgrade status --columns version,member", 0, "\n| 0.1.0   | coord-1 |\n"},
 		{clitest.NewFake(), "slots list --columns weight", 2, `unknown column "weight"`},

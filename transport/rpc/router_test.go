@@ -4,12 +4,14 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 )
 
@@ -36,6 +38,22 @@ func TestCallToOwnNodeNeedsNoNetwork(t *testing.T) {
 	if _, err := nodeCall.Send(t.Context(), r, Nearest, ""); !errors.Is(err, transport.ErrArbiter) {
 		t.Errorf("a call without a handler returned %v", err)
 	}
+}
+
+func TestHintCrossesTheNetwork(t *testing.T) {
+	r := newTestRouter()
+	userCall.Handle(r, func(context.Context, string) (string, error) {
+		return "", fmt.Errorf("db1: %w", message.Errorf("the disk is full:\nHINT: free space"))
+	})
+	_, err := userCall.Send(t.Context(), r, Nearest, "")
+	wire, err := json.Marshal(err)
+	require.NoError(t, err)
+	received := new(transport.Error)
+	require.NoError(t, json.Unmarshal(wire, received))
+	require.Equal(t, "db1: the disk is full\nHINT:  free space", message.Format("%v", received).Lines())
+
+	received.Parts = nil // A node of an earlier release neither sends nor reads the parts.
+	require.Equal(t, "db1: the disk is full: free space", message.Format("%v", received).Lines())
 }
 
 func TestOnlyFailuresOfUsersCallsAreRefusals(t *testing.T) {

@@ -68,7 +68,7 @@ func TestConfigSetGroup(t *testing.T) {
 func TestGroupSettingRequiresGroupFlag(t *testing.T) {
 	got := clitest.Invoke(t, clitest.NewFake(), "", "config", "set", "mode=off")
 	require.Equal(t, 2, got.Code, "exit code of %+v", got)
-	require.Contains(t, got.Err, "mode=off is a per-group setting: select the group with --group")
+	require.Contains(t, got.Err, "mode=off is a per-group setting\nHINT:  select the group with --group")
 }
 
 // TestBackupToolIsCheckedFirst checks that a backup tool is not configured if one of the servers cannot use it.

@@ -90,7 +90,7 @@ func TestFailoverTimeout(t *testing.T) {
 		st.State.Groups[1] = g
 	})
 	got := clitest.Invoke(t, f, "", "failover", "--group", "1", "--yes", "--wait", "250ms")
-	if got.Code != 1 || !strings.Contains(got.Err, "still pending: work1-2 holds epoch 1.2") {
+	if got.Code != 1 || !strings.Contains(got.Err, "still pending\nDETAIL:  work1-2 holds epoch 1.2") {
 		t.Error(got)
 	}
 }

@@ -25,7 +25,7 @@ func TestReinit(t *testing.T) {
 			"from the primary", "",
 			[]string{"coord-2", "--yes"},
 			nil, "coord-2 from ",
-			"coord-2 is being cloned from coord-1: 'matriarch list' shows the progress",
+			"coord-2 is being cloned from coord-1\nHINT:  'matriarch list' shows the progress",
 		},
 		{
 			"from a standby",
@@ -120,7 +120,7 @@ func TestReinitWaits(t *testing.T) {
 		got := clitest.Invoke(t, f, "", "reinit", "coord-2", "--wait", "--yes")
 		wantText := "coord-2 was cloned from coord-1 in "
 		if !cloned { // The clone was aborted, because an election needed the old data.
-			wantText = "was aborted, and the node is streaming with its old data: invalid page; if the source"
+			wantText = "was aborted, and the node is streaming with its old data\nDETAIL:  invalid page\nHINT:  if the"
 		}
 		require.Equal(t, cloned, got.Code == 0, "cloned %v: %+v", cloned, got)
 		require.Contains(t, got.Out+got.Err, wantText, "cloned %v", cloned)

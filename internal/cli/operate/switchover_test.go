@@ -13,7 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/util/message"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
 )
@@ -166,6 +168,22 @@ func TestSwitchoverDryRun(t *testing.T) {
 	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--dry-run")
 	require.Equal(t, 1, got.Code, got)
 	require.Contains(t, got.Err, "would be refused: work1-1: it is tagged nofailover")
+	require.Empty(t, f.Submitted)
+}
+
+func TestSwitchoverRefusesAnotherCollationBeforeItsPlan(t *testing.T) {
+	f := clitest.NewFake()
+	for id, n := range f.Leader.State.Nodes {
+		if n.Name == "work1-1" {
+			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.31"), "2.36"))
+			f.Leader.State.Nodes[id] = n
+		}
+	}
+	f.ActionErr = message.Errorf("work1-1 has another collation version;\nHINT: use --force")
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--yes")
+	require.Equal(t, 1, got.Code, got)
+	require.Equal(t, "matriarch: switchover refused: work1-1 has another collation version\nHINT:  use --force\n",
+		got.Out+got.Err)
 	require.Empty(t, f.Submitted)
 }
 
