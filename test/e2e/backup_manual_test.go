@@ -12,12 +12,12 @@ import (
 	"matriarch/test/harness/cluster"
 )
 
-// commandBlocks returns the command blocks of the manual's two pages on backups, by heading. It skips blocks that are
-// marked ini, yaml or text. In a block that starts with a prompt, lines without a prompt are output.
+// commandBlocks returns the command blocks of the manual's pages on backups, by heading. It skips transcripts, and
+// blocks that are marked ini, yaml or text. In a block that starts with a prompt, lines without a prompt are output.
 func commandBlocks() (map[string][]string, error) {
 	var text []byte
-	for _, file := range []string{"../../docs/guide/backup.md", "../../docs/reference/backup.md"} {
-		page, err := os.ReadFile(file)
+	for _, file := range []string{"guide/backup.md", "guide/restore.md", "reference/backup.md"} {
+		page, err := os.ReadFile("../../docs/" + file)
 		if err != nil {
 			return nil, err
 		}
@@ -34,7 +34,7 @@ func commandBlocks() (map[string][]string, error) {
 			continue
 		}
 		kind, body, _ := strings.Cut(part, "\n")
-		if kind == "ini" || kind == "yaml" || kind == "text" {
+		if kind == "console" || kind == "ini" || kind == "yaml" || kind == "text" {
 			continue
 		}
 		var script strings.Builder
@@ -65,7 +65,7 @@ func manual(t *testing.T, heading string) *section {
 		if len(s.blocks) == 0 {
 			followedBackupSections.Store(heading, true)
 		} else if !t.Failed() && !t.Skipped() {
-			t.Errorf("backup.md, %q: these commands were not run:\n%s", heading, strings.Join(s.blocks, "\n"))
+			t.Errorf("the manual, %q: these commands were not run:\n%s", heading, strings.Join(s.blocks, "\n"))
 		}
 	})
 	return s
@@ -75,7 +75,7 @@ func manual(t *testing.T, heading string) *section {
 func (s *section) run(n *cluster.Node, replace ...string) string {
 	s.t.Helper()
 	out, err := s.try(n, replace...)
-	require.NoError(s.t, err, "commands of backup.md: %s", out)
+	require.NoError(s.t, err, "commands of the manual: %s", out)
 	return out
 }
 
@@ -84,7 +84,7 @@ func (s *section) run(n *cluster.Node, replace ...string) string {
 func (s *section) try(n *cluster.Node, replace ...string) (string, error) {
 	s.t.Helper()
 	if len(s.blocks) == 0 {
-		s.t.Fatal("backup.md has no further commands in this section")
+		s.t.Fatal("the manual has no further commands in this section")
 	}
 	as := ""
 	if os.Getuid() == 0 {

@@ -79,7 +79,7 @@ func TestBackups(t *testing.T) {
 	if r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("a missing backup program: exit %d %s%s", r.Code, r.Out, r.Err)
 	}
-	manual(t, "Switching it on").run(nodes[0])
+	mustRun(t, nodes[0], "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
 	p := c.WaitPrimary(0)
 	writeSegments(p, 1)
@@ -89,10 +89,9 @@ func TestBackups(t *testing.T) {
 	}
 	c.WaitHealthy()
 	p = c.WaitPrimary(0, p)
-	manual(t, "Schedule and retention").run(others(nodes, p)[0], "--group 1", "--group 0", "23:30",
-		time.Now().UTC().Add(12*time.Hour).Format("15:04"))
+	mustRun(t, others(nodes, p)[0], "backup", "create", "--group", "0", "--full")
 	waitBackups(c, 2)
-	out := manual(t, "What can be restored").run(p)
+	out := p.CLI("backup", "list").Out
 	if !strings.Contains(out, "can be restored to any time from") || strings.Count(out, "\n| 2") != 2 {
 		t.Errorf("backup list: %s", out)
 	}
@@ -155,7 +154,7 @@ func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 		}
 		return nil
 	})
-	out, err := manual(t, "Bringing back one table").try(p,
+	out, err := manual(t, "Bring back one table").try(p,
 		"/var/tmp/past", dir+"/past",
 		"matriarch-67bcb861-0", c.State().RepositoryName(0),
 		"2026-03-01 11:42:00+00", beforeDrop.UTC().Format("2006-01-02 15:04:05.999999+00"),

@@ -24,7 +24,7 @@ func fromBackup(t *testing.T, name, to string, flags ...string) (*cluster.Cluste
 	c := cluster.New(t)
 	c.Flags = []string{"--pg-bin=" + pgtest.Bin()} // This is one word for the shell, even if the path is empty.
 	n := c.NewNode("s0", 0)
-	manual(t, "A separate copy, or a cluster that is lost").run(n, "matriarch-67bcb861-0",
+	manual(t, "Create a new cluster from a backup").run(n, "matriarch-67bcb861-0",
 		name+" "+strings.Join(append(flags, n.HostFlags()...), " "), "2026-03-01 11:42", to)
 	n.Start()
 	c.WaitPrimary(0)
@@ -273,7 +273,7 @@ func TestCopyBesideProduction(t *testing.T) {
 	for g := 1; g <= 2; g++ {
 		w := c.NewNode(fmt.Sprint("s", g), g)
 		wantRefusal(t, w.JoinOnly(c.Token, s.Peer()), "join --from-backup")
-		manual(t, "The workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1",
+		manual(t, "Add the workers of a copy").run(w, "10.0.1.11:7400", s.Peer(), "mt1....", c.Token, "--group 1",
 			strings.Join(w.HostFlags(), " "))
 		w.Start()
 	}

@@ -77,7 +77,7 @@ func TestLargeWALSegments(t *testing.T) {
 	old := c.WaitPrimary(0)
 	c.Join(0, "db2", "db3")
 	c.WaitHealthy()
-	manual(t, "Switching it on").run(old)
+	mustRun(t, old, "config", "set", "backup=pgbackrest")
 	waitBackups(c, 1)
 	w := c.Write(0)
 	w.WaitAck()

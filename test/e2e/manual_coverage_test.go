@@ -33,7 +33,7 @@ func checkManualWasFollowed() error {
 	errs := []error{err}
 	for heading := range sections {
 		if _, ok := followedBackupSections.Load(heading); !ok {
-			errs = append(errs, fmt.Errorf("no test has run the commands of %q in backup.md", heading))
+			errs = append(errs, fmt.Errorf("no test has run the commands of %q in the pages on backups", heading))
 		}
 	}
 	for _, name := range runbooks.Names() {

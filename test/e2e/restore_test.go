@@ -135,13 +135,11 @@ func TestRestoreTargets(t *testing.T) {
 		c.WaitHealthy()
 	}
 	c.WaitPrimary(0).Exec(cluster.Database, "CREATE TABLE marks AS SELECT 1")
-	back := manual(t, "Going back in time")
-	back.run(nodes[0])
+	mustRun(t, nodes[0], "backup", "point", "before-migration")
 	add()
-	back.run(nodes[0], "2026-03-01 11:42", time.Now().Format(time.RFC3339Nano),
-		"before-migration", "before-migration --yes")
-	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM marks", 1)
-	c.WaitHealthy()
+	mustRun(t, nodes[0], "restore", "--to", time.Now().Format(time.RFC3339Nano), "--dry-run")
+	mustRun(t, nodes[0], "restore", "--to", "latest", "--dry-run")
+	restore("before-migration", 1)
 	add()
 	restore(time.Now().Format(time.RFC3339Nano), 2)
 
@@ -290,6 +288,12 @@ func TestLossAfterRestore(t *testing.T) {
 // createBackup takes a backup after the automatic ones, because a group can run only one backup at a time.
 func createBackup(c *cluster.Cluster, from *cluster.Node, flags ...string) {
 	c.T.Helper()
+	waitNoBackupDue(c)
+	runCommand(c, from, append([]string{"backup", "create"}, flags...)...)
+}
+
+func waitNoBackupDue(c *cluster.Cluster) {
+	c.T.Helper()
 	c.Eventually("no backup is running or due", func() error {
 		s := c.State()
 		for _, g := range s.Groups {
@@ -302,5 +306,4 @@ func createBackup(c *cluster.Cluster, from *cluster.Node, flags ...string) {
 		}
 		return nil
 	})
-	runCommand(c, from, append([]string{"backup", "create"}, flags...)...)
 }

@@ -1,0 +1,121 @@
+package e2e
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"matriarch/internal/config"
+	"matriarch/internal/view"
+	"matriarch/test/harness/cluster"
+	"matriarch/test/harness/full"
+	"matriarch/test/harness/transcript"
+)
+
+// startGuideCluster starts the cluster that most pages of the guide show: db1 is the primary, db3 is the Raft leader,
+// and db2 is the preferred standby.
+func startGuideCluster(t *testing.T) *cluster.Cluster {
+	t.Helper()
+	t.Parallel()
+	c := cluster.New(t)
+	c.UsesDefaultProxy = true
+	c.EditConfig = func(cfg *config.Config) {
+		if cfg.Node.Name == "db2" {
+			cfg.Node.Tags.FailoverPriority = 2
+		}
+	}
+	c.Bootstrap("db1", longLease)
+	c.Join(0, "db2", "db3")
+	resetGuideRoles(c)
+	return c
+}
+
+// resetGuideRoles makes db1 the primary and db3 the Raft leader, and waits until the cluster is healthy.
+func resetGuideRoles(c *cluster.Cluster) {
+	c.T.Helper()
+	c.WaitHealthy()
+	c.Eventually("db3 is the Raft leader, and db1 the primary", func() error {
+		if c.WaitPrimary(0).Name != "db1" {
+			switchOver(c, c.Nodes[0], "--candidate", "db1", "--yes")
+			c.WaitHealthy()
+		}
+		if leader := c.Leader(); leader.Name != "db3" {
+			return fmt.Errorf("%s leads: %+v", leader.Name, leader.CLI("transfer-leader", "db3", "--yes"))
+		}
+		return nil
+	})
+	c.WaitHealthy()
+}
+
+// TestGuideOperations runs the transcripts of the pages on routine operations.
+func TestGuideOperations(t *testing.T) {
+	full.Only(t)
+	c := startGuideCluster(t)
+	hosts := transcript.NewHosts(c)
+	db1, db3 := c.Named("db1"), c.Named("db3")
+
+	c.Run("failover", func(*testing.T) { // This page is first, because it shows the whole history.
+		page := hosts.Open("failover.md")
+		db1.PowerOff()
+		c.WaitPrimary(0, db1)
+		c.WaitHealthy()
+		page.Await("matriarch status", `(?s)^The cluster accepts writes.*db1.* respond`)
+		page.Run("matriarch history")
+		page.Run("systemctl start")
+		page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
+		resetGuideRoles(c)
+		page.RunRest()
+	})
+
+	c.Run("switchover", func(t *testing.T) {
+		page := hosts.Open("switchover.md")
+		resetGuideRoles(c)
+		page.Run("--candidate db2")
+		c.WaitHealthy()
+		page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
+		page.Fill(`\d{4}-\d\d-\d\d`, time.Now().AddDate(0, 0, 2).Format(time.DateOnly))
+		page.RunSection("Schedule a switchover")
+		setNoFailover := func(isSet bool) {
+			updateTags(t, db3, func(tags *config.Tags) { tags.NoFailover = isSet })
+			c.WaitState("the tag of db3 has changed", func(st view.Status) error {
+				if st.State.Nodes[db3.ID()].Tags.NoFailover != isSet {
+					return errNotYet
+				}
+				return nil
+			})
+		}
+		setNoFailover(true)
+		page.Refuse("--candidate db3")
+		setNoFailover(false)
+	})
+
+	c.Run("restart", func(*testing.T) {
+		resetGuideRoles(c)
+		hosts.Open("restart.md").RunRest()
+	})
+
+	c.Run("maintenance", func(*testing.T) {
+		resetGuideRoles(c)
+		hosts.Open("maintenance.md").RunRest()
+	})
+
+	c.Run("nodes", func(*testing.T) {
+		page := hosts.Open("nodes.md")
+		resetGuideRoles(c)
+		page.Refuse("remove db1")
+
+		db4 := c.NewNode("db4", 0)
+		page.RunBefore("matriarch list")
+		page.Await("matriarch list", `db4 +Quorum Standby +streaming`)
+		page.RunSection("Remove a node")
+		db4.WaitExit()
+		c.WaitHealthy()
+
+		c.NewNode("db5", 0)
+		db3.PowerOff()
+		c.WaitHealthy()
+		page.RunBefore("matriarch list")
+		c.WaitHealthy()
+		page.Await("matriarch list", `voters\s+db1\s+db2\s+db5`)
+	})
+}
