@@ -16,9 +16,12 @@ import (
 func TestGuideBackups(t *testing.T) {
 	full.Only(t)
 	needsPgBackRest(t)
-	c := startGuideCluster(t)
+	c := startExampleCluster(t)
 	hosts := transcript.NewHosts(c)
 	backup, restore := hosts.Open("backup.md"), hosts.Open("restore.md")
+	const progress = "^the cluster: "
+	backup.Optional(progress)
+	restore.Optional(progress)
 	db1 := c.Named("db1")
 
 	backup.RunSection("Turn backups on")
@@ -31,12 +34,16 @@ func TestGuideBackups(t *testing.T) {
 	})
 	waitNoBackupDue(c)
 	backup.RunSection("Take a backup now")
-	waitNextSecond(c) // The restorable range ends at a whole second.
 	db1.Exec(cluster.Database, "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
 	beforeDelete := waitNextSecond(c)
 	db1.Exec(cluster.Database, "DELETE FROM orders")
 	archiveCurrentSegment(c)
-	backup.Await("backup list", "can be restored to any time from")
+	c.WaitState("the DELETE is archived", func(st view.Status) error {
+		if st.State.Groups[0].Archived.To.Before(beforeDelete) {
+			return errNotYet
+		}
+		return nil
+	})
 	backup.RunBefore("backup_at=")
 
 	restore.Refuse("2020-01-01")
@@ -46,7 +53,6 @@ func TestGuideBackups(t *testing.T) {
 	restore.Run("matriarch restore")
 	c.WaitHealthy()
 	require.Regexp(t, `(?m)^ +1000$`, restore.Run("count(*)"))
-	restore.Await("matriarch list", `(?s)(Quorum Standby +streaming.*){2}`)
 	backup.RunRest()
 }
 

@@ -12,9 +12,9 @@ import (
 	"matriarch/test/harness/transcript"
 )
 
-// startGuideCluster starts the cluster that most pages of the guide show: db1 is the primary, db3 is the Raft leader,
+// startExampleCluster starts the cluster that most pages of the guide show: db1 is the primary, db3 is the Raft leader,
 // and db2 is the preferred standby.
-func startGuideCluster(t *testing.T) *cluster.Cluster {
+func startExampleCluster(t *testing.T) *cluster.Cluster {
 	t.Helper()
 	t.Parallel()
 	c := cluster.New(t)
@@ -26,12 +26,12 @@ func startGuideCluster(t *testing.T) *cluster.Cluster {
 	}
 	c.Bootstrap("db1", longLease)
 	c.Join(0, "db2", "db3")
-	resetGuideRoles(c)
+	resetExampleRoles(c)
 	return c
 }
 
-// resetGuideRoles makes db1 the primary and db3 the Raft leader, and waits until the cluster is healthy.
-func resetGuideRoles(c *cluster.Cluster) {
+// resetExampleRoles makes db1 the primary and db3 the Raft leader, and waits until the cluster is healthy.
+func resetExampleRoles(c *cluster.Cluster) {
 	c.T.Helper()
 	c.WaitHealthy()
 	c.Eventually("db3 is the Raft leader, and db1 the primary", func() error {
@@ -50,7 +50,7 @@ func resetGuideRoles(c *cluster.Cluster) {
 // TestGuideOperations runs the transcripts of the pages on routine operations.
 func TestGuideOperations(t *testing.T) {
 	full.Only(t)
-	c := startGuideCluster(t)
+	c := startExampleCluster(t)
 	hosts := transcript.NewHosts(c)
 	db1, db3 := c.Named("db1"), c.Named("db3")
 
@@ -59,17 +59,17 @@ func TestGuideOperations(t *testing.T) {
 		db1.PowerOff()
 		c.WaitPrimary(0, db1)
 		c.WaitHealthy()
-		page.Await("matriarch status", `(?s)^The cluster accepts writes.*db1.* respond`)
+		page.Await("matriarch status", `(?s)accepts writes.*db1 is not responding.*has recovered`)
 		page.Run("matriarch history")
 		page.Run("systemctl start")
 		page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
-		resetGuideRoles(c)
+		resetExampleRoles(c)
 		page.RunRest()
 	})
 
 	c.Run("switchover", func(t *testing.T) {
 		page := hosts.Open("switchover.md")
-		resetGuideRoles(c)
+		resetExampleRoles(c)
 		page.Run("--candidate db2")
 		c.WaitHealthy()
 		page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
@@ -90,18 +90,18 @@ func TestGuideOperations(t *testing.T) {
 	})
 
 	c.Run("restart", func(*testing.T) {
-		resetGuideRoles(c)
+		resetExampleRoles(c)
 		hosts.Open("restart.md").RunRest()
 	})
 
 	c.Run("maintenance", func(*testing.T) {
-		resetGuideRoles(c)
+		resetExampleRoles(c)
 		hosts.Open("maintenance.md").RunRest()
 	})
 
 	c.Run("nodes", func(*testing.T) {
 		page := hosts.Open("nodes.md")
-		resetGuideRoles(c)
+		resetExampleRoles(c)
 		page.Refuse("remove db1")
 
 		db4 := c.NewNode("db4", 0)
