@@ -41,11 +41,24 @@ func (c comparison) check(shown, actual string) error {
 	return nil
 }
 
-func (c comparison) listRequiredLines(output string) []string {
-	return slices.DeleteFunc(strings.Split(output, "\n"), func(line string) bool {
+// listRequiredLines returns the lines that have constant words, and are neither optional nor the continuation of an
+// optional line. A continuation is indented by at least four more columns.
+func (c comparison) listRequiredLines(output string) (required []string) {
+	var continuation string // the indentation that continues the last line, if that line is optional
+	for line := range strings.SplitSeq(output, "\n") {
+		if continuation != "" && strings.HasPrefix(line, continuation) {
+			continue
+		}
+		continuation = ""
 		matches := func(pattern *regexp.Regexp) bool { return pattern.MatchString(line) }
-		return c.normalize(line) == " " || matches(alwaysOptional) || slices.ContainsFunc(c.optional, matches)
-	})
+		switch {
+		case matches(alwaysOptional) || slices.ContainsFunc(c.optional, matches):
+			continuation = strings.Repeat(" ", len(line)-len(strings.TrimLeft(line, " "))+4)
+		case c.normalize(line) != " ":
+			required = append(required, line)
+		}
+	}
+	return required
 }
 
 // normalize returns the constant words of a text, each between two spaces.

@@ -23,6 +23,8 @@ func TestComparison(t *testing.T) {
 		{"wrapping", "one two\nthree\n", "one\ntwo three\n", true},
 		{"further progress", "done\n", "waiting\ndone\n", true},
 		{"optional progress", "copying 5 MB\ndb1: writing a checkpoint\ndone\n", "done\n", true},
+		{"wrapped optional progress", "copying the\n    file\ndone\n", "done\n", true},
+		{"a step after optional progress", "copying\n  check\ndone\n", "done\n", false},
 		{"no output", "", "", true},
 		{"a changed word", "db2 is the primary\n", "db2 is the leader\n", false},
 		{"a negation", "the cluster is healthy\n", "the cluster is not healthy\n", false},
