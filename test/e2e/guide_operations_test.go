@@ -89,6 +89,14 @@ func TestGuideOperations(t *testing.T) {
 		setNoFailover(false)
 	})
 
+	c.Run("clients", func(*testing.T) {
+		page := hosts.Open("clients.md")
+		resetExampleRoles(c)
+		page.Optional(`\[::1\]`) // The host may have no IPv6.
+		page.Interrupt("matriarch gateway", `new connections go to a node.*\n`)
+		page.RunRest()
+	})
+
 	c.Run("restart", func(*testing.T) {
 		resetExampleRoles(c)
 		hosts.Open("restart.md").RunRest()

@@ -24,12 +24,13 @@ var features = map[string][]string{
 	"failover": {
 		"failover", "failsafe", "arbiter", "^fsm/", "^consensus/", "^internal/(agent|leader)/", "^pgmanager/fence/",
 		"^test/(sim|chaos)/", "e2e/(agent|coldstart|damage|disks|diverged|frozen|interference|modes|networks)_test",
-		"e2e/(falsestandby|retired_epoch|slow_peers|syncoverride|unhealthy)_test",
+		"e2e/(falsestandby|guide_operations|retired_epoch|slow_peers|syncoverride|unhealthy)_test",
 	},
 	"major-upgrade": {"majorupgrade", "^pgmanager/convert/"},
 	"membership": {
 		"^consensus/", "^internal/node/", "^pgmanager/rebuild/", "^test/formats/", "e2e/agent_test.go:TestUpgrade",
 		"e2e/(duplicate|firstday|groups|majority|recovery|refusal|reinit|replica_sources|stop|versions)_test",
+		"e2e/guide_operations_test",
 	},
 	"monitoring": {
 		"monitoring", "runbook", "^internal/(api|diagnose|view)/", "^test/page/",
@@ -44,8 +45,10 @@ var features = map[string][]string{
 	"simulation": {"^test/sim/"},
 	"sites":      {"/site", ":Test.*Sites?([A-Z]|$)"},
 	"slots":      {"slot", "consumer"},
-	"switchover": {"switchover", "^citus/pause/", "e2e/(collation|maintenance|proxy_move|restart)_test"},
-	"takeover":   {"takeover"},
+	"switchover": {
+		"switchover", "^citus/pause/", "e2e/(collation|guide_operations|maintenance|proxy_move|restart)_test",
+	},
+	"takeover": {"takeover"},
 }
 
 // compileFeatures returns the pattern of a list of features, separated by commas. An empty list matches every test.

@@ -43,6 +43,11 @@ nav:
   - Operate:
       - docs/guide/monitoring.md
       - docs/guide/operations.md
+      - docs/guide/switchover.md
+      - docs/guide/failover.md
+      - docs/guide/restart.md
+      - docs/guide/maintenance.md
+      - docs/guide/nodes.md
       - docs/guide/upgrades.md
       - docs/guide/major-upgrade.md
       - docs/guide/troubleshooting.md
@@ -56,6 +61,7 @@ nav:
       - docs/guide/certificates.md
   - Back up and restore:
       - docs/guide/backup.md
+      - docs/guide/restore.md
   - Citus:
       - docs/guide/citus.md
   - Two sites:

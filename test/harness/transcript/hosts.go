@@ -121,8 +121,9 @@ func (h *Hosts) installWrapper(host string, n *cluster.Node) string {
 
 var tokenPattern = regexp.MustCompile(`mt1\.\S+`)
 
-// run runs a command of the guide, and returns its output with the guide's paths and addresses.
-func (h *Hosts) run(host, command string) (string, error) {
+// run runs a command of the guide, and returns its output with the guide's paths and addresses. It types Ctrl-C
+// as soon as the output matches interruptAt, which may be nil.
+func (h *Hosts) run(host, command string, interruptAt *regexp.Regexp) (string, error) {
 	_, n := h.findNode(host)
 	if simulate := h.Simulated[command]; simulate != nil {
 		simulate(n)
@@ -140,7 +141,7 @@ func (h *Hosts) run(host, command string) (string, error) {
 	}
 	path := []string{h.installWrapper(host, n), filepath.Dir(pgtest.Tools(h.t()).Path("psql")), os.Getenv("PATH")}
 	cmd.Env = append(os.Environ(), "TZ=UTC", "TERM=dumb", "PSQL_PAGER=cat", "PATH="+strings.Join(path, ":"))
-	output, err := runOnTerminal(cmd)
+	output, err := runOnTerminal(cmd, interruptAt)
 	if token := tokenPattern.FindString(output); token != "" {
 		h.token = token
 	}
@@ -153,7 +154,7 @@ func (h *Hosts) run(host, command string) (string, error) {
 var confirmationPrompt = regexp.MustCompile(`Type "(.*)" to confirm: $`)
 
 // runOnTerminal returns what a command shows on a terminal of 80 columns. It confirms what the command asks for.
-func runOnTerminal(cmd *exec.Cmd) (string, error) {
+func runOnTerminal(cmd *exec.Cmd, interruptAt *regexp.Regexp) (string, error) {
 	terminal, slave, err := harness.OpenTerminal(80, 50)
 	if err != nil {
 		return "", err
@@ -174,6 +175,10 @@ func runOnTerminal(cmd *exec.Cmd) (string, error) {
 		output = append(output, buffer[:count]...)
 		if prompt := confirmationPrompt.FindSubmatch(output); prompt != nil {
 			fmt.Fprintf(terminal, "%s\n", prompt[1])
+		}
+		if interruptAt != nil && interruptAt.Match(output) {
+			fmt.Fprint(terminal, "\x03")
+			interruptAt = nil
 		}
 	}
 }

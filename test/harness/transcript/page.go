@@ -74,7 +74,7 @@ func (p *Page) Run(part string) string {
 func (p *Page) Refuse(part string) string {
 	p.hosts.t().Helper()
 	c := p.find(part)
-	output, err := p.hosts.run(c.host, c.text)
+	output, err := p.hosts.run(c.host, c.text, nil)
 	require.ErrorAs(p.hosts.t(), err, new(*exec.ExitError), "%s must fail:\n%s", c, output)
 	p.finish(c, output)
 	return output
@@ -87,7 +87,7 @@ func (p *Page) Await(part, pattern string) string {
 	c := p.find(part)
 	var output string
 	p.hosts.clusters[0].Eventually(c.String(), func() error {
-		output, _ = p.hosts.run(c.host, c.text)
+		output, _ = p.hosts.run(c.host, c.text, nil)
 		if !regexp.MustCompile(pattern).MatchString(output) {
 			return fmt.Errorf("the output does not match %q:\n%s", pattern, output)
 		}
@@ -98,6 +98,15 @@ func (p *Page) Await(part, pattern string) string {
 	})
 	p.finish(c, output)
 	return output
+}
+
+// Interrupt runs one command until its output matches a regular expression, and then types Ctrl-C.
+func (p *Page) Interrupt(part, pattern string) {
+	p.hosts.t().Helper()
+	c := p.find(part)
+	output, _ := p.hosts.run(c.host, c.text, regexp.MustCompile(pattern)) // The signal may end the shell.
+	require.Regexp(p.hosts.t(), pattern, output, c.String())
+	p.finish(c, output)
 }
 
 // RunBefore runs the remaining commands that precede a command.
@@ -138,7 +147,7 @@ func (p *Page) runAll(commands []*command) {
 
 func (p *Page) run(c *command) string {
 	p.hosts.t().Helper()
-	output, err := p.hosts.run(c.host, c.text)
+	output, err := p.hosts.run(c.host, c.text, nil)
 	require.NoError(p.hosts.t(), err, "%s\n%s", c, output)
 	p.finish(c, output)
 	return output
