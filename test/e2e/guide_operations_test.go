@@ -52,24 +52,10 @@ func TestGuideOperations(t *testing.T) {
 	full.Only(t)
 	c := startExampleCluster(t)
 	hosts := transcript.NewHosts(c)
-	db1, db3 := c.Named("db1"), c.Named("db3")
-
-	c.Run("failover", func(*testing.T) { // This page is first, because it shows the whole history.
-		page := hosts.Open("failover.md")
-		db1.PowerOff()
-		c.WaitPrimary(0, db1)
-		c.WaitHealthy()
-		page.Await("matriarch status", `(?s)accepts writes.*db1 is not responding.*has recovered`)
-		page.Run("matriarch history")
-		page.Run("systemctl start")
-		page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
-		resetExampleRoles(c)
-		page.RunRest()
-	})
+	db3 := c.Named("db3")
 
 	c.Run("switchover", func(t *testing.T) {
 		page := hosts.Open("switchover.md")
-		resetExampleRoles(c)
 		page.Run("--candidate db2")
 		c.WaitHealthy()
 		page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
@@ -92,7 +78,7 @@ func TestGuideOperations(t *testing.T) {
 	c.Run("clients", func(*testing.T) {
 		page := hosts.Open("clients.md")
 		resetExampleRoles(c)
-		page.Optional(`\[::1\]`) // The host may have no IPv6.
+		page.Optional(`\[::1\]|\^C`) // The host may have no IPv6, and another line may follow the Ctrl-C.
 		page.Interrupt("matriarch gateway", `new connections go to a node.*\n`)
 		page.RunRest()
 	})
@@ -126,4 +112,23 @@ func TestGuideOperations(t *testing.T) {
 		c.WaitHealthy()
 		page.Await("matriarch list", `voters\s+db1\s+db2\s+db5`)
 	})
+}
+
+// TestGuideFailover has a cluster of its own, because the page shows the whole history, and because the other pages
+// would show the notice of the failover.
+func TestGuideFailover(t *testing.T) {
+	full.Only(t)
+	c := startExampleCluster(t)
+	page := transcript.NewHosts(c).Open("failover.md")
+	page.Optional(`UTC  primary db1 `) // The cause depends on which node notices the failure first.
+	db1 := c.Named("db1")
+	db1.PowerOff()
+	c.WaitPrimary(0, db1)
+	c.WaitHealthy()
+	page.Await("matriarch status", `(?s)accepts writes.*db1 is not responding.*has recovered`)
+	page.Await("matriarch history", `db1 -> db\d +\d`)
+	page.Run("systemctl start")
+	page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
+	resetExampleRoles(c)
+	page.RunRest()
 }
