@@ -126,7 +126,7 @@ func TestGuideFailover(t *testing.T) {
 	c.WaitPrimary(0, db1)
 	c.WaitHealthy()
 	page.Await("matriarch status", `(?s)accepts writes.*db1 is not responding.*has recovered`)
-	page.Await("matriarch history", `db1 -> db\d +\d`)
+	page.Await("matriarch history", `db1 -> db\d .*\d`)
 	page.Run("systemctl start")
 	page.Await("matriarch list", `db1 +Quorum Standby +streaming`)
 	resetExampleRoles(c)

@@ -8,8 +8,9 @@ import (
 )
 
 var (
-	// variableText matches what differs between runs: IDs, users, and numbers, times and positions with their units.
-	variableText = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f-]{27})?\b|[\w-]+@[\w.-]+|` +
+	// variableText matches what differs between runs: IDs, users, a lag that may not be known yet, and numbers, times
+	// and positions with their units.
+	variableText = regexp.MustCompile(`\b[0-9a-f]{8}(-[0-9a-f-]{27})?\b|[\w-]+@[\w.-]+|\([\d.]+ \w+ behind\)\.|` +
 		`(\d[\d.:/_A-FITZ-]*( ?([kMGT]?B(/s)?|ms|min|[smhd])\b|[mh]\d+s?)?)+`)
 	otherVersion = regexp.MustCompile(`\s\d+\.\d+\.\d+\s`)
 	// layout matches white space and the rules of tables, which depend on the width of the variable text.

@@ -17,6 +17,7 @@ func TestComparison(t *testing.T) {
 		{"long durations", "took 9 s, then 5s\n", "took 1m5s, then 2 min\n", true},
 		{"sizes", "db2  streaming  360 B\n", "db2  streaming  1.5 MB\n", true},
 		{"an empty cell", "db2  streaming  360 B\n", "db2  streaming\n", true},
+		{"an unknown lag", "db1 -> db2 (0 B behind). It starts\n", "db1 -> db2. It starts\n", true},
 		{"times and users", "2026-12-27 12:31:49 UTC by root@db1\n", "2027-01-04 01:02:03 UTC by ci@a.b\n", true},
 		{"IDs and positions", "e9421574 at 0/7000398\n", "abcdefab at 0/A0000F8\n", true},
 		{"column widths", "+---+\n| a | 1 |\n", "+------+\n| a   | 1000 |\n", true},
