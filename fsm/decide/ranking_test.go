@@ -103,7 +103,7 @@ func TestCollationObstacleComparesWithThePrimary(t *testing.T) {
 
 func TestAnswerRevealsUnreportedCollation(t *testing.T) {
 	upgraded := rec("b", 300)
-	upgraded.CollationMismatch = fsm.CollationMismatch.With("app", "2.36", "2.41")
+	upgraded.CollationMismatch = fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41")
 	f := groupFacts(election(recruits(upgraded, rec("c", 300))))
 	require.Equal(t, fsm.NodeID("c"), f.chooseWinner().Node)
 	require.True(t, f.isLastResort(upgraded))

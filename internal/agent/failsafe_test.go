@@ -241,7 +241,7 @@ func (m *protocol) slowAnswers() { m.holderCutOff(); m.late = 0.4 }
 func (m *protocol) membersRestart() {
 	m.holderCutOff()
 	for i := range 20 {
-		m.messages = append(m.messages, message{m.now + time.Duration(i)*600*time.Millisecond, func() {
+		m.messages = append(m.messages, delivery{m.now + time.Duration(i)*600*time.Millisecond, func() {
 			if n := m.nodes[m.randomIndex()]; n.id != m.state().Groups[0].LastHolder {
 				m.restart(n)
 			}
@@ -275,7 +275,7 @@ func (m *protocol) joinDuringFailsafe() {
 	i, h := m.holder()
 	h.losesKeepalives, m.preferred = true, protoNodes-1
 	m.cut[[2]int{min(i, m.preferred), max(i, m.preferred)}] = true
-	m.messages = append(m.messages, message{
+	m.messages = append(m.messages, delivery{
 		m.now + 1500*time.Millisecond + time.Duration(m.rng.Int64N(int64(time.Second))), m.join,
 	})
 }
@@ -316,7 +316,7 @@ func (n *member) Local() (decide.Local, error) { return n.disk, nil }
 
 func (n *member) SetPledge(length time.Duration) error { n.disk.Pledge = length; return nil }
 
-type message struct {
+type delivery struct {
 	at time.Duration
 	do func()
 }
@@ -328,7 +328,7 @@ type protocol struct {
 	log        []*fsm.State
 	lessor     *lease.Lessor // nil: no leader
 	leader     int           // the member whose clock the leader uses
-	messages   []message
+	messages   []delivery
 	cut        map[[2]int]bool
 	extensions int // how often pledges extended a lease
 	reqs       int
@@ -429,7 +429,7 @@ func (m *protocol) post(do func()) {
 	if m.chance(m.late) {
 		wait = time.Duration(m.rng.Int64N(int64(7 * time.Second)))
 	}
-	m.messages = append(m.messages, message{m.now + wait, do})
+	m.messages = append(m.messages, delivery{m.now + wait, do})
 }
 
 // step advances the time a little, and makes one random event happen.

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/fsm/decide"
 )
 
@@ -40,7 +41,7 @@ func TestRecruitCancelsRoutineJob(t *testing.T) {
 func TestAnswerHasCollationMismatchBeforeItIsReported(t *testing.T) {
 	withAgent(t, "b", asStandby, func(b *fixture) {
 		time.Sleep(time.Second)
-		mismatch := fsm.CollationMismatch.With("app", "2.36", "2.41")
+		mismatch := fsm.CollationMismatch.With("app", coded.AsFormer("2.36"), "2.41")
 		b.update(func() { b.obs.Conditions.Add(mismatch) })
 		r, err := b.agent.Recruit(context.Background(), epochN(2))
 		require.NoError(b.t, err)
