@@ -749,7 +749,7 @@ var clusterExamples = []struct {
 	{
 		"the new primary never confirms that it is open", "C193",
 		election(held, switchover(fsm.Resume, Work{NotOpen: fsm.Quote("no answer"), Elapsed: MaxPause + 1})),
-		"DropOperation{ID:o Reason:phase resume timed out after 20s; no answer}",
+		"DropOperation{ID:o Reason:the step \"resume writes\" timed out after 20s; no answer}",
 	},
 	{
 		"resumed",

@@ -155,8 +155,8 @@ const fetchTimeout = 10 * time.Minute
 // repository. A damaged file fails every attempt. A missing file is not retried.
 func (a *Archiver) fetchWithRetries(ctx context.Context, store Store, r request, path string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, fetchTimeout,
-		message.Errorf("the repository did not respond within "+fsm.FormatDuration(fetchTimeout)+":"+
-			"\nHINT: check that it is reachable"))
+		message.Errorf("the repository did not respond within %s:\nHINT: check that it is reachable",
+			fsm.FormatDuration(fetchTimeout)))
 	defer cancel()
 	defer a.withLock(func() { a.fetchError = nil })
 	for try := 1; ; try++ {
