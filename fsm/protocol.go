@@ -1,12 +1,13 @@
 package fsm
 
 import (
-	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
+
+	"matriarch/internal/util/message"
 )
 
 func init() { register(sanitizeText, ProtocolSet{}) }
@@ -20,9 +21,9 @@ const Protocol = 3
 const OldestProtocol = 2
 
 // ErrProtocolTooOld refuses a cluster whose active protocol version is below OldestProtocol.
-var ErrProtocolTooOld = errors.New("the cluster has not finished its upgrade from matriarch 0.1.0, which this " +
-	"release does not support: nothing was changed; run 0.2.0 on every node, and then 'matriarch upgrade finish'; " +
-	"the upgrade is finished when 'matriarch upgrade status' says that the cluster uses protocol version 2")
+var ErrProtocolTooOld = message.Errorf("the cluster has not finished its upgrade from matriarch 0.1.0, which this " +
+	"release does not support:\nDETAIL: nothing was changed;\nHINT: run 0.2.0 on every node, and then 'matriarch " +
+	"upgrade finish', until 'matriarch upgrade status' says that the cluster uses protocol version 2")
 
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (decision 31).
 //

@@ -46,7 +46,7 @@ func TestTooOldProtocolIsRefusedWithoutChange(t *testing.T) {
 		var out strings.Builder
 		args := strings.Fields("matriarch " + command + " --config matriarch.yml")
 		require.Equal(t, 1, cli.Run(t.Context(), cmdutil.NewFactory(strings.NewReader(""), &out, &out), args), command)
-		require.Contains(t, out.String(), "has not finished its upgrade from matriarch 0.1.0", command)
+		require.Regexp(t, `(?s)upgrade from matriarch 0\.1\.0.*HINT:.* 0\.2\.0`, out.String(), command)
 		require.Empty(t, cmp.Diff(before, readAllFiles(t)), command)
 	}
 }
