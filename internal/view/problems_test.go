@@ -759,8 +759,13 @@ var problemCases = []struct {
 	},
 	{
 		"upgrade-open",
-		"the upgrade is not finished: every node supports protocol version 1, but the cluster still uses 0", 0,
-		statusWith(func(st *view.Status) { st.State.Cluster.ActiveProtocol = 0 }),
+		"the upgrade is not finished: every node supports protocol version 3, but the cluster still uses 2", 0,
+		statusWith(func(st *view.Status) {
+			for id, n := range st.State.Nodes {
+				n.Protocol = 3
+				st.State.Nodes[id] = n
+			}
+		}),
 	},
 }
 
