@@ -17,13 +17,14 @@ import (
 )
 
 // wantOneLineError checks that a command exited with the given code and printed a one-line error that contains all of
-// want.
+// want. Only its detail and its hint may follow that line.
 func wantOneLineError(t *testing.T, r cluster.Result, code int, want ...string) {
 	t.Helper()
 	if r.Code != code {
 		t.Errorf("exit %d, want %d: %s%s", r.Code, code, r.Out, r.Err)
 	}
-	if got := strings.Count(strings.TrimSpace(r.Err), "\n"); got != 0 {
+	joined := strings.NewReplacer("\nDETAIL:", "", "\nHINT:", "").Replace(strings.TrimSpace(r.Err))
+	if got := strings.Count(joined, "\n"); got != 0 {
 		t.Errorf("%d lines, want one: %s", got+1, r.Err)
 	}
 	for _, s := range want {
