@@ -45,7 +45,7 @@ linters:
         pure:
           list-mode: strict
           files: ["**/fsm/*.go", "**/fsm/coded/*.go", "**/fsm/decide/*.go", "**/pgmanager/pgformat/*.go", "!**/fsm/machine.go", "!**/fsm/snapshot.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$, matriarch/fsm/coded$]
+          allow: [$gostd, matriarch/fsm$, matriarch/fsm/coded$, matriarch/internal/util/message$]
           deny: &impure
             - { pkg: os$, desc: "pure package: no I/O" }
             - { pkg: os/exec$, desc: "pure package: no processes" }
@@ -67,6 +67,7 @@ linters:
             - matriarch/fsm$
             - matriarch/fsm/coded$
             - matriarch/pgmanager/pgformat$
+            - matriarch/internal/util/message$
           deny: # Package net is allowed, because it formats and splits addresses.
             - { pkg: os, desc: "pure package: no I/O" }
             - { pkg: syscall$, desc: "pure package: no system calls" }
@@ -75,7 +76,7 @@ linters:
         fsm-adapter:
           list-mode: strict
           files: ["**/fsm/machine.go", "**/fsm/snapshot.go"]
-          allow: [$gostd, github.com/hashicorp/raft$]
+          allow: [$gostd, github.com/hashicorp/raft$, matriarch/internal/util/message$]
           deny: *impure
         raft-only-in-consensus:
           list-mode: lax
@@ -103,6 +104,7 @@ linters:
             - matriarch/internal/util/durable$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$
+            - matriarch/internal/util/message$
         lease:
           list-mode: strict
           files: ["**/consensus/lease/*.go", "!$test"]
@@ -128,18 +130,23 @@ linters:
             - matriarch/internal/util/osuser$
             - matriarch/internal/util/tcpalive$
             - matriarch/internal/util/tlspolicy$
+            - matriarch/internal/util/message$
         fence:
           list-mode: strict
           files: ["**/pgmanager/fence/**/*.go", "**/pgmanager/fence/*.go", "!$test"]
           allow: [$gostd, golang.org/x/sys, matriarch/internal/util/osuser$]
+        message:
+          list-mode: strict
+          files: ["**/internal/util/message/*.go", "!$test"]
+          allow: [crypto/rand$, fmt$, regexp$, strconv$, strings$, unicode$] # Pure packages import this one.
         osuser:
           list-mode: strict
           files: ["**/internal/util/osuser/*.go", "!$test"]
-          allow: [$gostd, golang.org/x/sys]
+          allow: [$gostd, golang.org/x/sys, matriarch/internal/util/message$]
         backup:
           list-mode: strict
           files: ["**/internal/backup/*.go", "!$test"]
-          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$, matriarch/transport/rpc$, matriarch/internal/util/redact$]
+          allow: [$gostd, matriarch/fsm$, matriarch/pgmanager/pgformat$, matriarch/transport/rpc$, matriarch/internal/util/redact$, matriarch/internal/util/message$]
         citus:
           list-mode: strict
           files: ["**/citus/*.go", "**/citus/metadata/*.go", "**/citus/pause/*.go", "!**/internal/cli/**", "!$test"]
@@ -154,6 +161,7 @@ linters:
             - matriarch/pgmanager/pgformat$
             - matriarch/internal/util/poll$
             - matriarch/internal/util/pgxutil$
+            - matriarch/internal/util/message$
         wording:
           list-mode: strict
           files: ["**/fsm/wording/*.go", "!$test"]
@@ -170,6 +178,7 @@ linters:
             - matriarch/internal/util/dnscache$
             - matriarch/internal/util/limit$
             - matriarch/internal/util/poll$
+            - matriarch/internal/util/message$
         rpc:
           list-mode: strict
           files: ["**/transport/rpc/*.go", "!$test"]
@@ -177,10 +186,11 @@ linters:
             - $gostd
             - matriarch/fsm$
             - matriarch/transport$
+            - matriarch/internal/util/message$
         config:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/util/durable$]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/google/renameio/v2, github.com/google/uuid, matriarch/fsm$, matriarch/internal/util/durable$, matriarch/internal/util/message$]
         terminal:
           list-mode: strict
           files: ["**/internal/util/tty/*.go", "**/internal/util/progress/*.go", "!$test"]

@@ -3,25 +3,44 @@ package coded
 // These types distinguish the strings and numbers among the parameters of one code. A caller converts its value, as in
 // coded.File(path), which also names the argument.
 type (
-	Address   string // Address is a host with a port.
-	Comment   string // Comment is a free text of a user.
-	Database  string // Database is the name of a database.
-	File      string // File is the path of a file.
-	Host      string // Host is a host name or an IP address.
-	Kind      string // Kind says what sort of thing another argument is.
-	Node      string // Node is the name of a node.
-	Package   string // Package is the version of an installed package.
-	Parameter string // Parameter is the name of a PostgreSQL parameter.
-	Role      string // Role is the name of a database role.
-	State     string // State is the state of a session, a job or a device.
-	Relation  string // Relation is the name of a table.
-	Value     string // Value is the value of a PostgreSQL parameter.
-	Library   string // Library is the version of a loaded library.
-	Count     int    // Count is a number of things.
-	Port      int    // Port is a TCP port.
-	Quorum    int    // Quorum is the number of standbys for which a commit waits.
-	Total     int    // Total is the size of a set.
-	Unknown   bool   // Unknown says that a state could not be determined.
+	// Address is a host with a port.
+	Address string
+	// Comment is a free text of a user.
+	Comment string
+	// Database is the name of a database.
+	Database string
+	// File is the path of a file.
+	File string
+	// Host is a host name or an IP address.
+	Host string
+	// Kind says what sort of thing another argument is.
+	Kind string
+	// Node is the name of a node.
+	Node string
+	// Package is the version of an installed package.
+	Package string
+	// Parameter is the name of a PostgreSQL parameter.
+	Parameter string
+	// Role is the name of a database role.
+	Role string
+	// State is the state of a session, a job or a device.
+	State string
+	// Relation is the name of a table.
+	Relation string
+	// Value is the value of a PostgreSQL parameter.
+	Value string
+	// Library is the version of a loaded library.
+	Library string
+	// Count is a number of things.
+	Count int
+	// Port is a TCP port.
+	Port int
+	// Quorum is the number of standbys for which a commit waits.
+	Quorum int
+	// Total is the size of a set.
+	Total int
+	// Unknown says that a state could not be determined.
+	Unknown bool
 )
 
 // label wraps an argument of any type. Only the wrapped value is stored.

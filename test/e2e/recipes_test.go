@@ -19,8 +19,8 @@ import (
 	"matriarch/test/harness/pgtest"
 )
 
-// TestDriverRecipes checks that each recipe of docs/guide/without-gateway.md that does without the gateway commits again after
-// the silent loss of its host, both with a query in flight and with a query that it sends after the loss.
+// TestDriverRecipes checks that each recipe of docs/guide/without-gateway.md commits again after the silent loss of its
+// host, both with a query in flight and with a query that it sends after the loss.
 func TestDriverRecipes(t *testing.T) {
 	full.Only(t)
 	const probe = "type haproxy nft; /usr/bin/python3 -c 'import psycopg2'"

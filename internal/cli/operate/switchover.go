@@ -2,6 +2,7 @@ package operate
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"time"
 
@@ -90,15 +91,8 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	if o.Force {
 		f.WarnOfSlotLoss(st.State, g.ID, g.ListUnprotectedSlots(g.OtherSlots))
 	}
-	if c.Bool("dry-run") && !o.At.IsZero() { // The leader checks a scheduled switchover only when it is due.
-		if err := f.Ops.CheckCommands(c.Context, st, plan.OperationPut); err != nil {
-			return fmt.Errorf("the switchover would be refused: %w", err)
-		}
-		if _, err := plan.FetchCandidate(c.Context); err != nil {
-			f.Ops.Notifyf("if the switchover were due now, it would be refused: %v", err)
-		}
-		return f.Done("the switchover would be scheduled; nothing was changed\n%s",
-			switchoverQuestion(st, g, plan.Operation))
+	if c.Bool("dry-run") && !o.At.IsZero() {
+		return previewScheduledSwitchover(c.Context, f, st, g, plan)
 	}
 	if c.Bool("dry-run") {
 		to, err := plan.FetchCandidate(c.Context)
@@ -124,6 +118,20 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		operationPrinter{f, st.State, fsm.Switchover}.printOperation(c.Context, g.ID, res.Operation)
 	}
 	return err
+}
+
+// previewScheduledSwitchover is the dry run of a switchover with --at, which the leader checks only when it is due.
+func previewScheduledSwitchover(
+	ctx context.Context, f *cmdutil.Factory, st view.Status, g fsm.Group, plan *ops.OperationPlan,
+) error {
+	if err := f.Ops.CheckCommands(ctx, st, plan.OperationPut); err != nil {
+		return fmt.Errorf("the switchover would be refused: %w", err)
+	}
+	if _, err := plan.FetchCandidate(ctx); err != nil {
+		f.Ops.Notifyf("if the switchover were due now, it would be refused: %v", err)
+	}
+	return f.Done("the switchover would be scheduled; nothing was changed\n%s",
+		switchoverQuestion(st, g, plan.Operation))
 }
 
 // warnOfCollation prints a warning if the candidate's promotion would change the primary's collation version.

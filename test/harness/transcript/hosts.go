@@ -103,19 +103,20 @@ func (h *Hosts) listAliases(local *cluster.Node) []string {
 // installWrapper writes the script that stands for matriarch on a host, and returns its directory.
 func (h *Hosts) installWrapper(host string, n *cluster.Node) string {
 	program := h.clusters[0].Bin
-	script := "#!/bin/sh\n"
+	var script strings.Builder
+	script.WriteString("#!/bin/sh\n")
 	if n != nil {
-		script += fmt.Sprintf("export MATRIARCH_CONFIG=%s\n", n.Config())
+		fmt.Fprintf(&script, "export MATRIARCH_CONFIG=%s\n", n.Config())
 		for subcommand, flags := range h.Flags {
-			script += fmt.Sprintf("case \"$* \" in '%s '*) exec %s \"$@\" '%s';; esac\n",
+			fmt.Fprintf(&script, "case \"$* \" in '%s '*) exec %s \"$@\" '%s';; esac\n",
 				subcommand, program, strings.Join(flags(n), "' '"))
 		}
 	}
-	script += fmt.Sprintf("exec %s \"$@\"\n", program)
+	fmt.Fprintf(&script, "exec %s \"$@\"\n", program)
 	dir := filepath.Join(h.clusters[0].Dir, "bin-"+host)
 	require.NoError(h.t(), os.MkdirAll(dir, 0o755))
 	//nolint:gosec // The script must be executable.
-	require.NoError(h.t(), os.WriteFile(filepath.Join(dir, "matriarch"), []byte(script), 0o755))
+	require.NoError(h.t(), os.WriteFile(filepath.Join(dir, "matriarch"), []byte(script.String()), 0o755))
 	return dir
 }
 
