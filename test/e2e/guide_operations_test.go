@@ -44,6 +44,12 @@ func resetExampleRoles(c *cluster.Cluster) {
 		}
 		return nil
 	})
+	c.WaitState("the new Raft leader has a keepalive of every node", func(st view.Status) error {
+		if len(st.SinceKeepalive) < len(st.State.Nodes) {
+			return errNotYet
+		}
+		return nil
+	})
 	c.WaitHealthy()
 }
 
@@ -121,6 +127,7 @@ func TestGuideFailover(t *testing.T) {
 	c := startExampleCluster(t)
 	page := transcript.NewHosts(c).Open("failover.md")
 	page.Optional(`UTC  primary db1 `) // The cause depends on which node notices the failure first.
+	page.Optional(`^  Since `)         // A Raft leader that is elected later does not know the time.
 	db1 := c.Named("db1")
 	db1.PowerOff()
 	c.WaitPrimary(0, db1)
