@@ -10,8 +10,10 @@ cd "$(dirname "$0")/../.."
 readonly ATTACHMENTS=(
   LICENSE
   deploy/ansible/roles/matriarch/defaults/main.yml
+  deploy/compose/compose.yaml
   deploy/compose/config/declaration.yaml
   deploy/helm/matriarch/values.yaml
+  deploy/monitoring/alerts.yml
   docs/architecture.svg
   docs/citus.svg
   docs/outages.svg
