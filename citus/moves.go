@@ -124,9 +124,13 @@ func (j *Job) parseDetails(details []byte) error {
 // Plan returns the shard moves that a rebalance of one database would make. It changes nothing, so any node may call
 // it.
 func (adm *Admin) Plan(ctx context.Context, want plan.Wanted, o RebalanceOptions) (moves []Move, err error) {
-	const sql = `SELECT table_name::text, shardid, coalesce(shard_size, 0), 0::bigint,
+	// The plan's own shard_size is 0 until citus_update_table_statistics is called. The view measures the shards.
+	const sql = `SELECT p.table_name::text, p.shardid, coalesce(s.shard_size, 0), 0::bigint,
 			sourcename, sourceport, targetname, targetport, 'planned', ''
-		FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)`
+		FROM get_rebalance_table_shards_plan(rebalance_strategy := nullif($1, '')::name, drain_only := $2)
+			WITH ORDINALITY p
+		LEFT JOIN citus_shards s ON (s.shardid, s.nodename, s.nodeport) = (p.shardid, sourcename, sourceport)
+		ORDER BY ordinality`
 	err = adm.planOnCoordinator(ctx, 0, want, func(ctx context.Context, s *metadata.Session) (err error) {
 		if err := adm.checkTableFunctions(ctx, want); err != nil {
 			return err

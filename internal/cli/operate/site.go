@@ -236,10 +236,10 @@ func finishSiteFailover(c *cli.Context, f *cmdutil.Factory, res site.FailoverRes
 				omitted[0], err)
 		}
 	}
-	if err := ops.AwaitWrites(c.Context, r, c.Duration("wait")); err != nil || res.CopyCommand == "" {
+	if err := ops.AwaitWrites(c.Context, r, c.Duration("wait")); err != nil {
 		return err
 	}
-	if st, err := ops.ReadCluster(c.Context, r); err == nil {
+	if st, err := ops.ReadCluster(c.Context, r); err == nil && st.State.Cluster.Settings.Backups.Tool != "" {
 		r.Notifyf("the names of new backups begin with %s", st.State.Cluster.RepositoryPrefix)
 	}
 	return nil
