@@ -61,7 +61,8 @@ func (l *siteLab) writeAtStandbySite() (backupName string) {
 	return backupName
 }
 
-// TestSiteDrill follows the guide's drill, and its two ways to undo a mistaken failover.
+// TestSiteDrill checks that production survives a drill under writes, even if the link returns too early. It then
+// undoes a mistaken failover in both of the guide's ways.
 func TestSiteDrill(t *testing.T) {
 	full.Only(t)
 	l := newSiteLab(t)

@@ -43,11 +43,17 @@ func newSiteLab(t *testing.T) *siteLab {
 
 // add starts nodes of a group, or arbiters for fsm.NoGroup.
 func (l *siteLab) add(group fsm.GroupID, names ...string) {
+	for _, name := range names {
+		l.addAt(map[byte]string{'a': "main", 'b': "b"}[name[0]], group, name)
+	}
+}
+
+// addAt is add for nodes whose names do not show their site.
+func (l *siteLab) addAt(site string, group fsm.GroupID, names ...string) {
 	flags := l.Flags
 	defer func() { l.Flags = flags }()
 	for _, name := range names {
-		site := map[byte]string{'a': "main", 'b': "b"}[name[0]]
-		l.Hosts = append(l.Hosts, l.link.NewHost(int(name[0]-'a')+1))
+		l.Hosts = append(l.Hosts, l.link.NewHost(map[string]int{"main": 1, "b": 2}[site]))
 		l.Flags = append(slices.Clone(flags), "--site", site)
 		switch {
 		case len(l.Nodes) == 0:

@@ -64,8 +64,13 @@ nav:
       - docs/guide/restore.md
   - Citus:
       - docs/guide/citus.md
+      - docs/guide/citus-workers.md
+      - docs/guide/citus-applications.md
+      - docs/guide/citus-upgrade.md
   - Two sites:
       - docs/guide/second-site.md
+      - docs/guide/site-failover.md
+      - docs/guide/site-drill.md
   - Containers:
       - docs/guide/containers.md
       - docs/guide/kubernetes.md
@@ -73,6 +78,8 @@ nav:
   - Migrate:
       - docs/guide/adopt.md
       - docs/guide/from-patroni.md
+      - docs/guide/after-takeover.md
+      - docs/guide/back-to-patroni.md
       - docs/guide/moving-in.md
   - Runbooks: [docs/runbooks/*.md]
   - Reference: [docs/reference/*.md, CHANGELOG.md]

@@ -29,6 +29,8 @@ type Hosts struct {
 	// Flags returns the options that are added to a subcommand of matriarch on a node, and that would be the defaults
 	// on a real host. It starts with those of bootstrap and join. A test may change it.
 	Flags map[string]func(*cluster.Node) []string
+	// Paths returns further pairs of a path in the guide and its real value on a node. It may be nil.
+	Paths func(*cluster.Node) []string
 
 	clusters []*cluster.Cluster
 	dir      string   // the guide's /var/tmp
@@ -84,7 +86,11 @@ func (h *Hosts) findNode(name string) (*cluster.Cluster, *cluster.Node) {
 // paths of the local node precede those of the others, and the tenth address precedes the first.
 func (h *Hosts) listAliases(local *cluster.Node) []string {
 	paths := func(n *cluster.Node) []string {
-		return []string{"/etc/matriarch/matriarch.yml", n.Config(), "/var/lib/matriarch", n.Dir}
+		var further []string
+		if h.Paths != nil {
+			further = h.Paths(n)
+		}
+		return append(further, "/etc/matriarch/matriarch.yml", n.Config(), "/var/lib/matriarch", n.Dir)
 	}
 	pairs := append(slices.Clone(h.aliases), "/var/tmp/", h.dir+"/")
 	if local != nil {
@@ -146,10 +152,18 @@ func (h *Hosts) run(host, command string, interruptAt *regexp.Regexp) (string, e
 	if token := tokenPattern.FindString(output); token != "" {
 		h.token = token
 	}
-	for i := 0; i < len(aliases); i += 2 {
-		aliases[i], aliases[i+1] = aliases[i+1], aliases[i]
+	return applyAliases(tokenPattern.ReplaceAllString(output, "mt1..."), aliases), err
+}
+
+// applyAliases replaces real values with the guide's. In a table, it pads them so that the columns stay aligned.
+func applyAliases(output string, aliases []string) string {
+	var pairs []string
+	for alias := range slices.Chunk(aliases, 2) {
+		inGuide, actual := alias[0], alias[1]
+		padded := fmt.Sprintf("%-*s", len(actual), inGuide)
+		pairs = append(pairs, actual+"  ", padded+"  ", actual+" |", padded+" |", actual, inGuide)
 	}
-	return strings.NewReplacer(aliases...).Replace(tokenPattern.ReplaceAllString(output, "mt1...")), err
+	return strings.NewReplacer(pairs...).Replace(output)
 }
 
 var confirmationPrompt = regexp.MustCompile(`Type "(.*)" to confirm: $`)
