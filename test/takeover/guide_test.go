@@ -35,6 +35,7 @@ func TestGuideTakeover(t *testing.T) {
 	page.Refuse("begin --dry-run")
 	page.RunBefore("matriarch list")
 	l.awaitHealthy()
+	page.Optional(`^Raft: `) // The line names the slowest commit only if that took a millisecond.
 	page.Await("matriarch list", "accepts writes")
 
 	l.runTranslatedCommands()
