@@ -299,7 +299,7 @@ var (
 	ReasonPhaseTimeout = coded.Declare2(reasonCode("phase_timeout"), func(
 		phase arg[OperationPhase], limit arg[time.Duration],
 	) string {
-		return fmt.Sprintf("the step %q timed out after %s", OperationPhase(phase).Describe(Switchover), limit)
+		return fmt.Sprintf(`the step "%s" timed out after %s`, OperationPhase(phase).Describe(Switchover), limit)
 	})
 	ReasonCandidateLeft = coded.Declare1(reasonCode("candidate_left"), func(node arg[string]) string {
 		return fmt.Sprintf("candidate %s is no longer a synchronous standby", node)
