@@ -146,7 +146,6 @@ type backendWatch struct {
 	list     func() []int
 	left     map[int]bool // nil until the first poll
 	lastExit atomic.Pointer[time.Time]
-	isStuck  atomic.Bool // At the last poll, backends were left, and none had exited recently.
 }
 
 // poll reports whether backends are left, or were at the previous poll. It ignores the processes that have started
@@ -161,7 +160,6 @@ func (w *backendWatch) poll() (wereLeft bool) {
 	if len(left) < len(w.left) {
 		w.lastExit.Store(new(time.Now()))
 	}
-	w.isStuck.Store(len(left) > 0 && !w.hasSeenRecentExit())
 	wereLeft = len(left)+len(w.left) > 0
 	w.left = left
 	return wereLeft
@@ -174,24 +172,16 @@ func (w *backendWatch) hasSeenRecentExit() bool {
 
 // awaitCleanShutdown gives a primary more time if its backends are exiting, if it is writing its shutdown checkpoint,
 // or if there is no Raft leader to elect another primary. An immediate shutdown would empty the unlogged tables, or
-// make a rewind necessary. The extra time ends early if the remaining backends stop exiting. awaitCleanShutdown reports
-// whether PostgreSQL has stopped.
+// make a rewind necessary. It reports whether PostgreSQL has stopped.
 func (s *stopper) awaitCleanShutdown(ctx context.Context, backends *backendWatch, limit time.Duration) bool {
-	if s.hasLeader() && !backends.hasSeenRecentExit() && !s.pg.WritesShutdownCheckpoint(ctx) {
+	silence := s.control.SinceLeaderContact()
+	hasLeader := silence >= 0 && silence < decide.AliveWithin
+	if hasLeader && !backends.hasSeenRecentExit() && !s.pg.WritesShutdownCheckpoint(ctx) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	stopCtx, cancelStop := poll.While(ctx, func() bool {
-		return !backends.isStuck.Load() || !s.hasLeader() || s.pg.WritesShutdownCheckpoint(ctx)
-	})
-	defer cancelStop()
-	return s.stop(stopCtx, false) == nil
-}
-
-func (s *stopper) hasLeader() bool {
-	silence := s.control.SinceLeaderContact()
-	return silence >= 0 && silence < decide.AliveWithin
+	return s.stop(ctx, false) == nil
 }
 
 // terminateSlowConsumers terminates the listed walsenders unless they finish promptly. PostgreSQL writes the shutdown

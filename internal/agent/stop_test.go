@@ -238,6 +238,7 @@ func TestSlowBackendsCauseNoRewind(t *testing.T) {
 	}{
 		"one slow backend": {[]time.Duration{4500 * time.Millisecond}, "stop immediate=false"},
 		"many backends":    {[]time.Duration{s, 2 * s, 4 * s, 5 * s, 7 * s}, "stop immediate=false"},
+		"a long exit":      {[]time.Duration{4 * s, 8 * s}, "stop immediate=false"},
 		"a hung backend":   {[]time.Duration{s, time.Hour}, "stop immediate=true"},
 	} {
 		withAgent(t, "a", func(b *fixture) {
@@ -267,34 +268,6 @@ func TestSlowBackendsCauseNoRewind(t *testing.T) {
 			b.assertOrder("stop immediate=false", tc.wantSecond)
 			require.Equal(b.t, 2, b.count("stop"), name)
 			require.Zero(b.t, b.count("end"), "%s: walsenders were terminated", name)
-		})
-	}
-}
-
-// TestStuckBackendEndsExtraTime lets one backend exit just before the shutdown would become immediate. The extra time
-// must end early if another backend is stuck, but not if only the checkpoint and the walsenders are left.
-func TestStuckBackendEndsExtraTime(t *testing.T) {
-	for _, stuck := range [][]int{{2}, nil} {
-		withAgent(t, "a", func(b *fixture) {
-			asPrimary(b)
-			began := sync.OnceValue(time.Now)
-			b.listBackends = func() []int {
-				if time.Since(began()) < fastShutdownTimeout-time.Second {
-					return append([]int{1}, stuck...)
-				}
-				return stuck
-			}
-			b.hooks["stop"] = hang
-			b.updateGroup(func(g *fsm.Group) {
-				g.Op = &fsm.Operation{Kind: fsm.Switchover, Phase: fsm.Demote, Epoch: epochN(1)}
-			})
-		}, func(b *fixture) {
-			time.Sleep(fastShutdownTimeout + backendExitInterval)
-			synctest.Wait()
-			require.Equal(b.t, 2+len(stuck), b.count("stop"))
-			if len(stuck) > 0 {
-				b.assertOrder("stop immediate=false", "stop immediate=false", "stop immediate=true")
-			}
 		})
 	}
 }
