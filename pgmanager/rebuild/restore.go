@@ -64,14 +64,6 @@ type RestoreSpec struct {
 // segments that the server has replayed.
 const copyWALKeepSize = 1 << 30
 
-// estimateRetainedWAL returns the bytes of WAL that the restored copy may retain.
-func (p RestoreSpec) estimateRetainedWAL() int64 {
-	if p.WALSize == 0 {
-		return copyWALKeepSize
-	}
-	return min(p.WALSize, copyWALKeepSize)
-}
-
 // HasCopy reports whether the given point-in-time restore has been built and is ready to replace the data directory.
 func (r *Restorer) HasCopy(restoreID string) bool {
 	l, err := r.State.Read()
@@ -87,7 +79,7 @@ func (r *Restorer) BuildCopy(ctx context.Context, p RestoreSpec) (err error) {
 		return fmt.Errorf("could not remove the directory of an earlier restore: %w", err)
 	}
 	defer errutil.WrapResult(&err, "could not build the restored copy")
-	l, err := r.Data.PlanRestore(ctx, p.Size, p.estimateRetainedWAL())
+	l, err := r.Data.PlanRestore(ctx, p.Size, min(p.WALSize, copyWALKeepSize))
 	if err != nil {
 		return err
 	}

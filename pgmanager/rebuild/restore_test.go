@@ -39,7 +39,7 @@ func TestRestoreRemovesEarlierCopy(t *testing.T) {
 func TestRestoreNeedsRoomForItsWAL(t *testing.T) {
 	const dataMB, headroomMB = 1 << 40, 64
 	h := pgtest.NewFakeNode(t)
-	for walMB, wantMB := range map[int64]int64{0: 1024, 100: 100, 5000: 1024} {
+	for walMB, wantMB := range map[int64]int64{0: 0, 100: 100, 5000: 1024} {
 		err := h.Restorer.BuildCopy(t.Context(), rebuild.RestoreSpec{Size: dataMB << 20, WALSize: walMB << 20})
 		require.ErrorContains(t, err, fmt.Sprintf("needs %d MB", dataMB+headroomMB+wantMB))
 	}
