@@ -90,7 +90,12 @@ func MissesSlotCopies(n fsm.Node) bool { return n.Report.Conditions.Has(fsm.Slot
 func CollationObstacle(s *fsm.State, n fsm.Node) fsm.Reason {
 	primary := s.Nodes[s.Groups[n.Group].LastHolder]
 	for _, c := range n.Report.Conditions {
-		if c.Is(fsm.CollationMismatch) && n.ID != primary.ID && !slices.Contains(primary.Report.Conditions, c) {
+		// The first argument, the list of databases, is truncated in the state, but not in an election's answer.
+		hasSameVersions := func(p fsm.Condition) bool {
+			return p.Code == c.Code && slices.Equal(p.Args[1:], c.Args[1:])
+		}
+		if c.Is(fsm.CollationMismatch) && n.ID != primary.ID &&
+			!slices.ContainsFunc(primary.Report.Conditions, hasSameVersions) {
 			return becausef("%s has another collation version, so its writes can corrupt indexes on text columns "+
 				"(see 'matriarch runbook collation')", n.Name)
 		}

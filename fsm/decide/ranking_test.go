@@ -99,6 +99,10 @@ func TestCollationObstacleComparesWithThePrimary(t *testing.T) {
 	withOtherCollation("a")(&v)
 	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["b"]), "a switchover changes nothing")
 	require.Zero(t, CollationObstacle(v.State, v.State.Nodes["c"]), "a switchover returns to the recorded version")
+
+	n := v.State.Nodes["c"]
+	n.Report.Conditions.Add(fsm.CollationMismatch.With("app, shop", coded.AsFormer("2.36"), "2.41"))
+	require.Zero(t, CollationObstacle(v.State, n), "only the versions count")
 }
 
 func TestAnswerRevealsUnreportedCollation(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
+	"matriarch/internal/util/message"
 	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
@@ -177,13 +178,14 @@ func (a *Auditor) checkCollations(ctx context.Context, c *pgx.Conn) (out fsm.Con
 	if a.Host.Tools().Version.Major() < 15 {
 		return nil, nil
 	}
-	rows, _ := c.Query(ctx, `SELECT string_agg(datname, ', ' ORDER BY datname), made, here FROM
+	rows, _ := c.Query(ctx, `SELECT array_agg(datname::text ORDER BY datname), made, here FROM
 		(SELECT datname, datcollversion AS made, pg_database_collation_actual_version(oid) AS here FROM pg_database
 			WHERE datallowconn) d
 		WHERE made <> here GROUP BY made, here ORDER BY made, here`)
-	var names, made, here string
+	var names []string
+	var made, here string
 	_, err = pgx.ForEachRow(rows, []any{&names, &made, &here}, func() error {
-		out.Add(fsm.CollationMismatch.With(coded.Database(names), coded.AsFormer(made), here))
+		out.Add(fsm.CollationMismatch.With(coded.Database(message.List(names)), coded.AsFormer(made), here))
 		return nil
 	})
 	return out, err
