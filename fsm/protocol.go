@@ -21,9 +21,16 @@ const Protocol = 3
 const OldestProtocol = 2
 
 // ErrProtocolTooOld refuses a cluster whose active protocol version is below OldestProtocol.
-var ErrProtocolTooOld = message.Errorf("the cluster has not finished its upgrade from matriarch 0.1.0, which this " +
-	"release does not support:\nDETAIL: nothing was changed;\nHINT: run 0.2.0 on every node, and then 'matriarch " +
-	"upgrade finish', until 'matriarch upgrade status' says that the cluster uses protocol version 2")
+var ErrProtocolTooOld = message.Errorf("the cluster has not finished its upgrade from matriarch 0.1.0, which this "+
+	"release does not support:\nHINT: %s", finishUpgradeHint)
+
+// ErrLocalProtocolTooOld is ErrProtocolTooOld for a stopped node, which may have missed the end of the upgrade.
+var ErrLocalProtocolTooOld = message.Errorf("this node's copy of the cluster state shows an unfinished upgrade from "+
+	"matriarch 0.1.0, which this release does not support:\nDETAIL: nothing was changed;\nHINT: %s. If it already "+
+	"says so, start this node once with 0.2.0, so that it catches up", finishUpgradeHint)
+
+const finishUpgradeHint = "run 0.2.0 on every node, and then 'matriarch upgrade finish', until 'matriarch upgrade " +
+	"status' says that the cluster uses protocol version 2"
 
 // This file lets binaries of two releases apply one Raft log during a rolling upgrade (decision 31).
 //

@@ -496,6 +496,7 @@ func (n *node) startCommonParts(ctx context.Context, g *errgroup.Group) {
 	g.Go(func() error { return n.rpc.Serve(n.Env.Mux.Listener(transport.KindRPC)) })
 	g.Go(func() error { return n.join.Serve(n.Env.Mux.Listener(transport.KindJoin)) })
 	g.Go(func() error { return n.users.Serve(n.Env.Mux.Listener(transport.KindUser)) })
+	g.Go(func() error { return checkActiveProtocol(ctx, n.Env.Consensus.Read) })
 	n.http.Start(ctx, g)
 	startLoops(ctx, g, n.member.MaintainRecords, n.member.AnnounceStart, n.member.WatchForDuplicate,
 		n.member.RetireWhenSuperseded, n.releaseStartupMemory, n.credentials.Keeper.Run, n.restartForIncarnation,

@@ -46,7 +46,7 @@ func Run(ctx context.Context, cfg config.Config, file string, log *slog.Logger) 
 	}
 	process.RaisePriority(ctx, log)
 	if hasTooOldProtocol(cfg) {
-		return fsm.ErrProtocolTooOld
+		return fsm.ErrLocalProtocolTooOld
 	}
 	checked := preflight.Check(ctx, cfg, preflight.Options{IsAgentStart: true})
 	if len(checked.Fatal) > 0 {
@@ -89,6 +89,16 @@ func hasTooOldProtocol(cfg config.Config) bool {
 	dir := statedir.Dir(cfg.StateDir)
 	id, err := dir.Load() // newNode reports the error.
 	return err == nil && consensus.HasTooOldProtocol(cfg.RaftDir, dir.WatermarkFile(), id.NodeID, id.Incarnation)
+}
+
+// checkActiveProtocol waits until the node has caught up with a Raft leader, and then refuses a protocol version that
+// is too old. The check at the start cannot see that version if the node's log is empty or incomplete.
+func checkActiveProtocol(ctx context.Context, readState func(context.Context) (*fsm.State, error)) error {
+	s, err := readState(ctx) // An error means that the node is ending.
+	if err == nil && s.Cluster.ActiveProtocol > 0 && s.Cluster.ActiveProtocol < fsm.OldestProtocol {
+		return fsm.ErrProtocolTooOld
+	}
+	return nil
 }
 
 // restartOrExit closes a node whose jobs have ended with err, and starts the program again if that was requested.

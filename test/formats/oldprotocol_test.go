@@ -47,6 +47,7 @@ func TestTooOldProtocolIsRefusedWithoutChange(t *testing.T) {
 		args := strings.Fields("matriarch " + command + " --config matriarch.yml")
 		require.Equal(t, 1, cli.Run(t.Context(), cmdutil.NewFactory(strings.NewReader(""), &out, &out), args), command)
 		require.Regexp(t, `(?s)upgrade from matriarch 0\.1\.0.*HINT:.* 0\.2\.0`, out.String(), command)
+		require.NotContains(t, out.String(), "the cluster has not", "the other nodes may have finished the upgrade")
 		require.Empty(t, cmp.Diff(before, readAllFiles(t)), command)
 	}
 }
