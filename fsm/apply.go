@@ -28,7 +28,7 @@ type Result struct {
 	Conflict bool `json:"conflict,omitempty"`
 
 	// Parts divides a Reason that has a detail or a hint. Results that are stored in the state have no parts.
-	Parts message.Parts `json:"parts,omitzero" since:"3"`
+	Parts message.Parts `json:"parts,omitzero"`
 }
 
 // Err returns the reason of a refusal as an error, with its detail and its hint. It returns nil after a success.
@@ -183,7 +183,8 @@ func appendBounded[T any](list []T, limit int, item T) []T {
 }
 
 // storeResult stores a command's result under its request id, so that a retried request gets the same result. The
-// stored reason is truncated.
+// stored reason is truncated. Its wording may differ between nodes that run different releases, so no decision may
+// depend on it.
 func (s *State) storeResult(id string, res Result) {
 	res.Reason = storedResultRule.sanitize(res.Reason)
 	res.Parts = message.Parts{}

@@ -14,9 +14,10 @@ var (
 	ReasonRemark = coded.Declare1(reasonCode("remark"), func(remark arg[Reason]) string {
 		return fmt.Sprintf(" (%s)", remark)
 	})
-	ReasonAbout = coded.Declare2(reasonCode("about"), describeSubject[string, Reason])
+	aboutEntry  = reasonCode("about")
+	ReasonAbout = coded.Declare2(aboutEntry, describeSubject[string, Reason])
 	// ReasonDetailed is stored like ReasonAbout, but its subject is a reason.
-	ReasonDetailed = coded.Declare2(reasonCode("about"), describeSubject[Reason, string])
+	ReasonDetailed = coded.Declare2(aboutEntry, describeSubject[Reason, string])
 	ReasonPair     = coded.Declare2(reasonCode("pair"), func(
 		first arg[coded.Former[Reason]], second arg[Reason],
 	) string {
@@ -349,6 +350,9 @@ var (
 )
 
 // These codes explain why Matriarch waits for an operator. Their messages name the command to run.
+//
+// The ByHand codes get the node twice, and ReasonFailoverOff gets the group twice. That only keeps their stored form,
+// which nodes of 0.2.0 word by position.
 var (
 	ReasonAcceptLossByHand = coded.Declare3(reasonCode("accept_loss_by_hand"), func(
 		group arg[GroupLabel], candidate arg[coded.Node], node arg[string],

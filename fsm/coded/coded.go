@@ -77,8 +77,14 @@ type Entry[C ~string, M any] struct {
 	code  C
 }
 
-// Entry returns the place of a code, for one of the Declare functions.
-func (t *Table[C, M]) Entry(code C) Entry[C, M] { return Entry[C, M]{t, code} }
+// Entry returns the place of a new code, for one of the Declare functions. It panics if the code is declared already.
+// Declarations that share a code and its sentence on purpose must share the Entry.
+func (t *Table[C, M]) Entry(code C) Entry[C, M] {
+	if t.Has(code) {
+		panic("the code " + string(code) + " is declared twice")
+	}
+	return Entry[C, M]{t, code}
+}
 
 func (e Entry[C, M]) newMessage(args ...any) M {
 	for i, arg := range args {

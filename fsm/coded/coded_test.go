@@ -37,4 +37,5 @@ func TestListAmbiguous(t *testing.T) {
 	Declare2(table.Entry("distinct"), func(Text[File], Text[string]) string { return "" })
 	Declare3(table.Entry("equal"), func(Text[string], Text[int], Text[string]) string { return "" })
 	require.Equal(t, []string{"equal"}, table.ListAmbiguous())
+	require.Panics(t, func() { table.Entry("equal") })
 }

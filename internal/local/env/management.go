@@ -19,12 +19,13 @@ type Management struct {
 func NewManagement() *Management {
 	m := &Management{}
 	m.ended, m.markEnded = context.WithCancel(context.Background())
-	m.Postpone()
+	m.begun, m.markBegun = context.WithCancel(context.Background())
 	m.Begin()
 	return m
 }
 
-// Postpone makes the period wait for Begin. It may be called only while the node is being assembled.
+// Postpone takes back the beginning of a new period, which then waits for Begin. It may be called only while the node
+// is being assembled, before any loop runs.
 func (m *Management) Postpone() { m.begun, m.markBegun = context.WithCancel(context.Background()) }
 
 // Begin starts the loops that manage the server.
