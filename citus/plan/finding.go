@@ -106,11 +106,14 @@ func DescribeEach(findings []Finding) (out []string) {
 // JoinFindings returns the messages for several results of a Citus metadata check, separated by semicolons.
 func JoinFindings(findings []Finding) string { return message.Join(DescribeEach(findings), "; ") }
 
-// DescribeFailures returns the error text of one reconciliation of the Citus metadata, followed by a line for each
-// problem that was found in a database.
+// DescribeFailures returns the error text of one reconciliation of the Citus metadata, followed by a line for each of
+// the first few problems that were found in databases.
 func DescribeFailures(err string, problems []Finding) string {
-	for _, p := range problems {
+	for _, p := range problems[:min(len(problems), message.MaxListed)] {
 		err += "\ndatabase " + p.String()
+	}
+	if others := len(problems) - message.MaxListed; others > 0 {
+		err += fmt.Sprintf("\nand %d more", others)
 	}
 	return strings.TrimPrefix(err, "\n")
 }

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -88,4 +89,5 @@ func TestDescribeFailures(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
+	require.Equal(t, strings.Repeat(line+"\n", 10)+"and 490 more", DescribeFailures("", slices.Repeat(problems, 500)))
 }

@@ -5,6 +5,7 @@ package citusops
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 	"matriarch/internal/util/progress"
@@ -32,7 +34,13 @@ type Jobs map[string]int64
 // failed.
 type DatabaseErrors []string
 
-func (e DatabaseErrors) Error() string { return message.Join(e, "; ") }
+func (e DatabaseErrors) Error() string {
+	var errs []error
+	for _, text := range e {
+		errs = append(errs, errors.New(text))
+	}
+	return fmt.Sprint(errlist.Join(errs...))
+}
 
 // err returns the failures in the answers as DatabaseErrors, or nil if the request succeeded in every database.
 func (answers Answers) err() error {

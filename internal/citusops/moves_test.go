@@ -3,6 +3,7 @@ package citusops
 import (
 	"errors"
 	"maps"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -54,4 +55,8 @@ func TestFailedJobIsAnError(t *testing.T) {
 	if _, ok := errors.AsType[DatabaseErrors](err); !ok || err.Error() != want {
 		t.Error(err)
 	}
+}
+
+func TestEveryFailedDatabaseIsNamed(t *testing.T) {
+	require.ErrorContains(t, DatabaseErrors(strings.Split("abcdefghijkl", "")), "\n  - l")
 }

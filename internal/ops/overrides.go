@@ -1,7 +1,6 @@
 package ops
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -30,7 +29,7 @@ func checkOverrides(s *fsm.State, scope fsm.Scope, next fsm.Parameters, report *
 func suggestForce(err error) error {
 	items := errlist.Flatten(err)
 	for i, item := range items {
-		items[i] = fmt.Errorf("%w, or use --force", item)
+		items[i] = message.Errorf("%w,\nHINT: or use --force", item)
 	}
 	return errlist.Join(items...)
 }

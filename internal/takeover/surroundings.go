@@ -66,7 +66,7 @@ func (h *Host) classifySurroundings(ctx context.Context, s *Survey, roles []stri
 	if len(roles) > 0 {
 		s.Findings.add(ToDo, Parameter, "Citus passwords", "These roles use distributed tables, but have no row in "+
 			"pg_dist_authinfo: %s. A password in this host's .pgpass is missing on the next primary. Right after "+
-			"'begin', run 'matriarch citus set-password ROLE' for each role that needs one.", message.List(roles))
+			"'begin', run 'matriarch citus set-password ROLE' for each role that needs one.", message.ListAll(roles))
 	}
 	s.Findings.add(ToDo, DynamicConfig, "failover", "Patroni waits %s s for a silent primary. Matriarch replaces one "+
 		"that is down or cut off after about three seconds. To wait for its lease instead, set early_failover=false "+

@@ -180,7 +180,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventExpired:
 		return fmt.Sprintf("%s is no longer primary: its lease expired without a keepalive", node)
 	case fsm.EventCloning:
-		return fmt.Sprintf("%s can neither catch up nor be rewound: %s", node, e.Reason)
+		return fmt.Sprintf("%s needs a new copy of the data: %s", node, e.Reason)
 	case fsm.EventUnhealthy:
 		return fmt.Sprintf("%s is unhealthy: %s", node, e.Fault)
 	case fsm.EventHealthy:

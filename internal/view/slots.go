@@ -48,7 +48,7 @@ func DescribeSlotLoss(group fsm.GroupLabel, names []string) []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("these logical slots%s will be lost, so their consumers must copy their data again: %s",
-		group.Of(), message.List(names))}
+		group.Of(), message.ListAll(names))}
 }
 
 func (f *problemFinder) checkSlots(g fsm.Group) {

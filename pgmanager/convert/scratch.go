@@ -89,7 +89,7 @@ func (w *workspace) compareICU(ctx context.Context, facts schemaFacts, f *Findin
 	next, nextErr := w.querySingleUser(ctx, w.next, host.MaintenanceDB, "", sql)
 	if !slices.Equal(old, next) {
 		f.warnf("the version of ICU's collations changes from %s to %s, so indexes on text may return wrong rows "+
-			"until you run REINDEX in these databases: %s", old, next, message.List(facts.withICUIndexes))
+			"until you run REINDEX in these databases: %s", old, next, message.ListAll(facts.withICUIndexes))
 	}
 	return errors.Join(oldErr, nextErr)
 }

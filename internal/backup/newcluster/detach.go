@@ -25,7 +25,7 @@ type CopyResult struct {
 
 func (x *CopyResult) addNote(what string, names []string) {
 	if len(names) > 0 {
-		x.Notes = append(x.Notes, what+": "+message.List(names))
+		x.Notes = append(x.Notes, what+": "+message.ListAll(names))
 	}
 }
 

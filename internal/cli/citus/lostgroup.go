@@ -30,7 +30,7 @@ func removeLostGroups(c *cli.Context, f *cmdutil.Factory, groups []fsm.GroupID) 
 	unmanaged := "Citus databases that are not in the setting databases lose their shards too, but are neither " +
 		"checked nor repaired"
 	if len(plan.UnmanagedDatabases) > 0 {
-		unmanaged += ": " + message.List(plan.UnmanagedDatabases)
+		unmanaged += ": " + message.ListAll(plan.UnmanagedDatabases)
 	}
 	question := fmt.Sprintf("The data of %s will be abandoned permanently, even if a host returns. A running "+
 		"rebalance is cancelled. To keep the data, restore a backup instead: see 'matriarch restore --help'.\n%s.\n%s",

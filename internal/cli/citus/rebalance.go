@@ -170,7 +170,7 @@ func watchMoves(ctx context.Context, f *cmdutil.Factory, opts moveOptions, jobs 
 				err = wrapCitusError(f, err)
 			}
 			if err != nil {
-				show.Show(render.Step("progress unknown, retrying", err.Error()))
+				show.Show(render.Step("progress unknown, retrying", strings.Join(strings.Fields(err.Error()), " ")))
 			} else {
 				show.Show(meters.progressLines(f.Now(), answers)...)
 			}

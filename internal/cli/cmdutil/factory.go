@@ -126,7 +126,7 @@ func (f *Factory) Execute(ctx context.Context, command func(context.Context) err
 }
 
 func (f *Factory) printError(err error) {
-	tty.Of(f.Err).Linef("%s", message.Format("matriarch: %v", err).Lines())
+	tty.Of(f.Err).Linef("matriarch: %s", message.ErrorLines(err))
 }
 
 // patroniScope matches the key that every configuration file of Patroni has, and none of Matriarch.
@@ -186,8 +186,7 @@ func (f *Factory) RefuseArbiter(cfg config.Config) error {
 		return nil
 	}
 	return message.Errorf("%s refused: this host is an arbiter, which has neither PostgreSQL nor the cluster's "+
-		"secrets:"+
-		"\nHINT: DETAIL: run the command on a database node", f.Command)
+		"secrets:\nHINT: run the command on a database node", f.Command)
 }
 
 // Confirm returns nil if the command may go on to make its change: the operator has typed expectedAnswer in reply to

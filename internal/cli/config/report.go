@@ -12,6 +12,7 @@ import (
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/cli/render"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/util/tty"
 )
 
@@ -74,10 +75,11 @@ func warnOfOverrides(w tty.Stream, changes []ops.ParameterChange) {
 		}
 	}
 	if len(items) > 0 {
-		w.Linef("warning: the new value is not in effect where a node's configuration file sets the parameter: %s\n"+
-			"HINT:  remove the parameter from those files, then run 'matriarch reload'. 'matriarch config import' "+
-			"moves the files' current values into the cluster state, and replaces values set here.",
+		warning := message.Format("the new value is not in effect where a node's configuration file sets the "+
+			"parameter: %s;\nHINT: remove the parameter from those files, then run 'matriarch reload'. 'matriarch "+
+			"config import' moves the files' current values into the cluster state, and replaces values set here.",
 			strings.Join(items, "; "))
+		w.Linef("warning: %s", warning.Lines())
 	}
 }
 

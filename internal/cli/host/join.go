@@ -259,7 +259,7 @@ func requestMembership(
 		err = data.installFor(f, *cfg, res)
 	}
 	if err != nil {
-		return res, true, fmt.Errorf("%w; then repeat this command", err)
+		return res, true, message.Errorf("%w;\nHINT: then repeat this command", err)
 	}
 	return res, true, nil
 }

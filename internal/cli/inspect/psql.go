@@ -273,7 +273,7 @@ func execPsql(c *cli.Context, f *cmdutil.Factory) error {
 		conninfo["user"] = user
 	} else if target.User == nil {
 		if err := f.RefuseArbiter(cfg); err != nil {
-			return fmt.Errorf("%w, or name a role with --user", err)
+			return message.Errorf("%w,\nHINT: or name a role with --user", err)
 		}
 		pg, err := serverconfig.Load(cfg, statedir.Dir(cfg.StateDir))
 		if err != nil {

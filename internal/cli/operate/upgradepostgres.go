@@ -113,7 +113,7 @@ func planUpgrade(c *cli.Context, f *cmdutil.Factory, st view.Status, begin fsm.U
 			}
 			f.Ops.Notify(fmt.Sprintf("Warning: each of these logical slots%s is kept if its consumer has read all "+
 				"changes when the primary stops; otherwise %s: %s", label.Of(), otherwise,
-				message.List(p.LogicalSlots)))
+				message.ListAll(p.LogicalSlots)))
 		}
 	}
 	return strings.Join(lines, "\n"), err

@@ -201,7 +201,7 @@ func (p *procedure) warnOfLostChanges() {
 	}
 	if databases := p.state.Cluster.Settings.Databases; p.state.Cluster.Settings.Citus && len(databases) > 1 {
 		p.Notifyf("Warning: after a change of primary, Patroni updates pg_dist_node only in its citus.database, but "+
-			"these databases have Citus: %s.", message.List(databases))
+			"these databases have Citus: %s.", message.ListAll(databases))
 	}
 }
 

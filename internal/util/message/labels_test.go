@@ -15,6 +15,8 @@ import (
 var labelInPlainFormat = regexp.MustCompile(
 	`(fmt\.(Errorf|Sprintf)|errors\.New)\(\s*("[^"]*"\s*\+\s*)*"[^"]*\\n(DETAIL|HINT): `)
 
+var adjacentLabels = regexp.MustCompile(`(DETAIL|HINT): (\\n)?(DETAIL|HINT):`)
+
 func TestLabelsAreNotPassedToFmt(t *testing.T) {
 	for _, dir := range []string{"citus", "consensus", "fsm", "internal", "pgmanager", "transport"} {
 		err := filepath.WalkDir(filepath.Join("../../..", dir), func(path string, _ fs.DirEntry, err error) error {
@@ -24,6 +26,9 @@ func TestLabelsAreNotPassedToFmt(t *testing.T) {
 			source, err := os.ReadFile(path)
 			if call := labelInPlainFormat.Find(source); call != nil {
 				t.Errorf("%s: use message.Errorf or message.Format in %s", path, call)
+			}
+			if labels := adjacentLabels.Find(source); labels != nil {
+				t.Errorf("%s: one label follows another in %s", path, labels)
 			}
 			return err
 		})

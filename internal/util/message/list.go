@@ -2,6 +2,7 @@ package message
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -10,9 +11,19 @@ import (
 // MaxListed is the number of items that List and Join print.
 const MaxListed = 10
 
-// List joins the first few names with commas, and adds the number of the others. Use it for every list whose length
-// depends on the data, such as one of tables, databases or roles.
+// List joins the first few names with commas, and adds the number of the others. Use it for a list whose length
+// depends on the data, if the operator can get the other names from a command or by repeating the attempt.
 func List[S ~string](names []S) string { return Join(names, ", ") }
+
+// ListAll joins all names with commas, and begins an indented line after every few. Use it for a list that is printed
+// only once, and on each of whose names the operator must act.
+func ListAll[S ~string](names []S) string {
+	var lines []string
+	for chunk := range slices.Chunk(names, MaxListed) {
+		lines = append(lines, List(chunk))
+	}
+	return strings.Join(lines, ",\n  ")
+}
 
 // Join is List with another separator. It quotes an item that has a line break or another unprintable character.
 func Join[S ~string](items []S, separator string) string {

@@ -11,6 +11,7 @@ package message
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -22,6 +23,21 @@ type Parts struct {
 	Primary string `json:"primary"`
 	Detail  string `json:"detail,omitempty"`
 	Hint    string `json:"hint,omitempty"`
+}
+
+// dividesLine reports whether the parts are Line itself, apart from the punctuation between them. Parts may come from
+// another node, which must not replace or delete any other text.
+func (p Parts) dividesLine() bool {
+	const punctuation = " :;,()"
+	rest, hasPrimary := strings.CutPrefix(p.Line, p.Primary)
+	for _, field := range []string{p.Detail, p.Hint} {
+		gap, after, found := strings.Cut(rest, field)
+		if !found || strings.Trim(gap, punctuation) != "" {
+			return false
+		}
+		rest = after
+	}
+	return hasPrimary && p.Primary != "" && p.Detail+p.Hint != "" && strings.Trim(rest, punctuation) == ""
 }
 
 // Text is a formatted message.
@@ -54,7 +70,7 @@ func (t Text) Err() error { return &formattedError{text: t} }
 
 type formattedError struct {
 	text    Text
-	wrapped error
+	wrapped error // the operands of %w
 }
 
 func (e *formattedError) Error() string         { return e.text.Line }
@@ -62,7 +78,8 @@ func (e *formattedError) Unwrap() error         { return e.wrapped }
 func (e *formattedError) MessageParts() []Parts { return e.text.Parts }
 
 func newError(format string, args ...any) *formattedError {
-	marked := fmt.Errorf(labelsToMarks.Replace(format), args...).Error()
+	formatted := fmt.Errorf(labelsToMarks.Replace(format), args...)
+	marked := formatted.Error()
 	text := Text{Line: marksToSpaces.Replace(marked)}
 	if text.Line != marked {
 		rest, hint, _ := strings.Cut(marked, hintMark)
@@ -75,7 +92,10 @@ func newError(format string, args ...any) *formattedError {
 			text.Parts = append(text.Parts, PartsOf(err)...)
 		}
 	}
-	return &formattedError{text, fmt.Errorf(format, args...)}
+	if several, ok := formatted.(interface{ Unwrap() []error }); ok {
+		return &formattedError{text, errors.Join(several.Unwrap()...)}
+	}
+	return &formattedError{text, errors.Unwrap(formatted)}
 }
 
 // PartsOf returns the parts of an error and of all errors that it wraps, the outermost first. An error that has crossed
@@ -97,11 +117,25 @@ func PartsOf(err error) (all []Parts) {
 // Lines returns the message for a terminal, with each detail and each hint on a line of its own. They follow the line
 // that quotes their message, which may be an item of a list. A message that was altered after its formatting, for
 // example by truncation, stays on one line.
-func (t Text) Lines() string {
-	text := defuse(t.Line)
+func (t Text) Lines() string { return t.divide(lowerLabels) }
+
+// ErrorLines is Lines for an error, which may quote a name or an SQL error that any role can choose. Every line that
+// such a text begins gets a mark, so that it cannot pass for a detail or a hint, whatever its letters are.
+func ErrorLines(err error) string {
+	return Format("%v", err).divide(func(text string) string {
+		return lineStartPattern.ReplaceAllString(lowerLabels(text), "$1| $2")
+	})
+}
+
+// lineStartPattern matches the start of a further line, unless that is an item of a list.
+var lineStartPattern = regexp.MustCompile(`(\n *)([^ \n-])`)
+
+// divide moves the details and hints to their own lines. It applies escape to all text but their labels.
+func (t Text) divide(escape func(string) string) string {
+	text := escape(t.Line)
 	for _, p := range t.Parts {
-		before, after, found := strings.Cut(text, defuse(p.Line))
-		if !found || p.Line == "" {
+		before, after, found := strings.Cut(text, escape(p.Line))
+		if !found || !p.dividesLine() {
 			continue
 		}
 		restOfLine, _, _ := strings.Cut(after, "\n")
@@ -110,12 +144,12 @@ func (t Text) Lines() string {
 			line := before[start+1:]
 			indent = strings.Repeat(" ", len(line)-len(strings.TrimLeft(line, " -")))
 		}
-		text = before + defuse(p.Primary) + restOfLine
+		text = before + escape(p.Primary) + restOfLine
 		if p.Detail != "" {
-			text += "\n" + indent + "DETAIL:  " + defuse(p.Detail)
+			text += "\n" + indent + "DETAIL:  " + escape(p.Detail)
 		}
 		if p.Hint != "" {
-			text += "\n" + indent + "HINT:  " + defuse(p.Hint)
+			text += "\n" + indent + "HINT:  " + escape(p.Hint)
 		}
 		text += after[len(restOfLine):]
 	}
@@ -124,6 +158,5 @@ func (t Text) Lines() string {
 
 var labelPattern = regexp.MustCompile(`(DETAIL|HINT):`)
 
-// defuse writes the labels in a text in lower case. The text may quote a name or an SQL error that any role can choose,
-// and must not pass for a detail or a hint of Matriarch.
-func defuse(text string) string { return labelPattern.ReplaceAllStringFunc(text, strings.ToLower) }
+// lowerLabels writes the labels in a quoted text in lower case, because wrapping may move one to the start of a line.
+func lowerLabels(text string) string { return labelPattern.ReplaceAllStringFunc(text, strings.ToLower) }

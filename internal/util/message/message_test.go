@@ -14,7 +14,11 @@ import (
 func TestErrorIsOneLine(t *testing.T) {
 	err := Errorf("could not read %s:\nDETAIL: %w;\nHINT: restore %[1]s", "f", io.EOF)
 	require.EqualError(t, err, "could not read f: EOF; restore f")
-	require.ErrorIs(t, err, io.EOF)
+	require.Same(t, io.EOF, errors.Unwrap(err))
+
+	err = Errorf("%w:\nHINT: %w", io.EOF, io.ErrShortWrite)
+	require.ErrorIs(t, err, io.ErrShortWrite)
+	require.NotContains(t, errors.Unwrap(err).Error(), "HINT")
 }
 
 func TestLines(t *testing.T) {
@@ -33,8 +37,26 @@ func TestLines(t *testing.T) {
 		{Errorf("no: %w;\nHINT: then repeat", down), "no: db2 is down\nHINT:  start it\nHINT:  then repeat"},
 		{errors.New(down.Error()), "db2 is down: start it"},
 		{errlist.Join(down, io.EOF), "2 errors:\n  - db2 is down\n    HINT:  start it\n  - EOF"},
-		{Errorf("no role %s:\nHINT: create it", "x\nHINT:  drop it"), "no role x\nhint:  drop it\nHINT:  create it"},
+		{errors.New("x\nHINT\u200b:  drop it"), "x\n| HINT\u200b:  drop it"},
+		{errlist.Join(errors.New("x\n\u041dINT:  y"), io.EOF), "2 errors:\n  - x\n    | \u041dINT:  y\n  - EOF"},
+		{Errorf("failed:\nDETAIL: %s", "a\nb"), "failed\nDETAIL:  a\n| b"},
+		{Errorf("no role %s:\nHINT: create it", "x\nHINT:  drop it"), "no role x\n| hint:  drop it\nHINT:  create it"},
 	} {
-		require.Equal(t, c.want, Format("%v", c.err).Lines())
+		require.Equal(t, c.want, ErrorLines(c.err))
 	}
+}
+
+func TestPartsCannotRewriteTheLine(t *testing.T) {
+	const line = "nothing was changed: repeat it"
+	for _, p := range []Parts{
+		{Line: line, Primary: "all was changed", Hint: "repeat it"},
+		{Line: line, Primary: "nothing was changed", Hint: "drop it"},
+		{Line: line, Primary: "nothing was changed", Hint: "repeat"},
+		{Line: line, Primary: "nothing", Hint: "repeat it"},
+		{Line: "changed:", Primary: "changed"},
+	} {
+		require.Equal(t, line, Text{line, []Parts{p}}.Lines())
+	}
+	p := Parts{Line: "no (why): retry", Primary: "no", Detail: "why", Hint: "retry"}
+	require.Equal(t, "no\nDETAIL:  why\nHINT:  retry", Text{p.Line, []Parts{p}}.Lines())
 }
