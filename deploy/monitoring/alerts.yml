@@ -454,7 +454,7 @@ groups:
         annotations:
           summary: "{{ $labels.name }} still stores old data that was set aside instead of deleted"
           description: "The old data uses disk space, and may contain commits that the current primary does not have."
-          next: "inspect the data, then delete it: matriarch status {{ $labels.name }}"
+          next: "to inspect and delete the data, see: matriarch runbook set-aside"
           runbook: matriarch runbook set-aside
           page: *node_page
       - alert: MatriarchWeakFence

@@ -42,8 +42,9 @@ func runProgram(
 		}
 	})
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		text := strings.NewReplacer(":\n", ": ", "\n", "; ").Replace(strings.Join(errorLines, "\n"))
 		// Viewers can read the error in the status and the history.
-		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(strings.Join(errorLines, "; ")))
+		return out, exit.ExitCode(), fmt.Errorf("%w: %s", err, redactor().Clean(text))
 	}
 	return out, 0, err
 }

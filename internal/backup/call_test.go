@@ -3,16 +3,19 @@ package backup
 import (
 	"context"
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// failingRunner prints one line and fails.
+// failingRunner prints its lines and fails.
 type failingRunner string
 
-func (line failingRunner) RunProgram(_ context.Context, _, _ []string, onLine func(string)) ([]byte, error) {
-	onLine(string(line))
+func (text failingRunner) RunProgram(_ context.Context, _, _ []string, onLine func(string)) ([]byte, error) {
+	for line := range strings.SplitSeq(string(text), "\n") {
+		onLine(line)
+	}
 	return nil, &exec.ExitError{}
 }
 
@@ -22,4 +25,25 @@ func TestErrorOfProgramHasNoPassword(t *testing.T) {
 	require.Error(t, err)
 	require.NotContains(t, err.Error(), "s3cr3t")
 	require.ErrorContains(t, err, "bucket denied")
+}
+
+func TestErrorOfPgBackRestHasOnlyTheCause(t *testing.T) {
+	tool := pgBackRest{run: failingRunner(`ERROR: [103]: unable to find a valid repository:
+       repo1: [FileOpenError] unable to load info file '/r/archive.info' or '/r/archive.info.copy':
+       FileOpenError: unable to open file '/r/archive.info' for read: [13] Permission denied
+       FileOpenError: unable to open file '/r/archive.info.copy' for read: [13] Permission denied
+       HINT: has a stanza-create been performed?
+       HINT: use --no-archive-check to disable archive checks during backup`)}
+	_, _, err := tool.call(t.Context(), nil, "archive-push")
+	require.Error(t, err)
+	_, text, _ := strings.Cut(err.Error(), "[103]: ")
+	require.Equal(t, "unable to find a valid repository: repo1: FileOpenError: unable to open file '/r/archive.info' "+
+		"for read: [13] Permission denied", text)
+}
+
+func TestUnreadableStanzaIsNotCalledMissing(t *testing.T) {
+	const info = `[{"name":"s","repo":[{"key":1,"status":{"code":99,"message":"Permission denied\nHINT: create it"}}]}]`
+	repos, err := pgBackRest{run: fixedOutputRunner(info)}.Repositories(t.Context())
+	require.NoError(t, err)
+	require.EqualError(t, repos[0].Err, "stanza s: Permission denied")
 }

@@ -89,7 +89,7 @@ func (i stanzaInfo) repositories() (all []Repository) {
 		if r.Status.Code == statusNoStanza {
 			found.Err = fmt.Errorf("stanza %s was not found: %w", i.Name, ErrNoStanza)
 		} else if i.archivePath(r.Key) == "" || r.Status.Code != statusOK && r.Status.Code != statusNoBackup {
-			found.Err = fmt.Errorf("stanza %s was not found: %s", i.Name, shortenMessage(r.Status.Message))
+			found.Err = fmt.Errorf("stanza %s: %s", i.Name, shortenMessage(trimError(r.Status.Message)))
 		}
 		all = append(all, found)
 	}

@@ -98,7 +98,7 @@ func (n *node) emitEvents(prev, next *fsm.State) {
 			}
 			n.events.Emit(context.Background(), metrics.Event{
 				Kind: kind, Node: next.Name(h.Node), Group: id, Epoch: h.Epoch,
-				Message: view.EventText(next, id, h.Event, nil),
+				Message: view.EntryText(next, id, h, nil),
 			})
 		}
 	}

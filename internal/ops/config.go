@@ -186,8 +186,8 @@ func (r *Runner) checkRepository(ctx context.Context, s *fsm.State, next fsm.Bac
 	}
 	if !isNew {
 		if missing := check(listPrimaries(s)); missing != nil {
-			if err := r.Confirmf("%v. A new, empty repository will be created there. "+
-				"If a mount is missing, stop here and mount it.", missing); err != nil {
+			if err := r.Confirmf("%v. If a mount, a permission or the configuration is wrong, stop here and "+
+				"repair it. Otherwise a new, empty repository will be created there.", missing); err != nil {
 				return fmt.Errorf("%w; a new, empty repository would be created, because %w", err, missing)
 			}
 		}

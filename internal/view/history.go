@@ -3,6 +3,7 @@ package view
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"matriarch/fsm"
@@ -146,6 +147,24 @@ func EndingText(e fsm.Ending) string {
 		return "the lease was revoked: " + e.Reason.String()
 	}
 	return cmp.Or(causeWording[e.Cause], e.Reason.String())
+}
+
+// EntryText is EventText for an entry of a group's history. The command that completes a restore or aborts an upgrade
+// also begins a failover, which nobody has requested as such. EntryText names its purpose instead.
+func EntryText(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, zone *time.Location) string {
+	commandAlsoRecorded := func(kind fsm.EventKind) bool {
+		return slices.ContainsFunc(s.History[g], func(o fsm.HistoryEntry) bool {
+			return o.Index == h.Index && o.Kind == kind
+		})
+	}
+	switch {
+	case h.Kind != fsm.EventOperationBegun:
+	case commandAlsoRecorded(fsm.EventRestoreEnded):
+		return fmt.Sprintf("%s is to become primary with the restored data", s.Name(h.Node))
+	case commandAlsoRecorded(fsm.EventUpgrade):
+		return "a primary of the old version is to be elected"
+	}
+	return EventText(s, g, h.Event, zone)
 }
 
 // EventText returns the message for one event in a group's history. Times are shown in the given zone, or in UTC if
@@ -355,7 +374,7 @@ type HistoryEntry struct {
 // History returns the history of a group, oldest first.
 func History(s *fsm.State, g fsm.GroupID, zone *time.Location) (out []HistoryEntry) {
 	for _, h := range s.History[g] {
-		text := EventText(s, g, h.Event, zone)
+		text := EntryText(s, g, h, zone)
 		out = append(out, HistoryEntry{h, h.By.String(), eventLabels[h.Kind], eventName(h.Kind), text})
 	}
 	return out

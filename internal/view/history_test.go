@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/internal/view"
 	"matriarch/test/harness/viewtest"
@@ -75,4 +77,17 @@ func TestGrantNamesTheElectedNodeOnce(t *testing.T) {
 	if got := view.EventText(viewtest.State(), 1, e, time.UTC); strings.Count(got, "work1-1 was elected") != 1 {
 		t.Error(got)
 	}
+}
+
+func TestRestoreIsNoRequestedFailover(t *testing.T) {
+	s := viewtest.State()
+	begun := fsm.Event{
+		Kind: fsm.EventOperationBegun, Operation: fsm.Failover, Node: viewtest.Work1, By: fsm.UserAuthor("ann"),
+	}
+	past := []fsm.HistoryEntry{
+		{Index: 5, Event: fsm.Event{Kind: fsm.EventRestoreEnded}}, {Index: 5, Event: begun}, {Index: 6, Event: begun},
+	}
+	s.History = map[fsm.GroupID][]fsm.HistoryEntry{1: past}
+	require.Equal(t, "work1-1 is to become primary with the restored data", view.EntryText(s, 1, past[1], nil))
+	require.Equal(t, "failover to work1-1 requested by ann", view.EntryText(s, 1, past[2], nil))
 }

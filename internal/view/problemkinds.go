@@ -481,7 +481,7 @@ func ListProblemKinds(group fsm.GroupLabel, groupNumber, node string) []ProblemK
 		},
 		{
 			"set-aside", Note, "set-aside", "never deletes data that may be the only copy of a commit",
-			NextStep{"inspect the data, then delete it", "matriarch status " + node},
+			NextStep{"to inspect and delete the data, see", "matriarch runbook set-aside"},
 		},
 		{
 			"trial", Note, "unfinished-work", "prefers other members in a failover",

@@ -272,7 +272,7 @@ func lastChange(st Status, groups []Group) string {
 	if last.Kind == "" {
 		return ""
 	}
-	text := EventText(st.State, group, last.Event, st.Zone)
+	text := EntryText(st.State, group, last, st.Zone)
 	if last.Kind.ChangesPrimary() { // The whole change of primary is more informative than its last step.
 		if changes := ChangesOf(st.State, group); len(changes) > 0 {
 			c := changes[len(changes)-1]

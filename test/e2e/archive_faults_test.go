@@ -246,7 +246,7 @@ func TestForeignHistory(t *testing.T) {
 	})
 	waitGauge(c, "matriarch_group_archive_foreign_timelines", 1)
 	wantRefusal(t, cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", c.State().RepositoryName(0)),
-		fmt.Sprint("--timeline 0=", own.Timeline))
+		fmt.Sprint("--timeline ", own.Timeline))
 	mustRun(t, p, "backup", "test")
 	wantOwnHistory := func() {
 		t.Helper()

@@ -188,7 +188,7 @@ func TestFromBackupBranches(t *testing.T) {
 
 	refused := cluster.New(t).NewNode("x", 0).BootstrapOnly("--from-backup", name)
 	for tl, sum := range map[fsm.Timeline]int{left.Timeline: 3, restored.Timeline: 1} {
-		choice := fmt.Sprint("--timeline 0=", tl)
+		choice := fmt.Sprint("--timeline ", tl)
 		wantRefusal(t, refused, choice)
 		_, s := fromBackup(t, name, fsm.Latest, choice)
 		wantNumber(t, s, "SELECT sum(n) FROM kept", sum)

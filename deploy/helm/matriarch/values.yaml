@@ -66,7 +66,7 @@ backup:
 restore: # These values have an effect only if all volumes are empty.
   from: "" # the backup.name of the original cluster
   to: "" # a time such as "2026-03-01 11:42:00+00", or a restore point; the default is the latest point
-  timelines: [] # such as ["0=12"], if the log asks for --timeline
+  timelines: [] # such as ["12", "1=7"], if the log asks for --timeline
 
 serviceAccount: # for a cloud identity; the pods get no token for the Kubernetes API
   create: false

@@ -88,9 +88,7 @@ func (j *backupJob) createBackups(ctx context.Context) (err error) {
 		}
 	}
 	if err != nil {
-		return message.Errorf("%w;"+
-			"\nHINT: check that the repository is mounted and configured; to create a new, empty repository "+
-			"instead, run 'matriarch config set backup=%s'", err, s.Cluster.Settings.Backups.Tool)
+		return fmt.Errorf("%w; see 'matriarch runbook archive-behind'", err)
 	}
 	// pgBackRest refuses a backup while pg_control still has the timeline from before a promotion.
 	if err := j.runner.pg.Checkpointer.Run(ctx); err != nil {
@@ -246,6 +244,11 @@ func requireRepositories(ctx context.Context, t backup.Tool) ([]backup.Repositor
 
 func checkReadable(repos []backup.Repository) error {
 	for _, r := range repos {
+		if errors.Is(r.Err, backup.ErrNoStanza) {
+			return message.Errorf("%s cannot be read: %w;"+
+				"\nHINT: check that /etc/pgbackrest.conf on that host names the right repository, and that the "+
+				"repository is mounted", wording.RepositoryName(r.ID), r.Err)
+		}
 		if r.Err != nil {
 			return fmt.Errorf("%s cannot be read: %w", wording.RepositoryName(r.ID), r.Err)
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/internal/backup"
 	"matriarch/internal/ops/admin"
 )
 
@@ -28,4 +29,8 @@ func TestCheckOfNamedToolIsAudited(t *testing.T) {
 	if err := auditCheck(t.Context(), submit, check); !errors.Is(err, noLeader) || !slices.Equal(got, want) {
 		t.Errorf("got %v and %v, want %v and the error of the history", got, err, want)
 	}
+}
+
+func TestMissingStanzaNamesTheConfigurationFile(t *testing.T) {
+	require.ErrorContains(t, checkReadable([]backup.Repository{{Err: backup.ErrNoStanza}}), "/etc/pgbackrest.conf")
 }

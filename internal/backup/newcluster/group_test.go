@@ -153,16 +153,16 @@ func TestBranches(t *testing.T) {
 		"a branch before all backups":    {newRepository(1, 2).fork(2, 0).minutes(2, 1, 2, 3), "follows 1"},
 		"the parent continues": {
 			newRepository(1, 2, 3).backup(3).fork(2, 3).minutes(2, 3, 4),
-			"choose --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, " +
-				"finished at 2026-03-01 11:03:00 UTC) or --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC);",
+			"are --timeline 7=1 (last restore point 2026-03-01 11:03:00 UTC, has the newest backup, " +
+				"finished at 2026-03-01 11:03:00 UTC) and --timeline 7=2 (last restore point 2026-03-01 11:04:00 UTC)",
 		},
-		"the parent continues after a gap": {newRepository(1, 2, 9).fork(2, 3), "choose --timeline 7=1 "},
+		"the parent continues after a gap": {newRepository(1, 2, 9).fork(2, 3), "are --timeline 7=1 "},
 		"a restore": {
 			restored, "7=2 (no WAL yet, follows a restore that stopped before 2026-03-01 11:02:00+00)",
 		},
 		"two children": {
 			newRepository(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3),
-			"choose --timeline 7=2 (no WAL yet) or --timeline 7=3 ",
+			"are --timeline 7=2 (no WAL yet) and --timeline 7=3 ",
 		},
 	} {
 		g := &groupArchive{Reader: tc.repository, id: 7, fetch: tc.fetch}
@@ -175,6 +175,12 @@ func TestBranches(t *testing.T) {
 			t.Errorf("%s: want %q: %s", name, tc.want, got)
 		}
 	}
+}
+
+func TestDivergingTimelinesNameTheNewest(t *testing.T) {
+	r := newRepository(1, 2).fork(2, 3).fork(3, 3).minutes(3, 3)
+	g := &groupArchive{Reader: r, fetch: r.fetch}
+	require.ErrorContains(t, g.chooseHistory(t.Context(), 0, Target{}), "add --timeline 3 for the newest history")
 }
 
 func TestLastSegment(t *testing.T) {

@@ -79,10 +79,17 @@ func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup
 		choices = append(choices, g.describeBranch(ctx, h, branches, backups[len(backups)-1]))
 	}
 	return only, message.Errorf("the archive has diverging timelines:"+
-		"\nHINT: choose %s; unless another server has archived to this repository, the original cluster continued "+
-		"on timeline %d, and a lower timeline contains data that a restore or failover discarded; 'matriarch list "+
-		"--columns member,tl' on the original cluster shows its current timeline",
-		strings.Join(choices, " or "), only.Timeline)
+		"\nDETAIL: the choices are %s;"+
+		"\nHINT: add %s for the newest history, unless a server outside the cluster wrote it; a lower timeline has "+
+		"what a restore or a failover discarded", strings.Join(choices, " and "), g.formatFlag(only.Timeline))
+}
+
+// formatFlag returns the flag of bootstrap that selects a timeline of this group.
+func (g *groupArchive) formatFlag(tl fsm.Timeline) string {
+	if g.id == 0 {
+		return fmt.Sprintf("--timeline %d", tl)
+	}
+	return fmt.Sprintf("--timeline %d=%d", g.id, tl)
 }
 
 // describeBranch returns the --timeline flag that selects the history h, followed by facts that help the operator to
@@ -90,7 +97,10 @@ func (g *groupArchive) findSoleHistory(ctx context.Context, backups []fsm.Backup
 func (g *groupArchive) describeBranch(
 	ctx context.Context, h pgformat.History, branches []pgformat.History, newest fsm.Backup,
 ) string {
-	facts := []string{g.describeEnd(ctx, h.Timeline)}
+	var facts []string
+	if end := g.describeEnd(ctx, h.Timeline); end != "" {
+		facts = append(facts, end)
+	}
 	for _, e := range h.Entries {
 		shared := !slices.ContainsFunc(branches,
 			func(other pgformat.History) bool { return !slices.Contains(other.Entries, e) })
@@ -104,13 +114,16 @@ func (g *groupArchive) describeBranch(
 	if !missesNewest(h) && slices.ContainsFunc(branches, missesNewest) {
 		facts = append(facts, "has the newest backup, finished at "+newest.Ended.UTC().Format(utcTimeLayout))
 	}
-	return fmt.Sprintf("--timeline %d=%d (%s)", g.id, h.Timeline, strings.Join(facts, ", "))
+	if len(facts) == 0 {
+		return g.formatFlag(h.Timeline)
+	}
+	return fmt.Sprintf("%s (%s)", g.formatFlag(h.Timeline), strings.Join(facts, ", "))
 }
 
 const utcTimeLayout = time.DateTime + " UTC"
 
-// describeEnd describes where a timeline's archived WAL ends: by the time of a restore point if one of the last three
-// segments has one, and otherwise by LSN.
+// describeEnd describes where a timeline's archived WAL ends, by the time of a restore point. It returns "" if the last
+// three segments have none.
 func (g *groupArchive) describeEnd(ctx context.Context, tl fsm.Timeline) string {
 	end, size := g.timelineEnd(tl), fsm.LSN(g.size)
 	if end == 0 {
@@ -129,7 +142,7 @@ func (g *groupArchive) describeEnd(ctx context.Context, tl fsm.Timeline) string 
 			}
 		}
 	}
-	return "WAL up to " + end.String()
+	return ""
 }
 
 // warnIfSuperseded returns a warning if the archive has a newer history than the chosen one, or else "".
@@ -140,7 +153,7 @@ func (g *groupArchive) warnIfSuperseded(ctx context.Context) string {
 	}
 	if newest := all[len(all)-1].Timeline; newest > g.history.Timeline {
 		return fmt.Sprintf("the restore of %s ends on timeline %d, but the archive has a newer timeline: "+
-			"to follow it, use --timeline %d=%d", g.name, g.history.Timeline, g.id, newest)
+			"to follow it, use %s", g.name, g.history.Timeline, g.formatFlag(newest))
 	}
 	return ""
 }

@@ -127,7 +127,7 @@ func (b groupBackups) render(w tty.Stream) {
 	default:
 		w.Linef("%s can be restored to any time from %s to %s.", b.label.Title(), render.Time(b.From),
 			render.Time(b.To))
-		if !b.needsPoint && b.group.IsOpen() {
+		if b.group.IsOpen() && b.ArchiveError == "" {
 			w.Linef("That is its last archived commit. While its primary runs, later targets work too.")
 		}
 	}

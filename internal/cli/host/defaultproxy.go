@@ -15,7 +15,7 @@ import (
 const defaultProxyPort = "6433"
 
 // proxyDefaults holds the proxy settings of a new cluster that no flag has overridden. The zero value changes nothing.
-// An adopted or restored node does not get these settings, because a proxy changes which clients pg_hba.conf admits.
+// An adopted node does not get these settings, because a proxy changes which clients its pg_hba.conf admits.
 type proxyDefaults struct {
 	listen        string
 	movesSessions bool
@@ -27,7 +27,7 @@ func readProxyDefaults(c *cli.Context, cfg *config.Config) (d proxyDefaults) {
 		cfg.Proxy.Primary.Listen = ""
 		return d
 	}
-	if c.Bool("adopt") || c.IsSet("from-backup") || c.Bool("arbiter") {
+	if c.Bool("adopt") || c.Bool("arbiter") {
 		return d
 	}
 	d.movesSessions = !c.IsSet("proxy-mode")

@@ -15,7 +15,8 @@ func TestProxyDefaults(t *testing.T) {
 	for args, want := range map[string]string{
 		"": "move 0.0.0.0:6433", "--pg-listen [::1]:5": "move [::1]:6433", "--proxy-mode pass": "pass 0.0.0.0:6433",
 		"--proxy-primary :1": "move :1", "--proxy-coordinator :1": "move :1", "--proxy-primary off": "pass ",
-		"--adopt": "pass ", "--from-backup": "pass ", "--arbiter": "pass ", "--adopt --proxy-primary :1": "pass :1",
+		"--adopt": "pass ", "--arbiter": "pass ", "--adopt --proxy-primary :1": "pass :1",
+		"--from-backup": "move 0.0.0.0:6433",
 	} {
 		cfg := config.Default()
 		app := cli.App{Flags: hostFlags(&cfg), Action: func(c *cli.Context) error {

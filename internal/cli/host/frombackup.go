@@ -47,8 +47,8 @@ func fromBackupFlags() []cli.Flag {
 		},
 		&cli.StringSliceFlag{
 			Name: "timeline",
-			Usage: "with --from-backup: the timeline to follow if the archive has diverging timelines, as " +
-				"`0=TIMELINE`. With Citus, repeat it with each group's number in place of 0",
+			Usage: "with --from-backup: the `TIMELINE` to follow if the archive has diverging timelines. For a " +
+				"Citus worker group, repeat it as GROUP=TIMELINE",
 		},
 	}
 }
@@ -84,12 +84,16 @@ func parseFromBackupOptions(from fsm.Source, to string, timelines []string) (opt
 			"\nHINT: give a name such as matriarch-67bcb861-0, or the original cluster's backup_name; 'pgbackrest "+
 			"info' lists the names", from.Name))
 	}
-	for _, pair := range timelines {
+	for _, value := range timelines {
+		pair := value
+		if !strings.Contains(value, "=") {
+			pair = "0=" + value
+		}
 		var g fsm.GroupID
 		var tl fsm.Timeline
 		if _, err := fmt.Sscanf(pair+"\n", "%d=%d\n", &g, &tl); err != nil || tl == 0 {
-			errs = append(errs, cmdutil.Usagef("invalid --timeline %q: expected 0=TIMELINE, such as 0=12 "+
-				"(with Citus, GROUP=TIMELINE)", pair))
+			errs = append(errs, cmdutil.Usagef("invalid --timeline %q: expected a number "+
+				"(for a Citus worker group, GROUP=TIMELINE)", value))
 		}
 		opts.timelines[g] = tl
 	}

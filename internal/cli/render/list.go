@@ -128,7 +128,7 @@ func describeArchive(g view.Group) (lines []string) {
 				Time(p.From), Time(p.To)))
 		}
 	} else if a.Backups {
-		lines = append(lines, "not recoverable to the present; 'matriarch backup list' says why")
+		lines = append(lines, "no backup can restore the current data; 'matriarch backup list' says why")
 	}
 	return append(lines, DescribeRestoreTests(a)...)
 }
