@@ -47,8 +47,8 @@ func fromBackupFlags() []cli.Flag {
 		},
 		&cli.StringSliceFlag{
 			Name: "timeline",
-			Usage: "with --from-backup: the `TIMELINE` to follow if the archive has diverging timelines. For a " +
-				"Citus worker group, repeat it as GROUP=TIMELINE",
+			Usage: "with --from-backup: the `TIMELINE` to follow if the archive has diverging timelines. With " +
+				"Citus, repeat it as GROUP=TIMELINE for a worker group",
 		},
 	}
 }
