@@ -35,7 +35,7 @@ const (
 	AuditSlotPut            AuditKind = "slot_put"
 	AuditSlotDrop           AuditKind = "slot_drop"
 	AuditSlotClearUnsafe    AuditKind = "slot_clear_unsafe"
-	AuditSettings           AuditKind = "settings"
+	AuditSettings           AuditKind = "settings" // Event.Subject lists the changed keys.
 	AuditConfigChange       AuditKind = "config_change"
 	AuditTokenPut           AuditKind = "token_put"
 	AuditTokenDrop          AuditKind = "token_drop"

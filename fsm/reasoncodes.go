@@ -232,7 +232,7 @@ var (
 		return fmt.Sprintf("it has flushed (or, for remote_apply, replayed) no further WAL for %s", duration)
 	})
 	ReasonNoSyncTag = coded.Declare0(reasonCode("no_sync_tag"),
-		"it is shutting down, tagged nosync, or at the standby site")
+		"it is being removed, shutting down, tagged nosync, or at the standby site")
 	ReasonCascades = coded.Declare1(reasonCode("cascades"), func(upstream arg[string]) string {
 		return fmt.Sprintf("it is configured to stream from %s (replicatefrom)", upstream)
 	})

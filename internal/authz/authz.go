@@ -60,12 +60,25 @@ func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 				_, err = CheckCommand(r, part)
 			}
 		}
+	case fsm.SettingsPut:
+		rule.AuditSubject = strings.Join(listChangedKeys(r.State.Cluster.Settings, c.Settings), ", ")
 	case fsm.NodeTagsSet:
 		rule.AuditSubject = r.State.Nodes[c.Node].Name
 	case fsm.NodeRemove:
 		rule.AuditSubject = r.State.Nodes[c.Node].Name
 	}
 	return rule, err
+}
+
+// listChangedKeys returns the keys of the cluster settings whose values differ.
+func listChangedKeys(old, next fsm.Settings) (keys []string) {
+	oldValues := fsm.ClusterSettings(&old).Values()
+	for _, setting := range fsm.ClusterSettings(&next) {
+		if setting.Get() != oldValues[setting.Key] {
+			keys = append(keys, setting.Key)
+		}
+	}
+	return keys
 }
 
 func findAllowingRule(table []rpc.Rule, r rpc.Request, name string, content any) (rpc.Rule, error) {

@@ -86,6 +86,7 @@ func (r *Runner) configureOnce(ctx context.Context, st view.Status, o ConfigOpti
 	if err := r.Submit(ctx, command); err != nil {
 		return res, err
 	}
+	r.recordCommand(ctx, st.State, command)
 	res.Index = max(res.Index, r.minStateIndex)
 	if o.NoWait {
 		return res, nil

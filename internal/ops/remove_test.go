@@ -42,7 +42,8 @@ func (c *votersClient) Send(_ context.Context, to fsm.Node, m *rpc.Method, req, 
 		c.submitted = append(c.submitted, command)
 		return rpctest.Answer(resp, fsm.Result{OK: true}, err)
 	}
-	if m.Name == admin.CheckDataDir.Name || m.Name == agent.Reinit.Name {
+	switch m.Name {
+	case admin.CheckDataDir.Name, admin.CheckPermission.Name, admin.CheckCommand.Name, agent.Reinit.Name:
 		return nil
 	}
 	switch to.ID {

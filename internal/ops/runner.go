@@ -11,6 +11,7 @@ import (
 
 	"matriarch/consensus"
 	"matriarch/fsm"
+	"matriarch/internal/authz"
 	"matriarch/internal/ops/admin"
 	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
@@ -70,6 +71,14 @@ func (r *Runner) recordRequest(ctx context.Context, request fsm.RecordRequest) {
 	}
 	if err != nil {
 		r.Notifyf("could not record the request in the history: %v", err)
+	}
+}
+
+// recordCommand adds a command to the history as a node would for a user. The command was applied to the state before.
+func (r *Runner) recordCommand(ctx context.Context, before *fsm.State, c fsm.Command) {
+	rule, err := authz.CheckCommand(rpc.Request{Caller: rpc.Admin, State: before}, c)
+	if err == nil && rule.Audit != "" {
+		r.recordRequest(ctx, fsm.RecordRequest{What: rule.Audit, Subject: rule.AuditSubject})
 	}
 }
 

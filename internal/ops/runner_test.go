@@ -83,6 +83,18 @@ func TestNoReadReturnsAStateOlderThanASubmission(t *testing.T) {
 	})
 }
 
+func TestChangeOfSettingsOnANodeIsRecorded(t *testing.T) {
+	st, root := viewtest.Status(viewtest.Coord1), fsm.Author{Kind: fsm.AuthorAccount, Name: "root"}
+	client := &votersClient{status: st}
+	r := &Runner{Client: client, By: root, Now: time.Now, RecordsRequests: true}
+	require.NoError(t, r.ChangeSettings(t.Context(), st, func(s *fsm.Settings) error {
+		s.SyncZone = "other"
+		return nil
+	}, ConfigOptions{}))
+	require.Contains(t, client.submitted,
+		fsm.RecordRequest{What: fsm.AuditSettings, Subject: "synchronous_zone_preference", By: root})
+}
+
 func TestRemovalAndReinitOnANodeAreRecorded(t *testing.T) {
 	st, root := viewtest.Status(viewtest.Coord1), fsm.Author{Kind: fsm.AuthorAccount, Name: "root"}
 	n := st.State.Nodes[viewtest.Coord3]

@@ -55,6 +55,9 @@ type Step struct {
 	TookMS int64  `json:"took_ms"` // the milliseconds until the next step
 }
 
+// IsWait reports whether the election is waiting in this step. Text then says why.
+func (s Step) IsWait() bool { return s.Kind == eventLabels[fsm.EventElectionWaiting] }
+
 // Gap returns how long clients could not write during the change of primary, as text such as "1840 ms". It returns ""
 // if the outage was not measured.
 func (c Change) Gap() string {

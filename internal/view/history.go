@@ -58,7 +58,7 @@ var eventNames = map[fsm.EventKind]string{
 	fsm.EventFailoverOff: "failover off", fsm.EventReinstated: "reinstated", fsm.EventLastKeepalive: "last contact",
 	fsm.EventLastProbe: "last contact", fsm.EventLastLeaderContact: "last contact",
 	fsm.EventLeaderElected: "Raft leader", fsm.EventFenced: "primary stops", fsm.EventClientsPaused: "writes paused",
-	fsm.EventClientsResumed: "writes resume", fsm.EventStandbysAttached: "replicating",
+	fsm.EventClientsResumed: "pause ends", fsm.EventStandbysAttached: "sync standby ready",
 	fsm.EventSyncProposed: "sync standbys", fsm.EventSyncOverridden: "sync standbys",
 	fsm.EventFalseStandby: "sync standbys",
 }
@@ -303,7 +303,8 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return fmt.Sprintf("user %s removed%s", e.Subject, by)
 	case fsm.EventRequest:
 		isAboutMember := e.Audit == fsm.AuditNodeTags || e.Audit == fsm.AuditNodeRemoval
-		return auditWording[e.Audit] + when(isAboutMember, cmp.Or(e.Subject, "an unknown node")) + by
+		return auditWording[e.Audit] + when(isAboutMember, cmp.Or(e.Subject, "an unknown node")) +
+			when(e.Audit == fsm.AuditSettings && e.Subject != "", " ("+e.Subject+")") + by
 	case fsm.EventBackupEnded:
 		if !e.Ending.Succeeded() {
 			return fmt.Sprintf("backup failed: %s%s", EndingText(e.Ending), by)
@@ -351,13 +352,13 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventClientsPaused:
 		return fmt.Sprintf("writes are paused, and %s shuts down", node)
 	case fsm.EventClientsResumed:
-		return "writes are resumed"
+		return "clients are no longer held"
 	case fsm.EventRecruiting:
 		return e.Reason.String()
 	case fsm.EventElectionWaiting:
 		return ruleName(e.Rule)
 	case fsm.EventStandbysAttached:
-		return "the synchronous standbys acknowledge commits"
+		return "the synchronous standbys acknowledge commits, which had to wait for them"
 	}
 	return ""
 }

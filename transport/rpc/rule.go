@@ -52,7 +52,7 @@ type Rule struct {
 	// Audit is the kind under which a user's request is recorded in the history. It is empty if the request changes
 	// nothing, or if the state machine or the call's handler records it.
 	Audit fsm.AuditKind
-	// AuditSubject is the name of the node that a command changes. The permission check sets it from the state, so a
+	// AuditSubject names the node or settings that a command changes. The permission check sets it from the state, so a
 	// client cannot choose it.
 	AuditSubject string
 	// AuditNamesNode is true if the history entry names the node that was called.

@@ -156,11 +156,15 @@ func gapText(c view.Change) string {
 	return cmp.Or(c.Gap(), "unknown")
 }
 
+// stepsText lists the steps of a change, each with the time since the first step.
 func stepsText(c view.Change) string {
 	var parts []string
 	for _, s := range c.Steps {
+		if s.IsWait() {
+			s.Name = s.Text
+		}
 		if c.Timed {
-			s.Name += fmt.Sprintf(" %d ms", s.MS)
+			s.Name += fmt.Sprintf(" at %d ms", s.MS)
 		}
 		parts = append(parts, s.Name)
 	}

@@ -17,3 +17,12 @@ func TestHistoryExplainsLowerBoundOfDowntime(t *testing.T) {
 	clitest.WantPhrases(t, out.String(),
 		"at least 563 ms", "does not include the time until Matriarch detected the failure")
 }
+
+func TestStepsShowWhenTheyBeganAndWhyTheyWait(t *testing.T) {
+	steps := []view.Step{
+		{MS: 692, Kind: "election", Name: "election", Text: "the group has no primary"},
+		{MS: 719, Kind: "waiting", Name: "waiting", Text: "waiting for a better candidate"},
+	}
+	clitest.WantPhrases(t, stepsText(view.Change{Timed: true, Steps: steps}),
+		"election at 692 ms, waiting for a better candidate at 719 ms")
+}
