@@ -55,7 +55,11 @@ var localRules = append([]keyRule{
 		"restapi.cafile restapi.verify_client", Changed,
 		"health checks need no client certificate; reading secrets needs both a certificate and the password",
 	},
-	{"restapi.authentication", Changed, "allows only reads, over HTTPS; choose a new one for api.writes"},
+	{
+		"restapi.authentication", Changed,
+		"this login now allows only reads, and only over HTTPS; to allow changes, choose a new password and turn on " +
+			"api.writes",
+	},
 	{"restapi.allowlist restapi.allowlist_include_members", Dropped, "the API accepts no changes; see api.writes"},
 	{"restapi.keyfile_password", Refused, "use an unencrypted key"},
 	{"postgresql.listen postgresql.connect_address postgresql.data_dir postgresql.bin_dir", Kept, "postgresql"},

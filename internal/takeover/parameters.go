@@ -42,7 +42,8 @@ func classifyParameters(s *Survey, a adopt.Adoption, keys patroni.Config) {
 	}
 	for name := range pgformat.UndelayedReplay { // Every standby may become the primary.
 		if name != "recovery_min_apply_delay" {
-			set(name, Changed, "is 0 on the primary, so that nothing delays its promotion; a standby keeps its value")
+			set(name, Changed, "standbys keep the value; a server uses 0 from its promotion on, so that "+
+				"queries cannot delay a failover")
 		}
 	}
 	if slices.ContainsFunc(s.Policy.Slots, func(slot fsm.Slot) bool { return slot.Type == fsm.Logical }) {

@@ -12,7 +12,7 @@ func TestFirstDay(t *testing.T) {
 	t.Parallel()
 	c := cluster.New(t)
 	c.UsesDefaultProxy = true
-	c.Bootstrap("db1")
+	c.Bootstrap("db1", longLease)
 	c.Join(0, "db2", "db3")
 	c.WaitHealthy()
 	page := transcript.NewHosts(c).Open("first-day.md")

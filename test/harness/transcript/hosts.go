@@ -152,8 +152,14 @@ func (h *Hosts) run(host, command string, interruptAt *regexp.Regexp) (string, e
 	if token := tokenPattern.FindString(output); token != "" {
 		h.token = token
 	}
-	return applyAliases(tokenPattern.ReplaceAllString(output, "mt1..."), aliases), err
+	return withSystemd.Replace(applyAliases(tokenPattern.ReplaceAllString(output, "mt1..."), aliases)), err
 }
+
+// withSystemd gives bootstrap and join the advice that they print on the guide's hosts, which have the package's unit.
+// The test's hosts only simulate systemd.
+var withSystemd = strings.NewReplacer(
+	"start it with  matriarch run --config /etc/matriarch/matriarch.yml",
+	"start it with  systemctl enable --now matriarch")
 
 // applyAliases replaces real values with the guide's. In a table, it pads them so that the columns stay aligned.
 func applyAliases(output string, aliases []string) string {
