@@ -197,7 +197,7 @@ func TestRunbooksForOutages(t *testing.T) {
 	followRunbook(c, "paused", func(t *testing.T, o *operator) {
 		mustRun(t, at, "config", "set", "--group", "0", "automatic_failover=false")
 		o.waitProblem("paused")
-		o.runNext(at, "paused", "@")
+		o.runNext(at, "automatic failover was turned off", "@")
 		p := c.WaitPrimary(0)
 		p.PowerOff()
 		waitListContains(c, at, "group 0 has no primary")
