@@ -9,6 +9,7 @@ import (
 	mrand "math/rand/v2"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/consensus/lease"
@@ -22,11 +23,13 @@ import (
 // fsm.Result.
 var (
 	// ErrNoLeader means that no leader was found in time. The command was not applied.
-	ErrNoLeader = errors.New(
-		"no Raft leader: a majority of the Raft voters must be running and able to reach each other")
+	ErrNoLeader = message.Errorf("no Raft leader:" +
+		"\nDETAIL: a majority of the Raft voters must be running and able to reach each other;" +
+		"\nHINT: see 'matriarch runbook lost-majority'")
 	// ErrUnknownOutcome means that the command may have been applied, or may still be.
-	ErrUnknownOutcome = message.Errorf(
-		"outcome unknown:\nDETAIL: the change may have been applied;\nHINT: check 'matriarch status' before you retry")
+	ErrUnknownOutcome = message.Errorf("outcome unknown:\nDETAIL: the change may have been applied;" +
+		"\nHINT: check 'matriarch status' before you retry; without a Raft leader, see " +
+		"'matriarch runbook lost-majority'")
 	// errNotLeading means that the command was not applied, and that another node may be the leader.
 	errNotLeading = errors.New("this node is not the Raft leader")
 )
@@ -55,7 +58,7 @@ func (n *Node) Submit(ctx context.Context, c fsm.Command) (fsm.Result, error) {
 		return err
 	})
 	if err != nil {
-		return fsm.Result{}, fmt.Errorf("could not commit %s to the cluster state: %w", c.Kind(), err)
+		return fsm.Result{}, fmt.Errorf("could not change the cluster state: %w", err)
 	}
 	return res, nil
 }
@@ -82,6 +85,9 @@ func (n *Node) retry(ctx context.Context, attempt func(context.Context) error) e
 		case <-time.After(wait/2 + mrand.N(wait)):
 			continue
 		case <-ctx.Done():
+		}
+		if errors.Is(err, ErrUnknownOutcome) {
+			return err
 		}
 		if mayBeApplied {
 			return fmt.Errorf("%w (%w)", ErrUnknownOutcome, err)
@@ -276,6 +282,8 @@ func fromWire(err error) error {
 		return fmt.Errorf("%w: %w", errNotLeading, err)
 	case answered && e.Code != codeUnknown && e.Code != transport.CodeTimeout:
 		return err
+	case answered && strings.HasPrefix(e.Message, ErrUnknownOutcome.Error()):
+		return fmt.Errorf("%w%s", ErrUnknownOutcome, strings.TrimPrefix(e.Message, ErrUnknownOutcome.Error()))
 	}
 	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 }

@@ -3,6 +3,8 @@ package consensus
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -38,4 +40,14 @@ func TestArbiterCannotRenewLeaseUnlessItLeads(t *testing.T) {
 		answer, err := p.Keepalive(t.Context(), lease.Keepalive{Node: "a"})
 		require.ErrorIs(t, err, transport.ErrArbiter, answer)
 	})
+}
+
+func TestUnknownOutcomeIsStatedOnce(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	err := new(Node).retry(ctx, func(context.Context) error {
+		return fromWire(toWire(fmt.Errorf("%w: %w", ErrUnknownOutcome, context.DeadlineExceeded)))
+	})
+	require.ErrorIs(t, err, ErrUnknownOutcome)
+	require.Equal(t, 1, strings.Count(err.Error(), "outcome unknown"), err)
 }

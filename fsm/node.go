@@ -282,7 +282,8 @@ func putNode(e transition, n Node) Result {
 		return res
 	}
 	if clashes := e.listClashes(n); len(clashes) > 0 {
-		return refuse("%s", strings.Join(clashes, "; "))
+		return refuse("%s:\nHINT: choose another name (--name) or address, or remove that node first",
+			strings.Join(clashes, "; "))
 	}
 	n.OriginalName = ""
 	if old, ok := e.Nodes[n.ID]; ok {
@@ -309,8 +310,8 @@ func (s *State) listClashes(n Node) (clashes []string) {
 	for _, id := range s.NodeIDs() {
 		o := s.Nodes[id]
 		if id != n.ID && o.Name == n.Name {
-			clashes = append(clashes, fmt.Sprintf("node name %s is already used by another node (at %s): choose "+
-				"another with --name, or remove that node first", n.Name, o.Peer))
+			clashes = append(clashes, fmt.Sprintf("node name %s is already used by another node (at %s)",
+				n.Name, o.Peer))
 		}
 		if id != n.ID && (o.Peer == n.Peer || n.Postgres != "" && o.Postgres == n.Postgres) {
 			clashes = append(clashes, fmt.Sprintf("peer address %s or PostgreSQL address %s is already used by node %s",

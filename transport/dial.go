@@ -51,7 +51,7 @@ func (d *Dialer) Dial(ctx context.Context, kind Kind, addr, expectNodeID string)
 		other.notifyIfNewer(d.OnNewerIncarnation, peer)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("could not open a %s connection to %s: %w", kind, addr, m.explainHandshakeError(err))
+		return nil, fmt.Errorf("could not connect to %s: %w", addr, m.explainHandshakeError(err))
 	}
 	c.peer, c.authenticated = peer, true
 	return c, nil
@@ -100,4 +100,10 @@ func dialTLS(ctx context.Context, network Network, addr string, cfg *tls.Config,
 		return nil, err
 	}
 	return &conn{Conn: t, raw: raw}, nil
+}
+
+// IsUnreachable reports whether a request failed because no connection could be opened, or no answer came in time.
+func IsUnreachable(err error) bool {
+	op, isNetwork := errors.AsType[*net.OpError](err)
+	return isNetwork && op.Op == "dial" || errors.Is(err, context.DeadlineExceeded)
 }

@@ -399,6 +399,9 @@ func dialJoin(ctx context.Context, network Network, addr string, token pki.Token
 		switch {
 		case err == nil:
 			return c, nil
+		case IsUnreachable(err):
+			return nil, message.Errorf("could not connect to %s: %w;"+
+				"\nHINT: check that matriarch is running on that host, and that no firewall blocks the port", addr, err)
 		case !isProtocolRefusal(err):
 			// This host has presented no certificate that could be at fault.
 			if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {

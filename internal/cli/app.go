@@ -60,22 +60,25 @@ func effectOf(name string) cmdutil.Effect {
 	)
 }
 
-// replacementHints maps commands of other tools, such as patronictl, to a hint that names the equivalent matriarch
-// command.
+// replacementHints maps commands and flags of other tools, such as patronictl, to a hint that names their equivalent.
 var replacementHints = map[string]string{
 	"pause": "use 'matriarch maintenance begin' to stop managing PostgreSQL, or 'matriarch config set " +
 		"automatic_failover=false' to turn off only automatic failover",
 	"resume": "use 'matriarch maintenance end', or 'matriarch config set automatic_failover=true'",
 	"query":  "use 'matriarch psql' to run queries on the primary",
 
-	"maintenance start": "'matriarch maintenance begin'",
-	"maintenance on":    "'matriarch maintenance begin'",
-	"maintenance stop":  "'matriarch maintenance end'",
-	"maintenance off":   "'matriarch maintenance end'",
+	"maintenance start": "use 'matriarch maintenance begin'",
+	"maintenance on":    "use 'matriarch maintenance begin'",
+	"maintenance stop":  "use 'matriarch maintenance end'",
+	"maintenance off":   "use 'matriarch maintenance end'",
 
 	"edit-config": "'matriarch config edit' edits PostgreSQL's parameters, " +
 		"'matriarch config set' changes the cluster's settings",
 	"show-config": "'matriarch config show' shows the cluster's settings",
+
+	"switchover --leader":    "omit it; Matriarch switches over from the current primary",
+	"switchover --scheduled": "use --at TIME",
+	"restart --scheduled":    "use --at TIME",
 }
 
 // init installs the help printer, because urfave/cli has a single printer for the whole process.
@@ -278,7 +281,7 @@ func unknownCommandError(c *cli.Context) error {
 	name, known := c.Args().First(), c.Command.Subcommands
 	parent := strings.TrimPrefix(c.Command.HelpName+" ", "matriarch ")
 	if hint, ok := replacementHints[parent+name]; ok {
-		return cmdutil.Usagef("unknown command %q (%s)", name, hint)
+		return cmdutil.Usagef("unknown command %q:\nHINT: %s", name, hint)
 	}
 	for _, other := range known {
 		if !other.Hidden && effectOf(parent+other.Name) != cmdutil.Dangerous &&

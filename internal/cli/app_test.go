@@ -70,8 +70,11 @@ func TestGolden(t *testing.T) {
 func TestUsageErrors(t *testing.T) {
 	for args, want := range map[string]string{
 		"":                                 "no command given",
-		"maintenance start":                `unknown command "start" ('matriarch maintenance begin')`,
-		"maintenance stop":                 `unknown command "stop" ('matriarch maintenance end')`,
+		"maintenance start":                "unknown command \"start\"\nHINT:  use 'matriarch maintenance begin'",
+		"maintenance stop":                 "unknown command \"stop\"\nHINT:  use 'matriarch maintenance end'",
+		"switchover --scheduled now":       "unknown flag --scheduled\nHINT:  use --at TIME",
+		"config set -p ttl=30":             "HINT:  omit -p",
+		"switchover db2":                   "HINT:  to promote that node, use --candidate db2",
 		"lst":                              `unknown command "lst" (did you mean list?)`,
 		"resume":                           "config set automatic_failover=true",
 		"pause":                            "config set automatic_failover=false",
@@ -517,7 +520,7 @@ func TestPrompts(t *testing.T) {
 	t.Setenv("MATRIARCH_CONFIG", clitest.NodeConfig(t))
 	var all strings.Builder
 	for _, args := range []string{
-		"switchover -g 0", "switchover -g 0 --candidate coord-3", "switchover -g 1 --force --at 03:00",
+		"switchover -g 0", "switchover -g 1 --force --at 03:00",
 		"restart -g 1 --force", "restart --node work1-1",
 		"failover -g 1", "failover -g 0 --candidate coord-3 --accept-data-loss",
 	} {

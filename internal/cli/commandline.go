@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/util/message"
 )
 
 // commandLine is a command line, split into its commands, their flags and the arguments.
@@ -102,6 +103,9 @@ func (l commandLine) dropInvalidFlags() (errs []error, isAmbiguous bool) {
 			if name, _, hasValue := strings.Cut(words[0], "="); set.Lookup(strings.TrimLeft(name, "-")) == nil {
 				isAmbiguous = isAmbiguous || !hasValue && slices.Contains(l.wordsBeforeArguments, name)
 				err = fmt.Errorf("unknown flag %s", withDashes(strings.TrimLeft(name, "-")))
+				if hint, ok := replacementHints[level.command.Name+" "+name]; ok {
+					err = message.Errorf("%w:\nHINT: %s", err, hint)
+				}
 			}
 			errs = append(errs, cmdutil.Usagef("%v", err))
 			return true

@@ -78,6 +78,7 @@ func (j *Job) check(ctx context.Context, req CheckRequest) (res CheckResult, _ e
 	installation := j.Converter.CheckInstallation(ctx, req.To, req.Libraries)
 	j.Converter.WarnOfNodeFiles(&installation, j.Env.Config.ListCredentialFiles())
 	res.Objections = append(installation.Objections, res.Objections...)
+	res.Parts = append(installation.Parts, res.Parts...)
 	res.Warnings = append(installation.Warnings, res.Warnings...)
 	return res, nil
 }

@@ -45,6 +45,15 @@ func (r *Runner) planOperation(g fsm.Group, kind fsm.OperationKind, timeout time
 	return &OperationPlan{OperationPut: put, r: r, before: g, timeout: timeout}
 }
 
+// CheckPreconditions returns the refusals that the state machine would give to the operation. It returns nil if st has
+// no Raft leader, because the state may then be stale.
+func (p *OperationPlan) CheckPreconditions(st view.Status) error {
+	if st.Raft.Leader == "" {
+		return nil
+	}
+	return CheckPreconditions(st.State, p.OperationPut)
+}
+
 // Run submits the operation and waits for its end. It does not wait for a scheduled operation. If a switchover or
 // restart is aborted after the primary has stopped, Run also waits for the next primary, so that the error can name it.
 // The plan's timeout does not count the time in which the primary's checkpoint advances.

@@ -285,9 +285,10 @@ func (r *Runner) BeginTrial(ctx context.Context, st view.Status, n fsm.Node, o T
 		err = r.Submit(ctx, fsm.ParametersPut{Scope: scope, Base: st.State.Cluster.Parameters.Revision, By: r.By})
 	}
 	if err != nil {
-		return fmt.Errorf("%w\ncould not end the trial and restore the previous parameters: %w", restartErr, err)
+		return message.Errorf("%w;\nDETAIL: could not end the trial and restore the previous parameters: %w",
+			restartErr, err)
 	}
-	return fmt.Errorf("%w\nthe trial has ended", restartErr)
+	return message.Errorf("%w;\nDETAIL: the trial has ended", restartErr)
 }
 
 // EndTrial removes the temporary PostgreSQL parameters that are being tried out on the node n, before they expire.

@@ -178,12 +178,12 @@ func (p *RestartPlan) checkRestart(ctx context.Context, n fsm.Node, members []fs
 			return message.Errorf("nothing was restarted, because node %s did not report its state (%w);"+
 				"\nHINT: if the node is down, start it, or name only the other servers with --node", n.Name, err)
 		}
-	} else if len(p.Servers) > 1 { // The state machine's refusal would otherwise come after other restarts.
-		put := p.planPrimaryRestart(n).OperationPut
-		put.Operation.OverridesFailoverOff = true // The receiving node sets this.
-		return AsError(p.state.Simulate(p.r.Now(), put))
+		return nil
 	}
-	return nil
+	// The state machine's refusal would otherwise come after the confirmation, or after other restarts.
+	put := p.planPrimaryRestart(n).OperationPut
+	put.Operation.OverridesFailoverOff = true // The receiving node sets this.
+	return WithRefusals(AsError(p.state.Simulate(p.r.Now(), put)), p.state, put)
 }
 
 // recheckDataDir returns the conditions of n with a current result of the check of its data directory, because the
@@ -210,8 +210,8 @@ func (p *RestartPlan) checkGroupOf(n fsm.Node, members []fsm.Node) error {
 	case g.Maintenance != nil && p.o.At.IsZero():
 		return message.Errorf("%s is in maintenance mode:"+
 			"\nDETAIL: nothing was restarted;"+
-			"\nHINT: restart PostgreSQL on %s manually, or first run 'matriarch maintenance end%s'",
-			p.state.Label(g.ID), n.Name, p.state.Label(g.ID).Flag())
+			"\nHINT: restart PostgreSQL manually, or first run 'matriarch maintenance end%s'",
+			p.state.Label(g.ID), p.state.Label(g.ID).Flag())
 	case !p.isPrimary(n) && p.o.Node == "" && !g.IsOpen():
 		return message.Errorf("%s has no primary for restarted standbys to follow:"+
 			"\nDETAIL: nothing was restarted;"+

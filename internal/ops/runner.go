@@ -237,7 +237,8 @@ const (
 	keepaliveTimeout = 3 * time.Second
 )
 
-var errNoLeader = message.Errorf("there is currently no Raft leader:\nHINT: see 'matriarch list'")
+var errNoLeader = message.Errorf("there is currently no Raft leader:" +
+	"\nHINT: see 'matriarch list' and 'matriarch runbook lost-majority'")
 
 // CallLeader sends an RPC to the Raft leader, and waits for an election if there is no leader. It repeats the RPC only
 // if the receiver answers that it is no longer the leader, because the receiver has then done nothing.

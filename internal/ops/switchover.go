@@ -2,12 +2,15 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
+	"matriarch/internal/view"
+	"matriarch/transport"
 )
 
 // SwitchoverOptions describes a switchover.
@@ -66,6 +69,28 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) {
 	question := leader.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
 	return CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
+}
+
+// CheckSwitchover returns a RefusedError if the planned switchover is certain to be refused, so that the operator is
+// not asked in vain. It ignores every obstacle that the switchover would wait for. If the Raft leader does not answer,
+// the switchover's own checks decide.
+func (p *OperationPlan) CheckSwitchover(ctx context.Context, st view.Status) error {
+	if err := p.CheckPreconditions(st); err != nil {
+		return err
+	}
+	op := p.Operation
+	startsLater := !op.Due.IsZero() || op.ShardMoveWait > 0
+	// An older Raft leader would refuse because of transactions that may end in time.
+	mayCountBlockers := st.State.Cluster.Settings.Citus && st.State.Cluster.ActiveProtocol < 3
+	if startsLater || mayCountBlockers {
+		return nil
+	}
+	question := leader.SwitchoverCheck{Group: p.Group, To: op.To, Force: op.Force, IgnoresBlockers: true}
+	_, err := CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
+	if IsError[*transport.Error](err) || errors.Is(err, errNoLeader) {
+		return Refusef("%v", err)
+	}
+	return nil
 }
 
 // ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.

@@ -205,8 +205,14 @@ func (p *ParameterReport) addChanges(node string, changes []settings.Change) {
 
 // collectRefusals returns an error that lists the values that servers have refused.
 func (p *ParameterReport) collectRefusals() error {
-	var refusals []error
+	var merged ParameterReport // Servers that differ only in their current values share one refusal.
 	for _, c := range p.Changes {
+		for _, node := range c.Nodes {
+			merged.addChanges(node, []settings.Change{{Name: c.Name, New: c.New, Refused: c.Refused}})
+		}
+	}
+	var refusals []error
+	for _, c := range merged.Changes {
 		if c.Refused != "" {
 			refusals = append(refusals, fmt.Errorf("cannot set %s = %s: %s (on %s)", c.Name, c.New, c.Refused,
 				strings.Join(c.Nodes, ", ")))

@@ -262,7 +262,7 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 			" to "+node), e.By, causeWording[e.Cause])
 	case fsm.EventOperationEnded:
 		if !e.Ending.Succeeded() {
-			return fmt.Sprintf("aborted: %s", EndingText(e.Ending))
+			return fmt.Sprintf("%s aborted: %s", e.Operation, EndingText(e.Ending))
 		}
 		return fmt.Sprintf("%s%s", EndingText(e.Ending), when(!e.Reason.IsZero(), "; "+e.Reason.String()))
 	case fsm.EventUpgrade:

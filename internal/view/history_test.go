@@ -19,7 +19,7 @@ func TestEventText(t *testing.T) {
 		end := fsm.Ending{
 			Outcome: fsm.Failed, Cause: cause, Primary: "db1", InPhase: fsm.Check, Reason: fsm.Quote("why"),
 		}
-		return fsm.Event{Kind: fsm.EventOperationEnded, Ending: end}
+		return fsm.Event{Kind: fsm.EventOperationEnded, Operation: fsm.Switchover, Ending: end}
 	}
 	for want, e := range map[string]fsm.Event{
 		"replication is on, synchronous_node_count 2, strict, maximum_lag_on_syncnode 9; " +
@@ -45,9 +45,9 @@ func TestEventText(t *testing.T) {
 		"restart requested by ann": {
 			Kind: fsm.EventOperationBegun, Operation: fsm.Restart, Node: node, By: fsm.UserAuthor("ann"),
 		},
-		"aborted: db1 became primary instead":                ended(fsm.CauseOtherPrimary),
-		"aborted: db1 lost the lease during the checks: why": ended(fsm.CauseLeaseReleased),
-		"aborted: the lease was revoked: why":                ended(fsm.CauseLeaseRevoked),
+		"switchover aborted: db1 became primary instead":                ended(fsm.CauseOtherPrimary),
+		"switchover aborted: db1 lost the lease during the checks: why": ended(fsm.CauseLeaseReleased),
+		"switchover aborted: the lease was revoked: why":                ended(fsm.CauseLeaseRevoked),
 		"user ben has the role viewer until 2026-03-02T02:00:00Z": {
 			Kind: fsm.EventUserSet, Subject: "ben", Role: fsm.Viewer, Time: at,
 		},

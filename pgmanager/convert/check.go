@@ -46,6 +46,8 @@ type Findings struct {
 	Objections   []string `json:"objections,omitempty"`
 	Warnings     []string `json:"warnings,omitempty"`
 	LogicalSlots []string `json:"logical_slots,omitempty"`
+	// Parts has the details and hints within Objections.
+	Parts []message.Parts `json:"parts,omitempty"`
 	// Libraries maps each library that the functions and slots need to one of those objects.
 	Libraries map[string]string `json:"library_users,omitempty"`
 	// ConversionTime is how long the conversion of a copy of the schema took.
@@ -67,6 +69,7 @@ func (f *Findings) Object(errs ...error) {
 	for _, err := range errs {
 		if err != nil {
 			f.Objections = append(f.Objections, err.Error())
+			f.Parts = append(f.Parts, message.PartsOf(err)...)
 		}
 	}
 }

@@ -23,9 +23,10 @@ const (
 	closedDatabasesSQL = `SELECT format('database %I is invalid, or needs ALLOW_CONNECTIONS %s', datname,
 		(datname <> 'template0')::text) FROM pg_database
 		WHERE current_database() = 'postgres' AND (datallowconn = (datname = 'template0') OR datconnlimit = -2)`
+	trustHint = "if you trust that role, use --trust-owners"
 	// PostgreSQL evaluates some expressions while it restores a schema, such as the constant parts of a partition key.
 	ownersSQL = `SELECT format('role %I owns functions or domains, whose code PostgreSQL may run as the superuser '
-		|| 'when it restores the schema: if you trust that role, use --trust-owners', rolname) FROM pg_roles
+		|| 'when it restores the schema: ` + trustHint + `', rolname) FROM pg_roles
 		WHERE NOT rolsuper
 		AND oid IN (SELECT proowner FROM pg_proc UNION SELECT typowner FROM pg_type WHERE typtype = 'd')`
 	// Citus saves its metadata in the schema public. It would drop a user's table with one of its names, or read a
@@ -73,7 +74,11 @@ func (c *Converter) FindObstacles(ctx context.Context, o fsm.UpgradeOptions) []e
 		obstacles, err := c.query(ctx, database, buildObstaclesSQL(o))
 		errs = append(errs, err)
 		for _, obstacle := range obstacles {
-			errs = append(errs, fmt.Errorf("database %s: %s", database, obstacle))
+			err := fmt.Errorf("database %s: %s", database, obstacle)
+			if cause, isOwner := strings.CutSuffix(obstacle, ": "+trustHint); isOwner {
+				err = message.Errorf("database %s: %s:\nHINT: %s", database, cause, trustHint)
+			}
+			errs = append(errs, err)
 		}
 	}
 	if !o.DropSlots {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/internal/util/message"
 	"matriarch/transport"
 )
 
@@ -73,7 +74,13 @@ func NameNode(node string, err error) error { return fmt.Errorf("%s: %w", node, 
 
 // SayFailed returns a value for Call.WrapError that says "could not", the action, and the node's name.
 func SayFailed(action string) func(node string, err error) error {
-	return func(node string, err error) error { return fmt.Errorf("could not %s %s: %w", action, node, err) }
+	return func(node string, err error) error {
+		if transport.IsUnreachable(err) {
+			return message.Errorf("could not %s %s: %w;\nHINT: check that matriarch is running on that node",
+				action, node, err)
+		}
+		return fmt.Errorf("could not %s %s: %w", action, node, err)
+	}
 }
 
 // Exception is a permission rule for some requests of an RPC. If the function If returns true for a request, the

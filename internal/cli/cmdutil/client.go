@@ -46,10 +46,14 @@ func (f *Factory) Target() (Target, error) {
 				err = loadErr
 			}
 		}
-		if f.hasConfig || !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
+		isNotNode := errors.Is(err, errNotNode)
+		if f.hasConfig || !isNotNode && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrPermission) {
 			return Target{Node: cfg}, err
 		}
 		name = CurrentContext()
+		if name == "" && isNotNode {
+			return Target{}, err
+		}
 		if name == "" {
 			return Target{}, message.Errorf("%w;"+
 				"\nHINT: if this machine is not a node, connect it to a cluster with 'matriarch login'", err)

@@ -168,6 +168,9 @@ func (e usageError) MessageParts() []message.Parts { return message.PartsOf(e.er
 // Usagef returns the error for a wrong command line. The program adds a pointer to the help, and exits with code 2.
 func Usagef(format string, args ...any) error { return usageError{message.Errorf(format, args...)} }
 
+// errNotNode means that the configuration file is still the one that the Linux packages install.
+var errNotNode = errors.New("this host is not a node")
+
 // LoadConfig reads the node's configuration file.
 func (f *Factory) LoadConfig() (config.Config, error) {
 	cfg, err := statedir.LoadConfig(f.ConfigFile)
@@ -175,6 +178,13 @@ func (f *Factory) LoadConfig() (config.Config, error) {
 		// The usual advice, to bootstrap or join, could create a second cluster.
 		return cfg, message.Errorf("this container has not joined its cluster yet:\nDETAIL: %s: %w;"+
 			"\nHINT: see the container's log", f.ConfigFile, os.ErrNotExist)
+	}
+	if ops.IsError[*config.InvalidError](err) {
+		if isUnconfigured, _ := config.IsUnconfigured(f.ConfigFile); isUnconfigured {
+			return cfg, message.Errorf("%w:\nDETAIL: %s has no settings;"+
+				"\nHINT: run 'matriarch bootstrap' or 'matriarch join', or connect to a cluster with 'matriarch login'",
+				errNotNode, f.ConfigFile)
+		}
 	}
 	return cfg, err
 }

@@ -151,6 +151,10 @@ func parseAssignments(c *cli.Context) (map[string]*string, error) {
 					a))
 			continue
 		}
+		if isGroupSetting(a) || fsm.ClusterSettings(new(fsm.Settings)).Has(name) {
+			errs = append(errs, cmdutil.Usagef("%s is a setting of Matriarch, not of PostgreSQL:\nHINT: omit -p", name))
+			continue
+		}
 		set[name] = nil
 		value = strings.TrimSpace(value)
 		if value != "null" {

@@ -302,7 +302,7 @@ func checkNotMember(dir statedir.Dir) error {
 	}
 	return message.Errorf("this host is already node %s of cluster %s (state directory %s):"+
 		"\nDETAIL: nothing was changed;"+
-		"\nHINT: start it with 'matriarch run', or choose another --state-dir and --config for a new cluster", id.Name,
+		"\nHINT: see 'matriarch status', or choose another --state-dir and --config for a new cluster", id.Name,
 		id.ClusterID, dir)
 }
 

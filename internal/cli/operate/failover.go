@@ -54,6 +54,9 @@ func failover(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error)
 		return err
 	}
 	plan, err := f.Ops.PlanFailover(c.Context, st, g, readFailoverFlags(c, to.ID))
+	if err == nil {
+		err = plan.CheckPreconditions(st)
+	}
 	if err != nil {
 		return err
 	}
@@ -86,6 +89,10 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 	if g.HasHolder() {
 		text = fmt.Sprintf("Open transactions will be aborted. Clients get errors for about 2 s, or up to %s longer "+
 			"if %s is unreachable.", view.Span(g.Lease.TTL), st.State.Name(g.Lease.Holder))
+	}
+	if st.Raft.Leader == "" {
+		text = "There is currently no Raft leader, and the failover cannot begin without one: see " +
+			"'matriarch runbook lost-majority'."
 	}
 	if op.Trust {
 		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To)) +

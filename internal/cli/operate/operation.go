@@ -145,7 +145,7 @@ func describeClientPause(s *fsm.State, g fsm.Group, kind fsm.OperationKind, forc
 	sessions := ". Sessions"
 	movesSessions := slices.ContainsFunc(s.ProxiesTo(g.ID), func(n fsm.Node) bool { return n.Proxy.MovesSessions })
 	if movesSessions {
-		sessions = ". Proxies in mode move keep their sessions where possible. Other sessions"
+		sessions = `. Proxies in mode "move" keep their sessions where possible. Other sessions`
 	}
 	text += sessions + " on the primary are terminated and must reconnect; new connections wait if they use " +
 		"Matriarch's proxy, and fail otherwise."

@@ -10,6 +10,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/internal/ops"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
 )
 
@@ -42,7 +43,8 @@ func reloadNodes(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 	}
 	reloaded, err := ops.Reload(c.Context, f.Ops, nodes)
 	if err != nil {
-		return fmt.Errorf("%w\nconfiguration reloaded on %s", err, cmp.Or(strings.Join(reloaded, ", "), "no node"))
+		return message.Errorf("%w;\nDETAIL: configuration reloaded on %s", err,
+			cmp.Or(strings.Join(reloaded, ", "), "no node"))
 	}
 	return f.Done("configuration reloaded on %s", strings.Join(reloaded, ", "))
 }

@@ -23,7 +23,7 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 		Name: "switchover", Usage: "shut down the primary cleanly and promote a standby",
 		Description: "Writes pause, usually for less than a second, while the primary shuts down cleanly and a " +
 			"standby is promoted. If the switchover is refused or aborted before the primary stops, nothing " +
-			"changes.\nProxies in mode move keep their sessions where possible. " +
+			"changes.\nProxies in mode \"move\" keep their sessions where possible. " +
 			"Other sessions on the old primary are terminated (SQLSTATE 57P01) and must reconnect. With Citus, " +
 			"clients of the whole cluster wait; in a worker's switchover, sessions on the coordinator stay " +
 			"connected.\nExample:\n   matriarch switchover\n" +
@@ -43,6 +43,13 @@ func switchoverCommand(f *cmdutil.Factory) *cli.Command {
 					"has another collation version"),
 			waitMovesFlag(),
 			cmdutil.DurationFlag("wait", "how long to wait without progress", 3*time.Minute),
+		},
+		Before: func(c *cli.Context) error {
+			if c.NArg() == 1 {
+				return cmdutil.Usagef("unexpected argument %q:\nHINT: to promote that node, use --candidate %[1]s",
+					c.Args().First())
+			}
+			return nil
 		},
 		Action: f.ProcedureAction(switchover),
 	}
@@ -75,17 +82,11 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 		return ops.WithRefusals(err, st.State, put)
 	}
 	plan, err := f.Ops.PlanSwitchover(g, o)
+	if err == nil && !c.Bool("dry-run") {
+		err = plan.CheckSwitchover(c.Context, st)
+	}
 	if err != nil {
 		return err
-	}
-	likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
-	likely = cmp.Or(o.Candidate, likely)
-	hasOtherCollation := !decide.CollationObstacle(st.State, st.State.Nodes[likely]).IsZero()
-	if hasOtherCollation && !o.Force && o.At.IsZero() && !c.Bool("dry-run") {
-		// The Raft leader may prefer another candidate, so it decides. Its refusal must precede the plan.
-		if _, err := plan.FetchCandidate(c.Context); err != nil {
-			return ops.Refusef("%v", err)
-		}
 	}
 	f.WarnOfUnloggedTables(c.Context, st, g.ID)
 	if o.Force {
@@ -107,7 +108,8 @@ func switchover(c *cli.Context, f *cmdutil.Factory, st view.Status) error {
 			describeClientPause(st.State, g, fsm.Switchover, o.Force)+describeUnmovableSessions("Would end", proxies))
 	}
 	if o.Force || !o.At.IsZero() {
-		warnOfCollation(f, st.State, likely)
+		likely, _ := decide.ChooseSwitchoverCandidate(st.State, g, o.Candidate, st.SinceKeepalive)
+		warnOfCollation(f, st.State, cmp.Or(o.Candidate, likely))
 	}
 	if err := f.Ops.Confirm(switchoverQuestion(st, g, plan.Operation)); err != nil {
 		return err
@@ -142,13 +144,10 @@ func warnOfCollation(f *cmdutil.Factory, s *fsm.State, candidate fsm.NodeID) {
 }
 
 func switchoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
-	to, err := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.SinceKeepalive)
+	to, _ := decide.ChooseSwitchoverCandidate(st.State, g, op.To, st.SinceKeepalive)
 	text := describePrimaryChange(st, g, cmp.Or(to, op.To))
-	switch {
-	case !op.Due.IsZero():
+	if !op.Due.IsZero() {
 		text += " The switchover starts at " + render.Time(op.Due) + "."
-	case err != nil && st.Raft.Leads:
-		text += " In the current state, the switchover will be refused: " + err.Error() + "."
 	}
 	if op.To == "" && len(st.State.Members(g.ID)) > 2 {
 		text += " Without --candidate, the best standby at that moment is promoted."

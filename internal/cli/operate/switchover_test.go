@@ -13,11 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
-	"matriarch/fsm/coded"
 	"matriarch/internal/cli/cmdutil"
-	"matriarch/internal/util/message"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
+	"matriarch/transport/rpc"
 )
 
 // newSwitchoverFake returns a cluster that immediately finishes each operation that is not scheduled. The function end
@@ -171,20 +170,39 @@ func TestSwitchoverDryRun(t *testing.T) {
 	require.Empty(t, f.Submitted)
 }
 
-func TestSwitchoverRefusesAnotherCollationBeforeItsPlan(t *testing.T) {
-	f := clitest.NewFake()
-	for id, n := range f.Leader.State.Nodes {
-		if n.Name == "work1-1" {
-			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.31"), "2.36"))
-			f.Leader.State.Nodes[id] = n
-		}
-	}
-	f.ActionErr = message.Errorf("work1-1 has another collation version;\nHINT: use --force")
-	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--candidate", "work1-1", "--yes")
+func TestSwitchoverGetsTheLeadersRefusalBeforeItsPlan(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	f.Leader.State.Cluster.ActiveProtocol = fsm.Protocol
+	f.ActionErr = rpc.Refusef("work1-1 has another collation version;\nHINT: use --force")
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	require.Equal(t, 1, got.Code, got)
 	require.Equal(t, "matriarch: switchover refused: work1-1 has another collation version\nHINT:  use --force\n",
 		got.Out+got.Err)
 	require.Empty(t, f.Submitted)
+
+	for _, later := range []string{"--wait-moves=10m", "--at=03:00"} {
+		got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", later)
+		require.Zero(t, got.Code, "%s: %+v", later, got)
+	}
+}
+
+func TestMaintenanceModeRefusesOnceAndBeforeThePlan(t *testing.T) {
+	for _, command := range []string{"switchover", "failover", "restart"} {
+		f := clitest.NewFake()
+		f.EditGroup(1, func(g *fsm.Group) { g.Maintenance = &fsm.Maintenance{} })
+		got := clitest.Invoke(t, f, "", command, "--group", "1", "--yes")
+		require.Regexp(t, "^matriarch: "+command, got.Err)
+		require.Equal(t, 1, strings.Count(got.Err, "in maintenance mode"), got)
+		require.Empty(t, f.Submitted, command)
+	}
+}
+
+func TestFailoverWithoutRaftLeaderPromisesNoDuration(t *testing.T) {
+	f := clitest.NewFake()
+	f.Leader.Raft.Leader = ""
+	got := clitest.Invoke(t, f, "no\n", "failover", "--group", "1", "--candidate", "work1-1")
+	clitest.WantPhrases(t, got.Err, "no Raft leader", "runbook lost-majority")
+	require.NotContains(t, got.Err, "2 s")
 }
 
 func TestSwitchoverDryRunListsInterruptedWork(t *testing.T) {

@@ -22,7 +22,7 @@ func checkConfiguration(f Facts, r *report) {
 	switch {
 	case f.ConfigErr != nil:
 	case !f.Configured:
-		r.ok("%s does not exist yet: checking the default configuration", f.ConfigFile)
+		r.ok("this host is not a node yet: checking the default configuration")
 	case !f.IsMember:
 		r.fail("move the file away, then run 'matriarch join' or 'matriarch bootstrap', which writes a new one",
 			"%s exists, but state directory %s belongs to no cluster", f.ConfigFile, f.Config.StateDir)

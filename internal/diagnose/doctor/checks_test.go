@@ -110,7 +110,7 @@ var faults = []struct {
 	{"configuration", Fail, "line 3: unknown key", failLoading("line 3: unknown key")},
 	{"configuration", Fail, "belongs to no cluster", func(f *Facts) { f.IsMember = false }},
 	{"configuration", Fail, "permission denied", failLoading("permission denied")},
-	{"configuration", OK, "does not exist yet", func(f *Facts) { f.Configured, f.IsMember = false, false }},
+	{"configuration", OK, "not a node yet", func(f *Facts) { f.Configured, f.IsMember = false, false }},
 	{"configuration", Fail, "no hook", func(f *Facts) { f.Validation.Defects = []error{errors.New("no hook")} }},
 	{"configuration", OK, "not checked: x", func(f *Facts) { f.Validation.Unchecked = []string{"x"} }},
 	{"raft-store", Fail, "raft.db: page 7", func(f *Facts) { f.RaftStore.Damage = "/raft/raft.db: page 7" }},

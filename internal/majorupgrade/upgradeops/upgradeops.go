@@ -71,7 +71,8 @@ func (p *GroupPlan) check(ctx context.Context, r *ops.Runner, s *fsm.State, prim
 		res, err := majorupgrade.Check.Send(ctx, r.Client, n, req)
 		p.objections = append(p.objections, err)
 		for _, text := range res.Objections {
-			p.objections = append(p.objections, ops.Refusef("%s: %s", n.Name, text))
+			objection := message.Text{Line: text, Parts: res.Parts}.Err()
+			p.objections = append(p.objections, ops.Refusef("%s: %v", n.Name, objection))
 		}
 		switch {
 		case res.DeletesOld && n.ID == primary.ID:

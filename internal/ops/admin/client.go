@@ -227,7 +227,8 @@ func (c *Client) explainNoAnswer(errs []error) error {
 	for _, p := range c.peers {
 		tried = append(tried, strings.TrimSpace(p.Name+" "+p.Addr))
 	}
-	return fmt.Errorf("no node of the cluster answered: tried %s; %s (%w)", strings.Join(tried, ", "), hint, errs[0])
+	return message.Errorf("no node of the cluster answered:\nDETAIL: tried %s (%w);\nHINT: %s",
+		strings.Join(tried, ", "), errs[0], hint)
 }
 
 // StatusOf returns the status of one node.

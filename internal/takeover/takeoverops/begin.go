@@ -42,7 +42,7 @@ func Begin(ctx context.Context, r *ops.Runner, st view.Status, o Options) error 
 		err = p.adoptServers(ctx)
 	}
 	if err != nil && p.stage() != fsm.TakeoverPrepared {
-		return message.Errorf("%w\nThe takeover is incomplete, and there is no automatic failover:"+
+		return message.Errorf("%w;\nDETAIL: the takeover is incomplete, and there is no automatic failover;"+
 			"\nHINT: repeat this command, or run 'matriarch takeover undo'", err)
 	}
 	return err

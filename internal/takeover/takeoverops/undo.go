@@ -42,7 +42,8 @@ func Undo(ctx context.Context, r *ops.Runner, st view.Status, o Options) (toRest
 		err = p.returnSkippedHosts(ctx)
 	}
 	if err != nil {
-		return nil, message.Errorf("%w\nThe undo is incomplete:\nHINT: remove the cause, and repeat this command", err)
+		return nil, message.Errorf("%w;\nDETAIL: the undo is incomplete;"+
+			"\nHINT: remove the cause, and repeat this command", err)
 	}
 	for _, id := range p.listLostNodes() {
 		p.Notifyf("Warning: %s did not answer. If its host comes back, repeat this command.", p.state.Name(id))

@@ -130,7 +130,8 @@ func ErrorLines(err error) string {
 // lineStartPattern matches the start of a further line, unless that is an item of a list.
 var lineStartPattern = regexp.MustCompile(`(\n *)([^ \n-])`)
 
-// divide moves the details and hints to their own lines. It applies escape to all text but their labels.
+// divide moves the details and hints to their own lines, and omits those that repeat within an item of a list or within
+// a plain message. It applies escape to all text but the labels.
 func (t Text) divide(escape func(string) string) string {
 	text := escape(t.Line)
 	for _, p := range t.Parts {
@@ -145,13 +146,17 @@ func (t Text) divide(escape func(string) string) string {
 			indent = strings.Repeat(" ", len(line)-len(strings.TrimLeft(line, " -")))
 		}
 		text = before + escape(p.Primary) + restOfLine
-		if p.Detail != "" {
-			text += "\n" + indent + "DETAIL:  " + escape(p.Detail)
+		laterLines := after[len(restOfLine):]
+		restOfItem, _, _ := strings.Cut(laterLines, "\n  - ")
+		addOnce := func(label, part string) {
+			line := "\n" + indent + label + escape(part)
+			if part != "" && !strings.Contains(restOfItem+"\n", line+"\n") {
+				text += line
+			}
 		}
-		if p.Hint != "" {
-			text += "\n" + indent + "HINT:  " + escape(p.Hint)
-		}
-		text += after[len(restOfLine):]
+		addOnce("DETAIL:  ", p.Detail)
+		addOnce("HINT:  ", p.Hint)
+		text += laterLines
 	}
 	return text
 }

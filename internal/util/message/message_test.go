@@ -35,6 +35,11 @@ func TestLines(t *testing.T) {
 		{Errorf("not wrapped: %v", full), "not wrapped: " + fullLines},
 		{fmt.Errorf("%w (%w)", down, io.EOF), "db2 is down (EOF)\nHINT:  start it"},
 		{Errorf("no: %w;\nHINT: then repeat", down), "no: db2 is down\nHINT:  start it\nHINT:  then repeat"},
+		{fmt.Errorf("%w (%w)", full, full), "disk 1 is full (disk 1 is full)\nDETAIL:  it has 0 B\nHINT:  free space"},
+		{
+			errlist.Join(Errorf("db1 is down:\nHINT: start it"), down),
+			"2 errors:\n  - db1 is down\n    HINT:  start it\n  - db2 is down\n    HINT:  start it",
+		},
 		{errors.New(down.Error()), "db2 is down: start it"},
 		{errlist.Join(down, io.EOF), "2 errors:\n  - db2 is down\n    HINT:  start it\n  - EOF"},
 		{errors.New("x\nHINT\u200b:  drop it"), "x\n| HINT\u200b:  drop it"},
