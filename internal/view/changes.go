@@ -134,7 +134,7 @@ func ChangesOf(s *fsm.State, g fsm.GroupID) (out []Change) {
 		case h.Kind == fsm.EventOperationEnded || h.Kind == fsm.EventOperationRefused:
 			kind, by = Unplanned, ""
 			if len(out) > 0 {
-				out[len(out)-1].markAborted(EventText(s, g, h.Event, nil))
+				out[len(out)-1].markAborted(EndingText(h.Ending))
 			}
 		}
 		if !h.Kind.ChangesPrimary() {
@@ -186,7 +186,7 @@ func isOrderlyStop(r fsm.Reason) bool {
 // was aborted halfway. The argument text says how the operation ended, and becomes part of the change's cause.
 func (c *Change) markAborted(text string) {
 	if !c.Done && (c.Kind == fsm.Switchover || c.Kind == fsm.Restart) {
-		c.Cause = "the " + c.Origin() + " was " + text
+		c.Cause = "the " + c.Origin() + " was aborted: " + text
 		c.Kind, c.By = Unplanned, ""
 	}
 }
