@@ -1,6 +1,7 @@
 package authz
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -57,7 +58,9 @@ func CheckCommand(r rpc.Request, c fsm.Command) (rpc.Rule, error) {
 		}
 		for _, part := range fsm.Parts(c) {
 			if err == nil {
-				_, err = CheckCommand(r, part)
+				var ofPart rpc.Rule
+				ofPart, err = CheckCommand(r, part)
+				rule.AuditSubject = cmp.Or(rule.AuditSubject, ofPart.AuditSubject)
 			}
 		}
 	case fsm.SettingsPut:

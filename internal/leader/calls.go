@@ -17,9 +17,6 @@ type SwitchoverCheck struct {
 	Group fsm.GroupID `json:"group"`
 	To    fsm.NodeID  `json:"to"`
 	Force bool        `json:"force,omitempty"` // The switchover would end blocking transactions.
-	// IgnoresBlockers skips the search for transactions that block the pause, because they may end in time. A Raft
-	// leader from before protocol 3 does not know this field.
-	IgnoresBlockers bool `json:"ignores_blockers,omitempty" since:"3"`
 }
 
 // Recruit asks a member to stop streaming from the old primary and to report its WAL position. The Raft leader calls it

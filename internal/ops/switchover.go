@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"matriarch/fsm"
+	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
 	"matriarch/internal/view"
@@ -71,26 +72,30 @@ func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) 
 	return CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
 }
 
-// CheckSwitchover returns a RefusedError if the planned switchover is certain to be refused, so that the operator is
-// not asked in vain. It ignores every obstacle that the switchover would wait for. If the Raft leader does not answer,
-// the switchover's own checks decide.
+// CheckSwitchover returns a RefusedError if the planned switchover would be refused, so that the operator is not asked
+// in vain. It asks the Raft leader only if st shows no suitable candidate, so an ordinary switchover is not delayed. If
+// the leader gives no answer in time, the switchover's own checks decide.
 func (p *OperationPlan) CheckSwitchover(ctx context.Context, st view.Status) error {
 	if err := p.CheckPreconditions(st); err != nil {
 		return err
 	}
 	op := p.Operation
 	startsLater := !op.Due.IsZero() || op.ShardMoveWait > 0
-	// An older Raft leader would refuse because of transactions that may end in time.
-	mayCountBlockers := st.State.Cluster.Settings.Citus && st.State.Cluster.ActiveProtocol < 3
-	if startsLater || mayCountBlockers {
+	if startsLater || !st.Raft.Leads || p.hasSuitableCandidate(st) {
 		return nil
 	}
-	question := leader.SwitchoverCheck{Group: p.Group, To: op.To, Force: op.Force, IgnoresBlockers: true}
-	_, err := CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
-	if IsError[*transport.Error](err) || errors.Is(err, errNoLeader) {
+	_, err := p.FetchCandidate(ctx)
+	if answer, ok := errors.AsType[*transport.Error](err); ok && answer.Code != transport.CodeTimeout {
 		return Refusef("%v", err)
 	}
 	return nil
+}
+
+// hasSuitableCandidate reports whether the Raft leader's status shows a standby that the switchover may promote.
+func (p *OperationPlan) hasSuitableCandidate(st view.Status) bool {
+	s := st.State
+	to, err := decide.ChooseSwitchoverCandidate(s, s.Groups[p.Group], p.Operation.To, st.SinceKeepalive)
+	return err == nil && (p.Operation.Force || decide.CollationObstacle(s, s.Nodes[to]).IsZero())
 }
 
 // ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.

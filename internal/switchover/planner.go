@@ -327,9 +327,6 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	if q.Force || ctx.Err() != nil {
 		return to, cmp.Or(err, ctx.Err())
 	}
-	err = errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g), checkCollation(s, to))
-	if q.IgnoresBlockers {
-		return to, err
-	}
-	return to, errlist.Join(err, pl.checkBlockers(ctx, s, g))
+	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),
+		checkCollation(s, to), pl.checkBlockers(ctx, s, g))
 }

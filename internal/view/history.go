@@ -303,8 +303,9 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 		return fmt.Sprintf("user %s removed%s", e.Subject, by)
 	case fsm.EventRequest:
 		isAboutMember := e.Audit == fsm.AuditNodeTags || e.Audit == fsm.AuditNodeRemoval
+		namesSettings := (e.Audit == fsm.AuditSettings || e.Audit == fsm.AuditConfigChange) && e.Subject != ""
 		return auditWording[e.Audit] + when(isAboutMember, cmp.Or(e.Subject, "an unknown node")) +
-			when(e.Audit == fsm.AuditSettings && e.Subject != "", " ("+e.Subject+")") + by
+			when(namesSettings, " ("+e.Subject+")") + by
 	case fsm.EventBackupEnded:
 		if !e.Ending.Succeeded() {
 			return fmt.Sprintf("backup failed: %s%s", EndingText(e.Ending), by)

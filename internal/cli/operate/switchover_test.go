@@ -13,9 +13,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"matriarch/fsm"
+	"matriarch/fsm/coded"
 	"matriarch/internal/cli/cmdutil"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
+	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
@@ -172,9 +174,18 @@ func TestSwitchoverDryRun(t *testing.T) {
 
 func TestSwitchoverGetsTheLeadersRefusalBeforeItsPlan(t *testing.T) {
 	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
-	f.Leader.State.Cluster.ActiveProtocol = fsm.Protocol
 	f.ActionErr = rpc.Refusef("work1-1 has another collation version;\nHINT: use --force")
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
+	require.Zero(t, got.Code, "with a suitable candidate, the leader must not be asked: %+v", got)
+
+	f.Submitted = nil
+	for id, n := range f.Leader.State.Nodes {
+		if n.Group == 1 && id != f.Leader.State.Groups[1].LastHolder {
+			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.31"), "2.36"))
+			f.Leader.State.Nodes[id] = n
+		}
+	}
+	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	require.Equal(t, 1, got.Code, got)
 	require.Equal(t, "matriarch: switchover refused: work1-1 has another collation version\nHINT:  use --force\n",
 		got.Out+got.Err)
@@ -184,6 +195,14 @@ func TestSwitchoverGetsTheLeadersRefusalBeforeItsPlan(t *testing.T) {
 		got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes", later)
 		require.Zero(t, got.Code, "%s: %+v", later, got)
 	}
+}
+
+func TestSlowDryRunRefusesNoSwitchover(t *testing.T) {
+	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
+	f.Leader.SinceKeepalive = nil // No standby has responded yet.
+	f.ActionErr = &transport.Error{Code: transport.CodeTimeout, Message: "context deadline exceeded"}
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
+	require.Zero(t, got.Code, got)
 }
 
 func TestMaintenanceModeRefusesOnceAndBeforeThePlan(t *testing.T) {
