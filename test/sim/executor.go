@@ -200,8 +200,8 @@ func (h executor) fetch(ctx context.Context, from fsm.Node, e fsm.Epoch) (baseBa
 	return msg, nil
 }
 
-// Probe simulates the health check, which may flush WAL. The WAL record itself is omitted, because it
-// affects no check.
+// Probe simulates the health check, which may write and flush WAL. While no client writes, only that WAL shows for how
+// long a standby has stood still.
 func (h executor) Probe(ctx context.Context, flushesWAL bool, connected func()) fsm.HealthCheck {
 	if err := h.enter(ctx, 0, 5); err != nil {
 		return fsm.HealthCheck{Failed: true, Text: err.Error()}
@@ -220,6 +220,9 @@ func (h executor) Probe(ctx context.Context, flushesWAL bool, connected func()) 
 	}
 	if err != nil {
 		return fsm.HealthCheck{Failed: true, Connected: true, Text: err.Error()}
+	}
+	if flushesWAL && p.primary && !p.stopping {
+		p.writeMarker()
 	}
 	return fsm.HealthCheck{Connected: true}
 }

@@ -64,6 +64,35 @@ func (s *scenario) hangPrimaryDisk() string {
 	return ""
 }
 
+// TestNewPrimaryDropsStandbyWithHungDisk checks that a new primary opens although its only standby streams, but cannot
+// flush. No client writes yet, so only the health check's WAL shows that the standby stands still.
+func TestNewPrimaryDropsStandbyWithHungDisk(t *testing.T) {
+	for seed := range uint64(seedCount(2)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			runScenario(t, seed, []int{3}, (*scenario).hangStandbyDiskInFailover)
+		})
+	}
+}
+
+func (s *scenario) hangStandbyDiskInFailover() string {
+	before, _ := s.w.lease(0)
+	s.powerOffFor(s.primary, 2*time.Minute)
+	next := s.awaitNextPrimary(0, before, takeoverLimit)
+	if next == nil {
+		return "no standby was elected"
+	}
+	if s.w.latestState().Groups[0].IsOpen() {
+		return "the new primary has opened before the fault"
+	}
+	members := s.group0()
+	standby := members[slices.IndexFunc(members, func(m *machine) bool { return m != s.primary && m != next })]
+	s.reserve(standby, "the WAL disk hangs")
+	s.startDiskHang(standby, false)
+	defer s.release(standby)
+	defer s.endDiskHang(standby)
+	return s.awaitWriteOn(next)
+}
+
 func (s *scenario) countAckedBy(m *machine) (n int) {
 	s.w.mu.Lock()
 	defer s.w.mu.Unlock()

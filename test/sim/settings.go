@@ -262,17 +262,11 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 			before[s] = s.replies
 		}
 	}
-	mark := func() int {
-		p.w.lastID++
-		h.s.dir.wal = append(h.s.dir.wal, record{id: p.w.lastID, tl: h.s.dir.tl})
-		p.cond.Broadcast()
-		return len(h.s.dir.wal)
-	}
 	if err := p.query(ctx, p.canFlush); err != nil {
 		return err
 	}
 	for !h.haveSendersReloaded(p, before) {
-		mark()
+		p.writeMarker()
 		p.w.mu.Unlock()
 		err := sleep(ctx, 10*time.Millisecond)
 		h.g.pass()
@@ -284,7 +278,7 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 			return err
 		}
 	}
-	at := mark()
+	at := p.writeMarker()
 	return p.query(ctx, func() bool {
 		n := 0
 		for _, id := range c.Sync.S {
@@ -294,6 +288,15 @@ func (h executor) PassSyncBarrier(ctx context.Context, r agent.Topology, c decid
 		}
 		return n >= c.Sync.K
 	})
+}
+
+// writeMarker appends a WAL record that belongs to no commit, and returns the WAL's new length. The mutex is held.
+func (p *proc) writeMarker() int {
+	d := p.s.dir
+	p.w.lastID++
+	d.wal = append(d.wal, record{id: p.w.lastID, tl: d.tl})
+	p.cond.Broadcast()
+	return len(d.wal)
 }
 
 func (h executor) haveSendersReloaded(p *proc, before map[*sender]int) bool {
