@@ -144,8 +144,11 @@ func runBriefly(t *testing.T, c *cluster.Cluster, as *syscall.SysProcAttr, args 
 	if ctx.Err() != nil {
 		t.Errorf("the command did not exit: %s", errs.String())
 	}
-	return cluster.Result{Code: cmd.ProcessState.ExitCode(), Out: out.String(), Err: lastLine(errs.String())}
+	return cluster.Result{Code: cmd.ProcessState.ExitCode(), Out: out.String(), Err: lastMessage(errs.String())}
 }
+
+// lastMessage returns the program's error with its details and hints, without the log lines before it.
+func lastMessage(s string) string { return s[strings.LastIndex(s, "\nmatriarch: ")+1:] }
 
 // lastLine returns the last line of the output, without the log lines before it.
 func lastLine(s string) string {
