@@ -112,7 +112,7 @@ func TestMissingSegment(t *testing.T) {
 	require.Error(t, err)
 	require.Contains(t, out, name+" is missing", name)
 	says(name + " is missing")
-	says("not recoverable")
+	says("no backup can restore the current data")
 	waitGauge(c, missing, 1)
 	waitGauge(c, "matriarch_group_backup_age_seconds", math.Inf(1))
 
@@ -166,7 +166,7 @@ func TestDamagedSegment(t *testing.T) {
 		t.Fatalf("backup verify: %+v", r)
 	}
 	says(name + " is damaged")
-	says("not recoverable")
+	says("no backup can restore the current data")
 	require.NoError(t, os.WriteFile(file, intact, 0o600))
 	mustRun(t, p, "backup", "verify")
 	says("recoverable from")
