@@ -34,7 +34,8 @@ func (s *Session) Dismiss(ctx context.Context, detail string) {
 	_ = poll.Until(ctx, poll.Interval, func() (bool, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.progress.isIdle() && time.Since(s.lastReadyAt) > validatedIdleTime {
+		// A client whose statement has waited for a switchover is not idle, however long ago the server answered it.
+		if s.progress.isIdle() && !s.hasDelayedMessage && time.Since(s.lastReadyAt) > validatedIdleTime {
 			s.endIfDismissed(0)
 		}
 		return s.hasEnded, nil
