@@ -105,10 +105,13 @@ func TestRebootOfAllHosts(t *testing.T) {
 				}
 				t.Logf("writes resumed after %s", outage)
 				return why
-			}, earlyFailoverWithDefaultTTL)
+			}, earlyFailoverWithDefaultTTL, idleCheckpointer)
 		})
 	}
 }
+
+// idleCheckpointer keeps PostgreSQL's own random delays of up to 3 s out of a measurement of Matriarch's delays.
+func idleCheckpointer(w *World) { w.isCheckpointerIdle = true }
 
 // rebootAllHosts returns the time from the first Raft leader after a power cut until every group has acknowledged a
 // write. The replay of a newly elected primary does not count.

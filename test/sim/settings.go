@@ -25,7 +25,7 @@ func (p *proc) reload(c decide.Conf) {
 		s.next, s.lag = &c, p.w.rng.IntN(2)
 	}
 	v, wait := p.version, p.randMillis(0, 60)
-	if p.w.checkpointerDelay > 0 || p.w.rng.IntN(8) == 0 { // A checkpoint is in progress.
+	if p.w.checkpointerDelay > 0 || !p.w.isCheckpointerIdle && p.w.rng.IntN(8) == 0 { // A checkpoint is in progress.
 		wait = max(p.w.checkpointerDelay, p.randMillis(60, 3000))
 	}
 	p.w.background.Go(func() {

@@ -48,6 +48,7 @@ type World struct {
 	promotionRefusalRate float64       // the probability that a sentinel refuses to promote
 	maxFenceDelay        time.Duration // the maximum time from lease expiry to the exit of the last process
 	checkpointerDelay    time.Duration // the checkpointer's minimum reload delay; with 0, long delays are rare
+	isCheckpointerIdle   bool          // No checkpoint delays a reload.
 	operationRefusalRate float64       // the probability that a step of a planned operation is refused
 	// Each watcher is called for every new state on any node, until it returns true.
 	watchers   []func(next *fsm.State) bool
