@@ -100,7 +100,9 @@ func (l *consumerLab) awaitCopies() {
 		p, g := l.WaitPrimary(0), st.State.Groups[0]
 		p.Exec("postgres", "CHECKPOINT")
 		known := g.ListLogicalSlots()
-		if len(known) != len(l.slots) || !view.NewCluster(st).Healthy {
+		// The list may still have the slot with which a subscription has copied its table, so the names must match.
+		isCurrent := slices.Equal(slices.Sorted(slices.Values(known)), slices.Sorted(slices.Values(l.slots)))
+		if !isCurrent || !view.NewCluster(st).Healthy {
 			return fmt.Errorf("the cluster is unhealthy, or knows only the slots %v", known)
 		}
 		const count = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary"
