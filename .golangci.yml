@@ -138,7 +138,7 @@ linters:
         message:
           list-mode: strict
           files: ["**/internal/util/message/*.go", "!$test"]
-          allow: [crypto/rand$, fmt$, regexp$, strconv$, strings$, unicode$] # Pure packages import this one.
+          allow: [crypto/rand$, errors$, fmt$, regexp$, slices$, strconv$, strings$, unicode$] # Pure packages import this one.
         osuser:
           list-mode: strict
           files: ["**/internal/util/osuser/*.go", "!$test"]
