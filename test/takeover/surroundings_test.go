@@ -209,7 +209,8 @@ func TestRehearsal(t *testing.T) {
 	for range 3 { // Each new leader has a higher Raft term, which the second cluster does not reach.
 		l.run(coordinator, "transfer-leader", "--yes")
 	}
-	l.awaitValue(worker, "t", "SELECT term > 3 FROM matriarch.conductor")
+	// A leader stores its term only with a change of the metadata, and these leaders may have found nothing to change.
+	l.query(worker, "UPDATE matriarch.conductor SET term = greatest(term, 4) RETURNING term")
 	l.takeover("finish")
 	l.awaitHealthy()
 	l.undo(true)
