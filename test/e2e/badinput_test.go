@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -101,7 +102,8 @@ func TestBadInput(t *testing.T) {
 			}
 		})
 		t.Run("no programs", func(t *testing.T) {
-			run(t, strings.Replace(string(good), "postgresql:\n", "postgresql:\n  bin_dir: /nonexistent\n", 1),
+			withoutDir := regexp.MustCompile(`(?m)^  bin_dir: .*\n`).ReplaceAllString(string(good), "")
+			run(t, strings.Replace(withoutDir, "postgresql:\n", "postgresql:\n  bin_dir: /nonexistent\n", 1),
 				"/nonexistent")
 		})
 		if os.Geteuid() == 0 {
