@@ -349,6 +349,11 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 				v.Wanted = append(v.Wanted, w)
 			}
 		}
+		for _, other := range pool[:3] {
+			if rapid.Bool().Draw(t, "known"+other.Name) {
+				v.Others = append(v.Others, other)
+			}
+		}
 		for _, s := range PlanSlots(v) {
 			here, there := slotNamed(v.Local, s.Slot.Name), slotNamed(v.OnPrimary, s.Slot.Name)
 			wanted := slices.ContainsFunc(v.Wanted, func(w fsm.Slot) bool { return w.Name == s.Slot.Name })
@@ -356,8 +361,10 @@ func TestPlanSlotsIsSafe(t *testing.T) {
 			case SlotDrop:
 				require.False(t, here.Active, "%+v: %+v", s, here)
 				require.False(t, here.Synced && !v.Primary, "%+v: %+v", s, here)
-				require.False(t, !wanted && (v.Primary || !isCitusSlot(here.Name) && (!here.Failover || there == nil)),
-					"%+v: %+v", s, here)
+				// A former primary keeps its failover slot only while the group knows it, and the primary has lost it.
+				isKnown := slices.ContainsFunc(v.Others, func(other fsm.Slot) bool { return other.Name == here.Name })
+				isLeftOver := isCitusSlot(here.Name) || here.Failover && (there != nil || !isKnown)
+				require.True(t, wanted || !v.Primary && isLeftOver, "%+v: %+v", s, here)
 			case SlotAdvance:
 				require.False(t, v.Primary, s)
 				require.False(t, here.Active, "%+v: %+v", s, here)
