@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"matriarch/fsm"
 	"matriarch/internal/takeover/patroni"
@@ -270,18 +269,13 @@ func archiveOnlyOnPrimary(archiveCommand string) string {
 	return guard + strings.TrimPrefix(archiveCommand, guard)
 }
 
-// launchTimeout limits how long the node answers health checks for a Patroni that is starting.
-const launchTimeout = 30 * time.Second
-
 // launchPatroni starts Patroni, and gives up the HTTP port as late as possible. If that was too late, Patroni exits,
 // and is started once more. If Patroni does not come up, the node answers health checks again.
 func (r stepRunner) launchPatroni(ctx context.Context) (err error) {
 	service, as := r.host.Record.Service, r.host.Account
 	logFile := filepath.Join(r.env.Config.StateDir, "patroni.log")
 	for range 2 {
-		launchCtx, cancel := context.WithTimeout(ctx, launchTimeout)
-		err = service.Launch(launchCtx, as, logFile)
-		cancel()
+		err = service.Launch(ctx, as, logFile)
 		if err != nil {
 			break
 		}

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
@@ -141,7 +142,11 @@ func (s Service) Launch(ctx context.Context, as osuser.Account, logFile string) 
 		if _, err := runSystemctl(ctx, "start", "--no-block", "--", s.Unit); err != nil {
 			return err
 		}
-		return s.awaitFirstSocket(ctx, as, 0)
+		pid, err := s.awaitProcess(ctx, as)
+		if err != nil {
+			return fmt.Errorf("unit %s has not started Patroni: %w", s.Unit, err)
+		}
+		return awaitFirstSocket(ctx, as, pid)
 	}
 	var log *os.File
 	err := osuser.WithOwnRights(func() (err error) {
@@ -158,17 +163,27 @@ func (s Service) Launch(ctx context.Context, as osuser.Account, logFile string) 
 		return fmt.Errorf("could not start Patroni: %w", err)
 	}
 	go func() { _ = cmd.Wait() }()
-	return s.awaitFirstSocket(ctx, as, cmd.Process.Pid)
+	return awaitFirstSocket(ctx, as, cmd.Process.Pid)
 }
 
-// awaitFirstSocket waits until a process opens a socket or exits. If pid is 0, it first searches for Patroni.
-func (s Service) awaitFirstSocket(ctx context.Context, as osuser.Account, pid int) error {
+// unitTimeout is how long systemd may take to create Patroni's process. It does not limit Patroni's own start.
+const unitTimeout = 30 * time.Second
+
+// awaitProcess returns the ID of Patroni's process as soon as that exists.
+func (s Service) awaitProcess(ctx context.Context, as osuser.Account) (pid int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, unitTimeout)
+	defer cancel()
+	err = poll.Until(ctx, poll.Interval/20, func() (bool, error) {
+		found, isRunning := s.findProcess(as)
+		pid = found.PID
+		return isRunning, nil
+	})
+	return pid, err
+}
+
+// awaitFirstSocket waits until a process opens a socket or exits.
+func awaitFirstSocket(ctx context.Context, as osuser.Account, pid int) error {
 	return poll.Until(ctx, poll.Interval/20, func() (isDone bool, _ error) {
-		if pid == 0 {
-			found, _ := s.findProcess(as)
-			pid = found.PID
-			return false, nil
-		}
 		p, err := procfs.NewProc(pid)
 		if err != nil {
 			return true, nil //nolint:nilerr // The process has exited.
