@@ -261,9 +261,11 @@ var fileDonePattern = regexp.MustCompile(`([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
 func convertProgressLines(progress func(string)) func(string) {
 	var sum, total float64 // kB
 	return func(line string) {
+		if strings.HasPrefix(line, "INFO: backup command ") { // The first and the last line name no step.
+			return
+		}
 		if !strings.HasPrefix(line, "DETAIL: ") {
-			line, _, _ = strings.Cut(strings.TrimPrefix(line, "INFO: "), ": --") // The first line repeats all options.
-			progress(line)
+			progress(strings.TrimPrefix(line, "INFO: "))
 			return
 		}
 		m := fileDonePattern.FindStringSubmatch(line)

@@ -285,6 +285,9 @@ func testCreateBackups(s *site) {
 	var lines, done, total int64
 	s.must(s.Create(s.ctx(), true, func(line string) {
 		lines++
+		if strings.Contains(line, "backup command") {
+			s.t.Errorf("the progress has a line that names no step: %s", line)
+		}
 		if strings.Contains(line, " kB (") {
 			_, _ = fmt.Sscanf(line, "%d/%d kB", &done, &total)
 		}

@@ -150,7 +150,7 @@ func EndingText(e fsm.Ending) string {
 }
 
 // EntryText is EventText for an entry of a group's history. The command that completes a restore or aborts an upgrade
-// also begins a failover, which nobody has requested as such. EntryText names its purpose instead.
+// also begins a failover, although the operator did not request one. EntryText names its purpose instead.
 func EntryText(s *fsm.State, g fsm.GroupID, h fsm.HistoryEntry, zone *time.Location) string {
 	commandAlsoRecorded := func(kind fsm.EventKind) bool {
 		return slices.ContainsFunc(s.History[g], func(o fsm.HistoryEntry) bool {

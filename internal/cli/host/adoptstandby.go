@@ -74,7 +74,7 @@ func planPromotion(
 				"\nHINT: if the source has not run since, add --accept-data-loss; otherwise make a new standby")
 		case shutdown.IsZero():
 			return message.Errorf("cannot promote the standby:" +
-				"\nDETAIL: it may lack commits, because it has not replayed a clean shutdown of its source:" +
+				"\nDETAIL: it has not replayed a clean shutdown of its source, so commits may be missing:" +
 				"\nHINT: start the source, let the standby catch up, and stop the source with 'pg_ctl stop -m " +
 				"fast'; if the source is lost, add --accept-data-loss")
 		case f.Now().Sub(shutdown) > maxShutdownAge:

@@ -264,8 +264,8 @@ func requestMembership(
 	return res, true, nil
 }
 
-// admitsTooOldProtocol reports whether the cluster's active protocol version is below fsm.OldestProtocol. The cluster
-// does not tell a new host that version, but it admits only hosts that support it.
+// admitsTooOldProtocol reports whether the cluster's active protocol version is below fsm.OldestProtocol. A new host
+// cannot read that version, but the cluster admits only hosts that support it.
 func admitsTooOldProtocol(
 	ctx context.Context, network transport.Network, opts joinOptions, req transport.JoinRequest,
 ) bool {
