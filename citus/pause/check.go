@@ -125,7 +125,7 @@ func (c *checker) checkRows() {
 // each backend caches the result of Citus' version check, so a move that has started can continue.
 func (c *checker) checkMoves(running []plan.Finding, err error) {
 	if err != nil && !errors.Is(err, context.Canceled) && !c.hasVersionMismatch() {
-		c.refuse(RefusalMove, 0, plan.MovesUnknown.With(err))
+		c.refuse(RefusalUnreachable, 0, plan.MovesUnknown.With(err))
 	}
 	for _, m := range running {
 		c.refuse(RefusalMove, 0, m)

@@ -17,6 +17,8 @@ type SwitchoverCheck struct {
 	Group fsm.GroupID `json:"group"`
 	To    fsm.NodeID  `json:"to"`
 	Force bool        `json:"force,omitempty"` // The switchover would end blocking transactions.
+	// WaitsForMoves means that the switchover would first wait for the running Citus shard moves.
+	WaitsForMoves bool `json:"waits_for_moves,omitempty"`
 }
 
 // Recruit asks a member to stop streaming from the old primary and to report its WAL position. The Raft leader calls it

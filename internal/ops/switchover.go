@@ -2,7 +2,6 @@ package ops
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -10,8 +9,8 @@ import (
 	"matriarch/fsm/decide"
 	"matriarch/internal/leader"
 	"matriarch/internal/proxy"
+	"matriarch/internal/util/message"
 	"matriarch/internal/view"
-	"matriarch/transport"
 )
 
 // SwitchoverOptions describes a switchover.
@@ -68,34 +67,45 @@ func (r *Runner) PlanSwitchover(g fsm.Group, o SwitchoverOptions) (*OperationPla
 // FetchCandidate asks the Raft leader which node the planned switchover would promote now. If the leader would refuse
 // the switchover, the error gives the reason.
 func (p *OperationPlan) FetchCandidate(ctx context.Context) (fsm.NodeID, error) {
-	question := leader.SwitchoverCheck{Group: p.Group, To: p.Operation.To, Force: p.Operation.Force}
+	question := leader.SwitchoverCheck{
+		Group: p.Group, To: p.Operation.To, Force: p.Operation.Force, WaitsForMoves: p.Operation.ShardMoveWait > 0,
+	}
 	return CallLeader(ctx, p.r.Client, leader.WouldSwitch, question)
 }
 
-// CheckSwitchover returns a RefusedError if the planned switchover would be refused, so that the operator is not asked
-// in vain. It asks the Raft leader only if st shows no suitable candidate, so an ordinary switchover is not delayed. If
-// the leader gives no answer in time, the switchover's own checks decide.
+// CheckSwitchover returns a RefusedError if the cluster's state forbids the planned switchover, or if it has no
+// candidate, so that the operator is not asked in vain. The Raft leader does the other checks when it begins.
 func (p *OperationPlan) CheckSwitchover(ctx context.Context, st view.Status) error {
 	if err := p.CheckPreconditions(st); err != nil {
 		return err
 	}
 	op := p.Operation
-	startsLater := !op.Due.IsZero() || op.ShardMoveWait > 0
-	if startsLater || !st.Raft.Leads || p.hasSuitableCandidate(st) {
+	if startsLater := !op.Due.IsZero() || op.ShardMoveWait > 0; startsLater {
 		return nil
 	}
-	_, err := p.FetchCandidate(ctx)
-	if answer, ok := errors.AsType[*transport.Error](err); ok && answer.Code != transport.CodeTimeout {
+	err := p.r.CheckWithRetries(ctx, st, func(st view.Status) error {
+		if !st.Raft.Leads { // Only the Raft leader knows which standbys are responding.
+			return nil
+		}
+		to, err := decide.ChooseSwitchoverCandidate(st.State, st.State.Groups[p.Group], op.To, st.SinceKeepalive)
+		if err != nil || op.Force {
+			return err
+		}
+		return CheckCollation(st.State, to)
+	})
+	if err != nil {
 		return Refusef("%v", err)
 	}
 	return nil
 }
 
-// hasSuitableCandidate reports whether the Raft leader's status shows a standby that the switchover may promote.
-func (p *OperationPlan) hasSuitableCandidate(st view.Status) bool {
-	s := st.State
-	to, err := decide.ChooseSwitchoverCandidate(s, s.Groups[p.Group], p.Operation.To, st.SinceKeepalive)
-	return err == nil && (p.Operation.Force || decide.CollationObstacle(s, s.Nodes[to]).IsZero())
+// CheckCollation returns an error if a switchover to the candidate would change the primary's collation version.
+func CheckCollation(s *fsm.State, candidate fsm.NodeID) error {
+	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
+		return message.Errorf("%s;\nHINT: accept that with 'matriarch switchover%s --force'", why,
+			s.Label(s.Nodes[candidate].Group).Flag())
+	}
+	return nil
 }
 
 // ProxyReport lists the sessions of one node's proxy that cannot move to the next primary.

@@ -13,6 +13,7 @@ import (
 	"matriarch/fsm"
 	"matriarch/internal/leader"
 	"matriarch/internal/local/env"
+	"matriarch/internal/util/errlist"
 	"matriarch/internal/util/message"
 	"matriarch/internal/util/poll"
 )
@@ -26,14 +27,35 @@ func (pl Planner) usesCitus(s *fsm.State) bool { return pl.Citus != nil && s.Clu
 // checkPause returns an error if the cluster's clients cannot be paused for a switchover or restart in group g. Without
 // Citus it does nothing.
 func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g fsm.Group) error {
+	refusals, err := pl.listRefusals(ctx, term, s, g)
+	return errlist.Join(err, joinRefusals(refusals, g.Op.ShardMoveWait > 0))
+}
+
+// previewPause is checkPause for a dry run. It also names the sessions whose locks would block the pause.
+func (pl Planner) previewPause(ctx context.Context, term uint64, s *fsm.State, q leader.SwitchoverCheck) error {
+	g := s.Groups[q.Group]
+	refusals, err := pl.listRefusals(ctx, term, s, g)
+	if q.WaitsForMoves && slices.ContainsFunc(refusals, isMove) { // The move's own locks would count as blockers.
+		return joinRefusals(slices.DeleteFunc(refusals, isMove), true)
+	}
+	err = errlist.Join(err, joinRefusals(refusals, q.WaitsForMoves))
+	if q.Force || ctx.Err() != nil {
+		return err
+	}
+	return errlist.Join(err, pl.checkBlockers(ctx, s, g))
+}
+
+// listRefusals returns the reasons against pausing the clients. It first waits for a metadata sync that is under way.
+func (pl Planner) listRefusals(
+	ctx context.Context, term uint64, s *fsm.State, g fsm.Group,
+) (refusals []pause.Refusal, _ error) {
 	if !pl.usesCitus(s) {
-		return nil
+		return nil, nil
 	}
 	ws, err := plan.WantAll(s)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	var refusals []pause.Refusal
 	wctx, cancel := context.WithTimeout(ctx, citus.MetadataSyncTimeout)
 	defer cancel()
 	err = poll.Until(wctx, 5*poll.Interval, func() (bool, error) {
@@ -42,8 +64,15 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 		return len(refusals) == 0 || isFinal, err
 	})
 	if err != nil && wctx.Err() == nil {
-		return err
+		return nil, err
 	}
+	return refusals, nil
+}
+
+func isMove(r pause.Refusal) bool { return r.Kind == pause.RefusalMove }
+
+// joinRefusals returns one error for all refusals, or nil if there are none.
+func joinRefusals(refusals []pause.Refusal, waitsForMoves bool) error {
 	if len(refusals) == 0 {
 		return nil
 	}
@@ -51,8 +80,7 @@ func (pl Planner) checkPause(ctx context.Context, term uint64, s *fsm.State, g f
 	for _, r := range refusals {
 		texts = append(texts, fmt.Sprintf("database %s: %s", r.Database, plan.JoinFindings(r.Findings)))
 	}
-	isMove := func(r pause.Refusal) bool { return r.Kind == pause.RefusalMove }
-	if slices.ContainsFunc(refusals, isMove) && (g.Op == nil || g.Op.ShardMoveWait == 0) {
+	if slices.ContainsFunc(refusals, isMove) && !waitsForMoves {
 		return message.Errorf("%s;\nHINT: use --wait-moves TIME to wait only for the running moves",
 			message.Join(texts, "; "))
 	}

@@ -72,7 +72,7 @@ func (pl Planner) checkServers(ctx context.Context, s *fsm.State, g fsm.Group) (
 		if !g.Op.Force && !g.Op.FromUnhealthy {
 			err = checkSlotsCopied(s.Nodes[to])
 			if g.Op.By.Kind != fsm.AuthorNodeStop { // The failover after a refusal would have the same effects.
-				err = errlist.Join(err, pl.checkSlotsProtected(ctx, s, g), checkCollation(s, to))
+				err = errlist.Join(err, pl.checkSlotsProtected(ctx, s, g), ops.CheckCollation(s, to))
 			}
 		}
 		if err != nil {
@@ -124,15 +124,6 @@ func checkSlotsCopied(candidate fsm.Node) error {
 	if decide.MissesSlotCopies(candidate) {
 		return refusal{fsm.ReasonSlotsNotCopied.With(candidate.Name,
 			candidate.Report.Conditions.Find(fsm.SlotCopiesMissing))}
-	}
-	return nil
-}
-
-// checkCollation returns an error if a switchover would change the primary's collation version.
-func checkCollation(s *fsm.State, candidate fsm.NodeID) error {
-	if why := decide.CollationObstacle(s, s.Nodes[candidate]); !why.IsZero() {
-		return message.Errorf("%s;\nHINT: accept that with 'matriarch switchover%s --force'", why,
-			s.Label(s.Nodes[candidate].Group).Flag())
 	}
 	return nil
 }
@@ -323,10 +314,9 @@ func (pl Planner) DryRun(ctx context.Context, q leader.SwitchoverCheck) (fsm.Nod
 	}
 	ctx, cancelChecks := limitIfRefused(ctx, err)
 	defer cancelChecks()
-	err = errlist.Join(err, pl.checkPause(ctx, l.Term(), s, g))
-	if q.Force || ctx.Err() != nil {
-		return to, cmp.Or(err, ctx.Err())
+	if !q.Force {
+		err = errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),
+			ops.CheckCollation(s, to))
 	}
-	return to, errlist.Join(err, checkSlotsCopied(s.Nodes[to]), pl.checkSlotsProtected(ctx, s, g),
-		checkCollation(s, to), pl.checkBlockers(ctx, s, g))
+	return to, cmp.Or(errlist.Join(err, pl.previewPause(ctx, l.Term(), s, q)), ctx.Err())
 }

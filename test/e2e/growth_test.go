@@ -64,6 +64,8 @@ func TestCitusGrowsAndShrinks(t *testing.T) {
 
 	refused := coord.CLI("switchover", "--group", "1", "--yes")
 	require.Contains(t, refused.Err, "--wait-moves")
+	require.Contains(t, coord.CLI("switchover", "--group", "1", "--dry-run").Err, "--wait-moves")
+	mustRun(t, coord, "switchover", "--group", "1", "--dry-run", "--wait-moves", "10m")
 	switched := make(chan cluster.Result, 1)
 	go func() { switched <- coord.CLI("switchover", "--group", "1", "--yes", "--wait-moves", "10m") }()
 	const tasks = "SELECT count(*)::int FROM pg_dist_background_task WHERE status IN ('blocked', 'runnable')"

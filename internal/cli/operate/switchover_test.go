@@ -15,9 +15,9 @@ import (
 	"matriarch/fsm"
 	"matriarch/fsm/coded"
 	"matriarch/internal/cli/cmdutil"
+	"matriarch/internal/view"
 	"matriarch/test/harness/clitest"
 	"matriarch/test/harness/viewtest"
-	"matriarch/transport"
 	"matriarch/transport/rpc"
 )
 
@@ -172,23 +172,17 @@ func TestSwitchoverDryRun(t *testing.T) {
 	require.Empty(t, f.Submitted)
 }
 
-func TestSwitchoverGetsTheLeadersRefusalBeforeItsPlan(t *testing.T) {
+func TestSwitchoverWithoutCandidateIsRefusedBeforeItsPlan(t *testing.T) {
 	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
-	f.ActionErr = rpc.Refusef("work1-1 has another collation version;\nHINT: use --force")
-	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
-	require.Zero(t, got.Code, "with a suitable candidate, the leader must not be asked: %+v", got)
-
-	f.Submitted = nil
 	for id, n := range f.Leader.State.Nodes {
 		if n.Group == 1 && id != f.Leader.State.Groups[1].LastHolder {
 			n.Report.Conditions.Add(fsm.CollationMismatch.With("app", coded.AsFormer("2.31"), "2.36"))
 			f.Leader.State.Nodes[id] = n
 		}
 	}
-	got = clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
+	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	require.Equal(t, 1, got.Code, got)
-	require.Equal(t, "matriarch: switchover refused: work1-1 has another collation version\nHINT:  use --force\n",
-		got.Out+got.Err)
+	require.Regexp(t, `^matriarch: switchover refused: .*collation(.|\n)*HINT: .*--force'\n$`, got.Out+got.Err)
 	require.Empty(t, f.Submitted)
 
 	for _, later := range []string{"--wait-moves=10m", "--at=03:00"} {
@@ -197,10 +191,17 @@ func TestSwitchoverGetsTheLeadersRefusalBeforeItsPlan(t *testing.T) {
 	}
 }
 
-func TestSlowDryRunRefusesNoSwitchover(t *testing.T) {
+// A new Raft leader has no keepalives at first. The locks that a dry run would object to may also be gone in time.
+func TestSwitchoverWaitsForCandidateToRespond(t *testing.T) {
 	f := newSwitchoverFake(func(op *fsm.Operation) { op.Outcome = fsm.Succeeded })
-	f.Leader.SinceKeepalive = nil // No standby has responded yet.
-	f.ActionErr = &transport.Error{Code: transport.CodeTimeout, Message: "context deadline exceeded"}
+	f.ActionErr = rpc.Refusef("a transaction holds a lock on pg_dist_node")
+	f.OnCluster = func(call int) view.Status {
+		st := f.Leader
+		if call <= 2 {
+			st.SinceKeepalive = nil
+		}
+		return st
+	}
 	got := clitest.Invoke(t, f, "", "switchover", "--group", "1", "--yes")
 	require.Zero(t, got.Code, got)
 }
