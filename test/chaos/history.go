@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"matriarch/fsm"
@@ -101,8 +102,8 @@ func (v *verdict) checkClones() {
 	}
 }
 
-// isCloneJustified reports whether a clone replaces an interrupted promotion or rewind. No fault lasts long enough to
-// justify a clone for removed WAL.
+// isCloneJustified reports whether a clone replaces an interrupted promotion, rewind or clone. No fault lasts long
+// enough to justify a clone for removed WAL.
 func isCloneJustified(group int, clone fsm.HistoryEntry, earlier []fsm.HistoryEntry, faults []injectedFault) bool {
 	switch clone.Reason.Code {
 	case "cloning_foreign_timeline", "cloning_unrecorded_timeline":
@@ -111,23 +112,27 @@ func isCloneJustified(group int, clone fsm.HistoryEntry, earlier []fsm.HistoryEn
 				return e.Kind == fsm.EventPromoted && e.Epoch == grant.Epoch
 			})
 		})
-	case "cloning": // A rewind has failed. It began after a promotion.
+	case "cloning": // The node's earlier clone has failed, or else a rewind, which began after a promotion.
+		repeatsClone := strings.HasPrefix(clone.Reason.String(), "unfinished clone")
 		i := slices.IndexFunc(earlier, func(e fsm.HistoryEntry) bool {
+			if repeatsClone {
+				return e.Kind == fsm.EventCloning && e.Subject == clone.Subject
+			}
 			return e.Kind == fsm.EventPromoted && clone.At.Sub(e.At) < rewindWindow
 		})
 		return i >= 0 && slices.ContainsFunc(faults, func(f injectedFault) bool {
-			return f.at.Before(clone.At) && f.mayInterruptRewind(group, clone.Subject, earlier[i].At)
+			return f.at.Before(clone.At) && f.mayInterruptCopy(group, clone.Subject, earlier[i].At)
 		})
 	}
 	return false
 }
 
-// mayInterruptRewind reports whether the fault can have hit a rewind of the named node that began after promotedAt.
-func (f injectedFault) mayInterruptRewind(group int, name string, promotedAt time.Time) bool {
+// mayInterruptCopy reports whether the fault can have hit a rewind or a clone of the named node that began after since.
+func (f injectedFault) mayInterruptCopy(group int, name string, since time.Time) bool {
 	if (f.kind == "full disk" || f.kind == "full Raft disk") && host(f.host) == name {
-		return f.at.Add(f.lasts).After(promotedAt)
+		return f.at.Add(f.lasts).After(since)
 	}
 	hitsGroup := groupOf[f.host] == group || f.group == group || cutRules(f.fault, f.host) != nil ||
 		f.kind == "power cut everywhere"
-	return hitsGroup && f.at.After(promotedAt)
+	return hitsGroup && f.at.After(since)
 }

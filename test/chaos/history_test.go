@@ -4,6 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 )
 
@@ -38,4 +40,16 @@ func TestCheckClones(t *testing.T) {
 			t.Errorf("%s: %q", name, v.violations)
 		}
 	}
+}
+
+func TestInterruptedCloneJustifiesItsRepetition(t *testing.T) {
+	began := time.Now()
+	first := fsm.HistoryEntry{At: began, Event: fsm.Event{Kind: fsm.EventCloning, Subject: host(h1)}}
+	second := first
+	second.At = began.Add(2 * rewindWindow)
+	second.Reason = fsm.ReasonCloning.With(fsm.Quote("unfinished clone"), host(h2))
+	kill := []injectedFault{{at(0, time.Second, "kill host", h2), began.Add(time.Second), h2}}
+	require.True(t, isCloneJustified(0, second, []fsm.HistoryEntry{first}, kill))
+	require.False(t, isCloneJustified(0, second, []fsm.HistoryEntry{first}, nil), "no fault has hit the first clone")
+	require.False(t, isCloneJustified(0, second, nil, kill), "there was no first clone")
 }
