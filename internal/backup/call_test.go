@@ -32,6 +32,7 @@ func TestErrorOfPgBackRestHasOnlyTheCause(t *testing.T) {
        repo1: [FileOpenError] unable to load info file '/r/archive.info' or '/r/archive.info.copy':
        FileOpenError: unable to open file '/r/archive.info' for read: [13] Permission denied
        FileOpenError: unable to open file '/r/archive.info.copy' for read: [13] Permission denied
+       WARN: option 'repo1-retention-full' is not set for 'repo1-retention-full-type=count'
        HINT: has a stanza-create been performed?
        HINT: use --no-archive-check to disable archive checks during backup`)}
 	_, _, err := tool.call(t.Context(), nil, "archive-push")

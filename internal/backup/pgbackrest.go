@@ -229,8 +229,10 @@ func (p pgBackRest) call(ctx context.Context, progress func(string), args ...str
 }
 
 // errorPadding matches what surrounds the cause in an error of pgBackRest. Its hints are about options that Matriarch
-// sets, and it reports an unreadable info file three times: in a summary, for the file, and for the file's copy.
-var errorPadding = regexp.MustCompile(`(?m)^ *(HINT: .*|\w+Error: .*\.copy'.*)|\[\w+\] unable to load info file .*:$`)
+// sets, and Matriarch expires the backups itself. pgBackRest also reports an unreadable info file three times: in a
+// summary, for the file, and for the file's copy.
+var errorPadding = regexp.MustCompile(`(?m)^ *(HINT: .*|WARN: option 'repo\d+-retention-.*|\w+Error: .*\.copy'.*)|` +
+	`\[\w+\] unable to load info file .*:$`)
 
 func trimError(text string) string { return errorPadding.ReplaceAllString(text, "") }
 

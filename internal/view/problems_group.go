@@ -259,7 +259,7 @@ func (f *problemFinder) checkDurability(g Group, raw fsm.Group) {
 
 // degradedHint returns advice for the operator of a group with too few synchronous standbys. The advice is about the
 // member in the worst state. From worst to best, the states are: down, not streaming, lagging, and being rebuilt. If
-// several standbys run and none is synchronous, the advice is about what they have in common.
+// several standbys run and all have stopped being synchronous, the advice is about what they have in common.
 func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 	var down, stuck, lagging, rebuilding NextStep
 	stalled := 0
@@ -287,7 +287,9 @@ func (f *problemFinder) degradedHint(g fsm.GroupID) NextStep {
 			}
 		}
 	}
-	if s, raw := f.st.State, f.st.State.Groups[g]; stalled >= 2 && raw.Sync.Target().K == 0 && down == (NextStep{}) {
+	s, raw := f.st.State, f.st.State.Groups[g]
+	hasLostAll := raw.Sync.Target().K == 0 && !f.unreplicatedSince(raw).IsZero() // A restored primary begins with none.
+	if stalled >= 2 && hasLostAll && down == (NextStep{}) {
 		return NextStep{
 			"all standbys have stalled although their agents answer; if this persists, check the network of " +
 				s.Name(raw.Lease.Holder) + " for packet loss and its MTU, or", "matriarch explain" + s.Label(g).Flag(),

@@ -1050,3 +1050,14 @@ func TestNewRaftLeaderDoesNotDateAnEarlierSilence(t *testing.T) {
 		require.Zero(t, p.Since, code)
 	}
 }
+
+func TestOnlyStandbysThatWereSynchronousAreCalledStalled(t *testing.T) {
+	st := viewtest.Healthy()
+	viewtest.ChangeGroup(&st, 0, func(g *fsm.Group) { g.Sync.Sets = []fsm.SyncSet{{}} })
+	untagged := st.State.Nodes[viewtest.Coord3]
+	untagged.Tags = fsm.Tags{}
+	st.State.Nodes[viewtest.Coord3] = untagged
+	require.NotContains(t, problemOf(st, "degraded").Step.Advice, "MTU", "the primary was just restored")
+	viewtest.AppendEvent(&st, 0, time.Second, fsm.Event{Kind: fsm.EventSyncProposed, Node: viewtest.Coord1})
+	require.Contains(t, problemOf(st, "degraded").Step.Advice, "MTU")
+}

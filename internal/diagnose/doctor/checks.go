@@ -94,6 +94,9 @@ func checkCitus(f Facts, r *report) {
 	}
 	install := "install the Citus package for the server's major version, or set citus.enabled: false"
 	switch {
+	case c.Library == "" && !f.Configured:
+		r.warn("install the Citus package, unless the cluster is created with 'matriarch bootstrap --no-citus'",
+			"citus.so is not installed for the PostgreSQL in %s", f.PostgreSQL.Dir)
 	case c.Library == "":
 		r.fail(install, "citus.so is not installed for the PostgreSQL in %s", f.PostgreSQL.Dir)
 	case c.Control == "":

@@ -139,6 +139,7 @@ var faults = []struct {
 		f.PostgreSQL.Versions["pg_rewind"] = "14.2"
 	}},
 	{"citus", Fail, "citus.so is not installed", func(f *Facts) { f.Citus = Citus{} }},
+	{"citus", Warn, "citus.so is not installed", func(f *Facts) { f.Citus, f.Configured = Citus{}, false }},
 	{"citus", Fail, "citus.control is missing", func(f *Facts) { f.Citus.Control = "" }},
 	{"citus", Warn, "stand-in", func(f *Facts) { f.Citus.IsStandIn = true }},
 	{"citus", Fail, "citus must be first", func(f *Facts) { f.PostgreSQL.Preload = "pg_stat_statements, citus" }},
