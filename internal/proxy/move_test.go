@@ -101,6 +101,7 @@ func TestSessionMovesWithItsStateOrEnds(t *testing.T) {
 	for range 2 {
 		l.park()
 		l.switchOver()
+		l.awaitMoves() // The idle sessions move two at a time, which could outlast the next hold's probes.
 		l.expect("a bound name", l.query(bound, "SHOW my.bound"), "x")
 	}
 	for i, c := range stateCases {

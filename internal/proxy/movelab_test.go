@@ -224,6 +224,14 @@ func (l *moveLab) switchOver() {
 	l.set(Primary, l.target)
 }
 
+// awaitMoves waits until each session of the last switchover has moved or ended, as the Raft leader does.
+func (l *moveLab) awaitMoves() {
+	l.server.Eventually("all sessions have moved or ended", func(ctx context.Context) bool {
+		outcome, err := l.proxy.Hold(ctx, HoldRequest{Action: ListEnded, Operation: l.target.PromotedBy})
+		return err == nil && outcome.Moving == 0
+	})
+}
+
 func (l *moveLab) awaitActive(sql string) {
 	l.server.Eventually(sql+" runs", func(context.Context) bool {
 		return l.runAsSuperuser("SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query = "+
