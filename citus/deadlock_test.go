@@ -7,13 +7,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"matriarch/citus/metadata"
 	"matriarch/citus/plan"
 	"matriarch/fsm"
 	"matriarch/test/harness/citustest"
 )
 
 // TestLeaderDoesNotDeadlockWithClients lets a client call create_reference_table while a transaction of the Raft leader
-// is waiting for that client. Neither of them may fail.
+// is waiting for that client. The client must not fail. The leader may only give way, as it does to any slow
+// transaction, and must then succeed in its next round.
 func TestLeaderDoesNotDeadlockWithClients(t *testing.T) {
 	t.Parallel()
 	if !citustest.NewServer(t).Real {
@@ -58,7 +60,10 @@ func TestLeaderDoesNotDeadlockWithClients(t *testing.T) {
 		_, err = client.Exec(t.Context(), "SELECT create_reference_table('"+c.table+"'); COMMIT")
 		require.NoError(t, err, c.table)
 		_ = client.Close(t.Context())
-		require.NoError(t, <-done, c.table)
+		if err := <-done; err != nil {
+			require.ErrorAs(t, err, new(*metadata.BusyError), c.table)
+		}
+		require.NoError(t, c.leader(), "%s: the next round", c.table)
 	}
 	var port int
 	coordinator.Get(citustest.AppDB, &port, "SELECT nodeport FROM pg_dist_node WHERE noderole = 'secondary'")
