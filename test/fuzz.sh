@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-grep -rHoP --include='*_test.go' '^func \KFuzz\w+' . | sort | while IFS=: read -r file target; do
+grep -rHoP --include='*_test.go' --exclude-dir=.cache '^func \KFuzz\w+' . | sort | while IFS=: read -r file target; do
   echo "$(dirname "$file") $target for $1"
   if output=$(go test -run '^$' -fuzz "^$target\$" -fuzztime "$1" -parallel 2 "$(dirname "$file")" 2>&1); then
     tail -1 <<<"$output"
