@@ -43,6 +43,7 @@ func (l *loginLab) compareCertificatesWithManual() {
 		"Expired": func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) },
 		"For another name": func(c *x509.Certificate) {
 			c.Subject.CommonName = "other"
+			c.DNSNames = nil
 			c.IPAddresses = []net.IP{net.IPv4(192, 0, 2, 1)}
 		},
 	} {
@@ -78,6 +79,7 @@ func (l *loginLab) issueForLoopback(change func(*x509.Certificate)) tls.Certific
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(validSerial), NotBefore: ca.cert.NotBefore, NotAfter: ca.cert.NotAfter,
 		Subject: pkix.Name{CommonName: "admin"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
+		DNSNames: []string{"127.0.0.1"}, // libpq 14 looks for an IP address only among the DNS names.
 	}
 	change(template)
 	_, keyPEM := ca.issue("127.0.0.1", ca.cert.NotBefore, ca.cert.NotAfter)
