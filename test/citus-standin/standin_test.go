@@ -148,6 +148,25 @@ func TestUpdateNode(t *testing.T) {
 	})
 }
 
+// TestSyncWhileReadOnly checks that the metadata is synced although transactions are read-only by default. Matriarch
+// corrects the addresses on a promoted coordinator before it opens, and the sync daemon keeps the settings of its start.
+func TestSyncWhileReadOnly(t *testing.T) {
+	f := newCluster(t)
+	id, standby := f.nodeID(1), f.workers[0].startStandby()
+	f.workers[0].Stop(syscall.SIGINT)
+	f.execOn(standby.Session("postgres"), "SELECT pg_promote()")
+	f.Stop(syscall.SIGINT)
+	f.Append("postgresql.conf", "default_transaction_read_only = on\n")
+	f.Start()
+	session := f.Session("app")
+	f.execOn(session, "SET default_transaction_read_only = off",
+		fmt.Sprintf("SELECT citus_update_node(%d, '%s', %d, true, 1000)", id, standby.IP, standby.Port))
+	eventually(t, "all nodes are in sync", func(ctx context.Context) bool {
+		var ok bool
+		return session.QueryRow(ctx, "SELECT bool_and(metadatasynced) FROM pg_dist_node").Scan(&ok) == nil && ok
+	})
+}
+
 func TestSecondaries(t *testing.T) {
 	f := newCluster(t)
 	always := []string{"-c citus.use_secondary_nodes=always"}

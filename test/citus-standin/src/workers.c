@@ -159,6 +159,9 @@ BeginWorker(Datum database, const char *name)
 	BackgroundWorkerUnblockSignals();
 	BackgroundWorkerInitializeConnectionByOid(DatumGetObjectId(database), InvalidOid, 0);
 	pgstat_report_appname(name);
+
+	/* The workers of Citus write its catalogs directly, which a read-only transaction does not prevent. */
+	SetConfigOption("default_transaction_read_only", "off", PGC_USERSET, PGC_S_OVERRIDE);
 }
 
 /* Sleeps for the full duration, even if the server sets the worker's latch. */
