@@ -63,13 +63,16 @@ func (d *Dir) CopyHistory(tl fsm.Timeline, to string) error {
 	return d.Host.ReplaceFile(to, b)
 }
 
-// NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos.
+// NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos,
+// or 0. Like PostgreSQL's recovery, it ignores a timeline without a history file. A promotion that is killed can leave
+// a segment of such a timeline.
 func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline
 	entries, _ := d.listFiles()
 	for _, e := range entries {
-		if tl, start, ok := pgformat.ParseSegmentName(e.Name(), segSize); ok && start <= pos {
-			newest = max(newest, tl)
+		tl, start, isSegment := pgformat.ParseSegmentName(e.Name(), segSize)
+		if isSegment && start <= pos && tl > newest && d.Host.Exists(d.Host.WALPath(pgformat.HistoryName(tl))) {
+			newest = tl
 		}
 	}
 	return newest

@@ -6,6 +6,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"matriarch/fsm"
 	"matriarch/pgmanager"
 	"matriarch/pgmanager/pgformat"
@@ -41,6 +43,33 @@ func TestReserveTimelines(t *testing.T) {
 		u.Eventually("reaches the new timeline", func(o pgmanager.Observation) bool { return o.Timeline == 5 })
 		u.Stop(syscall.SIGINT)
 	}
+}
+
+// TestSegmentOfKilledPromotionIsIgnored checks the position of a server that was killed in a promotion, after it had
+// created the first segment of the new timeline but before it wrote the history file. PostgreSQL ignores that segment.
+func TestSegmentOfKilledPromotionIsIgnored(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE TABLE public.kept AS SELECT 1")
+	before := p.Observe()
+	p.Stop(syscall.SIGQUIT)
+	const size = 16 << 20
+	path := func(tl fsm.Timeline) string { return p.Host.WALPath(pgformat.SegmentName(tl, before.Position, size)) }
+	segment, err := os.ReadFile(path(before.Timeline))
+	p.Must(err)
+	p.Must(p.Host.ReplaceFile(path(before.Timeline+1), segment))
+
+	p.Start()
+	after := p.Eventually("has replayed its WAL", func(o pgmanager.Observation) bool { return o.Settled })
+	require.Equal(t, before.Timeline, after.Timeline)
+	tl, end, err := p.WAL.FindEnd(after.WALProgress())
+	p.Must(err)
+	require.Equal(t, before.Timeline, tl)
+	require.GreaterOrEqual(t, end, before.Position)
+
+	p.Promote()
+	tl, parent, _ := p.PromotionPoint()
+	require.Equal(t, []fsm.Timeline{before.Timeline, before.Timeline + 1}, []fsm.Timeline{parent, tl})
+	p.SQL("TABLE public.kept")
 }
 
 // TestTwoPromotionsInOneSegment checks that a standby catches up after it has missed both promotions.
