@@ -69,10 +69,14 @@ const observeServer = `SELECT pg_is_in_recovery(),
 		FROM clock_timestamp() - prepared)::bigint AS seconds
 		FROM pg_prepared_xacts ORDER BY starts_with(gid, 'citus_') DESC, prepared LIMIT 20) x), '[]'), ` + databaseSQL
 
+// nodesDigestSQL is an expression whose value is a digest of all rows of pg_dist_node.
+const nodesDigestSQL = `(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''),
+	'UTF8')), 'hex') FROM pg_dist_node n)`
+
 const observeNodes = `SELECT nodeid, groupid, nodename, nodeport, noderack, noderole::text, nodecluster::text, isactive,
 	hasmetadata,
-	coalesce(metadatasynced, false), shouldhaveshards, coalesce((to_jsonb(n) ->> 'nodeisclone')::bool, false)
-		FROM pg_dist_node n ORDER BY nodeid`
+	coalesce(metadatasynced, false), shouldhaveshards, coalesce((to_jsonb(n) ->> 'nodeisclone')::bool, false),
+	` + nodesDigestSQL + ` FROM pg_dist_node n ORDER BY nodeid`
 
 // Observe reads a server's recovery state and timeline, and the Citus metadata of the connected database. It changes
 // nothing. It fails if an ordinary role controls the schema matriarch.
@@ -113,8 +117,7 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 	const local = `SELECT (SELECT groupid FROM pg_dist_local_group),
 		coalesce((SELECT encode(sha256(convert_to(authinfo, 'UTF8')), 'hex')
 		FROM pg_dist_authinfo WHERE rolename = current_user AND nodeid = 0), ''),
-		(SELECT encode(sha256(convert_to(coalesce(string_agg(n::text, ' ' ORDER BY nodeid), ''), 'UTF8')), 'hex')
-			FROM pg_dist_node n),
+		` + nodesDigestSQL + `,
 		(SELECT last_value + is_called::int FROM pg_dist_groupid_seq),
 		(SELECT json_agg(rolename) FROM pg_dist_authinfo JOIN pg_roles ON rolname = rolename
 			WHERE nodeid = 0 AND NOT ` + pgformat.IsOwnRoleSQL + `),
@@ -126,21 +129,28 @@ func observe(ctx context.Context, q Querier, before *nodeCache) (plan.Actual, er
 		return plan.Actual{}, fmt.Errorf("reading pg_dist_local_group: %w", err)
 	}
 	if digest != before.digest {
-		before.rows, err = Collect(ctx, q, nodeColumns, observeNodes)
-		if err != nil {
+		if err := before.reload(ctx, q); err != nil {
 			return plan.Actual{}, fmt.Errorf("reading pg_dist_node: %w", err)
 		}
-		before.digest = digest // The digest is older than the rows, so no change is missed.
 	}
 	a.Rows = slices.Clone(before.rows)
 	return a, nil
 }
 
-func nodeColumns(r *plan.Row) []any {
-	return []any{
-		&r.NodeID, &r.Group, &r.Addr.Host, &r.Addr.Port, &r.Rack, &r.Role, &r.Cluster,
-		&r.Active, &r.HasMetadata, &r.Synced, &r.TakesShards, &r.Clone,
+// reload reads the rows and their digest in one statement. An earlier digest could belong to other rows, and would
+// match again if the table changed back. After an error, the cache is unchanged.
+func (c *nodeCache) reload(ctx context.Context, q Querier) error {
+	var digest string
+	rows, err := Collect(ctx, q, func(r *plan.Row) []any {
+		return []any{
+			&r.NodeID, &r.Group, &r.Addr.Host, &r.Addr.Port, &r.Rack, &r.Role, &r.Cluster,
+			&r.Active, &r.HasMetadata, &r.Synced, &r.TakesShards, &r.Clone, &digest,
+		}
+	}, observeNodes)
+	if err == nil {
+		*c = nodeCache{digest, rows}
 	}
+	return err
 }
 
 // WasDatabaseCreated reports whether Matriarch has recorded that a database existed on the server, even if it was
