@@ -60,17 +60,17 @@ func expectRefusal(t *testing.T, want string, args ...string) {
 	}
 }
 
+// eventually repeats check until it returns nil. After waitLimit, it fails the test with the last error.
 func eventually(t *testing.T, check func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
 	var last error
-	require.NoError(t, poll.Until(ctx, 300*time.Millisecond, func() (bool,
-		error,
-	) {
+	_ = poll.Until(ctx, 300*time.Millisecond, func() (bool, error) {
 		last = check()
 		return last == nil, nil
-	}))
+	})
+	require.NoError(t, last, "still so after %s", waitLimit)
 }
 
 // awaitOutput repeats a command until its output contains the text want.
@@ -246,9 +246,19 @@ func (c *cluster) runFaultStep(t *testing.T, name string, step func(*testing.T))
 		}
 	})
 	if !hasPassed {
+		c.printLogEnds(t)
 		t.FailNow()
 	}
 	return failures
+}
+
+// printLogEnds prints the last lines of each container's log, for a machine whose files are not kept.
+func (c *cluster) printLogEnds(t *testing.T) {
+	for _, node := range c.nodes {
+		out, _ := tryCommand(c.logsCommand(node)...)
+		lines := strings.Split(out, "\n")
+		t.Logf("the log of %s ends with:\n%s", node, strings.Join(lines[max(0, len(lines)-10):], "\n"))
+	}
 }
 
 func awaitWrites(t *testing.T, writer *workload.Writer) {
