@@ -98,6 +98,9 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 		s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
 		return err
 	}
+	if err := s.wal.RemoveSegmentOfKilledPromotion(ctx, l.Flushed); err != nil {
+		return err
+	}
 	if err := s.unlogged.Preserve(ctx); err != nil {
 		return err
 	}

@@ -63,15 +63,15 @@ func (d *Dir) CopyHistory(tl fsm.Timeline, to string) error {
 	return d.Host.ReplaceFile(to, b)
 }
 
-// NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos,
-// or 0. Like PostgreSQL's recovery, it ignores a timeline without a history file. A promotion that is killed can leave
-// a segment of such a timeline.
+// NewestTimeline returns the highest timeline among the segment files in pg_wal that begin at or before the LSN pos.
+// Like PostgreSQL's recovery, it ignores a timeline without a history file, because a promotion creates a segment
+// first. Timeline 1 has no such file, so the result can be 0.
 func (d *Dir) NewestTimeline(pos fsm.LSN, segSize uint64) fsm.Timeline {
 	var newest fsm.Timeline
 	entries, _ := d.listFiles()
 	for _, e := range entries {
 		tl, start, isSegment := pgformat.ParseSegmentName(e.Name(), segSize)
-		if isSegment && start <= pos && tl > newest && d.Host.Exists(d.Host.WALPath(pgformat.HistoryName(tl))) {
+		if isSegment && start <= pos && tl > newest && d.hasHistory(tl) {
 			newest = tl
 		}
 	}

@@ -111,7 +111,7 @@ func (f *timelineReader) findRecordsAfterGap(
 // Summary describes the WAL in a data directory.
 type Summary struct {
 	SystemID string
-	History  pgformat.History // of the newest timeline that has a segment
+	History  pgformat.History // of the newest timeline that has begun
 	End      fsm.LSN          // of the last complete record
 	Extent   fsm.WALExtent
 	// LastCommit is a position after which the WAL has no commit of a client.

@@ -2,13 +2,16 @@ package pgwal
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"math"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 
 	"matriarch/fsm"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 )
 
@@ -55,6 +58,38 @@ func (d *Dir) RemoveReservations() error {
 		}
 	}
 	return nil
+}
+
+// RemoveSegmentOfKilledPromotion removes the segment that a promotion has created, if the server was killed before it
+// wrote the timeline's history file. The server must be stopped. That segment only copies WAL of the former timeline,
+// but recovery would read it as soon as another server used the same timeline number.
+func (d *Dir) RemoveSegmentOfKilledPromotion(ctx context.Context, flushed host.FlushRecord) error {
+	c, err := d.Host.ControlData(ctx)
+	if err != nil {
+		return err
+	}
+	entries, err := d.listFiles()
+	if err != nil {
+		return err
+	}
+	lastUsed := max(c.LastTimeline(), flushed.Timeline)
+	for _, e := range entries {
+		tl, _, isSegment := pgformat.ParseSegmentName(e.Name(), c.SegmentSize)
+		if !isSegment || tl <= lastUsed || d.hasHistory(tl) {
+			continue
+		}
+		d.Host.Log.Info("removing the WAL segment of an interrupted promotion", "segment", e.Name())
+		if err := d.Host.RemoveFile(d.Host.WALPath(e.Name())); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hasHistory reports whether pg_wal has the history file of a timeline, or may have it.
+func (d *Dir) hasHistory(tl fsm.Timeline) bool {
+	_, err := d.Host.Account.Stat(d.Host.WALPath(pgformat.HistoryName(tl)))
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // FindAbandonedTimeline returns an abandoned timeline that may block a standby until the standby is restarted, or 0. A

@@ -10,6 +10,7 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/pgmanager"
+	"matriarch/pgmanager/host"
 	"matriarch/pgmanager/pgformat"
 	"matriarch/pgmanager/settings"
 	"matriarch/test/harness/pgtest"
@@ -45,31 +46,81 @@ func TestReserveTimelines(t *testing.T) {
 	}
 }
 
-// TestSegmentOfKilledPromotionIsIgnored checks the position of a server that was killed in a promotion, after it had
-// created the first segment of the new timeline but before it wrote the history file. PostgreSQL ignores that segment.
-func TestSegmentOfKilledPromotionIsIgnored(t *testing.T) {
+// beginTimeline does the first step of a promotion: it copies the node's last segment to the next timeline. A promotion
+// that is killed then leaves no history file.
+func beginTimeline(n *pgtest.Node, last pgmanager.Observation) {
+	segment, err := os.ReadFile(segmentPath(n, last.Timeline, last.Position))
+	n.Must(err)
+	n.Must(n.Host.ReplaceFile(segmentPath(n, last.Timeline+1, last.Position), segment))
+}
+
+func segmentPath(n *pgtest.Node, tl fsm.Timeline, lsn fsm.LSN) string {
+	return n.Host.WALPath(pgformat.SegmentName(tl, lsn, 16<<20))
+}
+
+// TestKilledPromotionIsRepeated checks that a server stays on its timeline until its promotion has written the history
+// file, and can be promoted again after a crash before that.
+func TestKilledPromotionIsRepeated(t *testing.T) {
 	p := pgtest.Primary(t)
 	p.SQL("CREATE TABLE public.kept AS SELECT 1")
-	before := p.Observe()
 	p.Stop(syscall.SIGQUIT)
-	const size = 16 << 20
-	path := func(tl fsm.Timeline) string { return p.Host.WALPath(pgformat.SegmentName(tl, before.Position, size)) }
-	segment, err := os.ReadFile(path(before.Timeline))
-	p.Must(err)
-	p.Must(p.Host.ReplaceFile(path(before.Timeline+1), segment))
+	p.Start()
+	before := p.Eventually("has replayed its WAL", func(o pgmanager.Observation) bool { return o.Settled })
+	beginTimeline(p, before)
+	require.Equal(t, before.Timeline, p.Observe().Timeline)
+	p.Stop(syscall.SIGQUIT)
 
 	p.Start()
-	after := p.Eventually("has replayed its WAL", func(o pgmanager.Observation) bool { return o.Settled })
-	require.Equal(t, before.Timeline, after.Timeline)
-	tl, end, err := p.WAL.FindEnd(after.WALProgress())
+	tl, end, err := p.WAL.FindEnd(p.Observe().WALProgress())
 	p.Must(err)
 	require.Equal(t, before.Timeline, tl)
-	require.GreaterOrEqual(t, end, before.Position)
-
+	require.Equal(t, before.Position, end)
 	p.Promote()
 	tl, parent, _ := p.PromotionPoint()
 	require.Equal(t, []fsm.Timeline{before.Timeline, before.Timeline + 1}, []fsm.Timeline{parent, tl})
 	p.SQL("TABLE public.kept")
+}
+
+// TestUsedTimelineKeepsItsSegments checks that WAL is not mistaken for the remains of a killed promotion, although its
+// history file is missing.
+func TestUsedTimelineKeepsItsSegments(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.SQL("CREATE TABLE public.kept AS SELECT 1")
+	last := p.Observe()
+	p.Stop(syscall.SIGQUIT)
+	p.Must(os.Remove(p.Host.WALPath(pgformat.HistoryName(last.Timeline))))
+	beginTimeline(p, last)
+
+	p.Must(p.WAL.RemoveSegmentOfKilledPromotion(p.Ctx(), host.FlushRecord{Timeline: last.Timeline + 1}))
+	require.FileExists(t, segmentPath(p, last.Timeline+1, last.Position), "a timeline that the server has received")
+	p.Must(p.WAL.RemoveSegmentOfKilledPromotion(p.Ctx(), host.FlushRecord{}))
+	require.FileExists(t, segmentPath(p, last.Timeline, last.Position), "the timeline of pg_control")
+	require.NoFileExists(t, segmentPath(p, last.Timeline+1, last.Position))
+}
+
+// TestKilledPromotionFollowsAnotherServer lets a server with more WAL use the timeline number of a killed promotion.
+func TestKilledPromotionFollowsAnotherServer(t *testing.T) {
+	p := pgtest.Primary(t)
+	s := pgtest.Clone(t, p, pgtest.Epoch(1))
+	p.SQL("CREATE TABLE public.received AS SELECT 1")
+	sent := p.Observe().Position
+	s.Eventually("has replayed the table", func(o pgmanager.Observation) bool { return o.ReplayLSN >= sent })
+	s.Must(s.Applier.ClearUpstream(s.Ctx(), settings.Desired{Phase: pgformat.Members, Nodes: pgtest.Everyone}))
+	before := s.Eventually("is detached", func(o pgmanager.Observation) bool { return o.Receiver == nil && o.Settled })
+	s.Stop(syscall.SIGQUIT)
+	beginTimeline(s, before)
+	p.SQL("CREATE TABLE public.missed AS SELECT 1")
+	p.Stop(syscall.SIGQUIT)
+	p.Start()
+	p.Promote()
+
+	s.Start()
+	s.Stop(syscall.SIGQUIT)
+	// The standby gets the history file before the missing WAL, as it does from an archive.
+	p.Must(p.WAL.CopyHistory(before.Timeline+1, s.Host.WALPath(pgformat.HistoryName(before.Timeline+1))))
+	s.Follow(p, pgtest.Epoch(2))
+	at := p.Observe().Position
+	s.Eventually("has replayed the new timeline", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
 }
 
 // TestTwoPromotionsInOneSegment checks that a standby catches up after it has missed both promotions.

@@ -149,7 +149,7 @@ func TestUpdateNode(t *testing.T) {
 }
 
 // TestSyncWhileReadOnly checks that the metadata is synced although transactions are read-only by default. Matriarch
-// corrects the addresses on a promoted coordinator before it opens, and the sync daemon keeps the settings of its start.
+// corrects the addresses on a promoted coordinator before it opens, and the sync daemon never reloads its settings.
 func TestSyncWhileReadOnly(t *testing.T) {
 	f := newCluster(t)
 	id, standby := f.nodeID(1), f.workers[0].startStandby()
