@@ -423,6 +423,31 @@ func TestUpgradedPrimaryIsLostAfterOneClone(t *testing.T) {
 	w.Check()
 }
 
+// TestMajorUpgradeReportsFailingClone expects the command to end with the reason why a clone keeps failing, and to
+// succeed once that cause is gone.
+func TestMajorUpgradeReportsFailingClone(t *testing.T) {
+	full.Only(t)
+	l := startOldGroup(t)
+	p := l.WaitPrimary(0)
+	late := others(l.Nodes, p)[0]
+	open := l.beginUntilGate()
+	late.PowerOff()
+	open()
+	l.waitOutcome("is final")
+	l.WaitHealthy()
+	unreadable := filepath.Join(p.DataDir(), "unreadable")
+	l.must(os.WriteFile(unreadable, nil, 0))
+	late.Start()
+	waitOutput(l.Cluster, "Permission denied", func() cluster.Result { return p.CLI("status", late.Name) })
+
+	r := p.CLI(l.upgradeArgs()...)
+	t.Log(r.Err)
+	wantRefusal(t, r, "node "+late.Name+" has not become a standby")
+	wantRefusal(t, r, "Permission denied")
+	l.must(os.Remove(unreadable))
+	l.upgrade()
+}
+
 // TestMajorUpgradeOfAdoptedServer upgrades a server without checksums that has a tablespace, a WAL disk and Debian's
 // layout. It deletes the old directories with all that they link to.
 func TestMajorUpgradeOfAdoptedServer(t *testing.T) {

@@ -160,6 +160,7 @@ const clientTimeout = time.Minute
 // abort it returns an error, once all groups accept writes again.
 func Await(ctx context.Context, r *ops.Runner, id string) error {
 	var shown fsm.UpgradePhase
+	failures := standbyFailures{}
 	err := r.WatchCluster(ctx, func(st view.Status) (bool, error) {
 		u := st.State.Cluster.Upgrade
 		if u.ID != id {
@@ -169,7 +170,7 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 			shown = u.Phase
 			r.Notifyf("%s", view.DescribeMajorUpgrade(u))
 		}
-		tasks, failure := listRemainingWork(st)
+		tasks, failure := listRemainingWork(st, failures, r.Now())
 		r.ShowProgress(tasks...)
 		switch {
 		case len(tasks) > 0 || u.IsRunning() || u.Phase == fsm.UpgradeAnalyzing:
@@ -194,8 +195,40 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 	return ops.OrUnfinished(err, "stopped waiting; the upgrade continues:\nHINT: repeat the command to watch it")
 }
 
+// standbyRetryTime is how long a standby may repeat a failed clone or start before the upgrade counts as incomplete.
+const standbyRetryTime = time.Minute
+
+// standbyFailures tracks the standbys that fail, until they recover.
+type standbyFailures map[fsm.NodeID]standbyFailure
+
+type standbyFailure struct {
+	since        time.Time
+	isPersistent bool // An attempt has failed after standbyRetryTime.
+}
+
+// check returns an error once a standby has failed again after standbyRetryTime. An attempt may take any time.
+func (f standbyFailures) check(n fsm.Node, now time.Time) error {
+	reason := n.Report.Conditions.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage()
+	if reason == "" {
+		delete(f, n.ID)
+		return nil
+	}
+	failure := f[n.ID]
+	failure.since = cmp.Or(failure.since, now)
+	awaitsTurn := n.Report.RuleClass == decide.ClassFormerData
+	if n.Report.State == fsm.StateStopped && !awaitsTurn && now.Sub(failure.since) >= standbyRetryTime {
+		failure.isPersistent = true
+	}
+	f[n.ID] = failure
+	if !failure.isPersistent {
+		return nil
+	}
+	return message.Errorf("node %s has not become a standby, and keeps trying:\nDETAIL: %s;"+
+		"\nHINT: remove the cause, and repeat the command to watch the node", n.Name, reason)
+}
+
 // listRemainingWork returns the tasks that the cluster is still working on, and an error for those that have failed.
-func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
+func listRemainingWork(st view.Status, failures standbyFailures, now time.Time) (tasks []progress.Task, _ error) {
 	s, u := st.State, st.State.Cluster.Upgrade
 	add := func(n fsm.Node, activity string) {
 		task := progress.Task{Name: n.Name, Stats: progress.OfReport(n.Report)}
@@ -227,6 +260,7 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 			continue
 		}
 		for _, n := range s.Members(id) {
+			failure := failures.check(n, now)
 			switch _, isSilent := st.Silence(n.ID); {
 			case n.ID == primary.ID || isSilent && u.OfStandby:
 			case isSilent:
@@ -235,6 +269,8 @@ func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 				errs = append(errs, message.Errorf("node %s waits for you:\nHINT: see 'matriarch status'", n.Name))
 			case n.Report.RuleClass == decide.ClassFormerData && !n.Report.Conditions.Has(fsm.ActionFailed):
 				add(n, "waiting to be cloned")
+			case failure != nil:
+				errs = append(errs, failure)
 			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:
 				add(n, cmp.Or(n.Report.Conditions.Find(fsm.ActionFailed).FailureMessage(), "cloning"))
 			case awaitsSyncStandby(s, g, n):
