@@ -70,7 +70,7 @@ func groupFacts(v GroupView) GroupFacts {
 	}
 	f.Ranked = f.rankCandidates()
 	f.HasQuorum, f.Shortfall = f.recruitsHaveAllCommits()
-	if v.Group.Mode == fsm.Off && !f.HasQuorum && !v.Group.Sync.Unknown && v.Group.Sync.Target().K == 0 {
+	if f.isAsynchronous() && !f.HasQuorum && !v.Group.Sync.Unknown {
 		f.HasQuorum, f.Shortfall = f.checkAsyncElection()
 	}
 	isTrusted := f.isRecruited(f.trustedNode()) && !f.namedPrimaryHasLostWAL()
@@ -83,6 +83,12 @@ func groupFacts(v GroupView) GroupFacts {
 		}
 	}
 	return f
+}
+
+// isAsynchronous reports whether the mode off has taken effect. Until the primary has proposed the empty set, commits
+// still wait for the synchronous standbys.
+func (f GroupFacts) isAsynchronous() bool {
+	return f.Group.Mode == fsm.Off && f.Group.Sync.Target().K == 0
 }
 
 func nodesOf(rs []Recruit) (ids []fsm.NodeID) {

@@ -390,7 +390,8 @@ var clusterExamples = []struct {
 		"unhealthy, but automatic failover is off",
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), "",
 	},
-	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous), ""},
+	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous, syncSet(0)), ""},
+	{"unhealthy before the mode off has taken effect", "C136", election(held, walHangs, asynchronous), "RevokeLease"},
 	{
 		"unhealthy, but the synchronous set is unknown",
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "",
@@ -421,7 +422,10 @@ var clusterExamples = []struct {
 	{"hung, and a synchronous standby is lost", "C138", election(held, walHangs, lostB), ""},
 	{"hung, and a standby's server is down", "C138", election(held, walHangs, setRole("b", "")), ""},
 	{"hung for longer, and a standby is lost", "C139", election(held, hungForAMinute, lostB), "RevokeLease"},
-	{"hung for longer, and asynchronous", "C139", election(held, hungForAMinute, asynchronous), "RevokeLease"},
+	{
+		"hung for longer, and asynchronous",
+		"C139", election(held, hungForAMinute, asynchronous, syncSet(0)), "RevokeLease",
+	},
 	{"hung for longer, but automatic failover is off", "C138", election(held, hungForAMinute, failoverOff), ""},
 	{
 		"a restart would not free any space",

@@ -70,6 +70,25 @@ func TestHungPrimaryIsReplacedWhileStandbyReconnects(t *testing.T) {
 	})
 }
 
+// TestHungPrimaryIsReplacedBeforeItBecomesAsynchronous turns synchronous replication off, as an operator may do when
+// commits hang. The primary cannot apply that, so its standbys still have every commit.
+func TestHungPrimaryIsReplacedBeforeItBecomesAsynchronous(t *testing.T) {
+	runAvailabilityScenario(t, func(s *scenario) string {
+		s.startDiskHang(s.primary, false)
+		defer s.endDiskHang(s.primary)
+		defer s.suspendPostgres(s.primary)()
+		if err := s.w.changeParameters(s.ctx, s.primary, 0); err != nil {
+			return err.Error()
+		}
+		_ = sleep(s.ctx, time.Second) // The primary begins to change its configuration, and hangs.
+		off := fsm.GroupSet{Values: fsm.SettingValues{"mode": "off"}}
+		if err := s.w.setGroup(s.ctx, s.primary, off); err != nil {
+			return err.Error()
+		}
+		return s.awaitWrite()
+	})
+}
+
 // TestPrimaryOpensWithSlowStandbys delays all WAL between the members, as slow disks or links do, and then ends the
 // primary. Its successor must not give up each wait for its standbys before they can answer.
 func TestPrimaryOpensWithSlowStandbys(t *testing.T) {
