@@ -257,5 +257,5 @@ func (f GroupFacts) hasAllCommits(candidate Recruit) bool {
 		}
 	}
 	ok, _ := f.checkQuorum(behind, hasShutdownRecord(f.Group, candidate))
-	return ok || f.Group.Mode == fsm.Off
+	return ok || f.isAsynchronous()
 }

@@ -390,8 +390,12 @@ var clusterExamples = []struct {
 		"unhealthy, but automatic failover is off",
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.AutoFailoverOff = true })), "",
 	},
-	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous, syncSet(0)), ""},
-	{"unhealthy before the mode off has taken effect", "C136", election(held, walHangs, asynchronous), "RevokeLease"},
+	{"unhealthy, but asynchronous", "C138", election(held, walHangs, asynchronous), ""},
+	{"hung before the mode off takes effect", "C136", election(held, walHangs, becomesAsynchronous), "RevokeLease"},
+	{
+		"nearly full before the mode off takes effect",
+		"C138", election(held, withFault("a", fsm.FaultDiskFull.Code()), becomesAsynchronous), "",
+	},
 	{
 		"unhealthy, but the synchronous set is unknown",
 		"C138", election(held, walHangs, edit(func(g *fsm.Group) { g.Sync.Unknown = true })), "",
@@ -422,10 +426,7 @@ var clusterExamples = []struct {
 	{"hung, and a synchronous standby is lost", "C138", election(held, walHangs, lostB), ""},
 	{"hung, and a standby's server is down", "C138", election(held, walHangs, setRole("b", "")), ""},
 	{"hung for longer, and a standby is lost", "C139", election(held, hungForAMinute, lostB), "RevokeLease"},
-	{
-		"hung for longer, and asynchronous",
-		"C139", election(held, hungForAMinute, asynchronous, syncSet(0)), "RevokeLease",
-	},
+	{"hung for longer, and asynchronous", "C139", election(held, hungForAMinute, asynchronous), "RevokeLease"},
 	{"hung for longer, but automatic failover is off", "C138", election(held, hungForAMinute, failoverOff), ""},
 	{
 		"a restart would not free any space",
@@ -890,6 +891,11 @@ var clusterExamples = []struct {
 		"C340", election(tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))), "RecruitAll",
 	},
 	{
+		"a nofailover member is ahead before the mode off takes effect",
+		"C340", election(becomesAsynchronous, tag("c", noFailover), recruits(rec("c", 300), rec("b", 200))),
+		"RecruitAll",
+	},
+	{
 		"only the last primary has every commit, and it is tagged nofailover",
 		"C400", election(tag("a", noFailover), afterAMinute, recruits(rec("a", 300), rec("b", 200))), "GrantLease{To:a",
 	},
@@ -969,7 +975,10 @@ func TestClusterExamples(t *testing.T) {
 
 func highPriority(t *fsm.Tags) { t.FailoverPriority = 9 }
 
-func asynchronous(v *GroupView) { v.Group.Mode = fsm.Off }
+func asynchronous(v *GroupView) { v.Group.Mode, v.Group.Sync.Sets = fsm.Off, []fsm.SyncSet{{}} }
+
+// becomesAsynchronous sets the mode off, which the primary has not applied yet.
+func becomesAsynchronous(v *GroupView) { v.Group.Mode = fsm.Off }
 
 func walHangs(v *GroupView) { withFault("a", fsm.FaultWALHangs)(v) }
 

@@ -120,7 +120,7 @@ func (f GroupFacts) stopObstacle() fsm.Reason {
 // every running standby counts for the quorum, whether or not that standby could become primary.
 func (f GroupFacts) replacementObstacle() fsm.Reason {
 	switch successors, whyNot := f.listSuccessors(); {
-	case f.isAsynchronous():
+	case f.isAsynchronous(), f.Group.Mode == fsm.Off && StillAcceptsWrites(f.holderFault()):
 		return becausef("replication is asynchronous, so a standby may be missing commits")
 	case len(successors) == 0:
 		return becausef("no standby can take over%s", whyNot)
