@@ -1,6 +1,6 @@
 #!/bin/bash
 # Installs what the container tests need: deps-containers.sh compose|kubernetes. Requires Debian or Ubuntu, and root.
-# Programs that the distribution lacks come from conda-forge into .cache/conda, unless they are on the PATH.
+# Podman comes from conda-forge into .cache/conda. So do the programs that neither the distribution nor the PATH has.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 prefix=$PWD/.cache/conda
@@ -9,12 +9,12 @@ PATH=$prefix/bin:$PATH
 apt=() conda=()
 need_apt() { command -v "$1" >/dev/null || apt+=("${2:-$1}"); }
 need_conda() { command -v "$1" >/dev/null || conda+=("${2:-$1}"); }
-need_apt podman
-need_apt runc
 need_apt mmdebstrap
 [ -f /usr/share/keyrings/debian-archive-keyring.gpg ] || apt+=(debian-archive-keyring)
-need_apt /usr/lib/podman/netavark netavark
-need_apt /usr/lib/podman/aardvark-dns aardvark-dns
+# Podman before 4.8 can deadlock when it creates several containers that share two volumes, and Debian 12 has 4.3.
+# Podman and its helpers therefore always come from conda-forge, where the package podman includes runc and netavark.
+need_conda "$prefix/bin/podman" podman=5
+need_conda "$prefix/bin/aardvark-dns" aardvark-dns
 need_conda docker-compose docker-compose=5
 need_conda coredns
 need_conda helm kubernetes-helm=4

@@ -26,7 +26,7 @@ jobs:
         with:
           go-version: 1.26.x # go.mod names the oldest patch release.
           check-latest: true
-      - uses: mamba-org/setup-micromamba@v2 # It provides Compose and Helm.
+      - uses: mamba-org/setup-micromamba@v2 # It provides Podman, Compose and Helm.
       - uses: ./.github/actions/install-citus
         with:
           postgres: "17"

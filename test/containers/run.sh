@@ -5,7 +5,8 @@
 # mount and PID namespaces that end with this script. The daemons' logs remain in containers-out.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-export PATH=$PWD/.cache/conda/bin:$PATH:/usr/local/go/bin:/usr/sbin:/sbin
+readonly CONDA=$PWD/.cache/conda
+export PATH=$CONDA/bin:$PATH:/usr/local/go/bin:/usr/sbin:/sbin
 platform=$1
 
 if [ -z "${SANDBOX_DIR:-}" ]; then
@@ -14,7 +15,8 @@ if [ -z "${SANDBOX_DIR:-}" ]; then
   TREE=$(test/containers/tree.sh "$PG_MAJOR")
   SANDBOX_DIR=$(mktemp -d /var/tmp/matriarch-containers-XXXX)
   trap 'rm -rf --one-file-system "$SANDBOX_DIR"' EXIT
-  export PG_MAJOR TREE SANDBOX_DIR SANDBOX_LOGS=$PWD/containers-out/$platform
+  GOROOT=$(go env GOROOT) GOMODCACHE=$(go env GOMODCACHE) GOCACHE=$(go env GOCACHE) # They depend on the real HOME.
+  export PG_MAJOR TREE GOROOT GOMODCACHE GOCACHE SANDBOX_DIR SANDBOX_LOGS=$PWD/containers-out/$platform
   rm -rf "$SANDBOX_LOGS" && mkdir -p "$SANDBOX_LOGS" && chmod 755 "$SANDBOX_DIR"
   go mod download # The namespace has no network.
   CGO_ENABLED=0 go test -c -o "$SANDBOX_DIR/test" ./test/containers
@@ -39,6 +41,7 @@ wait_for() {
 
 isolate_from_host() {
   unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
+  export HOME=$SANDBOX_DIR/home
   ip link set lo up
   ip address add $NAME_SERVER dev lo
   echo "nameserver $NAME_SERVER" >"$SANDBOX_DIR/resolv.conf"
@@ -53,13 +56,16 @@ isolate_from_host() {
 
 configure_podman() {
   export CONTAINERS_CONF=$SANDBOX_DIR/containers.conf CONTAINERS_STORAGE_CONF=$SANDBOX_DIR/storage.conf
-  export DOCKER_HOST=unix:///run/podman.sock
+  export DOCKER_HOST=unix:///run/podman.sock PODMAN_IGNORE_CGROUPSV1_WARNING=1
+  install -D "$CONDA/etc/containers/policy.json" "$HOME/.config/containers/policy.json"
   cat >"$CONTAINERS_CONF" <<EOF
 [containers]
 default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"] # Podman's defaults can exceed the host's limits.
 log_driver = "k8s-file"
 [engine]
-runtime = "runc" # crun refuses a host that has both versions of cgroups.
+conmon_path = ["$CONDA/bin/conmon"]
+helper_binaries_dir = ["$CONDA/bin", "$CONDA/lib/podman"]
+runtime = "$CONDA/bin/runc" # crun refuses a host that has both versions of cgroups.
 cgroup_manager = "cgroupfs"
 events_logger = "file"
 [network]
@@ -92,13 +98,13 @@ add_citus() {
 build_image() {
   tar -cf "$SANDBOX_DIR/base.tar" -C "$TREE/root" .
   add_citus "$SANDBOX_DIR/base.tar"
-  podman import --quiet --change "ENV GOMODCACHE=$(go env GOMODCACHE)" --change "ENV PATH=/usr/bin:/usr/sbin" \
+  podman import --quiet --change "ENV GOMODCACHE=$GOMODCACHE" --change "ENV PATH=/usr/bin:/usr/sbin" \
     --change 'VOLUME /var/lib/postgresql/data' \
     --change 'CMD ["sleep", "infinity"]' "$SANDBOX_DIR/base.tar" localhost/base
   podman build --network host --format docker --layers=false --ulimit nofile=4096:4096 --ulimit nproc=4096:4096 \
     --build-arg BASE_IMAGE=localhost/base --build-arg GO_IMAGE=localhost/base \
-    -v "$(go env GOROOT):/usr/local/go:ro" -v "$(go env GOMODCACHE):$(go env GOMODCACHE):ro" \
-    -v "$(go env GOCACHE):/root/.cache/go-build" -f deploy/container/Dockerfile -t localhost/matriarch:local .
+    -v "$GOROOT:/usr/local/go:ro" -v "$GOMODCACHE:$GOMODCACHE:ro" \
+    -v "$GOCACHE:/root/.cache/go-build" -f deploy/container/Dockerfile -t localhost/matriarch:local .
 }
 
 start_podman() {
@@ -115,7 +121,7 @@ start_podman() {
 
 isolate_from_host
 configure_podman
-build_image >"$SANDBOX_LOGS/build.log" 2> >(grep -Ev '^(Getting|Copying|Writing|Storing) ' >&2)
+build_image 2>&1 >"$SANDBOX_LOGS/build.log" | sed -E '/^(Getting|Copying|Writing|Storing) /d' >&2
 echo "built the image in $SECONDS s"
 if [ "$platform" = kubernetes ]; then
   # shellcheck source=test/containers/kubernetes.sh
