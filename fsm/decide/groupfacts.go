@@ -85,8 +85,8 @@ func groupFacts(v GroupView) GroupFacts {
 	return f
 }
 
-// isAsynchronous reports whether the mode off has taken effect. Until the primary has proposed the empty set, commits
-// still wait for the synchronous standbys.
+// isAsynchronous reports whether the mode off has taken effect. That happens when the primary proposes the empty set,
+// or when the next lease is granted with it. Until then, an election follows the rules of a synchronous group.
 func (f GroupFacts) isAsynchronous() bool {
 	return f.Group.Mode == fsm.Off && f.Group.Sync.Target().K == 0
 }

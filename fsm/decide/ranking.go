@@ -31,7 +31,7 @@ func (f GroupFacts) rankCandidates() []Recruit {
 // refused its promotion. That member must then try again, because its refusal does not justify losing more commits.
 func (f GroupFacts) lagsBehindRefusal(r Recruit) bool {
 	r.LSN += fsm.LSN(f.State.Cluster.Settings.MaximumLag)
-	return f.Group.Mode == fsm.Off && slices.ContainsFunc(f.QuorumRecruits, func(other Recruit) bool {
+	return f.isAsynchronous() && slices.ContainsFunc(f.QuorumRecruits, func(other Recruit) bool {
 		return refusedPromotion(f.State.Nodes[other.Node]) && compareWAL(other, r) > 0
 	})
 }
@@ -40,7 +40,7 @@ func (f GroupFacts) lagsBehindRefusal(r Recruit) bool {
 // other members can then follow without a rewind. In an asynchronous group it comes first, because it saves commits.
 func (f GroupFacts) compareCandidates(a, b Recruit) int {
 	na, nb := f.nodeOf(a), f.nodeOf(b)
-	if f.Group.Mode == fsm.Off && compareWAL(a, b) != 0 && refusedPromotion(na) == refusedPromotion(nb) {
+	if f.isAsynchronous() && compareWAL(a, b) != 0 && refusedPromotion(na) == refusedPromotion(nb) {
 		return compareWAL(b, a)
 	}
 	return cmp.Or(

@@ -502,6 +502,11 @@ var clusterExamples = []struct {
 		"GrantLease{To:b",
 	},
 	{
+		"read-only and ahead before the mode off takes effect", "C400",
+		election(readOnlyNode("b"), becomesAsynchronous, recruits(rec("a", 200), rec("b", 301), rec("c", 300))),
+		"GrantLease{To:c",
+	},
+	{
 		"the best candidate is unhealthy",
 		"C400", election(recruits(rec("a", 200), unhealthyRecruit("b", 300), rec("c", 300))), "GrantLease{To:c",
 	},
