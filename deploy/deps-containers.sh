@@ -12,9 +12,10 @@ need_conda() { command -v "$1" >/dev/null || conda+=("${2:-$1}"); }
 need_apt mmdebstrap
 [ -f /usr/share/keyrings/debian-archive-keyring.gpg ] || apt+=(debian-archive-keyring)
 # Podman before 4.8 can deadlock when it creates several containers that share two volumes, and Debian 12 has 4.3.
-# Podman and its helpers therefore always come from conda-forge, where the package podman includes runc and netavark.
+# Podman and its helpers therefore always come from conda-forge. The package podman brings runc and conmon with it.
 need_conda "$prefix/bin/podman" podman=5
-need_conda "$prefix/bin/aardvark-dns" aardvark-dns
+need_conda "$prefix/lib/podman/netavark" netavark=1
+need_conda "$prefix/bin/aardvark-dns" aardvark-dns=1
 need_conda docker-compose docker-compose=5
 need_conda coredns
 need_conda helm kubernetes-helm=4
@@ -35,7 +36,7 @@ if ((${#apt[@]} > 0)); then
 fi
 if ((${#conda[@]} > 0)); then
   if ! command -v micromamba >/dev/null; then
-    echo "deps-containers: install micromamba, or put these on the PATH: ${conda[*]}" >&2
+    echo "deps-containers: install micromamba, which is needed to get these from conda-forge: ${conda[*]}" >&2
     exit 1
   fi
   echo "deps-containers: installing from conda-forge: ${conda[*]}"

@@ -69,7 +69,6 @@ runtime = "$CONDA/bin/runc" # crun refuses a host that has both versions of cgro
 cgroup_manager = "cgroupfs"
 events_logger = "file"
 [network]
-network_backend = "netavark"
 network_config_dir = "$SANDBOX_DIR/networks"
 EOF
   cat >"$CONTAINERS_STORAGE_CONF" <<EOF
@@ -108,11 +107,6 @@ build_image() {
 }
 
 start_podman() {
-  # Without a fixed MAC address, a bridge changes it as containers start, which interrupts their DNS for half a minute.
-  ip -oneline monitor link | while read -r _ name details; do
-    [[ $name == podman*: && $details != *02:00:00:00:00:01* ]] || continue
-    ip link set "${name%:}" address 02:00:00:00:00:01 2>/dev/null || true # The bridge may be gone already.
-  done &
   printf '. {\n bind %s\n template ANY ANY {\n rcode NXDOMAIN\n }\n}\n' $NAME_SERVER >"$SANDBOX_DIR/Corefile"
   start_daemon coredns -conf "$SANDBOX_DIR/Corefile"
   start_daemon podman system service --time 0 "$DOCKER_HOST"
