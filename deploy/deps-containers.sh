@@ -14,7 +14,7 @@ need_apt mmdebstrap
 # Podman before 4.8 can deadlock when it creates several containers that share two volumes, and Debian 12 has 4.3.
 # Podman and its helpers therefore always come from conda-forge. The package podman brings runc and conmon with it.
 need_conda "$prefix/bin/podman" podman=5
-need_conda "$prefix/lib/podman/netavark" netavark=1
+need_conda "$prefix/lib/podman/netavark" 'netavark>=1.9,<2' # Older ones change a bridge's MAC address.
 need_conda "$prefix/bin/aardvark-dns" aardvark-dns=1
 need_conda docker-compose docker-compose=5
 need_conda coredns

@@ -856,6 +856,11 @@ var clusterExamples = []struct {
 		"asynchronous, and the only member within maximum_lag has refused", "C400",
 		election(asynchronous, refusedByA, afterAMinute, recruits(rec("a", 1<<30), rec("b", 200))), "GrantLease{To:a",
 	},
+	{
+		"asynchronous, and the operator names a member beyond maximum_lag", "C400",
+		election(asynchronous, manualFailover("c", false), afterAMinute, recruits(rec("b", 1<<30), rec("c", 200))),
+		"GrantLease{To:c",
+	},
 	{"less to replay wins among equals", "C400", election(equalStandbys, backlogOfB(100)), "GrantLease{To:c"},
 	{
 		"priority outweighs a small backlog",
