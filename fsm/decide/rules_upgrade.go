@@ -75,7 +75,7 @@ var (
 // standby again, and if all standbys are silent or failing.
 func findFirstClone(s *fsm.State, g fsm.Group, isSilent func(fsm.NodeID) bool) fsm.NodeID {
 	return chooseFirstClone(s, g, func(n fsm.Node) bool {
-		return isSilent(n.ID) || n.Report.Conditions.Has(fsm.ActionFailed) ||
+		return isSilent(n.ID) || n.Report.Conditions.Has(fsm.ActionFailed, fsm.StartFails) ||
 			n.Report.RuleClass == ClassNeedsOperator || n.Report.RuleClass == ClassDamagedData
 	})
 }

@@ -24,6 +24,10 @@ func TestOneStandbyIsClonedFirst(t *testing.T) {
 		"b fails": {
 			edit: func(b *fsm.Node, _ *fsm.Group) { b.Report.Conditions = failing }, wantClones: []fsm.NodeID{"c"},
 		},
+		"b does not start": {
+			edit:       func(b *fsm.Node, _ *fsm.Group) { b.Report.Conditions.Add(fsm.StartFails.With()) },
+			wantClones: []fsm.NodeID{"c"},
+		},
 		"b is down": {edit: func(*fsm.Node, *fsm.Group) {}, silent: []fsm.NodeID{"b"}, wantClones: []fsm.NodeID{"c"}},
 		"no standby makes progress": {
 			edit:   func(b *fsm.Node, _ *fsm.Group) { b.Report.Conditions = failing },

@@ -424,17 +424,26 @@ func TestUpgradedPrimaryIsLostAfterOneClone(t *testing.T) {
 }
 
 // TestMajorUpgradeReportsFailingClone expects the command to end with the reason why a clone keeps failing, and to
-// succeed once that cause is gone.
+// succeed once that cause is gone. The group is strict, so its primary waits for that clone.
 func TestMajorUpgradeReportsFailingClone(t *testing.T) {
 	full.Only(t)
-	l := startOldGroup(t)
+	l := newUpgradeLab(t, "--no-citus")
+	l.Bootstrap("n1")
+	l.Join(0, "n2")
+	l.WaitHealthy()
 	p := l.WaitPrimary(0)
 	late := others(l.Nodes, p)[0]
+	mustRun(t, p, "config", "set", "--yes", "strict=true")
 	open := l.beginUntilGate()
 	late.PowerOff()
 	open()
 	l.waitOutcome("is final")
-	l.WaitHealthy()
+	l.WaitState("the new version runs", func(st view.Status) error {
+		if version := st.State.Nodes[p.ID()].Report.PGVersion; version/10000 != l.next.Version.Major() {
+			return fmt.Errorf("%s runs version %d", p.Name, version)
+		}
+		return nil
+	})
 	unreadable := filepath.Join(p.DataDir(), "unreadable")
 	l.must(os.WriteFile(unreadable, nil, 0))
 	late.Start()

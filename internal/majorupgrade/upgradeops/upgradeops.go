@@ -157,7 +157,7 @@ const cloneOverhead = 6 * time.Second
 const clientTimeout = time.Minute
 
 // Await shows the progress of an upgrade until the standbys, the statistics and the backups are complete. After an
-// abort it returns an error, once all groups accept writes again.
+// abort it returns an error, once all groups accept writes again. It also returns an error if a standby keeps failing.
 func Await(ctx context.Context, r *ops.Runner, id string) error {
 	var shown fsm.UpgradePhase
 	failures := standbyFailures{}
@@ -170,7 +170,11 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 			shown = u.Phase
 			r.Notifyf("%s", view.DescribeMajorUpgrade(u))
 		}
-		tasks, failure := listRemainingWork(st, failures, r.Now())
+		// The remaining work is not awaited, because some of it may need the failing standby.
+		if err := failures.update(st, r.Now()); err != nil {
+			return false, fmt.Errorf("the upgrade to PostgreSQL %d is final, but: %w", u.To, err)
+		}
+		tasks, failure := listRemainingWork(st)
 		r.ShowProgress(tasks...)
 		switch {
 		case len(tasks) > 0 || u.IsRunning() || u.Phase == fsm.UpgradeAnalyzing:
@@ -198,37 +202,43 @@ func Await(ctx context.Context, r *ops.Runner, id string) error {
 // standbyRetryTime is how long a standby may repeat a failed clone or start before the upgrade counts as incomplete.
 const standbyRetryTime = time.Minute
 
-// standbyFailures tracks the standbys that fail, until they recover.
-type standbyFailures map[fsm.NodeID]standbyFailure
+// standbyFailures has the time since which each failing standby has been failing.
+type standbyFailures map[fsm.NodeID]time.Time
 
-type standbyFailure struct {
-	since        time.Time
-	isPersistent bool // An attempt has failed after standbyRetryTime.
+// update records which standbys fail after an upgrade has become final. It returns an error for each standby that has
+// failed again after standbyRetryTime. An attempt may take any time.
+func (f standbyFailures) update(st view.Status, now time.Time) error {
+	s := st.State
+	if u := s.Cluster.Upgrade; u.IsRunning() || u.Phase == fsm.UpgradeAborted {
+		return nil
+	}
+	var errs []error
+	for _, id := range s.ActiveGroups() {
+		for _, n := range s.Members(id) {
+			_, isSilent := st.Silence(n.ID)
+			if n.ID == s.Groups[id].LastHolder || isSilent || describeFailure(n) == "" {
+				delete(f, n.ID)
+				continue
+			}
+			f[n.ID] = cmp.Or(f[n.ID], now)
+			awaitsTurn := n.Report.RuleClass == decide.ClassFormerData
+			if n.Report.State == fsm.StateStopped && !awaitsTurn && now.Sub(f[n.ID]) >= standbyRetryTime {
+				errs = append(errs, message.Errorf("node %s has not become a standby, and keeps trying:\nDETAIL: %s;"+
+					"\nHINT: remove the cause, and repeat the command to watch the remaining work",
+					n.Name, describeFailure(n)))
+			}
+		}
+	}
+	return errlist.Join(errs...)
 }
 
-// check returns an error once a standby has failed again after standbyRetryTime. An attempt may take any time.
-func (f standbyFailures) check(n fsm.Node, now time.Time) error {
-	reason := n.Report.Conditions.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage()
-	if reason == "" {
-		delete(f, n.ID)
-		return nil
-	}
-	failure := f[n.ID]
-	failure.since = cmp.Or(failure.since, now)
-	awaitsTurn := n.Report.RuleClass == decide.ClassFormerData
-	if n.Report.State == fsm.StateStopped && !awaitsTurn && now.Sub(failure.since) >= standbyRetryTime {
-		failure.isPersistent = true
-	}
-	f[n.ID] = failure
-	if !failure.isPersistent {
-		return nil
-	}
-	return message.Errorf("node %s has not become a standby, and keeps trying:\nDETAIL: %s;"+
-		"\nHINT: remove the cause, and repeat the command to watch the node", n.Name, reason)
+// describeFailure returns the error of a node's last clone or start, or "" if that has not failed.
+func describeFailure(n fsm.Node) string {
+	return n.Report.Conditions.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage()
 }
 
 // listRemainingWork returns the tasks that the cluster is still working on, and an error for those that have failed.
-func listRemainingWork(st view.Status, failures standbyFailures, now time.Time) (tasks []progress.Task, _ error) {
+func listRemainingWork(st view.Status) (tasks []progress.Task, _ error) {
 	s, u := st.State, st.State.Cluster.Upgrade
 	add := func(n fsm.Node, activity string) {
 		task := progress.Task{Name: n.Name, Stats: progress.OfReport(n.Report)}
@@ -260,7 +270,6 @@ func listRemainingWork(st view.Status, failures standbyFailures, now time.Time) 
 			continue
 		}
 		for _, n := range s.Members(id) {
-			failure := failures.check(n, now)
 			switch _, isSilent := st.Silence(n.ID); {
 			case n.ID == primary.ID || isSilent && u.OfStandby:
 			case isSilent:
@@ -269,10 +278,8 @@ func listRemainingWork(st view.Status, failures standbyFailures, now time.Time) 
 				errs = append(errs, message.Errorf("node %s waits for you:\nHINT: see 'matriarch status'", n.Name))
 			case n.Report.RuleClass == decide.ClassFormerData && !n.Report.Conditions.Has(fsm.ActionFailed):
 				add(n, "waiting to be cloned")
-			case failure != nil:
-				errs = append(errs, failure)
 			case !n.Report.IsFollowing() || n.Report.PGVersion/10000 != u.To:
-				add(n, cmp.Or(n.Report.Conditions.Find(fsm.ActionFailed).FailureMessage(), "cloning"))
+				add(n, cmp.Or(describeFailure(n), "cloning"))
 			case awaitsSyncStandby(s, g, n):
 				add(n, "becoming synchronous")
 			}

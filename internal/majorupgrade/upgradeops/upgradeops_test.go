@@ -8,33 +8,45 @@ import (
 
 	"matriarch/fsm"
 	"matriarch/fsm/decide"
+	"matriarch/internal/view"
+	"matriarch/test/harness/viewtest"
 )
 
+// newUpgradedStatus returns the status after a final upgrade, in which a standby has sent the given report.
+func newUpgradedStatus(standby fsm.Report) view.Status {
+	st := viewtest.Healthy()
+	st.State.Cluster.Upgrade.Phase = fsm.UpgradeAnalyzing
+	viewtest.ChangeNode(&st, viewtest.Work1, func(n *fsm.Node) { n.Report = standby })
+	return st
+}
+
 func TestStandbyFailurePersists(t *testing.T) {
-	stopped, cloning := fsm.Report{State: fsm.StateStopped}, fsm.Report{State: fsm.StateCloning}
-	queued := fsm.Report{State: fsm.StateStopped, RuleClass: decide.ClassFormerData}
+	cloneFails := fsm.Conditions{fsm.ActionFailed.With("no space left on device")}
+	startFails := fsm.Conditions{fsm.ServerExited.With("could not bind")}
+	stopped := fsm.Report{State: fsm.StateStopped, Conditions: cloneFails}
+	queued := fsm.Report{State: fsm.StateStopped, RuleClass: decide.ClassFormerData, Conditions: cloneFails}
+	exited := fsm.Report{State: fsm.StateStopped, Conditions: startFails}
 	began, failures := time.Now(), standbyFailures{}
 	for _, step := range []struct {
 		name      string
 		after     time.Duration
 		report    fsm.Report
-		hasFailed bool
-		wantError bool
+		wantError string
 	}{
-		{"the first failure", 0, stopped, true, false},
-		{"another failure soon afterwards", time.Second, stopped, true, false},
-		{"a wait for another standby's clone", time.Hour, queued, true, false},
-		{"a long attempt", 2 * time.Hour, cloning, true, false},
-		{"the failure of that attempt", 3 * time.Hour, stopped, true, true},
-		{"the next attempt", 4 * time.Hour, cloning, true, true},
-		{"its success", 5 * time.Hour, fsm.Report{State: fsm.StateStreaming}, false, false},
-		{"a new failure", 6 * time.Hour, stopped, true, false},
+		{"the first failure", 0, stopped, ""},
+		{"another failure soon afterwards", time.Second, stopped, ""},
+		{"a wait for another standby's clone", time.Hour, queued, ""},
+		{"a long attempt", 2 * time.Hour, fsm.Report{State: fsm.StateCloning, Conditions: cloneFails}, ""},
+		{"the failure of that attempt", 3 * time.Hour, stopped, "no space left on device"},
+		{"a success", 4 * time.Hour, fsm.Report{State: fsm.StateStreaming}, ""},
+		{"a failed start", 5 * time.Hour, exited, ""},
+		{"a failed start much later", 6 * time.Hour, exited, "could not bind"},
 	} {
-		n := fsm.Node{ID: "n1", Name: "n1", Report: step.report}
-		if step.hasFailed {
-			n.Report.Conditions.Add(fsm.ActionFailed.With("no space left on device"))
+		err := failures.update(newUpgradedStatus(step.report), began.Add(step.after))
+		if step.wantError == "" {
+			require.NoError(t, err, step.name)
+		} else {
+			require.ErrorContains(t, err, step.wantError, step.name)
 		}
-		err := failures.check(n, began.Add(step.after))
-		require.Equal(t, step.wantError, err != nil, "%s: %v", step.name, err)
 	}
 }
