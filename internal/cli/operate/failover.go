@@ -19,7 +19,9 @@ func failoverCommand(f *cmdutil.Factory) *cli.Command {
 	return &cli.Command{
 		Name: "failover", Usage: "promote a standby without waiting for the primary to shut down",
 		Description: "Revokes the lease of the current primary, if there is one, and promotes a standby that has " +
-			"every acknowledged commit. Clients see a short outage.\n--trust is for use after 'matriarch recover', " +
+			"every acknowledged commit. Clients see a short outage. In the mode off, the standby may be missing " +
+			"commits, and maximum_lag does not apply to --candidate.\n" +
+			"--trust is for use after 'matriarch recover', " +
 			"when the synchronous standbys are unknown: the candidate's data is kept, even if other nodes have " +
 			"more.\n--accept-data-loss promotes a candidate that is missing acknowledged commits, when the nodes " +
 			"that have them are lost. The prompt estimates how many bytes are lost.\nExample:\n   matriarch failover " +
@@ -94,12 +96,14 @@ func failoverQuestion(st view.Status, g fsm.Group, op fsm.Operation) string {
 		text = "There is currently no Raft leader, and the failover cannot begin without one: see " +
 			"'matriarch runbook lost-majority'."
 	}
-	if op.Trust {
+	switch {
+	case op.Trust:
 		text += fmt.Sprintf(" Commits that %s does not have will be lost.", st.State.Name(op.To)) +
 			fmt.Sprintf(" 'matriarch explain%s' suggests a candidate.", st.State.Label(g.ID).Flag())
-	}
-	if op.AcceptLoss {
+	case op.AcceptLoss:
 		text += " " + describeDataLoss(st.State, g, op.To)
+	case g.Mode == fsm.Off:
+		text += " Replication is asynchronous, so commits that the new primary has not received will be LOST."
 	}
 	return describePrimaryChange(st, g, op.To) + "\n" + text
 }

@@ -72,6 +72,14 @@ func TestFailover(t *testing.T) {
 	}
 }
 
+func TestFailoverQuestionWarnsOfAsynchronousLoss(t *testing.T) {
+	st := viewtest.Healthy()
+	g, op := st.State.Groups[1], fsm.Operation{Kind: fsm.Failover, To: viewtest.Work1}
+	require.NotContains(t, failoverQuestion(st, g, op), "LOST")
+	g.Mode = fsm.Off
+	require.Contains(t, failoverQuestion(st, g, op), "commits that the new primary has not received will be LOST")
+}
+
 func TestFailoverAborted(t *testing.T) {
 	f := newFailoverFake(func(st *view.Status, op fsm.Operation, _ int) {
 		op.Ending = fsm.EndingOf(fsm.Quote("work1-1 is missing commits"))
