@@ -18,7 +18,8 @@ import (
 type RefusalKind string
 
 const (
-	// RefusalUnreachable means that a primary does not answer, so its pg_dist_node cannot be locked.
+	// RefusalUnreachable means that a primary does not answer, so its pg_dist_node cannot be locked or its shard moves
+	// cannot be listed.
 	RefusalUnreachable RefusalKind = "unreachable"
 	// RefusalUnsynced means that Citus has not yet synchronized a node's metadata.
 	RefusalUnsynced RefusalKind = "unsynced"

@@ -86,7 +86,8 @@ func groupFacts(v GroupView) GroupFacts {
 }
 
 // isAsynchronous reports whether the mode off has taken effect. That happens when the primary proposes the empty set,
-// or when the next lease is granted with it. Until then, an election follows the rules of a synchronous group.
+// when the next lease is granted with it, or at once if the set is already empty. Until then, an election follows the
+// rules of a synchronous group.
 func (f GroupFacts) isAsynchronous() bool {
 	return f.Group.Mode == fsm.Off && f.Group.Sync.Target().K == 0
 }

@@ -119,8 +119,10 @@ func (f GroupFacts) stopObstacle() fsm.Reason {
 // replacementObstacle says why no standby can replace the unhealthy primary. The result is zero if one can. The WAL of
 // every running standby counts for the quorum, whether or not that standby could become primary.
 func (f GroupFacts) replacementObstacle() fsm.Reason {
+	// A primary that still accepts writes is about to put the mode off into effect.
+	becomesAsynchronous := f.Group.Mode == fsm.Off && StillAcceptsWrites(f.holderFault())
 	switch successors, whyNot := f.listSuccessors(); {
-	case f.isAsynchronous(), f.Group.Mode == fsm.Off && StillAcceptsWrites(f.holderFault()):
+	case f.isAsynchronous() || becomesAsynchronous:
 		return becausef("replication is asynchronous, so a standby may be missing commits")
 	case len(successors) == 0:
 		return becausef("no standby can take over%s", whyNot)
