@@ -189,7 +189,7 @@ var electionRules = []ClusterRule{
 		Class: ClassElectionDelayed,
 	},
 	{
-		ID: "C310", Name: "too few members answered for a safe election",
+		ID: "C310", Name: "waiting until enough members have answered",
 		Why:  "an election among these members could lose an acknowledged commit",
 		When: func(f GroupFacts) bool { return !f.HasQuorum },
 		Then: func(f GroupFacts) (ClusterAction, fsm.Reason) {
