@@ -332,14 +332,14 @@ func EventText(s *fsm.State, g fsm.GroupID, e fsm.Event, zone *time.Location) st
 	case fsm.EventRestoreTestPostponed:
 		return fmt.Sprintf("%srestore test postponed: %s%s", repoPrefix, EndingText(e.Ending), by)
 	case fsm.EventRestoreBegun:
-		return fmt.Sprintf("point-in-time restore to %s started%s", Time(e.Time, cmp.Or(zone, time.UTC)), by)
+		return fmt.Sprintf("point-in-time restore to %s started%s", ExactTime(e.Time, cmp.Or(zone, time.UTC)), by)
 	case fsm.EventRestoreFinal:
 		return "the restored copy is complete and replaces the data directory"
 	case fsm.EventRestoreEnded:
 		if !e.Ending.Succeeded() {
 			return fmt.Sprintf("%s: %s", EndingText(e.Ending), causeWording[e.Cause])
 		}
-		return fmt.Sprintf("restored to %s", Time(e.Time, cmp.Or(zone, time.UTC)))
+		return fmt.Sprintf("restored to %s", ExactTime(e.Time, cmp.Or(zone, time.UTC)))
 	case fsm.EventLastKeepalive:
 		return fmt.Sprintf("last keepalive of %s", node)
 	case fsm.EventLastProbe:

@@ -61,6 +61,9 @@ func TestEventText(t *testing.T) {
 		"restored to 2026-03-02 02:00:00 UTC": {
 			Kind: fsm.EventRestoreEnded, Time: at, Ending: fsm.EndingOf(fsm.Reason{}),
 		},
+		"restored to 2026-03-02 02:00:00.25 UTC": {
+			Kind: fsm.EventRestoreEnded, Time: at.Add(250 * time.Millisecond), Ending: fsm.EndingOf(fsm.Reason{}),
+		},
 		"why: the restore was aborted, and the data is unchanged": {
 			Kind: fsm.EventRestoreEnded, Ending: fsm.EndingOf(fsm.Quote("why")), Cause: fsm.CauseDataUnchanged,
 		},

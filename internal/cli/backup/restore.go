@@ -90,12 +90,12 @@ func restore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) 
 	if err != nil {
 		return err
 	}
-	to := render.Time(performed.To)
+	to := view.ExactTime(performed.To, f.Now().Location())
 	if performed.Point != "" {
-		to = fmt.Sprintf("a point between %s and %s", render.Time(performed.Since), to)
+		to = fmt.Sprintf("a point between %s and %s", render.Time(performed.Since), render.Time(performed.To))
 	}
 	return f.Done("restored to %s; the old data directory was renamed on each host:"+
-		"\nHINT: 'matriarch status NODE' shows its path", to)
+		"\nHINT: 'matriarch status NODE' shows its path; take a new backup with 'matriarch backup create'", to)
 }
 
 func abortRestore(c *cli.Context, f *cmdutil.Factory, st view.Status, flagErr error) error {
