@@ -144,22 +144,38 @@ func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	p.Exec(cluster.Database, "CREATE TABLE orders AS SELECT 'kept' AS what")
 	beforeDrop, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
 	require.NoError(t, err)
-	p.Exec(cluster.Database, "DROP TABLE orders", "SELECT pg_switch_wal()")
-	dir := makeScratchDir(t)
+	p.Exec(cluster.Database, "DROP TABLE orders")
 	tools, err := host.FindTools(pgtest.Bin())
 	require.NoError(t, err)
-	c.Eventually("the WAL up to the DROP TABLE is archived", func() error {
-		if to := c.GroupState(0).Archived.To; to.Before(beforeDrop) {
-			return fmt.Errorf("the archive ends at %s", to)
-		}
-		return nil
-	})
-	out, err := manual(t, "Bring back one table").try(p,
-		"/var/tmp/past", dir+"/past",
-		"matriarch-67bcb861-0", c.State().RepositoryName(0),
-		"2026-03-01 11:42:00+00", beforeDrop.UTC().Format("2006-01-02 15:04:05.999999+00"),
-		"/usr/lib/postgresql/15/bin", tools.Dir,
-		" app\n", " "+cluster.Database+"\n")
+	commits := manual(t, "Find the time of the mistake").run(p,
+		"/var/lib/matriarch/pgdata", p.DataDir(), "/usr/lib/postgresql/15/bin", tools.Dir)
+	require.Contains(t, commits, "COMMIT")
+
+	restoreCopy := func(dir string, target time.Time) (string, error) {
+		procedure := manual(t, "Bring back one table")
+		procedure.run(p)
+		c.Eventually("the WAL up to the DROP TABLE is archived", func() error {
+			if to := c.GroupState(0).Archived.To; to.Before(beforeDrop) {
+				return fmt.Errorf("the archive ends at %s", to)
+			}
+			return nil
+		})
+		return procedure.try(p,
+			"/var/tmp/past", dir+"/past",
+			"matriarch-67bcb861-0", c.State().RepositoryName(0),
+			"2026-03-01 11:42:00+00", target.UTC().Format("2006-01-02 15:04:05.999999+00"),
+			"/usr/lib/postgresql/15/bin", tools.Dir,
+			" app\n", " "+cluster.Database+"\n")
+	}
+	// The procedure must end, and not wait forever, if the archive does not reach the target.
+	dir := makeScratchDir(t)
+	out, err := restoreCopy(dir, beforeDrop.Add(time.Hour))
+	require.Error(t, err, out)
+	failure, _ := os.ReadFile(dir + "/past/log")
+	require.Contains(t, string(failure), "recovery ended before configured recovery target was reached", out)
+
+	dir = makeScratchDir(t)
+	out, err = restoreCopy(dir, beforeDrop)
 	dump, _ := os.ReadFile(dir + "/past/orders.sql")
 	if err != nil || !strings.Contains(string(dump), "kept") {
 		log, _ := os.ReadFile(dir + "/past/log")

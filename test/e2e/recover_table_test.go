@@ -47,7 +47,9 @@ func TestRecoverDistributedTable(t *testing.T) {
 
 	// The private copy of the coordinator must not reach a worker, even if its user loads Citus.
 	dir := filepath.Join(makeScratchDir(t), "private")
-	out, _ := manual(t, "Bring back one table").try(coordinator, replacements(dir,
+	procedure := manual(t, "Bring back one table")
+	procedure.run(coordinator)
+	out, _ := procedure.try(coordinator, replacements(dir,
 		"shared_preload_libraries=", "shared_preload_libraries=citus",
 		"-f /var/tmp/past/orders.sql app", "app || true")...)
 	if !strings.Contains(out, `invalid sslmode value: "cut-off"`) || strings.Contains(out, "today") {
