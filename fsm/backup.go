@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -146,24 +145,13 @@ func (s *State) RecoverableRange(g Group) (from, to time.Time) {
 	case g.Retired || from.IsZero():
 		return time.Time{}, time.Time{}
 	case !s.NeedsCommonRestorePoint():
-		return later(from, roundUpToSecond(s.LastRetirement())), g.skipDiscardedPeriods(to)
+		return later(from, roundUpToSecond(s.LastRetirement())), to
 	}
 	from = s.firstUsablePoint(func(g Group) time.Time { ended, _ := g.RecoverableRange(); return ended })
 	if from.IsZero() || to.Before(from) {
 		to = from
 	}
 	return from, to
-}
-
-// skipDiscardedPeriods returns the latest time up to t that no point-in-time restore has discarded. A restored server
-// can commit and archive before its restore counts as finished.
-func (g Group) skipDiscardedPeriods(t time.Time) time.Time {
-	for _, r := range slices.Backward(g.PastRestores) {
-		if r.hasDiscarded(t) {
-			t = r.To
-		}
-	}
-	return t
 }
 
 // resetBackupState clears all restore points and the backup state of every group. It is called when the backup tool or

@@ -233,8 +233,5 @@ type PastRestore struct {
 	Fork  *Fork     `json:"fork,omitempty"` // Fork begins the restored timeline, which is not in Group.Grants.
 }
 
-// hasDiscarded reports whether t lies between the restore's target and its end.
-func (r PastRestore) hasDiscarded(t time.Time) bool { return t.After(r.To) && t.Before(r.From) }
-
 // maxPastRestores is the number of completed restores that a group remembers.
 const maxPastRestores = 100

@@ -160,20 +160,6 @@ func TestRestoreWhileArchivingFails(t *testing.T) {
 	}
 }
 
-func TestRangeDoesNotEndInDiscardedPeriod(t *testing.T) {
-	target := testTime.Add(-time.Hour)
-	s, _ := applyAll(t, NewState(), seq(backedUp, RestoreBegin{To: target},
-		RestoreMove{Fork: &Fork{Timeline: 3, Parent: 2, At: 500}}, Expire{0, ep(1)}, RestoreMove{Done: true})...)
-	g := s.Groups[0]
-	finished := g.PastRestores[0].From
-	for archived, want := range map[time.Time]time.Time{finished.Add(-time.Millisecond): target, finished: finished} {
-		g.Archived.To = archived
-		if _, to := s.RecoverableRange(g); !to.Equal(want) {
-			t.Errorf("archived up to %s: the range ends at %s, want %s", archived, to, want)
-		}
-	}
-}
-
 func TestRangeAfterRestoreEndsWithLastTransaction(t *testing.T) {
 	target := testTime.Add(-time.Hour)
 	for _, tc := range []struct{ last, want time.Time }{

@@ -251,7 +251,7 @@ func (s restorePlanner) refuseEarlyTarget(format string, args ...any) Result {
 // checkNotUndone refuses a restore target that lies in a period which an earlier point-in-time restore has discarded.
 func (s restorePlanner) checkNotUndone(g Group, target time.Time) Result {
 	for _, r := range slices.Backward(g.PastRestores) {
-		if r.hasDiscarded(target) {
+		if target.After(r.To) && target.Before(r.From) {
 			return refuse("an earlier restore to %s, finished at %s, discarded the period that contains %s:"+
 				"\nDETAIL: that data remains in the renamed old data directories%s",
 				s.formatTime(r.To), s.formatTime(r.From),
