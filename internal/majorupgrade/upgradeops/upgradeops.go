@@ -208,8 +208,8 @@ type standbyFailures map[fsm.NodeID]time.Time
 // update records which standbys fail after an upgrade has become final. It returns an error for each standby that has
 // failed again after standbyRetryTime. An attempt may take any time.
 func (f standbyFailures) update(st view.Status, now time.Time) error {
-	s := st.State
-	if u := s.Cluster.Upgrade; u.IsRunning() || u.Phase == fsm.UpgradeAborted {
+	s, u := st.State, st.State.Cluster.Upgrade
+	if u.IsRunning() || u.Phase == fsm.UpgradeAborted {
 		return nil
 	}
 	var errs []error
@@ -223,9 +223,9 @@ func (f standbyFailures) update(st view.Status, now time.Time) error {
 			f[n.ID] = cmp.Or(f[n.ID], now)
 			awaitsTurn := n.Report.RuleClass == decide.ClassFormerData
 			if n.Report.State == fsm.StateStopped && !awaitsTurn && now.Sub(f[n.ID]) >= standbyRetryTime {
-				errs = append(errs, message.Errorf("node %s has not become a standby, and keeps trying:\nDETAIL: %s;"+
-					"\nHINT: remove the cause, and repeat the command to watch the remaining work",
-					n.Name, describeFailure(n)))
+				errs = append(errs, message.Errorf("node %s has not become a standby:\nDETAIL: %s;\nHINT: remove the "+
+					"cause, and run 'matriarch upgrade postgres --to %d' to watch the remaining work",
+					n.Name, describeFailure(n), u.To))
 			}
 		}
 	}
@@ -234,7 +234,8 @@ func (f standbyFailures) update(st view.Status, now time.Time) error {
 
 // describeFailure returns the error of a node's last clone or start, or "" if that has not failed.
 func describeFailure(n fsm.Node) string {
-	return n.Report.Conditions.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage()
+	found := n.Report.Conditions
+	return cmp.Or(found.Find(fsm.ActionFailed, fsm.ServerExited).FailureMessage(), found.Find(fsm.StartFails).String())
 }
 
 // listRemainingWork returns the tasks that the cluster is still working on, and an error for those that have failed.

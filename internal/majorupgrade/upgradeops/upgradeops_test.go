@@ -26,6 +26,7 @@ func TestStandbyFailurePersists(t *testing.T) {
 	stopped := fsm.Report{State: fsm.StateStopped, Conditions: cloneFails}
 	queued := fsm.Report{State: fsm.StateStopped, RuleClass: decide.ClassFormerData, Conditions: cloneFails}
 	exited := fsm.Report{State: fsm.StateStopped, Conditions: startFails}
+	exitedSilently := fsm.Report{State: fsm.StateStopped, Conditions: fsm.Conditions{fsm.StartFails.With()}}
 	began, failures := time.Now(), standbyFailures{}
 	for _, step := range []struct {
 		name      string
@@ -41,6 +42,7 @@ func TestStandbyFailurePersists(t *testing.T) {
 		{"a success", 4 * time.Hour, fsm.Report{State: fsm.StateStreaming}, ""},
 		{"a failed start", 5 * time.Hour, exited, ""},
 		{"a failed start much later", 6 * time.Hour, exited, "could not bind"},
+		{"a failed start without a message", 7 * time.Hour, exitedSilently, "PostgreSQL fails to start"},
 	} {
 		err := failures.update(newUpgradedStatus(step.report), began.Add(step.after))
 		if step.wantError == "" {

@@ -69,7 +69,7 @@ func NoPrimary() view.Status {
 	st.SinceKeepalive[Work1] = 12 * time.Second
 	return withoutPrimary(st, leader.Decision{
 		At: Now, Rule: "C310", Class: decide.ClassNoQuorum,
-		Name: "too few members to be sure of every acknowledged commit",
+		Name: "waiting until enough members have answered",
 		Reason: "0 of 2 members recruited after 7s: any 1 of 1 standbys could have acknowledged a commit; " +
 			"work1-1 did not answer",
 	})
