@@ -75,6 +75,9 @@ func TestBackups(t *testing.T) {
 	full.Only(t)
 	needsPgBackRest(t)
 	c, nodes := startThreeNodes(t)
+	mustRun(t, nodes[0], "config", "set", "--yes", "-p", "max_prepared_transactions=5")
+	mustRun(t, nodes[0], "restart", "--group", "0", "--pending", "--yes")
+	c.WaitHealthy()
 	r := nodes[0].CLI("config", "set", "backup=/no/such/program")
 	if r.Code == 0 || !strings.Contains(r.Err, "nothing was changed") {
 		t.Errorf("a missing backup program: exit %d %s%s", r.Code, r.Out, r.Err)
@@ -141,7 +144,10 @@ func TestBackups(t *testing.T) {
 // restoreOneTable follows the manual's procedure for recovering one dropped table.
 func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	t.Helper()
-	p.Exec(cluster.Database, "CREATE TABLE orders AS SELECT 'kept' AS what")
+	p.Exec(cluster.Database, "BEGIN; CREATE TABLE orders AS SELECT 'kept' AS what; PREPARE TRANSACTION 'orders'",
+		"COMMIT PREPARED 'orders'")
+	file, err := cluster.Query[string](p, cluster.Database, "SELECT pg_relation_filepath('orders')")
+	require.NoError(t, err)
 	beforeDrop, err := cluster.Query[time.Time](p, "postgres", "SELECT clock_timestamp()")
 	require.NoError(t, err)
 	p.Exec(cluster.Database, "DROP TABLE orders")
@@ -149,7 +155,7 @@ func restoreOneTable(t *testing.T, c *cluster.Cluster, p *cluster.Node) {
 	require.NoError(t, err)
 	commits := manual(t, "Find the time of the mistake").run(p,
 		"/var/lib/matriarch/pgdata", p.DataDir(), "/usr/lib/postgresql/15/bin", tools.Dir)
-	require.Contains(t, commits, "COMMIT")
+	require.Contains(t, commits, file)
 
 	restoreCopy := func(dir string, target time.Time) (string, error) {
 		procedure := manual(t, "Bring back one table")
