@@ -46,9 +46,14 @@ func waitCollationProblems(c *cluster.Cluster, nodes ...*cluster.Node) {
 	})
 }
 
-// TestOperatingSystemUpgrade follows the guide's upgrade of the operating system, in a coordinator and a worker group.
+// TestOperatingSystemUpgrade upgrades the operating system of two Citus groups, and follows the runbook.
 func TestOperatingSystemUpgrade(t *testing.T) {
 	full.Only(t)
+	t.Cleanup(func() {
+		if t.Skipped() {
+			followedRunbooks.Store("collation", true)
+		}
+	})
 	needsCitus(t)
 	if pgtest.Tools(t).Version.Major() < 15 {
 		t.Skip("this version does not record a database's collation version")
@@ -75,37 +80,41 @@ func TestOperatingSystemUpgrade(t *testing.T) {
 		}
 	}
 
-	upgrade(standbys)
-	waitCollationProblems(c, standbys...)
-	t.Log(runCommand(c, c1, "status").Out)
-	for _, group := range []string{"1", "0"} {
-		wantRefusal(t, c1.CLI("switchover", "--group", group, "--dry-run"), "another collation version")
-		refused := c1.CLI("switchover", "--group", group, "--yes")
-		wantRefusal(t, refused, "another collation version")
-		forced := runCommand(c, c1, "switchover", "--group", group, "--force", "--yes")
-		require.Contains(t, forced.Out, "another collation version")
-		t.Log(refused.Err, forced.Err, forced.Out)
-		c.WaitHealthy()
-	}
-	upgrade(primaries)
-	waitCollationProblems(c, c.Nodes...)
+	followRunbook(c, "collation", func(t *testing.T, o *operator) {
+		upgrade(standbys)
+		waitCollationProblems(c, standbys...)
+		o.waitProblem("collation-differs")
+		t.Log(o.runNext(c1, standbys[0].Name, standbys[1].Name))
+		for i, group := range []string{"1", "0"} {
+			wantRefusal(t, c1.CLI("switchover", "--group", group, "--dry-run"), "another collation version")
+			wantRefusal(t, c1.CLI("switchover", "--group", group, "--yes"), "another collation version")
+			if i > 0 {
+				o.repeatBlock()
+			}
+			t.Log(o.with("G", group).runNext(c1, "another collation version"))
+			c.WaitHealthy()
+		}
+		upgrade(primaries)
+		waitCollationProblems(c, c.Nodes...)
 
-	for group := range 2 {
-		primary := c.WaitPrimary(group)
-		const indexesSQL = `SELECT array_agg(pg_relation_filenode(indexrelid)::int8) FROM pg_index
-			WHERE indexrelid::regclass::text LIKE 'words%'`
-		before := query[[]int64](t, primary, indexesSQL)
-		require.NotEmpty(t, before)
-		for _, db := range []string{"app", "postgres", "template1"} {
-			r := runCommand(c, c1, "psql", "--group", fmt.Sprint(group), db, "--", "-v", "ON_ERROR_STOP=1",
-				"-c", "SET citus.enable_ddl_propagation = off", "-c", "REINDEX DATABASE "+db,
-				"-c", "ALTER DATABASE "+db+" REFRESH COLLATION VERSION")
-			t.Log(r.Err, r.Out)
+		for group := range 2 {
+			primary := c.WaitPrimary(group)
+			const indexesSQL = `SELECT array_agg(pg_relation_filenode(indexrelid)::int8) FROM pg_index
+				WHERE indexrelid::regclass::text LIKE 'words%'`
+			before := query[[]int64](t, primary, indexesSQL)
+			require.NotEmpty(t, before)
+			for i, db := range []string{"app", "postgres", "template1"} {
+				if group > 0 || i > 0 {
+					o.repeatBlock()
+				}
+				t.Log(o.with("G", fmt.Sprint(group)).with("DB", db).runNext(c1))
+			}
+			for _, file := range query[[]int64](t, primary, indexesSQL) {
+				require.NotContains(t, before, file, "an index in group %d was not rebuilt", group)
+			}
 		}
-		for _, file := range query[[]int64](t, primary, indexesSQL) {
-			require.NotContains(t, before, file, "an index in group %d was not rebuilt", group)
-		}
-	}
-	waitCollationProblems(c)
+		waitCollationProblems(c)
+		o.waitResolved("collation-differs")
+	})
 	wantNumber(t, c.WaitPrimary(0), "SELECT count(*) FROM words", 100)
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/shlex"
+
 	"matriarch/docs/runbooks"
 	"matriarch/internal/view"
 	"matriarch/test/harness/cluster"
@@ -79,7 +81,13 @@ func (o *operator) runNext(n *cluster.Node, want ...string) string {
 		t.Fatal("the runbook has no further commands")
 	}
 	var all strings.Builder
-	block := placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(p string) string { return o.placeholders[p] })
+	block := placeholder.ReplaceAllStringFunc(o.blocks[o.done], func(word string) string {
+		if value, isPlaceholder := o.placeholders[word]; isPlaceholder {
+			return value
+		}
+		return word
+	})
+	block = strings.ReplaceAll(block, "\\\n", "")
 	for line := range strings.Lines(strings.TrimSpace(block)) {
 		// A node that has just started refuses commands at first.
 		o.c.Eventually(line, func() error {
@@ -109,8 +117,10 @@ var needsConfirmation = regexp.MustCompile(
 var exitsOneOnProblem = regexp.MustCompile(`^matriarch (doctor|citus status)\b`)
 
 func (o *operator) runLine(n *cluster.Node, line string) (string, error) {
-	args := strings.Fields(line)
+	args, err := shlex.Split(line)
 	switch {
+	case err != nil:
+		return "", err
 	case line == "systemctl start matriarch":
 		n.Start()
 		return "", nil
