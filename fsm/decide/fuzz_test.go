@@ -188,7 +188,7 @@ func drawView(t *rapid.T, s *fsm.State, self fsm.NodeID) View {
 		},
 	}
 	v.StateIsFresh = b("fresh")
-	v.IsReplayingLog = b("catching up")
+	v.Followed = FollowedPrimary{Node: "a", Epoch: drawEpoch(t), Postmaster: 1}.Update(v)
 	if b("job") {
 		v.Job = "work"
 	}

@@ -422,16 +422,6 @@ func (f Facts) isSentinelSilent() bool { return f.Sentinel.SinceAnswer >= Sentin
 // last role that an unresponsive sentinel reported may be out of date.
 func (f Facts) couldBePrimary() bool { return f.Primary || f.NamedAsHolder }
 
-// missedRestartOfUpstream reports whether the standby still streams directly from a primary that was promoted again in
-// the very next epoch, and has no record of the new timeline. No other server can have sent it a timeline of that
-// number, because its walreceiver accepts only that server, and only as a primary.
-func (f Facts) missedRestartOfUpstream() bool {
-	isDirect := f.Conf.Upstream == f.Group.Lease.Holder && f.Conf.Via == "" && !f.Conf.NoStream
-	isNextEpoch := f.Epoch == fsm.Epoch{Inc: f.Conf.Epoch.Inc, N: f.Conf.Epoch.N + 1}
-	return f.CanFollow && isDirect && isNextEpoch && !f.LastGrant.ContinuesTimeline &&
-		f.Local.Lineage[f.LastGrant.Timeline] != f.Epoch
-}
-
 // followsEndedEpoch reports whether the standby must be detached from a primary whose epoch has ended. The next primary
 // of a switchover is exempt while no node holds the lease, because the election is about to detach it anyway.
 func (f Facts) followsEndedEpoch() bool {

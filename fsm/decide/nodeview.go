@@ -23,8 +23,6 @@ type View struct {
 	// StateIsFresh means that this agent process has received an answer to a keepalive for that lease, and that State
 	// is at least as new as the answer.
 	StateIsFresh bool
-	// IsReplayingLog means that State may not yet include Raft entries from before the start of this agent process.
-	IsReplayingLog bool
 	// LeaseConfirmed means that LeaseLeft rests only on keepalives that this agent process sent, and that State is at
 	// least as new as their answers.
 	LeaseConfirmed bool
@@ -46,6 +44,7 @@ type View struct {
 	// Shutdown is the clean shutdown that the postmaster found in the data directory at its start. It is set until the
 	// server accepts connections or follows a primary.
 	Shutdown Shutdown
+	Followed FollowedPrimary
 
 	Unreachable      []fsm.NodeID  // Unreachable lists the members whose keepalives do not reach the Raft leader.
 	RelayFailed      bool          // The standby that replicatefrom names has sent no WAL recently.

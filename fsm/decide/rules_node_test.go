@@ -83,6 +83,7 @@ func standby(edit ...func(*View)) View {
 		},
 		Conf: Conf{Phase: Open, Epoch: ep(1), Upstream: "a", Access: access, DatabaseCount: 1},
 	}
+	v.Followed = v.Followed.Update(v)
 	for _, f := range edit {
 		f(&v)
 	}
@@ -975,7 +976,6 @@ var nodeExamples = []nodeExample{
 	{"does not stream", "R350", standby(func(v *View) { v.PG.Streaming = false }), nil},
 	{"lease free", "R900", standby(group(freeLease), detached), nil},
 	{"lease free, still attached", "R300", standby(group(freeLease)), Configure{Conf{Phase: Open}}},
-	{"lease free in an old entry", "R299", standby(group(freeLease), func(v *View) { v.IsReplayingLog = true }), nil},
 	{"missed a restart of the primary", "R296", standby(group(restartedA(2))), RecordLineage{}},
 	{
 		"has recorded the restart of the primary", "R300",
@@ -983,11 +983,6 @@ var nodeExamples = []nodeExample{
 		Configure{Conf{Phase: Open}},
 	},
 	{"missed another primary before the restart", "R300", standby(group(restartedA(3))), Configure{Conf{Phase: Open}}},
-	{
-		"missed the restart behind a relay", "R300",
-		standby(group(restartedA(2)), func(v *View) { v.Conf.Via = "c" }),
-		Configure{Conf{Phase: Open}},
-	},
 	{"granted, not recorded, still attached", "R300", standby(group(func(g *fsm.Group) {
 		g.Epoch, g.Lease.Epoch = ep(2), ep(2)
 		g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a"})

@@ -53,14 +53,6 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
-		ID: "R299", Name: "streaming standby waits for the Raft log",
-		Why: "later entries may show that its primary has only restarted, and R296 applies only to a connected " +
-			"standby",
-		When:     func(f Facts) bool { return f.IsReplayingLog && f.PG.Streaming && f.followsEndedEpoch() },
-		Reason:   becausef("waiting to receive the cluster state"),
-		Interval: 100 * time.Millisecond,
-	},
-	{
 		ID: "R300", Name: "disconnect from the former primary",
 		Why: "WAL positions can be compared only when no more WAL arrives, and the former primary may return on " +
 			"another timeline",

@@ -107,6 +107,7 @@ type Agent struct {
 	// Only the main loop uses the remaining fields.
 	jobs      jobRunner
 	observed  Observation // the latest observation
+	followed  decide.FollowedPrimary
 	senders   senderTracker
 	reconnect reconnectTracker
 	trial     trialTracker

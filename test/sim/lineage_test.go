@@ -1,31 +1,92 @@
 package sim
 
 import (
+	"cmp"
 	"testing"
 	"time"
 )
 
-// TestStandbyMissesRestartOfPrimary restarts a primary while the agent of its only standby is down. That standby's
+// TestStandbyMissesRestartOfPrimary restarts a primary while the agent of its only standby is absent. That standby's
 // server follows the primary onto the new timeline by itself, and must not be cloned for it.
 func TestStandbyMissesRestartOfPrimary(t *testing.T) {
-	runScenario(t, 0, []int{2, 1}, func(s *scenario) string {
-		if why := s.assignRoles(); why != "" {
-			return why
-		}
-		rebuilds, epoch := s.w.countRebuilds(), s.w.latestGroup().Epoch
-		s.candidate.agent.kill()
-		s.killPostgres(s.primary)
-		if s.awaitNextPrimary(0, epoch, time.Minute) != s.primary {
-			return "the primary did not restart"
-		}
-		_ = sleep(s.ctx, 10*time.Second)
-		s.restart(s.candidate)
-		if why := s.w.converge(2, time.Minute); why != "" {
-			return why
-		}
-		if s.w.countRebuilds() != rebuilds {
-			return "the standby was rewound or cloned"
-		}
-		return ""
-	})
+	schedules := map[string]func(*scenario) string{
+		"agent is down":               (*scenario).missRestartWithoutAgent,
+		"election request is late":    (*scenario).missRestartWithSuspendedAgent,
+		"agent has a part of the log": (*scenario).missRestartWithStaleAgent,
+	}
+	for name, missRestart := range schedules {
+		t.Run(name, func(t *testing.T) {
+			runScenario(t, 0, []int{2, 1}, func(s *scenario) string {
+				if why := s.assignRoles(); why != "" {
+					return why
+				}
+				rebuilds := s.w.countRebuilds()
+				if why := missRestart(s); why != "" {
+					return why
+				}
+				if why := s.w.converge(2, time.Minute); why != "" {
+					return why
+				}
+				if s.w.countRebuilds() != rebuilds {
+					return "the standby was rewound or cloned"
+				}
+				return ""
+			})
+		})
+	}
+}
+
+func (s *scenario) missRestartWithoutAgent() string {
+	s.candidate.agent.kill()
+	_, why := s.restartPrimaryUntilFollowed()
+	s.restart(s.candidate)
+	return why
+}
+
+// missRestartWithSuspendedAgent lets the request of the finished election disconnect the standby, before its agent
+// learns who has created the standby's timeline.
+func (s *scenario) missRestartWithSuspendedAgent() string {
+	wake := s.suspendAgent(s.candidate)
+	_, why := s.restartPrimaryUntilFollowed()
+	resumeApply := s.candidate.agent.stallApply()
+	defer resumeApply()
+	wake()
+	return cmp.Or(why, s.awaitDetachedStandby())
+}
+
+// missRestartWithStaleAgent lets the standby's agent apply the Raft log only up to the end of the old epoch, so that it
+// disconnects the standby.
+func (s *scenario) missRestartWithStaleAgent() string {
+	s.candidate.agent.kill()
+	releaseIndex, why := s.restartPrimaryUntilFollowed()
+	s.candidate.stopAt = releaseIndex
+	s.restart(s.candidate)
+	defer s.candidate.agent.applyGate.open()
+	return cmp.Or(why, s.awaitDetachedStandby())
+}
+
+func (s *scenario) awaitDetachedStandby() string {
+	if !s.eventually(time.Minute, func() bool { return s.candidate.server.conf.Upstream == "" }) {
+		return "the standby was not disconnected"
+	}
+	return ""
+}
+
+// restartPrimaryUntilFollowed kills the primary's server, and waits until the standby has followed it onto a new
+// timeline. It returns a Raft index at which the group had no primary.
+func (s *scenario) restartPrimaryUntilFollowed() (releaseIndex uint64, why string) {
+	timeline := s.w.latestGroup().LastPromotion().Timeline
+	s.killPostgres(s.primary)
+	isReleased := func() bool {
+		state := s.primary.agent.node.State()
+		releaseIndex = state.Index
+		return !state.Groups[0].HasHolder()
+	}
+	if !s.eventually(time.Minute, isReleased) {
+		return 0, "the primary did not release its lease"
+	}
+	if !s.eventually(time.Minute, func() bool { return s.candidate.server.dir.tl > timeline }) {
+		return 0, "the standby did not follow the primary onto a new timeline"
+	}
+	return releaseIndex, ""
 }
