@@ -2,11 +2,10 @@ package decide
 
 import "matriarch/fsm"
 
-// FollowedPrimary names the primary from which a standby's postmaster has last received WAL directly. It is zero if
-// there is none, or if the standby may have a timeline from another source.
+// FollowedPrimary names the primary that a standby's postmaster has last followed directly. It is zero if there is
+// none, or if the standby may have an unrecorded timeline from another source.
 //
-// The value outlasts a disconnection, but not the postmaster: a standby that has run since then cannot have been
-// promoted, so any new timeline on it has come from that primary.
+// The value outlasts a disconnection, but not the postmaster, because a restart can hide a manual promotion.
 type FollowedPrimary struct {
 	Node       fsm.NodeID
 	Epoch      fsm.Epoch // Epoch is the epoch in the standby's configuration, which may have ended since.
@@ -20,24 +19,23 @@ func (last FollowedPrimary) Update(v View) FollowedPrimary {
 		return last
 	}
 	isDirect := current.Node != "" && v.Conf.Via == "" && !v.Conf.NoStream
-	// An unrecorded timeline is from a manual promotion of this standby, unless the primary streams it.
-	_, isRecorded := v.Local.Lineage[v.PG.Timeline]
-	hasPrimaryHistory := v.PG.Reachable && v.PG.InRecovery && (isRecorded || v.PG.Streaming)
-	if isDirect && (current == last || hasPrimaryHistory) {
+	// A server that the sentinel has started gets an upstream only after the agent has checked its history. Any other
+	// server may have been promoted manually before its start.
+	hasKnownHistory := !v.Sentinel.Adopted || v.PG.InRecovery && v.Local.hasRecordOf(v.PG.Timeline)
+	if isDirect && (current == last || hasKnownHistory) {
 		return current
 	}
 	return FollowedPrimary{}
 }
 
-// missedRestartOfUpstream reports whether the standby's primary was promoted again in the very next epoch, and may have
-// sent its new timeline, of which the standby has no record. No other server can have sent a timeline of that number,
-// because the walreceiver accepts only that server, and only as a primary.
-func (f Facts) missedRestartOfUpstream() bool {
+// missedPromotion returns the promotion that created the standby's timeline, if the standby has followed its primary
+// onto that timeline without a record of it. The primary must have been promoted in the very next epoch. No other
+// server can have sent a timeline of that number, because the walreceiver accepts only that server, and only as a
+// primary.
+func (f Facts) missedPromotion() (promotion fsm.Grant, isMissed bool) {
+	promotion, isKnown := f.Group.GrantOf(f.PG.Timeline)
 	nextEpoch := fsm.Epoch{Inc: f.Followed.Epoch.Inc, N: f.Followed.Epoch.N + 1}
-	hasRestarted := f.CanFollow && f.Followed.Node == f.Group.Lease.Holder && f.Epoch == nextEpoch &&
-		!f.LastGrant.ContinuesTimeline
-	timeline := f.LastGrant.Timeline
-	mayHaveTimeline := f.Conf.Upstream != "" || f.PG.Timeline == timeline || f.PG.EndTimeline == timeline
-	_, isRecorded := f.Local.Lineage[timeline]
-	return hasRestarted && mayHaveTimeline && !isRecorded
+	isRestart := isKnown && promotion.Holder == f.Followed.Node && promotion.Epoch == nextEpoch
+	isOnNewTimeline := f.Local.hasRecordOf(promotion.Parent) && !f.Local.hasRecordOf(promotion.Timeline)
+	return promotion, f.PG.InRecovery && isRestart && isOnNewTimeline
 }

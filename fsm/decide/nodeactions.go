@@ -102,8 +102,11 @@ type (
 		Epoch fsm.Epoch
 		Conf  Conf
 	}
-	// RecordLineage stores on this node which epoch created each of the primary's timelines.
-	RecordLineage struct{}
+	// RecordLineage stores on this node which epoch created the timeline that its standby is on.
+	RecordLineage struct {
+		Timeline fsm.Timeline
+		Epoch    fsm.Epoch
+	}
 	// ReconcileSlots creates missing replication slots for members, and drops the slots of former members.
 	ReconcileSlots struct{}
 	// EnsureRolesAndDatabases creates the roles and databases that every group has.

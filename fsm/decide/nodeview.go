@@ -44,6 +44,7 @@ type View struct {
 	// Shutdown is the clean shutdown that the postmaster found in the data directory at its start. It is set until the
 	// server accepts connections or follows a primary.
 	Shutdown Shutdown
+	// Followed says from which primary the standby can have received a timeline without its agent.
 	Followed FollowedPrimary
 
 	Unreachable      []fsm.NodeID  // Unreachable lists the members whose keepalives do not reach the Raft leader.
@@ -182,6 +183,12 @@ func (l Local) LineageOf(tl fsm.Timeline) fsm.Epoch {
 		return e
 	}
 	return l.Lineage[0]
+}
+
+// hasRecordOf reports whether Lineage lists the timeline itself.
+func (l Local) hasRecordOf(tl fsm.Timeline) bool {
+	_, isListed := l.Lineage[tl]
+	return isListed
 }
 
 // newestEpoch returns the newest of the given epochs and of the epochs that created this node's timelines. At least one

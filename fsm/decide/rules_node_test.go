@@ -161,6 +161,8 @@ func restartedA(n uint64) func(*fsm.Group) {
 	}
 }
 
+func onTimeline3(v *View) { v.PG.Timeline, v.PG.LSN = 3, 300 }
+
 // promotedB makes b the primary on timeline 3, which forks from timeline 2 at LSN 180.
 func promotedB(g *fsm.Group) {
 	grantedB(g)
@@ -976,13 +978,29 @@ var nodeExamples = []nodeExample{
 	{"does not stream", "R350", standby(func(v *View) { v.PG.Streaming = false }), nil},
 	{"lease free", "R900", standby(group(freeLease), detached), nil},
 	{"lease free, still attached", "R300", standby(group(freeLease)), Configure{Conf{Phase: Open}}},
-	{"missed a restart of the primary", "R296", standby(group(restartedA(2))), RecordLineage{}},
+	{"missed a restart of the primary", "R300", standby(group(restartedA(2))), Configure{Conf{Phase: Open}}},
+	{"followed the restarted primary", "R154", standby(group(restartedA(2)), onTimeline3), RecordLineage{3, ep(2)}},
+	{
+		"followed the restarted primary, which has failed since", "R154",
+		standby(group(restartedA(2)), group(freeLease), onTimeline3), RecordLineage{3, ep(2)},
+	},
+	{
+		"followed the restarted primary, which has higher limits", "R154",
+		standby(group(restartedA(2)), onTimeline3, func(v *View) { v.PG.LimitsTooLow = true }), RecordLineage{3, ep(2)},
+	},
 	{
 		"has recorded the restart of the primary", "R300",
-		standby(group(restartedA(2)), func(v *View) { v.Local.Lineage[3] = ep(2) }),
+		standby(group(restartedA(2)), onTimeline3, func(v *View) { v.Local.Lineage[3] = ep(2) }),
 		Configure{Conf{Phase: Open}},
 	},
-	{"missed another primary before the restart", "R300", standby(group(restartedA(3))), Configure{Conf{Phase: Open}}},
+	{
+		"missed another primary before the restart", "R300",
+		standby(group(restartedA(3)), onTimeline3), Configure{Conf{Phase: Open}},
+	},
+	{
+		"has a timeline with the number that another primary has chosen", "R300",
+		standby(promotedFrom(2), onTimeline3), Configure{Conf{Phase: Open}},
+	},
 	{"granted, not recorded, still attached", "R300", standby(group(func(g *fsm.Group) {
 		g.Epoch, g.Lease.Epoch = ep(2), ep(2)
 		g.Grants = append(slices.Clone(g.Grants), fsm.Grant{Epoch: ep(2), Holder: "a"})

@@ -31,15 +31,6 @@ var standbyRules = []NodeRule{
 		},
 	},
 	{
-		ID: "R296", Name: "upstream has restarted on a new timeline",
-		Why:  "PostgreSQL follows it by itself, and without a record of that timeline the standby would be cloned",
-		When: Facts.missedRestartOfUpstream,
-		Then: func(f Facts) (Action, fsm.Reason) {
-			return RecordLineage{}, becausef("%s has restarted as primary: recording its timeline %d", f.holderName(),
-				f.LastGrant.Timeline)
-		},
-	},
-	{
 		ID: "R297", Name: "standby has WAL that its primary does not have",
 		Why: "a server that was killed during startup can have WAL after its shutdown record; PostgreSQL would retry " +
 			"streaming indefinitely",

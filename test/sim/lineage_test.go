@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"testing"
 	"time"
+
+	"matriarch/fsm"
 )
 
 // TestStandbyMissesRestartOfPrimary restarts a primary while the agent of its only standby is absent. That standby's
@@ -34,6 +36,30 @@ func TestStandbyMissesRestartOfPrimary(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestStandbyIsElectedAfterMissedRestart loses the primary's host after the standby has followed its restart without
+// an agent. In strict mode the standby has every acknowledged commit, so it must count in the election.
+func TestStandbyIsElectedAfterMissedRestart(t *testing.T) {
+	runScenario(t, 0, []int{2, 1}, func(s *scenario) string {
+		strict := fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"strict": "true"}}
+		if err := s.w.setGroup(s.ctx, s.primary, strict); err != nil {
+			return err.Error()
+		}
+		if why := s.assignRoles(); why != "" {
+			return why
+		}
+		s.candidate.agent.kill()
+		if _, why := s.restartPrimaryUntilFollowed(); why != "" {
+			return why
+		}
+		s.powerOffFor(s.primary, 2*time.Minute)
+		s.restart(s.candidate)
+		if !s.eventually(time.Minute, func() bool { return s.candidate.server.proc.primary }) {
+			return "the standby was not elected"
+		}
+		return s.w.converge(2, 3*time.Minute)
+	})
 }
 
 func (s *scenario) missRestartWithoutAgent() string {
