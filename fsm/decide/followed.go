@@ -29,13 +29,23 @@ func (last FollowedPrimary) Update(v View) FollowedPrimary {
 }
 
 // missedPromotion returns the promotion that created the standby's timeline, if the standby has followed its primary
-// onto that timeline without a record of it. The primary must have been promoted in the very next epoch. No other
-// server can have sent a timeline of that number, because the walreceiver accepts only that server, and only as a
-// primary.
+// onto that timeline without a record of it. Every epoch since the followed one must have been a promotion of that same
+// primary. No other server can then have sent a timeline of that number, because the walreceiver accepts only that
+// server, and only as a primary.
 func (f Facts) missedPromotion() (promotion fsm.Grant, isMissed bool) {
-	promotion, isKnown := f.Group.GrantOf(f.PG.Timeline)
-	nextEpoch := fsm.Epoch{Inc: f.Followed.Epoch.Inc, N: f.Followed.Epoch.N + 1}
-	isRestart := isKnown && promotion.Holder == f.Followed.Node && promotion.Epoch == nextEpoch
-	isOnNewTimeline := f.Local.hasRecordOf(promotion.Parent) && !f.Local.hasRecordOf(promotion.Timeline)
-	return promotion, f.PG.InRecovery && isRestart && isOnNewTimeline
+	if !f.PG.InRecovery || f.Local.hasRecordOf(f.PG.Timeline) {
+		return fsm.Grant{}, false
+	}
+	promotion, _ = f.Group.GrantOf(f.PG.Timeline)
+	epoch := promotion.Epoch
+	for _, grant := range f.Group.Ancestry(promotion) {
+		if grant.Holder != f.Followed.Node || grant.Epoch != epoch {
+			break
+		}
+		if epoch == f.Followed.Epoch {
+			return promotion, grant.Timeline != promotion.Timeline
+		}
+		epoch.N--
+	}
+	return fsm.Grant{}, false
 }

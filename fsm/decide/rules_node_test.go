@@ -161,6 +161,15 @@ func restartedA(n uint64) func(*fsm.Group) {
 	}
 }
 
+// restartedAgain makes a the primary of epoch 3, and lets the standby follow it from timeline 3 onto timeline 4.
+func restartedAgain(v *View) {
+	group(func(g *fsm.Group) {
+		g.Epoch, g.Lease.Epoch, g.Lease.Holder = ep(3), ep(3), "a"
+		g.Grants = append(g.Grants, fsm.Grant{Epoch: ep(3), Holder: "a", Timeline: 4, Parent: 3, Fork: 300})
+	})(v)
+	v.PG.Timeline, v.PG.LSN = 4, 400
+}
+
 func onTimeline3(v *View) { v.PG.Timeline, v.PG.LSN = 3, 300 }
 
 // promotedB makes b the primary on timeline 3, which forks from timeline 2 at LSN 180.
@@ -982,11 +991,23 @@ var nodeExamples = []nodeExample{
 	{"followed the restarted primary", "R154", standby(group(restartedA(2)), onTimeline3), RecordLineage{3, ep(2)}},
 	{
 		"followed the restarted primary, which has failed since", "R154",
-		standby(group(restartedA(2)), group(freeLease), onTimeline3), RecordLineage{3, ep(2)},
+		standby(group(restartedA(2)), group(freeLease), onTimeline3),
+		RecordLineage{3, ep(2)},
+	},
+	{
+		"followed two restarts of the primary", "R154",
+		standby(group(restartedA(2)), restartedAgain),
+		RecordLineage{4, ep(3)},
+	},
+	{
+		"followed the primary after another one", "R300",
+		standby(promotedFrom(2), restartedAgain),
+		Configure{Conf{Phase: Open}},
 	},
 	{
 		"followed the restarted primary, which has higher limits", "R154",
-		standby(group(restartedA(2)), onTimeline3, func(v *View) { v.PG.LimitsTooLow = true }), RecordLineage{3, ep(2)},
+		standby(group(restartedA(2)), onTimeline3, func(v *View) { v.PG.LimitsTooLow = true }),
+		RecordLineage{3, ep(2)},
 	},
 	{
 		"has recorded the restart of the primary", "R300",
@@ -995,11 +1016,13 @@ var nodeExamples = []nodeExample{
 	},
 	{
 		"missed another primary before the restart", "R300",
-		standby(group(restartedA(3)), onTimeline3), Configure{Conf{Phase: Open}},
+		standby(group(restartedA(3)), onTimeline3),
+		Configure{Conf{Phase: Open}},
 	},
 	{
 		"has a timeline with the number that another primary has chosen", "R300",
-		standby(promotedFrom(2), onTimeline3), Configure{Conf{Phase: Open}},
+		standby(promotedFrom(2), onTimeline3),
+		Configure{Conf{Phase: Open}},
 	},
 	{"granted, not recorded, still attached", "R300", standby(group(func(g *fsm.Group) {
 		g.Epoch, g.Lease.Epoch = ep(2), ep(2)

@@ -13,6 +13,7 @@ import (
 func TestStandbyMissesRestartOfPrimary(t *testing.T) {
 	schedules := map[string]func(*scenario) string{
 		"agent is down":               (*scenario).missRestartWithoutAgent,
+		"agent misses two restarts":   (*scenario).missTwoRestarts,
 		"election request is late":    (*scenario).missRestartWithSuspendedAgent,
 		"agent has a part of the log": (*scenario).missRestartWithStaleAgent,
 	}
@@ -41,7 +42,7 @@ func TestStandbyMissesRestartOfPrimary(t *testing.T) {
 // TestStandbyIsElectedAfterMissedRestart loses the primary's host after the standby has followed its restart without
 // an agent. In strict mode the standby has every acknowledged commit, so it must count in the election.
 func TestStandbyIsElectedAfterMissedRestart(t *testing.T) {
-	runScenario(t, 0, []int{2, 1}, func(s *scenario) string {
+	runScenario(t, 0, []int{2, 3}, func(s *scenario) string {
 		strict := fsm.GroupSet{Group: 0, Values: fsm.SettingValues{"strict": "true"}}
 		if err := s.w.setGroup(s.ctx, s.primary, strict); err != nil {
 			return err.Error()
@@ -54,6 +55,10 @@ func TestStandbyIsElectedAfterMissedRestart(t *testing.T) {
 			return why
 		}
 		s.powerOffFor(s.primary, 2*time.Minute)
+		witness := s.otherGroupMachines()[0].agent.node
+		if !s.eventually(time.Minute, func() bool { return !witness.State().Groups[0].HasHolder() }) {
+			return "the primary's lease did not end"
+		}
 		s.restart(s.candidate)
 		if !s.eventually(time.Minute, func() bool { return s.candidate.server.proc.primary }) {
 			return "the standby was not elected"
@@ -66,6 +71,15 @@ func (s *scenario) missRestartWithoutAgent() string {
 	s.candidate.agent.kill()
 	_, why := s.restartPrimaryUntilFollowed()
 	s.restart(s.candidate)
+	return why
+}
+
+func (s *scenario) missTwoRestarts() string {
+	defer s.suspendAgent(s.candidate)()
+	if _, why := s.restartPrimaryUntilFollowed(); why != "" {
+		return why
+	}
+	_, why := s.restartPrimaryUntilFollowed()
 	return why
 }
 
@@ -101,7 +115,7 @@ func (s *scenario) awaitDetachedStandby() string {
 // restartPrimaryUntilFollowed kills the primary's server, and waits until the standby has followed it onto a new
 // timeline. It returns a Raft index at which the group had no primary.
 func (s *scenario) restartPrimaryUntilFollowed() (releaseIndex uint64, why string) {
-	timeline := s.w.latestGroup().LastPromotion().Timeline
+	timeline := s.primary.agent.node.State().Groups[0].LastPromotion().Timeline
 	s.killPostgres(s.primary)
 	isReleased := func() bool {
 		state := s.primary.agent.node.State()
