@@ -98,7 +98,7 @@ func (s *Starter) prepareStart(ctx context.Context) error {
 		s.files.RaiseMinimalWALLevel(ctx), s.wal.RemoveReservations()); err != nil {
 		return err
 	}
-	if err := s.wal.RemoveSegmentOfKilledPromotion(ctx, l.Flushed); err != nil {
+	if err := s.wal.RemoveFilesOfKilledPromotion(ctx, l); err != nil {
 		return err
 	}
 	if err := s.unlogged.Preserve(ctx); err != nil {

@@ -60,19 +60,27 @@ func (d *Dir) RemoveReservations() error {
 	return nil
 }
 
-// RemoveSegmentOfKilledPromotion removes the segment that a promotion has created, if the server was killed before it
-// wrote the timeline's history file. The server must be stopped. That segment only copies WAL of the former timeline,
-// but recovery would read it as soon as another server used the same timeline number.
-func (d *Dir) RemoveSegmentOfKilledPromotion(ctx context.Context, flushed host.FlushRecord) error {
+// RemoveFilesOfKilledPromotion removes the segment and the history file that a promotion has created, if the server was
+// killed before it wrote any WAL on the new timeline. The server must be stopped. That segment only copies WAL of the
+// former timeline, but recovery would use both files as soon as another server chose the same timeline number.
+func (d *Dir) RemoveFilesOfKilledPromotion(ctx context.Context, l host.LocalState) error {
 	c, err := d.Host.ControlData(ctx)
 	if err != nil {
 		return err
+	}
+	lastUsed := max(c.LastTimeline(), l.Flushed.Timeline)
+	newest := d.NewestTimeline(math.MaxUint64, c.SegmentSize)
+	if _, isRecorded := l.Lineage[newest]; newest > lastUsed && !isRecorded && d.isTimelineEmpty(newest, c.SegmentSize) {
+		name := pgformat.HistoryName(newest)
+		d.Host.Log.Info("removing the history file of an interrupted promotion", "file", name)
+		if err := d.Host.RemoveFile(d.Host.WALPath(name)); err != nil {
+			return err
+		}
 	}
 	entries, err := d.listFiles()
 	if err != nil {
 		return err
 	}
-	lastUsed := max(c.LastTimeline(), flushed.Timeline)
 	for _, e := range entries {
 		tl, _, isSegment := pgformat.ParseSegmentName(e.Name(), c.SegmentSize)
 		if !isSegment || tl <= lastUsed || d.hasHistory(tl) {
@@ -84,6 +92,17 @@ func (d *Dir) RemoveSegmentOfKilledPromotion(ctx context.Context, flushed host.F
 		}
 	}
 	return nil
+}
+
+// isTimelineEmpty reports whether pg_wal is known to have no record after the start of a timeline.
+func (d *Dir) isTimelineEmpty(tl fsm.Timeline, segmentSize uint64) bool {
+	f, err := d.openTimeline(tl, segmentSize)
+	defer f.Close()
+	if err != nil || len(f.history.Entries) == 0 {
+		return false
+	}
+	fork := f.history.Entries[len(f.history.Entries)-1].End
+	return pgformat.WALEnd(fork, segmentSize, f.Read) == fork && f.Err == nil
 }
 
 // hasHistory reports whether pg_wal has the history file of a timeline, or may have it.

@@ -1,8 +1,10 @@
 package pgwal_test
 
 import (
+	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -91,16 +93,17 @@ func TestUsedTimelineKeepsItsSegments(t *testing.T) {
 	p.Must(os.Remove(p.Host.WALPath(pgformat.HistoryName(last.Timeline))))
 	beginTimeline(p, last)
 
-	p.Must(p.WAL.RemoveSegmentOfKilledPromotion(p.Ctx(), host.FlushRecord{Timeline: last.Timeline + 1}))
+	received := host.LocalState{Flushed: host.FlushRecord{Timeline: last.Timeline + 1}}
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), received))
 	require.FileExists(t, segmentPath(p, last.Timeline+1, last.Position), "a timeline that the server has received")
-	p.Must(p.WAL.RemoveSegmentOfKilledPromotion(p.Ctx(), host.FlushRecord{}))
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
 	require.FileExists(t, segmentPath(p, last.Timeline, last.Position), "the timeline of pg_control")
 	require.NoFileExists(t, segmentPath(p, last.Timeline+1, last.Position))
 }
 
-// TestKilledPromotionFollowsAnotherServer lets a server with more WAL use the timeline number of a killed promotion.
-func TestKilledPromotionFollowsAnotherServer(t *testing.T) {
-	p := pgtest.Primary(t)
+// cloneWithKilledPromotion returns a stopped standby of p whose promotion has only created the new segment, and the
+// standby's last observation.
+func cloneWithKilledPromotion(t *testing.T, p *pgtest.Node) (*pgtest.Node, pgmanager.Observation) {
 	s := pgtest.Clone(t, p, pgtest.Epoch(1))
 	p.SQL("CREATE TABLE public.received AS SELECT 1")
 	sent := p.Observe().Position
@@ -109,6 +112,13 @@ func TestKilledPromotionFollowsAnotherServer(t *testing.T) {
 	before := s.Eventually("is detached", func(o pgmanager.Observation) bool { return o.Receiver == nil && o.Settled })
 	s.Stop(syscall.SIGQUIT)
 	beginTimeline(s, before)
+	return s, before
+}
+
+// TestKilledPromotionFollowsAnotherServer lets a server with more WAL use the timeline number of a killed promotion.
+func TestKilledPromotionFollowsAnotherServer(t *testing.T) {
+	p := pgtest.Primary(t)
+	s, before := cloneWithKilledPromotion(t, p)
 	p.SQL("CREATE TABLE public.missed AS SELECT 1")
 	p.Stop(syscall.SIGQUIT)
 	p.Start()
@@ -121,6 +131,53 @@ func TestKilledPromotionFollowsAnotherServer(t *testing.T) {
 	s.Follow(p, pgtest.Epoch(2))
 	at := p.Observe().Position
 	s.Eventually("has replayed the new timeline", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+}
+
+// TestKilledPromotionLeavesNoHistoryFile kills a promotion between its history file and its first record. The server
+// must get the history file of the primary that uses the same timeline number, and not keep its own fork point.
+func TestKilledPromotionLeavesNoHistoryFile(t *testing.T) {
+	p := pgtest.Primary(t)
+	s, before := cloneWithKilledPromotion(t, p)
+	ancestors, err := os.ReadFile(s.Host.WALPath(pgformat.HistoryName(before.Timeline)))
+	s.Must(err)
+	name := pgformat.HistoryName(before.Timeline + 1)
+	history := fmt.Appendf(ancestors, "%d\t%s\tkilled\n", before.Timeline, before.Position)
+	s.Must(s.Host.ReplaceFile(s.Host.WALPath(name), history))
+	p.SQL("CREATE TABLE public.missed AS SELECT 1")
+	p.Stop(syscall.SIGQUIT)
+	p.Start()
+	p.Promote()
+
+	recorded := host.LocalState{Lineage: map[fsm.Timeline]fsm.Epoch{before.Timeline + 1: pgtest.Epoch(2)}}
+	s.Must(s.WAL.RemoveFilesOfKilledPromotion(s.Ctx(), recorded))
+	require.FileExists(t, s.Host.WALPath(name), "a timeline that the node has recorded")
+	s.Start()
+	s.Follow(p, pgtest.Epoch(2))
+	at := p.Observe().Position
+	s.Eventually("has replayed the new timeline", func(o pgmanager.Observation) bool { return o.ReplayLSN >= at })
+	want, err := p.WAL.ReadHistory(before.Timeline + 1)
+	p.Must(err)
+	got, err := s.WAL.ReadHistory(before.Timeline + 1)
+	s.Must(err)
+	require.Equal(t, want, got)
+}
+
+// TestPromotionWithWALKeepsItsFiles kills a promotion after its first record, before pg_control names the new timeline.
+func TestPromotionWithWALKeepsItsFiles(t *testing.T) {
+	p := pgtest.Primary(t)
+	p.Stop(syscall.SIGQUIT)
+	p.Start()
+	before := p.Eventually("has replayed its WAL", func(o pgmanager.Observation) bool { return o.Settled })
+	controlFile := filepath.Join(p.Host.DataDir, "global", "pg_control")
+	control, err := os.ReadFile(controlFile)
+	p.Must(err)
+	p.Promote()
+	p.Stop(syscall.SIGQUIT)
+	p.Must(os.WriteFile(controlFile, control, 0o600))
+
+	p.Must(p.WAL.RemoveFilesOfKilledPromotion(p.Ctx(), host.LocalState{}))
+	require.FileExists(t, p.Host.WALPath(pgformat.HistoryName(before.Timeline+1)))
+	require.FileExists(t, segmentPath(p, before.Timeline+1, before.Position))
 }
 
 // TestTwoPromotionsInOneSegment checks that a standby catches up after it has missed both promotions.
